@@ -267,5 +267,6 @@ pub(crate) fn deployment(chain: &Chain) -> Request {
         to: alloy::primitives::TxKind::Create,
         value_wei: 0,
         input: Bytes::from([abi::BYTECODE.as_ref(), &arguments.abi_encode()].concat()),
+        replaces_pending: false,
     }
 }

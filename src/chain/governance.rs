@@ -218,6 +218,7 @@ impl Decision {
             to: TxKind::Call(convert::to_address(to)),
             value_wei: self.value_wei(),
             input: input.into(),
+            replaces_pending: false,
         }
     }
 }

@@ -105,6 +105,7 @@ pub(crate) fn deployment(params: &DeployParams) -> Request {
         to: TxKind::Create,
         value_wei: 0,
         input: Bytes::from([abi::BYTECODE.as_ref(), &arguments.abi_encode()].concat()),
+        replaces_pending: false,
     }
 }
 

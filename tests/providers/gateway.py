@@ -7,6 +7,7 @@ import re
 import ssl
 import threading
 from asyncio import StreamReader, StreamWriter
+from collections.abc import Callable
 
 import network
 
@@ -16,19 +17,31 @@ RPC_HOSTS = ["rpc1.test", "rpc2.test", "rpc3.test"]
 RPC_PORT = 8546
 RPC_URLS = [f"https://{host}:{RPC_PORT}" for host in RPC_HOSTS]
 
+Edit = Callable[[bytes], bytes]
+
 
 class Gateway:
     def __init__(self, rpc_tls: ssl.SSLContext) -> None:
         self._guests: dict[tuple[str, str], str] = {}
+        # The hash of a block whose state the endpoints do not have.
+        self.pruned_block: Callable[[], str] | None = None
         network.publish(*RPC_HOSTS)
         loop = asyncio.new_event_loop()
         loop.run_until_complete(asyncio.start_server(self._route, network.ADDRESS, 443))
-        loop.run_until_complete(asyncio.start_server(_to_chain, network.ADDRESS, RPC_PORT, ssl=rpc_tls))
+        loop.run_until_complete(asyncio.start_server(self._to_chain, network.ADDRESS, RPC_PORT, ssl=rpc_tls))
         threading.Thread(target=loop.run_forever, daemon=True).start()
 
     def register(self, instance: str, domain: str, address: str) -> None:
         self._guests[instance, domain] = address
         network.publish(*(f"{instance}-{port}s.{domain}" for port in (8081, 6001)))
+
+    async def _to_chain(self, reader: StreamReader, writer: StreamWriter) -> None:
+        def prune(data: bytes) -> bytes:
+            if self.pruned_block and b"blockHash" in data:
+                return data.replace(self.pruned_block().encode(), b"0x" + b"f" * 64)
+            return data
+
+        await _relay(reader, writer, ("127.0.0.1", chain.PORT), b"", prune)
 
     async def _route(self, reader: StreamReader, writer: StreamWriter) -> None:
         with contextlib.closing(writer), contextlib.suppress(OSError, EOFError):
@@ -56,14 +69,12 @@ def _server_name(client_hello: bytes) -> str:
     return ""
 
 
-async def _to_chain(reader: StreamReader, writer: StreamWriter) -> None:
-    await _relay(reader, writer, ("127.0.0.1", chain.PORT), b"")
-
-
-async def _relay(reader: StreamReader, writer: StreamWriter, target: tuple[str, int], first: bytes) -> None:
+async def _relay(
+    reader: StreamReader, writer: StreamWriter, target: tuple[str, int], first: bytes, edit: Edit = bytes
+) -> None:
     far_reader, far_writer = await asyncio.open_connection(*target)
     far_writer.write(first)
-    both = asyncio.gather(_copy(reader, far_writer), _copy(far_reader, writer))
+    both = asyncio.gather(_copy(reader, far_writer, edit), _copy(far_reader, writer, bytes))
     _RELAYS.add(both)
     await both
     _RELAYS.remove(both)
@@ -73,8 +84,8 @@ async def _relay(reader: StreamReader, writer: StreamWriter, target: tuple[str, 
 _RELAYS: set[object] = set()
 
 
-async def _copy(reader: StreamReader, writer: StreamWriter) -> None:
+async def _copy(reader: StreamReader, writer: StreamWriter, edit: Edit) -> None:
     with contextlib.closing(writer), contextlib.suppress(OSError):
         while data := await reader.read(1 << 16):
-            writer.write(data)
+            writer.write(edit(data))
             await writer.drain()

@@ -69,6 +69,15 @@ def lagging_finality(site: Site) -> None:
         assert "finalized" in site.output()
 
 
+def pruned_state(site: Site) -> None:
+    """The endpoints cannot show what the KMS sees, so the command waits for a finalized block that must have it."""
+    site.fleet.gateway.pruned_block = lambda: site.chain.rpc("eth_getBlockByNumber", "finalized", False)["hash"]
+    assert "waiting: the KMS reads the finalized block" in site.deploy()
+    site.fleet.cvms[0].stop()
+    assert "waiting: the KMS" not in site.deploy()
+    site.check_cluster()
+
+
 class FailEachOnce:
     """Fails each kind of request at its first use. Outside a repair, it also fails once after each other kind."""
 
@@ -144,15 +153,36 @@ def kills(site: Site) -> None:
         assert miner.killed_at
 
 
+def stuck_transaction(site: Site) -> None:
+    """No block takes the killed run's registration, so the repeat must replace it, with enough gas."""
+    chain = site.chain
+
+    def mine_contracts() -> bool:
+        nonces = [int(it["nonce"], 16) for it in chain.pending()]
+        if nonces and nonces[0] < 2:
+            chain.rpc("evm_mine")
+        return nonces == [2]
+
+    with chain.without_mining():
+        site.run("--yes", kill_if=mine_contracts)
+        stuck = chain.pending()
+        site.run("--yes", kill_if=lambda: chain.pending() != stuck)
+        chain.rpc("evm_mine")
+    assert chain.payments()[2]["hash"] != stuck[0]["hash"]
+    site.deploy()
+    assert site.paid() == 15
+
+
 def safe_as_owner(site: Site) -> None:
     site.keys["owner"] = safe = site.chain.deploy("Safe")
-    site.chain.transact({"to": safe, "value": hex(10**18)})
     executed: list[Json] = []
 
     def batch() -> list[Json]:
         return list(json.loads((site.folder / "deploy/safe-batch.json").read_text())["transactions"])
 
-    for _ in changes(site, paid=lambda: site.paid() + len(executed)):
+    for change in changes(site, paid=lambda: site.paid() + len(executed)):
+        # Exactly what funds the new nodes.
+        site.chain.transact({"to": safe, "value": hex({"creation": 3, "replacement": 1}.get(change, 0) * 10**16)})
         while code := site.run("--yes"):
             assert code == 3, f"exit code {code}"
             calls = batch()

@@ -149,10 +149,11 @@ impl<'a> Prepared<'a> {
     async fn new(
         network: Network<'a>,
         from: Address,
-        request: Request,
+        mut request: Request,
         requested_nonce: Option<u64>,
     ) -> Result<Self, SendError> {
         let slot = slot(network, from, requested_nonce).await?;
+        request.replaces_pending = slot.occupied;
         let mut quote = quote(network, from, &request, RollupFee::Ask).await?;
         if slot.occupied {
             quote = quote.at(quote.fees().raised());
@@ -242,6 +243,16 @@ impl<'a> Prepared<'a> {
             sent: sent(receipt),
             contract: receipt.contract_address.map(convert::address),
             token: minted.and_then(|log| convert::token(log.data.tokenId).ok()),
+        }
+    }
+}
+
+impl Ground {
+    /// The lowest nonce of the account's transactions that are not mined yet, if it has any.
+    pub async fn pending_nonce(&self, account: Address) -> Result<Option<u64>, SendError> {
+        match slot(self.network(), account, None).await {
+            Err(SendError::Pending { nonce, .. }) => Ok(Some(nonce)),
+            free => free.map(|_| None),
         }
     }
 }

@@ -283,7 +283,11 @@ fn upper_median<T: Copy + Default + Ord>(mut values: Vec<T>) -> T {
 
 async fn estimate(rpc: &Rpc, from: Address, request: &Request) -> Result<u64, ChainError> {
     const METHOD: &str = "eth_estimateGas";
-    let params = json!([call_object(from, request)]);
+    // Some endpoints default to the pending block. There the replaced transaction may have done most of the work.
+    let params = match request.replaces_pending {
+        true => json!([call_object(from, request), "latest"]),
+        false => json!([call_object(from, request)]),
+    };
     match rpc.try_ask::<U256>(METHOD, params).await? {
         Ok(estimate) => Ok(estimate.saturating_to()),
         Err(fault) if fault.is_revert() => Err(ChainError::Reverted {

@@ -51,6 +51,8 @@ pub struct Request {
     pub value_wei: u128,
     /// Encoded call.
     pub input: Bytes,
+    /// Whether it takes the nonce of a pending transaction.
+    pub replaces_pending: bool,
 }
 
 impl Request {
@@ -61,6 +63,7 @@ impl Request {
             to: TxKind::Call(convert::to_address(to)),
             value_wei: 0,
             input: input.into(),
+            replaces_pending: false,
         }
     }
 

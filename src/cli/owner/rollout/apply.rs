@@ -31,6 +31,8 @@ pub(super) struct Run<'a> {
     pub raised_delay_s: Option<u32>,
     /// The contract's rule once the plan's transactions are mined.
     pub tcb: Tcb,
+    /// A block that has all that the KMS needs from this run.
+    pub admitted_at: Option<u64>,
     /// The nodes of `--readopt`.
     pub readopted: BTreeSet<u64>,
     /// The commands that admit applications with a cold wallet.
@@ -106,6 +108,7 @@ impl Run<'_> {
             Step::AllowCompose => self.allow(Entry::Compose(self.cluster.release()?.hash)),
             Step::Allow(entry) => self.allow(entry),
             Step::SetTcbRule(tcb) => {
+                self.cluster.journal.has_relaxed_tcb |= tcb == Tcb::Any;
                 let (at, contract) = (self.payer.pinned().await?, self.cluster.release()?.contract);
                 Action::Decision(Decision::Platform {
                     any_device: at.allows_any_device(contract).await?,
@@ -303,7 +306,21 @@ impl Run<'_> {
     }
 
     async fn join(&mut self, node: u64) -> Result<()> {
-        let url = until(self.timeout, async || self.verify(node, &[]).await).await?;
+        let (cvm, app) = (
+            self.cluster.cvm(node).clone(),
+            self.cluster.release()?.contract,
+        );
+        let mut may_start = true;
+        let url = until(self.timeout, async || {
+            let (verified, provider) = (self.verify(node, &[]).await, &self.cluster.provider);
+            // Phala restarts a CVM in the background, and leaves it down if that fails.
+            if verified.is_err() && may_start && provider.get(&cvm, app)?.status == "error" {
+                may_start = false;
+                provider.start(&cvm, app)?;
+            }
+            verified
+        })
+        .await?;
         self.await_serving(node, &url).await
     }
 
@@ -341,6 +358,7 @@ impl Run<'_> {
         self.cluster.journal.served = Some(Served {
             kms_id,
             delay_s: spec.delay_s,
+            tcb_grace_s: spec.tcb_grace_s,
             gateways: spec
                 .nodes
                 .iter()

@@ -87,13 +87,18 @@ impl Cluster<'_> {
     pub(super) async fn set_release(&mut self, at: &Pinned<'_>, anchor: Address) -> Result<()> {
         let (spec, contract) = (self.spec, self.chain()?.domain().contract);
         let build = |format| Release::new(spec, format, &self.kms, contract, anchor);
-        let (released, draft) = (build(Format::Release030)?, build(Format::Current)?);
-        let has_booted = self.journal.cvms.iter().any(|it| it.url.is_some());
+        let (released, draft) = (build(Format::Release030), build(Format::Current));
+        let image = Entry::Image(spec.os_image_hash);
         let guest_knows_os_version =
-            has_booted && self.journal.has_used(Entry::Image(spec.os_image_hash));
+            self.journal.cvms.iter().any(|it| it.url.is_some()) && self.journal.has_used(image);
+        let has_upgraded = draft
+            .as_ref()
+            .is_ok_and(|it| self.journal.has_used(Entry::Compose(it.hash)));
         // A new version of this command restarts no node by itself.
-        if guest_knows_os_version
-            && !self.journal.has_used(Entry::Compose(draft.hash))
+        if let Ok(released) = released
+            && guest_knows_os_version
+            && !has_upgraded
+            && !self.is_changing_image(at, contract).await?
             && at
                 .allowed_from(contract, Entry::Compose(released.hash))
                 .await?
@@ -102,13 +107,16 @@ impl Cluster<'_> {
             self.release = Some(released);
             return Ok(());
         }
+        release::check_compose_keys(spec)?;
+        let draft = draft?;
         let known_warnings = draft.warnings.clone();
         let release = self.provider.rewritten(draft)?;
         ensure!(
             guest_knows_os_version
                 || !manifest::has_os_version(&serde_json::from_str(&release.json)?),
             "the CVMs' compose file has requirements.os_version, with which a newer guest does not boot, and Phala's \
-             CLI cannot remove it. Delete CVMs that have never run a node, or keep the `os-image` that they run"
+             CLI cannot remove it. Delete CVMs that have never run a node. A running cluster must keep its \
+             `os-image`, or move its data to a new one (docs/move.md)"
         );
         for warning in release
             .warnings
@@ -119,6 +127,19 @@ impl Cluster<'_> {
         }
         self.release = Some(release);
         Ok(())
+    }
+
+    /// Whether an upgrade to another OS image is unfinished. The new guest may be unable to boot.
+    async fn is_changing_image(&self, at: &Pinned<'_>, contract: Address) -> Result<bool> {
+        for entry in self.journal.entries()? {
+            if matches!(entry, Entry::Image(hash) if hash != self.spec.os_image_hash)
+                && self.journal.has_used(entry)
+                && at.allowed_from(contract, entry).await?.is_some()
+            {
+                return Ok(true);
+            }
+        }
+        Ok(false)
     }
 
     pub(super) fn write_compose(&self) -> Result<()> {
@@ -154,6 +175,7 @@ impl Cluster<'_> {
             has_contract: self.chain.is_some(),
             has_anchor: self.release.is_some(),
             served_delay_s: served.map(|it| it.delay_s),
+            served_grace_s: served.and_then(|it| it.tcb_grace_s),
             kms_changed: served.is_some_and(|it| it.kms_id != hex::encode(&self.kms.id)),
             has_other_kms: self.has_other_kms(),
             served_gateways: served.map(|it| it.gateways.clone()).unwrap_or_default(),
@@ -199,11 +221,7 @@ impl Cluster<'_> {
         if let Some(contract) = &self.journal.contract {
             self.chain = Some(self.connect(contract.parse()?).await?);
         }
-        let deployer = self
-            .journal
-            .deployer
-            .as_deref()
-            .map_or(Ok(self.owner), str::parse)?;
+        let deployer = self.journal.deployer_or(self.owner)?;
         let next = at.nonce(deployer).await?;
         for nonce in self.journal.first_nonce.unwrap_or(next)..next {
             let address = created_address(deployer, nonce);
@@ -275,7 +293,9 @@ impl Cluster<'_> {
         let needed = self.entries();
         let known = &needed | &self.journal.entries()?;
         if self.spec.kms_contract.is_some() {
-            facts.tcb = kms::tcb_rule(at, contract, &known).await?;
+            let rule = kms::tcb_rule(at, contract, &known).await?;
+            facts.tcb = rule.unwrap_or_default();
+            facts.tcb_is_unknown = rule.is_none() && self.journal.has_relaxed_tcb;
         }
         for entry in known {
             if at.allowed_from(contract, entry).await?.is_some() {
@@ -332,13 +352,21 @@ impl Cluster<'_> {
         };
         let is_member =
             token.is_some_and(|it| it.active) && !is_in("waiting_for_adoption") && !has_left;
+        let is_current = vm.is_some() && cvm.runs == wanted;
+        let identity = status
+            .iter()
+            .map(|it| (it.wallet_address.clone(), it.instance_id.clone()));
+        let identity = Vec::from_iter(identity.filter(|it| cvm.identities.contains(it)));
         Ok(NodeFacts {
+            is_funded: is_current && !has_left && self.has_adoption(at, node, &identity).await?,
             exists: vm.is_some(),
             is_stopped: vm.as_ref().is_some_and(|it| it.is_stopped()),
-            is_current: vm.is_some() && cvm.runs == wanted,
+            is_current,
             is_adopted: cvm.is_adopted && is_member,
             is_deactivated: has_left
-                || cvm.is_adopted && !is_member && !self.has_adoption(at, &cvm).await?,
+                || cvm.is_adopted
+                    && !is_member
+                    && !self.has_adoption(at, node, &cvm.identities).await?,
             is_demoted: is_in("serving") && nodes::is_demoted(self.folder, url.as_deref()).await?,
             is_booting: cvm.booted_after.is_some(),
             is_replacement: has_run && has_sibling && !cvm.is_adopted,
@@ -364,9 +392,14 @@ impl Cluster<'_> {
     }
 
     /// An adoption outlasts an expiry and a rotation. Only an owner ends it.
-    async fn has_adoption(&self, at: &Pinned<'_>, cvm: &Cvm) -> Result<bool> {
-        let (contract, token) = (self.release()?.contract, Token(cvm.node));
-        for (wallet, instance) in &cvm.identities {
+    async fn has_adoption(
+        &self,
+        at: &Pinned<'_>,
+        node: u64,
+        identities: impl IntoIterator<Item = &(String, String)>,
+    ) -> Result<bool> {
+        for (wallet, instance) in identities {
+            let (contract, token) = (self.release()?.contract, Token(node));
             if at
                 .is_adopted(contract, token, wallet.parse()?, instance.parse()?)
                 .await?

@@ -9,6 +9,7 @@ use crate::owner::options::{address, positive, seconds, wei};
 use anyhow::{Context, Result, anyhow, bail, ensure};
 use section::{Section, Source};
 use serde_json::{Value, json};
+use sha2::{Digest, Sha256};
 use std::collections::{BTreeMap, BTreeSet};
 use synod_api::client::Url;
 use synod_wire::{Address, Hash};
@@ -297,7 +298,7 @@ fn read_nodes(mut tables: Section<'_>, provider: Kind) -> BTreeMap<u64, Node> {
             ..Node::default()
         };
         if provider != Kind::Simulator {
-            node.device = table.required("device", hash);
+            node.device = table.required("device", device);
             node.gateway = table.required("gateway", gateway);
         }
         if provider == Kind::Dstack {
@@ -369,6 +370,15 @@ fn host(text: &str, provider: Kind) -> Result<String> {
             word(url.as_str().trim_end_matches('/'))
         }
     }
+}
+
+fn device(text: &str) -> Result<Hash> {
+    let id = hash(text).map_err(|why| anyhow!("{why}"))?;
+    ensure!(
+        id.0[..] != Sha256::digest("")[..],
+        "this is the hash of an empty PPID, which the guest agent's Info shows on every host. See \"On hardware\" in docs/deploy.md"
+    );
+    Ok(id)
 }
 
 fn gateway(text: &str) -> Result<String> {

@@ -9,6 +9,7 @@ use std::io::{ErrorKind, Write};
 use std::os::unix::fs::DirBuilderExt;
 use std::path::PathBuf;
 use synod_chain::pinned::Entry;
+use synod_wire::Address;
 
 const JOURNAL: &str = "state.json";
 
@@ -97,12 +98,19 @@ pub(super) struct Journal {
     /// The quotas have passed the sizing rule once, so they must pass it from now on.
     #[serde(default)]
     pub fits_its_cvms: bool,
+    /// False for release 0.3.0, which gave every host the credential of the provider's CLI.
+    #[serde(default)]
+    pub records_credentials: bool,
+    /// A transaction may have let the KMS release keys at any TCB status.
+    #[serde(default)]
+    pub has_relaxed_tcb: bool,
 }
 
 #[derive(Clone, Serialize, Deserialize)]
 pub(super) struct Served {
     pub kms_id: String,
     pub delay_s: u32,
+    pub tcb_grace_s: Option<u64>,
     /// Of every node. The simulator's are empty.
     pub gateways: BTreeMap<u64, String>,
 }
@@ -141,6 +149,10 @@ impl Journal {
 
     pub(super) fn save(&self, folder: &Folder) -> Result<()> {
         folder.write(JOURNAL, &serde_json::to_string_pretty(self)?)
+    }
+
+    pub(super) fn deployer_or(&self, owner: Address) -> Result<Address> {
+        Ok(self.deployer.as_deref().map_or(Ok(owner), str::parse)?)
     }
 
     /// The index of the node's CVM on this host.

@@ -33,12 +33,8 @@ pub(super) async fn read(spec: &Spec, at: &Pinned<'_>) -> Result<Kms> {
 
 /// Checks that the service runs with its contract's key, and that its decisions can be predicted.
 pub(super) async fn check(spec: &Spec, kms: &Kms, ground: &Ground) -> Result<()> {
-    let Some(contract) = spec.kms_contract else {
-        return Ok(());
-    };
-    let finalized = async { Pinned::finalized(ground).await?.is_contract(contract).await };
-    finalized.await.context(
-        "cannot read the state of the finalized block, on which the KMS decides. List other endpoints in `rpc`",
+    Pinned::finalized(ground).await.context(
+        "cannot read the finalized block, on which the KMS decides. List other endpoints in `rpc`",
     )?;
     for (place, url) in spec.kms_urls.iter().enumerate() {
         let why = match public_key(url).await {
@@ -53,7 +49,9 @@ pub(super) async fn check(spec: &Spec, kms: &Kms, ground: &Ground) -> Result<()>
         };
         // `vmm-cli.py` asks only the first. On the development chain, a failed order costs nothing.
         if place == 0 && spec.chain_id != DEVELOPMENT_CHAIN {
-            return Err(anyhow!("{why:#}. Put one that does first in `kms-url`"));
+            return Err(anyhow!(
+                "{why:#}. Every order needs the first KMS in `kms-url`. Correct its URL, or wait until it is back"
+            ));
         }
         crate::output::warn(&format!("warning: {why:#}"));
     }
@@ -116,13 +114,13 @@ pub(super) async fn admits(spec: &Spec, kms: &Kms, at: &Pinned<'_>, boot: &AppQu
         .map_err(|reason| anyhow!("{}", crate::output::plain(&reason)))
 }
 
-/// The contract has no getter for its TCB rule, so this asks about a demoted CVM that it otherwise allows. Without
-/// such a CVM it returns the rule of a new contract.
+/// The contract has no getter for its TCB rule, so this asks about a demoted CVM that it otherwise allows. Returns
+/// `None` if there is no such CVM.
 pub(super) async fn tcb_rule(
     at: &Pinned<'_>,
     app: Address,
     known: &BTreeSet<Entry>,
-) -> Result<Tcb> {
+) -> Result<Option<Tcb>> {
     let [mut compose, mut image, mut device] = [Hash::default(); 3];
     for &entry in known {
         let from = at.allowed_from(app, entry).await?;
@@ -136,7 +134,7 @@ pub(super) async fn tcb_rule(
     }
     let demoted = boot(app, compose, image, device, Tcb::Any);
     Ok(match at.is_app_allowed(&demoted).await? {
-        Ok(()) => Tcb::Any,
-        Err(_) => Tcb::UpToDate,
+        Ok(()) => Some(Tcb::Any),
+        Err(reason) => reason.starts_with("TCB").then_some(Tcb::UpToDate),
     })
 }

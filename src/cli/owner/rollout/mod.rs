@@ -1,8 +1,8 @@
 //! `synod deploy`: creates or changes a whole cluster from one file.
 //!
 //! Each run reads what exists (`cluster`), works out the missing steps (`plan`), checks that they can work
-//! (`preflight`), shows their cost (`summary`) and takes them (`apply`). `payer` keeps a transaction from being paid twice, and
-//! `provider` a CVM from being ordered twice.
+//! (`preflight`), shows their cost (`summary`) and takes them (`apply`). `payer` keeps a transaction from being paid
+//! twice, and `provider` a CVM from being ordered twice.
 
 mod apply;
 mod clients;
@@ -118,15 +118,13 @@ pub(super) async fn run(args: &ArgMatches) -> Result<()> {
     );
     let mut spec = read(&path).with_context(|| shown.to_string())?;
     let folder = Folder::open(dir)?;
-    // Which key a named owner needs shows only on the chain, because it may be a Safe.
+    // A named owner may be a Safe, so its key is opened after the chain has been read.
     let (owner, wallet) = match spec.owner {
         Some(owner) => (owner, None),
         None => open_wallet(args, &spec).map(|it| (it.address(), Some(it)))?,
     };
     let mut journal = open_journal(&folder, &spec, owner)?;
-    if let Some(memory_gb) = spec.memory_gb {
-        preflight::check_sizes(&spec, &mut journal, Some(memory_gb << 30))?;
-    }
+    check_against_journal(&spec, &mut journal).with_context(|| shown.to_string())?;
     let simulated = match spec.provider {
         Kind::Simulator => Some(start_simulator(args, &mut spec, &folder).await?),
         Kind::Dstack | Kind::Phala => None,
@@ -164,6 +162,7 @@ async fn converge<'a>(
     wallet: Option<Wallet>,
 ) -> Result<()> {
     let (spec, folder, owner) = (cluster.spec, cluster.folder, cluster.owner);
+    payer::await_interrupted(ground, &cluster.journal, owner).await?;
     let at = Pinned::newest(ground).await?;
     let account = Account::read(&at, owner).await?;
     ensure!(
@@ -179,12 +178,12 @@ async fn converge<'a>(
     };
     let steps = plan::plan(spec, &facts, restarts)?;
     preflight::check(&mut cluster, &steps, ground).await?;
-    let cost = Cost::of(&cluster, &steps, at.fee_wei().await?);
+    let cost = Cost::of(&cluster, &facts, &steps, at.fee_wei().await?);
     summary::show(&cluster, &facts, &steps, &cost, balance_wei)?;
     if args.get_flag("plan") {
         return Ok(());
     }
-    // Whoever executes a Safe's transaction pays for its gas.
+    // A Safe pays no gas. The account that executes its transaction does.
     let (signer, owed_wei) = match account.is_safe {
         true => (
             open_deployer(args, &cluster, &at, &cost).await?,
@@ -199,6 +198,7 @@ async fn converge<'a>(
     let never_asks = args.get_flag("yes");
     send::confirmed("Continue?", never_asks || steps == [Step::Publish])?;
     cluster.provider.save_credentials()?;
+    cluster.journal.records_credentials = true;
     cluster.pin_kms()?;
     cluster.write_compose()?;
     let mut run = apply::Run {
@@ -219,6 +219,8 @@ async fn converge<'a>(
             .flatten()
             .copied()
             .collect(),
+        // Without a new file or CVM, the KMS has admitted every node before.
+        admitted_at: (!steps.iter().any(Step::changes_cvm)).then_some(0),
         admissions: Vec::new(),
         outdated: facts.outdated,
         timeout: *args.get_one("timeout").context("--timeout")?,
@@ -283,12 +285,25 @@ fn open_journal(folder: &Folder, spec: &Spec, owner: Address) -> Result<Journal>
 
 fn read(path: &Path) -> Result<Spec> {
     let spec = file::parse(&options::read(path, FILE_LEN_MAX)?)?;
-    let warnings = release::validate(&spec)?;
+    release::validate(&spec)?;
+    Ok(spec)
+}
+
+/// The checks of the file that are only warnings for some running clusters.
+fn check_against_journal(spec: &Spec, journal: &mut Journal) -> Result<()> {
+    // A running cluster of release 0.3.0 may have keys that a new file cannot have. It keeps them until an upgrade.
+    let warnings = match release::check_compose_keys(spec) {
+        Err(why) if journal.served.is_some() => vec![format!("{why:#}")],
+        checked => checked?,
+    };
     // The simulator has one RPC endpoint, which would always give two warnings.
     for warning in warnings.iter().filter(|_| spec.provider != Kind::Simulator) {
         super::warn(&format!("warning: {warning}"));
     }
-    Ok(spec)
+    if let Some(memory_gb) = spec.memory_gb {
+        preflight::check_sizes(spec, journal, Some(memory_gb << 30))?;
+    }
+    Ok(())
 }
 
 fn api_token(folder: &Folder) -> Result<String> {

@@ -23,6 +23,8 @@ use unsigned::Call;
 
 /// How long the endpoints may take to show a mined transaction.
 const LAG_MAX: Duration = Duration::from_secs(60);
+/// Five blocks of Ethereum.
+const PENDING_MAX: Duration = Duration::from_secs(60);
 const VOID: &str = "another transaction of the owner was mined after the plan was made";
 
 pub(super) enum Transaction<'a> {
@@ -169,6 +171,31 @@ impl<'a> Payer<'a> {
         ));
         Ok(created_address(from.address, nonce))
     }
+}
+
+/// Gives the last transaction of an interrupted run time to be mined. If it is stuck, the plan replaces it.
+pub(super) async fn await_interrupted(
+    ground: &Ground,
+    journal: &Journal,
+    owner: Address,
+) -> Result<()> {
+    let Some(signed) = journal.signed_nonce else {
+        return Ok(());
+    };
+    let account = journal.deployer_or(owner)?;
+    let is_mined = async || {
+        let pending = ground.pending_nonce(account).await?;
+        ensure!(
+            pending != Some(signed),
+            "the last run's transaction with nonce {signed} is not mined yet"
+        );
+        Ok(())
+    };
+    if let Err(why) = is_mined().await {
+        crate::output::warn(&format!("waiting: {why:#}"));
+        until(PENDING_MAX, is_mined).await.ok();
+    }
+    Ok(())
 }
 
 /// The other commands' advice, to pass `--nonce`, does not apply here.

@@ -39,6 +39,10 @@ pub(super) struct Facts {
     pub has_other_kms: bool,
     pub root: Root,
     pub tcb: Tcb,
+    /// `tcb` could not be read, and this command may have changed it.
+    pub tcb_is_unknown: bool,
+    /// `tcb-grace` when all nodes last served.
+    pub served_grace_s: Option<u64>,
     /// The nodes last served under other keys of the KMS.
     pub kms_changed: bool,
     pub nodes: BTreeMap<u64, NodeFacts>,
@@ -71,6 +75,8 @@ pub(super) struct NodeFacts {
     pub is_stopped: bool,
     pub is_current: bool,
     pub is_adopted: bool,
+    /// The contract shows an adoption of its current wallet, so no further one is paid.
+    pub is_funded: bool,
     /// It has left, or an owner has ended its adoption.
     pub is_deactivated: bool,
     /// Its host lacks Intel's updates, and the node runs only thanks to a grace period.
@@ -192,7 +198,8 @@ fn on_chain(spec: &Spec, facts: &Facts) -> Result<Vec<Step>> {
     );
     // The rule can be read only once the lists have entries, so a repeat would not notice an earlier step.
     let tcb = tcb_rule(spec, facts);
-    steps.extend((tcb != facts.tcb).then_some(Step::SetTcbRule(tcb)));
+    let differs = tcb != facts.tcb || facts.tcb_is_unknown && spec.tcb_grace_s.is_some();
+    steps.extend(differs.then_some(Step::SetTcbRule(tcb)));
     Ok(steps)
 }
 
@@ -254,6 +261,10 @@ fn on_nodes(facts: &Facts, rotates: bool, is_rolling: bool) -> Vec<Step> {
 }
 
 impl Step {
+    pub(super) fn changes_cvm(&self) -> bool {
+        matches!(self, Self::Create(_) | Self::Update(_))
+    }
+
     pub(super) fn is_deployment(&self) -> bool {
         matches!(self, Self::DeployContract | Self::DeployAnchor)
     }

@@ -17,7 +17,7 @@ pub(super) fn check_sizes(
     let disk_bytes = Some(spec.disk_gb << 30).filter(|bytes| *bytes > 0);
     match synod_node::sizing::check_cvm(&release::example_config(spec), memory_bytes, disk_bytes) {
         Ok(()) => journal.fits_its_cvms |= memory_bytes.is_some(),
-        // A cluster of release 0.3.0 may never have met the rule. Its owner must still be able to upgrade and repair it.
+        // A cluster of release 0.3.0 may never have met the rule. It must stay open to repairs.
         Err(why) if journal.served.is_some() && !journal.fits_its_cvms => {
             crate::output::warn(&format!("warning: {why}"));
         }
@@ -39,12 +39,12 @@ pub(super) async fn check(
             changed.push((node, cluster.provider.find(&cvm, cluster.app())?));
         }
     }
-    if steps.contains(&Step::AwaitKms) {
-        kms::check(spec, &cluster.kms, ground).await?;
-    }
     let Some((_, first)) = changed.first() else {
         return Ok(());
     };
+    if spec.kms_contract.is_some() {
+        kms::check(spec, &cluster.kms, ground).await?;
+    }
     if let Some(memory_bytes) = cluster.provider.check_hosts(&changed)? {
         check_sizes(spec, &mut cluster.journal, Some(memory_bytes))?;
     }

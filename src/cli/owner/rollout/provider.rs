@@ -189,7 +189,7 @@ impl<'a> Provider<'a> {
                 .cli
                 .last_order(&cvm.name)?
                 .is_none_or(|it| dstack::has_failed(&it)),
-            // Phala refuses a second CVM of the same name.
+            // Phala refuses a second CVM of the same name (`ErrDuplicateCvmName` in its Go SDK).
             Kind::Phala => true,
         };
         Ok(is_safe && cvm.url.is_none())

@@ -64,8 +64,15 @@ impl Release {
         let yaml = docker_file(spec, format, &config(spec, kms, contract, anchor))?;
         let kms_id = hex::encode(&kms.id);
         let json = manifest::write(spec, format, &kms_id, &yaml)?;
+        let audited = match format {
+            Format::Release030 => compose::audited(&json, &kms_id),
+            Format::Current => manifest::audit(&json, &kms_id, &yaml, &VARIABLES, None),
+        };
         Ok(Self {
-            warnings: manifest::audit(&json, &kms_id, &yaml, &VARIABLES, None)?,
+            warnings: match spec.compose_keys.is_empty() {
+                true => audited?,
+                false => audited.context("compose-keys")?,
+            },
             hash: manifest::hash(&json),
             contract,
             kms_id,
@@ -224,8 +231,8 @@ fn example_kms() -> Kms {
     }
 }
 
-/// Audits the compose file before the contracts exist, and returns its warnings.
-pub(super) fn validate(spec: &Spec) -> Result<Vec<String>> {
+/// Audits `[options]` and `[policy]` before the contracts exist.
+pub(super) fn validate(spec: &Spec) -> Result<()> {
     for it in &spec.settings {
         if it.name == SIMULATOR_ROOT && !it.is_policy && spec.provider != Kind::Simulator {
             ensure!(
@@ -245,17 +252,18 @@ pub(super) fn validate(spec: &Spec) -> Result<Vec<String>> {
             it.name
         );
     }
-    if spec.compose_keys.is_empty() {
-        return validate_settings(spec);
-    }
     let mut plain = spec.clone();
     plain.compose_keys.clear();
-    validate_settings(&plain)?;
+    validate_settings(&plain)
+}
+
+/// Audits the whole compose file of a valid `spec`, and returns its warnings.
+pub(super) fn check_compose_keys(spec: &Spec) -> Result<Vec<String>> {
     ensure!(
         !manifest::has_os_version(&spec.compose_keys),
         "compose-keys: newer guests do not boot with requirements.os_version. Remove it"
     );
-    // Whether a pinned KMS is the right one shows only once its contract has been read.
+    // The real KMS's key is not known yet, so any pin passes here.
     let pin = spec
         .compose_keys
         .get("key_provider_id")
@@ -265,13 +273,13 @@ pub(super) fn validate(spec: &Spec) -> Result<Vec<String>> {
         .filter(|it| !it.is_empty());
     let mut kms = example_kms();
     kms.id = pin.unwrap_or(kms.id);
-    Ok(example(spec, &kms).context("compose-keys")?.warnings)
+    Ok(example(spec, &kms)?.warnings)
 }
 
-fn validate_settings(spec: &Spec) -> Result<Vec<String>> {
+fn validate_settings(spec: &Spec) -> Result<()> {
     let build = |spec: &Spec| example(spec, &example_kms()).map_err(|why| format!("{why:#}"));
     let why = match build(spec) {
-        Ok(release) => return Ok(release.warnings),
+        Ok(_) => return Ok(()),
         Err(why) => why,
     };
     // The owner has written none of these.

@@ -15,12 +15,12 @@ pub(super) struct Cost {
 }
 
 impl Cost {
-    pub(super) fn of(cluster: &Cluster<'_>, steps: &[Step], fee_wei: u128) -> Self {
+    pub(super) fn of(cluster: &Cluster<'_>, facts: &Facts, steps: &[Step], fee_wei: u128) -> Self {
         let spec = cluster.spec;
         let is_ours = |node| spec.nodes[node].owner.is_none_or(|it| it == cluster.owner);
-        let funded = steps
-            .iter()
-            .filter(|it| matches!(it, Step::Adopt(node) if is_ours(node)));
+        let funded = steps.iter().filter(
+            |it| matches!(it, Step::Adopt(node) if is_ours(node) && !facts.nodes[node].is_funded),
+        );
         let (deployments, calls): (Vec<_>, Vec<_>) =
             steps.iter().partition(|it| it.is_deployment());
         let gas_wei =

@@ -32,6 +32,7 @@ fn filled(kind: Kind) -> String {
 fn load(bytes: &[u8]) -> Result<(Spec, Release)> {
     let spec = file::parse(bytes)?;
     release::validate(&spec)?;
+    release::check_compose_keys(&spec)?;
     let kms = Kms {
         root: Address([1; 20]),
         key: None,
@@ -128,6 +129,10 @@ fn a_mistake_is_reported_with_its_line() {
         ("apps = []", "chain_id = 1"),
         ("apps = []", "memory = 4096"),
         ("host3", "host1"),
+        (
+            format!("{:064}", 2).as_str(),
+            "e3b0c44298fc1c149afbf4c8996fb92427ae41e4649b934ca495991b7852b855",
+        ),
         ("gateway2.example", "https://gateway2.example"),
         ("kv-quota = 64", "kv-quota = 'much'"),
         ("kv-quota = 64", "kv-qouta = 64"),
@@ -246,6 +251,7 @@ fn a_cluster_that_never_fitted_its_cvms_can_still_be_changed() {
     journal.served = Some(journal::Served {
         kms_id: String::new(),
         delay_s: 1,
+        tcb_grace_s: None,
         gateways: Default::default(),
     });
     preflight::check_sizes(&spec, &mut journal, small).unwrap();

@@ -7,7 +7,7 @@ use crate::owner::send::confirmed;
 use anyhow::{Context, Result, ensure};
 use std::time::Duration;
 use synod_chain::pinned::Pinned;
-use synod_chain::{in_ether, operator};
+use synod_chain::{ChainError, in_ether, operator};
 
 /// A node sees a new KMS root within 30 s, and then sends one transaction. The cluster is down meanwhile.
 const REFUND_TIMEOUT: Duration = Duration::from_secs(120);
@@ -52,7 +52,7 @@ impl Run<'_> {
         .await
     }
 
-    pub(super) async fn await_kms_for_all(&self) -> Result<()> {
+    pub(super) async fn await_kms_for_all(&mut self) -> Result<()> {
         for &node in self.cluster.spec.nodes.keys() {
             self.await_kms(node).await?;
         }
@@ -60,7 +60,7 @@ impl Run<'_> {
     }
 
     /// A KMS reads the finalized block, or with a light client the newest one.
-    pub(super) async fn await_kms(&self, node: u64) -> Result<()> {
+    pub(super) async fn await_kms(&mut self, node: u64) -> Result<()> {
         let (spec, release, ground) = (
             self.cluster.spec,
             self.cluster.release()?,
@@ -77,23 +77,30 @@ impl Run<'_> {
             device,
             self.tcb,
         );
-        let admits = async || {
-            let (newest, finalized) = (
+        let (kms, admitted_at) = (&self.cluster.kms, &mut self.admitted_at);
+        let mut admits = async || {
+            let (newest, refusal) = (
                 Pinned::newest(ground).await?,
-                Pinned::finalized(ground).await?,
+                format!("the KMS would refuse node {node}"),
             );
-            let refusal = format!("the KMS would refuse node {node}");
-            kms::admits(spec, &self.cluster.kms, &newest, &boot)
+            kms::admits(spec, kms, &newest, &boot)
                 .await
                 .context(refusal.clone())?;
+            let admitted_at = *admitted_at.get_or_insert(newest.block().number);
+            let finalized = Pinned::finalized(ground).await?;
             let lag_s = newest.block().time.saturating_sub(finalized.block().time);
-            kms::admits(spec, &self.cluster.kms, &finalized, &boot)
-                .await
-                .with_context(|| {
-                    format!(
-                        "{refusal} at the finalized block, which is {lag_s} s behind the newest"
-                    )
-                })
+            let block = format!("the finalized block, which is {lag_s} s behind the newest");
+            match kms::admits(spec, kms, &finalized, &boot).await {
+                // Most endpoints without an archive have pruned that state.
+                Err(why) if why.is::<ChainError>() => {
+                    ensure!(
+                        finalized.block().number >= admitted_at,
+                        "the KMS reads {block}"
+                    );
+                    Ok(())
+                }
+                answer => answer.with_context(|| format!("{refusal} at {block}")),
+            }
         };
         if let Err(why) = admits().await {
             crate::output::warn(&format!("waiting: {why:#}"));

@@ -36,11 +36,14 @@ pub(super) fn check(spec: &Spec, facts: &Facts, rotates: bool, is_rolling: bool)
             "node {node} has left, or an owner has ended its adoption. Change its `host`, or remove [node.{node}]. If \
              you still trust its CVM, pass --readopt {node}"
         );
-        let may_reboot = tcb_rule(spec, facts) == Tcb::Any && spec.admits_outdated_hosts();
+        // A shorter period may be over already.
+        let is_shorter = spec.tcb_grace_s.is_some() && spec.tcb_grace_s < facts.served_grace_s;
+        let may_reboot =
+            tcb_rule(spec, facts) == Tcb::Any && spec.admits_outdated_hosts() && !is_shorter;
         ensure!(
             it.is_current || !it.is_demoted || may_reboot,
             "the host of node {node} lacks Intel's updates, so the node would not return from its restart. Have the host \
-             updated and restart the CVM first, or set a period in `tcb-grace` (docs/tcb-updates.md)"
+             updated and restart the CVM first, or set a period in `tcb-grace` that is no shorter than the last (docs/tcb-updates.md)"
         );
     }
     if facts.has_data {

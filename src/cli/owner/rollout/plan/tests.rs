@@ -245,4 +245,6 @@ fn only_tcb_grace_changes_the_rule_of_an_existing_cluster() {
     assert!(refusal(&spec, &facts, Restarts::OneAtATime).contains("`tcb-grace`"));
     spec.tcb_grace_s = Some(9);
     assert!(rolling(&spec, &facts).contains(&Update(2)));
+    facts.served_grace_s = Some(10);
+    assert!(refusal(&spec, &facts, Restarts::OneAtATime).contains("`tcb-grace`"));
 }

@@ -36,7 +36,8 @@ impl Credentials {
                 let path = folder.path.join(FILE);
                 format!("{} is damaged. Restore it from a copy", path.display())
             })?,
-            // Release 0.3.0 wrote no such file, and has sent the CLI's credential to all its hosts.
+            None if journal.records_credentials => BTreeMap::new(),
+            // These hosts have seen the CLI's credential already.
             None => BTreeMap::from_iter(
                 journal
                     .cvms

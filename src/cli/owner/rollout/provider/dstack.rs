@@ -4,6 +4,7 @@ use super::cli::{COMPOSE_JSON, Cli, Image, POLL_INTERVAL, VARIABLES, Vm, retry};
 use crate::owner::rollout::{file::Spec, journal::Cvm};
 use anyhow::{Context, Result, ensure};
 use std::path::Path;
+use std::process::Command;
 use std::time::{Duration, Instant};
 use synod_wire::Address;
 
@@ -19,16 +20,35 @@ const FINAL_ERRORS: [&str; 7] = [
     "socket.gaierror",
     "SSLCertVerificationError",
     "ModuleNotFoundError",
-    "API call failed: {",
+    "API call failed: {'error':",
 ];
 
 pub(super) fn check_version(program: &Path) -> Result<()> {
     let source =
         std::fs::read(program).with_context(|| format!("cannot read {}", program.display()))?;
+    let source = String::from_utf8_lossy(&source);
     ensure!(
-        !String::from_utf8_lossy(&source).contains(FAULTY_SOURCE),
+        !source.contains(FAULTY_SOURCE),
         "this vmm-cli.py rejects the KMS's key at every order. Install the one of dstack's commit 05cd1196 or later"
     );
+    // Only an order needs these packages. A wrapper script hides the interpreter, so it is not checked.
+    let shebang = source.lines().next().and_then(|it| it.strip_prefix("#!"));
+    let mut words = shebang
+        .filter(|it| it.contains("python"))
+        .unwrap_or_default()
+        .split_whitespace();
+    if let Some(interpreter) = words.next() {
+        let import = ["-c", "import cryptography, eth_keys, eth_utils"];
+        let output = Command::new(interpreter)
+            .args(words)
+            .args(import)
+            .current_dir("/")
+            .output();
+        ensure!(
+            output.is_ok_and(|it| it.status.success()),
+            "vmm-cli.py cannot encrypt the nodes' secrets. Install the Python packages cryptography, eth-keys and eth-utils"
+        );
+    }
     Ok(())
 }
 
@@ -75,18 +95,20 @@ pub(super) fn create(cli: &Cli<'_>, spec: &Spec, cvm: &Cvm, app: Address) -> Res
 }
 
 pub(super) fn update(cli: &Cli<'_>, spec: &Spec, vm: &Vm) -> Result<()> {
-    // These two work on a running CVM. `update --compose` would reformat the file, and so change its hash.
+    // These two work on a running CVM, and show that the KMS answers.
+    // `update --compose` would reformat the file, and so change its hash.
     cli.run(&["update-app-compose", &vm.id, COMPOSE_JSON])?;
     cli.run(&[vec!["update", &vm.id], variables(spec)].concat())?;
-    let resized =
-        stop(cli, vm).and_then(|()| cli.run(&[vec!["update", &vm.id], machine(spec)].concat()));
+    // The variables go along again, because their encryption depends on the image.
+    let resize = [vec!["update", &vm.id], variables(spec), machine(spec)].concat();
+    let resized = stop(cli, vm).and_then(|()| cli.run(&resize));
     start(cli, vm)?;
     resized.map(drop)
 }
 
 pub(super) fn start(cli: &Cli<'_>, vm: &Vm) -> Result<()> {
     retry(|| cli.run(&["start", &vm.id]))
-        .with_context(|| format!("{} may be STOPPED", vm.name))
+        .with_context(|| format!("{} may be stopped, and the next run starts it", vm.name))
         .map(drop)
 }
 
@@ -122,4 +144,37 @@ fn stop(cli: &Cli<'_>, vm: &Vm) -> Result<()> {
         std::thread::sleep(POLL_INTERVAL);
     }
     Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_cli_without_its_packages_is_refused() {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        // Without site-packages, the import fails on every machine.
+        for (source, passes) in [
+            ("#!/usr/bin/env python3 -I -S\n", false),
+            ("#!/bin/sh\n", true),
+        ] {
+            std::fs::write(&file, source).unwrap();
+            assert_eq!(check_version(file.path()).is_ok(), passes, "{source}");
+        }
+    }
+
+    #[test]
+    fn only_a_final_error_allows_another_order() {
+        assert!(has_failed(
+            "Exception: API call failed: {'error': 'Invalid name'}"
+        ));
+        for uncertain in [
+            "",
+            "TimeoutError",
+            "API call failed: {'message': 'Gateway Timeout'}",
+            "API call failed: <html>",
+        ] {
+            assert!(!has_failed(uncertain), "{uncertain}");
+        }
+    }
 }

@@ -219,7 +219,8 @@ pub(super) fn start(cli: &Cli<'_>, vm: &Vm) -> Result<()> {
         );
         std::thread::sleep((began.elapsed() / 4).clamp(POLL_INTERVAL, 20 * POLL_INTERVAL));
     };
-    retry(attempt).with_context(|| format!("{} may be STOPPED", vm.name))
+    retry(attempt)
+        .with_context(|| format!("{} may be stopped, and the next run starts it", vm.name))
 }
 
 pub(super) fn delete(cli: &Cli<'_>, vm: &Vm) -> Result<()> {

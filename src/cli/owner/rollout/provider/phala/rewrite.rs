@@ -1,6 +1,6 @@
 //! Finds the text of `app-compose.json` as Phala rewrites it.
 //!
-//! Before a CVM runs a file, Phala names only its hash. So the text is rebuilt here, and counts only if it has that hash.
+//! Before a CVM runs a file, Phala names only its hash. The text is rebuilt here, and must have that hash.
 
 use super::api::{self, id};
 use crate::owner::rollout::file::Spec;
@@ -33,14 +33,14 @@ pub fn rewritten(cli: &Cli<'_>, spec: &Spec, draft: &Release) -> Result<Release>
     let (own, others): (Vec<_>, Vec<_>) = api::list(cli)?
         .into_iter()
         .partition(|it| it.belongs_to(draft.contract));
-    // During an upgrade, any of them may have the new file already.
-    let mut files = Vec::new();
-    for vm in own {
-        files.push((file(cli, &vm)?, vm));
-    }
-    files.sort_by_key(|(keys, _)| keys.get(DOCKER_FILE) != Some(&json!(draft.yaml)));
-    let (expected, hash) = match files.into_iter().next() {
-        Some((keys, vm)) => after_update(cli, spec, draft, keys, &vm)?,
+    // During an upgrade, any of them may have the new file already. A broken one may have none.
+    let mut files = Vec::from_iter(own.iter().map(|vm| file(cli, vm).map(|keys| (keys, vm))));
+    files.sort_by_key(|it| match it {
+        Ok((keys, _)) => u8::from(keys.get(DOCKER_FILE) != Some(&json!(draft.yaml))),
+        Err(_) => 2,
+    });
+    let (expected, hash) = match files.into_iter().next().transpose()? {
+        Some((keys, vm)) => after_update(cli, spec, draft, keys, vm)?,
         None => after_creation(cli, spec, draft)?,
     };
     let samples = others
@@ -53,10 +53,16 @@ pub fn rewritten(cli: &Cli<'_>, spec: &Spec, draft: &Release) -> Result<Release>
              for this command to learn from, or put Phala's values into `compose-keys`. {SEE}"
         )
     })?;
-    let has_no_script = manifest::init_scripts(&serde_json::from_str(&text)?).is_empty();
-    if has_no_script && spec.cleanup_script.is_none() {
+    let mut keys: Keys = serde_json::from_str(&text)?;
+    if manifest::init_scripts(&keys).is_empty() && spec.cleanup_script.is_none() {
         return Err(offer_cleanup(cli));
     }
+    keys.extend(spec.compose_keys.clone());
+    ensure!(
+        canonical(&keys) == text,
+        "Phala's file would not have the values of `compose-keys`, which also cannot change once a CVM exists. Remove \
+         the key that differs"
+    );
     draft
         .with_json(spec, text)
         .with_context(|| format!("the compose file that Phala would run fails the audit. {SEE}"))
@@ -89,13 +95,9 @@ fn after_update(
         }
     };
     let hash = hash.parse()?;
-    let unchanged = manifest::hash(&canonical(&keys)) == hash;
-    let before = canonical(&keys);
-    keys.extend(spec.compose_keys.clone());
-    ensure!(
-        !unchanged || canonical(&keys) == before,
-        "Phala's CLI cannot change `compose-keys` once a CVM exists. Undo the change"
-    );
+    if manifest::hash(&canonical(&keys)) != hash {
+        keys.extend(spec.compose_keys.clone());
+    }
     Ok((keys, hash))
 }
 
