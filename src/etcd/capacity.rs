@@ -5,6 +5,7 @@
 
 use crate::settings::{Retention, Settings};
 use crate::store::Stores;
+use futures_util::future::join_all;
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -16,8 +17,10 @@ use tokio::sync::Notify;
 use tokio::time::{Instant, sleep, timeout};
 
 const ANNOUNCE_INTERVAL: Duration = Duration::from_secs(1);
-/// A member's capacity outlasts a restart of its process, but a dead member does not limit the others for long.
-const ANNOUNCEMENT_LIFETIME: Duration = Duration::from_secs(30);
+/// A member's capacity outlasts a reboot of its CVM, or it could not load the state afterwards.
+const ANNOUNCEMENT_LIFETIME: Duration = Duration::from_secs(30 * 60);
+/// How often a large node tries to replace what it announced before its restart. Release 0.3.0 refuses every attempt.
+const FIRST_ANNOUNCEMENTS_MAX: u32 = 30;
 /// The leader admits up to this much before it reads the state again, so most writes avoid the lock that apply holds.
 const CREDIT_BYTES_MAX: u64 = 1 << 20;
 
@@ -77,20 +80,32 @@ impl Capacity {
             });
     }
 
-    /// Announces this node's capacity while the quotas exceed it, for ever. Every member gets it, so that a new leader
-    /// knows it already.
-    pub async fn run<F: Future>(&self, log: &Log, announce: impl Fn(Token, u64) -> F) {
+    /// Announces this node's capacity after its start, and for as long as the quotas exceed it. Every member gets it,
+    /// so that a new leader knows it already.
+    pub async fn run<F: Future<Output = Option<()>>>(
+        &self,
+        log: &Log,
+        announce: impl Fn(Token, u64) -> F,
+    ) {
+        let mut attempts_left = BTreeMap::new();
         loop {
-            lock(&self.announced).retain(|_, (_, at)| at.elapsed() < ANNOUNCEMENT_LIFETIME);
+            let status = log.status();
+            let mut peers = status.replicas();
+            peers.retain(|it| *it != self.own.member);
+            lock(&self.announced).retain(|member, (_, at)| {
+                peers.contains(member) && at.elapsed() < ANNOUNCEMENT_LIFETIME
+            });
+            attempts_left.retain(|member, _| peers.contains(member));
             *lock(&self.credit_bytes) = 0;
             self.wanted_bytes.store(0, Ordering::Relaxed);
-            if log.with_state(size_at_quotas) > self.own.bytes {
-                let peers = log
-                    .status()
-                    .replicas()
-                    .into_iter()
-                    .filter(|it| *it != self.own.member);
-                futures_util::future::join_all(peers.map(|to| announce(to, self.own.bytes))).await;
+            let is_small = log.with_state(size_at_quotas) > self.own.bytes;
+            peers.retain(|peer| {
+                is_small || status.engine_leader.is_some() && attempts_left.get(peer) != Some(&0)
+            });
+            let answers = join_all(peers.iter().map(|to| announce(*to, self.own.bytes))).await;
+            for (peer, answer) in peers.into_iter().zip(answers) {
+                let left = attempts_left.entry(peer).or_insert(FIRST_ANNOUNCEMENTS_MAX);
+                *left = answer.map_or(left.saturating_sub(1), |()| 0);
             }
             sleep(ANNOUNCE_INTERVAL).await;
         }

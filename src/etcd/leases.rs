@@ -71,7 +71,7 @@ impl Lessor {
             wanted: Notify::new(),
         });
         let weak = Arc::downgrade(&lessor);
-        lessor.log().on_message(Box::new(move |from, request| {
+        lessor.log().on_message_from(Box::new(move |from, request| {
             let lessor = weak.upgrade();
             Box::pin(async move { lessor?.serve(from, decode_exact(&request).ok()?).await })
         }));

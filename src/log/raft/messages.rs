@@ -7,14 +7,20 @@ use futures_util::future::BoxFuture;
 use std::time::Duration;
 use synod_wire::Token;
 
+type Answer = BoxFuture<'static, Option<Vec<u8>>>;
 /// Gets the authenticated sender and its request. Returns the response, or `None` to refuse the request.
-pub type Handler = Box<dyn Fn(Token, Vec<u8>) -> BoxFuture<'static, Option<Vec<u8>>> + Send + Sync>;
+pub type Handler = Box<dyn Fn(Token, Vec<u8>) -> Answer + Send + Sync>;
 
 #[doc(hidden)]
 impl Log {
     /// Sets the one handler of this log. It must not own the log, or that is never dropped.
-    pub fn on_message(&self, handler: Handler) {
+    pub fn on_message_from(&self, handler: Handler) {
         self.0.on_message.get_or_init(|| handler);
+    }
+
+    /// Like [`Self::on_message_from`], for a handler that does not need the sender.
+    pub fn on_message(&self, handler: Box<dyn Fn(Vec<u8>) -> Answer + Send + Sync>) {
+        self.on_message_from(Box::new(move |_, request| handler(request)));
     }
 
     /// Calls a member's handler. Both nodes must be in the same term.

@@ -1,4 +1,4 @@
-//! The leader keeps the state within the memory of the smallest live member.
+//! The leader keeps the state within the memory of the smallest member.
 
 use super::passes;
 use crate::client::{Client, Result};
@@ -174,7 +174,7 @@ fn a_put_that_keeps_its_value_costs_that_value() {
 }
 
 #[test]
-fn a_capacity_outlasts_the_leader_but_not_its_own_member() {
+fn a_capacity_outlasts_the_leader_and_a_reboot_until_its_member_has_more_memory() {
     passes(Config::local(), async |world| {
         let small = shrink_follower(world, CAPACITY_BYTES).await;
         let old = world.leader();
@@ -185,10 +185,21 @@ fn a_capacity_outlasts_the_leader_but_not_its_own_member() {
         world.until_ready().await;
         sleep_ms(5_000).await;
 
-        world.power_off(small);
+        let disk = world.power_off(small);
         world.write_through(old).await;
         assert!(is_refused(&Client::at(old).put("large", 40_000, 0).await));
-        sleep_ms(32_000).await;
+        sleep_ms(120_000).await;
+        assert!(is_refused(&Client::at(old).put("large", 40_000, 0).await));
+
+        world.config.capacity_bytes.borrow_mut().remove(&small);
+        world.start(small, disk);
+        let is_lifted = async || {
+            world
+                .replicas()
+                .iter()
+                .all(|it| it.etcd.metrics().capacity_bytes > CAPACITY_BYTES)
+        };
+        world.until("all know the new capacity", is_lifted).await;
         Client::at(old).put("large", 40_000, 0).await.unwrap();
     });
 }
