@@ -86,8 +86,12 @@ impl Quotas {
         Self::new(&options.kv, options.apps.is_some())
     }
 
+    pub(crate) fn total_bytes(self) -> u64 {
+        self.shared_bytes + self.apps_bytes.unwrap_or(0)
+    }
+
     fn state_bytes(self) -> u64 {
-        self.shared_bytes + self.apps_bytes.unwrap_or(0) + OTHER_STATE_BYTES
+        self.total_bytes() + OTHER_STATE_BYTES
     }
 
     /// The memory that a node needs for them.

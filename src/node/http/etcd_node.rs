@@ -4,7 +4,7 @@ use crate::config::{Config, KvOptions, advertised};
 use crate::http::backend::Backend;
 use crate::http::node::{NodeBackend, leader};
 use crate::observe::status::{SharedStatus, StatusSnapshot};
-use crate::sizing;
+use crate::sizing::{self, Quotas};
 use axum::body::Bytes;
 use futures_util::stream::BoxStream;
 use reqwest::Url;
@@ -20,7 +20,7 @@ struct EtcdNode(Weak<NodeBackend>);
 
 impl NodeBackend {
     /// Creates the node's etcd API, which is unavailable until [`Etcd::run`] gives it the log.
-    pub(crate) fn open_etcd(self: &Arc<Self>, options: &KvOptions) -> Etcd {
+    pub(crate) fn open_etcd(self: &Arc<Self>, options: &KvOptions, quotas: Quotas) -> Etcd {
         let mut settings = Settings::new(self.config.cluster(), self.config.token);
         (settings.quota_bytes, settings.retention) = (options.quota_bytes, options.retention);
         settings.app_quota_bytes = options.app_quota_bytes;
@@ -28,9 +28,8 @@ impl NodeBackend {
         // Streams have to outlast an ordinary election, which takes longer with slower heartbeats.
         let election = Duration::from_millis(2 * self.config.timing.fail_ms);
         settings.leader_timeout = settings.leader_timeout.max(election);
-        let quota_bytes = options.quota_bytes + options.all_apps_quota_bytes;
         let memory_bytes = sizing::memory_bytes();
-        settings.memory_bytes = sizing::client_bytes(memory_bytes, quota_bytes);
+        settings.memory_bytes = sizing::client_bytes(memory_bytes, quotas.total_bytes());
         settings.capacity_bytes = sizing::capacity_bytes(memory_bytes);
         let node = Arc::new(EtcdNode(Arc::downgrade(self)));
         self.etcd.get_or_init(|| Etcd::new(settings, node)).clone()

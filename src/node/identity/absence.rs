@@ -48,7 +48,7 @@ impl Absence {
         })
     }
 
-    /// Must precede the deactivation, because the power may fail as soon as that is sent.
+    /// Must precede the broadcast of the deactivation, because the power may fail as soon as that is sent.
     pub fn begin(&self, wallet: Address) {
         self.store(wallet, Stage::Leaving);
     }

@@ -54,6 +54,7 @@ impl Node {
         stop: watch::Receiver<bool>,
     ) -> Result<(Self, Listeners, mpsc::Receiver<Ask>), NodeError> {
         warn_of_little_memory(&options);
+        let quotas = Quotas::of(&options);
         let (mut config, rollback_tolerance) = (options.config, options.rollback_tolerance);
         let (commands, asks) = CommandQueue::new();
         let stop = either(stop, commands.quitting());
@@ -93,7 +94,7 @@ impl Node {
             status,
             metrics,
             commands,
-            etcd: backend.open_etcd(&options.kv),
+            etcd: backend.open_etcd(&options.kv, quotas),
             backend,
             cluster_ca: options.cluster_ca,
             apps: options.apps,

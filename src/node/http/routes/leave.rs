@@ -167,7 +167,6 @@ impl LeaveTask {
             && self.registration == Registration::Registered
             && !departure.is_deactivated()
         {
-            absence.begin(wallet);
             self.deactivate(log).await?;
             departure.set_deactivated();
         }
@@ -202,7 +201,10 @@ impl LeaveTask {
                 "the other nodes do not respond, so this node's latest uncommitted entries may be lost when it leaves"
             );
         }
-        let on_signed = |tx| self.record("deactivation", tx);
+        let on_signed = |tx| {
+            self.adoption.absence.begin(self.wallet.address());
+            self.record("deactivation", tx);
+        };
         let sent = transaction::deactivate(&self.chain, &self.wallet, self.token, &on_signed);
         let Err(why) = sent.await else {
             return Ok(());
