@@ -1,8 +1,8 @@
-# What surrounds the nodes of compose.yaml on a laptop. Nothing of it is ever measured or deployed.
+# The local chain and simulator for the nodes in compose.yaml. These images are never measured or deployed.
 ARG RUST_IMAGE=rust:1.95-slim-bookworm@sha256:d7482085ff5b415f84dba5647ae71606650bdef00db7aeb69f4b3d170c3e4082
 ARG NODE_IMAGE=node:22.22-bookworm-slim@sha256:e21fc383b50d5347dc7a9f1cae45b8f4e2f0d39f7ade28e4eef7d2934522b752
 
-# anvil, as contracts/package-lock.json pins it
+# anvil, at the version pinned in contracts/package-lock.json
 FROM --platform=linux/amd64 ${NODE_IMAGE} AS chain
 COPY contracts/package.json contracts/package-lock.json contracts/.npmrc /anvil/contracts/
 COPY contracts/tools/anvil /anvil/contracts/tools/anvil
@@ -13,7 +13,7 @@ VOLUME /state
 STOPSIGNAL SIGINT
 ENTRYPOINT ["anvil"]
 
-# simulator, contract and owners: `synod up --no-nodes`
+# Runs `synod up --no-nodes`, which provides the simulator, the contract and its owners.
 FROM --platform=linux/amd64 ${RUST_IMAGE} AS build
 WORKDIR /build
 COPY . .

@@ -1,11 +1,11 @@
-//! The ten development accounts that every Ethereum tool knows.
+//! The ten standard development accounts of Ethereum tools.
 //!
-//! THESE KEYS ARE PUBLIC. They come from the mnemonic "test test test test test test test test test
-//! test test junk"; whatever they hold on a real chain is taken within seconds.
+//! THESE KEYS ARE PUBLIC. They come from the mnemonic "test test test test test test test test test test test junk".
+//! Funds sent to them on a real chain are stolen within seconds.
 
 use alloy::primitives::{U256, hex};
 
-/// Private keys, in the order of derivation. Public knowledge, see above.
+/// The publicly known private keys, in derivation order.
 pub const DEV_KEYS: [[u8; 32]; 10] = [
     hex!("ac0974bec39a17e36ba4a6b4d238ff944bacb478cbed5efcae784d7bf4f2ff80"),
     hex!("59c6995e998f97a5a0044966f0945389dc9e86dae88c7a8412f4603b6b78690d"),
@@ -33,7 +33,7 @@ pub const DEV_ADDRESSES: [[u8; 20]; 10] = [
     hex!("a0ee7a142d267c1f36714e4a8f75612f20a79720"),
 ];
 
-/// What each of them holds in the first block: 10,000 ETH.
+/// Each account's balance at genesis: 10,000 ETH.
 pub(crate) const DEV_BALANCE: U256 = U256::from_limbs([0x19e0c9bab2400000, 0x21e, 0, 0]);
 
 #[cfg(test)]
@@ -42,7 +42,7 @@ mod tests {
     use alloy::signers::local::PrivateKeySigner;
 
     #[test]
-    fn every_development_key_belongs_to_the_address_beside_it() {
+    fn development_keys_match_their_addresses() {
         for (key, address) in DEV_KEYS.iter().zip(DEV_ADDRESSES) {
             let signer = PrivateKeySigner::from_slice(key).expect("a well-known key");
             assert_eq!(signer.address().into_array(), address);
@@ -50,7 +50,7 @@ mod tests {
     }
 
     #[test]
-    fn each_holds_ten_thousand_ether() {
+    fn development_balance_is_ten_thousand_ether() {
         assert_eq!(
             DEV_BALANCE,
             U256::from(10_000_u64) * U256::from(10_u64).pow(U256::from(18_u64))

@@ -1,4 +1,4 @@
-//! Questions to the EVM: what would this call answer, how much gas would it take. Nothing is kept.
+//! `eth_call` and `eth_estimateGas`, which run the EVM without changing state.
 
 use crate::evm::{self, Place};
 use crate::ledger::{Ledger, Refused};
@@ -6,11 +6,12 @@ use alloy::primitives::Bytes;
 use alloy::rpc::types::TransactionRequest;
 use revm::context::result::{ExecutionResult, Output};
 
-/// Where it has to be searched, an estimate may be this part above the least limit, as geth's may: whoever sends adds more, and each further bit is another run.
+/// The search stops within 1/64 of the minimum gas limit, much as geth's does. Senders add a margin anyway, and each
+/// further bit of precision costs another execution.
 const ESTIMATE_PART: u64 = 64;
 
 impl Ledger {
-    /// `eth_call`: run it at block `at` and forget it.
+    /// `eth_call`: executes the request at block `at` and discards its changes.
     pub fn call(&self, request: &TransactionRequest, at: u64) -> Result<Bytes, Refused> {
         let time = self.block(at).map_or(0, |block| block.time);
         let place = Place {
@@ -21,7 +22,7 @@ impl Ledger {
         outcome(self.ask(request, at, place, evm::gas_cap(request))?).map(|(output, _)| output)
     }
 
-    /// `eth_estimateGas`: a limit with which it succeeds in the next block, and hardly more than the least one.
+    /// `eth_estimateGas`: a gas limit, close to the minimum, with which the request succeeds in the next block.
     pub fn estimate(&self, request: &TransactionRequest, now: u64) -> Result<u64, Refused> {
         let head = self.head();
         let place = Place {
@@ -35,7 +36,7 @@ impl Ledger {
         if run(used).is_ok() {
             return Ok(used);
         }
-        // `used` is after refunds, and code may look at what is left: so search.
+        // `used` is net of refunds, and code can depend on the remaining gas, so a binary search is needed.
         let mut too_little = used;
         let guess = used + used / 32 + 2_300;
         if guess < enough && run(guess).is_ok() {

@@ -1,7 +1,7 @@
-//! A block: empty, or with exactly one transaction and its receipt.
+//! A block, which is empty or has exactly one transaction and its receipt.
 //!
-//! Headers have London's form. Two fields carry nothing, because nobody agrees on them here:
-//! the state root is zero and the beneficiary is zero. Hashes are real and chained.
+//! Headers have the London format, and their hashes are real and chained. The state root and the beneficiary are zero,
+//! because there is no consensus.
 
 use alloy::primitives::{Address, B256, Log};
 use alloy::rpc::types::{self as rpc, BlockTransactions};
@@ -10,16 +10,16 @@ use alloy_consensus::transaction::Recovered;
 use alloy_consensus::{EMPTY_OMMER_ROOT_HASH, EMPTY_ROOT_HASH, Header, Transaction as _};
 use alloy_consensus::{Eip658Value, Receipt, ReceiptEnvelope, TxEnvelope};
 
-/// Gas of one block.
+/// Gas limit of a block.
 pub const BLOCK_GAS_LIMIT: u64 = 30_000_000;
-/// Wei per gas; fixed, so that costs in tests are the same every time.
+/// Base fee in wei per gas. It is fixed so that costs in tests are reproducible.
 pub const BASE_FEE: u64 = 1_000_000_000;
 
-/// One block, small when it is empty (there may be one per second).
+/// A block. Empty blocks use little memory, because there can be one per second.
 pub struct Block {
-    /// Its place in the chain.
+    /// Block number.
     pub number: u64,
-    /// Hash of the block before.
+    /// Hash of the parent block.
     pub parent: B256,
     /// Hash of its header.
     pub hash: B256,
@@ -31,18 +31,18 @@ pub struct Block {
 
 /// A transaction that was executed.
 pub struct Mined {
-    /// What was sent, and by whom.
+    /// The transaction and its sender.
     pub tx: Recovered<TxEnvelope>,
-    /// What came of it.
+    /// Its receipt.
     pub receipt: ReceiptEnvelope<Log>,
     /// Gas it paid for.
     pub gas_used: u64,
-    /// The contract it made.
+    /// Address of the contract that it created, if any.
     pub created: Option<Address>,
 }
 
 impl Mined {
-    /// Put together what the EVM answered.
+    /// Builds the receipt from the execution result.
     pub fn new(
         tx: Recovered<TxEnvelope>,
         success: bool,
@@ -71,7 +71,7 @@ impl Mined {
 }
 
 impl Block {
-    /// Chain a new block to `parent`.
+    /// Creates a child of `parent` and computes its hash.
     pub fn new(number: u64, parent: B256, time: u64, mined: Option<Mined>) -> Self {
         let mut block = Self {
             number,
@@ -84,7 +84,7 @@ impl Block {
         block
     }
 
-    /// The header that the hash is taken of.
+    /// The header from which the block hash is computed.
     pub fn header(&self) -> Header {
         let mined = self.mined.as_deref();
         Header {
@@ -107,7 +107,7 @@ impl Block {
         }
     }
 
-    /// As `eth_getBlockBy…` shows it.
+    /// The block in the format of `eth_getBlockBy…`.
     pub fn shown(&self, full: bool) -> rpc::Block {
         let header = rpc::Header {
             hash: self.hash,
@@ -124,7 +124,7 @@ impl Block {
         rpc::Block::new(header, transactions)
     }
 
-    /// As `eth_getTransactionByHash` shows it.
+    /// The transaction in the format of `eth_getTransactionByHash`.
     pub fn transaction(&self, mined: &Mined) -> rpc::Transaction {
         rpc::Transaction {
             inner: mined.tx.clone(),
@@ -136,7 +136,7 @@ impl Block {
         }
     }
 
-    /// As `eth_getTransactionReceipt` shows it.
+    /// The receipt in the format of `eth_getTransactionReceipt`.
     pub fn receipt(&self, mined: &Mined) -> rpc::TransactionReceipt {
         let mut index = 0..;
         rpc::TransactionReceipt {
@@ -158,7 +158,7 @@ impl Block {
         }
     }
 
-    /// Its logs with their place in the chain.
+    /// The transaction's logs, with their block and index.
     pub fn logs<'a>(&'a self, mined: &'a Mined) -> impl Iterator<Item = rpc::Log> + 'a {
         (0..)
             .zip(mined.receipt.logs())

@@ -1,13 +1,12 @@
-//! The class door: how other machines reach this chain, and who may.
+//! Access control for clients on other machines.
 //!
-//! A request through the door carries the class's key as the first part of its path, `/class/<64 hex digits>`. What
-//! it protects against: people on the same network who are not of the class, and programs of another class that
-//! hit the wrong address. What it does not protect against: a sniffer, because the path travels in clear. The key
-//! is derived from the class code and opens nothing else; everything behind the door is a development chain, whose
-//! account keys are public anyway.
+//! A LAN request must carry a key at the start of its path, `/class/<64 hex digits>`. This keeps out other people on
+//! the network, and clients of another class that use the wrong address. It does not stop eavesdroppers, because the
+//! path is sent in clear text. The key is derived from the class code and grants access only to a development chain,
+//! whose account keys are public anyway.
 //!
-//! Rules: a key that is given must be right, also on loopback, where none is needed; the comparison takes the same
-//! time for every wrong key; whoever is turned away is told so before its body is read.
+//! Loopback requests need no key, but a wrong one is rejected there too. Keys are compared in constant time, and a
+//! request is rejected before its body is read.
 
 use alloy::primitives::hex;
 use alloy::signers::k256::elliptic_curve::subtle::ConstantTimeEq as _;
@@ -19,30 +18,30 @@ const HEX_LEN: usize = 64;
 /// JSON-RPC leaves -32000 to -32099 to servers.
 const CODE: i64 = -32_001;
 
-/// The path that opens the door of this key: `/class/<64 hex digits>`. As secret as the key.
+/// The URL path that carries this key: `/class/<64 hex digits>`. It is as secret as the key.
 pub fn door_path(key: &[u8; 32]) -> String {
     format!("{PREFIX}{}", hex::encode(key))
 }
 
-/// A key, and what is told to whoever has it. No `Debug`; the key is wiped on drop.
+/// The access key and the response to `GET /world`. It has no `Debug`, and the key is zeroized on drop.
 pub struct Door {
     key: Zeroizing<[u8; 32]>,
     world: String,
 }
 
-/// What a path says about its sender.
+/// The result of checking a request path for the key.
 #[derive(PartialEq, Eq)]
 pub enum Passage<'a> {
-    /// No key; the path as it came.
+    /// The path has no key. Holds the unchanged path.
     Keyless(&'a str),
-    /// A key, or half of one, of somebody else.
+    /// The key is wrong or malformed.
     Wrong,
-    /// The key, and the path behind it.
+    /// The key is correct. Holds the rest of the path.
     Open(&'a str),
 }
 
 impl Door {
-    /// Opened by `key`; `world` is the JSON text that `GET /world` answers.
+    /// Requires `key` for access. `world` is the JSON response to `GET /world`.
     pub fn new(key: [u8; 32], world: String) -> Self {
         Self {
             key: Zeroizing::new(key),
@@ -50,12 +49,12 @@ impl Door {
         }
     }
 
-    /// What is told.
+    /// The response to `GET /world`.
     pub(crate) fn world(&self) -> &str {
         &self.world
     }
 
-    /// Judge a path.
+    /// Checks the key in a request path.
     pub(crate) fn passage<'a>(&self, path: &'a str) -> Passage<'a> {
         let Some(behind) = path.strip_prefix(PREFIX) else {
             return Passage::Keyless(path);
@@ -63,7 +62,7 @@ impl Door {
         let end = behind.find('/').unwrap_or(behind.len());
         let (given, rest) = behind.split_at(end);
         let mut key = Zeroizing::new([0; 32]);
-        // 64 digits: `0x` before them would be a second way to write the same key
+        // Require exactly 64 digits, because the decoder would also accept the same key with a `0x` prefix.
         if given.len() != HEX_LEN || hex::decode_to_slice(given, &mut *key).is_err() {
             return Passage::Wrong;
         }
@@ -75,7 +74,7 @@ impl Door {
     }
 }
 
-/// The reason for a refusal as a JSON-RPC error, so that every client shows it.
+/// Formats a rejection as a JSON-RPC error, so that every client displays it.
 pub(crate) fn turned_away(cause: &str) -> String {
     let message = format!(
         "this development chain needs its class code, but {cause}; \
@@ -90,7 +89,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_the_whole_key_opens() {
+    fn only_the_exact_key_grants_access() {
         let door = Door::new([0xab; 32], String::new());
         let path = door_path(&[0xab; 32]);
         assert!(door.passage(&path) == Passage::Open(""));

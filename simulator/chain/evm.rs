@@ -1,7 +1,7 @@
-//! One transaction through the EVM. Nothing is committed here.
+//! Runs one transaction in the EVM without committing it.
 //!
-//! Two ways in: `execute` for what was sent (nonce, fee, balance and code of the sender are checked)
-//! and `ask` for `eth_call` and `eth_estimateGas` (no nonce, no fee; value must still be there).
+//! `execute` runs a submitted transaction and checks the sender's nonce, fee, balance and code. `ask` serves `eth_call`
+//! and `eth_estimateGas`. It skips the nonce and fee, but the sender's balance must still cover the value.
 
 use crate::block::{BASE_FEE, BLOCK_GAS_LIMIT};
 use crate::state::View;
@@ -18,10 +18,10 @@ use revm::primitives::eip7825::TX_GAS_LIMIT_CAP;
 use revm::{Context, DatabaseRef as _, ExecuteEvm as _, MainBuilder as _, MainContext as _};
 use std::convert::Infallible;
 
-/// What can be wrong before the first opcode runs.
+/// A validation error, raised before execution starts.
 pub type Invalid = EVMError<Infallible>;
 
-/// Where in the chain the code believes to run.
+/// The block context that the executing code sees.
 #[derive(Clone, Copy)]
 pub struct Place {
     /// CHAINID.
@@ -44,7 +44,7 @@ impl Place {
     }
 }
 
-/// Execute a signed transaction on top of `view`.
+/// Executes a signed transaction on top of `view`.
 pub fn execute(
     view: View<'_>,
     place: Place,
@@ -72,7 +72,7 @@ pub fn execute(
     )
 }
 
-/// Try out a request on top of `view`; fee fields are ignored, GASPRICE reads 0.
+/// Simulates a request on top of `view`. Fee fields are ignored, and GASPRICE reads 0.
 pub fn ask(
     view: View<'_>,
     place: Place,
@@ -103,7 +103,7 @@ pub fn ask(
     run(view, place, rules, env)
 }
 
-/// The most gas that a question may ask for.
+/// The gas limit for a simulated request: the requested gas, capped by the transaction and block limits.
 pub fn gas_cap(request: &TransactionRequest) -> u64 {
     request
         .gas

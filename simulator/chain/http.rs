@@ -1,7 +1,7 @@
-//! HTTP/1.1 around the chain: bounded bodies, connections, waiting requests and patience.
+//! The chain's HTTP/1.1 server, with limits on body size, connections, pending requests and time.
 //!
-//! The keys here are public and any page in a browser can reach a loopback port, so a request that
-//! names another host or comes from a page (`Origin`) is refused. Beyond loopback the class door decides.
+//! The account keys are public, and any web page can reach a loopback port. Requests with an `Origin` header are
+//! therefore rejected, as are loopback requests for another host name. LAN requests need the class key.
 
 use crate::door::{Door, Passage, turned_away};
 use crate::ledger::Ledger;
@@ -21,48 +21,48 @@ use tokio::sync::Semaphore;
 use tokio::task::{JoinSet, spawn_blocking};
 use tokio::time::timeout;
 
-/// Longest request body.
+/// Maximum size of a request body, in bytes.
 pub const BODY_LEN_MAX: usize = 1 << 20;
-/// Most connections at a time; the next one waits in the listener's queue.
+/// Limit on concurrent connections. Further ones wait in the listen backlog.
 const CONNECTIONS_MAX: usize = 256;
-/// Most requests that wait for the chain; more are told to come again.
+/// Limit on requests that wait for the chain. Further ones get status 503.
 const PENDING_MAX: usize = 128;
-/// Patience with a client that sends slowly.
+/// Timeout for reading a request body.
 const BODY_PATIENCE: Duration = Duration::from_secs(10);
 
-/// Longest answer of another chain.
+/// Maximum size of an upstream chain's response, in bytes.
 const ANSWER_LEN_MAX: usize = 16 << 20;
-/// Patience with another chain.
+/// Timeout for an upstream chain's response.
 const ANSWER_PATIENCE: Duration = Duration::from_secs(30);
 
-/// Who answers JSON-RPC.
+/// The backend that handles JSON-RPC.
 pub enum Behind {
-    /// Our own chain, one request at a time.
+    /// The built-in chain, which handles one request at a time.
     Own(Box<Mutex<Ledger>>),
     /// Another development chain on this machine.
     Another(SocketAddr),
 }
 
-/// What all connections share.
+/// State that all connections share.
 pub struct Shared {
-    /// Who answers.
+    /// The JSON-RPC backend.
     pub behind: Behind,
-    /// For other machines; none is open until somebody opens it.
+    /// Access control for other machines. Unset until `Running::open` is called.
     pub door: OnceLock<Door>,
     pending: Semaphore,
 }
 
-/// Whom a listener serves.
+/// The clients that a listener serves.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub enum Reach {
     /// Programs on this machine: no key is needed.
     Loopback,
-    /// Other machines, through the class door only.
+    /// Other machines, which must present the class key.
     Lan,
 }
 
 impl Shared {
-    /// Around a chain.
+    /// Creates the state for this backend.
     pub fn new(behind: Behind) -> Self {
         Self {
             behind,
@@ -72,7 +72,7 @@ impl Shared {
     }
 }
 
-/// Accept until aborted; the connections end with it.
+/// Accepts connections until the task is aborted, which also closes them.
 pub async fn accept(listener: TcpListener, shared: Arc<Shared>, reach: Reach) {
     let places = Arc::new(Semaphore::new(CONNECTIONS_MAX));
     let mut connections = JoinSet::new();
@@ -83,7 +83,7 @@ pub async fn accept(listener: TcpListener, shared: Arc<Shared>, reach: Reach) {
         let stream = match listener.accept().await {
             Ok((stream, _)) => stream,
             Err(error) => {
-                // Usually too many open files: let others finish first.
+                // The process is probably out of file descriptors. Wait for connections to close.
                 tracing::warn!("development chain: cannot accept a connection: {error}");
                 tokio::time::sleep(Duration::from_millis(50)).await;
                 continue;
@@ -131,18 +131,18 @@ async fn respond(
     }
 }
 
-/// Pages say where they are from. On loopback another host name means one too (a page's own name may lead here, by
-/// DNS rebinding); beyond loopback the machine has whatever name the class uses, and a page does not know the key.
+/// Detects requests from web pages. Browsers send `Origin`, and on loopback a foreign `Host` indicates DNS rebinding.
+/// On the LAN any host name is allowed, because the machine's name is unknown and a page does not have the key.
 fn is_from_a_page(request: &Request<Incoming>, reach: Reach) -> bool {
     let named = request.headers().get(HOST).is_some_and(is_loopback);
     request.headers().contains_key(ORIGIN) || (reach == Reach::Loopback && !named)
 }
 
-/// Where a request goes.
+/// The result of routing a request.
 enum Page {
-    /// JSON-RPC.
+    /// Pass the request to the JSON-RPC backend.
     Chain,
-    /// Answered already.
+    /// Send this response.
     Answer(Response<Full<Bytes>>),
 }
 
@@ -175,7 +175,7 @@ fn page(request: &Request<Incoming>, door: Option<&Door>, reach: Reach) -> Page 
     }
 }
 
-/// Turned away; the connection ends, because the body behind it is not read.
+/// A 401 response. It closes the connection, because the request body is left unread.
 fn closed(cause: &str) -> Response<Full<Bytes>> {
     let mut response = json(StatusCode::UNAUTHORIZED, turned_away(cause));
     response
@@ -229,7 +229,7 @@ async fn chain(request: Request<Incoming>, shared: Arc<Shared>) -> Response<Full
         };
     }
     let chain = Arc::clone(&shared);
-    // The EVM computes; the runtime's threads must not wait for it.
+    // EVM execution is CPU-bound and must not block the runtime's threads.
     let answer = spawn_blocking(move || {
         let Behind::Own(ledger) = &chain.behind else {
             return None;
@@ -253,7 +253,7 @@ async fn chain(request: Request<Incoming>, shared: Arc<Shared>) -> Response<Full
     }
 }
 
-/// One request, one connection: a chain that we stand before is for tests and classrooms.
+/// Forwards a request on a new connection. The proxy is only for tests and classrooms, so it has no connection pool.
 async fn pass_on(address: SocketAddr, body: Bytes) -> Result<String, String> {
     let words = |why: &dyn std::fmt::Display| why.to_string();
     let stream = TcpStream::connect(address).await.map_err(|e| words(&e))?;

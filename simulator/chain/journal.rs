@@ -1,10 +1,10 @@
-//! The journal: every block of the chain, appended in order, so that a restart brings the same
-//! chain back. A transaction is on the disk (fdatasync) before its sender hears of it.
+//! An append-only journal of all blocks, from which a restart rebuilds the chain. A transaction is synced to disk
+//! (fdatasync) before its sender gets a response.
 //!
-//! File: magic ‖ chain id ‖ time of block 0, then records. A record is
-//! `length u32 ‖ check of the length ‖ body ‖ check of the body`, a check being the first 4 bytes of
-//! Keccak-256; a body is `number u64 ‖ time u64 ‖ block hash ‖ raw transaction (none = empty block)`.
-//! Rule: a last record that was torn by a crash is cut; damage before it refuses the file.
+//! The file starts with magic ‖ chain id ‖ genesis time. Each record is
+//! `length u32 ‖ length checksum ‖ body ‖ body checksum`, where a checksum is the first 4 bytes of Keccak-256. A body
+//! is `number u64 ‖ time u64 ‖ block hash ‖ raw transaction`, without the transaction in an empty block. A torn last
+//! record is truncated. Corruption anywhere earlier makes opening fail.
 
 use alloy::primitives::{B256, keccak256};
 use std::fs::{File, OpenOptions, TryLockError};
@@ -15,80 +15,80 @@ const MAGIC: &[u8; 16] = b"synod-devchain-1";
 const HEAD_LEN: usize = MAGIC.len() + 16;
 const CHECK_LEN: usize = 4;
 const FIXED_LEN: usize = 8 + 8 + 32;
-/// Longest raw transaction, as in other nodes.
+/// Maximum size of a raw transaction in bytes, as in other Ethereum nodes.
 pub const RAW_LEN_MAX: usize = 128 * 1024;
-/// Longest journal that is read at the start.
+/// Maximum size of a journal that can be opened, in bytes.
 const FILE_LEN_MAX: u64 = 4 << 30;
 
-/// The file cannot be used. Nothing of it was changed.
+/// The journal cannot be used. The file is left unchanged.
 #[derive(Debug, thiserror::Error)]
 pub enum JournalError {
-    /// The file system said no.
+    /// A file system operation failed.
     #[error("journal {path}: {source}")]
     Io {
-        /// Which file.
+        /// The journal's path.
         path: PathBuf,
-        /// Why.
+        /// The I/O error.
         source: io::Error,
     },
-    /// Two chains on one file would destroy it.
+    /// Another chain has locked the file. Two writers would corrupt it.
     #[error(
         "journal {path}: in use by another development chain; stop that chain or use another file"
     )]
     InUse {
-        /// Which file.
+        /// The journal's path.
         path: PathBuf,
     },
-    /// Not one of ours.
+    /// The file is not a journal.
     #[error("journal {path}: not a development chain journal; use another file")]
     Foreign {
-        /// Which file.
+        /// The journal's path.
         path: PathBuf,
     },
-    /// Of another chain.
+    /// The journal has a different chain id.
     #[error("journal {path}: expected chain id {expected}, found {found}; use another file")]
     OtherChain {
-        /// Which file.
+        /// The journal's path.
         path: PathBuf,
-        /// Asked for.
+        /// The configured chain id.
         expected: u64,
-        /// In the file.
+        /// The chain id in the file.
         found: u64,
     },
-    /// Somebody wrote into it, or the disk forgot.
+    /// The file is corrupt.
     #[error(
         "journal {path}: damaged at byte {offset}: {what}; restore a backup, or start a new chain with another file"
     )]
     Damaged {
-        /// Which file.
+        /// The journal's path.
         path: PathBuf,
-        /// Where the record begins.
+        /// Byte offset of the corrupt record.
         offset: u64,
-        /// What does not fit.
+        /// What is wrong with the record.
         what: String,
     },
 }
 
-/// One block as it was written.
+/// The journal record of one block.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Record {
-    /// Its number.
+    /// Block number.
     pub number: u64,
-    /// Its time, unix seconds.
+    /// Block time, in Unix seconds.
     pub time: u64,
-    /// Its hash: the replay must arrive at the same.
+    /// Block hash, which the replay must reproduce.
     pub hash: B256,
-    /// EIP-2718 bytes; empty = a block without transaction.
+    /// The EIP-2718 transaction bytes. Empty if the block has no transaction.
     pub raw: Vec<u8>,
 }
 
-/// What the file held at the start.
+/// The contents of the journal when it was opened.
 pub struct Opened {
     /// Time of block 0.
     pub genesis_time: u64,
-    /// All blocks after it, each with the offset where it stands.
+    /// All later blocks, each with its byte offset in the file.
     pub records: Vec<(u64, Record)>,
-    /// Bytes of a torn last record that were cut.
+    /// Number of bytes truncated from a torn last record.
     pub cut_len: u64,
 }
 
@@ -101,7 +101,7 @@ pub struct Journal {
 }
 
 impl Journal {
-    /// Open or begin the journal. `now` becomes the time of block 0 of a new one.
+    /// Opens or creates the journal. A new journal uses `now` as its genesis time.
     pub fn open(path: &Path, chain_id: u64, now: u64) -> Result<(Self, Opened), JournalError> {
         let failed = |source| JournalError::Io {
             path: path.to_owned(),
@@ -129,7 +129,7 @@ impl Journal {
         let mut bounded = (&mut file).take(FILE_LEN_MAX);
         bounded.read_to_end(&mut bytes).map_err(failed)?;
         let head = head(chain_id, now);
-        // A crash while the head was written leaves a beginning of it.
+        // The file is new, or a crash left a partial header.
         if bytes.len() < HEAD_LEN && MAGIC.starts_with(&bytes[..bytes.len().min(MAGIC.len())]) {
             file.set_len(0)
                 .and_then(|()| file.seek(SeekFrom::Start(0)))
@@ -175,13 +175,13 @@ impl Journal {
         ))
     }
 
-    /// From now on every write fails, as on a full disk.
+    /// Makes every later write fail, as on a full disk.
     #[cfg(test)]
     pub fn break_for_test(&mut self) {
         self.file = File::open(&self.path).expect("the journal was just written");
     }
 
-    /// Append a block. One with a transaction is on the disk when this returns.
+    /// Appends a block. A block with a transaction is synced to disk before this returns.
     pub fn append(&mut self, record: &Record) -> Result<(), JournalError> {
         let failed = |source| JournalError::Io {
             path: self.path.clone(),
@@ -202,7 +202,7 @@ impl Journal {
             }
         });
         if let Err(source) = synced {
-            // What is on the disk is unknown now: no more promises until a restart has read it.
+            // The state on disk is now unknown, so reject writes until a restart has reread the file.
             self.broken = true;
             let _ = self.file.set_len(self.len);
             return Err(failed(source));
@@ -293,7 +293,7 @@ fn take(bytes: &[u8]) -> Taken<'_> {
         return Taken::Torn;
     };
     if check(len) != *len_check {
-        // A file that grew before its bytes arrived ends in zeros.
+        // A crash can extend a file before its data is written, which leaves zeros at the end.
         let zeros = bytes.iter().all(|byte| *byte == 0);
         return if zeros {
             Taken::Torn
@@ -377,7 +377,7 @@ mod tests {
     }
 
     #[test]
-    fn what_was_appended_is_read_again() {
+    fn appended_records_survive_reopening() {
         let folder = tempfile::tempdir().unwrap();
         let path = folder.path().join("journal");
         let records = written(&path);
@@ -385,7 +385,7 @@ mod tests {
     }
 
     #[test]
-    fn a_record_torn_at_any_byte_is_cut_and_the_ones_before_it_stay() {
+    fn torn_last_record_is_truncated_and_earlier_records_are_kept() {
         let folder = tempfile::tempdir().unwrap();
         let path = folder.path().join("journal");
         let records = written(&path);
@@ -406,7 +406,7 @@ mod tests {
     }
 
     #[test]
-    fn a_changed_bit_before_the_last_record_refuses_the_file() {
+    fn corruption_before_the_last_record_fails_to_open() {
         let folder = tempfile::tempdir().unwrap();
         let path = folder.path().join("journal");
         let records = written(&path);

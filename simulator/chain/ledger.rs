@@ -1,10 +1,8 @@
-//! The chain itself: blocks, state and journal moving together, one block per transaction.
+//! The chain's blocks, state and journal. There is no mempool: a transaction is mined in its own block or rejected.
 //!
-//! Time: the clients judge deadlines by the newest block, so that one must not be old. Upon a question
-//! about the newest block in a later second than its own, an empty block of now is appended first; at
-//! most one per second, none while nobody asks. Those blocks are in the journal like all others, so
-//! a restart never takes back a block that somebody saw. There is no pool: a transaction is mined now or
-//! refused now. Told the time, never asks for it.
+//! Clients check deadlines against the latest block, so its timestamp must be current. A request for that block first
+//! appends an empty one if the latest is from an earlier second. An idle chain therefore does not grow. Empty blocks
+//! are journaled too, so a restart never removes a block that a client has seen. Callers pass in the time.
 
 use crate::accounts::{DEV_ADDRESSES, DEV_BALANCE};
 use crate::block::{BLOCK_GAS_LIMIT, Block, Mined};
@@ -19,30 +17,30 @@ use revm::context::result::{InvalidTransaction, ResultAndState};
 use std::collections::HashMap;
 use std::path::Path;
 
-/// Longest chain, empty blocks included (about 100 bytes each): four months of one per second.
+/// Maximum chain length: about four months at one block per second. An empty block takes about 100 bytes.
 pub const BLOCKS_MAX: usize = 10_000_000;
 
-/// Why something was not done.
+/// Why a request failed.
 #[derive(Debug, thiserror::Error)]
 pub enum Refused {
     /// The transaction cannot be mined as it is.
     #[error("{0}")]
     Transaction(String),
-    /// The code ran and said no.
+    /// Execution reverted with this data.
     #[error("execution reverted")]
     Reverted(Bytes),
-    /// The code ran and broke.
+    /// Execution halted abnormally, for example by running out of gas.
     #[error("execution stopped: {0}")]
     Halted(String),
-    /// Past the undo list.
+    /// The block's state has been pruned.
     #[error("the state of block {found} was pruned; ask for block {oldest} or later")]
     TooOld {
-        /// Asked for.
+        /// The requested block.
         found: u64,
-        /// First that is there.
+        /// The oldest block whose state is available.
         oldest: u64,
     },
-    /// Not promised to be durable, so not done.
+    /// The block could not be written to the journal, so it was not mined.
     #[error("not mined: {0}")]
     Journal(#[from] JournalError),
     /// The chain has reached its limit.
@@ -62,7 +60,7 @@ pub struct Ledger {
 }
 
 impl Ledger {
-    /// A new chain, or the one in the journal.
+    /// Creates a new chain, or restores the one in the journal.
     pub fn open(chain_id: u64, journal: Option<&Path>, now: u64) -> Result<Self, JournalError> {
         let Some(path) = journal else {
             return Ok(Self::born(chain_id, now));
@@ -166,7 +164,7 @@ impl Ledger {
         block.mined.as_deref().map(|mined| (block, mined))
     }
 
-    /// The blocks from..=to that mined a transaction.
+    /// The blocks in `from..=to` that contain a transaction.
     pub fn mined_between(&self, from: u64, to: u64) -> impl Iterator<Item = (&Block, &Mined)> {
         let first = self.mined.partition_point(|number| *number < from);
         let inside = self
@@ -179,7 +177,7 @@ impl Ledger {
             .filter_map(|block| Some((block, block.mined.as_deref()?)))
     }
 
-    /// Upon a question about the newest block: see to it that it is of this second.
+    /// Mines an empty block at `now` if the latest block is older.
     pub fn refresh(&mut self, now: u64) -> Result<(), Refused> {
         if now > self.head().time {
             self.mine_empty(now)
@@ -188,7 +186,7 @@ impl Ledger {
         }
     }
 
-    /// The state as the block `at` left it.
+    /// The state after block `at`.
     pub fn view(&self, at: u64) -> Result<View<'_>, Refused> {
         let oldest = self.state.oldest();
         if at < oldest {
@@ -201,7 +199,7 @@ impl Ledger {
         })
     }
 
-    /// Mine a raw transaction, or say why not.
+    /// Mines a raw transaction and returns its hash.
     pub fn submit(&mut self, raw: &[u8], now: u64) -> Result<B256, Refused> {
         let tx = self.decode(raw)?;
         let parent = self.head();
@@ -264,7 +262,7 @@ impl Ledger {
         self.append(Block::new(parent.number + 1, parent.hash, time, None), &[])
     }
 
-    // The journal first: what cannot be kept has not happened.
+    // Write the journal first, so that a failed write leaves the chain unchanged.
     fn append(&mut self, block: Block, raw: &[u8]) -> Result<(), Refused> {
         assert!(
             block.number == self.blocks.len() as u64 && block.time >= self.head().time,
@@ -286,13 +284,13 @@ impl Ledger {
         Ok(())
     }
 
-    /// Stop writing and let go of the file.
+    /// Closes the journal and releases its lock.
     pub fn close(&mut self) {
         self.journal = None;
     }
 }
 
-// The opening words are those of other nodes: clients look for them.
+// The messages start as in other Ethereum nodes, because clients match on those prefixes.
 fn explain(invalid: &Invalid, tx: &Recovered<TxEnvelope>) -> String {
     let Invalid::Transaction(why) = invalid else {
         return format!("cannot be executed: {invalid}");
@@ -352,7 +350,7 @@ mod tests {
     }
 
     #[test]
-    fn a_block_that_cannot_be_written_has_not_happened() {
+    fn failed_journal_write_leaves_the_chain_unchanged() {
         let folder = tempfile::tempdir().unwrap();
         let path = folder.path().join("journal");
         let mut ledger = Ledger::open(31_337, Some(&path), 1_000).unwrap();

@@ -1,10 +1,11 @@
-//! Development chain: the real EVM (revm) behind JSON-RPC on a loopback port, and for a class on several
-//! machines on one named address of the network, behind a key (`door`).
+//! A development chain: revm behind JSON-RPC on a loopback port. For a class on several machines, it can also listen on
+//! one LAN address that requires a key (see `door`).
 //!
-//! REAL EVM, NO CONSENSUS. One process decides what the chain is, the ten funded keys are public, and a
-//! journal is its only memory. Good for development, classrooms and tests; never beside real money.
-//! One block per transaction; a question about the newest block makes an empty one when the newest is of
-//! an earlier second. No mining interval, no pool, no tracing, no subscriptions.
+//! The EVM is real, but there is NO CONSENSUS. One process controls the chain, the ten funded keys are public, and only
+//! a journal is persisted. Use it for development, classrooms and tests, never with real money.
+//!
+//! Each transaction gets its own block. A request for the latest block mines an empty one if the latest is from an
+//! earlier second. There is no mining interval, mempool, tracing or subscription support.
 
 mod accounts;
 mod ask;
@@ -34,56 +35,56 @@ use tokio::task::{JoinHandle, spawn_blocking};
 /// The chain id that development tools expect.
 pub const DEV_CHAIN_ID: u64 = 31_337;
 
-/// How to run it.
+/// Configuration of the chain.
 #[derive(Clone, Debug)]
 pub struct Settings {
-    /// Where to listen; a loopback address. Port 0 takes a free one.
+    /// The loopback address to listen on. Port 0 picks a free port.
     pub bind: SocketAddr,
-    /// Where the blocks are kept; none = gone with the process.
+    /// Path of the journal. With `None`, the chain exists only in memory.
     pub journal: Option<PathBuf>,
     /// CHAINID, usually [`DEV_CHAIN_ID`].
     pub chain_id: u64,
 }
 
-/// Why it does not run.
+/// Why the chain cannot be served.
 #[derive(Debug, thiserror::Error)]
 pub enum ServeError {
-    /// Everybody knows its keys.
+    /// The address is not a loopback address, which is unsafe because the account keys are public.
     #[error(
         "the development chain cannot use {found}: its keys are public, so it needs a loopback address; use 127.0.0.1"
     )]
     NotLoopback {
-        /// What was asked for.
+        /// The requested address.
         found: SocketAddr,
     },
-    /// Not one address, or one that every machine has.
+    /// The LAN address is unspecified, multicast or localhost.
     #[error(
         "cannot open the development chain to the LAN on {found}; give the address at which other machines reach this one"
     )]
     NotNamed {
-        /// What was asked for.
+        /// The requested address.
         found: SocketAddr,
     },
-    /// It has a door already.
+    /// `Running::open` has already been called.
     #[error("the LAN listener is already open; this is a bug, please report it")]
     OpenAlready,
-    /// Somebody else is there.
+    /// The address could not be bound, usually because the port is in use.
     #[error("cannot listen on {address}: {why}; stop the program that has port {port} or choose another port", port = address.port())]
     Listen {
-        /// What was asked for.
+        /// The requested address.
         address: SocketAddr,
-        /// Why.
+        /// The operating system's error.
         why: io::Error,
     },
-    /// The old chain cannot be brought back.
+    /// The journal could not be opened or replayed.
     #[error(transparent)]
     Journal(#[from] JournalError),
-    /// Our mistake.
+    /// Replaying the journal panicked.
     #[error("development chain: replaying the journal panicked; this is a bug, please report it")]
     Replay,
 }
 
-/// A running chain. Dropped, it stops at once; [`Running::stop`] also waits until the journal is free.
+/// A running chain. Dropping it stops it at once. [`Running::stop`] also waits until the journal is released.
 pub struct Running {
     address: SocketAddr,
     shared: Arc<Shared>,
@@ -91,7 +92,7 @@ pub struct Running {
     admitting: Option<JoinHandle<()>>,
 }
 
-/// Start the chain; it answers when this returns.
+/// Starts the chain. It accepts requests once this returns.
 pub async fn serve(settings: Settings) -> Result<Running, ServeError> {
     let Settings {
         bind,
@@ -120,8 +121,8 @@ pub async fn serve(settings: Settings) -> Result<Running, ServeError> {
     ))
 }
 
-/// Stand before another development chain on this machine, such as anvil: the same doors, its blocks. What it is and
-/// what it keeps is its own business.
+/// Starts a proxy with the same access control in front of another local development chain, such as anvil. That chain
+/// handles execution and persistence.
 pub async fn stand_before(chain: SocketAddr, bind: SocketAddr) -> Result<Running, ServeError> {
     for address in [chain, bind] {
         if !address.ip().is_loopback() {
@@ -157,13 +158,13 @@ impl Running {
         self.address
     }
 
-    /// From now on `GET /world` is answered on loopback, and on `lan`, if there is one, everything that carries the
-    /// door's key; see `door` for what that protects against. Once.
+    /// Starts serving `GET /world` on loopback. If `lan` is given, also listens there for requests that carry the key.
+    /// See `door` for the threat model. A second call fails.
     pub async fn open(&mut self, door: Door, lan: Option<SocketAddr>) -> Result<(), ServeError> {
         let listener = match lan {
             Some(bind) => {
                 let ip = bind.ip();
-                // 127.0.0.2 and its like are addresses of their own, for tests
+                // Other loopback addresses, such as 127.0.0.2, are allowed so that tests can simulate a LAN.
                 let everywhere =
                     ip == IpAddr::V4(Ipv4Addr::LOCALHOST) || ip == IpAddr::V6(Ipv6Addr::LOCALHOST);
                 if ip.is_unspecified() || ip.is_multicast() || everywhere {
@@ -185,7 +186,7 @@ impl Running {
         Ok(())
     }
 
-    /// End all connections, finish the block that is being made, let go of port and journal.
+    /// Closes all connections, finishes the block in progress, and releases the port and the journal.
     pub async fn stop(mut self) {
         self.accepting.abort();
         let _ = (&mut self.accepting).await;

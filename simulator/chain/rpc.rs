@@ -1,6 +1,6 @@
-//! JSON-RPC: eighteen methods of an Ethereum node, single or in batches. Values in, values out.
+//! A subset of the Ethereum JSON-RPC API, with batch support. It is independent of the transport.
 //!
-//! Unknown methods, missing and surplus parameters are refused by name; nothing is guessed.
+//! The error for an unknown method or a missing parameter names it.
 
 use crate::block::{BASE_FEE, BLOCK_GAS_LIMIT, Block};
 use crate::ledger::{Ledger, Refused};
@@ -12,14 +12,14 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 
-/// Most calls in one batch.
+/// Maximum number of calls in a batch.
 pub const BATCH_LEN_MAX: usize = 100;
-/// Most logs in one answer.
+/// Maximum number of logs in a response.
 pub const LOGS_LEN_MAX: usize = 10_000;
-/// Most blocks of one fee history.
+/// Maximum number of blocks in a fee history.
 const FEE_BLOCKS_MAX: u64 = 1_024;
 
-/// An error as JSON-RPC has it.
+/// A JSON-RPC error.
 struct Fault {
     code: i64,
     message: String,
@@ -58,7 +58,7 @@ impl From<Refused> for Fault {
     }
 }
 
-/// Answer one body: a call or a batch. None = only notifications, nothing to say.
+/// Handles a single call or a batch. Returns `None` if the body has only notifications, which get no response.
 pub fn answer(ledger: &mut Ledger, now: u64, body: &[u8]) -> Option<Value> {
     let calls = match serde_json::from_slice(body) {
         Ok(Value::Array(calls)) if calls.is_empty() => {
@@ -119,7 +119,7 @@ fn failed(id: &Value, fault: Fault) -> Value {
     json!({ "jsonrpc": "2.0", "id": id, "error": error })
 }
 
-#[allow(clippy::too_many_lines)] // the table of contents of this node
+#[allow(clippy::too_many_lines)] // one match arm per method
 fn perform(
     ledger: &mut Ledger,
     now: u64,
@@ -134,7 +134,7 @@ fn perform(
             ledger.refresh(now)?;
             shown(U64::from(ledger.head().number))
         }
-        // a development chain's own: an empty block so much later, as other clocks would see it
+        // A development-only method: mines an empty block that many seconds after the latest one.
         "evm_increaseTime" => {
             ledger.refresh(now)?;
             let time = ledger.head().time.saturating_add(params.at(0, "seconds")?);
@@ -254,7 +254,7 @@ fn tagged(ledger: &mut Ledger, now: u64, tag: BlockNumberOrTag) -> Result<u64, F
     match tag {
         BlockNumberOrTag::Number(number) => Ok(number),
         BlockNumberOrTag::Earliest => Ok(0),
-        // Nothing is ever taken back here, so every block is final at once.
+        // There are no reorgs, so every block is final at once.
         BlockNumberOrTag::Latest
         | BlockNumberOrTag::Pending
         | BlockNumberOrTag::Safe
@@ -344,7 +344,7 @@ fn fee_history(ledger: &mut Ledger, now: u64, params: &Params<'_>) -> Result<Val
         .min(newest + 1);
     let oldest = newest + 1 - count;
     let used = |block: &Block| block.mined.as_ref().map_or(0, |mined| mined.gas_used);
-    #[allow(clippy::cast_precision_loss)] // a ratio for people; gas is far below 2^52
+    #[allow(clippy::cast_precision_loss)] // gas is far below 2^52
     let ratio = |gas: u64| gas as f64 / BLOCK_GAS_LIMIT as f64;
     let blocks = (oldest..oldest + count).filter_map(|number| ledger.block(number));
     let gas_used_ratio: Vec<f64> = blocks.map(|block| ratio(used(block))).collect();

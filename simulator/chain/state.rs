@@ -1,7 +1,7 @@
-//! Accounts, slots and code, with an undo list that makes recent blocks readable.
+//! Accounts, storage slots and code, with an undo list for reading the state of recent blocks.
 //!
-//! Rule: a read at block N sees exactly what block N left, or it is refused; what is older than the
-//! undo list reaches is never guessed. There is no trie: state roots are not computed.
+//! A read at block N returns exactly the state after block N. Reads older than the undo list are rejected. There is no
+//! trie, so state roots are not computed.
 
 use crate::block::Block;
 use alloy::primitives::{Address, B256, KECCAK256_EMPTY, U256};
@@ -10,17 +10,17 @@ use revm::state::{AccountInfo, Bytecode, EvmState};
 use std::collections::{HashMap, VecDeque};
 use std::convert::Infallible;
 
-/// How many blocks with a transaction can be looked behind.
+/// Number of non-empty blocks that the undo list keeps.
 pub const UNDO_LEN_MAX: usize = 256;
 
-/// What one block found before it changed it.
+/// The values that one block overwrote.
 struct Undo {
     block: u64,
     accounts: HashMap<Address, Option<AccountInfo>>,
     slots: HashMap<(Address, U256), U256>,
 }
 
-/// The newest state and the way back.
+/// The latest state and its undo list.
 pub struct State {
     accounts: HashMap<Address, AccountInfo>,
     slots: HashMap<(Address, U256), U256>,
@@ -30,7 +30,7 @@ pub struct State {
 }
 
 impl State {
-    /// Accounts that hold `balance` at birth and nothing else.
+    /// The genesis state, in which each address holds `balance`.
     pub fn with_balances(addresses: impl Iterator<Item = Address>, balance: U256) -> Self {
         let born = |address| {
             (
@@ -56,7 +56,7 @@ impl State {
         self.oldest
     }
 
-    /// The account as block `at` left it.
+    /// The account after block `at`.
     pub fn account(&self, address: Address, at: u64) -> Option<AccountInfo> {
         let undone = self.after(at).find_map(|undo| undo.accounts.get(&address));
         undone
@@ -64,7 +64,7 @@ impl State {
             .unwrap_or_else(|| self.accounts.get(&address).cloned())
     }
 
-    /// The slot as block `at` left it.
+    /// The storage slot after block `at`.
     pub fn slot(&self, address: Address, key: U256, at: u64) -> U256 {
         let undone = self
             .after(at)
@@ -75,18 +75,18 @@ impl State {
             .unwrap_or_default()
     }
 
-    /// Code by its hash; code is never forgotten, so this needs no block.
+    /// Code by its hash. Code is never deleted, so no block number is needed.
     pub fn code(&self, hash: B256) -> Bytecode {
         self.codes.get(&hash).cloned().unwrap_or_default()
     }
 
-    // Oldest first: the first block after `at` that touched a value knows what it was at `at`.
+    // Oldest first, because the first block after `at` that changed a value recorded its value at `at`.
     fn after(&self, at: u64) -> impl Iterator<Item = &Undo> {
         let first = self.undo.partition_point(|undo| undo.block <= at);
         self.undo.range(first..)
     }
 
-    /// Upon a mined transaction: take over what it changed and remember what was there.
+    /// Applies a mined transaction's changes and records the previous values.
     pub fn commit(&mut self, block: u64, changes: EvmState) {
         let mut undo = Undo {
             block,
@@ -99,7 +99,7 @@ impl State {
             }
             undo.accounts
                 .insert(address, self.accounts.get(&address).cloned());
-            // Since Cancun only an account made in the same transaction is destroyed: it left no slots.
+            // Since Cancun, only an account created in this transaction can be destroyed, so it has no stored slots.
             if account.is_selfdestructed() || account.info.is_empty() {
                 self.accounts.remove(&address);
                 continue;
@@ -131,7 +131,7 @@ impl State {
 
 /// The state at one block, as the EVM reads it.
 pub struct View<'a> {
-    /// Where it is kept.
+    /// The underlying state.
     pub state: &'a State,
     /// For BLOCKHASH.
     pub blocks: &'a [Block],

@@ -1,8 +1,7 @@
-//! The certificate authority behind `GetTlsKey`: under a KMS its root CA and an app CA, without one a CA of the
-//! instance's own.
+//! The CA that signs `GetTlsKey` certificates: an app CA under the KMS's root CA, or a per-instance CA without a KMS.
 //!
-//! Rule: names, extensions and derivations are those of dstack, but for the organisation, which says SIMULATED; the
-//! same secrets give the same certificates, byte for byte. A CA that is given is taken as it is, once its key fits.
+//! Names, extensions and key derivation match dstack, except that the organisation is marked SIMULATED. The same
+//! secrets give byte-identical certificates. A user-supplied CA is used unchanged if its key matches its certificate.
 
 use crate::{
     keys,
@@ -14,47 +13,47 @@ use rcgen::{
     IsCa, Issuer, KeyUsagePurpose, PublicKeyData,
 };
 
-/// Organisation of the CAs that are made here.
+/// Organisation name of generated CAs.
 const ORGANISATION: &str = "Dstack (SIMULATED)";
 /// dstack's extension with the app id.
 const APP_ID: [u64; 9] = [1, 3, 6, 1, 4, 1, 62_397, 1, 3];
-/// dstack's extension that says what a certificate may be used for.
+/// dstack's extension for the certificate's usage.
 const USAGE: [u64; 9] = [1, 3, 6, 1, 4, 1, 62_397, 1, 4];
-/// Most certificates in a chain that is given.
+/// Maximum number of certificates in a user-supplied chain.
 const GIVEN_MAX: usize = 4;
-/// Longest PEM text that is read.
+/// Maximum length of a PEM input, in bytes.
 const PEM_MAX: usize = 64 * 1024;
-/// What every DER SubjectPublicKeyInfo of a P-256 key begins with; 65 bytes of the point follow.
+/// The fixed prefix of a P-256 key's DER SubjectPublicKeyInfo. The 65-byte point follows.
 const SPKI_HEAD: [u8; 26] = [
     0x30, 0x59, 0x30, 0x13, 0x06, 0x07, 0x2A, 0x86, 0x48, 0xCE, 0x3D, 0x02, 0x01, 0x06, 0x08, 0x2A,
     0x86, 0x48, 0xCE, 0x3D, 0x03, 0x01, 0x07, 0x03, 0x42, 0x00,
 ];
 const SPKI_LEN: usize = SPKI_HEAD.len() + 65;
 
-/// A certificate authority that was made elsewhere: it signs what `GetTlsKey` gives.
+/// A user-supplied certificate authority that signs the certificates of `GetTlsKey`.
 #[derive(Clone)]
 pub struct AppCa {
-    /// PEM; the CA's own certificate first, then whatever leads up to the root.
+    /// The PEM chain from the CA's own certificate up to the root.
     pub certificates: String,
-    /// Its P-256 key, PEM of PKCS#8.
+    /// The CA's P-256 key as PKCS#8 PEM.
     pub key: Zeroizing<String>,
 }
 
-/// Why there is no certificate authority.
+/// An error in loading or creating a certificate authority.
 #[derive(Debug, thiserror::Error)]
 pub enum AuthorityError {
-    /// The given key is none.
+    /// The supplied key is invalid.
     #[error("invalid app CA key: {0}; give a P-256 key as PKCS#8 PEM (BEGIN PRIVATE KEY)")]
     Key(String),
-    /// The given certificates are none.
+    /// The supplied certificates are invalid.
     #[error(
         "invalid app CA certificates: {0}; give 1 to {GIVEN_MAX} P-256 certificates as PEM, the CA's first"
     )]
     Certificate(String),
-    /// Key and certificate do not belong together.
+    /// The key does not match the first certificate.
     #[error("the app CA's key does not match its first certificate; give a matching pair")]
     Pair,
-    /// A certificate could not be written.
+    /// A certificate could not be created.
     #[error("cannot create the simulator's CA certificates: {0}")]
     Make(#[from] rcgen::Error),
 }
@@ -67,12 +66,12 @@ pub(crate) struct Authority {
 }
 
 impl Authority {
-    /// What a KMS sets up for an app: its root CA, and an app CA whose key follows from the root's and the app id.
+    /// Creates a KMS's root CA and an app CA. The app CA's key is derived from the root key and the app id.
     pub fn of_kms(seed: &[u8; 32], app_id: &[u8; 20]) -> Result<Self, AuthorityError> {
         let root_key = keys::p256_from_seed(seed, "kms-ca");
         let app_key = keys::derive(&root_key.to_bytes(), &[app_id, b"app-ca"]);
         let app_key = SigningKey::from_slice(&app_key)
-            .map_err(|_| AuthorityError::Key("not a valid P-256 scalar".to_owned()))?; // 1 of 2^32
+            .map_err(|_| AuthorityError::Key("not a valid P-256 scalar".to_owned()))?; // probability 2^-32
         let root_key = CertKey::new(root_key);
         let root_public = root_key.subject_public_key_info();
         let root = ca("Dstack KMS CA", 1);
@@ -90,7 +89,7 @@ impl Authority {
         })
     }
 
-    /// What a guest without a KMS makes for itself. The real one also has a quote in its certificate.
+    /// Creates the self-signed CA of a guest without a KMS. A real guest also embeds a quote in this certificate.
     pub fn of_instance(seed: &[u8; 32]) -> Result<Self, AuthorityError> {
         let key = CertKey::new(keys::p256_from_seed(seed, "app-ca"));
         let params = ca("App Root Cert", 1);
@@ -102,7 +101,7 @@ impl Authority {
         })
     }
 
-    /// A CA that was made elsewhere.
+    /// Loads a user-supplied CA.
     pub fn given(given: &AppCa) -> Result<Self, AuthorityError> {
         let key = SigningKey::from_pkcs8_pem(given.key.trim())
             .map_err(|error| AuthorityError::Key(error.to_string()))?;
@@ -128,7 +127,7 @@ impl Authority {
         })
     }
 
-    /// A certificate over a public key, and everything up to the root: PEM each, the leaf first.
+    /// Issues a certificate for `public`, and returns the PEM chain from that leaf up to the root.
     pub fn issue(
         &self,
         leaf: &CertificateParams,
@@ -160,7 +159,7 @@ fn ca(common_name: &str, level: u8) -> CertificateParams {
     params
         .distinguished_name
         .push(DnType::CommonName, common_name);
-    // fixed dates: the chain must not depend on the day on which a test runs
+    // Fixed dates keep the chain independent of the day on which a test runs.
     params.not_before = rcgen::date_time_ymd(1975, 1, 1);
     params.not_after = rcgen::date_time_ymd(2049, 1, 1);
     params.is_ca = IsCa::Ca(BasicConstraints::Constrained(level));
@@ -181,7 +180,7 @@ fn pem(certificate: &Certificate) -> String {
     certificate.pem().replace("\r\n", "\n")
 }
 
-/// The certificates in a PEM text, each a text of its own.
+/// Splits a PEM bundle into its certificates.
 fn split(text: &str) -> Result<Vec<String>, AuthorityError> {
     const BEGIN: &str = "-----BEGIN CERTIFICATE-----";
     const END: &str = "-----END CERTIFICATE-----";
@@ -206,7 +205,7 @@ fn split(text: &str) -> Result<Vec<String>, AuthorityError> {
     }
 }
 
-/// The one P-256 public key that a certificate holds.
+/// Extracts a certificate's P-256 public key. Fails unless there is exactly one.
 fn public_key(pem: &str) -> Result<Vec<u8>, AuthorityError> {
     let (_, der) = pem_rfc7468::decode_vec(pem.as_bytes())
         .map_err(|error| AuthorityError::Certificate(error.to_string()))?;
@@ -242,7 +241,7 @@ mod tests {
     }
 
     #[test]
-    fn a_kms_gives_three_certificates_that_follow_from_seed_and_app_id() {
+    fn kms_chain_is_derived_from_seed_and_app_id() {
         let chain = leaf(&Authority::of_kms(&[1; 32], &[2; 20]).unwrap());
         assert_eq!(chain.len(), 3);
         let texts = names(&chain);
@@ -257,7 +256,7 @@ mod tests {
     }
 
     #[test]
-    fn a_given_pair_signs_and_a_pair_that_does_not_fit_is_refused() {
+    fn supplied_ca_signs_and_invalid_ca_is_rejected() {
         let own = Authority::of_kms(&[1; 32], &[2; 20]).unwrap();
         let key = own
             .issuer

@@ -1,21 +1,20 @@
-//! What the simulator reads in an `app-compose.json`, and the texts for those who bring none.
+//! Parses `app-compose.json`, and provides a default one for development.
 //!
-//! Rule: fields that the simulator does not know are left alone, as in a guest; what it reads and cannot honour is
-//! refused.
+//! Unknown fields are ignored, as in a real guest. An unsupported value in a known field is an error.
 
 use crate::{error::WorldError, keys::KeyProvider};
 use serde::Deserialize;
 use serde_json::Value;
 use sha2::{Digest, Sha256};
 
-/// A compose text for those who bring none.
+/// The default compose file.
 pub const DEVELOPMENT_COMPOSE: &str = concat!(
     r#"{"manifest_version":2,"name":"synod-development","runner":"docker-compose","#,
     r#""docker_compose_file":"services: {}\n","key_provider":"kms","kms_enabled":true,"#,
     r#""no_instance_id":false,"public_tcbinfo":true}"#
 );
 
-/// Longest compose text that is accepted; the real limit is of this order.
+/// Maximum size of a compose file, in bytes. dstack's own limit is of the same order.
 const COMPOSE_MAX: usize = 256 * 1024;
 /// dstack 0.6 runs at most this many init scripts.
 const INIT_SCRIPTS_MAX: usize = 5;
@@ -24,7 +23,7 @@ const INIT_SCRIPTS_MAX: usize = 5;
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum StorageFs {
-    /// `ext4`, which a text that names none gets here.
+    /// `ext4`, the simulator's default.
     #[default]
     Ext4,
     /// `zfs`.
@@ -32,7 +31,7 @@ pub enum StorageFs {
 }
 
 impl StorageFs {
-    /// As the event `storage-fs` says it.
+    /// The name in the `storage-fs` event.
     pub fn name(self) -> &'static str {
         match self {
             Self::Ext4 => "ext4",
@@ -41,13 +40,13 @@ impl StorageFs {
     }
 }
 
-/// What is read in a compose text.
+/// The compose file fields that the simulator uses.
 #[derive(Debug, Deserialize)]
 pub struct Compose {
     /// Name of the app.
     #[serde(default)]
     pub name: String,
-    /// All instances appear with an empty instance id.
+    /// Whether every instance has an empty instance id.
     #[serde(default)]
     pub no_instance_id: bool,
     /// File system of the disk.
@@ -62,7 +61,7 @@ pub struct Compose {
 }
 
 impl Compose {
-    /// Reads a compose text.
+    /// Parses a compose file.
     pub fn parse(text: &str) -> Result<Self, WorldError> {
         if text.len() > COMPOSE_MAX {
             return Err(WorldError::Compose(format!(
@@ -82,7 +81,7 @@ impl Compose {
         serde_json::from_str(text).map_err(|error| WorldError::Compose(error.to_string()))
     }
 
-    /// The key provider that the text names; `None` if it names none at all.
+    /// The key provider that the file selects, if any.
     pub fn key_provider(&self) -> Option<KeyProvider> {
         match (self.kms_enabled, self.local_key_provider_enabled) {
             _ if self.key_provider.is_some() => self.key_provider,
@@ -136,7 +135,7 @@ impl Measured {
     }
 }
 
-/// The development text of an app with this key provider.
+/// The default compose file for this key provider.
 pub fn development(provider: KeyProvider) -> String {
     let name = match provider {
         KeyProvider::Kms => return DEVELOPMENT_COMPOSE.to_owned(),
@@ -155,7 +154,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn each_development_text_names_its_key_provider() {
+    fn default_compose_file_selects_the_key_provider() {
         for provider in [
             KeyProvider::Kms,
             KeyProvider::Local,
@@ -168,7 +167,7 @@ mod tests {
     }
 
     #[test]
-    fn a_text_without_a_key_provider_is_read_by_its_two_switches() {
+    fn key_provider_falls_back_to_the_enabled_flags() {
         for (text, provider) in [
             ("{}", None),
             (r#"{"kms_enabled":true}"#, Some(KeyProvider::Kms)),
@@ -186,7 +185,7 @@ mod tests {
     }
 
     #[test]
-    fn what_cannot_be_honoured_is_refused() {
+    fn invalid_compose_files_are_rejected() {
         for text in [
             "",
             "[]",

@@ -1,38 +1,38 @@
-//! Errors in the specification of a world.
+//! Errors from building a simulated world.
 
 use crate::{authority::AuthorityError, keys::KeyProvider};
 
-/// Why a world cannot be made.
+/// Why a world cannot be built.
 #[derive(Debug, thiserror::Error)]
 pub enum WorldError {
-    /// The compose text is no JSON object.
+    /// The compose file is invalid.
     #[error("invalid compose file: {0}; give the app-compose.json that you deploy")]
     Compose(String),
-    /// Compose text and world name different key providers.
+    /// The compose file and the specification select different key providers.
     #[error(
         "the key provider is {compose} in the compose file but {world} in the settings; change one of them"
     )]
     KeyProvider {
-        /// What the compose text names.
+        /// The provider in the compose file.
         compose: KeyProvider,
-        /// What the world has.
+        /// The provider in the specification.
         world: KeyProvider,
     },
-    /// No valid app root key (for derived ones about 1 of 2^128).
+    /// The app root key is invalid. For a derived key, the probability is about 2^-128.
     #[error("the app root key is not a valid secp256k1 key; use another key or seed")]
     AppRoot,
-    /// The KMS link cannot be one.
+    /// The KMS link is not a valid signature.
     #[error(
         "invalid KMS link in the app keys: {0}; give 65 bytes r, s, v with a low s and a v of 0 or 1"
     )]
     Link(String),
-    /// Only a KMS signs links.
+    /// A KMS link was supplied, but the key provider is not a KMS.
     #[error("the app keys have a KMS link, but the key provider is {0}; remove the link")]
     LinkWithoutKms(KeyProvider),
-    /// There is no CA for the TLS certificates.
+    /// The CA for TLS certificates could not be loaded or created.
     #[error(transparent)]
     Authority(#[from] AuthorityError),
-    /// A certificate could not be written.
+    /// A certificate could not be created.
     #[error("cannot create the simulator's certificates: {0}")]
     Pki(#[from] rcgen::Error),
 }

@@ -1,6 +1,6 @@
-//! The boot event log of a simulated guest and the four registers it replays to.
+//! The boot event log of a simulated guest, and its replay into the four RTMRs.
 //!
-//! Rule: registers are computed from the events, never the other way round, so log and quote cannot disagree.
+//! The registers are always computed from the events, so the log and the quote agree.
 
 use serde::Serialize;
 use sha2::{Digest, Sha256, Sha384};
@@ -9,30 +9,30 @@ use sha2::{Digest, Sha256, Sha384};
 pub const RUNTIME_EVENT: u32 = 0x0800_0001;
 const FIRMWARE_EVENT: u32 = 6;
 
-/// One line of the event log as the agent prints it.
+/// One event log entry, in the agent's JSON format.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct Event {
-    /// Register: 0 to 3.
+    /// RTMR index, 0 to 3.
     pub imr: u8,
-    /// `RUNTIME_EVENT`, or what the firmware says.
+    /// `RUNTIME_EVENT`, or a firmware event type.
     pub event_type: u32,
     /// 48 bytes in hex, or empty in a stripped log.
     pub digest: String,
-    /// Name.
+    /// Event name.
     pub event: String,
-    /// Bytes in hex.
+    /// Payload in hex.
     pub event_payload: String,
 }
 
-/// What RTMR3 of one instance says about it.
+/// The values that an instance measures into RTMR3 at boot.
 pub struct Boot<'a> {
-    /// The app.
+    /// The app id.
     pub app_id: &'a [u8; 20],
-    /// SHA-256 of the compose text.
+    /// SHA-256 of the compose file.
     pub compose_hash: &'a [u8; 32],
-    /// Empty if the compose text asks for no instance id.
+    /// Empty with `no_instance_id`.
     pub instance_id: &'a [u8],
-    /// SHA-256 of the simulated image's list of checksums; measured if a KMS has to judge it.
+    /// SHA-256 of the image's checksum file. It is measured only if a KMS has to verify it.
     pub os_image_hash: Option<&'a [u8; 32]>,
     /// JSON `{"name","id"}`.
     pub key_provider: &'a str,
@@ -90,8 +90,8 @@ pub fn stripped_0_6(log: &[Event]) -> Vec<Event> {
     log
 }
 
-/// The log as `GetQuote` of dstack 0.5 gives it: firmware events without payload, runtime events without digest.
-/// A verifier that trusts given digests must fail here as it would on hardware.
+/// The log as `GetQuote` of dstack 0.5 returns it: firmware events have no payload, and runtime events have no digest.
+/// A verifier that relies on the supplied digests fails here, as it would on hardware.
 pub fn stripped(log: &[Event]) -> Vec<Event> {
     log.iter()
         .cloned()
@@ -119,7 +119,7 @@ pub fn replay(log: &[Event], imr: u8) -> [u8; 48] {
         })
 }
 
-/// An event of register 3, measured as dstack does.
+/// An RTMR3 event, with its digest computed as in dstack.
 pub fn runtime(name: &str, payload: &[u8]) -> Event {
     let digest = Sha384::new()
         .chain_update(RUNTIME_EVENT.to_le_bytes())
@@ -158,7 +158,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_digest_of_system_ready_is_the_one_of_real_logs() {
+    fn system_ready_digest_matches_real_logs() {
         assert_eq!(
             runtime("system-ready", b"").digest,
             "1a76b2a80a0be71eae59f80945d876351a7a3fb8e9fd1ff1cede5734aa84ea11fd72b4edfbb6f04e5a85edd114c751bd"
@@ -166,7 +166,7 @@ mod tests {
     }
 
     #[test]
-    fn only_a_kms_has_the_image_measured_and_the_order_is_that_of_a_boot() {
+    fn events_are_in_boot_order_with_an_optional_image_hash() {
         let mut boot = Boot {
             app_id: &[1; 20],
             compose_hash: &[2; 32],

@@ -1,7 +1,7 @@
-//! One guest and one conversation with it, over whatever carries bytes.
+//! A simulated guest that serves HTTP connections over any byte stream.
 //!
-//! Rule: a client's faults end its connection and concern nobody else; an idle connection ends, and one whose client
-//! does not read what it asked for.
+//! A client's error closes only its own connection. Idle connections are closed, and so are those whose client stops
+//! reading responses.
 
 use crate::{
     host::Mrtd,
@@ -18,19 +18,19 @@ use k256::ecdsa::SigningKey;
 use std::{io, sync::Arc, time::Duration};
 use tokio::io::{AsyncRead, AsyncWrite};
 
-/// An idle connection is closed after this time, as the real agent does; so is one that takes no byte of an answer.
+/// Closes idle connections, as the real agent does. It also limits how long a write may make no progress.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(15);
 
-/// What a guest shows a verifier.
+/// The attestation evidence that a guest presents to a verifier.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct GuestEvidence {
-    /// Its quote.
+    /// The TDX quote.
     pub quote: Vec<u8>,
     /// JSON array of events.
     pub event_log: String,
-    /// JSON: what the host says about the virtual machine.
+    /// The host's description of the VM, as JSON.
     pub vm_config: String,
-    /// The compose text, to the byte.
+    /// The exact contents of the compose file.
     pub compose: String,
 }
 
@@ -39,8 +39,8 @@ pub struct GuestEvidence {
 pub struct Guest(Arc<Instance>);
 
 impl Guest {
-    /// Boots an instance of the world's app. The seed is what its disk keeps; without a key provider none is kept,
-    /// and each boot is a new instance.
+    /// Boots an instance of the world's app. The seed stands for the state on its disk. Without a key provider that
+    /// state is lost, so each boot is a new instance.
     pub fn boot(world: Arc<World>, seed: &[u8; 32], traits: Traits) -> Self {
         Self::boot_with_mrtd(world, seed, traits, Mrtd::default())
     }
@@ -50,12 +50,12 @@ impl Guest {
         Self(Arc::new(Instance::boot(world, seed, traits, mrtd)))
     }
 
-    /// `None` if the compose text asks for none.
+    /// The instance id, or `None` if the compose file sets `no_instance_id`.
     pub fn instance_id(&self) -> Option<[u8; 20]> {
         self.0.id
     }
 
-    /// What `GetQuote` answers, at once and without a socket: nothing of a driver's habits.
+    /// The evidence that `GetQuote` would return, without a socket and without injected delays or failures.
     pub fn evidence(&self, report_data: &[u8; 64]) -> GuestEvidence {
         GuestEvidence {
             quote: self.0.quote(report_data),
@@ -65,15 +65,15 @@ impl Guest {
         }
     }
 
-    /// What `GetKey` answers for a secp256k1 key: its public key, SEC1 compressed, and who vouches for it (app root over
-    /// the key under this purpose, KMS root over the app root; the second is empty without a KMS).
+    /// The SEC1 compressed public key and signature chain of the secp256k1 key that `GetKey` derives for `path`. The
+    /// app root signs the key and purpose. The KMS root signs the app root, and that link is empty without a KMS.
     pub fn key_chain(&self, path: &str, purpose: &str) -> Option<([u8; 33], [Vec<u8>; 2])> {
         let key = SigningKey::from_slice(&*self.0.key(path)).ok()?;
         let public = keys::compressed(&key);
         Some((public, self.0.signature_chain(purpose, &public)))
     }
 
-    /// Answers requests until the client is done, idle for too long, or dropped by a habit of this guest.
+    /// Serves requests until the client disconnects, the connection times out, or `drop_every` drops it.
     pub async fn converse(
         &self,
         io: impl AsyncRead + AsyncWrite + Unpin + Send + 'static,

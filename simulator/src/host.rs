@@ -85,7 +85,7 @@ impl FromStr for Mrtd {
     }
 }
 
-/// A text that names no [`HostVersion`] or [`Mrtd`].
+/// A string that is not a known [`HostVersion`] or [`Mrtd`].
 #[derive(Debug, thiserror::Error)]
 #[error("unknown {setting} {found:?}; use {supported}")]
 #[non_exhaustive]

@@ -1,7 +1,7 @@
-//! HTTP/1.1 as the guest agent speaks it: which request is a call, in which encoding, and how its answer goes back.
+//! The guest agent's HTTP/1.1 layer: routing, content negotiation and responses.
 //!
-//! Rule: routes, verbs, status codes, headers and the pages of the web framework are those that were recorded from a
-//! real agent. Version 0.5.11 has neither `/v0/` nor `/v1/`; they are served as dstack 0.6 serves them.
+//! Routes, verbs, status codes, headers and the web framework's error pages match recordings of a real agent. Version
+//! 0.5.11 has no `/v0/` or `/v1/`, so those follow dstack 0.6.
 
 use crate::{
     api::{self, Arguments, CallError, messages::Failure, query::percent_decode},
@@ -22,11 +22,11 @@ use tokio::sync::{Semaphore, SemaphorePermit};
 pub const BODY_MAX: usize = 10 * 1024 * 1024;
 /// A body must be complete within this time.
 const BODY_TIMEOUT: Duration = Duration::from_secs(30);
-/// A body that nobody reads is waited for this long.
+/// Maximum time spent discarding the body of an unroutable request.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(1);
-/// Bodies above this are large: what is made of one takes many times its length.
+/// Longer bodies count as large. Processing a body takes many times its length in memory.
 const BODY_SMALL_MAX: usize = 256 * 1024;
-/// Requests with large bodies at a time, in the whole process; more are not read on until one is answered.
+/// Limit on concurrent large bodies in the whole process. Reading of further ones pauses until one is answered.
 const LARGE_BODIES_MAX: usize = 2;
 static LARGE_BODIES: Semaphore = Semaphore::const_new(LARGE_BODIES_MAX);
 
@@ -55,7 +55,7 @@ enum Encoding {
     Protobuf,
 }
 
-/// Answers one request.
+/// Handles one request.
 pub async fn respond<B>(
     instance: &Instance,
     surface: Surface,
@@ -76,7 +76,7 @@ where
         Ok(routed) => routed,
         Err(status) => {
             let prefers_json = prefers_json(request.headers());
-            // a client that still writes when the page comes and the connection ends would see neither
+            // A client that is still writing when the connection closes would miss the error page.
             drain(request.into_body()).await;
             return page(status, prefers_json);
         }
@@ -90,7 +90,7 @@ where
     let typed = is_json(request.headers());
     let body = match read_body(request.into_body()).await {
         Ok(body) => body,
-        // a real agent looks at the content type only when it has the body
+        // A real agent checks the content type only after it has read the body.
         Err(error) => {
             return answered(
                 if flagged {
@@ -109,7 +109,7 @@ where
     answered(encoding, call(instance, service, &method, arguments).await)
 }
 
-/// The answer of the provisioning service that is beside the newer socket.
+/// Serves the PCS routes, which `tappd.sock` does not have.
 fn collateral<B>(
     instance: &Instance,
     surface: Surface,
@@ -138,7 +138,7 @@ async fn call(
     }
 }
 
-/// The method that a path names, or the status of the framework's page. Empty segments do not count, but for the last.
+/// Maps a path to a method, or to the status of an error page. Empty segments are ignored, except the last.
 fn route(surface: Surface, verb: &Method, path: &str) -> Result<(Service, String), StatusCode> {
     if !matches!(*verb, Method::GET | Method::POST | Method::HEAD) {
         return Err(StatusCode::NOT_FOUND);
@@ -166,7 +166,7 @@ fn route(surface: Surface, verb: &Method, path: &str) -> Result<(Service, String
     })
 }
 
-/// Whether the web framework takes the content type for JSON: one that it cannot read to the end is none.
+/// Whether the real agent's web framework treats the content type as JSON. Malformed parameters mean that it does not.
 fn is_json(headers: &HeaderMap) -> bool {
     let kind = text(headers.get(CONTENT_TYPE));
     let (kind, mut rest) = kind.split_at(kind.find(';').unwrap_or(kind.len()));
@@ -179,7 +179,7 @@ fn is_json(headers: &HeaderMap) -> bool {
     rest.is_empty() && kind.eq_ignore_ascii_case("application/json")
 }
 
-/// What follows `token=token` or `token="text"`, which blanks may surround.
+/// Skips `token=token` or `token="text"` and the whitespace around it.
 fn after_parameter(text: &str) -> Option<&str> {
     const BLANKS: [char; 2] = [' ', '\t'];
     let value = after_token(text.trim_start_matches(BLANKS))?.strip_prefix('=')?;
@@ -197,7 +197,7 @@ fn after_token(text: &str) -> Option<&str> {
     (!token.is_empty()).then_some(rest)
 }
 
-/// What follows the quotation mark that no backslash precedes.
+/// Returns the text after the first unescaped quotation mark.
 fn after_quote(text: &str) -> Option<&str> {
     let mut escaped = false;
     let end = text.bytes().position(|byte| {
@@ -208,7 +208,7 @@ fn after_quote(text: &str) -> Option<&str> {
     text.get(end + 1..)
 }
 
-/// Whether the first field `json` of a query is on.
+/// Whether the query's first `json` parameter is true.
 fn json_flag(query: &str) -> bool {
     query
         .split('&')
@@ -217,7 +217,7 @@ fn json_flag(query: &str) -> bool {
         .is_some_and(|(_, value)| matches!(value, "" | "1" | "true"))
 }
 
-/// Whether JSON is the first of those that the client likes best.
+/// Whether the first of the highest-weighted types in the `Accept` header is JSON.
 fn prefers_json(headers: &HeaderMap) -> bool {
     let mut best = (0.0, false);
     for range in text(headers.get(ACCEPT)).split(',') {
@@ -243,7 +243,7 @@ fn text(header: Option<&HeaderValue>) -> &str {
         .unwrap_or_default()
 }
 
-/// A whole body, with its place among the large ones if it is one.
+/// A request body. A large one holds a permit from `LARGE_BODIES`.
 #[derive(Default)]
 struct Received {
     bytes: Vec<u8>,
@@ -259,7 +259,7 @@ where
     let mut received = Received::default();
     while let Some(frame) = body.frame().await {
         let Ok(mut data) = frame?.into_data() else {
-            continue; // a trailer, of which no method knows
+            continue; // no method uses trailers
         };
         if received.place.is_none() && received.bytes.len() + data.remaining() > BODY_SMALL_MAX {
             let place = LARGE_BODIES.acquire().await;
@@ -271,7 +271,7 @@ where
     Ok(received)
 }
 
-/// Reads a body and forgets it, up to the limits of time and length.
+/// Reads and discards a body, within the time and size limits.
 async fn drain<B>(body: B)
 where
     B: Body,
@@ -281,7 +281,7 @@ where
         let mut body = pin!(Limited::new(body, BODY_MAX));
         while let Some(Ok(_)) = body.frame().await {}
     };
-    let _ = tokio::time::timeout(DRAIN_TIMEOUT, all).await; // the page comes in any case
+    let _ = tokio::time::timeout(DRAIN_TIMEOUT, all).await; // send the error page either way
 }
 
 async fn read_body<B>(body: B) -> Result<Received, String>
@@ -305,7 +305,7 @@ where
     }
 }
 
-/// An error and what it came from.
+/// Formats an error and its sources.
 fn chain(error: &dyn Error) -> String {
     match error.source() {
         Some(source) => format!("{error}: {}", chain(source)),
@@ -334,7 +334,7 @@ fn answered(encoding: Encoding, answer: Result<Vec<u8>, CallError>) -> Response<
     }
 }
 
-/// The pages of the real agent's web framework, which know nothing of the API.
+/// The generic error pages of Rocket, the real agent's web framework.
 fn page(status: StatusCode, prefers_json: bool) -> Response<Full<Bytes>> {
     let (code, reason) = (
         status.as_u16(),
@@ -398,7 +398,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_path_is_one_segment_or_one_below_v0_and_on_tappd_below_prpc() {
+    fn methods_are_routed_at_root_v0_and_prpc() {
         let dstack = |verb, path| route(Surface::Dstack, &verb, path);
         for path in [
             "/GetKey",
@@ -447,7 +447,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_escape_stays() {
+    fn invalid_percent_escapes_are_left_unchanged() {
         for (text, decoded) in [
             ("a%2Fb", "a/b"),
             ("%", "%"),
@@ -477,7 +477,7 @@ mod tests {
     }
 
     #[test]
-    fn json_is_preferred_where_it_weighs_most_and_comes_first() {
+    fn accept_header_selects_json_by_weight_then_order() {
         for (accept, json) in [
             ("application/json", true),
             ("text/html, application/json", false),

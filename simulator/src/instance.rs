@@ -1,4 +1,4 @@
-//! One booted guest: what its agent knows.
+//! The state of a booted guest's agent.
 
 use crate::{
     authority::Authority,
@@ -25,25 +25,25 @@ pub(crate) struct Instance {
     pub traits: Traits,
     pub id: Option<[u8; 20]>,
     pub log: Vec<Event>,
-    /// But for the report data, what every quote says.
+    /// The TD report of every quote, apart from the report data.
     pub measured: TdReport,
     pub os_image_hash: [u8; 32],
-    /// What `Info` shows; made when it is first asked for.
+    /// The certificate chain in `Info`, issued on first use.
     pub app_cert: OnceLock<String>,
     mrtd: Mrtd,
     app_root: SigningKey,
     app_link: Vec<u8>,
-    /// `None` if the world has one for all.
+    /// `None` if all instances share the world's CA.
     own_ca: Option<Authority>,
-    /// `None` if the world has one for all.
+    /// `None` if all instances share the world's processor.
     own_processor: Option<Hardware>,
-    /// How many quotes were begun. Whoever holds the lock has the driver for himself.
+    /// Number of quotes started. Holding the lock stands for exclusive use of the quote driver.
     quoting: Arc<Mutex<u64>>,
     requests: AtomicU64,
 }
 
 impl Instance {
-    /// Boots an instance of the app. Without a key provider nothing of it outlives the boot, so its seed is fresh.
+    /// Boots an instance of the app. Without a key provider no state survives a reboot, so the seed is random.
     pub fn boot(world: Arc<World>, disk_seed: &[u8; 32], traits: Traits, mrtd: Mrtd) -> Self {
         let mut instance_seed = Zeroizing::new(*disk_seed);
         if world.key_provider() == KeyProvider::None {
@@ -117,7 +117,8 @@ impl Instance {
         processor.quote(form, &report)
     }
 
-    /// The event log as JSON, in the form that the traits ask for. A fault that lies in a digest shows it.
+    /// The event log as JSON, in the form that the traits select. `OtherEventDigest` forces the full form, because
+    /// stripping would hide that fault.
     pub fn event_log(&self) -> String {
         let form = match self.world.fault {
             Some(Fault::OtherEventDigest) => EventLog::Full,
@@ -134,20 +135,20 @@ impl Instance {
         .expect("an event is numbers and texts")
     }
 
-    /// Waits for the one driver, takes the time that a quote takes, and says whether there is one: the error is the
-    /// text of the answer.
+    /// Waits for the quote driver, then for the configured quote time. Returns the response's error message if this
+    /// quote is set to fail.
     pub async fn turn(&self) -> Result<(), String> {
         let mut begun = self.quoting.clone().lock_owned().await;
         *begun += 1;
         let fails = every(self.traits.quote_fails_every, *begun);
         let time = self.traits.quote_time;
         if !time.is_zero() {
-            // in a task, because a client that goes away does not stop a driver
+            // A separate task holds the lock, because a real driver stays busy when the client disconnects.
             let driver = tokio::spawn(async move {
                 tokio::time::sleep(time).await;
                 drop(begun);
             });
-            let _ = driver.await; // it ends early only when the whole process does
+            let _ = driver.await; // fails only at shutdown
         }
         match fails {
             true => Err("Failed to get quote: QuoteFailure".to_owned()),
@@ -155,7 +156,7 @@ impl Instance {
         }
     }
 
-    /// Whether this request is one of those that are answered by a closed connection.
+    /// Counts a request, and returns whether to close the connection instead of responding.
     pub fn drops_request(&self) -> bool {
         every(
             self.traits.drop_every,
@@ -163,7 +164,7 @@ impl Instance {
         )
     }
 
-    /// Who signs the TLS certificates.
+    /// The CA that signs TLS certificates.
     pub fn app_ca(&self) -> &Authority {
         self.own_ca
             .as_ref()
@@ -171,7 +172,7 @@ impl Instance {
             .expect("boot makes a CA if the world has none")
     }
 
-    /// The 32 bytes of a path: secp256k1 scalar, ed25519 seed and P-256 scalar alike.
+    /// The secret for a path. It serves as secp256k1 scalar, ed25519 seed and P-256 scalar.
     pub fn key(&self, path: &str) -> Zeroizing<[u8; 32]> {
         Zeroizing::new(keys::derive(&self.app_root.to_bytes(), &[path.as_bytes()]))
     }
@@ -181,7 +182,7 @@ impl Instance {
         (&self.app_root, &self.app_link)
     }
 
-    /// Both links of a derived public key (its raw bytes) under a purpose; the second is empty without a KMS.
+    /// The two-link signature chain for a raw public key and a purpose. The second link is empty without a KMS.
     pub fn signature_chain(&self, purpose: &str, public: &[u8]) -> [Vec<u8>; 2] {
         [
             keys::link_derived(&self.app_root, purpose, public).to_vec(),
@@ -202,7 +203,7 @@ impl Instance {
             .into()
     }
 
-    /// JSON: what the host says about the virtual machine.
+    /// The host's description of the VM, as JSON.
     pub fn vm_config(&self) -> String {
         if self.world.host_version() == HostVersion::V0_6 {
             return image::vm_config(&self.os_image_hash, self.mrtd);
@@ -217,12 +218,12 @@ impl Instance {
     }
 }
 
-/// Whether the `count`-th is one of every n; 0 means none.
+/// Whether `count` is a multiple of `n`. Always false if `n` is 0.
 fn every(n: u32, count: u64) -> bool {
     n != 0 && count.is_multiple_of(u64::from(n))
 }
 
-/// The root key of the app as this instance got it, and the KMS link.
+/// This instance's app root key and KMS link.
 fn app_keys(world: &World, instance_seed: &[u8; 32]) -> (SigningKey, Vec<u8>) {
     if let Some((root, link)) = world.app_keys() {
         return (root.clone(), link.to_vec());
@@ -236,7 +237,7 @@ fn app_keys(world: &World, instance_seed: &[u8; 32]) -> (SigningKey, Vec<u8>) {
 }
 
 impl AppKeys {
-    /// The root as a key; `None` if it is no scalar of the curve.
+    /// The root as a signing key, or `None` if it is not a valid secp256k1 scalar.
     pub(crate) fn signing_key(&self) -> Option<SigningKey> {
         SigningKey::from_slice(&*self.root).ok()
     }
@@ -256,7 +257,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_quote_that_nobody_waits_for_any_more_keeps_its_turn() {
+    async fn cancelled_quote_keeps_the_driver_busy() {
         let instance = boot(Traits {
             quote_time: TIME,
             ..Traits::default()

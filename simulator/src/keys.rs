@@ -1,7 +1,7 @@
 //! Key derivation and the signature chain of the guest agent: KMS root → app root key → derived key.
 //!
-//! Rule: byte for byte what the real agent makes (HKDF-SHA256 with salt `RATLS`, recoverable low-s signatures over
-//! Keccak-256, RFC 6979 nonces); the recorded pairs of a real agent are the test.
+//! The output matches a real agent byte for byte: HKDF-SHA256 with salt `RATLS`, and recoverable low-s signatures over
+//! Keccak-256 with RFC 6979 nonces. The tests compare it with recordings of an agent.
 
 use hkdf::Hkdf;
 use k256::ecdsa::{RecoveryId, Signature, SigningKey, VerifyingKey};
@@ -10,10 +10,10 @@ use sha2::{Digest as _, Sha256};
 use sha3::Keccak256;
 
 const SALT: &[u8] = b"RATLS";
-/// What a KMS root puts before an app id and an app root key when it vouches for them.
+/// Prefix of the message in which a KMS root signs an app id and an app root key.
 const LINK_APP: &[u8] = b"dstack-kms-issued:";
 
-/// 32 bytes that depend on the seed and on what they are for, and on nothing else.
+/// Derives 32 bytes from a seed, a label and a counter.
 pub fn from_seed(seed: &[u8; 32], label: &str, counter: u32) -> [u8; 32] {
     Sha256::new()
         .chain_update(b"dstack-simulator/v1\0")
@@ -26,7 +26,7 @@ pub fn from_seed(seed: &[u8; 32], label: &str, counter: u32) -> [u8; 32] {
         .into()
 }
 
-/// The id of this seed's processor.
+/// Derives a processor's PPID from a seed.
 pub fn ppid(seed: &[u8; 32]) -> [u8; 16] {
     let bytes = from_seed(seed, "ppid", 0);
     std::array::from_fn(|index| bytes[index])
@@ -57,12 +57,12 @@ pub fn derive(ikm: &[u8], info: &[&[u8]]) -> [u8; 32] {
     okm
 }
 
-/// The app root key: what the KMS hands to an allowed app.
+/// Derives the app root key that the KMS gives to an authorized app.
 pub fn app_root(kms_root: &SigningKey, app_id: &[u8; 20]) -> Option<SigningKey> {
     SigningKey::from_slice(&derive(&kms_root.to_bytes(), &[app_id, b"app-key"])).ok()
 }
 
-/// First link: the app root key vouches for a derived public key and a purpose.
+/// First link: the app root key signs a purpose and a derived public key.
 pub fn link_derived(app_root: &SigningKey, purpose: &str, public: &[u8]) -> [u8; 65] {
     sign(
         app_root,
@@ -111,16 +111,16 @@ fn length_prefixed(parts: &[&[u8]]) -> Vec<u8> {
     encoded
 }
 
-/// Second link: the KMS root vouches for the app root key of an app id.
+/// Second link: the KMS root signs an app id and its app root key.
 pub fn link_app(kms_root: &SigningKey, app_id: &[u8; 20], app_root: &SigningKey) -> [u8; 65] {
     sign(kms_root, &[LINK_APP, app_id, &compressed(app_root)])
 }
 
-/// A second link that was made elsewhere.
+/// A user-supplied second link.
 pub struct Link<'a>(pub &'a [u8]);
 
 impl Link<'_> {
-    /// Who vouches with it for the app root key of an app id; the error says what was found instead of a link.
+    /// Recovers the key that signed this app id and app root key. The error says why the link is malformed.
     pub fn signer(&self, app_id: &[u8; 20], app_root: &SigningKey) -> Result<VerifyingKey, String> {
         let (rs, v) = match self.0.split_at_checked(64) {
             Some((rs, [v @ (0 | 1)])) => (rs, *v),
@@ -182,18 +182,18 @@ pub(crate) fn keccak(parts: &[&[u8]]) -> [u8; 32] {
         .into()
 }
 
-/// Who keeps the keys of the app.
+/// The source of the app's keys.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, serde::Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum KeyProvider {
-    /// A KMS: one app root key for all instances, vouched for by the KMS root.
+    /// A KMS: all instances share one app root key, signed by the KMS root.
     #[default]
     Kms,
-    /// An enclave beside the guest: a root key per instance, no KMS link.
+    /// An enclave on the guest's host: a root key per instance, no KMS link.
     Local,
     /// The machine's TPM: a root key per instance, no KMS link.
     Tpm,
-    /// Nobody: a fresh root key at each boot, no KMS link.
+    /// No provider: a fresh root key at each boot, no KMS link.
     None,
 }
 
@@ -212,7 +212,7 @@ impl std::fmt::Display for KeyProvider {
 mod tests {
     use super::*;
 
-    // a public fixture of the official simulator, recorded (specification, "key derivation")
+    // The app root key in the official simulator's public fixture.
     const APP_ROOT: &str = "d6e88992cdeeee35fe70b5db61ab66cdb191fb9b6ec9313757ef162dd7214d5d";
 
     #[test]
@@ -236,7 +236,7 @@ mod tests {
 
     #[test]
     fn the_app_root_key_and_its_link_follow_the_formulas_of_the_kms() {
-        // worked out from the formulas with other code and a made-up root; not recorded
+        // The expected values come from an independent implementation with a made-up root, not from a recording.
         let root = SigningKey::from_slice(&[0x11; 32]).unwrap();
         let app = app_root(&root, &[0x22; 20]).unwrap();
         assert_eq!(
@@ -250,7 +250,7 @@ mod tests {
     }
 
     #[test]
-    fn labels_keep_keys_apart() {
+    fn derived_bytes_depend_on_seed_label_and_counter() {
         assert_ne!(from_seed(&[7; 32], "a", 0), from_seed(&[7; 32], "b", 0));
         assert_ne!(from_seed(&[7; 32], "a", 0), from_seed(&[8; 32], "a", 0));
         assert_ne!(from_seed(&[7; 32], "a", 0), from_seed(&[7; 32], "a", 1));

@@ -1,12 +1,12 @@
-//! A dstack guest agent for machines without TDX: the same sockets, the same wire, consistent with itself.
+//! A dstack guest agent for machines without TDX, with the real agent's sockets and wire format.
 //!
-//! Rule: everything it says fits together (the compose hash is the hash of the compose text, the key chain ends at
-//! the KMS root it prints, the event log replays to RTMR3 of the quote), and nothing it says can be taken for
-//! hardware: quotes are signed under its own root, which is named NOT INTEL, and every `app_name` ends in SIMULATED.
+//! Its evidence is consistent: the compose hash matches the compose file, key chains end at the printed KMS root, and
+//! the event log replays to the quote's RTMR3. It cannot be mistaken for hardware: quotes are signed under its own
+//! root, named NOT INTEL, and every `app_name` is marked SIMULATED.
 //!
-//! It is never kinder than the world: event logs come stripped, and [`Traits`] has the habits of real agents that a
-//! client must survive. Beside the agent it serves the collateral of its root, so a verifier can go all the way, and with
-//! a [`hardware::Fault`] it does one thing wrong and signs it correctly.
+//! Event logs are stripped as on hardware, and [`Traits`] adds the delays and failures that clients must tolerate. The
+//! simulator also serves collateral, so a verifier can run every check. A [`hardware::Fault`] puts one correctly signed
+//! defect into the evidence.
 
 mod api;
 mod authority;
@@ -50,7 +50,7 @@ pub use world::World;
 /// What `Version` returns by default. See [`HostVersion::agent_version`] for other hosts.
 pub const AGENT_VERSION: &str = "0.5.11";
 
-/// A seed for the n-th instance of a world, so that one seed is enough to describe a whole simulated fleet.
+/// Derives the seed of the n-th instance from the world's seed, so that one seed describes a whole cluster.
 pub fn instance_seed(world_seed: &[u8; 32], number: u32) -> [u8; 32] {
     keys::from_seed(world_seed, "instance", number)
 }

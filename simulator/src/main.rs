@@ -1,8 +1,7 @@
-//! `dstack-simulator`: serves guest agents on Unix sockets until it gets a signal.
+//! `dstack-simulator`: serves guest agents on Unix sockets until a signal stops it, then removes the sockets.
 //!
-//! Once everything listens it prints what a contract must be configured with (KMS root, app id), what a verifier must
-//! be told (compose hash, root of the quotes) and where each instance listens. Rule: nobody has to read that; a closed
-//! output ends nothing, a signal ends everything and removes the sockets.
+//! Once it is listening, it prints the values for the contract (KMS root, app id), the values for a verifier (compose
+//! hash, quote root) and each instance's address. It keeps running if its output is closed.
 
 mod options;
 mod settings;
@@ -43,7 +42,7 @@ async fn main() -> anyhow::Result<()> {
     }
     let traits = plan.instances.first().map(|first| first.traits.clone());
 
-    let mut end = End::listen()?; // before the sockets exist, so that a signal can no longer leave them behind
+    let mut end = End::listen()?; // before the sockets exist, so that a signal cannot leave them behind
     if let Some(dir) = &plan.dir {
         make(dir)?;
     }
@@ -58,7 +57,7 @@ async fn main() -> anyhow::Result<()> {
     }
     let told = told(&world, &traits.unwrap_or_default(), &running, &processors);
     let mut stdout = std::io::stdout();
-    let _ = stdout // whoever does not read it can still use the sockets
+    let _ = stdout // the sockets still work if stdout is closed
         .write_all(told.as_bytes())
         .and_then(|()| stdout.flush());
 
@@ -67,11 +66,11 @@ async fn main() -> anyhow::Result<()> {
     Ok(())
 }
 
-/// The signals that end it.
+/// The signals that stop the process.
 struct End {
     interrupt: Signal,
     terminate: Signal,
-    /// `None` if whoever started it ignores hangups, as `nohup` does.
+    /// `None` if the process was started with SIGHUP ignored, as under `nohup`.
     hangup: Option<Signal>,
 }
 
@@ -102,7 +101,7 @@ impl End {
     }
 }
 
-/// The lowest bit of the signals that were inherited as ignored.
+/// Whether SIGHUP was inherited as ignored. It is the lowest bit of the `SigIgn` mask.
 fn ignores_hangup() -> bool {
     let status = fs::read_to_string("/proc/self/status").unwrap_or_default();
     status
@@ -112,7 +111,7 @@ fn ignores_hangup() -> bool {
         .is_some_and(|mask| mask & 1 == 1)
 }
 
-/// The directory of the sockets, for this user only; one that exists stays as it is.
+/// Creates the socket directory with mode 0700. An existing directory keeps its mode.
 fn make(dir: &Path) -> anyhow::Result<()> {
     fs::DirBuilder::new()
         .recursive(true)
@@ -126,14 +125,14 @@ fn make(dir: &Path) -> anyhow::Result<()> {
         })
 }
 
-/// Root and collateral, as they are served at this moment.
+/// Writes the root certificate and the current collateral to `dir`.
 fn write_collateral(world: &World, dir: &Path) -> anyhow::Result<()> {
     let now = SystemTime::now()
         .duration_since(UNIX_EPOCH)
         .context("the system clock is before 1970; set the clock")?;
     let collateral = world.signed_collateral(now.as_secs());
     let platform = world.hardware().platform();
-    // the name under which a verifier looks in a directory of many
+    // A verifier looks for this name in a directory with collateral for several platforms.
     let named = format!(
         "{}-{}.json",
         hex::encode(platform.fmspc),
@@ -157,7 +156,7 @@ fn write_collateral(world: &World, dir: &Path) -> anyhow::Result<()> {
     })
 }
 
-/// Everything that is printed.
+/// The startup output.
 fn told(world: &World, traits: &Traits, running: &Running, processors: &[[u8; 32]]) -> String {
     let mut lines = vec![
         "SIMULATED guest agent: its root certificate is not Intel's, so a verifier must be given the quote root hash"
@@ -207,7 +206,7 @@ fn of_world(world: &World) -> Vec<String> {
     ]
 }
 
-/// Only those that are not the default.
+/// Describes the traits that differ from the default.
 fn of_traits(traits: &Traits) -> Option<String> {
     let mut shown = Vec::new();
     if traits.event_log == EventLog::Full {

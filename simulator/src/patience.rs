@@ -1,7 +1,7 @@
-//! A connection that is given up when its client does not take what we write.
+//! A write timeout for connections whose client stops reading.
 //!
-//! Rule: a write, flush or shutdown that is pending for the whole limit fails with `TimedOut`; any progress starts the
-//! time anew. Reads are not limited here: hyper's timer and the one of bodies do that.
+//! A write, flush or shutdown that makes no progress within the limit fails with `TimedOut`. Any progress resets the
+//! timer. Reads are covered elsewhere, by hyper's header timeout and by the body timeout.
 
 use std::{
     io::{self, IoSlice},
@@ -14,7 +14,7 @@ use tokio::{
     time::{Sleep, sleep},
 };
 
-/// Whatever carries bytes, with a limit for writes.
+/// A byte stream with a write timeout.
 pub struct Patience<I> {
     io: I,
     limit: Duration,
@@ -22,7 +22,7 @@ pub struct Patience<I> {
 }
 
 impl<I: Unpin> Patience<I> {
-    /// Gives a write this long.
+    /// Wraps `io` with a write timeout of `limit`.
     pub fn new(io: I, limit: Duration) -> Self {
         Self {
             io,

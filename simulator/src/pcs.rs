@@ -1,9 +1,8 @@
-//! The provisioning certification service beside the agent: what Intel's PCS, version 4, gives a verifier of TDX quotes,
-//! for this simulator's one family of processors.
+//! Version 4 of Intel's provisioning certification service (PCS) for TDX, serving the one simulated processor family.
 //!
-//! Rule: paths, parameters, headers and bodies are Intel's, and the list of the root is given as a PCCS gives it, which
-//! Intel serves elsewhere. What it gives is what files and library give, byte for byte; nobody has to be asked for it in
-//! secret, because whoever believes it checks its signatures.
+//! Paths, parameters, headers and bodies match Intel's. The root CRL is served as a PCCS does, because Intel publishes
+//! it elsewhere. Responses match the library's output and the written files byte for byte. They need no secure channel,
+//! because verifiers check their signatures.
 
 use crate::{api::query::percent_decode, hardware::Collateral, tcb_updates::Channel, world::World};
 use http_body_util::Full;
@@ -14,13 +13,13 @@ use hyper::{
 };
 use std::time::{SystemTime, UNIX_EPOCH};
 
-/// Longest value that is repeated in an answer.
+/// Maximum number of characters of a parameter that an error repeats.
 const FOUND_MAX: usize = 64;
 const NUMBER: &str = "tcbEvaluationDataNumber";
 const JSON: &str = "application/json";
 const CRL: &str = "application/pkix-crl";
 
-/// Answers a request for collateral; `None` if the path is another service's.
+/// Handles a request for collateral. Returns `None` if the path is not a PCS route.
 pub fn answer(world: &World, path: &str, query: &str) -> Option<Response<Full<Bytes>>> {
     let answer = match path {
         "/simulator/root" => Ok(root(world)),
@@ -90,7 +89,7 @@ fn pck_crl(world: &World, query: &str) -> Result<Given, Refused> {
     Ok(given.with_chain("sgx-pck-crl-issuer-chain", &collateral.pck_crl_issuer_chain))
 }
 
-/// Collateral of the evaluation that is asked for, by channel or by number.
+/// The collateral of the requested evaluation, selected by channel or by number.
 fn evaluation(world: &World, query: &str) -> Result<Collateral, Refused> {
     let update = parameter(query, "update");
     let number = parameter(query, NUMBER);
@@ -122,7 +121,7 @@ fn evaluation(world: &World, query: &str) -> Result<Collateral, Refused> {
     }
 }
 
-/// For people and scripts: the root that verifiers are given.
+/// The root certificate and its hash, for configuring verifiers.
 fn root(world: &World) -> Given {
     let body = format!(
         r#"{{"simulated":"SIMULATED, NOT INTEL","certificate_sha256":"{}","certificate":"{}"}}"#,
@@ -132,7 +131,7 @@ fn root(world: &World) -> Given {
     Given::new(JSON, body.into_bytes())
 }
 
-/// What is given out.
+/// A successful response.
 struct Given {
     kind: &'static str,
     chain: Option<(&'static str, String)>,
@@ -165,7 +164,7 @@ impl Given {
     }
 }
 
-/// Why nothing is given out.
+/// An error response.
 struct Refused {
     status: StatusCode,
     text: String,
@@ -213,7 +212,7 @@ fn parameter(query: &str, name: &str) -> Option<String> {
         .map(|(_, value)| String::from_utf8_lossy(&percent_decode(value.as_bytes())).into_owned())
 }
 
-/// All but letters, digits and four signs, as Intel puts PEM into headers.
+/// Percent-encodes everything but unreserved characters, as Intel does for PEM in headers.
 fn percent_encode(text: &str) -> String {
     text.bytes()
         .map(|byte| match byte {
@@ -237,7 +236,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_encoded_is_decoded_to_the_same() {
+    fn percent_encoding_round_trips() {
         let text = "-----BEGIN X-----\nab+/=\n";
         let encoded = percent_encode(text);
         assert_eq!(encoded, "-----BEGIN%20X-----%0Aab%2B%2F%3D%0A");
@@ -245,7 +244,7 @@ mod tests {
     }
 
     #[test]
-    fn the_first_value_of_a_name_counts() {
+    fn repeated_parameter_uses_its_first_value() {
         let query = "a=1&fmspc=FF%35&fmspc=2&b";
         assert_eq!(parameter(query, "fmspc").unwrap(), "FF5");
         assert_eq!(parameter(query, "b"), None);

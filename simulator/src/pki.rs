@@ -1,4 +1,4 @@
-//! What every certificate of this simulator is made with: P-256 keys in the shape that rcgen asks for, and DER values.
+//! Certificate helpers: a P-256 key adapter for rcgen, and DER encoding.
 
 use p256::ecdsa::{Signature, SigningKey, signature::Signer};
 use rcgen::{PublicKeyData, SignatureAlgorithm};
@@ -8,7 +8,7 @@ pub fn spki(key: &SigningKey) -> Vec<u8> {
     CertKey::new(key.clone()).subject_public_key_info()
 }
 
-/// A P-256 key in the shape that rcgen asks for; RFC 6979, so certificates repeat byte for byte.
+/// A P-256 key that rcgen can sign with. RFC 6979 nonces make the certificates reproducible.
 pub(crate) struct CertKey {
     pub(crate) key: SigningKey,
     point: Vec<u8>,
@@ -38,7 +38,7 @@ impl rcgen::SigningKey for CertKey {
     }
 }
 
-/// One DER value; lengths up to 65535, which is far more than certificates of this simulator have.
+/// Encodes one DER value. Panics above 65535 bytes, which is far more than the simulator's certificates need.
 pub(crate) fn der(tag: u8, content: &[u8]) -> Vec<u8> {
     let length = u16::try_from(content.len()).expect("this crate writes less than 64 KiB");
     let [high, low] = length.to_be_bytes();

@@ -1,7 +1,7 @@
-//! One process, many guest agents: a Unix socket per instance, and beside it one for old clients or a TCP port.
+//! Serves several guest agents from one process. Each has a Unix socket, and optionally a tappd socket and a TCP port.
 //!
-//! Rule: whoever opens a socket gets keys, so sockets have mode 0600 from their first moment on, whatever the umask, a
-//! live one is never replaced, and those we made are removed when the agents stop. Connections are bounded.
+//! Anyone who can open a socket gets the keys, so sockets have mode 0600 from the start, whatever the umask. A live
+//! socket is never replaced, and sockets are removed when the agents stop.
 
 use crate::{guest::Guest, host::Mrtd, http::Surface, spec::Traits, world::World};
 use rand_core::{OsRng, RngCore as _};
@@ -20,28 +20,28 @@ use tokio::{
     task::JoinSet,
 };
 
-/// Connections that are served at a time, for each socket; more wait in the kernel's queue.
+/// Limit on concurrent connections per socket. Further ones wait in the listen backlog.
 const CONNECTIONS_MAX: usize = 32;
 /// How long a probe of an existing socket may take.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// One agent to serve.
 pub struct InstanceConfig {
-    /// Where its socket shall be; the directory must exist.
+    /// Path of the agent's socket. The directory must exist.
     pub socket: PathBuf,
-    /// Where its socket for clients of version 0.3 shall be, if anywhere.
+    /// Path of an optional tappd socket, for clients of dstack 0.3.
     pub tappd: Option<PathBuf>,
-    /// Where it shall serve the same as on [`Self::socket`] over TCP, if anywhere; port 0 takes a free one. There is
-    /// no mode 0600 here: whoever reaches the address gets the keys.
+    /// Optional TCP address that serves the same API as [`Self::socket`]. Port 0 picks a free port. There is no access
+    /// control, so anyone who reaches the address gets the keys.
     pub http: Option<SocketAddr>,
-    /// What makes this instance different from the others of the app.
+    /// The seed that distinguishes this instance from others of the app.
     pub seed: [u8; 32],
-    /// Its habits.
+    /// The event log form, and injected delays and failures.
     pub traits: Traits,
 }
 
 impl InstanceConfig {
-    /// An agent in good health on this socket.
+    /// An agent on this socket, with default traits.
     pub fn new(socket: PathBuf, seed: [u8; 32]) -> Self {
         Self {
             socket,
@@ -56,13 +56,13 @@ impl InstanceConfig {
 /// Why agents cannot be served.
 #[derive(Debug, thiserror::Error)]
 pub enum ServeError {
-    /// Somebody answers on this socket.
+    /// Another process is listening on the socket.
     #[error("another agent is listening on {0}; stop it or choose another path")]
     Live(PathBuf),
-    /// There is a file of another kind.
+    /// The path exists and is not a socket.
     #[error("{0} exists and is not a socket; remove it or choose another path")]
     NotASocket(PathBuf),
-    /// The operating system refused.
+    /// The socket could not be created.
     #[error(
         "cannot listen on {path}: {error}; the directory must exist and belong to this user, and the path must be \
         shorter than 108 bytes"
@@ -70,28 +70,28 @@ pub enum ServeError {
     Io {
         /// The socket.
         path: PathBuf,
-        /// What it said.
+        /// The operating system's error.
         error: io::Error,
     },
-    /// The operating system refused a TCP port.
+    /// The TCP port could not be bound.
     #[error(
         "cannot listen on {address}: {error}; choose a free port and an address of this machine"
     )]
     Http {
         /// The address.
         address: SocketAddr,
-        /// What it said.
+        /// The operating system's error.
         error: io::Error,
     },
 }
 
-/// Agents that are being served; they end and their sockets vanish when this is dropped.
+/// Running agents. Dropping this stops them and removes their sockets.
 pub struct Running {
     tasks: JoinSet<()>,
     agents: Vec<Agent>,
 }
 
-/// One guest and where it is reached.
+/// One guest and its listeners.
 struct Agent {
     guest: Guest,
     socket: Socket,
@@ -99,20 +99,20 @@ struct Agent {
     http: Option<SocketAddr>,
 }
 
-/// One guest, as people are told about it.
+/// The id and addresses of a running guest.
 pub struct Served<'a> {
-    /// `None` if the compose text asks for none.
+    /// The instance id, or `None` if the compose file sets `no_instance_id`.
     pub instance_id: Option<[u8; 20]>,
     /// Its socket.
     pub socket: &'a Path,
-    /// Its socket for old clients.
+    /// Its tappd socket.
     pub tappd: Option<&'a Path>,
-    /// Its TCP address, with the port that was found free.
+    /// Its TCP address, with the port that was actually bound.
     pub http: Option<SocketAddr>,
 }
 
 impl Running {
-    /// Ends all agents and removes their sockets; returns when no task is left.
+    /// Stops all agents, removes their sockets and waits for their tasks to finish.
     pub async fn stop(mut self) {
         self.agents.clear();
         self.tasks.shutdown().await;
@@ -184,7 +184,7 @@ pub async fn serve_with_mrtds(
     Ok(running)
 }
 
-/// What connections come from.
+/// A Unix or TCP listener.
 trait Listener: Send + 'static {
     type Connection: AsyncRead + AsyncWrite + Unpin + Send + 'static;
     fn next(&self) -> impl Future<Output = io::Result<Self::Connection>> + Send;
@@ -224,13 +224,13 @@ async fn accept(listener: impl Listener, guest: Guest, surface: Surface) {
                     drop(permit);
                 });
             }
-            // out of file descriptors, most likely: they come back when connections end
+            // The process is probably out of file descriptors. Wait for connections to close.
             Err(_) => tokio::time::sleep(Duration::from_millis(50)).await,
         }
     }
 }
 
-/// A socket file of ours; removed on drop unless somebody has put another file there.
+/// A socket file that we created. It is removed on drop, unless another file has replaced it.
 struct Socket {
     path: PathBuf,
     identity: (u64, u64),
@@ -262,8 +262,8 @@ async fn bind(path: &Path) -> Result<(UnixListener, Socket), ServeError> {
     bind_unseen(path).map_err(io)
 }
 
-/// Binds where nobody else can go and puts the socket in its place when its mode is right. A link never replaces what
-/// is there, as a rename would.
+/// Binds in a private directory, sets the mode, and then hard-links the socket to `path`. Unlike a rename, a link never
+/// replaces an existing file.
 fn bind_unseen(path: &Path) -> io::Result<(UnixListener, Socket)> {
     let cell = Cell::beside(path)?;
     let hidden = cell.socket();
@@ -278,11 +278,11 @@ fn bind_unseen(path: &Path) -> io::Result<(UnixListener, Socket)> {
     Ok((listener, socket))
 }
 
-/// A directory of ours alone in which one socket is made; removed on drop.
+/// A private temporary directory for creating one socket. It is removed on drop.
 struct Cell(PathBuf);
 
 impl Cell {
-    /// Its name and that of the socket are short (`.abc/s`), because an address has at most 107 bytes.
+    /// Creates the directory next to `path`. Names are short (`.abc/s`), because socket paths have at most 107 bytes.
     fn beside(path: &Path) -> io::Result<Self> {
         const ATTEMPTS: usize = 64;
         let mut made = Err(io::ErrorKind::AlreadyExists.into());
@@ -305,12 +305,12 @@ impl Cell {
 
 impl Drop for Cell {
     fn drop(&mut self) {
-        let _ = fs::remove_file(self.socket()); // there is none if it could not be made
+        let _ = fs::remove_file(self.socket()); // absent if binding failed
         let _ = fs::remove_dir(&self.0);
     }
 }
 
-/// Removes a socket file that nobody serves any more.
+/// Removes a socket file if no process is listening on it.
 async fn replace_stale(path: &Path) -> Result<(), ServeError> {
     match tokio::time::timeout(PROBE_TIMEOUT, UnixStream::connect(path)).await {
         Ok(Err(error)) if error.kind() == io::ErrorKind::ConnectionRefused => fs::remove_file(path)

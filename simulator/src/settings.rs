@@ -17,9 +17,9 @@ use std::{
 const DSTACK_SOCKET: &str = "dstack.sock";
 const TAPPD_SOCKET: &str = "tappd.sock";
 
-/// What shall be served.
+/// The resolved settings.
 pub struct Plan {
-    /// The world.
+    /// The specification of the simulated world.
     pub spec: WorldSpec,
     /// The dstack release to imitate.
     pub host: HostVersion,
@@ -31,18 +31,18 @@ pub struct Plan {
     pub tcb_update_date: Option<u64>,
     /// When that level becomes standard.
     pub tcb_rollout_at: Option<u64>,
-    /// Its guests.
+    /// The guests to serve.
     pub instances: Vec<InstanceConfig>,
-    /// The directory of their sockets, if one is named; it need not exist.
+    /// The socket directory, if one was given. It may not exist yet.
     pub dir: Option<PathBuf>,
-    /// Where root and collateral shall be written, if anywhere; it need not exist.
+    /// The directory to write the root and collateral to, if any. It may not exist yet.
     pub write_collateral: Option<PathBuf>,
-    /// What people have to know first.
+    /// A warning to print at startup.
     pub warning: Option<String>,
 }
 
 impl Plan {
-    /// Reads the files that the options name and puts everything together.
+    /// Reads the files that the options name, and merges the settings.
     pub fn new(options: Options) -> anyhow::Result<Self> {
         let file = match &options.config {
             Some(path) => read_file(path)?,
@@ -170,7 +170,7 @@ fn traits(options: &Options, file: &WrittenTraits) -> Traits {
     }
 }
 
-/// One seed for each instance; those that are not given follow from the world's.
+/// One seed per instance. Missing ones are derived from the world's seed.
 fn instance_seeds(
     options: &Options,
     file: &Written,
@@ -260,7 +260,7 @@ fn places(
     }
 }
 
-/// Refuses an address that others reach, unless that is wanted; then this is the warning.
+/// Rejects a non-loopback address unless the user opted in, in which case it returns a warning.
 fn public(address: SocketAddr, wanted: bool) -> anyhow::Result<Option<String>> {
     match (address.ip().is_loopback(), wanted) {
         (true, _) => Ok(None),

@@ -1,30 +1,29 @@
-//! A secret that several machines share, and what follows from it: one value per label, by HKDF-SHA256 (RFC 5869).
+//! A secret that several machines share, from which HKDF-SHA256 (RFC 5869) derives one value per label.
 //!
-//! Rule: the secret itself is only ever put in; what comes out is derived, and neither has a `Debug`. Both are
-//! wiped when they are dropped.
+//! The secret is used only as HKDF input and has no `Debug`. It and the derived values are zeroized on drop.
 
 use hkdf::Hkdf;
 use k256::elliptic_curve::zeroize::Zeroizing;
 use sha2::Sha256;
 
-/// Keeps these values apart from every other use of the same bytes.
+/// Domain separator from other uses of the same secret.
 const SALT: &[u8] = b"synod-shared-secret/v1";
 
 /// `N` secret bytes that machines agree on beforehand.
 pub struct SharedSecret<const N: usize>(Zeroizing<[u8; N]>);
 
 impl<const N: usize> SharedSecret<N> {
-    /// Takes the bytes over.
+    /// Takes ownership of the secret bytes.
     pub fn new(bytes: [u8; N]) -> Self {
         Self(Zeroizing::new(bytes))
     }
 
-    /// The bytes, for whoever writes them down for people. Do not copy or send them.
+    /// The raw secret, for displaying it to the user. Do not copy or send it.
     pub fn expose(&self) -> &[u8; N] {
         &self.0
     }
 
-    /// 32 bytes that depend on the secret and the label: who has one of them knows neither the secret nor another.
+    /// Derives 32 bytes for `label`. A derived value reveals neither the secret nor the values of other labels.
     pub fn derive(&self, label: &str) -> Zeroizing<[u8; 32]> {
         let mut derived = Zeroizing::new([0; 32]);
         Hkdf::<Sha256>::new(Some(SALT), &*self.0)
@@ -39,7 +38,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn labels_and_secrets_are_kept_apart_and_the_bytes_are_those_of_rfc_5869() {
+    fn derived_values_follow_rfc_5869_and_differ_by_label_and_secret() {
         let secret = SharedSecret::new([7; 10]);
         let seed = secret.derive("seed");
         assert_ne!(*seed, *secret.derive("door"));

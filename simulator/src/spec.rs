@@ -1,7 +1,7 @@
-//! What a simulated world is made from, and which habits of a real agent it shows.
+//! The specification of a simulated world, and the behaviour of its agents.
 //!
-//! Rule: what is not given follows from the seed; equal specifications are equal worlds, but for the keys of an app
-//! without a key provider, which are fresh at each boot, as on hardware.
+//! Unspecified values are derived from the seed, so equal specifications give equal worlds. The exception is an app
+//! without a key provider, whose keys are random at each boot, as on hardware.
 
 use crate::{
     authority::AppCa,
@@ -14,13 +14,13 @@ use k256::elliptic_curve::zeroize::Zeroizing;
 use serde::Deserialize;
 use std::time::Duration;
 
-/// App keys that were made elsewhere, instead of those that follow from the seed.
+/// User-supplied app keys, which replace those derived from the seed.
 #[derive(Clone)]
 pub struct AppKeys {
     /// The app root key (secp256k1 scalar).
     pub root: Zeroizing<[u8; 32]>,
-    /// A KMS root's signature over it. Whoever signed it is then the KMS root of this world; if it is empty and the
-    /// key provider is a KMS, the KMS root that follows from the seed signs. Must be empty without a KMS.
+    /// A KMS root's signature over the app root key. Its signer becomes the world's KMS root. If it is empty and the
+    /// key provider is a KMS, the KMS root derived from the seed signs. It must be empty without a KMS.
     pub link: Vec<u8>,
 }
 
@@ -34,32 +34,32 @@ pub enum MrConfigId {
     V2,
 }
 
-/// A world, before it is built.
+/// The settings from which a world is built.
 #[derive(Clone)]
 pub struct WorldSpec {
-    /// Everything that is not given follows from it.
+    /// The seed from which all unspecified values are derived.
     pub seed: [u8; 32],
-    /// Bytes of `app-compose.json`. [`DEVELOPMENT_COMPOSE`] stands for the development text that names the key
-    /// provider of this world; in any other text a key provider that is not this world's is refused.
+    /// Contents of `app-compose.json`. [`DEVELOPMENT_COMPOSE`] is adapted to `key_provider`. Any other file is rejected
+    /// if it selects a different key provider.
     pub compose: String,
     /// Default: the first 20 bytes of the compose hash, as dstack does.
     pub app_id: Option<[u8; 20]>,
     /// Default: [`KeyProvider::Kms`].
     pub key_provider: KeyProvider,
-    /// SHA-256 of the image's list of checksums. Default: a hash that names no image.
+    /// SHA-256 of the image's checksum file. Default: a placeholder on dstack 0.5, the simulated image's hash on 0.6.
     pub os_image_hash: Option<[u8; 32]>,
-    /// Default: derived.
+    /// Default: derived from the seed.
     pub app_keys: Option<AppKeys>,
-    /// Default: derived; under a KMS from its root CA and the app id, otherwise one for each instance.
+    /// Default: with a KMS, derived from its root CA and the app id. Otherwise each instance has its own.
     pub app_ca: Option<AppCa>,
     /// Default: [`MrConfigId::V1`].
     pub mr_config_id: MrConfigId,
-    /// What shall be wrong with its evidence. Default: nothing.
+    /// A defect to inject into the evidence. Default: none.
     pub fault: Option<Fault>,
 }
 
 impl WorldSpec {
-    /// All defaults.
+    /// A specification with this seed and default values.
     pub fn new(seed: [u8; 32]) -> Self {
         Self {
             seed,
@@ -74,8 +74,8 @@ impl WorldSpec {
         }
     }
 
-    /// The world of a compose text: its key provider is the one that the text names, and if it names none, then
-    /// nobody keeps keys, as in a guest.
+    /// A specification that uses this compose file and the key provider that it selects. If it selects none, there is
+    /// no key provider, as in a real guest.
     pub fn of_compose(seed: [u8; 32], compose: String) -> Result<Self, WorldError> {
         let key_provider = Compose::parse(&compose)?
             .key_provider()
@@ -88,27 +88,27 @@ impl WorldSpec {
     }
 }
 
-/// How `GetQuote` gives the event log.
+/// The form in which `GetQuote` returns the event log.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum EventLog {
     /// As real agents do: no payloads for registers 0 to 2, no digests for register 3.
     #[default]
     Stripped,
-    /// Everything filled, as the official simulator does.
+    /// All digests and payloads, as in the official simulator.
     Full,
 }
 
-/// Habits of real agents that a client has to live with. The default is an agent in good health.
+/// Behaviours of real agents that a client must tolerate. The default is a healthy agent.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Traits {
     /// Form of the event log.
     pub event_log: EventLog,
-    /// How long each quote takes. Quotes are taken one after the other in any case, as the TDX driver does; `Info`,
-    /// `Attest` and `GetTlsKey` take one too.
+    /// How long each quote takes. Quotes are always made one at a time, as by the TDX driver. `Info`, `Attest` and
+    /// `GetTlsKey` also take a quote.
     pub quote_time: Duration,
-    /// Every n-th quote fails with an error of the driver; 0 = none, 1 = all.
+    /// Every n-th quote fails with a driver error. 0 means never.
     pub quote_fails_every: u32,
-    /// Every n-th request is answered by a closed connection; 0 = none, 1 = all.
+    /// Every n-th request gets a closed connection instead of a response. 0 means never.
     pub drop_every: u32,
 }

@@ -1,8 +1,8 @@
-//! The simulated cloud around the guests: one KMS, one app, one attestation PKI, and the instances of the app.
+//! The simulated environment that guests run in: one KMS, one app and one attestation PKI.
 //!
-//! Rule: everything follows from the specification, and everything it says of itself fits together: app keys and the
-//! printed KMS root, the provider's id and the root of the TLS certificates, the compose text and its hash. The
-//! secrets in here are worth nothing outside a test; they have no `Debug` all the same.
+//! Everything is derived from the specification and is consistent: app keys chain to the printed KMS root, the key
+//! provider's id matches the root of the TLS certificates, and the compose hash matches the compose file. The secrets
+//! are worthless outside tests, but still have no `Debug`.
 
 use crate::{
     authority::Authority,
@@ -31,7 +31,7 @@ struct Shared {
     link: Vec<u8>,
 }
 
-/// One KMS and one app; instances are made from it.
+/// A simulated KMS, app and attestation PKI, from which guests boot.
 pub struct World {
     kms_root: VerifyingKey,
     /// `None` if each instance has its own.
@@ -42,7 +42,7 @@ pub struct World {
     key_provider_info: String,
     mr_config_id: [u8; 48],
     pub(crate) hardware: Hardware,
-    /// The root that is told to verifiers; that of `hardware` but for one fault.
+    /// The root that verifiers are given. It is the root of `hardware`, except with the `ForeignRoot` fault.
     quote_root: Vec<u8>,
     pub(crate) fault: Option<Fault>,
     app_id: [u8; 20],
@@ -61,7 +61,7 @@ pub struct World {
 }
 
 impl World {
-    /// A world with a KMS; without an app id it is the first 20 bytes of the compose hash, as dstack does.
+    /// Builds a world with a KMS. The app id defaults to the first 20 bytes of the compose hash, as in dstack.
     pub fn new(
         seed: &[u8; 32],
         compose: String,
@@ -74,12 +74,12 @@ impl World {
         })
     }
 
-    /// Builds what is specified, on dstack 0.5 hosts.
+    /// Builds a world on dstack 0.5 hosts.
     pub fn build(spec: WorldSpec) -> Result<Self, WorldError> {
         Self::build_on(HostVersion::V0_5, spec)
     }
 
-    /// Builds what is specified, on hosts of this version. Keys, ids and the quote root do not depend on the version.
+    /// Builds a world on hosts of this version. Keys, ids and the quote root do not depend on the version.
     ///
     /// A 0.6 host always uses MRCONFIGID version 3, whatever `spec.mr_config_id` says. If `spec.os_image_hash` is set,
     /// the host claims that image, and its image proof does not support the claim.
@@ -87,7 +87,7 @@ impl World {
         Self::build_in(host, spec, Epoch::default())
     }
 
-    /// Like [`Self::build_on`], for guests that boot after a rotation. Only keys that a KMS derives from the seed rotate.
+    /// Like [`Self::build_on`], for guests that boot after a rotation. Only keys derived by the KMS rotate.
     pub fn build_in(host: HostVersion, spec: WorldSpec, epoch: Epoch) -> Result<Self, WorldError> {
         let provider = spec.key_provider;
         let can_rotate = provider == KeyProvider::Kms && spec.app_keys.is_none();
@@ -202,18 +202,18 @@ impl World {
         self.app_id
     }
 
-    /// SHA-256 of the compose text.
+    /// SHA-256 of the compose file.
     pub fn compose_hash(&self) -> [u8; 32] {
         self.compose_hash
     }
 
-    /// Who keeps the app's keys.
+    /// The source of the app's keys.
     pub fn key_provider(&self) -> KeyProvider {
         self.key_provider
     }
 
-    /// Ethereum address of the KMS root key: the trust root that the contract is configured with. Without a KMS, that of
-    /// one which vouches for nobody here.
+    /// Ethereum address of the KMS root key, which the contract is configured to trust. Without a KMS, it is the
+    /// address of an unused key.
     pub fn kms_root_address(&self) -> [u8; 20] {
         keys::address_of(&self.kms_root)
     }
@@ -239,18 +239,17 @@ impl World {
         &self.quote_root
     }
 
-    /// SHA-256 of that certificate: what a verifier is given to let this world's evidence count as simulated.
+    /// SHA-256 of the quote root. A verifier configured with it accepts this world's evidence as simulated.
     pub fn root_certificate_sha256(&self) -> [u8; 32] {
         Sha256::digest(&self.quote_root).into()
     }
 
-    /// Collateral for the quotes of this world at this moment (unix seconds), as JSON (`QuoteCollateralV3` without a PCK
-    /// chain).
+    /// Collateral for this world's quotes at `now` (Unix seconds), as `QuoteCollateralV3` JSON without a PCK chain.
     pub fn collateral(&self, now: u64) -> String {
         self.signed_collateral(now).to_json()
     }
 
-    /// The same, part by part.
+    /// The standard collateral at `now`, as separate fields.
     pub fn signed_collateral(&self, now: u64) -> Collateral {
         self.collateral_of(Channel::Standard, now)
     }
@@ -299,18 +298,18 @@ impl World {
         spec
     }
 
-    /// The maker of this world's hardware, for those who want to make something else with it.
+    /// The simulated hardware, for signing custom quotes and collateral.
     pub fn hardware(&self) -> &Hardware {
         &self.hardware
     }
 
-    /// What is wrong with this world on purpose.
+    /// The injected fault, if any.
     pub fn fault(&self) -> Option<Fault> {
         self.fault
     }
 
-    /// The instance id that an instance with this seed has; `None` if the compose text asks for none. Without a key
-    /// provider an instance takes a fresh seed at each boot instead.
+    /// The id of the instance with this seed, or `None` if the compose file sets `no_instance_id`. Without a key
+    /// provider, an instance uses a random seed at each boot instead.
     pub fn instance_id(&self, instance_seed: &[u8; 32]) -> Option<[u8; 20]> {
         (!self.settings.no_instance_id).then(|| {
             let hash: [u8; 32] = Sha256::new()
@@ -380,7 +379,7 @@ impl World {
     }
 }
 
-/// Who makes the quotes, and the root that is told of him.
+/// Builds the hardware that signs quotes, and the root certificate that verifiers are given.
 fn hardware(seed: &[u8; 32], fault: Option<Fault>) -> Result<(Hardware, Vec<u8>), rcgen::Error> {
     let mut platform = PlatformSpec::default();
     if let Some(fault) = fault {
@@ -399,7 +398,7 @@ fn hardware(seed: &[u8; 32], fault: Option<Fault>) -> Result<(Hardware, Vec<u8>)
     }
 }
 
-/// The text as it is deployed, and what it says.
+/// Returns the compose file as deployed, and its parsed settings.
 fn read_compose(text: String, provider: KeyProvider) -> Result<(String, Compose), WorldError> {
     let text = if text == DEVELOPMENT_COMPOSE {
         compose::development(provider)
@@ -416,7 +415,7 @@ fn read_compose(text: String, provider: KeyProvider) -> Result<(String, Compose)
     }
 }
 
-/// The KMS root, and the app keys that all instances share if they do.
+/// Returns the KMS root, and the app keys if all instances share them.
 fn app_keys(
     seed: &[u8; 32],
     provider: KeyProvider,
@@ -449,7 +448,7 @@ fn app_keys(
     }
 }
 
-/// How the guest names its key provider; with a KMS that is the public key of the root of its certificates.
+/// The key provider's id. For a KMS, it is the public key of its root certificate.
 fn provider_id(seed: &[u8; 32], provider: KeyProvider, app_ca: Option<&Authority>) -> Vec<u8> {
     match provider {
         KeyProvider::Kms => {
@@ -461,7 +460,7 @@ fn provider_id(seed: &[u8; 32], provider: KeyProvider, app_ca: Option<&Authority
     }
 }
 
-/// The hash of no image.
+/// A placeholder hash that matches no image.
 fn no_image() -> [u8; 32] {
     Sha256::digest(b"dstack-simulator: no image\n").into()
 }
@@ -478,7 +477,7 @@ mod tests {
     use k256::elliptic_curve::zeroize::Zeroizing;
 
     #[test]
-    fn the_app_id_follows_the_compose_text_unless_it_is_given() {
+    fn app_id_defaults_to_the_compose_hash_prefix() {
         let world = World::new(&[1; 32], DEVELOPMENT_COMPOSE.to_owned(), None).unwrap();
         assert_eq!(world.app_id(), world.compose_hash()[..20]);
         let given = World::new(&[1; 32], DEVELOPMENT_COMPOSE.to_owned(), Some([5; 20])).unwrap();
@@ -487,7 +486,7 @@ mod tests {
     }
 
     #[test]
-    fn compose_text_and_world_name_one_key_provider() {
+    fn compose_file_and_spec_must_agree_on_the_key_provider() {
         let spec = |text: &str, key_provider| WorldSpec {
             compose: text.to_owned(),
             key_provider,
@@ -520,7 +519,7 @@ mod tests {
     }
 
     #[test]
-    fn whoever_signed_the_given_link_is_the_kms_root() {
+    fn signer_of_a_supplied_link_becomes_the_kms_root() {
         let derived = World::new(&[2; 32], DEVELOPMENT_COMPOSE.to_owned(), None).unwrap();
         let (root, link) = derived.app_keys().unwrap();
         let taken = given(root.to_bytes().into(), link.to_vec(), KeyProvider::Kms).unwrap();
@@ -534,7 +533,7 @@ mod tests {
     }
 
     #[test]
-    fn app_keys_that_cannot_be_are_refused() {
+    fn invalid_app_keys_are_rejected() {
         let derived = World::new(&[2; 32], DEVELOPMENT_COMPOSE.to_owned(), None).unwrap();
         let (root, link) = derived.app_keys().unwrap();
         let root: [u8; 32] = root.to_bytes().into();
@@ -560,7 +559,7 @@ mod tests {
     }
 
     #[test]
-    fn the_provider_of_a_kms_is_named_by_the_root_of_its_certificates() {
+    fn kms_provider_id_is_its_root_certificate_key() {
         let world = World::new(&[1; 32], DEVELOPMENT_COMPOSE.to_owned(), None).unwrap();
         let root = hex::encode(world.app_ca().unwrap().root_public());
         assert_eq!(

@@ -1,6 +1,6 @@
-//! The class door as another machine and as a stranger see it: 127.0.0.2 plays the network.
+//! Tests of access control for LAN clients, with and without the key. 127.0.0.2 stands in for the LAN address.
 
-#![allow(clippy::unwrap_used)] // a test that cannot go on should stop where it stands
+#![allow(clippy::unwrap_used)] // tests fail by panicking
 
 use serde_json::{Value, json};
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
@@ -36,7 +36,7 @@ async fn opened() -> Running {
     chain
 }
 
-/// Status, whether the connection is announced to end, and the body if it is JSON.
+/// Returns the status, whether the response has `Connection: close`, and the body if it is JSON.
 async fn exchange(to: SocketAddr, head: &str, body: &str) -> (u16, bool, Value) {
     let mut stream = TcpStream::connect(to).await.unwrap();
     let length = body.len();
@@ -67,7 +67,7 @@ async fn get(to: SocketAddr, path: &str) -> (u16, Value) {
 }
 
 #[tokio::test]
-async fn on_the_network_only_the_key_opens_and_everybody_else_reads_why() {
+async fn lan_requests_need_the_key_and_rejections_say_why() {
     let chain = opened().await;
     let lan = lan(&chain);
     let right = door_path(&KEY);
@@ -97,7 +97,7 @@ async fn on_the_network_only_the_key_opens_and_everybody_else_reads_why() {
             assert!(!answer.to_string().contains("5a5a"), "no key in {answer}");
         }
     }
-    // by any name of the machine, but from no web page
+    // Any host name is accepted, but requests from web pages are not.
     let named = |extra: &str| format!("POST {right} HTTP/1.1\r\nHost: teacher.local{extra}");
     let call = json!({ "jsonrpc": "2.0", "id": 1, "method": "eth_chainId" }).to_string();
     assert_eq!(exchange(lan, &named(""), &call).await.0, 200);
@@ -106,7 +106,7 @@ async fn on_the_network_only_the_key_opens_and_everybody_else_reads_why() {
 }
 
 #[tokio::test]
-async fn a_stranger_is_turned_away_before_the_body_and_a_classmate_has_the_usual_limits() {
+async fn key_is_checked_before_the_body_and_the_size_limit_still_applies() {
     let chain = opened().await;
     let lan = lan(&chain);
     let endless = |path: &str| {
@@ -115,7 +115,7 @@ async fn a_stranger_is_turned_away_before_the_body_and_a_classmate_has_the_usual
     let mut stranger = TcpStream::connect(lan).await.unwrap();
     stranger.write_all(endless("/").as_bytes()).await.unwrap();
     let mut answer = String::new();
-    // ends although the body never comes
+    // The connection closes although the body is never sent.
     let _ = stranger.read_to_string(&mut answer).await;
     assert!(answer.starts_with("HTTP/1.1 401"), "{answer}");
     let right = door_path(&KEY);
@@ -142,7 +142,7 @@ async fn on_loopback_no_key_is_needed_but_a_wrong_one_is_refused() {
 }
 
 #[tokio::test]
-async fn without_a_door_nothing_has_changed() {
+async fn lan_listener_and_world_route_are_off_by_default() {
     let chain = start().await;
     assert_eq!(get(chain.address(), "/world").await.0, 405);
     assert_eq!(post(chain.address(), "/").await.0, 200);
@@ -150,7 +150,7 @@ async fn without_a_door_nothing_has_changed() {
 }
 
 #[tokio::test]
-async fn the_door_is_on_one_named_address_opens_once_and_closes_with_the_chain() {
+async fn lan_listener_needs_a_specific_address_opens_once_and_stops_with_the_chain() {
     let mut chain = start().await;
     for found in [
         "0.0.0.0:0",

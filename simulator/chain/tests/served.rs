@@ -1,6 +1,6 @@
-//! The chain as a client sees it: over HTTP, with alloy where alloy helps and by hand where it hides things.
+//! Tests of the chain over HTTP. They use alloy, or raw requests where alloy would hide details.
 
-#![allow(clippy::unwrap_used)] // a test that cannot go on should stop where it stands
+#![allow(clippy::unwrap_used)] // tests fail by panicking
 
 use alloy::consensus::{SignableTransaction as _, TxEip1559, TxEnvelope};
 use alloy::eips::Encodable2718 as _;
@@ -21,11 +21,10 @@ use tokio::net::TcpStream;
 
 const ETHER: u128 = 1_000_000_000_000_000_000;
 
-/// Init code of a contract that logs its call data with topic 42 and counts calls in slot 0;
-/// a call with empty data reverts with the bytes 0xdead.
-/// run time: CALLDATASIZE PUSH1 0d JUMPI, PUSH2 dead PUSH1 0 MSTORE PUSH1 2 PUSH1 1e REVERT, …
+/// Init code of a contract that logs its call data with topic 42 and counts calls in slot 0. A call with empty data
+/// reverts with the bytes 0xdead.
 const TEACHER: [u8; 53] = hex!(
-    "6029600c60003960296000f3" // copy 41 bytes of run time, return them
+    "6029600c60003960296000f3" // copy 41 bytes of runtime code, return them
     "36601057" // if calldatasize jump to 0x10
     "61dead6000526002601efd" // revert(0x1e, 2)
     "00" // padding, never reached
@@ -38,7 +37,7 @@ const TEACHER: [u8; 53] = hex!(
 );
 
 async fn start(journal: Option<&Path>) -> Running {
-    // alloy's HTTP client wants to know whose cryptography it is, even for http
+    // alloy's HTTP client needs a rustls crypto provider, even for plain HTTP.
     let _ = rustls::crypto::ring::default_provider().install_default();
     let settings = Settings {
         bind: ([127, 0, 0, 1], 0).into(),
@@ -207,7 +206,7 @@ async fn revert_and_estimate(chain: &Running, contract: Address) {
         (&answer["error"]["code"], &answer["error"]["data"]),
         (&json!(3), &json!("0xdead"))
     );
-    // counts before the contract existed, and after
+    // The contract has no code at a block before its creation.
     let before = client
         .get_code_at(contract)
         .block_id(BlockId::number(0))
@@ -226,7 +225,7 @@ async fn revert_and_estimate(chain: &Running, contract: Address) {
 }
 
 #[tokio::test]
-async fn what_cannot_be_mined_is_refused_with_the_reason_and_changes_nothing() {
+async fn invalid_transactions_and_calls_are_rejected_with_a_reason() {
     let chain = start(None).await;
     let to = TxKind::Call(Address::repeat_byte(9));
     let send = |raw: Vec<u8>| ask(&chain, "eth_sendRawTransaction", json!([Bytes::from(raw)]));
@@ -246,7 +245,7 @@ async fn what_cannot_be_mined_is_refused_with_the_reason_and_changes_nothing() {
     assert_eq!(text(send(signed(0, 0, to, 1, &[])).await), "already known");
     assert!(text(send(signed(0, 0, to, 2, &[])).await).starts_with("nonce too low: "));
     let mut foreign = signed(0, 1, to, 1, &[]);
-    foreign[30] ^= 1; // signed by nobody we know
+    foreign[30] ^= 1; // recovers to an unknown sender
     assert!(send(foreign).await["error"].is_object());
     assert!(text(ask(&chain, "eth_mine", json!([])).await).contains("eth_mine"));
     assert!(text(ask(&chain, "eth_getBalance", json!([])).await).contains("missing"));
@@ -257,7 +256,7 @@ async fn what_cannot_be_mined_is_refused_with_the_reason_and_changes_nothing() {
 }
 
 #[tokio::test]
-async fn the_newest_block_is_never_older_than_a_second_and_no_two_are_made_in_one() {
+async fn latest_block_is_current_with_at_most_one_empty_block_per_second() {
     let chain = start(None).await;
     let client = client(&chain);
     let begun = Instant::now();
@@ -374,7 +373,7 @@ async fn batches_are_answered_in_order_and_too_long_ones_refused() {
 }
 
 #[tokio::test]
-async fn web_pages_other_host_names_and_endless_bodies_are_turned_away() {
+async fn web_pages_foreign_hosts_and_oversized_bodies_are_rejected() {
     let chain = start(None).await;
     let body = json!({ "jsonrpc": "2.0", "id": 1, "method": "eth_chainId" }).to_string();
     let status = async |headers: &str, body: &str| post(chain.address(), headers, body).await.0;
@@ -392,7 +391,7 @@ async fn web_pages_other_host_names_and_endless_bodies_are_turned_away() {
 }
 
 #[tokio::test]
-async fn a_restart_brings_the_same_chain_back_hash_by_hash() {
+async fn restart_restores_the_same_block_hashes() {
     let folder = tempfile::tempdir().unwrap();
     let journal = folder.path().join("chain.journal");
     let chain = start(Some(&journal)).await;
@@ -460,7 +459,7 @@ async fn a_restart_brings_the_same_chain_back_hash_by_hash() {
 }
 
 #[tokio::test]
-async fn a_taken_port_and_an_open_address_are_clear_errors() {
+async fn used_port_and_public_address_give_clear_errors() {
     let chain = start(None).await;
     let taken = Settings {
         bind: chain.address(),
@@ -485,7 +484,7 @@ async fn a_taken_port_and_an_open_address_are_clear_errors() {
 }
 
 #[tokio::test]
-async fn state_behind_the_undo_list_is_refused_and_never_guessed() {
+async fn pruned_state_is_rejected_and_recent_state_is_exact() {
     let chain = start(None).await;
     let client = ProviderBuilder::new()
         .disable_recommended_fillers()

@@ -1,7 +1,7 @@
-//! What a call brings along, in one of three encodings, and the answer in the fitting one.
+//! Decodes a call's arguments from JSON, protobuf or a query string, and encodes the response to match.
 //!
-//! Rule: strict and lenient exactly where a real agent is, down to the words of its errors; they come from the same
-//! libraries (serde_json, prost), but for the query, whose reader follows serde_qs.
+//! The decoders accept the same input as a real agent and return the same error messages. JSON and protobuf use the
+//! agent's libraries (serde_json, prost). The query parser imitates serde_qs.
 
 use super::Answer;
 use prost::Message;
@@ -10,16 +10,16 @@ use serde::{Serialize, de::DeserializeOwned};
 /// Where the arguments of a call come from.
 #[derive(Clone, Copy)]
 pub enum Arguments<'a> {
-    /// JSON text of a POST; an empty one means defaults.
+    /// JSON body of a POST. An empty body means default values.
     Json(&'a [u8]),
     /// Protobuf message of a POST.
     Protobuf(&'a [u8]),
-    /// Query of a GET, as it came.
+    /// Undecoded query string of a GET.
     Query(&'a str),
 }
 
 impl Arguments<'_> {
-    /// The arguments as a method wants them.
+    /// Decodes the arguments into a method's request type.
     pub fn read<T: DeserializeOwned + Message + Default>(&self) -> Result<T, String> {
         match *self {
             Self::Json([]) => Ok(T::default()),
@@ -29,7 +29,7 @@ impl Arguments<'_> {
         }
     }
 
-    /// An answer in the encoding that this caller understands.
+    /// Encodes a response: protobuf for a protobuf request, otherwise JSON.
     pub fn encode<T: Serialize + Message>(&self, answer: &T) -> Answer {
         match self {
             Self::Json(_) | Self::Query(_) => {
@@ -40,8 +40,8 @@ impl Arguments<'_> {
     }
 }
 
-/// What is wrong with a JSON text. Where a string is no UTF-8, serde_json has come to name the first wrong byte; in the
-/// real agent it names the end of the string.
+/// Formats a JSON error as the real agent does. For invalid UTF-8 in a string, our version of serde_json reports the
+/// first bad byte, but the real agent reports the end of the string.
 fn refusal(error: &serde_json::Error, text: &[u8]) -> String {
     let message = error.to_string();
     let Some((what, _)) = message
@@ -70,7 +70,7 @@ mod tests {
     use crate::api::messages::GetKeyArgs;
 
     #[test]
-    fn a_string_that_is_no_utf8_is_refused_at_its_end() {
+    fn invalid_utf8_is_reported_at_the_end_of_the_string() {
         for (text, column) in [
             (&b"{\"path\":\"\xff\"}"[..], 11),
             (b"{\"path\":\"a\xffbc\"}", 14),

@@ -1,9 +1,8 @@
-//! The versioned attestation (form V1) that `Attest` answers and that certificates hold, and the app info beside it.
+//! The versioned attestation (V1) in `Attest` responses and certificates, and the app info in certificates.
 //!
-//! Rule: MessagePack to the byte as the official simulator of 0.5.11 writes it; a real agent of that version gives
-//! SCALE V0. Maps come in declared order, quote and report data as arrays of numbers, digests and payloads
-//! as binary; the test re-encodes a recorded one. A certificate gets the short form: runtime events only, without
-//! digests, because a verifier has to work them out anyway.
+//! The MessagePack encoding matches the official 0.5.11 simulator byte for byte. A real 0.5.11 agent returns SCALE (V0)
+//! instead. Map keys are in declaration order, the quote and report data are arrays of numbers, and digests and
+//! payloads are binary. Certificates omit firmware events and all digests, which a verifier must recompute anyway.
 
 use crate::{
     events::{Event, RUNTIME_EVENT},
@@ -12,25 +11,25 @@ use crate::{
 use serde::{Serialize, Serializer};
 use sha2::{Digest, Sha256};
 
-/// SHA-256 of nothing: a guest cannot know its device.
+/// SHA-256 of the empty string, because a guest does not know its device id.
 pub(super) const DEVICE_ID: [u8; 32] = [
     0xe3, 0xb0, 0xc4, 0x42, 0x98, 0xfc, 0x1c, 0x14, 0x9a, 0xfb, 0xf4, 0xc8, 0x99, 0x6f, 0xb9, 0x24,
     0x27, 0xae, 0x41, 0xe4, 0x64, 0x9b, 0x93, 0x4c, 0xa4, 0x95, 0x99, 0x1b, 0x78, 0x52, 0xb8, 0x55,
 ];
 
-/// What `Attest` answers: a fresh quote over the report data, and everything that explains it.
+/// The attestation that `Attest` returns: a fresh quote over the report data, with the event log and configuration.
 pub fn v1(instance: &Instance, report_data: &[u8; 64]) -> Vec<u8> {
     let log = instance.log.iter().map(Logged::whole).collect();
     of_instance(instance, report_data, log)
 }
 
-/// The short form, for a certificate.
+/// The attestation for a certificate, with only runtime events and no digests.
 pub(super) fn stripped(instance: &Instance, report_data: &[u8; 64]) -> Vec<u8> {
     let log = instance.log.iter().filter(|event| is_runtime(event));
     of_instance(instance, report_data, log.map(Logged::stripped).collect())
 }
 
-/// What a certificate tells about the app, in the order in which the fields are read.
+/// The app info extension of a certificate. Readers decode its fields by position.
 pub(super) fn app_info(instance: &Instance) -> Vec<u8> {
     let world = &instance.world;
     let key_provider = world.key_provider_info().as_bytes();
@@ -51,7 +50,7 @@ pub(super) fn app_info(instance: &Instance) -> Vec<u8> {
     ])
 }
 
-/// What does not depend on the app: SHA-256(mrtd ‖ rtmr0..2 ‖ SHA-256(key provider)).
+/// The app-independent measurement: SHA-256(mrtd ‖ rtmr0..2 ‖ SHA-256(key provider)).
 fn mr_system(measured: &[&[u8; 48]; 4], key_provider: &[u8]) -> [u8; 32] {
     measured
         .iter()
@@ -76,7 +75,7 @@ fn is_runtime(event: &Event) -> bool {
     event.imr == 3 && event.event_type == RUNTIME_EVENT
 }
 
-/// The host's configuration of the guest, as the guest found it. This host has no services to name.
+/// The system configuration that the host passes to the guest. The simulated host has no service URLs.
 fn system_config(vm_config: String) -> String {
     let config = SystemConfig {
         kms_urls: [],
@@ -141,7 +140,7 @@ struct Logged<'a> {
     event_payload: Vec<u8>,
 }
 
-/// An event of register 3, by name.
+/// An RTMR3 event's name and payload.
 #[derive(Serialize)]
 struct Runtime<'a> {
     event: &'a str,
@@ -287,7 +286,7 @@ mod tests {
         assert_eq!(seen.platform.data.event_log.len(), 33);
         assert_eq!(seen.stack.data.runtime_events.len(), 9);
 
-        // as this program holds events, so that hex, filter and both forms are in the loop
+        // Convert to our own event type, so that the test also covers hex encoding, the filter and both event forms.
         let events: Vec<Event> = seen.platform.data.event_log.iter().map(held).collect();
         let stack = &seen.stack.data;
         let again = message_pack(&Attestation::new(
@@ -347,7 +346,7 @@ mod tests {
     }
 
     #[test]
-    fn the_device_id_is_the_hash_of_nothing() {
+    fn device_id_is_the_hash_of_the_empty_string() {
         assert_eq!(DEVICE_ID[..], Sha256::digest([])[..]);
     }
 }

@@ -1,15 +1,15 @@
 //! `Info` and `Version`.
 //!
-//! Rule: what is said here is said a second time in event log and quote, and both times from the same place.
+//! These values come from the same source as the event log and the quote, so all three agree.
 
 use super::messages::{AppInfo, WorkerVersion};
 use crate::{events::Event, instance::Instance};
 use serde::Serialize;
 
-/// SHA-256 of nothing: a real guest cannot know its device.
+/// SHA-256 of the empty string, because a real guest does not know its device id.
 const DEVICE_ID: &str = "e3b0c44298fc1c149afbf4c8996fb92427ae41e4649b934ca495991b7852b855";
 
-/// Which agent answers.
+/// Handles `Version`.
 pub fn version(instance: &Instance) -> WorkerVersion {
     WorkerVersion {
         version: instance.world.host_version().agent_version().into(),
@@ -17,7 +17,7 @@ pub fn version(instance: &Instance) -> WorkerVersion {
     }
 }
 
-/// Who this instance is, in its own words. Takes a quote, as a real agent does.
+/// Handles `Info`. Like a real agent, it takes a quote and so waits for the quote driver.
 pub async fn info(instance: &Instance) -> Result<AppInfo, String> {
     instance.turn().await?;
     let world = &instance.world;
@@ -38,13 +38,13 @@ pub async fn info(instance: &Instance) -> Result<AppInfo, String> {
     })
 }
 
-/// A certificate that an agent gets for itself once after its start; empty if there is none.
+/// The agent's own certificate chain, issued on first use. Empty if issuing fails.
 fn app_cert(instance: &Instance) -> String {
     let make = || super::tls::demo_certificate(instance).unwrap_or_default();
     instance.app_cert.get_or_init(make).clone()
 }
 
-/// JSON: the measurements, the whole event log and the compose text.
+/// The measurements, the full event log and the compose file, as JSON.
 fn tcb_info(instance: &Instance) -> Result<String, String> {
     let [rtmr0, rtmr1, rtmr2, rtmr3] = instance.measured.rtmr.map(hex::encode);
     let tcb_info = TcbInfo {

@@ -1,7 +1,7 @@
 //! `GetKey`, `Sign` and `Verify`.
 //!
-//! Rule: the path alone decides the key, one key serves all algorithms, and every signature is reproducible (RFC 6979,
-//! RFC 8032), so equal questions have equal answers.
+//! A key depends only on its path, and all algorithms use the same secret. Signatures are deterministic (RFC 6979, RFC
+//! 8032), so equal requests get equal responses.
 
 use super::messages::{
     GetKeyArgs, GetKeyResponse, SignRequest, SignResponse, VerifyRequest, VerifyResponse,
@@ -16,11 +16,11 @@ use k256::ecdsa::{
     },
 };
 
-/// The key that `Sign` uses.
+/// Derivation path of the key that `Sign` uses.
 const SIGNING_PATH: &str = "vms";
 const SIGNING_PURPOSE: &str = "signing";
 
-/// Derives a key and vouches for it.
+/// Derives a key and returns it with its signature chain.
 pub fn get_key(instance: &Instance, args: &GetKeyArgs) -> Result<GetKeyResponse, String> {
     let secret = instance.key(&args.path);
     let public = match args.algorithm.as_str() {
@@ -76,7 +76,7 @@ pub fn sign(instance: &Instance, args: &SignRequest) -> Result<SignResponse, Str
     })
 }
 
-/// Says whether a signature is good; what is no signature or no key at all is an error.
+/// Verifies a signature. A malformed signature or key is an error.
 pub fn verify(args: &VerifyRequest) -> Result<VerifyResponse, String> {
     let valid = match args.algorithm.as_str() {
         "secp256k1" | "k256" => {

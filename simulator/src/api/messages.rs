@@ -1,9 +1,7 @@
-//! Arguments and answers of all methods, as both encodings carry them.
+//! Request and response messages of guest API v0 and tappd, in JSON and protobuf.
 //!
-//! Rule: names and order of fields are the JSON of a real agent of version 0.5.11, tags are its protobuf numbers;
-//! bytes are lower-case hex in JSON. A type name is part of the wire too: the agent's JSON errors print it.
-//!
-//! What holds a key does not print itself.
+//! Field names, field order and protobuf tags match a real 0.5.11 agent. In JSON, bytes are lower-case hex. Type names
+//! are visible to clients too, because JSON errors print them. Messages that contain a private key have no `Debug`.
 
 use prost::Message;
 use serde::{Deserialize, Serialize};
@@ -12,40 +10,40 @@ use serde::{Deserialize, Serialize};
 #[derive(Clone, PartialEq, Serialize, Deserialize, Message)]
 #[serde(default)]
 pub struct GetKeyArgs {
-    /// What the key is derived from.
+    /// Key derivation path.
     #[prost(string, tag = "1")]
     pub path: String,
-    /// What the first link of the chain vouches for.
+    /// Signed together with the public key in the first link of the signature chain.
     #[prost(string, tag = "2")]
     pub purpose: String,
-    /// `secp256k1` (or `k256`, or nothing), `ed25519`.
+    /// `secp256k1` (the default, also called `k256`) or `ed25519`.
     #[prost(string, tag = "3")]
     pub algorithm: String,
 }
 
-/// Answer of `GetKey`.
+/// Response of `GetKey`.
 #[derive(Clone, PartialEq, Serialize, Deserialize, Message)]
 #[prost(skip_debug)]
 pub struct GetKeyResponse {
-    /// 32 bytes.
+    /// The 32-byte private key.
     #[prost(bytes = "vec", tag = "1")]
     #[serde(with = "hex_bytes")]
     pub key: Vec<u8>,
-    /// App root over derived key, KMS root over app root (empty without a KMS).
+    /// The app root's signature over the derived key, then the KMS root's over the app root (empty without a KMS).
     #[prost(bytes = "vec", repeated, tag = "2")]
     #[serde(with = "hex_list")]
     pub signature_chain: Vec<Vec<u8>>,
 }
 
-/// Answer of tappd's `DeriveK256Key`.
+/// Response of tappd's `DeriveK256Key`.
 #[derive(Clone, PartialEq, Serialize, Deserialize, Message)]
 #[prost(skip_debug)]
 pub struct DeriveK256KeyResponse {
-    /// As `key` of `GetKey`.
+    /// Same as `key` of `GetKey`.
     #[prost(bytes = "vec", tag = "1")]
     #[serde(with = "hex_bytes")]
     pub k256_key: Vec<u8>,
-    /// As `signature_chain` of `GetKey`.
+    /// Same as `signature_chain` of `GetKey`.
     #[prost(bytes = "vec", repeated, tag = "2")]
     #[serde(with = "hex_list")]
     pub k256_signature_chain: Vec<Vec<u8>>,
@@ -61,7 +59,7 @@ pub struct RawQuoteArgs {
     pub report_data: Vec<u8>,
 }
 
-/// Answer of `GetQuote`.
+/// Response of `GetQuote`.
 #[derive(Clone, PartialEq, Serialize, Deserialize, Message)]
 pub struct GetQuoteResponse {
     /// A TDX quote.
@@ -75,12 +73,12 @@ pub struct GetQuoteResponse {
     #[prost(bytes = "vec", tag = "3")]
     #[serde(with = "hex_bytes")]
     pub report_data: Vec<u8>,
-    /// JSON: what the host says about the machine.
+    /// The host's description of the VM, as JSON.
     #[prost(string, tag = "4")]
     pub vm_config: String,
 }
 
-/// Answer of `Attest`.
+/// Response of `Attest`.
 #[derive(Clone, PartialEq, Serialize, Deserialize, Message)]
 pub struct AttestResponse {
     /// A versioned attestation.
@@ -102,31 +100,31 @@ pub struct GetTlsKeyArgs {
     /// Whether the certificate holds an attestation.
     #[prost(bool, tag = "3")]
     pub usage_ra_tls: bool,
-    /// Extended key usage.
+    /// Whether the extended key usage includes server authentication.
     #[prost(bool, tag = "4")]
     pub usage_server_auth: bool,
-    /// Extended key usage.
+    /// Whether the extended key usage includes client authentication.
     #[prost(bool, tag = "5")]
     pub usage_client_auth: bool,
-    /// Seconds since 1970.
+    /// Start of validity, in Unix seconds.
     #[prost(uint64, optional, tag = "6")]
     pub not_before: Option<u64>,
-    /// Seconds since 1970.
+    /// End of validity, in Unix seconds.
     #[prost(uint64, optional, tag = "7")]
     pub not_after: Option<u64>,
-    /// Whether the certificate tells about the app.
+    /// Whether the certificate includes the app info extension.
     #[prost(bool, tag = "8")]
     pub with_app_info: bool,
 }
 
-/// Answer of `GetTlsKey` and of tappd's `DeriveKey`.
+/// Response of `GetTlsKey` and of tappd's `DeriveKey`.
 #[derive(Clone, PartialEq, Serialize, Deserialize, Message)]
 #[prost(skip_debug)]
 pub struct GetTlsKeyResponse {
     /// PEM, PKCS#8.
     #[prost(string, tag = "1")]
     pub key: String,
-    /// PEM each, leaf first.
+    /// PEM certificates, leaf first.
     #[prost(string, repeated, tag = "2")]
     pub certificate_chain: Vec<String>,
 }
@@ -135,7 +133,7 @@ pub struct GetTlsKeyResponse {
 #[derive(Clone, PartialEq, Serialize, Deserialize, Message)]
 #[serde(default)]
 pub struct DeriveKeyArgs {
-    /// What the key is derived from.
+    /// Key derivation path.
     #[prost(string, tag = "1")]
     pub path: String,
     /// Common name.
@@ -147,13 +145,13 @@ pub struct DeriveKeyArgs {
     /// Whether the certificate holds an attestation.
     #[prost(bool, tag = "4")]
     pub usage_ra_tls: bool,
-    /// Extended key usage.
+    /// Whether the extended key usage includes server authentication.
     #[prost(bool, tag = "5")]
     pub usage_server_auth: bool,
-    /// Extended key usage.
+    /// Whether the extended key usage includes client authentication.
     #[prost(bool, tag = "6")]
     pub usage_client_auth: bool,
-    /// A random key instead of the one of the path.
+    /// Whether to derive the key from a random seed instead of the app root key.
     #[prost(bool, tag = "7")]
     pub random_seed: bool,
 }
@@ -162,7 +160,7 @@ pub struct DeriveKeyArgs {
 #[derive(Clone, PartialEq, Serialize, Deserialize, Message)]
 #[serde(default)]
 pub struct TdxQuoteArgs {
-    /// What is hashed, or the 64 bytes themselves for `raw`.
+    /// The data to hash. With `raw`, the 64 bytes of report data.
     #[prost(bytes = "vec", tag = "1")]
     #[serde(with = "hex_bytes")]
     pub report_data: Vec<u8>,
@@ -174,7 +172,7 @@ pub struct TdxQuoteArgs {
     pub prefix: String,
 }
 
-/// Answer of tappd's `TdxQuote` and `RawQuote`.
+/// Response of tappd's `TdxQuote` and `RawQuote`.
 #[derive(Clone, PartialEq, Serialize, Deserialize, Message)]
 pub struct TdxQuoteResponse {
     /// A TDX quote.
@@ -184,10 +182,10 @@ pub struct TdxQuoteResponse {
     /// JSON: an array of events.
     #[prost(string, tag = "2")]
     pub event_log: String,
-    /// What was used.
+    /// The hash algorithm that was used.
     #[prost(string, tag = "3")]
     pub hash_algorithm: String,
-    /// What was used, or what this version says was.
+    /// Empty for `raw`. Otherwise always the default prefix, even if another was hashed, as in 0.5.11.
     #[prost(string, tag = "4")]
     pub prefix: String,
 }
@@ -196,23 +194,23 @@ pub struct TdxQuoteResponse {
 #[derive(Clone, PartialEq, Serialize, Deserialize, Message)]
 #[serde(default)]
 pub struct EmitEventArgs {
-    /// Name.
+    /// Event name.
     #[prost(string, tag = "1")]
     pub event: String,
-    /// Bytes.
+    /// Event payload.
     #[prost(bytes = "vec", tag = "2")]
     #[serde(with = "hex_bytes")]
     pub payload: Vec<u8>,
 }
 
-/// Answer of `Info`, on both sockets.
+/// Response of `Info`, on both sockets.
 #[derive(Clone, PartialEq, Serialize, Deserialize, Message)]
 pub struct AppInfo {
     /// 20 bytes.
     #[prost(bytes = "vec", tag = "1")]
     #[serde(with = "hex_bytes")]
     pub app_id: Vec<u8>,
-    /// 20 bytes, or none.
+    /// 20 bytes, or empty with `no_instance_id`.
     #[prost(bytes = "vec", tag = "2")]
     #[serde(with = "hex_bytes")]
     pub instance_id: Vec<u8>,
@@ -222,10 +220,10 @@ pub struct AppInfo {
     /// JSON, pretty-printed.
     #[prost(string, tag = "4")]
     pub tcb_info: String,
-    /// From the compose text.
+    /// The name in the compose file, marked as simulated.
     #[prost(string, tag = "5")]
     pub app_name: String,
-    /// SHA-256 of nothing.
+    /// SHA-256 of the empty string.
     #[prost(bytes = "vec", tag = "8")]
     #[serde(with = "hex_bytes")]
     pub device_id: Vec<u8>,
@@ -233,24 +231,24 @@ pub struct AppInfo {
     #[prost(bytes = "vec", tag = "9")]
     #[serde(with = "hex_bytes")]
     pub mr_aggregated: Vec<u8>,
-    /// SHA-256, or nothing.
+    /// SHA-256 that identifies the OS image, or empty.
     #[prost(bytes = "vec", tag = "10")]
     #[serde(with = "hex_bytes")]
     pub os_image_hash: Vec<u8>,
     /// JSON.
     #[prost(string, tag = "12")]
     pub key_provider_info: String,
-    /// SHA-256 of the compose text.
+    /// SHA-256 of the compose file.
     #[prost(bytes = "vec", tag = "13")]
     #[serde(with = "hex_bytes")]
     pub compose_hash: Vec<u8>,
     /// JSON.
     #[prost(string, tag = "14")]
     pub vm_config: String,
-    /// Of the host.
+    /// The host's cloud vendor.
     #[prost(string, tag = "15")]
     pub cloud_vendor: String,
-    /// Of the host.
+    /// The host's cloud product.
     #[prost(string, tag = "16")]
     pub cloud_product: String,
 }
@@ -262,24 +260,24 @@ pub struct SignRequest {
     /// `secp256k1` (or `k256`), `secp256k1_prehashed`, `ed25519`.
     #[prost(string, tag = "1")]
     pub algorithm: String,
-    /// What is signed.
+    /// The data to sign.
     #[prost(bytes = "vec", tag = "2")]
     #[serde(with = "hex_bytes")]
     pub data: Vec<u8>,
 }
 
-/// Answer of `Sign`.
+/// Response of `Sign`.
 #[derive(Clone, PartialEq, Serialize, Deserialize, Message)]
 pub struct SignResponse {
     /// 64 bytes.
     #[prost(bytes = "vec", tag = "1")]
     #[serde(with = "hex_bytes")]
     pub signature: Vec<u8>,
-    /// The signature, and the two links of the signing key.
+    /// The signature, followed by the signing key's two-link signature chain.
     #[prost(bytes = "vec", repeated, tag = "2")]
     #[serde(with = "hex_list")]
     pub signature_chain: Vec<Vec<u8>>,
-    /// Of the signing key.
+    /// The public signing key.
     #[prost(bytes = "vec", tag = "3")]
     #[serde(with = "hex_bytes")]
     pub public_key: Vec<u8>,
@@ -292,7 +290,7 @@ pub struct VerifyRequest {
     /// As for `Sign`.
     #[prost(string, tag = "1")]
     pub algorithm: String,
-    /// What was signed.
+    /// The signed data.
     #[prost(bytes = "vec", tag = "2")]
     #[serde(with = "hex_bytes")]
     pub data: Vec<u8>,
@@ -306,18 +304,18 @@ pub struct VerifyRequest {
     pub public_key: Vec<u8>,
 }
 
-/// Answer of `Verify`.
+/// Response of `Verify`.
 #[derive(Clone, PartialEq, Serialize, Deserialize, Message)]
 pub struct VerifyResponse {
-    /// Whether the signature is good.
+    /// Whether the signature is valid.
     #[prost(bool, tag = "1")]
     pub valid: bool,
 }
 
-/// Answer of `Version`.
+/// Response of `Version`.
 #[derive(Clone, PartialEq, Serialize, Deserialize, Message)]
 pub struct WorkerVersion {
-    /// Without a `v`.
+    /// Version number without a leading `v`.
     #[prost(string, tag = "1")]
     pub version: String,
     /// `git:…` or `unknown`.
@@ -325,15 +323,15 @@ pub struct WorkerVersion {
     pub rev: String,
 }
 
-/// A failure as protobuf carries it.
+/// An error response in protobuf.
 #[derive(Clone, PartialEq, Message)]
 pub struct Failure {
-    /// What a JSON answer has under `error`.
+    /// The same text as `error` in a JSON response.
     #[prost(string, tag = "1")]
     pub message: String,
 }
 
-/// `bytes` in JSON: any number of leading `0x` and digits of both cases are read, lower case is written.
+/// `bytes` in JSON. Reads hex in either case after any number of `0x` prefixes, and writes lower case.
 pub(super) mod hex_bytes {
     use serde::{Deserialize, Deserializer, Serializer, de::Error as _};
 

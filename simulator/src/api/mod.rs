@@ -1,6 +1,6 @@
-//! The methods of the guest agent: arguments in, answer out. No sockets here.
+//! The guest agent's methods, independent of the transport.
 //!
-//! Rule: names, texts and shapes are those of a real agent of version 0.5.11. Guest API v1 is in `v1`.
+//! Names, messages and response formats match a real 0.5.11 agent. Guest API v1 is in `v1`.
 
 pub mod arguments;
 pub mod attestation;
@@ -18,7 +18,7 @@ pub use arguments::Arguments;
 use hyper::StatusCode;
 use messages::{EmitEventArgs, GetTlsKeyArgs, GetTlsKeyResponse};
 
-/// An answer in the encoding of the question, or the text of a 400.
+/// An encoded response, or the error message of a 400 response.
 pub type Answer = Result<Vec<u8>, String>;
 
 /// A failed call with its HTTP status. A bare message is a 400.
@@ -36,7 +36,7 @@ impl From<String> for CallError {
     }
 }
 
-/// Answers one call of guest API v0.
+/// Handles one call of guest API v0.
 pub async fn call(instance: &Instance, method: &str, arguments: Arguments<'_>) -> Answer {
     match method {
         "GetKey" => arguments.encode(&keys::get_key(instance, &arguments.read()?)?),

@@ -1,8 +1,8 @@
-//! Arguments in a query: `path=a+b&alt_names[0]=x&usage_server_auth=true`.
+//! Parses arguments from a query string such as `path=a+b&alt_names[0]=x&usage_server_auth=true`.
 //!
-//! Rule: what serde_qs makes of it, since a real agent reads it with that: names may come in any order, arrays have
-//! their index in brackets that are not percent-encoded, a name that comes twice spoils its field, unknown names are
-//! ignored. No argument of the agent is an object or a list of lists, so what is inside of those is not kept.
+//! The parser imitates serde_qs, which a real agent uses. Names may come in any order, and unknown names are ignored.
+//! Array indices are in brackets that are not percent-encoded. A repeated name makes its field invalid. No method takes
+//! an object or a nested list, so the parser discards their contents.
 
 use serde::de::{
     DeserializeOwned, Deserializer, IntoDeserializer, Visitor,
@@ -10,14 +10,14 @@ use serde::de::{
 };
 use std::collections::BTreeMap;
 
-/// Reads the arguments; the error is the text of the refusal.
+/// Parses the arguments. The error is the message for the client.
 pub fn read<T: DeserializeOwned>(query: &str) -> Result<T, String> {
     let fields = parse(query)?;
     T::deserialize(MapDeserializer::new(fields.into_iter()))
         .map_err(|error: Error| error.to_string())
 }
 
-/// What a name stands for.
+/// The value collected for one name.
 enum Level {
     Flat(String),
     Indexed(BTreeMap<usize, Level>),
@@ -29,7 +29,7 @@ enum Level {
 const NO_MAP: &str = "Attempted to insert map value into non-map structure";
 const NO_SEQUENCE: &str = "Attempted to insert seq value into non-seq structure";
 
-/// How the brackets of a name continue it.
+/// The kind of brackets that follow a name.
 enum Key {
     Plain,
     Index(usize),
@@ -76,7 +76,7 @@ fn parse(query: &str) -> Result<BTreeMap<String, Level>, String> {
     Ok(fields)
 }
 
-/// What stands in a list at an index: a value, or a list or an object if brackets follow the index.
+/// The list element at an index: a value, or a nested list or object if more brackets follow the index.
 fn element(inner: Option<Key>, value: String) -> Level {
     match inner {
         None | Some(Key::Plain) => Level::Flat(value),
@@ -85,7 +85,7 @@ fn element(inner: Option<Key>, value: String) -> Level {
     }
 }
 
-/// `name`, `name[3]`, `name[]`, `name[of][objects]`: the name, the first brackets and the second ones.
+/// Splits `name`, `name[3]`, `name[]` or `name[of][objects]` into the name and its first two pairs of brackets.
 fn split(name: &str) -> Result<(&str, Key, Option<Key>), String> {
     let (name, brackets) = name.split_at(name.find('[').unwrap_or(name.len()));
     if brackets.is_empty() {
@@ -101,7 +101,7 @@ fn split(name: &str) -> Result<(&str, Key, Option<Key>), String> {
     Ok((name, key, inner))
 }
 
-/// One pair of brackets, and what follows it.
+/// Parses one pair of brackets and returns the remaining text.
 fn bracket(text: &str) -> Result<(Key, &str), String> {
     let Some(inside) = text.strip_prefix('[') else {
         let found = text.chars().next().unwrap_or_default();
@@ -125,7 +125,7 @@ fn bracket(text: &str) -> Result<(Key, &str), String> {
     Ok((key, rest))
 }
 
-/// Percent-decoding; `+` is a space, and what is no escape stays.
+/// Decodes percent escapes and turns `+` into a space. Invalid escapes stay unchanged.
 fn decode(text: &str) -> Result<String, String> {
     let bytes = percent_decode(text.replace('+', " ").as_bytes());
     std::str::from_utf8(&bytes)
@@ -141,7 +141,7 @@ impl IntoDeserializer<'_, Error> for Level {
     }
 }
 
-/// Bools and numbers are read from their text, everything else as it is.
+/// Defines deserializer methods that parse a boolean or a number from its text.
 macro_rules! parsed {
     ($($method:ident: $kind:ty => $visit:ident),*) => {$(
         fn $method<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Error> {
@@ -245,7 +245,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_wrong_is_said() {
+    fn invalid_queries_return_the_expected_errors() {
         for (query, error) in [
             (
                 "subject=a&subject=b",
@@ -291,7 +291,7 @@ mod tests {
     }
 
     #[test]
-    fn after_brackets_come_more_of_them_or_the_end() {
+    fn nested_brackets_and_trailing_text_are_rejected() {
         for (query, error) in [
             ("alt_names[0][1", "query string ended before expected"),
             (

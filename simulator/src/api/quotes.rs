@@ -1,12 +1,12 @@
 //! `GetQuote` and `Attest`.
 //!
-//! Rule: report data are not hashed, only filled up with zeros at the right, and are said back, so that a client can
-//! compare. Every quote waits for its turn: the driver of a real machine takes no two calls at a time.
+//! Report data is padded on the right with zeros, not hashed, and is returned so that the client can check it. Quotes
+//! are made one at a time, because the real TDX driver does not take concurrent calls.
 
 use super::messages::{AttestResponse, GetQuoteResponse, RawQuoteArgs};
 use crate::instance::Instance;
 
-/// A quote with the event log that explains it.
+/// Returns a quote and its event log.
 pub async fn get_quote(
     instance: &Instance,
     args: &RawQuoteArgs,
@@ -21,7 +21,7 @@ pub async fn get_quote(
     })
 }
 
-/// The same as one opaque value.
+/// Returns a quote and its event log as one encoded attestation.
 pub async fn attest(instance: &Instance, args: &RawQuoteArgs) -> Result<AttestResponse, String> {
     let report_data = padded(&args.report_data)?;
     instance.turn().await?;

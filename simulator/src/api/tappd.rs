@@ -1,7 +1,7 @@
 //! The six methods of the legacy socket `tappd.sock`.
 //!
-//! Rule: texts and shapes are those of an agent of version 0.5.11, with its slip: whatever prefix was hashed, the
-//! answer names the default one.
+//! Messages and response formats match a 0.5.11 agent, including one bug: the response names the default prefix even if
+//! another was hashed.
 
 use super::{
     Answer, Arguments,
@@ -20,10 +20,10 @@ use sha3::{Keccak256, Keccak384, Keccak512, Sha3_256, Sha3_384, Sha3_512};
 
 const DEFAULT_HASH: &str = "sha512";
 const DEFAULT_PREFIX: &str = "app-data";
-/// The report data is what was sent.
+/// The `hash_algorithm` value that uses the data as report data without hashing it.
 const RAW: &str = "raw";
 
-/// Answers one call on `tappd.sock`. What takes a quote on a real machine waits for its turn.
+/// Handles one call on `tappd.sock`. Methods that take a quote on real hardware wait for the quote driver.
 pub async fn call(instance: &Instance, method: &str, arguments: Arguments<'_>) -> Answer {
     match method {
         "DeriveKey" => arguments.encode(&derive_key(instance, &arguments.read()?).await?),
@@ -36,7 +36,7 @@ pub async fn call(instance: &Instance, method: &str, arguments: Arguments<'_>) -
     }
 }
 
-/// A P-256 key that follows from the path (its scalar is what `GetKey` answers), or a random one.
+/// Certifies a P-256 key. Its scalar is the `GetKey` secret for the same path, unless `random_seed` is set.
 async fn derive_key(
     instance: &Instance,
     args: &DeriveKeyArgs,
@@ -49,7 +49,7 @@ async fn derive_key(
         instance.key(&args.path)
     };
     let key = SigningKey::from_slice(&*secret)
-        .map_err(|error| format!("Failed to derive key: {error}"))?; // 1 of 2^32
+        .map_err(|error| format!("Failed to derive key: {error}"))?; // probability 2^-32
     let wanted = GetTlsKeyArgs {
         subject: args.subject.clone(),
         alt_names: args.alt_names.clone(),
@@ -102,7 +102,7 @@ fn or_default<'a>(text: &'a str, default: &'a str) -> &'a str {
     if text.is_empty() { default } else { text }
 }
 
-/// H(prefix ‖ ":" ‖ data), the digest at the left and zeros after it; `raw`: the data, which has to be 64 bytes.
+/// Computes H(prefix ‖ ":" ‖ data), padded on the right with zeros. `raw` returns the data, which must be 64 bytes.
 fn report_data(hash: &str, prefix: &str, data: &[u8]) -> Result<[u8; 64], String> {
     let parts = [prefix.as_bytes(), b":", data];
     let digest = match hash {
@@ -133,7 +133,7 @@ fn digest<D: sha2::Digest>(parts: [&[u8]; 3]) -> Vec<u8> {
     hash.finalize().to_vec()
 }
 
-/// The same for the crate sha3, whose `Digest` is that of a later version.
+/// Like `digest`, for the sha3 crate, which uses a newer version of the `Digest` trait.
 fn newer_digest<D: sha3::Digest>(parts: [&[u8]; 3]) -> Vec<u8> {
     let hash = parts
         .iter()
@@ -146,7 +146,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn report_data_are_prefix_colon_data_hashed_and_filled_up_with_zeros() {
+    fn report_data_is_the_zero_padded_hash_of_prefix_and_data() {
         let padded = report_data("sha256", "p", b"x").unwrap();
         let (hash, rest) = padded.split_at(32);
         assert_eq!(hash, &<Sha256 as sha2::Digest>::digest(b"p:x")[..]);

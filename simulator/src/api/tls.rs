@@ -1,7 +1,7 @@
-//! `GetTlsKey`: a random key and a certificate of the app's CA over it, with the quote inside if that is asked for.
+//! `GetTlsKey`: a random key, and a certificate for it from the app's CA with an optional attestation.
 //!
-//! Rule: extensions, their order and the default validity are those of an agent of version 0.5.11, which does not
-//! compare the ends of the validity either; the attestation in a certificate commits to its public key.
+//! The extensions, their order and the default validity match a 0.5.11 agent. Like that agent, this does not check that
+//! `not_before` precedes `not_after`. The attestation commits to the certificate's public key.
 
 use super::{
     attestation,
@@ -25,25 +25,25 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 const KEY_USAGE: [u64; 4] = [2, 5, 29, 15];
 const EXTENDED_KEY_USAGE: [u64; 4] = [2, 5, 29, 37];
-/// App id; only in what a KMS signed.
+/// The app id. Only certificates issued under a KMS have it.
 const APP_ID: [u64; 9] = [1, 3, 6, 1, 4, 1, 62_397, 1, 3];
 /// What the certificate may be used for.
 const USAGE: [u64; 9] = [1, 3, 6, 1, 4, 1, 62_397, 1, 4];
 /// A versioned attestation.
 const ATTESTATION: [u64; 9] = [1, 3, 6, 1, 4, 1, 62_397, 1, 8];
-/// What the event log says about the app.
+/// App information from the event log.
 const APP_INFO: [u64; 9] = [1, 3, 6, 1, 4, 1, 62_397, 1, 9];
 /// The key epochs. Certificates from before the first rotation lack it, like those of an older KMS.
 const EPOCHS: [u64; 9] = [1, 3, 6, 1, 4, 1, 62_397, 1, 10];
 
 const DEFAULT_VALIDITY: Duration = Duration::from_secs(3650 * 24 * 60 * 60);
-/// 9999-12-31T23:59:59Z: X.509 has no later time.
+/// 9999-12-31T23:59:59Z, the latest time that X.509 can express.
 const TIME_MAX: u64 = 253_402_300_799;
-/// What an agent says before whatever a certificate failed on.
+/// The prefix of a real agent's certificate errors.
 const REFUSED: &str =
     "Failed to sign the CSR: Failed to sign certificate: Failed to sign certificate";
 
-/// Answers `GetTlsKey`.
+/// Handles `GetTlsKey`.
 pub fn tls_key(
     instance: &Instance,
     arguments: &GetTlsKeyArgs,
@@ -51,7 +51,7 @@ pub fn tls_key(
     certified(instance, &random_key(), arguments)
 }
 
-/// What `Info` shows as `app_cert`: leaf and CAs in one text. It proves nothing, nobody holds its key.
+/// The `app_cert` of `Info`: the leaf and its CAs in one PEM string. The key is discarded, so it proves nothing.
 pub fn demo_certificate(instance: &Instance) -> Result<String, String> {
     let wanted = GetTlsKeyArgs {
         subject: "demo-cert".to_owned(),
@@ -62,7 +62,7 @@ pub fn demo_certificate(instance: &Instance) -> Result<String, String> {
     tls_key(instance, &wanted).map(|answer| answer.certificate_chain.join("\n"))
 }
 
-/// A key with the certificate that is wanted for it.
+/// Issues the requested certificate for `key`, and returns both.
 pub(super) fn certified(
     instance: &Instance,
     key: &SigningKey,
@@ -77,8 +77,8 @@ pub(super) fn certified(
     let is_kms = instance.world.key_provider() == KeyProvider::Kms;
     let mut certificate_chain = issue(is_kms.then(|| instance.world.app_id()))?;
     if is_kms && certificate_chain.len() == 2 {
-        // no root stands behind this CA, so no KMS does, even if the event log names one: it was given, as the official
-        // simulator's is, and that one names no app
+        // A CA with no root above it was supplied by the user, not issued by a KMS, even if the event log names one.
+        // The official simulator has such a CA, and its certificates carry no app id.
         certificate_chain = issue(None)?;
     }
     let pem = key
@@ -130,8 +130,8 @@ fn leaf(
     Ok(params)
 }
 
-/// Key usage and, if any is asked for, extended key usage. By hand, because the library of that agent writes the key
-/// usage with a byte too many, which strict readers may refuse, and today's does not.
+/// The key usage extension and, if requested, extended key usage. They are encoded by hand to match the real agent. Its
+/// library writes key usage with an extra byte that strict parsers may reject, and the current rcgen does not.
 fn usages(wanted: &GetTlsKeyArgs) -> Vec<CustomExtension> {
     const DIGITAL_SIGNATURE: [u8; 5] = [0x03, 0x03, 0x07, 0x80, 0x00];
     const SERVER_AUTH: [u8; 10] = [0x06, 8, 0x2B, 6, 1, 5, 5, 7, 3, 1];
@@ -157,7 +157,7 @@ fn usages(wanted: &GetTlsKeyArgs) -> Vec<CustomExtension> {
     extensions
 }
 
-/// What binds a quote to the key of a certificate.
+/// The report data that binds a quote to a certificate's key.
 fn report_data(key: &SigningKey) -> [u8; 64] {
     Sha512::new()
         .chain_update(b"ratls-cert:")
@@ -185,7 +185,7 @@ fn random_key() -> SigningKey {
     loop {
         OsRng.fill_bytes(&mut *secret);
         if let Ok(key) = SigningKey::from_slice(&*secret) {
-            return key; // the first one, but for 1 of 2^32
+            return key; // a retry has probability 2^-32
         }
     }
 }

@@ -15,7 +15,7 @@ use serde::{Deserialize, Serialize};
 /// SPDM fixes the length of a GPU's challenge.
 const GPU_NONCE_BYTES: usize = 32;
 
-/// Answers one call.
+/// Handles one call.
 pub async fn call(
     instance: &Instance,
     method: &str,

@@ -1,6 +1,6 @@
-//! Keys and certificates: root → PCK CA → PCK leaf, and the TCB signer directly under the root. All P-256.
+//! The P-256 attestation PKI: root → PCK CA → PCK leaf, and the TCB signer directly under the root.
 //!
-//! Rule: the same seed and platform give the same bytes, and no name in them could be taken for Intel's.
+//! The same seed and platform give identical bytes. No name in the certificates can be mistaken for Intel's.
 
 mod sgx_extension;
 
@@ -13,7 +13,7 @@ use sgx_extension::sgx_extension;
 use sha2::{Digest, Sha256};
 
 const ORGANISATION: &str = "dstack-simulator NOT INTEL";
-/// "\xFFSIM\0\x01": cannot be the family of a real processor.
+/// The simulated FMSPC, "\xFFSIM\0\x01". No real processor family has it.
 pub const FMSPC: [u8; 6] = [0xFF, b'S', b'I', b'M', 0, 1];
 
 /// Which intermediate CA issues the PCK certificate.
@@ -27,7 +27,7 @@ pub enum PckCa {
 }
 
 impl PckCa {
-    /// As it stands in a request for its revocation list.
+    /// The value of the `ca` parameter in a PCK CRL request.
     pub fn name(self) -> &'static str {
         match self {
             Self::Platform => "platform",
@@ -39,13 +39,13 @@ impl PckCa {
 /// One processor and its quoting enclave. `default()` is an up-to-date one.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct PlatformSpec {
-    /// Who issued its PCK certificate.
+    /// The CA that issues its PCK certificate.
     pub ca: PckCa,
-    /// Family.
+    /// Processor family and platform type.
     pub fmspc: [u8; 6],
-    /// Provisioning certification enclave.
+    /// Id of the provisioning certification enclave.
     pub pce_id: [u8; 2],
-    /// Security versions of microcode and firmware; Intel's component SVNs say the same.
+    /// Security versions of microcode and firmware. They also serve as the SGX component SVNs.
     pub cpu_svn: [u8; 16],
     /// Security version of the provisioning certification enclave.
     pub pce_svn: u16,
@@ -53,7 +53,7 @@ pub struct PlatformSpec {
     pub sgx_type: u8,
     /// dynamicPlatform, cachedKeys, smtEnabled.
     pub flags: [bool; 3],
-    /// Which processor; `None` = from the seed.
+    /// Platform provisioning id. `None` derives it from the seed.
     pub ppid: Option<[u8; 16]>,
     /// The quoting enclave's security version.
     pub qe_isv_svn: u16,
@@ -85,7 +85,7 @@ pub enum Certificate {
     Root,
     /// Issues PCK certificates.
     PckCa,
-    /// The processor's.
+    /// The processor's PCK certificate.
     Pck,
     /// Signs TCB info and QE identity.
     TcbSigner,
@@ -110,7 +110,7 @@ struct Issued {
     certificate: rcgen::Certificate,
 }
 
-/// Keys and certificates of one maker and one of its processors.
+/// Keys and certificates of a simulated hardware vendor and one of its processors.
 pub struct Hardware {
     seed: [u8; 32],
     platform: PlatformSpec,
@@ -118,19 +118,19 @@ pub struct Hardware {
     pck_ca: Issued,
     pck: Issued,
     tcb_signer: Issued,
-    /// The quoting enclave's key: signs quotes.
+    /// The quoting enclave's key, which signs quotes.
     pub(super) attestation: SigningKey,
-    /// Signs what has the PCK CA's name and not its key.
+    /// An unrelated key, used to sign a CRL in the name of a CA.
     pub(super) foreign: SigningKey,
 }
 
 impl Hardware {
-    /// The ordinary processor of this seed.
+    /// Builds the default platform from this seed.
     pub fn new(seed: &[u8; 32]) -> Result<Self, rcgen::Error> {
         Self::build(seed, PlatformSpec::default())
     }
 
-    /// Any processor.
+    /// Builds the given platform from this seed.
     pub fn build(seed: &[u8; 32], platform: PlatformSpec) -> Result<Self, rcgen::Error> {
         let root_key = keys::p256_from_seed(seed, "root-ca");
         let params = ca(Certificate::Root, "Simulator Root CA", 1);
@@ -165,19 +165,19 @@ impl Hardware {
         })
     }
 
-    /// Another processor of the same maker and model.
+    /// Builds another processor of the same vendor and model.
     pub(crate) fn with_ppid(&self, ppid: [u8; 16]) -> Result<Self, rcgen::Error> {
         let mut platform = self.platform.clone();
         platform.ppid = Some(ppid);
         Self::build(&self.seed, platform)
     }
 
-    /// The processor.
+    /// The platform's specification.
     pub fn platform(&self) -> &PlatformSpec {
         &self.platform
     }
 
-    /// DER of the trust root: what a verifier must be given on purpose.
+    /// The root certificate as DER. A verifier must be explicitly configured to trust it.
     pub fn root_der(&self) -> &[u8] {
         self.der(Certificate::Root)
     }
@@ -202,12 +202,12 @@ impl Hardware {
         pem(self.issued(which)) + &self.chain_pem(above)
     }
 
-    /// The key of one certificate. Nothing here is secret.
+    /// The private key of one certificate. Simulated keys are not secret.
     pub fn key(&self, which: Certificate) -> &SigningKey {
         &self.issued(which).key
     }
 
-    /// Whoever signs in the name of one certificate with this key.
+    /// An issuer that has the name of `which` and signs with `key`.
     pub(super) fn issuer(&self, which: Certificate, key: &SigningKey) -> Issuer<'static, CertKey> {
         Issuer::new(self.issued(which).params.clone(), CertKey::new(key.clone()))
     }
@@ -261,7 +261,7 @@ fn params(which: Certificate, common_name: &str) -> CertificateParams {
         .distinguished_name
         .push(DnType::OrganizationName, ORGANISATION);
     params.serial_number = Some(SerialNumber::from(which.serial()));
-    // fixed dates: the chain must not depend on the day on which a test runs
+    // Fixed dates keep the chain independent of the day on which a test runs.
     params.not_before = rcgen::date_time_ymd(2024, 1, 1);
     params.not_after = rcgen::date_time_ymd(2049, 1, 1);
     params.use_authority_key_identifier_extension = true;

@@ -1,7 +1,7 @@
-//! Collateral of one family of processors: TCB info and QE identity, signed to the byte, and the two revocation lists.
+//! Collateral for one processor family: signed TCB info and QE identity, and the two CRLs.
 //!
-//! Rule: all of one seed issue the same at the same moments, every seven days, for thirty days; so the copies that two
-//! simulators give are equal. Each value can be set in a [`CollateralSpec`]; what comes out is signed by whom it says.
+//! Collateral is issued at fixed times every seven days and is valid for thirty, so simulators with the same seed serve
+//! identical copies. A [`CollateralSpec`] can set every value, including the signers.
 
 mod signed_text;
 
@@ -12,16 +12,16 @@ use std::time::Duration;
 
 /// How often collateral is issued, in seconds.
 pub const ISSUED_EVERY_S: u64 = 7 * 24 * 3_600;
-/// How long it counts, in seconds.
+/// How long collateral is valid, in seconds.
 pub const VALID_S: u64 = 30 * 24 * 3_600;
-/// The evaluation number of the ordinary collateral.
+/// The default `tcbEvaluationDataNumber`.
 const EVALUATION_NUMBER: u32 = 20;
-/// The year 9000: later moments are written as this one, because dates have four digits for the year.
+/// The year 9000 in Unix seconds. Later times are clamped to it, because dates have four-digit years.
 const LATEST: u64 = 221_845_392_000;
-/// 2025-08-13 and 2025-05-14, 2024-03-13.
+/// Dates of the TCB levels: 2025-08-13, 2025-05-14 and 2024-03-13.
 const DATES: [u64; 3] = [1_755_043_200, 1_747_180_800, 1_710_288_000];
 
-/// From when until when, unix seconds.
+/// A validity period, in Unix seconds.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Window {
     /// `issueDate`, `thisUpdate`.
@@ -31,7 +31,7 @@ pub struct Window {
 }
 
 impl Window {
-    /// The ordinary one that holds at this moment.
+    /// The validity period of the latest weekly issue at `now`.
     pub fn of_week(now: u64) -> Self {
         let now = now.min(LATEST);
         let issued = now - now % ISSUED_EVERY_S;
@@ -42,27 +42,27 @@ impl Window {
     }
 }
 
-/// State of a platform, in Intel's words.
+/// Intel's TCB status of a platform.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum TcbStatus {
-    /// Nothing to be done.
+    /// No action is needed.
     UpToDate,
-    /// Software has to defend itself.
+    /// Software mitigations are needed.
     SwHardeningNeeded,
     /// The platform has to be configured.
     ConfigurationNeeded,
-    /// Both.
+    /// Configuration changes and software mitigations are needed.
     ConfigurationAndSwHardeningNeeded,
     /// Updates are missing.
     OutOfDate,
     /// Updates are missing, and the platform has to be configured.
     OutOfDateConfigurationNeeded,
-    /// Never to be trusted.
+    /// The platform must not be trusted.
     Revoked,
 }
 
 impl TcbStatus {
-    /// All.
+    /// Every status.
     pub const ALL: [Self; 7] = [
         Self::UpToDate,
         Self::SwHardeningNeeded,
@@ -73,7 +73,7 @@ impl TcbStatus {
         Self::Revoked,
     ];
 
-    /// As it is written.
+    /// The name in Intel's JSON.
     pub fn word(self) -> &'static str {
         match self {
             Self::UpToDate => "UpToDate",
@@ -87,33 +87,33 @@ impl TcbStatus {
     }
 }
 
-/// One level of a platform: whoever has at least these versions is in this state, unless a higher level fits.
+/// A platform TCB level. A platform has the status of the highest level whose versions it meets.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct TcbLevel {
-    /// SGX components.
+    /// Minimum SVNs of the SGX components.
     pub cpu_svn: [u8; 16],
-    /// Provisioning certification enclave.
+    /// Minimum SVN of the provisioning certification enclave.
     pub pce_svn: u16,
-    /// TDX components; \[0\] and \[1\] are judged by the module's identity instead.
+    /// Minimum SVNs of the TDX components. \[0\] and \[1\] are checked against the module identity instead.
     pub tdx_svn: [u8; 16],
     /// Unix seconds.
     pub date: u64,
-    /// State.
+    /// TCB status.
     pub status: TcbStatus,
-    /// Known weaknesses; none = the field is absent, as Intel writes it.
+    /// Security advisory ids. An empty list is omitted from the JSON, as Intel does.
     pub advisories: Vec<String>,
 }
 
 /// One level of a TDX module.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ModuleLevel {
-    /// Least security version.
+    /// Minimum security version.
     pub isv_svn: u8,
     /// Unix seconds.
     pub date: u64,
-    /// State.
+    /// TCB status.
     pub status: TcbStatus,
-    /// Known weaknesses.
+    /// Security advisory ids.
     pub advisories: Vec<String>,
 }
 
@@ -122,7 +122,7 @@ pub struct ModuleLevel {
 pub struct ModuleIdentity {
     /// Identity `TDX_0n` belongs to version n.
     pub version: u8,
-    /// Whose signature the module bears; Intel's is zero.
+    /// The module's signer. It is zero for Intel.
     pub mr_signer: [u8; 48],
     /// Its attributes; all bits are compared.
     pub attributes: u64,
@@ -133,60 +133,60 @@ pub struct ModuleIdentity {
 /// TCB info, version 3, before it is signed.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct TcbInfo {
-    /// Validity.
+    /// Validity period.
     pub window: Window,
-    /// Which family it is about.
+    /// The processor family that it applies to.
     pub fmspc: [u8; 6],
-    /// Which PCE.
+    /// Id of the provisioning certification enclave.
     pub pce_id: [u8; 2],
     /// `tcbEvaluationDataNumber`.
     pub evaluation_number: u32,
     /// Signer of modules without an identity of their own.
     pub mr_signer_seam: [u8; 48],
-    /// Modules.
+    /// TDX module identities.
     pub modules: Vec<ModuleIdentity>,
     /// Levels, the highest first.
     pub levels: Vec<TcbLevel>,
-    /// Whose key signs, and whose chain is shown. Only [`Certificate::TcbSigner`] may.
+    /// The signer, whose chain is served with it. Only [`Certificate::TcbSigner`] is legitimate.
     pub signer: Certificate,
 }
 
 /// One level of the quoting enclave.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct QeLevel {
-    /// Least security version.
+    /// Minimum security version.
     pub isv_svn: u16,
     /// Unix seconds.
     pub date: u64,
-    /// State.
+    /// TCB status.
     pub status: TcbStatus,
-    /// Known weaknesses.
+    /// Security advisory ids.
     pub advisories: Vec<String>,
 }
 
 /// QE identity, version 2, before it is signed.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct QeIdentity {
-    /// Validity.
+    /// Validity period.
     pub window: Window,
     /// `tcbEvaluationDataNumber`.
     pub evaluation_number: u32,
-    /// Whose signature the quoting enclave bears.
+    /// The quoting enclave's MRSIGNER.
     pub mr_signer: [u8; 32],
-    /// Which product of his.
+    /// The quoting enclave's product id.
     pub isv_prod_id: u16,
     /// Levels, the highest first.
     pub levels: Vec<QeLevel>,
-    /// Whose key signs, and whose chain is shown. Only [`Certificate::TcbSigner`] may.
+    /// The signer, whose chain is served with it. Only [`Certificate::TcbSigner`] is legitimate.
     pub signer: Certificate,
 }
 
-/// Whose key signs a revocation list.
+/// The key that signs a CRL.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum CrlSigner {
-    /// The CA's that is named in it.
+    /// The key of the CA that the CRL names as its issuer.
     Owner,
-    /// Another one.
+    /// An unrelated key.
     Foreign,
 }
 
@@ -195,38 +195,38 @@ pub enum CrlSigner {
 pub struct Crl {
     /// `cRLNumber`.
     pub number: u64,
-    /// Validity.
+    /// Validity period.
     pub window: Window,
-    /// What is on it.
+    /// The revoked certificates.
     pub revoked: Vec<Certificate>,
-    /// Whose key signs.
+    /// The signing key.
     pub signer: CrlSigner,
 }
 
 /// All collateral, before it is signed.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct CollateralSpec {
-    /// Platforms.
+    /// The platform's TCB info.
     pub tcb_info: TcbInfo,
-    /// Quoting enclaves.
+    /// The quoting enclave's identity.
     pub qe_identity: QeIdentity,
-    /// What the root has revoked.
+    /// The root CA's CRL.
     pub root_crl: Crl,
-    /// What the PCK CA has revoked.
+    /// The PCK CA's CRL.
     pub pck_crl: Crl,
-    /// TCB info where QE identity belongs, and the other way round, each with its own signature.
+    /// Whether to swap TCB info and QE identity, each with its signature.
     pub texts_swapped: bool,
-    /// The same with the revocation lists.
+    /// Whether to swap the two CRLs.
     pub crls_swapped: bool,
 }
 
 impl CollateralSpec {
-    /// The ordinary one at this moment, by which this platform is up to date: three levels, two modules.
+    /// The default collateral at `now`. It has three TCB levels and two modules, and rates `platform` up to date.
     pub fn of_week(platform: &PlatformSpec, now: u64) -> Self {
         Self::in_window(platform, Window::of_week(now))
     }
 
-    /// The same with a validity of its own.
+    /// The default collateral with a custom validity period.
     pub fn in_window(platform: &PlatformSpec, window: Window) -> Self {
         let crl = Crl {
             number: window.issued / ISSUED_EVERY_S,
@@ -353,7 +353,7 @@ fn qe_identity(platform: &PlatformSpec, window: Window) -> QeIdentity {
     }
 }
 
-/// Module 5 (judged by its identity instead) and this microcode.
+/// TDX component SVNs with this microcode SVN. The module SVN is 5, and is checked against the module identity instead.
 fn tdx_svn(microcode: u8) -> [u8; 16] {
     let mut svn = [0; 16];
     let [module, _, third, ..] = &mut svn;
@@ -361,12 +361,12 @@ fn tdx_svn(microcode: u8) -> [u8; 16] {
     svn
 }
 
-/// Each version this much lower.
+/// Lowers every SVN by `back`.
 fn older(svn: [u8; 16], back: u8) -> [u8; 16] {
     svn.map(|svn| svn.saturating_sub(back))
 }
 
-/// Weaknesses that nobody has: the names cannot be taken for Intel's.
+/// Made-up advisory ids that cannot be mistaken for Intel's.
 pub(super) fn advisories(status: TcbStatus) -> Vec<String> {
     match status {
         TcbStatus::UpToDate => Vec::new(),
@@ -379,7 +379,7 @@ pub(super) fn advisories(status: TcbStatus) -> Vec<String> {
     }
 }
 
-/// Signed collateral: what a provisioning service gives out.
+/// Signed collateral, as a provisioning certification service (PCS) serves it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Collateral {
     /// PEM, PCK CA then root.
@@ -403,17 +403,17 @@ pub struct Collateral {
 }
 
 impl Collateral {
-    /// The JSON form of dcap-qvl's `QuoteCollateralV3`, without a PCK chain: quotes bring theirs.
+    /// The JSON form of dcap-qvl's `QuoteCollateralV3`. It has no PCK chain, because each quote contains one.
     pub fn to_json(&self) -> String {
         signed_text::collateral(self)
     }
 
-    /// The signed TCB info, as a provisioning service gives it out.
+    /// The signed TCB info as a PCS response body.
     pub fn tcb_info_body(&self) -> String {
         envelope("tcbInfo", &self.tcb_info, &self.tcb_info_signature)
     }
 
-    /// The signed QE identity, as a provisioning service gives it out.
+    /// The signed QE identity as a PCS response body.
     pub fn qe_identity_body(&self) -> String {
         envelope(
             "enclaveIdentity",
@@ -423,7 +423,7 @@ impl Collateral {
     }
 }
 
-/// The inner text goes in as it was signed.
+/// Wraps signed JSON and its signature without changing the signed bytes.
 fn envelope(name: &str, text: &str, signature: &[u8; 64]) -> String {
     format!(
         r#"{{"{name}":{text},"signature":"{}"}}"#,
@@ -432,10 +432,10 @@ fn envelope(name: &str, text: &str, signature: &[u8; 64]) -> String {
 }
 
 impl Hardware {
-    /// Signs.
+    /// Signs the collateral that `spec` describes.
     ///
     /// # Errors
-    /// A revocation list that ends before it begins cannot be written.
+    /// Fails if a CRL's validity period ends before it begins.
     pub fn collateral(&self, spec: &CollateralSpec) -> Result<Collateral, rcgen::Error> {
         let text = |text: String, signer| {
             let signature = sign(self.key(signer), text.as_bytes());

@@ -1,8 +1,7 @@
-//! What a producer that signs correctly can do wrong, by name.
+//! Named defects that can be injected into correctly signed evidence.
 //!
-//! Rule: one row for each fault: why it has to be refused (or, for two of them, why not), what it is called, and the one part
-//! that it changes before anything is signed. Signatures that do not hold are not in here: no maker of hardware would make
-//! them.
+//! Each fault has a description, a name and the one part that it changes before signing. A strict verifier must reject
+//! all but two of them. Corrupted signatures are not covered, because no hardware vendor would produce them.
 
 use super::collateral::advisories;
 use super::{
@@ -20,11 +19,11 @@ pub enum Part {
     Platform(fn(&mut PlatformSpec)),
     /// Collateral, before it is signed.
     Collateral(fn(&mut CollateralSpec)),
-    /// Form and content of a quote, before it is signed.
+    /// The format and contents of a quote, before it is signed.
     Quote(fn(&mut QuoteForm, &mut TdReport)),
-    /// The event log, before the guest boots: RTMR3 is what it replays to.
+    /// The event log, before the guest boots. RTMR3 is computed from the changed log.
     Log(fn(&mut Vec<Event>)),
-    /// Everything, under the root of another seed.
+    /// Everything is signed under a root derived from another seed.
     Root,
 }
 
@@ -53,31 +52,31 @@ fn names() -> String {
 
 macro_rules! faults {
     ($(#[doc = $text:literal] $variant:ident $name:literal $part:expr;)+) => {
-        /// Something wrong that is signed correctly.
+        /// A defect in correctly signed evidence.
         #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
         pub enum Fault {
             $(#[doc = $text] $variant,)+
         }
 
         impl Fault {
-            /// All of them.
+            /// Every fault.
             pub const ALL: [Self; [$($name),+].len()] = [$(Self::$variant),+];
 
-            /// As options and files call it.
+            /// The name in options and settings files.
             pub fn name(self) -> &'static str {
                 match self {
                     $(Self::$variant => $name,)+
                 }
             }
 
-            /// One sentence for people.
+            /// A one-sentence description.
             pub fn about(self) -> &'static str {
                 match self {
                     $(Self::$variant => $text.trim_ascii(),)+
                 }
             }
 
-            /// What it changes.
+            /// The part that it changes.
             pub fn part(self) -> Part {
                 match self {
                     $(Self::$variant => $part,)+
@@ -234,33 +233,33 @@ faults! {
 }
 
 impl Fault {
-    /// Whether a verifier with the strictest rules has to refuse what it makes. Two are there to show the opposite.
+    /// Whether a strict verifier must reject evidence with this fault. Two faults are harmless and must be accepted.
     pub fn must_be_refused(self) -> bool {
         !matches!(self, Self::PckFlags | Self::AppendedComposeHash)
     }
 
-    /// Changes a processor, if that is its part.
+    /// Applies the fault if it targets the platform.
     pub fn in_platform(self, platform: &mut PlatformSpec) {
         if let Part::Platform(change) = self.part() {
             change(platform);
         }
     }
 
-    /// Changes collateral, if that is its part.
+    /// Applies the fault if it targets the collateral.
     pub fn in_collateral(self, collateral: &mut CollateralSpec) {
         if let Part::Collateral(change) = self.part() {
             change(collateral);
         }
     }
 
-    /// Changes a quote, if that is its part.
+    /// Applies the fault if it targets the quote.
     pub fn in_quote(self, form: &mut QuoteForm, report: &mut TdReport) {
         if let Part::Quote(change) = self.part() {
             change(form, report);
         }
     }
 
-    /// Changes a boot log, if that is its part.
+    /// Applies the fault if it targets the event log.
     pub fn in_log(self, log: &mut Vec<Event>) {
         if let Part::Log(change) = self.part() {
             change(log);
@@ -296,7 +295,7 @@ fn texts_in(collateral: &mut CollateralSpec, shift: fn(Window) -> Window) {
     }
 }
 
-/// Over an hour before the given one began.
+/// A period that ends an hour before `window` begins.
 fn earlier(window: Window) -> Window {
     let until = window.issued.saturating_sub(3_600).max(1);
     Window {
@@ -305,7 +304,7 @@ fn earlier(window: Window) -> Window {
     }
 }
 
-/// Begins when nobody asks for the given one any more.
+/// A period that begins two weeks after `window` does, by which time `window` is no longer served.
 fn later(window: Window) -> Window {
     let issued = window.issued + 2 * ISSUED_EVERY_S;
     Window {
@@ -321,7 +320,7 @@ fn levels_are(collateral: &mut CollateralSpec, status: TcbStatus) {
     }
 }
 
-/// The highest `count` levels ask for this much more.
+/// Raises the CPU SVNs that the highest `count` levels require by `more`.
 fn levels_ask(collateral: &mut CollateralSpec, count: usize, more: u8) {
     for level in collateral.tcb_info.levels.iter_mut().take(count) {
         level.cpu_svn = level.cpu_svn.map(|svn| svn.saturating_add(more));
@@ -334,7 +333,7 @@ fn qe_levels_ask(collateral: &mut CollateralSpec, count: usize, more: u16) {
     }
 }
 
-/// The module at the guest's launch; what it is now stays.
+/// Sets the TDX module's SVN and version at launch. The current values in `tee_tcb_svn2` stay unchanged.
 fn module(report: &mut TdReport, isv_svn: u8, version: u8) {
     let [svn, number, ..] = &mut report.tee_tcb_svn;
     (*svn, *number) = (isv_svn, version);
@@ -350,7 +349,7 @@ fn other_compose() -> [u8; 32] {
     Sha256::digest(b"dstack-simulator: a compose text that nobody reviewed").into()
 }
 
-/// Where the event with this name is; the end if there is none.
+/// The index of the first event with this name, or the log's length if there is none.
 fn position(log: &[Event], name: &str) -> usize {
     log.iter()
         .position(|event| event.event == name)
@@ -365,7 +364,7 @@ mod tests {
 
     const NOW: u64 = 1_771_500_000;
 
-    /// Everything that is made, as bytes.
+    /// The collateral, quote, event log and PCK chain, as bytes.
     fn made(fault: Option<Fault>) -> Vec<Vec<u8>> {
         let mut platform = PlatformSpec::default();
         let mut form = QuoteForm::V4;
@@ -408,7 +407,7 @@ mod tests {
                 Part::Collateral(_) => [true, false, false, false],
                 Part::Quote(_) => [false, true, false, false],
                 Part::Log(_) => [false, false, true, false],
-                // the chain is in the quote; the QE's report is in the quote and not in a certificate
+                // The quote contains the PCK chain and the QE report. No certificate contains the QE report.
                 Part::Platform(_) => [false, true, false, fault == Fault::PckFlags],
                 Part::Root => continue,
             };
@@ -418,7 +417,7 @@ mod tests {
     }
 
     #[test]
-    fn names_lead_back_to_their_faults_and_others_are_refused_with_the_list() {
+    fn fault_names_round_trip_and_unknown_names_list_the_choices() {
         for fault in Fault::ALL {
             assert_eq!(fault.name().parse::<Fault>().unwrap(), fault);
             assert!(fault.about().ends_with('.'), "{fault}");

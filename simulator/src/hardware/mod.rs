@@ -1,10 +1,8 @@
-//! Everything that a maker of TDX hardware would make: certificates, collateral and quotes, under a root that calls itself
-//! NOT INTEL.
+//! Simulated TDX certificates, collateral and quotes, under a root named NOT INTEL.
 //!
-//! Rule: all of it follows from a seed, a platform and a time, byte for byte, and every signature in it holds. What a
-//! verifier has to refuse is made on purpose, by a specification or by the name of a [`Fault`], and signed as correctly as
-//! the rest; flipping bits afterwards is the business of tests. It knows no verifier: its meaning is checked by one that
-//! shares no line with it.
+//! The output depends only on a seed, a platform and a time. Defects come from a specification or a [`Fault`], and are
+//! signed like everything else. Tests that need a corrupted signature flip bits afterwards. This module shares no code
+//! with the verifier that checks its output.
 //!
 //! ```
 //! use dstack_simulator::hardware::{CollateralSpec, Hardware, QuoteForm, TdReport};

@@ -1,7 +1,7 @@
 //! TDX quotes: version 4, and version 5 with the bodies of TDX 1.0, 1.5 and 1.5 with extensions.
 //!
-//! Rule: the layout of hardware to the byte, and whatever a [`TdReport`] says is signed. Two values say at once that no
-//! hardware is behind it: the family in the PCK certificate and the user data of the header.
+//! The layout matches hardware byte for byte, and any [`TdReport`] can be signed. Two values mark a quote as simulated:
+//! the FMSPC in the PCK certificate and the user data in the header.
 
 use super::{Certificate, Hardware};
 use crate::keys::{self, KeyProvider};
@@ -15,7 +15,7 @@ const QE_VENDOR: [u8; 16] = [
 const USER_DATA: &[u8; 20] = b"SIMULATED, NOT INTEL";
 /// SEPT_VE_DISABLE and nothing else: no debug, no migration.
 const TD_ATTRIBUTES: u64 = 1 << 28;
-/// x87, SSE, AVX, AVX-512, PKRU, AMX: as real guests have it.
+/// x87, SSE, AVX, AVX-512, PKRU and AMX, as in real guests.
 const XFAM: u64 = 0x0006_02E7;
 
 /// Version and body of a quote.
@@ -28,15 +28,15 @@ pub enum QuoteForm {
     V5Td10,
     /// Version 5, body type 3: TDX 1.5, with the current TCB and service TDs.
     V5Td15,
-    /// Version 5, body type 4: TDX 1.5 and what later modules add, zero here but for the launch's versions.
+    /// Version 5, body type 4: TDX 1.5 plus the fields that later modules add, which are all zero here.
     V5Td15Ex,
 }
 
 impl QuoteForm {
-    /// All.
+    /// Every form.
     pub const ALL: [Self; 4] = [Self::V4, Self::V5Td10, Self::V5Td15, Self::V5Td15Ex];
 
-    /// How long the body is.
+    /// The body's length in bytes.
     pub fn body_len(self) -> usize {
         match self {
             Self::V4 | Self::V5Td10 => 584,
@@ -45,7 +45,7 @@ impl QuoteForm {
         }
     }
 
-    /// What precedes the body besides the header: type and length.
+    /// The body's type and length, which follow the header in version 5.
     fn descriptor(self) -> Vec<u8> {
         let kind = match self {
             Self::V4 => return Vec::new(),
@@ -57,8 +57,8 @@ impl QuoteForm {
     }
 }
 
-/// What the TDX module measures of a guest, as a quote shows it. `default()` is that of a guest in order, of which nothing
-/// is known but the firmware.
+/// The TDX module's measurements of a guest, as they appear in a quote. `default()` describes an up-to-date guest with
+/// no app measurements.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct TdReport {
     /// Security versions: \[0\] of the module, \[1\] the module's version, \[2\] of the microcode.
@@ -71,23 +71,23 @@ pub struct TdReport {
     pub seam_attributes: u64,
     /// Bit 0 DEBUG, 28 SEPT_VE_DISABLE, 29 MIGRATABLE.
     pub td_attributes: u64,
-    /// Which processor state the guest may use.
+    /// The extended processor features that the guest may use.
     pub xfam: u64,
-    /// Firmware.
+    /// Measurement of the firmware.
     pub mr_td: [u8; 48],
-    /// What the guest was launched with; dstack: version ‖ hash ‖ zeros.
+    /// The guest's launch configuration. dstack uses version ‖ hash ‖ zeros.
     pub mr_config_id: [u8; 48],
-    /// Owner.
+    /// Id of the guest's owner.
     pub mr_owner: [u8; 48],
-    /// Owner's configuration.
+    /// Id of the owner's configuration.
     pub mr_owner_config: [u8; 48],
     /// RTMR0 to RTMR3.
     pub rtmr: [[u8; 48]; 4],
-    /// What the guest wants to say.
+    /// Data chosen by the guest.
     pub report_data: [u8; 64],
-    /// Only TDX 1.5: security versions now, after updates that the guest lived through; the first ones are of its launch.
+    /// TDX 1.5 only: the current security versions, after any live updates. `tee_tcb_svn` has those at launch.
     pub tee_tcb_svn2: [u8; 16],
-    /// Only TDX 1.5: hash of the service TDs bound to it.
+    /// TDX 1.5 only: hash of the service TDs bound to the guest.
     pub mr_service_td: [u8; 48],
 }
 
@@ -138,23 +138,23 @@ impl TdReport {
                 body.extend(self.mr_service_td);
             }
         }
-        // VM index, TD id, devices, first service TDs, first platform, service TDs now: this guest has none of them
+        // The extended fields stay zero: VM index, TD id, devices, initial platform, initial and current service TDs.
         body.resize(form.body_len(), 0);
         body
     }
 }
 
-/// The simulated firmware's measurement: a hash of a sentence.
+/// The simulated firmware's MRTD, which is the hash of a fixed string.
 pub fn mr_td() -> [u8; 48] {
     Sha384::digest(b"dstack-simulator: no firmware was measured").into()
 }
 
-/// `mr_config_id` version 1: binds the compose text to the launch of the guest.
+/// `mr_config_id` version 1: binds the guest's launch to the compose file.
 pub(crate) fn mr_config_id(compose_hash: &[u8; 32]) -> [u8; 48] {
     versioned(1, compose_hash)
 }
 
-/// `mr_config_id` version 2: binds app and key provider besides.
+/// `mr_config_id` version 2: also binds the app id and the key provider.
 pub(crate) fn mr_config_id_v2(
     compose_hash: &[u8; 32],
     app_id: &[u8; 20],
@@ -189,7 +189,7 @@ fn versioned(version: u8, hash: &[u8; 32]) -> [u8; 48] {
 }
 
 impl Hardware {
-    /// A whole quote over this report, its certificate chain inside.
+    /// Signs a quote over `report`. The quote includes the PCK certificate chain.
     pub fn quote(&self, form: QuoteForm, report: &TdReport) -> Vec<u8> {
         let mut quote = header(form);
         quote.extend(form.descriptor());
@@ -221,7 +221,7 @@ impl Hardware {
         quote
     }
 
-    /// The quoting enclave's report: vouches for the attestation key by its hash.
+    /// The quoting enclave's report, whose report data commits to the attestation key.
     fn qe_report(&self, attestation_key: &[u8; 64], auth_data: &[u8]) -> Vec<u8> {
         let mut report = vec![0u8; 384];
         let mut put = |at: usize, bytes: &[u8]| {
@@ -231,7 +231,7 @@ impl Hardware {
                 .zip(bytes)
                 .for_each(|(to, from)| *to = *from)
         };
-        put(0, &[5, 1, 2]); // its processor's versions then; nobody compares them, the certificate's count
+        put(0, &[5, 1, 2]); // CPU SVN, which verifiers ignore in favour of the PCK certificate's
         put(48, &self.platform().qe_attributes);
         put(64, &Sha256::digest(b"dstack-simulator: no quoting enclave"));
         put(128, &qe_signer());
@@ -303,7 +303,7 @@ mod tests {
     }
 
     #[test]
-    fn each_part_of_the_second_mr_config_id_enters_it() {
+    fn mr_config_id_v2_depends_on_every_input() {
         let id = mr_config_id_v2(&[1; 32], &[2; 20], KeyProvider::Kms, b"id");
         let text = [&[1; 32][..], &[2; 20], &[2], b"id"].concat();
         assert_eq!(id[0], 2);
@@ -320,7 +320,7 @@ mod tests {
     }
 
     #[test]
-    fn each_signature_of_each_form_verifies_and_a_flipped_bit_breaks_the_first() {
+    fn signatures_verify_in_every_quote_form_and_detect_a_flipped_bit() {
         let hardware = Hardware::new(&[1; 32]).unwrap();
         let report = TdReport {
             mr_config_id: mr_config_id(&[9; 32]),

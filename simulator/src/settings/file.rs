@@ -156,7 +156,7 @@ fn traits(mut table: Table<'_>) -> anyhow::Result<WrittenTraits> {
 /// A TOML table whose keys match in any letter case, with dashes or underscores.
 struct Table<'a> {
     text: &'a str,
-    /// The entries that nobody has asked for yet, by their normalised keys.
+    /// The entries that have not been read yet, by their normalised keys.
     unread: BTreeMap<String, Entry<'a>>,
     /// The keys that were asked for, as candidates for a suggestion.
     known: Vec<&'static str>,

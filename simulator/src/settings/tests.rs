@@ -1,4 +1,4 @@
-//! Files and options together, as somebody writes them.
+//! Tests of the settings file combined with command-line options.
 
 use super::file::FILE_BYTES_MAX;
 use super::*;
@@ -18,7 +18,7 @@ impl Place {
         self.0.path().join(name)
     }
 
-    /// The plan of a file and of options beside it.
+    /// Builds the plan from this settings file and these options.
     fn plan(&self, file: impl AsRef<[u8]>, options: &[&str]) -> anyhow::Result<Plan> {
         std::fs::write(self.path("world.toml"), file).unwrap();
         let config = self.path("world.toml");
@@ -46,7 +46,7 @@ fn sockets(plan: &Plan) -> Vec<(&Path, Option<&Path>)> {
 }
 
 #[test]
-fn without_a_word_on_places_both_sockets_are_in_the_working_directory() {
+fn both_sockets_default_to_the_working_directory() {
     let here = plan(["simulator"].iter()).unwrap();
     let found = (Path::new("./dstack.sock"), Some(Path::new("./tappd.sock")));
     assert_eq!(sockets(&here), [found]);
@@ -59,7 +59,7 @@ fn without_a_word_on_places_both_sockets_are_in_the_working_directory() {
 }
 
 #[test]
-fn a_directory_has_a_socket_for_each_instance_and_one_for_old_clients_if_asked() {
+fn each_instance_gets_a_socket_and_an_optional_tappd_socket() {
     let three = plan(["simulator", "--dir", "d", "--instances", "3"].iter()).unwrap();
     assert_eq!(sockets(&three)[2], (Path::new("d/node3.sock"), None));
     let one = plan(["simulator", "--dir", "d", "--tappd"].iter()).unwrap();
@@ -74,7 +74,7 @@ fn a_directory_has_a_socket_for_each_instance_and_one_for_old_clients_if_asked()
 }
 
 #[test]
-fn the_whole_file_arrives_and_its_paths_are_relative_to_it() {
+fn file_settings_are_applied_with_paths_relative_to_the_file() {
     let place = Place::new();
     std::fs::write(place.path("app.json"), r#"{"name":"a","kms_enabled":true}"#).unwrap();
     let link = "11".repeat(65);
@@ -189,7 +189,7 @@ fn an_option_wins_over_the_file() {
 }
 
 #[test]
-fn faults_of_the_file_name_the_line_and_never_repeat_a_key() {
+fn file_errors_name_the_line_and_never_print_secrets() {
     let place = Place::new();
     for (file, words) in [
         (
@@ -289,7 +289,7 @@ fn a_link_needs_the_app_id_that_it_was_made_for() {
 }
 
 #[test]
-fn the_directory_of_the_sockets_is_the_options_or_the_files() {
+fn socket_directory_comes_from_the_option_or_the_file() {
     let place = Place::new();
     let of_file = place.plan("dir = \"d\"", &[]).unwrap();
     assert_eq!(of_file.dir, Some(place.path("d")));
@@ -310,7 +310,7 @@ fn one_seed_for_two_instances_or_more_seeds_than_instances_are_refused() {
 }
 
 #[test]
-fn a_compose_text_says_who_keeps_the_keys_unless_an_option_does() {
+fn key_provider_defaults_to_that_of_the_compose_file() {
     let place = Place::new();
     for (text, provider) in [
         ("{}", KeyProvider::None),
@@ -330,7 +330,7 @@ fn a_compose_text_says_who_keeps_the_keys_unless_an_option_does() {
 }
 
 #[test]
-fn an_address_that_others_reach_is_refused_unless_it_is_wanted_and_then_warned_of() {
+fn public_address_needs_opt_in_and_causes_a_warning() {
     let everywhere = "0.0.0.0:8090".parse().unwrap();
     let fault = public(everywhere, false).unwrap_err().to_string();
     assert!(fault.contains("--insecure-public-http") && fault.contains("0.0.0.0:8090"));

@@ -1,4 +1,4 @@
-//! The simulator as a client sees it: raw HTTP over real Unix sockets, every claim checked with other code.
+//! Tests with raw HTTP over real Unix sockets. Responses are checked with independent code.
 
 use dstack_simulator::{
     DEVELOPMENT_COMPOSE, Guest, InstanceConfig, Running, ServeError, Traits, World, instance_seed,
@@ -201,7 +201,7 @@ async fn the_same_seed_gives_the_same_answers() {
         a.get(0, "/Info").await.json(),
         b.get(0, "/Info").await.json(),
     );
-    // its key is random, as on hardware, and nobody holds it
+    // The certificate's key is random, as on hardware.
     assert_ne!(a["app_cert"].take(), b["app_cert"].take());
     assert_eq!(a, b);
 }
@@ -287,7 +287,7 @@ async fn the_event_log_replays_to_the_registers_of_the_quote() {
 }
 
 #[tokio::test]
-async fn info_quote_and_log_tell_one_story() {
+async fn info_quote_and_event_log_agree() {
     let guests = Guests::start(1).await;
     let info = guests
         .post(0, "/Info", "not json, and ignored")
@@ -348,7 +348,7 @@ async fn info_quote_and_log_tell_one_story() {
 }
 
 #[tokio::test]
-async fn live_evidence_is_the_committed_testdata_and_what_the_library_shows() {
+async fn served_evidence_matches_the_testdata_and_the_library() {
     let guests = Guests::start(1).await;
     let body = format!(r#"{{"report_data":"{}"}}"#, "42".repeat(64));
     let quote = guests.post(0, "/GetQuote", &body).await.json();
@@ -383,7 +383,7 @@ async fn live_evidence_is_the_committed_testdata_and_what_the_library_shows() {
 }
 
 #[tokio::test]
-async fn a_compose_text_without_instance_id_gives_an_empty_one() {
+async fn no_instance_id_setting_gives_an_empty_id() {
     let dir = tempfile::tempdir().unwrap();
     let world = World::new(
         &SEED,
@@ -403,7 +403,7 @@ async fn a_compose_text_without_instance_id_gives_an_empty_one() {
 }
 
 #[tokio::test]
-async fn bad_calls_get_the_texts_of_a_real_agent() {
+async fn bad_calls_get_the_error_messages_of_a_real_agent() {
     let guests = Guests::start(1).await;
     let long = format!(r#"{{"report_data":"{}"}}"#, "00".repeat(65));
     for (path, body, error) in [
@@ -457,7 +457,7 @@ async fn bad_calls_get_the_texts_of_a_real_agent() {
 }
 
 #[tokio::test]
-async fn framework_pages_and_headers_are_those_of_the_agent() {
+async fn error_pages_and_headers_match_a_real_agent() {
     let guests = Guests::start(1).await;
     let page = guests.get(0, "/prpc/GetKey").await;
     assert_eq!(page.status, 404);
@@ -475,10 +475,10 @@ async fn framework_pages_and_headers_are_those_of_the_agent() {
 }
 
 #[tokio::test]
-async fn a_body_over_the_limit_is_refused_and_the_agent_lives_on() {
+async fn oversized_body_is_rejected_and_the_agent_keeps_serving() {
     let guests = Guests::start(1).await;
     let body = "x".repeat(10 * 1024 * 1024 + 1);
-    // before it has the body, the agent does not look at the content type
+    // The agent checks the content type only after it has read the body.
     let refused = guests.post(0, "/GetKey", &body).await;
     assert_eq!(refused.status, 400);
     assert_eq!(refused.body, "\n&failed to read data: payload too large");
@@ -490,7 +490,7 @@ async fn a_body_over_the_limit_is_refused_and_the_agent_lives_on() {
 }
 
 #[tokio::test]
-async fn a_live_socket_is_refused_a_stale_one_replaced_and_ours_vanish() {
+async fn live_socket_is_kept_stale_one_is_replaced_and_own_one_is_removed() {
     let guests = Guests::start(1).await;
     let socket = guests.socket(0).to_owned();
     assert_eq!(

@@ -1,4 +1,4 @@
-//! Certificates, revocation lists and signed texts, read by other code than that which made them.
+//! Checks certificates, CRLs and signed JSON with independent parsers.
 
 mod served;
 
@@ -15,7 +15,7 @@ use x509_parser::{
 };
 
 const SEED: [u8; 32] = [7; 32];
-/// 2026-02-19, in the week that began that day.
+/// 2026-02-19, the first day of a collateral week.
 const NOW: u64 = 1_771_500_000;
 
 fn hardware() -> Hardware {
@@ -53,7 +53,7 @@ fn common_name<'a>(certificate: &'a X509Certificate<'_>) -> &'a str {
 }
 
 #[test]
-fn each_certificate_is_signed_by_the_one_above_it_and_may_do_its_work_and_no_other() {
+fn certificates_chain_to_the_root_and_have_the_right_key_usage() {
     let made = hardware();
     for (which, names, ca) in [
         (
@@ -100,7 +100,7 @@ fn each_certificate_is_signed_by_the_one_above_it_and_may_do_its_work_and_no_oth
 }
 
 #[test]
-fn the_pck_certificate_says_what_the_platform_is() {
+fn pck_certificate_describes_the_platform() {
     let platform = PlatformSpec {
         ca: PckCa::Processor,
         pce_svn: 300,
@@ -144,7 +144,7 @@ fn the_pck_certificate_says_what_the_platform_is() {
 }
 
 #[test]
-fn revocation_lists_are_signed_by_their_cas_and_have_what_was_put_there() {
+fn crls_are_signed_by_their_cas_and_list_the_revoked_certificates() {
     let made = hardware();
     let mut spec = CollateralSpec::of_week(made.platform(), NOW);
     spec.root_crl.revoked = vec![Certificate::PckCa, Certificate::TcbSigner];
@@ -182,7 +182,7 @@ fn revocation_lists_are_signed_by_their_cas_and_have_what_was_put_there() {
 }
 
 #[test]
-fn texts_are_signed_as_they_stand_by_whom_the_chain_names() {
+fn tcb_info_and_qe_identity_verify_against_their_issuer_chains() {
     let made = hardware();
     for signer in [
         Certificate::TcbSigner,
@@ -255,7 +255,7 @@ fn tcb_info_and_qe_identity_have_intels_fields() {
 }
 
 #[test]
-fn all_of_one_seed_give_the_same_in_one_week_and_something_newer_in_the_next() {
+fn collateral_depends_only_on_seed_and_week() {
     let world = |seed| World::build(WorldSpec::new(seed)).unwrap();
     let begin = Window::of_week(NOW).issued;
     let first = world(SEED).collateral(begin);
@@ -274,7 +274,7 @@ fn all_of_one_seed_give_the_same_in_one_week_and_something_newer_in_the_next() {
 }
 
 #[test]
-fn each_fault_is_on_the_page_with_its_part_and_its_sentence() {
+fn readme_lists_every_fault_with_its_part_and_description() {
     let page = include_str!("../../README.md");
     let rows: Vec<&str> = page
         .lines()

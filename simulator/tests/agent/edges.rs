@@ -1,4 +1,4 @@
-//! What no recording shows: protobuf answers of all methods, `/v0/`, content types and body sizes at the edge.
+//! Cases that no recording covers: protobuf responses of all methods, `/v0/`, and unusual content types and body sizes.
 
 use dstack_simulator::{Guest, Surface, Traits, World, WorldSpec};
 use serde_json::Value;
@@ -10,7 +10,7 @@ fn guest() -> Guest {
     Guest::boot(Arc::new(world), &[8; 32], Traits::default())
 }
 
-/// Status, content type and body of an answer.
+/// An HTTP response.
 struct Reply {
     status: u16,
     kind: String,
@@ -70,7 +70,7 @@ async fn protobuf(guest: &Guest, surface: Surface, path: &str, body: &[u8]) -> R
     ask(guest, surface, &format!("POST {path} HTTP/1.1\r\n"), body).await
 }
 
-/// Fields of a protobuf message that has lengths and numbers only, as they come.
+/// Parses a protobuf message's fields in wire order. Supports only varints and length-delimited fields.
 fn fields(mut message: &[u8]) -> Vec<(u64, Vec<u8>)> {
     let mut fields = Vec::new();
     while !message.is_empty() {
@@ -100,7 +100,7 @@ fn varint(message: &mut &[u8]) -> u64 {
     value
 }
 
-/// One field of a protobuf message.
+/// Encodes one length-delimited protobuf field.
 fn field(number: u8, value: &[u8]) -> Vec<u8> {
     [
         &[number << 3 | 2, u8::try_from(value.len()).unwrap()],
@@ -116,7 +116,7 @@ enum Kind {
     Bool,
 }
 
-/// A JSON answer as the fields that protobuf has; what is empty, zero or false is left out there.
+/// Converts a JSON response to the expected protobuf fields. Protobuf omits empty, zero and false values.
 fn expected(answer: &Value, numbers: &[(u64, &str, Kind)]) -> Vec<(u64, Vec<u8>)> {
     assert_eq!(answer.as_object().unwrap().len(), numbers.len(), "{answer}");
     let one = |value: &Value, kind: Kind| match kind {
@@ -176,7 +176,7 @@ const TDX_QUOTE: [(u64, &str, Kind); 4] = [
     (4, "prefix", Kind::Text),
 ];
 
-/// One question in both encodings, and the numbers of its answer's fields.
+/// A request in both encodings, and the field numbers of its response.
 struct Question {
     surface: Surface,
     path: &'static str,
@@ -185,7 +185,7 @@ struct Question {
     numbers: &'static [(u64, &'static str, Kind)],
 }
 
-/// Every method whose answer is the same each time.
+/// A request for each method whose response is deterministic.
 fn questions(signature: &str, public: &str) -> Vec<Question> {
     let key = [field(1, b"a"), field(2, b"b"), field(3, b"ed25519")].concat();
     let key_text = r#"{"path":"a","purpose":"b","algorithm":"ed25519"}"#;
@@ -252,7 +252,7 @@ const ATTESTATION: [(u64, &str, Kind); 1] = [(1, "attestation", Kind::Hex)];
 const VERIFIED: [(u64, &str, Kind); 1] = [(1, "valid", Kind::Bool)];
 
 #[tokio::test]
-async fn every_method_says_the_same_in_both_encodings() {
+async fn json_and_protobuf_responses_agree() {
     let guest = guest();
     let signed = json(&guest, Surface::Dstack, "/Sign", SIGNING).await.json();
     let part = |name: &str| signed[name].as_str().unwrap();
@@ -278,7 +278,7 @@ async fn every_method_says_the_same_in_both_encodings() {
 #[tokio::test]
 async fn certificates_and_refused_events_come_in_protobuf_too() {
     let guest = guest();
-    // subject, a name, both usages, a validity, the app
+    // Subject, one alternative name, RA-TLS, client authentication, a validity period and app info.
     let wanted = [
         &field(1, b"s")[..],
         &field(2, b"a.example"),
@@ -367,7 +367,7 @@ async fn v0_has_the_same_nine_methods_as_the_root() {
 }
 
 #[tokio::test]
-async fn a_body_is_json_where_the_web_framework_reads_the_content_type_so() {
+async fn json_content_type_is_detected_as_in_a_real_agent() {
     let guest = guest();
     for (kind, is_json) in [
         ("application/json", true),
@@ -429,7 +429,7 @@ async fn a_body_of_ten_mebibytes_is_read_and_one_byte_more_is_not() {
 }
 
 #[tokio::test]
-async fn a_certificate_of_the_agent_itself_is_made_once() {
+async fn app_cert_is_issued_only_once() {
     let guest = guest();
     let first = json(&guest, Surface::Dstack, "/Info", "{}").await.json();
     let again = json(&guest, Surface::Tappd, "/prpc/Info", "{}")
@@ -447,9 +447,9 @@ async fn a_certificate_of_the_agent_itself_is_made_once() {
 }
 
 #[tokio::test]
-async fn a_page_comes_after_the_body_so_that_who_still_writes_sees_it() {
+async fn error_page_is_sent_after_the_body_is_read() {
     let guest = guest();
-    // more than the pipe holds: a server that answers first leaves the client with half a body and no reader
+    // The body exceeds the pipe's capacity, so the write fails if the server responds and closes without reading it.
     let body = vec![b'x'; 1024 * 1024];
     let head = format!(
         "PUT /GetKey HTTP/1.1\r\nHost: x\r\nContent-Length: {}\r\nConnection: close\r\n\r\n",

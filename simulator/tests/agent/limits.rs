@@ -1,5 +1,4 @@
-//! The limits of a socket: who may open it, how many connections it serves, for how long a silent one, one that does
-//! not read and one that does not finish, and how many large bodies.
+//! Tests of a socket's permissions, connection limit, timeouts and limit on large bodies.
 
 use dstack_simulator::{InstanceConfig, Running, World, WorldSpec, serve};
 use std::{
@@ -18,12 +17,12 @@ use tokio::{
     time::timeout,
 };
 
-/// What the simulator promises.
+/// The simulator's documented connection limit.
 const CONNECTIONS_MAX: usize = 32;
 const IDLE: Duration = Duration::from_secs(15);
-/// Large bodies at a time, in the whole process.
+/// Limit on concurrent large bodies in the whole process.
 const LARGE_MAX: usize = 2;
-/// Long after everything that is waited for here.
+/// Far longer than any expected wait in these tests.
 const DEADLINE: Duration = Duration::from_secs(60);
 
 async fn start() -> (Running, tempfile::TempDir) {
@@ -43,7 +42,7 @@ async fn ask(stream: &mut UnixStream) {
     stream.write_all(request).await.unwrap();
 }
 
-/// Bytes of an answer; 0 is the end.
+/// Reads once and returns the number of bytes. 0 means that the connection is closed.
 async fn answer(stream: &mut UnixStream) -> usize {
     let mut bytes = [0; 4096];
     timeout(DEADLINE, stream.read(&mut bytes))
@@ -53,7 +52,7 @@ async fn answer(stream: &mut UnixStream) -> usize {
 }
 
 #[tokio::test]
-async fn one_connection_too_many_waits_until_another_ends() {
+async fn connection_over_the_limit_waits_until_another_closes() {
     let (running, _dir) = start().await;
     let mut served = Vec::new();
     for _ in 0..CONNECTIONS_MAX {
@@ -74,7 +73,7 @@ async fn one_connection_too_many_waits_until_another_ends() {
 }
 
 #[tokio::test]
-async fn a_silent_connection_ends_whether_it_has_asked_before_or_not() {
+async fn idle_connection_is_closed_with_or_without_an_earlier_request() {
     let (running, _dir) = start().await;
     let begun = Instant::now();
     let mut mute = connect(&running).await;
@@ -88,7 +87,7 @@ async fn a_silent_connection_ends_whether_it_has_asked_before_or_not() {
 }
 
 #[tokio::test]
-async fn clients_that_ask_and_never_read_do_not_hold_their_places() {
+async fn clients_that_never_read_are_disconnected() {
     let (running, _dir) = start().await;
     let begun = Instant::now();
     let mut deaf = tokio::task::JoinSet::new();
@@ -114,8 +113,8 @@ async fn clients_that_ask_and_never_read_do_not_hold_their_places() {
 }
 
 #[tokio::test]
-async fn a_body_without_end_where_nothing_is_served_is_not_waited_for() {
-    const SOON: Duration = Duration::from_secs(15); // half of what a body has where something is served
+async fn unknown_route_gets_404_despite_an_unfinished_body() {
+    const SOON: Duration = Duration::from_secs(15); // half of the body timeout on valid routes
     let (running, _dir) = start().await;
     for body in [
         "Content-Length: 9\r\n\r\n",
@@ -131,7 +130,7 @@ async fn a_body_without_end_where_nothing_is_served_is_not_waited_for() {
     }
 }
 
-/// A request whose body is as long as its head says.
+/// A `GetKey` request with a body of `length` bytes.
 fn large(length: usize) -> String {
     let path = "a".repeat(length - r#"{"path":""}"#.len());
     format!(
@@ -140,11 +139,11 @@ fn large(length: usize) -> String {
 }
 
 #[tokio::test]
-async fn a_large_body_too_many_waits_and_small_ones_do_not() {
+async fn large_bodies_over_the_limit_wait_and_small_ones_do_not() {
     const LARGE: usize = 4 << 20;
     let (running, _dir) = start().await;
     let request = large(LARGE);
-    // what the sockets and the server hold of a body that nobody has a place for is far less than its half
+    // Without a permit, the socket and the server buffer far less than half of the body.
     let (half, rest) = request.as_bytes().split_at(LARGE / 2);
     let mut begun = Vec::new();
     for _ in 0..LARGE_MAX {
@@ -161,7 +160,7 @@ async fn a_large_body_too_many_waits_and_small_ones_do_not() {
     small.write_all(large(256 << 10).as_bytes()).await.unwrap();
     assert!(answer(&mut small).await > 0);
 
-    // one is answered, which frees its place for another
+    // Completing one request frees its permit for another.
     let mut first = begun.remove(0);
     first.write_all(rest).await.unwrap();
     assert!(answer(&mut first).await > 0);
@@ -172,7 +171,7 @@ async fn a_large_body_too_many_waits_and_small_ones_do_not() {
 }
 
 #[tokio::test]
-async fn a_socket_is_nobody_elses_from_its_first_moment_on() {
+async fn socket_has_mode_0600_from_creation() {
     let world = Arc::new(World::build(WorldSpec::new([7; 32])).unwrap());
     let dir = tempfile::tempdir().unwrap();
     let socket = dir.path().join("a.sock");
@@ -197,7 +196,7 @@ async fn a_socket_is_nobody_elses_from_its_first_moment_on() {
     assert!(seen.iter().all(|mode| *mode == 0o600), "{seen:?}");
 }
 
-/// Every mode that the path was ever seen with.
+/// Polls the path until `done`, and returns the modes that it saw.
 fn modes(socket: &Path, done: &AtomicBool) -> Vec<u32> {
     let mut seen = Vec::new();
     while !done.load(Ordering::Relaxed) {

@@ -1,5 +1,5 @@
-//! The simulator as its clients see it: over its sockets, as a process, and beside what a real agent answered.
-#![allow(clippy::unwrap_used)] // a test says what it expects by failing
+//! Integration tests of the simulator: over its sockets, as a process, and against recordings of a real agent.
+#![allow(clippy::unwrap_used)] // tests fail by panicking
 
 mod agent_over_a_socket;
 mod api_v1;

@@ -1,4 +1,4 @@
-//! The binary: what it prints, that it serves what it prints, and that it leaves nothing behind.
+//! Tests of the binary: its output, the agents that it serves, and its cleanup on exit.
 
 use std::{
     io::{BufRead, BufReader, Read, Write},
@@ -27,7 +27,7 @@ impl Process {
     }
 
     fn start_in(working: &Path, arguments: &[&str]) -> Self {
-        // whoever runs the tests may have asked nohup to ignore hangups, and that would be inherited
+        // The tests may run under nohup, and the child would inherit the ignored SIGHUP.
         let mut command = Command::new("env");
         command.args(["--default-signal=HUP", BINARY]);
         command.args(arguments).current_dir(working);
@@ -42,7 +42,7 @@ impl Process {
             .unwrap();
         let stdout = BufReader::new(child.stdout.take().unwrap());
         let (to, lines) = channel();
-        // ends with the process, which ends with this value
+        // The thread exits with the process, which is killed when this value is dropped.
         std::thread::spawn(move || {
             stdout
                 .lines()
@@ -52,7 +52,7 @@ impl Process {
         Self { child, lines }
     }
 
-    /// Everything up to the line `ready`; a process that ends instead shows its errors.
+    /// Returns the lines before `ready`. Panics with the process's stderr if it exits first.
     fn until_ready(&mut self) -> Vec<String> {
         let deadline = Instant::now() + START_TIMEOUT;
         let mut told = Vec::new();
@@ -127,7 +127,7 @@ fn info(socket: &Path) -> serde_json::Value {
 }
 
 #[test]
-fn it_serves_the_instances_it_prints_and_removes_its_sockets_upon_a_signal() {
+fn printed_instances_are_served_and_a_signal_removes_their_sockets() {
     use rustix::process::Signal;
     for signal in [Signal::TERM, Signal::INT, Signal::HUP] {
         let dir = tempfile::tempdir().unwrap();
@@ -159,7 +159,7 @@ fn it_serves_the_instances_it_prints_and_removes_its_sockets_upon_a_signal() {
 }
 
 #[test]
-fn a_hangup_ends_it_unless_nohup_was_asked_to_keep_it() {
+fn sighup_is_ignored_under_nohup() {
     let dir = tempfile::tempdir().unwrap();
     let socket = dir.path().join("dstack.sock");
     let mut command = Command::new("nohup");
@@ -176,7 +176,7 @@ fn a_hangup_ends_it_unless_nohup_was_asked_to_keep_it() {
 }
 
 #[test]
-fn an_output_that_nobody_reads_ends_nothing() {
+fn closed_output_does_not_stop_the_process() {
     let dir = tempfile::tempdir().unwrap();
     let socket = dir.path().join("dstack.sock");
     let (reader, writer) = std::io::pipe().unwrap();
@@ -194,7 +194,7 @@ fn an_output_that_nobody_reads_ends_nothing() {
         assert!(process.child.try_wait().unwrap().is_none(), "it ended");
         std::thread::sleep(Duration::from_millis(10));
     }
-    // told between the socket and the wait for a signal: it must survive that
+    // The process prints its output after it creates the socket, and must survive the failed write.
     for _ in 0..3 {
         info(&socket);
     }
@@ -204,7 +204,7 @@ fn an_output_that_nobody_reads_ends_nothing() {
 }
 
 #[test]
-fn upon_an_error_it_has_announced_nothing_and_left_no_socket() {
+fn failed_start_leaves_no_stdout_and_no_socket() {
     let dir = tempfile::tempdir().unwrap();
     let taken = TcpListener::bind("127.0.0.1:0").unwrap();
     let address = taken.local_addr().unwrap().to_string();
@@ -223,7 +223,7 @@ fn upon_an_error_it_has_announced_nothing_and_left_no_socket() {
 }
 
 #[test]
-fn a_directory_that_does_not_exist_is_made_for_its_user_only() {
+fn missing_directory_is_created_with_mode_0700() {
     let dir = tempfile::tempdir().unwrap();
     let place = dir.path().join("new/place");
     let mut process = Process::start(&["--dir", place.to_str().unwrap()]);
@@ -278,7 +278,7 @@ fn without_options_it_serves_both_sockets_of_the_working_directory() {
 }
 
 #[test]
-fn over_tcp_the_first_instance_says_the_same_and_understands_http_1_0() {
+fn tcp_serves_the_first_instance_and_supports_http_1_0() {
     let dir = tempfile::tempdir().unwrap();
     let place = dir.path().to_str().unwrap();
     let arguments = [
@@ -335,7 +335,7 @@ fn with_the_public_fixtures_app_keys_it_gives_the_recorded_key_and_chain() {
     let options = ["--config", file.to_str().unwrap(), "--drop-every", "0"];
     let mut process = Process::start(&options);
     let lines = process.until_ready();
-    // whoever signed the link of the fixture: its key was never published
+    // The signer of the fixture's link, whose key was never published.
     let root = value(&lines, "kms root public ");
     assert!(
         root.starts_with("0321529e") && root.ends_with("85b6"),
@@ -382,7 +382,7 @@ fn startup_output_shows_a_missing_kms_and_non_default_traits() {
 }
 
 #[test]
-fn faults_of_the_command_line_are_named_and_end_with_an_error() {
+fn invalid_options_fail_with_an_error_that_names_them() {
     let dir = tempfile::tempdir().unwrap();
     let place = dir.path().to_str().unwrap();
     let missing = dir.path().join("missing.json");

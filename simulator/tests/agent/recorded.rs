@@ -1,8 +1,8 @@
-//! Every recorded question, asked again: the simulator against what a real agent of version 0.5.11 answered.
+//! Replays requests recorded from a real 0.5.11 agent and compares the simulator's responses with the recorded ones.
 //!
-//! In a world with the keys of the public fixture, whatever depends on the question alone has to be byte-equal, head
-//! and body; the rest has to have the recorded shape. What differs on purpose is listed here by name with its reason.
-//! The recordings are looked up by `SYNOD_VECTORS` or beside the project; the simulator itself never sees them.
+//! The simulator uses the keys of the public fixture. A response that depends only on the request must match byte for
+//! byte, including its headers. Others must have the recorded structure. Intentional differences are listed here with
+//! their reasons. The recordings are found through `SYNOD_VECTORS` or next to the project. Only tests read them.
 
 mod binary;
 mod cases;
@@ -14,7 +14,7 @@ use dstack_simulator::{
 };
 use std::{collections::BTreeMap, io::Write as _, path::Path, sync::Arc};
 
-/// All recordings of version 0.5.11. A new one stops the test until somebody says what to do with it.
+/// All recordings of version 0.5.11. A recording that is missing from this list fails the test.
 const FILES: [&str; 14] = [
     "attest.json",
     "emit_event.json",
@@ -32,10 +32,10 @@ const FILES: [&str; 14] = [
     "worker_external.json",
 ];
 
-/// Recorded, but of a listener that the simulator does not have: TCP port 8090 of a guest, which serves no keys.
+/// Recorded from a listener that the simulator lacks: a guest's TCP port 8090, which serves no keys.
 const OUTSIDE: &str = "worker_external.json";
 
-/// Differs on purpose: file, case, reason.
+/// Intentional differences: file, case and reason.
 const DIFFERENT: [(&str, &str, &str); 2] = [
     (
         "transport.json",
@@ -49,7 +49,7 @@ const DIFFERENT: [(&str, &str, &str); 2] = [
     ),
 ];
 
-/// Of the raw conversations, which were recorded from a later agent on the same HTTP library.
+/// Intentional differences in the raw exchanges, which were recorded from a later agent with the same HTTP library.
 const DIFFERENT_EDGES: [(&str, &str); 1] = [(
     SILENT,
     "connections are few, so one that never says anything is closed like an idle one; a real agent keeps it",
@@ -62,14 +62,14 @@ struct Counts {
     different: usize,
 }
 
-/// What became of one case.
+/// The result of comparing one case.
 enum Outcome {
     Matched,
     ByShape,
     Different,
 }
 
-/// A served guest of the fixture's world.
+/// A running guest with the fixture's keys.
 struct Fixture {
     running: Running,
     _dir: tempfile::TempDir,
@@ -96,7 +96,7 @@ impl Fixture {
     }
 }
 
-/// The fixture's keys, certificates, app and compose text; quotes stay under the simulator's own root.
+/// The fixture's keys, certificates, app id and compose file. Quotes still use the simulator's own root.
 fn fixture_world(vectors: &Path) -> WorldSpec {
     let fixture = cases::json(vectors.join("fixture.json"));
     let keys = &fixture["appkeys"];
@@ -105,7 +105,7 @@ fn fixture_world(vectors: &Path) -> WorldSpec {
     let tcb_info: serde_json::Value = serde_json::from_str(&text(&info["tcb_info"])).unwrap();
     let bytes = |value| hex::decode(text(value)).unwrap();
     WorldSpec {
-        compose: text(&tcb_info["app_compose"]), // without the line end that the fixture has today
+        compose: text(&tcb_info["app_compose"]), // lacks the fixture file's trailing newline
         app_id: Some(bytes(&info["app_id"]).try_into().unwrap()),
         app_keys: Some(AppKeys {
             root: <[u8; 32]>::try_from(bytes(&keys["k256_key"]))
@@ -191,7 +191,7 @@ async fn every_recorded_case_is_answered_as_recorded() {
     );
 }
 
-/// Compares head and body.
+/// Compares the status line, headers and body.
 fn judge(
     file: &str,
     case: &Case,
@@ -249,7 +249,7 @@ fn judge(
     }
 }
 
-/// The listed cases: `/v1/Version` names the version, and `/v0/GetKey` answers like `//GetKey`.
+/// Checks the intentional differences: `/v1/Version` returns the version, and `/v0/GetKey` responds like `//GetKey`.
 fn differs(case: &Case, cases: &[Case], reply: &Reply) -> Result<Outcome, String> {
     if case.name == "v1_prefix" {
         return match reply.body.starts_with(br#"{"version":"0.5.11","#) {
@@ -297,12 +297,12 @@ fn print(table: &BTreeMap<&str, (Counts, usize)>, outside: usize) {
     writeln!(std::io::stderr(), "{}", lines.join("\n")).ok();
 }
 
-/// Two cases are waits instead of conversations.
+/// Two cases measure a timeout instead of recording an exchange.
 const IDLE: &str = "idle_keep_alive_closed_after_seconds";
 const SILENT: &str = "no_request_sent_closed_after_seconds";
-/// After so many seconds a real agent closes an idle connection.
+/// A real agent's idle timeout.
 const IDLE_SECONDS: f64 = 15.0;
-/// What a raw conversation ended with.
+/// Marks the connection's state at the end of a raw exchange.
 const STILL_OPEN: &str = "<still open>";
 const CLOSED: &str = "<EOF>";
 
@@ -358,8 +358,8 @@ async fn raw_conversations_go_as_recorded() {
     }
 }
 
-/// Sends what was sent and compares what comes: each answer byte for byte but for date, order of headers, and the
-/// version (these were recorded from a later agent); then whether the connection is open.
+/// Replays an exchange and checks whether the connection stays open. Responses must match byte for byte, except for the
+/// date, the header order and the version, because the recordings are from a later agent.
 async fn conversation(
     fixture: &Fixture,
     name: &str,
@@ -418,7 +418,7 @@ async fn conversation(
             other => Err(format!("expected the end, found {other:?}")),
         };
     }
-    // open means: it still answers
+    // An open connection must still answer a request.
     stream
         .write_all(b"GET /Version HTTP/1.1\r\nHost: x\r\nConnection: close\r\n\r\n")
         .await

@@ -1,4 +1,4 @@
-//! The legacy socket: what was recorded comes out again, and keys are those of the other socket.
+//! Tests of the legacy tappd socket. Its responses match the recordings, and its keys match those of `dstack.sock`.
 
 use crate::certificate::{
     ask, boot, chain, dstack_extension, error, guest, json, parse, recording,
@@ -56,7 +56,7 @@ async fn every_recorded_hash_algorithm_gives_the_recorded_report_data() {
             row["report_data_in_quote"],
             "{row}"
         );
-        // the prefix is that of this version: the rows are of a later one, which says the prefix back
+        // Take the prefix from the 0.5.11 recording. The rows are from a later version, which echoes the prefix.
         let expected = &case["response"]["body_json_abbreviated"];
         assert_eq!(
             answer["hash_algorithm"], expected["hash_algorithm"],
@@ -112,7 +112,7 @@ async fn derived_keys_are_the_recorded_ones_to_the_letter() {
 }
 
 #[tokio::test]
-async fn a_derived_key_is_the_scalar_that_the_other_socket_gives_for_the_path() {
+async fn derived_keys_match_get_key_for_the_same_path() {
     let guest = guest(KeyProvider::Kms);
     let asked = r#"{"path":"node","purpose":"p"}"#;
     let known = json(&guest, Dstack, "/GetKey", asked).await;
@@ -127,7 +127,7 @@ async fn a_derived_key_is_the_scalar_that_the_other_socket_gives_for_the_path() 
 }
 
 #[tokio::test]
-async fn a_random_seed_gives_another_key_each_time_and_its_certificate() {
+async fn random_seed_gives_a_new_certified_key_each_time() {
     let guest = guest(KeyProvider::Local);
     let body = r#"{"path":"node","subject":"n","random_seed":true,"usage_server_auth":true}"#;
     let mut seen = Vec::new();
@@ -185,7 +185,7 @@ async fn a_raw_quote_takes_64_bytes_and_an_unknown_method_has_no_service() {
 }
 
 #[tokio::test]
-async fn info_and_version_are_those_of_the_other_socket() {
+async fn info_and_version_match_the_dstack_socket() {
     let guest = guest(KeyProvider::Tpm);
     let told = json(&guest, Tappd, "/prpc/Tappd.Info", "{}").await;
     assert_eq!(told, json(&guest, Dstack, "/Info", "{}").await);

@@ -1,4 +1,4 @@
-//! `GetTlsKey` and `Attest`: certificates like the recorded ones, read and verified with other code.
+//! Tests of `GetTlsKey` and `Attest`. Certificates are compared with recordings and verified with independent code.
 
 use crate::certificate::{
     ask, boot, chain, dstack_extension, error, guest, json, parse, recording,
@@ -30,7 +30,7 @@ async fn every_recorded_leaf_has_the_shape_of_ours() {
     let Some(recorded) = recording(name, "v0.5.11/get_tls_key.json") else {
         return;
     };
-    // the recorded agent signs with a CA of its own, although its event log names a KMS
+    // The recorded agent signs with its own CA, although its event log names a KMS.
     let guest = guest(KeyProvider::Local);
     let mut compared = 0;
     for case in recorded["cases"].as_array().unwrap() {
@@ -104,7 +104,7 @@ fn same_leaf(case: &Value, ours: &X509Certificate<'_>, theirs: &X509Certificate<
             "1.3.6.1.4.1.62397.1.9" => {
                 let (our, their) = (app_info(ours), app_info(theirs));
                 let lengths = |info: &[Vec<u8>]| info.iter().map(Vec::len).collect::<Vec<_>>();
-                // the seventh, the image hash, is empty in the recorded one, which contradicts its own event log
+                // The seventh field, the image hash, is empty in the recording, although its event log has one.
                 assert_eq!(lengths(&our)[..6], lengths(&their)[..6], "{case}");
                 assert_eq!((our.len(), our[6].len()), (their.len(), 32), "{case}");
             }
@@ -117,7 +117,7 @@ fn serial(certificate: &X509Certificate<'_>) -> Vec<u8> {
     without_zeros(certificate.raw_serial())
 }
 
-/// The serial number that follows from the public key: 20 bytes of its hash, positive.
+/// The serial number derived from the public key: the first 20 bytes of its hash, with the sign bit cleared.
 fn stripped_hash(certificate: &X509Certificate<'_>) -> Vec<u8> {
     let mut hash = Sha256::digest(&certificate.public_key().subject_public_key.data);
     hash[0] &= 0x7F;
@@ -166,7 +166,7 @@ async fn the_root_of_a_kms_has_the_shape_of_the_recorded_ca() {
         assert_eq!((&our.oid, our.critical), (&their.oid, their.critical));
         match our.oid.to_id_string().as_str() {
             "2.5.29.14" => assert_eq!(our.value.len(), their.value.len()), // hash of the key
-            // theirs is written with a byte too many
+            // The recorded key usage is encoded with an extra byte.
             "2.5.29.15" => assert_eq!(
                 ours.key_usage().unwrap().unwrap().value,
                 theirs.key_usage().unwrap().unwrap().value
@@ -301,7 +301,7 @@ async fn a_quote_in_a_certificate_commits_to_its_key() {
 }
 
 #[tokio::test]
-async fn what_a_certificate_tells_about_the_app_is_what_info_tells() {
+async fn certificate_app_info_matches_info() {
     for provider in PROVIDERS {
         let guest = guest(provider);
         let chain = chain(&tls_key(&guest, r#"{"with_app_info":true}"#).await);
@@ -350,7 +350,7 @@ async fn extensions_come_in_the_order_in_which_an_agent_adds_them() {
 }
 
 #[tokio::test]
-async fn a_name_or_time_that_no_certificate_can_hold_is_refused() {
+async fn unencodable_names_and_times_are_rejected() {
     let guest = guest(KeyProvider::Kms);
     let refused = async |body: &str| error(&guest, Dstack, "/GetTlsKey", body).await;
     let prefix = "Failed to sign the CSR: Failed to sign certificate: Failed to sign certificate: ";
@@ -414,7 +414,7 @@ fn hex_field(object: &Value, name: &str) -> Vec<u8> {
     hex::decode(object[name].as_str().unwrap()).unwrap()
 }
 
-/// An attestation, read by names.
+/// An attestation, decoded by field name.
 #[derive(Deserialize)]
 struct Attested {
     platform: Tagged<Platform>,
@@ -454,7 +454,7 @@ struct Runtime {
 }
 
 impl Attested {
-    /// Kinds, and the runtime events by name, except for what only a KMS has.
+    /// The platform and stack kinds and the event names, without the event that is measured only with a KMS.
     fn names(&self) -> Vec<String> {
         let log = self
             .platform
@@ -486,7 +486,7 @@ fn app_info(leaf: &X509Certificate<'_>) -> Vec<Vec<u8>> {
     rmp_serde::from_slice(&dstack_extension(leaf, 9).unwrap()).unwrap()
 }
 
-/// RTMR3 without believing any digest.
+/// Replays RTMR3 from the payloads, ignoring the supplied digests.
 fn replayed_from_payloads(attested: &Attested) -> [u8; 48] {
     replay(attested.stack.data.runtime_events.iter().map(|runtime| {
         Sha384::new()

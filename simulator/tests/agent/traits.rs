@@ -1,6 +1,6 @@
-//! The habits of real agents, each seen over a real socket by a raw client, and the worlds without a KMS.
+//! Tests of `Traits` with a raw client on a real socket, and of worlds without a KMS.
 //!
-//! Times have a lower bound only, or a deadline that is far from what is measured.
+//! Timing assertions use only lower bounds or very generous deadlines.
 
 use dstack_simulator::{
     AppKeys, EventLog, InstanceConfig, KeyProvider, MrConfigId, Running, Traits, World, WorldSpec,
@@ -23,7 +23,7 @@ const SEED: [u8; 32] = [7; 32];
 const QUOTE: &str = "/GetQuote";
 const DEADLINE: Duration = Duration::from_secs(20);
 
-/// Two guests of one world, or the same guests once more.
+/// Two guests of one world. Their seeds are fixed, so a second start simulates a reboot.
 struct Guests {
     world: Arc<World>,
     running: Running,
@@ -68,14 +68,14 @@ impl Guests {
     }
 }
 
-/// Status and body, or nothing if the connection was closed without a word.
+/// Returns the status and body, or `None` if the connection closed without a response.
 async fn get(socket: &Path, path: &str) -> Option<(u16, String)> {
     let exchange = async {
         let mut stream = UnixStream::connect(socket).await.unwrap();
         let request = format!("GET {path} HTTP/1.1\r\nHost: x\r\nConnection: close\r\n\r\n");
         stream.write_all(request.as_bytes()).await.unwrap();
         let mut answer = Vec::new();
-        let _ = stream.read_to_end(&mut answer).await; // a closed connection may be a reset one
+        let _ = stream.read_to_end(&mut answer).await; // the connection may be reset
         String::from_utf8(answer).unwrap()
     };
     let answer = tokio::time::timeout(DEADLINE, exchange)
@@ -98,7 +98,7 @@ fn inner(value: &Value) -> Value {
 }
 
 #[tokio::test]
-async fn quotes_are_slow_and_one_after_the_other_whatever_asks_for_them() {
+async fn quotes_are_serialized_and_delay_every_method_that_takes_one() {
     let quote_time = Duration::from_millis(200);
     let guests = Guests::with(Traits {
         quote_time,
@@ -129,7 +129,7 @@ async fn quotes_are_slow_and_one_after_the_other_whatever_asks_for_them() {
 }
 
 #[tokio::test]
-async fn whoever_needs_no_quote_does_not_wait_for_one() {
+async fn methods_without_a_quote_do_not_wait_for_the_driver() {
     let guests = Guests::with(Traits {
         quote_time: 10 * DEADLINE,
         ..Traits::default()
@@ -139,7 +139,7 @@ async fn whoever_needs_no_quote_does_not_wait_for_one() {
     let request = b"GET /GetQuote HTTP/1.1\r\nHost: x\r\n\r\n";
     waiting.write_all(request).await.unwrap();
     for path in ["/GetKey", "/Version", "/Sign?algorithm=k256&data=00"] {
-        // `get` has a deadline that is far before the end of the quote
+        // The deadline of `get` is much shorter than the quote time.
         assert_eq!(get(guests.socket(0), path).await.unwrap().0, 200, "{path}");
     }
     assert_eq!(get(guests.tappd(0), "/prpc/Version").await.unwrap().0, 200);
@@ -151,7 +151,7 @@ async fn whoever_needs_no_quote_does_not_wait_for_one() {
 }
 
 #[tokio::test]
-async fn exactly_every_third_quote_fails_with_a_word_of_the_driver() {
+async fn every_third_quote_fails_with_a_driver_error() {
     let guests = Guests::with(Traits {
         quote_fails_every: 3,
         ..Traits::default()
@@ -195,7 +195,7 @@ async fn exactly_every_second_request_of_a_guest_ends_in_a_closed_connection() {
 }
 
 #[tokio::test]
-async fn a_kept_connection_is_answered_until_the_request_that_is_dropped() {
+async fn keep_alive_connection_is_served_until_the_dropped_request() {
     let guests = Guests::with(Traits {
         drop_every: 3,
         ..Traits::default()
@@ -244,7 +244,7 @@ fn digest(event: &Value) -> Vec<u8> {
     Sha384::digest([&[1, 0, 0, 8, b':'], name, b":", &payload].concat()).to_vec()
 }
 
-/// A register from a log, as a verifier must: digests of register 3 are never believed.
+/// Replays a register as a verifier must, recomputing the digests of RTMR3.
 fn replay(log: &Value, imr: u8) -> Vec<u8> {
     let events = log.as_array().unwrap().iter();
     events
@@ -277,7 +277,7 @@ const ALL: [KeyProvider; 4] = [
 ];
 
 #[tokio::test]
-async fn every_world_tells_one_story() {
+async fn evidence_is_consistent_for_every_key_provider_and_mr_config_id() {
     for key_provider in ALL {
         for mr_config_id in [MrConfigId::V1, MrConfigId::V2] {
             let guests = Guests::start(
@@ -361,7 +361,7 @@ async fn one_story(guests: &Guests, provider: KeyProvider, version: MrConfigId) 
 }
 
 #[tokio::test]
-async fn only_with_a_kms_do_instances_share_keys_and_only_without_any_provider_are_they_lost() {
+async fn keys_are_shared_only_with_a_kms_and_lost_only_without_a_provider() {
     for key_provider in ALL {
         let spec = WorldSpec {
             key_provider,
@@ -385,7 +385,7 @@ async fn only_with_a_kms_do_instances_share_keys_and_only_without_any_provider_a
 }
 
 #[tokio::test]
-async fn given_app_keys_answer_the_same_in_every_world() {
+async fn supplied_app_keys_give_the_same_keys_for_any_seed() {
     let spec = |seed| WorldSpec {
         app_keys: Some(AppKeys {
             root: [3; 32].into(),

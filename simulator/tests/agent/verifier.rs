@@ -1,4 +1,4 @@
-//! A verifier that shares no line with the simulator judges what the simulator makes.
+//! Checks the simulator's evidence with a verifier that shares no code with it.
 
 use dstack_simulator::{
     Guest, GuestEvidence, Traits, World, WorldSpec, hardware::Fault, instance_seed,
@@ -11,7 +11,7 @@ use synod_attest::{
 const SEED: [u8; 32] = [7; 32];
 const NOW: u64 = 1_771_500_000;
 
-/// What a verifier says who was told this world's root, if `root`, and allows what this evidence says of itself.
+/// The verdict under a policy that allows a fault-free guest's measurements. It trusts the world's root if `root`.
 fn verdict(evidence: &GuestEvidence, world: &World, root: bool) -> Verdict {
     let shown = Evidence {
         quote: &evidence.quote,
@@ -52,7 +52,7 @@ fn verdict(evidence: &GuestEvidence, world: &World, root: bool) -> Verdict {
     )
 }
 
-/// A world, and what its first guest shows.
+/// A world and the evidence of its first guest.
 fn world_with(fault: Option<Fault>) -> (Arc<World>, GuestEvidence) {
     let spec = WorldSpec {
         fault,
@@ -65,7 +65,7 @@ fn world_with(fault: Option<Fault>) -> (Arc<World>, GuestEvidence) {
 }
 
 #[test]
-fn evidence_is_simulated_to_whoever_was_told_the_root_and_refused_by_everybody_else() {
+fn evidence_is_accepted_as_simulated_only_if_its_root_is_trusted() {
     let (world, evidence) = world_with(None);
     let simulated = verdict(&evidence, &world, true);
     assert!(
@@ -81,7 +81,7 @@ fn evidence_is_simulated_to_whoever_was_told_the_root_and_refused_by_everybody_e
 }
 
 #[test]
-fn each_fault_that_has_to_be_refused_is_and_no_other() {
+fn verifier_rejects_exactly_the_harmful_faults() {
     for fault in Fault::ALL {
         let (world, evidence) = world_with(Some(fault));
         let found = verdict(&evidence, &world, true);

@@ -1,4 +1,4 @@
-//! What a PCK certificate says about its processor (Intel's OID 1.2.840.113741.1.13.1, simulated values).
+//! The SGX extension of a PCK certificate (Intel's OID 1.2.840.113741.1.13.1), with simulated values.
 
 use super::PlatformSpec;
 use crate::{keys, pki::der};
@@ -9,7 +9,7 @@ const INTEGER: u8 = 0x02;
 const OCTETS: u8 = 0x04;
 const SEQUENCE: u8 = 0x30;
 
-/// All seven parts, as Intel's Platform CA writes them.
+/// Builds the extension with all seven fields, as Intel's Platform CA does.
 pub fn sgx_extension(seed: &[u8; 32], platform: &PlatformSpec) -> CustomExtension {
     let identity = keys::from_seed(seed, "ppid", 0);
     let (_, platform_instance) = identity.split_at(16);
@@ -43,7 +43,7 @@ fn entry(suffix: &[u8], value: &[u8]) -> Vec<u8> {
     der(SEQUENCE, &[oid, value.to_vec()].concat())
 }
 
-/// The shortest form: no leading zeros but the one that keeps it positive.
+/// Encodes a minimal DER INTEGER, with a leading zero only where one is needed to keep it positive.
 fn integer(value: u16) -> Vec<u8> {
     let [high, low] = value.to_be_bytes();
     match (high, low) {

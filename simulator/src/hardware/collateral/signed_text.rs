@@ -1,6 +1,6 @@
-//! The JSON texts of collateral, with the field names and the order of Intel's.
+//! The JSON documents of collateral, with Intel's field names and field order.
 //!
-//! Rule: a text is made once and signed as it stands; nobody writes it a second time.
+//! Each document is serialized once. The signature covers those exact bytes, so it is never re-encoded.
 
 use super::{Collateral, ModuleIdentity, ModuleLevel, QeIdentity, QeLevel, TcbInfo, TcbLevel};
 use serde::Serialize;
@@ -41,7 +41,7 @@ pub fn qe_identity(identity: &QeIdentity) -> String {
     })
 }
 
-/// All of it in one object, as verifiers read it from a file.
+/// All collateral in one object, the format that verifiers read from a file.
 pub fn collateral(collateral: &Collateral) -> String {
     text(&CollateralText {
         pck_crl_issuer_chain: &collateral.pck_crl_issuer_chain,
@@ -224,7 +224,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn dates_are_those_of_the_calendar() {
+    fn dates_are_formatted_as_rfc_3339() {
         for (unix, text) in [
             (0, "1970-01-01T00:00:00Z"),
             (1_771_500_000, "2026-02-19T11:20:00Z"),

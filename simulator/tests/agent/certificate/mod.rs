@@ -1,4 +1,4 @@
-//! What the tests of certificates share: a question to a guest, recordings, and certificates read by other code.
+//! Helpers for the certificate tests: requests to a guest, recordings, and parsing with an independent library.
 
 use crate::vectors;
 
@@ -25,7 +25,7 @@ pub fn boot(spec: WorldSpec) -> Guest {
     Guest::boot(Arc::new(world), &[8; 32], Traits::default())
 }
 
-/// Status and body of an answer to JSON, or to a GET if there is none.
+/// POSTs a JSON body, or sends a GET if there is none. Returns the response's status and body.
 pub async fn ask(guest: &Guest, surface: Surface, path: &str, body: Option<&str>) -> (u16, String) {
     let head = match body {
         Some(body) => format!(
@@ -51,14 +51,14 @@ pub async fn ask(guest: &Guest, surface: Surface, path: &str, body: Option<&str>
     (status, body.to_owned())
 }
 
-/// The JSON of a successful answer.
+/// The JSON of a successful response.
 pub async fn json(guest: &Guest, surface: Surface, path: &str, body: &str) -> Value {
     let (status, answer) = ask(guest, surface, path, Some(body)).await;
     assert_eq!(status, 200, "{path} {body}: {answer}");
     serde_json::from_str(&answer).unwrap()
 }
 
-/// The text of a refusal.
+/// The message of an error response.
 pub async fn error(guest: &Guest, surface: Surface, path: &str, body: &str) -> String {
     let (status, answer) = ask(guest, surface, path, Some(body)).await;
     assert_eq!(status, 400, "{path} {body}: {answer}");
@@ -66,24 +66,24 @@ pub async fn error(guest: &Guest, surface: Surface, path: &str, body: &str) -> S
     answer["error"].as_str().unwrap().to_owned()
 }
 
-/// A recording of an agent, or nothing.
+/// A recording of an agent, or `None` if the recordings are unavailable.
 pub fn recording(test: &str, file: &str) -> Option<Value> {
     vectors::json(test, &format!("dstack/{file}"))
 }
 
-/// The certificates of an answer as DER, the leaf first.
+/// The certificates of a response as DER, leaf first.
 pub fn chain(answer: &Value) -> Vec<Vec<u8>> {
     let pems = answer["certificate_chain"].as_array().unwrap();
     pems.iter().map(|pem| der(pem.as_str().unwrap())).collect()
 }
 
-/// The bytes in a PEM text.
+/// Decodes PEM to DER.
 pub fn der(pem: &str) -> Vec<u8> {
     assert!(!pem.contains('\r') && pem.ends_with("-----\n"), "{pem}");
     pem_rfc7468::decode_vec(pem.as_bytes()).unwrap().1
 }
 
-/// A certificate, nothing after it.
+/// Parses a certificate and asserts that no bytes follow it.
 pub fn parse(der: &[u8]) -> X509Certificate<'_> {
     let (rest, certificate) = X509Certificate::from_der(der).unwrap();
     assert!(rest.is_empty());

@@ -1,4 +1,4 @@
-//! The routes and files that give the collateral out.
+//! Tests of the routes and files that provide collateral.
 
 use super::{SEED, certificates, common_name, hardware, now, parsed};
 use dstack_simulator::{
@@ -16,7 +16,7 @@ use tokio::{
     net::{TcpStream, UnixStream},
 };
 
-/// Status, headers and body of an answer.
+/// An HTTP response.
 struct Answer {
     status: u16,
     head: String,
@@ -53,7 +53,7 @@ impl Answer {
     }
 }
 
-/// Python's `urllib.parse.unquote`, written anew.
+/// Percent-decodes like Python's `urllib.parse.unquote`, independently of the simulator's decoder.
 fn unquoted(text: &str) -> String {
     let mut parts = text.split('%');
     let first = parts.next().unwrap().to_owned();
@@ -96,7 +96,7 @@ impl Place {
         Answer::to(UnixStream::connect(socket).await.unwrap(), verb, path).await
     }
 
-    /// The same over the socket and over TCP.
+    /// Sends a GET over the socket and over TCP, and asserts that the responses are equal.
     async fn get(&self, path: &str) -> Answer {
         let served = self.running.served().next().unwrap();
         let tcp = TcpStream::connect(served.http.unwrap()).await.unwrap();
@@ -108,7 +108,7 @@ impl Place {
 }
 
 #[tokio::test]
-async fn the_routes_are_intels_and_give_what_the_library_gives() {
+async fn pcs_routes_serve_the_same_collateral_as_the_library() {
     for fault in [None, Some(Fault::SwappedJson), Some(Fault::FmspcMismatch)] {
         let place = Place::new(fault).await;
         let collateral = place.world.signed_collateral(now());
@@ -149,7 +149,7 @@ async fn the_routes_are_intels_and_give_what_the_library_gives() {
 }
 
 #[tokio::test]
-async fn the_root_is_told_with_the_word_simulated() {
+async fn root_route_is_marked_as_simulated() {
     let place = Place::new(Some(Fault::ForeignRoot)).await;
     let root = place.get("/simulator/root").await;
     let body: Value = serde_json::from_str(root.text()).unwrap();
@@ -163,7 +163,7 @@ async fn the_root_is_told_with_the_word_simulated() {
 }
 
 #[tokio::test]
-async fn what_it_does_not_have_is_not_found_and_what_nobody_has_is_malformed() {
+async fn unknown_values_get_404_and_malformed_ones_get_400() {
     let place = Place::new(None).await;
     let tcb = "/tdx/certification/v4/tcb";
     let crl = "/sgx/certification/v4/pckcrl";
@@ -247,7 +247,7 @@ fn start(arguments: &[&str]) -> (Process, String) {
 }
 
 #[tokio::test]
-async fn files_are_what_is_served_and_the_fault_is_told_first() {
+async fn written_files_match_served_collateral_and_the_fault_is_printed() {
     let dir = tempfile::tempdir().unwrap();
     let place = dir.path().to_str().unwrap();
     let files = dir.path().join("new/collateral");
@@ -306,7 +306,7 @@ async fn files_are_what_is_served_and_the_fault_is_told_first() {
 }
 
 #[test]
-fn a_fault_that_nobody_knows_ends_it_with_the_list() {
+fn unknown_fault_exits_with_the_list_of_faults() {
     let output = Command::new(env!("CARGO_BIN_EXE_dstack-simulator"))
         .args(["--fault", "debug"])
         .output()

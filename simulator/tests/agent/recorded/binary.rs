@@ -1,4 +1,4 @@
-//! The binary, with another seed, where no recording can be reached.
+//! Replays the recorded requests against the binary, which has another seed and no access to the recordings.
 
 use super::{
     DIFFERENT, FILES, OUTSIDE,
@@ -44,7 +44,7 @@ impl Process {
             .unwrap();
         let stdout = BufReader::new(child.stdout.take().unwrap()).lines();
         let (to, told) = channel();
-        // ends with the process, which ends with this value
+        // The thread exits with the process, which is killed when this value is dropped.
         std::thread::spawn(move || {
             stdout
                 .map_while(Result::ok)
@@ -159,7 +159,7 @@ async fn with_another_seed_and_no_recording_in_reach_keys_change_refusals_stay_a
     signatures_verify(&process).await;
 }
 
-/// Compares what does not depend on the seed, and checks that the rest fits together.
+/// Compares the parts that do not depend on the seed, and checks the rest for consistency.
 async fn judge(
     case: &Case,
     at: &str,
@@ -252,7 +252,7 @@ fn links_lead_to_the_printed_root(process: &Process, purpose: &str, public: &[u8
     );
 }
 
-/// The purpose, if the question is a JSON array.
+/// The purpose, if the request is a JSON array.
 fn second(case: &Case) -> String {
     serde_json::from_str::<Value>(&case.body)
         .ok()
@@ -262,7 +262,7 @@ fn second(case: &Case) -> String {
 
 async fn signatures_verify(process: &Process) {
     for algorithm in ["secp256k1", "k256", "secp256k1_prehashed", "ed25519"] {
-        // as long as a digest
+        // The data has the length of a digest, which `secp256k1_prehashed` requires.
         let mut question = serde_json::json!({"algorithm": algorithm, "data": "11".repeat(32)});
         let signed = process.json("/Sign", &question).await;
         question["signature"] = signed["signature"].clone();
@@ -286,7 +286,7 @@ async fn signatures_verify(process: &Process) {
     }
 }
 
-/// Report data as recorded, and a log that replays to all registers when digests of register 3 are worked out anew.
+/// Checks that the report data is as recorded, and that the log replays to all RTMRs with recomputed RTMR3 digests.
 fn quote_replays(case: &Case, answer: &Value) {
     let at = &case.name;
     let quote = bytes(&answer["quote"]);
@@ -311,7 +311,7 @@ fn quote_replays(case: &Case, answer: &Value) {
     assert_eq!(registers.concat(), quote[376..568], "{at}");
 }
 
-/// key → leaf ← … ← a root that signed itself
+/// key → leaf ← … ← self-signed root
 fn leaf_leads_to_its_root(case: &Case, answer: &Value) {
     let at = &case.name;
     let ders = shape::chain(answer).unwrap();
@@ -336,7 +336,7 @@ fn bytes(value: &Value) -> Vec<u8> {
     hex::decode(text(value)).unwrap()
 }
 
-/// The compressed public key of whoever signed a claim.
+/// Recovers the compressed public key that signed a claim.
 fn recover(claim: &[u8], link: &Value) -> Vec<u8> {
     use sha3::Digest as _;
     let link = bytes(link);

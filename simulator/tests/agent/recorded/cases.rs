@@ -1,4 +1,4 @@
-//! Recorded cases as data, and the raw exchange that repeats one.
+//! Loads the recorded cases and replays them over a socket.
 
 use serde::de::{Deserialize, Deserializer, IgnoredAny, MapAccess, Visitor};
 use serde_json::Value;
@@ -8,12 +8,12 @@ use tokio::{
     net::UnixStream,
 };
 
-/// One recorded question and its recorded answer.
+/// A recorded request and its response.
 pub struct Case {
     pub name: String,
     pub socket: String,
     pub request: Vec<u8>,
-    /// Path without query, for choosing a shape.
+    /// The method name from the path, which selects how responses are compared.
     pub method: String,
     pub body: String,
     pub status_line: String,
@@ -24,11 +24,11 @@ pub struct Case {
 /// A recorded body.
 pub enum Recorded {
     Bytes(Vec<u8>),
-    /// Long fields that repeat are described instead; the names stand in the order of the answer.
+    /// A body whose long, repeated fields are summarized, and its field names in their original order.
     Abbreviated(Value, Names),
 }
 
-/// An answer as it came.
+/// A raw HTTP response.
 pub struct Reply {
     pub status_line: String,
     pub headers: BTreeMap<String, String>,
@@ -40,7 +40,7 @@ impl Reply {
         std::str::from_utf8(&self.body).map_err(|_| "expected UTF-8".to_owned())
     }
 
-    /// The first answer in these bytes, and what follows it.
+    /// Parses the first response and returns the remaining bytes.
     pub fn split(bytes: &[u8]) -> Result<(Self, &[u8]), String> {
         let end = bytes
             .windows(4)
@@ -137,7 +137,7 @@ impl Case {
         }
     }
 
-    /// The recorded answer as JSON, in full or in short form.
+    /// The recorded response as JSON, in full or abbreviated.
     pub fn json(&self) -> Value {
         match &self.answer {
             Recorded::Bytes(bytes) => serde_json::from_slice(bytes).unwrap(),
@@ -145,7 +145,7 @@ impl Case {
         }
     }
 
-    /// A field of the question: JSON object or query.
+    /// A field of the request, from its JSON body or its query string.
     pub fn asked(&self, field: &str) -> Option<String> {
         match serde_json::from_str::<Value>(&self.body) {
             Ok(body) => body[field].as_str().map(str::to_owned),
@@ -161,7 +161,7 @@ impl Case {
         }
     }
 
-    /// What a quote has to carry: as recorded, and where that is not recorded, as the question said, padded.
+    /// The expected report data: the recorded value, or else the requested value padded with zeros.
     pub fn report_data(&self) -> String {
         match &self.json()["quote"] {
             Value::String(digits) => digits[1136..1264].to_owned(),
@@ -174,7 +174,7 @@ impl Case {
     }
 }
 
-/// The recording does not keep this body: "a JSON object with one over-long string value".
+/// Rebuilds a body that the recording only describes as "a JSON object with one over-long string value".
 fn long_body(length: u64) -> Vec<u8> {
     let around = r#"{"path":""}"#.len();
     format!(
@@ -184,7 +184,7 @@ fn long_body(length: u64) -> Vec<u8> {
     .into_bytes()
 }
 
-/// Where the recordings of agents are.
+/// The directory of the agent recordings.
 pub fn vectors(test: &str) -> Option<PathBuf> {
     crate::vectors::path(test, "dstack")
 }
@@ -217,7 +217,7 @@ pub fn cases(file: PathBuf) -> Vec<Case> {
         .collect()
 }
 
-/// The field names of a JSON object in their order, which a [`Value`] forgets.
+/// The field names of a JSON object in their order, which a [`Value`] does not keep.
 #[derive(Debug, PartialEq)]
 pub struct Names(Vec<String>);
 
@@ -243,14 +243,14 @@ impl<'de> Deserialize<'de> for Names {
     }
 }
 
-/// What an answer of `Attest` says, as far as it is read here.
+/// The fields of an `Attest` response that these tests check.
 pub struct Attested {
     pub quote: Vec<u8>,
     pub report_data: Vec<u8>,
 }
 
 impl Attested {
-    /// Of form V1.
+    /// Decodes a V1 attestation.
     pub fn of(answer: &Value) -> Result<Self, String> {
         #[derive(serde::Deserialize)]
         struct Form {
@@ -281,7 +281,7 @@ impl Attested {
         }
     }
 
-    /// Quote and attestation say the same.
+    /// Checks that both the quote and the attestation contain this report data.
     pub fn carries(&self, report_data: &str) -> Result<(), String> {
         let found = [
             hex::encode(&self.quote[568..632]),

@@ -1,7 +1,7 @@
-//! What an answer that cannot be byte-equal must have in common with the recorded one.
+//! Structural comparison of responses that cannot match a recording byte for byte.
 //!
-//! Rule: the same fields in the same order and of the same kinds, the same lengths where the format fixes them, and
-//! every part that does depend on the question alone is equal. Fixture certificates and keys are equal bytes.
+//! Fields must have the same names, order and types, and the same lengths where the format fixes them. Values that
+//! depend only on the request must be equal, and so must the fixture's certificates and keys.
 
 use super::cases::{Attested, Case, Names, Recorded, Reply, text};
 use serde::de::{Deserialize, Deserializer, MapAccess, SeqAccess, Visitor};
@@ -25,8 +25,8 @@ macro_rules! want {
     };
 }
 
-/// Compares an answer with a recorded one of the same method; `first` is one that the same agent recorded in full: of
-/// the same method, for tappd's quotes of `GetQuote`.
+/// Compares a response with its recording. `first` is an unabbreviated recording of the same method from the same
+/// agent. For tappd's quotes, it is a recording of `GetQuote`.
 pub fn compare(case: &Case, first: &Case, reply: &Reply) -> Result<(), String> {
     let ours = reply.text()?;
     let (recorded, is_full) = (case.json(), matches!(case.answer, Recorded::Bytes(_)));
@@ -76,7 +76,7 @@ fn quote(ours: &Value, recorded: &Value, first: &Value, case: &Case) -> Result<(
             "the full log is another one"
         );
     }
-    // certificates of another root have other lengths
+    // The quote's length differs, because its certificates are under another root.
     want!(
         quote.len() * 2 > 1264 && quote.len() * 2 <= full.len(),
         "expected at most {} hex digits, found {}",
@@ -155,7 +155,7 @@ fn names(log: &[Value]) -> Vec<&str> {
         .collect()
 }
 
-/// What the fixture's host says is there; newer hosts say more.
+/// Checks the fields that the fixture's host reports. Newer hosts add more.
 fn vm_config(text: &str) -> Result<(), String> {
     let config: Value = serde_json::from_str(text).map_err(|error| error.to_string())?;
     want!(
@@ -169,12 +169,12 @@ fn vm_config(text: &str) -> Result<(), String> {
     Ok(())
 }
 
-/// The same MessagePack structure down to the kind of each element, over the report data of the question.
+/// Checks that the MessagePack structure and types match, and that the report data is as requested.
 fn attestation(ours: &Value, first: &Value, case: &Case) -> Result<(), String> {
     Attested::of(ours)?.carries(&case.report_data())?;
     if let Recorded::Bytes(_) = case.answer {
         let recorded = Attested::of(&case.json())?;
-        recorded.carries(&case.report_data())?; // so the recorded agent does it, too
+        recorded.carries(&case.report_data())?; // the recorded agent does the same
     }
     let (ours, first) = (
         hex_of(&ours["attestation"])?,
@@ -236,7 +236,7 @@ fn info(ours: &Value, recorded: &Value, full: bool) -> Result<(), String> {
     vm_config(ours["vm_config"].as_str().unwrap_or_default())
 }
 
-/// Pretty-printed, and at one with the rest of `Info` and with the fixture's compose text.
+/// Checks that `tcb_info` is pretty-printed, and agrees with the rest of `Info` and with the fixture's compose file.
 fn tcb_info(info: &Value, recorded: Option<&str>) -> Result<(), String> {
     let text = info["tcb_info"]
         .as_str()
@@ -336,7 +336,7 @@ fn certificate(case: &Case, ours: &Value, recorded: &Value) -> Result<(), String
     Ok(())
 }
 
-/// All certificates of an answer as DER, the leaf first.
+/// All certificates of a response as DER, leaf first.
 pub fn chain(answer: &Value) -> Result<Vec<Vec<u8>>, String> {
     let chain = answer["certificate_chain"]
         .as_array()
@@ -345,7 +345,7 @@ pub fn chain(answer: &Value) -> Result<Vec<Vec<u8>>, String> {
     Ok(each?.concat())
 }
 
-/// Names, algorithms, validity and extensions are the same; keys, numbers, signatures and attestations are not.
+/// Compares names, algorithms, validity and extensions. Keys, serial numbers, signatures and attestations may differ.
 fn same_certificate(expected: &[u8], found: &[u8], ends_by_default: bool) -> Result<(), String> {
     use x509_parser::prelude::FromDer as _;
     let parse = |der| {
@@ -376,7 +376,7 @@ fn same_certificate(expected: &[u8], found: &[u8], ends_by_default: bool) -> Res
         "expected a certificate {expected}, found {found}"
     );
     let expected = match ends_by_default {
-        // ten years after each was made, but our clock and the binary's make it at two moments
+        // The default is ten years from issuance, and the test and the simulator read the clock at different times.
         true => {
             let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap();
             i64::try_from(now.as_secs()).unwrap() + 3650 * DAY
@@ -394,7 +394,7 @@ fn same_certificate(expected: &[u8], found: &[u8], ends_by_default: bool) -> Res
 
 const DAY: i64 = 24 * 60 * 60;
 
-/// Number, criticality and content, unless that is one of a kind: key ids, and what dstack puts into its own.
+/// An extension's OID, criticality and value. The value is omitted where it varies: in key ids and dstack's extensions.
 fn extension(one: &X509Extension<'_>) -> String {
     let number = one.oid.to_id_string();
     let varies = number.starts_with("1.3.6.1.4.1.62397.1.")
