@@ -1,10 +1,10 @@
-//! Energy: whole watt-hours in every signed, stored and summed form, credits (1 kWh) where people look.
+//! Amounts of energy. They are signed, stored and summed as whole watt-hours, and displayed as credits (1 kWh).
 
 use serde::{Deserialize, Serialize};
 use std::fmt;
 use std::str::FromStr;
 
-/// Watt-hours. Shown and typed as credits with at most three decimals.
+/// Watt-hours. Displayed and parsed as credits with at most three decimals.
 #[derive(
     Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize,
 )]
@@ -14,18 +14,18 @@ pub struct Wh(pub u64);
 pub const WH_PER_CREDIT: u64 = 1_000;
 
 impl Wh {
-    /// None when the sum does not fit.
+    /// Returns `None` on overflow.
     pub fn checked_add(self, other: Self) -> Option<Self> {
         self.0.checked_add(other.0).map(Self)
     }
 
-    /// None when it would be negative.
+    /// Returns `None` if the result would be negative.
     pub fn checked_sub(self, other: Self) -> Option<Self> {
         self.0.checked_sub(other.0).map(Self)
     }
 
-    /// For JSON: credits as a number. Up to 10^15 Wh it reads as [`Self`] does as text (a double keeps 15 digits);
-    /// beyond that two amounts may look alike, so the integer stands beside it.
+    /// The amount in credits, for JSON. A double keeps 15 digits, so it matches the text of [`Self`] up to 10^15 Wh.
+    /// Larger amounts may be rounded, so JSON carries the integer too.
     pub fn credits(self) -> f64 {
         self.0 as f64 / WH_PER_CREDIT as f64
     }
@@ -51,20 +51,20 @@ impl fmt::Display for Wh {
     }
 }
 
-/// Not an amount of credits.
+/// The text is not an amount of credits.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error(
     "{found:?} is not an amount of credits; write a number with at most three decimals, such as 2.5"
 )]
 pub struct BadAmount {
-    /// What stood there (cut after 40 characters).
+    /// The first 40 characters of the input.
     pub found: String,
 }
 
 impl FromStr for Wh {
     type Err = BadAmount;
 
-    /// Read digit by digit, without sign, exponent or spaces. Zero is an amount here; an offer refuses it.
+    /// Accepts no sign, exponent or spaces. Zero is a valid amount, although an offer refuses it.
     fn from_str(text: &str) -> Result<Self, BadAmount> {
         decimal(text, 3).map(Self).ok_or_else(|| BadAmount {
             found: text.chars().take(40).collect(),

@@ -1,6 +1,6 @@
-//! The ballot: "for term T I support C, until D", EIP-712, signed by the session key and counted by
-//! the contract. It is also a promise: until D, or until the contract shows a later
-//! term, its signer passes on no append of a leader of an earlier term.
+//! The election ballot: "for term T, I support candidate C until deadline D". A session key signs it (EIP-712), and the
+//! contract counts the signatures. A ballot is also a promise: until D, or until the contract shows a later term, the
+//! signer accepts no appends from the leader of an earlier term.
 
 use crate::ids::{Address, Hash, Incarnation, Term, Token};
 use crate::key::{SessionKey, SessionPublic};
@@ -17,34 +17,34 @@ pub struct Anchor {
     pub root: Hash,
 }
 
-/// What is signed.
+/// The signed content of a vote.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Ballot {
     /// The term to begin: the contract's term + 1.
     pub term: Term,
-    /// Who shall lead.
+    /// The proposed leader.
     pub candidate: Token,
-    /// Which boot of it: one that restarts meanwhile is not elected with this.
+    /// The candidate's incarnation. A restart of the candidate invalidates the ballot.
     pub incarnation: Incarnation,
-    /// The term mark: the place of the log that this election records, if it is a later one.
+    /// The term mark that this election records, if it is later than the contract's.
     pub anchor: Anchor,
-    /// Unix seconds of block time; at most 60 s after the newest block the signer knew.
+    /// Block time in Unix seconds, at most 60 s after the newest block that the signer knew.
     pub deadline: u64,
 }
 
-/// One signature under a ballot.
+/// One signature of a ballot.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct SignedBallot {
-    /// Whose ballot.
+    /// The signer.
     pub token: Token,
     /// EIP-2098 compact signature.
     pub signature: [u8; 64],
 }
 
-/// A finished election: one ballot, signatures of a majority of the seated, ids ascending.
+/// The result of an election: a ballot and the signatures of a majority of the voters.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Certificate {
-    /// What they all signed.
+    /// The signed ballot.
     pub ballot: Ballot,
     /// Strictly ascending by token.
     pub signatures: Vec<SignedBallot>,
@@ -82,7 +82,7 @@ impl Domain {
         keccak(&[b"\x19\x01", &self.separator(), &struct_hash])
     }
 
-    /// What a ballot's signer signs.
+    /// The digest that a voter signs.
     pub fn ballot_digest(&self, ballot: &Ballot) -> [u8; 32] {
         self.typed(keccak(&[
             &keccak(&[BALLOT_TYPE]),
@@ -95,7 +95,7 @@ impl Domain {
         ]))
     }
 
-    /// What a token's owner signs to adopt a wallet.
+    /// The digest that a token's owner signs to adopt a wallet.
     pub fn adoption_digest(
         &self,
         token: Token,
@@ -112,7 +112,7 @@ impl Domain {
         ]))
     }
 
-    /// Sign a ballot for `token`.
+    /// Signs a ballot as `token`.
     pub fn sign(&self, key: &SessionKey, token: Token, ballot: &Ballot) -> SignedBallot {
         SignedBallot {
             token,
@@ -120,7 +120,7 @@ impl Domain {
         }
     }
 
-    /// Is this `signed.token`'s signature, given its registered key?
+    /// Whether the signature is valid for `key`, which must be the registered key of `signed.token`.
     pub fn verify(&self, key: &SessionPublic, ballot: &Ballot, signed: &SignedBallot) -> bool {
         key.verify_compact(&self.ballot_digest(ballot), &signed.signature)
     }

@@ -1,5 +1,5 @@
-//! Canonical bytes: big-endian, length-prefixed, nothing optional left out. One text has one encoding,
-//! because what is signed must not be sayable in two ways. Reading is bounded and never panics.
+//! The canonical encoding: big-endian and length-prefixed, with no omitted fields. Values are signed, so each must have
+//! exactly one encoding. Decoding is bounded and never panics.
 
 use crate::ids::{Address, Hash};
 
@@ -15,7 +15,7 @@ impl From<Vec<u8>> for Writer {
 }
 
 impl Writer {
-    /// Empty.
+    /// An empty writer.
     pub fn new() -> Self {
         Self::default()
     }
@@ -38,13 +38,13 @@ impl Writer {
         self
     }
 
-    /// Bytes as they are: for fixed lengths only.
+    /// Raw bytes without a length prefix, for fixed-length fields only.
     pub fn fixed(mut self, value: &[u8]) -> Self {
         self.0.extend_from_slice(value);
         self
     }
 
-    /// A text behind its length (u8). Cut at a character border when it is longer than 255 bytes.
+    /// A string after its length (u8). One longer than 255 bytes is truncated at a character boundary.
     pub fn text(mut self, value: &str) -> Self {
         let mut end = value.len().min(255);
         while !value.is_char_boundary(end) {
@@ -55,52 +55,52 @@ impl Writer {
         self
     }
 
-    /// What was written.
+    /// Returns the encoded bytes.
     pub fn done(self) -> Vec<u8> {
         self.0
     }
 }
 
-/// The bytes do not say what they should.
+/// A decoding error.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum BadBytes {
-    /// Cut off.
+    /// The input is truncated.
     #[error("{field}: needs {needed} bytes, {left} are left")]
     Short {
-        /// What was being read.
+        /// The name of the field.
         field: &'static str,
-        /// Its length.
+        /// The bytes that the field needs.
         needed: usize,
-        /// What there was.
+        /// The bytes that remain.
         left: usize,
     },
-    /// More than there should be.
+    /// The input has trailing bytes.
     #[error("{left} trailing bytes")]
     Trailing {
-        /// How many.
+        /// The bytes that remain.
         left: usize,
     },
     /// A value outside its range.
     #[error("{field}: {found} is not a known value")]
     Value {
-        /// What was being read.
+        /// The name of the field.
         field: &'static str,
-        /// What stood there.
+        /// The invalid value.
         found: u64,
     },
     /// Not UTF-8.
     #[error("{field}: not UTF-8")]
     Text {
-        /// What was being read.
+        /// The name of the field.
         field: &'static str,
     },
 }
 
-/// Takes canonical bytes apart.
+/// Decodes canonical bytes.
 pub struct Reader<'a>(&'a [u8]);
 
 impl<'a> Reader<'a> {
-    /// Over all of `bytes`.
+    /// Starts at the beginning of `bytes`.
     pub fn new(bytes: &'a [u8]) -> Self {
         Self(bytes)
     }
@@ -160,7 +160,7 @@ impl<'a> Reader<'a> {
         self.fixed(field).map(Address)
     }
 
-    /// A text behind its length.
+    /// A string after its length (u8).
     pub fn text(&mut self, field: &'static str) -> Result<String, BadBytes> {
         let len = self.u8(field)?;
         let bytes = self.take(field, len.into())?;
@@ -169,7 +169,7 @@ impl<'a> Reader<'a> {
             .map_err(|_| BadBytes::Text { field })
     }
 
-    /// Nothing may be left.
+    /// Fails if any bytes remain.
     pub fn end(self) -> Result<(), BadBytes> {
         if self.0.is_empty() {
             Ok(())

@@ -1,38 +1,38 @@
-//! The vector clock that causal messages carry: how many messages of each member the sender had delivered.
-//! An entry is (incarnation, sequence): a restart begins a new count, so no state needs to survive it. Entries are
-//! never removed, and only trades add to them.
+//! The vector clock of a causal message: how many messages of each member the sender had delivered. An entry is
+//! (incarnation, sequence), so a restart begins a new count and nothing needs to be persisted. Only trades advance the
+//! clock, and entries are never removed.
 
 use crate::bytes::{BadBytes, Reader, Writer};
 use crate::ids::{Incarnation, Token};
 use std::collections::BTreeMap;
 use std::fmt;
 
-/// Members that a clock names at the most: a frame stays under 1,200 bytes.
+/// The most members in a clock, so that a frame stays under 1,200 bytes.
 pub const CLOCK_LEN_MAX: usize = 32;
-/// A sequence beyond this is implausible: no session lives that long. Leaves room to add one.
+/// The highest valid sequence. No session lives long enough to reach it, and adding one cannot overflow.
 pub const SEQUENCE_MAX: u64 = 1 << 53;
 
-/// How far one member had got: `sequence` messages in this incarnation.
+/// One member's entry in a vector clock.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Tick {
-    /// Of which registration. A later one counts as later, whatever the sequences.
+    /// Compared first, so a later incarnation is greater whatever the sequences.
     pub incarnation: Incarnation,
-    /// Messages so far; the first one is 1.
+    /// The number of messages in this incarnation. The first message is 1.
     pub sequence: u64,
 }
 
-/// See the head of this file. Tokens ascend in its bytes; a member without an entry has sent nothing.
+/// A vector clock, encoded in ascending order of token. A member without an entry has sent nothing.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Clock(BTreeMap<Token, Tick>);
 
 impl Clock {
-    /// How far this member had got; (0, 0) = nothing.
+    /// The member's entry, or (0, 0) if it has none.
     pub fn tick(&self, token: Token) -> Tick {
         self.0.get(&token).copied().unwrap_or_default()
     }
 
-    /// Sets an entry. False: there is no room for another member, or no reader takes this sequence (1 to
-    /// [`SEQUENCE_MAX`]); nothing was changed.
+    /// Sets an entry. Returns false and changes nothing if the clock is full or the sequence is outside 1 to
+    /// [`SEQUENCE_MAX`].
     pub fn set(&mut self, token: Token, tick: Tick) -> bool {
         let full = self.0.len() >= CLOCK_LEN_MAX && !self.0.contains_key(&token);
         if full || !is_sayable(tick.sequence) {
@@ -42,23 +42,23 @@ impl Clock {
         true
     }
 
-    /// Ascending by token.
+    /// The entries in ascending order of token.
     pub fn iter(&self) -> impl Iterator<Item = (Token, Tick)> {
         self.0.iter().map(|(token, tick)| (*token, *tick))
     }
 
-    /// Members that have an entry.
+    /// The number of entries.
     pub fn len(&self) -> usize {
         self.0.len()
     }
 
-    /// Nobody has sent anything.
+    /// Whether the clock has no entries.
     pub fn is_empty(&self) -> bool {
         self.0.is_empty()
     }
 
     pub(crate) fn write(&self, w: Writer) -> Writer {
-        // `set` and `read` keep it at 32 entries
+        // `set` and `read` allow at most 32 entries.
         let w = w.u8(u8::try_from(self.0.len()).unwrap_or(u8::MAX));
         self.0.iter().fold(w, |w, (token, tick)| {
             w.u64(token.0).u64(tick.incarnation.0).u64(tick.sequence)
@@ -95,12 +95,12 @@ impl Clock {
     }
 }
 
-/// What has sent nothing has no entry, so one text has one encoding.
+/// Zero is invalid: a member that has sent nothing has no entry, so that a clock has one encoding.
 fn is_sayable(sequence: u64) -> bool {
     (1..=SEQUENCE_MAX).contains(&sequence)
 }
 
-/// As at the prototype's prompt: `[1:4, 2:7]`.
+/// Tokens and sequences, without incarnations: `[1:4, 2:7]`.
 impl fmt::Display for Clock {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str("[")?;

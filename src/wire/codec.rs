@@ -1,4 +1,4 @@
-//! The canonical bytes of every message: what `message.rs` names, written and read field by field.
+//! The canonical encoding of the messages in `message.rs`.
 
 use crate::ballot::{Anchor, Ballot, SignedBallot};
 use crate::bytes::{BadBytes, Reader, Writer};
@@ -11,7 +11,7 @@ use crate::message::{
 use crate::trade::{Answer, Offer, Signature};
 
 impl Message {
-    /// Canonical bytes of the content.
+    /// Encodes the message as the body of a frame.
     pub fn encode(&self) -> Vec<u8> {
         let w = Writer::new();
         match self {
@@ -73,7 +73,7 @@ impl Message {
         .done()
     }
 
-    /// The reverse of [`Self::encode`]; every byte must have its meaning.
+    /// The reverse of [`Self::encode`]. Trailing bytes are an error.
     pub fn decode(kind: Kind, bytes: &[u8]) -> Result<Self, BadBytes> {
         let mut r = Reader::new(bytes);
         let message = read(kind, &mut r)?;
@@ -82,7 +82,7 @@ impl Message {
     }
 }
 
-#[allow(clippy::too_many_lines)] // a table of kinds is a table
+#[allow(clippy::too_many_lines)] // One arm for each kind.
 fn read(kind: Kind, r: &mut Reader<'_>) -> Result<Message, BadBytes> {
     Ok(match kind {
         Kind::Heartbeat => Message::Heartbeat(Heartbeat {
@@ -184,7 +184,7 @@ fn read_position(r: &mut Reader<'_>) -> Result<LogPosition, BadBytes> {
     })
 }
 
-/// As many as may be named; the rest is left out.
+/// Writes at most `MEMBERS_MAX` tokens and drops the rest.
 fn members(w: Writer, tokens: &[Token]) -> Writer {
     let named = &tokens[..tokens.len().min(MEMBERS_MAX)];
     let w = w.u8(u8::try_from(named.len()).unwrap_or(u8::MAX));
@@ -213,7 +213,7 @@ fn read_ballot(r: &mut Reader<'_>) -> Result<Ballot, BadBytes> {
     })
 }
 
-/// As many as fit; whoever has more says more.
+/// Writes at most `SIGNATURES_MAX` signatures. The caller sends the rest in further messages.
 fn signed(w: Writer, signatures: &[SignedBallot]) -> Writer {
     let said = &signatures[..signatures.len().min(SIGNATURES_MAX)];
     let w = w.u8(u8::try_from(said.len()).unwrap_or(u8::MAX));

@@ -1,6 +1,6 @@
-//! The first words on a link: nothing but `Hello` passes until both sides have checked the
-//! other's. It ties the TLS certificate and this very TLS session (its exporter value) to a registered
-//! session key, so a relay, another certificate or another session is refused.
+//! The first message on a link. Nothing else passes until each side has verified the other's `Hello`. It binds the TLS
+//! certificate and the TLS session's exporter value to a registered session key, so a relay, another certificate or
+//! another session is refused.
 
 use crate::bytes::{Reader, Writer};
 use crate::ids::{ClusterId, Hash, Incarnation, Token};
@@ -12,10 +12,10 @@ use sha2::{Digest, Sha256};
 pub const HELLO_LEN: usize = 218;
 const VERSION: u8 = 1;
 
-/// Who I am, on which TLS session, and whom I mean.
+/// Identifies the sender, the TLS session and the intended peer.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Hello {
-    /// Which cluster.
+    /// The cluster's id.
     pub cluster: ClusterId,
     /// Hash of the log's first entry, once known.
     pub log_id: Option<Hash>,
@@ -25,63 +25,63 @@ pub struct Hello {
     pub incarnation: Incarnation,
     /// SHA-256 of the sender's own TLS SubjectPublicKeyInfo.
     pub spki: Hash,
-    /// Whom the sender believes to talk to.
+    /// The member that the sender believes it is connected to.
     pub peer: Token,
     /// RFC 8446 section 7.5 exporter, label `EXPORTER-synod-hello-v1`, 32 bytes.
     pub exporter: [u8; 32],
 }
 
-/// What the receiver knows by itself and compares.
+/// The values that the receiver compares a hello with.
 #[derive(Clone, Copy, Debug)]
 pub struct Expected {
-    /// Ours.
+    /// This node's cluster.
     pub cluster: ClusterId,
-    /// Ours, once known.
+    /// This node's log id, once known.
     pub log_id: Option<Hash>,
-    /// Whom we dialled; none at the listening side.
+    /// The member that this node dialled. `None` on the accepting side.
     pub token: Option<Token>,
-    /// Us.
+    /// This node's token.
     pub me: Token,
-    /// SHA-256 of the SubjectPublicKeyInfo that the other side showed in TLS.
+    /// SHA-256 of the SubjectPublicKeyInfo that the peer presented in TLS.
     pub spki: Hash,
     /// This session's exporter value.
     pub exporter: [u8; 32],
 }
 
-/// Why a link was closed.
+/// Why a hello was refused.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum HelloRefused {
-    /// Not a hello.
+    /// The bytes are malformed or have another version.
     #[error("not a hello of version {VERSION}")]
     NotAHello,
     /// The registered session key did not sign it.
     #[error("hello of token {token} is not signed by its registered session key")]
     Signature {
-        /// Who it claims to be.
+        /// The claimed sender.
         token: Token,
     },
-    /// No active registration.
+    /// The sender has no active registration.
     #[error("token {token} is not a registered member")]
     UnknownSender {
-        /// Who it claims to be.
+        /// The claimed sender.
         token: Token,
     },
-    /// One field is not what this side knows.
+    /// A field does not have the expected value.
     #[error("hello of token {token}: {field}: expected {expected}, found {found}")]
     Differs {
-        /// Who it claims to be.
+        /// The claimed sender.
         token: Token,
-        /// Which field.
+        /// The name of the field.
         field: &'static str,
-        /// What we know.
+        /// The value that this node expects.
         expected: String,
-        /// What it says.
+        /// The value in the hello.
         found: String,
     },
 }
 
 impl Hello {
-    /// Signed bytes, [`HELLO_LEN`] long.
+    /// Encodes and signs the hello. The result has [`HELLO_LEN`] bytes.
     pub fn seal(&self, key: &SessionKey) -> Vec<u8> {
         let said = self.said();
         let signature = key.sign(&digest(&said));
@@ -102,7 +102,7 @@ impl Hello {
             .done()
     }
 
-    /// Check everything; the author is then known for the life of the link.
+    /// Verifies the fields and the signature, which authenticates the peer for the life of the link.
     pub fn open(
         bytes: &[u8],
         expected: &Expected,

@@ -1,5 +1,4 @@
-//! Newtypes for every number and name that members exchange; one word, one meaning
-//! (ARCHITECTURE, glossary).
+//! Newtypes for the ids, counters and hashes that members exchange.
 
 use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
@@ -24,7 +23,7 @@ number!(
     Token
 );
 number!(
-    /// The contract's election counter, the fencing token. Not the engine's Raft term.
+    /// The contract's election counter, used as the fencing token. It is not the Raft term.
     Term
 );
 number!(
@@ -53,7 +52,7 @@ macro_rules! octets {
         impl std::str::FromStr for $name {
             type Err = BadHex;
 
-            /// With or without `0x`, any case; exactly the right length.
+            /// The `0x` prefix is optional and case is ignored. The length must be exact.
             fn from_str(text: &str) -> Result<Self, BadHex> {
                 let bad = || BadHex { expected_bytes: $len, found: text.chars().take(80).collect() };
                 let digits = text.strip_prefix("0x").unwrap_or(text);
@@ -69,36 +68,36 @@ octets!(
     Address, 20
 );
 octets!(
-    /// SHA-256 or Keccak-256, as the field says.
+    /// A SHA-256 or Keccak-256 hash.
     Hash, 32
 );
 
 impl Address {
-    /// The address that nobody has.
+    /// The zero address.
     pub const ZERO: Self = Self([0; 20]);
 }
 
 impl Hash {
-    /// "None yet".
+    /// The placeholder for a hash that does not exist yet.
     pub const ZERO: Self = Self([0; 32]);
 }
 
-/// Not the hexadecimal text that was expected.
+/// The text is not hex of the expected length.
 #[derive(Debug, thiserror::Error)]
 #[error("expected {expected_bytes} bytes of hex, found {found:?}")]
 pub struct BadHex {
-    /// How many bytes the value has.
+    /// The expected length.
     pub expected_bytes: usize,
-    /// What stood there (cut after 80 characters).
+    /// The first 80 characters of the input.
     pub found: String,
 }
 
-/// Which cluster: SHA-256("synod/cluster/v1" ‖ 0 ‖ chain id (u64 big-endian) ‖ contract address).
+/// Identifies a cluster: SHA-256("synod/cluster/v1" ‖ 0 ‖ chain id (u64 big-endian) ‖ contract address).
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct ClusterId(pub Hash);
 
 impl ClusterId {
-    /// One contract on one chain is one cluster.
+    /// The id of the cluster that this contract on this chain governs.
     pub fn of(chain_id: u64, contract: Address) -> Self {
         let digest = Sha256::new()
             .chain_update(b"synod/cluster/v1\0")
@@ -115,14 +114,14 @@ impl fmt::Display for ClusterId {
     }
 }
 
-/// The engine's last *durable* log id, compared as (Raft term, index).
+/// The last *durable* Raft log id, ordered by (Raft term, index).
 #[derive(
     Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize,
 )]
 pub struct LogPosition {
-    /// The engine's own term, private to the log.
+    /// The Raft term, which is separate from the contract's term.
     pub raft_term: u64,
-    /// Index in the engine's log; 0 with `raft_term` 0 = empty.
+    /// The Raft log index. An empty log has index 0 and `raft_term` 0.
     pub index: u64,
 }
 

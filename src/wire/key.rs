@@ -1,7 +1,7 @@
-//! The session key: made in memory at each boot, bound by quote and registration, signs frames,
-//! ballots and hellos. Never stored, never printed.
+//! The session key, which signs frames, ballots and hellos. It is generated in memory at each boot and bound to the
+//! node by its quote and registration. It is never stored or printed.
 //!
-//! libsecp256k1 signs and verifies, several times faster than k256: a trade waits for eight of these, one after the other.
+//! libsecp256k1 signs and verifies several times faster than k256, and a trade waits for eight operations in sequence.
 
 use crate::ids::Address;
 use k256::ecdsa::{Signature, VerifyingKey};
@@ -14,24 +14,23 @@ use std::fmt;
 use std::sync::{LazyLock, Mutex, PoisonError};
 use zeroize::Zeroize;
 
-/// Holds no secret and never changes: made once, since making it takes time too.
+/// Shared, because creating a context is costly. It is immutable and holds no secret.
 static VERIFIER: LazyLock<Secp256k1<VerifyOnly>> = LazyLock::new(Secp256k1::verification_only);
 
-/// The keys that were verified with last, as points: to work one out of its bytes takes a tenth of a verification, and members hear each other all the time.
+/// Caches decompressed public keys. Decompression costs a tenth of a verification, and the same few keys recur.
 static POINTS: Mutex<VecDeque<(SessionPublic, PublicKey)>> = Mutex::new(VecDeque::new());
-/// Keys in there.
 const POINTS_MAX: usize = 64;
 
-/// Public half, SEC1 compressed.
+/// A public session key, SEC1 compressed.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct SessionPublic(pub [u8; 33]);
 
-/// Secret half. No `Debug`; wiped on drop.
+/// A secret session key. It has no `Debug`, and is erased on drop.
 pub struct SessionKey {
     secret: SecretKey,
-    /// Blinded with the secret's own hash, against whoever measures how long or how loudly it works.
+    /// Blinded with a hash of the secret, against timing and power side channels.
     signer: Secp256k1<SignOnly>,
-    /// Worked out once: it costs as much as a signature, and is asked for more often.
+    /// Cached, because deriving it costs as much as a signature and it is needed more often.
     public: SessionPublic,
 }
 
@@ -41,7 +40,7 @@ impl Drop for SessionKey {
     }
 }
 
-/// The bytes are no secp256k1 key.
+/// The bytes are not a secp256k1 key.
 #[derive(Debug, thiserror::Error, PartialEq, Eq)]
 #[error("not a secp256k1 key")]
 pub struct NotAKey;
@@ -66,7 +65,7 @@ impl SessionKey {
         })
     }
 
-    /// Public half.
+    /// The public key.
     pub fn public(&self) -> SessionPublic {
         self.public
     }
@@ -79,7 +78,7 @@ impl SessionKey {
             .serialize_compact()
     }
 
-    /// EIP-2098 compact: r ‖ (parity in the top bit, s). What the contract recovers.
+    /// Signs in the form that the contract recovers (EIP-2098): r ‖ s, with the parity of y in the top bit of s.
     pub fn sign_compact(&self, digest: &[u8; 32]) -> [u8; 64] {
         let (mut bytes, y_odd) = self.sign_recoverable(digest);
         if y_odd {
@@ -88,7 +87,7 @@ impl SessionKey {
         bytes
     }
 
-    /// A message for people's tools (EIP-191, version 0x45): r ‖ s ‖ v. No ballot, frame or hello begins like that.
+    /// Signs as wallets do (EIP-191, version 0x45): r ‖ s ‖ v. No ballot, frame or hello has that prefix.
     pub fn sign_message(&self, message: &[u8]) -> [u8; 65] {
         let (signature, y_odd) = self.sign_recoverable(&message_digest(message));
         let mut bytes = [27; 65];
@@ -102,12 +101,12 @@ impl SessionKey {
         let digest = Message::from_digest(*digest);
         let signature = self.signer.sign_ecdsa_recoverable(digest, &self.secret);
         let (id, bytes) = signature.serialize_compact();
-        // the other bit: r was above the group's order, once in 2^127 signatures, and no form of ours could say it
+        // The id's other bit means that r exceeded the group order (1 in 2^127), which our formats cannot encode.
         (bytes, i32::from(id) & 1 == 1)
     }
 }
 
-/// What is signed under a message (EIP-191).
+/// The EIP-191 digest of a message.
 pub fn message_digest(message: &[u8]) -> [u8; 32] {
     let head = format!("\x19Ethereum Signed Message:\n{}", message.len());
     Keccak256::new()
@@ -144,9 +143,9 @@ impl SessionPublic {
         Ok(Address(bytes))
     }
 
-    /// None: these bytes are no key.
+    /// The decompressed key, or `None` if the bytes are invalid.
     fn point(&self) -> Option<PublicKey> {
-        // pairs are whole whoever panicked
+        // A panic cannot leave a partial entry, so poisoning is ignored.
         let lock = || POINTS.lock().unwrap_or_else(PoisonError::into_inner);
         let known = lock().iter().find(|(key, _)| key == self).copied();
         if let Some((_, point)) = known {
@@ -161,13 +160,13 @@ impl SessionPublic {
         Some(point)
     }
 
-    /// Did this key sign the digest? High s is refused.
+    /// Whether this key signed the digest. A high s is refused.
     pub fn verify(&self, digest: &[u8; 32], signature: &[u8; 64]) -> bool {
         let signature = secp256k1::ecdsa::Signature::from_compact(signature);
         let (Some(key), Ok(signature)) = (self.point(), signature) else {
             return false;
         };
-        // high s is refused in there
+        // libsecp256k1 refuses a high s.
         let digest = Message::from_digest(*digest);
         VERIFIER.verify_ecdsa(digest, &signature, &key).is_ok()
     }
@@ -181,8 +180,8 @@ impl SessionPublic {
     }
 }
 
-/// Whose signature over the digest this is: r ‖ s ‖ v with v 0, 1, 27 or 28, as wallets make it. None = nobody's; high s is
-/// refused, so a signature has one form.
+/// Recovers the signer of a wallet's signature: r ‖ s ‖ v, where v is 0, 1, 27 or 28. Returns `None` if it is invalid.
+/// A high s is refused, so that signatures are not malleable.
 pub fn signer(digest: &[u8; 32], signature: &[u8]) -> Option<Address> {
     let (bytes, &[v]) = signature.split_at_checked(64)? else {
         return None;
@@ -195,7 +194,7 @@ pub fn signer(digest: &[u8; 32], signature: &[u8]) -> Option<Address> {
     recover(digest, bytes, y_odd)?.address().ok()
 }
 
-/// The key that made this r ‖ s; none = nobody's, or its s is high, which recovery alone would let pass.
+/// Recovers the key from r ‖ s. Returns `None` if it is invalid or s is high, which recovery alone would accept.
 fn recover(digest: &[u8; 32], signature: &[u8], y_odd: bool) -> Option<SessionPublic> {
     let high = Signature::from_slice(signature).ok()?.normalize_s();
     if high.is_some() {
@@ -245,7 +244,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn each_key_verifies_its_own_signatures_however_many_there_are() {
+    fn keys_verify_correctly_when_the_point_cache_overflows() {
         let keys = (1..=200).map(|byte| SessionKey::from_bytes(&[byte; 32]).unwrap());
         let (keys, digest): (Vec<_>, _) = (keys.collect(), [7; 32]);
         for (key, next) in keys.iter().zip(keys.iter().cycle().skip(1)) {
@@ -259,7 +258,7 @@ mod tests {
     }
 
     #[test]
-    fn bytes_that_are_no_key_verify_nothing() {
+    fn invalid_public_key_verifies_nothing() {
         let signature = SessionKey::from_bytes(&[1; 32]).unwrap().sign(&[7; 32]);
         for _ in 0..2 {
             assert!(!SessionPublic([0; 33]).verify(&[7; 32], &signature));

@@ -1,7 +1,7 @@
-//! What is said, and by whom: ids, roster, canonical bytes, frames, ballots.
+//! The wire format: ids, membership, canonical encoding, signed frames and ballots.
 //!
-//! Pure: no clock, socket, environment or randomness. Only a [`seal::Opener`] makes a
-//! [`seal::Authentic`] or a [`batch::BatchFrame`], so the author of either is verified.
+//! The crate uses no clock, socket, environment or randomness. A received frame becomes a [`seal::Authentic`] or a
+//! [`batch::BatchFrame`] only through a [`seal::Opener`], which verifies its author.
 
 pub mod amount;
 pub mod ballot;

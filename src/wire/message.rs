@@ -1,106 +1,107 @@
-//! What members say in frames. The names are the prototype's where it had one; BALLOT_REQUEST, BALLOT,
-//! BALLOT_REFUSED, CAUSAL_ASK, CAUSAL_BASE, CALL_ELECTION, HAND_OVER and CERTIFICATE are ours. Their bytes: `codec.rs`.
+//! The messages that members exchange in frames. Their encoding is in `codec.rs`.
 
 use crate::ballot::{Anchor, Ballot, SignedBallot};
 use crate::clock::Clock;
 use crate::ids::{Incarnation, LogPosition, Term, Token};
 use crate::trade::{Answer, Offer, Signature};
 
-/// Members that a JOIN_RESPONSE names at the most: a frame stays under 1,200 bytes.
+/// The most members that a message lists, so that a frame stays under 1,200 bytes.
 pub const MEMBERS_MAX: usize = 24;
 
-/// Signatures of one CERTIFICATE at the most, for the same reason; a longer one comes in parts.
+/// The most signatures that fit in one CERTIFICATE. A longer certificate is sent in parts.
 pub const SIGNATURES_MAX: usize = 12;
 
 /// One frame's content.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Message {
-    /// I live; this is how far I am.
+    /// Reports that the sender is alive, and its progress in the log.
     Heartbeat(Heartbeat),
-    /// I am here with a new session: who leads, and where do I have to get to?
+    /// Announces a new session, and asks for the leader and the log position to catch up to.
     Join(Join),
-    /// The leader's answer; the others add what they have delivered.
+    /// Answers a JOIN. Members other than the leader only report their vector clock.
     JoinResponse(JoinResponse),
-    /// I go, on purpose.
+    /// Announces that the sender is leaving on purpose.
     Leave,
-    /// To those that rank higher: do you live? (Bully)
+    /// Asks the members of higher rank whether they are alive (Bully algorithm).
     Election {
-        /// The term that would begin.
+        /// The proposed term.
         term: Term,
         /// The sender's rank is (position, id).
         position: LogPosition,
     },
-    /// I live and rank higher: wait for me.
+    /// Answers an ELECTION: the sender is alive and ranks higher, so the receiver should wait.
     Ok {
-        /// The term that would begin.
+        /// The proposed term.
         term: Term,
         /// The sender's rank is (position, id).
         position: LogPosition,
     },
-    /// I lead; the contract and the log say so.
+    /// Announces that the sender is the leader, according to both the contract and the log.
     Coordinator {
-        /// Since this term.
+        /// The term in which the sender was elected.
         term: Term,
         /// The election's block.
         block: u64,
     },
-    /// Will you sign this ballot for me?
+    /// Asks the receiver to sign a ballot.
     BallotRequest {
-        /// What to sign; the candidate is the sender.
+        /// The ballot to sign. The sender is the candidate.
         ballot: Ballot,
         /// The candidate's position.
         position: LogPosition,
-        /// Does the sender believe that the cluster starts cold?
+        /// Whether the sender believes that this is a cold start.
         cold_start: Cold,
     },
-    /// Signed.
+    /// Grants a vote.
     Ballot {
-        /// What was signed.
+        /// The signed ballot.
         ballot: Ballot,
         /// EIP-2098 compact.
         signature: [u8; 64],
-        /// As what the signer votes.
+        /// The capacity in which the signer votes.
         voice: Voice,
     },
-    /// Not signed.
+    /// Refuses a vote.
     BallotRefused {
         /// The term asked for.
         term: Term,
-        /// Why.
+        /// The reason for the refusal.
         reason: BallotRefusal,
-        /// The refuser's position.
+        /// The sender's log position.
         position: LogPosition,
     },
-    /// Causal: an offer, to all; whom it names answers.
+    /// Broadcasts an offer in causal order. The counterparty answers it.
     TradeRequest(TradeRequest),
-    /// Causal: the answer to an offer, to all; the leader settles it.
+    /// Broadcasts the answer to an offer in causal order. The leader settles the trade.
     TradeConfirm(TradeConfirm),
-    /// Causal messages that I miss; answered with the frames themselves, over the link.
+    /// Requests missing causal messages. The receiver sends the original frames over the link.
     CausalAsk(CausalRange),
-    /// The author's answer where it has let go of what somebody misses: its earlier messages are history.
+    /// Sent by an author that has discarded the requested messages, so that the receiver stops waiting for them.
     CausalBase {
-        /// Of which boot of the sender.
+        /// The sender's incarnation.
         incarnation: Incarnation,
-        /// Its first message that is left.
+        /// The sequence of the first message that the sender still has.
         first: u64,
     },
-    /// To the leader in office, by a person's wish: hold an election.
+    /// Asks the current leader to hold an election, at a user's request.
     CallElection {
-        /// The term that would begin.
+        /// The proposed term.
         term: Term,
     },
-    /// From the leader in office to all: I give the office up to this member; sign for it although I live.
+    /// Broadcast by a leader that transfers leadership. Members may vote for the successor although the leader is
+    /// alive.
     HandOver {
-        /// The term that would begin.
+        /// The proposed term.
         term: Term,
-        /// Who shall stand; the sender itself, to be confirmed.
+        /// The successor, or the sender itself if it seeks re-election.
         to: Token,
     },
-    /// I am elected and cannot pay for it: whoever can hands this in. Parts of one certificate add up.
+    /// Asks a member with funds to submit the sender's election, because the sender cannot pay for the gas. Receivers
+    /// merge the parts of one certificate.
     Certificate {
-        /// What they all signed; the candidate is the sender.
+        /// The signed ballot. The sender is the candidate.
         ballot: Ballot,
-        /// 1 to [`SIGNATURES_MAX`] of them.
+        /// 1 to [`SIGNATURES_MAX`] signatures.
         signatures: Vec<SignedBallot>,
     },
 }
@@ -108,18 +109,18 @@ pub enum Message {
 /// See [`Message::TradeRequest`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct TradeRequest {
-    /// What the sender had delivered, this message included.
+    /// The sender's vector clock, including this message.
     pub clock: Clock,
-    /// What it offers; its id names this very message.
+    /// The offer. Its id is the sender, incarnation and sequence of this message.
     pub offer: Offer,
-    /// Over the offer.
+    /// The proposer's signature of the offer.
     pub signature: Signature,
 }
 
 /// See [`Message::TradeConfirm`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct TradeConfirm {
-    /// What the sender had delivered, this message included.
+    /// The sender's vector clock, including this message.
     pub clock: Clock,
     /// The offer it answers.
     pub offer: Offer,
@@ -129,25 +130,25 @@ pub struct TradeConfirm {
     pub answer: Answer,
 }
 
-/// A run of one author's causal messages.
+/// A range of one author's causal messages.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct CausalRange {
-    /// Whose.
+    /// The author of the messages.
     pub author: Token,
-    /// Of which incarnation.
+    /// The author's incarnation.
     pub incarnation: Incarnation,
-    /// The first that is wanted.
+    /// The first sequence requested.
     pub first: u64,
-    /// The last that is wanted.
+    /// The last sequence requested, inclusive.
     pub last: u64,
 }
 
 /// See [`Message::Heartbeat`]. Carries no vector clock: heartbeats take no part in causal order.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Heartbeat {
-    /// What the sender is; leader only while its quorum lease holds.
+    /// The sender's role. It reports leader only while its quorum lease holds.
     pub role: Role,
-    /// Not allowed to vote: restarted and not caught up yet, or without room on its disk.
+    /// Whether the sender cannot vote, because it is catching up after a restart or its disk is full.
     pub muted: bool,
     /// Newest term the sender knows (contract or log).
     pub term: Term,
@@ -155,91 +156,92 @@ pub struct Heartbeat {
     pub position: LogPosition,
     /// Committed index.
     pub committed: u64,
-    /// How much it has applied, and the root over it.
+    /// The sender's applied index and the Merkle root at that index.
     pub applied: Anchor,
     /// Where its API listens, `host:port`.
     pub http: String,
-    /// Members whose datagrams do not reach the sender, or whose word over a link it wants as well: they use the link. At most [`MEMBERS_MAX`].
+    /// Members that should also use their link to the sender, because their datagrams do not arrive or the sender wants
+    /// confirmation over the link. At most [`MEMBERS_MAX`].
     pub unheard: Vec<Token>,
 }
 
-/// What a node is at this moment.
+/// A node's current role.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Role {
-    /// Follows, or waits.
+    /// Follows a leader, or waits for one.
     Follower = 0,
-    /// Gathers ballots or makes the engine elect it.
+    /// Collects ballots, or waits for Raft to elect it.
     Candidate,
-    /// Leads, with its TermStart committed and its lease alive.
+    /// Has committed its `TermStart` entry and holds a valid lease.
     Leader,
 }
 
 /// See [`Message::Join`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Join {
-    /// Random; the answer repeats it, so an old recording is no answer.
+    /// A random value that the response repeats, so that an old response cannot be replayed.
     pub nonce: [u8; 16],
     /// Where the sender's API listens.
     pub http: String,
-    /// What its disk held when it booted: whoever knew it better says that the disk is an older one.
+    /// The log position on the sender's disk at boot. A member that has seen a later one reports a rollback.
     pub held: LogPosition,
 }
 
 /// See [`Message::JoinResponse`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct JoinResponse {
-    /// The JOIN's.
+    /// The nonce of the JOIN.
     pub nonce: [u8; 16],
-    /// The leader's term, whose TermStart is committed; 0 = of a member that does not lead: it bears witness to the clock, and to nothing else.
+    /// The leader's term, whose `TermStart` is committed. Other members send 0, and only their `clock` counts.
     pub term: Term,
-    /// What the leader held when it saw the new incarnation: whoever has applied this may speak again.
+    /// The leader's position when it saw the new incarnation. The joining node may vote once it has applied this.
     pub position: LogPosition,
     /// The log's voters.
     pub members: Vec<Token>,
-    /// What the sender has delivered of everybody.
+    /// The sender's vector clock.
     pub clock: Clock,
 }
 
-/// How a candidate asks.
+/// Whether a ballot request is for a cold start.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Cold {
-    /// Enough members are unmuted: they decide.
+    /// A normal election. Enough members have caught up, and only they vote.
     No = 0,
-    /// A cold start: muted voters may sign, too.
+    /// A cold start. Recovering voters may sign too.
     Yes,
-    /// The same, and the candidate's log may lack something: only those may sign whose owners accept that.
+    /// A cold start in which the candidate's log may lack entries. A member signs only if its owner accepts that.
     ByOwner,
 }
 
-/// As what somebody votes.
+/// The capacity in which a member votes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Voice {
     /// A full member.
     Full = 0,
-    /// Muted, in a cold start: by what its disk holds.
+    /// A recovering member in a cold start, which votes using the log on its disk.
     Disk,
-    /// Muted, and its disk was lost, or the candidate's log may lack something: its owner accepts that.
+    /// A recovering member whose owner accepts the risk: its disk was lost, or the candidate's log may lack entries.
     Owner,
 }
 
 /// Why a ballot was not signed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum BallotRefusal {
-    /// The leader lives, as far as I see.
+    /// The voter believes that the leader is alive.
     LeaderLives,
-    /// Restarted, and this is no cold start; or its disk takes nothing.
+    /// The voter is recovering and this is not a cold start, or it cannot write to its disk.
     Muted,
-    /// My log is ahead of the candidate's.
+    /// The voter's log is ahead of the candidate's.
     Behind,
-    /// The term is not the one that follows.
+    /// The ballot is not for the next term.
     Term,
-    /// The deadline is too far from the newest block I know, or past.
+    /// The deadline has passed or is too far ahead of the voter's newest block, or the voter cannot read the chain.
     Deadline,
-    /// Not a seated, unexpired member, or the office's facts differ from mine.
+    /// The candidate is not eligible, the voter does not know the ballot's term mark, or the voter may not vote.
     NotACandidate,
 }
 
-/// Kinds of frames, as they are counted and shown.
+/// The message type, as encoded in a frame's header and named in metrics.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Kind {
     /// HEARTBEAT
@@ -300,12 +302,12 @@ impl Kind {
         Self::CausalBase,
     ];
 
-    /// From its number.
+    /// The kind with this number on the wire.
     pub fn from_number(number: u8) -> Option<Self> {
         Self::ALL.into_iter().find(|kind| *kind as u8 == number)
     }
 
-    /// The prototype's spelling.
+    /// The name for display, such as `JOIN_RESPONSE`.
     pub fn name(self) -> &'static str {
         match self {
             Self::Heartbeat => "HEARTBEAT",
@@ -330,7 +332,7 @@ impl Kind {
 }
 
 impl Message {
-    /// Which kind.
+    /// The message type.
     pub fn kind(&self) -> Kind {
         match self {
             Self::Heartbeat(_) => Kind::Heartbeat,

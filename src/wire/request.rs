@@ -1,33 +1,33 @@
-//! A write over HTTP that a person signed, instead of showing a token (EIP-712, domain as for ballots). It names everything that it
-//! must not be used for again: chain and contract, node and boot, method, path and body, and it ends.
+//! An HTTP write that is authorized by a wallet's signature instead of an API token (EIP-712, in the ballots' domain).
+//! To prevent replay, it covers the chain, contract, node, incarnation, method, path, body, deadline and nonce.
 
 use crate::ballot::{Domain, keccak, word};
 use crate::ids::{Incarnation, Token};
 
-/// What is signed.
+/// The signed fields of a request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Request<'a> {
-    /// At which node.
+    /// The node that the request is for.
     pub token: Token,
-    /// At which boot of it; 0 before it has registered.
+    /// That node's incarnation, or 0 before it has registered.
     pub incarnation: Incarnation,
-    /// `POST` and the like.
+    /// The HTTP method, such as `POST`.
     pub method: &'a str,
-    /// With its query, as sent.
+    /// The path and query, as sent.
     pub path: &'a str,
-    /// As sent.
+    /// The body, as sent.
     pub body: &'a [u8],
-    /// Unix seconds; refused afterwards, and long before.
+    /// Unix seconds. A node refuses a deadline that has passed or is too far ahead.
     pub deadline: u64,
-    /// Random: the same bytes under another one are another request.
+    /// A random value that distinguishes otherwise identical requests.
     pub nonce: [u8; 32],
 }
 
-/// The type as EIP-712 writes it; wallets are given the same fields.
+/// The EIP-712 type string. Wallets are given the same fields.
 pub const REQUEST_TYPE: &str = "Request(uint256 tokenId,uint64 incarnation,string method,string path,bytes body,uint64 deadline,bytes32 nonce)";
 
 impl Domain {
-    /// What whoever writes signs.
+    /// The digest that the client signs.
     pub fn request_digest(&self, request: &Request<'_>) -> [u8; 32] {
         self.typed(keccak(&[
             &keccak(&[REQUEST_TYPE.as_bytes()]),

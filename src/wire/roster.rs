@@ -1,5 +1,4 @@
-//! What the contract says at one block: the office and every member. The one thing that
-//! `chain` reads and `cluster`, `counter` and `seal` rely on.
+//! The contract's state at one block: the leader and the membership.
 
 use crate::ballot::Anchor;
 use crate::ids::{Address, Hash, Incarnation, Term, Token};
@@ -27,7 +26,7 @@ pub struct Member {
     pub incarnation: Incarnation,
     /// Registered and not deactivated.
     pub active: bool,
-    /// Counts in on-chain quorums.
+    /// Whether the member is a voter, which counts in on-chain quorums.
     pub seated: bool,
     /// Cold wallet that holds the token.
     pub owner: Address,
@@ -43,7 +42,7 @@ pub struct Member {
     pub registered_block: u64,
     /// SHA-256 of the evidence document.
     pub evidence_hash: Hash,
-    /// Given at minting.
+    /// The name given when the token was minted.
     pub name: String,
     /// Where its link listens, `host:port`.
     pub endpoint: String,
@@ -52,32 +51,32 @@ pub struct Member {
 /// The contract at one block, read consistently.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ChainView {
-    /// The block that all of this was read at.
+    /// The block at which all fields were read.
     pub block: BlockRef,
     /// Election counter.
     pub term: Term,
-    /// Who holds the office; none = vacant.
+    /// The elected leader, if there is one.
     pub leader: Option<Token>,
     /// The incarnation that was elected.
     pub leader_incarnation: Incarnation,
-    /// Block of the newest election; 0 = there never was one.
+    /// Block of the newest election, or 0 if there was none.
     pub elected_block: u64,
-    /// How many members count in on-chain quorums.
+    /// The number of voters.
     pub seated_count: u64,
-    /// Members that must be seated before the first election.
+    /// The number of voters that the first election needs.
     pub founders: u64,
-    /// Nobody was elected since the cluster was founded, or founded anew: whoever registers is seated, and an election
-    /// needs that many.
+    /// Whether the cluster is bootstrapping, for the first time or again, and has not elected a leader yet. Every
+    /// member that registers becomes a voter, and an election needs `founders` of them.
     pub founding: bool,
-    /// The last leader, if a majority of the owners has no confidence and somebody else has a seat: no candidate in the next
-    /// term. Counted without those that an election unseats.
+    /// The last leader, if a majority of owners has voted no confidence and another voter exists. It cannot be a
+    /// candidate in the next term. The count excludes the expired voters that an election removes.
     pub voted_out: Option<Token>,
-    /// The term mark: the highest place of the log that an election recorded.
+    /// The term mark: the highest log index that an election has recorded, and its Merkle root.
     pub anchor: Anchor,
-    /// All tokens that ever registered and are active, ascending.
+    /// The active members, in ascending order of token.
     pub members: Vec<Member>,
-    /// What the last registration of every other token was, ascending; without revoked tokens, of which the contract knows nothing. Such a member has no
-    /// say but the vote that the log may still give it.
+    /// The last registration of each inactive token, in ascending order. The contract forgets revoked tokens, so they
+    /// are absent. A former member has no rights except a vote that it may still have in the log.
     pub former: Vec<Member>,
 }
 
@@ -87,15 +86,15 @@ impl ChainView {
         self.members.iter().find(|m| m.token == token && m.active)
     }
 
-    /// Seated members whose registration has ended: an election names them, and the contract takes their seats first. Nobody
-    /// while the cluster is founded.
+    /// The voters whose registration has expired, or none during bootstrap. An election lists them, and the contract
+    /// removes them as voters before it counts.
     pub fn expired(&self) -> impl Iterator<Item = Token> {
         let over = |m: &&Member| m.active && m.seated && m.expires_at < self.block.time;
         let members = self.members.iter().filter(move |_| !self.founding);
         members.filter(over).map(|m| m.token)
     }
 
-    /// Ballots that an election takes: more than half of the seats that it leaves.
+    /// The ballots that an election needs: a majority of the voters that have not expired.
     pub fn quorum(&self) -> u64 {
         self.seated_count
             .saturating_sub(self.expired().count() as u64)
@@ -103,25 +102,24 @@ impl ChainView {
             + 1
     }
 
-    /// Members that the log takes to go on: more than half of the seated, whether their registration lasts or not.
+    /// The members that the log needs to make progress: a majority of all voters, expired or not.
     pub fn majority(&self) -> u64 {
         self.seated_count / 2 + 1
     }
 
-    /// Whether so few founders are seated that nobody can be elected yet.
+    /// Whether bootstrap still needs more voters before the first election.
     pub fn lacks_founders(&self) -> bool {
         self.founding && self.seated_count < self.founders
     }
 
-    /// Identifies which tokens are active, whatever their sessions and seats.
+    /// Hashes the set of active tokens, ignoring their sessions and voting status.
     pub fn tokens_hash(&self) -> Hash {
         let active = self.members.iter().filter(|m| m.active);
         tokens_hash(active.map(|m| m.token))
     }
 
-    /// Identifies who is a member with which session; the same on every node that reads the same
-    /// state, whatever the block. SHA-256("synod/roster/v1" ‖ 0 ‖ per active member: token, incarnation,
-    /// seated, session key), numbers big-endian.
+    /// Hashes the membership and its sessions, independently of the block: SHA-256("synod/roster/v1" ‖ 0 ‖ for each
+    /// active member: token, incarnation, seated, session key), with big-endian numbers.
     pub fn roster_hash(&self) -> Hash {
         let active = self.members.iter().filter(|m| m.active);
         roster_hash(active.map(|m| (m.token, m.incarnation, m.seated, m.session)))
@@ -137,7 +135,7 @@ pub fn tokens_hash(tokens: impl Iterator<Item = Token>) -> Hash {
     Hash(digest.finalize().into())
 }
 
-/// As [`ChainView::roster_hash`], from the log's list: what ties a `Members` entry's list to its hash.
+/// As [`ChainView::roster_hash`], from the log's list. It binds the list in a `Members` entry to its hash.
 pub fn roster_hash(
     members: impl Iterator<Item = (Token, Incarnation, bool, SessionPublic)>,
 ) -> Hash {

@@ -1,13 +1,16 @@
-//! The frame: what one member says, signed. `seal` makes one, `open` is the only way to an [`Authentic`] message. Over the
-//! network a frame goes sealed (`seal/group.rs`), and `unseal` comes first. The order of checks is the order of their cost, so a
-//! stranger is cheap to refuse: length, magic, version, seal, cluster, known sender, addressee, replay window *consulted*;
-//! the seal opened; signature, content, window *moved*.
+//! Frames: signed messages between members. `seal` signs one, and `open` verifies one and returns an [`Authentic`]
+//! message. A frame sent by UDP is also encrypted (`seal/group.rs`), and `unseal` decrypts it first.
+//!
+//! The cheapest checks run first, so that unauthenticated traffic costs little: length, magic, version, byte 5,
+//! cluster, sender, recipient, replay window, decryption, signature and body. Only then does the replay window advance.
 //!
 //! ```text
 //! 0     4        5      6     7    8        40      48           56  64        72        74
 //! magic version  seal   kind  fmt  cluster  sender  incarnation  to  sequence  body len  body … signature(64)
 //! ```
-//! Byte 5 says how the body is sealed: 0, readable, inside a link, which is TLS; 1 in a datagram. Neither is taken for the other.
+//!
+//! Byte 5 is 0 for plaintext inside a TLS link, and 1 for an encrypted datagram. Each transport refuses the other
+//! value.
 
 pub(crate) mod batch;
 pub(crate) mod frame;
@@ -28,20 +31,20 @@ pub use heading::Heading;
 
 /// The first four bytes.
 pub const MAGIC: [u8; 4] = *b"SYND";
-/// The only version spoken.
+/// The only supported version.
 pub const VERSION: u8 = 1;
-/// Longer datagrams are refused unread; larger things travel over the link.
+/// Longer datagrams are refused without parsing. Larger frames use the link.
 pub const FRAME_LEN_MAX: usize = 1_200;
 pub(crate) const HEADER_LEN: usize = 74;
-/// Where a frame says how it is sealed.
+/// The offset of the byte that says whether a frame is encrypted.
 pub(crate) const SEAL_AT: usize = 5;
 const SIGNATURE_LEN: usize = 64;
 /// The format, in byte 7, of every frame that carries no batch.
 const SINGLE: u8 = 0;
-/// The format of a frame that carries one.
+/// The format of a frame that carries a batch.
 const BATCH: u8 = 1;
 
-/// Something whose author is known. Only this crate makes one.
+/// A value whose author has been verified. Only this crate can create one.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Authentic<T> {
     from: Token,
@@ -60,129 +63,129 @@ impl<T> Authentic<T> {
         }
     }
 
-    /// Who said it.
+    /// The author.
     pub fn from(&self) -> Token {
         self.from
     }
 
-    /// In which incarnation.
+    /// The author's incarnation.
     pub fn incarnation(&self) -> Incarnation {
         self.incarnation
     }
 
-    /// Its number on its channel in this incarnation; a hello has 0.
+    /// The sequence number within its channel and incarnation. A hello has 0.
     pub fn sequence(&self) -> u64 {
         self.sequence
     }
 
-    /// What was said.
+    /// The verified value.
     pub fn value(&self) -> &T {
         &self.value
     }
 
-    /// What was said.
+    /// Returns the verified value.
     pub fn into_value(self) -> T {
         self.value
     }
 }
 
-/// Registered sessions: whose frames are read at all.
+/// The registered sessions. Frames from any other sender are refused.
 pub trait Sessions {
     /// The current incarnation and session key of an active member.
     fn session(&self, token: Token) -> Option<(Incarnation, SessionPublic)>;
 }
 
-/// Why a datagram was not read. Counted by [`Refused::label`]; nothing is answered.
+/// Why a frame or datagram was refused. Refusals are counted by [`Refused::label`], and the sender gets no reply.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum Refused {
-    /// Longer than any frame or shorter than a header.
+    /// The frame is too long or too short, or its length does not match its header.
     #[error("{len} bytes; a frame has {} to {FRAME_LEN_MAX}", HEADER_LEN + SIGNATURE_LEN)]
     Length {
         /// Its length.
         len: usize,
     },
-    /// No magic: noise, or a JSON datagram of the Python prototype.
+    /// The magic bytes are missing.
     #[error("not a frame")]
     NotAFrame,
-    /// A version, seal or reserved byte that we do not speak.
+    /// The version, encryption byte, kind or format is not supported.
     #[error("unsupported {field}: expected {expected}, found {found}")]
     Unspoken {
-        /// Which header field.
+        /// The name of the header field.
         field: &'static str,
-        /// What we speak.
+        /// The supported value.
         expected: u8,
-        /// What stood there.
+        /// The value in the frame.
         found: u8,
     },
     /// A frame of another cluster.
     #[error("frame of another cluster: expected {expected}, found {found}")]
     OtherCluster {
-        /// Ours.
+        /// This node's cluster.
         expected: Hash,
-        /// Theirs.
+        /// The frame's cluster.
         found: Hash,
     },
-    /// The token has no active registration (that we know of).
+    /// This node knows no active registration for the token.
     #[error("token {token} is not a registered member")]
     UnknownSender {
-        /// Who it claims to be.
+        /// The claimed sender.
         token: Token,
     },
-    /// A session that was fenced, or one we have not read from the chain yet.
+    /// The session has been fenced, or this node has not read its registration from the chain yet.
     #[error("token {token}: expected incarnation {expected}, found {found}")]
     OtherIncarnation {
-        /// Who it claims to be.
+        /// The claimed sender.
         token: Token,
-        /// What the contract says.
+        /// The incarnation in the contract.
         expected: Incarnation,
-        /// What the frame says.
+        /// The incarnation in the frame.
         found: Incarnation,
     },
-    /// For another member.
+    /// The frame is for another member, or is this node's own.
     #[error("frame of token {token} is for token {to}")]
     NotForMe {
         /// Sender.
         token: Token,
-        /// Addressee.
+        /// Recipient.
         to: Token,
     },
-    /// Seen before, or too old to know.
+    /// The frame is a duplicate, or is older than the replay window.
     #[error("frame {sequence} of token {token} is a replay or too old")]
     Replayed {
-        /// Who it claims to be.
+        /// The claimed sender.
         token: Token,
-        /// Its number.
+        /// The frame's sequence number.
         sequence: u64,
     },
-    /// A datagram that everybody can read, or could have written into.
+    /// The datagram is not encrypted.
     #[error("a frame arrived unencrypted over UDP")]
     Readable,
-    /// Not sealed with the key of this app's members, or changed on its way.
+    /// Decryption failed: the sender does not have this app's group key, or the datagram was altered.
     #[error(
         "cannot decrypt a datagram of token {token}: it is forged, or that member runs another app"
     )]
     Seal {
-        /// Who it claims to be.
+        /// The claimed sender.
         token: Token,
     },
     /// Not signed by the registered session key.
     #[error("bad signature on a frame of token {token}")]
     Signature {
-        /// Who it claims to be.
+        /// The claimed sender.
         token: Token,
     },
-    /// Signed nonsense: a fault of that member.
+    /// The body is malformed. Unless the frame carries a batch, its signature is valid, so the sender is faulty.
     #[error("frame of token {token}: {why}")]
     Body {
-        /// Who signed it.
+        /// The sender.
         token: Token,
-        /// What is wrong.
+        /// The decoding error.
         why: BadBytes,
     },
 }
 
 impl Refused {
-    /// For counters.
+    /// The label for metrics.
     pub fn label(&self) -> &'static str {
         match self {
             Self::Length { .. } => "length",
@@ -201,7 +204,7 @@ impl Refused {
     }
 }
 
-/// Makes this session's frames: every frame has a number of its own, from 0 at boot.
+/// Numbers and signs the frames of one session. The heartbeat and control channels each count from 0.
 pub struct Sealer {
     cluster: ClusterId,
     me: Token,
@@ -211,7 +214,7 @@ pub struct Sealer {
 }
 
 impl Sealer {
-    /// For one session of one member.
+    /// Starts the sequence numbers of a new session.
     pub fn new(cluster: ClusterId, me: Token, incarnation: Incarnation) -> Self {
         Self {
             cluster,
@@ -222,9 +225,9 @@ impl Sealer {
         }
     }
 
-    /// One frame, for `to` or for all.
+    /// Signs a frame for `to`, or a broadcast if that is `None`.
     ///
-    /// A causal message is numbered by its clock and always for all, whatever `to` says.
+    /// A causal message is always a broadcast, and takes its sequence number from its clock.
     pub fn seal(&mut self, key: &SessionKey, to: Option<Token>, message: &Message) -> Vec<u8> {
         let counter = match channel(message.kind()) {
             Channel::Heartbeat => &mut self.heartbeats,
@@ -284,7 +287,7 @@ fn digest(signed: &[u8]) -> [u8; 32] {
         .into()
 }
 
-/// Who is reading.
+/// Verifies the frames that this node receives.
 #[derive(Clone, Copy)]
 pub struct Opener {
     /// Frames of other clusters are refused.
@@ -294,8 +297,7 @@ pub struct Opener {
 }
 
 impl Opener {
-    /// What the header of a datagram from anywhere tells, without a copy of it and without anybody's key: may it be of a
-    /// member that we read?
+    /// Checks whether an untrusted datagram's header names a known session. It copies nothing and does no cryptography.
     pub fn glance<'a>(
         &self,
         datagram: &'a [u8],
@@ -323,7 +325,7 @@ impl Opener {
         self.glance(datagram, sessions, windows)?.unseal(group)
     }
 
-    /// A frame out of a datagram or a link: whose message is it? The list of checks is at the top of this file.
+    /// Verifies a frame from a link or a decrypted datagram. The module documentation lists the checks.
     pub fn open(
         &self,
         frame: &[u8],
@@ -354,7 +356,7 @@ impl Opener {
         ))
     }
 
-    /// What a header alone tells: the session that must have signed this, or why we need not look.
+    /// Checks the header, and returns the key that must have signed the frame.
     fn expect(
         &self,
         frame: &Frame<'_>,

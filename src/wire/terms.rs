@@ -1,5 +1,5 @@
-//! What a proposer may add to an offer: a price, a note, and the name under which its owner asks again. Both sides sign it and the log
-//! keeps it; no credit depends on it but that one name makes one trade.
+//! The optional terms of an offer: a price, a note and an idempotency key. Both parties sign them, and the log stores
+//! them. They do not affect balances, except that one key results in at most one trade.
 
 mod note;
 mod price;
@@ -15,14 +15,14 @@ use std::num::NonZeroU64;
 /// Precedes the part of a price that is below a hundredth. No note starts with this byte.
 const REMAINDER_MARKER: u8 = 0xfe;
 
-/// See the head of this file. Each may be left out.
+/// The terms of an offer. Each is optional.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Terms {
-    /// For all of it.
+    /// The total price.
     pub price: Option<Price>,
-    /// For people.
+    /// Free text.
     pub note: Note,
-    /// Of the wish.
+    /// The hashed idempotency key.
     pub name: Option<WishName>,
 }
 
@@ -59,13 +59,13 @@ impl Terms {
     }
 }
 
-/// What an owner calls a wish, so that it may be asked for again: the first eight bytes of
-/// SHA-256("synod/wish/v1" ‖ 0 ‖ the client's text). A node's own names alone could meet.
+/// The hashed idempotency key of a trade request: the first eight bytes of SHA-256("synod/wish/v1" ‖ 0 ‖ key). Keys are
+/// scoped to the proposer, so only one node's keys can collide.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct WishName(NonZeroU64);
 
 impl WishName {
-    /// Of an `Idempotency-Key`.
+    /// Hashes the value of an `Idempotency-Key` header.
     pub fn of(text: &str) -> Self {
         let digest = Sha256::new()
             .chain_update(b"synod/wish/v1\0")
@@ -81,7 +81,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn one_key_is_one_name() {
+    fn idempotency_key_hash_is_deterministic_and_distinct() {
         assert_eq!(WishName::of("a"), WishName::of("a"));
         assert_ne!(WishName::of("a"), WishName::of("b"));
     }

@@ -1,5 +1,5 @@
-//! By which name somebody else's tracing knows a request: `traceparent`, version 00 of W3C Trace Context (Recommendation of 2021-11-23, section 3.2).
-//! Synod makes no such names and changes none: it writes them into its log and passes them on.
+//! The `traceparent` header, version 00 of W3C Trace Context (Recommendation of 2021-11-23, section 3.2). Synod logs
+//! and forwards a client's trace context, and never creates or changes one.
 
 use serde::{Deserialize, Serialize};
 use std::fmt;
@@ -8,7 +8,7 @@ use std::str::FromStr;
 /// `00-<trace>-<parent>-<flags>`.
 const LEN: usize = 55;
 
-/// Whose request this is.
+/// A parsed `traceparent` header.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct TraceContext {
     trace: [u8; 16],
@@ -16,7 +16,7 @@ pub struct TraceContext {
     flags: u8,
 }
 
-/// Nothing that the Recommendation lets anybody read.
+/// The text is not a valid `traceparent`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error(
     "invalid traceparent; write 00-<32 hex digits>-<16 hex digits>-<2 hex digits> in lower case, with non-zero ids"
@@ -24,12 +24,12 @@ pub struct TraceContext {
 pub struct BadTraceContext;
 
 impl TraceContext {
-    /// The same for all that one request of a client brings about, wherever it happens.
+    /// The trace id in hex, shared by all the work that one client request causes.
     pub fn trace(&self) -> String {
         hex::encode(self.trace)
     }
 
-    /// Who asked us, in that trace.
+    /// The id of the caller's span, in hex.
     pub fn parent(&self) -> String {
         hex::encode(self.parent)
     }
@@ -38,7 +38,7 @@ impl TraceContext {
 impl FromStr for TraceContext {
     type Err = BadTraceContext;
 
-    /// A later version is read as far as version 00 goes, as the Recommendation wants it.
+    /// Reads only the version 00 fields of a later version, as the Recommendation requires.
     fn from_str(text: &str) -> Result<Self, BadTraceContext> {
         let (known, more) = text.split_at_checked(LEN).ok_or(BadTraceContext)?;
         let parts: Vec<&str> = known.split('-').collect();
@@ -64,7 +64,7 @@ impl FromStr for TraceContext {
     }
 }
 
-/// Capital letters are refused: others would not recognise the same name.
+/// Decodes lower-case hex. Upper case is refused, because other tools would not recognise it as the same id.
 fn octets<const N: usize>(text: &str) -> Result<[u8; N], BadTraceContext> {
     let small = |c: u8| c.is_ascii_digit() || (b'a'..=b'f').contains(&c);
     let mut octets = [0; N];
@@ -89,7 +89,7 @@ mod tests {
     const EXAMPLE: &str = "00-4bf92f3577b34da6a3ce929d0e0e4736-00f067aa0ba902b7-01";
 
     #[test]
-    fn a_name_is_passed_on_as_it_came() {
+    fn traceparent_round_trips() {
         let context: TraceContext = EXAMPLE.parse().unwrap();
         assert_eq!(context.to_string(), EXAMPLE);
         assert_eq!(context.trace(), "4bf92f3577b34da6a3ce929d0e0e4736");
@@ -99,7 +99,7 @@ mod tests {
     }
 
     #[test]
-    fn what_names_nobody_is_refused() {
+    fn invalid_traceparent_is_refused() {
         let zero = "0".repeat(32);
         for bad in [
             "",

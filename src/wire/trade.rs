@@ -1,5 +1,5 @@
-//! A trade as two members sign it: the proposer signs the offer, the other side countersigns its answer.
-//! Its amount is in `amount.rs`, what both may add to it in `terms.rs`.
+//! Signed trades: the proposer signs an offer, and the counterparty signs an answer. Amounts are in `amount.rs`, and
+//! the optional terms in `terms.rs`.
 
 pub(crate) mod batch;
 
@@ -14,12 +14,12 @@ use std::str::FromStr;
 
 pub use crate::amount::{BadAmount, WH_PER_CREDIT, Wh};
 
-/// Identifies a trade for ever.
+/// The unique id of a trade.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct TradeId {
-    /// Who offered it.
+    /// The member that made the offer.
     pub proposer: Token,
-    /// In which incarnation.
+    /// The proposer's incarnation.
     pub incarnation: Incarnation,
     /// The number of its TRADE_REQUEST. In a batch it is that number or a higher one.
     pub sequence: u64,
@@ -37,18 +37,18 @@ impl fmt::Display for TradeId {
     }
 }
 
-/// Not a trade's id.
+/// The text is not a trade id.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{found:?} is not a trade id; a trade id looks like 1-1-3")]
 pub struct BadTradeId {
-    /// What stood there (cut after 40 characters).
+    /// The first 40 characters of the input.
     pub found: String,
 }
 
 impl FromStr for TradeId {
     type Err = BadTradeId;
 
-    /// As it is shown; digits alone.
+    /// Parses the displayed form. The numbers may contain only digits.
     fn from_str(text: &str) -> Result<Self, BadTradeId> {
         let number = |part: &str| {
             let digits = part.bytes().all(|b| b.is_ascii_digit());
@@ -68,17 +68,17 @@ impl FromStr for TradeId {
     }
 }
 
-/// Which way the credits go, seen from the proposer.
+/// The direction of a trade, from the proposer's point of view.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum Side {
-    /// From the proposer to the other.
+    /// Credits move from the proposer to the counterparty.
     Sell = 0,
-    /// From the other to the proposer.
+    /// Credits move from the counterparty to the proposer.
     Buy = 1,
 }
 
 impl Side {
-    /// As at the prompt: `SELL`, `BUY`.
+    /// `SELL` or `BUY`.
     pub fn name(self) -> &'static str {
         match self {
             Self::Sell => "SELL",
@@ -92,31 +92,31 @@ impl Side {
 pub struct Offer {
     /// Its id.
     pub id: TradeId,
-    /// Which way.
+    /// The direction of the trade.
     pub side: Side,
-    /// The other side.
+    /// The counterparty.
     pub with: Token,
-    /// How much.
+    /// The energy to transfer.
     pub amount: Wh,
-    /// Log time, unix milliseconds; an entry of a later log time decides "expired".
+    /// Log time in Unix milliseconds. The offer expires with the first entry that has a later log time.
     pub expires_ms: u64,
-    /// Incarnation and sequence under which the same wish was offered first, if that was another id: the log decides a wish once, however often an old disk
-    /// brings it back.
+    /// The incarnation and sequence of the request's first offer, if this one repeats it under a new id. The log
+    /// decides a request only once, however often an old disk brings it back.
     pub first: Option<(Incarnation, u64)>,
-    /// Price, note, and the name under which its owner may ask again.
+    /// The price, note and idempotency key.
     pub terms: Terms,
 }
 
-/// An offer that nobody may make.
+/// Why an offer is invalid.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum BadOffer {
-    /// With oneself.
+    /// The proposer is also the counterparty.
     #[error("Cannot trade with yourself")]
     SelfTrade,
-    /// Of nothing.
+    /// The amount is zero.
     #[error("the amount must be positive")]
     Zero,
-    /// It names a first id that is not of an earlier incarnation.
+    /// `first` does not name an earlier incarnation.
     #[error("only a later incarnation can repeat a trade request")]
     First,
 }
@@ -125,7 +125,7 @@ impl Offer {
     /// The size of the longest offer as it is signed. An offer without a note has 82 bytes.
     pub const LEN_MAX: usize = 89 + LINE_LEN_MAX;
 
-    /// Who gives.
+    /// The member that gives the credits.
     pub fn payer(&self) -> Token {
         match self.side {
             Side::Sell => self.id.proposer,
@@ -133,7 +133,7 @@ impl Offer {
         }
     }
 
-    /// Who gets.
+    /// The member that receives the credits.
     pub fn payee(&self) -> Token {
         match self.side {
             Side::Sell => self.with,
@@ -141,7 +141,7 @@ impl Offer {
         }
     }
 
-    /// Who may say this of the offer.
+    /// The member that may give this reply: the proposer for a cancellation, and otherwise the counterparty.
     pub fn speaker(&self, reply: Reply) -> Token {
         match reply {
             Reply::Refused(TradeRefusal::Cancelled) => self.id.proposer,
@@ -149,7 +149,7 @@ impl Offer {
         }
     }
 
-    /// Rules that need no account.
+    /// Checks the rules that do not depend on balances.
     pub fn check(&self) -> Result<(), BadOffer> {
         if self.id.proposer == self.with {
             return Err(BadOffer::SelfTrade);
@@ -166,7 +166,7 @@ impl Offer {
         Ok(())
     }
 
-    /// The first id of this wish.
+    /// The id under which this trade request was first offered.
     pub fn wish(&self) -> TradeId {
         self.first
             .map_or(self.id, |(incarnation, sequence)| TradeId {
@@ -176,23 +176,23 @@ impl Offer {
             })
     }
 
-    /// Do both come of one wish? Offered anew they share the first id, asked for again the name that the owner gave it.
+    /// Whether both offers come from the same trade request: they share a proposer, and a first id or idempotency key.
     pub fn is_wish_of(&self, other: &Self) -> bool {
         let named = self.terms.name.is_some() && self.terms.name == other.terms.name;
         self.id.proposer == other.id.proposer && (named || self.wish() == other.wish())
     }
 
-    /// By the proposer's session key.
+    /// Signs the offer with the proposer's session key.
     pub fn sign(&self, cluster: ClusterId, key: &SessionKey) -> Signature {
         Signature(key.sign(&self.digest(cluster)))
     }
 
-    /// Did this key sign this offer in this cluster?
+    /// Whether this key signed the offer for this cluster.
     pub fn verify(&self, cluster: ClusterId, key: &SessionPublic, signature: &Signature) -> bool {
         key.verify(&self.digest(cluster), &signature.0)
     }
 
-    /// What the proposer signs.
+    /// The digest that the proposer signs.
     pub fn digest(&self, cluster: ClusterId) -> [u8; 32] {
         let text = self.write(Writer::new().fixed(&cluster.0.0)).done();
         Sha256::new()
@@ -203,7 +203,7 @@ impl Offer {
     }
 
     pub(crate) fn write(&self, w: Writer) -> Writer {
-        // sequences begin with 1
+        // Sequences start at 1, so zeros can stand for `None`.
         let (incarnation, sequence) = self.first.unwrap_or_default();
         let w = w
             .u64(self.id.proposer.0)
@@ -256,25 +256,25 @@ impl Offer {
     }
 }
 
-/// Why the other side does not want, or cannot.
+/// Why an offer was refused.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum TradeRefusal {
     /// The payer's balance, less what it has reserved, does not cover it.
     InsufficientCredits = 0,
-    /// The payee's balance would not fit.
+    /// The payee's balance would overflow.
     TooMuch = 1,
-    /// Too many trades are open at the other side.
+    /// The counterparty has too many open trades.
     Busy = 2,
-    /// The log has decided this wish, under another id.
+    /// The log has already decided this trade request under another id.
     Again = 3,
-    /// The other side's owner does not want.
+    /// The counterparty's owner declined.
     Declined = 4,
-    /// The proposer takes it back: this is his own word, not the other side's.
+    /// The proposer withdrew the offer. The proposer signs this reply, not the counterparty.
     Cancelled = 5,
 }
 
 impl TradeRefusal {
-    /// The prototype's words where it had some.
+    /// The reason as shown to users.
     pub fn reason(self) -> &'static str {
         match self {
             Self::InsufficientCredits => "Insufficient credits",
@@ -287,28 +287,28 @@ impl TradeRefusal {
     }
 }
 
-/// What the other side says.
+/// The decision on an offer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Reply {
-    /// Agreed.
+    /// The counterparty accepts.
     Accepted,
-    /// Not agreed.
+    /// The offer is refused or cancelled.
     Refused(TradeRefusal),
 }
 
-/// The countersigned answer to one offer: the other side's, or the proposer's who takes it back.
+/// A signed reply to an offer, from the counterparty or, for a cancellation, from the proposer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Answer {
-    /// Its incarnation when it answered.
+    /// The signer's incarnation.
     pub incarnation: Incarnation,
-    /// Yes or no.
+    /// The decision.
     pub reply: Reply,
-    /// Over offer, incarnation and reply.
+    /// Covers the offer, the incarnation and the reply.
     pub signature: Signature,
 }
 
 impl Answer {
-    /// By the session key of [`Offer::speaker`].
+    /// Signs a reply with the session key of [`Offer::speaker`].
     pub fn sign(
         cluster: ClusterId,
         key: &SessionKey,
@@ -324,12 +324,12 @@ impl Answer {
         }
     }
 
-    /// Did this key answer this offer so?
+    /// Whether this key signed this answer to the offer.
     pub fn verify(&self, cluster: ClusterId, key: &SessionPublic, offer: &Offer) -> bool {
         key.verify(&self.digest(cluster, offer), &self.signature.0)
     }
 
-    /// What [`Offer::speaker`] signs.
+    /// The digest that [`Offer::speaker`] signs.
     pub fn digest(&self, cluster: ClusterId, offer: &Offer) -> [u8; 32] {
         answer_digest(cluster, offer, self.incarnation, self.reply)
     }

@@ -1,15 +1,14 @@
-//! Which frames were heard already: one window per sender and channel, moved only by frames that verified.
+//! Replay protection: a sliding window for each sender and channel. Only verified frames advance it.
 
 use crate::ids::{Incarnation, Token};
 use crate::message::Kind;
 use std::collections::BTreeMap;
 
-/// How far back a late frame may lie behind the newest of its sender and channel.
+/// A frame this far or further behind the newest of its sender and channel is refused.
 pub const WINDOW_LEN: u64 = 128;
 
-/// Heartbeats and control frames count separately, so that a flood of one does not push the other
-/// out of its window. Causal frames are ordered by their clocks and may come at any time, from anybody who holds
-/// them: they have no window, and saying one twice is no offence.
+/// Heartbeats and control frames are numbered separately, so that a flood of one cannot push the other out of its
+/// window. Causal frames have no window: their clocks order them, and any member may resend them at any time.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Channel {
     Heartbeat,
@@ -38,7 +37,7 @@ pub(crate) fn channel(kind: Kind) -> Channel {
     }
 }
 
-/// What has been seen of each sender's current incarnation.
+/// The replay windows of each sender's current incarnation.
 #[derive(Clone, Default)]
 pub struct Windows(BTreeMap<(Token, Channel), Window>);
 
@@ -46,7 +45,7 @@ pub struct Windows(BTreeMap<(Token, Channel), Window>);
 struct Window {
     incarnation: Incarnation,
     newest: u64,
-    /// Bit k: newest - k was seen.
+    /// Bit k is set if `newest - k` was received.
     seen: u128,
 }
 

@@ -1,5 +1,5 @@
-//! Frames that carry a batch. They have the header of TRADE_REQUEST or TRADE_CONFIRM with byte 7 set to 1, which release
-//! 0.1.0 refuses. Their signature is the batch's, and covers the rest of the frame through its hash.
+//! Frames that carry a batch. They have the header of TRADE_REQUEST or TRADE_CONFIRM with byte 7 set to 1, which
+//! release 0.1.0 refuses. Their signature is the batch's, and covers the rest of the frame through its hash.
 //!
 //! ```text
 //! TRADE_REQUEST   header, clock, offers, signature
@@ -18,7 +18,7 @@ use crate::trade::{Answer, Offer, Reply, Signature};
 use sha2::{Digest, Sha256};
 use std::sync::Arc;
 
-/// Whether a frame can be sealed as a datagram. A longer one has to take the link.
+/// Whether a frame fits in a datagram after encryption. A longer one must use the link.
 pub fn fits_datagram(frame: &[u8]) -> bool {
     frame.len() + SEAL_LEN <= FRAME_LEN_MAX
 }
@@ -50,12 +50,12 @@ impl BatchFrame {
         self.summary.kind()
     }
 
-    /// What it carries.
+    /// The trades.
     pub fn batch(&self) -> &Batch {
         &self.batch
     }
 
-    /// The frame as its author sealed it.
+    /// The frame as its author signed it.
     pub fn bytes(&self) -> &[u8] {
         &self.bytes
     }

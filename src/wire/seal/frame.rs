@@ -7,7 +7,7 @@ use crate::ids::{ClusterId, Hash, Incarnation, Token};
 use crate::message::{Kind, Message};
 use crate::trade::batch::BATCH_FRAME_LEN_MAX;
 
-/// A frame or datagram taken apart, nothing believed yet.
+/// The fields of a frame or datagram, not yet authenticated.
 pub(super) struct Frame<'a> {
     pub kind: Kind,
     format: u8,
@@ -19,7 +19,7 @@ pub(super) struct Frame<'a> {
     pub body: &'a [u8],
     /// Header and body.
     pub signed: &'a [u8],
-    /// The signature, and in a datagram what the seal adds.
+    /// The signature, followed in a datagram by the nonce and tag.
     pub trailer: &'a [u8],
 }
 
@@ -55,7 +55,8 @@ impl<'a> Frame<'a> {
         })
     }
 
-    /// A causal message is for all, and its clock names itself: else two clocks could stand under one number.
+    /// A causal message must be a broadcast, and the sender's clock entry must match the header. Otherwise two
+    /// different clock entries could share one sequence number.
     pub fn check_causal(&self, message: &Message) -> Result<(), Refused> {
         let own = message.clock().map(|clock| clock.tick(self.sender));
         let named = Some(crate::clock::Tick {
@@ -96,7 +97,7 @@ impl<'a> Frame<'a> {
         Self::fields(signed, trailer, seal).map_err(|fault| fault.unwrap_or(length))
     }
 
-    /// `Err(None)`: the lengths do not fit together.
+    /// Returns `Err(None)` if the lengths are inconsistent.
     fn fields(signed: &'a [u8], trailer: &'a [u8], seal: u8) -> Result<Self, Option<Refused>> {
         let mut r = crate::bytes::Reader::new(signed);
         let short = |_: BadBytes| None;

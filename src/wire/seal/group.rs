@@ -31,7 +31,7 @@ const TAG_LEN: usize = 16;
 /// The bytes that encryption adds to a frame.
 pub const SEAL_LEN: usize = NONCE_LEN + TAG_LEN;
 
-/// What the members of one app share. No `Debug`; wiped on drop.
+/// The secret that the members of one app share. It has no `Debug`, and is erased on drop.
 pub struct GroupKey {
     cluster: ClusterId,
     root: Zeroizing<[u8; 32]>,
@@ -80,7 +80,7 @@ impl GroupKey {
         }
     }
 
-    /// The key of one session. Each boot has a session of its own, and so a key.
+    /// Derives the key of one session. Each boot has a new session, and so a new key.
     pub fn of(&self, token: Token, session: &SessionPublic) -> FrameKey {
         let mut keys = Zeroizing::new([0; 64]);
         let token = token.0.to_be_bytes();
@@ -101,7 +101,7 @@ fn prk(key: &[u8]) -> Hkdf<Sha256> {
 }
 
 impl FrameKey {
-    /// A frame of this session as a datagram.
+    /// Encrypts a frame of this session as a datagram.
     pub fn seal(&self, frame: &[u8]) -> Vec<u8> {
         assert_eq!(frame.get(SEAL_AT), Some(&READABLE), "sealed once");
         assert!(
@@ -123,7 +123,7 @@ impl FrameKey {
         [&header, &body, nonce.as_slice(), &tag].concat()
     }
 
-    /// The frame in a datagram, or nothing if it was sealed with another key or changed on its way. Whose it is, only its signature says.
+    /// Decrypts a datagram, or returns `None` if it was altered or has another key. The signature is not checked.
     pub(crate) fn unseal(&self, datagram: &[u8]) -> Option<Vec<u8>> {
         let (sealed, seal) = datagram.split_at_checked(datagram.len().checked_sub(SEAL_LEN)?)?;
         let (nonce, tag) = seal.split_at_checked(NONCE_LEN)?;

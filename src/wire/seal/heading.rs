@@ -1,4 +1,4 @@
-//! What the header of a frame says of itself: enough to count it, and to know whose word it claims to be, before anything is verified.
+//! Reads a frame's header without verifying it, to count the frame and find its claimed sender.
 
 use super::batch::summarize;
 use super::frame::{Frame, is_batch};
@@ -7,21 +7,21 @@ use crate::ids::{Incarnation, Token};
 use crate::message::{Kind, Message};
 use crate::window::{Channel, channel};
 
-/// Of a frame as links carry it. It is as true as whoever handed it over.
+/// The header of a plaintext frame. It is only as trustworthy as the frame's source.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Heading {
-    /// What kind of message.
+    /// The message type.
     pub kind: Kind,
-    /// Whose.
+    /// The claimed sender.
     pub sender: Token,
-    /// In which incarnation.
+    /// The sender's incarnation.
     pub incarnation: Incarnation,
-    /// Its number on its channel.
+    /// The sequence number within its channel.
     pub sequence: u64,
 }
 
 impl Heading {
-    /// None: no frame, or one that is sealed as in a datagram.
+    /// Returns `None` for a malformed frame or an encrypted datagram.
     pub fn read(frame: &[u8]) -> Option<Self> {
         let frame = Frame::parse(frame, READABLE).ok()?;
         Some(Self {
@@ -43,7 +43,7 @@ impl Heading {
         Message::decode(frame.kind, frame.body).ok()
     }
 
-    /// A part of a trade.
+    /// Whether it is a trade message.
     pub fn is_causal(self) -> bool {
         channel(self.kind) == Channel::Causal
     }

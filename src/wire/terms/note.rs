@@ -30,8 +30,8 @@ const LEVEL_1_REFUSED: [RangeInclusive<char>; 8] = [
 const LEVEL_1_REFUSED_FIRST: &str = "=+-@ ＝＋－＠";
 /// Unicode's mandatory line breaks (UAX #14): LF, VT, FF, CR, NEL, and the line and paragraph separators.
 const LINE_BREAKS: &str = "\n\u{b}\u{c}\r\u{85}\u{2028}\u{2029}";
-/// [`quoted`] escapes these, because they are invisible or reorder the text around them. Joiners and variation selectors
-/// are not listed: emoji and several scripts need them.
+/// [`quoted`] escapes these, because they are invisible or reorder the text around them. Joiners and variation
+/// selectors are not listed: emoji and several scripts need them.
 const INVISIBLE: [RangeInclusive<char>; 10] = [
     '\u{ad}'..='\u{ad}',
     '\u{61c}'..='\u{61c}',
@@ -187,7 +187,7 @@ pub enum BadLine {
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{}", note_problem(found))]
 pub struct BadNote {
-    /// What stood there (cut after 40 characters).
+    /// The first 40 characters of the input.
     pub found: String,
 }
 
@@ -242,7 +242,7 @@ mod tests {
     }
 
     #[test]
-    fn a_note_is_plain_words_and_no_formula() {
+    fn level_1_note_refuses_formulas_and_special_characters() {
         for good in [
             "",
             "January, roof #2",

@@ -60,11 +60,11 @@ impl fmt::Display for Price {
     }
 }
 
-/// Not a price.
+/// The text is not a price.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{found:?} is not a price; write a number above 0 with at most two decimals, such as 4.20")]
 pub struct BadPrice {
-    /// What stood there (cut after 40 characters).
+    /// The first 40 characters of the input.
     pub found: String,
 }
 
@@ -139,7 +139,7 @@ mod tests {
     use std::num::NonZeroU64;
 
     #[test]
-    fn a_price_has_two_decimals_and_is_never_nothing() {
+    fn parsed_price_is_positive_with_at_most_two_decimals() {
         for (text, shown) in [
             ("4.2", "4.20"),
             ("4", "4.00"),

@@ -43,7 +43,7 @@ pub(crate) struct Offers {
     pub(crate) encoded: Vec<u8>,
 }
 
-/// At least one reply, and all by one speaker.
+/// At least one reply, and all from the same member.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) struct Answers {
     pub(crate) speaker: Token,

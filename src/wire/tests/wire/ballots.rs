@@ -1,4 +1,4 @@
-//! EIP-712 digests against the vectors that the contract's own tests use, and signatures as the contract counts them.
+//! EIP-712 digests and signatures, checked against the test vectors that the contract's tests use.
 
 use crate::support::{ALICE, BOB, ballot, key};
 use k256::ecdsa::Signature;
@@ -121,7 +121,7 @@ fn every_field_of_a_ballot_and_of_its_domain_is_signed() {
     );
 }
 
-/// n - s: the other half of the same signature, which plain ECDSA would accept.
+/// Replaces s with n - s. Plain ECDSA would accept the result.
 fn with_high_s(signature: &[u8; 64]) -> [u8; 64] {
     let parsed = Signature::from_slice(signature).unwrap();
     let (r, s) = parsed.split_scalars();
@@ -153,12 +153,12 @@ fn a_high_s_is_refused_and_so_are_zeros_and_a_wrong_parity() {
 }
 
 #[test]
-fn who_signed_a_message_is_recovered_from_a_low_s_alone() {
+fn signer_is_recovered_only_from_a_low_s() {
     let (alice, digest) = (key(ALICE), message_digest(b"hello"));
     let signature = alice.sign_message(b"hello");
     assert_eq!(signer(&digest, &signature), alice.public().address().ok());
     let (plain, v): ([u8; 64], u8) = (signature[..64].try_into().unwrap(), signature[64]);
-    // the same signature in its other form
+    // The same signature with a high s.
     let high = [&with_high_s(&plain)[..], &[27 + 28 - v]].concat();
     assert_eq!(signer(&digest, &high), None);
 }
@@ -174,7 +174,7 @@ fn compact_and_plain_are_the_same_signature_but_for_the_parity_bit() {
 }
 
 #[test]
-fn keys_outside_the_group_and_points_off_the_curve_are_no_keys() {
+fn out_of_range_secrets_and_off_curve_points_are_refused() {
     assert!(SessionKey::from_bytes(&[0; 32]).is_err());
     assert!(SessionKey::from_bytes(&[0xff; 32]).is_err());
     assert!(SessionPublic::from_x([0; 32], false).is_err());

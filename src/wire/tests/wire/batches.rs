@@ -106,7 +106,7 @@ fn no_altered_truncated_or_extended_frame_opens() {
 }
 
 #[test]
-fn neither_format_passes_for_the_other() {
+fn single_and_batch_formats_are_not_interchangeable() {
     let open_single = |frame: &[u8]| opener().open(frame, &roster(), &mut Windows::default());
     let frame = seal(&offers(1)).unwrap();
     let mut bytes = frame.bytes().to_vec();
@@ -137,7 +137,7 @@ fn a_member_cannot_send_the_offers_or_answers_of_another() {
 }
 
 #[test]
-fn a_batch_has_valid_offers_with_consecutive_ids_and_one_speaker() {
+fn batch_requires_valid_offers_consecutive_ids_and_one_answerer() {
     let changes: [fn(&mut Offer); 7] = [
         |offer| offer.id.sequence -= 1,
         |offer| offer.id.sequence += 1,

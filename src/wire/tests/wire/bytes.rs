@@ -1,10 +1,10 @@
-//! Reader and Writer at their edges.
+//! Edge cases of `Reader` and `Writer`.
 
 use synod_wire::bytes::{BadBytes, Reader, Writer};
 use synod_wire::{Address, ClusterId, Hash};
 
 #[test]
-fn numbers_are_big_endian_and_texts_stand_behind_their_length() {
+fn numbers_are_big_endian_and_strings_are_length_prefixed() {
     let bytes = Writer::new()
         .u8(1)
         .u16(0x0203)
@@ -19,7 +19,7 @@ fn numbers_are_big_endian_and_texts_stand_behind_their_length() {
 }
 
 #[test]
-fn reading_stops_at_the_end_and_says_what_was_missing() {
+fn short_read_reports_the_field_and_lengths() {
     let mut r = Reader::new(&[1, 2, 3]);
     assert_eq!(r.u16("a"), Ok(0x0102));
     assert_eq!(
@@ -55,7 +55,7 @@ fn reading_stops_at_the_end_and_says_what_was_missing() {
 }
 
 #[test]
-fn a_text_longer_than_what_is_left_or_not_utf8_is_refused() {
+fn truncated_or_non_utf8_string_is_refused() {
     assert_eq!(
         Reader::new(&[3, b'a', b'b']).text("t"),
         Err(BadBytes::Short {
@@ -110,7 +110,7 @@ fn hex_has_exactly_the_right_length() {
 }
 
 #[test]
-fn a_cluster_is_one_contract_on_one_chain() {
+fn cluster_id_depends_on_chain_and_contract() {
     let ours = ClusterId::of(31_337, Address([0x5f; 20]));
     assert_eq!(
         ours.to_string(),

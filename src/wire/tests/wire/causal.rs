@@ -1,4 +1,4 @@
-//! Causal frames: numbered by the clock inside, for all, without a window. Whoever holds one may pass it on.
+//! Causal frames are broadcasts, numbered by their clock. They have no replay window, and any member may relay them.
 
 use crate::support::{
     ALICE, BOB, Pair, clock, cluster, key, largest_clock, one_of_each, signed_anew, trade_confirm,
@@ -31,7 +31,7 @@ fn refused(found: u64) -> Refused {
 }
 
 #[test]
-fn a_causal_frame_is_numbered_by_its_clock_and_for_all_whatever_was_asked() {
+fn causal_frame_is_always_a_broadcast_numbered_by_its_clock() {
     let clock = || clock(&[(1, 1, 6), (2, 1, 4)]);
     for message in [trade_request(clock()), trade_confirm(clock())] {
         let mut pair = Pair::new();
@@ -65,7 +65,7 @@ fn a_causal_frame_opens_each_time_and_in_any_order() {
 }
 
 #[test]
-fn causal_frames_push_nothing_out_of_a_window() {
+fn causal_frames_do_not_advance_replay_windows() {
     let mut pair = Pair::new();
     let all = one_of_each();
     let (beat, ballot) = (pair.say(&all[0]), pair.say(&all[8]));
@@ -106,7 +106,7 @@ fn a_clock_whose_own_entry_is_of_another_incarnation_is_refused() {
 }
 
 #[test]
-fn a_number_that_is_not_the_clocks_is_refused() {
+fn sequence_that_differs_from_the_clock_is_refused() {
     for message in [nth(5), trade_confirm(clock(&[(1, 1, 5), (2, 1, 9)]))] {
         for number in [0, 4, 6, 9, u64::MAX] {
             let mut pair = Pair::new();
@@ -133,7 +133,7 @@ fn a_causal_frame_for_one_member_is_refused_even_by_that_member() {
 }
 
 #[test]
-fn only_the_author_of_this_incarnation_makes_a_causal_frame() {
+fn causal_frame_requires_the_current_session_key() {
     let mut pair = Pair::new();
     let mut forged = pair.say(&nth(5));
     let end = forged.len() - 1;

@@ -1,4 +1,4 @@
-//! The clock as a value: what it holds is what can be said. Its bytes are tried in messages.rs.
+//! The vector clock holds only values that can be encoded. `messages.rs` tests its encoding.
 
 use crate::support::{clock, clocks};
 use proptest::prelude::*;
@@ -14,7 +14,7 @@ fn tick(incarnation: u64, sequence: u64) -> Tick {
 
 proptest! {
     #[test]
-    fn the_order_in_which_entries_came_does_not_show(clock in clocks()) {
+    fn clock_is_independent_of_insertion_order(clock in clocks()) {
         let mut other = Clock::default();
         let entries: Vec<_> = clock.iter().collect();
         for (token, tick) in entries.iter().rev() {
@@ -37,7 +37,7 @@ fn a_member_without_an_entry_has_sent_nothing() {
 }
 
 #[test]
-fn a_thirty_third_member_finds_no_room_and_changes_nothing() {
+fn full_clock_refuses_a_new_member() {
     assert_eq!(CLOCK_LEN_MAX, 32);
     let entries: Vec<_> = (1..=32).map(|token| (token, 1, 1)).collect();
     let mut full = clock(&entries);
@@ -49,7 +49,7 @@ fn a_thirty_third_member_finds_no_room_and_changes_nothing() {
 }
 
 #[test]
-fn a_sequence_that_nobody_would_read_is_not_held() {
+fn out_of_range_sequence_is_not_stored() {
     let mut held = clock(&[(1, 1, 4)]);
     let before = held.clone();
     for sequence in [0, SEQUENCE_MAX + 1, u64::MAX] {
@@ -70,7 +70,7 @@ fn a_later_incarnation_is_later_whatever_the_sequences() {
 }
 
 #[test]
-fn a_clock_is_shown_as_the_prototype_showed_it() {
+fn clock_displays_tokens_and_sequences() {
     assert_eq!(Clock::default().to_string(), "[]");
     assert_eq!(clock(&[(2, 5, 7), (1, 1, 4)]).to_string(), "[1:4, 2:7]");
 }

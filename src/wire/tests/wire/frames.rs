@@ -1,4 +1,4 @@
-//! The frame: each refusal by its name, the order of checks, the replay window at its edges.
+//! Frames: each reason for refusal, the order of checks, and the edges of the replay window.
 
 use crate::support::{
     ALICE, BOB, Pair, cluster, key, largest_clock, one_of_each, signed_anew, trade_confirm,
@@ -23,7 +23,7 @@ fn with_sequence(pair: &mut Pair, message: &Message, sequence: u64) -> Vec<u8> {
 }
 
 #[test]
-fn a_frame_names_its_author_and_says_what_was_said() {
+fn frame_round_trips_with_its_author() {
     let mut pair = Pair::new();
     for message in one_of_each() {
         let frame = pair.say(&message);
@@ -36,7 +36,7 @@ fn a_frame_names_its_author_and_says_what_was_said() {
 }
 
 #[test]
-fn a_heading_is_read_without_a_key_and_of_whole_frames_only() {
+fn header_is_read_without_a_key_unless_the_frame_is_truncated() {
     for message in one_of_each() {
         let frame = with_sequence(&mut Pair::new(), &message, 7);
         let heading = Heading::read(&frame).unwrap();
@@ -52,10 +52,10 @@ fn a_heading_is_read_without_a_key_and_of_whole_frames_only() {
     }
 }
 
-/// SHA-256 of the first frame that Alice seals, one line per kind. LEAVE stands there whole. All were computed
-/// apart from this code too, from the layouts in seal.rs and codec.rs and RFC 6979.
+/// The golden files hold the SHA-256 of Alice's first frame of each kind, and the whole LEAVE frame. They were also
+/// computed independently, from RFC 6979 and the layouts in `seal.rs` and `codec.rs`.
 #[test]
-fn the_bytes_of_one_frame_of_each_kind_are_the_format() {
+fn frames_match_the_golden_files() {
     let lines: Vec<String> = one_of_each()
         .iter()
         .map(|message| {
@@ -79,7 +79,7 @@ fn the_bytes_of_one_frame_of_each_kind_are_the_format() {
 }
 
 #[test]
-fn whoever_changes_one_byte_of_any_frame_is_refused() {
+fn frame_with_an_altered_byte_is_refused() {
     for message in one_of_each() {
         let frame = Pair::new().say(&message);
         for at in 0..frame.len() {
@@ -114,7 +114,7 @@ fn no_other_value_of_any_byte_of_a_frame_is_accepted() {
 }
 
 #[test]
-fn each_header_byte_that_we_do_not_speak_is_refused_by_its_name() {
+fn unsupported_header_byte_is_refused_with_its_field_name() {
     for (at, name) in [
         (4, "version"),
         (5, "seal"),
@@ -161,7 +161,7 @@ fn noise_is_not_a_frame_and_lengths_are_bounded() {
 }
 
 #[test]
-fn strangers_other_clusters_and_older_sessions_are_refused_by_name() {
+fn wrong_cluster_sender_incarnation_or_key_is_refused() {
     let leave = Message::Leave;
     let mut pair = Pair::new();
     let foreign = ClusterId::of(1, Address([0x5f; 20]));
@@ -199,7 +199,7 @@ fn strangers_other_clusters_and_older_sessions_are_refused_by_name() {
 }
 
 #[test]
-fn a_frame_for_another_member_or_from_myself_is_not_mine() {
+fn frame_for_another_member_or_from_this_node_is_refused() {
     let mut pair = Pair::new();
     let to = |pair: &mut Pair, to| pair.sealer.seal(&key(ALICE), Some(to), &Message::Leave);
     let for_three = to(&mut pair, Token(3));
@@ -221,7 +221,7 @@ fn a_frame_for_another_member_or_from_myself_is_not_mine() {
 }
 
 #[test]
-fn signed_nonsense_names_its_author_and_does_not_move_the_window() {
+fn malformed_body_names_its_sender_and_does_not_advance_the_window() {
     let mut pair = Pair::new();
     let heartbeat = pair.say(&one_of_each()[0]);
     let nonsense = signed_anew(heartbeat.clone(), |f| f[74] = 9);
@@ -233,7 +233,7 @@ fn signed_nonsense_names_its_author_and_does_not_move_the_window() {
 }
 
 #[test]
-fn a_frame_is_heard_once() {
+fn replayed_frame_is_refused() {
     let mut pair = Pair::new();
     let frame = pair.say(&Message::Leave);
     assert_eq!(pair.verdict(&frame), "ok");
@@ -247,7 +247,7 @@ fn a_frame_is_heard_once() {
 }
 
 #[test]
-fn late_frames_are_heard_within_the_window_and_not_behind_it() {
+fn late_frames_are_accepted_only_within_the_window() {
     let mut pair = Pair::new();
     let frames: Vec<_> = (0..=WINDOW_LEN)
         .map(|_| pair.say(&Message::Leave))
@@ -264,7 +264,7 @@ fn late_frames_are_heard_within_the_window_and_not_behind_it() {
 }
 
 #[test]
-fn a_jump_forgets_no_more_than_it_must() {
+fn sequence_jump_refuses_replays_and_accepts_nearby_frames() {
     for (jump, oldest) in [(127, "replayed"), (128, "replayed"), (1 << 40, "replayed")] {
         let mut pair = Pair::new();
         let first = pair.say(&Message::Leave);
@@ -280,7 +280,7 @@ fn a_jump_forgets_no_more_than_it_must() {
 }
 
 #[test]
-fn the_last_sequence_of_all_is_a_sequence_like_any_other() {
+fn replay_window_works_at_the_maximum_sequence() {
     let mut pair = Pair::new();
     let last = with_sequence(&mut pair, &Message::Leave, u64::MAX);
     assert_eq!(pair.verdict(&last), "ok");
@@ -292,7 +292,7 @@ fn the_last_sequence_of_all_is_a_sequence_like_any_other() {
 }
 
 #[test]
-fn a_forged_frame_moves_no_window() {
+fn forged_frame_does_not_advance_the_window() {
     let mut pair = Pair::new();
     let mut forged = with_sequence(&mut pair, &Message::Leave, u64::MAX);
     let end = forged.len() - 1;
@@ -315,7 +315,7 @@ fn a_flood_of_heartbeats_pushes_no_ballot_out_of_its_window() {
 }
 
 #[test]
-fn a_new_incarnation_begins_at_zero_and_the_old_one_stays_outside() {
+fn new_incarnation_resets_the_window_and_fences_the_old_one() {
     let mut pair = Pair::new();
     let far = with_sequence(&mut pair, &Message::Leave, 1 << 50);
     assert_eq!(pair.verdict(&far), "ok");
@@ -382,7 +382,7 @@ fn the_largest_messages_fit_into_a_frame() {
 }
 
 #[test]
-fn refusals_say_who_what_and_what_was_expected() {
+fn refusal_messages_include_the_expected_value() {
     let expected = Hash([1; 32]);
     let refused = Refused::OtherCluster {
         expected,

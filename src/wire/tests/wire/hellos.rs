@@ -1,4 +1,4 @@
-//! The first words on a link: every field that could be another's, false once.
+//! The link's hello: a wrong value in any field is refused.
 
 use crate::support::{ALICE, BOB, cluster, key, roster};
 use sha2::{Digest, Sha256};
@@ -33,7 +33,7 @@ fn open(hello: &Hello) -> Result<(), HelloRefused> {
 }
 
 #[test]
-fn a_hello_names_its_author_for_the_life_of_the_link() {
+fn hello_matches_the_golden_hash_and_authenticates_its_sender() {
     let bytes = hello().seal(&key(ALICE));
     assert_eq!(bytes.len(), HELLO_LEN);
     assert_eq!(
@@ -49,7 +49,7 @@ fn a_hello_names_its_author_for_the_life_of_the_link() {
 }
 
 #[test]
-fn each_field_that_differs_is_refused_by_its_name() {
+fn mismatched_field_is_refused_with_its_name() {
     type Row = (&'static str, fn(&mut Hello));
     let table: [Row; 7] = [
         ("cluster", |h| h.cluster = ClusterId(Hash([9; 32]))),
@@ -79,7 +79,7 @@ fn each_field_that_differs_is_refused_by_its_name() {
 }
 
 #[test]
-fn a_log_that_one_side_does_not_know_yet_separates_nobody() {
+fn hello_is_accepted_if_either_side_has_no_log_id() {
     let unborn = Hello {
         log_id: None,
         ..hello()
@@ -94,7 +94,7 @@ fn a_log_that_one_side_does_not_know_yet_separates_nobody() {
 }
 
 #[test]
-fn strangers_and_impostors_are_refused() {
+fn unknown_sender_or_wrong_key_is_refused() {
     let stranger = Hello {
         token: Token(9),
         ..hello()
@@ -109,7 +109,7 @@ fn strangers_and_impostors_are_refused() {
 }
 
 #[test]
-fn whoever_changes_one_byte_of_a_hello_is_refused() {
+fn hello_with_an_altered_byte_is_refused() {
     let whole = hello().seal(&key(ALICE));
     for at in 0..whole.len() {
         for mask in [1 << (at % 8), 0xff] {

@@ -1,12 +1,12 @@
-//! A hundred thousand hostile datagrams: refused, none opened, no panic. Not random but worse: half of
-//! them are real frames and hellos with some bytes torn out, repeated or replaced.
+//! Malformed input is refused without a panic. Half of the 100,000 datagrams are random. The others are real frames
+//! that were truncated, extended or altered.
 
 use crate::support::{ALICE, BOB, Pair, cluster, group, key, one_of_each, roster};
 use synod_wire::hello::{Expected, Hello};
 use synod_wire::message::Kind;
 use synod_wire::{Hash, Message};
 
-/// A small generator (xorshift64*): the same bytes on every machine.
+/// A deterministic random number generator (xorshift64*).
 struct Dice(u64);
 
 impl Dice {
@@ -48,7 +48,7 @@ impl Dice {
 }
 
 #[test]
-fn a_hundred_thousand_hostile_datagrams_open_nothing() {
+fn random_and_mutated_datagrams_are_refused() {
     let mut dice = Dice(0x5eed);
     let alice = group().of(ALICE, &key(ALICE).public());
     let honest: Vec<_> = one_of_each()

@@ -1,6 +1,6 @@
-//! Everything that `wire` promises to strangers: one text has one encoding, only its author can make a frame,
-//! and hostile bytes are refused by name. Golden constants are the format: a change of one is a new version.
-#![allow(clippy::unwrap_used)] // tests: a panic is the report
+//! Tests of the wire format: each value has one encoding, only its author can sign a frame, and malformed input is
+//! refused with a reason. The golden values define the format, so changing one requires a new version.
+#![allow(clippy::unwrap_used)] // A panic fails the test.
 
 mod ballots;
 mod batches;

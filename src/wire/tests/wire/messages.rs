@@ -1,4 +1,4 @@
-//! Round trips, and bytes that have no meaning.
+//! Message encoding: round trips and invalid bytes.
 
 use crate::support::{clock, messages, one_of_each};
 use proptest::prelude::*;
@@ -8,19 +8,19 @@ use synod_wire::{Anchor, Clock, LogPosition, Message, Term, Token};
 
 proptest! {
     #[test]
-    fn every_message_comes_back_as_it_was_said(message in messages()) {
+    fn every_message_round_trips(message in messages()) {
         prop_assert_eq!(Message::decode(message.kind(), &message.encode()), Ok(message));
     }
 
     #[test]
-    fn what_decodes_at_all_has_this_one_encoding(kind in 0..Kind::ALL.len(), bytes in prop::collection::vec(0..4_u8, 0..160)) {
+    fn decodable_bytes_are_canonical(kind in 0..Kind::ALL.len(), bytes in prop::collection::vec(0..4_u8, 0..160)) {
         if let Ok(message) = Message::decode(Kind::ALL[kind], &bytes) {
             prop_assert_eq!(message.encode(), bytes);
         }
     }
 
     #[test]
-    fn a_changed_byte_changes_what_is_said(message in messages(), at: prop::sample::Index, mask in 1..=255_u8) {
+    fn changed_byte_never_decodes_to_the_same_message(message in messages(), at: prop::sample::Index, mask in 1..=255_u8) {
         let mut bytes = message.encode();
         if !bytes.is_empty() {
             let at = at.index(bytes.len());
@@ -44,7 +44,7 @@ fn only_trades_carry_a_clock_of_their_own() {
 }
 
 #[test]
-fn kinds_have_the_numbers_of_their_places_and_their_own_names() {
+fn kinds_have_consecutive_numbers_and_unique_names() {
     for (number, (kind, message)) in (1..).zip(Kind::ALL.into_iter().zip(one_of_each())) {
         assert_eq!(Kind::from_number(number), Some(kind));
         assert_eq!(message.kind(), kind);
@@ -77,8 +77,8 @@ fn a_body_cut_anywhere_or_longer_by_one_byte_is_refused() {
 }
 
 #[test]
-fn enumerations_and_flags_know_their_values_only() {
-    // kind, offset of the byte, first value without a meaning, its field
+fn unknown_enum_and_flag_values_are_refused() {
+    // (kind, offset of the byte, lowest invalid value, field)
     let table = [
         (Kind::Heartbeat, 0, 3, "role"),
         (Kind::Heartbeat, 1, 2, "muted"),
@@ -107,7 +107,7 @@ fn enumerations_and_flags_know_their_values_only() {
 }
 
 #[test]
-fn a_message_names_24_members_at_the_most() {
+fn message_lists_at_most_24_members() {
     let answer = |count: u64| {
         Message::JoinResponse(JoinResponse {
             nonce: [0; 16],
@@ -130,7 +130,7 @@ fn a_message_names_24_members_at_the_most() {
         })
     };
     assert_eq!(MEMBERS_MAX, 24);
-    // the message, the same with one more, where the count stands
+    // (message at the limit, message over the limit, offset of the count)
     for (most, more, at) in [(answer(24), answer(25), 40), (beat(24), beat(25), 75)] {
         let kind = most.kind();
         assert_eq!(Message::decode(kind, &most.encode()), Ok(most.clone()));
@@ -148,7 +148,7 @@ fn a_message_names_24_members_at_the_most() {
     }
 }
 
-/// The one entry of a JOIN_RESPONSE's clock begins behind nonce, term, position, no members and the count.
+/// The offset of the first clock entry in a JOIN_RESPONSE: after nonce, term, position, member count and clock length.
 const ENTRY_AT: usize = 16 + 8 + 16 + 1 + 1;
 
 fn with_clock(clock: Clock) -> Message {
@@ -196,7 +196,7 @@ fn a_sequence_of_a_clock_is_between_1_and_2_to_the_53() {
 }
 
 #[test]
-fn a_clock_names_32_members_at_the_most() {
+fn clock_has_at_most_32_entries() {
     let entries: Vec<_> = (1..=32).map(|token| (token, 1, 1)).collect();
     let said = with_clock(clock(&entries));
     let mut bytes = said.encode();
@@ -213,7 +213,7 @@ fn a_clock_names_32_members_at_the_most() {
 }
 
 #[test]
-fn a_text_that_is_too_long_is_cut_between_two_characters() {
+fn long_string_is_truncated_at_a_character_boundary() {
     let beat = Message::Heartbeat(Heartbeat {
         role: Role::Follower,
         muted: true,

@@ -1,4 +1,4 @@
-//! The view of the contract: who counts, how many it takes.
+//! `ChainView`: membership, quorum and the membership hash.
 
 use crate::support::{ALICE, BOB, key};
 use synod_wire::{Address, Anchor, BlockRef, ChainView, Hash, Incarnation, Member, Term, Token};
@@ -51,7 +51,7 @@ fn a_quorum_is_more_than_half() {
 }
 
 #[test]
-fn the_roster_hash_sees_who_speaks_and_not_where_or_when() {
+fn membership_hash_covers_sessions_but_not_blocks_or_endpoints() {
     let golden = view().roster_hash();
     assert_eq!(
         golden.to_string(),
@@ -82,7 +82,7 @@ fn the_roster_hash_sees_who_speaks_and_not_where_or_when() {
 }
 
 #[test]
-fn an_inactive_member_is_none() {
+fn member_lookup_skips_inactive_members() {
     let mut changed = view();
     changed.members[0].active = false;
     assert_eq!(changed.member(ALICE), None);

@@ -1,4 +1,4 @@
-//! The seal over datagrams: readable for the members of one app, changed by nobody, and no key with one nonce for two texts.
+//! Datagram encryption: confidentiality, integrity and nonce uniqueness.
 
 use crate::support::{ALICE, BOB, Pair, cluster, group, key, messages, one_of_each, signed_anew};
 use proptest::prelude::*;
@@ -10,12 +10,12 @@ use synod_wire::{Address, ClusterId, GroupKey, Incarnation, Message};
 const HEADER_LEN: usize = 74;
 const SEQUENCE_AT: usize = 64;
 
-/// A frame as Alice sends it.
+/// Encrypts a frame with Alice's key.
 fn sealed(frame: &[u8]) -> Vec<u8> {
     group().of(ALICE, &key(ALICE).public()).seal(frame)
 }
 
-/// Everything that Bob checks in a datagram.
+/// Runs all of Bob's checks on a datagram.
 fn verdict(pair: &mut Pair, datagram: &[u8]) -> &'static str {
     match pair.unseal(datagram) {
         Ok(frame) => pair.verdict(&frame),
@@ -23,7 +23,7 @@ fn verdict(pair: &mut Pair, datagram: &[u8]) -> &'static str {
     }
 }
 
-/// Does not compile if a key can be printed: then two answers fit.
+/// Fails to compile if a key implements `Debug`, because the impl becomes ambiguous.
 trait Printed<Answer> {
     fn printed() {}
 }
@@ -36,7 +36,7 @@ const _: [fn(); 2] = [
 ];
 
 #[test]
-fn a_datagram_shows_its_header_and_nothing_of_what_is_said() {
+fn datagram_reveals_only_its_header() {
     for message in one_of_each() {
         let mut pair = Pair::new();
         let frame = pair.say(&message);
@@ -56,16 +56,16 @@ fn a_datagram_shows_its_header_and_nothing_of_what_is_said() {
     }
 }
 
-/// Computed apart from this code too, from RFC 5869, RFC 8439 and draft-irtf-cfrg-xchacha.
+/// The golden value was also computed independently, from RFC 5869, RFC 8439 and draft-irtf-cfrg-xchacha.
 #[test]
-fn the_bytes_of_a_sealed_leave_are_the_format() {
+fn encrypted_leave_matches_the_golden_file() {
     let datagram = sealed(&Pair::new().say(&Message::Leave));
     let golden = include_str!("golden_leave_sealed.hex").trim_end();
     assert_eq!(hex::encode(datagram), golden);
 }
 
 #[test]
-fn whoever_changes_one_bit_of_any_datagram_is_refused_before_a_signature_is_looked_at() {
+fn datagram_with_a_flipped_bit_is_refused_before_the_signature_check() {
     for message in one_of_each() {
         let datagram = sealed(&Pair::new().say(&message));
         for bit in 0..datagram.len() * 8 {
@@ -88,7 +88,7 @@ fn a_datagram_cut_anywhere_or_longer_is_refused() {
 }
 
 #[test]
-fn another_app_another_cluster_another_member_or_another_boot_has_another_key() {
+fn key_depends_on_app_cluster_member_and_session() {
     let frame = Pair::new().say(&Message::Leave);
     let session = key(ALICE).public();
     let elsewhere = ClusterId::of(1, Address([0x5f; 20]));
@@ -105,7 +105,7 @@ fn another_app_another_cluster_another_member_or_another_boot_has_another_key() 
 }
 
 #[test]
-fn a_readable_frame_is_no_datagram_and_a_sealed_one_is_for_no_link() {
+fn udp_refuses_plaintext_and_links_refuse_ciphertext() {
     let mut pair = Pair::new();
     let frame = pair.say(&Message::Leave);
     assert_eq!(pair.unseal(&frame), Err(Refused::Readable));
@@ -122,7 +122,7 @@ fn a_readable_frame_is_no_datagram_and_a_sealed_one_is_for_no_link() {
 }
 
 #[test]
-fn whoever_knows_the_groups_secret_is_still_not_another_member() {
+fn group_key_does_not_allow_impersonation() {
     let mut posing = Sealer::new(cluster(), ALICE, Incarnation(1));
     let forged = posing.seal(&key(BOB), None, &Message::Leave);
     assert_eq!(verdict(&mut Pair::new(), &sealed(&forged)), "signature");
@@ -133,7 +133,7 @@ fn a_header_is_refused_before_any_key_is_derived() {
     let mut pair = Pair::new();
     let heard = sealed(&pair.say(&Message::Leave));
     assert_eq!(verdict(&mut pair, &heard), "ok");
-    // what follows the header is noise, and one byte of the header differs: the cheapest check that can has to answer
+    // The ciphertext is garbage and one header byte is changed. The cheapest failing check must refuse it.
     for (reason, at, value) in [
         ("replayed", 0, b'S'),
         ("other cluster", 8, 0),
@@ -156,23 +156,22 @@ fn a_header_is_refused_before_any_key_is_derived() {
 }
 
 #[test]
-fn a_recorded_datagram_is_heard_once() {
+fn replayed_datagram_is_refused() {
     let mut pair = Pair::new();
     let datagram = sealed(&pair.say(&Message::Leave));
     assert_eq!(verdict(&mut pair, &datagram), "ok");
     assert_eq!(verdict(&mut pair, &datagram), "replayed");
 }
 
-/// The nonce of a datagram.
 fn nonce(datagram: &[u8]) -> Vec<u8> {
     let seal = datagram.len() - SEAL_LEN;
     datagram[seal..seal + 24].to_vec()
 }
 
 proptest! {
-    /// Even if every number repeats: here each message is the first of its sealer, under one key.
+    /// Each message is the first of its sealer under the same key, so this holds even if sequence numbers repeat.
     #[test]
-    fn no_nonce_serves_two_texts(said in prop::collection::vec(messages(), 2..12)) {
+    fn different_frames_have_different_nonces(said in prop::collection::vec(messages(), 2..12)) {
         let mut seen = BTreeMap::new();
         for message in said {
             let frame = Pair::new().say(&message);
@@ -185,7 +184,7 @@ proptest! {
 }
 
 #[test]
-fn frames_that_differ_in_one_field_of_the_header_have_nonces_of_their_own() {
+fn nonce_depends_on_the_header() {
     let frame = Pair::new().say(&Message::Leave);
     let mut nonces = vec![nonce(&sealed(&frame))];
     for at in [6, 55, 63, SEQUENCE_AT + 7] {

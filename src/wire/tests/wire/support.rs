@@ -1,4 +1,4 @@
-//! Three members of one cluster, one message of every kind, and how a proptest makes any message.
+//! Fixtures: three members of one cluster, one message of each kind, and proptest strategies.
 
 use proptest::prelude::*;
 use sha2::{Digest, Sha256};
@@ -33,7 +33,6 @@ pub fn cluster() -> ClusterId {
     ClusterId::of(31_337, Address([0x5f; 20]))
 }
 
-/// Registered sessions: token to incarnation and key.
 pub struct Roster(pub BTreeMap<Token, (Incarnation, SessionPublic)>);
 
 impl Sessions for Roster {
@@ -52,7 +51,7 @@ pub fn roster() -> Roster {
     Roster(ROSTER.0.clone())
 }
 
-/// Alice speaks, Bob listens.
+/// Alice sends and Bob receives.
 pub struct Pair {
     pub sealer: Sealer,
     pub opener: Opener,
@@ -95,7 +94,7 @@ impl Pair {
     }
 }
 
-/// Alice's own signature under a frame that she changed: what a broken member may send.
+/// Alters a frame and signs it again with Alice's key, as a compromised node could.
 pub fn signed_anew(mut frame: Vec<u8>, change: impl FnOnce(&mut Vec<u8>)) -> Vec<u8> {
     frame.truncate(frame.len() - 64);
     change(&mut frame);
@@ -122,7 +121,7 @@ pub fn clock(entries: &[(u64, u64, u64)]) -> Clock {
     clock
 }
 
-/// The most members that fit, Alice in incarnation 1 at `sequence` among them.
+/// A full clock, in which Alice is at `sequence` in incarnation 1.
 pub fn largest_clock(sequence: u64) -> Clock {
     let others = (2..=CLOCK_LEN_MAX as u64).map(|token| (token, u64::MAX, SEQUENCE_MAX));
     let entries: Vec<_> = std::iter::once((ALICE.0, 1, sequence))
@@ -131,7 +130,7 @@ pub fn largest_clock(sequence: u64) -> Clock {
     clock(&entries)
 }
 
-/// 30 credits from the proposer to the other.
+/// An offer to sell 30 credits.
 pub fn offer(proposer: Token, sequence: u64, with: Token) -> Offer {
     let incarnation = Incarnation(1);
     Offer {
@@ -332,7 +331,7 @@ fn tokens() -> impl Strategy<Value = Vec<Token>> {
     prop::collection::vec(any::<u64>().prop_map(Token), 0..=MEMBERS_MAX)
 }
 
-/// Any clock that can be said.
+/// Any valid clock.
 pub fn clocks() -> impl Strategy<Value = Clock> {
     let entry = (any::<u64>(), any::<u64>(), 1..=SEQUENCE_MAX);
     prop::collection::vec(entry, 0..=CLOCK_LEN_MAX).prop_map(|entries| clock(&entries))
@@ -357,12 +356,12 @@ prop_compose! {
     }
 }
 
-/// Sixty-four bytes: nobody has to have signed what is only encoded.
+/// Arbitrary bytes, because encoding does not verify signatures.
 fn signatures() -> impl Strategy<Value = Signature> {
     any::<[[u8; 32]; 2]>().prop_map(|halves| Signature(halves.concat().try_into().unwrap()))
 }
 
-/// Every answer there is.
+/// The replies that the tests cover. `Declined` and `Cancelled` are not among them.
 pub const REPLIES: [Reply; 5] = [
     Reply::Accepted,
     Reply::Refused(TradeRefusal::InsufficientCredits),
@@ -441,7 +440,7 @@ fn refusals() -> impl Strategy<Value = BallotRefusal> {
     ]
 }
 
-/// Any message that can be said.
+/// Any valid message.
 pub fn messages() -> impl Strategy<Value = Message> {
     prop_oneof![
         5 => trades_and_wishes(),

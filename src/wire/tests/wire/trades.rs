@@ -1,4 +1,4 @@
-//! Trades: amounts as people type them, and what two members sign.
+//! Trades: parsing of amounts, and the signatures of offers and answers.
 
 use crate::support::{ALICE, BOB, REPLIES, clock, cluster, key, offer, trade_confirm};
 use proptest::prelude::*;
@@ -10,17 +10,17 @@ use synod_wire::{Address, ClusterId, Incarnation, Message, Offer, Terms, Token, 
 
 proptest! {
     #[test]
-    fn an_amount_that_is_shown_can_be_typed(wh: u64) {
+    fn displayed_amount_parses_back(wh: u64) {
         prop_assert_eq!(Wh(wh).to_string().parse(), Ok(Wh(wh)));
     }
 
     #[test]
-    fn small_amounts_too(wh in 0..10_000_u64) {
+    fn displayed_small_amount_parses_back(wh in 0..10_000_u64) {
         prop_assert_eq!(Wh(wh).to_string().parse(), Ok(Wh(wh)));
     }
 
     #[test]
-    fn any_text_is_an_amount_or_refused_and_shown_cut(text in "[0-9.+e-]{0,30}|.{0,60}") {
+    fn any_text_parses_or_is_truncated_in_the_error(text in "[0-9.+e-]{0,30}|.{0,60}") {
         match text.parse::<Wh>() {
             Ok(wh) => prop_assert_eq!(wh.to_string().parse(), Ok(wh)),
             Err(BadAmount { found }) => {
@@ -31,14 +31,14 @@ proptest! {
     }
 
     #[test]
-    fn up_to_ten_to_the_15_wh_the_json_number_reads_as_the_text(wh in 0..=1_000_000_000_000_000_u64) {
+    fn json_number_matches_the_text_up_to_1e15_wh(wh in 0..=1_000_000_000_000_000_u64) {
         prop_assert_eq!(Wh(wh).credits().to_string(), Wh(wh).to_string());
     }
 }
 
 #[test]
 fn credits_have_at_most_three_decimals() {
-    // text, watt-hours, how it is shown
+    // (input, watt-hours, displayed text)
     let table = [
         ("30", 30_000, "30"),
         ("2.5", 2_500, "2.5"),
@@ -58,7 +58,7 @@ fn credits_have_at_most_three_decimals() {
 }
 
 #[test]
-fn what_is_no_amount_is_refused_and_shown() {
+fn invalid_amount_is_refused_and_quoted() {
     let table = [
         "",
         ".",
@@ -89,7 +89,7 @@ fn what_is_no_amount_is_refused_and_shown() {
         "½",
         "NaN",
         "inf",
-        // one Wh too many, one credit too many, more than 64 bits
+        // Overflow by one Wh, by one credit, and beyond 64 bits.
         "18446744073709551.616",
         "18446744073709552",
         "18446744073709551616",
@@ -106,7 +106,7 @@ fn what_is_no_amount_is_refused_and_shown() {
 }
 
 #[test]
-fn amounts_neither_wrap_nor_go_below_nothing() {
+fn checked_arithmetic_detects_overflow_and_underflow() {
     let most = Wh(u64::MAX);
     assert_eq!(Wh(u64::MAX - 1).checked_add(Wh(1)), Some(most));
     assert_eq!(most.checked_add(Wh(1)), None);
@@ -121,7 +121,7 @@ fn a_double_cannot_tell_all_amounts_apart_near_2_to_the_53() {
     assert!((Wh(2_500).credits() - 2.5).abs() < f64::EPSILON);
 }
 
-/// The same offer with one field changed, each by its name.
+/// Copies of the offer with one field changed, each with that field's name.
 #[expect(clippy::too_many_lines, reason = "one table")]
 fn changed(offer: Offer) -> Vec<(&'static str, Offer)> {
     let id = offer.id;
@@ -208,7 +208,7 @@ fn changed(offer: Offer) -> Vec<(&'static str, Offer)> {
     ]
 }
 
-/// Every other value of every byte would do as well; each byte with one bit flipped is enough.
+/// Copies of the signature with one bit flipped, one for each byte.
 fn forgeries(signature: Signature) -> impl Iterator<Item = Signature> {
     (0..64).map(move |at| {
         let mut bytes = signature.0;
@@ -218,7 +218,7 @@ fn forgeries(signature: Signature) -> impl Iterator<Item = Signature> {
 }
 
 #[test]
-fn an_offer_is_signed_with_all_it_says_for_one_cluster_by_one_key() {
+fn offer_signature_binds_every_field_the_cluster_and_the_key() {
     let offer = offer(ALICE, 5, BOB);
     let alice = key(ALICE).public();
     let signature = offer.sign(cluster(), &key(ALICE));
@@ -235,7 +235,7 @@ fn an_offer_is_signed_with_all_it_says_for_one_cluster_by_one_key() {
 }
 
 #[test]
-fn an_answer_is_signed_with_the_offer_incarnation_and_reply_for_one_cluster_by_one_key() {
+fn answer_signature_binds_offer_incarnation_reply_cluster_and_key() {
     let offer = offer(ALICE, 5, BOB);
     let bob = key(BOB).public();
     let foreign = ClusterId::of(1, Address([0x5f; 20]));
@@ -275,7 +275,7 @@ fn an_answer_is_signed_with_the_offer_incarnation_and_reply_for_one_cluster_by_o
 }
 
 #[test]
-fn an_offer_is_no_answer_and_an_answer_is_no_offer() {
+fn offer_and_answer_signatures_are_not_interchangeable() {
     let offer = offer(ALICE, 5, BOB);
     let answer = Answer::sign(
         cluster(),
@@ -294,9 +294,9 @@ fn an_offer_is_no_answer_and_an_answer_is_no_offer() {
     assert!(!posing.verify(cluster(), &bob, &offer));
 }
 
-/// The texts written out by hand: whoever changes one changes the format.
+/// The signed bytes are spelled out here, so changing them changes the format.
 #[test]
-fn what_is_signed_is_the_tag_the_cluster_and_every_field() {
+fn signed_bytes_are_the_tag_the_cluster_and_every_field() {
     let mut offer = offer(ALICE, 5, BOB);
     offer.side = Side::Buy;
     offer.first = Some((Incarnation(0), 7));
@@ -328,7 +328,7 @@ fn what_is_signed_is_the_tag_the_cluster_and_every_field() {
 }
 
 #[test]
-fn a_confirmation_that_arrived_proves_both_sides() {
+fn decoded_confirmation_has_both_valid_signatures() {
     let said = trade_confirm(clock(&[(1, 1, 6), (2, 1, 4)]));
     let Ok(Message::TradeConfirm(TradeConfirm {
         offer,
@@ -356,7 +356,7 @@ fn a_seller_pays_credits_and_a_buyer_gets_them() {
 }
 
 #[test]
-fn nobody_trades_with_himself_or_trades_nothing() {
+fn self_trade_and_zero_amount_are_refused() {
     let offer = offer(ALICE, 5, BOB);
     for side in [Side::Sell, Side::Buy] {
         let check = |with, wh| {
@@ -381,7 +381,7 @@ fn nobody_trades_with_himself_or_trades_nothing() {
 }
 
 #[test]
-fn ids_and_reasons_are_shown_as_people_know_them() {
+fn trade_ids_and_refusal_reasons_display_correctly() {
     assert_eq!(offer(ALICE, 5, BOB).id.to_string(), "1-1-5");
     let reason = TradeRefusal::InsufficientCredits.reason();
     assert_eq!(reason, "Insufficient credits");

@@ -95,8 +95,8 @@ impl Batch {
 }
 
 impl TradeProof {
-    /// Whether the proposer signed the offer, and the answer, if there is one, was signed by the member who may give it.
-    /// `key_of` returns the session key of a member's incarnation.
+    /// Whether the proposer signed the offer, and the right member signed the answer, if there is one. `key_of` returns
+    /// the session key of a member's incarnation.
     pub fn verify(
         &self,
         cluster: ClusterId,
