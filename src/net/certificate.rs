@@ -1,6 +1,7 @@
 //! The TLS certificate of the HTTP API: either the operator's PEM files, which are reloaded when they change, or this
 //! boot's own certificate. Every quote binds the latter's key, so a client can pin it (`tls_spki`) without a CA.
-//! [`ClusterCa`] can certify that key for clients that need one. [`AppPolicy`] identifies clients by their certificates.
+//! [`ClusterCa`] can certify that key for clients that need one. [`AppPolicy`] identifies clients by their
+//! certificates.
 
 mod apps;
 mod clients;
@@ -28,19 +29,19 @@ use tokio_rustls::TlsAcceptor;
 /// another protocol and is refused.
 const ALPN: [&[u8]; 2] = [b"http/1.1", b"h2"];
 const FILE_LEN_MAX: u64 = 64 * 1024;
-/// A renewed certificate is shown within this time, without a restart, which would cost a registration.
+/// A renewed certificate is served within this time. A restart would cost a registration.
 const RELOAD_EVERY: Duration = Duration::from_secs(60);
 
-/// Whose certificate the API shows.
+/// The source of the API's certificate.
 #[derive(Clone, Debug)]
 pub enum Certificate {
-    /// This boot's, which the evidence names.
+    /// This boot's certificate, whose key the evidence binds.
     Own,
-    /// The operator's.
+    /// The operator's PEM files.
     Files(CertificateFiles),
 }
 
-/// A certificate with its chain, the leaf first, and its key; both PEM.
+/// The PEM files of a certificate chain, leaf first, and of its private key.
 #[derive(Clone, Debug)]
 pub struct CertificateFiles {
     chain: PathBuf,
@@ -50,7 +51,7 @@ pub struct CertificateFiles {
 
 #[derive(Clone, Debug)]
 struct Loaded {
-    /// SHA-256 over both texts: the key is kept nowhere but in `tls`.
+    /// SHA-256 of both files, to detect changes without keeping a copy of the key outside `tls`.
     digest: [u8; 32],
     tls: Arc<ServerConfig>,
 }
@@ -77,7 +78,7 @@ pub enum Rejected {
     Client(rustls::Error),
 }
 
-/// The newest certificate, for each connection that begins.
+/// Provides the current certificate to each new connection.
 #[derive(Clone)]
 pub struct Certificates {
     shown: watch::Receiver<Arc<ServerConfig>>,
@@ -197,7 +198,7 @@ fn api_config(own: &TlsIdentity) -> Result<Arc<ServerConfig>, TlsFault> {
 }
 
 impl Certificate {
-    /// Begins to look after files, if there are any, and ends with the last copy of what it returns.
+    /// Returns the certificates to serve. Files are reloaded in the background until the last clone is dropped.
     pub fn show(&self, own: &TlsIdentity) -> Result<Certificates, TlsFault> {
         let files = match self {
             Self::Own => return Ok(Issuer::new(own.clone())?.1),
@@ -210,7 +211,7 @@ impl Certificate {
 }
 
 impl CertificateFiles {
-    /// Both, if they fit together; else what is wrong, in words.
+    /// Loads both files, and checks that the key matches the certificate.
     pub fn open(chain: PathBuf, key: PathBuf) -> Result<Self, String> {
         let loaded = Loaded::read(&chain, &key)?;
         Ok(Self { chain, key, loaded })
@@ -234,7 +235,7 @@ impl CertificateFiles {
                         chain.display()
                     );
                 }
-                // perhaps one of two files is new, and the other one will be
+                // A renewal may have replaced only one of the two files so far.
                 Err(why) if why != last_error => {
                     tracing::warn!(
                         "cannot reload the API certificate, keeping the current one: {why}"
@@ -295,7 +296,7 @@ fn read_pem(path: &Path) -> Result<zeroize::Zeroizing<Vec<u8>>, String> {
 mod tests {
     use super::*;
 
-    /// A certificate for this name, and its key.
+    /// A self-signed certificate for this name and its key, in PEM.
     fn made(name: &str) -> (String, String) {
         let key = rcgen::KeyPair::generate().unwrap();
         let params = rcgen::CertificateParams::new(vec![name.to_owned()]).unwrap();
@@ -303,7 +304,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_renewed_certificate_is_shown_when_its_key_has_come_too() {
+    async fn renewed_certificate_is_served_once_its_key_matches() {
         let dir = tempfile::tempdir().unwrap();
         let (chain, key) = (dir.path().join("cert.pem"), dir.path().join("key.pem"));
         let (first, second) = (made("one.example"), made("two.example"));
@@ -347,7 +348,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_pair_of_files_is_refused_with_its_path() {
+    fn invalid_pem_file_is_refused_with_its_path() {
         let dir = tempfile::tempdir().unwrap();
         let (certificate, key) = made("one.example");
         let file = |name: &str, text: &str| {

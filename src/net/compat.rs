@@ -7,7 +7,7 @@ use std::net::SocketAddr;
 
 #[doc(hidden)]
 impl Links {
-    /// End links of ended incarnations now; also done four times a second.
+    /// Closes the links of ended incarnations now. A background task does this four times a second.
     pub fn prune(&self) {
         self.0.prune();
     }
@@ -15,7 +15,7 @@ impl Links {
 
 #[doc(hidden)]
 impl LinkListener {
-    /// With the real port, when 0 was asked for.
+    /// The bound address, with the assigned port if 0 was requested.
     pub fn address(&self) -> io::Result<SocketAddr> {
         self.0.local_addr()
     }
@@ -23,7 +23,7 @@ impl LinkListener {
 
 #[doc(hidden)]
 impl Udp {
-    /// Our unicast address, with the real port when 0 was asked for.
+    /// The bound unicast address, with the assigned port if 0 was requested.
     pub fn unicast(&self) -> io::Result<SocketAddr> {
         let sockets = self.sockets.as_ref().ok_or(io::ErrorKind::NotConnected)?;
         sockets.unicast.local_addr()

@@ -3,8 +3,8 @@
 //! dstack's gateway passes connections for `<instance id>-<port>s.<domain>` to that guest without terminating TLS.
 //!
 //! Any NFT holder can write an endpoint on chain, so endpoints are checked before they are dialled. An address must be
-//! unicast. It may be private, because clusters run on LANs and only a TLS hello is sent. A name must be that of a guest
-//! at a gateway in this node's configuration.
+//! unicast. It may be private, because clusters run on LANs and only a TLS hello is sent. A name must be that of a
+//! guest at a gateway in this node's configuration.
 
 mod api_url;
 
@@ -22,16 +22,16 @@ const DOMAIN_LEN_MAX: usize = 200;
 const LABEL_LEN_MAX: usize = 63;
 const GATEWAYS_MAX: usize = 16;
 
-/// A place that may be dialled.
+/// An endpoint that may be dialled.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Endpoint {
-    /// Dialled as it is.
+    /// An IP address and port.
     At(SocketAddr),
-    /// Resolved at each dial, and said in the handshake: the gateway goes by it.
+    /// A name that is resolved at each dial and sent as SNI, by which the gateway routes.
     Named {
-        /// Below a gateway's domain.
+        /// A subdomain of a gateway.
         host: String,
-        /// The gateway's.
+        /// The gateway's port.
         port: u16,
     },
 }
@@ -85,7 +85,7 @@ fn is_label(text: &str) -> bool {
         && !text.ends_with('-')
 }
 
-/// An instance, a port, and `s`: without it the gateway would end TLS itself.
+/// Matches `<instance id>-<port>s`. Without the `s`, the gateway would terminate TLS itself.
 fn is_guest(label: &str) -> bool {
     let parts = label.split_once('-');
     let Some((instance, port)) = parts.and_then(|(id, port)| Some((id, port.strip_suffix('s')?)))
@@ -97,7 +97,7 @@ fn is_guest(label: &str) -> bool {
         && port.parse().is_ok_and(|port: u16| port != 0)
 }
 
-/// What stands between a node and the outside: dstack gateways, and a proxy or NAT with an address of its own.
+/// How a node is reached from outside: through dstack gateways, or a proxy or NAT with its own address.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Gateways {
     /// The first one is in front of this node.
@@ -129,7 +129,7 @@ impl Gateways {
         self.advertised.as_ref()
     }
 
-    /// What the contract is told, when this node sits behind one.
+    /// The endpoint to register in the contract, if this node is behind a gateway.
     pub fn own_endpoint(&self, instance: Address, link_port: u16) -> Option<Endpoint> {
         let Gateway { domain, port } = self.listed.first()?;
         let instance = hex::encode(instance.0);
@@ -139,12 +139,12 @@ impl Gateways {
         })
     }
 
-    /// Is there no gateway before this node?
+    /// Whether no gateway is configured.
     pub fn is_empty(&self) -> bool {
         self.listed.is_empty()
     }
 
-    /// What a text of the contract lets us dial; none = nothing.
+    /// Parses an endpoint from the contract. Returns `None` if it must not be dialled.
     pub fn allow(&self, endpoint: &str) -> Option<Endpoint> {
         if let Ok(address) = endpoint.parse::<SocketAddr>() {
             return may_dial(address).then_some(Endpoint::At(address));
@@ -158,7 +158,7 @@ impl Gateways {
     }
 }
 
-/// One host, at a port.
+/// Whether this is a unicast address with a non-zero port.
 pub fn may_dial(address: SocketAddr) -> bool {
     let ip = address.ip();
     let broadcast = matches!(ip, IpAddr::V4(v4) if v4.is_broadcast());
@@ -215,7 +215,7 @@ mod tests {
     }
 
     #[test]
-    fn a_node_behind_a_gateway_publishes_what_the_gateway_routes_and_others_may_dial() {
+    fn node_behind_a_gateway_publishes_a_dialable_name() {
         let gateways: Gateways = "gw.example:8443,b.example".parse().expect("two");
         let own = gateways.own_endpoint(Address([0xab; 20]), 6001);
         let own = own.expect("behind one").to_string();
@@ -228,7 +228,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_gateway_is_refused() {
+    fn invalid_gateway_is_refused() {
         let many = ["a.example"; GATEWAYS_MAX + 1].join(",");
         for refused in [
             "",

@@ -96,7 +96,7 @@ impl Impairment {
         lost.map(|_| RETRANSMISSION_TIMEOUT).sum()
     }
 
-    /// When to look again at data that is not delivered yet.
+    /// When to check again whether queued data is due.
     fn recheck_at(self, sent: Instant) -> Instant {
         let latest = Instant::now() + RECHECK_EVERY;
         match self.is_cut() {
@@ -159,7 +159,7 @@ impl Faults {
         Ok(())
     }
 
-    /// Waits as long as a TCP segment from this peer is under way. During a partition, that is until it heals.
+    /// Waits for the transit time of a TCP segment from this peer, or until a partition heals.
     pub(crate) async fn transit(&self, from: Token) {
         if !self.is_active() {
             return;

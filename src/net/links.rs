@@ -53,34 +53,34 @@ pub const HANDSHAKE_MAX: Duration = Duration::from_secs(2);
 pub const EVIDENCE_WITHIN: Duration = Duration::from_secs(15);
 /// Concurrent evidence transfers.
 const EVIDENCE_AT_ONCE: usize = 16;
-/// The same for one member, which may redial after a loss that only it noticed.
+/// Concurrent evidence transfers to one member, which may redial after a disconnect that only it noticed.
 const EVIDENCE_PER_MEMBER: usize = 2;
 /// Concurrent incoming handshakes.
 pub const HANDSHAKES_MAX: usize = 32;
-/// The same for one IPv4 address or IPv6 /64. An honest handshake takes milliseconds, and an evicted peer redials.
+/// Concurrent handshakes per IPv4 address or IPv6 /64. An honest one takes milliseconds, and an evicted peer redials.
 pub const HANDSHAKES_PER_ADDRESS: usize = 8;
-/// The same for an address that many members share: loopback, or the gateway.
+/// Concurrent handshakes from an address that many members share: loopback, or the gateway.
 pub const HANDSHAKES_PER_SHARED_ADDRESS: usize = 24;
 /// Longest body of a message.
 pub const BODY_LEN_MAX: usize = 4 << 20;
-/// Requests of one link without an answer.
+/// The most unanswered requests on one link.
 pub const IN_FLIGHT_MAX: usize = 256;
-/// A second incoming link of one member is its redial after a loss that only it noticed; a third ends the first.
+/// A member may redial after a disconnect that only it noticed, so it gets two links. A third closes the oldest.
 pub const INCOMING_PER_PEER_MAX: usize = 2;
-/// A link without a message for so long is closed; the next call dials again.
+/// A link that is idle this long is closed. The next call dials again.
 pub const IDLE_MAX: Duration = Duration::from_secs(60);
 const PRUNE_EVERY: Duration = Duration::from_millis(250);
 
 /// This node's identity on every link.
 #[derive(Clone, Copy, Debug)]
 pub struct LinkSettings {
-    /// Which cluster.
+    /// The cluster's id.
     pub cluster: ClusterId,
-    /// Our token.
+    /// This node's token.
     pub me: Token,
-    /// Our registration.
+    /// This node's incarnation.
     pub incarnation: Incarnation,
-    /// Everybody reaches us from one address, a gateway's.
+    /// Whether all incoming connections come from a gateway's address.
     pub behind_gateway: bool,
 }
 
@@ -89,7 +89,7 @@ pub struct LinkSettings {
 pub struct LinkPeer {
     /// Its token.
     pub token: Token,
-    /// In this incarnation.
+    /// Its incarnation.
     pub incarnation: Incarnation,
 }
 
@@ -99,18 +99,18 @@ pub trait PeerResolver: synod_wire::seal::Sessions + Send + Sync + 'static {
     fn endpoint(&self, token: Token) -> Option<Endpoint>;
     /// Hash of the log's first entry, once known.
     fn log_id(&self) -> Option<Hash>;
-    /// Does this member's evidence hold now? Without it there is no link in either direction.
+    /// Whether this member's evidence is currently valid. If not, no link is allowed in either direction.
     fn admitted(&self, peer: LinkPeer) -> bool;
     /// This node's evidence. `peer` is a registered member, admitted or not.
     fn evidence(&self, peer: LinkPeer, wanted: Wanted) -> BoxFuture<'static, Option<Vec<u8>>>;
 }
 
-/// Which evidence of a member is asked for.
+/// The evidence to request from a member.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Wanted {
-    /// The document with this hash, as the contract names it.
+    /// The document with this hash, which the member registered in the contract.
     Registered(Hash),
-    /// A quote that is taken now, over this challenge: fresh without the chain's help.
+    /// A new quote over this challenge, which proves freshness without the chain.
     Fresh([u8; 32]),
 }
 
@@ -118,21 +118,21 @@ pub enum Wanted {
 pub struct Fetched {
     /// The document.
     pub document: Vec<u8>,
-    /// SHA-256 of the SubjectPublicKeyInfo that it showed; it is pinned for this incarnation.
+    /// SHA-256 of the SubjectPublicKeyInfo that the member presented. It is pinned for this incarnation.
     pub spki: Hash,
 }
 
 /// Handles what arrives on links.
 pub trait LinkService: Send + Sync + 'static {
-    /// Answer a request; after 60 s nobody waits any more.
+    /// Handles a request. The future is dropped after 60 s.
     fn answer(&self, from: LinkPeer, request: Vec<u8>) -> BoxFuture<'static, Vec<u8>>;
-    /// A frame where UDP cannot go; must not block.
+    /// Handles a frame that was sent over the link instead of UDP. It must not block.
     fn frame(&self, from: LinkPeer, bytes: Vec<u8>);
-    /// A link ended, and this member's machine says that nobody listens at its port; must not block.
+    /// Called when a member's last link has ended and its host refuses connections. It must not block.
     fn refused(&self, peer: LinkPeer);
 }
 
-/// All links of this node. A clone is the same links.
+/// A handle to all links of this node. Clones share them.
 #[derive(Clone)]
 pub struct Links(pub(crate) Arc<Shared>);
 
@@ -144,7 +144,7 @@ pub(crate) struct Shared {
     peers: Arc<dyn PeerResolver>,
     service: Arc<dyn LinkService>,
     counters: Counters,
-    /// Keys that verified hellos have named.
+    /// The TLS keys from verified hellos.
     pins: Mutex<BTreeMap<Token, (Incarnation, Hash)>>,
     slots: Mutex<BTreeMap<Token, dial::Slot>>,
     connections: Mutex<Vec<Arc<Connection>>>,
@@ -199,7 +199,7 @@ impl Links {
         }
     }
 
-    /// End every link and stop listening. No call succeeds afterwards.
+    /// Closes every link and stops listening. Later calls fail.
     pub fn close_all(&self) {
         self.0.stop.send_replace(true);
         for connection in self.0.connections().drain(..) {

@@ -2,19 +2,20 @@
 //!
 //! A member that is not heard by multicast also gets unicast. A member that is not heard by UDP at all, or whose
 //! heartbeats report that it misses this node's datagrams, also gets frames over the link. So both ends notice a
-//! one-way path. Duplicates are harmless, because receivers drop repeated sequence numbers. The caller supplies the time.
+//! one-way path. Duplicates are harmless, because receivers drop repeated sequence numbers. The caller supplies the
+//! time.
 
 use std::collections::BTreeMap;
 use std::str::FromStr;
 use synod_wire::Token;
 
-/// Which ways there are at all. dstack's gateway forwards TLS and no datagrams.
+/// The transports that frames may use. dstack's gateway forwards TLS but not UDP.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Transport {
-    /// Whatever works, for each member by itself.
+    /// Selects a working path for each member.
     #[default]
     Auto,
-    /// Frames by datagram, and over the link only to a member that asks for it; log and evidence need links all the same.
+    /// Frames use UDP, and also the link if a member asks for it. Raft and evidence still need links.
     Udp,
     /// Frames inside the TLS links; no UDP port is opened.
     Link,
@@ -33,7 +34,7 @@ impl FromStr for Transport {
     }
 }
 
-/// How a frame came, or goes.
+/// The path that a frame takes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum PeerPath {
     /// A datagram to the group.
@@ -48,7 +49,7 @@ impl PeerPath {
     /// All, in the order of their cost.
     pub const ALL: [Self; 3] = [Self::Multicast, Self::Unicast, Self::Link];
 
-    /// For counters.
+    /// The label for metrics.
     pub fn name(self) -> &'static str {
         match self {
             Self::Multicast => "multicast",
@@ -62,11 +63,11 @@ impl PeerPath {
 struct LastReceived {
     multicast: Option<u64>,
     unicast: Option<u64>,
-    /// Its last heartbeat says that our datagrams do not arrive, or are not believed without a word over the link (`beats`).
+    /// Whether its last heartbeat asked for the link, because it misses our datagrams or wants them confirmed.
     misses_us: bool,
 }
 
-/// What arrived from whom, and how.
+/// Tracks the paths on which each member's frames arrive.
 pub struct PathSelector {
     transport: Transport,
     stale_ms: u64,
@@ -74,7 +75,7 @@ pub struct PathSelector {
 }
 
 impl PathSelector {
-    /// A way is open while something came by it within `stale_ms`.
+    /// A path counts as working if a frame arrived on it within `stale_ms`.
     pub fn new(transport: Transport, stale_ms: u64) -> Self {
         Self {
             transport,
@@ -83,7 +84,7 @@ impl PathSelector {
         }
     }
 
-    /// A verified frame of this member came.
+    /// Records a verified frame from this member.
     pub fn heard(&mut self, now: u64, from: Token, path: PeerPath) {
         let peer = self.peers.entry(from).or_default();
         match path {
@@ -93,22 +94,22 @@ impl PathSelector {
         }
     }
 
-    /// Its heartbeat names those whose datagrams it misses.
+    /// Records whether the member's heartbeat lists this node as `unheard`.
     pub fn told(&mut self, from: Token, misses_us: bool) {
         self.peers.entry(from).or_default().misses_us = misses_us;
     }
 
-    /// Only these are members; a new incarnation begins unheard.
+    /// Forgets the members for which `stays` is false, so that a new incarnation starts with no working path.
     pub fn keep(&mut self, stays: impl Fn(Token) -> bool) {
         self.peers.retain(|token, _| stays(*token));
     }
 
-    /// The group is not enough for what goes to all: write to this member's address too.
+    /// Whether a broadcast must also be sent to this member by unicast.
     pub fn needs_unicast(&self, now: u64, to: Token) -> bool {
         !self.open(now, self.peer(to).multicast) || self.peer(to).misses_us
     }
 
-    /// Datagrams are not enough.
+    /// Whether frames for this member must be sent over the link.
     pub fn needs_link(&self, now: u64, to: Token) -> bool {
         match self.transport {
             Transport::Auto => !self.hears(now, to) || self.peer(to).misses_us,
@@ -117,7 +118,7 @@ impl PathSelector {
         }
     }
 
-    /// Does any datagram of this member arrive?
+    /// Whether a datagram from this member has arrived recently.
     pub fn hears(&self, now: u64, from: Token) -> bool {
         let peer = self.peer(from);
         self.open(now, peer.multicast) || self.open(now, peer.unicast)
@@ -139,7 +140,7 @@ mod tests {
     const PEER: Token = Token(2);
 
     #[test]
-    fn who_has_one_way_only_uses_it_whatever_is_heard_unless_it_is_asked() {
+    fn fixed_transport_ignores_arrivals_but_honours_link_requests() {
         for (transport, link) in [(Transport::Udp, false), (Transport::Link, true)] {
             let mut paths = PathSelector::new(transport, 300);
             assert_eq!(paths.needs_link(0, PEER), link);
@@ -156,7 +157,7 @@ mod tests {
     }
 
     #[test]
-    fn each_way_is_used_while_the_cheaper_one_is_silent() {
+    fn falls_back_while_the_cheaper_path_is_silent() {
         let mut paths = PathSelector::new(Transport::Auto, 300);
         assert_eq!(needs(&paths, 0), (true, true), "nobody was heard yet");
         paths.heard(1_000, PEER, PeerPath::Multicast);
@@ -173,7 +174,7 @@ mod tests {
     }
 
     #[test]
-    fn whoever_says_that_we_are_not_heard_gets_the_link_until_it_says_otherwise() {
+    fn link_is_used_while_the_peer_reports_missing_datagrams() {
         let mut paths = PathSelector::new(Transport::Auto, 300);
         paths.heard(0, PEER, PeerPath::Multicast);
         paths.told(PEER, true);

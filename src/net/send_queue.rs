@@ -9,17 +9,17 @@ use tokio::sync::mpsc;
 
 /// Frames that wait for one member's link.
 const QUEUE_LEN_MAX: usize = 128;
-/// Dialling included.
+/// The deadline for sending a frame, including dialling.
 const SEND_WITHIN: Duration = Duration::from_secs(2);
 
-/// The queues, made when they are first needed.
+/// One queue for each member, created on first use.
 pub struct SendQueues {
     links: Links,
     queues: BTreeMap<Token, mpsc::Sender<Vec<u8>>>,
 }
 
 impl SendQueues {
-    /// Nothing is queued.
+    /// Starts without any queue.
     pub fn new(links: Links) -> Self {
         Self {
             links,
@@ -27,7 +27,7 @@ impl SendQueues {
         }
     }
 
-    /// Queue a frame; false = the queue is full and the frame is dropped.
+    /// Queues a frame. Returns false if the queue is full and the frame was dropped.
     pub fn send(&mut self, to: Token, frame: Vec<u8>) -> bool {
         let links = &self.links;
         let queue = self.queues.entry(to).or_insert_with(|| {
@@ -38,7 +38,7 @@ impl SendQueues {
         queue.try_send(frame).is_ok()
     }
 
-    /// Members only; the others' tasks end with their queues.
+    /// Drops the queues of members for which `stays` is false, which ends their tasks.
     pub fn keep(&mut self, stays: impl Fn(Token) -> bool) {
         self.queues.retain(|token, _| stays(*token));
     }

@@ -16,7 +16,7 @@ use std::sync::Arc;
 use synod_tls::KeyVerifier;
 use synod_wire::Hash;
 
-/// Both sides must speak this, so that a link never talks to some other TLS service.
+/// Both sides must negotiate this, so that a link never connects to an unrelated TLS service.
 pub const ALPN: &[u8] = b"synod/1";
 
 /// This boot's certificate and key. No `Debug`: it holds the key.
@@ -28,12 +28,12 @@ pub struct TlsIdentity {
     provider: Arc<CryptoProvider>,
 }
 
-/// The certificate could not be made; a fault of this machine (no random numbers), not of a peer.
+/// Generating the certificate failed for a local reason, such as a lack of randomness.
 #[derive(Debug, thiserror::Error)]
 #[error("cannot generate this node's TLS certificate: {0}")]
 pub struct TlsFault(pub(crate) String);
 
-/// Another key than the one that this member's verified hello named.
+/// The peer's key differs from the one in its verified hello.
 #[derive(Debug, thiserror::Error)]
 #[error(
     "certificate key differs from the one in this member's earlier handshake: expected {expected}, found {found}"
@@ -41,12 +41,12 @@ pub struct TlsFault(pub(crate) String);
 pub struct PinDiffers {
     /// SHA-256 of the SubjectPublicKeyInfo seen before, in the same incarnation.
     pub expected: Hash,
-    /// The one shown now.
+    /// The hash of the key presented now.
     pub found: Hash,
 }
 
 impl TlsIdentity {
-    /// A fresh key, a fresh certificate.
+    /// Generates a key and a self-signed certificate.
     pub fn generate() -> Result<Self, TlsFault> {
         let fault = |why: &dyn std::fmt::Display| TlsFault(why.to_string());
         let pair =
@@ -89,7 +89,7 @@ impl TlsIdentity {
         }
     }
 
-    /// SHA-256 of our SubjectPublicKeyInfo (DER); goes into every hello.
+    /// SHA-256 of this node's SubjectPublicKeyInfo (DER), which every hello carries.
     pub fn spki_hash(&self) -> Hash {
         self.spki
     }
@@ -121,8 +121,8 @@ impl TlsIdentity {
         Ok(config)
     }
 
-    /// The dialling side; with a pin, another key is refused inside the handshake. `server_name` says whether the name is
-    /// sent, readable for everybody on the way.
+    /// The dialling side of a link. With a pin, any other key fails the handshake. `server_name` enables SNI, which is
+    /// sent in plaintext.
     pub fn dialling(
         &self,
         pin: Option<Hash>,
@@ -176,7 +176,7 @@ pub fn spki_hash(certificate: &CertificateDer<'_>) -> Result<Hash, Error> {
 
 #[cfg(test)]
 impl TlsIdentity {
-    /// Shows `other`'s certificate but holds its own key: what a thief of a certificate can do.
+    /// Presents `other`'s certificate without its private key, as an attacker who copied the certificate could.
     pub(crate) fn impostor_of(other: &Self) -> Self {
         let pair = rcgen::KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).expect("a key");
         Self::from_parts(other.key.cert[0].clone(), &pair).expect("parts")

@@ -22,11 +22,11 @@ use synod_wire::seal::FRAME_LEN_MAX;
 use tokio::sync::mpsc;
 use tokio::sync::mpsc::error::TrySendError;
 
-/// Datagrams that wait for the driver, at most.
+/// The most datagrams that wait for the driver.
 pub const QUEUE_LEN_MAX: usize = 1_024;
-/// A failing socket is asked again this much later.
+/// Pause after a receive error.
 const RETRY: Duration = Duration::from_millis(20);
-/// What the kernel keeps for us, in bytes each way; it may allow less (`net.core.rmem_max`, `wmem_max`).
+/// The requested size of each socket buffer, in bytes. The kernel may grant less (`net.core.rmem_max`, `wmem_max`).
 const BUFFER_LEN: usize = 1 << 20;
 /// Datagrams that are read before refusals are reported.
 const BATCH_LEN_MAX: usize = 1_024;
@@ -43,9 +43,9 @@ const POLL_TIMEOUT: Timespec = Timespec {
 pub struct UdpSettings {
     /// Group and port shared by all nodes.
     pub group: SocketAddrV4,
-    /// Interface that carries the group; named, so no route is needed.
+    /// The multicast interface. It is set explicitly, so no route is needed.
     pub interface: Ipv4Addr,
-    /// This node's own address; nobody else may have it.
+    /// This node's unicast address, which is bound exclusively.
     pub unicast: SocketAddrV4,
 }
 
@@ -62,9 +62,9 @@ pub struct UdpError {
 /// Which socket a datagram came through.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Via {
-    /// The group.
+    /// The multicast socket.
     Multicast,
-    /// Our own port.
+    /// The unicast socket.
     Unicast,
 }
 
@@ -77,25 +77,25 @@ impl From<Via> for PeerPath {
     }
 }
 
-/// One that passed the first look.
+/// A datagram that passed the packet filter.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Datagram {
-    /// What came, or what the first look made of it.
+    /// The bytes that the filter returned.
     pub bytes: Vec<u8>,
     /// The source address, which anybody can forge.
     pub from: SocketAddr,
-    /// Through which socket.
+    /// The socket that received it.
     pub via: Via,
 }
 
-/// What a first look makes of a datagram.
+/// The packet filter's verdict on a datagram.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Look {
-    /// The reader gets this of it.
+    /// Deliver these bytes.
     HandOn(Vec<u8>),
-    /// Nobody hears of it; counted under this reason.
+    /// Drop it, and count it under this reason.
     Refuse(&'static str),
-    /// Our own copy: neither heard nor counted.
+    /// Drop it without counting, because it is this node's own.
     Forget,
 }
 
@@ -104,10 +104,10 @@ pub type Tally = BTreeMap<&'static str, u64>;
 
 /// A packet filter. Both socket threads call it concurrently, so it must be cheap and must not block.
 pub trait FirstLook: Send + Sync {
-    /// Bytes from anybody; one more than the longest frame means "longer, cut".
+    /// Filters untrusted bytes. An oversized datagram is truncated to one byte more than the longest frame.
     fn look(&self, datagram: &[u8], from: SocketAddr, via: Via) -> Look;
 
-    /// So many were refused since the last call.
+    /// Reports the refusals since the last call.
     fn count(&self, refused: &Tally);
 
     /// Gets what [`Self::look`] has passed. Returns it for the reader's queue, or `None` after delivering it otherwise.
@@ -141,9 +141,9 @@ pub struct UdpStats {
     pub dropped: u64,
     /// Datagrams sent.
     pub sent: u64,
-    /// Errors of receiving.
+    /// Failed receives.
     pub receive_errors: u64,
-    /// Errors of sending.
+    /// Failed sends.
     pub send_errors: u64,
 }
 
@@ -156,7 +156,8 @@ struct Counters {
     send_errors: AtomicU64,
 }
 
-/// Both sockets, or none where only links are used. Their threads, and with them the ports, are gone a moment after the reader and this are.
+/// The multicast and unicast sockets, or neither if only links are used. The threads end and the ports are released
+/// shortly after both this value and the receiver are dropped.
 pub struct Udp {
     pub(crate) sockets: Option<Sockets>,
     counters: Arc<Counters>,
@@ -164,7 +165,7 @@ pub struct Udp {
 }
 
 impl Udp {
-    /// Both sockets, or a sentence about the one that could not be had.
+    /// Binds both sockets.
     pub fn bind(settings: UdpSettings) -> Result<Self, UdpError> {
         let unicast = unicast_socket(&settings).map_err(|why| UdpError {
             act: "bind",
@@ -186,7 +187,7 @@ impl Udp {
         })))
     }
 
-    /// No port is opened, nothing is sent and nothing ever comes.
+    /// A transport that opens no port, and sends and receives nothing.
     pub fn unused() -> Self {
         Self::over(None)
     }
@@ -199,12 +200,12 @@ impl Udp {
         }
     }
 
-    /// Everything that comes. Once per `Udp`: two readers would each see half.
+    /// Receives every datagram. Call it once per `Udp`, because two readers would each see only some.
     pub fn receive(&self) -> mpsc::Receiver<Datagram> {
         self.receive_what(Arc::new(AcceptAll))
     }
 
-    /// Only what passes a first look.
+    /// Receives only the datagrams that pass `filter`.
     pub fn receive_what(&self, filter: Arc<dyn FirstLook>) -> mpsc::Receiver<Datagram> {
         assert!(
             !self.receiving.swap(true, Ordering::SeqCst),
@@ -232,8 +233,8 @@ impl Udp {
         driver
     }
 
-    /// Our own copies of what goes to the group stay in the kernel from now on, so that nobody wakes for them. Where it cannot do that they come, and a
-    /// [`FirstLook`] forgets them.
+    /// Makes the kernel drop this node's own multicast datagrams, so that they wake no thread. Where that is not
+    /// supported, a [`FirstLook`] has to drop them.
     pub fn ignore_own(&self) {
         #[cfg(target_os = "linux")]
         {
@@ -247,15 +248,15 @@ impl Udp {
         }
     }
 
-    /// To the group; our own copy comes back too, see [`Self::ignore_own`].
+    /// Sends to the multicast group. This node receives a copy too; see [`Self::ignore_own`].
     pub async fn send_all(&self, frame: &[u8]) {
         if let Some(sockets) = &self.sockets {
             self.send_to(sockets.group_address, frame).await;
         }
     }
 
-    /// To one address. A buffer that stays full costs this datagram, not our time: what is for a machine that is switched off lies there for seconds, until
-    /// the kernel has given it up, and a node that waited for that would be silent for everybody.
+    /// Sends to one address, and drops the datagram if the send buffer stays full. Datagrams for a host that is down
+    /// occupy the buffer for seconds, and waiting for them would silence this node for all peers.
     pub async fn send_to(&self, to: SocketAddr, frame: &[u8]) {
         let Some(sockets) = &self.sockets else {
             return;
@@ -291,16 +292,16 @@ fn count(n: &AtomicU64) {
     n.fetch_add(1, Ordering::Relaxed);
 }
 
-/// A filter (BPF) for a UDP socket: everything passes but what this address has sent.
+/// A BPF socket filter that drops only the datagrams from this address.
 #[cfg(target_os = "linux")]
 fn drop_from(own: SocketAddrV4) -> [SockFilter; 6] {
     const LOAD_WORD: u16 = 0x20;
     const LOAD_HALF: u16 = 0x28;
     const IS_EQUAL: u16 = 0x15;
     const PASS: u16 = 0x06;
-    /// In the IP header, which stands so far before what a filter sees.
+    /// The source address in the IP header, relative to `SKF_NET_OFF`.
     const SOURCE_ADDRESS: u32 = 0xfff0_0000 + 12;
-    /// What a filter sees begins with the UDP header.
+    /// The filter's input starts at the UDP header.
     const SOURCE_PORT: u32 = 0;
     let (address, port) = (u32::from(*own.ip()), u32::from(own.port()));
     [
@@ -384,18 +385,17 @@ impl Receiver {
         let via = self.via;
         match self.queue.try_reserve() {
             Ok(place) => {
-                // before anybody can have read it
+                // Count first, so that a reader never sees an uncounted datagram.
                 count(&self.counters.received);
                 place.send(Datagram { bytes, from, via });
             }
             Err(TrySendError::Full(())) => count(&self.counters.dropped),
-            // the thread ends next
             Err(TrySendError::Closed(())) => {}
         }
     }
 }
 
-/// Exclusive: no SO_REUSEADDR, so a second copy of this node is noticed here.
+/// Binds without `SO_REUSEADDR`, so that a second copy of this node fails here.
 fn unicast_socket(settings: &UdpSettings) -> io::Result<UdpSocket> {
     let socket = Socket::new(Domain::IPV4, Type::DGRAM, Some(Protocol::UDP))?;
     socket.set_multicast_if_v4(&settings.interface)?;
@@ -405,7 +405,7 @@ fn unicast_socket(settings: &UdpSettings) -> io::Result<UdpSocket> {
     ready(socket)
 }
 
-/// Shared port, bound to the group's own address: unicast sent to this port is not ours to read.
+/// Binds the shared port on the group's address, so that unicast to that port is not received.
 fn group_socket(settings: &UdpSettings) -> io::Result<UdpSocket> {
     let socket = Socket::new(Domain::IPV4, Type::DGRAM, Some(Protocol::UDP))?;
     socket.set_reuse_address(true)?;
@@ -416,7 +416,7 @@ fn group_socket(settings: &UdpSettings) -> io::Result<UdpSocket> {
 }
 
 fn ready(socket: Socket) -> io::Result<UdpSocket> {
-    // Linux gives as much as it may; where that is an error, the default has to do
+    // Linux caps the size silently. Where a system returns an error instead, its default is used.
     socket.set_recv_buffer_size(BUFFER_LEN).ok();
     socket.set_send_buffer_size(BUFFER_LEN).ok();
     socket.set_nonblocking(true)?;

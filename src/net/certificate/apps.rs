@@ -25,7 +25,7 @@ pub struct AppPolicy {
     pub kms_roots: BTreeSet<Hash>,
     /// `None` allows every app of these KMSs.
     pub allowed: Option<BTreeSet<Address>>,
-    /// Requests a second of one app.
+    /// The limit for each app, in requests per second.
     pub rate: u32,
 }
 
@@ -113,8 +113,8 @@ impl AppPolicy {
     }
 }
 
-/// Whether a certificate has one of dstack's extensions. This searches the bytes, so that it also holds for a certificate
-/// that one parser accepts and another does not.
+/// Whether a certificate has one of dstack's extensions. This searches the bytes, so that it also holds for a
+/// certificate that one parser accepts and another does not.
 pub fn is_from_dstack(certificate: &CertificateDer<'_>) -> bool {
     let len = DSTACK.as_bytes().len();
     certificate.windows(len).any(|it| it == DSTACK.as_bytes())

@@ -5,7 +5,7 @@ use reqwest::Url;
 use std::net::{IpAddr, SocketAddr};
 use std::str::FromStr;
 
-/// Heartbeats carry the address behind a one-byte length.
+/// Heartbeats encode the address with a one-byte length.
 const URL_LEN_MAX: usize = 255;
 
 /// The origin of an API: `http` or `https`, one host, and a port.

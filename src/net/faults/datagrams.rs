@@ -62,7 +62,7 @@ impl DelayedDatagrams {
         Err(io::ErrorKind::WouldBlock.into())
     }
 
-    /// A partition also loses the datagrams that are under way.
+    /// A partition also drops the datagrams that are in flight.
     fn pop_due(&mut self) -> Option<(Vec<u8>, SocketAddr)> {
         let mut due = None;
         self.queues.retain(|from, queue| {

@@ -39,7 +39,7 @@ impl Links {
             } else {
                 TcpSocket::new_v6()?
             };
-            // for a quick restart; a port that somebody listens on stays refused
+            // Allows a quick restart. Binding still fails if another process listens on the port.
             socket.set_reuseaddr(true)?;
             socket.bind(address)?;
             socket.listen(BACKLOG)
@@ -199,7 +199,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_address_has_eight_handshakes_in_whichever_form_it_comes_and_a_shared_one_more() {
+    fn handshake_limit_is_per_canonical_address_and_higher_for_shared_ones() {
         let one = HANDSHAKES_PER_ADDRESS;
         let here = HANDSHAKES_PER_SHARED_ADDRESS;
         assert_eq!((one, here), (8, 24), "as SECURITY.md says");

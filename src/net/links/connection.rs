@@ -357,7 +357,7 @@ impl ReadError {
     }
 }
 
-/// Returns the body.
+/// Appends the header to `bytes`, and returns the body.
 fn encode_header(message: Message, bytes: &mut Vec<u8>) -> Vec<u8> {
     let len = u32::try_from(message.body.len()).expect("send has checked the length");
     bytes.reserve(RECORD_LEN.min(HEADER_LEN + message.body.len()));

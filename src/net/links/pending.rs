@@ -88,7 +88,7 @@ mod tests {
         IpAddr::from([192, 0, 2, last])
     }
 
-    /// Which of these places somebody newer has.
+    /// The indexes of the evicted handshakes.
     fn taken(pending: &[PendingHandshake]) -> Vec<usize> {
         let all = pending.iter().enumerate();
         let taken = all.filter(|(_, one)| one.eviction.has_changed().is_err());
@@ -96,7 +96,7 @@ mod tests {
     }
 
     #[test]
-    fn the_newest_takes_the_place_of_its_addresses_oldest_and_of_nobody_elses() {
+    fn new_handshake_evicts_the_oldest_of_its_own_address_first() {
         let pending = PendingHandshakes::new(5);
         let mut one: Vec<_> = [at(1), at(2), at(1), at(1)]
             .map(|from| pending.begin(from, 2))

@@ -49,7 +49,7 @@ pub(super) enum Refusal {
     SlowDocument,
     #[error("connection lost during the handshake: {0}")]
     Lost(String),
-    /// The stream ended inside of the document, or instead of it.
+    /// The stream ended before the document was complete.
     #[error(
         "the handshake succeeded, but the evidence document is incomplete: {0}. The peer may be busy; try again"
     )]

@@ -7,11 +7,11 @@ use std::sync::atomic::{AtomicU64, Ordering};
 /// Counts since the start.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct LinkStats {
-    /// Open now, both directions.
+    /// Links that are open now, in both directions.
     pub open: u64,
     /// Handshakes with both hellos verified, as acceptor.
     pub accepted: u64,
-    /// The same, as dialler.
+    /// Handshakes with both hellos verified, as dialler.
     pub dialled: u64,
     /// Handshakes and messages refused, by reason; only reasons that have occurred.
     pub refused: BTreeMap<&'static str, u64>,

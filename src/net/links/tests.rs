@@ -26,9 +26,9 @@ use tokio_rustls::{TlsAcceptor, TlsConnector};
 const CLUSTER: ClusterId = ClusterId(Hash([7; 32]));
 const A: Token = Token(1);
 const B: Token = Token(2);
-/// Names the one document of these tests; what a hash is of is the admission's business.
+/// The hash of the tests' only document. The links do not check it; admission does.
 const DOCUMENT: Hash = Hash([5; 32]);
-/// A challenge whose quote takes longer than anybody waits.
+/// A challenge whose quote never arrives.
 const SLOW: [u8; 32] = [0xff; 32];
 const SOON: Duration = Duration::from_secs(10);
 
@@ -80,7 +80,7 @@ impl PeerResolver for PeerDirectory {
     }
 }
 
-/// Answers with the request reversed; `never` is never answered, `slow…` later than others.
+/// Answers with the request reversed. It never answers `never`, and delays requests that start with `slow`.
 #[derive(Default)]
 struct Echo {
     asked: AtomicU64,
@@ -186,7 +186,7 @@ fn refused(node: &Node, reason: &str) -> u64 {
     node.links.stats().refused.get(reason).copied().unwrap_or(0)
 }
 
-/// TLS as any stranger can have it.
+/// Opens a TLS connection without sending a hello.
 async fn stranger(tls: &TlsIdentity, to: SocketAddr) -> TlsStream<TcpStream> {
     let connector = TlsConnector::from(tls.dialling(None, false).unwrap());
     let name = ServerName::try_from("anything.example").unwrap();
@@ -196,7 +196,7 @@ async fn stranger(tls: &TlsIdentity, to: SocketAddr) -> TlsStream<TcpStream> {
         .unwrap()
 }
 
-/// The hello that node A would say to B on this session.
+/// The hello that node A would send to B on this session.
 fn hello(tls: &TlsIdentity, stream: &TlsStream<TcpStream>) -> Hello {
     let exporter = stream
         .get_ref()
@@ -214,12 +214,12 @@ fn hello(tls: &TlsIdentity, stream: &TlsStream<TcpStream>) -> Hello {
     }
 }
 
-/// A hello, and that a link is wanted.
+/// A signed hello, followed by the request for a link.
 fn for_a_link(said: &Hello, signer: Token) -> Vec<u8> {
     [&said.seal(&session(signer))[..], &[1]].concat()
 }
 
-/// What the other side says to a hello: its own (1) or a reason.
+/// Reads the response to a hello: the peer's own hello, or the reason for its refusal.
 async fn reply(stream: &mut TlsStream<TcpStream>) -> Result<(), &'static str> {
     match tokio::time::timeout(SOON, stream.read_u8())
         .await
@@ -243,7 +243,7 @@ async fn a_certificate_shown_without_its_key_fails_in_the_handshake() {
     let thief = TlsIdentity::impostor_of(&honest);
     assert_eq!(thief.spki_hash(), honest.spki_hash());
     let b = member(&peers, B);
-    // as client: TLS 1.3 lets the client finish first, then the server's alert arrives
+    // The impostor as client. In TLS 1.3 the client finishes first, and the server's alert arrives afterwards.
     let connector = TlsConnector::from(thief.dialling(None, false).unwrap());
     let name = ServerName::try_from("anything.example").unwrap();
     let dialled = connector
@@ -253,7 +253,7 @@ async fn a_certificate_shown_without_its_key_fails_in_the_handshake() {
         assert!(stream.read_u8().await.is_err());
     }
     eventually("the acceptor counts it", || refused(&b, "tls") == 1).await;
-    // as server
+    // The impostor as server.
     peers.register(A, 1);
     let a = start(&peers, A, 1, thief, any_port());
     let called = b.links.call(A, b"x".to_vec(), SOON).await;
@@ -293,7 +293,7 @@ async fn another_certificate_in_the_same_incarnation_is_refused_inside_tls_and_a
 }
 
 #[tokio::test]
-async fn each_false_field_of_a_hello_is_refused_by_its_own_name() {
+async fn each_wrong_hello_field_is_refused_with_its_own_reason() {
     let (peers, _a, b) = pair();
     *lock(&peers.log_id) = Some(Hash([4; 32]));
     let tls = TlsIdentity::generate().unwrap();
@@ -316,7 +316,7 @@ async fn each_false_field_of_a_hello_is_refused_by_its_own_name() {
         assert_eq!(reply(&mut stream).await, Err(reason));
         eventually(reason, || refused(&b, reason) == 1).await;
     }
-    // the same hello without a lie passes, so each lie alone was the reason
+    // The unaltered hello passes, so each change alone caused its refusal.
     let mut stream = stranger(&tls, b.address).await;
     let said = hello(&tls, &stream);
     stream.write_all(&for_a_link(&said, A)).await.unwrap();
@@ -324,7 +324,7 @@ async fn each_false_field_of_a_hello_is_refused_by_its_own_name() {
 }
 
 #[tokio::test]
-async fn a_key_that_is_not_registered_signs_in_vain() {
+async fn hello_signed_by_an_unregistered_key_is_refused() {
     let (_book, _a, b) = pair();
     let tls = TlsIdentity::generate().unwrap();
     let mut stream = stranger(&tls, b.address).await;
@@ -337,7 +337,7 @@ async fn a_key_that_is_not_registered_signs_in_vain() {
 }
 
 #[tokio::test]
-async fn a_hello_of_one_tls_session_is_worth_nothing_on_another() {
+async fn hello_replayed_on_another_tls_session_is_refused() {
     let (_book, _a, b) = pair();
     let tls = TlsIdentity::generate().unwrap();
     let first = stranger(&tls, b.address).await;
@@ -348,9 +348,9 @@ async fn a_hello_of_one_tls_session_is_worth_nothing_on_another() {
 }
 
 #[tokio::test]
-async fn a_relay_between_two_members_gets_neither_side() {
+async fn relay_between_two_members_is_refused() {
     let (peers, a, b) = pair();
-    // A believes that B lives at the relay
+    // Give A the relay's address as B's endpoint.
     let relay = TcpListener::bind(any_port()).await.unwrap();
     lock(&peers.endpoints).insert(B, relay.local_addr().unwrap().into());
     let tls = TlsIdentity::generate().unwrap();
@@ -375,7 +375,7 @@ async fn a_relay_between_two_members_gets_neither_side() {
 async fn a_request_before_the_hello_is_not_read() {
     let (_book, _a, b) = pair();
     let tls = TlsIdentity::generate().unwrap();
-    // a short message, one as long as a hello, one that begins like a hello
+    // A short message, one as long as a hello, and one that starts like a hello.
     let short = [header(1, 1), vec![65]].concat();
     for request in [
         short,
@@ -395,7 +395,7 @@ async fn a_request_before_the_hello_is_not_read() {
     assert_eq!(b.links.stats().accepted, 0);
 }
 
-/// Past a true hello, as A.
+/// Completes a valid handshake as A.
 async fn inside(b: &Node) -> TlsStream<TcpStream> {
     let tls = TlsIdentity::generate().unwrap();
     let mut stream = stranger(&tls, b.address).await;
@@ -439,7 +439,7 @@ async fn a_member_that_breaks_the_framing_loses_the_link() {
 }
 
 #[tokio::test]
-async fn who_says_no_hello_is_closed_in_time_and_does_not_keep_others_out() {
+async fn stalled_handshakes_time_out_without_blocking_others() {
     let (_book, a, b) = pair();
     let began = Instant::now();
     let tls = TlsIdentity::generate().unwrap();

@@ -6,7 +6,7 @@ use tokio::time::timeout;
 
 const SOON: Duration = Duration::from_secs(5);
 
-/// A group port of its own per test, so that tests do not hear each other.
+/// Each test has its own multicast port, so that tests do not receive each other's datagrams.
 fn settings(group_port: u16) -> UdpSettings {
     UdpSettings {
         group: SocketAddrV4::new(Ipv4Addr::new(224, 1, 1, 1), group_port),
@@ -21,7 +21,7 @@ fn free_port() -> u16 {
 }
 
 #[tokio::test]
-async fn the_group_hears_everybody_and_answers_find_the_senders_own_port() {
+async fn multicast_reaches_all_and_replies_reach_the_unicast_port() {
     let shared = settings(free_port());
     let (a, b) = (Udp::bind(shared).unwrap(), Udp::bind(shared).unwrap());
     let (mut at_a, mut at_b) = (a.receive(), b.receive());
@@ -54,7 +54,7 @@ async fn the_group_hears_everybody_and_answers_find_the_senders_own_port() {
 
 #[cfg(target_os = "linux")]
 #[tokio::test]
-async fn whoever_ignores_his_own_datagrams_hears_everybody_else() {
+async fn ignore_own_drops_only_own_datagrams() {
     let shared = settings(free_port());
     let (a, b) = (Udp::bind(shared).unwrap(), Udp::bind(shared).unwrap());
     a.ignore_own();
@@ -69,7 +69,7 @@ async fn whoever_ignores_his_own_datagrams_hears_everybody_else() {
 }
 
 #[tokio::test]
-async fn a_second_copy_of_a_node_is_told_that_its_port_is_taken() {
+async fn second_bind_reports_that_the_port_is_taken() {
     let mut shared = settings(free_port());
     let first = Udp::bind(shared).unwrap();
     let SocketAddr::V4(taken) = first.unicast().unwrap() else {
@@ -84,7 +84,7 @@ async fn a_second_copy_of_a_node_is_told_that_its_port_is_taken() {
 }
 
 #[tokio::test]
-async fn a_datagram_longer_than_any_frame_arrives_cut_but_longer_than_any_frame() {
+async fn oversized_datagram_is_truncated_to_one_byte_over_the_limit() {
     let a = Udp::bind(settings(free_port())).unwrap();
     let mut at_a = a.receive();
     a.send_to(a.unicast().unwrap(), &[7; 9_000]).await;
@@ -112,7 +112,7 @@ async fn a_full_queue_drops_and_counts_and_the_loop_goes_on() {
     }
     assert_eq!(a.stats().received, QUEUE_LEN_MAX as u64);
     while at_a.try_recv().is_ok() {}
-    // what the kernel still holds comes first, and may leave no room
+    // Datagrams still in the kernel's buffer arrive first, and may fill the queue again.
     let mut heard = Vec::new();
     while heard != b"after" {
         a.send_to(me, b"after").await;
@@ -121,21 +121,21 @@ async fn a_full_queue_drops_and_counts_and_the_loop_goes_on() {
 }
 
 #[tokio::test]
-async fn a_send_that_fails_is_counted_and_hurts_nobody() {
+async fn failed_send_is_counted() {
     let a = Udp::bind(settings(free_port())).unwrap();
     a.send_to(a.unicast().unwrap(), &vec![0; 70_000]).await;
     assert_eq!(a.stats().send_errors, 1);
     assert_eq!(a.stats().sent, 0);
 }
 
-/// In the prototype an error ended the loop that receives: the node was deaf, and beat on.
+/// If an error ended the receive loop, the node would send heartbeats but receive nothing.
 #[tokio::test]
-async fn an_error_of_receiving_is_counted_and_the_next_datagram_is_heard() {
+async fn receive_error_is_counted_and_receiving_continues() {
     let shared = settings(free_port());
     let (a, b) = (Udp::bind(shared).unwrap(), Udp::bind(shared).unwrap());
     let mut at_a = a.receive();
     let socket = &a.sockets.as_ref().unwrap().unicast;
-    // a connected socket is told that nobody listens there
+    // A connected UDP socket gets an error when the destination port is closed.
     socket.connect(("127.0.0.1", 1)).unwrap();
     socket.send(b"anybody?").unwrap();
     let until = tokio::time::Instant::now() + SOON;
@@ -149,7 +149,7 @@ async fn an_error_of_receiving_is_counted_and_the_next_datagram_is_heard() {
     assert_eq!(heard.bytes, b"still there?");
 }
 
-/// Opens what is good, and tells what it was told to count.
+/// A filter that passes only `good`, and forwards its refusal counts to the test.
 struct Picky(mpsc::UnboundedSender<Tally>);
 
 impl FirstLook for Picky {
@@ -162,13 +162,13 @@ impl FirstLook for Picky {
     }
 
     fn count(&self, refused: &Tally) {
-        // the test may have ended
+        // The test may have ended.
         self.0.send(refused.clone()).ok();
     }
 }
 
 #[tokio::test]
-async fn what_a_first_look_refuses_is_counted_and_wakes_nobody() {
+async fn filtered_datagrams_are_counted_and_not_delivered() {
     let a = Udp::bind(settings(free_port())).unwrap();
     let (tallies, mut told) = mpsc::unbounded_channel();
     let mut at_a = a.receive_what(Arc::new(Picky(tallies)));

@@ -3,17 +3,16 @@
 use super::*;
 
 #[tokio::test]
-async fn without_admitted_evidence_there_is_no_link_in_either_direction_and_both_hear_why() {
+async fn links_in_both_directions_require_admitted_evidence() {
     let (peers, a, b) = pair();
     a.links.call(B, b"abc".to_vec(), SOON).await.unwrap();
     lock(&peers.unattested).insert(A);
-    // the link that was open ends
     eventually("B closes A's link", || b.links.stats().open == 0).await;
     eventually("A hears of it", || a.links.stats().open == 0).await;
     let why = b.links.call(A, b"x".to_vec(), SOON).await.unwrap_err();
     assert!(matches!(why, LinkError::NotAdmitted { token: A }), "{why}");
     let before = lock(&b.echo.frames).len() as u64 + b.echo.asked.load(Ordering::SeqCst);
-    // A, which admits B, dials all the same and is told
+    // A still admits B, so it dials and learns why it is refused.
     let why = a.links.call(B, b"y".to_vec(), SOON).await.unwrap_err();
     assert!(why.to_string().contains("unattested"), "{why}");
     assert!(refused(&b, "unattested") > 0);
@@ -32,7 +31,7 @@ async fn without_admitted_evidence_there_is_no_link_in_either_direction_and_both
 }
 
 #[tokio::test]
-async fn evidence_is_fetched_before_anybody_is_admitted_and_no_link_comes_of_it() {
+async fn evidence_is_fetched_without_admission_and_opens_no_link() {
     let (peers, a, b) = pair();
     lock(&peers.unattested).extend([A, B]);
     let none = a

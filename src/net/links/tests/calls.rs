@@ -3,7 +3,7 @@
 use super::*;
 
 #[tokio::test]
-async fn two_members_ask_and_answer_in_both_directions() {
+async fn calls_work_in_both_directions() {
     let (_book, a, b) = pair();
     assert_eq!(
         a.links.call(B, b"abc".to_vec(), SOON).await.unwrap(),
@@ -64,7 +64,7 @@ async fn requests_start_in_the_order_in_which_they_were_sent() {
 }
 
 #[tokio::test]
-async fn the_longest_body_passes_and_one_more_byte_is_refused_here() {
+async fn oversized_body_is_refused_locally_and_keeps_the_link() {
     let (_book, a, _b) = pair();
     let answer = a.links.call(B, vec![5; BODY_LEN_MAX], SOON).await.unwrap();
     assert_eq!(answer.len(), BODY_LEN_MAX);
@@ -78,7 +78,7 @@ async fn the_longest_body_passes_and_one_more_byte_is_refused_here() {
 }
 
 #[tokio::test]
-async fn a_call_past_its_deadline_says_so_and_leaves_the_link_to_others() {
+async fn timed_out_call_keeps_the_link_open() {
     let (_book, a, _b) = pair();
     a.links.call(B, b"x".to_vec(), SOON).await.unwrap();
     let late = a
@@ -126,7 +126,7 @@ async fn requests_in_flight_are_bounded_on_both_sides() {
 }
 
 #[tokio::test]
-async fn strangers_to_the_book_are_not_dialled_and_a_taken_port_is_named() {
+async fn unknown_peer_busy_port_and_closed_links_return_errors() {
     let (peers, a, _b) = pair();
     assert!(matches!(
         a.links.call(Token(9), vec![], SOON).await,

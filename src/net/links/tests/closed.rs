@@ -3,11 +3,11 @@
 use super::*;
 
 #[tokio::test]
-async fn a_member_that_lost_its_link_is_told_of_if_nobody_listens_at_its_port_any_more() {
+async fn lost_peer_is_reported_only_if_its_port_is_closed() {
     let (_book, a, b) = pair();
     a.links.call(B, b"abc".to_vec(), SOON).await.unwrap();
     b.links.call(A, b"abc".to_vec(), SOON).await.unwrap();
-    // one link ends, and A lives
+    // One link ends while A is alive.
     b.links.0.connections().first().unwrap().close("a test");
     eventually("it is gone", || b.links.stats().open == 1).await;
     b.links.call(A, b"abc".to_vec(), SOON).await.unwrap();

@@ -31,7 +31,7 @@ async fn an_ended_incarnation_loses_its_links_on_both_sides() {
         a.links.stats().open == 0 && b.links.stats().open == 0
     })
     .await;
-    // the old copy is still running: it is not taken for the new one
+    // The old process is still running, and must not pass for the new incarnation.
     let called = a.links.call(B, b"x".to_vec(), SOON).await;
     let field =
         |e: &LinkError| matches!(e, LinkError::RefusedThere { .. } | LinkError::Hello { .. });
@@ -47,7 +47,7 @@ async fn an_ended_incarnation_loses_its_links_on_both_sides() {
         ),
         "{back:?}"
     );
-    // the new one is welcome
+    // The new incarnation is accepted.
     b.links.close_all();
     let b2 = start(&peers, B, 2, TlsIdentity::generate().unwrap(), any_port());
     assert_eq!(b2.links.call(A, b"ab".to_vec(), SOON).await.unwrap(), b"ba");
@@ -73,7 +73,7 @@ async fn calls_to_a_dead_peer_fail_at_once_and_succeed_after_its_return() {
     ));
     assert!(a.links.call(B, b"x".to_vec(), SOON).await.is_err());
     assert!(a.links.call(B, b"x".to_vec(), SOON).await.is_err());
-    // none of them waited for a handshake
+    // No call waited for a handshake to time out.
     assert!(died.elapsed() < HANDSHAKE_MAX * 2, "{:?}", died.elapsed());
     peers.register(B, 2);
     let _b2 = start(&peers, B, 2, TlsIdentity::generate().unwrap(), address);
@@ -85,7 +85,7 @@ async fn calls_to_a_dead_peer_fail_at_once_and_succeed_after_its_return() {
 }
 
 #[tokio::test]
-async fn a_peer_that_owes_answers_and_says_nothing_is_dialled_anew() {
+async fn silent_peer_with_pending_requests_is_redialled() {
     let (_book, a, _b) = pair();
     let until = Instant::now() + SOON;
     while a.links.stats().dialled < 2 {
@@ -98,10 +98,10 @@ async fn a_peer_that_owes_answers_and_says_nothing_is_dialled_anew() {
     assert_eq!(a.links.call(B, b"ab".to_vec(), SOON).await.unwrap(), b"ba");
 }
 
-/// As a member hears of it whose frames go nowhere; the kernel does the rest.
+/// Checks only the socket option. The kernel closes the connection when its data stays unacknowledged.
 #[cfg(target_os = "linux")]
 #[tokio::test]
-async fn what_nobody_takes_ends_a_link_before_its_member_evicted_for_dead() {
+async fn link_sockets_set_the_tcp_user_timeout() {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = listener.local_addr().unwrap();
     let tcp = TcpStream::connect(address).await.unwrap();

@@ -6,7 +6,7 @@ const HANDSHAKE: u8 = 22;
 const ALERT: u8 = 21;
 const CLIENT_HELLO: u8 = 1;
 
-/// A record of TLS in clear: its kind and its content.
+/// Reads a plaintext TLS record, and returns its type and content.
 async fn record(tcp: &mut TcpStream) -> std::io::Result<(u8, Vec<u8>)> {
     let kind = tcp.read_u8().await?;
     let _version = tcp.read_u16().await?;
@@ -16,7 +16,7 @@ async fn record(tcp: &mut TcpStream) -> std::io::Result<(u8, Vec<u8>)> {
 }
 
 #[tokio::test]
-async fn a_service_that_is_no_member_reads_the_beginning_of_a_handshake_and_nothing_else() {
+async fn unrelated_service_receives_only_a_client_hello_and_alerts() {
     let (peers, a, _b) = pair();
     let service = TcpListener::bind(any_port()).await.unwrap();
     lock(&peers.endpoints).insert(B, service.local_addr().unwrap().into());
@@ -26,7 +26,7 @@ async fn a_service_that_is_no_member_reads_the_beginning_of_a_handshake_and_noth
         tcp.write_all(b"HTTP/1.1 400 Bad Request\r\n\r\n")
             .await
             .unwrap();
-        // it hangs up, perhaps after saying why
+        // The node closes the connection, possibly after an alert.
         let mut rest = Vec::new();
         while let Ok((kind, _)) = record(&mut tcp).await {
             rest.push(kind);

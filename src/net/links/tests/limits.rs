@@ -11,7 +11,7 @@ async fn from(host: u8, to: SocketAddr) -> TcpStream {
     socket.connect(to).await.unwrap()
 }
 
-/// TLS and A's hello to B over this connection, and that this is wanted.
+/// Completes the handshake as A over this connection. `wants` is the encoded purpose.
 async fn greet(tls: &TlsIdentity, tcp: TcpStream, wants: &[u8]) -> TlsStream<TcpStream> {
     let connector = TlsConnector::from(tls.dialling(None, false).unwrap());
     let name = ServerName::try_from("anything.example").unwrap();
@@ -26,7 +26,7 @@ async fn greet(tls: &TlsIdentity, tcp: TcpStream, wants: &[u8]) -> TlsStream<Tcp
 }
 
 #[tokio::test]
-async fn more_strangers_than_places_cost_the_oldest_theirs_at_once() {
+async fn excess_handshakes_evict_pending_ones() {
     let (_book, _a, b) = pair();
     let mut crowd = Vec::new();
     for n in 0..HANDSHAKES_MAX + 5 {
@@ -36,9 +36,9 @@ async fn more_strangers_than_places_cost_the_oldest_theirs_at_once() {
     eventually("five too many", || refused(&b, "busy") == 5).await;
 }
 
-/// Through a gateway, or from this machine, everybody has one address.
+/// Behind a gateway or on loopback, all peers share one address.
 #[tokio::test]
-async fn whoever_stalls_keeps_no_new_link_out_that_comes_from_the_same_address() {
+async fn stalled_handshakes_do_not_block_a_link_from_the_same_address() {
     let (_book, _a, b) = pair();
     let mut stalled = Vec::new();
     for _ in 0..HANDSHAKES_PER_SHARED_ADDRESS {
@@ -54,7 +54,7 @@ async fn whoever_stalls_keeps_no_new_link_out_that_comes_from_the_same_address()
 }
 
 #[tokio::test]
-async fn one_address_does_not_take_the_places_of_all() {
+async fn one_address_cannot_take_all_handshake_slots() {
     let (_book, _a, b) = pair();
     let mut crowd = Vec::new();
     for _ in 0..HANDSHAKES_MAX {
@@ -69,7 +69,7 @@ async fn one_address_does_not_take_the_places_of_all() {
 }
 
 #[tokio::test]
-async fn one_member_does_not_take_all_places_for_evidence() {
+async fn one_member_cannot_take_all_evidence_slots() {
     let (peers, _a, b) = pair();
     let other = Token(3);
     let c = member(&peers, other);
@@ -87,7 +87,7 @@ async fn one_member_does_not_take_all_places_for_evidence() {
 }
 
 #[tokio::test]
-async fn who_finds_no_place_for_evidence_is_not_told_of_a_missing_hello() {
+async fn busy_evidence_server_is_not_reported_as_a_handshake_failure() {
     let (_book, a, b) = pair();
     let mut slow = tokio::task::JoinSet::new();
     for _ in 0..EVIDENCE_PER_MEMBER {
@@ -105,7 +105,7 @@ async fn who_finds_no_place_for_evidence_is_not_told_of_a_missing_hello() {
 }
 
 #[tokio::test]
-async fn evidence_of_who_cannot_be_reached_is_given_up_soon_and_a_slow_quote_is_not() {
+async fn evidence_fetch_fails_fast_for_a_silent_peer_but_waits_for_a_slow_quote() {
     let (peers, a, b) = pair();
     let silent = TcpListener::bind(any_port()).await.unwrap();
     lock(&peers.endpoints).insert(B, silent.local_addr().unwrap().into());

@@ -3,7 +3,7 @@
 use super::*;
 
 #[tokio::test]
-async fn another_key_is_an_alarm_only_if_no_newer_boot_explains_it() {
+async fn key_mismatch_warns_only_without_a_newer_incarnation() {
     let peers = Arc::new(PeerDirectory::default());
     peers.register(B, 1);
     let peer = LinkPeer {
@@ -15,7 +15,7 @@ async fn another_key_is_an_alarm_only_if_no_newer_boot_explains_it() {
     assert!(!explained, "the same boot with another key");
     let looks = Arc::clone(&peers);
     let looking = tokio::spawn(async move { mismatch::has_ended(&*looks, peer, SOON).await });
-    // our endpoint shows the new registration a moment after its node answers
+    // This node's RPC endpoint shows the new registration shortly after the restarted peer answers.
     tokio::time::sleep(Duration::from_millis(20)).await;
     peers.register(B, 2);
     assert!(looking.await.unwrap());
