@@ -1,4 +1,4 @@
-//! From the agent's JSON to types: strict hex, exact lengths, nothing guessed.
+//! Parses the agent's JSON responses. Hex must be lower case, and lengths must be exact.
 
 use crate::{AgentError, DerivedKey, SecretKey, error::printable};
 use serde::Deserialize;
@@ -11,48 +11,48 @@ const REPORT_DATA_V4: std::ops::Range<usize> = 568..632;
 const REPORT_DATA_V5: std::ops::Range<usize> = 574..638;
 /// Position of the body type in a version 5 quote.
 const BODY_TYPE_AT: usize = 48;
-/// A chain has two links of 65 bytes; what is longer is not one.
+/// Bounds the signature chain. A real one has two links of 65 bytes.
 const LINKS_MAX: usize = 8;
 
-/// What the agent says about itself.
+/// The response to `Version`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Version {
     /// For example `0.5.11`.
     pub version: String,
     /// Source revision, or `unknown`.
     pub rev: String,
-    /// The answer's `server` header, "" if there is none: `dstack guest agent` in a guest, `dstack Simulator` in the
-    /// simulators. The agent's own word, like the rest.
+    /// The response's `server` header, or "" if there is none: `dstack guest agent` in a guest, and `dstack Simulator`
+    /// in a simulator. Like the other fields, it is not authenticated.
     pub server: String,
 }
 
-/// What the agent says about this instance. Not evidence.
+/// The response to `Info`. It is not signed, so it is not evidence.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Info {
-    /// The app.
+    /// The app id.
     pub app_id: [u8; 20],
-    /// This instance; `None` if the compose file has `no_instance_id`, and then all instances look alike.
+    /// The instance id. `None` if the compose file sets `no_instance_id`, which makes instances indistinguishable.
     pub instance_id: Option<[u8; 20]>,
     /// SHA-256 of the compose file's bytes.
     pub compose_hash: [u8; 32],
     /// Name in the compose file.
     pub app_name: String,
-    /// JSON: measurements, event log, compose text.
+    /// JSON with the measurements, the event log and the compose file.
     pub tcb_info: String,
-    /// JSON `{"name","id"}`: who keeps the keys.
+    /// JSON `{"name","id"}` that identifies the key provider.
     pub key_provider_info: String,
-    /// JSON: shape of the virtual machine, as the host says.
+    /// JSON with the VM's configuration, as the host reports it.
     pub vm_config: String,
 }
 
-/// A quote over the report data that was asked for, and what is needed to understand it.
+/// A quote over the requested report data, with the context needed to verify it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Quote {
     /// The quote.
     pub bytes: Vec<u8>,
-    /// JSON array of events; on hardware runtime events come without digests.
+    /// A JSON array of events. On hardware, runtime events have no digests.
     pub event_log: String,
-    /// JSON: shape of the virtual machine, as the host says.
+    /// JSON with the VM's configuration, as the host reports it.
     pub vm_config: String,
 }
 
@@ -119,7 +119,7 @@ pub fn key(body: &[u8]) -> Result<DerivedKey, AgentError> {
     const METHOD: &str = "GetKey";
     let json: KeyJson<'_> = parse(METHOD, body)?;
     let mut bytes = Zeroizing::new([0; 32]);
-    // no words about what was found: it may be a key
+    // The error does not quote the value, because it may be a key.
     let malformed = || AgentError::Malformed {
         method: METHOD,
         expected: "a secp256k1 key as 64 lower-case hex digits in key".to_owned(),
@@ -208,7 +208,7 @@ fn same_report_data(place: &'static str, asked: &[u8; 64], found: &[u8]) -> Resu
     })
 }
 
-/// JSON with all fields; says what serde says, except where that could quote a key.
+/// Parses a JSON response. Errors include serde's message, unless that could quote a key.
 pub fn parse<'a, T: Deserialize<'a>>(
     method: &'static str,
     body: &'a [u8],
@@ -239,7 +239,7 @@ fn fixed<const N: usize>(
     })
 }
 
-/// Never quotes what it found: it is long, and it came in the same object as a key.
+/// Decodes hex. Errors never quote the value, which is long and may come from the same object as a key.
 fn bytes_of(method: &'static str, field: &str, text: &str) -> Result<Vec<u8>, AgentError> {
     let malformed = |found| AgentError::Malformed {
         method,

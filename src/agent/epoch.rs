@@ -74,7 +74,7 @@ impl fmt::Display for KeyEpoch {
     }
 }
 
-/// A text that is no [`KeyEpoch`].
+/// The text is not a [`KeyEpoch`].
 #[derive(Clone, Copy, Debug, thiserror::Error)]
 #[error("not a key epoch. Write the root epoch and the app epoch, as in 1.0, or v0")]
 #[non_exhaustive]

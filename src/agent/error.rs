@@ -1,74 +1,74 @@
-//! What can go wrong between us and the guest agent, in the three families of the project.
+//! Errors of the guest agent client, classified as refused, unavailable or misconfigured.
 
 use std::{path::PathBuf, time::Duration};
 
-/// Whose fault it is, and so what to do.
+/// The class of an error, which tells the caller what to do.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Family {
-    /// The agent answered something that we do not accept.
+    /// The agent returned an error or an invalid response.
     Refused,
-    /// Try again.
+    /// The failure may be temporary, so try again.
     Unavailable,
     /// The operator must change something; waiting does not help.
     Misconfigured,
 }
 
-/// A failed search, wait or call.
+/// A failure to find, wait for or call the agent.
 #[derive(Clone, Debug, thiserror::Error)]
 pub enum AgentError {
-    /// No socket was named and none is at the usual places.
+    /// No socket was configured, and none exists at the standard paths.
     #[error(
         "no dstack guest agent socket at {looked}. Mount it into the container, or pass its path with --dstack-socket \
          or DSTACK_SOCKET"
     )]
     NoSocket {
-        /// Where we looked, joined by commas.
+        /// The paths that were searched, separated by commas.
         looked: String,
     },
-    /// An option or a variable names what is no Unix socket.
+    /// An option or environment variable does not name a Unix socket.
     #[error("{origin} cannot be {value:?}: {why}. Pass the path of a Unix socket")]
     NotAPath {
         /// The option or variable.
         origin: &'static str,
-        /// What it says.
+        /// Its value.
         value: String,
-        /// Why it is not taken.
+        /// Why the value is invalid.
         why: &'static str,
     },
-    /// The path cannot be the path of a socket.
+    /// The path cannot be used as a socket.
     #[error("cannot use {path:?} as the guest agent's Unix socket: it is {found}; {remedy}")]
     BadSocket {
         /// The path.
         path: PathBuf,
-        /// What is there.
+        /// What was found at the path.
         found: &'static str,
         /// What to do.
         remedy: &'static str,
     },
-    /// Nobody answers, or the connection broke (also on the second attempt).
+    /// Connecting failed, or the connection broke on both attempts.
     #[error("the guest agent at {socket} cannot be reached for {method}: {cause}. Check that it is running", socket = socket.display())]
     Unreachable {
         /// The socket.
         socket: PathBuf,
-        /// The call.
+        /// The API method.
         method: &'static str,
-        /// What the operating system or the connection said.
+        /// The underlying error.
         cause: String,
     },
-    /// No complete answer in time.
+    /// No complete response arrived in time.
     #[error("the guest agent at {socket} did not answer {method} within {after}; it may be busy with other quotes", socket = socket.display(), after = seconds(after))]
     TimedOut {
         /// The socket.
         socket: PathBuf,
-        /// The call.
+        /// The API method.
         method: &'static str,
-        /// The limit.
+        /// The timeout.
         after: Duration,
     },
-    /// [`crate::Agent::wait`] came to its deadline.
+    /// [`crate::Agent::wait`] reached its deadline.
     #[error("gave up waiting for the guest agent after {waited}: {last}", waited = seconds(waited))]
     GaveUp {
-        /// How long.
+        /// The time spent waiting.
         waited: Duration,
         /// The last failure.
         last: Box<AgentError>,
@@ -78,67 +78,67 @@ pub enum AgentError {
         "the guest agent does not support {method}. Update the dstack image to version 0.5.7 or later"
     )]
     TooOld {
-        /// The call.
+        /// The API method.
         method: &'static str,
     },
-    /// A server that has no page for the method which every agent knows.
+    /// The server returned a 404 page for a method that every agent supports.
     #[error(
         "the server is not a guest agent: {method} returned status {status}: {text}. Check that the socket is \
          dstack.sock, not tappd.sock"
     )]
     OtherServer {
-        /// The call.
+        /// The API method.
         method: &'static str,
         /// HTTP status.
         status: u16,
-        /// Its words, shortened and made printable.
+        /// The server's message, truncated and escaped.
         text: String,
     },
     /// The agent answered with an error.
     #[error("the guest agent refused {method} with status {status}: {text}")]
     Answered {
-        /// The call.
+        /// The API method.
         method: &'static str,
         /// HTTP status.
         status: u16,
-        /// Its words, shortened and made printable.
+        /// The server's message, truncated and escaped.
         text: String,
     },
-    /// The answer is not what the protocol says.
+    /// The response violates the protocol.
     #[error("invalid {method} response from the guest agent: expected {expected}, found {found}")]
     Malformed {
-        /// The call.
+        /// The API method.
         method: &'static str,
-        /// What the protocol says.
+        /// What the protocol requires.
         expected: String,
-        /// What came, shortened and made printable.
+        /// What was received, truncated and escaped.
         found: String,
     },
-    /// The answer is larger than we read.
+    /// The response exceeds the size limit.
     #[error("the guest agent's {method} response is larger than the limit of {limit} bytes")]
     TooLarge {
-        /// The call.
+        /// The API method.
         method: &'static str,
-        /// The limit.
+        /// The limit in bytes.
         limit: usize,
     },
-    /// A quote over other bytes than we asked for.
+    /// The response has other report data than was requested.
     #[error(
         "the guest agent returned the wrong report data in its {place}: expected {expected}, found {found}; do not \
          use this agent"
     )]
     OtherReportData {
-        /// What we asked for, hex.
+        /// The requested report data, in hex.
         expected: String,
-        /// What came, hex.
+        /// The received report data, in hex.
         found: String,
-        /// Where it stood: the answer's echo or the quote.
+        /// Where the mismatch is: in the response's echo of the report data, or in the quote.
         place: &'static str,
     },
 }
 
 impl AgentError {
-    /// Whose fault it is.
+    /// The class of this error.
     pub fn family(&self) -> Family {
         match self {
             Self::NoSocket { .. } | Self::NotAPath { .. } | Self::BadSocket { .. } => {
@@ -156,7 +156,7 @@ impl AgentError {
         }
     }
 
-    /// For strangers: a code and our own words. Whatever else an error says may be the text of whoever answers at the socket.
+    /// A code and a fixed message, for unauthenticated clients. The full error may quote text from the socket's server.
     pub fn aloud(&self) -> &'static str {
         match self {
             Self::NoSocket { .. } | Self::NotAPath { .. } | Self::BadSocket { .. } => {
@@ -177,7 +177,7 @@ impl AgentError {
     }
 }
 
-/// Text from outside, short and without control characters, for an operator's terminal.
+/// Truncates untrusted text and escapes its control characters, for display in a terminal.
 pub fn printable(text: &str) -> String {
     const CHARS_MAX: usize = 200;
     let mut short = String::new();
@@ -193,7 +193,6 @@ pub fn printable(text: &str) -> String {
     short
 }
 
-/// A time as people say it.
 fn seconds(time: &Duration) -> String {
     format!("{:.1} s", time.as_secs_f64())
 }
@@ -214,7 +213,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn text_of_the_agent_cannot_steer_the_terminal() {
+    fn untrusted_text_is_escaped_and_truncated() {
         assert_eq!(
             printable("a\u{1b}[2Jb\nc\u{9b}d"),
             "a\\u{1b}[2Jb\\nc\\u{9b}d"
@@ -225,7 +224,7 @@ mod tests {
     }
 
     #[test]
-    fn a_time_is_said_in_seconds_with_one_digit() {
+    fn durations_are_shown_in_seconds_with_one_decimal() {
         let last = AgentError::TimedOut {
             socket: PathBuf::from("/s"),
             method: "Version",

@@ -1,9 +1,9 @@
-//! Where the guest agent's socket is: what the operator says, then the environment, then the usual places.
+//! Finds the guest agent's socket: from the command line, then the environment, then the standard paths.
 
 use crate::{Agent, AgentError};
 use std::path::{Path, PathBuf};
 
-/// How people name a path by hand.
+/// The flag that sets the path.
 const EXPLICIT: &str = "--dstack-socket";
 /// The order in which dstack's own SDKs look.
 const STANDARD: [&str; 4] = [
@@ -14,9 +14,9 @@ const STANDARD: [&str; 4] = [
 ];
 
 impl Agent {
-    /// Finds the socket path: `explicit` (what `--dstack-socket` says), `DSTACK_SOCKET`, `DSTACK_SIMULATOR_ENDPOINT`,
-    /// then the standard paths. All three are read by [`socket_path`]. A path that was named need not exist yet
-    /// ([`Agent::wait`] waits for it); an empty variable counts as unset.
+    /// Finds the socket path: `explicit` (from `--dstack-socket`), `DSTACK_SOCKET`, `DSTACK_SIMULATOR_ENDPOINT`, then
+    /// the standard paths. [`socket_path`] parses the first three, and an empty variable counts as unset. A configured
+    /// path need not exist yet, because [`Agent::wait`] waits for it.
     pub fn find(
         explicit: Option<PathBuf>,
         env: &dyn Fn(&str) -> Option<String>,
@@ -47,8 +47,8 @@ fn find(
         })
 }
 
-/// The socket that `value` names, which the operator gave as `origin`: `unix:/path`, `unix:///path` and a bare path name
-/// one, any other scheme does not. A path that is no UTF-8 has no scheme; [`Agent::new`] judges it.
+/// Parses `unix:/path`, `unix:///path` or a bare path, and refuses other schemes. `origin` names the option or variable
+/// for errors. A path that is not UTF-8 is returned unchanged, and [`Agent::new`] refuses it.
 pub fn socket_path(origin: &'static str, value: &Path) -> Result<PathBuf, AgentError> {
     let Some(text) = value.to_str() else {
         return Ok(value.to_owned());
@@ -91,7 +91,7 @@ mod tests {
     }
 
     #[test]
-    fn the_operator_comes_before_the_environment_and_that_before_the_usual_places() {
+    fn flag_overrides_environment_which_overrides_standard_paths() {
         let both = [("DSTACK_SOCKET", "/b"), ("DSTACK_SIMULATOR_ENDPOINT", "/c")];
         let usual = ["/var/run/dstack/dstack.sock", "/run/dstack.sock"];
         assert_eq!(check(Some("/a"), &both, &usual).unwrap(), Path::new("/a"));
@@ -108,7 +108,7 @@ mod tests {
     }
 
     #[test]
-    fn what_names_no_socket_is_refused_with_its_origin_and_the_reason() {
+    fn invalid_socket_path_is_refused_with_its_origin_and_reason() {
         let endpoint = "DSTACK_SIMULATOR_ENDPOINT";
         for (value, why) in [
             ("http://localhost:8090", "over HTTP"),
@@ -130,7 +130,7 @@ mod tests {
     }
 
     #[test]
-    fn every_origin_may_say_unix() {
+    fn flag_and_variable_accept_the_unix_scheme() {
         for value in ["unix:/x/y", "unix:///x/y", "/x/y"] {
             assert_eq!(check(Some(value), &[], &[]).unwrap(), Path::new("/x/y"));
             let env = [("DSTACK_SOCKET", value)];

@@ -1,4 +1,4 @@
-//! A derived key and what can be seen of it. The secret has no `Debug` and is wiped when dropped.
+//! Derived keys and their public forms. The secret has no `Debug`, and is erased on drop.
 
 use k256::ecdsa::SigningKey;
 use zeroize::{ZeroizeOnDrop, Zeroizing};
@@ -13,7 +13,7 @@ impl SecretKey {
         SigningKey::from_slice(&*bytes).ok().map(|_| Self(bytes))
     }
 
-    /// The secret bytes, for whoever signs. Do not copy, print or store them.
+    /// The secret bytes, for signing. Do not copy, print or store them.
     pub fn expose(&self) -> &[u8; 32] {
         &self.0
     }
@@ -28,7 +28,8 @@ impl SecretKey {
 pub struct DerivedKey {
     /// The secret.
     pub secret: SecretKey,
-    /// As the agent gave it: app root over key and purpose, KMS root over the app root key (empty without a KMS).
+    /// Unverified signatures: the app root's of the key and purpose, then the KMS root's of the app root key (empty
+    /// without a KMS).
     pub signature_chain: Vec<Vec<u8>>,
 }
 
@@ -62,7 +63,7 @@ mod tests {
     use super::*;
     use std::fmt;
 
-    /// Does not compile if the type has the trait: then two answers to `which` fit.
+    /// Fails to compile if the type implements the trait, because the call to `which` becomes ambiguous.
     macro_rules! lacks {
         ($type:ty: $($trait:path),+) => {$(
             const _: fn() = || {
@@ -86,7 +87,7 @@ mod tests {
     const _: () = wiped::<crate::transport::Body>();
 
     #[test]
-    fn only_scalars_of_the_group_are_keys() {
+    fn only_valid_scalars_are_keys() {
         let order = "fffffffffffffffffffffffffffffffebaaedce6af48a03bbfd25e8cd0364141";
         let scalar = |text: &str| {
             let mut bytes = Zeroizing::new([0; 32]);

@@ -1,4 +1,4 @@
-//! The answer to `Info`, kept. On hardware each `Info` takes a quote, one at a time, so it is asked once.
+//! Caches the `Info` response. On hardware each `Info` call takes a quote, and quotes are taken one at a time.
 
 use crate::Info;
 use std::sync::{Arc, Mutex as Cell, PoisonError};
@@ -27,7 +27,7 @@ impl Known {
         *self.0.info.lock().unwrap_or_else(PoisonError::into_inner) = Some(info);
     }
 
-    /// One asks, the others wait here and look again.
+    /// Lets one caller fetch at a time. The others wait here, and then check the cache again.
     pub async fn turn(&self) -> MutexGuard<'_, ()> {
         self.0.asking.lock().await
     }

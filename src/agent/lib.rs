@@ -1,8 +1,8 @@
-//! Client of the dstack guest agent: keys, quotes and facts about this instance, over its Unix socket.
+//! A client of the dstack guest agent, which provides keys, quotes and instance information over a Unix socket.
 //!
-//! Rule: whatever the agent answers is bounded, checked and turned into types here, once; a caller never sees hex.
-//! It needs nothing beyond `GetKey`, `GetTlsKey`, `GetQuote`, `Info` and `Version` of agent 0.5.7. It does not judge:
-//! a quote is appraised in `synod-attest`, and what the key chain proves is computed in `synod_attest::keychain`, without I/O.
+//! Responses are bounded, validated and converted to types here, so callers never see hex. The client needs only
+//! `GetKey`, `GetTlsKey`, `GetQuote`, `Info` and `Version` of agent 0.5.7. It verifies no evidence: `synod-attest`
+//! appraises quotes, and `synod_attest::keychain` verifies signature chains.
 
 mod answer;
 mod certificate;
@@ -28,7 +28,7 @@ use known::Known;
 use std::{path::Path, time::Duration};
 use transport::Transport;
 
-/// A connection to one guest agent. Clones share their connections and what is known about the instance.
+/// A client of one guest agent. Clones share their connections and the cached `Info` response.
 #[derive(Clone)]
 pub struct Agent {
     transport: Transport,
@@ -36,10 +36,10 @@ pub struct Agent {
 }
 
 impl Agent {
-    /// Time limit of one call. On hardware the agent takes quotes one after the other, `Info` included.
+    /// The timeout of one call. On hardware the agent takes quotes one at a time, including those for `Info`.
     pub const CALL_TIMEOUT: Duration = Duration::from_secs(30);
 
-    /// A client for this socket; nothing is opened yet. Most callers want [`Agent::wait`].
+    /// Creates a client without connecting. Most callers want [`Agent::wait`].
     pub fn new(socket: &Path) -> Result<Self, AgentError> {
         Self::with_timeout(socket, Self::CALL_TIMEOUT)
     }
@@ -52,12 +52,12 @@ impl Agent {
         })
     }
 
-    /// The socket this agent is asked on.
+    /// The path of the agent's socket.
     pub fn socket(&self) -> &Path {
         self.transport.socket()
     }
 
-    /// Which agent this is.
+    /// The agent's version.
     pub async fn version(&self) -> Result<Version, AgentError> {
         let answer = self
             .transport
@@ -66,13 +66,13 @@ impl Agent {
         answer::version(&answer.body, &answer.server)
     }
 
-    /// What the agent says about this instance. Nothing signs it: it is no evidence. Asked once, since the agent takes
-    /// a quote for each answer, and the answer is kept; [`Agent::info_afresh`] asks again.
+    /// The agent's description of this instance. It is not signed, so it is not evidence. The response is cached,
+    /// because the agent takes a quote for each one. [`Agent::info_afresh`] bypasses the cache.
     pub async fn info(&self) -> Result<Info, AgentError> {
         if let Some(info) = self.known.info() {
             return Ok(info);
         }
-        // who comes meanwhile waits for the same answer, but not for the failures of many before him
+        // Concurrent callers share one request. The timeout keeps them from queueing behind many failed ones.
         let turn = tokio::time::timeout(self.transport.call_timeout(), self.known.turn()).await;
         let _turn = turn.map_err(|_| self.transport.timed_out("Info"))?;
         match self.known.info() {
@@ -81,7 +81,7 @@ impl Agent {
         }
     }
 
-    /// As [`Agent::info`], asked now; the answer is kept from now on.
+    /// As [`Agent::info`], but always asks the agent and updates the cache.
     pub async fn info_afresh(&self) -> Result<Info, AgentError> {
         let answer = self.transport.call("Info", &serde_json::json!({})).await?;
         let info = answer::info(&answer.body)?;
@@ -89,8 +89,8 @@ impl Agent {
         Ok(info)
     }
 
-    /// The secp256k1 key of a path, with the chain that vouches for it and for `purpose`. The chain is not verified
-    /// here: see [`synod_attest::keychain::verify`]. Every instance of the app can derive the key of every path it can guess.
+    /// The secp256k1 key for a path, with a signature chain over it and `purpose`. The chain is not verified here: see
+    /// [`synod_attest::keychain::verify`]. Any instance of the app can derive the key of any path that it can guess.
     pub async fn key(&self, path: &str, purpose: &str) -> Result<DerivedKey, AgentError> {
         let arguments =
             serde_json::json!({"path": path, "purpose": purpose, "algorithm": "secp256k1"});
@@ -123,7 +123,7 @@ impl Agent {
         certificate::parse(&answer.body)
     }
 
-    /// A quote over exactly these 64 bytes. A quote over other bytes is an error, not an answer.
+    /// A quote over exactly these 64 bytes. A quote over any other report data is an error.
     pub async fn quote(&self, report_data: &[u8; 64]) -> Result<Quote, AgentError> {
         let arguments = serde_json::json!({"report_data": hex::encode(report_data)});
         let answer = self.transport.call("GetQuote", &arguments).await?;

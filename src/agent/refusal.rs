@@ -1,21 +1,20 @@
-//! What an answer with another status than 200 means. Pure.
+//! Converts a response whose status is not 200 to an error.
 //!
-//! The agent writes JSON with `error` as a text, and, when it fails before it looked at the content type, the same text
-//! as protobuf; its web framework writes JSON with `error` as an object, or a page of HTML.
+//! The agent sends JSON with `error` as a string, or that string as protobuf if it fails before reading the content
+//! type. Its web framework sends JSON with `error` as an object, or an HTML page. The format is detected from the body.
 //!
-//! Rule: the body decides what it is, its content type is not asked; and no long run of hex digits is ever repeated,
-//! since it could be a key. Upon `GetKey` digits that only blanks, commas or other signs part are one run, so a list of
-//! bytes, hex or decimal, is hidden too. Limit: a key that is written otherwise (base64, words between its digits) or cut
-//! into pieces of at most 40 digits is not recognised.
+//! Long runs of hex digits are redacted, because they could be a key. For `GetKey`, digits separated only by spaces or
+//! punctuation count as one run, which also hides a list of hex or decimal bytes. Redaction misses a key in another
+//! form (base64, or words between its digits) or in pieces of at most 40 digits.
 
 use crate::{AgentError, error::printable};
 
-/// Agents before 0.6 say it with 400, later ones with 404.
+/// Agents before 0.6 send this with status 400, and later ones with 404.
 const UNKNOWN_METHOD: &str = "Service not found: ";
 const UNKNOWN_METHOD_STATUS: [u16; 2] = [400, 404];
-/// What a web page is called, before its title.
+/// Precedes the title of an HTML page in an error message.
 const WEB_PAGE: &str = "a web page, ";
-/// No word is that long; an address or an app id still shows.
+/// The longest run that is shown. It fits any word, an address and an app id.
 const HEX_RUN_MAX: usize = 40;
 
 pub fn refusal(method: &'static str, status: u16, body: &[u8]) -> AgentError {
@@ -24,7 +23,7 @@ pub fn refusal(method: &'static str, status: u16, body: &[u8]) -> AgentError {
     if UNKNOWN_METHOD_STATUS.contains(&status) && text.starts_with(UNKNOWN_METHOD) {
         return AgentError::TooOld { method };
     }
-    // every agent that we take knows this method, and says so if it does not: only another server has a page for it
+    // Every supported agent knows this method, and older ones report it as unknown. Only another server sends a page.
     if (method, status) == ("Version", 404) && text.starts_with(WEB_PAGE) {
         let text = shown();
         return AgentError::OtherServer {
@@ -40,7 +39,7 @@ pub fn refusal(method: &'static str, status: u16, body: &[u8]) -> AgentError {
     }
 }
 
-/// What the body says, in whichever form.
+/// Extracts the error message from a body in any of the formats.
 fn words(body: &[u8]) -> String {
     if let Ok(json) = serde_json::from_slice::<serde_json::Value>(body) {
         return of_json(&json);
@@ -72,7 +71,7 @@ fn of_json(json: &serde_json::Value) -> String {
         .unwrap_or_else(|| "(JSON without an error message)".to_owned())
 }
 
-/// A message whose only field is 1, a text: `0a`, its length as a varint, its bytes.
+/// Decodes a message whose only field is string 1: `0a`, the length as a varint, and the bytes.
 fn of_protobuf(body: &[u8]) -> Option<&str> {
     let (mut rest, mut length) = (body.strip_prefix(&[0x0a])?, 0);
     for shift in [0, 7, 14] {
@@ -115,8 +114,8 @@ fn without_secrets(text: &str, joined: bool) -> String {
     shown
 }
 
-/// The run at the beginning of a text: its bytes, and how many of them are hex digits. If `joined`, signs between digits
-/// belong to it, and so does the `0x` before a number, which is not counted.
+/// Measures the hex run at the start of `text`, as (bytes, hex digits). If `joined`, the run includes separators
+/// between digits and `0x` prefixes, which do not count as digits.
 fn run(text: &str, joined: bool) -> (usize, usize) {
     let (mut length, mut digits, mut at) = (0, 0, 0);
     while let Some(rest) = text.get(at..) {
@@ -153,7 +152,7 @@ mod tests {
     }
 
     #[test]
-    fn each_form_gives_its_words() {
+    fn message_is_extracted_from_each_error_format() {
         for (body, expected) in [
             (
                 &b"{\n  \"error\": \"Unsupported algorithm\"\n}"[..],
@@ -201,7 +200,7 @@ mod tests {
     fn protobuf_is_read_only_if_it_is_exactly_one_text() {
         let long = [&b"\x0a\x80\x01"[..], &[b'x'; 128]].concat();
         assert_eq!(check(400, &long), "x".repeat(128));
-        // too short, too long, a varint without an end, no UTF-8: not a message, so it is shown as what it is
+        // Too short, too long, an overlong varint, and invalid UTF-8.
         for body in [
             &b"\x0a\x03ab"[..],
             b"\x0a\x03abcd",
@@ -213,7 +212,7 @@ mod tests {
     }
 
     #[test]
-    fn a_key_in_an_error_is_not_repeated() {
+    fn key_in_an_error_is_redacted() {
         let key = "8e3800142f8df327fdb464017904eaee5a4561c1a72cc14bfeb3e85929c1a134";
         for body in [
             format!(r#"{{"key":"{key}","signature_chain":[]}}"#),
@@ -234,7 +233,7 @@ mod tests {
     }
 
     #[test]
-    fn upon_get_key_a_key_in_pieces_is_not_repeated_either() {
+    fn get_key_errors_redact_a_key_with_separators() {
         let key = "8e3800142f8df327fdb464017904eaee5a4561c1a72cc14bfeb3e85929c1a134";
         let bytes: Vec<&str> = (0..64).step_by(2).map(|at| &key[at..at + 2]).collect();
         let decimal = bytes.iter().map(|b| u8::from_str_radix(b, 16).unwrap());
@@ -254,17 +253,17 @@ mod tests {
             assert!(text.contains(" hex digits)"), "{text}");
             assert!(!text.contains(bytes[30]) && text.len() < 40, "{text}");
         }
-        // words and one address are shown as they are
+        // Words and a single address are not redacted.
         let app = "bad app 0x5bb4ff9a3837357f19dc176407a5709c62eb6c56 is no app, 0xyz 0x0x";
         assert_eq!(check(400, app.as_bytes()), app);
-        // another method has no key to hide: only what is one run by itself
+        // Other methods return no key, so only unbroken runs are redacted.
         let list = bytes.join(" ");
         let error = refusal("GetQuote", 500, list.as_bytes()).to_string();
         assert!(error.ends_with(&list), "{error}");
     }
 
     #[test]
-    fn a_page_instead_of_a_version_is_of_another_server() {
+    fn html_404_for_version_means_another_server() {
         let page = b"<title>404 Not Found</title>";
         let error = |method, status, body| refusal(method, status, body).to_string();
         assert!(error("Version", 404, &page[..]).contains("tappd.sock"));

@@ -1,9 +1,8 @@
-//! One call: HTTP/1.1 POST with JSON over the Unix socket, with limits on time and size.
+//! Calls the agent: an HTTP/1.1 POST with JSON over the Unix socket, with limits on time and size.
 //!
-//! Rule: all calls are idempotent, so a call whose connection breaks before the answer is complete is made once more,
-//! on a connection of its own (the agent closes idle ones); nothing else is retried, here or in hyper. Answers may hold
-//! keys: our copies of them are wiped. What hyper keeps in its own read buffer until the connection ends is out of our
-//! reach.
+//! The agent closes idle connections, and all calls are idempotent. So a call whose connection breaks before the
+//! response is complete is retried once on a new connection. Nothing else is retried, here or in hyper. Responses may
+//! hold keys, so our copies are erased. hyper's read buffer cannot be erased, and lives until the connection ends.
 
 use crate::{
     AgentError,
@@ -28,24 +27,24 @@ use std::{
 };
 use zeroize::Zeroizing;
 
-/// The largest answer we read: a quote with its event log.
+/// The size limit of a quote with its event log.
 const ANSWER_MAX: usize = 16 * 1024 * 1024;
-/// The largest `Info`, which is kept; a real one has some 25 KB and grows with the compose file.
+/// The size limit of `Info`, which is cached. A real one has about 25 KB and grows with the compose file.
 const INFO_MAX: usize = 2 * 1024 * 1024;
-/// The largest answer to what is small by nature: `Version` and `GetKey`, some 400 bytes, and every refusal.
+/// The size limit of errors and small responses. `Version` and `GetKey` have about 400 bytes.
 const SMALL_MAX: usize = 64 * 1024;
-/// The agent closes idle connections after 10 to 15 s; we drop them before.
+/// The agent closes idle connections after 10 to 15 s, so the pool drops them earlier.
 const POOL_IDLE: Duration = Duration::from_secs(8);
-/// `sun_path` of Linux, with its closing zero.
+/// The size of Linux's `sun_path`, including the terminating NUL.
 const SOCKET_PATH_MAX: usize = 108;
 
-/// An answer's body; wiped when dropped.
+/// A response body, erased on drop.
 pub type Body = Zeroizing<Vec<u8>>;
 
-/// A complete answer with status 200.
+/// A complete response with status 200.
 pub struct Answer {
     pub body: Body,
-    /// The `server` header as it came, "" if there is none.
+    /// The raw `server` header, or "" if there is none.
     pub server: String,
 }
 
@@ -55,7 +54,7 @@ type Unix = Client<UnixConnector, Full<Bytes>>;
 pub struct Transport {
     /// Keeps a connection for the next call.
     pooled: Unix,
-    /// Opens one for each call: for the second attempt, since a pool may hold more than one stale connection.
+    /// Opens a new connection for each retry, because a pool may hold more than one stale connection.
     fresh: Unix,
     socket: PathBuf,
     call_timeout: Duration,
@@ -70,7 +69,7 @@ impl Transport {
                 remedy,
             })
         };
-        // the path travels as text inside an address
+        // The path is encoded as text in the request's URI.
         match socket.to_str() {
             None => return bad("not valid UTF-8", "choose another path"),
             Some("") => return bad("an empty path", "pass the path of dstack.sock"),
@@ -94,7 +93,7 @@ impl Transport {
         &self.socket
     }
 
-    /// A 200; everything else is an error.
+    /// Any status other than 200 is an error.
     pub async fn call(
         &self,
         method: &'static str,
@@ -107,7 +106,6 @@ impl Transport {
         }
     }
 
-    /// No answer to this call within its limit.
     pub fn timed_out(&self, method: &'static str) -> AgentError {
         AgentError::TimedOut {
             socket: self.socket.clone(),
@@ -141,7 +139,7 @@ impl Transport {
     ) -> Result<(StatusCode, Answer), Broken> {
         let uri: hyper::Uri = hyperlocal::Uri::new(&self.socket, &format!("/{method}")).into();
         let request = Request::post(uri)
-            .header(HOST, "localhost") // otherwise the socket path in hex
+            .header(HOST, "localhost") // The default is the socket path in hex.
             .header(CONTENT_TYPE, "application/json")
             .body(Full::new(body))
             .map_err(|error| Broken::Other(error.to_string()))?;
@@ -155,7 +153,7 @@ impl Transport {
     }
 }
 
-/// hyper would try again by itself, uncounted, so it is told not to.
+/// Disables hyper's own retries, which would exceed the limit of two attempts.
 fn client(idle_max: usize) -> Unix {
     Client::builder(TokioExecutor::new())
         .pool_idle_timeout(POOL_IDLE)
@@ -194,7 +192,7 @@ async fn read(mut body: Incoming, limit: usize) -> Result<Body, Broken> {
             return Err(Broken::TooLarge { limit });
         }
         if needed > answer.capacity() {
-            // grown by hand, because a Vec that grows by itself leaves its old bytes behind
+            // Grow the buffer manually, because a `Vec` that reallocates does not erase its old bytes.
             let mut larger = Zeroizing::new(Vec::with_capacity(needed * 2));
             larger.extend_from_slice(&answer);
             answer = larger;
@@ -204,15 +202,15 @@ async fn read(mut body: Incoming, limit: usize) -> Result<Body, Broken> {
     Ok(answer)
 }
 
-/// Why there is no answer.
+/// Why an attempt got no response.
 enum Broken {
-    /// The connection ended before the answer did.
+    /// The connection ended before the response was complete.
     Stale(String),
-    /// No connection.
+    /// Connecting or building the request failed.
     Other(String),
-    /// Somebody answers, but not in HTTP.
+    /// The server does not speak HTTP.
     NoHttp(String),
-    /// We stopped reading.
+    /// The response exceeds the size limit.
     TooLarge { limit: usize },
 }
 

@@ -1,4 +1,4 @@
-//! Waiting for an agent that is not there yet, with a limit and with words.
+//! Waits for the agent to start, with a deadline and progress messages.
 
 use crate::{Agent, AgentError, Family};
 use std::{fs, io, os::unix::fs::FileTypeExt, path::Path, time::Duration};
@@ -6,17 +6,17 @@ use tokio::time::Instant;
 
 const FIRST_PAUSE: Duration = Duration::from_millis(20);
 const LONGEST_PAUSE: Duration = Duration::from_secs(1);
-/// The same message is said again after this time.
+/// An unchanged message is repeated at this interval.
 const SAY_AGAIN: Duration = Duration::from_secs(5);
-/// The last probe may begin at the deadline; it gets this time.
+/// The minimum timeout of a probe, because the last one may start at the deadline.
 const SHORTEST_PROBE: Duration = Duration::from_millis(100);
 /// A probe that takes longer than this has failed.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(5);
 
 impl Agent {
-    /// Waits until an agent answers on this socket, at most until the deadline. What waiting cannot mend (a directory
-    /// instead of a socket, missing rights, a server that is no agent) ends it at once. `on_wait` gets a sentence
-    /// when the reason changes, and every five seconds.
+    /// Waits until an agent answers on this socket, or until the deadline. It fails at once if waiting cannot help: the
+    /// path is a directory, permission is denied, or the server is not an agent. `on_wait` gets a message when the
+    /// reason changes, and every five seconds.
     pub async fn wait(
         socket: &Path,
         deadline: Duration,
@@ -49,7 +49,7 @@ impl Agent {
     }
 }
 
-/// What was said last, so that a log shows each reason at once and a lasting one every few seconds.
+/// The last message, so that a new reason is logged at once and an unchanged one every few seconds.
 #[derive(Default)]
 struct Said(Option<(String, Instant)>);
 
@@ -120,11 +120,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_reason_is_said_when_it_changes_and_every_five_seconds() {
+    fn reason_is_reported_when_it_changes_and_every_five_seconds() {
         let start = Instant::now();
         let mut said = Said::default();
         let mut heard = Vec::new();
-        // asked every 100 ms for 16 s; the reason changes once, after 7 s
+        // Poll every 100 ms for 16 s. The reason changes once, after 7 s.
         for tick in 0..160_u64 {
             let now = start + Duration::from_millis(100 * tick);
             let reason = if tick < 70 { "no socket" } else { "silence" };

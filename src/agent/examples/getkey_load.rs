@@ -1,12 +1,12 @@
-//! The load of `.ci/campaign getkey`, and the floor it is compared with.
+//! The load generator of `.ci/campaign getkey`, and the baseline server that it is compared with.
 //!
 //! ```text
 //! getkey_load drive AGENT FLOOR RATE SECONDS   asks both sockets in turns; prints one line of JSON
 //! getkey_load floor SOCKET                     a bare hyper server that answers every request with one fixed Version
 //! ```
 //!
-//! Rule: the loop is open. Requests have appointed times, nobody waits for an answer before the next one is sent, and a
-//! latency counts from the appointed time: an agent that stalls cannot hide the requests it kept from being sent.
+//! The load is open-loop, which avoids coordinated omission. Requests are sent on schedule without waiting for earlier
+//! responses, and latency counts from the scheduled time.
 
 use http_body_util::Full;
 use hyper::{Request, Response, body::Bytes, header::CONTENT_TYPE, service::service_fn};
@@ -24,13 +24,13 @@ use std::{
 use synod_agent::Agent;
 use tokio::{net::UnixListener, runtime::Handle, sync::mpsc};
 
-/// Clients that share the load, each with its own connections, as so many processes of one guest would.
+/// Clients that share the load. Each has its own connections, like separate processes in one guest.
 const CLIENTS: usize = 8;
-/// Different keys that are asked for; each answer is compared with the first of its path.
+/// The number of distinct keys. Each response is compared with the first one for its path.
 const PATHS: usize = 64;
-/// The two sockets are asked in turns of this length, so that both meet the same weather.
+/// The load alternates between the two sockets at this interval, so that both see the same background noise.
 const TURN: Duration = Duration::from_secs(5);
-/// Most requests one run may plan; all of them can be under way at once.
+/// The most requests in one run. All of them may be in flight at once.
 const REQUESTS_MAX: u64 = 10_000_000;
 
 type Failure = Box<dyn Error + Send + Sync>;
@@ -67,7 +67,7 @@ struct Plan {
     left: Duration,
 }
 
-/// What is asked, and what has to come back.
+/// A request and its expected response.
 enum Question {
     Version,
     Key { path: String, expected: [u8; 32] },
@@ -75,9 +75,9 @@ enum Question {
 
 /// One answered request.
 struct Sample {
-    /// From the appointed time to the first instruction of the client: our own lateness.
+    /// From the scheduled time until the client starts: the load generator's own lag.
     started_late: Duration,
-    /// From the appointed time to the checked answer.
+    /// From the scheduled time until the response has been checked.
     latency: Duration,
 }
 
@@ -109,7 +109,7 @@ fn clients(socket: &Path) -> Result<Vec<Agent>, Failure> {
         .collect::<Result<_, _>>()?)
 }
 
-/// The keys as they have to come back; asking for them opens every client's connection too.
+/// Fetches the expected keys, which also opens every client's connection.
 async fn questions(agents: &[Agent]) -> Result<Vec<Question>, Failure> {
     let mut all = Vec::with_capacity(PATHS);
     for (number, agent) in (0..PATHS).zip(agents.iter().cycle()) {
@@ -120,7 +120,7 @@ async fn questions(agents: &[Agent]) -> Result<Vec<Question>, Failure> {
     Ok(all)
 }
 
-/// Asks at `rate` for as long as `turn`; every request has to succeed.
+/// Sends `rate` requests a second for the length of `turn`. Any failed request fails the run.
 async fn load(
     agents: &[Agent],
     questions: &Arc<Vec<Question>>,
@@ -130,7 +130,7 @@ async fn load(
     let planned = (turn.as_secs_f64() * f64::from(rate)).ceil() as u32;
     let (done, mut results) = mpsc::unbounded_channel();
     let (agents, questions, runtime) = (agents.to_vec(), questions.clone(), Handle::current());
-    // a thread of its own: tokio's timer knows whole milliseconds only
+    // A dedicated thread, because tokio's timer has a resolution of one millisecond.
     let clock = thread::spawn(move || {
         let start = Instant::now();
         for number in 0..planned {
@@ -197,7 +197,7 @@ fn percentile(sorted: &[Duration], percent: f64) -> f64 {
     value.unwrap_or_default().as_secs_f64() * 1e3
 }
 
-/// What hyper, the socket and our client cost together when nobody derives or signs anything.
+/// The baseline: the cost of hyper, the socket and the client, without key derivation or signing.
 async fn floor(socket: &Path) -> Result<(), Failure> {
     const ANSWER: &[u8] = br#"{"version":"0.5.11","rev":"unknown"}"#;
     let listener = UnixListener::bind(socket)?;
@@ -211,7 +211,7 @@ async fn floor(socket: &Path) -> Result<(), Failure> {
                 response.headers_mut().insert(CONTENT_TYPE, json);
                 Ok::<_, Infallible>(response)
             });
-            // a client that goes away is no event here
+            // A client that disconnects is not an error.
             let _ = hyper::server::conn::http1::Builder::new()
                 .serve_connection(TokioIo::new(stream), answer)
                 .await;

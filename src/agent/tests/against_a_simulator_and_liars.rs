@@ -1,6 +1,6 @@
-//! The client against the simulator over a real socket, and against servers that close, lie, flood and fall silent.
+//! Tests the client against the simulator, and against servers that disconnect, stall, or send wrong or oversized data.
 
-#![allow(clippy::unwrap_used)] // a test says what it expects by failing
+#![allow(clippy::unwrap_used)] // A panic fails the test.
 
 #[path = "against_a_simulator_and_liars/limits.rs"]
 mod limits;
@@ -81,7 +81,7 @@ async fn applications_of_one_kms_get_certificates_under_one_root() {
 }
 
 #[tokio::test]
-async fn a_key_comes_with_a_chain_that_holds_for_its_purpose_and_app_only() {
+async fn key_chain_verifies_only_for_its_purpose_app_and_root() {
     let s = simulated().await;
     let key = s.agent.key("synod/wallet/x", PURPOSE).await.unwrap();
     let verify = |purpose: &str, app_id: [u8; 20], root: KmsRoot| {
@@ -121,8 +121,8 @@ async fn a_quote_carries_the_report_data_that_was_asked_for() {
     assert!(quote.event_log.starts_with('[') && quote.vm_config.starts_with('{'));
 }
 
-/// A server that answers connection n, request m with `script(n, m)`; `None` closes the connection instead, an empty
-/// answer is silence, and after `connection: close`, in whatever header, it closes.
+/// A server that answers request m of connection n with `script(n, m)`. `None` closes the connection, and an empty
+/// response stalls it. It also closes after a response that contains `connection: close` in any header.
 struct Liar {
     agent: Agent,
     connections: Arc<AtomicUsize>,
@@ -212,7 +212,7 @@ const VERSION: &str = r#"{"version":"0.5.11","rev":"x"}"#;
 
 #[tokio::test]
 async fn a_pooled_connection_that_the_server_has_closed_costs_one_retry_and_no_error() {
-    // the first connection answers once and then closes upon the second request, after having read it
+    // The first connection answers once, and closes after reading the second request.
     let liar = liar(|n, m| {
         if n == 0 && m == 1 {
             None
@@ -240,13 +240,13 @@ async fn after_a_good_answer_a_server_that_drops_everything_gets_two_attempts_an
     liar.agent.version().await.unwrap();
     let error = liar.agent.version().await.unwrap_err();
     assert!(matches!(error, AgentError::Unreachable { .. }), "{error}");
-    // the pooled connection, and one of its own
+    // One attempt on the pooled connection, and one on a new connection.
     assert_eq!(liar.requests.load(Ordering::SeqCst), 1 + 2);
     assert_eq!(liar.connections.load(Ordering::SeqCst), 2);
 }
 
 #[tokio::test]
-async fn a_server_that_closes_each_idle_connection_unannounced_is_never_noticed() {
+async fn unannounced_close_of_idle_connections_causes_no_error() {
     let closing = format!(
         "HTTP/1.1 200 OK\r\nx-then: connection: close\r\ncontent-length: {}\r\n\r\n{VERSION}",
         VERSION.len()
@@ -260,7 +260,7 @@ async fn a_server_that_closes_each_idle_connection_unannounced_is_never_noticed(
 }
 
 #[tokio::test]
-async fn many_calls_at_once_survive_that_every_connection_is_good_for_one_answer() {
+async fn concurrent_calls_succeed_when_each_connection_serves_one_response() {
     let liar = liar(|_, m| (m == 0).then(|| ok(VERSION)));
     for _ in 0..4 {
         let calls = (0..8).map(|_| {
@@ -281,7 +281,7 @@ fn info_json(name: &str) -> String {
 }
 
 #[tokio::test]
-async fn info_is_asked_once_by_all_clones_at_once_and_again_only_when_asked_afresh() {
+async fn info_is_cached_across_clones_until_refreshed() {
     let answers = Arc::new(AtomicUsize::new(0));
     let liar = liar(move |_, _| {
         let name = format!("answer {}", answers.fetch_add(1, Ordering::SeqCst));
@@ -302,7 +302,7 @@ async fn info_is_asked_once_by_all_clones_at_once_and_again_only_when_asked_afre
 }
 
 #[tokio::test]
-async fn a_failed_info_is_not_kept_and_nobody_waits_for_the_failures_of_all_before_him() {
+async fn failed_info_is_not_cached_and_waiting_callers_time_out() {
     let busy = liar(|_, m| {
         Some(if m == 0 {
             http("400 Bad Request", "application/json", r#"{"error":"busy"}"#)
@@ -324,7 +324,7 @@ async fn a_failed_info_is_not_kept_and_nobody_waits_for_the_failures_of_all_befo
             assert!(matches!(error, AgentError::TimedOut { .. }), "{error}");
         }
     };
-    // each within twice the limit of 2 s, not the last after 40 s
+    // Each call ends within twice the 2 s timeout. In a queue, the last would take 40 s.
     tokio::time::timeout(Duration::from_secs(20), all)
         .await
         .unwrap();
@@ -346,7 +346,7 @@ async fn a_connection_that_breaks_inside_an_answer_is_retried_too() {
 }
 
 #[tokio::test]
-async fn error_answers_keep_the_words_of_the_agent_whatever_their_shape() {
+async fn errors_keep_the_agents_message_in_every_format() {
     for (status, kind, body, words) in [
         (
             "400 Bad Request",
@@ -435,7 +435,7 @@ async fn a_quote_over_other_bytes_is_refused_in_the_echo_and_in_the_quote() {
 }
 
 #[tokio::test]
-async fn answers_that_are_not_the_protocol_are_refused() {
+async fn malformed_responses_are_refused() {
     let long = format!(r#"{{"version":"{}"}}"#, "x".repeat(10));
     for body in [
         "",
@@ -452,7 +452,7 @@ async fn answers_that_are_not_the_protocol_are_refused() {
         let error = liar.agent.version().await.unwrap_err();
         assert!(matches!(error, AgentError::Malformed { .. }), "{error}");
     }
-    // the body decides; who mislabels a good one is understood
+    // A valid body is accepted whatever its content type.
     let mislabelled = liar(|_, _| Some(http("200 OK", "text/html", VERSION)));
     mislabelled.agent.version().await.unwrap();
     for app_id in [
@@ -497,7 +497,7 @@ async fn a_malformed_key_is_refused_without_quoting_it() {
 }
 
 #[tokio::test]
-async fn who_does_not_speak_http_is_no_agent() {
+async fn non_http_server_is_refused_without_a_retry() {
     let liar = liar(|_, _| Some(b"SSH-2.0-OpenSSH_9.6\r\n".to_vec()));
     let error = liar.agent.version().await.unwrap_err();
     assert!(matches!(error, AgentError::Malformed { .. }), "{error}");

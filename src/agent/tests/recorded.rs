@@ -1,7 +1,7 @@
-//! The client against recorded answers of real agents: two simulators built from the official source, and two machines.
-//! A replaying server gives each recording as it was; every good answer must become its value, every other one its error.
+//! Replays responses recorded from real agents: two simulators built from dstack's source, and two machines. Each valid
+//! response must yield its value, and each other one its error.
 
-#![allow(clippy::unwrap_used)] // a test says what it expects by failing
+#![allow(clippy::unwrap_used)] // A panic fails the test.
 
 #[path = "recorded/machines.rs"]
 mod machines;
@@ -23,24 +23,24 @@ use tokio::{
 };
 use vectors::text;
 
-/// A recorded request and its answer.
+/// A recorded request and its response.
 #[derive(Clone)]
 struct Case {
     name: String,
     request: Value,
     status: u64,
     server: String,
-    /// The answer as it went over the wire.
+    /// The response as it was sent.
     raw: Vec<u8>,
     body: Vec<u8>,
 }
 
-/// The dstack cases of a file, abbreviated bodies written out.
+/// The dstack cases of a file, with abbreviated bodies expanded.
 fn cases(test: &str, file: &str) -> Option<Vec<Case>> {
     cases_with(test, file, |_| true)
 }
 
-/// The dstack cases of a file with such a status.
+/// The dstack cases of a file whose status `taken` accepts.
 fn cases_with(test: &str, file: &str, taken: fn(&Value) -> bool) -> Option<Vec<Case>> {
     let json = vectors::json(test, &format!("dstack/v0.5.11/{file}.json"))?;
     let recorded = json["cases"].as_array().unwrap();
@@ -102,7 +102,7 @@ fn body(response: &Value, first: &Value) -> Vec<u8> {
 /// A server that answers every request with `answer(path, body)` and closes, as the recorded answers announce.
 struct Replay {
     agent: Agent,
-    /// What was asked: request line and headers in lower case.
+    /// The request line and headers of each request.
     heads: Arc<Mutex<Vec<String>>>,
     _dir: tempfile::TempDir,
 }
@@ -126,7 +126,7 @@ fn replay(answer: impl Fn(&str, &Value) -> Vec<u8> + Send + Sync + 'static) -> R
     }
 }
 
-/// The same answer to everybody.
+/// A server that always sends the same response.
 fn always(raw: &[u8]) -> Replay {
     let raw = raw.to_vec();
     replay(move |_, _| raw.clone())
@@ -156,7 +156,7 @@ async fn serve(
     let path = head.split(' ').nth(1).unwrap().to_owned();
     heads.lock().unwrap().push(head);
     let answer = answer(&path, &body);
-    // who has read enough may have closed already
+    // The client may already have closed the connection.
     stream.write_all(&answer).await.ok();
     stream.shutdown().await.ok();
 }
@@ -168,7 +168,7 @@ fn ok(body: &Value) -> Vec<u8> {
         .into_bytes()
 }
 
-/// What became of a recorded answer, compared with the recording.
+/// Replays a response, compares the client's result with the recording, and classifies it.
 async fn outcome(case: &Case) -> &'static str {
     let replay = always(&case.raw);
     let name = &case.name;
@@ -226,7 +226,7 @@ async fn quote_of(agent: &Agent, recorded: &Value, name: &str) -> Result<(), Age
     let mut asked = [0; 64];
     if let Some(echo) = recorded["report_data"].as_str() {
         hex::decode_to_slice(echo, &mut asked).unwrap();
-        // the same answer, but we asked for something else
+        // The same response is refused if other report data was requested.
         let mut other = asked;
         other[63] ^= 1;
         let refused = agent.quote(&other).await.unwrap_err();
@@ -240,7 +240,7 @@ async fn quote_of(agent: &Agent, recorded: &Value, name: &str) -> Result<(), Age
     })
 }
 
-/// The form of a recorded refusal, and that the client gave its words.
+/// Checks that the client extracted the message of a recorded error, and returns the error's format.
 fn words_of(case: &Case, recorded: &Value, found: &str) -> &'static str {
     let name = &case.name;
     if let Some(expected) = recorded["error"].as_str() {
@@ -281,7 +281,7 @@ async fn every_recorded_answer_becomes_its_value_or_its_error() {
         "transport",
         "protobuf",
     ];
-    // methods that our client never calls: it understands their refusals all the same
+    // Only the errors of these methods are replayed.
     let others = [
         "verify",
         "sign",
@@ -320,9 +320,9 @@ async fn every_recorded_answer_becomes_its_value_or_its_error() {
         (("protobuf", "not JSON"), 5),
         (("protobuf", "refused in protobuf"), 3),
         (("sign", "refused in JSON"), 6),
-        // an answer to HEAD: a length and no body
+        // A response to HEAD has a length but no body.
         (("transport", "cut off"), 1),
-        // its Version is none of this prefix
+        // `Version` does not exist under this path prefix.
         (("transport", "no page of an agent"), 1),
         (("transport", "not JSON"), 1),
         (("transport", "refused by the framework in HTML"), 10),
@@ -345,7 +345,7 @@ fn fixture(test: &str) -> ([u8; 20], KmsRoot) {
     (app_id, KmsRoot::Public(root))
 }
 
-/// Arguments as the agent understands them: missing ones are empty, an empty algorithm is secp256k1, k256 too.
+/// Normalizes arguments as the agent does: missing ones are empty, and an empty algorithm or `k256` means secp256k1.
 fn arguments(body: &Value) -> (String, String, String) {
     let of = |name: &str| body[name].as_str().unwrap_or("").to_owned();
     let algorithm = match of("algorithm").as_str() {
@@ -355,7 +355,7 @@ fn arguments(body: &Value) -> (String, String, String) {
     (of("path"), of("purpose"), algorithm)
 }
 
-/// Good JSON requests with an object as body: what our client could have sent.
+/// The body of a successful JSON POST, which this client could have sent.
 fn asked_in_json(case: &Case) -> Option<Value> {
     let body = serde_json::from_str(case.request["body_text"].as_str()?).ok()?;
     let json = case.request["headers"]["Content-Type"] == "application/json";
@@ -384,7 +384,7 @@ async fn asked_as_recorded_the_client_gets_the_recorded_keys_and_their_chains_ho
     for (body, case) in &asked {
         let (path, purpose, algorithm) = arguments(body);
         if algorithm != "secp256k1" {
-            continue; // our client never asks so
+            continue; // The client requests only secp256k1.
         }
         let key = replay.agent.key(&path, &purpose).await.unwrap();
         let recorded: Value = serde_json::from_slice(&case.body).unwrap();
@@ -416,7 +416,7 @@ async fn the_chain_of_a_recorded_ed25519_key_is_not_taken_for_that_of_our_key() 
         return;
     };
     let (app_id, root) = fixture(test);
-    // an old agent ignores the algorithm it does not know; the same bytes, another claim
+    // An old agent ignores an unknown algorithm. The key bytes are the same, but the chain signs another claim.
     let case = cases
         .iter()
         .find(|case| case.name == "alg_ed25519")
@@ -433,7 +433,7 @@ async fn the_chain_of_a_recorded_ed25519_key_is_not_taken_for_that_of_our_key() 
 #[test]
 fn no_beginning_of_a_recorded_answer_is_accepted_and_nothing_after_its_end() {
     let test = "no_beginning_of_a_recorded_answer_is_accepted_and_nothing_after_its_end";
-    /// Whether the body is taken for an answer.
+    /// Whether the parser accepts the body.
     type Taken = fn(&[u8]) -> bool;
     let files: [(&str, usize, Taken); 4] = [
         ("version", 1, |body| fuzz::version(body, "").is_ok()),

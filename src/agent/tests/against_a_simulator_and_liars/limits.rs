@@ -1,10 +1,10 @@
-//! How long the client waits, and how much it takes.
+//! The client's timeouts and size limits.
 
 use super::*;
 use std::path::{Path, PathBuf};
 
 #[tokio::test]
-async fn silence_ends_at_the_time_limit() {
+async fn silent_server_times_out() {
     let liar = liar(|_, _| Some(Vec::new()));
     let error = liar.agent.info().await.unwrap_err();
     assert!(
@@ -15,7 +15,7 @@ async fn silence_ends_at_the_time_limit() {
 }
 
 #[tokio::test]
-async fn an_endless_answer_is_cut_at_the_limit() {
+async fn oversized_response_is_refused() {
     let liar = liar(|_, _| {
         let mut answer = b"HTTP/1.1 200 OK\r\ncontent-length: 20000000\r\n\r\n".to_vec();
         answer.resize(20_000_000, b' ');
@@ -48,7 +48,7 @@ async fn an_info_may_have_2_mib_and_not_a_byte_more() {
 }
 
 #[tokio::test]
-async fn a_small_answer_and_a_refusal_may_have_64_kib_and_not_a_byte_more() {
+async fn small_responses_and_errors_are_limited_to_64_kib() {
     for (length, fits) in [(65_536, true), (65_537, false)] {
         let liar = liar(move |_, _| {
             Some(ok(&format!(
@@ -72,7 +72,7 @@ async fn a_small_answer_and_a_refusal_may_have_64_kib_and_not_a_byte_more() {
 }
 
 #[tokio::test]
-async fn waiting_ends_when_the_agent_comes_and_says_why_it_waited() {
+async fn wait_reports_its_reason_and_ends_when_the_agent_starts() {
     let dir = tempfile::tempdir().unwrap();
     let socket: PathBuf = dir.path().join("late.sock");
     let (said, mut heard) = tokio::sync::mpsc::unbounded_channel();
@@ -85,7 +85,7 @@ async fn waiting_ends_when_the_agent_comes_and_says_why_it_waited() {
             .await
         })
     };
-    let text = heard.recv().await.unwrap(); // it has looked and found nothing
+    let text = heard.recv().await.unwrap(); // The first probe has failed.
     assert!(
         text.contains("late.sock") && text.contains("waiting"),
         "{text}"
@@ -98,7 +98,7 @@ async fn waiting_ends_when_the_agent_comes_and_says_why_it_waited() {
 }
 
 #[tokio::test]
-async fn waiting_in_vain_ends_at_the_deadline_and_hopeless_waits_end_at_once() {
+async fn wait_ends_at_the_deadline_or_at_once_on_a_permanent_error() {
     let dir = tempfile::tempdir().unwrap();
     let error = Agent::wait(
         &dir.path().join("no.sock"),

@@ -1,11 +1,11 @@
-//! Quotes of real machines: as they are, and with one lie in each.
+//! Quotes from real machines, both unchanged and with one field corrupted.
 
 use super::vectors::{self, text};
 use super::{always, ok, replay};
 use serde_json::{Value, json};
 use synod_agent::{AgentError, fuzz};
 
-/// Real machines: their file, its report data, and whether the agent stripped the digests of its runtime events.
+/// Each machine's file, and whether its agent stripped the digests of runtime events.
 const MACHINES: [(&str, bool); 2] = [
     ("dstack-f-getquote", false),
     ("dstack-g-lite-getquote", true),
@@ -42,7 +42,7 @@ async fn quotes_of_real_machines_are_accepted_with_their_event_logs_as_they_are(
     }
 }
 
-/// Name, what is done to a good answer, and the error that must come of it.
+/// A name, a change to a valid response, and the expected error.
 type Lie = (&'static str, fn(&mut Value), &'static str);
 
 const LIES: [Lie; 17] = [
@@ -127,7 +127,7 @@ fn edit(answer: &mut Value, field: &str, change: impl FnOnce(&mut String)) {
     answer[field] = json!(text);
 }
 
-/// Another digit at this place.
+/// Changes the digit at this position.
 fn flip(text: &mut String, at: usize) {
     let other = if &text[at..=at] == "0" { "1" } else { "0" };
     text.replace_range(at..=at, other);
