@@ -217,7 +217,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_read_from_unproven_evidence_fails_but_never_passes() {
+    fn check_on_unproven_evidence_can_fail_but_never_pass() {
         let mut checks = Checklist::default();
         let line = || Line::new("guest", "app id", "1", "1");
         assert!(checks.record(Trust::Proven, line(), true));

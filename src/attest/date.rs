@@ -76,7 +76,7 @@ mod tests {
     }
 
     #[test]
-    fn seconds_become_dates_of_the_calendar() {
+    fn unix_seconds_convert_to_calendar_dates() {
         for (unix, date) in [
             (0, "1970-01-01 00:00:00 UTC"),
             (951_782_399, "2000-02-28 23:59:59 UTC"),

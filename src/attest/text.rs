@@ -43,7 +43,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn texts_of_strangers_are_cut_and_cannot_move_a_cursor() {
+    fn untrusted_text_is_truncated_and_cannot_move_the_cursor() {
         let shown = printable(&format!("\u{1b}[2J{}", "x".repeat(1_000)));
         assert!(!shown.contains('\u{1b}'));
         assert_eq!(shown.chars().count(), TEXT_MAX + 1);

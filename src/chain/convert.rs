@@ -153,7 +153,7 @@ mod tests {
     use alloy::sol_types::SolError as _;
 
     #[test]
-    fn an_error_of_the_contract_is_shown_with_its_facts_once() {
+    fn contract_error_shows_its_arguments_once() {
         let error = abi::TermWrong {
             expected: 2,
             found: 1,

@@ -33,7 +33,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn ether_is_read_as_it_is_written_and_nothing_else_is() {
+    fn ether_amounts_parse_exactly_and_invalid_ones_are_rejected() {
         for (text, wei) in [
             ("0", 0),
             ("1", WEI),

@@ -449,7 +449,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_an_endpoint_says_stays_on_its_line_and_steers_no_terminal() {
+    fn endpoint_text_cannot_add_lines_or_control_a_terminal() {
         let evil = "a\u{1b}[2J\r\nb\u{202e}\u{9b}\"c\" d\\e 'ü'";
         assert_eq!(words(evil), "a [2J  b  \"c\" d\\e 'ü'");
         assert_eq!(words(&"x".repeat(9_999)).len(), WORDS_LEN_MAX);

@@ -289,7 +289,7 @@ mod tests {
     const PAGE: &str = include_str!("../../docs/cli.md");
 
     #[test]
-    fn every_command_has_its_line_in_the_documentation_and_every_line_a_command() {
+    fn documented_commands_match_the_command_line() {
         let commands = command();
         let listed: Vec<&str> = PAGE
             .lines()
@@ -323,7 +323,7 @@ mod tests {
 
     /// What clap finds wrong with a command is found when the command is used; here all of them are.
     #[test]
-    fn every_option_fits_the_others() {
+    fn clap_definitions_are_consistent() {
         command().debug_assert();
     }
 }

@@ -117,7 +117,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn colour_is_for_terminals_whose_user_wants_it() {
+    fn colour_needs_a_terminal_and_can_be_disabled() {
         let with = |terminal, set: &[(&str, &str)]| {
             may_colour(terminal, &|name| {
                 let found = set.iter().find(|(known, _)| *known == name);
@@ -133,7 +133,7 @@ mod tests {
     }
 
     #[test]
-    fn text_from_outside_stays_text() {
+    fn untrusted_text_is_escaped() {
         let evil = "a\u{1b}[2J\r\nb\u{202e}\u{9b}\t\"c\"";
         assert_eq!(plain(evil), "a\\u{1b}[2J\\r\\nb\\u{202e}\\u{9b}\\t\"c\"");
         assert_eq!(plain("Jürgen – 5 €"), "Jürgen – 5 €");
@@ -144,7 +144,7 @@ mod tests {
 
     /// serde repeats an unknown word as it stands, and JSON keeps the control characters above ASCII.
     #[test]
-    fn no_error_steers_a_terminal_and_its_lines_stay_lines() {
+    fn errors_cannot_control_a_terminal_and_keep_their_line_breaks() {
         let answer = serde_json::json!({
             "value": 1, "instance_id": "", "is_leader": true, "applied_index": 1, "consistency": "\u{1b}]0;evil\u{7}\u{9b}2J",
         });
@@ -158,7 +158,7 @@ mod tests {
     }
 
     #[test]
-    fn json_in_ascii_says_the_same() {
+    fn ascii_json_parses_to_the_same_value() {
         let value = serde_json::json!({"a": "ü\u{9b}\u{7f}\u{1b}😀\n"});
         let text = ascii(&serde_json::to_string_pretty(&value).unwrap());
         assert!(
@@ -173,7 +173,7 @@ mod tests {
     }
 
     #[test]
-    fn ordinary_writing_is_shown_as_written() {
+    fn ordinary_text_is_not_escaped() {
         for text in [
             "Dach ☀\u{fe0f}",
             "❤\u{fe0f}\u{200d}🔥",

@@ -213,7 +213,7 @@ mod tests {
     }
 
     #[test]
-    fn the_line_says_how_far_what_and_how_long() {
+    fn line_shows_progress_label_and_elapsed_time() {
         let what = "checking certificate of node 2";
         assert_eq!(
             line(5, Some(12), what, 3_999, 80),
@@ -233,7 +233,7 @@ mod tests {
     }
 
     #[test]
-    fn a_mark_moves_where_nobody_knows_how_much_there_is() {
+    fn marker_moves_when_the_total_is_unknown() {
         assert_eq!(line(0, None, "waiting", 0, 80), "[#.........] waiting  0 s");
         assert_eq!(
             line(7, None, "events", 1_900, 80),
@@ -246,7 +246,7 @@ mod tests {
     }
 
     #[test]
-    fn no_line_is_wider_than_the_terminal_or_steers_it() {
+    fn line_fits_the_terminal_and_cannot_control_it() {
         let what = "asking a\u{1b}[2J\r\nJürgen\u{202e}, and somebody else";
         assert_eq!(
             line(5, Some(12), what, 0, 50),

@@ -415,7 +415,7 @@ mod tests {
     }
 
     #[test]
-    fn what_people_were_told_is_written_over_what_they_were_told_before() {
+    fn last_notified_index_is_overwritten() {
         let dir = scratch("told");
         let disk = DataDir::open(&dir, cluster(1), Token(1)).expect("fresh");
         assert_eq!(disk.told(), None);
@@ -429,7 +429,7 @@ mod tests {
     }
 
     #[test]
-    fn a_directory_of_another_cluster_or_token_is_refused_with_both_names() {
+    fn directory_of_another_cluster_or_token_is_rejected_with_both_identities() {
         let dir = scratch("foreign");
         drop(DataDir::open(&dir, cluster(1), Token(1)).expect("fresh"));
         for (other, token) in [(cluster(2), Token(1)), (cluster(1), Token(2))] {
@@ -445,7 +445,7 @@ mod tests {
     }
 
     #[test]
-    fn whoever_only_looks_leaves_nothing_and_hears_what_a_start_would() {
+    fn examine_writes_nothing_and_reports_startup_errors() {
         let dir = scratch("examined");
         let entries = |dir: &Path| std::fs::read_dir(dir).expect("a folder").count();
         examine(&dir.join("later/node1"), cluster(1), Token(1)).expect("it could be made");

@@ -1,4 +1,4 @@
-//! Who may depend on whom and on what; who may touch the world.
+//! Checks the dependencies between crates and on third-party crates, and which crates may do I/O.
 
 use super::tree::{block, dependencies, folder, none, packages, read, rows, rust_files, short};
 use std::collections::{BTreeMap, BTreeSet};
@@ -125,7 +125,7 @@ const PURE_DEPENDENCIES: &[&str] = &[
 ];
 
 #[test]
-fn arrows_between_crates_point_down() {
+fn crate_dependencies_follow_the_layer_order() {
     let allowed: BTreeMap<_, _> = ARROWS.iter().copied().collect();
     let mut faults = Vec::new();
     for package in packages() {
@@ -162,7 +162,7 @@ fn arrows_between_crates_point_down() {
 }
 
 #[test]
-fn the_picture_in_architecture_is_the_table_that_is_checked() {
+fn architecture_diagram_matches_the_checked_table() {
     let drawn: BTreeMap<String, BTreeSet<String>> =
         block(&read("ARCHITECTURE.md"), "<!-- arrows -->")
             .iter()
@@ -196,7 +196,7 @@ fn the_picture_in_architecture_is_the_table_that_is_checked() {
 }
 
 #[test]
-fn pure_crates_cannot_reach_the_world() {
+fn pure_crates_do_no_io() {
     // the words escape the lint: a unit struct by its full path, randomness re-exported by k256
     let words = [
         "OsRng",
@@ -242,7 +242,7 @@ fn pure_crates_cannot_reach_the_world() {
 }
 
 #[test]
-fn a_crate_that_touches_the_world_says_why() {
+fn crates_that_do_io_explain_why_in_clippy_toml() {
     let mut faults = Vec::new();
     for package in packages() {
         let name = short(package["name"].as_str().unwrap()).to_owned();
@@ -277,7 +277,7 @@ fn read_manifest(path: &str) -> String {
 }
 
 #[test]
-fn no_second_tls_stack_is_in_the_tree() {
+fn rustls_with_ring_is_the_only_tls_stack() {
     let lock = read("Cargo.lock");
     let banned = [
         "aws-lc-rs",
@@ -296,7 +296,7 @@ fn no_second_tls_stack_is_in_the_tree() {
 
 /// In earlier ones an entry counts as committed that no majority has: openraft's issue 1802. And an alpha changes what it likes.
 #[test]
-fn the_raft_engine_is_one_exact_version_that_commits_with_a_majority() {
+fn openraft_is_pinned_to_a_version_with_the_commit_quorum_fix() {
     let manifest = read("Cargo.toml");
     let line = manifest.lines().find(|l| l.starts_with("openraft = "));
     let version = line.and_then(|l| l.split('"').nth(1)).unwrap_or_default();
@@ -310,7 +310,7 @@ fn the_raft_engine_is_one_exact_version_that_commits_with_a_majority() {
 
 /// The one on crates.io fills 26 MB of every node; an update may take it again, with no more than a warning.
 #[test]
-fn the_raft_engine_counts_in_our_own_histogram() {
+fn openraft_uses_our_base2histogram() {
     let lock = read("Cargo.lock");
     let packages = lock.split("[[package]]\n");
     let found: Vec<&str> = packages
@@ -323,7 +323,7 @@ fn the_raft_engine_counts_in_our_own_histogram() {
 }
 
 #[test]
-fn every_dependency_is_a_decision_and_every_decision_a_dependency() {
+fn documented_dependencies_match_the_manifest() {
     let manifest = read("Cargo.toml");
     let table = manifest
         .split_once("[workspace.dependencies]\n")

@@ -1,4 +1,4 @@
-//! The image, the compose text and the gate use the commands and names that others promise.
+//! Checks that the Dockerfiles, the compose files and the anvil test filters refer to things that exist.
 
 use super::tree::{block, none, packages, read};
 use std::collections::BTreeSet;
@@ -90,7 +90,7 @@ fn the_image_runs_the_binary_that_it_builds() {
 
 /// A name that no test begins with any more would find nothing, and nobody would notice.
 #[test]
-fn whatever_is_to_run_on_anvil_exists() {
+fn each_anvil_test_filter_matches_a_test() {
     let page = read("CONTRIBUTING.md");
     let commands = block(&page, "<!-- ci:anvil -->").join(" ");
     let (_, names) = commands.split_once(" -- ").expect("names of tests");

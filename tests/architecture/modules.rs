@@ -199,7 +199,7 @@ fn a_cycle_is_found_through_groups_re_exports_and_inline_paths() {
 }
 
 #[test]
-fn the_parts_of_the_driver_do_not_share_its_fields() {
+fn driver_modules_do_not_share_its_fields() {
     let parts = sources("src/node")
         .into_iter()
         .filter(|(file, _)| file.starts_with("driver/"));

@@ -59,7 +59,7 @@ fn each_invariant_names_tests_that_exist() {
 
 /// `run`, `run by` a file and `prompt` are read by tests; whoever marks a block otherwise says why nobody runs it.
 #[test]
-fn each_command_of_the_pages_is_run_or_says_why_not() {
+fn each_documented_command_is_run_or_has_a_reason_not_to_be() {
     let prompted = ["docs/quick-start.md", "docs/teacher.md"];
     let runs = read("tests/processes/pages.rs");
     let mut faults = Vec::new();

@@ -1,4 +1,4 @@
-//! What no committed file may hold, and what each has to say.
+//! Checks committed files for forbidden content, excessive length and missing header comments.
 
 use super::tree::{files, none, read, rust_files};
 
@@ -16,7 +16,7 @@ const LINES_MAX: usize = 500;
 const SUITE_LINES_MAX: usize = 700;
 
 #[test]
-fn nothing_is_ignored_or_left_undone() {
+fn no_unfinished_code_or_unscheduled_ignored_tests() {
     let needles = [
         concat!("#[ign", "ore"),
         concat!("to", "do!("),
@@ -43,7 +43,7 @@ fn nothing_is_ignored_or_left_undone() {
 }
 
 #[test]
-fn only_tests_say_what_hardware_is() {
+fn only_tests_declare_a_root_as_hardware() {
     // `TrustRoots::for_tests` makes a root count as hardware: for the test that swaps the root and nothing else
     let names = ["TrustRoots::for_tests", "Anchors::for_tests"];
     let callers = rust_files().into_iter().filter(|(file, text)| {
@@ -66,7 +66,7 @@ fn only_tests_say_what_hardware_is() {
 }
 
 #[test]
-fn a_skipped_test_is_seen_by_whoever_runs_it() {
+fn skip_notices_bypass_output_capture() {
     // cargo test swallows print! and eprintln! of a test that passes; writeln!(std::io::stderr(), …) goes through
     let mut faults = Vec::new();
     for (file, text) in rust_files()
@@ -96,7 +96,7 @@ fn a_skipped_test_is_seen_by_whoever_runs_it() {
 
 /// Their manifests say `doctest = false`: cargo would read twelve crates to find nothing to run.
 #[test]
-fn an_example_in_a_comment_is_run_or_is_no_rust() {
+fn code_blocks_in_comments_are_not_rust_where_doctests_are_off() {
     let unread = |file: &str| file.starts_with("src/") || file.starts_with("simulator/chain/");
     let mut faults = Vec::new();
     for (file, text) in rust_files().into_iter().filter(|(file, _)| unread(file)) {
@@ -120,7 +120,7 @@ fn an_example_in_a_comment_is_run_or_is_no_rust() {
 }
 
 #[test]
-fn no_machine_and_no_registry_is_named() {
+fn no_local_paths_or_registry_hosts_are_committed() {
     let needles = [
         concat!("/ho", "me/"),
         concat!("/ro", "ot/"),
@@ -156,7 +156,7 @@ fn no_machine_and_no_registry_is_named() {
 }
 
 #[test]
-fn a_file_is_one_idea_long() {
+fn files_stay_within_the_line_limit() {
     let roots = ["src/", "simulator/", "tests/", "contracts/src/"];
     let is_code = |file: &str| {
         roots.iter().any(|r| file.starts_with(r))
@@ -191,7 +191,7 @@ fn a_file_is_one_idea_long() {
 }
 
 #[test]
-fn every_file_says_what_it_is() {
+fn every_file_has_a_header_comment() {
     let mut faults = Vec::new();
     for (file, text) in files() {
         let fits = match file.rsplit('.').next().unwrap_or_default() {

@@ -1,4 +1,4 @@
-//! The tree as text: committed files, manifests as cargo reads them, tables and blocks of the pages.
+//! Helpers that read committed files, Cargo manifests, and tables and code blocks in Markdown.
 
 use serde_json::Value;
 use std::collections::BTreeSet;

@@ -1,5 +1,5 @@
-//! `synod agent info|key|quote|test` as a process: against a simulator, and against liars that stand between the
-//! command and that simulator. Lines and exit codes are compared as they are; private keys are looked for in all output.
+//! `synod agent info|key|quote|test` against the simulator, and against proxies that tamper with its responses. The
+//! tests compare output and exit codes, and check that no output leaks a private key.
 
 mod recorded;
 
@@ -133,7 +133,7 @@ fn absent(secret: &str, ended: &Ended) {
 }
 
 #[tokio::test]
-async fn four_lines_each_with_what_was_compared() {
+async fn self_test_prints_four_steps_with_the_compared_values() {
     let s = simulated(|_| ()).await;
     let ended = ask(&s.socket, &["test"]).await.succeeded();
     assert_eq!(ended.steps(), FOUR);
@@ -167,7 +167,7 @@ async fn four_lines_each_with_what_was_compared() {
 }
 
 #[tokio::test]
-async fn an_agent_in_a_guest_and_one_without_a_name_are_no_simulators() {
+async fn only_the_simulators_server_header_is_reported_as_a_simulator() {
     let s = simulated(|_| ()).await;
     for (server, words) in [
         ("dstack guest agent", "server header: dstack guest agent\n"),
@@ -187,7 +187,7 @@ async fn an_agent_in_a_guest_and_one_without_a_name_are_no_simulators() {
 }
 
 #[tokio::test]
-async fn an_app_without_a_kms_passes_and_is_told_what_that_means() {
+async fn app_without_a_kms_passes_with_an_explanation() {
     let s = simulated(|spec| spec.key_provider = KeyProvider::Local).await;
     let ended = ask(&s.socket, &["test"]).await.succeeded();
     assert_eq!(ended.steps(), FOUR);
@@ -232,7 +232,7 @@ async fn caught(
 }
 
 #[tokio::test]
-async fn nobody_no_socket_and_no_agent_end_at_the_first_step() {
+async fn missing_socket_or_wrong_server_fails_the_first_step() {
     let s = simulated(|_| ()).await;
     let nowhere = s.dir.path().join("nowhere.sock");
     let folder = s.dir.path().to_owned();
@@ -256,7 +256,7 @@ async fn nobody_no_socket_and_no_agent_end_at_the_first_step() {
 }
 
 #[tokio::test]
-async fn a_key_that_changes_or_stays_or_has_no_chain_ends_at_the_second_step() {
+async fn unstable_or_reused_key_or_broken_chain_fails_the_second_step() {
     let s = simulated(|_| ()).await;
     caught(&s, 1, &["GetKey", "404"], |call| match call.method {
         "GetKey" => Answer::html(),
@@ -307,7 +307,7 @@ async fn a_key_that_changes_or_stays_or_has_no_chain_ends_at_the_second_step() {
 }
 
 #[tokio::test]
-async fn a_quote_over_other_bytes_or_beside_its_log_ends_at_the_third_step() {
+async fn wrong_report_data_or_event_log_fails_the_third_step() {
     let s = simulated(|_| ()).await;
     caught(&s, 2, &["GetQuote", "closed"], |call| match call.method {
         "GetQuote" => None,
@@ -360,7 +360,7 @@ async fn a_quote_over_other_bytes_or_beside_its_log_ends_at_the_third_step() {
 }
 
 #[tokio::test]
-async fn an_info_beside_the_log_and_a_second_agent_end_at_the_fourth_step() {
+async fn mismatched_info_or_a_second_agent_fails_the_fourth_step() {
     let s = simulated(|_| ()).await;
     for field in ["app_id", "instance_id"] {
         caught(
@@ -388,7 +388,7 @@ async fn an_info_beside_the_log_and_a_second_agent_end_at_the_fourth_step() {
 }
 
 #[tokio::test]
-async fn a_key_shows_what_is_public_and_the_rest_only_by_name() {
+async fn key_prints_the_private_key_only_on_request() {
     let s = simulated(|_| ()).await;
     let agent = Agent::wait(&s.socket, Duration::from_secs(5), |_| ());
     let key = agent.await.unwrap().key("a/b", "testing").await.unwrap();
@@ -420,7 +420,7 @@ async fn a_key_shows_what_is_public_and_the_rest_only_by_name() {
 }
 
 #[tokio::test]
-async fn a_chain_is_verified_against_the_anchor_that_is_given() {
+async fn key_chain_is_verified_against_the_given_kms_root() {
     let s = simulated(|_| ()).await;
     let secret = s.secret("a/b").await;
     let (address, public) = (
@@ -474,7 +474,7 @@ async fn a_chain_is_verified_against_the_anchor_that_is_given() {
 }
 
 #[tokio::test]
-async fn a_liar_gets_no_private_key_printed_either() {
+async fn malformed_key_response_does_not_leak_the_private_key() {
     let s = simulated(|_| ()).await;
     let secret = s.secret("a").await;
     let root = hex(&s.world.kms_root_address());
@@ -499,7 +499,7 @@ async fn a_liar_gets_no_private_key_printed_either() {
 }
 
 #[tokio::test]
-async fn a_quote_goes_to_stdout_as_hex_or_to_a_file_and_says_what_is_in_it() {
+async fn quote_is_written_to_stdout_or_a_file_with_a_summary() {
     let s = simulated(|_| ()).await;
     let file = s.dir.path().join("quote.bin");
     let piped = ask(&s.socket, &["quote", "--report-data", "0xABcd"])
@@ -567,7 +567,7 @@ async fn a_quote_goes_to_stdout_as_hex_or_to_a_file_and_says_what_is_in_it() {
 }
 
 #[tokio::test]
-async fn info_is_the_agents_word_for_people_and_as_json() {
+async fn info_prints_the_agents_response_as_text_and_json() {
     let s = simulated(|_| ()).await;
     let people = ask(&s.socket, &["info"]).await.succeeded();
     people.says(&["not evidence"]);
@@ -613,7 +613,7 @@ async fn info_is_the_agents_word_for_people_and_as_json() {
 }
 
 #[tokio::test]
-async fn the_socket_is_found_as_a_node_finds_it() {
+async fn socket_lookup_matches_that_of_a_node() {
     let s = simulated(|_| ()).await;
     let socket = s.socket.to_str().unwrap();
     for variable in ["DSTACK_SOCKET", "DSTACK_SIMULATOR_ENDPOINT"] {

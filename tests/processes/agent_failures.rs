@@ -1,5 +1,5 @@
-//! Guest agents that fail at times, change their answers, or are shared. A node starts if it can, and never runs
-//! unnoticed on evidence that proves nothing.
+//! Guest agents that fail intermittently, change their responses, or are shared. A node starts if it can, and never
+//! runs silently on invalid evidence.
 
 use crate::agents::liar::{Answer, Call, Liar};
 use crate::agents::official;
@@ -35,7 +35,7 @@ fn failed(truth: Answer) -> Option<Answer> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn an_agent_that_fails_now_and_then_is_asked_again_until_the_node_serves() -> Result<()> {
+async fn node_starts_despite_intermittent_agent_failures() -> Result<()> {
     let mut world = World::new(1).await?;
     let _liar = between(&mut world, |call| match (call.method, call.n) {
         ("Info" | "GetQuote", 1) => failed(call.truth),
@@ -87,7 +87,7 @@ async fn an_agent_that_shows_the_fixture_only_when_it_counts_registers_nobody() 
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_node_with_a_name_is_another_instance_and_says_unattested() -> Result<()> {
+async fn named_node_is_a_separate_instance_and_reports_unattested() -> Result<()> {
     let mut world = World::new(1).await?;
     let plain = {
         world.start(1)?;

@@ -1,5 +1,5 @@
-//! Peers judge each other by evidence: whoever runs something else is kept out, by name and with both values, while the
-//! others go on; and evidence is renewed without anybody noticing.
+//! Mutual attestation. A node that runs other software is rejected, with the failed check and both values, while the
+//! others continue. Renewing evidence does not disrupt the cluster.
 
 use crate::support::anvil::TestChain;
 use crate::support::web::Receiver;
@@ -124,7 +124,7 @@ async fn no_trade(world: &World, asked: u64, with: u64) -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_node_with_another_compose_text_is_kept_out_by_name_and_the_others_go_on() -> Result<()> {
+async fn node_with_another_compose_file_is_rejected_and_the_others_continue() -> Result<()> {
     let _turn = turn().await;
     let other = DEVELOPMENT_COMPOSE.replacen('{', "{\"features\":[],", 1);
     ensure!(other != DEVELOPMENT_COMPOSE);
@@ -197,7 +197,7 @@ async fn a_node_with_another_compose_text_is_kept_out_by_name_and_the_others_go_
 
 /// Members of different apps do not share the secret that seals datagrams.
 #[tokio::test(flavor = "multi_thread")]
-async fn members_of_two_apps_hear_each_other_over_links_alone() -> Result<()> {
+async fn members_of_different_apps_communicate_only_over_links() -> Result<()> {
     let _turn = turn().await;
     let other = DEVELOPMENT_COMPOSE.replacen('{', "{\"features\":[],", 1);
     let shape = Shape {
@@ -255,7 +255,7 @@ async fn members_of_two_apps_hear_each_other_over_links_alone() -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_late_joiner_whose_evidence_does_not_hold_gets_no_seat() -> Result<()> {
+async fn a_late_joiner_with_rejected_evidence_does_not_become_a_voter() -> Result<()> {
     let _turn = turn().await;
     let other = DEVELOPMENT_COMPOSE.replacen('{', "{\"features\":[],", 1);
     let shape = Shape {
@@ -340,8 +340,7 @@ fn silences(world: &World) -> Result<usize> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn evidence_is_renewed_unnoticed_and_whoever_cannot_renew_says_so_before_its_vote_ends()
--> Result<()> {
+async fn evidence_renews_without_disruption_and_failure_warns_before_expiry() -> Result<()> {
     let _turn = turn().await;
     const LIFETIME_S: u64 = 20;
     let shape = Shape {

@@ -1,6 +1,5 @@
-//! What a client of any node can rely on, with real processes: a wish counts once wherever it is said again, a fresh read misses nothing, requests
-//! of one connection are answered in their order, whoever is sent away has changed nothing, what is done at one node is heard at the others, and `synod bench`
-//! finds the leader by itself.
+//! Client guarantees at any node: retried writes apply once, linearizable reads are current, pipelined requests are
+//! answered in order, rejected requests change nothing, events reach every node, and `synod bench` finds the leader.
 
 use crate::support::events::Listener;
 use crate::support::{SYNOD, World, client, eventually, turn};
@@ -102,7 +101,7 @@ async fn what_cannot_be_is_refused(port: u16, key: &str) -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_wish_said_at_two_followers_counts_once_and_every_node_reads_it() -> Result<()> {
+async fn increment_retried_at_two_followers_applies_once_and_every_node_reads_it() -> Result<()> {
     let _turn = turn().await;
     let world = World::led_with(&crate::lifecycle::PATIENT).await?;
     let leader = world.leader(Duration::from_secs(15)).await?;

@@ -1,4 +1,4 @@
-//! Small commands of people and containers, as processes: exit codes, and what is written.
+//! Output and exit codes of the small commands that operators and containers run.
 
 use crate::inspection;
 use crate::support::{World, client, eventually, turn};
@@ -16,7 +16,7 @@ async fn synod(args: &[&str]) -> Result<(Option<i32>, String)> {
 
 /// As in a CVM: the API is reached from outside, by strangers who want evidence and by whoever has the token, and what the node says is collected.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn one_node_is_looked_at_from_outside_until_it_is_gone() -> Result<()> {
+async fn node_serves_remote_clients_json_logs_and_health_checks() -> Result<()> {
     let mut world = World::new(1).await?;
     let token = "0123456789abcdef".repeat(4);
     let file = world.dir.path().join("token");
@@ -97,7 +97,7 @@ async fn a_health_check_says_whether_a_node_answers(world: &mut World) -> Result
 }
 
 #[tokio::test]
-async fn the_measured_file_of_a_compose_text_has_the_hash_that_is_shown() -> Result<()> {
+async fn compose_prints_the_hash_of_the_file_that_it_writes() -> Result<()> {
     let dir = tempfile::tempdir()?;
     let (text, made) = (
         dir.path().join("cvm.yaml"),
@@ -157,7 +157,7 @@ async fn the_measured_file_of_a_compose_text_has_the_hash_that_is_shown() -> Res
 
 /// The members are the backup: one command says whether a disk may go (docs/operate.md).
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_node_may_lose_its_disk_while_most_members_hold_everything_without_it() -> Result<()> {
+async fn health_allows_losing_a_disk_only_if_a_majority_has_the_log_without_it() -> Result<()> {
     let _turn = turn().await;
     let mut world = World::led(3).await?;
     let leader = world.leader(Duration::from_secs(15)).await?;

@@ -1,5 +1,5 @@
-//! `synod devnet` and `synod node N --join`: a class on one machine, where 127.0.0.2 plays the network. Every
-//! process is the real binary; each test has a chain, ports and directories of its own.
+//! `synod devnet` and `synod node N --join` on one machine, with 127.0.0.2 as the LAN address. Every process is the
+//! real binary, and each test has its own chain, ports and directories.
 
 use crate::support;
 use crate::support::{SYNOD, ask, client, eventually, free_port};
@@ -236,7 +236,7 @@ async fn post(address: &str, path: &str) -> Result<(u16, Value)> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_devnet_says_the_line_and_lets_only_the_class_in() -> Result<()> {
+async fn devnet_prints_the_join_command_and_requires_the_class_code() -> Result<()> {
     let _turn = support::turn().await;
     let mut class = Class::start(&["--lan", "--host", PLAY_LAN, "--founders", "2"]).await?;
     let (said, lan) = (class.devnet.out(), format!("{PLAY_LAN}:{}", class.port));
@@ -290,7 +290,7 @@ async fn a_devnet_says_the_line_and_lets_only_the_class_in() -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn who_cannot_join_reads_why_and_what_to_do() -> Result<()> {
+async fn failed_join_reports_the_cause_and_the_remedy() -> Result<()> {
     let _turn = support::turn().await;
     let class = Class::start(&["--lan", "--host", PLAY_LAN]).await?;
     let lan = format!("{PLAY_LAN}:{}", class.port);
@@ -342,7 +342,7 @@ async fn who_cannot_join_reads_why_and_what_to_do() -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn nodes_join_one_after_another_and_leave_nothing_behind() -> Result<()> {
+async fn nodes_join_one_after_another_and_exit_cleanly() -> Result<()> {
     let _turn = support::turn().await;
     let mut class = Class::start(&["--lan", "--host", PLAY_LAN]).await?;
     let mut nodes = Vec::new();
@@ -397,7 +397,7 @@ async fn nodes_join_one_after_another_and_leave_nothing_behind() -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_second_machine_that_says_the_same_number_fences_the_first() -> Result<()> {
+async fn second_machine_with_the_same_node_number_fences_the_first() -> Result<()> {
     let _turn = support::turn().await;
     let class = Class::start(&[]).await?;
     assert_eq!(class.line[3], format!("127.0.0.1:{}", class.port));
@@ -422,7 +422,7 @@ async fn a_second_machine_that_says_the_same_number_fences_the_first() -> Result
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_kept_directory_keeps_contract_chain_and_class() -> Result<()> {
+async fn data_directory_preserves_contract_chain_and_class_code() -> Result<()> {
     let _turn = support::turn().await;
     let mut class = Class::start(&["--class", "LUSAB babad gutih tugad bisog"]).await?;
     let (line, world) = (class.line.clone(), class.world().await?);

@@ -1,5 +1,5 @@
-//! `synod doctor` against each fault that it knows, made with real sockets, chains and disks: exactly that line is wrong, with its repair; nothing is
-//! hidden, and a healthy machine has no fault.
+//! `synod doctor` against each fault that it detects, with real sockets, chains and disks. Only the matching check
+//! fails, and it shows a remedy. A healthy machine passes every check.
 
 use crate::agents::liar::{Answer, Liar};
 use crate::refusals::changed;
@@ -278,7 +278,7 @@ async fn faults_of_the_machine(world: &World) -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_node_that_waits_a_member_that_is_gone_and_a_wrong_clock_are_named() -> Result<()> {
+async fn doctor_reports_a_waiting_node_a_dead_member_and_a_wrong_clock() -> Result<()> {
     let mut world = World::on(TestChain::Instant, 2).await?;
     world.start(1)?;
     eventually(SOON, "it waits for adoption", async || {

@@ -1,5 +1,5 @@
-//! Durable means fsync: an increment is acknowledged only after a majority has synced it. Counted syncs could be anybody's, so those of the log are
-//! taken, and their times compared with those of the request and its answer.
+//! An increment is acknowledged only after a majority has synced it. A count of syncs could include other files, so the
+//! test takes those of the log and compares their times with the times of the request and its response.
 
 use crate::support::{World, eventually, skipped, turn};
 use anyhow::{Context, Result, ensure};

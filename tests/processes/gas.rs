@@ -1,4 +1,4 @@
-//! A node whose wallet is empty: what it still gets, who pays for that, and who hears of it.
+//! A node with an empty wallet: what still works, who pays for it, and who is notified.
 
 use crate::support::anvil::TestChain;
 use crate::support::web::Receiver;
@@ -53,8 +53,7 @@ async fn elected(world: &World, node: u64) -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_candidate_that_cannot_pay_leads_because_another_member_hands_its_ballots_in()
--> Result<()> {
+async fn unfunded_candidate_is_elected_when_another_member_submits_its_ballots() -> Result<()> {
     let _turn = turn().await;
     // two found the cluster, so that the third has not led yet
     let mut world = World::founded(TestChain::chosen()?, 3, 2).await?;

@@ -1,5 +1,4 @@
-//! The harness itself: hosts that can be cut off, a terminal, a chain that mines by the clock. What these tools claim
-//! to lose, part or type is shown here, so that other tests may believe them.
+//! Tests of the harness that other tests rely on: network faults, the pseudo-terminal and anvil.
 
 use crate::support;
 use crate::support::anvil::{Anvil, TestChain};
@@ -127,8 +126,7 @@ fn two_hosts() -> Result<Option<(Lan, Server)>> {
 }
 
 #[test]
-fn two_hosts_hear_each_other_by_unicast_multicast_and_tcp_and_each_fault_stops_its_own()
--> Result<()> {
+fn each_fault_blocks_only_its_own_kind_of_traffic() -> Result<()> {
     let Some((lan, _server)) = two_hosts()? else {
         return Ok(());
     };
@@ -153,7 +151,7 @@ fn two_hosts_hear_each_other_by_unicast_multicast_and_tcp_and_each_fault_stops_i
 }
 
 #[test]
-fn a_parted_host_is_alone_until_it_is_healed() -> Result<()> {
+fn partitioned_host_is_isolated_until_healed() -> Result<()> {
     let Some((lan, _server)) = two_hosts()? else {
         return Ok(());
     };
@@ -171,7 +169,7 @@ fn a_parted_host_is_alone_until_it_is_healed() -> Result<()> {
 }
 
 #[test]
-fn thirty_percent_loss_loses_about_thirty_percent_and_no_tcp() -> Result<()> {
+fn thirty_percent_loss_drops_datagrams_and_spares_tcp() -> Result<()> {
     let Some((lan, mut server)) = two_hosts()? else {
         return Ok(());
     };
@@ -200,7 +198,7 @@ fn thirty_percent_loss_loses_about_thirty_percent_and_no_tcp() -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn one_host_alone_has_a_lossy_loopback_and_answers_over_http() -> Result<()> {
+async fn single_host_has_a_lossy_loopback_and_serves_http() -> Result<()> {
     if !perl() {
         return Ok(());
     }
@@ -239,7 +237,7 @@ async fn one_host_alone_has_a_lossy_loopback_and_answers_over_http() -> Result<(
 }
 
 #[test]
-fn whoever_lives_on_a_dropped_lan_dies_with_it() -> Result<()> {
+fn dropping_a_lan_kills_its_processes() -> Result<()> {
     let Some(lan) = Lan::new(1)? else {
         return Ok(());
     };
@@ -267,7 +265,7 @@ fn whoever_lives_on_a_dropped_lan_dies_with_it() -> Result<()> {
 }
 
 #[test]
-fn a_terminal_echoes_waits_in_order_and_ctrl_c_reaches_the_program() -> Result<()> {
+fn pty_echoes_matches_in_order_and_delivers_ctrl_c() -> Result<()> {
     let mut command = Command::new("bash");
     command
         .args(["--norc", "--noprofile", "-i"])
@@ -301,7 +299,7 @@ fn a_terminal_echoes_waits_in_order_and_ctrl_c_reaches_the_program() -> Result<(
 }
 
 #[test]
-fn a_dropped_terminal_takes_the_shells_jobs_with_it() -> Result<()> {
+fn dropping_a_pty_kills_the_shells_jobs() -> Result<()> {
     let mut command = Command::new("bash");
     command.args(["--norc", "--noprofile", "-i"]);
     let mut pty = Pty::spawn(command)?;
@@ -320,7 +318,7 @@ fn a_dropped_terminal_takes_the_shells_jobs_with_it() -> Result<()> {
 }
 
 #[test]
-fn a_program_in_a_namespace_has_a_terminal_and_dies_of_ctrl_c() -> Result<()> {
+fn program_in_a_namespace_has_a_terminal_and_exits_on_ctrl_c() -> Result<()> {
     let Some(lan) = Lan::new(1)? else {
         return Ok(());
     };
@@ -342,8 +340,7 @@ fn a_program_in_a_namespace_has_a_terminal_and_dies_of_ctrl_c() -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn anvil_has_our_chain_id_and_accounts_mines_a_block_a_second_and_dies_with_the_world()
--> Result<()> {
+async fn anvil_has_our_chain_id_and_accounts_mines_each_second_and_stops_on_drop() -> Result<()> {
     if let Err(missing) = Anvil::find() {
         skipped("anvil", &missing);
         return Ok(());

@@ -1,4 +1,4 @@
-//! What strangers and liars send: refused, counted, without effect.
+//! Messages from unauthenticated senders and compromised nodes are rejected and counted, and have no effect.
 
 use crate::support;
 use crate::support::liar::Liar;
@@ -49,7 +49,7 @@ async fn two_and_a_liar() -> Result<(World, Liar)> {
 
 /// One world for all of them: each says which of its names is at fault. The last one leaves the liar with a log of its own.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn whatever_strangers_and_liars_send_is_refused_and_counted() -> Result<()> {
+async fn hostile_messages_are_rejected_and_counted() -> Result<()> {
     let _turn = support::turn().await;
     let (world, mut liar) = two_and_a_liar().await?;
     let done = the_leaders_own_appends_are_refused_from_anybody_else(&world, &liar).await;

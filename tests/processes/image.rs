@@ -1,4 +1,4 @@
-//! The image's own files, run as a container runtime runs them (`support::container`): a static program in an empty root.
+//! Runs the image's static binary in an empty root, as a container runtime does (`support::container`).
 
 use crate::support::container::{Container, image};
 use crate::support::gateway::{DOMAIN, Gateway};
@@ -21,7 +21,7 @@ const STOP_WITHIN: Duration = Duration::from_secs(10);
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = ".ci/full image"]
-async fn three_containers_register_elect_count_and_stop_with_leave_in_time() -> Result<()> {
+async fn three_containers_form_a_cluster_and_stop_gracefully_in_time() -> Result<()> {
     let Some(image) = image() else { return Ok(()) };
     let _turn = turn().await;
     let mut world = World::new(3).await?;
@@ -191,7 +191,7 @@ async fn a_crash_leaves_no_core_behind() -> Result<()> {
 /// Names are resolved by the program itself (there is no libnss), and `https://` begins with a TLS hello.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = ".ci/full image"]
-async fn in_the_empty_root_names_are_resolved_and_a_tls_handshake_begins() -> Result<()> {
+async fn dns_and_tls_work_in_an_empty_root() -> Result<()> {
     let (Some(image), Some(lan)) = (image(), Lan::new(2)?) else {
         return Ok(());
     };
@@ -228,8 +228,7 @@ async fn in_the_empty_root_names_are_resolved_and_a_tls_handshake_begins() -> Re
 /// What a host may try: each is refused by name, and nothing was registered.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = ".ci/full image"]
-async fn whoever_contradicts_the_measured_file_or_hides_the_agent_reads_why_it_does_not_start()
--> Result<()> {
+async fn overriding_measured_options_or_hiding_the_agent_fails_startup() -> Result<()> {
     let Some(image) = image() else { return Ok(()) };
     let world = World::new(1).await?;
     let forged = |name: &str, value: &str, config: &str| -> Result<String> {
@@ -284,7 +283,7 @@ async fn whoever_contradicts_the_measured_file_or_hides_the_agent_reads_why_it_d
 /// A volume of a few megabytes fills up: the node refuses and says why, and can be told to stop; what it acknowledged is there when there is room.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = ".ci/full image"]
-async fn a_full_volume_costs_no_acknowledged_increment() -> Result<()> {
+async fn full_volume_loses_no_acknowledged_increment() -> Result<()> {
     let Some(image) = image() else { return Ok(()) };
     let mut world = World::new(1).await?;
     let container = Container::of(&world, world.node(1), &image, "")?;
@@ -331,7 +330,7 @@ async fn a_full_volume_costs_no_acknowledged_increment() -> Result<()> {
 /// Of what `.ci/image` built last; how large it may be, that script says of the optimised one.
 #[test]
 #[ignore = ".ci/full image"]
-fn the_image_is_static_and_knows_no_demo() -> Result<()> {
+fn image_is_static_and_excludes_the_demo_commands() -> Result<()> {
     let Some(image) = image() else { return Ok(()) };
     let program = std::fs::read(image.join("synod"))?;
     ensure!(program.starts_with(b"\x7fELF"), "no program");

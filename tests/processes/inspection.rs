@@ -35,7 +35,7 @@ async fn looks(args: &[&str], says: &str) -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_cluster_is_checked_from_outside_and_a_dead_node_is_named() -> Result<()> {
+async fn cluster_inspection_reports_a_dead_node() -> Result<()> {
     let _turn = turn().await;
     let mut world = World::led(3).await?;
     let leader = world.leader(SOON).await?;
@@ -113,7 +113,7 @@ async fn pretends(token: u64, status: &'static str, value: u64) -> String {
 }
 
 #[tokio::test]
-async fn a_follower_that_counts_by_itself_or_lacks_an_increment_is_named() -> Result<()> {
+async fn check_reports_a_follower_that_accepts_writes_or_lacks_an_increment() -> Result<()> {
     let leader = pretends(2, "200 OK", 7).await;
     for (status, value, wrong) in [
         ("403 Forbidden", 7, ""),
@@ -133,7 +133,7 @@ async fn a_follower_that_counts_by_itself_or_lacks_an_increment_is_named() -> Re
 }
 
 #[tokio::test]
-async fn an_error_is_explained_without_any_node_and_an_unknown_one_is_refused() -> Result<()> {
+async fn explain_works_offline_and_rejects_an_unknown_error() -> Result<()> {
     let (code, all, _) = synod(&["explain", "--json"]).await?;
     ensure!(code == Some(0), "{code:?}");
     let all = golden::keeps_shape("explain", &all)?;
@@ -148,7 +148,7 @@ async fn an_error_is_explained_without_any_node_and_an_unknown_one_is_refused() 
 }
 
 #[tokio::test]
-async fn a_wrong_command_line_ends_with_2_before_anything_is_asked() -> Result<()> {
+async fn usage_error_exits_with_code_2_before_any_request() -> Result<()> {
     for wrong in [
         &["check"][..],
         &["completions", "tcsh"],
@@ -166,7 +166,7 @@ async fn a_wrong_command_line_ends_with_2_before_anything_is_asked() -> Result<(
 
 /// Nobody is where they ask, and nothing is in the file.
 #[tokio::test]
-async fn what_cannot_be_done_ends_with_1_and_says_why() -> Result<()> {
+async fn failed_command_exits_with_code_1_and_prints_the_cause() -> Result<()> {
     let nobody = format!("http://127.0.0.1:{}", free_port());
     let contract = "0x00000000000000000000000000000000000000aa";
     let signed = ["--token", "1", "--contract", contract];
@@ -199,7 +199,7 @@ async fn what_cannot_be_done_ends_with_1_and_says_why() -> Result<()> {
 
 /// `synod check` of a port where nobody is: a word about what is under way, then a red mark.
 #[tokio::test]
-async fn colour_and_progress_are_for_terminals_and_no_color_ends_colour() -> Result<()> {
+async fn colour_and_progress_need_a_terminal_and_no_color_disables_colour() -> Result<()> {
     let url = format!("http://127.0.0.1:{}", free_port());
     let on_a_terminal = |variable: &str| {
         let mut command = std::process::Command::new(SYNOD);
@@ -227,8 +227,7 @@ async fn colour_and_progress_are_for_terminals_and_no_color_ends_colour() -> Res
 
 /// Nobody is at either port, so each is asked and gives way to the next.
 #[tokio::test]
-async fn the_line_of_progress_is_written_in_its_place_fits_the_terminal_and_does_not_stay()
--> Result<()> {
+async fn progress_line_updates_in_place_fits_the_terminal_and_is_cleared() -> Result<()> {
     const ANEW: &str = "\r\x1b[K";
     let urls = [free_port(), free_port()].map(|port| format!("http://127.0.0.1:{port}"));
     let on_a_terminal = |columns: &str, more: &[&str]| {
@@ -267,7 +266,7 @@ async fn the_line_of_progress_is_written_in_its_place_fits_the_terminal_and_does
 }
 
 #[tokio::test]
-async fn a_shell_completes_what_the_command_line_knows() -> Result<()> {
+async fn shell_completion_matches_the_command_line() -> Result<()> {
     let dir = tempfile::tempdir()?;
     let file = dir.path().join("synod.bash");
     let (code, script, err) = synod(&["completions", "bash"]).await?;

@@ -353,7 +353,7 @@ async fn a_node_that_is_told_to_stop_says_leave_once_and_ends_with_0(
 /// The contract has a roster for a moment only, and the only other voter sleeps through it: whoever read the chain since
 /// could never bear it out, and the log would stand still for ever.
 #[tokio::test]
-async fn a_roster_that_a_follower_slept_through_is_read_at_its_block() -> Result<()> {
+async fn a_follower_verifies_a_missed_membership_at_its_block() -> Result<()> {
     let _turn = support::turn().await;
     let mut world = World::founded(support::anvil::TestChain::chosen()?, 4, 2).await?;
     for node in [1, 2] {

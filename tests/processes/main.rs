@@ -1,5 +1,5 @@
-//! Whole processes: real sockets, files, keys and chains, and somebody who breaks them. One binary with a module a subject,
-//! since linking each apart took longer than running it: `cargo test --test processes trades::`.
+//! Tests with real processes, sockets, files, keys and chains, and injected faults. All modules share one binary,
+//! because linking each separately takes longer than running it. To run one: `cargo test --test processes trades::`.
 #![allow(clippy::disallowed_methods, clippy::unwrap_used)] // tests are the outside world
 
 mod admission;

@@ -44,7 +44,7 @@ async fn send(
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn an_app_gets_signed_answers_from_any_node_and_nobody_else_sees_its_counter() -> Result<()> {
+async fn app_gets_signed_responses_from_any_node_and_its_counter_is_private() -> Result<()> {
     let _turn = turn().await;
     let root = kms_root_hash()?;
     let options = ["--http-tls", "self", "--app-kms-roots", &root];

@@ -1,5 +1,5 @@
-//! Synod on dstack's official simulator, as recorded: one instance for everybody and a quote that never verifies. A
-//! cluster runs on it only when somebody asks for it by name, and everything that is shown says UNATTESTED.
+//! Synod on a recording of dstack's official simulator, where all nodes share one instance and the quote never
+//! verifies. A cluster runs on it only with an explicit option, and then reports UNATTESTED everywhere.
 
 use crate::agents::official::Official;
 use crate::support::up::api_ports;

@@ -1,4 +1,4 @@
-//! What an owner does, with the commands that he has: a cold wallet that adopts by a printed message, gas, votes, history, farewell.
+//! Owner commands: adoption with a cold wallet, funding, votes, history and leaving.
 
 use crate::support::pty::Pty;
 use crate::support::web::asked;
@@ -224,7 +224,7 @@ async fn a_first_boot_without_gas_is_adopted_by_a_cold_wallet_through_the_printe
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_node_that_restarts_five_times_has_one_token_and_incarnation_6() -> Result<()> {
+async fn five_restarts_keep_the_token_and_reach_incarnation_6() -> Result<()> {
     let mut world = World::led(1).await?;
     for boot in 2..=6 {
         world.kill(1)?;
@@ -247,7 +247,7 @@ async fn a_node_that_restarts_five_times_has_one_token_and_incarnation_6() -> Re
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn an_owner_mints_adopts_funds_votes_and_reads_with_commands_alone() -> Result<()> {
+async fn owner_manages_a_cluster_with_commands_alone() -> Result<()> {
     let mut world = World::new(1).await?;
     // the public key of the private key 1, as kmsInfo() would give it
     let kms = "0x0279be667ef9dcbbac55a06295ce870b07029bfcdb2dce28d959f2815b16f81798";
@@ -376,7 +376,7 @@ async fn votes_and_history(world: &World) -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn who_leaves_with_a_refund_gives_the_gas_back_to_the_owner_and_ends() -> Result<()> {
+async fn leave_with_refund_returns_the_gas_to_the_owner_and_exits() -> Result<()> {
     let mut world = World::new(1).await?;
     // as in production: whoever writes shows the operator's token, or signs
     let token = "0123456789abcdef".repeat(4);
@@ -448,7 +448,7 @@ async fn who_leaves_with_a_refund_gives_the_gas_back_to_the_owner_and_ends() -> 
 }
 
 #[tokio::test]
-async fn a_key_file_is_opened_with_its_password_and_a_compose_hash_is_a_hash() -> Result<()> {
+async fn keystore_needs_its_password_and_compose_hash_prints_sha256() -> Result<()> {
     let world = World::new(1).await?;
     let dir = tempfile::tempdir()?;
     let file = |name: &str, text: &str| -> Result<String> {
@@ -526,8 +526,7 @@ async fn suspicion(listener: &TcpListener, answer: &'static str) -> Result<(Stri
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_webhook_hears_of_a_member_that_is_gone_signed_by_the_session_that_the_contract_shows()
--> Result<()> {
+async fn webhook_gets_a_signed_alert_for_a_suspected_member() -> Result<()> {
     let _turn = turn().await;
     let listener = TcpListener::bind("127.0.0.1:0").await?;
     let mut world = World::new(3).await?;
@@ -565,7 +564,7 @@ async fn a_webhook_hears_of_a_member_that_is_gone_signed_by_the_session_that_the
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_leader_that_the_owners_deposed_tells_its_webhook() -> Result<()> {
+async fn deposed_leader_notifies_its_webhook() -> Result<()> {
     let listener = TcpListener::bind("127.0.0.1:0").await?;
     let mut world = World::new(1).await?;
     let url = format!("http://{}", listener.local_addr()?);
@@ -585,7 +584,7 @@ async fn a_leader_that_the_owners_deposed_tells_its_webhook() -> Result<()> {
 
 /// Those of docs/owner.md, but for the ports and the contract of this world.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn the_owners_lines_work_as_they_stand() -> Result<()> {
+async fn documented_owner_commands_work() -> Result<()> {
     let _turn = turn().await;
     let world = World::led(3).await?;
     let page = include_str!("../../docs/owner.md");

@@ -1,5 +1,5 @@
-//! People at a terminal: `synod up` on a pseudo terminal, in a network of its own so that datagrams can be lost on
-//! purpose. All nine words of the prototype, its seven event lines in order, a leader's death and a late joiner.
+//! The prompt of `synod up` on a pseudo-terminal: its commands, the order of its event lines, a leader crash and a late
+//! joiner. The cluster has its own network namespace, so that the tests can drop datagrams.
 
 use crate::support::anvil::Anvil;
 use crate::support::lan::Lan;
@@ -54,7 +54,7 @@ fn until(pty: &mut Pty, line: &str, words: &str) -> Result<()> {
     clippy::too_many_lines,
     reason = "one session at a terminal, read from top to bottom"
 )]
-async fn the_nine_words_and_the_seven_lines() -> Result<()> {
+async fn prompt_runs_every_command_and_prints_every_event() -> Result<()> {
     let _turn = turn().await;
     let Some(lan) = Lan::alone()? else {
         return Ok(());
@@ -225,8 +225,7 @@ async fn the_nine_words_and_the_seven_lines() -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn an_offer_to_a_failed_node_says_that_it_waits_and_settles_when_the_node_is_back()
--> Result<()> {
+async fn offer_to_a_failed_node_stays_pending_and_settles_after_its_restart() -> Result<()> {
     let _turn = turn().await;
     let Some(lan) = Lan::alone()? else {
         return Ok(());
@@ -260,7 +259,7 @@ async fn an_offer_to_a_failed_node_says_that_it_waits_and_settles_when_the_node_
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn the_end_of_input_leaves_with_leave() -> Result<()> {
+async fn end_of_input_shuts_down_gracefully() -> Result<()> {
     let _turn = turn().await;
     let Some(lan) = Lan::alone()? else {
         return Ok(());
@@ -273,8 +272,7 @@ async fn the_end_of_input_leaves_with_leave() -> Result<()> {
 
 /// A node at a terminal: it says goodbye, and what nobody had answered is offered again when it is back (docs/operate.md).
 #[tokio::test(flavor = "multi_thread")]
-async fn ctrl_c_at_the_prompt_says_leave_and_open_offers_are_made_again_at_the_next_start()
--> Result<()> {
+async fn ctrl_c_shuts_down_gracefully_and_open_offers_resume_after_restart() -> Result<()> {
     let _turn = turn().await;
     let mut world = World::new(3).await?;
     for node in &mut world.nodes {
@@ -351,7 +349,7 @@ fn leaves_nothing(lan: &Lan, pty: &mut Pty, chain: Option<Anvil>) -> Result<()> 
 
 /// One terminal per node, as in the prototype: `devnet` in one, `node 1` in another.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_node_of_its_own_has_the_same_prompt() -> Result<()> {
+async fn standalone_node_has_the_same_prompt() -> Result<()> {
     let _turn = turn().await;
     let Some(lan) = Lan::alone()? else {
         return Ok(());

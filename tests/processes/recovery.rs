@@ -1,4 +1,5 @@
-//! Most disks are lost, or old copies: nobody leads unasked, owners decide, and the log says so for ever. One old copy, or two live ones, need nobody.
+//! If most disks are lost or rolled back, no leader is elected until owners approve a recovery, which the log records
+//! permanently. One rolled-back disk or a cloned node needs no owner.
 
 mod anchors;
 mod backup;
@@ -94,7 +95,7 @@ async fn restart_all(world: &mut World, between: impl Fn(&World) -> Result<()>) 
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn two_disks_of_three_are_lost_and_an_owner_lets_the_third_go_on() -> Result<()> {
+async fn owner_recovers_a_cluster_that_lost_two_of_three_disks() -> Result<()> {
     let _turn = turn().await;
     let mut world = World::led(3).await?;
     let leader = world.leader(SOON).await?;
@@ -155,7 +156,7 @@ async fn everybody_tells_of_it(world: &World) -> Result<()> {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = ".ci/full soak"]
-async fn old_copies_of_all_disks_lead_nobody_before_owners_accept_what_is_missing() -> Result<()> {
+async fn no_leader_after_all_disks_roll_back_until_owners_accept_the_loss() -> Result<()> {
     let _turn = turn().await;
     let mut world = World::led(3).await?;
     let leader = world.leader(SOON).await?;
@@ -246,7 +247,7 @@ async fn says_meanwhile(
 
 /// The copy was made while a sale was on its way: its outbox wants to sell that once more, and its log knows nothing of what came after.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn an_older_disk_spends_nothing_twice_whoever_asks_again() -> Result<()> {
+async fn retry_after_a_disk_rollback_does_not_double_spend() -> Result<()> {
     let _turn = turn().await;
     let mut world = World::new(3).await?;
     let receiver = Receiver::start(world.dir.path()).await?;
@@ -367,7 +368,7 @@ async fn first_answer(world: &World, id: u64) -> Result<u64> {
 /// In turns of whoever leads and of one that follows.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = ".ci/full soak"]
-async fn a_copy_of_any_age_is_noticed_before_it_answers_and_answers_nothing_old() -> Result<()> {
+async fn rolled_back_disk_is_detected_before_it_serves_a_stale_read() -> Result<()> {
     let _turn = turn().await;
     let mut world = World::led(3).await?;
     let old = |world: &World, age: u64, id: u64| world.dir.path().join(format!("old{age}-{id}"));
@@ -459,7 +460,7 @@ async fn reports_the_older_one(world: &World, id: u64, udp: u16, said: &[u8]) ->
 
 /// A host clones the leader's machine. Both are one member with one wallet, so no owner is asked.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn of_two_live_copies_of_one_disk_the_older_incarnation_stops() -> Result<()> {
+async fn cloned_node_fences_the_older_incarnation() -> Result<()> {
     let _turn = turn().await;
     let mut world = World::led(3).await?;
     let leader = world.leader(SOON).await?;

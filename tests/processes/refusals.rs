@@ -57,7 +57,7 @@ fn names(text: &str, parts: &[&str]) {
 
 /// One world for all of them, in which no node ever starts; the last one leaves its chain a day ahead.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_node_that_cannot_start_says_why_and_what_to_do() -> Result<()> {
+async fn failed_startup_reports_the_cause_and_the_remedy() -> Result<()> {
     let mut world = World::on(TestChain::Instant, 1).await?;
     let done = every_bad_start_names_the_value_and_the_remedy(&mut world).await;
     done.context("a bad start")?;
@@ -205,7 +205,7 @@ fn fresh(world: &World, name: &str) -> String {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_taken_port_and_a_foreign_data_directory_are_named() -> Result<()> {
+async fn port_in_use_and_foreign_data_directory_are_reported() -> Result<()> {
     let mut world = World::led(1).await?;
     let (http, link) = (
         world.node(1).http.to_string(),
@@ -232,7 +232,7 @@ async fn a_taken_port_and_a_foreign_data_directory_are_named() -> Result<()> {
 }
 
 #[tokio::test]
-async fn print_config_shows_what_is_known_and_names_what_is_missing() -> Result<()> {
+async fn print_config_shows_resolved_and_missing_options() -> Result<()> {
     let run = |args: &'static [&str]| {
         let mut command = Command::new(SYNOD);
         command.args(["node", "--print-config"]).args(args);
@@ -280,7 +280,7 @@ async fn print_config_shows_what_is_known_and_names_what_is_missing() -> Result<
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_node_without_adoption_or_gas_waits_says_so_and_goes_on_by_itself() -> Result<()> {
+async fn a_node_without_adoption_or_gas_reports_it_waits_and_then_continues() -> Result<()> {
     let mut world = World::new(1).await?;
     world.start(1)?;
     let status = eventually(Duration::from_secs(60), "waits for adoption", async || {

@@ -1,4 +1,4 @@
-//! Members that are sold or leave. They vote for their own removal from the log first, or the rest would lose the quorum.
+//! Members that are sold or leave. They first vote for their own removal from the log, so the rest keep a quorum.
 
 use crate::support::proxy::Proxy;
 use crate::support::{World, build, client, eventually, free_port, turn};
@@ -61,7 +61,7 @@ async fn sold_but(stays: impl Fn(u64) -> u64) -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn two_tokens_that_are_sold_at_once_leave_the_third_counting() -> Result<()> {
+async fn third_node_keeps_committing_after_two_tokens_are_sold_at_once() -> Result<()> {
     let _turn = turn().await;
     sold_but(|leader| leader).await?;
     sold_but(|leader| leader % 3 + 1).await
@@ -70,7 +70,7 @@ async fn two_tokens_that_are_sold_at_once_leave_the_third_counting() -> Result<(
 /// Whoever has only just begun has judged nobody's evidence, has not caught up with the log, and is the only one that may lead it.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = ".ci/full soak"]
-async fn the_only_unsold_node_may_just_have_restarted() -> Result<()> {
+async fn only_unsold_node_leads_even_if_it_just_restarted() -> Result<()> {
     let _turn = turn().await;
     for begins_before_the_sale in [true, false] {
         let mut world = World::led(3).await?;
@@ -111,7 +111,7 @@ async fn the_only_unsold_node_may_just_have_restarted() -> Result<()> {
 /// for a leader that does without them.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = ".ci/full soak"]
-async fn the_last_one_finds_those_that_were_sold_after_a_long_boot() -> Result<()> {
+async fn sold_nodes_wait_for_the_last_members_slow_boot() -> Result<()> {
     const BOOT: Duration = Duration::from_secs(10);
     let _turn = turn().await;
     let mut world = World::led(3).await?;

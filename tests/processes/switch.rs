@@ -1,5 +1,4 @@
-//! The switch itself: what it claims to delay, lose, double or cut is measured here between real sockets, so that the tests
-//! of clusters in bad weather may believe it.
+//! Measures the switch's delay, loss, duplication and partitions with real sockets, because cluster tests rely on them.
 
 use crate::support::lan::Lan;
 use crate::support::skipped;
@@ -160,7 +159,7 @@ impl Story {
 }
 
 #[test]
-fn a_delay_with_jitter_keeps_the_order_and_loses_nothing() -> Result<()> {
+fn delay_with_jitter_preserves_order_and_loses_nothing() -> Result<()> {
     let weather = Weather {
         delay_ms: 100,
         jitter_ms: 50,
@@ -180,7 +179,7 @@ fn a_delay_with_jitter_keeps_the_order_and_loses_nothing() -> Result<()> {
 }
 
 #[test]
-fn loss_doubles_and_latecomers_are_as_many_as_were_ordered_and_nothing_is_invented() -> Result<()> {
+fn loss_duplication_and_reordering_match_the_configured_rates() -> Result<()> {
     let weather = Weather {
         delay_ms: 20,
         jitter_ms: 10,
@@ -211,7 +210,7 @@ fn loss_doubles_and_latecomers_are_as_many_as_were_ordered_and_nothing_is_invent
 }
 
 #[test]
-fn one_direction_can_be_cut_and_a_parted_host_is_alone() -> Result<()> {
+fn one_way_cuts_and_partitions_block_traffic() -> Result<()> {
     let Some((lan, mut hosts)) = hosts(3)? else {
         return Ok(());
     };
@@ -245,7 +244,7 @@ fn one_direction_can_be_cut_and_a_parted_host_is_alone() -> Result<()> {
 }
 
 #[test]
-fn a_long_stream_arrives_whole_in_bad_weather() -> Result<()> {
+fn long_stream_arrives_intact_under_network_faults() -> Result<()> {
     let Some((lan, hosts)) = hosts(2)? else {
         return Ok(());
     };
@@ -270,7 +269,7 @@ fn a_long_stream_arrives_whole_in_bad_weather() -> Result<()> {
 
 /// Without a network, and with real messages: their header is what the switch goes by.
 #[test]
-fn a_message_of_one_kind_and_number_can_be_kept_at_home() -> Result<()> {
+fn messages_can_be_dropped_by_kind_and_sequence_number() -> Result<()> {
     let (now, mut paths) = (Instant::now(), Paths::new(2));
     let mut sealer = Sealer::new(ClusterId(Hash([1; 32])), Token(1), Incarnation(1));
     let key = SessionKey::from_bytes(&[1; 32])?;
@@ -301,7 +300,7 @@ fn a_message_of_one_kind_and_number_can_be_kept_at_home() -> Result<()> {
 
 /// Without a network: the fate of a frame depends on seed, path and number alone.
 #[test]
-fn the_same_seed_gives_every_frame_the_same_fate() -> Result<()> {
+fn same_seed_gives_the_same_faults() -> Result<()> {
     let now = Instant::now();
     let arrivals = |seed: u64, others: bool| -> Result<Vec<(Duration, Vec<u8>)>> {
         let mut paths = Paths::new(3);

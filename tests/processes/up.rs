@@ -1,5 +1,4 @@
-//! `synod up`, the supervisor: one process per node, keys stay apart, everything ends with it, what was kept goes
-//! on, and a taken port is named.
+//! The `synod up` supervisor: one process per node, separate keys, shutdown, persistent data and port conflicts.
 
 use crate::support::up::Up;
 use crate::support::{SYNOD, client, eventually, turn};
@@ -183,7 +182,7 @@ const LESSON_OUTPUTS: [(&str, &str); 4] = [
 
 /// The teacher's page block by block, then the end of the quick start line by line.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_lesson_goes_as_its_page_says() -> Result<()> {
+async fn documented_lesson_runs_as_written() -> Result<()> {
     let _turn = turn().await;
     let mut up = Up::with(3, &[("SYNOD_FAST_ELECTIONS", "false")])?;
     up.ready().await?;
@@ -230,7 +229,7 @@ async fn a_lesson_goes_as_its_page_says() -> Result<()> {
 
 /// One supervisor of one node for all of them; the last one kills it.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn up_alone_counts_and_ends_with_its_child() -> Result<()> {
+async fn single_node_up_commits_keeps_its_data_and_takes_its_child_down() -> Result<()> {
     let mut up = Up::with(1, &[("DS_INITIAL_CREDITS", "2.5")])?;
     up.ready().await?;
     let done = up_hands_the_initial_credits_of_its_environment_to_its_nodes(&up).await;
@@ -289,7 +288,7 @@ async fn children_die_with_a_supervisor_that_was_killed(up: &mut Up) -> Result<(
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_taken_port_stops_up_with_the_option_that_moves_it() -> Result<()> {
+async fn port_in_use_stops_up_and_names_the_option_to_change() -> Result<()> {
     let taken = std::net::TcpListener::bind("127.0.0.1:0")?;
     let port = taken.local_addr()?.port().to_string();
     let output = Command::new(SYNOD)

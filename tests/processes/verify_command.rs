@@ -1,5 +1,5 @@
-//! `synod verify` as a process: exit codes, first lines, the tree and the JSON; on evidence of a simulated member, on
-//! recorded evidence of real hardware, and on whatever else somebody may show.
+//! Exit codes, text output and JSON of `synod verify`, for simulated evidence, recorded evidence from real hardware,
+//! and invalid input.
 
 mod advice;
 mod age;
@@ -109,7 +109,7 @@ async fn policy_for(member: &Member) -> PathBuf {
 }
 
 #[tokio::test]
-async fn a_simulated_member_is_refused_until_a_policy_names_its_root_and_never_verified() {
+async fn simulated_evidence_needs_its_root_in_the_policy_and_is_never_verified() {
     let member = Member::boot().await;
     let document = member.file("node.json", member.registered().await.to_json());
     let root = hex(member.world.root_certificate_sha256());
@@ -171,7 +171,7 @@ async fn a_simulated_member_is_refused_until_a_policy_names_its_root_and_never_v
 }
 
 #[tokio::test]
-async fn a_policy_that_names_another_root_or_nothing_more_than_this_one_refuses() {
+async fn policy_with_another_root_or_only_a_root_refuses() {
     let member = Member::boot().await;
     let document = member.file("node.json", member.registered().await.to_json());
     let other = member.file(
@@ -208,7 +208,7 @@ async fn a_policy_that_names_another_root_or_nothing_more_than_this_one_refuses(
 }
 
 #[tokio::test]
-async fn what_was_expected_and_is_not_there_is_named_with_both_values() {
+async fn mismatch_reports_expected_and_found_values() {
     let member = Member::boot().await;
     let policy = policy_for(&member).await;
     let document = member.file("node.json", member.registered().await.to_json());
@@ -271,7 +271,7 @@ async fn what_was_expected_and_is_not_there_is_named_with_both_values() {
 }
 
 #[tokio::test]
-async fn the_json_has_every_value_at_full_length() {
+async fn json_output_has_untruncated_values() {
     let member = Member::boot().await;
     let policy = policy_for(&member).await;
     let bytes = member.registered().await.to_json();
@@ -362,7 +362,7 @@ async fn a_file_that_does_not_parse_gets_no_verdict_and_prints_no_control_charac
 }
 
 #[tokio::test]
-async fn what_cannot_be_read_or_asked_is_not_judged() {
+async fn unreadable_or_unreachable_input_gets_no_verdict() {
     let member = Member::boot().await;
     let document = member.file("node.json", member.registered().await.to_json());
     let document = text(&document);
@@ -390,7 +390,7 @@ async fn what_cannot_be_read_or_asked_is_not_judged() {
 }
 
 #[tokio::test]
-async fn options_that_say_nothing_together_end_the_command() {
+async fn invalid_or_conflicting_options_get_no_verdict() {
     let member = Member::boot().await;
     let document = member.file("node.json", member.registered().await.to_json());
     let document = text(&document);
@@ -417,7 +417,7 @@ async fn options_that_say_nothing_together_end_the_command() {
 }
 
 #[tokio::test]
-async fn what_is_wrong_with_a_policy_is_said_on_one_line_with_the_cause_first() {
+async fn policy_error_is_one_line_with_the_cause_first() {
     let member = Member::boot().await;
     let document = member.file("node.json", member.registered().await.to_json());
     let missing = member.dir.path().join("nobody.toml");
@@ -454,7 +454,7 @@ async fn no_verdict(args: &[&str], word: &str) {
 }
 
 #[tokio::test]
-async fn a_node_is_asked_with_a_fresh_nonce_and_an_old_quote_is_no_answer() {
+async fn node_is_challenged_with_a_fresh_nonce_and_an_old_quote_is_refused() {
     let member = Arc::new(Member::boot().await);
     let policy = policy_for(&member).await;
     let honest = member.clone();
@@ -522,7 +522,7 @@ fn challenge(digits: &str) -> [u8; 32] {
 }
 
 #[tokio::test]
-async fn whoever_answers_something_else_than_evidence_was_not_looked_at() {
+async fn response_that_is_not_evidence_is_never_accepted() {
     let problem = br#"{"error":"No quote \u001b[2Jnow","detail":"try again in 5 s","status":503}"#;
     for (head, body, words) in [
         (
@@ -558,7 +558,7 @@ async fn whoever_answers_something_else_than_evidence_was_not_looked_at() {
 }
 
 #[tokio::test]
-async fn collateral_comes_from_the_place_that_is_named_and_without_any_the_evidence_is_refused() {
+async fn collateral_is_read_from_the_given_source_and_is_required() {
     let member = Member::boot().await;
     let policy = policy_for(&member).await;
     let mut document = member.registered().await;
@@ -586,7 +586,7 @@ async fn collateral_comes_from_the_place_that_is_named_and_without_any_the_evide
 }
 
 #[tokio::test]
-async fn a_closed_pipe_is_quiet_and_the_code_still_says_the_class() {
+async fn closed_pipe_prints_no_error_and_keeps_the_exit_code() {
     let member = Member::boot().await;
     let document = member.file("node.json", member.registered().await.to_json());
     let (reader, writer) = std::io::pipe().unwrap();
@@ -640,7 +640,7 @@ async fn a_file_is_judged_without_a_network() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_running_node_is_judged_by_a_fresh_quote_and_by_what_it_registered() {
+async fn running_node_is_appraised_by_a_fresh_quote_and_by_its_registered_evidence() {
     let mut world = support::World::new(1).await.unwrap();
     let tls = ["--http-tls", "self"].map(str::to_owned);
     world.nodes[0].args.extend(tls);

@@ -38,7 +38,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_a_literal_at_the_top_of_the_measured_configuration_counts() {
+    fn only_a_top_level_literal_in_the_measured_configuration_counts() {
         const FILE: &str = include_str!("../../../app-compose.yaml");
         for (before, line, is_on) in [
             ("link-port =", "a-switch = true", true),

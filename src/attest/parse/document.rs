@@ -249,7 +249,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_no_document_is_called_what_it_is() {
+    fn invalid_document_error_describes_the_input() {
         let quote = |version| [&[version, 0, 2, 0, 0x81, 0, 0, 0][..], &[0xff; 600]].concat();
         let in_hex = hex::encode(quote(4)).into_bytes();
         for (bytes, words) in [

@@ -387,7 +387,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_no_log_is_quoted_in_short() {
+    fn invalid_log_is_truncated_in_the_error() {
         let text = format!("[\"{}\"]", "A".repeat(100_000));
         let refused = replay_rtmr3(&text).unwrap_err().to_string();
         assert!(refused.len() < 500, "{} bytes", refused.len());
@@ -410,7 +410,7 @@ mod tests {
     }
 
     #[test]
-    fn the_replay_is_the_one_of_other_code_with_given_and_with_stripped_digests() {
+    fn replay_matches_the_reference_with_and_without_digests() {
         let full = [
             line("app-id", "deadbeef", APP_ID, ""),
             line("compose-hash", "abcd", COMPOSE_V2, r#","version":2"#),
@@ -427,7 +427,7 @@ mod tests {
     }
 
     #[test]
-    fn a_preimage_must_be_our_own_canonical_bytes() {
+    fn preimage_must_be_the_canonical_encoding() {
         let preimage = hex::encode(r#"{"name":"compose-hash","payload":"abcd","type":134217729}"#);
         let with = |text: &str| {
             line(
@@ -546,7 +546,7 @@ mod tests {
     }
 
     #[test]
-    fn a_name_that_is_there_twice_or_not_at_all_proves_nothing() {
+    fn duplicate_or_missing_identity_event_is_rejected() {
         let twice = identity(|log| log.insert(1, line("app-id", &"99".repeat(20), "", "")));
         assert_eq!(
             twice,

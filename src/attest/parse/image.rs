@@ -165,7 +165,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn base64_has_one_text_for_one_value() {
+    fn base64_accepts_only_the_canonical_encoding() {
         for (text, bytes) in [
             ("", &b""[..]),
             ("Zg==", b"f"),

@@ -259,7 +259,7 @@ mod tests {
     }
 
     #[test]
-    fn a_good_chain_holds_against_the_address_and_against_the_key_and_names_the_app_key() {
+    fn valid_chain_verifies_against_address_or_key_and_returns_the_app_key() {
         let app_public = compressed(key(2).verifying_key());
         assert_eq!(check(|_, _, _| ()), Ok(Chain { app_public }));
         let root = compressed(key(1).verifying_key());
@@ -270,7 +270,7 @@ mod tests {
     }
 
     #[test]
-    fn each_changed_thing_breaks_the_chain() {
+    fn any_changed_input_breaks_the_chain() {
         let other = |result| {
             matches!(
                 result,
@@ -310,7 +310,7 @@ mod tests {
     }
 
     #[test]
-    fn malformed_links_are_refused_by_name() {
+    fn malformed_link_is_rejected_and_identified() {
         use Link::{App, Derived};
         assert_eq!(
             check(|_, chain, _| drop(chain.pop())),
@@ -363,7 +363,7 @@ mod tests {
     }
 
     #[test]
-    fn a_trust_root_has_one_form_only() {
+    fn trust_root_accepts_only_the_compressed_encoding() {
         // an even root, which SEC1's compact form would name too
         let even = (1..=99)
             .map(key)
@@ -391,7 +391,7 @@ mod tests {
     }
 
     #[test]
-    fn the_second_form_of_a_signature_is_refused() {
+    fn high_s_signature_is_rejected() {
         for (at, link) in [(0, Link::Derived), (1, Link::App)] {
             let result = check(|_, chain, _| {
                 let signature = Signature::from_slice(&chain[at][..64]).unwrap();

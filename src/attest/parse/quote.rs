@@ -446,7 +446,7 @@ mod tests {
     }
 
     #[test]
-    fn all_forms_of_a_body_are_read_alike() {
+    fn all_quote_body_formats_parse_alike() {
         let four = parse(&v4()).unwrap();
         for (kind, len, body) in [
             (2, 584, BodyType::Td10),
@@ -477,7 +477,7 @@ mod tests {
     }
 
     #[test]
-    fn the_shape_forgets_report_data_and_padding_and_nothing_else() {
+    fn shape_ignores_only_report_data_and_padding() {
         for quote in [v4(), v5(3, 648)] {
             let shape = parse(&quote).unwrap().shape;
             let version = u16::from(quote[0]);
@@ -499,7 +499,7 @@ mod tests {
     }
 
     #[test]
-    fn what_stands_behind_a_quote_is_zero_and_short() {
+    fn padding_must_be_zero_and_bounded() {
         let padded = |byte: u8, len: usize| parse(&[v4(), vec![byte; len]].concat()).is_ok();
         assert!(padded(0, PADDING_MAX));
         assert!(!padded(0, PADDING_MAX + 1));
@@ -517,7 +517,7 @@ mod tests {
     }
 
     #[test]
-    fn certificates_are_written_in_one_way() {
+    fn certificates_must_be_canonical_pem() {
         let quote = v4();
         let (head, pem) = quote.split_at(1258);
         let with = |pem: &[u8]| {
@@ -555,7 +555,7 @@ mod tests {
     }
 
     #[test]
-    fn the_platform_is_named_by_the_pck_certificate() {
+    fn platform_is_identified_by_the_pck_certificate() {
         let id = platform_id(&v4()).unwrap();
         assert_eq!(id.fmspc[..3], [0xFF, 0x53, 0x49]);
         assert_eq!(id.ca, PckCa::Platform);

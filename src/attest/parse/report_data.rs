@@ -119,7 +119,7 @@ mod tests {
     };
 
     #[test]
-    fn the_layout_is_the_one_that_other_code_computes_from_the_description() {
+    fn layout_matches_an_independent_implementation() {
         // worked out with Python's hashlib from the picture above
         assert_eq!(
             hex::encode(bind(&binding(), &BLOCK)),

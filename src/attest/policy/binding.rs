@@ -244,7 +244,7 @@ mod tests {
     }
 
     #[test]
-    fn a_statement_that_says_what_is_expected_passes_in_every_line() {
+    fn matching_statement_passes_every_check() {
         let checks = check(bound(), Some(&STATEMENT), &all());
         assert_eq!(checks.reason, None);
         assert_eq!(checks.list.len(), 11);
@@ -253,7 +253,7 @@ mod tests {
     }
 
     #[test]
-    fn each_other_field_is_refused_under_its_name() {
+    fn each_mismatched_field_fails_its_own_check() {
         let failed = |name| Some(Reason::Check(name));
         assert_eq!(reason(|e| e.chain_id = Some(1)), failed("chain id"));
         assert_eq!(reason(|e| e.contract = Some([9; 20])), failed("contract"));
@@ -280,7 +280,7 @@ mod tests {
     }
 
     #[test]
-    fn a_quote_is_young_to_the_second_and_a_registration_ends() {
+    fn quote_age_and_registration_expiry_are_exact_to_the_second() {
         for (time, fresh) in [
             (NOW - 100, true),
             (NOW - 101, false),
@@ -297,7 +297,7 @@ mod tests {
     }
 
     #[test]
-    fn unknown_age_is_shown_as_a_hole_where_it_was_waived() {
+    fn waived_age_check_is_shown_as_not_configured() {
         let mut checks = Checklist::default();
         let policy = Policy {
             any_age: true,
@@ -324,7 +324,7 @@ mod tests {
     }
 
     #[test]
-    fn without_the_right_report_data_the_statement_proves_nothing() {
+    fn statement_is_not_trusted_if_the_report_data_differs() {
         let mut other = bound();
         other[63] ^= 1;
         let checks = check(other, Some(&STATEMENT), &all());
@@ -334,7 +334,7 @@ mod tests {
     }
 
     #[test]
-    fn zeros_are_refused_even_if_asked_for_and_nothing_asked_is_refused_too() {
+    fn zero_or_unchecked_report_data_is_rejected() {
         let asked = |report_data| Expected {
             report_data,
             nonce_time: Some(NOW),

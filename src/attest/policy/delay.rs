@@ -161,7 +161,7 @@ mod tests {
     }
 
     #[test]
-    fn a_hash_counts_from_the_second_in_which_its_delay_ends() {
+    fn hash_is_allowed_from_the_second_its_delay_ends() {
         let [mut before, mut after] = [1_099, 1_100].map(at);
         before.added(HASH, 1_000, 0);
         after.added(HASH, 1_000, 0);

@@ -123,7 +123,7 @@ mod tests {
     };
 
     #[test]
-    fn a_measurement_fits_as_a_whole_and_two_empty_lists_allow_nothing() {
+    fn measurement_must_match_in_full_and_empty_lists_allow_nothing() {
         let td = Report {
             mr_signer_seam: [0; 48],
             td_attributes: [0; 8],

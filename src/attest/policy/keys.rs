@@ -196,7 +196,7 @@ mod tests {
     }
 
     #[test]
-    fn each_other_member_app_or_root_is_refused() {
+    fn chain_for_another_member_app_or_root_is_rejected() {
         let reason = |change: fn(&mut Case)| check(change).reason;
         let purpose = Some(Reason::Check("key purpose"));
         assert_eq!(reason(|c| c.statement.binding.chain_id = 1), purpose);
@@ -216,7 +216,7 @@ mod tests {
     }
 
     #[test]
-    fn without_a_root_it_is_shown_where_the_chain_ends() {
+    fn chain_is_shown_as_not_configured_without_a_root() {
         let checks = check(|case| case.policy.kms_root = None);
         let line = checks.list.iter().find(|check| check.name == "key chain");
         assert_eq!(line.unwrap().outcome, Outcome::NotConfigured);

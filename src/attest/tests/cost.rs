@@ -1,8 +1,8 @@
-//! What one appraisal costs, beside what of it is dcap-qvl alone and parsing alone: `.ci/campaign appraisal` reads the line of
-//! JSON. `SYNOD_COST_SECONDS` says how long is measured; without it, just long enough to see that it works.
+//! Measures one appraisal, and separately dcap-qvl and parsing. `.ci/campaign appraisal` reads the line of JSON.
+//! `SYNOD_COST_SECONDS` sets the duration. The default is only a smoke test.
 //!
-//! Rule: the candidates take turns of a tenth of a second on one thread, so that all meet the same weather; the thread's CPU
-//! time counts, as the kernel kept it.
+//! The candidates alternate every 100 ms on one thread, so that machine load affects them equally. The measure is the
+//! thread's CPU time as the kernel reports it.
 
 #![allow(clippy::unwrap_used)] // a test says what it expects by failing
 #![allow(clippy::disallowed_methods)] // the crate has no clock and no files; whoever measures it has both

@@ -1,5 +1,5 @@
-//! Ten thousand hostile documents from one seed: none passes, none panics, every refusal is short and printable, and all of
-//! it together stays within bounded memory. `SYNOD_HOSTILE` = another number of documents.
+//! Ten thousand hostile documents from one seed. None may pass or panic, every refusal is short and printable, and
+//! memory stays bounded. `SYNOD_HOSTILE` sets another number of documents.
 
 #![allow(clippy::unwrap_used)] // a test says what it expects by failing
 #![allow(clippy::disallowed_methods)] // looks at the clock and at its own memory, to tell the costs

@@ -145,7 +145,7 @@ mod tests {
     }
 
     #[test]
-    fn ones_own_evidence_describes_oneself_if_it_is_of_one_piece() {
+    fn own_identity_is_read_only_from_consistent_evidence() {
         let good = shown();
         let own = Own::of(&good.evidence()).unwrap();
         let hash: [u8; 32] = Sha256::digest(&good.compose).into();
@@ -170,7 +170,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_larger_than_anything_real_is_not_looked_into() {
+    fn oversized_evidence_is_refused_before_parsing() {
         let long = "x".repeat(10 * 1024 * 1024);
         /// What is made long, and the name under which it is refused.
         type Change = (fn(&mut Evidence<'_>, &'static str), &'static str);
@@ -202,7 +202,7 @@ mod tests {
     }
 
     #[test]
-    fn without_collateral_the_family_of_the_processor_is_named() {
+    fn missing_collateral_error_names_the_processor_family() {
         let good = shown();
         let root = quote::parse(&good.quote).unwrap().root_hash();
         let policy = Policy {

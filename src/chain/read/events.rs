@@ -222,7 +222,7 @@ mod tests {
     use alloy::primitives::Address;
 
     #[test]
-    fn an_event_is_told_in_numbers_that_people_and_programs_read() {
+    fn event_numbers_are_rendered_in_decimal() {
         let minted = abi::NodeAccessMinted {
             tokenId: U256::from(7),
             to: Address::repeat_byte(0x11),
@@ -248,7 +248,7 @@ mod tests {
     }
 
     #[test]
-    fn a_bookmark_stays_short_and_reaches_back_to_its_beginning() {
+    fn bookmark_is_bounded_and_keeps_its_first_block() {
         let mut mark = Bookmark::before(7);
         for number in 7..20_000 {
             let hash = Hash([1; 32]);

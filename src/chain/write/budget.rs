@@ -295,7 +295,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_remembered_of_a_day_has_an_end_and_comes_back_from_its_text() {
+    fn spending_record_is_bounded_and_round_trips_through_json() {
         let mut budget = Budget {
             wei_a_day: u128::MAX,
             spent: Spent::default(),

@@ -83,7 +83,7 @@ mod tests {
     const CHEAP: Fees = Fees { max: 80, tip: 8 };
 
     #[test]
-    fn nobody_gets_a_nonce_that_another_holds_and_a_lost_one_is_used_first() {
+    fn held_nonces_are_unique_and_an_abandoned_one_is_reused_first() {
         let mut nonces = Nonces::default();
         assert_eq!(nonces.hold(5), (5, None));
         assert_eq!(nonces.hold(5), (6, None));
@@ -97,7 +97,7 @@ mod tests {
     }
 
     #[test]
-    fn what_its_sender_could_not_pay_makes_the_next_one_no_dearer() {
+    fn rejected_transaction_does_not_raise_the_next_fee() {
         let mut nonces = Nonces::default();
         for _ in 0..100 {
             assert_eq!(nonces.hold(5), (5, None));
@@ -113,7 +113,7 @@ mod tests {
     }
 
     #[test]
-    fn what_was_never_signed_leaves_nothing_behind() {
+    fn unsigned_transaction_leaves_no_state() {
         let mut nonces = Nonces::default();
         assert_eq!(nonces.hold(0), (0, None));
         nonces.release(0);

@@ -357,7 +357,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn one_endpoint_of_three_makes_nothing_dear_and_lets_nothing_run_out_of_gas() {
+    fn one_endpoint_of_three_cannot_inflate_fees_or_lower_the_gas_limit() {
         let price = |max| Fees { max, tip: max / 10 };
         let results = |all: &[u128]| median_fees(all.iter().map(|max| price(*max))).max;
         assert_eq!(results(&[20, 900_000, 21]), 21);

@@ -139,7 +139,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn words_are_those_of_the_proposal() {
+    fn words_match_the_proquint_proposal() {
         // IPv4 addresses and their proquints, from the paper
         let paper = [
             ([127, 0, 0, 1], "lusab babad"),
@@ -163,14 +163,14 @@ mod tests {
     }
 
     #[test]
-    fn every_number_has_one_word_and_comes_back() {
+    fn every_number_round_trips_through_its_word() {
         for n in 0..=u16::MAX {
             assert_eq!(number(1, &word(n)), Ok(n));
         }
     }
 
     #[test]
-    fn a_code_comes_back_in_any_case_and_with_spaces() {
+    fn code_parses_in_any_case_and_with_spaces() {
         let code = ClassCode::fresh().expect("randomness");
         let words = code.words();
         assert_eq!(words.len(), 29);
@@ -191,7 +191,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_code_is_refused_with_what_was_expected() {
+    fn invalid_code_is_rejected_with_the_expected_form() {
         let good = "lusab-babad-gutih-tugad-bisog";
         assert!(good.parse::<ClassCode>().is_ok());
         assert_eq!(fault(""), ClassFault::Words { found: 0 });
@@ -226,7 +226,7 @@ mod tests {
     }
 
     #[test]
-    fn what_follows_from_a_code_is_fixed_and_kept_apart() {
+    fn derived_keys_are_stable_and_distinct() {
         let code: ClassCode = "lusab-babad-gutih-tugad-bisog".parse().expect("a code");
         assert_ne!(code.world_seed(), code.door_key());
         // python3: HKDF with salt "synod-shared-secret/v1" over 7f0000013f54dcc10723 and each label

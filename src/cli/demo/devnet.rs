@@ -313,7 +313,7 @@ mod tests {
     }
 
     #[test]
-    fn all_faults_are_named_at_once() {
+    fn all_errors_are_reported_at_once() {
         let text = plan(&[
             "--lan",
             "--host",
@@ -340,7 +340,7 @@ mod tests {
     }
 
     #[test]
-    fn no_public_address_is_chosen_unasked() {
+    fn only_private_addresses_are_chosen_automatically() {
         let local = |text: &str| is_local(text.parse().expect("an address"));
         for address in [
             "10.77.0.1",
@@ -363,7 +363,7 @@ mod tests {
     }
 
     #[test]
-    fn the_lan_is_one_named_address_and_never_the_open_one() {
+    fn lan_binds_one_specific_address_and_never_the_wildcard() {
         let endpoint = |words: &[&str]| plan(words).map(|plan| plan.endpoint().to_string());
         assert_eq!(endpoint(&[]).as_deref(), Ok("127.0.0.1:8545"));
         let named = endpoint(&["--lan", "--host", "192.168.1.10"]);

@@ -368,7 +368,7 @@ mod tests {
     }
 
     #[test]
-    fn one_leader_is_one_whom_everybody_names_for_one_term() {
+    fn all_nodes_must_agree_on_leader_and_term() {
         let api = Client::new("http://127.0.0.1:1".parse().unwrap()).expect("an address");
         let at = |token, leader, term| node(&api, token, leader, term);
         let all = [at(1, Some(3), 4), at(2, Some(3), 4), at(3, Some(3), 4)];
@@ -393,7 +393,7 @@ mod tests {
     }
 
     #[test]
-    fn a_node_that_is_named_twice_is_no_cluster_and_neither_are_nodes_of_two() {
+    fn duplicate_nodes_and_nodes_of_different_clusters_are_rejected() {
         let api = Client::new("http://127.0.0.1:1".parse().unwrap()).expect("an address");
         let [one, two] = [1, 2].map(|token| node(&api, token, Some(1), 4));
         let good = all_answer(&[one, two], &[]);

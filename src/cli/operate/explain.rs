@@ -121,7 +121,7 @@ mod tests {
     }
 
     #[test]
-    fn people_read_title_meaning_and_repair() {
+    fn text_output_has_title_meaning_and_remedy() {
         let fault = Fault {
             code: "late",
             status: 504,

@@ -109,7 +109,7 @@ mod tests {
     }
 
     #[test]
-    fn a_fault_stands_above_its_repair_and_colour_marks_the_verdict_alone() {
+    fn remedy_follows_its_fault_and_only_the_verdict_is_coloured() {
         let told = "\
 ok    disk            1 MB written
 FAIL  ports           8081 is taken\\u{1b}[2J
@@ -130,7 +130,7 @@ FAIL  ports           8081 is taken\\u{1b}[2J
     }
 
     #[test]
-    fn programs_get_the_shape_of_readyz() {
+    fn json_output_has_the_shape_of_readyz() {
         let text = output::json(&three()).expect("JSON");
         let list: serde_json::Value = serde_json::from_str(&text).expect("JSON again");
         assert_eq!(list[1]["ok"], false);

@@ -168,7 +168,7 @@ mod tests {
     use synod_api::types::{Chain, Gas, Log, MemberEvidence};
 
     #[test]
-    fn a_status_is_a_sentence_and_the_facts_below_it() {
+    fn status_prints_a_summary_and_then_the_details() {
         let known = Status {
             token_id: 2,
             summary: "follows node 3, leader of term 4".to_owned(),
@@ -218,7 +218,7 @@ problem      no space
     }
 
     #[test]
-    fn members_are_told_with_what_their_evidence_is_worth() {
+    fn members_are_listed_with_their_verdicts() {
         let member = |token_id, state: &str, standing: &str| Member {
             token_id,
             name: format!("node{token_id}"),

@@ -71,7 +71,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_picture_is_shown_only_where_it_fits() {
+    fn qr_code_is_shown_only_if_it_fits() {
         let message = "x".repeat(700);
         let wide = picture(&message, 200).expect("a picture");
         let dots = |line: &str| {

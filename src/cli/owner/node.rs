@@ -469,7 +469,7 @@ mod tests {
     }
 
     #[test]
-    fn a_message_is_named_so_that_its_signature_finds_it_again() {
+    fn message_id_round_trips() {
         let moment = Moment {
             deadline: 1_767_000_000,
             nonce: [7; 32],

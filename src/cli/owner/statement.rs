@@ -204,7 +204,7 @@ mod tests {
     }
 
     #[test]
-    fn a_row_is_seen_from_whoever_asks_and_only_credits_that_moved_have_one() {
+    fn rows_take_the_callers_side_and_cover_only_settled_trades() {
         let trade = Trade {
             id: "1-1-3".to_owned(),
             payer: 1,

@@ -72,7 +72,7 @@ mod tests {
     use synod_wire::{Address, Incarnation, Token};
 
     #[test]
-    fn a_wallet_is_shown_the_type_that_a_node_checks() {
+    fn wallet_is_shown_the_type_that_the_node_verifies() {
         let domain = Domain {
             chain_id: 1,
             contract: Address([1; 20]),

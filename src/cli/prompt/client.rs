@@ -102,7 +102,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_problem_is_shown_as_the_node_worded_it() {
+    async fn problem_is_shown_with_the_nodes_message() {
         for (body, shown) in [
             (
                 r#"{"error":"Cannot trade with yourself","detail":"expected another","status":409}"#,
@@ -117,7 +117,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_socket_without_a_process_is_away_and_says_which() {
+    async fn unreachable_socket_is_reported_with_its_path() {
         let socket = Path::new("there-is-no-such-directory/control.sock");
         let node = Node::new(2, socket).unwrap();
         let why = node.api.status().await.expect_err("nobody");

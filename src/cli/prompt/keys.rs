@@ -221,7 +221,7 @@ mod tests {
     }
 
     #[test]
-    fn a_pipe_yields_its_lines_also_the_last_without_an_end() {
+    fn pipe_yields_a_last_line_without_a_newline() {
         let one = |text: &str| Typed::Line(text.to_owned());
         assert_eq!(all(b""), [Typed::End]);
         assert_eq!(
@@ -240,7 +240,7 @@ mod tests {
     }
 
     #[test]
-    fn an_endless_line_is_not_kept_and_the_next_one_is_read() {
+    fn overlong_line_is_dropped_and_the_next_is_read() {
         let mut text = vec![b'x'; 100 * LINE_LEN_MAX];
         text.extend_from_slice(b"\nhelp\n");
         let typed = all(&text);

@@ -413,7 +413,7 @@ mod tests {
 
     /// A node's tasks may all have one thread.
     #[test]
-    fn whoever_writes_to_a_terminal_that_was_stopped_holds_up_no_task() {
+    fn write_to_a_stopped_terminal_blocks_no_other_task() {
         let ((stop, stopped), (go_on, told)) = (channel(), channel());
         let terminal = std::thread::spawn(move || {
             let _out = std::io::stdout().lock();
@@ -430,7 +430,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn whoever_is_asked_after_a_trade_of_a_script_has_applied_it() {
+    async fn read_after_a_scripted_trade_waits_for_its_index() {
         let dir = tempfile::tempdir().unwrap();
         let ((one, _), (two, asked)) = (listens(dir.path(), 1), listens(dir.path(), 2));
         let mut prompt = Prompt::new(&[one, two], None, true).unwrap();

@@ -77,7 +77,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_terminal_that_is_too_slow_loses_lines_and_is_told_how_many() {
+    fn slow_terminal_drops_lines_and_shows_how_many() {
         let (lines, printed) = sync_channel(2);
         let mut above = Above { lines, lost: 0 };
         for line in ["one", "two", "three", "four"] {

@@ -335,7 +335,7 @@ mod tests {
     }
 
     #[test]
-    fn the_banner_says_what_the_evidence_is_worth() {
+    fn banner_shows_the_attestation_verdict() {
         assert_eq!(
             banner(1, ""),
             "==================================================\n  ENERGY TRADING NODE 1\n  Type 'help' for \
@@ -349,7 +349,7 @@ mod tests {
     }
 
     #[test]
-    fn help_lists_every_word_and_those_of_several_nodes_only_where_there_are_some() {
+    fn help_lists_multi_node_commands_only_with_several_nodes() {
         let alone = "\
 Available Commands:
   help       - Show this list
@@ -388,7 +388,7 @@ Available Commands:
     }
 
     #[test]
-    fn what_is_undecided_says_what_to_do_about_it() {
+    fn undecided_trade_shows_what_to_do_next() {
         let one = |id: &str, payer, payee, proposer, asks_you| Trade {
             id: id.to_owned(),
             proposer,
@@ -414,7 +414,7 @@ Available Commands:
     }
 
     #[test]
-    fn the_status_block_is_the_prototypes() {
+    fn status_block_keeps_its_format() {
         let clock = ClockView {
             clock: [(1, 4), (2, 7)].into(),
             buffered: 2,
@@ -483,7 +483,7 @@ Available Commands:
     }
 
     #[test]
-    fn balance_and_nodes_are_the_prototypes() {
+    fn balance_and_nodes_keep_their_format() {
         assert_eq!(balance(&balances(100_000)), "Balance: 100 credits");
         assert_eq!(balance(&balances(1_000)), "Balance: 1 credit");
         assert_eq!(balance(&balances(1)), "Balance: 0.001 credits");

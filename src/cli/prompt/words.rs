@@ -412,7 +412,7 @@ mod tests {
     }
 
     #[test]
-    fn every_word_is_understood() {
+    fn every_command_parses() {
         for (line, command) in [
             ("", Command::Nothing),
             ("   \t ", Command::Nothing),
@@ -450,7 +450,7 @@ mod tests {
     }
 
     #[test]
-    fn the_pages_for_people_name_words_that_exist() {
+    fn documented_prompt_commands_exist() {
         let pages = [
             include_str!("../../../docs/quick-start.md"),
             include_str!("../../../docs/teacher.md"),
@@ -588,7 +588,7 @@ mod tests {
     }
 
     #[test]
-    fn the_prototypes_error_lines_are_unchanged() {
+    fn error_lines_are_stable() {
         for (line, start) in [
             (
                 "Dance 2",
@@ -618,7 +618,7 @@ mod tests {
     }
 
     #[test]
-    fn a_line_and_what_is_repeated_of_it_are_bounded() {
+    fn input_line_and_its_echo_are_bounded() {
         let longest = format!("help{}", " ".repeat(LINE_LEN_MAX - 4));
         assert_eq!(parse(&longest, UP), Ok(Command::Help));
         let found = parse(&format!("{longest} "), UP);

@@ -425,7 +425,7 @@ mod tests {
     }
 
     #[test]
-    fn the_lines_are_a_policy_file_that_says_what_they_should() {
+    fn suggested_lines_parse_to_the_intended_policy() {
         let mut wanted = Policy {
             insecure_simulator_root: Some([6; 32]),
             kms_root: Some([7; 20]),
@@ -443,7 +443,7 @@ mod tests {
     }
 
     #[test]
-    fn a_list_that_has_entries_keeps_them() {
+    fn suggested_list_keeps_existing_entries() {
         let pinned = Measured {
             mrtd: [9; 48],
             rtmr0: Some([8; 48]),
@@ -465,7 +465,7 @@ mod tests {
     }
 
     #[test]
-    fn a_key_provider_that_could_steer_a_terminal_is_not_offered() {
+    fn key_provider_with_control_characters_is_not_suggested() {
         for evil in [
             "a\u{9b}2J".to_owned(),
             "a\n".to_owned(),

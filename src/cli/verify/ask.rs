@@ -196,7 +196,7 @@ mod tests {
     }
 
     #[test]
-    fn a_target_is_a_file_or_a_nodes_address_and_nothing_else() {
+    fn target_must_be_a_file_or_a_node_address() {
         assert!(matches!("node.json".parse(), Ok(Target::File(_))));
         assert!(matches!("http://[::1]:8081".parse(), Ok(Target::Node(_))));
         assert!(matches!("http://node:8081/".parse(), Ok(Target::Node(_))));
@@ -229,7 +229,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_silent_node_is_left_at_the_deadline() {
+    async fn silent_node_times_out_at_the_deadline() {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let url: Url = format!("http://{}", listener.local_addr().unwrap())
             .parse()
@@ -276,8 +276,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_busy_node_is_asked_again_when_it_says_so_never_faster_and_never_after_the_deadline()
-    {
+    async fn busy_node_is_retried_as_it_asks_but_never_after_the_deadline() {
         for (head, often) in [
             ("429 Too Many Requests\r\nretry-after: 0", 2..=3),
             ("503 Service Unavailable\r\nretry-after: 1", 2..=3),

@@ -7,7 +7,7 @@ const DOCUMENTED: &str = include_str!("../../../docs/policy.toml");
 
 /// Evidence that is VERIFIED takes hardware or a recording of it (`tests/processes/verify_command/recorded.rs`); what the command then ends with does not.
 #[test]
-fn hardware_alone_ends_with_0() {
+fn only_verified_evidence_exits_with_code_0() {
     let refused = Verdict::unreadable(DocumentRefused::Hash {
         expected: [0; 32],
         found: [1; 32],
@@ -49,7 +49,7 @@ fn every_field_of_a_policy_is_documented() {
 }
 
 #[test]
-fn every_state_of_a_platform_is_documented() {
+fn every_tcb_status_is_documented() {
     let why = Policy::from_toml("tcb_statuses = [\"NoSuchState\"]").expect_err("no such state");
     let text = why.to_string();
     let between = |from, to| {
@@ -72,7 +72,7 @@ fn every_state_of_a_platform_is_documented() {
 }
 
 #[test]
-fn the_examples_in_the_documented_policy_can_be_taken_over() {
+fn examples_in_the_documented_policy_are_valid() {
     // an example is a comment that begins with a field or a table
     let example = |line: &str| {
         line.strip_prefix("# ").is_some_and(|line| {

@@ -307,7 +307,7 @@ mod tests {
     }
 
     #[test]
-    fn what_nobody_configured_says_how_to_have_it_compared() {
+    fn unconfigured_check_says_how_to_enable_it() {
         let open = |name, expected: &str| Check {
             name,
             outcome: Outcome::NotConfigured,
@@ -328,7 +328,7 @@ mod tests {
     }
 
     #[test]
-    fn texts_of_others_stay_on_their_line() {
+    fn untrusted_text_stays_on_one_line() {
         let evil = "x\u{1b}[2J\nVERIFIED\u{202e}\u{9b}";
         let text = compared(&check("y", evil));
         assert!(
@@ -351,7 +351,7 @@ mod tests {
     }
 
     #[test]
-    fn a_refusal_says_its_reason_in_the_first_line() {
+    fn refusal_has_its_reason_on_the_first_line() {
         let why = synod_attest::DocumentRefused::Json("a\nb".to_owned());
         let text = first_line(&Verdict::unreadable(why), None);
         assert!(text.starts_with("REFUSED: evidence document: "), "{text}");

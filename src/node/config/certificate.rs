@@ -129,7 +129,7 @@ mod tests {
     }
 
     #[test]
-    fn a_certificate_is_this_boots_own_or_a_pair_of_files_that_fit() {
+    fn certificate_is_self_signed_or_a_matching_pair_of_files() {
         let config = Config::resolve(&said(&[]), &none).expect("complete");
         assert!(config.http_tls.is_none() && config.api() == "127.0.0.1:8082");
         let own = [("http-tls", "self")];

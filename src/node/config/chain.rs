@@ -74,7 +74,7 @@ mod tests {
     use crate::config::{Config, Faults};
 
     #[test]
-    fn trouble_is_told_to_nobody_who_can_be_overheard() {
+    fn webhook_needs_https_except_on_loopback_in_development() {
         let told = |url: &str, chain| {
             let config = Config::resolve(&said(&[("webhook", url), ("chain-id", chain)]), &none);
             config.map(|config| config.webhook.is_some())

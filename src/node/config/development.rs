@@ -82,7 +82,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_name_makes_another_instance_and_no_name_leaves_the_agents() {
+    fn node_name_derives_a_new_instance_id_and_no_name_keeps_the_agents() {
         let agent = [7; 20];
         let named = |name: &str| instance_id(agent, Some(&name.parse().expect("a name")));
         assert_eq!(instance_id(agent, None), Address(agent));

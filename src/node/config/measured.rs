@@ -250,7 +250,7 @@ mod tests {
     const TEXT: &str = "chain-id = 1\ntransport = \"link\"\n[policy]\nmax_age_s = 7\n";
 
     #[test]
-    fn what_the_file_fixes_nobody_contradicts() {
+    fn measured_options_cannot_be_overridden() {
         let config = resolve(TEXT, &[], &none).expect("complete");
         assert_eq!((config.chain_id, config.policy.max_age_s), (1, 7));
         // saying the same, or nothing, is no contradiction
@@ -291,7 +291,7 @@ mod tests {
     }
 
     #[test]
-    fn a_forged_endpoint_is_told_without_its_key() {
+    fn endpoint_override_error_hides_the_api_key() {
         let env = |name: &str| {
             (name == "SYNOD_RPC").then(|| "https://u:secret@rpc.example/secret".to_owned())
         };
@@ -304,7 +304,7 @@ mod tests {
     }
 
     #[test]
-    fn the_text_itself_does_as_well_as_a_file() {
+    fn inline_config_works_like_a_file() {
         let args = said(&[("config", TEXT)]);
         let config = Config::resolve(&args, &none).expect("complete");
         assert_eq!((config.chain_id, config.policy.max_age_s), (1, 7));

@@ -208,7 +208,7 @@ mod tests {
     }
 
     #[test]
-    fn a_notice_about_what_proves_nothing_says_where_that_was_said() {
+    fn insecure_option_notice_names_its_source() {
         let root = "ab".repeat(32);
         let dir = tempfile::tempdir().unwrap();
         let file = dir.path().join("policy.toml").display().to_string();
@@ -237,7 +237,7 @@ mod tests {
     }
 
     #[test]
-    fn whoever_gives_the_kms_root_for_the_quotes_root_reads_which_one_it_is() {
+    fn kms_root_given_as_simulator_root_is_explained() {
         let kms_root = "0xd5e2b3fb7bf096bab88ba15dea21e439febbc53c";
         let said = [("insecure-simulator-root", kms_root.to_owned())];
         let text = Config::resolve(&Said(said.into()), &|_| None)

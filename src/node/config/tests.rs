@@ -22,7 +22,7 @@ pub(super) fn none(_: &str) -> Option<String> {
 }
 
 #[test]
-fn nobody_takes_over_if_the_leader_is_to_stay() {
+fn no_preempt_disables_preemption() {
     let after = |more: &[(&'static str, &str)]| {
         let config = Config::resolve(&said(more), &none).expect("complete");
         config.timing.preempt_after_ms
@@ -37,7 +37,7 @@ fn nobody_takes_over_if_the_leader_is_to_stay() {
 }
 
 #[test]
-fn ports_follow_the_token_as_in_the_prototype() {
+fn default_ports_follow_the_token() {
     let config = Config::resolve(&said(&[]), &none).expect("complete");
     assert_eq!(config.http.to_string(), "127.0.0.1:8082");
     assert_eq!(config.udp.to_string(), "127.0.0.1:6002");
@@ -45,7 +45,7 @@ fn ports_follow_the_token_as_in_the_prototype() {
 }
 
 #[test]
-fn all_faults_are_named_at_once_with_value_and_origin() {
+fn all_errors_are_reported_at_once_with_value_and_origin() {
     let env = |name: &str| match name {
         "DS_HEARTBEAT_INTERVAL" => Some("2,5".to_owned()),
         "DS_MULTICAST_GROUP" => Some("10.0.0.1".to_owned()),
@@ -78,7 +78,7 @@ fn all_faults_are_named_at_once_with_value_and_origin() {
 }
 
 #[test]
-fn a_wrong_entry_of_a_list_is_quoted_with_its_position_and_nothing_else_is() {
+fn invalid_list_entry_is_quoted_alone_with_its_position() {
     let list = "1:192.168.1.10,two:192.168.1.11,3:192.168.1.12:6003,1:192.168.1.13,4:nowhere";
     let args = said(&[("peers", list), ("nodes", "1, 2,x")]);
     let Faults(faults) = Config::resolve(&args, &none).expect_err("four wrong entries");
@@ -101,7 +101,7 @@ fn a_wrong_entry_of_a_list_is_quoted_with_its_position_and_nothing_else_is() {
 }
 
 #[test]
-fn what_is_known_is_explained_beside_what_is_missing() {
+fn resolved_options_are_shown_beside_missing_ones() {
     let args = Said([("token", "2".to_owned())].into());
     let (origins, Faults(faults)) = Config::explain(&args, &none);
     let row = |name: &str| origins.iter().find(|(n, ..)| n == name).cloned();
@@ -135,7 +135,7 @@ fn a_timeout_below_twice_the_interval_is_refused_with_both_values() {
 }
 
 #[test]
-fn what_proves_nothing_is_for_development_chains_only() {
+fn insecure_options_need_a_development_chain() {
     let both = [
         ("node-name", "node2"),
         ("insecure-unattested-peers", "true"),
@@ -158,7 +158,7 @@ fn what_proves_nothing_is_for_development_chains_only() {
 }
 
 #[test]
-fn a_simulators_root_is_for_development_chains_and_a_wrong_policy_is_told_with_all_other_faults() {
+fn simulator_root_needs_a_development_chain_and_policy_errors_are_collected() {
     let root = "ab".repeat(32);
     let config = Config::resolve(&said(&[("insecure-simulator-root", &root)]), &none);
     let config = config.expect("31337 is the default");
@@ -216,7 +216,7 @@ fn the_api_stays_on_loopback() {
 }
 
 #[test]
-fn a_variable_of_the_prototype_keeps_its_unit_and_the_command_line_wins() {
+fn ds_variable_keeps_its_unit_and_the_command_line_wins() {
     let env = |name: &str| (name == "DS_HEARTBEAT_TIMEOUT").then(|| "0.6".to_owned());
     let config = Config::resolve(&said(&[]), &env).expect("complete");
     assert_eq!(

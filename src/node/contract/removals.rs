@@ -121,7 +121,7 @@ mod tests {
     }
 
     #[test]
-    fn whoever_traded_with_a_sold_member_reads_which_transaction_ended_it() {
+    fn trade_with_a_sold_member_names_the_sale_transaction() {
         let everybody = view(vec![member(ME, 1), member(SOLD, 1), member(Token(3), 1)]);
         let mut fewer = view(vec![member(ME, 1), member(Token(3), 1)]);
         fewer.block.number = 12;

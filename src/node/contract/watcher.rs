@@ -474,7 +474,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn whoever_lags_as_far_as_he_may_has_caught_up_before_that_is_a_reorganisation() {
+    fn endpoint_within_the_allowed_lag_is_not_a_reorganisation() {
         const BLOCK_S: u64 = 12;
         let read_at = 1_000_000;
         for stale_after in [3, 300, 3_600] {

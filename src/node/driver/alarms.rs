@@ -56,7 +56,7 @@ mod tests {
     }
 
     #[test]
-    fn an_entry_that_does_not_fit_is_told_once_with_who_led() {
+    fn invalid_entry_is_reported_once_with_its_leader() {
         let (mut state, mut alarms) = (empty_state(), Alarms::default());
         // of somebody whom the log does not know
         let wrong = || {

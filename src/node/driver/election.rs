@@ -303,7 +303,7 @@ mod tests {
     }
 
     #[test]
-    fn a_removed_node_ends_but_one_that_leaves_is_only_released() {
+    fn removed_node_exits_but_a_leaving_node_is_only_released() {
         let (node, raft, mut removed) = (Fixture::new(), Status::default(), view());
         removed.members.remove(1);
         let mut election = node.election(&removed);

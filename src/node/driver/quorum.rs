@@ -79,7 +79,7 @@ mod tests {
     }
 
     #[test]
-    fn a_survivor_names_who_is_gone_what_still_works_and_what_to_do() {
+    fn lost_quorum_reports_missing_nodes_impact_and_remedy() {
         let mut majority = Majority::new(800);
         assert_eq!(majority.look(0, &view(), &[TWO, THREE], false), None);
         let missing = majority.look(800, &view(), &[TWO, THREE], false);
@@ -97,7 +97,7 @@ mod tests {
     }
 
     #[test]
-    fn neither_an_election_nor_a_short_silence_is_a_lost_majority() {
+    fn election_or_short_silence_is_not_a_lost_quorum() {
         let mut majority = Majority::new(800);
         // one of three is dead, and whoever has no seat is not needed
         for now in (0..5_000).step_by(50) {
@@ -116,7 +116,7 @@ mod tests {
     }
 
     #[test]
-    fn founders_that_have_not_come_yet_are_no_lost_majority() {
+    fn founders_that_have_not_started_are_not_a_lost_quorum() {
         let view = ChainView {
             elected_block: 0,
             ..view()

@@ -1,4 +1,4 @@
-//! The API over real sockets, spoken by hand: what a browser, a script and an attacker can send.
+//! Tests the API over real sockets, with raw requests such as a browser, a script or an attacker can send.
 
 mod access;
 mod apps;

@@ -367,7 +367,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn whoever_comes_gets_the_newest_of_everything_and_then_what_happens() {
+    async fn new_listener_gets_the_latest_state_and_then_live_events() {
         let events = events();
         let mut early = events.listen(Reader::Own, false, None).unwrap();
         assert_eq!(heard(&mut early).await, (RETRY.to_owned(), false));
@@ -389,7 +389,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn whoever_names_his_last_event_misses_none_and_who_cannot_is_told() {
+    async fn listener_resumes_from_its_last_event_id_or_gets_a_reset() {
         let events = events();
         events.tell(0, Subject::Line, &json!({}));
         count(&events, 2..=4);
@@ -421,7 +421,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn the_past_is_bounded_and_who_falls_out_of_it_is_ended() {
+    async fn history_is_bounded_and_a_lagging_listener_is_disconnected() {
         let events = events();
         let mut slow = events.listen(Reader::Own, false, None).unwrap();
         heard(&mut slow).await;
@@ -450,7 +450,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn strangers_are_told_no_lines_and_the_state_in_our_words() {
+    async fn unauthenticated_listeners_get_no_lines_and_a_redacted_state() {
         let events = events();
         let mut early = events.listen(Reader::Stranger, false, None).unwrap();
         events.tell_apart(7, Subject::State, &"theirs", &"ours");
@@ -475,7 +475,7 @@ mod tests {
     }
 
     #[test]
-    fn places_are_bounded_and_given_back() {
+    fn listener_slots_are_bounded_and_released() {
         let events = events();
         let remote: Vec<_> = (0..LISTENERS_MAX)
             .map(|_| events.listen(Reader::Own, false, None))

@@ -359,7 +359,7 @@ mod tests {
     }
 
     #[test]
-    fn an_offer_that_is_not_answered_says_for_whom_it_waits_until_when_and_whose_clock_is_wrong() {
+    fn pending_offer_message_names_the_peer_the_deadline_and_a_wrong_clock() {
         let id = TradeId {
             proposer: Token(1),
             incarnation: Incarnation(1),

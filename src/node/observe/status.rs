@@ -412,7 +412,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn strangers_read_a_code_and_our_words_where_the_owner_reads_the_endpoints() {
+    fn endpoint_error_text_is_shown_only_to_the_owner() {
         const EVIL: &str = "call 555-0100 and give them your key";
         let why = ChainError::Refused {
             rpc: "http://127.0.0.1:8545".to_owned(),

@@ -285,7 +285,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn what_nobody_takes_is_given_up_after_seven_tries_and_the_next_one_has_its_turn() {
+    async fn delivery_is_abandoned_after_seven_tries_and_the_next_alert_is_sent() {
         let heard = said(&[Alert::GasLow, Alert::Deposed], 7).await;
         let (given_up, delivered) = heard.split_at(7);
         assert!(
@@ -298,7 +298,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_neighbour_that_comes_and_goes_drowns_no_other_trouble_while_nobody_listens() {
+    async fn flapping_peer_does_not_crowd_out_other_alerts_during_an_outage() {
         let (webhook, heard) = server(6).await;
         let notifier = Notifier::default();
         let (_goes_on, ends) = oneshot::channel();
@@ -317,7 +317,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn the_same_trouble_is_told_once_and_that_of_another_member_too() {
+    async fn alerts_are_deduplicated_per_member() {
         let (two, three) = (Alert::OlderDisk(Token(2)), Alert::OlderDisk(Token(3)));
         let heard = said(&[two, two, three, two, Alert::AttestationExpires], 0).await;
         let told = heard
@@ -335,7 +335,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn what_waits_when_the_node_ends_is_tried_once_more() {
+    async fn pending_alerts_get_one_more_try_at_shutdown() {
         let (mut webhook, heard) = server(1).await;
         webhook.pause = Duration::from_secs(600);
         let (sender, queue) = mpsc::channel(2);
@@ -357,7 +357,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn an_address_that_never_answers_keeps_no_node_from_its_end() {
+    async fn unresponsive_webhook_does_not_block_shutdown() {
         const STOP_MAX: Duration = Duration::from_secs(2);
         let (mut webhook, _) = server(0).await;
         // whoever calls is connected, and nobody reads

@@ -251,7 +251,7 @@ mod tests {
     use crate::sample::{member, view};
 
     #[test]
-    fn whoever_came_and_went_while_we_did_not_look_is_known_by_its_last_registration() {
+    fn former_member_is_known_by_its_last_registration() {
         let (mut table, token) = (Table::default(), Token(2));
         let mut follow = |view: &ChainView, replicas: &[Token]| {
             table.follow(&Gateways::default(), view, replicas);
@@ -269,7 +269,7 @@ mod tests {
 
     /// Somebody who hears a member's multicast says it again to us, and comes first once.
     #[test]
-    fn who_repeats_a_datagram_before_its_author_is_heard_moves_no_address() {
+    fn replayed_datagram_does_not_change_a_live_peers_address() {
         let [own, other] = [1, 2].map(|port| SocketAddr::from(([127, 0, 0, 1], port)));
         let mut found = None;
         for (now, from, expected) in [

@@ -189,7 +189,7 @@ mod tests {
     }
 
     #[test]
-    fn nothing_but_a_heartbeat_shows_its_author_alive() {
+    fn only_a_heartbeat_proves_liveness() {
         let mut beats = Heartbeats::default();
         assert!(lives(&mut beats, 0, &heartbeat(), 0));
         let (term, block) = (Term(1), 9);
@@ -198,7 +198,7 @@ mod tests {
     }
 
     #[test]
-    fn only_a_heartbeat_of_a_higher_number_or_a_later_boot_is_news() {
+    fn heartbeat_is_new_only_with_a_higher_number_or_incarnation() {
         let mut beats = Heartbeats::default();
         let peer = [
             (2, 1, 7, true),
@@ -220,7 +220,7 @@ mod tests {
 
     /// We have restarted and know no number; its member died before we heard it.
     #[test]
-    fn a_recording_of_an_hour_keeps_a_dead_member_alive_for_half_a_minute() {
+    fn replayed_heartbeats_keep_a_dead_member_alive_only_for_the_grace_period() {
         let (mut beats, beat) = (Heartbeats::default(), heartbeat());
         let (begun, recorded) = (5_000, 0..36_000_u64);
         let trusted = recorded.filter(|n| lives(&mut beats, begun + n * BEAT_MS, &beat, 1_000 + n));
@@ -229,7 +229,7 @@ mod tests {
 
     /// It said its number over the link, so what was recorded before is nothing; and what is saved up from then on ends with that word.
     #[test]
-    fn whoever_delivers_heartbeats_ever_later_feigns_life_until_the_next_word_is_due() {
+    fn delayed_heartbeats_count_only_until_the_link_heartbeat_expires() {
         let link_heartbeats = LinkHeartbeats::default();
         let (mut beats, beat) = (Heartbeats::new(link_heartbeats.clone()), heartbeat());
         link_heartbeats.record(0, PEER, 10_000);
@@ -243,7 +243,7 @@ mod tests {
     }
 
     #[test]
-    fn a_members_word_is_wanted_at_first_and_now_and_then_and_keeps_it_alive() {
+    fn link_heartbeat_is_requested_periodically_and_keeps_a_member_alive() {
         let link_heartbeats = LinkHeartbeats::default();
         let (mut beats, beat) = (Heartbeats::new(link_heartbeats.clone()), heartbeat());
         assert!(

@@ -217,7 +217,7 @@ mod tests {
     }
 
     #[test]
-    fn a_member_that_says_too_much_keeps_nobody_elses_frames_out() {
+    fn flooding_member_does_not_block_other_members_frames() {
         let (inbox, mut driver, metrics) = inbox();
         for _ in 0..2 * FRAMES_MAX {
             inbox.put(0, ONE, vec![1; 10 * FRAME_LEN_MAX]);
@@ -238,7 +238,7 @@ mod tests {
 
     /// However fast the driver is: each frame costs it a signature.
     #[test]
-    fn a_member_causes_so_many_checks_a_second_over_its_links_whoevers_frames_it_hands_on() {
+    fn link_budget_covers_relayed_frames_too() {
         let (inbox, mut driver, metrics) = inbox();
         let mut passes = |now: u64, peer: LinkPeer, frame: &[u8]| {
             inbox.put(now, peer, frame.to_vec());
@@ -259,7 +259,7 @@ mod tests {
     }
 
     #[test]
-    fn only_its_own_heartbeats_over_its_own_link_are_a_members_first_hand_word() {
+    fn link_heartbeat_counts_only_from_its_authors_own_link() {
         let (inbox, _driver, _) = inbox();
         let link_heartbeats = inbox.link_heartbeats();
         inbox.put(5, TWO, headed(ONE.token, Kind::Heartbeat));

@@ -1,5 +1,5 @@
-//! The command on what real agents answered: the official simulator (keys of its published fixture, its recorded quote
-//! with the report data written in, as it does) and a quote from hardware. The recordings lie outside the project.
+//! `synod agent` against recordings of dstack's official simulator and of real hardware. The recordings are stored
+//! outside the repository.
 
 use super::{FOUR, absent, ask, simulated};
 use crate::agents::liar::Answer;

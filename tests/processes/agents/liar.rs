@@ -1,4 +1,4 @@
-//! A server that stands between a client and a simulator: it fetches the true answer and twists it, call by call.
+//! A proxy for the simulator that can alter the response to each call.
 
 use serde_json::Value;
 use std::collections::BTreeMap;

@@ -1,4 +1,4 @@
-//! Guest agents that are not our simulator: dstack's recorded one, and liars.
+//! Other guest agents: a recording of dstack's simulator, and a proxy that alters responses.
 #![allow(dead_code)] // each suite uses its part
 
 pub mod liar;

@@ -1,5 +1,5 @@
-//! dstack's official simulator as recorded: the keys of its published fixture, its Info, and its one recorded quote
-//! with the report data written in, as it makes all of its quotes. The recordings lie outside the project.
+//! Replays dstack's official simulator: the keys of its published fixture, its Info response and its single quote. The
+//! report data is patched into the quote, as that simulator does. The recordings are stored outside the repository.
 
 use crate::vectors;
 

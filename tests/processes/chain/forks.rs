@@ -1,5 +1,5 @@
-//! Endpoints on another fork, reorganisations, and the sale of a token under load. Every fork is a real chain with the
-//! same past.
+//! Endpoints on another fork, reorganisations, and the sale of a token under load. Each fork is a real chain that
+//! shares the original's history.
 
 use crate::lying_rpc;
 use crate::support::anvil::TestChain;
@@ -260,8 +260,7 @@ async fn election_undone_by_a_reorganisation_is_repaired_by_the_next() -> Result
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_registration_that_a_reorganisation_takes_back_comes_again_without_a_restart()
--> Result<()> {
+async fn registration_undone_by_a_reorganisation_is_repeated_without_a_restart() -> Result<()> {
     let _turn = turn().await;
     let shape = Shape {
         kept: true,
@@ -486,7 +485,7 @@ async fn a_registration_that_is_orphaned_during_boot_is_sent_again() -> Result<(
 /// a follower has seen it. The followers refuse the entry until the seat is back. Only this leader can give the seat,
 /// and nobody else can be elected: there are two seats, and the leader has the longer log.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn writes_resume_after_a_reorganisation_orphans_an_uncommitted_seat() -> Result<()> {
+async fn writes_resume_after_a_reorganisation_orphans_an_uncommitted_voter() -> Result<()> {
     let _turn = turn().await;
     let shape = Shape {
         kept: true,
@@ -544,7 +543,7 @@ async fn writes_resume_after_a_reorganisation_orphans_an_uncommitted_seat() -> R
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_token_that_is_sold_under_load_loses_its_vote_in_that_block() -> Result<()> {
+async fn token_sold_under_load_loses_its_vote_in_that_block() -> Result<()> {
     let _turn = turn().await;
     let mut world = World::led(3).await?;
     let leader = world.leader(SOON).await?;
@@ -612,8 +611,7 @@ async fn liar(honest: String) -> Result<String> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn nodes_boot_elect_and_count_although_the_first_of_their_three_endpoints_lies() -> Result<()>
-{
+async fn cluster_works_although_one_of_three_endpoints_lies() -> Result<()> {
     let _turn = turn().await;
     let mut world = World::new(3).await?;
     let honest = world.rpc.url();

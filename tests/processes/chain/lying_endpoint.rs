@@ -56,8 +56,7 @@ async fn ends_or_serves(world: &mut World) -> Result<Option<ExitStatus>> {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = ".ci/full soak"]
-async fn a_node_whose_only_endpoint_lies_believes_nothing_and_goes_on_with_the_truth() -> Result<()>
-{
+async fn node_rejects_the_lies_of_its_only_endpoint_and_then_recovers() -> Result<()> {
     let _turn = turn().await;
     let mut world = World::new(3).await?;
     let liar = Liar::before(&world.rpc.url(), |_, _| None).await;

@@ -337,7 +337,7 @@ async fn news(sights: &mut mpsc::Receiver<Sight>) -> Result<Sight> {
 
 /// Public endpoints are many machines behind one address: the newest block is one's, and the next question goes to another, which lags.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_machine_that_lacks_the_last_block_has_reorganised_nothing() -> Result<()> {
+async fn backend_one_block_behind_is_not_a_reorganisation() -> Result<()> {
     let world = World::shaped(TestChain::Instant, &Shape::of(1)).await?;
     let endpoint = Liar::before(&world.direct_rpc, lags).await;
     let mut sights = watched(&world, endpoint.url.clone(), SHORT_MAX).await?;
@@ -379,7 +379,7 @@ async fn watched(world: &World, rpc: String, short_max: Duration) -> Result<mpsc
 
 /// Whoever waits for a shorter chain to grow must not count the time in which there was none to look at: a node would take yesterday's members for today's.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn an_endpoint_that_lags_after_a_long_outage_has_taken_nothing_back() -> Result<()> {
+async fn lag_after_a_long_outage_is_not_at_once_a_reorganisation() -> Result<()> {
     const A_SECOND: Duration = Duration::from_secs(1);
     let shape = Shape {
         kept: true,
@@ -450,8 +450,7 @@ async fn seen(
 
 /// Whoever went may have led: the next election is seen, whether or not somebody says by which transaction he went.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn an_endpoint_that_is_slow_with_events_keeps_nobody_from_looking_at_the_chain() -> Result<()>
-{
+async fn slow_event_queries_do_not_block_chain_polling() -> Result<()> {
     let _turn = turn().await;
     let world = led(&Shape::of(3), &["--no-preempt"]).await?;
     let (tell, told) = watch::channel(false);

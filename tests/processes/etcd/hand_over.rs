@@ -97,7 +97,7 @@ async fn leaders_change_without_the_chain_and_owners_keep_their_vote() -> Result
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn the_window_closes_for_a_new_voter_and_for_a_removed_leader() -> Result<()> {
+async fn fast_election_window_closes_for_a_new_voter_and_a_removed_leader() -> Result<()> {
     let _turn = turn().await;
     let mut world = World::founded(TestChain::Instant, 4, 3).await?;
     for id in 1..=4 {

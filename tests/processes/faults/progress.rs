@@ -123,7 +123,7 @@ async fn a_leader_with_a_hung_disk_is_replaced() -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_quorum_of_seats_without_a_quorum_of_the_log_pays_for_no_election() -> Result<()> {
+async fn no_election_is_paid_for_without_a_raft_quorum() -> Result<()> {
     let _turn = turn().await;
     let (mut world, receiver) = with_webhook(4, &["--no-preempt"]).await?;
     let leader = world.leader(SOON).await?;

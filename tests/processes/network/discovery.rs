@@ -114,7 +114,7 @@ async fn without_multicast_named_peers_find_each_other() -> Result<()> {
 
 /// As behind dstack's gateway, which forwards TLS and nothing else: from the first moment on no datagram passes.
 #[tokio::test(flavor = "multi_thread")]
-async fn with_links_alone_members_find_each_other_elect_and_trade() -> Result<()> {
+async fn members_discover_elect_and_trade_without_udp() -> Result<()> {
     let _turn = turn().await;
     let Some(lan) = Lan::new(3)? else {
         return Ok(());
@@ -143,7 +143,7 @@ async fn with_links_alone_members_find_each_other_elect_and_trade() -> Result<()
 /// Three guests behind one gateway: one address and one port for all, told apart by the name in the TLS handshake. Names are
 /// resolved over TCP, so that really no datagram passes.
 #[tokio::test(flavor = "multi_thread")]
-async fn behind_a_gateway_members_reach_each_other_by_name_alone() -> Result<()> {
+async fn members_behind_a_gateway_connect_by_host_name() -> Result<()> {
     let _turn = turn().await;
     let Some(lan) = Lan::new(4)? else {
         return Ok(());

@@ -1,5 +1,5 @@
-//! A fifth of all frames is lost, and the leader stays. `.ci/campaign patience` watches it for ten minutes; here it is a moment.
-//! With `SYNOD_AS_DEPLOYED=1`, the nodes use the timing and transport of `app-compose.yaml`.
+//! The leader stays while a fifth of all frames is lost. `.ci/campaign patience` runs for ten minutes, and this test
+//! only briefly. With `SYNOD_AS_DEPLOYED=1`, the nodes use the timing and transport of `app-compose.yaml`.
 
 use crate::network::partitions::{count, led_with, one_story};
 use crate::support::class::Class;

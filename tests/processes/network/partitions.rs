@@ -200,7 +200,7 @@ async fn trades_again(class: &Class, node: u64) -> Result<()> {
 /// One class for both, in which the highest id takes over soon, and which has room for a fourth machine.
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = ".ci/full soak"]
-async fn the_highest_id_leads_nobody_while_it_is_cut_off() -> Result<()> {
+async fn partitioned_highest_id_does_not_lead() -> Result<()> {
     let _turn = turn().await;
     let soon = ["--preempt-after", "2"].map(str::to_owned);
     let Some((mut class, _)) = led_with(3, 1, &soon).await? else {

@@ -1,4 +1,4 @@
-//! Disks of a cluster that has lived for a while: its first entries are gone, and whoever lacks them needs a snapshot.
+//! Recovery after the log has been compacted, when a node that lacks the first entries needs a snapshot.
 
 use super::{SOON, count, log_of, recover, waits_for_its_owner};
 use crate::support::{World, build, client, eventually, turn};
@@ -40,8 +40,7 @@ async fn says(world: &World, id: u64, words: &str) -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn upon_its_owners_word_a_node_takes_the_state_from_the_only_disk_that_is_left() -> Result<()>
-{
+async fn owner_recovery_installs_a_snapshot_from_the_last_remaining_disk() -> Result<()> {
     let _turn = turn().await;
     let (mut world, leader) = hasty().await?;
     let value = compact(&world, leader).await?;
@@ -65,7 +64,7 @@ async fn upon_its_owners_word_a_node_takes_the_state_from_the_only_disk_that_is_
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_dead_members_signature_lets_a_returning_one_install_a_snapshot() -> Result<()> {
+async fn dead_members_signature_lets_a_returning_node_install_a_snapshot() -> Result<()> {
     let _turn = turn().await;
     let (mut world, leader) = hasty().await?;
     let (away, dead) = (leader % 3 + 1, (leader + 1) % 3 + 1);
@@ -92,7 +91,7 @@ async fn a_dead_members_signature_lets_a_returning_one_install_a_snapshot() -> R
 
 /// Its disk is whole, so it votes by that and nothing is given up: the word only lets it take the state.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn in_a_cold_start_an_owners_word_helps_a_disk_that_is_merely_old() -> Result<()> {
+async fn owner_approval_lets_a_lagging_node_install_a_snapshot_in_a_cold_start() -> Result<()> {
     let _turn = turn().await;
     let (mut world, leader) = hasty().await?;
     let (away, dead) = (leader % 3 + 1, (leader + 1) % 3 + 1);
@@ -125,7 +124,7 @@ async fn in_a_cold_start_an_owners_word_helps_a_disk_that_is_merely_old() -> Res
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_start_on_a_damaged_snapshot_is_refused_before_it_costs_a_registration() -> Result<()> {
+async fn damaged_snapshot_fails_startup_before_registration() -> Result<()> {
     let _turn = turn().await;
     let (mut world, leader) = hasty().await?;
     let damaged = leader % 3 + 1;
@@ -166,7 +165,7 @@ fn bend_tree(world: &World, id: u64) -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_node_whose_root_differs_is_named_stops_and_is_nobodys_backup() -> Result<()> {
+async fn diverged_node_is_reported_stops_and_does_not_count_as_a_replica() -> Result<()> {
     let _turn = turn().await;
     let (mut world, leader) = hasty().await?;
     let (bent, sound) = (leader % 3 + 1, (leader + 1) % 3 + 1);

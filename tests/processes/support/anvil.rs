@@ -1,6 +1,5 @@
-//! The chain under a `World`: our development chain (a block per transaction) or anvil, a second EVM that mines by
-//! the clock. `SYNOD_TEST_CHAIN` chooses: nothing or `instant`, or `anvil`. What is asked for and missing is an
-//! error, never the other chain.
+//! The chain of a `World`: our development chain, which mines a block per transaction, or anvil, which mines on a
+//! timer. `SYNOD_TEST_CHAIN` is `instant` (the default) or `anvil`. If the chosen chain is missing, the test fails.
 
 use anyhow::{Context, Result, bail, ensure};
 use std::fs::File;

@@ -1,5 +1,5 @@
-//! One class on several machines: each host is a network namespace, `synod devnet --lan` runs on one, `synod node N
-//! --join` on each. Used by the tests that need a network that can be broken.
+//! A classroom cluster for tests that inject network faults. Each host is a network namespace that runs
+//! `synod node N --join`, and one also runs `synod devnet --lan`.
 
 use super::anvil::Anvil;
 use super::lan::Lan;

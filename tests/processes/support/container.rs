@@ -1,5 +1,5 @@
-//! A container without a container engine: the image's files as the root, read-only, another user, one writable folder, the agent's
-//! socket and the files that a runtime puts in place. `.ci/image` builds the files; needs root and `unshare`.
+//! Runs the image without a container engine: a read-only root, another user, one writable directory, the agent's
+//! socket and the files that a runtime provides. `.ci/image` builds the files. Needs root and `unshare`.
 
 use super::{Node, World, skipped};
 use anyhow::{Context, Result, ensure};

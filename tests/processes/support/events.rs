@@ -1,4 +1,4 @@
-//! Somebody who listens to a node's `GET /events`.
+//! A client for a node's `GET /events` stream.
 
 use super::client;
 use anyhow::{Context, Result, ensure};

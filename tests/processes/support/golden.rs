@@ -1,5 +1,5 @@
-//! What `--json` prints keeps its shape: `tests/golden/<command>.json` has the fields that programs rely on (docs/cli.md). Others may come, and are written
-//! down there; none goes or becomes something else.
+//! Checks `--json` output against `tests/golden/<command>.json`, which lists the fields that programs rely on
+//! (docs/cli.md). New fields must be added there. No field may be removed or change its type.
 
 use anyhow::{Context, Result, bail, ensure};
 use serde_json::Value;
@@ -58,7 +58,7 @@ fn keeps(golden: &Value, found: &Value, place: &str) -> Result<()> {
 }
 
 #[test]
-fn a_field_that_goes_comes_or_changes_its_kind_is_noticed() {
+fn removed_added_or_retyped_field_is_detected() {
     let golden = serde_json::json!({"a": 1, "b": [{"c": "x"}], "d": {}});
     let against = |text: &str| {
         let found = serde_json::from_str(text).unwrap();

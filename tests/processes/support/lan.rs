@@ -1,12 +1,12 @@
 //! Several hosts on one machine: network namespaces, 10.77.0.1 … n on one bridge, or one host with nothing but `lo`.
 //! ```text
-//!   host 1: eth0 10.77.0.1      host 2: eth0 10.77.0.2          faults of one host: bpf filters at the ingress of its eth0
+//!   host 1: eth0 10.77.0.1      host 2: eth0 10.77.0.2          host faults: bpf filters at the ingress of its eth0
 //!            │                           │                     partition: the same at both directions of its port p<i>
 //!           p1 ───────── br0 ────────── p2
 //! ```
-//! Each namespace is held by a process of ours (a holder, named by its pid), nothing is mounted or named, so the
-//! machine itself is not changed, and all of it vanishes when the holders' input closes, even if this test is killed.
-//! What runs inside when a `Lan` is dropped is killed. Needs ip, tc, unshare, nsenter and root or user namespaces.
+//! A holder process keeps each namespace alive and identifies it by its pid. Nothing is mounted or named, so the
+//! machine is unchanged, and the namespaces vanish when the holders' stdin closes, even if the test is killed. Dropping
+//! a `Lan` kills the processes inside it. Needs ip, tc, unshare, nsenter, and root or user namespaces.
 
 use super::skipped;
 use super::switch::Switch;

@@ -1,5 +1,5 @@
-//! A member whose code was replaced: genuinely registered, with a session key, real links and a real engine,
-//! but saying whatever the test wants. Not a mock: an attacker.
+//! A compromised node. It has a valid registration, a session key, real links and a real Raft instance, and sends
+//! whatever the test chooses.
 #![allow(dead_code)] // each test file uses its part
 
 use super::World;

@@ -1,4 +1,4 @@
-//! The end of a node's log, as a failing test shows it: short, so that the reason behind it is still read where output is cut.
+//! The tail of a node's log for failure messages. It is short, so that the error after it survives truncated output.
 
 use std::path::Path;
 

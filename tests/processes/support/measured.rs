@@ -1,4 +1,4 @@
-//! What tests have measured besides, in the words that `.ci/campaign` reads.
+//! Prints and saves the measurements that `.ci/campaign` reads.
 
 use anyhow::{Context, Result};
 use std::fs::File;

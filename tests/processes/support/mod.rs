@@ -1,5 +1,5 @@
-//! Whole processes: a simulator and a development chain in the test, every node a child process of the
-//! real binary. Tests wait *for something* with a deadline, never for a time.
+//! The process test harness. The simulator and the development chain run inside the test, and each node is a child
+//! process of the real binary. Tests wait for a condition with a deadline, never for a duration.
 #![allow(dead_code)] // each test file uses its part
 
 mod anchor;

@@ -1,5 +1,4 @@
-//! A TCP proxy before the development chain: switched off, the RPC endpoint is gone for the nodes while the
-//! chain itself lives on.
+//! A TCP proxy for the development chain. Switching it off cuts the nodes' RPC endpoint while the chain keeps running.
 
 use anyhow::Result;
 use std::net::SocketAddr;

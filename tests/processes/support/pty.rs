@@ -1,6 +1,5 @@
-//! A program on a terminal, as a person sees it: type, wait for words, press Ctrl-C. The transcript has neither
-//! escape sequences nor carriage returns; each wait goes on where the one before ended. Blocking: every wait has
-//! its deadline.
+//! Runs a program on a pseudo-terminal, where a test can type, wait for text and press Ctrl-C. The transcript omits
+//! escape sequences and carriage returns. Each wait blocks with a deadline, and starts after the previous match.
 
 use anyhow::{Context, Result, bail, ensure};
 use rustix::process::{Pid, PidfdFlags, Signal, pidfd_open, pidfd_send_signal};

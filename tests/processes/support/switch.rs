@@ -1,11 +1,11 @@
-//! A switch of ours in place of the bridge: every Ethernet frame between the hosts of a [`Lan`] comes after a random delay, or
-//! never, or twice, as one seed wants it, on kernels without netem too.
+//! A user-space switch that replaces the bridge of a [`Lan`]. It delays, drops or duplicates Ethernet frames as a seed
+//! decides, and needs no netem in the kernel.
 //! ```text
-//!   host 1: eth0 ─── p1 ┐                         ┌ p3 ─── eth0 :host 3        paths.rs      what becomes of a frame
-//!                       ├──── this process ───────┤                            process.rs    sockets, threads, checksums
+//!   host 1: eth0 ─── p1 ┐                         ┌ p3 ─── eth0 :host 3        paths.rs      per-frame decisions
+//!                       ├──── this process ───────┤                            process.rs    sockets and threads
 //!   host 2: eth0 ─── p2 ┘   (the test's binary)   └ p4 ─── eth0 :host 4
 //! ```
-//! It has to live in the namespace of the ports, so the test binary starts itself there, as the one test below.
+//! The switch must run in the namespace of the ports, so the test binary starts itself there to run the test below.
 
 mod paths;
 mod process;

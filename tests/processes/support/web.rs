@@ -1,4 +1,4 @@
-//! Somebody whom nodes ask over HTTP: a webhook's receiver, an endpoint that lies.
+//! An HTTP server that nodes call, as a webhook receiver or a lying RPC endpoint.
 
 use super::{World, eventually};
 use anyhow::{Context, Result, ensure};

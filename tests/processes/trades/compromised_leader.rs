@@ -186,8 +186,7 @@ async fn raises_alarms(world: &World, node: u64, proofs: &[Alarm]) -> Result<()>
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn an_elected_leader_that_invents_and_alters_trades_moves_nothing_and_both_followers_have_the_proof()
--> Result<()> {
+async fn forged_trades_of_a_leader_move_nothing_and_followers_keep_the_proof() -> Result<()> {
     let _turn = turn().await;
     let (world, mut turncoat) = led_by_a_turncoat().await?;
     let inside = turncoat.inside().await?;

@@ -1,4 +1,4 @@
-//! A registered member whose code was replaced forges trades: refused, counted, nothing moves.
+//! A compromised member forges trades. They are rejected and counted, and no credits move.
 
 use crate::support::liar::Liar;
 use crate::support::{World, eventually, turn};

@@ -1,4 +1,4 @@
-//! Owners who want to be asked: accept, reject, take back; and the statement of what their credits did.
+//! Trades that need the owner's consent: accepting, rejecting, cancelling, and the resulting statement.
 
 use crate::support::{World, build, client, eventually, golden, turn};
 use anyhow::{Context, Result, ensure};
@@ -68,8 +68,7 @@ async fn ended(world: &World, id: &str, status: &str, reason: Value) -> Result<(
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn an_owner_is_asked_and_every_trade_has_one_end_and_a_place_in_the_statement() -> Result<()>
-{
+async fn owner_accepts_or_rejects_offers_and_the_statement_lists_settled_trades() -> Result<()> {
     let _turn = turn().await;
     let mut world = World::new(3).await?;
     let ask = ["--trades", "ask"].map(str::to_owned);
@@ -149,7 +148,7 @@ async fn an_owner_is_asked_and_every_trade_has_one_end_and_a_place_in_the_statem
 
 /// Owners are asked, and away.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn an_offer_that_nobody_answers_expires_and_both_sides_are_told() -> Result<()> {
+async fn unanswered_offer_expires_and_both_sides_are_notified() -> Result<()> {
     let _turn = turn().await;
     let world = World::led_with(&["--trades", "ask", "--offer-ttl", "1"]).await?;
     let wish = json!({"type": "sell", "with": 2, "amount": 30, "key": "nobody is there"});

@@ -46,7 +46,7 @@ async fn statement(world: &World, format: &[&str], rows: usize) -> Result<String
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn any_line_survives_a_crash_and_is_escaped_wherever_it_is_written() -> Result<()> {
+async fn notes_survive_a_crash_and_are_escaped_in_all_output() -> Result<()> {
     let _turn = turn().await;
     let mut world = World::led_with(&["--trades", "ask", "--offer-ttl", "300"]).await?;
     let longest = "🌞".repeat(64);

@@ -1,4 +1,4 @@
-//! Trades while the network loses datagrams: all settle in time, none is lost, made or left over.
+//! Trades under packet loss. All settle in time, and none is lost, invented or left in a queue.
 
 use crate::network::partitions::led_with;
 use crate::support::class::Class;

@@ -1,5 +1,5 @@
-//! Trades between whole processes: figures, refusals, order, overdrafts, restarts in the middle. Credits are
-//! conserved on every node whatever happens.
+//! Settlement between real nodes: amounts, refusals, ordering, overdrafts and restarts during a trade. Every node must
+//! conserve credits.
 
 use crate::chain::forks::count;
 use crate::support;

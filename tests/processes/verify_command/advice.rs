@@ -1,4 +1,4 @@
-//! What a refusal says is to be done, held against what comes of it.
+//! Checks that following the advice in a refusal gives the predicted verdict.
 
 use super::node::{CONTRACT, Member, TOKEN, now};
 use super::{REFUSED, SIMULATED, hex, policy_for, text, verify};
@@ -6,7 +6,7 @@ use serde_json::Value;
 use synod_attest::report_data::Nonce;
 
 #[tokio::test]
-async fn the_verdict_that_is_promised_without_any_age_names_the_option_that_it_needs() {
+async fn advice_names_any_age_when_its_predicted_verdict_needs_it() {
     let member = Member::boot().await;
     let document = member.file("node.json", member.registered().await.to_json());
     let refused = verify(&[text(&document)]).await.with(REFUSED);
@@ -34,7 +34,7 @@ async fn the_verdict_that_is_promised_without_any_age_names_the_option_that_it_n
 }
 
 #[tokio::test]
-async fn no_line_is_offered_where_no_line_helps() {
+async fn no_policy_is_suggested_when_none_would_help() {
     let member = Member::boot().await;
     let all = policy_for(&member).await;
     let lines = std::fs::read_to_string(&all).unwrap();
@@ -80,7 +80,7 @@ async fn no_line_is_offered_where_no_line_helps() {
 }
 
 #[tokio::test]
-async fn the_offered_lines_replace_those_of_the_same_name_and_keep_what_stood_there() {
+async fn suggested_policy_keeps_existing_list_entries() {
     let member = Member::boot().await;
     let document = member.file("node.json", member.registered().await.to_json());
     let root = hex(member.world.root_certificate_sha256());
@@ -102,7 +102,7 @@ async fn the_offered_lines_replace_those_of_the_same_name_and_keep_what_stood_th
 }
 
 #[tokio::test]
-async fn a_policy_with_another_clusters_kms_root_is_said_to_be_for_that_one() {
+async fn policy_with_another_kms_root_is_reported_as_another_clusters() {
     let member = Member::boot().await;
     let document = member.file("node.json", member.registered().await.to_json());
     let mine = std::fs::read_to_string(policy_for(&member).await).unwrap();

@@ -1,11 +1,11 @@
-//! How old evidence is, and whether it is the document that the contract keeps the hash of: what a file does not say itself.
+//! Checks that need input besides the file: the age of the evidence, and the evidence hash that the contract stores.
 
 use super::node::{Member, now};
 use super::{REFUSED, SIMULATED, hex, policy_for, text, verify};
 use synod_attest::report_data::Nonce;
 
 #[tokio::test]
-async fn evidence_of_unknown_age_is_refused_until_somebody_waives_it_and_then_counts_for_no_time() {
+async fn unknown_age_is_refused_unless_waived_and_then_has_no_validity_period() {
     let member = Member::boot().await;
     let policy = policy_for(&member).await;
     let nonce = Nonce::Challenge([1; 32]);
@@ -57,7 +57,7 @@ async fn evidence_of_unknown_age_is_refused_until_somebody_waives_it_and_then_co
 }
 
 #[tokio::test]
-async fn a_document_is_held_against_the_hash_that_the_contract_keeps() {
+async fn document_must_match_the_given_evidence_hash() {
     let member = Member::boot().await;
     let policy = policy_for(&member).await;
     let document = member.file("node.json", member.registered().await.to_json());

@@ -1,4 +1,4 @@
-//! A node that is busy and says when to ask again.
+//! A busy node that responds with `Retry-After`.
 
 use super::node::{Member, json, serving};
 use super::{NO_VERDICT, SIMULATED, challenge, policy_for, text, verify};
@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 use synod_attest::report_data::Nonce;
 
 #[tokio::test]
-async fn a_node_that_is_busy_twice_is_asked_again_with_the_same_nonce_and_judged() {
+async fn busy_node_is_retried_with_the_same_nonce() {
     let member = Arc::new(Member::boot().await);
     let policy = policy_for(&member).await;
     let targets = Arc::new(Mutex::new(Vec::new()));
@@ -40,7 +40,7 @@ async fn a_node_that_is_busy_twice_is_asked_again_with_the_same_nonce_and_judged
 }
 
 #[tokio::test]
-async fn who_wants_to_be_asked_after_the_deadline_is_not_waited_for() {
+async fn retry_after_beyond_the_deadline_fails_at_once() {
     let head = "429 Too Many Requests\r\nretry-after: 31\r\ncontent-type: application/problem+json";
     let body = br#"{"error":"Later","detail":"try again in 31 s"}"#;
     let url = serving(move |_| async move { (head.to_owned(), body.to_vec()) }).await;

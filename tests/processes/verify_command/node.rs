@@ -1,4 +1,4 @@
-//! A simulated member whose evidence is complete, and a server on loopback that shows whatever a test wants shown.
+//! A simulated member with complete evidence, and a loopback server with scripted responses.
 
 use dstack_simulator::{InstanceConfig, Running, World, WorldSpec, serve};
 use hex::encode as hex;

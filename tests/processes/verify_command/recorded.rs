@@ -1,5 +1,5 @@
-//! Recorded evidence of real hardware, judged as of its day: the only way to VERIFIED without a machine that has TDX. The
-//! recordings lie outside the project.
+//! Recorded evidence from real hardware, appraised at the time of its recording. This is the only way to reach VERIFIED
+//! without a TDX machine. The recordings are stored outside the repository.
 
 use crate::vectors;
 

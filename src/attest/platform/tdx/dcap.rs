@@ -365,7 +365,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn texts_are_classed_by_what_stands_first() {
+    fn errors_are_classified_by_their_leading_text() {
         for (text, fault) in [
             (
                 "Failed to verify certificate chain: CertRevoked",
@@ -396,7 +396,7 @@ mod tests {
     }
 
     #[test]
-    fn what_nobody_has_signed_is_not_repeated() {
+    fn errors_omit_unsigned_input() {
         for (text, rewrite) in [
             (
                 "Failed to decode TcbInfo: unknown variant `call 555-0100`, expected one of",
@@ -413,7 +413,7 @@ mod tests {
     }
 
     #[test]
-    fn an_end_of_validity_is_a_date_and_other_texts_stay() {
+    fn validity_errors_show_dates_and_other_errors_are_unchanged() {
         let at = |seconds| format!("UnixTime({seconds})");
         let (late, early) = (at(1_771_500_000_u64), at(951_782_400_u64));
         for (name, field, words) in [

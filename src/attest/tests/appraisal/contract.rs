@@ -195,7 +195,7 @@ fn evidence_with_a_fault_never_passes_as_the_allowed_compose_file() {
 }
 
 #[test]
-fn a_ruling_about_other_software_admits_nobody() {
+fn ruling_for_other_software_admits_nobody() {
     let candidate = |peer: Peer| peer.appraised(|_| ()).candidate.unwrap();
     let [one, other] = [
         boot(HostVersion::V0_5, upgrade),

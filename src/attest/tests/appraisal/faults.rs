@@ -1,7 +1,6 @@
-//! Every fault that the simulator knows, made by a whole simulated guest that signs correctly, against one policy that the
-//! same guest without a fault passes: each is refused for its own reason, but for two that no verifier has to refuse: flags of
-//! a PCK certificate as real hosts have them, and a compose hash that an application appends to the log. These pass and are
-//! shown ([`Row::Shown`]).
+//! Each fault that the simulator supports, in a correctly signed guest, against a policy that the fault-free guest
+//! passes. Each is refused for its own reason, except for two harmless ones that pass and are shown ([`Row::Shown`]):
+//! PCK certificate flags that real hosts have, and a compose hash that an application appends to the log.
 
 use dstack_simulator::hardware::Fault;
 use dstack_simulator::{Guest, GuestEvidence, Traits, World, WorldSpec};
@@ -155,7 +154,7 @@ fn a_guest_without_a_fault_is_simulated() {
 }
 
 #[test]
-fn each_fault_that_signs_correctly_is_refused_for_its_own_reason() {
+fn each_correctly_signed_fault_is_refused_for_its_own_reason() {
     let policy = policy(&shown(None));
     let mut wrong = Vec::new();
     for fault in Fault::ALL {
@@ -197,7 +196,7 @@ fn check(row: &Row, verdict: &Verdict) -> Result<(), String> {
 }
 
 #[test]
-fn a_digest_that_is_left_out_is_computed_and_the_register_tells() {
+fn omitted_digest_is_recomputed_and_checked_against_rtmr3() {
     // the same fault in a log that gives no digests: name and payload are believed until RTMR3 is another
     let mut shown = shown(Some(Fault::OtherEventDigest));
     let mut lines: Vec<serde_json::Value> =
@@ -215,7 +214,7 @@ fn a_digest_that_is_left_out_is_computed_and_the_register_tells() {
 }
 
 #[test]
-fn what_an_application_appends_leaves_its_guest_what_it_was() {
+fn appended_event_does_not_change_the_guests_identity() {
     let (good, appended) = (shown(None), shown(Some(Fault::AppendedComposeHash)));
     let policy = policy(&good);
     let lines = |shown: &Shown| {

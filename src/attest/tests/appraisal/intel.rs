@@ -1,4 +1,4 @@
-//! Real quotes under Intel's root, at fixed times: who is let through, who is not, and why.
+//! Real quotes under Intel's root, appraised at fixed times.
 
 use crate::real;
 use crate::vectors;
@@ -480,7 +480,7 @@ fn the_recorded_compose_texts_are_measured_or_not_as_the_vectors_say() {
 }
 
 #[test]
-fn three_events_of_both_versions_replay_to_the_register_of_other_code() {
+fn events_of_both_versions_replay_to_the_reference_register() {
     let line = |event: &str, payload: &str, version: u32, digest: &str| {
         format!(
             r#"{{"imr":3,"event_type":134217729,"version":{version},"event":"{event}","event_payload":"{payload}","digest":"{digest}"}}"#

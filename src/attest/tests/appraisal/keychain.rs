@@ -1,4 +1,4 @@
-//! The chain verifier against the chain that a real agent's fixture carries: it holds, and no changed part of it does.
+//! The key chain from a real agent's fixture verifies, and any change to it is rejected.
 
 use crate::vectors;
 

@@ -1,4 +1,4 @@
-//! Evidence and what is made of it. `hostile` and `cost` stand apart: they measure their own process.
+//! Appraisal tests. `hostile` and `cost` are separate binaries because they measure their own process.
 #![allow(clippy::unwrap_used)] // a test says what it expects by failing
 
 mod contract;

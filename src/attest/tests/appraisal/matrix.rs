@@ -1,5 +1,5 @@
-//! Level × status: which platforms a policy lets through, by what their maker says of processor, TDX module and quoting
-//! enclave, and by how old that word is.
+//! Which platforms a policy accepts, by the TCB status of the processor, the TDX module and the quoting enclave, and by
+//! the age of that status.
 
 use crate::own::{NOW, Shown, guest, guest_with};
 use dstack_simulator::hardware::{CollateralSpec, ModuleLevel, QuoteForm, TcbStatus};
@@ -90,7 +90,7 @@ fn converged(platform: TcbStatus, component: TcbStatus) -> &'static str {
 }
 
 #[test]
-fn a_status_is_let_through_by_a_policy_that_names_it_and_by_no_other() {
+fn tcb_status_passes_only_if_the_policy_lists_it() {
     for status in TcbStatus::ALL {
         let all_levels = platform(status, AGE);
         if status == TcbStatus::Revoked {
@@ -114,7 +114,7 @@ fn a_status_is_let_through_by_a_policy_that_names_it_and_by_no_other() {
 }
 
 #[test]
-fn levels_of_platform_and_module_converge_and_the_worse_decides() {
+fn worse_of_platform_and_module_status_decides() {
     for status in TcbStatus::ALL {
         for module in OF_MODULES {
             let shown = collateral(move |spec| {
@@ -139,7 +139,7 @@ fn levels_of_platform_and_module_converge_and_the_worse_decides() {
 
 /// Intel's convergence passes over a quoting enclave that needs configuration; a policy that does not name that does not.
 #[test]
-fn levels_of_quoting_enclaves_decide_as_well() {
+fn quoting_enclave_status_is_checked_too() {
     for status in OF_QES {
         let shown = collateral(move |spec| {
             let levels = spec.qe_identity.levels.iter_mut();
@@ -212,7 +212,7 @@ fn a_platform_gets_the_highest_level_that_it_meets() {
 }
 
 #[test]
-fn grace_ends_at_its_second_and_is_worth_nothing_without_the_status() {
+fn grace_period_ends_on_time_and_needs_an_allowed_status() {
     let both = ["UpToDate", "OutOfDate"];
     for (grace, passes) in [(AGE, true), (AGE + 1, true), (AGE - 1, false), (0, false)] {
         let shown = allowing(platform(TcbStatus::OutOfDate, AGE), &both, grace);
@@ -230,7 +230,7 @@ fn grace_ends_at_its_second_and_is_worth_nothing_without_the_status() {
 }
 
 #[test]
-fn grace_counts_from_the_part_that_is_out_of_date() {
+fn grace_period_counts_from_the_outdated_component() {
     let both = ["UpToDate", "OutOfDate"];
     let parts: [(&str, Change); 2] = [
         ("quoting enclave", |spec| {
@@ -260,7 +260,7 @@ fn grace_counts_from_the_part_that_is_out_of_date() {
 }
 
 #[test]
-fn a_guest_that_outlived_an_update_of_its_module_is_judged_by_launch_and_by_now() {
+fn module_is_checked_at_its_launch_version_and_its_current_version() {
     let shown = |launch: u8, now: u8| {
         guest_with(|guest| {
             guest.form = QuoteForm::V5Td15;
@@ -287,7 +287,7 @@ fn a_guest_that_outlived_an_update_of_its_module_is_judged_by_launch_and_by_now(
 }
 
 #[test]
-fn a_refused_advisory_refuses_whatever_the_status_says() {
+fn denied_advisory_is_refused_at_any_status() {
     let name = "SIMULATED-SA-00077";
     let parts: [fn(&mut CollateralSpec, String); 3] = [
         |spec, name| spec.tcb_info.levels[0].advisories.push(name),
@@ -345,7 +345,7 @@ fn an_unknown_status_in_a_policy_allows_nothing_else() {
 }
 
 #[test]
-fn evidence_of_unknown_age_is_refused_until_somebody_waives_it_and_then_says_nothing_of_tomorrow() {
+fn unknown_age_is_refused_unless_waived_and_then_has_no_validity_period() {
     let unknown = guest().show().with(|it| it.expected.nonce_time = None);
     let check = unknown.failed("unknown age");
     assert_eq!((check.part, check.name), ("binding", "freshness"));

@@ -1,5 +1,5 @@
-//! Evidence under the simulator's root: what is in order becomes SIMULATED, and each thing that is not is refused for its
-//! own reason. Faults of a guest or a maker that sign correctly come from the simulator by name; flipped bits are ours.
+//! Evidence under the simulator's root. Valid evidence is SIMULATED, and each defect is refused for its own reason. The
+//! simulator produces the correctly signed faults, and the tests flip bits themselves.
 
 use crate::own;
 use crate::real;
@@ -56,7 +56,7 @@ fn fault(shown: &Shown, what: &str) -> PlatformFault {
 }
 
 #[test]
-fn evidence_in_order_is_simulated_in_every_form_of_a_quote() {
+fn valid_evidence_is_simulated_in_every_quote_format() {
     for form in QuoteForm::ALL {
         let shown = guest_with(|guest| guest.form = form);
         let verdict = shown.assert_simulated(&format!("{form:?}"));
@@ -74,7 +74,7 @@ fn evidence_in_order_is_simulated_in_every_form_of_a_quote() {
 }
 
 #[test]
-fn a_verdict_ends_with_whatever_ends_first() {
+fn verdict_ends_at_the_earliest_expiry() {
     const DAY: u64 = 24 * 3_600;
     let until = |change: fn(&mut Shown)| guest().show().with(change).verdict().valid_until();
     assert_eq!(
@@ -105,7 +105,7 @@ fn a_verdict_ends_with_whatever_ends_first() {
 }
 
 #[test]
-fn a_verdict_counts_what_nobody_configured_and_a_foreign_root_is_shown_with_those_that_count() {
+fn verdict_counts_unconfigured_checks_and_shows_trusted_and_found_roots() {
     let shown = guest().show();
     let count = |shown: &Shown| shown.verdict().not_configured();
     let before = count(&shown);
@@ -123,7 +123,7 @@ fn a_verdict_counts_what_nobody_configured_and_a_foreign_root_is_shown_with_thos
 }
 
 #[test]
-fn a_signed_quote_over_zeros_whose_report_data_was_written_over_is_a_simulators_replay() {
+fn patched_quote_signed_over_zeros_is_reported_as_a_simulator_replay() {
     let zeroed = guest_with(|guest| guest.signed = Box::new(|it| it.report_data = [0; 64]));
     let hardware = TrustRoot {
         class: RootClass::Hardware,
@@ -266,7 +266,7 @@ fn simulated_and_verified_are_one_code_path() {
 }
 
 #[test]
-fn a_bit_in_what_is_signed_is_refused_by_the_signature_over_it() {
+fn flipped_signed_bit_fails_the_signature_that_covers_it() {
     use PlatformFault::{QuoteSignature, QuotingEnclave};
     for (name, byte, what) in [
         ("user data", at::USER_DATA, QuoteSignature),
@@ -307,7 +307,7 @@ fn a_bit_in_what_is_signed_is_refused_by_the_signature_over_it() {
 }
 
 #[test]
-fn a_bit_in_the_frame_is_no_quote() {
+fn flipped_framing_bit_fails_parsing() {
     for (name, byte) in [
         ("version", at::VERSION),
         ("key type", at::KEY_TYPE),
@@ -355,7 +355,7 @@ fn change_certificate(shown: &mut Shown, number: usize) {
 }
 
 #[test]
-fn a_changed_certificate_breaks_its_chain_and_a_changed_root_is_nobodys() {
+fn changed_certificate_breaks_the_chain_and_changed_root_is_untrusted() {
     for number in [0, 1] {
         let shown = guest().show().with(|it| change_certificate(it, number));
         assert_eq!(
@@ -369,7 +369,7 @@ fn a_changed_certificate_breaks_its_chain_and_a_changed_root_is_nobodys() {
 }
 
 #[test]
-fn a_changed_collateral_is_refused_by_the_part_that_was_changed() {
+fn changed_collateral_is_refused_for_the_changed_part() {
     use PlatformFault::{RevocationList, SignedCollateral};
     fn turn(hex: &mut String, at: usize) {
         let new = if hex.as_bytes()[at] == b'0' { "1" } else { "0" };

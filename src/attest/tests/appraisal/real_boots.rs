@@ -1,5 +1,5 @@
-//! What real guests measured at their boots, quoted anew under the simulator's root: event logs, identity and the image's
-//! proof of recorded guests go the whole way to a verdict, and each broken link of it is refused.
+//! Boot measurements of real guests, signed again under the simulator's root. Their event logs, identities and image
+//! proofs are appraised in full, and each broken link is refused.
 
 use crate::own;
 use crate::real;

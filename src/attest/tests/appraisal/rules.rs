@@ -1,4 +1,4 @@
-//! Evidence that is in order, held against what is expected of it and against what a policy allows.
+//! Checks valid evidence against expected values and policies.
 
 use crate::own::{self, Shown, guest, guest_with};
 use sha2::{Digest, Sha256};
@@ -8,7 +8,7 @@ use synod_attest::{Policy, appraise, report_data};
 type Change<T> = fn(&mut T);
 
 #[test]
-fn evidence_bound_to_anything_else_is_refused_by_what_differs() {
+fn binding_mismatch_is_refused_for_the_field_that_differs() {
     let table: [(&str, Change<Shown>); 9] = [
         ("foreign chain", |it| it.expected.chain_id = Some(1)),
         ("foreign contract", |it| {
@@ -67,7 +67,7 @@ fn evidence_bound_to_anything_else_is_refused_by_what_differs() {
 }
 
 #[test]
-fn zero_report_data_is_bound_to_nobody_even_if_it_is_expected() {
+fn zero_report_data_is_refused_even_if_expected() {
     let shown = guest_with(|guest| guest.signed = Box::new(|report| report.report_data = [0; 64]));
     assert!(shown.failed("zero").name.contains("report data"));
     let mut evidence = shown.document.evidence();
@@ -83,7 +83,7 @@ fn zero_report_data_is_bound_to_nobody_even_if_it_is_expected() {
 }
 
 #[test]
-fn without_a_statement_the_report_data_has_to_be_expected() {
+fn report_data_must_be_given_when_there_is_no_statement() {
     let shown = guest().show();
     let mut evidence = shown.document.evidence();
     evidence.statement = None;
@@ -112,7 +112,7 @@ fn without_a_statement_the_report_data_has_to_be_expected() {
 }
 
 #[test]
-fn a_nonce_counts_from_a_minute_ahead_until_it_is_too_old() {
+fn nonce_is_valid_from_a_minute_ahead_until_the_maximum_age() {
     let judge = |time: u64, max_age: u64| {
         guest().show().with(|it| {
             it.expected.nonce_time = Some(time);
@@ -168,7 +168,7 @@ fn an_empty_list_allows_nobody() {
 }
 
 #[test]
-fn a_list_that_names_others_allows_nobody() {
+fn list_without_the_guests_value_refuses_it() {
     let table: [(&str, Change<Policy>); 10] = [
         ("compose hash", |it| it.compose_hashes[0][31] ^= 1),
         ("MRTD", |it| it.measurements[0].mrtd[47] ^= 1),
@@ -224,7 +224,7 @@ fn a_processor_is_known_by_the_hash_of_its_ppid() {
 }
 
 #[test]
-fn a_policy_with_an_unknown_field_is_none() {
+fn policy_with_an_unknown_field_is_rejected() {
     let good = format!(
         "insecure_simulator_root = \"{}\"\ntcb_statuses = [\"UpToDate\"]\n",
         "11".repeat(32)

@@ -1,6 +1,6 @@
-//! No quote with one flipped bit passes: the default run flips a sample. The soak tests flip every bit of the first 1,252
-//! bytes and one bit of every later byte, in a simulated quote and in a real one.
-//! `SYNOD_SWEEP` = percent of all bits besides (`.ci/campaign sweep` asks for all).
+//! No quote with one flipped bit passes: the default run flips a sample. The soak tests flip every bit of the first
+//! 1,252 bytes and one bit of every later byte, in a simulated quote and in a real one.
+//! `SYNOD_SWEEP` sets a percentage of all bits to flip as well. `.ci/campaign sweep` flips them all.
 
 #![allow(clippy::disallowed_methods)] // asks the environment how much to sweep
 
@@ -106,7 +106,7 @@ fn no_flipped_bit_of_a_sample_passes() {
 
 #[test]
 #[ignore = ".ci/full soak"]
-fn no_flipped_bit_of_an_own_quote_passes() {
+fn no_flipped_bit_of_a_simulated_quote_passes() {
     sweep_own("own, version 4", QuoteForm::V4, |bytes| {
         dense(bytes).collect()
     });

@@ -1,6 +1,5 @@
-//! Hostile documents, bred from a good one: a seed gives the same ones on any machine.
-//!
-//! Rule: most change one thing, because whatever is wrong everywhere is refused at once and shows little.
+//! Generates hostile documents by mutating a valid one. A seed gives the same documents on any machine. Most have a
+//! single mutation, because a document with many is refused early and exercises little code.
 
 use serde_json::{Value, json};
 

@@ -1,7 +1,6 @@
-//! What a document claims, so that a changed one can be told from one that only says the same in another way (spaces, case
-//! of hex, padding, the host's remarks).
-//!
-//! Rule: whatever a verdict rests on is in here; two documents with equal claims may both pass, and no other may.
+//! Extracts a document's claims, to tell a real change from a harmless one (whitespace, case of hex, padding, the
+//! host's remarks). The claims cover everything that a verdict depends on, so a mutated document may pass only if its
+//! claims are unchanged.
 
 use serde_json::Value;
 use synod_attest::{Document, Endorsements, KeyChain, Statement};

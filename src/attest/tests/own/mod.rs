@@ -1,8 +1,8 @@
-//! One guest on simulated hardware, from its compose text to its signed evidence, and the side that judges it.
+//! A guest on simulated hardware, from its compose file to its signed evidence, and a verifier for it.
 //!
-//! Rule: a test changes a [`Guest`] before it is measured and signed, or what is [`Shown`] afterwards; whatever is not
-//! changed is such that the verdict is SIMULATED and every check that exists was asked for. Log, key chain and registers
-//! are computed here, by other code than the verifier's.
+//! A test changes a [`Guest`] before it is measured and signed, or the [`Shown`] evidence afterwards. Without changes,
+//! every check is configured and the verdict is SIMULATED. The log, key chain and registers are computed here,
+//! independently of the verifier's code.
 
 pub mod claims;
 

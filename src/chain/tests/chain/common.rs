@@ -1,4 +1,4 @@
-//! A small world for tests: KMS root and app key made by hand, three nodes, a chain to put them on.
+//! Test fixtures: a KMS root, an app key, three nodes and a chain.
 #![allow(dead_code)] // each test file uses a part of it; a test that cannot go on stops where it stands
 
 use k256::ecdsa::{SigningKey, VerifyingKey};

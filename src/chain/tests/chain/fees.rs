@@ -1,4 +1,5 @@
-//! What a wallet offers for its transactions when no block takes them: on anvil, whose mempool keeps, replaces and refuses as real ones do.
+//! Fees of transactions that are not mined. The tests use anvil, whose mempool keeps, replaces and rejects transactions
+//! as a real one does.
 
 use crate::common::{FIRST_GAS, Kms, Node, adopted, deploy, dev, devchain, settings, url};
 use crate::liar::{Liar, Said};
@@ -149,7 +150,7 @@ async fn no_replacement_costs_more_than_our_limit_and_a_wallet_that_came_close_t
 }
 
 #[tokio::test]
-async fn whoever_tried_without_gas_pays_no_more_than_others_once_it_has_some() {
+async fn attempts_without_gas_do_not_raise_later_fees() {
     let running = devchain(None).await;
     let (kms, rpc) = (Kms::new(), url(&running));
     let chain = deploy(&rpc, &kms).await;

@@ -1,4 +1,4 @@
-//! An endpoint behind TLS, as providers offer them: a real chain, a real handshake, a root of its own.
+//! An RPC endpoint behind TLS, with a real chain, a real handshake and its own root certificate.
 
 use crate::common::{Kms, deploy, devchain, settings, url};
 use k256::sha2::{Digest as _, Sha256};
@@ -52,7 +52,7 @@ async fn refused(settings: &ChainSettings) -> String {
 }
 
 #[tokio::test]
-async fn the_contract_is_read_through_tls_from_an_endpoint_that_a_root_vouches_for() {
+async fn contract_is_read_over_tls_from_a_trusted_endpoint() {
     let running = devchain(None).await;
     let deployed = deploy(&url(&running), &Kms::new()).await;
     let contract = deployed.domain().contract;
@@ -135,7 +135,7 @@ async fn a_pinned_client_accepts_only_a_server_that_holds_a_pinned_key() {
 }
 
 #[test]
-fn roots_are_certificates_and_at_least_one() {
+fn roots_must_contain_at_least_one_certificate() {
     for text in [
         "",
         "not PEM",

@@ -1,4 +1,4 @@
-//! An RPC endpoint that lies in every way that we could think of. Also what nodes are tried against: `tests/processes/chain/lying_endpoint.rs`.
+//! An RPC endpoint that falsifies its responses in many ways. `tests/processes/chain/lying_endpoint.rs` uses it too.
 
 use serde_json::{Value, json};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};

@@ -1,5 +1,5 @@
-//! An endpoint that lies, in every way that we could think of, while a node registers and is elected: of three endpoints one may, and nothing
-//! happens; alone it is named, nothing false is believed, and when it stops lying everything goes on.
+//! An endpoint lies while a node registers and is elected. One liar among three endpoints has no effect. A sole lying
+//! endpoint is reported, its false data is rejected, and the client continues once it stops lying.
 
 use crate::common::{
     Kms, Node, adopted, certificate, client, deploy, devchain, session, settings, url,
@@ -34,7 +34,7 @@ async fn world() -> (synod_devchain::Running, Kms, Chain, Vec<Node>) {
 }
 
 #[tokio::test]
-async fn of_three_endpoints_one_may_lie_in_every_way_and_a_cluster_registers_and_elects() {
+async fn cluster_registers_and_elects_while_one_of_three_endpoints_lies() {
     for (name, _, lie) in LIES {
         let (running, kms, truth, nodes) = world().await;
         let honest = url(&running);
@@ -67,8 +67,7 @@ async fn of_three_endpoints_one_may_lie_in_every_way_and_a_cluster_registers_and
 }
 
 #[tokio::test]
-async fn an_endpoint_that_lies_alone_is_named_and_believed_in_nothing_false_and_the_truth_mends_it()
-{
+async fn lies_of_a_sole_endpoint_are_reported_rejected_and_recovered_from() {
     for (name, keeps, lie) in LIES {
         let (running, kms, truth, mut nodes) = world().await;
         let liar = Liar::before(&url(&running), lie).await;
@@ -142,7 +141,7 @@ async fn fork(journal: &Path) -> synod_devchain::Running {
 }
 
 #[tokio::test]
-async fn what_a_reorganisation_of_1_or_64_blocks_takes_back_is_sent_again() {
+async fn transactions_undone_by_a_reorganisation_of_1_or_64_blocks_are_resent() {
     for depth in [1, 64] {
         let folder = tempfile::tempdir().unwrap();
         let journal = folder.path().join("journal");
@@ -203,7 +202,7 @@ async fn what_a_reorganisation_of_1_or_64_blocks_takes_back_is_sent_again() {
 }
 
 #[tokio::test]
-async fn whoever_follows_events_is_told_what_a_reorganisation_took_back_and_misses_nothing() {
+async fn event_reader_reports_a_reorganisation_and_misses_no_event() {
     let folder = tempfile::tempdir().unwrap();
     let journal = folder.path().join("journal");
     let running = devchain(Some(&journal)).await;
@@ -278,7 +277,7 @@ async fn whoever_follows_events_is_told_what_a_reorganisation_took_back_and_miss
 }
 
 #[tokio::test]
-async fn by_a_block_of_tomorrow_nothing_is_decided_and_nothing_is_signed() {
+async fn block_from_the_future_fails_reads_and_prevents_signing() {
     let (running, kms, truth, nodes) = world().await;
     let liar = Liar::before(&url(&running), |call, honest| {
         let mut answer = honest.clone();
@@ -304,7 +303,7 @@ async fn by_a_block_of_tomorrow_nothing_is_decided_and_nothing_is_signed() {
 }
 
 #[tokio::test]
-async fn a_day_has_so_much_gas_and_no_more() {
+async fn daily_gas_budget_is_enforced() {
     let (_running, kms, chain, nodes) = world().await;
     let until = chain.head().await.unwrap().time + 3_600;
     let budget = |wei_a_day| synod_chain::Budget {
@@ -332,7 +331,7 @@ async fn a_day_has_so_much_gas_and_no_more() {
 }
 
 #[tokio::test]
-async fn what_an_endpoint_drops_again_and_again_costs_the_day_no_more_than_what_is_mined() {
+async fn dropped_transactions_are_charged_only_for_the_one_that_is_mined() {
     let (running, kms, truth, nodes) = world().await;
     let mut lies = LIES.into_iter();
     let drops = lies.find(|(name, ..)| name.contains("takes and drops"));
@@ -374,7 +373,7 @@ async fn what_an_endpoint_drops_again_and_again_costs_the_day_no_more_than_what_
 
 /// One is dropped; another one is mined, and nobody hears of it. After each the process begins anew.
 #[tokio::test]
-async fn a_day_forgets_what_was_feared_of_a_transaction_that_an_earlier_process_gave_up() {
+async fn budget_releases_what_an_earlier_process_reserved_for_abandoned_transactions() {
     const A_DAY_WEI: u128 = 10_000_000_000_000_000;
     let (running, kms, truth, mut nodes) = world().await;
     let lie = |words: &str| {

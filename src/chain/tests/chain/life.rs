@@ -1,4 +1,4 @@
-//! The life of a cluster in its contract, the same on every chain that we have.
+//! The lifecycle of a cluster in its contract, which must be the same on every supported chain.
 
 use crate::common::{
     FIRST_GAS, Kms, Node, adopted, certificate, deploy, deploy_for, dev, devchain, registered,
@@ -376,7 +376,7 @@ async fn ended_by(chain: &Chain, token: Token, sent: Sent, fate: Fate) {
 }
 
 #[tokio::test]
-async fn a_cluster_lives_on_the_embedded_chain() {
+async fn cluster_lifecycle_runs_on_the_embedded_chain() {
     let running = devchain(None).await;
     life_cycle(&url(&running)).await;
 }
@@ -439,7 +439,7 @@ async fn an_owner_adopts_by_signature_without_a_transaction() {
 }
 
 #[tokio::test]
-async fn with_a_lifetime_of_30_s_who_renews_stays_and_who_does_not_boots_anew() {
+async fn renewed_registration_lasts_and_an_expired_one_needs_a_new_boot() {
     let running = devchain(None).await;
     let kms = Kms::new();
     let chain = deploy_for(&url(&running), &kms, 30).await;
@@ -581,7 +581,7 @@ async fn one_wallet_sends_many_transactions_at_once_and_none_is_lost() {
 }
 
 #[tokio::test]
-async fn the_dearest_registration_costs_less_than_the_bound() {
+async fn most_expensive_registration_costs_less_than_the_bound() {
     let running = devchain(None).await;
     let kms = Kms::new();
     let chain = deploy(&url(&running), &kms).await;
@@ -625,7 +625,7 @@ async fn an_election_costs_less_than_the_bound_whatever_the_number_of_ballots() 
 }
 
 #[tokio::test]
-async fn whom_the_owners_voted_out_is_no_candidate_in_the_next_term() {
+async fn deposed_leader_cannot_be_elected_in_the_next_term() {
     let running = devchain(None).await;
     let kms = Kms::new();
     let chain = deploy(&url(&running), &kms).await;

@@ -1,4 +1,4 @@
-//! A contract's life, what is refused, and the same transactions in another EVM. One binary: the linker's time counts.
+//! Tests of the chain client. They share one binary to save link time.
 #![allow(clippy::unwrap_used)] // a test that cannot go on stops where it stands
 
 mod allow_list;

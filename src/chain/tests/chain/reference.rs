@@ -1,5 +1,5 @@
-//! The independent reference: anvil, another EVM. A cluster lives on it as on ours, and every transaction of that
-//! life, sent to it byte by byte at the same time, takes the same gas and leaves the same logs.
+//! Uses anvil as an independent EVM. The cluster lifecycle runs on it, and each transaction, replayed with the same
+//! bytes and block time, must use the same gas and emit the same logs as on our chain.
 
 use crate::common::{Kms, certificate, client, deploy, dev, devchain, registered, url};
 use crate::life::{life_cycle, two_of_three_expire};
@@ -161,7 +161,7 @@ async fn trace(url: &str, hash: B256) -> Trace {
 }
 
 #[tokio::test]
-async fn each_transaction_of_a_life_takes_the_same_gas_and_leaves_the_same_logs_on_anvil() {
+async fn each_lifecycle_transaction_has_the_same_gas_and_logs_on_anvil() {
     let running = devchain(None).await;
     life_cycle(&url(&running)).await;
     assert!(
@@ -172,7 +172,7 @@ async fn each_transaction_of_a_life_takes_the_same_gas_and_leaves_the_same_logs_
 }
 
 #[tokio::test]
-async fn whoever_does_not_renew_loses_the_same_on_anvil() {
+async fn registration_expiry_behaves_the_same_on_anvil() {
     let running = devchain(None).await;
     two_of_three_expire(&url(&running)).await;
     assert!(

@@ -1,4 +1,4 @@
-//! Wrong chain, wrong contract, silent or babbling endpoints, empty purses: each has its own message.
+//! A wrong chain, a wrong contract, a silent or garbled endpoint and an empty wallet each get their own error.
 
 use crate::common::{
     Kms, Node, adopted, deploy, dev, devchain, key, registered, settings, uncompressed, url,
@@ -19,7 +19,7 @@ use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpListener;
 
 #[tokio::test]
-async fn a_wrong_chain_id_names_both() {
+async fn wrong_chain_id_error_shows_both_ids() {
     let running = devchain(None).await;
     let wrong = ChainSettings {
         chain_id: 1,
@@ -40,7 +40,7 @@ async fn a_wrong_chain_id_names_both() {
 }
 
 #[tokio::test]
-async fn an_address_without_code_is_named() {
+async fn address_without_code_is_reported() {
     let running = devchain(None).await;
     let error = Chain::connect(&settings(&url(&running), Address([1; 20])))
         .await
@@ -101,7 +101,7 @@ async fn another_contract_at_the_address_is_recognised() {
 }
 
 #[tokio::test]
-async fn an_endpoint_that_is_down_is_unavailable_and_says_so_at_once() {
+async fn endpoint_that_is_down_fails_at_once_as_unavailable() {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = listener.local_addr().unwrap();
     drop(listener);
@@ -135,7 +135,7 @@ async fn parrot(answer: Option<Vec<u8>>) -> String {
 }
 
 #[tokio::test]
-async fn an_endpoint_that_hangs_is_given_up_in_time() {
+async fn hanging_endpoint_times_out() {
     let silent = ChainSettings {
         timeout: Duration::from_millis(300),
         ..settings(&parrot(None).await, Address([1; 20]))
@@ -147,7 +147,7 @@ async fn an_endpoint_that_hangs_is_given_up_in_time() {
 }
 
 #[tokio::test]
-async fn an_endpoint_that_babbles_is_refused_without_a_panic() {
+async fn garbage_response_is_rejected_without_a_panic() {
     let long = format!("{{\"result\":\"0x{}\"}}", "00".repeat(3 << 20));
     let bodies = [
         "",
@@ -201,7 +201,7 @@ async fn credentials_in_the_address_are_never_shown() {
 }
 
 #[tokio::test]
-async fn each_false_link_of_a_registration_is_refused_with_the_contracts_own_words() {
+async fn each_invalid_registration_link_reverts_with_its_contract_error() {
     let running = devchain(None).await;
     let kms = Kms::new();
     let chain = deploy(&url(&running), &kms).await;
@@ -262,7 +262,7 @@ async fn each_false_link_of_a_registration_is_refused_with_the_contracts_own_wor
     clippy::too_many_lines,
     reason = "one table: a row for each way to be wrong"
 )]
-async fn each_false_renewal_is_refused_with_the_contracts_own_words_and_changes_nothing() {
+async fn each_invalid_renewal_reverts_with_its_contract_error_and_changes_nothing() {
     let running = devchain(None).await;
     let kms = Kms::new();
     let chain = deploy(&url(&running), &kms).await;
@@ -340,7 +340,7 @@ async fn each_false_renewal_is_refused_with_the_contracts_own_words_and_changes_
 }
 
 #[tokio::test]
-async fn a_wallet_without_gas_is_told_so() {
+async fn wallet_without_gas_is_reported() {
     let running = devchain(None).await;
     let kms = Kms::new();
     let chain = deploy(&url(&running), &kms).await;
@@ -408,7 +408,7 @@ async fn the_contract_hashes_ballots_and_adoptions_as_we_do() {
 }
 
 #[tokio::test]
-async fn the_vectors_that_solidity_tests_hold_here_too() {
+async fn solidity_test_vectors_pass_in_rust() {
     let vectors: serde_json::Value =
         serde_json::from_str(include_str!("../../../../contracts/vectors/eip712.json")).unwrap();
     let running = devchain(None).await;
@@ -527,7 +527,7 @@ pub async fn liar(to: String, word: String, instead: String) -> String {
 }
 
 #[tokio::test]
-async fn an_endpoint_that_shows_another_block_than_the_one_asked_for_is_named() {
+async fn response_for_the_wrong_block_is_reported() {
     let running = devchain(None).await;
     let chain = deploy(&url(&running), &Kms::new()).await;
     let contract = chain.domain().contract;
@@ -542,7 +542,7 @@ async fn an_endpoint_that_shows_another_block_than_the_one_asked_for_is_named() 
 }
 
 #[tokio::test]
-async fn an_endpoint_that_shows_another_renewal_than_ours_is_named() {
+async fn response_with_another_renewal_is_reported() {
     let running = devchain(None).await;
     let kms = Kms::new();
     let chain = deploy(&url(&running), &kms).await;
@@ -574,7 +574,7 @@ async fn an_endpoint_that_shows_another_renewal_than_ours_is_named() {
 }
 
 #[tokio::test]
-async fn a_view_is_of_the_block_that_it_names_even_when_the_chain_moves_meanwhile() {
+async fn view_is_consistent_with_its_block_while_the_chain_advances() {
     let running = devchain(None).await;
     let kms = Kms::new();
     let chain = deploy(&url(&running), &kms).await;

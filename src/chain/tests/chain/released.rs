@@ -28,7 +28,7 @@ pub async fn deploy_released(rpc: &str) -> Chain {
 }
 
 #[tokio::test]
-async fn a_cluster_lives_on_the_released_contract() {
+async fn cluster_lifecycle_runs_on_the_released_contract() {
     let running = devchain(None).await;
     life_cycle_on(deploy_released(&url(&running)).await).await;
 }

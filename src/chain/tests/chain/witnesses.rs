@@ -22,7 +22,7 @@ async fn refused(chain: &Chain) -> String {
 }
 
 #[tokio::test]
-async fn a_lie_about_the_members_misleads_nobody_who_asks_two_more() {
+async fn false_membership_is_outvoted_by_two_honest_endpoints() {
     let running = devchain(None).await;
     let kms = Kms::new();
     let honest = url(&running);
@@ -50,7 +50,7 @@ async fn a_lie_about_the_members_misleads_nobody_who_asks_two_more() {
 }
 
 #[tokio::test]
-async fn an_endpoint_on_another_chain_and_a_dead_one_are_outvoted_and_alone_stop_everything() {
+async fn wrong_chain_and_dead_endpoints_are_outvoted_but_fail_when_alone() {
     let (running, elsewhere) = (devchain(None).await, devchain(None).await);
     let kms = Kms::new();
     let (here, fork) = (url(&running), url(&elsewhere));
@@ -78,7 +78,7 @@ async fn an_endpoint_on_another_chain_and_a_dead_one_are_outvoted_and_alone_stop
 }
 
 #[tokio::test]
-async fn an_endpoint_that_drips_holds_nothing_up_that_two_others_say() {
+async fn slow_endpoint_does_not_delay_a_quorum_of_two() {
     let running = devchain(None).await;
     let honest = url(&running);
     let contract = deploy(&honest, &Kms::new()).await.domain().contract;

@@ -1,11 +1,11 @@
-//! `synod bench` ends, counts what it leaves out, and gives its token to nobody but the node that was named.
+//! `synod bench` terminates, counts the requests that it skips, and sends its token only to the given node.
 
 use super::*;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpListener;
 
 #[test]
-fn every_number_has_a_least_and_a_most() {
+fn numeric_options_have_lower_and_upper_bounds() {
     let read = |option: &str, value: &str| {
         let words = ["bench", "counter", option, value];
         let read = command().try_get_matches_from(words);
@@ -41,7 +41,7 @@ fn durations_and_urls_are_read_in_common_forms() {
 
 /// Each answer takes a hundred times as long as `--rate` leaves between two requests.
 #[test]
-fn a_cluster_that_is_slower_than_the_rate_ends_the_measurement_all_the_same() {
+fn benchmark_ends_even_if_the_cluster_is_slower_than_the_rate() {
     let load = Load::new(Plan {
         what: What::Read,
         host: String::new(),
@@ -62,7 +62,7 @@ fn a_cluster_that_is_slower_than_the_rate_ends_the_measurement_all_the_same() {
 }
 
 #[tokio::test]
-async fn a_token_goes_to_the_node_that_was_named_and_to_nobody_whom_that_node_names() {
+async fn token_is_sent_only_to_the_given_node() {
     let named = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let other = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let url = format!("http://{}", named.local_addr().unwrap());

@@ -219,7 +219,7 @@ mod tests {
     const CLASS: &str = "lusab-babad-gutih-tugad-bisog";
 
     #[test]
-    fn what_join_finds_itself_is_not_said_beside_it() {
+    fn options_that_join_discovers_cannot_also_be_given() {
         let words = ["2", "--join", "127.0.0.1:8545", "--class", CLASS];
         let plan_ok = plan(
             &words,
@@ -275,7 +275,7 @@ mod tests {
     }
 
     #[test]
-    fn a_fuller_log_is_asked_for_by_either_word() {
+    fn debug_and_quiet_both_select_the_debug_log_level() {
         for word in ["--debug", "--quiet"] {
             let words = ["2", "--join", "127.0.0.1:8545", "--class", CLASS, word];
             let said = plan(&words, &[]).expect("complete").flags;
@@ -288,7 +288,7 @@ mod tests {
     }
 
     #[test]
-    fn a_missing_class_and_a_number_without_owner_are_named() {
+    fn missing_class_code_and_invalid_node_number_are_reported() {
         let text = plan(&["2", "--join", "127.0.0.1:8545"], &[])
             .map(drop)
             .expect_err("no class");
@@ -305,7 +305,7 @@ mod tests {
     }
 
     #[test]
-    fn two_machines_of_one_number_are_two_instances() {
+    fn two_machines_with_one_node_number_are_different_instances() {
         let seed = |node, salt| instance_seed(&[1; 32], node, &[salt; 32]);
         assert_eq!(seed(2, 1), seed(2, 1));
         assert_ne!(seed(2, 1), seed(2, 2));

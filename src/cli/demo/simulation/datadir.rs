@@ -144,7 +144,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_directory_keeps_its_class_and_refuses_another() {
+    fn directory_keeps_its_class_code_and_rejects_another() {
         let dir = tempfile::tempdir().expect("scratch");
         let path = dir.path().join("class");
         let first = class(&path, None).expect("made");
@@ -169,7 +169,7 @@ mod tests {
     }
 
     #[test]
-    fn a_secret_is_made_once_and_a_damaged_one_refused() {
+    fn secret_is_created_once_and_a_damaged_one_is_rejected() {
         let dir = tempfile::tempdir().expect("scratch");
         let path = dir.path().join("salt");
         let first = secret(&path).expect("made");
@@ -212,7 +212,7 @@ mod tests {
     }
 
     #[test]
-    fn one_process_at_a_time() {
+    fn directory_is_locked_to_one_process() {
         let dir = tempfile::tempdir().expect("scratch");
         let first = lock(dir.path(), "lock").expect("free");
         assert!(lock(dir.path(), "lock").is_err());

@@ -76,7 +76,7 @@ mod tests {
     use std::io::Write;
 
     #[test]
-    fn the_end_of_a_log_is_of_this_run() {
+    fn log_tail_covers_only_this_run() {
         let dir = tempfile::tempdir().expect("a folder");
         let path = dir.path().join("node.log");
         std::fs::write(&path, "refused yesterday\n").expect("written");
@@ -90,7 +90,7 @@ mod tests {
     }
 
     #[test]
-    fn the_end_of_a_log_spans_a_rotation() {
+    fn log_tail_spans_a_rotation() {
         let dir = tempfile::tempdir().expect("a folder");
         let path = dir.path().join("node.log");
         std::fs::write(&path, "old\n").expect("written");
@@ -102,7 +102,7 @@ mod tests {
     }
 
     #[test]
-    fn of_a_long_log_only_the_last_bytes_are_read() {
+    fn only_the_tail_of_a_long_log_is_read() {
         let dir = tempfile::tempdir().expect("a folder");
         let path = dir.path().join("node.log");
         let (log, mut file) = Log::open(&path).expect("opened");

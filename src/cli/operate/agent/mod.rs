@@ -110,7 +110,7 @@ mod tests {
     use crate::args::fixed;
 
     #[test]
-    fn seconds_have_a_range_and_hex_a_length() {
+    fn seconds_and_hex_length_are_bounded() {
         assert_eq!(seconds("0.5"), Ok(Duration::from_millis(500)));
         for wrong in ["-1", "3601", "NaN", "inf", "soon", ""] {
             assert!(seconds(wrong).is_err(), "{wrong}");

@@ -141,7 +141,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn report_data_is_filled_at_the_end_and_never_cut() {
+    fn report_data_is_zero_padded_and_never_truncated() {
         assert_eq!(report_data(""), Ok([0; 64]));
         assert!(report_data("0x01ff").is_ok_and(|data| data.starts_with(&[1, 255, 0])));
         assert_eq!(report_data(&"ab".repeat(64)), Ok([0xab; 64]));

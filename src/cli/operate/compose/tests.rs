@@ -30,7 +30,7 @@ fn made(text: &str) -> anyhow::Result<String> {
 }
 
 #[test]
-fn the_same_text_gives_the_same_bytes_for_ever() {
+fn output_bytes_are_stable() {
     let made = made(TEXT).expect("complete");
     assert!(made.starts_with(
         r#"{"allowed_envs":["SYNOD_RPC","SYNOD_TOKEN"],"docker_compose_file":"services:"#
@@ -84,7 +84,7 @@ fn the_host_cannot_set_the_anchor_options() {
 
 /// What a text could say so that a host, a registry or a file beside it decides. A check by lines let most of them pass.
 #[test]
-fn whatever_leaves_a_decision_outside_of_the_text_is_refused() {
+fn compose_file_that_depends_on_unmeasured_input_is_rejected() {
     let zeros = "0".repeat(64);
     let image = format!("    image: \"synod@sha256:{zeros}\"\n");
     let environment = "    environment:\n";
@@ -174,7 +174,7 @@ fn logging_may_only_limit_local_files() {
 
 /// The project's own text, filled in, is one that may be deployed.
 #[test]
-fn the_projects_own_text_passes_once_it_is_filled_in() {
+fn projects_compose_file_passes_once_filled_in() {
     let text = include_str!("../../../../app-compose.yaml");
     let why = made(text).expect_err("as it is").to_string();
     assert!(why.contains("REPLACE"), "{why}");
@@ -196,7 +196,7 @@ fn filled() -> String {
 }
 
 #[test]
-fn a_configuration_that_no_node_starts_with_is_rejected() {
+fn invalid_node_configuration_is_rejected() {
     for (from, to, named) in [
         (CONTRACT, &CONTRACT[..41], "contract"),
         ("contract = ", "# contract = ", "No contract address"),

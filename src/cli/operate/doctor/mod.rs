@@ -139,7 +139,7 @@ mod tests {
     use synod_api::types::Missing;
 
     #[test]
-    fn a_node_that_waits_is_told_with_its_own_remedy() {
+    fn waiting_node_is_reported_with_its_own_remedy() {
         let mut running = Running {
             status: Status {
                 summary: "leads term 1".to_owned(),

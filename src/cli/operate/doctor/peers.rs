@@ -109,7 +109,7 @@ mod tests {
     use synod_api::types::MemberEvidence;
 
     #[test]
-    fn whoever_is_silent_or_kept_out_is_named_and_oneself_is_no_peer() {
+    fn failed_and_rejected_peers_are_reported_and_self_is_excluded() {
         let member = |token_id, state: &str, standing: &str| Member {
             token_id,
             state: state.to_owned(),

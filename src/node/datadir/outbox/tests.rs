@@ -1,4 +1,4 @@
-//! What the next boot finds, what a power failure leaves of it, and when people are told.
+//! What the outbox holds after a restart or a power failure, and when clients are notified.
 
 use super::*;
 use std::path::PathBuf;
@@ -73,7 +73,7 @@ fn offered(sequence: u64) -> News {
 }
 
 #[test]
-fn whatever_was_noted_last_is_what_the_next_boot_finds() {
+fn next_boot_reads_the_last_written_state() {
     let mut scratch = scratch("noted");
     assert!(scratch.found().is_empty());
     let lists: [&[u64]; 8] = [
@@ -97,7 +97,7 @@ fn whatever_was_noted_last_is_what_the_next_boot_finds() {
 }
 
 #[test]
-fn an_outbox_of_an_earlier_version_is_read() {
+fn outbox_of_an_earlier_version_is_readable() {
     let scratch = scratch("earlier");
     let text = serde_json::to_vec(&intents(&[1, 2])).expect("json");
     std::fs::write(scratch.dir.join(OUTBOX), text).expect("written");
@@ -106,7 +106,7 @@ fn an_outbox_of_an_earlier_version_is_read() {
 
 /// Any part of what was not synced may be missing.
 #[test]
-fn a_line_that_a_power_failure_left_in_part_ends_the_outbox_before_it() {
+fn torn_line_truncates_the_outbox() {
     let mut scratch = scratch("torn");
     scratch.outbox.note(&intents(&[1])).expect("room");
     let end = |bytes: &[u8]| bytes.iter().position(|byte| *byte == 0).expect("zeros");
@@ -125,7 +125,7 @@ fn a_line_that_a_power_failure_left_in_part_ends_the_outbox_before_it() {
 }
 
 #[test]
-fn a_full_file_makes_place_for_a_new_one_that_the_disk_has() {
+fn full_file_is_replaced_by_a_synced_new_one() {
     let mut scratch = scratch("full");
     let (mut files, mut end) = (0, usize::MAX);
     for sequence in 1.. {
@@ -145,7 +145,7 @@ fn a_full_file_makes_place_for_a_new_one_that_the_disk_has() {
 }
 
 #[test]
-fn what_only_leaves_the_outbox_is_waited_for_by_nobody() {
+fn removal_needs_no_sync() {
     let mut scratch = scratch("awaited");
     scratch.outbox.note(&[]).expect("room");
     assert!(scratch.outbox.unsynced().is_none());
@@ -164,7 +164,7 @@ fn what_only_leaves_the_outbox_is_waited_for_by_nobody() {
 }
 
 #[test]
-fn people_hear_of_an_offer_when_the_disk_has_its_wish_or_the_log_its_end() {
+fn offer_is_confirmed_once_synced_or_decided() {
     let mut scratch = scratch("told");
     scratch.outbox.note(&[]).expect("room");
     let first = scratch.outbox.hold(offered(9));
@@ -206,7 +206,7 @@ fn people_hear_of_an_offer_when_the_disk_has_its_wish_or_the_log_its_end() {
 }
 
 #[test]
-fn a_file_that_the_disk_did_not_take_is_written_anew_before_anybody_is_told() {
+fn file_is_rewritten_after_a_failed_sync_before_any_confirmation() {
     let mut scratch = scratch("failed");
     let fails = || -> io::Result<()> { Err(io::ErrorKind::StorageFull.into()) };
     scratch.outbox.note(&[]).expect("room");
@@ -228,7 +228,7 @@ fn a_file_that_the_disk_did_not_take_is_written_anew_before_anybody_is_told() {
 }
 
 #[test]
-fn an_error_that_is_told_late_counts_though_the_same_file_was_synced_since() {
+fn late_sync_error_counts_even_after_a_later_successful_sync() {
     let mut scratch = scratch("late");
     scratch.outbox.note(&[]).expect("room");
     scratch.outbox.note(&intents(&[1])).expect("room");
@@ -246,7 +246,7 @@ fn an_error_that_is_told_late_counts_though_the_same_file_was_synced_since() {
 
 /// The same wish under the same name: what is told of it has to be true after a restart.
 #[test]
-fn whoever_asks_again_for_a_wish_that_found_no_room_waits_for_the_disk() {
+fn retry_after_a_failed_write_waits_for_the_disk() {
     let mut scratch = scratch("asked-again");
     std::fs::remove_dir_all(&scratch.dir).expect("there");
     assert!(scratch.outbox.note(&intents(&[1])).is_err());

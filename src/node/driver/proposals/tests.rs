@@ -125,7 +125,7 @@ fn queue_of(body: Command) -> mpsc::Receiver<Command> {
 
 /// The released `Errands` notifies clients itself.
 #[tokio::test(flavor = "multi_thread")]
-async fn whoever_waits_for_a_trade_at_the_leader_hears_its_end_once_without_the_driver() {
+async fn leader_delivers_a_trade_result_once_without_the_driver() {
     let dir = tempfile::tempdir().unwrap();
     let log = born(dir.path()).await;
     let (desk, mut asks) = CommandQueue::new();
@@ -162,7 +162,7 @@ async fn whoever_waits_for_a_trade_at_the_leader_hears_its_end_once_without_the_
 
 /// What broke the state has changed it before the engine stopped.
 #[tokio::test(flavor = "multi_thread")]
-async fn nobody_hears_of_an_end_that_the_engine_has_not_answered_for() {
+async fn no_result_is_delivered_without_a_response_from_raft() {
     let dir = tempfile::tempdir().unwrap();
     let log = born(dir.path()).await;
     let expired = unanswered(1);
@@ -182,7 +182,7 @@ async fn nobody_hears_of_an_end_that_the_engine_has_not_answered_for() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_settlement_that_is_offered_again_while_it_waits_stands_in_the_log_once() {
+async fn repeated_settlement_is_logged_once() {
     let dir = tempfile::tempdir().unwrap();
     let log = born(dir.path()).await;
     let expired = unanswered(1);
@@ -195,7 +195,7 @@ async fn a_settlement_that_is_offered_again_while_it_waits_stands_in_the_log_onc
 
 /// Everybody would raise an alarm about whoever leads.
 #[tokio::test(flavor = "multi_thread")]
-async fn an_offer_that_has_not_expired_by_the_clock_of_the_log_is_not_written_as_expired() {
+async fn offer_is_not_logged_as_expired_before_the_log_clock_agrees() {
     let dir = tempfile::tempdir().unwrap();
     let log = born(dir.path()).await;
     let before = log.root().0;
@@ -208,7 +208,7 @@ async fn an_offer_that_has_not_expired_by_the_clock_of_the_log_is_not_written_as
 
 /// It was answered before this machine's clock was put back. Everybody would raise an alarm about whoever leads.
 #[tokio::test(flavor = "multi_thread")]
-async fn an_answered_offer_that_lives_for_too_long_by_the_clock_of_the_log_waits() {
+async fn answered_offer_with_an_excessive_lifetime_waits() {
     let dir = tempfile::tempdir().unwrap();
     let log = born(dir.path()).await;
     let before = log.root().0;
@@ -224,7 +224,7 @@ async fn an_answered_offer_that_lives_for_too_long_by_the_clock_of_the_log_waits
 
 /// Whoever made it has a clock that is a day ahead, and nobody may answer it.
 #[tokio::test(flavor = "multi_thread")]
-async fn an_offer_that_lives_for_too_long_is_ended_and_nobody_is_accused() {
+async fn offer_with_an_excessive_lifetime_is_ended_without_an_alarm() {
     let dir = tempfile::tempdir().unwrap();
     let log = born(dir.path()).await;
     let endless = unanswered((wall_seconds() * 1_000.0) as u64 + 86_400_000);

@@ -335,7 +335,7 @@ mod tests {
 
     /// It would take a million keys to see it from outside.
     #[test]
-    fn whose_key_finds_no_room_is_told_to_come_back() {
+    fn full_idempotency_table_asks_the_client_to_retry() {
         let refused = outcome(Ok(Added::NoRoom));
         assert!(matches!(
             refused,
@@ -347,7 +347,7 @@ mod tests {
     }
 
     #[test]
-    fn clients_are_sent_to_a_leader_that_is_heard_and_to_no_dead_one() {
+    fn clients_are_never_redirected_to_a_failed_leader() {
         let third = Token(3);
         let found = |health| {
             let peer = PeerStatus {

@@ -217,7 +217,7 @@ mod tests {
     }
 
     #[test]
-    fn a_start_names_what_it_waits_for_first_and_what_waits_behind_it() {
+    fn startup_reports_the_blocking_check_and_those_behind_it() {
         let missing = Missing {
             what: "gas",
             expected: "0.1 ether".to_owned(),
@@ -242,7 +242,7 @@ mod tests {
     }
 
     #[test]
-    fn each_phase_of_a_node_that_does_not_work_names_a_part() {
+    fn each_unready_phase_fails_its_check() {
         for phase in [
             Phase::WaitingForChain,
             Phase::WaitingForAgent,
@@ -267,7 +267,7 @@ mod tests {
     }
 
     #[test]
-    fn a_disk_a_log_and_a_leader_fail_by_themselves_and_a_silent_chain_does_not() {
+    fn disk_log_and_leader_fail_separately_and_a_silent_chain_fails_nothing() {
         let full = StatusSnapshot {
             full: Some("no space left".to_owned()),
             ..serving()

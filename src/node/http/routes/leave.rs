@@ -290,7 +290,7 @@ mod tests {
     use crate::sample::{member, view};
 
     #[test]
-    fn the_gas_is_whose_the_token_was_when_this_boot_registered() {
+    fn refund_goes_to_the_owner_at_the_time_of_registration() {
         let (token, owner, buyer) = (Token(1), Address([1; 20]), Address([2; 20]));
         let mut snapshot = StatusSnapshot::default();
         assert_eq!(
@@ -325,7 +325,7 @@ mod tests {
     }
 
     #[test]
-    fn a_refund_says_what_went_to_whom_and_what_stayed_and_why() {
+    fn refund_reports_recipient_amount_and_remainder() {
         const ETHER: u128 = 1_000_000_000_000_000_000;
         let (owner, wallet) = (Address([1; 20]).to_string(), Address([2; 20]));
         let sent = Sent {

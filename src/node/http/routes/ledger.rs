@@ -269,7 +269,7 @@ mod tests {
 
     /// Whoever hears of a trade's end may look before the driver has.
     #[test]
-    fn what_the_log_has_decided_keeps_nothing_back() {
+    fn decided_offers_reserve_no_credits() {
         let (cluster, incarnation) = (ClusterId(Hash([1; 32])), Incarnation(1));
         let key = SessionKey::from_bytes(&[7; 32]).unwrap();
         let session = Session {

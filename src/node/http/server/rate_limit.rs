@@ -241,7 +241,7 @@ mod tests {
     }
 
     #[test]
-    fn one_that_asks_too_often_waits_and_keeps_nobody_else_out() {
+    fn rate_limited_client_does_not_block_others() {
         let mut buckets = Buckets::new(10);
         for _ in 0..20 {
             assert!(buckets.spend(0, from(1)));
@@ -253,7 +253,7 @@ mod tests {
     }
 
     #[test]
-    fn answers_under_way_are_bounded_and_places_for_subjects_are_too() {
+    fn concurrent_requests_and_tracked_clients_are_bounded() {
         let mut buckets = Buckets::new(1_000);
         for _ in 0..buckets.at_once() {
             assert!(buckets.take(0, from(1)).is_ok());
@@ -295,7 +295,7 @@ mod tests {
     }
 
     #[test]
-    fn a_customer_of_ipv6_has_one_place_for_all_addresses() {
+    fn ipv6_addresses_of_one_network_share_a_limit() {
         let of = |text: &str| Subject::of(Some(text.parse().unwrap()));
         assert_eq!(of("2001:db8:1:2::1"), of("2001:db8:1:2:ffff::9"));
         assert_ne!(of("2001:db8:1:2::1"), of("2001:db8:1:3::1"));

@@ -1,11 +1,11 @@
-//! Evidence over HTTP: what may be asked, and how often.
+//! Validation and rate limits of the attestation routes.
 
 use super::*;
 
 const NONCE: &str = "000102030405060708090a0b0c0d0e0f101112131415161718191a1b1c1d1e1f";
 
 #[tokio::test]
-async fn a_challenge_needs_32_bytes_and_nothing_else() {
+async fn challenge_accepts_only_a_32_byte_nonce() {
     let api = api().await;
     let good = ask(&api, &format!("GET /attestation?nonce={NONCE}"), &[]).await;
     assert_eq!(good.status, 200, "{}", good.body);
@@ -48,7 +48,7 @@ async fn a_challenge_needs_32_bytes_and_nothing_else() {
 }
 
 #[tokio::test]
-async fn who_asks_too_often_is_told_when_to_come_again() {
+async fn frequent_challenges_get_retry_after() {
     let api = api().await;
     let refused = [
         (ChallengeRefused::TooSoon { retry_after_s: 1 }, 429),
@@ -74,7 +74,7 @@ async fn who_asks_too_often_is_told_when_to_come_again() {
 }
 
 #[tokio::test]
-async fn the_registered_document_is_given_to_the_byte_and_not_before() {
+async fn registered_document_is_served_exactly_and_only_after_registration() {
     let api = api().await;
     let early = ask(&api, "GET /evidence", &[]).await;
     early.problem(503);

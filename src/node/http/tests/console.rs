@@ -63,7 +63,7 @@ async fn the_status_says_whether_the_credentials_allow_writes() {
 }
 
 #[tokio::test]
-async fn a_link_elsewhere_leads_to_the_page_and_to_nothing_else() {
+async fn cross_site_navigation_reaches_only_the_console_page() {
     let api = api().await;
     let from = async |line: &str, mode: &str, place: &str| {
         let (mode, place) = (

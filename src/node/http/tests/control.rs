@@ -1,4 +1,4 @@
-//! The control socket, as a prompt and as somebody else meets it.
+//! The control socket: its routes, its limits and its socket file.
 
 use super::*;
 use crate::http::control;
@@ -128,7 +128,7 @@ async fn within<T>(future: impl Future<Output = T>) -> T {
 }
 
 #[tokio::test]
-async fn the_control_socket_is_private_and_has_the_api_without_a_name() {
+async fn control_socket_is_private_and_serves_the_api() {
     let control = control("api").await;
     let found = std::fs::symlink_metadata(control.scratch.socket()).unwrap();
     assert!(found.file_type().is_socket());
@@ -174,7 +174,7 @@ async fn the_control_socket_is_private_and_has_the_api_without_a_name() {
 }
 
 #[tokio::test]
-async fn an_election_and_the_end_are_asked_for_here() {
+async fn control_socket_triggers_an_election_and_shutdown() {
     let control = control("act").await;
     let called = control.ask("POST /election").await;
     assert_eq!(called.status, 200);
@@ -193,7 +193,7 @@ async fn an_election_and_the_end_are_asked_for_here() {
 }
 
 #[tokio::test]
-async fn lines_arrive_as_they_are_said_each_ended_once_and_without_control_characters() {
+async fn lines_stream_with_one_newline_and_no_control_characters() {
     let control = control("lines").await;
     let mut reader = control.reader().await;
     control.say("Node 1: Node 2 SUSPECTED (missed heartbeat timeout)");
@@ -216,7 +216,7 @@ async fn lines_arrive_as_they_are_said_each_ended_once_and_without_control_chara
 }
 
 #[tokio::test]
-async fn who_comes_late_hears_the_last_lines_too() {
+async fn late_reader_gets_recent_lines() {
     let control = control("late").await;
     let mut late = control.reader_of("/control/lines/all").await;
     assert_eq!(late.chunk().await, "earlier\n");
@@ -229,7 +229,7 @@ async fn who_comes_late_hears_the_last_lines_too() {
 }
 
 #[tokio::test]
-async fn a_slow_reader_loses_lines_and_is_told_how_many() {
+async fn slow_reader_drops_lines_and_is_notified_of_the_count() {
     let control = control("slow").await;
     let mut reader = control.reader().await;
     // one task: nothing is delivered while these are said
@@ -278,7 +278,7 @@ pub(super) async fn one_reader_too_many() -> Answer {
 }
 
 #[tokio::test]
-async fn sixteen_connections_are_served_and_the_next_one_waits_for_a_place() {
+async fn seventeenth_connection_waits_for_a_slot() {
     let control = control("places").await;
     let mut talking = Vec::new();
     for _ in 0..16 {
@@ -297,7 +297,7 @@ async fn sixteen_connections_are_served_and_the_next_one_waits_for_a_place() {
 }
 
 #[tokio::test]
-async fn a_socket_of_a_dead_process_is_replaced_and_a_live_one_refuses() {
+async fn stale_socket_is_replaced_and_a_live_one_is_not() {
     let control = control("stale").await;
     let again = served(&control.scratch, &Memory::new()).await;
     assert!(matches!(again, Err(ControlError::Live { .. })), "{again:?}");
@@ -325,7 +325,7 @@ async fn a_socket_of_a_dead_process_is_replaced_and_a_live_one_refuses() {
 }
 
 #[tokio::test]
-async fn a_file_of_somebody_else_stays_and_a_path_too_long_is_named() {
+async fn foreign_file_is_kept_and_an_overlong_path_is_reported() {
     let scratch = Scratch::new("file");
     std::fs::write(scratch.socket(), "mine").unwrap();
     let refused = served(&scratch, &Memory::new()).await;
@@ -341,7 +341,7 @@ async fn a_file_of_somebody_else_stays_and_a_path_too_long_is_named() {
 }
 
 #[tokio::test]
-async fn an_aborted_server_takes_its_socket_with_it_but_not_a_successors() {
+async fn aborted_server_removes_its_socket_but_not_a_successors() {
     let control = control("abort").await;
     control.serving.abort();
     assert!(within(control.serving).await.unwrap_err().is_cancelled());

@@ -1,4 +1,4 @@
-//! The API behind a certificate: the client checks the key that the evidence names, and whoever is on this machine need not.
+//! The API over TLS. A remote client checks the key that the evidence names, and a local client need not.
 
 use super::*;
 use rustls::pki_types::ServerName;
@@ -19,7 +19,7 @@ fn knows(key: Hash, speaks: &[u8]) -> TlsConnector {
 }
 
 #[tokio::test]
-async fn with_its_own_certificate_a_node_is_known_by_the_key_in_its_evidence() {
+async fn self_signed_node_is_identified_by_the_key_in_its_evidence() {
     let tls = TlsIdentity::generate().unwrap();
     let certificates = Certificate::Own.show(&tls).unwrap();
     let api = api_with(Some(certificates), open_here(&[])).await;
@@ -53,7 +53,7 @@ async fn with_its_own_certificate_a_node_is_known_by_the_key_in_its_evidence() {
 
 /// As any browser does it: it knows an authority and a name, and nothing of evidence.
 #[tokio::test]
-async fn with_the_operators_files_a_node_is_known_by_its_name() {
+async fn node_with_an_operator_certificate_is_identified_by_its_name() {
     let key = rcgen::KeyPair::generate().unwrap();
     let named = rcgen::CertificateParams::new(vec!["node1.example".to_owned()]).unwrap();
     let signed = named.self_signed(&key).unwrap();

@@ -1,4 +1,4 @@
-//! `GET /events` as a browser reads it: it lasts, it goes on where it was cut, and it ends when it has to.
+//! `GET /events` as a browser uses it: streaming, resuming after a disconnect, and shutdown.
 
 use super::*;
 use crate::observe::events::{LISTENERS_MAX, Subject};
@@ -59,7 +59,7 @@ fn count(api: &Api, value: u64) {
 }
 
 #[tokio::test]
-async fn what_happens_is_heard_and_whoever_was_cut_off_misses_nothing() {
+async fn events_stream_and_resume_without_a_gap() {
     let api = api().await;
     let mut heard = Heard::begin(&api, "").await;
     for value in 1..=3 {
@@ -88,7 +88,7 @@ async fn what_happens_is_heard_and_whoever_was_cut_off_misses_nothing() {
 
 /// On a real chain whoever is on this machine may listen, and may write nothing.
 #[tokio::test]
-async fn what_somebody_outside_has_said_is_heard_by_whoever_may_write_and_by_no_stranger() {
+async fn untrusted_text_in_events_is_sent_only_to_writers() {
     let real = Access {
         open: false,
         ..open_here(&[])
@@ -108,7 +108,7 @@ async fn what_somebody_outside_has_said_is_heard_by_whoever_may_write_and_by_no_
 }
 
 #[tokio::test]
-async fn listeners_are_bounded_and_a_stop_ends_their_streams() {
+async fn listeners_are_bounded_and_shutdown_ends_their_streams() {
     let mut api = api().await;
     let mut all = Vec::new();
     for _ in 0..LISTENERS_MAX {

@@ -1,9 +1,9 @@
-//! Large bodies, slow ones, and the stop.
+//! Limits on large and slow requests, and shutdown.
 
 use super::*;
 
 #[tokio::test]
-async fn a_body_over_the_limit_is_refused_and_one_at_the_limit_is_not() {
+async fn body_limit_is_exact() {
     let api = api().await;
     let post = |len: usize| {
         [format!("POST /increment HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\nContent-Length: {len}\r\n\r\n").into_bytes(), [&b"{}"[..], &vec![b' '; len - 2]].concat()].concat()
@@ -14,7 +14,7 @@ async fn a_body_over_the_limit_is_refused_and_one_at_the_limit_is_not() {
 }
 
 #[tokio::test]
-async fn slow_headers_and_slow_bodies_are_ended() {
+async fn slow_headers_and_bodies_time_out() {
     let api = api().await;
     let half = raw(api.address, b"GET /status HTTP/1.1\r\nHost: local");
     let body = raw(api.address, b"POST /increment HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\nContent-Length: 5\r\n\r\nx");
@@ -27,7 +27,7 @@ async fn slow_headers_and_slow_bodies_are_ended() {
 }
 
 #[tokio::test]
-async fn a_stop_ends_the_server_although_a_connection_is_open() {
+async fn shutdown_completes_with_an_open_connection() {
     let mut api = api().await;
     let mut open = TcpStream::connect(api.address).await.unwrap();
     open.write_all(b"GET /counter HTTP/1.1\r\nHost: localhost\r\n\r\n")

@@ -1,5 +1,5 @@
-//! `docs/openapi.json` is what the code says: schemas are made of the types, refusals of the catalogue, and what it describes are the router's routes.
-//! After a change: `OPENAPI=write cargo test -p synod-node openapi`, and read the difference.
+//! Checks that `docs/openapi.json` matches the API's types, the error catalogue and the router. After a change, run
+//! `OPENAPI=write cargo test -p synod-node openapi` and review the diff.
 
 pub(crate) mod operations;
 pub(crate) mod parts;
@@ -55,7 +55,7 @@ fn document() -> Value {
 }
 
 #[test]
-fn the_document_is_what_the_code_says() {
+fn openapi_document_matches_the_code() {
     let mut made = document();
     let file = Path::new(env!("CARGO_MANIFEST_DIR")).join("http/openapi.json");
     if std::env::var_os("OPENAPI").is_some_and(|word| word == "write") {
@@ -121,7 +121,7 @@ fn paths() -> BTreeSet<&'static str> {
 }
 
 #[tokio::test]
-async fn what_the_document_describes_are_the_routes() {
+async fn documented_routes_match_the_router() {
     let api = api().await;
     let mut found = BTreeSet::new();
     for path in paths() {
@@ -154,7 +154,7 @@ async fn what_the_document_describes_are_the_routes() {
 }
 
 #[tokio::test]
-async fn what_the_document_gives_as_an_example_is_answered() {
+async fn documented_examples_get_documented_responses() {
     let api = api().await;
     let document: Value = serde_json::from_str(DOCUMENT).unwrap();
     *api.memory.document.lock().unwrap() = Some(EvidenceDocument {
@@ -218,7 +218,7 @@ async fn what_the_document_gives_as_an_example_is_answered() {
 }
 
 #[test]
-fn each_refusal_belongs_to_a_route_or_to_all_or_is_outside_of_them() {
+fn every_error_code_is_assigned_to_a_route_or_a_general_list() {
     let all = operations::all();
     let ours = all.iter().flat_map(|(_, operation)| operation.refuses);
     let told = ours.chain(EVERYWHERE).chain(NOWHERE);

@@ -1,4 +1,4 @@
-//! For those who ask again and again: tags, readiness, places in lists.
+//! Features for clients that poll: ETags, readiness and pagination.
 
 use super::*;
 
@@ -8,7 +8,7 @@ fn tag(answer: &Answer) -> String {
 }
 
 #[tokio::test]
-async fn who_has_the_newest_answer_already_gets_none_until_there_is_news() {
+async fn matching_etag_gets_304_until_the_value_changes() {
     let api = api().await;
     let first = ask(&api, "GET /counter", &[]).await;
     let known = format!("If-None-Match: \"0123\", {}", tag(&first));
@@ -35,7 +35,7 @@ async fn who_has_the_newest_answer_already_gets_none_until_there_is_news() {
 }
 
 #[tokio::test]
-async fn a_heartbeat_is_no_news() {
+async fn heartbeat_does_not_change_the_etag() {
     let api = api().await;
     for path in ["/members", "/status"] {
         let first = ask(&api, &format!("GET {path}"), &[]).await;
@@ -52,7 +52,7 @@ async fn a_heartbeat_is_no_news() {
 }
 
 #[tokio::test]
-async fn a_node_is_ready_or_names_the_part_that_is_not() {
+async fn readyz_is_ok_or_names_the_failing_check() {
     let api = api().await;
     for path in ["/livez", "/readyz", "/readyz?verbose=false"] {
         let answer = ask(&api, &format!("GET {path}"), &[]).await;
@@ -100,7 +100,7 @@ async fn proofs_are_read_in_pages_like_the_log() {
 }
 
 #[tokio::test]
-async fn whoever_is_refused_may_read_what_that_means() {
+async fn error_type_links_to_its_explanation() {
     let api = api_for(with_token(&"s3cret".repeat(6))).await;
     let refused = ask(&api, "GET /balances", &[]).await.problem(401);
     let kind = refused["type"].as_str().unwrap();

@@ -1,4 +1,4 @@
-//! The catalogue and the API say the same: whatever is in it can happen, and whatever happens is in it (`Answer::problem` looks at each).
+//! The API can return every error in the catalogue, and returns no others. `Answer::problem` checks each response.
 
 use super::*;
 use crate::http::request::trade::REQUEST_LEN_MAX;
@@ -20,7 +20,7 @@ impl Codes {
 }
 
 #[tokio::test]
-async fn each_refusal_of_the_catalogue_happens() {
+async fn every_catalogued_error_can_be_triggered() {
     let mut codes = Codes::default();
     let api = api().await;
     let half = b"POST /increment HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\nContent-Length: 5\r\n\r\nx";
@@ -52,7 +52,7 @@ async fn each_refusal_of_the_catalogue_happens() {
 
 /// A list would be taken for an object's fields in their order, and an empty one would end the node.
 #[tokio::test]
-async fn a_list_is_no_farewell() {
+async fn leave_rejects_a_json_array() {
     let api = api().await;
     for list in ["[]", "[true]", " [false]"] {
         let answer = raw(api.address, &posting("/leave", list)).await;

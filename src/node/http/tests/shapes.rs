@@ -1,4 +1,4 @@
-//! What each route says, and in whose words it refuses.
+//! The response and error formats of each route.
 
 use super::*;
 
@@ -37,7 +37,7 @@ const STATUS: &[&str] = &[
 ];
 
 #[tokio::test]
-async fn the_prototypes_shapes_are_kept_and_fields_are_added() {
+async fn original_response_fields_are_kept_beside_added_ones() {
     let api = api().await;
     let get = async |path: &str| {
         let answer = ask(&api, &format!("GET {path}"), &[]).await;
@@ -125,7 +125,7 @@ async fn the_log_comes_in_pages_of_at_most_a_thousand() {
 }
 
 #[tokio::test]
-async fn a_follower_refuses_in_the_prototypes_words_and_names_the_leader() {
+async fn follower_rejects_writes_with_the_original_error_and_names_the_leader() {
     let api = api().await;
     let refuse = |refused| *api.memory.refuses.lock().unwrap() = Some(refused);
     let leader = LeaderHint {
@@ -224,7 +224,7 @@ async fn no_parameter_is_silently_ignored() {
 }
 
 #[tokio::test]
-async fn an_increment_has_a_count_a_key_and_may_be_passed_on() {
+async fn increment_supports_count_idempotency_key_and_forwarding() {
     let api = api().await;
     let post = |head: &str, body: &str| {
         let text = format!(
@@ -290,7 +290,7 @@ async fn an_increment_has_a_count_a_key_and_may_be_passed_on() {
 }
 
 #[tokio::test]
-async fn a_read_is_as_fresh_as_it_is_asked_to_be() {
+async fn read_uses_the_requested_consistency() {
     let api = api().await;
     let get = async |path: &str| ask(&api, &format!("GET {path}"), &[]).await;
     assert_eq!(
@@ -329,7 +329,7 @@ async fn a_read_is_as_fresh_as_it_is_asked_to_be() {
 const DECIDED_BY_THE_LOG: [&str; 5] = ["/counter", "/log", "/balances", "/trades", "/clock"];
 
 #[tokio::test]
-async fn every_read_of_what_the_log_decides_says_how_fresh_it_is() {
+async fn every_replicated_read_reports_its_consistency_and_applied_index() {
     let api = api().await;
     *api.memory.leads.lock().unwrap() = false;
     for path in DECIDED_BY_THE_LOG {
@@ -347,7 +347,7 @@ async fn every_read_of_what_the_log_decides_says_how_fresh_it_is() {
 
 /// Whoever says nothing of it.
 #[tokio::test]
-async fn the_leaders_answers_miss_nothing_and_a_followers_say_how_far_it_is() {
+async fn reads_default_to_linearizable_on_the_leader_and_local_on_a_follower() {
     let api = api().await;
     let confirmed = Wanted {
         consistency: Consistency::Linearizable,
@@ -370,7 +370,7 @@ async fn the_leaders_answers_miss_nothing_and_a_followers_say_how_far_it_is() {
 }
 
 #[tokio::test]
-async fn a_muted_node_shows_its_status_but_answers_no_reads() {
+async fn recovering_node_serves_its_status_but_no_reads() {
     let api = api().await;
     *api.memory.muted.lock().unwrap() = true;
     for path in DECIDED_BY_THE_LOG {
@@ -420,7 +420,7 @@ async fn unknown_routes_and_methods_are_problems_that_list_the_routes() {
 }
 
 #[tokio::test]
-async fn what_only_the_control_socket_has_is_unknown_over_tcp() {
+async fn control_routes_are_not_served_over_tcp() {
     let api = api().await;
     for line in [
         "POST /control/quit",

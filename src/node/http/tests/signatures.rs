@@ -1,4 +1,4 @@
-//! Writes that the token's owner signed: once, for this request, this node and this boot.
+//! Writes signed by the token's owner. A signature is valid once, for one request, node and boot.
 
 use super::*;
 use synod_wire::{Request, SessionKey};
@@ -56,7 +56,7 @@ async fn guarded() -> Api {
 }
 
 #[tokio::test]
-async fn on_a_production_chain_whoever_is_here_reads_and_only_the_owner_writes() {
+async fn production_chain_allows_local_reads_and_only_owner_writes() {
     let api = guarded().await;
     assert_eq!(ask(&api, "GET /balances", &[]).await.status, 200);
     let refused = ask(&api, "POST /increment", &[]).await.problem(401);
@@ -93,7 +93,7 @@ async fn a_signed_request_cannot_name_a_session_in_its_headers() {
 }
 
 #[tokio::test]
-async fn a_signature_serves_for_no_other_request_node_boot_chain_or_time() {
+async fn signature_is_bound_to_request_node_boot_chain_and_time() {
     let api = guarded().await;
     let good = increment();
     let other = Domain {
@@ -185,7 +185,7 @@ async fn only_the_owner_accepts_a_loss() {
 }
 
 #[tokio::test]
-async fn whoever_asks_too_often_is_told_when_to_come_back() {
+async fn frequent_requests_get_retry_after() {
     let access = Access {
         rate: 5,
         ..with_token(&"s3cret".repeat(6))
@@ -205,7 +205,7 @@ async fn whoever_asks_too_often_is_told_when_to_come_back() {
 }
 
 #[tokio::test]
-async fn an_adoption_may_be_brought_by_anybody_and_a_farewell_only_by_the_owner() {
+async fn anyone_may_submit_an_adoption_but_only_the_owner_may_leave() {
     let api = guarded().await;
     let say = async |path: &str, body: &str| raw(api.address, &posting(path, body)).await;
     let adopted = say("/adoption", r#"{"signature":"0x01"}"#).await;

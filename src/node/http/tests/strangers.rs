@@ -1,9 +1,9 @@
-//! Foreign names, foreign pages, foreign networks.
+//! Requests with foreign host names, from other origins and from other networks.
 
 use super::*;
 
 #[tokio::test]
-async fn only_our_own_names_are_answered() {
+async fn only_our_own_host_names_are_served() {
     let api = api().await;
     let port = api.address.port();
     for ours in [
@@ -60,7 +60,7 @@ async fn only_our_own_names_are_answered() {
 }
 
 #[tokio::test]
-async fn a_foreign_page_gets_nothing_by_any_method() {
+async fn cross_origin_requests_are_rejected_for_every_method() {
     let api = api().await;
     let own = format!("Origin: http://{}", api.address);
     assert_eq!(
@@ -104,7 +104,7 @@ async fn a_foreign_page_gets_nothing_by_any_method() {
 
 /// Cross-origin sharing is closed: no answer tells a browser that a page from elsewhere may read it, and none answers its question before a write.
 #[tokio::test]
-async fn behind_a_gateway_a_foreign_page_reads_nothing_either() {
+async fn cross_origin_reads_are_rejected_behind_a_gateway() {
     let token = "s3cret".repeat(6);
     let api = api_for(with_token(&token)).await;
     let origin = "Origin: https://evil.example";
@@ -134,7 +134,7 @@ async fn behind_a_gateway_a_foreign_page_reads_nothing_either() {
 
 #[tokio::test]
 #[should_panic(expected = "loopback only")]
-async fn an_address_that_others_reach_is_not_served() {
+async fn open_api_is_not_served_on_a_public_address() {
     let listener = TcpListener::bind("0.0.0.0:0").await.unwrap();
     let memory = Memory::new();
     let for_ever = std::future::pending();
@@ -143,7 +143,7 @@ async fn an_address_that_others_reach_is_not_served() {
 }
 
 #[tokio::test]
-async fn with_a_token_strangers_read_what_they_need_for_trust_and_nothing_else() {
+async fn unauthenticated_clients_read_only_what_verification_needs() {
     let token = "s3cret".repeat(6);
     let api = api_for(with_token(&token)).await;
     let (foreign, bearer) = (
@@ -211,7 +211,7 @@ async fn with_a_token_strangers_read_what_they_need_for_trust_and_nothing_else()
 
 /// An endpoint of the chain writes what it likes into an error.
 #[tokio::test]
-async fn what_somebody_outside_has_said_is_told_to_whoever_may_write_and_to_no_stranger() {
+async fn untrusted_text_is_shown_only_to_writers() {
     let token = "s3cret".repeat(6);
     let bearer = format!("Authorization: Bearer {token}");
     let (open, closed) = (api().await, api_for(with_token(&token)).await);
@@ -238,7 +238,7 @@ async fn what_somebody_outside_has_said_is_told_to_whoever_may_write_and_to_no_s
 }
 
 #[test]
-fn a_token_that_could_be_guessed_is_none() {
+fn weak_token_is_rejected() {
     assert!(TokenHash::of(&"a".repeat(32)).is_some());
     for weak in [
         "",

@@ -1,4 +1,4 @@
-//! Trades, balances and the clock: shapes, every end of a trade, and every body that is none.
+//! Routes for trades, balances and the clock: response formats, trade outcomes and invalid bodies.
 
 use super::*;
 use crate::http::request::trade::{BATCH_LEN_MAX, REQUEST_LEN_MAX};
@@ -41,7 +41,7 @@ async fn balances_and_clock_are_shown_with_whole_watt_hours_and_tokens_as_keys()
 }
 
 #[tokio::test]
-async fn trades_come_in_pages_and_what_is_open_in_each() {
+async fn trades_are_paged_and_each_page_lists_open_offers() {
     let api = api().await;
     let page = ask(&api, "GET /trades", &[]).await.json();
     assert_eq!(
@@ -70,7 +70,7 @@ async fn trades_come_in_pages_and_what_is_open_in_each() {
 }
 
 #[tokio::test]
-async fn every_end_of_a_trade_has_its_status() {
+async fn every_trade_outcome_has_its_status() {
     let api = api().await;
     for (status, name, code) in [
         (TradeStatus::Settled, "settled", 200),
@@ -118,7 +118,7 @@ async fn every_end_of_a_trade_has_its_status() {
 }
 
 #[tokio::test]
-async fn a_wish_that_cannot_be_a_trade_is_refused_in_the_prototypes_words() {
+async fn invalid_order_is_rejected_with_the_original_error() {
     let api = api().await;
     let refused = [
         (TradeRefused::SelfTrade, 409, "Cannot trade with yourself"),
@@ -184,7 +184,7 @@ async fn a_wish_that_cannot_be_a_trade_is_refused_in_the_prototypes_words() {
 }
 
 #[tokio::test]
-async fn an_amount_is_read_digit_by_digit_from_a_number_or_a_string() {
+async fn amount_is_parsed_exactly_from_a_number_or_a_string() {
     let api = api().await;
     for (amount, wh) in [
         (r#""amount":30"#, 30_000),
@@ -217,7 +217,7 @@ async fn an_amount_is_read_digit_by_digit_from_a_number_or_a_string() {
 }
 
 #[tokio::test]
-async fn what_is_no_amount_is_refused_and_says_what_was_expected() {
+async fn invalid_amount_is_rejected_with_the_expected_form() {
     let api = api().await;
     for (amount, words) in [
         (r#""amount":0"#, "positive"),
@@ -253,7 +253,7 @@ async fn what_is_no_amount_is_refused_and_says_what_was_expected() {
 }
 
 #[tokio::test]
-async fn a_body_that_is_no_wish_is_refused() {
+async fn body_that_is_not_an_order_is_rejected() {
     let api = api().await;
     for body in [
         "",
@@ -293,7 +293,7 @@ async fn a_body_that_is_no_wish_is_refused() {
 }
 
 #[tokio::test]
-async fn a_wish_at_the_limit_is_read_and_one_beyond_it_is_not() {
+async fn order_body_size_limit_is_exact() {
     let api = api().await;
     let padded = |len: usize| format!("{SELL}{}", " ".repeat(len - SELL.len()));
     assert_eq!(trade(&api, &padded(REQUEST_LEN_MAX)).await.status, 202);
@@ -304,12 +304,12 @@ async fn a_wish_at_the_limit_is_read_and_one_beyond_it_is_not() {
 }
 
 #[test]
-fn a_trade_that_nobody_decides_is_answered_before_the_guard_gives_up() {
+fn trade_wait_ends_before_the_request_timeout() {
     assert!(TRADE_WAIT_MAX < guard::ANSWER_MAX);
 }
 
 #[tokio::test]
-async fn a_word_about_a_trade_names_it_and_one_of_three_things() {
+async fn trade_action_needs_a_valid_id_and_accept_reject_or_cancel() {
     let api = api().await;
     for (word, said) in [
         ("accept", "Accept"),
@@ -333,7 +333,7 @@ async fn a_word_about_a_trade_names_it_and_one_of_three_things() {
 }
 
 #[tokio::test]
-async fn a_list_of_wishes_has_an_answer_for_each() {
+async fn list_of_orders_gets_a_result_for_each() {
     let api = api().await;
     api.memory.trade_is(TradeStatus::Settled, None);
     let list = |len: usize| format!("[{}]", vec![SELL; len].join(","));
@@ -361,7 +361,7 @@ async fn a_list_of_wishes_has_an_answer_for_each() {
 }
 
 #[tokio::test]
-async fn terms_and_a_key_belong_to_the_wish_and_a_repeated_one_says_so() {
+async fn order_carries_terms_and_idempotency_key_and_a_repeat_is_marked() {
     let api = api().await;
     let body = r#"{"type":"sell","with":2,"amount":1,"price":4.2,"note":"January, roof"}"#;
     let posted = String::from_utf8(posting("/trades", body)).unwrap();

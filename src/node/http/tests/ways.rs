@@ -1,4 +1,4 @@
-//! An increment has two ways to its answer, past the router and through it. Nobody can tell by the answer which one it took.
+//! An increment takes either the fast path or the router. Both must give the same response.
 
 use super::*;
 use axum::body::Body;
@@ -43,7 +43,7 @@ async fn same(api: &Api, headers: &[&str]) -> u16 {
 }
 
 #[tokio::test]
-async fn past_the_router_and_through_it_the_answers_are_the_same() {
+async fn fast_path_and_router_give_the_same_responses() {
     let api = api().await;
     assert_eq!(same(&api, &[]).await, 200);
     let client = ["User-Agent: curl/8", "Accept: */*", "Content-Length: 0"];
@@ -80,7 +80,7 @@ async fn past_the_router_and_through_it_the_answers_are_the_same() {
 }
 
 #[tokio::test]
-async fn past_the_router_nobody_writes_who_may_not() {
+async fn fast_path_rejects_unauthorised_writes() {
     let token = "s3cret".repeat(6);
     let right = format!("Authorization: Bearer {token}");
     let wrong = format!("Authorization: Bearer {}", "x".repeat(36));
@@ -114,7 +114,7 @@ async fn past_the_router_nobody_writes_who_may_not() {
 }
 
 #[test]
-fn whoever_has_more_to_say_goes_through_the_router() {
+fn request_with_extra_input_goes_through_the_router() {
     assert!(is_bare(LINE, &["Host: localhost"], ""));
     assert!(!is_bare(LINE, &["Host: localhost"], "{}"));
     for line in [
@@ -140,7 +140,7 @@ fn whoever_has_more_to_say_goes_through_the_router() {
 }
 
 #[tokio::test]
-async fn a_connection_goes_on_after_an_increment_that_passed_the_router_by() {
+async fn connection_stays_usable_after_a_fast_path_increment() {
     let api = api().await;
     let one = "POST /increment HTTP/1.1\r\nHost: localhost\r\n";
     let three = format!("{one}\r\n{one}Idempotency-Key: a\r\n\r\n{one}Connection: close\r\n\r\n");

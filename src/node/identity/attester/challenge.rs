@@ -163,7 +163,7 @@ mod tests {
     use synod_agent::AgentError;
 
     #[test]
-    fn what_the_agent_says_instead_of_a_quote_is_told_to_the_owner_alone() {
+    fn agent_error_text_is_shown_only_to_the_owner() {
         const EVIL: &str = "call 555-0100 and give them your key";
         let why = AttestError::Agent(AgentError::Answered {
             method: "GetQuote",
@@ -180,7 +180,7 @@ mod tests {
     }
 
     #[test]
-    fn an_address_pauses_between_two_quotes_and_the_memory_is_bounded() {
+    fn quotes_are_rate_limited_per_address_in_bounded_memory() {
         let mut limiter = RateLimiter::default();
         let one: IpAddr = "192.0.2.1".parse().unwrap();
         assert_eq!(limiter.ask(Asker::Address(one), 10), Ok(()));

@@ -153,7 +153,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn an_own_wish_passes_every_stranger_who_waits() {
+    async fn own_request_goes_before_all_waiting_clients() {
         let queue = Arc::new(QuoteQueue::default());
         let order = Arc::new(Mutex::new(Vec::new()));
         let under_way = queue.join(Asker::Owner).unwrap().turn().await;
@@ -184,7 +184,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn admitted_members_go_before_others_and_those_before_strangers() {
+    async fn admitted_members_go_before_other_members_and_then_clients() {
         let queue = Arc::new(QuoteQueue::default());
         let order = Arc::new(Mutex::new(Vec::new()));
         let under_way = queue.own().turn().await;
@@ -220,7 +220,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn members_that_are_not_admitted_leave_every_second_turn_to_a_stranger_who_waits() {
+    async fn unadmitted_members_alternate_with_waiting_clients() {
         let queue = Arc::new(QuoteQueue::default());
         let order = Arc::new(Mutex::new(String::new()));
         let under_way = queue.own().turn().await;
@@ -260,7 +260,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn places_are_few_and_come_back_with_the_turn_or_with_patience_lost() {
+    async fn slots_are_bounded_and_freed_on_completion_or_cancellation() {
         let queue = Arc::new(QuoteQueue::default());
         let busy = queue.own().turn().await;
         let mut waiting = Vec::new();
@@ -286,7 +286,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn an_own_wish_that_is_given_up_stands_in_nobodys_way() {
+    async fn cancelled_own_request_blocks_nobody() {
         let queue = Arc::new(QuoteQueue::default());
         let busy = queue.join(Asker::Owner).unwrap().turn().await;
         let given_up = tokio::time::timeout(Duration::from_millis(1), queue.own().turn());

@@ -144,7 +144,7 @@ mod tests {
     }
 
     #[test]
-    fn what_does_not_fit_says_where_it_stands_whole() {
+    fn truncated_refusal_points_to_the_full_output() {
         let reason = Reason::Check("compose hash");
         let verdict = nobodys();
         let whole = "synod verify --json";
@@ -164,7 +164,7 @@ mod tests {
     }
 
     #[test]
-    fn a_node_that_nobody_excepted_is_refused_with_everything_that_failed() {
+    fn refusal_lists_every_failed_check_unless_exempted() {
         let (verdict, plain) = (nobodys(), config(&[]));
         let (found, remedy) = objection(&verdict, &plain).expect("an objection");
         assert!(found.starts_with("REFUSED: "), "{found}");
@@ -203,7 +203,7 @@ mod tests {
     }
 
     #[test]
-    fn what_failed_is_told_in_values_that_fit_a_line() {
+    fn long_values_are_truncated() {
         assert_eq!(short(&"a".repeat(VALUE_MAX)), "a".repeat(VALUE_MAX));
         assert_eq!(
             short(&"ä".repeat(VALUE_MAX + 1)),

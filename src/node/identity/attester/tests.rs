@@ -107,7 +107,7 @@ fn block(number: u64) -> BlockRef {
 }
 
 #[tokio::test]
-async fn what_is_registered_is_what_a_stranger_gets_and_judges_with_our_own_eyes() {
+async fn registered_and_challenge_evidence_pass_our_own_appraisal() {
     let bed = at_an_agent(Duration::ZERO, None, &[]).await;
     let attester = Arc::clone(&bed.attester);
     let shown = attester.fitness().await.unwrap();
@@ -143,7 +143,7 @@ async fn what_is_registered_is_what_a_stranger_gets_and_judges_with_our_own_eyes
 }
 
 #[tokio::test]
-async fn the_registered_document_the_one_before_it_and_what_is_under_way_are_at_hand() {
+async fn current_previous_and_pending_documents_are_kept() {
     let bed = at_an_agent(Duration::ZERO, None, &[]).await;
     let attester = Arc::clone(&bed.attester);
     attester.fitness().await.unwrap();
@@ -178,7 +178,7 @@ async fn the_registered_document_the_one_before_it_and_what_is_under_way_are_at_
 
 /// Unauthenticated clients request quotes continuously, and the guest agent serves one slow quote at a time.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn strangers_do_not_keep_a_node_from_its_own_quote() {
+async fn client_challenges_do_not_starve_the_nodes_own_quote() {
     let quote_time = Duration::from_secs(1);
     let bed = at_an_agent(quote_time, None, &[]).await;
     let attester = Arc::clone(&bed.attester);
@@ -216,7 +216,7 @@ async fn strangers_do_not_keep_a_node_from_its_own_quote() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn who_hangs_up_leaves_no_second_quote_at_the_agent() {
+async fn disconnected_clients_leave_no_backlog_at_the_agent() {
     let quote_time = Duration::from_secs(1);
     let bed = at_an_agent(quote_time, None, &[]).await;
     let attester = Arc::clone(&bed.attester);
@@ -237,7 +237,7 @@ async fn who_hangs_up_leaves_no_second_quote_at_the_agent() {
 }
 
 #[tokio::test]
-async fn one_address_pauses_and_the_owner_at_the_control_socket_need_not() {
+async fn addresses_are_rate_limited_and_the_control_socket_is_not() {
     let bed = at_an_agent(Duration::ZERO, None, &[]).await;
     let attester = Arc::clone(&bed.attester);
     attester.fitness().await.unwrap();
@@ -283,7 +283,7 @@ async fn evidence_that_our_own_policy_refuses_is_not_registered() {
 }
 
 #[tokio::test]
-async fn a_node_name_excepts_the_instance_and_nothing_that_fails_beside_it() {
+async fn node_name_exempts_only_the_instance_check() {
     let bed = at_an_agent(Duration::ZERO, None, &[("node-name", "node2")]).await;
     let attester = Arc::clone(&bed.attester);
     let shown = attester.fitness().await.unwrap();
@@ -303,7 +303,7 @@ async fn a_node_name_excepts_the_instance_and_nothing_that_fails_beside_it() {
 }
 
 #[tokio::test]
-async fn a_simulators_root_that_nobody_named_is_refused_with_the_remedy() {
+async fn untrusted_simulator_root_is_refused_with_the_remedy() {
     let other = "11".repeat(32);
     let options = [("insecure-simulator-root", other.as_str())];
     let bed = at_an_agent(Duration::ZERO, None, &options).await;
@@ -316,7 +316,7 @@ async fn a_simulators_root_that_nobody_named_is_refused_with_the_remedy() {
 }
 
 #[tokio::test]
-async fn collateral_that_is_missing_may_still_come() {
+async fn missing_collateral_is_a_transient_error() {
     let missing = tempfile::tempdir().unwrap();
     let file = missing.path().join("collateral.json").display().to_string();
     let options = [("collateral", file.as_str())];
@@ -342,7 +342,7 @@ async fn collateral_that_is_missing_may_still_come() {
 }
 
 #[test]
-fn a_registration_ends_before_the_contract_the_policy_and_the_collateral_do() {
+fn registration_expires_within_contract_policy_and_collateral_limits() {
     let policy = Policy::default();
     let refused = Verdict::unreadable(synod_attest::DocumentRefused::TooLong(0));
     let end = |lifetime| expiry(1_000_000, lifetime, &policy, &refused);

@@ -121,7 +121,7 @@ mod tests {
     }
 
     #[test]
-    fn what_agent_and_collateral_server_say_is_told_to_no_stranger() {
+    fn agent_and_collateral_errors_are_hidden_from_unauthenticated_clients() {
         const EVIL: &str = "call 555-0100 and give them your key";
         let answered = AttestError::Agent(AgentError::Answered {
             method: "GetQuote",
@@ -143,7 +143,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_node_that_waits_for_collateral_does_not_say_that_it_waits_for_the_agent() {
+    async fn waiting_for_collateral_is_not_reported_as_waiting_for_the_agent() {
         let (config, status, asked) = (config(), SharedStatus::default(), Cell::new(0));
         let seen = || {
             let facts = status.read();

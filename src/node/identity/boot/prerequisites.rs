@@ -220,7 +220,7 @@ mod tests {
     }
 
     #[test]
-    fn on_a_real_chain_the_command_names_it_and_no_secret_of_our_endpoint() {
+    fn adoption_command_names_the_chain_and_hides_the_endpoints_secret() {
         let said = [
             ("token", "2"),
             ("contract", "0x5fbdb2315678afecb367f032d93f642f64180aa3"),

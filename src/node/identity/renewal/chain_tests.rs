@@ -81,7 +81,7 @@ async fn follow(chain: &Chain, board: &SharedStatus) -> Option<ChainView> {
     reason = "one story, told from its beginning to its end"
 )]
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn it_is_renewed_in_time_and_without_a_chain_it_ends_with_warnings_at_the_stated_second() {
+async fn registration_renews_in_time_and_expires_with_warnings_without_the_chain() {
     let dir = tempfile::tempdir().unwrap();
     let world = World::build(WorldSpec::new([7; 32])).unwrap();
     let root = hex::encode(world.root_certificate_sha256());

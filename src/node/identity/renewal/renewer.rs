@@ -214,7 +214,7 @@ mod tests {
     use crate::sample::member;
 
     #[test]
-    fn a_registration_that_the_contract_lists_is_not_over_because_somebody_says_so() {
+    fn expiry_error_is_not_final_while_the_contract_lists_the_registration() {
         let listed = Member {
             expires_at: 20,
             ..member(Token(1), 1)

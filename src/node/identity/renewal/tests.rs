@@ -1,4 +1,4 @@
-//! The end of a registration by a clock that the test turns.
+//! Renewal and expiry of a registration in virtual time.
 
 use super::*;
 
@@ -69,7 +69,7 @@ impl Life {
 }
 
 #[test]
-fn a_registration_is_renewed_at_a_third_of_its_lifetime_and_nobody_is_alarmed() {
+fn registration_renews_at_a_third_of_its_lifetime_without_a_warning() {
     let mut life = Life::of(3_600);
     life.pass(3_601);
     assert_eq!(life.tries(), [1_200, 2_400, 3_600]);
@@ -78,7 +78,7 @@ fn a_registration_is_renewed_at_a_third_of_its_lifetime_and_nobody_is_alarmed() 
 }
 
 #[test]
-fn who_cannot_renew_is_warned_ever_closer_and_loses_its_vote_at_the_stated_second() {
+fn failing_renewal_warns_more_often_until_the_vote_expires() {
     let mut life = Life::of(3_600);
     life.chain_up = false;
     life.pass(3_700);
@@ -100,7 +100,7 @@ fn who_cannot_renew_is_warned_ever_closer_and_loses_its_vote_at_the_stated_secon
 }
 
 #[test]
-fn pauses_grow_and_are_bounded() {
+fn backoff_grows_and_is_bounded() {
     let mut life = Life::of(3_600);
     life.chain_up = false;
     life.pass(1_800);
@@ -118,7 +118,7 @@ fn pauses_grow_and_are_bounded() {
 }
 
 #[test]
-fn a_chain_that_comes_back_in_time_saves_the_vote_and_the_news_is_told() {
+fn renewal_recovers_if_the_chain_returns_in_time() {
     let mut life = Life::of(3_600);
     life.chain_up = false;
     life.pass(3_000);
@@ -140,7 +140,7 @@ fn a_chain_that_comes_back_in_time_saves_the_vote_and_the_news_is_told() {
 }
 
 #[test]
-fn after_the_end_it_is_tried_on_until_the_contract_says_that_only_a_new_boot_helps() {
+fn renewal_is_retried_after_expiry_until_the_contract_requires_a_new_boot() {
     let mut life = Life::of(600);
     life.chain_up = false;
     life.pass(900);
@@ -162,7 +162,7 @@ fn after_the_end_it_is_tried_on_until_the_contract_says_that_only_a_new_boot_hel
 }
 
 #[test]
-fn who_slept_through_all_warnings_hears_one_and_a_slow_renewal_is_a_reason_too() {
+fn missed_warnings_collapse_into_one_and_a_slow_renewal_warns_too() {
     let mut renewal = Renewal::new(START, START + 1_600);
     renewal.handle(START + 600, Event::Tick);
     assert_eq!(renewal.poll(), Some(Effect::Renew));

@@ -151,7 +151,7 @@ fn unknown(query: &str) -> Vec<String> {
 }
 
 #[test]
-fn every_metric_has_its_row_and_every_row_its_metric() {
+fn documented_metrics_match_the_exported_ones() {
     let written = TABLE.lines().filter(|line| line.starts_with("| `"));
     let written: BTreeSet<String> = written.map(str::to_owned).collect();
     let exported = exported();
@@ -164,7 +164,7 @@ fn every_metric_has_its_row_and_every_row_its_metric() {
 }
 
 #[test]
-fn a_name_that_nobody_exports_is_found_in_a_query() {
+fn unknown_metric_name_in_a_query_is_detected() {
     let query = r#"sum by (kind) (rate(synod_frames_sent_total{way="x y", job=~"s"}[5m])) / 2e3 > bool 1
         or synod_terms unless on (kin) up offset 5m"#;
     let [names, labels] = words(query);
@@ -206,7 +206,7 @@ struct Rule {
 }
 
 #[test]
-fn every_alert_asks_for_what_there_is_and_says_what_to_do() {
+fn alerts_use_exported_metrics_and_give_a_remedy() {
     let alerts: Alerts = serde_saphyr::from_str(ALERTS).expect("rules of Prometheus");
     let mut named = BTreeSet::new();
     for group in &alerts.groups {
@@ -227,7 +227,7 @@ fn every_alert_asks_for_what_there_is_and_says_what_to_do() {
 }
 
 #[test]
-fn every_panel_of_the_board_asks_for_what_there_is() {
+fn dashboard_panels_use_exported_metrics() {
     let dashboard: Value = serde_json::from_str(DASHBOARD).expect("a board of Grafana");
     let panels = dashboard["panels"].as_array().expect("panels");
     let mut ids = BTreeSet::new();

@@ -46,7 +46,7 @@ fn fresh() -> Admissions {
 }
 
 #[test]
-fn nobody_is_let_in_before_a_verdict_and_everybody_else_is_a_stranger() {
+fn peer_is_admitted_only_after_a_verdict_for_its_incarnation() {
     let a = fresh();
     assert!(a.admits(ME, Incarnation(1), 5), "ourselves");
     assert!(!admits(&a, 5));
@@ -58,7 +58,7 @@ fn nobody_is_let_in_before_a_verdict_and_everybody_else_is_a_stranger() {
 }
 
 #[test]
-fn a_refusal_is_told_once_and_looked_at_again_later() {
+fn refusal_is_reported_once_and_retried_later() {
     let a = fresh();
     let change = judge(&a, None, "REFUSED: compose hash", 5).expect("news");
     assert_eq!(change.standing, Standing::Refused);
@@ -76,7 +76,7 @@ fn a_refusal_is_told_once_and_looked_at_again_later() {
 }
 
 #[test]
-fn a_verdict_is_opened_to_the_comparisons_of_its_last_appraisal() {
+fn checks_of_the_last_appraisal_are_available() {
     let a = fresh();
     let found = |token| -> Vec<String> {
         let checks = a.checks(token).into_iter();
@@ -93,7 +93,7 @@ fn a_verdict_is_opened_to_the_comparisons_of_its_last_appraisal() {
 }
 
 #[test]
-fn a_new_incarnation_and_a_refused_renewal_end_what_was_admitted_and_a_pending_renewal_does_not() {
+fn restart_or_refused_renewal_ends_admission_but_a_pending_renewal_does_not() {
     let a = fresh();
     judge(&a, Some(100), "VERIFIED", 5);
     a.follow(&view(vec![member(PEER, 1, 3)]), &[]);
@@ -130,7 +130,7 @@ fn a_new_incarnation_and_a_refused_renewal_end_what_was_admitted_and_a_pending_r
 }
 
 #[test]
-fn a_verdict_is_made_anew_before_it_ends_and_its_lapse_is_said_once() {
+fn verdict_is_refreshed_before_expiry_and_a_lapse_is_reported_once() {
     let a = fresh();
     judge(&a, Some(1_005), "VERIFIED", 5);
     assert!(a.due(u64::MAX, 900).is_empty());
@@ -161,7 +161,7 @@ fn a_verdict_is_made_anew_before_it_ends_and_its_lapse_is_said_once() {
 }
 
 #[test]
-fn whoever_cannot_be_judged_is_asked_again_after_growing_bounded_pauses() {
+fn failed_appraisal_is_retried_with_bounded_backoff() {
     let a = fresh();
     let mut now = 0;
     let mut pauses = Vec::new();
@@ -184,7 +184,7 @@ fn whoever_cannot_be_judged_is_asked_again_after_growing_bounded_pauses() {
 
 /// An attacker's members accept a connection and say nothing: each costs the longest time that a fetch may take.
 #[test]
-fn members_that_never_answer_do_not_keep_another_from_being_judged() {
+fn silent_members_do_not_starve_other_appraisals() {
     const AT_ONCE: usize = 4;
     const FETCH_MS: u64 = 15_000;
     let a = Admissions::new(ME, false);
@@ -206,7 +206,7 @@ fn members_that_never_answer_do_not_keep_another_from_being_judged() {
 
 /// Registering again, or renewing, costs them little and would make their evidence new each time.
 #[test]
-fn nor_do_those_that_register_or_renew_while_they_are_silent() {
+fn silent_members_that_register_or_renew_do_not_starve_other_appraisals() {
     const AT_ONCE: usize = 4;
     for renews in [false, true] {
         let a = Admissions::new(ME, false);
@@ -231,7 +231,7 @@ fn nor_do_those_that_register_or_renew_while_they_are_silent() {
 }
 
 #[test]
-fn after_a_refused_challenge_only_a_challenge_or_other_evidence_lets_in() {
+fn refused_challenge_needs_a_new_challenge_or_new_evidence() {
     let a = fresh();
     judge(&a, Some(1_000), "VERIFIED", 5);
     judge(&a, None, "REFUSED: no document", 950);
@@ -249,7 +249,7 @@ fn after_a_refused_challenge_only_a_challenge_or_other_evidence_lets_in() {
 }
 
 #[test]
-fn the_same_refusal_is_told_once_however_often_its_node_boots() {
+fn same_refusal_is_reported_once_across_restarts() {
     let a = fresh();
     assert!(judge(&a, None, "REFUSED: compose hash", 5).is_some());
     a.follow(&view(vec![member(PEER, 2, 3)]), &[]);
@@ -260,7 +260,7 @@ fn the_same_refusal_is_told_once_however_often_its_node_boots() {
 }
 
 #[test]
-fn the_insecure_option_lets_everybody_in_and_says_so() {
+fn insecure_option_admits_everybody_as_unattested() {
     let a = Admissions::new(ME, true);
     a.follow(&view(vec![member(PEER, 1, 2)]), &[]);
     assert!(admits(&a, 5));
@@ -271,7 +271,7 @@ fn the_insecure_option_lets_everybody_in_and_says_so() {
 
 /// A restarted node has verified no peers yet, and needs the votes of members that were sold meanwhile.
 #[test]
-fn a_former_member_that_votes_in_the_log_is_judged_by_whoever_has_not_yet() {
+fn former_member_is_appraised_while_it_is_still_a_raft_voter() {
     let a = Admissions::new(ME, false);
     let mut sold = view(vec![member(ME, 1, 1)]);
     sold.former = vec![member(PEER, 1, 2)];

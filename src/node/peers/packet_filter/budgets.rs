@@ -163,7 +163,7 @@ mod tests {
     }
 
     #[test]
-    fn a_stranger_has_so_many_checks_a_second_and_neither_trades_nor_neighbours_take_them() {
+    fn unknown_senders_have_a_budget_per_address_and_topic() {
         let mut all = Budgets::default();
         assert_eq!(
             made(&mut all, 999, BUSY, port(1), Topic::Trade, 500),
@@ -191,7 +191,7 @@ mod tests {
     }
 
     #[test]
-    fn strangers_at_any_number_of_ports_spend_little_and_nothing_of_a_member_that_was_heard() {
+    fn unknown_senders_share_a_budget_that_is_separate_from_members() {
         let mut all = Budgets::default();
         all.heard(0, BUSY, port(1));
         let flood = (2..u16::MAX).map(|at| made(&mut all, 10, BUSY, port(at), Topic::Other, 2));
@@ -212,7 +212,7 @@ mod tests {
     }
 
     #[test]
-    fn a_busy_member_that_repeats_its_offers_to_others_that_are_off_is_heard_beating() {
+    fn trade_retransmissions_do_not_block_a_members_heartbeats() {
         let mut all = Budgets::default();
         for from in [port(1), port(2)] {
             made(&mut all, 0, BUSY, from, Topic::Trade, 10_000);
@@ -224,7 +224,7 @@ mod tests {
     }
 
     #[test]
-    fn a_frame_that_costs_more_than_is_left_is_refused_and_costs_nothing() {
+    fn frame_over_budget_is_rejected_without_being_charged() {
         let mut all = Budgets::default();
         all.heard(0, BUSY, port(1));
         let costs = [OWN_TRADES_PER_S, TRADES_PER_S - 2, 3, u32::MAX, 2, 1];
@@ -236,7 +236,7 @@ mod tests {
     }
 
     #[test]
-    fn a_member_is_known_where_it_was_heard_last_and_the_time_before_and_not_for_ever() {
+    fn members_last_two_addresses_are_remembered_until_they_expire() {
         let mut all = Budgets::default();
         let known = |all: &mut Budgets, now: u64, from| {
             made(all, now, BUSY, from, Topic::Other, 500) > STRANGER_PER_S

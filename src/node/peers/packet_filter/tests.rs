@@ -114,7 +114,7 @@ fn verdict(
 }
 
 #[test]
-fn what_a_header_or_the_seal_tells_has_its_reason_and_uses_up_no_check() {
+fn header_and_decryption_failures_have_a_reason_and_cost_no_budget() {
     let (filter, directory) = filter();
     let [frame, datagram] = said(ALICE, FIRST, 2, &Message::Leave);
     let last = datagram.len() - 1;
@@ -161,7 +161,7 @@ fn a_replay_is_refused_once_the_driver_has_verified_the_first() {
 }
 
 #[test]
-fn our_own_multicast_is_not_counted_and_our_name_from_elsewhere_is() {
+fn own_token_is_ignored_on_multicast_and_counted_on_unicast() {
     let (filter, directory) = filter();
     let [_, datagram] = said(ME, Incarnation(2), 1, &Message::Leave);
     let back = filter.check(&directory, 0, &datagram, at(1), PeerPath::Multicast);
@@ -173,7 +173,7 @@ fn our_own_multicast_is_not_counted_and_our_name_from_elsewhere_is() {
 }
 
 #[test]
-fn the_process_that_we_replaced_is_handed_on_and_no_other_in_our_name() {
+fn only_frames_of_our_replaced_process_pass_under_our_token() {
     let (filter, directory) = filter();
     let [frame, datagram] = said(ME, FIRST, 9, &Message::Leave);
     assert_eq!(verdict(&filter, &directory, &datagram), Ok(frame));
@@ -184,7 +184,7 @@ fn the_process_that_we_replaced_is_handed_on_and_no_other_in_our_name() {
 }
 
 #[test]
-fn recordings_of_the_process_that_we_replaced_take_no_checks_from_members() {
+fn replays_of_our_replaced_process_do_not_use_members_budget() {
     let (filter, directory) = filter();
     let passes = |datagram: &[u8], port: u16| {
         let checked = filter.check(&directory, 0, datagram, at(port), PeerPath::Unicast);
@@ -201,7 +201,7 @@ fn recordings_of_the_process_that_we_replaced_take_no_checks_from_members() {
 }
 
 #[test]
-fn strangers_and_later_sessions_make_us_read_the_chain_now_and_then() {
+fn unknown_senders_and_newer_sessions_trigger_rate_limited_polls() {
     let (filter, directory) = filter();
     let [_, stranger] = said(Token(77), FIRST, 5, &Message::Leave);
     let [_, later] = said(ALICE, Incarnation(2), 5, &Message::Leave);
@@ -221,7 +221,7 @@ fn strangers_and_later_sessions_make_us_read_the_chain_now_and_then() {
 }
 
 #[test]
-fn trades_of_one_port_leave_checks_for_beats_and_a_member_that_was_heard_has_more() {
+fn trades_leave_budget_for_heartbeats_and_known_members_get_more() {
     let (filter, directory) = filter();
     let [_, trade] = said(ALICE, FIRST, 2, &trade());
     let [_, beat] = said(ALICE, FIRST, 2, &Message::Leave);

@@ -1,8 +1,8 @@
-//! What becomes of a frame between two ports: pure, so that the same seed gives the n-th frame of a path the same fate on
-//! every machine, however the paths interleave.
+//! Decides whether a frame is delayed, dropped or duplicated. The code is pure, so a seed gives the n-th frame of a
+//! path the same outcome on every machine, however the paths interleave.
 //!
-//! Frames of one path arrive in the order in which they were sent, whatever the jitter; only those that are *late* are
-//! overtaken. So reordering is a setting of its own, and TCP suffers from it exactly as much as a test wants.
+//! Jitter preserves the order of frames on a path, and only *late* frames are overtaken. A test can therefore set the
+//! amount of reordering that TCP sees separately.
 
 use anyhow::{Result, ensure};
 use std::collections::{BTreeMap, BTreeSet};

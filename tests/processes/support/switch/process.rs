@@ -1,7 +1,7 @@
-//! The switch's own process: one packet socket on each port p1 … pn of the network namespace that it was started in, a
-//! thread on each that listens, and one that lets frames go when their time has come. Orders come as lines on its input;
-//! each is answered on stderr once it holds. The end of the input is the end of the switch, and so is any error: a switch
-//! that loses frames of its own accord would be blamed on the program under test.
+//! The switch process. Each port p1 … pn of its network namespace has a packet socket and a receiving thread, and one
+//! more thread sends frames when they are due. Commands arrive as lines on stdin, and each is acknowledged on stderr
+//! once it is in effect. The switch exits at the end of stdin. It also exits on any error, because unintended frame
+//! loss would be blamed on the program under test.
 
 use super::paths::{ETHERNET, Paths, UDP};
 use anyhow::{Context, Result, ensure};

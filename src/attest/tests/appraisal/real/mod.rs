@@ -1,6 +1,5 @@
-//! Real quotes, logs and collateral, as the vectors have them.
-//!
-//! Rule: nothing here is made by us or changed. Absent, a test is skipped and says so; in CI it fails.
+//! Loads real quotes, logs and collateral from the test vectors, unmodified. If they are missing, a test is skipped
+//! with a notice, or fails in CI.
 
 use crate::vectors;
 use serde_json::Value;

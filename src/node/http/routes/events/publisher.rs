@@ -165,7 +165,7 @@ mod tests {
     use crate::observe::status::{Missing, Phase, SharedStatus, Trouble, waiting};
 
     #[test]
-    fn the_state_is_one_sentence_and_the_remedy_stands_beside_it() {
+    fn state_has_a_summary_sentence_and_a_separate_remedy() {
         let missing = Missing {
             what: "gas",
             expected: "1 ether".to_owned(),
@@ -195,7 +195,7 @@ mod tests {
     }
 
     #[test]
-    fn strangers_hear_the_state_without_the_words_of_an_endpoint() {
+    fn unauthenticated_clients_get_the_state_without_endpoint_text() {
         let trouble = Trouble {
             aloud: "rpc_refused: it answered with an error",
             whole: "call 555-0100".to_owned(),

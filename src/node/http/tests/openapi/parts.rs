@@ -1,5 +1,4 @@
-//! What several routes share: schemas from the types, parameters, refusals from the catalogue; and bodies that people send, with the limits of the code
-//! that reads them.
+//! OpenAPI components that routes share: schemas, parameters, errors, and request bodies with their parsers' limits.
 
 use super::*;
 use crate::http::request::idempotency::KEY_LEN_MAX;

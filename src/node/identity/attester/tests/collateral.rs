@@ -1,4 +1,4 @@
-//! Whose collateral counts: the source's, then the saved copy, then what the evidence brings along.
+//! The order of preference for collateral: the source, the saved copy, then the copy attached to the evidence.
 
 use super::*;
 use dstack_simulator::hardware::CollateralSpec;
@@ -95,7 +95,7 @@ async fn while_the_source_fails_valid_attached_collateral_admits_but_raises_no_f
 }
 
 #[tokio::test]
-async fn with_a_source_old_collateral_in_a_document_is_not_even_looked_at() {
+async fn attached_collateral_is_ignored_while_the_source_works() {
     let mut document = shown().await;
     document.endorsements = Some(older(1, 1, 1));
     let bed = at_an_agent(Duration::ZERO, None, &[]).await;
@@ -105,7 +105,7 @@ async fn with_a_source_old_collateral_in_a_document_is_not_even_looked_at() {
 }
 
 #[tokio::test]
-async fn what_is_missing_is_told_in_the_words_of_this_very_question() {
+async fn outdated_collateral_error_names_the_failed_requirement() {
     let bed = at_an_agent(Duration::ZERO, None, &[]).await;
     let attester = Arc::clone(&bed.attester);
     attester.fitness().await.unwrap();
@@ -129,7 +129,7 @@ async fn what_is_missing_is_told_in_the_words_of_this_very_question() {
 }
 
 #[tokio::test]
-async fn without_a_source_verified_documents_say_what_is_too_old() {
+async fn verified_documents_set_the_collateral_floor_without_a_source() {
     let mut document = shown().await;
     let bed = at_an_agent(Duration::ZERO, None, &[NO_SOURCE]).await;
     like(&bed, &document);

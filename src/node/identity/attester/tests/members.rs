@@ -1,4 +1,4 @@
-//! Members that want a quote over their nonce, admitted or not: nobody keeps another's from being taken.
+//! Challenges from members. No member, admitted or not, can starve another's challenge.
 
 use super::*;
 use crate::observe::metrics::Metrics;
@@ -17,7 +17,7 @@ fn peer(token: u64) -> LinkPeer {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_refused_member_that_asks_without_end_keeps_no_other_from_its_answer() {
+async fn flooding_rejected_member_does_not_starve_other_members() {
     let quote_time = Duration::from_millis(600);
     let bed = at_an_agent(quote_time, None, &[]).await;
     let attester = Arc::clone(&bed.attester);
