@@ -278,7 +278,7 @@ async fn json_and_protobuf_responses_agree() {
 #[tokio::test]
 async fn certificates_and_refused_events_come_in_protobuf_too() {
     let guest = guest();
-    // Subject, one alternative name, RA-TLS, client authentication, a validity period and app info.
+    // Subject, one alternative name, server and client authentication, a validity period and app info.
     let wanted = [
         &field(1, b"s")[..],
         &field(2, b"a.example"),
