@@ -1,16 +1,16 @@
-//! What a server answered, taken apart: the signed text to the byte, certificate chains out of headers, revocation lists.
+//! Parses a server's responses: signed JSON, certificate chains in headers, and revocation lists.
 //!
-//! Rule: pure; the inner object is *cut out*, never written anew, because its signature is over its very bytes: order of
-//! keys, spaces and spelling of numbers included.
+//! A signed object is copied byte for byte and never re-serialized, because its signature covers the order of keys, the
+//! whitespace and the spelling of numbers.
 
 use crate::facts::{Unreadable, revocation_list, unreadable};
 use serde::Deserialize;
 use serde_json::value::RawValue;
 
-/// Longest certificate chain; Intel's are some 2,000 bytes.
+/// The size limit of a certificate chain. Intel's have about 2,000 bytes.
 const CHAIN_MAX: usize = 16 * 1024;
 
-/// A text and the signature over it, hex.
+/// A signed text, and its signature in hex.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) struct Signed {
     pub text: String,
@@ -59,9 +59,9 @@ fn signed(
     })
 }
 
-/// A revocation list as hex of its DER. PCS answers DER, PCCS the hex text of it.
+/// Returns a revocation list as hex-encoded DER. The PCS sends DER, and a PCCS sends hex.
 pub(crate) fn crl(body: &[u8]) -> Result<String, Unreadable> {
-    // as text it would be "30…"
+    // The first byte of DER. Hex would start with the characters "30".
     const SEQUENCE: u8 = 0x30;
     let expected = "a revocation list as DER, or as hex text of it";
     let der = match body.first() {
@@ -73,7 +73,7 @@ pub(crate) fn crl(body: &[u8]) -> Result<String, Unreadable> {
     Ok(hex::encode(der))
 }
 
-/// A chain of PEM certificates as it stands in a header: with everything unusual written as `%XX`.
+/// Decodes a percent-encoded PEM certificate chain from a header.
 pub(crate) fn chain(header: &str) -> Result<String, Unreadable> {
     let expected = "a PEM certificate chain with %XX escapes, of at most 16 KiB";
     if header.len() > CHAIN_MAX {
@@ -105,7 +105,7 @@ mod tests {
     use proptest::prelude::*;
 
     #[test]
-    fn the_signed_text_is_cut_out_to_the_byte() {
+    fn signed_text_is_extracted_byte_for_byte() {
         let text = "{ \"b\" :\t[1.0e+2 ,1E2, -0,\"\\u00e9\\/\u{e9}\"],\r\n\"a\":{}, \"a\": null }";
         let signature = "aB".repeat(64);
         for body in [
@@ -120,7 +120,7 @@ mod tests {
     }
 
     #[test]
-    fn an_envelope_with_two_texts_or_another_is_refused() {
+    fn malformed_envelope_is_refused() {
         let signature = "ab".repeat(64);
         for body in [
             format!("{{\"tcbInfo\":{{}},\"tcbInfo\":{{}},\"signature\":\"{signature}\"}}"),
@@ -163,11 +163,11 @@ mod tests {
     }
 
     proptest! {
-        // a folder in src/ would be taken for a crate
+        // Persistence would create a folder in src/, which would be mistaken for a crate.
         #![proptest_config(ProptestConfig { failure_persistence: None, ..ProptestConfig::default() })]
 
         #[test]
-        fn any_object_comes_out_as_it_went_in(
+        fn any_signed_object_is_preserved_exactly(
             keys in prop::collection::vec("[a-z]{0,3}", 0..6),
             blanks in "[ \t\r\n]{0,4}",
             values in prop::collection::vec("-?(0|[1-9][0-9]{0,6})(\\.[0-9]{1,4})?([eE][+-]?[0-9]{1,2})?", 6),
@@ -184,7 +184,7 @@ mod tests {
         }
 
         #[test]
-        fn no_bytes_make_it_panic(bytes in prop::collection::vec(any::<u8>(), 0..200), text in ".{0,60}") {
+        fn arbitrary_responses_never_panic(bytes in prop::collection::vec(any::<u8>(), 0..200), text in ".{0,60}") {
             let _ = (tcb_info(&bytes), qe_identity(&bytes), crl(&bytes), chain(&text));
         }
     }

@@ -1,9 +1,9 @@
-//! Collateral per platform: asked for once, kept while it counts, renewed before it ends.
+//! Caches collateral for each platform, and renews it before it expires.
 //!
-//! Rule: what a source gives is handed out only if the floors admit it (`floors.rs`: nothing older than what this process has
-//! verified), and raises them only when a caller has verified it. What was never verified is asked for anew soon, so a liar that became honest is believed again; what was
-//! verified stays until its end if the source fails. Platforms are named by strangers (they are in quotes): their number
-//! is bounded, and so is the number of requests at one time.
+//! Collateral is returned only if it is no older than what this process has verified (`floors.rs`), and raises the
+//! floors only once a caller has verified it. Unverified collateral is soon fetched again, so bad data does not
+//! persist. If the source fails, verified collateral is used until it expires. Untrusted quotes name the platforms, so
+//! the number of platforms and of concurrent fetches is bounded.
 
 use crate::file::Files;
 use crate::floors::{Floors, PLATFORMS_MAX};
@@ -17,15 +17,15 @@ use std::{
 use synod_attest::{Endorsements, PlatformId};
 use tokio::sync::{Mutex as Turn, Semaphore};
 
-/// Requests at one time.
+/// The most concurrent fetches.
 const FETCHES_MAX: usize = 4;
-/// How long somebody waits for his turn.
+/// The longest that a caller waits to start its fetch.
 const TURN_MAX: Duration = Duration::from_secs(15);
-/// After a failure with nothing to hand out, the source is left alone for this long, in seconds.
+/// The pause after a failed fetch when nothing usable is cached, in seconds.
 const RETRY_S: u64 = 10;
-/// How long what nobody has verified is handed out before it is asked for anew, in seconds.
+/// How long unverified collateral is used before it is fetched again, in seconds.
 const UNPROVEN_S: u64 = 60;
-/// How often a source is asked for something newer while the old one counts, in seconds.
+/// The interval between attempts to renew collateral that is still valid, in seconds.
 const RECHECK_S: u64 = 600;
 
 /// Collateral of one source, by platform.
@@ -33,7 +33,7 @@ pub struct Cache {
     source: Box<dyn Source>,
     saved: Option<Files>,
     floors: Arc<Floors>,
-    /// At most [`PLATFORMS_MAX`]; those that were never verified leave first.
+    /// At most [`PLATFORMS_MAX`] entries. Only platforms that were never verified are evicted.
     kept: Mutex<BTreeMap<PlatformId, Kept>>,
     fetches: Semaphore,
 }
@@ -50,7 +50,7 @@ struct Kept {
     proven: Option<Held>,
     /// `proven` has changed since it was last saved.
     is_unsaved: bool,
-    /// Fetched, and not verified by anybody yet.
+    /// Fetched, but not verified yet.
     candidate: Option<Held>,
     next_try: u64,
     failure: Option<CollateralError>,
@@ -60,13 +60,13 @@ struct Kept {
 
 enum Choice {
     Use(Arc<Endorsements>),
-    /// Ask the source; if it fails, there may be this.
+    /// Ask the source, with an optional fallback if it fails.
     Fetch(Option<Arc<Endorsements>>),
     Fail(CollateralError),
 }
 
 impl Cache {
-    /// Empty; hands out nothing older than these say, and raises them.
+    /// An empty cache that enforces and raises these floors.
     pub fn new(source: Box<dyn Source>, floors: Arc<Floors>) -> Self {
         Self {
             source,
@@ -95,7 +95,7 @@ impl Cache {
         Ok(())
     }
 
-    /// For messages: where it comes from.
+    /// The source's name, for messages.
     pub fn name(&self) -> String {
         self.source.name()
     }
@@ -124,7 +124,7 @@ impl Cache {
             let from = self.name();
             return fallback.ok_or(CollateralError::Busy { from, after });
         };
-        // who waited may find it done
+        // Another caller may have fetched it while this one waited.
         let choice = self.kept().get(&platform).map(|kept| kept.choose(now));
         match choice {
             Some(Choice::Use(endorsements)) => return Ok(endorsements),
@@ -143,8 +143,8 @@ impl Cache {
         room(&mut kept, &self.floors, platform, now)?.take(judged, now)
     }
 
-    /// An appraisal with this collateral showed that its signatures hold: its numbers and dates are the least that
-    /// counts from now on. `evaluation_number` is the verdict's.
+    /// Reports that an appraisal has verified this collateral's signatures, so its numbers and dates become the
+    /// minimum. `evaluation_number` comes from the verdict.
     pub fn accepted(
         &self,
         platform: PlatformId,
@@ -165,7 +165,7 @@ impl Cache {
         }
     }
 
-    /// Neither over, nor older than what was verified.
+    /// Checks that the collateral has not expired, and is no older than what was verified.
     fn judge(
         &self,
         endorsements: &Endorsements,
@@ -185,12 +185,12 @@ impl Cache {
     }
 
     fn kept(&self) -> MutexGuard<'_, BTreeMap<PlatformId, Kept>> {
-        // what panicked elsewhere left whole values behind
+        // A panic cannot leave a partial value, so poisoning is ignored.
         self.kept.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
-/// The place for this platform; who was never verified makes room, the one that was asked for longest ago first.
+/// The entry for this platform. A full cache evicts the least recently used platform that was never verified.
 fn room<'a>(
     kept: &'a mut BTreeMap<PlatformId, Kept>,
     floors: &Floors,
@@ -231,7 +231,7 @@ impl Kept {
             return Choice::Use(held.endorsements.clone());
         }
         let fallback = proven.or(candidate).map(|held| held.endorsements.clone());
-        // a clock that was set back must not silence the source
+        // If the clock was set back, `next_try` is far ahead and must not block fetching.
         if !(now < self.next_try && self.next_try - now <= RECHECK_S) {
             return Choice::Fetch(fallback);
         }
@@ -242,7 +242,7 @@ impl Kept {
         }
     }
 
-    /// Upon an answer of the source.
+    /// Records the outcome of a fetch, and returns the collateral to use.
     fn take(
         &mut self,
         judged: Result<(Endorsements, Facts), CollateralError>,

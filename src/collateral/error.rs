@@ -1,124 +1,124 @@
-//! Why there is no collateral: who did not give it, what was expected, what came instead, what to do.
+//! Errors in getting collateral. Each names the source, the problem and, where possible, the remedy.
 
 use std::{path::PathBuf, time::Duration};
 use synod_attest::{EndorsementsRefused, PlatformId};
 
-/// No collateral.
+/// Why collateral is unavailable.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum CollateralError {
-    /// Nobody there, or the connection broke.
+    /// Connecting failed, or the connection broke.
     #[error(
         "cannot fetch collateral from {from}: {cause}. Check that the server is running and reachable"
     )]
     Unreachable {
-        /// Who was asked.
+        /// The source.
         from: String,
-        /// What the system said.
+        /// The underlying error.
         cause: String,
     },
-    /// Too slow.
+    /// The request timed out.
     #[error("fetching collateral from {from} timed out after {} s", after.as_secs())]
     TimedOut {
-        /// Who was asked.
+        /// The source.
         from: String,
-        /// The limit.
+        /// The timeout.
         after: Duration,
     },
-    /// Another status than 200.
+    /// The HTTP status is not 200.
     #[error("cannot fetch collateral from {from}: HTTP status {status}{note}")]
     Status {
-        /// Who was asked for what.
+        /// The source.
         from: String,
         /// The status.
         status: u16,
-        /// What it means here, after a comma.
+        /// An explanation that starts with a comma, or "".
         note: &'static str,
     },
-    /// Too long.
+    /// The response exceeds the size limit.
     #[error("the collateral from {from} is larger than the limit of {limit} bytes")]
     TooLarge {
-        /// Who was asked for what.
+        /// The source.
         from: String,
-        /// The limit.
+        /// The limit in bytes.
         limit: usize,
     },
-    /// Not what was asked for.
+    /// The response is invalid, or is for another platform.
     #[error("invalid collateral from {from}: expected {expected}, found {found}")]
     Malformed {
-        /// Who was asked for what.
+        /// The source.
         from: String,
-        /// What would do.
+        /// What was expected.
         expected: String,
-        /// What came.
+        /// What was received.
         found: String,
     },
     /// The file cannot be read.
     #[error("cannot read collateral file {path}: {cause}. Pass a JSON file, or a directory with \
          <fmspc>-<platform|processor>.json files", path = path.display())]
     File {
-        /// Which.
+        /// The file's path.
         path: PathBuf,
-        /// What the system said.
+        /// The underlying error.
         cause: String,
     },
-    /// The file's text is no collateral.
+    /// The file does not contain valid collateral.
     #[error("{from}: {why}")]
     Refused {
-        /// Which file.
+        /// The file's path.
         from: String,
-        /// Why.
+        /// The parse error.
         why: EndorsementsRefused,
     },
-    /// The source does not have this platform's.
+    /// The source has no collateral for this platform.
     #[error(
         "{from} has no collateral for FMSPC {fmspc} under the {ca} CA: expected {expected}",
         fmspc = crate::fmspc(*platform), ca = crate::ca(*platform)
     )]
     Unknown {
-        /// Who was asked.
+        /// The source.
         from: String,
-        /// For which.
+        /// The requested platform.
         platform: PlatformId,
-        /// What would do.
+        /// What was expected.
         expected: String,
     },
-    /// Older than what was verified before.
+    /// The collateral is older than what was verified before.
     #[error(
         "collateral from {from} is older than collateral that was already verified: expected {what} of at least \
          {expected}, found {found}"
     )]
     Older {
-        /// Who gave it.
+        /// The source.
         from: String,
-        /// Which number.
+        /// The name of the number or date.
         what: &'static str,
-        /// Least that counts.
+        /// The minimum value.
         expected: u64,
-        /// What came.
+        /// The received value.
         found: u64,
     },
-    /// Over.
+    /// The collateral has expired.
     #[error(
         "collateral from {from} expired at {until}, and the time is {now} (Unix seconds). Renew it at its source, or \
          correct this machine's clock"
     )]
     Expired {
-        /// Who gave it.
+        /// The source.
         from: String,
-        /// Its end.
+        /// The expiry, in Unix seconds.
         until: u64,
-        /// Our clock.
+        /// This machine's time, in Unix seconds.
         now: u64,
     },
-    /// Others are being fetched.
+    /// Other fetches kept this one from starting in time.
     #[error("other requests kept the collateral source {from} busy for {} s. Try again", after.as_secs())]
     Busy {
-        /// Who is being asked.
+        /// The source.
         from: String,
-        /// The limit.
+        /// The timeout.
         after: Duration,
     },
-    /// More platforms than we keep.
+    /// The limit on verified platforms is reached.
     #[error("cannot keep collateral for another platform: the limit is {limit} platforms")]
     TooManyPlatforms {
         /// The limit.
@@ -127,7 +127,7 @@ pub enum CollateralError {
 }
 
 impl CollateralError {
-    /// For strangers: a code and our own words. Whatever else an error says may be the text of whoever gave the collateral.
+    /// A code and a fixed message, for unauthenticated clients. The full error may quote text from the source.
     pub fn aloud(&self) -> &'static str {
         match self {
             Self::Unreachable { .. } | Self::TimedOut { .. } => {

@@ -1,7 +1,7 @@
-//! What collateral says of itself: for which processors, how long, which number. Read before anything is verified.
+//! Reads the platform, validity period and version numbers of collateral, before it is verified.
 //!
-//! Rule: good for choosing what to hand out and when to ask again, never for believing it. Ends of certificates are left out:
-//! they outlive what they sign.
+//! These values only decide what to return from the cache and when to fetch again, and must not be trusted. Certificate
+//! expiry is ignored, because the certificates outlive what they sign.
 
 use crate::CollateralError;
 use serde::Deserialize;
@@ -13,15 +13,15 @@ use x509_cert::{
 
 /// `id-ce-cRLNumber`.
 const CRL_NUMBER: &str = "2.5.29.20";
-/// Longest text of ours about what was found.
+/// The most characters of untrusted text that an error quotes.
 const SHOWN_MAX: usize = 80;
 
-/// What collateral says of itself.
+/// The unverified metadata of collateral.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Facts {
     /// The processors that the TCB info is about.
     pub fmspc: [u8; 6],
-    /// Since when all parts are valid, unix seconds.
+    /// The time from which all parts are valid, in Unix seconds.
     pub from: u64,
     /// The first second at which one part is no longer valid.
     pub until: u64,
@@ -31,7 +31,7 @@ pub struct Facts {
     pub root_crl_number: u64,
     /// Number of the PCK CA's revocation list.
     pub pck_crl_number: u64,
-    /// `issueDate` of the TCB info; this and the other three dates in unix seconds.
+    /// `issueDate` of the TCB info. All four dates are in Unix seconds.
     pub tcb_info_date: u64,
     /// `issueDate` of the QE identity.
     pub qe_identity_date: u64,
@@ -41,14 +41,14 @@ pub struct Facts {
     pub pck_crl_date: u64,
 }
 
-/// The part that cannot be read.
+/// A parse error.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Unreadable {
     pub expected: String,
     pub found: String,
 }
 
-/// Fields of the two signed texts that we read; the others are the verifier's.
+/// The fields that are read from the TCB info and the QE identity. The verifier reads the rest.
 #[derive(Deserialize)]
 #[serde(rename_all = "camelCase")]
 struct Signed {
@@ -58,7 +58,7 @@ struct Signed {
     fmspc: Option<String>,
 }
 
-/// Fields of a revocation list that we read.
+/// The fields that are read from a revocation list.
 struct Revocations {
     from: u64,
     until: u64,
@@ -66,7 +66,6 @@ struct Revocations {
 }
 
 impl Facts {
-    /// From the unverified texts.
     pub(crate) fn read(endorsements: &Endorsements) -> Result<Self, Unreadable> {
         let tcb = signed("TCB info", &endorsements.tcb_info)?;
         let qe = signed("QE identity", &endorsements.qe_identity)?;
@@ -105,7 +104,7 @@ fn signed(what: &str, text: &str) -> Result<Signed, Unreadable> {
         .map_err(|why| unreadable(&format!("{what} with dates and number"), &why.to_string()))
 }
 
-/// The texts' `nextUpdate` is the last second that counts, unlike a revocation list's.
+/// The validity period, with an exclusive end. Unlike in a revocation list, `nextUpdate` here is the last valid second.
 fn window(what: &str, signed: &Signed) -> Result<(u64, u64), Unreadable> {
     let read = |text: &str| {
         let date: DateTime = text
@@ -142,7 +141,7 @@ fn revocations(what: &str, hex_der: &str) -> Result<Revocations, Unreadable> {
     })
 }
 
-/// Strict: nothing after it, nothing unknown inside of it.
+/// Parses strictly: trailing bytes and unknown fields are errors.
 pub(crate) fn revocation_list(der: &[u8]) -> Result<CertificateList, String> {
     CertificateList::from_der(der).map_err(|why| why.to_string())
 }
@@ -158,7 +157,7 @@ fn small(big_endian: &[u8]) -> Option<u64> {
     )
 }
 
-/// Collateral of another platform would be refused by the verifier with less to say about it.
+/// Reads the metadata and checks the platform. The verifier would refuse a wrong one too, but with a vaguer error.
 pub(crate) fn about(
     platform: PlatformId,
     endorsements: &Endorsements,
@@ -188,7 +187,7 @@ pub(crate) fn unreadable(expected: &str, found: &str) -> Unreadable {
     }
 }
 
-/// Text from outside, safe to show: short, without control characters.
+/// Truncates untrusted text and escapes its control characters.
 pub(crate) fn printable(text: &str) -> String {
     let shown: String = text.chars().take(SHOWN_MAX).collect();
     let more = if shown.len() < text.len() { "…" } else { "" };
@@ -202,12 +201,12 @@ mod tests {
     use proptest::prelude::*;
 
     #[test]
-    fn intels_collateral_says_what_the_vectors_readme_says() {
+    fn intels_collateral_has_the_documented_metadata() {
         let facts = Facts::read(&intel()).unwrap();
         assert_eq!(hex::encode(facts.fmspc), "b0c06f000000");
         assert_eq!((facts.from, facts.until), (1_750_329_147, 1_752_919_235));
         assert_eq!(facts.evaluation_number, 17);
-        // the same a year later: Intel's numbers do not rise, only the dates do
+        // These were still 1 a year later: Intel advances only the dates.
         assert_eq!((facts.root_crl_number, facts.pck_crl_number), (1, 1));
         let dates = [
             facts.tcb_info_date,
@@ -218,7 +217,7 @@ mod tests {
         // date -u -d '2025-06-19T10:16:03Z' +%s, and so on
         let expected = [1_750_328_163, 1_750_329_147, 1_742_469_717, 1_750_327_235];
         assert_eq!(dates, expected);
-        // ages when less than a third is left, not before
+        // Ageing starts when less than a third of the validity is left.
         let third = (facts.until - facts.from) / 3;
         assert!(!facts.is_ageing(facts.until - third));
         assert!(facts.is_ageing(facts.until - third + 1));
@@ -226,7 +225,7 @@ mod tests {
     }
 
     #[test]
-    fn what_cannot_be_read_is_named() {
+    fn parse_error_names_the_invalid_part() {
         let swapped = |from: &str, to: &str| Endorsements {
             tcb_info: intel().tcb_info.replace(from, to),
             ..intel()
@@ -282,17 +281,17 @@ mod tests {
     }
 
     #[test]
-    fn text_from_outside_is_short_and_printable() {
+    fn untrusted_text_is_truncated_and_escaped() {
         assert_eq!(printable("a\u{1b}[2J"), "a\\u{1b}[2J");
         assert!(printable(&"\u{1b}".repeat(1000)).len() < 1000);
     }
 
     proptest! {
-        // a folder in src/ would be taken for a crate
+        // Persistence would create a folder in src/, which would be mistaken for a crate.
         #![proptest_config(ProptestConfig { failure_persistence: None, ..ProptestConfig::default() })]
 
         #[test]
-        fn no_list_makes_it_panic(at in 0usize..400, value in any::<u8>(), cut in 0usize..400) {
+        fn corrupted_revocation_list_never_panics(at in 0usize..400, value in any::<u8>(), cut in 0usize..400) {
             let mut der = hex::decode(intel().root_ca_crl).unwrap();
             let at = at % der.len();
             der[at] = value;

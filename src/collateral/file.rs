@@ -1,7 +1,6 @@
-//! Collateral on disk: one file, or a directory with one for each platform. Written by `dstack-simulator`, by
-//! `synod verify`'s users, by whoever brings it over an air gap.
-//!
-//! Rule: the file is read anew at each call, so that replacing it is all that an operator has to do.
+//! Collateral on disk: one file, or a directory with a file for each platform. It may come from `dstack-simulator`,
+//! from users of `synod verify`, or across an air gap. Each call reads the file again, so an operator only has to
+//! replace it.
 
 use crate::{CollateralError, Source, ca, facts::about, fmspc};
 use futures_util::{FutureExt, future::BoxFuture};
@@ -169,7 +168,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_file_about_another_platform_is_refused_with_both() {
+    async fn file_for_another_platform_is_refused_with_both_fmspcs() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("c.json");
         std::fs::write(&path, serde_json::to_string(&intel()).unwrap()).unwrap();
@@ -203,7 +202,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_file_of_other_kind_or_size_is_refused() {
+    async fn oversized_non_utf8_or_special_file_is_refused() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("c.json");
         std::fs::write(&path, vec![b' '; ENDORSEMENTS_MAX * 4]).unwrap();

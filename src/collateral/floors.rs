@@ -1,9 +1,10 @@
-//! The least that counts, by platform: the highest numbers and the latest dates of all collateral that was verified,
-//! wherever it came from.
+//! Rollback protection for collateral: the highest numbers and latest dates verified for each platform, from any
+//! source.
 //!
-//! Rule: they rise only when a caller has verified what holds them, since anybody can write a large number; they never
-//! fall while the process lives. Dates count as well as numbers: Intel's revocation lists all say number 1. Each part has its
-//! own least, as their issuers have clocks of their own. Only verified platforms have a place, and for one more than fit nothing counts, since nothing could be compared.
+//! A floor rises only after a caller has verified the collateral, because anybody can forge a large number. It never
+//! falls while the process runs. Dates are tracked too, because Intel's revocation lists all have number 1. Each part
+//! has its own floor, because the issuers have separate clocks. Only verified platforms get an entry. Once the table is
+//! full, collateral for any other platform is refused, because it would have no floor.
 
 use crate::{CollateralError, Facts, facts};
 use std::{
@@ -12,14 +13,14 @@ use std::{
 };
 use synod_attest::{Endorsements, PlatformId};
 
-/// Verified platforms that are remembered.
+/// The most verified platforms that are tracked.
 pub(crate) const PLATFORMS_MAX: usize = 64;
 
-/// See the head of this file. Shared by whoever judges with collateral, from a source or not.
+/// The minimum numbers and dates for each platform, shared by everything in the process that verifies collateral.
 #[derive(Default)]
 pub struct Floors(Mutex<BTreeMap<PlatformId, Least>>);
 
-/// Numbers and dates that must not fall, besides the evaluation number: highest of what was verified.
+/// The numbers and dates that have a floor, besides the evaluation number.
 const PARTS: usize = 6;
 
 #[derive(Clone, Copy, Default)]
@@ -29,8 +30,8 @@ struct Least {
 }
 
 impl Floors {
-    /// An appraisal with this collateral showed that its signatures hold: its numbers and dates are the least that counts
-    /// from now on. `evaluation_number` is the verdict's.
+    /// Reports that an appraisal has verified this collateral's signatures, so its numbers and dates become the
+    /// minimum. `evaluation_number` comes from the verdict.
     pub fn verified(
         &self,
         platform: PlatformId,
@@ -51,14 +52,15 @@ impl Floors {
         }
     }
 
-    /// Highest `tcbEvaluationDataNumber` that was verified for this platform, for `Policy::min_evaluation_number`; 0 if none.
+    /// Highest `tcbEvaluationDataNumber` that was verified for this platform, for `Policy::min_evaluation_number`; 0 if
+    /// none.
     pub fn evaluation_number(&self, platform: PlatformId) -> u32 {
         self.lock()
             .get(&platform)
             .map_or(0, |least| least.evaluation)
     }
 
-    /// Is this collateral, from whom `from` names, about this platform and not older than what was verified before?
+    /// Checks that the collateral is for this platform and no older than what was verified. `from` names it in errors.
     pub fn admit(
         &self,
         platform: PlatformId,
@@ -83,18 +85,18 @@ impl Floors {
         Ok(facts)
     }
 
-    /// Was collateral of this platform ever verified?
+    /// Whether collateral for this platform was ever verified.
     pub(crate) fn knows(&self, platform: PlatformId) -> bool {
         self.lock().contains_key(&platform)
     }
 
     fn lock(&self) -> MutexGuard<'_, BTreeMap<PlatformId, Least>> {
-        // what panicked elsewhere left whole values behind
+        // A panic cannot leave a partial value, so poisoning is ignored.
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
-/// What must not fall, by name.
+/// The values that have a floor, with their names for errors.
 fn parts(facts: &Facts) -> [(&'static str, u64); PARTS] {
     [
         ("a number of the root's CRL", facts.root_crl_number),
@@ -156,7 +158,7 @@ mod tests {
     }
 
     #[test]
-    fn a_number_counts_once_it_was_verified_and_never_falls() {
+    fn verified_evaluation_number_becomes_a_floor_that_never_falls() {
         let floors = Floors::default();
         assert_eq!(floors.evaluation_number(B0C06F), 0);
         assert!(floors.admit(B0C06F, &intel(), "it").is_ok());
@@ -175,7 +177,7 @@ mod tests {
     }
 
     #[test]
-    fn for_one_platform_more_than_fit_nothing_counts() {
+    fn platform_beyond_the_limit_is_refused() {
         let floors = Floors::default();
         for n in 0..PLATFORMS_MAX as u8 {
             floors.verified(strange(n), &intel(), 17);

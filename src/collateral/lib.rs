@@ -1,10 +1,10 @@
-//! Where endorsements come from: a file, a PCCS, a simulator, Intel's PCS; and a cache that hands out nothing older than what
-//! this process has verified. A process that starts has verified nothing yet.
+//! Fetches and caches collateral from a file, a PCCS, a simulator or Intel's PCS. The cache returns nothing older than
+//! what this process has verified since it started.
 //!
-//! Rule: what is fetched here is bounded, complete and for the platform that was asked for, and the signed texts are kept
-//! to the byte; it is *not* believed here. Whoever appraises with it says so ([`Cache::accepted`]), and only then do its
-//! numbers and dates become the least that counts ([`Floors`]), with a source and without one. Nothing is asked that the
-//! operator did not name.
+//! Fetched collateral is bounded, complete and for the requested platform, and its signed texts are kept byte for byte.
+//! It is *not* verified here. A caller that has verified it reports so ([`Cache::accepted`]), and only then do its
+//! numbers and dates become the minimum ([`Floors`]), which also applies without a source. Only the configured source
+//! is contacted, and with Intel's PCS also the host of Intel's root CRL.
 
 mod answer;
 mod cache;
@@ -27,16 +27,16 @@ pub use place::{Place, PlaceRefused, Server};
 use futures_util::future::BoxFuture;
 use synod_attest::{Endorsements, PckCa, PlatformId};
 
-/// Gives collateral for a platform.
+/// A provider of collateral.
 pub trait Source: Send + Sync {
-    /// Collateral for this platform, unverified; within a bounded time.
+    /// Fetches unverified collateral for this platform, within a bounded time.
     fn fetch(&self, platform: PlatformId) -> BoxFuture<'_, Result<Endorsements, CollateralError>>;
 
-    /// For messages: where it comes from.
+    /// The source's name, for messages.
     fn name(&self) -> String;
 }
 
-/// The source at this place. Nothing is opened yet.
+/// Creates the source for this location, without opening it.
 pub fn source(place: &Place) -> Box<dyn Source> {
     match place {
         Place::File(path) => Box::new(file::Files::new(path)),
@@ -55,12 +55,12 @@ pub fn early_source(place: &Place) -> Option<Box<dyn Source>> {
     Some(Box::new(pcs::Pcs::new(transport).early()))
 }
 
-/// As in the names of files and in requests: `b0c06f000000`.
+/// The FMSPC as in file names and requests: `b0c06f000000`.
 pub(crate) fn fmspc(platform: PlatformId) -> String {
     hex::encode(platform.fmspc)
 }
 
-/// As in the names of files and in requests.
+/// The CA's name as in file names and requests.
 pub(crate) fn ca(platform: PlatformId) -> &'static str {
     match platform.ca {
         PckCa::Platform => "platform",

@@ -1,9 +1,8 @@
-//! Intel's wire, version 4, as the PCS, every PCCS and the simulator speak it: four requests make one collateral.
+//! Version 4 of Intel's PCS API, which every PCCS and the simulator also serve. Collateral takes four requests.
 //!
-//! Rule: a collateral is taken whole or not at all, and has to be about the platform that was asked for. The root's
-//! revocation list comes from the same server (PCCS); Intel's PCS has no such route, and for it alone the list comes from
-//! the place that Intel's root certificate names. A place that a *server* names is never asked: that would let it send us
-//! anywhere.
+//! All four must succeed, and the result must be for the requested platform. A PCCS also serves the root's revocation
+//! list. Intel's PCS does not, so for it the list comes from the URL in Intel's root certificate. A URL that a *server*
+//! supplies is never fetched, because the server could then direct requests anywhere.
 
 use crate::{
     CollateralError, Source, answer, ca,
@@ -22,12 +21,12 @@ const INTEL_ROOT_CRL: (&str, &str) = (
     "certificates.trustedservices.intel.com",
     "/IntelSGXRootCA.der",
 );
-/// The route of a PCCS.
+/// The path of the root's revocation list on a PCCS.
 const ROOT_CRL: &str = "/sgx/certification/v4/rootcacrl";
 
 pub(crate) struct Pcs {
     transport: Transport,
-    /// Who has the root's revocation list, if not the server itself, and under which path.
+    /// The server and path of the root's revocation list, if it is hosted elsewhere.
     root_crl: Option<(Transport, &'static str)>,
     update: Update,
 }
@@ -73,7 +72,7 @@ impl Pcs {
         );
         let tcb = Part::of(
             &self.transport,
-            // a PCCS wants capitals, the PCS takes both
+            // A PCCS requires upper case. The PCS accepts both.
             format!(
                 "/tdx/certification/v4/tcb?fmspc={}{tcb_query}",
                 fmspc(platform).to_ascii_uppercase()
@@ -108,7 +107,7 @@ impl Pcs {
             qe_identity: qe_identity.text,
             qe_identity_signature: qe_identity.signature,
         };
-        // it has to fit into a document
+        // The collateral must fit in an evidence document.
         if serde_json::to_string(&endorsements).is_ok_and(|json| json.len() > ENDORSEMENTS_MAX) {
             return Err(CollateralError::TooLarge {
                 from: self.name(),
@@ -118,7 +117,7 @@ impl Pcs {
         about(platform, &endorsements, &self.name()).map(|_| endorsements)
     }
 
-    /// Two of the requests name the platform; their 404 says that it is not known.
+    /// Two of the requests name the platform, so their 404 means that the server does not know it.
     fn unknown(&self, why: CollateralError, platform: PlatformId) -> CollateralError {
         match why {
             CollateralError::Status {
@@ -166,7 +165,7 @@ impl<'a> Part<'a> {
         read.map_err(|why| malformed(&self.from(), &why.expected, &why.found))
     }
 
-    /// The certificate chain, out of the first of these headers that is there.
+    /// The certificate chain from the first of these headers that is present.
     fn chain(&self, answer: &Answer, names: &[&str]) -> Result<String, CollateralError> {
         let Some(value) = names.iter().find_map(|name| answer.headers.get(*name)) else {
             let expected = format!("the header {}", names.join(" or "));

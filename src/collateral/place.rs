@@ -1,20 +1,18 @@
-//! Where to look for collateral, as people write it.
-//!
-//! Rule: what has another form than these is refused here, at the start, not at the first peer that comes.
+//! Parses the configured location of collateral, so that a malformed one fails at startup and not at the first peer.
 
 use std::{fmt, path::PathBuf, str::FromStr};
 
-/// `sun_path` of Linux, with its closing zero.
+/// The size of Linux's `sun_path`, including the terminating NUL.
 const SOCKET_PATH_MAX: usize = 108;
 /// Longest address of a server.
 const ADDRESS_MAX: usize = 1024;
 
-/// Where collateral is.
+/// The location of collateral.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Place {
     /// A file in the JSON form, or a directory with one for each platform: `<fmspc>-<platform|processor>.json`.
     File(PathBuf),
-    /// A socket at which somebody speaks like a PCCS (the simulator's guest agents do).
+    /// A Unix socket that serves the PCCS API, as the simulator's guest agents do.
     Unix(PathBuf),
     /// A PCCS, or Intel's PCS.
     Http(Server),
@@ -24,20 +22,20 @@ pub enum Place {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Server {
     pub(crate) tls: bool,
-    /// Without brackets, if it is an address of IPv6.
+    /// An IPv6 address is stored without brackets.
     pub(crate) host: String,
     pub(crate) port: u16,
     /// Empty, or starts with a slash and ends without one.
     pub(crate) prefix: String,
 }
 
-/// Why a text names no place.
+/// The text is not a valid location.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{found:?} is not a valid collateral source; write {expected}")]
 pub struct PlaceRefused {
-    /// What would do.
+    /// The expected form.
     pub expected: &'static str,
-    /// What was there.
+    /// The input, truncated.
     pub found: String,
 }
 
@@ -142,7 +140,7 @@ fn host_and_port(authority: &str) -> Result<(String, Option<u16>), &'static str>
 }
 
 impl Server {
-    /// A server of ours to name: by TLS, at the usual port.
+    /// A well-known host, reached by HTTPS on port 443.
     pub(crate) fn public(host: &str) -> Self {
         Self {
             tls: true,
@@ -152,7 +150,7 @@ impl Server {
         }
     }
 
-    /// Host and port as they stand in an address.
+    /// The host and port as in a URL.
     pub(crate) fn authority(&self) -> String {
         let usual = if self.tls { 443 } else { 80 };
         let host = match self.host.contains(':') {
@@ -188,7 +186,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_place_is_written_as_it_is_read() {
+    fn location_is_normalized_and_round_trips() {
         for (text, shown) in [
             ("collateral.json", "collateral.json"),
             ("unix:/var/run/dstack.sock", "unix:/var/run/dstack.sock"),
@@ -209,7 +207,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_place_is_refused_with_what_would_be_one() {
+    fn invalid_location_is_refused_with_the_expected_form() {
         let long_socket = format!("unix:/{}", "s".repeat(107));
         let long_address = format!("http://{}", "h".repeat(1025));
         for (text, expected) in [

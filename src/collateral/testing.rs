@@ -1,4 +1,4 @@
-//! Servers of the tests: real sockets on loopback that answer with the bytes they are told to, honest or not.
+//! Test servers on loopback that send scripted bytes.
 
 use crate::Place;
 use std::sync::{Arc, Mutex};
@@ -14,23 +14,23 @@ pub(crate) const B0C06F: PlatformId = PlatformId {
     ca: PckCa::Platform,
 };
 
-/// Intel's, as it was in June 2025.
+/// Intel's real collateral from June 2025.
 pub(crate) fn intel() -> Endorsements {
     Endorsements::parse(include_str!("testdata/collateral-b0c06f-2025-06.json")).unwrap()
 }
 
-/// What goes over the socket.
+/// What a server sends.
 #[derive(Clone)]
 pub(crate) enum Reply {
     /// These bytes, then the end of the connection.
     Bytes(Vec<u8>),
     /// These bytes, then nothing more while the client waits.
     Hang(Vec<u8>),
-    /// These bytes, one after the other, with pauses.
+    /// These bytes, one at a time, with pauses.
     Drip(Vec<u8>),
 }
 
-/// An answer with status 200.
+/// A response with status 200.
 pub(crate) fn ok(headers: &[(&str, &str)], body: &[u8]) -> Reply {
     let mut head = format!("HTTP/1.1 200 OK\r\nContent-Length: {}\r\n", body.len());
     for (name, value) in headers {
@@ -39,12 +39,12 @@ pub(crate) fn ok(headers: &[(&str, &str)], body: &[u8]) -> Reply {
     Reply::Bytes([head.as_bytes(), b"\r\n", body].concat())
 }
 
-/// An answer without body.
+/// A response without a body.
 pub(crate) fn status(line: &str) -> Reply {
     Reply::Bytes(format!("HTTP/1.1 {line}\r\nContent-Length: 0\r\n\r\n").into_bytes())
 }
 
-/// As servers write chains into headers.
+/// Percent-encodes a certificate chain for a header.
 pub(crate) fn escaped(pem: &str) -> String {
     pem.bytes()
         .map(|byte| match byte {
@@ -100,13 +100,13 @@ impl Running {
         format!("http://127.0.0.1:{}", self.port).parse().unwrap()
     }
 
-    /// Whole heads of all requests.
+    /// The request line and headers of each request.
     pub(crate) fn asked(&self) -> Vec<String> {
         self.asked.lock().unwrap().clone()
     }
 }
 
-/// Over TCP.
+/// Starts a server on a TCP port.
 pub(crate) async fn serve(answer: impl Fn(&str) -> Reply + Send + Sync + 'static) -> Running {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let port = listener.local_addr().unwrap().port();
@@ -127,7 +127,7 @@ pub(crate) async fn serve(answer: impl Fn(&str) -> Reply + Send + Sync + 'static
     }
 }
 
-/// One request of one connection.
+/// Serves one request on a connection.
 pub(crate) async fn talk(
     mut stream: impl AsyncRead + AsyncWrite + Unpin,
     answer: &(dyn Fn(&str) -> Reply + Send + Sync),
@@ -143,7 +143,7 @@ pub(crate) async fn talk(
     let head = String::from_utf8(head).unwrap();
     let path = head.split(' ').nth(1).unwrap().to_owned();
     heard.lock().unwrap().push(head);
-    // whoever is lied to hangs up: no failure of the server's
+    // Write errors are ignored, because the client disconnects when it gets a bad response.
     match answer(&path) {
         Reply::Bytes(bytes) => {
             let _ = stream.write_all(&bytes).await;

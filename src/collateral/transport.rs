@@ -1,8 +1,8 @@
-//! One GET: a connection of its own, over a Unix socket, TCP or TLS, with limits on time and size.
+//! An HTTP GET on a new connection, over a Unix socket, TCP or TLS, with limits on time and size.
 //!
-//! Rule: nothing is retried, no redirect is followed, no proxy and no environment is asked. TLS is checked against the
-//! public roots (`webpki-roots`); collateral is signed anyway, so TLS hides only which platforms we ask for and keeps a
-//! stranger in the middle from serving us nothing.
+//! It does not retry, follow redirects, use a proxy or read the environment. TLS is verified against the public roots
+//! (`webpki-roots`). Collateral is signed, so TLS only hides which platforms are requested and keeps an attacker on the
+//! path from substituting useless responses.
 
 use crate::{CollateralError, Server, facts::printable};
 use http_body_util::{BodyExt, Empty, Limited};
@@ -27,14 +27,14 @@ use tokio::{
 };
 use tokio_rustls::TlsConnector;
 
-/// Longest answer; real ones have at most some 10 KB.
+/// The size limit of a response body. Real ones have at most about 10 KB.
 pub(crate) const ANSWER_MAX: usize = 256 * 1024;
-/// Longest head of an answer, with the certificate chain in it.
+/// The size limit of the response headers, which carry the certificate chain.
 const HEAD_MAX: usize = 64 * 1024;
 /// Time limit of one GET, from connecting to the last byte.
 const GET_MAX: Duration = Duration::from_secs(10);
 
-/// A complete answer with status 200.
+/// A complete response with status 200.
 #[derive(Debug)]
 pub(crate) struct Answer {
     pub headers: HeaderMap,
@@ -63,7 +63,7 @@ impl Transport {
         }
     }
 
-    /// By TLS only with a certificate under a public root.
+    /// For HTTPS, the server's certificate must chain to a public root.
     pub(crate) fn to(server: &Server) -> Self {
         let public = || RootCertStore::from_iter(webpki_roots::TLS_SERVER_ROOTS.iter().cloned());
         Self::trusting(server, public)
@@ -85,7 +85,7 @@ impl Transport {
         Self { limit, ..self }
     }
 
-    /// Whom we ask by name.
+    /// The server's host, or `None` for a Unix socket.
     pub(crate) fn host(&self) -> Option<&str> {
         match &self.way {
             Way::Unix(_) => None,
@@ -93,7 +93,7 @@ impl Transport {
         }
     }
 
-    /// For messages, and in front of a path.
+    /// The base URL, for messages.
     pub(crate) fn name(&self) -> String {
         match &self.way {
             Way::Unix(path) => format!("unix:{}", path.display()),
@@ -101,7 +101,7 @@ impl Transport {
         }
     }
 
-    /// A 200; everything else is an error.
+    /// Any status other than 200 is an error.
     pub(crate) async fn get(&self, path: &str) -> Result<Answer, CollateralError> {
         match tokio::time::timeout(self.limit, self.exchange(path)).await {
             Ok(result) => result,
@@ -124,7 +124,7 @@ impl Transport {
             .handshake::<_, Empty<Bytes>>(TokioIo::new(stream))
             .await
             .map_err(|why| unreachable(&why))?;
-        // ends with this call: what is dropped is aborted
+        // Dropping the set aborts the connection's task when this call ends.
         let mut tasks = JoinSet::new();
         tasks.spawn(connection);
         let (prefix, host) = match &self.way {
@@ -219,7 +219,7 @@ pub(crate) fn malformed(from: &str, expected: &str, found: &str) -> CollateralEr
     }
 }
 
-/// The whole chain of causes: the outermost says next to nothing.
+/// Formats an error with all its causes, because the outermost message says little.
 fn chain(error: &dyn Error) -> String {
     let mut text = error.to_string();
     let mut source = error.source();

@@ -1,4 +1,4 @@
-//! The cache with a source that is told what to say, and a clock that is told the time.
+//! Tests the cache with a scripted source and explicit times.
 
 use super::*;
 use crate::testing::{B0C06F, intel};
@@ -22,7 +22,7 @@ fn simulated() -> PlatformId {
     }
 }
 
-/// Signed collateral that starts at `issued` and counts for 30 days.
+/// Signed collateral that is valid for 30 days from `issued`.
 fn made(issued: u64, change: impl FnOnce(&mut CollateralSpec)) -> Endorsements {
     let until = issued + 30 * DAY;
     let window = Window { issued, until };
@@ -40,12 +40,12 @@ fn numbered(issued: u64, number: u32) -> Endorsements {
 
 type Said = Result<Endorsements, CollateralError>;
 
-/// Says one thing after the other, then nothing.
+/// A source that returns the queued results in order, and then fails.
 #[derive(Clone, Default)]
 struct Script {
     lines: Arc<Mutex<VecDeque<Said>>>,
     asked: Arc<Mutex<Vec<PlatformId>>>,
-    /// Answers wait for a permit, if there is such a gate.
+    /// If set, each fetch waits for a permit.
     gate: Option<Arc<Semaphore>>,
 }
 
@@ -99,7 +99,7 @@ async fn proven(script: &Script, number: u32) -> (Cache, Endorsements) {
 }
 
 #[test]
-fn the_part_that_starts_last_and_the_part_that_ends_first_count_for_all() {
+fn validity_is_the_intersection_of_all_parts() {
     let parts: [fn(&mut CollateralSpec) -> &mut Window; 4] = [
         |spec| &mut spec.tcb_info.window,
         |spec| &mut spec.qe_identity.window,
@@ -120,7 +120,7 @@ fn the_part_that_starts_last_and_the_part_that_ends_first_count_for_all() {
 }
 
 #[tokio::test]
-async fn what_was_verified_is_asked_for_once_until_a_third_is_left() {
+async fn verified_collateral_is_cached_until_a_third_of_its_validity_is_left() {
     let script = Script::default();
     let (cache, it) = proven(&script, 17).await;
     for day in 0..20 {
@@ -135,7 +135,7 @@ async fn what_was_verified_is_asked_for_once_until_a_third_is_left() {
 }
 
 #[tokio::test]
-async fn the_old_one_counts_to_its_end_while_the_source_fails_and_not_a_second_longer() {
+async fn cached_collateral_is_used_until_expiry_while_the_source_fails() {
     let script = Script::default();
     let (cache, it) = proven(&script, 17).await;
     let end = Facts::read(&it).unwrap().until;
@@ -144,14 +144,14 @@ async fn the_old_one_counts_to_its_end_while_the_source_fails_and_not_a_second_l
     }
     assert_eq!(script.asked(), 4);
     assert_eq!(cache.get(simulated(), end).await.unwrap_err(), down());
-    // and comes back as soon as the source does
+    // The cache recovers when the source does.
     script.says(Ok(numbered(end - DAY, 17)));
     let got = cache.get(simulated(), end + RECHECK_S).await.unwrap();
     assert_eq!(Facts::read(&got).unwrap().from, end - DAY);
 }
 
 #[tokio::test]
-async fn a_source_that_fails_is_left_alone_for_a_while() {
+async fn failed_fetch_is_retried_after_a_pause() {
     let script = Script::default();
     let cache = script.cache();
     for now in T0..T0 + RETRY_S {
@@ -164,11 +164,11 @@ async fn a_source_that_fails_is_left_alone_for_a_while() {
 }
 
 #[tokio::test]
-async fn an_ageing_one_is_looked_after_now_and_then_only() {
+async fn renewal_of_ageing_collateral_is_rate_limited() {
     let script = Script::default();
     let (cache, it) = proven(&script, 17).await;
     let late = T0 + 25 * DAY;
-    // the source has nothing newer yet
+    // The source has nothing newer yet.
     script.says(Ok(it.clone()));
     for second in [0, 1, RECHECK_S - 1] {
         assert_eq!(*cache.get(simulated(), late + second).await.unwrap(), it);
@@ -179,13 +179,13 @@ async fn an_ageing_one_is_looked_after_now_and_then_only() {
 }
 
 #[tokio::test]
-async fn a_number_counts_only_once_somebody_verified_it() {
+async fn unverified_collateral_does_not_raise_the_floor() {
     let script = Script::default();
     let cache = script.cache();
     script.says(Ok(numbered(T0, 4_000_000_000)));
     cache.get(simulated(), T0).await.unwrap();
     assert_eq!(cache.floors.evaluation_number(simulated()), 0);
-    // nobody verified it: it is asked for anew, and an honest source is believed
+    // It was never verified, so it is fetched again and the honest response replaces it.
     let honest = numbered(T0, 17);
     script.says(Ok(honest.clone()));
     let got = cache.get(simulated(), T0 + UNPROVEN_S).await.unwrap();
@@ -206,7 +206,7 @@ async fn a_number_counts_only_once_somebody_verified_it() {
 }
 
 #[tokio::test]
-async fn what_nobody_verifies_gives_way_to_what_was_verified() {
+async fn cache_falls_back_from_unverified_to_verified_collateral() {
     let script = Script::default();
     let (cache, it) = proven(&script, 17).await;
     let late = T0 + 25 * DAY;
@@ -258,7 +258,7 @@ async fn older_collateral_is_refused_with_both_numbers() {
 /// A part of collateral whose date is a floor.
 type Dated = fn(&mut CollateralSpec) -> &mut Window;
 
-/// Intel's CRLs all say number 1, so a revocation can be taken back by the date alone.
+/// Intel's CRLs all have number 1, so only the date reveals a rollback to before a revocation.
 #[tokio::test]
 async fn earlier_dates_under_the_same_numbers_are_refused_by_name_and_equal_ones_pass() {
     let at = T0 + 20 * DAY;
@@ -293,7 +293,7 @@ async fn earlier_dates_under_the_same_numbers_are_refused_by_name_and_equal_ones
 }
 
 #[tokio::test]
-async fn older_collateral_does_not_replace_what_still_counts() {
+async fn older_collateral_does_not_replace_valid_collateral() {
     let script = Script::default();
     let (cache, it) = proven(&script, 17).await;
     script.says(Ok(numbered(T0 + 25 * DAY, 16)));
@@ -302,7 +302,7 @@ async fn older_collateral_does_not_replace_what_still_counts() {
 }
 
 #[tokio::test]
-async fn collateral_that_is_over_or_of_another_platform_is_refused() {
+async fn expired_or_wrong_platform_collateral_is_refused() {
     let script = Script::default();
     let cache = script.cache();
     let over = numbered(T0, 17);
@@ -319,7 +319,7 @@ async fn collateral_that_is_over_or_of_another_platform_is_refused() {
 }
 
 #[tokio::test]
-async fn a_clock_that_was_set_back_does_not_silence_the_source() {
+async fn clock_set_back_does_not_block_fetching() {
     let script = Script::default();
     let cache = script.cache();
     assert!(cache.get(simulated(), T0 + 365 * DAY).await.is_err());
@@ -328,7 +328,7 @@ async fn a_clock_that_was_set_back_does_not_silence_the_source() {
 }
 
 #[tokio::test]
-async fn many_who_ask_at_once_are_one_request() {
+async fn concurrent_callers_share_one_fetch() {
     let gate = Arc::new(Semaphore::new(0));
     let script = Script {
         gate: Some(gate.clone()),
@@ -347,7 +347,7 @@ async fn many_who_ask_at_once_are_one_request() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn who_waits_too_long_for_a_turn_is_told_so() {
+async fn caller_gets_busy_after_waiting_too_long_to_fetch() {
     let script = Script {
         gate: Some(Arc::new(Semaphore::new(0))),
         ..Script::default()
@@ -369,7 +369,7 @@ fn strange(n: u8) -> PlatformId {
 }
 
 #[tokio::test]
-async fn strangers_cannot_push_out_what_was_verified() {
+async fn unverified_platforms_cannot_evict_verified_ones() {
     let script = Script::default();
     let (cache, it) = proven(&script, 17).await;
     for n in 0..=255 {

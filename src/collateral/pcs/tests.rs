@@ -1,4 +1,4 @@
-//! Intel's wire against servers on loopback: recorded shapes, real collateral, and liars.
+//! Tests the PCS client on loopback, with real collateral and with faulty servers.
 
 use super::*;
 use crate::{
@@ -18,7 +18,7 @@ const TCB: &str = "/tdx/certification/v4/tcb";
 const QE: &str = "/tdx/certification/v4/qe";
 const PCK: &str = "/sgx/certification/v4/pckcrl";
 
-/// A PCCS that lies at one route.
+/// Fetches from a PCCS that sends `reply` on one route, and returns the error.
 async fn lied_to(route: &'static str, reply: Reply) -> CollateralError {
     let running = serve(move |path| match path.starts_with(route) {
         true => reply.clone(),
@@ -29,7 +29,7 @@ async fn lied_to(route: &'static str, reply: Reply) -> CollateralError {
 }
 
 #[tokio::test]
-async fn what_a_pccs_serves_is_intels_collateral_to_the_byte() {
+async fn collateral_from_a_pccs_matches_intels_byte_for_byte() {
     let running = serve(|path| pccs(&intel(), path)).await;
     let fetched = source(&running.place()).fetch(B0C06F).await.unwrap();
     assert_eq!(fetched, intel());
@@ -37,7 +37,7 @@ async fn what_a_pccs_serves_is_intels_collateral_to_the_byte() {
 }
 
 #[tokio::test]
-async fn lists_may_come_as_hex_and_the_chain_under_its_older_name() {
+async fn hex_crls_and_the_older_chain_header_are_accepted() {
     let running = serve(|path| {
         let it = intel();
         let tcb_chain = escaped(&it.tcb_info_issuer_chain);
@@ -132,7 +132,7 @@ async fn a_missing_header_is_named() {
 }
 
 #[tokio::test]
-async fn each_route_with_another_content_is_named() {
+async fn invalid_response_error_names_its_route() {
     let chains = [
         (
             "TCB-Info-Issuer-Chain",
@@ -167,7 +167,7 @@ async fn each_route_with_another_content_is_named() {
 }
 
 #[tokio::test]
-async fn more_than_fits_into_a_document_is_refused() {
+async fn collateral_too_large_for_an_evidence_document_is_refused() {
     let text = intel()
         .tcb_info
         .replacen('{', &format!("{{{}", " ".repeat(ENDORSEMENTS_MAX)), 1);
@@ -194,7 +194,7 @@ async fn more_than_fits_into_a_document_is_refused() {
 }
 
 #[tokio::test]
-async fn the_roots_list_may_be_at_another_server_and_is_not_asked_of_the_first() {
+async fn root_crl_can_come_from_a_separate_server() {
     let elsewhere = serve(|_| ok(&[], &hex::decode(intel().root_ca_crl).unwrap())).await;
     let running = serve(|path| pccs(&intel(), path)).await;
     let transport = |place| match place {
@@ -215,7 +215,7 @@ async fn the_roots_list_may_be_at_another_server_and_is_not_asked_of_the_first()
 }
 
 #[test]
-fn only_intels_own_service_has_the_list_elsewhere_and_there_where_intels_root_says() {
+fn only_intels_pcs_uses_the_crl_url_in_intels_root_certificate() {
     let pcs = |text: &str| match text.parse() {
         Ok(Place::Http(server)) => Pcs::new(Transport::to(&server)),
         other => panic!("expected a server, found {other:?}"),
@@ -247,9 +247,9 @@ fn pem(chain: &str) -> Vec<Vec<u8>> {
         .collect()
 }
 
-/// What is fetched is not only read: the signatures over the texts that were cut out hold.
+/// The signatures must still verify over the extracted texts.
 #[tokio::test]
-async fn a_simulators_evidence_is_judged_by_what_its_socket_and_port_serve() {
+async fn simulator_evidence_verifies_with_collateral_from_its_socket_and_port() {
     let dir = tempfile::tempdir().unwrap();
     let socket = dir.path().join("a.sock");
     let world = Arc::new(World::new(&[3; 32], DEVELOPMENT_COMPOSE.to_owned(), None).unwrap());
@@ -297,7 +297,7 @@ async fn a_simulators_evidence_is_judged_by_what_its_socket_and_port_serve() {
             .evaluation_number;
         cache.accepted(platform, &endorsements, number);
         assert_eq!(floors.evaluation_number(platform), number);
-        // one space more in what was cut out, and no signature holds
+        // One extra space in the signed text invalidates the signature.
         let mut altered = (*endorsements).clone();
         altered.tcb_info.insert(1, ' ');
         assert!(judge(&altered).platform().is_none());

@@ -1,4 +1,4 @@
-//! One GET against servers that are slow, long, wrong or somebody else.
+//! Tests the transport against servers that are slow, send invalid or oversized responses, or have a wrong certificate.
 
 use super::*;
 use crate::{
@@ -33,7 +33,7 @@ async fn lied_to(reply: Reply) -> CollateralError {
 }
 
 #[tokio::test]
-async fn an_answer_comes_whole_with_its_headers() {
+async fn get_returns_the_body_and_headers() {
     let running = serve(|_| ok(&[("X-Y", "z")], b"body")).await;
     let answer = get(&running).await.unwrap();
     assert_eq!(&answer.body[..], b"body");
@@ -45,7 +45,7 @@ async fn an_answer_comes_whole_with_its_headers() {
 }
 
 #[tokio::test]
-async fn an_answer_in_chunks_or_without_length_comes_whole() {
+async fn chunked_and_close_delimited_bodies_are_read() {
     for raw in [
         "HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n2\r\nbo\r\n2\r\ndy\r\n0\r\n\r\n",
         "HTTP/1.1 200 OK\r\n\r\nbody",
@@ -56,7 +56,7 @@ async fn an_answer_in_chunks_or_without_length_comes_whole() {
 }
 
 #[tokio::test]
-async fn the_path_of_a_server_stands_before_that_of_the_request() {
+async fn server_path_prefixes_the_request_path() {
     let running = serve(|_| ok(&[], b"")).await;
     let place = format!("{}/pccs/", running.place()).parse().unwrap();
     Transport::to(&server(place)).get("/x").await.unwrap();
@@ -69,7 +69,7 @@ async fn the_path_of_a_server_stands_before_that_of_the_request() {
 }
 
 #[tokio::test]
-async fn who_is_silent_or_slow_is_given_up_at_the_limit() {
+async fn silent_or_slow_server_times_out() {
     let head = b"HTTP/1.1 200 OK\r\nContent-Length: 400\r\n\r\n".to_vec();
     for reply in [
         Reply::Hang(Vec::new()),
@@ -113,14 +113,14 @@ async fn the_longest_answer_is_read_and_one_byte_more_is_not() {
 }
 
 #[tokio::test]
-async fn an_endless_head_is_refused() {
-    // hyper looks at its limit between two reads
+async fn oversized_headers_are_refused() {
+    // hyper checks its limit only between reads, so the header must be far larger.
     let why = lied_to(ok(&[("X", &"y".repeat(8 * HEAD_MAX))], b"")).await;
     assert!(matches!(why, CollateralError::Malformed { .. }), "{why}");
 }
 
 #[tokio::test]
-async fn a_broken_answer_is_no_answer() {
+async fn truncated_or_invalid_http_is_an_error() {
     for cut in [
         "HTTP/1.1 200 OK\r\nContent-Length: 10\r\n\r\nshort",
         "HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\nA\r\nshort",
@@ -175,7 +175,7 @@ async fn every_other_status_is_an_error_that_names_it() {
 }
 
 #[tokio::test]
-async fn a_packed_answer_is_refused() {
+async fn compressed_response_is_refused() {
     let why = lied_to(ok(&[("Content-Encoding", "gzip")], b"\x1f\x8b")).await;
     assert!(
         why.to_string()
@@ -185,7 +185,7 @@ async fn a_packed_answer_is_refused() {
 }
 
 #[tokio::test]
-async fn nobody_there_is_said_with_the_place() {
+async fn connection_error_names_the_socket() {
     let dir = tempfile::tempdir().unwrap();
     let socket = dir.path().join("none.sock");
     let why = Transport::unix(&socket).get("/x").await.unwrap_err();
@@ -194,7 +194,7 @@ async fn nobody_there_is_said_with_the_place() {
 }
 
 #[tokio::test]
-async fn a_socket_is_asked_like_a_server() {
+async fn get_works_over_a_unix_socket() {
     let dir = tempfile::tempdir().unwrap();
     let socket = dir.path().join("a.sock");
     let listener = UnixListener::bind(&socket).unwrap();
@@ -268,13 +268,13 @@ impl Tls {
 }
 
 #[tokio::test]
-async fn a_server_with_a_certificate_under_a_root_that_counts_is_heard() {
+async fn certificate_under_a_trusted_root_is_accepted() {
     let tls = tls_server("localhost").await;
     assert_eq!(&tls.trusting().get("/x").await.unwrap().body[..], b"body");
 }
 
 #[tokio::test]
-async fn a_server_under_another_root_or_name_is_not_heard() {
+async fn certificate_with_the_wrong_root_or_name_is_refused() {
     let tls = tls_server("localhost").await;
     let why = Transport::to(&tls.server()).get("/x").await.unwrap_err();
     assert!(why.to_string().contains("UnknownIssuer"), "{why}");
@@ -284,7 +284,7 @@ async fn a_server_under_another_root_or_name_is_not_heard() {
 }
 
 #[tokio::test]
-async fn https_is_never_spoken_in_the_clear() {
+async fn https_never_falls_back_to_plaintext() {
     let running = serve(|_| ok(&[], b"")).await;
     let place = format!("https://localhost:{}", running.port)
         .parse()
