@@ -5,15 +5,15 @@ import {Ownable2Step} from "@openzeppelin/contracts/access/Ownable2Step.sol";
 import {IAppAuth, IAppAuthManagement} from "./IAppAuth.sol";
 import {ISynodMembership} from "./ISynodMembership.sol";
 
-/// @title Which code gets keys
-/// @notice A KMS asks `isAppAllowed` before it releases an app's keys. Rule: what is in no list is refused, and an empty
-///         list allows nothing. Whoever may boot is no member yet: for that the token's owner has to adopt the node.
+/// @title Decides which code gets keys from the KMS
+/// @notice A KMS calls `isAppAllowed` before it releases an app's keys. An unlisted value is refused, so an empty list
+///         allows nothing. A node that may boot is not yet a member: the token's owner must also adopt it.
 abstract contract AppPolicy is IAppAuth, IAppAuthManagement, Ownable2Step {
     event AppAllowed(address appId);
     event AppRefused(address appId);
     event OsImageHashAdded(bytes32 osImageHash);
     event OsImageHashRemoved(bytes32 osImageHash);
-    /// Whether devices are looked up at all, and whether the platform's TCB has to be up to date.
+    /// Whether the device list is skipped, and whether the platform's TCB must be up to date.
     event PlatformRuleSet(bool anyDevice, bool tcbUpToDate);
 
     /// A mistyped delay cannot block upgrades for longer than this.
@@ -26,7 +26,7 @@ abstract contract AppPolicy is IAppAuth, IAppAuthManagement, Ownable2Step {
     bool private _anyDevice;
     bool private _tcbMayLag;
     uint32 private _delay;
-    /// No hash that is added from now on counts before this time, so a shorter delay waits out the longer one.
+    /// No newly added hash takes effect before this time, so a shorter delay cannot bypass the previous one.
     uint64 private _notBefore;
 
     /// @inheritdoc IAppAuth
@@ -41,12 +41,12 @@ abstract contract AppPolicy is IAppAuth, IAppAuthManagement, Ownable2Step {
         return (true, "");
     }
 
-    /// Apps whose keys make members. The app that this contract itself guards is always one of them.
+    /// Whether nodes of this app may register. The app whose id is this contract's address is always allowed.
     function appAllowed(address appId) public view returns (bool) {
         return appId == address(this) || _apps[appId];
     }
 
-    /// Whose code may register from now on. Members of a refused app stay until they restart: deactivate them too.
+    /// Allows or refuses an app. Members of a refused app stay until they restart, so deactivate them too.
     function setApp(address appId, bool allowed) external onlyOwner {
         _setApp(appId, allowed);
     }
@@ -91,7 +91,7 @@ abstract contract AppPolicy is IAppAuth, IAppAuthManagement, Ownable2Step {
         emit DeviceRemoved(deviceId);
     }
 
-    /// Strict until somebody says otherwise: listed devices only, TCB up to date.
+    /// By default, the device must be listed and the TCB must be up to date.
     function setPlatformRule(bool anyDevice, bool tcbUpToDate) external onlyOwner {
         _anyDevice = anyDevice;
         _tcbMayLag = !tcbUpToDate;
@@ -106,8 +106,8 @@ abstract contract AppPolicy is IAppAuth, IAppAuthManagement, Ownable2Step {
         emit PlatformRuleSet(anyDevice, !_tcbMayLag);
     }
 
-    /// Sets how long a newly added compose or image hash waits before `isAppAllowed` accepts it. Hashes that are already
-    /// listed keep their time. After a change, no new hash counts before the previous delay has passed.
+    /// Sets how long a newly added compose or image hash waits before `isAppAllowed` accepts it. Hashes that are
+    /// already listed keep their time. After a change, no new hash counts before the previous delay has passed.
     /// @dev Repeats `PlatformRuleSet`, which makes nodes read the delay: released programs reject a new event.
     function setUpgradeDelay(uint32 delay) external onlyOwner {
         if (delay > DELAY_MAX) revert ISynodMembership.SettingRefused("upgradeDelay", delay);
@@ -127,8 +127,8 @@ abstract contract AppPolicy is IAppAuth, IAppAuthManagement, Ownable2Step {
         return (_composeHashes[hash], _osImages[hash]);
     }
 
-    /// Whether the compose hash is on the list, even if it is still inside its delay. This and the next two getters have
-    /// the names of dstack's DstackApp.
+    /// Whether the compose hash is on the list, even if it is still inside its delay. This and the next two getters
+    /// have the names of dstack's DstackApp.
     function allowedComposeHashes(bytes32 composeHash) external view returns (bool) {
         return _composeHashes[composeHash] != 0;
     }
@@ -143,13 +143,13 @@ abstract contract AppPolicy is IAppAuth, IAppAuthManagement, Ownable2Step {
         return _anyDevice;
     }
 
-    /// Not in one step, and not to nobody.
+    /// Always reverts: the contract must keep an owner.
     function renounceOwnership() public view override onlyOwner {
         revert ISynodMembership.GovernanceKept();
     }
 
-    /// An agent that does not know a value sends zeros: zero is never on a list.
-    /// Adding a listed hash again changes nothing and must emit nothing, because nodes count their delay from the event.
+    /// Rejects zero, because a guest agent sends zeros for a value that it does not know. Adding a listed hash again
+    /// changes nothing and must emit nothing, because nodes count their delay from the event.
     function _add(mapping(bytes32 value => uint256) storage list, bytes32 value, string memory name)
         private
         returns (bool added)
@@ -168,7 +168,7 @@ abstract contract AppPolicy is IAppAuth, IAppAuthManagement, Ownable2Step {
         return from != 0 && from <= block.timestamp;
     }
 
-    /// What a KMS and dstack's tools look for (ERC-165).
+    /// ERC-165: the interfaces that a KMS and dstack's tools look for.
     function supportsInterface(bytes4 interfaceId) public view virtual returns (bool) {
         return interfaceId == type(IAppAuth).interfaceId || interfaceId == type(IAppAuthManagement).interfaceId;
     }

@@ -14,13 +14,13 @@ import {KeyChainVerifier} from "./KeyChainVerifier.sol";
 import {MembershipViews} from "./MembershipViews.sol";
 import {Text} from "./Text.sol";
 
-/// @title Membership, seats and the office of a Synod cluster
-/// @notice Rules: a token's rights end in the block in which it changes hands (one hook, `_update`); every end of an office
-///         raises the term, so a ballot names one situation; no transaction loops over all members.
-///         It does not appraise quotes: it keeps the hash of the evidence, and members judge.
-/// @dev Quorums. One seated member elects itself and can vote itself out; it is then elected again, being alone. Of two
-///      both are needed, the accused included: while one is gone, nobody is elected until its registration has expired.
-///      Run one, or three and more.
+/// @title Membership, voters and leadership of a Synod cluster
+/// @notice A transfer ends all of a token's rights in the same block (see `_update`). Every end of a leadership raises
+///         the term, which voids older ballots. No transaction loops over all members. The contract does not verify
+///         quotes: it stores the hash of the evidence, and the members verify the evidence.
+/// @dev A "seated" member is a voter, the "office" is the leadership, and "founding" is the bootstrap. Run one voter,
+///      or three or more. A single voter elects itself, even after voting itself out. With two, every majority needs
+///      both, including the leader, so a failed node blocks elections until its registration expires.
 contract DstackMembershipNFT is ISynodMembership, ERC721, AppPolicy {
     using Address for address;
 
@@ -36,14 +36,14 @@ contract DstackMembershipNFT is ISynodMembership, ERC721, AppPolicy {
     uint256 private constant ENDPOINT_LENGTH_MAX = 256;
     uint256 private constant PAGE_LENGTH_MAX = 100;
     uint256 private constant BALLOT_LIFETIME_MAX = 60;
-    /// As many as every node can read with each block.
+    /// Bounded so that every node can read all members at each block.
     uint256 private constant NODES_MAX = 2_000;
 
-    /// One token's registration. The first slot is all that a ballot costs to look up.
+    /// One token's registration. Checking a ballot reads only the first storage slot.
     struct Node {
         address session;
         uint64 expiresAt;
-        uint16 generation; // of attestations; 0 = not registered
+        uint16 generation; // the KMS root's generation at registration; 0 = not registered
         bool seated;
         bool sessionYOdd;
         // second slot
@@ -53,19 +53,19 @@ contract DstackMembershipNFT is ISynodMembership, ERC721, AppPolicy {
         // third slot
         address instanceId;
         uint32 adoptionNumber;
-        uint64 votedTerm; // the office in which the owner has no confidence; 0 = none
-        // a slot each
-        bytes32 adoption; // the digest that the owner would have signed
+        uint64 votedTerm; // the term in which the owner voted no confidence; 0 = none
+        // one slot each
+        bytes32 adoption; // the EIP-712 digest of the adoption that `adopt` recorded
         bytes32 sessionX;
         bytes32 evidenceHash;
         string name;
         string endpoint;
     }
 
-    /// One slot: an election writes it and no other.
+    /// The leadership. It fits in one storage slot to keep elections cheap.
     struct Tenure {
         uint64 term;
-        uint32 holder; // stays in a vacancy, so that votes about the last leader keep him out
+        uint32 holder; // kept while vacant, so that votes against the last leader can bar it from re-election
         uint32 incarnation;
         uint64 electedBlock;
         uint32 against; // votes of no confidence in the holder
@@ -83,11 +83,11 @@ contract DstackMembershipNFT is ISynodMembership, ERC721, AppPolicy {
 
     Tenure private _office;
 
-    // one slot: what a registration reads and counts
+    // These share a slot, because a registration uses both.
     address private _kmsRoot;
     uint32 private _seatedCount;
 
-    // one slot: minting
+    // These share a slot, because minting uses them all.
     uint32 private _minted;
     uint32 private _supply;
     bool private _mintingOpen;
@@ -97,9 +97,9 @@ contract DstackMembershipNFT is ISynodMembership, ERC721, AppPolicy {
     Anchor private _anchor;
 
     mapping(uint256 tokenId => Node) private _nodes;
-    // The last token that registered the wallet; it counts while that token is active with it.
+    // The last token that registered with the wallet. Valid only while that token is active with this wallet.
     mapping(address wallet => uint256 tokenId) private _tokenOfWallet;
-    // Sum of the ids that an owner holds: of one token it is the id, and it cannot go stale.
+    // The sum of the ids that an owner holds. For an owner of one token, this is the token's id.
     mapping(address owner => uint256 sum) private _heldIds;
 
     constructor(
@@ -151,7 +151,7 @@ contract DstackMembershipNFT is ISynodMembership, ERC721, AppPolicy {
         if (msg.value != price) revert PriceWrong(price, msg.value);
     }
 
-    /// Every node reads every text: one that is none would stop them all.
+    /// Every node reads every name and endpoint, so one invalid string would stop them all.
     function _requireText(bytes calldata text, uint256 max) private pure {
         if (text.length > max) revert TextTooLong(max, text.length);
         if (!Text.isPrintable(text)) revert TextNotPrintable(text);
@@ -181,7 +181,7 @@ contract DstackMembershipNFT is ISynodMembership, ERC721, AppPolicy {
         if (wallet == address(0)) revert IdZero("wallet");
         if (instanceId == address(0)) revert IdZero("instanceId");
         Node storage node = _nodes[tokenId];
-        // A new number: an older signature for another machine would take the token back.
+        // Raise the number, or an older signature for another machine could take the token back.
         uint64 number = ++node.adoptionNumber;
         node.adoption = adoptionDigest(tokenId, wallet, instanceId, number);
         emit Adopted(tokenId, wallet, instanceId, number);
@@ -207,7 +207,7 @@ contract DstackMembershipNFT is ISynodMembership, ERC721, AppPolicy {
         _requireKeyChain(registration);
         _requireAdoption(registration, holder, ownerSignature);
         _requireFreeWallet(registration.tokenId);
-        // Upon a reboot of the leader its office ends: the new incarnation has promised nothing.
+        // A restart of the leader ends its leadership, because the ballots named the previous incarnation.
         if (_leads(registration.tokenId)) _vacate();
         KeyChain.requireOnCurve(registration.sessionKey);
         incarnation = _record(registration, registration.sessionKey);
@@ -218,7 +218,7 @@ contract DstackMembershipNFT is ISynodMembership, ERC721, AppPolicy {
         if (expiresAt < earliest || expiresAt > latest) revert ExpiryOutOfRange(earliest, latest, expiresAt);
     }
 
-    /// Allowed app, purpose of this chain, contract and instance, each link, and the sender at its end.
+    /// Requires an allowed app, the derived key as sender, and a key chain for this chain, contract and instance.
     function _requireKeyChain(Registration calldata registration) private view {
         if (!appAllowed(registration.appId)) revert AppNotAllowed(registration.appId);
         address wallet = KeyChain.addressOf(registration.derivedKey);
@@ -226,7 +226,7 @@ contract DstackMembershipNFT is ISynodMembership, ERC721, AppPolicy {
         _keyChain.requireLinked(registration, _kmsRoot);
     }
 
-    /// The owner sends it himself, adopted by transaction, or signed (EIP-712; EIP-1271 when a contract).
+    /// The owner must be the sender, have called `adopt`, or have signed (EIP-712, or EIP-1271 for a contract).
     function _requireAdoption(Registration calldata registration, address holder, bytes calldata ownerSignature)
         private
         view
@@ -238,7 +238,7 @@ contract DstackMembershipNFT is ISynodMembership, ERC721, AppPolicy {
         if (ownerSignature.length == 0) {
             if (_nodes[tokenId].adoption == digest) return;
         } else {
-            // slither-disable-next-line unused-return (no signer says enough)
+            // slither-disable-next-line unused-return (a malformed signature yields zero, which is never an owner)
             (address signer,,) = ECDSA.tryRecoverCalldata(digest, ownerSignature);
             if (signer == holder || SignatureChecker.isValidERC1271SignatureNow(holder, digest, ownerSignature)) {
                 return;
@@ -247,7 +247,7 @@ contract DstackMembershipNFT is ISynodMembership, ERC721, AppPolicy {
         revert NotAdopted(tokenId, msg.sender, instanceId, number);
     }
 
-    /// One active token a wallet. An instance is not unique here: nobody can take away an id by naming it first.
+    /// A wallet has at most one active token. Instance ids need not be unique, so nobody can squat on one.
     function _requireFreeWallet(uint256 tokenId) private view {
         uint256 other = _tokenOfWallet[msg.sender];
         if (other == 0 || other == tokenId) return;
@@ -261,7 +261,7 @@ contract DstackMembershipNFT is ISynodMembership, ERC721, AppPolicy {
         uint256 tokenId = registration.tokenId;
         Node storage node = _nodes[tokenId];
         if (node.session == KeyChain.addressOf(session)) revert SessionUnchanged(tokenId, node.session);
-        // While a cluster is founded every registration is seated; later the log decides (`seat`).
+        // During bootstrap every registration becomes a voter. Afterwards the leader adds voters with `seat`.
         bool active = _isActive(tokenId);
         if (!active) node.votedTerm = 0; // a vote ends with its voter's registration
         bool seated = active && node.seated;
@@ -277,7 +277,7 @@ contract DstackMembershipNFT is ISynodMembership, ERC721, AppPolicy {
         if (seatedNow) emit Seated(tokenId, ++_seatedCount);
     }
 
-    /// One write for the first slot, one for the second: fields of a slot stand together.
+    /// `_open` writes the first slot and `_bind` the second. Adjacent assignments to a slot compile to one write.
     function _open(Node storage node, address session, uint64 expiresAt, bool seated, bool yOdd) private {
         uint16 generation = _office.generation;
         node.session = session;
@@ -312,10 +312,10 @@ contract DstackMembershipNFT is ISynodMembership, ERC721, AppPolicy {
     function renew(uint256 tokenId, uint64 incarnation, bytes32 evidenceHash, uint64 expiresAt) external {
         Node storage node = _requireLive(tokenId);
         if (msg.sender != node.wallet) revert NotNodeWallet(tokenId, node.wallet, msg.sender);
-        // An older process holds the same wallet: a cloned disk, or a boot that was replaced and does not know it yet.
+        // An older process can hold the same wallet: a cloned disk, or a node that does not know it was replaced.
         if (incarnation != node.incarnation) revert IncarnationWrong(tokenId, node.incarnation, incarnation);
         if (evidenceHash == node.evidenceHash) revert EvidenceUnchanged(tokenId, evidenceHash);
-        // A renewal only ever adds time.
+        // A renewal must extend the registration.
         _requireExpiry(uint256(node.expiresAt) + 1, expiresAt);
         node.evidenceHash = evidenceHash;
         node.expiresAt = expiresAt;
@@ -331,7 +331,7 @@ contract DstackMembershipNFT is ISynodMembership, ERC721, AppPolicy {
         emit EndpointChanged(tokenId, endpoint);
     }
 
-    // ------------------------------------------------------------------ election and seats
+    // ------------------------------------------------------------------ elections and voters
 
     /// @inheritdoc ISynodMembership
     function elect(
@@ -346,7 +346,7 @@ contract DstackMembershipNFT is ISynodMembership, ERC721, AppPolicy {
         if (deadline < block.timestamp || deadline > block.timestamp + BALLOT_LIFETIME_MAX) {
             revert DeadlineOutOfRange(block.timestamp, block.timestamp + BALLOT_LIFETIME_MAX, deadline);
         }
-        // A founding needs its founders: nobody loses a seat before there was a leader.
+        // Expired voters are not removed during bootstrap, because the first election needs all founders.
         for (uint256 i = 0; i < expired.length && !_office.founding; ++i) {
             if (_isActive(expired[i]) && block.timestamp > _nodes[expired[i]].expiresAt) _unseat(expired[i]);
         }
@@ -368,7 +368,7 @@ contract DstackMembershipNFT is ISynodMembership, ERC721, AppPolicy {
         if (candidate == _office.holder && _distrusted() && seated > 1) revert VotedOut(candidate, _office.against);
     }
 
-    /// Strictly ascending ids, so none counts twice; each by the session key registered now.
+    /// Ids must be strictly ascending, so that none counts twice. Each ballot needs the token's current session key.
     function _requireBallots(bytes32 digest, BallotSignature[] calldata ballots)
         private
         view
@@ -382,9 +382,9 @@ contract DstackMembershipNFT is ISynodMembership, ERC721, AppPolicy {
             if (tokenId <= previous) revert BallotsNotAscending(previous, tokenId);
             previous = tokenId;
             address expected = _requireSeated(tokenId).session;
-            // slither-disable-next-line unused-return (no signer says enough)
+            // slither-disable-next-line unused-return (the signer is compared below)
             (address found,,) = ECDSA.tryRecover(digest, ballot.r, ballot.vs);
-            // tryRecover answers zero for a high s and for no point; a registered session is never zero
+            // `tryRecover` returns zero for a high s or an invalid point. A registered session is never zero.
             if (found != expected) revert BallotSignerWrong(tokenId, expected, found);
             voters[i] = tokenId;
         }
@@ -416,7 +416,7 @@ contract DstackMembershipNFT is ISynodMembership, ERC721, AppPolicy {
         if (block.timestamp > node.expiresAt) revert Expired(tokenId, node.expiresAt);
     }
 
-    /// Registered, under the KMS root of today.
+    /// Whether the token is registered under the current KMS root. Ignores expiry.
     function _isActive(uint256 tokenId) private view returns (bool) {
         return _nodes[tokenId].generation == _office.generation;
     }
@@ -439,7 +439,7 @@ contract DstackMembershipNFT is ISynodMembership, ERC721, AppPolicy {
         }
     }
 
-    // ------------------------------------------------------------------ votes of people
+    // ------------------------------------------------------------------ owners' votes
 
     /// @inheritdoc ISynodMembership
     function castVote(uint256 target, bool noConfidence) external {
@@ -460,7 +460,7 @@ contract DstackMembershipNFT is ISynodMembership, ERC721, AppPolicy {
         _heedVotes();
     }
 
-    /// The term of the office that votes are about: this one, or in a vacancy the one before.
+    /// The term that votes refer to: the current one, or the previous one while there is no leader.
     function _judgedTerm() private view returns (uint64) {
         return _office.vacant ? _office.term - 1 : _office.term;
     }
@@ -469,7 +469,7 @@ contract DstackMembershipNFT is ISynodMembership, ERC721, AppPolicy {
         return uint256(_office.against) * 2 > _seatedCount;
     }
 
-    /// Also upon leaving: the same votes may be a majority of fewer.
+    /// Deposes a leader that a majority has voted against. Also runs when a voter leaves, which shrinks the majority.
     function _heedVotes() private {
         if (!_office.vacant && _distrusted()) _vacate();
     }
@@ -501,7 +501,7 @@ contract DstackMembershipNFT is ISynodMembership, ERC721, AppPolicy {
         --_supply;
     }
 
-    /// The one hook of ownership: a token that changes hands takes no right along.
+    /// ERC-721's hook for every mint, transfer and burn. A token that changes owner loses all its rights.
     function _update(address to, uint256 tokenId, address auth) internal override returns (address from) {
         from = super._update(to, tokenId, auth);
         _heldIds[to] += tokenId;
@@ -512,7 +512,7 @@ contract DstackMembershipNFT is ISynodMembership, ERC721, AppPolicy {
         }
     }
 
-    /// Registration, seat, vote and office of a token end together; says so even when there was only an adoption to end.
+    /// Ends a token's registration, seat, vote and leadership. Emits `Deactivated` even if it was not registered.
     function _end(uint256 tokenId) private {
         _unregister(tokenId);
         if (_leads(tokenId)) _vacate();
@@ -527,14 +527,14 @@ contract DstackMembershipNFT is ISynodMembership, ERC721, AppPolicy {
         node.generation = 0;
     }
 
-    /// With the seat goes its owner's vote.
+    /// Removes a voter, and its owner's vote with it.
     function _unseat(uint256 tokenId) private {
         Node storage node = _nodes[tokenId];
         if (!node.seated) return;
         node.seated = false;
         emit Unseated(tokenId, --_seatedCount);
         if (node.votedTerm != 0 && node.votedTerm == _judgedTerm()) --_office.against;
-        // Nobody is left who could seat anybody: the cluster is founded anew.
+        // No voter is left to add others, so the cluster bootstraps again.
         if (_seatedCount == 0) _office.founding = true;
     }
 
@@ -543,11 +543,11 @@ contract DstackMembershipNFT is ISynodMembership, ERC721, AppPolicy {
         emit OfficeVacated(++_office.term, _office.holder);
     }
 
-    // ------------------------------------------------------------------ the root of all keys
+    // ------------------------------------------------------------------ KMS root
 
     /// @inheritdoc ISynodMembership
     function proposeKmsRoot(address root) external onlyOwner {
-        // slither-disable-next-line missing-zero-check (zero takes a proposal back; it is never accepted)
+        // slither-disable-next-line missing-zero-check (zero withdraws a proposal, and is never accepted)
         _proposedRoot = root;
         emit KmsRootProposed(root);
     }
@@ -560,7 +560,7 @@ contract DstackMembershipNFT is ISynodMembership, ERC721, AppPolicy {
         _beginGeneration(root);
     }
 
-    /// What was proved under another root counts no longer, without touching any member.
+    /// Voids every registration made under an earlier root, without a loop over the members.
     function _beginGeneration(address root) private {
         _kmsRoot = root;
         _seatedCount = 0;
@@ -644,25 +644,25 @@ contract DstackMembershipNFT is ISynodMembership, ERC721, AppPolicy {
         return _typedDataHash(keccak256(abi.encode(ADOPTION_TYPEHASH, tokenId, wallet, instanceId, adoptionNumber)));
     }
 
-    /// EIP-712: what is signed here counts on this chain and for this contract only.
+    /// EIP-712: binds a signature to this chain and this contract.
     function _typedDataHash(bytes32 message) private view returns (bytes32) {
         bytes32 domain =
             keccak256(abi.encode(DOMAIN_TYPEHASH, keccak256("Synod"), keccak256("1"), block.chainid, address(this)));
         return MessageHashUtils.toTypedDataHash(domain, message);
     }
 
-    /// Name, id, whether it is active, its boots, and a picture: all in the answer.
+    /// A data URI with the token's name, id, status, incarnation and image.
     function tokenURI(uint256 tokenId) public view override returns (string memory) {
         return _views.cardOf(tokenId);
     }
 
-    /// ERC-165: what an NFT says, and what a KMS and dstack's tools ask for.
+    /// ERC-165: the interfaces of ERC-721, and those that a KMS and dstack's tools look for.
     function supportsInterface(bytes4 interfaceId) public view override(ERC721, AppPolicy) returns (bool) {
         return ERC721.supportsInterface(interfaceId) || AppPolicy.supportsInterface(interfaceId);
     }
 
-    /// Lists and names of the prototype are put together from the views above by a contract without state, which asks back.
-    /// It is reached by STATICCALL: nothing in it can write.
+    /// Forwards unknown selectors to `MembershipViews`, which calls back into the views above. The call is a
+    /// STATICCALL, so it cannot change state.
     fallback(bytes calldata question) external returns (bytes memory) {
         return address(_views).functionStaticCall(question);
     }

@@ -1,8 +1,8 @@
 // SPDX-License-Identifier: MIT OR Apache-2.0
 pragma solidity ^0.8.37;
 
-/// @title What dstack's key management service asks before it gives an app its keys
-/// @notice Names, order and types are dstack's: a KMS calls this by selector. Interface id 0x1e079198.
+/// @title The interface that dstack's key management service (KMS) calls before it releases an app's keys
+/// @notice Names, order and types must match dstack's, because a KMS calls by selector. Interface id 0x1e079198.
 interface IAppAuth {
     struct AppBootInfo {
         address appId;
@@ -16,11 +16,11 @@ interface IAppAuth {
         string[] advisoryIds;
     }
 
-    /// Whether a machine that measured this may have the app's keys; if not, why.
+    /// Whether a machine with these measurements may have the app's keys, and the reason if it may not.
     function isAppAllowed(AppBootInfo calldata bootInfo) external view returns (bool isAllowed, string memory reason);
 }
 
-/// @title What dstack's own tools call to change an app's allow-lists
+/// @title The interface that dstack's tools call to change an app's allow-lists
 /// @notice Interface id 0x8fd37527.
 interface IAppAuthManagement {
     event ComposeHashAdded(bytes32 composeHash);

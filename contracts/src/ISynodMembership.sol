@@ -3,14 +3,14 @@ pragma solidity ^0.8.37;
 
 import {KeyChain} from "./KeyChain.sol";
 
-/// @title What nodes, owners and indexers see of the membership contract
-/// @dev Lists, pictures and the prototype's names are in `MembershipViews`; they are asked at the same address.
-/// @notice Errors carry the facts (expected, found); events carry every changed field, un-hashed,
-///         so that an indexer can rebuild the whole state from them.
+/// @title The membership contract's interface for nodes, owners and indexers
+/// @dev `MembershipViews` serves lists, token images and convenience getters at the same address. A "seated" member is
+///      a voter, the "office" is the leadership, and "founding" is the bootstrap.
+/// @notice Events carry every changed field unhashed, so an indexer can rebuild the whole state from them.
 interface ISynodMembership {
     // ------------------------------------------------------------------ types
 
-    /// Everything that `register` binds together.
+    /// The arguments of `register`.
     struct Registration {
         uint256 tokenId;
         address instanceId; // dstack instance id (20 bytes, as in IAppAuth)
@@ -19,13 +19,13 @@ interface ISynodMembership {
         KeyChain.Key appKey; // app root key, must be the one that the KMS signed
         bytes appSignature; // 65 bytes r ‖ s ‖ v over keccak256(purpose ":" hex(compressed derivedKey))
         bytes kmsSignature; // 65 bytes r ‖ s ‖ v over keccak256("dstack-kms-issued:" ‖ appId ‖ compressed appKey)
-        KeyChain.Key sessionKey; // made in memory at this boot; signs frames and ballots
+        KeyChain.Key sessionKey; // generated in memory at each boot; signs frames and ballots
         string endpoint; // <= 256 bytes
         bytes32 evidenceHash;
         uint64 expiresAt; // unix seconds, capped by maxLifetime
     }
 
-    /// Newest checkpoint that the signers of an election hold a certificate for. (0, 0) before there is one.
+    /// The newest checkpoint for which an election's signers hold a certificate, or (0, 0) if there is none.
     struct Anchor {
         uint64 index;
         bytes32 root;
@@ -38,13 +38,13 @@ interface ISynodMembership {
         bytes32 vs;
     }
 
-    /// One member as the views show it.
+    /// One member, as the views return it.
     struct Member {
         uint256 tokenId;
         uint64 incarnation; // counts registrations; 0 = never registered
-        bool active; // registered, not deactivated; expiry is the reader's to judge by expiresAt
-        bool seated; // counts in on-chain quorums
-        bool noConfidence; // its owner has none in the last leader
+        bool active; // registered and not deactivated; the reader must check expiresAt
+        bool seated; // a voter: counts in on-chain quorums
+        bool noConfidence; // its owner has voted against `Office.lastLeader`
         address owner;
         address wallet;
         address instanceId;
@@ -53,45 +53,45 @@ interface ISynodMembership {
         bool sessionYOdd; // its parity
         uint64 expiresAt;
         uint64 registeredBlock;
-        uint64 adoptionNumber; // the number that the next adoption must carry
+        uint64 adoptionNumber; // the number that a signed adoption must carry
         bytes32 evidenceHash;
         string name;
         string endpoint;
     }
 
-    /// The office, and what the newest election recorded.
+    /// The leadership, and what the latest election recorded.
     struct Office {
         uint64 term;
         uint256 leader; // token id, 0 = vacant
         uint64 leaderIncarnation;
-        uint64 electedBlock; // of the newest election, 0 = there was none
+        uint64 electedBlock; // of the latest election; 0 = none yet
         uint64 seatedCount;
-        uint64 founders; // members that must be seated before the first election
-        bool founding; // whoever registers is seated, and an election needs that many; begins again with the last seat's end
-        uint256 lastLeader; // whom votes are about: the leader, or in a vacancy the one before
-        uint64 against; // votes of no confidence in him that stand
-        uint64 generation; // of attestations; a new KMS root begins a new one
+        uint64 founders; // the number of voters that the first election needs
+        bool founding; // bootstrap: every registration becomes a voter; starts again when the last voter leaves
+        uint256 lastLeader; // the target of votes: the leader, or the previous one while vacant
+        uint64 against; // current votes of no confidence in lastLeader
+        uint64 generation; // of registrations; rises with each new KMS root
         uint64 newestToken; // ids begin at 1
         Anchor anchor;
     }
 
-    /// What deployment and governance fixed.
+    /// The settings from deployment and governance.
     struct Settings {
         address kmsRoot; // the signer at the end of every key chain
         uint64 founders;
-        uint64 maxNodes; // tokens at one time
+        uint64 maxNodes; // the most tokens that can exist at once
         uint64 maxLifetime; // of a registration, seconds
-        uint256 deployBlock; // where an indexer begins
-        bool mintingOpen; // to everybody, for `price` wei
+        uint256 deployBlock; // the block at which an indexer starts
+        bool mintingOpen; // anyone may mint, for `price` wei
         uint128 price;
     }
 
-    // ------------------------------------------------------------------ errors: (…, expected, found) where there are both
+    // ------------------------------------------------------------------ errors
 
     error SettingRefused(string setting, uint256 found);
-    /// A name or an endpoint, in bytes.
+    /// A name or an endpoint is too long. Lengths are in bytes.
     error TextTooLong(uint256 max, uint256 found);
-    /// Expected ASCII from `!` to `~`: no spaces, nothing that a terminal obeys.
+    /// Only ASCII from `!` to `~` is allowed, which excludes spaces and control characters.
     error TextNotPrintable(bytes found);
     error MintingClosed(address sender);
     error PriceWrong(uint256 expected, uint256 found);
@@ -103,16 +103,16 @@ interface ISynodMembership {
     error PaymentRefused(address to, uint256 value);
     error AppNotAllowed(address appId);
     error SenderNotDerivedKey(address expected, address found);
-    /// Neither the owner's transaction nor his signature covers this wallet, instance and adoption number.
+    /// No transaction or signature of the owner covers this wallet, instance and adoption number.
     error NotAdopted(uint256 tokenId, address wallet, address instanceId, uint64 adoptionNumber);
     error WalletInUse(address wallet, uint256 byToken);
-    /// Make a new session key at each boot.
+    /// Each registration needs a new session key.
     error SessionUnchanged(uint256 tokenId, address session);
     error ExpiryOutOfRange(uint256 earliest, uint256 latest, uint64 found);
     error NotNodeWallet(uint256 tokenId, address expected, address found);
-    /// Another boot has this registration: whoever asked renews nothing any more.
+    /// The registration belongs to another incarnation, so the sender cannot renew it.
     error IncarnationWrong(uint256 tokenId, uint64 expected, uint64 found);
-    /// A renewal is a new quote, so its document has another hash.
+    /// A renewal needs a new quote, and so a new evidence hash.
     error EvidenceUnchanged(uint256 tokenId, bytes32 found);
     error NotActive(uint256 tokenId);
     error NotSeated(uint256 tokenId);
@@ -125,23 +125,23 @@ interface ISynodMembership {
     error BallotsTooFew(uint256 expected, uint256 found);
     error FoundersTooFew(uint64 expected, uint64 found);
     error NotLeader(uint256 leader, address expected, address found);
-    /// `castVote` without a token speaks for the only one of its sender.
+    /// `castVote` needs a sender with exactly one token. An owner of several calls `castVoteOf`.
     error NotOneToken(address sender, uint256 found);
-    /// Votes are about the leader, or in a vacancy about the last one.
+    /// A vote must name the leader, or the previous one while there is no leader.
     error NotInOffice(uint256 expected, uint256 found);
     error VoteUnchanged(uint256 tokenId, bool noConfidence);
-    /// A majority has no confidence in him, and there is somebody else.
+    /// A majority has voted against the candidate, and it is not the only voter.
     error VotedOut(uint256 candidate, uint64 against);
     error RootNotProposed(address expected, address found);
-    /// Without governance nobody could revoke a member or replace a broken KMS root: hand it over instead.
+    /// Governance can be transferred but not renounced. It is needed to revoke members and to replace the KMS root.
     error GovernanceKept();
 
     // ------------------------------------------------------------------ events
 
-    /// What the constructor fixed for ever.
+    /// The immutable settings from the constructor.
     event Configured(uint64 founders, uint256 maxNodes, uint64 maxLifetime);
     event KmsRootProposed(address kmsRoot);
-    /// Every registration of the generation before ends with this: seats, votes and office too.
+    /// Ends every registration of the previous generation, with its seat, vote and leadership.
     event KmsRootChanged(address kmsRoot, uint64 generation);
     event MintingSet(bool open, uint128 price);
     event Withdrawn(address to, uint256 value);
@@ -158,7 +158,7 @@ interface ISynodMembership {
         bytes32 evidenceHash,
         uint64 expiresAt
     );
-    /// The same registration with newer evidence; what this event does not name is as it was.
+    /// A registration has new evidence and a later expiry. Its other fields are unchanged.
     event Renewed(uint256 indexed tokenId, uint64 incarnation, bytes32 evidenceHash, uint64 expiresAt);
     event EndpointChanged(uint256 indexed tokenId, string endpoint);
     event Seated(uint256 indexed tokenId, uint64 seatedCount);
@@ -166,24 +166,24 @@ interface ISynodMembership {
     event Deactivated(uint256 indexed tokenId, uint64 adoptionNumber);
     event LeaderElected(uint64 indexed term, uint256 indexed leader, uint64 incarnation, uint256[] voters);
     event Anchored(uint64 index, bytes32 root);
-    /// The office ended without a successor; `term` is the new, vacant term.
+    /// The leadership ended without a successor. `term` is the new term, which has no leader.
     event OfficeVacated(uint64 indexed term, uint256 indexed formerLeader);
-    /// `term` is that of the office which the vote is about; `against` counts what stands now.
+    /// `term` is the term that the vote refers to. `against` is the new total of no-confidence votes.
     event VoteCast(uint256 indexed tokenId, uint64 indexed term, uint256 target, bool noConfidence, uint64 against);
 
-    // ------------------------------------------------------------------ acts
+    // ------------------------------------------------------------------ transactions
 
-    /// By governance for nothing; by anybody for exactly the price while minting is open.
+    /// Governance mints for free. While minting is open, anyone else can mint for exactly the price.
     function mintNodeAccess(address to, string calldata name) external payable returns (uint256 tokenId);
 
-    /// Governance opens or closes minting for everybody; `price` in wei.
+    /// Governance opens or closes public minting. `price` is in wei.
     function setMinting(bool open, uint128 price) external;
 
-    /// Governance takes what was paid for tokens.
+    /// Governance withdraws the payments for tokens.
     function withdraw(address payable to) external;
 
-    /// The token's owner adopts exactly this wallet and instance, and nobody else any more (whoever is registered stays until
-    /// it restarts); value is forwarded to the wallet as its first gas.
+    /// The token's owner approves this wallet and instance, and voids earlier adoptions. A registered node stays until
+    /// it restarts. Any value is forwarded to the wallet to pay for gas.
     function adopt(uint256 tokenId, address wallet, address instanceId) external payable;
 
     /// Sent by the node's wallet. `ownerSignature` is an EIP-712 Adoption, or empty when the owner
@@ -192,16 +192,16 @@ interface ISynodMembership {
         external
         returns (uint64 incarnation);
 
-    /// Sent by the node's wallet before `expiresAt`: newer evidence and a later end for the registration that stands, by
-    /// the boot that made it. Session, incarnation, seat and office stay; whoever has expired registers anew.
+    /// Extends a registration with newer evidence. The incarnation that registered must send it from the node's wallet.
+    /// Session key, incarnation, seat and leadership stay. After `expiresAt`, the node must register again.
     function renew(uint256 tokenId, uint64 incarnation, bytes32 evidenceHash, uint64 expiresAt) external;
 
-    /// Another address of a registered node; by its wallet or the token's owner.
+    /// Changes a registered node's endpoint. Sent by its wallet or by the token's owner.
     function setEndpoint(uint256 tokenId, string calldata endpoint) external;
 
-    /// Ballots of a majority of the seated, ids strictly ascending. Anyone may send it. Members in `expired` whose time is
-    /// over lose their seats first, so that they do not hold up an election; nothing else of theirs ends, others in it
-    /// stay as they are, and before the first election nobody is unseated.
+    /// Elects `candidate` with ballots from a majority of voters, in strictly ascending order of ids. Anyone may send
+    /// it. Expired members listed in `expired` first lose their seats, so that they cannot block the election. They
+    /// stay registered. Other ids in the list are ignored, and so is the whole list during bootstrap.
     function elect(
         uint64 term,
         uint256 candidate,
@@ -211,28 +211,28 @@ interface ISynodMembership {
         uint256[] calldata expired
     ) external;
 
-    /// The owner of one token votes for or against the leader, without any node software. A majority of the seated
-    /// ends the office, and keeps its last holder out of the next one; a vote of confidence takes back one's own.
+    /// The owner of one token votes on the leader, without needing a node. No confidence from a majority of voters
+    /// deposes the leader and bars it from the next term. A vote of confidence withdraws the sender's earlier vote.
     function castVote(uint256 target, bool noConfidence) external;
 
-    /// The same for owners of several tokens.
+    /// Like `castVote`, for owners of several tokens.
     function castVoteOf(uint256 tokenId, uint256 target, bool noConfidence) external;
 
     /// Sent by the leader's wallet after the log has made these tokens voters.
     function seat(uint256[] calldata tokenIds) external;
 
-    /// By the token's owner, the contract's owner, or the node's wallet (which does not raise the adoption number).
+    /// Ends a registration. Sent by the node's wallet, or by the owner or governance, which also voids the adoption.
     function deactivate(uint256 tokenId) external;
 
-    /// Anyone, after expiresAt.
+    /// Ends an expired registration. Anyone may send it.
     function expire(uint256 tokenId) external;
 
-    /// Governance burns a token, with every right that it has; its id never comes back.
+    /// Governance burns a token, which ends all its rights. Its id is never reused.
     function revoke(uint256 tokenId) external;
 
-    /// First step of governance to another KMS root; the second repeats it, and begins a new generation of attestations:
-    /// each node has to register again with a chain that ends at the new root, and the cluster is founded anew, by as many
-    /// members as at first.
+    /// Governance proposes a new KMS root, and confirms it by passing the same root to `acceptKmsRoot`. That starts a
+    /// new generation: every node must register again under the new root, and the cluster bootstraps again with the
+    /// same number of founders.
     function proposeKmsRoot(address root) external;
     function acceptKmsRoot(address root) external;
 
@@ -240,10 +240,10 @@ interface ISynodMembership {
 
     function office() external view returns (Office memory);
     function memberOf(uint256 tokenId) external view returns (Member memory);
-    /// Whether the owner has adopted this pair by transaction, and nothing has ended that since.
+    /// Whether the owner has approved this wallet and instance with `adopt`, and that adoption is still valid.
     function isAdopted(uint256 tokenId, address wallet, address instanceId) external view returns (bool);
     function settings() external view returns (Settings memory);
-    /// A ballot names the candidate's boot: whoever restarts meanwhile is not elected with it.
+    /// A ballot names the candidate's incarnation, so it becomes invalid if the candidate restarts.
     function ballotDigest(uint64 term, uint256 candidate, uint64 incarnation, Anchor calldata anchor, uint64 deadline)
         external
         view

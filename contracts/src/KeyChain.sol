@@ -4,9 +4,9 @@ pragma solidity ^0.8.37;
 import {Strings} from "@openzeppelin/contracts/utils/Strings.sol";
 
 /// @title The signature chain of dstack: derived key <- app key <- KMS root
-/// @notice Rule: each link is compared with the key that the next link signed, never with what the caller says of it.
-///         What the chain proves is "code of this app asked for this purpose"; it has no nonce, date or instance of its own,
-///         so whoever uses it puts chain, contract and instance into the purpose and adds freshness himself.
+/// @notice Each link is checked against the key that the next link signed, so no key is taken on the caller's word. A
+///         chain proves only that code of this app requested a key for this purpose. It has no nonce, date or instance,
+///         so the caller must put chain id, contract and instance into the purpose, and ensure freshness.
 /// @dev Signatures are 65 bytes r ‖ s ‖ v, v is 0/1 (dstack) or 27/28, s is low.
 library KeyChain {
     error KeyNotOnCurve(bytes32 x, bytes32 y);
@@ -14,7 +14,7 @@ library KeyChain {
     error SignatureHighS(bytes32 s);
     error SignatureRecoveryIdUnknown(uint8 found);
     error SignatureUnrecoverable(bytes32 digest);
-    /// The key that signed the derived key is not the one that the caller shows (and that the KMS signed).
+    /// The signer of the derived key is not the app key that the caller supplied.
     error AppKeyNotLinked(address expected, address found);
     error KmsRootForeign(address expected, address found);
 
@@ -27,7 +27,7 @@ library KeyChain {
         bytes32 y;
     }
 
-    /// Both links of a chain, checked against `root`.
+    /// Reverts unless the app key signed the derived key and `root` signed the app key.
     function requireLinked(
         string memory purpose,
         Key calldata derived,
@@ -50,7 +50,7 @@ library KeyChain {
         );
     }
 
-    /// What the app key signs: purpose, a colon, the compressed derived key in hex.
+    /// The digest that the app key signs: the purpose, a colon, and the compressed derived key in hex.
     function derivedKeyDigest(string memory purpose, Key calldata derived) internal pure returns (bytes32) {
         return keccak256(
             abi.encodePacked(
@@ -62,12 +62,12 @@ library KeyChain {
         );
     }
 
-    /// What the KMS root signs: a fixed text, the app id, the compressed app key.
+    /// The digest that the KMS root signs: a fixed prefix, the app id, and the compressed app key.
     function appKeyDigest(address appId, Key calldata app) internal pure returns (bytes32) {
         return keccak256(abi.encodePacked("dstack-kms-issued:", appId, isOdd(app) ? bytes1(0x03) : bytes1(0x02), app.x));
     }
 
-    /// For a key that has signed nothing yet. One whose address a signature recovers to needs no such look.
+    /// Needed only for a key that has signed nothing yet. A key recovered from a signature is always on the curve.
     function requireOnCurve(Key calldata key) internal pure {
         uint256 x = uint256(key.x);
         uint256 y = uint256(key.y);
@@ -97,7 +97,7 @@ library KeyChain {
         if (signer == address(0)) revert SignatureUnrecoverable(digest);
     }
 
-    /// 40 lower hex characters.
+    /// Encodes an address as 40 lowercase hex characters.
     function hexOf(address account) internal pure returns (bytes memory) {
         bytes32 head = hexOf(bytes16(bytes20(account)));
         bytes32 tail = hexOf(bytes16(bytes20(account) << 128));
@@ -105,8 +105,8 @@ library KeyChain {
         return abi.encodePacked(head, bytes8(tail));
     }
 
-    /// 16 bytes as 32 lower hex characters, all at once: spread the nibbles to one a byte,
-    /// then add '0', and 39 more ('a' - '0' - 10) where a nibble is ten or above.
+    /// Encodes 16 bytes as 32 lowercase hex characters without a loop. It spreads the nibbles to one per byte, adds
+    /// '0', and adds 39 more ('a' - '0' - 10) where a nibble is 10 or above.
     function hexOf(bytes16 raw) internal pure returns (bytes32) {
         uint256 n = uint256(uint128(raw));
         n = (n | (n << 64)) & 0x0000000000000000FFFFFFFFFFFFFFFF0000000000000000FFFFFFFFFFFFFFFF;

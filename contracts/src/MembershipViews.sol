@@ -6,19 +6,19 @@ import {ISynodMembership} from "./ISynodMembership.sol";
 import {KeyChain} from "./KeyChain.sol";
 import {TokenCard} from "./TokenCard.sol";
 
-/// @title Lists, pictures and the prototype's names, put together from what the membership contract says of itself
-/// @notice Ask these at the *membership contract's* address: it passes on what it does not know, and this contract asks it
-///         back. Without state and without rights; a contract of its own, so that the rules have room in the other one.
+/// @title Lists, token images and convenience getters, computed from the membership contract's views
+/// @notice Call these at the *membership contract's* address, which forwards unknown selectors here. This contract has
+///         no state and no privileges. It is separate to keep the other one under the code size limit (EIP-170).
 contract MembershipViews is IERC5267 {
-    // slither-disable-start calls-loop (asked by eth_call, member by member; no transaction comes here)
+    // slither-disable-start calls-loop (these views are meant for eth_call, not for transactions)
     uint256 private constant PAGE_LENGTH_MAX = 100;
 
-    /// Whoever asks is who is asked.
+    /// The caller is the membership contract, which forwarded the call.
     function _synod() private view returns (ISynodMembership) {
         return ISynodMembership(msg.sender);
     }
 
-    /// The first `limit` tokens from `from` on that exist, ascending; limit <= 100. A shorter page is the last one.
+    /// Up to `limit` (at most 100) existing tokens, in ascending order from id `from`. A shorter page is the last.
     function members(uint256 from, uint256 limit) external view returns (ISynodMembership.Member[] memory) {
         return _page(from, limit, false);
     }
@@ -33,7 +33,7 @@ contract MembershipViews is IERC5267 {
         ISynodMembership.Member[] memory all = new ISynodMembership.Member[](limit);
         uint256 count = 0;
         for (uint256 id = from == 0 ? 1 : from; id <= newest && count < limit; ++id) {
-            // a revoked token has no member any more
+            // `memberOf` reverts for a revoked token.
             try _synod().memberOf(id) returns (ISynodMembership.Member memory member) {
                 if (member.active || !activeOnly) all[count++] = member;
             } catch {
@@ -46,28 +46,28 @@ contract MembershipViews is IERC5267 {
         }
     }
 
-    /// Whose signature every app key must carry.
+    /// The address that must have signed every app key.
     function kmsRoot() external view returns (address) {
         return _synod().settings().kmsRoot;
     }
 
-    /// Longest registration, seconds.
+    /// The maximum lifetime of a registration, in seconds.
     function maxLifetime() external view returns (uint64) {
         return _synod().settings().maxLifetime;
     }
 
-    /// The purpose that GetKey must be asked with by this instance.
+    /// The purpose that this instance must pass to dstack's GetKey.
     function purposeOf(address instanceId) external view returns (string memory) {
         return KeyChain.purposeOf(block.chainid, msg.sender, instanceId);
     }
 
-    /// What a wallet shows of a token (`tokenURI`).
+    /// The token's metadata, which `tokenURI` returns.
     function cardOf(uint256 tokenId) external view returns (string memory) {
         ISynodMembership.Member memory member = _synod().memberOf(tokenId);
         return TokenCard.uri(tokenId, member.name, member.active, member.incarnation);
     }
 
-    /// EIP-5267: what wallets put before a signature for this contract.
+    /// EIP-5267: the EIP-712 domain of this contract's signatures.
     function eip712Domain()
         external
         view
@@ -84,19 +84,19 @@ contract MembershipViews is IERC5267 {
         return (hex"0f", "Synod", "1", block.chainid, msg.sender, 0, new uint256[](0));
     }
 
-    // ------------------------------------------------------------------ names of the prototype
+    // ------------------------------------------------------------------ convenience getters
 
     function currentTerm() external view returns (uint64) {
         return _synod().office().term;
     }
 
-    /// The leader's wallet; zero in a vacancy.
+    /// The leader's wallet, or zero if there is no leader.
     function currentLeader() external view returns (address wallet) {
         uint256 leader = _synod().office().leader;
         if (leader != 0) wallet = _synod().memberOf(leader).wallet;
     }
 
-    /// Ballots or votes that are a majority today.
+    /// The number of ballots or votes that make a majority of the current voters.
     function requiredVotes() external view returns (uint256) {
         return uint256(_synod().office().seatedCount) / 2 + 1;
     }
@@ -128,7 +128,7 @@ contract MembershipViews is IERC5267 {
         }
     }
 
-    /// Who runs this instance: an active member if there is one, else the last token that had it, else zeros.
+    /// The active token of this instance. Without one, the highest token that last registered it, or else zeros.
     function getInstanceInfo(address instanceId) external view returns (uint256 tokenId, bool active, address owner) {
         if (instanceId == address(0)) return (0, false, address(0));
         uint256 newest = _synod().office().newestToken;

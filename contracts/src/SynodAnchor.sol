@@ -16,7 +16,7 @@ contract SynodAnchor {
         uint64 size;
         uint64 recoveryTerm;
         uint64 blockTime; // Unix seconds
-        uint64 term; // the membership contract's term at that time; only a later recovery gives this anchor up
+        uint64 term; // the membership contract's term at that time; only a later recovery can drop this anchor
     }
 
     /// The contract whose voters sign.
@@ -28,7 +28,7 @@ contract SynodAnchor {
 
     error NoMembershipContract(address found);
     error EmptyCheckpoint();
-    /// The facts are those of the latest anchor.
+    /// The arguments are those of the latest anchor.
     error NotNewer(uint64 recoveryTerm, uint64 size);
     /// Only a recovery may start another log.
     error LogChanged(bytes32 expected, bytes32 found);

@@ -4,10 +4,10 @@ pragma solidity ^0.8.37;
 import {Base64} from "@openzeppelin/contracts/utils/Base64.sol";
 import {Strings} from "@openzeppelin/contracts/utils/Strings.sol";
 
-/// @title How a token looks in a wallet: name, number, and whether its node is a member now
-/// @dev Names are printable ASCII (the membership contract sees to that): what JSON and SVG would read as their own is escaped.
+/// @title A token's metadata and image: its name, its id, and whether its node is active
+/// @dev The membership contract allows only printable ASCII in names. JSON and XML metacharacters are escaped here.
 /* solhint-disable quotes */
-// JSON and SVG are full of double ones
+// JSON and SVG contain many double quotes.
 library TokenCard {
     function uri(uint256 tokenId, string memory name, bool active, uint64 incarnation)
         internal
@@ -32,7 +32,7 @@ library TokenCard {
         return string.concat("data:application/json;base64,", Base64.encode(json));
     }
 
-    /// A filled ring for a node that is a member, an empty one for a place that waits.
+    /// Draws a filled circle for an active node, and an empty one otherwise.
     function _picture(string memory id, string memory name, bool active, string memory boots)
         private
         pure
@@ -53,7 +53,7 @@ library TokenCard {
         );
     }
 
-    /// The two characters that begin something in XML text.
+    /// Escapes `<` and `&`, the two characters that start markup in XML text.
     function _escaped(bytes memory text) private pure returns (bytes memory shown) {
         for (uint256 i = 0; i < text.length; ++i) {
             if (text[i] == "<") shown = bytes.concat(shown, "&lt;");

@@ -7,9 +7,8 @@ import {IAppAuth} from "../src/IAppAuth.sol";
 import {ISynodMembership} from "../src/ISynodMembership.sol";
 import {Indexer} from "./Indexer.sol";
 
-/// What anybody can do to the contract, by somebody who often may and sometimes may not. (Adoption by signature, prices and the
-/// hand-over of governance have tests of their own.)
-/// After each act the indexer reads what the contract said.
+/// The invariant test's handler. It makes random calls, mostly from authorised senders, and passes the events to the
+/// indexer. Adoption by signature, prices and the transfer of governance have their own tests.
 contract Acts is Indexer {
     struct Tally {
         uint256 calls;
@@ -35,7 +34,7 @@ contract Acts is Indexer {
         return string.concat("node", vm.toString(m.length + 1));
     }
 
-    /// Some time passes, the act is tried, and the indexer reads on.
+    /// Advances time, makes the call, and passes its events to the indexer.
     function attempt(string memory name, address from, uint256 seed, bytes memory call) private returns (bool ok) {
         vm.recordLogs();
         vm.warp(block.timestamp + seed % (LIFETIME / 300));
@@ -43,7 +42,7 @@ contract Acts is Indexer {
         vm.prank(from);
         (ok,) = address(synod).call(call);
         Vm.Log[] memory logs = vm.getRecordedLogs();
-        if (ok) replay(logs); // what a refused act said before it was refused was never said
+        if (ok) replay(logs); // forge also records the events of a reverted call
         Tally storage tally = tallies[name];
         if (tally.calls++ == 0) names.push(name);
         if (ok) ++tally.successes;
@@ -61,7 +60,7 @@ contract Acts is Indexer {
         return m[0];
     }
 
-    /// One that is seated and not expired, if there is any from the picked one on.
+    /// An unexpired voter if there is one, or else any token.
     function pickVoter(uint256 seed) private view returns (Machine storage) {
         for (uint256 i = 0; i < m.length; ++i) {
             Machine storage machine = m[((seed >> 32) + i) % m.length];
@@ -80,7 +79,7 @@ contract Acts is Indexer {
 
     // ------------------------------------------------------------------ members
 
-    /// Mostly adopted first, if that is what is missing.
+    /// Usually adopts the machine first if that is needed.
     function register(uint256 seed) public {
         Machine storage machine = pick(seed);
         bool adopted_ = synod.isAdopted(machine.tokenId, machine.wallet.addr, machine.instanceId);
@@ -99,7 +98,7 @@ contract Acts is Indexer {
         attempt("adopt", seed % 10 == 0 ? stranger : machine.holder.addr, seed, call);
     }
 
-    /// Now and then by the boot before this one.
+    /// Sometimes uses the previous incarnation.
     function renew(uint256 seed) external {
         Machine storage machine = pickVoter(seed);
         uint64 incarnation = seen[machine.tokenId].last.incarnation;
@@ -134,7 +133,7 @@ contract Acts is Indexer {
 
     function transfer(uint256 seed) external {
         Machine storage machine = pick(seed);
-        // now and then to somebody who has a token already
+        // Half of the buyers already own a token.
         Vm.Wallet memory buyer =
             seed % 2 == 0 ? pick(seed >> 64).holder : vm.createWallet(string.concat("buyer ", vm.toString(seed)));
         bytes memory call = abi.encodeWithSignature(
@@ -144,9 +143,9 @@ contract Acts is Indexer {
         if (attempt("transferFrom", from, seed, call)) machine.holder = buyer;
     }
 
-    // ------------------------------------------------------------------ the office
+    // ------------------------------------------------------------------ leadership
 
-    /// Ballots of all who can vote; those whose time is over are named.
+    /// Submits ballots from all unexpired voters, and lists the other active members as expired.
     function elect(uint256 seed) public {
         uint256[] memory voters = new uint256[](0);
         uint256[] memory expired = new uint256[](0);
@@ -192,7 +191,7 @@ contract Acts is Indexer {
         }
     }
 
-    /// Mostly with a leader and somebody who waits, if that is what is missing.
+    /// Usually first elects a leader and registers a non-voter, if either is missing.
     function seat(uint256 seed) external {
         if (seed % 4 != 0 && !isLive(synod.office().leader)) elect(seed);
         for (uint256 i = 0; i < m.length && seed % 4 != 0 && waiting() == 0; ++i) {
@@ -204,7 +203,7 @@ contract Acts is Indexer {
         attempt("seat", from, seed, abi.encodeCall(synod.seat, (just(tokenId))));
     }
 
-    /// The last token that can be seated, or 0. An expired token that `elect` unseated is still active, but `seat` rejects it.
+    /// The last token that can be seated, or 0. `seat` rejects an expired token, even if it is still active.
     function waiting() private view returns (uint256 tokenId) {
         for (uint256 id = 1; id <= m.length; ++id) {
             if (isLive(id) && !seen[id].seated) tokenId = id;
@@ -232,7 +231,7 @@ contract Acts is Indexer {
         attempt("revoke", from, seed, abi.encodeCall(synod.revoke, (pick(seed).tokenId)));
     }
 
-    /// Rarely: it ends every registration.
+    /// Accepts a new root only rarely, because that ends every registration.
     function changeRoot(uint256 seed) external {
         if (seed % 16 == 0) kms = vm.createWallet(string.concat("root ", vm.toString(seed)));
         attempt("proposeKmsRoot", governance, seed, abi.encodeCall(synod.proposeKmsRoot, (kms.addr)));
@@ -271,7 +270,7 @@ contract Acts is Indexer {
         assertEq(synod.allowedDeviceIds(device), seenListed[device]);
     }
 
-    // ------------------------------------------------------------------ what must hold
+    // ------------------------------------------------------------------ invariants
 
     function checkViews() external view {
         compare();
@@ -319,7 +318,7 @@ contract Acts is Indexer {
         for (uint256 i = 0; i < names.length; ++i) {
             Tally memory tally = tallies[names[i]];
             console.log("%s: %s of %s succeeded", names[i], tally.successes, tally.calls);
-            if (tally.calls < 20) continue; // too few to say so
+            if (tally.calls < 20) continue; // too few calls for a meaningful rate
             assertGe(tally.successes * 20, tally.calls, string.concat(names[i], ": fewer than 5 % succeeded"));
         }
     }

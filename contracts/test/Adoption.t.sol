@@ -5,7 +5,7 @@ import {Vm} from "forge-std/Test.sol";
 import {ISynodMembership} from "../src/ISynodMembership.sol";
 import {Cluster} from "./Cluster.sol";
 
-/// A contract as owner: it says yes to what its one signer signed (EIP-1271).
+/// A contract wallet that accepts the signatures of one signer (EIP-1271).
 contract OwnerContract {
     address private immutable _signer;
 
@@ -29,9 +29,9 @@ contract Purse {
     }
 }
 
-/// The owner's word: which wallet and instance may use the token, and how it is taken back.
+/// How an owner approves a wallet and instance for a token, and withdraws that approval.
 contract AdoptionTest is Cluster {
-    function test_without_adoption_nobody_registers_H1() public {
+    function test_registration_requires_adoption() public {
         Machine memory m = mintMachine("node1");
         refuse(registrationOf(m), m.wallet.addr, notAdopted(m, 0));
     }
@@ -99,7 +99,7 @@ contract AdoptionTest is Cluster {
         assertEq(register(m), 1);
     }
 
-    function test_a_used_adoption_is_void_after_deactivation_by_owner_or_governance_F19() public {
+    function test_a_used_adoption_is_void_after_deactivation_by_owner_or_governance() public {
         for (uint256 i = 0; i < 2; ++i) {
             Machine memory m = registered(i == 0 ? "by-owner" : "by-governance");
             bytes memory signed = adoptionSignature(m, 1);
@@ -125,8 +125,8 @@ contract AdoptionTest is Cluster {
         assertEq(register(m), 2);
     }
 
-    /// The owner signed for one machine and adopted another later: the first does not take the token back.
-    function test_an_adoption_ends_every_signature_before_it() public {
+    /// After the owner adopts a second machine, the first cannot use its signature to take the token back.
+    function test_adopt_voids_earlier_signatures() public {
         Machine memory old = mintMachine("node1");
         bytes memory signed = adoptionSignature(old, 0);
         send(old.wallet.addr, registrationOf(old), signed);
@@ -142,14 +142,14 @@ contract AdoptionTest is Cluster {
         send(old.wallet.addr, again, signed);
     }
 
-    function test_an_owner_takes_back_an_adoption_before_it_is_used() public {
+    function test_an_owner_can_cancel_an_unused_adoption() public {
         Machine memory m = adopted("node1");
         vm.prank(m.holder.addr);
         synod.deactivate(m.tokenId);
         refuse(registrationOf(m), m.wallet.addr, notAdopted(m, 2));
     }
 
-    function test_adopt_forwards_the_first_gas() public {
+    function test_adopt_forwards_its_value_to_the_wallet() public {
         Machine memory m = mintMachine("node1");
         vm.deal(m.holder.addr, 1 ether);
         vm.expectEmit(address(synod));
@@ -160,7 +160,7 @@ contract AdoptionTest is Cluster {
         assertEq(address(synod).balance, 0);
     }
 
-    function test_gas_that_a_wallet_does_not_take_is_not_kept() public {
+    function test_adopt_reverts_if_the_wallet_rejects_the_payment() public {
         Machine memory m = mintMachine("node1");
         address purse = address(new Purse());
         vm.deal(m.holder.addr, 1 ether);
@@ -169,7 +169,7 @@ contract AdoptionTest is Cluster {
         synod.adopt{value: 5}(m.tokenId, purse, m.instanceId);
     }
 
-    function test_only_the_owner_adopts_and_only_real_ids() public {
+    function test_adopt_requires_the_owner_and_valid_ids() public {
         Machine memory m = mintMachine("node1");
         vm.expectRevert(
             abi.encodeWithSelector(ISynodMembership.NotTokenOwner.selector, m.tokenId, m.holder.addr, governance)

@@ -233,7 +233,7 @@ contract AnchorTest is Cluster {
         vm.snapshotGasLastCall("Anchor", string.concat("Later anchor, ", voters));
     }
 
-    function test_the_gas_table_is_the_committed_one() public {
+    function test_gas_costs_match_the_snapshot() public {
         measure("2 of 3 voters", pair(a, b));
         anchors = new SynodAnchor(synod);
         measure("3 of 5 voters", growToFive());

@@ -9,7 +9,7 @@ import {IAppAuth, IAppAuthManagement} from "../src/IAppAuth.sol";
 import {ISynodMembership} from "../src/ISynodMembership.sol";
 import {Cluster} from "./Cluster.sol";
 
-/// dstack's KMS asks this contract before it gives a machine the app's keys.
+/// The allow-lists that dstack's KMS checks before it gives a machine the app's keys.
 contract AuthorityTest is Cluster {
     bytes32 internal constant COMPOSE = keccak256("compose text");
     bytes32 internal constant IMAGE = keccak256("os image");
@@ -41,8 +41,8 @@ contract AuthorityTest is Cluster {
         return reason;
     }
 
-    /// The selector is what a KMS calls; the interface id is what it looks for. Both are dstack's.
-    function test_a_kms_finds_and_calls_it_H19() public {
+    /// A KMS detects the contract by interface id and calls it by selector. Both must match dstack's.
+    function test_selector_and_interface_ids_match_dstack() public {
         assertEq(IAppAuth.isAppAllowed.selector, bytes4(0x1e079198));
         bytes4[4] memory known =
             [bytes4(0x1e079198), bytes4(0x8fd37527), type(IERC165).interfaceId, type(IERC721).interfaceId];
@@ -53,7 +53,7 @@ contract AuthorityTest is Cluster {
         assertEq(type(IAppAuthManagement).interfaceId, bytes4(0x8fd37527));
         assertEq(asked(), "");
 
-        // as a KMS encodes it: one tuple of nine
+        // Encoded as a KMS does it: one tuple of nine fields.
         (bool ok, bytes memory answer) = address(synod)
             .staticcall(
                 abi.encodeWithSelector(
@@ -79,7 +79,7 @@ contract AuthorityTest is Cluster {
         assertEq(reason, "");
     }
 
-    function test_each_measurement_is_looked_at_C10() public {
+    function test_each_measurement_is_checked() public {
         uint256 start = vm.snapshotState();
         boot.composeHash = keccak256("another text");
         assertEq(asked(), "Compose hash not allowed");
@@ -100,7 +100,7 @@ contract AuthorityTest is Cluster {
         assertEq(asked(), "App not allowed");
     }
 
-    function test_empty_lists_allow_nothing_C8() public {
+    function test_empty_lists_allow_nothing() public {
         synod = deploy(3);
         boot.appId = address(synod);
         assertEq(asked(), "Compose hash not allowed");
@@ -125,7 +125,7 @@ contract AuthorityTest is Cluster {
         synod.setApp(address(0), true);
     }
 
-    function test_what_was_allowed_is_taken_back() public {
+    function test_removed_entries_are_no_longer_allowed() public {
         vm.startPrank(governance);
         vm.expectEmit(address(synod));
         emit IAppAuthManagement.ComposeHashRemoved(COMPOSE);
@@ -172,8 +172,8 @@ contract AuthorityTest is Cluster {
         assertTrue(read(abi.encodeWithSignature("allowAnyDevice()")));
     }
 
-    /// They choose between `addComposeHash` and the per-epoch setters of dstack 0.6.4 by this interface id.
-    function test_phala_tools_do_not_take_it_for_an_app_with_epochs() public view {
+    /// Phala's tools use this interface id to choose between `addComposeHash` and dstack 0.6.4's per-epoch setters.
+    function test_the_interface_for_key_epochs_is_not_advertised() public view {
         assertFalse(synod.supportsInterface(0x8c0524c4));
     }
 
@@ -217,7 +217,7 @@ contract AuthorityTest is Cluster {
         }
     }
 
-    function test_to_boot_is_not_to_be_a_member() public {
+    function test_a_machine_that_may_boot_still_needs_adoption() public {
         Machine memory m = mintMachine("node1");
         boot.instanceId = m.instanceId;
         assertEq(asked(), "");
@@ -230,7 +230,7 @@ contract AuthorityTest is Cluster {
         );
     }
 
-    function test_an_app_that_is_no_longer_allowed_registers_nobody_and_its_own_app_needs_no_entry() public {
+    function test_a_disallowed_app_cannot_register_and_the_contracts_own_app_can() public {
         Machine memory m = adopted("node1");
         ISynodMembership.Registration memory registration = registrationOf(m);
         vm.prank(governance);

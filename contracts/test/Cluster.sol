@@ -7,8 +7,8 @@ import {ISynodMembership} from "../src/ISynodMembership.sol";
 import {KeyChain} from "../src/KeyChain.sol";
 import {MembershipViews} from "../src/MembershipViews.sol";
 
-/// A KMS, an app and some machines whose keys and signatures are made as dstack makes them, beside a fresh contract.
-/// The signed texts are built here a second time, from strings, so that a slip in `KeyChain` does not cancel out.
+/// Test fixture: a new contract, with a KMS, an app and machines that sign as dstack does. It builds the signed
+/// messages independently of `KeyChain`, so that a bug there cannot cancel itself out.
 abstract contract Cluster is Test {
     struct Machine {
         uint256 tokenId;
@@ -36,7 +36,7 @@ abstract contract Cluster is Test {
         synod = deploy(3);
     }
 
-    /// Lists and the prototype's names, asked where everybody asks them.
+    /// The views that the membership contract forwards to `MembershipViews`.
     function views() internal view returns (MembershipViews) {
         return MembershipViews(address(synod));
     }
@@ -49,7 +49,7 @@ abstract contract Cluster is Test {
 
     // ------------------------------------------------------------------ machines
 
-    /// Mints a token to a new owner and makes the machine that will use it; nothing is adopted or registered yet.
+    /// Mints a token to a new owner and creates a machine for it, without adopting or registering the machine.
     function mintMachine(string memory name) internal returns (Machine memory machine) {
         machine.holder = vm.createWallet(string.concat(name, " owner"));
         machine.wallet = vm.createWallet(string.concat(name, " wallet"));
@@ -59,7 +59,7 @@ abstract contract Cluster is Test {
         machine.tokenId = synod.mintNodeAccess(machine.holder.addr, name);
     }
 
-    /// What a reboot does: the session key is new, all else stays.
+    /// A new session key, as a node generates at each restart.
     function newSession() internal returns (Vm.Wallet memory) {
         return vm.createWallet(string.concat("session ", vm.toString(++_sessions)));
     }
@@ -79,7 +79,7 @@ abstract contract Cluster is Test {
         register(machine);
     }
 
-    /// Three seated members; token ids 1, 2, 3.
+    /// Registers three voters, with token ids 1, 2 and 3.
     function three() internal returns (Machine[] memory machines) {
         machines = new Machine[](3);
         machines[0] = registered("node1");
@@ -104,7 +104,7 @@ abstract contract Cluster is Test {
         send(from, registration, "");
     }
 
-    // ------------------------------------------------------------------ the chain, as dstack signs it
+    // ------------------------------------------------------------------ dstack's signature chain
 
     function registrationOf(Machine memory machine) internal returns (ISynodMembership.Registration memory) {
         return ISynodMembership.Registration({
@@ -174,7 +174,7 @@ abstract contract Cluster is Test {
         return uint64(block.timestamp) + 60;
     }
 
-    /// For the candidate as it is registered now; nobody's first boot when it is not.
+    /// The ballot digest for the candidate's current incarnation, or for incarnation 1 if the token was never minted.
     function digestOf(uint64 term, uint256 candidate, ISynodMembership.Anchor memory anchor, uint64 until)
         internal
         view

@@ -4,7 +4,7 @@ pragma solidity ^0.8.37;
 import {ISynodMembership} from "../src/ISynodMembership.sol";
 import {Cluster} from "./Cluster.sol";
 
-/// What is no election: each test changes one thing in three good ballots.
+/// Invalid elections. Each test changes one thing in a valid election among three voters.
 contract ElectionTest is Cluster {
     Machine[] internal m;
 
@@ -16,7 +16,7 @@ contract ElectionTest is Cluster {
         }
     }
 
-    function test_one_token_alone_elects_nobody_H14() public {
+    function test_one_ballot_of_three_is_not_a_majority() public {
         ISynodMembership.BallotSignature[] memory one = new ISynodMembership.BallotSignature[](1);
         one[0] = ballot(m[2], 1, 3);
         refuseElection(one, 1, 3, abi.encodeWithSelector(ISynodMembership.BallotsTooFew.selector, 2, 1));
@@ -28,14 +28,14 @@ contract ElectionTest is Cluster {
         );
     }
 
-    function test_half_of_the_seated_is_no_majority() public {
+    function test_half_of_the_voters_is_not_a_majority() public {
         registered("node4");
         refuseElection(
             ballots(pair(m[0], m[1]), 1, 1), 1, 1, abi.encodeWithSelector(ISynodMembership.BallotsTooFew.selector, 3, 2)
         );
     }
 
-    function test_a_ballot_counts_once_H13() public {
+    function test_a_ballot_counts_once() public {
         refuseElection(
             ballots(pair(m[1], m[1]), 1, 3),
             1,
@@ -68,7 +68,7 @@ contract ElectionTest is Cluster {
         );
     }
 
-    function test_the_wallets_key_signs_no_ballots() public {
+    function test_a_ballot_signed_by_the_wallet_key_is_refused() public {
         ISynodMembership.BallotSignature[] memory signed = ballots(pair(m[0], m[1]), 1, 3);
         Machine memory wallet = m[1];
         wallet.session = wallet.wallet;
@@ -81,8 +81,8 @@ contract ElectionTest is Cluster {
         );
     }
 
-    /// s = half the order + 1: the smallest high s, and the only kind that the compact form can hold.
-    function test_a_ballot_with_high_s_or_zeros_is_refused_H21() public {
+    /// Uses s = half the curve order + 1, the smallest high s. It still fits in the compact form.
+    function test_a_ballot_with_high_s_or_zeros_is_refused() public {
         ISynodMembership.BallotSignature[] memory signed = ballots(pair(m[0], m[1]), 1, 3);
         signed[1].vs = bytes32(0x7FFFFFFFFFFFFFFFFFFFFFFFFFFFFFFF5D576E7357A4501DDFE92F46681B20A1);
         bytes memory why =
@@ -141,7 +141,7 @@ contract ElectionTest is Cluster {
         synod.elect(1, 3, NO_ANCHOR, deadline(), signed, NOBODY);
     }
 
-    function test_only_the_next_term_is_elected_and_a_certificate_serves_once_H10() public {
+    function test_only_the_next_term_is_accepted_so_ballots_cannot_be_replayed() public {
         ISynodMembership.BallotSignature[] memory signed = ballots(m, 1, 3);
         synod.elect(1, 3, NO_ANCHOR, deadline(), signed, NOBODY);
         uint64[4] memory terms = [0, 1, 3, type(uint64).max];
@@ -152,7 +152,7 @@ contract ElectionTest is Cluster {
         }
     }
 
-    function test_ballots_for_a_term_die_when_the_office_ends_meanwhile_H11() public {
+    function test_ballots_become_invalid_when_the_leader_leaves() public {
         elect(m, 1, 3);
         ISynodMembership.BallotSignature[] memory signed = ballots(m, 2, 2);
         vm.prank(m[2].wallet.addr);
@@ -160,7 +160,7 @@ contract ElectionTest is Cluster {
         refuseElection(signed, 2, 2, abi.encodeWithSelector(ISynodMembership.TermWrong.selector, 3, 2));
     }
 
-    function test_a_deadline_in_the_past_or_more_than_60_seconds_of_block_time_ahead_is_refused_F24() public {
+    function test_a_deadline_in_the_past_or_more_than_60_seconds_of_block_time_ahead_is_refused() public {
         uint64 time = uint64(block.timestamp);
         uint64[4] memory deadlines = [0, time - 1, time + 61, type(uint64).max];
         for (uint256 i = 0; i < deadlines.length; ++i) {
@@ -195,7 +195,7 @@ contract ElectionTest is Cluster {
         refuseElection(ballots(rest, 2, 2), 2, 2, abi.encodeWithSelector(ISynodMembership.BallotsTooFew.selector, 2, 1));
     }
 
-    function test_a_candidate_is_active_seated_and_not_expired() public {
+    function test_a_candidate_must_be_an_active_voter() public {
         elect(m, 1, 3);
         Machine memory late = registered("node4");
         refuseElection(
@@ -217,7 +217,7 @@ contract ElectionTest is Cluster {
         );
     }
 
-    function test_a_voter_is_seated_H12() public {
+    function test_a_ballot_from_a_non_voter_is_refused() public {
         elect(m, 1, 3);
         Machine memory late = registered("node4");
         refuseElection(
@@ -228,23 +228,23 @@ contract ElectionTest is Cluster {
         );
     }
 
-    function test_after_its_expiry_a_member_neither_votes_nor_stands() public {
+    function test_an_expired_member_cannot_vote_or_be_elected() public {
         uint64 end = uint64(block.timestamp) + LIFETIME;
         vm.warp(end);
-        elect(m, 1, 3); // the last second counts
+        elect(m, 1, 3); // still valid in the last second
         vm.warp(end + 1);
         bytes memory why = abi.encodeWithSelector(ISynodMembership.Expired.selector, 1, end);
         refuseElection(ballots(m, 2, 1), 2, 1, why);
         m[1].session = newSession();
         register(m[1]);
         m[2].session = newSession();
-        register(m[2]); // the leader: term 2, vacant
+        register(m[2]); // the leader restarts, so term 2 has no leader
         refuseElection(ballots(pair(m[0], m[1]), 3, 2), 3, 2, why);
         elect(pair(m[1], m[2]), 3, 2);
         assertEq(synod.office().leader, 2);
     }
 
-    function test_an_expired_leader_seats_nobody() public {
+    function test_an_expired_leader_cannot_add_voters() public {
         elect(m, 1, 3);
         vm.warp(block.timestamp + LIFETIME + 1);
         Machine memory late = registered("node4");

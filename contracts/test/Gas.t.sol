@@ -4,15 +4,15 @@ pragma solidity ^0.8.37;
 import {ISynodMembership} from "../src/ISynodMembership.sol";
 import {Cluster} from "./Cluster.sol";
 
-/// What each act costs a wallet, calldata included. The table is snapshots/Gas.json; a difference fails here,
-/// and so does an act that outgrows its limit.
+/// Measures the gas of each transaction, including calldata. Fails if a cost differs from snapshots/Gas.json or exceeds
+/// its limit.
 contract GasTest is Cluster {
     function row(string memory name, uint256 max) private returns (uint256 gas) {
         gas = vm.snapshotGasLastCall("Gas", name);
         assertLe(gas, max, name);
     }
 
-    function test_the_gas_table_is_the_committed_one() public {
+    function test_gas_costs_match_the_snapshot() public {
         Machine memory first = mintMachine("node1");
         vm.snapshotGasLastCall("Gas", "mintNodeAccess");
         adopt(first);
@@ -66,7 +66,7 @@ contract GasTest is Cluster {
         vm.snapshotGasLastCall("Gas", "transfer of the leader's token");
     }
 
-    function test_the_cost_of_a_registration_does_not_grow_with_the_members_H23() public {
+    function test_the_cost_of_a_registration_does_not_grow_with_the_members() public {
         for (uint256 i = 0; i < 3; ++i) {
             registered(string.concat("node", vm.toString(i)));
         }

@@ -7,7 +7,7 @@ import {DstackMembershipNFT} from "../src/DstackMembershipNFT.sol";
 import {ISynodMembership} from "../src/ISynodMembership.sol";
 import {Cluster} from "./Cluster.sol";
 
-/// What governance decides: who may mint, what it costs, who is out, and whose signature every key hangs on.
+/// Governance: minting, prices, revocation and the KMS root.
 contract GovernanceTest is Cluster {
     function test_governance_is_handed_over_in_two_steps() public {
         vm.prank(governance);
@@ -18,13 +18,13 @@ contract GovernanceTest is Cluster {
         assertEq(synod.owner(), stranger);
     }
 
-    function test_governance_is_not_given_up() public {
+    function test_governance_cannot_be_renounced() public {
         vm.expectRevert(abi.encodeWithSelector(ISynodMembership.GovernanceKept.selector));
         vm.prank(governance);
         synod.renounceOwnership();
     }
 
-    function test_nobody_else_governs() public {
+    function test_governance_functions_reject_other_senders() public {
         bytes memory why = abi.encodeWithSelector(Ownable.OwnableUnauthorizedAccount.selector, stranger);
         vm.startPrank(stranger);
         vm.expectRevert(why);
@@ -41,7 +41,7 @@ contract GovernanceTest is Cluster {
 
     // ------------------------------------------------------------------ minting
 
-    function test_a_stranger_mints_only_while_minting_is_open_and_for_exactly_the_price() public {
+    function test_others_mint_only_while_minting_is_open_and_for_exactly_the_price() public {
         vm.deal(stranger, 10 ether);
         vm.startPrank(stranger);
         vm.expectRevert(abi.encodeWithSelector(ISynodMembership.MintingClosed.selector, stranger));
@@ -65,7 +65,7 @@ contract GovernanceTest is Cluster {
         assertEq(synod.mintNodeAccess(stranger, "y"), 2, "governance mints for nothing");
     }
 
-    function test_what_was_paid_for_tokens_can_be_withdrawn_C9() public {
+    function test_mint_payments_can_be_withdrawn() public {
         vm.prank(governance);
         synod.setMinting(true, 1 ether);
         vm.deal(stranger, 2 ether);
@@ -76,13 +76,13 @@ contract GovernanceTest is Cluster {
         address payable purse = payable(makeAddr("purse"));
         vm.startPrank(governance);
         vm.expectRevert(abi.encodeWithSelector(ISynodMembership.PaymentRefused.selector, address(synod), 2 ether));
-        synod.withdraw(payable(address(synod))); // takes no ether
+        synod.withdraw(payable(address(synod))); // the contract rejects plain transfers
         synod.withdraw(purse);
         assertEq(purse.balance, 2 ether);
         assertEq(address(synod).balance, 0);
     }
 
-    function test_governance_pays_nothing_by_mistake() public {
+    function test_a_mint_by_governance_rejects_payment() public {
         vm.deal(governance, 1 ether);
         vm.expectRevert(abi.encodeWithSelector(ISynodMembership.PriceWrong.selector, 0, 1));
         vm.prank(governance);
@@ -109,7 +109,7 @@ contract GovernanceTest is Cluster {
         }
     }
 
-    function test_there_are_never_more_tokens_than_the_limit_and_a_revoked_one_makes_room() public {
+    function test_supply_is_capped_and_revoking_frees_capacity() public {
         vm.startPrank(governance);
         for (uint256 id = 1; id <= 100; ++id) {
             assertEq(synod.mintNodeAccess(stranger, "x"), id);
@@ -124,7 +124,7 @@ contract GovernanceTest is Cluster {
 
     // ------------------------------------------------------------------ revoking
 
-    function test_a_revoked_token_is_gone_with_every_right_H16() public {
+    function test_revoking_burns_the_token_and_ends_its_rights() public {
         Machine[] memory m = three();
         elect(m, 1, 3);
         vm.startPrank(governance);
@@ -149,9 +149,9 @@ contract GovernanceTest is Cluster {
         synod.deactivate(3);
     }
 
-    // ------------------------------------------------------------------ the root of all keys
+    // ------------------------------------------------------------------ KMS root
 
-    function test_another_kms_root_takes_two_equal_steps() public {
+    function test_a_new_kms_root_must_be_proposed_and_then_accepted() public {
         vm.startPrank(governance);
         vm.expectRevert(abi.encodeWithSelector(ISynodMembership.RootNotProposed.selector, address(0), stranger));
         synod.acceptKmsRoot(stranger);
@@ -167,7 +167,7 @@ contract GovernanceTest is Cluster {
         synod.acceptKmsRoot(stranger);
     }
 
-    function test_what_was_proved_under_the_old_root_counts_no_longer_C16() public {
+    function test_a_new_kms_root_voids_all_registrations() public {
         Machine[] memory m = three();
         elect(m, 1, 3);
         ISynodMembership.BallotSignature[] memory signed = ballots(m, 3, 2);
@@ -189,7 +189,7 @@ contract GovernanceTest is Cluster {
         vm.prank(m[0].wallet.addr);
         synod.renew(1, 1, keccak256("newer"), uint64(block.timestamp) + LIFETIME);
 
-        // chains that end at the new root found the cluster again; adoptions stay
+        // Key chains from the new root bootstrap the cluster again. Adoptions stay valid.
         for (uint256 i = 0; i < 3; ++i) {
             m[i].session = newSession();
             assertEq(register(m[i]), 2);
@@ -199,8 +199,8 @@ contract GovernanceTest is Cluster {
         assertEq(synod.office().leader, 3);
     }
 
-    /// A vote counts in its generation only: taken back from a later count it would be one too many.
-    function test_a_vote_from_before_another_root_does_not_bind_its_voter_to_the_cluster() public {
+    /// A vote counts only in its generation. Subtracting it from a later count would underflow and block the transfer.
+    function test_a_vote_under_an_old_root_does_not_block_a_transfer() public {
         Machine[] memory m = three();
         elect(m, 1, 3);
         vm.prank(m[0].holder.addr);
@@ -216,9 +216,9 @@ contract GovernanceTest is Cluster {
         assertEq(synod.office().seatedCount, 0);
     }
 
-    // ------------------------------------------------------------------ birth
+    // ------------------------------------------------------------------ deployment
 
-    function test_a_contract_without_root_founders_room_or_lifetime_is_not_deployed_C13() public {
+    function test_the_constructor_rejects_invalid_settings() public {
         address[] memory apps = new address[](1);
         apps[0] = APP_ID;
         vm.expectRevert(abi.encodeWithSelector(ISynodMembership.IdZero.selector, "kmsRoot"));

@@ -11,7 +11,7 @@ import {ISynodMembership} from "../src/ISynodMembership.sol";
 import {KeyChain} from "../src/KeyChain.sol";
 import {Cluster} from "./Cluster.sol";
 
-/// Somebody who sees nothing but the events, and says what every view must answer.
+/// A model built only from events, which predicts what every view returns.
 abstract contract Indexer is Cluster {
     struct Seen {
         address owner;
@@ -25,7 +25,7 @@ abstract contract Indexer is Cluster {
         Registered last;
     }
 
-    /// The event's fields after the token.
+    /// The fields of the `Registered` event that follow the token id.
     struct Registered {
         uint64 incarnation;
         address wallet;
@@ -105,7 +105,7 @@ abstract contract Indexer is Cluster {
             (seenOffice.leaderIncarnation, voters) = abi.decode(log.data, (uint64, uint256[]));
             seenOffice.leader = seenOffice.lastLeader = uint256(log.topics[2]);
             (seenOffice.against, seenOffice.founding) = (0, false);
-            seenOffice.electedBlock = uint64(block.number); // where a log stands says so
+            seenOffice.electedBlock = uint64(block.number); // a real indexer reads this from the log's block
             beginTerm(uint256(log.topics[1]));
             checkVoters(voters);
         } else if (what == ISynodMembership.OfficeVacated.selector) {
@@ -123,7 +123,7 @@ abstract contract Indexer is Cluster {
         seenOffice.term = uint64(term);
     }
 
-    /// No ballot counts twice, none of somebody without a seat, and they are a majority.
+    /// The signers must be distinct voters, and a majority.
     function checkVoters(uint256[] memory voters) private view {
         assertGt(voters.length * 2, seenOffice.seatedCount, "a majority of the seated");
         for (uint256 i = 0; i < voters.length; ++i) {
@@ -167,7 +167,7 @@ abstract contract Indexer is Cluster {
             assertEq(incarnation, token.last.incarnation, "a renewal keeps the incarnation");
         } else {
             assertEq(what, ISynodMembership.Registered.selector, "an event that the indexer does not know");
-            if (!isActive(tokenId)) (token.seated, token.votedTerm) = (false, 0); // of an earlier registration
+            if (!isActive(tokenId)) (token.seated, token.votedTerm) = (false, 0); // left from an earlier registration
             token.generation = seenOffice.generation;
             token.registeredBlock = uint64(block.number);
             token.last = abi.decode(bytes.concat(bytes32(uint256(32)), data), (Registered));
@@ -219,7 +219,7 @@ abstract contract Indexer is Cluster {
         assertEq(synod.isAdopted(member.tokenId, last.wallet, last.instanceId), token.adopted == pair);
     }
 
-    /// What a KMS must be told, from the lists as the events made them.
+    /// The expected result of `isAppAllowed`, from the lists that the events describe.
     function expectedAnswer(IAppAuth.AppBootInfo memory boot) internal view returns (bool) {
         bool app = boot.appId == address(synod) || seenApps[boot.appId];
         bool device = seenAnyDevice || seenListed[boot.deviceId];

@@ -4,8 +4,8 @@ pragma solidity ^0.8.37;
 import {Test} from "forge-std/Test.sol";
 import {Acts} from "./Acts.sol";
 
-/// Random acts in random order; after each of them all of this holds. Ends with how many calls of each kind succeeded:
-/// a function that is always refused proves nothing.
+/// Checks the invariants after each random call. It also reports how many calls of each kind succeeded, because a call
+/// that always reverts tests nothing.
 contract InvariantsTest is Test {
     Acts internal acts;
 
@@ -26,20 +26,20 @@ contract InvariantsTest is Test {
         kinds[11] = acts.revoke.selector;
         kinds[12] = acts.changeRoot.selector;
         kinds[13] = acts.setRules.selector;
-        // what makes members and leaders comes more often than what ends them
+        // Give extra weight to the calls that create and keep members and leaders.
         (kinds[14], kinds[15], kinds[16]) = (kinds[0], kinds[0], kinds[0]);
         (kinds[17], kinds[18], kinds[19]) = (kinds[7], kinds[7], kinds[2]);
         targetContract(address(acts));
         targetSelector(FuzzSelector(address(acts), kinds));
     }
 
-    function invariant_events_alone_tell_the_state_and_seats_votes_and_office_fit_together() public view {
+    function invariant_views_match_events_and_voters_votes_and_leader_are_consistent() public view {
         acts.checkViews();
         acts.checkOffice();
     }
 
-    /// A success rate measures the test, not the contract, and one run has only about 50 calls of a function. It is checked
-    /// for each run only with the fixed seed. `.ci/campaign acts` draws seeds, and checks the sum of all runs.
+    /// A success rate measures the test, not the contract, and one run has only about 50 calls of a function. It is
+    /// checked per run only with the fixed seed. `.ci/campaign acts` draws seeds, and checks the sum of all runs.
     function afterInvariant() public {
         string memory file = vm.envOr("ACTS_TALLIES", string(""));
         if (bytes(file).length == 0) acts.checkTallies();

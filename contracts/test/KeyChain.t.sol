@@ -5,7 +5,7 @@ import {Test, Vm} from "forge-std/Test.sol";
 import {KeyChain} from "../src/KeyChain.sol";
 import {Text} from "../src/Text.sol";
 
-/// Opens the library's calldata functions to the test.
+/// Exposes the libraries' calldata functions to tests.
 contract KeyChainDoor {
     function requireLinked(
         string memory purpose,
@@ -44,8 +44,8 @@ contract KeyChainDoor {
     }
 }
 
-/// The library against bytes that a dstack guest agent really signed, and against slow spellings of the same texts.
-/// The keys below are of dstack's public development fixture; they protect nothing.
+/// Checks the library against real signatures of a dstack guest agent, and against simple reference implementations.
+/// The keys are from dstack's public development fixture and protect nothing.
 contract KeyChainTest is Test {
     KeyChainDoor internal door = new KeyChainDoor();
 
@@ -71,12 +71,12 @@ contract KeyChainTest is Test {
         assertEq(door.recover(digest, link), root.addr);
     }
 
-    function testFuzz_hex_is_what_the_slow_way_writes(bytes16 sixteen, address account) public pure {
+    function testFuzz_hex_matches_the_reference_encoding(bytes16 sixteen, address account) public pure {
         assertEq(string(abi.encodePacked(KeyChain.hexOf(sixteen))), bare(abi.encodePacked(sixteen)));
         assertEq(string(KeyChain.hexOf(account)), bare(abi.encodePacked(account)));
     }
 
-    function testFuzz_printable_is_what_a_look_at_each_byte_says(bytes calldata text, uint256 place, bytes1 changed)
+    function testFuzz_isPrintable_matches_a_bytewise_check(bytes calldata text, uint256 place, bytes1 changed)
         public
         view
     {
@@ -90,7 +90,7 @@ contract KeyChainTest is Test {
         assertEq(door.isPrintable(shown), changed >= "!" && changed <= "~");
     }
 
-    function testFuzz_the_purpose_is_the_text_of_its_parts(uint256 chainId, address verifier, address instance)
+    function testFuzz_the_purpose_matches_the_reference_encoding(uint256 chainId, address verifier, address instance)
         public
         pure
     {

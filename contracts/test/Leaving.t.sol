@@ -4,7 +4,7 @@ pragma solidity ^0.8.37;
 import {ISynodMembership} from "../src/ISynodMembership.sol";
 import {Cluster} from "./Cluster.sol";
 
-/// Every way out ends registration, seat and office in the same block; and who may do what at all.
+/// Each way of leaving ends the registration, seat and leadership in the same block, and checks its sender.
 contract LeavingTest is Cluster {
     Machine[] internal m;
 
@@ -17,7 +17,7 @@ contract LeavingTest is Cluster {
         elect(machines, 1, 3);
     }
 
-    function test_a_sold_token_loses_every_right_in_the_same_block_H6_H15_C7() public {
+    function test_a_sold_token_loses_every_right_in_the_same_block() public {
         ISynodMembership.BallotSignature[] memory signed = ballots(pair(m[1], m[2]), 3, 2);
         vm.expectEmit(address(synod));
         emit ISynodMembership.Deactivated(3, 2);
@@ -42,7 +42,7 @@ contract LeavingTest is Cluster {
         register(machine);
     }
 
-    function test_the_buyer_starts_anew_without_a_seat() public {
+    function test_a_buyer_registers_as_a_non_voter() public {
         address seller = m[2].holder.addr;
         m[2].holder = vm.createWallet("buyer");
         vm.prank(seller);
@@ -59,7 +59,7 @@ contract LeavingTest is Cluster {
         assertGone(3, 2);
     }
 
-    function test_a_second_token_in_a_wallet_comes_and_goes_without_touching_the_first_C4_C5_H7() public {
+    function test_receiving_and_sending_a_second_token_does_not_affect_the_first() public {
         address holder = m[2].holder.addr;
         vm.prank(m[0].holder.addr);
         synod.transferFrom(m[0].holder.addr, holder, 1); // a gift
@@ -73,7 +73,7 @@ contract LeavingTest is Cluster {
         assertFalse(synod.memberOf(3).active);
     }
 
-    function test_owner_governance_and_node_deactivate_at_once_and_it_is_said_H16_H20() public {
+    function test_owner_governance_and_node_can_deactivate_and_events_are_emitted() public {
         uint256 start = vm.snapshotState();
         address[3] memory entitled = [m[2].holder.addr, governance, m[2].wallet.addr];
         for (uint256 i = 0; i < 3; ++i) {
@@ -88,7 +88,7 @@ contract LeavingTest is Cluster {
         }
     }
 
-    function test_nobody_else_deactivates() public {
+    function test_other_senders_cannot_deactivate() public {
         address[3] memory others = [stranger, m[0].wallet.addr, m[0].holder.addr];
         for (uint256 i = 0; i < 3; ++i) {
             vm.expectRevert(abi.encodeWithSelector(ISynodMembership.NotEntitled.selector, 3, others[i]));
@@ -101,7 +101,7 @@ contract LeavingTest is Cluster {
         synod.deactivate(3);
     }
 
-    function test_a_replaced_wallet_deactivates_nobody() public {
+    function test_a_replaced_wallet_cannot_deactivate() public {
         address old = m[0].wallet.addr;
         m[0].wallet = vm.createWallet("new volume");
         m[0].session = newSession();
@@ -113,7 +113,7 @@ contract LeavingTest is Cluster {
         assertEq(views().totalActiveNodes(), 3);
     }
 
-    function test_anyone_expires_a_member_but_not_a_second_early() public {
+    function test_anyone_can_call_expire_but_only_after_the_expiry() public {
         uint64 end = synod.memberOf(3).expiresAt;
         vm.warp(end);
         vm.startPrank(stranger);
@@ -126,7 +126,7 @@ contract LeavingTest is Cluster {
         synod.expire(3);
     }
 
-    function test_an_expired_member_registers_again_with_its_adoption_but_without_its_seat() public {
+    function test_an_expired_member_keeps_its_adoption_and_returns_as_a_non_voter() public {
         vm.warp(block.timestamp + LIFETIME + 1);
         synod.expire(1);
         m[0].session = newSession();
@@ -134,7 +134,7 @@ contract LeavingTest is Cluster {
         assertFalse(synod.memberOf(1).seated);
     }
 
-    function test_a_follower_that_leaves_does_not_end_the_office() public {
+    function test_the_leader_stays_when_a_follower_leaves() public {
         vm.prank(m[0].wallet.addr);
         synod.deactivate(1);
         ISynodMembership.Office memory office = synod.office();
@@ -143,7 +143,7 @@ contract LeavingTest is Cluster {
         assertEq(office.seatedCount, 2);
     }
 
-    /// Neither registered, seated nor in office; two others are left.
+    /// Asserts that the token is inactive and not a voter, that there is no leader, and that two members remain.
     function assertGone(uint256 tokenId, uint64 term) private view {
         ISynodMembership.Member memory member = synod.memberOf(tokenId);
         assertFalse(member.active);

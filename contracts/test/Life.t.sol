@@ -4,7 +4,7 @@ pragma solidity ^0.8.37;
 import {ISynodMembership} from "../src/ISynodMembership.sol";
 import {Cluster} from "./Cluster.sol";
 
-/// The way through: mint, adopt, register, elect, reboot, second term, seats for late comers.
+/// The normal lifecycle: mint, adopt, register, elect, restart, elect again, and add voters.
 contract LifeTest is Cluster {
     function test_three_members_register_and_elect_a_leader() public {
         Machine[] memory m = three();
@@ -31,7 +31,7 @@ contract LifeTest is Cluster {
         assertEq(synod.office().leader, 3);
     }
 
-    function test_a_leaders_reboot_vacates_the_office_and_the_second_term_is_won() public {
+    function test_a_restarted_leader_loses_leadership_and_can_be_elected_again() public {
         Machine[] memory m = three();
         elect(m, 1, 3);
 
@@ -46,7 +46,7 @@ contract LifeTest is Cluster {
         assertEq(synod.office().leaderIncarnation, 2);
     }
 
-    function test_a_followers_reboot_leaves_the_office_alone() public {
+    function test_the_leader_stays_when_a_follower_restarts() public {
         Machine[] memory m = three();
         elect(m, 1, 3);
         m[0].session = newSession();
@@ -63,7 +63,7 @@ contract LifeTest is Cluster {
         assertEq(synod.office().term, 2);
     }
 
-    function test_after_the_first_election_a_newcomer_counts_once_the_leader_seats_it() public {
+    function test_after_bootstrap_a_new_member_votes_only_once_the_leader_adds_it() public {
         Machine[] memory m = three();
         elect(m, 1, 3);
         Machine memory late = registered("node4");
@@ -72,12 +72,12 @@ contract LifeTest is Cluster {
 
         vm.startPrank(m[2].wallet.addr);
         synod.seat(just(late.tokenId));
-        synod.seat(just(late.tokenId)); // a retry counts nothing twice
+        synod.seat(just(late.tokenId)); // a retry changes nothing
         assertEq(synod.office().seatedCount, 4);
         assertEq(views().requiredVotes(), 3);
     }
 
-    function test_only_the_leaders_wallet_seats() public {
+    function test_only_the_leaders_wallet_can_add_voters() public {
         Machine[] memory m = three();
         Machine memory late = mintMachine("node4");
         vm.expectRevert(abi.encodeWithSelector(ISynodMembership.NotLeader.selector, 0, address(0), stranger));

@@ -5,10 +5,10 @@ import {Test, Vm} from "forge-std/Test.sol";
 import {KeyChain} from "../src/KeyChain.sol";
 import {KeyChainDoor} from "./KeyChain.t.sol";
 
-/// Chains that a real guest agent answered, recorded beside the project; their keys are public and protect nothing.
+/// Key chains recorded from a real guest agent, stored outside the repository. The keys are public and protect nothing.
 contract RecordedTest is Test {
     string internal constant ANSWERS = "../../shared/vectors/dstack/v0.5.11/get_key.json";
-    /// Whoever signed the app key of dstack's public development fixture: the key 0321529e…85b6, which was never published.
+    /// The signer of the app key in dstack's public development fixture: key 0321529e…85b6, never published.
     address internal constant ROOT = 0xA7F6043C29f9cc1d9D6aCF554c53E0c6792AaEAf;
     address internal constant APP_ID = 0x5bb4FF9A3837357F19dC176407a5709c62eB6C56;
     uint256 internal constant APP_KEY = 0xd6e88992cdeeee35fe70b5db61ab66cdb191fb9b6ec9313757ef162dd7214d5d;
@@ -33,7 +33,7 @@ contract RecordedTest is Test {
         vm.skip(true, missing);
     }
 
-    function test_recorded_chains_are_accepted_and_end_at_one_root_H5() public {
+    function test_recorded_chains_are_accepted_and_end_at_one_root() public {
         uint256 accepted = 0;
         for (uint256 i = 0; i < 31; ++i) {
             (bool some, Links memory chain) = chainAt(i);
@@ -47,7 +47,7 @@ contract RecordedTest is Test {
     function test_no_changed_byte_of_a_recorded_chain_is_accepted() public {
         (bool some, Links memory chain) = chainAt(2);
         assertTrue(some);
-        check(chain, ROOT); // unchanged, it holds
+        check(chain, ROOT); // the unchanged chain is valid
         for (uint256 i = 0; i < 65; ++i) {
             chain.appSignature[i] ^= 0x01;
             refuse(chain);
@@ -56,7 +56,7 @@ contract RecordedTest is Test {
             refuse(chain);
             chain.kmsSignature[i] ^= 0x01;
         }
-        chain.purpose = "testnet"; // the same key was asked for with this purpose too, and signed differently
+        chain.purpose = "testnet"; // the recording has the same key with this purpose, but with another signature
         refuse(chain);
     }
 
@@ -70,7 +70,7 @@ contract RecordedTest is Test {
         door.requireLinked(chain.purpose, chain.derived, app, APP_ID, chain.appSignature, chain.kmsSignature, root);
     }
 
-    /// None: an answer without a chain, or a question that is no JSON.
+    /// `some` is false if the response has no key chain or the request is not JSON.
     function chainAt(uint256 i) private returns (bool some, Links memory chain) {
         string memory place = string.concat(".cases[", vm.toString(i), "]");
         string memory question = string.concat(place, ".request.body_text");
@@ -80,7 +80,7 @@ contract RecordedTest is Test {
         question = vm.parseJsonString(recorded, question);
         if (bytes(question).length == 0 || bytes(question)[0] != "{") return (false, chain);
         if (!vm.contains(answer, '"signature_chain"')) return (false, chain);
-        if (vm.contains(question, "ed25519")) return (false, chain); // no key of ours
+        if (vm.contains(question, "ed25519")) return (false, chain); // Synod does not use these keys
         if (vm.keyExistsJson(question, ".purpose")) chain.purpose = vm.parseJsonString(question, ".purpose");
         string[] memory links = vm.parseJsonStringArray(answer, ".signature_chain");
         chain.derived = keyOf(vm.parseUint(string.concat("0x", vm.parseJsonString(answer, ".key"))));

@@ -22,9 +22,9 @@ contract RegistrationTest is Cluster {
         assertEq(send(node.wallet.addr, good, ""), 1);
     }
 
-    // ------------------------------------------------------------------ who sends
+    // ------------------------------------------------------------------ sender
 
-    function test_a_replay_by_another_sender_is_refused_H2_C2() public {
+    function test_a_replay_by_another_sender_is_refused() public {
         address[3] memory senders = [stranger, node.holder.addr, governance];
         for (uint256 i = 0; i < senders.length; ++i) {
             refuse(
@@ -48,7 +48,7 @@ contract RegistrationTest is Cluster {
         signedFor(purpose(block.chainid, address(deploy(3)), node.instanceId));
     }
 
-    function test_a_chain_made_for_a_foreign_instance_is_refused_C3() public {
+    function test_a_chain_made_for_a_foreign_instance_is_refused() public {
         signedFor(purpose(block.chainid, address(synod), makeAddr("other instance")));
         ISynodMembership.Registration memory bad = good;
         bad.instanceId = makeAddr("other instance");
@@ -61,7 +61,7 @@ contract RegistrationTest is Cluster {
         refuseUnlinked(good, node.wallet.addr);
     }
 
-    function test_a_chain_made_for_another_purpose_is_refused_H3() public {
+    function test_a_chain_made_for_another_purpose_is_refused() public {
         signedFor("");
         signedFor("wallet");
         signedFor(string.concat("x", purpose(block.chainid, address(synod), node.instanceId)));
@@ -73,7 +73,7 @@ contract RegistrationTest is Cluster {
         refuseUnlinked(bad, node.wallet.addr);
     }
 
-    /// Refused as AppKeyNotLinked, whatever key the false text recovers to.
+    /// Expects `AppKeyNotLinked`, regardless of the key that the signature recovers to.
     function refuseUnlinked(ISynodMembership.Registration memory bad, address from) private {
         vm.expectPartialRevert(KeyChain.AppKeyNotLinked.selector);
         send(from, bad, "");
@@ -81,7 +81,7 @@ contract RegistrationTest is Cluster {
 
     // ------------------------------------------------------------------ app key and KMS root
 
-    function test_an_attackers_app_key_with_a_seen_kms_signature_is_refused_C1() public {
+    function test_an_attackers_app_key_with_a_replayed_kms_signature_is_refused() public {
         Vm.Wallet memory attacker = vm.createWallet("attacker");
         ISynodMembership.Registration memory bad = good;
         bad.appSignature = appSignature(attacker, purpose(block.chainid, address(synod), node.instanceId), node.wallet);
@@ -117,9 +117,9 @@ contract RegistrationTest is Cluster {
         }
     }
 
-    // ------------------------------------------------------------------ the form of signatures and keys
+    // ------------------------------------------------------------------ encoding of signatures and keys
 
-    function test_recovery_ids_27_and_28_are_accepted_too_H5() public {
+    function test_recovery_ids_27_and_28_are_accepted_too() public {
         ISynodMembership.Registration memory other = good;
         other.appSignature[64] = bytes1(uint8(other.appSignature[64]) + 27);
         other.kmsSignature[64] = bytes1(uint8(other.kmsSignature[64]) + 27);
@@ -135,7 +135,7 @@ contract RegistrationTest is Cluster {
         }
     }
 
-    function test_a_high_s_is_refused_in_both_links_H21() public {
+    function test_a_high_s_is_refused_in_both_links() public {
         ISynodMembership.Registration memory bad = good;
         bytes32 s;
         (bad.appSignature, s) = mirrored(good.appSignature);
@@ -145,7 +145,7 @@ contract RegistrationTest is Cluster {
         refuse(bad, node.wallet.addr, abi.encodeWithSelector(KeyChain.SignatureHighS.selector, s));
     }
 
-    /// The other valid signature of the same key over the same text.
+    /// The other valid signature of the same digest by the same key (ECDSA malleability).
     function mirrored(bytes memory signature) private pure returns (bytes memory, bytes32 s) {
         bytes32 r;
         assembly ("memory-safe") {
@@ -169,7 +169,7 @@ contract RegistrationTest is Cluster {
         }
     }
 
-    function test_65_zero_bytes_are_refused_H4() public {
+    function test_65_zero_bytes_are_refused() public {
         ISynodMembership.Registration memory bad = good;
         bad.appSignature = new bytes(65);
         vm.expectPartialRevert(KeyChain.SignatureUnrecoverable.selector);
@@ -180,13 +180,13 @@ contract RegistrationTest is Cluster {
         send(node.wallet.addr, bad, "");
     }
 
-    function test_a_session_key_that_is_no_point_of_the_curve_is_refused() public {
+    function test_a_session_key_off_the_curve_is_refused() public {
         uint256 prime = 0xFFFFFFFFFFFFFFFFFFFFFFFFFFFFFFFFFFFFFFFFFFFFFFFFFFFFFFFEFFFFFC2F;
         uint256[2][4] memory points = [
             [uint256(0), 0],
             [node.session.publicKeyX, node.session.publicKeyY ^ 2],
             [node.session.publicKeyX + 1, node.session.publicKeyY],
-            // the point (1, y) written with x = 1 + p: right equation, two spellings
+            // The point (1, y) with x written as 1 + p. It satisfies the equation, but is not canonical.
             [prime + 1, 0x4218F20AE6C646B363DB68605822FB14264CA8D2587FDD6FBC750D587E76A7EE]
         ];
         for (uint256 i = 0; i < points.length; ++i) {
@@ -205,7 +205,7 @@ contract RegistrationTest is Cluster {
 
     // ------------------------------------------------------------------ ids, lengths, times
 
-    function test_zero_and_unknown_ids_are_refused_H22() public {
+    function test_zero_and_unknown_ids_are_refused() public {
         ISynodMembership.Registration memory bad = good;
         bad.instanceId = address(0);
         refuse(bad, node.wallet.addr, abi.encodeWithSelector(ISynodMembership.IdZero.selector, "instanceId"));
@@ -217,7 +217,7 @@ contract RegistrationTest is Cluster {
         }
     }
 
-    function test_an_endpoint_may_have_256_bytes_and_no_more_C14() public {
+    function test_an_endpoint_may_have_256_bytes_and_no_more() public {
         ISynodMembership.Registration memory bad = good;
         bad.endpoint = string(new bytes(257));
         refuse(bad, node.wallet.addr, abi.encodeWithSelector(ISynodMembership.TextTooLong.selector, 256, 257));
@@ -226,8 +226,8 @@ contract RegistrationTest is Cluster {
         assertEq(send(node.wallet.addr, bad, ""), 1);
     }
 
-    /// One endpoint that is no text would keep every node from reading any.
-    function test_an_endpoint_is_printable() public {
+    /// One invalid endpoint would prevent every node from reading any endpoint.
+    function test_an_endpoint_must_be_printable() public {
         bytes memory hostile = hex"00200a7f80ffc3";
         for (uint256 i = 0; i < hostile.length; ++i) {
             ISynodMembership.Registration memory bad = good;
@@ -260,9 +260,9 @@ contract RegistrationTest is Cluster {
         assertEq(send(node.wallet.addr, short, ""), 1);
     }
 
-    // ------------------------------------------------------------------ one of each
+    // ------------------------------------------------------------------ uniqueness
 
-    function test_a_wallet_serves_one_token_at_a_time_H7_C4() public {
+    function test_a_wallet_has_one_active_token_at_a_time() public {
         send(node.wallet.addr, good, "");
         Machine memory second = mintMachine("node2");
         second.wallet = node.wallet;
@@ -277,8 +277,8 @@ contract RegistrationTest is Cluster {
         assertEq(register(second), 1, "free again once the first has left");
     }
 
-    /// Whoever names an instance first takes it from nobody: the owner's adoption says whose it is, not a race.
-    function test_an_instance_id_cannot_be_squatted_H9_C11() public {
+    /// Registering an instance id first does not block another token whose owner adopted the same id.
+    function test_an_instance_id_cannot_be_squatted() public {
         Machine memory squatter = mintMachine("squatter");
         squatter.instanceId = node.instanceId;
         adopt(squatter);
@@ -287,7 +287,7 @@ contract RegistrationTest is Cluster {
         assertTrue(synod.memberOf(node.tokenId).active);
     }
 
-    function test_a_reboot_brings_a_new_session_key() public {
+    function test_registering_again_requires_a_new_session_key() public {
         send(node.wallet.addr, good, "");
         refuse(
             good,
@@ -296,21 +296,21 @@ contract RegistrationTest is Cluster {
         );
     }
 
-    /// A member may name another's session key as its own. It then votes as the other one does, which it could anyway;
-    /// it signs nothing for him, and he nothing less than before.
+    /// A member can register another member's session key. It then repeats that member's ballots, which it could do
+    /// anyway. It cannot sign for the other member, whose own ballots stay valid.
     function test_a_copied_session_key_only_repeats_its_owners_ballots() public {
         Machine[] memory m = three();
         m[1].session = m[0].session;
         register(m[1]);
         elect(pair(m[0], m[1]), 1, m[2].tokenId);
         ISynodMembership.BallotSignature[] memory signed = ballots(m, 2, m[2].tokenId);
-        signed[0] = signed[2]; // the copier's own key counts for nobody
+        signed[0] = signed[2]; // a signature by another key does not count for the copied token
         signed[0].tokenId = m[0].tokenId;
         vm.expectPartialRevert(ISynodMembership.BallotSignerWrong.selector);
         synod.elect(2, m[2].tokenId, NO_ANCHOR, deadline(), signed, NOBODY);
     }
 
-    function test_a_deactivated_token_and_instance_come_back_H8() public {
+    function test_a_deactivated_token_and_instance_can_register_again() public {
         send(node.wallet.addr, good, "");
         vm.prank(node.wallet.addr);
         synod.deactivate(node.tokenId);

@@ -4,13 +4,13 @@ pragma solidity ^0.8.37;
 import {ISynodMembership} from "../src/ISynodMembership.sol";
 import {Cluster} from "./Cluster.sol";
 
-/// A renewal changes evidence and expiry of the registration that stands, and nothing else; whoever may not is told why.
+/// A renewal changes only a registration's evidence and expiry. Each invalid renewal reverts with a specific error.
 contract RenewalTest is Cluster {
     bytes32 internal constant NEWER = keccak256("newer evidence");
 
     Machine[] internal m;
-    uint64 internal end; // of the registrations that `setUp` makes
-    uint64 internal next; // the latest end that a renewal may ask for, a third of a lifetime later
+    uint64 internal end; // the expiry of the registrations that `setUp` makes
+    uint64 internal next; // the latest expiry that a renewal may request, a third of a lifetime after `end`
 
     function setUp() public override {
         super.setUp();
@@ -29,7 +29,7 @@ contract RenewalTest is Cluster {
         synod.renew(tokenId, incarnation, evidenceHash, expiresAt);
     }
 
-    /// The call is refused with exactly this error, and leaves the token and the office as they were.
+    /// Expects exactly this error, and no change to the members or the leadership.
     function refuseRenewal(
         address from,
         uint256 tokenId,
@@ -55,9 +55,9 @@ contract RenewalTest is Cluster {
             );
     }
 
-    // ------------------------------------------------------------------ what it does
+    // ------------------------------------------------------------------ effects
 
-    function test_a_renewal_changes_evidence_and_expiry_and_nothing_else_F18() public {
+    function test_a_renewal_changes_evidence_and_expiry_and_nothing_else() public {
         ISynodMembership.Office memory office = synod.office();
         for (uint256 i = 0; i < 3; ++i) {
             uint256 id = m[i].tokenId;
@@ -74,7 +74,7 @@ contract RenewalTest is Cluster {
         assertTrue(synod.isAdopted(1, m[0].wallet.addr, m[0].instanceId));
     }
 
-    function test_a_renewed_member_votes_and_leads_past_its_first_expiry_and_one_that_was_not_does_not() public {
+    function test_only_a_renewed_member_votes_and_leads_past_its_first_expiry() public {
         renew(m[1].wallet.addr, 2, 1, NEWER, next);
         renew(m[2].wallet.addr, 3, 1, NEWER, next);
         vm.warp(end + 1);
@@ -87,11 +87,11 @@ contract RenewalTest is Cluster {
         synod.expire(3);
         synod.expire(1);
         vm.warp(uint256(next) + 1);
-        synod.expire(3); // a renewal, too, ends
+        synod.expire(3); // a renewed registration also expires
         assertFalse(synod.memberOf(3).active);
     }
 
-    function test_a_member_renews_again_and_again_and_a_newcomer_without_a_seat_renews_too() public {
+    function test_renewal_can_be_repeated_and_works_for_non_voters() public {
         for (uint256 i = 0; i < 5; ++i) {
             renew(m[0].wallet.addr, 1, 1, keccak256(abi.encode(i)), uint64(block.timestamp) + LIFETIME);
             vm.warp(block.timestamp + LIFETIME / 3);
@@ -113,9 +113,9 @@ contract RenewalTest is Cluster {
         assertEq(synod.memberOf(1).sessionAddress, m[0].session.addr);
     }
 
-    // ------------------------------------------------------------------ who may
+    // ------------------------------------------------------------------ sender
 
-    function test_another_wallet_renews_nobody_not_even_the_owners_or_the_contracts() public {
+    function test_only_the_nodes_wallet_can_renew() public {
         address[4] memory others = [stranger, m[1].wallet.addr, m[0].holder.addr, governance];
         for (uint256 i = 0; i < others.length; ++i) {
             refuseRenewal(
@@ -130,7 +130,7 @@ contract RenewalTest is Cluster {
         renew(m[0].wallet.addr, 1, 1, NEWER, next);
     }
 
-    function test_a_replaced_wallet_renews_nobody() public {
+    function test_a_replaced_wallet_cannot_renew() public {
         address old = m[0].wallet.addr;
         m[0].wallet = vm.createWallet("new volume");
         m[0].session = newSession();
@@ -153,8 +153,8 @@ contract RenewalTest is Cluster {
         return abi.encodeWithSelector(ISynodMembership.IncarnationWrong.selector, 1, expected, found);
     }
 
-    /// A cloned disk, or a process that was replaced and has not read the chain since: wallet and token are the right ones.
-    function test_a_former_boot_renews_nothing_before_and_after_the_newer_one_has() public {
+    /// A cloned disk, or a replaced process that has not read the chain since, still has the right wallet and token.
+    function test_an_old_incarnation_cannot_renew_before_or_after_the_new_one_does() public {
         address wallet = m[0].wallet.addr;
         bytes32 ours = keccak256("evidence of the former boot");
         renew(wallet, 1, 1, keccak256("while it was the newest"), next - 1);
@@ -176,7 +176,7 @@ contract RenewalTest is Cluster {
         }
     }
 
-    function test_no_boot_but_the_registered_one_renews() public {
+    function test_only_the_registered_incarnation_can_renew() public {
         uint64[3] memory others = [0, 2, type(uint64).max];
         for (uint256 i = 0; i < others.length; ++i) {
             refuseRenewal(m[0].wallet.addr, 1, others[i], NEWER, next, wrongBoot(1, others[i]));
@@ -184,7 +184,7 @@ contract RenewalTest is Cluster {
         renew(m[0].wallet.addr, 1, 1, NEWER, next);
     }
 
-    // ------------------------------------------------------------------ when
+    // ------------------------------------------------------------------ state of the registration
 
     function test_a_token_that_never_registered_or_does_not_exist_is_not_renewed() public {
         Machine memory unused = adopted("node4");
@@ -207,7 +207,7 @@ contract RenewalTest is Cluster {
         refuseRenewal(m[0].wallet.addr, 1, 1, NEWER, next, notActive(1));
     }
 
-    function test_the_last_second_still_renews_and_the_next_one_needs_a_new_registration() public {
+    function test_renewal_works_until_the_expiry_and_not_after() public {
         vm.warp(end);
         renew(m[0].wallet.addr, 1, 1, NEWER, end + 1);
         vm.warp(end + 1);
@@ -217,9 +217,9 @@ contract RenewalTest is Cluster {
         assertEq(register(m[1]), 2);
     }
 
-    // ------------------------------------------------------------------ with what
+    // ------------------------------------------------------------------ arguments
 
-    function test_the_same_evidence_renews_nothing() public {
+    function test_renewal_requires_new_evidence() public {
         bytes32 held = synod.memberOf(1).evidenceHash;
         bytes memory why = abi.encodeWithSelector(ISynodMembership.EvidenceUnchanged.selector, 1, held);
         refuseRenewal(m[0].wallet.addr, 1, 1, held, next, why);
@@ -228,7 +228,7 @@ contract RenewalTest is Cluster {
         refuseRenewal(m[0].wallet.addr, 1, 1, NEWER, next, why);
     }
 
-    function test_a_renewal_ends_later_than_before_and_within_the_lifetime() public {
+    function test_renewal_must_extend_the_expiry_within_the_lifetime() public {
         uint64[6] memory wrong = [0, uint64(block.timestamp), end - 1, end, next + 1, type(uint64).max];
         for (uint256 i = 0; i < wrong.length; ++i) {
             refuseRenewal(m[0].wallet.addr, 1, 1, NEWER, wrong[i], outOfRange(wrong[i]));
@@ -237,7 +237,7 @@ contract RenewalTest is Cluster {
         renew(m[1].wallet.addr, 2, 1, NEWER, next);
     }
 
-    function test_a_registration_at_the_limit_has_no_time_to_add_in_its_own_second() public {
+    function test_a_registration_with_the_maximum_lifetime_cannot_be_renewed_in_the_same_second() public {
         m[0].session = newSession();
         register(m[0]);
         end = next;

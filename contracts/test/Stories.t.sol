@@ -5,7 +5,7 @@ import {Vm} from "forge-std/Test.sol";
 import {ISynodMembership} from "../src/ISynodMembership.sol";
 import {Cluster} from "./Cluster.sol";
 
-/// Attacks that take several steps, each played to its end.
+/// Attacks and scenarios that take several steps.
 contract StoriesTest is Cluster {
     Machine[] internal m;
 
@@ -18,9 +18,9 @@ contract StoriesTest is Cluster {
         elect(machines, 1, 3);
     }
 
-    /// A sibling's TEE is broken: the app key signs any purpose for it, also that of node 1. Node 1's wallet it cannot
-    /// compute (its path has a salt of that disk), and another wallet was not adopted.
-    function test_a_sibling_with_the_apps_signature_takes_nobodys_token_F3() public {
+    /// Another node's TEE is compromised, so the app key signs any purpose for it, including node 1's. The attacker
+    /// cannot derive node 1's wallet, whose path has a salt from node 1's disk, and no other wallet is adopted.
+    function test_a_compromised_node_cannot_take_over_another_token() public {
         Machine memory thief = m[0];
         thief.wallet = vm.createWallet("the sibling's own wallet");
         thief.session = newSession();
@@ -34,7 +34,7 @@ contract StoriesTest is Cluster {
         assertEq(synod.memberOf(1).incarnation, 1, "node 1 is not fenced");
     }
 
-    function test_strangers_with_fresh_tokens_do_not_freeze_an_election_F10() public {
+    function test_newly_registered_tokens_cannot_block_an_election() public {
         for (uint256 i = 0; i < 7; ++i) {
             registered(string.concat("stranger", vm.toString(i)));
         }
@@ -43,8 +43,8 @@ contract StoriesTest is Cluster {
         assertEq(synod.office().leader, 2);
     }
 
-    /// The leader is among them: its office ends with this election, and the term is the one that was signed for.
-    function test_an_election_unseats_those_whose_time_is_over_F10() public {
+    /// The leader is among the expired. The election replaces it without an extra term, so the ballots stay valid.
+    function test_an_election_removes_expired_voters() public {
         vm.warp(block.timestamp + LIFETIME / 2);
         vm.prank(m[0].wallet.addr);
         synod.renew(1, 1, keccak256("newer"), uint64(block.timestamp) + LIFETIME);
@@ -54,7 +54,7 @@ contract StoriesTest is Cluster {
         one[0] = ballot(m[0], 2, 1);
         refuseElection(one, 2, 1, abi.encodeWithSelector(ISynodMembership.BallotsTooFew.selector, 2, 1));
         uint256[] memory expired = new uint256[](5);
-        (expired[0], expired[1], expired[2], expired[3], expired[4]) = (3, 2, 3, 0, 99); // some twice, some never there
+        (expired[0], expired[1], expired[2], expired[3], expired[4]) = (3, 2, 3, 0, 99); // duplicate and unknown ids
         synod.elect(2, 1, NO_ANCHOR, deadline(), one, expired);
         ISynodMembership.Office memory office = synod.office();
         assertEq(abi.encode(office.term, office.leader, office.seatedCount), abi.encode(2, 1, 1));
@@ -63,7 +63,7 @@ contract StoriesTest is Cluster {
         assertEq(abi.encode(late.active, late.seated, late.incarnation), abi.encode(true, false, 1));
     }
 
-    function test_naming_a_member_as_expired_does_not_make_it_so_F10() public {
+    function test_listing_an_unexpired_voter_as_expired_has_no_effect() public {
         uint256[] memory named = new uint256[](2);
         (named[0], named[1]) = (1, 3);
         ISynodMembership.BallotSignature[] memory one = new ISynodMembership.BallotSignature[](1);
@@ -72,7 +72,7 @@ contract StoriesTest is Cluster {
         synod.elect(2, 2, NO_ANCHOR, deadline(), one, named);
     }
 
-    function test_a_founding_waits_for_its_founders_whoever_is_named_as_expired() public {
+    function test_expired_founders_are_not_removed_during_bootstrap() public {
         synod = deploy(3);
         delete m;
         for (uint256 i = 1; i <= 3; ++i) {
@@ -89,7 +89,7 @@ contract StoriesTest is Cluster {
         synod.elect(1, 1, NO_ANCHOR, deadline(), one, expired);
     }
 
-    function test_two_sales_at_once_leave_the_third_able_to_elect_F10() public {
+    function test_the_last_voter_can_elect_after_two_tokens_are_sold() public {
         for (uint256 i = 1; i < 3; ++i) {
             vm.prank(m[i].holder.addr);
             synod.transferFrom(m[i].holder.addr, stranger, i + 1);
@@ -100,8 +100,8 @@ contract StoriesTest is Cluster {
         assertEq(synod.office().leader, 1);
     }
 
-    /// When the last seat is gone nobody is left who could seat anybody. The founding begins again, with as many as at first.
-    function test_a_cluster_that_everybody_left_is_founded_anew() public {
+    /// Once the last voter has left, nobody can add voters. The bootstrap restarts with the same number of founders.
+    function test_the_cluster_bootstraps_again_after_all_voters_leave() public {
         vm.warp(block.timestamp + LIFETIME + 1);
         for (uint256 id = 1; id <= 3; ++id) {
             synod.expire(id);
@@ -126,8 +126,8 @@ contract StoriesTest is Cluster {
         assertFalse(synod.office().founding);
     }
 
-    /// A broken leader would anchor the end of time, and nobody could anchor after it.
-    function test_no_member_anchors_alone_F21() public {
+    /// A compromised leader could otherwise anchor the highest possible index, and block all later anchors.
+    function test_one_member_cannot_set_the_anchor() public {
         ISynodMembership.Anchor memory last = ISynodMembership.Anchor(type(uint64).max, keccak256("nonsense"));
         ISynodMembership.BallotSignature[] memory signed = ballots(m, 2, 3);
         signed[2] = ballot(m[2], digestOf(2, 3, last, deadline()));
@@ -136,7 +136,7 @@ contract StoriesTest is Cluster {
         assertEq(synod.office().anchor.index, 0);
     }
 
-    function test_names_and_endpoints_can_be_read_from_the_events_C12() public {
+    function test_names_and_endpoints_can_be_read_from_the_events() public {
         vm.recordLogs();
         registered("a-name");
         vm.prank(m[0].wallet.addr);
@@ -152,7 +152,7 @@ contract StoriesTest is Cluster {
         assertEq(texts[1], "node1.example:443");
     }
 
-    function test_an_instance_without_an_id_is_nobody_C15() public {
+    function test_a_zero_instance_id_is_refused_and_matches_no_member() public {
         Machine memory nobody = mintMachine("nobody");
         nobody.instanceId = address(0);
         vm.expectRevert(abi.encodeWithSelector(ISynodMembership.IdZero.selector, "instanceId"));
@@ -168,7 +168,7 @@ contract StoriesTest is Cluster {
         assertEq(views().getActiveInstances(1, 100).length, 3);
     }
 
-    function test_an_endpoint_is_changed_by_its_node_or_the_tokens_owner_C2() public {
+    function test_an_endpoint_is_changed_by_its_node_or_the_tokens_owner() public {
         vm.prank(m[0].holder.addr);
         synod.setEndpoint(1, "a:1");
         assertEq(synod.memberOf(1).endpoint, "a:1");
@@ -182,7 +182,7 @@ contract StoriesTest is Cluster {
         synod.setEndpoint(1, string(new bytes(257)));
     }
 
-    function test_a_function_that_nobody_knows_is_refused_and_so_is_ether_without_a_purpose() public {
+    function test_unknown_selectors_and_plain_ether_transfers_are_refused() public {
         (bool ok,) = address(synod).call(abi.encodeWithSignature("electLeader()"));
         assertFalse(ok);
         vm.deal(address(this), 1);
@@ -190,12 +190,12 @@ contract StoriesTest is Cluster {
         assertFalse(ok, "ether without a purpose is not taken");
     }
 
-    /// What a wallet shows, compared with the whole text.
-    function test_a_tokens_picture_is_in_the_contracts_answer() public view {
+    /// Compares the whole URI.
+    function test_tokenURI_contains_the_metadata_and_image() public view {
         assertEq(synod.tokenURI(2), card("2", "node2", "node2", true));
     }
 
-    function test_a_name_does_not_break_out_of_its_picture() public {
+    function test_a_name_is_escaped_in_json_and_svg() public {
         mintMachine("\"}<script>&\\");
         assertEq(synod.tokenURI(4), card("4", "\\\"}<script>&\\\\", "\"}&lt;script>&amp;\\", false));
     }

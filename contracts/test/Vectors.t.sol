@@ -3,8 +3,8 @@ pragma solidity ^0.8.37;
 
 import {Cluster} from "./Cluster.sol";
 
-/// The digests that both languages must agree on. `vectors/eip712.json` says the same to the Rust tests.
-/// The digests are also computed from the JSON that wallets show, by code that is not ours.
+/// The digests that Solidity and Rust must agree on. The Rust tests also read `vectors/eip712.json`. As an independent
+/// check, forge computes each digest from the typed-data JSON that wallets display.
 contract VectorsTest is Cluster {
     string internal constant DOMAIN =
         '"domain":{"name":"Synod","version":"1","chainId":31337,"verifyingContract":"0x5FbDB2315678afecb367f032d93F642f64180aa3"},"types":{"EIP712Domain":[{"name":"name","type":"string"},{"name":"version","type":"string"},{"name":"chainId","type":"uint256"},{"name":"verifyingContract","type":"address"}],';
@@ -18,7 +18,7 @@ contract VectorsTest is Cluster {
 
     string internal vectors;
 
-    /// The address of the first contract of the well-known development account.
+    /// Deploys at the address of the first contract of the well-known development account.
     function setUp() public override {
         vm.chainId(31337);
         vm.startPrank(0xf39Fd6e51aad88F6F4ce6aB8827279cffFb92266);
@@ -28,14 +28,14 @@ contract VectorsTest is Cluster {
         vectors = vm.readFile("vectors/eip712.json");
     }
 
-    function test_the_ballot_digest_is_the_shared_one() public view {
+    function test_the_ballot_digest_matches_the_vector() public view {
         bytes32 digest = synod.ballotDigest(1, 3, 2, NO_ANCHOR, 1_700_000_000);
         assertEq(digest, vm.eip712HashTypedData(string.concat("{", DOMAIN, BALLOT_JSON, "}")));
         assertEq(digest, BALLOT);
         assertEq(digest, vm.parseJsonBytes32(vectors, ".ballot.digest"));
     }
 
-    function test_the_adoption_digest_is_the_shared_one() public view {
+    function test_the_adoption_digest_matches_the_vector() public view {
         address wallet = 0x1111111111111111111111111111111111111111;
         address instance = 0x2222222222222222222222222222222222222222;
         bytes32 digest = synod.adoptionDigest(3, wallet, instance, 1);
@@ -44,7 +44,7 @@ contract VectorsTest is Cluster {
         assertEq(digest, vm.parseJsonBytes32(vectors, ".adoption.digest"));
     }
 
-    function test_the_ballot_signature_is_the_shared_one() public view {
+    function test_the_ballot_signature_matches_the_vector() public view {
         uint256 secret = vm.parseJsonUint(vectors, ".ballot.session_private");
         (bytes32 r, bytes32 vs) = vm.signCompact(secret, BALLOT);
         assertEq(r, vm.parseJsonBytes32(vectors, ".ballot.r"));
@@ -52,8 +52,8 @@ contract VectorsTest is Cluster {
         assertEq(vm.addr(secret), vm.parseJsonAddress(vectors, ".ballot.session_address"));
     }
 
-    /// What wallets are told before they sign is what the contract hashes.
-    function test_the_announced_domain_is_the_one_that_is_signed_for() public {
+    /// Wallets read the domain from `eip712Domain` before they sign.
+    function test_eip712Domain_matches_the_domain_of_the_digests() public {
         (bytes1 fields, string memory name, string memory version, uint256 chainId, address verifier,,) =
             views().eip712Domain();
         assertEq(abi.encode(fields, chainId, verifier), abi.encode(bytes1(0x0f), 31337, address(synod)));
@@ -61,7 +61,7 @@ contract VectorsTest is Cluster {
         assertTrue(vm.contains(DOMAIN, announced), announced);
     }
 
-    function test_the_purpose_is_the_shared_one() public view {
+    function test_the_purpose_matches_the_vector() public view {
         assertEq(
             views().purposeOf(0x2222222222222222222222222222222222222222), vm.parseJsonString(vectors, ".purpose.text")
         );

@@ -4,7 +4,7 @@ pragma solidity ^0.8.37;
 import {ISynodMembership} from "../src/ISynodMembership.sol";
 import {Cluster} from "./Cluster.sol";
 
-/// Owners vote by wallet: about the leader of one term, once each, and a majority of the seated ends his office.
+/// Owners' votes. Each token has one vote on the leader of a term, and a majority of the voters deposes that leader.
 contract VotesTest is Cluster {
     Machine[] internal m;
 
@@ -34,7 +34,7 @@ contract VotesTest is Cluster {
         return abi.encodeWithSelector(ISynodMembership.VotedOut.selector, 3, against);
     }
 
-    function test_a_majority_without_confidence_ends_the_office_F22() public {
+    function test_a_no_confidence_majority_deposes_the_leader() public {
         vm.expectEmit(address(synod));
         emit ISynodMembership.VoteCast(1, 1, 3, true, 1);
         vote(1, 3, true);
@@ -45,27 +45,27 @@ contract VotesTest is Cluster {
         emit ISynodMembership.OfficeVacated(2, 3);
         vote(2, 3, true);
 
-        // 300 ms later the nodes would elect the highest id again
+        // Without this rule, the nodes would elect the highest id again at once.
         refuseElection(ballots(m, 3, 3), 3, 3, votedOut(2));
         elect(m, 3, 2);
         assertEq(synod.office().leader, 2);
-        elect(m, 4, 3); // it was about one election, not for ever
+        elect(m, 4, 3); // the ban lasts for one election only
         assertEq(synod.office().leader, 3);
         assertEq(synod.office().against, 0);
     }
 
-    function test_a_vote_of_confidence_takes_back_ones_own_H18() public {
+    function test_a_vote_of_confidence_withdraws_an_earlier_vote() public {
         vote(1, 3, true);
         vm.expectEmit(address(synod));
         emit ISynodMembership.VoteCast(1, 1, 3, false, 0);
         vote(1, 3, false);
         vote(2, 3, true);
         assertEq(synod.office().leader, 3);
-        // and one that would change nothing costs nobody gas
+        // A vote that would change nothing reverts.
         refuseVote(1, 3, false, abi.encodeWithSelector(ISynodMembership.VoteUnchanged.selector, 1, false));
     }
 
-    function test_confidence_after_the_fall_lets_a_leader_stand_again() public {
+    function test_withdrawing_a_vote_lets_a_deposed_leader_be_elected_again() public {
         vote(1, 3, true);
         vote(2, 3, true);
         vote(2, 3, false);
@@ -73,13 +73,13 @@ contract VotesTest is Cluster {
         assertEq(synod.office().leader, 3);
     }
 
-    function test_a_token_votes_once_H13() public {
+    function test_a_token_votes_once() public {
         vote(1, 3, true);
         refuseVote(1, 3, true, abi.encodeWithSelector(ISynodMembership.VoteUnchanged.selector, 1, true));
         assertEq(synod.office().against, 1);
     }
 
-    function test_votes_do_not_outlive_the_office_they_were_about_H10() public {
+    function test_votes_end_with_the_leadership() public {
         vote(1, 3, true);
         elect(m, 2, 2);
         elect(m, 3, 3);
@@ -90,16 +90,16 @@ contract VotesTest is Cluster {
         assertEq(synod.office().leader, 0);
     }
 
-    /// The owner's vote and its node's ballot are the same token's: what comes later counts.
-    function test_a_later_ballot_ends_an_owners_vote_and_a_later_vote_counts_again_F22() public {
+    /// An owner's vote and its node's ballot belong to the same token, and the later one counts.
+    function test_a_later_ballot_ends_an_owners_vote_and_a_later_vote_counts_again() public {
         vote(1, 3, true);
-        elect(pair(m[0], m[1]), 2, 3); // by the ballot of node 1
+        elect(pair(m[0], m[1]), 2, 3); // includes node 1's ballot
         assertEq(synod.office().against, 0);
         vote(1, 3, true);
         assertEq(synod.office().against, 1);
     }
 
-    function test_nobody_is_judged_before_he_leads_H11() public {
+    function test_a_vote_must_name_the_leader() public {
         refuseVote(1, 2, true, abi.encodeWithSelector(ISynodMembership.NotInOffice.selector, 3, 2));
         refuseVote(1, 0, true, abi.encodeWithSelector(ISynodMembership.NotInOffice.selector, 3, 0));
         synod = deploy(3);
@@ -109,8 +109,8 @@ contract VotesTest is Cluster {
         refuseVote(1, 0, true, abi.encodeWithSelector(ISynodMembership.NotInOffice.selector, 0, 0));
     }
 
-    function test_a_vote_leaves_with_its_voter_H12() public {
-        addSeats(2); // five
+    function test_a_vote_is_removed_when_its_voter_leaves() public {
+        addSeats(2); // five voters
         vote(1, 3, true);
         vote(2, 3, true);
         vm.prank(m[0].holder.addr);
@@ -122,8 +122,8 @@ contract VotesTest is Cluster {
         assertEq(synod.office().leader, 3, "one of three");
     }
 
-    function test_the_same_votes_are_a_majority_of_fewer_H12() public {
-        addSeats(1); // four: three are needed
+    function test_existing_votes_depose_the_leader_when_the_voter_set_shrinks() public {
+        addSeats(1); // four voters, so a majority is three
         vote(1, 3, true);
         vote(2, 3, true);
         assertEq(synod.office().leader, 3);
@@ -134,7 +134,7 @@ contract VotesTest is Cluster {
         assertEq(synod.office().leader, 0);
     }
 
-    function test_who_leaves_and_comes_back_within_a_term_votes_anew() public {
+    function test_a_member_that_rejoins_within_a_term_votes_again() public {
         vote(1, 3, true);
         vm.prank(m[0].wallet.addr);
         synod.deactivate(1);
@@ -155,8 +155,8 @@ contract VotesTest is Cluster {
         }
     }
 
-    /// The prototype fell into ten leader changes by twenty votes of one block.
-    function test_one_vote_each_ends_one_office_and_elects_nobody_H24() public {
+    /// Repeated votes in one block must not cause a series of leader changes.
+    function test_repeated_votes_end_one_leadership_and_elect_nobody() public {
         vote(1, 3, true);
         vote(2, 3, true);
         assertEq(synod.office().term, 2);
@@ -168,16 +168,16 @@ contract VotesTest is Cluster {
         assertEq(synod.office().leader, 0);
     }
 
-    function test_terms_may_be_short_F22() public {
+    function test_terms_have_no_minimum_length() public {
         for (uint64 term = 2; term < 6; ++term) {
-            elect(m, term, term % 3 + 1); // all in one block: whoever dies after a second is replaced
+            elect(m, term, term % 3 + 1); // all in one block, so a leader that fails at once can be replaced
         }
         assertEq(synod.office().term, 5);
     }
 
-    // ------------------------------------------------------------------ one and two
+    // ------------------------------------------------------------------ clusters of one and two voters
 
-    function test_alone_one_votes_oneself_out_and_is_elected_again() public {
+    function test_a_single_voter_can_be_elected_after_voting_itself_out() public {
         synod = deploy(1);
         delete m;
         seatMachines(1);
@@ -188,7 +188,7 @@ contract VotesTest is Cluster {
         assertEq(synod.office().leader, 1);
     }
 
-    function test_of_two_both_are_needed_the_accused_included_H17() public {
+    function test_with_two_voters_deposing_the_leader_needs_its_own_vote() public {
         synod = deploy(2);
         delete m;
         seatMachines(2);
@@ -202,9 +202,9 @@ contract VotesTest is Cluster {
         assertEq(synod.office().leader, 2);
     }
 
-    // ------------------------------------------------------------------ who votes
+    // ------------------------------------------------------------------ who may vote
 
-    function test_only_the_owner_of_a_seated_token_votes() public {
+    function test_only_the_owner_of_an_unexpired_voter_can_vote() public {
         vm.expectRevert(abi.encodeWithSelector(ISynodMembership.NotOneToken.selector, stranger, 0));
         vm.prank(stranger);
         synod.castVote(3, true);
@@ -222,7 +222,7 @@ contract VotesTest is Cluster {
         refuseVote(1, 3, true, abi.encodeWithSelector(ISynodMembership.Expired.selector, 1, end));
     }
 
-    function test_who_holds_several_tokens_names_one_and_a_gift_takes_no_vote_away_C5() public {
+    function test_an_unsolicited_second_token_does_not_block_voting() public {
         address holder = m[0].holder.addr;
         vm.prank(m[1].holder.addr);
         synod.transferFrom(m[1].holder.addr, holder, 2);
@@ -231,7 +231,7 @@ contract VotesTest is Cluster {
         synod.castVote(3, true);
         synod.castVoteOf(1, 3, true);
         synod.transferFrom(holder, stranger, 2);
-        synod.castVote(3, false); // of one token again: the right one
+        synod.castVote(3, false); // with one token again, `castVote` finds the right id
         assertEq(synod.office().against, 0);
     }
 }
