@@ -1,7 +1,7 @@
-# The measured image: one static program, one empty folder, nothing else. Who builds this commit again is meant to get the same
-# program (docs/auditor.md, "Audit the code"):
+# The measured image, which holds only a static binary and an empty data folder. Rebuilding a commit should give the
+# same binary (docs/auditor.md, "Audit the code"):
 #   docker build --build-arg SOURCE_DATE_EPOCH=$(git log -1 --format=%ct) --build-arg REVISION=$(git rev-parse HEAD) -t synod .
-# RUST_IMAGE: Rust 1.95 and a C compiler on glibc 2.36 or later, by digest, so that nobody builds from a tag that moves.
+# RUST_IMAGE needs Rust 1.95, a C compiler and glibc 2.36 or later. It is pinned by digest, because a tag can move.
 ARG RUST_IMAGE=rust:1.95-slim-bookworm@sha256:d7482085ff5b415f84dba5647ae71606650bdef00db7aeb69f4b3d170c3e4082
 
 FROM --platform=linux/amd64 ${RUST_IMAGE} AS build
@@ -9,11 +9,11 @@ ARG RUST_IMAGE
 RUN case "$RUST_IMAGE" in *@sha256:*) ;; *) echo "RUST_IMAGE: expected name@sha256:digest, found '$RUST_IMAGE'" >&2; exit 1 ;; esac
 WORKDIR /build
 COPY . .
-# static: glibc is in the program, so names are resolved without any library of the image; paths of the builder are not
+# Link glibc statically, so that DNS lookups need no shared library, and keep the builder's paths out of the binary.
 ENV RUSTFLAGS="-C target-feature=+crt-static --remap-path-prefix=/build=synod --remap-path-prefix=/usr/local/cargo=cargo"
 # Packed relocations save 0.7 MB, and smaller tables in libsecp256k1 save 1 MB.
 ENV RUSTFLAGS="$RUSTFLAGS -C link-arg=-Wl,-z,pack-relative-relocs" CFLAGS="-UECMULT_WINDOW_SIZE -DECMULT_WINDOW_SIZE=10"
-# not given, the profile holds; tests of the image do without optimisation (.ci/image --quick)
+# Optional overrides of the profile. `.ci/image --quick` sets them to build a test image without optimisation.
 ARG CARGO_PROFILE_DIST_LTO
 ARG CARGO_PROFILE_DIST_OPT_LEVEL
 ARG CARGO_PROFILE_DIST_CODEGEN_UNITS

@@ -1,8 +1,9 @@
-# The whole of Synod on one laptop with Docker (Linux on x86-64, or Docker Desktop with host networking): `docker compose up`. The first
-# time it compiles everything, 15 minutes or more. A development chain (anvil), the simulator (guest agents; it also deploys the
-# contract and owns the tokens), and three nodes from the very Dockerfile that a CVM's image is built from. SIMULATED: keys and
-# quotes prove nothing. The API of node 1 is at http://127.0.0.1:8081. The nodes listen on the host's loopback, so the etcd
-# API needs no password or TLS: `etcdctl --endpoints 127.0.0.1:8081 put foo bar`.
+# Runs a Synod cluster on one machine with `docker compose up` (Linux on x86-64, or Docker Desktop with host
+# networking). The first build takes 15 minutes or more. It starts a development chain (anvil), three nodes built from
+# the same Dockerfile as a CVM's image, and the simulator, which runs the guest agents, deploys the contract and owns
+# the tokens. Keys and quotes are SIMULATED and prove nothing. Node 1's API is at http://127.0.0.1:8081. The nodes
+# listen on the host's loopback, so the etcd API needs no password or TLS:
+# `etcdctl --endpoints 127.0.0.1:8081 put foo bar`
 x-node: &node
   build: .
   command: ["--auto-restart"]
@@ -34,7 +35,7 @@ services:
     logging: { driver: json-file, options: { max-size: "16m", max-file: "4" } }
     volumes: ["world:/world"]
     healthcheck:
-      # the file that the nodes need is there and complete
+      # Passes once the nodes' configuration file exists and is complete.
       test: ["CMD", "/synod", "node", "1", "--config", "/world/node.toml", "--data-dir", "/tmp", "--print-config"]
       interval: 2s
       retries: 30
