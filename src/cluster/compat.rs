@@ -15,7 +15,7 @@ impl Cluster {
         Lifecycle::default().inherits(self)
     }
 
-    /// A short id of the roster for tests and logs.
+    /// A short id of the membership, for tests and logs.
     pub fn roster_hash(&self) -> Option<Hash> {
         self.view.chain.as_ref().map(ChainView::roster_hash)
     }
@@ -23,7 +23,7 @@ impl Cluster {
 
 #[doc(hidden)]
 impl Detector {
-    /// Is this token watched in the incarnation that `members` names?
+    /// Whether this token is watched in the incarnation that `members` names.
     pub fn knows(&self, token: Token, members: &[(Token, Incarnation)]) -> bool {
         self.peers
             .get(&token)

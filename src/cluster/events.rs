@@ -1,4 +1,4 @@
-//! The words of the machine: what it is told, what it answers, what people see.
+//! The events that the state machine takes, and the effects and notices that it returns.
 
 use std::collections::{BTreeSet, VecDeque};
 use std::sync::Arc;
@@ -8,29 +8,29 @@ use synod_wire::{
     SessionKey, Term, Token,
 };
 
-/// Who we are and what we sign with.
+/// This node's identity, its signing key, and the state of its disk at boot.
 pub struct Identity {
-    /// Our token.
+    /// This node's token.
     pub token: Token,
-    /// Our registration.
+    /// This node's registration.
     pub incarnation: Incarnation,
-    /// The contract's term when we registered: only a leader of this term or a later one may unmute us.
+    /// The contract's term at the registration. Only a leader of this term or a later one can end this node's recovery.
     pub registered_term: Term,
-    /// There had been an election before we registered: we are muted.
+    /// There was an election before this registration, so the node starts as recovering.
     pub restarted: bool,
-    /// Our disk says that we were here before the first election, and that it has held no log since: an empty one is the whole truth.
+    /// The disk shows that this node predates the first election and has never held a log, so it has lost nothing.
     pub founder: bool,
     /// Signs ballots.
     pub session: Arc<SessionKey>,
-    /// What ballots are bound to.
+    /// The signing domain of ballots.
     pub domain: Domain,
-    /// This disk held a log once, lost it, and was never up to date since.
+    /// This disk has lost its log, and the node has not caught up since.
     pub lost: bool,
-    /// Random, made at this boot: JOIN_RESPONSE must repeat it.
+    /// A random value for this boot, which JOIN_RESPONSE must repeat.
     pub nonce: [u8; 16],
-    /// Where our API listens.
+    /// The address of this node's API.
     pub http: String,
-    /// What our disk held at this boot.
+    /// The end of the log on disk at this boot.
     pub held: LogPosition,
 }
 
@@ -47,12 +47,12 @@ impl Identity {
     }
 }
 
-/// What the engine of the log says about itself.
+/// The status of this node's Raft log.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct EngineFacts {
     /// Last durable log id.
     pub position: LogPosition,
-    /// Index of the last entry, durable here or not: others may have it.
+    /// The index of the last entry. Other nodes may have it even if it is not durable here.
     pub appended: u64,
     /// Committed index.
     pub committed: u64,
@@ -60,94 +60,94 @@ pub struct EngineFacts {
     pub applied: u64,
     /// The log has been initialised here.
     pub born: bool,
-    /// The engine made us its leader, and a quorum has acknowledged us within the fail time.
+    /// This node is Raft's leader, and a quorum has acknowledged it within the fail time.
     pub leading: bool,
-    /// The engine made us its leader, and no quorum has acknowledged us within the fail time: our links may be stalled.
+    /// This node is Raft's leader, but no quorum has acknowledged it within the fail time. Its links may be stalled.
     pub stalled: bool,
-    /// The engine takes nothing, for now (a full disk) or for good: we have no vote to give in the log, so we neither stand nor sign.
+    /// Raft has stopped, permanently or for a full disk. The node cannot vote in Raft, so it neither stands nor signs.
     pub stopped: bool,
-    /// Milliseconds since the gate admitted an append; none = never.
+    /// Milliseconds since the fence admitted an append, or `None` if it never has.
     pub append_age_ms: Option<u64>,
-    /// Who votes in the log, by the newest entry here that says so; two sets while it changes, and each needs its majority.
+    /// Raft's newest voter set, or two in joint consensus. Each needs its own majority.
     pub voters: Vec<BTreeSet<Token>>,
     /// The last TermStart that was applied: term and its leader.
     pub log_term: Option<(Term, Token)>,
     /// Its index and its term mark.
     pub begun: Option<(u64, Anchor)>,
-    /// The contract's term mark, if it is in our log.
+    /// The contract's term mark, if this log contains it.
     pub held_anchor: Option<Anchor>,
 }
 
-/// What happened.
+/// An input of the state machine.
 pub enum Event {
-    /// Time passed. At least once per heartbeat interval.
+    /// Time has passed. The driver sends this at least once per heartbeat interval.
     Tick(EngineFacts),
-    /// Somebody said something, and lives.
+    /// A recent message from a peer, which shows that the peer is alive.
     Frame(Authentic<Message>),
-    /// Somebody said something, and it may be long ago: whoever is on the path can have kept it back. It counts, and refutes no suspicion.
+    /// A message that the network may have delayed. It is handled, but does not show that its sender is alive.
     Undated(Authentic<Message>),
     /// The contract was read.
     Chain(ChainView),
-    /// The contract cannot be read now. Until the next [`Event::Chain`] we neither stand nor sign: no election could
-    /// end, and every ballot's promise would keep a living leader's appends out.
+    /// The contract cannot be read. Until the next [`Event::Chain`] this node neither stands nor signs, because no
+    /// election could finish and each ballot's promise would block a live leader's appends.
     ChainSilent,
-    /// The chain was reorganised: what it shows next counts, however low its number.
+    /// The chain was reorganised. The next view counts even if its block number is lower.
     ChainTurned,
-    /// A member's machine answers and says that nobody listens at its port: that process is gone.
+    /// A member's host has refused a connection, so that process is gone.
     Refused(Token, Incarnation),
-    /// A person at this node wants an election.
+    /// This node's operator asks for an election.
     CallElection,
-    /// Our `elect` transaction is mined, or failed.
+    /// This node's `elect` transaction was mined, or has failed.
     Elected {
         /// The term it was for.
         term: Term,
         /// Mined without a revert.
         mined: bool,
     },
-    /// It was not sent: our wallet cannot pay, or may not spend more today.
+    /// The `elect` transaction was not sent, because the wallet lacks funds or has reached its daily budget.
     CannotPay(Term),
 }
 
-/// What to do.
+/// An action for the driver to carry out.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[expect(
     clippy::large_enum_variant,
     reason = "carried out at once, never stored"
 )]
 pub enum Effect {
-    /// Say this to one member, or to all.
+    /// Send a message to one member, or to all.
     Send {
-        /// None = all.
+        /// The recipient, or `None` for all members.
         to: Option<Token>,
-        /// What to say.
+        /// The message.
         message: Message,
     },
     /// Send this certificate to the contract.
     Elect(Certificate),
-    /// We won the first election: initialise the log with these members.
+    /// This node has won the first election. Bootstrap the log with these members.
     Birth(Vec<Token>),
-    /// Make the engine elect us (repeated until it has).
+    /// Campaign in Raft. This is repeated until the node is Raft's leader.
     Seek,
-    /// The engine follows us: write TermStart.
+    /// This node is Raft's leader. Write `TermStart`.
     StartTerm {
-        /// Our term.
+        /// The term that this node has won.
         term: Term,
-        /// Who signed while muted.
+        /// The nodes that signed while they were recovering.
         voted_muted: Vec<Token>,
-        /// Those of them whose owners accept that something is lost.
+        /// Those of them whose owners accept a loss of data.
         recovered: Vec<Token>,
     },
-    /// The leader in office answered our JOIN: what it has delivered of everybody is where the ledger starts. Once per
-    /// answer until we have caught up.
+    /// The leader has answered this node's JOIN with the vector clock from which the ledger starts. This is emitted for
+    /// each answer until the node has caught up.
     Baseline {
-        /// Who answered.
+        /// The leader that answered.
         leader: Token,
         /// Its clock.
         clock: Clock,
     },
-    /// Somebody knows more of the contract than we: read it now.
+    /// A peer has seen a later state of the contract. Read it now.
     LookAtChain,
-    /// For people.
+    /// Report an event to the operator.
     Notice(Notice),
 }
 
@@ -181,82 +181,82 @@ impl Outbox {
     }
 }
 
-/// Lines that people watch for.
+/// An event that is reported to the operator.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Notice {
     /// No heartbeat for the suspicion time.
     Suspected(Token),
     /// No heartbeat for the fail time.
     Failed(Token),
-    /// Heard again.
+    /// A suspected or failed peer is alive again.
     Alive(Token),
-    /// Said LEAVE.
+    /// A peer has sent LEAVE.
     Left(Token),
-    /// It restarted with less on its disk than it had.
+    /// A peer has restarted with a shorter log than it had.
     OlderDisk {
-        /// Whose.
+        /// The peer.
         token: Token,
-        /// What its boot before had.
+        /// The end of its log before the restart.
         expected: LogPosition,
-        /// What it has.
+        /// The end of its log now.
         found: LogPosition,
     },
     /// The leader is gone; an election for this term begins.
     LeaderGone(Term),
-    /// Nobody ranks higher: asking for ballots. Once per term, and again when a voter came or went.
+    /// This node ranks highest and requests ballots. Reported once per term, and when a voter comes or goes.
     Candidate(Term),
-    /// We cannot pay for our election: whoever can hands it in.
+    /// This node cannot pay for its election, so another member has to submit the certificate.
     CannotPay(Term),
-    /// We pay for somebody else's.
+    /// This node pays for another candidate's election.
     Pays {
-        /// Of this term.
+        /// The election's term.
         term: Term,
-        /// Whose.
+        /// The candidate.
         candidate: Token,
     },
-    /// The contract and the log name us.
+    /// The contract and the log name this node as leader.
     Leading(Term),
-    /// Caught up with the leader in office: we vote, sign and answer again.
+    /// This node has caught up with the leader, and votes, signs and serves reads again.
     Unmuted(Term),
-    /// We hold what the leader in office held when it answered our JOIN; said once per boot.
+    /// This node has the log that the leader had when it answered the JOIN. It is reported once per boot.
     Synchronized {
-        /// Who answered.
+        /// The leader that answered.
         leader: Token,
-        /// The voters it named, and we; ascending.
+        /// The voters that it named and this node, in ascending order.
         members: Vec<Token>,
     },
-    /// A person's wish for an election is on its way.
+    /// An operator's request for an election was accepted.
     ElectionCalled(Term),
-    /// It is not, or it led nowhere.
+    /// An operator's request for an election was refused, or got no answer.
     CallRefused(CallRefusal),
-    /// The leader in office hands over; the same node: it wants to be confirmed.
+    /// The leader transfers leadership. If it names itself, it asks to be re-elected.
     HandsOver {
         /// The term that would begin.
         term: Term,
-        /// Who shall stand.
+        /// The successor.
         to: Token,
     },
-    /// No unmuted majority: voting by our disks.
+    /// Too few voters are up to date, so this node votes using the log on its disk.
     ColdStart(Term),
     /// A cold start that waits for a member with its disk, or for owners.
     Lost(Loss),
-    /// Elected after a restart with an empty disk: the log is lost, or was never born. Only a deliberate
-    /// recovery may begin another one.
+    /// This node was elected after a restart with an empty disk. The log is lost or was never bootstrapped, and only an
+    /// owner's recovery may create another.
     NoLog(Term),
 }
 
-/// Why an election that a person called is not held.
+/// Why an election that an operator requested is not held.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum CallRefusal {
-    /// We restarted and have not caught up yet.
+    /// This node has restarted and has not caught up yet.
     Muted,
-    /// We are not seated, or our registration has expired: only the electorate calls.
+    /// This node is not a voter, or its registration has expired.
     NotAVoter,
-    /// An election was forced, or won, a moment ago; or this call is on its way already.
+    /// An election was forced or won a moment ago, or an earlier request is still pending.
     TooSoon,
     /// The contract cannot be read, so no election could end.
     ChainSilent,
-    /// The leader did not hand over within the time: it lost the call, or has its reasons to refuse.
+    /// The leader did not hand over in time. It has missed or refused the request.
     NoAnswer,
 }
 
@@ -276,11 +276,11 @@ pub enum Loss {
     },
 }
 
-/// A ballot's promise: no append of a leader of an earlier term passes.
+/// A ballot's promise to reject appends from leaders of earlier terms.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Promise {
     /// The term that was signed for.
     pub term: Term,
-    /// Our monotonic clock, milliseconds.
+    /// When the promise expires, on this node's monotonic clock.
     pub until_ms: u64,
 }

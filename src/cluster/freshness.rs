@@ -35,7 +35,7 @@ impl Cluster {
     }
 
     /// Whether a registration, a seat or a removal is waiting for a transaction or for confirmations. `logged` is the
-    /// log's roster.
+    /// hash of the log's membership.
     pub fn awaits_membership(&self, logged: Option<Hash>) -> bool {
         self.view.chain.as_ref().is_none_or(|view| {
             let own = view.member(self.view.me.token);

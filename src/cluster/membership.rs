@@ -1,5 +1,5 @@
-//! The leader's rules for keeping the contract and the log in step. The log adopts the contract's roster, and a member
-//! that votes in the log then gets its seat in the contract.
+//! The leader's rules for keeping the contract and the log in step. The log adopts the contract's membership, and a
+//! member that votes in the log then gets its seat in the contract.
 
 pub(crate) mod lifecycle;
 
@@ -11,7 +11,7 @@ const FOLLOWER_LAG_BLOCKS: u64 = 2;
 /// How long a mined `seat` transaction may take to appear in the view. A false receipt delays seating no longer.
 const SEAT_VISIBLE_WITHIN_MS: u64 = 15_000;
 
-/// A roster that the log should adopt.
+/// A membership that the log should adopt.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct RosterChange {
@@ -21,7 +21,7 @@ pub struct RosterChange {
     pub tokens: Option<Hash>,
 }
 
-/// Compares the contract's roster with the log's, which is given by its hash, block and tokens.
+/// Compares the contract's membership with the log's, which is given by its hash, block and tokens.
 pub fn roster_change(
     view: &ChainView,
     logged: Option<(Hash, u64, impl Iterator<Item = Token>)>,

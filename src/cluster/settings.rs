@@ -1,38 +1,37 @@
-//! Timing of the detector and of elections. No timeout decides safety; they only decide how often we
-//! elect, so short ones are safe.
+//! The timing of failure detection and elections. Timeouts affect only how often elections happen, never safety.
 
 /// All in milliseconds unless the name says otherwise.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Settings {
-    /// Between two heartbeats.
+    /// The interval between heartbeats.
     pub heartbeat_ms: u64,
     /// Silence until SUSPECTED.
     pub suspect_ms: u64,
     /// Silence until FAILED.
     pub fail_ms: u64,
-    /// Before the first election: wait so long for a founder that has registered and was not heard yet.
+    /// How long the first election waits for a founder that has registered but sent nothing yet.
     pub founder_wait_ms: u64,
-    /// Wait for OK after ELECTION; COORDINATOR after twice that.
+    /// How long a node waits for OK after ELECTION. The wait for COORDINATOR includes twice this time.
     pub ok_wait_ms: u64,
-    /// Wait for a quorum of ballots.
+    /// How long a candidate waits for a quorum of ballots.
     pub gather_ms: u64,
-    /// Wait for our own `elect` transaction.
+    /// How long a candidate waits for its `elect` transaction.
     pub submit_ms: u64,
-    /// A new leader's time from the contract's word to its first append; five leases at least.
+    /// The time that a winner has from its election to its first append. At least five leases are allowed.
     pub office_grace_ms: u64,
-    /// No unmuted majority for this long: the cluster starts cold.
+    /// A cold start begins after this long without an up-to-date majority.
     pub cold_start_wait_ms: u64,
-    /// Between two elections that people force; at least twice the wait for OK and ballots.
+    /// The least time between two elections that operators force. At least twice the wait for OK and ballots applies.
     pub call_interval_ms: u64,
-    /// A member with a higher id that was well for so long takes over from a healthy leader; none: nobody does, unless asked.
+    /// A higher id takes over from a healthy leader after being alive for this long. `None` disables that.
     pub preempt_after_ms: Option<u64>,
-    /// Between two JOINs of a muted node.
+    /// The interval between a recovering node's JOINs.
     pub join_ms: u64,
-    /// JOINs at boot, whatever the answers.
+    /// The number of JOINs that are sent at boot, even if one is answered.
     pub join_copies: u32,
-    /// Between two looks at what should be done.
+    /// The interval at which elections and transfers take their next step.
     pub act_ms: u64,
-    /// Ballots run out this many seconds of block time after the newest block known; at most 60.
+    /// A ballot expires this many seconds after the time of the newest known block. The maximum is 60.
     pub ballot_ttl_s: u64,
 }
 
@@ -58,7 +57,7 @@ impl Settings {
         }
     }
 
-    /// The prototype's own figures: 2 s, 10 s, 20 s, 5 s.
+    /// Slow timings: a heartbeat every 2 s, SUSPECTED after 10 s, FAILED after 20 s, and a wait of 5 s for OK.
     pub fn seed() -> Self {
         Self {
             heartbeat_ms: 2_000,
@@ -82,18 +81,18 @@ impl Settings {
         (self.heartbeat_ms / 2).clamp(50, 500)
     }
 
-    /// So long after a heartbeat its leader may write, and its followers vote for nobody else: four beats, and 100 ms for a busy machine.
+    /// How long a leader may write, and its followers refuse votes: four Raft heartbeats, plus 100 ms for load.
     pub fn lease_ms(&self) -> u64 {
         4 * self.engine_heartbeat_ms() + 100
     }
 
-    /// A winner's time for its office, in which the lease of the one before has to end, too; if that one was sold and writes on, after two turns of two
-    /// leases each (`gate/ended.rs` of `counter`).
+    /// The time that a winner has to become leader. The previous leader's lease must expire within it, which takes two
+    /// periods of two leases if that leader was removed and keeps writing (`src/log/fencing/ended.rs`).
     pub(crate) fn grace_ms(&self) -> u64 {
         self.office_grace_ms.max(5 * self.lease_ms())
     }
 
-    /// Every contradiction, not only the first.
+    /// Every rule that these settings break.
     pub fn faults(&self) -> Vec<SettingsFault> {
         let mut faults = Vec::new();
         let mut need = |holds: bool, rule: &'static str, found: String| {
@@ -136,7 +135,7 @@ impl Settings {
     }
 }
 
-/// Two settings that contradict each other.
+/// A rule that the settings break.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct SettingsFault {
     /// What must hold.
@@ -150,7 +149,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_engine_is_as_patient_as_heartbeats_are_seldom_and_a_winner_outlasts_its_lease() {
+    fn raft_timings_and_the_grace_period_follow_the_heartbeat_interval() {
         let of = |heartbeat_ms| {
             let it = Settings {
                 heartbeat_ms,

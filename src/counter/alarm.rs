@@ -18,9 +18,9 @@ const ENTRY_NAMES: [&str; 6] = [
 /// Why an entry was a no-op, wholly or in part.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum AlarmKind {
-    /// Something stands before Genesis.
+    /// An entry precedes Genesis.
     BeforeGenesis,
-    /// A log is born once.
+    /// The log already has a Genesis.
     SecondGenesis,
     /// A TermStart of a term below the log's.
     TermWentBack,
@@ -30,11 +30,11 @@ pub enum AlarmKind {
     NoTerm,
     /// An increment by another wallet than the term's.
     ForeignAuthor,
-    /// An entry without increments, with too many, or with one by nothing or too much.
+    /// An entry has no increments or too many, or one of them adds zero or too much.
     BadIncrement,
-    /// A roster of an older block than the one in force.
+    /// A membership is from an older block than the current one.
     RosterWentBack,
-    /// A roster that is empty, not ascending, or not the one that its hash names.
+    /// A membership is empty, is not sorted, or does not match its hash.
     BadRoster,
     /// The counter is at its highest value.
     CounterFull,
@@ -60,7 +60,7 @@ impl AlarmKind {
         }
     }
 
-    /// For counters.
+    /// A short name, for metrics.
     pub fn name(self) -> &'static str {
         match self {
             Self::BeforeGenesis => "before_genesis",
@@ -83,13 +83,13 @@ impl AlarmKind {
 /// An invalid entry. At feature level 1, its index and its bytes make its Merkle leaf.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Alarm {
-    /// Where it stands.
+    /// Its log index.
     pub index: u64,
-    /// What it wanted to be.
+    /// The kind of entry.
     pub entry: String,
-    /// What did not fit.
+    /// Why it was invalid.
     pub kind: AlarmKind,
-    /// As it stands in the log; nothing of one that has more than 1,024.
+    /// The encoded entry. It is empty if the entry has more than 1,024 bytes.
     pub bytes: Vec<u8>,
 }
 

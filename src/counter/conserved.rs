@@ -93,7 +93,7 @@ async fn lead_alone(dir: &std::path::Path) -> Log {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn credits_from_nowhere_stop_the_node_before_it_answers() {
+async fn unconserved_credits_stop_the_node_before_it_responds() {
     let dir = tempfile::TempDir::new().unwrap();
     let log = lead_alone(dir.path()).await.handle::<Faulty>();
     let (cluster, block) = (CLUSTER, BlockRef::default());

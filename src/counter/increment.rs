@@ -12,7 +12,7 @@ pub const COUNT_MAX: u32 = 1_000_000;
 pub struct WriteKey(pub [u8; 16]);
 
 impl WriteKey {
-    /// Of an `Idempotency-Key`.
+    /// Hashes the value of an `Idempotency-Key` header.
     pub fn of(text: &str) -> Self {
         let digest = Sha256::new()
             .chain_update(b"synod/write/v1\0")
@@ -26,14 +26,14 @@ impl WriteKey {
 /// One client's increment.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Add {
-    /// By how much, 1 to [`COUNT_MAX`].
+    /// The amount, from 1 to [`COUNT_MAX`].
     pub count: u32,
-    /// Asked again under the same key, it takes effect once.
+    /// The idempotency key. An increment takes effect once for each key.
     pub key: Option<WriteKey>,
 }
 
 impl Add {
-    /// By one, and asked once.
+    /// An increment by one, without an idempotency key.
     pub const ONE: Self = Self {
         count: 1,
         key: None,
@@ -53,24 +53,24 @@ pub struct Operation {
     pub new_value: u64,
     /// Wallet of the leader that took it.
     pub leader: Address,
-    /// Where it stands in the log.
+    /// Its log index.
     pub index: u64,
-    /// By how much.
+    /// The amount.
     pub count: u32,
 }
 
-/// An increment that took effect, as its client is told, however often it asks.
+/// The result of an increment that took effect. A retry gets the same one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Written {
-    /// By how much.
+    /// The amount.
     pub count: u32,
     /// The counter after it.
     pub new_value: u64,
-    /// Which operation of the log it was, from 1.
+    /// Its number among all increments, counted from 1.
     pub operation_id: u64,
-    /// Where it stands in the log.
+    /// Its log index.
     pub index: u64,
-    /// In whose term.
+    /// The term of its entry.
     pub term: Term,
 }
 
@@ -87,14 +87,14 @@ impl Written {
 /// What became of one client's increment.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Added {
-    /// It took effect, here and now.
+    /// It took effect in this entry.
     Now(Written),
     /// It had taken effect before, under the same key.
     Before(Written),
-    /// The key was used for another increment, by so much.
+    /// The key was used for an increment by this other amount.
     OtherCount(u32),
-    /// So many keys are remembered that there is no room for another one: not added.
+    /// No further key can be stored. Nothing was added.
     NoRoom,
-    /// The counter would pass its highest value: not added.
+    /// The counter would overflow. Nothing was added.
     Full,
 }

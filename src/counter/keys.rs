@@ -101,7 +101,7 @@ impl Keys {
         Some(self.records[operation_id].written(*operation_id))
     }
 
-    /// How many there are.
+    /// The number of keys.
     pub fn len(&self) -> usize {
         self.operations.len()
     }

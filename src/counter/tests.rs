@@ -53,7 +53,7 @@ fn members(number: u64, tokens: &[u64]) -> Body {
     sessions(number, &first)
 }
 
-/// A roster of tokens and incarnations.
+/// A membership of these tokens and incarnations.
 fn sessions(number: u64, listed: &[(u64, u64)]) -> Body {
     let member = |(token, incarnation): &(u64, u64)| MemberKey {
         token: Token(*token),
@@ -97,7 +97,7 @@ fn offer(sequence: u64) -> Offer {
     }
 }
 
-/// Signed by both as they should.
+/// A settlement with valid signatures of both parties.
 fn signed(offer: Offer, reply: Option<Reply>) -> Settlement {
     let (proposer, other) = (offer.id.proposer.0, offer.with.0);
     let incarnation = Incarnation(1);
@@ -133,7 +133,7 @@ fn refused(outcome: Outcome) -> AlarmKind {
     }
 }
 
-/// Applies all but the last, answers what the last did.
+/// Applies the entries, and returns the outcome of the last.
 fn last(bodies: Vec<Body>) -> (Outcome, State) {
     let mut state = State::default();
     let mut outcome = Outcome::Engine;
@@ -150,7 +150,7 @@ fn last(bodies: Vec<Body>) -> (Outcome, State) {
 }
 
 #[test]
-fn entries_that_do_not_fit_are_no_ops_with_an_alarm() {
+fn invalid_entries_are_no_ops_with_an_alarm() {
     let table: Vec<(Vec<Body>, AlarmKind)> = vec![
         (vec![up(1)], AlarmKind::BeforeGenesis),
         (vec![start(1, 1, &[])], AlarmKind::BeforeGenesis),
@@ -244,7 +244,7 @@ fn a_loss_that_owners_accepted_stays_visible() {
     ]);
     assert_eq!((state.recoveries, state.let_go), (1, Some(let_go)));
     assert_eq!(state.terms[1].recovered, [Token(2)]);
-    // the contract keeps only higher places: this log is shorter, and counts on
+    // The contract accepts only higher marks, so this shorter log counts on from the lost one.
     let places: Vec<u64> = state.terms.iter().map(|term| term.anchor.index).collect();
     assert_eq!(places, [2, 73]);
     let newest = state.term.as_ref().unwrap().anchor;
@@ -254,7 +254,7 @@ fn a_loss_that_owners_accepted_stays_visible() {
 }
 
 #[test]
-fn of_who_signs_and_who_leads_the_bytes_stay_that_made_the_leaves() {
+fn membership_and_term_entries_keep_the_bytes_of_their_leaves() {
     let mut recovered = start(6, 2, &[1, 2]);
     if let Body::TermStart { recovery, .. } = &mut recovered {
         let (by, let_go) = (vec![Token(2)], Anchor::default());
@@ -394,7 +394,7 @@ fn an_invented_or_altered_trade_moves_nothing_and_raises_an_alarm() {
         assert_eq!(balances(&state), [(1, 100_000), (2, 100_000)], "row {row}");
         assert!(state.accounts.trades().is_empty(), "row {row}");
         assert_eq!(state.alarms.back().map(|a| a.index), Some(3));
-        // and the true one still goes through
+        // The genuine trade still settles.
         let mut state = state;
         let entry = Entry {
             time_ms: 9,
@@ -422,7 +422,7 @@ fn a_trade_is_decided_by_the_first_entry_that_names_it_and_a_repetition_is_no_fa
     let record = state.accounts.trades().first().unwrap();
     assert_eq!((record.index, record.time_ms), (3, 3), "log index and time");
     assert!(state.alarms.is_empty());
-    // what is left does not cover a third one of this size
+    // The remaining balance does not cover a third trade of this size.
     let (outcome, state) = last(vec![
         genesis(),
         members(1, &[1, 2]),
@@ -437,12 +437,12 @@ fn a_trade_is_decided_by_the_first_entry_that_names_it_and_a_repetition_is_no_fa
     assert!(state.alarms.is_empty(), "a refusal is no fault");
 }
 
-/// What a statement shows beside each trade; with a path to it the entry can be proven.
+/// A statement shows this root beside each trade, and the entry can be proven against it.
 #[test]
 fn each_trade_has_the_root_that_the_log_had_at_its_entry() {
     let settle = |sequence| Body::Settle(agreed(sequence));
     let first = vec![genesis(), members(1, &[1, 2]), settle(1)];
-    // said again it stays where it was decided
+    // A repeated settlement leaves the record at its first index.
     let more = [first.clone(), vec![settle(1), settle(2)]].concat();
     let (root, state) = (last(first).1.tree.root(), last(more).1);
     let roots: Vec<Hash> = state.accounts.trades().iter().map(|t| t.root).collect();
@@ -478,7 +478,7 @@ fn a_signature_of_an_ended_incarnation_decides_nothing_and_is_no_fault() {
 }
 
 #[test]
-fn credits_come_with_the_first_listing_and_stay_when_the_member_goes() {
+fn a_member_is_credited_once_and_keeps_its_balance_after_leaving() {
     let (_, state) = last(vec![
         genesis(),
         members(1, &[1, 2]),
@@ -489,10 +489,10 @@ fn credits_come_with_the_first_listing_and_stay_when_the_member_goes() {
     let expected = [(1, 70_000), (2, 130_000), (3, 100_000)];
     assert_eq!(balances(&state), expected);
     assert_eq!(state.accounts.issued(), Wh(300_000));
-    // a roster that is refused credits nobody
+    // A refused membership credits no member.
     let (_, state) = last(vec![genesis(), members(5, &[1]), members(4, &[1, 2])]);
     assert_eq!(balances(&state), [(1, 100_000)]);
-    // nor does one whose credits would not fit: it is in force, and an alarm says so
+    // Nor does one whose credits would overflow. It takes effect, and raises an alarm.
     let Body::Genesis {
         cluster,
         block,
@@ -518,7 +518,7 @@ fn credits_come_with_the_first_listing_and_stay_when_the_member_goes() {
 }
 
 #[test]
-fn a_session_in_force_is_closed_one_that_has_ended_is_not_and_an_invented_one_raises_an_alarm() {
+fn close_ends_a_current_session_skips_an_ended_one_and_alarms_on_an_unknown_one() {
     let rows = [
         ("in force", 1, 3, Some(Outcome::Closed)),
         ("registered anew", 1, 2, Some(Outcome::Void)),
@@ -581,7 +581,7 @@ fn a_key_counts_once_within_a_day_of_log_time() {
         index: 3,
         term: Term(1),
     };
-    // in one entry, in a later one, and until the last moment of the day
+    // Retries in the same entry, in a later one, and at the last moment of the day.
     let twice = add(10, &[keyed(2, "a"), keyed(2, "a"), keyed(3, "a")]);
     assert_eq!(
         twice,
@@ -603,7 +603,7 @@ fn a_key_counts_once_within_a_day_of_log_time() {
 }
 
 #[test]
-fn without_room_for_its_key_nothing_is_added_and_no_key_is_forgotten() {
+fn a_full_key_table_refuses_the_increment_and_evicts_nothing() {
     let mut state = State::default();
     state.apply(
         1,
@@ -643,7 +643,7 @@ fn without_room_for_its_key_nothing_is_added_and_no_key_is_forgotten() {
         (KEYS_LEN_MAX, KEYS_LEN_MAX as u64)
     );
     assert_eq!(state.operations.len(), OPERATIONS_LEN_MAX);
-    // refused without an entry, but not once an entry would make room
+    // The write is refused without an entry, unless an entry would expire a key.
     let newcomer = of(KEYS_LEN_MAX);
     assert_eq!(state.answer(&newcomer, 5), Some(Added::NoRoom));
     assert_eq!(state.answer(&newcomer, 5 + 24 * 60 * 60 * 1_000), None);
@@ -658,7 +658,7 @@ fn without_room_for_its_key_nothing_is_added_and_no_key_is_forgotten() {
 }
 
 #[test]
-fn an_increment_by_nothing_by_too_much_or_for_nobody_is_a_no_op_with_an_alarm() {
+fn a_zero_oversized_or_empty_increment_is_a_no_op_with_an_alarm() {
     let mut state = State::default();
     state.apply(
         1,

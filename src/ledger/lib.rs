@@ -1,8 +1,8 @@
 //! Energy credits between members, in three parts: `broadcast` delivers messages in causal order, `negotiation` uses it
 //! to agree on trades, and `settlement` applies them from the log. See docs/design/ledger.md.
 //!
-//! Pure: told what happened and what time it is, answers what to do. Datagrams may be lost, doubled and turned
-//! around; the log decides each trade once, and nothing here moves a credit.
+//! The ledger does no I/O: it takes events and the time, and returns effects. Datagrams may be lost, duplicated or
+//! reordered. Only the log moves credits, and it decides each trade once.
 
 mod broadcast;
 mod compat;
@@ -33,17 +33,17 @@ use synod_wire::{
     Authentic, Clock, ClusterId, Incarnation, Message, Offer, SessionKey, Token, TradeId, Wh,
 };
 
-/// No offer expires later than this after the time at which it is heard or judged, log time: what a broken member
-/// offers is not reserved for ever.
+/// The longest life of an offer, in log time from its receipt or validation. It keeps a compromised member's offer from
+/// reserving credits for ever.
 pub const OFFER_TTL_MAX_MS: u64 = 10 * 60_000;
 
-/// Who we are and what we sign with.
+/// This node's identity and signing key.
 pub struct Identity {
-    /// Our token.
+    /// This node's token.
     pub token: Token,
-    /// Our registration.
+    /// This node's registration.
     pub incarnation: Incarnation,
-    /// What trades are bound to.
+    /// The cluster that trade signatures are bound to.
     pub cluster: ClusterId,
     /// Signs frames and trades.
     pub session: Arc<SessionKey>,
@@ -52,27 +52,27 @@ pub struct Identity {
 /// Limits and times.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Settings {
-    /// From an offer to its expiry, log time.
+    /// The life of an offer, in log time.
     pub offer_ttl_ms: u64,
-    /// Between two copies of an undecided offer or answer (`DS_MESSAGE_RETRY_DELAY`).
+    /// The interval between copies of an undecided offer (`DS_MESSAGE_RETRY_DELAY`).
     pub resend_ms: u64,
-    /// So many copies in that rhythm (`DS_MESSAGE_RETRY_COUNT`), or until the answer is there; then five times slower.
+    /// The most copies at that interval (`DS_MESSAGE_RETRY_COUNT`). After them or an answer, it is five times longer.
     pub resend_count: u32,
-    /// A gap is asked for after a random part of this.
+    /// Missing messages are requested after a random delay of up to this.
     pub ask_delay_ms: u64,
-    /// One question per author is open for so long; then the next one is asked.
+    /// The timeout of a request for missing messages, after which the next peer is asked.
     pub ask_again_ms: u64,
-    /// A gap that nobody fills for so long is closed by the leader.
+    /// The leader closes a session whose gap is not filled for this long.
     pub gap_ttl_ms: u64,
-    /// Messages of one author that wait for their predecessors.
+    /// The most held-back messages of one author.
     pub held_per_author_max: usize,
-    /// Messages that wait in all; beyond that whoever has most of them loses those farthest ahead.
+    /// The most held-back messages in total. Beyond that, the author with the most loses its highest numbers.
     pub held_max: usize,
-    /// Open requests of one author, ours included. With batches they may hold 16 times as many trades.
+    /// The most open requests of one author, including this node. With batches they may hold 16 times as many trades.
     pub open_per_author_max: usize,
-    /// Delivered frames of one author that are kept for those who missed them.
+    /// The most delivered frames of one author that are kept for retransmission.
     pub kept_per_author_max: usize,
-    /// Whoever offers us a trade that we can make waits for our owner's word. Else we agree at once.
+    /// Whether an acceptable offer waits for the owner's decision. Otherwise it is accepted at once.
     pub owner_decides: bool,
 }
 
@@ -94,119 +94,120 @@ impl Default for Settings {
     }
 }
 
-/// What this node is at the moment.
+/// The node's current status.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Facts {
-    /// Unix milliseconds of this machine.
+    /// This machine's clock, in Unix milliseconds.
     pub wall_ms: u64,
     /// Log time as applied here.
     pub log_time_ms: u64,
-    /// Whom the highest term known names.
+    /// The leader of the highest known term.
     pub leader: Option<Token>,
-    /// That is us, and in office.
+    /// Whether this node is the working leader.
     pub in_office: bool,
-    /// Not muted: may trade.
+    /// Whether this node is up to date, and so may trade.
     pub may_speak: bool,
-    /// Random, for spreading questions.
+    /// A random seed for the delays of retransmission requests.
     pub dice: u64,
 }
 
-/// What happened.
+/// An input of the ledger.
 #[expect(clippy::large_enum_variant, reason = "handed over once, never stored")]
 pub enum Event {
     /// Time passed, or the log moved on.
     Tick(Facts),
-    /// A causal message or a question about some; `bytes` is the frame as it came.
+    /// A causal message, or a request for missing ones.
     Frame {
-        /// Verified.
+        /// The verified message.
         message: Authentic<Message>,
-        /// The same, to be handed on.
+        /// The frame as it arrived, for retransmission.
         bytes: Vec<u8>,
     },
-    /// A person wants to trade. `ticket` comes back in [`News`].
+    /// A client's trade request. `ticket` comes back in [`News`].
     Wish {
-        /// Chosen by the shell, unique in this boot.
+        /// Chosen by the caller, and unique in this boot.
         ticket: u64,
-        /// What is wanted.
+        /// The request.
         wish: Wish,
     },
-    /// A person says something about an undecided trade; see [`Ledger::may_say`].
+    /// An owner's decision about an open trade. See [`Ledger::may_say`].
     Say {
-        /// Which.
+        /// The trade.
         id: TradeId,
-        /// What.
+        /// The decision.
         word: Word,
     },
     /// What the durable outbox held at this boot.
     Restore(Vec<Intent>),
-    /// The last entry of which an earlier boot told people.
+    /// The last log index that an earlier boot reported to clients.
     Told(u64),
-    /// Members answered our JOIN, or [`Effect::AskClocks`]: what they had delivered is history for us; see [`Hearsay`].
+    /// The answer to JOIN or [`Effect::AskClocks`]. Messages up to this clock are skipped. See [`Hearsay`].
     Baseline(Clock),
 }
 
-/// What to do, in this order.
+/// An action for the caller. Effects must be carried out in order.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[expect(
     clippy::large_enum_variant,
     reason = "released variants cannot be boxed"
 )]
 pub enum Effect {
-    /// Make the outbox say exactly this, durably, before anything behind it is done.
+    /// Replace the outbox and sync it before any later effect.
     Keep(Vec<Intent>),
-    /// Make the outbox say exactly this, so that it outlives this process, before anything behind it is done. That it outlives the machine's power too is waited
-    /// for by people alone: before that nobody is told [`News::Offered`] or [`News::AskedBefore`], unless the log has decided the trade. `Negotiation::offer` says why.
+    /// Replace the outbox before any later effect, without waiting for the sync. Only clients wait for that: they get
+    /// no [`News::Offered`] or [`News::AskedBefore`] until then, unless the log has decided the trade.
+    /// `Negotiation::offer` says why that is safe.
     Note(Vec<Intent>),
-    /// A causal frame of ours, new or again: to all.
+    /// Broadcast a new or repeated causal frame of this node.
     Spread {
-        /// What it is, for the counters.
+        /// The kind of message, for metrics.
         kind: synod_wire::message::Kind,
-        /// The sealed frame.
+        /// The signed frame.
         frame: Vec<u8>,
     },
-    /// To one member, over the link only: frames that it asked for, or may have missed.
+    /// Send a member, over its link only, frames that it asked for or may have missed.
     Relay {
-        /// Who asked.
+        /// The recipient.
         to: Token,
-        /// The frames as their authors sealed them.
+        /// The frames as their authors signed them.
         frames: Vec<Vec<u8>>,
     },
-    /// To one member: which messages we miss.
+    /// Ask a member for missing messages.
     Ask {
-        /// Whom.
+        /// The recipient.
         to: Token,
-        /// What.
+        /// The missing messages.
         range: CausalRange,
     },
-    /// To all: how far are they? We miss so much that nobody has all of it; the answer is [`Event::Baseline`].
+    /// Ask all members for their clocks, because none has all missing messages. The answer is [`Event::Baseline`].
     AskClocks,
-    /// To one member, over the link only: what it misses of us is gone.
+    /// Tell a member, over its link only, that this node has discarded the messages that it asked for.
     Base {
-        /// Who asked.
+        /// The recipient.
         to: Token,
-        /// Our boot.
+        /// This node's incarnation.
         incarnation: Incarnation,
-        /// Our first message that is left.
+        /// This node's oldest remaining message.
         first: u64,
     },
-    /// We lead: write this entry; entries in this order. Upon one that finds no place: [`Ledger::not_taken`].
+    /// As the leader, write this entry, keeping the order. If the queue is full, call [`Ledger::not_taken`].
     Settle(Settlement),
-    /// We lead: close this incarnation's gap.
+    /// As the leader, close a session whose gap cannot be filled.
     Close {
-        /// Whose.
+        /// The member.
         token: Token,
-        /// Which.
+        /// Its incarnation.
         incarnation: Incarnation,
-        /// Its last message that stands.
+        /// Its last valid message.
         last: u64,
     },
-    /// People know everything up to this entry; worth remembering, not worth waiting for.
+    /// Outcomes up to this log index have been reported. Store the index, without waiting for the disk.
     Told(u64),
-    /// For people.
+    /// Notify clients.
     News(News),
 }
 
-/// What a ledger [with batches](Ledger::with_batches) wants done, in this order.
+/// An action for the caller of a ledger [with batches](Ledger::with_batches). Outputs must be carried out in order.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 #[expect(clippy::large_enum_variant, reason = "nearly all outputs are effects")]
@@ -217,65 +218,65 @@ pub enum Output {
     Added(Vec<Intent>),
     /// Like [`Effect::Note`], as a change: remove the lines whose offers have these ids.
     Removed(Vec<TradeId>),
-    /// Like [`Effect::Settle`], and in the same order. If it finds no place, pass its ids to [`Ledger::not_taken`].
+    /// Like [`Effect::Settle`], and in the same order. If the queue is full, pass its ids to [`Ledger::not_taken`].
     Settle(Batch),
 }
 
-/// What people are told.
+/// A notification for clients.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[expect(
     clippy::large_enum_variant,
     reason = "released variants cannot be boxed"
 )]
 pub enum News {
-    /// A wish became an offer and is on its way.
+    /// A request was sent as an offer.
     Offered {
-        /// Whose wish; none after a restart.
+        /// The request's ticket, or `None` after a restart.
         ticket: Option<u64>,
-        /// Its id.
+        /// The offer.
         offer: Offer,
     },
-    /// A wish was refused before it left.
+    /// A request was refused, and nothing was sent.
     Declined {
-        /// Whose wish.
+        /// The request's ticket.
         ticket: u64,
-        /// Why.
+        /// The reason.
         why: Declined,
     },
-    /// A wish of this name was offered before: nothing new leaves.
+    /// A request with this idempotency key was offered before, so nothing new is sent.
     AskedBefore {
-        /// Who asks again.
+        /// The ticket of the repeated request.
         ticket: u64,
-        /// What it became then.
+        /// The earlier offer.
         offer: Offer,
     },
     /// A trade request was delivered here, in its causal order.
     Heard(Offer),
-    /// A trade with us that waits for our owner's word.
+    /// An offer to this node waits for the owner's decision.
     Asks(Offer),
     /// An answer was delivered here, in its causal order.
     Answered(Offer, Reply),
-    /// The log decided a trade of ours.
+    /// The log has decided one of this node's trades.
     Decided {
-        /// Whose wish, when it was one of this boot.
+        /// The request's ticket, if it was made in this boot.
         ticket: Option<u64>,
-        /// How.
+        /// The outcome.
         record: TradeRecord,
     },
-    /// The log decided an earlier id, or its incarnation ended: the wish is offered under a new id.
+    /// A request is offered under a new id, because the incarnation that made its earlier offer has ended.
     OfferedAnew {
         /// The id that is void.
         void: TradeId,
         /// The new one.
         offer: Offer,
     },
-    /// Nothing decides this offer any more: the session that made it has ended.
+    /// This offer will never be decided, because the session that made it has ended.
     Void(Offer),
-    /// An offer to us that will never settle: its proposer signed two under one number, and the log has decided the other one.
+    /// An offer to this node will never settle: its proposer signed two with one id, and the log has decided the other.
     Outdone {
-        /// Ours.
+        /// The offer that this node received.
         offer: Offer,
-        /// The other one.
+        /// The offer that the log decided.
         by: Offer,
     },
     /// A message waits for those before it.
@@ -289,43 +290,43 @@ pub enum News {
     Refused {
         /// Its author.
         from: Token,
-        /// Why.
+        /// The reason.
         why: Refusal,
     },
 }
 
-/// Why a wish does not become an offer.
+/// Why a trade request is not offered.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Declined {
-    /// With oneself.
+    /// The counterparty is this node.
     #[error("Cannot trade with yourself")]
     SelfTrade,
-    /// Of nothing.
+    /// The amount is zero.
     #[error("the amount must be positive")]
     Zero,
-    /// No member of the roster in force.
+    /// The counterparty is not a current member.
     #[error("Node {0} is not available in the system")]
     Unknown(Token),
-    /// Our balance, less what we have reserved, does not cover it.
+    /// This node's balance, less its reservations, does not cover the amount.
     #[error("Cannot sell {amount} energy credits - insufficient balance ({available} available)")]
     Insufficient {
-        /// Wanted.
+        /// The requested amount.
         amount: Wh,
-        /// What is left.
+        /// The available amount.
         available: Wh,
     },
-    /// We restarted and have not caught up.
+    /// This node has restarted and has not caught up.
     #[error("this node is recovering after a restart; retry when it is ready")]
     Muted,
     /// The log does not list this session yet.
     #[error("this node's session is not in the log yet; retry in a moment")]
     NotListed,
-    /// The log has closed our messages: a gap in them could not be filled.
+    /// The log has closed this session, because a gap in its messages could not be filled.
     #[error(
         "this node's trade stream was closed because no peer received one of its messages; it starts a new session by itself when a quorum is healthy"
     )]
     Closed,
-    /// A clock names 32 members, and as many have traded before us.
+    /// A vector clock holds 32 members, and that many others have traded.
     #[error("the vector clock is full: {CLOCK_LEN_MAX} other members have traded")]
     NoRoom,
     /// Too many undecided trades.
@@ -340,6 +341,6 @@ pub struct OpenTrade {
     pub offer: Offer,
     /// The other side's reply, when it has been delivered here.
     pub reply: Option<Reply>,
-    /// It waits for our owner's word.
+    /// The trade waits for the decision of this node's owner.
     pub asks: bool,
 }

@@ -11,7 +11,7 @@ use synod_wire::{Clock, Message, Token, TradeId, Wh, batch::BatchFrame};
 
 /// The capacity that the empty queue of outputs keeps.
 const OUTPUTS_KEPT: usize = 1_024;
-/// Far enough away to be never.
+/// A deadline that never arrives.
 const FAR: u64 = u64::MAX;
 
 /// One node's side of the trading protocol.
@@ -19,7 +19,7 @@ pub struct Ledger {
     local: Local,
     broadcast: Broadcast<TradeMessage>,
     negotiation: Negotiation,
-    /// Something of ours waits for the log, or for its listing.
+    /// Something waits for the log to decide it, or to list this session.
     waiting: bool,
     /// The facts may be old: a tick is wanted at once.
     stale: bool,
@@ -253,7 +253,7 @@ impl Ledger {
         Some((&held.message, missing))
     }
 
-    /// What has been done so far.
+    /// The broadcast's counters.
     pub fn stats(&self) -> CausalStats {
         self.broadcast.queue.stats.clone()
     }

@@ -1,12 +1,12 @@
-//! Two things that one member signed and that no honest member signs both: whoever holds that session is broken, and these bytes prove it to anybody who has
-//! the roster of its time.
+//! Proof of equivocation: two conflicting statements that one session has signed. Anyone who has the membership of that
+//! time can verify that the session is compromised.
 
 use synod_wire::Incarnation;
 
 /// What was signed twice. An offer or an answer from a batch is shown as a [`synod_wire::batch::TradeProof`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Twice {
-    /// Messages with one number: whole frames, sealed by their author.
+    /// Two messages with one number, as whole frames signed by their author.
     Frames,
     /// Offers with one id: bodies of TRADE_REQUEST with an empty clock.
     Offers,
@@ -25,15 +25,15 @@ impl Twice {
     }
 }
 
-/// See the head of this file.
+/// Two conflicting statements that one session has signed.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Contradiction {
-    /// Of which registration.
+    /// The signer's registration.
     pub incarnation: Incarnation,
-    /// The number that both have; of answers, the offer's.
+    /// The sequence number that both have. For answers, it is the offer's.
     pub sequence: u64,
-    /// What they are.
+    /// The kind of the statements.
     pub what: Twice,
-    /// Both.
+    /// The two statements.
     pub said: [Vec<u8>; 2],
 }

@@ -1,25 +1,25 @@
-//! What is wrong with a member's message, and what has been counted.
+//! The reasons for refusing a member's message, and the broadcast's counters.
 
 use std::collections::BTreeMap;
 use synod_wire::{Tick, Token};
 
-/// Why a member's message, or what it says, is not taken.
+/// Why a member's message or its content is refused.
 ///
-/// The first three are refused before they are ordered. The others are faults of what a message says: it is
-/// delivered, so that those behind it need not wait, and what it says is ignored.
+/// The first three reasons apply before a message is ordered. The others concern its content, which is ignored. The
+/// message is still delivered, so that later ones need not wait.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, thiserror::Error)]
 pub enum Refusal {
-    /// Its clock names what nobody has shown us to exist.
+    /// Its clock names a message that is not known to exist.
     #[error(
         "its vector clock names message {} of token {about} in incarnation {}, but this node is at message {} of incarnation {}",
         .found.sequence, .found.incarnation, .known.sequence, .known.incarnation
     )]
     Implausible {
-        /// Whose entry.
+        /// The member whose entry is implausible.
         about: Token,
-        /// What we have delivered.
+        /// What this node has delivered.
         known: Tick,
-        /// What it says.
+        /// The entry in the message's clock.
         found: Tick,
     },
     /// A second, different frame or offer under one number.
@@ -28,19 +28,19 @@ pub enum Refusal {
     /// The clock of this node is full.
     #[error("this node's vector clock is full")]
     NoRoom,
-    /// An offer whose id is not the message that brings it, or an answer for another member.
+    /// An offer's id does not match its message, or an answer is in another member's name.
     #[error("the message claims to be from token {0}")]
     NotItsOwn(Token),
-    /// With oneself, of nothing, or for longer than [`crate::OFFER_TTL_MAX_MS`].
+    /// The offer is addressed to its proposer, has no amount, or outlives [`crate::OFFER_TTL_MAX_MS`].
     #[error("invalid offer: it is addressed to its proposer, has no amount, or expires too late")]
     Offer,
     /// The other side never was a member.
     #[error("an offer to token {0}, which never was a member")]
     Unknown(Token),
-    /// Not the proposer's signature over the offer.
+    /// The offer's signature is not the proposer's.
     #[error("an offer that its proposer did not sign")]
     OfferSignature,
-    /// Not the asked side's signature over the answer.
+    /// The answer's signature is not the counterparty's.
     #[error("an answer that the counterparty did not sign")]
     AnswerSignature,
     /// The same incarnation gave another answer before.
@@ -49,20 +49,20 @@ pub enum Refusal {
     /// Its author has more undecided trades than are kept here.
     #[error("too many undecided trades of token {0}")]
     TooMany(Token),
-    /// A question for nothing, for too much, or for messages that cannot exist.
+    /// A retransmission request is empty, too long, or names messages that cannot exist.
     #[error("an invalid request for messages {first} to {last} of token {author}")]
     Range {
-        /// Whose messages.
+        /// The author of the messages.
         author: Token,
-        /// From.
+        /// The first requested number.
         first: u64,
-        /// To.
+        /// The last requested number.
         last: u64,
     },
 }
 
 impl Refusal {
-    /// For counters.
+    /// A short name, for metrics.
     pub fn label(&self) -> &'static str {
         match self {
             Self::Implausible { .. } => "implausible clock",
@@ -80,7 +80,7 @@ impl Refusal {
     }
 }
 
-/// What has been done so far in this boot.
+/// The broadcast's counters since this boot.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct CausalStats {
     /// Messages of others that were delivered, in causal order.
@@ -89,15 +89,15 @@ pub struct CausalStats {
     pub duplicates: u64,
     /// Messages that had to wait.
     pub held: u64,
-    /// Messages for which there was no place to wait: those farthest ahead of what was delivered.
+    /// Messages that were dropped because the hold-back queue was full. The highest numbers go first.
     pub dropped: u64,
-    /// Questions asked.
+    /// Retransmission requests sent.
     pub asked: u64,
-    /// Frames handed on.
+    /// Frames retransmitted.
     pub relayed: u64,
     /// Messages of an incarnation that has ended, or beyond its closing.
     pub void: u64,
-    /// Gaps that nobody could fill and that count as history here.
+    /// Gaps that were skipped because no member could fill them.
     pub skipped: u64,
     /// By [`Refusal::label`].
     pub refused: BTreeMap<&'static str, u64>,

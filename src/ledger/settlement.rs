@@ -68,7 +68,7 @@ pub enum Decision {
     Settled,
     /// The other side refused, or the balance did not cover it here.
     Refused(TradeRefusal),
-    /// Its entry came after its expiry; or so long before it that nobody could answer.
+    /// Its entry came after its expiry, or the expiry was too far ahead for the offer to be answered.
     Expired,
 }
 
@@ -121,9 +121,9 @@ pub enum WrongTrade {
     Offer,
     /// A side never was a member, or is of an incarnation that the log does not know yet.
     Party,
-    /// Not the proposer's signature.
+    /// The offer's signature is not the proposer's.
     OfferSignature,
-    /// Not the other side's signature.
+    /// The answer's signature is not the counterparty's.
     AnswerSignature,
     /// No answer, and the offer has not expired.
     Unanswered,

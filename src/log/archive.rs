@@ -21,7 +21,7 @@ const FILE: &str = "archive";
 /// Reads for clients and peers that may run at once. Each takes a thread and a block of memory.
 const READERS_MAX: usize = 2;
 
-/// Why the archive has no answer now.
+/// Why the archive cannot serve a read now.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum ArchiveError {
@@ -95,7 +95,7 @@ impl Archive {
         self.changed.subscribe()
     }
 
-    /// Takes the new blocks of the state. Call it before a reader can see that state.
+    /// Takes the new blocks from the state's manifest. Call it before a reader can see that state.
     pub fn follow(&self, manifest: &mut Manifest) {
         let mut held = lock(&self.held);
         let fresh = manifest.take_fresh();

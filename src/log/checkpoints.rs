@@ -54,7 +54,7 @@ pub struct Applied {
     time_ms: u64,
     /// This node's signature, so that peers cannot make it sign more often than it applies entries.
     pub signature: Option<[u8; 64]>,
-    /// Those of a round that this node has run. They can convict a voter that has also signed another history.
+    /// The signatures from a round that this node has run. They can convict a voter that also signed another history.
     pub cosignatures: Vec<Signature>,
 }
 

@@ -29,10 +29,10 @@ use synod_wire::{Hash, Incarnation, SessionPublic, Term, Token};
 use tokio::sync::{Notify, watch};
 use tokio::time::Instant;
 
-/// A follower passes on nothing further ahead of its own clock.
+/// A follower rejects entries whose time is further ahead of its own clock than this.
 pub const CLOCK_AHEAD_MAX_MS: u64 = 60_000;
 
-/// Who is at the other end of the link, as the link verified it.
+/// The authenticated sender of a request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Peer {
     /// Its token.
@@ -41,74 +41,73 @@ pub struct Peer {
     pub incarnation: Incarnation,
 }
 
-/// May this node vote?
+/// Whether this node may vote.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Mute {
-    /// Yes.
+    /// The node may vote.
     Unmuted,
-    /// No: it restarted and has not caught up. It takes appends.
+    /// The node has restarted and has not caught up. It accepts appends, but does not vote.
     #[default]
     Muted,
-    /// Muted, but so are too many: it votes by its disk, and the TermStart will say so.
+    /// Too many voters are recovering, so this one votes using the log on its disk. The `TermStart` records that.
     ColdStart,
 }
 
 /// What this node knows about the leader, the members and its own right to vote.
 #[derive(Clone, Debug, Default)]
 pub struct FenceState {
-    /// Highest term known, from contract or log.
+    /// The highest term known from the contract or the log.
     pub term: Term,
-    /// Whom it names.
+    /// The leader of that term.
     pub leader: Option<Token>,
-    /// Newest block seen.
+    /// The newest block that this node has seen.
     pub block: u64,
     /// Current incarnations of the members.
     pub incarnations: BTreeMap<Token, Incarnation>,
-    /// Whom the contract has ended while the log still counts its vote; empty unless we are to lead and may need what they have.
+    /// Removed members that are still Raft voters. Empty unless this node is elected and may need their entries.
     pub ended: BTreeMap<Token, Incarnation>,
-    /// Members that our own view of the chain shows active and seated: no voter set may leave them out. Empty = nothing
-    /// is demanded.
+    /// The active voters in this node's own view of the chain. No voter set may leave them out.
     pub seated: BTreeSet<Token>,
-    /// Raft's lease; set when it opens.
+    /// Raft's lease, which is set when the log starts.
     pub lease_ms: u64,
-    /// May we vote?
+    /// Whether this node may vote.
     pub mute: Mute,
-    /// Our owner has accepted that most disks are lost (`synod recover`), and we have not caught up since.
+    /// This node's owner has accepted the loss of most disks (`synod recover`), and the node has not caught up since.
     pub accepts_loss: bool,
-    /// We lead, or are about to, and write nothing for clients now.
+    /// This node leads or is about to, and has paused client writes.
     pub pen_down: bool,
-    /// Our newest ballot.
+    /// The promise made by this node's newest ballot.
     pub promise: Option<Promise>,
-    /// How far the log is committed, by the word of each other member that is heard and may vote.
+    /// The commit index reported by each other member that is reachable and may vote.
     pub committed: BTreeMap<Token, u64>,
-    /// What our own view of the chain has shown.
+    /// The memberships that this node has seen on the chain.
     pub rosters: Rosters,
-    /// Blocks that have to follow before a token that came or went counts.
+    /// The number of blocks that must follow a join or a removal before it counts.
     pub confirmations: u64,
 }
 
 impl FenceState {
-    /// Does our own view bear it out?
+    /// Whether this node's own view of the chain confirms the membership.
     pub fn confirms(&self, named: &RosterAt) -> bool {
-        // one from a block that is still to come would keep every later roster out
+        // A membership from a future block would make every later one look older.
         named.block <= self.block && self.rosters.confirm(named, self.confirmations)
     }
 }
 
-/// What is asked.
+/// The kind of a request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum RequestKind {
-    /// Would you vote for me?
+    /// A Raft pre-vote.
     PreVote,
-    /// Vote for me.
+    /// A Raft vote.
     Vote,
     /// Entries, or a heartbeat.
     Append,
-    /// A whole state.
+    /// Part of a snapshot.
     Snapshot,
-    /// Take the lead.
+    /// A Raft leadership transfer.
     Transfer,
-    /// Of a member, for a client of its own: only the leader answers.
+    /// A request that does not need its sender to be the leader, such as a forwarded read or write.
     Client,
 }
 
@@ -122,39 +121,40 @@ impl RequestKind {
     }
 }
 
-/// What a request says about itself, and what its content means for the fence.
+/// The parts of a request that the fence checks.
 #[derive(Clone, Debug)]
 pub struct RequestHead {
-    /// What is asked.
+    /// The kind of request.
     pub kind: RequestKind,
-    /// In whose term.
+    /// The contract's term in which the sender acts.
     pub term: Term,
     /// Newest block the sender had seen.
     pub block: u64,
-    /// An append that is more than a heartbeat.
+    /// Whether this is an append with entries.
     pub brings_entries: bool,
-    /// Which log, once known.
+    /// The sender's log id, once known.
     pub log_id: Option<Hash>,
-    /// Highest time of the entries in it. If that is ahead of our clock: of those that say more than the log did before, if any.
+    /// The latest time of the entries. If that is too far ahead of this node's clock, only new entries that advance the
+    /// log time count.
     pub newest_time_ms: Option<u64>,
-    /// Rosters of `Members` entries in it that are not committed yet.
+    /// The memberships of its `Members` entries that are neither committed nor stored here.
     pub rosters: Vec<RosterAt>,
-    /// Changes of Raft's voter set in it that are neither committed nor held here.
+    /// Its changes of Raft's voter set that are neither committed nor stored here.
     pub voter_sets: Vec<VoterSets>,
 }
 
-/// What a `Members` entry says of the contract.
+/// The contract's membership according to a `Members` entry.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct RosterAt {
-    /// Hash of the roster.
+    /// The hash of the membership.
     pub roster: Hash,
     /// Number of the block at which the contract had it.
     pub block: u64,
-    /// Hash of its tokens, if they are others than those of the one before it; none = only other sessions or seats.
+    /// The hash of its tokens, if they differ from the previous ones. `None` if only sessions or seats changed.
     pub others: Option<Hash>,
 }
 
-/// Both clocks.
+/// The current monotonic and wall-clock time.
 #[derive(Clone, Copy, Debug)]
 pub struct Now {
     /// The node's monotonic clock.
@@ -246,10 +246,10 @@ pub struct Fence {
     standing: Mutex<FenceState>,
     refusals: Mutex<BTreeMap<&'static str, u64>>,
     behind: Arc<Notify>,
-    /// A block that somebody's roster is from, which our own view has passed by: the contract may have changed twice
-    /// between two looks of ours.
+    /// The block of the last unconfirmed membership. The node may have missed it if the contract changed twice between
+    /// two polls.
     passed_by: Mutex<Option<u64>>,
-    /// Who refuses what we write, because it does not see the members that we see, or because of our clock: since when, and last.
+    /// The first and last time that each peer refused this leader's entries for their membership or their time.
     disputed: Mutex<BTreeMap<Token, (Instant, Instant)>>,
     pub(crate) voter_keys: watch::Sender<BTreeMap<Token, SessionPublic>>,
     paused: Mutex<Option<&'static str>>,
@@ -257,12 +257,12 @@ pub struct Fence {
 }
 
 impl Fence {
-    /// For this token; the monotonic clock of promises starts now. Everything is refused until [`Fence::update`].
+    /// Creates a fence and starts the monotonic clock for promises. It refuses everything until [`Fence::update`].
     pub fn new(token: Token) -> Self {
         Self::since(token, Instant::now().into_std())
     }
 
-    /// As [`Fence::new`], with the node's own zero: a promise's `until_ms` counts from there.
+    /// As [`Fence::new`], but a promise's `until_ms` counts from `epoch`.
     pub fn since(token: Token, epoch: std::time::Instant) -> Self {
         Self {
             token,
@@ -278,7 +278,7 @@ impl Fence {
         }
     }
 
-    /// Upon news from the chain, the log or the ballots, say so here.
+    /// Changes the state. Call it when the chain, the log or the ballots have changed.
     pub fn update(&self, change: impl FnOnce(&mut FenceState)) {
         change(&mut lock(&self.standing));
     }
@@ -297,7 +297,7 @@ impl Fence {
         self.voter_keys.borrow().clone()
     }
 
-    /// Look at the standing.
+    /// Reads the state.
     pub fn read<R>(&self, look: impl FnOnce(&FenceState) -> R) -> R {
         look(&lock(&self.standing))
     }
@@ -322,27 +322,27 @@ impl Fence {
         *lock(&self.anchor_conflict)
     }
 
-    /// How often was what refused?
+    /// The number of refusals for each reason.
     pub fn refusals(&self) -> BTreeMap<&'static str, u64> {
         lock(&self.refusals).clone()
     }
 
-    /// Told when somebody named what our view of the chain does not show yet: look at the chain now.
+    /// Notified when a peer names something that this node has not seen on the chain. The node should then poll it.
     pub fn behind(&self) -> Arc<Notify> {
         Arc::clone(&self.behind)
     }
 
-    /// The block whose roster has to be read before what we refused last can pass; asked once.
+    /// Takes the block whose membership the node must read before the last refused append can pass.
     pub fn passed_by(&self) -> Option<u64> {
         lock(&self.passed_by).take()
     }
 
-    /// Do we hold the office, and in which term?
+    /// The current term, if this node is its leader.
     pub(crate) fn office(&self) -> Option<Term> {
         self.read(|s| (s.leader == Some(self.token)).then_some(s.term))
     }
 
-    /// Somebody answered that a later term began.
+    /// Records that a peer has reported this term.
     pub(crate) fn heard(&self, term: Term) {
         if self.read(|s| term > s.term) {
             self.behind.notify_one();
@@ -359,7 +359,7 @@ impl Fence {
         let mono_ms = millis(self.epoch.elapsed());
         let verdict =
             self.read(|s| check_request(s, Now { mono_ms, wall_ms }, from, head, own_log_id));
-        // all mean that the chain may show more than we have read
+        // Each of these means that this node's view of the chain may be out of date.
         if let Err(
             Refusal::Behind { .. } | Refusal::Unconfirmed(_) | Refusal::UnconfirmedVoters { .. },
         ) = verdict

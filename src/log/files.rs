@@ -115,7 +115,7 @@ impl Files {
                 log_index(last)
             )));
         }
-        // no entry and no snapshot comes before its leader's vote is on the disk; a new file would pass for a log that lags a little
+        // A vote is stored before any entry or snapshot. An empty file would pass for a lagging log.
         if last.is_some() && store.vote().is_none() {
             return Err(OpenError::Damaged {
                 path: dir.join(FILE),

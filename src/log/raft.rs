@@ -103,13 +103,13 @@ use types::Types;
 /// The settings of a log.
 #[derive(Clone, Debug)]
 pub struct Settings {
-    /// Whose log.
+    /// This node's token.
     pub token: Token,
-    /// Of which cluster.
+    /// The cluster that the log belongs to.
     pub cluster: ClusterId,
     /// This node's wallet, which a batch may name as its author.
     pub wallet: Address,
-    /// The directory; made when missing.
+    /// The log's directory, which is created if it is missing.
     pub dir: PathBuf,
     /// Interval between a leader's heartbeats.
     pub heartbeat: Duration,
@@ -313,18 +313,18 @@ impl Log {
         difference
     }
 
-    /// Why this log takes no part any more; what it has applied may be wrong.
+    /// Why this log has stopped taking part. Its applied state may be wrong.
     pub fn fault(&self) -> Option<String> {
         lock(&self.0.out.fault).clone()
     }
 
-    /// A member came back with a new incarnation: its disk may be older than what it acknowledged. Only the leader's
-    /// engine cares; the next conflict of this member is repaired instead of taken for a fault. Call it before that incarnation can be reached.
+    /// Tells a leader that a member has a new incarnation, whose disk may lack acknowledged entries. Its next conflict
+    /// is then repaired instead of treated as a fault. Call it before the incarnation is reachable.
     pub fn readmit(&self, token: Token) {
         let (raft, out) = (self.0.raft.clone(), Arc::clone(&self.0.out));
         lock(&out.readmitting).push(token);
         runtime::spawn(async move {
-            // not the leader, or nobody that gets the log (voter or learner): there is nothing to allow
+            // This fails harmlessly if this node does not lead, or the member is neither a voter nor a learner.
             if let Ok(Err(why)) = raft.trigger().allow_next_revert(&token.0, true).await {
                 tracing::debug!(%token, %why, "no replication to allow a revert for");
             }
@@ -335,12 +335,12 @@ impl Log {
         });
     }
 
-    /// Votes that Raft wanted to send without birth or seek; they were held back. Must stay 0.
+    /// The number of vote requests that were blocked because no bootstrap or campaign caused them. It must stay 0.
     pub fn unasked_elections(&self) -> u64 {
         self.0.out.unasked.load(Ordering::Relaxed)
     }
 
-    /// How often the log's file was flushed since it was opened: entries that come together share one.
+    /// The number of syncs since the log was opened. Entries that arrive together share one.
     pub fn flushes(&self) -> u64 {
         self.0.out.store.flushes()
     }
@@ -410,16 +410,16 @@ fn config(settings: &Settings) -> Config {
         election_timeout_min: lease - 1,
         election_timeout_max: lease,
         snapshot_policy: SnapshotPolicy::Never,
-        // the contract decides who campaigns
+        // The contract decides who campaigns.
         enable_elect: false,
-        // a restarted leader asks for votes like everybody else
+        // A restarted leader must ask for votes again.
         enable_leader_restore: Some(false),
-        // it would hand over without the contract
+        // Stepping down would change the leader without the contract.
         removed_leader_step_down: StepDownPolicy::Never,
-        // one member at a time, see `Log::readmit`
+        // `Log::readmit` allows this for one member at a time.
         allow_log_reversion: Some(false),
         max_payload_entries: 256,
-        // `compaction` decides what is purged
+        // `compaction` decides what is purged.
         max_in_snapshot_log_to_keep: u64::MAX,
         ..Config::default()
     }

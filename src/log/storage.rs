@@ -47,9 +47,9 @@ struct Shared {
     tail: Tail,
     last: Option<LogId>,
     last_hash: Hash,
-    /// The last one that is gone, with its hash.
+    /// The last purged entry and its chain hash.
     purged: Option<(LogId, Hash)>,
-    /// The last entry of the snapshot that was installed: the log may go on there without having held it.
+    /// The last entry of the installed snapshot. The log may continue from it without ever having stored it.
     installed: Option<(LogId, Hash)>,
     committed: Option<LogId>,
     vote: Option<Vote>,
@@ -65,17 +65,17 @@ struct Inner {
     commit_timer: CommitTimer,
 }
 
-/// Cheap to clone; all clones are one log.
+/// A handle to the stored log. Clones are cheap and refer to the same log.
 #[derive(Clone)]
 pub struct LogStore(Arc<Inner>);
 
 impl LogStore {
-    /// Opens or makes the log in `dir`.
+    /// Opens or creates the log in `dir`.
     pub fn open(dir: &Path, owner: &Owner) -> Result<Self, OpenError> {
         Self::with(|durable| Disk::open(dir, owner, durable))
     }
 
-    /// `open` is told what to call after each flush.
+    /// `open` receives the callback to run after each sync.
     pub fn with(
         open: impl FnOnce(Durable) -> Result<(Disk, Recovered), OpenError>,
     ) -> Result<Self, OpenError> {
@@ -93,7 +93,7 @@ impl LogStore {
         };
         {
             let mut s = lock(&shared);
-            // all that is left is behind what is gone
+            // If every entry is purged, this is the last purged one.
             let newest = found.newest;
             (s.last, s.last_hash) =
                 newest.map_or((None, Hash::ZERO), |(id, hash)| (Some(id), hash));
@@ -130,18 +130,18 @@ impl LogStore {
         self.0.flushes.load(Ordering::Relaxed)
     }
 
-    /// Entries that no majority had, and that went since this file was opened.
+    /// The number of uncommitted entries that were truncated since the log was opened.
     pub fn cut(&self) -> u64 {
         self.0.cut.load(Ordering::Relaxed)
     }
 
-    /// Entries that are not on disk yet: they wait for it.
+    /// The number of entries that are not durable yet.
     pub fn unsynced(&self) -> u64 {
         let last = log_index(lock(&self.0.shared).last);
         last.saturating_sub(log_index(*self.0.durable.borrow()))
     }
 
-    /// On the disk that this log is on.
+    /// The space on this log's disk.
     pub fn space(&self) -> &Arc<DiskSpace> {
         &self.0.disk.space
     }
@@ -161,24 +161,24 @@ impl LogStore {
         lock(&self.0.shared).last
     }
 
-    /// The last entry that is gone; a snapshot holds what it did.
+    /// The last purged entry. A snapshot covers it.
     pub fn purged(&self) -> Option<LogId> {
         lock(&self.0.shared).purged.map(|(id, _)| id)
     }
 
-    /// A snapshot that ends with this entry takes the place of the log up to there.
+    /// Records that a snapshot replaces the log up to and including `last`.
     pub fn continue_at(&self, last: LogId, hash: Hash) {
         let mut s = lock(&self.0.shared);
         s.installed = Some((last, hash));
         s.committed = s.committed.max(Some(last));
     }
 
-    /// At a start: an installation may have ended between the snapshot and the log. What is left of entries that the snapshot does not know goes, however high
-    /// their terms were.
+    /// Completes a snapshot installation that a crash interrupted before the log was purged. The entries that the
+    /// snapshot replaces are removed, even if they have higher terms.
     pub async fn go_on_from(&self, last: LogId, hash: Hash) -> io::Result<()> {
         self.continue_at(last, hash);
         match self.id_at(last.index).await? {
-            // `Files` has seen that it is the same one
+            // `Files` has checked that the entry matches the snapshot.
             Some(_) => Ok(()),
             None => self.purge(last).await,
         }
@@ -228,12 +228,12 @@ impl LogStore {
         self.0.disk.write(WriteOp::Rewrite).await
     }
 
-    /// Flush and let go of the file.
+    /// Flushes the log and releases its files.
     pub async fn close(&self) {
         self.0.disk.close().await;
     }
 
-    /// Without a gap; ends once the disk has given more than so many bytes.
+    /// Reads consecutive records. It stops once it has read more than `bytes_max` from the disk.
     fn records(&self, start: u64, end: u64, bytes_max: usize) -> io::Result<Vec<Record>> {
         let (split, newer) = self.in_memory(start, end);
         let older = if start < split {
@@ -378,11 +378,11 @@ impl LogStore {
         let hash = {
             let mut s = lock(&self.0.shared);
             let installed = s.installed.filter(|(id, _)| *id == upto);
-            // only Raft's own tests purge what was neither here nor in a snapshot
+            // Only openraft's test suite purges an entry that is neither in the log nor in a snapshot.
             let hash = installed.or(held).map_or(Hash::ZERO, |(_, hash)| hash);
             s.tail.keep(upto.index.saturating_add(1)..);
             s.purged = s.purged.max(Some((upto, hash)));
-            // by place: what a deposed leader left here may have a higher term
+            // Compare indexes, because a deposed leader's entries may have a higher term.
             if s.last.is_none_or(|last| last.index <= upto.index) {
                 (s.last, s.last_hash) = (Some(upto), hash);
             }

@@ -26,7 +26,7 @@ pub(crate) struct Peer {
     pub incarnation: Incarnation,
     known_since: u64,
     heard: Option<u64>,
-    /// Since when it is ALIVE without a break; counts only while it is.
+    /// When it last became ALIVE. This is meaningful only while it is.
     alive_since: u64,
     health: Health,
     left: bool,
@@ -49,7 +49,7 @@ pub struct Detector {
 }
 
 impl Detector {
-    /// Watches nobody yet.
+    /// Creates a detector without peers.
     pub fn new(settings: &Settings) -> Self {
         Self {
             heartbeat_ms: settings.heartbeat_ms,
@@ -205,7 +205,7 @@ mod tests {
     const PEER: Token = Token(2);
     const MEMBERS: [(Token, Incarnation); 1] = [(PEER, Incarnation(1))];
 
-    /// lan: heartbeat 100, suspect 400, fail 800; heard once at 1,000, ticks every 50.
+    /// LAN settings (heartbeat 100 ms, suspect 400 ms, fail 800 ms), with one frame at 1,000 ms.
     fn heard_at_1000() -> Detector {
         let mut detector = Detector::new(&Settings::lan());
         detector.follow(1_000, &MEMBERS);
@@ -219,7 +219,7 @@ mod tests {
     }
 
     #[test]
-    fn silence_is_suspected_then_failed_and_each_is_said_once() {
+    fn a_silent_peer_is_reported_once_as_suspected_and_once_as_failed() {
         let mut detector = heard_at_1000();
         assert_eq!(tick(&mut detector, 1_000, 1_350), []);
         assert_eq!(
@@ -232,7 +232,7 @@ mod tests {
     }
 
     #[test]
-    fn whose_port_nobody_listens_at_has_failed_when_others_are_suspected() {
+    fn a_peer_that_refuses_connections_fails_at_the_suspicion_timeout() {
         let mut detector = heard_at_1000();
         detector.refused(1_010, PEER, Incarnation(2));
         assert_eq!(
@@ -255,7 +255,7 @@ mod tests {
     }
 
     #[test]
-    fn our_own_lateness_is_credited_to_everybody() {
+    fn late_local_ticks_extend_every_peers_timeout() {
         let mut detector = heard_at_1000();
         tick(&mut detector, 1_000, 1_100);
         assert_eq!(detector.advance(4_100), []);
@@ -268,7 +268,7 @@ mod tests {
     }
 
     #[test]
-    fn whoever_left_is_gone_until_it_speaks_again() {
+    fn a_peer_that_left_is_failed_until_its_next_frame() {
         let mut detector = heard_at_1000();
         detector.left(PEER);
         assert!(detector.has_left(PEER));
@@ -278,7 +278,7 @@ mod tests {
     }
 
     #[test]
-    fn one_suspicion_ends_a_time_of_health() {
+    fn a_suspicion_resets_the_time_alive() {
         let mut detector = heard_at_1000();
         detector.heard(1_300, PEER);
         assert_eq!(detector.well_for(1_300, PEER), 300);
@@ -289,7 +289,7 @@ mod tests {
     }
 
     #[test]
-    fn whoever_registers_again_without_a_word_is_no_newcomer_again() {
+    fn a_silent_peer_that_registers_again_is_not_awaited_again() {
         let mut detector = Detector::new(&Settings::lan());
         for boot in 1..=5 {
             detector.follow(boot * 400, &[(PEER, Incarnation(boot))]);
@@ -298,7 +298,7 @@ mod tests {
     }
 
     #[test]
-    fn a_new_incarnation_was_never_heard() {
+    fn a_new_incarnation_starts_as_failed() {
         let mut detector = heard_at_1000();
         detector.follow(1_100, &[(PEER, Incarnation(2))]);
         assert_eq!(detector.health(PEER), Health::Failed);

@@ -187,7 +187,7 @@ impl Lifecycle {
         now < self.resting_until
     }
 
-    /// A resting leader still gives seats. Its followers may be rejecting a roster whose seats a reorganisation
+    /// A resting leader still gives seats. Its followers may be rejecting a membership whose seats a reorganisation
     /// removed, and with two seats no other node can be elected.
     pub fn restores_seats(&self, now: u64, cluster: &Cluster) -> bool {
         cluster.won().is_some() && self.is_resting(now)

@@ -8,53 +8,53 @@ use synod_ledger::Settlement;
 use synod_log::{BadEntry, Control, MemberKey, Proposal, Recovery};
 use synod_wire::{Address, BlockRef, ClusterId, Hash, Incarnation, Term, Token, Wh};
 
-/// What an entry says. The place of a variant is its number on disk.
+/// The content of an entry. The position of a variant is its tag on disk.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[expect(
     clippy::large_enum_variant,
     reason = "released variants cannot be boxed"
 )]
 pub enum Body {
-    /// The birth of this log; its hash is the log id.
+    /// Bootstraps the log. Its hash is the log id.
     Genesis {
         /// Chain and contract.
         cluster: ClusterId,
-        /// Block at which the set was read.
+        /// The block at which the members were read.
         block: BlockRef,
-        /// Tokens seated there.
+        /// The voters at that block.
         members: Vec<Token>,
-        /// What every member is credited once, chosen by the winner of the birth; a rule of the cluster from here on.
+        /// The credit that each member receives once. The bootstrap node chooses it for the cluster.
         initial_credit: Wh,
-        /// After so many bytes of entries every node writes the state down and lets go of old entries; chosen and kept like the credit.
+        /// Every node takes a snapshot after this many bytes of entries. The bootstrap node chooses this too.
         snapshot_after_bytes: u64,
     },
-    /// A leader takes the office; the first committed one of a term fixes its leader for ever.
+    /// Begins a term. The first one that is committed for a term fixes its leader.
     TermStart {
         /// The contract's term.
         term: Term,
-        /// Who leads.
+        /// The leader of the term.
         leader: Token,
-        /// Which registration of it was elected.
+        /// The leader's registration at the election.
         incarnation: Incarnation,
         /// The `elect` transaction.
         tx: Hash,
         /// Its block.
         block: u64,
-        /// Who voted while muted (cold start); empty otherwise.
+        /// The nodes that voted while they were recovering. It is empty unless this is a cold start.
         voted_muted: Vec<Token>,
-        /// Owners went on without what was lost.
+        /// Set if owners have accepted a loss of data.
         recovery: Option<Recovery>,
     },
-    /// Who is a member with which key from here on.
+    /// Sets the members and their keys from this entry on.
     Members {
-        /// Block at which the roster was read.
+        /// The block at which the membership was read.
         block: BlockRef,
-        /// `ChainView::roster_hash` there.
+        /// `ChainView::roster_hash` at that block.
         roster_hash: Hash,
         /// Ascending by token.
         members: Vec<MemberKey>,
     },
-    /// The counter goes up, for one client or for many that asked at the same time.
+    /// Increments the counter for one client, or for several concurrent ones.
     Increment {
         /// Wallet of the leader that took it.
         leader: Address,
@@ -65,17 +65,17 @@ pub enum Body {
     Settle(Settlement),
     /// No message of this incarnation beyond `last` counts any more.
     Close {
-        /// Whose.
+        /// The member.
         token: Token,
-        /// Which registration's.
+        /// Its registration.
         incarnation: Incarnation,
-        /// Its last message that stands.
+        /// Its last valid message.
         last: u64,
     },
 }
 
 impl Body {
-    /// The variant's name, for people.
+    /// The variant's name, for messages.
     pub fn name(&self) -> &'static str {
         match self {
             Self::Genesis { .. } => "Genesis",
@@ -93,7 +93,7 @@ impl Body {
 pub struct Entry {
     /// The leader's clock, unix milliseconds. Log time is the highest seen so far and never goes back.
     pub time_ms: u64,
-    /// What it says.
+    /// The entry's content.
     pub body: Body,
 }
 
@@ -309,7 +309,7 @@ mod tests {
     }
 
     #[test]
-    fn what_was_written_is_what_is_read() {
+    fn entries_round_trip() {
         for entry in all() {
             assert_eq!(Entry::decode(&entry.encode()), Ok(entry));
         }
@@ -329,9 +329,9 @@ mod tests {
         ));
     }
 
-    /// The bytes of one entry of each kind, hashed: a change of the format has to come here and say so.
+    /// Pins the hash of one entry of each kind, so that a format change fails this test.
     #[test]
-    fn the_bytes_of_every_kind_of_entry_are_these() {
+    fn every_kind_of_entry_keeps_its_bytes() {
         let all: Vec<u8> = all().iter().flat_map(Entry::encode).collect();
         let hash = Hash(Sha256::digest(&all).into());
         let expected = "0x958f5b7af67513dd6e80eaed23950a465aa025b3ee5a1d28a8f3213f74fe8e03";
@@ -339,7 +339,7 @@ mod tests {
     }
 
     #[test]
-    fn an_entry_of_the_format_before_is_refused_by_its_number() {
+    fn an_older_entry_format_is_refused_with_its_number() {
         for entry in all() {
             let mut bytes = entry.encode();
             bytes[0] = 3;
@@ -350,7 +350,7 @@ mod tests {
     }
 
     #[test]
-    fn cut_or_longer_or_foreign_bytes_are_refused() {
+    fn truncated_extended_or_foreign_bytes_are_refused() {
         for entry in all() {
             let bytes = entry.encode();
             for cut in 0..bytes.len() {
@@ -374,7 +374,7 @@ mod tests {
     }
 
     #[test]
-    fn a_number_said_in_a_longer_way_is_refused() {
+    fn a_non_canonical_varint_is_refused() {
         let entry = Entry {
             time_ms: 1,
             body: Body::Increment {

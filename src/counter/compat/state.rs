@@ -14,7 +14,7 @@ use synod_ledger::Accounts;
 use synod_log::{LogState, MembersRecord, MembershipHistory, Payload, Recovery, Schedule, Tree};
 use synod_wire::{Address, Anchor, ClusterId, Hash, Incarnation, Term, Token};
 
-/// All that the log says.
+/// The whole replicated state.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct State {
     /// Hash of Genesis.
@@ -25,37 +25,37 @@ pub struct State {
     pub value: u64,
     /// The newest increments, oldest first.
     pub operations: VecDeque<Operation>,
-    /// How many there were.
+    /// The number of all increments.
     pub operations_total: u64,
-    /// Writes that may be asked for again.
+    /// The results of increments that had an idempotency key.
     pub keys: Keys,
-    /// The term in force.
+    /// The current term.
     pub term: Option<TermRecord>,
-    /// Earlier terms, oldest first, without the one in force; not all (`terms`).
+    /// A bounded list of earlier terms, oldest first.
     pub terms: Vec<TermRecord>,
-    /// The roster in force.
+    /// The current membership.
     pub members: Option<MembersRecord>,
-    /// Whose signatures counted since when.
+    /// Genesis and the earlier memberships.
     pub charter: MembershipHistory,
-    /// The highest registration of each token that any roster has listed.
+    /// The highest incarnation of each token that any membership has listed.
     pub incarnations: BTreeMap<Token, Incarnation>,
     /// The newest alarms.
     pub alarms: VecDeque<Alarm>,
-    /// Last index applied, the engine's own entries included; 0 = none.
+    /// The last applied index, including Raft's own entries, or 0.
     pub applied_index: u64,
     /// Highest time of any entry.
     pub log_time_ms: u64,
-    /// Terms whose leader was elected with muted voters.
+    /// The number of terms whose leader was elected by recovering voters.
     pub cold_starts: u64,
-    /// Terms that owners let begin although something was lost.
+    /// The number of terms that began after owners accepted a loss.
     pub recoveries: u64,
-    /// The term mark that the newest of them gave up; anchors count on from there, since the contract keeps only higher ones.
+    /// The term mark that the last recovery gave up. Later marks count from it, as the contract takes only higher ones.
     pub let_go: Option<Anchor>,
     /// Credits, and the trades that moved them.
     pub accounts: Accounts,
-    /// Over every entry so far.
+    /// The Merkle tree over every applied entry.
     pub tree: Tree,
-    /// When all this is written down next.
+    /// When the next snapshot is due.
     pub pace: Schedule,
 }
 
@@ -160,27 +160,27 @@ impl State {
 pub struct TermRecord {
     /// The contract's term.
     pub term: Term,
-    /// Its leader, for ever.
+    /// The term's leader.
     pub leader: Token,
-    /// Which registration.
+    /// The leader's registration.
     pub incarnation: Incarnation,
     /// The `elect` transaction.
     pub tx: Hash,
     /// Its block.
     pub block: u64,
-    /// Where the TermStart stands.
+    /// The index of the `TermStart`.
     pub index: u64,
-    /// As what the contract keeps that place, once there was another election.
+    /// The term mark that the contract stores for this term at the next election.
     pub anchor: Anchor,
-    /// Who voted while muted.
+    /// The nodes that voted while they were recovering.
     pub voted_muted: Vec<Token>,
-    /// Those of them whose owners accepted that something is lost.
+    /// Those of them whose owners accepted a loss of data.
     pub recovered: Vec<Token>,
     /// The term mark that its entry names as given up, if it names one.
     pub let_go: Option<Anchor>,
-    /// When its leader wrote it, unix milliseconds.
+    /// The time of its entry, in Unix milliseconds.
     pub time_ms: u64,
-    /// The wallet that its first increment named; the term knows no other.
+    /// The wallet that the term's first increment named. Later increments must name the same one.
     pub author: Option<Address>,
 }
 
@@ -247,13 +247,13 @@ impl From<TermRecord> for synod_log::TermRecord {
 /// What applying one entry did.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Outcome {
-    /// The engine's own entry; the state did not look at it.
+    /// It was one of Raft's own entries, which the state ignores.
     Engine,
-    /// The log is born.
+    /// The log is bootstrapped.
     Genesis,
     /// `true`: this is the first of its term and fixes the leader; `false`: a no-op.
     TermStarted(bool),
-    /// A roster is in force.
+    /// The membership has taken effect.
     Members,
     /// What became of each increment of the entry, in its order.
     Incremented(Vec<Added>),

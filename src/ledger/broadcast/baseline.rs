@@ -117,22 +117,22 @@ mod tests {
     }
 
     #[test]
-    fn a_leader_that_lies_puts_no_number_into_a_joiners_clock() {
+    fn a_lying_leader_cannot_inflate_a_joiners_clock() {
         let mut hearsay = Hearsay::default();
         hearsay.hear_leader(0, THREE, clock(&[(ONE, 7), (TWO, 1_500), (Token(9), 1)]));
         hearsay.hear(TWO, clock(&[(ONE, 6), (TWO, 5)]));
         let corroborated = Heard::Baseline(clock(&[(ONE, 6), (TWO, 5)]));
         assert_eq!(hearsay.look(1, 3), corroborated);
         assert_eq!(hearsay.look(2, 3), Heard::Nothing, "once");
-        // nor does any other single one, and whoever lags keeps nobody back
+        // No other single member can inflate the clock, and one that lags does not lower it.
         hearsay.hear(ONE, clock(&[(ONE, 1 << 40), (TWO, 4)]));
         let corroborated = Heard::Baseline(clock(&[(ONE, 7), (TWO, 5)]));
         assert_eq!(hearsay.look(3, 3), corroborated);
     }
 
-    /// Two that come back in one moment would tell each other that nobody ever traded.
+    /// Otherwise two nodes that return together would confirm each other's empty clocks.
     #[test]
-    fn whoever_waits_for_a_second_word_has_none_for_others() {
+    fn a_baseline_stays_open_until_a_second_member_confirms_it() {
         let mut hearsay = Hearsay::default();
         assert!(!hearsay.is_open(), "it never had to ask");
         hearsay.hear_leader(0, THREE, clock(&[(ONE, 7)]));
@@ -144,7 +144,7 @@ mod tests {
     }
 
     #[test]
-    fn the_others_are_asked_again_before_the_leaders_word_alone_counts() {
+    fn the_others_are_asked_again_before_the_leaders_clock_alone_counts() {
         let (mut hearsay, clocks) = (Hearsay::default(), clock(&[(ONE, 7)]));
         hearsay.hear(TWO, clocks.clone());
         assert_eq!(hearsay.look(0, 2), Heard::Nothing, "it does not lead");

@@ -41,7 +41,7 @@ impl Negotiation {
             let offer = unnumbered(cx, &wish, None);
             let mut place = plan.place(&offer, open, self.outbox.restored.len());
             if place.is_err() && self.cursor.scanned != cx.accounts.history.total() {
-                // A client that has heard how a trade ended may offer the next one before this ledger has read of it.
+                // A client may learn an outcome, and offer the next trade, before this ledger has read it.
                 self.read_log(cx);
                 open = self.trades.usage(me);
                 place = plan.place(&offer, open, self.outbox.restored.len());

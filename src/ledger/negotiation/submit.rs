@@ -27,8 +27,8 @@ impl Submitter {
         cx.outputs.extend(due.into_iter().map(output));
     }
 
-    /// A leader has the log end offers that live for too long to be answered, which tells both sides. If the entry
-    /// finds no place, the next copy of the request brings it again.
+    /// A leader submits offers that live too long to be answered, so that the log ends them and both sides learn it. If
+    /// the entry is dropped, the next copy of the request submits it again.
     pub fn expire_overlong(&self, cx: &mut Context, trades: &Trades, request: Signed) {
         let log_now = cx.log_now();
         let leads = cx.local.facts.in_office && self.full_until.is_none();

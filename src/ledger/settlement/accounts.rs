@@ -95,7 +95,7 @@ impl Accounts {
         self.cluster
     }
 
-    /// None: never a member.
+    /// A member's balance, or `None` if the token never was a member.
     pub fn balance(&self, token: Token) -> Option<Wh> {
         self.balances.get(&token).copied()
     }
@@ -158,7 +158,7 @@ impl Accounts {
         self.history.is_decided(id)
     }
 
-    /// Has the log decided an offer of this incarnation?
+    /// Whether the log has decided an offer of this incarnation.
     pub fn has_spoken(&self, proposer: Token, incarnation: Incarnation) -> bool {
         self.history.has_offers(proposer, incarnation)
     }

@@ -58,7 +58,7 @@ pub struct Search {
 }
 
 impl Search {
-    /// See the fields.
+    /// A search that has covered the positions below `covered`.
     pub fn new(covered: u64, found: Option<TradeRecord>) -> Self {
         Self { covered, found }
     }

@@ -25,7 +25,7 @@ struct Remembered {
 }
 
 impl SignatureCache {
-    /// Did this key sign this?
+    /// Whether this key made the signature.
     pub(crate) fn is_signed(&self, (digest, signature): Statement, key: SessionPublic) -> bool {
         self.verify((digest, signature.0, key))
     }
@@ -112,7 +112,7 @@ mod tests {
     }
 
     #[test]
-    fn what_has_verified_is_not_worked_out_again_and_counts_for_nothing_else() {
+    fn a_cached_signature_skips_verification_and_validates_no_other() {
         let (signatures, digest) = (SignatureCache::default(), [1; 32]);
         let good = (digest, key(1).sign(&digest), key(1).public());
         assert!(signatures.verify(good));
@@ -127,7 +127,7 @@ mod tests {
                 "only what verifies is kept"
             );
         }
-        // no signature at all: that it passes shows that nobody looked at it
+        // An invalid signature passes once it is cached, so it was not verified again.
         signatures.lock().remember(verified(1));
         assert!(signatures.verify(verified(1)));
         assert!(
@@ -137,7 +137,7 @@ mod tests {
     }
 
     #[test]
-    fn the_newest_are_remembered_and_never_more_than_twice_as_many() {
+    fn the_cache_keeps_the_newest_signatures_within_its_bound() {
         let mut all = Remembered::default();
         for number in 0..5 * REMEMBERED as u64 {
             all.remember(verified(number));
@@ -161,9 +161,9 @@ mod tests {
         });
     }
 
-    /// The entry is applied by whoever has heard request and answer: it finds both signatures checked.
+    /// A node that received the request and the answer has both signatures cached when it applies the entry.
     #[test]
-    fn whoever_heard_a_trade_has_checked_its_entry_before_it_is_applied() {
+    fn receiving_a_trade_caches_the_signatures_of_its_entry() {
         let mut accounts = Accounts::default();
         accounts.genesis(CLUSTER, Wh(1_000));
         let session = |token: u8| Session {

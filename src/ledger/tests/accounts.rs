@@ -1,4 +1,4 @@
-//! Every judgement by a row, conservation, and amounts at the end of the range.
+//! Each outcome of a settlement, the conservation of credits, and overflow.
 #![allow(clippy::unwrap_used)] // tests: a panic is the report
 
 use proptest::prelude::*;
@@ -256,7 +256,7 @@ fn each_kind_of_settlement_gets_its_outcome_when_applied() {
         let moved = expected == Judgement::Decided(Decision::Settled);
         let same = accounts.balances().eq(before.balances());
         assert_eq!(same, !moved, "{name}: only a settled trade moves credits");
-        // the second entry of one id is a no-op, whatever it says
+        // A second entry with the same id is a no-op, whatever it contains.
         let once = accounts.clone();
         if decided {
             assert_eq!(accounts.settle(8, 0, &sale(1)), expected, "{name}: again");
@@ -274,7 +274,7 @@ fn before_genesis_nothing_is_decided() {
 
 #[test]
 fn a_payee_whose_balance_would_not_fit_gets_nothing() {
-    // the whole supply is what one member has: nothing can overflow, because the sum fits
+    // Even if one member gets the whole supply, nothing overflows, because the sum fits.
     let mut accounts = Accounts::default();
     accounts.genesis(cluster(), Wh(u64::MAX / 2));
     assert!(accounts.members((1..=2).map(|t| session(t, 2))));
@@ -284,7 +284,7 @@ fn a_payee_whose_balance_would_not_fit_gets_nothing() {
     );
     assert_eq!(accounts.balance(Token(2)), Some(Wh(u64::MAX - 1)));
     assert_eq!(accounts.balance(Token(1)), Some(Wh(0)));
-    // a third member's credit would not fit any more: it is told, and gets none
+    // A third member's credit would overflow, so it gets none, and the call reports that.
     assert!(!accounts.members((1..=3).map(|t| session(t, 2))));
     assert_eq!(accounts.balance(Token(3)), None);
     assert_eq!(accounts.issued(), Wh(u64::MAX - 1));
@@ -304,7 +304,7 @@ fn credits_belong_to_the_token_whatever_its_incarnation() {
 }
 
 #[test]
-fn the_first_closing_stands() {
+fn only_the_first_close_counts() {
     let mut accounts = accounts(100);
     accounts.close(Token(1), Incarnation(2), 5);
     accounts.close(Token(1), Incarnation(2), 9);
@@ -312,9 +312,9 @@ fn the_first_closing_stands() {
     assert_eq!(accounts.closed(Token(1), Incarnation(1)), None);
 }
 
-/// A disk of yesterday brings a wish back, and its owner offers it under another id.
+/// A stale disk restores a request, and its node offers it under another id.
 #[test]
-fn a_wish_is_decided_once_whatever_it_is_called_later() {
+fn a_request_is_decided_once_under_any_id() {
     let mut accounts = accounts(100);
     let first = offer(Side::Sell, 2, 30);
     let accepted = Some(Reply::Accepted);
@@ -345,9 +345,9 @@ fn a_wish_is_decided_once_whatever_it_is_called_later() {
     assert_eq!(accounts.settle(3, NOW, &signed(later, accepted)), wrong);
 }
 
-/// An owner who was not answered asks again, and his node has forgotten everything.
+/// A client retries a request after its node has forgotten it.
 #[test]
-fn a_wish_of_one_name_is_decided_once() {
+fn an_idempotency_key_is_decided_once() {
     let mut accounts = accounts(100);
     let name = |text| Terms {
         name: Some(WishName::of(text)),
@@ -372,7 +372,7 @@ fn a_wish_of_one_name_is_decided_once() {
 proptest! {
     #![proptest_config(ProptestConfig { cases: 48, failure_persistence: None, ..ProptestConfig::default() })]
 
-    /// Accounts asserts the sum after every entry; here against our own bookkeeping.
+    /// `Accounts` asserts the sum after every entry. This test also compares the balances with a model.
     #[test]
     fn random_trades_keep_the_sum(trades in prop::collection::vec((1u64..=3, 1u64..=3, 0u64..200, any::<bool>(), any::<bool>()), 1..12)) {
         let mut accounts = accounts(100);

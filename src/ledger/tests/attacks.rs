@@ -1,5 +1,5 @@
-//! What one broken member, whose frames all verify, once did to the others; each is a story that must not come true.
-//! Token 3 is the broken one, and 1 and 2 are honest; the machines are told everything by hand.
+//! Attacks by a compromised member whose frames all verify. Token 3 is compromised, and 1 and 2 are honest. The tests
+//! deliver every event themselves.
 #![allow(clippy::unwrap_used)] // tests: a panic is the report
 
 use std::sync::Arc;
@@ -40,7 +40,7 @@ fn machine(me: u64) -> Ledger {
     Ledger::new(Settings::default(), identity)
 }
 
-/// A machine, and what its log says.
+/// A ledger and its accounts.
 struct Node {
     me: u64,
     ledger: Ledger,
@@ -127,7 +127,7 @@ fn clock(entries: &[(u64, u64, u64)]) -> Clock {
     clock
 }
 
-/// 3 wants to buy, and has heard what `after` says.
+/// Node 3's offer to buy, which depends on the messages in `after`.
 fn request(
     sequence: u64,
     with: u64,
@@ -178,7 +178,7 @@ fn asks(effects: &[Effect]) -> usize {
     effects.iter().filter(ask).count()
 }
 
-/// What 1 in office asks of 2 is answered until something is closed. Answers whose incarnation the log closes first.
+/// Node 2 answers leader 1's requests until a session is closed. Returns the member that is closed first.
 fn first_closed(lead: &mut Node, honest: &mut Node, until: u64) -> Option<Token> {
     for now in (160..until).step_by(20) {
         let mut effects = lead.tick(now);
@@ -214,7 +214,7 @@ fn first_closed(lead: &mut Node, honest: &mut Node, until: u64) -> Option<Token>
     None
 }
 
-/// 3 shows 2 one message and the leader another one under the same number, with this clock.
+/// Node 3 sends node 2 and the leader different messages with one number, and with this clock.
 fn equivocated(after: &[(u64, u64, u64)]) {
     let (mut lead, mut honest) = (Node::new(1, 1), Node::new(2, 1));
     let answer = said(&honest.hear(10, &request(1, 2, 1_000, SOON, &[])));
@@ -242,13 +242,13 @@ fn a_liar_that_equivocates_does_not_silence_whom_it_answered() {
 }
 
 #[test]
-fn two_messages_that_wait_for_each_other_close_who_made_them_so() {
+fn a_dependency_cycle_closes_the_member_that_caused_it() {
     equivocated(&[(2, 1, 1)]);
 }
 
-/// 3 shows 2 alone a message with a high number, and says that it has let go of those before it; or it says nothing more, and 2 gives them up.
+/// Node 3 sends only node 2 a message with a high number, then claims to have discarded the rest, or goes silent.
 #[test]
-fn what_a_liar_tells_one_member_alone_silences_nobody() {
+fn a_false_message_to_one_member_silences_no_honest_member() {
     for (number, says_so) in [(300, true), (1_000, true), (300, false), (1_000, false)] {
         let (mut lead, mut honest) = (Node::new(1, 1), Node::new(2, 1));
         honest.hear(10, &request(number, 1, 1_000, SOON, &[]));
@@ -272,9 +272,10 @@ fn what_a_liar_tells_one_member_alone_silences_nobody() {
     }
 }
 
-/// 3 says more to 2 alone than anybody keeps, and hands on nothing: 2 can show its last word, and the log closes the right one.
+/// Node 3 sends only node 2 more messages than are kept, and retransmits none. Node 2 can show the newest one, so the
+/// log closes the right session.
 #[test]
-fn whoever_listened_to_a_liar_for_long_is_heard_all_the_same() {
+fn a_member_that_received_many_private_messages_is_not_silenced() {
     let (mut lead, mut honest) = (Node::new(1, 1), Node::new(2, 1));
     let last = Settings::default().kept_per_author_max as u64 + 100;
     for sequence in 1..=last {
@@ -294,7 +295,7 @@ fn whoever_listened_to_a_liar_for_long_is_heard_all_the_same() {
     assert_eq!((lead.at(2), lead.ledger.buffered()), (1, 0));
 }
 
-/// 3 shows 2 one offer and 1 another one under the same number: 1 hears of the first by the answer.
+/// Node 3 sends nodes 1 and 2 different offers with one number. Node 1 learns of the other from node 2's answer.
 #[test]
 fn two_offers_with_one_number_are_kept_with_both_signatures() {
     let (mut one, mut two) = (Node::new(1, 1), Node::new(2, 1));
@@ -313,15 +314,15 @@ fn two_offers_with_one_number_are_kept_with_both_signatures() {
         assert!(t.offer.verify(cluster(), &key(3).public(), &t.signature));
         t.offer.amount.0
     });
-    // the answer waits for the message that it depends on
+    // The answer waits for the message that it depends on.
     assert_eq!(amounts, [2_000, 1_000]);
-    // and shown whole frames, both are kept
+    // If both arrive as whole frames, those are kept.
     two.hear(20, &request(1, 2, 2_000, SOON, &[]));
     let (token, proof) = two.ledger.contradictions().next().unwrap();
     assert_eq!((token, proof.what), (Token(3), Twice::Frames));
 }
 
-/// Whoever holds a key can sign one text in many ways: that is no second message, and no proof against its author.
+/// A key can sign one message in many ways. That is neither a second message nor proof of equivocation.
 #[test]
 fn a_message_that_is_signed_anew_is_the_same_message() {
     let mut two = Node::new(2, 1);
@@ -339,9 +340,10 @@ fn a_message_that_is_signed_anew_is_the_same_message() {
     assert_eq!(two.ledger.stats().duplicates, 1);
 }
 
-/// By 2's clock its promise has expired, by the leader's it has not. What it gave free it would promise once more, and the log would settle the first one.
+/// The offer has expired by node 2's clock, but not by the leader's. If node 2 released the credits it could promise
+/// them again, and the log would still settle the first trade.
 #[test]
-fn what_was_promised_stays_reserved_though_our_clock_is_ahead_of_the_leaders() {
+fn credits_stay_reserved_if_the_local_clock_is_ahead_of_the_leaders() {
     let mut two = Node::new(2, 1);
     let promised = said(&two.hear(10, &request(1, 2, 60_000, SOON, &[])));
     assert_eq!(promised.len(), 1);
@@ -361,9 +363,9 @@ fn what_was_promised_stays_reserved_though_our_clock_is_ahead_of_the_leaders() {
     assert!(answered.iter().any(refuses), "{answered:?}");
 }
 
-/// 3 offers to 1 and to 2 under one number. Both agree, and the log decides the trade with its leader: 2 keeps nothing back any more, and knows why.
+/// Node 3 offers to nodes 1 and 2 under one id. The log decides the leader's trade, and node 2 frees its credits.
 #[test]
-fn whoever_agreed_to_the_other_one_of_two_offers_is_told_that_it_will_not_settle() {
+fn the_counterparty_of_an_equivocated_offer_learns_that_it_will_not_settle() {
     let (mut one, mut two) = (Node::new(1, 1), Node::new(2, 1));
     let agreed = said(&two.hear(10, &request(1, 2, 2_000, SOON, &[])));
     assert_eq!(
@@ -390,9 +392,9 @@ fn whoever_agreed_to_the_other_one_of_two_offers_is_told_that_it_will_not_settle
     assert_eq!(again.iter().filter(outdone).count(), 0, "once");
 }
 
-/// 3 offers more than anybody may have open, and nothing decides it: 1 is answered all the same.
+/// Node 3 exceeds the limit on open offers, and none is decided. Node 1 still gets its answer.
 #[test]
-fn ten_thousand_offers_of_one_member_take_nobody_elses_place() {
+fn ten_thousand_offers_of_one_member_do_not_crowd_out_others() {
     let mut two = Node::new(2, 3);
     for sequence in 1..=10_000 {
         two.hear(10, &request(sequence, 2, 1, SOON, &[]));
@@ -413,7 +415,7 @@ fn ten_thousand_offers_of_one_member_take_nobody_elses_place() {
 }
 
 #[test]
-fn tokens_that_never_were_are_not_worth_a_question() {
+fn unknown_tokens_cause_no_retransmission_request() {
     let mut lead = Node::new(1, 1);
     for n in 0..100 {
         lead.hear(1, &request(1, 2, 1, SOON, &[(1_000_000 + n, 0, 1_000)]));
@@ -426,7 +428,7 @@ fn tokens_that_never_were_are_not_worth_a_question() {
 }
 
 #[test]
-fn one_member_has_one_rumour_at_a_time() {
+fn each_sender_has_at_most_one_hint() {
     let mut lead = Node::new(1, 1);
     lead.accounts.members((1..=30).map(|token| {
         let (incarnation, key) = (Incarnation(1), key(token).public());
@@ -457,7 +459,7 @@ fn a_skip_believes_no_number_that_only_another_member_claims() {
 }
 
 #[test]
-fn an_offer_without_end_is_not_answered_and_reserves_nothing() {
+fn an_endless_offer_is_not_answered_and_reserves_nothing() {
     let mut two = Node::new(2, 1);
     let last = EPOCH_MS + OFFER_TTL_MAX_MS;
     for (sequence, expires_ms) in [(1, u64::MAX), (2, last + 11)] {
@@ -469,7 +471,7 @@ fn an_offer_without_end_is_not_answered_and_reserves_nothing() {
     let effects = two.hear(10, &request(3, 2, 99_000, last + 10, &[]));
     assert_eq!(said(&effects).len(), 1, "the longest one is answered");
     assert_eq!(two.ledger.reserved(&two.accounts), Wh(99_000));
-    // the log decides another offer of this number: ours is never decided
+    // The log decides another offer with this id, so this one is never decided.
     two.tick(OFFER_TTL_MAX_MS + 20_000);
     assert_eq!(two.ledger.reserved(&two.accounts), Wh(99_000));
     two.tick(OFFER_TTL_MAX_MS + 31_000);
@@ -517,7 +519,7 @@ fn the_log_settles_no_offer_that_lives_too_long_and_ends_it_unanswered() {
 }
 
 #[test]
-fn a_baseline_is_believed_about_members_and_no_farther_than_the_log_goes() {
+fn a_baseline_counts_only_for_members_and_within_the_logs_bound() {
     let lies = [
         clock(&[(2, 999, 1)]),
         clock(&[(2, 1, 1 << 40)]),
@@ -536,7 +538,7 @@ fn a_baseline_is_believed_about_members_and_no_farther_than_the_log_goes() {
     assert_eq!((joiner.at(2), joiner.at(99)), (1_500, 0));
 }
 
-/// An old outbox knows the first id of a wish; the log has decided the second one.
+/// A stale outbox has a request's first id, and the log has decided its second one.
 #[test]
 fn an_old_outbox_pays_nothing_twice() {
     let mut one = Node::new(1, 2);
@@ -595,9 +597,9 @@ fn an_old_outbox_pays_nothing_twice() {
     assert_eq!(one.ledger.reserved(&one.accounts), Wh(0));
 }
 
-/// Whoever was not answered sends his wish again, under the same name.
+/// A client that got no response retries with the same idempotency key.
 #[test]
-fn a_wish_that_is_sent_again_is_offered_once() {
+fn a_retried_request_is_offered_once() {
     let mut one = Node::new(1, 2);
     let named = |text| Wish {
         side: Side::Sell,
@@ -615,7 +617,7 @@ fn a_wish_that_is_sent_again_is_offered_once() {
     assert_eq!(said(&ask(3, named("b"))).len(), 1, "another wish");
 }
 
-/// No leader hears of it: it is said again for ever, since the next one has to.
+/// No leader receives the offer, so it is repeated until one does.
 #[test]
 fn an_offer_is_repeated_more_slowly_as_soon_as_it_is_answered() {
     let copies = |answered: bool| -> Vec<u64> {
@@ -636,7 +638,7 @@ fn an_offer_is_repeated_more_slowly_as_soon_as_it_is_answered() {
     assert!(slow.last() > Some(&58_000), "{slow:?}");
 }
 
-/// A reorganisation takes a registration back, and the next one has its number: the ids that this session would make were another one's.
+/// A reorganisation reverts a registration. The next session has the same incarnation, and would reuse its trade ids.
 #[test]
 fn a_session_whose_numbers_the_log_knows_already_offers_nothing() {
     let mut one = Node::new(1, 2);
@@ -658,7 +660,7 @@ fn a_session_whose_numbers_the_log_knows_already_offers_nothing() {
     assert_eq!(one.sell(50, 2), [declined]);
 }
 
-/// 3 agrees to the later one of 2's offers first, and 1, which leads, hears its answers the other way round.
+/// Node 3 accepts node 2's later offer first, and leader 1 receives the answers in the opposite order.
 #[test]
 fn a_leader_settles_in_the_order_in_which_answers_were_given() {
     let (mut lead, mut two) = (Node::new(1, 1), Node::new(2, 1));

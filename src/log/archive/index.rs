@@ -66,13 +66,13 @@ impl Index {
         }
     }
 
-    /// Forgets everything.
+    /// Empties the index.
     pub fn clear(&mut self) {
         (self.file, self.file_len, self.next_block) = (None, 0, 0);
         self.buckets.clear();
     }
 
-    /// Writes nothing any more.
+    /// Prevents further writes.
     pub fn close(&mut self) {
         self.is_closed = true;
     }

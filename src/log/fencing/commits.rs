@@ -7,8 +7,8 @@ use std::collections::BTreeSet;
 use synod_wire::Token;
 
 impl FenceState {
-    /// The highest index that may be committed in each of these voter sets. Whoever is not heard, or is muted, may have more than we know: so a member that
-    /// comes back late gets the log from a leader that has only its word to offer. `own`: who we are, and what is committed here.
+    /// The highest index that can be committed in all these voter sets. A silent or recovering voter may have any
+    /// index, so a late member can catch up from the leader alone. `own` is this node's token and commit index.
     pub(crate) fn committed_at_most(
         &self,
         voters: &[BTreeSet<Token>],
@@ -24,7 +24,7 @@ impl FenceState {
         let most = |set: &BTreeSet<Token>| {
             let mut all: Vec<u64> = set.iter().map(can_have).collect();
             all.sort_unstable_by(|a, b| b.cmp(a));
-            // so many and one more are a majority
+            // The highest index that a majority can have.
             all.get(set.len() / 2).copied().unwrap_or(u64::MAX)
         };
         voters.iter().map(most).min().unwrap_or(u64::MAX)

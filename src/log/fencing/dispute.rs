@@ -7,16 +7,16 @@ use std::time::Duration;
 use synod_wire::Token;
 use tokio::time::Instant;
 
-/// Refusals that are further apart are no one dispute.
+/// A refusal after a longer gap than this starts a new dispute.
 const REFUSAL_LASTS: Duration = Duration::from_secs(2);
 
-/// Is this refusal, by its reason, about what we write, and not about who we are?
+/// Whether a refusal with this reason concerns the entries, and not their sender.
 pub(crate) fn is_about_entries(reason: &str) -> bool {
     reason.starts_with("unconfirmed") || reason == "clock_ahead"
 }
 
 impl Fence {
-    /// Do so many of the `voters` refuse what we write, and for so long, that the others are no majority? One broken member is not enough.
+    /// Whether so many `voters` have refused this leader's entries for `patience` that the others are no majority.
     pub fn is_disputed(&self, voters: &[Token], patience: Duration) -> bool {
         let disputed = lock(&self.disputed);
         let lasts = |token: &&Token| {
@@ -29,7 +29,7 @@ impl Fence {
         against > 0 && 2 * (voters.len() - against) <= voters.len()
     }
 
-    /// This member took entries of ours, or refused them for their members or their time.
+    /// Records that a member has accepted this leader's entries, or refused them for their membership or time.
     pub fn dispute(&self, from: Token, refuses: bool) {
         let (mut disputed, now) = (lock(&self.disputed), Instant::now());
         if !refuses {

@@ -6,12 +6,13 @@
 
 use super::{FenceState, Now, Peer, RequestHead, RequestKind};
 
-/// So long its entries pass, and so long they do not, or for so many leases if that is longer: one has to end, and a vote to follow.
+/// The old leader's entries are accepted and refused in alternating periods. A period lasts this long, or `TURN_LEASES`
+/// leases if that is longer, so that a lease can expire and a vote can follow.
 const TURN_MS_MIN: u64 = 1_000;
 const TURN_LEASES: u64 = 2;
 
 impl FenceState {
-    /// Does this request bring us what we are to lead with?
+    /// Whether this request carries entries from a removed leader, and they may pass now.
     pub(super) fn inherits(&self, now: Now, from: Peer, head: &RequestHead) -> bool {
         let ended = self.ended.get(&from.token) == Some(&from.incarnation);
         let turn_ms = TURN_MS_MIN.max(self.lease_ms.saturating_mul(TURN_LEASES));

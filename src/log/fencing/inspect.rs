@@ -105,7 +105,7 @@ impl Request {
     }
 }
 
-/// Neither committed nor held here.
+/// Whether the entry is neither committed nor stored here.
 fn is_new(entry: &LogEntry, committed: u64, held: &impl Fn(&LogEntry) -> bool) -> bool {
     log_index(Some(entry.log_id)) > committed && !held(entry)
 }
@@ -117,7 +117,7 @@ fn normal(entry: &LogEntry) -> Option<&Entry> {
     }
 }
 
-/// Gathers from an append what the chain has to bear out, and what stood before it.
+/// Collects the memberships and voter sets of an append that the chain must confirm, each with the preceding state.
 fn walk(
     head: &mut RequestHead,
     entries: &[LogEntry],
@@ -138,7 +138,7 @@ fn walk(
                 };
                 let tokens: BTreeSet<Token> = members.iter().map(|m| m.token).collect();
                 if is_new(entry) {
-                    // the first one after Genesis is compared with nothing
+                    // The first membership after Genesis has no predecessor to compare with.
                     let known = before.listed.as_ref();
                     let others = known.is_some_and(|(_, known)| *known != tokens);
                     head.rosters.push(RosterAt {
@@ -151,12 +151,12 @@ fn walk(
                     .listed
                     .as_ref()
                     .is_none_or(|(known, _)| block.number >= *known);
-                // a list under a hash that is not its own proves nothing; nor does one from before the newest
+                // Ignore a list that does not match its hash, or is older than the newest one.
                 if newer && MemberKey::roster_hash(members) == *roster_hash {
                     before.listed = Some((block.number, tokens));
                 }
             }
-            // one that breaks the bounds is no change: it is malformed
+            // Validation rejects a voter set that is out of bounds as malformed.
             Payload::Membership(members) if check_voters(members).is_ok() => {
                 let change = VoterSets {
                     index: log_index(Some(entry.log_id)),

@@ -3,17 +3,17 @@
 use super::{FenceState, Now, Refusal, RequestHead};
 use synod_wire::Term;
 
-/// See the module's documentation.
+/// The promise in a ballot: this node refuses requests from earlier terms until the election is decided.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Promise {
     /// The term that was signed for.
     pub term: Term,
-    /// The node's monotonic clock (see [`super::Fence::since`]).
+    /// When the promise expires, on the node's monotonic clock (see [`super::Fence::since`]).
     pub until_ms: u64,
 }
 
 impl FenceState {
-    /// Nothing of an earlier term passes until it is decided.
+    /// Refuses requests from earlier terms while a promise holds.
     pub(super) fn keeps_promise(&self, now: Now, head: &RequestHead) -> Result<(), Refusal> {
         match self.promise {
             Some(promise) if now.mono_ms < promise.until_ms && head.term < promise.term => {

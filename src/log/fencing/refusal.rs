@@ -10,130 +10,130 @@ const WHY_LEN_MAX: usize = 300;
 /// Why a request does not reach Raft.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Refusal {
-    /// Not the bytes of a request, or one that no honest node sends.
+    /// The request cannot be decoded, or no honest node would send it.
     #[error("malformed request, or another protocol version: {0}")]
     Malformed(String),
     /// The link belongs to an older (or unknown) registration.
     #[error("token {} sent incarnation {}, but the current one is {known:?}; the older session is fenced", .peer.token, .peer.incarnation)]
     StaleIncarnation {
-        /// Who.
+        /// The sender.
         peer: Peer,
-        /// What we know.
+        /// The current incarnation of its token.
         known: Option<Incarnation>,
     },
-    /// Another log.
+    /// The sender has a different log.
     #[error(
         "token {from} has a log from another bootstrap of the cluster: expected log {own}, found {found}"
     )]
     ForeignLog {
-        /// Ours.
+        /// This node's log id.
         own: Hash,
-        /// Theirs.
+        /// The sender's log id.
         found: Hash,
-        /// Who.
+        /// The sender.
         from: Token,
     },
-    /// We know a later term.
+    /// This node knows a later term.
     #[error(
         "deposed: the request is for term {found}, but term {term} has begun (seen up to block {block})"
     )]
     Deposed {
-        /// The term we know.
+        /// This node's term.
         term: Term,
-        /// The newest block we saw.
+        /// The newest block that this node has seen.
         block: u64,
-        /// The term they named.
+        /// The request's term.
         found: Term,
     },
-    /// They know a later term; we look at once.
+    /// The sender knows a later term. This node polls the chain at once.
     #[error(
         "the request is for term {found}, but this node has seen only term {known}; it is reading the chain, so retry"
     )]
     Behind {
-        /// The term we know.
+        /// This node's term.
         known: Term,
-        /// The term they named.
+        /// The request's term.
         found: Term,
     },
-    /// The term names somebody else, or nobody.
+    /// The sender is not the leader of the term.
     #[error("the leader of term {term} is {leader:?}, not token {from}")]
     NotElected {
         /// The term.
         term: Term,
-        /// Whom it names.
+        /// Its leader, if it has one.
         leader: Option<Token>,
-        /// Who asked.
+        /// The sender.
         from: Token,
     },
-    /// Our ballot for a later term still binds us.
+    /// This node's ballot for a later term still binds it.
     #[error(
         "this node signed a ballot for term {promised}, and rejects term {found} until that election is decided"
     )]
     Resting {
-        /// The term we signed for.
+        /// The ballot's term.
         promised: Term,
-        /// The term they named.
+        /// The request's term.
         found: Term,
     },
-    /// We restarted and may not vote yet.
+    /// This node has restarted and may not vote yet.
     #[error("this node is recovering after a restart; it accepts entries but cannot vote yet")]
     Muted,
-    /// A roster that our own view of the chain has not shown.
+    /// This node has not seen the membership on the chain.
     #[error("this node cannot confirm membership {} at block {}; it is reading the chain, so retry", .0.roster, .0.block)]
     Unconfirmed(RosterAt),
-    /// A voter set of Raft that our own view of the chain does not bear out.
+    /// This node's view of the chain does not confirm a Raft voter set.
     #[error("the voter set in entry {index} {} token {token}, {}; this node is reading the chain, so retry",
         if *.named { "names" } else { "leaves out" },
         if *.named { "which is a member neither on the chain nor in the log" } else { "which is a voter on the chain" })]
     UnconfirmedVoters {
-        /// Where it stands.
+        /// The index of the entry.
         index: u64,
-        /// Whom it names or leaves out.
+        /// The token that the set adds or leaves out.
         token: Token,
-        /// True: it names somebody unknown; false: it leaves out somebody who counts.
+        /// `true` if the set names a non-member, `false` if it leaves out a voter.
         named: bool,
     },
-    /// Entries from the future.
+    /// An entry's time is too far in the future.
     #[error(
         "an entry is {ahead_ms} ms ahead of this node's clock, and the limit is {CLOCK_AHEAD_MAX_MS} ms; check both clocks"
     )]
     ClockAhead {
-        /// How far.
+        /// How far it is ahead of this node's clock.
         ahead_ms: u64,
     },
     /// Always refused: only the contract changes the leader.
     #[error("{0:?} is not supported: the contract decides which node leads")]
     Unsupported(RequestKind),
-    /// Other content under an id that we hold: one of the two logs is not the log.
+    /// An entry has the id of a stored entry but different content, so one of the two logs has forked.
     #[error(
         "entry {index} from token {from} has the same id as this node's but different content: one disk was rolled back or forged"
     )]
     Diverged {
-        /// Where.
+        /// The index of the entry.
         index: u64,
-        /// Who sent it.
+        /// The sender.
         from: Token,
     },
-    /// A snapshot that too few members know.
+    /// Too few members have confirmed a snapshot.
     #[error(
         "the snapshot at entry {index} is confirmed by {same} of {others} other members, and needs more than half. Start the missing members, or remove one that is gone for good with synod contract deactivate. If most disks are lost, restart the leader and see synod recover"
     )]
     Unvouched {
         /// Its last entry.
         index: u64,
-        /// Who said the same, the sender included.
+        /// The number of voters that confirmed it, including the sender.
         same: usize,
-        /// Seated members but us.
+        /// The number of voters other than this node.
         others: usize,
     },
-    /// It would cut what is committed.
+    /// The request would truncate committed entries.
     #[error("token {from} tried to truncate entry {index}, but entry {committed} is committed")]
     BelowCommit {
-        /// Where.
+        /// The first entry that it would truncate.
         index: u64,
-        /// What is committed.
+        /// This node's commit index.
         committed: u64,
-        /// Who asked.
+        /// The sender.
         from: Token,
     },
     /// A client's request reached the wrong node, or came at the wrong time. Nothing was done.
@@ -142,7 +142,7 @@ pub enum Refusal {
     /// The outcome of a client's request is unknown.
     #[error("{0}")]
     Unknown(String),
-    /// We stopped.
+    /// Raft has stopped on this node.
     #[error("Raft has stopped on this node: {0}")]
     Stopped(String),
 }

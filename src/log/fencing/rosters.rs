@@ -5,19 +5,19 @@ use super::RosterAt;
 use std::collections::VecDeque;
 use synod_wire::Hash;
 
-/// So many are kept, the newest.
+/// The number of recent memberships that are kept.
 pub const ROSTERS_MAX: usize = 64;
 
-/// See the module's documentation.
+/// The memberships that this node has seen on the chain.
 #[derive(Clone, Debug, Default)]
 pub struct Rosters {
-    /// Each once, the newest last.
+    /// Distinct membership hashes, oldest first.
     seen: VecDeque<Hash>,
-    /// By blocks; two neighbours have different tokens.
+    /// Sorted by block. Adjacent spans have different tokens.
     spans: VecDeque<Span>,
 }
 
-/// One set of tokens, from the first block to the last one at which we saw it, and no other set in between.
+/// A range of blocks in which this node saw only one set of tokens.
 #[derive(Clone, Copy, Debug)]
 struct Span {
     tokens: Hash,
@@ -26,7 +26,7 @@ struct Span {
 }
 
 impl Rosters {
-    /// Our own view shows this roster, of these tokens, at this block.
+    /// Records that the chain had this membership and these tokens at `block`.
     pub fn see(&mut self, roster: Hash, tokens: Hash, block: u64) {
         self.seen.retain(|seen| *seen != roster);
         self.seen.push_back(roster);
@@ -45,7 +45,7 @@ impl Rosters {
             if around.tokens == tokens {
                 return;
             }
-            // it was not always what it was at both ends: what is later counts from there
+            // The tokens changed inside the span, so only its last block still counts.
             around.first = around.last;
         }
         let same = |span: Option<&Span>| span.is_some_and(|span| span.tokens == tokens);
@@ -70,15 +70,15 @@ impl Rosters {
         }
     }
 
-    /// Upon a reorganisation: what was seen has to be seen again.
+    /// Forgets all memberships. Call it after a reorganisation.
     pub fn forget(&mut self) {
         *self = Self::default();
     }
 
-    /// Was it seen, and its tokens for so many blocks if they are others than before?
+    /// Whether the membership was seen and, if its tokens changed, they have lasted for `confirmations` blocks.
     pub fn confirm(&self, named: &RosterAt, confirmations: u64) -> bool {
         let lasted = |tokens: Hash| {
-            // who was there before, and not since, has come just now
+            // Only the newest span counts, because tokens that left and came back need new confirmations.
             let span = self.spans.iter().rfind(|span| span.tokens == tokens);
             span.is_some_and(|span| span.first.saturating_add(confirmations) <= span.last)
         };

@@ -1,4 +1,4 @@
-//! One case for each refusal.
+//! One case for each reason to refuse a request.
 
 use super::rosters::ROSTERS_MAX;
 use super::*;
@@ -59,7 +59,7 @@ fn peer(token: u64, incarnation: u64) -> Peer {
     }
 }
 
-/// One row: what differs from a good request, and what is answered.
+/// Applies `change` to a valid request, and returns the verdict.
 fn verdict(change: impl Fn(&mut FenceState, &mut RequestHead, &mut Peer)) -> &'static str {
     let (mut s, mut h, mut p) = (standing(), head(RequestKind::Append, 5), peer(1, 3));
     change(&mut s, &mut h, &mut p);
@@ -81,7 +81,7 @@ fn check(table: &[Row]) {
 }
 
 #[test]
-fn each_thing_that_is_wrong_is_refused_by_its_name() {
+fn each_invalid_request_is_refused_with_its_reason() {
     let table: &[Row] = &[
         ("passes", |_, _, _| {}),
         ("passes", |_, h, _| h.kind = RequestKind::Vote),
@@ -148,10 +148,10 @@ fn each_thing_that_is_wrong_is_refused_by_its_name() {
 }
 
 #[test]
-fn a_voter_set_names_nobody_whom_neither_chain_nor_log_lists() {
+fn a_voter_set_may_name_only_members_of_the_chain_or_the_log() {
     let table: &[Row] = &[
         ("passes", |_, h, _| h.voter_sets = vec![change(&[&[1, 2]])]),
-        // a stranger, as a voter or as a learner
+        // A non-member as a voter or as a learner.
         ("unconfirmed_voters", |_, h, _| {
             h.voter_sets = vec![change(&[&[1, 2, 9]])]
         }),
@@ -161,7 +161,7 @@ fn a_voter_set_names_nobody_whom_neither_chain_nor_log_lists() {
                 ..change(&[&[1, 2]])
             }]
         }),
-        // the same one, known to the set before, to our log's roster, or to the chain
+        // The same token passes if the previous set, the log's membership or the chain lists it.
         ("passes", |_, h, _| {
             let mut change = change(&[&[1, 2, 9]]);
             change.before.known = [Token(9)].into();
@@ -181,9 +181,9 @@ fn a_voter_set_names_nobody_whom_neither_chain_nor_log_lists() {
 }
 
 #[test]
-fn a_voter_set_leaves_out_nobody_who_is_seated_and_votes() {
+fn a_voter_set_may_not_drop_a_seated_voter() {
     let table: &[Row] = &[
-        // somebody seated is left out: of one set, of one of two, of the second change
+        // A voter is left out of the only set, of one joint set, or of the second change.
         ("unconfirmed_voters", |_, h, _| {
             h.voter_sets = vec![change(&[&[1]])]
         }),
@@ -196,7 +196,7 @@ fn a_voter_set_leaves_out_nobody_who_is_seated_and_votes() {
         ("unconfirmed_voters", |_, h, _| {
             h.voter_sets = vec![change(&[&[1, 2]]), change(&[&[2]])]
         }),
-        // nobody is demanded who is not seated, not active, never voted, or not on the log's roster any more
+        // A member may be left out if it is unseated or inactive, never voted, or has left the log's membership.
         ("passes", |s, h, _| {
             s.seated.remove(&Token(2));
             h.voter_sets = vec![change(&[&[1]])];
@@ -227,7 +227,7 @@ fn a_voter_set_leaves_out_nobody_who_is_seated_and_votes() {
 }
 
 #[test]
-fn a_gate_that_was_told_nothing_refuses_everything() {
+fn a_new_fence_refuses_everything() {
     let fence = Fence::new(Token(2));
     for kind in [
         RequestKind::PreVote,
@@ -259,9 +259,9 @@ fn at(roster: u8, block: u64) -> RosterAt {
     }
 }
 
-/// The contract may change twice between two looks of ours: what the leader saw in between has to be looked up.
+/// The contract may change twice between two polls, so the node must look up the block that the leader saw.
 #[test]
-fn a_roster_that_we_never_saw_is_refused_once_its_block_is_known_to_be_read() {
+fn an_unseen_membership_is_refused_until_its_block_is_read() {
     let fence = Fence::new(Token(2));
     fence.update(|s| *s = standing());
     let mut named = head(RequestKind::Append, 5);
@@ -276,7 +276,7 @@ fn a_roster_that_we_never_saw_is_refused_once_its_block_is_known_to_be_read() {
 }
 
 #[test]
-fn confirmed_rosters_are_bounded() {
+fn confirmed_memberships_are_bounded() {
     let mut rosters = Rosters::default();
     (0..200).for_each(|i| rosters.see(Hash([i; 32]), Hash([i; 32]), 0));
     assert!(rosters.confirm(&at(199, 0), 0));
@@ -284,7 +284,7 @@ fn confirmed_rosters_are_bounded() {
 }
 
 #[test]
-fn a_token_that_came_or_went_counts_when_our_own_view_has_shown_it_for_long_enough() {
+fn a_join_or_removal_needs_confirmations() {
     let (one, two) = (Hash([0xa1; 32]), Hash([0xa2; 32]));
     let mut rosters = Rosters::default();
     let others = |roster, tokens| RosterAt {
@@ -298,12 +298,12 @@ fn a_token_that_came_or_went_counts_when_our_own_view_has_shown_it_for_long_enou
         "a new session of somebody known is no new token"
     );
     assert!(!rosters.confirm(&others(2, two), 12), "seen at one block");
-    // somebody restarts meanwhile: the tokens are the same
+    // A member restarts meanwhile, which leaves the tokens unchanged.
     rosters.see(Hash([3; 32]), two, 106);
     assert!(!rosters.confirm(&others(3, two), 12));
     rosters.see(Hash([3; 32]), two, 107);
     assert!(rosters.confirm(&others(3, two), 12));
-    // who comes late reads what was, and needs not wait
+    // A node that starts late reads past blocks instead of waiting.
     let mut late = Rosters::default();
     late.see(Hash([3; 32]), two, 107);
     late.see(Hash([2; 32]), two, 95);
@@ -312,9 +312,9 @@ fn a_token_that_came_or_went_counts_when_our_own_view_has_shown_it_for_long_enou
     assert!(!rosters.confirm(&at(3, 0), 0), "of another fork");
 }
 
-/// A fork of one block without token 4 looks like the time before it came, which was long.
+/// A one-block fork without token 4 has the same tokens as the long period before it joined.
 #[test]
-fn tokens_that_were_there_before_others_count_from_when_they_came_back() {
+fn confirmations_restart_when_an_earlier_token_set_returns() {
     let (three, four) = (Hash([3; 32]), Hash([4; 32]));
     let mut rosters = Rosters::default();
     let named = RosterAt {
@@ -331,17 +331,17 @@ fn tokens_that_were_there_before_others_count_from_when_they_came_back() {
     assert!(!rosters.confirm(&named, 12), "eleven blocks");
     blocks(&mut rosters, three, 212..=212);
     assert!(rosters.confirm(&named, 12));
-    // what is read of the past may say that in between there was somebody else
+    // A past block may show that the tokens were different in between.
     rosters.see(four, four, 205);
     assert!(!rosters.confirm(&named, 12));
     blocks(&mut rosters, three, 213..=224);
     assert!(rosters.confirm(&named, 12));
 }
 
-/// Else a broken one calls committed what it has just written, and nobody judges it.
+/// Otherwise a compromised leader could skip the checks by calling its new entry committed.
 #[test]
-fn a_leader_is_believed_as_far_as_a_majority_can_have_it() {
-    // we are 2 and have 7; 1 leads
+fn the_leaders_commit_index_is_capped_by_what_a_majority_can_have() {
+    // This is node 2, with commit index 7. Node 1 leads.
     let most = |mute, others: &[(u64, u64)], sets: &[&[u64]]| {
         let committed = others.iter().map(|(token, index)| (Token(*token), *index));
         let standing = FenceState {
@@ -360,7 +360,7 @@ fn a_leader_is_believed_as_far_as_a_majority_can_have_it() {
     assert_eq!(most(may_vote, &[], &[&[1, 2]]), 7, "of two both need it");
     let growing: &[&[u64]] = &[&[1, 2, 3], &[1, 2, 3, 4]];
     assert_eq!(most(may_vote, &[(3, 9), (4, 8)], growing), 8, "in each set");
-    // whoever cannot say what it had proves nothing
+    // A recovering or silent voter may have any index.
     for (mute, others) in [
         (Mute::Muted, &[(3, 6)][..]),
         (Mute::ColdStart, &[(3, 6)][..]),
@@ -371,9 +371,9 @@ fn a_leader_is_believed_as_far_as_a_majority_can_have_it() {
     assert_eq!(most(may_vote, &[(3, 6)], &[]), u64::MAX, "no log yet");
 }
 
-/// Else one broken member could send a healthy leader to rest for ever.
+/// Otherwise one compromised member could keep a healthy leader resting for ever.
 #[test]
-fn a_roster_is_disputed_by_as_many_as_can_stop_it_and_not_by_one_of_three() {
+fn a_dispute_needs_enough_voters_to_block_a_majority() {
     let fence = Fence::new(Token(1));
     let voters = [Token(1), Token(2), Token(3)];
     let disputed = || fence.is_disputed(&voters, std::time::Duration::ZERO);
@@ -391,9 +391,9 @@ fn a_roster_is_disputed_by_as_many_as_can_stop_it_and_not_by_one_of_three() {
     assert!(!disputed(), "one of them takes what we write");
 }
 
-/// All but us were sold: only what their leader wrote passes, in the term that it held, and nothing that would keep its lease alive.
+/// All other voters were sold. Only their leader's entries from its own term pass, and nothing that renews its lease.
 #[test]
-fn of_an_ended_leader_entries_pass_and_nothing_else() {
+fn only_entries_pass_from_a_removed_leader() {
     fn ended(s: &mut FenceState, h: &mut RequestHead, p: &mut Peer) {
         *p = peer(9, 1);
         s.ended = BTreeMap::from([(p.token, p.incarnation)]);
@@ -425,7 +425,7 @@ fn of_an_ended_leader_entries_pass_and_nothing_else() {
             ended(s, h, p);
             h.rosters = vec![at(2, 0)];
         }),
-        // whom we signed for would find our log ahead of its own
+        // This log must not get ahead of the candidate that it signed for.
         ("resting", |s, h, p| {
             ended(s, h, p);
             s.promise = Some(Promise {

@@ -8,17 +8,17 @@ use super::{FenceState, Refusal};
 use std::collections::BTreeSet;
 use synod_wire::Token;
 
-/// Changes of the voter set in one append that are not committed yet; an honest leader has one or two.
+/// The most uncommitted changes of the voter set in one append. An honest leader sends one or two.
 pub const VOTER_SETS_MAX: usize = 8;
 
-/// What stands in our log before a change.
+/// The local log's voters and members before a change.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Before {
-    /// Ourselves, and all that the voter set before it names.
+    /// This node, and every node of the previous Raft configuration.
     pub known: BTreeSet<Token>,
-    /// Who voted; none = there was no voter set.
+    /// The previous voters, or `None` if there was no voter set.
     pub voted: Option<BTreeSet<Token>>,
-    /// Block of the log's newest roster, and whom it lists.
+    /// The block and the tokens of the log's newest membership.
     pub listed: Option<(u64, BTreeSet<Token>)>,
 }
 
@@ -29,7 +29,7 @@ impl Before {
             .map(|(_, tokens)| tokens.contains(token))
     }
 
-    /// Would leaving this member out shrink the quorum that we know?
+    /// Whether leaving this member out would shrink the known quorum.
     fn counts(&self, token: &Token) -> bool {
         self.voted
             .as_ref()
@@ -38,16 +38,16 @@ impl Before {
     }
 }
 
-/// One change that is neither committed nor held here.
+/// A change of the voter set that is neither committed nor stored here.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct VoterSets {
-    /// Where it stands in the log; counted from 1.
+    /// Its log index, counted from 1.
     pub index: u64,
-    /// Its voters; two sets = on the way from the first to the second.
+    /// One voter set, or the old and the new one in joint consensus.
     pub sets: Vec<BTreeSet<Token>>,
-    /// All that it names, learners too.
+    /// Its voters and learners.
     pub named: BTreeSet<Token>,
-    /// What it changes.
+    /// The state before the change.
     pub before: Before,
 }
 

@@ -36,30 +36,30 @@ impl FeatureLevel {
 /// A member and its session key.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct MemberKey {
-    /// Whose.
+    /// The member's token.
     pub token: Token,
-    /// Of which registration.
+    /// Its registration.
     pub incarnation: Incarnation,
-    /// Counted in the contract's quorums.
+    /// Whether it counts in the contract's quorums.
     pub seated: bool,
-    /// Signs in its name.
+    /// Its session key.
     pub session: SessionPublic,
 }
 
 impl MemberKey {
-    /// What a `Members` entry's hash must be: the one that a view of the chain with these members has.
+    /// The hash that a `Members` entry with these members must have. A view of the chain computes the same one.
     pub fn roster_hash(members: &[Self]) -> Hash {
         let fields = |m: &Self| (m.token, m.incarnation, m.seated, m.session);
         synod_wire::roster::roster_hash(members.iter().map(fields))
     }
 }
 
-/// The visible mark of a loss that owners accepted (`synod recover`).
+/// Records that owners have accepted a loss of data (`synod recover`).
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Recovery {
-    /// Whose owners; ascending.
+    /// The tokens whose owners accepted it, in ascending order.
     pub by: Vec<Token>,
-    /// The term mark that the contract had: this log may end before it, or be another one.
+    /// The contract's term mark at that time. This log may end before that mark, or may have forked from it.
     pub let_go: Anchor,
 }
 
@@ -71,9 +71,9 @@ pub enum Control {
     Genesis {
         /// Chain and contract.
         cluster: ClusterId,
-        /// Block at which the set was read.
+        /// The block at which the members were read.
         block: BlockRef,
-        /// Tokens seated there.
+        /// The voters at that block.
         members: Vec<Token>,
         /// The credit that each member receives once. The log only passes it on to the state machines.
         initial_credit: Wh,
@@ -84,34 +84,34 @@ pub enum Control {
     TermStart {
         /// The contract's term.
         term: Term,
-        /// Who leads.
+        /// The leader of the term.
         leader: Token,
-        /// Which registration of it was elected.
+        /// The leader's registration at the election.
         incarnation: Incarnation,
         /// The `elect` transaction.
         tx: Hash,
         /// Its block.
         block: u64,
-        /// Who voted while muted (cold start); empty otherwise.
+        /// The nodes that voted while they were recovering. It is empty unless this is a cold start.
         voted_muted: Vec<Token>,
-        /// Owners went on without what was lost.
+        /// Set if owners have accepted a loss of data.
         recovery: Option<Recovery>,
     },
-    /// Who is a member with which key from here on.
+    /// Sets the members and their keys from this entry on.
     Members {
-        /// Block at which the roster was read.
+        /// The block at which the membership was read.
         block: BlockRef,
-        /// `ChainView::roster_hash` there.
+        /// `ChainView::roster_hash` at that block.
         roster_hash: Hash,
         /// Ascending by token.
         members: Vec<MemberKey>,
     },
 }
 
-/// The bytes are no entry of this version.
+/// The bytes are not a valid entry.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum BadEntry {
-    /// Longer than any entry.
+    /// The entry exceeds the size limit.
     #[error(
         "an entry has at most {ENTRY_LEN_MAX} bytes, or {LARGE_ENTRY_LEN_MAX} from feature level 2 on, found {found}"
     )]
@@ -119,16 +119,16 @@ pub enum BadEntry {
         /// Its length.
         found: usize,
     },
-    /// Another format.
+    /// The entry has another format version.
     #[error("entry format {VERSION} expected, found {found:?}")]
     Version {
         /// First byte, if there was one.
         found: Option<u8>,
     },
-    /// Not what was expected behind the version.
+    /// The bytes after the version are invalid.
     #[error("not an entry: {0}")]
     Postcard(String),
-    /// Decodes, but is not the one encoding.
+    /// The entry decodes, but its encoding is not canonical.
     #[error("not the canonical encoding of this entry")]
     NotCanonical,
 }

@@ -9,7 +9,7 @@ use bytes::Bytes;
 use sha2::{Digest, Sha256};
 use synod_wire::Hash;
 
-/// Its id, Raft's canonical bytes, the chain hash up to and including it.
+/// An entry's id, its encoding, and the chain hash up to and including it.
 #[derive(Clone)]
 pub struct Record {
     pub id: LogId,
@@ -18,13 +18,13 @@ pub struct Record {
 }
 
 impl Record {
-    /// The entry after the one with that hash.
+    /// Creates the record that follows the chain hash `before`.
     pub fn new(before: Hash, id: LogId, bytes: Bytes) -> Self {
         let hash = chain(before, &bytes);
         Self { id, bytes, hash }
     }
 
-    /// From the file: chain hash, then Raft's bytes.
+    /// Parses a stored record: the chain hash, then the encoded entry.
     pub fn parse(value: &[u8]) -> Result<Self, String> {
         let (hash, bytes) = value
             .split_first_chunk::<32>()
@@ -37,7 +37,7 @@ impl Record {
         })
     }
 
-    /// Is it what was written after the entry with that hash?
+    /// Checks that this record follows the chain hash `before`.
     pub fn check(&self, before: Hash) -> Result<(), String> {
         let found = chain(before, &self.bytes);
         if found == self.hash {

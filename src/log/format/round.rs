@@ -1,4 +1,4 @@
-//! The entry with which a leader starts that was elected without the chain. It needs feature level 3.
+//! The first entry of a leader that was elected without the chain. It needs feature level 3.
 
 use super::extend;
 use super::level::LOG_TAG;

@@ -24,15 +24,15 @@ pub use super::view::PIECE_LEN;
 
 const MARK: &str = "leaves.missing";
 
-/// An entry cannot be proven here and now.
+/// Why this node cannot prove an entry now.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum NoProof {
-    /// Nothing is applied there.
+    /// The entry has not been applied.
     #[error("an entry from 1 to {applied} expected, found {index}")]
     NotApplied {
-        /// What was asked for.
+        /// The requested index.
         index: u64,
-        /// The newest one.
+        /// The last applied index.
         applied: u64,
     },
     /// This node has pruned the leaves, has installed a snapshot, or has found its file damaged.
@@ -40,19 +40,19 @@ pub enum NoProof {
         "this node is still fetching Merkle leaves, or has pruned them; ask another member for the proof"
     )]
     Missing,
-    /// The disk.
+    /// A disk operation failed.
     #[error("cannot read or write the log's Merkle leaves: {0}")]
     Disk(String),
 }
 
 pub struct Leaves {
     folder: Arc<dyn Folder>,
-    /// For people.
+    /// For messages.
     path: PathBuf,
     newest: Mutex<Newest>,
-    /// Whoever takes leaves from memory to the file holds it. True: some there are not durable yet.
+    /// Held while leaves move from memory to the file. It is `true` if the file has unsynced leaves.
     putting: Mutex<bool>,
-    /// Whoever proves holds it.
+    /// Held while a proof is computed.
     subtrees: Mutex<Subtrees>,
     /// The size of the file's base when it was last read.
     pruned: AtomicU64,
@@ -60,12 +60,12 @@ pub struct Leaves {
     base_max: AtomicU64,
     /// Each view has a clone.
     readers: Arc<()>,
-    /// Up to here some are missing; 0 = none.
+    /// Leaves up to this index may be missing. It is 0 if none are.
     missing: watch::Sender<u64>,
 }
 
 impl Leaves {
-    /// Those in this folder; `dir` is for people.
+    /// Uses the leaves in `folder`. `dir` is for messages.
     pub fn within(folder: Arc<dyn Folder>, dir: &Path) -> Self {
         let is_marked = !matches!(folder.read(MARK, 0), Ok(None));
         Self {
@@ -81,7 +81,7 @@ impl Leaves {
         }
     }
 
-    /// The next entry was applied.
+    /// Adds the leaf of the entry that has just been applied.
     pub fn push(&self, index: u64, leaf: Hash) {
         let mut newest = lock(&self.newest);
         if newest.leaves.is_empty() {
@@ -90,22 +90,22 @@ impl Leaves {
         newest.leaves.push_back(leaf);
     }
 
-    /// Another whole piece is in memory. Said once for each, however long the disk takes for the one before it.
+    /// Whether the last leaf has completed a piece in memory. True once for each piece, even on a slow disk.
     pub fn has_a_piece(&self) -> bool {
         let len = lock(&self.newest).leaves.len() as u64;
         len > 0 && len.is_multiple_of(PIECE_LEN)
     }
 
-    /// What is in memory goes to the file. It need not be durable: as long as no snapshot stands behind them the entries are there, and make the same leaves.
+    /// Moves leaves to the file without a sync. Until the next snapshot, a restart recomputes them from the log.
     pub fn put_away(&self) -> io::Result<()> {
-        // whoever writes them already may be waiting for the disk
+        // Do not wait for another writer, which may be blocked on the disk.
         match self.putting.try_lock() {
             Ok(mut is_loose) => self.put_newest(&mut is_loose),
             Err(_) => Ok(()),
         }
     }
 
-    /// What is in memory goes to the disk, before the entries may go.
+    /// Makes all leaves durable. Call it before their entries are compacted.
     pub fn flush(&self) -> io::Result<()> {
         let mut is_loose = lock(&self.putting);
         self.put_newest(&mut is_loose)?;
@@ -116,7 +116,7 @@ impl Leaves {
         Ok(())
     }
 
-    /// As many as there are now, a piece at a time.
+    /// Writes the leaves that are in memory now, one piece at a time.
     fn put_newest(&self, is_loose: &mut bool) -> io::Result<()> {
         let mut left = lock(&self.newest).leaves.len();
         while left > 0 {
@@ -135,18 +135,18 @@ impl Leaves {
         Ok(())
     }
 
-    /// At their places, from `first` on; not durable yet.
+    /// Writes leaves from entry `first` on, without a sync.
     pub fn write(&self, first: u64, leaves: &[Hash]) -> io::Result<()> {
         LeafFile::open(&*self.folder)?.write(first, leaves)
     }
 
     fn sync(&self) -> io::Result<()> {
         self.folder.open(FILE)?.sync()?;
-        // its name, too, before a snapshot says that the entries may go
+        // The file's name must be durable too before a snapshot allows compaction.
         self.folder.sync()
     }
 
-    /// For another member: from `first` on up to `count`, as many as go into an answer; none if not all are here.
+    /// Up to `count` leaves from `first` on, as many as fit into a response. Empty while any are missing.
     pub fn give(&self, first: u64, count: u64) -> io::Result<Vec<Hash>> {
         self.complete_view()?
             .map_or(Ok(Vec::new()), |view| view.read(first, count))
@@ -188,7 +188,7 @@ impl Leaves {
         self.base_max.store(size, Ordering::Relaxed);
     }
 
-    /// Up to this entry some are missing, or wrong. Said on disk before a snapshot takes their place.
+    /// Durably marks the leaves up to `index` as missing or wrong. Call it before a snapshot replaces their entries.
     pub fn miss(&self, index: u64) -> io::Result<()> {
         self.folder.open(MARK)?;
         self.folder.sync()?;
@@ -197,12 +197,12 @@ impl Leaves {
         Ok(())
     }
 
-    /// Up to which entry some are missing.
+    /// Watches the index up to which leaves are missing.
     pub fn missing(&self) -> watch::Receiver<u64> {
         self.missing.subscribe()
     }
 
-    /// Up to this entry all are in the file, and make our root. False: meanwhile more are missing.
+    /// Marks the leaves up to `size` as stored and verified. Returns `false` if later ones have gone missing meanwhile.
     pub fn complete(&self, size: u64) -> io::Result<bool> {
         if *self.missing.borrow() > size {
             return Ok(false);

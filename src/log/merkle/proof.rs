@@ -27,7 +27,7 @@ mod tests {
     use std::ops::Range;
     use synod_wire::Hash;
 
-    /// MTH of RFC 9162 section 2.1.1, as it stands there.
+    /// A literal implementation of MTH in RFC 9162, section 2.1.1.
     fn root_over(leaves: &[Hash]) -> Hash {
         match leaves {
             [] => Tree::default().root(),
@@ -39,7 +39,7 @@ mod tests {
         }
     }
 
-    /// PATH of RFC 9162 section 2.1.3.1, as it stands there.
+    /// A literal implementation of PATH in RFC 9162, section 2.1.3.1.
     fn path(place: usize, leaves: &[Hash]) -> Vec<Hash> {
         if leaves.len() <= 1 {
             return Vec::new();
@@ -87,7 +87,7 @@ mod tests {
         proof
     }
 
-    /// Every place of every small tree, and some places of trees of any size.
+    /// Every position in every small tree, and random positions in larger trees.
     fn places() -> Vec<(usize, usize)> {
         let mut dice = 0x9e37_79b9_7f4a_7c15_u64;
         let mut roll = |below: usize| {
@@ -118,7 +118,7 @@ mod tests {
     }
 
     #[test]
-    fn no_other_leaf_place_or_path_leads_to_that_root() {
+    fn a_wrong_leaf_index_or_path_gives_another_root() {
         let all = leaves(4_000);
         for (place, size) in places() {
             let honest = proof(place, &all[..size]);

@@ -4,37 +4,37 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use synod_wire::{Hash, Token};
 
-/// Own roots that are remembered: members may be so many entries apart and be compared all the same.
+/// The number of own roots that are kept, and so the largest lag at which a member can still be compared.
 const RECENT_LEN_MAX: usize = 4_096;
 
-/// Who differs.
+/// Which node's log differs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Difference {
-    /// This member's log is not ours at this index; said again after some thousand entries.
+    /// This member's root differs at this index. It is reported again only after some thousand entries.
     Theirs(Token, u64),
-    /// So many of the voters differ from us that we are wrong.
+    /// A majority of the voters differs from this node at this index.
     Ours(u64),
 }
 
-/// Our newest roots, and who differs.
+/// This node's newest roots, and the members whose roots differ.
 #[derive(Default)]
 pub struct Roots {
     recent: VecDeque<(u64, Hash)>,
     differ: BTreeSet<Token>,
-    /// What each has said of a place that we had not reached.
+    /// A root from each member at an index that this node has not applied yet.
     ahead: BTreeMap<Token, (u64, Hash)>,
-    /// Where each was named last: whoever is right and wrong in turns is not named each time.
+    /// The index at which each member was last reported, so that one which alternates is not reported every time.
     named: BTreeMap<Token, u64>,
 }
 
 impl Roots {
-    /// A whole state is in force, up to `index`.
+    /// Records the root of an installed snapshot.
     pub fn installed(&mut self, index: u64, root: Hash) {
         self.recent.clear();
         self.recent.push_back((index, root));
     }
 
-    /// We have applied up to `index`.
+    /// Records the root after an applied entry.
     pub fn applied(&mut self, index: u64, root: Hash) {
         if self.recent.len() == RECENT_LEN_MAX {
             self.recent.pop_front();
@@ -50,7 +50,7 @@ impl Roots {
         Some(self.recent.get(place.ok()?)?.1)
     }
 
-    /// One of the `voters`, of whom we are one too, says what its root at `index` is.
+    /// Compares a voter's root at `index` with this node's. `voters` includes this node.
     pub fn hear(
         &mut self,
         from: Token,
@@ -78,7 +78,8 @@ impl Roots {
         Some(Difference::Theirs(from, index))
     }
 
-    /// Its newest word about a place that we have reached. Under load others are always ahead, so one word of each waits for us.
+    /// The member's newest root at an index that this node has applied. Under load the others are always ahead, so one
+    /// root of each is kept until this node reaches it.
     fn reached(&mut self, from: Token, said: (u64, Hash)) -> Option<(u64, Hash)> {
         let (applied, _) = *self.recent.back()?;
         let earlier = self.ahead.remove(&from).unwrap_or(said);
@@ -109,7 +110,7 @@ mod tests {
     }
 
     #[test]
-    fn one_that_differs_is_named_and_a_majority_that_does_is_right() {
+    fn a_differing_peer_is_reported_and_a_differing_majority_wins() {
         let mut roots = ours();
         assert_eq!(roots.hear(TWO, 4_999, SAME, &ALL), None);
         let named = Some(Difference::Theirs(THREE, 4_998));
@@ -122,7 +123,7 @@ mod tests {
     }
 
     #[test]
-    fn whoever_always_lags_compares_when_he_has_come_so_far() {
+    fn a_lagging_node_compares_roots_once_it_reaches_their_index() {
         let mut roots = ours();
         for (from, index) in [(TWO, 5_001), (THREE, 5_001), (TWO, 5_002)] {
             assert_eq!(roots.hear(from, index, OTHER, &ALL), None);
@@ -135,7 +136,7 @@ mod tests {
     }
 
     #[test]
-    fn whoever_votes_no_more_counts_no_more() {
+    fn a_removed_voter_no_longer_counts() {
         let mut roots = ours();
         assert!(roots.hear(THREE, 5_000, OTHER, &ALL).is_some());
         let (four, now) = (Token(4), [Token(1), TWO, Token(4)]);
@@ -144,7 +145,7 @@ mod tests {
     }
 
     #[test]
-    fn what_we_have_not_applied_or_not_any_more_at_hand_is_not_compared() {
+    fn unapplied_and_forgotten_indexes_are_not_compared() {
         let mut roots = ours();
         for index in [0, 904, 5_001, u64::MAX] {
             assert_eq!(roots.hear(TWO, index, OTHER, &ALL), None, "{index}");

@@ -14,10 +14,10 @@ use synod_wire::Hash;
 
 pub use synod_proof::merkle::above;
 
-/// The kind of an entry of ours.
+/// The kind byte of a normal entry.
 const ENTRY: u8 = 1;
 
-/// Append-only; nothing can be taken out again.
+/// An append-only Merkle tree.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Tree {
     size: u64,
@@ -26,12 +26,12 @@ pub struct Tree {
 }
 
 impl Tree {
-    /// How many leaves there are.
+    /// The number of leaves.
     pub fn size(&self) -> u64 {
         self.size
     }
 
-    /// The hash of nothing for an empty tree.
+    /// The root. An empty tree has the hash of the empty string.
     pub fn root(&self) -> Hash {
         let mut smaller = self.edge.iter().rev().copied();
         let Some(last) = smaller.next() else {
@@ -40,13 +40,13 @@ impl Tree {
         smaller.fold(last, |right, left| above(left, right))
     }
 
-    /// The same tree, if each of its leaves is the root over so many: a power of two.
+    /// Treats each leaf as the root of `len` leaves. `len` must be a power of two.
     pub fn of_blocks(self, len: u64) -> Self {
         let size = self.size.saturating_mul(len);
         Self { size, ..self }
     }
 
-    /// As many perfect trees as the size has ones: what others send may be anything.
+    /// Whether there is one perfect subtree for each set bit of the size. Check this on a tree from another node.
     pub fn holds_together(&self) -> bool {
         self.edge.len() == self.size.count_ones() as usize
     }
@@ -56,16 +56,16 @@ impl Tree {
         self.last
     }
 
-    /// Another leaf, by its bytes.
+    /// Appends a leaf with this content.
     pub fn push(&mut self, parts: &[&[u8]]) {
         self.push_leaf(leaf(parts));
     }
 
-    /// Another leaf, by its hash.
+    /// Appends a leaf with this hash.
     pub fn push_leaf(&mut self, leaf: Hash) {
         let mut hash = leaf;
         self.last = leaf;
-        // as many perfect trees are complete now as the size has ones at its end
+        // Each trailing one bit of the size is a perfect subtree that the new leaf merges with.
         for _ in 0..self.size.trailing_ones() {
             let left = self.edge.pop().expect("one tree for each bit of the size");
             hash = above(left, hash);
@@ -114,7 +114,7 @@ fn of_voters(voters: &Membership) -> Vec<u8> {
 mod tests {
     use super::*;
 
-    /// Leaves and roots that Certificate Transparency's implementations are tested with.
+    /// The test vectors of Certificate Transparency's implementations.
     #[test]
     fn the_roots_are_those_of_rfc_6962() {
         let leaves: [&[u8]; 8] = [

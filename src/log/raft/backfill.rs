@@ -20,11 +20,11 @@ use std::time::Duration;
 use synod_wire::{Hash, Token};
 use tokio::time::Instant;
 
-/// A piece is here within this.
+/// The timeout of one request for leaves.
 const PIECE_WITHIN: Duration = Duration::from_secs(10);
-/// A piece is shorter where its giver's file ends, and at the end. More of those, and we would ask a broken member for ever.
+/// Only the end of a peer's file or leaves gives a short piece. This limit stops a faulty peer from stalling.
 const SHORT_PIECES_MAX: u64 = 16;
-/// If nobody has them all are asked again: after this, then each time after twice as long.
+/// The pause after no member could supply the leaves. It doubles each time.
 const AGAIN_MIN: Duration = Duration::from_millis(100);
 const AGAIN_MAX: Duration = Duration::from_secs(60);
 
@@ -137,14 +137,14 @@ impl Inner {
         Ok(Response::Leaves(leaves))
     }
 
-    /// True: somebody had all of them.
+    /// Returns whether a member has supplied all missing leaves.
     async fn ask_for_leaves(&self, target: &Tree) -> bool {
         let (mut others, leader) = self.out.fence.read(|s| {
             let members: Vec<Token> = s.incarnations.keys().copied().collect();
             (members, s.leader)
         });
         others.retain(|token| *token != self.token);
-        // who leads has enough to do
+        // Ask the leader last, because it is the busiest.
         others.sort_by_key(|token| leader == Some(*token));
         for (from, base) in self.bases(others).await {
             match self.leaves_of(from, base, target).await {
@@ -212,7 +212,7 @@ impl Inner {
         }
     }
 
-    /// At least one.
+    /// Fetches at least one leaf.
     async fn ask_piece(&self, from: Token, first: u64, count: u64) -> Result<Vec<Hash>, String> {
         let office = self.out.fence.read(|s| (s.term, s.block));
         let rpc = Rpc::LeavesUpTo { first, count };
@@ -229,7 +229,7 @@ impl Inner {
         }
     }
 
-    /// One writes at a time, and nobody any more once the log is closed: another may have the directory then.
+    /// Runs disk work, one call at a time. It fails once the log is closed, as another process may own the directory.
     pub(super) async fn on_disk<T: Send + 'static>(
         &self,
         work: impl FnOnce(&Leaves) -> io::Result<T> + Send + 'static,
@@ -292,7 +292,7 @@ mod tests {
     }
 
     #[tokio::test(flavor = "multi_thread")]
-    async fn whoever_gives_crumbs_is_not_asked_for_the_whole_log() {
+    async fn backfill_abandons_a_peer_that_sends_short_pieces() {
         let (dir, fence) = (tempfile::TempDir::new().unwrap(), fence());
         fence.update(|s| {
             s.incarnations.insert(Token(2), Incarnation(1));

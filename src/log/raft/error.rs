@@ -9,13 +9,13 @@ pub enum LogError {
     /// Only the leader of the highest known term may do this, after it has claimed that term.
     #[error("this node is not the elected leader, so it cannot bootstrap a log or request votes")]
     NotInOffice,
-    /// There is a log, or a vote.
+    /// The log already has entries.
     #[error("the log is already bootstrapped: {0}")]
     AlreadyBorn(String),
-    /// A voter set without us.
+    /// The first voter set does not include this node.
     #[error("the first voter set must contain this node")]
     NotAMember,
-    /// It takes no part any more.
+    /// Raft has stopped on this node.
     #[error("Raft has stopped: {0}")]
     Stopped(String),
 }
@@ -23,22 +23,22 @@ pub enum LogError {
 /// A write or read failed, or the outcome of a write is unknown.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum ProposeError {
-    /// Somebody else leads. Nothing was written.
+    /// This node is not the leader. Nothing was written.
     #[error("this node is not the leader; it follows {leader:?}")]
     NotLeader {
-        /// Whom Raft follows.
+        /// The leader that Raft follows.
         leader: Option<Token>,
     },
-    /// No quorum answers. Nothing was written.
+    /// The log cannot serve the request now, for example without a quorum. Nothing was written.
     #[error("not written: {why}")]
     Unavailable {
-        /// In words.
+        /// The reason.
         why: String,
     },
-    /// It may still be committed; look at the log before trying again.
+    /// The write may still be committed. Check the log before retrying.
     #[error("outcome unknown, it may still be committed: {why}")]
     Unknown {
-        /// In words.
+        /// The reason.
         why: String,
     },
 }

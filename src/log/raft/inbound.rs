@@ -108,7 +108,7 @@ async fn admit<'a>(
     // After a step of the system clock, either of the two may be the right one.
     let wall_ms = wall_ms().max(system_ms());
     let latest = wall_ms.saturating_add(CLOCK_AHEAD_MAX_MS);
-    // only then: it reads what we hold
+    // This reads the stored entries, so it runs only if the time would be refused.
     if head.newest_time_ms.is_some_and(|time_ms| time_ms > latest) {
         let log_time_ms = log.log_state(|state| state.log_time_ms);
         head.newest_time_ms = request.news_ms(held, committed, log_time_ms);
@@ -167,7 +167,7 @@ async fn dispatch(
         Rpc::Append(append) => {
             compare(log, from.token, &append, request.prev_hash).await?;
             log.renew_lease(append.vote);
-            // an ended leader's last entries say nothing about the one in office
+            // Entries from a removed leader do not show that the current leader is alive.
             if request.term >= log.out.fence.read(|standing| standing.term) {
                 *lock(&log.last_append) = Some(Instant::now());
             }
@@ -231,9 +231,9 @@ async fn stored(log: &Inner, entries: &[LogEntry]) -> BTreeSet<LogId> {
     stored
 }
 
-/// For clients of another member, who may look for their requests in our log.
+/// Serves a read that a follower has forwarded, and logs its clients' trace contexts.
 async fn read_for(log: &Inner, from: Peer, traced: &[TraceContext]) -> Result<Response, Refusal> {
-    // whoever is asked and does not lead would ask in turn, perhaps itself
+    // A node that does not lead would forward the read again, perhaps to itself.
     let leads = log.ensure_elected();
     leads.map_err(|why| Refusal::NotDone(why.to_string()))?;
     for context in traced {
@@ -244,7 +244,7 @@ async fn read_for(log: &Inner, from: Peer, traced: &[TraceContext]) -> Result<Re
     Ok(Response::Read(index))
 }
 
-/// What is committed by the word of whoever sends it, as far as the others' words allow it (`fencing/commits.rs`).
+/// The sender's commit index, limited by those that the other voters report (`fencing/commits.rs`).
 fn believed(log: &Inner, from: Token, rpc: &Rpc) -> u64 {
     let Rpc::Append(append) = rpc else { return 0 };
     let said = log_index(append.leader_commit);
@@ -259,7 +259,7 @@ fn believed(log: &Inner, from: Token, rpc: &Rpc) -> u64 {
     said.min(fence.read(|standing| standing.committed_at_most(&voters, from, own)))
 }
 
-/// What our log says about voters and members, when the request is about to change the voters.
+/// The local log's voters and members, as far as they are needed to check the request.
 async fn before(log: &Inner, request: &Request) -> Result<Before, Refusal> {
     let mut before = Before {
         known: [log.token].into(),
@@ -290,7 +290,7 @@ async fn before(log: &Inner, request: &Request) -> Result<Before, Refusal> {
     Ok(before)
 }
 
-/// Raft compares ids; we compare contents under equal ids, and let nothing cut what is committed.
+/// Refuses different content under a stored id, which Raft would not notice, and truncation of committed entries.
 async fn compare(
     log: &Inner,
     from: Token,
@@ -327,10 +327,10 @@ async fn compare(
             return Err(below(index));
         }
         if purged.is_some_and(|purged| index <= purged.index) {
-            continue; // committed and gone: Raft passes over it too
+            continue; // It is committed and compacted, so Raft skips it too.
         }
         match store.holds(entry).await.map_err(refuse_stopped)? {
-            None => break, // the log ends here: nothing to compare behind it
+            None => break, // The log ends here.
             Some((true, false)) => return Err(log.diverged(index, from)),
             Some((false, _)) if cuts(index) => return Err(below(index)),
             Some(_) => {}

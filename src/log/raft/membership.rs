@@ -18,7 +18,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 use synod_wire::Token;
 
-/// A learner that lacks at most so many entries has caught up.
+/// A learner that lacks at most this many entries has caught up.
 const LAG_MAX: u64 = 64;
 
 /// What a call of [`Log::follow_members`] did.
@@ -26,43 +26,43 @@ const LAG_MAX: u64 = 64;
 pub enum MembersStep {
     /// Nothing is left to do.
     Steady,
-    /// This member gets the log from now on.
+    /// This member has become a learner.
     Learning(Token),
-    /// This member votes from now on.
+    /// This member has become a voter.
     Promoted(Token),
-    /// This one, and whoever else the roster no longer lists, votes no longer or gets the log no longer.
+    /// This member has lost its vote or stopped being a learner, along with any others that are no longer listed.
     Removed(Token),
-    /// Because of this member: it lacks entries, it does not answer, a change that concerns it is not committed, or the state that it gets is being written.
+    /// This member lags or is silent, its last change is uncommitted, or its snapshot is being written.
     Waiting(Token),
 }
 
 type Change = ChangeMembers<u64, EmptyNode>;
 
-/// What the rule looks at.
+/// The inputs of the rule.
 #[derive(Clone, Debug, Default)]
 struct Scene {
     me: u64,
-    /// Whom the roster in force lists.
+    /// The members of the current membership.
     listed: BTreeSet<u64>,
-    /// The effective voters; two sets = half way.
+    /// The effective voter set, or two in joint consensus.
     sets: Vec<BTreeSet<u64>>,
-    /// All that get the log.
+    /// Voters and learners.
     nodes: BTreeSet<u64>,
-    /// The effective set is not committed yet, and this member is what it changes.
+    /// The member that an uncommitted configuration changes.
     pending: Option<u64>,
-    /// Who holds the log and has answered of late.
+    /// The nodes that have caught up and responded recently.
     ready: BTreeSet<u64>,
 }
 
-/// The rule. Who has left goes first, since he counts in quorums and helps none; one change at a time. All voters that have left go in one: if they went one by
-/// one, a majority without the first would still need the others, who may not answer any more.
+/// Chooses the next change. Departed members go first, because they count in quorums without helping. All departed
+/// voters go in one change: otherwise a majority without the first could still need the others, which may be down.
 fn next(scene: &Scene) -> (MembersStep, Option<Change>) {
     let one = |id: u64| BTreeSet::from([id]);
     if let Some(id) = scene.pending {
         return (MembersStep::Waiting(Token(id)), None);
     }
     if let [from, .., to] = &scene.sets[..] {
-        // Raft goes to the last set, whatever else is asked of it
+        // Any change makes openraft leave joint consensus for the last set.
         let finish = Some(ChangeMembers::AddVoterIds(BTreeSet::new()));
         let step = match to.difference(from).next() {
             Some(id) => MembersStep::Promoted(Token(*id)),
@@ -105,8 +105,8 @@ fn next(scene: &Scene) -> (MembersStep, Option<Change>) {
 }
 
 impl Log {
-    /// One step of Raft's voters towards the last applied `Members` entry: every member listed there votes in
-    /// the log, seated or not. For the leader in office, once its TermStart is applied; call it again and again.
+    /// Moves Raft's voters one step towards the last applied `Members` entry. Every listed member becomes a Raft voter,
+    /// seated or not. The leader calls this repeatedly once its `TermStart` is applied.
     pub fn follow_members(
         &self,
         deadline: Duration,
@@ -152,7 +152,7 @@ impl Log {
         if let ChangeMembers::RemoveNodes(gone) = &change {
             log.see_off(gone).await;
         }
-        // nothing happens if anything has changed since we looked
+        // The change must not apply if the leader or the configuration has changed meanwhile.
         let unless_changed = [
             Precondition::CommittedLeaderId {
                 committed_leader_id: leader.to_committed_leader_id(),
@@ -161,11 +161,11 @@ impl Log {
                 last_membership_log_id: *metrics.membership_config.log_id(),
             },
         ];
-        // who loses his vote stays a learner for one more step: that is how he hears that he may go
+        // A removed voter stays a learner for one more step, so that it learns of its removal.
         let changing = log.raft.change_membership_if(change, true, unless_changed);
         match tokio::time::timeout(deadline, changing).await {
             Ok(Ok(_)) => Ok(step),
-            // it may still be committed; the next call sees what became of it
+            // The change may still be committed. The next call sees the result.
             Err(_) => Ok(MembersStep::Waiting(about)),
             Ok(Err(RaftError::APIError(
                 ClientWriteError::PreconditionFailed(_)
@@ -191,7 +191,7 @@ impl MembersStep {
 }
 
 impl Inner {
-    /// The roster in force, once everything before our own TermStart is applied: an older one would undo steps.
+    /// The current members, once this leader's `TermStart` is applied. An older membership would undo changes.
     fn listed(&self) -> Option<BTreeSet<u64>> {
         let office = lock(&self.out.office).map(|(term, _)| term);
         self.log_state(|state| {
@@ -201,8 +201,8 @@ impl Inner {
         })
     }
 
-    /// Waits until these have the voter set that does without them and a heartbeat that calls it committed, or answer no more; a lease and two round trips at the most, so that none of
-    /// them holds anything up.
+    /// Waits until these members have the configuration that removes them and know that it is committed, or stop
+    /// responding. The wait is at most a lease and two round trips, so that none of them can block the change.
     async fn see_off(&self, gone: &BTreeSet<u64>) {
         let committed_by = tokio::time::Instant::now();
         let are_told = |metrics: &RaftMetrics<Types>| {
@@ -213,7 +213,7 @@ impl Inner {
             })
         };
         let waiting = self.raft.wait(Some(self.out.two_rounds()));
-        // whoever misses it sees by the leader's multicast that the log goes on, or ends by his own clock
+        // A member that misses it sees the log advance in the leader's multicast, or exits after its own timeout.
         let _ = waiting
             .metrics(are_told, "notified the removed members")
             .await;
@@ -243,7 +243,7 @@ impl Inner {
         }
     }
 
-    /// Holds (nearly) all of the log and has answered recently: a learner that died is not promoted.
+    /// Whether a node has nearly caught up and has responded recently. A dead learner must not be promoted.
     fn is_ready(&self, metrics: &RaftMetrics<Types>, id: u64) -> bool {
         let last = metrics.last_log_index.unwrap_or(0);
         let within = self.out.lease + 2 * self.out.peers.round_trip(id);
@@ -252,14 +252,14 @@ impl Inner {
     }
 }
 
-/// Something that we sent no longer ago than this; we lead.
+/// Whether the member has answered a request that this leader sent at most `within` ago.
 fn has_answered(metrics: &RaftMetrics<Types>, id: u64, within: Duration) -> bool {
     let beats = metrics.heartbeat.as_ref();
     let sent = beats.and_then(|beats| beats.get(&id).copied().flatten());
     sent.is_some_and(|at| openraft::Instant::elapsed(&*at) <= within)
 }
 
-/// Up to which entry this member has what we have, as far as we know; we lead.
+/// The last entry that this leader knows the member to have.
 pub fn matched(metrics: &RaftMetrics<Types>, id: u64) -> Option<RaftLogId> {
     let replication = metrics.replication.as_ref();
     replication.and_then(|r| r.get(&id).copied().flatten())
@@ -274,7 +274,7 @@ mod tests {
         ids.iter().copied().collect()
     }
 
-    /// Node 1 leads 1, 2, 3, all listed.
+    /// Node 1 leads nodes 1, 2 and 3, which are all listed.
     fn scene(change: impl Fn(&mut Scene)) -> Scene {
         let mut scene = Scene {
             me: 1,
@@ -289,7 +289,7 @@ mod tests {
     }
 
     #[test]
-    fn one_step_at_a_time_and_none_while_a_change_is_on_its_way() {
+    fn membership_changes_one_step_at_a_time() {
         type Row = (MembersStep, Option<Change>, fn(&mut Scene));
         let table: Vec<Row> = vec![
             (Steady, None, |_| {}),
@@ -329,7 +329,7 @@ mod tests {
                 |s| s.nodes = set(&[1, 2, 3, 4]),
             ),
             (Steady, None, |s| s.listed = set(&[2, 3])),
-            // what another leader left half done is finished, and nothing else is begun
+            // An earlier leader's change is finished before another begins.
             (
                 Promoted(Token(4)),
                 Some(ChangeMembers::AddVoterIds(set(&[]))),
@@ -346,7 +346,7 @@ mod tests {
                     s.listed = set(&[1, 2, 4]);
                 },
             ),
-            // a full house takes nobody in: followers would refuse the entry, and the log would stop there
+            // A full configuration takes no learner: followers would refuse the entry, which would block the log.
             (Waiting(Token(65)), None, |s| {
                 s.nodes = (1..=64).collect();
                 s.sets = vec![s.nodes.clone()];

@@ -1,4 +1,4 @@
-//! Carries requests between members that are neither logged nor queued behind writes. The etcd API renews leases so.
+//! Carries requests between members that are neither logged nor queued behind writes, such as etcd's lease renewals.
 
 use super::{Inner, Log};
 use crate::fencing::Refusal;

@@ -52,7 +52,7 @@ const TRANSFER_MAX: Duration = Duration::from_secs(20);
 
 /// Carries requests to a member over an authenticated link.
 pub trait Transport: Send + Sync + 'static {
-    /// One request, one answer, or an error at the deadline.
+    /// Sends a request and returns its response, or an error at the deadline.
     fn call(
         &self,
         to: Token,
@@ -61,7 +61,7 @@ pub trait Transport: Send + Sync + 'static {
     ) -> BoxFuture<'static, Result<Vec<u8>, TransportError>>;
 }
 
-/// A request did not get its answer.
+/// A request got no response.
 #[derive(Debug, Clone, thiserror::Error)]
 #[error("{why}")]
 pub struct TransportError {
@@ -71,7 +71,7 @@ pub struct TransportError {
 }
 
 impl TransportError {
-    /// In words. Nobody knows whether the request arrived.
+    /// An error after which the request may or may not have arrived.
     pub fn new(why: impl Into<String>) -> Self {
         let (why, left) = (why.into(), true);
         Self { why, left }
@@ -84,19 +84,19 @@ impl TransportError {
     }
 }
 
-/// What all outgoing links of one engine share.
+/// The state that all outgoing connections of a log share.
 pub struct Outbound {
     pub transport: Arc<dyn Transport>,
     pub fence: Arc<Fence>,
     pub store: LogStore,
     pub snapshots: Arc<Snapshots>,
     pub applied: Arc<Applied>,
-    /// Term and block that our requests name.
+    /// The term and block that this node's Raft requests name.
     pub office: Mutex<Option<(Term, u64)>>,
-    /// Why we stopped taking part.
+    /// Why this node has stopped taking part.
     pub fault: Mutex<Option<String>>,
     pub confidence: Mutex<Confidence>,
-    /// Votes sent before this instant were asked for.
+    /// Vote requests may be sent until this instant.
     pub asked_until: Mutex<Option<Instant>>,
     pub unasked: AtomicU64,
     pub round: Mutex<Round>,
@@ -130,7 +130,7 @@ impl Outbound {
         level
     }
 
-    /// Is Raft's election one that birth or seek asked for?
+    /// Whether a bootstrap or a campaign has asked for Raft's current election.
     fn asked(&self) -> bool {
         let asked = lock(&self.asked_until).is_some_and(|until| Instant::now() < until);
         if !asked {
@@ -162,7 +162,7 @@ impl Outbound {
     async fn send(&self, to: Token, mut rpc: Rpc, ttl: Duration) -> Result<Response, CallError> {
         let mut prev_hash = None;
         if let Rpc::Append(append) = &mut rpc {
-            // a heartbeat to a member that lacks what is gone here names nothing: the member has what it has
+            // If the previous entry is compacted here, a heartbeat names none.
             if append.entries.is_empty() && append.prev_log_id < self.store.purged() {
                 append.prev_log_id = None;
             }
@@ -187,7 +187,7 @@ impl Outbound {
         rpc: Rpc,
         ttl: Duration,
     ) -> Result<Response, CallError> {
-        // without room nobody leads: the others elect when they hear nothing
+        // A leader with a full disk goes silent, so that the others elect a new one.
         let stopped = lock(&self.fault).clone();
         if let Some(why) = stopped.or_else(|| self.store.space().full()) {
             return Err(CallError::Refused(why));
@@ -243,7 +243,7 @@ impl Outbound {
         self.call(leader, (term, block), None, rpc, ttl).await
     }
 
-    /// One request to one member, in our own name.
+    /// Sends one request to a member.
     pub async fn call(
         &self,
         to: Token,
@@ -328,7 +328,7 @@ impl CallError {
     }
 }
 
-/// Makes links for Raft.
+/// Creates Raft's connections.
 pub struct Network(pub Arc<Outbound>);
 
 impl RaftNetworkFactory<Types> for Network {
@@ -344,7 +344,7 @@ impl RaftNetworkFactory<Types> for Network {
     }
 }
 
-/// To one peer.
+/// Raft's connection to one peer.
 pub struct Connection {
     out: Arc<Outbound>,
     to: Token,

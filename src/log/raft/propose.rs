@@ -23,10 +23,10 @@ use std::time::Duration;
 use synod_wire::Term;
 use tokio::time::{Instant, timeout_at};
 
-/// A write that met an expired lease right after winning is tried again after this.
+/// The pause before a write is retried that found no lease, as happens right after an election.
 const LEASE_RETRY: Duration = Duration::from_millis(5);
 
-/// So many entries are proposed together at most.
+/// The most entries that are proposed together.
 pub const PROPOSE_LEN_MAX: usize = 256;
 
 /// An entry that is committed and applied on this node.
@@ -43,11 +43,11 @@ pub struct Committed<R> {
 type Body = Result<Vec<u8>, String>;
 type Results<E> = Vec<Result<Committed<Responses>, E>>;
 
-/// What Raft will say about an entry that it was handed.
+/// The future result of an entry that was handed to Raft.
 type Pending = openraft::alias::OneshotReceiverOf<Types, ClientWriteResult<Types>>;
 
-/// The newest time that we gave to an entry, in the office that we hold. What an earlier one of ours wrote is in the log, or nowhere: a clock that was wrong
-/// then says nothing now.
+/// The newest time that this leader has given an entry in its current term. It is reset for each term, so that a clock
+/// which was wrong earlier has no effect beyond the entries that reached the log.
 #[derive(Debug, Default)]
 pub struct Stamp {
     office: Option<Term>,
@@ -55,7 +55,7 @@ pub struct Stamp {
 }
 
 impl Stamp {
-    /// Log order is time order: the next entry of this office is no earlier than this.
+    /// The earliest time for the next entry, so that times never decrease along the log.
     fn earliest(&mut self, office: Option<Term>, log_time_ms: u64) -> u64 {
         if self.office != office {
             (self.office, self.newest_ms) = (office, 0);
@@ -68,7 +68,7 @@ impl Stamp {
 enum Unwritten {
     /// No quorum has acknowledged this leader recently, or yet: try again.
     Lease,
-    /// For good.
+    /// A retry would not help.
     Final(ProposeError),
 }
 
@@ -103,7 +103,7 @@ impl Inner {
             loop {
                 let results = self.write_all(&bodies, until).await;
                 let is_lease = |r: &Result<_, Unwritten>| matches!(r, Err(Unwritten::Lease));
-                // only when nothing at all was written: else the order would break
+                // Retry only if nothing was written, or the order would change.
                 let again = !results.is_empty() && results.iter().all(is_lease);
                 if again && Instant::now() + LEASE_RETRY < until {
                     tokio::time::sleep(LEASE_RETRY).await;
@@ -141,7 +141,7 @@ impl Inner {
         results
     }
 
-    /// Nobody else's entry gets an earlier time and a later place: the stamp is held until all are handed over.
+    /// Holds the stamp until Raft has all entries, so that no entry with an earlier time gets a later index.
     async fn hand_over_all(
         &self,
         bodies: &[Body],
@@ -194,7 +194,7 @@ impl Inner {
         Ok(self.write_in(office, entry, until).await?)
     }
 
-    /// Only in this office of Raft: one that was lost and won again meanwhile may have another log.
+    /// Writes only under this Raft leadership. If it was lost and won again meanwhile, the log may have changed.
     async fn write_in(
         &self,
         office: CommittedLeaderIdOf<Types>,

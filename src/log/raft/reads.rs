@@ -31,19 +31,19 @@ pub(crate) struct Confirmations {
     pub wake: watch::Sender<()>,
 }
 
-/// What serves whoever comes now.
+/// The confirmation that will serve a read which arrives now.
 #[derive(Default)]
 struct Next {
-    /// How many have begun before it.
+    /// The number of confirmations that have begun.
     begun: u64,
-    /// What those who wait for it call their requests, at most [`TRACED_MAX`].
+    /// The trace contexts of its readers, at most [`TRACED_MAX`].
     traced: Vec<TraceContext>,
     /// The longest timeout of its readers.
     timeout: Option<Duration>,
 }
 
 impl Confirmations {
-    /// How many have begun: a later one serves this reader.
+    /// Registers a reader, and returns the number of confirmations that have begun. Only a later one serves it.
     fn ask(&self, traced: Option<TraceContext>, timeout: Duration) -> u64 {
         let mut next = lock(&self.next);
         if next.timeout.is_none() {
@@ -105,7 +105,7 @@ impl Log {
         self.wait_applied(index, deadline).await
     }
 
-    /// Waits until this index is applied here; the index that is.
+    /// Waits until this node has applied `index`, and returns the applied index.
     pub async fn wait_applied(&self, index: u64, deadline: Duration) -> Result<u64, ProposeError> {
         let mut applied = self.0.out.applied.index.clone();
         let waited = timeout(deadline, applied.wait_for(|now| *now >= index)).await;
@@ -210,7 +210,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_name_goes_with_the_confirmation_that_serves_its_reader() {
+    fn a_trace_context_goes_with_the_confirmation_that_serves_its_reader() {
         let name = |number: usize| -> TraceContext {
             let text = format!("00-{number:032x}-00f067aa0ba902b7-01");
             text.parse().unwrap()

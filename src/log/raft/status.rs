@@ -13,67 +13,67 @@ use std::time::Duration;
 use synod_wire::{LogPosition, Token};
 use tokio::time::Instant;
 
-/// What Raft is at the moment. It says nothing about the office: the contract and the log do.
+/// This node's role in Raft. The contract and the log decide who leads the cluster, which may differ.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Role {
-    /// Not in the voter set, or not born.
+    /// The node is not a voter, or the log is not bootstrapped.
     #[default]
     Learner,
-    /// Follows.
+    /// The node is a voter that follows a leader.
     Follower,
-    /// Asks for votes.
+    /// The node is requesting votes.
     Candidate,
-    /// Leads Raft.
+    /// The node is Raft's leader.
     Leader,
-    /// Takes no part: for good as [`Status::fault`] says, or for now as [`Status::full`] says.
+    /// The node takes no part, either permanently ([`Status::fault`]) or until its disk has space ([`Status::full`]).
     Stopped,
 }
 
-/// One look at Raft. Indexes start at 1; 0 = nothing yet.
+/// A snapshot of Raft's status. Indexes start at 1, and 0 means no entry.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Status {
     /// Last durable log id.
     pub position: LogPosition,
     /// The last entry, durable or not.
     pub appended: u64,
-    /// The log on this disk begins here; what came before is in the snapshot.
+    /// The first index of the log on this disk. Earlier entries are in the snapshot.
     pub begins: u64,
-    /// Entries that stood on this disk and that no majority had: they went since the start.
+    /// The number of uncommitted entries that were truncated since the log was opened.
     pub cut: u64,
     /// Highest index known to be committed here.
     pub committed: u64,
     /// Highest index applied to the state.
     pub applied: u64,
-    /// What Raft is.
+    /// This node's role in Raft.
     pub role: Role,
     /// Raft's own term.
     pub raft_term: u64,
-    /// Whom Raft follows.
+    /// The leader that Raft follows.
     pub engine_leader: Option<Token>,
-    /// Leader: since a quorum acknowledged.
+    /// On a leader, the time since a quorum acknowledged it.
     pub quorum_ack_age_ms: Option<u64>,
-    /// Is there anything in the log?
+    /// Whether the log has any entry.
     pub born: bool,
-    /// Since the fence admitted an append.
+    /// The time since the fence admitted an append.
     pub append_age_ms: Option<u64>,
-    /// Since somebody who leads, or is to lead, needed this voter.
+    /// The time since a leader or a candidate last sent this node a Raft request.
     pub asked_age_ms: Option<u64>,
-    /// Who votes in the log, by the last voter set known here to be committed (in each half of a joint one). Ascending.
+    /// The voters of the last committed configuration, in ascending order. In joint consensus, those in both sets.
     pub voters: Vec<Token>,
-    /// Who takes the log and does not vote in it, by the same set. Ascending.
+    /// The other nodes of that configuration, in ascending order.
     pub learners: Vec<Token>,
-    /// Whose votes a leader needs: the newest voter set that stands here, and while it changes also the one before it.
+    /// The voter sets of the newest configuration. A leader needs a majority of each.
     pub electorate: Vec<BTreeSet<Token>>,
-    /// Whose vote a leader may still need: who stands in any half of the committed voter set, or of the newest one.
+    /// The nodes whose votes a leader may still need: all voters of the committed or the newest configuration.
     pub needed: BTreeSet<Token>,
-    /// Why this log takes no part any more (another content under the same id, a broken disk).
+    /// Why this log has stopped permanently, such as a fork or a failed disk.
     pub fault: Option<String>,
-    /// Why it takes no part now: the disk is full. What it has applied stays right, and it goes on when there is room.
+    /// Set while the disk is full. The applied state stays correct, and the log continues once there is space.
     pub full: Option<String>,
 }
 
 impl Status {
-    /// Everybody to whom a leader sends the log, voter or not. Ascending.
+    /// The voters and learners, in ascending order.
     pub fn replicas(&self) -> Vec<Token> {
         let mut all = self.needed.clone();
         all.extend(&self.learners);
@@ -137,7 +137,7 @@ impl Log {
         let (voters, learners) = nodes.partition(|id| sets.iter().all(|set| set.contains(&id.0)));
         let newest = metrics.membership_config.membership();
         let needed = committed.voter_ids().chain(newest.voter_ids());
-        // who leads alone is its own quorum, and nobody acknowledges it
+        // A single voter is its own quorum, and gets no acknowledgements.
         let alone = metrics.membership_config.voter_ids().count() == 1;
         // openraft dates an acknowledgement by its request, which makes a distant quorum look silent.
         let acknowledged = metrics.last_quorum_acked.map(|sent| {

@@ -85,7 +85,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_large_state_is_written_as_seldom_as_it_is_large() {
+    fn the_snapshot_interval_grows_with_the_state() {
         let mut schedule = Schedule::default();
         schedule.applied(1_024);
         assert!(!schedule.is_due(), "nobody has said how often");
@@ -101,7 +101,7 @@ mod tests {
     }
 
     #[test]
-    fn a_newcomer_gets_a_state_that_has_all_but_a_few_entries() {
+    fn a_new_member_triggers_a_snapshot_unless_the_last_one_is_recent() {
         let mut schedule = Schedule::default();
         schedule.set(8 << 20);
         schedule.wrote(100 << 20);

@@ -7,20 +7,20 @@ use crate::format::entry::Entry;
 use serde::{Deserialize, Serialize};
 use std::collections::VecDeque;
 
-/// Bytes of all rosters that are kept: of the newest 10,000 in a cluster of three, of 1,600 in one of 32.
+/// The most bytes of memberships that are kept: about 10,000 of a cluster of three, or 1,600 of a cluster of 32.
 const HISTORY_LEN_MAX: usize = 2 << 20;
 
-/// See the module's documentation. Entries are kept as their canonical bytes, which make their leaves.
+/// Genesis and the recent `Members` entries. They are kept as canonical bytes, from which their leaves are computed.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct MembershipHistory {
     genesis: Option<(u64, Vec<u8>)>,
     rosters: VecDeque<(u64, Vec<u8>)>,
-    /// Bytes of the rosters.
+    /// The total bytes in `rosters`.
     len: usize,
 }
 
 impl MembershipHistory {
-    /// Place and bytes of each entry, in the log's order: Genesis first.
+    /// The index and bytes of each entry in log order, starting with Genesis.
     pub fn entries(&self) -> impl Iterator<Item = (u64, &[u8])> {
         let entries = self.genesis.iter().chain(&self.rosters);
         entries.map(|(index, bytes)| (*index, &bytes[..]))
@@ -30,12 +30,12 @@ impl MembershipHistory {
         self.genesis = Some((index, genesis.as_bytes().to_vec()));
     }
 
-    /// Another roster is in force.
+    /// Adds a new membership.
     pub(super) fn adopt(&mut self, index: u64, members: &Entry) {
         let bytes = members.as_bytes().to_vec();
         self.len += bytes.len();
         self.rosters.push_back((index, bytes));
-        // the newest one fits: no entry is that long
+        // The newest entry always stays, because no entry exceeds the limit.
         while self.len > HISTORY_LEN_MAX {
             let Some((_, oldest)) = self.rosters.pop_front() else {
                 return;
@@ -67,7 +67,7 @@ mod tests {
     }
 
     #[test]
-    fn the_oldest_rosters_go_when_there_is_no_room_and_genesis_and_the_newest_stay() {
+    fn a_full_history_drops_the_oldest_memberships_and_keeps_genesis() {
         let (small, large) = (roster(3), roster(1_500));
         assert!((50_000..ENTRY_LEN_MAX).contains(&large.as_bytes().len()));
         let len = small.as_bytes().len();

@@ -9,25 +9,25 @@ use synod_wire::{Address, Anchor, BlockRef, Hash, Incarnation, Term, Token};
 pub struct TermRecord {
     /// The contract's term.
     pub term: Term,
-    /// Its leader, for ever.
+    /// The term's leader.
     pub leader: Token,
-    /// Which registration.
+    /// The leader's registration.
     pub incarnation: Incarnation,
     /// The `elect` transaction.
     pub tx: Hash,
     /// Its block.
     pub block: u64,
-    /// Where the TermStart stands.
+    /// The index of the `TermStart`.
     pub index: u64,
-    /// As what the contract keeps that place, once there was another election.
+    /// The term mark that the contract stores for this term at the next election.
     pub anchor: Anchor,
-    /// Who voted while muted.
+    /// The nodes that voted while they were recovering.
     pub voted_muted: Vec<Token>,
-    /// Those of them whose owners accepted that something is lost.
+    /// Those of them whose owners accepted a loss of data.
     pub recovered: Vec<Token>,
     /// The term mark that its entry names as given up, if it names one.
     pub let_go: Option<Anchor>,
-    /// When its leader wrote it, unix milliseconds.
+    /// The time of its entry, in Unix milliseconds.
     pub time_ms: u64,
     /// The leader's wallet, once a command has named it ([`crate::Context::set_author`]).
     pub author: Option<Address>,
@@ -36,13 +36,13 @@ pub struct TermRecord {
 /// The newest `Members` entry.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct MembersRecord {
-    /// Where it was read.
+    /// The block at which the membership was read.
     pub block: BlockRef,
-    /// What it hashes to.
+    /// The hash of the membership.
     pub roster_hash: Hash,
     /// Ascending by token.
     pub members: Vec<MemberKey>,
-    /// Where it stands.
+    /// The index of the entry.
     pub index: u64,
 }
 

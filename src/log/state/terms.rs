@@ -11,7 +11,7 @@ use crate::format::level::FeatureLevel;
 use crate::format::round::RoundStart;
 use synod_wire::{Anchor, Term};
 
-/// Of the newest terms, and of older ones with a loss: each at most so many. An election every six minutes fills a day.
+/// The limit on recent terms, and on older ones with a recovery. It covers a day of elections six minutes apart.
 const TERMS_LEN_MAX: usize = 256;
 
 /// Later rounds of a term share one record, so that they cannot displace the contract's term mark.
@@ -52,7 +52,7 @@ impl LogState {
         Ok(())
     }
 
-    /// Is this place, which the contract keeps, one of this log?
+    /// Whether the contract's term mark belongs to this log.
     pub fn has_anchor(&self, anchor: Anchor) -> bool {
         let mut terms = self.term.iter().chain(self.terms.iter().rev());
         self.let_go == Some(anchor) || terms.any(|term| term.anchor == anchor)
@@ -143,7 +143,7 @@ impl LogState {
         Ok(true)
     }
 
-    /// Also upon a state that was written before there was a limit: the next one has to have the same bytes everywhere.
+    /// Also runs on a snapshot that predates the limit, so that the next snapshot is identical on all nodes.
     pub(crate) fn trim_terms(&mut self) {
         let mut older = self.terms.len().saturating_sub(TERMS_LEN_MAX);
         self.terms.retain(|term| {
@@ -166,7 +166,7 @@ mod tests {
 
     const MANY: u64 = 3 * TERMS_LEN_MAX as u64;
 
-    /// A log in which a term begins at each entry from the second one on, and all of them. `lost`: in these something was.
+    /// A log where each entry after the first begins a term, and its terms. `lost` selects those with a recovery.
     fn grown(terms: u64, lost: impl Fn(u64) -> bool) -> (LogState, Vec<TermRecord>) {
         let (mut state, mut all) = (LogState::default(), Vec::new());
         for index in 1..=terms + 1 {
@@ -192,7 +192,7 @@ mod tests {
     }
 
     #[test]
-    fn the_newest_terms_stay_and_each_with_a_loss_and_their_anchors_are_known() {
+    fn trimming_keeps_recent_terms_and_recoveries_with_their_marks() {
         let edge = TERMS_LEN_MAX as u64 + 1;
         let (state, _) = grown(edge, |_| false);
         assert_eq!(kept(&state), (2..=edge).collect::<Vec<_>>(), "all");
@@ -212,7 +212,7 @@ mod tests {
     }
 
     #[test]
-    fn losses_without_end_have_one_here_and_the_newest_terms_stay_all_the_same() {
+    fn terms_with_recoveries_are_bounded_too() {
         let (state, _) = grown(MANY, |term| term < MANY - 1);
         let newest = MANY + 1 - 2 * TERMS_LEN_MAX as u64..=MANY;
         assert_eq!(kept(&state), newest.collect::<Vec<_>>());
@@ -243,7 +243,7 @@ mod tests {
 
     /// As written by a version that had no limit.
     #[test]
-    fn a_state_with_more_becomes_the_one_that_never_had_more() {
+    fn trimming_an_unbounded_state_gives_the_bounded_one() {
         let (state, mut all) = grown(MANY, |term| term % 3 == 0);
         let newest = all.pop();
         assert_eq!(newest, state.term);

@@ -18,26 +18,26 @@ pub enum OpenError {
     Foreign {
         /// The file.
         path: PathBuf,
-        /// Ours.
+        /// This node's cluster.
         cluster: ClusterId,
-        /// Ours.
+        /// This node's token.
         token: Token,
-        /// What the file says.
+        /// The cluster in the file.
         found_cluster: ClusterId,
-        /// What the file says.
+        /// The token in the file.
         found_token: Token,
     },
-    /// Another format.
+    /// The file has an unknown format.
     #[error(
         "{path} was written by another version of Synod: expected log format {LOG_FORMAT} to {LOG_FORMAT_WITH_SEGMENTS}, found {found:?}. Run the version that wrote it"
     )]
     Format {
         /// The file.
         path: PathBuf,
-        /// What stood there.
+        /// The file's format marker.
         found: Vec<u8>,
     },
-    /// The file says something that no log says.
+    /// The file's content is invalid.
     #[error(
         "{path}: {what}: the file is damaged. Move only the folder `log` out of the data directory, and restart the node. Keep that folder until `synod health --without` on another node confirms that the others have all its data"
     )]
@@ -52,10 +52,10 @@ pub enum OpenError {
     Disk {
         /// The file.
         path: PathBuf,
-        /// What it said.
+        /// The reason.
         why: String,
     },
-    /// Raft.
+    /// Raft could not start.
     #[error("Raft cannot start: {0}")]
     Engine(String),
 }
@@ -65,7 +65,7 @@ pub fn damaged(path: PathBuf, what: String) -> io::Error {
     io::Error::other(OpenError::Damaged { path, what })
 }
 
-/// What redb says of this file.
+/// Converts a redb error about the file at `path`.
 pub fn told(path: &Path, why: Error) -> OpenError {
     let path = path.to_owned();
     match why {
@@ -81,9 +81,9 @@ pub fn told(path: &Path, why: Error) -> OpenError {
     }
 }
 
-/// Opens this file; a panic says that it is damaged.
+/// Runs `open`, and reports a panic as damage to the file at `path`.
 pub fn named<T>(path: &Path, open: impl FnOnce() -> Result<T, OpenError>) -> Result<T, OpenError> {
-    // whatever was half done goes with the file's handle
+    // Any half-finished state is dropped with the file's handle.
     catch_unwind(AssertUnwindSafe(open)).unwrap_or_else(|_| {
         let what = "the database pages are inconsistent".to_owned();
         Err(told(path, Error::Corrupted(what)))
@@ -92,12 +92,13 @@ pub fn named<T>(path: &Path, open: impl FnOnce() -> Result<T, OpenError>) -> Res
 
 /// Compares every page with its checksum.
 pub fn check_pages(db: &mut Database) -> Result<(), Error> {
-    // false: which pages are free was wrong, and is right again
+    // `false` only means that redb has repaired its record of free pages.
     db.check_integrity()?;
     Ok(())
 }
 
-/// Where a damaged record stands in the file, in words. redb tells no offsets, so it is looked for: only on the way to a refusal, in a file that compaction bounds.
+/// Describes the byte range of a damaged record. redb reports no offsets, so this searches the file. That is affordable
+/// because it happens only before a refusal, and compaction bounds the file.
 pub fn place(path: &Path, record: &[u8]) -> Option<String> {
     let last = record.len().checked_sub(1)?;
     let file = std::fs::read(path).ok()?;

@@ -39,7 +39,7 @@ const LOG: TableDefinition<u64, &[u8]> = TableDefinition::new("log");
 const META: TableDefinition<&str, &[u8]> = TableDefinition::new("meta");
 /// The database. Every release looks for this name, and refuses a format that it does not know.
 pub const FILE: &str = "log.redb";
-/// Orders that wait; more than this and Raft's task waits for the disk.
+/// The most queued operations. Beyond that, Raft's task waits for the disk.
 const QUEUE_LEN_MAX: usize = 1024;
 /// Pause before a full queue is tried again.
 const QUEUE_RETRY: Duration = Duration::from_millis(5);
@@ -102,7 +102,7 @@ pub enum WriteOp {
     Close,
 }
 
-/// What the file said when it was opened.
+/// The state that was found when the log was opened.
 pub struct Recovered {
     pub vote: Option<Vote>,
     pub committed: Option<LogId>,
@@ -111,20 +111,20 @@ pub struct Recovered {
     pub newest: Option<(LogId, Hash)>,
 }
 
-/// Handle on the file; the writer thread holds the other one.
+/// A handle to the log's files, which the writer thread owns.
 pub struct Disk {
     pub space: Arc<DiskSpace>,
     pub timings: Arc<Mutex<Timings>>,
     reader: Arc<Reader>,
     orders: SyncSender<(WriteOp, Flushed)>,
-    /// For the writer.
+    /// The commit index, shared with the writer.
     committed: Arc<Mutex<Option<LogId>>>,
-    /// After `orders`: fields are dropped in order, and the writer ends with its queue.
+    /// Must follow `orders`: fields are dropped in order, and the writer ends when its queue is dropped.
     _writer: Thread,
 }
 
 impl Disk {
-    /// Opens or makes the file. `durable` is called with the last id that is on disk, after each flush.
+    /// Opens or creates the files. After each sync, `durable` is called with the last id on disk.
     pub fn open(
         dir: &Path,
         owner: &Owner,
@@ -177,8 +177,8 @@ impl Disk {
         Ok((disk, found))
     }
 
-    /// Queues an order. A full queue suspends the calling task, never its thread. A writer that is gone answers by
-    /// dropping the order.
+    /// Queues an operation. A full queue suspends the calling task, never its thread. If the writer stops, it drops
+    /// `done`.
     pub async fn order(&self, operation: WriteOp, done: Flushed) -> io::Result<()> {
         let mut order = (operation, done);
         loop {
@@ -204,12 +204,12 @@ impl Disk {
         flushed.await.map_err(|_| stopped())?
     }
 
-    /// So much is committed. Nobody waits for the disk to know it, so nobody is woken: the writer looks when it writes, or rests.
+    /// Sets the commit index. Nobody waits for its sync, so the writer stores it with its next batch or when idle.
     pub fn commit(&self, upto: Option<LogId>) {
         *lock(&self.committed) = upto;
     }
 
-    /// Records in `start..end` that are in the file; ends once it has read more than so many bytes.
+    /// Reads the stored records in `start..end`. It stops after more than `bytes_max`.
     pub fn read(&self, start: u64, end: u64, bytes_max: usize) -> io::Result<Vec<Record>> {
         self.reader.read(start..end, bytes_max)
     }
@@ -219,13 +219,13 @@ impl Disk {
         self.reader.has_segments()
     }
 
-    /// Flush, stop the writer, let go of the file.
+    /// Flushes the log, stops the writer and releases the files.
     pub async fn close(&self) {
         let _ = self.write(WriteOp::Close).await;
     }
 }
 
-/// Whoever lets go without [`Disk::close`] waits for what was ordered, but not for room; then the file can be opened again.
+/// Without [`Disk::close`], dropping waits for queued writes but not for disk space. The files can then be reopened.
 impl Drop for Disk {
     fn drop(&mut self) {
         self.space.give_up();

@@ -15,17 +15,17 @@ use std::time::Duration;
 pub(super) const RELEASE_BYTES: u64 = 8 << 20;
 const RELEASE_PAUSE: Duration = Duration::from_millis(10);
 
-/// Files by their names.
+/// A directory of named files.
 pub trait Folder: Send + Sync {
-    /// From this place on; none if there is no such name.
+    /// Reads a file from offset `from` on. `None` if it does not exist.
     fn read(&self, name: &str, from: u64) -> io::Result<Option<Box<dyn Read>>>;
     /// Opens a file for reading and writing, and creates it if it is missing.
     fn open(&self, name: &str) -> io::Result<Box<dyn Page>>;
-    /// Whatever had the new name is gone.
+    /// Renames a file, replacing any file with the new name.
     fn rename(&self, from: &str, to: &str) -> io::Result<()>;
-    /// Or there was none.
+    /// Removes a file if it exists.
     fn remove(&self, name: &str) -> io::Result<()>;
-    /// Every name is durable.
+    /// Makes all names durable.
     fn sync(&self) -> io::Result<()>;
     /// The names of all files.
     fn names(&self) -> io::Result<Vec<String>> {
@@ -51,19 +51,19 @@ pub trait Page: Send + Sync {
     fn release(&self) -> io::Result<()> {
         Ok(())
     }
-    /// Nothing is in it any more.
+    /// Empties the file.
     fn clear(&self) -> io::Result<()> {
         self.set_len(0)
     }
     /// Truncates the file, or extends it with zeros.
     fn set_len(&self, len: u64) -> io::Result<()>;
-    /// Bytes at a place, all of them.
+    /// Writes all of `bytes` at an offset.
     fn put(&self, at: u64, bytes: &[u8]) -> io::Result<()>;
     /// As [`Self::put`], for several buffers in a row.
     fn put_all(&self, at: u64, parts: &[IoSlice]) -> io::Result<()> {
         self.put(at, &Vec::from_iter(parts.iter().map(|it| &**it)).concat())
     }
-    /// Every byte is durable.
+    /// Makes the content durable.
     fn sync(&self) -> io::Result<()>;
     /// As [`Self::sync`], without the file's timestamps.
     fn sync_data(&self) -> io::Result<()> {

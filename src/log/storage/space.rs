@@ -15,17 +15,17 @@ use tokio::sync::watch;
 #[cfg(test)]
 mod tests;
 
-/// Between two tries.
+/// The pause before a write is retried.
 const AGAIN: Duration = Duration::from_millis(250);
-/// Of the file, in memory; half of it at most waits to be written. The newest entries are in memory anyway (`Store`).
+/// redb's cache, of which at most half is dirty. It can be small, because the store keeps the newest entries in memory.
 const CACHE_BYTES: usize = 1 << 20;
 
-/// On one disk.
+/// Tracks whether a disk is full.
 #[derive(Default)]
 pub struct DiskSpace {
-    /// Why nothing is written now.
+    /// The error that has paused writes.
     full: watch::Sender<Option<String>>,
-    /// Who opens a log or closes it does not wait: he is told.
+    /// Whether writes wait for space. While the log opens or closes, they fail instead.
     patient: AtomicBool,
     expendable: Mutex<Vec<Arc<dyn Page>>>,
 }
@@ -70,7 +70,7 @@ impl DiskSpace {
             .create_with_backend(Patient { file, space })?)
     }
 
-    /// Why nothing is written now; none = there is room, as far as we know.
+    /// Why writes are paused, or `None` if the disk is not known to be full.
     pub fn full(&self) -> Option<String> {
         self.full.borrow().clone()
     }
@@ -80,25 +80,25 @@ impl DiskSpace {
         self.full.subscribe()
     }
 
-    /// Ends when there is no room any more, and says why.
+    /// Waits until the disk is full, and returns the error.
     pub async fn ends(&self) -> String {
         let mut full = self.full.subscribe();
         let why = full.wait_for(Option::is_some).await;
-        // the sender is ours, so there is a reason
+        // `self` owns the sender, so the wait cannot fail.
         why.ok().and_then(|why| why.clone()).unwrap_or_default()
     }
 
-    /// From now on whoever writes waits for room.
+    /// Makes writes wait for space from now on.
     pub fn be_patient(&self) {
         self.patient.store(true, Ordering::Release);
     }
 
-    /// See [`Self::be_patient`]: no more.
+    /// Undoes [`Self::be_patient`].
     pub fn give_up(&self) {
         self.patient.store(false, Ordering::Release);
     }
 
-    /// Writes as soon as there is room; blocks this thread until then.
+    /// Retries `write` until there is space. It blocks this thread.
     pub fn patiently<T>(&self, mut write: impl FnMut() -> io::Result<T>) -> io::Result<T> {
         loop {
             let done = write();
@@ -109,7 +109,7 @@ impl DiskSpace {
                     std::thread::sleep(AGAIN);
                     continue;
                 }
-                // without hope: the reason stays
+                // Keep the recorded reason, because the write did not succeed.
                 Err(_) => {}
                 Ok(_) => self.say(None),
             }
@@ -131,7 +131,7 @@ impl DiskSpace {
     }
 }
 
-/// Something else on this disk has to go, or the disk has to grow.
+/// Whether the error can go away once space or a file descriptor is freed.
 fn is_full(why: &io::Error) -> bool {
     matches!(
         why.kind(),
@@ -161,18 +161,18 @@ impl StorageBackend for Patient {
         self.file.read(offset, out)
     }
 
-    /// Takes no room yet: the file gets holes.
+    /// Needs no space, because the file becomes sparse.
     fn set_len(&self, len: u64) -> io::Result<()> {
         self.file.set_len(len)
     }
 
-    /// Once it has failed nobody knows what is on the disk: never again.
+    /// Never retried, because the file's content is unknown after a failed sync.
     fn sync_data(&self) -> io::Result<()> {
         self.file.sync_data()
     }
 
-    /// The header, too: it has had its room since the file was made, but a file system that writes beside what it replaces wants it again (ZFS, where dstack keeps
-    /// volumes). Whoever reads meanwhile may have to wait as well (`Store::fetch`).
+    /// Even a write of the header may wait, because a copy-on-write file system needs new space for it. dstack's
+    /// volumes use ZFS. Readers may have to wait too (`LogStore::fetch`).
     fn write(&self, offset: u64, data: &[u8]) -> io::Result<()> {
         self.space.patiently(|| self.file.write(offset, data))
     }

@@ -8,43 +8,43 @@ use std::ops::{Range, RangeBounds};
 pub const TAIL_LEN: u64 = 1024;
 /// Their entries' bytes together: twice the replication window.
 const TAIL_BYTES_MAX: usize = 8 << 20;
-/// So many records stay whatever their size, or a large entry would be read back from the disk to be applied.
+/// This many records stay whatever their size, or a large entry would be read back from the disk to be applied.
 const TAIL_LEN_MIN: usize = 2;
 
-/// By Raft's index.
+/// The records in memory, by Raft's index.
 #[derive(Default)]
 pub struct Tail {
     records: BTreeMap<u64, Record>,
-    /// Of all their entries: every flush asks, before anybody hears of it.
+    /// The total size of the entries. It is cached, because each sync reads it before it is acknowledged.
     bytes: usize,
 }
 
 impl Tail {
-    /// Where it begins.
+    /// The index of the oldest record.
     pub fn first(&self) -> Option<u64> {
         self.records.keys().next().copied()
     }
 
-    /// Those of them that are here, in order.
+    /// The records in this range that are in memory, in order.
     pub fn range(&self, indexes: Range<u64>) -> Vec<Record> {
         let found = self.records.range(indexes);
         found.map(|(_, record)| record.clone()).collect()
     }
 
-    /// In the place of whatever stood at its index.
+    /// Inserts a record, replacing any at its index.
     pub fn insert(&mut self, record: Record) {
         self.bytes += record.bytes.len();
         let replaced = self.records.insert(record.id.index, record);
         self.bytes -= replaced.map_or(0, |record| record.bytes.len());
     }
 
-    /// All others go.
+    /// Removes the records outside `indexes`.
     pub fn keep(&mut self, indexes: impl RangeBounds<u64>) {
         self.records.retain(|index, _| indexes.contains(index));
         self.bytes = self.records.values().map(|r| r.bytes.len()).sum();
     }
 
-    /// The disk has those before `unsynced`. What it has not stays, however much it is.
+    /// Evicts old records beyond the limits. Those from `unsynced` on are not durable, and always stay.
     pub fn forget_old(&mut self, unsynced: u64) {
         while self.records.len() > TAIL_LEN_MIN
             && let Some(oldest) = self.records.first_entry()
@@ -68,7 +68,7 @@ mod tests {
         LogId { term: 1, index }
     }
 
-    /// How many of 3,000 records stay in memory, if each has so many bytes and the disk has those up to `durable`.
+    /// How many of 3,000 records of `len` bytes stay in memory if the disk has those up to `durable`.
     fn kept(len: usize, durable: Option<u64>) -> usize {
         let (bytes, hash): (Bytes, _) = (vec![0; len].into(), Hash::ZERO);
         let mut tail = Tail::default();
@@ -82,14 +82,14 @@ mod tests {
     }
 
     #[test]
-    fn what_stays_in_memory_is_bounded_in_number_and_bytes() {
+    fn durable_records_in_memory_are_bounded_in_number_and_bytes() {
         assert_eq!(kept(100, Some(2_999)), 1_024);
         assert_eq!(kept(64 * 1024, Some(2_999)), 128);
         assert_eq!(kept(8 << 20, Some(2_999)), 2);
     }
 
     #[test]
-    fn what_is_not_on_the_disk_stays_however_much_it_is() {
+    fn unsynced_records_are_never_evicted() {
         assert_eq!(kept(64 * 1024, None), 3_000);
         assert_eq!(kept(64 * 1024, Some(1_999)), 1_000);
     }

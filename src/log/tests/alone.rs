@@ -46,13 +46,13 @@ pub fn settings(dir: &Path) -> Settings {
     }
 }
 
-/// Waits until its own vote is counted; in words why it never will be.
+/// Waits until the node leads, or returns why it never will.
 pub async fn leads(engine: &Log) -> Result<(), String> {
     let started = Instant::now();
     loop {
         let status = engine.status();
         match status.role {
-            // Raft shows its office a moment before it takes entries
+            // Raft reports its leadership a moment before it accepts entries.
             Role::Leader if engine.takes_entries() => return Ok(()),
             Role::Stopped => return Err(format!("{:?}", status.fault)),
             Role::Learner | Role::Follower | Role::Candidate | Role::Leader => {}

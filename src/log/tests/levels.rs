@@ -425,7 +425,7 @@ async fn a_program_can_add_a_state_machine_while_the_cluster_is_at_level_1() {
 }
 
 #[test]
-fn a_state_machine_hears_of_each_level_that_an_entry_passes() {
+fn a_state_machine_is_notified_of_each_level_that_an_entry_passes() {
     let mut state = program(FeatureLevel::V3).state;
     for (index, proposal) in (1..).zip([genesis(1 << 20).into(), Proposal::raise(FeatureLevel::V3)])
     {

@@ -43,7 +43,7 @@ async fn submit_until(
     writes
 }
 
-/// Checks that acknowledged writes kept their order, and that every node's state bears out every answer.
+/// Checks that acknowledged writes kept their order, and that every node's state matches every response.
 async fn check(world: &World, written: &[Written]) {
     assert!(written.iter().flatten().is_sorted(), "{written:?}");
     let last = world.engine(world.leader).root().0;

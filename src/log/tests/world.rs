@@ -20,25 +20,25 @@ type Body = Proposal<<Machine as StateMachine>::Command>;
 type Response = <Machine as StateMachine>::Response;
 
 pub const CLUSTER: ClusterId = ClusterId(Hash([1; 32]));
-/// Two hundred increments and fewer: every longer story has snapshots in it.
+/// A snapshot is due after at most 200 increments, so every longer test has some.
 pub const SNAPSHOT_AFTER: u64 = 16 << 10;
 pub const PATIENCE: Duration = Duration::from_secs(15);
 
-/// Sees who asks whom for what before it goes, and then with its answer; what it says no to is lost.
+/// Sees each request before it is delivered, and again with its response. Returning `false` drops the message.
 pub type Tap = dyn Fn(u64, u64, &[u8], Option<&[u8]>) -> bool + Send + Sync;
 
-/// All links: who is where with which incarnation, and which links are cut.
+/// The in-memory network: each node's log and incarnation, and the faults of the links.
 #[derive(Default)]
 pub struct Links {
     pub engines: Mutex<BTreeMap<u64, Replica>>,
     pub incarnations: Mutex<BTreeMap<u64, u64>>,
     pub cut: Mutex<BTreeSet<u64>>,
     pub tap: Mutex<Option<Arc<Tap>>>,
-    /// What they ask arrives, and the answers do not come back.
+    /// Requests from these nodes arrive, but the responses are lost.
     pub unanswered: Mutex<BTreeSet<u64>>,
-    /// So long each byte takes on its way to these.
+    /// The time that each byte takes to reach these nodes.
     pub narrow: Mutex<BTreeMap<u64, Duration>>,
-    /// So long each request takes besides, whoever it is for.
+    /// An additional delay for every request.
     pub far: Mutex<Duration>,
 }
 
@@ -121,9 +121,9 @@ pub struct World {
     pub nodes: BTreeMap<u64, Node>,
     pub term: u64,
     pub leader: u64,
-    /// Whom the contract shows seated.
+    /// The voters in the contract.
     pub seated: BTreeSet<Token>,
-    /// Grows with each roster.
+    /// Grows with each membership.
     pub block: u64,
     /// The snapshot interval that Genesis sets, in bytes.
     pub snapshot_after: u64,
@@ -170,7 +170,7 @@ pub fn state_of(replica: &Replica) -> (LogState, Machine) {
     replica.read_local(|state| (state.log.clone(), Machine::clone(state)))
 }
 
-/// Waits for something, never for a time.
+/// Waits for a condition.
 pub async fn eventually(what: &str, mut holds: impl FnMut() -> bool) {
     let deadline = Instant::now() + PATIENCE;
     while !holds() {
@@ -197,7 +197,7 @@ impl World {
         world
     }
 
-    /// The same, before any of them runs.
+    /// A cluster of three members that have not started.
     pub fn asleep() -> Self {
         let links = Links {
             incarnations: Mutex::new((1..=3).map(|token| (token, 1)).collect()),
@@ -215,7 +215,7 @@ impl World {
         }
     }
 
-    /// A born log with Genesis, TermStart and Members under leader 1.
+    /// A bootstrapped log with Genesis, TermStart and Members, led by node 1.
     pub async fn born() -> Self {
         Self::born_at(FeatureLevel::V1).await
     }
@@ -227,7 +227,7 @@ impl World {
         world
     }
 
-    /// Leader 1 begins the log.
+    /// Node 1 bootstraps the log.
     pub async fn bear(&mut self) {
         self.name(1);
         let members = [Token(1), Token(2), Token(3)];
@@ -277,7 +277,7 @@ impl World {
         self.enter(token, Node { dir, fence, engine });
     }
 
-    /// What an engine needs of this world.
+    /// The fence and the transport for a node.
     pub fn door(&self, token: u64, mute: Mute) -> (Arc<Fence>, Arc<Post>) {
         let fence = Arc::new(Fence::new(Token(token)));
         fence.update(|s| s.mute = mute);
@@ -285,7 +285,7 @@ impl World {
         (fence, Arc::new(Post { from: token, links }))
     }
 
-    /// The others reach it, and it knows what the contract says.
+    /// Connects a node to the others, and tells it the contract's state.
     pub fn enter(&mut self, token: u64, node: Node) {
         let engine = node.engine.clone();
         engine.sign_with(Arc::new(key(token)), &[u8::try_from(token).unwrap(); 32]);
@@ -302,13 +302,13 @@ impl World {
         node.dir
     }
 
-    /// A restart as the contract sees it: a new incarnation, muted.
+    /// Restarts a node as recovering, with a new incarnation.
     pub async fn restart(&mut self, token: u64, dir: TempDir) {
         self.register(token);
         self.start(token, dir, Mute::Muted).await;
     }
 
-    /// Once more, with the next incarnation; as in a node, each engine is told before it can reach that one.
+    /// Registers the next incarnation. As in a real node, each log is told before it can reach that incarnation.
     pub fn register(&self, token: u64) {
         let mut incarnations = self.links.incarnations.lock().unwrap();
         *incarnations.get_mut(&token).unwrap() += 1;
@@ -317,7 +317,7 @@ impl World {
         }
     }
 
-    /// All links are watched by this one from now on.
+    /// Sets the tap on all links.
     pub fn tap(
         &self,
         tap: impl Fn(u64, u64, &[u8], Option<&[u8]>) -> bool + Send + Sync + 'static,
@@ -325,7 +325,7 @@ impl World {
         *self.links.tap.lock().unwrap() = Some(Arc::new(tap));
     }
 
-    /// Tells all gates what the contract says.
+    /// Tells every fence the contract's state.
     pub fn announce(&self) {
         let incarnations: BTreeMap<Token, Incarnation> = self
             .links
@@ -339,7 +339,7 @@ impl World {
             node.fence.update(|s| {
                 s.term = Term(self.term);
                 s.leader = (self.leader != 0).then_some(Token(self.leader));
-                s.block = 1_000; // every roster of these stories is from an earlier one
+                s.block = 1_000; // Every membership in these tests is from an earlier block.
                 s.incarnations = incarnations.clone();
                 s.seated = self.seated.clone();
             });
@@ -359,7 +359,7 @@ impl World {
         &self.nodes[&token].engine
     }
 
-    /// The elected one seeks until its engine leads.
+    /// The elected node campaigns until it is Raft's leader.
     pub async fn win(&self) {
         let deadline = Instant::now() + PATIENCE;
         let mut first = true;
@@ -384,7 +384,7 @@ impl World {
             .outcome
     }
 
-    /// Of all nodes: what their gates refused, and how their engines stand.
+    /// Every node's refusals and Raft status.
     fn said(&self) -> Vec<(u64, BTreeMap<&'static str, u64>, Status)> {
         let all = self.nodes.iter();
         all.map(|(token, node)| (*token, node.fence.refusals(), node.engine.status()))
@@ -424,8 +424,7 @@ impl World {
         }
     }
 
-    /// Increments in batches: a long log in a short time. On a busy machine a majority may answer so late that a part of a batch is not written; that part is
-    /// asked for again, as clients do.
+    /// Grows the log quickly with batches of increments. Those that a busy machine leaves unwritten are retried.
     pub async fn grow(&self, by: u64) {
         let (mut left, deadline) = (usize::try_from(by).unwrap(), Instant::now() + PATIENCE);
         while left > 0 {
@@ -444,7 +443,7 @@ impl World {
         }
     }
 
-    /// Every node that runs comes to the leader's state, all of it.
+    /// Waits until every running node has the leader's whole state.
     pub async fn agree(&self, value: u64) {
         let leader = state_of(self.engine(self.leader));
         assert_eq!(leader.1.value, value);
@@ -460,7 +459,7 @@ impl World {
         }
     }
 
-    /// A token registers for the first time: muted, with an empty disk.
+    /// Registers a new token, which starts as recovering with an empty disk.
     pub async fn join(&mut self, token: u64) {
         self.links.incarnations.lock().unwrap().insert(token, 1);
         self.start(token, TempDir::new().unwrap(), Mute::Muted)
@@ -474,7 +473,7 @@ impl World {
         self.announce();
     }
 
-    /// The log adopts what the chain shows to all.
+    /// Commits a membership that the chain shows to all nodes.
     pub async fn adopt(&mut self, tokens: &[u64]) {
         self.block += 1;
         let (body, hash) = roster_of(self.block, tokens, 1);
@@ -485,7 +484,7 @@ impl World {
         assert_eq!(done.outcome, Outcome::Members);
     }
 
-    /// The leader's loop, until it has made this step; all steps on the way but waiting, which a busy machine puts anywhere.
+    /// Runs the membership loop until it takes this step. Returns all steps except waits, which depend on timing.
     pub async fn follow(&self, until: MembersStep) -> Vec<MembersStep> {
         let deadline = Instant::now() + PATIENCE;
         let mut steps = Vec::new();
@@ -507,13 +506,13 @@ impl World {
         engine.follow_members(Duration::from_secs(1)).await.unwrap()
     }
 
-    /// How often a node refused something by this name.
+    /// How often a node has refused a request for this reason.
     pub fn refused(&self, token: u64, reason: &str) -> u64 {
         let refusals = self.nodes[&token].fence.refusals();
         refusals.get(reason).copied().unwrap_or(0)
     }
 
-    /// Who votes in the log, as a node knows it to be committed.
+    /// The committed voters, as a node knows them.
     pub fn voters(&self, token: u64) -> Vec<u64> {
         let status = self.engine(token).status();
         status.voters.iter().map(|t| t.0).collect()
@@ -543,7 +542,7 @@ pub fn key(token: u64) -> SessionKey {
     SessionKey::from_bytes(&[u8::try_from(token).unwrap(); 32]).unwrap()
 }
 
-/// Tokens 1 to 3 as members, each in this incarnation; and the roster's hash.
+/// A membership of tokens 1 to 3 in this incarnation, and its hash.
 pub fn roster(incarnation: u64) -> (Control, Hash) {
     roster_of(1, &[1, 2, 3], incarnation)
 }

@@ -1,4 +1,4 @@
-//! The model bites: with one rule switched off, the search finds what that rule is for.
+//! Checks the model itself: with one rule disabled, the search must find the failure that the rule prevents.
 
 use super::search::{ELECTED_WINS, NOTHING_LOST, ONE_LEADER, RECOVERS};
 use super::state::Budget;
@@ -8,7 +8,7 @@ fn finds(broken: Broken, budget: Budget, property: &'static str) {
     finds_in(three(budget), broken, property);
 }
 
-/// By larger steps, too: what they leave out hides no rule.
+/// The coarse search must find it too, which shows that its larger steps hide no rule.
 fn finds_in(synod: Synod, broken: Broken, property: &'static str) {
     for coarse in [false, true] {
         let synod = Synod {
@@ -35,7 +35,7 @@ fn without_a_quorum_the_contract_elects_whom_the_log_refuses() {
 }
 
 #[test]
-fn without_muting_an_older_disk_loses_what_it_acknowledged() {
+fn without_recovery_a_stale_disk_loses_acknowledged_writes() {
     let (restarts, rollbacks) = (1, 1);
     finds(
         Broken::NoMuting,
@@ -53,7 +53,7 @@ fn without_the_comparison_of_terms_a_deposed_leader_keeps_the_elected_one_out() 
     finds(Broken::NoTermComparison, CALM, ELECTED_WINS);
 }
 
-/// The chain takes an election back, and elects somebody else for the same term.
+/// A reorganisation undoes an election, and another node is elected for the same term.
 #[test]
 #[ignore = ".ci/full soak"]
 fn without_the_first_term_start_a_reorganisation_makes_two_leaders_of_one_term() {
@@ -67,10 +67,10 @@ fn without_the_first_term_start_a_reorganisation_makes_two_leaders_of_one_term()
     finds(Broken::LastTermStartCounts, budget, ONE_LEADER);
 }
 
-/// Node 0 is elected, does not lead yet, thinks that it failed, and signs for node 2. If it led after all, node 2, elected with this
-/// ballot, would be behind it. That costs an election, and no more.
+/// Node 0 is elected but does not lead yet, assumes that it has failed, and signs for node 2. If it led after all, it
+/// would get ahead of node 2. That costs only an election.
 #[test]
-fn a_winner_that_took_its_office_against_its_own_ballot_would_cost_an_election() {
+fn a_winner_that_ignores_its_own_promise_costs_an_election() {
     let budget = Budget {
         elections: 2,
         ..CALM
@@ -84,7 +84,7 @@ fn a_winner_that_took_its_office_against_its_own_ballot_would_cost_an_election()
     assert_eq!(search(synod, &rest), None, "it costs no more than that");
 }
 
-/// The steps to a new voter, without an election among them: whether there is a way to one is asked in every state.
+/// A budget for adding a voter without an election. Every state is still checked for a possible election.
 fn growing(restarts: u8, growth: u8) -> Budget {
     let (elections, writes) = (0, 0);
     Budget {
@@ -96,11 +96,11 @@ fn growing(restarts: u8, growth: u8) -> Budget {
     }
 }
 
-/// The leader of two has made a third one a voter, and is gone. The others hold the new voter set, and have not heard that it is committed: by the old one
-/// both founders would have to vote.
+/// The leader of two nodes adds a third voter and fails. The others have the new voter set but do not know that it is
+/// committed. Under the old set, both founders would have to vote.
 #[test]
-fn with_a_voter_set_that_is_forgotten_until_it_is_committed_two_of_three_elect_nobody() {
-    // not by larger steps: there everybody hears at once what is committed
+fn if_voter_sets_wait_for_their_commit_two_of_three_cannot_elect() {
+    // Not in the coarse search, where every node learns of a commit at once.
     let synod = Synod {
         broken: Some(Broken::VotersWaitForCommit),
         ..two_and_a_joiner(growing(0, 3))
@@ -109,9 +109,9 @@ fn with_a_voter_set_that_is_forgotten_until_it_is_committed_two_of_three_elect_n
     assert!(found.is_some(), "a forgotten voter set goes unnoticed");
 }
 
-/// The leader restarts while it adds a voter, which is away: then three of four have to vote, and the muted one is among them.
+/// The leader restarts while it adds an absent voter. Three of four must then vote, including the recovering one.
 #[test]
-fn without_the_votes_of_disks_a_leader_that_restarts_while_it_adds_a_voter_leaves_nobody() {
+fn without_a_cold_start_a_leader_restart_during_a_voter_change_blocks_elections() {
     let synod = Synod {
         tolerance: 0,
         ..three_and_a_joiner(growing(1, 2))

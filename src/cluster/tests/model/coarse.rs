@@ -29,12 +29,12 @@ const NAMINGS: [[Id; N]; 6] = [
 ];
 
 impl Synod {
-    /// Node 0 led first, and the log says so for ever.
+    /// The interchangeable nodes. Node 0 is not one, because the log records that it led first.
     pub fn alike(&self) -> Set {
         self.founders & !bit(0)
     }
 
-    /// Whom an endpoint may pretend to be in office.
+    /// The nodes that a lying endpoint may name as leader.
     pub fn liars_choice(&self, s: &State, id: Id) -> Set {
         if self.coarse {
             bit(0) | bit(id) | s.nodes[id].signed.candidates
@@ -84,11 +84,11 @@ impl Synod {
         Some(())
     }
 
-    /// Those of them that do not lead look at the contract.
+    /// Makes those of these nodes that do not lead read the contract.
     fn tell(&self, s: &mut State, whom: Set, waits: impl Fn(&Node) -> bool) {
         for id in ids(whom) {
             if waits(&s.nodes[id]) && !s.nodes[id].leads {
-                // none: it knows already
+                // `None` means that it already knows.
                 let _ = self.look(s, id);
             }
         }
@@ -97,13 +97,13 @@ impl Synod {
     pub fn append_and_commit(&self, s: &mut State, from: Id, to: Id) -> Option<()> {
         self.append(s, from, to)?;
         if self.commit(s, from).is_none() {
-            // nothing new is held by a quorum
+            // No new entry has a quorum.
             return Some(());
         }
         for other in ids(self.members & !bit(from)) {
             let (leader, node) = (&s.nodes[from], &s.nodes[other]);
             if node.log == leader.log && node.committed < leader.committed {
-                // none: it follows somebody else by now
+                // `None` means that it follows another leader by now.
                 let _ = self.append(s, from, other);
             }
         }
@@ -112,7 +112,7 @@ impl Synod {
 }
 
 impl State {
-    /// Those that the chain may still take.
+    /// The number of certificates that the chain may still accept.
     fn certificates_under_way(&self) -> usize {
         let counts = |(candidate, ballots): &(Id, &Ballots)| {
             let mined = self.chain.leader == bit(*candidate) && self.chain.term == ballots.term;
@@ -121,7 +121,7 @@ impl State {
         self.ballots.iter().enumerate().filter(counts).count()
     }
 
-    /// One state for all that differ only in who of these is called what: the least of them.
+    /// The least of the states that differ only by a permutation of these nodes.
     pub fn nameless(&self, alike: Set) -> Self {
         let fits = |names: &&[Id; N]| (0..N).all(|id| names[id] == id || alike & bit(id) != 0);
         let others = NAMINGS.iter().skip(1).filter(fits);

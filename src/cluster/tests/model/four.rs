@@ -1,13 +1,13 @@
-//! Four nodes with one fault of each kind. A majority is three of four, and a voter set of four is what three become. Searched by the steps of `coarse.rs`, the
-//! shortest histories first; each search says whether it came to the end.
+//! Four nodes with one fault of each kind. The search is breadth-first with the steps of `coarse.rs`, and reports
+//! whether it was exhaustive.
 
 use super::search::{ELECTED_WINS, NOTHING_LOST, ONE_LEADER, RECOVERS};
 use super::state::Budget;
 use super::{Broken, CALM, Searched, Synod, four, search_within, three_and_a_joiner};
 
-/// One search of a test takes at most so many steps, those to known states included, and ends before.
+/// The step limit of one search, including steps to known states. Each search finishes within it.
 const STEPS: usize = 4_000_000;
-/// All searches of the last test together; the campaign `model` takes a hundred times as many.
+/// The step limit of all searches in the last test. `.ci/campaign model` allows a hundred times as many.
 const FURTHER_STEPS: usize = 1_000_000;
 
 const ALL: [&str; 4] = [ONE_LEADER, NOTHING_LOST, ELECTED_WINS, RECOVERS];
@@ -28,7 +28,7 @@ fn holds(synod: Synod) {
     );
 }
 
-/// The leader, too, and within the time in which nobody could have noticed.
+/// This includes a leader that restarts before any node notices.
 #[test]
 fn any_of_four_restarts_with_a_disk_of_any_age() {
     let (restarts, rollbacks) = (1, 1);
@@ -41,7 +41,7 @@ fn any_of_four_restarts_with_a_disk_of_any_age() {
 
 #[test]
 #[ignore = ".ci/full soak"]
-fn the_chain_takes_an_election_of_four_back() {
+fn a_reorganisation_undoes_an_election_of_four() {
     let (elections, writes, reorganisations) = (2, 0, 1);
     holds(four(Budget {
         elections,
@@ -56,7 +56,7 @@ fn an_endpoint_lies_to_one_of_four() {
     holds(four(Budget { lies: 1, ..CALM }));
 }
 
-/// Both changes of the voters, and the seat; the leader, too, while only the fourth, which has no seat yet, has what it wrote last.
+/// Covers both voter changes and the seat. The leader may restart while only the unseated node has its last entry.
 #[test]
 fn any_node_restarts_until_a_fourth_voter_has_its_seat() {
     let (writes, restarts, growth) = (0, 1, 3);
@@ -68,9 +68,9 @@ fn any_node_restarts_until_a_fourth_voter_has_its_seat() {
     }));
 }
 
-/// So the searches of this file would find what they are for.
+/// Shows that the searches in this file can find a failure.
 #[test]
-fn with_a_rule_less_four_nodes_elect_whom_the_log_refuses() {
+fn with_a_rule_disabled_four_nodes_elect_a_leader_that_raft_refuses() {
     for broken in [
         Broken::NoPromise,
         Broken::ElectionWithoutQuorum,
@@ -86,7 +86,7 @@ fn with_a_rule_less_four_nodes_elect_whom_the_log_refuses() {
     }
 }
 
-/// Two faults together, and a second election; `.ci/campaign model` says how far.
+/// Two faults together, and a second election. `.ci/campaign model` sets the limit.
 #[test]
 #[expect(
     clippy::disallowed_methods,

@@ -1,5 +1,5 @@
-//! What does not hold, each with its execution: found by this model, and kept so that nobody believes otherwise. Whoever
-//! repairs one of them in the code repairs it in the model, and moves the test to `runs.rs`.
+//! Known limits that the model has found, each with a failing execution. If you fix one in the code, fix the model too
+//! and move the test to `runs.rs`.
 
 use super::search::{ELECTED_WINS, NOTHING_LOST, Step};
 use super::state::{Body, Budget, Disk, State, bit};
@@ -20,8 +20,8 @@ fn fails(synod: Synod, property: &'static str) {
     }
 }
 
-/// Nodes 0 and 2 are elected for one term, each on its side of a fork. Node 0 had signed for node 2, but its promise ended when
-/// it saw the term begin with itself; so it takes the office, and gets ahead of the one that stays elected. Costs an election.
+/// Nodes 0 and 2 are elected for one term, on different sides of a fork. Node 0 had signed for node 2, but its promise
+/// ended when it saw itself win. So it leads, and gets ahead of the node that stays elected. That costs an election.
 #[test]
 fn a_promise_does_not_survive_a_reorganisation() {
     let (elections, reorganisations, strict) = (2, 1, true);
@@ -61,11 +61,12 @@ fn at_tolerance_0_a_cold_start_of_two_loses_what_one_stale_disk_had_acknowledged
     fails(Synod { tolerance, ..synod }, NOTHING_LOST);
 }
 
-/// A fourth voter counts in the log before it has a seat. If only that one holds the leader's last entry when the leader dies, the contract takes no
-/// candidate that the log accepts: the fourth has no seat, and the others are behind it. So it stays until the leader is back. Muted as it is, it leads by its
-/// disk then, after some offices in vain (`cold_start.rs`, `has_begun`; the transcript `voter_without_seat.txt`).
+/// A fourth voter counts in the log before it has a seat. If only that node has the leader's last entry when the leader
+/// dies, no candidate suits both the contract and the log: the fourth has no seat, and the others are behind it. That
+/// lasts until the leader returns. After some failed terms it then leads in a cold start (`has_begun` in
+/// `cold_start.rs`, and the transcript `voter_without_seat.txt`).
 #[test]
-fn a_leader_that_dies_while_a_voter_is_added_may_be_missed_until_it_is_back() {
+fn a_leader_crash_during_a_voter_change_can_block_elections_until_it_returns() {
     let synod = three_and_a_joiner(Budget {
         restarts: 1,
         growth: 2,

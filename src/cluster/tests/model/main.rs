@@ -51,7 +51,7 @@ use state::{Budget, Set};
 use stateright::{Checker, HasDiscoveries, Model};
 use std::io::Write;
 
-/// A rule that is switched off, so that there is something to find.
+/// A rule that is disabled, so that the search has a failure to find.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Broken {
     NoPromise,
@@ -60,11 +60,11 @@ enum Broken {
     NoTermComparison,
     /// A term has the leader of its last TermStart, not of its first.
     LastTermStartCounts,
-    /// Whoever is elected and signs for the next one before it leads takes its office all the same.
+    /// A winner that has signed for the next term still starts its own.
     WinnerIgnoresItsPromise,
-    /// Engines forget a voter set that they do not know to be committed, and count by the one before.
+    /// Raft uses the previous voter set until it knows that the new one is committed.
     VotersWaitForCommit,
-    /// However many are elected in vain, muted nodes stay mute.
+    /// Failed terms never lead to a cold start.
     EmptyOfficesChangeNothing,
     /// The tolerance is checked against the seats instead of the log's voter sets.
     OnlySeatsCount,
@@ -90,7 +90,7 @@ enum Broken {
     ReregistrationUnmutes,
 }
 
-/// The model: who there is, and what may happen to them.
+/// The model: its nodes and the faults that they may suffer.
 #[derive(Clone, Debug)]
 struct Synod {
     members: Set,
@@ -102,7 +102,7 @@ struct Synod {
     prefix: Vec<Step>,
     budget: Budget,
     broken: Option<Broken>,
-    /// Fewer and larger steps, and nodes without names (`coarse.rs`).
+    /// Use larger steps and symmetry reduction (`coarse.rs`).
     coarse: bool,
     /// Demand also what is known not to hold (`limits.rs`).
     strict: bool,
@@ -143,7 +143,7 @@ fn four(budget: Budget) -> Synod {
     }
 }
 
-/// Three, and one that is on its way into the log and onto a seat.
+/// Three founders, and a fourth node that is becoming a voter.
 fn three_and_a_joiner(budget: Budget) -> Synod {
     Synod {
         members: 0b1111,
@@ -151,8 +151,8 @@ fn three_and_a_joiner(budget: Budget) -> Synod {
     }
 }
 
-/// Two, and the third. Both have to be there until it votes, and one of them need not be from then on: so here the old voter set and the new one differ
-/// in what they allow, where three and four do not.
+/// Two founders and a joiner. The old voter set needs both founders and the new one does not, a difference that three
+/// and four voters do not show.
 fn two_and_a_joiner(budget: Budget) -> Synod {
     Synod {
         founders: 0b0011,
@@ -160,7 +160,7 @@ fn two_and_a_joiner(budget: Budget) -> Synod {
     }
 }
 
-/// Searches until one of these properties fails or nothing is left; answers the steps to the first failure, if any.
+/// Searches until one of these properties fails or no state is left. Returns the steps to the first failure.
 fn search(synod: Synod, properties: &[&'static str]) -> Option<String> {
     let Searched {
         failure, missed, ..
@@ -172,13 +172,13 @@ fn search(synod: Synod, properties: &[&'static str]) -> Option<String> {
 struct Searched {
     /// The steps to the first failure, if any.
     failure: Option<String>,
-    /// What it should have met (`reached.rs`) and did not.
+    /// The situations (`reached.rs`) that the search should have reached but did not.
     missed: Vec<&'static str>,
-    /// Nothing is left to search.
+    /// The search was exhaustive.
     ended: bool,
 }
 
-/// Gives up after about so many steps; the shortest histories come first.
+/// A breadth-first search that stops after about `most` steps.
 #[expect(clippy::disallowed_methods, reason = "only to say how long it took")]
 fn search_within(synod: Synod, properties: &[&'static str], most: usize) -> Searched {
     let began = std::time::Instant::now();
@@ -188,7 +188,7 @@ fn search_within(synod: Synod, properties: &[&'static str], most: usize) -> Sear
     let checker = checker.target_state_count(most).spawn_bfs().join();
     let ended = checker.state_count() < most;
     let end = if ended { "" } else { ", and more behind them" };
-    // not println: cargo swallows what a passing test prints
+    // cargo would hide `println!` in a passing test.
     let _ = writeln!(
         std::io::stderr(),
         "{name}: {} states, {} steps deep, {:.1} s{end}",

@@ -1,5 +1,5 @@
-//! What a search has to meet, or it has proved nothing: a later leader, and each fault that its budget allows. What must hold (`search.rs`) is asked
-//! in these states as in all others, a way to the next leader among it.
+//! The situations that a search must reach to prove anything: a later leader, and each fault that its budget allows.
+//! The properties in `search.rs`, including liveness, are checked in these states as in all others.
 
 use super::Synod;
 use super::state::{Body, Entry, Mute, Node, State, bit, ids};
@@ -106,7 +106,7 @@ impl Node {
         self.boot > 0 && self.mute == Mute::Unmuted
     }
 
-    /// It restarted, and its disk has new voters of which it does not know whether they count.
+    /// The node has restarted with a new voter set that it does not know to be committed.
     fn left_a_change(&self) -> bool {
         let open = &self.log.entries()[usize::from(self.committed)..];
         let changes = |e: &Entry| matches!(e.body, Body::Joint | Body::Grown);

@@ -1,14 +1,13 @@
-//! Liveness. stateright's `eventually` ignores cycles, and a model in which everything may be late is full of them. So
-//! each reachable state is asked for a way on: whichever minority stays away, the others take steps of the model itself,
-//! without any fault, until one of them holds the office and a quorum has acknowledged all that it holds. A way that is
-//! found is a proof; one that is not found stops the search, and shows the state.
+//! Liveness. stateright's `eventually` ignores cycles, which a model with arbitrary delays is full of. So each
+//! reachable state is checked for a way forward: with any minority absent, the others take fault-free steps until one
+//! leads and a quorum has acknowledged its whole log. If there is no such way, the search stops and shows the state.
 
 use super::state::{Body, Entry, Id, Set, State, bit, ids, is_majority};
 use super::{Broken, Synod};
 
 /// After a reorganisation the contract may need two elections to get past the log's term.
 const ELECTIONS_MAX: usize = 4;
-/// After so many that led to nobody disks vote. The code waits for more of them (`FAILED_TERMS` in `cold_start.rs`), which changes nothing but the time.
+/// A cold start begins after this many failed terms. The code only waits longer (`FAILED_TERMS` in `cold_start.rs`).
 const EMPTY_OFFICES: usize = 2;
 
 impl State {
@@ -78,7 +77,7 @@ impl Synod {
         self.takes_office(&mut s, present)
     }
 
-    /// Time passes: everybody has read the chain, and ballots have run out. Then whoever is elected does its work.
+    /// Lets every node read the chain and all ballots expire. The winner then starts its term.
     fn takes_office(&self, s: &mut State, present: Set) -> bool {
         for id in ids(self.members) {
             self.attempt(s, |s| self.expire(s, id));
@@ -108,11 +107,11 @@ impl Synod {
         s.in_office(leader) && self.decide(&log, followers)
     }
 
-    /// Bully: the highest rank stands first, and everybody present signs who may.
+    /// Bully: the highest rank stands first, and every present node signs if it may.
     fn elects(&self, s: &mut State, present: Set, disks_vote: bool) -> bool {
         let mut ranked: Vec<Id> = ids(present).collect();
         ranked.sort_by_key(|id| std::cmp::Reverse((s.nodes[*id].log.position(), *id)));
-        // else muted nodes stand and sign only when the others are too few (`cold_start.rs`, `on_tick`)
+        // Otherwise recovering nodes stand and sign only if the others are too few (`on_tick` in `cold_start.rs`).
         [disks_vote, true].into_iter().any(|cold| {
             let speaks = |id: &Id| cold || !s.nodes[*id].is_muted();
             let voters: Vec<Id> = ranked.iter().copied().filter(speaks).collect();

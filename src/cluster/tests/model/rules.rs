@@ -1,17 +1,16 @@
-//! The steps, each with the rule in the code that it stands for. A step answers `None` when a rule refuses it; it knows
-//! no budget, so recovery (`recovery.rs`) takes the same steps as the search.
+//! The model's steps, each with the rule in the code that it represents. A step returns `None` if a rule refuses it.
+//! Steps ignore the budget, so that `recovery.rs` can use them too.
 
 use super::state::{Ballots, Body, Entry, Fault, Id, Log, Mute, Node, Set, Signed, State, View};
 use super::state::{Disk, bit, ids, is_majority};
 use super::{Broken, Synod};
 
-/// For the `?` after it.
 pub fn need(holds: bool) -> Option<()> {
     holds.then_some(())
 }
 
 impl State {
-    /// `view.rs`, `won`: the contract names us for a term that the log has not given to somebody else.
+    /// `won` in `view.rs`: the contract names this node for a term that the log has not given to another.
     pub fn won(&self, id: Id) -> Option<u8> {
         let (node, (term, leader)) = (&self.nodes[id], self.nodes[id].log_term());
         let view = &node.view;
@@ -21,7 +20,7 @@ impl State {
         (mine && log_agrees).then_some(view.term)
     }
 
-    /// `leadership.rs`, `role`. The lease is left out: a leader may believe in itself for ever.
+    /// `role` in `leadership.rs`. The lease is left out, so a node may consider itself leader for ever.
     pub fn in_office(&self, id: Id) -> bool {
         let node = &self.nodes[id];
         self.won(id)
@@ -35,7 +34,7 @@ impl State {
         a != b && knows(a, b) && knows(b, a)
     }
 
-    /// `lib.rs`, `on_chain`: a node learns what the contract says, or what somebody pretends.
+    /// `on_chain` in `lib.rs`: a node reads a true or forged view of the contract.
     fn see(&mut self, synod: &Synod, id: Id, view: View) {
         let node = &mut self.nodes[id];
         let is_news = (node.view.term, node.view.leader) != (view.term, view.leader);
@@ -48,7 +47,7 @@ impl State {
         }
     }
 
-    /// What follows by itself from every step.
+    /// Applies the automatic consequences of a step.
     fn settle(&mut self, synod: &Synod) {
         let members = synod.members;
         for id in ids(members) {
@@ -82,9 +81,8 @@ impl State {
         self.release_promises(members);
     }
 
-    /// A promise outlives its ballots, by their deadline and some slack; whoever signed for an election that happened
-    /// hears of it before that ends (`PROMISE_SLACK_MS` in `voter.rs`). This is the earliest end: who rests longer does
-    /// less.
+    /// Ends promises as early as the code could, because a longer promise only allows less. A promise outlives its
+    /// ballots, and a signer learns of a mined election before it ends (`PROMISE_SLACK_MS` in `voter.rs`).
     pub fn release_promises(&mut self, members: Set) {
         for id in ids(members) {
             let promise = self.nodes[id].promise;
@@ -113,21 +111,21 @@ impl State {
         self.spoil_mandate(id);
     }
 
-    /// Whoever restarts, or is lied to, is no live signer any more; then the claim says nothing about this election.
+    /// A signer that restarts or is lied to is no longer live, so its election need not win the Raft vote.
     fn spoil_mandate(&mut self, id: Id) {
         if self.mandate & bit(id) != 0 {
             self.mandate = 0;
         }
     }
 
-    /// Its engine leads, and has written the TermStart of this office.
+    /// Whether the node is Raft's leader and has written this term's TermStart.
     fn has_started(&self, id: Id, term: u8) -> bool {
         let (node, body) = (&self.nodes[id], Body::Start(term));
         let ours = |e: &Entry| e.by == bit(id) && e.body == body;
         node.leads && node.log.entries().iter().any(ours)
     }
 
-    /// `candidate.rs`: at least as far as theirs, by the engine's last log id.
+    /// `candidate.rs`: the nodes among `others` whose last log id is not ahead of this node's.
     pub fn as_far_as(&self, id: Id, others: Set) -> Set {
         let position = self.nodes[id].log.position();
         let behind = ids(others).filter(|o| position >= self.nodes[*o].log.position());
@@ -136,13 +134,13 @@ impl State {
 }
 
 impl Synod {
-    /// Do these voters decide, by the newest voter set in this log?
+    /// Whether these voters are a quorum of the newest voter set in this log.
     pub fn decide(&self, log: &Log, part: Set) -> bool {
         let sets = log.voter_sets(self.founders, self.members);
         sets.into_iter().all(|set| is_majority(part, set))
     }
 
-    /// Does this node's engine think so?
+    /// Whether this node's Raft considers them a quorum.
     pub fn counts_as_quorum(&self, node: &Node, part: Set) -> bool {
         if self.broken == Some(Broken::VotersWaitForCommit) {
             self.decide(&node.log.first(node.committed), part)
@@ -182,7 +180,7 @@ impl Synod {
         } else {
             ballots.unseated |= bit(signer);
         }
-        // the candidate's own ballot binds when it hands the certificate in; here a little earlier
+        // In the code, the candidate's own ballot binds it only once it submits the certificate.
         for id in [signer, candidate] {
             let node = &mut s.nodes[id];
             node.promise = node.promise.max(term);
@@ -228,7 +226,7 @@ impl Synod {
         Some(())
     }
 
-    /// The chain lacks its last election; its transaction may be mined again.
+    /// Undoes the last election. Its transaction may be mined again.
     pub fn reorganise(&self, s: &mut State) -> Option<()> {
         (s.chain.term, s.chain.leader) = s.before.take()?;
         if self.budget.rollbacks > 0 {
@@ -240,7 +238,7 @@ impl Synod {
         Some(())
     }
 
-    /// One endpoint shows another office; the truth comes with the next look.
+    /// One endpoint shows a false leader until the next read.
     pub fn lie(&self, s: &mut State, id: Id, term: u8, leader: Set) -> Option<()> {
         let view = View {
             term,
@@ -255,8 +253,8 @@ impl Synod {
         Some(())
     }
 
-    /// `register` in the contract ends the office of its sender and its ballots; `voting_after_restart.rs` mutes who comes back. The disk
-    /// may be as old as the host likes.
+    /// `register` in the contract ends the node's leadership and voids its ballots. The node starts as recovering
+    /// (`voting_after_restart.rs`), with a disk of any age.
     pub fn restart(&self, s: &mut State, id: Id, disk: Disk) -> Option<()> {
         let (kept, rolled_back) = match disk {
             Disk::Current => (s.nodes[id].log.len(), false),
@@ -295,7 +293,7 @@ impl Synod {
         Some(())
     }
 
-    /// `join.rs`: the leader in office says how far a muted node has to get.
+    /// `join.rs`: the leader tells a recovering node how far to catch up.
     pub fn join(&self, s: &mut State, leader: Id, id: Id) -> Option<()> {
         let Mute::Muted(registered) = s.nodes[id].mute else {
             return None;
@@ -313,7 +311,7 @@ impl Synod {
         Some(())
     }
 
-    /// `src/log/fencing.rs`, `check_request`: the one gate before the engine.
+    /// `check_request` in `src/log/fencing.rs`: the fence in front of Raft.
     fn passes(&self, s: &State, from: Id, to: Id, term: u8) -> bool {
         let node = &s.nodes[to];
         let deposed = term < node.highest_term();
@@ -323,7 +321,7 @@ impl Synod {
         s.linked(from, to) && (blind || named) && !resting
     }
 
-    /// The engine elects the winner (`Effect::Seek`) by the votes of exactly these; its TermStart is its first entry.
+    /// The winner gets exactly these Raft votes (`Effect::Seek`). Its first entry is its TermStart.
     pub fn seek(&self, s: &mut State, id: Id, voters: Set) -> Option<()> {
         let term = s.won(id)?;
         need(self.may_vote(&s.nodes[id]) && !s.has_started(id, term))?;
@@ -345,7 +343,7 @@ impl Synod {
         self.start(s, id)
     }
 
-    /// `winner.rs`, `start_term`: an engine that leads already, from an earlier office, writes the TermStart only.
+    /// `start_term` in `winner.rs`: a node that is still Raft's leader from an earlier term only writes the TermStart.
     pub fn start(&self, s: &mut State, id: Id) -> Option<()> {
         let term = s.won(id)?;
         need(s.nodes[id].leads && self.may_vote(&s.nodes[id]) && !s.has_started(id, term))?;
@@ -358,7 +356,7 @@ impl Synod {
         Some(())
     }
 
-    /// A winner that signed for the next term before it led gets ahead of whom it signed for, if it goes on.
+    /// A winner that has signed for the next term must not lead, or it would get ahead of that candidate.
     fn is_free(&self, s: &State, id: Id, term: u8) -> bool {
         s.nodes[id].promise <= term || self.broken == Some(Broken::WinnerIgnoresItsPromise)
     }
@@ -371,7 +369,7 @@ impl Synod {
         node.acks[id] = node.log.len();
     }
 
-    /// A write of a client, or a change of the voters. A leader whose ballot binds it writes nothing (`pen_down`).
+    /// A client's write, or a change of the voters. A leader that is bound by its ballot writes nothing (`pen_down`).
     pub fn propose(&self, s: &mut State, id: Id, body: Body) -> Option<()> {
         need(s.in_office(id) && s.nodes[id].promise == 0)?;
         Self::write(s, id, body);
@@ -379,19 +377,19 @@ impl Synod {
         Some(())
     }
 
-    /// The leader's entries, and how far they are committed, reach a follower, and its answer the leader.
+    /// A follower receives the leader's entries and commit index, and the leader receives its response.
     pub fn append(&self, s: &mut State, from: Id, to: Id) -> Option<()> {
         let term = s.won(from)?;
         let leader = s.nodes[from];
         need(leader.leads && self.may_vote(&leader) && self.passes(s, from, to, term))?;
         if leader.raft < s.nodes[to].raft {
-            // the follower has voted since, and says so
+            // The follower has voted since, and reports that.
             s.nodes[from].step_down(s.nodes[to].raft);
             s.settle(self);
             return Some(());
         }
         let node = &mut s.nodes[to];
-        // another content under the same id, or a cut below the commit: the follower stops and reports
+        // Different content under one id, or a truncation of committed entries, stops the follower.
         let (ours, theirs) = (node.log.entries(), leader.log.entries());
         let same = ours.iter().zip(theirs).take_while(|(a, b)| a == b).count();
         need(same >= usize::from(node.committed))?;
@@ -408,7 +406,7 @@ impl Synod {
         Some(())
     }
 
-    /// A quorum has acknowledged an entry of this Raft term: so the client hears.
+    /// A quorum has acknowledged an entry of this Raft term, so the client gets its response.
     pub fn commit(&self, s: &mut State, id: Id) -> Option<()> {
         let node = s.nodes[id];
         need(node.leads)?;
@@ -441,7 +439,7 @@ impl Synod {
         need(s.chain.seated != self.members)?;
         s.chain.seated = self.members;
         if !self.strict {
-            // fewer elected the leader than vote now
+            // The leader was elected by a smaller voter set.
             s.mandate = 0;
         }
         s.settle(self);

@@ -1,4 +1,4 @@
-//! What must hold, holds: in every state that these budgets reach.
+//! The properties hold in every state that these budgets reach.
 
 use super::search::{ELECTED_WINS, NOTHING_LOST, ONE_LEADER, RECOVERS};
 use super::state::Budget;
@@ -27,7 +27,7 @@ fn an_election_of_four_nodes() {
     holds(four(CALM));
 }
 
-/// The leader, too, and within the time in which nobody could have noticed.
+/// This includes a leader that restarts before any node notices.
 #[test]
 fn any_node_restarts_with_a_disk_of_any_age() {
     let (restarts, rollbacks) = (1, 1);
@@ -55,7 +55,7 @@ fn nodes_restart_and_start_cold_with_the_disks_they_had() {
 
 #[test]
 #[ignore = ".ci/full soak"]
-fn the_chain_takes_an_election_back() {
+fn a_reorganisation_undoes_an_election() {
     let (elections, writes, reorganisations) = (2, 0, 1);
     holds(three(Budget {
         elections,
@@ -66,7 +66,7 @@ fn the_chain_takes_an_election_back() {
 }
 
 #[test]
-fn the_chain_takes_an_election_back_and_a_node_restarts() {
+fn a_reorganisation_undoes_an_election_and_a_node_restarts() {
     let (restarts, reorganisations) = (1, 1);
     holds(three(Budget {
         restarts,

@@ -1,4 +1,4 @@
-//! The model as the checker sees it: which steps there may be, within the budget, and what must hold in every state.
+//! The model as the checker sees it: the steps that the budget allows, and the properties of every state.
 
 use super::rules::need;
 use super::state::{Body, Budget, Disk, Id, N, Node, Set, Signed, State, View, bit, ids};
@@ -98,7 +98,7 @@ impl Model for Synod {
     }
 
     fn actions(&self, s: &State, steps: &mut Vec<Step>) {
-        // nothing is asked of a cluster that has lost something
+        // The search does not continue after a violation.
         if s.is_broken() {
             return;
         }
@@ -195,7 +195,7 @@ impl Synod {
         }
     }
 
-    /// Takes from the budget what the step costs; none = it is spent.
+    /// Charges the step to the budget. `None` if the budget is spent.
     fn pay(&self, s: &mut State, step: Step) -> Option<()> {
         // A muted node pays once for each term that it signs for.
         let cold = |id: Id| {
@@ -205,7 +205,7 @@ impl Synod {
         let mut costs = Budget::default();
         match step {
             Step::Mine(_) => costs.elections = 1,
-            // these are parts of other steps then
+            // A coarse search includes these in other steps.
             Step::Sign { .. } | Step::Commit(_) if self.coarse => return None,
             Step::Sign { signer, candidate } if s.left.elections > 0 => {
                 // Unseated voters are asked only in a cold start.
@@ -216,7 +216,7 @@ impl Synod {
             Step::Certify { candidate, signers } if s.left.elections > 0 => {
                 costs.cold_ballots = ids(signers | bit(candidate)).map(cold).sum();
             }
-            // ballots that can elect nobody any more only make their signers rest
+            // Ballots that can no longer elect anyone only block their signers.
             Step::Sign { .. } | Step::Certify { .. } => return None,
             Step::Reorganise => costs.reorganisations = 1,
             Step::Lie { .. } => costs.lies = 1,
@@ -254,7 +254,7 @@ impl Synod {
         }
     }
 
-    /// Only smallest quorums: a vote more changes no winner.
+    /// Only minimal quorums, because a further vote changes no winner.
     fn seekings(&self, s: &State, id: Id, steps: &mut Vec<Step>) {
         if s.nodes[id].view.leader != bit(id) {
             return;
@@ -295,7 +295,7 @@ impl Synod {
         }
     }
 
-    /// States that differ only in what nobody will ask for again are one state.
+    /// Clears fields that no later step reads, so that equivalent states merge.
     fn forget_what_cannot_matter(&self, s: &mut State) {
         if s.left.reregistrations == 0 {
             s.original = Default::default();
@@ -313,7 +313,7 @@ impl Synod {
             s.deceived = 0;
         }
         if self.coarse {
-            // the next step would do it
+            // The next step would do this anyway.
             s.release_promises(self.members);
         }
         // A leader learns of a new session and of the current term in one read. That keeps a deposed leader away
@@ -336,15 +336,14 @@ impl Synod {
             if terms_only_grow && knows_result && node.awaited(node.view.term) == 0 {
                 node.awaits = (0, 0);
             }
-            // only what is to be committed is counted
+            // Only acknowledgements of uncommitted entries matter.
             let committed = node.committed;
             let known = node.acks.iter_mut().filter(|ack| **ack <= committed);
             known.for_each(|ack| *ack = 0);
         }
     }
 
-    /// The leader of the contract has not won yet, and all whose ballots elected it live: then they are enough, since none
-    /// of them is ahead of it.
+    /// While all signers of a winner are live, their Raft votes must suffice, because none of them is ahead of it.
     fn elected_wins(&self, s: &State) -> bool {
         let leader = ids(s.chain.leader).next();
         let wins = |id| {
@@ -354,7 +353,7 @@ impl Synod {
         s.mandate == 0 || self.grows(s) || leader.is_none_or(wins)
     }
 
-    /// The log has other voters than the contract has seats: a majority of the one need not be one of the other.
+    /// Whether Raft's voters differ from the contract's, so that a majority of one need not be one of the other.
     pub fn grows(&self, s: &State) -> bool {
         let joint = |id: Id| {
             s.nodes[id]
@@ -367,7 +366,7 @@ impl Synod {
     }
 }
 
-/// Those parts of `whole` that are enough and have nobody too many.
+/// The minimal subsets of `whole` that are enough.
 pub fn smallest(whole: Set, enough: impl Fn(Set) -> bool) -> impl Iterator<Item = Set> {
     let parts = (0..=whole).filter(move |part| part & !whole == 0);
     parts.filter(move |part| enough(*part) && ids(*part).all(|id| !enough(part & !bit(id))))
@@ -378,7 +377,7 @@ impl State {
         self.fault.is_some() || !self.leaders_hold_what_was_acknowledged()
     }
 
-    /// Raft's leader completeness: whoever leads in a later Raft term than the one that committed holds it all.
+    /// Raft's leader completeness: a leader of a later Raft term has every committed entry.
     pub fn leaders_hold_what_was_acknowledged(&self) -> bool {
         let (raft, _) = self.acked.position();
         let later = |node: &&Node| node.leads && node.raft >= raft;

@@ -1,9 +1,9 @@
-//! What there is: contract, nodes with their disks, ballots on their way, and what a judge remembers.
-//! Small and without pointers, because millions of these are compared.
+//! The model's state: the contract, nodes and disks, ballots in flight, and the checker's records. It is small and has
+//! no pointers, because millions of states are compared.
 
-/// Nodes that there is room for.
+/// The most nodes.
 pub const N: usize = 5;
-/// Entries that fit; budgets keep logs shorter, and recovery needs a few more.
+/// The most entries in a log. Budgets keep logs shorter, but the liveness check needs a few more.
 const LOG_MAX: usize = 12;
 const TERM_MAX: usize = 16;
 
@@ -62,7 +62,7 @@ impl Log {
         self.len += 1;
     }
 
-    /// The first so many.
+    /// The first `len` entries.
     pub fn first(&self, len: u8) -> Self {
         let mut log = Self::default();
         self.entries()[..usize::from(len)]
@@ -71,7 +71,7 @@ impl Log {
         log
     }
 
-    /// By authors whose names are others.
+    /// The same log with its authors renamed.
     pub fn renamed(mut self, name: impl Fn(Set) -> Set) -> Self {
         for entry in &mut self.entries[..usize::from(self.len)] {
             entry.by = name(entry.by);
@@ -79,7 +79,7 @@ impl Log {
         self
     }
 
-    /// The engine's last log id: this is what ranks.
+    /// Raft's last log id, by which candidates are ranked.
     pub fn position(&self) -> (u8, u8) {
         (self.entries().last().map_or(0, |e| e.raft), self.len)
     }
@@ -99,7 +99,7 @@ impl Log {
     }
 }
 
-/// Without the room that is left: half of a search is hashing.
+/// Skips the unused capacity, because hashing takes half of a search's time.
 impl std::hash::Hash for Log {
     fn hash<H: std::hash::Hasher>(&self, state: &mut H) {
         self.entries().hash(state);
@@ -129,7 +129,7 @@ pub struct View {
 pub enum Mute {
     #[default]
     Unmuted,
-    /// Registered in this term or later; nobody has said yet how far to get.
+    /// The node registered in this term or later, and has no catch-up target yet.
     Muted(u8),
     /// Index to reach, and the term of the leader that named it.
     Target { index: u8, term: u8, registered: u8 },
@@ -154,13 +154,13 @@ pub struct Node {
     pub asked_cold: u8,
     /// A term that it has won, and the signers. After a cold start it needs their Raft votes.
     pub awaits: (u8, Set),
-    /// The term that a ballot of ours binds us for; 0 = none.
+    /// The term that this node's ballot binds it to, or 0.
     pub promise: u8,
-    /// The engine's own term.
+    /// The Raft term.
     pub raft: u8,
     pub log: Log,
     pub committed: u8,
-    /// The engine leads, or has not heard yet that it does not.
+    /// The node considers itself Raft's leader.
     pub leads: bool,
     /// While it leads: how much each follower has acknowledged.
     pub acks: [u8; N],
@@ -186,7 +186,7 @@ impl Node {
         self.log_term().0.max(self.view.term)
     }
 
-    /// Whom the highest term known here names.
+    /// The leader of the highest term that this node knows.
     pub fn leader(&self) -> Set {
         let (term, leader) = self.log_term();
         if term >= self.view.term {
@@ -241,7 +241,7 @@ pub enum Fault {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct State {
     pub chain: View,
-    /// The office before the last election, while a reorganisation can bring it back.
+    /// The term and leader before the last election, while a reorganisation can restore them.
     pub before: Option<(u8, Set)>,
     pub ballots: [Ballots; N],
     pub nodes: [Node; N],
@@ -249,17 +249,17 @@ pub struct State {
     pub original: (Set, [u8; 3]),
     /// How many more steps of each kind there may be.
     pub left: Budget,
-    /// The judge's: whose ballots elected the leader, while all of them live, saw the truth, and it has not won yet.
+    /// For the checker: the winner's signers, while all are live and undeceived and it has not won the Raft vote yet.
     pub mandate: Set,
-    /// The judge's: who was shown an office that the chain does not have, or has no more.
+    /// For the checker: the nodes that saw a leader which the chain does not have, or no longer has.
     pub deceived: Set,
     /// For the checker: the leader that a reorganisation has restored.
     pub restored: Set,
     /// For the checker: the Raft term that a rollback has erased, and from whose disk.
     pub erased: (u8, Set),
-    /// The judge's: everything that was ever acknowledged.
+    /// For the checker: everything that was ever acknowledged.
     pub acked: Log,
-    /// The judge's: who ever held the office of a term.
+    /// For the checker: the nodes that have led each term.
     pub officers: [Set; TERM_MAX],
     pub fault: Option<Fault>,
 }
@@ -272,13 +272,13 @@ pub struct Budget {
     pub restarts: u8,
     /// Restarts with an older disk; each is a restart, too.
     pub rollbacks: u8,
-    /// Elections that the chain takes back.
+    /// Elections that a reorganisation undoes.
     pub reorganisations: u8,
-    /// Looks at the chain that are answered with another office.
+    /// Reads of the chain that return a false leader.
     pub lies: u8,
     /// Ballots of muted nodes.
     pub cold_ballots: u8,
-    /// Steps to one voter more: joint, grown, seated.
+    /// Steps towards one more voter: joint configuration, final configuration, seat.
     pub growth: u8,
     /// Registrations of processes that have not restarted.
     pub reregistrations: u8,

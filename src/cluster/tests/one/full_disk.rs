@@ -1,5 +1,5 @@
-//! The leader's disk is full, so its engine takes nothing. Whoever elected it again would pay for an office that nobody can take, and a ballot
-//! of such a node would stand for a vote that it cannot give.
+//! The leader's disk is full, so its Raft has stopped. Electing it again would waste gas, and its ballot would imply a
+//! Raft vote that it cannot give.
 
 use crate::{elected, identity};
 use synod_cluster::{Cluster, Effect, EngineFacts, Event, Notice, Settings};
@@ -8,8 +8,8 @@ use synod_wire::{LogPosition, Message, Token};
 
 const ME: Token = Token(3);
 
-/// What a node does within ten seconds, when the contract names it and its engine does not lead: asks its engine for something, stands for the next
-/// term, beats as one that may vote.
+/// Whether an elected node that does not lead Raft does each of these within ten seconds: campaigns in Raft, stands for
+/// the next term, and reports that it may vote.
 fn does(stopped: bool) -> [bool; 3] {
     let mut cluster = Cluster::new(Settings::lan(), identity(ME, 1, false), 0);
     let view = elected(ME, 2, 0, &[(1, 1), (2, 1), (3, 1)]);
@@ -45,7 +45,7 @@ fn does(stopped: bool) -> [bool; 3] {
 }
 
 #[test]
-fn whoever_has_no_room_for_the_log_takes_no_office_and_does_not_stand() {
+fn a_node_with_a_full_disk_neither_leads_nor_stands() {
     assert_eq!(does(false), [true; 3], "one with room does");
     assert_eq!(does(true), [false; 3]);
 }

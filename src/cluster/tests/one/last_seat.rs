@@ -1,5 +1,5 @@
-//! The contract seats one node alone, while its log still counts others that are gone: it wins every election and can take office in none.
-//! Each costs gas, so it rests longer and longer.
+//! The contract has one voter, but its log still counts others that are gone. It wins every election and can never
+//! lead. Each election costs gas, so it backs off.
 
 use crate::{elected, identity};
 use synod_cluster::{Cluster, Effect, EngineFacts, Event, Settings};
@@ -19,7 +19,7 @@ fn a_node_that_wins_and_cannot_lead_pays_for_few_elections() {
             index: 5,
         },
         born: true,
-        // an earlier leader's, of the voters that are gone
+        // The term of an earlier leader, one of the departed voters.
         log_term: Some((Term(1), Token(3))),
         ..EngineFacts::default()
     };

@@ -122,7 +122,7 @@ fn closed_sessions_restart_in_turn_beside_a_quorum_and_with_gas() {
 }
 
 #[test]
-fn the_log_adopts_only_a_different_roster_from_a_block_that_is_not_older() {
+fn the_log_adopts_only_a_different_membership_from_a_block_that_is_not_older() {
     let view = elected(LEADER, 1, 0, &ALL);
     let change = |hash, block, listed: &[u64]| {
         let logged = Some((hash, block, tokens(listed).into_iter()));

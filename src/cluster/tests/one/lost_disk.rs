@@ -1,4 +1,4 @@
-//! A cold start in which one of three has lost its disk. The other two elect without it: its owner is called only if that leads to nothing.
+//! A cold start where one of three nodes has lost its disk. Its owner is asked only if the other two cannot elect.
 
 use crate::{elected, identity, said};
 use synod_cluster::{Cluster, Effect, EngineFacts, Event, Loss, Notice, Settings};
@@ -11,7 +11,7 @@ const ALL: [(u64, u64); 3] = [(1, 1), (2, 1), (3, 1)];
 const ELECTED_MS: u64 = 2_900;
 const LONG_MS: u64 = 10_000;
 
-/// When our owner is called, if the winner never takes its office.
+/// When this node's owner is asked to recover, if the winner never starts its term.
 fn called() -> Option<u64> {
     let mut me = identity(ME, 1, true);
     me.lost = true;
@@ -48,7 +48,7 @@ fn called() -> Option<u64> {
 }
 
 #[test]
-fn no_owner_is_called_while_a_winner_may_still_take_its_office() {
+fn no_owner_is_asked_to_recover_while_a_winner_may_still_start_its_term() {
     let grace_ms = Settings::lan().office_grace_ms;
     assert_eq!(called(), Some(ELECTED_MS + grace_ms));
 }

@@ -1,4 +1,4 @@
-//! One machine, told by hand what the contract and its engine say.
+//! Tests of one state machine, with hand-written events from the contract and Raft.
 
 mod anchor;
 mod cold_winner;
@@ -35,7 +35,7 @@ impl Sessions for OneKey {
     }
 }
 
-/// As `wire` hands it on.
+/// A message as `wire` delivers it.
 fn said(from: Token, message: &Message) -> Authentic<Message> {
     let cluster = ClusterId::of(31_337, Address::ZERO);
     let bytes = Sealer::new(cluster, from, Incarnation(1)).seal(&key(), None, message);
@@ -79,7 +79,7 @@ fn identity(token: Token, incarnation: u64, restarted: bool) -> Identity {
     }
 }
 
-/// The contract has elected this one, in its newest incarnation; all of them (token, incarnation) are seated.
+/// A view in which this leader's newest incarnation is elected. All members, given as (token, incarnation), are seated.
 fn elected(leader: Token, term: u64, second: u64, all: &[(u64, u64)]) -> ChainView {
     let member = |(token, incarnation): &(u64, u64)| Member {
         token: Token(*token),

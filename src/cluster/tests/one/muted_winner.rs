@@ -1,6 +1,6 @@
-//! A candidate is killed after its ballots were given and before its host sends them; it comes back with an older disk
-//! and a new session, and only then the certificate is mined. The contract names it, but it must not lead: its engine
-//! would vote for itself by that disk, and what others acknowledged would be gone.
+//! A candidate is killed after it has collected its ballots. It restarts with a stale disk and a new session, and only
+//! then is its certificate mined. It must not lead: it would vote for itself in Raft with that disk, and acknowledged
+//! writes would be lost.
 
 use crate::{elected, identity};
 use synod_cluster::{Cluster, Effect, EngineFacts, Event, Settings};
@@ -8,7 +8,7 @@ use synod_wire::{LogPosition, Token};
 
 const ME: Token = Token(3);
 
-/// What a node asks of its engine within a second of being named.
+/// Whether the node asks Raft for anything within a second of its election.
 fn asked_of_the_engine(restarted: bool) -> bool {
     let me = identity(ME, 2, restarted);
     let mut cluster = Cluster::new(Settings::lan(), me, 0);
@@ -36,7 +36,7 @@ fn asked_of_the_engine(restarted: bool) -> bool {
 }
 
 #[test]
-fn whoever_is_elected_while_muted_does_not_take_the_office() {
+fn a_node_elected_while_recovering_does_not_lead() {
     assert!(asked_of_the_engine(false), "an unmuted winner does");
     assert!(!asked_of_the_engine(true));
 }

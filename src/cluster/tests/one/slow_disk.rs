@@ -1,4 +1,4 @@
-//! Followers commit without a leader whose disk is slow. One of them that comes back with an older disk has acknowledged more than the leader's holds.
+//! Followers commit without a slow leader, so one that returns may have acknowledged more than the leader has synced.
 
 use crate::{elected, identity, said};
 use synod_cluster::{Cluster, Effect, EngineFacts, Event, Settings};
@@ -6,7 +6,7 @@ use synod_wire::message::Join;
 use synod_wire::{LogPosition, Message, Term, Token};
 
 #[test]
-fn whoever_comes_back_has_to_catch_up_with_all_that_the_leader_has_sent() {
+fn the_catch_up_target_includes_the_leaders_unsynced_entries() {
     let (me, raft_term, index) = (Token(3), 1, 100);
     let mut cluster = Cluster::new(Settings::lan(), identity(me, 1, false), 0);
     let view = elected(me, 2, 0, &[(1, 1), (2, 1), (3, 1)]);

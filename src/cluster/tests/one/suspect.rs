@@ -1,4 +1,4 @@
-//! Whoever reads that a member is suspected waits for its death: that it lives is told as well.
+//! After a peer was reported as suspected, its return is reported too.
 
 use crate::{elected, identity, said};
 use synod_cluster::{Cluster, Effect, EngineFacts, Event, Notice, Settings};
@@ -22,7 +22,7 @@ fn heartbeat() -> Authentic<Message> {
     said(PEER, &Message::Heartbeat(beat))
 }
 
-/// What people are told of the other member's health.
+/// The notices about the peer's health.
 fn told(cluster: &mut Cluster) -> Vec<Notice> {
     let effects = std::iter::from_fn(|| cluster.poll());
     let notices = effects.filter_map(|effect| match effect {
@@ -53,9 +53,9 @@ fn a_suspect_that_is_heard_again_is_announced_as_alive_once() {
     assert_eq!(told(&mut cluster), [], "told already");
 }
 
-/// Somebody on the path has kept back what the leader said beside its heartbeats, and says it when the leader is dead.
+/// An attacker on the path delays the leader's other messages, and delivers them after the leader has died.
 #[test]
-fn what_may_have_been_kept_back_keeps_no_dead_leader_alive() {
+fn delayed_messages_do_not_keep_a_dead_leader_alive() {
     let mut cluster = Cluster::new(Settings::lan(), identity(ME, 1, false), 0);
     cluster.handle(0, Event::Chain(elected(PEER, 1, 0, &[(1, 1), (2, 1)])));
     cluster.handle(10, Event::Frame(heartbeat()));

@@ -1,5 +1,5 @@
-//! A cold start in which the log counts somebody who has no seat. Its disk may be an older one, and its host may keep others from being heard there: so it
-//! votes for nobody by its own view alone.
+//! A cold start in which the log has a voter without a seat. Its disk may be stale, and its host may hide the other
+//! nodes from it, so it never votes on the basis of its own view alone.
 
 use crate::{elected, identity, said};
 use synod_cluster::{Cluster, Effect, EngineFacts, Event, Mute, Settings};
@@ -56,7 +56,8 @@ fn beat(muted: bool, index: u64) -> Message {
     })
 }
 
-/// Time passes until the cluster starts cold, 3 is away and these two beat. Answers how often the one without a seat was asked for its vote.
+/// Runs until a cold start begins, with node 3 absent and these peers sending heartbeats. Returns how often the
+/// unseated node was asked for its vote.
 fn wait(cluster: &mut Cluster, others: &[(Token, Message)]) -> usize {
     cluster.handle(0, Event::Chain(view(TERM, 0)));
     let mut asked = 0;
@@ -77,7 +78,7 @@ fn wait(cluster: &mut Cluster, others: &[(Token, Message)]) -> usize {
     asked
 }
 
-/// Somebody without a seat, who registered in this term; the contract's leader asks for its vote.
+/// An unseated node that registered in this term, after the contract's leader has asked for its vote.
 fn asked(registered: Term, cold_start: Cold) -> Cluster {
     let mut me = identity(UNSEATED, 1, true);
     me.registered_term = registered;
@@ -103,7 +104,7 @@ fn asked(registered: Term, cold_start: Cold) -> Cluster {
 }
 
 #[test]
-fn who_has_no_seat_votes_by_its_disk_when_both_see_a_cold_start_and_for_one_term() {
+fn an_unseated_voter_votes_for_one_term_if_both_sides_see_a_cold_start() {
     let before = Term(TERM.0 - 1);
     let mut cluster = asked(before, Cold::Yes);
     assert_eq!(cluster.mute(), Mute::ColdStart { term: TERM });
@@ -117,7 +118,7 @@ fn who_has_no_seat_votes_by_its_disk_when_both_see_a_cold_start_and_for_one_term
     assert_eq!(late.mute(), MUTED, "an office that it may have forgotten");
 }
 
-/// What a winner does about the one without a seat: does it ask, and whom does its TermStart list?
+/// Whether the winner asks the unseated node for its vote, and whom its TermStart lists.
 fn asks(unseated: Message) -> (bool, Vec<Token>) {
     let mut cluster = Cluster::new(Settings::lan(), identity(WINNER, 1, false), 0);
     cluster.set_rollback_tolerance(synod_cluster::RollbackTolerance::Disks(0));
@@ -136,15 +137,15 @@ fn asks(unseated: Message) -> (bool, Vec<Token>) {
 }
 
 #[test]
-fn a_winner_asks_who_has_no_seat_only_where_the_log_lacks_voices_and_nobody_has_more() {
+fn a_winner_asks_unseated_voters_only_if_it_lacks_votes_and_has_the_longest_log() {
     assert_eq!(asks(beat(true, 5)), (true, vec![UNSEATED]));
     assert_eq!(asks(beat(false, 5)), (false, vec![]), "it may speak");
     assert_eq!(asks(beat(true, 6)), (false, vec![]), "it has more");
 }
 
-/// Most voters were sold at once. Where those that are left are enough, or one of them leads, nothing of a sold leader is wanted.
+/// Most voters were sold at once. The sold leader's entries are not needed if the rest suffice, or one of them leads.
 #[test]
-fn who_is_to_lead_needs_what_the_ended_have_where_too_few_others_are_left() {
+fn the_next_leader_needs_entries_of_removed_voters_if_too_few_others_remain() {
     let before = Term(TERM.0 - 1);
     let needs = |leader: Option<Token>, log_term: Term, members: &[(u64, u64)]| {
         let mut cluster = Cluster::new(Settings::lan(), identity(WINNER, 1, false), 0);

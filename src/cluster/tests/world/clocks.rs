@@ -1,5 +1,5 @@
-//! Each node's own clocks. The machine is told monotonic time, which never goes back but may jump ahead when its host lets it. The wall clock stands
-//! where the host or a time server puts it; the machine never sees it, but the shell believes the chain by it, and the log's entries carry it.
+//! Each node's clocks. The state machine gets monotonic time, which never goes back but may jump ahead. The host or a
+//! time server sets the wall clock. Only the driver uses it, to judge the chain's freshness and to stamp entries.
 
 use crate::contract::UNIX;
 use crate::engine::Entry;
@@ -15,17 +15,17 @@ const AHEAD_MAX_MS: u64 = 60_000;
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Clocks {
     pub monotonic_ahead_ms: u64,
-    /// Less than 0: it is slow.
+    /// Negative if the clock is behind.
     pub wall_ahead_ms: i64,
 }
 
 impl World {
-    /// What the machine of this node is told.
+    /// This node's monotonic time.
     pub fn monotonic_ms(&self, token: Token) -> u64 {
         self.now + self.nodes[&token].clocks.monotonic_ahead_ms
     }
 
-    /// What this node calls the time.
+    /// This node's wall-clock time.
     pub fn wall_ms(&self, token: Token) -> u64 {
         (UNIX * 1_000 + self.now).saturating_add_signed(self.nodes[&token].clocks.wall_ahead_ms)
     }
@@ -36,14 +36,14 @@ impl World {
         node.rpc_down || node.clocks.wall_ahead_ms > STALE_AFTER_MS
     }
 
-    /// A guest whose monotonic clock jumps: what it has promised for a while ends too early.
+    /// Makes a node's monotonic clock jump, which ends its promises early.
     pub fn jump(&mut self, token: Token, ms: u64) {
         self.node(token).clocks.monotonic_ahead_ms += ms;
         self.judge.released(token);
         self.note(format!("{token}: its monotonic clock jumps by {ms} ms"));
     }
 
-    /// Everybody's who is named, by the same.
+    /// Sets the same wall-clock offset on all these nodes.
     pub fn set_clocks(&mut self, tokens: &[Token], ahead_ms: i64) {
         for token in tokens {
             self.node(*token).clocks.wall_ahead_ms = ahead_ms;
@@ -51,8 +51,8 @@ impl World {
         }
     }
 
-    /// The gate's `clock_ahead` (`src/log/fencing/inspect.rs`, `news_ms`). In production the leader's heartbeats pass all the same, and it rests when a
-    /// majority refuses what it writes (`src/cluster/membership/lifecycle.rs`); here nothing of it passes.
+    /// The fence's `clock_ahead` check (`news_ms` in `src/log/fencing/inspect.rs`). Here nothing passes. In production
+    /// heartbeats do, and the leader rests once a majority refuses its entries (`src/cluster/membership/lifecycle.rs`).
     pub fn is_ahead(&self, to: Token, log: &[Entry], committed: usize) -> bool {
         let held = &self.nodes[&to].engine.disk.log;
         let is_new = |at: usize| at >= committed && held.get(at) != Some(&log[at]);
@@ -61,7 +61,7 @@ impl World {
             entries.map(|(_, entry)| entry.time_ms).max().unwrap_or(0)
         };
         let latest = self.wall_ms(to) + AHEAD_MAX_MS;
-        // most logs are within everybody's clock, and long
+        // A fast path, because most logs are long and not ahead of any clock.
         let suspicious = log[committed..].iter().any(|entry| entry.time_ms > latest);
         let by_clock = suspicious && newest(true) > latest;
         by_clock && (self.bugs.only_the_clock_counts || newest(true) > newest(false))

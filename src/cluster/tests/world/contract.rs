@@ -1,5 +1,5 @@
-//! The membership contract, as far as elections go: it counts ballots, checks every signature, ends an office
-//! when its holder registers anew. One block per transaction and one per idle second.
+//! The election rules of the membership contract: it counts ballots, checks signatures, and ends a leadership when the
+//! leader registers again. It mines one block per transaction and one per idle second.
 
 use std::collections::BTreeMap;
 use synod_wire::ballot::Domain;
@@ -22,7 +22,7 @@ pub struct Contract {
     pub elections: BTreeMap<Term, Token>,
     /// See `Bugs`.
     pub one_ballot_elects: bool,
-    /// The office before the last election.
+    /// The view before the last election.
     before: Option<ChainView>,
 }
 
@@ -52,7 +52,7 @@ impl Contract {
         }
     }
 
-    /// The chain is reorganised, and lacks its last election; answers whose term it was.
+    /// Undoes the last election in a reorganisation, and returns its term.
     pub fn take_back_election(&mut self, now: u64) -> Term {
         let before = self.before.take().expect("an election to take back");
         let view = &mut self.view;
@@ -79,7 +79,7 @@ impl Contract {
         self.view.block.hash.0[..8].copy_from_slice(&self.view.block.number.to_be_bytes());
     }
 
-    /// Answers the incarnation, and whether an office ended by it.
+    /// Returns the new incarnation, and whether the registration ended a leadership.
     pub fn register(
         &mut self,
         now: u64,
@@ -119,7 +119,7 @@ impl Contract {
         (incarnation, vacated)
     }
 
-    /// Nobody renews: all registrations end after so many seconds.
+    /// Makes all registrations expire after this many seconds.
     pub fn expire_in(&mut self, now: u64, seconds: u64) {
         self.mine(now);
         let end = self.view.block.time + seconds;
@@ -150,7 +150,7 @@ impl Contract {
         }
     }
 
-    /// Only the leader seats; answers whether this was one.
+    /// Only the leader may seat a member. Returns whether the call succeeded.
     pub fn seat(&mut self, now: u64, from: Token, incarnation: Incarnation, token: Token) -> bool {
         let view = &mut self.view;
         let leads = view.leader == Some(from) && view.leader_incarnation == incarnation;

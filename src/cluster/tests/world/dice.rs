@@ -1,4 +1,4 @@
-//! Where a seed becomes chance (xorshift64*): the same on every machine.
+//! A seeded random number generator (xorshift64*) that gives the same values on every machine.
 
 pub struct Dice(u64);
 

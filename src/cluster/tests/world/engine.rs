@@ -1,5 +1,5 @@
-//! A model of the log's engine: Raft with elections off, behind the one gate. Requests are
-//! atomic, but a request or its answer may be lost. The gate asks the node's own cluster machine, as in production.
+//! A model of the log: Raft without its own elections, behind the fence. Requests are atomic, but a request or its
+//! response may be lost. As in production, the fence consults the node's cluster state machine.
 
 use crate::storage::Hang;
 use crate::world::{Node, World};
@@ -12,13 +12,13 @@ const LEASE_MS: u64 = 300;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Body {
-    /// The first voters. The engine's first entry holds nothing else, whoever gave birth.
+    /// The first voters. Raft's first entry holds nothing else, whichever node bootstraps.
     Genesis(Vec<Token>),
     /// The voters from here on; counts as soon as it is written, as in Raft.
     Voters(Vec<Token>),
-    /// A new engine leader's empty entry.
+    /// A new Raft leader's empty entry.
     Blank(Token),
-    /// With who voted while muted, and the term mark that owners gave up.
+    /// It includes the recovering voters, and the term mark that owners gave up.
     TermStart(Term, Token, Vec<Token>, Option<Anchor>),
     Write(u64),
 }
@@ -26,7 +26,7 @@ pub enum Body {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Entry {
     pub raft_term: u64,
-    /// Its author's wall clock; the engine's own entries have none.
+    /// Its author's wall clock. Raft's own entries have no time.
     pub time_ms: u64,
     pub body: Body,
 }
@@ -53,7 +53,7 @@ pub struct Engine {
     pub beat_due: u64,
     /// Follower: length known to match, time of its last acknowledgement.
     pub acks: BTreeMap<Token, (usize, u64)>,
-    /// When the gate admitted the last append.
+    /// When the fence admitted the last append.
     pub admitted: Option<u64>,
     pub hang: Option<Hang>,
 }
@@ -105,7 +105,7 @@ impl Disk {
 }
 
 impl Disk {
-    /// Where each term began, and something that only this log has there. After a recovery numbers go on from what was given up.
+    /// The index and term mark of each term's start. After a recovery, marks count on from the one that was given up.
     fn term_marks(&self, applied: usize) -> Vec<(u64, Anchor)> {
         let (mut newest, mut base, mut term_marks) = (Term(0), 0, Vec::new());
         for (at, entry) in self.log[..applied].iter().enumerate() {
@@ -172,12 +172,12 @@ impl Engine {
         self.leads && voters.iter().filter(fresh).count() > voters.len() / 2
     }
 
-    /// The engine's own entries have no time.
+    /// Raft's own entries have no time.
     pub fn append_own(&mut self, body: Body) {
         self.push(0, body);
     }
 
-    /// No earlier than what the log says (`src/log/raft/propose.rs`, `Stamp`).
+    /// The entry's time is never before log time (`Stamp` in `src/log/raft/propose.rs`).
     pub fn append_at(&mut self, clock_ms: u64, body: Body) {
         self.push(clock_ms.max(self.disk.log_time_ms()), body);
     }
@@ -207,7 +207,7 @@ enum Ask {
 }
 
 impl World {
-    /// The gate of `to`. What it learns by refusing, it looks up.
+    /// The fence of `to`. A refusal may make it read the chain.
     fn gate(&mut self, from: Token, to: Token, term: Term, ask: Ask) -> bool {
         let (now, clock) = (self.now, self.monotonic_ms(to));
         let blind = self.bugs.gate_ignores_promise;
@@ -306,7 +306,7 @@ impl World {
         }
     }
 
-    /// The engine's heartbeat: everything the follower lacks.
+    /// Raft's heartbeat, which carries every entry that a follower lacks.
     pub fn append_to_all(&mut self, from: Token) {
         let Some(term) = self.claim(from) else { return };
         for to in self.all_but(from) {
@@ -421,7 +421,7 @@ impl World {
         cluster.is_some_and(Cluster::has_outdated_raft_leadership)
     }
 
-    /// The term in whose name this node's engine may ask at all.
+    /// The term in which this node may send Raft requests.
     fn claim(&self, token: Token) -> Option<Term> {
         let node = &self.nodes[&token];
         let cluster = node.cluster.as_ref()?;

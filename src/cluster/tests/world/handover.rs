@@ -1,4 +1,4 @@
-//! A hand-over in small steps, at one machine: what a member believes, of whom, and for how long.
+//! Leadership transfer at one node: which messages it accepts, from whom, and for how long.
 
 use crate::network::event;
 use crate::said::said;
@@ -95,7 +95,7 @@ fn position(index: u64) -> LogPosition {
     }
 }
 
-/// One machine, its engine and its clock; the others are told.
+/// One state machine with its Raft status and clock. The test plays the other nodes.
 struct Bench {
     cluster: Cluster,
     now: u64,
@@ -150,7 +150,7 @@ impl Bench {
         bench
     }
 
-    /// Time passes; everybody beats at the position that is given, 4 as a muted node.
+    /// Lets time pass. Every peer sends heartbeats with the given position, and node 4 reports that it is recovering.
     fn run(&mut self, ms: u64, at: impl Fn(Token) -> LogPosition) {
         for _ in 0..ms / 10 {
             self.now += 10;
@@ -185,7 +185,7 @@ impl Bench {
     }
 
     fn hear(&mut self, token: Token, message: &Message) {
-        // the detector knows nobody by its own token
+        // The detector does not watch this node's own token.
         let frame = from(token, message);
         self.cluster.handle(self.now, event(frame));
         self.collect();
@@ -206,7 +206,7 @@ impl Bench {
         }
     }
 
-    /// Does this machine sign for that candidate?
+    /// Whether this node signs for the candidate.
     fn signs_for(&mut self, candidate: Token, at: LogPosition) -> bool {
         self.sent.clear();
         let ballot = Ballot {
@@ -244,7 +244,7 @@ fn hand_over(term: Term, to: Token) -> Message {
 }
 
 #[test]
-fn upon_hand_over_the_named_one_and_nobody_else_gets_a_ballot_and_only_for_a_while() {
+fn only_the_named_successor_gets_a_ballot_and_only_within_the_window() {
     let mut bench = Bench::new(ME);
     assert!(!bench.signs_for(Token(5), position(50)), "the leader lives");
     bench.hear(LEADER, &hand_over(NEXT, Token(5)));
@@ -266,7 +266,7 @@ fn upon_hand_over_the_named_one_and_nobody_else_gets_a_ballot_and_only_for_a_whi
 }
 
 #[test]
-fn a_hand_over_of_anybody_else_or_to_anybody_unfit_changes_nothing() {
+fn a_hand_over_from_a_non_leader_or_to_an_ineligible_node_is_ignored() {
     let cases = [
         (Token(1), NEXT, Token(1), "not the leader"),
         (LEADER, TERM, Token(5), "an old term"),
@@ -293,7 +293,7 @@ fn a_ballot_that_confirms_the_leader_leaves_its_appends_alone() {
 }
 
 #[test]
-fn a_leader_that_names_one_after_another_is_believed_once() {
+fn only_the_first_of_several_quick_hand_overs_counts() {
     let mut bench = Bench::new(ME);
     bench.hear(LEADER, &hand_over(NEXT, Token(1)));
     bench.hear(LEADER, &hand_over(NEXT, Token(5)));
@@ -360,7 +360,7 @@ fn a_leader_signs_for_its_successor_only_when_it_has_looked_at_its_own_log() {
 }
 
 #[test]
-fn whoever_calls_for_ever_is_heard_once_a_minute_and_the_others_in_between() {
+fn each_member_can_force_one_election_a_minute() {
     let mut bench = Bench::new(LEADER);
     let call = Message::CallElection { term: NEXT };
     let turn = |bench: &mut Bench, from: u64, times: u32| {
@@ -388,7 +388,7 @@ fn whoever_calls_for_ever_is_heard_once_a_minute_and_the_others_in_between() {
 }
 
 #[test]
-fn calls_of_the_muted_of_the_unseated_and_for_other_terms_are_not_heard() {
+fn calls_from_recovering_or_unseated_nodes_or_for_other_terms_are_ignored() {
     let cases = [
         (Token(4), NEXT, "muted"),
         (Token(6), NEXT, "without a seat"),
@@ -407,7 +407,7 @@ fn calls_of_the_muted_of_the_unseated_and_for_other_terms_are_not_heard() {
 }
 
 #[test]
-fn whoever_speaks_without_a_seat_takes_no_part_until_the_contract_seats_it() {
+fn an_unseated_node_takes_no_part_until_the_contract_seats_it() {
     let mut bench = Bench::new(Token(6));
     let part = |(_, m): &(Option<Token>, Message)| {
         !matches!(
@@ -439,7 +439,7 @@ fn whoever_speaks_without_a_seat_takes_no_part_until_the_contract_seats_it() {
 }
 
 #[test]
-fn a_person_learns_why_not() {
+fn a_refused_election_call_reports_its_reason() {
     let refused = |bench: &mut Bench| {
         bench.said.clear();
         bench.call();
@@ -475,7 +475,7 @@ fn a_person_learns_why_not() {
 
 /// A fifth of all frames is lost, and TCP waits twice as long after each loss.
 #[test]
-fn a_leader_whose_links_are_stalled_stays_while_a_majority_beats_and_follows_it() {
+fn a_leader_with_stalled_links_stays_while_a_majoritys_heartbeats_follow_it() {
     let mut bench = Bench::new(LEADER);
     bench.facts.leading = false;
     bench.run(3_900, |_| position(50));

@@ -1,6 +1,5 @@
-//! What nobody may break, looked at after every step:
-//! one leader per term, nothing committed is lost, a muted node signs nothing outside a cold start.
-//! And what costs an election: a winner that those who elected it have got ahead of.
+//! The invariants that are checked after every step: one leader per term, no committed entry is lost, and a recovering
+//! node signs only in a cold start. It also detects a winner whose signers got ahead of it, which costs an election.
 
 use crate::contract::UNIX;
 use crate::engine::{Body, Entry};
@@ -11,10 +10,10 @@ use synod_cluster::{Effect, Mute};
 use synod_wire::message::{Cold, Voice};
 use synod_wire::{Certificate, Incarnation, LogPosition, Message, Term, Token};
 
-/// How stale a muted node's picture of the others may be.
+/// How stale a recovering node's view of its peers may be.
 const PICTURE_MS: u64 = 1_500;
 
-/// An election whose winner has to win in the engine, too, while those live who signed for it.
+/// An election whose winner must also win the Raft vote, as long as its signers are live.
 struct Mandate {
     term: Term,
     leader: Token,
@@ -27,14 +26,14 @@ struct Mandate {
 pub struct Judge {
     /// What was ever committed anywhere, in order.
     pub truth: Vec<Entry>,
-    /// Who was in office in which term.
+    /// The leader of each term.
     office: BTreeMap<Term, Token>,
-    /// When this node last lacked an unmuted majority around it.
+    /// When each node last lacked an up-to-date majority.
     lacked: BTreeMap<Token, u64>,
     elected: BTreeMap<Term, (Token, u64)>,
-    /// Elections that a reorganisation took back: their TermStart may be in the log all the same.
+    /// Elections that a reorganisation undid. Their TermStart may still be in the log.
     taken_back: BTreeSet<(Term, Token)>,
-    /// Who answered the JOIN of which boot.
+    /// The leader that answered each incarnation's JOIN.
     pub baselines: BTreeMap<(Token, Incarnation), Token>,
     pub synchronized: BTreeSet<(Token, Incarnation)>,
     pub violations: Vec<String>,
@@ -102,7 +101,7 @@ impl World {
         self.signed_at = Some(self.now);
         let position = self.nodes[&token].engine.disk.position();
         let signed = self.judge.signed.entry(token).or_default();
-        // asked again it says the same; its log counts as it was when it first promised
+        // A repeated request gets the same ballot, so the log position of the first promise counts.
         if signed.0 != ballot.term {
             *signed = (ballot.term, position);
         }
@@ -112,7 +111,7 @@ impl World {
     pub fn give_mandate(&mut self, certificate: &Certificate) {
         let ballot = &certificate.ballot;
         let position = self.nodes[&ballot.candidate].engine.disk.position();
-        // a node knows its own log by its last tick: it may sign for somebody whom it has just got ahead of
+        // A node knows its log only as of its last tick, so it may sign for a candidate that it has just got ahead of.
         let is_fair = |token: &Token| {
             let signed = self.judge.signed.get(token);
             *token == ballot.candidate
@@ -141,7 +140,7 @@ impl World {
         let disk = &self.nodes[&mandate.leader].engine.disk;
         let start = |e: &Entry| matches!(&e.body, Body::TermStart(t, ..) if *t == mandate.term);
         let (voters, _) = disk.voters();
-        // while a voter is added, a majority of the seats need not be one of the log
+        // While a voter is added, a majority of the seats need not be a majority of Raft's voters.
         let same = voters.len() as u64 == self.contract.view.seated_count
             && voters.iter().all(|token| self.contract.is_seated(*token));
         let counts = self.contract.view.term == mandate.term
@@ -192,7 +191,7 @@ impl World {
         else {
             return;
         };
-        // a later winner commits before its TermStart does; the older office is over then, and cannot know it yet
+        // A later winner commits before its TermStart does. The earlier leader is deposed then, but cannot know it yet.
         let newest = self.judge.elected.keys().next_back().copied();
         let holder = *self.judge.office.entry(term).or_insert(token);
         let len = self.judge.truth.len();
@@ -233,7 +232,7 @@ impl World {
         }
     }
 
-    /// Elections since the last one whose winner took office.
+    /// The number of elections since the last one whose winner became leader.
     fn offices_in_vain(&self) -> usize {
         let start = |entry: &Entry| match &entry.body {
             Body::TermStart(term, ..) => Some(*term),
@@ -244,7 +243,7 @@ impl World {
         self.contract.elections.keys().filter(later).count()
     }
 
-    /// `was`: muted or not before the event that led to this effect.
+    /// `was` is the node's recovery state before the event that caused this effect.
     pub fn check_muted_signer(&mut self, token: Token, was: Mute, effect: &Effect) {
         let signs = match effect {
             Effect::Send {

@@ -1,12 +1,12 @@
-//! The world bites: three bugs, switched on in the model only, must be found by it, and without them the
-//! same story must go well. `swarm.rs` finds the same bugs by chance.
+//! Checks the simulation itself: it must find three injected bugs, and the same scenarios must pass without them.
+//! `swarm.rs` finds the same bugs with random faults.
 
 use crate::story::{check_with, history};
 use crate::world::Bugs;
 
-/// A slow leader's late entry reaches a signer between its ballot and the contract's word.
+/// A slow leader's late entry reaches a signer between its ballot and the contract's decision.
 #[test]
-fn a_gate_that_ignores_the_promise_lets_the_elected_node_lose_in_the_engine() {
+fn a_fence_that_ignores_the_promise_makes_the_winner_lose_the_raft_vote() {
     let lost = |gate_ignores_promise| {
         let bugs = Bugs {
             gate_ignores_promise,
@@ -24,9 +24,9 @@ fn a_gate_that_ignores_the_promise_lets_the_elected_node_lose_in_the_engine() {
     assert!(!lost(true).is_empty(), "the bug is found");
 }
 
-/// What a leader writes after its own ballot the elected one lacks, and here it needs this very vote.
+/// The winner lacks what the leader writes after its own ballot, and here it needs that leader's vote.
 #[test]
-fn a_leader_that_writes_on_after_handing_over_lets_the_elected_node_lose_in_the_engine() {
+fn writing_after_a_hand_over_makes_the_winner_lose_the_raft_vote() {
     let lost = |leader_keeps_writing| {
         let bugs = Bugs {
             leader_keeps_writing,
@@ -40,9 +40,9 @@ fn a_leader_that_writes_on_after_handing_over_lets_the_elected_node_lose_in_the_
     assert!(!lost(true).is_empty(), "the bug is found");
 }
 
-/// An older disk that is believed loses what was acknowledged.
+/// Trusting a stale disk loses acknowledged writes.
 #[test]
-fn a_restarted_node_that_is_not_muted_loses_what_it_acknowledged() {
+fn a_restarted_node_that_skips_recovery_loses_acknowledged_writes() {
     let violations = |restarts_unmuted| {
         let bugs = Bugs {
             restarts_unmuted,

@@ -1,5 +1,5 @@
-//! Members that register after the log was born: the leader's engine sends them the log, takes them among its voters
-//! when they hold it and speak, one at a time, and then has the contract seat them.
+//! Members that register after the bootstrap. The leader replicates the log to them, makes them voters one at a time
+//! once they have caught up, and then has the contract seat them.
 
 use crate::engine::Body;
 use crate::said::list;
@@ -11,7 +11,7 @@ use synod_wire::{Incarnation, Message, Token};
 const SEAT_EVERY_MS: u64 = 500;
 
 impl World {
-    /// A further token, with a machine that may be started.
+    /// Adds a token whose node can be started.
     pub fn add(&mut self) -> Token {
         let token = Token(self.nodes.len() as u64 + 1);
         self.nodes.insert(token, Node::new());
@@ -41,7 +41,7 @@ impl World {
         let (voters, written) = disk.voters();
         let own_term =
             disk.committed > 0 && disk.log[disk.committed - 1].raft_term == disk.raft_term;
-        // one change at a time, and only upon an entry of our own Raft term
+        // One change at a time, and only after an entry of this leader's Raft term.
         if self.is_blind(leader) || written > disk.committed || !own_term || self.pen_down(leader) {
             return;
         }
@@ -97,7 +97,7 @@ impl World {
         }
     }
 
-    /// Handing over: the log takes nothing from this node.
+    /// Whether this node has paused writes for a hand-over.
     pub fn pen_down(&self, token: Token) -> bool {
         self.nodes[&token]
             .cluster
@@ -131,7 +131,7 @@ impl World {
         }
     }
 
-    /// A boot hears one baseline or more, then says once that it is synchronized, and not while it is muted.
+    /// Each boot gets at least one baseline, and then reports once that it is synchronized, after it has recovered.
     pub fn check_join(&mut self, token: Token, effect: &Effect) {
         let boot = (token, self.nodes[&token].incarnation);
         if let Effect::Baseline { leader, .. } = effect {

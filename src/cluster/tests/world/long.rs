@@ -1,4 +1,4 @@
-//! What only time or a crowd shows: an hour on a bad network, an hour without anything to do, and what fifty nodes say to each other.
+//! Long and large runs: an hour on a bad network, an idle hour, and the traffic of fifty nodes.
 
 use crate::story::history;
 use crate::world::World;
@@ -7,7 +7,7 @@ use synod_wire::Token;
 
 const HOUR_MS: u64 = 3_600_000;
 
-/// `n` nodes with a leader in office that everybody follows; how long that took.
+/// A cluster of `n` nodes that all follow one leader, and the time that took.
 fn settled(n: u64) -> (World, u64) {
     settled_with(n, Settings::lan())
 }
@@ -60,7 +60,7 @@ fn an_idle_hour_has_no_election_no_ballot_and_no_transaction() {
     world.signed_at = None;
     let transactions = world.contract.view.term;
     world.advance(HOUR_MS);
-    // a certificate that the contract refuses would be told of here, too
+    // A certificate that the contract refuses would appear in the trace too.
     assert!(world.trace.is_empty(), "{}", history(&world));
     assert_eq!(world.contract.view.term, transactions);
     assert_eq!(world.signed_at, None, "a ballot");
@@ -70,9 +70,9 @@ fn an_idle_hour_has_no_election_no_ballot_and_no_transaction() {
     }
 }
 
-/// `--no-preempt`. Without it the highest id takes over when it was well for half a minute.
+/// `--no-preempt`. By default the highest id takes over once it has been alive for half a minute.
 #[test]
-fn whoever_is_not_to_give_way_leads_on_however_long_a_higher_id_is_well() {
+fn without_preemption_a_higher_id_never_takes_over() {
     for preempt_after_ms in [None, Settings::lan().preempt_after_ms] {
         let settings = Settings {
             preempt_after_ms,
@@ -92,7 +92,7 @@ fn whoever_is_not_to_give_way_leads_on_however_long_a_higher_id_is_well() {
 
 /// docs/design/elections.md has the formula.
 #[test]
-fn fifty_nodes_elect_a_leader_and_say_no_more_than_three() {
+fn fifty_nodes_elect_a_leader_and_each_sends_no_more_than_in_a_cluster_of_three() {
     const SECONDS: u64 = 10;
     for n in [3, 10, 50] {
         let (mut world, first) = settled(n);

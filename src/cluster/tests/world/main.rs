@@ -1,6 +1,6 @@
-//! A deterministic world for the cluster machine: real machines, real signatures, a contract that checks them, a
-//! network that loses, an engine that obeys the fencing rules, disks that are kept, wiped or older.
-//! One seed, one history. It finds out what nobody may break; `stories` and `seeds` say what must happen.
+//! A deterministic simulation of the cluster, with real state machines and signatures. It models the contract, a lossy
+//! network, Raft with fencing, and disks that are kept, wiped or rolled back. A seed determines the whole run. The
+//! simulation checks the invariants, and `stories` and `seeds` check the expected behaviour.
 #![allow(clippy::unwrap_used)] // tests: a panic is the report
 
 mod clocks;

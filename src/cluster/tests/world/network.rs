@@ -9,7 +9,7 @@ use synod_wire::message::Kind;
 use synod_wire::seal::{Opener, Sealer, Sessions, Windows};
 use synod_wire::{Authentic, Certificate, ClusterId, Incarnation, Message, SessionPublic, Token};
 
-/// As `src/node/peers/heartbeats.rs` tells it: nothing but a heartbeat shows that its author lives.
+/// As in `src/node/peers/heartbeats.rs`, only a heartbeat shows that its sender is alive.
 pub fn event(frame: Authentic<Message>) -> Event {
     if frame.value().kind() == Kind::Heartbeat {
         Event::Frame(frame)
@@ -94,7 +94,7 @@ impl World {
         self.due.insert((self.now + delay, self.sequence), what);
     }
 
-    /// A person asks; a paused process does not hear.
+    /// Delivers an operator's event, unless the process is down or paused.
     pub fn tell_if_up(&mut self, token: Token, event: Event) {
         if self.is_up(token) {
             self.tell(token, event);
@@ -106,12 +106,12 @@ impl World {
         node.cluster.is_some() && !node.paused
     }
 
-    /// Does a request over the link reach its peer?
+    /// Whether a request over the link reaches its peer.
     pub fn request(&mut self, from: Token, to: Token) -> bool {
         self.is_up(to) && !self.nodes[&to].hung && self.network.has_link(from, to) && self.answer()
     }
 
-    /// Does the answer come back?
+    /// Whether the response arrives.
     pub fn answer(&mut self) -> bool {
         let loss = self.network.loss_percent;
         !self.dice.percent(loss)
@@ -136,13 +136,13 @@ impl World {
         }
     }
 
-    /// Each distinct text is sealed once, so its own number tells nothing here: this one does.
+    /// Equal messages share one signed frame, so each delivery gets a number of its own.
     pub fn deliver(&mut self, delay: u64, to: Token, frame: Authentic<Message>) {
         let number = self.sequence;
         self.later(delay, Due::Frame(to, number, frame));
     }
 
-    /// Sealed and opened by `wire`, each distinct text once: signatures are slow.
+    /// Signs and verifies a message with `wire`. The result is cached, because signatures are slow.
     pub fn seal(&mut self, from: Token, message: &Message) -> Authentic<Message> {
         let node = &self.nodes[&from];
         let incarnation = node.incarnation;
@@ -199,7 +199,7 @@ impl World {
         self.is_up(token) && self.nodes[&token].incarnation == incarnation
     }
 
-    /// As the driver does: frames of the session that my view knows, and a look at the chain for newer ones.
+    /// As the driver does, it accepts frames of the session in its view, and reads the chain for a newer one.
     fn arrive_frame(&mut self, to: Token, number: u64, frame: Authentic<Message>) {
         let (node, boot) = (&self.nodes[&to], frame.incarnation());
         if node.paused {
@@ -215,7 +215,7 @@ impl World {
         }
     }
 
-    /// A heartbeat that comes after a later one is no news.
+    /// A heartbeat that arrives after a later one does not show that its sender is alive.
     fn hear(&mut self, to: Token, number: u64, frame: Authentic<Message>) {
         if frame.value().kind() == Kind::Heartbeat {
             let number = (frame.incarnation(), number);
@@ -259,9 +259,9 @@ impl World {
     }
 }
 
-/// What the dead leader said beside its heartbeats, somebody has kept back, and says it now.
+/// An attacker has delayed the dead leader's other messages, and delivers them now.
 #[test]
-fn a_leader_that_is_heard_without_heartbeats_is_followed_by_the_next() {
+fn a_leader_without_heartbeats_is_replaced_despite_its_other_messages() {
     let mut world = World::new(3, 1);
     for token in world.tokens() {
         world.start(token);

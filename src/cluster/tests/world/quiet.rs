@@ -1,19 +1,18 @@
-//! Whoever is well says nothing: no message but heartbeats, no transaction, no change of leader.
+//! A healthy cluster sends only heartbeats, pays for no transaction, and keeps its leader.
 
 use crate::world::{World, pair};
 use std::collections::BTreeSet;
 use synod_wire::Token;
 use synod_wire::message::Kind;
 
-/// The prototypes called for elections every second for ever, and voted healthy leaders out.
 #[test]
-fn a_healthy_cluster_says_nothing_but_heartbeats_and_keeps_its_leader() {
+fn a_healthy_cluster_sends_only_heartbeats_and_keeps_its_leader() {
     let mut world = World::new(3, 1);
     for token in world.tokens() {
         world.start(token);
     }
     world.advance(3_000);
-    // one that stood in vain has every reason to go on
+    // A node whose candidacy failed is the most likely to keep trying.
     for other in world.all_but(Token(1)) {
         world.network.udp_cut.insert(pair(Token(1), other));
         world.network.links_cut.insert(pair(Token(1), other));

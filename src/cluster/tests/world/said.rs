@@ -1,4 +1,4 @@
-//! How people see what a node says.
+//! Formats a node's messages for the trace.
 
 use synod_cluster::{CallRefusal, Notice};
 use synod_wire::Token;

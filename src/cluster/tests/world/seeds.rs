@@ -1,5 +1,5 @@
-//! Random histories: crashes, partitions, loss, pauses, outages of the chain, older disks. Nothing may break at any
-//! step, and after healing there is one leader in office that everybody follows.
+//! Random runs with crashes, partitions, loss, pauses, chain outages and stale disks. The invariants must hold at every
+//! step, and after the faults end all nodes must follow one leader.
 
 use crate::story::history;
 use crate::world::{Bugs, World, pair};
@@ -10,14 +10,14 @@ use synod_wire::Token;
 pub const TROUBLE_MS: u64 = 42_000;
 pub const TROUBLES_MAX: u64 = 16;
 const END_MS: u64 = 62_000;
-/// After healing somebody leads: a cold start, one lost election and its grace, and the frames that loss costs.
+/// The time to a leader after the faults end: a cold start, one lost election with its grace period, and lost frames.
 const OFFICE_MS: u64 = 9_000;
-/// And everybody follows: a signer of a lost election keeps its promise for 15 s and a second of slack.
+/// The time until all nodes follow it. A signer of a lost election keeps its promise for 15 s plus a second of slack.
 const SETTLED_MS: u64 = 19_500;
 
 pub struct Run {
     pub world: World,
-    /// An older disk is a failure until it is repaired: no second one may overlap.
+    /// The node whose stale disk is not repaired yet. No second rollback may overlap with it.
     pub repairing: Option<Token>,
     joined: bool,
     office_after: Option<u64>,
@@ -32,7 +32,7 @@ impl Run {
         run
     }
 
-    /// What `survive` would not let pass.
+    /// Whether `survive` would fail.
     fn is_bad(&self) -> bool {
         let late = |after: Option<u64>, most| after.is_none_or(|ms| ms > most);
         let slow = late(self.office_after, OFFICE_MS) || late(self.settled_after, SETTLED_MS);
@@ -47,7 +47,7 @@ impl Run {
         run
     }
 
-    /// `n` nodes on a network as this seed makes it.
+    /// `n` nodes on a network that the seed determines.
     pub fn of(n: u64, seed: u64) -> Self {
         let mut world = World::new(n, seed);
         world.network.delay_max_ms = world.dice.between(2, 40);
@@ -121,7 +121,7 @@ impl Run {
         self.world.dice.one_of(&all)
     }
 
-    /// One trouble by its number, up to [`TROUBLES_MAX`]; most of them happen to this node.
+    /// Injects the fault with this number, up to [`TROUBLES_MAX`]. Most faults affect this node.
     pub fn befall(&mut self, token: Token, what: u64) {
         match what {
             0 | 1 => self.world.kill(token),
@@ -168,7 +168,7 @@ impl Run {
         }
     }
 
-    /// Somebody's person asks for an election, sometimes two of them.
+    /// One operator asks for an election, and sometimes a second one.
     fn call(&mut self, token: Token) {
         self.world.tell_if_up(token, Event::CallElection);
         if self.world.dice.percent(20) {
@@ -236,7 +236,7 @@ impl Run {
         self.world.network.loss_percent = self.world.network.loss_percent.min(5);
     }
 
-    /// Elections that a hand-over led to, those of them that changed the leader, late joiners that got a seat.
+    /// Counts elections after a hand-over, those that changed the leader, and late joiners that got a seat.
     fn what_people_did(&self) -> (usize, usize, usize) {
         let said = |line: &String| line[7..].to_owned();
         let lines: BTreeSet<String> = self.world.trace.iter().map(said).collect();
@@ -293,35 +293,35 @@ fn survive(seeds: std::ops::Range<u64>) {
     println!(
         "elections {elections}, forced {handed}, of them to another node {moved}; late joiners seated {seated}"
     );
-    // histories without the events that they are for prove nothing
+    // The runs prove nothing unless these events occur.
     assert!(!many || handed > 10 && moved > 2 && seated > 10);
 }
 
 #[test]
-fn seeds_0_to_49_keep_every_promise() {
+fn seeds_0_to_49_keep_every_invariant() {
     survive(0..50);
 }
 
 #[test]
 #[ignore = ".ci/full soak"]
-fn seeds_50_to_99_keep_every_promise() {
+fn seeds_50_to_99_keep_every_invariant() {
     survive(50..100);
 }
 
 #[test]
 #[ignore = ".ci/full soak"]
-fn seeds_100_to_149_keep_every_promise() {
+fn seeds_100_to_149_keep_every_invariant() {
     survive(100..150);
 }
 
 #[test]
 #[ignore = ".ci/full soak"]
-fn seeds_150_to_199_keep_every_promise() {
+fn seeds_150_to_199_keep_every_invariant() {
     survive(150..200);
 }
 
 #[test]
-fn one_seed_is_one_history() {
+fn the_same_seed_gives_the_same_run() {
     let (one, two) = (Run::new(7).play(), Run::new(7).play());
     assert_eq!(one.hash(), two.hash());
     assert_ne!(one.hash(), Run::new(8).play().hash());
@@ -329,8 +329,8 @@ fn one_seed_is_one_history() {
 
 const BUG_WITHIN_SEEDS: u64 = 200;
 
-/// Each rule is there for something, and these histories show it: with one switched off in the model they go wrong soon.
-/// (That only the id ranks takes the longest: 166 seeds.) What takes a rarer order of events is found by `swarm.rs`, and has its transcript in `known_bugs.rs`.
+/// With any one rule disabled, these runs soon fail. Ranking by id alone takes the longest, at 166 seeds. `swarm.rs`
+/// finds the bugs that need a rarer order of events, and `known_bugs.rs` has their transcripts.
 #[test]
 #[ignore = ".ci/full soak"]
 fn random_histories_find_a_missing_rule_within_a_few_seeds() {
@@ -360,7 +360,7 @@ pub fn tell_bug(what: &str, seed: Option<u64>) {
     println!("known bug: {what}: found within {} seeds", seed + 1);
 }
 
-/// `.ci/campaign seeds` says which; the soak stage takes a hundredth of them.
+/// `.ci/campaign seeds` chooses the seeds. The soak stage runs a hundredth of them.
 #[test]
 #[expect(
     clippy::disallowed_methods,

@@ -1,9 +1,9 @@
-//! Timing that contradicts itself is refused, every fault at once.
+//! Contradictory timings are refused, with all faults reported at once.
 
 use synod_cluster::Settings;
 
 #[test]
-fn both_profiles_hold_their_own_rules() {
+fn both_timing_profiles_are_valid() {
     assert!(Settings::lan().faults().is_empty());
     assert!(Settings::seed().faults().is_empty());
 }

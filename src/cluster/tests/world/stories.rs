@@ -1,4 +1,4 @@
-//! Every transcript in testdata, by the sentence it proves.
+//! Runs every transcript in testdata. Each test is named after the behaviour that it shows.
 
 use crate::story::{check, history};
 
@@ -27,42 +27,42 @@ macro_rules! stories {
 stories! {
     three_fresh_nodes_elect_the_highest_id => "three_fresh_nodes.txt",
     a_killed_leader_is_followed_by_the_next => "leader_killed.txt",
-    a_leader_restarted_within_the_fail_time_leaves_nobody_leaderless => "leader_restarted_quickly.txt",
-    a_killed_node_returns_muted_and_speaks_when_it_has_caught_up => "killed_node_returns.txt",
+    a_leader_restart_within_the_fail_time_leads_to_an_election => "leader_restarted_quickly.txt",
+    a_killed_node_recovers_and_votes_once_it_has_caught_up => "killed_node_returns.txt",
     all_killed_and_restarted_start_cold => "all_restarted.txt",
-    without_the_chain_nobody_new_leads_and_with_it_somebody_does => "rpc_down.txt",
+    elections_wait_for_the_chain_to_return => "rpc_down.txt",
     without_the_chain_a_leader_that_only_paused_goes_on => "rpc_down_leader_pauses.txt",
     a_leader_that_leaves_is_followed_at_once => "leader_leaves.txt",
     a_leader_that_the_owners_voted_out_is_not_elected_again_at_once => "voted_out.txt",
     hung_leader_is_replaced_although_it_sends_heartbeats => "hung_leader.txt",
     a_longer_log_outranks_a_higher_id => "longer_log.txt",
     ballots_with_a_far_deadline_or_a_living_leader_are_refused => "refused_ballots.txt",
-    an_old_recording_unmutes_nobody => "old_recording.txt",
+    a_replayed_join_response_does_not_end_a_recovery => "old_recording.txt",
     a_single_node_leads_itself => "single_node.txt",
-    a_starved_node_accuses_nobody => "starved_node.txt",
+    a_starved_node_suspects_no_peer => "starved_node.txt",
     lost_ballots_are_asked_for_again => "lost_ballots.txt",
     an_older_disk_is_repaired_before_it_votes => "older_disk.txt",
-    a_leader_cut_off_keeps_no_office => "leader_cut_off.txt",
+    a_partitioned_leader_loses_leadership => "leader_cut_off.txt",
     a_candidate_that_lost_follows_the_living_leader_again => "lost_candidate.txt",
     a_signer_of_a_lost_election_rests_and_follows_again => "lost_signer.txt",
     a_dead_leader_and_a_restarted_follower_start_cold => "dead_leader_and_restart.txt",
     an_election_forced_at_a_follower_makes_the_highest_id_lead => "election_forced_at_a_follower.txt",
     an_election_forced_where_the_highest_id_leads_confirms_it => "election_forced_highest_already_leads.txt",
     a_call_that_cannot_be_met_is_refused_with_its_reason => "election_refused.txt",
-    a_hand_over_whose_candidate_dies_leaves_the_leader_in_office => "hand_over_candidate_dies.txt",
+    the_leader_continues_if_its_successor_dies => "hand_over_candidate_dies.txt",
     a_hand_over_whose_transaction_is_lost_heals_by_itself => "hand_over_tx_lost.txt",
     a_hand_over_between_two_of_three_needs_the_leaders_own_ballot => "hand_over_of_two.txt",
     forged_and_old_hand_overs_are_not_believed => "hand_over_forged.txt",
     a_late_joiner_follows_then_is_seated_then_outranks => "late_joiner.txt",
-    a_candidate_without_a_majority_is_told_of_when_somebody_comes_back => "no_majority.txt",
-    an_election_that_its_winner_cannot_pay_is_handed_in_by_another => "no_gas.txt",
+    a_candidacy_without_a_majority_is_reported_again_when_a_voter_returns => "no_majority.txt",
+    another_member_pays_for_a_candidate_without_gas => "no_gas.txt",
     an_election_that_nobody_can_pay_is_held_when_one_can => "no_gas_anywhere.txt",
     reorganised_election_leaves_one_leader_per_term_and_the_next_election_repairs_it => "reorganised_election.txt",
-    an_older_disk_is_told_by_whoever_knew_the_newer_one => "older_disk_told.txt",
+    peers_report_a_node_that_restarts_with_a_stale_disk => "older_disk_told.txt",
     founders_that_crash_before_the_first_entry_bootstrap_after_a_cold_start => "founders_fall.txt",
     single_founder_that_crashes_before_the_first_entry_bootstraps_later => "founder_alone_falls.txt",
-    a_leader_that_restarts_while_a_voter_has_no_seat_yet_leaves_nobody_leaderless => "voter_without_seat.txt",
-    a_cluster_of_one_that_falls_while_it_takes_in_a_second_goes_on => "second_voter_without_seat.txt",
+    a_leader_is_elected_after_a_restart_while_a_voter_has_no_seat => "voter_without_seat.txt",
+    a_single_node_recovers_from_a_crash_while_it_adds_a_second_voter => "second_voter_without_seat.txt",
     a_later_node_with_a_higher_id_takes_over_once_in_a_while => "later_node_takes_over.txt",
     a_late_joiner_without_a_seat_blocks_no_election => "late_joiner_without_seat.txt",
     leader_restarted_with_a_stale_disk_loses_leadership => "leader_older_disk.txt",
@@ -72,7 +72,7 @@ stories! {
     consecutive_leader_crashes_fail_over_without_delay => "cascade.txt",
     crash_looping_node_causes_no_election => "crash_loop.txt",
     election_continues_when_the_sender_of_ok_crashes => "only_ok.txt",
-    most_disks_are_lost_and_an_owner_says_go_on => "most_disks_lost.txt",
+    an_owner_recovers_the_cluster_after_most_disks_are_lost => "most_disks_lost.txt",
     old_copies_of_every_disk_end_before_the_term_mark_and_elect_nobody => "older_disks.txt",
     owners_of_shorter_logs_cannot_give_up_a_longer_one_that_is_there => "longest_log.txt",
     another_log_begins_only_where_nobody_can_have_the_old_one => "all_disks_lost.txt",
@@ -95,7 +95,7 @@ stories! {
 
 /// A transcript leaves repetitions out; the whole trace does not.
 #[test]
-fn a_candidate_without_a_majority_says_so_once_until_somebody_comes_back() {
+fn a_candidacy_without_a_majority_is_reported_once_until_a_voter_returns() {
     let world = check("no_majority.txt");
     let said = |line: &&String| line.ends_with("1: candidate for term 2");
     let times = world.trace.iter().filter(said).count();

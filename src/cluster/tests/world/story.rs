@@ -1,5 +1,5 @@
-//! Transcripts: commands, `----`, what people see. `check` runs one; with `STORIES=write` it writes down what it
-//! saw instead, for a reader to agree or not.
+//! A transcript has commands, `----`, and the expected output. `check` runs one. With `STORIES=write` it records the
+//! actual output instead, for review.
 #![allow(clippy::disallowed_methods)] // reads the transcripts that it is asked to check
 
 use crate::contract::DOMAIN;
@@ -61,7 +61,7 @@ pub fn check_with(name: &str, bugs: Bugs) -> World {
     world
 }
 
-/// Runs the commands of one block; answers what was seen, repetitions left out.
+/// Runs the commands of one block, and returns the output without repetitions.
 fn run(world: &mut World, commands: &str) -> String {
     let from = world.trace.len();
     let mut shown: Vec<String> = Vec::new();
@@ -242,7 +242,7 @@ fn settle(world: &mut World, within: u64) -> String {
     format!("{settled} within {within} ms: {leader} leads")
 }
 
-/// The owner accepts what is lost. What no disk holds any more was never there, for whoever judges from now on.
+/// The owner accepts the loss. From now on, the checker ignores entries that no disk holds.
 fn recover(world: &mut World, token: Token) {
     let left = world.nodes.values().map(|n| n.engine.disk.log.len());
     let left = left.max().unwrap_or(0);
@@ -255,7 +255,7 @@ fn recover(world: &mut World, token: Token) {
     world.note(format!("{token}: {said}"));
 }
 
-/// The first token from each of the others.
+/// Cuts the first token off from each of the others.
 fn cut(world: &mut World, verb: &str, tokens: &[Token]) {
     for other in &tokens[1..] {
         let between = pair(tokens[0], *other);
@@ -268,7 +268,7 @@ fn cut(world: &mut World, verb: &str, tokens: &[Token]) {
     }
 }
 
-/// The last election has never happened. With tokens: the same term went to the first of them, with the ballots of the others.
+/// Undoes the last election. If tokens are given, the first wins that term instead, with the others' ballots.
 fn reorganise(world: &mut World, tokens: &[Token]) {
     let now = world.now;
     let term = world.contract.take_back_election(now);
@@ -290,14 +290,14 @@ fn reorganise(world: &mut World, tokens: &[Token]) {
     world.submit(*candidate, world.nodes[candidate].incarnation, &certificate);
 }
 
-/// A broken member says HAND_OVER: from, term, to.
+/// A compromised member sends HAND_OVER.
 fn say_hand_over(world: &mut World, from: Token, term: u64, to: Token) {
     let term = synod_wire::Term(term);
     world.send(from, None, &Message::HandOver { term, to });
     world.advance(10);
 }
 
-/// A broken member calls for elections, twenty times a second for ten seconds.
+/// A compromised member calls for elections, twenty times a second for ten seconds.
 fn say_call(world: &mut World, from: Token, leader: Token) {
     for _ in 0..200 {
         let term = synod_wire::Term(world.contract.view.term.0 + 1);
@@ -306,7 +306,7 @@ fn say_call(world: &mut World, from: Token, leader: Token) {
     }
 }
 
-/// A member says OK to everybody, twenty times a second.
+/// A member sends OK to all others, twenty times a second.
 fn say_ok(world: &mut World, from: Token, ms: u64) {
     for _ in 0..ms / 50 {
         let term = synod_wire::Term(world.contract.view.term.0 + 1);
@@ -328,7 +328,7 @@ fn leave(world: &mut World, token: Token) {
     world.kill(token);
 }
 
-/// A broken member asks for a ballot with a deadline and an index of its choice.
+/// A compromised member asks for a ballot with a deadline and an index of its choice.
 fn ask_ballot(world: &mut World, from: Token, to: Token, deadline_s: u64, index: u64) {
     let view = world.contract.read(world.now);
     let ballot = Ballot {
@@ -384,7 +384,7 @@ impl Bugs {
     }
 }
 
-/// For messages of tests.
+/// The trace, for failure messages.
 pub fn history(world: &World) -> String {
     let gone = |c: &synod_cluster::Cluster| c.leader_gone();
     let doubters: Vec<Token> = world

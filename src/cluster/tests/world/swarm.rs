@@ -1,6 +1,6 @@
-//! Swarm testing (Groce et al., ISSTA 2012): each seed draws which troubles its history has and how fast they come, since what is always on hides what is
-//! rare. Some of them are plots, which wait for the moment at which a missing rule hurts. So every rule that can be switched off is missed within
-//! [`SEEDS`] seeds, and with all rules the same seeds keep every promise.
+//! Swarm testing (Groce et al., ISSTA 2012): each seed selects a subset of the faults and their rate, because faults
+//! that are always on hide rare ones. Some faults are *plots*, which wait for the moment at which a missing rule
+//! matters. Each disabled rule is detected within [`SEEDS`] seeds, and with all rules the same seeds pass.
 
 use crate::engine::{Body, Entry};
 use crate::seeds::{Run, TROUBLE_MS, TROUBLES_MAX, tell_bug};
@@ -11,12 +11,12 @@ use synod_wire::Token;
 
 /// The number within which each bug is found.
 const SEEDS: u64 = 40;
-/// After healing somebody leads, everybody follows and a client's write counts: a signer of a lost election rests for 16 s, and a log whose author had a wrong
-/// clock costs an election more.
+/// The time after the faults end within which all nodes follow a leader and a write commits. A signer of a lost
+/// election waits for 16 s, and entries from a wrong clock cost one more election.
 const WELL_MS: u64 = 30_000;
-/// A plot waits so long for its moment.
+/// How long a plot waits for its moment.
 const REST_MS: u64 = 8_000;
-/// Most of these are too much for others to believe.
+/// Wall-clock offsets. Most exceed the skew that other nodes tolerate.
 const CLOCKS_MS: [i64; 4] = [-7_200_000, -90_000, 90_000, 7_200_000];
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -110,7 +110,7 @@ impl Swarm {
         }
     }
 
-    /// Whoever leads a cluster that is well and has nothing to do; none = that takes too long.
+    /// Waits for a healthy, idle cluster, and returns its leader. `None` if that takes too long.
     fn at_rest(&mut self) -> Option<Token> {
         self.run.clear();
         self.run.start_the_dead();
@@ -118,13 +118,13 @@ impl Swarm {
         while self.run.world.now < end && !self.run.world.is_settled() {
             self.run.world.advance(50);
         }
-        // what was written last arrives everywhere
+        // Lets the last write reach every node.
         self.run.world.advance(500);
         let leader = self.run.world.in_office();
         leader.filter(|_| self.run.world.is_settled())
     }
 
-    /// One node's, or everybody's: on one machine all have its clock.
+    /// Sets the clock of one node, or of all, as when they share a machine.
     fn set_clocks(&mut self, token: Token) -> Option<()> {
         let world = &mut self.run.world;
         let ahead_ms = world.dice.one_of(&CLOCKS_MS);
@@ -139,8 +139,8 @@ impl Swarm {
         Some(())
     }
 
-    /// Nobody hears the leader any more, and whoever will stand next does not get its entries either; the others do. They sign, and then
-    /// a client writes.
+    /// The leader's heartbeats are lost, and its entries reach all nodes but the next candidate. The others sign, and
+    /// then a client writes.
     fn late_entries(&mut self) -> Option<()> {
         let leader = self.at_rest()?;
         let next = *self.run.world.all_but(leader).last()?;
@@ -152,8 +152,8 @@ impl Swarm {
         Some(())
     }
 
-    /// Of three, two hold what was acknowledged. One of them gets an older disk, the other one is away: not for so long that disks may vote, which would
-    /// lose it by the rules (`src/cluster/tests/model/limits.rs`).
+    /// Two of three nodes hold an acknowledged write. One gets a stale disk while the other is away. The absence is too
+    /// short for a cold start, which would be allowed to lose the write (`src/cluster/tests/model/limits.rs`).
     fn older_disk(&mut self) -> Option<()> {
         let leader = self.at_rest()?;
         let mut others = self.run.world.all_but(leader);
@@ -173,7 +173,7 @@ impl Swarm {
         let is_older = world.nodes[&leader].engine.disk.committed > backup.log.len();
         self.run.cut(leader, true, true);
         let world = &mut self.run.world;
-        // whoever has just heard the leader would miss it sooner
+        // A node that has just heard the leader would notice its absence sooner.
         world.advance(100);
         world.kill(robbed);
         world.node(robbed).engine.disk = backup;
@@ -185,12 +185,12 @@ impl Swarm {
         is_older.then_some(())
     }
 
-    /// A leader hands over to a higher id while clients write, and so few are there that the next one needs its vote.
+    /// A leader hands over to a higher id while clients write, with so few nodes up that the successor needs its vote.
     fn hand_over(&mut self) -> Option<()> {
         let mut leader = self.at_rest()?;
         let highest = *self.run.world.tokens().last()?;
         if leader == highest {
-            // it comes back and follows
+            // It returns as a follower.
             self.run.world.kill(leader);
             self.run.world.advance(2_500);
             leader = self.at_rest().filter(|leader| *leader != highest)?;
@@ -208,7 +208,7 @@ impl Swarm {
         Some(())
     }
 
-    /// Clients write at whoever is in office, but only right after somebody has signed for the next one.
+    /// Clients write to the leader, but only right after a node has signed for the next one.
     fn write_when_signed(&mut self, ms: u64) {
         let world = &mut self.run.world;
         world.signed_at = None;
@@ -220,7 +220,7 @@ impl Swarm {
         }
     }
 
-    /// Milliseconds until somebody leads, everybody follows, and a write of after the healing counts.
+    /// The milliseconds after the faults end until all nodes follow a leader and a new write commits.
     fn recover(&mut self) -> Option<u64> {
         let world = &mut self.run.world;
         let (since, before) = (world.now, world.writes);
@@ -260,17 +260,17 @@ pub fn survive(seeds: std::ops::Range<u64>) {
     }
     let counts = PLOTS.map(|plot| struck.iter().filter(|p| **p == plot).count());
     println!("slowest to be well (ms, seed): {slowest:?}; {PLOTS:?} struck {counts:?} times");
-    // a plot that never finds its moment proves nothing
+    // A plot that never runs proves nothing.
     assert!(!many || counts.iter().all(|count| *count > 0));
 }
 
 #[test]
-fn the_first_half_of_the_swarm_keeps_every_promise() {
+fn the_first_half_of_the_swarm_keeps_every_invariant() {
     survive(0..SEEDS / 2);
 }
 
 #[test]
-fn the_second_half_of_the_swarm_keeps_every_promise() {
+fn the_second_half_of_the_swarm_keeps_every_invariant() {
     survive(SEEDS / 2..SEEDS);
 }
 
@@ -286,7 +286,7 @@ fn a_cold_start_replaces_a_winner_whose_entries_are_rejected() {
 }
 
 #[test]
-fn one_seed_of_the_swarm_is_one_history() {
+fn the_same_swarm_seed_gives_the_same_run() {
     let hash = |seed| Swarm::new(seed, Bugs::default()).play().run.hash();
     assert_eq!(hash(5), hash(5));
     assert_ne!(hash(5), hash(6));
@@ -307,7 +307,7 @@ fn the_swarm_finds_that_one_ballot_elects() {
 }
 
 #[test]
-fn the_swarm_finds_a_gate_that_ignores_the_promise() {
+fn the_swarm_finds_a_fence_that_ignores_the_promise() {
     let bugs = Bugs {
         gate_ignores_promise: true,
         ..Bugs::default()
@@ -333,7 +333,7 @@ fn the_swarm_finds_a_leader_that_writes_on_after_handing_over() {
     finds("a leader writes on after handing over", bugs);
 }
 
-/// After two hours' error nothing would be written for two hours.
+/// A clock error of two hours would block writes for two hours.
 #[test]
 fn the_swarm_finds_followers_that_believe_their_clock_more_than_the_log() {
     let bugs = Bugs {

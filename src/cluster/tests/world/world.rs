@@ -1,5 +1,5 @@
-//! Nodes, time and the network. `step` is ten milliseconds: what is due arrives, machines tick, effects are
-//! performed, then the judge looks.
+//! Nodes, time and the network. Each `step` of ten milliseconds delivers what is due, ticks the state machines,
+//! performs their effects, and checks the invariants.
 
 use crate::clocks::Clocks;
 use crate::contract::{Contract, DOMAIN};
@@ -27,9 +27,9 @@ pub struct Bugs {
     pub gate_ignores_promise: bool,
     pub restarts_unmuted: bool,
     pub leader_keeps_writing: bool,
-    /// Every log looks alike to those who elect, so the highest id ranks first.
+    /// Elections ignore log positions, so the highest id ranks first.
     pub rank_is_the_id: bool,
-    /// Whoever was elected once leads on, and every gate lets him, whatever came later.
+    /// A deposed leader keeps leading, and every fence admits it.
     pub terms_are_not_compared: bool,
     /// The contract counts one seat, so one ballot is a majority.
     pub one_ballot_elects: bool,
@@ -62,7 +62,7 @@ pub struct Node {
     pub rpc_down: bool,
     /// Its wallet is empty.
     pub broke: bool,
-    /// The cluster machine hangs up its engine: it beats, but it does not lead.
+    /// Its Raft hangs: the node sends heartbeats, but does not lead.
     pub hung: bool,
     /// Its owner deactivated it. It never starts again.
     pub deactivated: bool,
@@ -72,7 +72,7 @@ pub struct Node {
 
 #[expect(clippy::large_enum_variant, reason = "most events are frames")]
 pub enum Due {
-    /// To whom; its number only grows.
+    /// The recipient, a number that only grows, and the frame.
     Frame(Token, u64, Authentic<Message>),
     View(Token, Incarnation, ChainView),
     Submit(Token, Incarnation, Certificate),
@@ -113,11 +113,11 @@ pub struct World {
     pub last_join_response: BTreeMap<Token, Authentic<Message>>,
     pub due: BTreeMap<(u64, u64), Due>,
     pub sequence: u64,
-    /// What clients have asked for; each write has its number.
+    /// The number of writes that clients have requested.
     pub writes: u64,
     /// When somebody last signed for another node.
     pub signed_at: Option<u64>,
-    /// Frames that each node sent; one to all is one.
+    /// The number of frames that each node has sent. A broadcast counts once.
     pub frames: BTreeMap<Token, u64>,
     pub sealed: BTreeMap<(Token, u64, u8, Vec<u8>), Authentic<Message>>,
 }
@@ -242,7 +242,7 @@ impl World {
         self.note(format!("{token}: killed"));
     }
 
-    /// Registers anew and begins; without the chain it waits.
+    /// Registers again and starts the node. It waits while the chain is unreachable.
     fn boot_if_due(&mut self, token: Token) {
         let now = self.now;
         let node = &self.nodes[&token];
@@ -425,7 +425,7 @@ impl World {
     fn birth(&mut self, token: Token, members: Vec<Token>) {
         let engine = &mut self.node(token).engine;
         if engine.disk.log.is_empty() {
-            // the same entry whoever makes it, after a vote too
+            // The first entry is the same whichever node writes it, even after a vote.
             engine.disk.log.push(Entry {
                 raft_term: 0,
                 time_ms: 0,
@@ -466,7 +466,7 @@ impl World {
         }
     }
 
-    /// A client increments at whoever is in office.
+    /// A client increments at the current leader.
     pub fn write(&mut self) -> bool {
         let writes_on = self.bugs.leader_keeps_writing;
         let may_write = |t: &Token| writes_on || !self.pen_down(*t);
@@ -480,7 +480,7 @@ impl World {
         true
     }
 
-    /// Who is in office in the highest term.
+    /// The working leader of the highest term.
     pub fn in_office(&self) -> Option<Token> {
         let office = |(token, node): (&Token, &Node)| {
             let cluster = node.cluster.as_ref().filter(|c| c.in_office())?;
@@ -490,7 +490,7 @@ impl World {
         (!self.nodes[&best.1].paused).then_some(best.1)
     }
 
-    /// One leader, known to everybody, nobody muted, everybody seated.
+    /// Whether all nodes follow one leader, are up to date and are seated.
     pub fn is_settled(&self) -> bool {
         let Some(leader) = self.in_office() else {
             return false;

@@ -1,4 +1,4 @@
-//! Batches of trades in the log of three engines: one entry decides them all, and each has a receipt of its own.
+//! Batches of trades in a cluster of three: one entry decides them all, and each has a receipt of its own.
 
 use crate::trades::trade;
 use crate::world::*;

@@ -24,7 +24,7 @@ fn now(added: Result<Added, ProposeError>) -> Written {
 }
 
 #[test]
-fn clients_that_ask_at_once_share_entries_and_each_has_a_value_of_its_own() {
+fn concurrent_clients_share_entries_and_get_distinct_values() {
     at_both_levels(async |level| {
         let world = World::born_at(level).await;
         let engine = world.engine(1);
@@ -46,7 +46,7 @@ fn clients_that_ask_at_once_share_entries_and_each_has_a_value_of_its_own() {
 }
 
 #[test]
-fn a_wish_that_is_asked_again_and_again_across_a_change_of_leaders_counts_once() {
+fn an_increment_retried_across_a_failover_counts_once() {
     at_both_levels(async |level| {
         let mut world = World::born_at(level).await;
         let first = now(world
@@ -54,7 +54,7 @@ fn a_wish_that_is_asked_again_and_again_across_a_change_of_leaders_counts_once()
             .increments()
             .submit_as_leader(keyed(5, "a"), PATIENCE)
             .await);
-        // a storm, at every node, while the leader dies
+        // A burst of writes at every node, while the leader dies.
         let storm = |world: &World| {
             let asked: Vec<_> = [1, 2, 3]
                 .into_iter()
@@ -71,9 +71,9 @@ fn a_wish_that_is_asked_again_and_again_across_a_change_of_leaders_counts_once()
             }))
         };
         world.agree(5).await;
-        // the others get its entry and it hears of none of them: nothing of the storm is decided when it dies
+        // The followers' acknowledgements are lost, so nothing is committed when the leader dies.
         world.tap(|from, _, request, answer| {
-            // an increment names its leader's wallet, a heartbeat does not
+            // An increment contains its leader's wallet, and a heartbeat does not.
             let increments = request.windows(20).any(|bytes| bytes == [1; 20]);
             from != 1 || answer.is_none() || !increments
         });
@@ -145,7 +145,7 @@ fn a_full_queue_refuses_at_once_and_counts_nothing_that_it_refused() {
 }
 
 #[test]
-fn a_broken_member_spoils_no_entry_that_others_share() {
+fn a_compromised_member_cannot_invalidate_a_shared_entry() {
     at_both_levels(async |level| {
         let world = World::born_at(level).await;
         let nothing = Add {
@@ -153,7 +153,7 @@ fn a_broken_member_spoils_no_entry_that_others_share() {
             key: None,
         };
         let (bad, good) = (world.engine(2), world.engine(1));
-        // some of them name the request that they do it for
+        // Some reads carry a trace context.
         let traced: TraceContext = "00-4bf92f3577b34da6a3ce929d0e0e4736-00f067aa0ba902b7-01"
             .parse()
             .unwrap();
@@ -178,7 +178,7 @@ fn a_broken_member_spoils_no_entry_that_others_share() {
 }
 
 #[test]
-fn a_leader_that_puts_its_pen_down_adds_for_nobody() {
+fn a_leader_that_has_paused_writes_refuses_all_increments() {
     at_both_levels(async |level| {
         let world = World::born_at(level).await;
         let pen = |down| world.nodes[&1].fence.update(|s| s.pen_down = down);
@@ -202,7 +202,7 @@ fn a_leader_that_puts_its_pen_down_adds_for_nobody() {
 }
 
 #[test]
-fn any_member_reads_whatever_was_acknowledged_before_it_was_asked() {
+fn reads_at_any_member_are_linearizable() {
     at_both_levels(async |level| {
         let world = World::born_at(level).await;
         for value in 1..=100 {
@@ -217,7 +217,7 @@ fn any_member_reads_whatever_was_acknowledged_before_it_was_asked() {
             reader.read_barrier(None, PATIENCE).await.unwrap();
             assert!(reader.read_local(|s| s.value) >= value);
         }
-        // many readers share a confirmation
+        // Many readers share a confirmation.
         let engine = world.engine(2);
         let reads = join_all((0..500).map(|_| engine.read_barrier(None, PATIENCE))).await;
         assert!(reads.iter().all(Result::is_ok));
@@ -228,7 +228,7 @@ fn any_member_reads_whatever_was_acknowledged_before_it_was_asked() {
             matches!(late, Err(ProposeError::Unavailable { .. })),
             "{late:?}"
         );
-        // without a majority there is no fresh read, and the old one is not taken for it
+        // Without a majority a linearizable read fails, and does not return stale data.
         world.links.cut.lock().unwrap().extend([2, 3]);
         let alone = world
             .engine(1)

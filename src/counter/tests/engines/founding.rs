@@ -1,4 +1,4 @@
-//! The first leader does not live to write its first entry.
+//! The first leader dies before it writes its first entry.
 
 use crate::levels::at_both_levels;
 use crate::world::*;
@@ -9,7 +9,7 @@ use std::time::Duration;
 use synod_log::{Fence, LogError, Mute, Transport, TransportError};
 use synod_wire::Token;
 
-/// Its machine stops when the first vote for it is on somebody's disk: that answer never arrives, and nothing leaves any more.
+/// The leader dies once the first vote for it is stored. That response is lost, and it sends nothing more.
 struct Dying {
     post: Post,
     dead: Arc<AtomicBool>,
@@ -44,7 +44,7 @@ impl Transport for Dying {
 }
 
 #[test]
-fn a_log_is_born_although_its_first_leader_died_with_our_vote() {
+fn bootstrap_succeeds_after_the_first_leader_dies_with_a_vote() {
     at_both_levels(async |level| {
         let mut world = World::new_at(level).await;
         let dir = world.stop(3).await;
@@ -71,7 +71,7 @@ fn a_log_is_born_although_its_first_leader_died_with_our_vote() {
 
         let all = [Token(1), Token(2), Token(3)];
         world.name(3);
-        // whoever begins a log has one, so nobody else may
+        // Only the elected node may bootstrap the log.
         let other = world.engine(1).bootstrap(&all).await;
         assert_eq!(other, Err(LogError::NotInOffice));
         world.engine(3).bootstrap(&all).await.unwrap();
@@ -92,7 +92,7 @@ fn a_log_is_born_although_its_first_leader_died_with_our_vote() {
         );
         let voter = if voted[0].raft_term > 0 { 1 } else { 2 };
 
-        // whoever has voted begins the log, and everybody goes on with it, the dead one too
+        // A node that has voted bootstraps the log, and all nodes follow it, including the restarted one.
         world.name(voter);
         world.engine(voter).bootstrap(&all).await.unwrap();
         world.win().await;

@@ -1,5 +1,5 @@
-//! Members that come after the birth, and members that go: the engine's voters follow the log's roster, and no step
-//! of it needs more trust than a quorum's own view of the chain.
+//! Members that join after the bootstrap, and members that leave. Raft's voters follow the log's membership, and each
+//! step relies only on a quorum's own view of the chain.
 
 use crate::levels::at_both_levels;
 use crate::world::*;
@@ -10,7 +10,7 @@ use synod_log::{FeatureLevel, LogError, Mute, Outcome};
 use synod_wire::{Term, Token};
 use tempfile::TempDir;
 
-/// Longer than the lease of these engines: an answer from before is not a recent one.
+/// Longer than the lease, so that an earlier response no longer counts as recent.
 const BEYOND_THE_LEASE: Duration = Duration::from_millis(450);
 
 /// Token 4 has registered, is a voter of the log, and then gets its seat.
@@ -41,7 +41,7 @@ async fn holds_the_log(world: &World, token: u64) {
 }
 
 #[test]
-fn a_member_that_comes_after_a_thousand_entries_learns_votes_and_makes_a_quorum() {
+fn a_late_member_catches_up_becomes_a_voter_and_counts_in_the_quorum() {
     at_both_levels(async |level| {
         let mut world = World::born_at(level).await;
         world.grow(1_000).await;
@@ -60,7 +60,7 @@ fn a_member_that_comes_after_a_thousand_entries_learns_votes_and_makes_a_quorum(
         assert_eq!(world.step().await, Steady);
         world.agree(1_000).await;
         has_voters(&world, 4, &[1, 2, 3, 4]).await;
-        // three of four: without the newcomer nothing is committed
+        // The quorum is three of four, so nothing commits without the new member.
         world.stop(3).await;
         world.count(5).await;
         world.agree(1_005).await;
@@ -85,8 +85,8 @@ async fn with_learner(level: FeatureLevel) -> World {
     world
 }
 
-/// The leader's loop is polled once and dropped: it has handed one entry to the engine and will never hand over the
-/// second. False: there was nothing to hand over yet.
+/// Polls the leader's loop once and drops it, so that Raft gets only the joint configuration. Returns `false` if there
+/// was nothing to propose yet.
 async fn half_a_step(world: &World, before: u64) -> bool {
     let leader = world.engine(world.leader);
     match leader.follow_members(PATIENCE).now_or_never() {
@@ -113,7 +113,7 @@ fn a_promotion_that_its_leader_left_half_done_is_finished_by_the_next() {
             status.position.index >= status.committed
         })
         .await;
-        // the leader has proposed the joint set, and dies before it proposes the set behind it
+        // The leader proposes the joint configuration, and dies before it proposes the final one.
         let before = world.engine(1).status().position.index;
         let deadline = Instant::now() + PATIENCE;
         while !half_a_step(&world, before).await {
@@ -154,7 +154,7 @@ fn a_promotion_that_only_the_old_leader_knew_of_is_begun_again_by_the_next() {
             if half_a_step(&world, before).await {
                 break; // the joint set is on its disk alone
             }
-            // the newcomer's last answer was too old when the link was cut: once more
+            // The new member's last response was too old when the link was cut. Try again.
             assert!(Instant::now() < deadline, "never proposed");
             world.links.cut.lock().unwrap().clear();
             eventually("the leader is heard again", || {
@@ -175,7 +175,7 @@ fn a_promotion_that_only_the_old_leader_knew_of_is_begun_again_by_the_next() {
 }
 
 #[test]
-fn whoever_the_roster_no_longer_lists_is_removed_and_no_quorum_counts_him() {
+fn an_unlisted_member_is_removed_and_leaves_the_quorum() {
     at_both_levels(async |level| {
         let mut world = four(level).await;
         world.count(3).await;
@@ -184,7 +184,7 @@ fn whoever_the_roster_no_longer_lists_is_removed_and_no_quorum_counts_him() {
         world.follow(Learning(Token(5))).await;
         let five = world.stop(5).await;
         drop(five);
-        // the voter is dead, the contract has ended both
+        // The voter is dead, and the contract has removed both nodes.
         world.stop(3).await;
         world.leave(3);
         world.leave(5);
@@ -193,7 +193,7 @@ fn whoever_the_roster_no_longer_lists_is_removed_and_no_quorum_counts_him() {
         assert_eq!(steps, [Removed(Token(3)), Steady]);
         assert_eq!(world.voters(1), [1, 2, 4]);
         assert!(world.engine(1).status().learners.is_empty());
-        // two of three now: one more may go
+        // The quorum is now two of three, so one more node may stop.
         world.stop(4).await;
         world.count(3).await;
         world.agree(6).await;
@@ -201,9 +201,9 @@ fn whoever_the_roster_no_longer_lists_is_removed_and_no_quorum_counts_him() {
     });
 }
 
-/// Between the two steps the last one can do nothing without those who go: they have to know it, and so has it.
+/// In joint consensus the remaining voter still needs the departing ones, and all of them must know that.
 #[test]
-fn whoever_is_half_removed_is_needed_until_he_hears_that_it_is_done() {
+fn a_departing_voter_is_needed_until_joint_consensus_ends() {
     at_both_levels(async |level| {
         let mut world = World::born_at(level).await;
         world.leave(2);
@@ -285,7 +285,7 @@ fn learners_and_voters_that_lost_their_disk_are_repaired_after_readmission() {
         world.count(2).await;
         world.follow(Promoted(Token(4))).await;
         world.agree(302).await;
-        // and again as a voter
+        // The same for a voter.
         world.stop(4).await;
         world.restart(4, TempDir::new().unwrap()).await;
         world.count(2).await;
@@ -301,7 +301,7 @@ async fn a_voter_set_waits_for_a_chain_that_shows_its_members() {
     let mut world = World::new().await;
     world.name(1);
     for token in [2, 3] {
-        // their endpoints lag: they see the leader and themselves
+        // Their RPC endpoints lag, so they see only the leader as a member.
         let fence = &world.nodes[&token].fence;
         fence.update(|s| s.incarnations.retain(|t, _| *t == Token(1)));
     }
@@ -324,7 +324,7 @@ async fn a_voter_set_waits_for_a_chain_that_shows_its_members() {
         let seen = members.iter().map(|t| (*t, synod_wire::Incarnation(1)));
         s.incarnations.extend(seen);
     });
-    // one honest view makes a quorum
+    // One follower with a current view makes a quorum.
     eventually("node 2 holds the log and it is committed", || {
         world.engine(1).status().committed > 0 && world.engine(2).status().born
     })
@@ -336,7 +336,7 @@ async fn a_voter_set_waits_for_a_chain_that_shows_its_members() {
 }
 
 #[test]
-fn only_the_leader_in_office_whose_term_has_started_takes_steps() {
+fn only_a_leader_whose_term_has_started_changes_the_voters() {
     at_both_levels(async |level| {
         let mut world = four(level).await;
         let not_in_office = Err(LogError::NotInOffice);

@@ -1,4 +1,4 @@
-//! What a receipt needs when the entries are long gone, on every node, however it came by it: a leaf of each entry, and who could sign when.
+//! Every node keeps what a receipt needs after compaction: the leaf of each entry, and the membership history.
 
 use crate::levels::at_both_levels;
 use crate::snapshots::{MANY, compacted};
@@ -14,7 +14,7 @@ fn file(world: &World, token: u64) -> PathBuf {
     world.nodes[&token].dir.path().join("leaves")
 }
 
-/// As it stands on this node's disk, if it does.
+/// The first leaf on this node's disk, if there is one.
 fn first_leaf(world: &World, token: u64) -> Option<Hash> {
     let mut leaf = Hash::ZERO;
     let found = std::fs::File::open(file(world, token)).ok()?;
@@ -22,7 +22,7 @@ fn first_leaf(world: &World, token: u64) -> Option<Hash> {
     Some(leaf)
 }
 
-/// This node's disk has another first leaf than it should, or the right one again.
+/// Flips a bit of the first leaf on this node's disk. A second call restores it.
 fn flip(world: &World, token: u64) {
     let mut leaf = first_leaf(world, token).unwrap();
     leaf.0[0] ^= 1_u8 << token;
@@ -45,7 +45,7 @@ fn leaf(log: &LogState, index: u64, bytes: &[u8]) -> Hash {
     salted.tree.last()
 }
 
-/// Waits until this node proves anything; then a path leads to its log's root from the first entry, from each roster and from each `TermStart`.
+/// Waits until this node gives proofs, and checks those of the first entry, each membership and each `TermStart`.
 async fn proves(world: &World, token: u64, first: Hash) {
     let engine = world.engine(token);
     let deadline = Instant::now() + PATIENCE;
@@ -75,7 +75,7 @@ async fn proves(world: &World, token: u64, first: Hash) {
 }
 
 #[test]
-fn a_member_that_came_by_a_snapshot_proves_the_first_entry_and_every_roster() {
+fn a_member_that_joined_by_snapshot_proves_the_first_entry_and_every_membership() {
     at_both_levels(async |level| {
         let mut world = compacted(level).await;
         let first = first_leaf(&world, 1).unwrap();
@@ -84,7 +84,7 @@ fn a_member_that_came_by_a_snapshot_proves_the_first_entry_and_every_roster() {
         world.follow(MembersStep::Promoted(Token(4))).await;
         world.agree(MANY).await;
         proves(&world, 4, first).await;
-        // what it wrote itself since then goes, too, and nobody is there to be asked
+        // Its own entries are compacted too, and then no peer is reachable.
         world.grow(MANY).await;
         world.agree(2 * MANY).await;
         eventually("node 4 lets go of entries that it was sent", || {
@@ -96,7 +96,7 @@ fn a_member_that_came_by_a_snapshot_proves_the_first_entry_and_every_roster() {
         let unreachable = std::mem::take(&mut *world.links.engines.lock().unwrap());
         world.restart(4, dir).await;
         proves(&world, 4, first).await;
-        // a bit of its disk is lost
+        // One bit on its disk flips.
         flip(&world, 4);
         let nothing = world.engine(4).prove(1).await;
         assert_eq!(nothing, Err(NoProof::Missing));
@@ -109,7 +109,7 @@ fn a_member_that_came_by_a_snapshot_proves_the_first_entry_and_every_roster() {
 }
 
 #[test]
-fn leaves_that_make_another_root_are_refused_and_whoever_died_meanwhile_asks_again() {
+fn wrong_leaves_are_refused_and_backfill_resumes_after_a_restart() {
     at_both_levels(async |level| {
         let mut world = compacted(level).await;
         let first = first_leaf(&world, 1).unwrap();

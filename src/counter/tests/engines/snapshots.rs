@@ -1,4 +1,4 @@
-//! Old entries go, the state stays: on the disk, and for members that come when the entries are gone.
+//! Compaction removes old entries. Snapshots keep the state for restarts and for new members.
 
 use crate::levels::{at_both_levels, snapshot_name};
 use crate::world::*;
@@ -11,7 +11,7 @@ use tempfile::TempDir;
 /// Enough for several snapshots.
 pub const MANY: u64 = 1_000;
 
-/// In batches, until the leader has let go of old entries.
+/// A cluster whose nodes have compacted their logs.
 pub async fn compacted(level: FeatureLevel) -> World {
     let world = World::born_at(level).await;
     world.grow(MANY).await;
@@ -21,7 +21,7 @@ pub async fn compacted(level: FeatureLevel) -> World {
         })
         .await;
     }
-    // whoever is stopped now has no shorter log than the others
+    // A node that is stopped now has the same log as the others.
     world.agree(MANY).await;
     world
 }
@@ -36,7 +36,7 @@ async fn reopen(token: u64, dir: &Path) -> Result<Replica, OpenError> {
 }
 
 #[test]
-fn a_member_that_comes_when_the_entries_are_gone_gets_the_state_and_votes() {
+fn a_member_that_joins_after_compaction_gets_a_snapshot_and_votes() {
     at_both_levels(async |level| {
         let mut world = compacted(level).await;
         world.join(4).await;
@@ -47,7 +47,7 @@ fn a_member_that_comes_when_the_entries_are_gone_gets_the_state_and_votes() {
         world.agree(MANY).await;
         let begins = world.engine(4).status().begins;
         assert!(begins > MANY / 2, "it has no entries from before: {begins}");
-        // it is a member like the others: it leads, and the others go on from its log
+        // The new member can lead, and the others continue from its log.
         world.nodes[&4].fence.update(|s| s.mute = Mute::Unmuted);
         world.elect(4).await;
         world.grow(MANY).await;
@@ -56,12 +56,12 @@ fn a_member_that_comes_when_the_entries_are_gone_gets_the_state_and_votes() {
     });
 }
 
-/// Increments with one snapshot among them: nothing has to go for it.
+/// Enough increments for one snapshot, which does not cause compaction yet.
 const ONE_SNAPSHOT: u64 = 200;
 
-/// Whoever comes would be sent each entry since the first.
+/// Otherwise a new member would be sent every entry since the first.
 #[test]
-fn a_newcomer_gets_the_state_though_every_entry_is_still_there() {
+fn a_new_member_gets_a_snapshot_even_if_the_log_is_complete() {
     at_both_levels(async |level| {
         let mut world = World::born_at(level).await;
         world.grow(ONE_SNAPSHOT).await;
@@ -78,9 +78,9 @@ fn a_newcomer_gets_the_state_though_every_entry_is_still_there() {
     });
 }
 
-/// The leader alone could convince nobody of a state: without the entries the log would stand still although most members are there.
+/// A leader alone cannot confirm a snapshot. Without the entries, the log would stall although a majority is up.
 #[test]
-fn a_voter_that_was_away_when_a_newcomer_came_takes_the_place_of_the_next_that_fails() {
+fn a_voter_that_missed_a_join_catches_up_after_another_voter_fails() {
     at_both_levels(async |level| {
         let mut world = World::born_at(level).await;
         let dir = world.stop(3).await;
@@ -98,7 +98,7 @@ fn a_voter_that_was_away_when_a_newcomer_came_takes_the_place_of_the_next_that_f
 }
 
 #[test]
-fn a_leader_alone_convinces_nobody_of_a_state() {
+fn a_leader_alone_cannot_confirm_a_snapshot() {
     at_both_levels(async |level| {
         let mut world = compacted(level).await;
         world.stop(3).await;
@@ -115,7 +115,7 @@ fn a_leader_alone_convinces_nobody_of_a_state() {
     });
 }
 
-/// While the engine reads it, it applies nothing. Here it would stop, since the file is not there.
+/// Raft applies nothing while it reads a snapshot. The test removes the file, so a second read would stop Raft.
 #[test]
 fn a_snapshot_that_is_refused_is_not_read_again_for_each_offer() {
     at_both_levels(async |level| {
@@ -137,7 +137,7 @@ fn a_snapshot_that_is_refused_is_not_read_again_for_each_offer() {
 }
 
 #[test]
-fn an_owners_word_passes_over_nobody_who_may_vote() {
+fn owner_consent_does_not_replace_a_live_voters_confirmation() {
     at_both_levels(async |level| {
         let mut world = compacted(level).await;
         world.stop(2).await;
@@ -157,7 +157,7 @@ fn an_owners_word_passes_over_nobody_who_may_vote() {
 }
 
 #[test]
-fn a_restart_goes_on_from_the_snapshot_and_the_entries_behind_it() {
+fn a_restart_continues_from_the_snapshot_and_later_entries() {
     at_both_levels(async |level| {
         let mut world = compacted(level).await;
         let (log_before, before) = state_of(world.engine(1));
@@ -196,7 +196,7 @@ fn a_restart_goes_on_from_the_snapshot_and_the_entries_behind_it() {
 }
 
 #[test]
-fn a_snapshot_that_is_damaged_or_gone_is_refused_by_its_name() {
+fn a_damaged_or_missing_snapshot_is_refused_with_its_cause() {
     at_both_levels(async |level| {
         let mut world = compacted(level).await;
         let dir = world.stop(3).await;
@@ -220,7 +220,7 @@ fn a_snapshot_that_is_damaged_or_gone_is_refused_by_its_name() {
     });
 }
 
-/// With a new file it would pass for a disk that lags a little, and vote in a cold start as if it had never acknowledged more.
+/// An empty log would pass for one that lags, and vote in a cold start as if it had never acknowledged more.
 #[test]
 fn a_snapshot_whose_log_is_gone_is_refused_at_every_start() {
     at_both_levels(async |level| {
@@ -235,7 +235,7 @@ fn a_snapshot_whose_log_is_gone_is_refused_at_every_start() {
     });
 }
 
-/// By whoever opens the files: a node does that before it pays for a registration.
+/// Opening the files detects it, which a node does before it pays for a registration.
 #[test]
 fn a_snapshot_beside_the_log_of_another_history_is_refused() {
     at_both_levels(async |level| {

@@ -1,4 +1,4 @@
-//! Three engines that are born, count, die, come back and disagree with the contract.
+//! A cluster of three: bootstrap, writes, crashes, restarts, and nodes that disagree with the contract.
 
 use crate::levels::at_both_levels;
 use crate::world::*;
@@ -10,7 +10,7 @@ use synod_wire::{Term, Token};
 use tempfile::TempDir;
 
 #[test]
-fn three_nodes_are_born_and_count_to_a_hundred_alike() {
+fn three_nodes_bootstrap_and_agree_on_a_hundred_increments() {
     at_both_levels(async |level| {
         let world = World::born_at(level).await;
         world.count(100).await;
@@ -33,7 +33,7 @@ fn three_nodes_are_born_and_count_to_a_hundred_alike() {
             world.propose(2, up(2)).await,
             Err(ProposeError::NotLeader { .. })
         ));
-        // the followers' majority may commit before the leader's own disk has answered
+        // The followers may commit an entry before the leader's own disk has synced it.
         eventually("the leader's disk has all of it", || {
             world.engine(1).status().position.index == log.applied_index
         })
@@ -51,16 +51,16 @@ fn three_nodes_are_born_and_count_to_a_hundred_alike() {
 }
 
 #[test]
-fn the_leader_dies_another_is_elected_and_the_restarted_one_replays_and_does_not_lead() {
+fn a_crashed_leader_replays_its_log_and_returns_as_a_follower() {
     at_both_levels(async |level| {
         let mut world = World::born_at(level).await;
         world.count(50).await;
-        world.agree(50).await; // whoever lacks an entry of the others cannot win
+        world.agree(50).await; // A node with a shorter log cannot win.
         let dir = world.stop(1).await;
         world.elect(3).await;
         world.count(50).await;
         world.agree(100).await;
-        // back with its own committed vote on disk
+        // It restarts with its own committed vote on disk.
         world.restart(1, dir).await;
         assert_ne!(world.engine(1).status().role, Role::Leader);
         assert!(
@@ -80,7 +80,7 @@ fn a_leader_that_restarts_at_once_leads_again_only_by_a_new_term() {
         world.count(5).await;
         let dir = world.stop(1).await;
         world.restart(1, dir).await;
-        let quiet = Instant::now() + Duration::from_millis(900); // three leases: the engine had its chances
+        let quiet = Instant::now() + Duration::from_millis(900); // Three leases, enough for an election.
         while Instant::now() < quiet {
             assert_ne!(world.engine(1).status().role, Role::Leader);
             tokio::time::sleep(Duration::from_millis(20)).await;
@@ -94,7 +94,7 @@ fn a_leader_that_restarts_at_once_leads_again_only_by_a_new_term() {
 }
 
 #[test]
-fn a_muted_node_takes_appends_and_does_not_vote() {
+fn a_recovering_node_accepts_appends_and_does_not_vote() {
     at_both_levels(async |level| {
         let mut world = World::born_at(level).await;
         let dir = world.stop(2).await;
@@ -127,13 +127,13 @@ fn a_muted_node_takes_appends_and_does_not_vote() {
 }
 
 #[test]
-fn what_a_node_asks_that_the_contract_did_not_elect_is_refused_counted_and_without_effect() {
+fn requests_from_an_unelected_node_are_refused_and_counted() {
     at_both_levels(async |level| {
         let world = World::born_at(level).await;
         world.count(3).await;
         world.agree(3).await;
         let raft_term = world.engine(2).status().raft_term;
-        // node 3 believes (or pretends) that it is elected
+        // Node 3 believes, or pretends, that it is elected.
         world.nodes[&3].fence.update(|s| s.leader = Some(Token(3)));
         world.engine(3).claim(Some((Term(1), 1)));
         let refused = |token| {
@@ -153,7 +153,7 @@ fn what_a_node_asks_that_the_contract_did_not_elect_is_refused_counted_and_witho
         assert_eq!(world.engine(2).status().raft_term, raft_term);
         world.count(3).await;
         assert_eq!(world.engine(1).read_local(|s| s.value), 6);
-        // without the office in its own fence it does not even ask
+        // Unless its own fence names it as leader, it does not even campaign.
         world.nodes[&3].fence.update(|s| s.leader = Some(Token(1)));
         assert_eq!(world.engine(3).campaign().await, Err(LogError::NotInOffice));
         world.end().await;
@@ -161,13 +161,13 @@ fn what_a_node_asks_that_the_contract_did_not_elect_is_refused_counted_and_witho
 }
 
 #[test]
-fn the_lease_of_a_deposed_leader_that_hears_no_news_runs_out() {
+fn a_deposed_leader_that_cannot_see_the_chain_loses_its_lease() {
     at_both_levels(async |level| {
         let mut world = World::born_at(level).await;
         world.count(3).await;
         world.agree(3).await; // with a shorter log nobody wins
         let behind = world.nodes[&1].fence.behind();
-        // n2 and n3 know term 2 and its leader 3; the chain is hidden from n1
+        // Nodes 2 and 3 know that node 3 leads term 2. Node 1 cannot see the chain.
         world.term = 2;
         for token in [2, 3] {
             world.nodes[&token]
@@ -203,7 +203,7 @@ fn the_lease_of_a_deposed_leader_that_hears_no_news_runs_out() {
         assert_eq!(world.term_start().await, Outcome::TermStarted(true));
         world.count(3).await;
         assert_eq!(world.engine(3).read_local(|s| s.value), 6);
-        world.announce(); // the news reaches n1
+        world.announce(); // Node 1 learns of the new term.
         world.agree(6).await;
         world.end().await;
     });
@@ -245,10 +245,10 @@ fn an_empty_disk_is_repaired_after_readmission() {
 }
 
 #[test]
-fn a_roster_that_the_followers_chains_do_not_show_rests_until_they_do() {
+fn a_membership_commits_only_once_a_follower_sees_it_on_the_chain() {
     at_both_levels(async |level| {
         let world = World::born_at(level).await;
-        world.agree(0).await; // or the true roster is refused together with the lie
+        world.agree(0).await; // Or the true membership is refused with the false one.
         let (body, lie) = roster(66);
         let refused = world.engine(1).propose(body, Duration::from_secs(1)).await;
         assert!(
@@ -302,7 +302,7 @@ fn a_second_term_start_of_a_term_is_a_no_op_on_every_node() {
 }
 
 #[test]
-fn all_three_restart_and_go_on_where_they_were() {
+fn increments_continue_after_all_three_nodes_restart() {
     at_both_levels(async |level| {
         let mut world = World::born_at(level).await;
         world.count(30).await;
@@ -329,9 +329,9 @@ fn all_three_restart_and_go_on_where_they_were() {
     });
 }
 
-/// Its disk, its memory or its program is at fault, and so may be whatever it says from now on.
+/// Its disk, memory or program is faulty, so nothing that it sends can be trusted.
 #[test]
-fn whose_log_is_another_one_than_that_of_most_members_takes_no_part_any_more() {
+fn a_node_whose_root_differs_from_the_majority_stops() {
     at_both_levels(async |level| {
         let mut world = World::born_at(level).await;
         world.count(3).await;
@@ -365,7 +365,7 @@ fn whose_log_is_another_one_than_that_of_most_members_takes_no_part_any_more() {
 }
 
 #[test]
-fn a_leader_cut_off_says_unknown_or_unavailable_and_never_success() {
+fn a_partitioned_leader_never_acknowledges_a_write() {
     at_both_levels(async |level| {
         let mut world = World::born_at(level).await;
         world.count(3).await;
@@ -398,7 +398,7 @@ fn a_leader_cut_off_says_unknown_or_unavailable_and_never_success() {
 }
 
 #[test]
-fn a_directory_of_another_token_is_refused_by_the_engine() {
+fn a_directory_of_another_token_is_refused() {
     at_both_levels(async |level| {
         let mut world = World::born_at(level).await;
         world.agree(0).await;
@@ -426,12 +426,12 @@ fn a_directory_of_another_token_is_refused_by_the_engine() {
 }
 
 #[test]
-fn entries_that_take_longer_than_a_heartbeat_reach_a_follower_all_the_same() {
+fn entries_that_take_longer_than_a_heartbeat_still_reach_a_follower() {
     at_both_levels(async |level| {
         let mut world = World::born_at(level).await;
         let dir = world.stop(3).await;
         world.grow(100).await;
-        // a heartbeat arrives well within its 37 ms, the entries that were missed do not
+        // A heartbeat arrives well within its 37 ms, but the missed entries do not.
         let narrow = (3, Duration::from_micros(50));
         world.links.narrow.lock().unwrap().extend([narrow]);
         world.restart(3, dir).await;

@@ -1,5 +1,5 @@
-//! Trades in the log of three engines: what is agreed moves credits once, what is invented moves none, and entries
-//! that are proposed together keep their order.
+//! Trades in a cluster of three: an agreed trade moves credits once, a forged one moves none, and entries that are
+//! proposed together keep their order.
 
 use crate::levels::at_both_levels;
 use crate::world::*;
@@ -118,11 +118,11 @@ fn accounts_are_the_same_after_a_restart() {
 enum Appended {
     /// The leader alone.
     Alone,
-    /// Everybody; only that they have it was never heard.
+    /// Every node, but the acknowledgements were lost.
     Everywhere,
 }
 
-/// Nobody knows whether the entry counts. The ledger of whoever leads next holds both signatures as well, and writes it again.
+/// The entry's fate is unknown. The next leader's ledger holds both signatures too, and writes it again.
 #[test]
 fn a_trade_whose_leader_dies_between_append_and_commit_settles_once_whoever_leads_next() {
     at_both_levels(async |level| {
@@ -155,7 +155,7 @@ fn a_trade_whose_leader_dies_between_append_and_commit_settles_once_whoever_lead
     });
 }
 
-/// Nodes 2 and 3 run, and the disk of node 1 is as a power cut left it: a settlement more than it ever saw committed.
+/// Nodes 2 and 3 run. Node 1's disk is as a power cut left it, with one uncommitted settlement.
 async fn dead_between_append_and_commit(
     level: FeatureLevel,
     appended: Appended,
@@ -191,7 +191,7 @@ async fn dead_between_append_and_commit(
 }
 
 #[test]
-fn what_is_proposed_together_keeps_its_order_and_shares_its_flushes() {
+fn entries_proposed_together_keep_their_order_and_share_syncs() {
     at_both_levels(async |level| {
         let world = World::born_at(level).await;
         let trades = |from: u64| (from..from + 50).map(|n| settlement(trade(n)));
@@ -242,7 +242,7 @@ fn each_entry_of_a_batch_has_its_own_result() {
                 .await
                 .is_empty()
         );
-        // one too many, and one too long in the middle
+        // One entry too many, and an oversized one in the middle.
         let mut bodies = vec![up(1); PROPOSE_LEN_MAX + 1];
         bodies[1] = Proposal::Control(Control::TermStart {
             term: synod_wire::Term(1),
@@ -261,7 +261,7 @@ fn each_entry_of_a_batch_has_its_own_result() {
         let why = results[PROPOSE_LEN_MAX].as_ref().unwrap_err().to_string();
         assert!(why.contains("at most 256") && why.contains("257"), "{why}");
         world.agree(255).await;
-        // without a majority nobody knows what became of them
+        // Without a majority, no write succeeds.
         world.links.cut.lock().unwrap().insert(1);
         let deadline = Duration::from_millis(200);
         let lost = world

@@ -9,7 +9,7 @@ use synod_wire::trade::{Reply, TradeRefusal};
 use synod_wire::{ClusterId, Incarnation, Offer, Token};
 
 impl Accounts {
-    /// What [`Self::settle`] would answer now; a leader asks before it writes.
+    /// What [`Self::settle`] would return now. A leader checks this before it writes.
     pub fn judge(&self, log_time_ms: u64, settlement: &Settlement) -> Judgement {
         let offer = &settlement.offer;
         if let Some(record) = self.decision(&offer.id) {

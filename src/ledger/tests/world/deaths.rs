@@ -1,6 +1,6 @@
-//! One trade, and somebody who dies between any two things that he does for it: keeping the wish, sending the request, answering, writing
-//! the entry, telling people. Whoever wanted the trade and was not answered asks again under the same name: it is settled once. So it is when the machine loses
-//! its power while the disk syncs the wish, and the offer has left.
+//! One trade, with a crash between any two effects: storing the request, sending the offer, answering, writing the
+//! entry, notifying the client. A client without a response retries with the same key, and the trade settles once. That
+//! also holds if the power fails after the offer has left but before the outbox is synced.
 
 use crate::world::{Mode, World, cluster};
 use synod_ledger::{
@@ -15,7 +15,7 @@ const PAYEE: Token = Token(2);
 const LEADER: Token = Token(3);
 const HEALED_MS: u64 = 60_000;
 
-/// False: the trade had ended before there was anything left to interrupt.
+/// Returns `false` if the trade ended before the crash.
 fn dies_after(mode: Mode, victim: Token, effects: u64, side: Side, dark: bool) -> bool {
     let mut world = World::in_mode(mode, 3, effects, Settings::default());
     (world.fuse, world.dark) = (Some((victim, effects)), dark);
@@ -82,18 +82,18 @@ fn all_die_at_each_step(dark: bool) {
 }
 
 #[test]
-fn whoever_dies_at_any_step_of_a_trade_finds_it_settled_once() {
+fn a_trade_settles_once_despite_a_crash_at_any_step() {
     all_die_at_each_step(false);
 }
 
 #[test]
-fn an_offer_that_left_before_its_wish_was_synced_is_settled_once_after_a_power_failure() {
+fn an_offer_sent_before_the_outbox_sync_settles_once_after_a_power_failure() {
     all_die_at_each_step(true);
 }
 
-/// Of a log that was lost: its other side is nobody here, and may be somebody after a power failure.
+/// The request is from a lost log. Its counterparty is no member now, but could be one after a power failure.
 #[test]
-fn a_wish_that_people_are_told_is_void_has_left_the_disk_before() {
+fn a_void_request_leaves_the_disk_before_it_is_reported() {
     let mut world = World::new(2, 1);
     let node = world.node(PAYER);
     let me = Identity {

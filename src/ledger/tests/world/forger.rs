@@ -1,4 +1,4 @@
-//! A member whose TEE is broken: its frames verify, what they say does not hold.
+//! A member whose TEE is compromised: its frames verify, but their content is false.
 
 use crate::world::{World, cluster};
 use synod_wire::message::{TradeConfirm, TradeRequest};
@@ -7,7 +7,7 @@ use synod_wire::trade::{Answer, Reply, Side, Signature};
 use synod_wire::{Clock, Incarnation, Message, Offer, Tick, Token, TradeId, Wh};
 
 impl World {
-    /// The message that `from` would send next, spoilt as `how` says; to all.
+    /// Broadcasts the next message of `from`, corrupted as `how` says.
     pub fn forge(&mut self, from: Token, how: &str) {
         self.forged = true;
         let (message, sequence) = self.spoilt(from, how);
@@ -23,7 +23,7 @@ impl World {
     fn spoilt(&self, from: Token, how: &str) -> (Message, u64) {
         let node = &self.nodes[&from];
         let incarnation = node.incarnation;
-        // what everybody else has delivered of it
+        // What the other nodes have delivered from it.
         let others = self.nodes.iter().filter(|(token, _)| **token != from);
         let heard =
             others.filter_map(|(_, n)| n.ledger.as_ref().map(|l| l.clock().tick(from).sequence));

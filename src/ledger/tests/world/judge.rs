@@ -1,11 +1,11 @@
-//! Follows what one node says it has delivered and compares it with what the authors had delivered when they spoke.
+//! Checks causal order: compares a node's deliveries with what each author had delivered when it sent the message.
 
 use std::collections::{BTreeMap, BTreeSet};
 use synod_ledger::{Accounts, News};
 use synod_wire::batch::BatchFrame;
 use synod_wire::{Clock, Incarnation, Message, Tick, Token, TradeId};
 
-/// Every causal message that was ever said, by author and number, with its clock.
+/// Every causal message that was sent, by author and number, with its clock.
 #[derive(Default)]
 pub struct Said {
     clocks: BTreeMap<(Token, Tick), Clock>,
@@ -58,7 +58,7 @@ pub struct Judge {
 }
 
 impl Judge {
-    /// What was taken as history.
+    /// Adopts a clock whose messages were skipped.
     pub fn take_over(&mut self, clock: &Clock) {
         for (token, tick) in clock.iter() {
             if tick > self.delivered.tick(token) {
@@ -67,7 +67,7 @@ impl Judge {
         }
     }
 
-    /// Upon a delivery: it is the author's next one, and all that it depends on has been delivered or is void.
+    /// Checks that a delivered message is its author's next one, and that all its dependencies are delivered or void.
     pub fn check(
         &mut self,
         me: (Token, Incarnation),

@@ -1,4 +1,4 @@
-//! Every bound at its edge, and silence when nothing happens.
+//! Each limit at its boundary, and the silence of an idle ledger.
 
 use crate::world::{World, cluster};
 use synod_ledger::{Decision, OFFER_TTL_MAX_MS, Settings};
@@ -69,7 +69,7 @@ fn what_waits_is_bounded_and_drains_all_the_same() {
 }
 
 #[test]
-fn whoever_has_most_that_waits_gives_way_to_the_others() {
+fn the_author_with_the_most_held_messages_is_evicted_first() {
     let settings = Settings {
         held_max: 6,
         ..Settings::default()
@@ -94,7 +94,7 @@ fn whoever_has_most_that_waits_gives_way_to_the_others() {
 }
 
 #[test]
-fn a_lag_beyond_every_bound_is_caught_up_with() {
+fn a_node_catches_up_after_a_lag_beyond_every_bound() {
     let settings = Settings {
         held_per_author_max: 4,
         ..Settings::default()
@@ -108,7 +108,7 @@ fn a_lag_beyond_every_bound_is_caught_up_with() {
     }
     world.advance(5_000);
     world.cut.clear();
-    // 1 says nothing more: only 3's clock tells how much 2 has missed
+    // Node 1 goes silent, so only node 3's clock shows how much node 2 has missed.
     world.wish(THREE, Side::Sell, TWO, Wh(1));
     world.advance(20_000);
     assert_eq!(world.unrest(), Vec::<String>::new());
@@ -124,9 +124,9 @@ fn a_lag_beyond_every_bound_is_caught_up_with() {
     );
 }
 
-/// 1 and 3 say more to each other than may wait or is kept, and 2 hears nothing of it; then 1 dies, or lives on.
+/// Nodes 1 and 3 exchange more messages than are held or kept, and node 2 misses them. Node 1 then dies or survives.
 #[test]
-fn whoever_missed_more_than_anybody_hands_on_asks_how_far_the_others_are() {
+fn a_node_that_missed_more_than_peers_keep_asks_for_a_baseline() {
     for lives in [true, false] {
         let settings = Settings {
             held_per_author_max: 4,
@@ -155,10 +155,10 @@ fn whoever_missed_more_than_anybody_hands_on_asks_how_far_the_others_are() {
     }
 }
 
-/// Nobody signs that he never said something: what two members claim may be true, so the log ends the session of whom they
-/// name. It costs that one a registration, and nobody a credit.
+/// A member cannot prove that it never sent a message. If two members claim that it did, the log closes its session.
+/// That costs it a registration, but no credits are lost.
 #[test]
-fn two_that_lie_together_end_the_session_of_whom_they_name() {
+fn two_colluding_members_can_close_another_members_session() {
     let (four, gap_ttl_ms) = (Token(4), Settings::default().gap_ttl_ms);
     let mut world = World::new(4, 1);
     for liar in [ONE, TWO] {
@@ -191,9 +191,9 @@ fn the_trade_beyond_the_bound_is_declined_and_none_before() {
     assert_eq!(world.unrest(), Vec::<String>::new());
 }
 
-/// At the leader a client hears the end of his trade from whoever writes it, and the ledger reads of it later.
+/// On the leader, a client learns a trade's outcome from the entry's writer before the ledger reads it.
 #[test]
-fn what_the_log_has_decided_takes_no_place_although_nobody_has_read_of_it() {
+fn decided_but_unread_trades_do_not_count_against_the_limit() {
     let settings = Settings {
         open_per_author_max: 3,
         ..Settings::default()
@@ -216,7 +216,8 @@ fn what_the_log_has_decided_takes_no_place_although_nobody_has_read_of_it() {
     assert_eq!(world.nodes[&TWO].accounts.trades().len(), 4, "{history}");
 }
 
-/// Nobody may answer what lives for longer than ten minutes by his own clock: the log ends it at once, or, where less than a minute is missing, it is answered after that.
+/// No node may answer an offer that lives more than ten minutes by its own clock. The log ends it at once. If the
+/// excess is under a minute, the offer is answered after that time.
 #[test]
 fn an_offer_by_a_clock_that_is_far_ahead_ends_at_once_and_both_sides_are_told() {
     const MINUTE_MS: u64 = 60_000;
@@ -226,7 +227,7 @@ fn an_offer_by_a_clock_that_is_far_ahead_ends_at_once_and_both_sides_are_told() 
         (usual, 24 * 60 * MINUTE_MS, 500, Decision::Expired),
         (usual, 9 * MINUTE_MS + 35_000, 10_000, Decision::Settled),
         (usual, 9 * MINUTE_MS, 500, Decision::Settled),
-        // `--offer-ttl 600`, by a clock that the log itself would put up with
+        // `--offer-ttl 600`, with a clock skew that the log tolerates.
         (OFFER_TTL_MAX_MS, 20_000, 25_000, Decision::Settled),
     ] {
         let settings = Settings {
@@ -234,7 +235,7 @@ fn an_offer_by_a_clock_that_is_far_ahead_ends_at_once_and_both_sides_are_told() 
             ..Settings::default()
         };
         let mut world = World::with(3, 1, settings);
-        // what is refused is delivered, but is no news
+        // A refused message is delivered, but causes no notification.
         world.forged = true;
         world.node(ONE).skew_ms = ahead_ms;
         world.wish(ONE, Side::Sell, TWO, Wh(30_000));
@@ -270,9 +271,9 @@ fn trades_settle_after_all_wall_clocks_step_forwards_or_backwards() {
     assert_eq!(world.unrest(), Vec::<String>::new());
 }
 
-/// Answers come faster than the log takes settlements, and the one that finds no place is overtaken by nobody.
+/// Answers arrive faster than the log takes settlements. No settlement overtakes one that was dropped.
 #[test]
-fn what_the_log_has_no_place_for_is_settled_later_in_the_order_of_the_answers() {
+fn dropped_settlements_are_retried_in_the_order_of_the_answers() {
     const TRADES: u64 = 60;
     let mut world = World::new(3, 1);
     world.log_places = 4;
@@ -284,14 +285,14 @@ fn what_the_log_has_no_place_for_is_settled_later_in_the_order_of_the_answers() 
     assert!(early < TRADES, "there was a place for each");
     world.advance(5_000);
     assert_eq!(world.unrest(), Vec::<String>::new());
-    // 2 answers in the order in which 1 has asked, and both are heard in that order
+    // Node 2 answers in the order of node 1's offers, and both are delivered in that order.
     let trades = world.nodes[&THREE].accounts.trades().iter();
     let order: Vec<u64> = trades.map(|trade| trade.offer.id.sequence).collect();
     assert_eq!(order, (1..=TRADES).collect::<Vec<u64>>());
 }
 
 #[test]
-fn questions_for_nonsense_are_refused_and_answers_bounded() {
+fn invalid_retransmission_requests_are_refused_and_responses_are_bounded() {
     let mut world = World::new(3, 1);
     for _ in 0..100 {
         world.wish(ONE, Side::Sell, THREE, Wh(1));

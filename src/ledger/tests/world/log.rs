@@ -1,4 +1,4 @@
-//! The log: entries of whoever is in office, applied by every node at its own pace. Log time never decreases.
+//! A model of the log: the leader writes entries, and each node applies them at its own pace. Log time never falls.
 
 use std::collections::BTreeMap;
 use synod_ledger::{Accounts, Session, Settlement, Window};
@@ -8,7 +8,7 @@ use synod_wire::{Incarnation, Token};
 #[derive(Clone)]
 #[expect(clippy::large_enum_variant, reason = "most entries are settlements")]
 pub enum Entry {
-    /// Somebody came into office; nothing else.
+    /// A new leader's term begins.
     Term,
     Members(BTreeMap<Token, Session>),
     Settle(Settlement),
@@ -41,7 +41,7 @@ impl Log {
         (self.entries.iter()).any(|(_, entry)| matches!(entry, Entry::Raise(_)))
     }
 
-    /// Applies the entry at this place.
+    /// Applies the entry at this position.
     pub fn apply(&self, place: usize, accounts: &mut Accounts) {
         let (time, entry) = &self.entries[place];
         match entry {

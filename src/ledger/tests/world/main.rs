@@ -1,6 +1,6 @@
-//! A deterministic world for the ledger machine: real machines, real signatures, one log that every node applies at
-//! its own pace, a network that loses, doubles and turns around, processes that die and come back with a new session.
-//! One seed, one history. `stories` and `seeds` say what must happen.
+//! A deterministic simulation of the ledger, with real ledgers and signatures. Every node applies one log at its own
+//! pace. The network loses, duplicates and reorders messages, and processes restart with new sessions. A seed
+//! determines the whole run. The tests are in `stories` and `seeds`.
 #![allow(clippy::unwrap_used)] // tests: a panic is the report
 
 mod archive;

@@ -1,4 +1,4 @@
-//! What the nodes report, as lines of the readable history, and what keeps them from rest.
+//! Turns the nodes' notifications into lines of the trace, and lists their unfinished work.
 
 use crate::world::World;
 use synod_ledger::News;
@@ -45,7 +45,7 @@ impl World {
         self.note(format!("{token}: {line}"));
     }
 
-    /// Everything is decided, delivered and forgotten, and nobody wants to be woken.
+    /// The unfinished work. It is empty once everything is decided, delivered and forgotten, and no tick is due.
     pub fn unrest(&self) -> Vec<String> {
         let mut found = Vec::new();
         for (token, node) in &self.nodes {

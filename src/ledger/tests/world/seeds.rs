@@ -1,5 +1,5 @@
-//! Random histories: loss, doubling, reordering, restarts, changes of the leader. Nothing may break at any step (the
-//! world asserts sums and causal order), and when the network is well again everything is decided and at rest.
+//! Random runs with loss, duplication, reordering, restarts and leader changes. The simulation asserts conservation and
+//! causal order at every step. Once the network has healed, every trade must be decided and every node idle.
 
 use crate::world::{Mode, World, cluster};
 use std::collections::{BTreeMap, BTreeSet};
@@ -9,7 +9,7 @@ use synod_wire::trade::Side;
 use synod_wire::{Terms, Token, Wh};
 
 const TROUBLE_MS: u64 = 20_000;
-/// Longer than an offer lives and a gap stays.
+/// Longer than the lifetime of an offer or a gap.
 const HEALED_MS: u64 = 60_000;
 
 struct Run {
@@ -27,7 +27,7 @@ impl Run {
         let settings = Settings {
             offer_ttl_ms: 8_000,
             gap_ttl_ms: 3_000,
-            // small enough to be reached
+            // Small enough to be reached.
             held_per_author_max: 6,
             owner_decides: mode != Mode::Single && seed % 4 == 3,
             ..Settings::default()
@@ -172,7 +172,7 @@ impl Run {
         }
     }
 
-    /// Whoever leads was listed and had caught up before; else it would be muted.
+    /// Picks a leader among the nodes that are listed and have caught up.
     fn office(&mut self) {
         let able = |t: &Token| {
             let node = &self.world.nodes[t];
@@ -188,7 +188,7 @@ impl Run {
             .into_iter()
             .find(|t| self.world.nodes[t].ledger.is_some())
         {
-            // a cold start
+            // A cold start.
             self.world.lead(token);
         }
     }
@@ -252,7 +252,7 @@ impl Run {
 fn survive(seeds: std::ops::Range<u64>) {
     let (mut wishes, mut decided, mut settled) = (0, 0, 0);
     for seed in seeds {
-        // whatever panics in the world does so under this line
+        // Names the seed for any panic that follows.
         eprintln!("seed {seed}");
         let run = Run::new(seed).play();
         run.judge(seed);
@@ -369,9 +369,9 @@ fn seeds_30_to_59_decide_everything_after_healing() {
     survive(30..60);
 }
 
-/// What the profile `lan` promises, in the worst that a network does at once: whole processes have it in parts (`tests/processes/trades/packet_loss.rs`).
+/// The `lan` profile under all network faults at once. See also `tests/processes/trades/packet_loss.rs`.
 #[test]
-fn five_seconds_after_any_weather_every_trade_has_ended_and_both_sides_know() {
+fn every_trade_is_reported_within_five_seconds_after_network_faults_end() {
     for (seed, loss) in (1..).zip([0, 10, 30, 50, 50, 50]) {
         let mut world = World::new(3, seed);
         (world.loss_percent, world.double_percent) = (loss, 30);
@@ -408,13 +408,13 @@ fn five_seconds_after_any_weather_every_trade_has_ended_and_both_sides_know() {
 }
 
 #[test]
-fn one_seed_is_one_history() {
+fn the_same_seed_gives_the_same_run() {
     let (one, two) = (Run::new(7).play(), Run::new(7).play());
     assert_eq!(one.hash(), two.hash());
     assert_ne!(one.hash(), Run::new(8).play().hash());
 }
 
-/// `.ci/campaign seeds` says which.
+/// `.ci/campaign seeds` chooses the seeds.
 #[test]
 #[expect(
     clippy::disallowed_methods,

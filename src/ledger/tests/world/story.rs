@@ -1,5 +1,5 @@
-//! Transcripts: commands, `----`, what people see. `check` runs one; with `STORIES=write` it writes down what it
-//! saw instead, for a reader to agree or not.
+//! A transcript has commands, `----`, and the expected output. `check` runs one. With `STORIES=write` it records the
+//! actual output instead, for review.
 #![allow(clippy::disallowed_methods)] // reads the transcripts that it is asked to check
 
 use crate::world::{Mode, STEP_MS, World};
@@ -38,7 +38,7 @@ pub fn check(name: &str, mode: Mode) -> World {
     world
 }
 
-/// Runs the commands of one block; answers what was seen, repetitions left out.
+/// Runs the commands of one block, and returns the output without repetitions.
 fn run(world: &mut World, commands: &str) -> String {
     let from = world.trace.len();
     let lines = commands.lines().filter(|l| !l.starts_with('#'));
@@ -109,7 +109,7 @@ fn obey(world: &mut World, command: &str) {
         "resume-log" => tokens
             .iter()
             .for_each(|t| world.node(*t).log_paused = false),
-        // what the first token sends to the others is lost
+        // Messages from the first token to the others are lost.
         "cut" => tokens[1..].iter().for_each(|to| {
             world.cut.insert((tokens[0], *to));
         }),

@@ -37,12 +37,12 @@ pub struct Node {
     pub applied: usize,
     /// Outlives the process.
     pub outbox: Vec<Intent>,
-    /// Outlives the machine's power: a step later at the latest.
+    /// The outbox that survives a power failure. It lags by at most one step.
     synced: Vec<Intent>,
-    /// On its disk.
+    /// The last reported log index, as stored on its disk.
     told: Option<u64>,
     pub may_speak: bool,
-    /// Its log stands still.
+    /// It applies no entries.
     pub log_paused: bool,
     pub skew_ms: u64,
     pub judge: Judge,
@@ -58,9 +58,9 @@ pub struct Node {
 pub enum Due {
     Frame(Token, Arc<Authentic<Message>>, Vec<u8>),
     Batch(Token, Arc<BatchFrame>),
-    /// Reaches the log only if its author is still in office.
+    /// Reaches the log only if its author still leads.
     Entry(Token, Incarnation, Entry),
-    /// How far the others are, for whoever asked.
+    /// The other members' clocks, for the node that asked.
     Clocks(Token),
 }
 
@@ -90,21 +90,21 @@ pub struct World {
     pub delay_min_ms: u64,
     pub delay_max_ms: u64,
     pub log_loss_percent: u64,
-    /// Entries that may be on their way into the log.
+    /// The most entries that may wait for the log.
     pub log_places: usize,
     pub cut: BTreeSet<(Token, Token)>,
     pub said: Said,
     pub trace: Vec<String>,
     pub tickets: u64,
-    /// By a node, in its order.
+    /// The trades that each node has reported as decided, in order.
     pub decided: BTreeMap<Token, Vec<synod_wire::TradeId>>,
-    /// Somebody says what is no news: what is delivered cannot be told from the news alone.
+    /// A member sends refused messages, so notifications no longer show every delivery.
     pub forged: bool,
     opened: BTreeMap<Vec<u8>, Arc<Authentic<Message>>>,
     pub batches: BTreeMap<Vec<u8>, Arc<BatchFrame>>,
-    /// Who dies after so many more of his effects.
+    /// The node that dies after this many more effects.
     pub fuse: Option<(Token, u64)>,
-    /// His machine loses its power then.
+    /// That node also loses power.
     pub dark: bool,
 }
 
@@ -124,7 +124,7 @@ fn key(token: Token, incarnation: Incarnation) -> Arc<SessionKey> {
 }
 
 impl World {
-    /// Nodes 1 to n run, are listed and may speak; the highest leads.
+    /// Nodes 1 to n run, are listed and are up to date. The highest leads.
     pub fn new(nodes: u64, seed: u64) -> Self {
         Self::with(nodes, seed, Settings::default())
     }
@@ -209,7 +209,7 @@ impl World {
         self.nodes.insert(token, node);
     }
 
-    /// The process begins: an empty replica, the durable outbox, the session that is registered.
+    /// Starts the process with empty accounts, its stored outbox and its registered session.
     pub fn boot(&mut self, token: Token) {
         let (settings, mode) = (self.settings.clone(), self.mode);
         let node = self.node(token);
@@ -252,7 +252,7 @@ impl World {
         self.note(format!("{token}: killed"));
     }
 
-    /// Nobody waited for the disk.
+    /// Loses the unsynced part of the outbox.
     fn lose_power(&mut self, token: Token) {
         let node = self.node(token);
         node.outbox = node.synced.clone();
@@ -271,7 +271,7 @@ impl World {
         self.write_members();
     }
 
-    /// Takes the office: has applied everything.
+    /// Makes a node the leader, with the whole log applied.
     pub fn lead(&mut self, token: Token) {
         self.leader = Some(token);
         self.node(token).log_paused = false;
@@ -280,7 +280,7 @@ impl World {
         self.log.write(wall, Entry::Term);
         self.write_members();
         self.catch_up(token);
-        // the leader is never muted
+        // A leader is never recovering.
         self.node(token).may_speak = true;
     }
 
@@ -305,7 +305,7 @@ impl World {
         EPOCH_MS + self.now + self.nodes[&token].skew_ms
     }
 
-    /// Applies everything at once; whoever is listed then, takes the leader's clock and speaks.
+    /// Applies every entry at once.
     pub fn catch_up(&mut self, token: Token) {
         while self.nodes[&token].applied < self.log.entries.len() {
             self.apply_one(token);
@@ -378,7 +378,7 @@ impl World {
         }
     }
 
-    /// As the driver does: when the machine wants it, or the log has moved.
+    /// As the driver does, it ticks at the ledger's deadline or when the log has advanced.
     fn tick(&mut self, token: Token) {
         let node = &self.nodes[&token];
         let Some(ledger) = &node.ledger else {
@@ -422,7 +422,7 @@ impl World {
         }
     }
 
-    /// As far as two say it, or one where nobody else has a word.
+    /// Gives a node the baseline that two members confirm, or one if no other responds.
     fn tell_clocks(&mut self, to: Token) {
         let mut hearsay = Hearsay::default();
         let speak = self.nodes.iter().filter(|(_, node)| node.may_speak);
@@ -433,7 +433,7 @@ impl World {
         }
         let heard = hearsay.look(self.now, 1);
         if let (Heard::Baseline(clock), true) = (heard, self.nodes[&to].may_speak) {
-            // what becomes history in this very step cannot be told apart from what is delivered
+            // Messages that are skipped in this step cannot be told apart from delivered ones.
             self.node(to).skipped = u64::MAX;
             self.tell(to, Event::Baseline(clock));
         }
@@ -476,7 +476,7 @@ impl World {
         let ledger = node.ledger.as_mut().unwrap();
         let outputs: Vec<Output> = std::iter::from_fn(|| ledger.poll_output()).collect();
         let (clock, skipped) = (ledger.clock().clone(), ledger.stats().skipped);
-        // a gap that became history in this very step: its deliveries cannot be told apart
+        // A gap was skipped in this step, so its messages cannot be told apart from delivered ones.
         let blind = node.skipped != skipped || self.forged;
         node.skipped = skipped;
         if blind {
@@ -495,7 +495,7 @@ impl World {
                     false => self.kill(token),
                 };
             }
-            // as the driver does: none overtakes one that found no place
+            // As in the driver, no settlement overtakes one that was dropped.
             let is_full = !not_taken.is_empty() || !self.has_place();
             match output {
                 Output::Effect(Effect::Settle(s)) if is_full => not_taken.push(s.offer.id),
@@ -620,7 +620,7 @@ impl World {
             cluster: cluster(),
             me: Token(u64::MAX),
         };
-        // an addressee that is not us: questions are for one member
+        // A retransmission request is addressed to one member.
         let to = u64::from_be_bytes(frame[56..64].try_into().unwrap());
         let me = if to == 0 { opener.me } else { Token(to) };
         let opened = Opener { me, ..opener }.open(frame, &only, &mut Windows::default());
@@ -632,7 +632,7 @@ impl World {
         message
     }
 
-    /// One datagram: may be lost, doubled, late. `by` is who sends it, which need not be its author.
+    /// Sends a datagram, which may be lost, duplicated or delayed. The sender `by` need not be its author.
     pub fn send(&mut self, by: Token, to: Token, frame: &[u8]) {
         let author = Token(u64::from_be_bytes(frame[40..48].try_into().unwrap()));
         let incarnation = u64::from_be_bytes(frame[48..56].try_into().unwrap());

@@ -42,7 +42,7 @@ fn any_entry_is_proven_from_the_file_and_from_memory_and_after_a_restart() {
     leaves.flush().unwrap();
     let again = open(dir.path());
     assert!(again.prove(7, SIZE, root).is_ok());
-    // after a restart the newest entries are applied once more
+    // A restart applies the newest entries again.
     again.push(SIZE, tree.last());
     assert!(again.prove(SIZE, SIZE, root).is_ok());
     again.flush().unwrap();
@@ -50,7 +50,7 @@ fn any_entry_is_proven_from_the_file_and_from_memory_and_after_a_restart() {
 }
 
 #[test]
-fn between_two_snapshots_whole_pieces_go_to_the_file_and_prove_as_before() {
+fn leaves_move_to_the_file_between_snapshots_and_stay_provable() {
     let dir = TempDir::new().unwrap();
     let (leaves, mut tree) = (open(dir.path()), Tree::default());
     let (mut put, mut most) = (0, 0);
@@ -73,7 +73,7 @@ fn between_two_snapshots_whole_pieces_go_to_the_file_and_prove_as_before() {
 }
 
 #[test]
-fn a_file_that_is_damaged_or_cut_proves_nothing_and_is_marked_until_it_is_whole() {
+fn a_damaged_or_truncated_file_gives_no_proofs_until_it_is_repaired() {
     let dir = TempDir::new().unwrap();
     let (leaves, tree) = grown(dir.path());
     leaves.flush().unwrap();
@@ -171,7 +171,7 @@ fn a_proof_after_the_first_reads_its_own_block_and_the_last_one() {
             "{read} bytes for entry {index}"
         );
     }
-    // and in the log as it was before
+    // Proofs also work against earlier roots.
     let mut tree = Tree::default();
     for size in 1..SIZE {
         tree.push(&[&size.to_be_bytes()]);

@@ -1,5 +1,5 @@
 //! Encoded requests from honest and faulty leaders, served by one follower.
-#![allow(clippy::too_many_lines)] // a table of requests is a table
+#![allow(clippy::too_many_lines)] // The tests are long tables of requests.
 
 mod commands;
 mod committed;
@@ -102,7 +102,7 @@ async fn say(engine: &Log, request: &Request) -> String {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn other_content_under_a_known_id_ends_the_trust_in_the_leader() {
+async fn different_content_under_a_known_id_makes_the_leader_distrusted() {
     for in_prev in [true, false] {
         let (engine, fence, _dir) = follower().await;
         let entries = vec![first(&[1, 2, 3]), up(1, 1, 7), up(1, 2, 7)];
@@ -143,7 +143,7 @@ async fn other_content_under_a_known_id_ends_the_trust_in_the_leader() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_state_that_nobody_else_knows_or_that_comes_in_no_order_is_refused() {
+async fn an_unconfirmed_or_out_of_order_snapshot_is_refused() {
     let (engine, fence, _dir) = follower().await;
     let rpc = |about: SnapshotId, offset: u64, bytes: &[u8]| {
         let (vote, bytes) = (vote(1, 1, true), bytes.to_vec());
@@ -173,7 +173,7 @@ async fn a_state_that_nobody_else_knows_or_that_comes_in_no_order_is_refused() {
         ..about
     };
     assert_eq!(say(&engine, &rpc(endless, 0, b"")).await, "malformed");
-    // the leader is the only other member: its word is enough, but not for bytes that are another text
+    // The leader is the only other voter, so it confirms the snapshot alone. The bytes must still match the hash.
     fence.update(|s| s.incarnations = [(Token(1), Incarnation(1))].into());
     assert_eq!(say(&engine, &rpc(about, 0, b"")).await, "piece");
     assert_eq!(say(&engine, &rpc(about, 0, b"ab")).await, "piece");
@@ -185,7 +185,7 @@ async fn a_state_that_nobody_else_knows_or_that_comes_in_no_order_is_refused() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_leader_that_asks_to_cut_what_is_committed_is_refused_and_we_go_on() {
+async fn truncating_committed_entries_is_refused_without_stopping_the_node() {
     let (engine, fence, _dir) = follower().await;
     let entries = vec![first(&[1, 2, 3]), up(1, 1, 7), up(1, 2, 7), up(1, 3, 7)];
     assert_eq!(
@@ -203,7 +203,7 @@ async fn a_leader_that_asks_to_cut_what_is_committed_is_refused_and_we_go_on() {
     let cut = append(9, Some(id(8, 2)), hash(2), vec![], None);
     assert_eq!(say(&engine, &cut).await, "below_commit");
     assert_eq!(fence.refusals().get("below_commit"), Some(&2));
-    // what is not committed may be replaced
+    // Uncommitted entries may be replaced.
     let replaced = append(9, Some(id(1, 2)), hash(2), vec![up(9, 3, 7)], None);
     assert_eq!(say(&engine, &replaced).await, "Success");
     assert_eq!(engine.status().fault, None);
@@ -211,7 +211,7 @@ async fn a_leader_that_asks_to_cut_what_is_committed_is_refused_and_we_go_on() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn what_no_honest_engine_sends_is_refused_before_the_engine_sees_it() {
+async fn malformed_requests_never_reach_raft() {
     let (engine, _gate, _dir) = follower().await;
     let rpc = |vote: Vote, transfer: bool| {
         let request = VoteRequest {
@@ -316,7 +316,7 @@ async fn what_no_honest_engine_sends_is_refused_before_the_engine_sees_it() {
 
 /// Otherwise any member could keep this node busy with entries that have to be compared with its disk.
 #[tokio::test(flavor = "multi_thread")]
-async fn whoever_does_not_lead_is_refused_before_its_entries_are_looked_at() {
+async fn a_non_leader_is_refused_before_its_entries_are_inspected() {
     let (engine, _gate, _dir) = seated_follower().await;
     let many = (2..=10).map(|index| voters(1, index, &[&[1, 2, 3]], &[1, 2, 3]));
     let hash = engine.0.out.store.at(1).unwrap().map(|(_, hash)| hash);
@@ -353,7 +353,7 @@ fn roster(index: u64, block: u64, tokens: &[u64]) -> LogEntry {
     normal(id(1, index), 1, body.into())
 }
 
-/// Node 2 with a born log of voters 1, 2, 3, all of them seated.
+/// Node 2 with a bootstrapped log whose voters 1, 2 and 3 are all seated.
 async fn seated_follower() -> (Replica, Arc<Fence>, tempfile::TempDir) {
     let (engine, fence, dir) = follower().await;
     fence.update(|s| s.seated = (1..=3).map(Token).collect());
@@ -363,7 +363,7 @@ async fn seated_follower() -> (Replica, Arc<Fence>, tempfile::TempDir) {
     (engine, fence, dir)
 }
 
-/// What node 2 says to entries behind its second one; `committed`: the leader calls them so.
+/// Node 2's response to entries that follow its second one. `commit` is the leader's commit index.
 async fn offered(engine: &Log, entries: Vec<LogEntry>, commit: u64) -> String {
     let hash = engine.0.out.store.at(1).unwrap().map(|(_, h)| h);
     let commit = Some(id(1, commit));
@@ -371,10 +371,10 @@ async fn offered(engine: &Log, entries: Vec<LogEntry>, commit: u64) -> String {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_voter_set_that_our_own_view_does_not_bear_out_is_refused_until_it_does() {
+async fn a_voter_set_is_refused_until_the_chain_confirms_it() {
     let no = "unconfirmed_voters";
     let table: Vec<(&str, Vec<LogEntry>)> = vec![
-        // a quorum that shrinks: at once, half way, or in a second step
+        // The quorum shrinks directly, in joint consensus, or in a second step.
         (no, vec![voters(1, 2, &[&[1]], &[1])]),
         (no, vec![voters(1, 2, &[&[1, 2, 3], &[1]], &[1, 2, 3])]),
         (
@@ -384,13 +384,13 @@ async fn a_voter_set_that_our_own_view_does_not_bear_out_is_refused_until_it_doe
                 voters(1, 3, &[&[1, 2]], &[1, 2, 3]),
             ],
         ),
-        // a stranger, as a learner or a voter
+        // A non-member as a learner or a voter.
         (no, vec![voters(1, 2, &[&[1, 2, 3]], &[1, 2, 3, 9])]),
         (
             no,
             vec![voters(1, 2, &[&[1, 2, 3], &[1, 2, 3, 9]], &[1, 2, 3, 9])],
         ),
-        // a roster that nobody has confirmed proves nothing
+        // An unconfirmed membership proves nothing.
         (
             "unconfirmed",
             vec![
@@ -398,7 +398,7 @@ async fn a_voter_set_that_our_own_view_does_not_bear_out_is_refused_until_it_doe
                 voters(1, 3, &[&[1, 2, 3]], &[1, 2, 3, 9]),
             ],
         ),
-        // what no engine sends
+        // Configurations that Raft never sends.
         (
             "malformed",
             vec![voters(1, 2, &[&[1], &[1, 2], &[1, 2, 3]], &[1, 2, 3])],
@@ -421,7 +421,7 @@ async fn a_voter_set_that_our_own_view_does_not_bear_out_is_refused_until_it_doe
         assert_eq!(offered(&engine, entries, 1).await, expected, "row {row}");
     }
     assert_eq!(engine.status().position.index, 2, "nothing of it is held");
-    // the chain shows token 9, and the very same entry is taken
+    // Once the chain shows token 9, the same entry is accepted.
     let learner = || vec![voters(1, 2, &[&[1, 2, 3]], &[1, 2, 3, 9])];
     let behind = fence.behind();
     tokio::time::timeout(Duration::from_secs(5), behind.notified())
@@ -431,7 +431,7 @@ async fn a_voter_set_that_our_own_view_does_not_bear_out_is_refused_until_it_doe
         s.incarnations.insert(Token(9), Incarnation(1));
     });
     assert_eq!(offered(&engine, learner(), 1).await, "Success");
-    // it is held now: whoever sends it again after the chain has moved on is not asked again
+    // A stored entry is not checked again when it is resent after the chain has changed.
     fence.update(|s| {
         s.incarnations.remove(&Token(9));
     });
@@ -440,9 +440,9 @@ async fn a_voter_set_that_our_own_view_does_not_bear_out_is_refused_until_it_doe
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn changes_that_the_log_itself_bears_out_pass_whatever_the_chain_shows_by_now() {
+async fn voter_changes_that_the_log_confirms_pass_after_the_chain_has_changed() {
     let joint = || voters(1, 2, &[&[1, 2, 3], &[1, 2]], &[1, 2, 3]);
-    // the contract has ended token 3: the set on the way names it all the same
+    // The contract has removed token 3, but the joint configuration still names it.
     let (engine, fence, _dir) = seated_follower().await;
     assert_eq!(
         offered(&engine, vec![joint()], 1).await,
@@ -457,7 +457,7 @@ async fn changes_that_the_log_itself_bears_out_pass_whatever_the_chain_shows_by_
     assert_eq!(offered(&engine, vec![joint(), alone], 1).await, "Success");
     engine.close().await;
 
-    // token 4 came and went before we looked; the roster in the same append is committed and lists it
+    // Token 4 joined and left between two polls. A committed membership in the same append lists it.
     let (engine, _gate, _dir) = seated_follower().await;
     let entries = vec![
         roster(2, 1, &[1, 2, 3, 4]),
@@ -466,7 +466,7 @@ async fn changes_that_the_log_itself_bears_out_pass_whatever_the_chain_shows_by_
     assert_eq!(offered(&engine, entries, 2).await, "Success");
     engine.close().await;
 
-    // token 3 went and came back: the log's roster between lists it not, so its removal blocks nothing
+    // Token 3 left and came back. The log's membership in between omits it, so its removal passes.
     let (engine, _gate, _dir) = seated_follower().await;
     let entries = |rosters: Vec<LogEntry>| {
         let index = 2 + u64::try_from(rosters.len()).unwrap();
@@ -483,7 +483,7 @@ async fn changes_that_the_log_itself_bears_out_pass_whatever_the_chain_shows_by_
     assert_eq!(offered(&engine, entries(newer), 2).await, "Success");
     engine.close().await;
 
-    // somebody seated who never voted here may come in step by step
+    // A seated member that is not a Raft voter yet may be added step by step.
     let (engine, fence, _dir) = seated_follower().await;
     fence.update(|s| {
         s.incarnations.insert(Token(4), Incarnation(1));
@@ -504,9 +504,9 @@ fn written_at(time_ms: u64, index: u64) -> LogEntry {
     normal(id(1, index), time_ms, app::up(7))
 }
 
-/// All nodes of one machine have its clock. If that was two hours ahead for a moment, the log is, and nothing could be written for two hours.
+/// Nodes on one machine share its clock. If it was briefly two hours ahead, so is log time. Writes must continue.
 #[tokio::test(flavor = "multi_thread")]
-async fn what_the_log_has_decided_is_taken_however_far_it_is_ahead_of_our_clock() {
+async fn committed_entries_are_accepted_even_if_their_time_is_far_ahead() {
     let (engine, _gate, _dir) = seated_follower().await;
     let then = wall_ms() + 7_200_000;
     let entries = |last| (2..=last).map(|i| written_at(then, i)).collect::<Vec<_>>();
@@ -540,7 +540,7 @@ async fn what_the_log_has_decided_is_taken_however_far_it_is_ahead_of_our_clock(
     engine.close().await;
 }
 
-/// Its clock is behind ours.
+/// A peer whose clock is behind this node's.
 struct Late;
 impl Transport for Late {
     fn call(
@@ -554,7 +554,7 @@ impl Transport for Late {
     }
 }
 
-/// Heartbeats pass all the same, so nobody else would ever find the leader gone.
+/// Heartbeats still pass, so no other node would notice the problem.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_leader_whose_entries_are_ahead_of_the_others_clocks_notices_it() {
     let (engine, fence, _dir) = node(Arc::new(Late)).await;
@@ -568,7 +568,7 @@ async fn a_leader_whose_entries_are_ahead_of_the_others_clocks_notices_it() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn random_cut_and_bent_bytes_get_an_answer_and_change_nothing() {
+async fn random_truncated_and_corrupted_requests_get_a_response_and_cause_no_crash() {
     let (engine, fence, _dir) = follower().await;
     let entries = vec![first(&[1, 2, 3]), up(1, 1, 7), up(1, 2, 7)];
     let good = encode(&append(1, None, None, entries, Some(id(1, 1))));
@@ -593,7 +593,7 @@ async fn random_cut_and_bent_bytes_get_an_answer_and_change_nothing() {
             .collect();
         for bytes in [bent, noise, [&[1u8][..], &random().to_le_bytes()].concat()] {
             assert!(!engine.serve(LEADER, &bytes).await.is_empty());
-            // bent content from the leader itself is divergence: that stops us rightly, here we go on
+            // Altered content from the leader counts as divergence. Clear any fault, so that the test can continue.
             let fault = lock(&engine.0.out.fault).take();
             assert!(fault.is_none_or(|why| why.contains("different content")));
         }

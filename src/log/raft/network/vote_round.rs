@@ -3,8 +3,8 @@
 use std::time::Duration;
 use tokio::time::Instant;
 
-/// Our newest election in Raft. It is asked for again and again, and would begin the next one while votes are on their way; answers to a pre-vote
-/// wait for no disk, so they come first, and the votes count no more. Far apart or on slow disks that may go on and on.
+/// This node's newest Raft election. A repeated campaign would start the next one while votes are in flight: pre-votes
+/// need no sync, so their answers arrive first and void the votes. On slow links or disks that could repeat for ever.
 #[derive(Default)]
 pub struct Round {
     raft_term: u64,
@@ -12,14 +12,14 @@ pub struct Round {
 }
 
 impl Round {
-    /// Votes for this Raft term are asked for, or are about to be.
+    /// Records that votes for this Raft term are being requested, or are about to be.
     pub fn begin(&mut self, raft_term: u64) {
         if raft_term >= self.raft_term {
             (self.raft_term, self.since) = (raft_term, Some(Instant::now()));
         }
     }
 
-    /// Would a pre-vote for this Raft term end it before it has had so much time?
+    /// Whether a pre-vote for this Raft term would end the election before it has run for `time`.
     pub fn is_spoilt_by(&self, raft_term: u64, time: Duration) -> bool {
         raft_term > self.raft_term && self.since.is_some_and(|since| since.elapsed() < time)
     }

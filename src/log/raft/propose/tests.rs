@@ -7,9 +7,9 @@ use crate::tests::world::{PATIENCE, World, start_of, up};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-/// Its followers have voted, and no heartbeat has been answered yet: Raft takes no entry, and calls that an expired lease.
+/// The followers have voted but not answered a heartbeat yet. Raft then refuses entries, and reports an expired lease.
 #[tokio::test(flavor = "multi_thread")]
-async fn what_is_proposed_right_after_winning_waits_for_the_first_heartbeat() {
+async fn a_proposal_right_after_an_election_waits_for_the_first_heartbeat() {
     let mut world = World::born().await;
     world.agree(0).await;
     let heard = Arc::new(AtomicBool::new(false));
@@ -35,9 +35,9 @@ async fn what_is_proposed_right_after_winning_waits_for_the_first_heartbeat() {
     world.end().await;
 }
 
-/// Between our look at Raft and the entry's arrival there the office may have been another node's.
+/// Another node may have led between the leadership check and the entry's arrival in Raft.
 #[tokio::test(flavor = "multi_thread")]
-async fn what_was_meant_for_a_lost_office_is_not_written_after_it_is_won_again() {
+async fn a_proposal_from_a_lost_leadership_is_not_written_after_reelection() {
     let mut world = World::born().await;
     world.count(1).await;
     world.agree(1).await;
@@ -65,7 +65,7 @@ async fn what_was_meant_for_a_lost_office_is_not_written_after_it_is_won_again()
 }
 
 #[test]
-fn a_clock_that_was_wrong_in_one_office_is_forgotten_in_the_next() {
+fn a_wrong_clock_in_one_term_does_not_affect_the_next() {
     let mut stamp = Stamp::default();
     assert_eq!(stamp.earliest(Some(Term(3)), 10), 10, "the log's own time");
     stamp.newest_ms = 7_200_000;

@@ -65,7 +65,7 @@ impl Write {
     }
 }
 
-/// `resize` goes byte by byte where nothing is optimised.
+/// `resize` works byte by byte in an unoptimised build.
 fn set_len(bytes: &mut Vec<u8>, len: usize) {
     bytes.truncate(len);
     let missing = vec![0; len - bytes.len()];
@@ -107,10 +107,10 @@ impl Bytes {
     }
 }
 
-/// Which name is which file.
+/// The file that each name refers to.
 type Names = BTreeMap<String, usize>;
 
-/// A change of names is there or not, never half.
+/// An atomic change to the directory.
 #[derive(Clone, Debug)]
 enum Naming {
     New(String, usize),
@@ -156,7 +156,7 @@ struct Platter {
     flushed: Names,
     seen: Names,
     cached: Vec<Naming>,
-    /// Steps until the power fails; `None` = it does not.
+    /// The steps until the power fails, or `None` if it never does.
     left: Option<u64>,
     steps: u64,
 }
@@ -190,7 +190,7 @@ impl Drive {
         )
     }
 
-    /// The power fails after so many writes and flushes.
+    /// The power fails after this many writes and syncs.
     pub fn failing_at(step: u64) -> Self {
         let drive = Self::default();
         lock(&drive.0).left = Some(step);
@@ -207,7 +207,7 @@ impl Drive {
         lock(&self.0).steps
     }
 
-    /// What the next boot finds: all that was flushed, and of the rest what chance left.
+    /// The disk at the next boot: everything that was synced, and a random part of the rest.
     pub fn after_the_failure(&self, chance: u64) -> Self {
         let platter = lock(&self.0);
         let mut dice = Dice(chance.wrapping_mul(0x9e37_79b9_7f4a_7c15) | 1);
@@ -223,7 +223,7 @@ impl Drive {
         Self::of(files, names, self.1)
     }
 
-    /// A copy that its host makes of the running machine's disk: what is flushed at this moment.
+    /// The host's copy of a running machine's disk, which has only what is synced.
     pub fn copy(&self) -> Self {
         let platter = lock(&self.0);
         let flushed = platter.files.iter();
@@ -266,7 +266,7 @@ impl Drive {
         LogStore::with(|durable| Disk::within(folder, dir, &owner(token), self.1, durable))
     }
 
-    /// All that an engine needs.
+    /// Opens the files that a log needs.
     pub fn files(&self, token: Token) -> Result<Files, OpenError> {
         let dir = Path::new("a drive");
         let snapshots = Snapshots::within(Arc::new(self.clone()), dir);
@@ -340,7 +340,6 @@ impl Platter {
     }
 }
 
-/// One file of a drive.
 #[derive(Debug)]
 struct Sheet {
     drive: Drive,

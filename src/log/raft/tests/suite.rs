@@ -113,7 +113,7 @@ fn up(term: u64, index: u64, author: u8) -> LogEntry {
 }
 
 #[tokio::test]
-async fn nothing_at_or_below_the_committed_index_is_ever_cut() {
+async fn committed_entries_are_never_truncated() {
     let dir = TempDir::new().unwrap();
     let store = open(dir.path());
     append(&store, (0..10).map(|i| up(1, i, 1)).collect())
@@ -159,7 +159,7 @@ async fn log_vote_commit_and_chain_hash_survive_a_restart() {
     assert_eq!(store.vote(), Some(vote));
     assert_eq!(store.committed(), Some(id(1, 4)));
     assert_eq!(*store.durable().borrow(), Some(id(2, 8)));
-    // and the chain goes on where it was
+    // The hash chain continues where it ended.
     let other_dir = TempDir::new().unwrap();
     let other = open(other_dir.path());
     append(&store, vec![up(2, 9, 1)]).await.unwrap();
@@ -187,19 +187,19 @@ async fn equal_ids_with_other_content_have_another_chain_hash_from_there_on() {
 
 /// Group commit: the disk is busy with the first entry until the others are there.
 #[tokio::test(flavor = "multi_thread")]
-async fn what_comes_while_the_disk_is_busy_shares_the_next_flush() {
+async fn appends_during_a_sync_share_the_next_one() {
     let dir = TempDir::new().unwrap();
     open(dir.path()).close().await;
     let (busy, done) = std::sync::mpsc::channel::<()>();
     let opened = LogStore::with(|durable| {
         let flushed = move |last| {
             durable(last);
-            // ends when the test lets go of the other end, and from then on at once
+            // Blocks until the test drops the sender.
             let _ = done.recv();
         };
         Disk::open(dir.path(), &owner(Token(1)), flushed)
     });
-    // `busy` goes first if this test fails: the store waits for its writer
+    // `busy` must be dropped first if this test fails, because the store waits for its writer.
     let (store, busy) = (opened.unwrap(), busy);
     let (mut on_disk, mut answers) = (store.durable(), Vec::new());
     for index in 0..100 {
@@ -222,12 +222,12 @@ async fn what_comes_while_the_disk_is_busy_shares_the_next_flush() {
     store.close().await;
 }
 
-/// What goes makes room for what comes.
+/// Purged entries free their disk space.
 #[tokio::test]
-async fn a_log_that_lets_old_entries_go_does_not_grow_with_what_is_written() {
+async fn purging_bounds_the_size_of_the_files() {
     let dir = TempDir::new().unwrap();
     let (store, mut lens) = (open(dir.path()), Vec::new());
-    // six megabytes, two hundred kilobytes at a time
+    // 6 MB in rounds of 200 KB.
     for round in 0..30 {
         let (first, next) = (100 * round, 100 * (round + 1));
         let entries = (first..next).map(|index| normal(id(1, index), index, large(2_000)));
@@ -246,9 +246,9 @@ async fn a_log_that_lets_old_entries_go_does_not_grow_with_what_is_written() {
     store.close().await;
 }
 
-/// The file is closed in order, so redb looks at no checksum of its own.
+/// After a clean close, redb does not verify its own checksums.
 #[tokio::test]
-async fn one_other_bit_in_the_middle_of_the_log_is_refused_with_file_offset_and_entry() {
+async fn a_flipped_bit_in_an_entry_is_reported_with_file_offset_and_index() {
     refuses_one_other_bit(open, "segment.00000001").await;
     refuses_one_other_bit(open_table, "log.redb").await;
 }
@@ -283,9 +283,9 @@ async fn refuses_one_other_bit(open: Open, file: &str) {
     assert!(named.count() < 100, "one entry: {said}");
 }
 
-/// Neither a vote has a chain hash, nor what holds the file together: its first byte says what a page is.
+/// No chain hash covers the vote, or the first byte of a page, which gives the page's type.
 #[tokio::test]
-async fn no_other_bit_in_the_vote_or_at_the_head_of_a_page_is_believed() {
+async fn a_flipped_bit_in_the_vote_or_a_page_header_is_detected() {
     believes_no_other_bit(open).await;
     believes_no_other_bit(open_table).await;
 }
@@ -297,7 +297,7 @@ async fn believes_no_other_bit(open: Open) {
     append(&store, (0..200).map(|i| up(1, i, 1)).collect())
         .await
         .unwrap();
-    // eight bytes 0xa7 and one more, as postcard writes it
+    // postcard encodes this as eight bytes 0xa7 and one more.
     let term: u64 = (0..9).map(|group| 0x27_u64 << (7 * group)).sum();
     let vote = vote(term, 3, true);
     store.save_vote(vote).await.unwrap();
@@ -323,7 +323,7 @@ async fn believes_no_other_bit(open: Open) {
                 assert!(told.contains("log.redb"), "{told}");
                 refused += 1;
             }
-            // nothing is in this page any more
+            // The page is unused.
             Ok(store) => {
                 assert_eq!(store.vote(), Some(vote), "{places:?}");
                 assert_eq!(store.entries(0..u64::MAX).await.unwrap(), entries);
@@ -335,7 +335,7 @@ async fn believes_no_other_bit(open: Open) {
 }
 
 #[tokio::test]
-async fn a_long_log_is_read_from_memory_and_disk_without_a_seam() {
+async fn a_long_log_is_read_from_memory_and_disk_without_a_gap() {
     let dir = TempDir::new().unwrap();
     let store = open(dir.path());
     for start in (0..3_000).step_by(100) {
@@ -354,12 +354,12 @@ async fn a_long_log_is_read_from_memory_and_disk_without_a_seam() {
     assert!(store.entries(3_000..4_000).await.unwrap().is_empty());
 }
 
-/// Whoever is far behind costs the leader no more memory than what it is sent.
+/// A lagging follower costs the leader no more memory than the request that it is sent.
 #[tokio::test]
-async fn large_entries_are_read_from_the_disk_in_pieces_without_a_seam() {
+async fn large_entries_are_read_from_the_disk_in_pieces_without_a_gap() {
     let dir = TempDir::new().unwrap();
     let store = open(dir.path());
-    // forty kilobytes each: the older half is on the disk alone
+    // Each entry has 40 KB.
     let large = |index| normal(id(1, index), 1, large(40_000));
     for first in (0..100).step_by(10) {
         let entries = (first..first + 10).map(large).collect();
@@ -416,7 +416,7 @@ async fn the_directory_of_another_cluster_or_token_is_refused_with_both_names() 
 }
 
 #[tokio::test]
-async fn a_log_of_the_format_before_is_refused_by_its_number() {
+async fn an_older_log_format_is_refused_with_its_number() {
     let dir = TempDir::new().unwrap();
     open(dir.path()).close().await;
     let meta = redb::TableDefinition::<&str, &[u8]>::new("meta");

@@ -11,7 +11,7 @@ use std::time::{Duration, Instant};
 use synod_wire::{Incarnation, Term, Token};
 use tempfile::TempDir;
 
-/// A plain election would raise the Raft term of a node that cannot win, and with its first answer depose a leader that can.
+/// Without a pre-vote, a node that cannot win would raise its Raft term and depose the leader with its next response.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_stale_node_that_the_contract_elects_wins_nothing_and_deposes_nobody() {
     let mut world = World::born().await;
@@ -38,7 +38,7 @@ async fn a_stale_node_that_the_contract_elects_wins_nothing_and_deposes_nobody()
     }
     assert_eq!(raft_terms(&world), before);
     assert_ne!(world.engine(3).status().role, Role::Leader);
-    // whoever led goes on without asking for a vote
+    // The old leader continues without a new vote.
     assert_eq!(world.engine(1).status().role, Role::Leader);
     world.name(1);
     assert_eq!(world.term_start().await, Outcome::TermStarted(true));
@@ -47,7 +47,7 @@ async fn a_stale_node_that_the_contract_elects_wins_nothing_and_deposes_nobody()
     world.end().await;
 }
 
-/// What a member says to the vote request, or to the question before it.
+/// Whether a member grants this vote or pre-vote.
 async fn grants(engine: &Log, from: u64, term: u64, rpc: Rpc) -> bool {
     let request = Request {
         term: Term(term),
@@ -68,9 +68,9 @@ async fn grants(engine: &Log, from: u64, term: u64, rpc: Rpc) -> bool {
     }
 }
 
-/// Votes never come back here, and pre-votes at once: each round that does not wait for them lifts the Raft term.
+/// Votes are lost here and pre-votes return at once, so each round that does not wait raises the Raft term.
 #[tokio::test(flavor = "multi_thread")]
-async fn asking_again_and_again_leaves_votes_their_time() {
+async fn repeated_campaigns_wait_for_votes_in_flight() {
     let mut world = World::born().await;
     world.agree(0).await;
     world.stop(1).await;
@@ -109,10 +109,10 @@ async fn a_vote_may_take_longer_than_a_lease() {
     world.end().await;
 }
 
-/// `elect(true)` returns before anything is decided. Here a candidate has died after one vote: whoever is elected next meets its Raft term, in which a
-/// voter does not vote twice, takes it over and has to ask again.
+/// `elect(true)` returns before anything is decided. Here a candidate has died after one vote. The next one runs into
+/// that Raft term, in which the voter cannot vote again, so it adopts the term and must campaign again.
 #[tokio::test(flavor = "multi_thread")]
-async fn one_call_may_only_lift_the_raft_term_and_a_later_one_wins() {
+async fn one_campaign_may_only_raise_the_raft_term_and_a_later_one_wins() {
     let mut world = World::born().await;
     world.count(3).await;
     world.agree(3).await;
@@ -125,7 +125,7 @@ async fn one_call_may_only_lift_the_raft_term_and_a_later_one_wins() {
         last_log_id,
         leadership_transfer: false,
     };
-    // both have to forget the leader that was: one is asked only whether it would vote
+    // Both leases must expire. Node 2 gets only a pre-vote, which changes nothing.
     let started = Instant::now();
     while !grants(world.engine(2), 1, world.term, Rpc::PreVote(vote())).await
         || !grants(world.engine(3), 1, world.term, Rpc::Vote(vote())).await
@@ -149,7 +149,7 @@ async fn one_call_may_only_lift_the_raft_term_and_a_later_one_wins() {
     world.end().await;
 }
 
-/// By default Raft hands over to somebody 150 ms later, and the contract knows nothing of it. Our own loop never removes its leader.
+/// By default openraft hands over 150 ms later, without the contract. Synod itself never removes its leader.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_leader_that_no_longer_votes_hands_over_to_nobody() {
     let mut world = World::born().await;
@@ -172,9 +172,9 @@ async fn a_leader_that_no_longer_votes_hands_over_to_nobody() {
     world.end().await;
 }
 
-/// Raft looks at a conflict once: if that is before it has heard of the readmission, the member is never repaired. Here the task that tells it runs late.
+/// Raft examines a conflict only once, so one before the readmission is never repaired. Here readmission runs late.
 #[tokio::test(flavor = "multi_thread")]
-async fn an_empty_disk_that_answers_before_the_engine_hears_of_its_readmission_is_repaired() {
+async fn an_empty_disk_that_responds_before_its_readmission_is_repaired() {
     let mut world = World::born().await;
     world.count(5).await;
     world.agree(5).await;

@@ -12,24 +12,24 @@ use std::thread::JoinHandle;
 use std::time::Duration;
 use tokio::time::Instant;
 
-/// Orders in one batch.
+/// The most operations in one batch.
 const BATCH_LEN_MAX: usize = 512;
-/// A commit index that nothing follows is written after this.
+/// An idle writer stores the commit index after this long.
 const IDLE: Duration = Duration::from_millis(200);
 
-/// Ends with its queue.
+/// The writer's state. It stops when its queue is dropped.
 pub struct Writer {
     pub store: Store,
     pub timings: Arc<Mutex<Timings>>,
     /// Raft's commit index.
     pub committed: Arc<Mutex<Option<LogId>>>,
-    /// Told of the last entry after each flush.
+    /// Called with the last entry after each sync.
     pub durable: Box<dyn Fn(Option<LogId>) + Send>,
     /// Why a write has failed. Nothing is written after that.
     pub broken: Option<String>,
 }
 
-/// The writer's thread. Whoever drops this waits for its end: until then it holds the lock on the file.
+/// The writer's thread. Dropping this joins the thread, which holds the file's lock until it ends.
 #[derive(Default)]
 pub struct Thread {
     handle: Option<JoinHandle<()>>,
@@ -42,13 +42,13 @@ type Order = (WriteOp, Flushed);
 
 impl Drop for Thread {
     fn drop(&mut self) {
-        // a panic of the writer is on stderr, and its orders were answered by being dropped
+        // A panic of the writer is already on stderr, and dropping its operations has failed them.
         let _ = self.handle.take().map(JoinHandle::join);
     }
 }
 
 impl Writer {
-    /// Runs until it is told to close, or nobody can give orders any more.
+    /// Runs until it is told to close, or its queue is dropped.
     pub fn spawn(self, queue: Receiver<Order>) -> io::Result<Thread> {
         let mut thread = Thread::default();
         #[cfg(feature = "simulation")]
@@ -98,7 +98,7 @@ impl Writer {
         }
     }
 
-    /// Stores the orders, and completes them. Returns `None` once the file is closed.
+    /// Stores and completes the operations. Returns `None` once the file is closed.
     fn step(mut self, orders: Vec<Order>) -> Option<Self> {
         let (mut batch, mut waiting, mut closing) = (Vec::new(), Vec::new(), None);
         for (operation, done) in orders {

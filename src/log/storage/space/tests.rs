@@ -20,9 +20,9 @@ fn full() -> io::Error {
 
 #[derive(Default)]
 struct Moods {
-    /// No write finds room, not even in place of old bytes.
+    /// Every write fails for lack of space, even an overwrite.
     full: AtomicBool,
-    /// There is no room for a new file.
+    /// There is no space for a new file.
     no_inodes: AtomicBool,
     /// The disk is full while this file has more than so many bytes.
     hog: Mutex<Option<(std::path::PathBuf, u64)>>,
@@ -108,7 +108,7 @@ fn moody() -> (TempDir, Arc<dyn Folder>, Arc<Moods>) {
     (dir, Arc::new(folder), moods)
 }
 
-/// A log that waits for room, and what its disk is like.
+/// A log that waits for disk space, and the controls of its disk.
 fn log(segments_from: FeatureLevel) -> (TempDir, LogStore, Arc<Moods>) {
     let (dir, folder, moods) = moody();
     let options = Options {
@@ -130,7 +130,7 @@ fn vote() -> Vote {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_header_that_finds_no_room_in_its_own_place_waits_too() {
+async fn overwriting_the_header_also_waits_for_space() {
     let (_dir, store, moods) = log(FeatureLevel::V1);
     moods.full.store(true, Ordering::Release);
     let voter = store.clone();
@@ -145,7 +145,7 @@ async fn a_header_that_finds_no_room_in_its_own_place_waits_too() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_log_that_is_dropped_while_it_waits_for_room_lets_go_of_its_file() {
+async fn dropping_a_log_that_waits_for_space_releases_its_file() {
     let (dir, folder, moods) = moody();
     let (disk, _) = Disk::within(folder, dir.path(), &owner(ME), Options::DEFAULT, |_| {}).unwrap();
     let room = Arc::clone(&disk.space);
@@ -157,17 +157,17 @@ async fn a_log_that_is_dropped_while_it_waits_for_room_lets_go_of_its_file() {
     let waits = timeout(SOON, room.ends()).await;
     waits.expect("it does not wait");
     drop(disk);
-    // at once: whoever opens it next must not find it locked
+    // The lock must be released at once, so that the next open succeeds.
     let is_closed = Arc::strong_count(&moods) == 1;
     assert!(is_closed, "the file is still open");
     assert!(answer.await.unwrap().is_err(), "nothing was written");
 }
 
-/// The test has one thread, as Raft may have one that is free.
+/// The test has one thread, because Raft may have only one free.
 #[tokio::test]
-async fn whoever_reads_old_entries_from_a_slow_disk_keeps_nobody_else_waiting() {
+async fn a_read_from_a_slow_disk_blocks_no_other_task() {
     let (_dir, store, moods) = log(FeatureLevel::V1);
-    // more than stay in memory
+    // More entries than stay in memory.
     let entries = (0..1_100).map(|index| normal(id(1, index), 1, up(1)));
     append(&store, entries.collect()).await.unwrap();
     moods.slow.store(true, Ordering::Release);
@@ -184,7 +184,7 @@ async fn whoever_reads_old_entries_from_a_slow_disk_keeps_nobody_else_waiting() 
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn what_finds_no_room_is_written_when_there_is_some_and_says_so_meanwhile() {
+async fn a_write_to_a_full_disk_is_reported_and_completes_once_there_is_space() {
     let (room, grown) = (Arc::<DiskSpace>::default(), Arc::<AtomicBool>::default());
     room.be_patient();
     let (waiting, there) = (Arc::clone(&room), Arc::clone(&grown));
@@ -202,7 +202,7 @@ async fn what_finds_no_room_is_written_when_there_is_some_and_says_so_meanwhile(
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn whoever_closes_the_log_does_not_wait_for_room() {
+async fn closing_the_log_does_not_wait_for_space() {
     let room = Arc::<DiskSpace>::default();
     room.be_patient();
     let waiting = Arc::clone(&room);
@@ -215,7 +215,7 @@ async fn whoever_closes_the_log_does_not_wait_for_room() {
 }
 
 #[test]
-fn what_waiting_does_not_mend_is_told_at_once() {
+fn errors_that_waiting_cannot_fix_are_returned_at_once() {
     let (room, mut tries) = (DiskSpace::default(), 0);
     room.be_patient();
     let done = room.patiently::<()>(|| {

@@ -3,11 +3,11 @@
 use super::*;
 
 #[tokio::test(flavor = "multi_thread")]
-async fn what_the_leader_alone_calls_committed_is_judged_like_anything_new() {
+async fn entries_that_only_the_leader_calls_committed_are_still_checked() {
     let (engine, fence, _dir) = seated_follower().await;
-    // by its heartbeats
+    // Node 3 reports its commit index in heartbeats.
     let node_3_has = |index| fence.update(|s| s.committed = [(Token(3), index)].into());
-    // with keys of its own for everybody; a quorum of one; the end of every trade and of every key that is remembered
+    // The leader tries to replace all keys, form a quorum of one, and expire all trades and idempotency keys.
     let members = || vec![roster(2, 1, &[1, 2, 3, 9])];
     let quorum = || vec![voters(1, 2, &[&[1]], &[1])];
     let time = || vec![written_at(wall_ms() + 7_200_000, 2)];

@@ -13,16 +13,16 @@ use tempfile::TempDir;
 /// Writes between two copies.
 const EACH: u64 = 100;
 
-/// A node on this disk, before anybody speaks to it.
+/// Opens a node on this disk, without connecting it.
 pub async fn boot(world: &World, token: u64, drive: &Drive, mute: Mute) -> Result<Node, OpenError> {
     let (fence, post) = world.door(token, mute);
-    let dir = TempDir::new().unwrap(); // nothing comes into it
+    let dir = TempDir::new().unwrap(); // It stays empty.
     let (files, settings) = (drive.files(Token(token))?, settings(token, dir.path()));
     let engine = open_on(files, settings, Arc::clone(&fence), post).await?;
     Ok(Node { dir, fence, engine })
 }
 
-/// From here on the node runs on this disk.
+/// Starts a node on this disk.
 async fn start(world: &mut World, token: u64, drive: &Drive, mute: Mute) {
     let node = boot(world, token, drive, mute).await.unwrap();
     world.enter(token, node);
@@ -39,8 +39,8 @@ pub async fn born() -> (World, BTreeMap<u64, Drive>) {
     (world, drives)
 }
 
-/// Raft restores a leader unless it is told not to, whatever its disk lacks, and compares ids and no contents. The copy is of the same Raft term, so
-/// that what it would write has ids that the others hold.
+/// By default openraft restores a leader whatever its disk lacks, and it compares only ids. The copy is from the same
+/// Raft term, so its new entries would have ids that the others already hold.
 #[tokio::test(flavor = "multi_thread")]
 async fn leader_restarted_with_a_stale_disk_loses_leadership() {
     let (mut world, drives) = born().await;
@@ -51,7 +51,7 @@ async fn leader_restarted_with_a_stale_disk_loses_leadership() {
     world.agree(30).await;
     let raft_term = world.engine(1).status().raft_term;
     world.stop(1).await;
-    // nobody has seen its registration yet: by every gate it is in office, and its disk says so, too
+    // No node has seen its new registration yet, so every fence and its own disk still name it as leader.
     start(&mut world, 1, &older, Mute::Unmuted).await;
     let engine = world.engine(1);
     let vote = engine.0.out.store.vote();
@@ -76,7 +76,7 @@ async fn leader_restarted_with_a_stale_disk_loses_leadership() {
     world.end().await;
 }
 
-/// Votes that the muted node was asked for, and that it gave.
+/// Counts the votes that the recovering node was asked for, and those that it granted.
 #[derive(Default)]
 struct Votes {
     muted: AtomicU64,
@@ -111,10 +111,10 @@ impl Votes {
     }
 }
 
-/// After every hundredth write, with copies of any age, also from before entries that are gone by now: in turns the leader's, whom another one
-/// has to follow then, and a follower's.
+/// After every hundred writes, the leader and a follower take turns restarting from an older copy of their disk. Some
+/// copies predate compaction. A restarted leader is replaced.
 #[tokio::test(flavor = "multi_thread")]
-async fn an_older_disk_votes_for_nobody_reads_nothing_old_and_is_repaired() {
+async fn a_node_with_a_stale_disk_neither_votes_nor_reads_stale_data_and_is_repaired() {
     let (mut world, mut drives) = born().await;
     let votes = Votes::of(&world);
     let (mut copies, mut value, mut stale) = (Vec::new(), 0, 0);

@@ -11,7 +11,7 @@ use synod_wire::Token;
 
 const ME: Token = Token(1);
 
-/// What the log has promised.
+/// What the log has acknowledged.
 #[derive(Default)]
 struct Promised {
     entries: BTreeMap<u64, LogEntry>,
@@ -29,7 +29,7 @@ async fn append(store: &LogStore, entries: &[LogEntry], log: &mut Promised) -> i
     Ok(())
 }
 
-/// Votes, appends, a cut of what was not committed, and old entries that go; until the power fails.
+/// Votes, appends, truncates and purges until the power fails.
 async fn work(store: &LogStore, log: &mut Promised) -> io::Result<()> {
     let mut next = 0;
     for term in 1..=4 {
@@ -43,7 +43,7 @@ async fn work(store: &LogStore, log: &mut Promised) -> io::Result<()> {
         }
         let committed = log.entries[&(next - 3)].log_id;
         store.save_committed(Some(committed));
-        // the next leader does not have the last two; from here on they may be gone
+        // The next leader lacks the last two entries, so they may be gone from here on.
         log.entries.retain(|index, _| *index <= committed.index);
         store.truncate_after(Some(committed)).await?;
         next = committed.index + 1;
@@ -83,7 +83,7 @@ async fn is_kept(store: &LogStore, log: &Promised, when: u64) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn whenever_the_power_fails_what_was_acknowledged_is_there() {
+async fn acknowledged_entries_survive_a_power_failure_at_any_step() {
     let whole = Drive::default();
     let (store, mut log) = (whole.log(ME).unwrap(), Promised::default());
     work(&store, &mut log).await.unwrap();
@@ -102,7 +102,7 @@ async fn whenever_the_power_fails_what_was_acknowledged_is_there() {
         }
         let store = match drive.after_the_failure(fails_at).log(ME) {
             Ok(store) => store,
-            // a new file gets its name when it is whole
+            // A new file gets its name only when it is complete.
             Err(_) if !born => continue,
             Err(why) => panic!("step {fails_at}: {why}"),
         };

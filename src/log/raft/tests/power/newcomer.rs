@@ -11,17 +11,17 @@ use synod_wire::Token;
 const NEWCOMER: u64 = 4;
 /// Increments with a snapshot among them.
 const OLD: u64 = 200;
-/// If there are more writes and flushes, only some of them are the last one.
+/// The most failure points that are tried. If there are more steps, they are sampled.
 const LIVES_MAX: u64 = 60;
-/// Clusters that a newcomer comes to at one time.
+/// The number of clusters that run concurrently.
 const AT_ONCE: usize = 4;
 
-/// Three members whose leader has let go of its first entries, and sends a fourth one what there is.
+/// Three members whose leader has compacted its log and added a fourth as a learner.
 async fn expecting() -> World {
     let (mut world, _) = born().await;
     world.links.incarnations.lock().unwrap().insert(NEWCOMER, 0);
     world.announce();
-    // the list is part of the state that it gets: nobody has to confirm it once more
+    // The membership is part of the snapshot, so the new member need not confirm it.
     world.adopt(&[1, 2, 3, NEWCOMER]).await;
     world.grow(OLD).await;
     world.agree(OLD).await;
@@ -34,10 +34,10 @@ async fn expecting() -> World {
     world
 }
 
-/// Another boot of it, on this disk; how much of the log it had before anybody spoke to it.
+/// Boots the new member on this disk, and returns its applied index before it is connected.
 async fn arrive(world: &mut World, drive: &Drive) -> Result<u64, OpenError> {
     world.register(NEWCOMER);
-    // it may have less than it said before
+    // It may have less than it acknowledged before.
     let trigger = world.engine(world.leader).0.raft.trigger();
     let allowed = trigger.allow_next_revert(&NEWCOMER, true).await;
     allowed.unwrap().unwrap();
@@ -47,17 +47,17 @@ async fn arrive(world: &mut World, drive: &Drive) -> Result<u64, OpenError> {
     Ok(applied)
 }
 
-/// It has what the leader has, and the leaf of each entry.
+/// Whether the new member has the leader's root and all Merkle leaves.
 fn is_like_the_others(world: &World) -> bool {
     let (leader, newcomer) = (world.engine(world.leader), world.engine(NEWCOMER));
     let has_all = newcomer.root() == leader.root();
-    // said before the state is there
+    // The leaves are marked as missing before the state is installed.
     let missing = newcomer.0.out.snapshots.leaves.missing();
     let lacks_leaves = *missing.borrow() > 0;
     has_all && !lacks_leaves
 }
 
-/// Writes and flushes until there is an empty log, and until it is like the others.
+/// The number of disk steps until there is an empty log, and until the new member has caught up.
 async fn steps() -> (u64, u64) {
     let empty = Drive::default();
     let log = empty.log(Token(NEWCOMER)).unwrap();
@@ -73,12 +73,12 @@ async fn steps() -> (u64, u64) {
     (first, last)
 }
 
-/// The counter is at `value` when it is like the others.
+/// Cuts the power at `step`. The counter must be at `value` once the new member has caught up.
 async fn fails_at(step: u64, world: &mut World, value: u64) {
     let newest = world.engine(world.leader).0.out.snapshots.last();
     let (newest, _) = newest.unwrap();
     let drive = Drive::failing_at(step);
-    // or it fails before anybody is there
+    // The power may fail while the node boots.
     if arrive(world, &drive).await.is_ok() {
         eventually(&format!("the power fails at step {step}"), || {
             drive.has_failed() || is_like_the_others(world)
@@ -104,8 +104,7 @@ async fn fails_at(step: u64, world: &mut World, value: u64) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_newcomer_whose_power_fails_has_all_of_the_state_or_nothing_and_becomes_like_the_others()
-{
+async fn a_snapshot_install_is_atomic_under_power_failure() {
     let (first, last) = steps().await;
     assert!(last > first + 20, "{first} to {last}");
     let stride = (last - first).div_ceil(LIVES_MAX);

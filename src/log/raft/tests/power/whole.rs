@@ -20,7 +20,7 @@ use synod_wire::{Hash, Term};
 
 /// Increments in one flush.
 const TOGETHER: usize = 5;
-/// Lives that end and begin at one time.
+/// The number of failure runs that execute concurrently.
 const AT_ONCE: usize = 4;
 /// Snapshots and compaction run in the background. After this many flushes, the writer waits so as not to outrun them.
 const UNPACED_ROUNDS: usize = 20;
@@ -38,12 +38,12 @@ async fn boot(drive: &Drive) -> Result<Replica, OpenError> {
     Ok(engine)
 }
 
-/// Entries by their place, Raft's own among them.
+/// Entries by index, including Raft's own.
 #[derive(Clone, Default)]
 struct Entries(BTreeMap<u64, LogEntry>);
 
 impl Entries {
-    /// What stands in the log up to here; old ones may have gone meanwhile.
+    /// Reads the log up to `upto`. Older entries may have been compacted.
     async fn read(&mut self, engine: &Replica, upto: u64) -> Result<(), String> {
         let store = engine.0.out.store.clone();
         let begins = engine.status().begins - 1;
@@ -60,7 +60,7 @@ impl Entries {
         self.0.keys().next_back().copied()
     }
 
-    /// All that is true after the entry of that number, and the tree's root after each.
+    /// The state after `upto` entries, and the Merkle root after each.
     fn applied(&self, upto: u64) -> (State, Vec<Hash>) {
         let (mut state, mut roots) = (application().state, vec![Tree::default().root()]);
         for (index, (place, entry)) in (1..=upto).zip(&self.0) {
@@ -72,7 +72,7 @@ impl Entries {
     }
 }
 
-/// Some together; remembers those that were acknowledged.
+/// Proposes entries together, and records those that were acknowledged.
 async fn write(engine: &Replica, told: &mut Entries, bodies: Vec<Body>) -> Result<(), String> {
     let results = engine.propose_in_order(bodies, SOON).await;
     let written = results.iter().flatten().map(|done| done.index).max();
@@ -83,7 +83,7 @@ async fn write(engine: &Replica, told: &mut Entries, bodies: Vec<Body>) -> Resul
     failed.map_or(Ok(()), |why| Err(why.to_string()))
 }
 
-/// Begins a log and writes until the entries before the first of two snapshots have gone, or the power has failed.
+/// Bootstraps a log, and writes until it is compacted or the power fails.
 async fn work(engine: &Replica, told: &mut Entries) -> Result<(), String> {
     let born = engine.bootstrap(&[ME]).await;
     born.map_err(|why| why.to_string())?;
@@ -112,7 +112,7 @@ async fn live(drive: &Drive) -> Result<(Entries, Result<(), String>), OpenError>
     Ok((told, done))
 }
 
-/// Boots, and holds all of it.
+/// Restarts the node, and checks that it has every acknowledged entry and can write.
 async fn goes_on(drive: &Drive, mut entries: Entries, when: &str) {
     let engine = boot(drive).await;
     let engine = engine.unwrap_or_else(|why| panic!("{when}: {why}"));
@@ -136,7 +136,7 @@ async fn goes_on(drive: &Drive, mut entries: Entries, when: &str) {
     let (state, tally) = state_of(&engine);
     engine.close().await;
     let (mut expected, roots) = entries.applied(state.applied_index);
-    // how long the last snapshot was is no entry's word
+    // The size of the last snapshot does not follow from the entries.
     expected.log.schedule = state.schedule;
     assert_eq!(state, expected.log, "{when}");
     assert_eq!(tally, *expected.get::<Tally>(), "{when}");
@@ -167,7 +167,7 @@ fn leaves_are_kept(drive: &Drive, roots: &[Hash], when: &str) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn whenever_the_power_fails_the_node_boots_with_all_that_it_acknowledged_and_goes_on() {
+async fn a_node_recovers_all_acknowledged_writes_after_a_power_failure_at_any_step() {
     let whole = Drive::default();
     let (told, done) = live(&whole).await.unwrap();
     let steps = whole.steps();
@@ -176,7 +176,7 @@ async fn whenever_the_power_fails_the_node_boots_with_all_that_it_acknowledged_a
     goes_on(&whole.after_the_failure(0), told, "at the end").await;
     let dying = stream::iter(0..steps).for_each_concurrent(AT_ONCE, |step| async move {
         let drive = Drive::failing_at(step);
-        // a log that was never whole has no name yet
+        // A log file gets its name only when it is complete.
         if let Ok((told, _)) = live(&drive).await {
             let when = format!("step {step} of {steps}");
             goes_on(&drive.after_the_failure(step), told, &when).await;
@@ -187,7 +187,7 @@ async fn whenever_the_power_fails_the_node_boots_with_all_that_it_acknowledged_a
 
 /// A leader applies what its followers have on their disks before its own disk has answered.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_snapshot_that_is_newer_than_its_log_takes_its_place() {
+async fn a_snapshot_that_is_newer_than_its_log_replaces_it() {
     let drive = Drive::default();
     let engine = boot(&drive).await.unwrap();
     let (mut told, mut copies) = (Entries::default(), Vec::new());
@@ -204,7 +204,7 @@ async fn a_snapshot_that_is_newer_than_its_log_takes_its_place() {
     let (last, _) = engine.0.out.snapshots.last().unwrap();
     let newest = drive.copy();
     engine.close().await;
-    // the last ones may have been written beside the snapshot
+    // The last entries may have been written while the snapshot was.
     told.0.retain(|index, _| *index <= last.index);
     copies.retain(|(known, _)| known.last() < told.last());
     assert!(copies.len() > 2, "{} writes", copies.len());
