@@ -37,6 +37,8 @@ TABLE: list[tuple[Callable[[Site], None], list[str], dict[str, int]]] = [
     (journeys.pruned_state, ["dstack"], {"lag_blocks": 16}),
     (journeys.safe_as_owner, BOTH, {}),
     (refusals.refused_changes, BOTH, {}),
+    (refusals.damaged_directory, ["dstack"], {}),
+    (refusals.wrong_gateway, ["dstack"], {}),
     (refusals.uncertain_orders, ["dstack"], {}),
     (boots.tcb_grace, ["dstack"], {}),
     (boots.departed_node, ["dstack"], {}),

@@ -7,6 +7,7 @@ from unittest.mock import patch
 
 from journeys import NEW_IMAGE
 from rehearsal import Site
+from tools import sha256
 
 from cli import Exit
 
@@ -93,6 +94,8 @@ def refused_changes(site: Site) -> None:
         with patch.dict(site.keys, {"compose-keys": '{"public_logs": false}'}):
             site.refuses("compose-keys")
     else:
+        with patch.dict(site.keys, image=NEW_IMAGE), patch.object(site.kms, "is_down", True):
+            site.refuses("kms-url")
         # The old host's credential must not reach the new one.
         with patch.dict(site.nodes, {3: site.node_on(4) | {"credential": "file:host3.token"}}):
             site.refuses("credential")
@@ -102,6 +105,36 @@ def refused_changes(site: Site) -> None:
     site.check_cluster()
     shutil.rmtree(site.folder / "deploy")
     site.refuses("synod-1")
+
+
+def damaged_directory(site: Site) -> None:
+    """An older copy of the directory, and a lost API token."""
+    files, copy = site.folder / "deploy", site.folder / "copy"
+    site.deploy()
+    shutil.copytree(files, copy)
+    site.keys["image"] = NEW_IMAGE
+    site.deploy()
+    running = sha256(site.fleet.cvms[0].config.compose)
+    shutil.rmtree(files)
+    copy.rename(files)
+    site.deploy()
+    site.keys["image"] = NEW_IMAGE.replace("bbbb", "cccc")
+    assert f"stop allowing compose hash 0x{running}" in site.deploy("--plan")
+    site.keys["image"] = NEW_IMAGE
+    (files / "api-token").unlink()
+    assert "api-token" in site.deploy("--plan")
+    assert not (files / "api-token").exists()
+
+
+def wrong_gateway(site: Site) -> None:
+    """The way back also needs a restart of all nodes."""
+    site.deploy()
+    with patch.dict(site.nodes[1], gateway="gateway2.test"):
+        site.refuses("--restart-all")
+        site.run("--yes", "--restart-all", kill_if=lambda: "`gateway` in [node.1]" in site.output())
+    site.refuses("--restart-all")
+    site.deploy("--restart-all")
+    site.check_cluster()
 
 
 def uncertain_orders(site: Site) -> None:

@@ -4,7 +4,7 @@ mod adoption;
 mod before_restart;
 
 use super::cluster::Cluster;
-use super::file::NODES_MAX;
+use super::file::{Kind, NODES_MAX};
 use super::journal::Served;
 use super::payer::{Payer, Transaction};
 use super::plan::{Step, Tcb};
@@ -222,6 +222,14 @@ impl Run<'_> {
     async fn update(&mut self, node: u64) -> Result<()> {
         let fingerprint = self.before_boot(node).await?;
         self.cluster.cvm(node).runs = None;
+        // If the new gateway turns out to be wrong, the way back is a change of gateway too.
+        if let Some(served) = &mut self.cluster.journal.served {
+            let gateway = &self.cluster.spec.nodes[&node].gateway;
+            served
+                .gateways
+                .entry(node)
+                .and_modify(|it| it.clone_from(gateway));
+        }
         self.cluster.save()?;
         let cvm = self.cluster.cvm(node).clone();
         self.cluster
@@ -272,8 +280,26 @@ impl Run<'_> {
         let release = self.cluster.release()?;
         let vm = provider.get(&cvm, release.contract)?;
         let state = || {
-            let error = vm.boot_error.as_deref().unwrap_or_default();
-            crate::output::plain(format!("CVM {} is {} {error}", cvm.name, vm.status).trim())
+            let advice = match vm.boot_error.as_deref().filter(|it| !it.is_empty()) {
+                Some(error) => {
+                    format!("its boot failed ({error}). Check `device` in [node.{node}]")
+                }
+                None => format!(
+                    "it cannot be verified. If that lasts, check `gateway` in [node.{node}]"
+                ),
+            };
+            crate::output::plain(&match spec.provider {
+                Kind::Simulator => format!(
+                    "CVM {} is {} {}",
+                    cvm.name,
+                    vm.status,
+                    vm.boot_error.as_deref().unwrap_or_default()
+                ),
+                Kind::Dstack | Kind::Phala => format!(
+                    "CVM {} has the status {}, and {advice}",
+                    cvm.name, vm.status
+                ),
+            })
         };
         let url = provider
             .url(&cvm, &vm)

@@ -26,6 +26,8 @@ pub(super) struct Cluster<'a> {
     pub owner: Address,
     pub kms: Kms,
     pub api_token: String,
+    /// The directory has no API token yet, so this run stores one.
+    pub has_new_token: bool,
     /// `None` until the membership contract exists.
     pub chain: Option<Chain>,
     /// `None` until the anchor contract exists.
@@ -186,6 +188,10 @@ impl Cluster<'_> {
             self.observe_contract(chain, at, &mut facts).await?;
             tokens = operator::tokens(chain).await?;
         }
+        // An older copy of the directory may lack an entry that the nodes run. The next upgrade must still remove it.
+        let unrecorded = &facts.allowed - &self.journal.entries()?;
+        unrecorded.iter().for_each(|it| self.journal.remember(*it));
+        self.journal.mark_used(&unrecorded);
         // Two deployments that wait for one cold wallet expect their contracts at the same address.
         ensure!(
             tokens
@@ -356,7 +362,9 @@ impl Cluster<'_> {
         let identity = status
             .iter()
             .map(|it| (it.wallet_address.clone(), it.instance_id.clone()));
-        let identity = Vec::from_iter(identity.filter(|it| cvm.identities.contains(it)));
+        let identity = Vec::from_iter(
+            identity.filter(|(wallet, instance)| !wallet.is_empty() && !instance.is_empty()),
+        );
         Ok(NodeFacts {
             is_funded: is_current && !has_left && self.has_adoption(at, node, &identity).await?,
             exists: vm.is_some(),

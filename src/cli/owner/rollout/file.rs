@@ -241,13 +241,15 @@ fn read_hardware(top: &mut Section<'_>, spec: &mut Spec) {
 /// A period becomes two keys of the nodes' policy.
 fn read_tcb_grace(top: &mut Section<'_>, spec: &mut Spec) {
     const KEY: &str = "tcb-grace";
-    let period = |text: &str| match synod_input::word(text).as_str() {
+    let period = |text: &str| {
+        match synod_input::word(text).as_str() {
         "none" => Ok(0),
-        // A bare number would count as seconds.
+        // A shorter period is a mistake: "30" means seconds, and "30m" minutes.
         _ => seconds(text)
             .ok()
-            .filter(|it| *it == 0 || synod_input::integer(text).is_err())
-            .context("write \"none\", or a period such as \"30d\" (docs/tcb-updates.md)"),
+            .filter(|it| *it == 0 || *it >= DAY_S.into())
+            .context("write \"none\", or a period of at least a day, such as \"30d\" (docs/tcb-updates.md)"),
+    }
     };
     spec.tcb_grace_s = top.optional(KEY, period);
     let Some(grace_s) = spec.tcb_grace_s else {

@@ -1,7 +1,7 @@
 //! Asks dstack's key management service (KMS), and its contract, what they would do for the cluster's CVMs.
 
 use super::file::{DEVELOPMENT_CHAIN, Spec};
-use super::plan::Tcb;
+use super::plan::{Step, Tcb};
 use super::release::Kms;
 use anyhow::{Context, Result, anyhow, ensure};
 use std::collections::BTreeSet;
@@ -32,7 +32,7 @@ pub(super) async fn read(spec: &Spec, at: &Pinned<'_>) -> Result<Kms> {
 }
 
 /// Checks that the service runs with its contract's key, and that its decisions can be predicted.
-pub(super) async fn check(spec: &Spec, kms: &Kms, ground: &Ground) -> Result<()> {
+pub(super) async fn check(spec: &Spec, kms: &Kms, steps: &[Step], ground: &Ground) -> Result<()> {
     Pinned::finalized(ground).await.context(
         "cannot read the finalized block, on which the KMS decides. List other endpoints in `rpc`",
     )?;
@@ -48,7 +48,8 @@ pub(super) async fn check(spec: &Spec, kms: &Kms, ground: &Ground) -> Result<()>
             Err(why) => why.context(format!("the KMS at {url} does not answer")),
         };
         // `vmm-cli.py` asks only the first. On the development chain, a failed order costs nothing.
-        if place == 0 && spec.chain_id != DEVELOPMENT_CHAIN {
+        let restarts = steps.iter().any(|it| matches!(it, Step::Update(_)));
+        if place == 0 && (restarts || spec.chain_id != DEVELOPMENT_CHAIN) {
             return Err(anyhow!(
                 "{why:#}. Every order needs the first KMS in `kms-url`. Correct its URL, or wait until it is back"
             ));

@@ -49,6 +49,7 @@ use synod_chain::pinned::Pinned;
 use synod_wire::Address;
 
 pub(crate) const EXIT_PAUSED: u8 = 3;
+const API_TOKEN: &str = "api-token";
 const FILE_LEN_MAX: u64 = 1 << 20;
 
 pub(super) fn command() -> Command {
@@ -137,13 +138,15 @@ pub(super) async fn run(args: &ArgMatches) -> Result<()> {
         spec.chain_id,
         ground.chain_id
     );
+    let stored_token = api_token(&folder)?;
     let cluster = Cluster {
         kms: match simulated {
             Some(kms) => kms,
             None => kms::read(&spec, &Pinned::newest(&ground).await?).await?,
         },
         provider: provider::Provider::open(&spec, &folder, &journal)?,
-        api_token: api_token(&folder)?,
+        has_new_token: stored_token.is_none(),
+        api_token: stored_token.map_or_else(new_api_token, Ok)?,
         spec: &spec,
         folder: &folder,
         journal,
@@ -197,6 +200,9 @@ async fn converge<'a>(
     );
     let never_asks = args.get_flag("yes");
     send::confirmed("Continue?", never_asks || steps == [Step::Publish])?;
+    if cluster.has_new_token {
+        folder.write(API_TOKEN, &cluster.api_token)?;
+    }
     cluster.provider.save_credentials()?;
     cluster.journal.records_credentials = true;
     cluster.pin_kms()?;
@@ -306,13 +312,15 @@ fn check_against_journal(spec: &Spec, journal: &mut Journal) -> Result<()> {
     Ok(())
 }
 
-fn api_token(folder: &Folder) -> Result<String> {
-    const NAME: &str = "api-token";
-    let Some(text) = folder.read(NAME)? else {
-        let mut token = [0; 32];
-        OsRng.try_fill_bytes(&mut token)?;
-        folder.write(NAME, &hex::encode(token))?;
-        return Ok(hex::encode(token));
+fn new_api_token() -> Result<String> {
+    let mut token = [0; 32];
+    OsRng.try_fill_bytes(&mut token)?;
+    Ok(hex::encode(token))
+}
+
+fn api_token(folder: &Folder) -> Result<Option<String>> {
+    let Some(text) = folder.read(API_TOKEN)? else {
+        return Ok(None);
     };
     let token = text.trim();
     ensure!(
@@ -321,9 +329,9 @@ fn api_token(folder: &Folder) -> Result<String> {
                 .chars()
                 .all(|c| c.is_ascii_alphanumeric() || "+/=_-".contains(c)),
         "{} must hold 32 to 512 characters of hex or base64. Delete it to get a new token",
-        folder.path.join(NAME).display()
+        folder.path.join(API_TOKEN).display()
     );
-    Ok(token.to_owned())
+    Ok(Some(token.to_owned()))
 }
 
 /// Starts the simulator unless it runs, and fills in what a real deployment has in its file.

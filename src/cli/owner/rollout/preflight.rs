@@ -5,7 +5,7 @@ use super::file::Spec;
 use super::journal::Journal;
 use super::plan::Step;
 use super::{kms, release};
-use anyhow::Result;
+use anyhow::{Context, Result};
 use synod_chain::operator::Ground;
 
 /// Applies the nodes' own sizing rule. The CVM's memory is `None` while it is unknown.
@@ -43,10 +43,11 @@ pub(super) async fn check(
         return Ok(());
     };
     if spec.kms_contract.is_some() {
-        kms::check(spec, &cluster.kms, ground).await?;
+        kms::check(spec, &cluster.kms, steps, ground).await?;
     }
     if let Some(memory_bytes) = cluster.provider.check_hosts(&changed)? {
-        check_sizes(spec, &mut cluster.journal, Some(memory_bytes))?;
+        check_sizes(spec, &mut cluster.journal, Some(memory_bytes))
+            .context("`instance-type` or `disk` is too small")?;
     }
     match &cluster.release {
         // The contracts' addresses do not affect what the provider does to the file.

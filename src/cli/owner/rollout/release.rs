@@ -14,6 +14,10 @@ use synod_wire::{Address, Hash};
 const RESERVED: &str = "chain-id contract anchor-contract rpc-hosts data-dir dstack-socket http-host http-port \
     auto-restart http-tls link-port transport insecure-simulator-root same-as-own contract-delay-s";
 
+/// Keys of the deployment file that land in its last table if somebody appends them.
+const TOP_KEYS: &str =
+    "image os-image delay fund apps vcpus memory disk instance-type tcb-grace compose-keys";
+
 /// In the order of `allowed_envs`. With another order, the providers' CLIs rewrite the compose file.
 const VARIABLES: [&str; 5] = [
     "SYNOD_GATEWAY",
@@ -243,6 +247,12 @@ pub(super) fn validate(spec: &Spec) -> Result<()> {
             );
             continue;
         }
+        ensure!(
+            !TOP_KEYS.split(' ').any(|name| name == it.name),
+            "line {}: {}: this key belongs to no table. Move the line above the first one",
+            it.line,
+            it.name
+        );
         let is_variable = VARIABLES
             .contains(&format!("SYNOD_{}", it.name.to_uppercase().replace('-', "_")).as_str());
         ensure!(

@@ -75,6 +75,11 @@ pub(super) fn show(
         .iter()
         .filter(|it| matches!(it, Step::Create(_)))
         .count();
+    if cluster.has_new_token && facts.has_data {
+        say!(
+            "warning    The file api-token is missing, so the nodes get a new token, and the old one stops working."
+        );
+    }
     if spec.provider == Kind::Simulator {
         return Ok(());
     }

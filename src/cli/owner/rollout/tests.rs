@@ -137,6 +137,8 @@ fn a_mistake_is_reported_with_its_line() {
         ("kv-quota = 64", "kv-quota = 'much'"),
         ("kv-quota = 64", "kv-qouta = 64"),
         ("kv-quota = 64", "http-port = 1"),
+        ("kv-quota = 64", "memory = '8GB'"),
+        ("tcb-grace = \"none\"", "tcb-grace = '30m'"),
         ("'12h'", "'soon'"),
         ("tcb-grace = \"none\"", "tcb-grace = 30"),
         ("apps = []", "compose-keys = '[]'"),

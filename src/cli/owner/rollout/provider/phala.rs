@@ -167,6 +167,8 @@ pub(super) fn create(cli: &Cli<'_>, spec: &Spec, cvm: &Cvm, release: &Release) -
 }
 
 pub(super) fn update(cli: &Cli<'_>, spec: &Spec, vm: &Vm, release: &Release) -> Result<()> {
+    // An interrupted run may have left an update under way.
+    settled(cli, vm, Instant::now())?;
     // A call that failed may still have reached the service.
     let updated = request_update(cli, spec, vm, release);
     start(cli, vm)?;
@@ -200,24 +202,30 @@ fn request_update(cli: &Cli<'_>, spec: &Spec, vm: &Vm, release: &Release) -> Res
     Ok(())
 }
 
-/// Waits until the service has finished with the CVM, and starts it unless it runs.
-pub(super) fn start(cli: &Cli<'_>, vm: &Vm) -> Result<()> {
-    let began = Instant::now();
-    let attempt = || loop {
+/// Waits until the service has finished with the CVM, and returns its state.
+fn settled(cli: &Cli<'_>, vm: &Vm, began: Instant) -> Result<Vm> {
+    loop {
         let now = api::list(cli)?.into_iter().find(|it| it.id == vm.id);
-        let now = now.context("Phala no longer lists it")?;
-        if now.is_stopped() {
-            return cli.run(&["cvms", "start", id(vm)]).map(drop);
-        }
-        if ["running", "starting"].contains(&now.status.as_str()) {
-            return Ok(());
+        let now = now.with_context(|| format!("Phala no longer lists {}", vm.name))?;
+        if now.is_stopped() || ["running", "starting"].contains(&now.status.as_str()) {
+            return Ok(now);
         }
         let status = crate::output::plain(&now.status);
         ensure!(
             began.elapsed() < UPDATE_TIMEOUT,
-            "it stays in the state {status}"
+            "{} stays in the state {status}",
+            vm.name
         );
         std::thread::sleep((began.elapsed() / 4).clamp(POLL_INTERVAL, 20 * POLL_INTERVAL));
+    }
+}
+
+/// Starts the CVM unless it runs.
+pub(super) fn start(cli: &Cli<'_>, vm: &Vm) -> Result<()> {
+    let began = Instant::now();
+    let attempt = || match settled(cli, vm, began)?.is_stopped() {
+        true => cli.run(&["cvms", "start", id(vm)]).map(drop),
+        false => Ok(()),
     };
     retry(attempt)
         .with_context(|| format!("{} may be stopped, and the next run starts it", vm.name))
