@@ -27,6 +27,32 @@ async fn released_data_opens_whole_and_accepts_writes() -> Result<()> {
     holds_and_accepts_writes(&up, expected).await
 }
 
+/// These samples are committed, so this test runs in every clone.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn each_releases_sample_opens_whole_and_accepts_writes() -> Result<()> {
+    let _turn = turn().await;
+    let table = include_str!("../../docs/upgrade.md").lines();
+    let versions = table.filter_map(|row| Some(row.strip_prefix("| ")?.split_once(" | `")?.0));
+    let versions = Vec::from_iter(versions.filter(|it| it.starts_with(char::is_numeric)));
+    ensure!(
+        versions.len() >= 3,
+        "the table of releases has only {versions:?}"
+    );
+    for version in versions {
+        let (up, expected) = open(&crate::recorded(&format!("samples/{version}.tar.gz"))).await?;
+        for pair in expected["keys"].as_array().into_iter().flatten() {
+            let found = up
+                .post(3, "v3/kv/range", "read", &json!({ "key": pair["key"] }))
+                .await?;
+            contains(&found["kvs"][0], pair).context(version)?;
+        }
+        holds_and_accepts_writes(&up, expected)
+            .await
+            .context(version)?;
+    }
+    Ok(())
+}
+
 /// Starts a cluster on the released directory, and returns it with the contents of expected.json.
 async fn open(archive: &Path) -> Result<(Up, Value)> {
     let (dir, expected) = unpack(archive)?;
@@ -83,7 +109,7 @@ async fn holds_and_accepts_writes(up: &Up, mut expected: Value) -> Result<()> {
 
 async fn all_show(up: &Up, expected: &Value) -> Result<()> {
     let mut expected = expected.as_object().context("expected.json")?.clone();
-    for checked_elsewhere in ["trade_replays", "user", "replicated_directory"] {
+    for checked_elsewhere in ["trade_replays", "keys", "user", "replicated_directory"] {
         expected.remove(checked_elsewhere);
     }
     let expected = Value::Object(expected);

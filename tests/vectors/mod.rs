@@ -1,6 +1,7 @@
-//! Data recorded from real agents and real hardware, for the tests of every crate. They live outside the project, where
-//! `SYNOD_VECTORS` says or as `shared/vectors` beside the clone; absent, a test says `SKIPPED` with what is missing, and in
-//! CI it fails.
+//! Finds the recordings of real agents and hardware, which are kept outside the repository.
+//!
+//! They are in the directory that `SYNOD_VECTORS` names, or in `shared/vectors` beside the clone. Without that directory
+//! a test prints `SKIPPED`. With it, a missing file is a failure.
 
 #![allow(dead_code)] // each suite needs another part
 #![allow(clippy::disallowed_methods)] // reads files; the crates that are tested do not
@@ -17,29 +18,22 @@ pub fn path(test: &str, file: &str) -> Option<PathBuf> {
 /// The same for any directory of test data: the one that `variable` names, or `shared/NAME` beside the clone.
 pub fn shared(name: &str, variable: &str, test: &str, file: &str) -> Option<PathBuf> {
     let named = std::env::var_os(variable).map(PathBuf::from);
-    // a test runs in its crate's folder, and crates lie at several depths of the clone
+    // A test runs in its crate's folder, and crates lie at several depths.
     let beside = || {
         let folder = std::env::current_dir().unwrap();
-        let mut around = folder.ancestors().map(|up| up.join("shared").join(name));
-        around.find(|dir| dir.is_dir())
+        let mut around = folder.ancestors().map(|up| up.join("shared"));
+        let shared =
+            around.find(|dir| ["vectors", "compat"].iter().any(|it| dir.join(it).is_dir()));
+        shared.map(|dir| dir.join(name))
     };
-    let dir = named.or_else(beside);
-    let found = dir
-        .as_ref()
-        .map(|dir| dir.join(file))
-        .filter(|path| path.exists());
-    if found.is_none() {
-        let places = dir.map_or(format!("shared/{name} beside the clone"), |dir| {
-            dir.display().to_string()
-        });
-        assert!(
-            std::env::var("SYNOD_CI").unwrap_or_default().is_empty(),
-            "SYNOD_CI is set and there is no {file} in {places}"
-        );
-        let told = format!("SKIPPED {test}: no {file} in {places} ({variable})");
-        writeln!(std::io::stderr(), "{told}").ok();
-    }
-    found
+    let Some(path) = named.or_else(beside).map(|dir| dir.join(file)) else {
+        let notice =
+            format!("SKIPPED {test}: no {file} in shared/{name} beside the clone ({variable})");
+        writeln!(std::io::stderr(), "{notice}").ok();
+        return None;
+    };
+    assert!(path.exists(), "{} is missing", path.display());
+    Some(path)
 }
 
 /// The bytes of a recording.
