@@ -37,7 +37,7 @@ fn paths_in_markdown_exist() {
 }
 
 #[test]
-fn each_invariant_names_tests_that_exist() {
+fn each_invariant_names_tests_that_run_by_default() {
     let rows = rows(&read("ARCHITECTURE.md"), "## Invariants");
     assert!(rows.len() >= 8, "found only {} invariants", rows.len());
     let sources = rust_files();
@@ -49,8 +49,20 @@ fn each_invariant_names_tests_that_exist() {
         }
         for test in tests {
             let definition = format!("fn {test}(");
-            if !sources.iter().any(|(_, text)| text.contains(&definition)) {
-                faults.push(format!("there is no test {test}"));
+            let runs_by_default = |text: &str| {
+                let Some((before, _)) = text.split_once(&definition) else {
+                    return false;
+                };
+                let lines = before
+                    .lines()
+                    .rev()
+                    .skip_while(|it| ["", "async"].contains(&it.trim()));
+                let attributes = Vec::from_iter(lines.take_while(|it| it.trim().starts_with("#[")));
+                attributes.iter().any(|it| it.contains("test"))
+                    && !attributes.iter().any(|it| it.contains("[ignore"))
+            };
+            if !sources.iter().any(|(_, text)| runs_by_default(text)) {
+                faults.push(format!("{test} is no test that runs by default"));
             }
         }
     }
