@@ -232,6 +232,11 @@ async fn converge<'a>(
         timeout: *args.get_one("timeout").context("--timeout")?,
     };
     run.apply(&steps).await?;
+    report(&run.cluster)
+}
+
+fn report(cluster: &Cluster<'_>) -> Result<()> {
+    let (spec, folder) = (cluster.spec, cluster.folder);
     let verdict = match spec.provider {
         Kind::Simulator => "SIMULATED, and runs until `synod deploy --stop`",
         Kind::Dstack | Kind::Phala if spec.simulator.root.is_some() => "SIMULATED",
@@ -239,7 +244,7 @@ async fn converge<'a>(
     };
     send::report(&format!(
         "\nThe cluster is {verdict}.\ncontract   {}\nendpoints  {}clients    policy.toml, ca.pem, guard.flags and api-token in {}/",
-        run.cluster.release()?.contract,
+        cluster.release()?.contract,
         folder.read("endpoints")?.unwrap_or_default(),
         folder.path.display()
     ));
