@@ -24,10 +24,13 @@ contract RecordedTest is Test {
     }
 
     function setUp() public {
-        if (vm.exists("../../shared/vectors")) {
-            recorded = vm.readFile(ANSWERS);
-            return;
-        }
+        // Forge reverts here if the permitted folder does not exist.
+        try vm.isDir("../../shared/vectors") returns (bool exists) {
+            if (exists) {
+                recorded = vm.readFile(ANSWERS);
+                return;
+            }
+        } catch {}
         vm.skip(true, "SKIPPED recorded dstack chains: ../shared/vectors is not beside the project");
     }
 
