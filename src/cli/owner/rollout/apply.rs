@@ -31,7 +31,7 @@ pub(super) struct Run<'a> {
     pub raised_delay_s: Option<u32>,
     /// The contract's rule once the plan's transactions are mined.
     pub tcb: Tcb,
-    /// A block that has all that the KMS needs from this run.
+    /// A block at which the contracts admitted the CVMs. If the finalized state is pruned, the run waits for this block.
     pub admitted_at: Option<u64>,
     /// The nodes of `--readopt`.
     pub readopted: BTreeSet<u64>,

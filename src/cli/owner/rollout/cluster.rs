@@ -96,7 +96,7 @@ impl Cluster<'_> {
         let has_upgraded = draft
             .as_ref()
             .is_ok_and(|it| self.journal.has_used(Entry::Compose(it.hash)));
-        // A new version of this command restarts no node by itself.
+        // An unchanged cluster of release 0.3.0 keeps its compose file, so that updating `synod` restarts no node.
         if let Ok(released) = released
             && guest_knows_os_version
             && !has_upgraded

@@ -83,7 +83,7 @@ pub(super) struct Journal {
     pub signed_nonce: Option<u64>,
     pub contract: Option<String>,
     pub anchor: Option<String>,
-    /// What this command has ever allowed. It removes nothing else from the contract's lists.
+    /// What the file has ever needed the contract to allow. This command removes nothing else from its lists.
     composes: BTreeSet<String>,
     images: BTreeSet<String>,
     devices: BTreeSet<String>,

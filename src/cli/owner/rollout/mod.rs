@@ -312,7 +312,7 @@ fn check_against_journal(spec: &Spec, journal: &mut Journal) -> Result<()> {
         super::warn(&format!("warning: {warning}"));
     }
     if let Some(memory_gb) = spec.memory_gb {
-        preflight::check_sizes(spec, journal, Some(memory_gb << 30))?;
+        preflight::check_sizes(spec, journal, memory_gb << 30)?;
     }
     Ok(())
 }

@@ -8,15 +8,11 @@ use super::{kms, release};
 use anyhow::{Context, Result};
 use synod_chain::operator::Ground;
 
-/// Applies the nodes' own sizing rule. The CVM's memory is `None` while it is unknown.
-pub(super) fn check_sizes(
-    spec: &Spec,
-    journal: &mut Journal,
-    memory_bytes: Option<u64>,
-) -> Result<()> {
-    let disk_bytes = Some(spec.disk_gb << 30).filter(|bytes| *bytes > 0);
-    match synod_node::sizing::check_cvm(&release::example_config(spec), memory_bytes, disk_bytes) {
-        Ok(()) => journal.fits_its_cvms |= memory_bytes.is_some(),
+/// Applies the nodes' own sizing rule.
+pub(super) fn check_sizes(spec: &Spec, journal: &mut Journal, memory_bytes: u64) -> Result<()> {
+    let config = release::example_config(spec);
+    match synod_node::sizing::check_cvm(&config, Some(memory_bytes), Some(spec.disk_gb << 30)) {
+        Ok(()) => journal.fits_its_cvms = true,
         // A cluster of release 0.3.0 may never have met the rule. It must stay open to repairs.
         Err(why) if journal.served.is_some() && !journal.fits_its_cvms => {
             crate::output::warn(&format!("warning: {why}"));
@@ -46,7 +42,7 @@ pub(super) async fn check(
         kms::check(spec, &cluster.kms, steps, ground).await?;
     }
     if let Some(memory_bytes) = cluster.provider.check_hosts(&changed)? {
-        check_sizes(spec, &mut cluster.journal, Some(memory_bytes))
+        check_sizes(spec, &mut cluster.journal, memory_bytes)
             .context("`instance-type` or `disk` is too small")?;
     }
     match &cluster.release {

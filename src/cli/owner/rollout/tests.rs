@@ -248,7 +248,7 @@ fn files_and_fingerprints_of_release_030_are_reproduced() {
 #[test]
 fn a_cluster_that_never_fitted_its_cvms_can_still_be_changed() {
     let (spec, _) = load(filled(Kind::Dstack).as_bytes()).unwrap();
-    let (small, large, mut journal) = (Some(1 << 30), Some(4 << 30), Journal::default());
+    let (small, large, mut journal) = (1 << 30, 4 << 30, Journal::default());
     assert!(preflight::check_sizes(&spec, &mut journal, small).is_err());
     journal.served = Some(journal::Served {
         kms_id: String::new(),

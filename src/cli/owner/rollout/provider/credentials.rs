@@ -145,3 +145,39 @@ fn read(node: &Node, base: &Path) -> Result<Option<Credential>> {
     let user = node.user.clone();
     Ok(Some(Credential::Own { user, secret }))
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_the_hosts_of_release_030_keep_the_clis_credential() {
+        let recorded =
+            Path::new(env!("CARGO_MANIFEST_DIR")).join("../../tests/compat/deploy-0.3.0/dstack");
+        let read = |name| std::fs::read(recorded.join(name)).unwrap();
+        let mut spec = crate::owner::rollout::file::parse(&read("deploy.toml")).unwrap();
+        let mut journal: Journal = serde_json::from_slice(&read("state.json")).unwrap();
+        let (old, new) = (spec.nodes[&1].host.clone(), "https://new.example");
+        spec.nodes.get_mut(&3).unwrap().host = new.to_owned();
+        let dir = tempfile::tempdir().unwrap();
+        let folder = Folder::open(dir.path().join("deploy")).unwrap();
+        let hides_it = |journal: &Journal, host| {
+            let credentials = Credentials::load(&spec, &folder, journal).unwrap();
+            credentials
+                .variables(host)
+                .contains(&("DSTACK_VMM_TOKEN", ""))
+        };
+        assert!(!hides_it(&journal, &old) && hides_it(&journal, new));
+
+        Credentials::load(&spec, &folder, &journal)
+            .unwrap()
+            .save(&folder)
+            .unwrap();
+        journal.records_credentials = true;
+        journal.assign("synod", 3, new);
+        assert!(!hides_it(&journal, &old) && hides_it(&journal, new));
+
+        std::fs::remove_file(folder.path.join(FILE)).unwrap();
+        assert!(hides_it(&journal, &old) && hides_it(&journal, new));
+    }
+}
