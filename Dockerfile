@@ -13,7 +13,7 @@ COPY . .
 ENV RUSTFLAGS="-C target-feature=+crt-static --remap-path-prefix=/build=synod --remap-path-prefix=/usr/local/cargo=cargo"
 # Packed relocations save 0.7 MB, and smaller tables in libsecp256k1 save 1 MB.
 ENV RUSTFLAGS="$RUSTFLAGS -C link-arg=-Wl,-z,pack-relative-relocs" CFLAGS="-UECMULT_WINDOW_SIZE -DECMULT_WINDOW_SIZE=10"
-# Optional overrides of the profile. `.ci/image --quick` sets them to build a test image without optimisation.
+# Optional overrides of the profile. `scripts/image --quick` sets them to build a test image without optimisation.
 ARG CARGO_PROFILE_DIST_LTO
 ARG CARGO_PROFILE_DIST_OPT_LEVEL
 ARG CARGO_PROFILE_DIST_CODEGEN_UNITS

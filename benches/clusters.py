@@ -14,7 +14,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any, TypeVar
 
-ROOT = Path(__file__).resolve().parent.parent.parent
+ROOT = Path(__file__).resolve().parent.parent
 NODES = 3
 POLL_S = 0.2
 WAIT_S = 120
@@ -61,7 +61,7 @@ def synod_binary() -> str:
 
 def free_ports(count: int) -> int:
     """The first of `count` consecutive free ports."""
-    return int(subprocess.check_output([ROOT / ".ci/ports.py", str(count)]))
+    return int(subprocess.check_output([ROOT / "scripts/ports.py", str(count)]))
 
 
 def request(port: int, path: str, body: object = None) -> Any:

@@ -1,4 +1,4 @@
-"""Memory, disk use and start times of nodes with a long trade history. `.ci/campaign history` runs it."""
+"""Memory, disk use and start times of nodes with a long trade history. `benches/campaign history` runs it."""
 
 import contextlib
 import hashlib

@@ -1,4 +1,4 @@
-"""Benchmarks of clusters with the shipped configuration, on chains that mine by the clock. .ci/campaign runs them."""
+"""Benchmarks of clusters with the shipped configuration, on chains that mine by the clock, for benches/campaign."""
 
 import collections
 import contextlib

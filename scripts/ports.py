@@ -1,5 +1,5 @@
 #!/usr/bin/env python3
-"""Ports for whoever starts a cluster here. `.ci/ports.py COUNT` prints the first of so many neighbours."""
+"""Ports for whoever starts a cluster here. `scripts/ports.py COUNT` prints the first of so many neighbours."""
 
 import contextlib, os, socket, sys
 

@@ -14,7 +14,7 @@ jobs:
       - uses: ./.github/actions/setup
       - name: Check that the tag names the package's version
         run: test "$GITHUB_REF_NAME" = "v$(cargo pkgid synod | sed 's/.*[#@]//')"
-      - run: .ci/package && .ci/install archive
+      - run: scripts/package && scripts/install archive
       - uses: actions/upload-artifact@v4
         with:
           name: archive

@@ -39,7 +39,7 @@ contract InvariantsTest is Test {
     }
 
     /// A success rate measures the test, not the contract, and one run has only about 50 calls of a function. It is
-    /// checked per run only with the fixed seed. `.ci/campaign acts` draws seeds, and checks the sum of all runs.
+    /// checked per run only with the fixed seed. `benches/campaign acts` draws seeds, and checks the sum of all runs.
     function afterInvariant() public {
         string memory file = vm.envOr("ACTS_TALLIES", string(""));
         if (bytes(file).length == 0) acts.checkTallies();

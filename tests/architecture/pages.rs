@@ -12,6 +12,7 @@ fn paths_in_markdown_exist() {
         "docs/",
         "benches/",
         "fuzz/",
+        "scripts/",
         ".ci/",
     ];
     let mut faults = Vec::new();

@@ -16,7 +16,7 @@ export class Cluster {
   output = "";
 
   async start({ env = {}, args = [] } = {}) {
-    this.port = Number(execFileSync(join(ROOT, ".ci/ports.py"), ["8"]));
+    this.port = Number(execFileSync(join(ROOT, "scripts/ports.py"), ["8"]));
     const ports = { "base-http-port": 0, "udp-port-base": 2, "rpc-port": 6, "multicast-port": 7 };
     const flags = Object.entries(ports).flatMap(([name, offset]) => [`--${name}`, String(this.port + offset)]);
     this.process = spawn(process.env.SYNOD_BINARY, ["up", "--data-dir", this.directory, ...flags, ...args], {

@@ -1,4 +1,4 @@
-// Run these tests with .ci/browser, which finds Chromium and builds the binary.
+// Run these tests with tests/browser/run, which finds Chromium and builds the binary.
 
 import { defineConfig } from "@playwright/test";
 

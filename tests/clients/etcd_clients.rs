@@ -1,5 +1,5 @@
 //! `etcd_clients ENDPOINT ENDPOINT ENDPOINT` checks an empty cluster with the unmodified `etcd-client` crate.
-//! Each check uses two nodes. `.ci/etcd-clients` runs it.
+//! Each check uses two nodes. `tests/clients/etcd-clients` runs it.
 
 use anyhow::{Context, Result, bail, ensure};
 use etcd_client::{

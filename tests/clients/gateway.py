@@ -3,7 +3,7 @@
 import sys
 from typing import Any
 
-# .ci/etcd-clients installs the package, and the linter's environment does not have it.
+# tests/clients/etcd-clients installs the package, and the linter's environment does not have it.
 import etcd3gw  # type: ignore[import-not-found]
 import etcd3gw.exceptions  # type: ignore[import-not-found]
 

@@ -28,6 +28,8 @@ from http import HTTPStatus
 from pathlib import Path
 from typing import Any
 
+sys.path.append(str(Path(__file__).resolve().parents[2] / "benches"))
+
 import clusters
 from clusters import Cluster, say, wait_for
 

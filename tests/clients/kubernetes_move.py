@@ -16,6 +16,8 @@ from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from typing import Any
 
+sys.path.append(str(Path(__file__).resolve().parents[2] / "benches"))
+
 import clusters
 import kubernetes
 from clusters import Cluster, say, wait_for

@@ -17,6 +17,8 @@ import time
 from dataclasses import dataclass
 from pathlib import Path
 
+sys.path.append(str(Path(__file__).resolve().parents[2] / "benches"))
+
 import clusters
 from clusters import Cluster, say, wait_for
 
@@ -134,7 +136,7 @@ def main() -> None:
     with clusters.scratch("patroni-") as folder:
         shutil.chown(folder, "postgres")
         subprocess.run([PYTHON, "-m", "venv", folder / "venv"], check=True)
-        requirements = clusters.ROOT / "tests/patroni/requirements.txt"
+        requirements = clusters.ROOT / "tests/clients/patroni/requirements.txt"
         subprocess.run([folder / "venv/bin/pip", "install", "--quiet", "-r", requirements], check=True)
         with clusters.synod() as synod, contextlib.ExitStack() as stack:
             scenario(stack, folder, synod)

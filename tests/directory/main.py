@@ -1,4 +1,4 @@
-"""The tests of `synod guard --replicate` with real processes. `.ci/directory` runs this file."""
+"""The tests of `synod guard --replicate` with real processes. `tests/directory/run` runs this file."""
 
 import argparse
 import os

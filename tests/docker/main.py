@@ -55,7 +55,7 @@ def main(names: list[str]) -> None:
     if not set(names) <= CHECKS.keys():
         sys.exit(__doc__)
     if not IMAGE.exists():
-        sys.exit(f"{IMAGE} does not exist. Run .ci/image first.")
+        sys.exit(f"{IMAGE} does not exist. Run scripts/image first.")
     tools.install()
     subprocess.run([Path(__file__).with_name("prepare"), PREPARED], check=True)
     shutil.rmtree(WORK, ignore_errors=True)

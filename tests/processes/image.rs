@@ -327,7 +327,7 @@ async fn full_volume_loses_no_acknowledged_increment() -> Result<()> {
     .with_context(|| world.logs())
 }
 
-/// Of what `.ci/image` built last; how large it may be, that script says of the optimised one.
+/// Of what `scripts/image` built last; how large it may be, that script says of the optimised one.
 #[test]
 #[ignore = ".ci/full image"]
 fn image_is_static_and_excludes_the_demo_commands() -> Result<()> {

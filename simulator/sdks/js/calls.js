@@ -1,7 +1,7 @@
 // Every public call of the official JavaScript SDK, against the agent that DSTACK_SIMULATOR_ENDPOINT names.
 //
 // Each answer is judged, not only received; prints one JSON line with the addresses that the SDK's helpers compute.
-// @solana/web3.js, an optional peer, stays out (it brings an LGPL package), so toKeypair is not run. Run by .ci/sdks.
+// @solana/web3.js, an optional peer, stays out (it brings an LGPL package), so toKeypair is not run. Run by tests/clients/sdks.
 
 import { ed25519 } from "@noble/curves/ed25519";
 import { secp256k1 } from "@noble/curves/secp256k1";

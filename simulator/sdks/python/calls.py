@@ -1,7 +1,7 @@
 """Every public call of the official Python SDK, against the agent that DSTACK_SIMULATOR_ENDPOINT names.
 
 Each answer is judged, not only received: chains are verified up to SYNOD_KMS_ROOT, certificates up to their CA, quotes
-against the event log. Prints one JSON line with the addresses that the SDK's helpers compute. Run by .ci/sdks.
+against the event log. Prints one JSON line with the addresses that the SDK's helpers compute. Run by tests/clients/sdks.
 """
 
 import asyncio, hashlib, json, os, sys, warnings

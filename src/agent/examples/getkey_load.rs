@@ -1,4 +1,4 @@
-//! The load generator of `.ci/campaign getkey`, and the baseline server that it is compared with.
+//! The load generator of `benches/campaign getkey`, and the baseline server that it is compared with.
 //!
 //! ```text
 //! getkey_load drive AGENT FLOOR RATE SECONDS   asks both sockets in turns; prints one line of JSON

@@ -1,4 +1,4 @@
-//! Measures one appraisal, and separately dcap-qvl and parsing. `.ci/campaign appraisal` reads the line of JSON.
+//! Measures one appraisal, and separately dcap-qvl and parsing. `benches/campaign appraisal` reads the line of JSON.
 //! `SYNOD_COST_SECONDS` sets the duration. The default is only a smoke test.
 //!
 //! The candidates alternate every 100 ms on one thread, so that machine load affects them equally. The measure is the

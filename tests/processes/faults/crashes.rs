@@ -1,5 +1,5 @@
 //! Kills random nodes under reads and writes, also while another is recovering. Every acknowledged write must count once
-//! and in order, and all disks must agree. `.ci/campaign deaths` runs 500 kills, and this test a hundredth of that.
+//! and in order, and all disks must agree. `benches/campaign deaths` runs 500 kills, and this test a hundredth of that.
 
 use crate::faults::load::{Load, SOON, Seen, one_story};
 use crate::support::{World, eventually, figures, turn_alone};

@@ -1,4 +1,4 @@
-//! Kills the leader under load, measures how long writes stop, and checks that each counts once. `.ci/campaign failover`
+//! Kills the leader under load, measures how long writes stop, and checks that each counts once. `benches/campaign failover`
 //! runs 200 kills, and this test two.
 
 use crate::faults::load::{Load, SOON, one_story};

@@ -1,4 +1,4 @@
-//! The leader stays while a fifth of all frames is lost. `.ci/campaign patience` runs for ten minutes, and this test
+//! The leader stays while a fifth of all frames is lost. `benches/campaign patience` runs for ten minutes, and this test
 //! only briefly. With `SYNOD_AS_DEPLOYED=1`, the nodes use the timing and transport of `app-compose.yaml`.
 
 use crate::network::partitions::{count, led_with, one_story};

@@ -1,5 +1,5 @@
 //! A node that has lost its disk catches up from members that have compacted their logs. Memory, disk space and times are
-//! only measured. `.ci/campaign long` uses a million entries, and this test a thousand with more frequent snapshots.
+//! only measured. `benches/campaign long` uses a million entries, and this test a thousand with more frequent snapshots.
 
 use crate::faults::load::SOON;
 use crate::support::{World, build, eventually, figures, turn_alone};

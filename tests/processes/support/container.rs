@@ -1,5 +1,5 @@
 //! Runs the image without a container engine: a read-only root, another user, one writable directory, the agent's
-//! socket and the files that a runtime provides. `.ci/image` builds the files. Needs root and `unshare`.
+//! socket and the files that a runtime provides. `scripts/image` builds the files. Needs root and `unshare`.
 
 use super::{Node, World, skipped};
 use anyhow::{Context, Result, ensure};
@@ -26,7 +26,7 @@ pub struct Container {
 pub fn image() -> Option<PathBuf> {
     let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("target/image/root");
     let missing = if !root.join("synod").exists() {
-        Some("target/image; run .ci/image")
+        Some("target/image; run scripts/image")
     } else if !rustix::process::geteuid().is_root() {
         Some("root")
     } else {

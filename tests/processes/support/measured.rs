@@ -1,4 +1,4 @@
-//! Prints and saves the measurements that `.ci/campaign` reads.
+//! Prints and saves the measurements that `benches/campaign` reads.
 
 use anyhow::{Context, Result};
 use std::fs::File;

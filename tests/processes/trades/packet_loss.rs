@@ -21,7 +21,7 @@ async fn delayed(class: &Class) -> Result<u64> {
 }
 
 /// How long the network may be well before nothing is open any more, in the profile `lan` and on a machine that stalls. Offers live for twice as long, so
-/// none may wait for its expiry. How long it takes is measured by `.ci/campaign trades`, whose goal is 5 s.
+/// none may wait for its expiry. How long it takes is measured by `benches/campaign trades`, whose goal is 5 s.
 const REST: Duration = Duration::from_secs(15);
 /// Trades in each weather.
 const OFFERS: u64 = 10;

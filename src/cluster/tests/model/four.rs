@@ -7,7 +7,7 @@ use super::{Broken, CALM, Searched, Synod, four, search_within, three_and_a_join
 
 /// The step limit of one search, including steps to known states. Each search finishes within it.
 const STEPS: usize = 4_000_000;
-/// The step limit of all searches in the last test. `.ci/campaign model` allows a hundred times as many.
+/// The step limit of all searches in the last test. `benches/campaign model` allows a hundred times as many.
 const FURTHER_STEPS: usize = 1_000_000;
 
 const ALL: [&str; 4] = [ONE_LEADER, NOTHING_LOST, ELECTED_WINS, RECOVERS];
@@ -86,7 +86,7 @@ fn with_a_rule_disabled_four_nodes_elect_a_leader_that_raft_refuses() {
     }
 }
 
-/// Two faults together, and a second election. `.ci/campaign model` sets the limit.
+/// Two faults together, and a second election. `benches/campaign model` sets the limit.
 #[test]
 #[expect(
     clippy::disallowed_methods,

@@ -28,7 +28,7 @@
 //! forges messages.
 //! Assumed: a signer hears of an election before its promise for it ends. `limits.rs` says what does not hold.
 //!
-//! Three nodes are searched whole. Four with faults take larger steps (`coarse.rs`) and a limit (`four.rs`); `.ci/campaign model` goes further.
+//! Three nodes are searched whole. Four with faults take larger steps (`coarse.rs`) and a limit (`four.rs`); `benches/campaign model` goes further.
 //! `SYNOD_MODEL_DEPTH=1` allows one election and one write more in each run of `runs.rs`: minutes and gigabytes instead of seconds.
 #![allow(clippy::unwrap_used)] // tests: a panic is the report
 

@@ -354,13 +354,13 @@ fn random_histories_find_a_missing_rule_within_a_few_seeds() {
     assert!(well, "and with all rules they go well");
 }
 
-/// `.ci/campaign seeds` reads this line.
+/// `benches/campaign seeds` reads this line.
 pub fn tell_bug(what: &str, seed: Option<u64>) {
     let seed = seed.unwrap_or_else(|| panic!("nobody misses the rule: {what}"));
     println!("known bug: {what}: found within {} seeds", seed + 1);
 }
 
-/// `.ci/campaign seeds` chooses the seeds. The soak stage runs a hundredth of them.
+/// `benches/campaign seeds` chooses the seeds. The soak stage runs a hundredth of them.
 #[test]
 #[expect(
     clippy::disallowed_methods,

@@ -414,7 +414,7 @@ fn the_same_seed_gives_the_same_run() {
     assert_ne!(one.hash(), Run::new(8).play().hash());
 }
 
-/// `.ci/campaign seeds` chooses the seeds.
+/// `benches/campaign seeds` chooses the seeds.
 #[test]
 #[expect(
     clippy::disallowed_methods,
