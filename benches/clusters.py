@@ -56,7 +56,11 @@ def say(line: str) -> None:
 
 
 def synod_binary() -> str:
-    return os.environ.get("SYNOD_BINARY", str(ROOT / "target/release/synod"))
+    """The binary that SYNOD_BINARY names. Without one, it builds the shipped profile and sets the variable."""
+    if not os.environ.get("SYNOD_BINARY"):
+        subprocess.run(["cargo", "build", "--locked", "--profile", "dist", "--bin", "synod"], cwd=ROOT, check=True)
+        os.environ["SYNOD_BINARY"] = str(ROOT / "target/dist/synod")
+    return os.path.abspath(os.environ["SYNOD_BINARY"])
 
 
 def free_ports(count: int) -> int:
@@ -128,10 +132,11 @@ def scratch(prefix: str) -> Iterator[Path]:
 @contextlib.contextmanager
 def synod(*options: object, binary: str | None = None) -> Iterator[Cluster]:
     """Runs `synod up` until every node serves linearizable reads."""
+    binary = binary or synod_binary()
     first = free_ports(2 * NODES + 1)
     ports = range(first, first + NODES)
     with scratch("synod-") as folder, (folder / "up.log").open("wb") as log:
-        command = [binary or synod_binary(), "up", "--nodes", NODES, "--data-dir", folder / "data"]
+        command = [binary, "up", "--nodes", NODES, "--data-dir", folder / "data"]
         command += ["--base-http-port", first, "--rpc-port", first + NODES, "--udp-port-base", first + NODES, *options]
         with running(command, stdout=log, stderr=log) as up:
             wait_for("Synod", lambda: all(request(port, "/counter?consistency=linearizable") for port in ports))

@@ -377,7 +377,7 @@ def run(row: Row, build: providers.Build, anvil: str, port: int) -> str:
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("rows", nargs="*", metavar="ROW", help=f"any of {', '.join(ROWS)} (default: all)")
-    parser.add_argument("--binary", default=clusters.synod_binary(), metavar="BINARY[=COMPOSE]")
+    parser.add_argument("--binary", metavar="BINARY[=COMPOSE]")
     parser.add_argument("--jobs", type=int, default=3, help="rows that run side by side (default: 3)")
     parser.add_argument("--scale", type=float, default=100, help="percent of the rows to run (default: 100)")
     args = parser.parse_args()
@@ -385,7 +385,7 @@ def main() -> None:
         parser.error(f"unknown row {', '.join(sorted(unknown))}; choose from {', '.join(ROWS)}")
     rows = [ROWS[name] for name in args.rows or ROWS]
     rows = rows[: max(1, round(len(rows) * args.scale / 100))]
-    build, anvil = providers.build_of(args.binary), providers.find_anvil()
+    build, anvil = providers.build_of(args.binary or clusters.synod_binary()), providers.find_anvil()
     version = subprocess.check_output(["etcd", "--version"], text=True).splitlines()[0]
     clusters.say(
         f"The longest time without an acknowledged put, and the puts that a running node refused or left unanswered "

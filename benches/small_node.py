@@ -76,6 +76,7 @@ def check(cluster: Cluster, threads: ThreadPoolExecutor) -> None:
 
 def main() -> None:
     if sys.argv[1:] != ["--in-namespace"]:
+        clusters.synod_binary()  # The compiler must not run in the namespace.
         user = [] if os.geteuid() == 0 else ["--map-root-user"]
         os.execvp("unshare", ["unshare", "--mount", *user, sys.executable, __file__, "--in-namespace"])
     allow_many_files()
