@@ -1,4 +1,8 @@
-"""Starts clusters of Synod and of etcd on loopback, for benchmarks and for tests with other programs."""
+#!/usr/bin/env python3
+"""Starts clusters of Synod and of etcd on loopback, for benchmarks and for tests with other programs.
+
+`clusters.py COMMAND…` runs the command against a new Synod cluster, with the nodes' URLs as its last arguments.
+"""
 
 import contextlib
 import json
@@ -188,3 +192,16 @@ def etcd() -> Iterator[Cluster]:
             stack.callback(member.kill)
             pids.append(member.pid)
         yield Cluster(ports, pids)
+
+
+def main() -> None:
+    if not sys.argv[1:] or sys.argv[1].startswith("-"):
+        sys.exit(__doc__)
+    with synod() as cluster:
+        wait_for("`synod up`", lambda: cluster.output and re.search("(?m)^ready", cluster.output.read_text()))
+        if code := subprocess.call([*sys.argv[1:], *(f"http://127.0.0.1:{port}" for port in cluster.ports)]):
+            sys.exit(code)
+
+
+if __name__ == "__main__":
+    main()

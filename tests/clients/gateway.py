@@ -1,7 +1,8 @@
-"""`gateway.py PORT…` uses a cluster on loopback through etcd3gw, OpenStack's client for etcd's JSON gateway."""
+"""`gateway.py URL…` uses a cluster through etcd3gw, OpenStack's client for etcd's JSON gateway."""
 
 import sys
 from typing import Any
+from urllib.parse import urlsplit
 
 # tests/clients/etcd-clients installs the package, and the linter's environment does not have it.
 import etcd3gw  # type: ignore[import-not-found]
@@ -66,7 +67,8 @@ def cluster(one: Any, other: Any) -> None:
 
 
 def main() -> None:
-    clients = [etcd3gw.client(host="127.0.0.1", port=int(port), timeout=TIMEOUT_S) for port in sys.argv[1:]]
+    urls = map(urlsplit, sys.argv[1:])
+    clients = [etcd3gw.client(host=url.hostname, port=url.port, timeout=TIMEOUT_S) for url in urls]
     for client in clients:
         client.session.trust_env = False  # ignores proxy variables
     for number, check in enumerate([keys, watches, leases, locks, cluster]):
