@@ -142,7 +142,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_told_of_a_value_is_less_than_an_eighth_too_low_and_never_too_high() {
+    fn reported_value_is_at_most_an_eighth_too_low_and_never_too_high() {
         let large = (0..64).flat_map(|bit| [1_u64 << bit, u64::MAX >> bit]);
         for value in (0..1_000).chain(large) {
             let told = of([value]).percentile_stats().p50;
@@ -152,7 +152,7 @@ mod tests {
     }
 
     #[test]
-    fn percentiles_are_of_all_values_that_came() {
+    fn percentiles_cover_all_recorded_values() {
         let expected = PercentileStats {
             samples: 1_000,
             p0_1: 1,
@@ -170,7 +170,7 @@ mod tests {
     }
 
     #[test]
-    fn a_value_that_came_many_times_weighs_as_much() {
+    fn repeated_value_is_weighted_by_its_count() {
         let mut histogram = of([3]);
         histogram.record_n(7, 0);
         assert_eq!(histogram, of([3]));
@@ -186,7 +186,7 @@ mod tests {
 
     /// A table for values that never come would be the fault of the other library again.
     #[test]
-    fn whatever_comes_the_buckets_are_few_and_none_is_there_before() {
+    fn buckets_are_bounded_and_allocated_on_first_use() {
         assert_eq!(Histogram::<()>::new().counts.len(), 0);
         let all = (0..=60).flat_map(|zeros| (0..16_u64).map(move |bits| bits << zeros));
         let all = of(all.flat_map(|least| [least, least | (least >> 4)]));

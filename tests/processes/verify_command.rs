@@ -607,11 +607,11 @@ async fn closed_pipe_prints_no_error_and_keeps_the_exit_code() {
 }
 
 #[tokio::test]
-async fn a_file_is_judged_without_a_network() {
+async fn file_is_verified_without_a_network() {
     if Command::new("strace").arg("-V").output().await.is_err() {
         let _ = writeln!(
             std::io::stderr(),
-            "SKIPPED a_file_is_judged_without_a_network: strace is not installed"
+            "SKIPPED file_is_verified_without_a_network: strace is not installed"
         );
         return;
     }

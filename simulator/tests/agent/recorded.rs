@@ -307,8 +307,8 @@ const STILL_OPEN: &str = "<still open>";
 const CLOSED: &str = "<EOF>";
 
 #[tokio::test]
-async fn raw_conversations_go_as_recorded() {
-    let Some(vectors) = cases::vectors("raw_conversations_go_as_recorded") else {
+async fn raw_exchanges_match_the_recordings() {
+    let Some(vectors) = cases::vectors("raw_exchanges_match_the_recordings") else {
         return;
     };
     let fixture = Fixture::start(&vectors).await;

@@ -72,8 +72,8 @@ async fn every_recorded_hash_algorithm_gives_the_recorded_report_data() {
 }
 
 #[tokio::test]
-async fn derived_keys_are_the_recorded_ones_to_the_letter() {
-    let name = "derived_keys_are_the_recorded_ones_to_the_letter";
+async fn derived_keys_match_the_recordings_exactly() {
+    let name = "derived_keys_match_the_recordings_exactly";
     let (Some(fixture), Some(recorded)) = (
         recording(name, "fixture.json"),
         recording(name, "v0.5.11/tappd.json"),

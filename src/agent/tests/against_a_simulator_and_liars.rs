@@ -211,7 +211,7 @@ fn ok(body: &str) -> Vec<u8> {
 const VERSION: &str = r#"{"version":"0.5.11","rev":"x"}"#;
 
 #[tokio::test]
-async fn a_pooled_connection_that_the_server_has_closed_costs_one_retry_and_no_error() {
+async fn closed_pooled_connection_is_retried_once() {
     // The first connection answers once, and closes after reading the second request.
     let liar = liar(|n, m| {
         if n == 0 && m == 1 {
@@ -226,7 +226,7 @@ async fn a_pooled_connection_that_the_server_has_closed_costs_one_retry_and_no_e
 }
 
 #[tokio::test]
-async fn a_server_that_always_closes_is_asked_twice_and_is_then_unavailable() {
+async fn server_that_always_closes_is_unavailable_after_two_attempts() {
     let liar = liar(|_, _| None);
     let error = liar.agent.version().await.unwrap_err();
     assert!(matches!(error, AgentError::Unreachable { .. }), "{error}");
@@ -235,7 +235,7 @@ async fn a_server_that_always_closes_is_asked_twice_and_is_then_unavailable() {
 }
 
 #[tokio::test]
-async fn after_a_good_answer_a_server_that_drops_everything_gets_two_attempts_and_no_more() {
+async fn server_that_starts_dropping_connections_gets_only_two_attempts() {
     let liar = liar(|n, m| (n == 0 && m == 0).then(|| ok(VERSION)));
     liar.agent.version().await.unwrap();
     let error = liar.agent.version().await.unwrap_err();
@@ -331,7 +331,7 @@ async fn failed_info_is_not_cached_and_waiting_callers_time_out() {
 }
 
 #[tokio::test]
-async fn a_connection_that_breaks_inside_an_answer_is_retried_too() {
+async fn connection_that_breaks_during_a_response_is_retried() {
     let liar = liar(|n, m| match (n, m) {
         (0, 0) => Some(ok(VERSION)),
         (0, _) => Some(
@@ -411,7 +411,7 @@ async fn an_agent_that_does_not_know_a_method_is_too_old_with_400_and_with_404()
 }
 
 #[tokio::test]
-async fn a_quote_over_other_bytes_is_refused_in_the_echo_and_in_the_quote() {
+async fn wrong_report_data_is_refused_in_the_echo_and_in_the_quote() {
     let asked = [7; 64];
     let answer = |echo: u8, quoted: u8| {
         let mut quote = vec![0; 700];

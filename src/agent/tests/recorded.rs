@@ -270,8 +270,8 @@ fn words_of(case: &Case, recorded: &Value, found: &str) -> &'static str {
 }
 
 #[tokio::test]
-async fn every_recorded_answer_becomes_its_value_or_its_error() {
-    let test = "every_recorded_answer_becomes_its_value_or_its_error";
+async fn recorded_responses_parse_to_their_value_or_error() {
+    let test = "recorded_responses_parse_to_their_value_or_error";
     let mut table = BTreeMap::new();
     let asked = [
         "version",
@@ -364,8 +364,8 @@ fn asked_in_json(case: &Case) -> Option<Value> {
 }
 
 #[tokio::test]
-async fn asked_as_recorded_the_client_gets_the_recorded_keys_and_their_chains_hold() {
-    let test = "asked_as_recorded_the_client_gets_the_recorded_keys_and_their_chains_hold";
+async fn recorded_requests_return_the_recorded_keys_with_valid_chains() {
+    let test = "recorded_requests_return_the_recorded_keys_with_valid_chains";
     let Some(cases) = cases(test, "get_key") else {
         return;
     };
@@ -410,8 +410,8 @@ async fn asked_as_recorded_the_client_gets_the_recorded_keys_and_their_chains_ho
 }
 
 #[tokio::test]
-async fn the_chain_of_a_recorded_ed25519_key_is_not_taken_for_that_of_our_key() {
-    let test = "the_chain_of_a_recorded_ed25519_key_is_not_taken_for_that_of_our_key";
+async fn ed25519_key_chain_does_not_verify_as_secp256k1() {
+    let test = "ed25519_key_chain_does_not_verify_as_secp256k1";
     let Some(cases) = cases(test, "get_key") else {
         return;
     };
@@ -431,8 +431,8 @@ async fn the_chain_of_a_recorded_ed25519_key_is_not_taken_for_that_of_our_key() 
 }
 
 #[test]
-fn no_beginning_of_a_recorded_answer_is_accepted_and_nothing_after_its_end() {
-    let test = "no_beginning_of_a_recorded_answer_is_accepted_and_nothing_after_its_end";
+fn truncated_or_extended_responses_are_refused() {
+    let test = "truncated_or_extended_responses_are_refused";
     /// Whether the parser accepts the body.
     type Taken = fn(&[u8]) -> bool;
     let files: [(&str, usize, Taken); 4] = [

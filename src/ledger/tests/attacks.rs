@@ -237,7 +237,7 @@ fn equivocated(after: &[(u64, u64, u64)]) {
 }
 
 #[test]
-fn a_liar_that_equivocates_does_not_silence_whom_it_answered() {
+fn equivocation_does_not_silence_the_member_that_was_answered() {
     equivocated(&[(2, 1, 300)]);
 }
 
@@ -445,7 +445,7 @@ fn each_sender_has_at_most_one_hint() {
 }
 
 #[test]
-fn a_skip_believes_no_number_that_only_another_member_claims() {
+fn skip_ignores_a_sequence_number_that_only_another_member_claims() {
     let (mut follower, mut two) = (Node::new(1, 3), Node::new(2, 3));
     follower.hear(10, &request(1, 1, 1_000, SOON, &[(2, 1, 512)]));
     assert_eq!(follower.ledger.buffered(), 1);
@@ -640,7 +640,7 @@ fn an_offer_is_repeated_more_slowly_as_soon_as_it_is_answered() {
 
 /// A reorganisation reverts a registration. The next session has the same incarnation, and would reuse its trade ids.
 #[test]
-fn a_session_whose_numbers_the_log_knows_already_offers_nothing() {
+fn session_whose_trade_ids_are_already_in_the_log_makes_no_offers() {
     let mut one = Node::new(1, 2);
     let (offer, reply) = (offered(&one.sell(10, 2)), trade::Reply::Accepted);
     let answer = trade::Answer::sign(cluster(), &key(2), &offer, Incarnation(1), reply);

@@ -190,7 +190,7 @@ async fn filtered_datagrams_are_counted_and_not_delivered() {
 }
 
 #[tokio::test]
-async fn a_port_is_free_again_when_its_reader_is_gone() {
+async fn port_is_released_when_its_reader_is_dropped() {
     let a = Udp::bind(settings(free_port())).unwrap();
     let (taken, at_a) = (a.unicast().unwrap(), a.receive());
     drop((a, at_a));

@@ -597,7 +597,7 @@ async fn all_decided_up_to(world: &World, count: u64) -> Result<()> {
     .await
 }
 
-/// `SYNOD_IDLE_S=60` watches for a minute; so long in virtual time: `an_idle_ledger_says_nothing_and_changes_nothing` in `src/ledger/tests/world/limits.rs`.
+/// `SYNOD_IDLE_S=60` watches for a minute; so long in virtual time: `idle_ledger_sends_nothing_and_changes_nothing` in `src/ledger/tests/world/limits.rs`.
 fn idle() -> Duration {
     let seconds = std::env::var("SYNOD_IDLE_S").map_or(2, |s| s.parse().expect("seconds"));
     Duration::from_secs(seconds)

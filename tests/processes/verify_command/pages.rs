@@ -42,7 +42,7 @@ async fn run(test: &str, commands: &str, member: &Member) -> Option<Ended> {
 }
 
 #[tokio::test]
-async fn a_nodes_answer_to_a_nonce_of_ones_own_is_judged_as_the_page_says() {
+async fn documented_commands_verify_a_nodes_response_to_a_nonce() {
     let member = Arc::new(Member::boot().await);
     policy_for(&member).await;
     let asked = member.clone();
@@ -56,7 +56,7 @@ async fn a_nodes_answer_to_a_nonce_of_ones_own_is_judged_as_the_page_says() {
     })
     .await;
     let commands = commands("<!-- verify:fresh -->").replace("http://127.0.0.1:8081", &url);
-    let test = "a_nodes_answer_to_a_nonce_of_ones_own_is_judged_as_the_page_says";
+    let test = "documented_commands_verify_a_nodes_response_to_a_nonce";
     let Some(ended) = run(test, &commands, &member).await else {
         return;
     };
@@ -66,12 +66,12 @@ async fn a_nodes_answer_to_a_nonce_of_ones_own_is_judged_as_the_page_says() {
 }
 
 #[tokio::test]
-async fn an_agents_answer_is_judged_as_the_page_says_and_its_advice_leads_there() {
+async fn documented_commands_verify_an_agents_response_after_following_the_advice() {
     let member = Member::boot().await;
     let policy = policy_for(&member).await;
     member.file("app-compose.json", &member.compose);
     let commands = &commands("<!-- verify:answer -->").replace("agent-policy.toml", "policy.toml");
-    let test = "an_agents_answer_is_judged_as_the_page_says_and_its_advice_leads_there";
+    let test = "documented_commands_verify_an_agents_response_after_following_the_advice";
     // the policy of the node's document has a root at which nothing can end here
     let Some(ended) = run(test, commands, &member).await else {
         return;

@@ -15,10 +15,8 @@ fn vector(test: &str, name: &str) -> Option<PathBuf> {
 const F: &[&str] = &["--report-data", "1234", "--at", "1771500000", "--any-age"];
 
 #[tokio::test]
-async fn recorded_evidence_of_real_hardware_is_verified_by_a_policy_that_lists_it_and_by_no_other()
-{
-    let test =
-        "recorded_evidence_of_real_hardware_is_verified_by_a_policy_that_lists_it_and_by_no_other";
+async fn real_hardware_evidence_verifies_only_under_a_matching_policy() {
+    let test = "real_hardware_evidence_verifies_only_under_a_matching_policy";
     let files = ["dstack-f-getquote.json", "collateral-90c06f-2026-02.json"];
     let [Some(answer), Some(collateral)] = files.map(|file| vector(test, file)) else {
         return;
@@ -95,8 +93,8 @@ async fn refused_when_changed(args: &[&str], dir: &tempfile::TempDir) {
 }
 
 #[tokio::test]
-async fn the_public_simulators_quote_is_called_by_its_name() {
-    let test = "the_public_simulators_quote_is_called_by_its_name";
+async fn dstack_simulator_quote_is_reported_as_a_fixture() {
+    let test = "dstack_simulator_quote_is_reported_as_a_fixture";
     let files = [
         "dstack-h-simulator-getquote.json",
         "collateral-b0c06f-2026-10.json",
@@ -131,8 +129,8 @@ async fn the_public_simulators_quote_is_called_by_its_name() {
 }
 
 #[tokio::test]
-async fn the_compose_text_of_recorded_evidence_is_compared_with_its_log() {
-    let test = "the_compose_text_of_recorded_evidence_is_compared_with_its_log";
+async fn recorded_compose_file_is_compared_with_its_event_log() {
+    let test = "recorded_compose_file_is_compared_with_its_event_log";
     let files = [
         "dstack-i-rtmr3-report.json",
         "dstack-i-rtmr3-app-compose.json",

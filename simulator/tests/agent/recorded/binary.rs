@@ -121,8 +121,9 @@ struct Counts {
 }
 
 #[tokio::test]
-async fn with_another_seed_and_no_recording_in_reach_keys_change_refusals_stay_and_all_verifies() {
-    let Some(vectors) = cases::vectors("with_another_seed_and_no_recording_in_reach") else {
+async fn another_seed_changes_keys_but_not_errors_or_validity() {
+    let Some(vectors) = cases::vectors("another_seed_changes_keys_but_not_errors_or_validity")
+    else {
         return;
     };
     let (process, other) = (

@@ -12,8 +12,8 @@ const MACHINES: [(&str, bool); 2] = [
 ];
 
 #[tokio::test]
-async fn quotes_of_real_machines_are_accepted_with_their_event_logs_as_they_are() {
-    let test = "quotes_of_real_machines_are_accepted_with_their_event_logs_as_they_are";
+async fn real_quotes_are_accepted_with_unchanged_event_logs() {
+    let test = "real_quotes_are_accepted_with_unchanged_event_logs";
     for (file, stripped) in MACHINES {
         let Some(answer) = vectors::json(test, &format!("tdx/{file}.json")) else {
             return;
@@ -134,8 +134,8 @@ fn flip(text: &mut String, at: usize) {
 }
 
 #[tokio::test]
-async fn a_real_answer_with_one_lie_in_it_is_refused() {
-    let test = "a_real_answer_with_one_lie_in_it_is_refused";
+async fn real_response_with_one_altered_field_is_refused() {
+    let test = "real_response_with_one_altered_field_is_refused";
     let mut refused = 0;
     for (file, _) in MACHINES {
         let Some(good) = vectors::json(test, &format!("tdx/{file}.json")) else {

@@ -91,7 +91,7 @@ fn refused(check: &'static str) -> Class {
 }
 
 #[test]
-fn a_new_compose_hash_needs_the_contracts_consent_and_the_delay() {
+fn new_compose_hash_needs_the_contracts_approval_and_the_delay() {
     let peer = boot(HostVersion::V0_5, upgrade);
     let appraisal = peer.appraised(|_| ());
     assert_eq!(*appraisal.verdict.class(), refused("compose hash"));
@@ -195,7 +195,7 @@ fn evidence_with_a_fault_never_passes_as_the_allowed_compose_file() {
 }
 
 #[test]
-fn ruling_for_other_software_admits_nobody() {
+fn ruling_applies_only_to_its_own_software() {
     let candidate = |peer: Peer| peer.appraised(|_| ()).candidate.unwrap();
     let [one, other] = [
         boot(HostVersion::V0_5, upgrade),

@@ -77,8 +77,8 @@ fn up_to_date(judged: &PlatformJudged, name: &str) -> Platform {
 }
 
 #[test]
-fn platforms_that_intel_calls_up_to_date_are_verified_at_a_fixed_time() {
-    let test = "platforms_that_intel_calls_up_to_date_are_verified_at_a_fixed_time";
+fn up_to_date_platforms_verify_at_a_fixed_time() {
+    let test = "up_to_date_platforms_verify_at_a_fixed_time";
     for (quote, known, fmspc, number) in [
         (A, B0C06F_2025, "b0c06f000000", 17),
         (C, B0C06F_2026, "b0c06f000000", 20),
@@ -104,8 +104,8 @@ fn platforms_that_intel_calls_up_to_date_are_verified_at_a_fixed_time() {
 }
 
 #[test]
-fn the_window_of_a_collateral_is_kept_to_the_second() {
-    let test = "the_window_of_a_collateral_is_kept_to_the_second";
+fn collateral_validity_is_exact_to_the_second() {
+    let test = "collateral_validity_is_exact_to_the_second";
     // a revocation list of the future is not looked at, so both texts say when it begins
     for (quote, file, issued, first, last) in [
         (
@@ -143,8 +143,8 @@ fn the_window_of_a_collateral_is_kept_to_the_second() {
 }
 
 #[test]
-fn a_later_collateral_finds_the_same_platform_out_of_date_and_names_four_advisories() {
-    let test = "a_later_collateral_finds_the_same_platform_out_of_date_and_names_four_advisories";
+fn newer_collateral_reports_the_platform_out_of_date_with_four_advisories() {
+    let test = "newer_collateral_reports_the_platform_out_of_date_with_four_advisories";
     let (Some(quote), Some(collateral)) =
         (real::quote(test, A), real::collateral(test, B0C06F_2026.0))
     else {
@@ -182,8 +182,8 @@ fn a_later_collateral_finds_the_same_platform_out_of_date_and_names_four_advisor
 }
 
 #[test]
-fn collateral_of_another_time_or_family_and_platforms_below_every_level_are_refused() {
-    let test = "collateral_of_another_time_or_family_and_platforms_below_every_level_are_refused";
+fn mismatched_collateral_and_platforms_below_every_tcb_level_are_refused() {
+    let test = "mismatched_collateral_and_platforms_below_every_tcb_level_are_refused";
     use PlatformFault::{Tcb, Validity};
     let expired = (B0C06F_2025.0, 1_763_700_000);
     for (quote, known, what, words) in [
@@ -212,8 +212,8 @@ fn collateral_of_another_time_or_family_and_platforms_below_every_level_are_refu
 }
 
 #[test]
-fn a_pck_chain_in_the_collateral_makes_no_difference() {
-    let test = "a_pck_chain_in_the_collateral_makes_no_difference";
+fn pck_chain_in_the_collateral_is_ignored() {
+    let test = "pck_chain_in_the_collateral_is_ignored";
     // the chain is quote C's, so that A would fail with it
     let Some(bytes) = real::bytes(test, B0C06F_2026.0) else {
         return;
@@ -293,8 +293,8 @@ fn whole(
 }
 
 #[test]
-fn a_real_guest_is_verified_by_a_policy_that_names_it_and_by_no_other() {
-    let test = "a_real_guest_is_verified_by_a_policy_that_names_it_and_by_no_other";
+fn real_guest_verifies_only_under_a_matching_policy() {
+    let test = "real_guest_verifies_only_under_a_matching_policy";
     let (Some(guest), Some(collateral)) = (real::guest(test, F), real::collateral(test, F90C06F.0))
     else {
         return;
@@ -338,8 +338,8 @@ fn a_real_guest_is_verified_by_a_policy_that_names_it_and_by_no_other() {
 }
 
 #[test]
-fn what_an_application_says_after_system_ready_names_nobody() {
-    let test = "what_an_application_says_after_system_ready_names_nobody";
+fn events_after_system_ready_do_not_affect_the_identity() {
+    let test = "events_after_system_ready_do_not_affect_the_identity";
     let (Some(mut guest), Some(collateral)) =
         (real::guest(test, F), real::collateral(test, F90C06F.0))
     else {
@@ -366,8 +366,8 @@ fn what_an_application_says_after_system_ready_names_nobody() {
 }
 
 #[test]
-fn the_public_simulators_quote_is_genuine_and_refused_by_name() {
-    let test = "the_public_simulators_quote_is_genuine_and_refused_by_name";
+fn dstack_simulator_quote_is_genuine_but_refused_as_a_fixture() {
+    let test = "dstack_simulator_quote_is_genuine_but_refused_as_a_fixture";
     let (Some(mut guest), Some(collateral)) =
         (real::guest(test, H), real::collateral(test, B0C06F_2026.0))
     else {
@@ -410,8 +410,8 @@ fn the_public_simulators_quote_is_genuine_and_refused_by_name() {
 }
 
 #[test]
-fn genuine_quotes_with_changed_report_data_are_no_fixtures() {
-    let test = "genuine_quotes_with_changed_report_data_are_no_fixtures";
+fn changed_report_data_in_a_real_quote_fails_the_signature() {
+    let test = "changed_report_data_in_a_real_quote_fails_the_signature";
     let (Some(mut quote), Some(collateral)) =
         (real::quote(test, A), real::collateral(test, B0C06F_2025.0))
     else {
@@ -463,8 +463,8 @@ fn the_logs_of_real_guests_replay_to_their_registers() {
 }
 
 #[test]
-fn the_recorded_compose_texts_are_measured_or_not_as_the_vectors_say() {
-    let test = "the_recorded_compose_texts_are_measured_or_not_as_the_vectors_say";
+fn recorded_compose_files_match_their_measurement_only_where_expected() {
+    let test = "recorded_compose_files_match_their_measurement_only_where_expected";
     for (file, compose, same) in [
         (I, "dstack-i-rtmr3-app-compose.json", true),
         (H, "dstack-h-simulator-app-compose.json", false),

@@ -68,8 +68,8 @@ fn row(recorded: &Recorded) -> Inputs {
 }
 
 #[test]
-fn every_recorded_chain_holds_against_its_kms_key_and_against_its_address() {
-    let test = "every_recorded_chain_holds_against_its_kms_key_and_against_its_address";
+fn recorded_chains_verify_against_the_kms_key_and_address() {
+    let test = "recorded_chains_verify_against_the_kms_key_and_address";
     let Some(recorded) = recorded(test) else {
         return;
     };
@@ -90,8 +90,8 @@ fn every_recorded_chain_holds_against_its_kms_key_and_against_its_address() {
 }
 
 #[test]
-fn a_chain_of_another_app_or_another_kms_does_not_hold() {
-    let test = "a_chain_of_another_app_or_another_kms_does_not_hold";
+fn chain_of_another_app_or_kms_is_refused() {
+    let test = "chain_of_another_app_or_kms_is_refused";
     let Some(json) = vectors::json(test, "dstack/key_derivation.json") else {
         return;
     };
@@ -228,9 +228,8 @@ fn changes_of_links(good: &Inputs) -> Vec<(String, Change, Reason)> {
 }
 
 #[test]
-fn every_single_changed_part_is_refused_with_its_own_reason() {
-    let Some(recorded) = recorded("every_single_changed_part_is_refused_with_its_own_reason")
-    else {
+fn each_changed_part_is_refused_with_its_own_reason() {
+    let Some(recorded) = recorded("each_changed_part_is_refused_with_its_own_reason") else {
         return;
     };
     let good = row(&recorded);

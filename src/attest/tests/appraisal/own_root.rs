@@ -199,7 +199,7 @@ fn simulator(shown: &Shown) -> TrustRoot {
 }
 
 #[test]
-fn each_makers_evidence_is_refused_under_the_others_root() {
+fn each_generators_evidence_is_refused_under_the_others_root() {
     let own = guest().show();
     own.assert_simulated("own evidence, own root");
     let production = own.clone().with(|it| it.roots = TrustRoots::production());
@@ -213,7 +213,7 @@ fn each_makers_evidence_is_refused_under_the_others_root() {
         Reason::SimulatorNotAllowed
     );
 
-    let test = "each_makers_evidence_is_refused_under_the_others_root";
+    let test = "each_generators_evidence_is_refused_under_the_others_root";
     let Some(quote) = real::quote(test, real::A) else {
         return;
     };

@@ -115,8 +115,8 @@ impl Boot {
 }
 
 #[test]
-fn boots_of_four_real_guests_replay_all_the_way_to_a_verdict() {
-    let test = "boots_of_four_real_guests_replay_all_the_way_to_a_verdict";
+fn four_real_boot_logs_replay_to_a_verdict() {
+    let test = "four_real_boot_logs_replay_to_a_verdict";
     for file in [F, G, H, I] {
         let Some(boot) = boot(test, file) else {
             return;
@@ -139,8 +139,8 @@ fn boots_of_four_real_guests_replay_all_the_way_to_a_verdict() {
 }
 
 #[test]
-fn every_event_of_a_real_log_counts_and_so_does_their_order() {
-    let test = "every_event_of_a_real_log_counts_and_so_does_their_order";
+fn removing_or_reordering_events_of_a_real_log_is_refused() {
+    let test = "removing_or_reordering_events_of_a_real_log_is_refused";
     let Some(boot) = boot(test, H) else {
         return;
     };
@@ -170,8 +170,8 @@ fn every_event_of_a_real_log_counts_and_so_does_their_order() {
 }
 
 #[test]
-fn a_reviewed_compose_text_is_the_measured_one_or_the_guest_is_refused() {
-    let test = "a_reviewed_compose_text_is_the_measured_one_or_the_guest_is_refused";
+fn reviewed_compose_file_must_match_the_measured_one() {
+    let test = "reviewed_compose_file_must_match_the_measured_one";
     let text = |file| real::bytes(test, file).map(|text| String::from_utf8(text).unwrap());
     let (Some(i), Some(compose)) = (boot(test, I), text("dstack-i-rtmr3-app-compose.json")) else {
         return;

@@ -135,7 +135,7 @@ fn nonce_is_valid_from_a_minute_ahead_until_the_maximum_age() {
 }
 
 #[test]
-fn an_empty_list_allows_nobody() {
+fn empty_allow_list_refuses_every_guest() {
     let table: [(&str, Change<Policy>); 5] = [
         ("compose hashes", |it| it.compose_hashes.clear()),
         ("measurements", |it| it.measurements.clear()),
@@ -206,7 +206,7 @@ fn list_without_the_guests_value_refuses_it() {
 }
 
 #[test]
-fn a_processor_is_known_by_the_hash_of_its_ppid() {
+fn processor_is_identified_by_the_hash_of_its_ppid() {
     let ppid = [0x5c; 16];
     let shown = guest_with(|guest| guest.platform.ppid = Some(ppid));
     let hash: [u8; 32] = Sha256::digest(ppid).into();

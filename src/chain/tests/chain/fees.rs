@@ -69,8 +69,8 @@ async fn versions(anvil: &Anvil, count: usize) -> Vec<TxEnvelope> {
 }
 
 #[tokio::test]
-async fn what_no_block_takes_is_replaced_for_more_under_its_nonce_and_counts_once() {
-    const NAME: &str = "what_no_block_takes_is_replaced_for_more_under_its_nonce_and_counts_once";
+async fn stuck_transaction_is_replaced_at_a_higher_fee_and_charged_once() {
+    const NAME: &str = "stuck_transaction_is_replaced_at_a_higher_fee_and_charged_once";
     let Some((anvil, kms, chain, node)) = without_blocks(NAME, SOON).await else {
         return;
     };
@@ -114,9 +114,8 @@ async fn what_no_block_takes_is_replaced_for_more_under_its_nonce_and_counts_onc
 }
 
 #[tokio::test]
-async fn no_replacement_costs_more_than_our_limit_and_a_wallet_that_came_close_to_it_goes_on() {
-    const NAME: &str =
-        "no_replacement_costs_more_than_our_limit_and_a_wallet_that_came_close_to_it_goes_on";
+async fn replacement_fee_is_capped_and_the_wallet_stays_usable() {
+    const NAME: &str = "replacement_fee_is_capped_and_the_wallet_stays_usable";
     let patience = Duration::from_secs(5);
     let Some((anvil, kms, chain, node)) = without_blocks(NAME, patience).await else {
         return;
@@ -174,8 +173,8 @@ async fn attempts_without_gas_do_not_raise_later_fees() {
 }
 
 #[tokio::test]
-async fn whoever_comes_second_within_a_block_hears_the_contracts_own_reason() {
-    const NAME: &str = "whoever_comes_second_within_a_block_hears_the_contracts_own_reason";
+async fn second_transaction_in_a_block_gets_the_contracts_revert_reason() {
+    const NAME: &str = "second_transaction_in_a_block_gets_the_contracts_revert_reason";
     let Some((anvil, _, truth, node)) = without_blocks(NAME, SOON).await else {
         return;
     };

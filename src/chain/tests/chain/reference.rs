@@ -70,16 +70,16 @@ pub fn anvil(test: &str, options: &[&str]) -> Option<Anvil> {
 }
 
 #[tokio::test]
-async fn a_cluster_lives_on_anvil_too() {
-    if let Some(anvil) = anvil("a_cluster_lives_on_anvil_too", &[]) {
+async fn cluster_lifecycle_runs_on_anvil() {
+    if let Some(anvil) = anvil("cluster_lifecycle_runs_on_anvil", &[]) {
         life_cycle(&anvil.url).await;
     }
 }
 
 /// Those of contracts/README.md, run as they stand.
 #[tokio::test(flavor = "multi_thread")]
-async fn the_cast_lines_of_the_contracts_page_work() {
-    let Some(cast) = foundry("the_cast_lines_of_the_contracts_page_work", "cast") else {
+async fn documented_cast_commands_work() {
+    let Some(cast) = foundry("documented_cast_commands_work", "cast") else {
         return;
     };
     let page = std::fs::read_to_string(contracts().join("README.md")).unwrap();

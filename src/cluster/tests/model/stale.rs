@@ -260,7 +260,7 @@ fn a_replaced_leader_must_not_resume() {
 
 /// Node 0's endpoint tells it that it won term 2.
 #[test]
-fn a_leader_must_not_resume_on_its_endpoints_word_alone() {
+fn a_leader_must_not_resume_on_its_endpoints_response_alone() {
     let synod = coarse(three(Budget {
         lies: 1,
         writes: 0,

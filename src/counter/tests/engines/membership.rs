@@ -105,7 +105,7 @@ async fn half_a_step(world: &World, before: u64) -> bool {
 }
 
 #[test]
-fn a_promotion_that_its_leader_left_half_done_is_finished_by_the_next() {
+fn next_leader_finishes_an_interrupted_promotion() {
     at_both_levels(async |level| {
         let mut world = with_learner(level).await;
         eventually("the leader's own disk has what is committed", || {
@@ -141,7 +141,7 @@ fn a_promotion_that_its_leader_left_half_done_is_finished_by_the_next() {
 }
 
 #[test]
-fn a_promotion_that_only_the_old_leader_knew_of_is_begun_again_by_the_next() {
+fn next_leader_restarts_an_unreplicated_promotion() {
     at_both_levels(async |level| {
         let mut world = with_learner(level).await;
         for token in [2, 3, 4] {

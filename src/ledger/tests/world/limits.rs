@@ -31,7 +31,7 @@ fn ask(world: &mut World, first: u64, last: u64) {
 }
 
 #[test]
-fn what_waits_is_bounded_and_drains_all_the_same() {
+fn held_messages_are_bounded_and_still_drain() {
     let settings = Settings {
         held_per_author_max: 4,
         ..Settings::default()
@@ -315,7 +315,7 @@ fn invalid_retransmission_requests_are_refused_and_responses_are_bounded() {
 }
 
 #[test]
-fn an_idle_ledger_says_nothing_and_changes_nothing() {
+fn idle_ledger_sends_nothing_and_changes_nothing() {
     let mut world = World::new(3, 1);
     world.wish(ONE, Side::Sell, TWO, Wh(1));
     world.advance(2_000);

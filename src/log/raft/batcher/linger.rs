@@ -73,7 +73,7 @@ mod tests {
     }
 
     #[test]
-    fn two_groups_become_one_that_fits_an_entry_and_one_client_waits_for_nobody() {
+    fn linger_merges_groups_up_to_one_entry_and_never_delays_a_single_client() {
         for (answered, queued, awaited) in [(40, 24, 64), (1, 0, 1), (1_000, 900, BATCH_LEN_MAX)] {
             let mut linger = Linger::default();
             linger.served(answered, queued);
@@ -82,7 +82,7 @@ mod tests {
     }
 
     #[test]
-    fn whoever_does_not_come_back_is_seldom_waited_for_and_whoever_does_is_again() {
+    fn linger_backs_off_while_clients_do_not_return_and_resumes_when_they_do() {
         let mut linger = Linger::default();
         assert_eq!(in_vain(&mut linger, 10_000, 7, 7), 19);
         in_vain(&mut linger, PAUSE_MAX + STREAK, 64, 0);
