@@ -26,7 +26,7 @@ RUN mkdir -p /image/data && cp target/x86_64-unknown-linux-gnu/dist/synod /image
 FROM scratch
 ARG REVISION=unknown
 LABEL org.opencontainers.image.title="synod" \
-  org.opencontainers.image.description="A confidential cluster node: elected by contract, replicated by log, attested by TDX" \
+  org.opencontainers.image.description="A replicated key-value store for confidential VMs" \
   org.opencontainers.image.licenses="MIT OR Apache-2.0" \
   org.opencontainers.image.revision="${REVISION}"
 COPY --from=build /image/ /
