@@ -82,6 +82,7 @@ const ARROWS: &[(&str, &[&str])] = &[
     ("base2histogram", &[]),
     ("simulator", &["input"]),
     ("devchain", &[]),
+    ("model", &[]),
     ("simulation", &["etcd", "log"]),
 ];
 

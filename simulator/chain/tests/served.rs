@@ -1,14 +1,14 @@
-//! Tests of the chain over HTTP. They use alloy, or raw requests where alloy would hide details.
+//! Tests of the chain over HTTP. Responses are decoded with alloy's types.
 
 #![allow(clippy::unwrap_used)] // tests fail by panicking
 
 use alloy::consensus::{SignableTransaction as _, TxEip1559, TxEnvelope};
 use alloy::eips::Encodable2718 as _;
-use alloy::primitives::{Address, B256, Bytes, TxKind, U256, hex};
-use alloy::providers::{Provider, ProviderBuilder, RootProvider};
-use alloy::rpc::types::{BlockId, Filter, TransactionRequest};
+use alloy::primitives::{Address, B256, Bytes, TxKind, U64, U256, hex};
+use alloy::rpc::types::{Block, Filter, Log, TransactionReceipt, TransactionRequest};
 use alloy::signers::SignerSync as _;
 use alloy::signers::local::PrivateKeySigner;
+use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 use std::net::SocketAddr;
 use std::path::Path;
@@ -37,18 +37,12 @@ const TEACHER: [u8; 53] = hex!(
 );
 
 async fn start(journal: Option<&Path>) -> Running {
-    // alloy's HTTP client needs a rustls crypto provider, even for plain HTTP.
-    let _ = rustls::crypto::ring::default_provider().install_default();
     let settings = Settings {
         bind: ([127, 0, 0, 1], 0).into(),
         journal: journal.map(Path::to_owned),
         chain_id: DEV_CHAIN_ID,
     };
     serve(settings).await.unwrap()
-}
-
-fn client(chain: &Running) -> RootProvider {
-    RootProvider::new_http(format!("http://{}", chain.address()).parse().unwrap())
 }
 
 fn dev(index: usize) -> Address {
@@ -105,101 +99,84 @@ async fn ask(chain: &Running, method: &str, params: Value) -> Value {
     .await
 }
 
+async fn get<T: DeserializeOwned>(chain: &Running, method: &str, params: Value) -> T {
+    let response = ask(chain, method, params).await;
+    T::deserialize(&response["result"]).unwrap_or_else(|why| panic!("{why}: {response}"))
+}
+
+async fn number(chain: &Running, method: &str, params: Value) -> u64 {
+    get::<U64>(chain, method, params).await.to()
+}
+
+async fn head_number(chain: &Running) -> u64 {
+    number(chain, "eth_blockNumber", json!([])).await
+}
+
+async fn block_at(chain: &Running, number: u64) -> Block {
+    get(
+        chain,
+        "eth_getBlockByNumber",
+        json!([U64::from(number), false]),
+    )
+    .await
+}
+
+async fn mine(chain: &Running, raw: Vec<u8>) -> TransactionReceipt {
+    let hash: B256 = get(chain, "eth_sendRawTransaction", json!([Bytes::from(raw)])).await;
+    get(chain, "eth_getTransactionReceipt", json!([hash])).await
+}
+
 #[tokio::test]
 async fn a_transfer_is_mined_in_its_own_block_and_paid_for() {
     let chain = start(None).await;
-    let client = client(&chain);
-    assert_eq!(client.get_chain_id().await.unwrap(), 31_337);
+    assert_eq!(number(&chain, "eth_chainId", json!([])).await, 31_337);
     let to = Address::repeat_byte(9);
-    let hash = *client
-        .send_raw_transaction(&signed(0, 0, to.into(), ETHER, &[]))
-        .await
-        .unwrap()
-        .tx_hash();
-    let receipt = client.get_transaction_receipt(hash).await.unwrap().unwrap();
+    let receipt = mine(&chain, signed(0, 0, to.into(), ETHER, &[])).await;
     assert!(receipt.status());
     assert_eq!(receipt.gas_used, 21_000);
-    assert_eq!(client.get_balance(to).await.unwrap(), U256::from(ETHER));
+    let balance = |of: Address| get::<U256>(&chain, "eth_getBalance", json!([of, "latest"]));
+    assert_eq!(balance(to).await, U256::from(ETHER));
     let paid = U256::from(9_999 * ETHER) - U256::from(21_000_u128 * receipt.effective_gas_price);
-    assert_eq!(client.get_balance(dev(0)).await.unwrap(), paid);
-    let block = client
-        .get_block(receipt.block_number.unwrap().into())
-        .full()
-        .await
-        .unwrap()
-        .unwrap();
+    assert_eq!(balance(dev(0)).await, paid);
+    let in_full = json!([U64::from(receipt.block_number.unwrap()), true]);
+    let block: Block = get(&chain, "eth_getBlockByNumber", in_full).await;
     assert_eq!(block.header.hash, block.header.inner.hash_slow());
     assert_eq!(block.transactions.len(), 1);
-    assert_eq!(
-        client
-            .get_transaction_count(dev(0))
-            .pending()
-            .await
-            .unwrap(),
-        1
-    );
+    let pending = json!([dev(0), "pending"]);
+    assert_eq!(number(&chain, "eth_getTransactionCount", pending).await, 1);
 }
 
 #[tokio::test]
 async fn a_contract_runs_logs_reverts_and_is_read_at_an_earlier_block() {
     let chain = start(None).await;
-    let client = client(&chain);
-    let made = *client
-        .send_raw_transaction(&signed(0, 0, TxKind::Create, 0, &TEACHER))
-        .await
-        .unwrap()
-        .tx_hash();
-    let made = client.get_transaction_receipt(made).await.unwrap().unwrap();
+    let made = mine(&chain, signed(0, 0, TxKind::Create, 0, &TEACHER)).await;
     let contract = made.contract_address.unwrap();
-    assert_eq!(client.get_code_at(contract).await.unwrap().len(), 41);
+    let code: Bytes = get(&chain, "eth_getCode", json!([contract, "latest"])).await;
+    assert_eq!(code.len(), 41);
     let mut blocks = Vec::new();
     for nonce in 1..=3_u8 {
-        let hash = *client
-            .send_raw_transaction(&signed(0, nonce.into(), contract.into(), 0, &[nonce]))
-            .await
-            .unwrap()
-            .tx_hash();
-        blocks.push(
-            client
-                .get_transaction_receipt(hash)
-                .await
-                .unwrap()
-                .unwrap()
-                .block_number
-                .unwrap(),
-        );
+        let receipt = mine(
+            &chain,
+            signed(0, nonce.into(), contract.into(), 0, &[nonce]),
+        )
+        .await;
+        blocks.push(receipt.block_number.unwrap());
     }
     let filter = Filter::new()
         .address(contract)
         .from_block(0)
         .event_signature(B256::from(U256::from(42)));
-    let logs = client.get_logs(&filter).await.unwrap();
-    assert_eq!(
-        logs.iter()
-            .map(|log| log.data().data.to_vec())
-            .collect::<Vec<_>>(),
-        [[1], [2], [3]]
-    );
-    assert!(
-        client
-            .get_logs(&filter.clone().from_block(blocks[1]).to_block(blocks[1]))
-            .await
-            .unwrap()
-            .len()
-            == 1
-    );
-    assert!(
-        client
-            .get_logs(&filter.event_signature(B256::ZERO))
-            .await
-            .unwrap()
-            .is_empty()
-    );
+    let logs = |filter: Filter| get::<Vec<Log>>(&chain, "eth_getLogs", json!([filter]));
+    let all = logs(filter.clone()).await;
+    let data: Vec<_> = all.iter().map(|log| log.data().data.to_vec()).collect();
+    assert_eq!(data, [[1], [2], [3]]);
+    let second = filter.clone().from_block(blocks[1]).to_block(blocks[1]);
+    assert_eq!(logs(second).await.len(), 1);
+    assert!(logs(filter.event_signature(B256::ZERO)).await.is_empty());
     revert_and_estimate(&chain, contract).await;
 }
 
 async fn revert_and_estimate(chain: &Running, contract: Address) {
-    let client = client(chain);
     let request = json!({ "to": contract, "data": "0x" });
     let answer = ask(chain, "eth_call", json!([request, "latest"])).await;
     assert_eq!(
@@ -207,17 +184,13 @@ async fn revert_and_estimate(chain: &Running, contract: Address) {
         (&json!(3), &json!("0xdead"))
     );
     // The contract has no code at a block before its creation.
-    let before = client
-        .get_code_at(contract)
-        .block_id(BlockId::number(0))
-        .await
-        .unwrap();
+    let before: Bytes = get(chain, "eth_getCode", json!([contract, "0x0"])).await;
     assert_eq!(before, Bytes::new());
     let gas = TransactionRequest::default()
         .from(dev(0))
         .to(contract)
         .input(vec![7].into());
-    let estimated = client.estimate_gas(gas).await.unwrap();
+    let estimated = number(chain, "eth_estimateGas", json!([gas, "pending"])).await;
     assert!(
         (26_000..32_000).contains(&estimated),
         "estimated {estimated}"
@@ -258,34 +231,23 @@ async fn invalid_transactions_and_calls_are_rejected_with_a_reason() {
 #[tokio::test]
 async fn latest_block_is_current_with_at_most_one_empty_block_per_second() {
     let chain = start(None).await;
-    let client = client(&chain);
     let begun = Instant::now();
-    let first = client.get_block_number().await.unwrap();
+    let first = head_number(&chain).await;
     let deadline = Instant::now() + Duration::from_secs(10);
     let mut asked = 0;
-    while client.get_block_number().await.unwrap() < first + 2 {
+    while head_number(&chain).await < first + 2 {
         asked += 1;
         assert!(
             Instant::now() < deadline,
             "no new block after {asked} questions"
         );
     }
-    let head = client
-        .get_block_by_number((first + 2).into())
-        .await
-        .unwrap()
-        .unwrap()
-        .header;
-    let before = client
-        .get_block_by_number((first + 1).into())
-        .await
-        .unwrap()
-        .unwrap()
-        .header;
+    let head = block_at(&chain, first + 2).await.header;
+    let before = block_at(&chain, first + 1).await.header;
     assert_eq!(head.parent_hash, before.hash);
     assert!(head.timestamp > before.timestamp);
     let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap();
-    let newest = client.get_block(BlockId::latest()).await.unwrap().unwrap();
+    let newest = get::<Block>(&chain, "eth_getBlockByNumber", json!(["latest", false])).await;
     assert!(newest.header.timestamp >= now.as_secs());
     assert!(
         begun.elapsed() >= Duration::from_secs(1),
@@ -395,49 +357,32 @@ async fn restart_restores_the_same_block_hashes() {
     let folder = tempfile::tempdir().unwrap();
     let journal = folder.path().join("chain.journal");
     let chain = start(Some(&journal)).await;
-    let first = client(&chain);
-    let made = *first
-        .send_raw_transaction(&signed(0, 0, TxKind::Create, 0, &TEACHER))
-        .await
-        .unwrap()
-        .tx_hash();
-    let _ = first
-        .send_raw_transaction(&signed(1, 0, Address::repeat_byte(9).into(), ETHER, &[]))
-        .await
-        .unwrap();
-    let before = first.get_block_number().await.unwrap();
+    let made = mine(&chain, signed(0, 0, TxKind::Create, 0, &TEACHER)).await;
+    mine(
+        &chain,
+        signed(1, 0, Address::repeat_byte(9).into(), ETHER, &[]),
+    )
+    .await;
+    let before = head_number(&chain).await;
     let mut hashes = Vec::new();
     for number in 0..=before {
-        hashes.push(
-            first
-                .get_block_by_number(number.into())
-                .await
-                .unwrap()
-                .unwrap()
-                .header
-                .hash,
-        );
+        hashes.push(block_at(&chain, number).await.header.hash);
     }
-    let receipt = first.get_transaction_receipt(made).await.unwrap();
     chain.stop().await;
 
     let chain = start(Some(&journal)).await;
-    let second = client(&chain);
     for (number, hash) in (0..).zip(&hashes) {
         assert_eq!(
-            second
-                .get_block_by_number(number.into())
-                .await
-                .unwrap()
-                .unwrap()
-                .header
-                .hash,
+            block_at(&chain, number).await.header.hash,
             *hash,
             "block {number}"
         );
     }
-    assert_eq!(second.get_transaction_receipt(made).await.unwrap(), receipt);
-    assert_eq!(second.get_transaction_count(dev(1)).await.unwrap(), 1);
+    let hash = json!([made.transaction_hash]);
+    let receipt: TransactionReceipt = get(&chain, "eth_getTransactionReceipt", hash).await;
+    assert_eq!(receipt, made);
+    let sender = json!([dev(1), "latest"]);
+    assert_eq!(number(&chain, "eth_getTransactionCount", sender).await, 1);
     let settings = Settings {
         bind: ([127, 0, 0, 1], 0).into(),
         journal: Some(journal),
@@ -486,16 +431,14 @@ async fn used_port_and_public_address_give_clear_errors() {
 #[tokio::test]
 async fn pruned_state_is_rejected_and_recent_state_is_exact() {
     let chain = start(None).await;
-    let client = ProviderBuilder::new()
-        .disable_recommended_fillers()
-        .connect_http(format!("http://{}", chain.address()).parse().unwrap());
     for nonce in 0..260 {
-        let _ = client
-            .send_raw_transaction(&signed(2, nonce, Address::repeat_byte(9).into(), 1, &[]))
-            .await
-            .unwrap();
+        mine(
+            &chain,
+            signed(2, nonce, Address::repeat_byte(9).into(), 1, &[]),
+        )
+        .await;
     }
-    let head = client.get_block_number().await.unwrap();
+    let head = head_number(&chain).await;
     let answer = ask(
         &chain,
         "eth_getBalance",
@@ -512,16 +455,9 @@ async fn pruned_state_is_rejected_and_recent_state_is_exact() {
     // every transaction sent 1 wei, and empty blocks change nothing
     let mut sum = U256::from(260);
     for number in (head - 200..=head).rev() {
-        let block = client
-            .get_block_by_number(number.into())
-            .await
-            .unwrap()
-            .unwrap();
-        let found = client
-            .get_balance(Address::repeat_byte(9))
-            .block_id(BlockId::number(number))
-            .await
-            .unwrap();
+        let block = block_at(&chain, number).await;
+        let at = json!([Address::repeat_byte(9), U64::from(number)]);
+        let found: U256 = get(&chain, "eth_getBalance", at).await;
         assert_eq!(found, sum, "block {number} of {head}");
         sum -= U256::from(block.transactions.len());
     }

@@ -1,4 +1,4 @@
-//! The safety rules of fast elections, as checked in `tests/window`.
+//! The safety rules of fast elections, as checked in `tests/model/rounds`.
 //!
 //! A window lists running sessions. Among them Raft is safe as it is, because none has forgotten anything. A leader
 //! that may have been replaced in a window is *restricted*: it counts and serves no other session. The restriction

@@ -2,14 +2,13 @@
 
 use super::TIMEOUT;
 use super::client::{self, Endpoint, Method, PROTOCOLS, Protocol, base64, list, number};
-use super::linearizability::{self, Action, Call, Event, Outcome, State};
+use super::linearizability::{self, Action, Call, Event, Outcome, State, Verdict};
 use crate::faults::{cluster_on_switch, cut};
 use crate::support::class::Class;
 use crate::support::switch::Dice;
 use crate::support::{eventually, turn_alone};
 use ::base64::Engine as _;
 use anyhow::{Context, Result, bail, ensure};
-use porcupine_rs::CheckResult;
 use rustix::process::Signal;
 use serde_json::{Value, json};
 use std::collections::{BTreeMap, BTreeSet};
@@ -59,7 +58,6 @@ struct Run {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = ".ci/full soak"]
 async fn histories_are_linearizable_and_watches_complete_under_partitions_pauses_and_kills()
 -> Result<()> {
     let _turn = turn_alone().await;
@@ -134,10 +132,10 @@ fn check_history(history: &[Call]) -> Result<()> {
         ensure!(kinds.contains_key(kind), "no {kind}: {kinds:?}");
     }
     let verdict = linearizability::check(history);
-    ensure!(verdict == CheckResult::Ok, "{verdict:?}: {history:?}");
+    ensure!(verdict == Verdict::Linearizable, "{verdict:?}: {history:?}");
     linearizability::check_revisions(history)?;
     let doctored = linearizability::with_stale_read(history).context("no read to doctor")?;
-    assert_eq!(linearizability::check(&doctored), CheckResult::Illegal);
+    assert_eq!(linearizability::check(&doctored), Verdict::Illegal);
     Ok(())
 }
 

@@ -1,16 +1,17 @@
 //! Checks a history of single-key operations: with porcupine, and against the events of a watch.
 
 use anyhow::{Context, Result, ensure};
-use porcupine_rs::{CheckResult, Model, Operation};
+use serde::Serialize;
+use serde_json::{Value, json};
 use std::collections::{BTreeMap, BTreeSet};
-use std::time::Duration;
-
-const CHECK_TIMEOUT: Duration = Duration::from_secs(60);
+use std::io::{Seek, Write};
+use std::process::Command;
 
 /// The value of a key, or `None` while it does not exist. No value is written twice.
 pub type State = Option<u64>;
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
+#[serde(rename_all = "snake_case")]
 pub enum Action {
     Get,
     Put(u64),
@@ -76,32 +77,26 @@ pub struct Event {
     pub after: State,
 }
 
-#[derive(Clone)]
-struct Register;
+#[derive(Debug, PartialEq, Eq)]
+pub enum Verdict {
+    Linearizable,
+    Illegal,
+}
 
-impl Model for Register {
-    type State = State;
-    type Op = Call;
-    type Metadata = ();
-
-    fn partition_operations(history: &[Operation<Self>]) -> Vec<Vec<Operation<Self>>> {
-        let mut by_key = BTreeMap::<_, Vec<_>>::new();
-        for operation in history {
-            by_key
-                .entry(operation.op.key)
-                .or_default()
-                .push(operation.clone());
-        }
-        by_key.into_values().collect()
-    }
-
-    fn init() -> State {
-        None
-    }
-
-    fn step(state: &State, call: &Call) -> (bool, State) {
-        let is_legal = call.outcome.is_none_or(|outcome| outcome.found == *state);
-        (is_legal, call.action.apply(*state))
+/// Runs `tests/model/linearizable.rs`, which cargo builds on first use.
+fn porcupine(calls: &Value) -> Verdict {
+    let mut input = tempfile::tempfile().unwrap();
+    input.write_all(calls.to_string().as_bytes()).unwrap();
+    input.rewind().unwrap();
+    let output = Command::new(env!("CARGO"))
+        .args("run --quiet --locked -p synod-model --features porcupine".split(' '))
+        .stdin(input)
+        .output()
+        .unwrap();
+    match output.stdout.trim_ascii() {
+        b"linearizable" => Verdict::Linearizable,
+        b"illegal" => Verdict::Illegal,
+        _ => panic!("porcupine gave no verdict: {output:?}"),
     }
 }
 
@@ -109,7 +104,7 @@ impl Model for Register {
 ///
 /// Each such call can double the search, so those whose value nobody found are left out. Only another unknown write
 /// can have followed them, and it has the same effect without them.
-pub fn check(history: &[Call]) -> CheckResult {
+pub fn check(history: &[Call]) -> Verdict {
     let found: BTreeSet<_> = history
         .iter()
         .filter_map(|call| call.outcome?.found)
@@ -121,15 +116,13 @@ pub fn check(history: &[Call]) -> CheckResult {
             .is_some_and(|new| found.contains(&new));
         call.outcome.is_some() || call.action == Action::Delete || was_found
     };
-    let operation = |call: &Call| Operation::<Register> {
-        client_id: None,
-        call_time: call.called,
-        return_time: call.outcome.map_or(i64::MAX, |outcome| outcome.returned),
-        op: call.clone(),
-        metadata: None,
+    let encode = |call: &Call| {
+        let outcome = call
+            .outcome
+            .map(|it| json!({ "returned": it.returned, "found": it.found }));
+        json!({ "key": call.key, "action": call.action, "called": call.called, "outcome": outcome })
     };
-    let operations: Vec<_> = history.iter().filter(matters).map(operation).collect();
-    porcupine_rs::check_operations_timeout(&operations, CHECK_TIMEOUT)
+    porcupine(&history.iter().filter(matters).map(encode).collect())
 }
 
 /// A copy of the history in which one read returns a value that had been overwritten before the read began.
@@ -242,14 +235,14 @@ fn an_unknown_write_takes_effect_at_most_once_and_only_after_its_call() {
     };
     let (unknown, delete) = ((Action::Put(1), None), (Action::Delete, Some(Some(1))));
     let (absent, present) = ((Action::Get, Some(None)), (Action::Get, Some(Some(1))));
-    assert_eq!(verdict(&[unknown, absent]), CheckResult::Ok);
-    assert_eq!(verdict(&[unknown, absent, present]), CheckResult::Ok);
-    assert_eq!(verdict(&[present, unknown]), CheckResult::Illegal);
-    assert_eq!(verdict(&[unknown, present, absent]), CheckResult::Illegal);
-    assert_eq!(verdict(&[unknown, delete, present]), CheckResult::Illegal);
+    assert_eq!(verdict(&[unknown, absent]), Verdict::Linearizable);
+    assert_eq!(verdict(&[unknown, absent, present]), Verdict::Linearizable);
+    assert_eq!(verdict(&[present, unknown]), Verdict::Illegal);
+    assert_eq!(verdict(&[unknown, present, absent]), Verdict::Illegal);
+    assert_eq!(verdict(&[unknown, delete, present]), Verdict::Illegal);
     let unknown_delete = (Action::Delete, None);
     assert_eq!(
         verdict(&[unknown, present, unknown_delete, absent]),
-        CheckResult::Ok
+        Verdict::Linearizable
     );
 }

@@ -7,9 +7,10 @@ use crate::liar::{ask, body, http};
 use alloy::consensus::{SignableTransaction as _, TxEip1559, TxEnvelope};
 use alloy::eips::Encodable2718 as _;
 use alloy::primitives::{Bytes, TxKind, hex};
-use alloy::providers::{Provider as _, RootProvider};
+use alloy::rpc::types::TransactionReceipt;
 use alloy::signers::SignerSync as _;
 use alloy::signers::local::PrivateKeySigner;
+use serde_json::{Value, json};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 use synod_chain::{Chain, ChainError, ChainSettings, Wallet, operator};
@@ -77,11 +78,14 @@ pub async fn create(rpc: &str, init: &[u8], gas_limit: u64) -> Address {
     let signer = PrivateKeySigner::from_slice(&DEV_KEYS[9]).unwrap();
     let signature = signer.sign_hash_sync(&tx.signature_hash()).unwrap();
     let raw = TxEnvelope::from(tx.into_signed(signature)).encoded_2718();
-    // installs the TLS provider that alloy's client needs, in case no other test has
-    crate::common::client();
-    let client: RootProvider = RootProvider::new_http(rpc.parse().unwrap());
-    let hash = *client.send_raw_transaction(&raw).await.unwrap().tx_hash();
-    let receipt = client.get_transaction_receipt(hash).await.unwrap().unwrap();
+    let call = async |method: &str, argument: Value| {
+        let request = json!({ "jsonrpc": "2.0", "id": 1, "method": method, "params": [argument] });
+        let response = ask(rpc, request.to_string()).await;
+        serde_json::from_str::<Value>(&response).unwrap()["result"].take()
+    };
+    let hash = call("eth_sendRawTransaction", json!(Bytes::from(raw))).await;
+    let receipt = call("eth_getTransactionReceipt", hash).await;
+    let receipt: TransactionReceipt = serde_json::from_value(receipt).unwrap();
     Address(receipt.contract_address.unwrap().into_array())
 }
 

@@ -128,7 +128,7 @@ impl World {
         self.judge.mandate = mandate;
     }
 
-    /// A candidate elected by live signers also wins the Raft vote (`src/cluster/tests/model` has the same claim).
+    /// A candidate elected by live signers also wins the Raft vote (`tests/model/elections` has the same claim).
     fn judge_mandate(&mut self) {
         let Some(mandate) = self.judge.mandate.take() else {
             return;

@@ -153,7 +153,7 @@ impl Swarm {
     }
 
     /// Two of three nodes hold an acknowledged write. One gets a stale disk while the other is away. The absence is too
-    /// short for a cold start, which would be allowed to lose the write (`src/cluster/tests/model/limits.rs`).
+    /// short for a cold start, which would be allowed to lose the write (`tests/model/elections/limits.rs`).
     fn older_disk(&mut self) -> Option<()> {
         let leader = self.at_rest()?;
         let mut others = self.run.world.all_but(leader);
