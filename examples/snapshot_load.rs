@@ -7,9 +7,6 @@
     reason = "a benchmark reads the clock and the disk"
 )]
 
-#[path = "../src/log/tests/world.rs"]
-mod world;
-
 use anyhow::{Context as _, Result, bail, ensure};
 use app::{Blobs, Command};
 use bytes::Bytes;
@@ -17,7 +14,8 @@ use std::time::{Duration, Instant};
 use synod_log::{MembersStep, ProposeError};
 use synod_wire::Token;
 use tokio::time::sleep;
-use world::World;
+
+type World = synod_log::test_cluster::World<Blobs>;
 
 const STATE_BYTES: f64 = 500e6;
 const VALUE_LEN: usize = 4_000;
@@ -32,11 +30,12 @@ const AFTERMATH: Duration = Duration::from_secs(2);
 const DEADLINE: Duration = Duration::from_secs(300);
 const NEW: u64 = 4;
 
-/// The application that [`world`] runs.
+/// The application that the cluster runs.
 mod app {
     use bytes::Bytes;
     use immutable_chunkmap::map::MapM;
     use serde::{Deserialize, Serialize};
+    use synod_log::test_cluster::App;
     use synod_log::{Application, Context, Handle, Log, Outcome, Proposal, StateMachine};
 
     #[derive(Clone, Default, PartialEq, Serialize, Deserialize)]
@@ -78,23 +77,33 @@ mod app {
         }
     }
 
-    pub type Machine = Blobs;
-    pub type Replica = Handle<Blobs>;
+    impl App for Blobs {
+        type Machine = Self;
+        type Replica = Handle<Self>;
 
-    pub fn application() -> Application {
-        Application::default().with::<Blobs>()
-    }
+        fn application() -> Application {
+            Application::default().with::<Self>()
+        }
 
-    pub fn replica(log: &Log) -> Replica {
-        log.handle()
-    }
+        fn replica(log: &Log) -> Handle<Self> {
+            log.handle()
+        }
 
-    pub fn up(_: u64) -> Proposal<Command> {
-        Proposal::Command(Command::Increment)
-    }
+        fn handle(replica: &Handle<Self>) -> &Handle<Self> {
+            replica
+        }
 
-    pub fn is_counted(outcome: &Outcome<()>) -> bool {
-        matches!(outcome, Outcome::Applied(()))
+        fn up(_: u64) -> Proposal<Command> {
+            Proposal::Command(Command::Increment)
+        }
+
+        fn is_counted(outcome: &Outcome<()>) -> bool {
+            matches!(outcome, Outcome::Applied(()))
+        }
+
+        fn value(machine: &Self) -> u64 {
+            machine.value
+        }
     }
 }
 

@@ -8,14 +8,10 @@
 
 use dstack_simulator::hardware::QuoteForm;
 use libfuzzer_sys::{Corpus, fuzz_target};
-use own::{Shown, claims};
 use sha2::{Digest, Sha256};
 use std::sync::LazyLock;
 use synod_attest::{Document, Endorsements, Verdict, appraise, quote};
-
-#[path = "../../src/attest/tests/own/mod.rs"]
-#[allow(dead_code)] // made for the suites of that crate
-mod own;
+use synod_testing::guest::{self as own, Shown, claims};
 
 /// Most characters of one text in a verdict.
 const WORDS_MAX: usize = 8_000;

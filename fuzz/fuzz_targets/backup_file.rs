@@ -3,14 +3,10 @@
 
 #![no_main]
 
-// The file needs nothing else of its crate, which takes minutes to build.
-#[path = "../../src/node/backup/format.rs"]
-mod format;
-
-use format::{Decryptor, Encryptor, Header, Key, check_framing};
 use libfuzzer_sys::fuzz_target;
 use std::io::{self, ErrorKind, Read, Write};
 use synod_agent::KeyEpoch;
+use synod_backup::{Decryptor, Encryptor, Header, Key, check_framing};
 use synod_fuzz::{memory::bounded, sample::CLUSTER, seed};
 use synod_wire::Hash;
 
@@ -18,7 +14,7 @@ const SECRET: [u8; 32] = [7; 32];
 const TEXT: &[u8] = b"the content of a backup";
 
 fn encrypt(text: &[u8]) -> io::Result<Vec<u8>> {
-    let header = Header::new(2, CLUSTER, Hash([2; 32]), 77);
+    let header = Header::new(2, CLUSTER, Hash([2; 32]), 77, 0);
     let mut file = Encryptor::new(
         &Key::new(&SECRET, KeyEpoch::V1 { root: 1, app: 0 }),
         header,

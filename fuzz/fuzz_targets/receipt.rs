@@ -4,10 +4,6 @@
 
 #![no_main]
 
-#[path = "../../src/receipt/tests/cluster.rs"]
-mod cluster;
-
-use cluster::Cluster;
 use libfuzzer_sys::fuzz_target;
 use serde_json::{Value, json};
 use std::sync::LazyLock;
@@ -15,13 +11,25 @@ use synod_fuzz::{memory::bounded, seed};
 use synod_proof::{
     CounterAction, CounterOperation, CounterOutcome, CounterState, KvChange, KvOperation, Operation,
 };
-use synod_receipt::{Class, DEVELOPMENT_CHAIN, Evidence, IssueError, Receipt, Verifier};
+use synod_receipt::{Class, Evidence, Receipt, Verifier};
+use synod_testing::signers::{CONTRACT, Cluster, NOW, key};
 use synod_wire::{Address, Hash};
 
 static GENUINE: LazyLock<(Receipt, Verifier)> = LazyLock::new(|| {
-    let cluster = Cluster::new();
-    (cluster.receipt(), cluster.verifier())
+    let cluster = Cluster::default();
+    (issue(&cluster), Verifier::new(cluster.policy()))
 });
+
+fn issue(cluster: &Cluster) -> Receipt {
+    let (proof, issuer) = (cluster.proof(), key(1));
+    let receipt = Receipt::issue(cluster.chain_id, CONTRACT, proof, &issuer, |session| {
+        Some(Evidence::new(
+            NOW,
+            cluster.document_of(session, &[1, 2, 3])?,
+        ))
+    });
+    receipt.unwrap()
+}
 
 fn accepts(input: &[u8]) -> bool {
     let (genuine, verifier) = &*GENUINE;

@@ -259,7 +259,7 @@ mod tests {
     #[test]
     fn every_recorded_secp256k1_key_of_a_real_agent_is_reproduced() {
         let test = "every_recorded_secp256k1_key_of_a_real_agent_is_reproduced";
-        let Some(vectors) = crate::vectors::json(test, "dstack/key_derivation.json") else {
+        let Some(vectors) = synod_testing::vectors::json(test, "dstack/key_derivation.json") else {
             return;
         };
         let root = SigningKey::from_slice(&hex::decode(APP_ROOT).unwrap()).unwrap();

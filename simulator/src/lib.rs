@@ -28,9 +28,6 @@ mod server;
 mod shared;
 mod spec;
 mod tcb_updates;
-#[cfg(test)]
-#[path = "../../tests/vectors/mod.rs"]
-mod vectors;
 mod world;
 
 pub use authority::{AppCa, AuthorityError};

@@ -1,4 +1,5 @@
 //! The backup file: a plain header, then chunks that are encrypted with ChaCha20-Poly1305 in the STREAM construction.
+//! This crate is internal to Synod and has no stable API. It is apart from the node so that the fuzzer can build it alone.
 //!
 //! ```text
 //! header   "SYNODBAK" version(1) level(1) cluster(32) log id(32) index(8) time in ms(8) salt(32) tag(16)
@@ -7,6 +8,7 @@
 //! ```
 //! Numbers are big-endian. The file's key is HKDF-SHA256 of the secret and the header up to its tag. The nonce of a
 //! chunk is its number, counted from 1, and its first four bytes. The header's tag seals an empty text with a nonce of 0.
+#![doc(hidden)]
 
 use chacha20poly1305::{AeadInOut, ChaCha20Poly1305, KeyInit, Nonce, Tag};
 use hkdf::Hkdf;
@@ -44,13 +46,14 @@ pub struct Header {
 
 impl Header {
     /// [`Encryptor::new`] adds the salt and the tag.
-    pub(crate) fn new(level: u8, cluster: ClusterId, log_id: Hash, index: u64) -> Self {
+    #[doc(hidden)]
+    pub fn new(level: u8, cluster: ClusterId, log_id: Hash, index: u64, time_ms: u64) -> Self {
         Self {
             level,
             cluster,
             log_id,
             index,
-            time_ms: synod_log::wall_ms(),
+            time_ms,
             salt: [0; 32],
             tag: [0; TAG_LEN],
         }
@@ -109,7 +112,7 @@ impl Header {
 }
 
 /// The secret of all backups of one cluster in one key epoch.
-pub(crate) struct Key {
+pub struct Key {
     secret: Zeroizing<[u8; 32]>,
     epoch: KeyEpoch,
 }
@@ -161,7 +164,7 @@ impl Cipher {
 }
 
 /// Writes a backup file. Without [`Self::finish`], readers report the file as truncated.
-pub(crate) struct Encryptor<W> {
+pub struct Encryptor<W> {
     cipher: Cipher,
     text: Vec<u8>,
     output: W,
@@ -215,7 +218,7 @@ impl<W: Write> Write for Encryptor<W> {
 }
 
 /// Reads the chunks after a header. It returns only authenticated bytes, and ends only after the last chunk.
-pub(crate) struct Decryptor<R> {
+pub struct Decryptor<R> {
     cipher: Cipher,
     input: R,
     text: io::Cursor<Vec<u8>>,
@@ -336,7 +339,7 @@ mod tests {
     const FULL_CHUNK: usize = 4 + CHUNK_LEN_MAX + TAG_LEN;
 
     fn encrypt(text: &[u8]) -> Vec<u8> {
-        let header = Header::new(2, ClusterId(Hash([1; 32])), Hash([2; 32]), 77);
+        let header = Header::new(2, ClusterId(Hash([1; 32])), Hash([2; 32]), 77, 1_000);
         let mut file = Encryptor::new(&Key::new(&[7; 32], EPOCH), header, Vec::new()).unwrap();
         file.write_all(text).unwrap();
         file.finish().unwrap()

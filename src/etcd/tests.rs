@@ -11,8 +11,6 @@ mod limits;
 mod namespaces;
 mod users;
 mod watch;
-#[path = "../log/tests/world.rs"]
-mod world;
 
 use crate::*;
 use axum::body::Body;
@@ -30,15 +28,18 @@ use std::task::{Context, Poll};
 use std::time::Duration;
 use synod_kv::Kv;
 use synod_log::Handle;
+use synod_log::test_cluster::{self, CLUSTER, PATIENCE, eventually};
 use synod_wire::Token;
 use tokio::sync::mpsc;
 use tonic::{Code, Status, Streaming};
 use tonic_prost::ProstCodec;
-use world::{CLUSTER, PATIENCE, World, eventually};
+
+type World = test_cluster::World<app::Machine>;
 
 /// The test cluster needs a counter, which runs beside the store.
 mod app {
     use serde::{Deserialize, Serialize};
+    use synod_log::test_cluster::App;
     use synod_log::*;
 
     #[derive(Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -67,25 +68,36 @@ mod app {
         }
     }
 
-    pub type Replica = Handle<Machine>;
+    impl App for Machine {
+        type Machine = Self;
+        type Replica = Handle<Self>;
 
-    pub fn application() -> Application {
-        let application = Application::default().with::<Machine>();
-        application
-            .with::<synod_kv::Kv>()
-            .with::<synod_kv::Namespaces>()
-    }
+        fn application() -> Application {
+            let application = Application::default().with::<Self>();
+            application
+                .with::<synod_kv::Kv>()
+                .with::<synod_kv::Namespaces>()
+        }
 
-    pub fn replica(log: &Log) -> Replica {
-        log.handle()
-    }
+        fn replica(log: &Log) -> Self::Replica {
+            log.handle()
+        }
 
-    pub fn up(token: u64) -> Proposal<u64> {
-        Proposal::Command(token)
-    }
+        fn handle(replica: &Self::Replica) -> &Handle<Self> {
+            replica
+        }
 
-    pub fn is_counted(outcome: &Outcome<()>) -> bool {
-        matches!(outcome, Outcome::Applied(()))
+        fn up(token: u64) -> Proposal<u64> {
+            Proposal::Command(token)
+        }
+
+        fn is_counted(outcome: &Outcome<()>) -> bool {
+            matches!(outcome, Outcome::Applied(()))
+        }
+
+        fn value(machine: &Self) -> u64 {
+            machine.value
+        }
     }
 }
 

@@ -34,11 +34,11 @@ pub mod snapshot;
 #[doc(hidden)]
 pub mod storage;
 
+#[cfg(any(test, feature = "test-cluster"))]
+#[doc(hidden)]
+pub mod test_cluster;
 #[cfg(test)]
 mod tests;
-// The test cluster is shared with other crates, and names this one.
-#[cfg(test)]
-extern crate self as synod_log;
 
 pub use application::{Application, Handle, Proposal};
 pub use archive::manifest::Manifest;

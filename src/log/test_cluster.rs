@@ -1,23 +1,37 @@
 //! A cluster in one process, with real files and in-memory links. The test plays the contract: it decides who is
 //! elected, who is a member, and which incarnations are current.
 //!
-//! The parent's `app` module chooses the state machine.
-#![allow(clippy::unwrap_used, dead_code, unreachable_pub)] // helpers of tests, not all of them in each suite
+//! This module is internal to Synod's tests. It is not in their support library, because this crate's unit tests could
+//! not use its types from there.
+#![allow(clippy::unwrap_used)] // A panic fails the test.
 
-use super::app::{Machine, Replica, application, is_counted, replica};
+use crate::*;
 use futures_util::future::BoxFuture;
 use std::collections::{BTreeMap, BTreeSet};
+use std::fmt::Debug;
 use std::path::Path;
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
-use synod_log::*;
 use synod_wire::{Address, BlockRef, ClusterId, Hash, Incarnation, SessionKey, Term, Token, Wh};
 use tempfile::TempDir;
 
-pub use super::app::up;
+/// The application that a cluster runs. One of its state machines is a counter.
+pub trait App: 'static {
+    type Machine: StateMachine<Command: Clone, Response: Debug + PartialEq> + Clone + PartialEq;
+    /// What a test holds for each node.
+    type Replica: Clone + Send + Sync;
 
-type Body = Proposal<<Machine as StateMachine>::Command>;
-type Response = <Machine as StateMachine>::Response;
+    fn application() -> Application;
+    fn replica(log: &Log) -> Self::Replica;
+    fn handle(replica: &Self::Replica) -> &Handle<Self::Machine>;
+    /// An increment by one, in the name of this leader.
+    fn up(token: u64) -> Body<Self>;
+    fn is_counted(outcome: &Outcome<Response<Self>>) -> bool;
+    fn value(machine: &Self::Machine) -> u64;
+}
+
+type Body<A> = Proposal<<<A as App>::Machine as StateMachine>::Command>;
+type Response<A> = <<A as App>::Machine as StateMachine>::Response;
 
 pub const CLUSTER: ClusterId = ClusterId(Hash([1; 32]));
 /// A snapshot is due after at most 200 increments, so every longer test has some.
@@ -28,9 +42,8 @@ pub const PATIENCE: Duration = Duration::from_secs(15);
 pub type Tap = dyn Fn(u64, u64, &[u8], Option<&[u8]>) -> bool + Send + Sync;
 
 /// The in-memory network: each node's log and incarnation, and the faults of the links.
-#[derive(Default)]
-pub struct Links {
-    pub engines: Mutex<BTreeMap<u64, Replica>>,
+pub struct Links<A: App> {
+    pub engines: Mutex<BTreeMap<u64, A::Replica>>,
     pub incarnations: Mutex<BTreeMap<u64, u64>>,
     pub cut: Mutex<BTreeSet<u64>>,
     pub tap: Mutex<Option<Arc<Tap>>>,
@@ -42,19 +55,33 @@ pub struct Links {
     pub far: Mutex<Duration>,
 }
 
-impl Links {
+impl<A: App> Default for Links<A> {
+    fn default() -> Self {
+        Self {
+            engines: Mutex::default(),
+            incarnations: Mutex::default(),
+            cut: Mutex::default(),
+            tap: Mutex::default(),
+            unanswered: Mutex::default(),
+            narrow: Mutex::default(),
+            far: Mutex::default(),
+        }
+    }
+}
+
+impl<A: App> Links<A> {
     fn carries(&self, from: u64, to: u64, request: &[u8], answer: Option<&[u8]>) -> bool {
         let tap = self.tap.lock().unwrap().clone();
         tap.is_none_or(|tap| tap(from, to, request, answer))
     }
 }
 
-pub struct Post {
+pub struct Post<A: App> {
     pub from: u64,
-    pub links: Arc<Links>,
+    pub links: Arc<Links<A>>,
 }
 
-impl Transport for Post {
+impl<A: App> Transport for Post<A> {
     fn call(
         &self,
         to: Token,
@@ -94,7 +121,7 @@ impl Transport for Post {
                 if !way.is_zero() {
                     tokio::time::sleep(way).await;
                 }
-                engine.serve(peer, &request).await
+                A::handle(&engine).serve(peer, &request).await
             });
             let answer = answer.await.map_err(|_| gone("no answer in time"))?;
             if links.unanswered.lock().unwrap().contains(&from) {
@@ -110,15 +137,21 @@ impl Transport for Post {
     }
 }
 
-pub struct Node {
+pub struct Node<A: App> {
     pub dir: TempDir,
     pub fence: Arc<Fence>,
-    pub engine: Replica,
+    pub engine: A::Replica,
 }
 
-pub struct World {
-    pub links: Arc<Links>,
-    pub nodes: BTreeMap<u64, Node>,
+impl<A: App> Node<A> {
+    fn handle(&self) -> &Handle<A::Machine> {
+        A::handle(&self.engine)
+    }
+}
+
+pub struct World<A: App> {
+    pub links: Arc<Links<A>>,
+    pub nodes: BTreeMap<u64, Node<A>>,
     pub term: u64,
     pub leader: u64,
     /// The voters in the contract.
@@ -142,32 +175,9 @@ pub fn settings(token: u64, dir: &Path) -> Settings {
     }
 }
 
-pub async fn open(
-    settings: Settings,
-    fence: Arc<Fence>,
-    transport: Arc<dyn Transport>,
-) -> Result<Replica, OpenError> {
-    let files = Files::open(
-        settings.dir.clone(),
-        settings.cluster,
-        settings.token,
-        application(),
-    );
-    open_on(files.await?, settings, fence, transport).await
-}
-
-pub async fn open_on(
-    files: Files,
-    settings: Settings,
-    fence: Arc<Fence>,
-    transport: Arc<dyn Transport>,
-) -> Result<Replica, OpenError> {
-    Ok(replica(&files.start(settings, fence, transport).await?))
-}
-
 /// A copy of the applied state.
-pub fn state_of(replica: &Replica) -> (LogState, Machine) {
-    replica.read_local(|state| (state.log.clone(), Machine::clone(state)))
+pub fn state_of<M: StateMachine + Clone>(replica: &Handle<M>) -> (LogState, M) {
+    replica.read_local(|state| (state.log.clone(), M::clone(state)))
 }
 
 /// Waits for a condition.
@@ -179,7 +189,30 @@ pub async fn eventually(what: &str, mut holds: impl FnMut() -> bool) {
     }
 }
 
-impl World {
+impl<A: App> World<A> {
+    pub async fn open(
+        settings: Settings,
+        fence: Arc<Fence>,
+        transport: Arc<dyn Transport>,
+    ) -> Result<A::Replica, OpenError> {
+        let files = Files::open(
+            settings.dir.clone(),
+            settings.cluster,
+            settings.token,
+            A::application(),
+        );
+        Self::open_on(files.await?, settings, fence, transport).await
+    }
+
+    pub async fn open_on(
+        files: Files,
+        settings: Settings,
+        fence: Arc<Fence>,
+        transport: Arc<dyn Transport>,
+    ) -> Result<A::Replica, OpenError> {
+        Ok(A::replica(&files.start(settings, fence, transport).await?))
+    }
+
     /// Three nodes that are members and know of no election.
     pub async fn new() -> Self {
         Self::new_at(FeatureLevel::V1).await
@@ -231,7 +264,7 @@ impl World {
     pub async fn bear(&mut self) {
         self.name(1);
         let members = [Token(1), Token(2), Token(3)];
-        self.engine(1).bootstrap(&members).await.unwrap();
+        self.handle(1).bootstrap(&members).await.unwrap();
         self.win().await;
         self.begin(&members).await;
         for node in self.nodes.values() {
@@ -262,23 +295,23 @@ impl World {
             Outcome::Genesis
         );
         if self.initial_level > FeatureLevel::V1 {
-            let raise = Body::raise(self.initial_level);
+            let raise = Proposal::raise(self.initial_level);
             self.propose(self.leader, raise).await.unwrap();
         }
         assert_eq!(self.term_start().await, Outcome::TermStarted(true));
-        assert_eq!(self.engine(self.leader).feature_level(), self.initial_level);
+        assert_eq!(self.handle(self.leader).feature_level(), self.initial_level);
     }
 
     pub async fn start(&mut self, token: u64, dir: TempDir, mute: Mute) {
         let (fence, post) = self.door(token, mute);
-        let engine = open(settings(token, dir.path()), Arc::clone(&fence), post)
+        let engine = Self::open(settings(token, dir.path()), Arc::clone(&fence), post)
             .await
             .unwrap();
         self.enter(token, Node { dir, fence, engine });
     }
 
     /// The fence and the transport for a node.
-    pub fn door(&self, token: u64, mute: Mute) -> (Arc<Fence>, Arc<Post>) {
+    pub fn door(&self, token: u64, mute: Mute) -> (Arc<Fence>, Arc<Post<A>>) {
         let fence = Arc::new(Fence::new(Token(token)));
         fence.update(|s| s.mute = mute);
         let links = Arc::clone(&self.links);
@@ -286,9 +319,10 @@ impl World {
     }
 
     /// Connects a node to the others, and tells it the contract's state.
-    pub fn enter(&mut self, token: u64, node: Node) {
+    pub fn enter(&mut self, token: u64, node: Node<A>) {
         let engine = node.engine.clone();
-        engine.sign_with(Arc::new(key(token)), &[u8::try_from(token).unwrap(); 32]);
+        node.handle()
+            .sign_with(Arc::new(key(token)), &[u8::try_from(token).unwrap(); 32]);
         self.links.engines.lock().unwrap().insert(token, engine);
         self.nodes.insert(token, node);
         self.announce();
@@ -297,8 +331,8 @@ impl World {
     pub async fn stop(&mut self, token: u64) -> TempDir {
         let node = self.nodes.remove(&token).unwrap();
         self.links.engines.lock().unwrap().remove(&token);
-        assert_eq!(node.engine.unasked_elections(), 0);
-        node.engine.close().await;
+        assert_eq!(node.handle().unasked_elections(), 0);
+        node.handle().close().await;
         node.dir
     }
 
@@ -313,7 +347,7 @@ impl World {
         let mut incarnations = self.links.incarnations.lock().unwrap();
         *incarnations.get_mut(&token).unwrap() += 1;
         for node in self.nodes.values() {
-            node.engine.readmit(Token(token));
+            node.handle().readmit(Token(token));
         }
     }
 
@@ -343,7 +377,7 @@ impl World {
                 s.incarnations = incarnations.clone();
                 s.seated = self.seated.clone();
             });
-            node.engine
+            node.handle()
                 .claim((*token == self.leader).then_some((Term(self.term), self.term)));
         }
     }
@@ -355,15 +389,19 @@ impl World {
         self.announce();
     }
 
-    pub fn engine(&self, token: u64) -> &Replica {
+    pub fn engine(&self, token: u64) -> &A::Replica {
         &self.nodes[&token].engine
+    }
+
+    fn handle(&self, token: u64) -> &Handle<A::Machine> {
+        self.nodes[&token].handle()
     }
 
     /// The elected node campaigns until it is Raft's leader.
     pub async fn win(&self) {
         let deadline = Instant::now() + PATIENCE;
         let mut first = true;
-        while self.engine(self.leader).status().role != Role::Leader {
+        while self.handle(self.leader).status().role != Role::Leader {
             assert!(
                 Instant::now() < deadline,
                 "{} never won: {:#?}",
@@ -371,13 +409,13 @@ impl World {
                 self.said()
             );
             if !std::mem::take(&mut first) {
-                self.engine(self.leader).campaign().await.unwrap();
+                self.handle(self.leader).campaign().await.unwrap();
             }
             tokio::time::sleep(Duration::from_millis(25)).await;
         }
     }
 
-    pub async fn term_start(&self) -> Outcome<Response> {
+    pub async fn term_start(&self) -> Outcome<Response<A>> {
         let body = start_of(self.term, self.leader);
         let done = self.propose(self.leader, body).await;
         done.unwrap_or_else(|why| panic!("{why}: {:#?}", self.said()))
@@ -387,7 +425,7 @@ impl World {
     /// Every node's refusals and Raft status.
     fn said(&self) -> Vec<(u64, BTreeMap<&'static str, u64>, Status)> {
         let all = self.nodes.iter();
-        all.map(|(token, node)| (*token, node.fence.refusals(), node.engine.status()))
+        all.map(|(token, node)| (*token, node.fence.refusals(), node.handle().status()))
             .collect()
     }
 
@@ -400,27 +438,27 @@ impl World {
     pub async fn propose(
         &self,
         at: u64,
-        body: impl Into<Body>,
-    ) -> Result<Committed<Response>, ProposeError> {
-        self.engine(at).propose(body, PATIENCE).await
+        body: impl Into<Body<A>>,
+    ) -> Result<Committed<Response<A>>, ProposeError> {
+        self.handle(at).propose(body, PATIENCE).await
     }
 
     /// The leader raises the cluster to the highest feature level, and every running node applies that.
     pub async fn raise(&self) {
-        let level = self.engine(self.leader).highest_level();
-        let raise = Body::raise(level);
+        let level = self.handle(self.leader).highest_level();
+        let raise = Proposal::raise(level);
         let done = self.propose(self.leader, raise).await.unwrap();
         assert_eq!(done.outcome, Outcome::LevelRaised(true));
         for node in self.nodes.values() {
-            let is_raised = || node.engine.feature_level() == level;
+            let is_raised = || node.handle().feature_level() == level;
             eventually("the level is raised", is_raised).await;
         }
     }
 
     pub async fn count(&self, times: u64) {
         for _ in 0..times {
-            let done = self.propose(self.leader, up(self.leader)).await.unwrap();
-            assert!(is_counted(&done.outcome), "{done:?}");
+            let done = self.propose(self.leader, A::up(self.leader)).await.unwrap();
+            assert!(A::is_counted(&done.outcome), "{done:?}");
         }
     }
 
@@ -428,12 +466,12 @@ impl World {
     pub async fn grow(&self, by: u64) {
         let (mut left, deadline) = (usize::try_from(by).unwrap(), Instant::now() + PATIENCE);
         while left > 0 {
-            let bodies = vec![up(self.leader); left.min(PROPOSE_LEN_MAX)];
-            let engine = self.engine(self.leader);
+            let bodies = vec![A::up(self.leader); left.min(PROPOSE_LEN_MAX)];
+            let engine = self.handle(self.leader);
             for done in engine.propose_in_order(bodies, PATIENCE).await {
                 match done {
                     Ok(done) => {
-                        assert!(is_counted(&done.outcome));
+                        assert!(A::is_counted(&done.outcome));
                         left -= 1;
                     }
                     Err(ProposeError::Unavailable { .. }) if Instant::now() < deadline => {}
@@ -445,13 +483,13 @@ impl World {
 
     /// Waits until every running node has the leader's whole state.
     pub async fn agree(&self, value: u64) {
-        let leader = state_of(self.engine(self.leader));
-        assert_eq!(leader.1.value, value);
+        let leader = state_of(self.handle(self.leader));
+        assert_eq!(A::value(&leader.1), value);
         for (token, node) in &self.nodes {
             eventually(
                 &format!("node {token} has the state of node {}", self.leader),
                 || {
-                    node.engine
+                    node.handle()
                         .read_local(|s| *s.log == leader.0 && **s == leader.1)
                 },
             )
@@ -502,7 +540,7 @@ impl World {
 
     /// One step of the leader's loop.
     pub async fn step(&self) -> MembersStep {
-        let engine = self.engine(self.leader);
+        let engine = self.handle(self.leader);
         engine.follow_members(Duration::from_secs(1)).await.unwrap()
     }
 
@@ -514,7 +552,7 @@ impl World {
 
     /// The committed voters, as a node knows them.
     pub fn voters(&self, token: u64) -> Vec<u64> {
-        let status = self.engine(token).status();
+        let status = self.handle(token).status();
         status.voters.iter().map(|t| t.0).collect()
     }
 

@@ -6,13 +6,13 @@ mod checkpoints;
 mod levels;
 mod pipeline;
 mod pruning;
-pub mod world;
 
 use crate::format::extend;
 use crate::format::types::{LogEntry, LogId, Membership, Vote};
 use crate::machines::encode_commands;
 use crate::storage::LogStore;
 use crate::storage::disk::Owner;
+use crate::test_cluster::App;
 use crate::*;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
@@ -104,29 +104,58 @@ impl StateMachine for Notes {
     }
 }
 
-/// What [`world`] needs to know about the application that it runs.
+/// The test cluster, running [`Notes`] and [`Tally`].
+pub mod world {
+    pub use crate::test_cluster::*;
+
+    pub type World = crate::test_cluster::World<super::Tally>;
+    pub type Node = crate::test_cluster::Node<super::Tally>;
+    pub type Post = crate::test_cluster::Post<super::Tally>;
+    pub use super::app::up;
+}
+
+impl App for Tally {
+    type Machine = Self;
+    type Replica = Handle<Self>;
+
+    fn application() -> Application {
+        app::application()
+    }
+
+    fn replica(log: &Log) -> Self::Replica {
+        log.handle()
+    }
+
+    fn handle(replica: &Self::Replica) -> &Handle<Self> {
+        replica
+    }
+
+    fn up(token: u64) -> Proposal<Up> {
+        app::up(token)
+    }
+
+    fn is_counted(outcome: &Outcome<u64>) -> bool {
+        matches!(outcome, Outcome::Applied(_))
+    }
+
+    fn value(machine: &Self) -> u64 {
+        machine.value
+    }
+}
+
 pub mod app {
     use super::*;
 
-    pub type Machine = Tally;
     pub type Replica = Handle<Tally>;
 
     pub fn application() -> Application {
         Application::default().with::<Notes>().with::<Tally>()
     }
 
-    pub fn replica(log: &Log) -> Replica {
-        log.handle()
-    }
-
     /// Adds one.
     pub fn up(token: u64) -> Proposal<Up> {
         let (author, counts) = ([u8::try_from(token).unwrap(); 20], vec![1]);
         Proposal::Command(Up { author, counts })
-    }
-
-    pub fn is_counted(outcome: &Outcome<u64>) -> bool {
-        matches!(outcome, Outcome::Applied(_))
     }
 }
 

@@ -1,10 +1,10 @@
-//! Encrypted backups. This file has the state that the routes share, and `format` has the file format.
+//! Encrypted backups. This file has the state that the routes share, and `synod-backup` has the file format.
 
-mod format;
 mod trailer;
 
-pub(crate) use format::{Decryptor, Encryptor, Key};
-pub use format::{Header, check_framing};
+pub(crate) use synod_backup::{Decryptor, Encryptor, Key};
+#[doc(inline)]
+pub use synod_backup::{Header, check_framing};
 pub(crate) use trailer::copy_with_trailer;
 pub use trailer::len_before_trailer;
 

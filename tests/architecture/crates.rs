@@ -48,6 +48,7 @@ const ARROWS: &[(&str, &[&str])] = &[
             "attest",
             "wire",
             "input",
+            "backup",
         ],
     ),
     (
@@ -74,6 +75,7 @@ const ARROWS: &[(&str, &[&str])] = &[
     ("agent", &["attest"]),
     ("collateral", &["attest", "input"]),
     ("attest", &["input"]),
+    ("backup", &["agent", "wire"]),
     ("mount", &["directory"]),
     ("directory", &[]),
     ("input", &[]),
@@ -84,6 +86,10 @@ const ARROWS: &[(&str, &[&str])] = &[
     ("devchain", &[]),
     ("model", &[]),
     ("simulation", &["etcd", "log"]),
+    (
+        "testing",
+        &["simulator", "devchain", "chain", "attest", "proof", "wire"],
+    ),
 ];
 
 /// Told what happened, answer what to do.
@@ -151,7 +157,7 @@ fn crate_dependencies_follow_the_layer_order() {
             .filter(|(_, ours)| *ours && name != "synod")
         {
             let target = short(target);
-            if !["simulator", "devchain", &name].contains(&target)
+            if !["simulator", "devchain", "testing", &name].contains(&target)
                 && !PURE.contains(&target)
                 && !may.contains(&target)
             {

@@ -199,6 +199,22 @@ fn a_cycle_is_found_through_groups_re_exports_and_inline_paths() {
 }
 
 #[test]
+fn no_module_is_included_from_another_package() {
+    let mut faults = Vec::new();
+    for (file, text) in rust_files() {
+        let lines = text.lines().map(str::trim);
+        let mut includes = lines.filter(|line| line.starts_with("#[path"));
+        if includes.any(|line| line.contains("../")) && !file.starts_with("simulator/replica/") {
+            faults.push(file);
+        }
+    }
+    none(
+        "#[path] stays in its folder; code that packages share belongs in tests/support",
+        &faults,
+    );
+}
+
+#[test]
 fn driver_modules_do_not_share_its_fields() {
     let parts = sources("src/node")
         .into_iter()

@@ -4,14 +4,16 @@
 mod api;
 mod data;
 mod deploy;
-#[path = "../processes/support/mod.rs"]
-#[allow(unused_imports)] // this binary uses a part of it
-mod support;
 mod surface;
-#[path = "../vectors/mod.rs"]
-mod vectors;
+
+mod support {
+    pub(crate) use synod_testing::processes::*;
+
+    pub(crate) const SYNOD: &str = env!("CARGO_BIN_EXE_synod");
+}
 
 use std::path::{Path, PathBuf};
+use synod_testing::vectors;
 
 /// A file that describes a release, or `None` after saying that `test` is skipped.
 fn released(test: &str, file: &str) -> Option<PathBuf> {

@@ -31,8 +31,6 @@ mod inspection;
 mod kv_command;
 mod levels;
 mod lifecycle;
-#[path = "../../src/chain/tests/chain/liar.rs"]
-mod lying_rpc;
 mod named_counters;
 mod network;
 mod official_simulator;
@@ -53,13 +51,8 @@ mod terminals;
 mod trades;
 mod up;
 mod upgrade;
-#[path = "../vectors/mod.rs"]
-mod vectors;
 mod verify_command;
 
 use support::client;
-
-fn keccak(bytes: &[u8]) -> String {
-    use sha3::Digest;
-    format!("0x{}", hex::encode(sha3::Keccak256::digest(bytes)))
-}
+use synod_testing::rpc::{self as lying_rpc, keccak};
+use synod_testing::vectors;

@@ -1,34 +1,20 @@
 //! The process test harness. The simulator and the development chain run inside the test, and each node is a child
 //! process of the real binary. Tests wait for a condition with a deadline, never for a duration.
-#![allow(dead_code)] // each test file uses its part
 
 mod anchor;
 pub mod anvil;
-pub mod app;
-pub mod class;
-pub mod container;
-pub mod events;
-pub mod gateway;
-pub mod golden;
-pub mod lan;
-pub mod liar;
-mod logs;
-mod measured;
+pub mod logs;
 pub mod proxy;
-pub mod pty;
 mod shape;
-pub mod switch;
 mod turns;
 pub mod up;
 pub mod upgrades;
-pub mod volume;
-pub mod web;
 
+pub use crate::http::{client, client_for};
 use anvil::{Anvil, TestChain};
 use anyhow::{Context, Result, bail, ensure};
 use dstack_simulator::DEVELOPMENT_COMPOSE;
 use futures_util::future::try_join_all;
-pub use measured::figures;
 use proxy::Proxy;
 use serde_json::Value;
 pub use shape::Shape;
@@ -46,19 +32,25 @@ use synod_devchain::{DEV_ADDRESSES, DEV_CHAIN_ID, DEV_KEYS};
 use synod_wire::{Address, Term, Token};
 pub use turns::{turn, turn_alone};
 
-/// The binary under test.
-pub const SYNOD: &str = env!("CARGO_BIN_EXE_synod");
-/// Another build of it that nodes run: campaigns measure what is optimised.
-const BUILD: &str = "SYNOD_BINARY";
 /// Of every world's simulated KMS and hardware.
 pub const SEED: [u8; 32] = [7; 32];
 const FIRST_GAS_WEI: u128 = 1_000_000_000_000_000_000;
 const POLL_MIN: Duration = Duration::from_millis(20);
 const POLL_MAX: Duration = Duration::from_millis(150);
 
-/// What nodes run.
+/// The binary that Cargo built with this test.
+pub fn synod() -> PathBuf {
+    // Cargo sets the variable when it runs a test. A test that is run directly is in `deps`, beside the binary.
+    let built = std::env::var_os("CARGO_BIN_EXE_synod").map(PathBuf::from);
+    built.unwrap_or_else(|| {
+        let test = std::env::current_exe().unwrap();
+        test.parent().unwrap().with_file_name("synod")
+    })
+}
+
+/// The binary that nodes run. Benchmarks name an optimised one in `SYNOD_BINARY`.
 pub fn build() -> String {
-    std::env::var(BUILD).unwrap_or_else(|_| SYNOD.to_owned())
+    std::env::var("SYNOD_BINARY").unwrap_or_else(|_| synod().display().to_string())
 }
 
 /// Chain, simulator and contract; nodes are started one by one.
@@ -617,20 +609,6 @@ impl Drop for Node {
 pub async fn ask(port: u16, path: &str) -> Result<Value> {
     let url = format!("http://127.0.0.1:{port}{path}");
     Ok(client().get(url).send().await?.json().await?)
-}
-
-pub fn client() -> reqwest::Client {
-    client_for(Duration::from_secs(10))
-}
-
-/// For answers that may take so long.
-pub fn client_for(patience: Duration) -> reqwest::Client {
-    // reqwest wants to know whose cryptography it is, even for http; the first word counts for the process
-    let _ = rustls::crypto::ring::default_provider().install_default();
-    let client = reqwest::Client::builder().no_proxy().timeout(patience);
-    // nobody here is asked over TLS; without this word every client reads and parses all the system's roots, and a wait makes one for each look
-    let client = client.tls_certs_only([]);
-    client.build().expect("nothing to fail without TLS")
 }
 
 /// Try until it works or the deadline passes; the last refusal is the message.

@@ -1,6 +1,9 @@
-//! An RPC endpoint that falsifies its responses in many ways. `tests/processes/chain/lying_endpoint.rs` uses it too.
+//! An RPC endpoint that falsifies its responses in many ways.
+
+pub mod provider;
 
 use serde_json::{Value, json};
+use sha3::{Digest as _, Keccak256};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -20,7 +23,6 @@ pub enum Said {
     Kept(Value),
 }
 
-#[allow(dead_code)] // each binary uses its part
 pub struct Liar {
     pub url: String,
     lying: Arc<AtomicBool>,
@@ -48,7 +50,6 @@ pub fn lags(call: &Value, _: &Value) -> Option<Said> {
     by_number.then(|| result(Value::Null)).flatten()
 }
 
-#[allow(dead_code)]
 impl Liar {
     pub async fn before(honest: &str, lie: Lie) -> Self {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
@@ -180,7 +181,7 @@ pub const LIES: [(&str, bool, Lie); 17] = [
         // the hash is right: everybody can compute it
         let raw = call["params"][0].as_str()?;
         is(call, "eth_sendRawTransaction").then_some(())?;
-        let hash = crate::keccak(&hex::decode(&raw[2..]).unwrap());
+        let hash = keccak(&hex::decode(&raw[2..]).unwrap());
         Some(Said::Kept(
             json!({ "jsonrpc": "2.0", "id": 1, "result": hash }),
         ))
@@ -211,6 +212,10 @@ pub const LIES: [(&str, bool, Lie); 17] = [
         ))
     }),
 ];
+
+pub fn keccak(bytes: &[u8]) -> String {
+    format!("0x{}", hex::encode(Keccak256::digest(bytes)))
+}
 
 pub fn http(body: &str) -> Option<Vec<u8>> {
     Some(
@@ -246,7 +251,7 @@ pub async fn body(stream: &mut TcpStream) -> String {
 }
 
 pub async fn ask(to: &str, body: String) -> String {
-    let client = crate::client();
+    let client = crate::http::client();
     let call = client.post(to).header("content-type", "application/json");
     let answer = call.body(body).send().await.unwrap();
     answer.text().await.unwrap()

@@ -1,6 +1,5 @@
-//! Receipts from simulated guests, with a log of two entries. The fuzz target for receipts uses them too.
+//! The parts of a receipt: simulated guests that sign a log of two entries, and a policy that accepts them.
 
-use crate::{DEVELOPMENT_CHAIN, Evidence, IssueError, Receipt, Verifier};
 use dstack_simulator::{Guest, Traits, World, WorldSpec};
 use std::sync::Arc;
 use synod_attest::report_data::{Binding, Nonce, bind};
@@ -9,8 +8,9 @@ use synod_proof::{
     Checkpoint, EntryLeaf, Inclusion, IncrementOperation, IncrementRequest, Operation,
     ProvenOperation, Signature, SignedCheckpoint, Voter, merkle, operation_leaf,
 };
-use synod_wire::{Address, ClusterId, Hash, Incarnation, SessionKey, Term, Token};
+use synod_wire::{Address, ClusterId, Hash, Incarnation, SessionKey, SessionPublic, Term, Token};
 
+const DEVELOPMENT_CHAIN: u64 = 31_337;
 pub const NOW: u64 = 1_790_000_000;
 pub const CONTRACT: Address = Address([0xab; 20]);
 
@@ -72,11 +72,13 @@ pub struct Cluster {
     pub operation: Operation,
 }
 
-impl Cluster {
-    pub fn new() -> Self {
+impl Default for Cluster {
+    fn default() -> Self {
         Self::on(DEVELOPMENT_CHAIN)
     }
+}
 
+impl Cluster {
     pub fn on(chain_id: u64) -> Self {
         let world = world(1);
         let documents = (1..=4).map(|token| document(&world, chain_id, token, token));
@@ -140,22 +142,14 @@ impl Cluster {
         }
     }
 
-    /// The issuer has the evidence of the `known` nodes.
-    pub fn issue(&self, issuer: u8, known: &[u8]) -> Result<Receipt, IssueError> {
-        let (proof, issuer) = (self.proof(), key(issuer));
-        Receipt::issue(self.chain_id, CONTRACT, proof, &issuer, |session| {
-            let token = known.iter().find(|it| key(**it).public() == *session)?;
-            let document = self.documents[usize::from(*token) - 1].clone();
-            Some(Evidence::new(NOW, document))
-        })
-    }
-
-    pub fn receipt(&self) -> Receipt {
-        self.issue(1, &[1, 2, 3]).unwrap()
+    /// The evidence of the node with this session key, if it is one of the `known` nodes.
+    pub fn document_of(&self, session: &SessionPublic, known: &[u8]) -> Option<Document> {
+        let token = known.iter().find(|it| key(**it).public() == *session)?;
+        Some(self.documents[usize::from(*token) - 1].clone())
     }
 
     /// It has no KMS root, so that the key chains are among the parts that only the issuer's signature covers.
-    pub fn verifier(&self) -> Verifier {
+    pub fn policy(&self) -> Policy {
         let mut policy = Policy {
             insecure_simulator_root: Some(self.world.root_certificate_sha256()),
             same_as_own: true,
@@ -164,6 +158,6 @@ impl Cluster {
         for document in &self.documents {
             policy = policy.with_own(&Own::of(&document.evidence()).unwrap());
         }
-        Verifier::new(policy)
+        policy
     }
 }

@@ -3,9 +3,6 @@
 //! They are in the directory that `SYNOD_VECTORS` names, or in `shared/vectors` beside the clone. Without that directory
 //! a test prints `SKIPPED`. With it, a missing file is a failure.
 
-#![allow(dead_code)] // each suite needs another part
-#![allow(clippy::disallowed_methods)] // reads files; the crates that are tested do not
-
 use serde_json::Value;
 use std::io::Write as _;
 use std::path::PathBuf;

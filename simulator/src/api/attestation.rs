@@ -266,7 +266,7 @@ mod tests {
     }
 
     fn recording(test: &str, file: &str) -> Option<Value> {
-        crate::vectors::json(test, &format!("dstack/v0.5.11/{file}"))
+        synod_testing::vectors::json(test, &format!("dstack/v0.5.11/{file}"))
     }
 
     fn body(case: &Value) -> Value {

@@ -13,6 +13,6 @@ mod recorded;
 mod tappd;
 mod tls;
 mod traits;
-#[path = "../../../tests/vectors/mod.rs"]
-mod vectors;
 mod verifier;
+
+use synod_testing::vectors;

@@ -7,9 +7,6 @@
 #![allow(clippy::unwrap_used)] // a test says what it expects by failing
 #![allow(clippy::disallowed_methods)] // the crate has no clock and no files; whoever measures it has both
 
-#[allow(dead_code)] // each suite needs another part
-mod own;
-
 use dcap_qvl::configs::RingConfig;
 use dcap_qvl::verify::QuoteVerifier;
 use dcap_qvl::{QuoteCollateralV3, QuotePolicy};
@@ -19,6 +16,7 @@ use std::hint::black_box;
 use std::io::Write as _;
 use std::time::{Duration, Instant};
 use synod_attest::{Document, Endorsements, event_log, keychain, quote};
+use synod_testing::guest as own;
 
 /// A candidate runs this long before the next one has its turn.
 const TURN: Duration = Duration::from_millis(100);

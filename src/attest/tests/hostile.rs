@@ -4,9 +4,6 @@
 #![allow(clippy::unwrap_used)] // a test says what it expects by failing
 #![allow(clippy::disallowed_methods)] // looks at the clock and at its own memory, to tell the costs
 
-#[allow(dead_code)] // each suite needs another part
-mod own;
-
 mod breed;
 
 use breed::Breeder;
@@ -14,6 +11,7 @@ use own::{Shown, claims, guest};
 use std::io::Write as _;
 use std::time::{Duration, Instant};
 use synod_attest::{Class, Document, Reason, appraise};
+use synod_testing::guest as own;
 
 const SEED: u64 = 0x5eed_0005;
 const DOCUMENTS: usize = 10_000;

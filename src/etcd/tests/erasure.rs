@@ -45,7 +45,7 @@ async fn after_a_defragmentation_no_file_has_a_deleted_value() {
         node.log.status().position.index >= written
     })
     .await;
-    let copy = world::copy(cluster.world.nodes[&2].dir.path());
+    let copy = test_cluster::copy(cluster.world.nodes[&2].dir.path());
     for leftover in ["log.redb.new", "segment.00000099"] {
         std::fs::write(copy.path().join(leftover), SECRET).unwrap();
     }

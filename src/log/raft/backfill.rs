@@ -254,7 +254,7 @@ mod tests {
     use super::*;
     use crate::format::rpc::{Request, decode, encode};
     use crate::tests::alone::{ME, SOON, fence, leads, members, settings};
-    use crate::tests::{genesis, world::open};
+    use crate::tests::{genesis, world::World};
     use crate::{Transport, TransportError};
     use futures_util::future::{BoxFuture, ready};
     use std::sync::atomic::{AtomicU64, Ordering};
@@ -298,7 +298,7 @@ mod tests {
             s.incarnations.insert(Token(2), Incarnation(1));
         });
         let crumbs = Arc::<Crumbs>::default();
-        let log = open(settings(dir.path()), fence, crumbs.clone());
+        let log = World::open(settings(dir.path()), fence, crumbs.clone());
         let log = log.await.unwrap();
         log.claim(Some((Term(1), 1)));
         log.bootstrap(&[ME]).await.unwrap();

@@ -106,7 +106,9 @@ async fn a_single_write_is_signed_without_a_heartbeat() {
             lease,
             ..settings(token, dir.path())
         };
-        let engine = open(settings, Arc::clone(&fence), post).await.unwrap();
+        let engine = World::open(settings, Arc::clone(&fence), post)
+            .await
+            .unwrap();
         world.enter(token, Node { dir, fence, engine });
     }
     world.bear().await;
@@ -176,7 +178,7 @@ async fn a_session_that_the_log_does_not_list_neither_signs_nor_counts() {
     drop(world.stop(3).await);
     let dir = world.stop(2).await;
     let (fence, post) = world.door(2, Mute::Muted);
-    let engine = open(settings(2, dir.path()), Arc::clone(&fence), post);
+    let engine = World::open(settings(2, dir.path()), Arc::clone(&fence), post);
     let engine = engine.await.unwrap();
     engine.sign_with(Arc::new(key(9)), &[9; 32]);
     world.enter(2, Node { dir, fence, engine });

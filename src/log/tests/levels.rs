@@ -5,7 +5,7 @@ mod forwarding;
 mod large;
 
 use super::app::application;
-use super::world::{CLUSTER, Node, PATIENCE, Post, World, eventually, open_on, settings};
+use super::world::{CLUSTER, Node, PATIENCE, Post, World, eventually, settings};
 use super::{Notes, Tally, genesis};
 use crate::format::rpc::{Request, Response, Rest, Rpc, decode, encode};
 use crate::*;
@@ -72,7 +72,7 @@ async fn open_files(dir: &TempDir, token: u64, program: Application) -> Result<F
 async fn start(world: &mut World, token: u64, dir: TempDir, program: Application) {
     let (fence, post) = world.door(token, Mute::Unmuted);
     let files = open_files(&dir, token, program).await.unwrap();
-    let engine = open_on(files, settings(token, dir.path()), Arc::clone(&fence), post);
+    let engine = World::open_on(files, settings(token, dir.path()), Arc::clone(&fence), post);
     let engine = engine.await.unwrap();
     world.enter(token, Node { dir, fence, engine });
 }
@@ -296,7 +296,7 @@ async fn only_a_malformed_refusal_counts_as_level_1() {
     let (fence, post) = world.door(1, Mute::Unmuted);
     let files = open_files(&dir, 1, program(V2)).await.unwrap();
     let transport = Arc::new(ToReleased(post));
-    let engine = open_on(
+    let engine = World::open_on(
         files,
         settings(1, dir.path()),
         Arc::clone(&fence),

@@ -114,7 +114,7 @@ async fn a_pruned_backup_is_restored_with_its_proofs_and_a_damaged_one_is_refuse
     restoring.await.unwrap().unwrap();
     world.end().await;
     let (fence, post) = World::asleep().door(1, Mute::Muted);
-    let restored = open(settings, fence, post).await.unwrap();
+    let restored = World::open(settings, fence, post).await.unwrap();
     assert_eq!(restored.root(), root);
     proves_only_kept_entries(&restored).await;
     restored.close().await;
@@ -154,7 +154,7 @@ async fn a_pruned_root_is_proved_by_a_peer_and_a_forged_proof_gives_none() {
     let (fence, post) = world.door(3, Mute::Muted);
     fence.set_voter_keys([1, 2, 3].map(|it| (Token(it), key(it).public())).into());
     let forger = Arc::new(Forger(post, true.into()));
-    let engine = open(settings(3, dir.path()), fence.clone(), forger.clone())
+    let engine = World::open(settings(3, dir.path()), fence.clone(), forger.clone())
         .await
         .unwrap();
     world.enter(3, Node { dir, fence, engine });

@@ -16,7 +16,7 @@ fn fits_doubles(value: &Value) -> bool {
 
 #[test]
 fn format_2_has_no_large_number_and_keeps_text_as_text() {
-    let (mut cluster, hash, large) = (Cluster::new(), Hash::ZERO.to_string(), u64::MAX - 2);
+    let (mut cluster, hash, large) = (Cluster::default(), Hash::ZERO.to_string(), u64::MAX - 2);
     let state = json!({ "value": large, "digest": hash, "cold_starts": 0, "recovery_term": 0, "note": "0x12" });
     let trade = json!({
         "position": 1, "proposer": 1, "incarnation": 1, "sequence": 1, "first_incarnation": 1, "first_sequence": 1,
@@ -50,7 +50,7 @@ fn format_2_has_no_large_number_and_keeps_text_as_text() {
 
 #[test]
 fn no_part_of_a_signed_read_can_be_changed() {
-    let (mut cluster, app) = (Cluster::new(), Some(Address([0xcd; 20])));
+    let (mut cluster, app) = (Cluster::default(), Some(Address([0xcd; 20])));
     let request = ReadRequest::new("a", "z", Hash([0xab; 32]));
     let entries = [(&b"j"[..], &b"k"[..], 2), (b"m", b"", u64::MAX)];
     cluster.operation =
@@ -87,7 +87,7 @@ fn no_part_of_a_signed_read_can_be_changed() {
     answer.kvs.pop();
     assert!(answer.verify(app, &request).is_err());
 
-    let mut increment = Cluster::new().receipt();
+    let mut increment = Cluster::default().receipt();
     increment.kvs = receipt.kvs;
     assert_eq!(refusal(&verifier.verify(&increment)), Some("result"));
 }

@@ -16,7 +16,7 @@ fn passes(cluster: &Cluster, current: &[Voter], history: &[(u8, u64, u64)]) -> b
 
 #[test]
 fn the_signers_must_have_been_a_majority_together_at_that_time() {
-    let (cluster, others) = (Cluster::new(), [7, 8, 9].map(voter));
+    let (cluster, others) = (Cluster::default(), [7, 8, 9].map(voter));
     let (before, after) = (NOW - DAY, NOW + DAY);
     let all =
         |tokens: &[u8], from, until| Vec::from_iter(tokens.iter().map(|it| (*it, from, until)));
@@ -37,7 +37,7 @@ fn the_signers_must_have_been_a_majority_together_at_that_time() {
 
 #[test]
 fn a_former_single_voter_cannot_sign_for_a_changed_cluster() {
-    let mut cluster = Cluster::new();
+    let mut cluster = Cluster::on(DEVELOPMENT_CHAIN);
     cluster.voters = vec![1];
     let history = [(1, NOW - DAY, NOW + DAY)];
     let restarted = Voter {

@@ -1,26 +1,46 @@
 //! Issuing, parsing and verifying receipts.
 
-mod cluster;
 mod formats;
 mod history;
 mod processors;
 
 use crate::signer::Rules;
 use crate::*;
-use cluster::*;
 use dstack_simulator::World;
 use serde_json::{Value, json};
 use synod_attest::{Endorsements, RootClass, TrustRoot, TrustRoots, quote};
 use synod_proof::Voter;
+use synod_testing::signers::*;
 use synod_wire::{Address, Token};
 
 const DAY: u64 = 86_400;
 
-impl Cluster {
+trait Receipts {
+    /// The issuer has the evidence of the `known` nodes.
+    fn issue(&self, issuer: u8, known: &[u8]) -> Result<Receipt, IssueError>;
+    fn verifier(&self) -> Verifier;
+
+    fn receipt(&self) -> Receipt {
+        self.issue(1, &[1, 2, 3]).unwrap()
+    }
+
     fn refusal(&self, change: impl FnOnce(&mut Verifier)) -> Option<&'static str> {
         let mut verifier = self.verifier();
         change(&mut verifier);
         refusal(&verifier.verify(&self.receipt()))
+    }
+}
+
+impl Receipts for Cluster {
+    fn issue(&self, issuer: u8, known: &[u8]) -> Result<Receipt, IssueError> {
+        let (proof, issuer) = (self.proof(), key(issuer));
+        Receipt::issue(self.chain_id, CONTRACT, proof, &issuer, |session| {
+            Some(Evidence::new(NOW, self.document_of(session, known)?))
+        })
+    }
+
+    fn verifier(&self) -> Verifier {
+        Verifier::new(self.policy())
     }
 }
 
@@ -38,7 +58,7 @@ fn refusal(verdict: &Verdict) -> Option<&'static str> {
 
 #[test]
 fn a_receipt_survives_its_file_and_is_simulated() {
-    let cluster = Cluster::new();
+    let cluster = Cluster::default();
     let receipt = Receipt::parse(&cluster.receipt().to_json()).unwrap();
     assert_eq!(receipt, cluster.receipt());
     let verdict = cluster.verifier().verify(&receipt);
@@ -49,7 +69,7 @@ fn a_receipt_survives_its_file_and_is_simulated() {
 
 #[test]
 fn the_class_is_the_weakest_signers() {
-    let (mut cluster, other) = (Cluster::new(), world(2));
+    let (mut cluster, other) = (Cluster::default(), world(2));
     let trust_root = |world: &World, class| TrustRoot {
         certificate_sha256: world.root_certificate_sha256(),
         class,
@@ -73,7 +93,7 @@ fn the_class_is_the_weakest_signers() {
 
 #[test]
 fn a_simulator_needs_its_root_in_the_policy_and_the_development_chain() {
-    let without_root = Cluster::new().refusal(|it| it.policy.insecure_simulator_root = None);
+    let without_root = Cluster::default().refusal(|it| it.policy.insecure_simulator_root = None);
     assert_eq!(without_root, Some("root certificate"));
     let mainnet = Cluster::on(1);
     assert_eq!(mainnet.refusal(|_| ()), Some("simulator's chain id"));
@@ -84,7 +104,7 @@ fn a_simulator_needs_its_root_in_the_policy_and_the_development_chain() {
 
 #[test]
 fn evidence_must_bind_its_signer_and_the_cluster() {
-    let cluster = Cluster::new();
+    let cluster = Cluster::default();
     let (document, policy) = (&cluster.documents[0], cluster.verifier().policy);
     let failed = |voter: Voter, contract| {
         let signer = verify_signer(document, &voter, DEVELOPMENT_CHAIN, contract, &policy, NOW);
@@ -97,10 +117,10 @@ fn evidence_must_bind_its_signer_and_the_cluster() {
     other_key.session = key(9).public();
     assert_eq!(failed(other_key, CONTRACT), Some("session key"));
 
-    let mut cluster = Cluster::new();
+    let mut cluster = Cluster::default();
     cluster.documents[1] = self::document(&cluster.world, 1, 2, 2);
     assert_eq!(cluster.refusal(|_| ()), Some("chain id"));
-    let mut receipt = Cluster::new().receipt();
+    let mut receipt = Cluster::default().receipt();
     receipt.proof = Cluster::on(1).proof();
     let verdict = cluster.verifier().verify(&receipt);
     assert_eq!(refusal(&verdict), Some("cluster id"));
@@ -108,14 +128,14 @@ fn evidence_must_bind_its_signer_and_the_cluster() {
 
 #[test]
 fn one_instance_cannot_sign_twice() {
-    let mut cluster = Cluster::new();
+    let mut cluster = Cluster::default();
     cluster.documents[1] = document(&cluster.world, DEVELOPMENT_CHAIN, 2, 1);
     assert_eq!(cluster.refusal(|_| ()), Some("signers' instances"));
 }
 
 #[test]
 fn the_verifiers_pins_and_policy_apply() {
-    let cluster = Cluster::new();
+    let cluster = Cluster::default();
     type Change = fn(&mut Verifier);
     let cases: [(Change, Option<&str>); 11] = [
         (|it| it.signer_quorum = Some(1), None),
@@ -140,7 +160,7 @@ fn the_verifiers_pins_and_policy_apply() {
 
 #[test]
 fn a_majority_of_the_given_members_must_have_signed() {
-    let cluster = Cluster::new();
+    let cluster = Cluster::default();
     let with = |tokens: &[u8]| {
         cluster.refusal(|it| it.members = Some(tokens.iter().copied().map(voter).collect()))
     };
@@ -157,7 +177,7 @@ fn a_majority_of_the_given_members_must_have_signed() {
 
 #[test]
 fn one_signer_passes_only_as_the_only_given_member() {
-    let mut cluster = Cluster::new();
+    let mut cluster = Cluster::on(DEVELOPMENT_CHAIN);
     cluster.voters = vec![1];
     assert_eq!(cluster.refusal(|_| ()), Some("signers"));
     let with = |members: Vec<Voter>| cluster.refusal(|it| it.members = Some(members));
@@ -175,7 +195,7 @@ fn one_signer_passes_only_as_the_only_given_member() {
 
 #[test]
 fn a_receipt_cannot_claim_a_time_after_its_collateral_expired() {
-    let mut cluster = Cluster::new();
+    let mut cluster = Cluster::on(DEVELOPMENT_CHAIN);
     // The last entry of an idle log can be older than the collateral.
     cluster.time_s = NOW - 100 * DAY;
     assert_eq!(cluster.refusal(|_| ()), None);
@@ -186,7 +206,7 @@ fn a_receipt_cannot_claim_a_time_after_its_collateral_expired() {
 
 #[test]
 fn the_verifiers_collateral_applies_later_tcb_updates() {
-    let (cluster, later) = (Cluster::new(), NOW + 800 * DAY);
+    let (cluster, later) = (Cluster::default(), NOW + 800 * DAY);
     let platform = quote::platform_id(&cluster.documents[0].quote).unwrap();
     let with_current_collateral = |verifier: &mut Verifier| {
         let collateral = Endorsements::parse(&cluster.world.collateral(later)).unwrap();
@@ -202,7 +222,7 @@ fn the_verifiers_collateral_applies_later_tcb_updates() {
 
 #[test]
 fn a_receipt_needs_the_evidence_of_a_majority_and_of_its_issuer() {
-    let mut cluster = Cluster::new();
+    let mut cluster = Cluster::default();
     for (issuer, known) in [(1, &[1, 3][..]), (4, &[2, 3, 4])] {
         let receipt = cluster.issue(issuer, known).unwrap();
         assert_eq!(receipt.proof.signed.signatures.len(), 2);
@@ -268,7 +288,7 @@ fn edits(value: &Value) -> Vec<(String, Value)> {
 
 #[test]
 fn changing_removing_or_adding_any_field_is_rejected() {
-    let cluster = Cluster::new();
+    let cluster = Cluster::default();
     let verifier = cluster.verifier();
     let passes = |json: &Value| {
         let receipt = Receipt::parse(&json.to_string());
@@ -294,7 +314,7 @@ fn changing_removing_or_adding_any_field_is_rejected() {
 
 #[test]
 fn repeated_keys_other_versions_and_oversized_files_do_not_parse() {
-    let text = Cluster::new().receipt().to_json();
+    let text = Cluster::default().receipt().to_json();
     for name in ["chain_id", "value", "token", "quote", "tcb_info"] {
         let key = format!("\"{name}\":");
         let start = text.find(&key).unwrap();
@@ -312,6 +332,6 @@ fn repeated_keys_other_versions_and_oversized_files_do_not_parse() {
     let long = text.clone() + &" ".repeat(RECEIPT_MAX);
     assert_eq!(Receipt::parse(&long), Err(ParseError::TooLong));
     assert!(Receipt::is_receipt(&text[..100]));
-    let document = Cluster::new().documents[0].to_json();
+    let document = Cluster::default().documents[0].to_json();
     assert!(!Receipt::is_receipt(str::from_utf8(&document).unwrap()));
 }

@@ -1,13 +1,14 @@
 //! Counting signers by processor.
 
-use super::cluster::{Cluster, document};
+use super::Receipts as _;
 use crate::{Class, DEVELOPMENT_CHAIN, count_signers};
 use dstack_simulator::World;
 use std::sync::Arc;
+use synod_testing::signers::{Cluster, document};
 
 #[test]
 fn one_processor_with_three_instances_is_no_quorum() {
-    let cluster = Cluster::new();
+    let cluster = Cluster::default();
     let mut verifier = cluster.verifier();
     verifier.policy.ppid_hashes = vec![cluster.world.ppid_hash(&[1; 32]), [2; 32], [3; 32]];
     // Listing the processors does not help, because the broken one is among them.
@@ -22,7 +23,7 @@ fn tolerance_needs_strict_signers_pinned_processors_and_overlapping_quorums() {
     let strict = r#"{"docker_compose_file":"SYNOD_CONFIG: |\n  strict-signing = true\n"}"#;
     let world = World::new(&[1; 32], strict.to_owned(), None).unwrap();
     let world = Arc::new(world.with_separate_processors());
-    let mut cluster = Cluster::new();
+    let mut cluster = Cluster::default();
     let lax = cluster.verifier().verify(&cluster.receipt()).signers;
     cluster.documents = Vec::from([1, 2, 3].map(|it| document(&world, DEVELOPMENT_CHAIN, it, it)));
     let processors = [1, 2, 3, 4, 5].map(|instance| world.ppid_hash(&[instance; 32]));

@@ -1,14 +1,10 @@
 //! Rate limits, unsupported methods, L2 block numbers and `synod doctor`.
 
-#[path = "../../../src/chain/tests/chain/requests/provider.rs"]
-mod provider;
-
 use crate::doctor::examined;
-use crate::lying_rpc::{ask, body};
 use crate::support::{World, turn};
 use anyhow::{Context, Result, ensure};
-use provider::{Provider, Refusal};
 use std::time::Duration;
+use synod_testing::rpc::provider::{Provider, Refusal};
 
 const SOON: Duration = Duration::from_secs(60);
 

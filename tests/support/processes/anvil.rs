@@ -55,7 +55,7 @@ pub struct Anvil {
 impl Anvil {
     /// The pinned anvil, or what to do to have one.
     pub fn find() -> Result<PathBuf, String> {
-        let tool = concat!(env!("CARGO_MANIFEST_DIR"), "/contracts/tools/anvil");
+        let tool = concat!(env!("CARGO_MANIFEST_DIR"), "/../../contracts/tools/anvil");
         let answer = Command::new(tool)
             .output()
             .map_err(|why| format!("{tool}: {why}"))?;

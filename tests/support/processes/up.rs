@@ -1,7 +1,7 @@
 //! A running `synod up`, with its data directory and output.
 
 use super::anvil::Anvil;
-use super::{SYNOD, client, eventually, free_port, ports};
+use super::{client, eventually, free_port, ports, synod};
 use anyhow::{Context, Result, ensure};
 use serde_json::Value;
 use std::os::unix::process::CommandExt;
@@ -31,7 +31,7 @@ impl Up {
 
     /// With these variables in its environment.
     pub fn with(nodes: u16, env: &[(&str, &str)]) -> Result<Self> {
-        Self::of(SYNOD.into(), nodes, env)
+        Self::of(synod(), nodes, env)
     }
 
     /// The `up` of another program that is built on the command line.
@@ -41,7 +41,7 @@ impl Up {
 
     /// With more flags.
     pub fn with_flags(nodes: u16, flags: &[&str]) -> Result<Self> {
-        Self::launch(SYNOD.into(), nodes, &[], flags)
+        Self::launch(synod(), nodes, &[], flags)
     }
 
     pub fn launch(
@@ -77,8 +77,8 @@ impl Up {
     ) -> Result<Self> {
         let http = api_ports(nodes);
         Ok(Self {
-            program: SYNOD.into(),
-            child: Self::spawn(Path::new(SYNOD), nodes, http, dir.path(), &flags, env)?,
+            program: synod(),
+            child: Self::spawn(&synod(), nodes, http, dir.path(), &flags, env)?,
             http,
             dir,
             chain: (flags, None),

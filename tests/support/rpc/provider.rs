@@ -1,5 +1,4 @@
-//! A proxy before the development chain that behaves like a public RPC provider. The process tests use it too.
-#![allow(dead_code)] // each test binary uses a part
+//! A proxy before the development chain that behaves like a public RPC provider.
 
 use super::{ask, body};
 use serde_json::{Value, json};

@@ -1,7 +1,5 @@
 //! Tests of access control for LAN clients, with and without the key. 127.0.0.2 stands in for the LAN address.
 
-#![allow(clippy::unwrap_used)] // tests fail by panicking
-
 use serde_json::{Value, json};
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use synod_devchain::{DEV_CHAIN_ID, Door, Running, ServeError, Settings, door_path, serve};

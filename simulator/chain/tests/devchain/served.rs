@@ -1,7 +1,5 @@
 //! Tests of the chain over HTTP. Responses are decoded with alloy's types.
 
-#![allow(clippy::unwrap_used)] // tests fail by panicking
-
 use alloy::consensus::{SignableTransaction as _, TxEip1559, TxEnvelope};
 use alloy::eips::Encodable2718 as _;
 use alloy::primitives::{Address, B256, Bytes, TxKind, U64, U256, hex};

@@ -1,8 +1,5 @@
 //! Tests the client against the simulator, and against servers that disconnect, stall, or send wrong or oversized data.
 
-#![allow(clippy::unwrap_used)] // A panic fails the test.
-
-#[path = "against_a_simulator_and_liars/limits.rs"]
 mod limits;
 
 use dstack_simulator::{DEVELOPMENT_COMPOSE, InstanceConfig, Running, World, serve};

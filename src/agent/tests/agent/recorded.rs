@@ -1,12 +1,7 @@
 //! Replays responses recorded from real agents: two simulators built from dstack's source, and two machines. Each valid
 //! response must yield its value, and each other one its error.
 
-#![allow(clippy::unwrap_used)] // A panic fails the test.
-
-#[path = "recorded/machines.rs"]
 mod machines;
-#[path = "../../../tests/vectors/mod.rs"]
-mod vectors;
 
 use serde_json::{Value, json};
 use std::{
@@ -17,11 +12,11 @@ use std::{
 };
 use synod_agent::{Agent, AgentError, fuzz};
 use synod_attest::keychain::{self, ChainRefused, KmsRoot};
+use synod_testing::vectors::{self, text};
 use tokio::{
     io::{AsyncReadExt, AsyncWriteExt},
     net::{UnixListener, UnixStream},
 };
-use vectors::text;
 
 /// A recorded request and its response.
 #[derive(Clone)]

@@ -7,14 +7,11 @@ mod faults;
 mod intel;
 mod keychain;
 mod matrix;
-#[allow(dead_code)] // `hostile` uses the rest
-#[path = "../own/mod.rs"]
-mod own;
 mod own_root;
 mod real;
 mod real_boots;
 mod rules;
 mod sweep;
 mod tcb_updates;
-#[path = "../../../../tests/vectors/mod.rs"]
-mod vectors;
+
+use synod_testing::{guest as own, vectors};

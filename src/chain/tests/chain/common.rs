@@ -8,6 +8,7 @@ use std::time::Duration;
 use synod_chain::operator::{self, DeployParams};
 use synod_chain::{Chain, ChainSettings, Pace, Registration, Roots, Wallet};
 use synod_devchain::{DEV_CHAIN_ID, DEV_KEYS, Running, Settings, serve};
+pub(crate) use synod_testing::http::client;
 use synod_wire::{
     Address, Anchor, Ballot, Certificate, Hash, Incarnation, SessionKey, Term, Token,
 };
@@ -141,15 +142,6 @@ pub async fn devchain(journal: Option<&Path>) -> Running {
         chain_id: DEV_CHAIN_ID,
     };
     serve(settings).await.unwrap()
-}
-
-/// For questions that the client of the contract does not ask.
-pub fn client() -> reqwest::Client {
-    // reqwest wants to know whose cryptography it is, even for http; the first word counts for the process
-    let _ = tokio_rustls::rustls::crypto::ring::default_provider().install_default();
-    // nobody here is asked over TLS; without this word every client reads and parses all the system's roots
-    let client = reqwest::Client::builder().tls_certs_only([]);
-    client.no_proxy().build().unwrap()
 }
 
 pub fn url(running: &Running) -> String {

@@ -6,7 +6,6 @@ mod anchor;
 mod common;
 mod fees;
 mod https;
-mod liar;
 mod lies;
 mod life;
 mod receipts;
@@ -18,7 +17,4 @@ mod transactions;
 mod witnesses;
 
 use common::client;
-
-fn keccak(bytes: &[u8]) -> String {
-    alloy::primitives::keccak256(bytes).to_string()
-}
+use synod_testing::rpc as liar;

@@ -1,13 +1,9 @@
 //! The request layer against providers that limit the rate, lag, lack methods or number blocks differently.
 
-mod provider;
-
 use crate::common::{
     Kms, Node, certificate, client, deploy, dev, devchain, registered, settings, url,
 };
-use crate::liar::{ask, body};
 use futures_util::future::join_all;
-use provider::{Provider, Refusal, quantity};
 use serde_json::json;
 use std::sync::Mutex;
 use std::time::{Duration, Instant};
@@ -18,6 +14,7 @@ use synod_chain::{
     waiting_out_outages,
 };
 use synod_devchain::Running;
+use synod_testing::rpc::provider::{Provider, Refusal, quantity};
 use synod_wire::{Address, Term, Token};
 
 const LOGS: &str = "eth_getLogs";

@@ -59,7 +59,7 @@ fn bootstrap_succeeds_after_the_first_leader_dies_with_a_vote() {
             post,
             dead: Arc::clone(&dead),
         });
-        let engine = open(settings(3, dir.path()), Arc::clone(&fence), dying);
+        let engine = World::open(settings(3, dir.path()), Arc::clone(&fence), dying);
         let engine = engine.await.unwrap();
         world
             .links

@@ -1,7 +1,6 @@
 //! The built-in application on real Raft instances in one process, with network faults.
 #![allow(clippy::unwrap_used)] // helpers of tests
 
-mod app;
 mod backups;
 mod batches;
 mod changes;
@@ -19,5 +18,4 @@ mod slow_links;
 mod snapshots;
 mod three_engines;
 mod trades;
-#[path = "../../../log/tests/world.rs"]
 mod world;

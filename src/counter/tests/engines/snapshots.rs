@@ -32,7 +32,7 @@ async fn reopen(token: u64, dir: &Path) -> Result<Replica, OpenError> {
         from: token,
         links: std::sync::Arc::default(),
     };
-    open(settings(token, dir), fence, std::sync::Arc::new(post)).await
+    World::open(settings(token, dir), fence, std::sync::Arc::new(post)).await
 }
 
 #[test]

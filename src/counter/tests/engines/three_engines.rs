@@ -407,7 +407,7 @@ fn a_directory_of_another_token_is_refused() {
             from: 2,
             links: Arc::clone(&world.links),
         });
-        let foreign = open(
+        let foreign = World::open(
             settings(2, dir.path()),
             Arc::new(Fence::new(Token(2))),
             post,

@@ -1,5 +1,4 @@
 //! Each outcome of a settlement, the conservation of credits, and overflow.
-#![allow(clippy::unwrap_used)] // tests: a panic is the report
 
 use proptest::prelude::*;
 use synod_ledger::{

@@ -1,6 +1,5 @@
 //! Attacks by a compromised member whose frames all verify. Token 3 is compromised, and 1 and 2 are honest. The tests
 //! deliver every event themselves.
-#![allow(clippy::unwrap_used)] // tests: a panic is the report
 
 use std::sync::Arc;
 use synod_ledger::*;

@@ -1,9 +1,11 @@
 //! A deterministic simulation of the ledger, with real ledgers and signatures. Every node applies one log at its own
 //! pace. The network loses, duplicates and reorders messages, and processes restart with new sessions. A seed
-//! determines the whole run. The tests are in `stories` and `seeds`.
+//! determines the whole run. The tests are in `stories` and `seeds`. `accounts` and `attacks` need no network.
 #![allow(clippy::unwrap_used)] // tests: a panic is the report
 
+mod accounts;
 mod archive;
+mod attacks;
 mod batch_attacks;
 mod batches;
 mod deaths;

@@ -11,7 +11,7 @@ use crate::format::snapshot::SnapshotId;
 use crate::format::types::Vote;
 use crate::tests::alone::Nobody;
 use crate::tests::app::{self, Replica};
-use crate::tests::world::open;
+use crate::tests::world::World;
 use crate::tests::{id, normal, vote, voters};
 use crate::{Control, Entry, Fence, Mute, Settings, Transport, TransportError};
 use futures_util::future::BoxFuture;
@@ -46,7 +46,9 @@ async fn node(transport: Arc<dyn Transport>) -> (Replica, Arc<Fence>, tempfile::
         lease: Duration::from_millis(300),
     };
     (
-        open(settings, Arc::clone(&fence), transport).await.unwrap(),
+        World::open(settings, Arc::clone(&fence), transport)
+            .await
+            .unwrap(),
         fence,
         dir,
     )

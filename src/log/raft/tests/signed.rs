@@ -74,7 +74,7 @@ async fn signed_cluster() -> (World, u64) {
 async fn reboot(world: &mut World, token: u64, dir: TempDir, number: u64) {
     world.register(token);
     let (fence, post) = world.door(token, Mute::Muted);
-    let engine = open(settings(token, dir.path()), Arc::clone(&fence), post);
+    let engine = World::open(settings(token, dir.path()), Arc::clone(&fence), post);
     let engine = engine.await.unwrap();
     engine.sign_with(Arc::new(key(number)), &[0; 32]);
     world.enter(token, Node { dir, fence, engine });
@@ -261,7 +261,7 @@ async fn a_snapshot_with_a_true_root_and_altered_state_is_refused() {
     world.stop(2).await;
     let (dir, (fence, _)) = (TempDir::new().unwrap(), world.door(2, Mute::Muted));
     let liar = Arc::new(Liar::default());
-    let engine = open(settings(2, dir.path()), Arc::clone(&fence), liar.clone());
+    let engine = World::open(settings(2, dir.path()), Arc::clone(&fence), liar.clone());
     let engine = engine.await.unwrap();
     fence.set_voter_keys(keys([1, 2, 3]));
     world.enter(2, Node { dir, fence, engine });

@@ -5,7 +5,7 @@ use crate::raft::install::IDLE_MAX;
 use crate::snapshot::file::SYNC_BYTES;
 use crate::tests::Notes;
 use crate::tests::app::application;
-use crate::tests::world::{Node, PATIENCE, Post, World, eventually, open, settings, state_of};
+use crate::tests::world::{Node, PATIENCE, Post, World, eventually, settings, state_of};
 use crate::util::lock;
 use crate::{FeatureLevel, MembersStep, Mute, ProposeError, Role, Transport, TransportError};
 use futures_util::future::BoxFuture;
@@ -241,7 +241,7 @@ async fn a_transfer_in_the_released_protocol_starts_again() {
     world.stop(1).await;
     let (dir, (fence, post)) = (TempDir::new().unwrap(), world.door(1, Mute::Unmuted));
     let transport = Arc::new(WithoutResume(post));
-    let engine = open(settings(1, dir.path()), Arc::clone(&fence), transport);
+    let engine = World::open(settings(1, dir.path()), Arc::clone(&fence), transport);
     let engine = engine.await.unwrap();
     world.enter(1, Node { dir, fence, engine });
     let link = begin(&mut world, Some(SYNC_BYTES)).await;

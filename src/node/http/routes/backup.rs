@@ -132,7 +132,8 @@ pub(in crate::http) async fn save(Node(node): Node) -> Result<Response, Problem>
     }
     let key = current_key(&node, backup.level()).await?;
     let (level, cluster) = (backup.level().get(), node.config.cluster());
-    let header = Header::new(level, cluster, backup.log_id(), backup.index());
+    let now_ms = synod_log::wall_ms();
+    let header = Header::new(level, cluster, backup.log_id(), backup.index(), now_ms);
     let (sender, chunks) = mpsc::channel(QUEUE_LEN);
     spawn_blocking(move || {
         let _turn = turn;

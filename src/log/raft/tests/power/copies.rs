@@ -2,7 +2,7 @@
 
 use super::Drive;
 use crate::format::rpc::{Request, Response, Rpc, decode};
-use crate::tests::world::{Node, PATIENCE, World, eventually, open_on, settings, up};
+use crate::tests::world::{Node, PATIENCE, World, eventually, settings, up};
 use crate::{Mute, OpenError, ProposeError, Role};
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -18,7 +18,7 @@ pub async fn boot(world: &World, token: u64, drive: &Drive, mute: Mute) -> Resul
     let (fence, post) = world.door(token, mute);
     let dir = TempDir::new().unwrap(); // It stays empty.
     let (files, settings) = (drive.files(Token(token))?, settings(token, dir.path()));
-    let engine = open_on(files, settings, Arc::clone(&fence), post).await?;
+    let engine = World::open_on(files, settings, Arc::clone(&fence), post).await?;
     Ok(Node { dir, fence, engine })
 }
 

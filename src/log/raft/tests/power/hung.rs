@@ -3,7 +3,7 @@
 use super::Drive;
 use crate::Mute;
 use crate::merkle::leaves::PIECE_LEN;
-use crate::tests::world::{Node, PATIENCE, World, eventually, open_on, settings, up};
+use crate::tests::world::{Node, PATIENCE, World, eventually, settings, up};
 use crate::util::lock;
 use std::sync::mpsc;
 use std::time::{Duration, Instant};
@@ -15,7 +15,7 @@ async fn led_on(drive: &Drive) -> World {
     let mut world = World::asleep();
     let (dir, (fence, post)) = (TempDir::new().unwrap(), world.door(1, Mute::Unmuted));
     let files = drive.files(Token(1)).unwrap();
-    let engine = open_on(files, settings(1, dir.path()), fence.clone(), post);
+    let engine = World::open_on(files, settings(1, dir.path()), fence.clone(), post);
     let engine = engine.await.unwrap();
     world.enter(1, Node { dir, fence, engine });
     for token in [2, 3] {

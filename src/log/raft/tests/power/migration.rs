@@ -3,7 +3,7 @@
 
 use super::Drive;
 use crate::tests::alone::{ME, Nobody, SOON, fence, leads, members, settings};
-use crate::tests::world::{eventually, open_on};
+use crate::tests::world::{World, eventually};
 use crate::tests::{ARCHIVED, Notes, genesis, start};
 use crate::{FeatureLevel, Handle, Proposal};
 use futures_util::{StreamExt as _, stream};
@@ -23,7 +23,7 @@ fn text(number: u64) -> String {
 
 async fn boot(drive: &Drive) -> Result<Handle<Notes>, Failure> {
     let settings = settings(Path::new("a drive"));
-    let log = open_on(drive.files(ME)?, settings, fence(), Arc::new(Nobody)).await?;
+    let log = World::open_on(drive.files(ME)?, settings, fence(), Arc::new(Nobody)).await?;
     log.claim(Some((Term(1), 1)));
     Ok(log.handle())
 }

@@ -7,8 +7,8 @@ use crate::merkle::tree::Tree;
 use crate::snapshot::Snapshots;
 use crate::storage::folder::Folder;
 use crate::tests::alone::{ME, Nobody, SOON, fence, leads, members, settings};
-use crate::tests::app::{self, Replica, application, is_counted};
-use crate::tests::world::{open_on, state_of};
+use crate::tests::app::{self, Replica, application};
+use crate::tests::world::{App as _, World, state_of};
 use crate::tests::{Tally, Up, genesis, start};
 use crate::{OpenError, Outcome, Proposal, State};
 use futures_util::{StreamExt, stream};
@@ -33,7 +33,7 @@ fn up() -> Body {
 
 async fn boot(drive: &Drive) -> Result<Replica, OpenError> {
     let (files, settings) = (drive.files(ME)?, settings(Path::new("a drive")));
-    let engine = open_on(files, settings, fence(), Arc::new(Nobody)).await?;
+    let engine = World::open_on(files, settings, fence(), Arc::new(Nobody)).await?;
     engine.claim(Some((Term(1), 1)));
     Ok(engine)
 }
@@ -131,7 +131,7 @@ async fn goes_on(drive: &Drive, mut entries: Entries, when: &str) {
         let done = engine.propose(body, SOON).await;
         outcome = done.unwrap_or_else(|why| panic!("{when}: {why}")).outcome;
     }
-    assert!(is_counted(&outcome), "{when}: {outcome:?}");
+    assert!(Tally::is_counted(&outcome), "{when}: {outcome:?}");
     entries.read(&engine, u64::MAX).await.unwrap();
     let (state, tally) = state_of(&engine);
     engine.close().await;

@@ -1,0 +1,5 @@
+//! Tests of the guest agent client, against running servers and against recordings.
+#![allow(clippy::unwrap_used)] // A panic fails the test.
+
+mod live;
+mod recorded;
