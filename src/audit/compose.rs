@@ -10,78 +10,52 @@ mod guarantees;
 mod tests;
 mod unique;
 
-#[cfg(feature = "operator")]
-pub(crate) use docker::PERSISTENT_DATA;
+pub use docker::PERSISTENT_DATA;
 
-use crate::args::{flag, read_file};
 use anyhow::{Context, bail, ensure};
-use clap::parser::ValueSource;
-use clap::{Arg, ArgMatches, Command};
 use serde_json::json;
 use sha2::{Digest, Sha256};
 use std::io::Write;
 use std::path::{Path, PathBuf};
+use synod_command::files::read_file;
 
-const NAME: &str = "synod";
+/// The default name of the app.
+pub const NAME: &str = "synod";
 /// Docker keeps containers on the data disk and restarts them before dstack applies the compose file. A container of an earlier
 /// compose file could then run under this file's hash. dstack runs this script before Docker starts. Named volumes are kept.
-pub(crate) const INIT: &str = "rm -rf /var/lib/docker/containers";
+pub const INIT: &str = "rm -rf /var/lib/docker/containers";
 /// dstack's own limit is larger.
 const FILE_BYTES_MAX: u64 = 1 << 20;
 
-pub(crate) fn command() -> Command {
-    Command::new("compose")
-        .about("Write or audit the app-compose.json that dstack measures, and print its hash")
-        .arg(
-            Arg::new("file")
-                .required(true)
-                .value_name("FILE")
-                .help("A Docker Compose file to convert, or an app-compose.json to audit"),
-        )
-        .arg(flag("name", "NAME", "Name of the app; it is part of the hash").default_value(NAME))
-        .arg(flag(
-            "kms-id",
-            "HEX",
-            "Accept keys only from this KMS (key_provider_id: its root CA's public key, DER). An audited file must have this value",
-        ))
-        .arg(flag(
-            "out",
-            "PATH",
-            "Where to write [default: app-compose.json beside FILE]",
-        ))
-        .after_help(
-            "Examples:\n  synod compose app-compose.yaml    Validate the file and write app-compose.json\n  \
-             synod compose app-compose.json    Audit an existing file",
-        )
+/// The options of `synod compose`, as the user typed them.
+pub struct Options<'a> {
+    pub file: &'a str,
+    pub name: Option<&'a str>,
+    pub kms_id: Option<&'a str>,
+    pub out: Option<&'a str>,
 }
 
-pub(crate) fn hash_command() -> Command {
-    let file = Arg::new("file").required(true).value_name("FILE");
-    Command::new("compose-hash")
-        .about("Print only the compose hash; unlike compose, do not audit or validate the options")
-        .arg(file.help("An app-compose.json, hashed byte for byte, or a Docker Compose file"))
-}
-
-pub(crate) fn show_hash(args: &ArgMatches) -> anyhow::Result<()> {
-    let file = path(args, "file")?.context("no FILE is given")?;
+/// The compose hash of an `app-compose.json` or a Docker Compose file.
+pub fn hash_of(file: &str) -> anyhow::Result<String> {
+    let file = path(file)?;
     let shown = || file.display().to_string();
     let measured = match read(&file).with_context(shown)? {
         Input::Json(text) => audit::parse(&text).map(|_| text),
         Input::Yaml(text) => app_compose(NAME, None, &text),
     };
-    let hash = hash(&measured.with_context(shown)?);
-    Ok(writeln!(std::io::stdout(), "{hash}")?)
+    Ok(hash(&measured.with_context(shown)?))
 }
 
-pub(crate) fn run(args: &ArgMatches) -> anyhow::Result<()> {
-    let file = path(args, "file")?.context("no FILE is given")?;
+/// Converts a Docker Compose file, or audits an `app-compose.json`, and prints the result.
+pub fn run(options: &Options<'_>) -> anyhow::Result<()> {
+    let file = path(options.file)?;
     let shown = || file.display().to_string();
-    let kms = args.get_one::<String>("kms-id").map(String::as_str);
+    let kms = options.kms_id;
     let text = match read(&file).with_context(shown)? {
         Input::Yaml(text) => text,
         Input::Json(text) => {
-            for option in ["name", "out"] {
-                if args.value_source(option) == Some(ValueSource::CommandLine) {
+            for (option, value) in [("name", options.name), ("out", options.out)] {
+                if value.is_some() {
                     let warning = "has no effect, because an app-compose.json is only audited";
                     writeln!(std::io::stderr(), "warning: --{option} {warning}")?;
                 }
@@ -90,14 +64,14 @@ pub(crate) fn run(args: &ArgMatches) -> anyhow::Result<()> {
             return check_json(&text, kms.as_deref()).with_context(shown);
         }
     };
-    let name = args.get_one::<String>("name").map_or("", String::as_str);
+    let name = options.name.unwrap_or(NAME);
     let measured = app_compose(name, kms, &text).with_context(shown)?;
     for warning in docker::check_startup(&text).with_context(shown)? {
         writeln!(std::io::stderr(), "warning: docker_compose_file: {warning}")?;
     }
     warn_of_weaknesses(&measured)?;
     let beside = file.with_file_name("app-compose.json");
-    let path = path(args, "out")?.unwrap_or(beside);
+    let path = options.out.map_or(Ok(beside), path)?;
     std::fs::write(&path, &measured).with_context(|| format!("cannot write {}", path.display()))?;
     let hash = hash(&measured);
     let mut policy = format!("compose_hashes = [\"{hash}\"]\n");
@@ -114,7 +88,7 @@ pub(crate) fn run(args: &ArgMatches) -> anyhow::Result<()> {
             key_provider(&kms_id(id)?)
         );
     }
-    Ok(crate::output::write(&format!(
+    Ok(synod_command::output::write(&format!(
         "written       {}\n\
          compose hash  {hash}\n\
          allow it      synod contract allow-compose {hash}   (by the contract's owner)\n\
@@ -160,8 +134,7 @@ fn weaknesses(yaml: &str) -> Vec<&'static str> {
 }
 
 /// Fails unless this `app-compose.json` passes the audit. Returns the warnings.
-#[cfg(feature = "operator")]
-pub(crate) fn audited(text: &str, kms_id: &str) -> anyhow::Result<Vec<String>> {
+pub fn audited(text: &str, kms_id: &str) -> anyhow::Result<Vec<String>> {
     let report = audit::audit(text, Some(kms_id))?;
     let errors = Vec::from_iter(report.errors.iter().map(ToString::to_string));
     ensure!(errors.is_empty(), "{}", errors.join("; "));
@@ -180,14 +153,12 @@ pub(crate) fn audited(text: &str, kms_id: &str) -> anyhow::Result<Vec<String>> {
 }
 
 /// The `key-provider` event of a guest under this KMS. Clients of release 0.2.0 match only this spelling.
-pub(crate) fn key_provider(kms_id: &str) -> String {
+pub fn key_provider(kms_id: &str) -> String {
     format!(r#"{{"name":"kms","id":"{kms_id}"}}"#)
 }
 
-fn path(args: &ArgMatches, name: &str) -> anyhow::Result<Option<PathBuf>> {
-    let home = crate::variable("HOME");
-    let read = |text: &String| synod_input::path(text, home.as_deref()).context(text.clone());
-    args.get_one::<String>(name).map(read).transpose()
+fn path(text: &str) -> anyhow::Result<PathBuf> {
+    synod_input::path(text, synod_command::variable("HOME").as_deref()).context(text.to_owned())
 }
 
 enum Input {
@@ -231,8 +202,8 @@ fn hash(text: &str) -> String {
 
 /// The value of `--kms-id` as dstack writes it: lower-case hex without `0x`.
 fn kms_id(typed: &str) -> anyhow::Result<String> {
-    match crate::args::typed_hex(typed).ok() {
-        Some(bytes) if crate::kms::compressed(&bytes).is_ok() => {
+    match synod_command::parse::typed_hex(typed).ok() {
+        Some(bytes) if synod_command::kms::compressed(&bytes).is_ok() => {
             bail!(
                 "--kms-id is a secp256k1 key, probably k256Pubkey. Pass the caPubkey that kmsInfo() returns"
             )
@@ -243,7 +214,7 @@ fn kms_id(typed: &str) -> anyhow::Result<String> {
 }
 
 /// The exact bytes.
-pub(crate) fn app_compose(name: &str, kms: Option<&str>, text: &str) -> anyhow::Result<String> {
+pub fn app_compose(name: &str, kms: Option<&str>, text: &str) -> anyhow::Result<String> {
     let mut measured = json!({
         "allowed_envs": docker::check(text)?,
         "docker_compose_file": text,

@@ -14,7 +14,7 @@ const UNSAFE: [(&str, &str, &str); 4] = [
 ];
 
 /// A warning, if the image is known to be unsafe.
-pub(crate) fn advisory(image_hash: &[u8; 32]) -> Option<String> {
+pub fn advisory(image_hash: &[u8; 32]) -> Option<String> {
     let (_, version, flaw) = UNSAFE
         .iter()
         .find(|(hash, ..)| *hash == hex::encode(image_hash))?;

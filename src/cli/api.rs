@@ -1,19 +1,17 @@
 //! Turns a command's node address, `--tls-pin` and `--tls-ca` into an API client.
 
-use crate::args::{read_file, typed_path, value};
+use crate::args::value;
 use anyhow::{Context, anyhow, bail, ensure};
 use clap::{Arg, ArgAction, ArgMatches};
-use std::time::Duration;
 use synod_api::client::{Client, Url};
 use synod_chain::{Roots, SCHEMES};
+use synod_command::files::read_pem;
+use synod_command::parse::{hash, with_scheme};
 use synod_wire::Hash;
 
-/// A node has its status in memory, so a node that takes longer is stuck.
-pub(crate) const STATUS_TIMEOUT: Duration = Duration::from_secs(1);
 const TLS_PIN: &str = "tls-pin";
 const TLS_CA: &str = "tls-ca";
 const TLS_CA_VARIABLE: &str = "SYNOD_TLS_CA";
-const PEM_LEN_MAX: u64 = 1 << 20;
 
 /// The `--tls-pin` option, which every command that calls [`client`] must have.
 pub(crate) fn tls_pin_option() -> Arg {
@@ -28,22 +26,6 @@ pub(crate) fn tls_ca_option() -> Arg {
     value(TLS_CA, "FILE").conflicts_with(TLS_PIN).help(format!(
         "Trust only the CAs in this PEM file, such as the one from synod verify --save-ca [env: {TLS_CA_VARIABLE}]"
     ))
-}
-
-/// Parses 32 bytes of hex.
-pub(crate) fn hash(text: &str) -> Result<Hash, &'static str> {
-    let hash = synod_input::word(text).parse();
-    hash.map_err(|_| "not a 32-byte hash. Write 64 hex digits, with or without 0x")
-}
-
-/// Puts `scheme` in front of `HOST:PORT`, and leaves any other text as it is.
-pub(crate) fn with_scheme(text: &str, scheme: &str) -> String {
-    let authority = text.split(['/', '?', '#']).next().unwrap_or_default();
-    let port = authority.rsplit_once(':').map(|(_, port)| port);
-    match port.is_some_and(|port| port.parse::<u16>().is_ok()) {
-        true => format!("{scheme}://{text}"),
-        false => text.to_owned(),
-    }
 }
 
 /// Parses a node's address: a URL, or `HOST:PORT`, which gets `default_scheme`.
@@ -105,17 +87,7 @@ pub(crate) fn client_as(
 }
 
 fn ca_variable() -> Option<String> {
-    crate::variable(TLS_CA_VARIABLE).filter(|path| !path.trim().is_empty())
-}
-
-pub(crate) fn read_pem(path: &str) -> anyhow::Result<String> {
-    let bytes = read_file(&typed_path(path)?, PEM_LEN_MAX);
-    let bytes = bytes.with_context(|| format!("cannot read {path}"))?;
-    ensure!(
-        bytes.len() as u64 <= PEM_LEN_MAX,
-        "{path} is larger than the limit of {PEM_LEN_MAX} bytes"
-    );
-    Ok(synod_input::text(&bytes)?)
+    synod_command::variable(TLS_CA_VARIABLE).filter(|path| !path.trim().is_empty())
 }
 
 fn roots(path: &str) -> anyhow::Result<Roots> {

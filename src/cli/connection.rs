@@ -1,7 +1,7 @@
 //! How `synod kv` and `synod receipt` reach a node: as an operator, or as an application with its certificate.
 
 use crate::api;
-use crate::args::{flag, typed_path};
+use crate::args::flag;
 use crate::operate::{check, inspect};
 use anyhow::{Context, anyhow, bail};
 use clap::{Arg, ArgMatches};
@@ -10,6 +10,7 @@ use synod_agent::Agent;
 use synod_api::client::Client;
 use synod_api::errors::{APP_FORBIDDEN, TOKEN_MISSING};
 use synod_chain::ClientIdentity;
+use synod_command::files::{read_pem, typed_path};
 use synod_net::certificate::is_from_dstack;
 use synod_node::datadir::CONTROL;
 use zeroize::Zeroizing;
@@ -83,8 +84,8 @@ async fn identity(args: &ArgMatches) -> anyhow::Result<Option<ClientIdentity>> {
     let Some((chain, key)) = path("cert").zip(path("cert-key")) else {
         return Ok(None);
     };
-    let key = Zeroizing::new(api::read_pem(key).context("--key")?);
-    let identity = ClientIdentity::from_pem(&api::read_pem(chain).context("--cert")?, &key);
+    let key = Zeroizing::new(read_pem(key).context("--key")?);
+    let identity = ClientIdentity::from_pem(&read_pem(chain).context("--cert")?, &key);
     identity
         .map(Some)
         .map_err(|why| anyhow!("cannot use --cert and --key: {why}"))

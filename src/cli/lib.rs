@@ -1,5 +1,5 @@
-//! The command line. The measured image needs only `synod node`. The simulator and the development chain, and with
-//! them `synod up`, `synod devnet` and `--join`, exist only with the feature `demo`.
+//! The command line: arguments, dispatch, output and the small commands. The larger ones are in the crates `guard`,
+//! `deploy`, `import`, `audit` and `demo`, which take typed options and do not use clap.
 
 mod api;
 mod args;
@@ -7,32 +7,19 @@ mod args;
 mod connection;
 #[cfg(feature = "demo")]
 mod demo;
-#[cfg(feature = "operator")]
-mod draft;
-#[cfg(feature = "operator")]
-mod gateway;
 #[cfg(feature = "tls")]
 mod guard;
-mod images;
-mod keys;
-mod kms;
 #[cfg(feature = "operator")]
 mod kv;
 mod log_file;
 mod operate;
 mod options;
-mod output;
 #[cfg(feature = "operator")]
 mod owner;
-mod progress;
-#[cfg(feature = "demo")]
-mod prompt;
 #[cfg(feature = "operator")]
 mod receipt;
-mod runtime;
 #[cfg(feature = "tls")]
 mod sidecar;
-mod status;
 mod verify;
 
 use clap::{ArgMatches, Command};
@@ -41,7 +28,9 @@ use demo::{bench, devnet, up};
 use operate::{agent, check, compose, doctor, explain, health, inspect, node};
 use std::io::ErrorKind;
 use std::process::ExitCode;
+use synod_command::output;
 use synod_node::Extension;
+use synod_node::config::unknown_variable;
 
 /// Exit code of a refused configuration or start; see [`EXIT_CODES`].
 pub(crate) const EXIT_REFUSED: u8 = 1;
@@ -81,10 +70,6 @@ Exit codes:
   2  Invalid command line
 synod verify, synod kv, synod deploy and synod guard have more exit codes; see their --help.";
 
-/// The error of a command that needs the feature `demo`.
-#[cfg(not(feature = "demo"))]
-pub(crate) const NO_DEMO: &str =
-    "This build has no simulator or development chain. Rebuild with the default feature `demo`.";
 #[cfg(not(all(feature = "demo", feature = "operator")))]
 const NOT_BUILT: &str = "Not available in this node-only build";
 
@@ -116,7 +101,7 @@ pub fn main_with(extension: Extension) -> ExitCode {
                 return ExitCode::from(kv::EXIT_NO_SUCH_KEY);
             }
             #[cfg(feature = "operator")]
-            if why.is::<owner::rollout::Paused>() {
+            if why.is::<synod_deploy::Paused>() {
                 return ExitCode::from(owner::rollout::EXIT_PAUSED);
             }
             ExitCode::from(EXIT_REFUSED)
@@ -134,7 +119,7 @@ fn check_environment(matches: &ArgMatches) -> anyhow::Result<()> {
         return Ok(());
     }
     for (variable, _) in std::env::vars_os() {
-        if let Some(warning) = options::unknown_variable(&variable.to_string_lossy()) {
+        if let Some(warning) = unknown_variable(&variable.to_string_lossy()) {
             output::warn(&format!("warning: {warning}"));
         }
     }
@@ -150,11 +135,6 @@ fn check_environment(matches: &ArgMatches) -> anyhow::Result<()> {
         options::check_environment(args)?;
     }
     Ok(())
-}
-
-/// A variable of the environment, as it is asked for by name.
-pub(crate) fn variable(name: &str) -> Option<String> {
-    std::env::var_os(name).map(|value| value.to_string_lossy().into_owned())
 }
 
 fn command() -> Command {
@@ -277,7 +257,7 @@ fn run(matches: &ArgMatches, extension: Extension) -> anyhow::Result<()> {
         #[cfg(feature = "demo")]
         Some(("bench", args)) => bench::run(args),
         #[cfg(not(feature = "demo"))]
-        Some(("up" | "devnet" | "bench", _)) => anyhow::bail!("{NO_DEMO}"),
+        Some(("up" | "devnet" | "bench", _)) => anyhow::bail!(synod_command::NO_DEMO),
         _ => anyhow::bail!("Unknown command. See synod --help."),
     }
 }

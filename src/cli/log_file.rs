@@ -5,6 +5,7 @@ use std::fs::{self, File};
 use std::io::{self, ErrorKind, Write};
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
+use synod_command::files::with_suffix;
 
 /// The file is rotated before an event would take it beyond this size.
 const FILE_BYTES_MAX: u64 = 16 << 20;
@@ -16,13 +17,6 @@ pub(crate) struct LogFile {
     file: File,
     bytes_max: u64,
     is_stderr: bool,
-}
-
-/// The path with this suffix after a dot.
-pub(crate) fn with_suffix(path: &Path, suffix: impl std::fmt::Display) -> PathBuf {
-    let mut name = path.as_os_str().to_owned();
-    name.push(format!(".{suffix}"));
-    name.into()
 }
 
 /// Whether standard error goes to the file at this path.

@@ -1,8 +1,7 @@
 //! `synod receipt`: fetches the receipt for one operation from a node.
 
-use crate::args::{flag, typed_path};
-use crate::draft::Draft;
-use crate::{connection, output};
+use crate::args::flag;
+use crate::connection;
 use anyhow::{Context, anyhow, bail};
 use clap::{Arg, ArgMatches, Command};
 use serde_json::value::RawValue;
@@ -12,6 +11,9 @@ use std::io::{ErrorKind, Write};
 use std::path::Path;
 use std::time::Duration;
 use synod_api::client::{Client, Method};
+use synod_command::draft::Draft;
+use synod_command::files::typed_path;
+use synod_command::output;
 use synod_receipt::{Format, RECEIPT_MAX, Receipt};
 use synod_wire::TradeId;
 
@@ -85,7 +87,7 @@ pub(crate) fn run(args: &ArgMatches) -> anyhow::Result<()> {
         _ => format!("operations/{}/{}", number("INDEX"), number("POSITION")),
     };
     let fetching = async { fetch(connection::client(args).await?, Method::GET, &path, "").await };
-    let mut receipt = crate::runtime::block_on(fetching)??;
+    let mut receipt = synod_command::runtime::block_on(fetching)??;
     // Converting it here also works with nodes that know only format 1.
     receipt.format = args.get_one("format").copied().unwrap_or_default();
     if receipt.format == Format::V1 && has_large_number(&json!(receipt.proof.operation)) {

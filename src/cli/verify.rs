@@ -1,47 +1,51 @@
-//! The options of `synod verify`. They are validated, and their files are read, before anything is contacted.
+//! The command line of `synod verify`. Options are validated, and their files are read, before anything is contacted.
 
-use super::tls;
-use crate::args::{
-    address_or_warn, fixed, read_file, switch, typed_path, value, warn_of_checksums,
-};
+mod receipt;
+
+use crate::args::{progress, switch, value};
 use crate::operate::agent::report_data;
 use anyhow::{Context, anyhow, ensure};
 use clap::{Arg, ArgMatches, Command, builder::ValueParser};
-use std::path::{Path, PathBuf};
-use std::str::FromStr;
-use synod_api::client::Url;
+use std::io::{self, ErrorKind, Write};
+use std::path::PathBuf;
+use std::process::ExitCode;
 use synod_attest::report_data::Nonce;
-use synod_attest::{ClientPolicy, Expected, Policy, date};
-use synod_chain::SCHEMES;
+use synod_attest::{ClientPolicy, Expected, date};
+use synod_audit::verify::{self, Conclusion, Options, Target};
 use synod_collateral::Place;
+use synod_command::files::{read_option, typed_path};
+use synod_command::output::{told, warn};
+use synod_command::parse::{address_or_warn, fixed, warn_of_checksums};
 use synod_input::integer;
 
+/// What each exit code means; shown by `synod verify --help`.
+const EXIT_CODES: &str = "\
+Exit codes:
+  0  VERIFIED   the evidence is from TDX hardware and meets the policy
+  2  no verdict (bad option, unreachable node, or a file that does not parse)
+  3  SIMULATED  the evidence meets the policy, but a simulator made it
+  4  REFUSED    a check failed";
+const EXAMPLES: &str = "\
+Examples:
+  synod verify localhost:8081                       Show what a node runs, and a policy that would allow it
+  synod verify https://node.example:8081 --policy policy.toml --token 1
+  synod verify https://node.example:8081 --policy policy.toml --save-ca ca.pem
+  synod verify evidence.json --policy policy.toml --any-age
+  synod verify receipt.json --policy policy.toml --contract ADDRESS --members members.json
+  synod verify receipt.json --policy policy.toml --app APP_ID --key /orders/17 --value value.txt";
+const EXIT_VERIFIED: u8 = 0;
+const EXIT_SIMULATED: u8 = 3;
+const EXIT_REFUSED: u8 = 4;
+const EXIT_NO_VERDICT: u8 = 2;
 /// Longest policy file; a node's has the same limit.
 const POLICY_LEN_MAX: u64 = 64 * 1024;
 /// Longest compose text: what `appraise` hashes at most.
 const COMPOSE_LEN_MAX: u64 = 1024 * 1024;
 
-/// The command line.
-pub(super) struct Options {
-    pub target: Target,
-    pub stored: bool,
-    pub json: bool,
-    pub policy: Policy,
-    pub signer_quorum: Option<usize>,
-    /// Name of the policy file.
-    pub policy_file: Option<String>,
-    pub collateral: Option<Place>,
-    pub compose: Option<String>,
-    pub at: Option<u64>,
-    pub expected: Expected,
-    /// What the bytes have to be.
-    pub evidence_hash: Option<[u8; 32]>,
-    /// Where to write the cluster's CA if the node passes.
-    pub save_ca: Option<PathBuf>,
-}
-
-pub(super) fn arguments(command: Command) -> Command {
-    command
+pub(crate) fn command() -> Command {
+    Command::new("verify")
+        .about("Verify a node's attestation evidence, or a receipt, against a policy")
+        .after_help(format!("{EXAMPLES}\n\n{EXIT_CODES}"))
         .arg(Arg::new("what").value_name("URL|FILE").required(true).help(
             "A node (HOST:PORT or http(s)://HOST:PORT), which is asked for a fresh quote. Or a file: a receipt, \
              an evidence document, a guest agent's GetQuote or Attest response, an RA-TLS certificate, or a bare \
@@ -79,69 +83,101 @@ pub(super) fn arguments(command: Command) -> Command {
         .arg(switch("any-age", "Accept evidence of unknown age (with a file or --stored)"))
         .arg(typed("at", "UNIX", time.into()).help("Verify as of this time, in Unix seconds [default: now]"))
         .next_help_heading(None)
+        .arg(switch("contradiction", "Check a proof that a node has signed two histories"))
+        .next_help_heading("Receipts")
+        .args(receipt::options())
+        .next_help_heading(None)
 }
 
 fn typed(name: &'static str, of: &'static str, parser: ValueParser) -> Arg {
     value(name, of).value_parser(parser)
 }
 
-impl Options {
-    pub(super) fn read(args: &ArgMatches) -> anyhow::Result<Self> {
-        let text = |name| args.get_one::<String>(name).map(String::as_str);
-        let target: Target = text("what").unwrap_or_default().parse()?;
-        let (stored, asked) = (args.get_flag("stored"), matches!(target, Target::Node(_)));
-        ensure!(
-            asked || !stored,
-            "--stored needs the URL of a node. Remove it to verify a file"
-        );
-        let nonce = args.get_one::<[u8; 32]>("nonce").copied();
-        ensure!(
-            nonce.is_none() || !asked,
-            "--nonce applies only to a file. Remove it: a node is sent a random nonce"
-        );
-        let fresh = asked && !stored;
-        let (any_age, nonce_time) = age(args, fresh)?;
-        let evidence_hash = args.get_one::<[u8; 32]>("evidence-hash").copied();
-        ensure!(
-            evidence_hash.is_none() || !fresh,
-            "--evidence-hash cannot match a fresh quote. Add --stored, or pass a file"
-        );
-        let ClientPolicy {
-            mut policy,
-            signer_quorum,
-            ..
-        } = match text("policy") {
-            None => ClientPolicy::default(),
-            Some(path) => policy(path)?,
-        };
-        policy.any_age = any_age;
-        let collateral = text("collateral").map(|text| place(text).context("--collateral"));
-        let compose = text("compose").map(compose);
-        Ok(Self {
-            save_ca: save_ca(text("save-ca"), &target)?,
-            target,
-            stored,
-            json: args.get_flag("json"),
-            policy,
-            signer_quorum,
-            policy_file: text("policy").map(str::to_owned),
-            collateral: collateral.transpose()?,
-            compose: compose.transpose()?,
-            at: args.get_one::<u64>("at").copied(),
-            expected: Expected {
-                report_data: args.get_one::<[u8; 64]>("report-data").copied(),
-                chain_id: args.get_one::<u64>("chain-id").copied(),
-                contract: args.get_one::<[u8; 20]>("contract").copied(),
-                token: args.get_one::<u64>("token").copied(),
-                instance_id: args.get_one::<[u8; 20]>("instance").copied(),
-                wallet: args.get_one::<[u8; 20]>("wallet").copied(),
-                nonce: nonce.map(Nonce::Challenge),
-                nonce_time,
-                ..Expected::default()
-            },
-            evidence_hash,
-        })
+pub(crate) fn run(args: &ArgMatches) -> ExitCode {
+    let verified = read(args).and_then(|options| verify::run(&options, progress(args)));
+    match verified.and_then(|(shown, conclusion)| print(&shown).map(|()| conclusion)) {
+        Ok(conclusion) => ExitCode::from(exit_code(conclusion)),
+        Err(why) => {
+            warn(&format!("synod verify: no verdict: {}", told(&why)));
+            ExitCode::from(EXIT_NO_VERDICT)
+        }
     }
+}
+
+fn print(shown: &str) -> anyhow::Result<()> {
+    match io::stdout().write_all(shown.as_bytes()) {
+        // The reader has closed the pipe, and the verdict still decides the exit code.
+        Err(why) if why.kind() == ErrorKind::BrokenPipe => Ok(()),
+        written => Ok(written?),
+    }
+}
+
+/// Scripts trust exit code 0, so only evidence from hardware gets it.
+fn exit_code(conclusion: Conclusion) -> u8 {
+    match conclusion {
+        Conclusion::Verified => EXIT_VERIFIED,
+        Conclusion::Simulated => EXIT_SIMULATED,
+        Conclusion::Refused => EXIT_REFUSED,
+    }
+}
+
+fn read(args: &ArgMatches) -> anyhow::Result<Options> {
+    let text = |name| args.get_one::<String>(name).map(String::as_str);
+    let target: Target = text("what").unwrap_or_default().parse()?;
+    let (stored, asked) = (args.get_flag("stored"), matches!(target, Target::Node(_)));
+    ensure!(
+        asked || !stored,
+        "--stored needs the URL of a node. Remove it to verify a file"
+    );
+    let nonce = args.get_one::<[u8; 32]>("nonce").copied();
+    ensure!(
+        nonce.is_none() || !asked,
+        "--nonce applies only to a file. Remove it: a node is sent a random nonce"
+    );
+    let fresh = asked && !stored;
+    let (any_age, nonce_time) = age(args, fresh)?;
+    let evidence_hash = args.get_one::<[u8; 32]>("evidence-hash").copied();
+    ensure!(
+        evidence_hash.is_none() || !fresh,
+        "--evidence-hash cannot match a fresh quote. Add --stored, or pass a file"
+    );
+    let ClientPolicy {
+        mut policy,
+        signer_quorum,
+        ..
+    } = match text("policy") {
+        None => ClientPolicy::default(),
+        Some(path) => policy(path)?,
+    };
+    policy.any_age = any_age;
+    let collateral = text("collateral").map(|text| place(text).context("--collateral"));
+    let compose = text("compose").map(compose);
+    Ok(Options {
+        save_ca: save_ca(text("save-ca"), &target)?,
+        target,
+        stored,
+        json: args.get_flag("json"),
+        contradiction: args.get_flag("contradiction"),
+        policy,
+        signer_quorum,
+        policy_file: text("policy").map(str::to_owned),
+        collateral: collateral.transpose()?,
+        compose: compose.transpose()?,
+        at: args.get_one::<u64>("at").copied(),
+        expected: Expected {
+            report_data: args.get_one::<[u8; 64]>("report-data").copied(),
+            chain_id: args.get_one::<u64>("chain-id").copied(),
+            contract: args.get_one::<[u8; 20]>("contract").copied(),
+            token: args.get_one::<u64>("token").copied(),
+            instance_id: args.get_one::<[u8; 20]>("instance").copied(),
+            wallet: args.get_one::<[u8; 20]>("wallet").copied(),
+            nonce: nonce.map(Nonce::Challenge),
+            nonce_time,
+            ..Expected::default()
+        },
+        evidence_hash,
+        receipt: receipt::read(args),
+    })
 }
 
 fn save_ca(path: Option<&str>, target: &Target) -> anyhow::Result<Option<PathBuf>> {
@@ -152,8 +188,7 @@ fn save_ca(path: Option<&str>, target: &Target) -> anyhow::Result<Option<PathBuf
     path.map(typed_path).transpose().context("--save-ca")
 }
 
-/// Whether the age is waived, and when the challenge was sent. Time is what an answer to something of one's own has: to
-/// whatever else a document names, everybody can say a time.
+/// Whether the age is waived, and when the challenge was sent. Only a response to the user's own challenge has a known age.
 fn age(args: &ArgMatches, fresh: bool) -> anyhow::Result<(bool, Option<u64>)> {
     let any_age = args.get_flag("any-age");
     let nonce_time = args.get_one::<u64>("nonce-time").copied();
@@ -174,7 +209,7 @@ fn age(args: &ArgMatches, fresh: bool) -> anyhow::Result<(bool, Option<u64>)> {
 }
 
 fn policy(path: &str) -> anyhow::Result<ClientPolicy> {
-    let bytes = file("--policy", path, POLICY_LEN_MAX)?;
+    let bytes = read_option("--policy", path, POLICY_LEN_MAX)?;
     let text = synod_input::text(&bytes).with_context(|| format!("--policy {path}"))?;
     warn_of_checksums(&text);
     let policy = ClientPolicy::from_toml(&text)
@@ -197,20 +232,9 @@ fn place(text: &str) -> anyhow::Result<Place> {
 
 /// The file is hashed, so its bytes are not converted.
 fn compose(path: &str) -> anyhow::Result<String> {
-    String::from_utf8(file("--compose", path, COMPOSE_LEN_MAX)?).map_err(|_| {
+    String::from_utf8(read_option("--compose", path, COMPOSE_LEN_MAX)?).map_err(|_| {
         anyhow!("--compose {path} is not UTF-8. It is hashed byte for byte, so pass the file that was deployed")
     })
-}
-
-pub(super) fn file(option: &str, path: &str, len_max: u64) -> anyhow::Result<Vec<u8>> {
-    let context = || format!("cannot read {option} {path}");
-    let bytes =
-        read_file(&typed_path(path).with_context(context)?, len_max).with_context(context)?;
-    ensure!(
-        bytes.len() as u64 <= len_max,
-        "{option} {path} is larger than the limit of {len_max} bytes"
-    );
-    Ok(bytes)
 }
 
 fn time(text: &str) -> Result<u64, String> {
@@ -219,46 +243,25 @@ fn time(text: &str) -> Result<u64, String> {
         .ok_or_else(|| "not a Unix time; write seconds since 1970, as `date +%s` prints".to_owned())
 }
 
-/// The source of the evidence.
-#[derive(Debug)]
-pub(super) enum Target {
-    Node(Url),
-    File(PathBuf),
-}
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use synod_attest::{Class, DocumentRefused, Verdict};
 
-impl FromStr for Target {
-    type Err = anyhow::Error;
-
-    fn from_str(text: &str) -> anyhow::Result<Self> {
-        let value = synod_input::value(text);
-        let url = if value.contains("://") {
-            value.to_owned()
-        } else if is_address(value) && !Path::new(text).exists() {
-            let scheme = if value.ends_with(":443") {
-                "https"
-            } else {
-                "http"
-            };
-            format!("{scheme}://{value}")
-        } else {
-            return Ok(Self::File(typed_path(text)?));
-        };
-        let url = Url::parse(&url).with_context(|| format!("{text:?} is not a valid URL"))?;
-        let bare = url.path() == "/" && url.query().is_none() && url.fragment().is_none();
-        let anonymous = url.username().is_empty() && url.password().is_none();
-        ensure!(
-            ["http", "https"].contains(&url.scheme()) && bare && anonymous,
-            "this is not the URL of a node. Pass http(s)://HOST:PORT without a path, query or user name"
-        );
-        ensure!(SCHEMES.contains(&url.scheme()), tls::UNSUPPORTED);
-        Ok(Self::Node(url))
+    /// A process test of VERIFIED needs a recording from hardware, which may be absent.
+    #[test]
+    fn only_verified_evidence_exits_with_code_0() {
+        let refused = Verdict::unreadable(DocumentRefused::Hash {
+            expected: [0; 32],
+            found: [1; 32],
+        });
+        for (class, code, told) in [
+            (&Class::Verified, 0, "0  VERIFIED"),
+            (&Class::Simulated, 3, "3  SIMULATED"),
+            (refused.class(), 4, "4  REFUSED"),
+        ] {
+            assert_eq!(exit_code(class.into()), code, "{class:?}");
+            assert!(EXIT_CODES.contains(told), "{EXIT_CODES}");
+        }
     }
-}
-
-/// `HOST:PORT`, as people type it.
-fn is_address(text: &str) -> bool {
-    let plain = |c: char| c.is_ascii_alphanumeric() || ".-_:[]".contains(c);
-    text.rsplit_once(':')
-        .is_some_and(|(host, port)| !host.is_empty() && port.parse::<u16>().is_ok())
-        && text.chars().all(plain)
 }

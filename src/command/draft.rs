@@ -7,13 +7,13 @@ use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 
 /// A temporary file beside the target. Dropping it removes it.
-pub(crate) struct Draft {
+pub struct Draft {
     path: PathBuf,
-    pub(crate) file: File,
+    pub file: File,
 }
 
 impl Draft {
-    pub(crate) fn create(target: &Path) -> anyhow::Result<Self> {
+    pub fn create(target: &Path) -> anyhow::Result<Self> {
         ensure!(
             !target.exists() || target.is_file(),
             "it is not a regular file. Give a file name"
@@ -27,7 +27,7 @@ impl Draft {
     }
 
     /// Returns the file's length.
-    pub(crate) fn commit(self, target: &Path) -> anyhow::Result<u64> {
+    pub fn commit(self, target: &Path) -> anyhow::Result<u64> {
         self.file.sync_all()?;
         fs::rename(&self.path, target)?;
         File::open(self.path.parent().context("no directory")?)?.sync_all()?;

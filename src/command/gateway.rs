@@ -55,7 +55,7 @@ const ADVICE: [(&str, &str); 9] = [
 ];
 
 #[derive(Debug, thiserror::Error)]
-pub(crate) enum Error {
+pub enum Error {
     /// A gRPC status.
     #[error("{}", with_advice(.message))]
     Status { code: i64, message: String },
@@ -91,7 +91,7 @@ impl Error {
     }
 
     /// Whether a smaller page may succeed.
-    pub(crate) fn is_too_large(&self) -> bool {
+    pub fn is_too_large(&self) -> bool {
         match self {
             Self::Status { code, .. } => *code == RESOURCE_EXHAUSTED,
             Self::Transport(why) => matches!(why.kind, ErrorKind::TooLarge(_)),
@@ -100,7 +100,7 @@ impl Error {
     }
 
     /// Whether the same request may succeed later.
-    pub(crate) fn is_transient(&self) -> bool {
+    pub fn is_transient(&self) -> bool {
         match self {
             Self::Status { code, .. } => [UNAVAILABLE, RESOURCE_EXHAUSTED].contains(code),
             Self::Transport(why) => match &why.kind {
@@ -127,14 +127,14 @@ impl From<client::Error> for Error {
     }
 }
 
-pub(crate) struct Gateway(Client);
+pub struct Gateway(Client);
 
 impl Gateway {
-    pub(crate) fn new(client: Client) -> Self {
+    pub fn new(client: Client) -> Self {
         Self(client.with_timeout(TIMEOUT).with_body_limit(BODY_LEN_MAX))
     }
 
-    pub(crate) async fn write<T: DeserializeOwned>(
+    pub async fn write<T: DeserializeOwned>(
         &self,
         path: &str,
         request: &impl Serialize,
@@ -143,7 +143,7 @@ impl Gateway {
     }
 
     /// Returns the response, and a line that describes it.
-    pub(crate) async fn put(
+    pub async fn put(
         &self,
         key: Vec<u8>,
         value: Vec<u8>,
@@ -159,10 +159,7 @@ impl Gateway {
     }
 
     /// Returns the response, and a line that describes it.
-    pub(crate) async fn delete(
-        &self,
-        keys: &Keys,
-    ) -> Result<(pb::DeleteRangeResponse, String), Error> {
+    pub async fn delete(&self, keys: &Keys) -> Result<(pb::DeleteRangeResponse, String), Error> {
         let (key, range_end) = keys.bounds();
         let request = pb::DeleteRangeRequest {
             key: key.into(),
@@ -177,10 +174,7 @@ impl Gateway {
         Ok((response, summary))
     }
 
-    pub(crate) async fn range(
-        &self,
-        request: &pb::RangeRequest,
-    ) -> Result<pb::RangeResponse, Error> {
+    pub async fn range(&self, request: &pb::RangeRequest) -> Result<pb::RangeResponse, Error> {
         let mut response = self.write("/v3/kv/range", request).await;
         // The client takes every POST for a write, and would warn that it may have been carried out.
         if let Err(Error::Transport(why)) = &mut response
@@ -192,7 +186,7 @@ impl Gateway {
         response
     }
 
-    pub(crate) async fn watch(&self, create: pb::WatchCreateRequest) -> Result<Lines, Error> {
+    pub async fn watch(&self, create: pb::WatchCreateRequest) -> Result<Lines, Error> {
         let request = body(&pb::WatchRequest {
             create_request: Some(create),
             ..Default::default()
@@ -215,7 +209,7 @@ fn message<T: DeserializeOwned>(json: Value) -> Result<T, Error> {
 }
 
 /// Parses one line of a watch stream.
-pub(crate) fn watch_response(line: &str) -> Result<pb::WatchResponse, Error> {
+pub fn watch_response(line: &str) -> Result<pb::WatchResponse, Error> {
     let mut json: Value = serde_json::from_str(line).map_err(|_| Error::NoGateway)?;
     match json.get_mut("result") {
         Some(result) => message(result.take()),

@@ -2,14 +2,14 @@
 
 /// One key, or all keys that start with it.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Keys {
+pub struct Keys {
     pub key: Vec<u8>,
     pub is_prefix: bool,
 }
 
 impl Keys {
     /// The `key` and `range_end` of a request. An end of one zero byte means that the range has no end.
-    pub(crate) fn bounds(&self) -> (Vec<u8>, Vec<u8>) {
+    pub fn bounds(&self) -> (Vec<u8>, Vec<u8>) {
         let key = self.key.clone();
         if !self.is_prefix {
             return (key, Vec::new());

@@ -3,7 +3,7 @@
 use synod_wire::SessionPublic;
 
 /// The compressed form of a secp256k1 public key given as SEC1 (33 or 65 bytes) or as x ‖ y (64 bytes).
-pub(crate) fn compressed(key: &[u8]) -> Result<[u8; 33], String> {
+pub fn compressed(key: &[u8]) -> Result<[u8; 33], String> {
     let (x, y, y_odd) = match (key.len(), key) {
         (33, [tag @ (2 | 3), x @ ..]) => (x, None, *tag == 3),
         (65, [4, xy @ ..]) | (64, xy) => (&xy[..32], Some(&xy[32..]), xy[63] % 2 == 1),
@@ -28,8 +28,8 @@ const NOT_A_KEY: &str = "this is not a secp256k1 public key. Copy k256Pubkey fro
 
 /// The KMS root as the membership contract stores it, from its address or its public key.
 #[cfg(feature = "operator")]
-pub(crate) fn root_address(text: &str) -> Result<synod_wire::Address, String> {
-    match crate::args::typed_hex(text).ok() {
+pub fn root_address(text: &str) -> Result<synod_wire::Address, String> {
+    match crate::parse::typed_hex(text).ok() {
         Some(key) if key.len() != 20 => synod_attest::keychain::address_of(&compressed(&key)?)
             .map(synod_wire::Address)
             .ok_or_else(|| NOT_A_KEY.to_owned()),

@@ -1,8 +1,6 @@
 //! What a command says to whom: colour to a terminal and not to a pipe, JSON to programs.
 //! `NO_COLOR` (no-color.org) turns colour off everywhere. What came from outside steers no terminal.
 
-use crate::args::switch;
-use clap::Arg;
 use serde::Serialize;
 use std::fmt::Write as _;
 use std::io::{self, IsTerminal, Write};
@@ -13,22 +11,14 @@ const TEXT_LEN_MAX: usize = 2_000;
 /// The same of an error's line, which may name every comparison of a verdict before it says what to do.
 const ERROR_LEN_MAX: usize = 16_000;
 
-/// `--json`, of every command that prints what programs may want.
-pub(crate) fn json_flag() -> Arg {
-    switch(
-        "json",
-        "Print JSON. Later releases may add fields, but never rename or remove one",
-    )
-}
-
 /// One JSON value in ASCII, and a newline.
-pub(crate) fn json(value: &impl Serialize) -> anyhow::Result<String> {
+pub fn json(value: &impl Serialize) -> anyhow::Result<String> {
     let text = serde_json::to_string_pretty(value)?;
     Ok(ascii(&text) + "\n")
 }
 
 /// Escapes everything but ASCII in JSON, because terminals also obey control characters above ASCII.
-pub(crate) fn ascii(json: &str) -> String {
+pub fn ascii(json: &str) -> String {
     let mut plain = String::with_capacity(json.len());
     for letter in json.chars() {
         if letter.is_ascii() && letter != '\u{7f}' {
@@ -44,22 +34,22 @@ pub(crate) fn ascii(json: &str) -> String {
 }
 
 /// All of it; whoever closes our output ends the command.
-pub(crate) fn write(text: &str) -> io::Result<()> {
+pub fn write(text: &str) -> io::Result<()> {
     io::stdout().write_all(text.as_bytes())
 }
 
 /// Prints a line on stderr. A closed stderr does not fail the command.
-pub(crate) fn warn(line: &str) {
+pub fn warn(line: &str) {
     let _ = writeln!(io::stderr(), "{line}");
 }
 
 /// Somebody else's text for people: on one line, and every sign that is none of a text is shown as what it is.
-pub(crate) fn plain(text: &str) -> String {
+pub fn plain(text: &str) -> String {
     escape(text, TEXT_LEN_MAX)
 }
 
 /// Aligns rows in columns. Each cell goes through [`plain`].
-pub(crate) fn table<const N: usize>(header: [&str; N], rows: &[[String; N]]) -> String {
+pub fn table<const N: usize>(header: [&str; N], rows: &[[String; N]]) -> String {
     let plain_row = |row: &[String; N]| row.each_ref().map(|cell| plain(cell));
     let mut lines = vec![header.map(str::to_owned)];
     lines.extend(rows.iter().map(plain_row));
@@ -81,7 +71,7 @@ pub(crate) fn table<const N: usize>(header: [&str; N], rows: &[[String; N]]) -> 
 
 /// One line of text, with control characters and invalid UTF-8 as escapes.
 #[cfg(feature = "operator")]
-pub(crate) fn escaped(bytes: &[u8]) -> String {
+pub fn escaped(bytes: &[u8]) -> String {
     let mut text = String::new();
     for chunk in bytes.utf8_chunks() {
         text.push_str(&escape(chunk.valid(), usize::MAX));
@@ -91,14 +81,14 @@ pub(crate) fn escaped(bytes: &[u8]) -> String {
 }
 
 /// An error with its causes, for people: its lines stay lines, and whoever's words are in it, they steer no terminal.
-pub(crate) fn told(why: &anyhow::Error) -> String {
+pub fn told(why: &anyhow::Error) -> String {
     let text = format!("{why:#}");
     let line = |line| escape(line, ERROR_LEN_MAX);
     text.lines().map(line).collect::<Vec<_>>().join("\n")
 }
 
 /// May colours go there?
-pub(crate) fn is_coloured(there: &impl IsTerminal) -> bool {
+pub fn is_coloured(there: &impl IsTerminal) -> bool {
     may_colour(there.is_terminal(), &crate::variable)
 }
 
@@ -108,7 +98,7 @@ fn may_colour(terminal: bool, variable: &dyn Fn(&str) -> Option<String>) -> bool
 }
 
 /// A terminal that shows escape sequences instead of following them.
-pub(crate) fn is_dumb(variable: &dyn Fn(&str) -> Option<String>) -> bool {
+pub fn is_dumb(variable: &dyn Fn(&str) -> Option<String>) -> bool {
     variable("TERM").as_deref() == Some("dumb")
 }
 

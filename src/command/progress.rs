@@ -8,7 +8,6 @@
 //! `--quiet`. It has no colour and is ASCII, so it is as wide as it is long in every locale. Whoever else writes to the terminal meanwhile does so `above` it.
 
 use crate::output::is_dumb;
-use clap::ArgMatches;
 use rustix::termios::tcgetwinsize;
 use std::io::{self, IsTerminal, Write};
 use std::sync::mpsc::{Receiver, RecvTimeoutError, Sender, channel};
@@ -32,35 +31,37 @@ fn shown() -> MutexGuard<'static, Option<Work>> {
 }
 
 /// The line is there as long as this lives. One at a time.
-pub(crate) struct Progress(Option<Sender<()>>);
+pub struct Progress(Option<Sender<()>>);
 
 impl Progress {
-    /// Of a command that was called with these options.
-    pub(crate) fn start(args: &ArgMatches) -> Self {
-        // most commands do not know both
-        let asked = |name: &str| matches!(args.try_get_one::<bool>(name), Ok(Some(true)));
-        let hidden = !io::stderr().is_terminal() || is_dumb(&crate::variable);
-        if hidden || asked("json") || asked("quiet") {
-            return Self(None);
+    /// A line that is drawn if stderr is a terminal.
+    pub fn start() -> Self {
+        if !io::stderr().is_terminal() || is_dumb(&crate::variable) {
+            return Self::hidden();
         }
         let (alive, ended) = channel();
         std::thread::spawn(move || keep_drawing(&ended));
         Self(Some(alive))
     }
 
+    /// A line that is never drawn.
+    pub fn hidden() -> Self {
+        Self(None)
+    }
+
     /// So many of all are done, and this is what comes now.
-    pub(crate) fn step(&self, done: u64, all: u64, what: &str) {
+    pub fn step(&self, done: u64, all: u64, what: &str) {
         self.show(done, Some(all), what);
     }
 
     /// This is what comes now, and nobody knows how much there is.
-    pub(crate) fn say(&self, what: &str) {
+    pub fn say(&self, what: &str) {
         self.show(0, None, what);
     }
 
     /// The same, and so many are done.
     #[cfg(feature = "operator")]
-    pub(crate) fn count(&self, done: u64, what: &str) {
+    pub fn count(&self, done: u64, what: &str) {
         self.show(done, None, what);
     }
 
@@ -100,8 +101,8 @@ fn keep_drawing(alive: &Receiver<()>) {
 }
 
 /// Tell a person something else, or let him type: the line makes room, and comes back below. Nothing in here may tell of progress.
-#[cfg(any(feature = "demo", feature = "operator"))]
-pub(crate) fn above<T>(tell: impl FnOnce() -> T) -> T {
+#[cfg(feature = "operator")]
+pub fn above<T>(tell: impl FnOnce() -> T) -> T {
     let mut shown = shown();
     if let Some(work) = &mut *shown {
         work.erase();

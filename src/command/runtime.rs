@@ -11,13 +11,13 @@ const SHUTDOWN_TIMEOUT: Duration = Duration::from_millis(500);
 const WORKERS_MIN: usize = 2;
 
 /// Runs a command that needs no other thread.
-pub(crate) fn block_on<F: Future>(work: F) -> io::Result<F::Output> {
+pub fn block_on<F: Future>(work: F) -> io::Result<F::Output> {
     let runtime = Builder::new_current_thread().enable_all().build()?;
     Ok(runtime.block_on(work))
 }
 
 /// Runs a server, with a worker thread for each core that the process may use.
-pub(crate) fn serve<F: Future>(work: F) -> io::Result<F::Output> {
+pub fn serve<F: Future>(work: F) -> io::Result<F::Output> {
     let mut builder = Builder::new_multi_thread();
     let cores = std::thread::available_parallelism().map_or(0, usize::from);
     let runtime = builder

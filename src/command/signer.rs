@@ -1,37 +1,32 @@
 //! Opens the signing key: a keystore, or `SYNOD_KEY` on the development chain. Key and password are never printed.
 
-use super::options::{path, read};
+use crate::owner::{path, read};
 use anyhow::{Context, bail, ensure};
-use clap::ArgMatches;
 use std::io::{IsTerminal, Write, stderr, stdin};
 use std::path::Path;
 use synod_chain::Wallet;
 use synod_chain::operator::Keystore;
 use zeroize::Zeroizing;
 
-const KEY_HELP: &str = "\
-Sign with --keystore FILE. On the development chain (id 31337) only, SYNOD_KEY may hold the private key instead, as
-64 hex digits.";
-
-/// The end of `--help` for a command that signs.
-pub(super) fn help(examples: &str) -> String {
-    format!(
-        "{KEY_HELP}\n\nExamples:\n  {}",
-        examples.replace('\n', "\n  ")
-    )
-}
-
-/// A private key in the open.
+/// The variable with an unencrypted private key.
 const RAW: &str = "SYNOD_KEY";
 const DEVELOPMENT_CHAIN: u64 = 31_337;
 const PASSWORD_LEN_MAX: u64 = 4_096;
 
 type Password = Zeroizing<String>;
 
+/// `--keystore` and `--password-file` as they were typed.
+#[derive(Clone, Copy)]
+pub struct KeySource<'a> {
+    pub keystore: Option<&'a str>,
+    /// If it is empty, the password is read from the terminal.
+    pub password_file: &'a str,
+}
+
 /// Opens the key. The caller checks whose it is.
-pub(crate) fn open(args: &ArgMatches, chain_id: u64) -> anyhow::Result<Wallet> {
-    if let Some(keystore) = path(args, "keystore")? {
-        return unlock(args, &keystore);
+pub fn open(source: KeySource<'_>, chain_id: u64) -> anyhow::Result<Wallet> {
+    if let Some(keystore) = path("keystore", source.keystore.unwrap_or_default())? {
+        return unlock(&keystore, source.password_file);
     }
     let Some(raw) = crate::variable(RAW).map(Zeroizing::new) else {
         bail!(
@@ -54,11 +49,11 @@ pub(crate) fn open(args: &ArgMatches, chain_id: u64) -> anyhow::Result<Wallet> {
     Ok(Wallet::from_secret(&secret)?)
 }
 
-fn unlock(args: &ArgMatches, file: &Path) -> anyhow::Result<Wallet> {
+fn unlock(file: &Path, password_file: &str) -> anyhow::Result<Wallet> {
     let name = file.display().to_string();
     let failed = |why: String| anyhow::anyhow!("--keystore {name}: {why}");
     let keystore = Keystore::read(file).map_err(failed)?;
-    let passwords = match path(args, "password-file")? {
+    let passwords = match path("password-file", password_file)? {
         Some(file) => read(&file, PASSWORD_LEN_MAX)
             .and_then(|bytes| passwords(&bytes))
             .with_context(|| format!("--password-file {}", file.display()))?,

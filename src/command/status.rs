@@ -1,9 +1,13 @@
 //! One-line summaries of a node's `/status`.
 
+use std::time::Duration;
 use synod_api::types::Status;
 
+/// A node has its status in memory, so a node that takes longer is stuck.
+pub const STATUS_TIMEOUT: Duration = Duration::from_secs(1);
+
 /// The node's phase and leader in one line.
-pub(crate) fn line(status: &Status) -> String {
+pub fn line(status: &Status) -> String {
     let (node, phase) = (status.token_id, status.phase.replace('_', " "));
     // While the node waits for something, the last elected leader may not be leading.
     match status.leader_token.filter(|_| status.missing.is_empty()) {
@@ -16,7 +20,7 @@ pub(crate) fn line(status: &Status) -> String {
 }
 
 /// Names the term of `leader`. After a fast election, the log's term is still that of an earlier leader.
-pub(crate) fn term(status: &Status, leader: u64) -> String {
+pub fn term(status: &Status, leader: u64) -> String {
     let term = status.log_terms.last().map_or(status.term, |it| it.term);
     let mut leaders = status.log_terms.iter().filter(|it| it.term == term);
     match leaders.all(|it| it.leader == leader) {
@@ -26,7 +30,7 @@ pub(crate) fn term(status: &Status, leader: u64) -> String {
 }
 
 /// Describes how often owners ran `synod recover`, or returns `None` if they never did.
-pub(crate) fn recoveries(times: u64) -> Option<String> {
+pub fn recoveries(times: u64) -> Option<String> {
     let how_often = match times {
         0 => return None,
         1 => "once".to_owned(),

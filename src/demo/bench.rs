@@ -9,10 +9,7 @@ mod connection;
 mod session;
 mod trades;
 
-use crate::demo::simulation::flags::{flag, up_to};
-use crate::progress::Progress;
 use anyhow::{Context, bail, ensure};
-use clap::{Arg, ArgMatches, Command};
 use connection::{answer, connect};
 use hdrhistogram::Histogram;
 use http_body_util::Full;
@@ -22,12 +19,12 @@ use hyper::{Method, Request, StatusCode};
 use serde_json::{Value, json};
 use session::Session;
 use std::collections::BTreeMap;
-use std::io::Write;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 use synod_api::client::{Client, ErrorKind};
 use synod_api::types::ProblemDetails;
+use synod_command::progress::Progress;
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep, sleep_until};
 use trades::Trades;
@@ -42,11 +39,31 @@ const ANSWER_LEN_MAX: usize = 4 << 20;
 /// With `--rate`: what is late is still begun until so many times the whole duration have gone.
 const OVERTIME: u32 = 2;
 const AFTER_REFUSAL: Duration = Duration::from_millis(10);
-const CLIENTS_MAX: u64 = 4_096;
 const SECOND: Duration = Duration::from_secs(1);
-const SECONDS_MAX: u64 = 3_600;
-const RATE_MAX: u64 = 10_000_000;
-const REQUESTS_MAX: u64 = 1_000_000_000;
+
+pub struct Options<'a> {
+    pub workload: Workload,
+    /// The API of any node.
+    pub url: &'a str,
+    pub token: Option<String>,
+    pub clients: u64,
+    pub duration: Duration,
+    /// Requests per second. `None` selects a closed loop.
+    pub rate: Option<u64>,
+    /// The run ends early after this many requests.
+    pub requests: Option<u64>,
+}
+
+pub enum Workload {
+    Counter,
+    Sessions,
+    Read,
+    Mixed,
+    /// With `list`, each request offers that many trades.
+    Trades {
+        list: Option<u64>,
+    },
+}
 
 #[derive(PartialEq, Eq)]
 enum What {
@@ -84,164 +101,32 @@ impl Plan {
     }
 }
 
-const WORKLOADS: &str = "\
-Workloads:
-  counter   Increment the counter
-  sessions  Increment the counter, with one session for each client
-  read      Read the counter linearizably
-  mixed     Nine reads for each increment
-  trades    Sell one watt-hour to another node, and buy it back
-
-Examples:
-  synod bench counter                          Measure the cluster of `synod up` for 10 seconds
-  synod bench read --clients 128 --seconds 1m  Use more clients, for longer
-  synod bench trades --list 64                 Offer 64 trades in each request
-  synod bench mixed --rate 2000 --json         Measure latency at a fixed request rate";
-
-pub(crate) fn command() -> Command {
-    let workload = Arg::new("what")
-        .value_name("WORKLOAD")
-        .required(true)
-        .ignore_case(true)
-        .value_parser(["counter", "sessions", "read", "mixed", "trades"])
-        .help("Requests to send. They change the counter or the ledger");
-    let url =
-        "API of any node; the load goes to its leader. With --http-token, this must be the leader";
-    let rate = "Send this many requests per second, at most 10000000 [default: as fast as the cluster responds]";
-    Command::new("bench")
-        .about("Measure a cluster's throughput and latency")
-        .after_help(WORKLOADS)
-        .arg(workload)
-        .arg(flag("url", "URL", url).default_value("http://127.0.0.1:8081"))
-        .arg(flag("http-token", "TOKEN", "API token, or file:PATH"))
-        .arg(crate::output::json_flag())
-        .next_help_heading("Load")
-        .arg(
-            flag("clients", "COUNT", "Concurrent requests, at most 4096")
-                .default_value("32")
-                .value_parser(|text: &str| up_to(CLIENTS_MAX, text)),
-        )
-        .arg(
-            flag(
-                "seconds",
-                "DURATION",
-                "Length of the run in whole seconds, such as 30 or 5m, at most 1h",
-            )
-            .default_value("10")
-            .value_parser(seconds),
-        )
-        .arg(
-            flag(
-                "list",
-                "COUNT",
-                "Offer this many trades in each request, at most 64",
-            )
-            .value_parser(|text: &str| up_to(trades::LIST_MAX, text)),
-        )
-        .arg(flag("rate", "COUNT", rate).value_parser(|text: &str| up_to(RATE_MAX, text)))
-        .arg(
-            flag(
-                "requests",
-                "COUNT",
-                "End the run early after this many requests",
-            )
-            .value_parser(|text: &str| up_to(REQUESTS_MAX, text)),
-        )
-}
-
-fn seconds(text: &str) -> Result<u64, String> {
-    let duration = synod_input::duration(text).ok();
-    let whole = duration
-        .filter(|it| it.subsec_nanos() == 0)
-        .map(|it| it.as_secs());
-    whole
-        .filter(|seconds| (1..=SECONDS_MAX).contains(seconds))
-        .ok_or_else(|| {
-            format!("must be a whole number from 1 to {SECONDS_MAX} seconds, such as 30 or 5m")
-        })
-}
-
-pub(crate) fn run(args: &ArgMatches) -> anyhow::Result<()> {
-    let number = |name: &str| args.get_one::<u64>(name).copied();
-    let text = |name: &str| args.get_one::<String>(name).cloned();
-    let url = text("url").unwrap_or_default();
-    let token = text("http-token").map(|text| crate::args::secret(&text));
-    let token = token.transpose()?;
-    let what = text("what").map(|what| synod_input::word(&what));
-    ensure!(
-        number("list").is_none() || what.as_deref() == Some("trades"),
-        "--list applies only to trades. Run synod bench trades, or remove --list."
-    );
+/// Runs the benchmark, and returns its measurements.
+pub fn run(options: Options<'_>, progress: Progress) -> anyhow::Result<Value> {
     // The nodes may share this machine, and idle threads that steal work cost CPU time.
     let threads = std::thread::available_parallelism().map_or(1, |cores| cores.get().div_ceil(2));
     let mut builder = tokio::runtime::Builder::new_multi_thread();
     let runtime = builder.worker_threads(threads).enable_all().build()?;
-    let told = runtime.block_on(async {
-        let progress = Progress::start(args);
+    runtime.block_on(async {
         progress.say("looking for the leader");
-        let host = leader(&url, token.as_deref()).await?;
+        let host = leader(options.url, options.token.as_deref()).await?;
         let plan = Plan {
-            what: match what.as_deref() {
-                Some("counter") => What::Counter,
-                Some("sessions") => What::Sessions,
-                Some("read") => What::Read,
-                Some("trades") => What::Trades(Trades::new(partner(&host).await?, number("list"))),
-                _ => What::Mixed,
+            what: match options.workload {
+                Workload::Counter => What::Counter,
+                Workload::Sessions => What::Sessions,
+                Workload::Read => What::Read,
+                Workload::Mixed => What::Mixed,
+                Workload::Trades { list } => What::Trades(Trades::new(partner(&host).await?, list)),
             },
             host,
-            token,
-            clients: number("clients").unwrap_or(1),
-            lasts: Duration::from_secs(number("seconds").unwrap_or(1)),
-            rate: number("rate"),
-            requests: number("requests").unwrap_or(u64::MAX),
+            token: options.token,
+            clients: options.clients,
+            lasts: options.duration,
+            rate: options.rate,
+            requests: options.requests.unwrap_or(u64::MAX),
         };
         drive(plan, &progress).await
-    })?;
-    match args.get_flag("json") {
-        true => writeln!(std::io::stdout(), "{told}")?,
-        false => show(&told)?,
-    }
-    Ok(())
-}
-
-const LIMITED: &str = "Nodes limit the connections and requests per client address. \
-                       If that is the cause, raise their --http-rate.";
-
-fn show(told: &Value) -> anyhow::Result<()> {
-    let mut out = std::io::stdout();
-    writeln!(
-        out,
-        "{} responses in {} s: {} per second",
-        told["answers"], told["seconds"], told["per_s"]
-    )?;
-    if told
-        .get("trades")
-        .is_some_and(|trades| *trades != told["answers"])
-    {
-        writeln!(
-            out,
-            "{} trades: {} per second",
-            told["trades"], told["trades_per_s"]
-        )?;
-    }
-    for name in ["p50", "p90", "p99", "p999", "max"] {
-        writeln!(out, "  {name:<6} {} ms", told[format!("{name}_ms")])?;
-    }
-    if told["left_out"] != 0 {
-        writeln!(
-            out,
-            "  {} requests were not sent, because the cluster cannot keep up with --rate",
-            told["left_out"]
-        )?;
-    }
-    let refused = told["refused"].as_object();
-    for (reason, times) in refused.into_iter().flatten() {
-        writeln!(out, "  {times} requests failed: {reason}")?;
-    }
-    if refused.is_some_and(|refused| !refused.is_empty()) {
-        writeln!(out, "{LIMITED}")?;
-    }
-    Ok(())
+    })
 }
 
 /// The `HOST:PORT` of a URL. The scheme may be left out.

@@ -4,19 +4,17 @@
 //! On 127.0.0.1 the chain is open, as development tools expect. With `--lan` it also listens on one LAN address, where
 //! every request needs an access key. The key and the seed of every machine's simulator derive from the class code.
 
-use crate::args::switch;
-use crate::demo::class::ClassCode;
-use crate::demo::simulation::flags::{self, NEXT_FAULT, flag};
-use crate::demo::simulation::variables::{self, Environment, Variables};
-use crate::demo::simulation::{self, Deployment, OWNERS, Simulated, datadir, discovery};
-use crate::progress::Progress;
+use crate::class::ClassCode;
 use crate::prompt::say;
+use crate::simulation::flags::{self, NEXT_FAULT};
+use crate::simulation::variables::{self, Environment, Variables};
+use crate::simulation::{self, Deployment, OWNERS, Simulated, datadir, discovery};
 use anyhow::Context;
-use clap::{ArgMatches, Command};
 use dstack_simulator::HostVersion;
 use serde_json::json;
 use std::net::{Ipv4Addr, SocketAddr, SocketAddrV4, UdpSocket};
 use std::path::Path;
+use synod_command::progress::Progress;
 use synod_devchain::{DEV_CHAIN_ID, Door};
 use synod_node::Said;
 use tempfile::NamedTempFile;
@@ -24,45 +22,17 @@ use tempfile::NamedTempFile;
 /// The prototype's multicast group: asked for its route only, nothing is sent.
 const GROUP: SocketAddrV4 = SocketAddrV4::new(Ipv4Addr::new(224, 1, 1, 1), 5007);
 
-const EXAMPLES: &str = "\
-Examples:
-  synod devnet                       Then run `synod node 1`, `synod node 2` and `synod node 3` in other terminals
-  synod devnet --lan --founders 3    Accept nodes from other machines, and elect once three have registered
-  synod devnet --data-dir ~/devnet   Keep the chain between runs";
-
-pub(crate) fn arguments(command: Command) -> Command {
-    command
-        .after_help(EXAMPLES)
-        .arg(
-            flag("founders", "COUNT", "Nodes that must register before the first election, 1 to 9")
-                .default_value("1"),
-        )
-        .arg(flag(
-            "data-dir",
-            "DIR",
-            "Keep the chain and the class code here [default: a temporary directory, deleted on exit]",
-        ))
-        .next_help_heading("Network")
-        .arg(flag("rpc-port", "PORT", "JSON-RPC port of the development chain").default_value("8545"))
-        .arg(
-            switch("lan", "Also accept nodes from other machines, if they have the class code"),
-        )
-        .arg(
-            flag(
-                "host",
-                "IP",
-                "Address that --lan listens on [default: that of the multicast interface] [env: DS_HOST]",
-            )
-            .requires("lan"),
-        )
-        .arg(flag(
-            "class",
-            "WORDS",
-            "Class code, the five-word password of this devnet [default: that of the data directory, or a new one]",
-        ))
-        .next_help_heading("Simulation")
-        .arg(flags::other_chain())
-        .arg(flags::dstack_version())
+/// The options of `synod devnet`. Text is as the user typed it, so that all invalid values are reported together.
+#[derive(Clone, Copy, Default)]
+pub struct Options<'a> {
+    pub founders: &'a str,
+    pub rpc_port: &'a str,
+    pub data_dir: Option<&'a str>,
+    pub lan: bool,
+    pub host: Option<&'a str>,
+    pub class: Option<&'a str>,
+    pub other_chain: Option<u16>,
+    pub dstack_version: Option<HostVersion>,
 }
 
 struct Plan {
@@ -77,24 +47,24 @@ struct Plan {
 }
 
 impl Plan {
-    fn from(args: &ArgMatches, env: Environment<'_>) -> anyhow::Result<Self> {
+    fn from(options: &Options<'_>, env: Environment<'_>) -> anyhow::Result<Self> {
         let mut faults = Vec::new();
-        let rpc_port = flags::port_number(args, "rpc-port", &mut faults);
-        let founders = flags::number(args, "founders", OWNERS, &mut faults);
+        let rpc_port = flags::port_number("rpc-port", options.rpc_port, &mut faults);
+        let founders = flags::number("founders", options.founders, OWNERS, &mut faults);
         let variables = Variables::read(env, &Said::default(), |option| match option {
-            "host" if args.get_flag("lan") => None,
+            "host" if options.lan => None,
             _ => Some("synod devnet runs no node. Set node variables for synod node"),
         });
-        let lan = match (args.get_one::<String>("host"), variables.get("host")) {
+        let lan = match (options.host, variables.get("host")) {
             (Some(host), _) => Some(named(host).context("--host")),
             (None, Some((name, _))) => {
                 let host = synod_node::config::from_environment("host", env)?;
                 Some(named(&host.unwrap_or_default()).with_context(|| name.to_owned()))
             }
-            (None, None) => args.get_flag("lan").then(own_address),
+            (None, None) => options.lan.then(own_address),
         };
         let lan = lan.and_then(|found| found.map_err(|why| faults.push(format!("{why:#}"))).ok());
-        let class = args.get_one::<String>("class").map(|words| words.parse());
+        let class = options.class.map(str::parse);
         let class = class
             .transpose()
             .map_err(|why| faults.push(format!("--class: {why}")));
@@ -102,10 +72,10 @@ impl Plan {
         Ok(Self {
             lan,
             rpc_port,
-            other_chain: args.get_one("dev-chain").copied(),
+            other_chain: options.other_chain,
             founders,
             class: class.unwrap_or_default(),
-            dstack_version: args.get_one("dstack-version").copied(),
+            dstack_version: options.dstack_version,
             variables,
         })
     }
@@ -167,12 +137,12 @@ pub(crate) fn route_to(target: SocketAddrV4) -> anyhow::Result<Ipv4Addr> {
     }
 }
 
-pub(crate) fn run(args: &ArgMatches) -> anyhow::Result<()> {
-    let plan = Plan::from(args, &crate::variable)?;
+pub fn run(options: &Options<'_>) -> anyhow::Result<()> {
+    let plan = Plan::from(options, &synod_command::variable)?;
     plan.variables.warn();
-    let (dir, _temporary) = flags::data_dir(args)?;
+    let (dir, _temporary) = flags::data_dir(options.data_dir)?;
     let _locked = datadir::lock(&dir, "devnet.lock")?;
-    crate::runtime::serve(devnet(plan, &dir, Progress::start(args)))?
+    synod_command::runtime::serve(devnet(plan, &dir, Progress::start()))?
 }
 
 async fn devnet(mut plan: Plan, dir: &Path, progress: Progress) -> anyhow::Result<()> {
@@ -290,41 +260,38 @@ fn say_how_to_join(plan: &Plan, class: &ClassCode, discoverable: bool) {
 mod tests {
     use super::*;
 
-    fn plan(words: &[&str]) -> Result<Plan, String> {
-        plan_in(words, &|_| None)
+    fn options(lan: bool, host: Option<&str>) -> Options<'_> {
+        Options {
+            founders: "1",
+            rpc_port: "8545",
+            lan,
+            host,
+            ..Options::default()
+        }
     }
 
-    fn plan_in(words: &[&str], env: Environment<'_>) -> Result<Plan, String> {
-        let command = arguments(Command::new("devnet"));
-        let args = command
-            .try_get_matches_from(["devnet"].iter().chain(words))
-            .map_err(|why| why.to_string())?;
-        Plan::from(&args, env).map_err(|why| format!("{why:#}"))
+    fn plan(options: Options<'_>) -> Result<Plan, String> {
+        Plan::from(&options, &|_| None).map_err(|why| format!("{why:#}"))
     }
 
     #[test]
     fn ds_host_is_the_lan_address_only_with_lan_and_without_the_flag() {
         let env = |name: &str| (name == "DS_HOST").then(|| "10.0.0.7".to_owned());
-        let lan = |words: &[&str]| plan_in(words, &env).unwrap().lan;
-        assert_eq!(lan(&[]), None);
-        assert_eq!(lan(&["--lan"]), Some(Ipv4Addr::new(10, 0, 0, 7)));
-        let flag = lan(&["--lan", "--host", "10.0.0.8"]);
+        let lan = |lan, host| Plan::from(&options(lan, host), &env).unwrap().lan;
+        assert_eq!(lan(false, None), None);
+        assert_eq!(lan(true, None), Some(Ipv4Addr::new(10, 0, 0, 7)));
+        let flag = lan(true, Some("10.0.0.8"));
         assert_eq!(flag, Some(Ipv4Addr::new(10, 0, 0, 8)));
     }
 
     #[test]
     fn all_errors_are_reported_at_once() {
-        let text = plan(&[
-            "--lan",
-            "--host",
-            "0.0.0.0",
-            "--rpc-port",
-            "0",
-            "--founders",
-            "10",
-            "--class",
-            "one-two",
-        ])
+        let text = plan(Options {
+            rpc_port: "0",
+            founders: "10",
+            class: Some("one-two"),
+            ..options(true, Some("0.0.0.0"))
+        })
         .map(drop)
         .expect_err("faulty");
         for part in [
@@ -364,9 +331,12 @@ mod tests {
 
     #[test]
     fn lan_binds_one_specific_address_and_never_the_wildcard() {
-        let endpoint = |words: &[&str]| plan(words).map(|plan| plan.endpoint().to_string());
-        assert_eq!(endpoint(&[]).as_deref(), Ok("127.0.0.1:8545"));
-        let named = endpoint(&["--lan", "--host", "192.168.1.10"]);
+        let endpoint = |options| plan(options).map(|plan| plan.endpoint().to_string());
+        assert_eq!(
+            endpoint(options(false, None)).as_deref(),
+            Ok("127.0.0.1:8545")
+        );
+        let named = endpoint(options(true, Some("192.168.1.10")));
         assert_eq!(named.as_deref(), Ok("192.168.1.10:8545"));
         for host in [
             "127.0.0.1",
@@ -375,11 +345,7 @@ mod tests {
             "255.255.255.255",
             "teacher",
         ] {
-            assert!(plan(&["--lan", "--host", host]).is_err(), "{host}");
+            assert!(plan(options(true, Some(host))).is_err(), "{host}");
         }
-        assert!(
-            plan(&["--host", "192.168.1.10"]).is_err(),
-            "an address without --lan"
-        );
     }
 }

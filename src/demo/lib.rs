@@ -1,9 +1,19 @@
-//! Local clusters on the simulator: `synod up`, `devnet`, `bench` and `--join`. The production image has none of this.
+//! Local clusters on the simulator: `synod up`, `devnet`, `bench`, `--join`, the prompt, and the simulated hosts of
+//! `synod deploy`. The production image has none of this.
+//!
+//! This crate is internal to Synod and has no stable API.
 
-pub(crate) mod bench;
-pub(crate) mod class;
-pub(crate) mod cloud;
-pub(crate) mod devnet;
-pub(crate) mod join;
-pub(crate) mod simulation;
-pub(crate) mod up;
+#![doc(hidden)]
+
+pub mod bench;
+mod class;
+pub mod cloud;
+pub mod devnet;
+pub mod join;
+mod prompt;
+mod simulation;
+pub mod up;
+
+pub use dstack_simulator::HostVersion;
+pub use prompt::{Ended, at_terminal};
+pub use simulation::flags::{port, up_to};

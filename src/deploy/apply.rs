@@ -11,7 +11,6 @@ use super::plan::{Step, Tcb};
 use super::provider::VARIABLES;
 use super::wait::{Paused, until};
 use super::{clients, nodes, release};
-use crate::owner::send::report;
 use anyhow::{Context, Result, ensure};
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -20,6 +19,7 @@ use synod_api::types::{AppDecision, Apps};
 use synod_chain::governance::{Action, Decision};
 use synod_chain::operator::{self, Access, DeployParams};
 use synod_chain::pinned::Entry;
+use synod_command::owner::report;
 use synod_wire::Address;
 use synod_wire::key::message_digest;
 
@@ -288,7 +288,7 @@ impl Run<'_> {
                     "it cannot be verified. If that lasts, check `gateway` in [node.{node}]"
                 ),
             };
-            crate::output::plain(&match spec.provider {
+            synod_command::output::plain(&match spec.provider {
                 Kind::Simulator => format!(
                     "CVM {} is {} {}",
                     cvm.name,

@@ -125,7 +125,7 @@ impl Cluster<'_> {
             .iter()
             .filter(|it| !known_warnings.contains(it))
         {
-            crate::output::warn(&format!("warning: in Phala's compose file: {warning}"));
+            synod_command::output::warn(&format!("warning: in Phala's compose file: {warning}"));
         }
         self.release = Some(release);
         Ok(())

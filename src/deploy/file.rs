@@ -4,14 +4,15 @@ mod section;
 
 pub(super) use section::Setting;
 
-use crate::api::hash;
-use crate::owner::options::{address, positive, seconds, wei};
 use anyhow::{Context, Result, anyhow, bail, ensure};
 use section::{Section, Source};
 use serde_json::{Value, json};
 use sha2::{Digest, Sha256};
 use std::collections::{BTreeMap, BTreeSet};
 use synod_api::client::Url;
+use synod_chain::operator::account as address;
+use synod_command::owner::{positive, seconds, wei};
+use synod_command::parse::hash;
 use synod_wire::{Address, Hash};
 
 pub(super) const DEVELOPMENT_CHAIN: u64 = 31_337;
@@ -25,7 +26,7 @@ const TCB_STATUSES: &str = "tcb-statuses";
 const GRACE_PERIOD: &str = "out-of-date-grace-s";
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(super) enum Kind {
+pub enum Kind {
     #[default]
     Simulator,
     Dstack,
@@ -106,7 +107,7 @@ impl Spec {
     }
 }
 
-pub(super) fn kind(text: &str) -> Result<Kind> {
+pub fn kind(text: &str) -> Result<Kind> {
     match synod_input::word(text).as_str() {
         "simulator" => Ok(Kind::Simulator),
         "dstack" => Ok(Kind::Dstack),
@@ -141,7 +142,7 @@ pub(super) fn parse(bytes: &[u8]) -> Result<Spec> {
     mistakes.sort();
     let lines = mistakes
         .iter()
-        .map(|(line, why)| format!("line {line}: {}", crate::output::plain(why)));
+        .map(|(line, why)| format!("line {line}: {}", synod_command::output::plain(why)));
     spec.filter(|_| mistakes.is_empty())
         .with_context(|| Vec::from_iter(lines).join("\n       "))
 }
@@ -416,7 +417,7 @@ fn os_image(text: &str) -> Result<String> {
 
 fn os_image_hash(text: &str) -> Result<Hash> {
     let hash = hash(text).map_err(|why| anyhow!("{why}"))?;
-    crate::images::advisory(&hash.0).map_or(Ok(hash), |flaw| Err(anyhow!(flaw)))
+    synod_audit::images::advisory(&hash.0).map_or(Ok(hash), |flaw| Err(anyhow!(flaw)))
 }
 
 fn https(text: &str) -> Result<Url> {

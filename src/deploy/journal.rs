@@ -1,6 +1,5 @@
 //! The directory beside the deployment file, and the record in it of what earlier runs have started.
 
-use crate::draft::Draft;
 use anyhow::{Context, Result};
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
@@ -9,6 +8,7 @@ use std::io::{ErrorKind, Write};
 use std::os::unix::fs::DirBuilderExt;
 use std::path::PathBuf;
 use synod_chain::pinned::Entry;
+use synod_command::draft::Draft;
 use synod_wire::Address;
 
 const JOURNAL: &str = "state.json";
@@ -34,7 +34,7 @@ impl Folder {
             });
         let lock = lock.with_context(|| format!("cannot use directory {}", path.display()))?;
         if lock.try_lock().is_err() {
-            crate::output::warn(
+            synod_command::output::warn(
                 "Waiting for another `synod deploy`, or for its call to the provider.",
             );
             lock.lock()?;

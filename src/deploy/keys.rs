@@ -2,37 +2,37 @@
 
 use super::cluster::Cluster;
 use super::file::Spec;
+use super::options::Options;
 use super::payer::{Account, Signer};
 use super::summary::Cost;
-use crate::owner::signer;
 use anyhow::{Context, Result, ensure};
-use clap::ArgMatches;
 use synod_chain::pinned::Pinned;
 use synod_chain::{Wallet, in_ether};
+use synod_command::signer;
 
-pub(super) fn open_wallet(args: &ArgMatches, spec: &Spec) -> Result<Wallet> {
+pub(super) fn open_wallet(options: &Options<'_>, spec: &Spec) -> Result<Wallet> {
     ensure!(
-        !args.get_flag("unsigned"),
+        !options.unsigned,
         "--unsigned needs the address of the cold wallet. Set `owner` in the file"
     );
     #[cfg(feature = "demo")]
-    if spec.provider == super::file::Kind::Simulator && !args.contains_id("keystore") {
+    if spec.provider == super::file::Kind::Simulator && options.key.keystore.is_none() {
         return Ok(Wallet::from_secret(&synod_devchain::DEV_KEYS[0])?);
     }
-    signer::open(args, spec.chain_id)
+    signer::open(options.key, spec.chain_id)
 }
 
 /// `None` for a cold wallet. `opened` is the wallet if the file names no owner.
 pub(super) fn open_owner(
-    args: &ArgMatches,
+    options: &Options<'_>,
     spec: &Spec,
     owner: Account,
     opened: Option<Wallet>,
 ) -> Result<Option<Signer>> {
-    if args.get_flag("unsigned") {
+    if options.unsigned {
         return Ok(None);
     }
-    let wallet = opened.map_or_else(|| open_wallet(args, spec), Ok)?;
+    let wallet = opened.map_or_else(|| open_wallet(options, spec), Ok)?;
     ensure!(
         wallet.address() == owner.address,
         "this is not the key of `owner`: expected {}, found {}. Pass its --keystore, or --unsigned",
@@ -45,7 +45,7 @@ pub(super) fn open_owner(
 
 /// The account that deploys the contracts for a Safe, or `None` once they exist. It gets no rights in them.
 pub(super) async fn open_deployer(
-    args: &ArgMatches,
+    options: &Options<'_>,
     cluster: &Cluster<'_>,
     at: &Pinned<'_>,
     cost: &Cost,
@@ -55,8 +55,8 @@ pub(super) async fn open_deployer(
     if cluster.release.is_some() {
         return Ok(None);
     }
-    ensure!(!args.get_flag("unsigned"), NEEDED);
-    let wallet = open_wallet(args, cluster.spec).context(NEEDED)?;
+    ensure!(!options.unsigned, NEEDED);
+    let wallet = open_wallet(options, cluster.spec).context(NEEDED)?;
     let address = wallet.address();
     if let Some(first) = &cluster.journal.deployer {
         ensure!(

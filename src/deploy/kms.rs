@@ -17,7 +17,7 @@ pub(super) async fn read(spec: &Spec, at: &Pinned<'_>) -> Result<Kms> {
         .kms_keys(contract)
         .await
         .context("cannot read `kms-contract`")?;
-    let root = crate::kms::root_address(&hex::encode(&key))
+    let root = synod_command::kms::root_address(&hex::encode(&key))
         .ok()
         .filter(|_| !id.is_empty());
     let root = root.context(
@@ -27,7 +27,7 @@ pub(super) async fn read(spec: &Spec, at: &Pinned<'_>) -> Result<Kms> {
         at.kms_allows_image(contract, spec.os_image_hash).await?,
         "the KMS does not allow `os-image-hash`. Check the hash, or ask the KMS's operator to allow it"
     );
-    let key = Some(crate::kms::compressed(&key).map_err(anyhow::Error::msg)?);
+    let key = Some(synod_command::kms::compressed(&key).map_err(anyhow::Error::msg)?);
     Ok(Kms { root, key, id })
 }
 
@@ -54,7 +54,7 @@ pub(super) async fn check(spec: &Spec, kms: &Kms, steps: &[Step], ground: &Groun
                 "{why:#}. Every order needs the first KMS in `kms-url`. Correct its URL, or wait until it is back"
             ));
         }
-        crate::output::warn(&format!("warning: {why:#}"));
+        synod_command::output::warn(&format!("warning: {why:#}"));
     }
     Ok(())
 }
@@ -80,7 +80,8 @@ async fn public_key(url: &str) -> Result<[u8; 33]> {
     ));
     let response = request.json(&serde_json::json!({})).send().await?;
     let meta: Meta = response.error_for_status()?.json().await?;
-    let key = crate::args::typed_hex(&meta.k256_pubkey).and_then(|it| crate::kms::compressed(&it));
+    let key = synod_command::parse::typed_hex(&meta.k256_pubkey)
+        .and_then(|it| synod_command::kms::compressed(&it));
     key.map_err(anyhow::Error::msg)
 }
 
@@ -112,7 +113,7 @@ pub(super) async fn admits(spec: &Spec, kms: &Kms, at: &Pinned<'_>, boot: &AppQu
     ensure!(read(spec, at).await?.id == kms.id, "the KMS has other keys");
     at.is_app_allowed(boot)
         .await?
-        .map_err(|reason| anyhow!("{}", crate::output::plain(&reason)))
+        .map_err(|reason| anyhow!("{}", synod_command::output::plain(&reason)))
 }
 
 /// The contract has no getter for its TCB rule, so this asks about a demoted CVM that it otherwise allows. Returns

@@ -1,8 +1,12 @@
 //! `synod deploy`: creates or changes a whole cluster from one file.
 //!
+//! This crate is internal to Synod and has no stable API.
+//!
 //! Each run reads what exists (`cluster`), works out the missing steps (`plan`), checks that they can work
 //! (`preflight`), shows their cost (`summary`) and takes them (`apply`). `payer` keeps a transaction from being paid
 //! twice, and `provider` a CVM from being ordered twice.
+
+#![doc(hidden)]
 
 mod apply;
 mod clients;
@@ -13,124 +17,121 @@ mod keys;
 mod kms;
 mod manifest;
 mod nodes;
+mod options;
 mod payer;
 mod plan;
 mod preflight;
 mod provider;
 mod release;
+mod rotation;
 mod summary;
 #[cfg(test)]
 mod tests;
 mod wait;
 
-pub(crate) use wait::Paused;
+pub use file::{Kind, kind};
+pub use options::Options;
+pub use plan::Restarts;
+pub use rotation::refuse_earlier_root;
+pub use wait::Paused;
 
-use super::{options, rotate, send, signer};
-use crate::args::{flag, switch};
-#[cfg(feature = "demo")]
-use crate::demo::cloud;
 use anyhow::{Context, Result, ensure};
-use clap::{Arg, ArgAction, ArgMatches, Command};
 use cluster::Cluster;
-use file::{Kind, Spec};
+use file::Spec;
 use journal::{Folder, Journal};
 use keys::{open_deployer, open_owner, open_wallet};
 use payer::Account;
-use plan::{Facts, Restarts, Root, Step};
+use plan::{Facts, Root, Step};
 use rand_core::{OsRng, RngCore};
 use release::Kms;
 use std::io::Write;
 use std::os::unix::fs::OpenOptionsExt;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use summary::Cost;
 use synod_chain::Wallet;
 use synod_chain::operator::Ground;
 use synod_chain::pinned::Pinned;
+use synod_command::owner::{self, confirmed};
+use synod_command::progress::Progress;
+use synod_command::say;
+#[cfg(feature = "demo")]
+use synod_demo::cloud;
 use synod_wire::Address;
 
-pub(crate) const EXIT_PAUSED: u8 = 3;
 const API_TOKEN: &str = "api-token";
 const FILE_LEN_MAX: u64 = 1 << 20;
 
-pub(super) fn command() -> Command {
-    let file = Arg::new("file")
-        .value_name("FILE")
-        .default_value("deploy.toml");
-    let command = Command::new("deploy")
-        .about("Create or change a whole cluster from one file")
-        .args([
-            file.help("The deployment file. The directory of the same name holds its state and the clients' files"),
-            flag("init", "PROVIDER", "Write a new file for simulator, dstack or phala").value_parser(file::kind),
-            switch("plan", "Show the steps and their cost, and take none"),
-            options::yes_flag(),
-            switch("unsigned", "Write the transactions to a file for a cold wallet").conflicts_with("keystore"),
-            switch("restart-all", "Update all nodes at once, after a key rotation or without a quorum"),
-            flag("absent", "CVM", "Confirm that this CVM does not exist").action(ArgAction::Append),
-            flag("readopt", "NODE", "Adopt this node's CVM again after it left or was deactivated").action(ArgAction::Append).value_parser(synod_input::integer),
-            rotate::earlier_root_flag(),
-            flag("timeout", "DURATION", "How long each step may wait").default_value("45m").value_parser(synod_input::duration),
-            flag("rpc-ca", "FILE", "Root certificates (PEM) for this command's RPC requests"),
-            switch("stop", "Stop the simulator and its nodes, and keep their data").conflicts_with_all(["init", "plan"]),
-        ])
-        .args(options::key_options())
-        .after_help(signer::help(
-            "synod deploy --init simulator\n\
-             synod deploy\n\
-             synod deploy production.toml --keystore owner.json",
-        ) + "\n\nExit code 3 means that the plan waits for signatures or for the upgrade delay.");
-    #[cfg(feature = "demo")]
-    let command = command
-        .subcommand(cloud::command())
-        .disable_help_subcommand(true);
-    command
+/// Why a run has not finished.
+#[derive(Debug)]
+pub enum Error {
+    Paused(Paused),
+    Failed(anyhow::Error),
 }
 
-pub(super) async fn run(args: &ArgMatches) -> Result<()> {
-    #[cfg(feature = "demo")]
-    if let Some((_, args)) = args.subcommand() {
-        return cloud::run(args).await;
-    }
-    let path = options::path(args, "file")?.context("FILE is empty")?;
+/// The directory that holds the state of the deployment file at `path`.
+fn state_dir(path: &Path) -> Result<PathBuf> {
     let (shown, dir) = (path.display(), path.with_extension(""));
     ensure!(
         dir != path,
         "{shown} has no extension. Name the file {shown}.toml"
     );
-    if let Some(kind) = args.get_one::<Kind>("init") {
-        // The RPC URLs will hold keys.
-        let new = std::fs::File::options()
-            .write(true)
-            .create_new(true)
-            .mode(0o600)
-            .open(&path)
-            .and_then(|mut new| new.write_all(file::template(*kind).as_bytes()));
-        new.with_context(|| format!("cannot create {shown}"))?;
-        say!("Wrote {shown}. Look it over, then run: synod deploy {shown}");
-        return Ok(());
-    }
-    if args.get_flag("stop") {
-        stop_simulator(&dir)?;
-        say!("The simulator has stopped. Start it again with: synod deploy {shown}");
-        return Ok(());
-    }
+    Ok(dir)
+}
+
+/// Writes a new deployment file.
+pub fn init(path: &Path, kind: Kind) -> Result<()> {
+    state_dir(path)?;
+    let shown = path.display();
+    // The RPC URLs will hold keys.
+    let new = std::fs::File::options()
+        .write(true)
+        .create_new(true)
+        .mode(0o600)
+        .open(path)
+        .and_then(|mut new| new.write_all(file::template(kind).as_bytes()));
+    new.with_context(|| format!("cannot create {shown}"))?;
+    say!("Wrote {shown}. Look it over, then run: synod deploy {shown}");
+    Ok(())
+}
+
+/// Stops the simulator of a deployment file.
+pub fn stop(path: &Path) -> Result<()> {
+    stop_simulator(&state_dir(path)?)?;
+    let shown = path.display();
+    say!("The simulator has stopped. Start it again with: synod deploy {shown}");
+    Ok(())
+}
+
+/// Makes the cluster match its deployment file.
+pub async fn run(path: &Path, options: &Options<'_>) -> Result<(), Error> {
+    deploy(path, options)
+        .await
+        .map_err(|why| match why.is::<Paused>() {
+            true => Error::Paused(Paused(format!("{why:#}"))),
+            false => Error::Failed(why),
+        })
+}
+
+async fn deploy(path: &Path, options: &Options<'_>) -> Result<()> {
+    let (shown, dir) = (path.display(), state_dir(path)?);
     ensure!(
         path.exists(),
         "{shown} does not exist. Write one with `synod deploy --init simulator`, dstack or phala"
     );
-    let mut spec = read(&path).with_context(|| shown.to_string())?;
+    let mut spec = read(path).with_context(|| shown.to_string())?;
     let folder = Folder::open(dir)?;
     // A named owner may be a Safe, so its key is opened after the chain has been read.
     let (owner, wallet) = match spec.owner {
         Some(owner) => (owner, None),
-        None => open_wallet(args, &spec).map(|it| (it.address(), Some(it)))?,
+        None => open_wallet(options, &spec).map(|it| (it.address(), Some(it)))?,
     };
     let mut journal = open_journal(&folder, &spec, owner)?;
     check_against_journal(&spec, &mut journal).with_context(|| shown.to_string())?;
     let simulated = match spec.provider {
-        Kind::Simulator => Some(start_simulator(args, &mut spec, &folder).await?),
+        Kind::Simulator => Some(start_simulator(options, &mut spec, &folder).await?),
         Kind::Dstack | Kind::Phala => None,
     };
-    let roots = options::roots(args)?;
+    let roots = owner::roots(options.rpc_ca)?;
     let ground = Ground::find(&release::rpc(&spec), &roots).await?;
     ensure!(
         ground.chain_id == spec.chain_id,
@@ -155,11 +156,11 @@ pub(super) async fn run(args: &ArgMatches) -> Result<()> {
         chain: None,
         release: None,
     };
-    converge(args, cluster, &ground, wallet).await
+    converge(options, cluster, &ground, wallet).await
 }
 
 async fn converge<'a>(
-    args: &ArgMatches,
+    options: &Options<'_>,
     mut cluster: Cluster<'a>,
     ground: &'a Ground,
     wallet: Option<Wallet>,
@@ -173,33 +174,32 @@ async fn converge<'a>(
         "the owner {owner} is a contract, but no Safe. Use a Safe, or an account with a key"
     );
     let balance_wei = at.balance_wei(owner).await?;
-    let facts = observe(args, &mut cluster, &at).await?;
-    let restarts = if args.get_flag("restart-all") {
-        Restarts::AllAtOnce
-    } else {
-        Restarts::OneAtATime
-    };
+    let facts = observe(options, &mut cluster, &at).await?;
+    let restarts = options.restarts;
     let steps = plan::plan(spec, &facts, restarts)?;
     preflight::check(&mut cluster, &steps, ground).await?;
     let cost = Cost::of(&cluster, &facts, &steps, at.fee_wei().await?);
     summary::show(&cluster, &facts, &steps, &cost, balance_wei)?;
-    if args.get_flag("plan") {
+    if options.plan_only {
         return Ok(());
     }
     // A Safe pays no gas. The account that executes its transaction does.
     let (signer, owed_wei) = match account.is_safe {
         true => (
-            open_deployer(args, &cluster, &at, &cost).await?,
+            open_deployer(options, &cluster, &at, &cost).await?,
             cost.funds_wei,
         ),
-        false => (open_owner(args, spec, account, wallet)?, cost.total_wei()),
+        false => (
+            open_owner(options, spec, account, wallet)?,
+            cost.total_wei(),
+        ),
     };
     ensure!(
         balance_wei >= owed_wei,
         "the owner's balance does not cover the plan. Fund {owner} first"
     );
-    let never_asks = args.get_flag("yes");
-    send::confirmed("Continue?", never_asks || steps == [Step::Publish])?;
+    let never_asks = options.never_asks;
+    confirmed("Continue?", never_asks || steps == [Step::Publish])?;
     if cluster.has_new_token {
         folder.write(API_TOKEN, &cluster.api_token)?;
     }
@@ -219,17 +219,12 @@ async fn converge<'a>(
         },
         raised_delay_s: plan::raised_delay_s(spec, &facts, restarts),
         tcb: plan::tcb_rule(spec, &facts),
-        readopted: args
-            .get_many("readopt")
-            .into_iter()
-            .flatten()
-            .copied()
-            .collect(),
+        readopted: options.readopt.iter().copied().collect(),
         // Without a new file or CVM, the KMS has admitted every node before.
         admitted_at: (!steps.iter().any(Step::changes_cvm)).then_some(0),
         admissions: Vec::new(),
         outdated: facts.outdated,
-        timeout: *args.get_one("timeout").context("--timeout")?,
+        timeout: options.timeout,
     };
     run.apply(&steps).await?;
     report(&run.cluster)
@@ -242,7 +237,7 @@ fn report(cluster: &Cluster<'_>) -> Result<()> {
         Kind::Dstack | Kind::Phala if spec.simulator.root.is_some() => "SIMULATED",
         Kind::Dstack | Kind::Phala => "VERIFIED",
     };
-    send::report(&format!(
+    owner::report(&format!(
         "\nThe cluster is {verdict}.\ncontract   {}\nendpoints  {}clients    policy.toml, ca.pem, guard.flags and api-token in {}/",
         cluster.release()?.contract,
         folder.read("endpoints")?.unwrap_or_default(),
@@ -252,12 +247,16 @@ fn report(cluster: &Cluster<'_>) -> Result<()> {
 }
 
 /// What exists, with the exceptions that the flags make.
-async fn observe(args: &ArgMatches, cluster: &mut Cluster<'_>, at: &Pinned<'_>) -> Result<Facts> {
-    for name in args.get_many::<String>("absent").into_iter().flatten() {
+async fn observe(
+    options: &Options<'_>,
+    cluster: &mut Cluster<'_>,
+    at: &Pinned<'_>,
+) -> Result<Facts> {
+    for name in &options.absent {
         cluster.give_up(name)?;
     }
     let mut facts = cluster.observe(at).await?;
-    for node in args.get_many::<u64>("readopt").into_iter().flatten() {
+    for node in &options.readopt {
         let missing = || format!("--readopt: the file has no [node.{node}]");
         facts
             .nodes
@@ -268,7 +267,9 @@ async fn observe(args: &ArgMatches, cluster: &mut Cluster<'_>, at: &Pinned<'_>) 
     if facts.root != Root::Accepted {
         let chain = cluster.chain()?;
         let old = at.kms_root(chain.domain().contract).await?;
-        rotate::refuse_earlier_root(args, &chain, cluster.kms.root, old).await?;
+        if !options.allow_earlier_root {
+            refuse_earlier_root(&chain, cluster.kms.root, old, Progress::start()).await?;
+        }
     }
     Ok(facts)
 }
@@ -295,7 +296,7 @@ fn open_journal(folder: &Folder, spec: &Spec, owner: Address) -> Result<Journal>
 }
 
 fn read(path: &Path) -> Result<Spec> {
-    let spec = file::parse(&options::read(path, FILE_LEN_MAX)?)?;
+    let spec = file::parse(&owner::read(path, FILE_LEN_MAX)?)?;
     release::validate(&spec)?;
     Ok(spec)
 }
@@ -309,7 +310,7 @@ fn check_against_journal(spec: &Spec, journal: &mut Journal) -> Result<()> {
     };
     // The simulator has one RPC endpoint, which would always give two warnings.
     for warning in warnings.iter().filter(|_| spec.provider != Kind::Simulator) {
-        super::warn(&format!("warning: {warning}"));
+        synod_command::output::warn(&format!("warning: {warning}"));
     }
     if let Some(memory_gb) = spec.memory_gb {
         preflight::check_sizes(spec, journal, memory_gb << 30)?;
@@ -341,14 +342,14 @@ fn api_token(folder: &Folder) -> Result<Option<String>> {
 
 /// Starts the simulator unless it runs, and fills in what a real deployment has in its file.
 #[cfg(feature = "demo")]
-async fn start_simulator(args: &ArgMatches, spec: &mut Spec, folder: &Folder) -> Result<Kms> {
+async fn start_simulator(options: &Options<'_>, spec: &mut Spec, folder: &Folder) -> Result<Kms> {
     use synod_wire::Hash;
     let settings = cloud::Settings {
         port: spec.simulator.port.try_into()?,
         kms_epoch: spec.simulator.kms_epoch.try_into()?,
         apps: spec.apps.clone(),
     };
-    let world = match args.get_flag("plan") {
+    let world = match options.plan_only {
         true => cloud::preview(&folder.path, &settings).await?,
         false => cloud::start(&folder.path, &settings).await?,
     };
@@ -373,11 +374,11 @@ async fn start_simulator(args: &ArgMatches, spec: &mut Spec, folder: &Folder) ->
 use cloud::stop as stop_simulator;
 
 #[cfg(not(feature = "demo"))]
-async fn start_simulator(_: &ArgMatches, _: &mut Spec, _: &Folder) -> Result<Kms> {
-    anyhow::bail!(crate::NO_DEMO)
+async fn start_simulator(_: &Options<'_>, _: &mut Spec, _: &Folder) -> Result<Kms> {
+    anyhow::bail!(synod_command::NO_DEMO)
 }
 
 #[cfg(not(feature = "demo"))]
 fn stop_simulator(_: &Path) -> Result<()> {
-    anyhow::bail!(crate::NO_DEMO)
+    anyhow::bail!(synod_command::NO_DEMO)
 }

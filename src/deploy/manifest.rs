@@ -1,11 +1,11 @@
 //! `app-compose.json`: the keys that a deployment writes, and those that no change to them may remove.
 
 use super::file::{Kind, Spec};
-use crate::operate::compose;
 use anyhow::{Result, ensure};
 use serde_json::{Value, json};
 use sha2::{Digest, Sha256};
 use std::collections::BTreeMap;
+use synod_audit::compose;
 use synod_wire::Hash;
 
 /// Sorted, unlike `serde_json`'s own map.

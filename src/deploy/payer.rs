@@ -9,7 +9,6 @@ pub(super) use unsigned::{Account, Unsigned};
 
 use super::journal::{Folder, Journal};
 use super::wait::until;
-use crate::owner::send::{confirmed, report};
 use anyhow::{Result, anyhow, ensure};
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -18,6 +17,7 @@ use synod_chain::operator::{DeployParams, Ground};
 use synod_chain::pinned::{Pinned, created_address};
 use synod_chain::transaction::{Prepared, SendError};
 use synod_chain::{Chain, Wallet, in_ether};
+use synod_command::owner::{confirmed, report};
 use synod_wire::Address;
 use unsigned::Call;
 
@@ -192,7 +192,7 @@ pub(super) async fn await_interrupted(
         Ok(())
     };
     if let Err(why) = is_mined().await {
-        crate::output::warn(&format!("waiting: {why:#}"));
+        synod_command::output::warn(&format!("waiting: {why:#}"));
         until(PENDING_MAX, is_mined).await.ok();
     }
     Ok(())

@@ -117,7 +117,7 @@ pub(super) enum Step {
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum Restarts {
+pub enum Restarts {
     OneAtATime,
     AllAtOnce,
 }

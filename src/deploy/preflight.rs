@@ -15,7 +15,7 @@ pub(super) fn check_sizes(spec: &Spec, journal: &mut Journal, memory_bytes: u64)
         Ok(()) => journal.fits_its_cvms = true,
         // A cluster of release 0.3.0 may never have met the rule. It must stay open to repairs.
         Err(why) if journal.served.is_some() && !journal.fits_its_cvms => {
-            crate::output::warn(&format!("warning: {why}"));
+            synod_command::output::warn(&format!("warning: {why}"));
         }
         Err(why) => return Err(why.into()),
     }

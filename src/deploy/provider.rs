@@ -267,7 +267,7 @@ fn check_image(spec: &Spec, host: &str, images: &[Image]) -> Result<()> {
     let image = images.iter().find(|it| it.name.as_ref() == Some(name));
     let image = image.with_context(|| {
         let names = Vec::from_iter(images.iter().filter_map(|it| it.name.as_deref()));
-        let names = crate::output::plain(&names.join(", "));
+        let names = synod_command::output::plain(&names.join(", "));
         format!("{host} has no image {name}. Ask its operator to install it, or set `os-image` to one of: {names}")
     })?;
     ensure!(

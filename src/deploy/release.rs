@@ -2,11 +2,11 @@
 
 use super::file::{DEVELOPMENT_CHAIN, Kind, SIMULATOR_ROOT, Spec};
 use super::manifest::{self, Format};
-use crate::operate::compose;
 use anyhow::{Context, Result, bail, ensure};
 use serde_json::{Value, json};
 use sha2::{Digest, Sha256};
 use std::collections::{BTreeMap, BTreeSet};
+use synod_audit::compose;
 use synod_chain::pinned::Entry;
 use synod_wire::{Address, Hash};
 
@@ -279,7 +279,7 @@ pub(super) fn check_compose_keys(spec: &Spec) -> Result<Vec<String>> {
         .get("key_provider_id")
         .and_then(Value::as_str);
     let pin = pin
-        .and_then(|it| crate::args::typed_hex(it).ok())
+        .and_then(|it| synod_command::parse::typed_hex(it).ok())
         .filter(|it| !it.is_empty());
     let mut kms = example_kms();
     kms.id = pin.unwrap_or(kms.id);

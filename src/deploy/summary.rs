@@ -6,6 +6,7 @@ use super::plan::{self, Facts, Step, Tcb};
 use anyhow::Result;
 use std::collections::BTreeSet;
 use synod_chain::in_ether;
+use synod_command::say;
 
 /// Upper estimates.
 pub(super) struct Cost {

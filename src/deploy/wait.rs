@@ -8,7 +8,7 @@ const REPORT_INTERVAL: Duration = Duration::from_secs(20);
 /// The deployment cannot go on until somebody signs, or until the upgrade delay ends.
 #[derive(Debug, thiserror::Error)]
 #[error("{0}")]
-pub(crate) struct Paused(pub String);
+pub struct Paused(pub String);
 
 /// Repeats `attempt` until it succeeds, and reports from time to time why it fails.
 pub(super) async fn until<T>(
@@ -26,9 +26,9 @@ pub(super) async fn until<T>(
         }
         if reported.elapsed() >= REPORT_INTERVAL {
             reported = Instant::now();
-            crate::output::warn(&format!(
+            synod_command::output::warn(&format!(
                 "waiting: {}",
-                crate::output::plain(&format!("{why:#}"))
+                synod_command::output::plain(&format!("{why:#}"))
             ));
         }
         let pause =

@@ -15,7 +15,7 @@ const FILES_MAX: usize = 64;
 /// Entries that are hashed again for each kind of time.
 const WORK_MAX: usize = 4_000_000;
 
-pub fn find<'a>(tree: &'a Tree, key: &[u8; 32], committed: Hash) -> Option<Vec<&'a Path>> {
+pub(crate) fn find<'a>(tree: &'a Tree, key: &[u8; 32], committed: Hash) -> Option<Vec<&'a Path>> {
     let entries = tree.entries();
     let attempts = WORK_MAX.checked_div(entries.len())?;
     // A copy of the directory keeps only the time of modification, and a file that was moved in has only a new inode time.

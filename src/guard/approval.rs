@@ -1,8 +1,7 @@
-//! The owner's approval of one start: an EIP-191 signature over a line of text, and `synod guard approve`.
+//! The owner's approval of one start: an EIP-191 signature over a line of text.
 //!
 //! The text names the counter's value. The approved start advances the counter, so a signature works once.
 
-use clap::ArgMatches;
 use synod_client::{Address, Hash, History};
 
 const PREFIX: &str = "Synod guard approval: start once from this directory.";
@@ -19,7 +18,7 @@ const FIELDS: [&str; 9] = [
 ];
 
 /// The start that the owner approves.
-pub struct Request<'a> {
+pub(crate) struct Request<'a> {
     pub chain_id: u64,
     pub contract: Address,
     pub app: Address,
@@ -32,7 +31,7 @@ pub struct Request<'a> {
 
 impl Request<'_> {
     /// No value contains a space or a quote, so the text is unambiguous and safe in a shell's single quotes.
-    pub fn message(&self) -> String {
+    pub(crate) fn message(&self) -> String {
         let values = [
             self.chain_id.to_string(),
             self.contract.to_string(),
@@ -53,8 +52,8 @@ impl Request<'_> {
 }
 
 /// The bytes of a signature in hex, if the owner made it over this message. The error is a sentence.
-pub fn verify(signature: &str, message: &str, owner: Address) -> Result<Vec<u8>, String> {
-    let signature = crate::args::typed_hex(signature).unwrap_or_default();
+pub(crate) fn verify(signature: &str, message: &str, owner: Address) -> Result<Vec<u8>, String> {
+    let signature = synod_command::parse::typed_hex(signature).unwrap_or_default();
     let digest = synod_wire::key::message_digest(message.as_bytes());
     match synod_wire::key::signer(&digest, &signature) {
         Some(signer) if signer == owner => Ok(signature),
@@ -68,7 +67,7 @@ pub fn verify(signature: &str, message: &str, owner: Address) -> Result<Vec<u8>,
 
 /// The chain id of a well-formed message. The owner's key signs no other text.
 #[cfg(feature = "operator")]
-fn chain_id(message: &str) -> Option<u64> {
+pub fn chain_id(message: &str) -> Option<u64> {
     let words = message.strip_prefix(PREFIX)?.strip_prefix(' ')?.split(' ');
     let pairs: Vec<_> = words
         .map(|word| word.split_once('='))
@@ -77,40 +76,6 @@ fn chain_id(message: &str) -> Option<u64> {
     let has_fields = pairs.iter().map(|(name, _)| *name).eq(FIELDS);
     let is_valid = has_fields && pairs.iter().all(|(_, value)| is_plain(value));
     pairs.first().filter(|_| is_valid)?.1.parse().ok()
-}
-
-/// `synod guard approve`.
-#[cfg(feature = "operator")]
-pub fn sign(args: &ArgMatches) -> anyhow::Result<()> {
-    use anyhow::Context;
-    let message = args
-        .get_one::<String>("message")
-        .map_or("", |text| text.trim());
-    let chain_id = chain_id(message)
-        .context("this is not a message of synod guard. Copy the whole line from its refusal, in single quotes")?;
-    anyhow::ensure!(
-        args.contains_id("keystore") || crate::variable("SYNOD_KEY").is_some(),
-        "no signing key. Pass --keystore FILE, set SYNOD_KEY on the development chain, or sign the line with any wallet \
-         (EIP-191)"
-    );
-    let wallet = crate::owner::open_wallet(args, chain_id)?;
-    let signature =
-        synod_chain::operator::sign(&wallet, synod_wire::key::message_digest(message.as_bytes()));
-    crate::output::warn(&format!(
-        "Signed by {}. Start guard with this signature in SYNOD_GUARD_APPROVAL:",
-        wallet.address()
-    ));
-    Ok(crate::output::write(&format!(
-        "0x{}\n",
-        hex::encode(signature)
-    ))?)
-}
-
-#[cfg(not(feature = "operator"))]
-pub fn sign(_: &ArgMatches) -> anyhow::Result<()> {
-    anyhow::bail!(
-        "This node-only build cannot sign. Use a full build of synod, or any Ethereum wallet."
-    )
 }
 
 #[cfg(all(test, feature = "operator"))]

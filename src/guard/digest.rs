@@ -23,13 +23,13 @@ const ENTRIES_MAX: usize = 4_000_000;
 const KEPT_BYTES_MAX: usize = 16 << 20;
 
 /// A directory as it was read.
-pub struct Tree {
+pub(crate) struct Tree {
     listing: [u8; 32],
     /// Each directory follows its contents. `None` if they take more than [`KEPT_BYTES_MAX`].
     entries: Option<Vec<Entry>>,
 }
 
-pub struct Entry {
+pub(crate) struct Entry {
     pub path: PathBuf,
     /// When its inode and its contents last changed, in nanoseconds. The digest covers neither.
     pub times_ns: [i128; 2],
@@ -39,14 +39,14 @@ pub struct Entry {
 }
 
 impl Entry {
-    pub fn is_dir(&self) -> bool {
+    pub(crate) fn is_dir(&self) -> bool {
         FileType::from_raw_mode(self.mode) == FileType::Directory
     }
 }
 
 impl Tree {
     /// It also makes every file and directory durable.
-    pub fn read(dir: &Path) -> anyhow::Result<Self> {
+    pub(crate) fn read(dir: &Path) -> anyhow::Result<Self> {
         let mut walk = Walk {
             path: dir.to_owned(),
             entries: Vec::new(),
@@ -60,21 +60,21 @@ impl Tree {
         })
     }
 
-    pub fn is_empty(&self) -> bool {
+    pub(crate) fn is_empty(&self) -> bool {
         self.listing == hash(&[])
     }
 
-    pub fn digest(&self, key: &[u8; 32]) -> Hash {
+    pub(crate) fn digest(&self, key: &[u8; 32]) -> Hash {
         keyed(key, self.listing)
     }
 
     /// Empty for a very large tree.
-    pub fn entries(&self) -> &[Entry] {
+    pub(crate) fn entries(&self) -> &[Entry] {
         self.entries.as_deref().unwrap_or_default()
     }
 
     /// The digest that the tree would have without the entries at these indices.
-    pub fn digest_without(&self, key: &[u8; 32], omitted: &[usize]) -> Hash {
+    pub(crate) fn digest_without(&self, key: &[u8; 32], omitted: &[usize]) -> Hash {
         let mut listings = vec![Sha256::new(); DEPTH_MAX + 1];
         for (index, entry) in self.entries().iter().enumerate() {
             let contents = match entry.is_dir() {

@@ -1,18 +1,7 @@
 //! Guard's own exit codes, and its messages.
 
-use crate::output;
 use synod_client::{Error, Hash};
-
-pub const EXIT_CODES: &str = "\
-Exit codes (any other is the program's, or 128 plus the number of a signal):
-  120  The directory is not the latest copy, is damaged, or has no counter
-  121  The start needs the owner's approval
-  122  Another copy has advanced the counter
-  123  The cluster or the guest agent is unavailable; try again
-  124  The program ended, but the directory's digest was not committed
-  125  Another failure of guard, such as a cluster that the policy refuses
-  126  The program cannot be run
-  127  The program was not found";
+use synod_command::output;
 
 /// Programs rarely use these codes. The last three mean the same in `env` and `docker run`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -34,7 +23,7 @@ pub struct Failure {
 }
 
 impl Exit {
-    pub fn with(self, message: impl Into<String>) -> Failure {
+    pub(crate) fn with(self, message: impl Into<String>) -> Failure {
         Failure {
             exit: self,
             message: message.into(),
@@ -66,7 +55,7 @@ impl From<Error> for Failure {
 }
 
 /// The write that marks the counter "running" has failed.
-pub fn not_started(why: Error) -> Failure {
+pub(crate) fn not_started(why: Error) -> Failure {
     match why {
         Error::Forked(_) => Exit::Forked.with(
             "another copy of the application has just advanced the counter, so this one does not start. Run only one \
@@ -85,7 +74,7 @@ pub fn not_started(why: Error) -> Failure {
     }
 }
 
-pub fn not_committed(why: &str, digest: Option<Hash>) -> Failure {
+pub(crate) fn not_committed(why: &str, digest: Option<Hash>) -> Failure {
     let digest =
         digest.map(|digest| format!(" The owner should approve only this digest: {digest}"));
     Exit::NotCommitted.with(format!(
@@ -94,7 +83,7 @@ pub fn not_committed(why: &str, digest: Option<Hash>) -> Failure {
     ))
 }
 
-pub fn replaced() -> Failure {
+pub(crate) fn replaced() -> Failure {
     Exit::Forked.with(
         "the counter changed while the program ran, so this directory was not committed. Another copy was approved, or \
          the cluster was rolled back. Keep this directory until you know which copy is the right one.",

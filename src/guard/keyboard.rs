@@ -10,25 +10,25 @@ use std::io::{self, ErrorKind};
 use tokio::io::{Interest, unix::AsyncFd};
 
 #[derive(Clone, Copy, PartialEq)]
-pub enum Sender {
+pub(crate) enum Sender {
     Terminal,
     Other,
 }
 
 /// Receives the signals after [`block`]. In a thread that does not block them, they reach the ordinary handlers.
-pub struct Keyboard(AsyncFd<SignalFd>);
+pub(crate) struct Keyboard(AsyncFd<SignalFd>);
 
 impl Keyboard {
     #[allow(
         deprecated,
         reason = "`SignalFd` owns its descriptor, and the replacement is `unsafe`"
     )]
-    pub fn listen() -> io::Result<Self> {
+    pub(crate) fn listen() -> io::Result<Self> {
         let flags = SfdFlags::SFD_NONBLOCK | SfdFlags::SFD_CLOEXEC;
         AsyncFd::new(SignalFd::with_flags(&signals(), flags)?).map(Self)
     }
 
-    pub async fn next(&self) -> Option<(Signal, Sender)> {
+    pub(crate) async fn next(&self) -> Option<(Signal, Sender)> {
         let read = |file: &SignalFd| {
             file.read_signal()?
                 .ok_or_else(|| io::Error::from(ErrorKind::WouldBlock))
@@ -46,13 +46,13 @@ impl Keyboard {
 }
 
 /// Call it before the runtime starts, because threads inherit the mask.
-pub fn block() {
+pub(crate) fn block() {
     // Changing the mask fails only for invalid arguments.
     let _ = signals().thread_block();
 }
 
 /// A child inherits the mask too. A signal from before its start goes to the ordinary handler, and so is forwarded.
-pub fn unblocked<T>(spawn: impl FnOnce() -> T) -> T {
+pub(crate) fn unblocked<T>(spawn: impl FnOnce() -> T) -> T {
     let _ = signals().thread_unblock();
     let child = spawn();
     block();

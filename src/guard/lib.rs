@@ -1,7 +1,12 @@
-//! `synod guard`: runs a program only on the latest copy of its data directory. docs/rollback.md is the guide.
+//! `synod guard` runs a program only on the latest copy of its data directory (docs/rollback.md), and `synod sidecar`
+//! serves an application's namespace on loopback.
+//!
+//! This crate is internal to Synod and has no stable API.
 //!
 //! The counter says "running" from before the program starts until its directory's digest is committed. So a kill at
 //! any instant leaves either the latest digest or "running", and only the owner can approve a start from "running".
+
+#![doc(hidden)]
 
 mod added;
 mod approval;
@@ -11,21 +16,21 @@ mod keyboard;
 mod note;
 mod options;
 mod program;
-mod replicated;
-mod replicated_options;
+pub mod replicated;
+pub mod sidecar;
 mod start;
 
-use clap::ArgMatches;
+#[cfg(feature = "operator")]
+pub use approval::chain_id as approval_chain_id;
+pub use failure::{Exit, Failure, say};
+pub use options::Options;
+
 use digest::Tree;
-use failure::{Exit, Failure, say};
 use note::Note;
-use options::Options;
-pub(crate) use options::{cluster_options, command, config as cluster_config};
 use program::Signals;
 use start::{Disk, Found, Start};
 use std::fs::File;
 use std::io::{ErrorKind, Write};
-use std::process::ExitCode;
 use std::time::{Duration, Instant};
 use synod_agent::Agent;
 use synod_client::{Client, Counter, Credentials, Error, Hash, KeyEpoch, SecretKey};
@@ -33,19 +38,9 @@ use synod_client::{Client, Counter, Credentials, Error, Hash, KeyEpoch, SecretKe
 const KEY_DOMAIN: &str = "synod/guard/v1";
 const COMMIT_PAUSE: Duration = Duration::from_secs(2);
 
-pub(crate) fn run(args: &ArgMatches) -> ExitCode {
-    let result = match args.subcommand() {
-        Some(("exec", args)) => replicated::exec(args),
-        Some((_, args)) => approval::sign(args).map(|()| 0).map_err(Failure::from),
-        None if args.get_flag("replicate") => replicated::run(args),
-        None => Options::read(args)
-            .map_err(Failure::from)
-            .and_then(|options| program::serve(guard(&options))?),
-    };
-    ExitCode::from(result.unwrap_or_else(|failure| {
-        say(&failure.message);
-        failure.exit as u8
-    }))
+/// Runs the program, and returns its exit code.
+pub fn run(options: &Options) -> Result<u8, Failure> {
+    program::serve(guard(options))?
 }
 
 async fn guard(options: &Options) -> Result<u8, Failure> {

@@ -3,7 +3,7 @@
 use std::fmt;
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Note {
+pub(crate) struct Note {
     pub is_running: bool,
     /// The approved starts so far. Every write carries it forward, so the latest answer proves it.
     pub approvals: u64,
@@ -12,7 +12,7 @@ pub struct Note {
 }
 
 impl Note {
-    pub fn parse(bytes: &[u8]) -> Option<Self> {
+    pub(crate) fn parse(bytes: &[u8]) -> Option<Self> {
         let mut words = str::from_utf8(bytes)
             .ok()?
             .strip_prefix("guard/1 ")?
@@ -27,7 +27,7 @@ impl Note {
         (note.to_string().as_bytes() == bytes).then_some(note)
     }
 
-    pub fn running(&self, signature: Option<Vec<u8>>) -> Self {
+    pub(crate) fn running(&self, signature: Option<Vec<u8>>) -> Self {
         Self {
             is_running: true,
             approvals: self.approvals.saturating_add(signature.is_some().into()),
@@ -35,7 +35,7 @@ impl Note {
         }
     }
 
-    pub fn stopped(&self) -> Self {
+    pub(crate) fn stopped(&self) -> Self {
         Self {
             approvals: self.approvals,
             ..Self::default()

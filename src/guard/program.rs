@@ -20,18 +20,18 @@ const OTHERS: [Signal; 4] = [Signal::USR1, Signal::USR2, Signal::WINCH, Signal::
 const LEFTOVER_GRACE: Duration = Duration::from_secs(2);
 
 /// Runs `work`, which must begin with [`Signals::listen`].
-pub fn serve<F: Future>(work: F) -> io::Result<F::Output> {
+pub(crate) fn serve<F: Future>(work: F) -> io::Result<F::Output> {
     keyboard::block();
-    crate::runtime::serve(work)
+    synod_command::runtime::serve(work)
 }
 
-pub struct Signals {
+pub(crate) struct Signals {
     streams: Vec<(Signal, unix::Signal)>,
     keyboard: Keyboard,
 }
 
 impl Signals {
-    pub fn listen() -> io::Result<Self> {
+    pub(crate) fn listen() -> io::Result<Self> {
         process::set_child_subreaper(Some(process::getpid()))?;
         let listen =
             |signal: Signal| Ok((signal, unix::signal(SignalKind::from_raw(signal.as_raw()))?));
@@ -58,7 +58,7 @@ impl Signals {
     }
 
     /// Waits for a request to stop, and returns the exit code of a process that it ends.
-    pub async fn stop(&mut self) -> u8 {
+    pub(crate) async fn stop(&mut self) -> u8 {
         loop {
             let (signal, _) = self.next().await;
             if STOPPING.contains(&signal) {
@@ -69,19 +69,19 @@ impl Signals {
 }
 
 /// Exit codes, with 128 plus its number for a signal.
-pub struct Ended {
+pub(crate) struct Ended {
     pub code: u8,
     /// Those of the processes that outlived the program, except 0.
     pub leftovers: BTreeSet<u8>,
 }
 
-pub fn spawn(words: &[OsString]) -> io::Result<Pid> {
+pub(crate) fn spawn(words: &[OsString]) -> io::Result<Pid> {
     let mut command = std::process::Command::new(&words[0]);
     let child = keyboard::unblocked(|| command.args(&words[1..]).spawn())?;
     Ok(Pid::from_child(&child))
 }
 
-pub async fn wait(program: Pid, signals: &mut Signals) -> io::Result<Ended> {
+pub(crate) async fn wait(program: Pid, signals: &mut Signals) -> io::Result<Ended> {
     let mut stop = None;
     let code = 'running: loop {
         while let Some((pid, status)) = process::wait(WaitOptions::NOHANG)? {
@@ -164,7 +164,7 @@ fn children() -> Vec<Pid> {
 }
 
 /// Empty if `/proc` is missing, or belongs to another pid namespace.
-pub fn children_of(parent: Pid) -> Vec<Pid> {
+pub(crate) fn children_of(parent: Pid) -> Vec<Pid> {
     let wanted = parent.as_raw_nonzero().to_string();
     let own = std::process::id().to_string();
     if !std::fs::read_link("/proc/self").is_ok_and(|link| link.as_os_str() == own.as_str()) {

@@ -18,7 +18,7 @@ const KEY_LOST: &str = "the counter's digest has a key of guest API v0, which a 
                         guest's keys have been rotated. If that was before the program's last run, do NOT approve";
 
 /// A start that is allowed, if the counter is still `last`.
-pub struct Start {
+pub(crate) struct Start {
     pub last: Option<Counter>,
     pub digest: Hash,
     pub note: Note,
@@ -27,7 +27,7 @@ pub struct Start {
 }
 
 /// The result of reading the counter.
-pub enum Found {
+pub(crate) enum Found {
     Intact(Option<Counter>),
     Interrupted(Interruption),
     Unauthenticated(Unauthenticated),
@@ -35,7 +35,7 @@ pub enum Found {
 
 impl Found {
     /// The counter, if its digest and note are the application's own.
-    pub fn trusted(&self) -> Option<&Counter> {
+    pub(crate) fn trusted(&self) -> Option<&Counter> {
         match self {
             Self::Intact(counter) => counter.as_ref(),
             Self::Interrupted(found) => found.counter.as_ref(),
@@ -45,7 +45,7 @@ impl Found {
 }
 
 /// The directory. A start after a rotation compares it under the old key, and commits it under the new one.
-pub struct Disk {
+pub(crate) struct Disk {
     pub tree: Tree,
     /// Under the current key.
     pub digest: Hash,
@@ -72,7 +72,7 @@ impl Disk {
     }
 }
 
-pub fn decide(
+pub(crate) fn decide(
     options: &Options,
     app: Address,
     found: &Found,

@@ -4,11 +4,11 @@ use super::merge::{Key, Merge};
 use super::report::{Report, note};
 use super::source::{Compacted, Source};
 use super::target::{BATCH_LEN, Batch, Target};
-use crate::output::escaped;
 use anyhow::{Result, bail, ensure};
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use std::collections::BTreeSet;
 use std::time::Duration;
+use synod_command::output::escaped;
 use synod_etcd::pb;
 use synod_etcd::pb::import::{Action, ImportRequest, Phase};
 use tokio::time::sleep;
@@ -37,7 +37,11 @@ fn unless_compacted<T>(result: Result<T>) -> Result<Option<T>> {
 }
 
 impl<'a> Copier<'a> {
-    pub async fn open(source: &'a Source, mut target: Target, report: Report) -> Result<Self> {
+    pub(crate) async fn open(
+        source: &'a Source,
+        mut target: Target,
+        report: Report,
+    ) -> Result<Self> {
         let request = ImportRequest {
             source: source.cluster_id,
             revision: source.revision().await?,
@@ -59,7 +63,7 @@ impl<'a> Copier<'a> {
     }
 
     /// Waits a moment, and catches up.
-    pub async fn poll(&mut self) -> Result<()> {
+    pub(crate) async fn poll(&mut self) -> Result<()> {
         sleep(POLL_INTERVAL).await;
         let phase = Phase::from_number(self.target.status().await?.phase);
         ensure!(
@@ -70,7 +74,7 @@ impl<'a> Copier<'a> {
     }
 
     /// Brings the copy at least to etcd's current revision.
-    pub async fn catch_up(&mut self) -> Result<()> {
+    pub(crate) async fn catch_up(&mut self) -> Result<()> {
         while unless_compacted(self.advance().await)?.is_none() {
             note(
                 "etcd has compacted history that the copy needs. Looking for the keys that have changed.",
@@ -143,7 +147,7 @@ impl<'a> Copier<'a> {
     }
 
     /// Opens the copy to clients, and returns its revision.
-    pub async fn switch(mut self) -> Result<i64> {
+    pub(crate) async fn switch(mut self) -> Result<i64> {
         loop {
             self.catch_up().await?;
             match unless_compacted(self.prepare_switch().await)? {

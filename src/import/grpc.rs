@@ -1,20 +1,20 @@
 //! A gRPC connection to etcd. Its JSON gateway may be switched off, and accepts no user from a client certificate.
 
-use crate::api::{read_pem, with_scheme};
 use anyhow::{Context, anyhow, ensure};
 use bytes::{Buf as _, Bytes, BytesMut};
-use clap::ArgMatches;
 use http_body_util::{BodyExt as _, Full};
 use hyper::body::Incoming;
 use hyper::client::conn::http2::{self, SendRequest};
 use hyper::{HeaderMap, Request};
 use hyper_util::rt::{TokioExecutor, TokioIo};
 use prost::Message;
-use reqwest::Url;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName, pem::PemObject as _};
 use rustls::{ClientConfig, RootCertStore};
 use std::sync::Arc;
 use std::time::Duration;
+use synod_api::client::Url;
+use synod_command::files::read_pem;
+use synod_command::parse::with_scheme;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
@@ -26,18 +26,28 @@ const TIMEOUT: Duration = Duration::from_secs(30);
 /// A message starts with a compression flag and its length.
 const PREFIX_LEN: usize = 5;
 
+/// The etcd member to copy from, as the user typed it.
+#[derive(Clone, Copy)]
+pub struct Etcd<'a> {
+    /// `HOST:PORT` or a URL.
+    pub address: &'a str,
+    /// A PEM file with the only trusted certificates.
+    pub ca: Option<&'a str>,
+    /// PEM files with a client certificate and its private key.
+    pub cert_and_key: Option<(&'a str, &'a str)>,
+    /// The password may be `file:PATH`.
+    pub user_and_password: Option<(&'a str, &'a str)>,
+}
+
 pub(super) struct Endpoint {
     pub url: Url,
     tls: Option<TlsConnector>,
 }
 
 impl Endpoint {
-    pub fn new(args: &ArgMatches) -> anyhow::Result<Self> {
-        let address = synod_input::value(
-            args.get_one::<String>("from")
-                .context("--from is missing")?,
-        );
-        let wants_tls = args.contains_id("from-ca") || args.contains_id("from-cert");
+    pub(crate) fn new(from: Etcd<'_>) -> anyhow::Result<Self> {
+        let address = synod_input::value(from.address);
+        let wants_tls = from.ca.is_some() || from.cert_and_key.is_some();
         let url = Url::parse(&with_scheme(
             address,
             if wants_tls { "https" } else { "http" },
@@ -55,11 +65,11 @@ impl Endpoint {
         );
         Ok(Self {
             url,
-            tls: has_tls.then(|| connector(args)).transpose()?,
+            tls: has_tls.then(|| connector(from)).transpose()?,
         })
     }
 
-    pub async fn connect(&self) -> Result<Channel, Status> {
+    pub(crate) async fn connect(&self) -> Result<Channel, Status> {
         let host = self
             .url
             .host_str()
@@ -89,10 +99,9 @@ impl Endpoint {
     }
 }
 
-fn connector(args: &ArgMatches) -> anyhow::Result<TlsConnector> {
-    let path = |name| args.get_one::<String>(name);
+fn connector(from: Etcd<'_>) -> anyhow::Result<TlsConnector> {
     let mut roots = RootCertStore::empty();
-    match path("from-ca") {
+    match from.ca {
         Some(path) => certificates(path)?
             .into_iter()
             .try_for_each(|it| roots.add(it))
@@ -104,7 +113,7 @@ fn connector(args: &ArgMatches) -> anyhow::Result<TlsConnector> {
     let tls = tls
         .with_safe_default_protocol_versions()?
         .with_root_certificates(roots);
-    let mut tls = match path("from-cert").zip(path("from-key")) {
+    let mut tls = match from.cert_and_key {
         Some((chain, key)) => {
             let der = PrivateKeyDer::from_pem_slice(Zeroizing::new(read_pem(key)?).as_bytes());
             let der = der.map_err(|_| anyhow!("{key} contains no unencrypted PEM private key"))?;
@@ -157,7 +166,7 @@ pub(super) struct Channel {
 
 impl Channel {
     /// Reads the response to its end, because servers limit the rate of cancelled streams.
-    pub async fn call<T: Message + Default>(
+    pub(crate) async fn call<T: Message + Default>(
         &mut self,
         method: &str,
         request: &impl Message,
@@ -168,7 +177,7 @@ impl Channel {
         Ok(response)
     }
 
-    pub async fn open(
+    pub(crate) async fn open(
         &mut self,
         method: &str,
         request: &impl Message,
@@ -205,7 +214,7 @@ pub(super) struct Responses {
 }
 
 impl Responses {
-    pub async fn next<T: Message + Default>(&mut self) -> Result<T, Status> {
+    pub(crate) async fn next<T: Message + Default>(&mut self) -> Result<T, Status> {
         loop {
             if let Some([_, len @ ..]) = self.buffer.first_chunk::<PREFIX_LEN>()
                 && let len = u32::from_be_bytes(*len) as usize

@@ -1,5 +1,9 @@
 //! `synod kv import`: copies a running etcd, follows its changes, and switches once both sides are equal. All progress
 //! is in the cluster, so the command can be repeated from any machine.
+//!
+//! This crate is internal to Synod and has no stable API.
+
+#![doc(hidden)]
 
 mod copier;
 mod grpc;
@@ -8,82 +12,51 @@ mod report;
 mod source;
 mod target;
 
-use crate::args::{flag, read_file, switch, typed_path};
-use crate::gateway::Gateway;
-use crate::{connection, output};
+pub use grpc::Etcd;
+
 use anyhow::{Context, ensure};
-use clap::{ArgMatches, Command};
 use copier::Copier;
 use report::Report;
 use source::Source;
 use std::io::{self, IsTerminal as _};
+use synod_api::client::Client;
+use synod_command::files::{read_file, typed_path};
+use synod_command::gateway::Gateway;
+use synod_command::output;
 use synod_etcd::pb;
 use synod_etcd::pb::import::{Action, Phase};
 use target::Target;
 
 const PASSWORD_LEN_MAX: u64 = 4_096;
 
-const HELP: &str = "\
-The command only reads etcd. Synod's store must be empty, and refuses clients until the switch.
-It follows etcd's changes until you press Enter, or run it again with --switch. Stop etcd's clients before that.
-After an interruption, run it again: it sends only what is missing. Users and roles are not copied.
-
-Examples:
-  synod kv import --from localhost:2379 --node localhost:8081
-  synod kv import --from https://etcd1:2379 --from-ca ca.crt --from-cert client.crt --from-key client.key --switch
-  synod kv import --abort";
-
-pub(super) fn command() -> Command {
-    Command::new("import")
-        .about("Copy a running etcd with its revisions and leases")
-        .after_help(HELP)
-        .args([
-            flag("from", "URL", "One member of etcd, as HOST:PORT or a URL")
-                .required_unless_present("abort"),
-            flag(
-                "from-ca",
-                "FILE",
-                "Trust only these PEM certificates for etcd",
-            ),
-            flag("from-cert", "FILE", "Present this PEM certificate to etcd").requires("from-key"),
-            flag("from-key", "FILE", "The PEM private key of --from-cert").requires("from-cert"),
-            flag("from-user", "NAME", "An etcd user who may read every key")
-                .requires("from-password"),
-            flag(
-                "from-password",
-                "SECRET|file:PATH",
-                "That user's password. Prefer file:PATH",
-            )
-            .requires("from-user"),
-            switch(
-                "switch",
-                "Wait until etcd gets no writes, compare both sides, and open the copy to clients",
-            ),
-            switch("abort", "Discard an unfinished copy").conflicts_with("switch"),
-        ])
-        .args(connection::options().map(|arg| {
-            // A namespace takes no import.
-            let is_hidden = arg.get_id() == "dstack-socket";
-            arg.hide(is_hidden)
-        }))
+/// When the copy is opened to clients.
+#[derive(PartialEq, Eq)]
+pub enum Switch {
+    /// As soon as etcd gets no writes.
+    WhenQuiet,
+    /// The copy follows etcd until the user presses Enter.
+    OnEnter,
 }
 
-pub(super) async fn run(args: &ArgMatches) -> anyhow::Result<()> {
-    let (mut target, status) =
-        Target::connect(Gateway::new(connection::client(args).await?)).await?;
-    if args.get_flag("abort") {
-        target.step(Action::Abort, Default::default()).await?;
-        let is_finished = target.status().await?.phase == Phase::Finished as i32;
-        ensure!(
-            !is_finished,
-            "the import is finished, so its keys are in use. Nothing was discarded"
-        );
-        return Ok(output::write(match status.phase == Phase::None as i32 {
-            true => "No import is in progress.\n",
-            false => "Discarded the unfinished copy.\n",
-        })?);
-    }
-    let source = Source::connect(grpc::Endpoint::new(args)?, login(args)?).await?;
+/// Discards an unfinished copy.
+pub async fn abort(node: Client) -> anyhow::Result<()> {
+    let (mut target, status) = Target::connect(Gateway::new(node)).await?;
+    target.step(Action::Abort, Default::default()).await?;
+    let is_finished = target.status().await?.phase == Phase::Finished as i32;
+    ensure!(
+        !is_finished,
+        "the import is finished, so its keys are in use. Nothing was discarded"
+    );
+    Ok(output::write(match status.phase == Phase::None as i32 {
+        true => "No import is in progress.\n",
+        false => "Discarded the unfinished copy.\n",
+    })?)
+}
+
+/// Copies etcd into the cluster of `node`.
+pub async fn run(node: Client, from: Etcd<'_>, switch: Switch) -> anyhow::Result<()> {
+    let (target, status) = Target::connect(Gateway::new(node)).await?;
+    let source = Source::connect(grpc::Endpoint::new(from)?, login(from)?).await?;
     let header = status.header.unwrap_or_default();
     ensure!(
         source.cluster_id != header.cluster_id,
@@ -93,14 +66,14 @@ pub(super) async fn run(args: &ArgMatches) -> anyhow::Result<()> {
     // A store that was emptied after a rehearsal takes the same etcd again.
     let copier = match is_repeat && header.revision == status.revision {
         true => None,
-        false => match Copier::open(&source, target, Report::new(args)).await {
+        false => match Copier::open(&source, target, Report::start()).await {
             Err(why) if is_repeat && is_not_empty(&why) => None,
             opened => Some(opened?),
         },
     };
     let revision = match copier {
         Some(mut copier) => {
-            if !args.get_flag("switch") {
+            if switch == Switch::OnEnter {
                 follow(&mut copier).await?;
             }
             copier.switch().await?
@@ -153,11 +126,11 @@ async fn follow(copier: &mut Copier<'_>) -> anyhow::Result<()> {
     Ok(())
 }
 
-fn login(args: &ArgMatches) -> anyhow::Result<Option<pb::AuthenticateRequest>> {
-    let text = |name| args.get_one::<String>(name).cloned();
-    let Some((name, mut password)) = text("from-user").zip(text("from-password")) else {
+fn login(from: Etcd<'_>) -> anyhow::Result<Option<pb::AuthenticateRequest>> {
+    let Some((name, password)) = from.user_and_password else {
         return Ok(None);
     };
+    let (name, mut password) = (name.to_owned(), password.to_owned());
     if let Some(path) = password.strip_prefix("file:") {
         let read = || {
             anyhow::Ok(synod_input::secret(&read_file(

@@ -53,7 +53,7 @@ pub(super) struct Merge {
 }
 
 impl Merge {
-    pub fn at(revision: i64) -> Self {
+    pub(crate) fn at(revision: i64) -> Self {
         Self {
             revision,
             page_len: PAGE_LEN_MIN,
@@ -62,7 +62,7 @@ impl Merge {
     }
 
     /// The caller may change the keys of the copy that have been returned.
-    pub async fn next(&mut self, source: &Source, target: &Target) -> Result<Option<Key>> {
+    pub(crate) async fn next(&mut self, source: &Source, target: &Target) -> Result<Option<Key>> {
         if self.original.needs_page() {
             let page = source
                 .page(self.revision, &self.original.last_key, self.page_len)

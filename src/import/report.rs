@@ -1,10 +1,9 @@
 //! Tells the user what an import does: a bar on a terminal, and a line now and then in a log.
 
-use crate::output::{plain, warn};
-use crate::progress::{Progress, above};
-use clap::ArgMatches;
 use std::io::{self, IsTerminal as _};
 use std::time::{Duration, Instant};
+use synod_command::output::{plain, warn};
+use synod_command::progress::{Progress, above};
 
 const BAR_INTERVAL: Duration = Duration::from_millis(100);
 const LINE_INTERVAL: Duration = Duration::from_secs(5);
@@ -18,15 +17,15 @@ pub(super) struct Report {
 }
 
 impl Report {
-    pub fn new(args: &ArgMatches) -> Self {
+    pub(crate) fn start() -> Self {
         Self {
-            bar: Progress::start(args),
+            bar: Progress::start(),
             is_terminal: io::stderr().is_terminal(),
             shown: Instant::now(),
         }
     }
 
-    pub fn step(&mut self, done: u64, all: u64, what: &str) {
+    pub(crate) fn step(&mut self, done: u64, all: u64, what: &str) {
         match self.is_terminal {
             true if done == all || self.shown.elapsed() >= BAR_INTERVAL => {
                 self.bar.step(done, all, what)
@@ -49,7 +48,7 @@ pub(super) fn note(line: &str) {
 pub(super) struct Backoff(Duration);
 
 impl Backoff {
-    pub async fn wait(&mut self, why: &str) {
+    pub(crate) async fn wait(&mut self, why: &str) {
         note(&format!("Trying again after an error: {why}"));
         self.0 = (2 * self.0).clamp(PAUSE_MIN, PAUSE_MAX);
         tokio::time::sleep(self.0).await;

@@ -26,7 +26,7 @@ pub(super) struct Source {
 
 impl Source {
     /// Makes one attempt to read the whole range of keys, so that a wrong address or credential is reported at once.
-    pub async fn connect(
+    pub(crate) async fn connect(
         endpoint: Endpoint,
         login: Option<pb::AuthenticateRequest>,
     ) -> Result<Self> {
@@ -126,13 +126,13 @@ impl Source {
         Ok(response)
     }
 
-    pub async fn revision(&self) -> Result<i64> {
+    pub(crate) async fn revision(&self) -> Result<i64> {
         self.revision_since(0).await
     }
 
     /// The current revision. It fails with [`Compacted`] unless etcd has every change after `revision`. A watch alone
     /// cannot tell: at the compacted revision, some releases leave out the deletes.
-    pub async fn revision_since(&self, revision: i64) -> Result<i64> {
+    pub(crate) async fn revision_since(&self, revision: i64) -> Result<i64> {
         let request = pb::RangeRequest {
             key: ZERO,
             revision,
@@ -147,7 +147,12 @@ impl Source {
             .revision)
     }
 
-    pub async fn page(&self, revision: i64, after: &[u8], limit: i64) -> Result<pb::RangeResponse> {
+    pub(crate) async fn page(
+        &self,
+        revision: i64,
+        after: &[u8],
+        limit: i64,
+    ) -> Result<pb::RangeResponse> {
         let key = [after, &[0]].concat().into();
         self.range(pb::RangeRequest {
             key,
@@ -159,7 +164,7 @@ impl Source {
         .await
     }
 
-    pub async fn lease_ids(&self) -> Result<impl Iterator<Item = i64>> {
+    pub(crate) async fn lease_ids(&self) -> Result<impl Iterator<Item = i64>> {
         let response: pb::LeaseLeasesResponse = self
             .call("Lease/LeaseLeases", &pb::LeaseLeasesRequest {})
             .await?;
@@ -167,7 +172,7 @@ impl Source {
     }
 
     /// The granted time to live, or `None` if the lease has ended.
-    pub async fn lease_ttl(&self, id: i64) -> Result<Option<i64>> {
+    pub(crate) async fn lease_ttl(&self, id: i64) -> Result<Option<i64>> {
         let request = pb::LeaseTimeToLiveRequest { id, keys: false };
         let response: pb::LeaseTimeToLiveResponse =
             self.call("Lease/LeaseTimeToLive", &request).await?;
@@ -175,7 +180,7 @@ impl Source {
     }
 
     /// The changes after `revision`, at least up to the current one.
-    pub async fn changes_after(&self, revision: i64) -> Result<Changes<'_>> {
+    pub(crate) async fn changes_after(&self, revision: i64) -> Result<Changes<'_>> {
         let until = self.revision_since(revision).await?;
         Ok(Changes {
             source: self,
@@ -187,7 +192,7 @@ impl Source {
     }
 
     /// Whether anything but the end of a lease has changed a key. Leases go on ending after all clients have stopped.
-    pub async fn is_written_after(&self, revision: i64) -> Result<bool> {
+    pub(crate) async fn is_written_after(&self, revision: i64) -> Result<bool> {
         let mut changes = Changes {
             prev_kv: true,
             ..self.changes_after(revision).await?
@@ -218,7 +223,7 @@ pub(super) struct Changes<'a> {
 
 impl Changes<'_> {
     /// The events of some whole revisions.
-    pub async fn next(&mut self) -> Result<Option<Vec<pb::Event>>> {
+    pub(crate) async fn next(&mut self) -> Result<Option<Vec<pb::Event>>> {
         let mut backoff = Backoff::default();
         while self.revision < self.until {
             let events = match self.receive().await {

@@ -1,12 +1,12 @@
 //! Sends the steps of an import to a node. They are numbered, so one whose outcome is unknown can be sent again.
 
 use super::report::Backoff;
-use crate::gateway::{Error, Gateway};
-use crate::output::escaped;
 use anyhow::{Context, Result, bail};
 use bytes::Bytes;
 use prost::Message as _;
 use rand_core::{OsRng, RngCore as _};
+use synod_command::gateway::{Error, Gateway};
+use synod_command::output::escaped;
 use synod_etcd::pb;
 use synod_etcd::pb::import::{Action, ImportRequest, ImportResponse};
 
@@ -23,7 +23,7 @@ pub(super) struct Target {
 
 impl Target {
     /// Makes one attempt to read the status, so that a wrong address or credential is reported at once.
-    pub async fn connect(gateway: Gateway) -> Result<(Self, ImportResponse)> {
+    pub(crate) async fn connect(gateway: Gateway) -> Result<(Self, ImportResponse)> {
         let status = match gateway.write(PATH, &ImportRequest::default()).await {
             Err(Error::Status { code, .. }) if code == tonic::Code::NotFound as i64 => {
                 bail!("this node cannot import. Update every node, then run `synod upgrade`")
@@ -70,12 +70,12 @@ impl Target {
         }
     }
 
-    pub async fn status(&self) -> Result<ImportResponse> {
+    pub(crate) async fn status(&self) -> Result<ImportResponse> {
         self.call(Action::Status, ImportRequest::default()).await
     }
 
     /// The next keys of the copy, with the hashes of their values.
-    pub async fn page(&self, after: Bytes) -> Result<Vec<pb::KeyValue>> {
+    pub(crate) async fn page(&self, after: Bytes) -> Result<Vec<pb::KeyValue>> {
         Ok(self
             .call(
                 Action::List,
@@ -88,7 +88,7 @@ impl Target {
             .kvs)
     }
 
-    pub async fn step(&mut self, action: Action, request: ImportRequest) -> Result<()> {
+    pub(crate) async fn step(&mut self, action: Action, request: ImportRequest) -> Result<()> {
         self.number += 1;
         self.call(
             action,
@@ -103,7 +103,12 @@ impl Target {
     }
 
     /// Sends the batch and empties it.
-    pub async fn send(&mut self, action: Action, batch: &mut Batch, more: bool) -> Result<()> {
+    pub(crate) async fn send(
+        &mut self,
+        action: Action,
+        batch: &mut Batch,
+        more: bool,
+    ) -> Result<()> {
         let kvs = std::mem::take(batch).kvs;
         let first = kvs.first().map(|it| it.key.clone()).unwrap_or_default();
         let sent = self
@@ -127,19 +132,19 @@ pub(super) struct Batch {
 }
 
 impl Batch {
-    pub fn has_room_for(&self, kv: &pb::KeyValue) -> bool {
+    pub(crate) fn has_room_for(&self, kv: &pb::KeyValue) -> bool {
         self.kvs.is_empty()
             || self.kvs.len() < BATCH_LEN && self.bytes + kv.encoded_len() <= BATCH_BYTES
     }
 
-    pub fn push(&mut self, kv: pb::KeyValue) {
+    pub(crate) fn push(&mut self, kv: pb::KeyValue) {
         self.bytes += kv.encoded_len();
         // A slice would keep its whole page in memory.
         let [key, value] = [&kv.key, &kv.value].map(|it| Bytes::copy_from_slice(it));
         self.kvs.push(pb::KeyValue { key, value, ..kv });
     }
 
-    pub fn last_revision(&self) -> Option<i64> {
+    pub(crate) fn last_revision(&self) -> Option<i64> {
         self.kvs.last().map(|it| it.mod_revision)
     }
 }

@@ -23,6 +23,7 @@ mod table;
 mod tests;
 mod token;
 mod tuning;
+mod unknown;
 
 #[doc(hidden)]
 pub use crate::compat::SOURCES;
@@ -34,6 +35,8 @@ pub use options::Options;
 pub use sources::from_environment;
 pub use table::{OPTION_GROUPS, OptionSpec, option_specs};
 pub use token::TokenHash;
+#[doc(hidden)]
+pub use unknown::unknown_variable;
 
 use development::NodeName;
 use forms::shown;

@@ -276,7 +276,9 @@ impl Audit {
         let key = "key_provider_id";
         let pinned: String = self.take(key).unwrap_or_default();
         match (
-            crate::args::typed_hex(&pinned).ok().map(hex::encode),
+            synod_command::parse::typed_hex(&pinned)
+                .ok()
+                .map(hex::encode),
             kms_id,
         ) {
             (None, _) => self.error(key, "the value is not hex. Use the KMS's caPubkey"),

@@ -14,7 +14,7 @@ const IMAGE_DATA_DIR: (&str, &str) = ("SYNOD_DATA_DIR", "/data");
 /// The container may mount only this path of the guest, and [`PERSISTENT_DATA`].
 const SOCKET: &str = "/var/run/dstack.sock:/var/run/dstack.sock";
 /// A folder on the same encrypted disk as Docker's volumes, for a platform whose init script erases those.
-pub(crate) const PERSISTENT_DATA: &str = "/dstack/persistent/synod:/data";
+pub const PERSISTENT_DATA: &str = "/dstack/persistent/synod:/data";
 
 type Volumes = BTreeMap<String, Option<BTreeMap<String, String>>>;
 
@@ -104,7 +104,7 @@ pub(super) fn check_startup(text: &str) -> anyhow::Result<Vec<String>> {
     let values = synod_node::config::check_deployment(&literals, &unknown)?;
     let mut warnings: Vec<String> = literals
         .keys()
-        .filter_map(|name| crate::options::unknown_variable(name))
+        .filter_map(|name| synod_node::config::unknown_variable(name))
         .chain(synod_input::wrong_checksums(text).map(|why| why.to_string()))
         .collect();
     let differs = |(name, value, _): &Origin| name == "data-dir" && value != directory;

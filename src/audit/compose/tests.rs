@@ -175,7 +175,7 @@ fn logging_may_only_limit_local_files() {
 /// The project's own text, filled in, is one that may be deployed.
 #[test]
 fn projects_compose_file_passes_once_filled_in() {
-    let text = include_str!("../../../../app-compose.yaml");
+    let text = include_str!("../../../app-compose.yaml");
     let why = made(text).expect_err("as it is").to_string();
     assert!(why.contains("REPLACE"), "{why}");
     made(&filled()).expect("deployable");
@@ -183,7 +183,7 @@ fn projects_compose_file_passes_once_filled_in() {
 }
 
 fn filled() -> String {
-    include_str!("../../../../app-compose.yaml")
+    include_str!("../../../app-compose.yaml")
         .replace("REPLACE-WITH-THE-REGISTRY", "registry.example")
         .replace("REPLACE-WITH-THE-DIGEST", &"0".repeat(64))
         .replace("REPLACE-WITH-THE-CHAIN-ID", "1")

@@ -4,7 +4,6 @@
 //! and proxies are not used. A connection failure, an HTTP error or a response that is not JSON gives no verdict.
 
 use super::{options::Options, options::Target, tls};
-use crate::args::read_file;
 use anyhow::{Context, anyhow, bail, ensure};
 use rand_core::{OsRng, RngCore};
 use reqwest::header::{CONTENT_TYPE, RETRY_AFTER};
@@ -14,6 +13,7 @@ use synod_api::client::{Client, Error, ErrorKind, Method, Response, StatusCode, 
 use synod_api::types::ProblemDetails;
 use synod_attest::document::DOCUMENT_MAX;
 use synod_attest::{Endorsements, quote};
+use synod_command::files::read_file;
 
 /// A quote may take a while: the guest agent makes one after the other.
 const DEADLINE: Duration = Duration::from_secs(30);
@@ -37,7 +37,10 @@ pub(super) async fn look(options: &Options) -> anyhow::Result<Seen> {
     let url = match &options.target {
         Target::Node(url) => url,
         Target::File(path) => {
-            let origin = format!("file {}", crate::output::plain(&path.display().to_string()));
+            let origin = format!(
+                "file {}",
+                synod_command::output::plain(&path.display().to_string())
+            );
             ensure!(
                 !path.is_dir(),
                 "{} is a directory. Pass the evidence file in it",

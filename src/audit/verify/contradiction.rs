@@ -3,13 +3,12 @@
 
 use super::options::Options;
 use super::tree::{self, fact, line};
-use super::{EXIT_REFUSED, ask, exit_code};
-use crate::output::{self, plain};
+use super::{Conclusion, ask};
 use anyhow::{Context, anyhow, ensure};
-use clap::{Arg, ArgAction};
 use serde::Deserialize;
 use serde_json::json;
 use synod_attest::{Class, Document, Verdict, appraise};
+use synod_command::output::{self, plain};
 use synod_proof::Contradiction;
 use synod_receipt::DEVELOPMENT_CHAIN;
 use synod_wire::{Address, ClusterId};
@@ -29,25 +28,18 @@ struct Evidence {
     document: String,
 }
 
-pub(super) fn argument() -> Arg {
-    let flag = Arg::new("contradiction")
-        .long("contradiction")
-        .action(ArgAction::SetTrue);
-    flag.help("Check a proof that a node has signed two histories")
-}
-
 /// Whether the file is meant to be such a proof.
 pub(super) fn is_proof(bytes: &[u8]) -> bool {
     synod_input::text(bytes).is_ok_and(|text| text.contains("\"contradiction_version\""))
 }
 
-/// Returns the output and the exit code.
+/// Returns the output and the conclusion.
 pub(super) fn run(
     options: &Options,
     origin: &str,
     text: &str,
     now: u64,
-) -> anyhow::Result<(String, u8)> {
+) -> anyhow::Result<(String, Conclusion)> {
     let unreadable = |why: String| anyhow!("cannot parse {origin}: {}", plain(&why));
     let file: File = serde_json::from_str(text).map_err(|why| unreadable(why.to_string()))?;
     let (proof, version) = (file.proof, file.contradiction_version);
@@ -66,7 +58,7 @@ pub(super) fn run(
         Document::parse(evidence.document.as_bytes()).map_err(|why| unreadable(why.to_string()))?;
     let mut at = options.at.unwrap_or(evidence.verified_at);
     if let Some((collateral, _)) =
-        crate::runtime::block_on(ask::collateral(options, &document.quote))??
+        synod_command::runtime::block_on(ask::collateral(options, &document.quote))??
     {
         (document.endorsements, at) = (Some(collateral), now);
     }
@@ -89,15 +81,15 @@ pub(super) fn run(
         ),
         (None, Class::Verified) => ("verified", format!("VERIFIED: contradiction: {finding}")),
     };
-    let code = flaw.map_or(exit_code(verdict.class()), |_| EXIT_REFUSED);
+    let conclusion = flaw.map_or(verdict.class().into(), |_| Conclusion::Refused);
     if options.json {
         let report = json!({ "verdict": summary, "class": class, "contradiction": proof, "checks": verdict.checks() });
-        return Ok((output::json(&report)?, code));
+        return Ok((output::json(&report)?, conclusion));
     }
     let mut out = String::new();
     line(&mut out, &summary);
     fact(&mut out, "proof", origin);
-    if code != EXIT_REFUSED {
+    if conclusion != Conclusion::Refused {
         fact(&mut out, "session key", &proof.session.to_string());
         for statement in &proof.statements {
             fact(
@@ -111,7 +103,7 @@ pub(super) fn run(
             "\nReplace the node for which synod contract members --json lists this session key.",
         );
     }
-    Ok((out, code))
+    Ok((out, conclusion))
 }
 
 /// It accuses the processor, because a broken one can forge evidence for any token.

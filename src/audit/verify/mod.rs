@@ -1,7 +1,7 @@
-//! `synod verify`: appraises a node's evidence, and prints the verdict, every check and what to do next.
+//! `synod verify`: appraises a node's evidence, and reports the verdict, every check and what to do next.
 //!
 //! Only the given URL and the `--collateral` source are contacted. [`synod_attest::appraise`] decides the verdict. Text
-//! from the evidence is escaped and shortened before it reaches the terminal. Exit code 2 is never a verdict.
+//! from the evidence is escaped and shortened before it reaches the terminal.
 
 mod advice;
 mod ask;
@@ -15,14 +15,11 @@ mod tls;
 mod tree;
 mod view;
 
-use crate::progress::Progress;
+pub use options::{Namespace, Options, ReceiptOptions, Target};
+
 use advice::Advice;
 use anyhow::{Context, ensure};
 use ask::Seen;
-use clap::{ArgMatches, Command};
-use options::{Options, Target};
-use std::io::{self, ErrorKind, Write};
-use std::process::ExitCode;
 use std::time::SystemTime;
 use subject::{Format, Subject};
 use synod_attest::contract::BootInfo;
@@ -31,43 +28,25 @@ use synod_attest::{
     Class, DocumentRefused, Endorsements, Evidence, Expected, Outcome, Own, Policy, Statement,
     Verdict, appraise, bare_quote,
 };
+use synod_command::progress::Progress;
 
-/// What each exit code means; shown by `synod verify --help`.
-const EXIT_CODES: &str = "\
-Exit codes:
-  0  VERIFIED   the evidence is from TDX hardware and meets the policy
-  2  no verdict (bad option, unreachable node, or a file that does not parse)
-  3  SIMULATED  the evidence meets the policy, but a simulator made it
-  4  REFUSED    a check failed";
-const EXAMPLES: &str = "\
-Examples:
-  synod verify localhost:8081                       Show what a node runs, and a policy that would allow it
-  synod verify https://node.example:8081 --policy policy.toml --token 1
-  synod verify https://node.example:8081 --policy policy.toml --save-ca ca.pem
-  synod verify evidence.json --policy policy.toml --any-age
-  synod verify receipt.json --policy policy.toml --contract ADDRESS --members members.json
-  synod verify receipt.json --policy policy.toml --app APP_ID --key /orders/17 --value value.txt";
-const EXIT_VERIFIED: u8 = 0;
-const EXIT_SIMULATED: u8 = 3;
-const EXIT_REFUSED: u8 = 4;
-const EXIT_NO_VERDICT: u8 = 2;
-/// Evidence, collateral, judgement.
+/// The steps of the progress line: evidence, collateral and checks.
 const PARTS: u64 = 3;
 
-pub(crate) fn command() -> Command {
-    let command = Command::new("verify")
-        .about("Verify a node's attestation evidence, or a receipt, against a policy")
-        .after_help(format!("{EXAMPLES}\n\n{EXIT_CODES}"));
-    receipt::arguments(options::arguments(command).arg(contradiction::argument()))
+/// The verdict, which decides the exit code.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Conclusion {
+    Verified,
+    Simulated,
+    Refused,
 }
 
-pub(crate) fn run(args: &ArgMatches) -> ExitCode {
-    match look(args) {
-        Ok(class) => ExitCode::from(class),
-        Err(why) => {
-            let why = crate::output::told(&why);
-            crate::output::warn(&format!("synod verify: no verdict: {why}"));
-            ExitCode::from(EXIT_NO_VERDICT)
+impl From<&Class> for Conclusion {
+    fn from(class: &Class) -> Self {
+        match class {
+            Class::Verified => Self::Verified,
+            Class::Simulated => Self::Simulated,
+            Class::Refused(_) => Self::Refused,
         }
     }
 }
@@ -153,39 +132,30 @@ impl Report<'_> {
     }
 }
 
-fn look(args: &ArgMatches) -> anyhow::Result<u8> {
-    let options = Options::read(args)?;
+/// Returns the report to print, and its conclusion. An error means that there is no verdict.
+pub fn run(options: &Options, progress: Progress) -> anyhow::Result<(String, Conclusion)> {
     let now = match options.at {
         Some(at) => at,
         None => SystemTime::now()
             .duration_since(SystemTime::UNIX_EPOCH)?
             .as_secs(),
     };
-    let progress = Progress::start(args);
     progress.step(0, PARTS, "waiting for the evidence");
-    let mut seen = crate::runtime::block_on(ask::look(&options))??;
+    let mut seen = synod_command::runtime::block_on(ask::look(options))??;
     if matches!(options.target, Target::File(_))
-        && !args.get_flag("contradiction")
+        && !options.contradiction
         && let Some(text) = receipt::recognise(&seen.bytes)?
     {
-        let (shown, code) = receipt::run(args, &options, &seen.origin, &text, now)?;
-        drop(progress);
-        return print(&shown).map(|()| code);
+        return receipt::run(options, &seen.origin, &text, now);
     }
-    receipt::reject_options(args)?;
-    if args.get_flag("contradiction") {
+    receipt::reject_options(&options.receipt)?;
+    if options.contradiction {
         ensure!(
             matches!(options.target, Target::File(_)),
             "--contradiction needs a file. Save /members/N/contradiction from a node"
         );
-        let (shown, code) = contradiction::run(
-            &options,
-            &seen.origin,
-            &synod_input::text(&seen.bytes)?,
-            now,
-        )?;
-        drop(progress);
-        return print(&shown).map(|()| code);
+        let text = synod_input::text(&seen.bytes)?;
+        return contradiction::run(options, &seen.origin, &text, now);
     }
     // A script that expects a good node's evidence must not get exit code 0 for the proof that it is a bad one.
     ensure!(
@@ -194,12 +164,14 @@ fn look(args: &ArgMatches) -> anyhow::Result<u8> {
     );
     // Only a receipt may be larger.
     seen.bytes.truncate(DOCUMENT_MAX + 1);
-    let report = crate::runtime::block_on(judged(&options, seen, now, progress))??;
+    let report = synod_command::runtime::block_on(judged(options, seen, now, progress))??;
     if let (Some(path), Target::Node(url)) = (&options.save_ca, &options.target) {
         let is_refused = matches!(report.verdict.class(), Class::Refused(_));
         match report.whom.filter(|_| !is_refused) {
-            Some(whom) => crate::runtime::block_on(ca::save(url, whom.binding.tls_spki, path))??,
-            None => crate::output::warn(
+            Some(whom) => {
+                synod_command::runtime::block_on(ca::save(url, whom.binding.tls_spki, path))??
+            }
+            None => synod_command::output::warn(
                 "synod verify: the CA was not saved, because the node did not pass",
             ),
         }
@@ -209,24 +181,7 @@ fn look(args: &ArgMatches) -> anyhow::Result<u8> {
     } else {
         tree::text(&report)
     };
-    print(&shown).map(|()| exit_code(report.verdict.class()))
-}
-
-fn print(shown: &str) -> anyhow::Result<()> {
-    match io::stdout().write_all(shown.as_bytes()) {
-        // whoever closed the pipe has read enough
-        Err(why) if why.kind() == ErrorKind::BrokenPipe => Ok(()),
-        written => Ok(written?),
-    }
-}
-
-/// Scripts believe in 0, so nothing but hardware ends with it.
-fn exit_code(class: &Class) -> u8 {
-    match class {
-        Class::Verified => EXIT_VERIFIED,
-        Class::Simulated => EXIT_SIMULATED,
-        Class::Refused(_) => EXIT_REFUSED,
-    }
+    Ok((shown, report.verdict.class().into()))
 }
 
 async fn judged(

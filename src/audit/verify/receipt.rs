@@ -5,46 +5,18 @@ mod members;
 mod report;
 mod requirements;
 
-use super::options::Options;
-use super::{EXIT_REFUSED, EXIT_SIMULATED, EXIT_VERIFIED, ask};
-use crate::args::{flag, switch};
-use crate::output::plain;
+use super::options::{Options, ReceiptOptions};
+use super::{Conclusion, ask};
 use anyhow::{anyhow, bail, ensure};
-use clap::parser::ValueSource;
-use clap::{Arg, ArgMatches, Command};
 use requirements::Requirements;
 use synod_attest::quote;
+use synod_command::output::plain;
 use synod_proof::{ProvenOperation, SignedRead};
 use synod_receipt::{Class, RECEIPT_MAX, Receipt, Verifier};
 use synod_wire::Address;
 
-/// The options that describe one node's evidence. A receipt has several nodes' evidence, of any age.
-const EVIDENCE_ONLY: [&str; 6] = [
-    "token",
-    "wallet",
-    "instance",
-    "evidence-hash",
-    "report-data",
-    "compose",
-];
 /// Only this much of an oversized file is decoded.
 const SNIFF_LEN: usize = 4_096;
-
-fn own_options() -> impl Iterator<Item = Arg> {
-    let members = "Require signatures of a majority of the voters in this output of synod contract members --json";
-    let details = switch(
-        "details",
-        "List every check, also those of each signer's evidence",
-    );
-    requirements::options()
-        .into_iter()
-        .chain([flag("members", "FILE", members), details])
-}
-
-pub(super) fn arguments(command: Command) -> Command {
-    let command = command.next_help_heading("Receipts").args(own_options());
-    command.next_help_heading(None)
-}
 
 /// The file's text, if the file is meant to be a receipt.
 pub(super) fn recognise(bytes: &[u8]) -> anyhow::Result<Option<String>> {
@@ -56,27 +28,40 @@ pub(super) fn recognise(bytes: &[u8]) -> anyhow::Result<Option<String>> {
 }
 
 /// Fails if an option for receipts was given with other evidence.
-pub(super) fn reject_options(args: &ArgMatches) -> anyhow::Result<()> {
-    let mut names = own_options().map(|option| option.get_id().to_string());
-    let is_given = |name: &str| args.value_source(name) == Some(ValueSource::CommandLine);
-    // Other evidence always gets the details.
-    match names.find(|name| name != "details" && is_given(name)) {
-        Some(name) => bail!(
+pub(super) fn reject_options(options: &ReceiptOptions) -> anyhow::Result<()> {
+    // `--details` is allowed, because other evidence always gets the details. `--absent` and `--prefix` need `--key`.
+    let given = [
+        ("app", options.app.is_some()),
+        ("key", options.key.is_some()),
+        ("value", options.value.is_some()),
+        ("max-cold-starts", options.max_cold_starts.is_some()),
+        ("members", options.members.is_some()),
+    ];
+    match given.iter().find(|(_, is_given)| *is_given) {
+        Some((name, _)) => bail!(
             "--{name} needs a receipt, but this is not one. Pass the JSON file that synod receipt wrote, with no text around it"
         ),
         None => Ok(()),
     }
 }
 
-/// Returns the output and the exit code.
+/// Returns the output and the conclusion.
 pub(super) fn run(
-    args: &ArgMatches,
     options: &Options,
     origin: &str,
     text: &str,
     now: u64,
-) -> anyhow::Result<(String, u8)> {
-    if let Some(name) = EVIDENCE_ONLY.iter().find(|name| args.contains_id(name)) {
+) -> anyhow::Result<(String, Conclusion)> {
+    // These describe one node's evidence. A receipt has several nodes' evidence, of any age.
+    let given = [
+        ("token", options.expected.token.is_some()),
+        ("wallet", options.expected.wallet.is_some()),
+        ("instance", options.expected.instance_id.is_some()),
+        ("evidence-hash", options.evidence_hash.is_some()),
+        ("report-data", options.expected.report_data.is_some()),
+        ("compose", options.compose.is_some()),
+    ];
+    if let Some((name, _)) = given.iter().find(|(_, is_given)| *is_given) {
         bail!("--{name} does not apply to a receipt. Remove it");
     }
     let receipt = parse(origin, text)?;
@@ -84,12 +69,13 @@ pub(super) fn run(
     verifier.signer_quorum = options.signer_quorum;
     verifier.chain_id = options.expected.chain_id;
     verifier.contract = options.expected.contract.map(Address);
-    if let Some(path) = args.get_one::<String>("members") {
+    if let Some(path) = &options.receipt.members {
         members::read(path, &mut verifier)?;
     }
     verifier.at = options.at.or(options.collateral.as_ref().map(|_| now));
-    let requirements = Requirements::read(args)?;
-    let collateral = crate::runtime::block_on(add_collateral(options, &receipt, &mut verifier))??;
+    let requirements = Requirements::read(options)?;
+    let collateral =
+        synod_command::runtime::block_on(add_collateral(options, &receipt, &mut verifier))??;
     let mut verdict = verifier.verify(&receipt);
     requirements.check(
         &receipt.proof,
@@ -102,17 +88,17 @@ pub(super) fn run(
         collateral: &collateral,
         receipt: &receipt,
         verdict: &verdict,
-        details: args.get_flag("details"),
+        details: options.receipt.details,
         has_history: !verifier.voter_history.is_empty(),
     };
-    let code = match verdict.class() {
-        Class::Verified => EXIT_VERIFIED,
-        Class::Simulated => EXIT_SIMULATED,
-        Class::Refused => EXIT_REFUSED,
+    let conclusion = match verdict.class() {
+        Class::Verified => Conclusion::Verified,
+        Class::Simulated => Conclusion::Simulated,
+        Class::Refused => Conclusion::Refused,
     };
     match options.json {
-        true => Ok((report.json()?, code)),
-        false => Ok((report.text(), code)),
+        true => Ok((report.json()?, conclusion)),
+        false => Ok((report.text(), conclusion)),
     }
 }
 

@@ -1,26 +1,8 @@
-//! The documented policy is the one in force without a file, and the documented exit codes are those of each class.
+//! docs/policy.toml shows the default policy, and explains every field.
 
-use super::{EXIT_CODES, exit_code};
-use synod_attest::{Class, DocumentRefused, NodePolicy, Policy, Verdict};
+use synod_attest::{NodePolicy, Policy};
 
 const DOCUMENTED: &str = include_str!("../../../docs/policy.toml");
-
-/// Evidence that is VERIFIED takes hardware or a recording of it (`tests/processes/verify_command/recorded.rs`); what the command then ends with does not.
-#[test]
-fn only_verified_evidence_exits_with_code_0() {
-    let refused = Verdict::unreadable(DocumentRefused::Hash {
-        expected: [0; 32],
-        found: [1; 32],
-    });
-    for (class, code, told) in [
-        (&Class::Verified, 0, "0  VERIFIED"),
-        (&Class::Simulated, 3, "3  SIMULATED"),
-        (refused.class(), 4, "4  REFUSED"),
-    ] {
-        assert_eq!(exit_code(class), code, "{class:?}");
-        assert!(EXIT_CODES.contains(told), "{EXIT_CODES}");
-    }
-}
 
 #[test]
 fn the_documented_policy_is_the_default() {

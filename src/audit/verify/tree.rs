@@ -1,8 +1,8 @@
-//! The verdict for people: its line first, then where things are from, then the chain of trust as a tree, then what to do, then its line again, since the
-//! first one may have left the screen.
+//! Formats a verdict as text: the summary, the sources, the chain of trust as a tree, and advice. The summary is repeated
+//! at the end, because the first line may have scrolled away.
 //!
-//! Rule: what a check expected and found stands beside its outcome; long hex is shortened unless that would hide the
-//! difference. What is simulated says so in the first line, and nothing of others is shown unescaped or without end.
+//! Each check shows the expected and the found value. Long hex is shortened unless that would hide a difference. The
+//! summary marks simulated evidence, and text from the evidence is escaped and limited in length.
 
 use super::Report;
 use std::fmt::Write;
@@ -46,7 +46,7 @@ pub(super) fn text(report: &Report<'_>) -> String {
     }
     fact(&mut out, "collateral", &report.collateral);
     let policy = match &options.policy_file {
-        Some(file) => format!("file {}", crate::output::plain(file)),
+        Some(file) => format!("file {}", synod_command::output::plain(file)),
         None => "none given, so every node is refused".to_owned(),
     };
     fact(&mut out, "policy", &policy);

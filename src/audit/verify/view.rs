@@ -1,4 +1,4 @@
-//! The verdict for programs: one JSON object, every value at full length, ASCII.
+//! Formats a verdict as one JSON object in ASCII, with every value at full length.
 
 use super::{Report, subject::Format, tree};
 use serde_json::json;
@@ -39,5 +39,5 @@ pub(super) fn json(report: &Report<'_>) -> String {
             "verdict_then": advice.rules.as_ref().map(|rules| &rules.then),
         },
     });
-    crate::output::json(&value).unwrap_or_default()
+    synod_command::output::json(&value).unwrap_or_default()
 }

@@ -1,25 +1,18 @@
 //! The options of `synod guard --replicate`.
 
-use crate::args::{flag, switch};
+use crate::args::{all, flag, switch};
 use clap::{Arg, ArgMatches, Command, value_parser};
 use std::ffi::OsString;
 use std::path::PathBuf;
 use std::time::Duration;
-use synod_mount::CommitOn;
+use synod_guard::Failure;
+use synod_guard::replicated::{self, CommitOn, Replication};
 
 const LEASE_DEFAULT: Duration = Duration::from_secs(5);
 const LEASE_MIN: Duration = Duration::from_secs(2);
 const LEASE_MAX: Duration = Duration::from_secs(3600);
 
-pub struct Replication {
-    pub import: Option<PathBuf>,
-    pub exports: bool,
-    pub lease: Duration,
-    pub waits: bool,
-    pub commit_on: CommitOn,
-}
-
-pub fn args() -> impl Iterator<Item = Arg> {
+pub(super) fn args() -> impl Iterator<Item = Arg> {
     let replicate = "Mount a directory at --dir that is stored in the cluster, and survives crashes. See docs/rollback.md";
     let details = [
         flag("import", "DIR", "At the very first start, copy this plain directory in. It may be --dir").value_parser(value_parser!(PathBuf)),
@@ -36,7 +29,7 @@ pub fn args() -> impl Iterator<Item = Arg> {
 }
 
 /// The step between guard and its program. It takes guard's pid, the directory and the program.
-pub fn exec_command() -> Command {
+pub(super) fn exec_command() -> Command {
     let words = Arg::new("words").num_args(3..).last(true).required(true);
     Command::new("exec")
         .about("Start the program of --replicate")
@@ -52,21 +45,30 @@ fn lease(text: &str) -> Result<Duration, String> {
         .ok_or_else(|| "a lease lasts from 2s to 1h".to_owned())
 }
 
-impl Replication {
-    pub fn read(args: &ArgMatches) -> Self {
-        let is_on_fsync = args
-            .get_one::<String>("commit-on")
-            .is_some_and(|it| it == "fsync");
-        Self {
-            import: args.get_one("import").cloned(),
-            exports: args.get_flag("export"),
-            lease: args.get_one("lease").copied().unwrap_or(LEASE_DEFAULT),
-            waits: !args.get_flag("no-wait"),
-            commit_on: if is_on_fsync {
-                CommitOn::Fsync
-            } else {
-                CommitOn::Write
-            },
-        }
+pub(super) fn exec(args: &ArgMatches) -> Result<u8, Failure> {
+    replicated::exec(&all(args, "words"))
+}
+
+pub(super) fn run(args: &ArgMatches) -> Result<u8, Failure> {
+    if let Some(dir) = args.get_one::<PathBuf>("dir") {
+        replicated::detach_stale(dir)?;
+    }
+    replicated::run(&super::read(args)?, &read(args))
+}
+
+fn read(args: &ArgMatches) -> Replication {
+    let is_on_fsync = args
+        .get_one::<String>("commit-on")
+        .is_some_and(|it| it == "fsync");
+    Replication {
+        import: args.get_one("import").cloned(),
+        exports: args.get_flag("export"),
+        lease: args.get_one("lease").copied().unwrap_or(LEASE_DEFAULT),
+        waits: !args.get_flag("no-wait"),
+        commit_on: if is_on_fsync {
+            CommitOn::Fsync
+        } else {
+            CommitOn::Write
+        },
     }
 }

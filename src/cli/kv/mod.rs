@@ -6,16 +6,17 @@ mod prove;
 mod range;
 mod watch;
 
-use crate::args::{switch, value};
-use crate::gateway::Gateway;
-use crate::keys::Keys;
-use crate::{connection, output};
+use crate::args::{json_flag, switch, value};
+use crate::connection;
 use anyhow::{Context, ensure};
 use clap::{Arg, ArgMatches, Command, value_parser};
 use print::Printer;
 use std::ffi::OsString;
 use std::io::{self, IsTerminal, Read};
 use std::os::unix::ffi::OsStringExt;
+use synod_command::gateway::Gateway;
+use synod_command::keys::Keys;
+use synod_command::output;
 use synod_etcd::pb;
 
 /// The exit code for [`NoSuchKey`].
@@ -83,13 +84,13 @@ fn subcommand(name: &'static str, about: &'static str) -> Command {
         .after_help(HELP)
         .arg(key.help("The key, exactly as written"))
         .args(connection::options())
-        .arg(output::json_flag())
+        .arg(json_flag())
 }
 
 pub(crate) fn run(args: &ArgMatches) -> anyhow::Result<()> {
     let (name, args) = args.subcommand().context("See synod kv --help.")?;
     if name == "import" {
-        return crate::runtime::block_on(import::run(args))?;
+        return synod_command::runtime::block_on(import::run(args))?;
     }
     let key = bytes(args, "key").unwrap_or_default();
     let is_prefix = name != "put" && args.get_flag("prefix");
@@ -100,7 +101,7 @@ pub(crate) fn run(args: &ArgMatches) -> anyhow::Result<()> {
     let keys = Keys { key, is_prefix };
     let mut out = Printer::stdout(args.get_flag("json"));
     let revision = || args.get_one::<i64>("rev").copied().unwrap_or_default();
-    crate::runtime::block_on(async {
+    synod_command::runtime::block_on(async {
         let client = connection::client(args).await?;
         if name == "get" && args.get_flag("prove") {
             return prove::run(args, client, &keys, revision()).await;

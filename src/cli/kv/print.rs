@@ -1,8 +1,8 @@
 //! Prints keys and values: unchanged to a pipe, escaped to a terminal, or as one JSON object a line.
 
-use crate::output::escaped;
 use serde::Serialize;
 use std::io::{self, BufWriter, IsTerminal, Stdout, Write};
+use synod_command::output::escaped;
 use synod_etcd::pb;
 
 #[derive(Clone, Copy)]

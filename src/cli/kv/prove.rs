@@ -1,12 +1,13 @@
 //! `synod kv get --prove`: fetches the receipt of a signed read.
 
 use crate::args::{flag, switch};
-use crate::keys::Keys;
-use crate::{api, receipt};
+use crate::receipt;
 use anyhow::{bail, ensure};
 use clap::{Arg, ArgMatches};
 use rand_core::{OsRng, RngCore};
 use synod_api::client::{Client, Method};
+use synod_command::keys::Keys;
+use synod_command::parse::hash;
 use synod_proof::{Operation, ReadRequest};
 use synod_wire::Hash;
 
@@ -18,7 +19,7 @@ pub(super) fn options() -> [Arg; 3] {
             "Print a receipt that proves the value, its absence or all keys of the prefix",
         ),
         flag("nonce", "HEX", nonce)
-            .value_parser(api::hash)
+            .value_parser(hash)
             .requires("prove")
             .conflicts_with("rev"),
         receipt::output_option().requires("prove"),

@@ -1,8 +1,8 @@
 //! Reads any number of keys in pages at one revision.
 
-use crate::gateway::Gateway;
-use crate::keys::Keys;
 use std::io;
+use synod_command::gateway::Gateway;
+use synod_command::keys::Keys;
 use synod_etcd::pb;
 
 const PAGE_KEYS_MIN: i64 = 16;

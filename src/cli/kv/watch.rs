@@ -1,12 +1,12 @@
 //! `synod kv watch`: prints each change once and in order, and resumes after a lost connection.
 
 use super::print::Printer;
-use crate::gateway::{self, Error, Gateway};
-use crate::keys::Keys;
-use crate::output;
 use anyhow::ensure;
 use std::convert::Infallible;
 use std::time::Duration;
+use synod_command::gateway::{self, Error, Gateway};
+use synod_command::keys::Keys;
+use synod_command::output;
 use synod_etcd::pb;
 
 /// A node reports progress to an idle watcher at least once a minute.

@@ -4,16 +4,16 @@
 //! It contacts only the given addresses and increments the counter once, or not at all with `--read-only`. A check that
 //! depends on a failed one is reported as skipped, never as passed.
 
-use crate::args::{secret, switch, value};
+use crate::api;
+use crate::args::{json_flag, secret, switch, value};
 use crate::operate::findings::{self, Finding};
-use crate::progress::Progress;
-use crate::{api, output};
 use anyhow::ensure;
 use clap::{Arg, ArgMatches, Command};
 use serde::Deserialize;
 use std::time::Instant;
 use synod_api::client::{Client, Error, Method};
 use synod_api::types::{FullStatus, Status};
+use synod_command::progress::Progress;
 
 /// More nodes than a cluster has that trades.
 const NODES_MAX: usize = 100;
@@ -66,7 +66,7 @@ pub(crate) fn command() -> Command {
         ))
         .arg(token_option())
         .args([api::tls_pin_option(), api::tls_ca_option()])
-        .arg(output::json_flag())
+        .arg(json_flag())
 }
 
 pub(crate) fn run(args: &ArgMatches) -> anyhow::Result<()> {
@@ -84,7 +84,8 @@ pub(crate) fn run(args: &ArgMatches) -> anyhow::Result<()> {
     });
     let nodes: Vec<Client> = nodes.collect::<anyhow::Result<_>>()?;
     let writes = !args.get_flag("read-only");
-    let found = crate::runtime::block_on(look(&nodes, writes, Progress::start(args)))?;
+    let found =
+        synod_command::runtime::block_on(look(&nodes, writes, crate::args::progress(args)))?;
     findings::tell(&found, args.get_flag("json"))
 }
 

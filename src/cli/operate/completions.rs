@@ -1,8 +1,8 @@
 //! `synod completions SHELL`: prints a tab completion script. The measured image does not include it.
 
-use crate::output;
 use clap::{Arg, ArgMatches, Command};
 use clap_complete::{Shell, generate};
+use synod_command::output;
 
 pub(crate) fn command() -> Command {
     Command::new("completions")

@@ -1,12 +1,13 @@
 //! `synod explain`: looks up an error code in the catalogue of the HTTP API. It needs no running node.
 
-use crate::output;
+use crate::args::json_flag;
 use anyhow::bail;
 use clap::{Arg, ArgMatches, Command};
 use serde_json::{Value, json};
 use std::fmt::Write;
 use synod_api::errors::{ALL, Fault};
 use synod_api::types::Refusal;
+use synod_command::output;
 
 /// How a problem's `type` begins (RFC 9457).
 const TYPE: &str = "/errors/";
@@ -26,7 +27,7 @@ pub(crate) fn command() -> Command {
                 .value_name("CODE")
                 .help("The `code` or `type` of an error response, or an HTTP status [default: list all codes]"),
         )
-        .arg(output::json_flag())
+        .arg(json_flag())
 }
 
 pub(crate) fn run(args: &ArgMatches) -> anyhow::Result<()> {

@@ -1,11 +1,11 @@
 //! Prints the results of `synod check` and `synod doctor`: one line for each check, and a fix under each failure.
 //! The JSON has the shape of `GET /readyz?verbose`. A failed check makes the command exit with code 1.
 
-use crate::output::{self, plain};
 use anyhow::ensure;
 use serde::Serialize;
 use std::fmt::{Display, Write};
 use std::io::stdout;
+use synod_command::output::{self, plain};
 
 const GREEN: &str = "\x1b[32m";
 const RED: &str = "\x1b[31m";

@@ -3,17 +3,17 @@
 //!
 //! `synod health --without N` checks that the other voters hold the log before node N's disk is discarded.
 
-use crate::api::{self, STATUS_TIMEOUT};
-use crate::args::value;
-use crate::output;
-use crate::progress::Progress;
-use crate::status::{line, recoveries};
+use crate::api;
+use crate::args::{json_flag, value};
 use anyhow::{Context, ensure};
 use clap::{Arg, ArgMatches, Command};
 use serde_json::json;
 use std::time::Duration;
 use synod_api::Client;
 use synod_api::types::Member;
+use synod_command::output;
+use synod_command::progress::Progress;
+use synod_command::status::{STATUS_TIMEOUT, line, recoveries};
 use synod_node::{Config, Said};
 
 /// The API's port without `--http-port`: this and the token id.
@@ -44,18 +44,18 @@ pub(crate) fn command() -> Command {
                 .help("Check instead that a majority of voters holds the committed log without this node"),
         )
         .args([api::tls_pin_option(), api::tls_ca_option()])
-        .arg(output::json_flag())
+        .arg(json_flag())
 }
 
 pub(crate) fn run(args: &ArgMatches) -> anyhow::Result<()> {
     let url = match args.get_one::<String>("url") {
         Some(url) => url.clone(),
-        None => own(&crate::variable)?,
+        None => own(&synod_command::variable)?,
     };
-    let said = crate::runtime::block_on(async {
+    let said = synod_command::runtime::block_on(async {
         let node = api::client(args, &url)?.with_timeout(STATUS_TIMEOUT);
         match args.get_one::<u64>("without") {
-            Some(token) => held_without(&node, *token, Progress::start(args)).await,
+            Some(token) => held_without(&node, *token, crate::args::progress(args)).await,
             None => healthy(&node).await,
         }
     })?;

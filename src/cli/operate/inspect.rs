@@ -1,14 +1,15 @@
 //! `synod status` and `synod members`: print a node's `/status` and `/members`.
 
 use crate::api;
+use crate::args::json_flag;
 use crate::operate::health;
-use crate::output::{self, plain};
 use anyhow::Context;
 use clap::{Arg, ArgMatches, Command};
 use serde::Deserialize;
 use serde_json::Value;
 use std::fmt::Write;
 use synod_api::types::{Member, Members, Status};
+use synod_command::output::{self, plain};
 
 /// Where node 1 of `synod up` answers.
 const FIRST_OF_UP: &str = "http://127.0.0.1:8081";
@@ -45,14 +46,14 @@ pub(crate) fn commands() -> [Command; 2] {
         url,
         api::tls_pin_option(),
         api::tls_ca_option(),
-        output::json_flag(),
+        json_flag(),
     ];
     [status, members].map(|command| command.args(&arguments))
 }
 
 /// The node that the environment configures, or else node 1 of `synod up`.
 pub(crate) fn default_node() -> String {
-    health::own(&crate::variable).unwrap_or_else(|_| FIRST_OF_UP.to_owned())
+    health::own(&synod_command::variable).unwrap_or_else(|_| FIRST_OF_UP.to_owned())
 }
 
 pub(crate) fn run(name: &str, args: &ArgMatches) -> anyhow::Result<()> {
@@ -61,7 +62,7 @@ pub(crate) fn run(name: &str, args: &ArgMatches) -> anyhow::Result<()> {
         None => default_node(),
     };
     let node = api::client(args, &place)?;
-    let page: Value = crate::runtime::block_on(node.get(&format!("/{name}")))??;
+    let page: Value = synod_command::runtime::block_on(node.get(&format!("/{name}")))??;
     // parsed for --json too, so that another server's response is not passed on as a node's
     let told = match name {
         "members" => Members::deserialize(&page).map(|page| members(&page)),
@@ -120,7 +121,7 @@ fn status(status: &Status) -> String {
     for trouble in troubles.into_iter().flatten().chain(&status.alarms) {
         line(&mut text, "problem", trouble);
     }
-    if let Some(told) = crate::status::recoveries(status.recoveries) {
+    if let Some(told) = synod_command::status::recoveries(status.recoveries) {
         line(&mut text, "recoveries", &told);
     }
     text

@@ -76,11 +76,15 @@ pub(crate) fn command() -> Command {
 
 pub(crate) fn run(args: &ArgMatches, extension: Extension) -> anyhow::Result<()> {
     #[cfg(feature = "demo")]
-    if crate::demo::join::is_wanted(args, &crate::variable) {
-        return crate::demo::join::run(args);
+    if let Some(options) = crate::demo::join::options(args, &synod_command::variable) {
+        return synod_demo::join::run(&options, crate::args::progress(args));
     }
     #[cfg(not(feature = "demo"))]
-    anyhow::ensure!(!args.contains_id("join"), "--join: {}", crate::NO_DEMO);
+    anyhow::ensure!(
+        !args.contains_id("join"),
+        "--join: {}",
+        synod_command::NO_DEMO
+    );
     let supervisor = args.get_one::<String>("supervised-by");
     let supervised = supervisor.is_some();
     if let Some(pid) = supervisor {
@@ -90,13 +94,14 @@ pub(crate) fn run(args: &ArgMatches, extension: Extension) -> anyhow::Result<()>
     if args.get_flag("print-config") {
         return print(&said);
     }
-    let options = Options::resolve(&said, &crate::variable).inspect(crate::options::warn)?;
+    let options =
+        Options::resolve(&said, &synod_command::variable).inspect(crate::options::warn)?;
     let config = &options.config;
     keep_memory_inside()?;
     allow_more_files();
     #[cfg(feature = "demo")]
     if args.get_flag("experiments") {
-        crate::demo::up::lab::prepare_node(config.chain_id)?;
+        synod_demo::up::prepare_node(config.chain_id)?;
     }
     let level = if args.get_flag("debug") {
         "debug"
@@ -112,7 +117,7 @@ pub(crate) fn run(args: &ArgMatches, extension: Extension) -> anyhow::Result<()>
     let (token, socket) = (config.token.0, config.data_dir.join(CONTROL));
     let (stop, stopped) = watch::channel(false);
     let (asked, stop_within) = (stopped.clone(), STOP_WITHIN + options.shutdown_delay());
-    let ended = crate::runtime::serve(async {
+    let ended = synod_command::runtime::serve(async {
         tokio::spawn(signals(stop, stop_within));
         if !supervised {
             tokio::spawn(typed(token, socket));
@@ -160,7 +165,7 @@ fn allow_more_files() {
 #[cfg(feature = "demo")]
 async fn typed(node: u64, socket: PathBuf) {
     // a node that nobody types at goes on; one that was left ends by itself
-    let _ = crate::prompt::at_terminal(node, socket).await;
+    let _ = synod_demo::at_terminal(node, socket).await;
 }
 
 /// The measured image has no prompt.
@@ -185,7 +190,7 @@ fn log(level: &str, json: bool, quiet: bool, dir: &Path) -> anyhow::Result<()> {
     };
     let console = tracing_subscriber::fmt::layer()
         .with_writer(writer)
-        .with_ansi(crate::output::is_coloured(&std::io::stderr()))
+        .with_ansi(synod_command::output::is_coloured(&std::io::stderr()))
         .with_target(false);
     let console = if json {
         console.json().flatten_event(true).boxed()

@@ -3,16 +3,18 @@
 //!
 //! What the node reports about itself is shown but not verified here. `synod verify` does that.
 
-use super::options::{address, text, wei};
+use super::options::{address, text};
 use super::send::Owner;
-use super::{cold, node, send, signer, typed, waiting};
+use super::{cold, node, signer, typed, waiting};
 use crate::api::{tls_ca_option, tls_pin_option};
 use crate::args::value;
-use crate::output::plain;
 use anyhow::{Context, ensure};
 use clap::{Arg, ArgMatches, Command};
 use synod_chain::governance::Decision;
 use synod_chain::{Chain, in_ether};
+use synod_command::output::plain;
+use synod_command::owner::{report, wei};
+use synod_command::say;
 use synod_node::contract::gas;
 use synod_node::identity::adoption::Asked;
 use synod_wire::{Address, Token};
@@ -92,7 +94,7 @@ pub(super) async fn run(chain: &Chain, args: &ArgMatches) -> anyhow::Result<()> 
     }
     let found = held_wei.saturating_add(gas_wei);
     if found < needed {
-        send::report(&format!(
+        report(&format!(
             "Gas is low: the wallet holds {} ether, and {} is recommended for registration and elections. \
              Run: synod contract fund {wallet} --value {}",
             in_ether(found),
@@ -100,7 +102,7 @@ pub(super) async fn run(chain: &Chain, args: &ArgMatches) -> anyhow::Result<()> 
             in_ether(needed - found)
         ));
     } else {
-        send::report("The node will register as soon as it sees the adoption.");
+        report("The node will register as soon as it sees the adoption.");
     }
     Ok(())
 }

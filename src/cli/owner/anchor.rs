@@ -9,6 +9,8 @@ use serde_json::json;
 use synod_chain::Chain;
 use synod_chain::anchor::{AnchorContract, unsigned_deployment};
 use synod_chain::transaction::Prepared;
+use synod_command::owner::report;
+use synod_command::say;
 use synod_wire::Address;
 
 pub(super) fn deploy_command() -> Command {
@@ -58,7 +60,7 @@ pub(super) async fn deploy(chain: &Chain, args: &ArgMatches) -> anyhow::Result<(
             mined.sent.tx
         )
     })?;
-    send::report(&format!(
+    report(&format!(
         "anchor     {anchor}\nnext       start every node with --anchor-contract {anchor}"
     ));
     Ok(())

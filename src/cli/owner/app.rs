@@ -2,13 +2,15 @@
 
 use super::options::{self, text};
 use super::signer;
-use crate::args::{flag, switch, typed_hex};
-use crate::{api, output};
+use crate::api;
+use crate::args::{flag, json_flag, switch};
 use anyhow::{Context, ensure};
 use clap::{Arg, ArgMatches, Command};
 use synod_agent::KeyEpoch;
 use synod_api::client::Method;
 use synod_api::types::{AppDecision, Apps};
+use synod_command::output;
+use synod_command::parse::typed_hex;
 use synod_wire::Address;
 use synod_wire::ballot::Domain;
 use synod_wire::key::message_digest;
@@ -57,7 +59,7 @@ pub(super) fn command() -> Command {
             ),
             Command::new("list")
                 .about("List the owner's decisions")
-                .arg(output::json_flag()),
+                .arg(json_flag()),
         ])
         .after_help(signer::help(
             "synod app admit APP_ID --quota 64MiB --contract ADDRESS --keystore owner.json\n\

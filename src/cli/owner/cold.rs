@@ -8,6 +8,7 @@ use qrcode::QrCode;
 use qrcode::render::unicode::Dense1x2;
 use serde_json::Value;
 use std::io::{IsTerminal, Write, stdin, stdout};
+use synod_command::say;
 
 /// `--print`, and `--signature` that goes with it.
 pub(super) fn arguments() -> [Arg; 2] {

@@ -3,10 +3,10 @@
 use super::options::address;
 use super::send::Owner;
 use super::signer;
-use crate::api::hash;
 use anyhow::Context;
 use clap::{Arg, ArgMatches, Command};
 use synod_chain::governance::{Action, Decision};
+use synod_command::parse::hash;
 use synod_wire::{Address, Hash, Token};
 
 /// What the word is.
@@ -133,7 +133,7 @@ pub(super) async fn take(
     let taken = async {
         let (decision, shown) = decision.context("the argument is missing")?;
         if let Action::Decision(Decision::AllowImage(hash)) = &decision
-            && let Some(advisory) = crate::images::advisory(&hash.0)
+            && let Some(advisory) = synod_audit::images::advisory(&hash.0)
         {
             super::warn(&format!("Warning: {advisory}"));
         }

@@ -1,12 +1,13 @@
 //! `synod contract delay`: shows or sets how long the contract makes the KMS wait for a newly allowed hash.
 
-use super::options::seconds;
 use super::send::Owner;
 use super::signer;
 use anyhow::{Context, ensure};
 use clap::{Arg, ArgMatches, Command};
 use synod_chain::Chain;
 use synod_chain::governance::Action;
+use synod_command::owner::seconds;
+use synod_command::say;
 
 /// The contract's limit.
 const DELAY_MAX_S: u32 = 30 * 86_400;

@@ -1,6 +1,6 @@
 //! `synod contract deploy`: prints the constructor arguments, then deploys the membership contract.
 
-use super::options::{address, positive, roots, rpc, seconds};
+use super::options::{address, roots, rpc};
 use super::{send, signer};
 use crate::args::value;
 use anyhow::{Context, ensure};
@@ -9,12 +9,14 @@ use serde_json::json;
 use synod_chain::Wallet;
 use synod_chain::operator::{DeployParams, Ground};
 use synod_chain::transaction::Prepared;
+use synod_command::owner::{positive, report, seconds};
+use synod_command::say;
 use synod_wire::Address;
 
 pub(super) fn command() -> Command {
     let kms_root = value("kms-root", "KEY|ADDRESS")
         .required(true)
-        .value_parser(|text: &str| crate::kms::root_address(synod_input::value(text)))
+        .value_parser(|text: &str| synod_command::kms::root_address(synod_input::value(text)))
         .help("KMS root that signs app keys: its public key (k256Pubkey from kmsInfo()) or its address");
     let allow_app = value("allow-app", "APP_ID")
         .action(ArgAction::Append)
@@ -102,6 +104,6 @@ pub(super) async fn run(args: &ArgMatches) -> anyhow::Result<()> {
             mined.sent.tx
         )
     })?;
-    send::report(&format!("contract   {contract}"));
+    report(&format!("contract   {contract}"));
     Ok(())
 }

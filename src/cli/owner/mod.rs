@@ -1,13 +1,6 @@
 //! The commands for owners: `synod contract`, `leave`, `recover`, `request`, `snapshot`, `statement` and `upgrade`.
 //! No transaction is sent before its cost has been shown and confirmed.
 
-/// A line for people or programs; whoever closes our output ends the command, and nobody's panic.
-macro_rules! say {
-    ($($words:tt)*) => {
-        std::io::Write::write_fmt(&mut std::io::stdout(), format_args!("{}\n", format_args!($($words)*)))?
-    };
-}
-
 mod adopt;
 mod anchor;
 mod app;
@@ -29,14 +22,15 @@ mod typed;
 mod upgrade;
 
 use crate::args::{switch, value};
-use crate::progress::{Progress, above};
 use anyhow::{Context, bail, ensure};
 use clap::{Arg, ArgMatches, Command};
-use options::{address, text, wei};
+use options::{address, text};
 use send::Owner;
 use std::io::Write as _;
 use synod_chain::governance::Decision;
 use synod_chain::{in_ether, operator, waiting_out_outages};
+use synod_command::owner::{report, wei};
+use synod_command::progress::above;
 use synod_wire::{Address, Token};
 #[cfg(feature = "tls")]
 pub(crate) use {options::key_options, signer::open as open_wallet};
@@ -93,7 +87,7 @@ fn contract() -> Command {
 
 /// With a line for whoever waits.
 async fn waiting<T>(args: &ArgMatches, what: &str, work: impl Future<Output = T>) -> T {
-    let progress = Progress::start(args);
+    let progress = crate::args::progress(args);
     progress.say(what);
     work.await
 }
@@ -165,7 +159,7 @@ fn vote_command() -> Command {
 }
 
 pub(crate) fn run(name: &str, args: &ArgMatches) -> anyhow::Result<()> {
-    crate::runtime::block_on(waiting_out_outages(warn, async {
+    synod_command::runtime::block_on(waiting_out_outages(warn, async {
         match name {
             "app" => app::run(args).await,
             "deploy" => rollout::run(args).await,
@@ -269,7 +263,7 @@ async fn mint(owner: &Owner<'_>, to: Address, name: &str) -> anyhow::Result<()> 
     let Some(mined) = owner.take(&mint, &what).await? else {
         return Ok(());
     };
-    send::report(&match mined.token {
+    report(&match mined.token {
         Some(token) => format!(
             "minted     token {token}\nnext       start its node, then run: synod contract adopt {token} --node URL"
         ),
@@ -301,7 +295,7 @@ async fn vote(owner: &Owner<'_>, args: &ArgMatches) -> anyhow::Result<()> {
     );
     if owner.take(&vote, &what).await?.is_some() {
         // The vote is mined, so a failed read does not fail the command.
-        send::report(&match operator::votes(owner.chain).await {
+        report(&match operator::votes(owner.chain).await {
             Ok((against, seated)) => format!(
                 "votes      {against} of {seated} owners have no confidence; more than half removes the leader"
             ),

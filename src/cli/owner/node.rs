@@ -1,10 +1,9 @@
 //! The owner's requests to a node's API: `synod leave`, `synod recover`, `synod request`, and adoption by signature.
 
 use super::options::{self, text, yes_flag};
-use super::{cold, send, signer, typed, waiting};
+use super::{cold, signer, typed, waiting};
 use crate::api::{self, tls_ca_option, tls_pin_option};
 use crate::args::{switch, value};
-use crate::output::{ascii, plain};
 use anyhow::{Context, ensure};
 use clap::builder::TypedValueParser;
 use clap::{Arg, ArgMatches, Command};
@@ -17,6 +16,9 @@ use std::time::Duration;
 use synod_api::client::{Client, ErrorKind, Method, Url};
 use synod_api::types::{Acknowledgement, Status};
 use synod_chain::{Wallet, operator};
+use synod_command::output::{ascii, plain};
+use synod_command::owner::{confirmed, report};
+use synod_command::say;
 use synod_node::clock::unix_seconds;
 use synod_node::datadir::CONTROL;
 use synod_node::driver::departure::STILL_LEAVING;
@@ -161,13 +163,13 @@ pub(super) async fn leave(args: &ArgMatches) -> anyhow::Result<()> {
             Err(why) if polls < LEAVE_POLLS_MAX && why.to_string().contains(STILL_LEAVING) => {
                 let why = why.to_string();
                 let progress = why.find(STILL_LEAVING).map_or("", |at| &why[at..]);
-                send::report(&format!("waiting    {progress}"));
+                report(&format!("waiting    {progress}"));
             }
             answer => break answer?,
         }
         polls += 1;
     };
-    send::report(&plain(&answer.message));
+    report(&plain(&answer.message));
     Ok(())
 }
 
@@ -192,7 +194,7 @@ pub(super) fn agreed(args: &ArgMatches, what: &str, question: &str) -> anyhow::R
         say!("action     {what}");
         return Ok(());
     }
-    send::confirmed(&format!("{what}. {question}"), args.get_flag("yes"))
+    confirmed(&format!("{what}. {question}"), args.get_flag("yes"))
 }
 
 /// Sends a command, and prints the node's message.

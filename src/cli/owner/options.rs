@@ -1,22 +1,18 @@
-//! The options that the owner's commands share, and the parsers for addresses, amounts, durations and paths.
+//! The options that the owner's commands share.
 
-use crate::api::with_scheme;
-use crate::args::{switch, typed_path, value};
+use crate::args::{switch, value};
 use anyhow::{Context, ensure};
 use clap::{Arg, ArgMatches, Command};
 use std::collections::BTreeSet;
-use std::fs::File;
-use std::io::Read;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::time::Duration;
 pub(super) use synod_chain::operator::account as address;
 use synod_chain::{Chain, ChainSettings, Pace, Roots};
+use synod_command::owner;
+use synod_command::parse::with_scheme;
 use synod_wire::Address;
-use zeroize::Zeroizing;
 
 const TIMEOUT: Duration = Duration::from_secs(10);
-/// Longest file of root certificates.
-const ROOTS_LEN_MAX: u64 = 1 << 20;
 
 /// The global options of `synod contract`.
 pub(super) fn arguments(command: Command) -> Command {
@@ -74,82 +70,16 @@ pub(super) fn yes_flag() -> Arg {
     switch("yes", "Do not ask for confirmation").short('y')
 }
 
-/// Parses an amount of ether, such as `0.01`, `.5` or `2 ETH`.
-pub(super) fn wei(text: &str) -> Result<u128, &'static str> {
-    let text = synod_input::word(text);
-    let number = text.strip_suffix("ether").or(text.strip_suffix("eth"));
-    let number = number.unwrap_or(&text).trim_end();
-    if number.contains(',') {
-        return Err(
-            "a comma is ambiguous, since it can mark decimals or thousands. Write 1000 or 1.5",
-        );
-    }
-    let zero = if number.starts_with('.') { "0" } else { "" };
-    synod_chain::ether(&format!("{zero}{number}"))
-        .ok_or("not an amount of ether. Write a number with at most 18 decimals, such as 0.01")
-}
-
-/// Parses a whole number of at least 1.
-pub(super) fn positive(text: &str) -> anyhow::Result<u64> {
-    let number = synod_input::integer(text)?;
-    ensure!(number > 0, "the number must be at least 1");
-    Ok(number)
-}
-
-/// Parses a duration in whole seconds.
-pub(super) fn seconds(text: &str) -> anyhow::Result<u64> {
-    let duration = match synod_input::integer(text) {
-        Ok(seconds) => return Ok(seconds),
-        Err(why @ synod_input::Error::Separator) => return Err(why.into()),
-        Err(_) => synod_input::duration(text)?,
-    };
-    ensure!(
-        duration.subsec_nanos() == 0,
-        "the duration must be a whole number of seconds"
-    );
-    Ok(duration.as_secs())
-}
-
 pub(super) fn text<'a>(args: &'a ArgMatches, name: &str) -> &'a str {
     args.get_one::<String>(name).map_or("", String::as_str)
 }
 
-/// The path in option `name`, with `~` expanded. A path that exists exactly as written is taken as it is.
 pub(super) fn path(args: &ArgMatches, name: &str) -> anyhow::Result<Option<PathBuf>> {
-    let text = text(args, name);
-    if text.is_empty() {
-        return Ok(None);
-    }
-    let path = typed_path(text);
-    path.map(Some).with_context(|| format!("--{name} {text}"))
-}
-
-/// Reads a small file. The bytes are wiped on drop, since they may be a password.
-pub(super) fn read(path: &Path, len_max: u64) -> anyhow::Result<Zeroizing<Vec<u8>>> {
-    let mut bytes = Zeroizing::new(Vec::new());
-    File::open(path)
-        .and_then(|file| file.take(len_max + 1).read_to_end(&mut bytes))
-        .context("cannot read the file")?;
-    ensure!(
-        bytes.len() as u64 <= len_max,
-        "the file is larger than {len_max} bytes"
-    );
-    Ok(bytes)
+    owner::path(name, text(args, name))
 }
 
 pub(super) fn roots(args: &ArgMatches) -> anyhow::Result<Roots> {
-    let Some(file) = path(args, "rpc-ca")? else {
-        ensure!(
-            !args.contains_id("rpc-ca"),
-            "--rpc-ca or SYNOD_RPC_CA is empty. Name a PEM file, or remove it to use the public roots"
-        );
-        return Ok(Roots::default());
-    };
-    let load = || {
-        let pem = synod_input::text(&read(&file, ROOTS_LEN_MAX)?)?;
-        Roots::from_pem(&pem).map_err(anyhow::Error::msg)
-    };
-    load().with_context(|| format!("--rpc-ca {}", file.display()))
+    owner::roots(args.get_one::<String>("rpc-ca").map(String::as_str))
 }
 
 /// The endpoints of `--rpc`, joined with commas as `synod_chain` takes them.
@@ -198,20 +128,6 @@ mod tests {
     use super::*;
 
     #[test]
-    fn amounts_are_exact_and_never_guessed() {
-        for text in ["0.5", ".5", " \"0.50\" ", "0.5 ETH", "0.5ether"] {
-            assert_eq!(wei(text), Ok(500_000_000_000_000_000), "{text}");
-        }
-        assert_eq!(wei("1.000"), wei("1"));
-        for text in ["1,000", "0,5", "1,000.5 eth"] {
-            assert!(wei(text).unwrap_err().contains("ambiguous"), "{text}");
-        }
-        for text in ["", ".", "eth", "-1", "1 000", "1e3", "5 gwei", "0x10"] {
-            assert!(wei(text).is_err(), "{text}");
-        }
-    }
-
-    #[test]
     fn a_mixed_case_address_needs_its_checksum() {
         let checked = "0x7E5F4552091A69125d5DfCb7b8C2659029395Bdf";
         let expected = address(checked).unwrap();
@@ -229,16 +145,6 @@ mod tests {
             mistyped,
         ] {
             assert!(address(&text).unwrap_err().contains("checksum"), "{text}");
-        }
-    }
-
-    #[test]
-    fn a_lifetime_takes_units_and_is_not_rounded() {
-        for text in ["86400", "24h", "1 day"] {
-            assert_eq!(seconds(text).unwrap(), 86_400, "{text}");
-        }
-        for text in ["1.5", "500ms", "86,400", "1.000", "-1"] {
-            assert!(seconds(text).is_err(), "{text}");
         }
     }
 

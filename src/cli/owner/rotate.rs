@@ -2,12 +2,14 @@
 //! be repeated after an interruption.
 
 use super::send::{self, Owner};
-use super::{signer, waiting};
-use crate::args::switch;
+use super::signer;
+use crate::args::{progress, switch};
 use anyhow::Context;
 use clap::{Arg, ArgMatches, Command};
 use synod_chain::governance::{self, Decision};
-use synod_chain::{Bookmark, Chain, ChainError, News, operator};
+use synod_chain::{ChainError, operator};
+use synod_command::owner::report;
+use synod_command::say;
 use synod_wire::Address;
 
 const NEXT: &str = "next       Wait until each running node has returned its gas and stopped. Then reboot every CVM with its \
@@ -17,7 +19,7 @@ pub(super) fn command() -> Command {
     let root = Arg::new("root")
         .value_name("KEY|ADDRESS")
         .required(true)
-        .value_parser(|text: &str| crate::kms::root_address(synod_input::value(text)))
+        .value_parser(|text: &str| synod_command::kms::root_address(synod_input::value(text)))
         .help("The new root: its public key (k256Pubkey from kmsInfo()) or its address");
     Command::new("rotate-root")
         .about(
@@ -49,7 +51,9 @@ pub(super) async fn run(owner: &Owner<'_>, args: &ArgMatches) -> anyhow::Result<
         operator::rules(chain).await?,
         chain.view().await?.seated_count,
     );
-    refuse_earlier_root(args, chain, new, old).await?;
+    if !args.get_flag("allow-earlier-root") {
+        synod_deploy::refuse_earlier_root(chain, new, old, progress(args)).await?;
+    }
     say!("KMS root   from {old} to {new}");
     say!(
         "warning    Every node stops. Save a backup first, and check that the nodes' compose file allows the new KMS."
@@ -66,7 +70,7 @@ pub(super) async fn run(owner: &Owner<'_>, args: &ArgMatches) -> anyhow::Result<
             let what = format!("step 1 of 2: propose KMS root {new}, which changes nothing yet");
             let mined = owner.take(&Decision::ProposeRoot(new), &what).await?;
             if mined.is_none() || send::nonce(args).is_some() {
-                send::report(
+                report(
                     "next       Once that is mined, repeat this command for step 2, without --nonce.",
                 );
                 return Ok(());
@@ -79,7 +83,7 @@ pub(super) async fn run(owner: &Owner<'_>, args: &ArgMatches) -> anyhow::Result<
         let what = format!("step 2 of 2: accept KMS root {new}, and end every registration");
         owner.take(&accept, &what).await?;
     }
-    send::report(NEXT);
+    report(NEXT);
     Ok(())
 }
 
@@ -88,54 +92,4 @@ pub(super) fn earlier_root_flag() -> Arg {
         "allow-earlier-root",
         "Do not check whether the contract has left this root before",
     )
-}
-
-pub(super) async fn refuse_earlier_root(
-    args: &ArgMatches,
-    chain: &Chain,
-    new: Address,
-    old: Address,
-) -> anyhow::Result<()> {
-    if !args.get_flag("allow-earlier-root") {
-        let search = precedes(chain, operator::rules(chain).await?.deploy_block, new, old);
-        anyhow::ensure!(
-            !waiting(
-                args,
-                "reading earlier roots (--allow-earlier-root skips this)",
-                search
-            )
-            .await?,
-            "the contract has left root {new} before, so it may be stolen. Read the current one from kmsInfo(). To \
-             undo a mistake, pass --allow-earlier-root"
-        );
-    }
-    Ok(())
-}
-
-/// Whether the contract had `root` before it first had `current`. A first rotation reads only one page of events.
-async fn precedes(
-    chain: &Chain,
-    deploy_block: u64,
-    root: Address,
-    current: Address,
-) -> anyhow::Result<bool> {
-    let mut mark = Bookmark::before(chain.deployment_block(deploy_block).await?);
-    loop {
-        let events = match chain.news(&mut mark, 0).await? {
-            News::Events(events) => events,
-            News::TakenBack(_) => continue,
-            News::Nothing => anyhow::bail!(
-                "the RPC endpoint lacks the contract's events. Use another, or pass --allow-earlier-root"
-            ),
-        };
-        let mut roots = events.iter().filter_map(|it| {
-            it.event["KmsRootChanged"]["kmsRoot"]
-                .as_str()?
-                .parse::<Address>()
-                .ok()
-        });
-        if let Some(first) = roots.find(|it| [root, current].contains(it)) {
-            return Ok(first == root);
-        }
-    }
 }

@@ -1,14 +1,15 @@
 //! Sends an owner's transaction: shows its effect and cost, asks for confirmation, and waits until it is mined.
 
 use super::{signer, waiting};
-use crate::progress::above;
-use anyhow::{bail, ensure};
+use anyhow::ensure;
 use clap::ArgMatches;
 use serde_json::json;
-use std::io::{IsTerminal, Write, stdin, stdout};
 use synod_chain::governance::Action;
 use synod_chain::transaction::{Mined, Prepared};
 use synod_chain::{Chain, Wallet, in_ether};
+use synod_command::owner::{confirmed, report};
+use synod_command::progress::above;
+use synod_command::say;
 use synod_wire::Address;
 
 /// An owner at work.
@@ -104,13 +105,6 @@ pub(super) async fn submit(
     Ok(mined)
 }
 
-/// Prints a line after signing. A closed output must not fail the command, because a script would then repeat it.
-pub(super) fn report(line: &str) {
-    if writeln!(stdout(), "{line}").is_err() {
-        let _ = writeln!(std::io::stderr(), "{line}");
-    }
-}
-
 fn show(
     what: &str,
     from: Address,
@@ -150,24 +144,5 @@ fn show(
         in_ether(balance_wei),
         in_ether(needed)
     );
-    Ok(())
-}
-
-/// Somebody at a terminal agrees, or has done so with `--yes`.
-pub(super) fn confirmed(question: &str, yes: bool) -> anyhow::Result<()> {
-    if yes {
-        return Ok(());
-    }
-    ensure!(
-        stdin().is_terminal(),
-        "nothing was sent, because there is no terminal to confirm on. Pass --yes to confirm"
-    );
-    write!(stdout(), "{question} [y/N] ")?;
-    stdout().flush()?;
-    let mut answer = String::new();
-    stdin().read_line(&mut answer)?;
-    if !["y", "yes"].contains(&synod_input::word(&answer).as_str()) {
-        bail!("cancelled; nothing was sent");
-    }
     Ok(())
 }

@@ -1,10 +1,8 @@
 //! The read-only commands of `synod contract`: members, gas and history.
 
-use super::options::{path, read};
+use super::options::path;
 use super::past_voters;
 use crate::args::{switch, value};
-use crate::output::{self, plain};
-use crate::progress::{Progress, above};
 use anyhow::{Context, ensure};
 use clap::{ArgMatches, Command};
 use serde::{Deserialize, Serialize};
@@ -13,6 +11,10 @@ use std::path::Path;
 use std::time::Duration;
 use synod_chain::operator::{self, Access};
 use synod_chain::{Bookmark, Chain, ChainError, Event, News, in_ether};
+use synod_command::output::{self, plain};
+use synod_command::owner::read;
+use synod_command::progress::above;
+use synod_command::say;
 use synod_node::clock::unix_seconds;
 
 /// Between two looks of `history --follow`.
@@ -217,7 +219,7 @@ pub(super) async fn history(chain: &Chain, args: &ArgMatches) -> anyhow::Result<
     }
     let (as_json, follows) = (args.get_flag("json"), args.get_flag("follow"));
     // whoever follows ends it by Ctrl-C, which would leave the line there
-    let progress = (!follows).then(|| Progress::start(args));
+    let progress = (!follows).then(|| crate::args::progress(args));
     let mut told = 0;
     loop {
         if let Some(progress) = &progress {

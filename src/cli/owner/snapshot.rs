@@ -2,10 +2,7 @@
 
 use super::options::{self, text, yes_flag};
 use super::{node, signer, waiting};
-use crate::args::secret;
-use crate::args::value;
-use crate::draft::Draft;
-use crate::output::plain;
+use crate::args::{secret, value};
 use anyhow::{Context, bail};
 use clap::{Arg, ArgMatches, Command};
 use serde_json::json;
@@ -16,6 +13,9 @@ use std::path::Path;
 use std::time::Duration;
 use synod_agent::KeyEpoch;
 use synod_api::client::{Client, Method};
+use synod_command::draft::Draft;
+use synod_command::output::plain;
+use synod_command::say;
 use synod_node::backup::{Header, check_framing, len_before_trailer};
 
 /// An upload has this long, and a second for every `UPLOAD_RATE_MIN` bytes.

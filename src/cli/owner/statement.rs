@@ -1,9 +1,7 @@
 //! `synod statement`: lists a node's settled trades, each with its log index and Merkle root.
 
 use super::{node, signer};
-use crate::args::switch;
-use crate::output;
-use crate::progress::{Progress, above};
+use crate::args::{json_flag, switch};
 use anyhow::{Context, ensure};
 use clap::{ArgMatches, Command};
 use serde::Serialize;
@@ -11,6 +9,8 @@ use std::io::{self, IsTerminal};
 use synod_api::client::Method;
 use synod_api::types::{Balances, Trade, TradeStatus, TradesPage};
 use synod_attest::date::utc;
+use synod_command::output;
+use synod_command::progress::above;
 use synod_wire::Wh;
 
 /// Of a thousand trades each.
@@ -33,14 +33,14 @@ pub(super) fn command() -> Command {
             switch("csv", "Print CSV (RFC 4180). A note that looks like a formula gets a leading apostrophe"),
         )
         .arg(
-            output::json_flag()
+            json_flag()
                 .conflicts_with("csv")
                 .help("Print one JSON object per line, with amounts in watt-hours"),
         )
 }
 
 pub(super) async fn run(args: &ArgMatches) -> anyhow::Result<()> {
-    let (progress, mut read) = (Progress::start(args), 0);
+    let (progress, mut read) = (crate::args::progress(args), 0);
     progress.say("fetching the node's trades");
     let balances: Balances = node::ask(args, &mut None, Method::GET, "/balances", "").await?;
     let (csv, json) = (args.get_flag("csv"), args.get_flag("json"));

@@ -1,11 +1,12 @@
-//! Messages of EIP-712 as wallets want them (`eth_signTypedData_v4`): the digest that a wallet makes of this JSON is the one that contract and node check.
+//! EIP-712 messages as JSON for `eth_signTypedData_v4`. A wallet derives from it the digest that the contract and the
+//! node verify.
 
 use serde_json::{Value, json};
 use synod_node::identity::adoption::Asked;
 use synod_wire::Request;
 use synod_wire::ballot::Domain;
 
-/// What a cold wallet shows and signs. Numbers are text: wallets read them as such without rounding.
+/// An adoption for a cold wallet to sign. Numbers are strings, so that wallets do not round them.
 pub(super) fn adoption(domain: &Domain, asked: &Asked) -> Value {
     let named = fields(&[
         ("tokenId", "uint256"),
@@ -22,7 +23,7 @@ pub(super) fn adoption(domain: &Domain, asked: &Asked) -> Value {
     typed(domain, "Adoption", &named, &message)
 }
 
-/// The same for a write at a node (`wire::Request`).
+/// An owner's request to a node, for a cold wallet to sign.
 pub(super) fn request(domain: &Domain, request: &Request<'_>) -> Value {
     let named = fields(&[
         ("tokenId", "uint256"),

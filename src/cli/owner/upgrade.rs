@@ -3,8 +3,7 @@
 mod plan;
 
 use super::{node, signer};
-use crate::args::value;
-use crate::output;
+use crate::args::{json_flag, value};
 use anyhow::{Context, ensure};
 use clap::{ArgMatches, Command};
 use plan::Plan;
@@ -12,6 +11,7 @@ use serde_json::json;
 use synod_api::client::Method;
 use synod_api::types::{AllowedHash, HashKind, HashState};
 use synod_attest::date::utc;
+use synod_command::output;
 
 /// Digits of a hash in the table of members. The table of hashes has all of them.
 const SHORT_HASH_LEN: usize = 8;
@@ -23,7 +23,7 @@ pub(super) fn command() -> Command {
     node::signed_place(Command::new("upgrade"))
         .about("Show the next step of a rolling upgrade, or raise the feature level")
         .arg(raise)
-        .arg(output::json_flag().conflicts_with("raise"))
+        .arg(json_flag().conflicts_with("raise"))
         .arg(super::options::yes_flag().requires("raise"))
         .mut_arg("print", |print| print.requires("raise"))
         .after_help(signer::help(

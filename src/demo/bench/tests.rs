@@ -5,34 +5,7 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpListener;
 
 #[test]
-fn numeric_options_have_lower_and_upper_bounds() {
-    let read = |option: &str, value: &str| {
-        let words = ["bench", "counter", option, value];
-        let read = command().try_get_matches_from(words);
-        read.map(drop).map_err(|why| why.to_string())
-    };
-    for (option, most) in [
-        ("--clients", CLIENTS_MAX),
-        ("--seconds", SECONDS_MAX),
-        ("--list", trades::LIST_MAX),
-        ("--rate", RATE_MAX),
-        ("--requests", REQUESTS_MAX),
-    ] {
-        for fits in [1, most] {
-            assert_eq!(read(option, &fits.to_string()), Ok(()));
-        }
-        let above = (most + 1).to_string();
-        for wrong in ["0", "-1", "1.5", "many", &above, "99999999999999999999"] {
-            let why = read(&format!("{option}={wrong}"), "--json").expect_err(wrong);
-            let plain = format!("whole number from 1 to {most}");
-            assert!(why.contains(&plain) && why.contains(option), "{why}");
-        }
-    }
-}
-
-#[test]
-fn durations_and_urls_are_read_in_common_forms() {
-    assert_eq!(seconds("5m"), Ok(300));
+fn urls_are_read_in_common_forms() {
     for url in ["localhost:8082", " HTTP://localhost:8082/ "] {
         assert_eq!(host(url).unwrap(), "localhost:8082");
     }

@@ -3,8 +3,6 @@
 use hyper::body::Bytes;
 use serde_json::{Value, json};
 
-/// The API's limit.
-pub(super) const LIST_MAX: u64 = 64;
 /// How a node begins its response if every trade has settled. Any other response is parsed.
 const ALL_SETTLED: &[u8] = br#"{"success":true"#;
 

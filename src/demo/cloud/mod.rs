@@ -4,12 +4,10 @@
 mod server;
 mod store;
 
-pub(crate) use store::{Settings, host_seed};
+pub use store::{Settings, host_seed};
 
 use super::simulation::{child, datadir};
-use crate::args::{switch, value};
 use anyhow::{Context, Result, bail, ensure};
-use clap::{Arg, ArgMatches, Command};
 use dstack_simulator::World;
 use rand_core::{OsRng, RngCore};
 use serde_json::{Value, json};
@@ -21,43 +19,38 @@ use std::time::Duration;
 use store::{APPLIED, DIR, Guest, LOCK, VMS, Vm, WANTED};
 use synod_wire::Address;
 
-const NAME: &str = "simulated-vmm";
+/// The subcommand of `synod deploy` that runs a [`Request`].
+pub const NAME: &str = "simulated-vmm";
 
-pub(crate) fn command() -> Command {
-    let options = [
-        "url", "name", "compose", "app-id", "image", "env-file", "kms-url",
-    ];
-    Command::new(NAME)
-        .hide(true)
-        .args([
-            Arg::new("verb").required(true),
-            Arg::new("id"),
-            Arg::new("file"),
-        ])
-        .args(options.map(|name| value(name, "VALUE")))
-        .args([
-            switch("json", "Print JSON"),
-            switch("force", "Stop at once"),
-        ])
+/// A command of `vmm-cli.py`. The verb decides which of the other values it needs.
+pub struct Request<'a> {
+    pub verb: &'a str,
+    pub id: Option<&'a str>,
+    pub file: Option<&'a str>,
+    pub url: Option<&'a str>,
+    pub name: Option<&'a str>,
+    pub compose: Option<&'a str>,
+    pub app_id: Option<&'a str>,
+    pub env_file: Option<&'a str>,
 }
 
-pub(crate) async fn run(args: &ArgMatches) -> Result<()> {
-    let text = |name| {
-        args.get_one::<String>(name)
-            .with_context(|| format!("{name} is missing"))
-    };
-    let file = |name| anyhow::Ok(fs::read_to_string(text(name)?)?);
-    let verb = text("verb")?.as_str();
+fn text<'a>(name: &str, value: Option<&'a str>) -> Result<&'a str> {
+    value.with_context(|| format!("{name} is missing"))
+}
+
+pub async fn run(request: &Request<'_>) -> Result<()> {
+    let file = |name, path| anyhow::Ok(fs::read_to_string(text(name, path)?)?);
+    let verb = request.verb;
     match verb {
         "serve" => return server::serve().await,
-        "lsvm" => return list(text("url")?.parse()?),
+        "lsvm" => return list(text("url", request.url)?.parse()?),
         "deploy" => {
             let vm = Vm {
-                name: text("name")?.clone(),
-                host: text("url")?.parse()?,
-                app: text("app-id")?.parse()?,
-                compose: file("compose")?,
-                variables: file("env-file")?,
+                name: text("name", request.name)?.to_owned(),
+                host: text("url", request.url)?.parse()?,
+                app: text("app-id", request.app_id)?.parse()?,
+                compose: file("compose", request.compose)?,
+                variables: file("env-file", request.env_file)?,
                 is_started: true,
             };
             let dir = Path::new(VMS).join(format!("{}-{:08x}", vm.name, OsRng.next_u32()));
@@ -66,12 +59,14 @@ pub(crate) async fn run(args: &ArgMatches) -> Result<()> {
         }
         _ => {}
     }
-    let dir = Path::new(VMS).join(text("id")?);
+    let dir = Path::new(VMS).join(text("id", request.id)?);
     let mut vm: Vm = store::load(dir.join("vm.json"))?.context("no such VM")?;
     match verb {
         "start" | "stop" => vm.is_started = verb == "start",
-        "update-app-compose" => vm.compose = file("file")?,
-        "update" if args.contains_id("env-file") => vm.variables = file("env-file")?,
+        "update-app-compose" => vm.compose = file("file", request.file)?,
+        "update" if request.env_file.is_some() => {
+            vm.variables = file("env-file", request.env_file)?
+        }
         // There is only one image.
         "update" if !vm.is_started => {}
         "remove" if !vm.is_started => return Ok(fs::remove_dir_all(dir)?),
@@ -93,11 +88,14 @@ fn list(host: u8) -> Result<()> {
             "boot_error": guest.boot_error,
         }));
     }
-    Ok(crate::output::write(&format!("{}\n", Value::from(listed)))?)
+    Ok(synod_command::output::write(&format!(
+        "{}\n",
+        Value::from(listed)
+    ))?)
 }
 
 /// Starts the server unless it runs, and waits until it has applied the settings. Returns a world with its KMS.
-pub(crate) async fn start(dir: &Path, settings: &Settings) -> Result<World> {
+pub async fn start(dir: &Path, settings: &Settings) -> Result<World> {
     datadir::private_dir(&dir.join(VMS))?;
     let world = settings.world(dir, Address([1; 20]), None)?;
     if store::load::<Settings>(dir.join(WANTED))?.is_none_or(|it| it.port != settings.port) {
@@ -129,10 +127,10 @@ pub(crate) async fn start(dir: &Path, settings: &Settings) -> Result<World> {
 }
 
 /// Like [`start`], but changes nothing in a simulator that has VMs.
-pub(crate) async fn preview(dir: &Path, settings: &Settings) -> Result<World> {
+pub async fn preview(dir: &Path, settings: &Settings) -> Result<World> {
     datadir::private_dir(&dir.join(VMS))?;
     if fs::read_dir(dir.join(VMS))?.next().is_none() {
-        crate::output::warn("The simulated chain runs until `synod deploy --stop`.");
+        synod_command::output::warn("The simulated chain runs until `synod deploy --stop`.");
         return start(dir, settings).await;
     }
     let applied = store::load::<Settings>(dir.join(APPLIED))?;
@@ -145,7 +143,7 @@ pub(crate) async fn preview(dir: &Path, settings: &Settings) -> Result<World> {
 }
 
 /// Returns when the server and its nodes have exited.
-pub(crate) fn stop(dir: &Path) -> Result<()> {
+pub fn stop(dir: &Path) -> Result<()> {
     ensure!(
         dir.join(DIR).is_dir(),
         "the directory {} holds no simulated deployment. Run this where you ran `synod deploy`. Stop real CVMs with \

@@ -1,8 +1,9 @@
 //! The background process: the chain, the applications' guest agents, and a guest agent and a node for each VM.
 
 use super::store::{self, APPLIED, DIR, Guest, Settings, Vm, WANTED, host_seed};
-use crate::demo::simulation::variables::Variables;
-use crate::demo::simulation::{self, child, log::Log};
+use crate::simulation::log::Log;
+use crate::simulation::variables::Variables;
+use crate::simulation::{self, child};
 use anyhow::{Context, Result, ensure};
 use dstack_simulator::{InstanceConfig, Running, World};
 use serde_json::Value;

@@ -1,7 +1,7 @@
 //! The files through which commands steer the simulated hosts. Paths are relative to the deployment's directory, which
 //! keeps those of the sockets short.
 
-use crate::demo::simulation::datadir;
+use crate::simulation::datadir;
 use anyhow::Result;
 use dstack_simulator::{Epoch, HostVersion, World, WorldSpec};
 use serde::de::DeserializeOwned;
@@ -19,7 +19,7 @@ pub(super) const LOCK: &str = "simulator/lock";
 pub(super) const VMS: &str = "simulator/vms";
 
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Settings {
+pub struct Settings {
     /// The chain's. Host N has this port plus N for its API, and plus 10 + N for its peers.
     pub port: u16,
     pub kms_epoch: u32,
@@ -27,7 +27,7 @@ pub(crate) struct Settings {
 }
 
 impl Settings {
-    pub(crate) fn rpc(&self) -> String {
+    pub fn rpc(&self) -> String {
         format!("http://127.0.0.1:{}", self.port)
     }
 
@@ -43,7 +43,7 @@ impl Settings {
 }
 
 /// The processor and the instance id follow from it.
-pub(crate) fn host_seed(host: u8) -> [u8; 32] {
+pub fn host_seed(host: u8) -> [u8; 32] {
     [host; 32]
 }
 

@@ -1,8 +1,8 @@
 //! What a simulated node needs to know about its cluster, and how it learns that from a `synod devnet`.
 
 use super::endpoint::Endpoint;
-use crate::demo::class::ClassCode;
-use crate::demo::simulation::{self, Simulated, datadir};
+use crate::class::ClassCode;
+use crate::simulation::{self, Simulated, datadir};
 use std::path::PathBuf;
 use synod_chain::Chain;
 use synod_devchain::DEV_CHAIN_ID;

@@ -9,14 +9,14 @@
 //! - `chain.lock` is held by the node that serves the chain.
 
 use super::cluster::Cluster;
-use crate::demo::simulation::{self, Deployment, OWNERS, Simulated, datadir, variables};
-use crate::progress::Progress;
+use crate::simulation::{self, Deployment, OWNERS, Simulated, datadir, variables};
 use anyhow::Context;
 use std::fs::{File, TryLockError};
 use std::net::{Ipv4Addr, TcpListener};
 use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
+use synod_command::progress::Progress;
 use tokio::net::TcpStream;
 use tokio::time::{Instant, sleep, timeout};
 

@@ -13,16 +13,12 @@ mod endpoint;
 mod local;
 mod plan;
 
-pub(crate) use plan::is_wanted;
+pub use plan::{Options, is_deployed};
 
-use crate::api::STATUS_TIMEOUT;
-use crate::demo::simulation::log::Log;
-use crate::demo::simulation::{self, Adoption, OWNERS, Simulated, child, datadir};
-use crate::progress::Progress;
 use crate::prompt::{Ended, at_terminal, say};
-use crate::status::line;
+use crate::simulation::log::Log;
+use crate::simulation::{self, Adoption, OWNERS, Simulated, child, datadir};
 use anyhow::Context;
-use clap::ArgMatches;
 use cluster::Cluster;
 use dstack_simulator::InstanceConfig;
 use plan::{Plan, instance_seed};
@@ -31,6 +27,8 @@ use std::time::Duration;
 use synod_api::Client;
 use synod_api::types::Status;
 use synod_chain::Chain;
+use synod_command::progress::Progress;
+use synod_command::status::{STATUS_TIMEOUT, line};
 use synod_devchain::DEV_CHAIN_ID;
 use synod_node::Config;
 use synod_wire::{Address, Token};
@@ -38,17 +36,17 @@ use synod_wire::{Address, Token};
 const LOOK_EVERY: Duration = Duration::from_millis(100);
 const TAIL_LINES: usize = 8;
 
-pub(crate) fn run(args: &ArgMatches) -> anyhow::Result<()> {
-    let plan = Plan::from(args, &crate::variable)?;
+pub fn run(options: &Options<'_>, progress: Progress) -> anyhow::Result<()> {
+    let plan = Plan::from(options, &synod_command::variable)?;
     plan.variables.warn();
     // the child is told to die with the thread that made it: this one, which lives as long as the process
-    crate::runtime::serve(join(plan, args))?
+    synod_command::runtime::serve(join(plan, progress))?
 }
 
-async fn join(plan: Plan, args: &ArgMatches) -> anyhow::Result<()> {
+async fn join(plan: Plan, progress: Progress) -> anyhow::Result<()> {
     let mut stop = simulation::stop_asked()?;
     let mut joined = tokio::select! {
-        joined = Joined::start(plan, args) => joined?,
+        joined = Joined::start(plan, progress) => joined?,
         _ = stop.recv() => return Ok(()),
     };
     let (node, socket) = (joined.node, joined.control.clone());
@@ -88,7 +86,7 @@ struct Joined {
 }
 
 impl Joined {
-    async fn start(plan: Plan, args: &ArgMatches) -> anyhow::Result<Self> {
+    async fn start(plan: Plan, progress: Progress) -> anyhow::Result<Self> {
         let Plan {
             node,
             devnet,
@@ -100,7 +98,7 @@ impl Joined {
             Some((endpoint, class)) => {
                 Cluster::of_devnet(&endpoint, &class, node, data_dir).await?
             }
-            None => local::join(node, Progress::start(args)).await?,
+            None => local::join(node, progress).await?,
         };
         let Cluster {
             seed,

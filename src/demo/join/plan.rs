@@ -2,12 +2,11 @@
 //! the contract and the guest agent. All other options pass through to the node.
 
 use super::endpoint::Endpoint;
-use crate::demo::class::ClassCode;
-use crate::demo::devnet::route_to;
-use crate::demo::simulation::variables::{Environment, NO_GOSSIP, Variables};
-use crate::demo::simulation::{OWNERS, discovery, flags};
+use crate::class::ClassCode;
+use crate::devnet::route_to;
+use crate::simulation::variables::{Environment, NO_GOSSIP, Variables};
+use crate::simulation::{OWNERS, discovery, flags};
 use anyhow::{Context, anyhow, bail, ensure};
-use clap::ArgMatches;
 use dstack_simulator::SharedSecret;
 use std::net::UdpSocket;
 use std::path::PathBuf;
@@ -30,6 +29,16 @@ const OWN: &[&str] = &[
 /// Further options that rule out the local cluster. Every deployed node has a data directory.
 const NOT_LOCAL: [&str; 4] = ["data-dir", "gateway", "policy", "anchor-contract"];
 
+/// The options of a simulated `synod node`.
+pub struct Options<'a> {
+    pub flags: Said,
+    /// The address of a devnet.
+    pub join: Option<&'a str>,
+    pub class: Option<&'a str>,
+    /// Write debug lines to the node's log file.
+    pub debug: bool,
+}
+
 pub(crate) struct Plan {
     pub node: u64,
     /// `None` selects the local cluster.
@@ -41,21 +50,18 @@ pub(crate) struct Plan {
     pub data_dir: Option<PathBuf>,
 }
 
-/// Whether this `synod node` is simulated: it has `--join`, or nothing points it at another deployment.
-pub(crate) fn is_wanted(args: &ArgMatches, env: Environment<'_>) -> bool {
+/// Whether a flag or a variable points the node at a deployment.
+pub fn is_deployed(flags: &Said, env: Environment<'_>) -> bool {
     let variables = Variables::read(env, &Said::default(), |_| None);
-    let flags = crate::options::said(args);
-    let configured = OWN.iter().any(|name| flags.0.contains_key(name))
-        || DEPLOYMENT.iter().any(|name| variables.get(name).is_some());
-    let plain = !configured && !args.contains_id("supervised-by") && !args.get_flag("print-config");
-    plain || args.contains_id("join")
+    OWN.iter().any(|name| flags.0.contains_key(name))
+        || DEPLOYMENT.iter().any(|name| variables.get(name).is_some())
 }
 
 impl Plan {
-    pub(crate) fn from(args: &ArgMatches, env: Environment<'_>) -> anyhow::Result<Self> {
-        let mut flags = crate::options::said(args);
-        let devnet = match args.get_one::<String>("join") {
-            Some(target) => Some(named(target, args.get_one("class"))?),
+    pub(crate) fn from(options: &Options<'_>, env: Environment<'_>) -> anyhow::Result<Self> {
+        let mut flags = options.flags.clone();
+        let devnet = match options.join {
+            Some(target) => Some(named(target, options.class)?),
             // A node that restarts returns to its cluster, even if a devnet has started meanwhile.
             None if super::local::is_running() && check_not_deployed(&flags, env).is_ok() => None,
             None => discovered()?,
@@ -67,8 +73,7 @@ impl Plan {
             "--join gets the chain, contract and guest agent from the devnet. Leave out {}.",
             own.join(", ")
         );
-        // The node always logs to a file here, and `--quiet` puts debug lines in that file.
-        if args.get_flag("debug") || args.get_flag("quiet") {
+        if options.debug {
             flags.0.insert("log-level", "debug".to_owned());
         }
         let variables = Variables::read(env, &flags, |option| match option {
@@ -133,7 +138,7 @@ fn add_local_defaults(flags: &mut Said, variables: &Variables) {
     }
 }
 
-fn named(target: &str, class: Option<&String>) -> anyhow::Result<(Endpoint, ClassCode)> {
+fn named(target: &str, class: Option<&str>) -> anyhow::Result<(Endpoint, ClassCode)> {
     let class = class.with_context(|| {
         format!("No class code for {target}. Pass --class with the five words that synod devnet printed.")
     })?;
@@ -205,103 +210,64 @@ pub(crate) fn instance_seed(world_seed: &[u8; 32], node: u64, salt: &[u8; 32]) -
 mod tests {
     use super::*;
 
-    fn plan(words: &[&str], env: &[(&str, &str)]) -> Result<Plan, String> {
-        let args = crate::operate::node::command()
-            .try_get_matches_from(["node"].iter().chain(words))
-            .map_err(|why| why.to_string())?;
+    fn joining(node: &str) -> Options<'static> {
+        Options {
+            flags: Said([("token", node.to_owned())].into()),
+            join: Some("127.0.0.1:8545"),
+            class: Some("lusab-babad-gutih-tugad-bisog"),
+            debug: false,
+        }
+    }
+
+    fn plan(options: &Options<'_>, env: &[(&str, &str)]) -> Result<Plan, String> {
         let env = |name: &str| {
             let found = env.iter().find(|(n, _)| *n == name);
             found.map(|(_, value)| (*value).to_owned())
         };
-        Plan::from(&args, &env).map_err(|why| format!("{why:#}"))
+        Plan::from(options, &env).map_err(|why| format!("{why:#}"))
     }
-
-    const CLASS: &str = "lusab-babad-gutih-tugad-bisog";
 
     #[test]
     fn options_that_join_discovers_cannot_also_be_given() {
-        let words = ["2", "--join", "127.0.0.1:8545", "--class", CLASS];
-        let plan_ok = plan(
-            &words,
-            &[
-                ("SYNOD_RPC", "http://10.0.0.1"),
-                ("DS_HEARTBEAT_INTERVAL", "0.05"),
-            ],
-        );
-        let variables = plan_ok.expect("complete").variables;
+        let set = [
+            ("SYNOD_RPC", "http://10.0.0.1"),
+            ("DS_HEARTBEAT_INTERVAL", "0.05"),
+        ];
+        let variables = plan(&joining("2"), &set).expect("complete").variables;
         let passed: Vec<_> = variables.environment().collect();
         assert_eq!(passed, [("DS_HEARTBEAT_INTERVAL", "0.05")]);
-        for own in super::OWN {
-            let option = format!("--{own}");
-            let words: Vec<&str> = words
-                .iter()
-                .copied()
-                .chain([option.as_str(), "x"])
-                .collect();
-            let text = plan(&words, &[]).map(drop).expect_err("said twice");
-            assert!(text.contains(&option), "{text}");
-        }
-    }
-
-    #[test]
-    fn a_devnet_is_searched_only_when_no_deployment_is_configured() {
-        let wanted = |words: &[&str], variable: &str| {
-            let args =
-                crate::operate::node::command().get_matches_from(["node", "1"].iter().chain(words));
-            is_wanted(&args, &|name| (name == variable).then(|| "x".to_owned()))
-        };
-        assert!(wanted(&[], ""));
-        assert!(wanted(&["--http-port", "9000"], "DS_HEARTBEAT_INTERVAL"));
-        assert!(wanted(&["--join", "127.0.0.1:8545"], "SYNOD_CONTRACT"));
-        for flag in ["--contract=x", "--config=x", "--rpc=x", "--print-config"] {
-            assert!(!wanted(&[flag], ""), "{flag}");
-        }
-        for variable in [
-            "SYNOD_CONTRACT",
-            "SYNOD_CONFIG",
-            "SYNOD_RPC",
-            "SYNOD_CHAIN_ID",
-        ] {
-            assert!(!wanted(&[], variable), "{variable}");
+        for own in OWN {
+            let mut options = joining("2");
+            options.flags.0.insert(own, "x".to_owned());
+            let text = plan(&options, &[]).map(drop).expect_err("given twice");
+            assert!(text.contains(&format!("--{own}")), "{text}");
         }
     }
 
     #[test]
     fn an_invalid_variable_is_reported_by_name() {
-        let words = ["2", "--join", "127.0.0.1:8545", "--class", CLASS];
-        let planned = plan(&words, &[("DS_ELECTION_TIMEOUT", "soon")]);
+        let planned = plan(&joining("2"), &[("DS_ELECTION_TIMEOUT", "soon")]);
         let text = planned.map(drop).expect_err("invalid");
         assert!(text.contains("DS_ELECTION_TIMEOUT"), "{text}");
     }
 
     #[test]
-    fn debug_and_quiet_both_select_the_debug_log_level() {
-        for word in ["--debug", "--quiet"] {
-            let words = ["2", "--join", "127.0.0.1:8545", "--class", CLASS, word];
-            let said = plan(&words, &[]).expect("complete").flags;
-            assert_eq!(
-                said.0.get("log-level").map(String::as_str),
-                Some("debug"),
-                "{word}"
-            );
-        }
+    fn debug_selects_the_debug_log_level() {
+        let mut options = joining("2");
+        options.debug = true;
+        assert_eq!(plan(&options, &[]).unwrap().flags.0["log-level"], "debug");
     }
 
     #[test]
     fn missing_class_code_and_invalid_node_number_are_reported() {
-        let text = plan(&["2", "--join", "127.0.0.1:8545"], &[])
-            .map(drop)
-            .expect_err("no class");
+        let mut options = joining("2");
+        options.class = None;
+        let text = plan(&options, &[]).map(drop).expect_err("no class");
         assert!(text.contains("--class"), "{text}");
         for number in ["0", "10", "two"] {
-            let words = [number, "--join", "127.0.0.1:8545", "--class", CLASS];
-            let text = plan(&words, &[]).map(drop).expect_err("no owner");
+            let text = plan(&joining(number), &[]).map(drop).expect_err("no owner");
             assert!(text.contains("1 to 9") && text.contains(number), "{text}");
         }
-        assert!(
-            plan(&["2", "--class", CLASS], &[]).is_err(),
-            "--class belongs to --join"
-        );
     }
 
     #[test]

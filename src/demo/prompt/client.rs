@@ -1,11 +1,11 @@
 //! The prompt's connection to one node: the API client on its control socket, and errors in the prompt's wording.
 
-use crate::output::plain;
 use std::io;
 use std::path::Path;
 use std::time::Duration;
 use synod_api::client::{Client, Error, ErrorKind};
 use synod_api::types::{Consistency, TradesPage};
+use synod_command::output::plain;
 
 const TIMEOUT: Duration = Duration::from_secs(5);
 const PAGE_LEN: u64 = 1_000;

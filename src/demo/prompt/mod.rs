@@ -13,7 +13,8 @@ mod usage;
 mod words;
 
 pub(crate) use processes::{Process, Processes};
-pub(crate) use run::{Ended, Seat, run};
+pub use run::Ended;
+pub(crate) use run::{Seat, run};
 pub(crate) use screen::say;
 pub(crate) use words::{Experiment, parse_experiment};
 
@@ -28,7 +29,7 @@ const LOOK_EVERY: Duration = Duration::from_millis(50);
 
 /// The prompt of one node, in this process or a child of it. When somebody leaves, the node is asked to leave too;
 /// whoever called waits for its end, which comes with [`Ended::Leave`]. With [`Ended::NobodyTypes`] it goes on alone.
-pub(crate) async fn at_terminal(node: u64, socket: PathBuf) -> Ended {
+pub async fn at_terminal(node: u64, socket: PathBuf) -> Ended {
     // whoever waits for us waits for the node's end as well, so this ends
     while !socket.exists() {
         tokio::time::sleep(LOOK_EVERY).await;

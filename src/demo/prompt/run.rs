@@ -8,12 +8,12 @@ use super::show::{self, StatusBlock};
 use super::usage::Report;
 use super::words::{Command, Place, parse};
 use super::{Process, Processes};
-use crate::output::plain;
 use anyhow::Context;
 use std::path::PathBuf;
 use std::time::{Duration, UNIX_EPOCH};
 use synod_api::client::{Error, Method};
 use synod_api::types::{Incremented, Trade};
+use synod_command::output::plain;
 use tokio::task::{JoinSet, spawn_blocking};
 
 /// A node that went or has not begun is looked for this often.
@@ -41,7 +41,7 @@ pub(crate) struct Seat {
 
 /// Why there is no prompt any more.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Ended {
+pub enum Ended {
     /// Somebody wants to leave: `quit`, Ctrl-C, Ctrl-D, the end of a pipe that had commands.
     Leave,
     /// Nobody can type: in the background, or a pipe that ended without a line.

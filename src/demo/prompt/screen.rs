@@ -26,7 +26,7 @@ pub(crate) fn say(line: &str) {
 
 /// What was asked for at the prompt: written at once, because nobody types before it is there.
 pub(crate) fn answer(text: &str) {
-    crate::progress::above(|| {
+    synod_command::progress::above(|| {
         let mut out = std::io::stdout().lock();
         // a closed pipe must not end the cluster
         let _ = writeln!(out, "{text}").and_then(|()| out.flush());

@@ -145,7 +145,7 @@ pub(crate) fn status(block: &StatusBlock<'_>) -> String {
         line(&mut text, &format!("  Phase: {phase} ({why})"));
     }
     // for ever: what was given up then is in no log
-    if let Some(told) = crate::status::recoveries(status.recoveries) {
+    if let Some(told) = synod_command::status::recoveries(status.recoveries) {
         line(&mut text, &format!("  Recoveries: {told}"));
     }
     line(&mut text, &ruler);
@@ -461,7 +461,7 @@ Available Commands:
         assert_eq!(shown(&status, true), leading);
         status.is_leader = false;
         status.recoveries = 2;
-        let recoveries = crate::status::recoveries(2).unwrap();
+        let recoveries = synod_command::status::recoveries(2).unwrap();
         assert!(shown(&status, true).contains(&format!("  Recoveries: {recoveries}\n=")));
         status.recoveries = 0;
         status.leader_token = None;

@@ -1,10 +1,10 @@
 //! Runs the prompt's `put`, `get` and `del` on the shared keyspace.
 
 use super::words::StoreCommand;
-use crate::gateway::{Error, Gateway};
-use crate::keys::Keys;
-use crate::output::escaped;
 use synod_api::client::{Client, ErrorKind};
+use synod_command::gateway::{Error, Gateway};
+use synod_command::keys::Keys;
+use synod_command::output::escaped;
 use synod_etcd::pb;
 
 const LISTED_KEYS_MAX: i64 = 100;

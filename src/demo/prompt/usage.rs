@@ -1,8 +1,8 @@
 //! The lines of `status` about the store, gas, the anchor and distrusted members.
 
-use crate::output::plain;
 use serde::Deserialize;
 use synod_api::types::{AnchorStatus, SigningStatus, Status, Usage};
+use synod_command::output::plain;
 
 /// The parts of `GET /status` that the prompt shows.
 #[derive(Deserialize)]

@@ -1,6 +1,6 @@
 //! The data directory of a simulation. It holds seeds and the class code, each created once in an owner-only file.
 
-use crate::demo::class::ClassCode;
+use crate::class::ClassCode;
 use anyhow::Context;
 use dstack_simulator::HostVersion;
 use rand_core::{OsRng, RngCore};

@@ -5,7 +5,7 @@
 //! user can neither plant a file nor take over the port of a devnet that has ended.
 
 use super::datadir;
-use crate::demo::class::ClassCode;
+use crate::class::ClassCode;
 use anyhow::{Context, ensure};
 use rustix::fs::{Mode, OFlags};
 use std::fs::{DirBuilder, File, Metadata, TryLockError};

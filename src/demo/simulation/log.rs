@@ -1,12 +1,12 @@
 //! The log file of a supervised node. Each run appends to it, so the supervisor remembers where its own run starts and
 //! never shows errors of an earlier run. The node rotates the file.
 
-use crate::log_file::with_suffix;
 use anyhow::Context;
 use std::fs::File;
 use std::io::{Read, Seek, SeekFrom};
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
+use synod_command::files::with_suffix;
 
 /// No more of a log is looked at, from its end.
 const END_MAX: u64 = 64 * 1024;

@@ -10,7 +10,6 @@ pub(crate) mod flags;
 pub(crate) mod log;
 pub(crate) mod variables;
 
-use crate::progress::Progress;
 use anyhow::Context;
 use dstack_simulator::{HostVersion, InstanceConfig, WorldSpec};
 use std::path::Path;
@@ -19,6 +18,7 @@ use std::time::Duration;
 use synod_chain::anchor::{self, AnchorContract};
 use synod_chain::operator::{self, DeployParams};
 use synod_chain::{Chain, ChainError, ChainSettings, Pace, Roots, Wallet};
+use synod_command::progress::Progress;
 use synod_devchain::{DEV_ADDRESSES, DEV_CHAIN_ID, DEV_KEYS};
 use synod_wire::{Address, Token};
 use tokio::signal::unix::{SignalKind, signal};

@@ -112,7 +112,7 @@ impl Variables {
 }
 
 pub(crate) fn warn(text: &str) {
-    crate::progress::above(|| {
+    synod_command::progress::above(|| {
         // A closed standard error must not stop the command.
         let _ = writeln!(std::io::stderr(), "synod: warning: {text}");
     });

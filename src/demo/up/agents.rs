@@ -5,7 +5,7 @@
 
 use super::Plan;
 use super::apps::Apps;
-use crate::demo::simulation::{Authority, Simulated, datadir};
+use crate::simulation::{Authority, Simulated, datadir};
 use anyhow::Context;
 use dstack_simulator::InstanceConfig;
 use std::path::{Path, PathBuf};

@@ -35,7 +35,7 @@ const LIE_WITHIN: Duration = Duration::from_secs(7);
 type Request = (Experiment, oneshot::Sender<anyhow::Result<String>>);
 
 /// Runs in a node that `synod up` started, before it opens any socket.
-pub(crate) fn prepare_node(chain_id: u64) -> anyhow::Result<()> {
+pub fn prepare_node(chain_id: u64) -> anyhow::Result<()> {
     anyhow::ensure!(
         chain_id == DEV_CHAIN_ID,
         "Experiments work only on the development chain (id {DEV_CHAIN_ID})."

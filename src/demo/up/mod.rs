@@ -3,20 +3,19 @@
 
 mod agents;
 mod apps;
-pub(crate) mod lab;
+mod lab;
 mod monitor;
 mod plan;
 mod recovery;
 mod services;
 mod supervisor;
 
-pub(crate) use plan::arguments;
+pub use lab::prepare_node;
+pub use plan::Options;
 
-use crate::demo::simulation::flags::{self, NEXT_FAULT};
-use crate::demo::simulation::{chain_shown, stop_asked};
-use crate::progress::Progress;
 use crate::prompt::{self, Ended, Seat, say};
-use clap::ArgMatches;
+use crate::simulation::flags::{self, NEXT_FAULT};
+use crate::simulation::{chain_shown, stop_asked};
 use lab::{Lab, Runner, server};
 use monitor::monitor;
 use plan::Plan;
@@ -26,18 +25,19 @@ use std::net::Ipv4Addr;
 use std::path::Path;
 use std::time::Instant;
 use supervisor::Supervisor;
+use synod_command::progress::Progress;
 use tokio::sync::{Mutex, Notify};
 
-pub(crate) fn run(args: &ArgMatches) -> anyhow::Result<()> {
-    let plan = Plan::from(args, &crate::variable)?;
+pub fn run(options: &Options<'_>) -> anyhow::Result<()> {
+    let plan = Plan::from(options, &synod_command::variable)?;
     plan.variables.warn();
-    let (dir, temporary) = flags::data_dir(args)?;
+    let (dir, temporary) = flags::data_dir(options.data_dir)?;
     // the children are told to die with the thread that made them: this one, which lives as long as the process
     let until = match temporary {
         Some(_) => " (deleted on exit; pass --data-dir DIR to keep it)",
         None => "",
     };
-    let ended = crate::runtime::serve(up(&plan, &dir, until, Progress::start(args)))?;
+    let ended = synod_command::runtime::serve(up(&plan, &dir, until, Progress::start()))?;
     if ended.is_err()
         && let Some(temporary) = temporary
         && supervisor::home(&dir, 1).exists()

@@ -6,11 +6,11 @@
 use super::recovery::Recovery;
 use super::supervisor::{Liveness, Supervisor};
 use super::{Plan, Services, say};
-use crate::api::STATUS_TIMEOUT;
-use crate::progress::Progress;
 use std::time::{Duration, Instant};
 use synod_api::Client;
 use synod_api::types::Status;
+use synod_command::progress::Progress;
+use synod_command::status::STATUS_TIMEOUT;
 use tokio::sync::{Mutex, Notify};
 
 /// From the first leader until it is ready without the others.
@@ -172,7 +172,7 @@ fn leader(found: &[Status]) -> String {
     leader.map_or("no leader".to_owned(), |node| {
         format!(
             "{}: node {} is the leader, counter {}",
-            crate::status::term(node, node.token_id),
+            synod_command::status::term(node, node.token_id),
             node.token_id,
             node.counter_value
         )

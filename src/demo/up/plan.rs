@@ -1,120 +1,34 @@
-//! The command line of `synod up`, checked together with the node variables before anything starts.
+//! The options of `synod up`, checked together with the node variables before anything starts.
 
-use crate::args::switch;
-use crate::demo::simulation::OWNERS;
-use crate::demo::simulation::flags::{self, NEXT_FAULT, flag};
-use crate::demo::simulation::variables::{Environment, NO_GOSSIP, Variables};
-use clap::parser::ValueSource;
-use clap::{ArgMatches, Command};
+use crate::simulation::OWNERS;
+use crate::simulation::flags::{self, NEXT_FAULT};
+use crate::simulation::variables::{Environment, NO_GOSSIP, Variables};
 use std::net::Ipv4Addr;
 use std::path::PathBuf;
 use std::time::Duration;
 use synod_node::config::TokenHash;
 use synod_node::{Config, Faults, Said};
 
-/// Flags of `up` that every node gets unchanged. Their defaults are the node's own.
-const NODE_FLAGS: [&str; 6] = [
-    "udp-port-base",
-    "multicast-port",
-    "profile",
-    "log-level",
-    "http-rate",
-    "initial-credits",
-];
-const APPS_MAX: u64 = 9;
-const HTTP_RATE_MAX: u64 = 1_000_000;
 /// Time until the first leader, on top of what the configured timeouts need.
 const LEADER_TIMEOUT: Duration = Duration::from_secs(60);
 
-const EXAMPLES: &str = "\
-The DS_* and SYNOD_* variables of `synod node` apply to every node. A flag overrides its variable. Variables that
-`synod up` must set itself, such as SYNOD_CONTRACT, get a warning.
-
-Examples:
-  synod up                                   Start three nodes and a prompt
-  synod up --nodes 5 --data-dir ~/cluster    Start five nodes, and keep their data between runs
-  DS_HEARTBEAT_TIMEOUT=5s synod up           Detect failures more slowly
-  echo 'sell 2 30' | synod up                Run prompt commands, then stop";
-
-pub(crate) fn arguments(command: Command) -> Command {
-    let data_dir =
-        "Keep the chain and the nodes' data here [default: a temporary directory, deleted on exit]";
-    let no_nodes = "Start only the chain and the simulator. Start the nodes yourself, with --config DIR/node.toml";
-    let socket = "Share this guest agent, such as dstack's official simulator, among all nodes. They run UNATTESTED";
-    let apps = "Also simulate guest agents for this many applications of your own, 1 to 9. See docs/rollback.md";
-    let command = command
-        .after_help(EXAMPLES)
-        .arg(flag("nodes", "COUNT", "Number of nodes, 1 to 9").default_value("3"))
-        .arg(flag("data-dir", "DIR", data_dir))
-        .arg(switch(
-            "strict-signing",
-            "Let signed answers survive one compromised node of four or six",
-        ))
-        .arg(switch(
-            "no-prompt",
-            "Do not read commands from standard input",
-        ))
-        .arg(
-            switch("no-nodes", no_nodes)
-                .requires("data-dir")
-                .conflicts_with_all(["dstack-socket", "initial-credits"]),
-        );
-    node_options(port_options(command))
-        .next_help_heading("Simulation")
-        .arg(flags::other_chain())
-        .arg(flags::dstack_version().conflicts_with("dstack-socket"))
-        .arg(flag("dstack-socket", "PATH", socket))
-        .arg(
-            flag("apps", "COUNT", apps)
-                .value_parser(|text: &str| flags::up_to(APPS_MAX, text))
-                .conflicts_with_all(["dstack-socket", "no-nodes"]),
-        )
-        .arg(
-            flag("app-key-epoch", "ROOT.APP", "Boot the applications after key rotations. v0 simulates guests without epochs [default: 0.0]")
-                .value_parser(str::parse::<synod_agent::KeyEpoch>)
-                .requires("apps"),
-        )
-}
-
-fn port_options(command: Command) -> Command {
-    let port = |name, default: &'static str, help| flag(name, "PORT", help).default_value(default);
-    command.next_help_heading("Ports").args([
-        port("rpc-port", "8545", "JSON-RPC port of the development chain"),
-        port(
-            "base-http-port",
-            "8081",
-            "API port of node 1. The other nodes use the next ports, and the console the previous one if it is free",
-        ),
-        port(
-            "udp-port-base",
-            "6000",
-            "Node N listens for peers on UDP and TCP port PORT + N [env: DS_UNICAST_PORT_BASE]",
-        ),
-        port(
-            "multicast-port",
-            "5007",
-            "Port of the multicast group [env: DS_MULTICAST_PORT]",
-        ),
-    ])
-}
-
-fn node_options(command: Command) -> Command {
-    let profile = "Timing profile: lan fails over in about a second, seed in tens of seconds [env: SYNOD_PROFILE]";
-    let level =
-        "Level of the nodes' log files: error, warn, info, debug or trace [env: DS_LOG_LEVEL]";
-    let rate = "Rate limit per client address, in requests per second. A higher limit also allows more connections \
-                [env: SYNOD_HTTP_RATE]";
-    let credits = "Starting balance of each node, fixed at the first start [default: 100] [env: DS_INITIAL_CREDITS]";
-    command.next_help_heading("Nodes").args([
-        flag("profile", "lan|seed", profile).default_value("lan"),
-        flag("log-level", "LEVEL", level).default_value("info"),
-        flag("http-rate", "COUNT", rate)
-            .default_value("500")
-            .value_parser(|text: &str| {
-                flags::up_to(HTTP_RATE_MAX, text).map(|rate| rate.to_string())
-            }),
-        flag("initial-credits", "CREDITS", credits),
-    ])
+/// The options of `synod up`. Text is as the user typed it, so that all invalid values are reported together.
+#[derive(Default)]
+pub struct Options<'a> {
+    pub nodes: &'a str,
+    pub rpc_port: &'a str,
+    pub base_http_port: &'a str,
+    pub data_dir: Option<&'a str>,
+    pub dstack_socket: Option<&'a str>,
+    /// Flags that every node gets unchanged.
+    pub node_flags: Said,
+    pub strict_signing: bool,
+    pub no_prompt: bool,
+    pub no_nodes: bool,
+    pub other_chain: Option<u16>,
+    pub dstack_version: Option<dstack_simulator::HostVersion>,
+    pub apps: u64,
+    pub app_key_epoch: Option<synod_agent::KeyEpoch>,
 }
 
 /// The reason why `up` cannot apply the variable of a node option.
@@ -169,22 +83,18 @@ pub(crate) struct Plan {
 }
 
 impl Plan {
-    pub(crate) fn from(args: &ArgMatches, env: Environment<'_>) -> anyhow::Result<Self> {
+    pub(crate) fn from(options: &Options<'_>, env: Environment<'_>) -> anyhow::Result<Self> {
         let mut faults = Vec::new();
-        let nodes = flags::number(args, "nodes", OWNERS, &mut faults);
-        let rpc_port = flags::port_number(args, "rpc-port", &mut faults);
-        let http_base = flags::port_number(args, "base-http-port", &mut faults);
-        let elsewhere = args.get_flag("no-nodes");
-        let typed = NODE_FLAGS
-            .into_iter()
-            .filter(|name| args.value_source(name) == Some(ValueSource::CommandLine))
-            .filter_map(|name| Some((name, args.get_one::<String>(name)?.clone())));
-        let mut node_flags = Said(typed.collect());
+        let nodes = flags::number("nodes", options.nodes, OWNERS, &mut faults);
+        let rpc_port = flags::port_number("rpc-port", options.rpc_port, &mut faults);
+        let http_base = flags::port_number("base-http-port", options.base_http_port, &mut faults);
+        let elsewhere = options.no_nodes;
+        let mut node_flags = options.node_flags.clone();
         let variables = Variables::read(env, &node_flags, |option| match elsewhere {
             true => Some("--no-nodes starts no node. Set node variables for synod node"),
             false => unusable(option),
         });
-        let apps = args.get_one("apps").copied().unwrap_or(0);
+        let apps = options.apps;
         let config = match validate(&variables, &mut node_flags, apps) {
             Ok(config) => config,
             Err(invalid) => {
@@ -206,7 +116,7 @@ impl Plan {
                 node_flags.0.insert(option, default);
             }
         }
-        let strict_signing = args.get_flag("strict-signing");
+        let strict_signing = options.strict_signing;
         node_flags
             .0
             .extend(strict_signing.then(|| ("strict-signing", "true".to_owned())));
@@ -215,9 +125,9 @@ impl Plan {
             strict_signing,
             nodes,
             apps,
-            app_key_epoch: args.get_one("app-key-epoch").copied(),
+            app_key_epoch: options.app_key_epoch,
             rpc_port,
-            other_chain: args.get_one("dev-chain").copied(),
+            other_chain: options.other_chain,
             http_base,
             udp_base,
             host,
@@ -225,11 +135,11 @@ impl Plan {
             node_flags,
             variables,
             leader_timeout: LEADER_TIMEOUT + Duration::from_millis(election_ms),
-            dstack_socket: flags::path(args, "dstack-socket")?,
-            dstack_version: args.get_one("dstack-version").copied(),
+            dstack_socket: flags::path("dstack-socket", options.dstack_socket)?,
+            dstack_version: options.dstack_version,
             elsewhere,
             // The prompt needs the control sockets in the nodes' data directories.
-            prompt: !args.get_flag("no-prompt") && !elsewhere,
+            prompt: !options.no_prompt && !elsewhere,
         })
     }
 
@@ -300,29 +210,42 @@ fn port_conflict(http_base: u16, udp_base: u16, rpc_port: u16, nodes: u64) -> Op
 #[cfg(test)]
 mod tests {
     use super::*;
-    use synod_node::config::option_specs;
     use synod_wire::Wh;
 
-    fn plan(words: &[&str], set: &[(&str, &str)]) -> Result<Plan, String> {
-        let args = arguments(Command::new("up")).get_matches_from(["up"].iter().chain(words));
+    fn defaults() -> Options<'static> {
+        Options {
+            nodes: "3",
+            rpc_port: "8545",
+            base_http_port: "8081",
+            ..Options::default()
+        }
+    }
+
+    fn plan(options: &Options<'_>, set: &[(&str, &str)]) -> Result<Plan, String> {
         let env = |wanted: &str| {
             let found = set.iter().find(|(name, _)| *name == wanted);
             found.map(|(_, value)| (*value).to_owned())
         };
-        Plan::from(&args, &env).map_err(|why| format!("{why:#}"))
+        Plan::from(options, &env).map_err(|why| format!("{why:#}"))
     }
 
-    fn node_config(words: &[&str], set: &[(&str, &str)]) -> Config {
-        let plan = plan(words, set).unwrap();
+    fn node_config(flags: &[(&'static str, &str)], set: &[(&str, &str)]) -> Config {
+        let mut options = defaults();
+        options
+            .node_flags
+            .0
+            .extend(flags.iter().map(|(name, text)| (*name, (*text).to_owned())));
+        let plan = plan(&options, set).unwrap();
         plan.variables.validate(&plan.node_flags).unwrap()
     }
 
     #[test]
     fn options_for_applications_need_only_the_apps_flag() {
-        let id = "01".repeat(20);
+        let (id, mut with_app) = ("01".repeat(20), defaults());
+        with_app.apps = 1;
         for variable in [("SYNOD_APP_IDS", id.as_str()), ("SYNOD_APP_RATE", "7")] {
-            assert_eq!(plan(&["--apps", "1"], &[variable]).err(), None);
-            assert!(plan(&[], &[variable]).is_err());
+            assert_eq!(plan(&with_app, &[variable]).err(), None);
+            assert!(plan(&defaults(), &[variable]).is_err());
         }
     }
 
@@ -346,10 +269,10 @@ mod tests {
         assert_eq!(config.udp.to_string(), "127.0.0.2:7001");
         assert_eq!(config.interface, *config.udp.ip());
         assert_eq!(config.initial_credit, Some(Wh(50_000)));
-        assert_eq!(plan(&[], &set).unwrap().udp_port(3), 7_003);
+        assert_eq!(plan(&defaults(), &set).unwrap().udp_port(3), 7_003);
 
         let config = node_config(
-            &["--initial-credits", "2.5", "--udp-port-base", "7100"],
+            &[("initial-credits", "2.5"), ("udp-port-base", "7100")],
             &set,
         );
         assert_eq!(
@@ -360,18 +283,10 @@ mod tests {
     }
 
     #[test]
-    fn the_defaults_in_the_help_are_those_of_the_node() {
-        let args = arguments(Command::new("up")).get_matches_from(["up"]);
-        for spec in option_specs().filter(|spec| NODE_FLAGS.contains(&spec.name)) {
-            let name = spec.name;
-            let shown = args.get_one::<String>(name).map_or("", String::as_str);
-            assert_eq!(Some(shown), spec.default, "--{name}");
-        }
-    }
-
-    #[test]
     fn invalid_flags_and_variables_are_reported_together() {
-        let planned = plan(&["--nodes", "10"], &[("DS_INITIAL_CREDITS", "lots")]);
+        let mut options = defaults();
+        options.nodes = "10";
+        let planned = plan(&options, &[("DS_INITIAL_CREDITS", "lots")]);
         let text = planned.map(drop).expect_err("two faults");
         for part in ["--nodes", "DS_INITIAL_CREDITS", "lots"] {
             assert!(text.contains(part), "{part} is missing in: {text}");
@@ -381,7 +296,7 @@ mod tests {
     #[test]
     fn a_port_base_from_a_variable_is_checked_for_conflicts() {
         for (base, problem) in [("8080", "overlap"), ("65533", "exceed")] {
-            let planned = plan(&[], &[("DS_UNICAST_PORT_BASE", base)]);
+            let planned = plan(&defaults(), &[("DS_UNICAST_PORT_BASE", base)]);
             let text = planned.map(drop).expect_err(base);
             assert!(text.contains(problem), "{text}");
         }

@@ -1,9 +1,9 @@
 //! Detects a cluster that cannot elect a leader until its owners run `synod recover`, and tells the user how.
 
-use crate::output::plain;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 use synod_api::types::Status;
+use synod_command::output::plain;
 
 /// Nodes that are still connecting to each other can ask for a recovery briefly.
 const ADVICE_DELAY: Duration = Duration::from_secs(5);
@@ -69,7 +69,7 @@ mod tests {
     use super::*;
 
     fn status(summary: &str) -> Status {
-        let golden = include_str!("../../../../tests/golden/status.json");
+        let golden = include_str!("../../../tests/golden/status.json");
         let mut status: Status = serde_json::from_str(golden).unwrap();
         status.summary = summary.to_owned();
         status

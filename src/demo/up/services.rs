@@ -1,14 +1,14 @@
 //! The services that the nodes of `synod up` depend on, all in this process: guest agents, the development chain and the
-//! tokens' owners. They are built from the parts in [`crate::demo::simulation`].
+//! tokens' owners. They are built from the parts in [`crate::simulation`].
 
 use super::Plan;
 use super::agents::Agents;
-use crate::demo::simulation::{self, Deployment};
-use crate::progress::Progress;
+use crate::simulation::{self, Deployment};
 use anyhow::Context;
 use std::path::{Path, PathBuf};
 use synod_api::types::Status;
 use synod_chain::Chain;
+use synod_command::progress::Progress;
 use synod_wire::Address;
 
 pub(crate) struct Services {

@@ -1,10 +1,10 @@
 //! The child processes of `synod up`. Each node logs to a file in its data directory, and can be killed or paused.
 
 use super::{Plan, Services};
-use crate::demo::simulation::child::{self, spawn};
-use crate::demo::simulation::log::Log;
-use crate::demo::simulation::variables::Variables;
 use crate::prompt::Process;
+use crate::simulation::child::{self, spawn};
+use crate::simulation::log::Log;
+use crate::simulation::variables::Variables;
 use anyhow::Context;
 use rustix::process::Signal;
 use std::path::{Path, PathBuf};

@@ -1,9 +1,9 @@
 //! Verifies a node's wallet, and lets it register its token.
 
 use super::Run;
-use crate::owner::rollout::nodes;
-use crate::owner::rollout::payer::{Account, Transaction};
-use crate::owner::rollout::wait::until;
+use crate::nodes;
+use crate::payer::{Account, Transaction};
+use crate::wait::until;
 use anyhow::{Result, ensure};
 use synod_chain::governance::{Action, Decision};
 use synod_wire::{Address, Token};

@@ -1,13 +1,13 @@
 //! What the chain must show before a node restarts.
 
 use super::Run;
-use crate::owner::rollout::wait::{Paused, until};
-use crate::owner::rollout::{clients, kms};
-use crate::owner::send::confirmed;
+use crate::wait::{Paused, until};
+use crate::{clients, kms};
 use anyhow::{Context, Result, ensure};
 use std::time::Duration;
 use synod_chain::pinned::Pinned;
 use synod_chain::{ChainError, in_ether, operator};
+use synod_command::owner::confirmed;
 
 /// A node sees a new KMS root within 30 s, and then sends one transaction. The cluster is down meanwhile.
 const REFUND_TIMEOUT: Duration = Duration::from_secs(120);
@@ -103,7 +103,7 @@ impl Run<'_> {
             }
         };
         if let Err(why) = admits().await {
-            crate::output::warn(&format!("waiting: {why:#}"));
+            synod_command::output::warn(&format!("waiting: {why:#}"));
             until(self.timeout, admits).await?;
         }
         Ok(())
@@ -142,7 +142,7 @@ impl Run<'_> {
             Ok(())
         });
         if let Err(why) = refunds.await {
-            crate::output::warn(&format!("warning: the restart loses gas: {why:#}"));
+            synod_command::output::warn(&format!("warning: the restart loses gas: {why:#}"));
             confirmed(
                 "The cluster is down. Restart the nodes anyway?",
                 self.payer.never_asks,

@@ -50,7 +50,7 @@ enum Value {
 
 /// A line of `[options]` or `[policy]`, which goes into the nodes' configuration.
 #[derive(Clone)]
-pub struct Setting {
+pub(crate) struct Setting {
     pub line: usize,
     pub is_policy: bool,
     pub name: String,

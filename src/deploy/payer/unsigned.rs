@@ -1,7 +1,7 @@
 //! The files of transactions that a cold wallet or a Safe has to sign.
 
-use crate::owner::rollout::journal::Folder;
-use crate::owner::rollout::wait::Paused;
+use crate::journal::Folder;
+use crate::wait::Paused;
 use anyhow::Result;
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
@@ -14,14 +14,14 @@ const BATCH: &str = "safe-batch";
 
 /// An account, and the nonce of its next transaction.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub struct Account {
+pub(crate) struct Account {
     pub address: Address,
     pub nonce: u64,
     pub is_safe: bool,
 }
 
 impl Account {
-    pub async fn read(at: &Pinned<'_>, address: Address) -> Result<Self> {
+    pub(crate) async fn read(at: &Pinned<'_>, address: Address) -> Result<Self> {
         let (nonce, is_safe) = match at.safe_nonce(address).await? {
             Some(nonce) => (nonce, true),
             None => (at.nonce(address).await?, false),
@@ -34,14 +34,14 @@ impl Account {
     }
 }
 
-pub struct Call {
+pub(crate) struct Call {
     /// `None` deploys a contract.
     pub to: Option<Address>,
     pub value_wei: u128,
     pub data: String,
 }
 
-pub struct Unsigned<'a> {
+pub(crate) struct Unsigned<'a> {
     folder: &'a Folder,
     chain_id: u64,
     owner: Address,
@@ -53,7 +53,7 @@ pub struct Unsigned<'a> {
 
 impl<'a> Unsigned<'a> {
     /// Discards the files of the last run.
-    pub fn open(folder: &'a Folder, chain_id: u64, owner: Address) -> Result<Self> {
+    pub(crate) fn open(folder: &'a Folder, chain_id: u64, owner: Address) -> Result<Self> {
         if folder.read(TRANSACTIONS)?.is_some() {
             folder.write(TRANSACTIONS, "")?;
         }
@@ -73,7 +73,7 @@ impl<'a> Unsigned<'a> {
     }
 
     /// Returns the nonce that the call must be sent with. A Safe makes all its calls in one transaction.
-    pub fn add(&mut self, from: Account, call: Call) -> Result<u64> {
+    pub(crate) fn add(&mut self, from: Account, call: Call) -> Result<u64> {
         let (to, value) = (call.to.map(|it| it.to_string()), call.value_wei.to_string());
         if from.is_safe {
             self.add_to_batch(from, json!({ "to": to, "value": value, "data": call.data }))?;
@@ -119,7 +119,7 @@ impl<'a> Unsigned<'a> {
             .write(&name, &serde_json::to_string_pretty(&batch)?)
     }
 
-    pub fn pause_for_signatures(&self) -> Result<(), Paused> {
+    pub(crate) fn pause_for_signatures(&self) -> Result<(), Paused> {
         let path = |name: &str| self.folder.path.join(name).display().to_string();
         let mut tasks = Vec::from_iter(self.batches.iter().map(|(name, (safe, _))| {
             format!(

@@ -1,10 +1,10 @@
 //! Changes that cannot work, or that need the owner's consent. They are refused before the first step.
 
 use super::{Facts, NodeFacts, Tcb, tcb_rule};
-use crate::owner::rollout::file::{Kind, Spec};
+use crate::file::{Kind, Spec};
 use anyhow::{Result, ensure};
 
-pub const PHALA_CANNOT_ROTATE: &str = "the KMS has new keys, and Phala's CLI cannot move a CVM to them. Restart no \
+pub(crate) const PHALA_CANNOT_ROTATE: &str = "the KMS has new keys, and Phala's CLI cannot move a CVM to them. Restart no \
     node: it would not boot. Copy the data to a new cluster (\"Phala Cloud\" in docs/deploy.md)";
 const RENUMBER: &str =
     "give the new host a new node number instead (\"Replace a host\" in docs/deploy.md)";

@@ -2,7 +2,7 @@
 
 use super::Step::*;
 use super::*;
-use crate::owner::rollout::file::{self, Kind};
+use crate::file::{self, Kind};
 use synod_wire::Hash;
 
 const OLD: Entry = Entry::Compose(Hash([1; 32]));

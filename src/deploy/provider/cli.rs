@@ -1,6 +1,6 @@
 //! Runs a provider's command-line tool so that an interruption cannot cut a call short.
 
-use crate::owner::rollout::journal::Folder;
+use crate::journal::Folder;
 use anyhow::{Context, Result, ensure};
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
@@ -12,18 +12,18 @@ use std::process::Command;
 use std::time::Duration;
 
 /// The tool runs in the deployment's directory, where these files are.
-pub const COMPOSE_JSON: &str = "app-compose.json";
-pub const COMPOSE_YAML: &str = "app-compose.yaml";
-pub const VARIABLES: &str = "work/node.env";
+pub(crate) const COMPOSE_JSON: &str = "app-compose.json";
+pub(crate) const COMPOSE_YAML: &str = "app-compose.yaml";
+pub(crate) const VARIABLES: &str = "work/node.env";
 const STDOUT: &str = "work/stdout";
 const STDERR: &str = "work/stderr";
 /// How often a call may fail while a CVM is down, before the command gives up.
-pub const ATTEMPTS: u32 = 6;
-pub const POLL_INTERVAL: Duration = Duration::from_millis(500);
+pub(crate) const ATTEMPTS: u32 = 6;
+pub(crate) const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
 /// A CVM as its provider lists it.
 #[derive(Clone, Default, Deserialize)]
-pub struct Vm {
+pub(crate) struct Vm {
     pub id: String,
     pub name: String,
     pub status: String,
@@ -39,7 +39,7 @@ pub struct Vm {
 }
 
 #[derive(Clone, Default, Deserialize)]
-pub struct Sizes {
+pub(crate) struct Sizes {
     #[serde(rename = "disk_size", alias = "disk_in_gb")]
     pub disk_gb: Option<f64>,
     pub instance_type: Option<String>,
@@ -47,22 +47,22 @@ pub struct Sizes {
 
 /// A guest image as its provider lists it.
 #[derive(Clone, Default, Deserialize)]
-pub struct Image {
+pub(crate) struct Image {
     pub name: Option<String>,
     pub is_dev: Option<bool>,
     pub os_image_hash: Option<String>,
 }
 
 impl Vm {
-    pub fn is_stopped(&self) -> bool {
+    pub(crate) fn is_stopped(&self) -> bool {
         ["stopped", "exited", "error"].contains(&self.status.as_str())
     }
 
-    pub fn disk_gb(&self) -> Option<f64> {
+    pub(crate) fn disk_gb(&self) -> Option<f64> {
         self.configuration.as_ref()?.disk_gb
     }
 
-    pub fn belongs_to(&self, app: synod_wire::Address) -> bool {
+    pub(crate) fn belongs_to(&self, app: synod_wire::Address) -> bool {
         self.app_id
             .as_ref()
             .and_then(|it| it.trim_start_matches("app_").parse().ok())
@@ -71,7 +71,7 @@ impl Vm {
 }
 
 #[derive(Clone)]
-pub struct Cli<'a> {
+pub(crate) struct Cli<'a> {
     pub folder: &'a Folder,
     /// The program and its first arguments.
     pub program: Vec<OsString>,
@@ -79,12 +79,12 @@ pub struct Cli<'a> {
 }
 
 impl Cli<'_> {
-    pub fn run(&self, args: &[&str]) -> Result<String> {
+    pub(crate) fn run(&self, args: &[&str]) -> Result<String> {
         self.run_with_stderr(STDERR, args)
     }
 
     /// Progress lines may come before the JSON, and notices after it.
-    pub fn json<T: DeserializeOwned>(&self, args: &[&str]) -> Result<T> {
+    pub(crate) fn json<T: DeserializeOwned>(&self, args: &[&str]) -> Result<T> {
         let text = self.run(args)?;
         let before = text
             .split_inclusive('\n')
@@ -95,12 +95,12 @@ impl Cli<'_> {
     }
 
     /// Runs a call that may create the CVM of this name.
-    pub fn order(&self, name: &str, args: &[&str]) -> Result<String> {
+    pub(crate) fn order(&self, name: &str, args: &[&str]) -> Result<String> {
         self.run_with_stderr(&order_file(name), args)
     }
 
     /// The standard error of the last order of this CVM, or `None` if there was no order.
-    pub fn last_order(&self, name: &str) -> Result<Option<String>> {
+    pub(crate) fn last_order(&self, name: &str) -> Result<Option<String>> {
         match self.read(&order_file(name)) {
             Err(why) if why.kind() == ErrorKind::NotFound => Ok(None),
             text => Ok(Some(text?)),
@@ -129,7 +129,12 @@ impl Cli<'_> {
             status.success(),
             "{} failed ({status}):\n{}",
             self.shown(args),
-            Vec::from_iter(out.lines().chain(err.lines()).map(crate::output::plain)).join("\n")
+            Vec::from_iter(
+                out.lines()
+                    .chain(err.lines())
+                    .map(synod_command::output::plain)
+            )
+            .join("\n")
         );
         Ok(out)
     }
@@ -151,7 +156,7 @@ fn order_file(name: &str) -> String {
 }
 
 /// For a call that is safe to repeat, and whose failure would leave a node down.
-pub fn retry<T>(mut call: impl FnMut() -> Result<T>) -> Result<T> {
+pub(crate) fn retry<T>(mut call: impl FnMut() -> Result<T>) -> Result<T> {
     for attempt in 0..ATTEMPTS - 1 {
         if let Ok(value) = call() {
             return Ok(value);

@@ -1,12 +1,12 @@
 //! The credential of each dstack host. A host's operator sees the one that it is sent, so no other host may accept it.
 
-use crate::owner::options;
-use crate::owner::rollout::file::{Node, Spec};
-use crate::owner::rollout::journal::{Folder, Journal};
+use crate::file::{Node, Spec};
+use crate::journal::{Folder, Journal};
 use anyhow::{Context, Result, bail, ensure};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::path::Path;
+use synod_command::owner;
 
 /// A host that has left the deployment file still needs its credential, for the deletion of its CVM.
 const FILE: &str = "credentials.json";
@@ -27,10 +27,10 @@ enum Credential {
 
 /// By the URL of the host.
 #[derive(Default)]
-pub struct Credentials(BTreeMap<String, Credential>);
+pub(crate) struct Credentials(BTreeMap<String, Credential>);
 
 impl Credentials {
-    pub fn load(spec: &Spec, folder: &Folder, journal: &Journal) -> Result<Self> {
+    pub(crate) fn load(spec: &Spec, folder: &Folder, journal: &Journal) -> Result<Self> {
         let mut hosts: BTreeMap<String, Credential> = match folder.read(FILE)? {
             Some(text) => serde_json::from_str(&text).ok().with_context(|| {
                 let path = folder.path.join(FILE);
@@ -78,11 +78,11 @@ impl Credentials {
         Ok(Self(hosts))
     }
 
-    pub fn save(&self, folder: &Folder) -> Result<()> {
+    pub(crate) fn save(&self, folder: &Folder) -> Result<()> {
         folder.write(FILE, &serde_json::to_string_pretty(&self.0)?)
     }
 
-    pub fn has_shared_one(&self) -> bool {
+    pub(crate) fn has_shared_one(&self) -> bool {
         self.0
             .values()
             .filter(|it| matches!(it, Credential::OfCli))
@@ -91,7 +91,7 @@ impl Credentials {
     }
 
     /// The variables for a call to this host. An empty one hides the value in the CLI's configuration.
-    pub fn variables<'a>(&'a self, host: &'a str) -> Vec<(&'static str, &'a str)> {
+    pub(crate) fn variables<'a>(&'a self, host: &'a str) -> Vec<(&'static str, &'a str)> {
         // The CLI ignores a `--url` that equals its default.
         let url = ("DSTACK_VMM_URL", host);
         let (token, user, password) = match self.0.get(host) {
@@ -117,15 +117,20 @@ fn read(node: &Node, base: &Path) -> Result<Option<Credential>> {
     let Some(source) = &node.credential else {
         return Ok(None);
     };
-    let path =
-        |text| anyhow::Ok(base.join(synod_input::path(text, crate::variable("HOME").as_deref())?));
+    let path = |text| {
+        anyhow::Ok(base.join(synod_input::path(
+            text,
+            synod_command::variable("HOME").as_deref(),
+        )?))
+    };
     let secret = if let Some(file) = source.strip_prefix("file:") {
         let file = path(file)?;
         let bytes =
-            options::read(&file, SECRET_BYTES_MAX).with_context(|| file.display().to_string())?;
+            owner::read(&file, SECRET_BYTES_MAX).with_context(|| file.display().to_string())?;
         synod_input::secret(&bytes)?
     } else if let Some(name) = source.strip_prefix("env:") {
-        crate::variable(name.trim()).with_context(|| format!("the variable {name} is not set"))?
+        synod_command::variable(name.trim())
+            .with_context(|| format!("the variable {name} is not set"))?
     } else {
         ensure!(
             !path(source).is_ok_and(|it| it.is_file()),
@@ -155,7 +160,7 @@ mod tests {
         let recorded =
             Path::new(env!("CARGO_MANIFEST_DIR")).join("../../tests/compat/deploy-0.3.0/dstack");
         let read = |name| std::fs::read(recorded.join(name)).unwrap();
-        let mut spec = crate::owner::rollout::file::parse(&read("deploy.toml")).unwrap();
+        let mut spec = crate::file::parse(&read("deploy.toml")).unwrap();
         let mut journal: Journal = serde_json::from_slice(&read("state.json")).unwrap();
         let (old, new) = (spec.nodes[&1].host.clone(), "https://new.example");
         spec.nodes.get_mut(&3).unwrap().host = new.to_owned();

@@ -1,7 +1,8 @@
 //! The calls to dstack's `vmm-cli.py`. The simulated hosts take the same ones. Each `Cli` here is bound to one host.
 
 use super::cli::{COMPOSE_JSON, Cli, Image, POLL_INTERVAL, VARIABLES, Vm, retry};
-use crate::owner::rollout::{file::Spec, journal::Cvm};
+use crate::file::Spec;
+use crate::journal::Cvm;
 use anyhow::{Context, Result, ensure};
 use std::path::Path;
 use std::process::Command;

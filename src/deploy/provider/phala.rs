@@ -5,7 +5,9 @@ pub(super) mod api;
 pub(super) mod rewrite;
 
 use super::cli::{COMPOSE_YAML, Cli, POLL_INTERVAL, VARIABLES, Vm, retry};
-use crate::owner::rollout::{file::Spec, journal::Cvm, release::Release};
+use crate::file::Spec;
+use crate::journal::Cvm;
+use crate::release::Release;
 use anyhow::{Context, Result, ensure};
 use api::id;
 use rewrite::CLEANUP;
@@ -210,7 +212,7 @@ fn settled(cli: &Cli<'_>, vm: &Vm, began: Instant) -> Result<Vm> {
         if now.is_stopped() || ["running", "starting"].contains(&now.status.as_str()) {
             return Ok(now);
         }
-        let status = crate::output::plain(&now.status);
+        let status = synod_command::output::plain(&now.status);
         ensure!(
             began.elapsed() < UPDATE_TIMEOUT,
             "{} stays in the state {status}",

@@ -2,10 +2,10 @@
 //! `directory/1 records=FIRST..NEXT run=ID`.
 
 use super::session::{Outcome, Session};
-use crate::guard::approval::Request;
-use crate::guard::failure::{Exit, Failure, say};
-use crate::guard::options::Options;
-use crate::guard::start::find_approval;
+use crate::approval::Request;
+use crate::failure::{Exit, Failure, say};
+use crate::options::Options;
+use crate::start::find_approval;
 use rand_core::{OsRng, RngCore};
 use std::sync::Arc;
 use synod_client::{Counter, Error, Hash};
@@ -16,7 +16,7 @@ const NOTE_PREFIX: &str = "directory/1 records=";
 const CLAIMS_MAX: usize = 1_000;
 
 /// The first read of a run. After a recovery of the cluster it needs the owner's approval.
-pub async fn check(session: &Session, options: &Options) -> Result<Head, Failure> {
+pub(crate) async fn check(session: &Session, options: &Options) -> Result<Head, Failure> {
     let found = match session.client.read(&options.counter).await {
         Err(Error::Interrupted(found)) => found,
         other => return head_of(other?.as_ref()),
@@ -80,7 +80,7 @@ fn is_after_cold_start(found: Option<&Counter>, last: Option<&Counter>) -> bool 
     })
 }
 
-pub struct HeadCounter {
+pub(crate) struct HeadCounter {
     session: Arc<Session>,
     /// Tells this run's writes from those of a clone.
     run: String,
@@ -89,7 +89,7 @@ pub struct HeadCounter {
 }
 
 impl HeadCounter {
-    pub fn new(session: Arc<Session>) -> Self {
+    pub(crate) fn new(session: Arc<Session>) -> Self {
         let run = format!("{:016x}{:016x}", OsRng.next_u64(), OsRng.next_u64());
         Self {
             session,
@@ -98,11 +98,11 @@ impl HeadCounter {
         }
     }
 
-    pub async fn head(&self) -> Outcome<Head> {
+    pub(crate) async fn head(&self) -> Outcome<Head> {
         head_of(self.read().await?.as_ref()).map_err(|why| self.session.stop(why))
     }
 
-    pub async fn claim(&mut self) -> Outcome<Head> {
+    pub(crate) async fn claim(&mut self) -> Outcome<Head> {
         let mut last = self.read().await?;
         let value = |counter: &Option<Counter>| counter.as_ref().map(|it| it.value);
         for _ in 0..CLAIMS_MAX {
@@ -121,7 +121,7 @@ impl HeadCounter {
         Err(self.fenced(last.as_ref()))
     }
 
-    pub async fn advance(&mut self, head: Head) -> Outcome<bool> {
+    pub(crate) async fn advance(&mut self, head: Head) -> Outcome<bool> {
         let last = self
             .written
             .clone()
@@ -136,7 +136,7 @@ impl HeadCounter {
         }
     }
 
-    pub async fn confirm(&self) -> Outcome<()> {
+    pub(crate) async fn confirm(&self) -> Outcome<()> {
         match (self.read().await?, &self.written) {
             (Some(found), Some(own)) if (found.value, &found.note) == (own.value, &own.note) => {
                 Ok(())

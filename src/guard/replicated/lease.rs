@@ -1,7 +1,7 @@
 //! The lease that keeps standbys waiting. It decides only when a copy starts; the counter decides who may write.
 
 use super::session::Session;
-use crate::guard::failure::{Exit, Failure, say};
+use crate::failure::{Exit, Failure, say};
 use std::cell::Cell;
 use std::convert::Infallible;
 use std::time::{Duration, Instant};
@@ -16,12 +16,12 @@ const REVOKE_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// What to do about a copy that has the lease.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub enum Holder {
+pub(crate) enum Holder {
     Respect,
     Replace,
 }
 
-pub struct Lease<'a> {
+pub(crate) struct Lease<'a> {
     session: &'a Session,
     ttl: Duration,
     id: Cell<Option<i64>>,
@@ -30,7 +30,7 @@ pub struct Lease<'a> {
 }
 
 impl<'a> Lease<'a> {
-    pub fn new(session: &'a Session, ttl: Duration) -> Self {
+    pub(crate) fn new(session: &'a Session, ttl: Duration) -> Self {
         Self {
             session,
             ttl,
@@ -41,11 +41,11 @@ impl<'a> Lease<'a> {
     }
 
     /// Whether this copy has held the lease without a gap since the last call.
-    pub fn was_held(&self) -> bool {
+    pub(crate) fn was_held(&self) -> bool {
         !self.had_gap.take() && self.held_at.get().is_some_and(|at| at.elapsed() < self.ttl)
     }
 
-    pub async fn acquire(&self, holder: Holder) -> Result<(), Failure> {
+    pub(crate) async fn acquire(&self, holder: Holder) -> Result<(), Failure> {
         let (mut is_standby, mut refusals, started) = (false, 0, Instant::now());
         loop {
             match self.try_hold(holder).await {
@@ -78,7 +78,7 @@ impl<'a> Lease<'a> {
     }
 
     /// Renews the lease, and takes it again if it has expired.
-    pub async fn keep(&self) -> Infallible {
+    pub(crate) async fn keep(&self) -> Infallible {
         loop {
             sleep(POLL).await;
             // A silent node must be left before the lease ends.
@@ -93,7 +93,7 @@ impl<'a> Lease<'a> {
     }
 
     /// If this fails, the lease expires.
-    pub async fn revoke(&self) {
+    pub(crate) async fn revoke(&self) {
         if let Some(id) = self.id.take() {
             let request = pb::LeaseRevokeRequest { id };
             let revoke = self

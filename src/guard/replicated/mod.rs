@@ -6,13 +6,13 @@ mod process;
 mod session;
 mod storage;
 
+pub use process::exec;
+pub use synod_mount::{CommitOn, detach_stale};
+
 use super::failure::{Exit, Failure, say};
 use super::options::Options;
 use super::program::{self, Signals};
-use super::replicated_options::Replication;
-use clap::ArgMatches;
 use lease::{Holder, Lease};
-pub use process::exec;
 use session::{Outcome, Session};
 use std::convert::Infallible;
 use std::path::{Path, PathBuf};
@@ -28,11 +28,16 @@ const AUDIT_INTERVAL: Duration = Duration::from_secs(60);
 const NOT_REWRITTEN: &str = "warning: records that are damaged or have an old key cannot be rewritten, because the quota \
     is full. Keep this copy running, and have the quota raised";
 
-pub fn run(args: &ArgMatches) -> Result<u8, Failure> {
-    if let Some(dir) = args.get_one::<PathBuf>("dir") {
-        synod_mount::detach_stale(dir)?;
-    }
-    let (options, replication) = (Options::read(args)?, Replication::read(args));
+pub struct Replication {
+    pub import: Option<PathBuf>,
+    pub exports: bool,
+    pub lease: Duration,
+    pub waits: bool,
+    pub commit_on: CommitOn,
+}
+
+/// Runs the program, and returns its exit code. Call [`detach_stale`] before anything opens the directory.
+pub fn run(options: &Options, replication: &Replication) -> Result<u8, Failure> {
     if !replication.exports {
         synod_mount::probe(&options.dir)?;
     }
@@ -43,7 +48,7 @@ pub fn run(args: &ArgMatches) -> Result<u8, Failure> {
     if import.as_ref() != Some(&options.dir) {
         require_empty(&options.dir)?;
     }
-    program::serve(Box::pin(guard(&options, &replication)))?
+    program::serve(Box::pin(guard(options, replication)))?
 }
 
 fn require_empty(dir: &Path) -> Result<(), Failure> {

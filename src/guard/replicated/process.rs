@@ -1,9 +1,8 @@
 //! Ties the program's life to that of its mount.
 
-use crate::guard::failure::{Exit, Failure};
-use crate::guard::program;
+use crate::failure::{Exit, Failure};
+use crate::program;
 use anyhow::Context;
-use clap::ArgMatches;
 use rustix::fs::{Mode, OFlags};
 use rustix::process::{self, Pid, Signal};
 use std::ffi::OsString;
@@ -13,15 +12,15 @@ use std::path::Path;
 
 /// Starts the program through [`exec`], because safe Rust can run no code between fork and exec. It must be called on
 /// the main thread, since the death signal follows the parent's thread.
-pub fn spawn(dir: &Path, words: &[OsString]) -> io::Result<Pid> {
+pub(crate) fn spawn(dir: &Path, words: &[OsString]) -> io::Result<Pid> {
     let pid = std::process::id().to_string();
     let step = ["/proc/self/exe", "guard", "exec", "--", &pid].map(OsString::from);
     program::spawn(&[&step[..], &[dir.into()], words].concat())
 }
 
-/// `synod guard exec`. It returns only on failure.
-pub fn exec(args: &ArgMatches) -> Result<u8, Failure> {
-    let mut words = args.get_many::<OsString>("words").into_iter().flatten();
+/// `synod guard exec`, with guard's pid, the directory and the program. It returns only on failure.
+pub fn exec(words: &[OsString]) -> Result<u8, Failure> {
+    let mut words = words.iter();
     let mut next = || words.next().context("an argument is missing");
     let (guard, dir, program) = (next()?, Path::new(next()?), next()?);
     process::set_parent_process_death_signal(Some(Signal::KILL)).map_err(io::Error::from)?;
@@ -51,7 +50,7 @@ pub fn exec(args: &ArgMatches) -> Result<u8, Failure> {
 }
 
 /// Kills the program and its descendants. Orphans move to guard, so it searches until it finds no new process.
-pub fn kill_all() {
+pub(crate) fn kill_all() {
     let mut known = vec![process::getpid()];
     loop {
         let children = known

@@ -1,8 +1,8 @@
 //! One run's connection to the cluster. Its requests are repeated until their outcome is known, or the run stops.
 
 use super::process;
-use crate::guard::failure::{Exit, Failure, say};
-use crate::guard::options::Options;
+use crate::failure::{Exit, Failure, say};
+use crate::options::Options;
 use bytes::Bytes;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
@@ -16,9 +16,9 @@ use tokio::sync::watch;
 const PAUSE_MIN: Duration = Duration::from_millis(100);
 const PAUSE_MAX: Duration = Duration::from_secs(5);
 
-pub type Outcome<T> = Result<T, synod_directory::Error>;
+pub(crate) type Outcome<T> = Result<T, synod_directory::Error>;
 
-pub struct Session {
+pub(crate) struct Session {
     pub client: Client,
     pub etcd: Etcd,
     pub counter: String,
@@ -30,7 +30,7 @@ pub struct Session {
 }
 
 impl Session {
-    pub async fn connect(options: &Options) -> Result<Self, Error> {
+    pub(crate) async fn connect(options: &Options) -> Result<Self, Error> {
         Agent::wait(&options.socket, options.config.timeout, say).await?;
         let mut config = options.config.clone();
         // This mode has never written a note without a MAC.
@@ -55,16 +55,16 @@ impl Session {
         })
     }
 
-    pub fn key(&self, name: &str) -> Bytes {
+    pub(crate) fn key(&self, name: &str) -> Bytes {
         format!("synod/directory/{}/{name}", self.counter).into()
     }
 
-    pub fn outlast_refusals(&self) {
+    pub(crate) fn outlast_refusals(&self) {
         self.outlasts_refusals.store(true, Ordering::Relaxed);
     }
 
     /// Ends the run. The program is killed before its call fails, because it might ignore the error.
-    pub fn stop(&self, why: Failure) -> synod_directory::Error {
+    pub(crate) fn stop(&self, why: Failure) -> synod_directory::Error {
         process::kill_all();
         self.failure
             .send_modify(|first| _ = first.get_or_insert((why.exit, why.message)));
@@ -72,7 +72,7 @@ impl Session {
     }
 
     /// Waits for [`Self::stop`], and returns its first reason.
-    pub async fn stopped(&self) -> Failure {
+    pub(crate) async fn stopped(&self) -> Failure {
         let mut failure = self.failure.subscribe();
         let found = failure
             .wait_for(Option::is_some)
@@ -84,7 +84,7 @@ impl Session {
     }
 
     /// For threads outside the runtime.
-    pub fn block_on<T>(&self, work: impl Future<Output = Outcome<T>>) -> Outcome<T> {
+    pub(crate) fn block_on<T>(&self, work: impl Future<Output = Outcome<T>>) -> Outcome<T> {
         let work = Box::pin(work);
         self.runtime.block_on(async {
             tokio::select! {
@@ -96,7 +96,12 @@ impl Session {
     }
 
     /// Waits before a request is repeated, or gives up.
-    pub async fn pause(&self, failures: &mut u32, why: String, is_transient: bool) -> Outcome<()> {
+    pub(crate) async fn pause(
+        &self,
+        failures: &mut u32,
+        why: String,
+        is_transient: bool,
+    ) -> Outcome<()> {
         *failures = failures.saturating_add(1);
         if !is_transient
             && *failures as usize >= self.nodes
@@ -110,7 +115,7 @@ impl Session {
     }
 
     /// A request whose repetition, even a late one, is harmless.
-    pub async fn call<R: prost::Message + Default>(
+    pub(crate) async fn call<R: prost::Message + Default>(
         &self,
         method: EtcdMethod,
         request: &impl prost::Message,
@@ -131,7 +136,7 @@ impl Session {
 
     /// Reports a full quota only if it is still full without history. The alarm would refuse even writes that fit, so
     /// it is always disarmed.
-    pub async fn call_once<R: prost::Message + Default>(
+    pub(crate) async fn call_once<R: prost::Message + Default>(
         &self,
         method: EtcdMethod,
         request: &impl prost::Message,
@@ -149,7 +154,7 @@ impl Session {
     }
 
     /// Moves to the leader if it can, which saves each commit two round trips.
-    pub async fn seek_leader(&self) {
+    pub(crate) async fn seek_leader(&self) {
         let request = pb::StatusRequest::default();
         for _ in 0..self.nodes {
             match self
@@ -169,7 +174,7 @@ impl Session {
         }
     }
 
-    pub async fn compact(&self, revision: i64) -> Result<(), EtcdError> {
+    pub(crate) async fn compact(&self, revision: i64) -> Result<(), EtcdError> {
         let request = pb::CompactionRequest {
             revision,
             physical: true,

@@ -2,7 +2,7 @@
 
 use super::counter::HeadCounter;
 use super::session::{Outcome, Session};
-use crate::guard::failure::Exit;
+use crate::failure::Exit;
 use bytes::Bytes;
 use rand_core::{OsRng, RngCore};
 use std::collections::BTreeMap;
@@ -17,7 +17,7 @@ const KEY_DOMAIN: &str = "synod/directory/v1";
 const PAGE_KEYS: u64 = 4_096;
 const TXN_OPERATIONS_MAX: usize = 64;
 
-pub struct Namespace {
+pub(crate) struct Namespace {
     session: Arc<Session>,
     counter: HeadCounter,
     secrets: BTreeMap<Epoch, Zeroizing<[u8; 32]>>,
@@ -26,7 +26,7 @@ pub struct Namespace {
 }
 
 impl Namespace {
-    pub fn new(session: &Arc<Session>) -> Self {
+    pub(crate) fn new(session: &Arc<Session>) -> Self {
         Self {
             session: Arc::clone(session),
             counter: HeadCounter::new(Arc::clone(session)),

@@ -1,18 +1,18 @@
 //! `/counters/NAME`: the node's requests without their nonces, and answers that are already verified.
 
 use super::failure::Failure;
-use crate::args::{fixed, typed_hex};
 use axum::http::StatusCode;
 use serde::Deserialize;
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use synod_client::{Client, Counter, Hash};
+use synod_command::parse::{fixed, typed_hex};
 
 /// The body of a create or an advance.
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
-pub struct Write {
+pub(crate) struct Write {
     expected: Option<u64>,
     expected_digest: Option<String>,
     digest: Option<String>,
@@ -35,7 +35,7 @@ fn hash(field: &str, text: Option<&str>) -> Result<Option<Hash>, Failure> {
     hash.map_err(|why| Failure::bad(format!("{field:?}: {why}.")))
 }
 
-pub struct Counters {
+pub(crate) struct Counters {
     client: Client,
     /// The highest state seen of each counter. It reveals a rollback, and saves an advance its read. The cluster limits
     /// their number.
@@ -43,16 +43,16 @@ pub struct Counters {
 }
 
 impl Counters {
-    pub fn new(client: Client) -> Self {
+    pub(crate) fn new(client: Client) -> Self {
         let known = Mutex::default();
         Self { client, known }
     }
 
-    pub async fn read(&self, name: &str) -> Result<Value, Failure> {
+    pub(crate) async fn read(&self, name: &str) -> Result<Value, Failure> {
         Ok(self.answer(self.current(name).await?))
     }
 
-    pub async fn create(&self, name: &str, write: Write) -> Result<Value, Failure> {
+    pub(crate) async fn create(&self, name: &str, write: Write) -> Result<Value, Failure> {
         if write.expected.is_some() || write.expected_digest.is_some() {
             return Err(Failure::bad(
                 "PUT creates a counter and takes no condition. Advance with POST.",
@@ -68,7 +68,7 @@ impl Counters {
     }
 
     /// The client authenticates a write only on top of a state that it has verified, so the condition is checked here too.
-    pub async fn advance(&self, name: &str, write: Write) -> Result<Value, Failure> {
+    pub(crate) async fn advance(&self, name: &str, write: Write) -> Result<Value, Failure> {
         let missing = || Failure::bad("\"expected\" is missing. Send the counter's current value.");
         let (expected, (digest, note)) = (write.expected.ok_or_else(missing)?, write.contents()?);
         let expected_digest = hash("expected_digest", write.expected_digest.as_deref())?;

@@ -43,7 +43,7 @@ enum Protocol {
     Json,
 }
 
-pub async fn respond(etcd: &Etcd, request: Request<Incoming>, own_url: &str) -> Response {
+pub(crate) async fn respond(etcd: &Etcd, request: Request<Incoming>, own_url: &str) -> Response {
     let protocol = match request.headers().get(header::CONTENT_TYPE) {
         Some(it) if it.as_bytes().starts_with(b"application/grpc") => Protocol::Grpc,
         _ => Protocol::Json,
@@ -73,7 +73,7 @@ fn for_node<B>(mut request: Request<B>) -> Request<B> {
 }
 
 /// Reads a whole request, and keeps only the headers that a node needs.
-pub async fn read(request: Request<Incoming>) -> Result<Request<Bytes>, Failure> {
+pub(crate) async fn read(request: Request<Incoming>) -> Result<Request<Bytes>, Failure> {
     let (head, body) = for_node(request).into_parts();
     let body = axum::body::to_bytes(Body::new(body), REQUEST_LEN_MAX).await;
     let body = body.map_err(|why| Failure::bad(format!("Cannot read the request: {why}.")))?;

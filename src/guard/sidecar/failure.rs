@@ -7,14 +7,14 @@ use serde_json::json;
 use synod_client::{Error, EtcdError};
 use tonic::{Code, Status};
 
-pub struct Failure {
+pub(crate) struct Failure {
     status: StatusCode,
     code: &'static str,
     detail: String,
 }
 
 impl Failure {
-    pub fn new(status: StatusCode, code: &'static str, detail: impl ToString) -> Self {
+    pub(crate) fn new(status: StatusCode, code: &'static str, detail: impl ToString) -> Self {
         let detail = detail.to_string();
         Self {
             status,
@@ -23,7 +23,7 @@ impl Failure {
         }
     }
 
-    pub fn bad(detail: impl ToString) -> Self {
+    pub(crate) fn bad(detail: impl ToString) -> Self {
         Self::new(StatusCode::BAD_REQUEST, "bad-request", detail)
     }
 
@@ -36,12 +36,12 @@ impl Failure {
         }
     }
 
-    pub fn into_grpc(self) -> Response {
+    pub(crate) fn into_grpc(self) -> Response {
         Status::new(self.grpc_code(), self.detail).into_http()
     }
 
     /// In the form of etcd's JSON gateway.
-    pub fn into_gateway(self) -> Response {
+    pub(crate) fn into_gateway(self) -> Response {
         let body = json!({ "error": self.detail, "message": self.detail, "code": self.grpc_code() as i32 });
         (self.status, Json(body)).into_response()
     }

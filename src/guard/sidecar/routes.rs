@@ -15,7 +15,7 @@ use synod_client::{Client, Etcd};
 
 const ROUTES: &str = "The sidecar serves etcd's API, GET, PUT and POST /counters/NAME, POST /reads, /receipts/… and GET /health.";
 
-pub struct Sidecar {
+pub(crate) struct Sidecar {
     pub etcd: Etcd,
     client: Client,
     counters: Counters,
@@ -24,7 +24,7 @@ pub struct Sidecar {
 }
 
 impl Sidecar {
-    pub fn new(client: Client, url: String) -> Self {
+    pub(crate) fn new(client: Client, url: String) -> Self {
         Self {
             etcd: Etcd::new(&client),
             counters: Counters::new(client.clone()),
@@ -33,7 +33,7 @@ impl Sidecar {
         }
     }
 
-    pub async fn respond(&self, request: Request<Incoming>) -> Response {
+    pub(crate) async fn respond(&self, request: Request<Incoming>) -> Response {
         if is_from_browser(request.headers()) {
             let why = "The sidecar serves no web pages. Address it as localhost or by IP, without an Origin header.";
             return Failure::new(StatusCode::FORBIDDEN, "refused", why).into_response();

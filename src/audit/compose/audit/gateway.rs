@@ -1,7 +1,7 @@
 //! Audits whether peers and clients can reach the node through dstack's gateway.
 
 use super::Audit;
-use crate::operate::compose::docker;
+use crate::compose::docker;
 use serde::Deserialize;
 
 const KEY: &str = "port_policy";

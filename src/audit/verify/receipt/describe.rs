@@ -1,9 +1,9 @@
 //! An operation in words.
 
-use crate::output::plain;
 use serde::Serialize;
 use serde_json::json;
 use synod_api::client::escape;
+use synod_command::output::plain;
 use synod_proof::{
     IncrementRequest, KvChange, Operation, ReadEntry, ReadOperation, TradeOperation,
 };

@@ -1,10 +1,10 @@
 //! Reads `--members`, the output of `synod contract members --json`.
 
-use crate::args::fixed;
-use crate::output::plain;
-use crate::verify::options;
 use anyhow::{Context, anyhow, ensure};
 use serde::Deserialize;
+use synod_command::files::read_option;
+use synod_command::output::plain;
+use synod_command::parse::fixed;
 use synod_proof::Voter;
 use synod_receipt::{Verifier, VoterPeriod};
 use synod_wire::{Incarnation, SessionPublic, Token};
@@ -29,7 +29,7 @@ struct Period {
 }
 
 pub(super) fn read(path: &str, verifier: &mut Verifier) -> anyhow::Result<()> {
-    let bytes = options::file("--members", path, FILE_LEN_MAX)?;
+    let bytes = read_option("--members", path, FILE_LEN_MAX)?;
     parse(&bytes, verifier).with_context(|| {
         format!("--members {path} is not the output of synod contract members --json")
     })

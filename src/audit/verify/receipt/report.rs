@@ -1,12 +1,12 @@
 //! A receipt's verdict as text and as JSON.
 
 use super::describe::{describe, namespace};
-use crate::output::{self, plain};
 use crate::verify::options::Options;
 use crate::verify::tree::{self, fact, line};
 use serde_json::json;
 use synod_attest::Outcome;
 use synod_attest::date::utc;
+use synod_command::output::{self, plain};
 use synod_proof::Operation;
 use synod_receipt::{Class, Format, Receipt, Signer, Verdict};
 

@@ -1,65 +1,19 @@
 //! What the user requires a receipt to be about: its application, key, value and nonce.
 
 use super::describe::{namespace, quoted, summary};
-use crate::args::{address_or_warn, flag, switch};
-use crate::keys::Keys;
-use crate::verify::{options, subject};
+use crate::verify::options::{Namespace, Options};
+use crate::verify::subject;
 use anyhow::ensure;
-use clap::{Arg, ArgMatches, value_parser};
-use std::ffi::OsString;
-use std::os::unix::ffi::OsStringExt;
 use synod_attest::date::utc;
+use synod_attest::report_data::Nonce;
+use synod_command::files::read_option;
+use synod_command::keys::Keys;
 use synod_proof::{KvChange, Operation, ProvenOperation, ReadEntry};
 use synod_receipt::{CLOCK_SKEW_S, Verdict};
-use synod_wire::{Address, Hash};
+use synod_wire::Hash;
 
 /// The limit of a put.
 const VALUE_LEN_MAX: u64 = 3 << 19;
-
-pub(super) fn options() -> [Arg; 6] {
-    let app = |text: &str| match synod_input::word(text).as_str() {
-        "shared" => Ok(Namespace(None)),
-        _ => address_or_warn(text).map(|id| Namespace(Some(Address(id)))),
-    };
-    [
-        flag(
-            "app",
-            "APP_ID|shared",
-            "Require this application's namespace, or the shared one",
-        )
-        .value_parser(app),
-        flag(
-            "key",
-            "KEY",
-            "Require that this key was put, or that a read found it",
-        )
-        .value_parser(value_parser!(OsString))
-        .allow_negative_numbers(true),
-        flag(
-            "value",
-            "FILE",
-            "Require this file's exact bytes as the value",
-        ),
-        switch("absent", "Require instead that --key did not exist")
-            .requires("key")
-            .conflicts_with("value"),
-        switch(
-            "prefix",
-            "Require instead a read of all keys that start with --key",
-        )
-        .requires("key")
-        .conflicts_with("value"),
-        flag(
-            "max-cold-starts",
-            "N",
-            "Require that the cluster had at most this many cold starts",
-        )
-        .value_parser(value_parser!(u64)),
-    ]
-}
-
-#[derive(Clone, Copy)]
-struct Namespace(Option<Address>);
 
 pub(super) struct Requirements {
     app: Option<Namespace>,
@@ -72,23 +26,26 @@ pub(super) struct Requirements {
 }
 
 impl Requirements {
-    pub(super) fn read(args: &ArgMatches) -> anyhow::Result<Self> {
-        let value = args.get_one::<String>("value");
-        let value = value.map(|path| options::file("--value", path, VALUE_LEN_MAX));
-        let key = args.get_one("key").cloned().map(OsString::into_vec);
-        let is_prefix = args.get_flag("prefix");
+    pub(super) fn read(options: &Options) -> anyhow::Result<Self> {
+        let receipt = &options.receipt;
+        let value = receipt.value.as_ref();
+        let value = value.map(|path| read_option("--value", path, VALUE_LEN_MAX));
+        let (key, is_prefix) = (receipt.key.clone(), receipt.is_prefix);
         ensure!(
             is_prefix || key.as_ref().is_none_or(|key| !key.is_empty()),
             "--key is empty. Name a key, or add --prefix for all keys"
         );
         Ok(Self {
-            app: args.get_one("app").copied(),
+            app: receipt.app,
             keys: key.map(|key| Keys { key, is_prefix }),
-            is_absent: args.get_flag("absent"),
+            is_absent: receipt.is_absent,
             value_hash: value.transpose()?.map(|it| Hash(subject::hash(&it))),
-            nonce: args.get_one("nonce").copied().map(Hash),
-            max_cold_starts: args.get_one("max-cold-starts").copied(),
-            nonce_time: args.get_one("nonce-time").copied(),
+            nonce: match options.expected.nonce {
+                Some(Nonce::Challenge(nonce)) => Some(Hash(nonce)),
+                _ => None,
+            },
+            max_cold_starts: receipt.max_cold_starts,
+            nonce_time: options.expected.nonce_time,
         })
     }
 

@@ -37,7 +37,7 @@ pub(super) async fn run(
 ) -> anyhow::Result<()> {
     let (version, info) = (agent.version().await?, agent.info().await?);
     if args.get_flag("json") {
-        let json = crate::output::json(&as_json(agent, &version, &info))?;
+        let json = synod_command::output::json(&as_json(agent, &version, &info))?;
         return Ok(out.write_all(json.as_bytes())?);
     }
     people(agent, &version, &info, out)

@@ -2,11 +2,12 @@
 //! The private key is printed only with `--show-private-key`.
 
 use super::{hex_0x, line};
-use crate::args::{address_or_warn, fixed, switch, typed_hex, value};
+use crate::args::{switch, value};
 use clap::{Arg, ArgMatches, Command};
 use std::io::Write;
 use synod_agent::{Agent, DerivedKey};
 use synod_attest::{keychain, keychain::KmsRoot};
+use synod_command::parse::{address_or_warn, fixed, typed_hex};
 
 pub(super) fn command() -> Command {
     Command::new("key")
@@ -112,6 +113,6 @@ fn kms_root(text: &str) -> Result<KmsRoot, String> {
     match bytes.len() {
         20 => address_or_warn(text).map(KmsRoot::Address),
         33 => fixed(text).map(KmsRoot::Public),
-        _ => crate::kms::compressed(&bytes).map(KmsRoot::Public),
+        _ => synod_command::kms::compressed(&bytes).map(KmsRoot::Public),
     }
 }

@@ -10,12 +10,13 @@ mod self_test;
 
 pub(crate) use quote::report_data;
 
-use crate::args::{typed_path, value};
+use crate::args::value;
 use anyhow::Context;
 use clap::{ArgMatches, Command};
 use std::io::{self, Write};
 use std::time::Duration;
 use synod_agent::Agent;
+use synod_command::files::typed_path;
 
 /// Whoever debugs looks at the terminal, so he hears soon that nobody answers; a node waits longer.
 const AGENT_WAIT_S: &str = "3";
@@ -51,7 +52,7 @@ pub(crate) fn command() -> Command {
 }
 
 pub(crate) fn run(args: &ArgMatches) -> anyhow::Result<()> {
-    crate::runtime::block_on(async {
+    synod_command::runtime::block_on(async {
         let Some((name, args)) = args.subcommand() else {
             anyhow::bail!("unknown command. See synod agent --help");
         };
@@ -75,8 +76,8 @@ async fn connect(args: &ArgMatches) -> anyhow::Result<Agent> {
     let named = named.filter(|path| !path.is_empty());
     let named = named.map(|path| typed_path(path)).transpose();
     let wait = args.get_one::<Duration>("agent-wait").copied();
-    let socket = Agent::find(named.context("--dstack-socket")?, &crate::variable)?;
-    let said = |text: &str| crate::output::warn(&format!("synod: {text}"));
+    let socket = Agent::find(named.context("--dstack-socket")?, &synod_command::variable)?;
+    let said = |text: &str| synod_command::output::warn(&format!("synod: {text}"));
     Ok(Agent::wait(&socket, wait.unwrap_or_default(), said).await?)
 }
 
@@ -107,7 +108,7 @@ fn seconds(text: &str) -> Result<Duration, String> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::args::fixed;
+    use synod_command::parse::fixed;
 
     #[test]
     fn seconds_and_hex_length_are_bounded() {

@@ -4,7 +4,7 @@
 //! The report data is compared and RTMR3 is recomputed from the event log. Signatures are not checked.
 
 use super::{hex_0x, line, lines};
-use crate::args::{typed_hex, typed_path, value};
+use crate::args::value;
 use anyhow::{Context, ensure};
 use clap::{ArgMatches, Command};
 use rand_core::{OsRng, RngCore};
@@ -12,6 +12,8 @@ use std::io::{self, Write};
 use synod_agent::{Agent, Quote, printable};
 use synod_attest::event_log::{self, Identity};
 use synod_attest::quote;
+use synod_command::files::typed_path;
+use synod_command::parse::typed_hex;
 
 pub(super) fn command() -> Command {
     Command::new("quote")

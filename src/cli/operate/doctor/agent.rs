@@ -43,7 +43,7 @@ pub(super) async fn look(config: &Config) -> ([Finding; 3], Option<(Agent, Info)
 }
 
 async fn find(config: &Config) -> Result<Agent, AgentError> {
-    let socket = Agent::find(config.dstack_socket.clone(), &crate::variable)?;
+    let socket = Agent::find(config.dstack_socket.clone(), &synod_command::variable)?;
     Agent::wait(&socket, config.agent_wait.min(WAIT_MAX), |_| ()).await
 }
 

@@ -12,12 +12,13 @@ mod peers;
 mod processors;
 mod tcb;
 
+use crate::args::json_flag;
 use crate::operate::findings::{self, Finding};
-use crate::progress::Progress;
-use crate::{options, output};
+use crate::options;
 use clap::{ArgMatches, Command};
 use synod_api::Client;
 use synod_api::types::{Members, Status};
+use synod_command::progress::Progress;
 use synod_node::datadir::CONTROL;
 use synod_node::sizing::Quotas;
 use synod_node::{Config, Fault, Faults};
@@ -41,20 +42,18 @@ Examples:
 
 pub(crate) fn command() -> Command {
     let command = Command::new("doctor").about("Diagnose why a node does not start or serve");
-    options::settings(command)
-        .arg(output::json_flag())
-        .after_help(HELP)
+    options::settings(command).arg(json_flag()).after_help(HELP)
 }
 
 pub(crate) fn run(args: &ArgMatches) -> anyhow::Result<()> {
-    let found = match synod_node::Options::resolve(&options::said(args), &crate::variable)
+    let found = match synod_node::Options::resolve(&options::said(args), &synod_command::variable)
         .inspect(options::warn)
     {
         Err(Faults(faults)) => faults.iter().map(misconfigured).collect(),
-        Ok(options) => crate::runtime::block_on(examine(
+        Ok(options) => synod_command::runtime::block_on(examine(
             &options.config,
             Quotas::of(&options),
-            Progress::start(args),
+            crate::args::progress(args),
         ))?,
     };
     findings::tell(&found, args.get_flag("json"))

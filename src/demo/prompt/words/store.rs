@@ -1,7 +1,7 @@
 //! Parses `put`, `get` and `del`. Keys and values keep their letter case and their inner spaces.
 
 use super::Misunderstood::{self, NotText, Usage};
-use crate::keys::Keys;
+use synod_command::keys::Keys;
 
 const PUT: &str = "put <key> <value> (quote a key with spaces, and a value that is empty or looks like an option)";
 const GET: &str = "get <key> [--prefix]";

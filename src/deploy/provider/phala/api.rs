@@ -1,6 +1,6 @@
 //! Requests to Phala Cloud's API, through `phala api`.
 
-use crate::owner::rollout::provider::cli::{Cli, Image, Vm};
+use crate::provider::cli::{Cli, Image, Vm};
 use anyhow::{Context, Result};
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
@@ -11,7 +11,7 @@ const VERSION: &str = "X-Phala-Version:2026-01-21";
 
 /// A machine that takes CVMs.
 #[derive(Deserialize)]
-pub struct Host {
+pub(crate) struct Host {
     pub name: String,
     pub images: Vec<Image>,
     pub device_id: Option<String>,
@@ -22,7 +22,7 @@ pub struct Host {
 }
 
 #[derive(Deserialize)]
-pub struct InstanceType {
+pub(crate) struct InstanceType {
     pub id: String,
     pub vcpu: u64,
     pub memory_mb: u64,
@@ -35,11 +35,11 @@ struct Items<T> {
     pages: u64,
 }
 
-pub fn get<T: DeserializeOwned>(cli: &Cli<'_>, path: &str) -> Result<T> {
+pub(crate) fn get<T: DeserializeOwned>(cli: &Cli<'_>, path: &str) -> Result<T> {
     cli.json(&["api", path, "-H", VERSION])
 }
 
-pub fn send<T: DeserializeOwned>(
+pub(crate) fn send<T: DeserializeOwned>(
     cli: &Cli<'_>,
     method: &str,
     path: &str,
@@ -49,12 +49,12 @@ pub fn send<T: DeserializeOwned>(
     cli.json(&["api", path, "-H", VERSION, "-X", method, "--input", BODY])
 }
 
-pub fn id(vm: &Vm) -> &str {
+pub(crate) fn id(vm: &Vm) -> &str {
     vm.vm_uuid.as_deref().unwrap_or(&vm.id)
 }
 
 /// `phala cvms list` shows only one CVM of each app.
-pub fn list(cli: &Cli<'_>) -> Result<Vec<Vm>> {
+pub(crate) fn list(cli: &Cli<'_>) -> Result<Vec<Vm>> {
     let mut all = Vec::new();
     for number in 1.. {
         let page: Items<Vm> = get(cli, &format!("/cvms/paginated?page={number}&page_size=100"))?;
@@ -66,7 +66,7 @@ pub fn list(cli: &Cli<'_>) -> Result<Vec<Vm>> {
     Ok(all)
 }
 
-pub fn hosts(cli: &Cli<'_>) -> Result<Vec<Host>> {
+pub(crate) fn hosts(cli: &Cli<'_>) -> Result<Vec<Host>> {
     #[derive(Deserialize)]
     struct Available {
         nodes: Vec<Host>,
@@ -74,7 +74,7 @@ pub fn hosts(cli: &Cli<'_>) -> Result<Vec<Host>> {
     Ok(get::<Available>(cli, "/teepods/available")?.nodes)
 }
 
-pub fn instance_type(cli: &Cli<'_>, name: &str) -> Result<InstanceType> {
+pub(crate) fn instance_type(cli: &Cli<'_>, name: &str) -> Result<InstanceType> {
     #[derive(Deserialize)]
     struct Families {
         result: Vec<Items<InstanceType>>,
@@ -90,7 +90,7 @@ pub fn instance_type(cli: &Cli<'_>, name: &str) -> Result<InstanceType> {
 }
 
 /// The text of one of the platform's init scripts.
-pub fn init_script(cli: &Cli<'_>, name: &str) -> Result<String> {
+pub(crate) fn init_script(cli: &Cli<'_>, name: &str) -> Result<String> {
     #[derive(Deserialize)]
     struct Script {
         name: String,
@@ -104,7 +104,7 @@ pub fn init_script(cli: &Cli<'_>, name: &str) -> Result<String> {
 }
 
 /// The list may never show the instance id of an added CVM. The id only selects a URL, whose node is then verified.
-pub fn instance_id(cli: &Cli<'_>, vm: &Vm) -> Option<String> {
+pub(crate) fn instance_id(cli: &Cli<'_>, vm: &Vm) -> Option<String> {
     let refreshed = || {
         let answer: Value = send(
             cli,

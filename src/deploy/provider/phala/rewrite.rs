@@ -3,11 +3,11 @@
 //! Before a CVM runs a file, Phala names only its hash. The text is rebuilt here, and must have that hash.
 
 use super::api::{self, id};
-use crate::owner::rollout::file::Spec;
-use crate::owner::rollout::manifest::{self, Keys};
-use crate::owner::rollout::plan::PHALA_CANNOT_ROTATE;
-use crate::owner::rollout::provider::cli::{Cli, Vm};
-use crate::owner::rollout::release::Release;
+use crate::file::Spec;
+use crate::manifest::{self, Keys};
+use crate::plan::PHALA_CANNOT_ROTATE;
+use crate::provider::cli::{Cli, Vm};
+use crate::release::Release;
 use anyhow::{Context, Result, anyhow, ensure};
 use serde::Deserialize;
 use serde_json::{Value, json};
@@ -15,7 +15,7 @@ use std::collections::BTreeSet;
 use synod_wire::Hash;
 
 /// The name of Phala's init script that removes old containers.
-pub const CLEANUP: &str = "docker_cleanup";
+pub(crate) const CLEANUP: &str = "docker_cleanup";
 /// Other CVMs of the account whose files are read for the keys that Phala sets.
 const SAMPLES_MAX: usize = 5;
 /// Every subset of the differences from a sample is tried.
@@ -29,7 +29,7 @@ struct Provision {
 }
 
 /// The release with the file that Phala would run. `draft` has the file that dstack would get.
-pub fn rewritten(cli: &Cli<'_>, spec: &Spec, draft: &Release) -> Result<Release> {
+pub(crate) fn rewritten(cli: &Cli<'_>, spec: &Spec, draft: &Release) -> Result<Release> {
     let (own, others): (Vec<_>, Vec<_>) = api::list(cli)?
         .into_iter()
         .partition(|it| it.belongs_to(draft.contract));
@@ -129,7 +129,7 @@ fn after_creation(cli: &Cli<'_>, spec: &Spec, draft: &Release) -> Result<(Keys, 
 }
 
 /// Asks for the hash that an order with these keys would get. Phala also checks the order, and creates nothing.
-pub fn hash_of_order(cli: &Cli<'_>, spec: &Spec, keys: &Keys) -> Result<Hash> {
+pub(crate) fn hash_of_order(cli: &Cli<'_>, spec: &Spec, keys: &Keys) -> Result<Hash> {
     let mut order = json!({
         "name": format!("{}-preview", spec.name),
         "compose_file_raw": ordered_file(spec, keys).to_string(),
@@ -150,7 +150,7 @@ pub fn hash_of_order(cli: &Cli<'_>, spec: &Spec, keys: &Keys) -> Result<Hash> {
     Ok(provision.compose_hash.parse()?)
 }
 
-pub fn kms_name(spec: &Spec) -> &'static str {
+pub(crate) fn kms_name(spec: &Spec) -> &'static str {
     if spec.chain_id == 1 {
         "ethereum"
     } else {
@@ -159,7 +159,7 @@ pub fn kms_name(spec: &Spec) -> &'static str {
 }
 
 /// The file that an order sends. Phala adds its own init script by name.
-pub fn ordered_file(spec: &Spec, keys: &Keys) -> Value {
+pub(crate) fn ordered_file(spec: &Spec, keys: &Keys) -> Value {
     let mut keys = keys.clone();
     keys.retain(|name, _| name != "init_script" || spec.cleanup_script.is_none());
     no_pre_launch_script(&keys)

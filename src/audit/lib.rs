@@ -1,0 +1,9 @@
+//! The auditor's checks: `synod verify` for evidence and receipts, and `synod compose` for the measured compose file.
+//!
+//! This crate is internal to Synod and has no stable API.
+
+#![doc(hidden)]
+
+pub mod compose;
+pub mod images;
+pub mod verify;

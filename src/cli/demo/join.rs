@@ -1,0 +1,70 @@
+//! Decides whether `synod node` runs a simulated node, and reads its options.
+
+use super::text;
+use crate::options::said;
+use clap::ArgMatches;
+use synod_demo::join::{Options, is_deployed};
+
+/// The options of a simulated node: one that has `--join`, or that nothing points at a deployment.
+pub(crate) fn options<'a>(
+    args: &'a ArgMatches,
+    env: &dyn Fn(&str) -> Option<String>,
+) -> Option<Options<'a>> {
+    let (flags, join) = (said(args), text(args, "join"));
+    let is_plain = !is_deployed(&flags, env)
+        && !args.contains_id("supervised-by")
+        && !args.get_flag("print-config");
+    (is_plain || join.is_some()).then(|| Options {
+        flags,
+        join,
+        class: text(args, "class"),
+        // The node always logs to a file here, and `--quiet` puts debug lines in that file.
+        debug: args.get_flag("debug") || args.get_flag("quiet"),
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn parse(words: &[&str]) -> Result<ArgMatches, clap::Error> {
+        crate::operate::node::command().try_get_matches_from(["node", "1"].iter().chain(words))
+    }
+
+    #[test]
+    fn a_devnet_is_searched_only_when_no_deployment_is_configured() {
+        let wanted = |words: &[&str], variable: &str| {
+            let env = |name: &str| (name == variable).then(|| "x".to_owned());
+            options(&parse(words).unwrap(), &env).is_some()
+        };
+        assert!(wanted(&[], ""));
+        assert!(wanted(&["--http-port", "9000"], "DS_HEARTBEAT_INTERVAL"));
+        assert!(wanted(&["--join", "127.0.0.1:8545"], "SYNOD_CONTRACT"));
+        for flag in ["--contract=x", "--config=x", "--rpc=x", "--print-config"] {
+            assert!(!wanted(&[flag], ""), "{flag}");
+        }
+        for variable in [
+            "SYNOD_CONTRACT",
+            "SYNOD_CONFIG",
+            "SYNOD_RPC",
+            "SYNOD_CHAIN_ID",
+        ] {
+            assert!(!wanted(&[], variable), "{variable}");
+        }
+    }
+
+    #[test]
+    fn debug_and_quiet_both_select_the_debug_log_level() {
+        for word in ["--debug", "--quiet"] {
+            assert!(
+                options(&parse(&[word]).unwrap(), &|_| None).unwrap().debug,
+                "{word}"
+            );
+        }
+    }
+
+    #[test]
+    fn class_needs_join() {
+        assert!(parse(&["--class", "lusab-babad-gutih-tugad-bisog"]).is_err());
+    }
+}

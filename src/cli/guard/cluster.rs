@@ -1,0 +1,142 @@
+//! The options with which `synod guard` and `synod sidecar` find and verify a cluster.
+
+use super::{path, required, text};
+use crate::args::{all, flag};
+use anyhow::{Context, anyhow, ensure};
+use clap::{Arg, ArgAction, ArgMatches};
+use std::path::PathBuf;
+use synod_client::{
+    Address, ClientPolicy, Config, ContractRule, FollowContract, Hash, KeyEpoch, Term,
+};
+use synod_command::parse::{address_or_warn, fixed, warn_of_checksums, with_scheme};
+use synod_input::{duration, integer};
+
+pub(crate) fn options() -> impl Iterator<Item = Arg> {
+    let number = |name, help| flag(name, "NUMBER", help).value_parser(integer);
+    let time = |name, help| flag(name, "DURATION", help).value_parser(duration);
+    [
+        flag(
+            "node",
+            "URLS",
+            "The nodes' https:// URLs, separated by commas",
+        )
+        .env("SYNOD_GUARD_NODES")
+        .action(ArgAction::Append)
+        .required(true),
+        number("chain-id", "Chain id of the membership contract").required(true),
+        flag("contract", "ADDRESS", "The membership contract")
+            .value_parser(address_or_warn)
+            .required(true),
+        path(
+            "policy",
+            "FILE",
+            "What the nodes' evidence must meet, as in docs/policy.toml",
+        )
+        .required(true),
+        flag("log-id", "HEX", "Accept only the log with this id").value_parser(fixed::<32>),
+        number("min-signers", "The fewest nodes that must sign an answer").default_value("2"),
+        number(
+            "accept-recovery",
+            "Need no approval for the recovery of this term, such as one before the first start",
+        ),
+        number(
+            "max-cold-starts",
+            "Need an approval after each cold start of the cluster beyond this many",
+        ),
+        flag(
+            "min-key-epoch",
+            "ROOT.APP",
+            "Refuse a counter that was last written with older keys, or without a MAC",
+        )
+        .value_parser(|text: &str| synod_input::word(text).parse::<KeyEpoch>()),
+        path(
+            "tls-ca",
+            "FILE",
+            "Connect only to nodes with a certificate of this CA, to hide the counter's name",
+        ),
+        time("timeout", "How long to retry each request before the start").default_value("60s"),
+        time(
+            "commit-timeout",
+            "How long to retry the commit after the program has ended",
+        )
+        .default_value("10m"),
+    ]
+    .into_iter()
+    .chain(chain_options())
+}
+
+/// For a policy with `contract_delay_s`.
+fn chain_options() -> [Arg; 3] {
+    [
+        flag(
+            "rpc",
+            "URLS",
+            "RPC endpoints, for a policy with contract_delay_s",
+        )
+        .env("SYNOD_GUARD_RPC")
+        .hide_env_values(true),
+        flag(
+            "rpc-hosts",
+            "HOSTS",
+            "The only hosts that --rpc may name, each once",
+        ),
+        flag(
+            "rpc-agree",
+            "NUMBER",
+            "How many endpoints must agree [default: a majority of --rpc-hosts]",
+        )
+        .value_parser(integer)
+        .requires("rpc-hosts"),
+    ]
+}
+
+pub(crate) fn config(args: &ArgMatches) -> anyhow::Result<Config> {
+    let lists: Vec<String> = all(args, "node");
+    let nodes = lists.iter().flat_map(|list| synod_input::list(list));
+    let nodes = nodes.map(|node| with_scheme(node, "https")).collect();
+    let policy = text(&required::<PathBuf>(args, "policy")?).context("--policy")?;
+    warn_of_checksums(&policy);
+    let (policy, rule) = ClientPolicy::with_contract_rule(&policy)
+        .map_err(|why| anyhow!("--policy: {why}. See docs/policy.toml"))?;
+    let contract = Address(required(args, "contract")?);
+    let mut config = Config::with_policy(nodes, required(args, "chain-id")?, contract, policy);
+    config.follow_contract = follow_contract(args, rule)?;
+    config.log_id = args.get_one("log-id").copied().map(Hash);
+    config.min_signers = required::<u64>(args, "min-signers")?.try_into()?;
+    config.accepted_recovery = Term(args.get_one("accept-recovery").copied().unwrap_or(0));
+    config.max_cold_starts = args.get_one("max-cold-starts").copied();
+    config.min_key_epoch = args.get_one("min-key-epoch").copied();
+    let ca = args.get_one::<PathBuf>("tls-ca").map(|file| text(file));
+    config.tls_ca = ca.transpose().context("--tls-ca")?;
+    config.timeout = required(args, "timeout")?;
+    ensure!(!config.timeout.is_zero(), "--timeout must be longer than 0");
+    Ok(config)
+}
+
+fn follow_contract(
+    args: &ArgMatches,
+    rule: Option<ContractRule>,
+) -> anyhow::Result<Option<FollowContract>> {
+    let list = |name| {
+        let text = args.get_one::<String>(name).map_or("", String::as_str);
+        Vec::from_iter(synod_input::list(text).into_iter().map(str::to_owned))
+    };
+    let (rpc, hosts) = (list("rpc"), list("rpc-hosts"));
+    let Some(rule) = rule else {
+        ensure!(
+            hosts.is_empty(),
+            "--rpc-hosts has no effect. Set contract_delay_s in the policy, or remove the option"
+        );
+        return Ok(None);
+    };
+    ensure!(
+        !rpc.is_empty() && !hosts.is_empty(),
+        "the policy has contract_delay_s, so it needs the chain. Pass --rpc-hosts and --rpc"
+    );
+    let agree = args
+        .get_one::<u64>("rpc-agree")
+        .map(|it| usize::try_from(*it))
+        .transpose()?;
+    let agree = agree.unwrap_or(hosts.len() / 2 + 1);
+    Ok(Some(FollowContract::new(rule, rpc, hosts, agree)))
+}

@@ -1,0 +1,78 @@
+//! The command line of `synod deploy`.
+
+use super::{options, rotate, signer};
+use crate::args::{all, flag, switch};
+#[cfg(feature = "demo")]
+use crate::demo::cloud;
+use anyhow::{Context, Result};
+use clap::{Arg, ArgAction, ArgMatches, Command};
+use synod_deploy::{Error, Kind, Options, Restarts};
+
+pub(crate) const EXIT_PAUSED: u8 = 3;
+
+pub(super) fn command() -> Command {
+    let file = Arg::new("file")
+        .value_name("FILE")
+        .default_value("deploy.toml");
+    let command = Command::new("deploy")
+        .about("Create or change a whole cluster from one file")
+        .args([
+            file.help("The deployment file. The directory of the same name holds its state and the clients' files"),
+            flag("init", "PROVIDER", "Write a new file for simulator, dstack or phala").value_parser(synod_deploy::kind),
+            switch("plan", "Show the steps and their cost, and take none"),
+            options::yes_flag(),
+            switch("unsigned", "Write the transactions to a file for a cold wallet").conflicts_with("keystore"),
+            switch("restart-all", "Update all nodes at once, after a key rotation or without a quorum"),
+            flag("absent", "CVM", "Confirm that this CVM does not exist").action(ArgAction::Append),
+            flag("readopt", "NODE", "Adopt this node's CVM again after it left or was deactivated").action(ArgAction::Append).value_parser(synod_input::integer),
+            rotate::earlier_root_flag(),
+            flag("timeout", "DURATION", "How long each step may wait").default_value("45m").value_parser(synod_input::duration),
+            flag("rpc-ca", "FILE", "Root certificates (PEM) for this command's RPC requests"),
+            switch("stop", "Stop the simulator and its nodes, and keep their data").conflicts_with_all(["init", "plan"]),
+        ])
+        .args(options::key_options())
+        .after_help(signer::help(
+            "synod deploy --init simulator\n\
+             synod deploy\n\
+             synod deploy production.toml --keystore owner.json",
+        ) + "\n\nExit code 3 means that the plan waits for signatures or for the upgrade delay.");
+    #[cfg(feature = "demo")]
+    let command = command
+        .subcommand(cloud::command())
+        .disable_help_subcommand(true);
+    command
+}
+
+pub(super) async fn run(args: &ArgMatches) -> Result<()> {
+    #[cfg(feature = "demo")]
+    if let Some((_, args)) = args.subcommand() {
+        return cloud::run(args).await;
+    }
+    let file = options::path(args, "file")?.context("FILE is empty")?;
+    if let Some(kind) = args.get_one::<Kind>("init") {
+        return synod_deploy::init(&file, *kind);
+    }
+    if args.get_flag("stop") {
+        return synod_deploy::stop(&file);
+    }
+    let options = Options {
+        key: signer::source(args),
+        unsigned: args.get_flag("unsigned"),
+        plan_only: args.get_flag("plan"),
+        never_asks: args.get_flag("yes"),
+        restarts: match args.get_flag("restart-all") {
+            true => Restarts::AllAtOnce,
+            false => Restarts::OneAtATime,
+        },
+        absent: all(args, "absent"),
+        readopt: all(args, "readopt"),
+        allow_earlier_root: args.get_flag("allow-earlier-root"),
+        timeout: *args.get_one("timeout").context("--timeout")?,
+        rpc_ca: args.get_one::<String>("rpc-ca").map(String::as_str),
+    };
+    match synod_deploy::run(&file, &options).await {
+        Ok(()) => Ok(()),
+        Err(Error::Paused(paused)) => Err(paused.into()),
+        Err(Error::Failed(why)) => Err(why),
+    }
+}

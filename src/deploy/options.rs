@@ -1,0 +1,24 @@
+//! The options of one run of `synod deploy`.
+
+use crate::plan::Restarts;
+use std::time::Duration;
+use synod_command::signer::KeySource;
+
+pub struct Options<'a> {
+    pub key: KeySource<'a>,
+    /// Write the transactions to a file for a cold wallet.
+    pub unsigned: bool,
+    /// Show the steps and their cost, and take none.
+    pub plan_only: bool,
+    pub never_asks: bool,
+    pub restarts: Restarts,
+    /// The names of CVMs that the user confirms do not exist.
+    pub absent: Vec<String>,
+    /// Nodes whose CVM is adopted again after it left or was deactivated.
+    pub readopt: Vec<u64>,
+    pub allow_earlier_root: bool,
+    /// How long each step may wait.
+    pub timeout: Duration,
+    /// The path of a PEM file with root certificates for RPC requests.
+    pub rpc_ca: Option<&'a str>,
+}
