@@ -1,4 +1,4 @@
-//! The `synod` binary: everything is in `src/cli` (the command line) and `src/node` (one node).
+//! The `synod` binary: it only calls the command line in `src/cli`.
 
 fn main() -> std::process::ExitCode {
     synod_cli::main()

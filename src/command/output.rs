@@ -1,14 +1,14 @@
-//! What a command says to whom: colour to a terminal and not to a pipe, JSON to programs.
-//! `NO_COLOR` (no-color.org) turns colour off everywhere. What came from outside steers no terminal.
+//! Writes text, tables and JSON. Untrusted text is escaped, so that it cannot control a terminal. Only a terminal gets
+//! colour, and `NO_COLOR` (no-color.org) turns it off.
 
 use serde::Serialize;
 use std::fmt::Write as _;
 use std::io::{self, IsTerminal, Write};
 use synod_api::client::escape;
 
-/// Longest text of somebody else that is repeated, in characters: a remedy that holds a whole command has room.
+/// The most characters of untrusted text that are shown. Advice with a whole command line fits.
 const TEXT_LEN_MAX: usize = 2_000;
-/// The same of an error's line, which may name every comparison of a verdict before it says what to do.
+/// The same for a line of an error, which may list every check of a verdict before its advice.
 const ERROR_LEN_MAX: usize = 16_000;
 
 /// One JSON value in ASCII, and a newline.
@@ -33,7 +33,7 @@ pub fn ascii(json: &str) -> String {
     plain
 }
 
-/// All of it; whoever closes our output ends the command.
+/// Writes to stdout. A closed stdout is an error, which ends the command.
 pub fn write(text: &str) -> io::Result<()> {
     io::stdout().write_all(text.as_bytes())
 }
@@ -43,7 +43,7 @@ pub fn warn(line: &str) {
     let _ = writeln!(io::stderr(), "{line}");
 }
 
-/// Somebody else's text for people: on one line, and every sign that is none of a text is shown as what it is.
+/// Untrusted text on one line, with control and invisible characters as escapes.
 pub fn plain(text: &str) -> String {
     escape(text, TEXT_LEN_MAX)
 }
@@ -80,14 +80,14 @@ pub fn escaped(bytes: &[u8]) -> String {
     text
 }
 
-/// An error with its causes, for people: its lines stay lines, and whoever's words are in it, they steer no terminal.
+/// An error with its causes. Line breaks are kept, and other control characters are escaped.
 pub fn told(why: &anyhow::Error) -> String {
     let text = format!("{why:#}");
     let line = |line| escape(line, ERROR_LEN_MAX);
     text.lines().map(line).collect::<Vec<_>>().join("\n")
 }
 
-/// May colours go there?
+/// Whether this stream gets colour.
 pub fn is_coloured(there: &impl IsTerminal) -> bool {
     may_colour(there.is_terminal(), &crate::variable)
 }

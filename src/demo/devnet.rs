@@ -19,7 +19,7 @@ use synod_devchain::{DEV_CHAIN_ID, Door};
 use synod_node::Said;
 use tempfile::NamedTempFile;
 
-/// The prototype's multicast group: asked for its route only, nothing is sent.
+/// The default multicast group. Only its route is looked up, and nothing is sent.
 const GROUP: SocketAddrV4 = SocketAddrV4::new(Ipv4Addr::new(224, 1, 1, 1), 5007);
 
 /// The options of `synod devnet`. Text is as the user typed it, so that all invalid values are reported together.

@@ -1,9 +1,8 @@
-//! What to do upon a refusal: in words, and as lines for a policy file.
+//! Advice after a refusal, as sentences and as lines for a policy file.
 //!
-//! Rule: lines are offered only for checks that failed and that a policy decides, only for values of a quote whose
-//! signatures held, and only together with the verdict that they lead to, which is tried here (of unknown age, if nobody
-//! knows it: that is no policy's to mend). They never allow an old platform, another root than the simulator's that was
-//! found, or evidence that is bound to nothing.
+//! Policy lines are suggested only for failed checks that a policy decides, and only from a quote with valid signatures.
+//! They come with the verdict that they would lead to, in which an unknown age is ignored, because no policy can fix it.
+//! They never allow an outdated platform, a root other than that of the simulator found, or unbound evidence.
 
 use super::subject::Format;
 use super::{Case, tree};

@@ -1,5 +1,5 @@
-//! What somebody types: at a terminal with editing and history, from a pipe as plain lines. A thread of its own reads,
-//! because a read from a terminal cannot be called off; one line is read for each that is asked for.
+//! Reads the user's lines: with editing and history from a terminal, or as they are from a pipe. A separate thread reads
+//! one line for each request, because a read from a terminal cannot be cancelled.
 
 use super::screen::Raised;
 use super::words::LINE_LEN_MAX;

@@ -1,6 +1,5 @@
-//! The interactive prompt: a client of the control sockets of one node (`synod node`) or of several (`synod up`). It
-//! knows no more than a node tells it, and holds no key. The prototype's words and shapes; `words` and `show` are
-//! pure, `keys` and `screen` are the terminal.
+//! The interactive prompt: a client of the control socket of one node (`synod node`) or of several (`synod up`). It holds
+//! no key. `words` parses commands and `show` formats responses, both without I/O. `keys` and `screen` use the terminal.
 
 mod client;
 mod keys;

@@ -1,5 +1,5 @@
-//! The prompt: reads a line, asks the node whose prompt it is, shows the answer, and lets the event lines of all nodes
-//! through meanwhile. It survives the node that it talks to: the supervisor is another process.
+//! The prompt's loop: it reads a line, calls the selected node and shows the response. Events of all nodes are printed
+//! meanwhile. The prompt keeps running if its node exits.
 
 use super::client::{Node, describe, is_away};
 use super::keys::{Keys, Typed};

@@ -1,5 +1,4 @@
-//! Whoever writes lines for people writes them here: this process has one standard output. While somebody types at a
-//! prompt, lines appear above it; without a prompt they are written as they come.
+//! Writes lines to stdout. While the user types at a prompt, they appear above it.
 
 use std::io::Write;
 use std::sync::mpsc::{Receiver, SyncSender, sync_channel};

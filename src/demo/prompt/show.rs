@@ -1,5 +1,5 @@
-//! Answers in the prototype's shapes, character by character; scripts and eyes know them. Amounts are printed from
-//! whole watt-hours, never from the floating point beside them.
+//! Formats the prompt's responses. Scripts depend on their exact text. Amounts are printed from whole watt-hours, never
+//! from floating-point fields.
 
 use std::collections::VecDeque;
 use std::fmt::Write;

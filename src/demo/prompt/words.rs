@@ -1,4 +1,4 @@
-//! Parses a line typed at the prompt into a command. Messages that the prototype had keep its wording.
+//! Parses a line typed at the prompt into a command. Scripts depend on the wording of its messages.
 
 mod experiment;
 mod money;
