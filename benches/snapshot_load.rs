@@ -1,11 +1,7 @@
 //! Measures how snapshots of a large state delay writes, and how long a new member takes to receive one.
 //!
 //! Three logs run in one process, with real files and in-memory links. One client overwrites the state, so that
-//! snapshots become due by the normal schedule. Another client times small writes. `benches/campaign snapshot` runs this.
-#![allow(
-    clippy::disallowed_methods,
-    reason = "a benchmark reads the clock and the disk"
-)]
+//! snapshots become due by the normal schedule. Another client times small writes. `benches/campaign snapshot` runs it.
 
 use anyhow::{Context as _, Result, bail, ensure};
 use app::{Blobs, Command};
