@@ -4,8 +4,8 @@
 //! The candidates alternate every 100 ms on one thread, so that machine load affects them equally. The measure is the
 //! thread's CPU time as the kernel reports it.
 
-#![allow(clippy::unwrap_used)] // a test says what it expects by failing
-#![allow(clippy::disallowed_methods)] // the crate has no clock and no files; whoever measures it has both
+#![allow(clippy::unwrap_used)] // A failed step ends the measurement.
+#![allow(clippy::disallowed_methods)] // The crate is pure, but its benchmark needs a clock.
 
 use dcap_qvl::configs::RingConfig;
 use dcap_qvl::verify::QuoteVerifier;
@@ -13,10 +13,9 @@ use dcap_qvl::{QuoteCollateralV3, QuotePolicy};
 use dstack_simulator::hardware::Hardware;
 use serde_json::{Value, json};
 use std::hint::black_box;
-use std::io::Write as _;
 use std::time::{Duration, Instant};
 use synod_attest::{Document, Endorsements, event_log, keychain, quote};
-use synod_testing::guest as own;
+use synod_testing::guest;
 
 /// A candidate runs this long before the next one has its turn.
 const TURN: Duration = Duration::from_millis(100);
@@ -72,9 +71,8 @@ fn seconds() -> f64 {
     std::env::var("SYNOD_COST_SECONDS").map_or(0.0, |text| text.parse().expect("seconds"))
 }
 
-#[test]
-fn an_appraisal_is_measured_beside_its_parts() {
-    let shown = own::guest().show();
+fn main() {
+    let shown = guest::guest().show();
     shown.assert_simulated("what is measured passes");
     let bytes = {
         let mut document = shown.document.clone();
@@ -83,7 +81,7 @@ fn an_appraisal_is_measured_beside_its_parts() {
     };
     let json = serde_json::to_string(&shown.endorsements).unwrap();
     let collateral: QuoteCollateralV3 = serde_json::from_str(&json).unwrap();
-    let root = Hardware::new(&own::SEED).unwrap().root_der().to_vec();
+    let root = Hardware::new(&guest::SEED).unwrap().root_der().to_vec();
     let verifier = QuoteVerifier::<RingConfig>::new_with_config(root);
     let (quote_bytes, log, now) = (&shown.document.quote, &shown.document.event_log, shown.now);
     let policy = QuotePolicy::strict(now);
@@ -125,5 +123,5 @@ fn an_appraisal_is_measured_beside_its_parts() {
     let told: serde_json::Map<_, _> = all.into_iter().map(Candidate::summary).collect();
     let ran = |it: &Value| it["runs"].as_u64() > Some(0) && it["p50_us"].as_f64() >= Some(0.0);
     assert!(told.values().all(ran), "{told:?}");
-    writeln!(std::io::stdout(), "cost {}", Value::Object(told)).unwrap();
+    println!("{}", Value::Object(told));
 }
