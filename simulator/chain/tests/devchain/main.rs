@@ -1,5 +1,5 @@
 //! Tests of the development chain over its sockets.
 #![allow(clippy::unwrap_used)] // A panic fails the test.
 
-mod door;
+mod lan;
 mod served;

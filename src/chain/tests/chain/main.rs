@@ -7,14 +7,14 @@ mod common;
 mod fees;
 mod https;
 mod lies;
-mod life;
+mod lifecycle;
+mod quorum;
 mod receipts;
 mod reference;
 mod refusals;
 mod released;
 mod requests;
 mod transactions;
-mod witnesses;
 
 use common::client;
 use synod_testing::rpc as liar;

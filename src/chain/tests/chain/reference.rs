@@ -2,7 +2,7 @@
 //! bytes and block time, must use the same gas and emit the same logs as on our chain.
 
 use crate::common::{Kms, certificate, client, deploy, dev, devchain, registered, url};
-use crate::life::{life_cycle, two_of_three_expire};
+use crate::lifecycle::{life_cycle, two_of_three_expire};
 use alloy::consensus::TxEnvelope;
 use alloy::eips::Encodable2718 as _;
 use alloy::primitives::{Address, B256, Bytes, LogData, U64, hex};

@@ -1,7 +1,7 @@
 //! Today's client against a contract deployed from the init code of release 0.1.0.
 
 use crate::common::{Kms, dev, devchain, settings, url};
-use crate::life::life_cycle_on;
+use crate::lifecycle::life_cycle_on;
 use crate::refusals::create;
 use alloy::primitives::{Address, U256};
 use alloy::sol_types::SolValue as _;

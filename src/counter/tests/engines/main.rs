@@ -3,10 +3,10 @@
 
 mod backups;
 mod batches;
+mod bootstrap;
 mod changes;
 mod clients;
 mod cold_start;
-mod founding;
 mod history;
 mod levels;
 mod membership;

@@ -8,7 +8,7 @@ mod archive;
 mod attacks;
 mod batch_attacks;
 mod batches;
-mod deaths;
+mod crashes;
 mod dice;
 mod forger;
 mod judge;
