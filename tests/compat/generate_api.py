@@ -3,21 +3,16 @@
 
 Usage: tests/compat/generate_api.py VERSION
 It writes api/vVERSION/ beside this script, and leaves out what the files of other releases already check.
-The input is rustdoc's JSON, whose format is unstable. This script reads that of rust-toolchain.toml.
+Hidden crates and items are internal, so it leaves them out too.
 """
 
-import json
-import os
 import re
-import subprocess
 import sys
-import tempfile
 from collections import Counter, defaultdict
 from collections.abc import Iterator
 from pathlib import Path
-from typing import Any
 
-Json = Any
+from public_items import Json, document, is_internal, libraries, variant, visible
 
 # rustdoc names a foreign item by the place of its definition. These rules give the path that a caller writes.
 RENAMED = {
@@ -42,60 +37,18 @@ RENAMED = {
     r"^tokio::(runtime::)?(io|net|task|time)::(\w+::)+": r"tokio::\2::",
     r"^tokio::sync::(mpsc::)?(bounded|notify)::": r"tokio::sync::\1",
 }
-HIDDEN = {"other": "#[doc(hidden)]"}
 # Unstable, or not usable as a bound.
 SKIPPED_TRAITS = {"Drop", "Freeze", "StructuralPartialEq", "TrivialClone", "UnsafeUnpin"}
 # The JSON does not say whether a future is Send. Those of all other `async fn` without type parameters are.
 NOT_SEND = {"identity_boot_identify", "identity_boot_register", "run", "run_extended", "run_with"}
 
 
-def run(*command: str, env: dict[str, str] | None = None) -> str:
-    return subprocess.run(command, check=True, stdout=subprocess.PIPE, text=True, env=env).stdout
-
-
-def document(scratch: Path) -> dict[str, Json]:
-    """Runs rustdoc on the artifacts of clippy. `cargo doc` would check every dependency again."""
-    metadata = json.loads(run("cargo", "metadata", "--format-version=1"))
-    built = run("cargo", "clippy", "--workspace", "--all-targets", "--message-format=json")
-    libraries = {
-        message["package_id"]: message
-        for message in map(json.loads, built.splitlines())
-        if message["reason"] == "compiler-artifact"
-        and not message["profile"]["test"]
-        and {"lib", "rlib", "proc-macro"} & set(message["target"]["kind"])
-        and not message["filenames"][0].endswith(".rlib")
-    }
-    crates = {}
-    for node in metadata["resolve"]["nodes"]:
-        if node["id"] not in metadata["workspace_members"] or node["id"] not in libraries:
-            continue
-        library, package = libraries[node["id"]], next(p for p in metadata["packages"] if p["id"] == node["id"])
-        name, deps = library["target"]["name"], [d for d in node["deps"] if d["pkg"] in libraries]
-        run(
-            *("rustdoc", library["target"]["src_path"], "--crate-type=lib", f"--crate-name={name}"),
-            *(f"--edition={package['edition']}", f"-Ldependency={Path(library['filenames'][0]).parent}"),
-            *(f"--extern={d['name']}={libraries[d['pkg']]['filenames'][0]}" for d in deps if d["name"] != name),
-            *(f'--cfg=feature="{feature}"' for feature in library["features"]),
-            *("-Zunstable-options", "--output-format=json", "--document-hidden-items", f"-o{scratch}"),
-            env=os.environ
-            | {"RUSTC_BOOTSTRAP": "1", "CARGO_PKG_VERSION": package["version"]}
-            | {"CARGO_MANIFEST_DIR": str(Path(package["manifest_path"]).parent)},
-        )
-        crates[name] = json.loads((scratch / f"{name}.json").read_text())
-    return crates
-
-
-def variant(value: Json) -> tuple[str, Json]:
-    """The tag and content of a serialized Rust enum."""
-    return (value, None) if isinstance(value, str) else next(iter(value.items()))
-
-
 def exports(crate: Json, module: int, prefix: str) -> Iterator[tuple[str, int]]:
     """Every public path under a module, with the id of its item. Hidden paths are for tests or earlier releases."""
-    for item in (crate["index"][str(child)] for child in crate["index"][str(module)]["inner"]["module"]["items"]):
+    for item in visible(crate, crate["index"][str(module)]["inner"]["module"]["items"]):
         kind, inner = variant(item["inner"])
         name, target = (inner["name"], inner["id"]) if kind == "use" else (item["name"], item["id"])
-        if HIDDEN in item["attrs"]:
+        if str(target) in crate["index"] and not visible(crate, [target]):
             continue
         if kind == "use" and inner["is_glob"]:
             yield from exports(crate, target, prefix)
@@ -114,7 +67,6 @@ class Writer:
 
     def __init__(self, crate: Json, public: dict[str, str]) -> None:
         self.crate, self.public = crate, public
-        self.ours = {path.split("::")[0] for path in public}
         self.lines: list[str] = []
         self.names: Counter[str] = Counter()
         self.self_type = "Self"
@@ -126,7 +78,7 @@ class Writer:
     def path(self, path: Json, extra: tuple[str, ...] = ()) -> str:
         """`_` stands for a type that a caller can use but not name."""
         name = definition(self.crate, path["id"])
-        if name.split("::")[0] not in self.ours:
+        if name.split("::")[0] not in libraries():
             for old, new in RENAMED.items():
                 name = re.sub(old, new, name)
         elif not (name := self.public.get(name, "")):
@@ -232,8 +184,8 @@ class Writer:
         """A value for each public field, and whether those are all."""
         kind, inner = variant(shape)
         ids = inner if kind == "tuple" else inner["fields"] if inner else []
-        fields = [self.item(field) for field in ids if field is not None]
-        complete = None not in ids and not (isinstance(inner, dict) and inner["has_stripped_fields"])
+        fields = visible(self.crate, ids)
+        complete = len(fields) == len(ids) and not (isinstance(inner, dict) and inner["has_stripped_fields"])
         return {f["name"]: f"any::<{self.type(f['inner']['struct_field'])}>()" for f in fields}, complete
 
     def literal(self, path: str, shape: Json) -> str:
@@ -252,8 +204,9 @@ class Writer:
             return self.emit(name, generics, f"(v: {own})", f"let _: {self.type(inner['type'])} = v;")
         self.self_type = own
         if kind == "enum":
-            arms = []
-            for case in map(self.item, inner["variants"]):
+            arms, cases = [], visible(self.crate, inner["variants"])
+            is_open |= len(cases) < len(inner["variants"])
+            for case in cases:
                 built = self.literal(f"{path}::{case['name']}", case["inner"]["variant"]["kind"])
                 arms.append(f"{path}::{case['name']} {{ .. }} => {'v' if 'non_exhaustive' in case['attrs'] else built}")
             self.emit(name, generics, f"(v: {own}) -> {own}", f"match v {{ {', '.join(arms + ['_ => v'] * is_open)} }}")
@@ -270,11 +223,11 @@ class Writer:
     def impls(self, name: str, ids: list[int], where: str = "") -> None:
         """`where` has the bounds of the type itself, which rustdoc leaves out for auto traits."""
         traits: dict[tuple[str, tuple[str, str]], list[str]] = defaultdict(list)
-        for impl in (self.item(i)["inner"]["impl"] for i in ids if HIDDEN not in self.item(i)["attrs"]):
+        for impl in (item["inner"]["impl"] for item in visible(self.crate, ids)):
             if impl["blanket_impl"] or impl["is_negative"]:
                 continue
             own = self.self_type = self.type(impl["for"])
-            members = [(m["name"], *variant(m["inner"])) for m in map(self.item, impl["items"])]
+            members = [(m["name"], *variant(m["inner"])) for m in visible(self.crate, impl["items"])]
             if not impl["trait"]:
                 for member, kind, inner in members:
                     callee = f"<{own}>::{member}" if "<" in own else f"{own}::{member}"
@@ -381,8 +334,7 @@ def main(version: str) -> None:
     output = Path(__file__).parent / "api" / f"v{version.replace('.', '_')}"
     output.mkdir()
     header = f"//! Generated by generate_api.py from release {version}. Do not edit.\n\n"
-    with tempfile.TemporaryDirectory() as scratch:
-        crates = document(Path(scratch))
+    crates = {name: document(name) for name in libraries() if not is_internal(name)}
     exported = {name: sorted(exports(crate, crate["root"], name)) for name, crate in crates.items()}
     public: dict[str, str] = {}
     for name, crate in crates.items():
