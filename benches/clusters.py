@@ -62,7 +62,8 @@ def say(line: str) -> None:
 def synod_binary() -> str:
     """The binary that SYNOD_BINARY names. Without one, it builds the shipped profile and sets the variable."""
     if not os.environ.get("SYNOD_BINARY"):
-        subprocess.run(["cargo", "build", "--locked", "--profile", "dist", "--bin", "synod"], cwd=ROOT, check=True)
+        shipped = ["--profile", "dist", "--no-default-features", "--features", "demo,tls"]
+        subprocess.run(["cargo", "build", "--locked", *shipped, "--bin", "synod"], cwd=ROOT, check=True)
         os.environ["SYNOD_BINARY"] = str(ROOT / "target/dist/synod")
     return os.path.abspath(os.environ["SYNOD_BINARY"])
 

@@ -37,11 +37,47 @@ fn paths_in_markdown_exist() {
     none("paths in Markdown files must exist", &faults);
 }
 
+/// The process tests that the gate runs, as `module::name`.
+fn journeys() -> Vec<String> {
+    let list = read("tests/processes/journeys.txt");
+    let names = list
+        .lines()
+        .filter(|it| !it.is_empty() && !it.starts_with('#'));
+    names.map(str::to_owned).collect()
+}
+
+/// Whether the source defines a test of that name that is not ignored.
+fn defines_test(source: &str, name: &str) -> bool {
+    let Some((before, _)) = source.split_once(&format!("fn {name}(")) else {
+        return false;
+    };
+    let lines = before.lines().rev();
+    let lines = lines.skip_while(|it| ["", "async"].contains(&it.trim()));
+    let attributes = Vec::from_iter(lines.take_while(|it| it.trim().starts_with("#[")));
+    attributes.iter().any(|it| it.contains("test"))
+        && !attributes.iter().any(|it| it.contains("[ignore"))
+}
+
+/// A name that selects nothing would not fail the gate.
 #[test]
-fn each_invariant_names_tests_that_run_by_default() {
+fn each_journey_of_the_gate_is_a_test() {
+    let sources = rust_files();
+    let mut faults = journeys();
+    faults.retain(|journey| {
+        let (module, name) = journey.rsplit_once("::").unwrap_or_default();
+        let stem = format!("tests/processes/{}", module.replace("::", "/"));
+        let files = [format!("{stem}.rs"), format!("{stem}/mod.rs")];
+        let mut sources = sources.iter().filter(|(file, _)| files.contains(file));
+        !sources.any(|(_, text)| defines_test(text, name))
+    });
+    none("journeys.txt must name tests that are not ignored", &faults);
+}
+
+#[test]
+fn each_invariant_names_tests_that_the_gate_runs() {
     let rows = rows(&read("ARCHITECTURE.md"), "## Invariants");
     assert!(rows.len() >= 8, "found only {} invariants", rows.len());
-    let sources = rust_files();
+    let (sources, journeys) = (rust_files(), journeys());
     let mut faults = Vec::new();
     for row in &rows {
         let tests: Vec<_> = quoted(&row[1]).collect();
@@ -49,21 +85,12 @@ fn each_invariant_names_tests_that_run_by_default() {
             faults.push(format!("no test is named for: {}", row[0]));
         }
         for test in tests {
-            let definition = format!("fn {test}(");
-            let runs_by_default = |text: &str| {
-                let Some((before, _)) = text.split_once(&definition) else {
-                    return false;
-                };
-                let lines = before
-                    .lines()
-                    .rev()
-                    .skip_while(|it| ["", "async"].contains(&it.trim()));
-                let attributes = Vec::from_iter(lines.take_while(|it| it.trim().starts_with("#[")));
-                attributes.iter().any(|it| it.contains("test"))
-                    && !attributes.iter().any(|it| it.contains("[ignore"))
+            let is_journey = journeys.iter().any(|it| it.ends_with(&format!("::{test}")));
+            let runs = |(file, text): &(String, String)| {
+                defines_test(text, test) && (is_journey || !file.starts_with("tests/processes/"))
             };
-            if !sources.iter().any(|(_, text)| runs_by_default(text)) {
-                faults.push(format!("{test} is no test that runs by default"));
+            if !sources.iter().any(runs) {
+                faults.push(format!("the gate does not run {test}"));
             }
         }
     }

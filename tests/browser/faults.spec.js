@@ -116,7 +116,7 @@ test("a killed leader is replaced, the arrows match the counters, and a second c
   await expectHealth(page, "healthy");
 });
 
-test("a partition leaves the minority behind until it heals", async ({ page, cluster, open }) => {
+test("a partition leaves the minority behind until it heals @gate", async ({ page, cluster, open }) => {
   await open(await cluster.labUrl());
   await expectHealth(page, "healthy");
   await experiment(page, "Isolate", 1);

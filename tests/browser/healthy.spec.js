@@ -19,7 +19,7 @@ test.afterAll(() => cluster.stop());
 const alter = (page, path, change) =>
   page.route(`**${path}`, async route => route.fulfill({ json: change(await cluster.get(1, path)) }));
 
-test("the overview shows a healthy cluster, and writes made through another node", async ({ page, open }) => {
+test("the overview shows a healthy cluster, and writes made through another node @gate", async ({ page, open }) => {
   await open(await cluster.labUrl());
   await expect(page.locator("#sentence")).toHaveText(/^All 3 members are up, and node \d leads\.$/);
   await expectHealth(page, "healthy");
@@ -96,7 +96,7 @@ test("the keyboard reaches the controls, and each has a name", async ({ page, op
   await expect(page.locator("html")).toHaveCSS("color-scheme", "dark");
 });
 
-test("the trade form takes what people type, and a note stays text", async ({ page, open }) => {
+test("the trade form takes what people type, and a note stays text @gate", async ({ page, open }) => {
   const note = `="<img src=x onerror=alert(1)>" 🌞 \u202e`.padEnd(250, "W");
   // A node records only from the console's first request for its trace.
   const recording = page.waitForResponse("**/trace?after=*");
