@@ -1,35 +1,34 @@
-//! A model of contract, ballots and the log's grant, searched whole by stateright for three and four nodes: every order of
-//! steps, every loss and delay, within a budget of elections, writes and faults. `world` plays the real machine by seeds;
-//! this one has no machine in it, only the rules, and leaves no order out. What must hold is in `search.rs`.
+//! A model of the contract, the ballots and the log's fencing. stateright explores every order of steps, losses and
+//! delays for three and four nodes, within a budget of elections, writes and faults. The model has only the rules, and
+//! none of the real code. `search.rs` has the properties.
 //!
 //! | step | rule in the code |
 //! |---|---|
-//! | `Sign`, `Expire` | `voter.rs`, `candidate.rs`: who may sign for whom; the promise and its end |
+//! | `Sign`, `Expire` | `voter.rs`, `candidate.rs`: who may sign for whom, and how long a promise lasts |
 //! | `Sign`, `Mine`, `Seek` in a cold start | the rollback tolerance, modelled in `tolerance.rs` and checked in `stale.rs` |
-//! | `Mine`, `Seat`, `Reorganise` | `elect`, `seat` in `contracts/src/DstackMembershipNFT.sol`; a chain that takes an election back |
-//! | `Look`, `Lie` | `lib.rs` (`on_chain`): what a node believes of the contract |
-//! | `Seek`, `Start` | `winner.rs` (`start_term`): the engine elects the winner, which writes its TermStart |
+//! | `Mine`, `Seat`, `Reorganise` | `elect` and `seat` in `contracts/src/DstackMembershipNFT.sol`, and a chain that undoes an election |
+//! | `Look`, `Lie` | `lib.rs` (`on_chain`): a node's view of the contract |
+//! | `Seek`, `Start` | `winner.rs` (`start_term`): Raft elects the winner, which writes its TermStart |
 //! | `Append` | `src/log/fencing.rs` (`check_request`), then Raft |
-//! | `Restart`, `Join` | `register` in the contract, `voting_after_restart.rs`, `join.rs`: muted until caught up with the leader in office |
+//! | `Restart`, `Join` | `register` in the contract, `voting_after_restart.rs`, `join.rs`: no vote before catching up with the leader |
 //! | `Reregister`, `Displace`, `Unseat` | `reregistration.rs`: expired registrations and clones |
-//! | `Propose` | `queries.rs` (`pen_down`): a leader that its ballot binds writes nothing |
+//! | `Propose` | `queries.rs` (`pen_down`): a leader that has signed a ballot pauses its writes |
 //!
-//! | fault | budget, and what `reached.rs` has to see |
+//! | fault, which `reached.rs` must see | budget |
 //! |---|---|
-//! | a node restarts; the leader, too, before anybody could miss it | `restarts` |
+//! | a node restarts, or the leader does before anyone suspects it | `restarts` |
 //! | one disk is rolled back | `rollbacks` |
-//! | the chain takes one election back | `reorganisations` |
+//! | the chain undoes one election | `reorganisations` |
 //! | an RPC endpoint lies to one node | `lies` |
-//! | the leader restarts while its change of the voters is not committed | `growth` with `restarts` |
+//! | the leader restarts before its change of the voters is committed | `growth` with `restarts` |
 //!
-//! Left out: time (anybody may think at any time that the leader is gone, so Bully's waits and ranks only make fewer
-//! elections), hand-over, lost answers (a leader may commit late or never instead), engine votes that elect nobody,
-//! leases, snapshots, the log's birth, leaving members, two changes of the voters, votes of muted nodes without a seat at tolerance 0, `synod recover`, the detection of stale disks, the anchor, the term mark, gas, and whoever
-//! forges messages.
-//! Assumed: a signer hears of an election before its promise for it ends. `limits.rs` says what does not hold.
+//! The model has no time: any node may suspect the leader at any step, so Bully's waits and ranks could only remove
+//! elections. It has no lost responses either, because a leader may commit late or never. `docs/design/elections.md`
+//! lists the other omissions. It assumes that a signer learns of an election before its promise expires. `limits.rs`
+//! holds the known counterexamples.
 //!
-//! Three nodes are searched whole. Four with faults take larger steps (`coarse.rs`) and a limit (`four.rs`); `benches/campaign model` goes further.
-//! `SYNOD_MODEL_DEPTH=1` allows one election and one write more in each run of `runs.rs`: minutes and gigabytes instead of seconds.
+//! Three nodes are searched exhaustively. Four nodes with faults take larger steps (`coarse.rs`), up to a limit
+//! (`four.rs`). `SYNOD_MODEL_DEPTH=1` allows one more election and write in `runs.rs`, which takes minutes and gigabytes.
 #![allow(clippy::unwrap_used)] // tests: a panic is the report
 
 mod broken;
