@@ -37,6 +37,7 @@ pub(crate) fn progress(args: &ArgMatches) -> Progress {
 }
 
 /// The values of an option that can be repeated.
+#[cfg(any(feature = "operator", feature = "tls"))]
 pub(crate) fn all<T: Clone + Send + Sync + 'static>(args: &ArgMatches, name: &str) -> Vec<T> {
     args.get_many::<T>(name)
         .into_iter()
