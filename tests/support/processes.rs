@@ -62,7 +62,8 @@ pub struct World {
     pub nodes: Vec<Node>,
     /// The chain itself, whatever becomes of `rpc`.
     pub direct_rpc: String,
-    multicast_port: u16,
+    /// The port of the multicast group.
+    pub multicast_port: u16,
     under: TestChain,
     _chain: Running,
     pub simulator_root: String,
