@@ -5,14 +5,19 @@
 //! not use its types from there.
 #![allow(clippy::unwrap_used)] // A panic fails the test.
 
+mod entries;
+mod links;
+
+pub use entries::{key, roster, roster_of, start_of};
+pub use links::{Links, Post, Tap};
+
 use crate::*;
-use futures_util::future::BoxFuture;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Debug;
 use std::path::Path;
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
-use synod_wire::{Address, BlockRef, ClusterId, Hash, Incarnation, SessionKey, Term, Token, Wh};
+use synod_wire::{Address, BlockRef, ClusterId, Hash, Incarnation, Term, Token, Wh};
 use tempfile::TempDir;
 
 /// The application that a cluster runs. One of its state machines is a counter.
@@ -37,105 +42,6 @@ pub const CLUSTER: ClusterId = ClusterId(Hash([1; 32]));
 /// A snapshot is due after at most 200 increments, so every longer test has some.
 pub const SNAPSHOT_AFTER: u64 = 16 << 10;
 pub const PATIENCE: Duration = Duration::from_secs(15);
-
-/// Sees each request before it is delivered, and again with its response. Returning `false` drops the message.
-pub type Tap = dyn Fn(u64, u64, &[u8], Option<&[u8]>) -> bool + Send + Sync;
-
-/// The in-memory network: each node's log and incarnation, and the faults of the links.
-pub struct Links<A: App> {
-    pub engines: Mutex<BTreeMap<u64, A::Replica>>,
-    pub incarnations: Mutex<BTreeMap<u64, u64>>,
-    pub cut: Mutex<BTreeSet<u64>>,
-    pub tap: Mutex<Option<Arc<Tap>>>,
-    /// Requests from these nodes arrive, but the responses are lost.
-    pub unanswered: Mutex<BTreeSet<u64>>,
-    /// The time that each byte takes to reach these nodes.
-    pub narrow: Mutex<BTreeMap<u64, Duration>>,
-    /// An additional delay for every request.
-    pub far: Mutex<Duration>,
-}
-
-impl<A: App> Default for Links<A> {
-    fn default() -> Self {
-        Self {
-            engines: Mutex::default(),
-            incarnations: Mutex::default(),
-            cut: Mutex::default(),
-            tap: Mutex::default(),
-            unanswered: Mutex::default(),
-            narrow: Mutex::default(),
-            far: Mutex::default(),
-        }
-    }
-}
-
-impl<A: App> Links<A> {
-    fn carries(&self, from: u64, to: u64, request: &[u8], answer: Option<&[u8]>) -> bool {
-        let tap = self.tap.lock().unwrap().clone();
-        tap.is_none_or(|tap| tap(from, to, request, answer))
-    }
-}
-
-pub struct Post<A: App> {
-    pub from: u64,
-    pub links: Arc<Links<A>>,
-}
-
-impl<A: App> Transport for Post<A> {
-    fn call(
-        &self,
-        to: Token,
-        request: Vec<u8>,
-        deadline: Duration,
-    ) -> BoxFuture<'static, Result<Vec<u8>, TransportError>> {
-        let (links, from) = (Arc::clone(&self.links), self.from);
-        Box::pin(async move {
-            let gone = |why: &str| TransportError::new(why.to_owned());
-            let is_cut = |n: &u64| links.cut.lock().unwrap().contains(n);
-            if [from, to.0].iter().any(is_cut) || !links.carries(from, to.0, &request, None) {
-                tokio::time::sleep(deadline).await;
-                return Err(gone("the link is cut"));
-            }
-            let engine = links
-                .engines
-                .lock()
-                .unwrap()
-                .get(&to.0)
-                .cloned()
-                .ok_or_else(|| gone("nobody there"))?;
-            let incarnation = links
-                .incarnations
-                .lock()
-                .unwrap()
-                .get(&from)
-                .copied()
-                .unwrap_or(0);
-            let peer = Peer {
-                token: Token(from),
-                incarnation: Incarnation(incarnation),
-            };
-            let narrow = links.narrow.lock().unwrap().get(&to.0).copied();
-            let bytes = narrow.unwrap_or_default() * u32::try_from(request.len()).unwrap();
-            let way = bytes + *links.far.lock().unwrap();
-            let answer = tokio::time::timeout(deadline, async {
-                if !way.is_zero() {
-                    tokio::time::sleep(way).await;
-                }
-                A::handle(&engine).serve(peer, &request).await
-            });
-            let answer = answer.await.map_err(|_| gone("no answer in time"))?;
-            if links.unanswered.lock().unwrap().contains(&from) {
-                tokio::time::sleep(deadline).await;
-                return Err(gone("the answer is lost"));
-            }
-            if links.carries(from, to.0, &request, Some(&answer)) {
-                Ok(answer)
-            } else {
-                Err(gone("the answer is lost"))
-            }
-        })
-    }
-}
 
 pub struct Node<A: App> {
     pub dir: TempDir,
@@ -561,49 +467,6 @@ impl<A: App> World<A> {
             self.stop(token).await;
         }
     }
-}
-
-pub fn start_of(term: u64, leader: u64) -> Control {
-    Control::TermStart {
-        term: Term(term),
-        leader: Token(leader),
-        incarnation: Incarnation(1),
-        tx: Hash([9; 32]),
-        block: term,
-        voted_muted: vec![],
-        recovery: None,
-    }
-}
-
-/// A member's session key, the same in each run.
-pub fn key(token: u64) -> SessionKey {
-    SessionKey::from_bytes(&[u8::try_from(token).unwrap(); 32]).unwrap()
-}
-
-/// A membership of tokens 1 to 3 in this incarnation, and its hash.
-pub fn roster(incarnation: u64) -> (Control, Hash) {
-    roster_of(1, &[1, 2, 3], incarnation)
-}
-
-/// These tokens, as a block shows them.
-pub fn roster_of(block: u64, tokens: &[u64], incarnation: u64) -> (Control, Hash) {
-    let member = |t: &u64| MemberKey {
-        token: Token(*t),
-        incarnation: Incarnation(incarnation),
-        seated: true,
-        session: key(*t).public(),
-    };
-    let members: Vec<MemberKey> = tokens.iter().map(member).collect();
-    let roster_hash = MemberKey::roster_hash(&members);
-    let body = Control::Members {
-        block: BlockRef {
-            number: block,
-            ..BlockRef::default()
-        },
-        roster_hash,
-        members,
-    };
-    (body, roster_hash)
 }
 
 pub fn copy(from: &Path) -> TempDir {
