@@ -102,7 +102,13 @@ fn crash_at_random(seed: u64) {
 
 #[test]
 fn a_crash_leaves_a_prefix_with_every_acknowledged_operation() {
-    (0..20).for_each(crash_at_random);
+    (0..2).for_each(crash_at_random);
+}
+
+#[test]
+#[ignore = ".ci/full soak"]
+fn many_crashes_leave_a_prefix_with_every_acknowledged_operation() {
+    (2..20).for_each(crash_at_random);
 }
 
 #[test]

@@ -461,14 +461,14 @@ pub fn survive(seeds: Range<u64>) {
 }
 
 #[test]
-fn gray_failures_first_half() {
-    survive(0..SEEDS / 2);
+fn a_few_gray_failures_are_survived() {
+    survive(0..10);
 }
 
 #[test]
 #[ignore = ".ci/full soak"]
-fn gray_failures_second_half() {
-    survive(SEEDS / 2..SEEDS);
+fn many_gray_failures_are_survived() {
+    survive(10..SEEDS);
 }
 
 /// Rare combinations of faults that the seeds above do not reach.

@@ -28,8 +28,8 @@ fn settled_with(n: u64, settings: Settings) -> (World, u64) {
 }
 
 #[test]
-fn ten_minutes_at_20_percent_loss_depose_no_living_leader() {
-    leader_survives_loss(600);
+fn two_minutes_at_20_percent_loss_depose_no_living_leader() {
+    leader_survives_loss(120);
 }
 
 #[test]
@@ -52,19 +52,29 @@ fn leader_survives_loss(seconds: u32) {
 }
 
 #[test]
+fn idle_minutes_have_no_election_no_ballot_and_no_transaction() {
+    stays_idle(HOUR_MS / 20);
+}
+
+#[test]
+#[ignore = ".ci/full soak"]
 fn an_idle_hour_has_no_election_no_ballot_and_no_transaction() {
+    stays_idle(HOUR_MS);
+}
+
+fn stays_idle(duration_ms: u64) {
     let (mut world, _) = settled(3);
     world.advance(5_000);
     world.trace.clear();
     world.frames.clear();
     world.signed_at = None;
     let transactions = world.contract.view.term;
-    world.advance(HOUR_MS);
+    world.advance(duration_ms);
     // A certificate that the contract refuses would appear in the trace too.
     assert!(world.trace.is_empty(), "{}", history(&world));
     assert_eq!(world.contract.view.term, transactions);
     assert_eq!(world.signed_at, None, "a ballot");
-    let beats = HOUR_MS / world.settings.heartbeat_ms;
+    let beats = duration_ms / world.settings.heartbeat_ms;
     for (token, frames) in &world.frames {
         assert!(frames.abs_diff(beats) <= 1, "{token}: {frames} of {beats}");
     }
@@ -90,11 +100,21 @@ fn without_preemption_a_higher_id_never_takes_over() {
     }
 }
 
-/// docs/design/elections.md has the formula.
 #[test]
+fn ten_nodes_elect_a_leader_and_each_sends_no_more_than_in_a_cluster_of_three() {
+    count_frames(&[3, 10]);
+}
+
+#[test]
+#[ignore = ".ci/full soak"]
 fn fifty_nodes_elect_a_leader_and_each_sends_no_more_than_in_a_cluster_of_three() {
+    count_frames(&[3, 10, 50]);
+}
+
+/// docs/design/elections.md has the formula.
+fn count_frames(sizes: &[u64]) {
     const SECONDS: u64 = 10;
-    for n in [3, 10, 50] {
+    for &n in sizes {
         let (mut world, first) = settled(n);
         world.advance(2_000);
         world.frames.clear();

@@ -298,26 +298,14 @@ fn survive(seeds: std::ops::Range<u64>) {
 }
 
 #[test]
-fn seeds_0_to_49_keep_every_invariant() {
-    survive(0..50);
+fn a_few_seeds_keep_every_invariant() {
+    survive(0..8);
 }
 
 #[test]
 #[ignore = ".ci/full soak"]
-fn seeds_50_to_99_keep_every_invariant() {
-    survive(50..100);
-}
-
-#[test]
-#[ignore = ".ci/full soak"]
-fn seeds_100_to_149_keep_every_invariant() {
-    survive(100..150);
-}
-
-#[test]
-#[ignore = ".ci/full soak"]
-fn seeds_150_to_199_keep_every_invariant() {
-    survive(150..200);
+fn many_seeds_keep_every_invariant() {
+    survive(8..200);
 }
 
 #[test]

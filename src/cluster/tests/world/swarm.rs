@@ -265,13 +265,14 @@ pub fn survive(seeds: std::ops::Range<u64>) {
 }
 
 #[test]
-fn the_first_half_of_the_swarm_keeps_every_invariant() {
-    survive(0..SEEDS / 2);
+fn a_small_swarm_keeps_every_invariant() {
+    survive(0..8);
 }
 
 #[test]
-fn the_second_half_of_the_swarm_keeps_every_invariant() {
-    survive(SEEDS / 2..SEEDS);
+#[ignore = ".ci/full soak"]
+fn the_whole_swarm_keeps_every_invariant() {
+    survive(0..SEEDS);
 }
 
 /// Of four nodes one is muted, and one has entries dated two hours ahead. The other two need one of them.

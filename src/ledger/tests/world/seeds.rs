@@ -271,10 +271,9 @@ fn survive(seeds: std::ops::Range<u64>) {
 
 /// With a window of zero to four records, from a random moment on. Clients repeat keys, hosts put old outboxes back, and
 /// archives cannot always be searched.
-#[test]
-fn no_request_is_decided_twice_while_trades_are_archived() {
-    let (mut archived, mut repeated) = (0, 0);
-    for seed in 100..124 {
+fn survive_archiving(seeds: std::ops::Range<u64>) {
+    let (mut archived, mut repeated, runs) = (0, 0, seeds.clone().count());
+    for seed in seeds {
         eprintln!("seed {seed}");
         let (mut run, mut outboxes) = (Run::new(seed), BTreeMap::new());
         let mut raise_at = Some(run.world.dice.between(0, TROUBLE_MS / 2));
@@ -300,12 +299,15 @@ fn no_request_is_decided_twice_while_trades_are_archived() {
         let lines = run.world.trace.iter();
         repeated += lines.filter(|line| line.contains("asked before")).count();
     }
-    assert!(archived > 500 && repeated > 50, "{archived}, {repeated}");
+    assert!(
+        archived > 20 * runs as u64 && repeated > 2 * runs,
+        "{archived}, {repeated}"
+    );
 }
 
 /// Even seeds start at level 2. Odd ones raise the level at a random moment, and keep almost no records in memory.
 fn survive_in_batches(seeds: std::ops::Range<u64>) {
-    let (mut outcomes, mut shared_entries) = (BTreeSet::new(), 0);
+    let (mut outcomes, mut shared_entries, runs) = (BTreeSet::new(), 0, seeds.clone().count());
     for seed in seeds {
         eprintln!("seed {seed}");
         let is_raised_later = seed % 2 == 1;
@@ -348,25 +350,42 @@ fn survive_in_batches(seeds: std::ops::Range<u64>) {
             .count();
     }
     assert!(
-        outcomes.len() >= 4 && shared_entries > 100,
+        outcomes.len() >= 4 && shared_entries > 3 * runs,
         "{outcomes:?}, {shared_entries}"
     );
 }
 
 #[test]
 fn batches_are_decided_once_after_healing_and_across_a_level_raise() {
-    survive_in_batches(200..230);
-}
-
-#[test]
-fn seeds_0_to_29_decide_everything_after_healing() {
-    survive(0..30);
+    survive_in_batches(200..204);
 }
 
 #[test]
 #[ignore = ".ci/full soak"]
-fn seeds_30_to_59_decide_everything_after_healing() {
-    survive(30..60);
+fn many_seeds_decide_batches_once() {
+    survive_in_batches(200..230);
+}
+
+#[test]
+fn no_request_is_decided_twice_while_trades_are_archived() {
+    survive_archiving(100..104);
+}
+
+#[test]
+#[ignore = ".ci/full soak"]
+fn many_seeds_decide_no_archived_request_twice() {
+    survive_archiving(100..124);
+}
+
+#[test]
+fn a_few_seeds_decide_everything_after_healing() {
+    survive(0..5);
+}
+
+#[test]
+#[ignore = ".ci/full soak"]
+fn many_seeds_decide_everything_after_healing() {
+    survive(0..60);
 }
 
 /// The `lan` profile under all network faults at once. See also `tests/processes/trades/packet_loss.rs`.
