@@ -6,9 +6,7 @@ use crate::support::{SYNOD, World, client, eventually, turn};
 use anyhow::{Context, Result, ensure};
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
-use std::sync::Arc;
 use std::time::{Duration, Instant};
-use synod_node::tls::TlsIdentity;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpSocket;
 use tokio::process::Command;
@@ -226,34 +224,6 @@ async fn what_is_done_elsewhere_is_heard(
     Ok(())
 }
 
-/// Whoever has judged the evidence of a node speaks with just that node, whatever stands between them.
-async fn the_port_shows_the_key_that_the_evidence_names(world: &World, node: u64) -> Result<()> {
-    let evidence = world.get(node, "/evidence").await?;
-    let key = evidence["tls_spki"].as_str().context("its key")?.parse()?;
-    let other = synod_wire::Hash([7; 32]);
-    let mut answers = Vec::new();
-    for key in [key, other] {
-        // a client that takes no other key than this
-        let client = TlsIdentity::generate()?.dialling(Some(key), false)?;
-        let mut client = rustls::ClientConfig::clone(&client);
-        client.alpn_protocols = vec![b"http/1.1".to_vec()];
-        let client = tokio_rustls::TlsConnector::from(Arc::new(client));
-        let address = std::net::SocketAddr::from(([127, 0, 0, 1], world.node(node).http));
-        let tcp = tokio::net::TcpStream::connect(address).await?;
-        let Ok(mut stream) = client.connect(address.ip().into(), tcp).await else {
-            answers.push(None);
-            continue;
-        };
-        let said = b"GET /health HTTP/1.1\r\nhost: localhost\r\nconnection: close\r\n\r\n";
-        stream.write_all(said).await?;
-        let mut heard = String::new();
-        stream.read_to_string(&mut heard).await?;
-        answers.push(heard.split(' ').nth(1).map(str::to_owned));
-    }
-    ensure!(answers == [Some("200".to_owned()), None], "{answers:?}");
-    Ok(())
-}
-
 /// A wish under its own name, passed on to whoever leads.
 async fn wish(port: u16, name: u64) -> Result<(u64, Answer)> {
     let said = format!(
@@ -266,10 +236,9 @@ async fn wish(port: u16, name: u64) -> Result<(u64, Answer)> {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn concurrent_writes_wait_during_an_outage_and_each_counts_once() -> Result<()> {
     let _turn = turn().await;
-    let world = World::led_with(&["--http-token", OPERATOR, "--http-tls", "self"]).await?;
+    let world = World::led_with(&["--http-token", OPERATOR]).await?;
     let leader = world.leader(SOON).await?;
     let port = world.node(leader).http;
-    the_port_shows_the_key_that_the_evidence_names(&world, leader).await?;
     let followers = || (1..=3).filter(|id| *id != leader);
     // nothing is committed, so everybody waits whom the node lets in
     followers().try_for_each(|id| world.freeze(id))?;

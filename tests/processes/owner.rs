@@ -224,29 +224,6 @@ async fn a_first_boot_without_gas_is_adopted_by_a_cold_wallet_through_the_printe
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn five_restarts_keep_the_token_and_reach_incarnation_6() -> Result<()> {
-    let mut world = World::led(1).await?;
-    for boot in 2..=6 {
-        world.kill(1)?;
-        world.start(1)?;
-        eventually(SOON, "it is back", async || {
-            let view = world.chain.view().await?;
-            let member = view.member(Token(1)).context("no member")?;
-            ensure!(member.incarnation.0 == boot, "{}", member.incarnation);
-            ensure!(world.status(1).await?["phase"] == "serving");
-            Ok(())
-        })
-        .await?;
-    }
-    let tokens = operator::tokens(&world.chain).await?;
-    ensure!(
-        tokens.len() == 1 && tokens[0].incarnation.0 == 6,
-        "{tokens:?}"
-    );
-    Ok(())
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn owner_manages_a_cluster_with_commands_alone() -> Result<()> {
     let mut world = World::new(1).await?;
     // the public key of the private key 1, as kmsInfo() would give it

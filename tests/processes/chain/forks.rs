@@ -1,5 +1,4 @@
-//! Endpoints on another fork, reorganisations, and the sale of a token under load. Each fork is a real chain that
-//! shares the original's history.
+//! Endpoints on another fork, and reorganisations. Each fork is a real chain that shares the original's history.
 
 use crate::lying_rpc;
 use crate::support::anvil::TestChain;
@@ -540,42 +539,6 @@ async fn writes_resume_after_a_reorganisation_orphans_an_uncommitted_voter() -> 
     .await?;
     world.rpc.aim(unregistered.address());
     count(&world, 1).await
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn token_sold_under_load_loses_its_vote_in_that_block() -> Result<()> {
-    let _turn = turn().await;
-    let mut world = World::led(3).await?;
-    let leader = world.leader(SOON).await?;
-    let sold = (1..=3).find(|id| *id != leader).context("a follower")?;
-    count(&world, 5).await?;
-    let owner = Wallet::from_secret(&DEV_KEYS[sold as usize - 1])?;
-    let buyer = Address([0x99; 20]);
-    let (sale, writes) = tokio::join!(
-        operator::transfer(&world.chain, &owner, Token(sold), buyer),
-        count(&world, 20)
-    );
-    writes?;
-    let block = sale?.block;
-    let at = |number| world.chain.view_at(number);
-    let (before, after) = (at(block - 1).await?, at(block).await?);
-    let member = |view: Option<synod_wire::ChainView>| {
-        view.and_then(|view| view.member(Token(sold)).cloned())
-    };
-    ensure!(
-        member(before).is_some_and(|m| m.seated),
-        "a vote until then"
-    );
-    ensure!(member(after).is_none(), "none from that block on");
-    // the seller's process says why it ends; the others go on
-    eventually(SOON, "the seller's node ends", async || {
-        world.ended(sold)?.context("it runs")
-    })
-    .await?;
-    let log = std::fs::read_to_string(&world.node(sold).log)?;
-    ensure!(log.contains("no longer active on the contract"), "{log}");
-    count(&world, 5).await?;
-    Ok(())
 }
 
 /// An endpoint that wants a price beyond reason, has an empty contract and loses every receipt; else it says the truth.

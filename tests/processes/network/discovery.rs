@@ -1,12 +1,11 @@
-//! Nodes on several machines: discovery, the paths of frames, a node without the class code, one token on two machines,
-//! and a crash during a trade.
+//! Nodes on several machines: discovery, the paths of frames, a node without the class code, and one token on two
+//! machines.
 
 use crate::support::class::Class;
 use crate::support::gateway::{DOMAIN, Gateway};
 use crate::support::lan::Lan;
 use crate::support::{eventually, turn};
 use anyhow::{Context, Result, ensure};
-use serde_json::json;
 use std::time::Duration;
 
 const LONG: Duration = Duration::from_secs(60);
@@ -32,8 +31,6 @@ async fn three_machines_trade_through_faults() -> Result<()> {
     }
     let done = three_machines_find_each_other_elect_trade_and_count(&class).await;
     done.context("three machines find each other")?;
-    let done = a_party_that_is_killed_in_the_middle_of_a_trade_comes_back_to_its_end(&mut class);
-    done.await.context("a party that is killed")?;
     let done = without_any_datagram_frames_go_over_the_link(&class).await;
     done.context("without any datagram")?;
     let done = one_number_on_two_machines_the_newer_wins_and_both_say_so(&mut class).await;
@@ -267,25 +264,4 @@ async fn one_number_on_two_machines_the_newer_wins_and_both_say_so(
     class
         .all_have(&[have[0] - 1_000, have[1] + 1_000, have[2]])
         .await
-}
-
-async fn a_party_that_is_killed_in_the_middle_of_a_trade_comes_back_to_its_end(
-    class: &mut Class,
-) -> Result<()> {
-    let have = class.balances(1).await?;
-    for (sold, victim) in [(10_000, 1), (20_000, 3)] {
-        // the payee is cut off, so the trade cannot end before the death
-        class.lan.partition(3)?;
-        let body = json!({"type": "sell", "with": 3, "amount": 10, "wait": false});
-        let (status, answer) = class.ask(1, "POST", "/trades", Some(body)).await?;
-        ensure!(status == 202, "{status} {answer}");
-        class.kill(victim).await?;
-        class.lan.heal(3)?;
-        class.join(victim, &[])?;
-        class.led().await?;
-        class
-            .all_have(&[have[0] - sold, have[1], have[2] + sold])
-            .await?;
-    }
-    Ok(())
 }

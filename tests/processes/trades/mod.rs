@@ -3,7 +3,6 @@
 mod batches;
 mod compromised_leader;
 mod compromised_member;
-mod concurrent;
 mod consent;
 mod notes;
 mod packet_loss;

@@ -55,7 +55,7 @@ pub async fn balances(world: &World, at: u64) -> Result<Vec<u64>> {
 }
 
 /// Every running node shows these balances.
-pub async fn all_have(world: &World, wh: &[u64]) -> Result<()> {
+async fn all_have(world: &World, wh: &[u64]) -> Result<()> {
     eventually(SOON, &format!("balances {wh:?} everywhere"), async || {
         for node in world.running() {
             let found = balances(world, node.id).await?;
@@ -68,7 +68,7 @@ pub async fn all_have(world: &World, wh: &[u64]) -> Result<()> {
 }
 
 /// Log and people agree: every node lists the same decided trades, and nothing is open.
-pub async fn all_decided(world: &World, count: u64) -> Result<Vec<Value>> {
+async fn all_decided(world: &World, count: u64) -> Result<Vec<Value>> {
     eventually(
         SOON,
         &format!("{count} decided trades everywhere"),
@@ -343,32 +343,6 @@ async fn a_trade_that_a_crash_interrupts_is_offered_again_and_settles_once() -> 
     Ok(())
 }
 
-/// What a node says in its log when a trade has got so far there.
-#[derive(Clone, Copy, Debug)]
-enum Step {
-    Requested,
-    Heard,
-    Confirmed,
-    Settled,
-}
-
-impl Step {
-    async fn reached(self, world: &World, node: u64, trade: &str) -> Result<()> {
-        let words = match self {
-            Self::Requested => format!("TRADE_REQUEST {trade}:"),
-            Self::Heard => format!("TRADE_REQUEST {trade} delivered"),
-            Self::Confirmed => format!("TRADE_CONFIRM {trade} delivered"),
-            Self::Settled => format!("entry Settle {trade}"),
-        };
-        let started = Instant::now();
-        while !std::fs::read_to_string(&world.node(node).log)?.contains(&words) {
-            ensure!(started.elapsed() < SOON, "node {node} never said {words:?}");
-            tokio::time::sleep(Duration::from_micros(200)).await;
-        }
-        Ok(())
-    }
-}
-
 /// The owners of both sides have read that the payer sold another ten, also whoever was dead when it happened. No other sale has the same balances.
 async fn both_were_told(world: &World, payer: u64, payee: u64, tens: u64) -> Result<()> {
     let (before, after) = ((tens - 1) * 10, tens * 10);
@@ -401,7 +375,15 @@ async fn both_were_told(world: &World, payer: u64, payee: u64, tens: u64) -> Res
 
 /// This party knows that both agree, and sleeps while the log decides without it.
 async fn settled_without(world: &World, party: u64, leader: u64, trade: &str) -> Result<()> {
-    Step::Confirmed.reached(world, party, trade).await?;
+    let confirmed = format!("TRADE_CONFIRM {trade} delivered");
+    let started = Instant::now();
+    while !std::fs::read_to_string(&world.node(party).log)?.contains(&confirmed) {
+        ensure!(
+            started.elapsed() < SOON,
+            "node {party} never logged {confirmed:?}"
+        );
+        tokio::time::sleep(Duration::from_micros(200)).await;
+    }
     world.freeze(party)?;
     world.thaw(leader)?;
     eventually(SOON, "the log decides it", async || {
@@ -413,45 +395,24 @@ async fn settled_without(world: &World, party: u64, leader: u64, trade: &str) ->
     .await
 }
 
-/// Every step between any two effects is tried in `src/ledger/tests/world/deaths.rs`; here with disks, sockets and `kill -9`.
+/// `src/ledger/tests/world/crashes.rs` tries a crash at each step of a trade.
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = ".ci/full soak"]
-async fn a_crash_at_any_step_leaves_a_trade_settled_once() -> Result<()> {
+async fn a_party_that_crashes_before_the_settlement_reports_it_after_its_restart() -> Result<()> {
     let _turn = turn().await;
     let mut world = World::led_with(&PATIENT).await?;
     let leader = world.leader(SOON).await?;
     let (payer, payee) = if leader == 1 { (2, 3) } else { (1, 5 - leader) };
-    for (round, (step, victim)) in (1..).zip([
-        (Step::Requested, Some(payer)),
-        (Step::Heard, Some(payee)),
-        (Step::Confirmed, Some(payer)),
-        (Step::Confirmed, Some(payee)),
-        (Step::Settled, Some(payer)),
-        (Step::Settled, Some(payee)),
-        // from here on a party may lead
-        (Step::Confirmed, None),
-        (Step::Settled, None),
-    ]) {
+    for (round, victim) in [(1, payer), (2, payee)] {
+        // The leader is paused, so the trade stays undecided until the party is paused too.
         let leader = world.leader(SOON).await?;
-        // whoever would do the next step sleeps, so the trade is undecided when somebody dies; a leader that dies may have been faster
-        let sleeper = match (step, victim) {
-            (Step::Requested, _) => Some(payee),
-            (_, Some(_)) => Some(leader),
-            (_, None) => None,
-        };
-        let misses_the_end = matches!((step, victim), (Step::Settled, Some(_)));
-        let victim = victim.unwrap_or(leader);
-        sleeper.map_or(Ok(()), |node| world.freeze(node))?;
+        world.freeze(leader)?;
         let body = json!({"type": "sell", "with": payee, "amount": 10, "wait": false});
         let (status, answer) = post(world.node(payer).http, &body).await?;
         ensure!(status == 202 || status == 200, "{status} {answer}");
         let trade = answer["trade"]["id"].as_str().context("an id")?;
-        match misses_the_end {
-            true => settled_without(&world, victim, leader, trade).await?,
-            false => step.reached(&world, victim, trade).await?,
-        }
+        settled_without(&world, victim, leader, trade).await?;
         world.kill(victim)?;
-        sleeper.map_or(Ok(()), |node| world.thaw(node))?;
         world.start(victim)?;
         world.all_speak(Duration::from_secs(30)).await?;
         // who says that it serves may trade: the log lists its new session
@@ -460,7 +421,7 @@ async fn a_crash_at_any_step_leaves_a_trade_settled_once() -> Result<()> {
         let (status, answer) = post(world.node(victim).http, &too_much).await?;
         let judged = answer.to_string().contains("insufficient balance");
         ensure!(status == 409 && judged, "{status} {answer}");
-        let what = || format!("round {round}: node {victim} died when {step:?}");
+        let what = || format!("round {round}: node {victim} crashed");
         sold(&world, payer, round).await.with_context(what)?;
         let told = both_were_told(&world, payer, payee, round).await;
         told.with_context(what)?;

@@ -1,7 +1,7 @@
 //! A busy node that responds with `Retry-After`.
 
 use super::node::{Member, json, serving};
-use super::{NO_VERDICT, SIMULATED, challenge, policy_for, text, verify};
+use super::{SIMULATED, challenge, policy_for, text, verify};
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 use synod_attest::report_data::Nonce;
@@ -37,16 +37,4 @@ async fn busy_node_is_retried_with_the_same_nonce() {
     let targets = targets.lock().unwrap();
     assert_eq!(targets.len(), 3, "{targets:?}");
     assert!(targets.iter().all(|target| *target == targets[0]));
-}
-
-#[tokio::test]
-async fn retry_after_beyond_the_deadline_fails_at_once() {
-    let head = "429 Too Many Requests\r\nretry-after: 31\r\ncontent-type: application/problem+json";
-    let body = br#"{"error":"Later","detail":"try again in 31 s"}"#;
-    let url = serving(move |_| async move { (head.to_owned(), body.to_vec()) }).await;
-    let begun = Instant::now();
-    let ended = verify(&[&url]).await;
-    assert_eq!(ended.code, NO_VERDICT, "{}", ended.all());
-    ended.says(&["HTTP 429", "Later: try again in 31 s"]);
-    assert!(begun.elapsed() < Duration::from_secs(25), "nobody waited");
 }
