@@ -23,7 +23,6 @@ mod experiments;
 mod faults;
 mod gas;
 mod guard;
-mod harness;
 mod hostile;
 mod image;
 mod inputs;

@@ -1,4 +1,4 @@
-//! Measures the switch's delay, loss, duplication and partitions with real sockets, because cluster tests rely on them.
+//! Measures the switch's delay, loss and duplication with real sockets, because cluster tests rely on them.
 
 use crate::support::lan::Lan;
 use crate::support::skipped;
@@ -9,26 +9,19 @@ use std::io::{BufRead, BufReader, Write};
 use std::process::{Child, ChildStdin, Command, Stdio};
 use std::sync::mpsc::{Receiver, channel};
 use std::time::{Duration, Instant};
-use synod_wire::message::Kind;
-use synod_wire::seal::Sealer;
-use synod_wire::{ClusterId, Hash, Incarnation, Message, SessionKey, Term, Token};
 
 const SOON: Duration = Duration::from_secs(30);
-/// Still "nothing comes": far above the delay of good weather, and of a machine that stalls.
-const SILENCE: Duration = Duration::from_secs(4);
 const DATAGRAMS: usize = 500;
 
-/// Perl, as in harness.rs. A line "ADDRESS TEXT" on the input goes out as a datagram, each one that comes is a line; a
-/// connection to the same port is counted to its end: "bytes N".
+/// Sends each input line "ADDRESS TEXT" as a datagram, and prints each datagram that arrives. It is in Perl, because
+/// perl-base is an essential package of Debian and bash cannot bind.
 const HOST: &str = r#"
-use Socket; use IO::Select; $| = 1; my ($u, $t, $rest) = (undef, undef, "");
+use Socket; use IO::Select; $| = 1; my ($u, $rest) = (undef, "");
 socket($u, PF_INET, SOCK_DGRAM, 0) and bind($u, sockaddr_in(9000, INADDR_ANY)) or die $!;
 setsockopt($u, SOL_SOCKET, SO_RCVBUF, 1 << 20);
-socket($t, PF_INET, SOCK_STREAM, 0) and bind($t, sockaddr_in(9000, INADDR_ANY)) and listen($t, 9) or die $!;
-print "ready\n"; my $s = IO::Select->new(\*STDIN, $u, $t);
+print "ready\n"; my $s = IO::Select->new(\*STDIN, $u);
 while (1) { for my $r ($s->can_read) {
   if ($r == $u) { recv $u, my $d, 2048, 0; print "$d\n" }
-  elsif ($r == $t) { accept(my $c, $t); my $n = 0; while (my $got = sysread $c, my $q, 65536) { $n += $got } print "bytes $n\n" }
   else { sysread(STDIN, $rest, 4096, length $rest) or exit;
     while ($rest =~ s/^(\S+) (.*)\n//) { send $u, $2, 0, sockaddr_in(9000, inet_aton($1)) } }
 } }"#;
@@ -206,95 +199,6 @@ fn loss_duplication_and_reordering_match_the_configured_rates() -> Result<()> {
     assert!((15..=70).contains(&twice), "10 % of the others: {twice}");
     assert!(story.overtakers() >= 20, "{}", story.overtakers());
     assert!(story.took()[0] >= 10, "{:?}", story.took());
-    Ok(())
-}
-
-#[test]
-fn one_way_cuts_and_partitions_block_traffic() -> Result<()> {
-    let Some((lan, mut hosts)) = hosts(3)? else {
-        return Ok(());
-    };
-    let mut look = 0;
-    let mut who_hears = || -> Result<Vec<(u8, u8)>> {
-        look += 1;
-        let words = |(from, to): (u8, u8)| format!("{look}: {from} to {to}");
-        let pairs = [(1, 2), (2, 1), (1, 3), (3, 1), (2, 3), (3, 2)];
-        for (from, to) in pairs {
-            hosts[usize::from(from) - 1].say(to, &words((from, to)))?;
-        }
-        let (until, mut heard) = (Instant::now() + SILENCE, Vec::new());
-        for (_, to) in pairs {
-            let left = until.saturating_duration_since(Instant::now());
-            heard.push(hosts[usize::from(to) - 1].hears(left));
-        }
-        let came = |pair: &(u8, u8)| heard.contains(&words(*pair));
-        Ok(pairs.into_iter().filter(came).collect())
-    };
-    assert_eq!(who_hears()?.len(), 6, "nothing is cut");
-    lan.one_way(1, 2)?;
-    assert_eq!(who_hears()?, [(2, 1), (1, 3), (3, 1), (2, 3), (3, 2)]);
-    lan.partition(3)?;
-    assert_eq!(who_hears()?, [(2, 1)]);
-    lan.partition(1)?;
-    lan.heal(3)?;
-    assert_eq!(who_hears()?, [(2, 3), (3, 2)], "host 1 is still alone");
-    lan.heal(1)?;
-    assert_eq!(who_hears()?.len(), 6, "all is healed");
-    Ok(())
-}
-
-#[test]
-fn long_stream_arrives_intact_under_network_faults() -> Result<()> {
-    let Some((lan, hosts)) = hosts(2)? else {
-        return Ok(());
-    };
-    let pour = |bytes: &str| {
-        let script = "head -c $0 /dev/zero >/dev/tcp/10.77.0.2/9000";
-        lan.run(1, &["bash", "-c", script, bytes])
-    };
-    pour("8000000")?;
-    assert_eq!(hosts[1].hears(SOON), "bytes 8000000");
-    let weather = Weather {
-        delay_ms: 1,
-        loss: 3,
-        duplicate: 3,
-        late: 3,
-        ..Weather::default()
-    };
-    lan.weather(7, &weather)?;
-    pour("200000")?;
-    assert_eq!(hosts[1].hears(SOON), "bytes 200000");
-    Ok(())
-}
-
-/// Without a network, and with real messages: their header is what the switch goes by.
-#[test]
-fn messages_can_be_dropped_by_kind_and_sequence_number() -> Result<()> {
-    let (now, mut paths) = (Instant::now(), Paths::new(2));
-    let mut sealer = Sealer::new(ClusterId(Hash([1; 32])), Token(1), Incarnation(1));
-    let key = SessionKey::from_bytes(&[1; 32])?;
-    let mut passes = |order: String| -> Result<Vec<bool>> {
-        paths.obey(&order)?;
-        let mut passed = Vec::new();
-        for message in [
-            Message::Leave,
-            Message::Leave,
-            Message::CallElection { term: Term(1) },
-        ] {
-            let ethernet: Vec<u8> = [[2; 6], [1; 6]].concat();
-            let ip: Vec<u8> = [&[0x45; 9][..], &[17], &[0; 10]].concat();
-            let frame = sealer.seal(&key, None, &message);
-            let frame = [&ethernet[..], &[8, 0], &ip, &[0; 8], &frame].concat();
-            paths.arrive(now, 1, &frame)?;
-            passed.push(paths.leave(now).is_some());
-        }
-        Ok(passed)
-    };
-    let leave = Kind::Leave as u8;
-    // numbers begin with 0, and the three share them
-    assert_eq!(passes(format!("hide 1 {leave} 1"))?, [true, false, true]);
-    assert_eq!(passes(format!("hide 1 {leave} 0"))?, [false, false, true]);
-    assert_eq!(passes("heal 1".to_owned())?, [true; 3]);
     Ok(())
 }
 

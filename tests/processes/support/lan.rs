@@ -1,7 +1,7 @@
 //! Several hosts on one machine: network namespaces, 10.77.0.1 … n on one bridge, or one host with nothing but `lo`.
 //! ```text
 //!   host 1: eth0 10.77.0.1      host 2: eth0 10.77.0.2          host faults: bpf filters at the ingress of its eth0
-//!            │                           │                     partition: the same at both directions of its port p<i>
+//!            │                           │
 //!           p1 ───────── br0 ────────── p2
 //! ```
 //! A holder process keeps each namespace alive and identifies it by its pid. Nothing is mounted or named, so the
@@ -32,7 +32,6 @@ const EVICTION_ROUNDS_MAX: u32 = 200;
 
 // Classic bpf as tc takes it, relative to the IP header (a host's own looped-back multicast has no Ethernet header).
 // 4294967295 = this filter has no opinion, 2 = drop.
-const DROP_ALL: &str = "1,6 0 0 2";
 const DROP_UDP: &str = "4,48 0 0 4293918729,21 0 1 17,6 0 0 2,6 0 0 4294967295";
 const DROP_MULTICAST: &str =
     "5,32 0 0 4293918736,84 0 0 4026531840,21 0 1 3758096384,6 0 0 2,6 0 0 4294967295";
@@ -54,7 +53,6 @@ enum Fault {
     Udp = 10,
     Multicast = 11,
     Loss = 12,
-    Partition = 13,
 }
 
 struct Holder {
@@ -87,7 +85,7 @@ impl Lan {
         Ok(Some(lan))
     }
 
-    /// The same on a switch of ours, which has weather and one-way partitions: see `switch.rs`.
+    /// The same on a switch of ours, which has weather and partitions: see `switch.rs`.
     pub fn on_switch(hosts: u8) -> Result<Option<Self>> {
         let Some(mut lan) = Self::base("eth0")? else {
             return Ok(None);
@@ -180,10 +178,6 @@ impl Lan {
         self.put(host, Fault::Multicast, DROP_MULTICAST)
     }
 
-    pub fn allow_multicast(&self, host: u8) -> Result<()> {
-        self.take(host, Fault::Multicast)
-    }
-
     /// Lose this share of the UDP datagrams that arrive at the host, at random (the kernel's, not seeded); 0 ends it.
     pub fn lose(&self, host: u8, percent: u8) -> Result<()> {
         self.take(host, Fault::Loss)?;
@@ -202,18 +196,13 @@ impl Lan {
     }
 
     /// Nothing passes between the host and the others, and nobody is told; what the host says to itself passes.
+    /// Needs [`Self::on_switch`].
     pub fn partition(&self, host: u8) -> Result<()> {
-        match &self.switch {
-            None => self.put(host, Fault::Partition, DROP_ALL),
-            Some(switch) => switch.order(&format!("part {host}")).map(drop),
-        }
+        self.switch()?.order(&format!("part {host}")).map(drop)
     }
 
     pub fn heal(&self, host: u8) -> Result<()> {
-        match &self.switch {
-            None => self.take(host, Fault::Partition),
-            Some(switch) => switch.order(&format!("heal {host}")).map(drop),
-        }
+        self.switch()?.order(&format!("heal {host}")).map(drop)
     }
 
     pub(super) fn switch(&self) -> Result<&Switch> {
@@ -301,7 +290,7 @@ impl Lan {
         ];
         self.bridge(&pair)?;
         self.tc(0, &["qdisc", "add", "dev", "try0", "clsact"])?;
-        self.filter(0, "try0", "ingress", Fault::Udp, "ip", DROP_UDP)?;
+        self.filter(0, "try0", Fault::Udp, DROP_UDP)?;
         self.bridge(&["link", "del", "try0"])
     }
 
@@ -322,7 +311,6 @@ impl Lan {
             "link", "add", &port, "type", "veth", "peer", "name", "eth0", "netns", &pid,
         ])?;
         self.bridge(&[&["link", "set", &port, "up"], port_words].concat())?;
-        self.tc(0, &["qdisc", "add", "dev", &port, "clsact"])?;
         let address = format!("{}/24", self.address(host));
         self.run(host, &["ip", "link", "set", "eth0", "up"])?;
         self.run(host, &["ip", "address", "add", &address, "dev", "eth0"])?;
@@ -341,14 +329,7 @@ impl Lan {
         if faults.contains(&(host, fault)) {
             return Ok(());
         }
-        for (space, device, direction) in self.places(host, fault)? {
-            let protocol = if fault == Fault::Partition {
-                "all"
-            } else {
-                "ip"
-            };
-            self.filter(space, &device, direction, fault, protocol, code)?;
-        }
+        self.filter(host, self.device, fault, code)?;
         faults.insert((host, fault));
         Ok(())
     }
@@ -358,65 +339,19 @@ impl Lan {
         if !faults.contains(&(host, fault)) {
             return Ok(());
         }
-        for (space, device, direction) in self.places(host, fault)? {
-            let preference = (fault as u8).to_string();
-            self.tc(
-                space,
-                &[
-                    "filter",
-                    "del",
-                    "dev",
-                    &device,
-                    direction,
-                    "prio",
-                    &preference,
-                ],
-            )?;
-        }
+        let (device, preference) = (self.device, fault as u8);
+        let words = format!("filter del dev {device} ingress prio {preference}");
+        self.tc(host, &words.split(' ').collect::<Vec<_>>())?;
         faults.remove(&(host, fault));
         Ok(())
     }
 
-    fn places(&self, host: u8, fault: Fault) -> Result<Vec<(u8, String, &'static str)>> {
-        if fault != Fault::Partition {
-            return Ok(vec![(host, self.device.to_owned(), "ingress")]);
-        }
-        ensure!(
-            self.device != "lo",
-            "one host alone has nobody to be parted from"
+    fn filter(&self, space: u8, device: &str, fault: Fault, code: &str) -> Result<()> {
+        let preference = fault as u8;
+        let words = format!(
+            "filter add dev {device} ingress prio {preference} protocol ip bpf da bytecode"
         );
-        let port = format!("p{host}");
-        Ok(vec![(0, port.clone(), "ingress"), (0, port, "egress")])
-    }
-
-    fn filter(
-        &self,
-        space: u8,
-        device: &str,
-        direction: &str,
-        fault: Fault,
-        protocol: &str,
-        code: &str,
-    ) -> Result<()> {
-        let preference = (fault as u8).to_string();
-        self.tc(
-            space,
-            &[
-                "filter",
-                "add",
-                "dev",
-                device,
-                direction,
-                "prio",
-                &preference,
-                "protocol",
-                protocol,
-                "bpf",
-                "da",
-                "bytecode",
-                code,
-            ],
-        )
+        self.tc(space, &words.split(' ').chain([code]).collect::<Vec<_>>())
     }
 
     fn bridge(&self, words: &[&str]) -> Result<()> {

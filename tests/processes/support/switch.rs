@@ -83,7 +83,7 @@ fn line(output: &mut BufReader<ChildStderr>) -> Result<String> {
     Ok(line.trim_end().to_owned())
 }
 
-/// What only a network on a switch can do; partitions of whole hosts are the same on both.
+/// What only a network on a switch can do.
 impl Lan {
     /// From now on, on every path. The same seed gives the n-th frame of a path the same fate.
     pub fn weather(&self, seed: u64, weather: &Weather) -> Result<()> {

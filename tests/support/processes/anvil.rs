@@ -109,10 +109,6 @@ impl Anvil {
         self.address
     }
 
-    pub fn pid(&self) -> u32 {
-        self.child.id()
-    }
-
     fn said(&mut self, log: &Path) -> Result<std::net::SocketAddr> {
         let started = Instant::now();
         loop {

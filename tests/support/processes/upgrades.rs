@@ -70,10 +70,6 @@ impl World {
             .await
     }
 
-    pub async fn remove_compose(&self, text: &str) -> Result<()> {
-        self.govern(Action::RemoveCompose(compose_hash(text))).await
-    }
-
     /// Mines a block that is this much later. A node cannot join while the chain is over a minute ahead of its clock.
     pub async fn pass_block_time(&self, seconds: u64) -> Result<()> {
         self.chain_call("evm_increaseTime", json!([seconds]))
