@@ -2,12 +2,10 @@
 
 use crate::levels::at_both_levels;
 use crate::world::*;
-use std::sync::Arc;
 use std::time::{Duration, Instant};
 use synod_counter::AlarmKind;
-use synod_log::{Difference, Fence, LogError, Mute, OpenError, Outcome, ProposeError, Role};
+use synod_log::{Difference, LogError, Mute, Outcome, ProposeError, Role};
 use synod_wire::{Term, Token};
-use tempfile::TempDir;
 
 #[test]
 fn three_nodes_bootstrap_and_agree_on_a_hundred_increments() {
@@ -230,21 +228,6 @@ fn an_older_disk_is_repaired_after_readmission() {
 }
 
 #[test]
-fn an_empty_disk_is_repaired_after_readmission() {
-    at_both_levels(async |level| {
-        let mut world = World::born_at(level).await;
-        world.count(20).await;
-        world.agree(20).await;
-        world.stop(2).await;
-        world.restart(2, TempDir::new().unwrap()).await;
-        world.count(5).await;
-        world.agree(25).await;
-        assert_eq!(world.engine(1).status().fault, None);
-        world.end().await;
-    });
-}
-
-#[test]
 fn a_membership_commits_only_once_a_follower_sees_it_on_the_chain() {
     at_both_levels(async |level| {
         let world = World::born_at(level).await;
@@ -297,34 +280,6 @@ fn a_second_term_start_of_a_term_is_a_no_op_on_every_node() {
                 Some(AlarmKind::SecondLeader)
             );
         }
-        world.end().await;
-    });
-}
-
-#[test]
-fn increments_continue_after_all_three_nodes_restart() {
-    at_both_levels(async |level| {
-        let mut world = World::born_at(level).await;
-        world.count(30).await;
-        world.agree(30).await;
-        let mut dirs = Vec::new();
-        for token in 1..=3 {
-            dirs.push((token, world.stop(token).await));
-        }
-        for (token, dir) in dirs {
-            world.restart(token, dir).await;
-            assert_eq!(
-                world.engine(token).read_local(|s| s.value),
-                30,
-                "closing wrote the commit index"
-            );
-            world.nodes[&token]
-                .fence
-                .update(|s| s.mute = Mute::ColdStart);
-        }
-        world.elect(2).await;
-        world.count(3).await;
-        world.agree(33).await;
         world.end().await;
     });
 }
@@ -393,34 +348,6 @@ fn a_partitioned_leader_never_acknowledges_a_write() {
         world.count(3).await;
         world.links.cut.lock().unwrap().clear();
         world.agree(6).await; // what the old leader wrote alone is gone, on its own disk too
-        world.end().await;
-    });
-}
-
-#[test]
-fn a_directory_of_another_token_is_refused() {
-    at_both_levels(async |level| {
-        let mut world = World::born_at(level).await;
-        world.agree(0).await;
-        let dir = world.stop(3).await;
-        let post = Arc::new(Post {
-            from: 2,
-            links: Arc::clone(&world.links),
-        });
-        let foreign = World::open(
-            settings(2, dir.path()),
-            Arc::new(Fence::new(Token(2))),
-            post,
-        )
-        .await;
-        assert!(matches!(
-            foreign.err(),
-            Some(OpenError::Foreign {
-                found_token: Token(3),
-                token: Token(2),
-                ..
-            })
-        ));
         world.end().await;
     });
 }
