@@ -16,12 +16,7 @@ fn between(
 ) -> Liar {
     let lie = world.dir.path().join("liar.sock");
     let liar = Liar::between(&world.dir.path().join("1.sock"), lie.clone(), twist);
-    let args = &mut world.nodes[0].args;
-    let at = args
-        .iter()
-        .position(|arg| arg == "--dstack-socket")
-        .unwrap();
-    args[at + 1] = lie.display().to_string();
+    world.set_option(1, "--dstack-socket", &lie.display().to_string());
     liar
 }
 

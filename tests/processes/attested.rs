@@ -214,18 +214,9 @@ async fn members_of_different_apps_communicate_only_over_links() -> Result<()> {
     );
     let file = world.dir.path().join("policy.toml");
     std::fs::write(&file, policy)?;
-    for node in &mut world.nodes {
-        node.args.push("--policy".to_owned());
-        node.args.push(file.display().to_string());
-    }
-    for id in 1..=3 {
-        world.start(id)?;
-    }
-    for id in 1..=3 {
-        world.adopt(id).await?;
-    }
+    world.add_options(&["--policy", &file.display().to_string()]);
+    world.run().await?;
     let leader = world.leader(SOON).await?;
-    world.all_speak(SOON).await?;
     let (code, body) = world.increment(leader).await?;
     ensure!(code == 200, "{code} {body}");
     world.all_count(1, SOON).await?;

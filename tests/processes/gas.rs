@@ -60,10 +60,7 @@ async fn unfunded_candidate_is_elected_when_another_member_submits_its_ballots()
     let receiver = Receiver::start(world.dir.path()).await?;
     world.nodes[2].args.extend(receiver.options());
     // a stall is no reason to elect, and the third leads when it is told to, not before it is poor
-    for node in &mut world.nodes {
-        let patient = ["--heartbeat-timeout", "3", "--no-preempt"];
-        node.args.extend(patient.map(str::to_owned));
-    }
+    world.add_options(&["--heartbeat-timeout", "3", "--no-preempt"]);
     (1..=3).try_for_each(|id| world.start(id))?;
     world.adopt(1).await?;
     world.adopt(2).await?;

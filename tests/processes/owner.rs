@@ -509,14 +509,7 @@ async fn webhook_gets_a_signed_alert_for_a_suspected_member() -> Result<()> {
     let mut world = World::new(3).await?;
     let url = format!("http://{}/secret", listener.local_addr()?);
     world.nodes[0].args.extend(["--webhook".to_owned(), url]);
-    for id in 1..=3 {
-        world.start(id)?;
-    }
-    for id in 1..=3 {
-        world.adopt(id).await?;
-    }
-    world.leader(SOON).await?;
-    world.all_speak(SOON).await?;
+    world.run().await?;
     world.kill(2)?;
     // it is told again until it takes it
     let (_, first) = suspicion(&listener, "500 Not now").await?;

@@ -275,11 +275,8 @@ async fn end_of_input_shuts_down_gracefully() -> Result<()> {
 async fn ctrl_c_shuts_down_gracefully_and_open_offers_resume_after_restart() -> Result<()> {
     let _turn = turn().await;
     let mut world = World::new(3).await?;
-    for node in &mut world.nodes {
-        // its owner answers, and has the time
-        let patient = ["--trades", "ask", "--offer-ttl", "300"];
-        node.args.extend(patient.map(str::to_owned));
-    }
+    // its owner answers, and has the time
+    world.add_options(&["--trades", "ask", "--offer-ttl", "300"]);
     let mut command = std::process::Command::new(build());
     command.args(&world.node(1).args);
     let mut pty = Pty::spawn(command)?;

@@ -114,10 +114,7 @@ async fn a_restart_does_not_extend_the_grace_period() -> Result<()> {
         )
     };
     grace(30)?;
-    for node in &mut world.nodes {
-        let options = ["--collateral", &collateral, "--policy", &policy];
-        node.args.extend(options.map(str::to_owned));
-    }
+    world.add_options(&["--collateral", &collateral, "--policy", &policy]);
     world.run().await?;
     assert_eq!(world.add(1).await?, 1);
 

@@ -137,9 +137,7 @@ async fn three_nodes_roll_forward_under_load() -> Result<()> {
 async fn roll_to_another_compose_hash() -> Result<()> {
     let mut world = World::on(TestChain::Instant, 3).await?;
     world.follow_contract(DELAY_S)?;
-    for node in &mut world.nodes {
-        node.args.push(OLD.to_owned());
-    }
+    world.add_options(&[OLD]);
     world.allow_development_guests().await?;
     world.run().await?;
     let (load, text) = (Load::start(&world), other_compose());

@@ -4,6 +4,7 @@
 mod anchor;
 pub mod anvil;
 pub mod logs;
+mod options;
 pub mod proxy;
 mod shape;
 mod turns;
@@ -186,10 +187,7 @@ impl World {
     /// Three nodes with further options, the same for each; one leads.
     pub async fn led_with(options: &[&str]) -> Result<Self> {
         let mut world = Self::new(3).await?;
-        for node in &mut world.nodes {
-            node.args
-                .extend(options.iter().map(|word| (*word).to_owned()));
-        }
+        world.add_options(options);
         world.run().await?;
         Ok(world)
     }

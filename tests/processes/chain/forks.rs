@@ -25,14 +25,7 @@ async fn kept() -> Result<World> {
         ..Shape::of(3)
     };
     let mut world = World::shaped(TestChain::Instant, &shape).await?;
-    for id in 1..=3 {
-        world.start(id)?;
-    }
-    for id in 1..=3 {
-        world.adopt(id).await?;
-    }
-    world.leader(SOON).await?;
-    world.all_speak(SOON).await?;
+    world.run().await?;
     Ok(world)
 }
 
@@ -94,7 +87,7 @@ async fn leader_with_a_lying_rpc_endpoint_cannot_remove_the_other_members() -> R
     // the leader alone gets an endpoint of its own
     let honest = world.rpc.url().trim_start_matches("http://").parse()?;
     let own = Proxy::start(honest).await?;
-    set_rpc(&mut world, leader, own.url())?;
+    world.set_option(leader, "--rpc", &own.url());
     let term = world.chain.view().await?.term;
     world.kill(leader)?;
     world.start(leader)?;
@@ -332,13 +325,6 @@ fn url(chain: &synod_devchain::Running) -> String {
     format!("http://{}", chain.address())
 }
 
-fn set_rpc(world: &mut World, id: u64, url: String) -> Result<()> {
-    let args = &mut world.nodes[id as usize - 1].args;
-    let flag = args.iter().position(|arg| arg == "--rpc");
-    args[flag.context("--rpc")? + 1] = url;
-    Ok(())
-}
-
 /// An endpoint that forwards each call, one at a time, to the chain that `route` picks. It may rewrite the call.
 async fn routed(mut route: impl FnMut(&mut String) -> String + Send + 'static) -> Result<String> {
     let listener = TcpListener::bind("127.0.0.1:0").await?;
@@ -464,7 +450,7 @@ async fn a_registration_that_is_orphaned_during_boot_is_sent_again() -> Result<(
             old.clone()
         }
     });
-    set_rpc(&mut world, 1, endpoint.await?)?;
+    world.set_option(1, "--rpc", &endpoint.await?);
     world.start(1)?;
     world.adopt(1).await?;
     let fork = world.fork().await?;
@@ -499,7 +485,7 @@ async fn writes_resume_after_a_reorganisation_orphans_an_uncommitted_voter() -> 
     let mut endpoints = BTreeMap::new();
     for id in 1..=2 {
         let endpoint = lying_rpc::Liar::before(&world.direct_rpc, no_transactions).await;
-        set_rpc(&mut world, id, endpoint.url.clone())?;
+        world.set_option(id, "--rpc", &endpoint.url);
         endpoints.insert(id, endpoint);
         world.start(id)?;
         world.adopt(id).await?;
@@ -579,15 +565,9 @@ async fn cluster_works_although_one_of_three_endpoints_lies() -> Result<()> {
     let mut world = World::new(3).await?;
     let honest = world.rpc.url();
     let another = Proxy::start(honest.trim_start_matches("http://").parse()?).await?;
-    for node in &mut world.nodes {
-        let rpc = node
-            .args
-            .iter()
-            .position(|arg| arg == "--rpc")
-            .context("--rpc")?;
-        node.args[rpc + 1] = format!("{},{honest},{}", liar(honest.clone()).await?, another.url());
-    }
     for id in 1..=3 {
+        let urls = format!("{},{honest},{}", liar(honest.clone()).await?, another.url());
+        world.set_option(id, "--rpc", &urls);
         world.start(id)?;
     }
     for id in 1..=3 {

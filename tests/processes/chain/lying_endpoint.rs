@@ -60,17 +60,9 @@ async fn node_rejects_the_lies_of_its_only_endpoint_and_then_recovers() -> Resul
     let _turn = turn().await;
     let mut world = World::new(3).await?;
     let liar = Liar::before(&world.rpc.url(), |_, _| None).await;
-    for node in &mut world.nodes {
-        // a machine that stalls elects nobody: whoever does was deceived
-        let options = ["--preempt-after", "1", "--heartbeat-timeout", "10"];
-        node.args.extend(options.map(str::to_owned));
-    }
-    let args = &mut world.nodes[DECEIVED as usize - 1].args;
-    let rpc = args
-        .iter()
-        .position(|arg| arg == "--rpc")
-        .context("--rpc")?;
-    args[rpc + 1].clone_from(&liar.url);
+    // a machine that stalls elects nobody: whoever does was deceived
+    world.add_options(&["--preempt-after", "1", "--heartbeat-timeout", "10"]);
+    world.set_option(DECEIVED, "--rpc", &liar.url);
     world.run().await?;
     eventually(SOON, "the highest leads", async || {
         ensure!(world.leader(SOON).await? == 3);

@@ -28,10 +28,7 @@ const BLOCKS: u64 = 4;
 /// Nodes 1 to 3 with these options, one of which leads.
 async fn led(shape: &Shape, options: &[&str]) -> Result<World> {
     let mut world = World::shaped(TestChain::Instant, shape).await?;
-    for node in &mut world.nodes {
-        let options = options.iter().map(|word| (*word).to_owned());
-        node.args.extend(options);
-    }
+    world.add_options(options);
     (1..=3).try_for_each(|id| world.start(id))?;
     for id in 1..=3 {
         world.adopt(id).await?;

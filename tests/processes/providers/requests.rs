@@ -8,13 +8,6 @@ use synod_testing::rpc::provider::{Provider, Refusal};
 
 const SOON: Duration = Duration::from_secs(60);
 
-fn use_endpoint(world: &mut World, id: u64, url: &str) -> Result<()> {
-    let args = &mut world.nodes[id as usize - 1].args;
-    let flag = args.iter().position(|arg| arg == "--rpc");
-    url.clone_into(&mut args[flag.context("--rpc")? + 1]);
-    Ok(())
-}
-
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_cluster_starts_and_fails_over_at_six_requests_a_second() -> Result<()> {
     let _turn = turn().await;
@@ -22,7 +15,7 @@ async fn a_cluster_starts_and_fails_over_at_six_requests_a_second() -> Result<()
     for id in 1..=3 {
         let provider = Provider::start(&world.rpc.url()).await;
         provider.limit_rate(6.0);
-        use_endpoint(&mut world, id, &provider.url)?;
+        world.set_option(id, "--rpc", &provider.url);
         world.start(id)?;
     }
     for id in 1..=3 {
@@ -53,7 +46,7 @@ async fn a_node_boots_through_errors_and_leads_on_an_l2_without_logs() -> Result
         let first = called.insert(call["params"][0]["data"].to_string());
         first.then_some(Refusal::Error(-32_000, "upstream failed"))
     });
-    use_endpoint(&mut world, 1, &provider.url)?;
+    world.set_option(1, "--rpc", &provider.url);
     world.run().await?;
     ensure!(world.leader(SOON).await? == 1 && world.add(1).await? == 1);
     let url = format!("http://127.0.0.1:{}/metrics", world.node(1).http);

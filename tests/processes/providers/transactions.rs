@@ -91,14 +91,9 @@ async fn a_failed_refund_exits_1_and_can_be_retried_after_the_deactivation() -> 
     })
     .await;
     rpc.lies(true);
-    let args = &mut world.nodes[0].args;
-    let at = args
-        .iter()
-        .position(|arg| arg == "--rpc")
-        .context("--rpc")?;
-    args[at + 1].clone_from(&rpc.url);
+    world.set_option(1, "--rpc", &rpc.url);
     // With a token, only the owner's signature authorises the retry.
-    args.extend(["--http-token".to_owned(), "0123456789abcdef".repeat(4)]);
+    world.add_options(&["--http-token", &"0123456789abcdef".repeat(4)]);
     world.start(1)?;
     world.adopt(1).await?;
     world.leader(SOON).await?;

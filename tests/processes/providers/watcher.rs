@@ -21,13 +21,6 @@ const REQUESTS_MAX: u64 = 10;
 /// A node that has lost its registration reads the latest block and its KMS root, to tell a rotation from a sale.
 const EXIT_REQUESTS: u64 = 2;
 
-fn add_options(world: &mut World, options: &[&str]) {
-    for node in &mut world.nodes {
-        node.args
-            .extend(options.iter().map(|word| (*word).to_owned()));
-    }
-}
-
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_idle_node_makes_few_requests_and_still_notices_a_sale() -> Result<()> {
     const QUIET: Duration = Duration::from_secs(3);
@@ -37,11 +30,9 @@ async fn an_idle_node_makes_few_requests_and_still_notices_a_sale() -> Result<()
         endpoints.push(Liar::before(&world.direct_rpc, |_, _| None).await);
     }
     let urls: Vec<&str> = endpoints.iter().map(|one| one.url.as_str()).collect();
-    let args = &mut world.nodes[0].args;
-    let flag = args.iter().position(|arg| arg == "--rpc");
-    args[flag.context("--rpc")? + 1] = urls.join(",");
-    add_options(&mut world, &FRUGAL);
-    add_options(&mut world, &["--heartbeat-timeout", "10"]);
+    world.set_option(1, "--rpc", &urls.join(","));
+    world.add_options(&FRUGAL);
+    world.add_options(&["--heartbeat-timeout", "10"]);
     world.run().await?;
 
     let asked = || endpoints.iter().map(Liar::asked).collect::<Vec<u64>>();
@@ -81,7 +72,7 @@ async fn frugal_nodes_bootstrap_fail_over_restart_join_and_leave_without_a_routi
         ..Shape::of(4)
     };
     let mut world = World::shaped(TestChain::Instant, &shape).await?;
-    add_options(&mut world, &FRUGAL);
+    world.add_options(&FRUGAL);
     let options = [
         "--transport",
         "link",
@@ -89,7 +80,7 @@ async fn frugal_nodes_bootstrap_fail_over_restart_join_and_leave_without_a_routi
         "1",
         "--no-preempt",
     ];
-    add_options(&mut world, &options);
+    world.add_options(&options);
     for id in 1..=3 {
         world.start(id)?;
         world.adopt(id).await?;

@@ -172,14 +172,9 @@ async fn dropped_anchors_raise_an_alert_and_pause_writes_until_one_is_mined() ->
     let host = Liar::before(&world.rpc.url(), drop_anchors).await;
     let receiver = Receiver::start(world.dir.path()).await?;
     for node in &mut world.nodes {
-        let rpc = node
-            .args
-            .iter()
-            .position(|arg| arg == "--rpc")
-            .context("--rpc")?;
-        node.args[rpc + 1].clone_from(&host.url);
         node.args.extend(receiver.options());
     }
+    (1..=3).for_each(|id| world.set_option(id, "--rpc", &host.url));
     world.run().await?;
     world.add(1).await?;
     host.lies(true);

@@ -505,9 +505,7 @@ async fn a_late_joiner_gets_everything_there_was() -> Result<()> {
     let _turn = turn_alone().await;
     let mut world = World::founded(support::anvil::TestChain::chosen()?, 3, 2).await?;
     // In batches, these trades would take too few messages and entries to make the log long.
-    for node in &mut world.nodes {
-        node.args.push("--max-feature-level=1".to_owned());
-    }
+    world.add_options(&["--max-feature-level=1"]);
     for node in [1, 2] {
         world.start(node)?;
         world.adopt(node).await?;

@@ -1,7 +1,7 @@
 //! Nodes that follow the contract's allowed hashes, and an owner who changes them.
 
 use super::{SEED, World};
-use anyhow::{Context, Result};
+use anyhow::Result;
 use dstack_simulator::{DEVELOPMENT_COMPOSE, InstanceConfig, WorldSpec};
 use serde_json::json;
 use sha2::{Digest, Sha256};
@@ -28,10 +28,7 @@ impl World {
             &file,
             format!("same_as_own = true\ncontract_delay_s = {delay_s}\n"),
         )?;
-        for node in &mut self.nodes {
-            node.args
-                .extend(["--policy".to_owned(), file.display().to_string()]);
-        }
+        self.add_options(&["--policy", &file.display().to_string()]);
         Ok(())
     }
 
@@ -47,9 +44,7 @@ impl World {
         let instance = vec![InstanceConfig::new(socket.clone(), seed)];
         self._agents
             .push(dstack_simulator::serve(Arc::new(guests), instance).await?);
-        let args = &mut self.nodes[id as usize - 1].args;
-        let flag = args.iter().position(|arg| arg == "--dstack-socket");
-        args[flag.context("no --dstack-socket")? + 1] = socket.display().to_string();
+        self.set_option(id, "--dstack-socket", &socket.display().to_string());
         Ok(())
     }
 
