@@ -18,7 +18,7 @@ FROM --platform=linux/amd64 ${RUST_IMAGE} AS build
 WORKDIR /build
 COPY . .
 ENV RUSTFLAGS="-C target-feature=+crt-static"
-RUN cargo build --release --locked --target x86_64-unknown-linux-gnu --bin synod
+RUN cargo build --release --locked --no-default-features --features demo,tls --target x86_64-unknown-linux-gnu --bin synod
 RUN mkdir -p /image/world /image/tmp && cp target/x86_64-unknown-linux-gnu/release/synod /image/synod \
   && chown 65532:65532 /image/world /image/tmp && chmod 0700 /image/world /image/tmp
 
