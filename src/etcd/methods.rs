@@ -62,8 +62,8 @@ macro_rules! unary {
                 call.ticket.admit_call()?;
                 let request = input.only().await?;
                 call.ticket.pace().await;
-                let response = $method(&call, request).await?;
-                transport::unary(&call.ticket, call.protocol, response).await
+                let mut response = $method(&call, request).await?;
+                transport::unary(&call.ticket, call.protocol, &mut response).await
             })
         }
     };
@@ -225,7 +225,7 @@ pub fn find(protocol: Protocol, path: &str) -> Result<usize> {
 fn member_list(call: Call, mut input: Reader, request: &Parts) -> Responding {
     let host = || request.headers.get(header::HOST)?.to_str().ok();
     let authority = request.uri.authority().map(|it| it.as_str()).or_else(host);
-    let response = match admin::member_list(&call, authority, request.extensions.get()) {
+    let mut response = match admin::member_list(&call, authority, request.extensions.get()) {
         Ok(response) => response,
         Err(why) => return Box::pin(std::future::ready(Err(why))),
     };
@@ -233,6 +233,6 @@ fn member_list(call: Call, mut input: Reader, request: &Parts) -> Responding {
         call.ticket.admit_call()?;
         input.only::<MemberListRequest>().await?;
         call.ticket.pace().await;
-        transport::unary(&call.ticket, call.protocol, response).await
+        transport::unary(&call.ticket, call.protocol, &mut response).await
     })
 }

@@ -22,6 +22,27 @@ const PIECE_BYTES: usize = 12 << 10;
 /// A field's number in protobuf, and its name in JSON.
 type Field = (u32, &'static str);
 
+/// A response of any method. The encoder takes it as a trait object, so that it is compiled once for all methods.
+pub trait Outgoing: Any + Send {
+    fn protobuf_len(&self) -> usize;
+    fn append(&self, protocol: Protocol, bytes: &mut Vec<u8>);
+}
+
+impl<T: Message + Serialize + 'static> Outgoing for T {
+    fn protobuf_len(&self) -> usize {
+        self.encoded_len()
+    }
+
+    fn append(&self, protocol: Protocol, bytes: &mut Vec<u8>) {
+        match protocol {
+            Protocol::Grpc => self.encode_raw(bytes),
+            Protocol::Json => {
+                serde_json::to_writer(bytes, self).expect("every message has a JSON form")
+            }
+        }
+    }
+}
+
 /// The keys and events in a response.
 pub fn count_items(message: &dyn Any) -> usize {
     if let Some(range) = message.downcast_ref::<pb::RangeResponse>() {
@@ -57,23 +78,15 @@ fn prefix((number, _): Field, len: usize) -> std::iter::Once<Bytes> {
 }
 
 impl Protocol {
-    pub(super) fn append(self, message: &(impl Message + Serialize), bytes: &mut Vec<u8>) {
-        match self {
-            Self::Grpc => message.encode(bytes).expect("a vector grows as needed"),
-            Self::Json => {
-                serde_json::to_writer(bytes, message).expect("every message has a JSON form")
-            }
-        }
-    }
-
-    pub(super) fn pieces<T: Message + Serialize + 'static>(self, mut message: T) -> Pieces {
-        let len = message.encoded_len();
+    /// Moves the large fields out of `message`.
+    pub(super) fn pieces(self, message: &mut dyn Outgoing) -> Pieces {
+        let len = message.protobuf_len();
         let fields = match len {
             ..=WHOLE_BYTES_MAX => Vec::new(),
-            _ => self.take_large_fields(&mut message),
+            _ => self.take_large_fields(message),
         };
         let mut head = Vec::with_capacity(len.min(WHOLE_BYTES_MAX));
-        self.append(&message, &mut head);
+        message.append(self, &mut head);
         if self == Self::Grpc || fields.is_empty() {
             return Box::new(piece(head).chain(fields.into_iter().flatten()));
         }
@@ -122,32 +135,24 @@ impl Protocol {
         fields.into_iter().flatten().collect()
     }
 
-    fn child<T: Message + Serialize + 'static>(
-        self,
-        field: Field,
-        child: &mut Option<T>,
-    ) -> Option<Pieces> {
-        let child = child.take()?;
+    fn child(self, field: Field, child: &mut Option<impl Outgoing>) -> Option<Pieces> {
+        let mut child = child.take()?;
         let start = match self {
-            Self::Grpc => prefix(field, child.encoded_len()),
+            Self::Grpc => prefix(field, child.protobuf_len()),
             Self::Json => piece(format!("\"{}\":", field.1)),
         };
-        Some(Box::new(start.chain(self.pieces(child))))
+        Some(Box::new(start.chain(self.pieces(&mut child))))
     }
 
-    fn list<T: Message + Serialize + 'static>(
-        self,
-        field: Field,
-        items: &mut Vec<T>,
-    ) -> Option<Pieces> {
+    fn list(self, field: Field, items: &mut Vec<impl Outgoing>) -> Option<Pieces> {
         let items = (!items.is_empty()).then(|| take(items))?.into_iter();
         Some(match self {
-            Self::Grpc => Box::new(
-                items.flat_map(move |it| prefix(field, it.encoded_len()).chain(self.pieces(it))),
-            ),
+            Self::Grpc => Box::new(items.flat_map(move |mut it| {
+                prefix(field, it.protobuf_len()).chain(self.pieces(&mut it))
+            })),
             Self::Json => {
                 let items = items
-                    .flat_map(move |it| piece(",").chain(self.pieces(it)))
+                    .flat_map(move |mut it| piece(",").chain(self.pieces(&mut it)))
                     .skip(1);
                 Box::new(
                     piece(format!("\"{}\":[", field.1))
@@ -190,7 +195,7 @@ mod tests {
     ) {
         let message: T = serde_json::from_value(json.clone()).unwrap();
         let [grpc, text] = [Protocol::Grpc, Protocol::Json].map(|protocol| {
-            let pieces = Vec::from_iter(protocol.pieces(message.clone()));
+            let pieces = Vec::from_iter(protocol.pieces(&mut message.clone()));
             assert!(pieces.iter().all(|it| it.len() < 2 * PIECE_BYTES));
             pieces.concat()
         });

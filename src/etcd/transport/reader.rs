@@ -55,6 +55,13 @@ impl Reader {
 
     /// The single message of a call. An empty JSON body is an empty message.
     pub async fn only<T: Message + Json + 'static>(&mut self) -> Result<T> {
+        match self.only_frame().await? {
+            Some(message) => decode(self.protocol, message),
+            None => Ok(T::default()),
+        }
+    }
+
+    async fn only_frame(&mut self) -> Result<Option<Bytes>> {
         if self.body.size_hint().lower() > JSON_BYTES_MAX as u64 {
             return Err(self.discard().await);
         }
@@ -62,13 +69,13 @@ impl Reader {
         let Some(message) = self.frame().await? else {
             return match self.protocol {
                 Protocol::Grpc => Err(INCOMPLETE),
-                Protocol::Json => Ok(T::default()),
+                Protocol::Json => Ok(None),
             };
         };
         self.reserve(message.len()).await?;
         match self.frame().await? {
             Some(_) => Err(Error::invalid("this method takes a single request")),
-            None => decode(self.protocol, message),
+            None => Ok(Some(message)),
         }
     }
 
@@ -187,19 +194,22 @@ impl Reader {
     }
 }
 
+fn invalid(why: impl std::fmt::Display) -> Error {
+    Error::invalid(format!("invalid request: {why}"))
+}
+
 fn decode<T: Message + Json + 'static>(protocol: Protocol, message: Bytes) -> Result<T> {
-    let invalid = |why: &dyn std::fmt::Display| Error::invalid(format!("invalid request: {why}"));
     match protocol {
         Protocol::Grpc => {
             if TypeId::of::<T>() == TypeId::of::<TxnRequest>() {
                 check_txn(&message)?;
             }
-            T::decode(message).map_err(|why| invalid(&why))
+            T::decode(message).map_err(invalid)
         }
         Protocol::Json => {
             // A syntax error names a position, and never quotes the text.
-            let value = serde_json::from_slice(&message).map_err(|why| invalid(&why))?;
-            let request = T::read(value, &[]).map_err(|why| invalid(&why))?;
+            let value = serde_json::from_slice(&message).map_err(invalid)?;
+            let request = T::read(value, &[]).map_err(invalid)?;
             match request.encoded_len() {
                 ..=REQUEST_BYTES_MAX => Ok(request),
                 _ => Err(RequestTooLarge.into()),

@@ -1,6 +1,7 @@
 //! HTTP responses for results and errors, in the form of gRPC or of etcd's gateway.
 
 use super::Protocol;
+use super::pieces::Outgoing;
 use super::writer::{Encoded, Kind, encode};
 use crate::admission::Ticket;
 use crate::error::{Error, Result};
@@ -34,10 +35,10 @@ fn with_type(content_type: &'static str, body: Body) -> Response<Body> {
 }
 
 /// The response of a call that returns one message.
-pub async fn unary<T: prost::Message + serde::Serialize + 'static>(
+pub async fn unary(
     ticket: &Arc<Ticket>,
     protocol: Protocol,
-    message: T,
+    message: &mut dyn Outgoing,
 ) -> Result<Response<Body>> {
     ticket.release_request();
     Ok(

@@ -2,6 +2,7 @@
 //! The task runs even if the connection never asks again, and so it can give up and free what it holds.
 
 use super::Protocol;
+use super::pieces::Outgoing;
 use super::response::{body, frames, grpc, http_status, json, stream_failure, trailers};
 use super::writer::{Encoded, Kind, encode};
 use crate::admission::{Limit, Permit, Ticket};
@@ -45,12 +46,9 @@ impl Sender {
         Ok(())
     }
 
-    pub async fn send<T: prost::Message + serde::Serialize + 'static>(
-        &mut self,
-        message: T,
-    ) -> Result<()> {
+    pub async fn send(&mut self, mut message: impl Outgoing) -> Result<()> {
         self.ready(None).await?;
-        let encoded = encode(&self.ticket, self.protocol, Kind::InStream, message).await?;
+        let encoded = encode(&self.ticket, self.protocol, Kind::InStream, &mut message).await?;
         self.reply
             .take()
             .ok_or(INTERNAL)?

@@ -1,12 +1,10 @@
 //! Encodes responses. A large one shares its values with the store, and is encoded as its client reads it.
 
-use super::pieces::count_items;
+use super::pieces::{Outgoing, count_items};
 use super::{GRPC_PREFIX_LEN, Protocol};
 use crate::admission::{CALL_BYTES, Limit, Permit, Pieces, Ticket, Unread};
 use crate::error::Result;
 use bytes::Bytes;
-use prost::Message;
-use serde::Serialize;
 use std::iter::{empty, from_fn, once};
 use std::sync::Arc;
 
@@ -69,13 +67,13 @@ fn holding(bytes: impl Into<Bytes>, held: impl Send + 'static) -> Bytes {
     })
 }
 
-pub(super) async fn encode<T: Message + Serialize + 'static>(
+pub(super) async fn encode(
     ticket: &Arc<Ticket>,
     protocol: Protocol,
     kind: Kind,
-    message: T,
+    message: &mut dyn Outgoing,
 ) -> Result<Encoded> {
-    let (len, items) = (message.encoded_len(), count_items(&message));
+    let (len, items) = (message.protobuf_len(), count_items(&*message));
     let length = u32::try_from(len).map_err(|_| ticket.admission.refuse(Limit::ResponseSize))?;
     let mut prefix = [0; GRPC_PREFIX_LEN];
     prefix[1..].copy_from_slice(&length.to_be_bytes());
@@ -84,10 +82,10 @@ pub(super) async fn encode<T: Message + Serialize + 'static>(
         (Protocol::Json, Kind::Single) => (b"", "", BUFFER_BYTES),
         (Protocol::Json, Kind::InStream) => (b"{\"result\":", "}\n", JSON_LINE_BYTES_MAX),
     };
-    let whole = |message: T| {
+    let whole = |message: &dyn Outgoing| {
         let mut bytes = Vec::with_capacity(before.len() + len);
         bytes.extend_from_slice(before);
-        protocol.append(&message, &mut bytes);
+        message.append(protocol, &mut bytes);
         bytes.extend_from_slice(after.as_bytes());
         bytes.into_boxed_slice()
     };
