@@ -36,9 +36,10 @@ use {
     synod_api::{errors::*, types::*},
 };
 
-use crate::http::table::{Permission, Route, filter};
+use crate::http::table::{BuiltIn, Permission, Route};
+use axum::handler::Handler;
 use axum::http::Method;
-use axum::routing::{any, on};
+use axum::routing::any;
 
 /// A row is `METHOD "path" Permission handler, query parameters => "summary", description;`.
 ///
@@ -51,7 +52,9 @@ macro_rules! routes {
             $(listed_as: Some($listed),)?
             $(query: $query,)?
             $(#[cfg(test)] operation: Some(|| $operation.summary($summary)),)?
-            ..Route::row(Some(Method::$method), $path, Permission::$permission, on(filter(&Method::$method), $handler))
+            ..Route::built_in(Method::$method, $path, Permission::$permission, BuiltIn(|request, backend| {
+                Handler::call($handler, request, backend)
+            }))
         }),*]
     };
 }

@@ -1,9 +1,12 @@
 //! A row of the route table: method, path, access rule, query parameters and handler.
 
 use crate::http::backend::Shared;
+use axum::extract::Request;
 use axum::handler::Handler;
 use axum::http::Method;
+use axum::response::Response;
 use axum::routing::{MethodFilter, MethodRouter, on};
+use futures_util::future::BoxFuture;
 use std::collections::BTreeMap;
 
 /// Who may call a route over TCP without credentials. The control socket allows every route.
@@ -77,6 +80,16 @@ impl Route {
         Self { query, ..self }
     }
 
+    pub(super) fn built_in(
+        method: Method,
+        path: &'static str,
+        permission: Permission,
+        handler: BuiltIn,
+    ) -> Self {
+        let handler = on(filter(&method), handler);
+        Self::row(Some(method), path, permission, handler)
+    }
+
     pub(super) fn row(
         method: Option<Method>,
         path: &'static str,
@@ -103,7 +116,19 @@ impl Route {
     }
 }
 
-pub(super) fn filter(method: &Method) -> MethodFilter {
+/// A handler of the built-in table. All have this one type, so that axum's wrappers are compiled once.
+#[derive(Clone, Copy)]
+pub(super) struct BuiltIn(pub fn(Request, Shared) -> BoxFuture<'static, Response>);
+
+impl Handler<(), Shared> for BuiltIn {
+    type Future = BoxFuture<'static, Response>;
+
+    fn call(self, request: Request, backend: Shared) -> Self::Future {
+        self.0(request, backend)
+    }
+}
+
+fn filter(method: &Method) -> MethodFilter {
     MethodFilter::try_from(method.clone()).expect("a route has a standard HTTP method")
 }
 

@@ -183,7 +183,7 @@ async fn handshake<D: Listener>(
                             served = refusing(move || certificate_rejected(&why));
                         }
                     }
-                    protocols::serve(stream, is_http2, client, slot, served).await;
+                    protocols::serve(Box::new(stream), is_http2, client, slot, served).await;
                 }
                 Some(Err(why)) => tracing::debug!(%why, "TLS handshake on the API port failed"),
                 None => tracing::debug!("TLS handshake on the API port timed out"),
@@ -199,7 +199,14 @@ async fn handshake<D: Listener>(
         }
         Some(_) | None => {}
     }
-    protocols::serve(stream, opening == Opening::Http2, client, slot, served).await;
+    protocols::serve(
+        Box::new(stream),
+        opening == Opening::Http2,
+        client,
+        slot,
+        served,
+    )
+    .await;
 }
 
 /// Answers every request with this problem.

@@ -77,8 +77,13 @@ pub(in crate::http::server) struct Served {
     pub app: Option<AppAccess>,
 }
 
+/// A TCP or Unix stream, with or without TLS. It is a trait object, so that hyper is compiled once for all four.
+pub(super) trait Duplex: AsyncRead + AsyncWrite + Unpin + Send {}
+
+impl<S: AsyncRead + AsyncWrite + Unpin + Send> Duplex for S {}
+
 pub(super) async fn serve(
-    stream: impl AsyncRead + AsyncWrite + Unpin + Send + 'static,
+    stream: Box<dyn Duplex>,
     is_http2: bool,
     client: Client,
     slot: Arc<Slot>,
