@@ -10,29 +10,55 @@ pub mod simulated;
 pub use clock::SteadyClock;
 
 use crate::util::{lock, millis};
+use futures_util::future::BoxFuture;
 use rand_core::{OsRng, RngCore};
+use std::any::Any;
+use std::marker::PhantomData;
+use std::pin::Pin;
 use std::sync::{LazyLock, Mutex};
+use std::task::{Context, Poll, ready};
 use std::time::{Instant, SystemTime, UNIX_EPOCH};
-use tokio::task::JoinHandle;
+use tokio::task::{JoinError, JoinHandle};
 
-/// As [`tokio::spawn`].
+/// As [`tokio::spawn`]. It boxes the future, because tokio compiles some 20 KB of code for each type of task.
 pub fn spawn<T: Send + 'static>(task: impl Future<Output = T> + Send + 'static) -> JoinHandle<T> {
+    spawn_boxed(Box::pin(task))
+}
+
+fn spawn_boxed<T: Send + 'static>(task: BoxFuture<'static, T>) -> JoinHandle<T> {
     #[cfg(feature = "simulation")]
     if let Some(host) = simulated::host() {
-        return simulated::spawn(&*host, Box::pin(task));
+        return simulated::spawn(&*host, task);
     }
     tokio::spawn(task)
 }
 
-/// As [`tokio::task::spawn_blocking`].
-pub fn spawn_blocking<T: Send + 'static>(
-    work: impl FnOnce() -> T + Send + 'static,
-) -> JoinHandle<T> {
+/// As [`tokio::task::spawn_blocking`]. It boxes the closure and its result, so that all calls share one type of task.
+pub fn spawn_blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> Blocking<T> {
+    let task = spawn_blocking_boxed(Box::new(|| Box::new(work())));
+    Blocking(task, PhantomData)
+}
+
+type Output = Box<dyn Any + Send>;
+
+fn spawn_blocking_boxed(work: Box<dyn FnOnce() -> Output + Send>) -> JoinHandle<Output> {
     #[cfg(feature = "simulation")]
     if let Some(host) = simulated::host() {
         return simulated::spawn(&*host, Box::pin(async { work() }));
     }
     tokio::task::spawn_blocking(work)
+}
+
+/// The result of [`spawn_blocking`]. The work goes on if this is dropped.
+pub struct Blocking<T>(JoinHandle<Output>, PhantomData<fn() -> T>);
+
+impl<T: 'static> Future for Blocking<T> {
+    type Output = Result<T, JoinError>;
+
+    fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Self::Output> {
+        let output = ready!(Pin::new(&mut self.0).poll(context))?;
+        Poll::Ready(Ok(*output.downcast().expect("the work returns a T")))
+    }
 }
 
 /// Runs long disk work on a thread of its own, at a low priority.

@@ -9,7 +9,7 @@ use std::sync::Arc;
 use synod_chain::{Chain, Wallet};
 use synod_counter::{Command, Engine, Replica, Response};
 use synod_ledger::{Accounts, Settlement, TradeRecord};
-use synod_log::{Committed, Proposal, ProposeError, Recovery, RosterAt};
+use synod_log::{Committed, Proposal, ProposeError, Recovery, RosterAt, runtime};
 use synod_wire::{Certificate, ChainView, Incarnation, Term, Token, TradeId};
 use tokio::sync::mpsc;
 
@@ -30,7 +30,7 @@ impl Errands {
     ) -> Self {
         let (proposals, queue) = Proposals::new();
         let engine = Replica::from(engine);
-        tokio::spawn(write_and_notify(engine.clone(), desk, queue));
+        runtime::spawn(write_and_notify(engine.clone(), desk, queue));
         let tasks = BackgroundTasks::new(config, incarnation, chain, wallet, engine, reports);
         Self { tasks, proposals }
     }

@@ -20,7 +20,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 use synod_chain::follow::ancestry_requests;
 use synod_chain::{Chain, ChainError, Ending, Wallet, urgent};
-use synod_log::Fence;
+use synod_log::{Fence, runtime};
 use synod_wire::{BlockRef, ChainView, Incarnation, Token};
 use tokio::sync::{Notify, mpsc};
 
@@ -192,7 +192,7 @@ impl Watcher {
             ..Position::default()
         };
         let (removal_sender, removals) = mpsc::channel(REMOVALS_QUEUE_MAX);
-        tokio::spawn(find_removal_transactions(
+        runtime::spawn(find_removal_transactions(
             self.chain.clone(),
             removals,
             sights.clone(),

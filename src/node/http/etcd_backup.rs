@@ -8,6 +8,7 @@ use futures_util::stream::{self, BoxStream};
 use futures_util::{StreamExt as _, TryFutureExt as _};
 use std::io::{self, BufWriter, Read, Write};
 use std::sync::Arc;
+use synod_log::runtime;
 use tokio::runtime::Handle;
 use tokio::sync::mpsc;
 
@@ -21,7 +22,7 @@ pub(super) fn backup(node: Arc<NodeBackend>) -> BoxStream<'static, Result<Bytes,
         let input = Input(response.into_body().into_data_stream(), Bytes::new());
         let (sender, mut chunks) = mpsc::channel(1);
         let output = BufWriter::with_capacity(MESSAGE_LEN, Output(sender));
-        let copying = tokio::task::spawn_blocking(move || copy_with_trailer(input, output));
+        let copying = runtime::spawn_blocking(move || copy_with_trailer(input, output));
         let failure = stream::once(copying)
             .map(|ended| ended.map_err(io::Error::from).flatten())
             .flat_map(|ended| stream::iter(ended.err().map(|why| Err(why.to_string()))));

@@ -38,6 +38,7 @@ use synod_attest::{
     appraise,
 };
 use synod_collateral::CollateralError;
+use synod_log::runtime;
 use synod_receipt::Evidence;
 use synod_wire::{Address, BlockRef, Hash, SessionPublic, Token};
 use time::ChainTime;
@@ -381,7 +382,7 @@ impl Attester {
         let report_data = report_data::bind(&binding, &nonce);
         // The driver finishes a quote even if the caller gives up, so a separate task holds the turn until then.
         let agent = self.agent.clone();
-        let taking = tokio::spawn(async move {
+        let taking = runtime::spawn(async move {
             let quote = agent.quote(&report_data).await;
             drop(turn);
             quote

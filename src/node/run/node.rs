@@ -19,6 +19,7 @@ use crate::sizing::{self, Quotas};
 use std::sync::{Arc, Mutex};
 use synod_cluster::RollbackTolerance;
 use synod_etcd::Etcd;
+use synod_log::runtime;
 use synod_net::certificate::{AppPolicy, Certificates, ClientCa, Issuer};
 use synod_net::tls::{TlsFault, TlsIdentity};
 use synod_wire::ballot::Domain;
@@ -168,7 +169,7 @@ fn warn_of_little_memory(options: &Options) {
 /// True as soon as one of the two is.
 fn either(one: watch::Receiver<bool>, two: watch::Receiver<bool>) -> watch::Receiver<bool> {
     let (sender, both) = watch::channel(false);
-    tokio::spawn(async move {
+    runtime::spawn(async move {
         tokio::select! {
             () = stopped(one) => {}
             () = stopped(two) => {}

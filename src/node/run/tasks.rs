@@ -1,5 +1,6 @@
 //! Owns background tasks, so that none outlives the node on any path out of it.
 
+use synod_log::runtime;
 use tokio::task::{AbortHandle, JoinHandle};
 
 /// Aborts its tasks when it is dropped.
@@ -8,7 +9,7 @@ pub(super) struct Tasks(Vec<AbortHandle>);
 
 impl Tasks {
     pub fn spawn(&mut self, task: impl Future<Output: Send + 'static> + Send + 'static) {
-        self.add(&tokio::spawn(task));
+        self.add(&runtime::spawn(async { drop(task.await) }));
     }
 
     pub fn add<T>(&mut self, task: &JoinHandle<T>) {

@@ -12,9 +12,8 @@ use std::io::{self, Read, Write};
 use synod_agent::{Agent, AgentError, Family, KeyEpoch};
 use synod_api::errors::{BACKUP_REFUSED, BAD_BACKUP};
 use synod_cluster::Health;
-use synod_log::{FeatureLevel, Log};
+use synod_log::{FeatureLevel, Log, runtime};
 use tokio::sync::{OwnedSemaphorePermit, mpsc};
-use tokio::task::spawn_blocking;
 use tokio::time::timeout;
 
 const BARRIER_WITHIN: Duration = Duration::from_secs(5);
@@ -135,7 +134,7 @@ pub(in crate::http) async fn save(Node(node): Node) -> Result<Response, Problem>
     let now_ms = synod_log::wall_ms();
     let header = Header::new(level, cluster, backup.log_id(), backup.index(), now_ms);
     let (sender, chunks) = mpsc::channel(QUEUE_LEN);
-    spawn_blocking(move || {
+    runtime::spawn_blocking(move || {
         let _turn = turn;
         let written = Encryptor::new(&key, header, ChannelWriter(sender)).and_then(|mut file| {
             backup.write_to(&mut file)?;
@@ -153,7 +152,7 @@ pub(in crate::http) async fn save(Node(node): Node) -> Result<Response, Problem>
 /// Drops `chunks` if the client stops reading, which ends the backup.
 fn response_body(mut chunks: mpsc::Receiver<Bytes>) -> Body {
     let (sender, mut accepted) = mpsc::channel(1);
-    tokio::spawn(async move {
+    runtime::spawn(async move {
         while let Some(chunk) = chunks.recv().await
             && sender.send_timeout(chunk, IDLE_MAX).await.is_ok()
         {}
@@ -279,7 +278,7 @@ pub(super) async fn upload(Node(node): Node, body: Body) -> Result<Json<Value>, 
     let (turn, key) = (begin(&backups)?, key_of(&node, &header).await?);
     let (sender, chunks) = mpsc::channel(QUEUE_LEN);
     let (index, runtime) = (header.index, tokio::runtime::Handle::current());
-    let restoring = spawn_blocking(move || {
+    let restoring = runtime::spawn_blocking(move || {
         let _turn = turn;
         restore(&node, &key, &approval, ChannelReader { rest, chunks })?;
         // The node restarts even if the client has gone.

@@ -9,6 +9,7 @@ use synod_api::errors::{BAD_FAREWELL, NOT_LEFT};
 use synod_chain::{Chain, ChainError, Sent, Wallet, in_ether, transaction};
 use synod_cluster::removal_timeout;
 use synod_counter::Replica;
+use synod_log::runtime;
 use synod_wire::{Address, Hash};
 use tokio::time::Instant;
 
@@ -78,7 +79,7 @@ impl NodeBackend {
             Turn::Start => {
                 self.commands.leave(true);
                 // It continues if the client disconnects, or nothing would stop the node.
-                tokio::spawn(task.run(refund));
+                runtime::spawn(task.run(refund));
             }
         }
         let commands = Arc::clone(&self.commands);

@@ -18,6 +18,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 use synod_etcd::Etcd;
+use synod_log::runtime;
 use tokio::net::{UnixListener, UnixStream};
 use tokio::sync::Semaphore;
 use tokio::task::JoinHandle;
@@ -104,7 +105,7 @@ pub(crate) async fn serve_node(
         Slots::for_control_socket(CONNECTIONS_MAX),
         shutdown,
     );
-    Ok(tokio::spawn(serving))
+    Ok(runtime::spawn(serving))
 }
 
 /// The socket's name in the file system; goes with this value, unless another process has taken the name since.

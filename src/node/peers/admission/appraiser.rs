@@ -10,6 +10,7 @@ use crate::observe::messages::Severity;
 use rand_core::{OsRng, RngCore};
 use sha2::{Digest, Sha256};
 use std::collections::BTreeMap;
+use synod_log::runtime;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -135,7 +136,7 @@ impl Appraiser {
             return;
         };
         let links = self.links.clone();
-        tokio::spawn(async move {
+        runtime::spawn(async move {
             if let Err(why) = links.notify_rejected(token, &notice).await {
                 tracing::debug!("cannot tell node {token} that it is rejected: {why}");
             }

@@ -16,7 +16,7 @@ use crate::peers::admission::{Admissions, Change};
 use crate::peers::compatibility;
 use crate::run::tasks::Tasks;
 use std::sync::Arc;
-use synod_log::{Fence, Log};
+use synod_log::{Fence, Log, runtime};
 use synod_net::links::Links;
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio::task::JoinHandle;
@@ -52,7 +52,7 @@ impl<'a> Background<'a> {
             let (alerts, (end, ends)) = (node.commands.notifier.topics(), oneshot::channel());
             (
                 end,
-                tokio::spawn(webhook::deliver_as(webhook, signers, alerts, ends)),
+                runtime::spawn(webhook::deliver_as(webhook, signers, alerts, ends)),
             )
         });
         Self {
