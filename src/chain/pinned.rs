@@ -246,7 +246,7 @@ impl<'a> Pinned<'a> {
         json!({ "blockHash": self.block.hash.to_string() })
     }
 
-    async fn of<T: DeserializeOwned + PartialEq>(
+    async fn of<T: DeserializeOwned + PartialEq + Send + 'static>(
         &self,
         method: &'static str,
         account: Address,

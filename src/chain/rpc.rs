@@ -20,6 +20,7 @@ pub use quorum::{Endpoints, both_ok, expect_chain};
 use crate::error::ChainError;
 use crate::tls::{Roots, SCHEMES};
 use alloy::primitives::U64;
+use futures_util::future::BoxFuture;
 use health::Health;
 use http::{Failure, Outcome};
 use priority::Priority;
@@ -53,6 +54,9 @@ const NOTICE_AFTER: Duration = Duration::from_secs(3);
 const ATTEMPTS_MAX: u32 = 8;
 /// Attempts without a connection. They are few, so that an endpoint that is down is reported at once.
 const CONNECT_ATTEMPTS_MAX: u32 = 3;
+
+/// A JSON-RPC result that is not decoded yet, or a JSON-RPC error.
+type RawResult = Result<Option<Box<RawValue>>, Fault>;
 
 /// One endpoint. Clones share connections and limits.
 #[derive(Clone)]
@@ -187,22 +191,37 @@ impl Rpc {
         method: &'static str,
         params: Value,
     ) -> Result<Result<T, Fault>, ChainError> {
-        let missing = self.health().missing(Instant::now(), method);
-        if let Some(fault) = missing {
-            return Ok(Err(fault));
-        }
-        let call = json!({ "jsonrpc": "2.0", "id": 1, "method": method, "params": params });
-        // Boxed, because every caller's future would otherwise grow by the size of this one.
-        match Box::pin(self.request(method, &call.to_string())).await {
+        match self.try_ask_raw(method, params).await? {
             Ok(result) => serde_json::from_str(result.as_deref().map_or("null", RawValue::get))
                 .map(Ok)
                 .map_err(|error| self.nonsense(method, error)),
-            Err(failure) => match failure.fault {
-                Some(fault) => Ok(Err(fault)),
-                None if failure.class == Class::Invalid => Err(self.nonsense(method, failure.why)),
-                None => Err(self.unavailable(method, failure.why)),
-            },
+            Err(fault) => Ok(Err(fault)),
         }
+    }
+
+    /// Boxed, because every caller's future would otherwise grow by the size of this one.
+    fn try_ask_raw(
+        &self,
+        method: &'static str,
+        params: Value,
+    ) -> BoxFuture<'_, Result<RawResult, ChainError>> {
+        Box::pin(async move {
+            let missing = self.health().missing(Instant::now(), method);
+            if let Some(fault) = missing {
+                return Ok(Err(fault));
+            }
+            let call = json!({ "jsonrpc": "2.0", "id": 1, "method": method, "params": params });
+            match self.request(method, &call.to_string()).await {
+                Ok(result) => Ok(Ok(result)),
+                Err(failure) => match failure.fault {
+                    Some(fault) => Ok(Err(fault)),
+                    None if failure.class == Class::Invalid => {
+                        Err(self.nonsense(method, failure.why))
+                    }
+                    None => Err(self.unavailable(method, failure.why)),
+                },
+            }
+        })
     }
 
     /// Which chain the endpoint is on.

@@ -9,9 +9,11 @@ use crate::rpc::priority::Priority;
 use crate::rpc::{Fault, RequestCount, Rpc, SEND, words};
 use alloy::primitives::{B256, Bytes, U64, U256};
 use futures_util::StreamExt as _;
+use futures_util::future::BoxFuture;
 use futures_util::stream::FuturesUnordered;
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
+use std::any::Any;
 use std::cmp::Reverse;
 use std::mem::discriminant;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -23,6 +25,25 @@ use tokio::time::{Instant, sleep, timeout_at};
 const LATE_MAX: Duration = Duration::from_millis(300);
 /// When one answer is enough, the next endpoint is asked too after this much silence.
 const HEDGE_AFTER: Duration = Duration::from_millis(500);
+
+/// A result that endpoints can agree on. As a trait object, it lets all queries share one compiled copy of the voting.
+pub trait Answer: Any + Send {
+    fn equals(&self, other: &dyn Any) -> bool;
+}
+
+impl<T: PartialEq + Send + 'static> Answer for T {
+    fn equals(&self, other: &dyn Any) -> bool {
+        other.downcast_ref() == Some(self)
+    }
+}
+
+impl PartialEq for dyn Answer {
+    fn eq(&self, other: &Self) -> bool {
+        Answer::equals(self, other)
+    }
+}
+
+type Asking<'a> = BoxFuture<'a, Result<Box<dyn Answer>, ChainError>>;
 
 /// One or more endpoints of one chain.
 pub struct Endpoints {
@@ -134,7 +155,7 @@ impl Endpoints {
     }
 
     /// The result of a request, once a quorum has returned it.
-    pub async fn ask<T: DeserializeOwned + PartialEq>(
+    pub async fn ask<T: DeserializeOwned + Answer>(
         &self,
         method: &'static str,
         params: Value,
@@ -144,13 +165,26 @@ impl Endpoints {
     }
 
     /// The first result of `ask` that `quorum` endpoints share. Every read fails over here.
-    pub async fn agreed<'a, T: PartialEq, F: Future<Output = Result<T, ChainError>>>(
+    pub async fn agreed<'a, T: Answer, F: Future<Output = Result<T, ChainError>> + Send + 'a>(
         &'a self,
         quorum: usize,
         method: &'static str,
-        ask: impl Fn(&'a Rpc) -> F,
+        ask: impl Fn(&'a Rpc) -> F + Sync,
     ) -> Result<T, ChainError> {
-        let ask = &ask;
+        let ask = |rpc| -> Asking<'a> {
+            let asking = ask(rpc);
+            Box::pin(async move { Ok(Box::new(asking.await?) as Box<dyn Answer>) })
+        };
+        let answer: Box<dyn Any> = self.agreed_boxed(quorum, method, &ask).await?;
+        Ok(*answer.downcast().expect("every answer is a T"))
+    }
+
+    async fn agreed_boxed<'a>(
+        &'a self,
+        quorum: usize,
+        method: &'static str,
+        ask: &(dyn Fn(&'a Rpc) -> Asking<'a> + Sync),
+    ) -> Result<Box<dyn Answer>, ChainError> {
         let run = |index: usize| async move {
             let rpc = &self.all[index];
             let checked = match quorum {
@@ -164,7 +198,7 @@ impl Endpoints {
         };
         let mut unasked = self.order().into_iter();
         let mut running = FuturesUnordered::new();
-        let (mut answers, mut errors) = (Vec::<(usize, T)>::new(), Vec::new());
+        let (mut answers, mut errors) = (Vec::<(usize, Box<dyn Answer>)>::new(), Vec::new());
         let at_once = if quorum == 1 { 1 } else { self.count() };
         loop {
             running.extend(unasked.by_ref().take(at_once).map(run));
@@ -174,7 +208,7 @@ impl Endpoints {
             };
             match next {
                 Some((index, Ok(answer))) => {
-                    let same = answers.iter().filter(|(_, other)| *other == answer);
+                    let same = answers.iter().filter(|(_, other)| **other == *answer);
                     if same.count() + 1 >= quorum {
                         self.prefer_among(index, &answers, &answer);
                         return Ok(answer);
@@ -204,10 +238,14 @@ impl Endpoints {
 
     /// The newest block that a quorum has reached. `ask` returns an endpoint's latest block and `number` reads its
     /// number. The block is returned too if a quorum has reported exactly that one, which saves a second request.
-    pub async fn reached<'a, T: PartialEq, F: Future<Output = Result<T, ChainError>>>(
+    pub async fn reached<
+        'a,
+        T: Answer + PartialEq,
+        F: Future<Output = Result<T, ChainError>> + Send + 'a,
+    >(
         &'a self,
         method: &'static str,
-        ask: impl Fn(&'a Rpc) -> F,
+        ask: impl Fn(&'a Rpc) -> F + Sync,
         number: fn(&T) -> u64,
     ) -> Result<(u64, Option<T>), ChainError> {
         if self.quorum == 1 {
@@ -354,7 +392,7 @@ impl Endpoints {
     }
 
     /// The agreed result at the newest block that a quorum has reached. The block is appended to `params`.
-    pub async fn at_newest<T: DeserializeOwned + PartialEq>(
+    pub async fn at_newest<T: DeserializeOwned + Answer>(
         &self,
         method: &'static str,
         params: &[Value],
