@@ -1,25 +1,23 @@
-//! The contracts' interfaces, generated from the committed artifacts so that the two cannot drift.
+//! The contracts' interfaces. A test compares them with the committed artifacts. `sol!` could read those itself, but
+//! that feature compiles a second copy of alloy and serde for the macro.
 #![allow(missing_docs, clippy::all, clippy::pedantic)]
 
-alloy::sol!(
-    #[sol(extra_derives(Debug, serde::Serialize))]
-    Contract,
-    "DstackMembershipNFT.json"
-);
+pub(crate) mod anchor;
+mod membership;
+#[cfg(test)]
+mod tests;
 
-pub use Contract::*;
-pub use ISynodMembership::{Anchor, BallotSignature, Member, Office, Registration};
-pub use KeyChain::Key;
+pub(crate) use membership::*;
 
-pub mod anchor {
-    alloy::sol!(
-        #[sol(extra_derives(Debug))]
-        Contract,
-        "SynodAnchor.json"
-    );
-
-    pub use Contract::*;
-    pub use SynodCheckpoints::{Checkpoint, Signature};
+/// The data of a transaction that deploys an artifact.
+#[cfg(feature = "operator")]
+pub(crate) fn init_code(artifact: &str, arguments: &[u8]) -> alloy::primitives::Bytes {
+    #[derive(serde::Deserialize)]
+    struct Artifact {
+        bytecode: alloy::primitives::Bytes,
+    }
+    let artifact: Artifact = serde_json::from_str(artifact).expect("an artifact has bytecode");
+    [&artifact.bytecode[..], arguments].concat().into()
 }
 
 alloy::sol! {

@@ -266,7 +266,7 @@ pub(crate) fn deployment(chain: &Chain) -> Request {
         function: "deploy",
         to: alloy::primitives::TxKind::Create,
         value_wei: 0,
-        input: Bytes::from([abi::BYTECODE.as_ref(), &arguments.abi_encode()].concat()),
+        input: crate::abi::init_code(abi::ARTIFACT, &arguments.abi_encode()),
         replaces_pending: false,
     }
 }

@@ -7,7 +7,7 @@ use crate::rpc::{Endpoints, Network, Pace, Rpc};
 use crate::write::price::{Cost, cost};
 use crate::write::{Request, Sent, Wallet};
 use crate::{ChainError, Roots, abi, convert};
-use alloy::primitives::{Bytes, TxKind, U256};
+use alloy::primitives::{TxKind, U256};
 use alloy::sol_types::SolConstructor as _;
 use std::time::Duration;
 use synod_wire::ballot::Domain;
@@ -104,7 +104,7 @@ pub(crate) fn deployment(params: &DeployParams) -> Request {
         function: "deploy",
         to: TxKind::Create,
         value_wei: 0,
-        input: Bytes::from([abi::BYTECODE.as_ref(), &arguments.abi_encode()].concat()),
+        input: abi::init_code(abi::ARTIFACT, &arguments.abi_encode()),
         replaces_pending: false,
     }
 }

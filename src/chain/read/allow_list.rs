@@ -133,7 +133,7 @@ pub struct AppQuery {
 impl AppQuery {
     pub(crate) fn call(&self) -> abi::isAppAllowedCall {
         abi::isAppAllowedCall {
-            bootInfo: abi::IAppAuth::AppBootInfo {
+            bootInfo: abi::AppBootInfo {
                 appId: convert::to_address(self.app_id),
                 composeHash: self.compose_hash.0.into(),
                 instanceId: convert::to_address(self.instance_id),

@@ -3,7 +3,6 @@
 use crate::anchor::cluster;
 use crate::common::{Kms, Node, client, deploy, dev, devchain, url};
 use crate::refusals::create;
-use abi::{SynodReceipts, Verifier};
 use alloy::primitives::{B256, Bytes, hex};
 use alloy::sol_types::{SolCall as _, SolError as _, SolValue as _};
 use serde_json::{Value, json};
@@ -18,10 +17,16 @@ use synod_proof::{
 };
 use synod_wire::{Address, ClusterId, Hash, Incarnation, Term};
 
-mod abi {
-    #![allow(clippy::all, clippy::pedantic)]
-    alloy::sol!(Verifier, "../../contracts/artifact/ReceiptVerifier.json");
+alloy::sol! {
+    struct InclusionProof {
+        bytes32 salt; uint64 position; uint64 operations; bytes32[] operationPath;
+        uint64 index; uint64 timeMs; bytes32 entryHash; bytes32[] entryPath;
+    }
+    function checkAnchored(bytes operation, InclusionProof inclusion);
+    error NotIncluded(bytes32 expectedRoot, bytes32 foundRoot);
 }
+
+const VERIFIER: &str = include_str!("../../../../contracts/artifact/ReceiptVerifier.json");
 
 /// The first contract of the first development account.
 const MEMBERSHIP: Address = Address(hex!("5fbdb2315678afecb367f032d93f642f64180aa3"));
@@ -197,9 +202,9 @@ fn the_committed_vector_is_current() {
 fn call_data(receipt: &ProvenOperation) -> Bytes {
     let inclusion = &receipt.inclusion;
     let words = |path: &[Hash]| -> Vec<B256> { path.iter().map(|hash| hash.0.into()).collect() };
-    let call = Verifier::checkAnchoredCall {
+    let call = checkAnchoredCall {
         operation: receipt.operation.encode().into(),
-        inclusion: SynodReceipts::Inclusion {
+        inclusion: InclusionProof {
             salt: inclusion.salt.0.into(),
             position: inclusion.position,
             operations: inclusion.operations,
@@ -220,7 +225,9 @@ async fn a_contract_on_the_development_chain_checks_receipts_against_the_anchor(
     let chain = deploy(&rpc, &Kms::new()).await;
     let (_, anchors) = cluster(&chain).await;
     let argument = alloy::primitives::Address::from(anchors.address().0).abi_encode();
-    let init = [&Verifier::BYTECODE[..], &argument[..]].concat();
+    let artifact: Value = serde_json::from_str(VERIFIER).unwrap();
+    let bytecode = hex::decode(artifact["bytecode"].as_str().unwrap()).unwrap();
+    let init = [&bytecode[..], &argument[..]].concat();
     let verifier = create(&rpc, &init, 3_000_000).await;
     let check = async |receipt: &ProvenOperation| {
         let call = json!({ "to": verifier.to_string(), "data": call_data(receipt) });
@@ -242,9 +249,6 @@ async fn a_contract_on_the_development_chain_checks_receipts_against_the_anchor(
         receipt.inclusion.time_ms += 1;
         let rejected = check(&receipt).await;
         let error: Bytes = serde_json::from_value(rejected["error"]["data"].clone()).unwrap();
-        assert!(
-            error.starts_with(&Verifier::NotIncluded::SELECTOR),
-            "{rejected}"
-        );
+        assert!(error.starts_with(&NotIncluded::SELECTOR), "{rejected}");
     }
 }
