@@ -130,6 +130,18 @@ impl Log {
     pub fn handle<M: StateMachine>(&self) -> Handle<M> {
         Handle(self.writer())
     }
+
+    /// As [`Handle::propose`], for an entry of the log itself. Returns its index.
+    #[doc(hidden)]
+    pub async fn propose_control(
+        &self,
+        control: Control,
+        deadline: Duration,
+    ) -> Result<u64, ProposeError> {
+        let body = Ok(extend(Vec::new(), &control));
+        let mut results = self.append(vec![body], deadline).await;
+        Ok(results.pop().expect("one entry has one result")?.index)
+    }
 }
 
 impl<M: StateMachine> Handle<M> {

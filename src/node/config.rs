@@ -27,7 +27,7 @@ mod unknown;
 
 #[doc(hidden)]
 pub use crate::compat::SOURCES;
-pub(crate) use anchor::{AnchorOptions, LAST_ANCHOR_TIMEOUT};
+pub(crate) use anchor::AnchorOptions;
 pub(crate) use development::{DEVELOPMENT_CHAIN, instance_id};
 pub use fault::{Fault, Faults};
 pub(crate) use kv::KvOptions;

@@ -1,6 +1,5 @@
 //! Background tasks that follow the membership contract and the wallet's balance.
 
-pub(crate) mod backoff;
 pub mod gas;
 pub(crate) mod removals;
 pub mod watcher;

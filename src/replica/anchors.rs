@@ -1,51 +1,57 @@
-//! The node's side of the anchor contract. Every node compares its log with the anchor and watches the anchor's age.
+//! A replica's side of the anchor contract. Every node compares its log with the anchor and watches the anchor's age.
 //! The leader also sends anchors. `synod_cluster` has the rule for cold starts.
 
 mod horizon;
-mod report;
 mod schedule;
 mod sender;
 mod verifier;
 
-pub(super) use report::{missing_anchor, missing_log};
-
-use crate::config::{AnchorOptions, LAST_ANCHOR_TIMEOUT};
-use crate::driver::context::Context;
+use crate::host::{AnchorState, Anchored, Contracts, Host};
+use crate::settings::AnchorSettings;
+use futures_util::FutureExt;
 use horizon::{Horizon, Sighting};
-use report::Alerts;
 use schedule::{Attempt, Facts, Position, Schedule};
 use sender::Sender;
 use std::sync::Arc;
 use std::time::Duration;
-use synod_api::types::AnchorStatus;
-use synod_chain::Wallet;
-use synod_chain::anchor::Anchored;
 use synod_cluster::{AnchorCheck, Cluster};
-use synod_log::{FeatureLevel, Log, Status};
-use synod_wire::{ChainView, Hash};
-use tokio::task::JoinSet;
+use synod_log::{FeatureLevel, Fence, Log, Status, runtime};
+use synod_wire::{ChainView, Hash, Token};
+use tokio::task::{JoinHandle, coop};
 use tokio::time::{Instant, sleep_until, timeout, timeout_at};
 use verifier::{Question, Verifier};
 
 const SIGN_TIMEOUT: Duration = Duration::from_secs(5);
 /// At a shutdown, the leader collects signatures for this long at most, and a follower offers its own for this long.
 const LAST_SIGN_TIMEOUT: Duration = Duration::from_secs(2);
-/// A reorganisation is not expected to remove an anchor of this age.
-const FINAL_AFTER_S: u64 = 3_600;
+/// The longest time by which the last anchor delays a shutdown.
+pub const LAST_ANCHOR_TIMEOUT: Duration = Duration::from_secs(5);
 const NEEDS_UPGRADE: &str = "anchors need feature level 2. Run `synod upgrade`";
+/// Why writes are paused by a conflict. Clients read this.
+pub const CONFLICT: &str = "the log does not contain the anchor that is on chain. See /status";
+const OVERDUE: &str = "the anchor is overdue. They resume when an anchor is mined; retry later";
 
-pub(super) struct Anchors {
-    cx: Arc<Context>,
-    options: AnchorOptions,
+/// A background task that is aborted when this is dropped.
+struct Task<T>(JoinHandle<T>);
+
+impl<T> Drop for Task<T> {
+    fn drop(&mut self) {
+        self.0.abort();
+    }
+}
+
+pub(crate) struct Anchors {
+    token: Token,
+    fence: Arc<Fence>,
+    options: AnchorSettings,
     sender: Sender,
     /// The last block at which the driver had both the view and the anchor.
     read: Option<(Hash, Option<Anchored>)>,
     verifier: Verifier,
     horizon: Horizon,
     schedule: Schedule,
-    alerts: Alerts,
     /// At most one attempt, with its error.
-    sending: JoinSet<(Attempt, Option<String>)>,
+    sending: Option<Task<(Attempt, Option<String>)>>,
     /// Why this node's last attempt failed.
     error: Option<String>,
     facts: Facts,
@@ -53,52 +59,56 @@ pub(super) struct Anchors {
 
 /// What remains of a shutdown after [`Anchors::stop`].
 #[derive(Default)]
-pub(super) struct Stopping {
+pub(crate) struct Stopping {
     signs_until: Option<Instant>,
-    sending: JoinSet<()>,
+    sending: Option<Task<()>>,
 }
 
 impl Anchors {
     /// `None` without an anchor contract. No anchor limits the pruning of Merkle leaves then.
-    pub fn new(
-        cx: &Arc<Context>,
-        options: Option<AnchorOptions>,
+    pub(crate) fn new(
+        token: Token,
+        options: Option<AnchorSettings>,
         log: &Log,
-        wallet: &Arc<Wallet>,
+        fence: &Arc<Fence>,
+        contracts: &Arc<dyn Contracts>,
     ) -> Option<Self> {
         if options.is_none() {
             log.allow_pruning(u64::MAX);
         }
-        let (options, contract) = options.zip(cx.polls.anchors.contract.clone())?;
+        let options = options?;
         // Until the anchor is read, it can have any size.
         log.require_root_at(Some(0));
-        let (log, wallet) = (log.clone(), Arc::clone(wallet));
+        let (log, contracts) = (log.clone(), Arc::clone(contracts));
         Some(Self {
-            cx: Arc::clone(cx),
+            token,
+            fence: Arc::clone(fence),
             options,
-            sender: Sender {
-                log,
-                contract,
-                wallet,
-            },
+            sender: Sender { log, contracts },
             read: None,
             verifier: Verifier::default(),
-            horizon: Horizon::new(FINAL_AFTER_S),
+            horizon: Horizon::new(options.final_after_s),
             schedule: Schedule::new(options.interval_ms, options.overdue_ms),
-            alerts: Alerts::default(),
-            sending: JoinSet::new(),
+            sending: None,
             error: None,
             facts: Facts::default(),
         })
     }
 
     /// Call with each view, before the election core gets another event, and before each of its ticks.
-    pub fn update(&mut self, now: u64, view: &ChainView, raft: &Status, cluster: &mut Cluster) {
-        if !cluster.in_office() && !self.sending.is_empty() {
+    pub(crate) fn update(
+        &mut self,
+        now: u64,
+        view: &ChainView,
+        raft: &Status,
+        cluster: &mut Cluster,
+        host: &mut dyn Host,
+    ) {
+        if !cluster.in_office() {
             // This aborts the attempt, whose nonce an election may need.
-            self.sending = JoinSet::new();
+            self.sending = None;
         }
-        let Some(anchor) = self.read_anchor(view) else {
+        let Some(anchor) = self.read_anchor(view, host) else {
             return cluster.set_anchor_check(AnchorCheck::Unread);
         };
         self.observe(now, view, anchor, !cluster.mute().may_speak());
@@ -113,15 +123,14 @@ impl Anchors {
         if may_replace(check) {
             self.allow_pruning(now, anchor);
         }
-        self.alerts.warn_if_unproven(&self.cx, now, check);
         let conflict = match check {
             AnchorCheck::Forked(_) => true,
             // Any other node may only lag.
             AnchorCheck::Short(_) => cluster.in_office() || cluster.missing_anchor().is_some(),
             _ => false,
         };
-        self.send_if_due(now, view, cluster.in_office(), check);
-        self.publish(now, anchor, conflict);
+        self.send_if_due(now, view, cluster.in_office(), check, host);
+        host.show_anchor(now, self.publish(now, anchor, check, conflict));
     }
 
     fn allow_pruning(&mut self, now: u64, anchor: Option<Anchored>) {
@@ -141,9 +150,9 @@ impl Anchors {
     }
 
     /// The contract's anchor, if any, at the view's block. `None` if it has not been read there.
-    fn read_anchor(&mut self, view: &ChainView) -> Option<Option<Anchored>> {
+    fn read_anchor(&mut self, view: &ChainView, host: &dyn Host) -> Option<Option<Anchored>> {
         let known = self.read.filter(|(block, _)| *block == view.block.hash);
-        let read = known.or_else(|| self.cx.polls.anchors.at(view.block.hash))?;
+        let read = known.or_else(|| Some((view.block.hash, host.anchor_at(view.block.hash)?)))?;
         self.read = Some(read);
         Some(read.1)
     }
@@ -206,8 +215,17 @@ impl Anchors {
         self.schedule.observe(now, self.facts);
     }
 
-    fn send_if_due(&mut self, now: u64, view: &ChainView, leads: bool, check: AnchorCheck) {
-        if let Some(ended) = self.sending.try_join_next() {
+    fn send_if_due(
+        &mut self,
+        now: u64,
+        view: &ChainView,
+        leads: bool,
+        check: AnchorCheck,
+        host: &mut dyn Host,
+    ) {
+        let finished = |task: &mut Task<_>| coop::unconstrained(&mut task.0).now_or_never();
+        if let Some(ended) = self.sending.as_mut().and_then(finished) {
+            self.sending = None;
             let (attempt, error) =
                 ended.unwrap_or_else(|why| (Attempt::Failed, Some(why.to_string())));
             match (attempt, &error) {
@@ -218,7 +236,7 @@ impl Anchors {
                 (_, None) => {}
             }
             if attempt != Attempt::Unsigned {
-                self.cx.polls.ask();
+                host.read_chain();
             }
             self.schedule.attempted(now, attempt);
             self.error = error;
@@ -227,9 +245,9 @@ impl Anchors {
             self.error = None;
         } else if self.sender.log.feature_level() < FeatureLevel::V2 {
             self.error = Some(NEEDS_UPGRADE.to_owned());
-        } else if may_replace(check) && self.sending.is_empty() && self.schedule.is_due(now) {
+        } else if may_replace(check) && self.sending.is_none() && self.schedule.is_due(now) {
             let (sender, view, size) = (self.sender.clone(), view.clone(), self.facts.applied.size);
-            self.sending.spawn(async move {
+            self.sending = Some(Task(runtime::spawn(async move {
                 match sender.sign(&view, size, SIGN_TIMEOUT).await {
                     Err(why) => (Attempt::Unsigned, Some(why)),
                     Ok(signed) => match sender.send(signed).await {
@@ -237,51 +255,54 @@ impl Anchors {
                         Err(why) => (Attempt::Failed, Some(why)),
                     },
                 }
-            });
+            })));
         }
     }
 
     /// Every node sets the pause, so that a new leader has it from its first write on.
-    fn publish(&mut self, now: u64, anchor: Option<Anchored>, conflict: bool) {
+    fn publish(
+        &self,
+        now: u64,
+        anchor: Option<Anchored>,
+        check: AnchorCheck,
+        conflict: bool,
+    ) -> AnchorState {
         let overdue = self.schedule.is_overdue(now);
-        let pause = (overdue && self.options.pause).then_some(report::OVERDUE);
-        let pause = conflict.then_some(report::CONFLICT).or(pause);
-        self.cx.gate.pause_writes(pause);
-        self.cx.gate.set_anchor_conflict(conflict);
-        let mut status = AnchorStatus::default();
-        status.contract = self.options.contract.to_string();
-        status.interval_s = self.options.interval_ms / 1_000;
-        status.size = self.facts.anchored.size;
-        status.recovery_term = self.facts.anchored.recovery_term.0;
-        status.root = anchor.map(|anchor| anchor.root.to_string());
-        status.block_time = anchor.map(|anchor| anchor.block_time);
-        status.unanchored_s = self.schedule.waited_ms(now).unwrap_or_default() / 1_000;
-        (status.overdue, status.conflict, status.writes_paused) =
-            (overdue, conflict, pause.is_some());
-        status.error.clone_from(&self.error);
-        self.alerts.update(&self.cx, now, &status);
-        self.cx.metrics.show_anchor(status);
+        let pause = (overdue && self.options.pause).then_some(OVERDUE);
+        let pause = conflict.then_some(CONFLICT).or(pause);
+        self.fence.pause_writes(pause);
+        self.fence.set_anchor_conflict(conflict);
+        AnchorState {
+            anchor,
+            check,
+            unanchored_ms: self.schedule.waited_ms(now).unwrap_or_default(),
+            overdue,
+            conflict,
+            writes_paused: pause.is_some(),
+            error: self.error.clone(),
+        }
     }
 
     /// Begins a clean shutdown. The leader stops writing and collects a last checkpoint, before it announces that it
     /// leaves: after that, its followers would reject the commit index that they need to sign. It does so after a
     /// hand-over too, because its successor may be stopping as well.
-    pub async fn stop(
+    pub(crate) async fn stop(
         mut self,
         now: u64,
         view: &ChainView,
         cluster: &Cluster,
         has_led: bool,
+        host: &dyn Host,
     ) -> Stopping {
-        let (cx, sender, facts) = (Arc::clone(&self.cx), self.sender.clone(), self.facts);
-        self.sending.abort_all();
-        cx.gate.update(|fence| fence.pen_down = true);
+        let (sender, facts) = (self.sender.clone(), self.facts);
+        self.sending = None;
+        self.fence.update(|fence| fence.pen_down = true);
         let (began, mut stopping) = (Instant::now(), Stopping::default());
         let last = Position {
             size: sender.log.status().appended,
             ..facts.applied
         };
-        let is_seated = view.member(cx.config.token).is_some_and(|me| me.seated);
+        let is_seated = view.member(self.token).is_some_and(|me| me.seated);
         let votes = is_seated && cluster.mute().may_speak();
         if !votes || last <= facts.anchored || sender.log.feature_level() < FeatureLevel::V2 {
             return stopping;
@@ -292,10 +313,10 @@ impl Anchors {
         }
         // Followers stay only briefly to sign, so the signatures cannot wait for the check.
         let (checked, signed) = tokio::join!(
-            self.last_check(now, view, cluster),
+            self.last_check(now, view, cluster, host),
             sender.sign(view, last.size, LAST_SIGN_TIMEOUT)
         );
-        stopping.sending.spawn(async move {
+        stopping.sending = Some(Task(runtime::spawn(async move {
             let sent = timeout_at(began + LAST_ANCHOR_TIMEOUT, async {
                 checked?;
                 sender.send(signed?).await
@@ -307,7 +328,7 @@ impl Anchors {
                     "the last anchor is not mined yet; shutting down without waiting for it"
                 ),
             }
-        });
+        })));
         stopping
     }
 
@@ -317,8 +338,9 @@ impl Anchors {
         now: u64,
         view: &ChainView,
         cluster: &Cluster,
+        host: &dyn Host,
     ) -> Result<(), &'static str> {
-        let read = self.read_anchor(view);
+        let read = self.read_anchor(view, host);
         let Some(anchor) = read.ok_or("the current anchor could not be read from the chain")?
         else {
             return Ok(());
@@ -344,11 +366,14 @@ fn may_replace(check: AnchorCheck) -> bool {
 
 impl Stopping {
     /// Closes the log once a leader that stops too has had time to ask for a signature, and waits for the last anchor.
-    pub async fn close(mut self, log: &Log) {
+    pub(crate) async fn close(mut self, log: &Log) {
         if let Some(until) = self.signs_until {
             sleep_until(until).await;
         }
         log.close().await;
-        self.sending.join_next().await;
+        if let Some(task) = &mut self.sending {
+            // The task logs its own result.
+            let _ = (&mut task.0).await;
+        }
     }
 }

@@ -2,14 +2,16 @@
 
 use crate::lock;
 use std::sync::Mutex;
-use std::time::{Duration, Instant};
+use std::time::Duration;
+use tokio::time::Instant;
 
 /// A pause is the time since the first failure divided by this, so a wait ends at most an eighth late.
 const DIVISOR: u32 = 8;
 /// Failures that are further apart than this many of the longest pauses are unrelated.
 const QUIET_PAUSES: u32 = 3;
 
-pub(crate) struct Backoff {
+/// Pauses that grow with the time since the first of a run of failures.
+pub struct Backoff {
     min: Duration,
     max: Duration,
     /// The first and the latest of the current run of failures.
@@ -17,23 +19,25 @@ pub(crate) struct Backoff {
 }
 
 impl Backoff {
+    /// Every pause is between `min` and `max`.
     pub fn new(min: Duration, max: Duration) -> Self {
         let failures = Mutex::new(None);
         Self { min, max, failures }
     }
 
+    /// Records a failure, and sleeps until the next attempt.
     pub async fn pause(&self) {
         tokio::time::sleep(self.after_failure(Instant::now())).await;
     }
 
     /// Whether a failure now would continue a run of failures.
-    pub fn is_recent(&self, now: Instant) -> bool {
+    pub(crate) fn is_recent(&self, now: Instant) -> bool {
         let failures = lock(&self.failures);
         failures.is_some_and(|(_, latest)| now - latest <= self.max * QUIET_PAUSES)
     }
 
     /// Records a failure, and returns the pause before the next attempt.
-    pub fn after_failure(&self, now: Instant) -> Duration {
+    pub(crate) fn after_failure(&self, now: Instant) -> Duration {
         let recent = self.is_recent(now);
         let mut failures = lock(&self.failures);
         let run = failures.filter(|_| recent);

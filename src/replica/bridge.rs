@@ -1,15 +1,13 @@
 //! Translates between the election core, the contract's view and the log.
-//!
-//! The simulation compiles this file too, so it uses nothing else of this crate.
 
-use synod_cluster::{Cluster, EngineFacts, Health, Mute, roster_change};
+use synod_cluster::{Cluster, Ended, EngineFacts, Health, Mute, roster_change};
 use synod_log::{
     Control, Fence, FenceState, Log, LogState, MemberKey, Promise, Role, RosterAt, Status,
 };
 use synod_wire::{ChainView, Member};
 
 /// Raft's state, as the election core needs it.
-pub(super) fn raft_facts(
+pub(crate) fn raft_facts(
     raft: &Status,
     log: &LogState,
     view: &ChainView,
@@ -35,7 +33,7 @@ pub(super) fn raft_facts(
 }
 
 /// Sets the rules by which the log accepts Raft requests. `also` makes further changes in the same atomic step.
-pub(super) fn update_fence(
+pub(crate) fn update_fence(
     fence: &Fence,
     cluster: &Cluster,
     view: &ChainView,
@@ -70,13 +68,13 @@ pub(super) fn update_fence(
 }
 
 /// Tells the core whom the log distrusts, and the log whether an election explains failed writes.
-pub(super) fn update_confidence(cluster: &mut Cluster, log: &Log) {
+pub(crate) fn update_confidence(cluster: &mut Cluster, log: &Log) {
     cluster.set_distrusted(log.distrusted().into_keys().collect());
     log.expect_service(!cluster.leader_gone() && !cluster.expects_election());
 }
 
 /// The entry that records the contract's membership, if that has changed and is confirmed.
-pub(super) fn membership_entry(
+pub fn membership_entry(
     log: &LogState,
     view: &ChainView,
     is_confirmed: impl Fn(&RosterAt) -> bool,
@@ -102,4 +100,14 @@ pub(super) fn membership_entry(
         roster_hash: change.roster,
         members: view.members.iter().filter(|m| m.active).map(key).collect(),
     })
+}
+
+/// Why the log cannot go on in this incarnation.
+pub(crate) fn ending(log: &Log) -> Option<Ended> {
+    let rebuild = || {
+        Ended::Anew("this node's log differs from the majority's, so it fetches theirs".to_owned())
+    };
+    log.too_old()
+        .map(Ended::Broken)
+        .or_else(|| log.needs_rebuild().then(rebuild))
 }

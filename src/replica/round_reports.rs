@@ -1,6 +1,4 @@
 //! Exchanges the reports of fast elections with the other voters. An idle cluster sends none.
-//!
-//! The simulation compiles this file too, so it uses nothing else of this crate.
 
 use futures_util::FutureExt;
 use std::collections::BTreeMap;

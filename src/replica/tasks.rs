@@ -1,32 +1,29 @@
 //! Runs slow effects in the background: transactions, Raft elections and membership entries. At most one task of each
-//! kind runs at a time, so a core may repeat its request at every tick. The end of a task wakes the driver.
+//! kind runs at a time, so a core may repeat its request at every tick. The end of a task wakes the loop.
 
 mod election;
 
-use crate::config::Config;
-use crate::contract::backoff::Backoff;
-use crate::datadir::Unsynced;
-use crate::driver::bridge;
-use crate::driver::proposals::PROPOSE_DEADLINE;
+use crate::backoff::Backoff;
+use crate::bridge;
+use crate::host::Contracts;
 use crate::lock;
-use crate::peers::directory::PeerDirectory;
+use crate::settings::Genesis;
+use futures_util::FutureExt;
+use futures_util::future::BoxFuture;
 use std::collections::BTreeSet;
 use std::error::Error;
-use std::io;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
-use std::time::{Duration, Instant};
-use synod_chain::{Chain, Wallet, urgent};
+use std::time::Duration;
 use synod_cluster::seats_due;
-use synod_counter::Replica;
-use synod_log::{Control, MembersStep, Recovery, RosterAt};
-use synod_wire::{ChainView, Incarnation, Term, Token, Wh};
+use synod_log::{Control, Log, MembersStep, Recovery, RosterAt, runtime};
+use synod_wire::{ChainView, Incarnation, Term, Token};
 use tokio::sync::mpsc;
+use tokio::time::Instant;
 
-/// The default for what each member is credited once: 100 credits, as in the prototype.
-pub const INITIAL_CREDIT: Wh = Wh(100_000);
-/// The default for the bytes of entries between two snapshots.
-pub(super) const SNAPSHOT_AFTER: u64 = 8 << 20;
+/// The time to commit one entry. After that, the core asks again.
+const PROPOSE_DEADLINE: Duration = Duration::from_secs(2);
+const REPORTS_MAX: usize = 64;
 
 /// How a background task ended.
 #[expect(missing_docs, reason = "the variants describe their fields")]
@@ -45,24 +42,17 @@ pub enum Report {
     },
     /// The contract has new seats.
     Seated,
-    /// This boot's registration has ended for good.
-    BootAnew(String),
-    /// The outbox up to this list.
-    Synced {
-        /// As [`Unsynced::upto`].
-        upto: u64,
-        done: io::Result<()>,
-    },
     /// Any other task. The log shows its result.
     Done,
 }
 
-pub(crate) struct BackgroundTasks {
-    config: Arc<Config>,
-    pub(super) incarnation: Incarnation,
-    chain: Chain,
-    wallet: Arc<Wallet>,
-    log: Replica,
+/// The background tasks of one replica.
+pub struct Tasks {
+    token: Token,
+    pub(crate) incarnation: Incarnation,
+    genesis: Genesis,
+    contracts: Arc<dyn Contracts>,
+    log: Log,
     reports: mpsc::Sender<Report>,
     /// Terms whose certificates are submitted. A later term does not wait for an earlier receipt.
     electing: Arc<Mutex<BTreeSet<Term>>>,
@@ -79,7 +69,6 @@ pub(crate) struct BackgroundTasks {
     shortfall: Arc<Mutex<election::Shortfall>>,
     seat_backoff: Arc<Backoff>,
     lookup_backoff: Arc<Backoff>,
-    syncing: Arc<AtomicBool>,
 }
 
 /// After a seat that the contract refused.
@@ -90,20 +79,20 @@ const LOOKUP_AGAIN_MAX: Duration = Duration::from_secs(10);
 /// Between two steps of a change of voters.
 const FOLLOW_EVERY: Duration = Duration::from_millis(50);
 
-impl BackgroundTasks {
+impl Tasks {
+    /// Returns the tasks and the channel of their results.
     pub fn new(
-        config: Arc<Config>,
-        incarnation: Incarnation,
-        chain: Chain,
-        wallet: Arc<Wallet>,
-        log: Replica,
-        reports: mpsc::Sender<Report>,
-    ) -> Self {
-        Self {
-            config,
+        (token, incarnation): (Token, Incarnation),
+        genesis: Genesis,
+        log: Log,
+        contracts: Arc<dyn Contracts>,
+    ) -> (Self, mpsc::Receiver<Report>) {
+        let (reports, receiver) = mpsc::channel(REPORTS_MAX);
+        let tasks = Self {
+            token,
             incarnation,
-            chain,
-            wallet,
+            genesis,
+            contracts,
             log,
             reports,
             electing: Arc::default(),
@@ -118,10 +107,11 @@ impl BackgroundTasks {
             shortfall: Arc::default(),
             seat_backoff: Arc::new(Backoff::new(SEAT_AGAIN, SEAT_AGAIN_MAX)),
             lookup_backoff: Arc::new(Backoff::new(Duration::ZERO, LOOKUP_AGAIN_MAX)),
-            syncing: Arc::default(),
-        }
+        };
+        (tasks, receiver)
     }
 
+    /// Creates the Raft log with these voters.
     pub fn bootstrap(&self, members: Vec<Token>) {
         let log = self.log.clone();
         self.run(&self.bootstrapping, async move {
@@ -132,6 +122,7 @@ impl BackgroundTasks {
         });
     }
 
+    /// Asks for Raft's votes once.
     pub fn campaign(&self) {
         let log = self.log.clone();
         self.run(&self.campaigning, async move {
@@ -142,7 +133,7 @@ impl BackgroundTasks {
         });
     }
 
-    pub fn resign(&self) {
+    pub(crate) fn resign(&self) {
         let log = self.log.clone();
         self.run(&self.campaigning, async move {
             if let Err(why) = log.resign().await {
@@ -152,7 +143,7 @@ impl BackgroundTasks {
         });
     }
 
-    pub fn start_round(&self, term: Term) {
+    pub(crate) fn start_round(&self, term: Term) {
         let (log, incarnation) = (self.log.clone(), self.incarnation);
         self.run(&self.starting, async move {
             if let Err(why) = log.start_round(term, incarnation, PROPOSE_DEADLINE).await {
@@ -172,16 +163,18 @@ impl BackgroundTasks {
     ) {
         let seated = view.members.iter().filter(|m| m.active && m.seated);
         let seated = seated.map(|m| m.token).collect();
-        let initial_credit = self.config.initial_credit.unwrap_or(INITIAL_CREDIT);
-        let snapshot_after_bytes = self.config.snapshot_after_bytes.unwrap_or(SNAPSHOT_AFTER);
-        let (chain, log) = (self.chain.clone(), self.log.clone());
-        let (cluster, token, incarnation) =
-            (self.config.cluster(), self.config.token, self.incarnation);
+        let Genesis {
+            cluster,
+            initial_credit,
+            snapshot_after_bytes,
+        } = self.genesis;
+        let (contracts, log) = (Arc::clone(&self.contracts), self.log.clone());
+        let (token, incarnation) = (self.token, self.incarnation);
         let (block, elected_block) = (view.block, view.elected_block);
         let backoff = Arc::clone(&self.lookup_backoff);
         self.run(&self.starting, async move {
             let started = async {
-                let record = urgent(chain.election(term, elected_block)).await;
+                let record = contracts.election(term, elected_block).await;
                 if !matches!(record, Ok(Some(_))) {
                     backoff.pause().await;
                 }
@@ -196,7 +189,7 @@ impl BackgroundTasks {
                         initial_credit,
                         snapshot_after_bytes,
                     };
-                    log.propose(genesis, PROPOSE_DEADLINE).await?;
+                    log.propose_control(genesis, PROPOSE_DEADLINE).await?;
                 }
                 log.set_initial_level(PROPOSE_DEADLINE).await?;
                 let (tx, block) = (record.tx, record.block);
@@ -209,11 +202,13 @@ impl BackgroundTasks {
                     voted_muted,
                     recovery,
                 };
-                Ok::<_, Box<dyn Error + Send + Sync>>(log.propose(start, PROPOSE_DEADLINE).await?)
+                Ok::<_, Box<dyn Error + Send + Sync>>(
+                    log.propose_control(start, PROPOSE_DEADLINE).await?,
+                )
             };
             match started.await {
-                Ok(committed) => {
-                    tracing::info!(index = committed.index, "TermStart({term}) is committed")
+                Ok(index) => {
+                    tracing::info!(index, "TermStart({term}) is committed")
                 }
                 Err(why) => tracing::warn!("cannot commit TermStart({term}): {why}"),
             }
@@ -222,20 +217,17 @@ impl BackgroundTasks {
     }
 
     /// Writes the contract's roster to the log, if it has changed and is confirmed.
-    pub fn adopt_roster(&self, view: &ChainView, is_confirmed: impl Fn(&RosterAt) -> bool) {
+    pub fn adopt_roster(&self, view: &ChainView, is_confirmed: &dyn Fn(&RosterAt) -> bool) {
         let entry = self
             .log
-            .read_local(|state| bridge::membership_entry(state.log, view, is_confirmed));
+            .with_state(|state| bridge::membership_entry(&state.log, view, is_confirmed));
         let Some(entry @ Control::Members { roster_hash, .. }) = entry else {
             return;
         };
         let log = self.log.clone();
         self.run(&self.adopting, async move {
-            match log.propose(entry, PROPOSE_DEADLINE).await {
-                Ok(committed) => tracing::info!(
-                    index = committed.index,
-                    "committed membership {roster_hash} to the log"
-                ),
+            match log.propose_control(entry, PROPOSE_DEADLINE).await {
+                Ok(index) => tracing::info!(index, "committed membership {roster_hash} to the log"),
                 Err(why) => tracing::debug!("cannot commit the membership change: {why}"),
             }
             Report::Done
@@ -269,18 +261,17 @@ impl BackgroundTasks {
     }
 
     /// Gives admitted Raft voters their seats in the contract.
-    pub fn seat(&self, view: &ChainView, directory: &PeerDirectory) {
-        let qualifies =
-            |token| self.log.status().voters.contains(&token) && !directory.keeps_out(token);
+    pub fn seat(&self, view: &ChainView, keeps_out: &dyn Fn(Token) -> bool) {
+        let qualifies = |token| self.log.status().voters.contains(&token) && !keeps_out(token);
         let last = lock(&self.seated).map(|(block, at)| (block, at.elapsed().as_millis() as u64));
         let due = seats_due(view, qualifies, last);
         if due.is_empty() {
             return;
         }
         let (seated, backoff) = (Arc::clone(&self.seated), Arc::clone(&self.seat_backoff));
-        let (chain, wallet) = (self.chain.clone(), Arc::clone(&self.wallet));
+        let contracts = Arc::clone(&self.contracts);
         self.run(&self.seating, async move {
-            match chain.seat(&wallet, &due).await {
+            match contracts.seat(&due).await {
                 Ok(sent) => {
                     tracing::info!(tx = %sent.tx, block = sent.block, "nodes {due:?} are now voting members");
                     *lock(&seated) = Some((sent.block, Instant::now()));
@@ -295,26 +286,22 @@ impl BackgroundTasks {
         });
     }
 
-    /// Syncs the outbox. Lines that are written meanwhile share the next sync.
-    pub fn sync_outbox(&self, lines: Unsynced) {
-        self.run(&self.syncing, async move {
-            let upto = lines.upto;
-            let syncing = tokio::task::spawn_blocking(move || lines.sync());
-            let done = syncing.await.map_err(io::Error::other).flatten();
-            Report::Synced { upto, done }
-        });
-    }
-
     fn run(&self, busy: &Arc<AtomicBool>, task: impl Future<Output = Report> + Send + 'static) {
         if busy.swap(true, Ordering::AcqRel) {
             return;
         }
-        let (busy, reports) = (Arc::clone(busy), self.reports.clone());
-        tokio::spawn(async move {
-            let report = task.await;
-            busy.store(false, Ordering::Release);
-            // A driver that has stopped needs no report.
-            let _ = reports.send(report).await;
+        let busy = Arc::clone(busy);
+        self.spawn(
+            task.inspect(move |_| busy.store(false, Ordering::Release))
+                .boxed(),
+        );
+    }
+
+    fn spawn(&self, task: BoxFuture<'static, Report>) {
+        let reports = self.reports.clone();
+        runtime::spawn(async move {
+            // A loop that has stopped needs no report.
+            let _ = reports.send(task.await).await;
         });
     }
 }

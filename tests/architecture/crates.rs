@@ -94,6 +94,7 @@ const ARROWS: &[(&str, &[&str])] = &[
         &[
             "api",
             "net",
+            "replica",
             "counter",
             "monotonic",
             "receipt",
@@ -127,6 +128,7 @@ const ARROWS: &[(&str, &[&str])] = &[
     ("proof", &["wire"]),
     ("etcd", &["kv", "log", "wire"]),
     ("kv", &["log", "proof", "wire"]),
+    ("replica", &["cluster", "log", "proof", "wire"]),
     ("log", &["proof", "wire"]),
     ("cluster", &["wire"]),
     ("net", &["tls", "attest", "input", "wire"]),
@@ -146,11 +148,11 @@ const ARROWS: &[(&str, &[&str])] = &[
     ("simulator", &["input"]),
     ("devchain", &[]),
     ("model", &[]),
-    ("simulation", &["etcd", "log"]),
     (
         "testing",
         &["simulator", "devchain", "chain", "attest", "proof", "wire"],
     ),
+    ("simulation", &["replica", "etcd", "log", "wire"]),
 ];
 
 /// Told what happened, answer what to do.
@@ -218,7 +220,7 @@ fn crate_dependencies_follow_the_layer_order() {
             .filter(|(_, ours)| *ours && name != "synod")
         {
             let target = short(target);
-            if !["simulator", "devchain", "testing", &name].contains(&target)
+            if !["simulator", "devchain", "simulation", "testing", &name].contains(&target)
                 && !PURE.contains(&target)
                 && !may.contains(&target)
             {

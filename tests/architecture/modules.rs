@@ -204,7 +204,7 @@ fn no_module_is_included_from_another_package() {
     for (file, text) in rust_files() {
         let lines = text.lines().map(str::trim);
         let mut includes = lines.filter(|line| line.starts_with("#[path"));
-        if includes.any(|line| line.contains("../")) && !file.starts_with("simulator/replica/") {
+        if includes.any(|line| line.contains("../")) {
             faults.push(file);
         }
     }

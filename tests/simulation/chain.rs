@@ -4,7 +4,9 @@ use crate::contract::Contract;
 use crate::scheduler::{now_ms, random, sleep_ms};
 use std::cell::{Cell, RefCell, RefMut};
 use std::collections::{BTreeMap, BTreeSet};
-use synod_wire::{ChainView, Hash, Term, Token};
+use synod_proof::{Checkpoint, Signature};
+use synod_replica::Anchored;
+use synod_wire::{ChainView, Term, Token};
 
 pub struct Chain {
     contract: RefCell<Contract>,
@@ -22,17 +24,9 @@ pub struct Chain {
     /// No RPC endpoint answers.
     pub is_unreachable: Cell<bool>,
     /// The nodes that cannot pay for an election.
-    pub without_gas: RefCell<Vec<synod_wire::Token>>,
+    pub without_gas: RefCell<Vec<Token>>,
     /// The last election that can be taken back.
     pub revertible: Cell<Option<Term>>,
-}
-
-#[derive(Clone, Copy)]
-pub struct Anchored {
-    pub size: u64,
-    pub root: Hash,
-    pub recovery_term: Term,
-    pub mined_in: Term,
 }
 
 impl Chain {
@@ -64,6 +58,10 @@ impl Chain {
             .clone()
     }
 
+    pub fn has_election(&self, term: Term) -> bool {
+        self.contract.borrow().elections.contains_key(&term)
+    }
+
     /// Waits for the next block, in which the caller may change the contract.
     pub async fn mine(&self) -> RefMut<'_, Contract> {
         sleep_ms(random(1..=self.block_ms)).await;
@@ -71,6 +69,33 @@ impl Chain {
             sleep_ms(self.block_ms).await;
         }
         self.contract.borrow_mut()
+    }
+
+    /// Waits for the next block, and applies the anchor contract's rules. It counts signatures without verifying them.
+    pub async fn record_anchor(
+        &self,
+        new: Checkpoint,
+        signatures: &[Signature],
+    ) -> Result<(), String> {
+        let mut contract = self.mine().await;
+        let signers = signatures.iter().filter(|it| contract.is_seated(it.token));
+        let is_newer =
+            |old: Anchored| (old.recovery_term, old.size) < (new.recovery_term, new.size);
+        if self.drops_anchors.get()
+            || (signers.count() as u64) < contract.view.majority()
+            || !self.anchor.get().is_none_or(is_newer)
+        {
+            return Err("the anchor was not mined".to_owned());
+        }
+        contract.mine(now_ms());
+        self.anchor.set(Some(Anchored {
+            size: new.size,
+            root: new.root,
+            recovery_term: new.recovery_term,
+            block_time: contract.view.block.time,
+            term: contract.view.term,
+        }));
+        Ok(())
     }
 
     /// Removes the election of the current term, if there was one.

@@ -20,7 +20,7 @@ pub struct Contract {
     pub view: ChainView,
     /// Every election there ever was.
     pub elections: BTreeMap<Term, Token>,
-    /// See `Bugs`.
+    /// A planted bug: the contract does not count ballots.
     pub one_ballot_elects: bool,
     /// The view before the last election.
     before: Option<ChainView>,
@@ -73,7 +73,7 @@ impl Contract {
         self.view.clone()
     }
 
-    fn mine(&mut self, now: u64) {
+    pub fn mine(&mut self, now: u64) {
         self.view.block.number += 1;
         self.view.block.time = UNIX + now / 1_000;
         self.view.block.hash.0[..8].copy_from_slice(&self.view.block.number.to_be_bytes());
@@ -89,7 +89,10 @@ impl Contract {
         self.mine(now);
         let view = &mut self.view;
         let before = view.members.iter().position(|m| m.token == token);
-        let incarnation = Incarnation(before.map_or(1, |at| view.members[at].incarnation.0 + 1));
+        let mut known = view.members.iter().chain(&view.former);
+        let last = known.find(|m| m.token == token).map(|m| m.incarnation.0);
+        let incarnation = Incarnation(last.unwrap_or(0) + 1);
+        view.former.retain(|m| m.token != token);
         let member = Member {
             token,
             incarnation,
@@ -141,6 +144,7 @@ impl Contract {
         let at = view.members.iter().position(|m| m.token == token);
         let mut member = view.members.remove(at.expect("a member"));
         view.seated_count -= u64::from(member.seated);
+        view.founding |= view.seated_count == 0;
         (member.active, member.seated) = (false, false);
         view.former.push(member);
         view.former.sort_by_key(|m| m.token);

@@ -10,6 +10,16 @@ use synod_log::storage::folder::{Folder, Page};
 pub struct Disk {
     names: Mutex<BTreeMap<String, File>>,
     synced_names: Mutex<BTreeMap<String, File>>,
+    pub marks: Mutex<Marks>,
+}
+
+/// What the node's data directory records beside the log.
+#[derive(Clone, Copy, Default)]
+pub struct Marks {
+    /// The node registered before the first election, and has had no log since.
+    pub is_founding: bool,
+    /// The log was lost, and the node has not caught up since.
+    pub is_refilling: bool,
 }
 
 #[derive(Clone, Debug, Default)]
@@ -67,6 +77,7 @@ impl Disk {
         Arc::new(Self {
             names: names.clone().into(),
             synced_names: names.into(),
+            marks: Mutex::new(*self.marks.lock().unwrap()),
         })
     }
 }

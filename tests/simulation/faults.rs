@@ -1,6 +1,6 @@
 //! The faults of random runs. Each ends by itself, and together they stay within the fault model of SECURITY.md.
 
-use crate::scheduler::{chance, pick, random, sleep_ms, stop};
+use crate::scheduler::{chance, now_ms, pick, random, sleep_ms, stop};
 use crate::world::World;
 use synod_wire::Token;
 
@@ -23,6 +23,10 @@ pub enum Fault {
     UnreachableChain,
     MoveLeader,
     CleanRestart,
+    CleanBlackout,
+    Join,
+    Removal,
+    Leave,
 }
 
 use Fault::*;
@@ -42,7 +46,18 @@ pub const DISTURBANCES: [Fault; 12] = [
     HaltedChain,
     Reorganisation,
 ];
-pub const RESTARTS: [Fault; 5] = [CleanRestart, PowerLoss, Blackout, StaleDisk, ClonedDisk];
+/// These start or stop processes, one fault at a time.
+pub const RESTARTS: [Fault; 9] = [
+    CleanRestart,
+    CleanBlackout,
+    Join,
+    Removal,
+    Leave,
+    PowerLoss,
+    Blackout,
+    StaleDisk,
+    ClonedDisk,
+];
 
 pub const CLOCK_STEPS_MS: [i64; 4] = [40_000, -40_000, 86_400_000, -86_400_000];
 
@@ -74,8 +89,14 @@ impl Fault {
             MoveLeader => world
                 .replica(world.leader())
                 .iter()
-                .for_each(|it| it.tell(crate::replica::Input::MoveLeader(any()))),
-            CleanRestart => world.start(victim, world.shut_down(victim).await),
+                .for_each(|it| it.move_leader(any())),
+            CleanRestart => world.restart(victim).await,
+            CleanBlackout => {
+                for (token, disk) in world.shut_down_all().await {
+                    world.start(token, disk);
+                }
+            }
+            Join | Removal | Leave => self.change_voters(world, victim).await,
             Pause => process.pause(ms).await,
             Hiccups => {
                 for _ in 0..4 {
@@ -86,34 +107,55 @@ impl Fault {
             Reorganisation => world.chain.reorganise(),
             PowerLoss => power_cycle(world, &[victim], ms).await,
             Blackout => power_cycle(world, &world.tokens(), ms / 4).await,
-            StaleDisk | ClonedDisk => {
-                let copy = world.copy_disk(victim);
-                sleep_ms(ms).await;
-                world
-                    .until("the node has registered", async || {
-                        world.replica(victim).is_some()
-                    })
-                    .await;
-                if self == StaleDisk {
-                    world.power_off(victim);
-                }
-                world.start(victim, copy);
-                // A second stale disk would exceed the rollback tolerance.
-                let patient_until = crate::scheduler::now_ms() + 60_000;
-                let has_caught_up = async || {
-                    let is_overdue = crate::scheduler::now_ms() > patient_until;
-                    if lacks_snapshot_witnesses(world)
-                        || is_overdue && needs_an_owner(world, victim)
-                    {
-                        stop();
-                    }
-                    world.has_caught_up(victim)
-                };
-                world
-                    .until("the stale node has caught up", has_caught_up)
-                    .await;
-            }
+            StaleDisk | ClonedDisk => self.start_from_old_disk(world, victim, ms).await,
         }
+    }
+
+    /// Keeps three to five voters, and returns when the change is complete.
+    async fn change_voters(self, world: &World, victim: Token) {
+        let voters = world.tokens().len();
+        if voters == 3 || self == Join && voters == 4 {
+            let new = world.join();
+            let has_caught_up = async || world.has_caught_up(new);
+            world
+                .until("the new node has caught up", has_caught_up)
+                .await;
+            world.until_members_vote().await;
+        }
+        if self != Join {
+            let is_registered = async || world.replica(victim).is_some();
+            world.until("the node has registered", is_registered).await;
+            let replica = world.replica(victim).unwrap();
+            match self == Leave {
+                true => drop(world.leave(victim).await),
+                false => world.remove(&[victim]).await,
+            }
+            world.until_ended(&replica).await;
+            world.until_members_vote().await;
+        }
+    }
+
+    async fn start_from_old_disk(self, world: &World, victim: Token, age_ms: u64) {
+        let copy = world.copy_disk(victim);
+        sleep_ms(age_ms).await;
+        let is_registered = async || world.replica(victim).is_some();
+        world.until("the node has registered", is_registered).await;
+        if self == StaleDisk {
+            world.power_off(victim);
+        }
+        world.start(victim, copy);
+        // A second stale disk would exceed the rollback tolerance.
+        let patient_until = now_ms() + 60_000;
+        let has_caught_up = async || {
+            let is_overdue = now_ms() > patient_until;
+            if lacks_snapshot_witnesses(world) || is_overdue && needs_an_owner(world, victim) {
+                stop();
+            }
+            world.has_caught_up(victim)
+        };
+        world
+            .until("the stale node has caught up", has_caught_up)
+            .await;
     }
 }
 
@@ -123,7 +165,7 @@ fn needs_an_owner(world: &World, victim: Token) -> bool {
     world
         .replicas()
         .iter()
-        .any(|replica| match &*replica.stall.borrow() {
+        .any(|replica| match &replica.status().stall {
             Some(synod_cluster::Stall::ColdStart {
                 stale, restarted, ..
             }) => *stale == [victim] && 2 * restarted.len() > world.tokens().len(),
@@ -141,7 +183,7 @@ pub fn lacks_snapshot_witnesses(world: &World) -> bool {
         .into_iter()
         .filter_map(status)
         .filter(|it| it.appended + 1 < begins);
-    2 * behind.count() as u64 > world.config.nodes
+    2 * behind.count() > world.tokens().len()
 }
 
 async fn set_for<T>(setting: &std::cell::Cell<T>, value: T, ms: u64) {

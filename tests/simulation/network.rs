@@ -1,6 +1,6 @@
 //! Datagrams and links between replicas, with loss, delay and partitions.
 
-use crate::replica::{Input, Replica};
+use crate::replica::{Input, Machine, Replica};
 use crate::scheduler::{chance, now_ms, random, sleep_ms, spawn};
 use crate::world::world;
 use futures_util::future::BoxFuture;
@@ -9,7 +9,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
-use synod_log::{Fence, Peer, Transport, TransportError};
+use synod_log::{Peer, Transport, TransportError};
 use synod_wire::{Authentic, Message, Token};
 use tokio::sync::oneshot;
 
@@ -29,7 +29,11 @@ pub struct Network {
 impl Network {
     /// Separates these nodes from all others.
     pub fn isolate(&self, side: &[Token]) {
-        for other in world().tokens().into_iter().filter(|it| !side.contains(it)) {
+        for other in world()
+            .machines()
+            .into_iter()
+            .filter(|it| !side.contains(it))
+        {
             self.cuts
                 .borrow_mut()
                 .extend(side.iter().flat_map(|it| [(*it, other), (other, *it)]));
@@ -75,8 +79,8 @@ impl Network {
     }
 }
 
-/// One replica's links. As with TLS, they reach only the incarnations that it has seen in the contract.
-pub struct Links(pub Mutex<Peer>, pub Arc<Fence>);
+/// One replica's links. As with TLS, they reach only the incarnations in its peer directory.
+pub struct Links(pub Mutex<Peer>, pub Arc<Machine>);
 
 impl Transport for Links {
     fn call(
@@ -87,7 +91,7 @@ impl Transport for Links {
     ) -> BoxFuture<'static, Result<Vec<u8>, TransportError>> {
         let (from, incarnation) = (
             *self.0.lock().unwrap(),
-            self.1.read(|it| it.incarnations.get(&to).copied()),
+            self.1.state().peers.get(&to).map(|it| it.incarnation),
         );
         let target = incarnation.and_then(|it| world().incarnation(to, it));
         let (arrival, (reply, response)) =

@@ -1,6 +1,9 @@
-//! One incarnation of a node: the real log, store and etcd services, started in the order of the node's own boot.
+//! One incarnation of a node: the real log, controller, store and etcd services, started in the order of the node's own boot.
 
 mod driver;
+mod machine;
+
+pub use machine::Machine;
 
 use crate::contract::DOMAIN;
 use crate::disk::Disk;
@@ -8,17 +11,20 @@ use crate::history::{self, Property};
 use crate::network::Links;
 use crate::scheduler::{Process, now_ms, spawn};
 use crate::world::world;
-use std::cell::{Cell, RefCell};
 use std::rc::Rc;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
-use synod_cluster::Identity;
-use synod_etcd::{Etcd, Member, Node};
+use synod_cluster::{Ended, Identity};
+use synod_etcd::Etcd;
 use synod_kv::{Kv, Namespaces};
 use synod_log::runtime::simulated::Host as _;
-use synod_log::{Application, Fence, Files, Handle, Peer, Settings};
-use synod_wire::{Address, Authentic, ClusterId, LogPosition, Message, SessionKey, Term, Token};
-use tokio::sync::mpsc;
+use synod_log::{Application, Fence, Files, Handle, Mute, Peer, Settings};
+use synod_replica::{AnchorSettings, Controller, Genesis, Parts};
+use synod_wire::{
+    Address, Authentic, ChainView, ClusterId, LogPosition, Message, SessionKey, Token, Wh,
+};
+use tokio::sync::{mpsc, watch};
+use tokio::time::Instant;
 
 #[derive(Clone)]
 pub struct Replica {
@@ -27,60 +33,18 @@ pub struct Replica {
     pub process: Rc<Process>,
     pub store: Handle<Kv>,
     pub etcd: Etcd,
-    /// It cannot read the chain.
-    pub is_blind: Cell<bool>,
-    pub stall: RefCell<Option<synod_cluster::Stall>>,
+    pub machine: Arc<Machine>,
     links: Arc<Links>,
-    status: Arc<Published>,
     inbox: mpsc::UnboundedSender<Input>,
+    stop: watch::Sender<bool>,
+    leaving: watch::Sender<bool>,
 }
 
 pub enum Input {
     Frame(Box<Authentic<Message>>),
-    Elected {
-        term: Term,
-        mined: bool,
-    },
     /// The owner runs `synod recover`.
     Recover,
-    Stop,
-    MoveLeader(Token),
     CallElection,
-}
-
-#[derive(Clone, Copy, Default)]
-pub struct Status {
-    pub has_caught_up: bool,
-    pub sees_commits: bool,
-    pub round: u64,
-    pub can_elect_without_chain: bool,
-    pub leader: Option<Token>,
-}
-
-#[derive(Default)]
-struct Published(Mutex<Status>);
-
-impl Node for Published {
-    fn readable(&self) -> Result<(), String> {
-        self.0
-            .lock()
-            .unwrap()
-            .has_caught_up
-            .then_some(())
-            .ok_or_else(String::new)
-    }
-
-    fn leader(&self) -> Option<Token> {
-        self.0.lock().unwrap().leader
-    }
-
-    fn sees_commits(&self) -> bool {
-        self.0.lock().unwrap().sees_commits
-    }
-
-    fn members(&self, _: Option<&str>) -> Vec<Member> {
-        Vec::new()
-    }
 }
 
 impl Replica {
@@ -88,8 +52,26 @@ impl Replica {
         drop(self.inbox.send(input));
     }
 
-    pub fn status(&self) -> Status {
-        *self.status.0.lock().unwrap()
+    /// As SIGTERM.
+    pub fn stop(&self) {
+        self.stop.send_replace(true);
+    }
+
+    pub fn begin_leaving(&self) {
+        self.leaving.send_replace(true);
+    }
+
+    pub fn move_leader(&self, to: Token) {
+        self.machine.state().successor = Some(to);
+    }
+
+    /// A blind node cannot reach its RPC endpoint.
+    pub fn set_blind(&self, is_blind: bool) {
+        self.machine.state().is_blind = is_blind;
+    }
+
+    pub fn status(&self) -> machine::Status {
+        self.machine.state().status.clone()
     }
 
     pub fn leads(&self) -> bool {
@@ -117,24 +99,25 @@ fn etcd_settings(token: Token) -> synod_etcd::Settings {
 
 /// The main task of a node's process.
 pub async fn run(token: Token, process: Rc<Process>, disk: Arc<Disk>) {
-    let (world, session) = (
-        world(),
-        Arc::new(SessionKey::from_bytes(&process.random_bytes()).unwrap()),
-    );
+    let world = world();
+    let session = Arc::new(SessionKey::from_bytes(&process.random_bytes()).unwrap());
     let settings = log_settings(token);
     let application = Application::default().with::<Kv>().with::<Namespaces>();
-    let files = match Files::simulated(disk, &settings, application) {
+    let application = application.max_level(world.level.get());
+    let files = match Files::simulated(disk.clone(), &settings, application) {
         Ok(files) => files,
         Err(why) => return world.history.fail(Property::Durability, why.to_string()),
     };
-    let (incarnation, _) = world
-        .chain
-        .mine()
-        .await
-        .register(now_ms(), token, session.public());
+    disk.marks.lock().unwrap().is_founding |= world.chain.view().elected_block == 0;
+    let key = session.public();
+    let (incarnation, _) = world.chain.mine().await.register(now_ms(), token, key);
     let (peer, view) = (Peer { token, incarnation }, world.chain.view());
-    let (fence, began_ms) = (Arc::new(Fence::new(token)), now_ms());
-    let links = Arc::new(Links(peer.into(), fence.clone()));
+    let (epoch, machine) = (Instant::now(), Machine::new(disk, &view));
+    let fence = Arc::new(Fence::since(token, epoch.into_std()));
+    if view.elected_block != 0 {
+        fence.update(|state| state.mute = Mute::Muted);
+    }
+    let links = Arc::new(Links(peer.into(), machine.clone()));
     let log = files
         .start(settings, fence.clone(), links.clone())
         .await
@@ -143,43 +126,90 @@ pub async fn run(token: Token, process: Rc<Process>, disk: Arc<Disk>) {
         log.sign_strictly(view.term);
         log.waive(world.config.waived);
     }
+    if let Some(entries) = world.config.leaf_window {
+        log.set_leaf_window(entries);
+    }
     log.sign_with(session.clone(), &process.random_bytes());
-    let (held, restarted) = (log.status().position, incarnation.0 > 1);
-    let identity = Identity {
-        token,
-        incarnation,
-        registered_term: view.term,
-        restarted,
-        founder: !restarted,
-        session,
-        domain: DOMAIN,
-        lost: restarted && held == LogPosition::default(),
-        nonce: *process.random_bytes().first_chunk().unwrap(),
-        http: String::new(),
-        held,
-    };
-    let settings = etcd_settings(token);
-    let (status, (inbox, inputs)) = (Arc::new(Published::default()), mpsc::unbounded_channel());
-    let (etcd, store) = (Etcd::new(settings, status.clone()), log.handle());
-    process.run(etcd.clone().run(store.clone()));
+    let (inbox, inputs) = mpsc::unbounded_channel();
     let replica = Rc::new(Replica {
         peer,
-        session: identity.session.clone(),
+        session,
         process,
-        store,
-        etcd,
-        is_blind: false.into(),
-        stall: None.into(),
+        store: log.handle(),
+        etcd: Etcd::new(etcd_settings(token), machine.clone()),
+        machine,
         links,
-        status,
         inbox,
+        stop: watch::Sender::new(false),
+        leaving: watch::Sender::new(false),
     });
+    let parts = Parts {
+        log,
+        fence: fence.clone(),
+        host: Box::new(machine::Host(replica.machine.clone())),
+        contracts: Arc::new(machine::Wallet(replica.links.clone())),
+        epoch,
+        leaving: replica.leaving.subscribe(),
+    };
+    let me = identity(&replica, &view);
+    let controller = Controller::new(controller_settings(), me, view, parts);
+    let services = replica.etcd.clone().run(replica.store.clone());
+    replica.process.run(services);
     world.add(replica.clone());
     spawn(history::observe(replica.clone()));
-    driver::Driver::new(replica.clone(), fence, identity, began_ms)
-        .run(inputs)
-        .await;
+    let driver = driver::Driver::new(replica.clone(), controller, fence, epoch);
+    exit(&replica, driver.run(inputs).await);
+}
+
+fn exit(replica: &Replica, ended: Ended) {
+    tracing::info!("{ended:?}");
+    // The node sets a diverged log aside, and starts again.
+    if matches!(ended, Ended::Anew(_)) {
+        world().start(replica.peer.token, Arc::default());
+    }
+    replica.machine.state().ended = Some(ended);
     replica.process.kill();
+}
+
+fn identity(replica: &Replica, view: &ChainView) -> Identity {
+    let (held, restarted) = (replica.store.status().position, view.elected_block != 0);
+    let mut marks = replica.machine.disk.marks.lock().unwrap();
+    let had_log = restarted && replica.peer.incarnation.0 > 1 && !marks.is_founding;
+    marks.is_refilling |= had_log && held == LogPosition::default();
+    Identity {
+        token: replica.peer.token,
+        incarnation: replica.peer.incarnation,
+        registered_term: view.term,
+        restarted,
+        founder: marks.is_founding,
+        session: replica.session.clone(),
+        domain: DOMAIN,
+        lost: marks.is_refilling,
+        nonce: *replica.process.random_bytes().first_chunk().unwrap(),
+        http: String::new(),
+        held,
+    }
+}
+
+fn controller_settings() -> synod_replica::Settings {
+    let config = &world().config;
+    synod_replica::Settings {
+        timing: config.timing.clone(),
+        confirmations: 0,
+        fast_elections: config.fast_elections,
+        rollback_tolerance: config.tolerance,
+        anchors: config.anchor_interval_ms.map(|interval_ms| AnchorSettings {
+            interval_ms,
+            overdue_ms: 2 * interval_ms,
+            pause: config.anchor_pause,
+            final_after_s: 2,
+        }),
+        genesis: Genesis {
+            cluster: cluster_id(),
+            initial_credit: Wh(0),
+            snapshot_after_bytes: config.snapshot_after_bytes,
+        },
+    }
 }
 
 fn log_settings(token: Token) -> Settings {

@@ -1,13 +1,17 @@
 //! Scripted runs. The properties of random runs are checked in these too.
 
+mod anchors;
 mod compromised;
 mod expiry;
 mod hand_over;
 mod history;
 mod leases;
 mod limits;
+mod membership;
 mod memory;
+mod partitions;
 mod pruning;
+mod recovery;
 mod replication;
 mod require_leader;
 mod rounds;

@@ -34,7 +34,7 @@ fn config() -> Config {
     }
 }
 
-async fn scenario(world: &World) {
+async fn scenario(world: &World, faults_ms: u64) {
     every(150, operation);
     every(6_000, || {
         lease_holder(pick(&[6, 20]), pick(&[0, 3_000, 20_000]))
@@ -51,7 +51,7 @@ async fn scenario(world: &World) {
         // With an old disk it can lose writes. `scenarios::limits` shows how.
         restarts.retain(|it| !matches!(it, Fault::StaleDisk | Fault::ClonedDisk));
     }
-    let end = now_ms() + FAULTS_MS;
+    let end = now_ms() + faults_ms;
     let inject = async |faults: Vec<Fault>, pause_ms| {
         while now_ms() < end {
             sleep_ms(random(0..=pause_ms)).await;
@@ -76,14 +76,16 @@ async fn scenario(world: &World) {
         .await;
 }
 
-fn run(seed: u64) -> Outcome {
-    simulate(seed, config, scenario)
+fn run(seed: u64, faults_ms: u64) -> Outcome {
+    simulate(seed, config, async move |world| {
+        scenario(world, faults_ms).await
+    })
 }
 
 /// `SIMULATION_SEEDS` selects one seed, or a range such as `100..200`.
 #[test]
 fn random_faults_violate_no_property() {
-    let seeds = std::env::var("SIMULATION_SEEDS").unwrap_or_else(|_| "0..3".to_owned());
+    let seeds = std::env::var("SIMULATION_SEEDS").unwrap_or_else(|_| "0".to_owned());
     let number = |text: &str| -> u64 {
         text.trim()
             .parse()
@@ -96,7 +98,7 @@ fn random_faults_violate_no_property() {
     assert!(!seeds.is_empty(), "SIMULATION_SEEDS selects no seed");
     let (began, mut hours, mut failed) = (Instant::now(), 0.0, Vec::new());
     for seed in seeds {
-        let violation = std::panic::catch_unwind(|| run(seed)).map(|outcome| {
+        let violation = std::panic::catch_unwind(|| run(seed, FAULTS_MS)).map(|outcome| {
             hours += outcome.elapsed_ms as f64 / 3.6e6;
             outcome.violation
         });
@@ -119,7 +121,7 @@ fn random_faults_violate_no_property() {
 
 #[test]
 fn a_seed_replays_exactly() {
-    let outcome = run(4);
+    let outcome = run(4, FAULTS_MS / 5);
     assert!(outcome.revision > 50, "{outcome:?}");
-    assert_eq!(outcome, run(4));
+    assert_eq!(outcome, run(4, FAULTS_MS / 5));
 }

@@ -8,11 +8,12 @@ use crate::liar::Liar;
 use crate::network::Network;
 use crate::replica::{self, Replica};
 use crate::scheduler::{self, Process, now_ms, sleep_ms};
-use std::cell::RefCell;
-use std::collections::BTreeMap;
+use futures_util::future::join_all;
+use std::cell::{Cell, RefCell};
+use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 use std::sync::Arc;
-use synod_cluster::{RollbackTolerance, Settings};
+use synod_cluster::{Ended, RollbackTolerance, Settings};
 use synod_etcd::Retention;
 use synod_kv::{Kv, Namespaces};
 use synod_log::{FeatureLevel, SigningRule, StateMachine as _};
@@ -28,7 +29,9 @@ thread_local! {
 
 #[derive(Clone, Debug)]
 pub struct Config {
+    /// The number of founders.
     pub nodes: u64,
+    /// The highest feature level that the founders support.
     pub level: FeatureLevel,
     pub timing: Settings,
     pub fast_elections: bool,
@@ -36,6 +39,8 @@ pub struct Config {
     pub delay_ms: u64,
     pub tolerance: RollbackTolerance,
     pub anchor_interval_ms: Option<u64>,
+    /// Whether writes are refused once an entry has been unanchored for two intervals.
+    pub anchor_pause: bool,
     pub snapshot_after_bytes: u64,
     /// The entries whose Merkle leaves are always kept, or `None` for the default.
     pub leaf_window: Option<u64>,
@@ -66,6 +71,7 @@ impl Config {
             delay_ms: 1,
             tolerance: RollbackTolerance::Default,
             anchor_interval_ms: None,
+            anchor_pause: false,
             snapshot_after_bytes: 8 << 20,
             leaf_window: None,
             quota_bytes: 256 << 10,
@@ -114,13 +120,17 @@ pub struct World {
     pub network: Network,
     pub history: History,
     pub liar: RefCell<Option<Rc<Liar>>>,
+    /// The highest feature level that a node supports from its next start on.
+    pub level: Cell<FeatureLevel>,
+    /// The nodes that have been started and not removed.
+    members: RefCell<BTreeSet<Token>>,
     /// The process that was started last for each token, and its disk.
-    machines: RefCell<BTreeMap<Token, Machine>>,
+    machines: RefCell<BTreeMap<Token, Started>>,
     /// Oldest first. After a disk is cloned, a token has two for a while.
     replicas: RefCell<Vec<Rc<Replica>>>,
 }
 
-type Machine = (Rc<Process>, Arc<Disk>);
+type Started = (Rc<Process>, Arc<Disk>);
 
 #[derive(Debug, PartialEq, Eq)]
 pub struct Outcome {
@@ -153,6 +163,8 @@ pub fn simulate(
         tracing::info!("{config:?}");
         let world = Rc::new(World {
             chain: Chain::new(config.nodes, config.block_ms),
+            level: config.level.into(),
+            members: RefCell::default(),
             config,
             network: Network::default(),
             history: History::default(),
@@ -162,7 +174,7 @@ pub fn simulate(
         });
         WORLD.set(Some(world.clone()));
         world.network.delay_ms.set(world.config.delay_ms);
-        for token in world.tokens() {
+        for token in (1..=world.config.nodes).map(Token) {
             world.start(token, Arc::default());
         }
         world.until_ready().await;
@@ -179,12 +191,19 @@ pub fn simulate(
 }
 
 impl World {
+    /// The members, running or not.
     pub fn tokens(&self) -> Vec<Token> {
-        (1..=self.config.nodes).map(Token).collect()
+        self.members.borrow().iter().copied().collect()
     }
 
-    /// Starts a process. One that already runs for this token is left running.
+    /// The members and the former members.
+    pub fn machines(&self) -> Vec<Token> {
+        self.machines.borrow().keys().copied().collect()
+    }
+
+    /// Starts a process, which registers. One that already runs for this token is left running.
     pub fn start(&self, token: Token, disk: Arc<Disk>) {
+        self.members.borrow_mut().insert(token);
         tracing::info!("starting node {token}");
         let process = Process::new(tracing::error_span!(parent: None, "node", token = token.0));
         process.run(replica::run(token, process.clone(), disk.clone()));
@@ -223,16 +242,83 @@ impl World {
     /// Stops a node as SIGTERM does, and returns its disk.
     pub async fn shut_down(&self, token: Token) -> Arc<Disk> {
         if let Some(replica) = self.replica(token) {
-            replica.tell(replica::Input::Stop);
-            self.until("the node has stopped", async || replica.process.is_dead())
-                .await;
+            replica.stop();
+            self.until_ended(&replica).await;
         }
         self.power_off(token)
     }
 
+    /// Stops all members at the same moment, and returns their disks.
+    pub async fn shut_down_all(&self) -> Vec<(Token, Arc<Disk>)> {
+        let stops = self.tokens().into_iter();
+        join_all(stops.map(async |token| (token, self.shut_down(token).await))).await
+    }
+
+    /// Restarts a node cleanly.
+    pub async fn restart(&self, token: Token) {
+        self.start(token, self.shut_down(token).await);
+    }
+
+    /// Starts a new member with an empty disk.
+    pub fn join(&self) -> Token {
+        let token = Token(self.machines().len() as u64 + 1);
+        self.start(token, Arc::default());
+        token
+    }
+
+    /// The owners sell or deactivate these tokens at the same moment. The nodes are not told.
+    pub async fn remove(&self, tokens: &[Token]) {
+        let mut contract = self.chain.mine().await;
+        // A reorganisation could otherwise bring back a leader that is no member.
+        self.chain.revertible.set(None);
+        for token in tokens {
+            tracing::info!("node {token} is removed");
+            contract.deactivate(now_ms(), *token);
+            self.members.borrow_mut().remove(token);
+        }
+    }
+
+    /// Takes the steps of `POST /leave`, and returns how the process ended.
+    pub async fn leave(&self, token: Token) -> Option<Ended> {
+        let replica = self.replica(token).unwrap();
+        replica.begin_leaving();
+        for _ in 0..25 {
+            sleep_ms(200).await;
+            let log = replica.store.status();
+            if log.committed >= log.position.index {
+                break;
+            }
+        }
+        self.remove(&[token]).await;
+        let is_released = async || replica.machine.state().is_released || replica.process.is_dead();
+        self.until("the log has released the node", is_released)
+            .await;
+        replica.stop();
+        self.until_ended(&replica).await
+    }
+
+    /// Returns why the process has exited, or `None` if it was killed.
+    pub async fn until_ended(&self, replica: &Replica) -> Option<Ended> {
+        self.until("the node has stopped", async || replica.process.is_dead())
+            .await;
+        replica.machine.state().ended.clone()
+    }
+
+    /// Waits until the leader's Raft voters and the contract's seats are exactly the members.
+    pub async fn until_members_vote(&self) {
+        let all_vote = async || {
+            let (view, members) = (self.chain.view(), self.members.borrow());
+            let seated = view.members.iter().filter(|it| it.seated);
+            let leader = self.replica(self.leader());
+            seated.map(|it| it.token).eq(members.iter().copied())
+                && leader.is_some_and(|it| it.store.status().needed == *members)
+        };
+        self.until("the members are the voters", all_vote).await;
+    }
+
     pub async fn until_window_opens(&self) {
         let is_open = async || {
-            self.replicas()
+            self.running_members()
                 .iter()
                 .all(|it| it.status().can_elect_without_chain && it.status().round == 0)
         };
@@ -244,6 +330,13 @@ impl World {
             .borrow_mut()
             .retain(|it| !it.process.is_dead());
         self.replicas.borrow().clone()
+    }
+
+    /// The replicas, without those that have been removed.
+    pub fn running_members(&self) -> Vec<Rc<Replica>> {
+        let mut replicas = self.replicas();
+        replicas.retain(|it| self.members.borrow().contains(&it.peer.token));
+        replicas
     }
 
     pub fn replica(&self, token: Token) -> Option<Rc<Replica>> {
@@ -319,6 +412,17 @@ impl World {
         }
     }
 
+    /// Writes until every running node has compacted the entries that exist now, and the next one.
+    pub async fn compact_logs(&self) {
+        let next = self.replica(self.leader()).unwrap().store.status().appended + 1;
+        let is_compacted = async || {
+            drop(Client::at(self.leader()).put("key", 500, 0).await);
+            let replicas = self.replicas();
+            replicas.iter().all(|it| it.store.status().begins > next)
+        };
+        self.until("the logs are compacted", is_compacted).await;
+    }
+
     /// Checks that the cluster works, has every acknowledged write, and has one state.
     pub async fn verify(&self) {
         self.until_ready().await;
@@ -326,7 +430,7 @@ impl World {
             Client::at(self.leader()).read_all(0).await.is_ok()
         })
         .await;
-        let applied = || Vec::from_iter(self.replicas().iter().map(|it| it.store.root().0));
+        let applied = || Vec::from_iter(self.running_members().iter().map(|it| it.store.root().0));
         self.until("all have applied the log", async || {
             applied().iter().min() == applied().iter().max()
         })
@@ -341,7 +445,7 @@ impl World {
                     .unwrap()
             })
         };
-        let states = Vec::from_iter(self.replicas().iter().map(encode));
+        let states = Vec::from_iter(self.running_members().iter().map(encode));
         let are_equal = states.iter().all(|it| *it == states[0]);
         self.history.require(are_equal, Property::Agreement, || {
             "the final states differ".to_owned()

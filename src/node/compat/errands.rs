@@ -3,18 +3,20 @@
 use super::{book::Book, desk::Desk, disk::Unsynced};
 use crate::Config;
 use crate::driver::proposals::{BATCH_MAX, PROPOSE_DEADLINE, Proposals, retain_due};
-use crate::driver::tasks::BackgroundTasks;
 pub use crate::driver::tasks::{INITIAL_CREDIT, Report};
+use crate::driver::tasks::{OnChain, OutboxSync, genesis};
 use std::sync::Arc;
 use synod_chain::{Chain, Wallet};
 use synod_counter::{Command, Engine, Replica, Response};
 use synod_ledger::{Accounts, Settlement, TradeRecord};
-use synod_log::{Committed, Proposal, ProposeError, Recovery, RosterAt, runtime};
+use synod_log::{Committed, Log, Proposal, ProposeError, Recovery, RosterAt, runtime};
+use synod_replica::Tasks;
 use synod_wire::{Certificate, ChainView, Incarnation, Term, Token, TradeId};
 use tokio::sync::mpsc;
 
 pub struct Errands {
-    tasks: BackgroundTasks,
+    tasks: Tasks,
+    outbox: OutboxSync,
     proposals: Proposals,
 }
 
@@ -31,12 +33,24 @@ impl Errands {
         let (proposals, queue) = Proposals::new();
         let engine = Replica::from(engine);
         runtime::spawn(write_and_notify(engine.clone(), desk, queue));
-        let tasks = BackgroundTasks::new(config, incarnation, chain, wallet, engine, reports);
-        Self { tasks, proposals }
+        let contracts = Arc::new(OnChain {
+            chain,
+            wallet,
+            anchors: None,
+            metrics: Arc::default(),
+        });
+        let (me, log) = ((config.token, incarnation), Log::clone(&engine));
+        let (tasks, results) = Tasks::new(me, genesis(&config), log, contracts);
+        runtime::spawn(forward(results, reports.clone()));
+        Self {
+            tasks,
+            outbox: OutboxSync::new(reports),
+            proposals,
+        }
     }
 
     pub fn elect(&self, view: &ChainView, certificate: Certificate) {
-        self.tasks.elect(view, certificate, Arc::default());
+        self.tasks.elect(view, certificate);
     }
 
     pub fn birth(&self, members: Vec<Token>) {
@@ -58,7 +72,7 @@ impl Errands {
     }
 
     pub fn adopt_roster(&self, view: &ChainView, settled: impl Fn(&RosterAt) -> bool) {
-        self.tasks.adopt_roster(view, settled);
+        self.tasks.adopt_roster(view, &settled);
     }
 
     pub fn follow_members(&self) {
@@ -67,11 +81,11 @@ impl Errands {
     }
 
     pub fn seat(&self, view: &ChainView, book: &Book) {
-        self.tasks.seat(view, book);
+        self.tasks.seat(view, &|token| book.keeps_out(token));
     }
 
     pub fn sync_outbox(&self, lines: Unsynced) {
-        self.tasks.sync_outbox(lines);
+        self.outbox.sync(lines);
     }
 
     #[must_use]
@@ -81,6 +95,20 @@ impl Errands {
 
     pub fn close_gap(&self, token: Token, incarnation: Incarnation, last: u64) {
         self.proposals.close(token, incarnation, last);
+    }
+}
+
+async fn forward(mut from: mpsc::Receiver<synod_replica::Report>, to: mpsc::Sender<Report>) {
+    use synod_replica::Report::{CannotPay, Done, Elected, Seated};
+    while let Some(report) = from.recv().await {
+        let report = match report {
+            Elected { term, mined } => Report::Elected { term, mined },
+            CannotPay { term, why } => Report::CannotPay { term, why },
+            Seated => Report::Seated,
+            Done => Report::Done,
+        };
+        // A caller that has gone needs no report.
+        let _ = to.send(report).await;
     }
 }
 

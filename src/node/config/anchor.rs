@@ -2,7 +2,6 @@
 
 use super::development::DEVELOPMENT_CHAIN;
 use super::resolver::Resolver;
-use std::time::Duration;
 use synod_wire::Address;
 
 /// 24 anchors of about 120,000 gas fit into half of the default gas budget up to 17 gwei.
@@ -11,8 +10,6 @@ const INTERVAL_MIN_MS: u64 = 1_000;
 const INTERVAL_MAX_MS: u64 = 86_400_000;
 /// The time for a real chain to mine an anchor, and for an idle node to read it.
 const CHAIN_DELAY_MS: u64 = 180_000;
-/// The longest time by which the last anchor delays a shutdown.
-pub(crate) const LAST_ANCHOR_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The options of a node that has an anchor contract.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -1,6 +1,6 @@
 //! All of a node's options. [`Config`] has public fields, so further options go here.
 
-use super::anchor::{AnchorOptions, LAST_ANCHOR_TIMEOUT};
+use super::anchor::AnchorOptions;
 use super::development::DEVELOPMENT_CHAIN;
 use super::kv::KvOptions;
 use super::resolver::Resolver;
@@ -57,7 +57,9 @@ impl Options {
     /// The longest time by which a hand-over and a last anchor delay a clean shutdown.
     pub fn shutdown_delay(&self) -> Duration {
         Duration::from_millis(synod_cluster::HAND_OVER_MAX_MS)
-            + self.anchor.map_or(Duration::ZERO, |_| LAST_ANCHOR_TIMEOUT)
+            + self
+                .anchor
+                .map_or(Duration::ZERO, |_| synod_replica::LAST_ANCHOR_TIMEOUT)
     }
 
     pub(super) fn new(config: Config, rollback_tolerance: Option<RollbackTolerance>) -> Self {

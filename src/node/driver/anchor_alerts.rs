@@ -6,12 +6,7 @@ use crate::observe::messages::Severity;
 use crate::observe::status::Missing;
 use synod_api::types::AnchorStatus;
 use synod_cluster::AnchorCheck;
-
-/// Why writes are paused. Clients read these.
-pub(super) const OVERDUE: &str =
-    "the anchor is overdue. They resume when an anchor is mined; retry later";
-pub(super) const CONFLICT: &str =
-    "the log does not contain the anchor that is on chain. See /status";
+use synod_replica::CONFLICT;
 
 const OVERDUE_REMEDY: &str = "Check anchor.error in the leader's /status, its gas and its RPC endpoints. Its host may be \
     dropping the transactions.";
@@ -23,7 +18,7 @@ const ALERT_DELAY_MAX_MS: u64 = 60_000;
 const UNPROVEN_WARNING_EVERY_MS: u64 = 600_000;
 
 /// What a cold start waits for, given [`synod_cluster::Cluster::missing_anchor`].
-pub(in crate::driver) fn missing_log(check: AnchorCheck) -> Option<Missing> {
+pub(super) fn missing_log(check: AnchorCheck) -> Option<Missing> {
     let (size, found) = match check {
         AnchorCheck::Short(size) => (
             size,
@@ -47,7 +42,7 @@ pub(in crate::driver) fn missing_log(check: AnchorCheck) -> Option<Missing> {
 }
 
 /// What a node waits for while it has paused writes for this reason.
-pub(in crate::driver) fn missing_anchor(reason: &str) -> Missing {
+pub(super) fn missing_anchor(reason: &str) -> Missing {
     let (expected, found, remedy) = match reason {
         CONFLICT => (
             "one that the log contains",

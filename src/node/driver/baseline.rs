@@ -115,11 +115,11 @@ mod tests {
     #[tokio::test]
     async fn a_followers_answer_confirms_the_leaders_clock() {
         let node = Fixture::new();
-        let (election, mut outbound) = (node.election(&led_by(THREE)), node.outbound());
+        let (cluster, mut outbound) = (node.cluster(&led_by(THREE)), node.outbound());
         let mut follower = Baseline::new(ONE, join());
         follower.receive(0, ME, &Message::Join(join()), Some(THREE));
         assert!(follower.can_answer());
-        let answers = follower.answers(&election.cluster, &Clock::default());
+        let answers = follower.answers(&cluster, &Clock::default());
         let [(ME, answer)] = &answers[..] else {
             panic!("{answers:?}");
         };

@@ -10,9 +10,8 @@ use crate::observe::messages::Severity;
 use crate::observe::metrics::Metrics;
 use crate::observe::status::SharedStatus;
 use std::sync::Arc;
-use synod_cluster::Ended;
 use synod_counter::{CounterState, Replica};
-use synod_log::{Fence, Handle, Log};
+use synod_log::{Fence, Handle};
 use synod_wire::{Incarnation, SessionKey};
 
 #[derive(Clone)]
@@ -37,16 +36,6 @@ impl Context {
     pub fn alert(&self, alert: Alert, text: &str) {
         self.commands.notifier.alert(alert, text);
     }
-}
-
-/// Why the log cannot go on in this incarnation.
-pub(super) fn ending(log: &Log) -> Option<Ended> {
-    let rebuild = || {
-        Ended::Anew("this node's log differs from the majority's, so it fetches theirs".to_owned())
-    };
-    log.too_old()
-        .map(Ended::Broken)
-        .or_else(|| log.needs_rebuild().then(rebuild))
 }
 
 /// Reads the applied state. Applying waits meanwhile, so `read` must do no I/O.

@@ -2,7 +2,7 @@
 
 use crate::clock::{unix_seconds, wall_seconds};
 use crate::driver::alarms::Alarms;
-use crate::driver::anchors;
+use crate::driver::anchor_alerts;
 use crate::driver::causes::Causes;
 use crate::driver::context::{Applied, Context};
 use crate::driver::quorum::Majority;
@@ -80,7 +80,7 @@ impl Publisher {
         }
         let waits_for = self.waits_for(now, node, phase, muted).or_else(|| {
             let reason = self.cx.gate.paused().filter(|_| phase == Phase::Serving)?;
-            Some((Phase::ReadOnly, anchors::missing_anchor(reason)))
+            Some((Phase::ReadOnly, anchor_alerts::missing_anchor(reason)))
         });
         let status = &self.cx.status;
         match waits_for {
@@ -168,7 +168,7 @@ impl Publisher {
         if let Some(check) = cluster.missing_anchor()
             && !cluster.accepts_loss()
             && cluster.loss() != Some(Loss::NoLog)
-            && let Some(missing) = anchors::missing_log(check)
+            && let Some(missing) = anchor_alerts::missing_log(check)
         {
             return Some((Phase::WaitingForMajority, missing));
         }
@@ -304,12 +304,12 @@ mod tests {
     #[test]
     fn a_full_disk_is_reported_once_and_removal_takes_precedence() {
         let node = Fixture::new();
-        let (election, view) = (node.election(&view()), view());
+        let (cluster, view) = (node.cluster(&view()), view());
         let mut publisher = Publisher::new(node.cx());
         let mut phase = |full: bool, outgoing| {
             let observed = Observed {
                 me: ME,
-                cluster: &election.cluster,
+                cluster: &cluster,
                 view: &view,
                 outgoing,
                 writes_paused: false,

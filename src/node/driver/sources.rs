@@ -5,7 +5,7 @@ use crate::config::AnchorOptions;
 use crate::contract::watcher::Sight;
 use crate::driver::commands::Ask;
 use crate::driver::outbound::Sockets;
-use crate::driver::tasks::{BackgroundTasks, Report};
+use crate::driver::tasks::Report;
 use crate::identity::session::PendingSession;
 use crate::peers::admission::Change;
 use crate::peers::heartbeats::Heartbeats;
@@ -13,6 +13,7 @@ use crate::peers::packet_filter::PacketFilter;
 use crate::peers::raft_transport::Waiting;
 use crate::peers::reception::Queued;
 use std::sync::Arc;
+use synod_chain::Chain;
 use synod_cluster::RollbackTolerance;
 use synod_counter::Replica;
 use synod_net::links::LinkPeer;
@@ -28,8 +29,8 @@ pub(crate) struct Setup {
     pub trade_frames: mpsc::Receiver<Queued>,
     pub heartbeats: Heartbeats,
     pub pending: PendingSession,
-    pub tasks: BackgroundTasks,
-    pub me: synod_cluster::Identity,
+    pub chain: Chain,
+    pub reports: mpsc::Sender<Report>,
     pub fast_elections: bool,
     pub rollback_tolerance: RollbackTolerance,
     pub anchor: Option<AnchorOptions>,

@@ -4,11 +4,10 @@ use crate::config::{Config, Said};
 use crate::datadir::DataDir;
 use crate::driver::commands::{Ask, CommandQueue};
 use crate::driver::context::{Applied, Context};
-use crate::driver::election::Election;
 use crate::driver::outbound::{Network, Outbound};
 use crate::sample;
 use std::sync::Arc;
-use synod_cluster::Event;
+use synod_cluster::{Cluster, Event};
 use synod_counter::{Counter, CounterState};
 use synod_log::{Fence, State};
 use synod_wire::ballot::Domain;
@@ -67,7 +66,7 @@ impl Fixture {
         Outbound::new(self.cx(), Recorder::default(), &group(), &view())
     }
 
-    pub fn election(&self, view: &ChainView) -> Election {
+    pub fn cluster(&self, view: &ChainView) -> Cluster {
         let Join { nonce, http, held } = join();
         let me = synod_cluster::Identity {
             token: ME,
@@ -85,9 +84,9 @@ impl Fixture {
             http,
             held,
         };
-        let mut election = Election::new(self.cx(), me, 0);
-        election.cluster.handle(0, Event::Chain(view.clone()));
-        election
+        let mut cluster = Cluster::new(self.cx.config.timing.clone(), me, 0);
+        cluster.handle(0, Event::Chain(view.clone()));
+        cluster
     }
 
     /// How many lines for the operator contain this text.

@@ -10,7 +10,6 @@ use super::node::Node;
 use crate::config::advertised;
 use crate::contract::watcher::{AnchorReads, PollControl};
 use crate::driver::commands::Ask;
-use crate::driver::tasks::{BackgroundTasks, Report};
 use crate::driver::{Context, Driver, Ended, Setup, Sockets, Sources};
 use crate::identity::boot::{self, BootError, Identity, Membership};
 use crate::peers::admission::Admissions;
@@ -116,11 +115,12 @@ impl<'a> Member<'a> {
         background.monitor_members(&log.replica, &log.gate, &links);
         background.serve_etcd(&log.replica);
         let datagrams = self.receive_udp(&udp, reception.clone());
+        let me = self.cluster_identity(held)?;
         let setup = Setup {
             clock: node.clock,
-            me: self.cluster_identity(held)?,
             pending: background.stay_registered(&log.replica, &links, reporter.clone()),
-            tasks: self.driver_tasks(&log, reporter),
+            chain: self.chain.clone(),
+            reports: reporter,
             log: log.replica.clone(),
             sockets: Sockets {
                 udp,
@@ -144,7 +144,7 @@ impl<'a> Member<'a> {
             asks,
             stop: node.stop.clone(),
         };
-        let ended = self.driver(setup, log.gate).run(sources).await;
+        let ended = self.driver(setup, me, log.gate).run(sources).await;
         if matches!(ended, Ended::Superseded(_)) {
             let (token, wallet) = (node.config.token, self.identity.wallet.address());
             node.adoption
@@ -303,14 +303,7 @@ impl<'a> Member<'a> {
         })
     }
 
-    fn driver_tasks(&self, log: &OpenLog, reports: mpsc::Sender<Report>) -> BackgroundTasks {
-        let (config, incarnation) = (self.node.config.clone(), self.membership.incarnation);
-        let (chain, wallet) = (self.chain.clone(), self.identity.wallet.clone());
-        let replica = log.replica.clone();
-        BackgroundTasks::new(config, incarnation, chain, wallet, replica, reports)
-    }
-
-    fn driver(&self, setup: Setup, gate: Arc<Fence>) -> Driver {
+    fn driver(&self, setup: Setup, me: synod_cluster::Identity, gate: Arc<Fence>) -> Driver {
         let node = self.node;
         let context = Context {
             config: node.config.clone(),
@@ -323,6 +316,6 @@ impl<'a> Member<'a> {
             gate,
             polls: self.polls.clone(),
         };
-        Driver::new(context, setup, &self.identity, &self.membership)
+        Driver::new(context, setup, &self.identity, &self.membership, me)
     }
 }

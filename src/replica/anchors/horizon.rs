@@ -23,7 +23,7 @@ pub(super) struct Horizon {
 }
 
 impl Horizon {
-    pub fn new(final_after_s: u64) -> Self {
+    pub(super) fn new(final_after_s: u64) -> Self {
         Self {
             final_after_s,
             size: 0,
@@ -32,7 +32,7 @@ impl Horizon {
     }
 
     /// Takes the contract's anchor, and the recovery term and size of the applied log. Returns the limit.
-    pub fn observe(
+    pub(super) fn observe(
         &mut self,
         anchor: Option<Sighting>,
         (recovery_term, applied): (Term, u64),

@@ -77,7 +77,7 @@ fn ms_between(from_s: u64, to_s: u64) -> u64 {
 }
 
 impl Schedule {
-    pub fn new(interval_ms: u64, overdue_ms: u64) -> Self {
+    pub(super) fn new(interval_ms: u64, overdue_ms: u64) -> Self {
         Self {
             interval_ms,
             overdue_ms,
@@ -85,7 +85,7 @@ impl Schedule {
         }
     }
 
-    pub fn observe(&mut self, now: u64, facts: Facts) {
+    pub(super) fn observe(&mut self, now: u64, facts: Facts) {
         let before = std::mem::replace(&mut self.facts, facts);
         if (facts.anchored, facts.anchored_s) != (before.anchored, before.anchored_s) {
             self.anchor_seen = (now, ms_between(facts.anchored_s, facts.block_s));
@@ -121,7 +121,7 @@ impl Schedule {
     }
 
     /// How long the oldest unanchored entry has waited. `None` if every applied entry is anchored.
-    pub fn waited_ms(&self, now: u64) -> Option<u64> {
+    pub(super) fn waited_ms(&self, now: u64) -> Option<u64> {
         let Facts {
             anchored,
             applied,
@@ -142,14 +142,14 @@ impl Schedule {
             .max(age_ms.saturating_add(now - seen_at))
     }
 
-    pub fn is_overdue(&self, now: u64) -> bool {
+    pub(super) fn is_overdue(&self, now: u64) -> bool {
         self.waited_ms(now).is_some_and(|ms| ms >= self.overdue_ms)
     }
 
     /// Whether a leader should send an anchor now. Until the first one, and until a recovery is anchored, a host could
     /// bring back another log, so these two do not wait for the interval. Nor does a cold start: a second rollback
     /// could undo its entry, and clients would see the same count of cold starts.
-    pub fn is_due(&self, now: u64) -> bool {
+    pub(super) fn is_due(&self, now: u64) -> bool {
         let Facts {
             anchored, applied, ..
         } = self.facts;
@@ -162,7 +162,7 @@ impl Schedule {
         now >= self.paused_until && self.waited_ms(now).is_some_and(is_due)
     }
 
-    pub fn attempted(&mut self, now: u64, attempt: Attempt) {
+    pub(super) fn attempted(&mut self, now: u64, attempt: Attempt) {
         let pause_ms = match attempt {
             Attempt::Mined => MINED_PAUSE_MS,
             Attempt::Unsigned => UNSIGNED_PAUSE_MS,

@@ -1,9 +1,8 @@
 //! Collects a checkpoint, and sends it to the anchor contract.
 
+use crate::host::Contracts;
 use std::sync::Arc;
 use std::time::Duration;
-use synod_chain::Wallet;
-use synod_chain::anchor::AnchorContract;
 use synod_log::Log;
 use synod_proof::{Checkpoint, Signature, SignedCheckpoint};
 use synod_wire::ChainView;
@@ -15,12 +14,11 @@ pub(super) type Signed = (Checkpoint, Vec<Signature>);
 #[derive(Clone)]
 pub(super) struct Sender {
     pub log: Log,
-    pub contract: AnchorContract,
-    pub wallet: Arc<Wallet>,
+    pub contracts: Arc<dyn Contracts>,
 }
 
 impl Sender {
-    pub async fn sign(
+    pub(super) async fn sign(
         &self,
         view: &ChainView,
         min_size: u64,
@@ -41,15 +39,8 @@ impl Sender {
     }
 
     /// Returns when the anchor is mined.
-    pub async fn send(&self, (checkpoint, signatures): Signed) -> Result<(), String> {
-        let sent = self
-            .contract
-            .send(&self.wallet, &checkpoint, &signatures)
-            .await;
-        let sent = sent.map_err(|why| why.to_string())?;
-        let size = checkpoint.size;
-        tracing::info!(tx = %sent.tx, block = sent.block, gas = sent.gas_used, "anchored the first {size} log entries");
-        Ok(())
+    pub(super) async fn send(&self, (checkpoint, signatures): Signed) -> Result<(), String> {
+        self.contracts.anchor(&checkpoint, &signatures).await
     }
 }
 
@@ -95,7 +86,7 @@ mod tests {
     #[test]
     fn only_a_majority_of_current_sessions_is_sent() {
         let tokens = [1, 2, 3].map(Token);
-        let mut view = sample::view(tokens.map(|token| sample::member(token, 1)).into());
+        let mut view = sample::view();
         let voters = view.members.iter().map(|m| Voter {
             token: m.token,
             incarnation: m.incarnation,

@@ -34,7 +34,7 @@ impl Question {
     }
 
     /// The size at which the answer needs the log's root, unless the recoveries decide it.
-    pub fn needed_root(self) -> Option<u64> {
+    pub(super) fn needed_root(self) -> Option<u64> {
         (!self.is_given_up() && !self.lacks_recovery).then_some(self.size)
     }
 }
@@ -61,7 +61,7 @@ pub(super) struct Verifier {
 
 impl Verifier {
     /// Never waits. It polls the future of `root_at`, which must make progress without being woken.
-    pub fn check(
+    pub(super) fn check(
         &mut self,
         now: u64,
         asked: Question,
@@ -131,7 +131,7 @@ impl Verifier {
     }
 
     /// Like [`Self::check`], but waits for a root that is not known yet.
-    pub async fn wait(
+    pub(super) async fn wait(
         &mut self,
         now: u64,
         asked: Question,

@@ -1,13 +1,13 @@
 //! Submits elections, and holds them back while the wallet cannot pay.
 
-use super::{BackgroundTasks, Report, lock};
-use crate::contract::backoff::Backoff;
-use crate::observe::metrics::Metrics;
+use super::{Report, Tasks};
+use crate::backoff::Backoff;
+use crate::host::ElectError;
+use crate::lock;
 use std::sync::Arc;
-use std::time::{Duration, Instant};
-use synod_api::types::TraceEvent;
-use synod_chain::{ChainError, urgent};
+use std::time::Duration;
 use synod_wire::{Certificate, ChainView, Token};
+use tokio::time::Instant;
 
 const PAUSE_MIN: Duration = Duration::from_secs(1);
 const PAUSE_MAX: Duration = Duration::from_secs(90);
@@ -38,13 +38,13 @@ impl Shortfall {
         (now < *until).then(|| why.clone())
     }
 
-    fn record(&mut self, now: Instant, error: Option<&ChainError>) {
+    fn record(&mut self, now: Instant, error: Option<&ElectError>) {
         self.held = match error {
             None => None,
-            Some(why) if cannot_pay(why) => {
-                Some((now + self.backoff.after_failure(now), why.to_string()))
+            Some(ElectError::CannotPay(why)) => {
+                Some((now + self.backoff.after_failure(now), why.clone()))
             }
-            Some(_) => {
+            Some(ElectError::Failed) => {
                 let recent = self.backoff.is_recent(now);
                 self.held
                     .take()
@@ -55,74 +55,41 @@ impl Shortfall {
     }
 }
 
-fn cannot_pay(why: &ChainError) -> bool {
-    matches!(
-        why,
-        ChainError::NoGas { .. } | ChainError::OverBudget { .. }
-    )
-}
-
-impl BackgroundTasks {
+impl Tasks {
     /// Submits the certificate and reports whether it was mined. Expired members lose their seats with it.
-    pub fn elect(&self, view: &ChainView, certificate: Certificate, metrics: Arc<Metrics>) {
+    pub fn elect(&self, view: &ChainView, certificate: Certificate) {
         let expired: Vec<Token> = view.expired().collect();
-        let (chain, wallet) = (self.chain.clone(), Arc::clone(&self.wallet));
-        let term = certificate.ballot.term;
-        let electing = Arc::clone(&self.electing);
+        let (term, electing) = (certificate.ballot.term, Arc::clone(&self.electing));
         if !lock(&electing).insert(term) {
             return;
         }
-        let (reports, shortfall) = (self.reports.clone(), Arc::clone(&self.shortfall));
-        tokio::spawn(async move {
+        let (contracts, shortfall) = (Arc::clone(&self.contracts), Arc::clone(&self.shortfall));
+        self.spawn(Box::pin(async move {
             let held = lock(&shortfall).reason(Instant::now());
             let report = if let Some(why) = held {
                 Report::CannotPay { term, why }
             } else {
-                metrics.trace.election(TraceEvent::Elect, term);
-                let sent = urgent(chain.elect(&wallet, &certificate, &expired)).await;
+                let sent = contracts.elect(&certificate, &expired).await;
                 lock(&shortfall).record(Instant::now(), sent.as_ref().err());
                 match sent {
-                    Ok(sent) => {
-                        tracing::info!(tx = %sent.tx, block = sent.block, "elect({term}) is mined");
-                        metrics.trace.election(TraceEvent::Elected, term);
-                        Report::Elected { term, mined: true }
-                    }
-                    Err(why) => {
-                        tracing::warn!("elect({term}) failed: {why}");
-                        metrics.trace.election(TraceEvent::ElectFailed, term);
-                        if cannot_pay(&why) {
-                            let why = why.to_string();
-                            Report::CannotPay { term, why }
-                        } else {
-                            Report::Elected { term, mined: false }
-                        }
-                    }
+                    Ok(()) => Report::Elected { term, mined: true },
+                    Err(ElectError::CannotPay(why)) => Report::CannotPay { term, why },
+                    Err(ElectError::Failed) => Report::Elected { term, mined: false },
                 }
             };
             lock(&electing).remove(&term);
-            // A driver that has stopped needs no report.
-            let _ = reports.send(report).await;
-        });
+            report
+        }));
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use synod_wire::Address;
 
     #[test]
     fn an_empty_wallet_is_tried_rarely_and_other_errors_alone_hold_nothing_back() {
-        let (function, text) = ("elect", String::new);
-        let empty = ChainError::NoGas {
-            wallet: Address::ZERO,
-            function,
-            why: text(),
-        };
-        let reverted = ChainError::Reverted {
-            function,
-            reason: text(),
-        };
+        let (empty, reverted) = (ElectError::CannotPay(String::new()), ElectError::Failed);
         let (mut shortfall, mut now, mut attempts) = (Shortfall::default(), Instant::now(), 0);
         shortfall.record(now, Some(&reverted));
         assert_eq!(shortfall.reason(now), None);

@@ -2,7 +2,6 @@
 //! links, and restart nodes from old disks.
 
 use super::Liar;
-use crate::bridge::membership_entry;
 use crate::disk::Disk;
 use crate::scheduler::{now_ms, sleep_ms};
 use crate::world::world;
@@ -18,6 +17,7 @@ use synod_log::format::rpc::{AppendRequest, Chunk, Response, Rpc};
 use synod_log::format::types::{LogEntry, LogId, Vote};
 use synod_log::storage::folder::Folder as _;
 use synod_log::{FeatureLevel, LogState, Payload, Proposal};
+use synod_replica::membership_entry;
 use synod_wire::{Hash, Token};
 
 pub struct Forks {

@@ -9,8 +9,8 @@ use crate::scheduler::{chance, pick, random, sleep_ms};
 use crate::world::{Config, World, simulate};
 use std::ops::Range;
 use std::rc::Rc;
-use std::sync::Arc;
 use std::time::Duration;
+use synod_cluster::Ended;
 use synod_log::{Distrust, Log, SigningRule};
 use synod_wire::Token;
 
@@ -179,14 +179,10 @@ fn a_leader_of_three_gets_two_histories_signed() {
 fn a_leader_of_four_that_signs_two_histories_is_replaced_and_its_victim_rebuilds() {
     passes(strict(), async |world| {
         let (liar, victim) = equivocate(world).await;
+        let forked = world.replica(victim).unwrap();
         liar.signs_for_peers.set(true);
-        world
-            .until("the victim gives up its log", async || {
-                log(world, victim).needs_rebuild()
-            })
-            .await;
-        world.power_off(victim);
-        world.start(victim, Arc::default());
+        let ended = world.until_ended(&forked).await;
+        assert!(matches!(ended, Some(Ended::Anew(_))), "{ended:?}");
         for node in liar.honest() {
             world.write_through(node).await;
             let knows = async || {

@@ -98,7 +98,7 @@ fn a_process_that_displaces_its_clone_does_not_vote_without_the_clones_writes() 
         world.chain.withheld.borrow_mut().insert(cloned);
         outlast_registrations(world).await;
         sleep_ms(1_000).await;
-        original.is_blind.set(true);
+        original.set_blind(true);
         let disk = world.copy_disk(cloned);
         world.start(cloned, world.copy_disk(cloned));
         world.write_through(cloned).await;
@@ -109,7 +109,7 @@ fn a_process_that_displaces_its_clone_does_not_vote_without_the_clones_writes() 
                 world.process(cloned).is_dead()
             })
             .await;
-        original.is_blind.set(false);
+        original.set_blind(false);
         world
             .until("the original ends", async || original.process.is_dead())
             .await;
@@ -123,10 +123,10 @@ fn a_deactivated_node_does_not_register_again() {
     passes(Config::deployed(), async |world| {
         let nodes = world.by_role();
         let removed = world.replica(nodes[2]).unwrap();
-        removed.is_blind.set(true);
+        removed.set_blind(true);
         outlast_registrations(world).await;
-        world.chain.mine().await.deactivate(now_ms(), nodes[2]);
-        removed.is_blind.set(false);
+        world.remove(&nodes[2..]).await;
+        removed.set_blind(false);
         until_back(world, &nodes[..2]).await;
         sleep_ms(3_000).await;
         assert_eq!(world.chain.view().member(nodes[2]), None);

@@ -62,10 +62,7 @@ fn a_move_and_a_preemption_fail_no_request_while_blocks_have_stopped() {
             world.until_window_opens().await;
             world.chain.is_halted.set(true);
             serving(Token(2), async {
-                world
-                    .replica(Token(3))
-                    .unwrap()
-                    .tell(Input::MoveLeader(Token(1)));
+                world.replica(Token(3)).unwrap().move_leader(Token(1));
                 for leader in [1, 3] {
                     world
                         .until("the leader has moved", async || {

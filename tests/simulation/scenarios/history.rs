@@ -72,6 +72,8 @@ fn a_defragmentation_purges_the_log_of_every_running_node() {
                 assert!(status.begins > status.applied, "{status:?}");
             }
         };
+        // A new cluster writes a few entries of its own.
+        sleep_ms(6_000).await;
         defragment().await;
         let disk = world.power_off(dead);
         world.write_through(leader).await;

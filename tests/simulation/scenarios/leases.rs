@@ -226,6 +226,11 @@ fn leases_are_held_and_end_across_an_upgrade() {
             ..Config::deployed()
         },
         async |world| {
+            world.level.set(FeatureLevel::LATEST);
+            for token in world.tokens() {
+                world.restart(token).await;
+                world.until_ready().await;
+            }
             every(200, operation);
             let upgrade = async {
                 sleep_ms(4_000).await;

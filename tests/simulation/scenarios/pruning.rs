@@ -1,7 +1,6 @@
 //! Nodes prune their Merkle leaves, and keep those that anchors, receipts and absent voters need.
 
 use super::passes;
-use crate::chain::Anchored;
 use crate::client::Client;
 use crate::faults::power_cycle;
 use crate::liar::{Liar, forks::Forks};
@@ -9,6 +8,7 @@ use crate::scheduler::sleep_ms;
 use crate::world::{Config, World};
 use synod_log::storage::folder::Folder as _;
 use synod_log::{Log, OperationError, OperationId};
+use synod_replica::Anchored;
 use synod_wire::Token;
 
 const WINDOW: u64 = 4;

@@ -139,7 +139,7 @@ fn a_removed_member_is_not_elected() {
         },
         async |world| {
             world.until_window_opens().await;
-            world.chain.mine().await.deactivate(now_ms(), Token(4));
+            world.remove(&[Token(4)]).await;
             sleep_ms(1_000).await;
             world.chain.is_unreachable.set(true);
             world.power_off(Token(5));

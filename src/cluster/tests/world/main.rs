@@ -4,7 +4,6 @@
 #![allow(clippy::unwrap_used)] // tests: a panic is the report
 
 mod clocks;
-mod contract;
 mod dice;
 mod engine;
 mod gray;
@@ -24,3 +23,5 @@ mod stories;
 mod story;
 mod swarm;
 mod world;
+
+use synod_simulation::contract;

@@ -3,10 +3,10 @@
 use super::*;
 use crate::datadir::Unsynced;
 use crate::driver::commands::{Ask, Progress};
-use crate::driver::election::Election;
 use crate::driver::testing::empty_state;
 use crate::driver::testing::{Fixture, ME, Recorder, Sent, THREE, join, key, led_by};
 use synod_api::types::{ClockEntry, TraceEvent};
+use synod_cluster::Cluster;
 use synod_counter::Counter;
 use synod_ledger::{Session, Settlement, Wish};
 use synod_log::State;
@@ -26,7 +26,7 @@ struct Trader {
     node: Fixture,
     trading: Trading,
     state: State,
-    election: Election,
+    cluster: Cluster,
     outbound: Outbound<Recorder>,
 }
 
@@ -47,7 +47,7 @@ impl Trader {
             .members([(ME, session), (THREE, session)].into_iter());
         let mut trader = Self {
             trading: Trading::new(node.cx(), join(), Proposals::new().0),
-            election: node.election(&led_by(THREE)),
+            cluster: node.cluster(&led_by(THREE)),
             outbound: node.outbound(),
             node,
             state,
@@ -60,7 +60,7 @@ impl Trader {
     }
 
     async fn perform(&mut self, now: u64) -> Option<Unsynced> {
-        let (state, cluster) = (&self.state, &self.election.cluster);
+        let (state, cluster) = (&self.state, &self.cluster);
         self.trading
             .perform(now, state, cluster, &mut self.outbound)
             .await

@@ -4,11 +4,11 @@ use super::clock_skew::clock_off;
 use super::{Context, RETRY_MIN, error::BootError};
 use crate::clock::unix_seconds;
 use crate::config::Config;
-use crate::contract::backoff::Backoff;
 use crate::observe::status::{Missing, Phase, SharedStatus, Trouble, waiting};
 use std::time::Duration;
 use synod_chain::anchor::{AnchorContract, AnchorError};
 use synod_chain::{Chain, ChainError, ChainSettings, Pace};
+use synod_replica::Backoff;
 use synod_wire::{Address, BlockRef, ChainView};
 use tokio::time::Instant;
 

@@ -3,12 +3,12 @@
 
 use super::{Context, Identity, RETRY_MIN, error::BootError};
 use crate::config::{Config, DEVELOPMENT_CHAIN, advertised};
-use crate::contract::backoff::Backoff;
 use crate::contract::gas::{ELECTIONS_LOW, first_wei, spent_budget};
 use crate::identity::adoption::{Adoption, Asked};
 use crate::observe::status::{Missing, Phase};
 use std::time::Duration;
 use synod_chain::{Chain, ChainError, in_ether};
+use synod_replica::Backoff;
 use synod_wire::Address;
 
 /// The longest pause between two looks for new funds. Each takes three requests.

@@ -4,13 +4,13 @@ use super::chain::{backoff, block_for_quote, is_transient, view_from};
 use super::prerequisites::{self, Ready};
 use super::{Context, Identity, RETRY_MIN, error::BootError};
 use crate::config::Config;
-use crate::contract::backoff::Backoff;
 use crate::datadir::DataDir;
 use crate::identity::adoption::Adoption;
 use crate::identity::attester::Held;
 use crate::observe::status::{Missing, Phase, SharedStatus, Trouble};
 use std::time::Duration;
 use synod_chain::{Chain, ChainError, Registration};
+use synod_replica::Backoff;
 use synod_wire::{ChainView, Incarnation, SessionPublic, Term};
 
 /// Reverts after which the node gives up.

@@ -3,7 +3,6 @@
 
 use crate::clock::unix_seconds;
 use crate::config::Config;
-use crate::contract::backoff::Backoff;
 use crate::contract::watcher::PollControl;
 use crate::driver::commands::CommandQueue;
 use crate::http::NodeBackend;
@@ -24,6 +23,7 @@ use synod_chain::Chain;
 use synod_cluster::must_reregister;
 use synod_log::Log;
 use synod_net::links::Links;
+use synod_replica::Backoff;
 use synod_wire::{ChainView, Member, SessionKey, SessionPublic};
 use tokio::sync::{oneshot, watch};
 use zeroize::Zeroizing;
