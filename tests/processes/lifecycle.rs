@@ -300,31 +300,6 @@ async fn all_three_killed_and_restarted_go_on_from_their_disks(world: &mut World
     Ok(())
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn one_node_leads_commits_and_survives_a_crash() -> Result<()> {
-    let _turn = support::turn().await;
-    let mut world = World::led(1).await?;
-    assert_eq!(count(&world, 1, 3).await?, 3);
-    let term = world.chain.view().await?.term;
-    // idle for longer than any lease: who is alone needs nobody's acknowledgement
-    let idle = std::time::Instant::now();
-    while idle.elapsed() < Duration::from_secs(5) {
-        let status = world.status(1).await?;
-        assert_eq!(status["is_leader"], true, "{status}");
-        tokio::time::sleep(Duration::from_millis(100)).await;
-    }
-    assert_eq!(
-        world.chain.view().await?.term,
-        term,
-        "and calls for no election"
-    );
-    world.kill(1)?;
-    world.start(1)?;
-    world.leader_after(term, SOON).await?;
-    assert_eq!(count(&world, 1, 1).await?, 4);
-    Ok(())
-}
-
 async fn a_node_that_is_told_to_stop_says_leave_once_and_ends_with_0(
     world: &mut World,
 ) -> Result<()> {

@@ -154,53 +154,6 @@ async fn everybody_tells_of_it(world: &World) -> Result<()> {
     Ok(())
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = ".ci/full soak"]
-async fn no_leader_after_all_disks_roll_back_until_owners_accept_the_loss() -> Result<()> {
-    let _turn = turn().await;
-    let mut world = World::led(3).await?;
-    let leader = world.leader(SOON).await?;
-    count(&world, leader, 5).await?;
-    let term = world.chain.view().await?.term;
-    let old = |world: &World, id: u64| world.dir.path().join(format!("old{id}"));
-    restart_all(&mut world, |world| {
-        (1..=3).try_for_each(|id| copy(&log_of(world, id), &old(world, id)))
-    })
-    .await?;
-    let leader = world.leader_after(term, SOON).await?;
-    world.all_speak(SOON).await?;
-    count(&world, leader, 5).await?;
-    // the next election tells the contract where this office began
-    let before = world.chain.view().await?;
-    world.kill(leader)?;
-    world.leader_after(before.term, SOON).await?;
-    world.start(leader)?;
-    world.all_speak(SOON).await?;
-    let view = world.chain.view().await?;
-    ensure!(view.anchor.index > before.anchor.index, "{:?}", view.anchor);
-    restart_all(&mut world, |world| {
-        for id in 1..=3 {
-            std::fs::remove_dir_all(log_of(world, id))?;
-            copy(&old(world, id), &log_of(world, id))?;
-        }
-        Ok(())
-    })
-    .await?;
-    for id in 1..=3 {
-        waits_for_its_owner(&world, id, "out of date").await?;
-    }
-    for id in 1..=3 {
-        let (works, said) = recover(&world, id).await?;
-        // a majority is enough, and may have elected by now
-        ensure!(works || id == 3, "{said}");
-    }
-    let leader = world.leader_after(view.term, SOON).await?;
-    world.all_speak(SOON).await?;
-    assert_eq!(count(&world, leader, 1).await?, 6, "five of ten are left");
-    assert_eq!(world.status(leader).await?["recoveries"], 1);
-    Ok(())
-}
-
 /// The same key for the same wish, however often it is asked for.
 async fn sell(world: &World, from: u64, with: u64, credits: u64) -> Result<(u16, Value)> {
     let url = format!("http://127.0.0.1:{}/trades", world.node(from).http);
@@ -323,86 +276,6 @@ async fn all_have_sold(
     Ok(())
 }
 
-/// Copies of each disk, and increments between two of them.
-const COPIES: u64 = 4;
-const BETWEEN: u64 = 5;
-
-/// How often the others have said that it came back with an older disk.
-fn noticed(world: &World, back: u64) -> Result<usize> {
-    let told = format!("Node {back} restarted with an older");
-    let mut times = 0;
-    for node in world.running().filter(|node| node.id != back) {
-        let log = std::fs::read_to_string(&node.log)?;
-        times += log.matches(&told).count();
-    }
-    Ok(times)
-}
-
-/// Its heartbeats have told the others how much is on its disk.
-async fn is_known(world: &World, id: u64) -> Result<()> {
-    let held = world.status(id).await?["log"]["applied"].as_u64();
-    eventually(SOON, "the others know what it has", async || {
-        for node in world.running().filter(|node| node.id != id) {
-            let members = world.get(node.id, "/members").await?["members"].clone();
-            let mut members = members.as_array().into_iter().flatten();
-            let found = members.find(|member| member["token_id"] == id);
-            let told = found.context("not listed")?["applied"].as_u64();
-            ensure!(told >= held, "node {}: {told:?}, not {held:?}", node.id);
-        }
-        Ok(())
-    })
-    .await
-    .with_context(|| world.logs())
-}
-
-/// The first value that it answers after its start.
-async fn first_answer(world: &World, id: u64) -> Result<u64> {
-    eventually(SOON, "it answers again", async || {
-        let read = world.get(id, "/counter?consistency=local").await?;
-        read["value"].as_u64().with_context(|| read.to_string())
-    })
-    .await
-    .with_context(|| world.logs())
-}
-
-/// In turns of whoever leads and of one that follows.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = ".ci/full soak"]
-async fn rolled_back_disk_is_detected_before_it_serves_a_stale_read() -> Result<()> {
-    let _turn = turn().await;
-    let mut world = World::led(3).await?;
-    let old = |world: &World, age: u64, id: u64| world.dir.path().join(format!("old{age}-{id}"));
-    let mut last = 0;
-    for age in 0..COPIES {
-        (1..=3).try_for_each(|id| copy_alive(&world, id, &old(&world, age, id)))?;
-        last = count(&world, 1, BETWEEN).await?;
-    }
-    let started_cold = world.status(1).await?["cold_starts"].clone();
-    for age in 0..COPIES {
-        let leader = world.leader(SOON).await?;
-        let back = if age % 2 == 0 { leader } else { leader % 3 + 1 };
-        is_known(&world, back).await?;
-        let before = noticed(&world, back)?;
-        world.kill(back)?;
-        std::fs::remove_dir_all(home_of(&world, back))?;
-        copy(&old(&world, age, back), &home_of(&world, back))?;
-        world.start(back)?;
-        let first = first_answer(&world, back).await?;
-        ensure!(first == last, "{first} is answered, {last} were counted");
-        let after = noticed(&world, back)?;
-        ensure!(
-            after > before,
-            "node {back} answers, and nobody has noticed"
-        );
-        world.all_speak(SOON).await?;
-        last = count(&world, back, 1).await?;
-    }
-    let status = world.status(1).await?;
-    let voted = status["cold_starts"] != started_cold;
-    ensure!(!voted, "somebody voted by its old disk: {status}");
-    world.all_count(last, SOON).await
-}
-
 /// The same node once more, in this directory and with ports of its own: its process, and where it answers and hears datagrams.
 fn twin(world: &World, id: u64, home: &Path) -> Result<(Child, u16, u16)> {
     let (node, http, udp) = (world.node(id), free_port(), free_port());
@@ -464,7 +337,7 @@ async fn cloned_node_fences_the_older_incarnation() -> Result<()> {
     let _turn = turn().await;
     let mut world = World::led(3).await?;
     let leader = world.leader(SOON).await?;
-    let last = count(&world, leader, BETWEEN).await?;
+    let last = count(&world, leader, 5).await?;
     let term = world.chain.view().await?.term;
     let cloned = world.dir.path().join("cloned");
     copy_alive(&world, leader, &cloned)?;

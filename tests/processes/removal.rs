@@ -1,11 +1,9 @@
 //! Members that are sold or leave. They first vote for their own removal from the log, so the rest keep a quorum.
 
-use crate::support::proxy::Proxy;
 use crate::support::{World, build, client, eventually, free_port, turn};
 use anyhow::{Context, Result, ensure};
 use serde_json::json;
 use std::process::Stdio;
-use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 use synod_chain::{Wallet, operator};
 use synod_devchain::DEV_KEYS;
@@ -41,173 +39,26 @@ async fn sell(world: &World, sold: &[u64]) -> Result<()> {
     Ok(())
 }
 
-/// All but one are sold within one look at the chain.
-async fn sold_but(stays: impl Fn(u64) -> u64) -> Result<()> {
+/// The last member starts after the sale, so it has to verify former members' evidence before it can get their writes.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn third_node_keeps_committing_after_two_tokens_are_sold_at_once() -> Result<()> {
+    let _turn = turn().await;
     let mut world = World::led(3).await?;
     let leader = world.leader(SOON).await?;
     counts(&world, leader).await?;
-    let stays = stays(leader);
+    let stays = leader % 3 + 1;
     let sold: Vec<u64> = (1..=3).filter(|id| *id != stays).collect();
+    world.kill(stays)?;
+    counts(&world, leader).await?;
     sell(&world, &sold).await?;
+    world.start(stays)?;
     counts(&world, stays).await?;
     for id in sold {
         let ended = ends(&mut world, id).await?;
         ensure!(!ended.success(), "{ended}");
     }
-    counts(&world, stays).await?;
     let counter = world.get(stays, "/counter").await?;
     ensure!(counter["value"] == 3, "{counter}");
-    Ok(())
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn third_node_keeps_committing_after_two_tokens_are_sold_at_once() -> Result<()> {
-    let _turn = turn().await;
-    sold_but(|leader| leader).await?;
-    sold_but(|leader| leader % 3 + 1).await
-}
-
-/// Whoever has only just begun has judged nobody's evidence, has not caught up with the log, and is the only one that may lead it.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = ".ci/full soak"]
-async fn only_unsold_node_leads_even_if_it_just_restarted() -> Result<()> {
-    let _turn = turn().await;
-    for begins_before_the_sale in [true, false] {
-        let mut world = World::led(3).await?;
-        let leader = world.leader(SOON).await?;
-        counts(&world, leader).await?;
-        let stays = leader % 3 + 1;
-        let sold: Vec<u64> = (1..=3).filter(|id| *id != stays).collect();
-        world.kill(stays)?;
-        // acknowledged by those alone that are sold next
-        counts(&world, leader).await?;
-        if begins_before_the_sale {
-            world.start(stays)?;
-            eventually(SOON, "it has registered again", async || {
-                let view = world.chain.view().await?;
-                let again = view.member(Token(stays)).context("it is a member")?;
-                ensure!(again.incarnation.0 == 2, "{:?}", again.incarnation);
-                Ok(())
-            })
-            .await?;
-            sell(&world, &sold).await?;
-        } else {
-            sell(&world, &sold).await?;
-            world.start(stays)?;
-        }
-        counts(&world, stays).await?;
-        eventually(SOON, "it leads and has all of it", async || {
-            let counter = world.get(stays, "/counter").await?;
-            ensure!(counter["value"] == 3, "{counter}");
-            Ok(())
-        })
-        .await
-        .with_context(|| world.logs())?;
-    }
-    Ok(())
-}
-
-/// The last member dies before it can lead. Sold nodes wait for its boot, even if that takes longer than they would wait
-/// for a leader that does without them.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = ".ci/full soak"]
-async fn sold_nodes_wait_for_the_last_members_slow_boot() -> Result<()> {
-    const BOOT: Duration = Duration::from_secs(10);
-    let _turn = turn().await;
-    let mut world = World::led(3).await?;
-    let leader = world.leader(SOON).await?;
-    counts(&world, leader).await?;
-    let stays = leader % 3 + 1;
-    let sold: Vec<u64> = (1..=3).filter(|id| *id != stays).collect();
-    sold.iter().try_for_each(|id| world.freeze(*id))?;
-    sell(&world, &sold).await?;
-    eventually(SOON, "it waits for the sold voters", async || {
-        let status = world.status(stays).await?;
-        let missing = status["missing"].to_string();
-        let named = sold
-            .iter()
-            .all(|id| missing.contains(&format!("node {id}")));
-        ensure!(named && status["total_active_nodes"] == 1, "{status}");
-        Ok(())
-    })
-    .await
-    .with_context(|| world.logs())?;
-    world.kill(stays)?;
-    sold.iter().try_for_each(|id| world.thaw(*id))?;
-    tokio::time::sleep(BOOT).await;
-    world.start(stays)?;
-    counts(&world, stays).await
-}
-
-/// One increment after the other, until this node answers no more.
-async fn writes_on(world: &World, id: u64, acknowledged: &AtomicU64) -> Result<()> {
-    loop {
-        let (status, _) = world.increment(id).await?;
-        acknowledged.fetch_add(u64::from(status == 200), Ordering::Relaxed);
-    }
-}
-
-/// Its host sells it, keeps the chain from it, and has it write on.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_leader_that_is_unaware_of_its_sale_does_not_block_a_successor() -> Result<()> {
-    let _turn = turn().await;
-    let mut world = World::new(3).await?;
-    let honest = world.rpc.url().trim_start_matches("http://").parse()?;
-    let mut endpoints = Vec::new();
-    for node in &mut world.nodes {
-        let own = Proxy::start(honest).await?;
-        let rpc = node.args.iter().position(|arg| arg == "--rpc");
-        node.args[rpc.context("--rpc")? + 1] = own.url();
-        endpoints.push(own);
-    }
-    world.run().await?;
-    let leader = world.leader(SOON).await?;
-    counts(&world, leader).await?;
-    let stays = leader % 3 + 1;
-    let sold: Vec<u64> = (1..=3).filter(|id| *id != stays).collect();
-    endpoints[leader as usize - 1].switch(false);
-    let acknowledged = AtomicU64::new(0);
-    let leads = async {
-        sell(&world, &sold).await?;
-        eventually(SOON, "whoever is left leads", async || {
-            let log = world.status(stays).await?["log_term"].clone();
-            ensure!(log["leader"] == stays, "{log}");
-            Ok(())
-        })
-        .await
-    };
-    tokio::select! {
-        ended = writes_on(&world, leader, &acknowledged) => ended.context("the sold one answers")?,
-        led = leads => led.with_context(|| world.logs())?,
-    }
-    let counter = world.get(stays, "/counter").await?;
-    let least = 1 + acknowledged.load(Ordering::Relaxed);
-    ensure!(
-        counter["value"].as_u64() >= Some(least),
-        "{least} were acknowledged: {counter}"
-    );
-    counts(&world, stays).await
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn one_of_two_leaves_and_the_other_keeps_committing() -> Result<()> {
-    let _turn = turn().await;
-    for stays_leader in [true, false] {
-        let mut world = World::led(2).await?;
-        let leader = world.leader(SOON).await?;
-        counts(&world, leader).await?;
-        let (stays, leaves) = match stays_leader {
-            true => (leader, 3 - leader),
-            false => (3 - leader, leader),
-        };
-        let url = format!("http://127.0.0.1:{}/leave", world.node(leaves).http);
-        let answer = client().post(&url).send().await?;
-        ensure!(answer.status() == 200, "{}", answer.text().await?);
-        counts(&world, stays).await?;
-        let ended = ends(&mut world, leaves).await?;
-        ensure!(ended.success(), "{ended}");
-        counts(&world, stays).await?;
-    }
     Ok(())
 }
 

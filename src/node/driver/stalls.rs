@@ -189,6 +189,15 @@ mod tests {
     }
 
     #[test]
+    fn a_missing_raft_quorum_names_the_absent_voters() {
+        let Missing { found, .. } = no_log_quorum(&[Token(1), Token(4)]);
+        assert!(
+            found.contains("node 1") && found.contains("node 4"),
+            "{found}"
+        );
+    }
+
+    #[test]
     fn a_blocked_cold_start_names_the_missing_node_before_the_recovery() {
         let Missing { found, remedy, .. } = cold_start(&[Token(3)], &[Token(2)], &[Token(2)]);
         assert_eq!(found.matches("node 2").count(), 1, "{found}");

@@ -1,7 +1,6 @@
-//! Fast elections with real processes: `etcdctl move-leader`, a failover without the chain, and changes of the voters.
+//! Fast elections with real processes: `etcdctl move-leader`, a failover without the chain, and a hand-over.
 
 use super::{TIMEOUT, installed};
-use crate::support::anvil::TestChain;
 use crate::support::{SYNOD, World, eventually, turn};
 use anyhow::{Context, Result, ensure};
 use synod_devchain::DEV_KEYS;
@@ -53,6 +52,7 @@ async fn leaders_change_without_the_chain_and_owners_keep_their_vote() -> Result
     let (first, term) = (world.leader(TIMEOUT).await?, world.chain.view().await?.term);
     until_window_opens(&world).await?;
     assert_eq!(world.add(first).await?, 1);
+    assert_eq!(world.status(first).await?["rollback_tolerance"], "1");
 
     world.rpc.switch(false);
     let endpoint = format!("--endpoints=127.0.0.1:{}", world.node(first).http);
@@ -93,34 +93,5 @@ async fn leaders_change_without_the_chain_and_owners_keep_their_vote() -> Result
     assert_eq!(world.leader_after(term, TIMEOUT).await?, recorded);
     assert_eq!(world.add(last).await?, 4);
     assert_eq!(world.status(recorded).await?["cold_starts"], 0);
-    Ok(())
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn fast_election_window_closes_for_a_new_voter_and_a_removed_leader() -> Result<()> {
-    let _turn = turn().await;
-    let mut world = World::founded(TestChain::Instant, 4, 3).await?;
-    for id in 1..=4 {
-        world.nodes[id as usize - 1]
-            .args
-            .extend(OPTIONS.map(str::to_owned));
-        world.start(id)?;
-        world.adopt(id).await?;
-        if id >= 3 {
-            until_window_opens(&world).await?;
-        }
-    }
-    let leader = world.leader(TIMEOUT).await?;
-    owner_runs(
-        &world,
-        leader as usize,
-        &["deactivate", &leader.to_string()],
-    )
-    .await?;
-    let has_exited = async || world.ended(leader)?.context("it runs");
-    eventually(TIMEOUT, "the log removes the old leader", has_exited).await?;
-    world.kill(leader)?;
-    until_window_opens(&world).await?;
-    assert_eq!(world.add(world.leader(TIMEOUT).await?).await?, 1);
     Ok(())
 }

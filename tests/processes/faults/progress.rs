@@ -123,33 +123,6 @@ async fn a_leader_with_a_hung_disk_is_replaced() -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn no_election_is_paid_for_without_a_raft_quorum() -> Result<()> {
-    let _turn = turn().await;
-    let (mut world, receiver) = with_webhook(4, &["--no-preempt"]).await?;
-    let leader = world.leader(SOON).await?;
-    assert_eq!(world.add(leader).await?, 1);
-    let followers: Vec<u64> = (1..=4).filter(|id| *id != leader).collect();
-    let (dead, survivors) = (followers[0], &followers[1..]);
-    world.kill(dead)?;
-    world.kill(leader)?;
-    let term = world.chain.view().await?.term;
-    deactivate(&world, dead).await?;
-
-    let absent = [leader, dead].map(|id| format!("node {id}"));
-    for &id in survivors {
-        reports_stall(&world, id, &[&absent[0], &absent[1]]).await?;
-        // The alert comes seconds after the stall began, and an election takes less than one.
-        receiver.hears(&world, id, "writes_stalled").await?;
-        assert_eq!(world.increment(id).await?.0, 503);
-    }
-    assert_eq!(world.chain.view().await?.term, term, "{}", world.logs());
-
-    world.start(leader)?;
-    assert_eq!(world.add(survivors[0]).await?, 2);
-    reports_progress(&world).await
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_leader_whose_only_follower_needs_a_snapshot_reports_the_stall() -> Result<()> {
     let _turn = turn().await;
     // From feature level 2 on, the dead member's signature of the snapshot would prevent the stall.

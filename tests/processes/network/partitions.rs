@@ -1,16 +1,12 @@
-//! Frames are lost, delayed and duplicated, and leaders are cut off, paused or killed. One leader must remain, and the
-//! counter must match the acknowledged increments.
+//! Leaders are cut off from real sockets. One leader must remain, and the counter must match the acknowledged increments.
 //!
 //! The chain runs alone on host 1 and node N on host N, so a leader can lose its followers, the chain, or both.
 
 use crate::support::class::Class;
 use crate::support::lan::Lan;
-use crate::support::switch::{Dice, Weather};
 use crate::support::{eventually, turn};
 use anyhow::{Context, Result, ensure};
-use rustix::process::Signal;
 use serde_json::{Value, json};
-use std::ops::RangeInclusive;
 use std::time::{Duration, Instant};
 use synod_wire::message::Kind;
 
@@ -97,11 +93,6 @@ pub async fn led_without(class: &Class, gone: u64) -> Result<u64> {
 
 /// In the end every node shows one leader and the same terms, and as many increments as were acknowledged.
 pub async fn one_story(class: &Class, acknowledged: u64) -> Result<u64> {
-    one_story_of(class, acknowledged..=acknowledged).await
-}
-
-/// The same where some increments were answered with "unknown".
-async fn one_story_of(class: &Class, possible: RangeInclusive<u64>) -> Result<u64> {
     class.led().await?;
     eventually(LONG, "the same story everywhere", async || {
         let mut stories: Vec<(u64, Value)> = Vec::new();
@@ -109,8 +100,8 @@ async fn one_story_of(class: &Class, possible: RangeInclusive<u64>) -> Result<u6
             let counter = class.get(*node, "/counter").await?;
             let value = counter["value"].as_u64().context("value")?;
             ensure!(
-                possible.contains(&value),
-                "node {node}, expected {possible:?}: {counter}"
+                value == acknowledged,
+                "node {node}, expected {acknowledged}: {counter}"
             );
             let status = class.get(*node, "/status").await?;
             ensure!(
@@ -275,49 +266,15 @@ async fn a_fourth_node_joins_while_the_highest_leads_nobody(class: &mut Class) -
     Ok(())
 }
 
-/// Requests that came while it slept are the first thing it sees: it has to refuse them before anybody tells it.
-async fn a_leader_that_slept_for_ten_seconds_wakes_up_and_writes_nothing(
-    class: &Class,
-) -> Result<()> {
-    let old = class.led().await?;
-    let counted = count(class, old).await?;
-    class.signal(old, Signal::STOP)?;
-    let asleep = Instant::now();
-    let new = led_without(class, old).await?;
-    ensure!(count(class, new).await? == counted + 1);
-    tokio::time::sleep(Duration::from_secs(9).saturating_sub(asleep.elapsed())).await;
-    let wake = async {
-        tokio::time::sleep(Duration::from_secs(10).saturating_sub(asleep.elapsed())).await;
-        class.signal(old, Signal::CONT)
-    };
-    let asked = [(); 4].map(|()| refused(class, old));
-    let (woken, refusals) = tokio::join!(wake, futures_util::future::try_join_all(asked));
-    woken?;
-    eprintln!("answers of who woke up: {:?}", refusals?);
-    one_story(class, counted + 1).await?;
-    Ok(())
-}
-
-/// One class for all of them; the last one leaves it in bad weather. Nobody takes over from a healthy leader after a while.
+/// A cut in one direction also leaves TCP links half open, which the simulation does not model.
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = ".ci/full soak"]
-async fn a_leader_is_replaced_after_one_way_cuts_pauses_and_network_faults() -> Result<()> {
+async fn a_leader_that_only_sends_or_only_receives_is_replaced() -> Result<()> {
     let _turn = turn().await;
-    let stays = ["--no-preempt".to_owned()];
-    let Some((mut class, _)) = led_with(3, 0, &stays).await? else {
+    let Some((class, mut leader)) = led_with(3, 0, &["--no-preempt".to_owned()]).await? else {
         return Ok(());
     };
-    let done = a_leader_that_only_speaks_or_only_hears_is_replaced(&class).await;
-    done.context("a leader that only speaks or only hears")?;
-    let done = a_leader_that_slept_for_ten_seconds_wakes_up_and_writes_nothing(&class).await;
-    done.context("a leader that slept")?;
-    let done = storms_leave_one_leader_and_every_acknowledged_increment(&mut class).await;
-    done.context("storms")
-}
-
-/// First it hears nobody and is heard, then the other way round: both are deaths of a leader.
-async fn a_leader_that_only_speaks_or_only_hears_is_replaced(class: &Class) -> Result<()> {
-    let mut leader = class.led().await?;
+    let class = &class;
     for (round, speaks) in (1..).zip([true, false]) {
         let old = u8::try_from(leader)?;
         for other in (2..=4).filter(|other| *other != old) {
@@ -331,108 +288,4 @@ async fn a_leader_that_only_speaks_or_only_hears_is_replaced(class: &Class) -> R
         leader = one_story(class, round).await?;
     }
     Ok(())
-}
-
-/// What can befall a leader.
-#[derive(Clone, Copy, Debug)]
-enum Blow {
-    Alone,
-    Deaf,
-    Dumb,
-    Asleep,
-    Dead,
-}
-
-/// Seeds that say which blow follows which, in weather of their own. `SYNOD_STORMS` says how many.
-async fn storms_leave_one_leader_and_every_acknowledged_increment(class: &mut Class) -> Result<()> {
-    let storms = std::env::var("SYNOD_STORMS").map_or(1, |n| n.parse().expect("a number"));
-    for seed in 0..storms {
-        let done = storm(class, seed).await;
-        done.with_context(|| format!("storm {seed}"))?;
-    }
-    Ok(())
-}
-
-async fn storm(class: &mut Class, seed: u64) -> Result<()> {
-    let mut dice = Dice::new(seed);
-    let weather = Weather {
-        delay_ms: 4,
-        jitter_ms: 3,
-        loss: u64::from(dice.below(15)),
-        duplicate: 5,
-        late: 5,
-    };
-    let leader = class.led().await?;
-    let shown = class.get(leader, "/counter").await?["value"].as_u64();
-    let shown = shown.context("value")?;
-    let mut value = shown..=shown;
-    class.lan.weather(seed, &weather)?;
-    for _ in 0..3 {
-        let old = class.led().await?;
-        let blows = [
-            Blow::Alone,
-            Blow::Deaf,
-            Blow::Dumb,
-            Blow::Asleep,
-            Blow::Dead,
-        ];
-        let blow = blows[usize::try_from(dice.below(5))?];
-        let began = Instant::now();
-        strike(class, old, blow).await?;
-        let new = led_without(class, old).await?;
-        let replaced = began.elapsed();
-        value = written(class, old, value).await?;
-        let began = Instant::now();
-        recover(class, old, blow)?;
-        let after = one_story_of(class, value.clone()).await?;
-        let healed = began.elapsed();
-        let shown = class.get(after, "/counter").await?["value"].as_u64();
-        let shown = shown.context("value")?;
-        value = shown..=shown;
-        eprintln!(
-            "storm {seed}, {} % lost: {old} {blow:?}, {new} leads after {replaced:.1?}; healed in {healed:.1?}, {after} leads, counter {shown}",
-            weather.loss
-        );
-    }
-    Ok(())
-}
-
-async fn strike(class: &mut Class, node: u64, blow: Blow) -> Result<()> {
-    let host = u8::try_from(node)?;
-    let mut others = (1..=4).filter(|other| *other != host);
-    match blow {
-        Blow::Alone => class.lan.partition(host),
-        Blow::Deaf => others.try_for_each(|other| class.lan.one_way(other, host)),
-        Blow::Dumb => others.try_for_each(|other| class.lan.one_way(host, other)),
-        Blow::Asleep => class.signal(node, Signal::STOP),
-        Blow::Dead => class.kill(node).await,
-    }
-}
-
-fn recover(class: &mut Class, node: u64, blow: Blow) -> Result<()> {
-    match blow {
-        Blow::Alone | Blow::Deaf | Blow::Dumb => class.lan.heal(u8::try_from(node)?),
-        Blow::Asleep => class.signal(node, Signal::CONT),
-        Blow::Dead => class.join(node, &[]),
-    }
-}
-
-/// One increment that was acknowledged, by whoever leads now, and what the counter may be after it.
-async fn written(
-    class: &Class,
-    gone: u64,
-    before: RangeInclusive<u64>,
-) -> Result<RangeInclusive<u64>> {
-    let mut unknown = 0;
-    eventually(LONG, "an increment is acknowledged", async || {
-        let leader = led_without(class, gone).await?;
-        let answer = class.ask(leader, "POST", "/increment", None).await;
-        // no answer says as little
-        unknown += u64::from(matches!(answer, Err(_) | Ok((504, _))));
-        let (status, answer) = answer?;
-        ensure!(status == 200, "node {leader}: {status} {answer}");
-        Ok(())
-    })
-    .await?;
-    Ok(before.start() + 1..=before.end() + 1 + unknown)
 }

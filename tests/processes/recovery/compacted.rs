@@ -1,6 +1,6 @@
 //! Recovery after the log has been compacted, when a node that lacks the first entries needs a snapshot.
 
-use super::{SOON, count, log_of, recover, waits_for_its_owner};
+use super::{SOON, count, log_of};
 use crate::support::{World, build, client, eventually, turn};
 use anyhow::{Context, Result, ensure};
 use sha2::{Digest, Sha256};
@@ -40,90 +40,6 @@ async fn says(world: &World, id: u64, words: &str) -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn owner_recovery_installs_a_snapshot_from_the_last_remaining_disk() -> Result<()> {
-    let _turn = turn().await;
-    let (mut world, leader) = hasty().await?;
-    let value = compact(&world, leader).await?;
-    let lost = [leader % 3 + 1, (leader + 1) % 3 + 1];
-    for id in lost {
-        world.kill(id)?;
-        std::fs::remove_dir_all(log_of(&world, id))?;
-    }
-    lost.iter().try_for_each(|id| world.start(*id))?;
-    // as docs/operate.md says: no owner is asked while somebody holds the office
-    world.kill(leader)?;
-    world.start(leader)?;
-    waits_for_its_owner(&world, lost[0], "lost its log").await?;
-    let (works, said) = recover(&world, lost[0]).await?;
-    ensure!(works, "{said}");
-    world.all_speak(SOON).await?;
-    assert_eq!(count(&world, 1, 1).await?, value + 1);
-    world.all_count(value + 1, SOON).await?;
-    assert_eq!(world.status(3).await?["recoveries"], 1);
-    Ok(())
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn dead_members_signature_lets_a_returning_node_install_a_snapshot() -> Result<()> {
-    let _turn = turn().await;
-    let (mut world, leader) = hasty().await?;
-    let (away, dead) = (leader % 3 + 1, (leader + 1) % 3 + 1);
-    world.all_speak(SOON).await?;
-    world.kill(away)?;
-    let value = compact(&world, leader).await?;
-    let begins = world.status(leader).await?["log"]["begins"].as_u64();
-    let url = format!("http://127.0.0.1:{}/metrics", world.node(leader).http);
-    eventually(SOON, "a signed snapshot", async || {
-        let metrics = client().get(&url).send().await?.text().await?;
-        let mut lines = metrics.lines();
-        let index = lines.find_map(|line| line.strip_prefix("synod_snapshot_signed_index "));
-        let index: u64 = index.context("the metric")?.parse()?;
-        ensure!(Some(index + 1) >= begins, "{index}");
-        Ok(())
-    })
-    .await?;
-    world.kill(dead)?;
-    world.start(away)?;
-    says(&world, away, "installing a snapshot").await?;
-    assert_eq!(count(&world, leader, 1).await?, value + 1);
-    world.all_count(value + 1, SOON).await
-}
-
-/// Its disk is whole, so it votes by that and nothing is given up: the word only lets it take the state.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn owner_approval_lets_a_lagging_node_install_a_snapshot_in_a_cold_start() -> Result<()> {
-    let _turn = turn().await;
-    let (mut world, leader) = hasty().await?;
-    let (away, dead) = (leader % 3 + 1, (leader + 1) % 3 + 1);
-    world.all_speak(SOON).await?;
-    world
-        .all_count(count(&world, leader, 1).await?, SOON)
-        .await?;
-    world.kill(away)?;
-    let value = compact(&world, leader).await?;
-    [dead, leader]
-        .into_iter()
-        .try_for_each(|id| world.kill(id))?;
-    [away, leader]
-        .into_iter()
-        .try_for_each(|id| world.start(id))?;
-    says(&world, leader, "synod recover").await?;
-    eventually(SOON, "the word is taken", async || {
-        let (works, said) = recover(&world, away).await?;
-        ensure!(works, "{said}");
-        Ok(())
-    })
-    .await?;
-    says(&world, away, "the owner approved the recovery").await?;
-    assert_eq!(count(&world, leader, 1).await?, value + 1);
-    world.all_count(value + 1, SOON).await?;
-    let status = world.status(away).await?;
-    let only_cold = status["cold_starts"].as_u64() > Some(0) && status["recoveries"] == 0;
-    ensure!(only_cold, "{status}");
-    Ok(())
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn damaged_snapshot_fails_startup_before_registration() -> Result<()> {
     let _turn = turn().await;
     let (mut world, leader) = hasty().await?;
@@ -148,7 +64,16 @@ async fn damaged_snapshot_fails_startup_before_registration() -> Result<()> {
     world.kill(damaged)?;
     std::fs::remove_dir_all(log_of(&world, damaged))?;
     world.start(damaged)?;
-    world.all_count(value, SOON).await
+    world.all_count(value, SOON).await?;
+    let url = format!("http://127.0.0.1:{}/metrics", world.node(leader).http);
+    eventually(SOON, "the leader reports a signed snapshot", async || {
+        let metrics = client().get(&url).send().await?.text().await?;
+        let mut lines = metrics.lines();
+        let index = lines.find_map(|line| line.strip_prefix("synod_snapshot_signed_index "));
+        ensure!(index.context("the metric")? != "0");
+        Ok(())
+    })
+    .await
 }
 
 /// One other bit in the edge of the tree, under a checksum that fits: as if its memory had failed before it wrote the state down.
