@@ -1,7 +1,7 @@
 //! Everything that a replica takes from its machine besides files and links: tasks, the wall clock and randomness.
 //!
-//! The simulation replaces them, so `log` and `etcd` must not get them elsewhere. For the same reason both use
-//! `tokio::time::Instant`, and every `select!` is `biased`. See `docs/design/simulation.md`.
+//! The simulation replaces them, so `log`, `replica` and `etcd` must not get them elsewhere. For the same reason they
+//! use `tokio::time::Instant`, and every `select!` is `biased`. See `docs/design/simulation.md`.
 
 mod clock;
 #[cfg(feature = "simulation")]

@@ -18,7 +18,7 @@ pub fn event(frame: Authentic<Message>) -> Event {
     }
 }
 
-/// As in `src/node/driver/probes.rs`.
+/// As in `src/replica/probes.rs`.
 const PROBE_EVERY_MS: u64 = 250;
 pub const PROBE_DEADLINE_MS: u64 = 3_000;
 
