@@ -119,9 +119,14 @@ fn random_faults_violate_no_property() {
     );
 }
 
-#[test]
-fn a_seed_replays_exactly() {
-    let outcome = run(4, FAULTS_MS / 5);
-    assert!(outcome.revision > 50, "{outcome:?}");
-    assert_eq!(outcome, run(4, FAULTS_MS / 5));
+mod slow {
+    use super::*;
+
+    #[test]
+    #[ignore = ".ci/run"]
+    fn a_seed_replays_exactly() {
+        let outcome = run(4, FAULTS_MS / 5);
+        assert!(outcome.revision > 50, "{outcome:?}");
+        assert_eq!(outcome, run(4, FAULTS_MS / 5));
+    }
 }

@@ -21,26 +21,7 @@ async fn until_anchored(world: &World) {
 }
 
 #[test]
-fn a_clean_shutdown_of_all_nodes_anchors_the_last_write() {
-    for config in [Config::deployed(), Config::shipped()] {
-        passes(hourly(config), async |world| {
-            until_anchored(world).await;
-            world.until_ready().await;
-            let size = world.replica(world.leader()).unwrap().store.root().0;
-            assert!(world.chain.anchor.get().unwrap().size < size);
-            let began = now_ms();
-            let disks = world.shut_down_all().await;
-            assert!(now_ms() - began < 10_000);
-            assert!(world.chain.anchor.get().unwrap().size >= size);
-            for (token, disk) in disks {
-                world.start(token, disk);
-            }
-            world.verify().await;
-        });
-    }
-}
-
-#[test]
+#[ignore = ".ci/full soak"]
 fn disks_below_the_anchor_need_owners_and_the_recovery_is_anchored_at_once() {
     passes(hourly(Config::deployed()), async |world| {
         until_anchored(world).await;
@@ -92,4 +73,29 @@ fn dropped_anchors_pause_writes_until_one_is_mined() {
         world.chain.drops_anchors.set(false);
         world.verify().await;
     });
+}
+
+mod slow {
+    use super::*;
+
+    #[test]
+    #[ignore = ".ci/run"]
+    fn a_clean_shutdown_of_all_nodes_anchors_the_last_write() {
+        for config in [Config::deployed(), Config::shipped()] {
+            passes(hourly(config), async |world| {
+                until_anchored(world).await;
+                world.until_ready().await;
+                let size = world.replica(world.leader()).unwrap().store.root().0;
+                assert!(world.chain.anchor.get().unwrap().size < size);
+                let began = now_ms();
+                let disks = world.shut_down_all().await;
+                assert!(now_ms() - began < 10_000);
+                assert!(world.chain.anchor.get().unwrap().size >= size);
+                for (token, disk) in disks {
+                    world.start(token, disk);
+                }
+                world.verify().await;
+            });
+        }
+    }
 }

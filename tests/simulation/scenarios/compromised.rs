@@ -131,11 +131,6 @@ fn deceiving_seed(mut seeds: Range<u64>, waived: Option<SigningRule>) -> Option<
 }
 
 #[test]
-fn a_random_liar_among_four_deceives_no_client() {
-    assert_eq!(deceiving_seed(1..3, None), None);
-}
-
-#[test]
 #[ignore = ".ci/full soak"]
 fn many_random_liars_deceive_no_client() {
     assert_eq!(deceiving_seed(0..60, None), None);
@@ -244,6 +239,7 @@ async fn signed_cold_starts(world: &World, node: Token) -> u64 {
 }
 
 #[test]
+#[ignore = ".ci/full soak"]
 fn signing_resumes_after_a_snapshot_or_a_restart_and_overlapping_restarts_count_a_cold_start() {
     passes(strict(), async |world| {
         let [leader, first, second, _] = world.by_role().try_into().unwrap();
@@ -268,4 +264,14 @@ fn signing_resumes_after_a_snapshot_or_a_restart_and_overlapping_restarts_count_
         world.start(second, disk);
         assert_eq!(signed_cold_starts(world, first).await, before + 1);
     });
+}
+
+mod slow {
+    use super::*;
+
+    #[test]
+    #[ignore = ".ci/run"]
+    fn a_random_liar_among_four_deceives_no_client() {
+        assert_eq!(deceiving_seed(1..3, None), None);
+    }
 }

@@ -36,6 +36,7 @@ async fn until_back(world: &World, tokens: &[Token]) {
 }
 
 #[test]
+#[ignore = ".ci/full soak"]
 fn a_bare_majority_registers_again_without_a_cold_start() {
     let (slow, fast) = (Config::deployed, Config::shipped);
     for (config, nodes, dead) in [

@@ -32,22 +32,7 @@ async fn serving(node: Token, step: impl Future<Output = ()>) {
 }
 
 #[test]
-fn a_rolling_restart_fails_no_request() {
-    passes(Config::shipped(), async |world| {
-        for (node, other) in [(3, 1), (2, 3), (1, 2)].map(|(a, b)| (Token(a), Token(b))) {
-            serving(other, async {
-                world.start(node, world.shut_down(node).await);
-                world
-                    .until("the node has caught up", async || world.has_caught_up(node))
-                    .await;
-            })
-            .await;
-        }
-        world.verify().await;
-    });
-}
-
-#[test]
+#[ignore = ".ci/full soak"]
 fn a_move_and_a_preemption_fail_no_request_while_blocks_have_stopped() {
     let timing = Settings {
         preempt_after_ms: Some(100),
@@ -81,6 +66,7 @@ fn a_move_and_a_preemption_fail_no_request_while_blocks_have_stopped() {
 }
 
 #[test]
+#[ignore = ".ci/full soak"]
 fn the_last_two_nodes_can_restart_cleanly_in_turn() {
     for config in [Config::shipped(), Config::deployed()] {
         passes(config, async |world| {
@@ -126,4 +112,25 @@ fn the_highest_id_wins_right_after_a_forced_election() {
         world.verify().await;
         assert_eq!(world.leader(), Token(2));
     });
+}
+
+mod slow {
+    use super::*;
+
+    #[test]
+    #[ignore = ".ci/run"]
+    fn a_rolling_restart_fails_no_request() {
+        passes(Config::shipped(), async |world| {
+            for (node, other) in [(3, 1), (2, 3), (1, 2)].map(|(a, b)| (Token(a), Token(b))) {
+                serving(other, async {
+                    world.start(node, world.shut_down(node).await);
+                    world
+                        .until("the node has caught up", async || world.has_caught_up(node))
+                        .await;
+                })
+                .await;
+            }
+            world.verify().await;
+        });
+    }
 }

@@ -18,6 +18,7 @@ async fn left_s(world: &World, id: i64) -> i64 {
 }
 
 #[test]
+#[ignore = ".ci/full soak"]
 fn an_abandoned_lease_ends_although_the_leader_keeps_pausing() {
     for app in [None, Some(Address([7; 20]))] {
         passes(
@@ -38,6 +39,7 @@ fn an_abandoned_lease_ends_although_the_leader_keeps_pausing() {
 }
 
 #[test]
+#[ignore = ".ci/full soak"]
 fn a_clock_step_affects_neither_leases_nor_writes() {
     for level in LEVELS {
         passes(
@@ -93,6 +95,7 @@ fn keep_alives_write_nothing() {
 }
 
 #[test]
+#[ignore = ".ci/full soak"]
 fn a_lease_keeps_its_age_through_a_rolling_restart_but_not_through_a_blackout() {
     passes(Config::deployed(), async |world| {
         let id = Client::anywhere().grant(0, 3_600).await.unwrap();
@@ -109,51 +112,6 @@ fn a_lease_keeps_its_age_through_a_rolling_restart_but_not_through_a_blackout() 
         power_cycle(world, &world.tokens(), 100).await;
         world.until_ready().await;
         assert!(left_s(world, id).await >= 3_598);
-    });
-}
-
-#[test]
-fn a_successor_that_missed_a_renewal_honours_it() {
-    for restarts_witness in [false, true] {
-        passes(Config::deployed(), async move |world| {
-            // The higher token wins the election.
-            let [leader, witness, successor] = world.by_role().try_into().unwrap();
-            let id = Client::anywhere().grant(0, 60).await.unwrap();
-            sleep_ms(30_000).await;
-            world.network.isolate(&[successor]);
-            assert!(Client::at(leader).keep_alive(id).await.unwrap());
-            world.network.heal();
-            if restarts_witness {
-                power_cycle(world, &[witness], 0).await;
-                world.until_ready().await;
-            }
-            sleep_ms(5_000).await;
-            world.power_off(leader);
-            world.until_ready().await;
-            assert_eq!(world.leader(), successor);
-            assert!((48..=55).contains(&left_s(world, id).await));
-        });
-    }
-}
-
-#[test]
-fn a_leader_without_a_quorum_renews_nothing_and_the_outage_does_not_count() {
-    passes(Config::deployed(), async |world| {
-        let client = Client::at(world.leader());
-        let (renewed, idle) = (
-            client.grant(0, 20).await.unwrap(),
-            client.grant(0, 20).await.unwrap(),
-        );
-        sleep_ms(10_000).await;
-        world
-            .tokens()
-            .into_iter()
-            .for_each(|it| world.network.isolate(&[it]));
-        client.keep_alive(renewed).await.unwrap_err();
-        sleep_ms(60_000).await;
-        world.network.heal();
-        world.until_ready().await;
-        assert!((7..=10).contains(&left_s(world, idle).await));
     });
 }
 
@@ -219,6 +177,7 @@ fn a_reused_id_starts_a_new_lease() {
 }
 
 #[test]
+#[ignore = ".ci/full soak"]
 fn leases_are_held_and_end_across_an_upgrade() {
     passes(
         Config {
@@ -259,4 +218,55 @@ fn a_keep_alive_that_waits_for_an_election_counts() {
             .await;
         assert!(left_s(world, id).await >= 59);
     });
+}
+
+mod slow {
+    use super::*;
+
+    #[test]
+    #[ignore = ".ci/run"]
+    fn a_leader_without_a_quorum_renews_nothing_and_the_outage_does_not_count() {
+        passes(Config::deployed(), async |world| {
+            let client = Client::at(world.leader());
+            let (renewed, idle) = (
+                client.grant(0, 20).await.unwrap(),
+                client.grant(0, 20).await.unwrap(),
+            );
+            sleep_ms(10_000).await;
+            world
+                .tokens()
+                .into_iter()
+                .for_each(|it| world.network.isolate(&[it]));
+            client.keep_alive(renewed).await.unwrap_err();
+            sleep_ms(60_000).await;
+            world.network.heal();
+            world.until_ready().await;
+            assert!((7..=10).contains(&left_s(world, idle).await));
+        });
+    }
+
+    #[test]
+    #[ignore = ".ci/run"]
+    fn a_successor_that_missed_a_renewal_honours_it() {
+        for restarts_witness in [false, true] {
+            passes(Config::deployed(), async move |world| {
+                // The higher token wins the election.
+                let [leader, witness, successor] = world.by_role().try_into().unwrap();
+                let id = Client::anywhere().grant(0, 60).await.unwrap();
+                sleep_ms(30_000).await;
+                world.network.isolate(&[successor]);
+                assert!(Client::at(leader).keep_alive(id).await.unwrap());
+                world.network.heal();
+                if restarts_witness {
+                    power_cycle(world, &[witness], 0).await;
+                    world.until_ready().await;
+                }
+                sleep_ms(5_000).await;
+                world.power_off(leader);
+                world.until_ready().await;
+                assert_eq!(world.leader(), successor);
+                assert!((48..=55).contains(&left_s(world, id).await));
+            });
+        }
+    }
 }

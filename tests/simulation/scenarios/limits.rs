@@ -26,6 +26,7 @@ async fn one_stale_disk(world: &World) {
 }
 
 #[test]
+#[ignore = ".ci/full soak"]
 fn one_stale_disk_loses_a_write_only_at_tolerance_0() {
     let tolerance = RollbackTolerance::Disks(0);
     violates(
@@ -75,6 +76,7 @@ async fn all_disks_stale(world: &World) {
 }
 
 #[test]
+#[ignore = ".ci/full soak"]
 fn a_rollback_of_all_disks_loses_only_writes_that_are_not_anchored() {
     let anchored = |anchor_interval_ms| Config {
         anchor_interval_ms,
@@ -110,6 +112,7 @@ fn a_reorganisation_and_one_stale_disk_lose_a_write() {
 }
 
 #[test]
+#[ignore = ".ci/full soak"]
 fn one_stale_disk_and_one_node_that_needs_a_snapshot_stop_writes() {
     violates(
         Progress,

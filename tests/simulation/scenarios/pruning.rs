@@ -52,6 +52,7 @@ async fn write_until_pruned(world: &World, nodes: &[Token], size: u64) {
 }
 
 #[test]
+#[ignore = ".ci/full soak"]
 fn a_cold_start_checks_an_old_anchor_and_one_that_was_mined_late() {
     let anchor_interval_ms = Some(1_000);
     passes(

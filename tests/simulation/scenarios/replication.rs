@@ -7,6 +7,7 @@ use crate::scheduler::{now_ms, sleep_ms};
 use crate::world::{Config, simulate};
 
 #[test]
+#[ignore = ".ci/full soak"]
 fn three_of_five_commit_after_the_leader_and_a_follower_fail() {
     passes(
         Config {
@@ -26,6 +27,7 @@ fn three_of_five_commit_after_the_leader_and_a_follower_fail() {
 }
 
 #[test]
+#[ignore = ".ci/full soak"]
 fn a_replica_that_was_cut_off_catches_up_from_a_snapshot() {
     passes(
         Config {
@@ -62,6 +64,7 @@ fn writes_survive_a_power_loss_right_after_their_acknowledgement() {
 }
 
 #[test]
+#[ignore = ".ci/full soak"]
 fn a_leader_is_elected_after_blackouts_that_leave_the_voters_with_different_term_marks() {
     for (seed, ms) in [(0, 20), (2, 60)] {
         let outcome = simulate(seed, Config::local, async move |world| {
@@ -79,6 +82,7 @@ fn a_leader_is_elected_after_blackouts_that_leave_the_voters_with_different_term
 }
 
 #[test]
+#[ignore = ".ci/full soak"]
 fn writes_continue_while_the_chain_is_halted() {
     passes(Config::deployed(), async |world| {
         world.chain.is_halted.set(true);

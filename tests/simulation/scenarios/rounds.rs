@@ -26,41 +26,6 @@ async fn until_recorded(world: &World, leader: u64) {
 }
 
 #[test]
-fn a_failover_needs_no_chain_and_is_recorded_when_it_returns() {
-    let outages: [fn(&World, bool); 3] = [
-        |world, is_on| world.chain.is_unreachable.set(is_on),
-        |world, is_on| world.chain.is_halted.set(is_on),
-        |world, is_on| {
-            *world.chain.without_gas.borrow_mut() = if is_on {
-                world.tokens()
-            } else {
-                vec![Token(2)]
-            }
-        },
-    ];
-    for outage in outages {
-        passes(Config::shipped(), async move |world| {
-            world.until_window_opens().await;
-            outage(world, true);
-            world.network.isolate(&[Token(3)]);
-            assert!(takeover_ms(world, 2).await < 1_100);
-            world.network.heal();
-            sleep_ms(5_000).await;
-            world.until_ready().await;
-            assert_eq!(
-                (world.leader(), world.chain.view().leader),
-                (Token(2), Some(Token(3)))
-            );
-            outage(world, false);
-            until_recorded(world, 2).await;
-            world.chain.mine().await.vote_out(now_ms());
-            until_recorded(world, 3).await;
-            world.verify().await;
-        });
-    }
-}
-
-#[test]
 fn five_voters_survive_two_leaders_without_the_chain() {
     passes(
         Config {
@@ -84,30 +49,7 @@ fn five_voters_survive_two_leaders_without_the_chain() {
 }
 
 #[test]
-fn a_replaced_leader_commits_nothing_with_a_stale_disk() {
-    passes(Config::shipped(), async |world| {
-        world.until_window_opens().await;
-        let stale = world.copy_disk(Token(1));
-        world.chain.without_gas.replace(vec![Token(1), Token(2)]);
-        world.network.isolate(&[Token(3)]);
-        takeover_ms(world, 2).await;
-        world.power_off(Token(1));
-        world.network.heal();
-        world.network.isolate(&[Token(2)]);
-        world.start(Token(1), stale);
-        let end = now_ms() + 25_000;
-        while now_ms() < end {
-            assert!(Client::at(Token(3)).put("fork", 8, 0).await.is_err());
-            assert!(Client::at(Token(3)).read_all(0).await.is_err());
-        }
-        assert!(!world.has_caught_up(Token(1)));
-        world.network.heal();
-        world.chain.without_gas.take();
-        world.verify().await;
-    });
-}
-
-#[test]
+#[ignore = ".ci/full soak"]
 fn one_dead_node_and_a_later_crash_of_a_follower_need_no_owner() {
     for dead in [2, 3] {
         passes(Config::shipped(), async move |world| {
@@ -121,6 +63,7 @@ fn one_dead_node_and_a_later_crash_of_a_follower_need_no_owner() {
 }
 
 #[test]
+#[ignore = ".ci/full soak"]
 fn both_followers_can_restart_together() {
     passes(Config::shipped(), async |world| {
         world.until_window_opens().await;
@@ -149,6 +92,7 @@ fn a_removed_member_is_not_elected() {
 }
 
 #[test]
+#[ignore = ".ci/full soak"]
 fn a_leader_that_pauses_while_blocks_have_stopped_causes_no_lasting_outage() {
     for (config, limit_ms) in [(Config::shipped(), 500), (Config::deployed(), 35_000)] {
         passes(config, async move |world| {
@@ -163,6 +107,7 @@ fn a_leader_that_pauses_while_blocks_have_stopped_causes_no_lasting_outage() {
 }
 
 #[test]
+#[ignore = ".ci/full soak"]
 fn packet_loss_and_distance_cause_no_election() {
     passes(
         Config {
@@ -201,4 +146,69 @@ fn no_window_opens_below_feature_level_3() {
             until_recorded(world, 2).await;
         },
     );
+}
+
+mod slow {
+    use super::*;
+
+    #[test]
+    #[ignore = ".ci/run"]
+    fn a_failover_needs_no_chain_and_is_recorded_when_it_returns() {
+        let outages: [fn(&World, bool); 3] = [
+            |world, is_on| world.chain.is_unreachable.set(is_on),
+            |world, is_on| world.chain.is_halted.set(is_on),
+            |world, is_on| {
+                *world.chain.without_gas.borrow_mut() = if is_on {
+                    world.tokens()
+                } else {
+                    vec![Token(2)]
+                }
+            },
+        ];
+        for outage in outages {
+            passes(Config::shipped(), async move |world| {
+                world.until_window_opens().await;
+                outage(world, true);
+                world.network.isolate(&[Token(3)]);
+                assert!(takeover_ms(world, 2).await < 1_100);
+                world.network.heal();
+                sleep_ms(5_000).await;
+                world.until_ready().await;
+                assert_eq!(
+                    (world.leader(), world.chain.view().leader),
+                    (Token(2), Some(Token(3)))
+                );
+                outage(world, false);
+                until_recorded(world, 2).await;
+                world.chain.mine().await.vote_out(now_ms());
+                until_recorded(world, 3).await;
+                world.verify().await;
+            });
+        }
+    }
+
+    #[test]
+    #[ignore = ".ci/run"]
+    fn a_replaced_leader_commits_nothing_with_a_stale_disk() {
+        passes(Config::shipped(), async |world| {
+            world.until_window_opens().await;
+            let stale = world.copy_disk(Token(1));
+            world.chain.without_gas.replace(vec![Token(1), Token(2)]);
+            world.network.isolate(&[Token(3)]);
+            takeover_ms(world, 2).await;
+            world.power_off(Token(1));
+            world.network.heal();
+            world.network.isolate(&[Token(2)]);
+            world.start(Token(1), stale);
+            let end = now_ms() + 25_000;
+            while now_ms() < end {
+                assert!(Client::at(Token(3)).put("fork", 8, 0).await.is_err());
+                assert!(Client::at(Token(3)).read_all(0).await.is_err());
+            }
+            assert!(!world.has_caught_up(Token(1)));
+            world.network.heal();
+            world.chain.without_gas.take();
+            world.verify().await;
+        });
+    }
 }

@@ -42,6 +42,7 @@ fn forward_writes(world: &World, len: usize) -> Rc<Cell<u64>> {
 }
 
 #[test]
+#[ignore = ".ci/full soak"]
 fn a_leader_that_starves_two_followers_is_replaced() {
     passes(
         Config {
@@ -82,6 +83,7 @@ async fn keeps_its_leader(world: &World, len: usize) -> u64 {
 }
 
 #[test]
+#[ignore = ".ci/full soak"]
 fn packet_loss_and_a_full_quota_cause_no_election() {
     passes(
         Config {
