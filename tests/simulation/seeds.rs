@@ -85,7 +85,7 @@ fn run(seed: u64, faults_ms: u64) -> Outcome {
 /// `SIMULATION_SEEDS` selects one seed, or a range such as `100..200`.
 #[test]
 fn random_faults_violate_no_property() {
-    let seeds = std::env::var("SIMULATION_SEEDS").unwrap_or_else(|_| "0".to_owned());
+    let seeds = std::env::var("SIMULATION_SEEDS").unwrap_or_else(|_| "1".to_owned());
     let number = |text: &str| -> u64 {
         text.trim()
             .parse()
@@ -125,8 +125,8 @@ mod slow {
     #[test]
     #[ignore = ".ci/run"]
     fn a_seed_replays_exactly() {
-        let outcome = run(4, FAULTS_MS / 5);
+        let outcome = run(2, FAULTS_MS / 2);
         assert!(outcome.revision > 50, "{outcome:?}");
-        assert_eq!(outcome, run(4, FAULTS_MS / 5));
+        assert_eq!(outcome, run(2, FAULTS_MS / 2));
     }
 }

@@ -147,10 +147,8 @@ impl<'a> Member<'a> {
         let ended = self.driver(setup, me, log.gate).run(sources).await;
         if matches!(ended, Ended::Superseded(_)) {
             let (token, wallet) = (node.config.token, self.identity.wallet.address());
-            node.adoption
-                .absence
-                .confirm(&self.chain, token, wallet)
-                .await;
+            let absence = &node.adoption.absence;
+            absence.confirm(&self.chain, token, wallet).await;
         }
         // The webhook goes last, so that it can deliver the reason for the stop.
         let drain_webhook = background.stop();

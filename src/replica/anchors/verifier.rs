@@ -291,7 +291,11 @@ mod tests {
             let (mut verifier, status) = (Verifier::default(), || log(20, 20, 0));
             let earlier = Question { size: 9, ..ASKED };
             assert_eq!(verifier.check(0, earlier, &status(), never), Pending);
-            let slow = |_| tokio::spawn(ready(Ok(root))).map(Result::unwrap).boxed();
+            let slow = |_| {
+                synod_log::runtime::spawn(ready(Ok(root)))
+                    .map(Result::unwrap)
+                    .boxed()
+            };
             assert_eq!(verifier.wait(0, ASKED, status, slow).await, expected);
         }
     }
