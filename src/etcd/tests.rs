@@ -186,16 +186,19 @@ impl Cluster {
         self.announce(leader);
     }
 
-    /// The old leader is cut off until the new one leads.
+    /// The old leader is cut off until the new one leads. The third node is cut off first, so that its log cannot be
+    /// newer than the candidate's.
     async fn fail_over(&mut self, leader: u64) {
         let old = self.world.leader;
-        let applied = self.node(old).log.root().0;
+        let third = (1..=3).filter(|it| ![old, leader].contains(it));
+        self.world.links.cut.lock().unwrap().extend(third);
+        let appended = self.node(old).log.status().appended;
         self.node(leader)
             .log
-            .wait_applied(applied, PATIENCE)
+            .wait_applied(appended, PATIENCE)
             .await
             .unwrap();
-        self.world.links.cut.lock().unwrap().insert(old);
+        *self.world.links.cut.lock().unwrap() = [old].into();
         self.elect(leader).await;
         self.world.links.cut.lock().unwrap().clear();
     }
