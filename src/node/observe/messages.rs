@@ -334,6 +334,15 @@ mod tests {
     use synod_wire::Incarnation;
 
     #[test]
+    fn a_loss_names_its_remedies_and_the_end_of_a_short_log() {
+        let short = lost(Loss::Short { found: 41 });
+        assert!(short.contains("entry 41"), "{short}");
+        for text in [short, lost(Loss::NoLog)] {
+            assert!(text.contains("synod snapshot restore") && text.contains("synod recover"));
+        }
+    }
+
+    #[test]
     fn a_note_cannot_end_its_quotes_or_push_the_instructions_off_the_line() {
         let line = |note: &str| {
             asks(&Offer {

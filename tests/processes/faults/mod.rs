@@ -1,4 +1,4 @@
-//! Crashes, full disks, and gray failures.
+//! Crashes, full and stale disks, and gray failures.
 
 mod crashes;
 mod failover;
@@ -6,10 +6,13 @@ mod full_disk;
 mod links;
 pub mod load;
 mod progress;
+mod rollback;
 
 use crate::support::class::Class;
+use crate::support::eventually;
 use crate::support::lan::Lan;
-use anyhow::Result;
+use anyhow::{Context, Result, ensure};
+use serde_json::json;
 use std::time::Duration;
 
 const SOON: Duration = Duration::from_secs(60);
@@ -35,4 +38,17 @@ pub fn cut(class: &Class, node: u64, others: &[u64]) -> Result<()> {
         class.lan.one_way(b, a)?;
     }
     Ok(())
+}
+
+/// Retries one increment under its idempotency key until it is acknowledged. Returns the new value.
+async fn increment(class: &Class, node: u64, key: &str) -> Result<u64> {
+    eventually(SOON, "an increment", async || {
+        let body = Some(json!({ "key": key }));
+        let path = "/increment?forward=true";
+        let (status, answer) = class.ask(node, "POST", path, body).await?;
+        ensure!(status == 200, "{status} {answer}");
+        answer["new_value"].as_u64().context("new_value")
+    })
+    .await
+    .with_context(|| class.logs())
 }
