@@ -35,13 +35,13 @@ mod app {
     use synod_log::{Application, Context, Handle, Log, Outcome, Proposal, StateMachine};
 
     #[derive(Clone, Default, PartialEq, Serialize, Deserialize)]
-    pub struct Blobs {
+    pub(crate) struct Blobs {
         pub value: u64,
         blobs: MapM<u64, Bytes>,
     }
 
     #[derive(Clone, Serialize, Deserialize)]
-    pub enum Command {
+    pub(crate) enum Command {
         Increment,
         Put(Vec<(u64, Bytes)>),
     }

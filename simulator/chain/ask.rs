@@ -12,7 +12,7 @@ const ESTIMATE_PART: u64 = 64;
 
 impl Ledger {
     /// `eth_call`: executes the request at block `at` and discards its changes.
-    pub fn call(&self, request: &TransactionRequest, at: u64) -> Result<Bytes, Refused> {
+    pub(crate) fn call(&self, request: &TransactionRequest, at: u64) -> Result<Bytes, Refused> {
         let time = self.block(at).map_or(0, |block| block.time);
         let place = Place {
             chain_id: self.chain_id(),
@@ -23,7 +23,7 @@ impl Ledger {
     }
 
     /// `eth_estimateGas`: a gas limit, close to the minimum, with which the request succeeds in the next block.
-    pub fn estimate(&self, request: &TransactionRequest, now: u64) -> Result<u64, Refused> {
+    pub(crate) fn estimate(&self, request: &TransactionRequest, now: u64) -> Result<u64, Refused> {
         let head = self.head();
         let place = Place {
             chain_id: self.chain_id(),

@@ -11,12 +11,12 @@ use alloy_consensus::{EMPTY_OMMER_ROOT_HASH, EMPTY_ROOT_HASH, Header, Transactio
 use alloy_consensus::{Eip658Value, Receipt, ReceiptEnvelope, TxEnvelope};
 
 /// Gas limit of a block.
-pub const BLOCK_GAS_LIMIT: u64 = 30_000_000;
+pub(crate) const BLOCK_GAS_LIMIT: u64 = 30_000_000;
 /// Base fee in wei per gas. It is fixed so that costs in tests are reproducible.
-pub const BASE_FEE: u64 = 1_000_000_000;
+pub(crate) const BASE_FEE: u64 = 1_000_000_000;
 
 /// A block. Empty blocks use little memory, because there can be one per second.
-pub struct Block {
+pub(crate) struct Block {
     /// Block number.
     pub number: u64,
     /// Hash of the parent block.
@@ -30,7 +30,7 @@ pub struct Block {
 }
 
 /// A transaction that was executed.
-pub struct Mined {
+pub(crate) struct Mined {
     /// The transaction and its sender.
     pub tx: Recovered<TxEnvelope>,
     /// Its receipt.
@@ -43,7 +43,7 @@ pub struct Mined {
 
 impl Mined {
     /// Builds the receipt from the execution result.
-    pub fn new(
+    pub(crate) fn new(
         tx: Recovered<TxEnvelope>,
         success: bool,
         gas_used: u64,
@@ -65,14 +65,14 @@ impl Mined {
     }
 
     /// Hash of the transaction.
-    pub fn hash(&self) -> B256 {
+    pub(crate) fn hash(&self) -> B256 {
         *self.tx.inner().tx_hash()
     }
 }
 
 impl Block {
     /// Creates a child of `parent` and computes its hash.
-    pub fn new(number: u64, parent: B256, time: u64, mined: Option<Mined>) -> Self {
+    pub(crate) fn new(number: u64, parent: B256, time: u64, mined: Option<Mined>) -> Self {
         let mut block = Self {
             number,
             parent,
@@ -85,7 +85,7 @@ impl Block {
     }
 
     /// The header from which the block hash is computed.
-    pub fn header(&self) -> Header {
+    pub(crate) fn header(&self) -> Header {
         let mined = self.mined.as_deref();
         Header {
             parent_hash: self.parent,
@@ -108,7 +108,7 @@ impl Block {
     }
 
     /// The block in the format of `eth_getBlockBy…`.
-    pub fn shown(&self, full: bool) -> rpc::Block {
+    pub(crate) fn shown(&self, full: bool) -> rpc::Block {
         let header = rpc::Header {
             hash: self.hash,
             inner: self.header(),
@@ -125,7 +125,7 @@ impl Block {
     }
 
     /// The transaction in the format of `eth_getTransactionByHash`.
-    pub fn transaction(&self, mined: &Mined) -> rpc::Transaction {
+    pub(crate) fn transaction(&self, mined: &Mined) -> rpc::Transaction {
         rpc::Transaction {
             inner: mined.tx.clone(),
             block_hash: Some(self.hash),
@@ -137,7 +137,7 @@ impl Block {
     }
 
     /// The receipt in the format of `eth_getTransactionReceipt`.
-    pub fn receipt(&self, mined: &Mined) -> rpc::TransactionReceipt {
+    pub(crate) fn receipt(&self, mined: &Mined) -> rpc::TransactionReceipt {
         let mut index = 0..;
         rpc::TransactionReceipt {
             inner: mined
@@ -159,7 +159,7 @@ impl Block {
     }
 
     /// The transaction's logs, with their block and index.
-    pub fn logs<'a>(&'a self, mined: &'a Mined) -> impl Iterator<Item = rpc::Log> + 'a {
+    pub(crate) fn logs<'a>(&'a self, mined: &'a Mined) -> impl Iterator<Item = rpc::Log> + 'a {
         (0..)
             .zip(mined.receipt.logs())
             .map(|(index, log)| self.placed(mined, index, log.clone()))

@@ -31,7 +31,7 @@ pub struct Door {
 
 /// The result of checking a request path for the key.
 #[derive(PartialEq, Eq)]
-pub enum Passage<'a> {
+pub(crate) enum Passage<'a> {
     /// The path has no key. Holds the unchanged path.
     Keyless(&'a str),
     /// The key is wrong or malformed.

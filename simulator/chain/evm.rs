@@ -19,11 +19,11 @@ use revm::{Context, DatabaseRef as _, ExecuteEvm as _, MainBuilder as _, MainCon
 use std::convert::Infallible;
 
 /// A validation error, raised before execution starts.
-pub type Invalid = EVMError<Infallible>;
+pub(crate) type Invalid = EVMError<Infallible>;
 
 /// The block context that the executing code sees.
 #[derive(Clone, Copy)]
-pub struct Place {
+pub(crate) struct Place {
     /// CHAINID.
     pub chain_id: u64,
     /// NUMBER.
@@ -45,7 +45,7 @@ impl Place {
 }
 
 /// Executes a signed transaction on top of `view`.
-pub fn execute(
+pub(crate) fn execute(
     view: View<'_>,
     place: Place,
     tx: &Recovered<TxEnvelope>,
@@ -73,7 +73,7 @@ pub fn execute(
 }
 
 /// Simulates a request on top of `view`. Fee fields are ignored, and GASPRICE reads 0.
-pub fn ask(
+pub(crate) fn ask(
     view: View<'_>,
     place: Place,
     request: &TransactionRequest,
@@ -104,7 +104,7 @@ pub fn ask(
 }
 
 /// The gas limit for a simulated request: the requested gas, capped by the transaction and block limits.
-pub fn gas_cap(request: &TransactionRequest) -> u64 {
+pub(crate) fn gas_cap(request: &TransactionRequest) -> u64 {
     request
         .gas
         .unwrap_or(u64::MAX)

@@ -22,7 +22,7 @@ use tokio::task::{JoinSet, spawn_blocking};
 use tokio::time::timeout;
 
 /// Maximum size of a request body, in bytes.
-pub const BODY_LEN_MAX: usize = 1 << 20;
+pub(crate) const BODY_LEN_MAX: usize = 1 << 20;
 /// Limit on concurrent connections. Further ones wait in the listen backlog.
 const CONNECTIONS_MAX: usize = 256;
 /// Limit on requests that wait for the chain. Further ones get status 503.
@@ -36,7 +36,7 @@ const ANSWER_LEN_MAX: usize = 16 << 20;
 const ANSWER_PATIENCE: Duration = Duration::from_secs(30);
 
 /// The backend that handles JSON-RPC.
-pub enum Behind {
+pub(crate) enum Behind {
     /// The built-in chain, which handles one request at a time.
     Own(Box<Mutex<Ledger>>),
     /// Another development chain on this machine.
@@ -44,7 +44,7 @@ pub enum Behind {
 }
 
 /// State that all connections share.
-pub struct Shared {
+pub(crate) struct Shared {
     /// The JSON-RPC backend.
     pub behind: Behind,
     /// Access control for other machines. Unset until `Running::open` is called.
@@ -54,7 +54,7 @@ pub struct Shared {
 
 /// The clients that a listener serves.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub enum Reach {
+pub(crate) enum Reach {
     /// Programs on this machine: no key is needed.
     Loopback,
     /// Other machines, which must present the class key.
@@ -63,7 +63,7 @@ pub enum Reach {
 
 impl Shared {
     /// Creates the state for this backend.
-    pub fn new(behind: Behind) -> Self {
+    pub(crate) fn new(behind: Behind) -> Self {
         Self {
             behind,
             door: OnceLock::new(),
@@ -73,7 +73,7 @@ impl Shared {
 }
 
 /// Accepts connections until the task is aborted, which also closes them.
-pub async fn accept(listener: TcpListener, shared: Arc<Shared>, reach: Reach) {
+pub(crate) async fn accept(listener: TcpListener, shared: Arc<Shared>, reach: Reach) {
     let places = Arc::new(Semaphore::new(CONNECTIONS_MAX));
     let mut connections = JoinSet::new();
     loop {

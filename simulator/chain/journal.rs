@@ -16,7 +16,7 @@ const HEAD_LEN: usize = MAGIC.len() + 16;
 const CHECK_LEN: usize = 4;
 const FIXED_LEN: usize = 8 + 8 + 32;
 /// Maximum size of a raw transaction in bytes, as in other Ethereum nodes.
-pub const RAW_LEN_MAX: usize = 128 * 1024;
+pub(crate) const RAW_LEN_MAX: usize = 128 * 1024;
 /// Maximum size of a journal that can be opened, in bytes.
 const FILE_LEN_MAX: u64 = 4 << 30;
 
@@ -71,7 +71,7 @@ pub enum JournalError {
 
 /// The journal record of one block.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Record {
+pub(crate) struct Record {
     /// Block number.
     pub number: u64,
     /// Block time, in Unix seconds.
@@ -83,7 +83,7 @@ pub struct Record {
 }
 
 /// The contents of the journal when it was opened.
-pub struct Opened {
+pub(crate) struct Opened {
     /// Time of block 0.
     pub genesis_time: u64,
     /// All later blocks, each with its byte offset in the file.
@@ -93,7 +93,7 @@ pub struct Opened {
 }
 
 /// An open journal; holds the file's lock.
-pub struct Journal {
+pub(crate) struct Journal {
     file: File,
     path: PathBuf,
     len: u64,
@@ -102,7 +102,11 @@ pub struct Journal {
 
 impl Journal {
     /// Opens or creates the journal. A new journal uses `now` as its genesis time.
-    pub fn open(path: &Path, chain_id: u64, now: u64) -> Result<(Self, Opened), JournalError> {
+    pub(crate) fn open(
+        path: &Path,
+        chain_id: u64,
+        now: u64,
+    ) -> Result<(Self, Opened), JournalError> {
         let failed = |source| JournalError::Io {
             path: path.to_owned(),
             source,
@@ -177,12 +181,12 @@ impl Journal {
 
     /// Makes every later write fail, as on a full disk.
     #[cfg(test)]
-    pub fn break_for_test(&mut self) {
+    pub(crate) fn break_for_test(&mut self) {
         self.file = File::open(&self.path).expect("the journal was just written");
     }
 
     /// Appends a block. A block with a transaction is synced to disk before this returns.
-    pub fn append(&mut self, record: &Record) -> Result<(), JournalError> {
+    pub(crate) fn append(&mut self, record: &Record) -> Result<(), JournalError> {
         let failed = |source| JournalError::Io {
             path: self.path.clone(),
             source,

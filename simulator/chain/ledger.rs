@@ -18,11 +18,11 @@ use std::collections::HashMap;
 use std::path::Path;
 
 /// Maximum chain length: about four months at one block per second. An empty block takes about 100 bytes.
-pub const BLOCKS_MAX: usize = 10_000_000;
+pub(crate) const BLOCKS_MAX: usize = 10_000_000;
 
 /// Why a request failed.
 #[derive(Debug, thiserror::Error)]
-pub enum Refused {
+pub(crate) enum Refused {
     /// The transaction cannot be mined as it is.
     #[error("{0}")]
     Transaction(String),
@@ -49,7 +49,7 @@ pub enum Refused {
 }
 
 /// The chain.
-pub struct Ledger {
+pub(crate) struct Ledger {
     chain_id: u64,
     state: State,
     blocks: Vec<Block>,
@@ -61,7 +61,11 @@ pub struct Ledger {
 
 impl Ledger {
     /// Creates a new chain, or restores the one in the journal.
-    pub fn open(chain_id: u64, journal: Option<&Path>, now: u64) -> Result<Self, JournalError> {
+    pub(crate) fn open(
+        chain_id: u64,
+        journal: Option<&Path>,
+        now: u64,
+    ) -> Result<Self, JournalError> {
         let Some(path) = journal else {
             return Ok(Self::born(chain_id, now));
         };
@@ -137,35 +141,39 @@ impl Ledger {
     }
 
     /// CHAINID.
-    pub fn chain_id(&self) -> u64 {
+    pub(crate) fn chain_id(&self) -> u64 {
         self.chain_id
     }
 
     /// The newest block.
-    pub fn head(&self) -> &Block {
+    pub(crate) fn head(&self) -> &Block {
         self.blocks.last().expect("block 0 is never removed")
     }
 
     /// The block of this number.
-    pub fn block(&self, number: u64) -> Option<&Block> {
+    pub(crate) fn block(&self, number: u64) -> Option<&Block> {
         self.blocks.get(usize::try_from(number).ok()?)
     }
 
     /// The block with this hash.
-    pub fn block_by_hash(&self, hash: B256) -> Option<&Block> {
+    pub(crate) fn block_by_hash(&self, hash: B256) -> Option<&Block> {
         self.by_hash
             .get(&hash)
             .and_then(|number| self.block(*number))
     }
 
     /// The block that mined this transaction.
-    pub fn mined(&self, tx: B256) -> Option<(&Block, &Mined)> {
+    pub(crate) fn mined(&self, tx: B256) -> Option<(&Block, &Mined)> {
         let block = self.block(*self.by_tx.get(&tx)?)?;
         block.mined.as_deref().map(|mined| (block, mined))
     }
 
     /// The blocks in `from..=to` that contain a transaction.
-    pub fn mined_between(&self, from: u64, to: u64) -> impl Iterator<Item = (&Block, &Mined)> {
+    pub(crate) fn mined_between(
+        &self,
+        from: u64,
+        to: u64,
+    ) -> impl Iterator<Item = (&Block, &Mined)> {
         let first = self.mined.partition_point(|number| *number < from);
         let inside = self
             .mined
@@ -178,7 +186,7 @@ impl Ledger {
     }
 
     /// Mines an empty block at `now` if the latest block is older.
-    pub fn refresh(&mut self, now: u64) -> Result<(), Refused> {
+    pub(crate) fn refresh(&mut self, now: u64) -> Result<(), Refused> {
         if now > self.head().time {
             self.mine_empty(now)
         } else {
@@ -187,7 +195,7 @@ impl Ledger {
     }
 
     /// The state after block `at`.
-    pub fn view(&self, at: u64) -> Result<View<'_>, Refused> {
+    pub(crate) fn view(&self, at: u64) -> Result<View<'_>, Refused> {
         let oldest = self.state.oldest();
         if at < oldest {
             return Err(Refused::TooOld { found: at, oldest });
@@ -200,7 +208,7 @@ impl Ledger {
     }
 
     /// Mines a raw transaction and returns its hash.
-    pub fn submit(&mut self, raw: &[u8], now: u64) -> Result<B256, Refused> {
+    pub(crate) fn submit(&mut self, raw: &[u8], now: u64) -> Result<B256, Refused> {
         let tx = self.decode(raw)?;
         let parent = self.head();
         let (number, time, parent_hash) = (parent.number + 1, now.max(parent.time), parent.hash);
@@ -285,7 +293,7 @@ impl Ledger {
     }
 
     /// Closes the journal and releases its lock.
-    pub fn close(&mut self) {
+    pub(crate) fn close(&mut self) {
         self.journal = None;
     }
 }

@@ -13,9 +13,9 @@ use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 
 /// Maximum number of calls in a batch.
-pub const BATCH_LEN_MAX: usize = 100;
+pub(crate) const BATCH_LEN_MAX: usize = 100;
 /// Maximum number of logs in a response.
-pub const LOGS_LEN_MAX: usize = 10_000;
+pub(crate) const LOGS_LEN_MAX: usize = 10_000;
 /// Maximum number of blocks in a fee history.
 const FEE_BLOCKS_MAX: u64 = 1_024;
 
@@ -59,7 +59,7 @@ impl From<Refused> for Fault {
 }
 
 /// Handles a single call or a batch. Returns `None` if the body has only notifications, which get no response.
-pub fn answer(ledger: &mut Ledger, now: u64, body: &[u8]) -> Option<Value> {
+pub(crate) fn answer(ledger: &mut Ledger, now: u64, body: &[u8]) -> Option<Value> {
     let calls = match serde_json::from_slice(body) {
         Ok(Value::Array(calls)) if calls.is_empty() => {
             return Some(failed(&Value::Null, Fault::new(-32_600, "empty batch")));

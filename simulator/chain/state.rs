@@ -11,7 +11,7 @@ use std::collections::{HashMap, VecDeque};
 use std::convert::Infallible;
 
 /// Number of non-empty blocks that the undo list keeps.
-pub const UNDO_LEN_MAX: usize = 256;
+pub(crate) const UNDO_LEN_MAX: usize = 256;
 
 /// The values that one block overwrote.
 struct Undo {
@@ -21,7 +21,7 @@ struct Undo {
 }
 
 /// The latest state and its undo list.
-pub struct State {
+pub(crate) struct State {
     accounts: HashMap<Address, AccountInfo>,
     slots: HashMap<(Address, U256), U256>,
     codes: HashMap<B256, Bytecode>,
@@ -31,7 +31,7 @@ pub struct State {
 
 impl State {
     /// The genesis state, in which each address holds `balance`.
-    pub fn with_balances(addresses: impl Iterator<Item = Address>, balance: U256) -> Self {
+    pub(crate) fn with_balances(addresses: impl Iterator<Item = Address>, balance: U256) -> Self {
         let born = |address| {
             (
                 address,
@@ -52,12 +52,12 @@ impl State {
     }
 
     /// The oldest block whose state can still be read.
-    pub fn oldest(&self) -> u64 {
+    pub(crate) fn oldest(&self) -> u64 {
         self.oldest
     }
 
     /// The account after block `at`.
-    pub fn account(&self, address: Address, at: u64) -> Option<AccountInfo> {
+    pub(crate) fn account(&self, address: Address, at: u64) -> Option<AccountInfo> {
         let undone = self.after(at).find_map(|undo| undo.accounts.get(&address));
         undone
             .cloned()
@@ -65,7 +65,7 @@ impl State {
     }
 
     /// The storage slot after block `at`.
-    pub fn slot(&self, address: Address, key: U256, at: u64) -> U256 {
+    pub(crate) fn slot(&self, address: Address, key: U256, at: u64) -> U256 {
         let undone = self
             .after(at)
             .find_map(|undo| undo.slots.get(&(address, key)));
@@ -76,7 +76,7 @@ impl State {
     }
 
     /// Code by its hash. Code is never deleted, so no block number is needed.
-    pub fn code(&self, hash: B256) -> Bytecode {
+    pub(crate) fn code(&self, hash: B256) -> Bytecode {
         self.codes.get(&hash).cloned().unwrap_or_default()
     }
 
@@ -87,7 +87,7 @@ impl State {
     }
 
     /// Applies a mined transaction's changes and records the previous values.
-    pub fn commit(&mut self, block: u64, changes: EvmState) {
+    pub(crate) fn commit(&mut self, block: u64, changes: EvmState) {
         let mut undo = Undo {
             block,
             accounts: HashMap::new(),
@@ -130,7 +130,7 @@ impl State {
 }
 
 /// The state at one block, as the EVM reads it.
-pub struct View<'a> {
+pub(crate) struct View<'a> {
     /// The underlying state.
     pub state: &'a State,
     /// For BLOCKHASH.

@@ -67,7 +67,7 @@ pub(crate) struct Authority {
 
 impl Authority {
     /// Creates a KMS's root CA and an app CA. The app CA's key is derived from the root key and the app id.
-    pub fn of_kms(seed: &[u8; 32], app_id: &[u8; 20]) -> Result<Self, AuthorityError> {
+    pub(crate) fn of_kms(seed: &[u8; 32], app_id: &[u8; 20]) -> Result<Self, AuthorityError> {
         let root_key = keys::p256_from_seed(seed, "kms-ca");
         let app_key = keys::derive(&root_key.to_bytes(), &[app_id, b"app-ca"]);
         let app_key = SigningKey::from_slice(&app_key)
@@ -90,7 +90,7 @@ impl Authority {
     }
 
     /// Creates the self-signed CA of a guest without a KMS. A real guest also embeds a quote in this certificate.
-    pub fn of_instance(seed: &[u8; 32]) -> Result<Self, AuthorityError> {
+    pub(crate) fn of_instance(seed: &[u8; 32]) -> Result<Self, AuthorityError> {
         let key = CertKey::new(keys::p256_from_seed(seed, "app-ca"));
         let params = ca("App Root Cert", 1);
         let certificate = params.self_signed(&key)?;
@@ -102,7 +102,7 @@ impl Authority {
     }
 
     /// Loads a user-supplied CA.
-    pub fn given(given: &AppCa) -> Result<Self, AuthorityError> {
+    pub(crate) fn given(given: &AppCa) -> Result<Self, AuthorityError> {
         let key = SigningKey::from_pkcs8_pem(given.key.trim())
             .map_err(|error| AuthorityError::Key(error.to_string()))?;
         let key = CertKey::new(key);
@@ -128,7 +128,7 @@ impl Authority {
     }
 
     /// Issues a certificate for `public`, and returns the PEM chain from that leaf up to the root.
-    pub fn issue(
+    pub(crate) fn issue(
         &self,
         leaf: &CertificateParams,
         public: &impl PublicKeyData,
@@ -140,12 +140,12 @@ impl Authority {
     }
 
     /// The last certificate of the chain, as PEM.
-    pub fn root_certificate(&self) -> Option<&str> {
+    pub(crate) fn root_certificate(&self) -> Option<&str> {
         self.chain.last().map(String::as_str)
     }
 
     /// DER SubjectPublicKeyInfo of the last certificate of the chain.
-    pub fn root_public(&self) -> &[u8] {
+    pub(crate) fn root_public(&self) -> &[u8] {
         &self.root_public
     }
 }

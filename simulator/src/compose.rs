@@ -22,7 +22,7 @@ const INIT_SCRIPTS_MAX: usize = 5;
 /// File system of the guest's disk, which is measured.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Deserialize)]
 #[serde(rename_all = "lowercase")]
-pub enum StorageFs {
+pub(crate) enum StorageFs {
     /// `ext4`, the simulator's default.
     #[default]
     Ext4,
@@ -32,7 +32,7 @@ pub enum StorageFs {
 
 impl StorageFs {
     /// The name in the `storage-fs` event.
-    pub fn name(self) -> &'static str {
+    pub(crate) fn name(self) -> &'static str {
         match self {
             Self::Ext4 => "ext4",
             Self::Zfs => "zfs",
@@ -42,7 +42,7 @@ impl StorageFs {
 
 /// The compose file fields that the simulator uses.
 #[derive(Debug, Deserialize)]
-pub struct Compose {
+pub(crate) struct Compose {
     /// Name of the app.
     #[serde(default)]
     pub name: String,
@@ -62,7 +62,7 @@ pub struct Compose {
 
 impl Compose {
     /// Parses a compose file.
-    pub fn parse(text: &str) -> Result<Self, WorldError> {
+    pub(crate) fn parse(text: &str) -> Result<Self, WorldError> {
         if text.len() > COMPOSE_MAX {
             return Err(WorldError::Compose(format!(
                 "{} bytes exceed the limit of {COMPOSE_MAX}",
@@ -82,7 +82,7 @@ impl Compose {
     }
 
     /// The key provider that the file selects, if any.
-    pub fn key_provider(&self) -> Option<KeyProvider> {
+    pub(crate) fn key_provider(&self) -> Option<KeyProvider> {
         match (self.kms_enabled, self.local_key_provider_enabled) {
             _ if self.key_provider.is_some() => self.key_provider,
             (true, _) => Some(KeyProvider::Kms),
@@ -94,7 +94,7 @@ impl Compose {
 
 /// The settings that only a 0.6 host measures.
 #[derive(Debug)]
-pub struct Measured {
+pub(crate) struct Measured {
     /// `manifest_version`, or 0 if there is none.
     pub manifest_version: u64,
     /// SHA-256 of each init script, in order.
@@ -103,7 +103,7 @@ pub struct Measured {
 
 impl Measured {
     /// Reads them from `app-compose.json`.
-    pub fn parse(text: &str) -> Result<Self, WorldError> {
+    pub(crate) fn parse(text: &str) -> Result<Self, WorldError> {
         let invalid = |what: &str| WorldError::Compose(what.to_owned());
         let compose: Value =
             serde_json::from_str(text).map_err(|error| invalid(&error.to_string()))?;
@@ -136,7 +136,7 @@ impl Measured {
 }
 
 /// The default compose file for this key provider.
-pub fn development(provider: KeyProvider) -> String {
+pub(crate) fn development(provider: KeyProvider) -> String {
     let name = match provider {
         KeyProvider::Kms => return DEVELOPMENT_COMPOSE.to_owned(),
         KeyProvider::Local => "local",

@@ -6,7 +6,7 @@ use serde::Serialize;
 use sha2::{Digest, Sha256, Sha384};
 
 /// `event_type` of the events that dstack itself measures.
-pub const RUNTIME_EVENT: u32 = 0x0800_0001;
+pub(crate) const RUNTIME_EVENT: u32 = 0x0800_0001;
 const FIRMWARE_EVENT: u32 = 6;
 
 /// One event log entry, in the agent's JSON format.
@@ -25,7 +25,7 @@ pub struct Event {
 }
 
 /// The values that an instance measures into RTMR3 at boot.
-pub struct Boot<'a> {
+pub(crate) struct Boot<'a> {
     /// The app id.
     pub app_id: &'a [u8; 20],
     /// SHA-256 of the compose file.
@@ -41,7 +41,7 @@ pub struct Boot<'a> {
 }
 
 /// All events of one boot, in the order in which a guest measures them.
-pub fn boot_log(boot: &Boot<'_>) -> Vec<Event> {
+pub(crate) fn boot_log(boot: &Boot<'_>) -> Vec<Event> {
     let mut log: Vec<Event> = (0..3).map(firmware).collect();
     log.extend([
         runtime("system-preparing", b""),
@@ -63,7 +63,7 @@ pub fn boot_log(boot: &Boot<'_>) -> Vec<Event> {
 }
 
 /// The runtime events of a dstack 0.6 boot on a host without GPUs: those of [`boot_log`] and three more kinds.
-pub fn runtime_log_0_6(boot: &Boot<'_>, init_script_hashes: &[[u8; 32]]) -> Vec<Event> {
+pub(crate) fn runtime_log_0_6(boot: &Boot<'_>, init_script_hashes: &[[u8; 32]]) -> Vec<Event> {
     let mut log = Vec::new();
     for event in boot_log(boot).into_iter().filter(|event| event.imr == 3) {
         let following = match event.event.as_str() {
@@ -82,7 +82,7 @@ pub fn runtime_log_0_6(boot: &Boot<'_>, init_script_hashes: &[[u8; 32]]) -> Vec<
 }
 
 /// The log as `GetQuote` of dstack 0.6 returns it: every digest, and the payloads of named events only.
-pub fn stripped_0_6(log: &[Event]) -> Vec<Event> {
+pub(crate) fn stripped_0_6(log: &[Event]) -> Vec<Event> {
     let mut log = log.to_vec();
     for event in log.iter_mut().filter(|event| event.event.is_empty()) {
         event.event_payload.clear();
@@ -92,7 +92,7 @@ pub fn stripped_0_6(log: &[Event]) -> Vec<Event> {
 
 /// The log as `GetQuote` of dstack 0.5 returns it: firmware events have no payload, and runtime events have no digest.
 /// A verifier that relies on the supplied digests fails here, as it would on hardware.
-pub fn stripped(log: &[Event]) -> Vec<Event> {
+pub(crate) fn stripped(log: &[Event]) -> Vec<Event> {
     log.iter()
         .cloned()
         .map(|mut event| {
@@ -120,7 +120,7 @@ pub fn replay(log: &[Event], imr: u8) -> [u8; 48] {
 }
 
 /// An RTMR3 event, with its digest computed as in dstack.
-pub fn runtime(name: &str, payload: &[u8]) -> Event {
+pub(crate) fn runtime(name: &str, payload: &[u8]) -> Event {
     let digest = Sha384::new()
         .chain_update(RUNTIME_EVENT.to_le_bytes())
         .chain_update(b":")
@@ -143,7 +143,7 @@ fn firmware(imr: u8) -> Event {
 }
 
 /// A firmware event whose digest is the hash of its payload.
-pub fn measured(imr: u8, event_type: u32, payload: &[u8]) -> Event {
+pub(crate) fn measured(imr: u8, event_type: u32, payload: &[u8]) -> Event {
     Event {
         imr,
         event_type,

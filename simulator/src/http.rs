@@ -19,7 +19,7 @@ use std::{error::Error, pin::pin, time::Duration};
 use tokio::sync::{Semaphore, SemaphorePermit};
 
 /// Body limit of the real agent.
-pub const BODY_MAX: usize = 10 * 1024 * 1024;
+pub(crate) const BODY_MAX: usize = 10 * 1024 * 1024;
 /// A body must be complete within this time.
 const BODY_TIMEOUT: Duration = Duration::from_secs(30);
 /// Maximum time spent discarding the body of an unroutable request.
@@ -56,7 +56,7 @@ enum Encoding {
 }
 
 /// Handles one request.
-pub async fn respond<B>(
+pub(crate) async fn respond<B>(
     instance: &Instance,
     surface: Surface,
     request: Request<B>,

@@ -27,7 +27,7 @@ const ROOTFS: &[u8] = b"dstack-simulator: no root file system";
 const OVMF_VARIANT: &str = "pre202505";
 
 /// The value of MRTD on this kind of host.
-pub fn mr_td(mrtd: Mrtd) -> [u8; 48] {
+pub(crate) fn mr_td(mrtd: Mrtd) -> [u8; 48] {
     Sha384::new_with_prefix(FIRMWARE)
         .chain_update(mrtd.to_string())
         .finalize()
@@ -35,12 +35,12 @@ pub fn mr_td(mrtd: Mrtd) -> [u8; 48] {
 }
 
 /// `os_image_hash`.
-pub fn hash() -> [u8; 32] {
+pub(crate) fn hash() -> [u8; 32] {
     Sha256::digest(checksum_file()).into()
 }
 
 /// The events of RTMR0 to RTMR2, in boot order. Only RTMR0 depends on the host, through QEMU's ACPI tables.
-pub fn firmware_log(mrtd: Mrtd) -> Vec<Event> {
+pub(crate) fn firmware_log(mrtd: Mrtd) -> Vec<Event> {
     let acpi = |name: &str| Event {
         event: name.to_owned(),
         digest: hex::encode(Sha384::digest(format!("{name} {}", mrtd.qemu_version()))),
@@ -69,7 +69,7 @@ pub fn firmware_log(mrtd: Mrtd) -> Vec<Event> {
 }
 
 /// `vm_config` with the image proof. As on real hosts, `qemu_single_pass_add_pages` does not predict the MRTD.
-pub fn vm_config(os_image_hash: &[u8; 32], mrtd: Mrtd) -> String {
+pub(crate) fn vm_config(os_image_hash: &[u8; 32], mrtd: Mrtd) -> String {
     format!(
         concat!(
             r#"{{"os_image_hash":"{}","cpu_count":2,"memory_size":2147483648,"qemu_single_pass_add_pages":true,"#,
@@ -137,17 +137,17 @@ fn base64(bytes: &[u8]) -> String {
 
 /// The part of RFC 8949 that the measurement needs.
 mod cbor {
-    pub const TRUE: u8 = 0xF5;
+    pub(super) const TRUE: u8 = 0xF5;
 
-    pub fn bytes(value: &[u8]) -> Vec<u8> {
+    pub(super) fn bytes(value: &[u8]) -> Vec<u8> {
         [&head(2, value.len()), value].concat()
     }
 
-    pub fn text(value: &str) -> Vec<u8> {
+    pub(super) fn text(value: &str) -> Vec<u8> {
         [&head(3, value.len()), value.as_bytes()].concat()
     }
 
-    pub fn map(entries: &[(&str, Vec<u8>)]) -> Vec<u8> {
+    pub(super) fn map(entries: &[(&str, Vec<u8>)]) -> Vec<u8> {
         let mut encoded = head(5, entries.len());
         for (key, value) in entries {
             encoded.extend(text(key));

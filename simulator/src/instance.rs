@@ -44,7 +44,12 @@ pub(crate) struct Instance {
 
 impl Instance {
     /// Boots an instance of the app. Without a key provider no state survives a reboot, so the seed is random.
-    pub fn boot(world: Arc<World>, disk_seed: &[u8; 32], traits: Traits, mrtd: Mrtd) -> Self {
+    pub(crate) fn boot(
+        world: Arc<World>,
+        disk_seed: &[u8; 32],
+        traits: Traits,
+        mrtd: Mrtd,
+    ) -> Self {
         let mut instance_seed = Zeroizing::new(*disk_seed);
         if world.key_provider() == KeyProvider::None {
             OsRng.fill_bytes(&mut *instance_seed);
@@ -101,7 +106,7 @@ impl Instance {
     }
 
     /// A quote over this report data.
-    pub fn quote(&self, report_data: &[u8; 64]) -> Vec<u8> {
+    pub(crate) fn quote(&self, report_data: &[u8; 64]) -> Vec<u8> {
         let mut form = match self.world.host_version() {
             HostVersion::V0_5 => QuoteForm::V4,
             HostVersion::V0_6 => QuoteForm::V5Td15Ex,
@@ -119,7 +124,7 @@ impl Instance {
 
     /// The event log as JSON, in the form that the traits select. `OtherEventDigest` forces the full form, because
     /// stripping would hide that fault.
-    pub fn event_log(&self) -> String {
+    pub(crate) fn event_log(&self) -> String {
         let form = match self.world.fault {
             Some(Fault::OtherEventDigest) => EventLog::Full,
             Some(_) | None => self.traits.event_log,
@@ -137,7 +142,7 @@ impl Instance {
 
     /// Waits for the quote driver, then for the configured quote time. Returns the response's error message if this
     /// quote is set to fail.
-    pub async fn turn(&self) -> Result<(), String> {
+    pub(crate) async fn turn(&self) -> Result<(), String> {
         let mut begun = self.quoting.clone().lock_owned().await;
         *begun += 1;
         let fails = every(self.traits.quote_fails_every, *begun);
@@ -157,7 +162,7 @@ impl Instance {
     }
 
     /// Counts a request, and returns whether to close the connection instead of responding.
-    pub fn drops_request(&self) -> bool {
+    pub(crate) fn drops_request(&self) -> bool {
         every(
             self.traits.drop_every,
             self.requests.fetch_add(1, Ordering::Relaxed) + 1,
@@ -165,7 +170,7 @@ impl Instance {
     }
 
     /// The CA that signs TLS certificates.
-    pub fn app_ca(&self) -> &Authority {
+    pub(crate) fn app_ca(&self) -> &Authority {
         self.own_ca
             .as_ref()
             .or(self.world.app_ca())
@@ -173,17 +178,17 @@ impl Instance {
     }
 
     /// The secret for a path. It serves as secp256k1 scalar, ed25519 seed and P-256 scalar.
-    pub fn key(&self, path: &str) -> Zeroizing<[u8; 32]> {
+    pub(crate) fn key(&self, path: &str) -> Zeroizing<[u8; 32]> {
         Zeroizing::new(keys::derive(&self.app_root.to_bytes(), &[path.as_bytes()]))
     }
 
     /// The app root key and the KMS root's signature over it, which is empty without a KMS.
-    pub fn app_root(&self) -> (&SigningKey, &[u8]) {
+    pub(crate) fn app_root(&self) -> (&SigningKey, &[u8]) {
         (&self.app_root, &self.app_link)
     }
 
     /// The two-link signature chain for a raw public key and a purpose. The second link is empty without a KMS.
-    pub fn signature_chain(&self, purpose: &str, public: &[u8]) -> [Vec<u8>; 2] {
+    pub(crate) fn signature_chain(&self, purpose: &str, public: &[u8]) -> [Vec<u8>; 2] {
         [
             keys::link_derived(&self.app_root, purpose, public).to_vec(),
             self.app_link.clone(),
@@ -191,7 +196,7 @@ impl Instance {
     }
 
     /// SHA-256(mrtd ‖ rtmr0..3 ‖ mr_config_id ‖ mr_owner ‖ mr_owner_config).
-    pub fn mr_aggregated(&self) -> [u8; 32] {
+    pub(crate) fn mr_aggregated(&self) -> [u8; 32] {
         let mut hash = Sha256::new_with_prefix(self.measured.mr_td);
         self.measured
             .rtmr
@@ -204,7 +209,7 @@ impl Instance {
     }
 
     /// The host's description of the VM, as JSON.
-    pub fn vm_config(&self) -> String {
+    pub(crate) fn vm_config(&self) -> String {
         if self.world.host_version() == HostVersion::V0_6 {
             return image::vm_config(&self.os_image_hash, self.mrtd);
         }

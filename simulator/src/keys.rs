@@ -14,7 +14,7 @@ const SALT: &[u8] = b"RATLS";
 const LINK_APP: &[u8] = b"dstack-kms-issued:";
 
 /// Derives 32 bytes from a seed, a label and a counter.
-pub fn from_seed(seed: &[u8; 32], label: &str, counter: u32) -> [u8; 32] {
+pub(crate) fn from_seed(seed: &[u8; 32], label: &str, counter: u32) -> [u8; 32] {
     Sha256::new()
         .chain_update(b"dstack-simulator/v1\0")
         .chain_update(seed)
@@ -27,20 +27,20 @@ pub fn from_seed(seed: &[u8; 32], label: &str, counter: u32) -> [u8; 32] {
 }
 
 /// Derives a processor's PPID from a seed.
-pub fn ppid(seed: &[u8; 32]) -> [u8; 16] {
+pub(crate) fn ppid(seed: &[u8; 32]) -> [u8; 16] {
     let bytes = from_seed(seed, "ppid", 0);
     std::array::from_fn(|index| bytes[index])
 }
 
 /// The first valid secp256k1 key of this seed and label.
-pub fn secp256k1_from_seed(seed: &[u8; 32], label: &str) -> SigningKey {
+pub(crate) fn secp256k1_from_seed(seed: &[u8; 32], label: &str) -> SigningKey {
     (0..)
         .find_map(|counter| SigningKey::from_slice(&from_seed(seed, label, counter)).ok())
         .expect("one of two hash values is a valid scalar, with 1 - 2^-128 already the first")
 }
 
 /// The first valid P-256 key of this seed and label.
-pub fn p256_from_seed(seed: &[u8; 32], label: &str) -> p256::ecdsa::SigningKey {
+pub(crate) fn p256_from_seed(seed: &[u8; 32], label: &str) -> p256::ecdsa::SigningKey {
     (0..)
         .find_map(|counter| {
             p256::ecdsa::SigningKey::from_slice(&from_seed(seed, label, counter)).ok()
@@ -49,7 +49,7 @@ pub fn p256_from_seed(seed: &[u8; 32], label: &str) -> p256::ecdsa::SigningKey {
 }
 
 /// `HKDF-SHA256(salt "RATLS", ikm, info)`, 32 bytes: every derivation of the KMS and of guest API v0.
-pub fn derive(ikm: &[u8], info: &[&[u8]]) -> [u8; 32] {
+pub(crate) fn derive(ikm: &[u8], info: &[&[u8]]) -> [u8; 32] {
     let mut okm = [0; 32];
     Hkdf::<Sha256>::new(Some(SALT), ikm)
         .expand_multi_info(info, &mut okm)
@@ -58,12 +58,12 @@ pub fn derive(ikm: &[u8], info: &[&[u8]]) -> [u8; 32] {
 }
 
 /// Derives the app root key that the KMS gives to an authorized app.
-pub fn app_root(kms_root: &SigningKey, app_id: &[u8; 20]) -> Option<SigningKey> {
+pub(crate) fn app_root(kms_root: &SigningKey, app_id: &[u8; 20]) -> Option<SigningKey> {
     SigningKey::from_slice(&derive(&kms_root.to_bytes(), &[app_id, b"app-key"])).ok()
 }
 
 /// First link: the app root key signs a purpose and a derived public key.
-pub fn link_derived(app_root: &SigningKey, purpose: &str, public: &[u8]) -> [u8; 65] {
+pub(crate) fn link_derived(app_root: &SigningKey, purpose: &str, public: &[u8]) -> [u8; 65] {
     sign(
         app_root,
         &[purpose.as_bytes(), b":", hex::encode(public).as_bytes()],
@@ -71,7 +71,11 @@ pub fn link_derived(app_root: &SigningKey, purpose: &str, public: &[u8]) -> [u8;
 }
 
 /// A key of guest API v1.
-pub fn derive_v1(app_root: &SigningKey, algorithm: &str, domain: &str) -> Zeroizing<[u8; 32]> {
+pub(crate) fn derive_v1(
+    app_root: &SigningKey,
+    algorithm: &str,
+    domain: &str,
+) -> Zeroizing<[u8; 32]> {
     let info = length_prefixed(&[
         b"dstack-guest-v1-key",
         algorithm.as_bytes(),
@@ -85,7 +89,7 @@ pub fn derive_v1(app_root: &SigningKey, algorithm: &str, domain: &str) -> Zeroiz
 }
 
 /// First link in guest API v1: the app root key signs the algorithm, the domain and the public key.
-pub fn link_derived_v1(
+pub(crate) fn link_derived_v1(
     app_root: &SigningKey,
     algorithm: &str,
     domain: &str,
@@ -112,16 +116,24 @@ fn length_prefixed(parts: &[&[u8]]) -> Vec<u8> {
 }
 
 /// Second link: the KMS root signs an app id and its app root key.
-pub fn link_app(kms_root: &SigningKey, app_id: &[u8; 20], app_root: &SigningKey) -> [u8; 65] {
+pub(crate) fn link_app(
+    kms_root: &SigningKey,
+    app_id: &[u8; 20],
+    app_root: &SigningKey,
+) -> [u8; 65] {
     sign(kms_root, &[LINK_APP, app_id, &compressed(app_root)])
 }
 
 /// A user-supplied second link.
-pub struct Link<'a>(pub &'a [u8]);
+pub(crate) struct Link<'a>(pub &'a [u8]);
 
 impl Link<'_> {
     /// Recovers the key that signed this app id and app root key. The error says why the link is malformed.
-    pub fn signer(&self, app_id: &[u8; 20], app_root: &SigningKey) -> Result<VerifyingKey, String> {
+    pub(crate) fn signer(
+        &self,
+        app_id: &[u8; 20],
+        app_root: &SigningKey,
+    ) -> Result<VerifyingKey, String> {
         let (rs, v) = match self.0.split_at_checked(64) {
             Some((rs, [v @ (0 | 1)])) => (rs, *v),
             Some((_, [v])) => return Err(format!("v is {v}")),
@@ -140,19 +152,19 @@ impl Link<'_> {
 }
 
 /// SEC1 compressed public key.
-pub fn compressed(key: &SigningKey) -> [u8; 33] {
+pub(crate) fn compressed(key: &SigningKey) -> [u8; 33] {
     point(key.verifying_key())
 }
 
 /// SEC1 compressed form of a public key.
-pub fn point(key: &VerifyingKey) -> [u8; 33] {
+pub(crate) fn point(key: &VerifyingKey) -> [u8; 33] {
     let mut public = [0; 33];
     public.copy_from_slice(key.to_encoded_point(true).as_bytes());
     public
 }
 
 /// Ethereum address of a public key.
-pub fn address_of(key: &VerifyingKey) -> [u8; 20] {
+pub(crate) fn address_of(key: &VerifyingKey) -> [u8; 20] {
     let point = key.to_encoded_point(false);
     let hash = keccak(&[point.as_bytes().split_at(1).1]);
     let mut address = [0; 20];
@@ -161,7 +173,7 @@ pub fn address_of(key: &VerifyingKey) -> [u8; 20] {
 }
 
 /// r ‖ s ‖ v over the Keccak-256 of the parts, v 0 or 1.
-pub fn sign(key: &SigningKey, parts: &[&[u8]]) -> [u8; 65] {
+pub(crate) fn sign(key: &SigningKey, parts: &[&[u8]]) -> [u8; 65] {
     let digest = keccak(parts);
     let (signature, recovery) = key
         .sign_prehash_recoverable(&digest)

@@ -26,7 +26,7 @@ simulator/README.md describes the settings file and every fault.";
 /// A dstack guest agent for machines without TDX. Its keys and quotes are simulated: use them for development only.
 #[derive(Default, Parser)]
 #[command(version, after_help = EXAMPLES)]
-pub struct Options {
+pub(crate) struct Options {
     /// Read settings and keys from a TOML file; options override it
     #[arg(long, value_name = "FILE", value_parser = path())]
     pub config: Option<PathBuf>,

@@ -15,7 +15,7 @@ use tokio::{
 };
 
 /// A byte stream with a write timeout.
-pub struct Patience<I> {
+pub(crate) struct Patience<I> {
     io: I,
     limit: Duration,
     pending: Option<Pin<Box<Sleep>>>,
@@ -23,7 +23,7 @@ pub struct Patience<I> {
 
 impl<I: Unpin> Patience<I> {
     /// Wraps `io` with a write timeout of `limit`.
-    pub fn new(io: I, limit: Duration) -> Self {
+    pub(crate) fn new(io: I, limit: Duration) -> Self {
         Self {
             io,
             limit,

@@ -20,7 +20,7 @@ const JSON: &str = "application/json";
 const CRL: &str = "application/pkix-crl";
 
 /// Handles a request for collateral. Returns `None` if the path is not a PCS route.
-pub fn answer(world: &World, path: &str, query: &str) -> Option<Response<Full<Bytes>>> {
+pub(crate) fn answer(world: &World, path: &str, query: &str) -> Option<Response<Full<Bytes>>> {
     let answer = match path {
         "/simulator/root" => Ok(root(world)),
         "/sgx/certification/v4/rootcacrl" => {

@@ -4,7 +4,7 @@ use p256::ecdsa::{Signature, SigningKey, signature::Signer};
 use rcgen::{PublicKeyData, SignatureAlgorithm};
 
 /// DER SubjectPublicKeyInfo of a P-256 key.
-pub fn spki(key: &SigningKey) -> Vec<u8> {
+pub(crate) fn spki(key: &SigningKey) -> Vec<u8> {
     CertKey::new(key.clone()).subject_public_key_info()
 }
 

@@ -18,7 +18,7 @@ const DSTACK_SOCKET: &str = "dstack.sock";
 const TAPPD_SOCKET: &str = "tappd.sock";
 
 /// The resolved settings.
-pub struct Plan {
+pub(crate) struct Plan {
     /// The specification of the simulated world.
     pub spec: WorldSpec,
     /// The dstack release to imitate.
@@ -43,7 +43,7 @@ pub struct Plan {
 
 impl Plan {
     /// Reads the files that the options name, and merges the settings.
-    pub fn new(options: Options) -> anyhow::Result<Self> {
+    pub(crate) fn new(options: Options) -> anyhow::Result<Self> {
         let file = match &options.config {
             Some(path) => read_file(path)?,
             None => Written::default(),

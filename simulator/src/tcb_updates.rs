@@ -5,7 +5,7 @@ use crate::hardware::CollateralSpec;
 
 /// The updates that have been announced, oldest first.
 #[derive(Default)]
-pub struct TcbUpdates(Vec<Update>);
+pub(crate) struct TcbUpdates(Vec<Update>);
 
 struct Update {
     /// `tcbDate` of the new level, in Unix seconds.
@@ -16,13 +16,13 @@ struct Update {
 
 /// The `update` parameter of Intel's PCS.
 #[derive(Clone, Copy)]
-pub enum Channel {
+pub(crate) enum Channel {
     Standard,
     Early,
 }
 
 impl TcbUpdates {
-    pub fn announce(&mut self, tcb_date: u64) {
+    pub(crate) fn announce(&mut self, tcb_date: u64) {
         self.0.push(Update {
             tcb_date,
             standard_from: None,
@@ -30,14 +30,14 @@ impl TcbUpdates {
     }
 
     /// Makes every announced update standard at this time, unless it already is by then.
-    pub fn roll_out(&mut self, at: u64) {
+    pub(crate) fn roll_out(&mut self, at: u64) {
         for update in &mut self.0 {
             update.standard_from = Some(update.standard_from.map_or(at, |from| from.min(at)));
         }
     }
 
     /// Adds the levels that this channel publishes at `now`.
-    pub fn apply(&self, collateral: &mut CollateralSpec, channel: Channel, now: u64) {
+    pub(crate) fn apply(&self, collateral: &mut CollateralSpec, channel: Channel, now: u64) {
         let published = self.0.iter().filter(|update| match channel {
             Channel::Standard => update.standard_from.is_some_and(|from| from <= now),
             Channel::Early => true,

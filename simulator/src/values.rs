@@ -10,12 +10,12 @@ use std::{
 };
 
 /// Most instances that one process serves.
-pub const INSTANCES_MAX: u32 = 64;
+pub(crate) const INSTANCES_MAX: u32 = 64;
 /// Longest time that a quote may take: 10 minutes.
 const QUOTE_MS_MAX: u64 = 600_000;
 
 /// A key or seed of `N` bytes in hex, with or without `0x`. The error does not repeat the text.
-pub fn secret_hex<const N: usize>(text: &str) -> Result<[u8; N], String> {
+pub(crate) fn secret_hex<const N: usize>(text: &str) -> Result<[u8; N], String> {
     let digits = text.strip_prefix("0x").unwrap_or(text);
     let mut bytes = [0; N];
     hex::decode_to_slice(digits, &mut bytes).map_err(|_| match digits.chars().count() {
@@ -29,7 +29,7 @@ pub fn secret_hex<const N: usize>(text: &str) -> Result<[u8; N], String> {
 }
 
 /// A public id or hash of `N` bytes in hex.
-pub fn public_hex<const N: usize>(text: &str) -> Result<[u8; N], String> {
+pub(crate) fn public_hex<const N: usize>(text: &str) -> Result<[u8; N], String> {
     secret_hex(&synod_input::word(text))
 }
 
@@ -43,7 +43,7 @@ pub(crate) fn address(text: &str) -> Result<[u8; 20], String> {
 }
 
 /// An address to listen on. `localhost` means 127.0.0.1. No name is resolved, because it could lead anywhere.
-pub fn ip_port(text: &str) -> Result<SocketAddr, String> {
+pub(crate) fn ip_port(text: &str) -> Result<SocketAddr, String> {
     let text = synod_input::word(text);
     let address = match text.strip_prefix("localhost:") {
         Some(port) => port
@@ -56,25 +56,25 @@ pub fn ip_port(text: &str) -> Result<SocketAddr, String> {
 }
 
 /// A path, with a leading `~` expanded.
-pub fn path(text: &str) -> Result<PathBuf, String> {
+pub(crate) fn path(text: &str) -> Result<PathBuf, String> {
     let home = std::env::var("HOME").ok();
     synod_input::path(text, home.as_deref()).map_err(|error| error.to_string())
 }
 
 /// True or false.
-pub fn boolean(text: &str) -> Result<bool, String> {
+pub(crate) fn boolean(text: &str) -> Result<bool, String> {
     synod_input::boolean(text).map_err(|error| error.to_string())
 }
 
 /// A whole number that fits in `T`.
-pub fn integer<T: TryFrom<u64>>(text: &str) -> Result<T, String> {
+pub(crate) fn integer<T: TryFrom<u64>>(text: &str) -> Result<T, String> {
     synod_input::integer(text)
         .and_then(|number| T::try_from(number).map_err(|_| synod_input::Error::TooLarge))
         .map_err(|error| error.to_string())
 }
 
 /// The number of instances.
-pub fn instances(text: &str) -> Result<u32, String> {
+pub(crate) fn instances(text: &str) -> Result<u32, String> {
     match integer(text)? {
         count @ 1..=INSTANCES_MAX => Ok(count),
         count => Err(format!(
@@ -84,7 +84,7 @@ pub fn instances(text: &str) -> Result<u32, String> {
 }
 
 /// The time that a quote takes: milliseconds, or a duration with a unit.
-pub fn quote_time_ms(text: &str) -> Result<u64, String> {
+pub(crate) fn quote_time_ms(text: &str) -> Result<u64, String> {
     let has_unit = synod_input::value(text).ends_with(char::is_alphabetic);
     let ms = match integer::<u64>(text) {
         Err(_) if has_unit => synod_input::duration(text)
@@ -99,14 +99,14 @@ pub fn quote_time_ms(text: &str) -> Result<u64, String> {
 }
 
 /// A fault, MRTD or dstack version by its name.
-pub fn named<T: FromStr<Err: Display>>(text: &str) -> Result<T, String> {
+pub(crate) fn named<T: FromStr<Err: Display>>(text: &str) -> Result<T, String> {
     synod_input::key(text)
         .parse()
         .map_err(|error: T::Err| error.to_string())
 }
 
 /// The source of the app's keys.
-pub fn key_provider(text: &str) -> Result<KeyProvider, String> {
+pub(crate) fn key_provider(text: &str) -> Result<KeyProvider, String> {
     match synod_input::word(text).as_str() {
         "kms" => Ok(KeyProvider::Kms),
         "local" => Ok(KeyProvider::Local),
@@ -117,7 +117,7 @@ pub fn key_provider(text: &str) -> Result<KeyProvider, String> {
 }
 
 /// The form of the event log.
-pub fn event_log(text: &str) -> Result<EventLog, String> {
+pub(crate) fn event_log(text: &str) -> Result<EventLog, String> {
     match synod_input::word(text).as_str() {
         "stripped" => Ok(EventLog::Stripped),
         "full" => Ok(EventLog::Full),
@@ -126,7 +126,7 @@ pub fn event_log(text: &str) -> Result<EventLog, String> {
 }
 
 /// The version of MRCONFIGID.
-pub fn mr_config_id(text: &str) -> Result<MrConfigId, String> {
+pub(crate) fn mr_config_id(text: &str) -> Result<MrConfigId, String> {
     match integer::<u64>(text)? {
         1 => Ok(MrConfigId::V1),
         2 => Ok(MrConfigId::V2),

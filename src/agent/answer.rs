@@ -88,7 +88,7 @@ struct QuoteJson {
     vm_config: String,
 }
 
-pub fn version(body: &[u8], server: &str) -> Result<Version, AgentError> {
+pub(crate) fn version(body: &[u8], server: &str) -> Result<Version, AgentError> {
     let VersionJson { version, rev } = parse("Version", body)?;
     Ok(Version {
         version: printable(&version),
@@ -97,7 +97,7 @@ pub fn version(body: &[u8], server: &str) -> Result<Version, AgentError> {
     })
 }
 
-pub fn info(body: &[u8]) -> Result<Info, AgentError> {
+pub(crate) fn info(body: &[u8]) -> Result<Info, AgentError> {
     const METHOD: &str = "Info";
     let json: InfoJson = parse(METHOD, body)?;
     let instance_id = match json.instance_id.as_str() {
@@ -115,7 +115,7 @@ pub fn info(body: &[u8]) -> Result<Info, AgentError> {
     })
 }
 
-pub fn key(body: &[u8]) -> Result<DerivedKey, AgentError> {
+pub(crate) fn key(body: &[u8]) -> Result<DerivedKey, AgentError> {
     const METHOD: &str = "GetKey";
     let json: KeyJson<'_> = parse(METHOD, body)?;
     let mut bytes = Zeroizing::new([0; 32]);
@@ -151,7 +151,7 @@ pub fn key(body: &[u8]) -> Result<DerivedKey, AgentError> {
     })
 }
 
-pub fn quote(body: &[u8], asked: &[u8; 64]) -> Result<Quote, AgentError> {
+pub(crate) fn quote(body: &[u8], asked: &[u8; 64]) -> Result<Quote, AgentError> {
     const METHOD: &str = "GetQuote";
     let json: QuoteJson = parse(METHOD, body)?;
     let echo: [u8; 64] = fixed(METHOD, "report_data", &json.report_data)?;
@@ -209,7 +209,7 @@ fn same_report_data(place: &'static str, asked: &[u8; 64], found: &[u8]) -> Resu
 }
 
 /// Parses a JSON response. Errors include serde's message, unless that could quote a key.
-pub fn parse<'a, T: Deserialize<'a>>(
+pub(crate) fn parse<'a, T: Deserialize<'a>>(
     method: &'static str,
     body: &'a [u8],
 ) -> Result<T, AgentError> {

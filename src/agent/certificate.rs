@@ -23,7 +23,7 @@ struct Response {
 }
 
 /// Errors never quote the response, because it holds the key.
-pub fn parse(body: &[u8]) -> Result<ClientCertificate, AgentError> {
+pub(crate) fn parse(body: &[u8]) -> Result<ClientCertificate, AgentError> {
     let malformed = |expected: &str| AgentError::Malformed {
         method: "GetTlsKey",
         expected: expected.to_owned(),

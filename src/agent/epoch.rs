@@ -108,7 +108,7 @@ fn reported(body: &[u8]) -> Result<KeyEpoch, AgentError> {
     Ok(both.map_or(KeyEpoch::V0, |(root, app)| KeyEpoch::V1 { root, app }))
 }
 
-pub async fn current(transport: &Transport) -> Result<KeyEpoch, AgentError> {
+pub(crate) async fn current(transport: &Transport) -> Result<KeyEpoch, AgentError> {
     let arguments = json!({"domain": "synod/epoch", "algorithm": "secp256k1"});
     match transport.call(METHOD, &arguments).await {
         Ok(answer) => reported(&answer.body),
@@ -119,7 +119,7 @@ pub async fn current(transport: &Transport) -> Result<KeyEpoch, AgentError> {
     }
 }
 
-pub async fn key(
+pub(crate) async fn key(
     transport: &Transport,
     domain: &str,
     root: u32,

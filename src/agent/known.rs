@@ -6,7 +6,7 @@ use tokio::sync::{Mutex, MutexGuard};
 
 /// Clones share it.
 #[derive(Clone, Default)]
-pub struct Known(Arc<Inside>);
+pub(crate) struct Known(Arc<Inside>);
 
 #[derive(Default)]
 struct Inside {
@@ -15,7 +15,7 @@ struct Inside {
 }
 
 impl Known {
-    pub fn info(&self) -> Option<Info> {
+    pub(crate) fn info(&self) -> Option<Info> {
         self.0
             .info
             .lock()
@@ -23,12 +23,12 @@ impl Known {
             .clone()
     }
 
-    pub fn keep(&self, info: Info) {
+    pub(crate) fn keep(&self, info: Info) {
         *self.0.info.lock().unwrap_or_else(PoisonError::into_inner) = Some(info);
     }
 
     /// Lets one caller fetch at a time. The others wait here, and then check the cache again.
-    pub async fn turn(&self) -> MutexGuard<'_, ()> {
+    pub(crate) async fn turn(&self) -> MutexGuard<'_, ()> {
         self.0.asking.lock().await
     }
 }

@@ -17,7 +17,7 @@ const WEB_PAGE: &str = "a web page, ";
 /// The longest run that is shown. It fits any word, an address and an app id.
 const HEX_RUN_MAX: usize = 40;
 
-pub fn refusal(method: &'static str, status: u16, body: &[u8]) -> AgentError {
+pub(crate) fn refusal(method: &'static str, status: u16, body: &[u8]) -> AgentError {
     let text = words(body);
     let shown = || printable(&without_secrets(&text, method.ends_with("GetKey")));
     if UNKNOWN_METHOD_STATUS.contains(&status) && text.starts_with(UNKNOWN_METHOD) {

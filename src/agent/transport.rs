@@ -39,10 +39,10 @@ const POOL_IDLE: Duration = Duration::from_secs(8);
 const SOCKET_PATH_MAX: usize = 108;
 
 /// A response body, erased on drop.
-pub type Body = Zeroizing<Vec<u8>>;
+pub(crate) type Body = Zeroizing<Vec<u8>>;
 
 /// A complete response with status 200.
-pub struct Answer {
+pub(crate) struct Answer {
     pub body: Body,
     /// The raw `server` header, or "" if there is none.
     pub server: String,
@@ -51,7 +51,7 @@ pub struct Answer {
 type Unix = Client<UnixConnector, Full<Bytes>>;
 
 #[derive(Clone)]
-pub struct Transport {
+pub(crate) struct Transport {
     /// Keeps a connection for the next call.
     pooled: Unix,
     /// Opens a new connection for each retry, because a pool may hold more than one stale connection.
@@ -61,7 +61,7 @@ pub struct Transport {
 }
 
 impl Transport {
-    pub fn new(socket: &Path, call_timeout: Duration) -> Result<Self, AgentError> {
+    pub(crate) fn new(socket: &Path, call_timeout: Duration) -> Result<Self, AgentError> {
         let bad = |found, remedy| {
             Err(AgentError::BadSocket {
                 path: socket.to_owned(),
@@ -89,12 +89,12 @@ impl Transport {
         })
     }
 
-    pub fn socket(&self) -> &Path {
+    pub(crate) fn socket(&self) -> &Path {
         &self.socket
     }
 
     /// Any status other than 200 is an error.
-    pub async fn call(
+    pub(crate) async fn call(
         &self,
         method: &'static str,
         arguments: &serde_json::Value,
@@ -106,7 +106,7 @@ impl Transport {
         }
     }
 
-    pub fn timed_out(&self, method: &'static str) -> AgentError {
+    pub(crate) fn timed_out(&self, method: &'static str) -> AgentError {
         AgentError::TimedOut {
             socket: self.socket.clone(),
             method,
@@ -114,7 +114,7 @@ impl Transport {
         }
     }
 
-    pub fn call_timeout(&self) -> Duration {
+    pub(crate) fn call_timeout(&self) -> Duration {
         self.call_timeout
     }
 

@@ -27,7 +27,7 @@ alloy::sol! {
 
 /// The functions of dstack's KMS contract that a deployment uses.
 #[cfg(feature = "operator")]
-pub mod kms {
+pub(crate) mod kms {
     alloy::sol! {
         function kmsInfo() external view returns (bytes k256Pubkey, bytes caPubkey, bytes quote, bytes eventlog);
         function registeredApps(address app) external view returns (bool);
@@ -40,7 +40,7 @@ pub mod kms {
 
 /// The one function of a Safe that a deployment uses.
 #[cfg(feature = "operator")]
-pub mod safe {
+pub(crate) mod safe {
     alloy::sol! {
         function nonce() external view returns (uint256);
     }

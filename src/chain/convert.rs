@@ -9,32 +9,32 @@ use synod_wire::{
 };
 
 /// What an endpoint answered cannot be a state of our contract.
-pub type Misshapen = String;
+pub(crate) type Misshapen = String;
 
-pub fn address(address: theirs::Address) -> Address {
+pub(crate) fn address(address: theirs::Address) -> Address {
     Address(address.into_array())
 }
 
-pub fn to_address(address: Address) -> theirs::Address {
+pub(crate) fn to_address(address: Address) -> theirs::Address {
     theirs::Address::from(address.0)
 }
 
-pub fn hash(hash: theirs::B256) -> Hash {
+pub(crate) fn hash(hash: theirs::B256) -> Hash {
     Hash(hash.0)
 }
 
-pub fn token(id: theirs::U256) -> Result<Token, Misshapen> {
+pub(crate) fn token(id: theirs::U256) -> Result<Token, Misshapen> {
     u64::try_from(id)
         .map(Token)
         .map_err(|_| format!("token id {id} is longer than 64 bits"))
 }
 
-pub fn to_id(token: Token) -> theirs::U256 {
+pub(crate) fn to_id(token: Token) -> theirs::U256 {
     theirs::U256::from(token.0)
 }
 
 /// x ‖ y.
-pub fn key(public: &[u8; 64]) -> abi::Key {
+pub(crate) fn key(public: &[u8; 64]) -> abi::Key {
     let (x, y) = public.split_at(32);
     abi::Key {
         x: theirs::B256::from_slice(x),
@@ -70,7 +70,7 @@ fn member(member: abi::Member) -> Result<Member, Misshapen> {
 }
 
 /// Office and members, both read at `block`; tokens without a registration are left out.
-pub fn view(
+pub(crate) fn view(
     block: BlockRef,
     office: &abi::Office,
     members: Vec<abi::Member>,
@@ -124,7 +124,7 @@ pub fn view(
 }
 
 /// The contract's error in words: `TermWrong { expected: 2, found: 1 }`.
-pub fn reason(returned: &[u8]) -> String {
+pub(crate) fn reason(returned: &[u8]) -> String {
     if returned.is_empty() {
         return "no reason given (out of gas, or not a function of this contract)".to_owned();
     }

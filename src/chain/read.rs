@@ -2,20 +2,20 @@
 
 pub mod allow_list;
 mod ancestry;
-pub mod block;
-pub mod client;
+pub(crate) mod block;
+pub(crate) mod client;
 #[cfg(feature = "operator")]
 mod deployment;
-pub mod elections;
-pub mod endings;
+pub(crate) mod elections;
+pub(crate) mod endings;
 #[cfg(feature = "operator")]
-pub mod events;
+pub(crate) mod events;
 pub mod follow;
-pub mod getters;
+pub(crate) mod getters;
 mod logs;
 pub mod probe;
 mod search;
 #[cfg(feature = "operator")]
-pub mod voters;
+pub(crate) mod voters;
 
 pub use client::{Chain, ChainSettings};

@@ -10,12 +10,13 @@ mod pacer;
 mod priority;
 mod quorum;
 
-pub use fault::{Class, Fault};
-pub use health::LOG_RANGES;
-pub use network::{Network, Pace};
+pub(crate) use fault::{Class, Fault};
+pub(crate) use health::LOG_RANGES;
+pub(crate) use network::Network;
+pub use network::Pace;
 pub use outage::waiting_out_outages;
 pub use priority::urgent;
-pub use quorum::{Endpoints, both_ok, expect_chain};
+pub(crate) use quorum::{Endpoints, both_ok, expect_chain};
 
 use crate::error::ChainError;
 use crate::tls::{Roots, SCHEMES};
@@ -35,8 +36,8 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 
-pub const GET_LOGS: &str = "eth_getLogs";
-pub const SEND: &str = "eth_sendRawTransaction";
+pub(crate) const GET_LOGS: &str = "eth_getLogs";
+pub(crate) const SEND: &str = "eth_sendRawTransaction";
 
 /// An idle connection is closed before the server closes it, which usually takes 30 s or more.
 const IDLE_MAX: Duration = Duration::from_secs(15);
@@ -60,7 +61,7 @@ type RawResult = Result<Option<Box<RawValue>>, Fault>;
 
 /// One endpoint. Clones share connections and limits.
 #[derive(Clone)]
-pub struct Rpc {
+pub(crate) struct Rpc {
     shared: Arc<Shared>,
     /// Overrides how long a request may spend waiting and retrying.
     retry_for: Option<Duration>,
@@ -118,7 +119,7 @@ pub fn shown(address: &str) -> String {
 
 impl Rpc {
     /// Checks the address. Nothing is sent yet.
-    pub fn new(address: &str, roots: &Roots, timeout: Duration) -> Result<Self, ChainError> {
+    pub(crate) fn new(address: &str, roots: &Roots, timeout: Duration) -> Result<Self, ChainError> {
         let refused = |found: String, why: String| ChainError::RpcAddress { found, why };
         let shown = shown(address);
         let url = Url::parse(address).map_err(|error| refused(shown.clone(), error.to_string()))?;
@@ -148,34 +149,34 @@ impl Rpc {
     }
 
     /// The same endpoint with another limit on waiting and retrying.
-    pub fn retrying_for(&self, retry_for: Duration) -> Self {
+    pub(crate) fn retrying_for(&self, retry_for: Duration) -> Self {
         let shared = Arc::clone(&self.shared);
         let retry_for = Some(retry_for);
         Self { shared, retry_for }
     }
 
     /// Whether both are the same entry of the endpoint list.
-    pub fn is(&self, other: &Self) -> bool {
+    pub(crate) fn is(&self, other: &Self) -> bool {
         Arc::ptr_eq(&self.shared, &other.shared)
     }
 
     /// Scheme, host and port, without the secret parts of the URL.
-    pub fn shown(&self) -> String {
+    pub(crate) fn shown(&self) -> String {
         self.shared.shown.clone()
     }
 
-    pub fn health(&self) -> MutexGuard<'_, Health> {
+    pub(crate) fn health(&self) -> MutexGuard<'_, Health> {
         let health = self.shared.health.lock();
         health.unwrap_or_else(PoisonError::into_inner)
     }
 
     /// False while the endpoint is failing or has told us to wait.
-    pub fn is_ready(&self) -> bool {
+    pub(crate) fn is_ready(&self) -> bool {
         self.health().is_ready(Instant::now())
     }
 
     /// Makes a request. A JSON-RPC error is an error.
-    pub async fn ask<T: DeserializeOwned>(
+    pub(crate) async fn ask<T: DeserializeOwned>(
         &self,
         method: &'static str,
         params: Value,
@@ -186,7 +187,7 @@ impl Rpc {
     }
 
     /// Makes a request. A JSON-RPC error that outlasts the retries is the inner result, unless it is a rate limit.
-    pub async fn try_ask<T: DeserializeOwned>(
+    pub(crate) async fn try_ask<T: DeserializeOwned>(
         &self,
         method: &'static str,
         params: Value,
@@ -225,13 +226,13 @@ impl Rpc {
     }
 
     /// Which chain the endpoint is on.
-    pub async fn chain_id(&self) -> Result<u64, ChainError> {
+    pub(crate) async fn chain_id(&self) -> Result<u64, ChainError> {
         let id: U64 = self.ask("eth_chainId", Value::Array(Vec::new())).await?;
         Ok(id.to())
     }
 
     /// The logs of the newest part of `blocks` that one request may cover, and the first block of that part.
-    pub async fn newest_logs<T: DeserializeOwned>(
+    pub(crate) async fn newest_logs<T: DeserializeOwned>(
         &self,
         filter: &Value,
         blocks: RangeInclusive<u64>,
@@ -408,13 +409,13 @@ impl Rpc {
         }
     }
 
-    pub fn unavailable(&self, method: &'static str, why: String) -> ChainError {
+    pub(crate) fn unavailable(&self, method: &'static str, why: String) -> ChainError {
         let rpc = self.shown();
         ChainError::Unavailable { rpc, method, why }
     }
 
     /// The error for a response that cannot be right.
-    pub fn nonsense(&self, method: &'static str, why: impl ToString) -> ChainError {
+    pub(crate) fn nonsense(&self, method: &'static str, why: impl ToString) -> ChainError {
         ChainError::BadAnswer {
             rpc: self.shown(),
             method,
@@ -423,7 +424,7 @@ impl Rpc {
     }
 
     /// The endpoint's error as a `ChainError`. A transient one becomes `Unavailable`, which callers wait out.
-    pub fn refused(&self, method: &'static str, fault: &Fault) -> ChainError {
+    pub(crate) fn refused(&self, method: &'static str, fault: &Fault) -> ChainError {
         let message = words(&fault.message);
         if fault.class(method).is_transient() {
             return self.unavailable(method, message);
@@ -455,7 +456,7 @@ fn attempts_max(method: &str, class: Class) -> u32 {
 }
 
 /// Somebody else's text, fit for a log: short, on one line, and without signs that nobody sees (they turn the direction of writing, for example).
-pub fn words(text: &str) -> String {
+pub(crate) fn words(text: &str) -> String {
     let is_seen = |char: char| ['"', '\'', '\\'].contains(&char) || char.escape_debug().len() == 1;
     text.chars()
         .take(WORDS_LEN_MAX)

@@ -1,15 +1,17 @@
 //! Transactions: `price` quotes a `request`, and the `wallet` reserves a nonce and budget, signs it and sends it.
 
-pub mod budget;
+pub(crate) mod budget;
 #[cfg(feature = "operator")]
-pub mod keystore;
-pub mod membership;
+pub(crate) mod keystore;
+pub(crate) mod membership;
 mod nonces;
-pub mod price;
+pub(crate) mod price;
 mod receipt;
 mod request;
 mod wallet;
 
-pub use receipt::{Receipt, Sent, mined_nonce, sent};
-pub use request::{Fees, Request};
-pub use wallet::{OnSigned, Policy, Wallet};
+pub use receipt::Sent;
+pub(crate) use receipt::{Receipt, mined_nonce, sent};
+pub(crate) use request::{Fees, Request};
+pub use wallet::Wallet;
+pub(crate) use wallet::{OnSigned, Policy};

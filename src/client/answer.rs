@@ -10,7 +10,7 @@ use synod_proof::{
 use synod_wire::{Address, ClusterId, Term};
 
 /// Checks everything but the signers' evidence. Returns the operation and the signers.
-pub fn verify<'a>(
+pub(crate) fn verify<'a>(
     answer: &'a ProvenOperation,
     request: &CounterRequest,
     config: &Config,
@@ -34,7 +34,7 @@ pub fn verify<'a>(
 }
 
 /// Like [`verify`], for a signed read in the namespace of `app`.
-pub fn verify_read(
+pub(crate) fn verify_read(
     answer: &SignedRead,
     app: Option<Address>,
     request: &ReadRequest,
@@ -72,7 +72,7 @@ fn check_signers(signers: &[Voter], config: &Config) -> Result<(), Error> {
 
 /// The losses that the caller accepts, and what earlier answers have shown.
 #[derive(Clone, Copy)]
-pub struct Trust {
+pub(crate) struct Trust {
     accepted_recovery: Term,
     max_cold_starts: Option<u64>,
     /// The history in the accepted answers, and the largest log size among them.
@@ -86,7 +86,7 @@ struct Losses {
 }
 
 impl Trust {
-    pub fn new(config: &Config) -> Self {
+    pub(crate) fn new(config: &Config) -> Self {
         Self {
             accepted_recovery: config.accepted_recovery,
             max_cold_starts: config.max_cold_starts,
@@ -94,7 +94,7 @@ impl Trust {
         }
     }
 
-    pub fn accept(&mut self, history: History) {
+    pub(crate) fn accept(&mut self, history: History) {
         self.accepted_recovery = history.recovery_term;
         self.max_cold_starts = self.max_cold_starts.map(|_| history.cold_starts);
         self.seen = Some((history, 0));
@@ -102,7 +102,7 @@ impl Trust {
 
     /// Makes the cluster refuse a write after a loss that is not accepted. A write stores the cluster's current history
     /// in the counter, so it would hide that loss from later reads.
-    pub fn add_conditions(&self, request: &mut CounterRequest, last: Option<&Counter>) {
+    pub(crate) fn add_conditions(&self, request: &mut CounterRequest, last: Option<&Counter>) {
         request.accept_recovery = Some(self.accepted_recovery).filter(|term| term.0 != 0);
         let known = last.map_or(0, |counter| counter.history.cold_starts);
         request.max_cold_starts = self.max_cold_starts.map(|max| max.max(known));
@@ -110,7 +110,7 @@ impl Trust {
 
     /// Interprets a verified answer to a request that was sent after all that `self` has seen. `None` means that a read
     /// found no counter.
-    pub fn judge(
+    pub(crate) fn judge(
         &self,
         answer: &ProvenOperation,
         operation: &CounterOperation,
@@ -150,7 +150,7 @@ impl Trust {
     }
 
     /// Like [`Self::judge`], for a signed read. A key stores no history, so every loss counts until it is accepted.
-    pub fn judge_read(&self, answer: &ProvenOperation) -> Result<(), Error> {
+    pub(crate) fn judge_read(&self, answer: &ProvenOperation) -> Result<(), Error> {
         let history = History::of(&answer.signed.checkpoint);
         let Losses {
             is_recovery,
@@ -200,7 +200,7 @@ impl Trust {
     }
 
     /// Remembers an answer that [`Self::judge`] has accepted. Concurrent answers may arrive in any order.
-    pub fn record(&mut self, answer: &ProvenOperation) {
+    pub(crate) fn record(&mut self, answer: &ProvenOperation) {
         let checkpoint = &answer.signed.checkpoint;
         let order = |(history, size): &(History, u64)| (history.recovery_term, *size);
         let new = (History::of(checkpoint), checkpoint.size);

@@ -224,7 +224,7 @@ impl Client {
     }
 }
 
-pub fn random() -> Hash {
+pub(crate) fn random() -> Hash {
     let mut bytes = Hash::ZERO;
     OsRng.fill_bytes(&mut bytes.0);
     bytes

@@ -7,7 +7,7 @@ use tokio::sync::Mutex;
 
 const MAC_DOMAIN: &str = "synod/counter-mac/v1";
 
-pub struct Keys {
+pub(crate) struct Keys {
     agent: Agent,
     /// A guest keeps its epoch until it boots again.
     pub current: KeyEpoch,
@@ -19,7 +19,10 @@ pub struct Keys {
 
 impl Keys {
     /// `None` if the caller is no application.
-    pub async fn new(config: &Config, credentials: &Credentials) -> Result<Option<Self>, Error> {
+    pub(crate) async fn new(
+        config: &Config,
+        credentials: &Credentials,
+    ) -> Result<Option<Self>, Error> {
         let has_mac = config.authenticate_writes && matches!(credentials, Credentials::Agent(_));
         if config.min_key_epoch.is_some() && !has_mac {
             let why = "min_key_epoch needs Credentials::Agent and authenticate_writes";
@@ -46,7 +49,7 @@ impl Keys {
         }))
     }
 
-    pub async fn derive(&self, domain: &str, epoch: KeyEpoch) -> Result<SecretKey, Error> {
+    pub(crate) async fn derive(&self, domain: &str, epoch: KeyEpoch) -> Result<SecretKey, Error> {
         if !epoch.is_at_least(self.min) {
             let why = format!("key epoch {epoch} is below the minimum of {}", self.min);
             return Err(Error::Invalid(why));
@@ -54,7 +57,7 @@ impl Keys {
         Ok(self.agent.key_of_epoch(domain, epoch).await?)
     }
 
-    pub async fn mac(&self, epoch: KeyEpoch) -> Result<SecretKey, Error> {
+    pub(crate) async fn mac(&self, epoch: KeyEpoch) -> Result<SecretKey, Error> {
         if epoch == self.current {
             return Ok(self.current_mac.clone());
         }

@@ -8,11 +8,11 @@ use synod_wire::{Address, Hash, Term};
 
 const MAGIC: &[u8; 7] = b"\0mac/v1";
 const TAG_LEN: usize = 16;
-pub const TRAILER_LEN: usize = MAGIC.len() + KeyEpoch::LEN + size_of::<u64>() + TAG_LEN;
+pub(crate) const TRAILER_LEN: usize = MAGIC.len() + KeyEpoch::LEN + size_of::<u64>() + TAG_LEN;
 
 /// The counter that a MAC belongs to. The key stands for the application.
 #[derive(Clone, Copy)]
-pub struct Scope<'a> {
+pub(crate) struct Scope<'a> {
     pub chain_id: u64,
     pub contract: Address,
     pub name: &'a str,
@@ -39,7 +39,13 @@ impl Scope<'_> {
     }
 
     /// Appends the trailer to a complete write. `seen` is the recovery term of the answer that the write builds on.
-    pub fn seal(self, key: &[u8; 32], epoch: KeyEpoch, seen: Term, write: &mut CounterRequest) {
+    pub(crate) fn seal(
+        self,
+        key: &[u8; 32],
+        epoch: KeyEpoch,
+        seen: Term,
+        write: &mut CounterRequest,
+    ) {
         let step = u64::from(write.action == CounterAction::Advance);
         let value = write.expected.saturating_add(step);
         let term = seen.max(write.accept_recovery.unwrap_or_default());
@@ -55,7 +61,7 @@ impl Scope<'_> {
 
     /// Whether the application made this write, and the cluster met its conditions. A node could replay a lost write
     /// without them, to hide a recovery or a cold start.
-    pub fn verify(self, key: &[u8; 32], stored: &CounterState) -> bool {
+    pub(crate) fn verify(self, key: &[u8; 32], stored: &CounterState) -> bool {
         let Some(trailer) = Trailer::parse(&stored.note) else {
             return false;
         };
@@ -66,13 +72,13 @@ impl Scope<'_> {
 }
 
 /// What the end of a note claims.
-pub struct Trailer {
+pub(crate) struct Trailer {
     pub epoch: KeyEpoch,
     max_cold_starts: u64,
 }
 
 impl Trailer {
-    pub fn parse(note: &[u8]) -> Option<Self> {
+    pub(crate) fn parse(note: &[u8]) -> Option<Self> {
         let fields = note.last_chunk::<TRAILER_LEN>()?.strip_prefix(MAGIC)?;
         let (epoch, rest) = fields.split_first_chunk()?;
         Some(Self {
@@ -83,7 +89,7 @@ impl Trailer {
 }
 
 /// The counter whose existence says that this one must have a MAC. The nodes know its prefix, for their quotas.
-pub fn marker(name: &str) -> String {
+pub(crate) fn marker(name: &str) -> String {
     format!("~mac.{}", Hash(Sha256::digest(name).into()))
 }
 

@@ -17,11 +17,11 @@ use synod_receipt::{Signer, count_signers, distinct_instances, verify_signer};
 
 /// Admitted signers with the expiry of their verdicts, oldest first. It holds at most [`VOTERS_MAX`].
 #[derive(Default)]
-pub struct Signers(Mutex<VecDeque<(Signer, u64)>>);
+pub(crate) struct Signers(Mutex<VecDeque<(Signer, u64)>>);
 
 impl Signers {
     /// Asks `node` for the evidence of each signer that has no current verdict.
-    pub async fn verify(
+    pub(crate) async fn verify(
         &self,
         voters: &[Voter],
         transport: &Transport,

@@ -9,7 +9,10 @@ use rustls::{ClientConfig, Error, RootCertStore};
 use std::sync::Arc;
 use synod_agent::ClientCertificate;
 
-pub fn config(ca: Option<&str>, own: Option<&ClientCertificate>) -> Result<ClientConfig, Error> {
+pub(crate) fn config(
+    ca: Option<&str>,
+    own: Option<&ClientCertificate>,
+) -> Result<ClientConfig, Error> {
     let provider = Arc::new(rustls::crypto::ring::default_provider());
     let any_server = Arc::new(synod_tls::KeyVerifier::new(|_| Ok(())));
     let builder = ClientConfig::builder_with_provider(provider)

@@ -3,7 +3,7 @@
 mod allowed_hashes;
 mod channel;
 
-pub use channel::{Channel, Lost};
+pub(crate) use channel::{Channel, Lost};
 
 use crate::config::{Config, Credentials};
 use crate::error::Error;
@@ -23,17 +23,17 @@ use tokio::time::{Instant, sleep, timeout};
 
 const NODES_MAX: usize = 64;
 /// An answer with the most voters has about 80 kB.
-pub const ANSWER_MAX: usize = 256 * 1024;
+pub(crate) const ANSWER_MAX: usize = 256 * 1024;
 /// A signed read has up to 4 MiB of keys and values, in hex.
 const READ_MAX: usize = 10 << 20;
 /// Characters of a node's text that an error repeats.
 const TEXT_LEN_MAX: usize = 1_000;
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(15);
-pub const PAUSE_MIN: Duration = Duration::from_millis(50);
-pub const PAUSE_MAX: Duration = Duration::from_secs(2);
+pub(crate) const PAUSE_MIN: Duration = Duration::from_millis(50);
+pub(crate) const PAUSE_MAX: Duration = Duration::from_secs(2);
 
-pub struct Transport {
+pub(crate) struct Transport {
     http: reqwest::Client,
     /// Without a trailing slash.
     nodes: Vec<String>,
@@ -48,7 +48,7 @@ pub struct Transport {
 }
 
 impl Transport {
-    pub async fn new(config: &Config, credentials: Credentials) -> Result<Self, Error> {
+    pub(crate) async fn new(config: &Config, credentials: Credentials) -> Result<Self, Error> {
         if !(1..=NODES_MAX).contains(&config.nodes.len()) {
             return Err(Error::Invalid(format!(
                 "give the URLs of 1 to {NODES_MAX} nodes"
@@ -84,7 +84,7 @@ impl Transport {
     }
 
     /// The attested connection to a node. It is opened if there is none.
-    pub async fn channel(&self, node: usize) -> Result<Arc<Channel>, Error> {
+    pub(crate) async fn channel(&self, node: usize) -> Result<Arc<Channel>, Error> {
         let mut slot = self.channels[node].lock().await;
         let channel = match slot.take().filter(|it| it.is_open()) {
             Some(channel) => channel,
@@ -94,7 +94,7 @@ impl Transport {
     }
 
     /// The configuration with which to verify this evidence. Its policy includes what the contract allows.
-    pub async fn config_for(&self, evidence: &[u8], now: u64) -> Result<Config, Error> {
+    pub(crate) async fn config_for(&self, evidence: &[u8], now: u64) -> Result<Config, Error> {
         let mut config = self.dialer.config.clone();
         if let Some(hashes) = &self.dialer.hashes
             && let Ok(document) = Document::parse(evidence)
@@ -105,13 +105,13 @@ impl Transport {
     }
 
     /// Makes the next [`Self::retry`] start with this node.
-    pub fn prefer(&self, node: usize) {
+    pub(crate) fn prefer(&self, node: usize) {
         self.preferred
             .store(node % self.nodes.len(), Ordering::Relaxed);
     }
 
     /// Tries the nodes in turn until an attempt succeeds, the time is up, or every node has failed for good.
-    pub async fn retry<T, F: Future<Output = Result<T, Error>>>(
+    pub(crate) async fn retry<T, F: Future<Output = Result<T, Error>>>(
         &self,
         attempt: impl Fn(usize) -> F,
     ) -> Result<T, Error> {
@@ -149,13 +149,17 @@ impl Transport {
         }
     }
 
-    pub async fn read(&self, node: usize, request: &ReadRequest) -> Result<SignedRead, Error> {
+    pub(crate) async fn read(
+        &self,
+        node: usize,
+        request: &ReadRequest,
+    ) -> Result<SignedRead, Error> {
         let http = self.request(node, Method::POST, "reads").json(request);
         let (status, body) = self.send(node, http, READ_MAX).await?;
         serde_json::from_slice(&body).map_err(|_| self.problem(node, status, &body))
     }
 
-    pub async fn ask(
+    pub(crate) async fn ask(
         &self,
         node: usize,
         request: &CounterRequest,
@@ -177,7 +181,12 @@ impl Transport {
         serde_json::from_slice(&body).map_err(|_| self.problem(node, status, &body))
     }
 
-    pub async fn fetch(&self, node: usize, path: &str, len_max: usize) -> Result<Vec<u8>, Error> {
+    pub(crate) async fn fetch(
+        &self,
+        node: usize,
+        path: &str,
+        len_max: usize,
+    ) -> Result<Vec<u8>, Error> {
         let request = self.request(node, Method::GET, path);
         match self.send(node, request, len_max).await? {
             (StatusCode::OK, body) => Ok(body),
@@ -231,7 +240,7 @@ impl Transport {
 }
 
 /// The error for a response that is not the expected answer.
-pub fn problem(url: &str, status: StatusCode, body: &[u8]) -> Error {
+pub(crate) fn problem(url: &str, status: StatusCode, body: &[u8]) -> Error {
     let json: serde_json::Value = serde_json::from_slice(body).unwrap_or_default();
     let text = json["detail"].as_str().or(json["title"].as_str());
     let text = text.map(|text| format!(" ({})", printable(text)));
@@ -244,7 +253,7 @@ pub fn problem(url: &str, status: StatusCode, body: &[u8]) -> Error {
 }
 
 /// Names a node and the root cause of its failure.
-pub fn cause(url: &str, why: &(dyn std::error::Error + 'static)) -> String {
+pub(crate) fn cause(url: &str, why: &(dyn std::error::Error + 'static)) -> String {
     let causes = std::iter::successors(Some(why), |&it| it.source());
     format!(
         "{url}: {}",
@@ -312,7 +321,7 @@ fn node_url(text: &str, credentials: &Credentials, has_ca: bool) -> Result<Strin
 }
 
 /// Shortens text from the network, and escapes all but printable ASCII.
-pub fn printable(text: &str) -> String {
+pub(crate) fn printable(text: &str) -> String {
     let escape = |c: char| match c {
         ' '..='~' => c.to_string(),
         _ => c.escape_default().to_string(),

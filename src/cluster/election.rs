@@ -24,7 +24,7 @@ pub(crate) struct Election {
 
 impl Election {
     /// Takes the next step as a winner and as a candidate. Returns this node's certificate once it is complete.
-    pub fn act(&mut self, cx: Context, out: &mut Outbox) -> Option<Certificate> {
+    pub(crate) fn act(&mut self, cx: Context, out: &mut Outbox) -> Option<Certificate> {
         self.relay.broadcast_own(cx.view, out);
         self.relay.pay_if_due(cx.view, out);
         if let Some(term) = cx.view.won().filter(|_| cx.view.round.is_none()) {
@@ -46,7 +46,7 @@ impl Election {
     }
 
     /// Returns this node's certificate if the ballot completes it.
-    pub fn on_ballot(&mut self, cx: Context, vote: tally::Vote) -> Option<Certificate> {
+    pub(crate) fn on_ballot(&mut self, cx: Context, vote: tally::Vote) -> Option<Certificate> {
         let tally = self.candidate.tally()?;
         let counts = tally.add(cx, &self.winner, vote);
         counts.then(|| tally.certify(cx, &mut self.winner))?

@@ -159,24 +159,24 @@ pub(crate) struct Outbox {
 }
 
 impl Outbox {
-    pub fn push(&mut self, effect: Effect) {
+    pub(crate) fn push(&mut self, effect: Effect) {
         self.effects.push_back(effect);
     }
 
-    pub fn send(&mut self, to: Token, message: Message) {
+    pub(crate) fn send(&mut self, to: Token, message: Message) {
         let to = Some(to);
         self.push(Effect::Send { to, message });
     }
 
-    pub fn broadcast(&mut self, message: Message) {
+    pub(crate) fn broadcast(&mut self, message: Message) {
         self.push(Effect::Send { to: None, message });
     }
 
-    pub fn notify(&mut self, notice: Notice) {
+    pub(crate) fn notify(&mut self, notice: Notice) {
         self.push(Effect::Notice(notice));
     }
 
-    pub fn read_chain_if(&mut self, is_due: bool) {
+    pub(crate) fn read_chain_if(&mut self, is_due: bool) {
         self.effects.extend(is_due.then_some(Effect::LookAtChain));
     }
 }

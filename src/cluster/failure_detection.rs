@@ -27,7 +27,7 @@ pub(crate) struct Peers {
 }
 
 impl Peers {
-    pub fn new(settings: &Settings) -> Self {
+    pub(crate) fn new(settings: &Settings) -> Self {
         Self {
             detector: Detector::new(settings),
             links: BTreeMap::new(),
@@ -36,29 +36,29 @@ impl Peers {
         }
     }
 
-    pub fn heartbeat(&self, token: Token) -> Option<&Heartbeat> {
+    pub(crate) fn heartbeat(&self, token: Token) -> Option<&Heartbeat> {
         self.heartbeats.get(&token)
     }
 
-    pub fn is_alive(&self, token: Token) -> bool {
+    pub(crate) fn is_alive(&self, token: Token) -> bool {
         self.detector.health(token) == Health::Alive
     }
 
-    pub fn has_failed(&self, token: Token) -> bool {
+    pub(crate) fn has_failed(&self, token: Token) -> bool {
         self.detector.health(token) == Health::Failed
     }
 
     /// Whether the peer's last heartbeat says that it is neither recovering nor stopped.
-    pub fn is_up_to_date(&self, token: Token) -> bool {
+    pub(crate) fn is_up_to_date(&self, token: Token) -> bool {
         self.heartbeat(token).is_some_and(|beat| !beat.muted)
     }
 
-    pub fn probe_only(&mut self, now: u64, wanted: &[Token]) {
+    pub(crate) fn probe_only(&mut self, now: u64, wanted: &[Token]) {
         self.links.retain(|token, _| wanted.contains(token));
         self.probing_since = (!wanted.is_empty()).then_some(self.probing_since.unwrap_or(now));
     }
 
-    pub fn on_chain(&mut self, now: u64, me: Token, chain: &ChainView) {
+    pub(crate) fn on_chain(&mut self, now: u64, me: Token, chain: &ChainView) {
         let others = chain.members.iter().filter(|m| m.active && m.token != me);
         let others: Vec<_> = others.map(|m| (m.token, m.incarnation)).collect();
         self.detector.follow(now, &others);
@@ -67,7 +67,7 @@ impl Peers {
     }
 
     /// Returns whether the health of any peer has changed.
-    pub fn on_tick(&mut self, now: u64, out: &mut Outbox) -> bool {
+    pub(crate) fn on_tick(&mut self, now: u64, out: &mut Outbox) -> bool {
         let changes = self.detector.advance(now);
         for &(token, health) in &changes {
             out.notify(match health {
@@ -80,7 +80,7 @@ impl Peers {
     }
 
     /// Returns whether the sender is back from a failure. A peer that was only suspected has not been away.
-    pub fn on_frame(&mut self, now: u64, from: Token, out: &mut Outbox) -> bool {
+    pub(crate) fn on_frame(&mut self, now: u64, from: Token, out: &mut Outbox) -> bool {
         let before = self.detector.heard(now, from);
         if before.is_some_and(|health| health != Health::Alive) {
             out.notify(Notice::Alive(from));
@@ -88,7 +88,7 @@ impl Peers {
         before == Some(Health::Failed)
     }
 
-    pub fn on_leave(&mut self, now: u64, from: Token, out: &mut Outbox) {
+    pub(crate) fn on_leave(&mut self, now: u64, from: Token, out: &mut Outbox) {
         // LEAVE comes in several copies, because datagrams get lost.
         if !self.detector.has_left(from) {
             out.notify(Notice::Left(from));

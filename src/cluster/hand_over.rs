@@ -23,7 +23,7 @@ pub(crate) struct Departure {
 }
 
 impl Departure {
-    pub fn is_departing(&self) -> bool {
+    pub(crate) fn is_departing(&self) -> bool {
         self.is_leaving || self.stopping_since.is_some()
     }
 }

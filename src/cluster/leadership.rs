@@ -32,7 +32,7 @@ pub(crate) struct Leadership {
 }
 
 impl Leadership {
-    pub fn role(&self, view: &View) -> TermRole {
+    pub(crate) fn role(&self, view: &View) -> TermRole {
         match view.won() {
             None => TermRole::Follower,
             Some(_) if view.has_started_own_term() && self.leads_raft(view) => TermRole::Leader,
@@ -41,15 +41,15 @@ impl Leadership {
         }
     }
 
-    pub fn leads_raft(&self, view: &View) -> bool {
+    pub(crate) fn leads_raft(&self, view: &View) -> bool {
         self.quorum.holds(view) && !self.is_outdated(view)
     }
 
-    pub fn is_outdated(&self, view: &View) -> bool {
+    pub(crate) fn is_outdated(&self, view: &View) -> bool {
         self.outdated_in.is_some() && self.outdated_in == view.won()
     }
 
-    pub fn leader_gone(&self, view: &View) -> bool {
+    pub(crate) fn leader_gone(&self, view: &View) -> bool {
         if view.distrusts_leader() {
             return true;
         }
@@ -74,7 +74,7 @@ impl Leadership {
     }
 
     /// Overrides what Raft has just reported: a stuck node counts as stopped, and one that steps down does not lead.
-    pub fn on_tick(&mut self, view: &mut View, writes_paused: bool) {
+    pub(crate) fn on_tick(&mut self, view: &mut View, writes_paused: bool) {
         self.may_lead_raft = view.raft.leading || view.raft.stalled || view.raft.stopped;
         self.outdated_in = self.outdated_in.filter(|_| self.may_lead_raft);
         self.progress.on_tick(view, writes_paused);
@@ -85,14 +85,14 @@ impl Leadership {
         self.quorum.on_tick(view);
     }
 
-    pub fn on_new_term(&mut self) {
+    pub(crate) fn on_new_term(&mut self) {
         self.quorum.stalled_ms = 0;
         self.transfer.window = None;
     }
 
     /// A winner that is still Raft's leader needs a new Raft vote, unless it led the term just before.
     /// A restricted leader continues if its listed sessions still follow it, because the log counts only those.
-    pub fn on_won(&mut self, view: &View, term: Term, is_cold: bool) {
+    pub(crate) fn on_won(&mut self, view: &View, term: Term, is_cold: bool) {
         let continues = |(led, leader): (Term, Token)| {
             leader == view.me.token && term.0.saturating_sub(led.0) <= 1
         };

@@ -12,7 +12,7 @@ impl Cluster {
 }
 
 impl View {
-    pub fn distrusts_leader(&self) -> bool {
+    pub(crate) fn distrusts_leader(&self) -> bool {
         self.leader()
             .is_some_and(|it| self.distrusted.contains(&it))
     }

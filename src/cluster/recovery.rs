@@ -26,7 +26,7 @@ pub(crate) struct Recovery {
 }
 
 impl Recovery {
-    pub fn new(view: &View) -> Self {
+    pub(crate) fn new(view: &View) -> Self {
         Self {
             voting: voting_after_restart::VotingRight::new(&view.me),
             join: Default::default(),
@@ -38,7 +38,7 @@ impl Recovery {
         }
     }
 
-    pub fn on_tick(&mut self, view: &View, leadership: &Leadership, out: &mut Outbox) {
+    pub(crate) fn on_tick(&mut self, view: &View, leadership: &Leadership, out: &mut Outbox) {
         let loss = owner_consent::loss(Context::new(view, leadership, self));
         self.consent.report(loss, out);
         if self.voting.restore_if_caught_up(view, out) {
@@ -49,7 +49,13 @@ impl Recovery {
     }
 
     /// The answer gives a recovering node its target. It never makes an up-to-date node recover again.
-    pub fn on_answer(&mut self, view: &View, from: Token, answer: JoinResponse, out: &mut Outbox) {
+    pub(crate) fn on_answer(
+        &mut self,
+        view: &View,
+        from: Token,
+        answer: JoinResponse,
+        out: &mut Outbox,
+    ) {
         let (index, term) = (answer.position.index, answer.term);
         let is_wanted = self.voting.is_recovering() || !self.join.is_done();
         if is_wanted && self.join.accept(view, from, answer, out) {
@@ -60,7 +66,7 @@ impl Recovery {
         }
     }
 
-    pub fn forecast<'a>(&self, view: &'a View) -> Forecast<'a> {
+    pub(crate) fn forecast<'a>(&self, view: &'a View) -> Forecast<'a> {
         Forecast {
             view,
             is_recovering: self.voting.is_recovering(),
@@ -79,7 +85,7 @@ pub(crate) struct Context<'a> {
 }
 
 impl<'a> Context<'a> {
-    pub fn new(view: &'a View, leadership: &'a Leadership, recovery: &'a Recovery) -> Self {
+    pub(crate) fn new(view: &'a View, leadership: &'a Leadership, recovery: &'a Recovery) -> Self {
         Self {
             view,
             leadership,
@@ -88,28 +94,28 @@ impl<'a> Context<'a> {
         }
     }
 
-    pub fn leader_gone(self) -> bool {
+    pub(crate) fn leader_gone(self) -> bool {
         self.leadership.leader_gone(self.view)
     }
 
-    pub fn is_recovering(self) -> bool {
+    pub(crate) fn is_recovering(self) -> bool {
         self.recovery.voting.is_recovering()
     }
 
-    pub fn is_cold_start(self) -> bool {
+    pub(crate) fn is_cold_start(self) -> bool {
         self.recovery.cold_start.has_begun(self)
     }
 
-    pub fn has_stale_disk(self, token: Token) -> bool {
+    pub(crate) fn has_stale_disk(self, token: Token) -> bool {
         !self.forecast.is_up_to_date(token) && self.recovery.disks.is_behind(self.view, token)
     }
 
-    pub fn successor(self) -> Option<Token> {
+    pub(crate) fn successor(self) -> Option<Token> {
         self.leadership.transfer.successor(self.view)
     }
 
     /// Whether the leader has named this node, which may then stand although the leader is alive.
-    pub fn is_successor(self) -> bool {
+    pub(crate) fn is_successor(self) -> bool {
         !self.is_recovering() && self.successor() == Some(self.view.me.token)
     }
 }

@@ -53,7 +53,7 @@ pub(crate) fn majority(set: &BTreeSet<Token>, counts: impl Fn(Token) -> bool) ->
 }
 
 impl View {
-    pub fn new(settings: Settings, me: Identity, now: u64) -> Self {
+    pub(crate) fn new(settings: Settings, me: Identity, now: u64) -> Self {
         Self {
             peers: Peers::new(&settings),
             distrusted: BTreeSet::new(),
@@ -75,7 +75,7 @@ impl View {
         }
     }
 
-    pub fn on_chain(&mut self, chain: ChainView) {
+    pub(crate) fn on_chain(&mut self, chain: ChainView) {
         // A reorganisation resets the previous block number to 0.
         let is_earlier = |old: &&ChainView| (1..chain.block.number).contains(&old.block.number);
         if let Some(old) = self.chain.as_ref().filter(is_earlier) {
@@ -89,38 +89,38 @@ impl View {
     }
 
     /// How long a transaction waits for its block.
-    pub fn block_ms(&self) -> u64 {
+    pub(crate) fn block_ms(&self) -> u64 {
         self.block_ms.unwrap_or_default().min(BLOCK_MAX_MS)
     }
 
-    pub fn block_time(&self) -> Option<u64> {
+    pub(crate) fn block_time(&self) -> Option<u64> {
         self.chain.as_ref().map(|chain| chain.block.time)
     }
 
-    pub fn was_starved(&self) -> bool {
+    pub(crate) fn was_starved(&self) -> bool {
         self.peers.detector.was_starved(self.now)
     }
 
     /// The term of the last applied `TermStart`.
-    pub fn started_term(&self) -> Option<Term> {
+    pub(crate) fn started_term(&self) -> Option<Term> {
         self.raft.log_term.map(|(term, _)| term)
     }
 
-    pub fn has_started(&self, term: Term) -> bool {
+    pub(crate) fn has_started(&self, term: Term) -> bool {
         self.started_term() >= Some(term)
     }
 
-    pub fn fail_ms(&self) -> u64 {
+    pub(crate) fn fail_ms(&self) -> u64 {
         self.settings.fail_ms + self.peers.detector.slack_ms()
     }
 
     /// The term in which this node acts. A vacancy in the contract does not end a round.
-    pub fn highest_term(&self) -> Term {
+    pub(crate) fn highest_term(&self) -> Term {
         self.round.map_or_else(|| self.known_term(), |it| it.term)
     }
 
     /// The last term that has had a winner. The contract counts a vacancy as one further term.
-    pub fn elected_term(&self) -> Term {
+    pub(crate) fn elected_term(&self) -> Term {
         let elected = |it: &ChainView| Term(it.term.0.saturating_sub(it.leader.is_none().into()));
         self.chain
             .as_ref()
@@ -130,38 +130,38 @@ impl View {
     }
 
     /// Whether the round's leader is neither replaced, removed nor barred. Its registration may have expired.
-    pub fn admits(&self, round: &Round) -> bool {
+    pub(crate) fn admits(&self, round: &Round) -> bool {
         self.member(round.leader)
             .is_some_and(|it| it.incarnation == round.incarnation && it.seated)
             && !self.is_barred(round.leader)
     }
 
     /// A leader that the owners voted out is barred until another one is recorded, and a distrusted one while that lasts.
-    pub fn is_barred(&self, token: Token) -> bool {
+    pub(crate) fn is_barred(&self, token: Token) -> bool {
         self.chain
             .as_ref()
             .is_none_or(|it| it.voted_out == Some(token))
             || self.distrusted.contains(&token)
     }
 
-    pub fn known_term(&self) -> Term {
+    pub(crate) fn known_term(&self) -> Term {
         let contract = self.chain.as_ref().map(|chain| chain.term);
         contract.max(self.started_term()).unwrap_or_default()
     }
 
-    pub fn next_term(&self) -> Option<Term> {
+    pub(crate) fn next_term(&self) -> Option<Term> {
         self.chain.as_ref()?.term.0.checked_add(1).map(Term)
     }
 
     /// The contract's term, if it has a winner that neither the log nor a heartbeat shows as leader yet.
-    pub fn unstarted_term(&self) -> Option<Term> {
+    pub(crate) fn unstarted_term(&self) -> Option<Term> {
         let (term, leader) = (self.chain.as_ref()?.term, self.contract_leader()?);
         (self.round.is_none() && !self.has_started(term) && !self.claims_quorum(leader))
             .then_some(term)
     }
 
     /// The winner of the round, or else of the contract's term.
-    pub fn contract_leader(&self) -> Option<Token> {
+    pub(crate) fn contract_leader(&self) -> Option<Token> {
         match &self.round {
             Some(round) => self.admits(round).then_some(round.leader),
             None => self.chain.as_ref()?.leader,
@@ -169,7 +169,7 @@ impl View {
     }
 
     /// The leader of the highest term. If the contract and the log disagree, the term's first `TermStart` is final.
-    pub fn leader(&self) -> Option<Token> {
+    pub(crate) fn leader(&self) -> Option<Token> {
         let contract = self.chain.as_ref().map_or(Term(0), |chain| chain.term);
         match self.raft.log_term {
             Some((term, leader)) if term >= contract && self.round.is_none() => Some(leader),
@@ -178,7 +178,7 @@ impl View {
     }
 
     /// The contract's term, if it elected this incarnation and the log does not contradict it.
-    pub fn won(&self) -> Option<Term> {
+    pub(crate) fn won(&self) -> Option<Term> {
         if let Some(round) = self.round {
             return self.is_elected(self.me.token).then_some(round.term);
         }
@@ -189,7 +189,7 @@ impl View {
     }
 
     /// Whether this node has applied its own `TermStart` for the term that it won.
-    pub fn has_started_own_term(&self) -> bool {
+    pub(crate) fn has_started_own_term(&self) -> bool {
         let is_started = |term| self.raft.log_term == Some((term, self.me.token));
         let is_own = self
             .raft
@@ -200,7 +200,7 @@ impl View {
     }
 
     /// Whether the contract elected this member's current incarnation, and the log does not contradict it.
-    pub fn is_elected(&self, token: Token) -> bool {
+    pub(crate) fn is_elected(&self, token: Token) -> bool {
         if self.round.is_some() {
             return self.leader() == Some(token);
         }
@@ -213,83 +213,83 @@ impl View {
     }
 
     /// The role in a peer's last heartbeat, if that is from the highest term.
-    pub fn role_of(&self, token: Token) -> Option<Role> {
+    pub(crate) fn role_of(&self, token: Token) -> Option<Role> {
         let beat = self.peers.heartbeat(token)?;
         (beat.term == self.highest_term()).then_some(beat.role)
     }
 
     /// A node reports itself as leader only while a majority follows it or its links are stalled.
-    pub fn claims_quorum(&self, leader: Token) -> bool {
+    pub(crate) fn claims_quorum(&self, leader: Token) -> bool {
         self.role_of(leader) == Some(Role::Leader) && self.peers.is_alive(leader)
     }
 
-    pub fn member(&self, token: Token) -> Option<&Member> {
+    pub(crate) fn member(&self, token: Token) -> Option<&Member> {
         self.chain.as_ref()?.member(token)
     }
 
-    pub fn is_member(&self, token: Token) -> bool {
+    pub(crate) fn is_member(&self, token: Token) -> bool {
         self.member(token).is_some()
     }
 
-    pub fn seated(&self) -> impl Iterator<Item = &Member> {
+    pub(crate) fn seated(&self) -> impl Iterator<Item = &Member> {
         let members = self.chain.iter().flat_map(|chain| &chain.members);
         members.filter(|m| m.active && m.seated)
     }
 
     /// The contract's voters. They differ from Raft's while the membership changes.
-    pub fn seats(&self) -> BTreeSet<Token> {
+    pub(crate) fn seats(&self) -> BTreeSet<Token> {
         self.seated().map(|m| m.token).collect()
     }
 
-    pub fn raft_voters(&self) -> BTreeSet<Token> {
+    pub(crate) fn raft_voters(&self) -> BTreeSet<Token> {
         self.raft.voters.iter().flatten().copied().collect()
     }
 
-    pub fn all_voters(&self) -> BTreeSet<Token> {
+    pub(crate) fn all_voters(&self) -> BTreeSet<Token> {
         &self.raft_voters() | &self.seats()
     }
 
     /// A joint configuration needs a majority of each voter set.
-    pub fn raft_majority(&self, counts: impl Fn(Token) -> bool) -> bool {
+    pub(crate) fn raft_majority(&self, counts: impl Fn(Token) -> bool) -> bool {
         self.raft.voters.iter().all(|set| majority(set, &counts))
     }
 
-    pub fn is_contract_quorum(&self, ballots: usize) -> bool {
+    pub(crate) fn is_contract_quorum(&self, ballots: usize) -> bool {
         ballots as u64 >= self.chain.as_ref().map_or(u64::MAX, ChainView::quorum)
     }
 
     /// Whether the contract counts this member's ballot: it is seated and has not expired.
-    pub fn may_elect(&self, token: Token) -> bool {
+    pub(crate) fn may_elect(&self, token: Token) -> bool {
         let (mut seated, time) = (self.seated(), self.block_time().unwrap_or(u64::MAX));
         seated.any(|m| m.token == token && m.expires_at > time)
     }
 
     /// Whether the contract accepts it as a candidate. A leader that the owners voted out is barred for one term.
-    pub fn may_lead(&self, token: Token) -> bool {
+    pub(crate) fn may_lead(&self, token: Token) -> bool {
         self.may_elect(token) && !self.is_barred(token)
     }
 
     /// Whether the ballot names its sender's current incarnation, and the contract would accept that candidate.
-    pub fn is_valid_candidate(&self, from: Token, ballot: &Ballot) -> bool {
+    pub(crate) fn is_valid_candidate(&self, from: Token, ballot: &Ballot) -> bool {
         let incarnation = self.member(from).map(|m| m.incarnation);
         ballot.candidate == from && incarnation == Some(ballot.incarnation) && self.may_lead(from)
     }
 
-    pub fn is_seated(&self) -> bool {
+    pub(crate) fn is_seated(&self) -> bool {
         self.seated().any(|m| m.token == self.me.token)
     }
 
     /// Whether the contract counts the ballot of this incarnation.
-    pub fn is_elector(&self) -> bool {
+    pub(crate) fn is_elector(&self) -> bool {
         let is_me = |m: &Member| m.token == self.me.token && m.incarnation == self.me.incarnation;
         self.may_elect(self.me.token) && self.seated().any(is_me)
     }
 
-    pub fn is_present(&self, token: Token) -> bool {
+    pub(crate) fn is_present(&self, token: Token) -> bool {
         token == self.me.token || !self.peers.has_failed(token)
     }
 
-    pub fn is_reachable(&self, token: Token) -> bool {
+    pub(crate) fn is_reachable(&self, token: Token) -> bool {
         match self.peers.links.get(&token) {
             Some(Link::Down) => false,
             Some(Link::Up) => self.is_present(token) || !self.is_member(token),
@@ -298,14 +298,14 @@ impl View {
     }
 
     /// The other seated members that are present, with their last heartbeats.
-    pub fn seated_peers(&self) -> impl Iterator<Item = (Token, &Heartbeat)> {
+    pub(crate) fn seated_peers(&self) -> impl Iterator<Item = (Token, &Heartbeat)> {
         let seats = self.seats().into_iter();
         let present = seats.filter(|token| *token != self.me.token && self.is_present(*token));
         present.filter_map(|token| Some((token, self.peers.heartbeat(token)?)))
     }
 
     /// The end of a node's log, as far as it is known.
-    pub fn position_of(&self, token: Token) -> LogPosition {
+    pub(crate) fn position_of(&self, token: Token) -> LogPosition {
         match self.peers.heartbeat(token) {
             _ if token == self.me.token => self.raft.position,
             Some(beat) => beat.position,
@@ -313,12 +313,12 @@ impl View {
         }
     }
 
-    pub fn is_longest(&self, log: LogPosition) -> bool {
+    pub(crate) fn is_longest(&self, log: LogPosition) -> bool {
         self.seated_peers().all(|(_, beat)| beat.position <= log)
     }
 
     /// This node's rank in the Bully algorithm. The id alone would pick nodes that Raft must refuse forever.
-    pub fn rank(&self) -> (LogPosition, Token) {
+    pub(crate) fn rank(&self) -> (LogPosition, Token) {
         (self.raft.position, self.me.token)
     }
 }

@@ -10,7 +10,7 @@ use std::collections::BTreeMap;
 use synod_wire::Term;
 
 /// How long a key is remembered.
-pub const KEY_TTL_MS: u64 = 24 * 60 * 60 * 1_000;
+pub(crate) const KEY_TTL_MS: u64 = 24 * 60 * 60 * 1_000;
 /// Keys that one client can hold. The table has twice as many places.
 // This crate's unit tests fill the table, which takes half a minute at its real size.
 pub const KEYS_LEN_MAX: usize = if cfg!(test) { 1 << 15 } else { 1 << 20 };

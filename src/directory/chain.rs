@@ -25,7 +25,7 @@ const GARBAGE_BYTES_MIN: u64 = 64 * KIB;
 const STEP_BYTES_MAX: u64 = 2048 * KIB;
 
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub enum Space {
+pub(crate) enum Space {
     Grows,
     MayUseReserve,
 }
@@ -39,7 +39,7 @@ struct Stored {
     live: BTreeSet<Key>,
 }
 
-pub struct Chain {
+pub(crate) struct Chain {
     storage: Box<dyn Storage>,
     head: Head,
     records: BTreeMap<u64, Stored>,
@@ -58,7 +58,7 @@ pub struct Chain {
 
 impl Chain {
     /// Loads the items without writing anything.
-    pub fn read(mut storage: Box<dyn Storage>) -> Result<Self, Error> {
+    pub(crate) fn read(mut storage: Box<dyn Storage>) -> Result<Self, Error> {
         let mut download = Download::default();
         download.update(&mut *storage)?;
         Self::replay(storage, download)
@@ -66,7 +66,7 @@ impl Chain {
 
     /// Loads the items, and fences every other copy. The download and the keys come first, because a copy that
     /// cannot start must leave the running one alone.
-    pub fn claim(mut storage: Box<dyn Storage>) -> Result<Self, Error> {
+    pub(crate) fn claim(mut storage: Box<dyn Storage>) -> Result<Self, Error> {
         let mut download = Download::default();
         download.update(&mut *storage)?;
         for header in download.records.values().filter_map(|it| Header::of(it)) {
@@ -116,31 +116,31 @@ impl Chain {
         Ok(chain)
     }
 
-    pub fn items(&self) -> BTreeMap<Key, Value> {
+    pub(crate) fn items(&self) -> BTreeMap<Key, Value> {
         self.items
             .iter()
             .map(|(key, (value, _))| (key.clone(), value.clone()))
             .collect()
     }
 
-    pub fn live_bytes(&self) -> u64 {
+    pub(crate) fn live_bytes(&self) -> u64 {
         self.live_bytes
     }
 
-    pub fn has_reserve(&self) -> bool {
+    pub(crate) fn has_reserve(&self) -> bool {
         self.has_reserve
     }
 
-    pub fn is_outdated(&self) -> bool {
+    pub(crate) fn is_outdated(&self) -> bool {
         self.head.first < self.outdated
     }
 
-    pub fn confirm(&mut self) -> Result<(), Error> {
+    pub(crate) fn confirm(&mut self) -> Result<(), Error> {
         self.storage.confirm()
     }
 
     /// Commits all changes or, after [`Error::Full`], none.
-    pub fn commit(&mut self, mut changes: Vec<Change>, space: Space) -> Result<(), Error> {
+    pub(crate) fn commit(&mut self, mut changes: Vec<Change>, space: Space) -> Result<(), Error> {
         changes.retain(|(key, value)| self.items.get(key).map(|(old, _)| old) != value.as_ref());
         if changes.is_empty() {
             return Ok(());
@@ -163,7 +163,7 @@ impl Chain {
         result
     }
 
-    pub fn clean_if_due(&mut self, budget_bytes: u64) -> Result<(), Error> {
+    pub(crate) fn clean_if_due(&mut self, budget_bytes: u64) -> Result<(), Error> {
         if self.stored_bytes <= 2 * self.live_bytes + SLACK_BYTES {
             return Ok(());
         }
@@ -171,7 +171,7 @@ impl Chain {
     }
 
     /// Asks another node for the records, and rewrites damaged ones from memory. Returns whether there were any.
-    pub fn audit(&mut self) -> Result<bool, Error> {
+    pub(crate) fn audit(&mut self) -> Result<bool, Error> {
         self.storage.next_node();
         let listed = load::list(&mut *self.storage, self.head)?;
         let mut is_damaged = false;

@@ -56,14 +56,14 @@ pub struct Inode {
 }
 
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-pub enum Key {
+pub(crate) enum Key {
     Inode(Ino),
     Entry(Ino, Bytes),
     Block(Ino, u64),
 }
 
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Value {
+pub(crate) enum Value {
     Inode(Inode),
     Entry(Ino),
     /// Bytes beyond its end, like missing blocks, read as zeros.
@@ -71,21 +71,21 @@ pub enum Value {
 }
 
 /// `None` deletes the item. A change of an inode also deletes the blocks beyond its size.
-pub type Change = (Key, Option<Value>);
+pub(crate) type Change = (Key, Option<Value>);
 
 impl Key {
-    pub fn entry(parent: Ino, name: &[u8]) -> Self {
+    pub(crate) fn entry(parent: Ino, name: &[u8]) -> Self {
         Self::Entry(parent, Bytes::copy_from_slice(name))
     }
 
     /// The blocks that a file of this size does not have.
-    pub fn blocks_beyond(ino: Ino, size: u64) -> RangeInclusive<Self> {
+    pub(crate) fn blocks_beyond(ino: Ino, size: u64) -> RangeInclusive<Self> {
         Self::Block(ino, size.div_ceil(BLOCK_BYTES))..=Self::Block(ino, u64::MAX)
     }
 }
 
 /// An upper bound on the encoded size of a change.
-pub fn cost_bytes(key: &Key, value: Option<&Value>) -> u64 {
+pub(crate) fn cost_bytes(key: &Key, value: Option<&Value>) -> u64 {
     let variable = match (key, value) {
         (Key::Entry(_, name), _) => name.len(),
         (_, Some(Value::Block(data))) => data.len(),
@@ -94,7 +94,7 @@ pub fn cost_bytes(key: &Key, value: Option<&Value>) -> u64 {
     56 + variable as u64
 }
 
-pub fn total_bytes(changes: &[Change]) -> u64 {
+pub(crate) fn total_bytes(changes: &[Change]) -> u64 {
     changes
         .iter()
         .map(|(key, value)| cost_bytes(key, value.as_ref()))

@@ -13,7 +13,7 @@ const STRAYS_MAX: u64 = 65_536;
 const RESTARTS_MAX: usize = 100;
 
 #[derive(Default)]
-pub struct Download {
+pub(crate) struct Download {
     pub head: Head,
     /// The committed records, newest first.
     pub chain: Vec<RecordId>,
@@ -23,13 +23,16 @@ pub struct Download {
     pub records: BTreeMap<[u8; 32], Bytes>,
 }
 
-pub fn list(storage: &mut dyn Storage, head: Head) -> Result<BTreeMap<RecordId, i64>, Error> {
+pub(crate) fn list(
+    storage: &mut dyn Storage,
+    head: Head,
+) -> Result<BTreeMap<RecordId, i64>, Error> {
     storage.list(head.first, head.next - head.first + STRAYS_MAX)
 }
 
 impl Download {
     /// Brings the download up to the counter's current head.
-    pub fn update(&mut self, storage: &mut dyn Storage) -> Result<(), Error> {
+    pub(crate) fn update(&mut self, storage: &mut dyn Storage) -> Result<(), Error> {
         let (mut nodes_left, mut restarts_left) = (storage.nodes(), RESTARTS_MAX);
         self.head = storage.head()?;
         loop {

@@ -39,13 +39,13 @@ pub struct Head {
     pub hash: [u8; 32],
 }
 
-pub struct Header {
+pub(crate) struct Header {
     pub previous: [u8; 32],
     pub epoch: Epoch,
 }
 
 impl Header {
-    pub fn of(record: &[u8]) -> Option<Self> {
+    pub(crate) fn of(record: &[u8]) -> Option<Self> {
         let (previous, rest) = record.strip_prefix(&[VERSION])?.split_first_chunk()?;
         Some(Self {
             previous: *previous,
@@ -54,11 +54,16 @@ impl Header {
     }
 }
 
-pub fn hash(record: &[u8]) -> [u8; 32] {
+pub(crate) fn hash(record: &[u8]) -> [u8; 32] {
     Sha256::digest(record).into()
 }
 
-pub fn encrypt(header: &Header, salt: [u8; 32], secret: &[u8; 32], changes: &[Change]) -> Bytes {
+pub(crate) fn encrypt(
+    header: &Header,
+    salt: [u8; 32],
+    secret: &[u8; 32],
+    changes: &[Change],
+) -> Bytes {
     let header = [&[VERSION][..], &header.previous, &header.epoch, &salt].concat();
     let mut text = postcard::to_stdvec(changes).expect("changes have known lengths");
     let tag = cipher(secret, &header).encrypt_inout_detached(
@@ -70,7 +75,7 @@ pub fn encrypt(header: &Header, salt: [u8; 32], secret: &[u8; 32], changes: &[Ch
     [&header[..], &text, &tag].concat().into()
 }
 
-pub fn decrypt(record: &[u8], secret: &[u8; 32]) -> Option<Vec<Change>> {
+pub(crate) fn decrypt(record: &[u8], secret: &[u8; 32]) -> Option<Vec<Change>> {
     let (header, rest) = record.split_at_checked(HEADER_BYTES)?;
     let (text, tag) = rest.split_last_chunk::<16>()?;
     let (mut text, tag) = (text.to_vec(), Tag::from(*tag));

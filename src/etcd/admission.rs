@@ -7,9 +7,10 @@ mod pool;
 mod ticket;
 mod unread;
 
-pub use pool::{Class, Permit, Pool};
-pub use ticket::{Connection, Ticket};
-pub use unread::{Pieces, Unread};
+pub(crate) use pool::{Class, Permit, Pool};
+pub use ticket::Connection;
+pub(crate) use ticket::Ticket;
+pub(crate) use unread::{Pieces, Unread};
 
 use crate::error::Error;
 use crate::metrics::Counter;
@@ -19,7 +20,7 @@ use tonic::Code;
 /// The HTTP/2 stream window that a server should use. A request that waits for memory is charged this much.
 pub const STREAM_WINDOW_BYTES: u32 = 64 << 10;
 /// The cost of a call. It covers a request and a response of up to this size, so these never wait for memory.
-pub const CALL_BYTES: usize = 4 << 10;
+pub(crate) const CALL_BYTES: usize = 4 << 10;
 /// The cost of a stream, or of a call that waits for a lock.
 const STREAM_BYTES: usize = 8 << 10;
 const WATCHER_BYTES: usize = 512;
@@ -28,7 +29,7 @@ const SCANS_MAX: usize = 2;
 
 /// A reason to refuse work.
 #[derive(Clone, Copy)]
-pub enum Limit {
+pub(crate) enum Limit {
     Calls,
     Streams,
     Watchers,
@@ -46,7 +47,7 @@ impl Limit {
         "slow_reader",
     ];
 
-    pub fn message(self) -> &'static str {
+    pub(crate) fn message(self) -> &'static str {
         match self {
             Self::Calls => {
                 "synod: too many calls in progress for this client's share of the node's memory; send fewer at once"
@@ -65,7 +66,7 @@ impl Limit {
     }
 }
 
-pub struct Admission {
+pub(crate) struct Admission {
     pub calls: Pool,
     pub streams: Pool,
     pub watchers: Pool,
@@ -79,7 +80,7 @@ pub struct Admission {
 }
 
 impl Admission {
-    pub fn new(settings: &Settings) -> Self {
+    pub(crate) fn new(settings: &Settings) -> Self {
         let memory_bytes = usize::try_from(settings.memory_bytes).unwrap_or(usize::MAX);
         // A setting bounds the shared keyspace, which gets seven eighths of a pool.
         let pool = |size: usize, max: u32| {
@@ -100,7 +101,7 @@ impl Admission {
     }
 
     /// Counts a refusal, and returns its error.
-    pub fn refuse(&self, limit: Limit) -> Error {
+    pub(crate) fn refuse(&self, limit: Limit) -> Error {
         self.refused[limit as usize].add(1);
         let code = match limit {
             Limit::Calls | Limit::Streams | Limit::Watchers | Limit::ResponseSize => {
@@ -112,11 +113,11 @@ impl Admission {
         Error::new(code, limit.message())
     }
 
-    pub fn refused(&self, limit: Limit) -> u64 {
+    pub(crate) fn refused(&self, limit: Limit) -> u64 {
         self.refused[limit as usize].get()
     }
 
-    pub fn refusals(&self) -> Vec<(&'static str, u64)> {
+    pub(crate) fn refusals(&self) -> Vec<(&'static str, u64)> {
         Limit::LABELS
             .into_iter()
             .zip(self.refused.iter().map(Counter::get))
@@ -124,7 +125,7 @@ impl Admission {
     }
 
     /// Calls and streams that wait for their turn.
-    pub fn waiting(&self) -> u64 {
+    pub(crate) fn waiting(&self) -> u64 {
         let pools = [
             &self.request_bytes,
             &self.event_bytes,

@@ -2,7 +2,7 @@
 
 mod permissions;
 
-pub use permissions::permitted;
+pub(crate) use permissions::permitted;
 
 use crate::admission::{Class, Ticket};
 use crate::error::{
@@ -30,7 +30,7 @@ const BACKOFF_MAX: Duration = Duration::from_millis(200);
 /// A call waits this long for the node to catch up. Then the client is better off with another node.
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(1);
 
-pub struct Call {
+pub(crate) struct Call {
     pub shared: Arc<Shared>,
     pub access: Arc<dyn Access>,
     /// `None` for the shared keyspace.
@@ -48,7 +48,7 @@ pub struct Call {
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub enum Consistency {
+pub(crate) enum Consistency {
     Linearizable,
     Serializable,
 }
@@ -77,7 +77,7 @@ impl Retries {
 }
 
 impl Call {
-    pub fn new(shared: Arc<Shared>, access: Arc<dyn Access>, request: &Parts) -> Self {
+    pub(crate) fn new(shared: Arc<Shared>, access: Arc<dyn Access>, request: &Parts) -> Self {
         let protocol = Protocol::of(&request.headers);
         let has_leader = request.headers.get(match protocol {
             Protocol::Grpc => "hasleader",
@@ -104,7 +104,7 @@ impl Call {
     }
 
     /// A call for work that goes on after the client has left.
-    pub fn detached(&self) -> Self {
+    pub(crate) fn detached(&self) -> Self {
         Self {
             shared: Arc::clone(&self.shared),
             access: Arc::clone(&self.access),
@@ -118,7 +118,7 @@ impl Call {
         }
     }
 
-    pub fn scope(&self) -> &Scope {
+    pub(crate) fn scope(&self) -> &Scope {
         self.namespace.as_deref().unwrap_or(&self.shared.scope)
     }
 
@@ -126,11 +126,11 @@ impl Call {
         Some(self.shared.readable_log()?.of(self.scope().app))
     }
 
-    pub fn header(&self, revision: i64) -> Option<ResponseHeader> {
+    pub(crate) fn header(&self, revision: i64) -> Option<ResponseHeader> {
         self.shared.header(revision)
     }
 
-    pub fn check_leader(&self) -> Result<()> {
+    pub(crate) fn check_leader(&self) -> Result<()> {
         match self.requires_leader {
             true => self.leader_error().map_or(Ok(()), Err),
             false => Ok(()),
@@ -139,7 +139,7 @@ impl Call {
 
     /// Go's client repeats a call after "no leader", but gives up a stream for good. So a stream outlasts an ordinary
     /// election, even if it opens during one, and a node that is starting never claims that there is no leader.
-    pub fn leader_error(&self) -> Option<Error> {
+    pub(crate) fn leader_error(&self) -> Option<Error> {
         if self.shared.readable_log().is_none() {
             return Some(NOT_READY);
         }
@@ -151,7 +151,7 @@ impl Call {
     }
 
     /// The caller's store, once this node has caught up and the cluster has the feature level.
-    pub async fn log(&self) -> Result<Store<'_>> {
+    pub(crate) async fn log(&self) -> Result<Store<'_>> {
         match self.readable_store() {
             Some(log) if log.feature_level() >= Kv::LEVEL => Ok(log),
             // The box keeps the future of an ordinary call small.
@@ -179,7 +179,7 @@ impl Call {
     }
 
     /// Replicates a command. It is sent again only if it was certainly not written, or is a keep-alive.
-    pub async fn write(&self, command: Command) -> Result<Response> {
+    pub(crate) async fn write(&self, command: Command) -> Result<Response> {
         command.check()?;
         let log = self.log().await?;
         let is_idempotent = matches!(command, Command::KeepAlive { .. });
@@ -232,7 +232,7 @@ impl Call {
     }
 
     /// The caller's store, once its local state is fresh enough for a read.
-    pub async fn read(&self, consistency: Consistency) -> Result<Store<'_>> {
+    pub(crate) async fn read(&self, consistency: Consistency) -> Result<Store<'_>> {
         let log = self.log().await?;
         match consistency {
             Consistency::Linearizable => self.barrier(log).await?,
@@ -263,7 +263,7 @@ impl Call {
     }
 
     /// Runs a long read on a copy of the store, so that it holds up neither apply nor other tasks.
-    pub async fn scan<R: Send + 'static>(
+    pub(crate) async fn scan<R: Send + 'static>(
         &self,
         log: Store<'_>,
         read: impl FnOnce(&Kv) -> R + Send + 'static,
@@ -281,7 +281,10 @@ impl Call {
     }
 
     /// Runs work that has no end of its own, until the deadline or until the node can no longer serve it.
-    pub async fn until_interrupted<T>(&self, work: impl Future<Output = Result<T>>) -> Result<T> {
+    pub(crate) async fn until_interrupted<T>(
+        &self,
+        work: impl Future<Output = Result<T>>,
+    ) -> Result<T> {
         let mut health = self.shared.health.subscribe();
         let interrupted = async {
             let found = health.wait_for(|it| self.interruption(*it).is_some()).await;
@@ -306,7 +309,7 @@ impl Call {
 }
 
 /// Applies the client's deadline, if there is one.
-pub async fn within<T>(
+pub(crate) async fn within<T>(
     deadline: Option<Instant>,
     work: impl Future<Output = Result<T>>,
 ) -> Result<T> {
@@ -317,7 +320,7 @@ pub async fn within<T>(
 }
 
 /// Waits until the local state satisfies a condition.
-pub async fn wait_until(
+pub(crate) async fn wait_until(
     log: Store<'_>,
     timeout: Duration,
     holds: impl Fn(&Kv) -> bool,

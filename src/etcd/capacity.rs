@@ -24,7 +24,7 @@ const FIRST_ANNOUNCEMENTS_MAX: u32 = 30;
 /// The leader admits up to this much before it reads the state again, so most writes avoid the lock that apply holds.
 const CREDIT_BYTES_MAX: u64 = 1 << 20;
 
-pub struct Capacity {
+pub(crate) struct Capacity {
     own: Limit,
     retention: Retention,
     /// The growth of the admitted writes that are not applied yet.
@@ -40,7 +40,7 @@ pub struct Capacity {
 
 /// The largest state that a member can hold.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Limit {
+pub(crate) struct Limit {
     pub bytes: u64,
     pub member: Token,
 }
@@ -50,7 +50,7 @@ fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
 }
 
 impl Capacity {
-    pub fn new(settings: &Settings) -> Self {
+    pub(crate) fn new(settings: &Settings) -> Self {
         Self {
             own: Limit {
                 bytes: settings.capacity_bytes,
@@ -66,7 +66,7 @@ impl Capacity {
     }
 
     /// Checks every write to the stores while this node leads.
-    pub fn attach(self: &Arc<Self>, stores: &Stores) {
+    pub(crate) fn attach(self: &Arc<Self>, stores: &Stores) {
         let capacity = Arc::clone(self);
         stores
             .shared
@@ -82,7 +82,7 @@ impl Capacity {
 
     /// Announces this node's capacity after its start, and for as long as the quotas exceed it. Every member gets it,
     /// so that a new leader knows it already.
-    pub async fn run<F: Future<Output = Option<()>>>(
+    pub(crate) async fn run<F: Future<Output = Option<()>>>(
         &self,
         log: &Log,
         announce: impl Fn(Token, u64) -> F,
@@ -111,13 +111,13 @@ impl Capacity {
         }
     }
 
-    pub fn record(&self, member: Token, bytes: u64) {
+    pub(crate) fn record(&self, member: Token, bytes: u64) {
         lock(&self.announced).insert(member, (bytes, Instant::now()));
         *lock(&self.credit_bytes) = 0;
     }
 
     /// The smallest capacity that this node knows of.
-    pub fn limit(&self) -> Limit {
+    pub(crate) fn limit(&self) -> Limit {
         let announced = lock(&self.announced);
         let limits = announced
             .iter()
@@ -126,7 +126,7 @@ impl Capacity {
     }
 
     /// The member that has no room for a large put, even after automatic compaction.
-    pub fn full_member(&self, log: &Log) -> Option<Token> {
+    pub(crate) fn full_member(&self, log: &Log) -> Option<Token> {
         let Limit { bytes, member } = self.limit();
         let threshold = bytes - (REQUEST_BYTES_MAX as u64).min(bytes / 2);
         let is_full = log.with_state(|state| {
@@ -138,7 +138,7 @@ impl Capacity {
     }
 
     /// The history that the shared keyspace may keep, and likewise all namespaces together.
-    pub fn history_bytes_max(&self, log: &Log) -> u64 {
+    pub(crate) fn history_bytes_max(&self, log: &Log) -> u64 {
         let free_bytes = self
             .limit()
             .bytes
@@ -150,7 +150,7 @@ impl Capacity {
     }
 
     /// Sleeps, but only until a write needs compaction.
-    pub async fn sleep_until_wanted(&self, duration: Duration) {
+    pub(crate) async fn sleep_until_wanted(&self, duration: Duration) {
         timeout(duration, self.wanted.notified()).await.ok();
     }
 

@@ -1,8 +1,8 @@
 //! The leader's duties: it expires leases, replicates its quota and compacts. With nothing to do, it writes nothing.
 //! Expiry has its own loop, so that it cannot starve compaction.
 
-pub mod expiry;
-pub mod namespaces;
+pub(crate) mod expiry;
+pub(crate) mod namespaces;
 
 use crate::settings::{Retention, Settings};
 use crate::shared::{Shared, TICK, now_ms};
@@ -15,7 +15,7 @@ use tokio::time::Instant;
 const COMPACTION_INTERVAL: Duration = Duration::from_secs(10);
 
 /// Runs for ever, and acts while this node leads.
-pub async fn run(shared: &Shared, log: &Handle<Kv>) {
+pub(crate) async fn run(shared: &Shared, log: &Handle<Kv>) {
     let mut compacted = None;
     loop {
         let has_more = is_leading(shared, log) && step(shared, log, &mut compacted).await;

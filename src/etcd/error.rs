@@ -7,46 +7,47 @@ use crate::node::Denied;
 use std::borrow::Cow;
 use tonic::Code;
 
-pub type Result<T> = std::result::Result<T, Error>;
+pub(crate) type Result<T> = std::result::Result<T, Error>;
 
 /// A gRPC status. Its message never contains a key or a value.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Error {
+pub(crate) struct Error {
     pub code: Code,
     pub message: Cow<'static, str>,
 }
 
 /// Nothing was written.
-pub const NO_LEADER: Error = Error::new(Code::Unavailable, "etcdserver: no leader");
+pub(crate) const NO_LEADER: Error = Error::new(Code::Unavailable, "etcdserver: no leader");
 /// A write may or may not take effect.
-pub const TIMED_OUT: Error = Error::new(Code::Unavailable, "etcdserver: request timed out");
-pub const STOPPED: Error = Error::new(Code::Unavailable, "etcdserver: server stopped");
-pub const TOO_MANY_REQUESTS: Error =
+pub(crate) const TIMED_OUT: Error = Error::new(Code::Unavailable, "etcdserver: request timed out");
+pub(crate) const STOPPED: Error = Error::new(Code::Unavailable, "etcdserver: server stopped");
+pub(crate) const TOO_MANY_REQUESTS: Error =
     Error::new(Code::ResourceExhausted, "etcdserver: too many requests");
-pub const NOT_READY: Error = Error::new(
+pub(crate) const NOT_READY: Error = Error::new(
     Code::Unavailable,
     "synod: this node has not caught up with the cluster; try another node",
 );
-pub const NEEDS_UPGRADE: Error = Error::new(
+pub(crate) const NEEDS_UPGRADE: Error = Error::new(
     Code::FailedPrecondition,
     "synod: the key-value store needs feature level 2; update every node, then run `synod upgrade`",
 );
 /// A response that does not belong to its command, or a task that panicked.
-pub const INTERNAL: Error = Error::new(Code::Internal, "synod: internal error; see the node's log");
+pub(crate) const INTERNAL: Error =
+    Error::new(Code::Internal, "synod: internal error; see the node's log");
 
 impl Error {
-    pub const fn new(code: Code, message: &'static str) -> Self {
+    pub(crate) const fn new(code: Code, message: &'static str) -> Self {
         let message = Cow::Borrowed(message);
         Self { code, message }
     }
 
-    pub fn invalid(message: impl Into<Cow<'static, str>>) -> Self {
+    pub(crate) fn invalid(message: impl Into<Cow<'static, str>>) -> Self {
         let (code, message) = (Code::InvalidArgument, message.into());
         Self { code, message }
     }
 
     /// Nothing was written.
-    pub fn paused(reason: &str) -> Self {
+    pub(crate) fn paused(reason: &str) -> Self {
         Self {
             code: Code::Unavailable,
             message: format!("synod: writes are paused because {reason}").into(),
@@ -54,7 +55,7 @@ impl Error {
     }
 
     /// Whether the same request may succeed later, or on another node.
-    pub fn is_transient(&self) -> bool {
+    pub(crate) fn is_transient(&self) -> bool {
         self.code == Code::Unavailable
     }
 }

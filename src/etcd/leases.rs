@@ -9,7 +9,7 @@ mod messages;
 mod renewal;
 mod table;
 
-pub use messages::{Query, Status};
+pub(crate) use messages::{Query, Status};
 
 use crate::capacity::Capacity;
 use crate::node::Node;
@@ -32,7 +32,7 @@ const LEADER_POLL: Duration = Duration::from_millis(25);
 /// How often the lease clock learns whether the cluster works.
 const CLOCK_POLL: Duration = Duration::from_millis(200);
 
-pub struct Lessor {
+pub(crate) struct Lessor {
     token: Token,
     node: Arc<dyn Node>,
     stores: Stores,
@@ -45,7 +45,7 @@ pub struct Lessor {
 }
 
 /// The arguments of `Command::ExpireLeases`, for each keyspace.
-pub struct Expiry {
+pub(crate) struct Expiry {
     pub term: u64,
     pub as_of: u64,
     pub ids: BTreeMap<Option<Address>, Vec<i64>>,
@@ -53,7 +53,7 @@ pub struct Expiry {
 
 impl Lessor {
     /// The future does the work, and never ends.
-    pub fn start(
+    pub(crate) fn start(
         token: Token,
         node: Arc<dyn Node>,
         stores: Stores,
@@ -95,7 +95,7 @@ impl Lessor {
     }
 
     /// Below feature level 3 only the clock runs.
-    pub fn is_active(&self) -> bool {
+    pub(crate) fn is_active(&self) -> bool {
         self.log().feature_level() >= FeatureLevel::V3
     }
 
@@ -120,7 +120,7 @@ impl Lessor {
     }
 
     /// The total time for which this node has seen the cluster stand still.
-    pub fn downtime(&self) -> Duration {
+    pub(crate) fn downtime(&self) -> Duration {
         self.table().clock.stopped
     }
 
@@ -145,7 +145,7 @@ impl Lessor {
     }
 
     /// Gives up on `work` as soon as the leader changes.
-    pub async fn under_one_leader<T>(&self, work: impl Future<Output = T>) -> Option<T> {
+    pub(crate) async fn under_one_leader<T>(&self, work: impl Future<Output = T>) -> Option<T> {
         let leader = self.node.leader();
         let replaced = async {
             while self.node.leader().is_none_or(|it| Some(it) == leader) {
@@ -160,7 +160,7 @@ impl Lessor {
     }
 
     /// Selects leases that are due, if this node leads. No keep-alive of this term renews them afterwards.
-    pub async fn select_expired(&self) -> Option<Expiry> {
+    pub(crate) async fn select_expired(&self) -> Option<Expiry> {
         let term = self.own_term().filter(|term| self.table().has_due(*term))?;
         // The holders may have been unable to renew.
         self.confirm(term).await?;
@@ -175,7 +175,7 @@ impl Lessor {
         })
     }
 
-    pub async fn announce_capacity(&self, to: Token, bytes: u64) -> Option<()> {
+    pub(crate) async fn announce_capacity(&self, to: Token, bytes: u64) -> Option<()> {
         self.send(to, Request::Capacity(bytes)).await
     }
 

@@ -11,11 +11,11 @@ use axum::http::{Response, header};
 use futures_util::future::BoxFuture;
 use tonic::Code;
 
-pub type Responding = BoxFuture<'static, Result<Response<Body>>>;
+pub(crate) type Responding = BoxFuture<'static, Result<Response<Body>>>;
 
 /// Who may call a method. The operator may call all, and so may an application within its namespace.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub enum Needs {
+pub(crate) enum Needs {
     Nothing,
     /// Any user. Its writes are checked all the same.
     User,
@@ -25,7 +25,7 @@ pub enum Needs {
     Root,
 }
 
-pub struct Method {
+pub(crate) struct Method {
     /// The name in metrics.
     pub name: &'static str,
     pub grpc_path: &'static str,
@@ -36,11 +36,11 @@ pub struct Method {
 }
 
 impl Method {
-    pub fn is_stream(&self) -> bool {
+    pub(crate) fn is_stream(&self) -> bool {
         self.grpc_type() != "unary"
     }
 
-    pub fn grpc_type(&self) -> &'static str {
+    pub(crate) fn grpc_type(&self) -> &'static str {
         match self.name {
             "Watch.Watch" | "Lease.LeaseKeepAlive" => "bidi_stream",
             "Election.Observe" | "Health.Watch" | "Maintenance.Snapshot" => "server_stream",
@@ -49,7 +49,7 @@ impl Method {
     }
 
     /// Whether its duration says something about the node. A lock takes as long as its holder wants.
-    pub fn is_timed(&self) -> bool {
+    pub(crate) fn is_timed(&self) -> bool {
         !self.is_stream() && !matches!(self.name, "Lock.Lock" | "Election.Campaign")
     }
 }
@@ -134,7 +134,7 @@ const USER: Needs = Needs::User;
 const KEYS: Needs = Needs::Permissions;
 const ROOT: Needs = Needs::Root;
 
-pub static METHODS: &[Method] = methods! {
+pub(crate) static METHODS: &[Method] = methods! {
     etcdserverpb.KV/Put ["kv/put"] KEYS unary!(kv::put);
     etcdserverpb.KV/Range ["kv/range"] KEYS unary!(kv::range);
     etcdserverpb.KV/Txn ["kv/txn"] KEYS unary!(kv::txn);
@@ -199,13 +199,13 @@ const UNSUPPORTED: &[(&str, &str, &str)] = &[
 ];
 
 /// The rest of a path of the JSON gateway. etcd 3.5 still serves the prefix of release 3.3.
-pub fn gateway_path(path: &str) -> Option<&str> {
+pub(crate) fn gateway_path(path: &str) -> Option<&str> {
     path.strip_prefix("/v3/")
         .or_else(|| path.strip_prefix("/v3beta/"))
 }
 
 /// The position of a method in [`METHODS`].
-pub fn find(protocol: Protocol, path: &str) -> Result<usize> {
+pub(crate) fn find(protocol: Protocol, path: &str) -> Result<usize> {
     let json_path = gateway_path(path).unwrap_or_default();
     let found = METHODS.iter().position(|method| match protocol {
         Protocol::Grpc => method.grpc_path == path,

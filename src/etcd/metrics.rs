@@ -123,7 +123,7 @@ pub(crate) struct Calls {
 }
 
 impl Calls {
-    pub fn codes(&self) -> Vec<(&'static str, u64)> {
+    pub(crate) fn codes(&self) -> Vec<(&'static str, u64)> {
         CODES
             .into_iter()
             .zip(self.codes.iter().map(Counter::get))
@@ -131,7 +131,7 @@ impl Calls {
             .collect()
     }
 
-    pub fn latency(&self) -> Histogram {
+    pub(crate) fn latency(&self) -> Histogram {
         *self.latency.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
@@ -144,7 +144,7 @@ pub(crate) struct Outcome<'a> {
 }
 
 impl<'a> Outcome<'a> {
-    pub fn pending(calls: &'a Calls, began: Option<Instant>) -> Self {
+    pub(crate) fn pending(calls: &'a Calls, began: Option<Instant>) -> Self {
         Self {
             calls,
             began,
@@ -152,7 +152,7 @@ impl<'a> Outcome<'a> {
         }
     }
 
-    pub fn set(mut self, code: Code) {
+    pub(crate) fn set(mut self, code: Code) {
         self.calls.failed.add(u64::from(code != Code::Ok));
         self.code = code;
     }
@@ -175,11 +175,11 @@ impl Drop for Outcome<'_> {
 pub(crate) struct Counter(AtomicU64);
 
 impl Counter {
-    pub fn add(&self, amount: u64) {
+    pub(crate) fn add(&self, amount: u64) {
         self.0.fetch_add(amount, Ordering::Relaxed);
     }
 
-    pub fn get(&self) -> u64 {
+    pub(crate) fn get(&self) -> u64 {
         self.0.load(Ordering::Relaxed)
     }
 }

@@ -51,7 +51,7 @@ fn token(name: &str, key: &Key) -> String {
 }
 
 /// Who a token claims to be. Only the store can tell whether that is true.
-pub fn claim(token: &str) -> Option<Identity> {
+pub(crate) fn claim(token: &str) -> Option<Identity> {
     let bytes = URL_SAFE_NO_PAD
         .decode(token.strip_prefix(TOKEN_PREFIX)?)
         .ok()?;
@@ -72,14 +72,14 @@ struct Remembered {
 
 /// Hashes one password at a time, on a thread of its own.
 #[derive(Default)]
-pub struct Passwords {
+pub(crate) struct Passwords {
     hasher: Arc<Mutex<()>>,
     /// Each user has one login in the hasher's queue at most, so guesses at one name cannot lock out another.
     users: std::sync::Mutex<BTreeMap<String, Arc<Mutex<Option<Remembered>>>>>,
 }
 
 impl Passwords {
-    pub async fn hash(&self, password: String) -> Result<PasswordHash> {
+    pub(crate) async fn hash(&self, password: String) -> Result<PasswordHash> {
         if !(1..=PASSWORD_BYTES_MAX).contains(&password.len()) {
             return Err(Error::invalid(
                 "synod: a password needs 1 to 512 bytes; add a user who has only a certificate with --no-password",
@@ -99,7 +99,7 @@ impl Passwords {
     }
 
     /// A session token, if the password is right. The user must exist.
-    pub async fn log_in(
+    pub(crate) async fn log_in(
         &self,
         name: &str,
         password: String,
@@ -138,7 +138,7 @@ impl Passwords {
             .map(|key| token(name, &key)))
     }
 
-    pub fn forget_deleted_users(&self, auth: &Auth) {
+    pub(crate) fn forget_deleted_users(&self, auth: &Auth) {
         let mut users = self.users.lock().unwrap_or_else(PoisonError::into_inner);
         users.retain(|name, _| auth.password_of(name).is_some());
     }

@@ -9,7 +9,7 @@ use synod_wire::Address;
 use tokio::sync::Notify;
 
 /// The shared keyspace, or one application's namespace.
-pub struct Scope {
+pub(crate) struct Scope {
     pub app: Option<Address>,
     pub hub: Hub,
     /// The highest revision that a write through this node has returned. A follower may not have applied it yet.
@@ -18,7 +18,7 @@ pub struct Scope {
 
 impl Scope {
     /// `watchers` counts the watchers of all scopes.
-    pub fn new(app: Option<Address>, watchers: Arc<AtomicU64>) -> Self {
+    pub(crate) fn new(app: Option<Address>, watchers: Arc<AtomicU64>) -> Self {
         Self {
             app,
             hub: Hub::new(watchers),
@@ -28,7 +28,7 @@ impl Scope {
 }
 
 /// The scopes of the applications that have a call in progress on this node, or have just had one.
-pub struct AppScopes {
+pub(crate) struct AppScopes {
     watchers: Arc<AtomicU64>,
     scopes: Mutex<BTreeMap<Address, Arc<Scope>>>,
     /// Notified when a scope is added.
@@ -36,7 +36,7 @@ pub struct AppScopes {
 }
 
 impl AppScopes {
-    pub fn new(watchers: Arc<AtomicU64>) -> Self {
+    pub(crate) fn new(watchers: Arc<AtomicU64>) -> Self {
         Self {
             watchers,
             scopes: Mutex::default(),
@@ -48,7 +48,7 @@ impl AppScopes {
         self.scopes.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    pub fn open(&self, app: Address) -> Arc<Scope> {
+    pub(crate) fn open(&self, app: Address) -> Arc<Scope> {
         let mut scopes = self.lock();
         Arc::clone(scopes.entry(app).or_insert_with(|| {
             self.added.notify_one();
@@ -57,12 +57,12 @@ impl AppScopes {
         }))
     }
 
-    pub fn is_empty(&self) -> bool {
+    pub(crate) fn is_empty(&self) -> bool {
         self.lock().is_empty()
     }
 
     /// Drops each scope that a new one could replace.
-    pub fn close_idle(&self, stores: Option<&Stores>) {
+    pub(crate) fn close_idle(&self, stores: Option<&Stores>) {
         self.lock().retain(|app, scope| {
             let revision = |stores: &Stores| stores.of(Some(*app)).read_local(|kv| kv.revision());
             Arc::strong_count(scope) > 1
@@ -71,7 +71,7 @@ impl AppScopes {
     }
 
     /// Follows the log for ever, and wakes the watchers of the namespaces that change. It sleeps while there is no scope.
-    pub async fn wake_watchers(&self, stores: &Stores) {
+    pub(crate) async fn wake_watchers(&self, stores: &Stores) {
         let mut seen = 0;
         loop {
             let (applied, changed) = stores.namespaces.read_local(|all| {

@@ -1,12 +1,12 @@
 //! The methods of the API. Each is written once, and serves both protocols.
 
-pub mod admin;
-pub mod auth;
-pub mod concurrency;
+pub(crate) mod admin;
+pub(crate) mod auth;
+pub(crate) mod concurrency;
 mod convert;
-pub mod health;
-pub mod import;
-pub mod kv;
-pub mod lease;
-pub mod snapshot;
-pub mod watch;
+pub(crate) mod health;
+pub(crate) mod import;
+pub(crate) mod kv;
+pub(crate) mod lease;
+pub(crate) mod snapshot;
+pub(crate) mod watch;

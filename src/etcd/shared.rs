@@ -19,9 +19,9 @@ use tokio::sync::watch;
 use tokio::time::Instant;
 
 /// The interval at which the node's health and the leader's duties are checked.
-pub const TICK: Duration = Duration::from_millis(250);
+pub(crate) const TICK: Duration = Duration::from_millis(250);
 
-pub struct Shared {
+pub(crate) struct Shared {
     pub settings: Settings,
     pub node: Arc<dyn Node>,
     pub log: OnceLock<Stores>,
@@ -46,7 +46,7 @@ pub struct Shared {
 
 /// The conditions that end streams and waiting calls.
 #[derive(Clone, Copy, Default, PartialEq, Eq)]
-pub struct Health {
+pub(crate) struct Health {
     pub is_stopping: bool,
     /// The state was unreadable at the last check.
     pub is_unreadable: bool,
@@ -55,7 +55,7 @@ pub struct Health {
 }
 
 impl Shared {
-    pub fn new(settings: Settings, node: Arc<dyn Node>) -> Self {
+    pub(crate) fn new(settings: Settings, node: Arc<dyn Node>) -> Self {
         let watchers = Arc::<AtomicU64>::default();
         Self {
             node,
@@ -79,17 +79,17 @@ impl Shared {
     }
 
     /// The log, unless its state may have been rolled back.
-    pub fn readable_log(&self) -> Option<&Stores> {
+    pub(crate) fn readable_log(&self) -> Option<&Stores> {
         self.log.get().filter(|_| self.node.readable().is_ok())
     }
 
     /// The contract's term as the log has recorded it, which never goes down. It is 0, and so absent from responses,
     /// until the node has caught up.
-    pub fn term(&self) -> u64 {
+    pub(crate) fn term(&self) -> u64 {
         self.readable_log().map_or(0, |it| it.shared.applied_term())
     }
 
-    pub fn header(&self, revision: i64) -> Option<ResponseHeader> {
+    pub(crate) fn header(&self, revision: i64) -> Option<ResponseHeader> {
         let [a, b, c, d, e, f, g, h, ..] = self.settings.cluster.0.0;
         Some(ResponseHeader {
             cluster_id: u64::from_be_bytes([a, b, c, d, e, f, g, h]),
@@ -100,7 +100,7 @@ impl Shared {
     }
 
     /// [`Health::is_leaderless`], which this clears as soon as commits have resumed.
-    pub fn is_leaderless(&self) -> bool {
+    pub(crate) fn is_leaderless(&self) -> bool {
         let was_leaderless = self.health.borrow().is_leaderless;
         if was_leaderless && self.node.sees_commits() {
             self.health.send_modify(|it| it.is_leaderless = false);
@@ -110,7 +110,7 @@ impl Shared {
     }
 
     /// The leader that clients are told about.
-    pub fn working_leader(&self) -> Option<Token> {
+    pub(crate) fn working_leader(&self) -> Option<Token> {
         self.node.leader().filter(|_| !self.is_leaderless())
     }
 
@@ -127,7 +127,7 @@ impl Shared {
     }
 
     /// Keeps [`Self::health`] and [`Self::auth`] up to date, counts leaders and closes idle scopes, for ever.
-    pub async fn monitor(&self) {
+    pub(crate) async fn monitor(&self) {
         let (mut stalled_since, mut leadership) = (None, None);
         loop {
             let began_at = |it: &Stores| {
@@ -157,6 +157,6 @@ impl Shared {
 }
 
 /// The time that an entry would get if this node wrote it now.
-pub fn now_ms(log: &LogState) -> u64 {
+pub(crate) fn now_ms(log: &LogState) -> u64 {
     synod_log::wall_ms().max(log.log_time_ms)
 }

@@ -7,27 +7,30 @@ use synod_wire::Address;
 
 /// The two state machines that hold keys.
 #[derive(Clone)]
-pub struct Stores {
+pub(crate) struct Stores {
     pub shared: Handle<Kv>,
     pub namespaces: Handle<Namespaces>,
 }
 
 impl Stores {
     /// The namespace of `app`, or the shared keyspace.
-    pub fn of(&self, app: Option<Address>) -> Store<'_> {
+    pub(crate) fn of(&self, app: Option<Address>) -> Store<'_> {
         Store { stores: self, app }
     }
 }
 
 /// One keyspace. It dereferences to the log.
 #[derive(Clone, Copy)]
-pub struct Store<'a> {
+pub(crate) struct Store<'a> {
     stores: &'a Stores,
     app: Option<Address>,
 }
 
 impl Store<'_> {
-    pub async fn submit(&self, command: Command) -> Result<Result<Response, Error>, ProposeError> {
+    pub(crate) async fn submit(
+        &self,
+        command: Command,
+    ) -> Result<Result<Response, Error>, ProposeError> {
         let Some(app) = self.app else {
             return self.stores.shared.submit(command).await;
         };
@@ -35,7 +38,7 @@ impl Store<'_> {
         self.stores.namespaces.submit(command).await
     }
 
-    pub async fn submit_as_leader(
+    pub(crate) async fn submit_as_leader(
         &self,
         command: Command,
     ) -> Result<Result<Response, Error>, ProposeError> {
@@ -47,12 +50,12 @@ impl Store<'_> {
     }
 
     /// Reads this node's applied state. No entry is applied while `look` runs.
-    pub fn read_local<R>(&self, look: impl FnOnce(&Kv) -> R) -> R {
+    pub(crate) fn read_local<R>(&self, look: impl FnOnce(&Kv) -> R) -> R {
         self.read_with_log(|kv, _| look(kv))
     }
 
     /// Like [`Self::read_local`], with the log's own state at the same index.
-    pub fn read_with_log<R>(&self, look: impl FnOnce(&Kv, &LogState) -> R) -> R {
+    pub(crate) fn read_with_log<R>(&self, look: impl FnOnce(&Kv, &LogState) -> R) -> R {
         let Stores { shared, namespaces } = self.stores;
         match self.app {
             None => shared.read_local(|kv| look(kv, kv.log)),
@@ -60,7 +63,7 @@ impl Store<'_> {
         }
     }
 
-    pub fn is_shared(&self) -> bool {
+    pub(crate) fn is_shared(&self) -> bool {
         self.app.is_none()
     }
 }

@@ -43,7 +43,7 @@ mod app {
     use synod_log::*;
 
     #[derive(Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-    pub struct Machine {
+    pub(super) struct Machine {
         pub value: u64,
     }
 

@@ -7,10 +7,10 @@ mod shape;
 mod stream;
 mod writer;
 
-pub use reader::Reader;
-pub use response::{failure, json, unary};
-pub use stream::{Sender, stream};
-pub use writer::streaming_bytes;
+pub(crate) use reader::Reader;
+pub(crate) use response::{failure, json, unary};
+pub(crate) use stream::{Sender, stream};
+pub(crate) use writer::streaming_bytes;
 
 use axum::http::{HeaderMap, header};
 
@@ -18,14 +18,14 @@ use axum::http::{HeaderMap, header};
 const GRPC_PREFIX_LEN: usize = 5;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Protocol {
+pub(crate) enum Protocol {
     Grpc,
     Json,
 }
 
 impl Protocol {
     /// Like etcd's gateway, this takes every other content type for JSON.
-    pub fn of(headers: &HeaderMap) -> Self {
+    pub(crate) fn of(headers: &HeaderMap) -> Self {
         match headers.get(header::CONTENT_TYPE) {
             Some(value) if value.as_bytes().starts_with(b"application/grpc") => Self::Grpc,
             _ => Self::Json,

@@ -7,5 +7,5 @@ mod hub;
 mod index;
 mod subscription;
 
-pub use hub::{Hub, wait_for_entry};
-pub use subscription::{Batch, Subscription};
+pub(crate) use hub::{Hub, wait_for_entry};
+pub(crate) use subscription::{Batch, Subscription};

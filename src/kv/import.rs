@@ -48,7 +48,7 @@ pub(crate) struct Import {
 }
 
 impl Import {
-    pub fn new(source: u64) -> Self {
+    pub(crate) fn new(source: u64) -> Self {
         Self {
             status: ImportStatus {
                 source,
@@ -63,7 +63,12 @@ impl Import {
     }
 
     /// After an error the import must be discarded, so call it on a clone.
-    pub fn take(&mut self, at: Moment, step: &ImportStep, quota_bytes: u64) -> Result<(), Error> {
+    pub(crate) fn take(
+        &mut self,
+        at: Moment,
+        step: &ImportStep,
+        quota_bytes: u64,
+    ) -> Result<(), Error> {
         use ImportPhase::{Finished, Following, Loading, WithinRevision};
         if !matches!(step, ImportStep::Leases(_) | ImportStep::Finish) {
             // Leases come last. Those of an earlier attempt may have ended since.

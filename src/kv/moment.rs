@@ -13,7 +13,7 @@ pub(crate) struct Moment {
 }
 
 impl Moment {
-    pub fn of(context: &Context) -> Self {
+    pub(crate) fn of(context: &Context) -> Self {
         let log = context.log();
         Self {
             time_ms: context.time_ms(),
@@ -27,7 +27,7 @@ impl Moment {
         }
     }
 
-    pub fn has_level_3(self) -> bool {
+    pub(crate) fn has_level_3(self) -> bool {
         self.index > 0
     }
 }
@@ -54,7 +54,7 @@ pub(crate) enum Transition {
 }
 
 impl Transition {
-    pub fn of(context: &Context, event: Event) -> Option<Self> {
+    pub(crate) fn of(context: &Context, event: Event) -> Option<Self> {
         let (index, term) = (Moment::of(context).index, context.log().term.as_ref());
         // A leader may repeat its `TermStart`, and only the first counts.
         let recovers = term.is_some_and(|it| it.index == index && !it.recovered.is_empty());

@@ -6,13 +6,13 @@ mod queue;
 mod repair;
 
 pub use baseline::{Heard, Hearsay};
-pub use queue::{Arrival, Envelope};
+pub(crate) use queue::{Arrival, Envelope};
 
 use crate::Settings;
 use synod_wire::{Clock, Incarnation, Token};
 
 /// The members' sessions, according to the applied log.
-pub trait Membership {
+pub(crate) trait Membership {
     /// The current members, in ascending order.
     fn tokens(&self) -> impl Iterator<Item = Token>;
     /// The incarnation of a current member.
@@ -29,7 +29,7 @@ pub trait Membership {
 }
 
 /// A decoded message of the application.
-pub trait Payload: Clone {
+pub(crate) trait Payload: Clone {
     type Log: Membership;
     fn clock(&self) -> Option<&Clock>;
     /// The memory that a held message takes in addition to its frame.
@@ -38,7 +38,7 @@ pub trait Payload: Clone {
     fn is_readable(&self, log: &Self::Log) -> bool;
 }
 
-pub struct Broadcast<P> {
+pub(crate) struct Broadcast<P> {
     pub queue: queue::Queue<P>,
     pub repair: repair::Repair,
     /// What the members had delivered when this node joined. It waits until the log has advanced enough to check it.
@@ -46,7 +46,7 @@ pub struct Broadcast<P> {
 }
 
 impl<P: Payload> Broadcast<P> {
-    pub fn new(settings: &Settings, me: Token, incarnation: Incarnation) -> Self {
+    pub(crate) fn new(settings: &Settings, me: Token, incarnation: Incarnation) -> Self {
         Self {
             queue: queue::Queue::new(settings, me, incarnation),
             repair: repair::Repair::default(),

@@ -13,9 +13,10 @@ mod submit;
 mod trades;
 
 pub use answer::{NoWord, Word};
-pub use context::{Context, Local};
-pub use outbox::{Found, Intent, Wish};
-pub use payload::TradeMessage;
+pub(crate) use context::{Context, Local};
+pub(crate) use outbox::Found;
+pub use outbox::{Intent, Wish};
+pub(crate) use payload::TradeMessage;
 
 use crate::{Accounts, Query};
 use synod_wire::{Token, Wh, message::Kind};
@@ -24,7 +25,7 @@ use synod_wire::{Token, Wh, message::Kind};
 const BACKOFF_FACTOR: u64 = 5;
 
 #[derive(Default)]
-pub struct Negotiation {
+pub(crate) struct Negotiation {
     pub trades: trades::Trades,
     pub outbox: outbox::Outbox,
     pub cursor: outcomes::Cursor,
@@ -33,7 +34,7 @@ pub struct Negotiation {
 }
 
 impl Negotiation {
-    pub fn tick(&mut self, cx: &mut Context) {
+    pub(crate) fn tick(&mut self, cx: &mut Context) {
         self.read_log(cx);
         self.cursor.prune(cx, &mut self.trades);
         cx.broadcast.queue.drop_void(cx.accounts);
@@ -74,7 +75,7 @@ impl Negotiation {
         }
     }
 
-    pub fn reserved(&self, accounts: &Accounts) -> Wh {
+    pub(crate) fn reserved(&self, accounts: &Accounts) -> Wh {
         let restored = self.outbox.restored_payments(accounts).0;
         let promised = self.cursor.promised_wh(accounts, &self.trades);
         Wh(restored.saturating_add(u64::try_from(promised).unwrap_or(u64::MAX)))
@@ -87,7 +88,7 @@ impl Negotiation {
         balance.checked_sub(reserved).unwrap_or_default()
     }
 
-    pub fn queries(&self, accounts: &Accounts, me: Token) -> Vec<Query> {
+    pub(crate) fn queries(&self, accounts: &Accounts, me: Token) -> Vec<Query> {
         let restored = self.outbox.restored.iter();
         let restored = restored.filter(|intent| self.outbox.needs_search(accounts, me, intent));
         let mut queries: Vec<_> = restored.map(|intent| intent.query(me)).collect();
@@ -97,7 +98,7 @@ impl Negotiation {
         queries
     }
 
-    pub fn resolve(&mut self, cx: &mut Context, found: &Found) {
+    pub(crate) fn resolve(&mut self, cx: &mut Context, found: &Found) {
         // Recent trades are reported there, and must not be reported twice.
         self.read_log(cx);
         self.outbox.resolve(cx, &self.trades, found);

@@ -4,8 +4,8 @@
 //! stays in memory until it is synced. That happens before a snapshot lists it, and a restart rebuilds later blocks from
 //! the log. A block that is missing or damaged is fetched from another member (`raft::archive`).
 
-pub mod index;
-pub mod manifest;
+pub(crate) mod index;
+pub(crate) mod manifest;
 
 use crate::storage::folder::Folder;
 use crate::util::{lock, to_usize};
@@ -79,7 +79,7 @@ struct Held {
 
 impl Archive {
     /// Touches no file yet. `dir` is where the index goes.
-    pub fn within(folder: Arc<dyn Folder>, dir: &Path) -> Self {
+    pub(crate) fn within(folder: Arc<dyn Folder>, dir: &Path) -> Self {
         Self {
             folder,
             held: Mutex::default(),
@@ -91,12 +91,12 @@ impl Archive {
     }
 
     /// Reports new, missing, fetched and synced blocks.
-    pub fn subscribe(&self) -> watch::Receiver<()> {
+    pub(crate) fn subscribe(&self) -> watch::Receiver<()> {
         self.changed.subscribe()
     }
 
     /// Takes the new blocks from the state's manifest. Call it before a reader can see that state.
-    pub fn follow(&self, manifest: &mut Manifest) {
+    pub(crate) fn follow(&self, manifest: &mut Manifest) {
         let mut held = lock(&self.held);
         let fresh = manifest.take_fresh();
         if held.count == manifest.count() && fresh.is_empty() {
@@ -112,12 +112,12 @@ impl Archive {
 
     /// From now on, the current blocks count as damaged if they are not on the disk. Those of a snapshot that arrives
     /// later are merely missing.
-    pub fn started(&self) {
+    pub(crate) fn started(&self) {
         let mut held = lock(&self.held);
         held.at_start = held.count;
     }
 
-    pub fn status(&self) -> ArchiveStatus {
+    pub(crate) fn status(&self) -> ArchiveStatus {
         let held = lock(&self.held);
         let missing = held.missing.range(..held.checked).count() as u64;
         ArchiveStatus {
@@ -128,7 +128,7 @@ impl Archive {
     }
 
     /// Returns the verified content, or records that the block has to be fetched.
-    pub fn read(&self, block: Block) -> Result<Arc<Vec<u8>>, ArchiveError> {
+    pub(crate) fn read(&self, block: Block) -> Result<Arc<Vec<u8>>, ArchiveError> {
         let number = block.number;
         let repairs = {
             let held = lock(&self.held);
@@ -178,7 +178,7 @@ impl Archive {
 
     /// Takes a block from elsewhere, if it has the right hash. [`Self::flush`] writes it.
     #[must_use]
-    pub fn insert(&self, block: Block, bytes: Vec<u8>) -> bool {
+    pub(crate) fn insert(&self, block: Block, bytes: Vec<u8>) -> bool {
         if !block.matches(&bytes) {
             return false;
         }
@@ -191,7 +191,7 @@ impl Archive {
     }
 
     /// Writes and syncs the blocks that are only in memory. After an error they stay there, and are written again.
-    pub fn flush(&self) -> io::Result<()> {
+    pub(crate) fn flush(&self) -> io::Result<()> {
         let is_closed = lock(&self.is_closed);
         let blocks: Vec<_> = lock(&self.held).unsynced.values().cloned().collect();
         if blocks.is_empty() {
@@ -215,24 +215,24 @@ impl Archive {
     }
 
     /// Waits for a write in progress, and allows no further one.
-    pub fn close(&self) {
+    pub(crate) fn close(&self) {
         *lock(&self.is_closed) = true;
         lock(&self.index).close();
     }
 
     /// The number of blocks that are only in memory.
-    pub fn unsynced(&self) -> usize {
+    pub(crate) fn unsynced(&self) -> usize {
         lock(&self.held).unsynced.len()
     }
 
     /// The next block that this process has not checked yet.
-    pub fn unchecked(&self) -> Option<u64> {
+    pub(crate) fn unchecked(&self) -> Option<u64> {
         let held = lock(&self.held);
         (held.checked < held.count).then_some(held.checked)
     }
 
     /// Checks the block that [`Self::unchecked`] named. It stays unchecked if the read was inconclusive.
-    pub fn check(&self, block: Block) {
+    pub(crate) fn check(&self, block: Block) {
         let is_valid = self.read(block).is_ok();
         let mut held = lock(&self.held);
         if is_valid || held.missing.contains(&block.number) {
@@ -241,12 +241,12 @@ impl Archive {
     }
 
     /// A reader waits for this block, so it is fetched first.
-    pub fn want(&self, number: u64) {
+    pub(crate) fn want(&self, number: u64) {
         lock(&self.held).wanted = Some(number);
     }
 
     /// The block to fetch. They take turns from `from` on, so one that no member has does not hold up the others.
-    pub fn next_missing(&self, from: u64) -> Option<u64> {
+    pub(crate) fn next_missing(&self, from: u64) -> Option<u64> {
         let mut held = lock(&self.held);
         let wanted = held.wanted.take().filter(|n| held.missing.contains(n));
         let next = held.missing.range(from..).next().or(held.missing.first());

@@ -9,10 +9,10 @@ use synod_proof::{Checkpoint, Signature, Voter};
 use synod_wire::{Hash, SessionPublic, Token};
 
 /// A node can sign this many of its newest entries.
-pub const RECENT_MAX: usize = 1_024;
+pub(crate) const RECENT_MAX: usize = 1_024;
 
 /// A run of entries with the same voters, cold starts and recoveries.
-pub struct Epoch {
+pub(crate) struct Epoch {
     /// The checkpoint at its first entry that this node has applied.
     pub first: Checkpoint,
     pub voters: Vec<Voter>,
@@ -47,7 +47,7 @@ impl Epoch {
 
 /// One applied entry.
 #[derive(Clone)]
-pub struct Applied {
+pub(crate) struct Applied {
     pub epoch: Arc<Epoch>,
     size: u64,
     root: Hash,
@@ -59,14 +59,14 @@ pub struct Applied {
 }
 
 impl Applied {
-    pub fn lists(&self, token: Token, session: SessionPublic) -> bool {
+    pub(crate) fn lists(&self, token: Token, session: SessionPublic) -> bool {
         self.epoch
             .voters
             .iter()
             .any(|it| (it.token, it.session) == (token, session))
     }
 
-    pub fn checkpoint(&self) -> Checkpoint {
+    pub(crate) fn checkpoint(&self) -> Checkpoint {
         Checkpoint {
             size: self.size,
             root: self.root,
@@ -78,7 +78,7 @@ impl Applied {
 
 /// The newest entries, oldest first.
 #[derive(Default)]
-pub struct Recent {
+pub(crate) struct Recent {
     entries: VecDeque<Applied>,
     /// No size is recorded twice, so no leader can make this session contradict itself.
     highest: u64,
@@ -90,7 +90,7 @@ pub struct Recent {
 
 impl Recent {
     /// Records the state after an entry. `is_control` says that the entry may have changed the voters or the term.
-    pub fn applied(&mut self, state: &LogState, root: Hash, is_control: bool) {
+    pub(crate) fn applied(&mut self, state: &LogState, root: Hash, is_control: bool) {
         if state.applied_index <= self.highest {
             return;
         }
@@ -119,7 +119,7 @@ impl Recent {
     }
 
     /// A snapshot has replaced the state.
-    pub fn installed(&mut self, state: &LogState) {
+    pub(crate) fn installed(&mut self, state: &LogState) {
         self.unproved = self.unproved.or(self.newest().map(|it| (it.size, it.root)));
         self.installs += 1;
         self.entries.clear();
@@ -127,20 +127,20 @@ impl Recent {
     }
 
     /// Accepts the history that was checked after so many snapshots. Returns `false` if another has replaced it.
-    pub fn accept(&mut self, installs: u64) -> bool {
+    pub(crate) fn accept(&mut self, installs: u64) -> bool {
         self.unproved.take_if(|_| self.installs == installs);
         self.installs == installs
     }
 
-    pub fn iter(&self) -> impl DoubleEndedIterator<Item = &Applied> {
+    pub(crate) fn iter(&self) -> impl DoubleEndedIterator<Item = &Applied> {
         self.entries.iter()
     }
 
-    pub fn newest(&self) -> Option<&Applied> {
+    pub(crate) fn newest(&self) -> Option<&Applied> {
         self.entries.back()
     }
 
-    pub fn at(&mut self, size: u64) -> Option<&mut Applied> {
+    pub(crate) fn at(&mut self, size: u64) -> Option<&mut Applied> {
         let position = self
             .entries
             .binary_search_by_key(&size, |it| it.size)

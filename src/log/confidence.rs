@@ -1,6 +1,6 @@
 //! Decides which members this node refuses as its leader. It does no I/O. See `docs/design/compromised-node.md`.
 
-pub mod starvation;
+pub(crate) mod starvation;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -41,10 +41,10 @@ impl Distrust {
     }
 }
 
-pub type Leader = (Term, Token);
+pub(crate) type Leader = (Term, Token);
 
 #[derive(Default)]
-pub struct Confidence {
+pub(crate) struct Confidence {
     /// The newest proof against each member. It outlasts the session.
     pub proofs: BTreeMap<Token, Contradiction>,
     /// The voters whose current session a proof names.
@@ -56,7 +56,7 @@ pub struct Confidence {
 }
 
 impl Confidence {
-    pub fn distrust(&self, token: Token, now: Instant) -> Option<Distrust> {
+    pub(crate) fn distrust(&self, token: Token, now: Instant) -> Option<Distrust> {
         if self.convicted.contains(&token) {
             return Some(Distrust::Contradiction);
         }
@@ -70,7 +70,7 @@ impl Confidence {
         (self.barred == Some(token)).then_some(Distrust::Complaints)
     }
 
-    pub fn distrusted(&self, now: Instant) -> BTreeMap<Token, Distrust> {
+    pub(crate) fn distrusted(&self, now: Instant) -> BTreeMap<Token, Distrust> {
         let tokens = self
             .convicted
             .iter()
@@ -82,29 +82,29 @@ impl Confidence {
     }
 
     /// Whether clients' reads and writes may go to this leader.
-    pub fn may_forward_to(&self, leader: Token) -> bool {
+    pub(crate) fn may_forward_to(&self, leader: Token) -> bool {
         !self.convicted.contains(&leader)
             && !self.mismatches.contains_key(&leader)
             && self.barred != Some(leader)
     }
 
     /// Takes a verified proof against a current session.
-    pub fn convict(&mut self, proof: Contradiction) {
+    pub(crate) fn convict(&mut self, proof: Contradiction) {
         if self.convicted.insert(proof.token) {
             self.proofs.insert(proof.token, proof);
         }
     }
 
-    pub fn mismatch(&mut self, token: Token, now: Instant) {
+    pub(crate) fn mismatch(&mut self, token: Token, now: Instant) {
         self.mismatches.insert(token, now);
     }
 
-    pub fn complain(&mut self, from: Token, about: Leader, now: Instant) {
+    pub(crate) fn complain(&mut self, from: Token, about: Leader, now: Instant) {
         self.complaints.insert(from, (about, now));
     }
 
     /// Ends what has expired, and counts the complaints. `ready` are the voters that could take part in an election.
-    pub fn review(
+    pub(crate) fn review(
         &mut self,
         leader: Option<Leader>,
         voters: &BTreeMap<Token, SessionPublic>,

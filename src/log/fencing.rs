@@ -18,7 +18,7 @@ mod voters;
 pub(crate) use dispute::is_about_entries;
 pub use promise::Promise;
 pub use refusal::Refusal;
-pub use rosters::Rosters;
+pub(crate) use rosters::Rosters;
 pub(crate) use validate::{VOTERS_MAX, check_voters};
 pub use voters::{Before, VoterSets};
 
@@ -30,7 +30,7 @@ use tokio::sync::{Notify, watch};
 use tokio::time::Instant;
 
 /// A follower rejects entries whose time is further ahead of its own clock than this.
-pub const CLOCK_AHEAD_MAX_MS: u64 = 60_000;
+pub(crate) const CLOCK_AHEAD_MAX_MS: u64 = 60_000;
 
 /// The authenticated sender of a request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

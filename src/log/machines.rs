@@ -3,7 +3,7 @@
 
 mod snapshot;
 
-pub use snapshot::View;
+pub(crate) use snapshot::View;
 
 use crate::format::audit::CountColdStart;
 use crate::format::entry::{BATCH_LEN_MAX, BadEntry, Entry, FIRST_MACHINE_TAG};
@@ -268,7 +268,9 @@ fn missing<M: StateMachine>() -> ! {
 }
 
 /// Encodes commands as the body of one entry: the state machine's tag, and then the list.
-pub fn encode_commands<M: StateMachine>(commands: &[M::Command]) -> Result<Vec<u8>, BadEntry> {
+pub(crate) fn encode_commands<M: StateMachine>(
+    commands: &[M::Command],
+) -> Result<Vec<u8>, BadEntry> {
     if let (Some(legacy), [command]) = (M::LEGACY, commands)
         && let Some(body) = (legacy.encode)(command)
     {

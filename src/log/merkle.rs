@@ -1,9 +1,9 @@
 //! The Merkle tree over all applied entries, with inclusion proofs and divergence detection.
 
-pub mod file;
-pub mod leaves;
-pub mod proof;
-pub mod roots;
+pub(crate) mod file;
+pub(crate) mod leaves;
+pub(crate) mod proof;
+pub(crate) mod roots;
 mod subtrees;
-pub mod tree;
-pub mod view;
+pub(crate) mod tree;
+pub(crate) mod view;

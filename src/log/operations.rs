@@ -2,11 +2,11 @@
 //! and their proofs. See `docs/design/log.md`.
 
 mod chunk;
-pub mod error;
+pub(crate) mod error;
 mod recent;
-pub mod recorder;
+pub(crate) mod recorder;
 mod segments;
-pub mod store;
+pub(crate) mod store;
 #[cfg(test)]
 mod tests;
 mod tree;

@@ -1,6 +1,6 @@
 //! Fixtures for this crate's tests: two small state machines, and builders for entries and stores.
 
-pub mod alone;
+pub(crate) mod alone;
 mod applications;
 mod checkpoints;
 mod levels;
@@ -61,11 +61,11 @@ impl StateMachine for Tally {
 }
 
 /// At level 2, [`Notes`] archives the text of each key from this one on.
-pub const ARCHIVED: u64 = 1 << 62;
+pub(crate) const ARCHIVED: u64 = 1 << 62;
 
 /// A map that also counts the memberships which it has seen.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Notes {
+pub(crate) struct Notes {
     pub notes: BTreeMap<u64, String>,
     pub memberships: u64,
 }
@@ -105,13 +105,13 @@ impl StateMachine for Notes {
 }
 
 /// The test cluster, running [`Notes`] and [`Tally`].
-pub mod world {
-    pub use crate::test_cluster::*;
+pub(crate) mod world {
+    pub(crate) use crate::test_cluster::*;
 
-    pub type World = crate::test_cluster::World<super::Tally>;
-    pub type Node = crate::test_cluster::Node<super::Tally>;
-    pub type Post = crate::test_cluster::Post<super::Tally>;
-    pub use super::app::up;
+    pub(crate) type World = crate::test_cluster::World<super::Tally>;
+    pub(crate) type Node = crate::test_cluster::Node<super::Tally>;
+    pub(crate) type Post = crate::test_cluster::Post<super::Tally>;
+    pub(crate) use super::app::up;
 }
 
 impl App for Tally {
@@ -143,27 +143,27 @@ impl App for Tally {
     }
 }
 
-pub mod app {
+pub(crate) mod app {
     use super::*;
 
-    pub type Replica = Handle<Tally>;
+    pub(crate) type Replica = Handle<Tally>;
 
-    pub fn application() -> Application {
+    pub(crate) fn application() -> Application {
         Application::default().with::<Notes>().with::<Tally>()
     }
 
     /// Adds one.
-    pub fn up(token: u64) -> Proposal<Up> {
+    pub(crate) fn up(token: u64) -> Proposal<Up> {
         let (author, counts) = ([u8::try_from(token).unwrap(); 20], vec![1]);
         Proposal::Command(Up { author, counts })
     }
 }
 
-pub fn id(term: u64, index: u64) -> LogId {
+pub(crate) fn id(term: u64, index: u64) -> LogId {
     LogId { term, index }
 }
 
-pub fn vote(term: u64, voted_for: u64, committed: bool) -> Vote {
+pub(crate) fn vote(term: u64, voted_for: u64, committed: bool) -> Vote {
     Vote {
         term,
         voted_for,
@@ -171,7 +171,7 @@ pub fn vote(term: u64, voted_for: u64, committed: bool) -> Vote {
     }
 }
 
-pub fn entry(time_ms: u64, proposal: Proposal<Up>) -> Entry {
+pub(crate) fn entry(time_ms: u64, proposal: Proposal<Up>) -> Entry {
     let body = match proposal {
         Proposal::Control(control) => extend(Vec::new(), &control),
         Proposal::Command(up) => encode_commands::<Tally>(&[up]).unwrap(),
@@ -180,19 +180,19 @@ pub fn entry(time_ms: u64, proposal: Proposal<Up>) -> Entry {
     Entry::new(time_ms, &body)
 }
 
-pub fn normal(log_id: LogId, time_ms: u64, proposal: Proposal<Up>) -> LogEntry {
+pub(crate) fn normal(log_id: LogId, time_ms: u64, proposal: Proposal<Up>) -> LogEntry {
     let payload = Payload::Normal(entry(time_ms, proposal));
     LogEntry { log_id, payload }
 }
 
 /// A command of about `len` bytes.
-pub fn large(len: usize) -> Proposal<Up> {
+pub(crate) fn large(len: usize) -> Proposal<Up> {
     let (author, counts) = ([1; 20], vec![1; len]);
     Proposal::Command(Up { author, counts })
 }
 
 /// A configuration with these voter sets. Its nodes are the voters and `named`.
-pub fn voters(term: u64, index: u64, sets: &[&[u64]], named: &[u64]) -> LogEntry {
+pub(crate) fn voters(term: u64, index: u64, sets: &[&[u64]], named: &[u64]) -> LogEntry {
     let nodes = sets
         .iter()
         .copied()
@@ -210,7 +210,7 @@ pub fn voters(term: u64, index: u64, sets: &[&[u64]], named: &[u64]) -> LogEntry
     }
 }
 
-pub fn genesis(snapshot_after_bytes: u64) -> Control {
+pub(crate) fn genesis(snapshot_after_bytes: u64) -> Control {
     Control::Genesis {
         cluster: CLUSTER,
         block: BlockRef::default(),
@@ -221,7 +221,7 @@ pub fn genesis(snapshot_after_bytes: u64) -> Control {
 }
 
 /// A term that token 1 leads.
-pub fn start(term: u64, muted: &[u64]) -> Control {
+pub(crate) fn start(term: u64, muted: &[u64]) -> Control {
     Control::TermStart {
         term: Term(term),
         leader: Token(1),
@@ -233,7 +233,7 @@ pub fn start(term: u64, muted: &[u64]) -> Control {
     }
 }
 
-pub fn owner(token: Token) -> Owner {
+pub(crate) fn owner(token: Token) -> Owner {
     let layout = String::new();
     Owner {
         cluster: CLUSTER,
@@ -243,12 +243,12 @@ pub fn owner(token: Token) -> Owner {
     }
 }
 
-pub fn open_store(dir: &Path) -> LogStore {
+pub(crate) fn open_store(dir: &Path) -> LogStore {
     LogStore::open(dir, &owner(Token(1))).unwrap()
 }
 
 /// Appends entries and waits until they are durable.
-pub async fn append(store: &LogStore, entries: Vec<LogEntry>) -> io::Result<()> {
+pub(crate) async fn append(store: &LogStore, entries: Vec<LogEntry>) -> io::Result<()> {
     let (done, flushed) = tokio::sync::oneshot::channel();
     store
         .append(entries, Box::new(|result| drop(done.send(result))))

@@ -4,21 +4,21 @@ use fuser::{Errno, FileAttr, FileType, INodeNo};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use synod_directory::{Attributes, BLOCK_BYTES, Error, Ino, Kind, Tree};
 
-pub fn nanoseconds(time: SystemTime) -> i64 {
+pub(crate) fn nanoseconds(time: SystemTime) -> i64 {
     let clamped = |span: Duration| span.as_nanos().try_into().unwrap_or(i64::MAX);
     time.duration_since(UNIX_EPOCH)
         .map_or_else(|before| -clamped(before.duration()), clamped)
 }
 
-pub fn now_ns() -> i64 {
+pub(crate) fn now_ns() -> i64 {
     nanoseconds(SystemTime::now())
 }
 
-pub fn permissions(mode: u32) -> u16 {
+pub(crate) fn permissions(mode: u32) -> u16 {
     (mode & 0o7777) as u16
 }
 
-pub fn file_type(kind: Kind) -> FileType {
+pub(crate) fn file_type(kind: Kind) -> FileType {
     match kind {
         Kind::File => FileType::RegularFile,
         Kind::Directory => FileType::Directory,
@@ -26,7 +26,7 @@ pub fn file_type(kind: Kind) -> FileType {
     }
 }
 
-pub fn stat(tree: &Tree, ino: Ino) -> Result<FileAttr, Error> {
+pub(crate) fn stat(tree: &Tree, ino: Ino) -> Result<FileAttr, Error> {
     let inode = tree.inode(ino)?;
     let Attributes {
         mode,
@@ -59,7 +59,7 @@ pub fn stat(tree: &Tree, ino: Ino) -> Result<FileAttr, Error> {
     })
 }
 
-pub fn errno(why: Error) -> Errno {
+pub(crate) fn errno(why: Error) -> Errno {
     match why {
         Error::NotFound => Errno::ENOENT,
         Error::Exists => Errno::EEXIST,

@@ -26,7 +26,7 @@ const TTL: Duration = Duration::from_secs(1);
 /// The cluster does not tell an application its quota, so `statfs` reports 1 GiB as free.
 const FREE_BLOCKS: u64 = (1 << 30) / BLOCK_BYTES;
 
-pub struct Filesystem(pub Arc<Mutex<Volume>>);
+pub(crate) struct Filesystem(pub Arc<Mutex<Volume>>);
 
 impl Filesystem {
     fn run<T>(&self, work: impl FnOnce(&mut Volume) -> Result<T, Error>) -> Result<T, Errno> {

@@ -33,7 +33,7 @@ pub(crate) struct Backups {
 }
 
 impl Backups {
-    pub fn new(log_dir: PathBuf) -> Self {
+    pub(crate) fn new(log_dir: PathBuf) -> Self {
         Self {
             log_dir,
             turn: Arc::new(Semaphore::new(1)),
@@ -43,21 +43,21 @@ impl Backups {
     }
 
     /// `None` while another backup or restore is in progress.
-    pub fn begin(&self) -> Option<OwnedSemaphorePermit> {
+    pub(crate) fn begin(&self) -> Option<OwnedSemaphorePermit> {
         Arc::clone(&self.turn).try_acquire_owned().ok()
     }
 
-    pub fn approve(&self, approval: Approval) {
+    pub(crate) fn approve(&self, approval: Approval) {
         *lock(&self.approved) = Some((approval, Instant::now()));
     }
 
-    pub fn has_approval(&self) -> bool {
+    pub(crate) fn has_approval(&self) -> bool {
         let approved = lock(&self.approved);
         (approved.as_ref()).is_some_and(|(_, at)| at.elapsed() < APPROVAL_LIFETIME)
     }
 
     /// Uses up the approval, if it is for this file.
-    pub fn take_approval(&self, header: &Header) -> Option<Approval> {
+    pub(crate) fn take_approval(&self, header: &Header) -> Option<Approval> {
         let mut approved = lock(&self.approved);
         approved
             .take_if(|(known, _)| known.header == *header)
@@ -65,12 +65,12 @@ impl Backups {
     }
 
     /// A restored log is on disk, and the next start moves it into place.
-    pub fn set_needs_restart(&self) {
+    pub(crate) fn set_needs_restart(&self) {
         self.needs_restart.store(true, Ordering::Release);
         self.turn.close();
     }
 
-    pub fn needs_restart(&self) -> bool {
+    pub(crate) fn needs_restart(&self) -> bool {
         self.needs_restart.load(Ordering::Acquire)
     }
 }

@@ -134,14 +134,14 @@ pub(crate) mod decimal {
         Text(String),
     }
 
-    pub fn serialize<T: std::fmt::Display, S: Serializer>(
+    pub(crate) fn serialize<T: std::fmt::Display, S: Serializer>(
         it: &T,
         out: S,
     ) -> Result<S::Ok, S::Error> {
         out.collect_str(it)
     }
 
-    pub fn deserialize<'de, D: Deserializer<'de>>(input: D) -> Result<u64, D::Error> {
+    pub(crate) fn deserialize<'de, D: Deserializer<'de>>(input: D) -> Result<u64, D::Error> {
         match Written::deserialize(input)? {
             Written::Number(number) => Ok(number),
             Written::Text(text) => text.parse().map_err(D::Error::custom),

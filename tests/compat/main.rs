@@ -1,4 +1,5 @@
 //! The data, command line, HTTP API and public Rust items of every release still work. See README.md.
+#![allow(unreachable_pub)] // a test program exports nothing
 #![allow(clippy::disallowed_methods, clippy::unwrap_used)] // tests are the outside world
 
 mod api;

@@ -1,5 +1,6 @@
 //! Tests with real processes, sockets, files, keys and chains, and injected faults. All modules share one binary,
 //! because linking each separately takes longer than running it. To run one: `cargo test --test processes trades::`.
+#![allow(unreachable_pub)] // a test program exports nothing
 #![allow(clippy::disallowed_methods, clippy::unwrap_used)] // tests are the outside world
 
 mod admission;

@@ -1,4 +1,5 @@
 //! A deterministic simulation of whole replicas. `docs/design/simulation.md` says what is real and what is checked.
+#![allow(unreachable_pub)] // a test program exports nothing
 #![allow(clippy::unwrap_used)] // The whole crate is a test.
 
 mod chain;

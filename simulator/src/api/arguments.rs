@@ -9,7 +9,7 @@ use serde::{Serialize, de::DeserializeOwned};
 
 /// Where the arguments of a call come from.
 #[derive(Clone, Copy)]
-pub enum Arguments<'a> {
+pub(crate) enum Arguments<'a> {
     /// JSON body of a POST. An empty body means default values.
     Json(&'a [u8]),
     /// Protobuf message of a POST.
@@ -20,7 +20,7 @@ pub enum Arguments<'a> {
 
 impl Arguments<'_> {
     /// Decodes the arguments into a method's request type.
-    pub fn read<T: DeserializeOwned + Message + Default>(&self) -> Result<T, String> {
+    pub(crate) fn read<T: DeserializeOwned + Message + Default>(&self) -> Result<T, String> {
         match *self {
             Self::Json([]) => Ok(T::default()),
             Self::Json(text) => serde_json::from_slice(text).map_err(|error| refusal(&error, text)),
@@ -30,7 +30,7 @@ impl Arguments<'_> {
     }
 
     /// Encodes a response: protobuf for a protobuf request, otherwise JSON.
-    pub fn encode<T: Serialize + Message>(&self, answer: &T) -> Answer {
+    pub(crate) fn encode<T: Serialize + Message>(&self, answer: &T) -> Answer {
         match self {
             Self::Json(_) | Self::Query(_) => {
                 serde_json::to_vec(answer).map_err(|error| error.to_string())

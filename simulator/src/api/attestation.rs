@@ -18,7 +18,7 @@ pub(super) const DEVICE_ID: [u8; 32] = [
 ];
 
 /// The attestation that `Attest` returns: a fresh quote over the report data, with the event log and configuration.
-pub fn v1(instance: &Instance, report_data: &[u8; 64]) -> Vec<u8> {
+pub(crate) fn v1(instance: &Instance, report_data: &[u8; 64]) -> Vec<u8> {
     let log = instance.log.iter().map(Logged::whole).collect();
     of_instance(instance, report_data, log)
 }

@@ -10,7 +10,7 @@ use serde::Serialize;
 const DEVICE_ID: &str = "e3b0c44298fc1c149afbf4c8996fb92427ae41e4649b934ca495991b7852b855";
 
 /// Handles `Version`.
-pub fn version(instance: &Instance) -> WorkerVersion {
+pub(super) fn version(instance: &Instance) -> WorkerVersion {
     WorkerVersion {
         version: instance.world.host_version().agent_version().into(),
         rev: "unknown".into(),
@@ -18,7 +18,7 @@ pub fn version(instance: &Instance) -> WorkerVersion {
 }
 
 /// Handles `Info`. Like a real agent, it takes a quote and so waits for the quote driver.
-pub async fn info(instance: &Instance) -> Result<AppInfo, String> {
+pub(super) async fn info(instance: &Instance) -> Result<AppInfo, String> {
     instance.turn().await?;
     let world = &instance.world;
     Ok(AppInfo {

@@ -21,7 +21,7 @@ const SIGNING_PATH: &str = "vms";
 const SIGNING_PURPOSE: &str = "signing";
 
 /// Derives a key and returns it with its signature chain.
-pub fn get_key(instance: &Instance, args: &GetKeyArgs) -> Result<GetKeyResponse, String> {
+pub(super) fn get_key(instance: &Instance, args: &GetKeyArgs) -> Result<GetKeyResponse, String> {
     let secret = instance.key(&args.path);
     let public = match args.algorithm.as_str() {
         "" | "secp256k1" | "k256" => keys::compressed(&secp256k1(&secret)?).to_vec(),
@@ -38,7 +38,7 @@ pub fn get_key(instance: &Instance, args: &GetKeyArgs) -> Result<GetKeyResponse,
 }
 
 /// Signs with the app's signing key.
-pub fn sign(instance: &Instance, args: &SignRequest) -> Result<SignResponse, String> {
+pub(super) fn sign(instance: &Instance, args: &SignRequest) -> Result<SignResponse, String> {
     let secret = instance.key(SIGNING_PATH);
     let (signature, public_key) = match args.algorithm.as_str() {
         "secp256k1" | "k256" => {
@@ -77,7 +77,7 @@ pub fn sign(instance: &Instance, args: &SignRequest) -> Result<SignResponse, Str
 }
 
 /// Verifies a signature. A malformed signature or key is an error.
-pub fn verify(args: &VerifyRequest) -> Result<VerifyResponse, String> {
+pub(super) fn verify(args: &VerifyRequest) -> Result<VerifyResponse, String> {
     let valid = match args.algorithm.as_str() {
         "secp256k1" | "k256" => {
             let (key, signature) = secp256k1_pair(args)?;

@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 /// Arguments of `GetKey` and of tappd's `DeriveK256Key`.
 #[derive(Clone, PartialEq, Serialize, Deserialize, Message)]
 #[serde(default)]
-pub struct GetKeyArgs {
+pub(crate) struct GetKeyArgs {
     /// Key derivation path.
     #[prost(string, tag = "1")]
     pub path: String,
@@ -24,7 +24,7 @@ pub struct GetKeyArgs {
 /// Response of `GetKey`.
 #[derive(Clone, PartialEq, Serialize, Deserialize, Message)]
 #[prost(skip_debug)]
-pub struct GetKeyResponse {
+pub(crate) struct GetKeyResponse {
     /// The 32-byte private key.
     #[prost(bytes = "vec", tag = "1")]
     #[serde(with = "hex_bytes")]
@@ -38,7 +38,7 @@ pub struct GetKeyResponse {
 /// Response of tappd's `DeriveK256Key`.
 #[derive(Clone, PartialEq, Serialize, Deserialize, Message)]
 #[prost(skip_debug)]
-pub struct DeriveK256KeyResponse {
+pub(crate) struct DeriveK256KeyResponse {
     /// Same as `key` of `GetKey`.
     #[prost(bytes = "vec", tag = "1")]
     #[serde(with = "hex_bytes")]
@@ -52,7 +52,7 @@ pub struct DeriveK256KeyResponse {
 /// Arguments of `GetQuote`, `Attest` and of tappd's `RawQuote`.
 #[derive(Clone, PartialEq, Serialize, Deserialize, Message)]
 #[serde(default)]
-pub struct RawQuoteArgs {
+pub(crate) struct RawQuoteArgs {
     /// Up to 64 bytes; exactly 64 for tappd.
     #[prost(bytes = "vec", tag = "1")]
     #[serde(with = "hex_bytes")]
@@ -61,7 +61,7 @@ pub struct RawQuoteArgs {
 
 /// Response of `GetQuote`.
 #[derive(Clone, PartialEq, Serialize, Deserialize, Message)]
-pub struct GetQuoteResponse {
+pub(crate) struct GetQuoteResponse {
     /// A TDX quote.
     #[prost(bytes = "vec", tag = "1")]
     #[serde(with = "hex_bytes")]
@@ -80,7 +80,7 @@ pub struct GetQuoteResponse {
 
 /// Response of `Attest`.
 #[derive(Clone, PartialEq, Serialize, Deserialize, Message)]
-pub struct AttestResponse {
+pub(crate) struct AttestResponse {
     /// A versioned attestation.
     #[prost(bytes = "vec", tag = "1")]
     #[serde(with = "hex_bytes")]
@@ -90,7 +90,7 @@ pub struct AttestResponse {
 /// Arguments of `GetTlsKey`.
 #[derive(Clone, PartialEq, Serialize, Deserialize, Message)]
 #[serde(default)]
-pub struct GetTlsKeyArgs {
+pub(crate) struct GetTlsKeyArgs {
     /// Common name.
     #[prost(string, tag = "1")]
     pub subject: String,
@@ -120,7 +120,7 @@ pub struct GetTlsKeyArgs {
 /// Response of `GetTlsKey` and of tappd's `DeriveKey`.
 #[derive(Clone, PartialEq, Serialize, Deserialize, Message)]
 #[prost(skip_debug)]
-pub struct GetTlsKeyResponse {
+pub(crate) struct GetTlsKeyResponse {
     /// PEM, PKCS#8.
     #[prost(string, tag = "1")]
     pub key: String,
@@ -132,7 +132,7 @@ pub struct GetTlsKeyResponse {
 /// Arguments of tappd's `DeriveKey`.
 #[derive(Clone, PartialEq, Serialize, Deserialize, Message)]
 #[serde(default)]
-pub struct DeriveKeyArgs {
+pub(crate) struct DeriveKeyArgs {
     /// Key derivation path.
     #[prost(string, tag = "1")]
     pub path: String,
@@ -159,7 +159,7 @@ pub struct DeriveKeyArgs {
 /// Arguments of tappd's `TdxQuote`.
 #[derive(Clone, PartialEq, Serialize, Deserialize, Message)]
 #[serde(default)]
-pub struct TdxQuoteArgs {
+pub(crate) struct TdxQuoteArgs {
     /// The data to hash. With `raw`, the 64 bytes of report data.
     #[prost(bytes = "vec", tag = "1")]
     #[serde(with = "hex_bytes")]
@@ -174,7 +174,7 @@ pub struct TdxQuoteArgs {
 
 /// Response of tappd's `TdxQuote` and `RawQuote`.
 #[derive(Clone, PartialEq, Serialize, Deserialize, Message)]
-pub struct TdxQuoteResponse {
+pub(crate) struct TdxQuoteResponse {
     /// A TDX quote.
     #[prost(bytes = "vec", tag = "1")]
     #[serde(with = "hex_bytes")]
@@ -193,7 +193,7 @@ pub struct TdxQuoteResponse {
 /// Arguments of `EmitEvent`.
 #[derive(Clone, PartialEq, Serialize, Deserialize, Message)]
 #[serde(default)]
-pub struct EmitEventArgs {
+pub(crate) struct EmitEventArgs {
     /// Event name.
     #[prost(string, tag = "1")]
     pub event: String,
@@ -205,7 +205,7 @@ pub struct EmitEventArgs {
 
 /// Response of `Info`, on both sockets.
 #[derive(Clone, PartialEq, Serialize, Deserialize, Message)]
-pub struct AppInfo {
+pub(crate) struct AppInfo {
     /// 20 bytes.
     #[prost(bytes = "vec", tag = "1")]
     #[serde(with = "hex_bytes")]
@@ -256,7 +256,7 @@ pub struct AppInfo {
 /// Arguments of `Sign`.
 #[derive(Clone, PartialEq, Serialize, Deserialize, Message)]
 #[serde(default)]
-pub struct SignRequest {
+pub(crate) struct SignRequest {
     /// `secp256k1` (or `k256`), `secp256k1_prehashed`, `ed25519`.
     #[prost(string, tag = "1")]
     pub algorithm: String,
@@ -268,7 +268,7 @@ pub struct SignRequest {
 
 /// Response of `Sign`.
 #[derive(Clone, PartialEq, Serialize, Deserialize, Message)]
-pub struct SignResponse {
+pub(crate) struct SignResponse {
     /// 64 bytes.
     #[prost(bytes = "vec", tag = "1")]
     #[serde(with = "hex_bytes")]
@@ -286,7 +286,7 @@ pub struct SignResponse {
 /// Arguments of `Verify`.
 #[derive(Clone, PartialEq, Serialize, Deserialize, Message)]
 #[serde(default)]
-pub struct VerifyRequest {
+pub(crate) struct VerifyRequest {
     /// As for `Sign`.
     #[prost(string, tag = "1")]
     pub algorithm: String,
@@ -306,7 +306,7 @@ pub struct VerifyRequest {
 
 /// Response of `Verify`.
 #[derive(Clone, PartialEq, Serialize, Deserialize, Message)]
-pub struct VerifyResponse {
+pub(crate) struct VerifyResponse {
     /// Whether the signature is valid.
     #[prost(bool, tag = "1")]
     pub valid: bool,
@@ -314,7 +314,7 @@ pub struct VerifyResponse {
 
 /// Response of `Version`.
 #[derive(Clone, PartialEq, Serialize, Deserialize, Message)]
-pub struct WorkerVersion {
+pub(crate) struct WorkerVersion {
     /// Version number without a leading `v`.
     #[prost(string, tag = "1")]
     pub version: String,
@@ -325,7 +325,7 @@ pub struct WorkerVersion {
 
 /// An error response in protobuf.
 #[derive(Clone, PartialEq, Message)]
-pub struct Failure {
+pub(crate) struct Failure {
     /// The same text as `error` in a JSON response.
     #[prost(string, tag = "1")]
     pub message: String,
@@ -335,11 +335,11 @@ pub struct Failure {
 pub(super) mod hex_bytes {
     use serde::{Deserialize, Deserializer, Serializer, de::Error as _};
 
-    pub fn serialize<S: Serializer>(bytes: &[u8], to: S) -> Result<S::Ok, S::Error> {
+    pub(crate) fn serialize<S: Serializer>(bytes: &[u8], to: S) -> Result<S::Ok, S::Error> {
         to.serialize_str(&hex::encode(bytes))
     }
 
-    pub fn deserialize<'de, D: Deserializer<'de>>(from: D) -> Result<Vec<u8>, D::Error> {
+    pub(crate) fn deserialize<'de, D: Deserializer<'de>>(from: D) -> Result<Vec<u8>, D::Error> {
         let text = String::deserialize(from)?;
         hex::decode(text.trim_start_matches("0x")).map_err(D::Error::custom)
     }
@@ -349,11 +349,13 @@ pub(super) mod hex_bytes {
 pub(super) mod hex_list {
     use serde::{Deserialize, Deserializer, Serializer, de::Error as _};
 
-    pub fn serialize<S: Serializer>(list: &[Vec<u8>], to: S) -> Result<S::Ok, S::Error> {
+    pub(crate) fn serialize<S: Serializer>(list: &[Vec<u8>], to: S) -> Result<S::Ok, S::Error> {
         to.collect_seq(list.iter().map(hex::encode))
     }
 
-    pub fn deserialize<'de, D: Deserializer<'de>>(from: D) -> Result<Vec<Vec<u8>>, D::Error> {
+    pub(crate) fn deserialize<'de, D: Deserializer<'de>>(
+        from: D,
+    ) -> Result<Vec<Vec<u8>>, D::Error> {
         let texts = Vec::<String>::deserialize(from)?;
         let decoded: Result<_, _> = texts
             .iter()

@@ -2,27 +2,27 @@
 //!
 //! Names, messages and response formats match a real 0.5.11 agent. Guest API v1 is in `v1`.
 
-pub mod arguments;
-pub mod attestation;
+pub(crate) mod arguments;
+pub(crate) mod attestation;
 mod info;
 mod keys;
-pub mod messages;
-pub mod query;
+pub(crate) mod messages;
+pub(crate) mod query;
 mod quotes;
-pub mod tappd;
-pub mod tls;
-pub mod v1;
+pub(crate) mod tappd;
+pub(crate) mod tls;
+pub(crate) mod v1;
 
 use crate::instance::Instance;
-pub use arguments::Arguments;
+pub(crate) use arguments::Arguments;
 use hyper::StatusCode;
 use messages::{EmitEventArgs, GetTlsKeyArgs, GetTlsKeyResponse};
 
 /// An encoded response, or the error message of a 400 response.
-pub type Answer = Result<Vec<u8>, String>;
+pub(crate) type Answer = Result<Vec<u8>, String>;
 
 /// A failed call with its HTTP status. A bare message is a 400.
-pub struct CallError {
+pub(crate) struct CallError {
     pub status: StatusCode,
     pub message: String,
 }
@@ -37,7 +37,7 @@ impl From<String> for CallError {
 }
 
 /// Handles one call of guest API v0.
-pub async fn call(instance: &Instance, method: &str, arguments: Arguments<'_>) -> Answer {
+pub(crate) async fn call(instance: &Instance, method: &str, arguments: Arguments<'_>) -> Answer {
     match method {
         "GetKey" => arguments.encode(&keys::get_key(instance, &arguments.read()?)?),
         "GetQuote" => arguments.encode(&quotes::get_quote(instance, &arguments.read()?).await?),

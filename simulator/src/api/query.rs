@@ -11,7 +11,7 @@ use serde::de::{
 use std::collections::BTreeMap;
 
 /// Parses the arguments. The error is the message for the client.
-pub fn read<T: DeserializeOwned>(query: &str) -> Result<T, String> {
+pub(crate) fn read<T: DeserializeOwned>(query: &str) -> Result<T, String> {
     let fields = parse(query)?;
     T::deserialize(MapDeserializer::new(fields.into_iter()))
         .map_err(|error: Error| error.to_string())
@@ -195,7 +195,7 @@ fn custom(text: impl std::fmt::Display) -> Error {
 }
 
 /// Decodes percent escapes, and leaves invalid ones as they are.
-pub fn percent_decode(mut rest: &[u8]) -> Vec<u8> {
+pub(crate) fn percent_decode(mut rest: &[u8]) -> Vec<u8> {
     let digit = |byte: u8| {
         char::from(byte)
             .to_digit(16)

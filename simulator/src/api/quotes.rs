@@ -7,7 +7,7 @@ use super::messages::{AttestResponse, GetQuoteResponse, RawQuoteArgs};
 use crate::instance::Instance;
 
 /// Returns a quote and its event log.
-pub async fn get_quote(
+pub(super) async fn get_quote(
     instance: &Instance,
     args: &RawQuoteArgs,
 ) -> Result<GetQuoteResponse, String> {
@@ -22,7 +22,10 @@ pub async fn get_quote(
 }
 
 /// Returns a quote and its event log as one encoded attestation.
-pub async fn attest(instance: &Instance, args: &RawQuoteArgs) -> Result<AttestResponse, String> {
+pub(super) async fn attest(
+    instance: &Instance,
+    args: &RawQuoteArgs,
+) -> Result<AttestResponse, String> {
     let report_data = padded(&args.report_data)?;
     instance.turn().await?;
     Ok(AttestResponse {

@@ -24,7 +24,7 @@ const DEFAULT_PREFIX: &str = "app-data";
 const RAW: &str = "raw";
 
 /// Handles one call on `tappd.sock`. Methods that take a quote on real hardware wait for the quote driver.
-pub async fn call(instance: &Instance, method: &str, arguments: Arguments<'_>) -> Answer {
+pub(crate) async fn call(instance: &Instance, method: &str, arguments: Arguments<'_>) -> Answer {
     match method {
         "DeriveKey" => arguments.encode(&derive_key(instance, &arguments.read()?).await?),
         "DeriveK256Key" => arguments.encode(&derive_k256_key(instance, &arguments.read()?)?),

@@ -44,7 +44,7 @@ const REFUSED: &str =
     "Failed to sign the CSR: Failed to sign certificate: Failed to sign certificate";
 
 /// Handles `GetTlsKey`.
-pub fn tls_key(
+pub(crate) fn tls_key(
     instance: &Instance,
     arguments: &GetTlsKeyArgs,
 ) -> Result<GetTlsKeyResponse, String> {
@@ -52,7 +52,7 @@ pub fn tls_key(
 }
 
 /// The `app_cert` of `Info`: the leaf and its CAs in one PEM string. The key is discarded, so it proves nothing.
-pub fn demo_certificate(instance: &Instance) -> Result<String, String> {
+pub(crate) fn demo_certificate(instance: &Instance) -> Result<String, String> {
     let wanted = GetTlsKeyArgs {
         subject: "demo-cert".to_owned(),
         usage_ra_tls: true,

@@ -16,7 +16,7 @@ use serde::{Deserialize, Serialize};
 const GPU_NONCE_BYTES: usize = 32;
 
 /// Handles one call.
-pub async fn call(
+pub(crate) async fn call(
     instance: &Instance,
     method: &str,
     arguments: Arguments<'_>,

@@ -1,4 +1,5 @@
 //! Integration tests of the simulator: over its sockets, as a process, and against recordings of a real agent.
+#![allow(unreachable_pub)] // a test program exports nothing
 #![allow(clippy::unwrap_used)] // tests fail by panicking
 
 mod agent_over_a_socket;

@@ -1,6 +1,7 @@
 //! Ten thousand hostile documents from one seed. None may pass or panic, every refusal is short and printable, and
 //! memory stays bounded. `SYNOD_HOSTILE` sets another number of documents.
 
+#![allow(unreachable_pub)] // a test program exports nothing
 #![allow(clippy::unwrap_used)] // a test says what it expects by failing
 #![allow(clippy::disallowed_methods)] // looks at the clock and at its own memory, to tell the costs
 

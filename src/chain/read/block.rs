@@ -10,12 +10,12 @@ use synod_wire::BlockRef;
 
 /// How far a block's time may be ahead of a correct clock, in seconds.
 const AHEAD_MAX_S: u64 = 120;
-pub const BLOCK: &str = "eth_getBlockByNumber";
+pub(crate) const BLOCK: &str = "eth_getBlockByNumber";
 
 /// The fields of a block that matter here.
 #[derive(Deserialize, PartialEq)]
 #[serde(rename_all = "camelCase")]
-pub struct Head {
+pub(crate) struct Head {
     number: U64,
     hash: B256,
     timestamp: U64,
@@ -25,11 +25,16 @@ pub struct Head {
 
 impl Head {
     /// See [`fresh`].
-    pub fn fresh(&self, rpc: &Rpc, stale: Option<Duration>, now: u64) -> Result<(), ChainError> {
+    pub(crate) fn fresh(
+        &self,
+        rpc: &Rpc,
+        stale: Option<Duration>,
+        now: u64,
+    ) -> Result<(), ChainError> {
         fresh(&self.block(), rpc, stale, now)
     }
 
-    pub fn block(&self) -> BlockRef {
+    pub(crate) fn block(&self) -> BlockRef {
         BlockRef {
             number: self.number.to(),
             hash: convert::hash(self.hash),
@@ -40,7 +45,7 @@ impl Head {
 
 /// Rejects a latest block that is too old, because a stalled endpoint shows outdated members. Also rejects one dated in
 /// the future, because a ballot deadline derived from it would stay valid for too long.
-pub fn fresh(
+pub(crate) fn fresh(
     block: &BlockRef,
     rpc: &Rpc,
     stale: Option<Duration>,
@@ -70,7 +75,7 @@ pub fn fresh(
     }
 }
 
-pub async fn block_on(rpc: &Rpc, number: u64) -> Result<Option<Head>, ChainError> {
+pub(crate) async fn block_on(rpc: &Rpc, number: u64) -> Result<Option<Head>, ChainError> {
     let head: Option<Head> = rpc.ask(BLOCK, json!([U64::from(number), false])).await?;
     match head.as_ref().map(|head| head.block().number) {
         Some(found) if found != number => {
@@ -82,13 +87,13 @@ pub async fn block_on(rpc: &Rpc, number: u64) -> Result<Option<Head>, ChainError
 }
 
 /// The newest block.
-pub async fn head(rpc: &Rpc) -> Result<Head, ChainError> {
+pub(crate) async fn head(rpc: &Rpc) -> Result<Head, ChainError> {
     rpc.ask("eth_getBlockByNumber", json!(["latest", false]))
         .await
 }
 
 /// This machine's clock.
-pub fn unix_s() -> u64 {
+pub(crate) fn unix_s() -> u64 {
     let since = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH);
     // A node refuses to start with a clock before 1970.
     since.unwrap_or_default().as_secs()

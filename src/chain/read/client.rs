@@ -15,7 +15,7 @@ use synod_wire::{Address, Anchor, Ballot, BlockRef, ChainView, Hash, Incarnation
 /// Members per page; the contract's own limit.
 const PAGE_LEN: u64 = 100;
 /// Most tokens that a view is made of.
-pub const TOKENS_MAX: u64 = 2_000;
+pub(crate) const TOKENS_MAX: u64 = 2_000;
 
 /// Where the contract is.
 #[derive(Clone)]
@@ -327,7 +327,7 @@ impl Chain {
     }
 }
 
-pub fn call_params<C: SolCall>(to: Address, call: &C, block: Value) -> Value {
+pub(crate) fn call_params<C: SolCall>(to: Address, call: &C, block: Value) -> Value {
     let data = Bytes::from(call.abi_encode());
     json!([{ "to": to.to_string(), "data": data }, block])
 }
@@ -336,7 +336,7 @@ pub fn call_params<C: SolCall>(to: Address, call: &C, block: Value) -> Value {
 type Returned = Result<Bytes, String>;
 
 /// Calls a view on one endpoint, and rejects a result that does not decode.
-pub async fn call_on<C: SolCall>(
+pub(crate) async fn call_on<C: SolCall>(
     rpc: &Rpc,
     function: &'static str,
     params: &Value,
@@ -350,7 +350,7 @@ pub async fn call_on<C: SolCall>(
     }
 }
 
-pub fn decoded<C: SolCall>(
+pub(crate) fn decoded<C: SolCall>(
     rpc: &Rpc,
     function: &'static str,
     returned: Returned,
@@ -359,7 +359,7 @@ pub fn decoded<C: SolCall>(
     C::abi_decode_returns_validate(&bytes).map_err(|error| rpc.nonsense(function, error))
 }
 
-pub fn digest_call(ballot: &Ballot) -> abi::ballotDigestCall {
+pub(crate) fn digest_call(ballot: &Ballot) -> abi::ballotDigestCall {
     abi::ballotDigestCall {
         term: ballot.term.0,
         candidate: convert::to_id(ballot.candidate),

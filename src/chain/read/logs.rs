@@ -11,7 +11,7 @@ use std::ops::RangeInclusive;
 /// A log and its position. Other fields differ between clients, so endpoints would never agree on them.
 #[derive(Clone, Deserialize, PartialEq)]
 #[serde(rename_all = "camelCase")]
-pub struct MinedLog {
+pub(super) struct MinedLog {
     address: Address,
     topics: Vec<B256>,
     data: Bytes,
@@ -28,18 +28,18 @@ pub struct MinedLog {
 
 impl MinedLog {
     /// The log without its position.
-    pub fn to_log(&self) -> Log {
+    pub(super) fn to_log(&self) -> Log {
         Log::new_unchecked(self.address, self.topics.clone(), self.data.clone())
     }
 
     /// Whether the contract emitted it, in a block that is still canonical.
-    pub fn is_from(&self, chain: &Chain) -> bool {
+    pub(super) fn is_from(&self, chain: &Chain) -> bool {
         self.address == convert::to_address(chain.contract()) && !self.removed
     }
 }
 
 /// The contract's logs in `blocks` that match `topics`, oldest first, as a quorum of endpoints shows them.
-pub async fn logs(
+pub(super) async fn logs(
     chain: &Chain,
     topics: &Value,
     blocks: RangeInclusive<u64>,
@@ -69,7 +69,7 @@ async fn logs_on(
 }
 
 /// The contract's logs in the newest part of `blocks` that one request covers, and the first block of that part.
-pub async fn newest_page(
+pub(super) async fn newest_page(
     chain: &Chain,
     rpc: &Rpc,
     topics: &Value,

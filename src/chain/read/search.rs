@@ -4,7 +4,7 @@ use crate::ChainError;
 
 /// The first block for which `holds` is true, given that it is true from there up to `head`. The search starts at the
 /// head, so a recent block takes few requests and no old state.
-pub async fn first_block<F: Future<Output = Result<bool, ChainError>>>(
+pub(super) async fn first_block<F: Future<Output = Result<bool, ChainError>>>(
     head: u64,
     holds: impl Fn(u64) -> F,
 ) -> Result<u64, ChainError> {

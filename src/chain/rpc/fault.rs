@@ -55,7 +55,7 @@ const OVERLOADED: &[&str] = &[
 
 /// A JSON-RPC error object.
 #[derive(Clone, Deserialize)]
-pub struct Fault {
+pub(crate) struct Fault {
     /// 3 = reverted.
     #[serde(default)]
     pub code: i64,
@@ -69,7 +69,7 @@ pub struct Fault {
 
 /// Why a request failed, which decides whether it is repeated.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Class {
+pub(crate) enum Class {
     /// The endpoint wants fewer requests.
     RateLimited,
     /// The backend that got the request does not have the block yet.
@@ -95,7 +95,7 @@ pub enum Class {
 
 impl Class {
     /// The `outcome` label of the request metric.
-    pub fn label(self) -> &'static str {
+    pub(crate) fn label(self) -> &'static str {
         match self {
             Self::RateLimited => "rate_limited",
             Self::Lagging => "lagging",
@@ -110,7 +110,7 @@ impl Class {
     }
 
     /// Whether the same request may succeed later.
-    pub fn is_transient(self) -> bool {
+    pub(crate) fn is_transient(self) -> bool {
         match self {
             Self::RateLimited
             | Self::Lagging
@@ -126,18 +126,18 @@ impl Class {
 
 impl Fault {
     /// The bytes that a reverted call returned, if the endpoint shows them.
-    pub fn returned(&self) -> Option<Bytes> {
+    pub(crate) fn returned(&self) -> Option<Bytes> {
         let text = self.data.as_ref()?.as_str()?;
         text.get(text.find("0x")?..)?.parse().ok()
     }
 
     /// Whether the contract ran and reverted.
-    pub fn is_revert(&self) -> bool {
+    pub(crate) fn is_revert(&self) -> bool {
         self.code == 3 || self.message.contains("revert")
     }
 
     /// The class of this error as a response to `method`.
-    pub fn class(&self, method: &str) -> Class {
+    pub(crate) fn class(&self, method: &str) -> Class {
         let text = self.message.to_lowercase();
         let says = |phrases: &[&str]| phrases.iter().any(|phrase| text.contains(phrase));
         let names_method = says(&["method", &method.to_lowercase()]);

@@ -17,9 +17,9 @@ const FAILURE_KEPT: Duration = Duration::from_secs(30);
 /// The shortest interval between two messages that a command waits for this endpoint.
 const NOTICE_EVERY: Duration = Duration::from_secs(20);
 /// Log ranges in blocks, in the order in which they are tried.
-pub const LOG_RANGES: [u64; 7] = [1_000, 500, 100, 50, 10, 5, 1];
+pub(crate) const LOG_RANGES: [u64; 7] = [1_000, 500, 100, 50, 10, 5, 1];
 
-pub struct Health {
+pub(crate) struct Health {
     pub pacer: Pacer,
     /// The endpoint has reported the expected chain id.
     pub on_chain: bool,
@@ -36,7 +36,7 @@ pub struct Health {
 }
 
 impl Health {
-    pub fn new(now: Instant) -> Self {
+    pub(crate) fn new(now: Instant) -> Self {
         Self {
             pacer: Pacer::new(now),
             on_chain: false,
@@ -51,7 +51,7 @@ impl Health {
     }
 
     /// Records the outcome of one request; `None` is a success.
-    pub fn record(&mut self, now: Instant, method: &'static str, failure: Option<&Failure>) {
+    pub(crate) fn record(&mut self, now: Instant, method: &'static str, failure: Option<&Failure>) {
         self.last_error = failure.map(|failure| failure.why.clone());
         let failure = failure.map(|failure| failure.class);
         self.has_connected |= failure != Some(Class::Unreachable);
@@ -83,7 +83,7 @@ impl Health {
     }
 
     /// Why requests are delayed. `None` if the user was told recently.
-    pub fn notice(&mut self, now: Instant) -> Option<String> {
+    pub(crate) fn notice(&mut self, now: Instant) -> Option<String> {
         if now < self.next_notice {
             return None;
         }
@@ -97,11 +97,11 @@ impl Health {
     }
 
     /// Whether a request would be sent now and is likely to be answered.
-    pub fn is_ready(&self, now: Instant) -> bool {
+    pub(crate) fn is_ready(&self, now: Instant) -> bool {
         now >= self.failing_until && !self.pacer.is_paused(now)
     }
 
-    pub fn mark_missing(&mut self, now: Instant, method: &'static str, fault: Fault) {
+    pub(crate) fn mark_missing(&mut self, now: Instant, method: &'static str, fault: Fault) {
         let kept = if method == GET_LOGS {
             LIMIT_KEPT
         } else {
@@ -111,19 +111,19 @@ impl Health {
     }
 
     /// The error with which the endpoint recently declined this method.
-    pub fn missing(&self, now: Instant, method: &str) -> Option<Fault> {
+    pub(crate) fn missing(&self, now: Instant, method: &str) -> Option<Fault> {
         let (until, fault) = self.missing.get(method)?;
         (now < *until).then(|| fault.clone())
     }
 
     /// How many blocks one `eth_getLogs` may cover.
-    pub fn log_range(&self, now: Instant) -> u64 {
+    pub(crate) fn log_range(&self, now: Instant) -> u64 {
         let known = self.log_range.filter(|(until, _)| now < *until);
         known.map_or(LOG_RANGES[0], |(_, blocks)| blocks)
     }
 
     /// The endpoint rejected a range of `blocks`. Returns false if there is no smaller range to try.
-    pub fn shrink_log_range(&mut self, now: Instant, blocks: u64) -> bool {
+    pub(crate) fn shrink_log_range(&mut self, now: Instant, blocks: u64) -> bool {
         let smaller = LOG_RANGES.into_iter().find(|range| *range < blocks);
         self.log_range = smaller.map(|range| (now + LIMIT_KEPT, range));
         smaller.is_some()

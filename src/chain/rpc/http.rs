@@ -13,7 +13,7 @@ use std::time::{Duration, SystemTime};
 const RESPONSE_LEN_MAX: usize = 4 << 20;
 
 /// A request that returned no result.
-pub struct Failure {
+pub(crate) struct Failure {
     pub class: Class,
     pub why: String,
     /// Set if the endpoint processed the request and answered with a JSON-RPC error.
@@ -22,7 +22,7 @@ pub struct Failure {
 }
 
 impl Failure {
-    pub fn new(class: Class, why: impl ToString) -> Self {
+    pub(crate) fn new(class: Class, why: impl ToString) -> Self {
         Self {
             class,
             why: why.to_string(),
@@ -41,9 +41,9 @@ struct Response {
 }
 
 /// The JSON text of a result; `None` is `null`.
-pub type Outcome = Result<Option<Box<RawValue>>, Failure>;
+pub(super) type Outcome = Result<Option<Box<RawValue>>, Failure>;
 
-pub async fn post(request: RequestBuilder, method: &'static str) -> Outcome {
+pub(super) async fn post(request: RequestBuilder, method: &'static str) -> Outcome {
     let mut response = request.send().await.map_err(broken)?;
     let retry_after = retry_after(response.headers(), SystemTime::now());
     let mut body = Vec::new();

@@ -27,7 +27,7 @@ impl Default for Pace {
 
 /// The chain as a wallet needs it.
 #[derive(Clone, Copy)]
-pub struct Network<'a> {
+pub(crate) struct Network<'a> {
     /// The RPC endpoints.
     pub endpoints: &'a Endpoints,
     /// EIP-155.

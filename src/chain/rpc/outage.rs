@@ -3,14 +3,14 @@
 use std::time::Duration;
 
 /// How long one request waits. It covers the longest `Retry-After` that is honoured.
-pub const WAIT_MAX: Duration = Duration::from_secs(70);
+pub(super) const WAIT_MAX: Duration = Duration::from_secs(70);
 
 tokio::task_local! {
     static ON_WAIT: fn(&str);
 }
 
 /// The running task's listener, if its requests wait out outages.
-pub fn listener() -> Option<fn(&str)> {
+pub(super) fn listener() -> Option<fn(&str)> {
     ON_WAIT.try_with(|on_wait| *on_wait).ok()
 }
 

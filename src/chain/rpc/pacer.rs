@@ -19,7 +19,7 @@ const URGENT_LEAD: u32 = 2;
 /// The longest `Retry-After` that is honoured, so that one response cannot silence an endpoint for long.
 const RETRY_AFTER_MAX: Duration = Duration::from_secs(60);
 
-pub struct Pacer {
+pub(crate) struct Pacer {
     /// The interval at `paused_until`, from when it decays.
     interval: Duration,
     paused_until: Instant,
@@ -29,7 +29,7 @@ pub struct Pacer {
 }
 
 impl Pacer {
-    pub fn new(now: Instant) -> Self {
+    pub(crate) fn new(now: Instant) -> Self {
         Self {
             interval: Duration::ZERO,
             paused_until: now,
@@ -48,16 +48,16 @@ impl Pacer {
         interval
     }
 
-    pub fn is_paused(&self, now: Instant) -> bool {
+    pub(crate) fn is_paused(&self, now: Instant) -> bool {
         now < self.paused_until
     }
 
-    pub fn is_pacing(&self, now: Instant) -> bool {
+    pub(crate) fn is_pacing(&self, now: Instant) -> bool {
         !self.interval(now).is_zero()
     }
 
     /// Takes a slot, or returns how long to wait before trying again.
-    pub fn take(&mut self, now: Instant, priority: Priority) -> Result<(), Duration> {
+    pub(crate) fn take(&mut self, now: Instant, priority: Priority) -> Result<(), Duration> {
         let interval = self.interval(now);
         let lead = match priority {
             Priority::Urgent => interval * URGENT_LEAD,
@@ -73,7 +73,7 @@ impl Pacer {
     }
 
     /// The endpoint limited a request that was sent at `sent`.
-    pub fn limited(&mut self, sent: Instant, now: Instant, retry_after: Option<Duration>) {
+    pub(crate) fn limited(&mut self, sent: Instant, now: Instant, retry_after: Option<Duration>) {
         self.interval = self.interval(now);
         // Requests that were in flight together report the same limit, which counts once.
         if sent >= self.slowed_at {
@@ -88,7 +88,7 @@ impl Pacer {
     }
 
     /// A request succeeded. The long interval that an outage leaves behind shrinks faster than by decay alone.
-    pub fn served(&mut self) {
+    pub(crate) fn served(&mut self) {
         if self.interval > INTERVAL_FIRST {
             self.interval = (self.interval * 3 / 4).max(INTERVAL_FIRST);
         }
@@ -96,7 +96,7 @@ impl Pacer {
 }
 
 /// A random duration between half of `most` and `most`.
-pub fn jitter(most: Duration) -> Duration {
+pub(super) fn jitter(most: Duration) -> Duration {
     let random = RandomState::new().hash_one(()) as u16;
     most / 2 + (most / 2).mul_f64(f64::from(random) / f64::from(u16::MAX))
 }

@@ -5,20 +5,20 @@ tokio::task_local! {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Priority {
+pub(crate) enum Priority {
     Routine,
     Urgent,
 }
 
 impl Priority {
     /// The priority of the running task's requests.
-    pub fn current() -> Self {
+    pub(crate) fn current() -> Self {
         let set = PRIORITY.try_with(|priority| *priority);
         set.unwrap_or(Self::Routine)
     }
 
     /// Runs `work` with this priority.
-    pub fn scope<F: Future>(self, work: F) -> impl Future<Output = F::Output> {
+    pub(crate) fn scope<F: Future>(self, work: F) -> impl Future<Output = F::Output> {
         PRIORITY.scope(self, work)
     }
 }

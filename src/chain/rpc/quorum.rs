@@ -27,7 +27,7 @@ const LATE_MAX: Duration = Duration::from_millis(300);
 const HEDGE_AFTER: Duration = Duration::from_millis(500);
 
 /// A result that endpoints can agree on. As a trait object, it lets all queries share one compiled copy of the voting.
-pub trait Answer: Any + Send {
+pub(crate) trait Answer: Any + Send {
     fn equals(&self, other: &dyn Any) -> bool;
 }
 
@@ -46,7 +46,7 @@ impl PartialEq for dyn Answer {
 type Asking<'a> = BoxFuture<'a, Result<Box<dyn Answer>, ChainError>>;
 
 /// One or more endpoints of one chain.
-pub struct Endpoints {
+pub(crate) struct Endpoints {
     all: Vec<Rpc>,
     /// The same endpoints with a short retry limit, for callers that move on to the next one.
     brief: Vec<Rpc>,
@@ -62,7 +62,7 @@ impl Endpoints {
     ///
     /// # Panics
     /// If there is no endpoint.
-    pub fn new(all: Vec<Rpc>, agree: Option<usize>) -> Self {
+    pub(crate) fn new(all: Vec<Rpc>, agree: Option<usize>) -> Self {
         assert!(!all.is_empty(), "a chain has an endpoint");
         Self {
             brief: all.iter().map(|rpc| rpc.retrying_for(LATE_MAX)).collect(),
@@ -74,16 +74,16 @@ impl Endpoints {
     }
 
     /// An endpoint must report this chain id before its answer alone is believed.
-    pub fn on_chain(self, chain_id: u64) -> Self {
+    pub(crate) fn on_chain(self, chain_id: u64) -> Self {
         let chain_id = Some(chain_id);
         Self { chain_id, ..self }
     }
 
-    pub fn count(&self) -> usize {
+    pub(crate) fn count(&self) -> usize {
         self.all.len()
     }
 
-    pub fn quorum(&self) -> usize {
+    pub(crate) fn quorum(&self) -> usize {
         self.quorum
     }
 
@@ -105,17 +105,17 @@ impl Endpoints {
     }
 
     /// The endpoint that is asked first now.
-    pub fn first(&self) -> &Rpc {
+    pub(crate) fn first(&self) -> &Rpc {
         self.handle(self.order()[0])
     }
 
     /// All endpoints, in the configured order.
-    pub fn all(&self) -> impl Iterator<Item = &Rpc> {
+    pub(crate) fn all(&self) -> impl Iterator<Item = &Rpc> {
         self.all.iter()
     }
 
     /// The endpoints in an endless rotation. One that is not ready is skipped while a quorum is.
-    pub fn in_turn(&self) -> impl Iterator<Item = &Rpc> {
+    pub(crate) fn in_turn(&self) -> impl Iterator<Item = &Rpc> {
         let mut turns = self.order().into_iter().cycle();
         std::iter::from_fn(move || {
             let ready: Vec<bool> = self.all.iter().map(Rpc::is_ready).collect();
@@ -126,7 +126,7 @@ impl Endpoints {
     }
 
     /// Prefers the next endpoint, if `asked` is the one that is asked first.
-    pub fn pass_over(&self, asked: &Rpc) {
+    pub(crate) fn pass_over(&self, asked: &Rpc) {
         let first = self.order()[0];
         if asked.is(&self.all[first]) {
             let next = (first + 1) % self.count();
@@ -139,7 +139,7 @@ impl Endpoints {
     }
 
     /// The requests made so far.
-    pub fn requests(&self) -> Vec<RequestCount> {
+    pub(crate) fn requests(&self) -> Vec<RequestCount> {
         let mut requests = Vec::new();
         for (endpoint, rpc) in (1..).zip(&self.all) {
             for (&(method, outcome), &count) in &rpc.health().counts {
@@ -155,7 +155,7 @@ impl Endpoints {
     }
 
     /// The result of a request, once a quorum has returned it.
-    pub async fn ask<T: DeserializeOwned + Answer>(
+    pub(crate) async fn ask<T: DeserializeOwned + Answer>(
         &self,
         method: &'static str,
         params: Value,
@@ -165,7 +165,11 @@ impl Endpoints {
     }
 
     /// The first result of `ask` that `quorum` endpoints share. Every read fails over here.
-    pub async fn agreed<'a, T: Answer, F: Future<Output = Result<T, ChainError>> + Send + 'a>(
+    pub(crate) async fn agreed<
+        'a,
+        T: Answer,
+        F: Future<Output = Result<T, ChainError>> + Send + 'a,
+    >(
         &'a self,
         quorum: usize,
         method: &'static str,
@@ -238,7 +242,7 @@ impl Endpoints {
 
     /// The newest block that a quorum has reached. `ask` returns an endpoint's latest block and `number` reads its
     /// number. The block is returned too if a quorum has reported exactly that one, which saves a second request.
-    pub async fn reached<
+    pub(crate) async fn reached<
         'a,
         T: Answer + PartialEq,
         F: Future<Output = Result<T, ChainError>> + Send + 'a,
@@ -287,7 +291,7 @@ impl Endpoints {
     }
 
     /// Checks that a quorum returns the same answer as `asked` did.
-    pub async fn confirm<T: DeserializeOwned + PartialEq>(
+    pub(crate) async fn confirm<T: DeserializeOwned + PartialEq>(
         &self,
         asked: &Rpc,
         method: &'static str,
@@ -326,7 +330,7 @@ impl Endpoints {
 
     /// Collects answers that differ between honest endpoints, such as prices. It ends shortly after a quorum of them is
     /// `alike`, so a silent endpoint delays nothing unless its answer is needed to outvote another.
-    pub async fn survey<'a, T, F: Future<Output = T>>(
+    pub(crate) async fn survey<'a, T, F: Future<Output = T>>(
         &'a self,
         ask: impl Fn(&'a Rpc) -> F,
         alike: fn(&T, &T) -> bool,
@@ -358,7 +362,11 @@ impl Endpoints {
 
     /// Sends a signed transaction to every endpoint, so that none can withhold it, and returns once one accepts it. If
     /// none does, the result is that of the endpoint that is asked first.
-    pub async fn publish(&self, raw: &Bytes, hash: B256) -> Result<Result<(), Fault>, ChainError> {
+    pub(crate) async fn publish(
+        &self,
+        raw: &Bytes,
+        hash: B256,
+    ) -> Result<Result<(), Fault>, ChainError> {
         let first = self.first();
         let mut sending = FuturesUnordered::new();
         for rpc in &self.all {
@@ -378,21 +386,21 @@ impl Endpoints {
     }
 
     /// How many transactions of this account are in blocks.
-    pub async fn nonce(&self, account: Address) -> Result<u64, ChainError> {
+    pub(crate) async fn nonce(&self, account: Address) -> Result<u64, ChainError> {
         let account = [json!(account.to_string())];
         let count: U64 = self.at_newest("eth_getTransactionCount", &account).await?;
         Ok(count.to())
     }
 
     /// The balance of an account. More than 2^128 wei does not exist.
-    pub async fn balance_wei(&self, account: Address) -> Result<u128, ChainError> {
+    pub(crate) async fn balance_wei(&self, account: Address) -> Result<u128, ChainError> {
         let account = [json!(account.to_string())];
         let balance: U256 = self.at_newest("eth_getBalance", &account).await?;
         Ok(balance.saturating_to())
     }
 
     /// The agreed result at the newest block that a quorum has reached. The block is appended to `params`.
-    pub async fn at_newest<T: DeserializeOwned + Answer>(
+    pub(crate) async fn at_newest<T: DeserializeOwned + Answer>(
         &self,
         method: &'static str,
         params: &[Value],
@@ -441,7 +449,7 @@ impl Endpoints {
 }
 
 /// For a survey in which any answer counts, but no error.
-pub fn both_ok<T>(one: &Result<T, ChainError>, other: &Result<T, ChainError>) -> bool {
+pub(crate) fn both_ok<T>(one: &Result<T, ChainError>, other: &Result<T, ChainError>) -> bool {
     one.is_ok() && other.is_ok()
 }
 
@@ -454,7 +462,7 @@ fn too_few(quorum: usize, agree: usize, reasons: &[String]) -> String {
 }
 
 /// Fails unless the endpoint serves this chain.
-pub async fn expect_chain(rpc: &Rpc, expected: u64) -> Result<(), ChainError> {
+pub(crate) async fn expect_chain(rpc: &Rpc, expected: u64) -> Result<(), ChainError> {
     let found = rpc.chain_id().await?;
     if found != expected {
         return Err(ChainError::WrongChain {

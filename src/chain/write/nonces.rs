@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 
 /// The nonces that are not mined yet.
 #[derive(Debug, Default)]
-pub struct Nonces(BTreeMap<u64, Slot>);
+pub(super) struct Nonces(BTreeMap<u64, Slot>);
 
 #[derive(Debug, Default)]
 struct Slot {
@@ -20,7 +20,7 @@ struct Slot {
 
 impl Nonces {
     /// Takes the first free nonce from `mined` on. Also returns the fees needed to replace an earlier use of it.
-    pub fn hold(&mut self, mined: u64) -> (u64, Option<Fees>) {
+    pub(super) fn hold(&mut self, mined: u64) -> (u64, Option<Fees>) {
         // A sender that still waits for its receipt keeps its slot.
         self.0.retain(|nonce, slot| *nonce >= mined || slot.held);
         let mut nonce = mined;
@@ -33,40 +33,40 @@ impl Nonces {
     }
 
     /// A transaction was signed under it.
-    pub fn signed(&mut self, nonce: u64, fees: Fees) {
+    pub(super) fn signed(&mut self, nonce: u64, fees: Fees) {
         let slot = self.0.entry(nonce).or_default();
         slot.before = slot.signed;
         slot.signed = Some(slot.signed.map_or(fees, |before| before.or(fees)));
     }
 
     /// Whether a sender is waiting for it.
-    pub fn is_held(&self, nonce: u64) -> bool {
+    pub(super) fn is_held(&self, nonce: u64) -> bool {
         self.0.get(&nonce).is_some_and(|slot| slot.held)
     }
 
     /// The latest signature was rejected for a reason other than its fee, so the next one has nothing to outbid.
     /// Otherwise each attempt of an empty wallet would raise the fee.
-    pub fn rejected(&mut self, nonce: u64) {
+    pub(super) fn rejected(&mut self, nonce: u64) {
         if let Some(slot) = self.0.get_mut(&nonce) {
             slot.signed = slot.before;
         }
     }
 
     /// A transaction with this nonce is mined, so there is nothing left to replace.
-    pub fn mined(&mut self, nonce: u64) {
+    pub(super) fn mined(&mut self, nonce: u64) {
         if let Some(slot) = self.0.get_mut(&nonce) {
             slot.signed = None;
         }
     }
 
     /// The fee per gas that replaces any unconfirmed transaction; 0 if there is none.
-    pub fn replacement_fee_wei(&self) -> u128 {
+    pub(super) fn replacement_fee_wei(&self) -> u128 {
         let signed = self.0.values().filter_map(|slot| slot.signed);
         signed.map(|fees| fees.raised().max).max().unwrap_or(0)
     }
 
     /// Frees the nonce. A transaction signed under it may still be mined.
-    pub fn release(&mut self, nonce: u64) {
+    pub(super) fn release(&mut self, nonce: u64) {
         if let Some(slot) = self.0.get_mut(&nonce) {
             slot.held = false;
             if slot.signed.is_none() {

@@ -20,7 +20,7 @@ const ROLLUP_MARGIN: u128 = 2;
 /// Quotes of honest endpoints differ by less than this factor.
 const SPREAD_MAX: u128 = 2;
 /// Most wei per gas that we sign: 2,000 gwei.
-pub const FEE_MAX: u128 = 2_000_000_000_000;
+pub(crate) const FEE_MAX: u128 = 2_000_000_000_000;
 
 /// What a transaction would cost.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -42,7 +42,7 @@ impl Cost {
 
 /// The terms of a transaction, with the fees that a rollup charges on top of gas.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Quote {
+pub(crate) struct Quote {
     pub cost: Cost,
     /// The gas estimate without a margin.
     estimate: u64,
@@ -51,7 +51,7 @@ pub struct Quote {
 }
 
 impl Quote {
-    pub fn fees(&self) -> Fees {
+    pub(crate) fn fees(&self) -> Fees {
         Fees {
             max: self.cost.fee_wei,
             tip: self.cost.tip_wei,
@@ -59,17 +59,17 @@ impl Quote {
     }
 
     /// The same transaction with other fees.
-    pub fn at(mut self, fees: Fees) -> Self {
+    pub(crate) fn at(mut self, fees: Fees) -> Self {
         (self.cost.fee_wei, self.cost.tip_wei) = (fees.max, fees.tip);
         self
     }
 
-    pub fn rollup_reserve_wei(&self) -> u128 {
+    pub(crate) fn rollup_reserve_wei(&self) -> u128 {
         self.rollup_fee_wei.saturating_mul(ROLLUP_MARGIN)
     }
 
     /// All of the gas at the highest fee, plus the reserve for rollup fees.
-    pub fn most_wei(&self) -> u128 {
+    pub(crate) fn most_wei(&self) -> u128 {
         self.cost
             .most_wei()
             .saturating_add(self.rollup_reserve_wei())
@@ -77,7 +77,7 @@ impl Quote {
 
     /// Whether the margins of this quote still cover a newer one.
     #[cfg(feature = "operator")]
-    pub fn covers(&self, newer: &Self) -> bool {
+    pub(crate) fn covers(&self, newer: &Self) -> bool {
         let base_fee_wei = newer.cost.fee_wei.saturating_sub(newer.cost.tip_wei) / 2;
         newer.estimate <= self.cost.gas
             && base_fee_wei <= self.cost.fee_wei
@@ -87,7 +87,7 @@ impl Quote {
 
 /// Where a quote gets its rollup fee.
 #[derive(Clone, Copy)]
-pub enum RollupFee {
+pub(crate) enum RollupFee {
     /// From the chain's fee oracle.
     Ask,
     /// So many wei, without a request.
@@ -103,7 +103,7 @@ struct LatestBlock {
 }
 
 /// Converts an endpoint's error. Insufficient funds become `NoGas`.
-pub fn refused(
+pub(crate) fn refused(
     rpc: &Rpc,
     from: Address,
     request: &Request,
@@ -126,7 +126,7 @@ pub fn refused(
 
 /// Quotes a request at the median of the endpoints, so one liar can neither inflate the cost nor make it run out of
 /// gas. It fails only if more endpoints refuse than answer.
-pub async fn quote(
+pub(crate) async fn quote(
     network: Network<'_>,
     from: Address,
     request: &Request,
@@ -177,7 +177,7 @@ fn alike(one: &Result<Quote, ChainError>, other: &Result<Quote, ChainError>) -> 
 
 /// The gas and the fees of a request, without rollup fees.
 #[cfg(feature = "operator")]
-pub async fn cost(
+pub(crate) async fn cost(
     network: Network<'_>,
     from: Address,
     request: &Request,
@@ -232,14 +232,17 @@ fn with_margin(estimate: u64, block_gas_limit: u64) -> u64 {
 }
 
 /// What to reserve for each byte of a transaction on a rollup; 0 on other chains, or if no endpoint answers.
-pub async fn rollup_reserve_per_byte(network: Network<'_>) -> u128 {
+pub(crate) async fn rollup_reserve_per_byte(network: Network<'_>) -> u128 {
     let results = network.endpoints.survey(rollup::fee_per_byte_wei, both_ok);
     let (fees, _) = partition(results.await);
     upper_median(fees).saturating_mul(ROLLUP_MARGIN)
 }
 
 /// The median of the endpoints' current fees.
-pub async fn market(network: Network<'_>, function: &'static str) -> Result<Fees, ChainError> {
+pub(crate) async fn market(
+    network: Network<'_>,
+    function: &'static str,
+) -> Result<Fees, ChainError> {
     let results = network
         .endpoints
         .survey(|asked| fees(asked, function), both_ok)
@@ -299,7 +302,7 @@ async fn estimate(rpc: &Rpc, from: Address, request: &Request) -> Result<u64, Ch
 }
 
 /// The call object of `eth_call` and `eth_estimateGas`.
-pub fn call_object(from: Address, request: &Request) -> Value {
+pub(crate) fn call_object(from: Address, request: &Request) -> Value {
     let mut object = json!({ "from": from.to_string(), "value": U256::from(request.value_wei), "data": request.input });
     if let (TxKind::Call(to), Some(object)) = (request.to, object.as_object_mut()) {
         object.insert("to".to_owned(), json!(to));
@@ -330,7 +333,7 @@ async fn block_and_fees(rpc: &Rpc) -> Result<(LatestBlock, Fees), ChainError> {
 }
 
 /// Rejects a fee per gas or a total cost that is too high to sign.
-pub fn within_limits(
+pub(crate) fn within_limits(
     rpc: &Rpc,
     function: &'static str,
     fees: Fees,

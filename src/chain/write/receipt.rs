@@ -12,7 +12,7 @@ const RECEIPT: &str = "eth_getTransactionReceipt";
 /// A transaction's receipt. The wallet returns one only after checking `status`.
 #[derive(Deserialize)]
 #[serde(rename_all = "camelCase")]
-pub struct Receipt {
+pub(crate) struct Receipt {
     /// Its hash.
     pub transaction_hash: B256,
     /// Its block.
@@ -41,14 +41,14 @@ pub struct Receipt {
 
 impl Receipt {
     /// Everything that the sender paid, except the value.
-    pub fn paid_wei(&self) -> u128 {
+    pub(crate) fn paid_wei(&self) -> u128 {
         let gas = self.gas_used.to::<u128>();
         let execution = gas.saturating_mul(self.effective_gas_price.saturating_to());
         execution.saturating_add(self.rollup_fee_wei())
     }
 
     /// The L1 data fee and the operator fee, which the OP Stack charges on top of gas.
-    pub fn rollup_fee_wei(&self) -> u128 {
+    pub(crate) fn rollup_fee_wei(&self) -> u128 {
         let number = |field: Option<U256>| field.unwrap_or_default().saturating_to::<u128>();
         let scaled = number(self.operator_fee_scalar).saturating_mul(self.gas_used.to());
         let operator = match self.da_footprint_gas_scalar {
@@ -61,7 +61,7 @@ impl Receipt {
 
     /// The address of the contract that it deployed. An error names `rpc`.
     #[cfg(feature = "operator")]
-    pub fn deployed(&self, rpc: &Rpc) -> Result<Address, ChainError> {
+    pub(crate) fn deployed(&self, rpc: &Rpc) -> Result<Address, ChainError> {
         let tx = self.transaction_hash;
         let why = format!("the receipt of {tx} has no contract address");
         let address = self.contract_address.map(convert::address);
@@ -89,7 +89,10 @@ impl PartialEq for Receipt {
 }
 
 /// The number of mined transactions of an account, as enough endpoints report it.
-pub async fn mined_nonce(endpoints: &Endpoints, account: Address) -> Result<u64, ChainError> {
+pub(crate) async fn mined_nonce(
+    endpoints: &Endpoints,
+    account: Address,
+) -> Result<u64, ChainError> {
     const METHOD: &str = "eth_getTransactionCount";
     // Endpoints at different blocks usually agree on the nonce, which saves the requests that find a common block.
     if endpoints.quorum() > 1 {
@@ -102,7 +105,7 @@ pub async fn mined_nonce(endpoints: &Endpoints, account: Address) -> Result<u64,
 }
 
 /// Like [`receipt`], from the first endpoint that answers.
-pub async fn find_receipt(
+pub(super) async fn find_receipt(
     endpoints: &Endpoints,
     hashes: &[B256],
 ) -> Result<Option<Receipt>, ChainError> {
@@ -117,7 +120,7 @@ pub async fn find_receipt(
 }
 
 /// The receipt of whichever of these transactions is in a sealed block, as enough endpoints report it.
-pub async fn receipt(
+pub(super) async fn receipt(
     endpoints: &Endpoints,
     asked: &Rpc,
     hashes: &[B256],
@@ -150,7 +153,7 @@ pub struct Sent {
     pub gas_used: u64,
 }
 
-pub fn sent(receipt: &Receipt) -> Sent {
+pub(crate) fn sent(receipt: &Receipt) -> Sent {
     Sent {
         tx: convert::hash(receipt.transaction_hash),
         block: receipt.block_number.to(),

@@ -7,7 +7,7 @@ use synod_wire::Address;
 
 /// Price of a transaction, wei per gas.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Fees {
+pub(crate) struct Fees {
     /// At most, tip included.
     pub max: u128,
     /// The part for the block's producer.
@@ -16,7 +16,7 @@ pub struct Fees {
 
 impl Fees {
     /// The fees of a replacement. geth requires a tenth more in both fields, so an eighth is enough.
-    pub fn raised(self) -> Self {
+    pub(crate) fn raised(self) -> Self {
         let more = |wei: u128| wei.saturating_add(wei / 8).saturating_add(1);
         Self {
             max: more(self.max),
@@ -25,7 +25,7 @@ impl Fees {
     }
 
     /// The maximum of each field.
-    pub fn or(self, other: Self) -> Self {
+    pub(crate) fn or(self, other: Self) -> Self {
         Self {
             max: self.max.max(other.max),
             tip: self.tip.max(other.tip),
@@ -33,7 +33,7 @@ impl Fees {
     }
 
     /// Caps both fields.
-    pub fn at_most(self, wei: u128) -> Self {
+    pub(crate) fn at_most(self, wei: u128) -> Self {
         Self {
             max: self.max.min(wei),
             tip: self.tip.min(wei),
@@ -42,7 +42,7 @@ impl Fees {
 }
 
 /// A call, payment or deployment to be sent.
-pub struct Request {
+pub(crate) struct Request {
     /// What it does, for errors.
     pub function: &'static str,
     /// The recipient, or none for a deployment.
@@ -57,7 +57,7 @@ pub struct Request {
 
 impl Request {
     /// A call that carries no ether.
-    pub fn call(function: &'static str, to: Address, input: Vec<u8>) -> Self {
+    pub(crate) fn call(function: &'static str, to: Address, input: Vec<u8>) -> Self {
         Self {
             function,
             to: TxKind::Call(convert::to_address(to)),
@@ -68,7 +68,7 @@ impl Request {
     }
 
     /// The unsigned transaction.
-    pub fn transaction(&self, chain_id: u64, nonce: u64, gas: u64, fees: Fees) -> TxEip1559 {
+    pub(crate) fn transaction(&self, chain_id: u64, nonce: u64, gas: u64, fees: Fees) -> TxEip1559 {
         TxEip1559 {
             chain_id,
             nonce,

@@ -5,7 +5,7 @@ mod refusal;
 mod sender;
 mod versions;
 
-pub use sender::{OnSigned, Policy};
+pub(crate) use sender::{OnSigned, Policy};
 
 use crate::read::block::unix_s;
 use crate::rpc::Network;

@@ -39,7 +39,7 @@ impl EtcdMethod {
 
 /// When a failed request is sent again.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub enum Repeat {
+pub(super) enum Repeat {
     Always,
     IfNotApplied,
 }
@@ -58,7 +58,7 @@ const REPEATABLE: [[&str; 2]; 8] = [
 
 impl Repeat {
     /// An unknown path counts as a write.
-    pub fn of(path: &str) -> Self {
+    pub(super) fn of(path: &str) -> Self {
         match path.starts_with("/receipts/")
             || REPEATABLE
                 .as_flattened()

@@ -15,14 +15,14 @@ const NOT_WRITTEN: [&str; 3] = [
     "synod: writes are paused",
 ];
 
-pub struct Reply {
+pub(super) struct Reply {
     pub response: Response<Bytes>,
     pub trailers: Option<HeaderMap>,
 }
 
 impl Reply {
     /// Sends a request once. A node that reports itself unavailable counts like a lost connection.
-    pub async fn fetch(channel: &Channel, request: Request<Bytes>) -> Result<Self, Lost> {
+    pub(super) async fn fetch(channel: &Channel, request: Request<Bytes>) -> Result<Self, Lost> {
         let (head, body) = channel.send(request.map(Into::into)).await?.into_parts();
         let body = Limited::new(body, RESPONSE_LEN_MAX).collect().await;
         let body = body.map_err(|why| Lost {
@@ -37,7 +37,7 @@ impl Reply {
     }
 
     /// The gRPC code and the message of an error, in either protocol.
-    pub fn failure(&self) -> Option<(i32, String)> {
+    pub(super) fn failure(&self) -> Option<(i32, String)> {
         let headers = self.trailers.as_ref().unwrap_or(self.response.headers());
         if let Some(status) = Status::from_header_map(headers) {
             return (status.code() != Code::Ok)

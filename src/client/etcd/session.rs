@@ -21,7 +21,7 @@ const PROBE_COUNTER: &str = "synod.probe";
 const PROOF_LIFETIME: Duration = Duration::from_secs(300);
 const HEALTH_TIMEOUT: Duration = Duration::from_secs(5);
 
-pub struct Session {
+pub(super) struct Session {
     pub channel: Arc<Channel>,
     node: usize,
     proved_at: Instant,
@@ -30,7 +30,7 @@ pub struct Session {
 
 impl Session {
     /// Makes the next request try the other nodes first.
-    pub fn suspect(&self) {
+    pub(super) fn suspect(&self) {
         self.is_suspect.store(true, Ordering::Relaxed);
     }
 
@@ -39,14 +39,14 @@ impl Session {
     }
 }
 
-pub struct Sessions {
+pub(super) struct Sessions {
     client: Client,
     latest: watch::Sender<Option<Arc<Session>>>,
     choosing: Mutex<()>,
 }
 
 impl Sessions {
-    pub fn new(client: Client) -> Self {
+    pub(super) fn new(client: Client) -> Self {
         Self {
             client,
             latest: watch::Sender::new(None),
@@ -54,15 +54,15 @@ impl Sessions {
         }
     }
 
-    pub fn timeout(&self) -> Duration {
+    pub(super) fn timeout(&self) -> Duration {
         self.client.parts().0.timeout
     }
 
-    pub fn latest(&self) -> Option<Arc<Session>> {
+    pub(super) fn latest(&self) -> Option<Arc<Session>> {
         self.latest.borrow().clone()
     }
 
-    pub async fn current(&self) -> Result<Arc<Session>, Error> {
+    pub(super) async fn current(&self) -> Result<Arc<Session>, Error> {
         let usable = || {
             self.latest()
                 .filter(|it| it.works() && it.proved_at.elapsed() < PROOF_LIFETIME)
@@ -85,7 +85,7 @@ impl Sessions {
     }
 
     /// A healthy node gets a new probe only when its proof is old, which also moves streams off a removed node.
-    pub async fn check(&self) -> Result<Arc<Session>, Error> {
+    pub(super) async fn check(&self) -> Result<Arc<Session>, Error> {
         if let Some(session) = self.latest().filter(|it| it.works()) {
             let health = session.channel.get("/readyz/linearizable_read", ANSWER_MAX);
             match timeout(HEALTH_TIMEOUT, health).await {
@@ -101,7 +101,7 @@ impl Sessions {
     }
 
     /// Ends when another connection has replaced this session's.
-    pub fn left(&self, session: &Session) -> impl Future<Output = ()> + Send + use<> {
+    pub(super) fn left(&self, session: &Session) -> impl Future<Output = ()> + Send + use<> {
         let (mut latest, channel) = (self.latest.subscribe(), Arc::clone(&session.channel));
         async move {
             let is_other = |it: &Option<Arc<Session>>| {

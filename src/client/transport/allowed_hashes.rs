@@ -31,7 +31,7 @@ const REFRESH_WAIT: Duration = Duration::from_millis(250);
 /// One read of the lists answers all questions for this long.
 const LIST_LIFETIME: Duration = Duration::from_secs(10);
 
-pub struct AllowedHashes {
+pub(crate) struct AllowedHashes {
     policy: Policy,
     rule: ContractRule,
     settings: ChainSettings,
@@ -47,7 +47,7 @@ struct Source {
 }
 
 impl AllowedHashes {
-    pub fn new(config: &Config, follow: &FollowContract) -> Result<Arc<Self>, Error> {
+    pub(crate) fn new(config: &Config, follow: &FollowContract) -> Result<Arc<Self>, Error> {
         let is_development = config.chain_id == DEVELOPMENT_CHAIN;
         check_endpoints(follow, config.chain_id).map_err(Error::Invalid)?;
         let mut policy = config.policy.clone();
@@ -74,7 +74,7 @@ impl AllowedHashes {
 
     /// The policy with which the caller must verify this document. It lists the document's hashes if the contract
     /// allows them.
-    pub async fn policy_for(
+    pub(crate) async fn policy_for(
         self: &Arc<Self>,
         document: &Document,
         now: u64,

@@ -43,7 +43,7 @@ const RENEWAL_PAUSE: Duration = Duration::from_secs(1);
 type BoxError = Box<dyn std::error::Error + Send + Sync>;
 
 /// What all connections of a client share.
-pub struct Dialer {
+pub(crate) struct Dialer {
     pub tls: TlsConnector,
     pub config: Config,
     pub hashes: Option<Arc<AllowedHashes>>,
@@ -51,13 +51,13 @@ pub struct Dialer {
 }
 
 /// A request that failed in a way that another node may not.
-pub struct Lost {
+pub(crate) struct Lost {
     /// If not, it had no effect.
     pub may_apply: bool,
     pub why: String,
 }
 
-pub struct Channel {
+pub(crate) struct Channel {
     link: Link,
     /// The node at the other end, by its evidence.
     peer: (Token, SessionPublic),
@@ -74,7 +74,7 @@ struct Link {
 }
 
 impl Channel {
-    pub async fn open(url: &str, dialer: &Arc<Dialer>) -> Result<Self, Error> {
+    pub(crate) async fn open(url: &str, dialer: &Arc<Dialer>) -> Result<Self, Error> {
         if !url.starts_with("https://") {
             let why = format!("node {url}: an attested connection needs https://");
             return Err(Error::Invalid(why));
@@ -97,29 +97,36 @@ impl Channel {
         })
     }
 
-    pub fn url(&self) -> &str {
+    pub(crate) fn url(&self) -> &str {
         &self.link.url
     }
 
-    pub fn is_open(&self) -> bool {
+    pub(crate) fn is_open(&self) -> bool {
         !self.link.sender.is_closed() && !self.renewal.is_finished()
     }
 
-    pub async fn is_among(&self, voters: &[Voter]) -> Result<bool, Error> {
+    pub(crate) async fn is_among(&self, voters: &[Voter]) -> Result<bool, Error> {
         let is_listed = |peer| voters.iter().any(|it| (it.token, it.session) == peer);
         // A node that registers again gets a new session key.
         Ok(is_listed(self.peer) || is_listed(self.link.verify(&self.dialer).await?.0))
     }
 
     /// Sends a request once. Only the path and the query of its URI count.
-    pub async fn send(&self, mut request: Request<Body>) -> Result<Response<Incoming>, Lost> {
+    pub(crate) async fn send(
+        &self,
+        mut request: Request<Body>,
+    ) -> Result<Response<Incoming>, Lost> {
         if let Some(bearer) = &self.dialer.bearer {
             request.headers_mut().insert(AUTHORIZATION, bearer.clone());
         }
         self.link.send(request).await
     }
 
-    pub async fn get(&self, path: &str, len_max: usize) -> Result<(StatusCode, Bytes), Error> {
+    pub(crate) async fn get(
+        &self,
+        path: &str,
+        len_max: usize,
+    ) -> Result<(StatusCode, Bytes), Error> {
         collect(self.url(), self.send(get(path)?).await, len_max).await
     }
 }
@@ -275,7 +282,7 @@ fn get(path: &str) -> Result<Request<Body>, Error> {
     request.map_err(|why| Error::Invalid(why.to_string()))
 }
 
-pub async fn collect(
+pub(super) async fn collect(
     url: &str,
     response: Result<Response<Incoming>, Lost>,
     len_max: usize,

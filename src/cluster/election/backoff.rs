@@ -11,11 +11,11 @@ pub(crate) struct Backoff {
 }
 
 impl Backoff {
-    pub fn is_waiting(&self, view: &View) -> bool {
+    pub(crate) fn is_waiting(&self, view: &View) -> bool {
         view.now < self.until
     }
 
-    pub fn on_failed_term(&mut self, cx: Context) {
+    pub(crate) fn on_failed_term(&mut self, cx: Context) {
         self.failed_terms += 1;
         let wait_ms = cx.view.settings.submit_ms << self.failed_terms.min(DOUBLINGS_MAX);
         // Backing off would only delay the cold start that further failures lead to.
@@ -25,7 +25,7 @@ impl Backoff {
     }
 
     /// Call when this node leads, or when a peer comes or goes, because the next election may then end differently.
-    pub fn reset(&mut self) {
+    pub(crate) fn reset(&mut self) {
         *self = Self::default();
     }
 }

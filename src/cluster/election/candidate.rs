@@ -39,18 +39,18 @@ pub(crate) struct Candidate {
 }
 
 impl Candidate {
-    pub fn is_standing(&self) -> bool {
+    pub(crate) fn is_standing(&self) -> bool {
         matches!(self.phase, Phase::Collecting(_) | Phase::Submitted(_))
     }
 
-    pub fn tally(&mut self) -> Option<&mut Tally> {
+    pub(crate) fn tally(&mut self) -> Option<&mut Tally> {
         match &mut self.phase {
             Phase::Collecting(tally) => Some(tally),
             _ => None,
         }
     }
 
-    pub fn reset(&mut self, view: &View) {
+    pub(crate) fn reset(&mut self, view: &View) {
         self.enter(view, Phase::Idle, 0);
     }
 
@@ -59,7 +59,7 @@ impl Candidate {
     }
 
     /// Moves to the next phase if that is due. Returns the tally if ballots should be requested now.
-    pub fn advance(&mut self, cx: Context, out: &mut Outbox) -> Option<&mut Tally> {
+    pub(crate) fn advance(&mut self, cx: Context, out: &mut Outbox) -> Option<&mut Tally> {
         let (view, timed_out) = (cx.view, cx.view.now >= self.until);
         if !cx.is_successor() && !cx.leader_gone() {
             // This also ends an expired transfer, and lets the others go first when this node next fails as leader.
@@ -134,7 +134,7 @@ impl Candidate {
     }
 
     /// Answers a lower-ranked node with OK. This node stands only once it sees for itself that the leader is gone.
-    pub fn on_election(&self, cx: Context, term: Term, rank: Rank, out: &mut Outbox) {
+    pub(crate) fn on_election(&self, cx: Context, term: Term, rank: Rank, out: &mut Outbox) {
         let (view, (_, from), position) = (cx.view, rank, cx.view.raft.position);
         if cx.leadership.role(view) == TermRole::Leader {
             return out.send(from, winner::coordinator(view, view.highest_term()));
@@ -146,7 +146,7 @@ impl Candidate {
         }
     }
 
-    pub fn on_ok(&mut self, view: &View, term: Term, rank @ (_, from): Rank) {
+    pub(crate) fn on_ok(&mut self, view: &View, term: Term, rank @ (_, from): Rank) {
         if rank > view.rank() && view.next_term() == Some(term) {
             if self.yielded_to.0 != term {
                 self.yielded_to = (term, BTreeSet::new());
@@ -160,15 +160,15 @@ impl Candidate {
         }
     }
 
-    pub fn has_submitted(&self) -> bool {
+    pub(crate) fn has_submitted(&self) -> bool {
         matches!(self.phase, Phase::Submitted(_))
     }
 
-    pub fn await_contract(&mut self, view: &View, term: Term, timeout_ms: u64) {
+    pub(crate) fn await_contract(&mut self, view: &View, term: Term, timeout_ms: u64) {
         self.enter(view, Phase::Submitted(term), timeout_ms);
     }
 
-    pub fn on_transaction_failed(&mut self, view: &View, term: Term, out: &mut Outbox) {
+    pub(crate) fn on_transaction_failed(&mut self, view: &View, term: Term, out: &mut Outbox) {
         if matches!(self.phase, Phase::Submitted(own) if own == term) {
             self.enter(view, Phase::Idle, view.settings.heartbeat_ms);
             out.push(Effect::LookAtChain);

@@ -30,16 +30,22 @@ pub(crate) struct Relay {
 }
 
 impl Relay {
-    pub fn is_busy(&self) -> bool {
+    pub(crate) fn is_busy(&self) -> bool {
         self.unpaid.is_some() || !self.received.is_empty()
     }
 
-    pub fn submit(&mut self, certificate: Certificate, out: &mut Outbox) {
+    pub(crate) fn submit(&mut self, certificate: Certificate, out: &mut Outbox) {
         self.submitted = Some(certificate.clone());
         out.push(Effect::Elect(certificate));
     }
 
-    pub fn on_unpaid(&mut self, view: &View, term: Term, own: &mut Candidate, out: &mut Outbox) {
+    pub(crate) fn on_unpaid(
+        &mut self,
+        view: &View,
+        term: Term,
+        own: &mut Candidate,
+        out: &mut Outbox,
+    ) {
         let submitted = self.submitted.take().filter(|it| it.ballot.term == term);
         if let Some(certificate) = submitted.filter(|_| own.has_submitted()) {
             // The member that pays needs a block too.
@@ -50,7 +56,7 @@ impl Relay {
         }
     }
 
-    pub fn broadcast_own(&mut self, view: &View, out: &mut Outbox) {
+    pub(crate) fn broadcast_own(&mut self, view: &View, out: &mut Outbox) {
         let due = self.unpaid.take_if(|(_, due)| view.now >= *due);
         if let Some((certificate, _)) = due.filter(|(it, _)| is_current(view, &it.ballot)) {
             for part in certificate.signatures.chunks(SIGNATURES_MAX) {
@@ -61,7 +67,13 @@ impl Relay {
         }
     }
 
-    pub fn on_part(&mut self, view: &View, from: Token, ballot: Ballot, part: &[SignedBallot]) {
+    pub(crate) fn on_part(
+        &mut self,
+        view: &View,
+        from: Token,
+        ballot: Ballot,
+        part: &[SignedBallot],
+    ) {
         let is_next = view.next_term() == Some(ballot.term);
         if view.chain_silent || !is_next || !view.is_valid_candidate(from, &ballot) {
             return;
@@ -90,7 +102,7 @@ impl Relay {
         self.received.insert(from, received);
     }
 
-    pub fn pay_if_due(&mut self, view: &View, out: &mut Outbox) {
+    pub(crate) fn pay_if_due(&mut self, view: &View, out: &mut Outbox) {
         self.received.retain(|_, it| is_current(view, &it.ballot));
         let is_due = |it: &&Received| it.pay_at.is_some_and(|at| view.now >= at);
         let due = self.received.values().find(is_due);

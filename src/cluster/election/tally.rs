@@ -30,7 +30,7 @@ pub(crate) struct Tally {
 impl Tally {
     /// Starts with the candidate's own ballot. `None` if this node may not stand now. `failed` is the last ballot that
     /// got too few signatures.
-    pub fn open(cx: Context, term: Term, failed: Option<Ballot>) -> Option<Self> {
+    pub(crate) fn open(cx: Context, term: Term, failed: Option<Ballot>) -> Option<Self> {
         let (view, me) = (cx.view, &cx.view.me);
         let cold = may_stand(cx)?;
         let failed = failed.filter(|it| it.term == term).map(|it| it.anchor);
@@ -54,16 +54,21 @@ impl Tally {
         })
     }
 
-    pub fn ballot(&self) -> Ballot {
+    pub(crate) fn ballot(&self) -> Ballot {
         self.ballot
     }
 
-    pub fn is_due(&self, view: &View) -> bool {
+    pub(crate) fn is_due(&self, view: &View) -> bool {
         view.now >= self.request_due
     }
 
     /// Requests the missing ballots. Returns false if too few voters are reachable to try.
-    pub fn request_ballots(&mut self, cx: Context, winner: &mut Winner, out: &mut Outbox) -> bool {
+    pub(crate) fn request_ballots(
+        &mut self,
+        cx: Context,
+        winner: &mut Winner,
+        out: &mut Outbox,
+    ) -> bool {
         let (view, cold) = (cx.view, self.cold);
         self.request_due = view.now + RETRY_MS;
         if cold != Cold::No {
@@ -89,7 +94,12 @@ impl Tally {
     }
 
     /// Returns whether the vote counts.
-    pub fn add(&mut self, cx: Context, winner: &Winner, (ballot, signed, voice): Vote) -> bool {
+    pub(crate) fn add(
+        &mut self,
+        cx: Context,
+        winner: &Winner,
+        (ballot, signed, voice): Vote,
+    ) -> bool {
         let (view, from) = (cx.view, signed.token);
         let trusts_disks = cx.recovery.tolerance != RollbackTolerance::All || resumes(cx);
         let known = self.votes.get(&from).copied();
@@ -110,7 +120,13 @@ impl Tally {
         counts
     }
 
-    pub fn on_refusal(&mut self, view: &View, term: Term, reason: BallotRefusal, out: &mut Outbox) {
+    pub(crate) fn on_refusal(
+        &mut self,
+        view: &View,
+        term: Term,
+        reason: BallotRefusal,
+        out: &mut Outbox,
+    ) {
         if self.ballot.term == term {
             let is_down = |leader| view.peers.detector.is_refused(leader);
             if reason == BallotRefusal::LeaderLives && view.contract_leader().is_some_and(is_down) {
@@ -121,7 +137,7 @@ impl Tally {
     }
 
     /// Returns the certificate if the votes suffice, and records what its winner will need.
-    pub fn certify(&self, cx: Context, winner: &mut Winner) -> Option<Certificate> {
+    pub(crate) fn certify(&self, cx: Context, winner: &mut Winner) -> Option<Certificate> {
         let (ballot, votes) = (self.ballot, &self.votes);
         let meets_tolerance = cx.recovery.tolerance.is_met(cx.view, votes);
         // To give up the anchor, every recovering signer needs its owner's consent.

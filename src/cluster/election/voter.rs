@@ -95,13 +95,13 @@ pub(crate) struct Voter {
 
 impl Voter {
     /// Whether a ballot for a later term still binds this node.
-    pub fn has_promised(&self, view: &View) -> bool {
+    pub(crate) fn has_promised(&self, view: &View) -> bool {
         matches!(self.promise, Some(it) if view.now < it.until_ms && it.term > view.highest_term())
     }
 
     /// A ballot that confirms the leader promises nothing. The signer accepts only that candidate's entries, so it
     /// cannot get ahead of it, and writes need not wait for the contract.
-    pub fn on_signed(&mut self, cx: Context, ballot: &Ballot) {
+    pub(crate) fn on_signed(&mut self, cx: Context, ballot: &Ballot) {
         let (view, term, deadline) = (cx.view, ballot.term, ballot.deadline);
         if cx.successor() == Some(ballot.candidate) && view.is_elected(ballot.candidate) {
             return;
@@ -118,7 +118,7 @@ impl Voter {
         self.promise = Some(Promise { term, until_ms });
     }
 
-    pub fn on_contract_term(&mut self, term: Term) {
+    pub(crate) fn on_contract_term(&mut self, term: Term) {
         self.promise.take_if(|promise| term >= promise.term);
     }
 }

@@ -33,7 +33,7 @@ pub(crate) struct Winner {
 
 impl Winner {
     /// Each step is repeated until Raft reports that it is done.
-    pub fn start_term(&mut self, cx: Context, term: Term, out: &mut Outbox) {
+    pub(crate) fn start_term(&mut self, cx: Context, term: Term, out: &mut Outbox) {
         let is_waived = !self.starts_term_cold(cx, term) || self.has_consent();
         if !cx.recovery.anchor.allows(is_waived) {
             return;
@@ -55,14 +55,14 @@ impl Winner {
         }
     }
 
-    pub fn announce(&mut self, view: &View, term: Term, out: &mut Outbox) {
+    pub(crate) fn announce(&mut self, view: &View, term: Term, out: &mut Outbox) {
         if self.announced.replace(term) != Some(term) {
             out.notify(Notice::Leading(term));
             (0..view.settings.join_copies).for_each(|_| out.broadcast(coordinator(view, term)));
         }
     }
 
-    pub fn required_votes(&self, cx: Context) -> Option<&BTreeSet<Token>> {
+    pub(crate) fn required_votes(&self, cx: Context) -> Option<&BTreeSet<Token>> {
         // The log alone does not show that the term has begun, because its TermStart may predate a reorganisation.
         let term = cx
             .view
@@ -74,24 +74,24 @@ impl Winner {
 
     /// The rollback tolerance binds every candidate that has asked as a cold start in this term, even if all ballots
     /// that arrived are from up-to-date voters. A recovering voter whose ballot got lost still grants its Raft vote.
-    pub fn must_rule_out_loss(&self, cx: Context, term: Term) -> bool {
+    pub(crate) fn must_rule_out_loss(&self, cx: Context, term: Term) -> bool {
         self.asked_cold(term) && !cx.forecast.trusts_every_disk()
     }
 
-    pub fn starts_term_cold(&self, cx: Context, term: Term) -> bool {
+    pub(crate) fn starts_term_cold(&self, cx: Context, term: Term) -> bool {
         let is_cold = self.asked_cold(term) || cx.is_recovering() || !cx.view.raft.born;
         is_cold && self.announced != Some(term)
     }
 
-    pub fn asked_cold(&self, term: Term) -> bool {
+    pub(crate) fn asked_cold(&self, term: Term) -> bool {
         self.candidacies.get(&term).is_some_and(|it| it.is_cold)
     }
 
-    pub fn has_consent(&self) -> bool {
+    pub(crate) fn has_consent(&self) -> bool {
         !self.consenting_voters.is_empty()
     }
 
-    pub fn on_certificate(&mut self, term: Term, votes: &Votes, required: BTreeSet<Token>) {
+    pub(crate) fn on_certificate(&mut self, term: Term, votes: &Votes, required: BTreeSet<Token>) {
         let candidacy = self.candidacy(term);
         (candidacy.required_votes, candidacy.has_certificate) = (required, true);
         let signers = |voice| votes.keys().copied().filter(move |it| votes[it] == voice);
@@ -100,14 +100,14 @@ impl Winner {
     }
 
     /// Call when a window opens. A certificate that is not mined yet may rely on this leader having no successor.
-    pub fn forget_certificates(&mut self) {
+    pub(crate) fn forget_certificates(&mut self) {
         self.candidacies
             .values_mut()
             .for_each(|it| it.has_certificate = false);
     }
 
     /// A recording says nothing about rollbacks. If recovering nodes may vote for its winner, it needs every voter.
-    pub fn on_won(&mut self, cx: Context, term: Term) {
+    pub(crate) fn on_won(&mut self, cx: Context, term: Term) {
         if !self.candidacy(term).has_certificate {
             let votes = cx.forecast.possible_votes(|_| self.asked_cold(term));
             self.on_certificate(term, &votes, cx.view.raft_voters());

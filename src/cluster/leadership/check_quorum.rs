@@ -16,14 +16,14 @@ pub(super) struct CheckQuorum {
 }
 
 impl CheckQuorum {
-    pub fn holds(&self, view: &View) -> bool {
+    pub(super) fn holds(&self, view: &View) -> bool {
         let follows = |it| view.role_of(it) == Some(Role::Follower) && view.peers.is_alive(it);
         let is_followed = || majority(&view.seats(), |it| it == view.me.token || follows(it));
         let may_stall = self.stalled_ms < STALLED_MAX_MS && !view.was_starved();
         view.raft.leading || view.raft.stalled && may_stall && is_followed()
     }
 
-    pub fn on_tick(&mut self, view: &View) {
+    pub(super) fn on_tick(&mut self, view: &View) {
         let since = self.acknowledged_since.unwrap_or(view.now);
         self.acknowledged_since = view.raft.leading.then_some(since);
         if view.raft.leading && view.now - since >= RESET_AFTER_MS {

@@ -26,7 +26,7 @@ impl Timer {
         (self.index, self.waited_ms) = (index, if waits { waited_ms } else { 0 });
     }
 
-    pub fn is_stuck(&self, view: &View) -> bool {
+    pub(crate) fn is_stuck(&self, view: &View) -> bool {
         self.waited_ms >= stuck_after_ms(view)
     }
 }
@@ -43,7 +43,7 @@ pub(crate) struct Progress {
 }
 
 impl Progress {
-    pub fn on_tick(&mut self, view: &View, writes_paused: bool) {
+    pub(crate) fn on_tick(&mut self, view: &View, writes_paused: bool) {
         // Time in which this process did not run is no fault of its disk or its peers.
         let elapsed_ms = (view.now - view.last_tick).min(2 * view.settings.heartbeat_ms);
         let (durable, applied) = (view.raft.position.index, view.raft.applied);
@@ -57,11 +57,11 @@ impl Progress {
         self.paused.observe(paused, elapsed_ms);
     }
 
-    pub fn node_is_stuck(&self, view: &View) -> bool {
+    pub(crate) fn node_is_stuck(&self, view: &View) -> bool {
         self.disk.is_stuck(view) || self.apply.is_stuck(view)
     }
 
-    pub fn must_step_down(&self, view: &View) -> bool {
+    pub(crate) fn must_step_down(&self, view: &View) -> bool {
         self.node_is_stuck(view)
             || view.raft.leading && self.commit.is_stuck(view) && others_could_lead(view)
             // `TermStart` names the election's transaction, so a winner that has lost the chain cannot write it.
@@ -72,7 +72,7 @@ impl Progress {
     }
 
     /// CheckQuorum, seen from a follower that may still receive the leader's appends.
-    pub fn leader_has_stepped_down(&self, view: &View) -> bool {
+    pub(crate) fn leader_has_stepped_down(&self, view: &View) -> bool {
         self.resigned.waited_ms >= view.settings.fail_ms && resigned_term(view).is_some()
     }
 }

@@ -61,7 +61,11 @@ pub(crate) struct Transfer {
 
 impl Transfer {
     /// An operator of this node asks for an election.
-    pub fn call(&mut self, node: Node, out: &mut Outbox) -> Result<Option<HandOver>, CallRefusal> {
+    pub(crate) fn call(
+        &mut self,
+        node: Node,
+        out: &mut Outbox,
+    ) -> Result<Option<HandOver>, CallRefusal> {
         let view = node.view;
         require(!node.is_recovering, CallRefusal::Muted)?;
         require(!view.chain_silent, CallRefusal::ChainSilent)?;
@@ -92,12 +96,12 @@ impl Transfer {
         Ok(None)
     }
 
-    pub fn is_calling(&self) -> bool {
+    pub(crate) fn is_calling(&self) -> bool {
         self.call.is_some()
     }
 
     /// Sends CALL_ELECTION once per heartbeat. If the leader is gone, an ordinary election does what was asked.
-    pub fn repeat_call(&mut self, node: Node, out: &mut Outbox) {
+    pub(crate) fn repeat_call(&mut self, node: Node, out: &mut Outbox) {
         let (view, successor) = (node.view, self.successor(node.view));
         let Some(call) = &mut self.call else { return };
         if successor.is_some() || view.next_term() != Some(call.term) || node.leader_gone {
@@ -111,7 +115,7 @@ impl Transfer {
         }
     }
 
-    pub fn on_call(&mut self, node: Node, from: Token, term: Term) -> Option<HandOver> {
+    pub(crate) fn on_call(&mut self, node: Node, from: Token, term: Term) -> Option<HandOver> {
         let (view, interval_ms) = (node.view, call_interval_ms(node.view));
         let is_entitled = view.may_elect(from) && view.peers.is_up_to_date(from);
         let is_recent = |at| view.now - at < interval_ms * CALLER_INTERVALS;
@@ -126,7 +130,7 @@ impl Transfer {
     }
 
     /// As in classic Bully, a higher id takes over from a healthy leader, once it has been alive for long enough.
-    pub fn preemption(&self, node: Node) -> Option<HandOver> {
+    pub(crate) fn preemption(&self, node: Node) -> Option<HandOver> {
         let (view, alive_ms) = (node.view, node.view.settings.preempt_after_ms?);
         let apart_ms = alive_ms.saturating_mul(PREEMPT_INTERVALS);
         if self.began_within(view, apart_ms.max(call_interval_ms(view))) || !may_transfer(node) {
@@ -143,7 +147,7 @@ impl Transfer {
     }
 
     /// A peer's report can be one heartbeat older than this node's, so it is compared with the older commit index.
-    pub fn keeps_up(&self, view: &View, token: Token) -> bool {
+    pub(crate) fn keeps_up(&self, view: &View, token: Token) -> bool {
         let is_near = view.peers.heartbeat(token).is_some_and(|beat| {
             !beat.muted
                 && beat.term == view.highest_term()
@@ -153,12 +157,12 @@ impl Transfer {
         token == view.me.token || is_near && view.peers.is_alive(token)
     }
 
-    pub fn on_own_heartbeat(&mut self, view: &View) {
+    pub(crate) fn on_own_heartbeat(&mut self, view: &View) {
         self.committed = [self.committed[1], view.raft.committed];
     }
 
     /// The leader's first HAND_OVER counts. Another one counts only after half a call interval.
-    pub fn accepts(&self, node: Node, from: Token, (term, to): HandOver) -> bool {
+    pub(crate) fn accepts(&self, node: Node, from: Token, (term, to): HandOver) -> bool {
         let view = node.view;
         let is_eligible = match to == view.me.token {
             true => view.is_elector() && !node.is_recovering,
@@ -169,7 +173,7 @@ impl Transfer {
         is_from_leader && view.next_term() == Some(term) && !too_soon && is_eligible
     }
 
-    pub fn open_window(&mut self, view: &View, (term, to): HandOver, out: &mut Outbox) {
+    pub(crate) fn open_window(&mut self, view: &View, (term, to): HandOver, out: &mut Outbox) {
         self.began_at = Some(view.now);
         self.window = Some(((term, to), view.now..view.now + window_ms(view)));
         out.notify(Notice::HandsOver { term, to });
@@ -177,29 +181,29 @@ impl Transfer {
     }
 
     /// Time spent waiting for the chain does not count against an open window, up to the length of one more.
-    pub fn extend_window(&mut self, view: &View) {
+    pub(crate) fn extend_window(&mut self, view: &View) {
         if let Some((_, open)) = self.window.as_mut().filter(|(_, it)| view.now < it.end) {
             open.end = view.now.min(open.start + window_ms(view)) + window_ms(view);
         }
     }
 
     /// The node that the leader has named for the next term, while the window is open.
-    pub fn successor(&self, view: &View) -> Option<Token> {
+    pub(crate) fn successor(&self, view: &View) -> Option<Token> {
         let ((term, to), open) = self.window.as_ref()?;
         (view.now < open.end && view.next_term() == Some(*term)).then_some(*to)
     }
 
     /// A leader may have written since the last tick. It knows where its log ends only after a tick within the window.
-    pub fn knows_end_of_log(&self, view: &View) -> bool {
+    pub(crate) fn knows_end_of_log(&self, view: &View) -> bool {
         view.won().is_none() || matches!(&self.window, Some((_, it)) if view.last_tick > it.start)
     }
 
-    pub fn has_paused_for(&self, view: &View, ms: u64) -> bool {
+    pub(crate) fn has_paused_for(&self, view: &View, ms: u64) -> bool {
         matches!(&self.window, Some((_, it)) if view.last_tick >= it.start + ms)
     }
 
     /// Records a transfer that no HAND_OVER has announced, so that a preemption does not undo it at once.
-    pub fn on_done(&mut self, view: &View) {
+    pub(crate) fn on_done(&mut self, view: &View) {
         self.began_at = Some(view.now);
     }
 

@@ -21,7 +21,7 @@ pub(crate) struct ColdStart {
 }
 
 impl ColdStart {
-    pub fn has_begun(&self, cx: Context) -> bool {
+    pub(crate) fn has_begun(&self, cx: Context) -> bool {
         let (view, wait_ms) = (cx.view, cx.view.settings.cold_start_wait_ms);
         // After a long pause, a frame can arrive before the tick that updates these timers.
         let is_fresh = view.now - view.last_tick <= 2 * view.settings.heartbeat_ms;
@@ -34,29 +34,29 @@ impl ColdStart {
     }
 
     /// Whether this node is a recovering voter, and the others have had time to finish the cold start without it.
-    pub fn is_overdue(&self, cx: Context) -> bool {
+    pub(crate) fn is_overdue(&self, cx: Context) -> bool {
         let waits = matches!(self.needed_since, Some(at) if cx.view.now - at >= round_ms(cx.view));
         let is_voter = cx.is_recovering() && cx.view.is_elector();
         // A node that was elected a moment ago may still start its term.
         waits && is_voter && cx.leader_gone() && self.has_begun(cx)
     }
 
-    pub fn is_needed(&self) -> bool {
+    pub(crate) fn is_needed(&self) -> bool {
         self.needed_since.is_some()
     }
 
-    pub fn is_leaderless_for(&self, view: &View, ms: u64) -> bool {
+    pub(crate) fn is_leaderless_for(&self, view: &View, ms: u64) -> bool {
         self.leaderless_since.is_some_and(|at| view.now - at >= ms)
     }
 
     /// How many more winners must fail to lead before recovering voters vote. `None` if no such voter is present.
-    pub fn failures_left(&self, forecast: Forecast) -> Option<u32> {
+    pub(crate) fn failures_left(&self, forecast: Forecast) -> Option<u32> {
         let is_recovering = |it| forecast.view.is_present(it) && !forecast.is_up_to_date(it);
         let any = forecast.view.all_voters().into_iter().any(is_recovering);
         any.then(|| FAILED_TERMS.saturating_sub(self.failed_terms))
     }
 
-    pub fn on_tick(&mut self, forecast: Forecast, leader_gone: bool) {
+    pub(crate) fn on_tick(&mut self, forecast: Forecast, leader_gone: bool) {
         let (view, now) = (forecast.view, forecast.view.now);
         // A wait during which this process did not run proves nothing.
         let awake = !view.was_starved();
@@ -71,7 +71,7 @@ impl ColdStart {
 
     /// Logs name different voters while a change of voters is uncommitted. So an up-to-date candidate may need a
     /// recovering node that sees no need for a cold start. It joins in if it or the candidate has the longest log.
-    pub fn on_request(&mut self, forecast: Forecast, from: Token, log: LogPosition) {
+    pub(crate) fn on_request(&mut self, forecast: Forecast, from: Token, log: LogPosition) {
         let view = forecast.view;
         let is_credible = forecast.is_up_to_date(from) && view.may_elect(from);
         if is_credible && view.is_longest(log.max(view.raft.position)) && forecast.is_recovering {
@@ -79,7 +79,7 @@ impl ColdStart {
         }
     }
 
-    pub fn on_term_end(&mut self, view: &View, term: Term) {
+    pub(crate) fn on_term_end(&mut self, view: &View, term: Term) {
         let failed = !view.has_started(term);
         self.failed_terms = if failed { self.failed_terms + 1 } else { 0 };
     }

@@ -13,28 +13,28 @@ pub(crate) struct Forecast<'a> {
 
 impl Forecast<'_> {
     /// Whether a node, which may be this one, is neither recovering nor stopped.
-    pub fn is_up_to_date(self, token: Token) -> bool {
+    pub(crate) fn is_up_to_date(self, token: Token) -> bool {
         match token == self.view.me.token {
             true => !self.is_recovering && !self.view.raft.stopped,
             false => self.view.peers.is_up_to_date(token),
         }
     }
 
-    pub fn is_ready(self, token: Token) -> bool {
+    pub(crate) fn is_ready(self, token: Token) -> bool {
         self.view.is_present(token) && self.is_up_to_date(token)
     }
 
     /// A voter that the contract no longer lists cannot restart, so it is assumed to be up to date.
-    pub fn has_raft_vote(self, token: Token) -> bool {
+    pub(crate) fn has_raft_vote(self, token: Token) -> bool {
         self.is_up_to_date(token) || !self.view.is_member(token)
     }
 
-    pub fn could_vote_for(self, token: Token, log: LogPosition) -> bool {
+    pub(crate) fn could_vote_for(self, token: Token, log: LogPosition) -> bool {
         self.view.is_reachable(token) && self.view.position_of(token) <= log
     }
 
     /// Whether a quorum needs a recovering node: that of the seats, or Raft's, which may count unseated voters.
-    pub fn needs_recovering_voters(self) -> bool {
+    pub(crate) fn needs_recovering_voters(self) -> bool {
         let best = self.best_log(|token| self.is_ready(token));
         let votes = |token| self.has_raft_vote(token) && self.could_vote_for(token, best);
         !majority(&self.view.seats(), |token| self.is_ready(token))
@@ -42,7 +42,7 @@ impl Forecast<'_> {
     }
 
     /// Whether some seated node could win the Raft vote if recovering nodes vote too.
-    pub fn anyone_could_win(self) -> bool {
+    pub(crate) fn anyone_could_win(self) -> bool {
         let best = self.best_log(|token| self.view.is_present(token));
         self.view.raft_majority(|it| self.could_vote_for(it, best))
     }
@@ -53,12 +53,12 @@ impl Forecast<'_> {
         logs.max().unwrap_or_default()
     }
 
-    pub fn trusts_every_disk(self) -> bool {
+    pub(crate) fn trusts_every_disk(self) -> bool {
         self.tolerance.in_force(self.view) == RollbackTolerance::NONE
     }
 
     /// The votes of the voters that are present and sign, if no owner steps in.
-    pub fn possible_votes(self, signs: impl Fn(Token) -> bool) -> Votes {
+    pub(crate) fn possible_votes(self, signs: impl Fn(Token) -> bool) -> Votes {
         let voters = self.view.all_voters().into_iter();
         let signers = voters.filter(|token| self.view.is_present(*token) && signs(*token));
         let vote = |token| match self.is_up_to_date(token) {
@@ -69,12 +69,12 @@ impl Forecast<'_> {
     }
 
     /// A ballot for a hopeless candidate would only make its signer reject a leader that returns.
-    pub fn cold_start_could_elect(self, log: LogPosition) -> bool {
+    pub(crate) fn cold_start_could_elect(self, log: LogPosition) -> bool {
         self.could_suffice(&self.possible_votes(|token| self.view.position_of(token) <= log))
     }
 
     /// The voter sets in this node's log may be stale, so the seats are an alternative.
-    pub fn could_suffice(self, votes: &Votes) -> bool {
+    pub(crate) fn could_suffice(self, votes: &Votes) -> bool {
         match self.tolerance.in_force(self.view) {
             RollbackTolerance::NONE => true,
             RollbackTolerance::All => false,
@@ -85,7 +85,7 @@ impl Forecast<'_> {
     }
 
     /// Whether a cold start could finish with the ballots of these voters alone.
-    pub fn cold_start_could_finish_with(self, signs: impl Fn(Token) -> bool) -> bool {
+    pub(crate) fn cold_start_could_finish_with(self, signs: impl Fn(Token) -> bool) -> bool {
         let (view, votes) = (self.view, self.possible_votes(&signs));
         view.raft_majority(|token| signs(token) || self.is_up_to_date(token))
             && (self.trusts_every_disk() || self.tolerance.covers_raft_voters(view, &votes))

@@ -25,11 +25,11 @@ pub(crate) struct Joining {
 }
 
 impl Joining {
-    pub fn is_done(&self) -> bool {
+    pub(crate) fn is_done(&self) -> bool {
         self.phase == Phase::Done
     }
 
-    pub fn is_sending(&self, view: &View, mute: Mute) -> bool {
+    pub(crate) fn is_sending(&self, view: &View, mute: Mute) -> bool {
         let needs_answer = match mute {
             Mute::Unmuted => !self.is_done(),
             Mute::Muted { target } => target.is_none(),
@@ -38,7 +38,7 @@ impl Joining {
         needs_answer || self.sent < view.settings.join_copies
     }
 
-    pub fn on_tick(&mut self, view: &View, role: TermRole, mute: Mute, out: &mut Outbox) {
+    pub(crate) fn on_tick(&mut self, view: &View, role: TermRole, mute: Mute, out: &mut Outbox) {
         if role == TermRole::Leader {
             self.phase = Phase::Done;
         }
@@ -51,7 +51,13 @@ impl Joining {
     }
 
     /// Accepts only an answer to this boot's JOIN, from the current leader, in the term of the registration or later.
-    pub fn accept(&mut self, view: &View, from: Token, it: JoinResponse, out: &mut Outbox) -> bool {
+    pub(crate) fn accept(
+        &mut self,
+        view: &View,
+        from: Token,
+        it: JoinResponse,
+        out: &mut Outbox,
+    ) -> bool {
         if it.nonce != view.me.nonce {
             return false;
         }
@@ -67,7 +73,7 @@ impl Joining {
     }
 
     /// Reports that this node has caught up with the leader's answer, if there was one.
-    pub fn finish(&mut self, view: &View, out: &mut Outbox) {
+    pub(crate) fn finish(&mut self, view: &View, out: &mut Outbox) {
         if let Phase::CatchingUp(leader, members) = &self.phase {
             let (leader, mut members) = (*leader, members.clone());
             members.push(view.me.token);

@@ -15,11 +15,11 @@ pub(crate) struct OwnerConsent {
 
 impl OwnerConsent {
     /// The consent covers only the longest log present, so that what is left is not lost too.
-    pub fn covers(&self, view: &View, log: LogPosition) -> bool {
+    pub(crate) fn covers(&self, view: &View, log: LogPosition) -> bool {
         self.is_given && view.is_longest(log)
     }
 
-    pub fn report(&mut self, loss: Option<Loss>, out: &mut Outbox) {
+    pub(crate) fn report(&mut self, loss: Option<Loss>, out: &mut Outbox) {
         if let Some(loss) = loss.filter(|_| !self.is_given && loss != self.reported) {
             self.reported = Some(loss);
             out.notify(Notice::Lost(loss));

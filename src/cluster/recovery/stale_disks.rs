@@ -21,7 +21,7 @@ struct Disk {
 pub(crate) struct StaleDisks(BTreeMap<Token, Disk>);
 
 impl StaleDisks {
-    pub fn on_heartbeat(&mut self, view: &View, from: Token, beat: &Heartbeat) {
+    pub(crate) fn on_heartbeat(&mut self, view: &View, from: Token, beat: &Heartbeat) {
         if let Some(mut disk) = self.current(view, from) {
             disk.position = beat.position;
             if !beat.muted {
@@ -32,7 +32,13 @@ impl StaleDisks {
     }
 
     /// Reports a peer that booted with less than it had.
-    pub fn on_join(&mut self, view: &View, token: Token, found: LogPosition, out: &mut Outbox) {
+    pub(crate) fn on_join(
+        &mut self,
+        view: &View,
+        token: Token,
+        found: LogPosition,
+        out: &mut Outbox,
+    ) {
         if let Some(mut disk) = self.current(view, token).filter(|disk| !disk.compared) {
             (disk.compared, disk.position) = (true, disk.position.max(found));
             self.0.insert(token, disk);
@@ -47,7 +53,7 @@ impl StaleDisks {
     }
 
     /// Whether this peer's log ends before an earlier one of its own.
-    pub fn is_behind(&self, view: &View, token: Token) -> bool {
+    pub(crate) fn is_behind(&self, view: &View, token: Token) -> bool {
         matches!(self.current(view, token), Some(disk) if disk.position < disk.floor)
     }
 

@@ -56,7 +56,7 @@ pub(crate) struct VotingRight {
 }
 
 impl VotingRight {
-    pub fn new(me: &Identity) -> Self {
+    pub(crate) fn new(me: &Identity) -> Self {
         Self {
             state: match me.restarted {
                 true => Mute::Muted { target: None },
@@ -67,15 +67,15 @@ impl VotingRight {
         }
     }
 
-    pub fn state(&self) -> Mute {
+    pub(crate) fn state(&self) -> Mute {
         self.state
     }
 
-    pub fn signed_term(&self) -> Term {
+    pub(crate) fn signed_term(&self) -> Term {
         self.signed_term
     }
 
-    pub fn is_recovering(&self) -> bool {
+    pub(crate) fn is_recovering(&self) -> bool {
         !self.state.may_speak()
     }
 
@@ -104,7 +104,13 @@ impl VotingRight {
     }
 
     /// Records that this node supports a candidate whose log ends at `log`.
-    pub fn support(&mut self, view: &View, ballot: &Ballot, log: LogPosition, out: &mut Outbox) {
+    pub(crate) fn support(
+        &mut self,
+        view: &View,
+        ballot: &Ballot,
+        log: LogPosition,
+        out: &mut Outbox,
+    ) {
         if !self.is_recovering() {
             return;
         }
@@ -119,7 +125,7 @@ impl VotingRight {
 
     /// A recovering node grants its Raft vote only to a winner that it supported, and only in that term. Any other
     /// winner may not have checked the rollback tolerance.
-    pub fn follow_winner(&mut self, view: &View, out: &mut Outbox) {
+    pub(crate) fn follow_winner(&mut self, view: &View, out: &mut Outbox) {
         self.forget_old_target(view);
         match (self.state, self.winners_log_len(view)) {
             (Mute::Muted { target: None }, Some(_)) => {

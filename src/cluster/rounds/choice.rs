@@ -59,7 +59,7 @@ pub(crate) struct Choice {
 
 impl Choice {
     /// Returns whether the leader has just gone.
-    pub fn observe(&mut self, cx: Context) -> bool {
+    pub(crate) fn observe(&mut self, cx: Context) -> bool {
         let (view, is_gone, was_gone) = (cx.view, cx.leader_gone(), self.gone_since.is_some());
         self.gone_since = is_gone.then_some(self.gone_since.unwrap_or(view.now));
         if is_gone {
@@ -73,7 +73,7 @@ impl Choice {
     }
 
     /// Whether a round is likely to succeed. A ballot for the contract would only delay it.
-    pub fn is_promising(&self, facts: Facts) -> bool {
+    pub(crate) fn is_promising(&self, facts: Facts) -> bool {
         let view = facts.cx.view;
         facts.window.is_open(view)
             && facts.is_majority(true, |_| true)
@@ -84,7 +84,7 @@ impl Choice {
     }
 
     /// Another node's round that this node should follow now.
-    pub fn to_follow(&self, facts: Facts) -> Option<Round> {
+    pub(crate) fn to_follow(&self, facts: Facts) -> Option<Round> {
         let (cx, view) = (facts.cx, facts.cx.view);
         // A claim may have counted on this node, even if the leader has been heard again since.
         let had_doubts = self
@@ -118,7 +118,7 @@ impl Choice {
     }
 
     /// Whether this node's round has failed, and the contract's leader works after all.
-    pub fn should_return(facts: Facts) -> bool {
+    pub(crate) fn should_return(facts: Facts) -> bool {
         let view = facts.cx.view;
         let report = view
             .chain
@@ -130,7 +130,7 @@ impl Choice {
     }
 
     /// The round that this node should claim now.
-    pub fn claim(&mut self, facts: Facts) -> Option<Round> {
+    pub(crate) fn claim(&mut self, facts: Facts) -> Option<Round> {
         let (view, log) = (facts.cx.view, facts.cx.view.raft.position);
         let is_supported = facts.cx.leader_gone()
             && facts.is_majority(true, |it| it.seeks_leader.is_some_and(|end| end <= log));
@@ -186,7 +186,7 @@ impl Choice {
         }
     }
 
-    pub fn on_round(&mut self, round: Round) {
+    pub(crate) fn on_round(&mut self, round: Round) {
         self.highest = self.highest.max(Some(round));
         self.failed_rounds = self.failed_rounds.saturating_add(1);
         (self.gone_since, self.supported_since) = (None, None);

@@ -36,12 +36,12 @@ pub(crate) struct Recording {
 
 impl Recording {
     /// Whether an attempt waits for a recent view of the chain.
-    pub fn is_due(&self, view: &View) -> bool {
+    pub(crate) fn is_due(&self, view: &View) -> bool {
         self.is_active && self.attempts.as_ref().is_some_and(|it| view.now >= it.due)
     }
 
     /// Whether the contract is about to name the present leader, which would undo a hand-over.
-    pub fn is_imminent(&self, view: &View) -> bool {
+    pub(crate) fn is_imminent(&self, view: &View) -> bool {
         let wait_ms = 2 * view.block_ms() + view.settings.gather_ms;
         self.held_view.is_some()
             || self
@@ -49,7 +49,7 @@ impl Recording {
                 .is_some_and(|(term, at)| view.next_term() == Some(term) && view.now - at < wait_ms)
     }
 
-    pub fn on_tick(&mut self, cx: Context, is_wanted: bool, out: &mut Outbox) {
+    pub(crate) fn on_tick(&mut self, cx: Context, is_wanted: bool, out: &mut Outbox) {
         let view = cx.view;
         self.attempts
             .take_if(|it| Some(it.goal.0) != view.next_term() || view.chain_silent);
@@ -113,7 +113,7 @@ impl Recording {
 
     /// The reply to a request for a ballot that names the working leader. A recovering node may sign too, because it
     /// grants no Raft vote with that.
-    pub fn sign(&mut self, cx: Context, ballot: &Ballot) -> Result<Voice, BallotRefusal> {
+    pub(crate) fn sign(&mut self, cx: Context, ballot: &Ballot) -> Result<Voice, BallotRefusal> {
         let view = cx.view;
         require(view.next_term() == Some(ballot.term), BallotRefusal::Term)?;
         let ttl_s = ballot
@@ -132,7 +132,7 @@ impl Recording {
         })
     }
 
-    pub fn on_ballot(
+    pub(crate) fn on_ballot(
         &mut self,
         view: &View,
         ballot: &Ballot,
@@ -161,7 +161,7 @@ impl Recording {
     }
 
     /// Offers the certificate to members that may have gas.
-    pub fn on_unpaid(&mut self, out: &mut Outbox) {
+    pub(crate) fn on_unpaid(&mut self, out: &mut Outbox) {
         if let Some(Certificate { ballot, signatures }) =
             self.attempts.as_mut().and_then(|it| it.submitted.take())
         {

@@ -49,29 +49,36 @@ impl RoundReport {
 pub(crate) struct Reports(BTreeMap<Token, (Incarnation, RoundReport)>);
 
 impl Reports {
-    pub fn insert(&mut self, from: Token, incarnation: Incarnation, report: RoundReport) {
+    pub(crate) fn insert(&mut self, from: Token, incarnation: Incarnation, report: RoundReport) {
         let known = self.0.get(&from).map(|(of, it)| (*of, it.sequence));
         if known < Some((incarnation, report.sequence)) {
             self.0.insert(from, (incarnation, report));
         }
     }
 
-    pub fn of_session(&self, token: Token, incarnation: Incarnation) -> Option<&RoundReport> {
+    pub(crate) fn of_session(
+        &self,
+        token: Token,
+        incarnation: Incarnation,
+    ) -> Option<&RoundReport> {
         let (sender, report) = self.0.get(&token)?;
         (*sender == incarnation).then_some(report)
     }
 
     /// The report of a member's current session, if that is present.
-    pub fn of(&self, view: &View, token: Token) -> Option<&RoundReport> {
+    pub(crate) fn of(&self, view: &View, token: Token) -> Option<&RoundReport> {
         self.of_session(token, view.member(token)?.incarnation)
             .filter(|_| view.is_present(token))
     }
 
-    pub fn of_leader(&self, view: &View) -> Option<&RoundReport> {
+    pub(crate) fn of_leader(&self, view: &View) -> Option<&RoundReport> {
         self.of(view, view.leader()?)
     }
 
-    pub fn all<'a>(&'a self, view: &'a View) -> impl Iterator<Item = (Token, &'a RoundReport)> {
+    pub(crate) fn all<'a>(
+        &'a self,
+        view: &'a View,
+    ) -> impl Iterator<Item = (Token, &'a RoundReport)> {
         self.0
             .keys()
             .filter_map(|token| Some((*token, self.of(view, *token)?)))

@@ -22,34 +22,34 @@ pub(crate) struct Window {
 }
 
 impl Window {
-    pub fn term(&self) -> Term {
+    pub(crate) fn term(&self) -> Term {
         self.term
     }
 
-    pub fn voters(&self) -> &BTreeSet<Token> {
+    pub(crate) fn voters(&self) -> &BTreeSet<Token> {
         &self.list.voters
     }
 
-    pub fn is_open(&self, view: &View) -> bool {
+    pub(crate) fn is_open(&self, view: &View) -> bool {
         self.is_open && self.lists(view, view.me.token)
     }
 
-    pub fn is_restricted(&self) -> bool {
+    pub(crate) fn is_restricted(&self) -> bool {
         self.restriction.is_some()
     }
 
     /// Whether the member's current session is listed.
-    pub fn lists(&self, view: &View, token: Token) -> bool {
+    pub(crate) fn lists(&self, view: &View, token: Token) -> bool {
         view.member(token)
             .is_some_and(|it| self.list.sessions.get(&token) == Some(&it.incarnation))
     }
 
-    pub fn is_same(&self, report: &RoundReport) -> bool {
+    pub(crate) fn is_same(&self, report: &RoundReport) -> bool {
         (report.term, report.list.number) == (self.term, self.list.number)
     }
 
     /// The window's term, and the voters that this node must not count.
-    pub fn excluded(&self) -> Option<(Term, BTreeSet<Token>)> {
+    pub(crate) fn excluded(&self) -> Option<(Term, BTreeSet<Token>)> {
         let (term, list) = self.restriction.as_ref()?;
         let unlisted = list
             .voters
@@ -59,7 +59,7 @@ impl Window {
     }
 
     /// A report with the window's fields.
-    pub fn report(&self) -> RoundReport {
+    pub(crate) fn report(&self) -> RoundReport {
         RoundReport {
             term: self.term,
             list: self.list.clone(),
@@ -71,7 +71,7 @@ impl Window {
     }
 
     /// Drops replaced sessions for good. A removed member stays, because it votes in Raft until the log removes it.
-    pub fn on_members(&mut self, chain: &ChainView) {
+    pub(crate) fn on_members(&mut self, chain: &ChainView) {
         let current = |token: &Token| chain.member(*token).map(|it| it.incarnation);
         self.list
             .sessions
@@ -83,7 +83,7 @@ impl Window {
     }
 
     /// Returns whether a later election has ended the window.
-    pub fn follow_term(&mut self, view: &View) -> bool {
+    pub(crate) fn follow_term(&mut self, view: &View) -> bool {
         self.restriction
             .take_if(|(term, _)| view.started_term() > Some(*term));
         let (term, has_ended) = (view.elected_term(), view.elected_term() > self.term);
@@ -98,7 +98,7 @@ impl Window {
     }
 
     /// Joins and closes the windows of the contract's leader.
-    pub fn on_leader_report(&mut self, view: &View, report: &RoundReport) {
+    pub(crate) fn on_leader_report(&mut self, view: &View, report: &RoundReport) {
         if report.term != self.term || report.round.is_some() || view.round.is_some() {
             return;
         }
@@ -109,11 +109,11 @@ impl Window {
     }
 
     /// The leader that closes a window is not bound by that until a majority has confirmed it.
-    pub fn may_follow(&self, view: &View) -> bool {
+    pub(crate) fn may_follow(&self, view: &View) -> bool {
         self.is_open(view) || self.is_closing() && self.lists(view, view.me.token)
     }
 
-    pub fn on_round(&mut self, view: &View, leader: Token) {
+    pub(crate) fn on_round(&mut self, view: &View, leader: Token) {
         debug_assert!(
             self.may_follow(view),
             "a node follows a round only in an open window"
@@ -127,7 +127,7 @@ impl Window {
 
     /// The leader opens a window if it could lose one more voter, and no voter that is present would be left out.
     /// Returns whether it did.
-    pub fn open_if_due(
+    pub(crate) fn open_if_due(
         &mut self,
         view: &View,
         reports: &Reports,
@@ -162,7 +162,7 @@ impl Window {
 
     /// The leader closes it to change the voters or to serve a new session. It also closes it when only a bare majority
     /// is left, so that one of those may restart.
-    pub fn close_if_due(&mut self, view: &View, steady_voters: Option<&BTreeSet<Token>>) {
+    pub(crate) fn close_if_due(&mut self, view: &View, steady_voters: Option<&BTreeSet<Token>>) {
         let (voters, me) = (&self.list.voters, view.me.token);
         let is_due = steady_voters != Some(voters)
             || voters
@@ -175,7 +175,7 @@ impl Window {
         }
     }
 
-    pub fn confirm_close(&mut self, view: &View, reports: &Reports) {
+    pub(crate) fn confirm_close(&mut self, view: &View, reports: &Reports) {
         let report = |token| reports.of_session(token, *self.list.sessions.get(&token)?);
         let has_promised = |it: &RoundReport| self.is_same(it) && !it.is_open && !it.has_followed;
         if self.is_closing()
@@ -188,7 +188,7 @@ impl Window {
     }
 
     /// Whether only a new term can end this leader's restriction.
-    pub fn needs_new_term(&self, view: &View) -> bool {
+    pub(crate) fn needs_new_term(&self, view: &View) -> bool {
         self.has_followed
             || matches!(self.restriction, Some((term, _)) if term < self.term)
             || self.is_closing() && view.now - self.closing_since >= view.settings.grace_ms()

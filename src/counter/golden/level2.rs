@@ -1,7 +1,7 @@
 //! The formats and results of feature level 2, compared with those of release 0.2.0. Nodes compare their Merkle roots
 //! and the hashes of their snapshots, so a different result needs a new level, just as a different encoding does.
 
-pub mod commands;
+pub(super) mod commands;
 mod messages;
 
 use super::{Samples, assert_golden, assert_messages, golden, samples};
@@ -16,7 +16,7 @@ use synod_monotonic::NamedCounters;
 use synod_wire::{Hash, Term, Token};
 
 /// A replica that records its entries and their results.
-pub struct Replica {
+pub(super) struct Replica {
     pub state: State,
     pub entries: Samples,
     pub results: Samples,
@@ -24,7 +24,7 @@ pub struct Replica {
 
 impl Replica {
     /// Applies the samples of level 1, then raises the level to 2.
-    pub fn new() -> Self {
+    pub(super) fn new() -> Self {
         let state = super::state().with::<Kv>().with::<NamedCounters>();
         let mut replica = Self {
             state: state.with::<Namespaces>(),
@@ -38,19 +38,24 @@ impl Replica {
         replica
     }
 
-    pub fn raise(&mut self, level: u8) {
+    pub(super) fn raise(&mut self, level: u8) {
         // The log's tag, "raise", the level, confirmed by node 3, and the salt secret, which is otherwise random.
         let raise = [&[7, 0, level, 1, 3][..], &[0x5a; 32]].concat();
         let raised = self.apply(&Payload::Normal(Entry::new(samples::TIME_MS, &raise)));
         assert!(matches!(raised, Outcome::LevelRaised(true)));
     }
 
-    pub fn apply(&mut self, payload: &Payload) -> Outcome<Responses> {
+    pub(super) fn apply(&mut self, payload: &Payload) -> Outcome<Responses> {
         let index = self.state.log.applied_index + 1;
         self.state.apply(index, payload).unwrap().0
     }
 
-    pub fn submit<M: StateMachine>(&mut self, name: &str, after_ms: u64, command: M::Command) {
+    pub(super) fn submit<M: StateMachine>(
+        &mut self,
+        name: &str,
+        after_ms: u64,
+        command: M::Command,
+    ) {
         let time_ms = self.state.log.log_time_ms + after_ms;
         let payload = Proposal::Command(command).stamp::<M>(time_ms).unwrap();
         let (Payload::Normal(entry), Outcome::Applied(results)) = (&payload, self.apply(&payload))
@@ -62,14 +67,14 @@ impl Replica {
         self.results.insert(name.into(), results);
     }
 
-    pub fn submit_all<M: StateMachine>(&mut self, commands: Vec<(&str, M::Command)>) {
+    pub(super) fn submit_all<M: StateMachine>(&mut self, commands: Vec<(&str, M::Command)>) {
         for (name, command) in commands {
             self.submit::<M>(name, 1_000, command);
         }
     }
 
     /// A new term renews all leases.
-    pub fn start_term(&mut self, term: Term, recovery: Option<Recovery>) {
+    pub(super) fn start_term(&mut self, term: Term, recovery: Option<Recovery>) {
         let start = Proposal::Control(Control::TermStart {
             term,
             leader: Token(1),
@@ -86,7 +91,7 @@ impl Replica {
 }
 
 /// The snapshot includes the Merkle tree, and with it the hash of every operation.
-pub fn snapshot(state: &State) -> Vec<u8> {
+pub(super) fn snapshot(state: &State) -> Vec<u8> {
     let header = SnapshotHeader {
         last: Some(samples::id(state.log.applied_index - 1)),
         chain: Hash([8; 32]),
@@ -98,7 +103,7 @@ pub fn snapshot(state: &State) -> Vec<u8> {
     bytes
 }
 
-pub fn after_every_command() -> Replica {
+pub(super) fn after_every_command() -> Replica {
     let mut replica = Replica::new();
     replica.submit_all::<Counter>(commands::counter());
     assert_eq!(replica.state.get::<Counter>().alarms, []);
@@ -130,7 +135,7 @@ fn commands_give_the_released_snapshot() {
 }
 
 /// Loading a released snapshot loses nothing.
-pub fn assert_snapshot(state: &State, released: &[u8]) {
+pub(super) fn assert_snapshot(state: &State, released: &[u8]) {
     let loaded = state.decode(&mut &released[..], Hash(Sha256::digest(released).into()));
     assert!(snapshot(&loaded.unwrap().state) == released);
 }

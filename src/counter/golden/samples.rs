@@ -18,37 +18,37 @@ use synod_wire::{
 
 type Body = Proposal<Command>;
 
-pub const CLUSTER: ClusterId = ClusterId(Hash([0xc1; 32]));
+pub(super) const CLUSTER: ClusterId = ClusterId(Hash([0xc1; 32]));
 const CANDIDATE: Vote = Vote {
     term: 301,
     voted_for: 2,
     committed: false,
 };
-pub const TIME_MS: u64 = 1_800_000_000_000;
-pub const INCARNATION: Incarnation = Incarnation(4);
+pub(super) const TIME_MS: u64 = 1_800_000_000_000;
+pub(super) const INCARNATION: Incarnation = Incarnation(4);
 const BLOCK: BlockRef = BlockRef {
     number: 500,
     hash: Hash([0xb1; 32]),
     time: 1_799_999_990,
 };
-pub const ABOUT: SnapshotId = SnapshotId {
+pub(super) const ABOUT: SnapshotId = SnapshotId {
     index: 900,
     len: 70_000,
     hash: Hash([0xab; 32]),
 };
 
-pub fn id(index: u64) -> LogId {
+pub(super) fn id(index: u64) -> LogId {
     LogId { term: 300, index }
 }
 
-pub fn leader_vote() -> Vote {
+pub(super) fn leader_vote() -> Vote {
     Vote {
         committed: true,
         ..CANDIDATE
     }
 }
 
-pub fn key(token: Token) -> SessionKey {
+pub(super) fn key(token: Token) -> SessionKey {
     SessionKey::from_bytes(&[u8::try_from(token.0).unwrap(); 32]).unwrap()
 }
 
@@ -59,7 +59,7 @@ fn keyed_add() -> Add {
     }
 }
 
-pub fn offer(sequence: u64) -> Offer {
+pub(super) fn offer(sequence: u64) -> Offer {
     Offer {
         id: TradeId {
             proposer: Token(1),
@@ -120,7 +120,7 @@ fn trades() -> Vec<Body> {
     trades
 }
 
-pub fn bodies() -> Vec<Body> {
+pub(super) fn bodies() -> Vec<Body> {
     let members = [(1, true), (2, true), (3, false)].map(|(token, seated)| MemberKey {
         token: Token(token),
         incarnation: INCARNATION,
@@ -174,7 +174,7 @@ pub fn bodies() -> Vec<Body> {
     bodies
 }
 
-pub fn entry(time_ms: u64, body: &Body) -> Entry {
+pub(super) fn entry(time_ms: u64, body: &Body) -> Entry {
     let body = match body {
         Proposal::Control(control) => postcard::to_stdvec(control).ok(),
         Proposal::Command(command) => (Counter::LEGACY.unwrap().encode)(command),
@@ -183,12 +183,12 @@ pub fn entry(time_ms: u64, body: &Body) -> Entry {
     Entry::new(time_ms, &body.unwrap())
 }
 
-pub fn rest(value: &impl serde::Serialize) -> Rest {
+pub(super) fn rest(value: &impl serde::Serialize) -> Rest {
     Rest(postcard::to_stdvec(value).unwrap())
 }
 
 /// A joint configuration that has a learner.
-pub fn joint_voters() -> Membership {
+pub(super) fn joint_voters() -> Membership {
     Membership {
         sets: vec![[1, 2].into(), [1, 2, 3].into()],
         nodes: [1, 2, 3, 4].into(),
@@ -196,7 +196,7 @@ pub fn joint_voters() -> Membership {
 }
 
 /// A log from its start.
-pub fn entries() -> Vec<LogEntry> {
+pub(super) fn entries() -> Vec<LogEntry> {
     let (sets, nodes) = (vec![[1, 2].into()], [1, 2].into());
     let normal = |(time_ms, body)| Payload::Normal(entry(time_ms, &body));
     let mut payloads = vec![
@@ -212,7 +212,7 @@ pub fn entries() -> Vec<LogEntry> {
     (0..).zip(payloads).map(entry).collect()
 }
 
-pub fn alarm_kinds() -> impl Iterator<Item = AlarmKind> {
+pub(super) fn alarm_kinds() -> impl Iterator<Item = AlarmKind> {
     let wrong_trades = [
         WrongTrade::Offer,
         WrongTrade::Party,
@@ -238,7 +238,7 @@ pub fn alarm_kinds() -> impl Iterator<Item = AlarmKind> {
     others.into_iter().chain(wrong_trades)
 }
 
-pub fn requests() -> Vec<(&'static str, Request)> {
+pub(super) fn requests() -> Vec<(&'static str, Request)> {
     let trace = "00-0102030405060708090a0b0c0d0e0f10-1112131415161718-01";
     let trace: TraceContext = trace.parse().unwrap();
     let vote = |last_log_id| VoteRequest {
@@ -290,7 +290,7 @@ pub fn requests() -> Vec<(&'static str, Request)> {
     asks.map(request).into()
 }
 
-pub fn responses() -> Vec<(&'static str, Response)> {
+pub(super) fn responses() -> Vec<(&'static str, Response)> {
     use AppendResponse::{Conflict, HigherVote, PartialSuccess, Success};
     let vote = |last_log_id, vote_granted| {
         Response::Vote(VoteResponse {

@@ -6,12 +6,12 @@ use synod_log::{Context, FeatureLevel};
 
 const BLOCK_RECORDS: NonZeroUsize = NonZeroUsize::new(1_024).expect("it is not zero");
 /// Trades in one block, which takes about 100 KB, or 360 KB with the longest notes.
-pub const BLOCK_LEN: u64 = BLOCK_RECORDS.get() as u64;
+pub(crate) const BLOCK_LEN: u64 = BLOCK_RECORDS.get() as u64;
 /// A block is archived a whole block before it leaves the memory. A search of the archive stays valid for that long.
 const WINDOW: Window = Window::new(BLOCK_RECORDS, 2 * BLOCK_RECORDS.get());
 
 /// Archives every complete block that is not archived yet. When the level rises, that is the whole history.
-pub fn update(accounts: &mut Accounts, context: &mut Context) {
+pub(crate) fn update(accounts: &mut Accounts, context: &mut Context) {
     if context.log().level < FeatureLevel::V2 {
         return;
     }
@@ -23,6 +23,6 @@ pub fn update(accounts: &mut Accounts, context: &mut Context) {
 }
 
 /// The records of a block that has been verified.
-pub fn decode(block: &[u8]) -> Vec<TradeRecord> {
+pub(crate) fn decode(block: &[u8]) -> Vec<TradeRecord> {
     postcard::from_bytes(block).expect("the hash shows that `update` wrote this block")
 }

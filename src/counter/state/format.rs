@@ -11,7 +11,7 @@ const INCREMENT: u8 = 3;
 const SETTLE: u8 = 4;
 const CLOSE: u8 = 5;
 
-pub const RELEASED: LegacyFormat<Counter> = LegacyFormat {
+pub(super) const RELEASED: LegacyFormat<Counter> = LegacyFormat {
     tags: INCREMENT..=CLOSE,
     encode,
     decode,

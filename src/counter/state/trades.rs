@@ -11,7 +11,9 @@ use synod_wire::trade::TradeRefusal;
 pub const SETTLE_BATCHES_MAX: usize = 16;
 
 /// Stops at the limit, because a decoded batch is some 50 times larger than its bytes.
-pub fn decode_batches<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Vec<Batch>, D::Error> {
+pub(super) fn decode_batches<'de, D: Deserializer<'de>>(
+    deserializer: D,
+) -> Result<Vec<Batch>, D::Error> {
     struct Limited;
 
     impl<'de> Visitor<'de> for Limited {
@@ -36,7 +38,7 @@ pub fn decode_batches<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Vec<
     deserializer.deserialize_seq(Limited)
 }
 
-pub fn operation(position: u64, record: &TradeRecord) -> Operation {
+pub(super) fn operation(position: u64, record: &TradeRecord) -> Operation {
     let (offer, first) = (&record.offer, record.offer.wish());
     let trade = TradeOperation {
         position,

@@ -1,4 +1,5 @@
 //! Crashes, clones, full quotas, lying nodes and key rotation. `tests/directory` has the tests through FUSE.
+#![allow(unreachable_pub)] // a test program exports nothing
 #![cfg(test)]
 
 mod cluster;

@@ -9,10 +9,10 @@ use synod_wire::Address;
 use tokio::sync::oneshot;
 
 /// An application, or `None` for the clients of the shared keyspace.
-pub type Caller = Option<Address>;
+pub(super) type Caller = Option<Address>;
 
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Class {
+pub(crate) enum Class {
     Small,
     Bulk,
 }
@@ -20,7 +20,7 @@ pub enum Class {
 impl Class {
     const SMALL_BYTES_MAX: usize = 256 << 10;
 
-    pub fn of(bytes: usize) -> Self {
+    pub(crate) fn of(bytes: usize) -> Self {
         match bytes {
             ..=Self::SMALL_BYTES_MAX => Self::Small,
             _ => Self::Bulk,
@@ -31,7 +31,7 @@ impl Class {
 type Account = (Caller, Class);
 
 #[derive(Clone)]
-pub struct Pool(Arc<Mutex<State>>);
+pub(crate) struct Pool(Arc<Mutex<State>>);
 
 #[derive(Default)]
 struct State {
@@ -158,18 +158,18 @@ impl State {
 }
 
 impl Pool {
-    pub fn new(size: usize) -> Self {
+    pub(crate) fn new(size: usize) -> Self {
         Self(Arc::new(Mutex::new(State {
             size,
             ..State::default()
         })))
     }
 
-    pub fn used(&self) -> u64 {
+    pub(crate) fn used(&self) -> u64 {
         lock(&self.0).used as u64
     }
 
-    pub fn waiting(&self) -> u64 {
+    pub(crate) fn waiting(&self) -> u64 {
         lock(&self.0)
             .queues
             .values()
@@ -186,11 +186,11 @@ impl Pool {
         }
     }
 
-    pub fn empty(&self, caller: Caller, class: Class) -> Permit {
+    pub(crate) fn empty(&self, caller: Caller, class: Class) -> Permit {
         self.permit((caller, class), 0)
     }
 
-    pub fn try_take(&self, caller: Caller, class: Class, amount: usize) -> Option<Permit> {
+    pub(crate) fn try_take(&self, caller: Caller, class: Class, amount: usize) -> Option<Permit> {
         let (mut state, account) = (lock(&self.0), (caller, class));
         (!state.queues.contains_key(&account) && state.fits(account, amount)).then(|| {
             state.change(account, 0, amount);
@@ -199,7 +199,7 @@ impl Pool {
     }
 
     /// Waits for the caller's turn. An amount that might never fit takes so much that no second one fits beside it.
-    pub async fn take(&self, caller: Caller, class: Class, amount: usize) -> Permit {
+    pub(crate) async fn take(&self, caller: Caller, class: Class, amount: usize) -> Permit {
         let (wake, woken) = oneshot::channel();
         let mut permit = self.empty(caller, class);
         {
@@ -220,7 +220,7 @@ impl Pool {
 }
 
 /// An amount that returns to its pool when it is dropped.
-pub struct Permit {
+pub(crate) struct Permit {
     pool: Pool,
     account: Account,
     amount: usize,
@@ -228,12 +228,12 @@ pub struct Permit {
 }
 
 impl Permit {
-    pub fn amount(&self) -> usize {
+    pub(crate) fn amount(&self) -> usize {
         self.amount
     }
 
     /// Corrects an estimate. The memory is in use already, so this may exceed the caller's share.
-    pub fn resize(&mut self, amount: usize) {
+    pub(crate) fn resize(&mut self, amount: usize) {
         let mut state = lock(&self.pool.0);
         state.change(
             self.account,
@@ -244,7 +244,7 @@ impl Permit {
     }
 
     /// Takes more, ahead of any waiter. Returns `false` if that would exceed the caller's share.
-    pub fn try_grow_to(&mut self, amount: usize) -> bool {
+    pub(crate) fn try_grow_to(&mut self, amount: usize) -> bool {
         let (mut state, more) = (lock(&self.pool.0), amount.saturating_sub(self.amount));
         let fits = state.fits(self.account, more);
         if fits {
@@ -255,7 +255,7 @@ impl Permit {
     }
 
     /// Whether it keeps somebody waiting. A caller that has used up its own share has no claim on that of another.
-    pub fn is_wanted(&self) -> bool {
+    pub(crate) fn is_wanted(&self) -> bool {
         let state = lock(&self.pool.0);
         state.heads().any(
             |(account @ (caller, _), _, amount)| match caller == self.account.0 {

@@ -16,7 +16,7 @@ pub trait Connection: Send + Sync + 'static {
     fn close(&self);
 }
 
-pub struct Ticket {
+pub(crate) struct Ticket {
     pub admission: Arc<Admission>,
     pub caller: Caller,
     pub(super) connection: Option<Arc<dyn Connection>>,
@@ -35,7 +35,7 @@ struct Held {
 }
 
 impl Ticket {
-    pub fn new(
+    pub(crate) fn new(
         admission: Arc<Admission>,
         caller: Caller,
         connection: Option<Arc<dyn Connection>>,
@@ -55,11 +55,11 @@ impl Ticket {
 
     /// Exempts a call without a credential, which must not use up the share of clients that have one. The server has
     /// to bound such calls.
-    pub fn mark_anonymous(&self) {
+    pub(crate) fn mark_anonymous(&self) {
         lock(&self.held).is_anonymous = true;
     }
 
-    pub fn admit_call(&self) -> Result<()> {
+    pub(crate) fn admit_call(&self) -> Result<()> {
         let mut held = lock(&self.held);
         if !held.is_anonymous {
             held.place = Some(self.try_take(
@@ -73,7 +73,7 @@ impl Ticket {
     }
 
     /// Moves the call and its request to the memory for streams, so that it cannot hold up short calls.
-    pub fn admit_stream(&self) -> Result<()> {
+    pub(crate) fn admit_stream(&self) -> Result<()> {
         let mut held = lock(&self.held);
         if held.is_anonymous {
             return Ok(());
@@ -93,7 +93,7 @@ impl Ticket {
     }
 
     /// A lease must survive too many watches as well as too many writes, so it may use the memory of either.
-    pub fn admit_keep_alive(&self) -> Result<()> {
+    pub(crate) fn admit_keep_alive(&self) -> Result<()> {
         let place = match self
             .admission
             .streams
@@ -111,7 +111,7 @@ impl Ticket {
         Ok(())
     }
 
-    pub async fn pace(&self) {
+    pub(crate) async fn pace(&self) {
         if let Some(connection) = &self.connection {
             connection.pace().await;
         }
@@ -139,7 +139,7 @@ impl Ticket {
     }
 
     /// Reserves a whole message at once, because requests that each held a part could deadlock. It is cancel-safe.
-    pub async fn reserve_request(&self, bytes: usize) -> Result<()> {
+    pub(crate) async fn reserve_request(&self, bytes: usize) -> Result<()> {
         let received = bytes.min(STREAM_WINDOW_BYTES as usize);
         let memory = self
             .take(&self.admission.request_bytes, bytes, received)
@@ -148,32 +148,32 @@ impl Ticket {
         Ok(())
     }
 
-    pub fn has_request(&self) -> bool {
+    pub(crate) fn has_request(&self) -> bool {
         lock(&self.held).request.is_some()
     }
 
-    pub fn is_request_wanted(&self) -> bool {
+    pub(crate) fn is_request_wanted(&self) -> bool {
         lock(&self.held)
             .request
             .as_ref()
             .is_some_and(Permit::is_wanted)
     }
 
-    pub fn release_request(&self) {
+    pub(crate) fn release_request(&self) {
         lock(&self.held).request = None;
     }
 
     /// Records that the call's result may be a copy from the leader, which shares nothing with this node's store.
-    pub fn mark_written(&self) {
+    pub(crate) fn mark_written(&self) {
         lock(&self.held).has_written = true;
     }
 
-    pub fn has_written(&self) -> bool {
+    pub(crate) fn has_written(&self) -> bool {
         lock(&self.held).has_written
     }
 
     /// Records that the call's result may hold old versions, which any compaction can free.
-    pub fn mark_historical(&self) {
+    pub(crate) fn mark_historical(&self) {
         lock(&self.held).is_historical = true;
     }
 
@@ -182,7 +182,7 @@ impl Ticket {
     }
 
     /// Reserves memory for a result before it is read.
-    pub async fn reserve_result(&self, bytes: usize) -> Result<()> {
+    pub(crate) async fn reserve_result(&self, bytes: usize) -> Result<()> {
         if bytes > self.admission.memory_bytes / self.caller.map_or(1, |_| 8) {
             return Err(self.admission.refuse(Limit::ResponseSize));
         }
@@ -192,12 +192,16 @@ impl Ticket {
         Ok(())
     }
 
-    pub fn take_reserved(&self) -> Option<Permit> {
+    pub(crate) fn take_reserved(&self) -> Option<Permit> {
         lock(&self.held).response.take()
     }
 
     /// The memory to send a result that takes `result_bytes` already.
-    pub async fn reserve_response(&self, bytes: usize, result_bytes: usize) -> Result<Permit> {
+    pub(crate) async fn reserve_response(
+        &self,
+        bytes: usize,
+        result_bytes: usize,
+    ) -> Result<Permit> {
         let memory = self
             .take(&self.admission.response_bytes, bytes, result_bytes)
             .await;

@@ -16,7 +16,7 @@ use tokio::time::Instant;
 const CHECK_INTERVAL: Duration = Duration::from_millis(250);
 
 /// The parts of an encoded message. They are encoded on demand.
-pub type Pieces = Box<dyn Iterator<Item = Bytes> + Send>;
+pub(crate) type Pieces = Box<dyn Iterator<Item = Bytes> + Send>;
 
 #[derive(Default)]
 pub(super) struct Registry {
@@ -26,7 +26,7 @@ pub(super) struct Registry {
     added: Notify,
 }
 
-pub struct Unread {
+pub(crate) struct Unread {
     ticket: Arc<Ticket>,
     number: u64,
     /// The bytes that the response shares with the store.
@@ -45,7 +45,7 @@ struct State {
 }
 
 impl Unread {
-    pub fn new(
+    pub(crate) fn new(
         ticket: &Arc<Ticket>,
         pieces: Pieces,
         memory: Permit,
@@ -70,7 +70,7 @@ impl Unread {
     }
 
     /// The next piece. It fails once the response has been abandoned.
-    pub fn next(&self) -> Result<Option<Bytes>> {
+    pub(crate) fn next(&self) -> Result<Option<Bytes>> {
         let mut state = lock(&self.state);
         state.read_at = Instant::now();
         Ok(state.pieces.as_mut().map_err(|why| why.clone())?.next())
@@ -137,7 +137,7 @@ impl Drop for Unread {
 
 impl Admission {
     /// Abandons the responses whose memory is needed, for ever.
-    pub async fn reclaim(&self, stores: &Stores, stall_timeout: Duration) {
+    pub(crate) async fn reclaim(&self, stores: &Stores, stall_timeout: Duration) {
         loop {
             let all = Vec::from_iter(lock(&self.unread.all).values().cloned());
             for unread in all.iter().filter_map(Weak::upgrade) {

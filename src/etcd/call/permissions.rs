@@ -9,7 +9,7 @@ use synod_log::FeatureLevel;
 
 /// Returns the store if it permits the action. Read from the returned one: a later state may hold keys that were
 /// written after the permission was revoked.
-pub fn permitted<'a>(access: &dyn Access, kv: &'a Kv, action: Action) -> Result<&'a Kv> {
+pub(crate) fn permitted<'a>(access: &dyn Access, kv: &'a Kv, action: Action) -> Result<&'a Kv> {
     if let Some(caller) = access.identity() {
         kv.authorize(caller, action)?;
     }
@@ -18,7 +18,7 @@ pub fn permitted<'a>(access: &dyn Access, kv: &'a Kv, action: Action) -> Result<
 
 impl Call {
     /// Checks against this node's applied state.
-    pub fn check(&self, log: Store<'_>, action: Action) -> Result<()> {
+    pub(crate) fn check(&self, log: Store<'_>, action: Action) -> Result<()> {
         match self.access.identity() {
             Some(caller) => Ok(log.read_local(|kv| kv.authorize(caller, action))?),
             None => Ok(()),
@@ -26,7 +26,7 @@ impl Call {
     }
 
     /// Like [`Self::check`], but catches up before it refuses, because another node may just have granted the permission.
-    pub async fn require(&self, action: Action<'_>) -> Result<()> {
+    pub(crate) async fn require(&self, action: Action<'_>) -> Result<()> {
         if self.access.identity().is_none() || self.check(self.log().await?, action).is_ok() {
             return Ok(());
         }
@@ -34,7 +34,7 @@ impl Call {
     }
 
     /// Checks against a state that has every acknowledged change.
-    pub async fn require_now(&self, action: Action<'_>) -> Result<()> {
+    pub(crate) async fn require_now(&self, action: Action<'_>) -> Result<()> {
         self.check(self.read(Consistency::Linearizable).await?, action)
     }
 

@@ -15,7 +15,7 @@ const NAMESPACES_MAX: usize = 16;
 type Commands = Vec<(Option<Address>, Command)>;
 
 /// Runs for ever, and acts while this node leads.
-pub async fn run(shared: &Shared, stores: &Stores, lessor: &Lessor) {
+pub(crate) async fn run(shared: &Shared, stores: &Stores, lessor: &Lessor) {
     let mut compensated = None;
     loop {
         let commands = match (is_leading(shared, &stores.shared), lessor.is_active()) {

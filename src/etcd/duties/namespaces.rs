@@ -28,7 +28,7 @@ struct Duties {
 }
 
 /// Runs for ever, and acts while this node leads.
-pub async fn run(shared: &Shared, log: &Handle<Namespaces>) {
+pub(crate) async fn run(shared: &Shared, log: &Handle<Namespaces>) {
     let mut duties = Duties::default();
     loop {
         let has_more = is_leading(shared, log) && duties.step(shared, log).await;

@@ -5,9 +5,9 @@ use tokio::time::Instant;
 
 /// The clock stops this long after the last contact with the leader, or of the leader with a quorum. That is twice
 /// Raft's longest heartbeat interval.
-pub const SILENCE_MAX: Duration = Duration::from_secs(1);
+pub(super) const SILENCE_MAX: Duration = Duration::from_secs(1);
 
-pub struct LeaseClock {
+pub(super) struct LeaseClock {
     elapsed: Duration,
     read_at: Instant,
     runs_until: Instant,
@@ -18,7 +18,7 @@ pub struct LeaseClock {
 }
 
 impl LeaseClock {
-    pub fn new(now: Instant) -> Self {
+    pub(super) fn new(now: Instant) -> Self {
         Self {
             elapsed: Duration::ZERO,
             read_at: now,
@@ -29,7 +29,7 @@ impl LeaseClock {
     }
 
     /// A gap between two calls counts as an outage too, because the process was paused.
-    pub fn advance(&mut self, now: Instant, contact_age: Option<Duration>) {
+    pub(super) fn advance(&mut self, now: Instant, contact_age: Option<Duration>) {
         let ran_until = self.runs_until.min(now).max(self.read_at);
         self.elapsed += ran_until - self.read_at;
         if ran_until < now {
@@ -40,11 +40,11 @@ impl LeaseClock {
         self.runs_until = now + SILENCE_MAX.saturating_sub(contact_age.unwrap_or(SILENCE_MAX));
     }
 
-    pub fn grant_grace(&mut self) {
+    pub(super) fn grant_grace(&mut self) {
         self.grace_from_ms = self.now_ms();
     }
 
-    pub fn now_ms(&self) -> i64 {
+    pub(super) fn now_ms(&self) -> i64 {
         i64::try_from(self.elapsed.as_millis()).unwrap_or(i64::MAX)
     }
 }

@@ -4,10 +4,10 @@ use serde::{Deserialize, Serialize};
 use synod_wire::Address;
 
 /// A lease's namespace, if it has one, and its id.
-pub type Key = (Option<Address>, i64);
+pub(super) type Key = (Option<Address>, i64);
 
 #[derive(Serialize, Deserialize)]
-pub enum Request {
+pub(super) enum Request {
     /// Clients' requests, for the leader. The response has a [`Status`] for each.
     Queries(Vec<Query>),
     /// From the leader. The empty response means that the voter has restarted these leases.
@@ -23,7 +23,7 @@ pub enum Request {
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Source {
+pub(super) enum Source {
     /// The receiver has to be the leader, and to have collected the deadlines.
     Leader,
     /// The receiver reports nothing if it may have lost a renewal.
@@ -31,16 +31,16 @@ pub enum Source {
 }
 
 /// The milliseconds that are left of each lease, in order. Clocks differ, so no deadline is sent.
-pub type Page = Vec<(Key, i64)>;
+pub(super) type Page = Vec<(Key, i64)>;
 
 #[derive(Clone, Copy, Serialize, Deserialize)]
-pub enum Query {
+pub(crate) enum Query {
     KeepAlive(Key),
     TimeToLive(Key),
 }
 
 #[derive(Clone, Copy, Serialize, Deserialize)]
-pub struct Status {
+pub(crate) struct Status {
     pub revision: i64,
     /// The seconds that the holder can rely on, or 0 if the lease has ended.
     pub ttl: i64,

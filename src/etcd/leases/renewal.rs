@@ -10,13 +10,13 @@ use synod_wire::Token;
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::sleep;
 
-pub const BATCH_LEN_MAX: usize = 4_096;
+pub(super) const BATCH_LEN_MAX: usize = 4_096;
 
-pub type Waiting = (Query, oneshot::Sender<Status>);
+pub(super) type Waiting = (Query, oneshot::Sender<Status>);
 
 impl Lessor {
     /// Waits for a leader's answer, however long that takes. Returns `None` if this node stops.
-    pub async fn ask(&self, query: Query) -> Option<Status> {
+    pub(crate) async fn ask(&self, query: Query) -> Option<Status> {
         let (reply, status) = oneshot::channel();
         self.queue.send((query, reply)).await.ok()?;
         status.await.ok()

@@ -15,9 +15,9 @@ use tokio::time::Instant;
 const GRACE_MS: i64 = 3_000;
 /// The leases that expire in one step.
 const EXPIRY_LEN_MAX: usize = 1_000;
-pub const PAGE_LEN: usize = 8_192;
+pub(super) const PAGE_LEN: usize = 8_192;
 
-pub struct Table {
+pub(super) struct Table {
     pub clock: LeaseClock,
     /// It may still have leases that have ended.
     leases: BTreeMap<Key, Lease>,
@@ -42,7 +42,7 @@ struct Lease {
 }
 
 /// The table's state before other nodes were asked.
-pub struct Mark {
+pub(super) struct Mark {
     pub applied: u64,
     pub voters: Vec<BTreeSet<Token>>,
     pub term: u64,
@@ -69,7 +69,7 @@ impl Lease {
 }
 
 impl Table {
-    pub fn new(now: Instant) -> Self {
+    pub(super) fn new(now: Instant) -> Self {
         Self {
             clock: LeaseClock::new(now),
             leases: BTreeMap::new(),
@@ -84,7 +84,7 @@ impl Table {
     }
 
     /// Starts the leases that are new in the applied state.
-    pub fn follow(&mut self, state: &State, voters: Vec<BTreeSet<Token>>) {
+    pub(super) fn follow(&mut self, state: &State, voters: Vec<BTreeSet<Token>>) {
         if self.voters != voters {
             // A quorum of the new voters need not overlap with an old quorum that has stored a renewal.
             self.voters = voters;
@@ -128,7 +128,7 @@ impl Table {
     }
 
     /// A lease that is not known yet gets its full time when its grant is applied.
-    pub fn renew(&mut self, keys: &[Key]) {
+    pub(super) fn renew(&mut self, keys: &[Key]) {
         self.version += 1;
         for key in keys {
             if let Some(lease) = self.leases.get_mut(key) {
@@ -138,7 +138,7 @@ impl Table {
         }
     }
 
-    pub fn status(&self, state: &State, query: Query) -> Status {
+    pub(super) fn status(&self, state: &State, query: Query) -> Status {
         let (Query::KeepAlive(key) | Query::TimeToLive(key)) = query;
         let lease = self
             .leases
@@ -154,12 +154,12 @@ impl Table {
         }
     }
 
-    pub fn has_due(&self, term: u64) -> bool {
+    pub(super) fn has_due(&self, term: u64) -> bool {
         self.has_collected(term) && self.leases.values().any(|it| it.is_due(&self.clock))
     }
 
     /// Marks the leases that have been due the longest, and returns them.
-    pub fn select_expired(
+    pub(super) fn select_expired(
         &mut self,
         term: u64,
         state: &State,
@@ -183,22 +183,22 @@ impl Table {
     }
 
     /// Whether this node still has every renewal that a quorum may count on it for.
-    pub fn is_informed(&self) -> bool {
+    pub(super) fn is_informed(&self) -> bool {
         self.informed.is_some()
     }
 
-    pub fn has_collected(&self, term: u64) -> bool {
+    pub(super) fn has_collected(&self, term: u64) -> bool {
         self.term == term && self.collected_in == Some(term)
     }
 
     /// A follower's deadlines are too late if its clock has stood still while the leader's ran.
-    pub fn is_in_step(&self) -> bool {
+    pub(super) fn is_in_step(&self) -> bool {
         self.informed
             .as_ref()
             .is_some_and(|it| it.term == self.term && self.clock.stopped - it.stopped < SILENCE_MAX)
     }
 
-    pub fn page(&self, after: Option<Key>) -> Page {
+    pub(super) fn page(&self, after: Option<Key>) -> Page {
         let leases = self.leases.range((
             after.map_or(Bound::Unbounded, Bound::Excluded),
             Bound::Unbounded,
@@ -210,7 +210,7 @@ impl Table {
             .collect()
     }
 
-    pub fn mark(&self) -> Mark {
+    pub(super) fn mark(&self) -> Mark {
         Mark {
             applied: self.applied,
             voters: self.voters.clone(),
@@ -221,7 +221,7 @@ impl Table {
     }
 
     /// Takes what other nodes have reported since `mark`, except for the leases that have been renewed since.
-    pub fn adopt(&mut self, mark: Mark, source: Source, left_ms: impl Fn(&Key) -> i64) {
+    pub(super) fn adopt(&mut self, mark: Mark, source: Source, left_ms: impl Fn(&Key) -> i64) {
         if (mark.term, &mark.voters) != (self.term, &self.voters) {
             return;
         }

@@ -21,37 +21,37 @@ static LENIENT_BASE64: GeneralPurpose = GeneralPurpose::new(
 );
 
 /// The names of an enum's values, by number. Empty for other fields.
-pub type Names = &'static [&'static str];
+pub(crate) type Names = &'static [&'static str];
 
 /// A JSON value of the wrong type. It never quotes the value, which may be a secret.
 #[derive(Debug, thiserror::Error)]
 #[error("{} must be {expected}", .field.unwrap_or("the message"))]
-pub struct Mismatch {
+pub(crate) struct Mismatch {
     field: Option<&'static str>,
     expected: &'static str,
 }
 
 impl Mismatch {
-    pub fn expected(expected: &'static str) -> Self {
+    pub(crate) fn expected(expected: &'static str) -> Self {
         let field = None;
         Self { field, expected }
     }
 
     /// Names the innermost field.
-    pub fn within(mut self, field: &'static str) -> Self {
+    pub(crate) fn within(mut self, field: &'static str) -> Self {
         self.field.get_or_insert(field);
         self
     }
 }
 
 /// The type of a field.
-pub trait Json: Default + PartialEq {
+pub(crate) trait Json: Default + PartialEq {
     fn write<S: Serializer>(&self, names: Names, out: S) -> Result<S::Ok, S::Error>;
     fn read(value: Value, names: Names) -> Result<Self, Mismatch>;
 }
 
 /// Serializes a field.
-pub struct Field<'a, T>(pub &'a T, pub Names);
+pub(crate) struct Field<'a, T>(pub &'a T, pub Names);
 
 impl<T: Json> Serialize for Field<'_, T> {
     fn serialize<S: Serializer>(&self, out: S) -> Result<S::Ok, S::Error> {
@@ -60,7 +60,7 @@ impl<T: Json> Serialize for Field<'_, T> {
 }
 
 /// Whether `key` is `name`, or `name` in lowerCamelCase.
-pub fn is_spelling(key: &str, name: &str) -> bool {
+pub(crate) fn is_spelling(key: &str, name: &str) -> bool {
     let previous = std::iter::once(0).chain(name.bytes());
     let camel_case = name.bytes().zip(previous).filter_map(|pair| match pair {
         (b'_', _) => None,
@@ -239,6 +239,7 @@ macro_rules! messages {
     })*) => {$(
         #[derive(Clone, PartialEq, Eq, prost::Message)]
         $(#[$($meta)*])*
+        #[allow(unreachable_pub)] // some modules of messages are private
         pub struct $name {
             $(#[prost($($prost)*, tag = $tag)] pub $field: $type,)*
         }

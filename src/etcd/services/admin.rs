@@ -14,15 +14,15 @@ use tonic::Code;
 
 /// The etcd release whose API this is. kube-apiserver trusts progress requests from 3.5.13 on, and the gateway's
 /// error bodies are those of releases before 3.6.
-pub const SERVER_VERSION: &str = "3.5.13";
+pub(crate) const SERVER_VERSION: &str = "3.5.13";
 /// Patroni chooses the `/v3` prefix by this.
-pub const CLUSTER_VERSION: &str = "3.5.0";
+pub(crate) const CLUSTER_VERSION: &str = "3.5.0";
 /// Long enough for a hand-over through the contract.
 const MOVE_LEADER_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(15);
 const MOVE_LEADER_POLL: std::time::Duration = std::time::Duration::from_millis(20);
 
 /// It needs no leader and no log, because clients use it to find a node that works.
-pub fn member_list(
+pub(crate) fn member_list(
     call: &Call,
     authority: Option<&str>,
     tls: Option<&Encrypted>,
@@ -50,7 +50,7 @@ pub fn member_list(
     })
 }
 
-pub async fn status(call: &Call, _: pb::StatusRequest) -> Result<StatusResponse> {
+pub(crate) async fn status(call: &Call, _: pb::StatusRequest) -> Result<StatusResponse> {
     let log = call.read(Consistency::Serializable).await?;
     let (revision, used_bytes, quota_bytes) =
         log.read_local(|kv| (kv.revision(), kv.used_bytes(), kv.quota_bytes()));
@@ -94,7 +94,7 @@ fn alarmed_members(call: &Call, log: Store<'_>) -> BTreeSet<u64> {
 }
 
 /// Member 0 stands for all. So does any other in a namespace, and below feature level 3.
-pub async fn alarm(call: &Call, request: pb::AlarmRequest) -> Result<pb::AlarmResponse> {
+pub(crate) async fn alarm(call: &Call, request: pb::AlarmRequest) -> Result<pb::AlarmResponse> {
     let action = AlarmAction::from_number(request.action);
     let kind = AlarmType::from_number(request.alarm);
     let (Some(action), Some(kind)) = (action, kind) else {
@@ -134,12 +134,12 @@ pub async fn alarm(call: &Call, request: pb::AlarmRequest) -> Result<pb::AlarmRe
 }
 
 /// There is no database file, so this is the hash of the whole history.
-pub async fn hash(call: &Call, _: HashRequest) -> Result<HashResponse> {
+pub(crate) async fn hash(call: &Call, _: HashRequest) -> Result<HashResponse> {
     let HashKvResponse { header, hash, .. } = hash_kv(call, pb::HashKvRequest::default()).await?;
     Ok(HashResponse { header, hash })
 }
 
-pub async fn hash_kv(call: &Call, request: pb::HashKvRequest) -> Result<HashKvResponse> {
+pub(crate) async fn hash_kv(call: &Call, request: pb::HashKvRequest) -> Result<HashKvResponse> {
     // Tools compare the nodes at a revision that they have just read from one of them.
     let log = call.read(Consistency::Linearizable).await?;
     let hashing = call.scan(log, move |kv| {
@@ -164,7 +164,10 @@ const ERASURE_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(300)
 
 /// Frees the space of earlier compactions. From feature level 3 on, every node erases that data from its files, and
 /// the call waits for this node. An application cannot cause that much work.
-pub async fn defragment(call: &Call, _: pb::DefragmentRequest) -> Result<pb::DefragmentResponse> {
+pub(crate) async fn defragment(
+    call: &Call,
+    _: pb::DefragmentRequest,
+) -> Result<pb::DefragmentResponse> {
     let log = call.read(Consistency::Linearizable).await?;
     wait_until(log, call.shared.settings.request_timeout, |kv| {
         !kv.is_sweeping()
@@ -182,7 +185,7 @@ pub async fn defragment(call: &Call, _: pb::DefragmentRequest) -> Result<pb::Def
 }
 
 /// Responds once the new leader has committed its first entry.
-pub async fn move_leader(
+pub(crate) async fn move_leader(
     call: &Call,
     request: pb::MoveLeaderRequest,
 ) -> Result<pb::MoveLeaderResponse> {

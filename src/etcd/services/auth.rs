@@ -21,7 +21,7 @@ const PERMISSIONS: [(PermissionType, Permission); 3] = [
 type Changed = Result<pb::AuthChangeResponse>;
 
 /// The node's own password works with any name, and without a leader.
-pub async fn authenticate(
+pub(crate) async fn authenticate(
     call: &Call,
     request: pb::AuthenticateRequest,
 ) -> Result<pb::AuthenticateResponse> {
@@ -83,7 +83,10 @@ async fn log_in(
 }
 
 /// Until there is a user or a role, `enabled` says whether the node asks for its own password.
-pub async fn status(call: &Call, _: pb::AuthStatusRequest) -> Result<pb::AuthStatusResponse> {
+pub(crate) async fn status(
+    call: &Call,
+    _: pb::AuthStatusRequest,
+) -> Result<pb::AuthStatusResponse> {
     let log = call.shared.readable_log().map(|it| it.of(call.scope().app));
     let kv = log.map(|log| log.read_local(Kv::clone)).unwrap_or_default();
     Ok(pb::AuthStatusResponse {
@@ -134,15 +137,15 @@ async fn hash(call: &Call, password: String) -> Result<synod_kv::PasswordHash> {
     call.shared.passwords.hash(password).await
 }
 
-pub async fn enable(call: &Call, _: pb::AuthEmptyRequest) -> Changed {
+pub(crate) async fn enable(call: &Call, _: pb::AuthEmptyRequest) -> Changed {
     change(call, AuthCommand::Enable).await
 }
 
-pub async fn disable(call: &Call, _: pb::AuthEmptyRequest) -> Changed {
+pub(crate) async fn disable(call: &Call, _: pb::AuthEmptyRequest) -> Changed {
     change(call, AuthCommand::Disable).await
 }
 
-pub async fn add_user(call: &Call, request: pb::AuthUserAddRequest) -> Changed {
+pub(crate) async fn add_user(call: &Call, request: pb::AuthUserAddRequest) -> Changed {
     let password = match request.options.is_some_and(|it| it.no_password) {
         true => None,
         false => Some(hash(call, request.password).await?),
@@ -150,32 +153,35 @@ pub async fn add_user(call: &Call, request: pb::AuthUserAddRequest) -> Changed {
     change(call, AuthCommand::AddUser(request.name, password)).await
 }
 
-pub async fn delete_user(call: &Call, request: pb::AuthNameRequest) -> Changed {
+pub(crate) async fn delete_user(call: &Call, request: pb::AuthNameRequest) -> Changed {
     change(call, AuthCommand::DeleteUser(request.name)).await
 }
 
-pub async fn set_password(call: &Call, request: pb::AuthUserChangePasswordRequest) -> Changed {
+pub(crate) async fn set_password(
+    call: &Call,
+    request: pb::AuthUserChangePasswordRequest,
+) -> Changed {
     let password = hash(call, request.password).await?;
     change(call, AuthCommand::SetPassword(request.name, password)).await
 }
 
-pub async fn grant_role(call: &Call, request: pb::AuthUserGrantRoleRequest) -> Changed {
+pub(crate) async fn grant_role(call: &Call, request: pb::AuthUserGrantRoleRequest) -> Changed {
     change(call, AuthCommand::GrantRole(request.user, request.role)).await
 }
 
-pub async fn revoke_role(call: &Call, request: pb::AuthUserRevokeRoleRequest) -> Changed {
+pub(crate) async fn revoke_role(call: &Call, request: pb::AuthUserRevokeRoleRequest) -> Changed {
     change(call, AuthCommand::RevokeRole(request.name, request.role)).await
 }
 
-pub async fn add_role(call: &Call, request: pb::AuthNameRequest) -> Changed {
+pub(crate) async fn add_role(call: &Call, request: pb::AuthNameRequest) -> Changed {
     change(call, AuthCommand::AddRole(request.name)).await
 }
 
-pub async fn delete_role(call: &Call, request: pb::AuthRoleRequest) -> Changed {
+pub(crate) async fn delete_role(call: &Call, request: pb::AuthRoleRequest) -> Changed {
     change(call, AuthCommand::DeleteRole(request.role)).await
 }
 
-pub async fn grant(call: &Call, request: pb::AuthRoleGrantPermissionRequest) -> Changed {
+pub(crate) async fn grant(call: &Call, request: pb::AuthRoleGrantPermissionRequest) -> Changed {
     let given = request
         .perm
         .ok_or(Error::invalid("etcdserver: permission not given"))?;
@@ -192,12 +198,15 @@ pub async fn grant(call: &Call, request: pb::AuthRoleGrantPermissionRequest) -> 
     .await
 }
 
-pub async fn revoke(call: &Call, request: pb::AuthRoleRevokePermissionRequest) -> Changed {
+pub(crate) async fn revoke(call: &Call, request: pb::AuthRoleRevokePermissionRequest) -> Changed {
     let range = KeyRange::new(request.key, request.range_end);
     change(call, AuthCommand::RevokePermission(request.role, range)).await
 }
 
-pub async fn users(call: &Call, _: pb::AuthEmptyRequest) -> Result<pb::AuthUserListResponse> {
+pub(crate) async fn users(
+    call: &Call,
+    _: pb::AuthEmptyRequest,
+) -> Result<pb::AuthUserListResponse> {
     let kv = current_for(call, |_, _| false).await?;
     Ok(pb::AuthUserListResponse {
         header: call.header(kv.revision()),
@@ -205,7 +214,7 @@ pub async fn users(call: &Call, _: pb::AuthEmptyRequest) -> Result<pb::AuthUserL
     })
 }
 
-pub async fn roles(call: &Call, _: pb::AuthEmptyRequest) -> Result<pb::AuthRolesResponse> {
+pub(crate) async fn roles(call: &Call, _: pb::AuthEmptyRequest) -> Result<pb::AuthRolesResponse> {
     let kv = current_for(call, |_, _| false).await?;
     Ok(pb::AuthRolesResponse {
         header: call.header(kv.revision()),
@@ -213,7 +222,10 @@ pub async fn roles(call: &Call, _: pb::AuthEmptyRequest) -> Result<pb::AuthRoles
     })
 }
 
-pub async fn user(call: &Call, request: pb::AuthNameRequest) -> Result<pb::AuthRolesResponse> {
+pub(crate) async fn user(
+    call: &Call,
+    request: pb::AuthNameRequest,
+) -> Result<pb::AuthRolesResponse> {
     let kv = current_for(call, |_, caller| caller == request.name).await?;
     Ok(pb::AuthRolesResponse {
         header: call.header(kv.revision()),
@@ -221,7 +233,10 @@ pub async fn user(call: &Call, request: pb::AuthNameRequest) -> Result<pb::AuthR
     })
 }
 
-pub async fn role(call: &Call, request: pb::AuthRoleRequest) -> Result<pb::AuthRoleGetResponse> {
+pub(crate) async fn role(
+    call: &Call,
+    request: pb::AuthRoleRequest,
+) -> Result<pb::AuthRoleGetResponse> {
     let kv = current_for(call, |auth, caller| {
         auth.roles_of(caller)
             .is_ok_and(|it| it.contains(&request.role))

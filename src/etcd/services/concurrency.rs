@@ -20,13 +20,13 @@ const NOT_LEADER: Error = Error::new(Code::Unknown, "election: not leader");
 const NO_LEADER: Error = Error::new(Code::Unknown, "election: no leader");
 const NO_LEADER_KEY: Error = Error::new(Code::Unknown, "\"leader\" field must be provided");
 
-pub async fn lock(call: &Call, request: pb::LockRequest) -> Result<pb::LockResponse> {
+pub(crate) async fn lock(call: &Call, request: pb::LockRequest) -> Result<pb::LockResponse> {
     let (own, revision) = queue::acquire(call, &request.name, request.lease, Bytes::new()).await?;
     let (header, key) = (call.header(revision), own.key);
     Ok(pb::LockResponse { header, key })
 }
 
-pub async fn unlock(call: &Call, request: pb::UnlockRequest) -> Result<pb::UnlockResponse> {
+pub(crate) async fn unlock(call: &Call, request: pb::UnlockRequest) -> Result<pb::UnlockResponse> {
     let delete = pb::DeleteRangeRequest {
         key: request.key,
         ..Default::default()
@@ -35,7 +35,10 @@ pub async fn unlock(call: &Call, request: pb::UnlockRequest) -> Result<pb::Unloc
     Ok(pb::UnlockResponse { header })
 }
 
-pub async fn campaign(call: &Call, request: pb::CampaignRequest) -> Result<pb::CampaignResponse> {
+pub(crate) async fn campaign(
+    call: &Call,
+    request: pb::CampaignRequest,
+) -> Result<pb::CampaignResponse> {
     let pb::CampaignRequest { name, lease, value } = request;
     let (own, revision) = queue::acquire(call, &name, lease, value).await?;
     Ok(pb::CampaignResponse {
@@ -49,7 +52,10 @@ pub async fn campaign(call: &Call, request: pb::CampaignRequest) -> Result<pb::C
     })
 }
 
-pub async fn proclaim(call: &Call, request: pb::ProclaimRequest) -> Result<pb::ProclaimResponse> {
+pub(crate) async fn proclaim(
+    call: &Call,
+    request: pb::ProclaimRequest,
+) -> Result<pb::ProclaimResponse> {
     let leader = request.leader.ok_or(NO_LEADER_KEY)?;
     // Revision 0 would match a key that does not exist.
     if leader.rev == 0 {
@@ -66,7 +72,7 @@ pub async fn proclaim(call: &Call, request: pb::ProclaimRequest) -> Result<pb::P
     }
 }
 
-pub async fn resign(call: &Call, request: pb::ResignRequest) -> Result<pb::ResignResponse> {
+pub(crate) async fn resign(call: &Call, request: pb::ResignRequest) -> Result<pb::ResignResponse> {
     let leader = request.leader.ok_or(NO_LEADER_KEY)?;
     let delete = DeleteRequest::new(KeyRange::single(leader.key.clone()), false);
     let exists = created_at(leader.key, leader.rev);
@@ -79,7 +85,7 @@ pub async fn resign(call: &Call, request: pb::ResignRequest) -> Result<pb::Resig
     Ok(pb::ResignResponse { header })
 }
 
-pub async fn leader(call: &Call, request: pb::LeaderRequest) -> Result<pb::LeaderResponse> {
+pub(crate) async fn leader(call: &Call, request: pb::LeaderRequest) -> Result<pb::LeaderResponse> {
     let (leader, revision) = current_leader(call, &prefix_of(&request.name)).await?;
     Ok(leader_response(call, leader.ok_or(NO_LEADER)?, revision))
 }
@@ -98,7 +104,7 @@ fn leader_response(call: &Call, leader: KeyValue, revision: i64) -> pb::LeaderRe
 }
 
 /// Sends each leader, and each value that it proclaims.
-pub async fn observe(call: &Call, mut input: Reader, mut output: Sender) -> Result<()> {
+pub(crate) async fn observe(call: &Call, mut input: Reader, mut output: Sender) -> Result<()> {
     let request: pb::LeaderRequest = input.only().await?;
     // The stream keeps its request.
     call.ticket.admit_stream()?;

@@ -4,7 +4,7 @@ use crate::error::{Error, Result};
 use crate::pb;
 use synod_kv as kv;
 
-pub fn range_request(request: pb::RangeRequest) -> Result<kv::RangeRequest> {
+pub(super) fn range_request(request: pb::RangeRequest) -> Result<kv::RangeRequest> {
     let invalid = || Error::invalid("etcdserver: invalid sort option");
     let mut range = kv::RangeRequest::new(kv::KeyRange::new(request.key, request.range_end));
     range.sort_order = match pb::SortOrder::from_number(request.sort_order).ok_or_else(invalid)? {
@@ -31,7 +31,7 @@ pub fn range_request(request: pb::RangeRequest) -> Result<kv::RangeRequest> {
     Ok(range)
 }
 
-pub fn put_request(request: pb::PutRequest) -> kv::PutRequest {
+pub(super) fn put_request(request: pb::PutRequest) -> kv::PutRequest {
     let mut put = kv::PutRequest::new(request.key, request.value);
     put.lease = request.lease;
     put.prev_kv = request.prev_kv;
@@ -40,13 +40,13 @@ pub fn put_request(request: pb::PutRequest) -> kv::PutRequest {
     put
 }
 
-pub fn delete_request(request: pb::DeleteRangeRequest) -> kv::DeleteRequest {
+pub(super) fn delete_request(request: pb::DeleteRangeRequest) -> kv::DeleteRequest {
     let range = kv::KeyRange::new(request.key, request.range_end);
     kv::DeleteRequest::new(range, request.prev_kv)
 }
 
 /// The reader has bounded the depth.
-pub fn txn_request(request: pb::TxnRequest) -> Result<kv::Txn> {
+pub(super) fn txn_request(request: pb::TxnRequest) -> Result<kv::Txn> {
     let ops = |ops: Vec<pb::RequestOp>| ops.into_iter().map(op).collect::<Result<Vec<_>>>();
     let conditions = request.compare.into_iter().map(compare);
     Ok(kv::Txn::new(
@@ -91,7 +91,7 @@ fn compare(compare: pb::Compare) -> Result<kv::Compare> {
     Ok(kv::Compare::new(range, result, target))
 }
 
-pub fn key_value(kv: kv::KeyValue) -> pb::KeyValue {
+pub(super) fn key_value(kv: kv::KeyValue) -> pb::KeyValue {
     pb::KeyValue {
         key: kv.key,
         create_revision: kv.create_revision,
@@ -102,7 +102,7 @@ pub fn key_value(kv: kv::KeyValue) -> pb::KeyValue {
     }
 }
 
-pub fn event(event: kv::WatchEvent) -> pb::Event {
+pub(super) fn event(event: kv::WatchEvent) -> pb::Event {
     let kind = match event.deleted {
         true => pb::EventType::Delete,
         false => pb::EventType::Put,
@@ -116,7 +116,7 @@ pub fn event(event: kv::WatchEvent) -> pb::Event {
 
 type Header = Option<pb::ResponseHeader>;
 
-pub fn range_response(header: Header, range: kv::RangeResponse) -> pb::RangeResponse {
+pub(super) fn range_response(header: Header, range: kv::RangeResponse) -> pb::RangeResponse {
     pb::RangeResponse {
         header,
         kvs: range.kvs.into_iter().map(key_value).collect(),
@@ -125,12 +125,15 @@ pub fn range_response(header: Header, range: kv::RangeResponse) -> pb::RangeResp
     }
 }
 
-pub fn put_response(header: Header, put: kv::PutResponse) -> pb::PutResponse {
+pub(super) fn put_response(header: Header, put: kv::PutResponse) -> pb::PutResponse {
     let prev_kv = put.prev_kv.map(key_value);
     pb::PutResponse { header, prev_kv }
 }
 
-pub fn delete_response(header: Header, delete: kv::DeleteResponse) -> pb::DeleteRangeResponse {
+pub(super) fn delete_response(
+    header: Header,
+    delete: kv::DeleteResponse,
+) -> pb::DeleteRangeResponse {
     pb::DeleteRangeResponse {
         header,
         deleted: delete.deleted,
@@ -138,7 +141,7 @@ pub fn delete_response(header: Header, delete: kv::DeleteResponse) -> pb::Delete
     }
 }
 
-pub fn txn_response(header: Header, txn: kv::TxnResponse) -> pb::TxnResponse {
+pub(super) fn txn_response(header: Header, txn: kv::TxnResponse) -> pb::TxnResponse {
     pb::TxnResponse {
         header,
         succeeded: txn.succeeded,

@@ -32,7 +32,7 @@ fn status(shared: &Shared, service: &str) -> u8 {
     }
 }
 
-pub async fn check(call: &Call, request: HealthRequest) -> Result<HealthResponse> {
+pub(crate) async fn check(call: &Call, request: HealthRequest) -> Result<HealthResponse> {
     match status(&call.shared, &request.service) {
         SERVICE_UNKNOWN => Err(Error::new(Code::NotFound, "unknown service")),
         status => Ok(HealthResponse {
@@ -43,7 +43,7 @@ pub async fn check(call: &Call, request: HealthRequest) -> Result<HealthResponse
 
 /// Sends the status and each change of it. Clients call this before they log in, so it has no task, and it counts as a
 /// stream only with a credential. Unlike other streams, it stays open while the node cannot serve.
-pub async fn watch(call: Call, mut input: Reader) -> Result<Response<Body>> {
+pub(crate) async fn watch(call: Call, mut input: Reader) -> Result<Response<Body>> {
     call.ticket.admit_call()?;
     let HealthRequest { service } = input.only().await?;
     call.ticket.admit_stream()?;

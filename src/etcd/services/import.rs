@@ -19,7 +19,7 @@ const NEEDS_UPGRADE: Error = Error::new(
     "synod: an import needs feature level 3; update every node, then run `synod upgrade`",
 );
 
-pub async fn import(call: &Call, request: ImportRequest) -> Result<ImportResponse> {
+pub(crate) async fn import(call: &Call, request: ImportRequest) -> Result<ImportResponse> {
     let log = call.read(Consistency::Linearizable).await?;
     if log.feature_level() < FeatureLevel::V3 {
         return Err(NEEDS_UPGRADE);

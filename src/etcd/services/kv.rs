@@ -9,7 +9,7 @@ use crate::pb;
 use synod_kv::Error::ResponseTooLarge;
 use synod_kv::{Action, Command, Op, OpResponse, Response, Txn, TxnResponse};
 
-pub async fn range(call: &Call, request: pb::RangeRequest) -> Result<pb::RangeResponse> {
+pub(crate) async fn range(call: &Call, request: pb::RangeRequest) -> Result<pb::RangeResponse> {
     let consistency = match request.serializable {
         true => Consistency::Serializable,
         false => Consistency::Linearizable,
@@ -36,7 +36,7 @@ pub async fn range(call: &Call, request: pb::RangeRequest) -> Result<pb::RangeRe
     Ok(convert::range_response(call.header(range.revision), range))
 }
 
-pub async fn put(call: &Call, request: pb::PutRequest) -> Result<pb::PutResponse> {
+pub(crate) async fn put(call: &Call, request: pb::PutRequest) -> Result<pb::PutResponse> {
     let command = Command::Put(convert::put_request(request));
     let Response::Put(put) = call.write(command).await? else {
         return Err(INTERNAL);
@@ -44,7 +44,7 @@ pub async fn put(call: &Call, request: pb::PutRequest) -> Result<pb::PutResponse
     Ok(convert::put_response(call.header(put.revision), put))
 }
 
-pub async fn delete(
+pub(crate) async fn delete(
     call: &Call,
     request: pb::DeleteRangeRequest,
 ) -> Result<pb::DeleteRangeResponse> {
@@ -69,7 +69,7 @@ pub async fn delete(
     ))
 }
 
-pub async fn txn(call: &Call, request: pb::TxnRequest) -> Result<pb::TxnResponse> {
+pub(crate) async fn txn(call: &Call, request: pb::TxnRequest) -> Result<pb::TxnResponse> {
     let consistency = consistency_of(&request);
     let txn = convert::txn_request(request)?;
     let response = match txn.is_read_only() {
@@ -129,7 +129,7 @@ pub(super) async fn write_txn(call: &Call, txn: Txn) -> Result<TxnResponse> {
     }
 }
 
-pub async fn compact(
+pub(crate) async fn compact(
     call: &Call,
     request: pb::CompactionRequest,
 ) -> Result<pb::CompactionResponse> {

@@ -14,7 +14,10 @@ use synod_kv::{Action, Command, Kv, Response};
 /// Keep-alives of one stream that are in progress at one time, so that they can share a batch.
 const KEEP_ALIVES_MAX: usize = 128;
 
-pub async fn grant(call: &Call, request: pb::LeaseGrantRequest) -> Result<pb::LeaseGrantResponse> {
+pub(crate) async fn grant(
+    call: &Call,
+    request: pb::LeaseGrantRequest,
+) -> Result<pb::LeaseGrantResponse> {
     let pb::LeaseGrantRequest { ttl, id } = request;
     let Response::Lease { revision, id, ttl } = call.write(Command::Grant { id, ttl }).await?
     else {
@@ -28,7 +31,7 @@ pub async fn grant(call: &Call, request: pb::LeaseGrantRequest) -> Result<pb::Le
     })
 }
 
-pub async fn revoke(
+pub(crate) async fn revoke(
     call: &Call,
     request: pb::LeaseRevokeRequest,
 ) -> Result<pb::LeaseRevokeResponse> {
@@ -39,7 +42,7 @@ pub async fn revoke(
     Ok(pb::LeaseRevokeResponse { header })
 }
 
-pub async fn keep_alive(call: &Call, mut input: Reader, mut output: Sender) -> Result<()> {
+pub(crate) async fn keep_alive(call: &Call, mut input: Reader, mut output: Sender) -> Result<()> {
     let (mut renewals, mut has_input) = (FuturesOrdered::new(), true);
     loop {
         tokio::select! {
@@ -92,7 +95,7 @@ async fn ask(call: &Call, lessor: &Lessor, query: Query) -> Result<Status> {
         .ok_or(STOPPED)
 }
 
-pub async fn time_to_live(
+pub(crate) async fn time_to_live(
     call: &Call,
     request: pb::LeaseTimeToLiveRequest,
 ) -> Result<pb::LeaseTimeToLiveResponse> {
@@ -136,7 +139,10 @@ pub async fn time_to_live(
 }
 
 /// A user sees the leases whose keys it may read.
-pub async fn leases(call: &Call, _: pb::LeaseLeasesRequest) -> Result<pb::LeaseLeasesResponse> {
+pub(crate) async fn leases(
+    call: &Call,
+    _: pb::LeaseLeasesRequest,
+) -> Result<pb::LeaseLeasesResponse> {
     let log = call.read(Consistency::Linearizable).await?;
     log.read_local(Kv::check_not_importing)?;
     let access = Arc::clone(&call.access);

@@ -8,7 +8,7 @@ use crate::transport::{Reader, Sender};
 use futures_util::TryStreamExt as _;
 use tonic::Code;
 
-pub async fn snapshot(call: &Call, mut input: Reader, mut output: Sender) -> Result<()> {
+pub(crate) async fn snapshot(call: &Call, mut input: Reader, mut output: Sender) -> Result<()> {
     input.only::<SnapshotRequest>().await?;
     if call
         .access

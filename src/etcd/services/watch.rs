@@ -45,7 +45,7 @@ struct Watcher {
     had_events: bool,
 }
 
-pub async fn watch(call: &Call, mut input: Reader, output: Sender) -> Result<()> {
+pub(crate) async fn watch(call: &Call, mut input: Reader, output: Sender) -> Result<()> {
     let log = call.log().await?;
     let mut compactions = call.scope().hub.compacted.subscribe();
     let mut auth = call.shared.auth.subscribe();

@@ -23,7 +23,7 @@ const PIECE_BYTES: usize = 12 << 10;
 type Field = (u32, &'static str);
 
 /// A response of any method. The encoder takes it as a trait object, so that it is compiled once for all methods.
-pub trait Outgoing: Any + Send {
+pub(crate) trait Outgoing: Any + Send {
     fn protobuf_len(&self) -> usize;
     fn append(&self, protocol: Protocol, bytes: &mut Vec<u8>);
 }
@@ -44,7 +44,7 @@ impl<T: Message + Serialize + 'static> Outgoing for T {
 }
 
 /// The keys and events in a response.
-pub fn count_items(message: &dyn Any) -> usize {
+pub(super) fn count_items(message: &dyn Any) -> usize {
     if let Some(range) = message.downcast_ref::<pb::RangeResponse>() {
         range.kvs.len()
     } else if let Some(delete) = message.downcast_ref::<pb::DeleteRangeResponse>() {

@@ -31,7 +31,7 @@ const COMPRESSED: Error = Error::new(
     "synod: compressed requests are not supported; turn off gRPC compression",
 );
 
-pub struct Reader {
+pub(crate) struct Reader {
     body: Body,
     protocol: Protocol,
     buffer: BytesMut,
@@ -42,7 +42,7 @@ pub struct Reader {
 }
 
 impl Reader {
-    pub fn new(body: Body, protocol: Protocol, ticket: Arc<Ticket>) -> Self {
+    pub(crate) fn new(body: Body, protocol: Protocol, ticket: Arc<Ticket>) -> Self {
         Self {
             body,
             protocol,
@@ -54,7 +54,7 @@ impl Reader {
     }
 
     /// The single message of a call. An empty JSON body is an empty message.
-    pub async fn only<T: Message + Json + 'static>(&mut self) -> Result<T> {
+    pub(crate) async fn only<T: Message + Json + 'static>(&mut self) -> Result<T> {
         match self.only_frame().await? {
             Some(message) => decode(self.protocol, message),
             None => Ok(T::default()),
@@ -80,7 +80,7 @@ impl Reader {
     }
 
     /// The next message of a stream, or `None` at its end. It is cancel-safe.
-    pub async fn next<T: Message + Json + 'static>(&mut self) -> Result<Option<T>> {
+    pub(crate) async fn next<T: Message + Json + 'static>(&mut self) -> Result<Option<T>> {
         let message = self.frame().await?;
         self.ticket.release_request();
         self.due = None;

@@ -17,7 +17,7 @@ use std::convert::Infallible;
 use std::sync::Arc;
 use tonic::{Code, Status};
 
-pub fn json(status: StatusCode, body: impl Into<Body>) -> Response<Body> {
+pub(crate) fn json(status: StatusCode, body: impl Into<Body>) -> Response<Body> {
     let mut response = with_type("application/json", body.into());
     *response.status_mut() = status;
     response
@@ -35,7 +35,7 @@ fn with_type(content_type: &'static str, body: Body) -> Response<Body> {
 }
 
 /// The response of a call that returns one message.
-pub async fn unary(
+pub(crate) async fn unary(
     ticket: &Arc<Ticket>,
     protocol: Protocol,
     message: &mut dyn Outgoing,
@@ -94,7 +94,7 @@ pub(super) fn trailers(result: Result<()>) -> HeaderMap {
 }
 
 /// The response of a call that failed before it sent anything.
-pub fn failure(protocol: Protocol, Error { code, message }: Error) -> Response<Body> {
+pub(crate) fn failure(protocol: Protocol, Error { code, message }: Error) -> Response<Body> {
     match protocol {
         Protocol::Grpc => Status::new(code, message).into_http(),
         Protocol::Json => {

@@ -16,7 +16,7 @@ const JSON_ITEMS_MAX: usize = 16 * PARTS_MAX;
 
 /// Finds the end of a JSON object that arrives in pieces.
 #[derive(Default)]
-pub struct JsonScanner {
+pub(super) struct JsonScanner {
     scanned: usize,
     depth: usize,
     objects: usize,
@@ -27,7 +27,7 @@ pub struct JsonScanner {
 
 impl JsonScanner {
     /// The length of the object at the start of `text`, once it is complete. Until then, `text` may only grow.
-    pub fn scan(&mut self, text: &[u8]) -> Result<Option<usize>> {
+    pub(super) fn scan(&mut self, text: &[u8]) -> Result<Option<usize>> {
         if text.first().is_some_and(|first| *first != b'{') {
             return Err(Error::invalid("the request must be a JSON object"));
         }
@@ -58,7 +58,7 @@ impl JsonScanner {
 }
 
 /// Checks a `TxnRequest` in protobuf.
-pub fn check_txn(txn: &[u8]) -> Result<()> {
+pub(super) fn check_txn(txn: &[u8]) -> Result<()> {
     count_parts(txn, 1, &mut 0)
 }
 

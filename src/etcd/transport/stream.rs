@@ -19,7 +19,7 @@ use tokio::sync::{mpsc, oneshot};
 use tokio::task::JoinHandle;
 
 /// The task's end of a stream.
-pub struct Sender {
+pub(crate) struct Sender {
     demand: mpsc::Receiver<oneshot::Sender<Encoded>>,
     /// Present once the connection has asked for the next message.
     reply: Option<oneshot::Sender<Encoded>>,
@@ -31,7 +31,7 @@ pub struct Sender {
 impl Sender {
     /// Waits until the connection asks for a message. It gives up only if somebody else needs the memory in `held`,
     /// or that of a request which the stream has begun to read.
-    pub async fn ready(&mut self, held: Option<&Permit>) -> Result<()> {
+    pub(crate) async fn ready(&mut self, held: Option<&Permit>) -> Result<()> {
         while self.reply.is_none() {
             match tokio::time::timeout(self.stall_timeout, self.demand.recv()).await {
                 Ok(reply) => self.reply = Some(reply.ok_or(STOPPED)?),
@@ -46,7 +46,7 @@ impl Sender {
         Ok(())
     }
 
-    pub async fn send(&mut self, mut message: impl Outgoing) -> Result<()> {
+    pub(crate) async fn send(&mut self, mut message: impl Outgoing) -> Result<()> {
         self.ready(None).await?;
         let encoded = encode(&self.ticket, self.protocol, Kind::InStream, &mut message).await?;
         self.reply
@@ -104,7 +104,7 @@ impl Drop for Receiver {
 }
 
 /// Runs `produce` in a task until it ends or the client leaves, and responds with its messages.
-pub async fn stream<F: Future<Output = Result<()>> + Send + 'static>(
+pub(crate) async fn stream<F: Future<Output = Result<()>> + Send + 'static>(
     ticket: Arc<Ticket>,
     protocol: Protocol,
     stall_timeout: Duration,

@@ -18,7 +18,7 @@ const JSON_LINE_BYTES_MAX: usize = 4 << 20;
 const ITEM_BYTES: usize = 160;
 
 /// The memory for streaming a response with this many keys.
-pub fn streaming_bytes(keys: usize) -> usize {
+pub(crate) fn streaming_bytes(keys: usize) -> usize {
     BUFFER_BYTES + keys * ITEM_BYTES
 }
 
@@ -37,7 +37,7 @@ pub(super) enum Encoded {
 
 impl Encoded {
     /// Nothing may be taken after an error.
-    pub fn into_chunks(self) -> Box<dyn Iterator<Item = Result<Bytes>> + Send> {
+    pub(super) fn into_chunks(self) -> Box<dyn Iterator<Item = Result<Bytes>> + Send> {
         match self {
             Self::Whole(bytes) => Box::new(once(Ok(bytes))),
             Self::Streamed(unread) => Box::new(from_fn(move || {

@@ -14,7 +14,7 @@ const IDLE_WAIT: Duration = Duration::from_secs(3600);
 /// The pause after Raft has stopped.
 const STOPPED_WAIT: Duration = Duration::from_secs(1);
 
-pub struct Hub {
+pub(crate) struct Hub {
     parking: Mutex<Parking>,
     /// Notified when the first watcher parks.
     occupied: Notify,
@@ -50,7 +50,7 @@ impl Inbox {
         self.notify.notify_one();
     }
 
-    pub fn take(&self) -> Vec<(i64, i64)> {
+    pub(super) fn take(&self) -> Vec<(i64, i64)> {
         std::mem::take(&mut *lock(&self.woken))
     }
 }
@@ -60,14 +60,14 @@ fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
 }
 
 /// Returns when an entry has been applied, or after some time without it.
-pub async fn wait_for_entry(log: &Log, index: u64) {
+pub(crate) async fn wait_for_entry(log: &Log, index: u64) {
     if log.wait_applied(index, IDLE_WAIT).await.is_err() {
         tokio::time::sleep(STOPPED_WAIT).await;
     }
 }
 
 impl Hub {
-    pub fn new(watchers: Arc<AtomicU64>) -> Self {
+    pub(crate) fn new(watchers: Arc<AtomicU64>) -> Self {
         Self {
             parking: Mutex::default(),
             occupied: Notify::new(),
@@ -106,7 +106,7 @@ impl Hub {
     }
 
     /// Follows the log for ever, for the shared keyspace. It does nothing while no watcher is parked.
-    pub async fn run(&self, log: Store<'_>) {
+    pub(crate) async fn run(&self, log: Store<'_>) {
         loop {
             let (applied, revision) =
                 log.read_with_log(|kv, log| (log.applied_index, kv.revision()));
@@ -122,7 +122,7 @@ impl Hub {
     }
 
     /// Wakes every parked watcher that has an event up to `revision`, which must be applied. Calls may overlap.
-    pub async fn scan_to(&self, log: Store<'_>, revision: i64) {
+    pub(crate) async fn scan_to(&self, log: Store<'_>, revision: i64) {
         while !self.scan_batch(log, revision) {
             tokio::task::yield_now().await;
         }

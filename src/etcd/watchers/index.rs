@@ -7,11 +7,11 @@ use std::collections::{BTreeMap, HashMap};
 use synod_kv::KeyRange;
 
 /// A subscription, and a watcher within it.
-pub type Id = (u64, i64);
+pub(super) type Id = (u64, i64);
 
 type Buckets<T> = HashMap<Bytes, BTreeMap<Id, (KeyRange, T)>>;
 
-pub struct Index<T> {
+pub(super) struct Index<T> {
     single_keys: Buckets<T>,
     /// By the length of the prefix. No map in it is empty.
     prefixes: BTreeMap<usize, Buckets<T>>,
@@ -39,11 +39,11 @@ fn prefix_len(KeyRange { key, end, .. }: &KeyRange) -> Option<usize> {
 }
 
 impl<T> Index<T> {
-    pub fn is_empty(&self) -> bool {
+    pub(super) fn is_empty(&self) -> bool {
         self.single_keys.is_empty() && self.prefixes.is_empty()
     }
 
-    pub fn insert(&mut self, id: Id, range: KeyRange, value: T) {
+    pub(super) fn insert(&mut self, id: Id, range: KeyRange, value: T) {
         let (buckets, prefix) = match prefix_len(&range) {
             Some(len) => (
                 self.prefixes.entry(len).or_default(),
@@ -57,7 +57,7 @@ impl<T> Index<T> {
             .insert(id, (range, value));
     }
 
-    pub fn remove(&mut self, id: Id, range: &KeyRange) {
+    pub(super) fn remove(&mut self, id: Id, range: &KeyRange) {
         let remove = |buckets: &mut Buckets<T>, prefix: &[u8]| {
             if let Some(bucket) = buckets.get_mut(prefix) {
                 bucket.remove(&id);
@@ -78,7 +78,7 @@ impl<T> Index<T> {
     }
 
     /// Calls `take` for each range that contains `key`, and removes the range if it returns `true`.
-    pub fn take_matching(&mut self, key: &[u8], mut take: impl FnMut(Id, &T) -> bool) {
+    pub(super) fn take_matching(&mut self, key: &[u8], mut take: impl FnMut(Id, &T) -> bool) {
         let mut visit = |buckets: &mut Buckets<T>, prefix: &[u8]| {
             if let Some(bucket) = buckets.get_mut(prefix) {
                 bucket.retain(|id, (range, value)| !(range.contains(key) && take(*id, value)));
@@ -98,7 +98,7 @@ impl<T> Index<T> {
         }
     }
 
-    pub fn take_all(&mut self) -> impl Iterator<Item = (Id, T)> + use<T> {
+    pub(super) fn take_all(&mut self) -> impl Iterator<Item = (Id, T)> + use<T> {
         let all = std::mem::take(self);
         let buckets = all.prefixes.into_values().chain([all.single_keys]);
         let entries = buckets.flat_map(HashMap::into_values).flatten();

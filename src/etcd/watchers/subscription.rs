@@ -14,7 +14,7 @@ const RANGE_BYTES_PER_PLACE: usize = 1 << 10;
 /// A pull is first tried within this much memory. Only a large revision or value needs more.
 const BATCH_BYTES: usize = 128 << 10;
 
-pub struct Subscription<'a> {
+pub(crate) struct Subscription<'a> {
     hub: &'a Hub,
     ticket: &'a Ticket,
     log: Store<'a>,
@@ -32,7 +32,7 @@ struct Watcher {
 }
 
 /// The result of one read.
-pub enum Batch {
+pub(crate) enum Batch {
     /// Whole revisions in order. The watcher now has all its events up to `revision`.
     Events {
         events: Vec<WatchEvent>,
@@ -45,7 +45,7 @@ pub enum Batch {
 }
 
 impl<'a> Subscription<'a> {
-    pub fn new(hub: &'a Hub, ticket: &'a Ticket, log: Store<'a>) -> Self {
+    pub(crate) fn new(hub: &'a Hub, ticket: &'a Ticket, log: Store<'a>) -> Self {
         Self {
             hub,
             ticket,
@@ -60,7 +60,7 @@ impl<'a> Subscription<'a> {
 
     /// Adds a watcher with an unused id. Returns `false` if the node has too many.
     #[must_use]
-    pub fn add(&mut self, id: i64, mut cursor: WatchCursor) -> bool {
+    pub(crate) fn add(&mut self, id: i64, mut cursor: WatchCursor) -> bool {
         let KeyRange { key, end, .. } = &cursor.range;
         let places = 1 + (key.len() + end.len()) / RANGE_BYTES_PER_PLACE;
         let Some(_places) =
@@ -79,11 +79,11 @@ impl<'a> Subscription<'a> {
         true
     }
 
-    pub fn range(&self, id: i64) -> &KeyRange {
+    pub(crate) fn range(&self, id: i64) -> &KeyRange {
         &self.watchers[&id].cursor.range
     }
 
-    pub fn remove(&mut self, id: i64) {
+    pub(crate) fn remove(&mut self, id: i64) {
         if let Some(watcher) = self.watchers.remove(&id) {
             self.hub.unpark((self.number, id), &watcher.cursor.range);
             self.hub.watchers.fetch_sub(1, Ordering::Relaxed);
@@ -103,13 +103,13 @@ impl<'a> Subscription<'a> {
     }
 
     /// Waits for active watchers, and returns them. The caller must [`Self::read`] each. It is cancel-safe.
-    pub async fn next_active(&mut self) -> BTreeSet<i64> {
+    pub(crate) async fn next_active(&mut self) -> BTreeSet<i64> {
         self.until_active().await;
         std::mem::take(&mut self.active)
     }
 
     /// Waits until a watcher is active. It is cancel-safe.
-    pub async fn until_active(&mut self) {
+    pub(crate) async fn until_active(&mut self) {
         self.receive();
         while self.active.is_empty() {
             self.inbox.notify.notified().await;
@@ -118,7 +118,7 @@ impl<'a> Subscription<'a> {
     }
 
     /// The active watcher whose turn it is. The caller must [`Self::read`] it.
-    pub fn take_next_active(&mut self) -> Option<i64> {
+    pub(crate) fn take_next_active(&mut self) -> Option<i64> {
         self.receive();
         let id = *self
             .active
@@ -130,7 +130,7 @@ impl<'a> Subscription<'a> {
     }
 
     /// Like [`Self::next_active`], but returns at once with the watchers that may be owed an event up to `revision`.
-    pub async fn behind(&mut self, revision: i64) -> BTreeSet<i64> {
+    pub(crate) async fn behind(&mut self, revision: i64) -> BTreeSet<i64> {
         self.hub.scan_to(self.log, revision).await;
         self.receive();
         let is_behind = |id: &i64| self.watchers[id].cursor.next_revision <= revision;
@@ -138,7 +138,7 @@ impl<'a> Subscription<'a> {
     }
 
     /// Reads a batch of an active watcher's events, up to revision `limit`.
-    pub async fn read(&mut self, id: i64, limit: i64) -> Batch {
+    pub(crate) async fn read(&mut self, id: i64, limit: i64) -> Batch {
         // A long history must not keep other tasks waiting.
         tokio::task::yield_now().await;
         let watcher = self.watchers.get_mut(&id).expect("the watcher is active");

@@ -13,7 +13,7 @@ struct Revision {
 }
 
 #[derive(Clone)]
-pub struct Model {
+pub(super) struct Model {
     /// Indexed by revision.
     revisions: Vec<Revision>,
     compacted: i64,
@@ -24,7 +24,7 @@ pub struct Model {
 }
 
 impl Model {
-    pub fn new() -> Self {
+    pub(super) fn new() -> Self {
         Self {
             revisions: vec![Revision::default(); 2],
             compacted: -1,
@@ -33,7 +33,7 @@ impl Model {
         }
     }
 
-    pub fn revision(&self) -> i64 {
+    pub(super) fn revision(&self) -> i64 {
         self.revisions.len() as i64 - 1
     }
 
@@ -64,7 +64,7 @@ impl Model {
         }
     }
 
-    pub fn range(&self, r: &RangeRequest) -> Result<RangeResponse, Error> {
+    pub(super) fn range(&self, r: &RangeRequest) -> Result<RangeResponse, Error> {
         let revision = self.revision();
         let at = if r.revision > 0 { r.revision } else { revision };
         self.readable(at)?;
@@ -229,13 +229,13 @@ impl Model {
         })
     }
 
-    pub fn keys_of(&self, lease: i64) -> Vec<Bytes> {
+    pub(super) fn keys_of(&self, lease: i64) -> Vec<Bytes> {
         let leased = self.keys().values().filter(|kv| kv.lease == lease);
         leased.map(|kv| kv.key.clone()).collect()
     }
 
     /// The ids, earliest deadline first.
-    pub fn leases(&self) -> Vec<i64> {
+    pub(super) fn leases(&self) -> Vec<i64> {
         let mut ids: Vec<_> = self.leases.keys().copied().collect();
         ids.sort_by_key(|id| self.leases[id].1);
         ids
@@ -256,7 +256,7 @@ impl Model {
         Response::Lease { revision, id, ttl }
     }
 
-    pub fn execute(&mut self, now_ms: u64, command: &Command) -> Result<Response, Error> {
+    pub(super) fn execute(&mut self, now_ms: u64, command: &Command) -> Result<Response, Error> {
         command.check()?;
         let mut next = self.clone();
         let response = next.change(self, now_ms, command)?;
@@ -303,7 +303,7 @@ impl Model {
         })
     }
 
-    pub fn events(&self, cursor: &WatchCursor) -> Result<Vec<WatchEvent>, Error> {
+    pub(super) fn events(&self, cursor: &WatchCursor) -> Result<Vec<WatchEvent>, Error> {
         if cursor.next_revision < self.compacted {
             return Err(Error::Compacted);
         }
@@ -329,7 +329,7 @@ impl Model {
     }
 
     /// The bytes of the live keys and the leases, and those of the history once compaction has swept it.
-    pub fn bytes(&self) -> (u64, u64) {
+    pub(super) fn bytes(&self) -> (u64, u64) {
         let cost = |kv: &KeyValue| 192 + (kv.key.len() + kv.value.len()) as u64;
         let live = self.keys().values().map(cost).sum::<u64>() + 128 * self.leases.len() as u64;
         let later = self.revisions.iter().skip((self.compacted + 1) as usize);

@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use synod_wire::{Incarnation, Tick, Token};
 
 /// A run of messages that keeps others from being delivered.
-pub struct Gap {
+pub(super) struct Gap {
     pub author: Token,
     pub incarnation: Incarnation,
     pub first: u64,
@@ -19,7 +19,7 @@ pub struct Gap {
 
 /// The evidence that the messages exist.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Evidence {
+pub(super) enum Evidence {
     /// A frame of the author's own has a number at or beyond the first one.
     OwnFrame,
     /// They, or their author's next message, are held and wait for others. No member is at fault yet.
@@ -29,7 +29,7 @@ pub enum Evidence {
 }
 
 /// Every gap that keeps a message back, or may do so; at most one per author.
-pub fn find<P: Payload>(log: &P::Log, queue: &Queue<P>) -> BTreeMap<Token, Gap> {
+pub(super) fn find<P: Payload>(log: &P::Log, queue: &Queue<P>) -> BTreeMap<Token, Gap> {
     let mut gaps: BTreeMap<Token, Gap> = BTreeMap::new();
     for (token, author) in &queue.authors {
         let incarnation = author.incarnation;
@@ -126,7 +126,7 @@ fn claimed<P: Payload>(token: Token, claims: &Claims, queue: &Queue<P>) -> Optio
 ///
 /// A member that equivocated comes first. Next is the author, if its own frame or two members' clocks prove that the
 /// message exists. A sole claimant comes before the author, so that one lying member cannot silence another.
-pub fn close<P: Payload>(gap: &Gap, log: &P::Log, queue: &Queue<P>) -> Option<Effect> {
+pub(super) fn close<P: Payload>(gap: &Gap, log: &P::Log, queue: &Queue<P>) -> Option<Effect> {
     let author = (gap.author, gap.incarnation);
     let incarnation = |claimant: &Token| queue.authors.get(claimant).map(|a| a.incarnation);
     let claimants = gap.waiting.iter();
@@ -155,7 +155,7 @@ pub fn close<P: Payload>(gap: &Gap, log: &P::Log, queue: &Queue<P>) -> Option<Ef
 
 /// Gives up on a gap that the log has not closed. Messages that the author's own frames prove are skipped. Mere claims
 /// would corrupt this node's clock, so the claimants' messages are dropped instead.
-pub fn skip<P: Payload>(gap: &Gap, queue: &mut Queue<P>) -> Vec<Envelope<P>> {
+pub(super) fn skip<P: Payload>(gap: &Gap, queue: &mut Queue<P>) -> Vec<Envelope<P>> {
     let (token, incarnation) = (gap.author, gap.incarnation);
     let sequence = match gap.evidence {
         Evidence::OwnFrame => gap.last,

@@ -19,7 +19,7 @@ const SIGNATURE_LEN: usize = 64;
 
 /// What became of a frame.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Arrival {
+pub(crate) enum Arrival {
     /// It is in the queue, and [`Queue::next`] returns it once it is deliverable.
     Held,
     /// It was delivered or skipped before.
@@ -31,7 +31,7 @@ pub enum Arrival {
 }
 
 /// The messages of one author's newest incarnation.
-pub struct Author<P> {
+pub(super) struct Author<P> {
     pub incarnation: Incarnation,
     /// The highest sequence number seen in one of its own frames.
     pub seen: u64,
@@ -60,7 +60,7 @@ impl<P> Default for Author<P> {
     }
 }
 
-pub struct Held<P> {
+pub(super) struct Held<P> {
     body: P,
     bytes: Vec<u8>,
     reported: bool,
@@ -68,20 +68,20 @@ pub struct Held<P> {
 
 /// A clock entry that is too far ahead to wait for. It may be forged, so it only prompts a retransmission request.
 #[derive(Clone, Copy)]
-pub struct Hint {
+pub(super) struct Hint {
     pub about: Token,
     pub tick: Tick,
     pub received_at: u64,
 }
 
 /// A message, with its author and its number.
-pub struct Envelope<P> {
+pub(crate) struct Envelope<P> {
     pub from: Token,
     pub tick: Tick,
     pub body: P,
 }
 
-pub struct Queue<P> {
+pub(crate) struct Queue<P> {
     pub(super) me: Token,
     incarnation: Incarnation,
     pub(super) held_max: usize,
@@ -97,7 +97,7 @@ pub struct Queue<P> {
 }
 
 impl<P: Payload> Queue<P> {
-    pub fn new(settings: &Settings, me: Token, incarnation: Incarnation) -> Self {
+    pub(crate) fn new(settings: &Settings, me: Token, incarnation: Incarnation) -> Self {
         Self {
             me,
             incarnation,
@@ -117,12 +117,12 @@ impl<P: Payload> Queue<P> {
         author.filter(|author| author.incarnation == incarnation)
     }
 
-    pub fn clock(&self) -> &Clock {
+    pub(crate) fn clock(&self) -> &Clock {
         &self.delivered
     }
 
     /// How many messages of this incarnation have been delivered.
-    pub fn delivered(&self, token: Token, incarnation: Incarnation) -> u64 {
+    pub(crate) fn delivered(&self, token: Token, incarnation: Incarnation) -> u64 {
         let tick = self.delivered.tick(token);
         if tick.incarnation == incarnation {
             tick.sequence
@@ -131,12 +131,12 @@ impl<P: Payload> Queue<P> {
         }
     }
 
-    pub fn buffered(&self) -> usize {
+    pub(crate) fn buffered(&self) -> usize {
         self.authors.values().map(|author| author.held.len()).sum()
     }
 
     /// Takes a verified frame. It checks in this order whether the frame is void, a duplicate, implausible, and fits.
-    pub fn receive(
+    pub(crate) fn receive(
         &mut self,
         now: u64,
         log: &P::Log,
@@ -233,7 +233,7 @@ impl<P: Payload> Queue<P> {
     }
 
     /// Delivers the next message whose dependencies are met. Call it until it returns `None`.
-    pub fn next(&mut self, log: &P::Log) -> Option<Envelope<P>> {
+    pub(crate) fn next(&mut self, log: &P::Log) -> Option<Envelope<P>> {
         let mut authors = self.authors.iter();
         let (&from, _) = authors.find(|(token, author)| self.can_deliver(log, **token, author))?;
         let author = self.authors.get_mut(&from)?;
@@ -253,7 +253,7 @@ impl<P: Payload> Queue<P> {
     }
 
     /// True once for a message that had to be held back.
-    pub fn report_held(&mut self, from: Token, sequence: u64) -> bool {
+    pub(crate) fn report_held(&mut self, from: Token, sequence: u64) -> bool {
         let author = self.authors.get_mut(&from);
         let held = author.and_then(|author| author.held.get_mut(&sequence));
         let new = held.is_some_and(|held| !std::mem::replace(&mut held.reported, true));
@@ -262,7 +262,7 @@ impl<P: Payload> Queue<P> {
     }
 
     /// The clock for this node's next message, or `None` if the clock is full.
-    pub fn next_clock(&self) -> Option<Clock> {
+    pub(crate) fn next_clock(&self) -> Option<Clock> {
         let mut delivered = self.delivered.clone();
         let sequence = self.delivered(self.me, self.incarnation) + 1;
         let tick = Tick {
@@ -274,7 +274,7 @@ impl<P: Payload> Queue<P> {
     }
 
     /// Records a message of this node as delivered.
-    pub fn sent(&mut self, clock: &Clock, bytes: &[u8]) {
+    pub(crate) fn sent(&mut self, clock: &Clock, bytes: &[u8]) {
         self.start_incarnation(self.me, self.incarnation);
         let tick = clock.tick(self.me);
         let author = self.authors.entry(self.me).or_default();
@@ -283,7 +283,7 @@ impl<P: Payload> Queue<P> {
     }
 
     /// Drops an author's held messages. They are not requested until another message refers to them.
-    pub fn forget(&mut self, from: Token) {
+    pub(crate) fn forget(&mut self, from: Token) {
         let Some(author) = self.authors.get_mut(&from) else {
             return;
         };
@@ -294,7 +294,7 @@ impl<P: Payload> Queue<P> {
     }
 
     /// Drops the held messages that the log has voided by ending or closing their incarnation.
-    pub fn drop_void(&mut self, log: &P::Log) {
+    pub(crate) fn drop_void(&mut self, log: &P::Log) {
         for (token, author) in &mut self.authors {
             let voided = if log.has_ended(*token, author.incarnation) {
                 if log.listed(*token).is_none() {
@@ -313,7 +313,7 @@ impl<P: Payload> Queue<P> {
     }
 
     /// The frames in this range that can be retransmitted, in order.
-    pub fn frames(
+    pub(crate) fn frames(
         &self,
         token: Token,
         incarnation: Incarnation,
@@ -329,7 +329,7 @@ impl<P: Payload> Queue<P> {
     }
 
     /// The number up to which every message is delivered or held.
-    pub fn received(&self, token: Token, incarnation: Incarnation) -> u64 {
+    pub(crate) fn received(&self, token: Token, incarnation: Incarnation) -> u64 {
         let delivered = self.delivered(token, incarnation);
         let Some(author) = self.author(token, incarnation) else {
             return delivered;
@@ -342,12 +342,12 @@ impl<P: Payload> Queue<P> {
     }
 
     /// The highest number that a frame of this incarnation has shown.
-    pub fn seen(&self, token: Token, incarnation: Incarnation) -> u64 {
+    pub(crate) fn seen(&self, token: Token, incarnation: Incarnation) -> u64 {
         self.author(token, incarnation).map_or(0, |it| it.seen)
     }
 
     /// The unmet dependencies of an author's next message, if that is held.
-    pub fn unmet(&self, log: &P::Log, from: Token) -> Vec<(Token, Tick)> {
+    pub(crate) fn unmet(&self, log: &P::Log, from: Token) -> Vec<(Token, Tick)> {
         let Some(author) = self.authors.get(&from) else {
             return Vec::new();
         };
@@ -362,7 +362,7 @@ impl<P: Payload> Queue<P> {
     }
 
     /// A held message, and the undelivered messages that its clock names.
-    pub fn held_back(
+    pub(crate) fn held_back(
         &self,
         log: &P::Log,
         from: Token,
@@ -389,7 +389,7 @@ impl<P: Payload> Queue<P> {
     }
 
     /// A dependency is met if its message was delivered, or never will be.
-    pub fn is_met(&self, log: &P::Log, token: Token, tick: Tick) -> bool {
+    pub(crate) fn is_met(&self, log: &P::Log, token: Token, tick: Tick) -> bool {
         let closed = || log.closed(token, tick.incarnation);
         self.delivered.tick(token) >= tick
             || token == self.me && tick.incarnation < self.incarnation

@@ -33,7 +33,7 @@ struct Request {
 }
 
 #[derive(Default)]
-pub struct Repair {
+pub(crate) struct Repair {
     open: BTreeMap<Token, Request>,
     /// For each requester, the start of its interval and the responses in it.
     answered: BTreeMap<Token, (u64, u32)>,
@@ -42,17 +42,17 @@ pub struct Repair {
 
 impl Repair {
     /// Call this before the first [`Self::poll`].
-    pub fn reseed(&mut self, seed: u64) {
+    pub(crate) fn reseed(&mut self, seed: u64) {
         self.seed = (self.seed ^ seed) | 1;
     }
 
     /// When the next request is due.
-    pub fn deadline(&self) -> Option<u64> {
+    pub(crate) fn deadline(&self) -> Option<u64> {
         self.open.values().map(|request| request.due).min()
     }
 
     /// Call this whenever a gap may have opened, closed or aged. Returns the held messages that were skipped.
-    pub fn poll<P: Payload>(
+    pub(crate) fn poll<P: Payload>(
         &mut self,
         now: u64,
         settings: &Settings,
@@ -112,7 +112,7 @@ impl Repair {
     }
 
     /// Responds to CAUSAL_ASK with the frames that this node has, to the requester only.
-    pub fn respond<P: Payload>(
+    pub(crate) fn respond<P: Payload>(
         &mut self,
         now: u64,
         settings: &Settings,

@@ -41,7 +41,7 @@ const CANCELLED: Reply = Reply::Refused(TradeRefusal::Cancelled);
 
 impl Negotiation {
     /// Whether [`crate::Event::Say`] would do something.
-    pub fn may_decide(
+    pub(crate) fn may_decide(
         &self,
         local: &Local,
         accounts: &Accounts,
@@ -65,7 +65,7 @@ impl Negotiation {
         local.check_state(accounts).map_err(|_| NoWord::Mute)
     }
 
-    pub fn decide(&mut self, cx: &mut Context, id: TradeId, word: Word) {
+    pub(crate) fn decide(&mut self, cx: &mut Context, id: TradeId, word: Word) {
         if self.may_decide(cx.local, cx.accounts, id, word).is_err() {
             return;
         }
@@ -81,14 +81,14 @@ impl Negotiation {
     }
 
     /// Answers the requests that could not be answered when they came.
-    pub fn answer_all(&mut self, cx: &mut Context) {
+    pub(crate) fn answer_all(&mut self, cx: &mut Context) {
         let groups = self.trades.groups.keys();
         let others: Vec<_> = groups.filter(|id| id.proposer != cx.me).copied().collect();
         self.answer(cx, &others);
     }
 
     /// Answers what it can of these groups' offers to this node.
-    pub fn answer(&mut self, cx: &mut Context, groups: &[TradeId]) {
+    pub(crate) fn answer(&mut self, cx: &mut Context, groups: &[TradeId]) {
         if cx.local.check_state(cx.accounts).is_err() {
             return;
         }
@@ -157,7 +157,7 @@ impl Negotiation {
     }
 
     /// Sends this node's answers to a request again, unless it has just done so.
-    pub fn repeat_answers(&mut self, cx: &mut Context, first: TradeId) {
+    pub(crate) fn repeat_answers(&mut self, cx: &mut Context, first: TradeId) {
         let (now, pause) = (cx.now, cx.local.settings.resend_ms / 2);
         let group = self.trades.groups.get_mut(&first);
         let sent = group.into_iter().flat_map(|g| g.replies_sent.values_mut());

@@ -8,7 +8,7 @@ use std::collections::VecDeque;
 use synod_wire::{Token, message::Kind};
 
 /// This node's session, and what the last tick reported about it.
-pub struct Local {
+pub(crate) struct Local {
     pub settings: Settings,
     pub me: Identity,
     pub facts: Facts,
@@ -21,19 +21,19 @@ pub struct Local {
 
 impl Local {
     /// Whether the log lists this very session.
-    pub fn is_listed(&self, accounts: &Accounts) -> bool {
+    pub(crate) fn is_listed(&self, accounts: &Accounts) -> bool {
         let (session, key) = (accounts.session(self.me.token), self.me.session.public());
         session.is_some_and(|s| s.incarnation == self.me.incarnation && s.key == key)
     }
 
     /// See [`crate::Ledger::is_closed`].
-    pub fn is_closed(&self, accounts: &Accounts) -> bool {
+    pub(crate) fn is_closed(&self, accounts: &Accounts) -> bool {
         let closed = accounts.closed(self.me.token, self.me.incarnation);
         self.reused || closed.is_some()
     }
 
     /// Why this node cannot sign a new message.
-    pub fn check_state(&self, accounts: &Accounts) -> Result<(), Declined> {
+    pub(crate) fn check_state(&self, accounts: &Accounts) -> Result<(), Declined> {
         if !self.facts.may_speak {
             return Err(Declined::Muted);
         }
@@ -47,7 +47,7 @@ impl Local {
     }
 }
 
-pub struct Context<'a> {
+pub(crate) struct Context<'a> {
     pub now: u64,
     pub me: Token,
     pub local: &'a mut Local,
@@ -58,42 +58,42 @@ pub struct Context<'a> {
 
 impl Context<'_> {
     /// The time by which offers expire: the later of the wall clock and log time, so no single clock decides.
-    pub fn log_now(&self) -> u64 {
+    pub(crate) fn log_now(&self) -> u64 {
         let (now, facts) = (self.now, &self.local.facts);
         let since = now.saturating_sub(self.local.ticked_at.unwrap_or(now));
         facts.wall_ms.saturating_add(since).max(facts.log_time_ms)
     }
 
-    pub fn sends_batches(&self) -> bool {
+    pub(crate) fn sends_batches(&self) -> bool {
         self.local.batching && self.accounts.takes_batches()
     }
 
-    pub fn effect(&mut self, effect: Effect) {
+    pub(crate) fn effect(&mut self, effect: Effect) {
         self.outputs.push_back(Output::Effect(effect));
     }
 
-    pub fn notify(&mut self, news: News) {
+    pub(crate) fn notify(&mut self, news: News) {
         self.effect(Effect::News(news));
     }
 
-    pub fn refuse(&mut self, from: Token, why: Refusal) {
+    pub(crate) fn refuse(&mut self, from: Token, why: Refusal) {
         let refused = &mut self.broadcast.queue.stats.refused;
         *refused.entry(why.label()).or_default() += 1;
         self.notify(News::Refused { from, why });
     }
 
     /// Keeps the first proof that a member has equivocated.
-    pub fn accuse(&mut self, token: Token, proof: Contradiction) {
+    pub(crate) fn accuse(&mut self, token: Token, proof: Contradiction) {
         let proofs = &mut self.broadcast.queue.contradictions;
         proofs.entry(token).or_insert(proof);
     }
 
-    pub fn spread(&mut self, kind: Kind, frame: Vec<u8>) {
+    pub(crate) fn spread(&mut self, kind: Kind, frame: Vec<u8>) {
         self.effect(Effect::Spread { kind, frame });
     }
 
     /// Reports each trade of a message that was delivered.
-    pub fn announce(&mut self, signed: &Signed) {
+    pub(crate) fn announce(&mut self, signed: &Signed) {
         let offers = signed.offers();
         if signed.answerer().is_none() {
             offers.iter().for_each(|it| self.notify(News::Heard(*it)));

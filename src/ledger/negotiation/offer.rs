@@ -14,7 +14,7 @@ use synod_wire::{Offer, TradeId, Wh};
 
 impl Negotiation {
     /// Offers what clients have asked for, and declines what cannot be offered.
-    pub fn offer(
+    pub(crate) fn offer(
         &mut self,
         cx: &mut Context,
         orders: impl IntoIterator<Item = (u64, Wish, Search)>,
@@ -79,7 +79,7 @@ impl Negotiation {
 
     /// Offers restored requests under new ids. Once the log lists this session, the old ids can never settle. The
     /// balance is not checked here, because the log checks it.
-    pub fn reoffer(&mut self, cx: &mut Context) {
+    pub(crate) fn reoffer(&mut self, cx: &mut Context) {
         if self.outbox.restored.is_empty() || cx.local.check_state(cx.accounts).is_err() {
             return;
         }

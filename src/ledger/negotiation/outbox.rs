@@ -8,7 +8,7 @@ use synod_wire::trade::Side;
 use synod_wire::{Offer, Terms, Token, TradeId, Wh};
 
 /// The record that each query found, if any.
-pub type Found = BTreeMap<Query, Option<TradeRecord>>;
+pub(crate) type Found = BTreeMap<Query, Option<TradeRecord>>;
 
 /// A client's trade request. It becomes an offer when it gets an id and a signature.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -66,7 +66,7 @@ impl Intent {
 }
 
 #[derive(Default)]
-pub struct Outbox {
+pub(crate) struct Outbox {
     /// Requests of earlier incarnations that are neither decided nor offered again.
     pub restored: Vec<Intent>,
     /// Those of them that the archive has no record of.
@@ -76,7 +76,7 @@ pub struct Outbox {
 }
 
 impl Outbox {
-    pub fn restore(&mut self, intents: Vec<Intent>) {
+    pub(crate) fn restore(&mut self, intents: Vec<Intent>) {
         self.restored.extend(intents);
         self.is_written = false;
     }
@@ -90,23 +90,28 @@ impl Outbox {
     }
 
     /// Writes and syncs the outbox. This must precede any output that a restart must not contradict.
-    pub fn sync(&mut self, cx: &mut Context, trades: &Trades) {
+    pub(crate) fn sync(&mut self, cx: &mut Context, trades: &Trades) {
         cx.effect(Effect::Keep(self.lines(trades)));
     }
 
     /// Writes without waiting for the disk. After a restart, the log shows what was decided, and under which id.
-    pub fn write(&mut self, cx: &mut Context, trades: &Trades) {
+    pub(crate) fn write(&mut self, cx: &mut Context, trades: &Trades) {
         cx.effect(Effect::Note(self.lines(trades)));
     }
 
-    pub fn remove(&mut self, cx: &mut Context, trades: &Trades, ids: Vec<TradeId>) {
+    pub(crate) fn remove(&mut self, cx: &mut Context, trades: &Trades, ids: Vec<TradeId>) {
         if !ids.is_empty() {
             self.change(cx, trades, || Output::Removed(ids));
         }
     }
 
     /// A change needs a caller that understands it, and a whole outbox to apply it to.
-    pub fn change(&mut self, cx: &mut Context, trades: &Trades, change: impl FnOnce() -> Output) {
+    pub(crate) fn change(
+        &mut self,
+        cx: &mut Context,
+        trades: &Trades,
+        change: impl FnOnce() -> Output,
+    ) {
         match cx.local.batching && self.is_written {
             true => cx.outputs.push_back(change()),
             false => self.write(cx, trades),
@@ -114,7 +119,7 @@ impl Outbox {
     }
 
     /// What the undecided requests of earlier incarnations would pay.
-    pub fn restored_payments(&self, accounts: &Accounts) -> Wh {
+    pub(crate) fn restored_payments(&self, accounts: &Accounts) -> Wh {
         let undecided = self.restored.iter().filter(|intent| {
             let decided = intent.offered.as_ref().and_then(|o| accounts.ending(o));
             intent.wish.side == Side::Sell && decided.is_none()
@@ -123,13 +128,13 @@ impl Outbox {
     }
 
     /// Whether a request of an earlier incarnation may have a record that is not in memory.
-    pub fn needs_search(&self, accounts: &Accounts, me: Token, intent: &Intent) -> bool {
+    pub(crate) fn needs_search(&self, accounts: &Accounts, me: Token, intent: &Intent) -> bool {
         let is_archiving = !accounts.archived(me).positions.is_empty();
         is_archiving && !self.undecided.contains(&intent.query(me))
     }
 
     /// Reports the requests of an earlier incarnation whose records lie before the unread ones. Returns their ids.
-    pub fn report_before(&mut self, cx: &mut Context, scanned: usize) -> Vec<TradeId> {
+    pub(crate) fn report_before(&mut self, cx: &mut Context, scanned: usize) -> Vec<TradeId> {
         let (mut decided, mut ended) = (Vec::new(), Vec::new());
         self.restored.retain(|intent| {
             let old = intent.offered.as_ref().and_then(|offer| {
@@ -152,7 +157,7 @@ impl Outbox {
     }
 
     /// Applies the results of archive searches to the restored requests.
-    pub fn resolve(&mut self, cx: &mut Context, trades: &Trades, outcomes: &Found) {
+    pub(crate) fn resolve(&mut self, cx: &mut Context, trades: &Trades, outcomes: &Found) {
         let mut ended = Vec::new();
         self.restored.retain(|intent| {
             let query = intent.query(cx.me);

@@ -11,7 +11,7 @@ const REPLAY_MAX: usize = 100;
 
 /// This node's position among the decided trades.
 #[derive(Default)]
-pub struct Cursor {
+pub(crate) struct Cursor {
     /// The log has listed this session.
     listed: bool,
     /// The number of decided trades that were reported or left out.
@@ -27,7 +27,7 @@ pub struct Cursor {
 impl Cursor {
     /// Reports each decided trade of this node once, in log order. It leaves out those from before the log listed this
     /// session, unless they are in the outbox or follow the last one that an earlier boot reported.
-    pub fn read(&mut self, cx: &mut Context, trades: &mut Trades, outbox: &mut Outbox) {
+    pub(crate) fn read(&mut self, cx: &mut Context, trades: &mut Trades, outbox: &mut Outbox) {
         let accounts = cx.accounts;
         let (first, total) = (accounts.history.first(), accounts.history.total());
         if !self.listed {
@@ -67,7 +67,7 @@ impl Cursor {
     }
 
     /// Ends other members' trades that are decided or never can be, and reports the void ones.
-    pub fn prune(&mut self, cx: &mut Context, trades: &mut Trades) {
+    pub(crate) fn prune(&mut self, cx: &mut Context, trades: &mut Trades) {
         self.lagged = self.lags(cx.accounts) || trades.has_decided(cx.accounts);
         let void = trades.prune(cx, self.lagged);
         self.lagged = self.lagged && missed(cx.accounts, trades).next().is_some();
@@ -79,12 +79,12 @@ impl Cursor {
 
     /// Whether an open trade may be decided although its record is neither read nor among the unread ones in memory.
     /// Only then do the open trades have to be looked up one by one.
-    pub fn lags(&self, accounts: &Accounts) -> bool {
+    pub(crate) fn lags(&self, accounts: &Accounts) -> bool {
         !self.listed || self.lagged || self.scanned < accounts.history.first()
     }
 
     /// The sum of [`Trades::promised`].
-    pub fn promised_wh(&self, accounts: &Accounts, trades: &Trades) -> u128 {
+    pub(crate) fn promised_wh(&self, accounts: &Accounts, trades: &Trades) -> u128 {
         if self.lags(accounts) {
             let promised = trades.promised(accounts);
             return promised.map(|(_, wh)| u128::from(wh.0)).sum();
@@ -138,13 +138,21 @@ fn report(
 }
 
 /// This session's open offers that the log will not decide again, and whose records are not in memory.
-pub fn missed<'a>(accounts: &'a Accounts, trades: &'a Trades) -> impl Iterator<Item = &'a Offer> {
+pub(super) fn missed<'a>(
+    accounts: &'a Accounts,
+    trades: &'a Trades,
+) -> impl Iterator<Item = &'a Offer> {
     let offers = trades.ours().flat_map(Group::open).map(|(offer, _)| offer);
     offers.filter(|offer| accounts.is_decided(&offer.id) && accounts.decision(&offer.id).is_none())
 }
 
 /// Applies the results of archive searches to the [`missed`] offers.
-pub fn resolve_missed(cx: &mut Context, trades: &mut Trades, outbox: &mut Outbox, found: &Found) {
+pub(super) fn resolve_missed(
+    cx: &mut Context,
+    trades: &mut Trades,
+    outbox: &mut Outbox,
+    found: &Found,
+) {
     let missed = missed(cx.accounts, trades);
     let found = missed.filter_map(|it| Some((*it, found.get(&Query::of(it))?)));
     let (mut ended, mut void) = (Vec::new(), Vec::new());

@@ -6,7 +6,7 @@ use synod_wire::{Clock, Incarnation, Message, Token, batch::Batch};
 
 /// For a batch, `message` is only its summary.
 #[derive(Clone)]
-pub struct TradeMessage {
+pub(crate) struct TradeMessage {
     pub message: Message,
     pub batch: Option<Batch>,
 }
@@ -51,7 +51,7 @@ impl Membership for Accounts {
 /// The highest number that an honest baseline can have for this incarnation, or `None` if it can have no entry. If no
 /// second member responds, this is the only check on the leader. Every message concerns at least one trade, which the
 /// log has decided or is among the `open_max` that each incarnation of each member may leave undecided.
-pub fn baseline_bound(
+pub(super) fn baseline_bound(
     accounts: &Accounts,
     open_max: usize,
     about: Token,

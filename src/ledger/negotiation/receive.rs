@@ -9,7 +9,7 @@ use synod_wire::batch::{BatchFrame, fits_datagram};
 use synod_wire::{Authentic, Message, Tick};
 
 impl Negotiation {
-    pub fn on_batch(&mut self, cx: &mut Context, frame: &BatchFrame) {
+    pub(crate) fn on_batch(&mut self, cx: &mut Context, frame: &BatchFrame) {
         let (digest, signature, key) = frame.verified();
         cx.accounts.signatures.trust((digest, signature), key);
         self.relay_copy(cx, frame);
@@ -18,7 +18,12 @@ impl Negotiation {
         self.arrive(cx, Envelope { from, tick, body }, frame.bytes().to_vec());
     }
 
-    pub fn on_frame(&mut self, cx: &mut Context, message: Authentic<Message>, bytes: Vec<u8>) {
+    pub(crate) fn on_frame(
+        &mut self,
+        cx: &mut Context,
+        message: Authentic<Message>,
+        bytes: Vec<u8>,
+    ) {
         let from = message.from();
         match *message.value() {
             Message::CausalAsk(range) => {
@@ -91,14 +96,14 @@ impl Negotiation {
     }
 
     /// Delivers every message whose dependencies are met.
-    pub fn drain(&mut self, cx: &mut Context) {
+    pub(crate) fn drain(&mut self, cx: &mut Context) {
         while let Some(delivery) = cx.broadcast.queue.next(cx.accounts) {
             self.learn(cx, delivery, true);
         }
     }
 
     /// Adopts the baseline once the log lists this session. Before that, the accounts are too old to check it.
-    pub fn adopt_baseline(&mut self, cx: &mut Context) {
+    pub(crate) fn adopt_baseline(&mut self, cx: &mut Context) {
         if !cx.local.is_listed(cx.accounts) {
             return;
         }
@@ -115,7 +120,7 @@ impl Negotiation {
     }
 
     /// Skipped messages are not reported as delivered, but may still start or end a negotiation.
-    pub fn on_skipped(&mut self, cx: &mut Context, skipped: Vec<Envelope<TradeMessage>>) {
+    pub(crate) fn on_skipped(&mut self, cx: &mut Context, skipped: Vec<Envelope<TradeMessage>>) {
         for delivery in skipped {
             self.learn(cx, delivery, false);
         }

@@ -7,14 +7,14 @@ use synod_wire::trade::{Answer, Reply};
 use synod_wire::{Clock, Offer, seal::Sealer};
 
 #[derive(Default)]
-pub struct Signer {
+pub(super) struct Signer {
     /// The lowest sequence that no trade id of this session has had.
     next_id: u64,
 }
 
 impl Signer {
     /// Gives the offers their ids and their expiry, and signs them. `None` if the clock is full.
-    pub fn offers(&mut self, cx: &mut Context, offers: &mut [Offer]) -> Option<Outgoing> {
+    pub(super) fn offers(&mut self, cx: &mut Context, offers: &mut [Offer]) -> Option<Outgoing> {
         let clock = cx.broadcast.queue.next_clock()?;
         let (cluster, key) = (cx.local.me.cluster, &cx.local.me.session);
         let (tick, batches) = (clock.tick(cx.me), cx.sends_batches());
@@ -46,7 +46,12 @@ impl Signer {
     }
 
     /// Signs replies to offers. `None` if there are none, or if the clock is full.
-    pub fn answers(&self, cx: &mut Context, to: &Signed, replies: &Replies) -> Option<Outgoing> {
+    pub(super) fn answers(
+        &self,
+        cx: &mut Context,
+        to: &Signed,
+        replies: &Replies,
+    ) -> Option<Outgoing> {
         let (_, reply) = *replies.first()?;
         let clock = cx.broadcast.queue.next_clock()?;
         let (cluster, key) = (cx.local.me.cluster, &cx.local.me.session);
@@ -78,7 +83,7 @@ impl Signer {
 }
 
 /// Each reply, with the position of its offer.
-pub type Replies = [(usize, Reply)];
+pub(super) type Replies = [(usize, Reply)];
 type Outgoing = (Envelope<Signed>, Sent);
 
 /// A causal message is numbered by its clock, so the sealer needs no state.

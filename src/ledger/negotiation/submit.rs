@@ -8,17 +8,17 @@ use crate::{Effect, Output};
 const RETRY_MS: u64 = 20;
 
 #[derive(Default)]
-pub struct Submitter {
+pub(crate) struct Submitter {
     /// Too many settlements wait for the log, so none is submitted until then.
     pub full_until: Option<u64>,
 }
 
 impl Submitter {
-    pub fn back_off(&mut self, now: u64) {
+    pub(crate) fn back_off(&mut self, now: u64) {
         self.full_until = Some(now.saturating_add(RETRY_MS));
     }
 
-    pub fn submit(&mut self, cx: &mut Context, trades: &mut Trades) {
+    pub(crate) fn submit(&mut self, cx: &mut Context, trades: &mut Trades) {
         self.full_until = self.full_until.filter(|until| cx.now < *until);
         if !cx.local.facts.in_office || self.full_until.is_some() {
             return;
@@ -29,7 +29,7 @@ impl Submitter {
 
     /// A leader submits offers that live too long to be answered, so that the log ends them and both sides learn it. If
     /// the entry is dropped, the next copy of the request submits it again.
-    pub fn expire_overlong(&self, cx: &mut Context, trades: &Trades, request: Signed) {
+    pub(crate) fn expire_overlong(&self, cx: &mut Context, trades: &Trades, request: Signed) {
         let log_now = cx.log_now();
         let leads = cx.local.facts.in_office && self.full_until.is_none();
         // Another offer with one of these ids may be answered already.

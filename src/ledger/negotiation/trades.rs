@@ -4,7 +4,7 @@
 
 mod group;
 
-pub use group::{Group, Sent, Trade};
+pub(super) use group::{Group, Sent, Trade};
 
 use super::Context;
 use crate::{Accounts, Contradiction, OFFER_TTL_MAX_MS, OpenTrade, Refusal};
@@ -17,11 +17,11 @@ use synod_wire::{Incarnation, Offer, Token, TradeId, Wh};
 /// The most settlements in one round. Each costs two signature checks.
 const SETTLE_MAX: usize = 128;
 /// With batches, a proposer may have this many times more open trades than open requests.
-pub const TRADES_PER_REQUEST: usize = 16;
+pub(super) const TRADES_PER_REQUEST: usize = 16;
 
 /// What one proposer has open.
 #[derive(Clone, Copy, Default)]
-pub struct Usage {
+pub(crate) struct Usage {
     pub requests: usize,
     /// All offers of those requests, because a batch stays in memory until its last trade ends.
     pub offers: usize,
@@ -32,7 +32,7 @@ pub struct Usage {
 type Recorded = Result<bool, (Token, Refusal)>;
 
 #[derive(Default)]
-pub struct Trades {
+pub(crate) struct Trades {
     /// By the id of the first offer. No two groups share an id.
     pub groups: BTreeMap<TradeId, Group>,
     /// This node's open offers by idempotency key.
@@ -42,18 +42,18 @@ pub struct Trades {
 }
 
 impl Trades {
-    pub fn iter(&self) -> impl Iterator<Item = OpenTrade> {
+    pub(crate) fn iter(&self) -> impl Iterator<Item = OpenTrade> {
         let open = self.groups.values().flat_map(Group::open);
         open.map(|(offer, trade)| trade.view(offer))
     }
 
     /// The groups that this node proposed.
-    pub fn ours(&self) -> impl Iterator<Item = &Group> {
+    pub(crate) fn ours(&self) -> impl Iterator<Item = &Group> {
         self.groups.values().filter(|it| it.proposal.is_some())
     }
 
     /// An open trade.
-    pub fn get(&self, id: &TradeId) -> Option<(&Group, &Offer, &Trade)> {
+    pub(crate) fn get(&self, id: &TradeId) -> Option<(&Group, &Offer, &Trade)> {
         let (_, group) = self.groups.range(..=*id).next_back()?;
         let place = group.offered.place(id)?;
         let (offer, trade) = (&group.offered.offers()[place], &group.trades[place]);
@@ -61,26 +61,26 @@ impl Trades {
     }
 
     /// The group of an open trade, and the trade's position in it.
-    pub fn find_mut(&mut self, id: &TradeId) -> Option<(&mut Group, usize)> {
+    pub(crate) fn find_mut(&mut self, id: &TradeId) -> Option<(&mut Group, usize)> {
         let (_, group) = self.groups.range_mut(..=*id).next_back()?;
         let place = group.offered.place(id)?;
         (!group.trades[place].is_done).then_some((group, place))
     }
 
     /// This node's open offer with this idempotency key.
-    pub fn named(&self, name: WishName) -> Option<&Offer> {
+    pub(crate) fn named(&self, name: WishName) -> Option<&Offer> {
         let (_, offer, _) = self.get(self.names.get(&name)?)?;
         Some(offer)
     }
 
     /// The last group that has one of these offers' ids.
-    pub fn overlapping(&self, signed: &Signed) -> Option<&Group> {
+    pub(crate) fn overlapping(&self, signed: &Signed) -> Option<&Group> {
         let (first, last) = (signed.first().id, signed.offers().last()?.id);
         let (_, group) = self.groups.range(..=last).next_back()?;
         (group.offered.offers().last()?.id >= first).then_some(group)
     }
 
-    pub fn usage(&self, token: Token) -> Usage {
+    pub(crate) fn usage(&self, token: Token) -> Usage {
         let id = |incarnation, sequence| TradeId {
             proposer: token,
             incarnation: Incarnation(incarnation),
@@ -95,7 +95,7 @@ impl Trades {
     }
 
     /// What this node has promised to pay and the log has not decided, trade by trade.
-    pub fn promised(&self, accounts: &Accounts) -> impl Iterator<Item = (TradeId, Wh)> {
+    pub(crate) fn promised(&self, accounts: &Accounts) -> impl Iterator<Item = (TradeId, Wh)> {
         let groups = self.groups.values();
         let promised = groups.flat_map(|group| {
             let open = group.open();
@@ -107,7 +107,7 @@ impl Trades {
 
     /// Records a request, and returns whether its trades are new. It is ignored if the log has decided them, has ended
     /// their incarnation or does not list it yet. A later copy is then considered again.
-    pub fn on_request(&mut self, cx: &mut Context, message: &Envelope<Signed>) -> Recorded {
+    pub(crate) fn on_request(&mut self, cx: &mut Context, message: &Envelope<Signed>) -> Recorded {
         let (from, tick, request) = (message.from, message.tick, &message.body);
         let id = request.first().id;
         let is_numbered = request.is_batch() || id.sequence == tick.sequence;
@@ -118,7 +118,7 @@ impl Trades {
     }
 
     /// Marks a group that [`Self::on_request`] has just taken as this node's own.
-    pub fn adopt(&mut self, first: TradeId, sent: Sent, tickets: &[Option<u64>]) {
+    pub(crate) fn adopt(&mut self, first: TradeId, sent: Sent, tickets: &[Option<u64>]) {
         let Some(group) = self.groups.get_mut(&first) else {
             return;
         };
@@ -134,7 +134,7 @@ impl Trades {
     }
 
     /// Records answers, and returns whether any is this incarnation's first answer to its offer.
-    pub fn on_answer(&mut self, cx: &mut Context, message: &Envelope<Signed>) -> Recorded {
+    pub(crate) fn on_answer(&mut self, cx: &mut Context, message: &Envelope<Signed>) -> Recorded {
         let (accounts, from, confirm) = (cx.accounts, message.from, &message.body);
         let (speaker, incarnation) = confirm.answerer().unwrap_or_default();
         if (speaker, incarnation) != (from, message.tick.incarnation) {
@@ -251,7 +251,7 @@ impl Trades {
     }
 
     /// What the leader writes now, in the order in which the answers were delivered here; then what has expired.
-    pub fn settle(&mut self, cx: &Context) -> Vec<Signed> {
+    pub(crate) fn settle(&mut self, cx: &Context) -> Vec<Signed> {
         let (groups, now, log_time_ms) = (self.groups.iter(), cx.now, cx.log_now());
         let mut due: Vec<(u64, TradeId)> = groups
             .flat_map(|(id, group)| group.due(now, log_time_ms).map(move |rank| (rank, *id)))
@@ -263,7 +263,7 @@ impl Trades {
     }
 
     /// Makes settlements that the log did not take due again.
-    pub fn not_taken(&mut self, ids: &[TradeId]) {
+    pub(crate) fn not_taken(&mut self, ids: &[TradeId]) {
         for id in ids {
             if let Some((group, place)) = self.find_mut(id) {
                 group.not_taken(place);
@@ -272,7 +272,7 @@ impl Trades {
     }
 
     /// Ends an open trade, and returns its ticket if it is an offer of this node. Call [`Self::tidy`] afterwards.
-    pub fn finish(&mut self, id: &TradeId) -> Option<Option<u64>> {
+    pub(crate) fn finish(&mut self, id: &TradeId) -> Option<Option<u64>> {
         let (group, place) = self.find_mut(id)?;
         (group.trades[place].is_done, group.is_stale) = (true, true);
         group.proposal.as_ref()?;
@@ -285,7 +285,7 @@ impl Trades {
     }
 
     /// Refreshes the groups in which trades have ended, and drops those without an open trade.
-    pub fn tidy(&mut self) {
+    pub(crate) fn tidy(&mut self) {
         self.groups.retain(|_, group| {
             if group.is_stale {
                 group.refresh();
@@ -295,7 +295,7 @@ impl Trades {
     }
 
     /// Whether the first open trade of any group is decided. That shows decisions that left no record.
-    pub fn has_decided(&self, accounts: &Accounts) -> bool {
+    pub(crate) fn has_decided(&self, accounts: &Accounts) -> bool {
         let mut firsts = self.groups.values().filter_map(|it| it.totals.first_open);
         firsts.any(|id| accounts.is_decided(&id))
     }
@@ -306,7 +306,7 @@ impl Trades {
     /// A trade is forgotten `grace_ms` after its expiry: its proposer repeats it if the log still owes a decision. One
     /// that this node answered goes by `now_ms`, the later of log time and the wall clock, because the log may have
     /// decided another offer with that id, or may never hear of it. Only with `lagged` is every trade looked up.
-    pub fn prune(&mut self, cx: &Context, lagged: bool) -> Vec<Offer> {
+    pub(crate) fn prune(&mut self, cx: &Context, lagged: bool) -> Vec<Offer> {
         let (accounts, me, grace_ms) = (cx.accounts, cx.me, cx.local.settings.offer_ttl_ms);
         let (log_time_ms, now_ms) = (cx.local.facts.log_time_ms, cx.log_now());
         let mut void = Vec::new();

@@ -55,7 +55,7 @@ fn number(bytes: &[u8]) -> u64 {
 }
 
 impl Index {
-    pub fn new(path: PathBuf) -> Self {
+    pub(crate) fn new(path: PathBuf) -> Self {
         Self {
             path,
             file: None,
@@ -67,18 +67,18 @@ impl Index {
     }
 
     /// Empties the index.
-    pub fn clear(&mut self) {
+    pub(crate) fn clear(&mut self) {
         (self.file, self.file_len, self.next_block) = (None, 0, 0);
         self.buckets.clear();
     }
 
     /// Prevents further writes.
-    pub fn close(&mut self) {
+    pub(crate) fn close(&mut self) {
         self.is_closed = true;
     }
 
     /// The keys should be hashes, so that the buckets fill evenly.
-    pub fn add(&mut self, block: u64, keys: &[u64]) {
+    pub(crate) fn add(&mut self, block: u64, keys: &[u64]) {
         for key in keys {
             let empty = || Bucket {
                 newest: NO_LINK,
@@ -124,7 +124,7 @@ impl Index {
     }
 
     /// Every block that has this key, in no order. An error means that the index has to be built again.
-    pub fn blocks(&self, key: u64) -> io::Result<Vec<u64>> {
+    pub(crate) fn blocks(&self, key: u64) -> io::Result<Vec<u64>> {
         let Some(bucket) = self.buckets.get(to_usize(key % BUCKETS)) else {
             return Ok(Vec::new());
         };

@@ -29,7 +29,7 @@ fn hash(bytes: &[u8]) -> Hash {
 }
 
 impl Block {
-    pub fn matches(&self, bytes: &[u8]) -> bool {
+    pub(crate) fn matches(&self, bytes: &[u8]) -> bool {
         hash(bytes) == self.hash
     }
 }

@@ -8,7 +8,7 @@ const WINDOW: Duration = Duration::from_secs(15);
 const FAILURES_MIN: u32 = 4;
 
 #[derive(Default)]
-pub struct Starvation {
+pub(crate) struct Starvation {
     /// The first and the last failure since the last success, and their number.
     failures: Option<(Instant, Instant, u32)>,
     /// The log's last and applied index at the previous tick.
@@ -19,17 +19,17 @@ pub struct Starvation {
 
 impl Starvation {
     /// A write has succeeded, or something other than the leader explains the failures.
-    pub fn reset(&mut self) {
+    pub(crate) fn reset(&mut self) {
         self.failures = None;
     }
 
-    pub fn failed(&mut self, now: Instant) {
+    pub(crate) fn failed(&mut self, now: Instant) {
         let (_, last, count) = self.failures.get_or_insert((now, now, 0));
         (*last, *count) = (now, count.saturating_add(1));
     }
 
     /// Call it once a second. Returns whether this node is starved.
-    pub fn tick(&mut self, appended: u64, applied: u64, now: Instant) -> bool {
+    pub(crate) fn tick(&mut self, appended: u64, applied: u64, now: Instant) -> bool {
         let (appended_before, applied_before) =
             std::mem::replace(&mut self.log, (appended, applied));
         self.is_slow |= applied < appended_before;

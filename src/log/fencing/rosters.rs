@@ -6,7 +6,7 @@ use std::collections::VecDeque;
 use synod_wire::Hash;
 
 /// The number of recent memberships that are kept.
-pub const ROSTERS_MAX: usize = 64;
+pub(super) const ROSTERS_MAX: usize = 64;
 
 /// The memberships that this node has seen on the chain.
 #[derive(Clone, Debug, Default)]

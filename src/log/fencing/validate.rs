@@ -9,7 +9,7 @@ use synod_wire::{ClusterId, Token};
 /// Upper bound on indexes and Raft terms, so that adding one never overflows.
 const NUMBER_MAX: u64 = 1 << 60;
 /// Upper bound on the nodes of a configuration, including learners.
-pub const VOTERS_MAX: usize = 64;
+pub(crate) const VOTERS_MAX: usize = 64;
 
 impl Request {
     pub(crate) fn check(&self, from: Token, cluster: ClusterId) -> Result<(), Refusal> {
@@ -131,7 +131,7 @@ fn check_payload(entry: &LogEntry, cluster: ClusterId) -> Checked {
     }
 }
 
-pub fn check_voters(members: &Membership) -> Checked {
+pub(crate) fn check_voters(members: &Membership) -> Checked {
     let sets = &members.sets;
     ensure(
         (1..=2).contains(&sets.len()),

@@ -9,7 +9,7 @@ use std::collections::BTreeSet;
 use synod_wire::Token;
 
 /// The most uncommitted changes of the voter set in one append. An honest leader sends one or two.
-pub const VOTER_SETS_MAX: usize = 8;
+pub(super) const VOTER_SETS_MAX: usize = 8;
 
 /// The local log's voters and members before a change.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

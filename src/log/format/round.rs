@@ -15,12 +15,12 @@ pub(crate) struct RoundStart {
 }
 
 impl RoundStart {
-    pub fn encode(&self) -> Vec<u8> {
+    pub(crate) fn encode(&self) -> Vec<u8> {
         extend(PREFIX.to_vec(), self)
     }
 
     /// `None` unless `body` is the canonical encoding of such an entry.
-    pub fn decode(body: &[u8]) -> Option<Self> {
+    pub(crate) fn decode(body: &[u8]) -> Option<Self> {
         let start: Self = postcard::from_bytes(body.strip_prefix(&PREFIX)?).ok()?;
         (start.encode() == body).then_some(start)
     }

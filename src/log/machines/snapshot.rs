@@ -13,7 +13,7 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use synod_wire::Hash;
 
 /// The state at one index. Later entries do not change it, so another thread can encode it.
-pub struct View {
+pub(crate) struct View {
     pub header: SnapshotHeader,
     pub(crate) log: LogState,
     sections: Vec<Section>,
@@ -21,7 +21,7 @@ pub struct View {
 
 impl View {
     /// Writes snapshot version 3.
-    pub fn write_to(&self, output: &mut dyn Write) -> io::Result<SnapshotId> {
+    pub(crate) fn write_to(&self, output: &mut dyn Write) -> io::Result<SnapshotId> {
         let mut encoder = Encoder::new(output);
         encoder.put(&(VERSION_SECTIONS, self.log.level, &self.header))?;
         encoder.put(&(&self.log, self.sections.len()))?;

@@ -10,16 +10,16 @@ use sha2::{Digest, Sha256};
 use std::io::{self, Read};
 use synod_wire::Hash;
 
-pub const FILE: &str = "leaves";
-pub const DRAFT: &str = "leaves.new";
-pub const LEAF_LEN: u64 = 32;
+pub(crate) const FILE: &str = "leaves";
+pub(crate) const DRAFT: &str = "leaves.new";
+pub(crate) const LEAF_LEN: u64 = 32;
 /// A rewrite copies and syncs this many leaves at a time, so that it does not delay the log's syncs.
 const COPY_LEN: u64 = 1 << 16;
 /// A rewrite leaves this much space for the log.
 const RESERVE_BYTES: u64 = 64 << 20;
 
 /// Empty for an empty base.
-pub fn header(base: &Tree) -> Vec<u8> {
+pub(crate) fn header(base: &Tree) -> Vec<u8> {
     if base.size() == 0 {
         return Vec::new();
     }
@@ -31,7 +31,7 @@ pub fn header(base: &Tree) -> Vec<u8> {
 }
 
 /// `None` unless the input begins with a valid header.
-pub fn read_header(input: &mut dyn Read) -> io::Result<Option<Tree>> {
+pub(crate) fn read_header(input: &mut dyn Read) -> io::Result<Option<Tree>> {
     let mut bytes = Vec::new();
     input.take(8).read_to_end(&mut bytes)?;
     let Some(size) = bytes.first_chunk().copied().map(u64::from_be_bytes) else {
@@ -58,14 +58,14 @@ fn hashes(bytes: &[u8]) -> Vec<Hash> {
 }
 
 /// An open file. It stays readable after a rewrite has replaced it.
-pub struct LeafFile {
+pub(crate) struct LeafFile {
     pub page: Box<dyn Page>,
     pub base: Tree,
 }
 
 impl LeafFile {
     /// Creates the file if it is missing.
-    pub fn open(folder: &dyn Folder) -> io::Result<Self> {
+    pub(crate) fn open(folder: &dyn Folder) -> io::Result<Self> {
         let page = folder.open(FILE)?;
         let mut bytes = vec![0; to_usize(page.size()?.min(header_len(u64::MAX)))];
         page.get(0, &mut bytes)?;
@@ -84,7 +84,7 @@ impl LeafFile {
     }
 
     /// Up to `len` leaves from entry `first` on. Empty if that leaf is not in the file.
-    pub fn read(&self, first: u64, len: u64) -> io::Result<Vec<Hash>> {
+    pub(crate) fn read(&self, first: u64, len: u64) -> io::Result<Vec<Hash>> {
         let size = self.page.size()?;
         let Some(offset) = self.offset(first).filter(|offset| *offset < size) else {
             return Ok(Vec::new());
@@ -95,7 +95,7 @@ impl LeafFile {
     }
 
     /// Skips the leaves that are pruned, and does not sync.
-    pub fn write(&self, first: u64, leaves: &[Hash]) -> io::Result<()> {
+    pub(crate) fn write(&self, first: u64, leaves: &[Hash]) -> io::Result<()> {
         let skipped = self.base.size().saturating_sub(first - 1);
         let kept = leaves.iter().skip(to_usize(skipped));
         let bytes: Vec<u8> = kept.flat_map(|leaf| leaf.0).collect();
@@ -107,7 +107,7 @@ impl LeafFile {
 
     /// Replaces the file with one that has this base and the leaves after entry `after`. A power loss leaves either
     /// file complete. Nothing may write meanwhile.
-    pub fn rewrite(&self, folder: &dyn Folder, base: Tree, after: u64) -> io::Result<()> {
+    pub(crate) fn rewrite(&self, folder: &dyn Folder, base: Tree, after: u64) -> io::Result<()> {
         // A crash may have left a draft.
         folder.remove(DRAFT)?;
         let mut next = after.max(self.base.size()).saturating_add(1);

@@ -20,7 +20,7 @@ use std::sync::{Arc, Mutex};
 use synod_wire::Hash;
 use tokio::sync::watch;
 
-pub use super::view::PIECE_LEN;
+pub(crate) use super::view::PIECE_LEN;
 
 const MARK: &str = "leaves.missing";
 

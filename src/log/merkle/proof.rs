@@ -5,7 +5,7 @@ use super::tree::Tree;
 pub use synod_proof::merkle::Proof;
 
 /// The tree over the leaves before the proved one, whose left siblings are its perfect subtrees. Verify the proof first.
-pub fn tree_before(proof: &Proof) -> Tree {
+pub(crate) fn tree_before(proof: &Proof) -> Tree {
     let (mut from, mut to, mut left) = (0, proof.size, Vec::new());
     for sibling in proof.path.iter().rev() {
         let middle = from + (1_u64 << (to - from - 1).ilog2());

@@ -18,7 +18,7 @@ pub enum Difference {
 
 /// This node's newest roots, and the members whose roots differ.
 #[derive(Default)]
-pub struct Roots {
+pub(crate) struct Roots {
     recent: VecDeque<(u64, Hash)>,
     differ: BTreeSet<Token>,
     /// A root from each member at an index that this node has not applied yet.
@@ -29,13 +29,13 @@ pub struct Roots {
 
 impl Roots {
     /// Records the root of an installed snapshot.
-    pub fn installed(&mut self, index: u64, root: Hash) {
+    pub(crate) fn installed(&mut self, index: u64, root: Hash) {
         self.recent.clear();
         self.recent.push_back((index, root));
     }
 
     /// Records the root after an applied entry.
-    pub fn applied(&mut self, index: u64, root: Hash) {
+    pub(crate) fn applied(&mut self, index: u64, root: Hash) {
         if self.recent.len() == RECENT_LEN_MAX {
             self.recent.pop_front();
         }
@@ -43,7 +43,7 @@ impl Roots {
     }
 
     /// This node's root at a recent index.
-    pub fn at(&self, index: u64) -> Option<Hash> {
+    pub(crate) fn at(&self, index: u64) -> Option<Hash> {
         let place = self
             .recent
             .binary_search_by_key(&index, |(index, _)| *index);
@@ -51,7 +51,7 @@ impl Roots {
     }
 
     /// Compares a voter's root at `index` with this node's. `voters` includes this node.
-    pub fn hear(
+    pub(crate) fn hear(
         &mut self,
         from: Token,
         index: u64,

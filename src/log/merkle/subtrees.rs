@@ -8,13 +8,13 @@ use std::ops::Range;
 use synod_wire::Hash;
 
 /// The smallest subtree that is cached. It doubles whenever the cache is full.
-pub const CACHED_LEN_MIN: u64 = 1 << 10;
+pub(super) const CACHED_LEN_MIN: u64 = 1 << 10;
 const CACHED_MAX: usize = 1 << 13;
 
 /// Roots by the start and the end of their ranges.
 type Roots = BTreeMap<(u64, u64), Hash>;
 
-pub enum NoRoot {
+pub(super) enum NoRoot {
     Pruned,
     /// The file ends too early, or has a hole.
     Truncated,
@@ -22,7 +22,7 @@ pub enum NoRoot {
 }
 
 #[derive(Default)]
-pub struct Subtrees {
+pub(super) struct Subtrees {
     cached: Roots,
     /// How often the cache has been full.
     doublings: u32,
@@ -32,7 +32,7 @@ pub struct Subtrees {
 
 impl Subtrees {
     /// The range must be a node of an RFC 6962 tree.
-    pub fn root(&mut self, view: &LeafView, range: Range<u64>) -> Result<Hash, NoRoot> {
+    pub(super) fn root(&mut self, view: &LeafView, range: Range<u64>) -> Result<Hash, NoRoot> {
         let (key, len) = ((range.start, range.end), range.end - range.start);
         if let Some(root) = self.cached.get(&key).or(self.pinned.get(&key)) {
             return Ok(*root);
@@ -64,7 +64,7 @@ impl Subtrees {
     }
 
     /// Keeps the leaves in these ranges provable after the first `size` are pruned. It replaces the earlier pins.
-    pub fn pin(&mut self, view: &LeafView, size: u64, pins: &[Range<u64>]) {
+    pub(super) fn pin(&mut self, view: &LeafView, size: u64, pins: &[Range<u64>]) {
         let (mut pinned, mut open) = (Roots::new(), Vec::from_iter(edge_ranges(size)));
         while let Some(range) = open.pop() {
             let Ok(root) = self.root(view, range.clone()) else {
@@ -82,7 +82,7 @@ impl Subtrees {
     }
 
     /// Drops the cached roots of the first `size` leaves.
-    pub fn forget(&mut self, size: u64) {
+    pub(super) fn forget(&mut self, size: u64) {
         self.cached.retain(|(_, end), _| *end > size);
         self.doublings = 0;
     }

@@ -12,7 +12,7 @@ use std::borrow::Cow;
 use synod_proof::merkle::leaf;
 use synod_wire::Hash;
 
-pub use synod_proof::merkle::above;
+pub(crate) use synod_proof::merkle::above;
 
 /// The kind byte of a normal entry.
 const ENTRY: u8 = 1;
@@ -87,7 +87,7 @@ impl Tree {
 }
 
 /// The kind and the canonical bytes of an entry.
-pub fn content(payload: &Payload) -> (u8, Cow<'_, [u8]>) {
+pub(crate) fn content(payload: &Payload) -> (u8, Cow<'_, [u8]>) {
     match payload {
         Payload::Blank => (0, Cow::default()),
         Payload::Normal(entry) => (ENTRY, entry.as_bytes().into()),

@@ -9,11 +9,11 @@ use std::sync::Arc;
 use synod_wire::Hash;
 
 /// The most leaves in one read, write or response.
-pub const PIECE_LEN: u64 = 8_192;
+pub(crate) const PIECE_LEN: u64 = 8_192;
 
 /// The leaves that are not in the file yet.
 #[derive(Clone, Default)]
-pub struct Newest {
+pub(crate) struct Newest {
     /// The index of the first one.
     pub first: u64,
     pub leaves: VecDeque<Hash>,

@@ -7,18 +7,18 @@ use synod_proof::{EntryLeaf, Series};
 use synod_wire::bytes::{BadBytes, Reader, Writer};
 
 const MAGIC: [u8; 8] = *b"synodop1";
-pub const HEAD_LEN: usize = 40;
+pub(super) const HEAD_LEN: usize = 40;
 
 /// What a reader looks for.
 #[derive(Clone, Copy)]
-pub enum Query {
+pub(super) enum Query {
     Index(u64),
     Serial(Series, u64),
 }
 
 /// What precedes a chunk's [`Serials`] and its body.
 #[derive(Clone, Copy)]
-pub struct Head {
+pub(super) struct Head {
     pub first: u64,
     pub last: u64,
     pub serials_len: u64,
@@ -26,7 +26,7 @@ pub struct Head {
 }
 
 impl Head {
-    pub fn parse(bytes: &[u8; HEAD_LEN]) -> Option<Self> {
+    pub(super) fn parse(bytes: &[u8; HEAD_LEN]) -> Option<Self> {
         let mut input = Reader::new(bytes.strip_prefix(&MAGIC)?);
         let head = Self {
             first: input.u64("first").ok()?,
@@ -38,7 +38,7 @@ impl Head {
     }
 
     /// The length of the whole chunk.
-    pub fn chunk_len(&self) -> u64 {
+    pub(super) fn chunk_len(&self) -> u64 {
         let rest = self.serials_len.saturating_add(self.body_len);
         rest.saturating_add(HEAD_LEN as u64)
     }
@@ -46,7 +46,7 @@ impl Head {
 
 /// A chunk in memory.
 #[derive(Default)]
-pub struct Chunk {
+pub(super) struct Chunk {
     first: u64,
     last: u64,
     serials: Serials,
@@ -55,7 +55,7 @@ pub struct Chunk {
 }
 
 impl Chunk {
-    pub fn push(&mut self, entry: &Recorded) {
+    pub(super) fn push(&mut self, entry: &Recorded) {
         let leaf = &entry.leaf;
         if self.body.is_empty() {
             self.first = leaf.index;
@@ -68,7 +68,7 @@ impl Chunk {
         self.body = out.u64(entry.bytes.len() as u64).fixed(&entry.bytes).done();
     }
 
-    pub fn covers(&self, query: Query) -> bool {
+    pub(super) fn covers(&self, query: Query) -> bool {
         match query {
             Query::Index(index) => {
                 !self.body.is_empty() && (self.first..=self.last).contains(&index)
@@ -78,7 +78,7 @@ impl Chunk {
     }
 
     /// Its head, and the bytes that precede its body.
-    pub fn prefix(&self) -> (Head, Vec<u8>) {
+    pub(super) fn prefix(&self) -> (Head, Vec<u8>) {
         let serials = extend(Vec::new(), &self.serials);
         let head = Head {
             first: self.first,
@@ -93,7 +93,7 @@ impl Chunk {
 }
 
 /// The leaf and the operations of each entry in a body. It ends early if the bytes are malformed.
-pub fn entries(body: &[u8]) -> impl Iterator<Item = (EntryLeaf, &[u8])> {
+pub(super) fn entries(body: &[u8]) -> impl Iterator<Item = (EntryLeaf, &[u8])> {
     let mut input = Reader::new(body);
     std::iter::from_fn(move || read_entry(&mut input).ok())
 }

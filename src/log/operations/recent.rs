@@ -13,7 +13,7 @@ use std::sync::{Arc, Mutex, OnceLock};
 use synod_proof::{Inclusion, Operation, Series};
 use synod_wire::Hash;
 
-pub const ENTRIES_MAX: usize = 1_024;
+pub(super) const ENTRIES_MAX: usize = 1_024;
 /// The newest entry is kept even if it is larger.
 const BYTES_MAX: usize = 2 << 20;
 /// What an operation takes in an [`OperationTree`].
@@ -57,10 +57,10 @@ struct Window {
 }
 
 #[derive(Default)]
-pub struct Recent(Mutex<Window>);
+pub(crate) struct Recent(Mutex<Window>);
 
 impl Recent {
-    pub fn push(&self, recorded: Recorded) {
+    pub(crate) fn push(&self, recorded: Recorded) {
         let (index, leaf) = (recorded.leaf.index, recorded.leaf.hash());
         let entry = Arc::new(Entry {
             recorded,
@@ -83,7 +83,7 @@ impl Recent {
     }
 
     /// `None` unless the entries from the operation's up to `size` are all here.
-    pub fn prove(
+    pub(crate) fn prove(
         &self,
         id: OperationId,
         size: u64,
@@ -119,7 +119,7 @@ impl Recent {
     }
 
     /// The operation that uses up this serial number, and its own number.
-    pub fn find(&self, series: Series, serial: u64) -> Option<(OperationId, u64)> {
+    pub(crate) fn find(&self, series: Series, serial: u64) -> Option<(OperationId, u64)> {
         let entry = {
             let window = lock(&self.0);
             let mut entries = window.entries.iter().rev().map(|(_, entry)| entry);

@@ -26,7 +26,7 @@ impl OperationId {
 
 /// The lowest and highest serial number of each series among some operations.
 #[derive(Clone, Default, Serialize, Deserialize)]
-pub struct Serials(BTreeMap<Series, (u64, u64)>);
+pub(crate) struct Serials(BTreeMap<Series, (u64, u64)>);
 
 impl Serials {
     fn add(&mut self, series: Series, (low, high): (u64, u64)) {
@@ -34,20 +34,20 @@ impl Serials {
         *known = (low.min(known.0), high.max(known.1));
     }
 
-    pub fn merge(&mut self, other: &Self) {
+    pub(crate) fn merge(&mut self, other: &Self) {
         for (series, range) in &other.0 {
             self.add(*series, *range);
         }
     }
 
-    pub fn covers(&self, series: Series, serial: u64) -> bool {
+    pub(crate) fn covers(&self, series: Series, serial: u64) -> bool {
         let range = self.0.get(&series);
         range.is_some_and(|(low, high)| (*low..=*high).contains(&serial))
     }
 }
 
 /// An entry's leaf and its operations.
-pub struct Recorded {
+pub(crate) struct Recorded {
     pub secret: SaltSecret,
     pub leaf: EntryLeaf,
     /// Each operation follows its length as a big-endian u32.
@@ -59,7 +59,7 @@ pub struct Recorded {
 
 /// Only counts writes at feature level 1, where no entry is opened.
 #[derive(Default)]
-pub struct Recorder {
+pub(crate) struct Recorder {
     /// The entry that has no leaf yet, and the tree of its operations so far.
     open: Option<(Recorded, Tree)>,
     sealed: Option<Recorded>,
@@ -68,7 +68,7 @@ pub struct Recorder {
 }
 
 impl Recorder {
-    pub fn open(&mut self, secret: SaltSecret, index: u64, time_ms: u64, entry_hash: Hash) {
+    pub(crate) fn open(&mut self, secret: SaltSecret, index: u64, time_ms: u64, entry_hash: Hash) {
         let leaf = EntryLeaf {
             index,
             time_ms,
@@ -87,7 +87,7 @@ impl Recorder {
     }
 
     /// Returns the operation's position, or 0 if no entry is open.
-    pub fn record(&mut self, operation: &Operation) -> u64 {
+    pub(crate) fn record(&mut self, operation: &Operation) -> u64 {
         self.writes += u64::from(match operation {
             Operation::Read(_) => false,
             Operation::Counter(it) => {
@@ -113,7 +113,7 @@ impl Recorder {
     }
 
     /// Appends the open entry's leaf to the log's tree, if an entry is open.
-    pub fn seal(&mut self, log: &mut Tree) {
+    pub(crate) fn seal(&mut self, log: &mut Tree) {
         let Some((mut entry, tree)) = self.open.take() else {
             return;
         };
@@ -124,13 +124,13 @@ impl Recorder {
     }
 
     /// Takes the entry that was sealed last.
-    pub fn take(&mut self) -> Option<Recorded> {
+    pub(crate) fn take(&mut self) -> Option<Recorded> {
         self.sealed.take()
     }
 }
 
 /// The encoded operations in [`Recorded::bytes`]. It ends early if the bytes are malformed.
-pub fn split(mut bytes: &[u8]) -> impl Iterator<Item = &[u8]> {
+pub(crate) fn split(mut bytes: &[u8]) -> impl Iterator<Item = &[u8]> {
     std::iter::from_fn(move || {
         let (len, rest) = bytes.split_first_chunk()?;
         let operation;
@@ -140,7 +140,7 @@ pub fn split(mut bytes: &[u8]) -> impl Iterator<Item = &[u8]> {
 }
 
 /// The position of the operation that uses up this serial number, and that operation's own number.
-pub fn locate(bytes: &[u8], series: Series, serial: u64) -> Option<(u64, u64)> {
+pub(crate) fn locate(bytes: &[u8], series: Series, serial: u64) -> Option<(u64, u64)> {
     let operations = split(bytes).map_while(|it| Operation::decode(it).ok());
     (1..).zip(operations).find_map(|(position, operation)| {
         let (found, serials) = operation.serials()?;

@@ -9,12 +9,12 @@ use std::collections::VecDeque;
 use std::io;
 use std::sync::Arc;
 
-pub const FILES_MAX: usize = 16;
-pub const FILE_LEN_MAX: u64 = 16 << 20;
+pub(super) const FILES_MAX: usize = 16;
+pub(super) const FILE_LEN_MAX: u64 = 16 << 20;
 /// Bounds the heads in memory when snapshots cut many small chunks.
 const FILE_CHUNKS_MAX: usize = 256;
 /// With less free space than this, the files give way to the log.
-pub const RESERVE_BYTES: u64 = 64 << 20;
+pub(super) const RESERVE_BYTES: u64 = 64 << 20;
 
 struct Segment {
     number: usize,
@@ -29,7 +29,7 @@ impl Segment {
     }
 }
 
-pub struct Segments {
+pub(super) struct Segments {
     folder: Arc<dyn Folder>,
     file_len_max: u64,
     is_loaded: bool,
@@ -43,7 +43,7 @@ fn name(number: usize) -> String {
 
 impl Segments {
     /// It does not touch the disk before the first read or write.
-    pub fn new(folder: Arc<dyn Folder>, file_len_max: u64) -> Self {
+    pub(super) fn new(folder: Arc<dyn Folder>, file_len_max: u64) -> Self {
         Self {
             folder,
             file_len_max,
@@ -110,7 +110,7 @@ impl Segments {
         oldest.map_or(Ok(()), |oldest| self.folder.remove(&name(oldest.number)))
     }
 
-    pub fn append(&mut self, chunk: &Chunk) -> io::Result<()> {
+    pub(super) fn append(&mut self, chunk: &Chunk) -> io::Result<()> {
         let (head, prefix) = chunk.prefix();
         if head.chunk_len() > self.file_len_max {
             return Err(io::ErrorKind::FileTooLarge.into());
@@ -151,13 +151,13 @@ impl Segments {
     }
 
     /// The index of the oldest stored entry.
-    pub fn oldest(&mut self) -> Option<u64> {
+    pub(super) fn oldest(&mut self) -> Option<u64> {
         self.load();
         Some(self.segments.front()?.chunks.first()?.1.first)
     }
 
     /// The body of the newest chunk that covers the query. It reads no other body.
-    pub fn read(&mut self, query: Query) -> io::Result<Option<Vec<u8>>> {
+    pub(super) fn read(&mut self, query: Query) -> io::Result<Option<Vec<u8>>> {
         self.load();
         for segment in self.segments.iter().rev() {
             for (offset, head) in segment.chunks.iter().rev() {

@@ -23,12 +23,12 @@ use tokio::sync::{Semaphore, watch};
 /// A chunk is written when it reaches this size.
 const CHUNK_BYTES: usize = 256 << 10;
 /// While this much waits for the disk, further chunks are dropped.
-pub const QUEUE_BYTES_MAX: usize = 8 << 20;
+pub(crate) const QUEUE_BYTES_MAX: usize = 8 << 20;
 /// The most blocking threads that read operations.
 const READERS_MAX: usize = 2;
 
 /// The applied state that stored operations are checked against.
-pub struct Trusted<'a> {
+pub(crate) struct Trusted<'a> {
     pub secret: SaltSecret,
     pub size: u64,
     pub root: Hash,
@@ -59,7 +59,7 @@ struct Unwritten {
     queued_bytes: usize,
 }
 
-pub struct Operations {
+pub(crate) struct Operations {
     pub recent: Recent,
     pub readers: Arc<Semaphore>,
     unwritten: Mutex<Unwritten>,
@@ -71,7 +71,7 @@ pub struct Operations {
 }
 
 impl Operations {
-    pub fn within(folder: Arc<dyn Folder>) -> Arc<Self> {
+    pub(crate) fn within(folder: Arc<dyn Folder>) -> Arc<Self> {
         Arc::new(Self {
             recent: Recent::default(),
             readers: Arc::new(Semaphore::new(READERS_MAX)),
@@ -83,7 +83,7 @@ impl Operations {
     }
 
     /// Takes the entry that has just been applied.
-    pub fn push(self: &Arc<Self>, entry: Recorded) {
+    pub(crate) fn push(self: &Arc<Self>, entry: Recorded) {
         if entry.leaf.operations > 0 {
             let mut unwritten = lock(&self.unwritten);
             unwritten.open.push(&entry);
@@ -96,7 +96,7 @@ impl Operations {
     }
 
     /// Ends the open chunk and queues it. Call it at each snapshot, because a restart replays only later entries.
-    pub fn flush(self: &Arc<Self>) {
+    pub(crate) fn flush(self: &Arc<Self>) {
         let mut unwritten = lock(&self.unwritten);
         let chunk = std::mem::take(&mut unwritten.open);
         if chunk.body.is_empty() {
@@ -114,14 +114,14 @@ impl Operations {
     }
 
     /// Waits until the queue is empty.
-    pub async fn idle(&self) {
+    pub(crate) async fn idle(&self) {
         let mut is_writing = self.is_writing.subscribe();
         // The sender lives as long as `self`.
         let _ = is_writing.wait_for(|is_writing| !is_writing).await;
     }
 
     /// The index of the oldest entry in the files. It blocks this thread.
-    pub fn oldest_stored(&self) -> Option<u64> {
+    pub(crate) fn oldest_stored(&self) -> Option<u64> {
         lock(&self.segments).oldest()
     }
 
@@ -162,7 +162,7 @@ impl Operations {
     }
 
     /// Proves a stored operation in the tree of `size` entries. It blocks this thread.
-    pub fn prove(
+    pub(crate) fn prove(
         &self,
         id: OperationId,
         size: u64,
@@ -178,7 +178,7 @@ impl Operations {
     }
 
     /// The stored operation that uses up this serial number, and its own number. It blocks this thread.
-    pub fn find(
+    pub(crate) fn find(
         &self,
         series: Series,
         serial: u64,

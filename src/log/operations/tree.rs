@@ -9,7 +9,7 @@ use std::ops::Range;
 use synod_proof::{EntryLeaf, Inclusion, Operation, operation_leaf};
 use synod_wire::Hash;
 
-pub struct OperationTree {
+pub(super) struct OperationTree {
     secret: SaltSecret,
     leaf: EntryLeaf,
     /// Where each operation is in the entry's bytes.
@@ -20,7 +20,11 @@ pub struct OperationTree {
 
 impl OperationTree {
     /// Fails unless `bytes` are exactly the operations that the leaf commits to.
-    pub fn new(secret: SaltSecret, leaf: EntryLeaf, bytes: &[u8]) -> Result<Self, OperationError> {
+    pub(super) fn new(
+        secret: SaltSecret,
+        leaf: EntryLeaf,
+        bytes: &[u8],
+    ) -> Result<Self, OperationError> {
         let (mut ranges, mut level, mut end) = (Vec::new(), Vec::new(), 0);
         for (position, encoded) in (1..=leaf.operations).zip(split(bytes)) {
             end += 4 + encoded.len();
@@ -47,7 +51,7 @@ impl OperationTree {
     }
 
     /// `bytes` must be those that the tree was built from.
-    pub fn prove(
+    pub(super) fn prove(
         &self,
         bytes: &[u8],
         position: u64,

@@ -29,7 +29,7 @@ use tokio::sync::watch;
 use tokio::task::coop::consume_budget;
 
 /// What the applier shares with the rest of the log.
-pub struct Applied {
+pub(super) struct Applied {
     /// Only the applier writes it.
     pub state: RwLock<State>,
     /// The same state machines without entries. It validates entries and decodes snapshots without the lock.
@@ -54,7 +54,7 @@ impl Applied {
 }
 
 /// openraft's state machine.
-pub struct Applier {
+pub(super) struct Applier {
     pub shared: Arc<Applied>,
     index: watch::Sender<u64>,
     /// The last applied entry and the voters. The chain hash is filled in for each snapshot.
@@ -68,14 +68,14 @@ pub struct Applier {
 }
 
 /// What openraft passes around as a snapshot.
-pub struct SnapshotData {
+pub(super) struct SnapshotData {
     pub file: Arc<SnapshotFile>,
     /// The content of a file that has just been received, so that it is decoded only once.
     pub state: Option<State>,
 }
 
 impl Applier {
-    pub fn new(schema: State, store: LogStore, snapshots: Arc<Snapshots>) -> Self {
+    pub(super) fn new(schema: State, store: LogStore, snapshots: Arc<Snapshots>) -> Self {
         let index = watch::Sender::default();
         let shared = Arc::new(Applied {
             state: RwLock::new(schema.empty()),
@@ -142,7 +142,7 @@ impl Applier {
     }
 
     /// Replaces the state with that of the newest snapshot, at start-up and after a transfer.
-    pub fn adopt(&mut self, Decoded { id, header, state }: Decoded<State>) {
+    pub(super) fn adopt(&mut self, Decoded { id, header, state }: Decoded<State>) {
         let log_id = state.log.log_id;
         if let Some(last) = header.last {
             self.store.continue_at(last, header.chain);
@@ -174,7 +174,7 @@ impl Applier {
     }
 
     /// Captures the current state, and leaves the schedule as it is.
-    pub async fn view(&self) -> io::Result<View> {
+    pub(super) async fn view(&self) -> io::Result<View> {
         let header = self.full_header().await?;
         Ok(read(&self.shared.state).view(header))
     }
@@ -270,7 +270,7 @@ async fn put_leaves_away(snapshots: Arc<Snapshots>) {
     }
 }
 
-pub fn meta(header: SnapshotHeader) -> SnapshotMetaOf<Types> {
+pub(super) fn meta(header: SnapshotHeader) -> SnapshotMetaOf<Types> {
     let voters_id = header.voters_id.map(Into::into);
     SnapshotMeta {
         last_log_id: header.last.map(Into::into),
@@ -279,7 +279,7 @@ pub fn meta(header: SnapshotHeader) -> SnapshotMetaOf<Types> {
 }
 
 /// Gives openraft the snapshot that is already on disk.
-pub struct Builder(Arc<Snapshots>);
+pub(super) struct Builder(Arc<Snapshots>);
 
 impl RaftSnapshotBuilder<Types> for Builder {
     type SnapshotData = SnapshotData;

@@ -121,7 +121,7 @@ impl Log {
 }
 
 /// Runs until the log is closed or dropped.
-pub async fn maintain(log: Weak<Inner>) {
+pub(super) async fn maintain(log: Weak<Inner>) {
     let Some(mut closed) = log.upgrade().map(|log| log.closed.subscribe()) else {
         return;
     };

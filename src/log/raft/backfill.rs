@@ -29,7 +29,7 @@ const AGAIN_MIN: Duration = Duration::from_millis(100);
 const AGAIN_MAX: Duration = Duration::from_secs(60);
 
 /// Fetches missing leaves and prunes old ones, until the log is closed or dropped.
-pub async fn serve(log: Weak<Inner>) {
+pub(super) async fn serve(log: Weak<Inner>) {
     let Some(mut closed) = log.upgrade().map(|e| e.closed.subscribe()) else {
         return;
     };
@@ -129,7 +129,7 @@ impl Inner {
     }
 
     /// For another member: at most `count` leaves from `first` on.
-    pub async fn give_leaves(&self, first: u64, count: u64) -> Result<Response, Refusal> {
+    pub(crate) async fn give_leaves(&self, first: u64, count: u64) -> Result<Response, Refusal> {
         let snapshots = Arc::clone(&self.out.snapshots);
         let reading = spawn_blocking(move || snapshots.leaves.give(first, count));
         let given = reading.await.map_err(io::Error::other).flatten();

@@ -12,7 +12,7 @@ use synod_wire::{Term, Token};
 use tokio::sync::watch;
 
 #[derive(Default)]
-pub struct Barrier(watch::Sender<State>);
+pub(super) struct Barrier(watch::Sender<State>);
 
 #[derive(Default)]
 struct State {
@@ -47,7 +47,7 @@ impl Barrier {
     }
 
     /// The Raft term for which this request seeks acceptance, if it does.
-    pub fn raft_term_of(rpc: &Rpc) -> Option<u64> {
+    pub(super) fn raft_term_of(rpc: &Rpc) -> Option<u64> {
         match rpc {
             Rpc::Vote(request) => Some(request.vote.term),
             Rpc::Append(request) => Some(request.vote.term),
@@ -56,7 +56,7 @@ impl Barrier {
     }
 
     /// A refusal is never held back, because it carries the Raft term that the next attempt has to exceed.
-    pub fn is_acceptance(answer: &Response) -> bool {
+    pub(super) fn is_acceptance(answer: &Response) -> bool {
         match answer {
             Response::Vote(response) => response.vote_granted,
             Response::Append(response) => !matches!(response, AppendResponse::HigherVote(_)),
@@ -66,7 +66,13 @@ impl Barrier {
 
     /// Records that `from` accepted `raft_term` in answer to a request for `term`, and waits for the other required
     /// voters. False if they do not follow in time.
-    pub async fn pass(&self, from: Token, term: Term, raft_term: u64, timeout: Duration) -> bool {
+    pub(super) async fn pass(
+        &self,
+        from: Token,
+        term: Term,
+        raft_term: u64,
+        timeout: Duration,
+    ) -> bool {
         if self.0.borrow().required.is_empty() {
             return true;
         }

@@ -10,9 +10,9 @@ mod task;
 
 pub(crate) use queue::WAITING_BYTES_MAX;
 pub use queue::WAITING_LEN_MAX;
-pub use results::UnsentResults;
+pub(super) use results::UnsentResults;
 pub use screen::{Reservation, Screened};
-pub use serve::Queue;
+pub(super) use serve::Queue;
 
 use super::error::{ProposeError, unavailable, unknown};
 use super::{Inner, Log};
@@ -37,11 +37,11 @@ use tokio::sync::{mpsc, oneshot};
 use tokio::time::Instant;
 
 /// Requests with writes that a follower has in flight; further ones wait. A link carries 256 requests, including reads.
-pub const FORWARDED_MAX: usize = 192;
+pub(super) const FORWARDED_MAX: usize = 192;
 /// A longer deadline could overflow the clock.
 const DEADLINE_MAX: Duration = Duration::from_secs(86_400);
 /// The leader responds to a forwarded read or write within this time.
-pub const FORWARDED_WITHIN: Duration = Duration::from_secs(4);
+pub(super) const FORWARDED_WITHIN: Duration = Duration::from_secs(4);
 
 /// A leader owes a follower some of its writes up to this size.
 const OWED_LEN_MAX: u32 = 32 << 10;

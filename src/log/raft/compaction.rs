@@ -36,7 +36,7 @@ impl Log {
 }
 
 /// Reacts to new snapshots until the log is closed or dropped.
-pub async fn run(log: Weak<Inner>) {
+pub(super) async fn run(log: Weak<Inner>) {
     let Some(inner) = log.upgrade() else { return };
     let (mut metrics, mut closed) = (inner.raft.metrics(), inner.closed.subscribe());
     let mut snapshots = inner.out.snapshots.subscribe();
@@ -156,7 +156,7 @@ impl Inner {
     ///
     /// The entries stay if a voter lacks some. It would need a snapshot too, and the members that could confirm one may
     /// be the next to fail.
-    pub async fn make_way(&self, deadline: Duration) -> bool {
+    pub(crate) async fn make_way(&self, deadline: Duration) -> bool {
         let snapshots = &self.out.snapshots;
         let newest = || snapshots.last().map(|(last, _)| last);
         let (is_due, listed) = self.log_state(|state| {

@@ -183,7 +183,7 @@ impl Log {
 }
 
 /// Runs rounds while callers wait, until the log is closed or dropped.
-pub async fn collect(log: Weak<Inner>) {
+pub(super) async fn collect(log: Weak<Inner>) {
     let Some(inner) = log.upgrade() else { return };
     let (wake, mut closed) = (Arc::clone(&inner.collector.wake), inner.closed.subscribe());
     drop(inner);

@@ -61,25 +61,25 @@ impl ProposeError {
     }
 }
 
-pub fn not_leader(leader_id: Option<u64>) -> ProposeError {
+pub(super) fn not_leader(leader_id: Option<u64>) -> ProposeError {
     let leader = leader_id.map(Token);
     ProposeError::NotLeader { leader }
 }
 
-pub fn unknown(why: impl Into<String>) -> ProposeError {
+pub(super) fn unknown(why: impl Into<String>) -> ProposeError {
     ProposeError::Unknown { why: why.into() }
 }
 
-pub fn unavailable(why: impl Into<String>) -> ProposeError {
+pub(super) fn unavailable(why: impl Into<String>) -> ProposeError {
     ProposeError::Unavailable { why: why.into() }
 }
 
-pub fn stopped(why: impl ToString) -> LogError {
+pub(super) fn stopped(why: impl ToString) -> LogError {
     LogError::Stopped(why.to_string())
 }
 
 /// Raft has stopped, or cannot read its log.
-pub fn refuse_stopped(why: impl ToString) -> Refusal {
+pub(super) fn refuse_stopped(why: impl ToString) -> Refusal {
     Refusal::Stopped(why.to_string())
 }
 

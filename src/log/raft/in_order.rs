@@ -10,38 +10,38 @@ use std::pin::Pin;
 use std::task::Poll;
 
 /// Each future has a label, which can be read and changed while it runs.
-pub struct InOrder<'a, L, T>(VecDeque<(L, MaybeDone<BoxFuture<'a, T>>)>);
+pub(super) struct InOrder<'a, L, T>(VecDeque<(L, MaybeDone<BoxFuture<'a, T>>)>);
 
 impl<'a, L, T> InOrder<'a, L, T> {
-    pub fn new() -> Self {
+    pub(super) fn new() -> Self {
         Self(VecDeque::new())
     }
 
-    pub fn len(&self) -> usize {
+    pub(super) fn len(&self) -> usize {
         self.0.len()
     }
 
-    pub fn is_empty(&self) -> bool {
+    pub(super) fn is_empty(&self) -> bool {
         self.0.is_empty()
     }
 
     /// Oldest first.
-    pub fn labels(&self) -> impl Iterator<Item = &L> {
+    pub(super) fn labels(&self) -> impl Iterator<Item = &L> {
         self.0.iter().map(|(label, _)| label)
     }
 
     /// Oldest first.
-    pub fn labels_mut(&mut self) -> impl DoubleEndedIterator<Item = &mut L> {
+    pub(super) fn labels_mut(&mut self) -> impl DoubleEndedIterator<Item = &mut L> {
         self.0.iter_mut().map(|(label, _)| label)
     }
 
     /// The future starts in the next call of [`Self::next`].
-    pub fn push(&mut self, label: L, future: BoxFuture<'a, T>) {
+    pub(super) fn push(&mut self, label: L, future: BoxFuture<'a, T>) {
         self.0.push_back((label, maybe_done(future)));
     }
 
     /// Runs all futures until the oldest has ended. It is cancel-safe, and stays pending while the queue is empty.
-    pub async fn next(&mut self) -> (L, T) {
+    pub(super) async fn next(&mut self) -> (L, T) {
         poll_fn(|cx| {
             for (_, future) in &mut self.0 {
                 let _ = Pin::new(future).poll(cx);

@@ -27,7 +27,7 @@ use tokio::sync::{MutexGuard, oneshot};
 use tokio::time::Instant;
 
 /// The newest append that has passed its checks.
-pub struct Appending {
+pub(super) struct Appending {
     last: LogId,
     /// Closes when Raft has answered it.
     answered: oneshot::Receiver<()>,

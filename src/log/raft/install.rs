@@ -29,11 +29,11 @@ use tokio::time::Instant;
 /// No file can be longer. The real limit is the free disk space.
 const LEN_MAX: u64 = i64::MAX as u64;
 /// A partial file is removed after this long without a chunk.
-pub const IDLE_MAX: Duration = Duration::from_secs(600);
+pub(super) const IDLE_MAX: Duration = Duration::from_secs(600);
 const EXPIRY_INTERVAL: Duration = Duration::from_secs(60);
 
 /// The transfer to this node. Its lock also guards the partial file.
-pub struct Incoming {
+pub(super) struct Incoming {
     /// A snapshot that the members have confirmed.
     partial: Option<Partial>,
     /// The time of the last chunk or of the start. `None` if there is no file.
@@ -65,7 +65,7 @@ fn cannot_store(about: SnapshotId, why: &io::Error) -> Refusal {
 }
 
 /// Removes abandoned partial files until the log is closed or dropped.
-pub async fn expire_partials(log: Weak<Inner>) {
+pub(super) async fn expire_partials(log: Weak<Inner>) {
     loop {
         tokio::time::sleep(EXPIRY_INTERVAL).await;
         let Some(log) = log.upgrade() else { return };
@@ -77,7 +77,7 @@ pub async fn expire_partials(log: Weak<Inner>) {
 
 impl Inner {
     /// Serves an announcement or a chunk. The last chunk is answered after the installation.
-    pub async fn receive_chunk(
+    pub(crate) async fn receive_chunk(
         self: &Arc<Self>,
         from: Token,
         log_id: Option<Hash>,
@@ -100,7 +100,7 @@ impl Inner {
     }
 
     /// Removes the partial file if its transfer has been idle for too long, or is no longer needed.
-    pub async fn expire_partial(&self, now: Instant) -> Result<(), Refusal> {
+    pub(crate) async fn expire_partial(&self, now: Instant) -> Result<(), Refusal> {
         let mut incoming = self.incoming.lock().await;
         if *self.closed.borrow() {
             return Err(refuse_stopped("the log is closed"));

@@ -24,7 +24,7 @@ const NOBODY: u64 = u64::MAX;
 type Voted = Result<VoteResponse<Types>, Refusal>;
 
 /// Sends heartbeats while this node leads, until the log is closed or dropped.
-pub async fn send_heartbeats(log: Weak<Inner>, interval: Duration) {
+pub(super) async fn send_heartbeats(log: Weak<Inner>, interval: Duration) {
     loop {
         tokio::time::sleep(interval).await;
         let Some(log) = log.upgrade().filter(|log| !*log.closed.borrow()) else {
@@ -38,12 +38,12 @@ pub async fn send_heartbeats(log: Weak<Inner>, interval: Duration) {
 
 impl Inner {
     /// Whether openraft leads, with or without a lease.
-    pub fn leads(&self) -> bool {
+    pub(crate) fn leads(&self) -> bool {
         self.raft.metrics().borrow_watched().state == ServerState::Leader
     }
 
     /// Whether this node leads and a quorum has acknowledged it recently.
-    pub fn holds_lease(&self) -> bool {
+    pub(crate) fn holds_lease(&self) -> bool {
         let metrics = self.raft.metrics();
         let metrics = metrics.borrow_watched();
         let sets = metrics.membership_config.membership().get_joint_config();
@@ -53,7 +53,7 @@ impl Inner {
     }
 
     /// As [`super::peers::Peers::quorum_round_trip`], for the newest voters.
-    pub fn quorum_round_trip(&self) -> Option<Duration> {
+    pub(crate) fn quorum_round_trip(&self) -> Option<Duration> {
         let metrics = self.raft.metrics();
         let metrics = metrics.borrow_watched();
         let sets = metrics.membership_config.membership().get_joint_config();
@@ -61,7 +61,7 @@ impl Inner {
     }
 
     /// An append with this vote arrived.
-    pub fn renew_lease(&self, vote: Vote) {
+    pub(crate) fn renew_lease(&self, vote: Vote) {
         if vote.term >= self.raft.metrics().borrow_watched().current_term {
             *lock(&self.lease_renewed) = Some(Instant::now());
         }
@@ -81,7 +81,7 @@ impl Inner {
     }
 
     /// Starts a pre-vote unless a lease is running. A plain election by a stale node would depose a healthy leader.
-    pub async fn campaign(&self) -> Result<(), Fatal<Types>> {
+    pub(crate) async fn campaign(&self) -> Result<(), Fatal<Types>> {
         if self.is_leased() {
             return Ok(());
         }
@@ -95,7 +95,7 @@ impl Inner {
     }
 
     /// Answers by Raft's rules for logs and terms, with this module's lease in place of openraft's.
-    pub async fn pre_vote(&self, request: VoteRequest<Types>) -> Voted {
+    pub(crate) async fn pre_vote(&self, request: VoteRequest<Types>) -> Voted {
         let (vote, last_log_id) = (request.vote, request.last_log_id);
         let mut answer = self.raft.pre_vote(request).await.map_err(refuse_stopped)?;
         answer.vote_granted =
@@ -104,7 +104,7 @@ impl Inner {
     }
 
     /// Lets openraft decide, unless a lease is running.
-    pub async fn vote(&self, mut request: VoteRequest<Types>) -> Voted {
+    pub(crate) async fn vote(&self, mut request: VoteRequest<Types>) -> Voted {
         if self.is_leased() {
             // A pre-vote reports this node's vote and log without changing them.
             let mut answer = self.pre_vote(request).await?;

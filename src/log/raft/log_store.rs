@@ -8,7 +8,7 @@ use std::fmt::Debug;
 use std::io;
 use std::ops::{Bound, RangeBounds};
 
-pub struct RaftStore(pub LogStore);
+pub(super) struct RaftStore(pub LogStore);
 
 impl RaftLogReader<Types> for RaftStore {
     async fn try_get_log_entries<R>(&mut self, range: R) -> io::Result<Vec<RaftEntry>>

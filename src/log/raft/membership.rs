@@ -260,7 +260,7 @@ fn has_answered(metrics: &RaftMetrics<Types>, id: u64, within: Duration) -> bool
 }
 
 /// The last entry that this leader knows the member to have.
-pub fn matched(metrics: &RaftMetrics<Types>, id: u64) -> Option<RaftLogId> {
+pub(super) fn matched(metrics: &RaftMetrics<Types>, id: u64) -> Option<RaftLogId> {
     let replication = metrics.replication.as_ref();
     replication.and_then(|r| r.get(&id).copied().flatten())
 }

@@ -9,7 +9,7 @@ use synod_wire::Token;
 
 type Answer = BoxFuture<'static, Option<Vec<u8>>>;
 /// Gets the authenticated sender and its request. Returns the response, or `None` to refuse the request.
-pub type Handler = Box<dyn Fn(Token, Vec<u8>) -> Answer + Send + Sync>;
+pub(super) type Handler = Box<dyn Fn(Token, Vec<u8>) -> Answer + Send + Sync>;
 
 #[doc(hidden)]
 impl Log {

@@ -85,7 +85,7 @@ impl TransportError {
 }
 
 /// The state that all outgoing connections of a log share.
-pub struct Outbound {
+pub(super) struct Outbound {
     pub transport: Arc<dyn Transport>,
     pub fence: Arc<Fence>,
     pub store: LogStore,
@@ -119,7 +119,7 @@ pub struct Outbound {
 
 impl Outbound {
     /// As [`Log::feature_level`].
-    pub fn level(&self) -> FeatureLevel {
+    pub(super) fn level(&self) -> FeatureLevel {
         if self.is_at_latest_level.load(Ordering::Relaxed) {
             return FeatureLevel::LATEST;
         }
@@ -143,12 +143,12 @@ impl Outbound {
     }
 
     /// Time for the heartbeat in flight and the next one to be answered by every live peer.
-    pub fn two_rounds(&self) -> Duration {
+    pub(super) fn two_rounds(&self) -> Duration {
         self.lease + 2 * self.peers.longest_round_trip()
     }
 
     /// Deadline for a paced chunk, which the link has been seen to carry quickly.
-    pub fn chunk_timeout(&self, to: Token, len: usize) -> Duration {
+    pub(super) fn chunk_timeout(&self, to: Token, len: usize) -> Duration {
         let transfer_ms = len.min(ENTRY_LEN_MAX) / BYTES_PER_MS_MIN;
         self.peers.timeout(to.0) + Duration::from_millis(transfer_ms as u64)
     }
@@ -233,7 +233,7 @@ impl Outbound {
     }
 
     /// Sends a request to the leader of the highest known term.
-    pub async fn call_leader(&self, rpc: Rpc, ttl: Duration) -> Result<Response, CallError> {
+    pub(super) async fn call_leader(&self, rpc: Rpc, ttl: Duration) -> Result<Response, CallError> {
         if let Some(why) = lock(&self.fault).clone() {
             return Err(CallError::Unsent(why));
         }
@@ -244,7 +244,7 @@ impl Outbound {
     }
 
     /// Sends one request to a member.
-    pub async fn call(
+    pub(super) async fn call(
         &self,
         to: Token,
         office: (Term, u64),
@@ -284,7 +284,7 @@ impl Outbound {
         Ok(answer)
     }
 
-    pub fn request(
+    pub(super) fn request(
         &self,
         (term, block): (Term, u64),
         prev_hash: Option<Hash>,
@@ -311,7 +311,7 @@ impl Log {
 }
 
 /// Why a call has no usable response.
-pub enum CallError {
+pub(super) enum CallError {
     /// Nothing was done.
     Refused(String),
     /// Nobody knows whether it was done.
@@ -321,7 +321,7 @@ pub enum CallError {
 }
 
 impl CallError {
-    pub fn into_reason(self) -> String {
+    pub(super) fn into_reason(self) -> String {
         match self {
             Self::Refused(why) | Self::Lost(why) | Self::Unsent(why) => why,
         }
@@ -329,7 +329,7 @@ impl CallError {
 }
 
 /// Creates Raft's connections.
-pub struct Network(pub Arc<Outbound>);
+pub(super) struct Network(pub Arc<Outbound>);
 
 impl RaftNetworkFactory<Types> for Network {
     type Network = Connection;
@@ -345,7 +345,7 @@ impl RaftNetworkFactory<Types> for Network {
 }
 
 /// Raft's connection to one peer.
-pub struct Connection {
+pub(super) struct Connection {
     out: Arc<Outbound>,
     to: Token,
     retries: snapshot::Retries,

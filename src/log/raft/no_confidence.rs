@@ -48,7 +48,7 @@ impl Log {
 }
 
 /// Runs until the log is closed or dropped.
-pub async fn run(weak: Weak<Inner>) {
+pub(super) async fn run(weak: Weak<Inner>) {
     let Some(log) = weak.upgrade() else { return };
     let (wake, mut closed) = (Arc::clone(&log.oversight.wake), log.closed.subscribe());
     drop(log);

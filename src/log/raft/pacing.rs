@@ -18,7 +18,7 @@ const STALE_AFTER: Duration = Duration::from_secs(10);
 
 /// The state of one transfer, or of one replication stream.
 #[derive(Default)]
-pub struct Pacer {
+pub(super) struct Pacer {
     /// The window, and when it was measured.
     measured: Option<(usize, Instant)>,
     /// The part of a transfer's time that does not depend on its size: distance and fsync.
@@ -27,19 +27,19 @@ pub struct Pacer {
 
 impl Pacer {
     /// The size of the next chunk in bytes.
-    pub fn chunk_len(&self, now: Instant) -> usize {
+    pub(super) fn chunk_len(&self, now: Instant) -> usize {
         self.window_len(now).min(CHUNK_LEN_MAX)
     }
 
     /// The bytes that may be in flight.
-    pub fn window_len(&self, now: Instant) -> usize {
+    pub(super) fn window_len(&self, now: Instant) -> usize {
         let fresh = |(_, at): &(usize, Instant)| now.duration_since(*at) < STALE_AFTER;
         let measured = self.measured.filter(fresh);
         measured.map_or(CHUNK_LEN_MIN, |(len, _)| len)
     }
 
     /// A chunk of `len` bytes, sent at `sent`, was acknowledged at `now`.
-    pub fn delivered(&mut self, len: usize, sent: Instant, now: Instant) {
+    pub(super) fn delivered(&mut self, len: usize, sent: Instant, now: Instant) {
         let (took, allowed) = (now.duration_since(sent), self.window_len(sent));
         // The smallest chunks measure the latency anew, because the route may have changed.
         let latency = match len <= CHUNK_LEN_MIN {
@@ -60,12 +60,12 @@ impl Pacer {
     }
 
     /// Sets the latency, for a sender that may never have a small chunk to measure it with.
-    pub fn set_latency(&mut self, latency: Option<Duration>) {
+    pub(super) fn set_latency(&mut self, latency: Option<Duration>) {
         self.latency = latency;
     }
 
     /// A chunk got no answer.
-    pub fn lost(&mut self) {
+    pub(super) fn lost(&mut self) {
         self.measured = None;
     }
 }

@@ -14,7 +14,7 @@ const ROUND_TRIP_MAX: Duration = Duration::from_secs(2);
 /// Lower bound on the variance term (`G` in RFC 6298), and the estimate before the first sample.
 const GRANULARITY: Duration = Duration::from_millis(10);
 /// Upper bound on [`Peers::timeout`].
-pub const TIMEOUT_MAX: Duration = HANDLING.saturating_add(ROUND_TRIP_MAX);
+pub(super) const TIMEOUT_MAX: Duration = HANDLING.saturating_add(ROUND_TRIP_MAX);
 /// Peers that have not answered for this long are forgotten when a new one is added.
 const FORGET_AFTER: Duration = Duration::from_secs(600);
 /// The fastest of so many samples measures a peer's distance. A busy CPU or disk delays the others.
@@ -22,7 +22,7 @@ const RECENT_LEN: usize = 16;
 
 /// Indexed by token.
 #[derive(Default)]
-pub struct Peers(Mutex<BTreeMap<u64, Peer>>);
+pub(super) struct Peers(Mutex<BTreeMap<u64, Peer>>);
 
 #[derive(Clone, Copy)]
 struct Peer {
@@ -43,7 +43,7 @@ impl Peer {
 
 impl Peers {
     /// Records how long a small request took. The smoothing is that of RFC 6298, section 2.
-    pub fn sample(&self, id: u64, took: Duration, now: Instant) {
+    pub(super) fn sample(&self, id: u64, took: Duration, now: Instant) {
         let mut peers = lock(&self.0);
         if let Some(peer) = peers.get_mut(&id) {
             peer.variation = (3 * peer.variation + peer.smoothed.abs_diff(took)) / 4;
@@ -65,7 +65,7 @@ impl Peers {
     }
 
     /// The peer answered an append without naming a higher vote.
-    pub fn acknowledged(&self, id: u64, now: Instant) {
+    pub(super) fn acknowledged(&self, id: u64, now: Instant) {
         let mut peers = lock(&self.0);
         let peer = peers.entry(id).or_insert(Peer {
             smoothed: Duration::ZERO,
@@ -78,23 +78,23 @@ impl Peers {
     }
 
     /// A time within which nearly all round trips to this peer end.
-    pub fn round_trip(&self, id: u64) -> Duration {
+    pub(super) fn round_trip(&self, id: u64) -> Duration {
         lock(&self.0).get(&id).map_or(GRANULARITY, Peer::round_trip)
     }
 
     /// The longest [`Self::round_trip`] of all peers.
-    pub fn longest_round_trip(&self) -> Duration {
+    pub(super) fn longest_round_trip(&self) -> Duration {
         let longest = lock(&self.0).values().map(Peer::round_trip).max();
         longest.unwrap_or(GRANULARITY)
     }
 
     /// Deadline for a small request.
-    pub fn timeout(&self, id: u64) -> Duration {
+    pub(super) fn timeout(&self, id: u64) -> Duration {
         HANDLING + self.round_trip(id)
     }
 
     /// When a quorum of every voter set had last acknowledged `me`.
-    pub fn quorum_acknowledged(
+    pub(super) fn quorum_acknowledged(
         &self,
         me: u64,
         sets: &[BTreeSet<u64>],
@@ -105,7 +105,7 @@ impl Peers {
 
     /// Whether a quorum has acknowledged `me` within `lease`. The next acknowledgement may be a round trip away, so
     /// each peer's round trip is added.
-    pub fn has_lease(
+    pub(super) fn has_lease(
         &self,
         me: u64,
         sets: &[BTreeSet<u64>],
@@ -117,7 +117,7 @@ impl Peers {
     }
 
     /// The time that the network needs to bring `me` the replies of a quorum.
-    pub fn quorum_round_trip(&self, me: u64, sets: &[BTreeSet<u64>]) -> Option<Duration> {
+    pub(super) fn quorum_round_trip(&self, me: u64, sets: &[BTreeSet<u64>]) -> Option<Duration> {
         let fastest = |peer: &Peer| peer.recent.iter().min().copied().map(Reverse);
         let round_trip = self.of_quorum(me, sets, Reverse(Duration::ZERO), fastest)?;
         Some(round_trip.0.min(ROUND_TRIP_MAX))

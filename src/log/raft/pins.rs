@@ -20,11 +20,11 @@ struct Pin {
 }
 
 #[derive(Default)]
-pub struct Pins(Mutex<BTreeMap<u64, Pin>>);
+pub(super) struct Pins(Mutex<BTreeMap<u64, Pin>>);
 
 impl Pins {
     /// Keeps the entries after `index` for this member.
-    pub fn renew(&self, member: u64, index: u64, count: u64) {
+    pub(super) fn renew(&self, member: u64, index: u64, count: u64) {
         let renewed = Instant::now();
         let pin = Pin {
             index,
@@ -34,12 +34,12 @@ impl Pins {
         lock(&self.0).insert(member, pin);
     }
 
-    pub fn release(&self, member: u64) {
+    pub(super) fn release(&self, member: u64) {
         lock(&self.0).remove(&member);
     }
 
     /// Lowers `wanted` to the index up to which the log may be compacted. `matched` gives a member's last entry.
-    pub fn limit(
+    pub(super) fn limit(
         &self,
         wanted: u64,
         count: u64,

@@ -49,7 +49,7 @@ type Pending = openraft::alias::OneshotReceiverOf<Types, ClientWriteResult<Types
 /// The newest time that this leader has given an entry in its current term. It is reset for each term, so that a clock
 /// which was wrong earlier has no effect beyond the entries that reached the log.
 #[derive(Debug, Default)]
-pub struct Stamp {
+pub(super) struct Stamp {
     office: Option<Term>,
     newest_ms: u64,
 }

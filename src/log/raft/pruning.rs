@@ -31,13 +31,13 @@ pub(super) struct Pruning {
 }
 
 impl Pruning {
-    pub fn hear(&self, from: Token, applied: u64, voters: &[Token]) {
+    pub(super) fn hear(&self, from: Token, applied: u64, voters: &[Token]) {
         let mut heard = lock(&self.heard);
         heard.retain(|token, _| voters.contains(token));
         heard.insert(from, applied);
     }
 
-    pub fn window(&self) -> u64 {
+    pub(super) fn window(&self) -> u64 {
         lock(&self.window).unwrap_or(WINDOW)
     }
 }

@@ -69,7 +69,7 @@ impl Confirmations {
 }
 
 /// Runs one confirmation at a time, and wakes all of its readers together. It ends when the log is dropped.
-pub async fn confirm_all(log: Weak<Inner>, mut wake: watch::Receiver<()>) {
+pub(super) async fn confirm_all(log: Weak<Inner>, mut wake: watch::Receiver<()>) {
     while wake.changed().await.is_ok() {
         // The other tasks that are ready add their reads first.
         tokio::task::yield_now().await;

@@ -9,7 +9,7 @@ use synod_wire::{Term, Token};
 
 /// It allows everything until the first call of [`Self::set`].
 #[derive(Default)]
-pub struct Restriction(Mutex<State>);
+pub(super) struct Restriction(Mutex<State>);
 
 #[derive(Default)]
 struct State {
@@ -30,7 +30,7 @@ enum VoterChange {
 }
 
 impl Restriction {
-    pub fn set(&self, excluded: Option<(Term, BTreeSet<Token>)>) {
+    pub(super) fn set(&self, excluded: Option<(Term, BTreeSet<Token>)>) {
         let mut state = lock(&self.0);
         if state.change != VoterChange::None {
             state.change = if excluded.is_none() {
@@ -42,12 +42,12 @@ impl Restriction {
         (state.is_used, state.excluded) = (true, excluded);
     }
 
-    pub fn is_used(&self) -> bool {
+    pub(super) fn is_used(&self) -> bool {
         lock(&self.0).is_used
     }
 
     /// The contract's term in which the Raft term of this request was sought. An older Raft term counts as term 0.
-    pub fn origin(&self, rpc: &Rpc, claimed: Term) -> Term {
+    pub(super) fn origin(&self, rpc: &Rpc, claimed: Term) -> Term {
         let raft_term = match rpc {
             Rpc::Vote(it) => it.vote.term,
             Rpc::Append(it) => it.vote.term,
@@ -65,12 +65,12 @@ impl Restriction {
         }
     }
 
-    pub fn excludes(&self, peer: Token, origin: Term) -> bool {
+    pub(super) fn excludes(&self, peer: Token, origin: Term) -> bool {
         matches!(&lock(&self.0).excluded, Some((term, voters)) if origin <= *term && voters.contains(&peer))
     }
 
     /// Asks for the window to be closed. Returns whether it is.
-    pub fn request_voter_change(&self) -> bool {
+    pub(super) fn request_voter_change(&self) -> bool {
         let mut state = lock(&self.0);
         if state.change == VoterChange::None {
             state.change = VoterChange::Wanted;
@@ -78,11 +78,11 @@ impl Restriction {
         !state.is_used || state.change == VoterChange::Allowed
     }
 
-    pub fn end_voter_change(&self) {
+    pub(super) fn end_voter_change(&self) {
         lock(&self.0).change = VoterChange::None;
     }
 
-    pub fn has_voter_change(&self) -> bool {
+    pub(super) fn has_voter_change(&self) -> bool {
         lock(&self.0).change != VoterChange::None
     }
 }

@@ -20,7 +20,7 @@ const RETRY_MIN: Duration = Duration::from_millis(25);
 const RETRY_MAX: Duration = Duration::from_secs(5);
 
 /// Starts again for each new snapshot and each change of the voters' keys, until the log is closed or dropped.
-pub async fn collect(log: Weak<Inner>) {
+pub(super) async fn collect(log: Weak<Inner>) {
     let Some(inner) = log.upgrade() else { return };
     let (mut snapshots, mut closed) = (inner.out.snapshots.subscribe(), inner.closed.subscribe());
     let mut keys = inner.out.fence.voter_keys.subscribe();

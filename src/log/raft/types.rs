@@ -34,10 +34,10 @@ pub struct Reply {
     pub outcome: Option<Outcome<Responses>>,
 }
 
-pub type RaftEntry = openraft::alias::EntryOf<Types>;
-pub type RaftLogId = openraft::LogId<CommittedLeaderId<u64>>;
-pub type RaftVote = openraft::Vote<LeaderId<u64, u64>>;
-pub type RaftMembership = openraft::Membership<u64, openraft::EmptyNode>;
+pub(super) type RaftEntry = openraft::alias::EntryOf<Types>;
+pub(super) type RaftLogId = openraft::LogId<CommittedLeaderId<u64>>;
+pub(super) type RaftVote = openraft::Vote<LeaderId<u64, u64>>;
+pub(super) type RaftMembership = openraft::Membership<u64, openraft::EmptyNode>;
 
 impl From<RaftLogId> for LogId {
     fn from(id: RaftLogId) -> Self {

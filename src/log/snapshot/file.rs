@@ -10,12 +10,12 @@ use synod_wire::Hash;
 
 const HASH_LEN: u64 = 32;
 /// A file is synced at every multiple of this, so that the log's own syncs never wait behind a large flush.
-pub const SYNC_BYTES: u64 = 2 << 20;
+pub(crate) const SYNC_BYTES: u64 = 2 << 20;
 /// A replaced file of this size is freed gradually.
 const LARGE_BYTES: u64 = 32 << 20;
 
 /// A complete snapshot. It stays readable after a newer one has taken its name.
-pub struct SnapshotFile {
+pub(crate) struct SnapshotFile {
     pub id: SnapshotId,
     pub header: SnapshotHeader,
     page: Arc<dyn Page>,
@@ -34,12 +34,12 @@ impl SnapshotFile {
     }
 
     /// The bytes may have changed on disk, so they must be hashed before they are used.
-    pub fn reader(&self) -> Reader {
+    pub(crate) fn reader(&self) -> Reader {
         Reader::new(&self.page, self.id.len)
     }
 
     /// As [`Self::reader`], for one chunk.
-    pub fn chunk(&self, offset: u64, len_max: usize) -> io::Result<Vec<u8>> {
+    pub(crate) fn chunk(&self, offset: u64, len_max: usize) -> io::Result<Vec<u8>> {
         let mut bytes = vec![0; len_max.min(to_usize(self.id.len - offset))];
         self.page.get(HASH_LEN + offset, &mut bytes)?;
         Ok(bytes)
@@ -69,7 +69,7 @@ pub(super) fn read_prefix(page: &dyn Page) -> io::Result<(Hash, u64)> {
 }
 
 /// Reads the bytes after the hash.
-pub struct Reader {
+pub(crate) struct Reader {
     page: Arc<dyn Page>,
     at: u64,
     len: u64,
@@ -152,7 +152,7 @@ impl Write for Draft {
 }
 
 /// A snapshot that this node is receiving.
-pub struct Partial {
+pub(crate) struct Partial {
     pub id: SnapshotId,
     file: Appender,
 }
@@ -178,21 +178,21 @@ impl Partial {
     }
 
     /// The number of bytes that have arrived.
-    pub fn offset(&self) -> u64 {
+    pub(crate) fn offset(&self) -> u64 {
         self.file.len
     }
 
-    pub fn append(&mut self, bytes: &[u8]) -> io::Result<()> {
+    pub(crate) fn append(&mut self, bytes: &[u8]) -> io::Result<()> {
         self.file.append(bytes)
     }
 
     /// As [`SnapshotFile::reader`].
-    pub fn reader(&self) -> Reader {
+    pub(crate) fn reader(&self) -> Reader {
         Reader::new(&self.file.page, self.file.len)
     }
 
     /// Makes the complete file durable. `header` must have been decoded from it.
-    pub fn finish(self, header: SnapshotHeader) -> io::Result<SnapshotFile> {
+    pub(crate) fn finish(self, header: SnapshotHeader) -> io::Result<SnapshotFile> {
         self.file.page.sync()?;
         Ok(SnapshotFile::new(self.file.page, self.id, header))
     }

@@ -14,14 +14,14 @@ use std::sync::{Arc, Mutex};
 use tokio::sync::watch;
 
 /// One write.
-pub struct Job {
+pub(crate) struct Job {
     rank: u32,
     run: Box<dyn FnOnce() + Send>,
 }
 
 impl Job {
     /// The snapshot at `index`, which follows the one that was due at `previous`.
-    pub fn new(previous: u64, index: u64, run: impl FnOnce() + Send + 'static) -> Self {
+    pub(crate) fn new(previous: u64, index: u64, run: impl FnOnce() + Send + 'static) -> Self {
         // The largest power of two that has a multiple between the two indexes.
         let rank = (previous ^ index).checked_ilog2().unwrap_or(0);
         let run = Box::new(run);
@@ -55,7 +55,7 @@ impl Waiting {
 }
 
 #[derive(Default)]
-pub struct Queue {
+pub(crate) struct Queue {
     waiting: Arc<Mutex<Waiting>>,
     issued: AtomicU64,
     /// The numbers of the live tickets.
@@ -63,7 +63,7 @@ pub struct Queue {
 }
 
 /// Stands for unfinished work on the snapshot files until it is dropped.
-pub struct Ticket(u64, watch::Sender<BTreeSet<u64>>);
+pub(crate) struct Ticket(u64, watch::Sender<BTreeSet<u64>>);
 
 impl Drop for Ticket {
     fn drop(&mut self) {
@@ -72,14 +72,14 @@ impl Drop for Ticket {
 }
 
 impl Queue {
-    pub fn ticket(&self) -> Ticket {
+    pub(crate) fn ticket(&self) -> Ticket {
         let number = self.issued.fetch_add(1, Ordering::Relaxed);
         self.tickets.send_if_modified(|live| live.insert(number));
         Ticket(number, self.tickets.clone())
     }
 
     /// Waits for the work that had begun or was waiting at this call.
-    pub async fn idle(&self) {
+    pub(crate) async fn idle(&self) {
         let mut tickets = self.tickets.subscribe();
         let before = tickets.borrow().clone();
         // The sender is a field of `self`.
@@ -87,7 +87,7 @@ impl Queue {
     }
 
     /// Never blocks. It must be called from the runtime.
-    pub fn push(&self, job: Job) {
+    pub(crate) fn push(&self, job: Job) {
         let mut waiting = lock(&self.waiting);
         if waiting.is_running {
             return drop_in_background(waiting.push(job));
@@ -100,7 +100,7 @@ impl Queue {
     }
 
     /// Skips the writes that have not begun.
-    pub fn clear(&self) {
+    pub(crate) fn clear(&self) {
         let mut waiting = lock(&self.waiting);
         drop_in_background(waiting.highest.take());
         drop_in_background(waiting.newest.take());

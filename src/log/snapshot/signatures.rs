@@ -14,15 +14,15 @@ use synod_wire::{ClusterId, Hash, SessionPublic, Token};
 /// The number of recent snapshots that this node can sign.
 const RECORDS_MAX: usize = 64;
 /// A signed file, and the entries after it, are given up once this many newer snapshots exist.
-pub const KEPT_FOR_SNAPSHOTS: u64 = 4;
+pub(crate) const KEPT_FOR_SNAPSHOTS: u64 = 4;
 
 /// The session key of each voter on the chain.
-pub type VoterKeys = BTreeMap<Token, SessionPublic>;
+pub(crate) type VoterKeys = BTreeMap<Token, SessionPublic>;
 /// Verified signatures, each with the key that made it.
-pub type Verified = BTreeMap<Token, (SessionPublic, Compact)>;
+pub(crate) type Verified = BTreeMap<Token, (SessionPublic, Compact)>;
 
 /// What a voter signs.
-pub fn digest(cluster: ClusterId, log_id: Hash, id: SnapshotId) -> [u8; 32] {
+pub(crate) fn digest(cluster: ClusterId, log_id: Hash, id: SnapshotId) -> [u8; 32] {
     let digest = Keccak256::new().chain_update("synod/snapshot/v1");
     let digest = digest.chain_update(cluster.0.0).chain_update(log_id.0);
     let digest = digest.chain_update(id.index.to_be_bytes());
@@ -31,7 +31,7 @@ pub fn digest(cluster: ClusterId, log_id: Hash, id: SnapshotId) -> [u8; 32] {
 }
 
 /// The valid signatures of a peer's list. It checks one for each voter at most.
-pub fn verify(
+pub(crate) fn verify(
     (cluster, log_id): (ClusterId, Hash),
     list: &SnapshotSignatures,
     keys: &VoterKeys,
@@ -46,7 +46,7 @@ pub fn verify(
 }
 
 /// One of this node's snapshots.
-pub struct Record {
+pub(crate) struct Record {
     pub id: SnapshotId,
     /// This process has encoded it. A file that it has loaded or received is only as good as its source.
     is_computed: bool,
@@ -57,7 +57,7 @@ pub struct Record {
 
 impl Record {
     /// The voters whose signatures still count.
-    pub fn signers(&self, keys: &VoterKeys) -> BTreeSet<Token> {
+    pub(crate) fn signers(&self, keys: &VoterKeys) -> BTreeSet<Token> {
         let signatures = self.signatures.iter();
         let current = signatures.filter(|(token, (key, _))| keys.get(token) == Some(key));
         current.map(|(token, _)| *token).collect()
@@ -73,17 +73,17 @@ impl Record {
 
     /// A node signs what it has computed. It signs another file only once that has enough signatures to be installed, so
     /// its signature adds no trust, but replaces the one that its restart has made void.
-    pub fn may_sign(&self, me: Token, keys: &VoterKeys) -> bool {
+    pub(crate) fn may_sign(&self, me: Token, keys: &VoterKeys) -> bool {
         self.is_computed || self.convinces(me, None, keys)
     }
 }
 
 /// The records, oldest first.
 #[derive(Default)]
-pub struct Signatures(VecDeque<Record>);
+pub(crate) struct Signatures(VecDeque<Record>);
 
 impl Signatures {
-    pub fn at(&mut self, index: u64) -> Option<&mut Record> {
+    pub(crate) fn at(&mut self, index: u64) -> Option<&mut Record> {
         self.0.iter_mut().find(|record| record.id.index == index)
     }
 
@@ -105,12 +105,12 @@ impl Signatures {
     }
 
     /// This process has encoded a snapshot of its own state.
-    pub fn computed(&mut self, id: SnapshotId) {
+    pub(crate) fn computed(&mut self, id: SnapshotId) {
         self.entry(id).is_computed = true;
     }
 
     /// Keeps the newest file, which is snapshot number `count` of this process.
-    pub fn keep(&mut self, file: Arc<SnapshotFile>, count: u64) {
+    pub(crate) fn keep(&mut self, file: Arc<SnapshotFile>, count: u64) {
         let record = self.entry(file.id);
         record.file = Some((file, count));
     }
@@ -125,13 +125,18 @@ impl Signatures {
     }
 
     /// The newest kept file that `receiver` would accept without asking anybody else.
-    pub fn offer(&self, receiver: Token, me: Token, keys: &VoterKeys) -> Option<Arc<SnapshotFile>> {
+    pub(crate) fn offer(
+        &self,
+        receiver: Token,
+        me: Token,
+        keys: &VoterKeys,
+    ) -> Option<Arc<SnapshotFile>> {
         let (file, _) = self.best_for(receiver, me, keys)?.file.as_ref()?;
         Some(Arc::clone(file))
     }
 
     /// The index of the newest kept file that a majority has signed, or 0.
-    pub fn signed_index(&self, keys: &VoterKeys) -> u64 {
+    pub(crate) fn signed_index(&self, keys: &VoterKeys) -> u64 {
         let is_signed = |record: &&Record| 2 * record.signers(keys).len() > keys.len();
         let indexes = self.kept().filter(is_signed).map(|record| record.id.index);
         indexes.max().unwrap_or(0)
@@ -139,7 +144,13 @@ impl Signatures {
 
     /// Releases the files before entry `first` and those that are too old. Of the others it keeps the newest, and the
     /// best one for each voter. Returns the lowest index of those, up to which the log may be compacted.
-    pub fn prune(&mut self, first: u64, count: u64, me: Token, keys: &VoterKeys) -> Option<u64> {
+    pub(crate) fn prune(
+        &mut self,
+        first: u64,
+        count: u64,
+        me: Token,
+        keys: &VoterKeys,
+    ) -> Option<u64> {
         for record in &mut self.0 {
             let is_behind = record.id.index < first;
             record
@@ -159,7 +170,7 @@ impl Signatures {
     }
 
     /// Releases every file.
-    pub fn release(&mut self) {
+    pub(crate) fn release(&mut self) {
         self.0.iter_mut().for_each(|record| record.file = None);
     }
 }

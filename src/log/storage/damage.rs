@@ -61,7 +61,7 @@ pub enum OpenError {
 }
 
 /// Damage as an I/O error, because a read can find it at any time. [`told`] unwraps it.
-pub fn damaged(path: PathBuf, what: String) -> io::Error {
+pub(super) fn damaged(path: PathBuf, what: String) -> io::Error {
     io::Error::other(OpenError::Damaged { path, what })
 }
 
@@ -82,7 +82,10 @@ pub fn told(path: &Path, why: Error) -> OpenError {
 }
 
 /// Runs `open`, and reports a panic as damage to the file at `path`.
-pub fn named<T>(path: &Path, open: impl FnOnce() -> Result<T, OpenError>) -> Result<T, OpenError> {
+pub(super) fn named<T>(
+    path: &Path,
+    open: impl FnOnce() -> Result<T, OpenError>,
+) -> Result<T, OpenError> {
     // Any half-finished state is dropped with the file's handle.
     catch_unwind(AssertUnwindSafe(open)).unwrap_or_else(|_| {
         let what = "the database pages are inconsistent".to_owned();
@@ -91,7 +94,7 @@ pub fn named<T>(path: &Path, open: impl FnOnce() -> Result<T, OpenError>) -> Res
 }
 
 /// Compares every page with its checksum.
-pub fn check_pages(db: &mut Database) -> Result<(), Error> {
+pub(super) fn check_pages(db: &mut Database) -> Result<(), Error> {
     // `false` only means that redb has repaired its record of free pages.
     db.check_integrity()?;
     Ok(())
@@ -99,7 +102,7 @@ pub fn check_pages(db: &mut Database) -> Result<(), Error> {
 
 /// Describes the byte range of a damaged record. redb reports no offsets, so this searches the file. That is affordable
 /// because it happens only before a refusal, and compaction bounds the file.
-pub fn place(path: &Path, record: &[u8]) -> Option<String> {
+pub(super) fn place(path: &Path, record: &[u8]) -> Option<String> {
     let last = record.len().checked_sub(1)?;
     let file = std::fs::read(path).ok()?;
     let at = file

@@ -71,7 +71,7 @@ pub(crate) struct Options {
 }
 
 impl Options {
-    pub const DEFAULT: Self = Self {
+    pub(crate) const DEFAULT: Self = Self {
         segments_from: FeatureLevel::V3,
         segment_bytes: 32 << 20,
     };

@@ -18,7 +18,7 @@ pub struct CommitLatency {
 }
 
 #[derive(Default)]
-pub struct CommitTimer(Mutex<Timing>);
+pub(crate) struct CommitTimer(Mutex<Timing>);
 
 #[derive(Default)]
 struct Timing {
@@ -28,7 +28,7 @@ struct Timing {
 }
 
 impl CommitTimer {
-    pub fn appended(&self, index: u64) {
+    pub(crate) fn appended(&self, index: u64) {
         let running = &mut lock(&self.0).running;
         // An index that comes again belongs to an entry that was truncated.
         if running.is_none_or(|(timed, _)| index <= timed) {
@@ -36,7 +36,7 @@ impl CommitTimer {
         }
     }
 
-    pub fn applied(&self, index: u64) {
+    pub(crate) fn applied(&self, index: u64) {
         let mut timing = lock(&self.0);
         let ended = timing.running.take_if(|(timed, _)| *timed <= index);
         // A snapshot may have replaced the timed entry.
@@ -45,7 +45,7 @@ impl CommitTimer {
         }
     }
 
-    pub fn totals(&self) -> CommitLatency {
+    pub(crate) fn totals(&self) -> CommitLatency {
         let histogram = self.histogram();
         CommitLatency {
             count: histogram.count(),
@@ -53,7 +53,7 @@ impl CommitTimer {
         }
     }
 
-    pub fn histogram(&self) -> Histogram {
+    pub(crate) fn histogram(&self) -> Histogram {
         lock(&self.0).histogram
     }
 }

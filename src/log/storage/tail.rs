@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use std::ops::{Range, RangeBounds};
 
 /// Durable records that stay in memory for replication.
-pub const TAIL_LEN: u64 = 1024;
+pub(super) const TAIL_LEN: u64 = 1024;
 /// Their entries' bytes together: twice the replication window.
 const TAIL_BYTES_MAX: usize = 8 << 20;
 /// This many records stay whatever their size, or a large entry would be read back from the disk to be applied.
@@ -13,7 +13,7 @@ const TAIL_LEN_MIN: usize = 2;
 
 /// The records in memory, by Raft's index.
 #[derive(Default)]
-pub struct Tail {
+pub(super) struct Tail {
     records: BTreeMap<u64, Record>,
     /// The total size of the entries. It is cached, because each sync reads it before it is acknowledged.
     bytes: usize,
@@ -21,31 +21,31 @@ pub struct Tail {
 
 impl Tail {
     /// The index of the oldest record.
-    pub fn first(&self) -> Option<u64> {
+    pub(super) fn first(&self) -> Option<u64> {
         self.records.keys().next().copied()
     }
 
     /// The records in this range that are in memory, in order.
-    pub fn range(&self, indexes: Range<u64>) -> Vec<Record> {
+    pub(super) fn range(&self, indexes: Range<u64>) -> Vec<Record> {
         let found = self.records.range(indexes);
         found.map(|(_, record)| record.clone()).collect()
     }
 
     /// Inserts a record, replacing any at its index.
-    pub fn insert(&mut self, record: Record) {
+    pub(super) fn insert(&mut self, record: Record) {
         self.bytes += record.bytes.len();
         let replaced = self.records.insert(record.id.index, record);
         self.bytes -= replaced.map_or(0, |record| record.bytes.len());
     }
 
     /// Removes the records outside `indexes`.
-    pub fn keep(&mut self, indexes: impl RangeBounds<u64>) {
+    pub(super) fn keep(&mut self, indexes: impl RangeBounds<u64>) {
         self.records.retain(|index, _| indexes.contains(index));
         self.bytes = self.records.values().map(|r| r.bytes.len()).sum();
     }
 
     /// Evicts old records beyond the limits. Those from `unsynced` on are not durable, and always stay.
-    pub fn forget_old(&mut self, unsynced: u64) {
+    pub(super) fn forget_old(&mut self, unsynced: u64) {
         while self.records.len() > TAIL_LEN_MIN
             && let Some(oldest) = self.records.first_entry()
             && *oldest.key() < unsynced

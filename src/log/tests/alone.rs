@@ -8,10 +8,10 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 use synod_wire::{Address, BlockRef, Incarnation, SessionKey, Term, Token};
 
-pub const ME: Token = Token(1);
-pub const SOON: Duration = Duration::from_secs(5);
+pub(crate) const ME: Token = Token(1);
+pub(crate) const SOON: Duration = Duration::from_secs(5);
 
-pub struct Nobody;
+pub(crate) struct Nobody;
 impl Transport for Nobody {
     fn call(
         &self,
@@ -24,7 +24,7 @@ impl Transport for Nobody {
 }
 
 /// The contract has elected the only member.
-pub fn fence() -> Arc<Fence> {
+pub(crate) fn fence() -> Arc<Fence> {
     let fence = Arc::new(Fence::new(ME));
     fence.update(|s| {
         (s.term, s.leader, s.mute) = (Term(1), Some(ME), Mute::Unmuted);
@@ -35,7 +35,7 @@ pub fn fence() -> Arc<Fence> {
     fence
 }
 
-pub fn settings(dir: &Path) -> Settings {
+pub(crate) fn settings(dir: &Path) -> Settings {
     Settings {
         token: ME,
         cluster: CLUSTER,
@@ -47,7 +47,7 @@ pub fn settings(dir: &Path) -> Settings {
 }
 
 /// Waits until the node leads, or returns why it never will.
-pub async fn leads(engine: &Log) -> Result<(), String> {
+pub(crate) async fn leads(engine: &Log) -> Result<(), String> {
     let started = Instant::now();
     loop {
         let status = engine.status();
@@ -62,7 +62,7 @@ pub async fn leads(engine: &Log) -> Result<(), String> {
     }
 }
 
-pub fn members(number: u64) -> Control {
+pub(crate) fn members(number: u64) -> Control {
     let session = SessionKey::from_bytes(&[7; 32]).unwrap().public();
     let members = vec![MemberKey {
         token: ME,

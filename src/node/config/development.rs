@@ -5,7 +5,7 @@ use sha2::{Digest, Sha256};
 use synod_wire::Address;
 
 /// The only chain on which development options are allowed.
-pub const DEVELOPMENT_CHAIN: u64 = 31_337;
+pub(crate) const DEVELOPMENT_CHAIN: u64 = 31_337;
 const NAME_MAX: usize = 32;
 
 /// Tells nodes apart that share one guest agent: 1 to 32 of `a-z`, `0-9` and `-`.
@@ -24,7 +24,7 @@ impl std::str::FromStr for NodeName {
 
 /// The instance id in the key path, the quote and the contract: the agent's own, or with a node name the first 20 bytes
 /// of SHA-256(instance id ‖ 0 ‖ name).
-pub fn instance_id(of_agent: [u8; 20], name: Option<&NodeName>) -> Address {
+pub(crate) fn instance_id(of_agent: [u8; 20], name: Option<&NodeName>) -> Address {
     let Some(NodeName(name)) = name else {
         return Address(of_agent);
     };

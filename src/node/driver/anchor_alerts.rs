@@ -69,7 +69,7 @@ pub(super) struct Alerts {
 }
 
 impl Alerts {
-    pub fn warn_if_unproven(&mut self, cx: &Context, now: u64, check: AnchorCheck) {
+    pub(super) fn warn_if_unproven(&mut self, cx: &Context, now: u64, check: AnchorCheck) {
         match check {
             AnchorCheck::Unproven(_) => {
                 let since = self.unproven_since.get_or_insert(now);
@@ -85,7 +85,7 @@ impl Alerts {
         }
     }
 
-    pub fn update(&mut self, cx: &Context, now: u64, status: &AnchorStatus) {
+    pub(super) fn update(&mut self, cx: &Context, now: u64, status: &AnchorStatus) {
         self.overdue_since = status.overdue.then(|| self.overdue_since.unwrap_or(now));
         let delay_ms = ALERT_DELAY_MAX_MS.min(status.interval_s * 1_000);
         let overdue = self

@@ -29,7 +29,7 @@ pub(super) struct Baseline {
 }
 
 impl Baseline {
-    pub fn new(me: Token, join: Join) -> Self {
+    pub(super) fn new(me: Token, join: Join) -> Self {
         Self {
             me,
             join,
@@ -38,11 +38,17 @@ impl Baseline {
         }
     }
 
-    pub fn deadline(&self) -> Option<u64> {
+    pub(super) fn deadline(&self) -> Option<u64> {
         self.hearsay.deadline()
     }
 
-    pub fn receive(&mut self, now: u64, from: Token, message: &Message, leader: Option<Token>) {
+    pub(super) fn receive(
+        &mut self,
+        now: u64,
+        from: Token,
+        message: &Message,
+        leader: Option<Token>,
+    ) {
         match message {
             Message::Join(join) => drop(self.joiners.insert(from, join.nonce)),
             Message::JoinResponse(answer) if answer.nonce == self.join.nonce => {
@@ -57,7 +63,7 @@ impl Baseline {
     }
 
     /// Asks all members for their clocks again.
-    pub async fn restart(&mut self, now: u64, outbound: &mut Outbound<impl Network>) {
+    pub(super) async fn restart(&mut self, now: u64, outbound: &mut Outbound<impl Network>) {
         if !self.hearsay.is_open() {
             self.hearsay = Hearsay::default();
             outbound
@@ -67,7 +73,11 @@ impl Baseline {
     }
 
     /// Returns a baseline once it is confirmed. Until then, it asks the members that have not answered.
-    pub async fn poll(&mut self, now: u64, outbound: &mut Outbound<impl Network>) -> Option<Clock> {
+    pub(super) async fn poll(
+        &mut self,
+        now: u64,
+        outbound: &mut Outbound<impl Network>,
+    ) -> Option<Clock> {
         match self.hearsay.look(now, outbound.peers().len()) {
             Heard::Nothing => {}
             Heard::Baseline(clock) => return Some(clock),
@@ -84,12 +94,12 @@ impl Baseline {
     }
 
     /// Joining members wait while this node has no baseline itself.
-    pub fn can_answer(&self) -> bool {
+    pub(super) fn can_answer(&self) -> bool {
         !self.joiners.is_empty() && !self.hearsay.is_open()
     }
 
     /// The answers of a follower that has caught up. The leader's come from the election core.
-    pub fn answers(&mut self, cluster: &Cluster, clock: &Clock) -> Vec<(Token, Message)> {
+    pub(super) fn answers(&mut self, cluster: &Cluster, clock: &Clock) -> Vec<(Token, Message)> {
         let follows = cluster.leader().is_some_and(|leader| leader != self.me);
         let answer = |(to, nonce)| {
             let answer = JoinResponse {

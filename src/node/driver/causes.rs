@@ -18,7 +18,7 @@ pub(super) struct Causes {
 }
 
 impl Causes {
-    pub fn find(&mut self, cx: &Context, view: &ChainView, now_s: u64) -> Option<Missing> {
+    pub(super) fn find(&mut self, cx: &Context, view: &ChainView, now_s: u64) -> Option<Missing> {
         // Without `--stale-after` the chain mines on demand.
         let is_old = cx.config.stale_after.is_some()
             && now_s.saturating_sub(view.block.time) > HALTED_AFTER_S;

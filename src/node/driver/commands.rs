@@ -296,7 +296,7 @@ impl Client {
 
 impl Waiting {
     /// Used only by `compat`.
-    pub fn send(&self, progress: Progress) {
+    pub(crate) fn send(&self, progress: Progress) {
         let is_final = !matches!(progress, Progress::Offered(_));
         if let Some(orders) = self.client.receive(progress, is_final) {
             orders.wake();

@@ -28,12 +28,12 @@ pub(crate) struct Context {
 }
 
 impl Context {
-    pub fn say(&self, severity: Severity, text: &str) {
+    pub(crate) fn say(&self, severity: Severity, text: &str) {
         let notifier = &self.commands.notifier;
         notifier.report(self.config.token, severity, text);
     }
 
-    pub fn alert(&self, alert: Alert, text: &str) {
+    pub(crate) fn alert(&self, alert: Alert, text: &str) {
         self.commands.notifier.alert(alert, text);
     }
 }

@@ -55,7 +55,7 @@ pub(super) struct History {
 }
 
 impl History {
-    pub fn new(cx: Arc<Context>, log: Replica) -> Self {
+    pub(super) fn new(cx: Arc<Context>, log: Replica) -> Self {
         Self {
             cx,
             log,
@@ -68,7 +68,7 @@ impl History {
     }
 
     /// Queues an order for [`Self::release`].
-    pub fn order(&mut self, ticket: u64, wish: Wish) {
+    pub(super) fn order(&mut self, ticket: u64, wish: Wish) {
         if self.orders.len() >= ORDERS_MAX {
             let why = Declined::Busy(ORDERS_MAX);
             return self.cx.commands.tell(&News::Declined { ticket, why });
@@ -83,14 +83,14 @@ impl History {
     }
 
     /// Drops the results that a ledger of an earlier session asked for.
-    pub fn forget_queries(&mut self) {
+    pub(super) fn forget_queries(&mut self) {
         if let Some(running) = &mut self.running {
             running.queries.clear();
         }
     }
 
     /// Whether [`Self::release`] may return an order.
-    pub fn has_orders(&self) -> bool {
+    pub(super) fn has_orders(&self) -> bool {
         !self.orders.is_empty()
             && self
                 .running
@@ -108,7 +108,7 @@ impl History {
     }
 
     /// Starts the next search, if there is a need for one. Call it in every turn of the event loop.
-    pub fn poll(&mut self, now: u64, ledger: &Ledger) {
+    pub(super) fn poll(&mut self, now: u64, ledger: &Ledger) {
         let has_results = self.orders.front().is_some_and(|o| o.search.is_some());
         if self.running.is_some() || has_results {
             return;
@@ -139,7 +139,7 @@ impl History {
 
     /// Waits for the end of a search, and returns the answers to the ledger's queries. Call [`Self::release`] and
     /// [`Self::poll`] next. It is safe to cancel.
-    pub async fn next(&mut self) -> Vec<(Query, Search)> {
+    pub(super) async fn next(&mut self) -> Vec<(Query, Search)> {
         let Some(running) = &mut self.running else {
             return std::future::pending().await;
         };
@@ -157,7 +157,7 @@ impl History {
 
     /// Returns up to one batch of orders that no search can help any more, and refuses those that are too old. The
     /// ledger must get them with the same `accounts`, because the next entry can outdate a search.
-    pub fn release(&mut self, accounts: &Accounts) -> Vec<(u64, Wish, Search)> {
+    pub(super) fn release(&mut self, accounts: &Accounts) -> Vec<(u64, Wish, Search)> {
         let (mut released, now) = (
             Vec::with_capacity(self.orders.len().min(BATCH_LEN_MAX)),
             Instant::now(),

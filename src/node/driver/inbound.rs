@@ -24,7 +24,7 @@ pub(super) enum Origin {
 }
 
 impl Origin {
-    pub fn udp(self) -> Option<SocketAddr> {
+    pub(super) fn udp(self) -> Option<SocketAddr> {
         match self {
             Self::Udp(address) => Some(address),
             Self::Link(_) => None,
@@ -50,7 +50,7 @@ pub(super) struct Inbound {
 }
 
 impl Inbound {
-    pub fn new(
+    pub(super) fn new(
         cx: Arc<Context>,
         filter: Arc<PacketFilter>,
         heartbeats: Heartbeats,
@@ -68,7 +68,7 @@ impl Inbound {
     }
 
     /// Returns the frame's message, unless it is invalid or an outdated heartbeat.
-    pub fn receive(
+    pub(super) fn receive(
         &mut self,
         now: u64,
         members: &impl AdmittedSessions,
@@ -120,14 +120,14 @@ impl Inbound {
         }
     }
 
-    pub fn report_admission(&self, change: &Change) {
+    pub(super) fn report_admission(&self, change: &Change) {
         self.cx
             .say(appraiser::severity(change), &appraiser::line(change));
         // The peer's rejected frames may have announced a change of the contract.
         self.cx.polls.ask();
     }
 
-    pub fn compare_logs(&self, log: &Log, author: Token, message: &Message) {
+    pub(super) fn compare_logs(&self, log: &Log, author: Token, message: &Message) {
         if let Message::Heartbeat(beat) = message
             && let Some(difference) = log.compare(author, beat.applied.index, beat.applied.root)
         {
@@ -136,7 +136,7 @@ impl Inbound {
     }
 
     /// Reports that a heartbeat's Merkle root differs from this node's.
-    pub fn report_divergence(&self, difference: Difference) {
+    pub(super) fn report_divergence(&self, difference: Difference) {
         let (who, text) = match difference {
             Difference::Theirs(token, index) => (
                 token,

@@ -76,7 +76,7 @@ pub(super) struct Outbound<N> {
 }
 
 impl<N: Network> Outbound<N> {
-    pub fn new(cx: Arc<Context>, network: N, group: &GroupKey, view: &ChainView) -> Self {
+    pub(super) fn new(cx: Arc<Context>, network: N, group: &GroupKey, view: &ChainView) -> Self {
         let config = &cx.config;
         let open_ms = config.timing.heartbeat_ms * PATH_OPEN_HEARTBEATS;
         let mut outbound = Self {
@@ -92,18 +92,18 @@ impl<N: Network> Outbound<N> {
         outbound
     }
 
-    pub fn change_session(&mut self, cx: Arc<Context>, group: &GroupKey) {
+    pub(super) fn change_session(&mut self, cx: Arc<Context>, group: &GroupKey) {
         self.sealer = Sealer::new(cx.config.cluster(), cx.config.token, cx.incarnation);
         self.key = group.of(cx.config.token, &cx.session.public());
         self.cx = cx;
     }
 
-    pub fn peers(&self) -> &[Token] {
+    pub(super) fn peers(&self) -> &[Token] {
         &self.peers
     }
 
     /// Takes a new view of the contract, and forgets the paths to incarnations that have ended.
-    pub fn follow(&mut self, before: &ChainView, view: &ChainView, outgoing: bool) {
+    pub(super) fn follow(&mut self, before: &ChainView, view: &ChainView, outgoing: bool) {
         let stays = |token: Token| {
             let incarnation = |view: &ChainView| view.member(token).map(|m| m.incarnation);
             incarnation(view).is_some() && incarnation(view) == incarnation(before)
@@ -117,7 +117,7 @@ impl<N: Network> Outbound<N> {
     }
 
     /// Learns from a peer's current message which paths work.
-    pub fn heard(&mut self, now: u64, from: Token, path: PeerPath, message: &Message) {
+    pub(super) fn heard(&mut self, now: u64, from: Token, path: PeerPath, message: &Message) {
         self.paths.heard(now, from, path);
         if let Message::Heartbeat(beat) = message {
             let misses_us = beat.unheard.contains(&self.cx.config.token);
@@ -126,7 +126,7 @@ impl<N: Network> Outbound<N> {
     }
 
     /// The peers that should send their heartbeats over the link: those whose datagrams are missing, and the `wanted`.
-    pub fn unheard(&self, now: u64, wanted: impl Fn(Token) -> bool) -> Vec<Token> {
+    pub(super) fn unheard(&self, now: u64, wanted: impl Fn(Token) -> bool) -> Vec<Token> {
         let mut unheard = self.peers.clone();
         unheard.retain(|token| !self.paths.hears(now, *token) || wanted(*token));
         // The list may be truncated, and a peer that is not heard at all may be dead.
@@ -135,7 +135,7 @@ impl<N: Network> Outbound<N> {
     }
 
     /// Signs a message and sends it to one member or to all.
-    pub async fn send(&mut self, now: u64, to: Option<Token>, message: &Message) {
+    pub(super) async fn send(&mut self, now: u64, to: Option<Token>, message: &Message) {
         let (frame, kind) = (
             self.sealer.seal(&self.cx.session, to, message),
             message.kind(),
@@ -145,7 +145,7 @@ impl<N: Network> Outbound<N> {
     }
 
     /// Every signed frame leaves the driver here.
-    pub async fn transmit(&mut self, now: u64, route: Route, frame: &[u8]) {
+    pub(super) async fn transmit(&mut self, now: u64, route: Route, frame: &[u8]) {
         let (kind, to) = match route {
             Route::Relay(to) => {
                 self.cx

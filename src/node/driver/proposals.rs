@@ -19,25 +19,25 @@ pub(crate) struct Proposals(mpsc::Sender<Command>);
 
 impl Proposals {
     /// The receiver is for [`write_in_order`].
-    pub fn new() -> (Self, mpsc::Receiver<Command>) {
+    pub(crate) fn new() -> (Self, mpsc::Receiver<Command>) {
         let (sender, queue) = mpsc::channel(QUEUED_MAX);
         (Self(sender), queue)
     }
 
     /// Returns false if the queue is full.
     #[must_use]
-    pub fn settle(&self, settlement: Settlement) -> bool {
+    pub(crate) fn settle(&self, settlement: Settlement) -> bool {
         self.push(Command::Settle(settlement))
     }
 
     /// Returns false if the queue is full.
     #[must_use]
-    pub fn settle_batch(&self, batch: Batch) -> bool {
+    pub(crate) fn settle_batch(&self, batch: Batch) -> bool {
         self.push(Command::SettleBatches(vec![batch]))
     }
 
     /// Voids an incarnation's messages after `last`. The ledger repeats this until the log shows it.
-    pub fn close(&self, token: Token, incarnation: Incarnation, last: u64) {
+    pub(crate) fn close(&self, token: Token, incarnation: Incarnation, last: u64) {
         self.push(Command::Close {
             token,
             incarnation,

@@ -43,7 +43,7 @@ pub(super) struct Publisher {
 }
 
 impl Publisher {
-    pub fn new(cx: Arc<Context>) -> Self {
+    pub(super) fn new(cx: Arc<Context>) -> Self {
         let fail_ms = cx.config.timing.fail_ms;
         Self {
             cx,
@@ -57,7 +57,7 @@ impl Publisher {
     }
 
     /// Call after anything has happened. A publication that is not due yet gets a deadline.
-    pub fn is_due(&mut self, now: u64) -> bool {
+    pub(super) fn is_due(&mut self, now: u64) -> bool {
         self.postponed = now < self.next_at;
         if !self.postponed {
             self.next_at = now + PUBLISH_EVERY_MS;
@@ -65,11 +65,11 @@ impl Publisher {
         !self.postponed
     }
 
-    pub fn deadline(&self) -> Option<u64> {
+    pub(super) fn deadline(&self) -> Option<u64> {
         self.postponed.then_some(self.next_at)
     }
 
-    pub fn publish(&mut self, now: u64, node: &Observed, log: &impl Applied) {
+    pub(super) fn publish(&mut self, now: u64, node: &Observed, log: &impl Applied) {
         self.report_disk(node.disk_full.as_ref());
         self.report_alarms(log);
         let cluster = node.cluster;

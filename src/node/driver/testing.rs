@@ -29,7 +29,7 @@ pub(super) struct Fixture {
 }
 
 impl Fixture {
-    pub fn new() -> Self {
+    pub(super) fn new() -> Self {
         let options = [
             ("token", "2"),
             ("contract", "0x5fbdb2315678afecb367f032d93f642f64180aa3"),
@@ -58,15 +58,15 @@ impl Fixture {
         }
     }
 
-    pub fn cx(&self) -> Arc<Context> {
+    pub(super) fn cx(&self) -> Arc<Context> {
         Arc::clone(&self.cx)
     }
 
-    pub fn outbound(&self) -> Outbound<Recorder> {
+    pub(super) fn outbound(&self) -> Outbound<Recorder> {
         Outbound::new(self.cx(), Recorder::default(), &group(), &view())
     }
 
-    pub fn cluster(&self, view: &ChainView) -> Cluster {
+    pub(super) fn cluster(&self, view: &ChainView) -> Cluster {
         let Join { nonce, http, held } = join();
         let me = synod_cluster::Identity {
             token: ME,
@@ -90,7 +90,7 @@ impl Fixture {
     }
 
     /// How many lines for the operator contain this text.
-    pub fn lines_with(&self, text: &str) -> usize {
+    pub(super) fn lines_with(&self, text: &str) -> usize {
         let (lines, _) = self.cx.commands.notifier.lines();
         lines.iter().filter(|line| line.contains(text)).count()
     }
@@ -118,7 +118,7 @@ pub(super) enum Sent {
 pub(super) struct Recorder(Vec<Sent>);
 
 impl Recorder {
-    pub fn take(&mut self) -> Vec<Sent> {
+    pub(super) fn take(&mut self) -> Vec<Sent> {
         std::mem::take(&mut self.0)
     }
 }

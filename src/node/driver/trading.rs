@@ -89,7 +89,7 @@ fn new_ledger(cx: &Context) -> Ledger {
 }
 
 impl Trading {
-    pub fn new(cx: Arc<Context>, join: Join, proposals: Proposals) -> Self {
+    pub(super) fn new(cx: Arc<Context>, join: Join, proposals: Proposals) -> Self {
         Self {
             ledger: new_ledger(&cx),
             baseline: Baseline::new(cx.config.token, join),
@@ -112,12 +112,12 @@ impl Trading {
         }
     }
 
-    pub fn ledger(&self) -> &Ledger {
+    pub(super) fn ledger(&self) -> &Ledger {
         &self.ledger
     }
 
     /// Whether the log lists this node's session, and whether it has closed it.
-    pub fn session(&self, log: &impl Applied) -> (bool, bool) {
+    pub(super) fn session(&self, log: &impl Applied) -> (bool, bool) {
         let ledger = &self.ledger;
         log.read_local(|state| {
             (
@@ -127,11 +127,11 @@ impl Trading {
         })
     }
 
-    pub fn closed_sessions(&self, log: &impl Applied) -> Option<Vec<Token>> {
+    pub(super) fn closed_sessions(&self, log: &impl Applied) -> Option<Vec<Token>> {
         log.read_local(|state| self.ledger.closed_sessions(&state.accounts))
     }
 
-    pub fn deadline(&self) -> u64 {
+    pub(super) fn deadline(&self) -> u64 {
         let timers = [self.sync_at, self.save_at, self.baseline.deadline()];
         timers
             .into_iter()
@@ -140,7 +140,7 @@ impl Trading {
     }
 
     /// Whether a client of this node may be waiting for the next applied entry.
-    pub fn awaits_log(&self) -> bool {
+    pub(super) fn awaits_log(&self) -> bool {
         let is_cheap = self.is_batching
             || self.ticked.1.accepts_writes
             || self.ledger.open_count() <= AWAITED_MAX;
@@ -148,13 +148,19 @@ impl Trading {
     }
 
     /// Until when new orders should stay in their queue, to share a batch.
-    pub fn gathers_until(&self, now: u64) -> Option<u64> {
+    pub(super) fn gathers_until(&self, now: u64) -> Option<u64> {
         let gathers = self.is_batching && now < self.gather_until && self.ledger.has_open_offers();
         gathers.then_some(self.gather_until)
     }
 
     /// Starts a new trading session. As after a restart, the old offers become void and the outbox repeats them.
-    pub fn change_session(&mut self, now: u64, log: &impl Applied, cx: Arc<Context>, join: Join) {
+    pub(super) fn change_session(
+        &mut self,
+        now: u64,
+        log: &impl Applied,
+        cx: Arc<Context>,
+        join: Join,
+    ) {
         self.save_reported(now);
         self.ledger = new_ledger(&cx);
         self.baseline = Baseline::new(cx.config.token, join);
@@ -163,7 +169,7 @@ impl Trading {
     }
 
     /// Restores the orders of an earlier incarnation.
-    pub fn restore(&mut self, now: u64, log: &impl Applied) {
+    pub(super) fn restore(&mut self, now: u64, log: &impl Applied) {
         if let Some(index) = self.cx.disk.told() {
             self.handle(now, log, Event::Told(index));
         }
@@ -191,13 +197,13 @@ impl Trading {
         })
     }
 
-    pub fn handle(&mut self, now: u64, log: &impl Applied, event: Event) {
+    pub(super) fn handle(&mut self, now: u64, log: &impl Applied, event: Event) {
         self.step(now, log, |ledger, accounts| {
             ledger.handle(now, accounts, event)
         });
     }
 
-    pub fn receive(&mut self, now: u64, log: &impl Applied, frame: TradeFrame) {
+    pub(super) fn receive(&mut self, now: u64, log: &impl Applied, frame: TradeFrame) {
         match frame {
             TradeFrame::Single(message, bytes) => {
                 self.handle(now, log, Event::Frame { message, bytes })
@@ -209,7 +215,7 @@ impl Trading {
     }
 
     /// Offers the orders that `release` returns. Returns false if there are none.
-    pub fn offer(
+    pub(super) fn offer(
         &mut self,
         now: u64,
         log: &impl Applied,
@@ -230,7 +236,7 @@ impl Trading {
     }
 
     /// Passes on what the trade history on disk says about the ledger's queries.
-    pub fn resolve(&mut self, now: u64, log: &impl Applied, found: Vec<(Query, Search)>) {
+    pub(super) fn resolve(&mut self, now: u64, log: &impl Applied, found: Vec<(Query, Search)>) {
         if !found.is_empty() {
             self.step(now, log, |ledger, accounts| {
                 ledger.resolve_all(now, accounts, found)
@@ -239,7 +245,7 @@ impl Trading {
     }
 
     /// Ticks the ledger if it is due, or if the log or the role has changed.
-    pub fn tick(&mut self, now: u64, log: &impl Applied, applied: u64, role: Role) {
+    pub(super) fn tick(&mut self, now: u64, log: &impl Applied, applied: u64, role: Role) {
         if now < self.ledger.deadline() && self.ticked == (applied, role) {
             return;
         }
@@ -258,7 +264,7 @@ impl Trading {
 
     /// Accepts, refuses or cancels a trade. Call [`Self::perform`] before [`Self::confirm`], so that a restart right after
     /// the reply cannot bring a cancelled offer back.
-    pub fn decide(
+    pub(super) fn decide(
         &mut self,
         now: u64,
         log: &impl Applied,
@@ -277,7 +283,7 @@ impl Trading {
     }
 
     /// The reply to a decision.
-    pub fn confirm(&self, id: TradeId, word: Word) -> Result<String, String> {
+    pub(super) fn confirm(&self, id: TradeId, word: Word) -> Result<String, String> {
         match word == Word::Cancel && self.save_at.is_some() {
             true => Err(messages::CANCELLED_IN_MEMORY.to_owned()),
             false => Ok(messages::said(id, word)),
@@ -285,7 +291,7 @@ impl Trading {
     }
 
     /// Takes a baseline that enough members confirm, and tells joining members this node's clock.
-    pub async fn exchange_clocks(
+    pub(super) async fn exchange_clocks(
         &mut self,
         now: u64,
         log: &impl Applied,
@@ -305,7 +311,7 @@ impl Trading {
     }
 
     /// Updates the ledger's part of the status snapshot.
-    pub fn publish(&mut self, log: &impl Applied) {
+    pub(super) fn publish(&mut self, log: &impl Applied) {
         let ledger = &self.ledger;
         let (reserved, promised) = log.read_local(|state| {
             let promised = ledger.promised(&state.accounts).collect();
@@ -333,7 +339,7 @@ impl Trading {
     }
 
     /// Records how far trades were reported. After a crash before this, they are reported again.
-    pub fn save_reported(&mut self, now: u64) {
+    pub(super) fn save_reported(&mut self, now: u64) {
         self.logger.advance(now);
         if self.save_at.is_none() {
             self.save(now, Outbox::drop_decided);
@@ -354,7 +360,7 @@ impl Trading {
     }
 
     /// Takes the result of a sync. After a failure the file's content is unknown, so the outbox is written again.
-    pub fn synced(&mut self, now: u64, upto: u64, result: io::Result<()>) {
+    pub(super) fn synced(&mut self, now: u64, upto: u64, result: io::Result<()>) {
         if let Err(why) = self.outbox.synced(upto, result) {
             self.save(now, |_| Err(why));
         }

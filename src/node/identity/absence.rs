@@ -41,7 +41,7 @@ pub(crate) struct Absence {
 }
 
 impl Absence {
-    pub fn open(disk: Arc<DataDir>) -> Result<Self, DataDirError> {
+    pub(crate) fn open(disk: Arc<DataDir>) -> Result<Self, DataDirError> {
         Ok(Self {
             record: Mutex::new(disk.read_json(FILE)?),
             disk: Some(disk),
@@ -49,12 +49,12 @@ impl Absence {
     }
 
     /// Must precede the broadcast of the deactivation, because the power may fail as soon as that is sent.
-    pub fn begin(&self, wallet: Address) {
+    pub(crate) fn begin(&self, wallet: Address) {
         self.store(wallet, Stage::Leaving);
     }
 
     /// Returns whether the node will stay out after a restart.
-    pub async fn confirm(&self, chain: &Chain, token: Token, wallet: Address) -> bool {
+    pub(crate) async fn confirm(&self, chain: &Chain, token: Token, wallet: Address) -> bool {
         if !self.store(wallet, Stage::Left) {
             return false;
         }
@@ -67,7 +67,7 @@ impl Absence {
     }
 
     /// Whether the node must wait for a new adoption.
-    pub async fn lasts(&self, chain: &Chain, asked: &Asked) -> Result<bool, ChainError> {
+    pub(crate) async fn lasts(&self, chain: &Chain, asked: &Asked) -> Result<bool, ChainError> {
         let Some(record) = lock(&self.record).filter(|it| it.wallet == asked.wallet) else {
             return Ok(false);
         };
@@ -89,7 +89,7 @@ impl Absence {
     }
 
     /// Forgets the departure after a registration, also if this start is without `--auto-restart`.
-    pub fn end(&self, disk: &DataDir) {
+    pub(crate) fn end(&self, disk: &DataDir) {
         *lock(&self.record) = None;
         if let Err(why) = disk.remove(FILE) {
             tracing::warn!("{why}");

@@ -9,11 +9,11 @@ use synod_wire::{Member, SessionKey};
 pub(crate) struct CurrentSession(Mutex<Option<Arc<SessionKey>>>);
 
 impl CurrentSession {
-    pub fn get(&self) -> Option<Arc<SessionKey>> {
+    pub(crate) fn get(&self) -> Option<Arc<SessionKey>> {
         lock(&self.0).clone()
     }
 
-    pub fn set(&self, key: Arc<SessionKey>) {
+    pub(crate) fn set(&self, key: Arc<SessionKey>) {
         *lock(&self.0) = Some(key);
     }
 }
@@ -31,11 +31,11 @@ pub(crate) struct PendingSession(Arc<Mutex<Option<NextSession>>>);
 
 impl PendingSession {
     /// Call this before the transaction is signed.
-    pub fn set(&self, next: NextSession) {
+    pub(crate) fn set(&self, next: NextSession) {
         *lock(&self.0) = Some(next);
     }
 
-    pub fn take_if_listed(&self, own: &Member) -> Option<NextSession> {
+    pub(crate) fn take_if_listed(&self, own: &Member) -> Option<NextSession> {
         lock(&self.0).take_if(|next| next.key.public() == own.session)
     }
 }

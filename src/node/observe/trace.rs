@@ -45,7 +45,7 @@ impl Recording {
 
 impl Trace {
     /// Returns the records after `after_us`, or all that are kept, and records for another [`LEASE`].
-    pub fn read(&self, after_us: Option<u64>) -> TracePage {
+    pub(crate) fn read(&self, after_us: Option<u64>) -> TracePage {
         let mut recording = lock(&self.recording);
         let lease_end = Instant::now() + LEASE;
         let recording = recording.get_or_insert_with(|| Recording {
@@ -88,7 +88,7 @@ impl Trace {
 
     /// Records a frame that this node signed or verified, unless it is a heartbeat. Without a `peer`, a received frame
     /// is taken to come from its author. `count` reads the node's counter for the frame's kind.
-    pub fn frame(
+    pub(crate) fn frame(
         &self,
         event: TraceEvent,
         peer: Option<Token>,
@@ -110,7 +110,7 @@ impl Trace {
     }
 
     /// Records a step of an election.
-    pub fn election(&self, event: TraceEvent, term: Term) {
+    pub(crate) fn election(&self, event: TraceEvent, term: Term) {
         self.record(|| {
             let mut record = of_event(event);
             record.term = Some(term.0);
@@ -119,7 +119,7 @@ impl Trace {
     }
 
     /// Records the failure detector's verdicts, and this node becoming the leader.
-    pub fn notice(&self, notice: &Notice) {
+    pub(crate) fn notice(&self, notice: &Notice) {
         let (event, peer) = match *notice {
             Notice::Suspected(peer) => (TraceEvent::Suspected, peer),
             Notice::Failed(peer) => (TraceEvent::Failed, peer),
@@ -135,7 +135,7 @@ impl Trace {
     }
 
     /// Records that a message waits. `find` returns it and what it waits for; `delivered` is this node's clock.
-    pub fn held<'a>(
+    pub(crate) fn held<'a>(
         &self,
         delivered: &Clock,
         find: impl FnOnce() -> Option<(&'a Message, Vec<(Token, Tick)>)>,
@@ -150,7 +150,7 @@ impl Trace {
     }
 
     /// Records the causal delivery of a trade's offer or answer.
-    pub fn delivered(&self, kind: Kind, trade: TradeId) {
+    pub(crate) fn delivered(&self, kind: Kind, trade: TradeId) {
         self.record(|| {
             let mut record = of_event(TraceEvent::Delivered);
             record.kind = Some(kind.name().to_owned());

@@ -54,7 +54,7 @@ pub(crate) struct TradeQueue {
 
 impl TradeQueue {
     /// Returns the queue and the driver's end of it.
-    pub fn new() -> (Self, mpsc::Receiver<Queued>) {
+    pub(crate) fn new() -> (Self, mpsc::Receiver<Queued>) {
         let (frames, driver) = mpsc::channel(TRADES_MAX / FRAME_TRADES_MIN);
         let shares = Quota::new(TRADES_MAX);
         (Self { frames, shares }, driver)
@@ -63,14 +63,14 @@ impl TradeQueue {
 
 impl Reception {
     /// Verifies a frame for which [`Self::is_trade`] holds, and queues it. `link` is the peer that sent or relayed it.
-    pub fn receive_trade(&self, bytes: Vec<u8>, path: PeerPath, link: Option<Token>) {
+    pub(crate) fn receive_trade(&self, bytes: Vec<u8>, path: PeerPath, link: Option<Token>) {
         self.verify(&self.directory.admitted(), bytes, path, link);
     }
 }
 
 impl<D> Reception<D> {
     /// Frames in this node's own name go to the driver, which looks for an older process.
-    pub fn is_trade(&self, frame: &[u8]) -> bool {
+    pub(crate) fn is_trade(&self, frame: &[u8]) -> bool {
         Heading::read(frame).is_some_and(|it| it.is_causal() && it.sender != self.filter.opener.me)
     }
 

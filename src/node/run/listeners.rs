@@ -23,7 +23,7 @@ pub(super) struct PeerSockets {
 
 impl Listeners {
     /// Writes the API's bound address back, so that `--http-port 0` advertises the port that the system chose.
-    pub async fn bind(config: &mut Config) -> Result<Self, Faults> {
+    pub(super) async fn bind(config: &mut Config) -> Result<Self, Faults> {
         let mut faults = Vec::new();
         let mut taken = |option: &str, address: String, why: String| {
             let problem = format!("--{option}: cannot listen on {address}: {why}");

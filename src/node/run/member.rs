@@ -52,7 +52,7 @@ struct OpenLog {
 
 impl<'a> Member<'a> {
     /// Connects to the chain, derives the keys and registers. This is the first step that spends gas.
-    pub async fn register(node: &'a Node) -> Result<Self, NodeError> {
+    pub(super) async fn register(node: &'a Node) -> Result<Self, NodeError> {
         let (config, disk, status) = (&node.config, &node.disk, &node.status);
         let chain = boot::connect(config, status).await?;
         node.backend.follow(&chain);
@@ -79,7 +79,7 @@ impl<'a> Member<'a> {
     }
 
     /// Runs until the driver ends.
-    pub async fn run(
+    pub(super) async fn run(
         self,
         files: Files,
         PeerSockets { links, udp }: PeerSockets,

@@ -50,7 +50,7 @@ pub(super) struct Node {
 
 impl Node {
     /// Locks the data directory and binds the ports. Also returns the receiving end of the command queue.
-    pub async fn open(
+    pub(super) async fn open(
         options: Options,
         stop: watch::Receiver<bool>,
     ) -> Result<(Self, Listeners, mpsc::Receiver<Ask>), NodeError> {
@@ -107,7 +107,7 @@ impl Node {
     }
 
     /// Starts the control socket and the HTTP API, which show the progress of the start.
-    pub async fn serve_api(
+    pub(super) async fn serve_api(
         &self,
         listener: TcpListener,
         routes: Vec<Route>,
@@ -149,7 +149,7 @@ impl Node {
         Ok(Some(certificates))
     }
 
-    pub fn stopped(&self) -> impl Future<Output = ()> + use<> {
+    pub(super) fn stopped(&self) -> impl Future<Output = ()> + use<> {
         stopped(self.stop.clone())
     }
 }

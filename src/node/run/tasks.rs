@@ -8,11 +8,11 @@ use tokio::task::{AbortHandle, JoinHandle};
 pub(super) struct Tasks(Vec<AbortHandle>);
 
 impl Tasks {
-    pub fn spawn(&mut self, task: impl Future<Output: Send + 'static> + Send + 'static) {
+    pub(super) fn spawn(&mut self, task: impl Future<Output: Send + 'static> + Send + 'static) {
         self.add(&runtime::spawn(async { drop(task.await) }));
     }
 
-    pub fn add<T>(&mut self, task: &JoinHandle<T>) {
+    pub(super) fn add<T>(&mut self, task: &JoinHandle<T>) {
         self.0.push(task.abort_handle());
     }
 }

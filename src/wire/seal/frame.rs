@@ -38,14 +38,14 @@ fn unknown_format(expected: u8, found: u8) -> Refused {
 }
 
 impl<'a> Frame<'a> {
-    pub fn expect_format(&self, expected: u8) -> Result<(), Refused> {
+    pub(super) fn expect_format(&self, expected: u8) -> Result<(), Refused> {
         match self.format {
             found if found == expected => Ok(()),
             found => Err(unknown_format(expected, found)),
         }
     }
 
-    pub fn expect_cluster(&self, cluster: ClusterId) -> Result<(), Refused> {
+    pub(super) fn expect_cluster(&self, cluster: ClusterId) -> Result<(), Refused> {
         if self.cluster == cluster.0 {
             return Ok(());
         }
@@ -57,7 +57,7 @@ impl<'a> Frame<'a> {
 
     /// A causal message must be a broadcast, and the sender's clock entry must match the header. Otherwise two
     /// different clock entries could share one sequence number.
-    pub fn check_causal(&self, message: &Message) -> Result<(), Refused> {
+    pub(super) fn check_causal(&self, message: &Message) -> Result<(), Refused> {
         let own = message.clock().map(|clock| clock.tick(self.sender));
         let named = Some(crate::clock::Tick {
             incarnation: self.incarnation,
@@ -74,7 +74,7 @@ impl<'a> Frame<'a> {
         Err(Refused::Body { token, why })
     }
 
-    pub fn parse(datagram: &'a [u8], seal: u8) -> Result<Self, Refused> {
+    pub(super) fn parse(datagram: &'a [u8], seal: u8) -> Result<Self, Refused> {
         let length = Refused::Length {
             len: datagram.len(),
         };

@@ -29,6 +29,7 @@
 //!
 //! Three nodes are searched exhaustively. Four nodes with faults take larger steps (`coarse.rs`), up to a limit
 //! (`four.rs`). `SYNOD_MODEL_DEPTH=1` allows one more election and write in `runs.rs`, which takes minutes and gigabytes.
+#![allow(unreachable_pub)] // a test program exports nothing
 #![allow(clippy::unwrap_used)] // tests: a panic is the report
 
 mod broken;

@@ -1,4 +1,5 @@
 //! Model checking of fast elections: no leader commits without every acknowledged write, despite a stale disk or a clone.
+#![allow(unreachable_pub)] // a test program exports nothing
 
 mod rules;
 

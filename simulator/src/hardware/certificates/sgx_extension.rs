@@ -10,7 +10,7 @@ const OCTETS: u8 = 0x04;
 const SEQUENCE: u8 = 0x30;
 
 /// Builds the extension with all seven fields, as Intel's Platform CA does.
-pub fn sgx_extension(seed: &[u8; 32], platform: &PlatformSpec) -> CustomExtension {
+pub(super) fn sgx_extension(seed: &[u8; 32], platform: &PlatformSpec) -> CustomExtension {
     let identity = keys::from_seed(seed, "ppid", 0);
     let (_, platform_instance) = identity.split_at(16);
     let ppid = platform.ppid.unwrap_or_else(|| keys::ppid(seed));

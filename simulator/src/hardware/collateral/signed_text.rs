@@ -7,7 +7,7 @@ use serde::Serialize;
 use std::time::Duration;
 
 /// The inner object of TCB info.
-pub fn tcb_info(info: &TcbInfo) -> String {
+pub(super) fn tcb_info(info: &TcbInfo) -> String {
     text(&TcbInfoText {
         id: "TDX",
         version: 3,
@@ -24,7 +24,7 @@ pub fn tcb_info(info: &TcbInfo) -> String {
 }
 
 /// The inner object of QE identity.
-pub fn qe_identity(identity: &QeIdentity) -> String {
+pub(super) fn qe_identity(identity: &QeIdentity) -> String {
     text(&QeIdentityText {
         id: "TD_QE",
         version: 2,
@@ -42,7 +42,7 @@ pub fn qe_identity(identity: &QeIdentity) -> String {
 }
 
 /// All collateral in one object, the format that verifiers read from a file.
-pub fn collateral(collateral: &Collateral) -> String {
+pub(super) fn collateral(collateral: &Collateral) -> String {
     text(&CollateralText {
         pck_crl_issuer_chain: &collateral.pck_crl_issuer_chain,
         root_ca_crl: hex::encode(&collateral.root_ca_crl),

@@ -1,4 +1,5 @@
 //! Appraisal tests. `hostile` and `cost` are separate binaries because they measure their own process.
+#![allow(unreachable_pub)] // a test program exports nothing
 #![allow(clippy::unwrap_used)] // a test says what it expects by failing
 
 mod contract;

@@ -1,4 +1,5 @@
 //! Tests of the chain client. They share one binary to save link time.
+#![allow(unreachable_pub)] // a test program exports nothing
 #![allow(clippy::unwrap_used)] // a test that cannot go on stops where it stands
 
 mod allow_list;

@@ -19,7 +19,7 @@ alloy::sol! {
 }
 
 /// The L1 data fee and the operator fee of a transaction.
-pub async fn fee_wei(rpc: &Rpc, tx: &TxEip1559) -> Result<u128, ChainError> {
+pub(super) async fn fee_wei(rpc: &Rpc, tx: &TxEip1559) -> Result<u128, ChainError> {
     let call = getL1FeeCall::new((tx.encoded_for_signing().into(),));
     let Some(l1_fee) = ask(rpc, call.abi_encode()).await? else {
         return Ok(0);
@@ -30,7 +30,7 @@ pub async fn fee_wei(rpc: &Rpc, tx: &TxEip1559) -> Result<u128, ChainError> {
 }
 
 /// The L1 data fee for each byte of a transaction that does not compress.
-pub async fn fee_per_byte_wei(rpc: &Rpc) -> Result<u128, ChainError> {
+pub(super) async fn fee_per_byte_wei(rpc: &Rpc) -> Result<u128, ChainError> {
     let call = getL1FeeUpperBoundCall::new((U256::from(TYPICAL_LEN),));
     let fee = ask(rpc, call.abi_encode()).await?;
     Ok(fee.unwrap_or(0).div_ceil(TYPICAL_LEN))

@@ -2,7 +2,7 @@
 
 /// What an error says about the transaction.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Refusal {
+pub(super) enum Refusal {
     /// A transaction with this nonce is mined. It may be this one, if a gateway delivered it twice.
     NonceUsed,
     /// An earlier nonce is unused, and the endpoint does not queue transactions.
@@ -35,7 +35,7 @@ const PHRASES: [(&str, Refusal); 16] = [
 ];
 
 impl Refusal {
-    pub fn of(message: &str) -> Self {
+    pub(super) fn of(message: &str) -> Self {
         let message = message.to_lowercase();
         let known = PHRASES.iter().find(|(phrase, _)| message.contains(phrase));
         known.map_or(Self::Unclear, |(_, refusal)| *refusal)

@@ -39,11 +39,11 @@ const ELECTION_PAUSE: Duration = Duration::from_millis(500);
 const RESEND_EVERY: Duration = Duration::from_secs(1);
 
 /// Receives the hash of a transaction after it is signed and before it is broadcast.
-pub type OnSigned<'a> = &'a (dyn Fn(Hash) + Sync);
+pub(crate) type OnSigned<'a> = &'a (dyn Fn(Hash) + Sync);
 
 /// Who chooses the nonce and the fees.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub enum Policy {
+pub(crate) enum Policy {
     /// The wallet does, and it raises the fees until the transaction is mined.
     Routine,
     /// Like `Routine`, without the requests that a failover need not wait for.
@@ -64,7 +64,7 @@ impl Policy {
 }
 
 /// The state of one transaction, from its quote to its receipt.
-pub struct Sender<'a> {
+pub(super) struct Sender<'a> {
     wallet: &'a Wallet,
     network: Network<'a>,
     request: &'a Request,
@@ -82,7 +82,7 @@ pub struct Sender<'a> {
 }
 
 impl<'a> Sender<'a> {
-    pub fn new(
+    pub(super) fn new(
         wallet: &'a Wallet,
         network: Network<'a>,
         request: &'a Request,
@@ -104,7 +104,7 @@ impl<'a> Sender<'a> {
         }
     }
 
-    pub async fn run(mut self) -> Result<Receipt, ChainError> {
+    pub(super) async fn run(mut self) -> Result<Receipt, ChainError> {
         match self.deliver().await {
             Ok(receipt) => self.conclude(receipt).await,
             Err(why) => Err(self.versions.with_hash(why)),

@@ -71,7 +71,7 @@ pub(super) struct Reading {
 
 impl Reading {
     /// Compares the replayed register; the report data inside were compared when the quote was taken.
-    pub fn of(taken: &Quote) -> anyhow::Result<Self> {
+    pub(super) fn of(taken: &Quote) -> anyhow::Result<Self> {
         let quote = quote::parse(&taken.bytes).context("cannot parse the quote")?;
         let replayed =
             event_log::replay_rtmr3(&taken.event_log).context("cannot replay the event log")?;

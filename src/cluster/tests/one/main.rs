@@ -1,4 +1,5 @@
 //! Tests of one state machine, with hand-written events from the contract and Raft.
+#![allow(unreachable_pub)] // a test program exports nothing
 
 mod anchor;
 mod cold_winner;

@@ -13,11 +13,11 @@ use synod_wire::terms::Note;
 use synod_wire::trade::{Reply, TradeRefusal};
 use synod_wire::{Address, Clock, Hash, Offer, Term, Token};
 
-pub const APP: Address = Address([0xa9; 20]);
+pub(crate) const APP: Address = Address([0xa9; 20]);
 
-pub type Named<C> = Vec<(&'static str, C)>;
+pub(crate) type Named<C> = Vec<(&'static str, C)>;
 
-pub fn counter() -> Named<crate::Command> {
+pub(crate) fn counter() -> Named<crate::Command> {
     let client = ClientId::of("a client");
     let session = |serial| SessionId::parse(&format!("{serial:016x}0909090909090909")).unwrap();
     let sequenced = |serial, sequence| Request::Sequenced {
@@ -60,7 +60,7 @@ fn trades() -> crate::Command {
 }
 
 /// The buyer accepts the first offer, declines the second and ignores the third.
-pub fn settle(offers: [Offer; 3]) -> crate::Command {
+pub(crate) fn settle(offers: [Offer; 3]) -> crate::Command {
     let replies = vec![
         Some(Reply::Accepted),
         Some(Reply::Refused(TradeRefusal::Declined)),
@@ -79,7 +79,7 @@ pub fn settle(offers: [Offer; 3]) -> crate::Command {
     crate::Command::SettleBatches(vec![answered.unwrap().batch().clone()])
 }
 
-pub fn named_counters() -> Named<CounterRequest> {
+pub(crate) fn named_counters() -> Named<CounterRequest> {
     let read = CounterRequest::read(Some(APP), "disk", Hash([1; 32]));
     let create = CounterRequest {
         action: CounterAction::Create,
@@ -102,7 +102,7 @@ pub fn named_counters() -> Named<CounterRequest> {
     ]
 }
 
-pub fn namespaces() -> Named<NamespaceCommand> {
+pub(crate) fn namespaces() -> Named<NamespaceCommand> {
     let quotas = NamespaceCommand::SetQuotas {
         app_bytes: 1 << 20,
         all_apps_bytes: 3 << 20,
@@ -116,14 +116,14 @@ pub fn namespaces() -> Named<NamespaceCommand> {
     ]
 }
 
-pub fn put(key: &str, lease: i64) -> PutRequest {
+pub(crate) fn put(key: &str, lease: i64) -> PutRequest {
     let mut put = PutRequest::new(key.to_owned(), "value");
     (put.lease, put.prev_kv) = (lease, true);
     put
 }
 
 /// Attaches three new keys to a lease.
-pub fn put_many(lease: i64) -> Command {
+pub(crate) fn put_many(lease: i64) -> Command {
     let puts = (0..3).map(|key| put(&format!("{lease}/{key}"), lease));
     Command::Txn(Txn::new(
         Vec::new(),
@@ -132,7 +132,7 @@ pub fn put_many(lease: i64) -> Command {
     ))
 }
 
-pub fn kv() -> Named<Command> {
+pub(crate) fn kv() -> Named<Command> {
     let mut keep_value = PutRequest::new("a", "");
     (keep_value.ignore_value, keep_value.lease) = (true, 7);
     let delete = DeleteRequest::new(KeyRange::new("d", "f"), true);

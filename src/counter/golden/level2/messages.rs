@@ -31,7 +31,7 @@ const KV_ERRORS: [Error; 20] = [
     Error::NamespacesFull,
 ];
 
-pub fn requests() -> Vec<(&'static str, Request)> {
+pub(super) fn requests() -> Vec<(&'static str, Request)> {
     let write = Rpc::Write {
         tag: 8,
         is_traced: false,
@@ -69,7 +69,7 @@ pub fn requests() -> Vec<(&'static str, Request)> {
     rpcs.map(|(name, rpc)| (name, request(rpc))).into()
 }
 
-pub fn responses() -> Vec<(&'static str, Response)> {
+pub(super) fn responses() -> Vec<(&'static str, Response)> {
     let features = Features {
         version: "0.1.0".into(),
         highest: FeatureLevel::V2,

@@ -8,7 +8,7 @@ use synod_kv::{
 use synod_proof::ReadRequest;
 use synod_wire::Hash;
 
-pub fn namespaces() -> Named<NamespaceCommand> {
+pub(super) fn namespaces() -> Named<NamespaceCommand> {
     let mut admission = Admission::default();
     (admission.number, admission.is_admitted) = (1, true);
     (admission.quota_bytes, admission.min_key_epoch) = (Some(2 << 20), Some((3, 4)));
@@ -26,7 +26,7 @@ fn signed_read(revision: u64) -> Command {
     Command::SignedRead(Box::new(SignedRange::new(&read)))
 }
 
-pub fn users() -> Named<Command> {
+pub(super) fn users() -> Named<Command> {
     use AuthCommand::*;
     let password = |byte: u8| {
         let mut hash = PasswordHash::default();
@@ -61,7 +61,7 @@ pub fn users() -> Named<Command> {
 }
 
 /// `leadership` is the index of the leader's first entry.
-pub fn kv(leadership: u64) -> Named<Command> {
+pub(super) fn kv(leadership: u64) -> Named<Command> {
     let put_as = |caller, key| Command::As(Box::new((caller, Command::Put(put(key, 11)))));
     let session = Identity::Session {
         name: "shop".into(),
@@ -92,7 +92,7 @@ pub fn kv(leadership: u64) -> Named<Command> {
     ]
 }
 
-pub fn import() -> Vec<ImportStep> {
+pub(super) fn import() -> Vec<ImportStep> {
     let version = |key: &'static str, revisions: (i64, i64, i64)| {
         let mut kv = KeyValue::default();
         (kv.key, kv.value, kv.lease) = (key.into(), "value".into(), 7);

@@ -48,7 +48,7 @@ fn checkpoint(root: u8) -> Checkpoint {
     }
 }
 
-pub fn requests() -> Vec<(&'static str, Request)> {
+pub(super) fn requests() -> Vec<(&'static str, Request)> {
     let (token, key) = (Token(2), key(Token(2)));
     let sign = |root| Signature::new(&checkpoint(root), token, &key);
     let signed = [6, 7].map(|root| (checkpoint(root), sign(root).signature));
@@ -84,7 +84,7 @@ pub fn requests() -> Vec<(&'static str, Request)> {
     rpcs.map(|(name, rpc)| (name, request(rpc))).into()
 }
 
-pub fn responses() -> Vec<(&'static str, Response)> {
+pub(super) fn responses() -> Vec<(&'static str, Response)> {
     let own = |memory| Finding::Checkpoint(Box::new(checkpoint(6)), memory);
     let inclusion = Finding::Inclusion {
         size: 9,

@@ -1,4 +1,5 @@
 //! The built-in application on real Raft instances in one process, with network faults.
+#![allow(unreachable_pub)] // a test program exports nothing
 #![allow(clippy::unwrap_used)] // helpers of tests
 
 mod backups;

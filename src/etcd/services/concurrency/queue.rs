@@ -24,11 +24,11 @@ const RETRY_PAUSE: Duration = Duration::from_millis(200);
 
 const EXPIRED: Error = Error::new(Code::Unknown, "mutex: session is expired");
 
-pub fn prefix_of(name: &[u8]) -> KeyRange {
+pub(super) fn prefix_of(name: &[u8]) -> KeyRange {
     KeyRange::prefix([name, b"/"].concat())
 }
 
-pub fn created_at(key: Bytes, revision: i64) -> Compare {
+pub(super) fn created_at(key: Bytes, revision: i64) -> Compare {
     let target = CompareTarget::Create(revision);
     Compare::new(KeyRange::single(key), CompareResult::Equal, target)
 }
@@ -40,7 +40,7 @@ fn by_creation(prefix: &KeyRange, order: SortOrder) -> RangeRequest {
 }
 
 /// Reads the head of a queue.
-pub fn first_in(prefix: &KeyRange) -> Op {
+pub(super) fn first_in(prefix: &KeyRange) -> Op {
     Op::Range(by_creation(prefix, SortOrder::Ascend))
 }
 
@@ -49,7 +49,7 @@ fn get(key: &Bytes) -> Op {
 }
 
 /// The first key that an operation of a transaction has read.
-pub fn found(response: &TxnResponse, op: usize) -> Option<KeyValue> {
+pub(super) fn found(response: &TxnResponse, op: usize) -> Option<KeyValue> {
     match response.responses.get(op)? {
         OpResponse::Range(range) => range.kvs.first().cloned(),
         _ => None,
@@ -57,7 +57,7 @@ pub fn found(response: &TxnResponse, op: usize) -> Option<KeyValue> {
 }
 
 /// Repeats an idempotent step while the cluster is unavailable, so that a failover costs no waiter its place.
-pub async fn persist<T, F: Future<Output = Result<T>>>(step: impl Fn() -> F) -> Result<T> {
+pub(super) async fn persist<T, F: Future<Output = Result<T>>>(step: impl Fn() -> F) -> Result<T> {
     for _ in 1..ATTEMPTS_MAX {
         match step().await {
             Err(why) if why.is_transient() => {}
@@ -69,7 +69,7 @@ pub async fn persist<T, F: Future<Output = Result<T>>>(step: impl Fn() -> F) -> 
 }
 
 /// Watches ranges after `revision`. Their ids count from 0.
-pub async fn subscribe<const N: usize>(
+pub(super) async fn subscribe<const N: usize>(
     call: &Call,
     ranges: [KeyRange; N],
     revision: i64,
@@ -85,7 +85,7 @@ pub async fn subscribe<const N: usize>(
 }
 
 /// Waits until one of the ranges may have changed after `revision`.
-pub async fn changed<const N: usize>(
+pub(super) async fn changed<const N: usize>(
     call: &Call,
     ranges: [KeyRange; N],
     revision: i64,
@@ -102,7 +102,7 @@ pub async fn changed<const N: usize>(
 }
 
 /// Joins a queue and waits to be its head. Returns the key, and a revision at which it was the head.
-pub async fn acquire(
+pub(super) async fn acquire(
     call: &Call,
     name: &[u8],
     lease: i64,

@@ -15,7 +15,7 @@ use tonic::Code;
 const UNCOUNTED_KEYS_MAX: usize = 10_000;
 
 /// Evaluates a read-only transaction, once there is memory for its result.
-pub async fn read(call: &Call, log: Store<'_>, txn: Txn) -> Result<TxnResponse> {
+pub(super) async fn read(call: &Call, log: Store<'_>, txn: Txn) -> Result<TxnResponse> {
     read_in(call, log, None, txn).await
 }
 
@@ -103,7 +103,7 @@ fn keys_max(txn: &Txn, counts: Option<&TxnResponse>) -> usize {
 
 /// Runs a transaction that was refused because its response does not fit in a message from the leader. The transaction
 /// is written without asking for keys, and this node then reads them from its own history.
-pub async fn write(call: &Call, mut txn: Txn) -> Result<TxnResponse> {
+pub(super) async fn write(call: &Call, mut txn: Txn) -> Result<TxnResponse> {
     let (success, failure) = (defer_reads(&mut txn.success), defer_reads(&mut txn.failure));
     let (log, mut copies) = (call.log().await?, Vec::new());
     let writing = async {

@@ -14,13 +14,13 @@ const RELAY_BYTES_MAX: usize = 128 << 10;
 
 /// The newest delivered frames of one author, by number.
 #[derive(Default)]
-pub struct Kept {
+pub(super) struct Kept {
     frames: BTreeMap<u64, Vec<u8>>,
     bytes: usize,
 }
 
 impl Kept {
-    pub fn frames(&self) -> &BTreeMap<u64, Vec<u8>> {
+    pub(super) fn frames(&self) -> &BTreeMap<u64, Vec<u8>> {
         &self.frames
     }
 

@@ -10,7 +10,7 @@ use synod_wire::{Clock, Incarnation, Tick, Token};
 impl<P: Payload> Queue<P> {
     /// Skips what the members had delivered when this node joined, and returns the held messages that it passes.
     /// Entries only advance, and only within `bound`, because the baseline may come from the leader alone.
-    pub fn adopt_baseline(
+    pub(crate) fn adopt_baseline(
         &mut self,
         baseline: &Clock,
         bound: impl Fn(Token, Incarnation) -> Option<u64>,
@@ -53,7 +53,7 @@ impl<P: Payload> Queue<P> {
 
     /// Skips the messages before `first`, which their author has discarded, but only those that its own frames or the
     /// held messages refer to. Otherwise one CAUSAL_BASE could make this node's clock unusable.
-    pub fn accept_base(
+    pub(crate) fn accept_base(
         &mut self,
         from: Token,
         incarnation: Incarnation,
@@ -74,7 +74,12 @@ impl<P: Payload> Queue<P> {
     }
 
     /// Advances one clock entry on the evidence of its author alone.
-    pub fn skip_to(&mut self, from: Token, of: Incarnation, sequence: u64) -> Vec<Envelope<P>> {
+    pub(crate) fn skip_to(
+        &mut self,
+        from: Token,
+        of: Incarnation,
+        sequence: u64,
+    ) -> Vec<Envelope<P>> {
         let tick = Tick {
             incarnation: of,
             sequence,
@@ -87,7 +92,7 @@ impl<P: Payload> Queue<P> {
     }
 
     /// The clock to send. A skipped entry has its value from before the skip, or the highest that another member names.
-    pub fn corroborated(&self, delivered: &Clock) -> Clock {
+    pub(crate) fn corroborated(&self, delivered: &Clock) -> Clock {
         let mut clock = Clock::default();
         for (token, tick) in delivered.iter() {
             let skipped_from = self.authors.get(&token).and_then(|it| it.skipped_from);
@@ -106,7 +111,12 @@ impl<P: Payload> Queue<P> {
 
     /// An author's newest frame, for a member that is so far behind that it refuses whatever depends on that frame. It
     /// proves that the messages exist, so the member asks the author or closes its session.
-    pub fn newest_frame(&self, token: Token, of: Incarnation, missed: u64) -> Option<Vec<u8>> {
+    pub(crate) fn newest_frame(
+        &self,
+        token: Token,
+        of: Incarnation,
+        missed: u64,
+    ) -> Option<Vec<u8>> {
         let author = self.author(token, of)?;
         let (newest, frame) = author.kept.frames().last_key_value()?;
         let is_far = *newest > missed.saturating_add(self.held_max as u64);
@@ -114,7 +124,7 @@ impl<P: Payload> Queue<P> {
     }
 
     /// This node's oldest kept message, if earlier ones were discarded.
-    pub fn own_base(&self, incarnation: Incarnation) -> Option<u64> {
+    pub(crate) fn own_base(&self, incarnation: Incarnation) -> Option<u64> {
         let ours = self.author(self.me, incarnation)?;
         let (first, _) = ours.kept.frames().first_key_value()?;
         Some(*first).filter(|first| *first > 1)

@@ -46,7 +46,7 @@ pub(super) fn unnumbered(cx: &Context, wish: &Wish, earlier: Option<&Offer>) -> 
 }
 
 impl Plan {
-    pub fn new(cx: &Context) -> Self {
+    pub(super) fn new(cx: &Context) -> Self {
         Self {
             drafts: Vec::new(),
             batches: cx.sends_batches(),
@@ -58,7 +58,12 @@ impl Plan {
 
     /// The position of the draft that this offer would join, which may be a new one. `open` is what this node has open,
     /// and `waiting` the number of requests of earlier incarnations that are still to be offered.
-    pub fn place(&self, offer: &Offer, open: Usage, waiting: usize) -> Result<usize, Declined> {
+    pub(super) fn place(
+        &self,
+        offer: &Offer,
+        open: Usage,
+        waiting: usize,
+    ) -> Result<usize, Declined> {
         let has_room = |place: &usize| {
             let draft = &self.drafts[*place];
             self.batches
@@ -77,7 +82,7 @@ impl Plan {
     }
 
     /// `place` is what [`Self::place`] has just returned.
-    pub fn add(
+    pub(super) fn add(
         &mut self,
         place: usize,
         offer: Offer,

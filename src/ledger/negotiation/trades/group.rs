@@ -13,7 +13,7 @@ const SETTLE_AGAIN_MS: u64 = 1_000;
 /// The rank of an expiry, which comes after every answer.
 const EXPIRY: u64 = u64::MAX;
 
-pub struct Group {
+pub(crate) struct Group {
     /// The offers, without answers.
     pub offered: Signed,
     /// The number of the request, or a higher one if only an answer was heard.
@@ -36,7 +36,7 @@ pub struct Group {
 }
 
 #[derive(Clone, Default)]
-pub struct Trade {
+pub(crate) struct Trade {
     /// It is no longer open.
     pub is_done: bool,
     /// The client's ticket, for an offer of this node.
@@ -51,14 +51,14 @@ pub struct Trade {
     pub asked: bool,
 }
 
-pub struct Answered {
+pub(crate) struct Answered {
     pub signed: Signed,
     /// When it was last proposed to the log.
     pub proposed_at: Option<u64>,
 }
 
 /// A frame of this node, which is repeated until the log has decided its trades.
-pub struct Sent {
+pub(crate) struct Sent {
     pub frame: Vec<u8>,
     pub sent_at: u64,
     pub due: u64,
@@ -67,7 +67,7 @@ pub struct Sent {
 
 /// Over the open trades of a group.
 #[derive(Default)]
-pub struct Totals {
+pub(crate) struct Totals {
     pub open: usize,
     pub first_open: Option<TradeId>,
     /// Trades without any reply.
@@ -79,16 +79,16 @@ pub struct Totals {
 }
 
 impl Trade {
-    pub fn is_accepted(&self) -> bool {
+    pub(crate) fn is_accepted(&self) -> bool {
         matches!(self.own_reply, Some((_, Reply::Accepted)))
     }
 
-    pub fn is_cancelled(&self) -> bool {
+    pub(crate) fn is_cancelled(&self) -> bool {
         let cancelled = Reply::Refused(TradeRefusal::Cancelled);
         self.own_reply.is_some_and(|(_, reply)| reply == cancelled)
     }
 
-    pub fn view(&self, offer: &Offer) -> OpenTrade {
+    pub(crate) fn view(&self, offer: &Offer) -> OpenTrade {
         OpenTrade {
             offer: *offer,
             reply: self.answer.map(|(_, reply)| reply),
@@ -98,7 +98,7 @@ impl Trade {
 }
 
 impl Group {
-    pub fn new(offered: Signed, message: u64, trades: Vec<Trade>) -> Self {
+    pub(crate) fn new(offered: Signed, message: u64, trades: Vec<Trade>) -> Self {
         let mut group = Self {
             offered,
             message,
@@ -116,13 +116,13 @@ impl Group {
     }
 
     /// The open trades, ascending by id.
-    pub fn open(&self) -> impl Iterator<Item = (&Offer, &Trade)> {
+    pub(crate) fn open(&self) -> impl Iterator<Item = (&Offer, &Trade)> {
         let all = self.offered.offers().iter().zip(&self.trades);
         all.filter(|(_, trade)| !trade.is_done)
     }
 
     /// Whether this node has promised to pay for one of the trades.
-    pub fn is_promised(&self, offer: &Offer, trade: &Trade) -> bool {
+    pub(crate) fn is_promised(&self, offer: &Offer, trade: &Trade) -> bool {
         match offer.side {
             Side::Sell => self.proposal.is_some(),
             Side::Buy => trade.is_accepted(),
@@ -130,7 +130,7 @@ impl Group {
     }
 
     /// Recomputes the totals, and drops the answers that no open trade needs.
-    pub fn refresh(&mut self) {
+    pub(crate) fn refresh(&mut self) {
         let mut totals = Totals::default();
         let (mut answers, mut sent) = (BTreeSet::new(), BTreeSet::new());
         for (offer, trade) in self.open() {
@@ -150,7 +150,7 @@ impl Group {
     }
 
     /// The ranks of the settlements that a leader should write now.
-    pub fn due(&self, now: u64, log_time_ms: u64) -> impl Iterator<Item = u64> {
+    pub(crate) fn due(&self, now: u64, log_time_ms: u64) -> impl Iterator<Item = u64> {
         let is_due =
             move |at: Option<u64>| at.is_none_or(|at| now.saturating_sub(at) >= SETTLE_AGAIN_MS);
         let is_expired = log_time_ms > self.offered.first().expires_ms;
@@ -162,7 +162,7 @@ impl Group {
     }
 
     /// The settlement of this rank, if an honest leader writes one now.
-    pub fn propose(&mut self, cx: &Context, rank: u64) -> Option<Signed> {
+    pub(crate) fn propose(&mut self, cx: &Context, rank: u64) -> Option<Signed> {
         let (now, log_time_ms, accounts) = (cx.now, cx.log_now(), cx.accounts);
         if self.is_blocked(rank) {
             return None;
@@ -209,7 +209,7 @@ impl Group {
     }
 
     /// Makes the settlement of the trade at this place due again.
-    pub fn not_taken(&mut self, place: usize) {
+    pub(crate) fn not_taken(&mut self, place: usize) {
         self.expiry_at = None;
         let rank = self.trades[place].answer.map(|(rank, _)| rank);
         if let Some(answered) = rank.and_then(|rank| self.answers.get_mut(&rank)) {

@@ -50,14 +50,14 @@ impl<W: Batchable> Clone for Forwarder<W> {
 }
 
 impl<W: Batchable> Forwarder<W> {
-    pub fn start(log: Weak<Inner>) -> Self {
+    pub(super) fn start(log: Weak<Inner>) -> Self {
         let (queue, waiting) = mpsc::unbounded_channel();
         runtime::spawn(send_batches(log, waiting));
         let bytes = Arc::new(Semaphore::new(WAITING_BYTES_MAX));
         Self { queue, bytes }
     }
 
-    pub fn submit(
+    pub(super) fn submit(
         &self,
         log: &Log,
         write: W,

@@ -18,7 +18,7 @@ const STREAK: u32 = 8;
 
 /// What the last entries say of the next one.
 #[derive(Default)]
-pub struct Linger {
+pub(super) struct Linger {
     awaited: usize,
     /// Of the newest pause, in entries.
     pause: u32,
@@ -28,18 +28,18 @@ pub struct Linger {
 
 impl Linger {
     /// For how many writes the next entry waits.
-    pub fn awaited(&self) -> usize {
+    pub(super) fn awaited(&self) -> usize {
         self.awaited
     }
 
     /// How long after the responses the next entry waits for them at most.
-    pub fn wait_max(&self) -> Duration {
+    pub(super) fn wait_max(&self) -> Duration {
         let awaited = u32::try_from(self.awaited).unwrap_or(u32::MAX);
         (WAIT_PER_WRITE * awaited).clamp(WAIT_MIN, WAIT_MAX)
     }
 
     /// An entry of so many writes has ended, and so many others have come meanwhile.
-    pub fn served(&mut self, answered: usize, queued: usize) {
+    pub(super) fn served(&mut self, answered: usize, queued: usize) {
         if self.pause_left > 0 {
             self.pause_left -= 1;
         } else if answered < self.awaited {

@@ -11,10 +11,10 @@ use tokio::time::Instant;
 /// Writes of one kind that may wait for an entry. More are refused at once.
 pub const WAITING_LEN_MAX: usize = 16_384;
 /// Their bytes together.
-pub const WAITING_BYTES_MAX: usize = 64 << 20;
+pub(crate) const WAITING_BYTES_MAX: usize = 64 << 20;
 
 /// A client that waits for the response to its write.
-pub struct Client<R> {
+pub(super) struct Client<R> {
     deadline: Instant,
     /// `None` once it has been answered.
     reply: Option<oneshot::Sender<Result<R, ProposeError>>>,
@@ -22,7 +22,7 @@ pub struct Client<R> {
 }
 
 impl<R> Client<R> {
-    pub fn new(deadline: Instant) -> (Self, oneshot::Receiver<Result<R, ProposeError>>) {
+    pub(super) fn new(deadline: Instant) -> (Self, oneshot::Receiver<Result<R, ProposeError>>) {
         let (reply, response) = oneshot::channel();
         let reply = Some(reply);
         (
@@ -36,12 +36,12 @@ impl<R> Client<R> {
     }
 
     /// Keeps the reservation while the write is queued or in flight, even if the client leaves.
-    pub fn hold(&mut self, reservation: Option<Reservation>) {
+    pub(super) fn hold(&mut self, reservation: Option<Reservation>) {
         self.reservation = reservation;
     }
 
     /// Only the first answer is sent.
-    pub fn answer(&mut self, response: Result<R, ProposeError>) {
+    pub(super) fn answer(&mut self, response: Result<R, ProposeError>) {
         if let Some(reply) = self.reply.take() {
             // The client may have gone.
             let _ = reply.send(response);
@@ -62,7 +62,7 @@ impl<R> Client<R> {
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub enum Priority {
+pub(super) enum Priority {
     Normal,
     /// The write goes to the front, even of a full queue. The requests that a link carries bound their number.
     First,
@@ -75,14 +75,14 @@ struct Waiting<W, R> {
 }
 
 /// The writes of one entry.
-pub struct Batch<W, R> {
+pub(super) struct Batch<W, R> {
     pub writes: Vec<W>,
     pub clients: Vec<Client<R>>,
     /// An upper bound on their bytes.
     pub len: usize,
 }
 
-pub struct WriteQueue<W, R> {
+pub(super) struct WriteQueue<W, R> {
     writes: VecDeque<Waiting<W, R>>,
     bytes: usize,
     /// The batcher is woken when so many writes wait.
@@ -96,12 +96,12 @@ pub struct WriteQueue<W, R> {
     is_closed: bool,
 }
 
-pub fn full_of_bytes() -> ProposeError {
+pub(super) fn full_of_bytes() -> ProposeError {
     unavailable(format!("the queue is full with {WAITING_BYTES_MAX} bytes"))
 }
 
 impl<W, R> WriteQueue<W, R> {
-    pub fn new() -> Self {
+    pub(super) fn new() -> Self {
         Self {
             writes: VecDeque::new(),
             bytes: 0,
@@ -113,17 +113,17 @@ impl<W, R> WriteQueue<W, R> {
         }
     }
 
-    pub fn len(&self) -> usize {
+    pub(super) fn len(&self) -> usize {
         self.writes.len()
     }
 
     /// When [`Self::expire`] has to be called.
-    pub fn expiry(&self) -> Option<Instant> {
+    pub(super) fn expiry(&self) -> Option<Instant> {
         self.expiry
     }
 
     /// Adds a write of `len` bytes. Returns whether the batcher has to be woken.
-    pub fn push(
+    pub(super) fn push(
         &mut self,
         priority: Priority,
         write: W,
@@ -155,7 +155,7 @@ impl<W, R> WriteQueue<W, R> {
 
     /// The oldest writes, if `wanted` are waiting. Otherwise [`Self::push`] reports when they are. A write that is
     /// larger than `len_max` gets a batch of its own, and one whose client has gone is dropped.
-    pub fn take(&mut self, wanted: usize, len_max: usize) -> Option<Batch<W, R>> {
+    pub(super) fn take(&mut self, wanted: usize, len_max: usize) -> Option<Batch<W, R>> {
         self.wanted = wanted;
         if self.writes.len() < wanted && self.bytes < self.wanted_bytes {
             return None;
@@ -181,8 +181,11 @@ impl<W, R> WriteQueue<W, R> {
     }
 
     /// Answers the clients whose deadline has passed, here and `in_flight`.
-    pub fn expire<'a>(&mut self, now: Instant, in_flight: impl Iterator<Item = &'a mut Client<R>>)
-    where
+    pub(super) fn expire<'a>(
+        &mut self,
+        now: Instant,
+        in_flight: impl Iterator<Item = &'a mut Client<R>>,
+    ) where
         R: 'a,
     {
         let in_flight = in_flight.filter_map(|client| client.expire(now)).min();
@@ -194,7 +197,7 @@ impl<W, R> WriteQueue<W, R> {
     }
 
     /// Refuses the waiting writes, and all later ones.
-    pub fn close(&mut self) {
+    pub(super) fn close(&mut self) {
         self.is_closed = true;
         for mut waiting in self.writes.drain(..) {
             waiting.client.answer(Err(unavailable("Raft has stopped")));

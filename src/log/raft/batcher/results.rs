@@ -20,7 +20,7 @@ const PAGE_BYTES_MAX: usize = 2 << 20;
 const PAGE_OVERHEAD: usize = 20;
 
 #[derive(Serialize, Deserialize)]
-pub struct Page<R> {
+pub(super) struct Page<R> {
     /// Each has the position of its write in the batch. Large results come last, so that they delay no others.
     pub results: Vec<(usize, Result<R, Failure>)>,
     /// The id under which the leader keeps further results.
@@ -53,7 +53,7 @@ impl From<Failure> for ProposeError {
 }
 
 /// Fails if the response does not fit into a message beside `overhead` bytes.
-pub fn checked<R: Serialize>(response: R, overhead: usize) -> Result<R, ProposeError> {
+pub(super) fn checked<R: Serialize>(response: R, overhead: usize) -> Result<R, ProposeError> {
     match encoded_len(&response) {
         len if len <= REQUEST_LEN_MAX - overhead => Ok(response),
         len => Err(unknown(format!(
@@ -66,11 +66,15 @@ pub fn checked<R: Serialize>(response: R, overhead: usize) -> Result<R, ProposeE
 type Pages = Box<dyn FnMut() -> (Vec<u8>, Option<u64>) + Send>;
 
 #[derive(Default)]
-pub struct UnsentResults(Arc<Mutex<BTreeMap<(Token, u64), Pages>>>);
+pub(crate) struct UnsentResults(Arc<Mutex<BTreeMap<(Token, u64), Pages>>>);
 
 impl UnsentResults {
     /// Responds with the first page.
-    pub fn begin<R: Message>(&self, to: Token, results: Vec<Result<R, ProposeError>>) -> Response {
+    pub(crate) fn begin<R: Message>(
+        &self,
+        to: Token,
+        results: Vec<Result<R, ProposeError>>,
+    ) -> Response {
         let results = results
             .into_iter()
             .map(|it| Ok(checked(it?, PAGE_OVERHEAD)?));
@@ -92,7 +96,7 @@ impl UnsentResults {
     }
 
     /// Responds with a later page.
-    pub fn resume(&self, to: Token, id: u64) -> Result<Response, Refusal> {
+    pub(crate) fn resume(&self, to: Token, id: u64) -> Result<Response, Refusal> {
         let pages = lock(&self.0).remove(&(to, id));
         let pages = pages.ok_or_else(|| Refusal::Unknown("the results are gone".to_owned()))?;
         Ok(self.respond(to, pages))

@@ -4,7 +4,7 @@ use crate::raft::Log;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-pub type Screen<W, R> = Box<dyn Fn(&Log, &W) -> Screened<R> + Send + Sync>;
+pub(super) type Screen<W, R> = Box<dyn Fn(&Log, &W) -> Screened<R> + Send + Sync>;
 
 /// The leader's decision about a write.
 pub enum Screened<R> {

@@ -21,7 +21,7 @@ const RESPONSE_OVERHEAD: usize = 2;
 type Serving = Result<BoxFuture<'static, Result<Response, ProposeError>>, String>;
 
 /// The queue of a batcher, as a trait object.
-pub trait Queue: Any + Send + Sync {
+pub(crate) trait Queue: Any + Send + Sync {
     fn serve(&self, log: &Log, from: Token, is_traced: bool, body: &[u8]) -> Serving;
     fn serve_batch(&self, log: &Log, from: Token, body: &[u8]) -> Serving;
 }

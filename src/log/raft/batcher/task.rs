@@ -23,7 +23,7 @@ use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep_until};
 
 /// The bytes of an entry that are kept for its version, time, tag and length.
-pub const ENTRY_OVERHEAD: usize = 64;
+pub(super) const ENTRY_OVERHEAD: usize = 64;
 /// A batch takes no further write beyond this size, because heartbeats wait behind an entry on a slow link. It is
 /// also the smallest window.
 const BATCH_BYTES_MAX: usize = 256 << 10;
@@ -42,7 +42,7 @@ const INTERVAL_MIN: Duration = Duration::from_millis(2);
 /// An entry that is not applied within this time has an unknown outcome.
 const ENTRY_WITHIN: Duration = Duration::from_secs(5);
 
-pub type SharedQueue<W> = Arc<Mutex<WriteQueue<W, <W as Batchable>::Response>>>;
+pub(super) type SharedQueue<W> = Arc<Mutex<WriteQueue<W, <W as Batchable>::Response>>>;
 type Written<W> = Result<Vec<<W as Batchable>::Response>, ProposeError>;
 
 /// An entry in flight.
@@ -54,7 +54,7 @@ struct Flight<R> {
     started_at: Instant,
 }
 
-pub struct Batcher<W: Batchable> {
+pub(super) struct Batcher<W: Batchable> {
     queue: SharedQueue<W>,
     wallet: Address,
     flights: InOrder<'static, Flight<W::Response>, Written<W>>,
@@ -77,7 +77,7 @@ impl<W: Batchable> Drop for Batcher<W> {
 }
 
 impl<W: Batchable> Batcher<W> {
-    pub fn new(queue: SharedQueue<W>, wallet: Address) -> Self {
+    pub(super) fn new(queue: SharedQueue<W>, wallet: Address) -> Self {
         Self {
             queue,
             wallet,
@@ -92,7 +92,7 @@ impl<W: Batchable> Batcher<W> {
     }
 
     /// Writes batches until the log is dropped.
-    pub async fn run(mut self, log: Weak<Inner>, mut wake: mpsc::Receiver<()>) {
+    pub(super) async fn run(mut self, log: Weak<Inner>, mut wake: mpsc::Receiver<()>) {
         let mut timer = Box::pin(sleep_until(Instant::now()));
         let mut due = None;
         loop {

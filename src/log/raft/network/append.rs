@@ -30,7 +30,7 @@ const NOTICE_DELAY: Duration = Duration::from_millis(2);
 type Reply = Result<AppendResponse, CallError>;
 
 /// What a peer has replied.
-pub enum Progress {
+pub(super) enum Progress {
     /// It has synced the log up to this entry.
     Matched(Option<LogId>),
     /// It lacks this entry.
@@ -57,7 +57,7 @@ struct Sent {
 }
 
 /// One of openraft's streams of appends. When it ends, openraft starts another after the last reported entry.
-pub struct Pipeline<'a> {
+pub(super) struct Pipeline<'a> {
     out: &'a Outbound,
     to: Token,
     pacer: &'a mut Pacer,
@@ -73,7 +73,7 @@ pub struct Pipeline<'a> {
 }
 
 impl<'a> Pipeline<'a> {
-    pub fn new(
+    pub(super) fn new(
         out: &'a Outbound,
         to: Token,
         pacer: &'a mut Pacer,
@@ -93,7 +93,7 @@ impl<'a> Pipeline<'a> {
     }
 
     /// Sends appends until there is something to report. Only [`Progress::Matched`] lets the stream go on.
-    pub async fn next(&mut self) -> Option<Result<Progress, CallError>> {
+    pub(super) async fn next(&mut self) -> Option<Result<Progress, CallError>> {
         loop {
             if let Err(why) = self.send_blocked().await {
                 return Some(Err(why));

@@ -163,7 +163,7 @@ struct Platter {
 
 /// All files of one node. Clones are one disk.
 #[derive(Clone, Debug)]
-pub struct Drive(Arc<Mutex<Platter>>, Options);
+pub(super) struct Drive(Arc<Mutex<Platter>>, Options);
 
 impl Default for Drive {
     fn default() -> Self {
@@ -191,24 +191,24 @@ impl Drive {
     }
 
     /// The power fails after this many writes and syncs.
-    pub fn failing_at(step: u64) -> Self {
+    pub(super) fn failing_at(step: u64) -> Self {
         let drive = Self::default();
         lock(&drive.0).left = Some(step);
         drive
     }
 
     /// The power has failed: nothing more is written.
-    pub fn has_failed(&self) -> bool {
+    pub(super) fn has_failed(&self) -> bool {
         lock(&self.0).left == Some(0)
     }
 
     /// Writes and flushes so far.
-    pub fn steps(&self) -> u64 {
+    pub(super) fn steps(&self) -> u64 {
         lock(&self.0).steps
     }
 
     /// The disk at the next boot: everything that was synced, and a random part of the rest.
-    pub fn after_the_failure(&self, chance: u64) -> Self {
+    pub(super) fn after_the_failure(&self, chance: u64) -> Self {
         let platter = lock(&self.0);
         let mut dice = Dice(chance.wrapping_mul(0x9e37_79b9_7f4a_7c15) | 1);
         let files = platter.files.iter();
@@ -224,7 +224,7 @@ impl Drive {
     }
 
     /// The host's copy of a running machine's disk, which has only what is synced.
-    pub fn copy(&self) -> Self {
+    pub(super) fn copy(&self) -> Self {
         let platter = lock(&self.0);
         let flushed = platter.files.iter();
         let flushed = flushed.map(|bytes| Bytes::of(bytes.flushed.clone()));
@@ -232,7 +232,7 @@ impl Drive {
     }
 
     /// The same, with the log of an earlier copy.
-    pub fn with_the_log_of(&self, earlier: &Self) -> Self {
+    pub(super) fn with_the_log_of(&self, earlier: &Self) -> Self {
         let copy = self.copy();
         for name in copy.segments() {
             copy.remove(&name).unwrap();
@@ -261,13 +261,13 @@ impl Drive {
         self.sync().unwrap();
     }
 
-    pub fn log(&self, token: Token) -> Result<LogStore, OpenError> {
+    pub(super) fn log(&self, token: Token) -> Result<LogStore, OpenError> {
         let (folder, dir) = (Arc::new(self.clone()), Path::new("a drive"));
         LogStore::with(|durable| Disk::within(folder, dir, &owner(token), self.1, durable))
     }
 
     /// Opens the files that a log needs.
-    pub fn files(&self, token: Token) -> Result<Files, OpenError> {
+    pub(super) fn files(&self, token: Token) -> Result<Files, OpenError> {
         let dir = Path::new("a drive");
         let snapshots = Snapshots::within(Arc::new(self.clone()), dir);
         Files::of(dir, snapshots, || self.log(token), application())

@@ -21,7 +21,7 @@ const DRAFT: &str = "log.redb.new";
 const SEGMENT_PREFIX: &str = "segment.";
 const RESERVE_BYTES: u64 = 1 << 20;
 
-pub struct LogDir {
+pub(super) struct LogDir {
     pub folder: Arc<dyn Folder>,
     /// For messages.
     pub path: PathBuf,
@@ -31,13 +31,13 @@ pub struct LogDir {
     pub timings: Arc<Mutex<Timings>>,
 }
 
-pub fn segment_name(number: u64) -> String {
+pub(super) fn segment_name(number: u64) -> String {
     format!("{SEGMENT_PREFIX}{number:08}")
 }
 
 impl LogDir {
     /// The numbers of the segment files that exist.
-    pub fn segment_numbers(&self) -> io::Result<Vec<u64>> {
+    pub(super) fn segment_numbers(&self) -> io::Result<Vec<u64>> {
         let number = |name: &String| {
             let number = name.strip_prefix(SEGMENT_PREFIX)?.parse().ok()?;
             (segment_name(number) == *name).then_some(number)
@@ -46,7 +46,7 @@ impl LogDir {
     }
 
     /// Opens and locks the database, which it creates for a new log. Also returns the file under it.
-    pub fn open_database(&self) -> Result<(Database, Arc<dyn StorageBackend>), redb::Error> {
+    pub(super) fn open_database(&self) -> Result<(Database, Arc<dyn StorageBackend>), redb::Error> {
         let exists = self.folder.names()?.iter().any(|name| name == FILE);
         let is_empty = !exists || self.folder.open(FILE)?.size()? == 0;
         if is_empty && !self.segment_numbers()?.is_empty() {
@@ -67,7 +67,7 @@ impl LogDir {
     }
 
     /// An empty database that has its owner.
-    pub fn create_draft(&self) -> Result<(Database, Arc<dyn StorageBackend>), redb::Error> {
+    pub(super) fn create_draft(&self) -> Result<(Database, Arc<dyn StorageBackend>), redb::Error> {
         self.remove_draft()?;
         let file = self.folder.backend(DRAFT)?;
         let db = self.space.database(Arc::clone(&file))?;
@@ -76,13 +76,13 @@ impl LogDir {
     }
 
     /// After an error, either file may be the log's database at the next start.
-    pub fn publish_draft(&self) -> io::Result<()> {
+    pub(super) fn publish_draft(&self) -> io::Result<()> {
         self.space.patiently(|| self.folder.rename(DRAFT, FILE))?;
         self.sync_names(&self.space)
     }
 
     /// It may wait to open the directory, but never repeats a sync that has failed.
-    pub fn sync_names(&self, space: &DiskSpace) -> io::Result<()> {
+    pub(super) fn sync_names(&self, space: &DiskSpace) -> io::Result<()> {
         space.patiently(|| match self.folder.sync() {
             Err(why) if lacks_descriptor(&why) => Err(why),
             synced => Ok(synced),
@@ -90,7 +90,7 @@ impl LogDir {
     }
 
     /// Fails unless a copy of this size leaves room for the manifest.
-    pub fn check_space(&self, bytes: u64) -> io::Result<()> {
+    pub(super) fn check_space(&self, bytes: u64) -> io::Result<()> {
         let needed = bytes + RESERVE_BYTES;
         match self.folder.free_bytes() {
             Some(free) if free < needed => Err(io::Error::other(format!(
@@ -100,12 +100,12 @@ impl LogDir {
         }
     }
 
-    pub fn remove_draft(&self) -> io::Result<()> {
+    pub(super) fn remove_draft(&self) -> io::Result<()> {
         self.folder.remove(DRAFT)
     }
 
     /// Makes a change to the database atomically, with one sync.
-    pub fn transact(
+    pub(super) fn transact(
         &self,
         db: &Database,
         change: impl FnOnce(&WriteTransaction) -> Result<(), redb::Error>,
@@ -118,7 +118,7 @@ impl LogDir {
     }
 
     /// Refuses the database of another node, program or version.
-    pub fn check_owner(&self, db: &Database) -> Result<marker::Entries, OpenError> {
+    pub(super) fn check_owner(&self, db: &Database) -> Result<marker::Entries, OpenError> {
         let (path, owner) = (self.path.join(FILE), &self.owner);
         let (format, found) = self.claim(db).map_err(|why| damage::told(&path, why))?;
         let entries = marker::check(&path, &format, owner.highest, &owner.layout)?;
@@ -159,7 +159,7 @@ impl LogDir {
 }
 
 /// Closes deleted files on another thread, because the file system frees their blocks then.
-pub fn free(files: Vec<Arc<dyn Page>>) {
+pub(super) fn free(files: Vec<Arc<dyn Page>>) {
     if files.is_empty() {
         return;
     }

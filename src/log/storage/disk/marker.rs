@@ -11,14 +11,14 @@ use std::path::Path;
 
 /// Where a log keeps its entries.
 #[derive(Clone, Copy)]
-pub enum Entries {
+pub(super) enum Entries {
     InTable,
     InSegments,
 }
 
 /// The feature levels that the directory holds.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct StoredLevels {
+pub(super) struct StoredLevels {
     /// The level of snapshots and of compacted entries.
     floor: FeatureLevel,
     /// The level entries in the file, by Raft's index. Each is higher than the one before.
@@ -26,22 +26,22 @@ pub struct StoredLevels {
 }
 
 impl StoredLevels {
-    pub fn level(&self) -> FeatureLevel {
+    pub(super) fn level(&self) -> FeatureLevel {
         let levels = self.entries.values().copied();
         levels.fold(self.floor, Ord::max)
     }
 
     /// The level that no truncation can undo.
-    pub fn committed(&self, upto: Option<LogId>) -> FeatureLevel {
+    pub(super) fn committed(&self, upto: Option<LogId>) -> FeatureLevel {
         let entries = self.entries.range(..log_index(upto));
         entries.map(|(_, level)| *level).fold(self.floor, Ord::max)
     }
 
-    pub fn has_entry_up_to(&self, index: u64) -> bool {
+    pub(super) fn has_entry_up_to(&self, index: u64) -> bool {
         self.entries.range(..=index).next().is_some()
     }
 
-    pub fn appended(&mut self, raised: &[(LogId, FeatureLevel)]) {
+    pub(super) fn appended(&mut self, raised: &[(LogId, FeatureLevel)]) {
         for (id, level) in raised {
             if *level > self.level() {
                 self.entries.insert(id.index, *level);
@@ -49,12 +49,12 @@ impl StoredLevels {
         }
     }
 
-    pub fn truncated(&mut self, from: u64) {
+    pub(super) fn truncated(&mut self, from: u64) {
         self.entries.retain(|index, _| *index < from);
     }
 
     /// Entries that a received snapshot replaces need not be committed. That snapshot has recorded its own level.
-    pub fn purged(&mut self, upto: u64, are_committed: bool) {
+    pub(super) fn purged(&mut self, upto: u64, are_committed: bool) {
         let kept = self.entries.split_off(&upto.saturating_add(1));
         let gone = std::mem::replace(&mut self.entries, kept);
         if are_committed {
@@ -62,12 +62,12 @@ impl StoredLevels {
         }
     }
 
-    pub fn raise_floor(&mut self, level: FeatureLevel) {
+    pub(super) fn raise_floor(&mut self, level: FeatureLevel) {
         self.floor = self.floor.max(level);
     }
 
     /// `layout` is recorded from level 2 on, where a program's own state machines begin.
-    pub fn marker(&self, entries: Entries, layout: &str) -> Vec<u8> {
+    pub(super) fn marker(&self, entries: Entries, layout: &str) -> Vec<u8> {
         let format = match entries {
             Entries::InTable if self.level() == FeatureLevel::V1 => return vec![LOG_FORMAT],
             Entries::InTable => LOG_FORMAT_WITH_LEVEL,
@@ -78,7 +78,7 @@ impl StoredLevels {
 }
 
 /// Checks that a program with this highest level and layout can use a file with this marker.
-pub fn check(
+pub(super) fn check(
     path: &Path,
     marker: &[u8],
     highest: FeatureLevel,

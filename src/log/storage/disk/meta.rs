@@ -15,7 +15,7 @@ use synod_wire::Hash;
 const EPOCH_KEY: &str = "journal";
 
 #[derive(Clone, Default, PartialEq, Eq)]
-pub struct Meta {
+pub(super) struct Meta {
     pub vote: Option<Vote>,
     /// It may lag, but is never ahead of the stored entries.
     pub committed: Option<LogId>,
@@ -26,7 +26,7 @@ pub struct Meta {
 }
 
 impl Meta {
-    pub fn read(db: &Database) -> Result<Self, redb::Error> {
+    pub(super) fn read(db: &Database) -> Result<Self, redb::Error> {
         let table = db.begin_read()?.open_table(META)?;
         Ok(Self {
             purged: get(&table, "purged", "purge index")?,
@@ -37,7 +37,7 @@ impl Meta {
         })
     }
 
-    pub fn write(
+    pub(super) fn write(
         &self,
         txn: &WriteTransaction,
         entries: Entries,
@@ -64,30 +64,30 @@ impl Meta {
     }
 
     /// The index of the first entry that has not been purged.
-    pub fn first(&self) -> u64 {
+    pub(super) fn first(&self) -> u64 {
         log_index(self.purged.map(|(id, _)| id))
     }
 
     /// The chain hash before that entry.
-    pub fn first_hash(&self) -> Hash {
+    pub(super) fn first_hash(&self) -> Hash {
         self.purged.map_or(Hash::ZERO, |(_, hash)| hash)
     }
 
     /// Takes Raft's commit index for a log that ends with `last`.
-    pub fn commit(&mut self, committed: Option<LogId>, last: Option<LogId>) {
+    pub(super) fn commit(&mut self, committed: Option<LogId>, last: Option<LogId>) {
         self.committed = self.committed.max(committed_within(committed, last));
     }
 }
 
 /// The last entry that is known to be committed in a log that ends with `last`. A commit beyond the end says nothing
 /// about the entries of another term, which a snapshot may be about to replace.
-pub fn committed_within(committed: Option<LogId>, last: Option<LogId>) -> Option<LogId> {
+pub(super) fn committed_within(committed: Option<LogId>, last: Option<LogId>) -> Option<LogId> {
     let (committed, last) = committed.zip(last)?;
     let is_held = committed.term < last.term && committed.index < last.index;
     (is_held || committed.term == last.term).then_some(committed.min(last))
 }
 
-pub fn unreadable(name: &str) -> redb::Error {
+pub(super) fn unreadable(name: &str) -> redb::Error {
     Corrupted(format!("{name} unreadable"))
 }
 

@@ -20,7 +20,7 @@ const RETRY: Duration = Duration::from_secs(30);
 const HEADROOM_BYTES_MIN: u64 = 1 << 20;
 const HEADROOM_BYTES_MAX: u64 = 128 << 20;
 
-pub struct Migration {
+pub(super) struct Migration {
     dir: Arc<LogDir>,
     /// Their records have epoch 0, which marks them as copies of the table.
     copied: Segments,
@@ -28,7 +28,7 @@ pub struct Migration {
 }
 
 impl Migration {
-    pub fn new(dir: Arc<LogDir>) -> Self {
+    pub(super) fn new(dir: Arc<LogDir>) -> Self {
         Self {
             dir,
             copied: Segments::default(),
@@ -37,13 +37,13 @@ impl Migration {
     }
 
     /// It waits until the level is committed, because truncating the level entry lets the node go back again.
-    pub fn is_due(&self, table: &TableLog) -> bool {
+    pub(super) fn is_due(&self, table: &TableLog) -> bool {
         table.meta.levels.committed(table.meta.committed) >= self.dir.options.segments_from
             && self.failed_at.is_none_or(|at| at.elapsed() >= RETRY)
     }
 
     /// Call it after every batch of the table. The last step returns the new log, whose manifest is still a draft.
-    pub fn step(&mut self, table: &TableLog, batch: &[WriteOp]) -> Option<SegmentLog> {
+    pub(super) fn step(&mut self, table: &TableLog, batch: &[WriteOp]) -> Option<SegmentLog> {
         if !self.is_due(table) {
             return None;
         }
@@ -54,7 +54,7 @@ impl Migration {
     }
 
     /// As [`TableLog::write`]. It gives up the copy rather than wait for the space that the copy takes.
-    pub fn write(
+    pub(super) fn write(
         &mut self,
         table: &mut TableLog,
         batch: &[WriteOp],

@@ -14,7 +14,7 @@ use crate::storage::folder::Page;
 use crate::storage::space::DiskSpace;
 use crate::util::to_usize;
 use cursor::{Cursor, Position};
-pub use header::HEADER_LEN;
+pub(super) use header::HEADER_LEN;
 use header::Header;
 use serde::{Deserialize, Serialize};
 use std::io::{self, IoSlice};
@@ -32,7 +32,7 @@ static ZERO_PAGE: [u8; 4_096] = [0; 4_096];
 
 /// A segment's row in the manifest.
 #[derive(Clone, Serialize, Deserialize)]
-pub struct Row {
+pub(super) struct Row {
     salt: u64,
     start: Position,
     /// The sparse index.
@@ -45,14 +45,14 @@ pub struct Row {
 
 /// What a write records besides its entries.
 #[derive(Clone, Copy, Default)]
-pub struct Stamp {
+pub(super) struct Stamp {
     pub epoch: u64,
     pub committed: Option<LogId>,
 }
 
 /// A clone sees the records that the segment had at that time.
 #[derive(Clone)]
-pub struct Segment {
+pub(super) struct Segment {
     dir: Arc<LogDir>,
     pub number: u64,
     pub row: Row,
@@ -63,7 +63,7 @@ pub struct Segment {
 
 impl Segment {
     /// An empty file with a durable name, for the entries from `index` on. `space` decides whether to wait for room.
-    pub fn create(
+    pub(super) fn create(
         dir: &Arc<LogDir>,
         number: u64,
         (index, before): (u64, Hash),
@@ -98,7 +98,7 @@ impl Segment {
     }
 
     /// The file must exist.
-    pub fn open(dir: &Arc<LogDir>, number: u64, row: Row) -> io::Result<Self> {
+    pub(super) fn open(dir: &Arc<LogDir>, number: u64, row: Row) -> io::Result<Self> {
         let file: Arc<dyn Page> = dir.folder.open(&segment_name(number))?.into();
         let (dir, size, len) = (Arc::clone(dir), file.size()?, row.end.offset);
         let segment = Self {
@@ -114,31 +114,31 @@ impl Segment {
         Ok(segment)
     }
 
-    pub fn indexes(&self) -> Range<u64> {
+    pub(super) fn indexes(&self) -> Range<u64> {
         self.row.start.index..self.row.end.index
     }
 
     /// The size of its records.
-    pub fn bytes(&self) -> u64 {
+    pub(super) fn bytes(&self) -> u64 {
         self.row.end.offset
     }
 
     /// The index of the next entry, and the chain hash before it.
-    pub fn end(&self) -> (u64, Hash) {
+    pub(super) fn end(&self) -> (u64, Hash) {
         (self.row.end.index, self.row.end.before)
     }
 
-    pub fn is_closed(&self) -> bool {
+    pub(super) fn is_closed(&self) -> bool {
         self.row.is_closed
     }
 
     /// Whether it has room for the entry with this index and previous hash.
-    pub fn accepts(&self, next: (u64, Hash)) -> bool {
+    pub(super) fn accepts(&self, next: (u64, Hash)) -> bool {
         !self.is_closed() && self.end() == next && self.bytes() < self.dir.options.segment_bytes
     }
 
     /// One write and one sync. The records must continue the segment.
-    pub fn append(
+    pub(super) fn append(
         &mut self,
         records: &[&Record],
         stamp: Stamp,
@@ -182,7 +182,7 @@ impl Segment {
     }
 
     /// Its verified records among `indexes`. Stop at the first error.
-    pub fn records(
+    pub(super) fn records(
         &self,
         indexes: Range<u64>,
     ) -> io::Result<impl Iterator<Item = io::Result<Record>>> {
@@ -192,13 +192,13 @@ impl Segment {
     }
 
     /// The chain hash before the entry at `index`, and the size of the records from there on.
-    pub fn suffix(&self, index: u64) -> io::Result<(Hash, u64)> {
+    pub(super) fn suffix(&self, index: u64) -> io::Result<(Hash, u64)> {
         let position = self.seek(index)?.position;
         Ok((position.before, self.bytes() - position.offset))
     }
 
     /// Ends the segment for good before `index`. Only its row changes.
-    pub fn close_at(&mut self, index: u64) -> io::Result<()> {
+    pub(super) fn close_at(&mut self, index: u64) -> io::Result<()> {
         self.row.end = self.seek(index)?.position;
         self.row.marks.retain(|mark| mark.index < index);
         self.row.is_closed = true;
@@ -223,7 +223,7 @@ impl Segment {
 
     /// Adopts the records that were written after the manifest's transaction `epoch`, and removes a torn write.
     /// Returns their commit index.
-    pub fn recover(&mut self, epoch: u64) -> io::Result<Option<LogId>> {
+    pub(super) fn recover(&mut self, epoch: u64) -> io::Result<Option<LogId>> {
         if self.is_closed() || self.size == self.bytes() {
             return Ok(None);
         }
@@ -290,7 +290,7 @@ impl Row {
 }
 
 /// Checks that a file which the manifest does not list is a leftover, and not newer than the manifest.
-pub fn check_unlisted(dir: &LogDir, number: u64, epoch: u64) -> io::Result<()> {
+pub(super) fn check_unlisted(dir: &LogDir, number: u64, epoch: u64) -> io::Result<()> {
     let file = dir.folder.open(&segment_name(number))?;
     let mut bytes = vec![0; HEADER_LEN.min(to_usize(file.size()?))];
     file.get(0, &mut bytes)?;

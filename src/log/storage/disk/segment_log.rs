@@ -34,7 +34,7 @@ const VERIFIED_SEGMENTS: u64 = 8;
 const PURGED_SEGMENT_BYTES: u64 = 256 << 10;
 
 /// After an error from a method that writes, it must not be used any more.
-pub struct SegmentLog {
+pub(super) struct SegmentLog {
     dir: Arc<LogDir>,
     db: Database,
     pub meta: Meta,
@@ -72,7 +72,7 @@ impl Stored {
 }
 
 impl SegmentLog {
-    pub fn open(dir: Arc<LogDir>, mut db: Database) -> Result<Self, redb::Error> {
+    pub(super) fn open(dir: Arc<LogDir>, mut db: Database) -> Result<Self, redb::Error> {
         damage::check_pages(&mut db)?;
         let mut meta = Meta::read(&db)?;
         let (list, first) = (open_listed(&dir, &db)?, meta.first());
@@ -86,7 +86,7 @@ impl SegmentLog {
     }
 
     /// Makes `db` the manifest of these synced segments. It must list no others.
-    pub fn new(
+    pub(super) fn new(
         dir: Arc<LogDir>,
         db: Database,
         mut meta: Meta,
@@ -110,12 +110,12 @@ impl SegmentLog {
         Ok(log)
     }
 
-    pub fn last(&self) -> Option<LogId> {
+    pub(super) fn last(&self) -> Option<LogId> {
         self.newest.map(|(id, _)| id)
     }
 
     /// Stores the batch in order. An empty one brings the manifest up to date. Returns whether anything was written.
-    pub fn write(
+    pub(super) fn write(
         &mut self,
         batch: &[WriteOp],
         committed: Option<LogId>,
@@ -145,7 +145,7 @@ impl SegmentLog {
         Ok(!batch.is_empty() || self.update_manifest(committed)?)
     }
 
-    pub fn is_manifest_due(&self) -> bool {
+    pub(super) fn is_manifest_due(&self) -> bool {
         self.stored.at.elapsed() >= MANIFEST_INTERVAL
     }
 
@@ -212,7 +212,7 @@ impl SegmentLog {
 
     /// Replaces each segment that may hold purged or truncated entries by a copy without them. After the inner error,
     /// such as a full disk, the log is still usable.
-    pub fn erase(&mut self) -> Result<io::Result<()>, redb::Error> {
+    pub(super) fn erase(&mut self) -> Result<io::Result<()>, redb::Error> {
         let mut erased = self.segments.clone();
         let first = erased.first;
         erased.purge(first);

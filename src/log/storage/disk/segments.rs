@@ -8,7 +8,7 @@ use std::ops::Range;
 use std::sync::Arc;
 
 #[derive(Clone, Default)]
-pub struct Segments {
+pub(super) struct Segments {
     pub list: Vec<Arc<Segment>>,
     /// The entries below this index are purged, even if a segment still holds them.
     pub first: u64,
@@ -16,7 +16,7 @@ pub struct Segments {
 
 impl Segments {
     /// The segments that a read of `indexes` needs. A segment that a reader holds cannot be freed gradually.
-    pub fn holding(&self, indexes: &Range<u64>) -> Self {
+    pub(super) fn holding(&self, indexes: &Range<u64>) -> Self {
         let overlaps = |held: Range<u64>| held.start < indexes.end && indexes.start < held.end;
         let needed = self.list.iter().filter(|it| overlaps(it.indexes()));
         Self {
@@ -26,7 +26,7 @@ impl Segments {
     }
 
     /// Stops after more than `bytes_max`.
-    pub fn read(&self, indexes: Range<u64>, bytes_max: usize) -> io::Result<Vec<Record>> {
+    pub(super) fn read(&self, indexes: Range<u64>, bytes_max: usize) -> io::Result<Vec<Record>> {
         let (mut records, mut bytes) = (Vec::new(), 0);
         for segment in &self.list {
             for record in segment.records(indexes.start.max(self.first)..indexes.end)? {
@@ -41,11 +41,11 @@ impl Segments {
         Ok(records)
     }
 
-    pub fn get(&self, index: u64) -> io::Result<Option<Record>> {
+    pub(super) fn get(&self, index: u64) -> io::Result<Option<Record>> {
         Ok(self.read(index..index.saturating_add(1), 0)?.pop())
     }
 
-    pub fn last_record(&self) -> io::Result<Option<Record>> {
+    pub(super) fn last_record(&self) -> io::Result<Option<Record>> {
         let last = self
             .list
             .iter()
@@ -54,12 +54,12 @@ impl Segments {
         last.map_or(Ok(None), |index| self.get(index))
     }
 
-    pub fn newest_mut(&mut self) -> Option<&mut Segment> {
+    pub(super) fn newest_mut(&mut self) -> Option<&mut Segment> {
         self.list.last_mut().map(Arc::make_mut)
     }
 
     /// Drops the entries from this index on, and any empty segment.
-    pub fn truncate(&mut self, from: u64) -> io::Result<()> {
+    pub(super) fn truncate(&mut self, from: u64) -> io::Result<()> {
         self.list
             .retain(|it| it.indexes().start < from.min(it.indexes().end));
         let cut = self.newest_mut().filter(|it| it.indexes().end > from);
@@ -67,13 +67,13 @@ impl Segments {
     }
 
     /// Drops the entries below this index.
-    pub fn purge(&mut self, first: u64) {
+    pub(super) fn purge(&mut self, first: u64) {
         self.first = first;
         self.list.retain(|it| it.indexes().end > first);
     }
 
     /// Verifies the newest segments up to about `bytes_max`, and the last record of each older one.
-    pub fn verify(&self, bytes_max: u64) -> io::Result<()> {
+    pub(super) fn verify(&self, bytes_max: u64) -> io::Result<()> {
         let mut bytes = 0;
         for segment in self.list.iter().rev() {
             let Range { start, end } = segment.indexes();
@@ -92,7 +92,7 @@ impl Segments {
 
     /// Removes the files that an interrupted operation has left. It removes nothing, and fails, if one of them was
     /// written after the manifest's transaction `epoch`.
-    pub fn remove_unlisted(&self, dir: &LogDir, epoch: u64) -> io::Result<()> {
+    pub(super) fn remove_unlisted(&self, dir: &LogDir, epoch: u64) -> io::Result<()> {
         let mut unlisted = dir.segment_numbers()?;
         unlisted.retain(|number| self.list.iter().all(|it| it.number != *number));
         for number in &unlisted {

@@ -20,7 +20,7 @@ use std::ops::Range;
 use std::sync::{Arc, Mutex, OnceLock, RwLock};
 
 /// The writer's side. After an error it must not be used any more.
-pub struct Store {
+pub(super) struct Store {
     dir: Arc<LogDir>,
     log: Log,
     pub reader: Arc<Reader>,
@@ -34,7 +34,7 @@ enum Log {
 
 /// The side of all other threads.
 #[derive(Default)]
-pub struct Reader {
+pub(super) struct Reader {
     /// A read of the table holds this lock, so that the file is not closed meanwhile.
     table: RwLock<Option<Arc<Database>>>,
     /// It is set before the table goes.
@@ -42,7 +42,7 @@ pub struct Reader {
 }
 
 impl Reader {
-    pub fn read(&self, indexes: Range<u64>, bytes_max: usize) -> io::Result<Vec<Record>> {
+    pub(super) fn read(&self, indexes: Range<u64>, bytes_max: usize) -> io::Result<Vec<Record>> {
         if let Some(db) = &*read(&self.table) {
             return table::read(db, indexes, bytes_max).map_err(io::Error::other);
         }
@@ -51,14 +51,14 @@ impl Reader {
         segments.read(indexes, bytes_max)
     }
 
-    pub fn has_segments(&self) -> bool {
+    pub(super) fn has_segments(&self) -> bool {
         self.segments.get().is_some()
     }
 }
 
 impl Store {
     /// Also completes a migration that is due.
-    pub fn open(dir: &Arc<LogDir>) -> Result<(Self, Recovered), OpenError> {
+    pub(super) fn open(dir: &Arc<LogDir>) -> Result<(Self, Recovered), OpenError> {
         let told = |why| damage::told(&dir.path.join(FILE), why);
         let (db, file) = dir.open_database().map_err(told)?;
         let entries = dir.check_owner(&db)?;
@@ -99,7 +99,7 @@ impl Store {
         })
     }
 
-    pub fn last(&self) -> Option<LogId> {
+    pub(super) fn last(&self) -> Option<LogId> {
         match &self.log {
             Log::Table(table, _) => table.last,
             Log::Segments(log) => log.last(),
@@ -107,7 +107,7 @@ impl Store {
     }
 
     /// Makes the batch durable. An empty one stores what has been put off. Returns whether anything was written.
-    pub fn write(
+    pub(super) fn write(
         &mut self,
         batch: &[WriteOp],
         committed: Option<LogId>,
@@ -119,7 +119,7 @@ impl Store {
     }
 
     /// As [`SegmentLog::erase`].
-    pub fn erase(&mut self) -> Result<io::Result<()>, redb::Error> {
+    pub(super) fn erase(&mut self) -> Result<io::Result<()>, redb::Error> {
         match &mut self.log {
             Log::Table(..) => Ok(Err(io::Error::other(
                 "the log has not moved into segments yet",
@@ -128,12 +128,12 @@ impl Store {
         }
     }
 
-    pub fn is_migrating(&self) -> bool {
+    pub(super) fn is_migrating(&self) -> bool {
         matches!(&self.log, Log::Table(table, migration) if migration.is_due(table))
     }
 
     /// Does the work that nobody waits for. Call it after every batch.
-    pub fn maintain(
+    pub(super) fn maintain(
         &mut self,
         batch: &[WriteOp],
         committed: Option<LogId>,

@@ -1,7 +1,7 @@
 //! Log formats 4 and 5: the entries are rows of the database. They are written below feature level 3, so that a node
 //! can go back to its previous release.
 
-pub mod journal;
+pub(super) mod journal;
 
 use super::log_dir::LogDir;
 use super::marker::Entries;
@@ -18,7 +18,7 @@ use std::path::Path;
 use std::sync::Arc;
 use synod_wire::Hash;
 
-pub struct TableLog {
+pub(super) struct TableLog {
     dir: Arc<LogDir>,
     pub db: Arc<Database>,
     pub meta: Meta,
@@ -29,7 +29,7 @@ pub struct TableLog {
 
 impl TableLog {
     /// Verifies every entry, and moves those of the journal into the table.
-    pub fn open(
+    pub(super) fn open(
         dir: Arc<LogDir>,
         mut db: Database,
         file: &dyn StorageBackend,
@@ -55,7 +55,7 @@ impl TableLog {
     }
 
     /// The last entry and its chain hash, even if it has been purged.
-    pub fn newest(&self) -> Result<Option<(LogId, Hash)>, redb::Error> {
+    pub(super) fn newest(&self) -> Result<Option<(LogId, Hash)>, redb::Error> {
         let log = self.db.begin_read()?.open_table(LOG)?;
         let last = log.last()?.map(|(_, row)| Record::parse(row.value()));
         let last = last.transpose().map_err(|_| unreadable("last entry"))?;
@@ -63,7 +63,7 @@ impl TableLog {
     }
 
     /// Stores the batch and the commit index in one transaction. Returns whether there was anything to store.
-    pub fn write(
+    pub(super) fn write(
         &mut self,
         batch: &[WriteOp],
         committed: Option<LogId>,
@@ -121,7 +121,7 @@ impl TableLog {
 }
 
 /// Stops after more than `bytes_max`. It checks each record against the one before it, if that is still there.
-pub fn read(
+pub(super) fn read(
     db: &Database,
     range: Range<u64>,
     bytes_max: usize,

@@ -18,7 +18,7 @@ const BATCH_LEN_MAX: usize = 512;
 const IDLE: Duration = Duration::from_millis(200);
 
 /// The writer's state. It stops when its queue is dropped.
-pub struct Writer {
+pub(super) struct Writer {
     pub store: Store,
     pub timings: Arc<Mutex<Timings>>,
     /// Raft's commit index.
@@ -31,7 +31,7 @@ pub struct Writer {
 
 /// The writer's thread. Dropping this joins the thread, which holds the file's lock until it ends.
 #[derive(Default)]
-pub struct Thread {
+pub(super) struct Thread {
     handle: Option<JoinHandle<()>>,
     /// Wakes the task that replaces the thread in a simulation.
     #[cfg(feature = "simulation")]
@@ -49,7 +49,7 @@ impl Drop for Thread {
 
 impl Writer {
     /// Runs until it is told to close, or its queue is dropped.
-    pub fn spawn(self, queue: Receiver<Order>) -> io::Result<Thread> {
+    pub(super) fn spawn(self, queue: Receiver<Order>) -> io::Result<Thread> {
         let mut thread = Thread::default();
         #[cfg(feature = "simulation")]
         if let Some(host) = crate::runtime::simulated::host() {

@@ -19,7 +19,7 @@ pub(crate) struct AnchorReads {
 }
 
 impl AnchorReads {
-    pub fn new(contract: Option<AnchorContract>) -> Self {
+    pub(crate) fn new(contract: Option<AnchorContract>) -> Self {
         let reads = Mutex::default();
         Self { contract, reads }
     }
@@ -49,7 +49,7 @@ impl AnchorReads {
     }
 
     /// The block and its anchor, if it has been read.
-    pub fn at(&self, block: Hash) -> Option<(Hash, Option<Anchored>)> {
+    pub(crate) fn at(&self, block: Hash) -> Option<(Hash, Option<Anchored>)> {
         lock(&self.reads)
             .iter()
             .copied()

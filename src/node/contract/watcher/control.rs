@@ -31,7 +31,7 @@ pub(crate) struct PollControl {
 }
 
 impl PollControl {
-    pub fn new(config: &Config, anchors: AnchorReads) -> Self {
+    pub(crate) fn new(config: &Config, anchors: AnchorReads) -> Self {
         let idle_ms = match config.chain_id {
             // A development chain costs nothing to poll, so a short `--stale-after` is enforced promptly.
             DEVELOPMENT_CHAIN => config.stale_after.map(|stale| {
@@ -47,16 +47,16 @@ impl PollControl {
         }
     }
 
-    pub fn is_frugal(&self) -> bool {
+    pub(crate) fn is_frugal(&self) -> bool {
         self.idle_ms.is_some()
     }
 
     /// Asks for one poll, on behalf of this node or an admitted member.
-    pub fn ask(&self) {
+    pub(crate) fn ask(&self) {
         self.members.notify_one();
     }
 
-    pub fn set_concern(&self, concern: Option<Reason>) {
+    pub(crate) fn set_concern(&self, concern: Option<Reason>) {
         self.concern
             .send_if_modified(|known| std::mem::replace(known, concern) != concern);
     }
@@ -67,14 +67,14 @@ impl PollControl {
     }
 
     /// Whether a view of this block is too old to derive or check a ballot's deadline.
-    pub fn is_outdated(&self, block: Hash) -> bool {
+    pub(crate) fn is_outdated(&self, block: Hash) -> bool {
         let newest = *self.newest.borrow();
         self.is_frugal() && newest.is_none_or(|(hash, at)| hash != block || at.elapsed() > FRESH)
     }
 
     /// Turns handshakes of unknown registrations into hints. Without UDP, they are the only sign of a new or restarted
     /// peer. Runs until it is aborted.
-    pub async fn follow_handshakes(self: Arc<Self>, links: Links) {
+    pub(crate) async fn follow_handshakes(self: Arc<Self>, links: Links) {
         let mut known = 0;
         loop {
             tokio::time::sleep(HANDSHAKES_EVERY).await;

@@ -93,14 +93,14 @@ pub(crate) struct Schedule {
 }
 
 impl Schedule {
-    pub fn new(idle_ms: u64) -> Self {
+    pub(super) fn new(idle_ms: u64) -> Self {
         Self {
             idle_ms,
             ..Self::default()
         }
     }
 
-    pub fn hint(&mut self, now: u64, reason: Reason) {
+    pub(super) fn hint(&mut self, now: u64, reason: Reason) {
         let lane = self.lanes.entry(reason).or_default();
         if !lane.hinted && now > lane.polled + HINT_QUIET_MS {
             lane.gap_ms = 0;
@@ -108,17 +108,17 @@ impl Schedule {
         lane.hinted = true;
     }
 
-    pub fn set_concern(&mut self, now: u64, concern: Option<Reason>) {
+    pub(super) fn set_concern(&mut self, now: u64, concern: Option<Reason>) {
         if concern != self.concern.map(|(reason, _)| reason) {
             self.concern = concern.map(|reason| (reason, now));
         }
     }
 
-    pub fn observe_block_time(&mut self, block_ms: u64) {
+    pub(super) fn observe_block_time(&mut self, block_ms: u64) {
         self.block_ms = Some(self.block_ms.map_or(block_ms, |known| known.min(block_ms)));
     }
 
-    pub fn record(&mut self, poll: Poll) {
+    pub(super) fn record(&mut self, poll: Poll) {
         self.last_started = poll.started;
         self.last_duration_ms = poll.ended - poll.started;
         let full = needs_newest_block(poll.reason);
@@ -144,7 +144,7 @@ impl Schedule {
     }
 
     /// The time of the next poll, not before `now`, and its reason.
-    pub fn next(&self, now: u64) -> (u64, Option<Reason>) {
+    pub(super) fn next(&self, now: u64) -> (u64, Option<Reason>) {
         let hints = self.lanes.iter().filter(|(_, lane)| lane.hinted);
         let hints = hints.map(|(reason, lane)| (lane.polled + lane.gap_ms, *reason));
         let mut next = (now.max(self.last_started + self.idle_ms), None);

@@ -58,7 +58,7 @@ impl Orders {
     }
 
     /// Whether the response will show a trade that is still open.
-    pub fn has_open(&self) -> bool {
+    pub(crate) fn has_open(&self) -> bool {
         let is_open = |latest: &_| {
             matches!(
                 latest,
@@ -68,17 +68,17 @@ impl Orders {
         lock(&self.results).latest.iter().any(is_open)
     }
 
-    pub fn wake(&self) {
+    pub(crate) fn wake(&self) {
         self.complete.notify_one();
     }
 
     /// Waits for [`Self::wake`]. It is safe to cancel.
-    pub async fn woken(&self) {
+    pub(crate) async fn woken(&self) {
         self.complete.notified().await;
     }
 
     /// The latest progress of each order. `None` means that the driver has not confirmed it.
-    pub fn take(&self) -> Vec<Option<Progress>> {
+    pub(crate) fn take(&self) -> Vec<Option<Progress>> {
         std::mem::take(&mut lock(&self.results).latest)
     }
 }

@@ -17,7 +17,7 @@ const PUBLISHED_EARLY_MAX: usize = 128;
 impl Trading {
     /// Carries out the ledger's effects in order, so an offer is in the outbox before it is sent. Returns outbox lines
     /// to sync in the background.
-    pub async fn perform(
+    pub(crate) async fn perform(
         &mut self,
         now: u64,
         log: &impl Applied,

@@ -24,7 +24,7 @@ pub(super) struct Logger {
 }
 
 impl Logger {
-    pub fn new(cx: Arc<Context>) -> Self {
+    pub(super) fn new(cx: Arc<Context>) -> Self {
         Self {
             cx,
             refusals: BTreeMap::new(),
@@ -33,7 +33,7 @@ impl Logger {
         }
     }
 
-    pub fn news(&mut self, now: u64, news: &News, removals: &Removals) {
+    pub(super) fn news(&mut self, now: u64, news: &News, removals: &Removals) {
         let me = self.cx.config.token;
         let line = || {
             let (severity, text) = messages::of_ledger(me, news)?;
@@ -75,7 +75,7 @@ impl Logger {
     }
 
     /// Logs a line that any trade may cause.
-    pub fn routine(&mut self, now: u64, line: impl FnOnce() -> Option<(Severity, String)>) {
+    pub(super) fn routine(&mut self, now: u64, line: impl FnOnce() -> Option<(Severity, String)>) {
         match self.count_line(now) {
             true => self.say(line),
             false => self.debug(line),
@@ -90,7 +90,7 @@ impl Logger {
     }
 
     /// Reports the lines that the previous second has left out.
-    pub fn advance(&mut self, now: u64) {
+    pub(super) fn advance(&mut self, now: u64) {
         if now / 1_000 == self.second {
             return;
         }

@@ -113,14 +113,14 @@ impl ChallengeRefused {
 
 /// The time of the last quote of each address and member. They are apart so that addresses cannot evict members.
 #[derive(Default)]
-pub struct RateLimiter {
+pub(super) struct RateLimiter {
     addresses: BTreeMap<IpAddr, u64>,
     members: BTreeMap<Token, u64>,
 }
 
 impl RateLimiter {
     /// The error is the time to wait, in milliseconds.
-    pub fn ask(&mut self, who: Asker, now_ms: u64) -> Result<(), u64> {
+    pub(super) fn ask(&mut self, who: Asker, now_ms: u64) -> Result<(), u64> {
         match who {
             Asker::Owner => Ok(()),
             Asker::Address(from) => ask(&mut self.addresses, client_key(from), now_ms),
@@ -128,7 +128,7 @@ impl RateLimiter {
         }
     }
 
-    pub fn count(&mut self, who: Asker, now_ms: u64) {
+    pub(super) fn count(&mut self, who: Asker, now_ms: u64) {
         match who {
             Asker::Owner => {}
             Asker::Address(from) => count(&mut self.addresses, client_key(from), now_ms),

@@ -13,12 +13,12 @@ use std::sync::Arc;
 use synod_attest::{Document, Endorsements, PlatformId, Policy, TrustRoots, Verdict, quote};
 use synod_collateral::{Cache, CollateralError, Floors, Place, PlaceRefused, source};
 
-pub struct CollateralProvider {
+pub(super) struct CollateralProvider {
     cache: Option<Cache>,
     floors: Arc<Floors>,
 }
 
-pub struct Collateral {
+pub(super) struct Collateral {
     pub platform: PlatformId,
     pub endorsements: Arc<Endorsements>,
 }
@@ -34,7 +34,7 @@ impl Collateral {
 
 impl CollateralProvider {
     /// `agent` is the guest agent's socket: a simulator has the collateral of its own root.
-    pub fn new(config: &Config, agent: &Path) -> Result<Self, PlaceRefused> {
+    pub(super) fn new(config: &Config, agent: &Path) -> Result<Self, PlaceRefused> {
         let floors: Arc<Floors> = Arc::default();
         let cache = |place: Place| Cache::new(source(&place), Arc::clone(&floors));
         Ok(Self {
@@ -43,13 +43,13 @@ impl CollateralProvider {
         })
     }
 
-    pub fn saving_in(mut self, dir: &Path) -> Self {
+    pub(super) fn saving_in(mut self, dir: &Path) -> Self {
         self.cache = self.cache.map(|cache| cache.saving_in(dir));
         self
     }
 
     /// `None` if there is no source, or if the quote has an untrusted root or names no platform.
-    pub async fn fetch(
+    pub(super) async fn fetch(
         &self,
         bytes: &[u8],
         trust_roots: &TrustRoots,
@@ -70,13 +70,13 @@ impl CollateralProvider {
     }
 
     /// The collateral in the document, if there is no source.
-    pub fn attached(&self, document: &Document) -> Option<Collateral> {
+    pub(super) fn attached(&self, document: &Document) -> Option<Collateral> {
         Collateral::of(document).filter(|_| self.cache.is_none())
     }
 
     /// The collateral in the document, while the source fails. A peer can attach Intel's early collateral, whose later
     /// dates would extend a grace period. It must not be recorded either, or the source's would then count as older.
-    pub fn substitute(&self, document: &Document, policy: &Policy) -> Option<Collateral> {
+    pub(super) fn substitute(&self, document: &Document, policy: &Policy) -> Option<Collateral> {
         let with = Collateral::of(document).filter(|_| policy.out_of_date_grace_s == 0)?;
         self.floors
             .admit(with.platform, &with.endorsements, "the evidence itself")
@@ -85,7 +85,7 @@ impl CollateralProvider {
     }
 
     /// The policy, changed to reject older collateral than was already verified for this quote's platform.
-    pub fn with_floor(&self, policy: &Policy, bytes: &[u8]) -> Policy {
+    pub(super) fn with_floor(&self, policy: &Policy, bytes: &[u8]) -> Policy {
         let mut policy = policy.clone();
         if let Ok(platform) = quote::platform_id(bytes) {
             let least = self.floors.evaluation_number(platform);
@@ -96,7 +96,11 @@ impl CollateralProvider {
 
     /// Raises the floors to collateral whose signatures verified. Fails if the verdict would admit a node on older
     /// collateral or revocation lists than were seen before.
-    pub fn record(&self, with: &Collateral, verdict: &Verdict) -> Result<(), CollateralError> {
+    pub(super) fn record(
+        &self,
+        with: &Collateral,
+        verdict: &Verdict,
+    ) -> Result<(), CollateralError> {
         let Some(platform) = verdict.platform() else {
             return Ok(());
         };
@@ -124,7 +128,7 @@ impl CollateralProvider {
     }
 
     /// The error for the operator. `trouble` is why the fetch failed.
-    pub fn missing(
+    pub(super) fn missing(
         &self,
         fmspc: &str,
         remedy: &'static str,
@@ -142,7 +146,7 @@ impl CollateralProvider {
 }
 
 /// Whether the source is down. A peer's collateral never overrules an answer that the source has given.
-pub fn is_outage(why: &CollateralError) -> bool {
+pub(super) fn is_outage(why: &CollateralError) -> bool {
     matches!(
         why,
         CollateralError::Unreachable { .. }

@@ -20,7 +20,7 @@ enum Priority {
 }
 
 #[derive(Default)]
-pub struct QuoteQueue(Mutex<State>);
+pub(super) struct QuoteQueue(Mutex<State>);
 
 #[derive(Default)]
 struct State {
@@ -39,18 +39,18 @@ struct Request {
 }
 
 /// A place in the queue. Dropping it cancels the request, or ends its turn.
-pub struct Ticket {
+pub(super) struct Ticket {
     queue: Arc<QuoteQueue>,
     number: u64,
     start: Arc<Notify>,
 }
 
 impl QuoteQueue {
-    pub fn own(self: &Arc<Self>) -> Ticket {
+    pub(super) fn own(self: &Arc<Self>) -> Ticket {
         self.push(&mut lock(&self.0), Priority::Own, None)
     }
 
-    pub fn join(self: &Arc<Self>, who: Asker) -> Result<Ticket, ChallengeRefused> {
+    pub(super) fn join(self: &Arc<Self>, who: Asker) -> Result<Ticket, ChallengeRefused> {
         let (priority, kind, member) = match who {
             Asker::Owner | Asker::Address(_) => (Priority::Client, "API clients", None),
             Asker::Member { token, admitted } => match admitted {
@@ -123,7 +123,7 @@ impl State {
 
 impl Ticket {
     /// Waits until this request may take its quote.
-    pub async fn turn(self) -> Self {
+    pub(super) async fn turn(self) -> Self {
         self.start.notified().await;
         self
     }

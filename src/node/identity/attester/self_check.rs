@@ -12,7 +12,7 @@ const INSTANCE_CHECK: &str = "instance id";
 const VALUE_MAX: usize = 640;
 const CUT: char = '…';
 /// Why the node must not run on this evidence, and the remedy. `None` if it may run.
-pub fn objection(verdict: &Verdict, config: &Config) -> Option<(String, &'static str)> {
+pub(super) fn objection(verdict: &Verdict, config: &Config) -> Option<(String, &'static str)> {
     let Class::Refused(reason) = verdict.class() else {
         return None;
     };
@@ -76,7 +76,7 @@ fn short(value: &str) -> String {
 }
 
 /// With a development option the node is UNATTESTED even if the quote verifies, because it may be of another instance.
-pub fn shown(verdict: &Verdict, config: &Config) -> String {
+pub(super) fn shown(verdict: &Verdict, config: &Config) -> String {
     let text = verdict.to_string();
     if config.node_name.is_none() && !config.insecure_unattested_peers {
         return text;

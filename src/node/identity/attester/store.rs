@@ -26,21 +26,21 @@ pub struct Held {
 }
 
 #[derive(Default)]
-pub struct EvidenceStore {
+pub(super) struct EvidenceStore {
     pub current: Option<Arc<Held>>,
     previous: Option<Arc<Held>>,
     pending: VecDeque<Arc<Held>>,
 }
 
 impl EvidenceStore {
-    pub fn add(&mut self, held: Arc<Held>) {
+    pub(super) fn add(&mut self, held: Arc<Held>) {
         if self.pending.len() == PENDING_MAX {
             self.pending.pop_front();
         }
         self.pending.push_back(held);
     }
 
-    pub fn adopt(&mut self, hash: Hash) -> Option<Arc<Held>> {
+    pub(super) fn adopt(&mut self, hash: Hash) -> Option<Arc<Held>> {
         if let Some(current) = self.current.as_ref().filter(|held| held.hash == hash) {
             return Some(Arc::clone(current));
         }
@@ -53,7 +53,7 @@ impl EvidenceStore {
         Some(held)
     }
 
-    pub fn find(&self, hash: Hash) -> Option<Arc<Held>> {
+    pub(super) fn find(&self, hash: Hash) -> Option<Arc<Held>> {
         let registered = self.current.iter().chain(&self.previous);
         registered
             .chain(&self.pending)

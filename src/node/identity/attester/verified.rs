@@ -12,14 +12,14 @@ const MEMBERS_MAX: usize = 128;
 
 /// Each member's boots, oldest first.
 #[derive(Default)]
-pub struct VerifiedEvidence(BTreeMap<Token, Vec<Arc<Evidence>>>);
+pub(super) struct VerifiedEvidence(BTreeMap<Token, Vec<Arc<Evidence>>>);
 
 fn session(evidence: &Evidence) -> SessionPublic {
     SessionPublic(evidence.document.statement.binding.session_public)
 }
 
 impl VerifiedEvidence {
-    pub fn add(&mut self, evidence: Evidence) {
+    pub(super) fn add(&mut self, evidence: Evidence) {
         let token = Token(evidence.document.statement.binding.token);
         if self.0.len() == MEMBERS_MAX && !self.0.contains_key(&token) {
             let members = self.0.iter();
@@ -35,11 +35,11 @@ impl VerifiedEvidence {
         boots.push(Arc::new(evidence));
     }
 
-    pub fn newest(&self, token: Token) -> Option<Arc<Evidence>> {
+    pub(super) fn newest(&self, token: Token) -> Option<Arc<Evidence>> {
         self.0.get(&token)?.last().cloned()
     }
 
-    pub fn find(&self, key: &SessionPublic) -> Option<Arc<Evidence>> {
+    pub(super) fn find(&self, key: &SessionPublic) -> Option<Arc<Evidence>> {
         let mut all = self.0.values().flatten();
         all.find(|it| session(it) == *key).cloned()
     }

@@ -67,7 +67,7 @@ fn confirmed(why: Failed, listed: Option<&Member>, now: u64) -> Failed {
 
 impl Renewer {
     /// Returns only when the node must register again, with the reason.
-    pub async fn run(self, registered_until: u64) -> String {
+    pub(crate) async fn run(self, registered_until: u64) -> String {
         let mut renewal = Renewal::new(self.now(), registered_until);
         self.metrics.evidence_until(registered_until);
         let mut in_flight: Option<BoxFuture<'_, Event>> = None;

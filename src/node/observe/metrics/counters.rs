@@ -20,7 +20,7 @@ pub(super) struct FrameCounters {
 }
 
 impl FrameCounters {
-    pub fn for_path(family: &Family<Labels, Counter>, path: PeerPath) -> Self {
+    pub(super) fn for_path(family: &Family<Labels, Counter>, path: PeerPath) -> Self {
         Self {
             family: family.clone(),
             path: Some(path),
@@ -28,7 +28,7 @@ impl FrameCounters {
         }
     }
 
-    pub fn inc(&self, kind: Kind) {
+    pub(super) fn inc(&self, kind: Kind) {
         let create = || {
             let mut labels = vec![("kind", kind.name().to_owned())];
             labels.extend(self.path.map(|path| ("way", path.name().to_owned())));
@@ -39,12 +39,12 @@ impl FrameCounters {
         }
     }
 
-    pub fn get(&self, kind: Kind) -> Option<u64> {
+    pub(super) fn get(&self, kind: Kind) -> Option<u64> {
         let at = Kind::ALL.iter().position(|known| *known == kind)?;
         Some(self.handles[at].get()?.get())
     }
 
-    pub fn read(&self) -> BTreeMap<String, u64> {
+    pub(super) fn read(&self) -> BTreeMap<String, u64> {
         let all = Kind::ALL.iter().zip(&self.handles);
         all.filter_map(|(kind, handle)| Some((kind.name().to_owned(), handle.get()?.get())))
             .collect()
@@ -58,13 +58,13 @@ pub(super) struct LabelledCounters {
 }
 
 impl LabelledCounters {
-    pub fn inc_by(&self, label: &'static str, value: &'static str, count: u64) {
+    pub(super) fn inc_by(&self, label: &'static str, value: &'static str, count: u64) {
         let create = || self.family.get_or_create_owned(&[(label, value)]);
         let mut handles = lock(&self.handles);
         handles.entry(value).or_insert_with(create).inc_by(count);
     }
 
-    pub fn read(&self) -> BTreeMap<String, u64> {
+    pub(super) fn read(&self) -> BTreeMap<String, u64> {
         let handles = lock(&self.handles);
         BTreeMap::from_iter(handles.iter().map(|(k, n)| ((*k).to_owned(), n.get())))
     }

@@ -34,7 +34,7 @@ pub(super) struct Background<'a> {
 
 impl<'a> Background<'a> {
     /// Starts the webhook, so that it gets the alerts of all other tasks.
-    pub fn new(member: &'a Member<'a>) -> Self {
+    pub(super) fn new(member: &'a Member<'a>) -> Self {
         let (node, config) = (member.node, &member.node.config);
         let (signer, signers) = watch::channel((
             member.membership.incarnation,
@@ -63,7 +63,7 @@ impl<'a> Background<'a> {
         }
     }
 
-    pub fn verify_peers(
+    pub(super) fn verify_peers(
         &mut self,
         admissions: Arc<Admissions>,
         links: &Links,
@@ -95,7 +95,11 @@ impl<'a> Background<'a> {
         changes
     }
 
-    pub fn watch_contract(&mut self, gate: &Arc<Fence>, links: &Links) -> mpsc::Receiver<Sight> {
+    pub(super) fn watch_contract(
+        &mut self,
+        gate: &Arc<Fence>,
+        links: &Links,
+    ) -> mpsc::Receiver<Sight> {
         let (member, config, polls) = (self.member, &self.member.node.config, &self.member.polls);
         let hints = polls.clone().follow_handshakes(links.clone());
         self.tasks.spawn(hints);
@@ -122,7 +126,7 @@ impl<'a> Background<'a> {
     }
 
     /// Warns of low gas, of a coming TCB update, and of a driver that hangs.
-    pub fn monitor_health(&mut self) {
+    pub(super) fn monitor_health(&mut self) {
         let (member, node) = (self.member, self.member.node);
         let notifier = || node.commands.notifier.clone();
         let gas = GasMonitor {
@@ -146,7 +150,7 @@ impl<'a> Background<'a> {
     }
 
     /// Warns of members whose program cannot follow the log, and of those that the log distrusts.
-    pub fn monitor_members(&mut self, log: &Log, fence: &Arc<Fence>, links: &Links) {
+    pub(super) fn monitor_members(&mut self, log: &Log, fence: &Arc<Fence>, links: &Links) {
         let node = self.member.node;
         self.tasks.spawn(confidence::monitor(
             node.config.token,
@@ -164,7 +168,7 @@ impl<'a> Background<'a> {
     }
 
     /// Gives the etcd API its log, which starts watches and the leader's duties, and reports the NOSPACE alarm.
-    pub fn serve_etcd(&mut self, log: &Log) {
+    pub(super) fn serve_etcd(&mut self, log: &Log) {
         let node = self.member.node;
         let (etcd, notifier) = (node.etcd.clone(), node.commands.notifier.clone());
         self.tasks.spawn(etcd.clone().run(log.handle()));
@@ -174,7 +178,7 @@ impl<'a> Background<'a> {
     }
 
     /// Renews the registration, and replaces it if it expires.
-    pub fn stay_registered(
+    pub(super) fn stay_registered(
         &mut self,
         log: &Log,
         links: &Links,
@@ -210,7 +214,7 @@ impl<'a> Background<'a> {
     }
 
     /// Aborts all tasks but the webhook's at once. The returned future lets that one deliver its last alerts.
-    pub fn stop(self) -> impl Future<Output = ()> + use<'a> {
+    pub(super) fn stop(self) -> impl Future<Output = ()> + use<'a> {
         drop(self.tasks);
         let webhook = self.webhook;
         async move {

@@ -63,7 +63,7 @@ pub(super) fn sign_log_with(log: &Log, key: Arc<SessionKey>) {
 
 impl Registrar {
     /// Returns only if no key can be generated.
-    pub async fn run(
+    pub(super) async fn run(
         self,
         mut own: Member,
         pending: PendingSession,

@@ -14,7 +14,12 @@ use tempfile::TempDir;
 const EACH: u64 = 100;
 
 /// Opens a node on this disk, without connecting it.
-pub async fn boot(world: &World, token: u64, drive: &Drive, mute: Mute) -> Result<Node, OpenError> {
+pub(super) async fn boot(
+    world: &World,
+    token: u64,
+    drive: &Drive,
+    mute: Mute,
+) -> Result<Node, OpenError> {
     let (fence, post) = world.door(token, mute);
     let dir = TempDir::new().unwrap(); // It stays empty.
     let (files, settings) = (drive.files(Token(token))?, settings(token, dir.path()));
@@ -29,7 +34,7 @@ async fn start(world: &mut World, token: u64, drive: &Drive, mute: Mute) {
 }
 
 /// Three members with a log, and their disks.
-pub async fn born() -> (World, BTreeMap<u64, Drive>) {
+pub(super) async fn born() -> (World, BTreeMap<u64, Drive>) {
     let mut world = World::asleep();
     let drives: BTreeMap<u64, Drive> = (1..=3).map(|token| (token, Drive::default())).collect();
     for (token, drive) in &drives {

@@ -11,12 +11,12 @@ use std::collections::BTreeMap;
 use std::io;
 use synod_wire::Token;
 
-pub const ME: Token = Token(1);
+pub(super) const ME: Token = Token(1);
 /// Outcomes of the unsynced writes that are tried for each failure.
 const CHANCES: u64 = 3;
 
 #[derive(Clone, Default)]
-pub struct Model {
+pub(super) struct Model {
     /// A restart must find these entries.
     required: BTreeMap<u64, LogEntry>,
     /// It may find these, and no others.
@@ -25,7 +25,7 @@ pub struct Model {
 }
 
 impl Model {
-    pub async fn add(&mut self, store: &LogStore, entries: Vec<LogEntry>) -> io::Result<()> {
+    pub(super) async fn add(&mut self, store: &LogStore, entries: Vec<LogEntry>) -> io::Result<()> {
         let by_index = || entries.iter().map(|it| (it.log_id.index, it.clone()));
         self.allowed.extend(by_index());
         append(store, entries.clone()).await?;
@@ -34,13 +34,18 @@ impl Model {
     }
 
     /// Appends entries of about these lengths together.
-    pub async fn append(&mut self, store: &LogStore, term: u64, lens: &[usize]) -> io::Result<()> {
+    pub(super) async fn append(
+        &mut self,
+        store: &LogStore,
+        term: u64,
+        lens: &[usize],
+    ) -> io::Result<()> {
         let entry = |(index, len): (u64, &usize)| normal(id(term, index), index, large(*len));
         self.add(store, (next(store)..).zip(lens).map(entry).collect())
             .await
     }
 
-    pub async fn raise(
+    pub(super) async fn raise(
         &mut self,
         store: &LogStore,
         term: u64,
@@ -50,7 +55,7 @@ impl Model {
         self.add(store, vec![raise]).await
     }
 
-    pub async fn truncate_after(&mut self, store: &LogStore, last: u64) -> io::Result<()> {
+    pub(super) async fn truncate_after(&mut self, store: &LogStore, last: u64) -> io::Result<()> {
         self.required.retain(|index, _| *index <= last);
         let id = self.required[&last].log_id;
         store.truncate_after(Some(id)).await?;
@@ -58,7 +63,7 @@ impl Model {
         Ok(())
     }
 
-    pub async fn purge(&mut self, store: &LogStore, upto: u64) -> io::Result<()> {
+    pub(super) async fn purge(&mut self, store: &LogStore, upto: u64) -> io::Result<()> {
         let id = self.required[&upto].log_id;
         self.required.retain(|index, _| *index > upto);
         store.purge(id).await?;
@@ -66,14 +71,14 @@ impl Model {
         Ok(())
     }
 
-    pub async fn vote(&mut self, store: &LogStore, term: u64) -> io::Result<()> {
+    pub(super) async fn vote(&mut self, store: &LogStore, term: u64) -> io::Result<()> {
         store.save_vote(vote(term, 3, true)).await?;
         self.vote = store.vote();
         Ok(())
     }
 
     /// Restarts on the drive, checks the log, and requires all that it holds from now on.
-    pub async fn restart(&mut self, drive: &Drive, when: &str) -> LogStore {
+    pub(super) async fn restart(&mut self, drive: &Drive, when: &str) -> LogStore {
         let store = drive.log(ME).unwrap_or_else(|why| panic!("{when}: {why}"));
         let found = store.entries(0..u64::MAX).await.unwrap();
         let mut pairs = found.iter().zip(found.iter().skip(1));
@@ -95,7 +100,7 @@ impl Model {
     }
 }
 
-pub fn next(store: &LogStore) -> u64 {
+pub(super) fn next(store: &LogStore) -> u64 {
     store.last().map_or(0, |last| last.index + 1)
 }
 
@@ -125,7 +130,7 @@ async fn work(store: &LogStore, model: &mut Model) -> io::Result<()> {
 
 /// Opens a copy of the drive, works and closes it, with a failure at each step in turn. Returns the number of steps,
 /// and the drive of the run without a failure.
-pub async fn fail_at_each_step(
+pub(super) async fn fail_at_each_step(
     (drive, model): (&Drive, &Model),
     work: impl AsyncFn(&LogStore, &mut Model) -> io::Result<()>,
 ) -> (u64, Drive) {
@@ -173,7 +178,7 @@ async fn survives(failed: &Drive, model: &Model, step: u64) {
 }
 
 /// A running log on segments, after one write for each list of entry lengths.
-pub async fn running(writes: &[&[usize]]) -> (Drive, LogStore, Model) {
+pub(super) async fn running(writes: &[&[usize]]) -> (Drive, LogStore, Model) {
     let (drive, mut model) = (Drive::default(), Model::default());
     let store = drive.log(ME).unwrap();
     for lens in writes {

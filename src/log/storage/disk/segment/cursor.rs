@@ -11,11 +11,11 @@ use synod_wire::Hash;
 const READ_AHEAD_BYTES: u64 = 16 << 10;
 
 /// The outer error is the disk's. The inner one says which bytes are invalid.
-pub type Checked<T> = io::Result<Result<T, String>>;
+pub(super) type Checked<T> = io::Result<Result<T, String>>;
 
 /// The start of a record.
 #[derive(Clone, Copy, serde::Serialize, serde::Deserialize)]
-pub struct Position {
+pub(super) struct Position {
     pub index: u64,
     pub offset: u64,
     /// The chain hash of the previous entry.
@@ -23,14 +23,14 @@ pub struct Position {
 }
 
 impl Position {
-    pub fn advance(&mut self, header: &Header) {
+    pub(super) fn advance(&mut self, header: &Header) {
         self.index += 1;
         self.offset += header.record_len();
         self.before = header.hash;
     }
 }
 
-pub struct Cursor<'a> {
+pub(super) struct Cursor<'a> {
     file: &'a dyn Page,
     salt: u64,
     pub position: Position,
@@ -41,7 +41,7 @@ pub struct Cursor<'a> {
 }
 
 impl<'a> Cursor<'a> {
-    pub fn new(file: &'a dyn Page, salt: u64, position: Position, limit: u64) -> Self {
+    pub(super) fn new(file: &'a dyn Page, salt: u64, position: Position, limit: u64) -> Self {
         Self {
             file,
             salt,
@@ -53,11 +53,11 @@ impl<'a> Cursor<'a> {
     }
 
     /// Passes a record without reading its entry.
-    pub fn skip(&mut self) -> Checked<()> {
+    pub(super) fn skip(&mut self) -> Checked<()> {
         Ok(self.header()?.map(|header| self.position.advance(&header)))
     }
 
-    pub fn record(&mut self) -> Checked<(Header, Record)> {
+    pub(super) fn record(&mut self) -> Checked<(Header, Record)> {
         let header = match self.header()? {
             Ok(header) => header,
             Err(why) => return Ok(Err(why)),

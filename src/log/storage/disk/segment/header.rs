@@ -11,9 +11,9 @@ use synod_wire::Hash;
 
 const NUMBERS_LEN: usize = 6 * 8;
 const FIELDS_LEN: usize = NUMBERS_LEN + 32;
-pub const HEADER_LEN: usize = FIELDS_LEN + 8;
+pub(crate) const HEADER_LEN: usize = FIELDS_LEN + 8;
 
-pub struct Header {
+pub(super) struct Header {
     /// Random for each segment. Clients never see it, so no value can pass for a header.
     pub salt: u64,
     /// The length of the entry.
@@ -29,7 +29,7 @@ pub struct Header {
 }
 
 impl Header {
-    pub fn encode(&self, at: u64) -> [u8; HEADER_LEN] {
+    pub(super) fn encode(&self, at: u64) -> [u8; HEADER_LEN] {
         let (term, index) = (
             self.committed.map_or(0, |id| id.term),
             log_index(self.committed),
@@ -44,7 +44,7 @@ impl Header {
     }
 
     /// `None` unless `bytes` begin with a header that was written at this offset.
-    pub fn parse(bytes: &[u8], at: u64) -> Option<Self> {
+    pub(super) fn parse(bytes: &[u8], at: u64) -> Option<Self> {
         let (fields, check) = bytes.get(..HEADER_LEN)?.split_at(FIELDS_LEN);
         let numbers = fields.as_chunks::<8>().0.first_chunk::<6>()?;
         let [salt, len, synced, epoch, term, index] = numbers.map(u64::from_be_bytes);
@@ -59,7 +59,7 @@ impl Header {
     }
 
     /// The length of the header and its entry.
-    pub fn record_len(&self) -> u64 {
+    pub(super) fn record_len(&self) -> u64 {
         self.len.saturating_add(HEADER_LEN as u64)
     }
 }

@@ -9,7 +9,7 @@
 //! ```
 
 #[cfg(test)]
-pub mod tests;
+pub(crate) mod tests;
 
 use crate::format::record::Record;
 use crate::format::types::LogId;
@@ -30,7 +30,7 @@ const CHECK_LEN: usize = 8;
 const OVERHEAD: usize = 2 + CHECK_LEN;
 
 /// The entries of this epoch that follow the chain hash `before`.
-pub fn read(
+pub(crate) fn read(
     file: &dyn StorageBackend,
     epoch: u64,
     before: Hash,

@@ -29,7 +29,7 @@ pub(in crate::http::server) struct AppAccess {
 }
 
 impl AppAccess {
-    pub fn is_admitted(&self) -> bool {
+    pub(crate) fn is_admitted(&self) -> bool {
         let log = self.node.as_ref().and_then(|node| node.replica());
         let decided = log.and_then(|log| {
             log.handle::<Namespaces>()
@@ -39,7 +39,7 @@ impl AppAccess {
     }
 
     /// The response to an application that is not admitted. A node that is catching up may not know better yet.
-    pub fn refuse<B>(&self, request: &Request<B>) -> Response {
+    pub(crate) fn refuse<B>(&self, request: &Request<B>) -> Response {
         let readable = self.node.as_ref().map_or(Ok(()), |node| node.readable());
         let is_grpc = request
             .headers()
@@ -54,7 +54,7 @@ impl AppAccess {
     }
 
     /// Ends when a connection that has been served belongs to a removed application.
-    pub async fn revoked(&self, was_served: impl Fn() -> bool) {
+    pub(crate) async fn revoked(&self, was_served: impl Fn() -> bool) {
         while !was_served() || self.is_admitted() {
             tokio::time::sleep(CHECK_INTERVAL).await;
         }

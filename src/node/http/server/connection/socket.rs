@@ -27,7 +27,7 @@ pub(super) struct Socket<S> {
 }
 
 impl<S: Unpin> Socket<S> {
-    pub fn new(stream: S) -> Self {
+    pub(super) fn new(stream: S) -> Self {
         Self {
             stream,
             writes: Arc::default(),

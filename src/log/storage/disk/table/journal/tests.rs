@@ -20,7 +20,7 @@ fn records(lens: &[usize]) -> Vec<Record> {
 }
 
 /// The padding after release 0.2.0 has made these writes, if it held `old`.
-pub fn written(old: &[u8], epoch: u64, writes: &[&[Record]]) -> Vec<u8> {
+pub(crate) fn written(old: &[u8], epoch: u64, writes: &[&[Record]]) -> Vec<u8> {
     let (mut image, mut bytes) = (vec![0; HEAD_ROOM], old.to_vec());
     for write in writes {
         let head = head(epoch, image.len().try_into().unwrap());
