@@ -3,159 +3,7 @@
 use super::tree::{block, dependencies, folder, none, packages, read, rows, rust_files, short};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// Who may depend on whom; the picture in ARCHITECTURE.md says the same, and a package that is missing here is refused.
-const ARROWS: &[(&str, &[&str])] = &[
-    ("synod", &["cli"]),
-    (
-        "cli",
-        &[
-            "guard",
-            "deploy",
-            "import",
-            "audit",
-            "demo",
-            "command",
-            "node",
-            "client",
-            "receipt",
-            "proof",
-            "api",
-            "etcd",
-            "net",
-            "chain",
-            "agent",
-            "collateral",
-            "attest",
-            "wire",
-            "input",
-        ],
-    ),
-    (
-        "guard",
-        &[
-            "command",
-            "client",
-            "etcd",
-            "agent",
-            "wire",
-            "input",
-            "directory",
-            "mount",
-        ],
-    ),
-    (
-        "deploy",
-        &[
-            "audit", "demo", "command", "node", "api", "chain", "attest", "wire", "devchain",
-            "input",
-        ],
-    ),
-    ("import", &["command", "api", "etcd", "input"]),
-    (
-        "audit",
-        &[
-            "command",
-            "node",
-            "receipt",
-            "proof",
-            "api",
-            "net",
-            "chain",
-            "agent",
-            "collateral",
-            "attest",
-            "wire",
-            "input",
-        ],
-    ),
-    (
-        "demo",
-        &[
-            "command",
-            "node",
-            "api",
-            "etcd",
-            "net",
-            "chain",
-            "agent",
-            "attest",
-            "wire",
-            "simulator",
-            "devchain",
-            "input",
-        ],
-    ),
-    (
-        "command",
-        &["api", "etcd", "chain", "attest", "wire", "input"],
-    ),
-    (
-        "node",
-        &[
-            "api",
-            "net",
-            "replica",
-            "counter",
-            "monotonic",
-            "receipt",
-            "proof",
-            "etcd",
-            "kv",
-            "log",
-            "cluster",
-            "ledger",
-            "chain",
-            "agent",
-            "collateral",
-            "attest",
-            "wire",
-            "input",
-            "backup",
-        ],
-    ),
-    (
-        "client",
-        &[
-            "tls", "receipt", "proof", "chain", "agent", "attest", "wire",
-        ],
-    ),
-    (
-        "counter",
-        &["kv", "monotonic", "log", "ledger", "proof", "wire"],
-    ),
-    ("monotonic", &["log", "proof", "wire"]),
-    ("receipt", &["proof", "attest", "wire"]),
-    ("proof", &["wire"]),
-    ("etcd", &["kv", "log", "wire"]),
-    ("kv", &["log", "proof", "wire"]),
-    ("replica", &["cluster", "log", "proof", "wire"]),
-    ("log", &["proof", "wire"]),
-    ("cluster", &["wire"]),
-    ("net", &["tls", "attest", "input", "wire"]),
-    ("api", &["chain", "proof", "wire"]),
-    ("ledger", &["wire"]),
-    ("chain", &["tls", "attest", "proof", "wire", "input"]),
-    ("agent", &["attest"]),
-    ("collateral", &["attest", "input"]),
-    ("attest", &["input"]),
-    ("backup", &["agent", "wire"]),
-    ("mount", &["directory"]),
-    ("directory", &[]),
-    ("input", &[]),
-    ("tls", &[]),
-    ("wire", &[]),
-    ("base2histogram", &[]),
-    ("simulator", &["input"]),
-    ("devchain", &[]),
-    ("model", &[]),
-    (
-        "testing",
-        &["simulator", "devchain", "chain", "attest", "proof", "wire"],
-    ),
-    ("simulation", &["replica", "etcd", "log", "wire"]),
-];
-
-/// Told what happened, answer what to do.
+/// The crates without I/O.
 const PURE: &[&str] = &[
     "input",
     "wire",
@@ -196,14 +44,16 @@ const PURE_DEPENDENCIES: &[&str] = &[
 
 #[test]
 fn crate_dependencies_follow_the_layer_order() {
-    let allowed: BTreeMap<_, _> = ARROWS.iter().copied().collect();
+    let arrows = block(&read("ARCHITECTURE.md"), "<!-- arrows -->").join("\n");
+    let arrows = arrows.lines().map(|line| line.split_once('→').unwrap());
+    let allowed: BTreeMap<_, Vec<_>> = arrows
+        .map(|(from, to)| (from.trim(), to.split_whitespace().collect()))
+        .collect();
     let mut faults = Vec::new();
     for package in packages() {
         let name = short(package["name"].as_str().unwrap()).to_owned();
         let Some(may) = allowed.get(name.as_str()) else {
-            faults.push(format!(
-                "{name}: not in ARROWS of tests/architecture/crates.rs; a new crate is a decision"
-            ));
+            faults.push(format!("{name}: add it to the arrows in ARCHITECTURE.md"));
             continue;
         };
         for (target, _) in dependencies(&package, false)
@@ -229,40 +79,6 @@ fn crate_dependencies_follow_the_layer_order() {
         }
     }
     none("arrows between crates point down", &faults);
-}
-
-#[test]
-fn architecture_diagram_matches_the_checked_table() {
-    let drawn: BTreeMap<String, BTreeSet<String>> =
-        block(&read("ARCHITECTURE.md"), "<!-- arrows -->")
-            .iter()
-            .map(|line| {
-                line.split_once('→')
-                    .unwrap_or_else(|| panic!("expected 'a → b c', found {line:?}"))
-            })
-            .map(|(from, to)| {
-                (
-                    from.trim().to_owned(),
-                    to.split_whitespace()
-                        .filter(|w| *w != "–")
-                        .map(str::to_owned)
-                        .collect(),
-                )
-            })
-            .collect();
-    let checked: BTreeMap<String, BTreeSet<String>> = ARROWS
-        .iter()
-        .map(|(from, to)| {
-            (
-                (*from).to_owned(),
-                to.iter().map(|t| (*t).to_owned()).collect(),
-            )
-        })
-        .collect();
-    assert_eq!(
-        drawn, checked,
-        "ARCHITECTURE.md (left) and ARROWS (right) differ"
-    );
 }
 
 #[test]
