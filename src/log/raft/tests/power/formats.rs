@@ -79,9 +79,14 @@ async fn format_4_migrates_after_a_failure_at_any_step() {
     migrates_after_any_failure(format_4().await).await;
 }
 
-#[tokio::test]
-async fn format_5_and_its_journal_migrate_after_a_failure_at_any_step() {
-    migrates_after_any_failure(format_5().await).await;
+mod slow {
+    use super::*;
+
+    #[tokio::test]
+    #[ignore = ".ci/run"]
+    async fn format_5_and_its_journal_migrate_after_a_failure_at_any_step() {
+        migrates_after_any_failure(format_5().await).await;
+    }
 }
 
 #[tokio::test]

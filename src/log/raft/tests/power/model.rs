@@ -187,13 +187,18 @@ pub(super) async fn running(writes: &[&[usize]]) -> (Drive, LogStore, Model) {
     (drive, store, model)
 }
 
-#[tokio::test]
-async fn acknowledged_entries_survive_and_truncated_ones_stay_away_at_any_step() {
-    for options in [SEGMENTS, TABLE] {
-        let empty = Drive::new(options);
-        empty.log(ME).unwrap().close().await;
-        let (step, _) = fail_at_each_step((&empty, &Model::default()), work).await;
-        assert!(step > 50, "{step} writes and syncs");
+mod slow {
+    use super::*;
+
+    #[tokio::test]
+    #[ignore = ".ci/run"]
+    async fn acknowledged_entries_survive_and_truncated_ones_stay_away_at_any_step() {
+        for options in [SEGMENTS, TABLE] {
+            let empty = Drive::new(options);
+            empty.log(ME).unwrap().close().await;
+            let (step, _) = fail_at_each_step((&empty, &Model::default()), work).await;
+            assert!(step > 50, "{step} writes and syncs");
+        }
     }
 }
 
