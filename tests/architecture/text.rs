@@ -30,11 +30,11 @@ fn no_unfinished_code_or_unscheduled_ignored_tests() {
         let is_image = file == "tests/processes/image.rs";
         let stage = if is_image { "image" } else { "soak" };
         let deferred = format!("{} = \".ci/full {stage}\"]", needles[0]);
-        // The gate runs the simulation's modules named `slow`.
-        let is_simulation = file.starts_with("tests/simulation/") && text.contains("\nmod slow {");
+        // The gate runs the modules named `slow`.
+        let has_slow_module = text.contains("\nmod slow {");
         let slow = format!("{} = \".ci/run\"]", needles[0]);
         for (number, line) in text.lines().enumerate() {
-            let is_scheduled = line.trim() == deferred || is_simulation && line.trim() == slow;
+            let is_scheduled = line.trim() == deferred || has_slow_module && line.trim() == slow;
             if !is_scheduled && needles.iter().any(|needle| line.contains(needle)) {
                 faults.push(format!("{file}:{}: {}", number + 1, line.trim()));
             }
