@@ -1,7 +1,7 @@
 // The experiment controls that `synod up` adds to the web console. Each control sends one prompt command.
 
-/** @typedef {typeof import("../../../../node/console/main.js").host} Host */
-/** @import { Lab } from "../../../../node/console/types.js" */
+/** @typedef {typeof import("../../../node/console/main.js").host} Host */
+/** @import { Lab } from "../../../node/console/types.js" */
 
 /** The network faults in force, in words. @param {Lab} lab */
 function faults({ partition, loss_percent: loss, delay_ms: delay, held }) {
