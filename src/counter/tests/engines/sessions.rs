@@ -72,7 +72,8 @@ async fn retries_count_once_across_a_failover_and_a_restart() {
         1
     );
     world.agree(1).await;
-    let applied = world.engine(1).status().position.index;
+    // The leader's own disk may lag behind what a quorum has committed.
+    let applied = world.engine(1).status().appended;
     // The followers get the leader's entries, which name its wallet, but their acknowledgements are lost.
     world.tap(|from, _, request, answer| {
         from != 1 || answer.is_none() || !request.windows(20).any(|bytes| bytes == [1; 20])
