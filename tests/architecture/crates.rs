@@ -61,7 +61,7 @@ fn crate_dependencies_follow_the_layer_order() {
             .filter(|(_, ours)| *ours)
         {
             if !may.contains(&short(target)) {
-                faults.push(format!("{name} → {}: expected only {may:?}", short(target)));
+                faults.push(format!("{name} → {}", short(target)));
             }
         }
         // tests may stand on the simulated world and on pure crates; the root's tests on everything
@@ -78,7 +78,10 @@ fn crate_dependencies_follow_the_layer_order() {
             }
         }
     }
-    none("arrows between crates point down", &faults);
+    none(
+        "remove the dependency, or add its arrow to ARCHITECTURE.md and its reason to docs/decisions.md",
+        &faults,
+    );
 }
 
 #[test]
@@ -108,7 +111,7 @@ fn pure_crates_do_no_io() {
         for (dependency, ours) in dependencies(&package, false) {
             if !ours && !PURE_DEPENDENCIES.contains(&dependency.as_str()) {
                 faults.push(format!(
-                    "{name} → {dependency}: expected only {PURE_DEPENDENCIES:?}"
+                    "{name} → {dependency}: if it does no I/O, add it to PURE_DEPENDENCIES"
                 ));
             }
         }

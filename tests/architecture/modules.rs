@@ -203,7 +203,10 @@ fn no_module_is_included_from_another_package() {
     let mut faults = Vec::new();
     for (file, text) in rust_files() {
         let lines = text.lines().map(str::trim);
-        let mut includes = lines.filter(|line| line.starts_with("#[path"));
+        let is_include = |line: &&str| {
+            line.starts_with("#[") && line.contains("[path") || line.starts_with("include!")
+        };
+        let mut includes = lines.filter(is_include);
         if includes.any(|line| line.contains("../")) {
             faults.push(file);
         }

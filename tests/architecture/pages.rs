@@ -70,7 +70,10 @@ fn each_journey_of_the_gate_is_a_test() {
         let mut sources = sources.iter().filter(|(file, _)| files.contains(file));
         !sources.any(|(_, text)| defines_test(text, name))
     });
-    none("journeys.txt must name tests that are not ignored", &faults);
+    none(
+        "each line of journeys.txt must be the MODULE::NAME of a process test that is not ignored",
+        &faults,
+    );
 }
 
 #[test]
