@@ -438,7 +438,8 @@ async fn two_register_again_while_the_third_is_dead(world: &mut World, leader: u
             "/receipts/trades/{}",
             trade["trade"]["id"].as_str().context("id")?
         );
-        let receipt = world.get(id, &path).await?;
+        // The follower's link to the leader may still wait for its next attempt, and the node then answers 503.
+        let receipt = eventually(SOON, "a receipt", async || world.get(id, &path).await).await?;
         ensure!(
             receipt["evidence"].as_array().map(Vec::len) == Some(2),
             "{receipt}"
