@@ -28,6 +28,7 @@ const UNPROVED: &str = "this node has installed a snapshot, and has no proof yet
 
 /// The rules of strict signing. The simulation waives each in turn, to show that it is needed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[cfg_attr(not(feature = "simulation"), allow(unreachable_pub))]
 pub enum Rule {
     /// A new session signs only after a quorum of the other voters has confirmed its log.
     Restart,
