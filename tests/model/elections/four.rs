@@ -88,10 +88,6 @@ fn with_a_rule_disabled_four_nodes_elect_a_leader_that_raft_refuses() {
 
 /// Two faults together, and a second election. `benches/campaign model` sets the limit.
 #[test]
-#[expect(
-    clippy::disallowed_methods,
-    reason = "a campaign's size comes from outside the test"
-)]
 #[ignore = ".ci/full soak"]
 fn further_searches_find_nothing_either() {
     let steps = std::env::var("SYNOD_MODEL_STEPS")

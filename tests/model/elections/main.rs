@@ -179,7 +179,6 @@ struct Searched {
 }
 
 /// A breadth-first search that stops after about `most` steps.
-#[expect(clippy::disallowed_methods, reason = "only to say how long it took")]
 fn search_within(synod: Synod, properties: &[&'static str], most: usize) -> Searched {
     let began = std::time::Instant::now();
     let name = std::thread::current().name().unwrap_or_default().to_owned();

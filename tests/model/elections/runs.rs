@@ -5,10 +5,6 @@ use super::state::Budget;
 use super::{CALM, Synod, four, search, three, three_and_a_joiner, two_and_a_joiner};
 
 fn holds(mut synod: Synod) {
-    #[expect(
-        clippy::disallowed_methods,
-        reason = "a campaign may search deeper than a test"
-    )]
     let deeper = std::env::var("SYNOD_MODEL_DEPTH").map_or(0, |n| n.parse().unwrap());
     synod.budget.elections += deeper;
     synod.budget.writes += deeper;

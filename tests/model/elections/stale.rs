@@ -406,10 +406,6 @@ fn without_the_ballots_of_unseated_voters_three_of_four_elect_nobody() {
 
 /// All but the first take minutes, so only `benches/campaign model` runs them.
 #[test]
-#[expect(
-    clippy::disallowed_methods,
-    reason = "a campaign may search deeper than a test"
-)]
 #[ignore = ".ci/full soak"]
 fn deep_searches() {
     a_third_voter_has_no_seat_yet();
