@@ -26,7 +26,8 @@ pub(crate) type Names = &'static [&'static str];
 /// A JSON value of the wrong type. It never quotes the value, which may be a secret.
 #[derive(Debug, thiserror::Error)]
 #[error("{} must be {expected}", .field.unwrap_or("the message"))]
-pub(crate) struct Mismatch {
+#[allow(unreachable_pub)] // named by `Json`
+pub struct Mismatch {
     field: Option<&'static str>,
     expected: &'static str,
 }
@@ -45,7 +46,8 @@ impl Mismatch {
 }
 
 /// The type of a field.
-pub(crate) trait Json: Default + PartialEq {
+#[allow(unreachable_pub)] // exported for fuzzing
+pub trait Json: Default + PartialEq {
     fn write<S: Serializer>(&self, names: Names, out: S) -> Result<S::Ok, S::Error>;
     fn read(value: Value, names: Names) -> Result<Self, Mismatch>;
 }
