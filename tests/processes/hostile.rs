@@ -281,7 +281,6 @@ fn addressee(frame: &[u8]) -> Result<Token> {
     Ok(Token(u64::from_be_bytes(to.try_into()?)))
 }
 
-/// In the prototype any datagram moved the address of the member that it named.
 async fn a_forged_or_repeated_frame_moves_no_address(world: &World, liar: &mut Liar) -> Result<()> {
     let leader = world.leader(SOON).await?;
     let term = world.chain.view().await?.term;
@@ -392,22 +391,19 @@ async fn the_leaders_own_appends_are_refused_from_anybody_else(
     .await?;
     // what came before may be of an earlier term
     liar.door.heard.lock().expect("not poisoned").clear();
-    let append = eventually(
-        SOON,
-        "the leader sends appends to the liar too",
-        async || {
-            let heard = liar.door.heard.lock().expect("not poisoned");
-            // the newest: with the log's id, in the term that is in force
-            heard.last().cloned().context("nothing heard yet")
-        },
-    )
-    .await?;
     let before = world.get(1, "/counter").await?;
     let refused = at(&world.status(1).await?, "gate_refusals", "not_elected");
-    let answer = liar.links.call(Token(1), append, SOON).await?;
+    // The leader's newest request is not always an append, and the others have their own refusals.
+    eventually(SOON, "a replayed append is refused", async || {
+        let newest = liar.door.heard.lock().expect("not poisoned").pop();
+        let request = newest.context("nothing heard yet")?;
+        let answer = liar.links.call(Token(1), request, SOON).await?;
+        let said = String::from_utf8_lossy(&answer).into_owned();
+        ensure!(said.contains("not_elected"), "the answer is: {said}");
+        Ok(())
+    })
+    .await?;
     counted(world, 1, "gate_refusals", "not_elected", refused).await?;
-    let said = String::from_utf8_lossy(&answer).into_owned();
-    assert!(said.contains("not_elected"), "the answer says why: {said}");
     assert_eq!(world.get(1, "/counter").await?["value"], before["value"]);
     assert_eq!(world.leader(SOON).await?, leader);
     Ok(())
