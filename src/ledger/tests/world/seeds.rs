@@ -300,7 +300,7 @@ fn survive_archiving(seeds: std::ops::Range<u64>) {
         repeated += lines.filter(|line| line.contains("asked before")).count();
     }
     assert!(
-        archived > 20 * runs as u64 && repeated > 2 * runs,
+        archived > 21 * runs as u64 && 10 * repeated > 21 * runs,
         "{archived}, {repeated}"
     );
 }
@@ -350,7 +350,7 @@ fn survive_in_batches(seeds: std::ops::Range<u64>) {
             .count();
     }
     assert!(
-        outcomes.len() >= 4 && shared_entries > 3 * runs,
+        outcomes.len() >= 4 && 3 * shared_entries > 10 * runs,
         "{outcomes:?}, {shared_entries}"
     );
 }
