@@ -172,8 +172,8 @@ def profile(pids: Sequence[int], seconds: float) -> Iterator[None]:
 
 
 def etcd_command(folder: Path, ports: range, port: int) -> list[str]:
-    peers = ",".join(f"n{port}=http://127.0.0.1:{port + NODES}" for port in ports)
-    client, peer = f"http://127.0.0.1:{port}", f"http://127.0.0.1:{port + NODES}"
+    peers = ",".join(f"n{port}=http://127.0.0.1:{port + len(ports)}" for port in ports)
+    client, peer = f"http://127.0.0.1:{port}", f"http://127.0.0.1:{port + len(ports)}"
     command = ["etcd", "--name", f"n{port}", "--data-dir", f"{folder}/{port}", "--initial-cluster", peers]
     command += ["--listen-client-urls", client, "--advertise-client-urls", client, "--log-level", "error"]
     command += ["--listen-peer-urls", peer, "--initial-advertise-peer-urls", peer]

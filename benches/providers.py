@@ -108,16 +108,26 @@ class CountingProxy(http.server.ThreadingHTTPServer):
 
 
 class Cluster:
-    """anvil, the contract, simulated guest agents and three nodes. `stop` is set when any cluster has failed."""
+    """anvil, the contract, simulated guest agents and the nodes. `stop` is set when any cluster has failed."""
 
     def __init__(
-        self, build: Build, block_s: int, anvil: str, first_port: int, folder: str, stop: threading.Event
+        self,
+        build: Build,
+        block_s: int,
+        anvil: str,
+        first_port: int,
+        folder: str,
+        stop: threading.Event,
+        members: int = len(NODES),
     ) -> None:
         self.build, self.block_s, self.anvil = build, block_s, anvil
         self.port, self.folder, self.stop = first_port, pathlib.Path(folder), stop
         self.children: list[subprocess.Popen[bytes]] = []
         self.nodes: dict[int, subprocess.Popen[bytes]] = {}
-        self.endpoints = {node: [first_port] for node in NODES}
+        self.members = range(1, members + 1)
+        self.endpoints = {node: [first_port] for node in self.members}
+        # The group id of a process, by the name of its log.
+        self.groups: dict[str, int] = {}
         self.options = ["--no-preempt"]
 
     def close(self) -> None:
@@ -133,6 +143,7 @@ class Cluster:
                 stdout=log,
                 stderr=log,
                 env={"HOME": str(self.folder)},
+                group=self.groups.get(name),
             )
         self.children.append(child)
         return child
@@ -161,7 +172,7 @@ class Cluster:
     def api(self, node: int, method: str, path: str) -> Any:
         return request(self.port + 1 + node, method, path)
 
-    def start(self) -> None:
+    def start(self, has_anchors: bool = False) -> None:
         """Deploys on a chain that mines at once, then starts the nodes on one that mines by the clock."""
         self.spawn("anvil", self.anvil, "--host", "127.0.0.1", "--port", self.port, "--silent")
         self.until("chain", lambda: self.chain("eth_chainId"))
@@ -171,31 +182,34 @@ class Cluster:
             "--base-http-port",
             self.port + 2,
             "--udp-port-base",
-            self.port + 1 + len(NODES),
+            self.port + 1 + len(self.members),
         ]
         self.spawn(
             "up",
             self.build.binary,
             "up",
             "--no-nodes",
+            "--nodes",
+            len(self.members),
             "--data-dir",
             self.folder / "up",
             "--rpc-port",
-            self.port + PORTS - 1,
+            self.port + 2 + 2 * len(self.members),
             *ports,
         )
         config = self.folder / "up/node.toml"
         text = self.until("contract", lambda: config.exists() and config.read_text())
         # The compose file decides these, and not the defaults of `synod up`.
-        config.write_text(re.sub(r"(?m)^(anchor-contract|fast-elections) = .*\n", "", text))
+        unwanted = "fast-elections" if has_anchors else "anchor-contract|fast-elections"
+        config.write_text(re.sub(rf"(?m)^({unwanted}) = .*\n", "", text))
         self.chain("evm_setIntervalMining", self.block_s)
         self.next_block()
         self.mined = time.monotonic()
-        for node in NODES:
+        for node in self.members:
             self.start_node(node)
 
     def start_node(self, node: int) -> None:
-        peer_port = self.port + 1 + len(NODES) + node
+        peer_port = self.port + 1 + len(self.members) + node
         options = {
             "--config": self.folder / "up/node.toml",
             "--data-dir": self.folder / f"node{node}",
@@ -217,7 +231,7 @@ class Cluster:
         """The leader, once every node serves."""
 
         def leader() -> int | None:
-            statuses = {node: self.api(node, "GET", "/status") for node in NODES}
+            statuses = {node: self.api(node, "GET", "/status") for node in self.members}
             serving = all(status.get("phase") == "serving" for status in statuses.values())
             return next((node for node, status in statuses.items() if serving and status.get("takes_writes")), None)
 
@@ -233,7 +247,7 @@ class Cluster:
         self.nodes[leader].kill()
         self.until(
             "increment",
-            lambda: any(self.api(node, "POST", "/increment").get("success") for node in NODES if node != leader),
+            lambda: any(self.api(node, "POST", "/increment").get("success") for node in self.members if node != leader),
             0.05,
         )
         seconds = time.monotonic() - killed
