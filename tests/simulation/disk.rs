@@ -20,6 +20,8 @@ pub struct Marks {
     pub is_founding: bool,
     /// The log was lost, and the node has not caught up since.
     pub is_refilling: bool,
+    /// A scenario has damaged a file. On any other disk, a node must never find damage.
+    pub was_damaged: bool,
 }
 
 #[derive(Clone, Debug, Default)]

@@ -4,6 +4,8 @@
 
 mod chain;
 mod client;
+#[expect(dead_code, reason = "no scenario damages files yet")]
+mod damage;
 mod disk;
 mod faults;
 mod history;

@@ -227,8 +227,12 @@ impl World {
         self.machines.borrow()[&token].0.clone()
     }
 
+    pub fn disk(&self, token: Token) -> Arc<Disk> {
+        self.machines.borrow()[&token].1.clone()
+    }
+
     pub fn copy_disk(&self, token: Token) -> Arc<Disk> {
-        self.machines.borrow()[&token].1.image()
+        self.disk(token).image()
     }
 
     /// Cuts a node's power, and returns its disk.

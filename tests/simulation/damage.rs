@@ -1,0 +1,75 @@
+//! Damages the files of a node's log, while the node runs or while it is stopped.
+
+use crate::disk::Disk;
+use crate::world::World;
+use synod_log::storage::folder::{Folder as _, Page as _};
+use synod_wire::Token;
+
+#[derive(Clone, Copy, Debug)]
+pub enum LogFile {
+    /// Counted from the oldest, which is 0.
+    Segment(usize),
+    NewestSegment,
+    Manifest,
+    Snapshot,
+    Leaves,
+}
+
+#[derive(Clone, Copy, Debug)]
+pub enum Damage {
+    /// Flips a bit at this percentage of the used bytes, which end before the trailing zeros.
+    Flip(u64),
+    /// Removes this many used bytes from the end.
+    Cut(u64),
+    Delete,
+}
+
+impl World {
+    /// Damages a file on a running node's disk. Returns false if it is missing or empty. For a stopped node, call
+    /// [`Disk::damage`] on the disk that [`Self::power_off`] returns.
+    ///
+    /// A damaged disk counts as a lost one, and the damage may stay unnoticed until the next start. So this is within
+    /// the fault model only while all other disks are complete: none is damaged, stale or still being refilled. A cold
+    /// start before the repair is over needs at least four voters, or an owner.
+    pub fn damage(&self, token: Token, file: LogFile, damage: Damage) -> bool {
+        self.disk(token).damage(file, damage)
+    }
+}
+
+impl Disk {
+    /// As [`World::damage`].
+    pub fn damage(&self, file: LogFile, damage: Damage) -> bool {
+        let Some(name) = self.name_of(file) else {
+            return false;
+        };
+        let file = self.file(&name);
+        let mut bytes = vec![0; file.size().unwrap() as usize];
+        file.get(0, &mut bytes).unwrap();
+        let Some(last) = bytes.iter().rposition(|byte| *byte != 0) else {
+            return false;
+        };
+        tracing::info!("damaging {name}: {damage:?}");
+        self.marks.lock().unwrap().was_damaged = true;
+        let done = match damage {
+            Damage::Flip(percent) => {
+                let at = last as u64 * percent / 100;
+                file.put(at, &[bytes[at as usize] ^ 1])
+            }
+            Damage::Cut(len) => file.set_len((last as u64 + 1).saturating_sub(len)),
+            Damage::Delete => self.remove(&name).and_then(|()| self.sync()),
+        };
+        done.and_then(|()| file.sync()).unwrap();
+        true
+    }
+
+    fn name_of(&self, file: LogFile) -> Option<String> {
+        let mut names = self.names().unwrap().into_iter();
+        match file {
+            LogFile::Segment(n) => names.filter(|it| it.starts_with("segment.")).nth(n),
+            LogFile::NewestSegment => names.rfind(|it| it.starts_with("segment.")),
+            LogFile::Manifest => names.find(|it| it == "log.redb"),
+            LogFile::Snapshot => names.rfind(|it| it == "snapshot" || it == "snapshot.v3"),
+            LogFile::Leaves => names.find(|it| it == "leaves"),
+        }
+    }
+}
