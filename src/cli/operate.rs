@@ -1,12 +1,11 @@
 //! Commands that run, prepare and inspect a node.
 
-mod admission;
 pub(crate) mod agent;
-mod anchor;
 pub(crate) mod check;
 #[cfg(feature = "operator")]
 pub(crate) mod completions;
 pub(crate) mod compose;
+mod conditions;
 pub(crate) mod doctor;
 pub(crate) mod explain;
 pub(crate) mod findings;

@@ -19,6 +19,7 @@ use synod_api::types::{AppDecision, Apps};
 use synod_chain::governance::{Action, Decision};
 use synod_chain::operator::{self, Access, DeployParams};
 use synod_chain::pinned::Entry;
+use synod_command::output::{plain, warn};
 use synod_command::owner::report;
 use synod_wire::Address;
 use synod_wire::key::message_digest;
@@ -249,22 +250,24 @@ impl Run<'_> {
         if !keeps_disk && self.cluster.cvm(node).runs == Some(wanted) {
             until(self.timeout, async || self.verify(node, &[]).await).await?;
         }
-        until(self.timeout, async || {
-            let voters = nodes::voters(self.cluster.folder, &self.cluster.journal).await;
-            let voters = voters
-                .context("if the cluster needs this change to run again, pass --restart-all")?;
-            let others = voters
-                .iter()
-                .filter(|it| it.caught_up && it.token_id != node)
-                .count();
-            ensure!(
-                2 * others > voters.len() || keeps_disk && voters.iter().all(|it| it.caught_up),
-                "without node {node}, only {others} of {} voters are up to date",
-                voters.len()
-            );
-            Ok(())
-        })
-        .await
+        let (folder, journal) = (self.cluster.folder, &self.cluster.journal);
+        let spares = async || {
+            let warnings = nodes::ensure_spare(folder, journal, node, keeps_disk).await;
+            warnings.with_context(|| {
+                format!("node {node} cannot restart yet. If the cluster needs this change to recover, pass --restart-all")
+            })
+        };
+        let warnings = match spares().await {
+            Ok(warnings) => warnings,
+            Err(why) => {
+                warn(&plain(&format!("waiting: {why:#}")));
+                until(self.timeout, spares).await?
+            }
+        };
+        for warning in warnings {
+            warn(&plain(&format!("warning: {warning}")));
+        }
+        Ok(())
     }
 
     /// Checks a fresh quote against the file, and returns the node's URL.
@@ -288,7 +291,7 @@ impl Run<'_> {
                     "it cannot be verified. If that lasts, check `gateway` in [node.{node}]"
                 ),
             };
-            synod_command::output::plain(&match spec.provider {
+            plain(&match spec.provider {
                 Kind::Simulator => format!(
                     "CVM {} is {} {}",
                     cvm.name,

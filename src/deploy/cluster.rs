@@ -379,6 +379,7 @@ impl Cluster<'_> {
             is_booting: cvm.booted_after.is_some(),
             is_replacement: has_run && has_sibling && !cvm.is_adopted,
             serves: is_in("serving"),
+            lacks_chain: status.as_ref().is_some_and(|it| !it.chain.reachable),
             leads: status.as_ref().is_some_and(|it| it.is_leader),
         })
     }

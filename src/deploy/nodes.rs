@@ -5,8 +5,9 @@ use anyhow::{Context, Result, anyhow, bail, ensure};
 use serde_json::Value;
 use std::time::Duration;
 use synod_api::client::{Client, Url};
-use synod_api::types::{FullStatus, MemberVersion, Status, TcbState};
+use synod_api::types::{Condition, FullStatus, MemberVersion, Status, TcbState};
 use synod_chain::Roots;
+use synod_node::observe::conditions::restart;
 
 /// The CA of the node that was verified last. Clients get it once the whole cluster has passed.
 pub(super) const CA: &str = "work/ca.pem";
@@ -63,6 +64,33 @@ pub(super) async fn voters(folder: &Folder, journal: &Journal) -> Result<Vec<Mem
         .await?
         .members;
     Ok(members.into_iter().filter(|it| it.voter).collect())
+}
+
+/// Fails unless the leader says that the node can restart. Returns the warnings of that answer.
+pub(super) async fn ensure_spare(
+    folder: &Folder,
+    journal: &Journal,
+    node: u64,
+    keeps_disk: bool,
+) -> Result<Vec<Condition>> {
+    let status = leader(folder, journal).await?.upgrade_status().await?;
+    let voters = || status.members.iter().filter(|it| it.voter);
+    let holders = voters()
+        .filter(|it| it.caught_up && it.token_id != node)
+        .count();
+    ensure!(
+        keeps_disk || 2 * holders > voters().count(),
+        "without its disk, only {holders} of {} voters are up to date",
+        voters().count()
+    );
+    let member = status.members.iter().find(|it| it.token_id == node);
+    let mut conditions = member.map_or_else(Vec::new, |it| restart::answer(&status, it).conditions);
+    // A replacement has its own wallet and RPC endpoints.
+    conditions.retain(|it| keeps_disk || it.node != Some(node));
+    match conditions.iter().find(|it| it.is_critical()) {
+        Some(obstacle) => bail!("{obstacle}"),
+        None => Ok(conditions),
+    }
 }
 
 /// Runs `synod verify` with these further options, and saves the CA if the node passes.

@@ -87,6 +87,8 @@ pub(super) struct NodeFacts {
     pub is_replacement: bool,
     pub serves: bool,
     pub leads: bool,
+    /// It cannot reach the chain, so it could not admit another node that restarts.
+    pub lacks_chain: bool,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -229,7 +231,9 @@ fn on_nodes(facts: &Facts, rotates: bool, is_rolling: bool) -> Vec<Step> {
             !it.exists && !it.is_replacement,
             !it.is_booting,
             it.serves,
-            it.leads,
+            // The change may repair a node without the chain, and the others cannot restart before it.
+            !it.lacks_chain,
+            it.leads != it.lacks_chain,
         )
     });
     let mut steps = Vec::new();

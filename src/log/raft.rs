@@ -20,6 +20,7 @@ mod divergence;
 mod election;
 mod error;
 mod features;
+mod health;
 mod in_order;
 mod inbound;
 mod install;

@@ -418,13 +418,15 @@ impl Driver {
 
     fn publish(&mut self) {
         let (now, (listed, closed)) = (self.clock.now_ms(), self.trading.session(&self.log));
+        let log = self.log.status();
         let observed = Observed {
             me: self.cx.config.token,
             cluster: self.controller.cluster(),
             view: self.controller.view(),
             outgoing: self.controller.lifecycle().is_outgoing(),
             writes_paused: self.controller.writes_paused(now),
-            disk_full: self.log.status().full,
+            disk_full: log.full,
+            fault: log.fault,
             listed,
             closed,
         };

@@ -2,6 +2,8 @@
 //! on any of it.
 
 pub mod alerts;
+#[doc(hidden)]
+pub mod conditions;
 pub(crate) mod confidence;
 pub mod events;
 pub(crate) mod kv_space;

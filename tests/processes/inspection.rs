@@ -1,9 +1,10 @@
 //! Commands that inspect a cluster from outside: their text, their JSON, and the exit codes of docs/cli.md.
 
-use crate::support::{SYNOD, World, free_port, golden, pty, turn};
+use crate::support::proxy::Proxy;
+use crate::support::{SYNOD, World, eventually, free_port, golden, pty, turn};
 use crate::verify_command::node::serving;
 use anyhow::{Result, ensure};
-use serde_json::json;
+use serde_json::{Value, json};
 use std::time::Duration;
 use synod_node::http::types::{Counter, Status};
 use tokio::process::Command;
@@ -69,7 +70,7 @@ async fn cluster_inspection_reports_a_dead_node() -> Result<()> {
         "{code:?} {out}{err}"
     );
     ensure!(
-        err.contains("1 of 5 checks failed: nodes"),
+        err.contains("checks failed: nodes\n"),
         "the others go on: {out}{err}"
     );
     world.all_count(3, SOON).await?;
@@ -86,6 +87,53 @@ async fn cluster_inspection_reports_a_dead_node() -> Result<()> {
         );
     }
     Ok(())
+}
+
+fn codes(conditions: &Value) -> Vec<&str> {
+    let conditions = conditions.as_array().into_iter().flatten();
+    conditions.filter_map(|it| it["code"].as_str()).collect()
+}
+
+/// Waits until node 3 lists these codes against a restart of each member.
+async fn restarts_face(world: &World, expected: [&[&str]; 3]) -> Result<()> {
+    eventually(3 * SOON, "the answers about restarts", async || {
+        let page = world.get(3, "/upgrade").await?;
+        let found = [0, 1, 2].map(|at| codes(&page["members"][at]["restart"]["conditions"]));
+        ensure!(found == expected, "{page}");
+        Ok(())
+    })
+    .await
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_peer_without_the_chain_or_a_dead_one_forbids_restarts_and_owners_are_urged_to_act()
+-> Result<()> {
+    let _turn = turn().await;
+    let mut world = World::new(3).await?;
+    let rpc = Proxy::start(world.rpc.url().trim_start_matches("http://").parse()?).await?;
+    world.add_options(&["--fast-elections", "--rollback-tolerance", "1"]);
+    world.set_option(1, "--rpc", &rpc.url());
+    world.run().await?;
+    restarts_face(&world, [&[], &[], &[]]).await?;
+
+    rpc.switch(false);
+    let blocked = &["peers_without_chain"];
+    restarts_face(&world, [&["chain_unreachable"], blocked, blocked]).await?;
+    let url = format!("http://127.0.0.1:{}", world.node(2).http);
+    looks(&["status", &url], "restart      not safe").await?;
+
+    world.kill(1)?;
+    restarts_face(&world, [&[], &["no_quorum"], &["no_quorum"]]).await?;
+    let listed = eventually(SOON, "node 1 is missed", async || {
+        let listed = world.status(2).await?["conditions"].take();
+        ensure!(codes(&listed).contains(&"member_down"), "{listed}");
+        Ok(listed)
+    });
+    assert_eq!(codes(&listed.await?), ["member_down"]);
+    eventually(3 * SOON, "the owner is urged", async || {
+        looks(&["status", &url], "synod contract deactivate 1 ").await
+    })
+    .await
 }
 
 /// One of two nodes, of which the second leads. Whoever wants it to count gets this status, and its counter stays as it is.

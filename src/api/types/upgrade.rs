@@ -36,4 +36,8 @@ pub struct MemberVersion {
     pub leader: bool,
     /// True if it is reachable, is not recovering from a restart, and lacks at most 1,024 committed entries.
     pub caught_up: bool,
+    /// Whether it can restart now. Releases up to 0.3.0 do not say.
+    #[doc(hidden)]
+    #[serde(default)]
+    pub restart: Option<super::Restart>,
 }

@@ -6,13 +6,14 @@
 
 use crate::api;
 use crate::args::{json_flag, secret, switch, value};
+use crate::operate::conditions::{self, Page};
 use crate::operate::findings::{self, Finding};
 use anyhow::ensure;
 use clap::{Arg, ArgMatches, Command};
 use serde::Deserialize;
 use std::time::Instant;
 use synod_api::client::{Client, Error, Method};
-use synod_api::types::{FullStatus, Status};
+use synod_api::types::{Condition, Status};
 use synod_command::progress::Progress;
 
 /// More nodes than a cluster has that trades.
@@ -20,15 +21,14 @@ const NODES_MAX: usize = 100;
 
 const NODES: &str = "nodes";
 const LEADER: &str = "leader";
-const QUOTA: &str = "quota";
-const MEMORY: &str = "memory";
 const FOLLOWERS: &str = "followers";
 const INCREMENT: &str = "increment";
 const EVERYWHERE: &str = "everywhere";
 
 const HELP: &str = "\
 Checks that every node responds, that all agree on one leader, that followers reject an increment, and that an
-increment at the leader reaches every node. This adds 1 to the counter. Exits with code 1 if a check fails.
+increment at the leader reaches every node. This adds 1 to the counter. It also shows the conditions that the nodes
+report. Exits with code 1 if a check fails or a condition is critical.
 
 Examples:
   synod check localhost:8081 localhost:8082 localhost:8083
@@ -103,25 +103,25 @@ impl Seen<'_> {
 async fn look(nodes: &[Client], writes: bool, progress: Progress) -> Vec<Finding> {
     let asked = nodes.len() as u64;
     let all = if writes { asked + 2 } else { asked };
-    let (mut seen, mut silent, mut statuses) = (Vec::new(), Vec::new(), Vec::new());
+    let (mut seen, mut silent, mut listed, mut first) = (Vec::new(), Vec::new(), Vec::new(), None);
     for (done, api) in (0..).zip(nodes) {
         progress.step(done, all, &format!("asking {}", api.address()));
-        match api.get::<FullStatus>("/status").await {
-            Ok(full) => {
-                let status = full.status.clone();
+        match Page::fetch(api).await {
+            Ok(page) => {
+                let status = page.full.status.clone();
                 seen.push(Seen { api, status });
-                statuses.push(full);
+                listed.extend(page.conditions(api).await);
+                first.get_or_insert((api, page.full));
             }
             Err(why) => silent.push(why.to_string()),
         }
     }
     let (leader, led) = one_leader(&seen);
     let mut found = vec![all_answer(&seen, &silent), led];
-    found.extend(no_space(&seen));
-    found.extend(memory_full(&seen));
-    let answering = seen.iter().map(|node| node.api);
-    found.extend(super::admission::look(answering).await);
-    found.extend(super::anchor::look(&statuses));
+    found.extend(distinct(listed).iter().map(conditions::finding));
+    if let Some((api, status)) = &first {
+        conditions::add_passed(&mut found, api, status).await;
+    }
     let leader = match leader {
         Ok(leader) if writes => leader,
         hidden => {
@@ -177,23 +177,12 @@ fn all_answer(seen: &[Seen<'_>], silent: &[String]) -> Finding {
     Finding::good(NODES, format!("{} reachable: {}", all.len(), tokens(&all)))
 }
 
-/// A failure while the store fills a member's memory, and otherwise nothing.
-fn memory_full(seen: &[Seen<'_>]) -> Option<Finding> {
-    let mut alarms = seen.iter().flat_map(|node| &node.status.alarms);
-    let (detail, remedy) = alarms
-        .find(|it| it.contains("memory_full"))?
-        .split_once(". ")?;
-    Some(Finding::bad(MEMORY, detail, format!("{remedy}.")))
-}
-
-/// A failure while a node reports the key-value store's NOSPACE alarm, and otherwise nothing.
-fn no_space(seen: &[Seen<'_>]) -> Option<Finding> {
-    let has_alarm = |node: &&Seen<'_>| node.status.alarms.iter().any(|it| it.contains("NOSPACE"));
-    let node = seen.iter().find(has_alarm)?.token();
-    let detail =
-        format!("node {node} reports the NOSPACE alarm, so the key-value store refuses puts");
-    let remedy = "Delete keys and compact, or raise --kv-quota. Then run `etcdctl alarm disarm`.";
-    Some(Finding::bad(QUOTA, detail, remedy))
+/// Several nodes report the same condition. The most severe come first.
+fn distinct(mut listed: Vec<Condition>) -> Vec<Condition> {
+    let key = |it: &Condition| (it.severity, it.code.clone(), it.cause.clone());
+    listed.sort_by_key(key);
+    listed.dedup_by_key(|it| key(it));
+    listed
 }
 
 /// Whom everybody names, if it is one of those that were asked; else what to say of all that it would have shown.

@@ -14,7 +14,7 @@ const PLAIN: &str = "\x1b[0m";
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub(crate) struct Finding {
-    pub(crate) name: &'static str,
+    pub(crate) name: String,
     /// None: there was nothing to look at; `detail` says why.
     pub(crate) ok: Option<bool>,
     pub(crate) detail: String,
@@ -22,16 +22,16 @@ pub(crate) struct Finding {
 }
 
 impl Finding {
-    pub(crate) fn good(name: &'static str, detail: impl Display) -> Self {
+    pub(crate) fn good(name: &str, detail: impl Display) -> Self {
         Self {
-            name,
+            name: name.to_owned(),
             ok: Some(true),
             detail: detail.to_string(),
             remedy: None,
         }
     }
 
-    pub(crate) fn bad(name: &'static str, detail: impl Display, remedy: impl Into<String>) -> Self {
+    pub(crate) fn bad(name: &str, detail: impl Display, remedy: impl Into<String>) -> Self {
         Self {
             ok: Some(false),
             remedy: Some(remedy.into()),
@@ -40,14 +40,14 @@ impl Finding {
     }
 
     /// Nothing is wrong yet, but it will be unless the operator acts.
-    pub(crate) fn warning(name: &'static str, detail: impl Display, remedy: &str) -> Self {
+    pub(crate) fn warning(name: &str, detail: impl Display, remedy: &str) -> Self {
         Self {
             remedy: Some(remedy.to_owned()),
             ..Self::good(name, detail)
         }
     }
 
-    pub(crate) fn unseen(name: &'static str, why: impl Display) -> Self {
+    pub(crate) fn unseen(name: &str, why: impl Display) -> Self {
         Self {
             ok: None,
             ..Self::good(name, why)
@@ -62,7 +62,7 @@ pub(crate) fn tell(findings: &[Finding], as_json: bool) -> anyhow::Result<()> {
         false => people(findings, output::is_coloured(&stdout())),
     })?;
     let wrong = findings.iter().filter(|found| found.ok == Some(false));
-    let wrong: Vec<&str> = wrong.map(|found| found.name).collect();
+    let wrong: Vec<&str> = wrong.map(|found| found.name.as_str()).collect();
     ensure!(
         wrong.is_empty(),
         "{} of {} checks failed: {}",
@@ -86,7 +86,7 @@ fn people(findings: &[Finding], coloured: bool) -> String {
             true => (colour, PLAIN),
             false => ("", ""),
         };
-        let (name, detail) = (found.name, plain(&found.detail));
+        let (name, detail) = (plain(&found.name), plain(&found.detail));
         // writing to a String cannot fail
         let _ = writeln!(text, "{colour}{mark:<6}{end}{name:<15} {detail}");
         if let Some(remedy) = &found.remedy {

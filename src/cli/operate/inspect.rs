@@ -2,14 +2,17 @@
 
 use crate::api;
 use crate::args::json_flag;
+use crate::operate::conditions::Page;
 use crate::operate::health;
 use anyhow::Context;
 use clap::{Arg, ArgMatches, Command};
 use serde::Deserialize;
 use serde_json::Value;
 use std::fmt::Write;
-use synod_api::types::{Member, Members, Status};
+use synod_api::Client;
+use synod_api::types::{Condition, Member, Members, Status};
 use synod_command::output::{self, plain};
+use synod_node::observe::conditions::restart;
 
 /// Where node 1 of `synod up` answers.
 const FIRST_OF_UP: &str = "http://127.0.0.1:8081";
@@ -62,7 +65,11 @@ pub(crate) fn run(name: &str, args: &ArgMatches) -> anyhow::Result<()> {
         None => default_node(),
     };
     let node = api::client(args, &place)?;
-    let page: Value = synod_command::runtime::block_on(node.get(&format!("/{name}")))??;
+    synod_command::runtime::block_on(show(name, &node, args))?
+}
+
+async fn show(name: &str, node: &Client, args: &ArgMatches) -> anyhow::Result<()> {
+    let page: Value = node.get(&format!("/{name}")).await?;
     // parsed for --json too, so that another server's response is not passed on as a node's
     let told = match name {
         "members" => Members::deserialize(&page).map(|page| members(&page)),
@@ -74,9 +81,54 @@ pub(crate) fn run(name: &str, args: &ArgMatches) -> anyhow::Result<()> {
     })?;
     output::write(&match args.get_flag("json") {
         true => output::json(&page)?,
-        false => told,
+        false => told + &advice(name, node, &page).await?,
     })?;
     Ok(())
+}
+
+/// The node's conditions, and for `synod status` whether it can restart. `page` is what the command has fetched.
+async fn advice(name: &str, node: &Client, page: &Value) -> anyhow::Result<String> {
+    if name == "members" {
+        let listed = Page::fetch(node).await?.conditions(node).await;
+        let listed: Vec<_> = listed.into_iter().filter(|it| it.node.is_some()).collect();
+        let gap = if listed.is_empty() { "" } else { "\n" };
+        return Ok(format!("{gap}{}", conditions(&listed)));
+    }
+    let (page, mut text) = (Page::deserialize(page)?, String::new());
+    // A node that is starting has no answer, and release 0.1.0 has no such route.
+    let upgrade = node.upgrade_status().await.unwrap_or_default();
+    let mut members = upgrade.members.iter();
+    if let Some(own) = members.find(|it| it.token_id == page.full.status.token_id) {
+        let answer = restart::answer(&upgrade, own);
+        let verdict = if answer.safe { "safe" } else { "not safe" };
+        let reasons = answer.conditions.iter().map(ToString::to_string);
+        let reasons = reasons.collect::<Vec<_>>().join(" ");
+        let separator = if reasons.is_empty() { "" } else { ". " };
+        line(
+            &mut text,
+            "restart",
+            &format!("{verdict}{separator}{reasons}"),
+        );
+    }
+    Ok(text + &conditions(&page.conditions(node).await))
+}
+
+fn conditions(listed: &[Condition]) -> String {
+    let mut text = String::new();
+    for condition in listed {
+        let name = if condition.is_critical() {
+            "problem"
+        } else {
+            "warning"
+        };
+        line(
+            &mut text,
+            name,
+            &format!("{} ({})", condition.cause, condition.code),
+        );
+        line(&mut text, "  fix:", &condition.action);
+    }
+    text
 }
 
 /// One fact on one line.
@@ -116,10 +168,6 @@ fn status(status: &Status) -> String {
         let left = gas.elections_left;
         let gas = format!("{} ether, enough for {left} elections{low}", gas.balance);
         line(&mut text, "gas", &gas);
-    }
-    let troubles = [&chain.why, &log.fault, &log.full];
-    for trouble in troubles.into_iter().flatten().chain(&status.alarms) {
-        line(&mut text, "problem", trouble);
     }
     if let Some(told) = synod_command::status::recoveries(status.recoveries) {
         line(&mut text, "recoveries", &told);
@@ -196,7 +244,6 @@ mod tests {
             log: Log {
                 applied: 7,
                 committed: 8,
-                full: Some("no space".to_owned()),
                 ..Log::default()
             },
             ..Status::default()
@@ -213,7 +260,6 @@ evidence     SIMULATED\\u{1b}[2J
 chain        id 31337, block 12, RPC http://127.0.0.1:8545
 contract     0x5f
 gas          0.5 ether, enough for 9 elections (low)
-problem      no space
 ";
         assert_eq!(status(&known), told);
     }

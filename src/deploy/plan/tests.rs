@@ -248,3 +248,16 @@ fn only_tcb_grace_changes_the_rule_of_an_existing_cluster() {
     facts.served_grace_s = Some(10);
     assert!(refusal(&spec, &facts, Restarts::OneAtATime).contains("`tcb-grace`"));
 }
+
+#[test]
+fn nodes_without_the_chain_are_updated_first_and_a_leader_among_them_before_the_rest() {
+    for (blind, expected) in [(&[3][..], [3, 2, 1]), (&[1, 3], [1, 3, 2])] {
+        let (spec, mut facts) = upgrading();
+        for node in blind {
+            facts.nodes.get_mut(node).unwrap().lacks_chain = true;
+        }
+        let mut steps = rolling(&spec, &facts);
+        steps.retain(Step::changes_cvm);
+        assert_eq!(steps, expected.map(Update));
+    }
+}

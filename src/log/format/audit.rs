@@ -29,6 +29,8 @@ pub enum Audit {
         index: u64,
         size: u64,
     },
+    /// Releases up to 0.3.0 reject this and the following requests as malformed.
+    Health,
 }
 
 #[derive(Serialize, Deserialize)]
@@ -45,6 +47,24 @@ pub enum Finding {
     },
     /// The peer has pruned the leaves, or is fetching them.
     NoLeaves,
+    Health(Health),
+}
+
+/// What a member says about itself, for other members' status reports.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Health {
+    /// Its log has stopped for good.
+    pub stopped: bool,
+    /// It signs checkpoints.
+    pub signs: bool,
+    /// Its last read of the chain succeeded.
+    pub reads_chain: bool,
+    /// The elections that its wallet pays for, if it knows.
+    pub elections_left: Option<u64>,
+    /// The elections that the rest of its gas budget pays for, if it knows.
+    pub elections_in_budget: Option<u64>,
+    /// The voters whose heartbeats it receives.
+    pub hears: Vec<Token>,
 }
 
 /// Whether a voter can tell that its log contains every checkpoint that it has helped to sign.

@@ -4,9 +4,10 @@ use super::error::refuse_stopped;
 use super::{Inner, Log};
 use crate::fencing::{Peer, Refusal};
 use crate::format::audit::{Audit, Finding};
-use crate::format::rpc::{Response, Rpc};
+use crate::format::rpc::{Response, Rpc, decode};
 use crate::util::lock;
 use futures_util::future::join_all;
+use std::time::Duration;
 use synod_wire::Token;
 use tokio::time::Instant;
 
@@ -23,6 +24,10 @@ impl Log {
             Audit::Checkpoint(size) => return self.serve_checkpoint(size).await,
             Audit::Base => return log.give_base().await,
             Audit::Inclusion { index, size } => return self.give_inclusion(index, size).await,
+            Audit::Health => {
+                let starting = || Refusal::NotDone("this node is starting".to_owned());
+                return self.health().map(Finding::Health).ok_or_else(starting);
+            }
             Audit::Entry(index) => {
                 return out
                     .store
@@ -65,6 +70,22 @@ impl Inner {
         };
         let answers = join_all(members.into_iter().map(ask)).await;
         answers.into_iter().flatten().collect()
+    }
+
+    /// `None` if the member refuses or does not respond, and `Some(None)` if its release does not know the request.
+    pub(super) async fn audit_one(
+        &self,
+        to: Token,
+        audit: Audit,
+        deadline: Duration,
+    ) -> Option<Option<Finding>> {
+        let term = self.out.fence.read(|state| (state.term, state.block));
+        let request = self.out.request(term, None, Rpc::Audit(audit));
+        match decode(&self.out.transport.call(to, request, deadline).await.ok()?).ok()? {
+            Response::Audit(finding) => Some(Some(finding)),
+            Response::Refused { reason, .. } if reason == "malformed" => Some(None),
+            _ => None,
+        }
     }
 
     /// The voters in this node's own view of the chain.

@@ -81,7 +81,8 @@ impl Inner {
                 | Finding::Done
                 | Finding::Base(..)
                 | Finding::Inclusion { .. }
-                | Finding::NoLeaves => None,
+                | Finding::NoLeaves
+                | Finding::Health(_) => None,
             });
         let others: Vec<_> = others.collect();
         others

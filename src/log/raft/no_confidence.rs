@@ -5,7 +5,7 @@ use super::{Inner, Log};
 use crate::confidence::starvation::Starvation;
 use crate::confidence::{Distrust, Leader};
 use crate::fencing::Refusal;
-use crate::format::audit::Audit;
+use crate::format::audit::{Audit, Health};
 use crate::util::lock;
 use futures_util::future::BoxFuture;
 use futures_util::stream::{FuturesUnordered, StreamExt};
@@ -24,6 +24,7 @@ const ROUNDS_MAX: usize = 8;
 #[derive(Default)]
 pub(super) struct Oversight {
     pub wake: Arc<Notify>,
+    pub health: Mutex<Option<Health>>,
     expects_service: AtomicBool,
     /// The leader that the failures count against.
     leader: Mutex<Option<Leader>>,

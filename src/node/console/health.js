@@ -37,16 +37,9 @@ export function memberProblem(member) {
 /** The members that are proved to have signed two histories. @param {Status | null | undefined} status */
 export const liars = status => (status?.signing?.distrusted ?? []).filter(member => member.reason === "contradiction");
 
-/** Conditions that need an operator although writes commit. @param {Status} status */
-export function warnings({ chain, alarms, tcb, signing, can_elect_without_chain: canElect }) {
-  return [
-    ...(signing?.distrusted ?? []).map(member => member.detail),
-    !chain.reachable && `The chain is unreachable, so ${canElect ? "a node that restarts cannot rejoin" : "no election can finish"}.`,
-    chain.gas?.low && "The wallet can pay for fewer than ten elections.",
-    tcb && ["update_pending", "grace_period", "rejected"].includes(tcb.state) && tcb.detail,
-    ...alarms,
-  ].filter(text => typeof text === "string");
-}
+/** The node's own list of what needs attention, as sentences. @param {Status} status */
+export const warnings = status =>
+  (status.conditions ?? []).map(({ cause, action }) => `${capital(cause).replace(/\.$/, "")}. ${action}`);
 
 /** @param {State} state @returns {Health} */
 export function assess(state) {
@@ -121,13 +114,15 @@ function assessServing({ members, lab }, status) {
     );
   }
   if (silent.length) {
+    const lost = status.conditions?.find(condition => condition.code === "voter_lost");
+    if (lost) return health("degraded", `${are(silent)} not responding; ${rest}`, `${lost.cause}. ${lost.action}`);
     const running = silent.every(id => lab?.nodes.some(node => node.id === id && node.state === "running"));
     const how = running && lab?.partition ? "cut off" : "not responding";
     return health("degraded", `${are(silent)} ${how}; ${rest}`, `${margin} A node that returns catches up by itself.`);
   }
   if (recovering.length) return health("starting", `${are(recovering)} catching up; ${rest}`, margin);
   const all = `${members.length === 1 ? "The only member is" : `All ${members.length} members are`} up, and node ${leader} leads`;
-  const warning = warnings(status)[0] ?? status.missing[0]?.remedy;
+  const [warning] = warnings(status);
   if (warning) return health("degraded", `${all}, but node ${status.token_id} needs attention.`, warning);
   return health("healthy", `${all}.`, margin);
 }

@@ -93,7 +93,7 @@ function failures(status) {
   const losses = status.recoveries > 0 && `Owners accepted a loss of data ${plural(status.recoveries, "time")}.`;
   return [
     losses && row("bad", "", losses),
-    ...(status.phase === "serving" ? warnings(status) : status.alarms).map(text => row("warn", "now", text)),
+    ...warnings(status).map(text => row("warn", "now", text)),
     ...state.failures.map(failure => row(failure.tone, time(failure.time), failure.text)),
   ];
 }

@@ -15,7 +15,7 @@
  * @property {number} counter_value
  * @property {number} required_votes
  * @property {number} recoveries
- * @property {string[]} alarms
+ * @property {{ code: string, cause: string, action: string }[]} [conditions] absent up to release 0.3.0
  * @property {boolean} can_elect_without_chain
  * @property {{ distrusted: { token_id: number, reason: string, detail: string }[] } | null} signing
  * @property {{ remedy: string }[]} missing

@@ -1,19 +1,12 @@
 //! Tells the operator about overdue anchors, and about logs that lack the anchor.
 
 use crate::driver::context::Context;
-use crate::observe::alerts::Topic;
+use crate::observe::conditions::{ANCHOR_CONFLICT_REMEDY, OVERDUE_ANCHOR_REMEDY};
 use crate::observe::messages::Severity;
 use crate::observe::status::Missing;
-use synod_api::types::AnchorStatus;
 use synod_cluster::AnchorCheck;
 use synod_replica::CONFLICT;
 
-const OVERDUE_REMEDY: &str = "Check anchor.error in the leader's /status, its gas and its RPC endpoints. Its host may be \
-    dropping the transactions.";
-const CONFLICT_REMEDY: &str = "The disk may have been rolled back. If other nodes report no conflict, stop this node and \
-    move its log directory aside. Otherwise restart all nodes and follow their /status (docs/anchors.md).";
-/// A restarted node dates unanchored entries at the last anchor, so it often sees a short overdue period.
-const ALERT_DELAY_MAX_MS: u64 = 60_000;
 /// A node that has installed a snapshot needs some time to fetch the Merkle leaves.
 const UNPROVEN_WARNING_EVERY_MS: u64 = 600_000;
 
@@ -32,7 +25,7 @@ pub(super) fn missing_log(check: AnchorCheck) -> Option<Missing> {
         _ => return None,
     };
     Some(Missing {
-        what: "a log that contains the anchor",
+        what: Missing::ANCHORED_LOG,
         expected: format!("the {size} entries that are anchored on chain"),
         found: found.to_owned(),
         remedy: "Start the members that still have the current disks. Only if those are permanently lost, the owners of \
@@ -47,9 +40,9 @@ pub(super) fn missing_anchor(reason: &str) -> Missing {
         CONFLICT => (
             "one that the log contains",
             "one that it contradicts",
-            CONFLICT_REMEDY,
+            ANCHOR_CONFLICT_REMEDY,
         ),
-        _ => ("a recent one", "an overdue one", OVERDUE_REMEDY),
+        _ => ("a recent one", "an overdue one", OVERDUE_ANCHOR_REMEDY),
     };
     Missing {
         what: Missing::ANCHOR,
@@ -59,12 +52,9 @@ pub(super) fn missing_anchor(reason: &str) -> Missing {
     }
 }
 
-/// Raises each alert once, and logs its end.
+/// Warns from time to time while the log cannot be compared with the anchor.
 #[derive(Default)]
 pub(super) struct Alerts {
-    overdue_since: Option<u64>,
-    overdue: bool,
-    conflict: bool,
     unproven_since: Option<u64>,
 }
 
@@ -82,40 +72,6 @@ impl Alerts {
             }
             AnchorCheck::Passed | AnchorCheck::Forked(_) => self.unproven_since = None,
             _ => {}
-        }
-    }
-
-    pub(super) fn update(&mut self, cx: &Context, now: u64, status: &AnchorStatus) {
-        self.overdue_since = status.overdue.then(|| self.overdue_since.unwrap_or(now));
-        let delay_ms = ALERT_DELAY_MAX_MS.min(status.interval_s * 1_000);
-        let overdue = self
-            .overdue_since
-            .is_some_and(|since| now - since >= delay_ms);
-        let raise = |topic, text: String| {
-            cx.say(Severity::Warn, &text);
-            cx.commands.notifier.raise(topic, &text);
-        };
-        match (std::mem::replace(&mut self.overdue, overdue), overdue) {
-            (false, true) => raise(
-                Topic::AnchorOverdue,
-                format!(
-                    "the anchor is overdue: log entries have been unanchored for {} s, and a rollback of all disks could \
-                 undo them. {OVERDUE_REMEDY}",
-                    status.unanchored_s
-                ),
-            ),
-            (true, false) => cx.say(Severity::Info, "the anchor is up to date again"),
-            (false, false) | (true, true) => {}
-        }
-        if !std::mem::replace(&mut self.conflict, status.conflict) && status.conflict {
-            raise(
-                Topic::AnchorConflict,
-                format!(
-                    "this node's log does not contain the {} entries that are anchored on chain. See /status and \
-                 docs/anchors.md",
-                    status.size
-                ),
-            );
         }
     }
 }

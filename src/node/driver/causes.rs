@@ -26,7 +26,7 @@ impl Causes {
             self.halted_at = Some(view.block);
         }
         let halted = (self.halted_at == Some(view.block)).then(|| Missing {
-            what: "new blocks",
+            what: Missing::BLOCKS,
             expected: "a block that records the election".to_owned(),
             found: format!("none after block {}", view.block.number),
             remedy: "The chain has stopped, or the RPC endpoint lags. Elections resume with the next block.".to_owned(),

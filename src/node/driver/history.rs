@@ -9,6 +9,7 @@ use crate::observe::messages::Severity;
 use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::Duration;
+use synod_api::types::Condition;
 use synod_counter::Replica;
 use synod_ledger::{Accounts, Declined, Ledger, News, Query, Search, Wish};
 use synod_wire::batch::BATCH_LEN_MAX;
@@ -198,18 +199,34 @@ impl History {
         let (status, (known, was_repairing)) = (self.log.archive_status(), self.damaged);
         let is_damaged = status.damaged > known;
         if is_damaged && !was_repairing {
-            let text = "part of the trade history on this node's disk is damaged or missing. The node fetches it \
-                from the other members; check the disk, and who can write to it";
-            self.cx.commands.notifier.raise(Topic::HistoryDamaged, text);
-            self.cx.say(Severity::Warn, text);
+            let text = damage().to_string();
+            self.cx
+                .commands
+                .notifier
+                .raise(Topic::HistoryDamaged, &text);
+            self.cx.say(Severity::Warn, &text);
         }
         let is_repairing = is_damaged || was_repairing;
+        if is_repairing {
+            self.cx
+                .status
+                .set_conditions(DAMAGED, (status.missing > 0).then(damage));
+        }
         if is_repairing && status.missing == 0 {
             self.cx
                 .say(Severity::Info, "the trade history is complete again");
         }
         self.damaged = (status.damaged, is_repairing && status.missing > 0);
     }
+}
+
+const DAMAGED: &str = "history_damaged";
+
+fn damage() -> Condition {
+    let cause = "part of the trade history on this node's disk is damaged or missing";
+    let action =
+        "The node fetches it from the other members; check the disk, and who can write to it.";
+    Condition::warning(DAMAGED, cause, action)
 }
 
 #[cfg(test)]

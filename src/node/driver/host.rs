@@ -160,7 +160,6 @@ impl Host for NodeHost {
         (status.overdue, status.conflict, status.writes_paused) =
             (state.overdue, state.conflict, state.writes_paused);
         status.error = state.error;
-        self.alerts.update(&self.cx, now, &status);
         self.cx.metrics.show_anchor(status);
     }
 }

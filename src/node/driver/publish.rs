@@ -25,6 +25,8 @@ pub(super) struct Observed<'a> {
     pub writes_paused: bool,
     /// Why the log cannot be written.
     pub disk_full: Option<String>,
+    /// Why the log has stopped for good.
+    pub fault: Option<String>,
     /// The log lists this node's trading session.
     pub listed: bool,
     /// The log has closed it.
@@ -83,6 +85,14 @@ impl Publisher {
             Some((Phase::ReadOnly, anchor_alerts::missing_anchor(reason)))
         });
         let status = &self.cx.status;
+        // Whatever else a node with a stopped log sees follows from that.
+        let (phase, waits_for) = match node.fault.as_deref().filter(|_| !node.outgoing) {
+            Some(why) => (
+                Phase::ReadOnly,
+                Some((Phase::ReadOnly, stalls::stopped_log(why))),
+            ),
+            None => (phase, waits_for),
+        };
         match waits_for {
             Some((stalled, missing)) if phase == Phase::Serving => status.wait(stalled, missing),
             Some((_, missing)) => status.wait(phase, missing),
@@ -187,6 +197,7 @@ impl Publisher {
                 return Some((phase, cause));
             }
         }
+        stalls::name_stopped_voters(&mut missing, &self.cx.status.conditions());
         if cluster.accepts_loss() {
             missing.remedy = messages::sentence(messages::LOSS_WAITS);
         } else if let Some(loss) = cluster.loss() {
@@ -199,7 +210,7 @@ impl Publisher {
     fn missing_chain(&self, cluster: &Cluster) -> Option<Missing> {
         let silent = self.cx.status.look(|status| status.chain_trouble.is_some());
         (silent && cluster.leader_gone() && !cluster.can_elect_without_chain()).then(|| Missing {
-            what: "RPC endpoint",
+            what: Missing::RPC,
             expected: format!("a response from {}", self.cx.config.rpc_shown()),
             found: "no usable response (see chain.why in /status), and there is no leader"
                 .to_owned(),
@@ -314,6 +325,7 @@ mod tests {
                 outgoing,
                 writes_paused: false,
                 disk_full: full.then(|| "quota".to_owned()),
+                fault: None,
                 listed: true,
                 closed: false,
             };

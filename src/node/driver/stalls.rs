@@ -2,7 +2,9 @@
 //!
 //! `takes_writes`, `/readyz`, the metrics and the webhook all read that phase, so they cannot disagree.
 
+use crate::observe::conditions::{STOPPED_LOG_REMEDY, members};
 use crate::observe::status::{Missing, Phase};
+use synod_api::types::Condition;
 use synod_cluster::Stall;
 use synod_wire::Token;
 
@@ -67,6 +69,37 @@ pub(crate) fn stuck_disk(found: &str) -> Missing {
             then resumes automatically."
             .to_owned(),
     }
+}
+
+pub(crate) fn stopped_log(why: &str) -> Missing {
+    Missing {
+        what: Missing::LOG,
+        expected: "a log that can be read and written".to_owned(),
+        found: format!("one that has stopped: {why}"),
+        remedy: STOPPED_LOG_REMEDY.to_owned(),
+    }
+}
+
+/// A voter whose log has stopped still sends heartbeats, so the election core cannot tell that it is the cause.
+pub(crate) fn name_stopped_voters(missing: &mut Missing, conditions: &[Condition]) {
+    let stopped = conditions.iter().filter(|it| it.code == members::STOPPED);
+    let stopped: Vec<Token> = stopped.filter_map(|it| it.node.map(Token)).collect();
+    if stopped.is_empty() || missing.what == Missing::DISK {
+        return;
+    }
+    let found = findings(&[(&stopped, "its log has stopped")], "");
+    let remedy = format!(
+        "The status of {} gives the cause and the repair.",
+        nodes(&stopped, "and")
+    );
+    (missing.found, missing.remedy) = match missing.what {
+        // These are guesses, while the others list further voters.
+        Missing::LEADER | Missing::REPLICATION => (found, remedy),
+        _ => (
+            format!("{found}, {}", missing.found),
+            format!("{remedy} {}", missing.remedy),
+        ),
+    };
 }
 
 fn no_leader(found: &str) -> Missing {
@@ -186,6 +219,20 @@ mod tests {
         assert_eq!(lasted, Some(Stall::NoLeader));
         assert_eq!(stalls.lasting(1_800, None), None);
         assert_eq!(stalls.lasting(1_900, Some(Stall::Disk)), Some(Stall::Disk));
+    }
+
+    #[test]
+    fn a_stopped_voter_replaces_the_guess_about_an_unfinished_election() {
+        let (_, mut missing) = explain(&Stall::NoLeader);
+        name_stopped_voters(&mut missing, &[members::stopped(3)]);
+        let text = format!("{missing} {}", missing.remedy);
+        assert!(text.contains("node 3"), "{text}");
+        assert!(
+            !["finished", "gas", "TCP"]
+                .iter()
+                .any(|it| text.contains(it)),
+            "{text}"
+        );
     }
 
     #[test]

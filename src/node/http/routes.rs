@@ -6,6 +6,7 @@ pub(super) mod apps;
 pub(super) mod attestation;
 pub(super) mod backup;
 mod checkpoint;
+mod conditions;
 mod console;
 mod contradiction;
 pub(super) mod counter;

@@ -5,8 +5,6 @@
 
 use crate::config::Config;
 use crate::identity::attester::{Attester, collateral_place};
-use crate::observe::alerts::{Notifier, Topic};
-use crate::observe::messages::Severity;
 use crate::observe::metrics::Metrics;
 use std::path::Path;
 use std::sync::Arc;
@@ -18,8 +16,8 @@ use synod_attest::{Policy, Reason, quote};
 use synod_collateral::{CollateralError, Source, early_source, source};
 
 /// What to do about a demotion.
-pub const REMEDY: &str = "Update the host's firmware, microcode and TDX module, then restart the CVM (docs/tcb-updates.md).";
-/// Between two checks. A warning is repeated as often.
+pub const REMEDY: &str = crate::observe::conditions::TCB_REMEDY;
+/// Between two checks.
 const CHECK_EVERY: Duration = Duration::from_secs(12 * 3_600);
 /// After a check that failed. It doubles up to [`CHECK_EVERY`].
 const RETRY_MIN: Duration = Duration::from_secs(60);
@@ -143,12 +141,11 @@ fn forecast(early: &Assessment, now: u64) -> Tcb {
     }
 }
 
-/// Checks periodically, and reports to `/status`, the metrics, the log and the webhook.
+/// Checks periodically, and reports to `/status` and the metrics.
 pub(crate) struct Monitor {
     pub(crate) config: Arc<Config>,
     pub(crate) attester: Arc<Attester>,
     pub(crate) metrics: Arc<Metrics>,
-    pub(crate) notifier: Arc<Notifier>,
 }
 
 impl Monitor {
@@ -184,12 +181,6 @@ impl Monitor {
                 return false;
             }
         };
-        if tcb.needs_update() {
-            let text = format!("{} {REMEDY}", tcb.detail);
-            let (me, notifier) = (self.config.token, &self.notifier);
-            notifier.report(me, Severity::Warn, &text);
-            notifier.raise(Topic::TcbUpdate, &text);
-        }
         self.metrics.show_tcb(tcb);
         true
     }

@@ -65,29 +65,15 @@ impl Alert {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Topic {
     Alert(Alert),
-    /// Intel's current or coming TCB level demotes this platform.
-    TcbUpdate,
+    /// An entry of the list of conditions: its code, and the member that it concerns.
+    Condition(&'static str, Option<Token>),
     /// This node does not see the cluster commit writes.
     WritesStalled,
     WritesResumed,
     /// A member's program cannot run at the cluster's feature level.
     Incompatible(Token),
-    /// A member has signed two histories.
-    Contradiction(Token),
-    /// This node refuses a member as its leader, without a proof.
-    NoConfidence(Token),
-    /// The key-value store has raised its NOSPACE alarm.
-    KvNoSpace,
-    /// One more namespace is full.
-    NamespaceNoSpace,
-    /// The replicated state fills a member's memory.
-    MemoryFull(Token),
     /// Part of the trade history on this node's disk is damaged or missing.
     HistoryDamaged,
-    /// Entries have been unanchored for too long.
-    AnchorOverdue,
-    /// This node's log does not contain the anchor.
-    AnchorConflict,
     /// A hash is inside its delay. The digest of the text keeps one such alert from suppressing another.
     UpgradePending([u8; 32]),
 }
@@ -106,18 +92,11 @@ impl Topic {
     pub(crate) fn name(self) -> &'static str {
         match self {
             Self::Alert(alert) => alert.name(),
-            Self::TcbUpdate => "tcb_update",
+            Self::Condition(code, _) => code,
             Self::WritesStalled => "writes_stalled",
             Self::WritesResumed => "writes_resumed",
             Self::Incompatible(_) => "incompatible",
-            Self::Contradiction(_) => "contradiction",
-            Self::NoConfidence(_) => "no_confidence",
-            Self::KvNoSpace => "kv_no_space",
-            Self::NamespaceNoSpace => "kv_namespace_no_space",
-            Self::MemoryFull(_) => "memory_full",
             Self::HistoryDamaged => "history_damaged",
-            Self::AnchorOverdue => "anchor_overdue",
-            Self::AnchorConflict => "anchor_conflict",
             Self::UpgradePending(_) => "upgrade_pending",
         }
     }
@@ -125,18 +104,11 @@ impl Topic {
     pub(crate) fn about(self) -> Option<Token> {
         match self {
             Self::Alert(alert) => alert.about(),
-            Self::Incompatible(token)
-            | Self::Contradiction(token)
-            | Self::NoConfidence(token)
-            | Self::MemoryFull(token) => Some(token),
-            Self::TcbUpdate
-            | Self::WritesStalled
+            Self::Condition(_, member) => member,
+            Self::Incompatible(token) => Some(token),
+            Self::WritesStalled
             | Self::WritesResumed
-            | Self::KvNoSpace
-            | Self::NamespaceNoSpace
             | Self::HistoryDamaged
-            | Self::AnchorOverdue
-            | Self::AnchorConflict
             | Self::UpgradePending(_) => None,
         }
     }

@@ -1,15 +1,8 @@
 //! Reports strict signing, and the members in which this node has no confidence.
 
-use super::alerts::{Notifier, Topic};
-use super::messages::Severity;
-use std::collections::BTreeMap;
-use std::sync::Arc;
-use std::time::Duration;
 use synod_api::types::{Distrusted, SigningStatus};
 use synod_log::{Distrust, Log};
 use synod_wire::Token;
-
-const INTERVAL: Duration = Duration::from_secs(1);
 
 fn describe(token: Token, why: Distrust) -> String {
     match why {
@@ -42,26 +35,4 @@ pub(crate) fn status(log: &Log) -> SigningStatus {
         status.distrusted.push(member);
     }
     status
-}
-
-/// Raises an alert for each loss of confidence. Runs until it is aborted.
-pub(crate) async fn monitor(me: Token, log: Log, notifier: Arc<Notifier>) {
-    let mut reported = BTreeMap::new();
-    loop {
-        tokio::time::sleep(INTERVAL).await;
-        let distrusted = log.distrusted();
-        for (&token, &why) in distrusted
-            .iter()
-            .filter(|(token, why)| reported.get(*token) != Some(*why))
-        {
-            let text = describe(token, why);
-            notifier.report(me, Severity::Warn, &text);
-            let topic = match why {
-                Distrust::Contradiction => Topic::Contradiction(token),
-                _ => Topic::NoConfidence(token),
-            };
-            notifier.raise(topic, &text);
-        }
-        reported = distrusted;
-    }
 }

@@ -6,6 +6,7 @@ use std::collections::BTreeMap;
 use std::fmt;
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use synod_api::types::Condition;
 use synod_chain::ChainError;
 use synod_cluster::{Health, RollbackTolerance};
 use synod_ledger::{CausalStats, Contradiction, OpenTrade};
@@ -83,16 +84,24 @@ impl Missing {
     pub(crate) const GAS_BUDGET: &'static str = "the gas budget";
     pub(crate) const REGISTRATION: &'static str = "a registration";
     pub(crate) const DISK: &'static str = "the disk";
+    pub(crate) const LOG: &'static str = "a working log";
+    pub(crate) const ANCHORED_LOG: &'static str = "a log that contains the anchor";
+    pub(crate) const RPC: &'static str = "RPC endpoint";
+    pub(crate) const BLOCKS: &'static str = "new blocks";
+    pub(crate) const ADMISSION: &'static str = "admission by the other members";
+
+    pub(crate) fn sentence(what: &str, expected: &str, found: &str) -> String {
+        match what {
+            Self::QUORUM => format!("No quorum: {found} reachable, {expected} needed"),
+            _ => format!("Waiting for {what}. Needed: {expected}. Found: {found}"),
+        }
+    }
 }
 
 /// Leaves out the remedy and the final period.
 impl fmt::Display for Missing {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let (what, expected, found) = (self.what, &self.expected, &self.found);
-        match what {
-            Self::QUORUM => write!(f, "No quorum: {found} reachable, {expected} needed"),
-            _ => write!(f, "Waiting for {what}. Needed: {expected}. Found: {found}"),
-        }
+        f.write_str(&Self::sentence(self.what, &self.expected, &self.found))
     }
 }
 
@@ -295,6 +304,8 @@ pub struct SharedStatus {
     can_elect_without_chain: AtomicBool,
     /// The API address in each member's last heartbeat. The election core forgets it when the member shuts down.
     api_addresses: Mutex<BTreeMap<Token, String>>,
+    /// The conditions that tasks have reported, by code.
+    conditions: Mutex<BTreeMap<&'static str, Vec<Condition>>>,
 }
 
 impl SharedStatus {
@@ -326,6 +337,19 @@ impl SharedStatus {
     /// Enters a phase that a failing service blocks. `told` builds the summary from each of the failure's two texts.
     pub fn held_up(&self, phase: Phase, trouble: &Trouble, told: impl Fn(&str) -> Told) {
         self.show(phase, told(&trouble.whole), Some(told(trouble.aloud)));
+    }
+
+    /// Replaces the reported conditions of this code.
+    pub(crate) fn set_conditions(
+        &self,
+        code: &'static str,
+        conditions: impl IntoIterator<Item = Condition>,
+    ) {
+        lock(&self.conditions).insert(code, Vec::from_iter(conditions));
+    }
+
+    pub(crate) fn conditions(&self) -> Vec<Condition> {
+        lock(&self.conditions).values().flatten().cloned().collect()
     }
 
     pub(crate) fn show_rollback_tolerance(&self, tolerance: RollbackTolerance) {

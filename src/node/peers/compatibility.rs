@@ -2,9 +2,11 @@
 
 use crate::observe::alerts::{Notifier, Topic};
 use crate::observe::messages::Severity;
+use crate::observe::status::SharedStatus;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
+use synod_api::types::Condition;
 use synod_log::{FeatureLevel, Fence, Log};
 use synod_net::links::{Links, Notice};
 use synod_wire::{Incarnation, Token};
@@ -13,12 +15,14 @@ use synod_wire::{Incarnation, Token};
 const ROUND: Duration = Duration::from_secs(5);
 /// A member forgets a notice after 150 s.
 const NOTICE_EVERY_ROUNDS: u64 = 12;
+const CODE: &str = "incompatible";
 
 pub(crate) struct Monitor {
     pub token: Token,
     pub log: Log,
     pub fence: Arc<Fence>,
     pub links: Links,
+    pub status: Arc<SharedStatus>,
     pub notifier: Arc<Notifier>,
 }
 
@@ -31,34 +35,32 @@ impl Monitor {
             let level = self.log.feature_level();
             let (leader, members) = self.fence.read(|it| (it.leader, it.incarnations.clone()));
             if leader != Some(self.token) || level == FeatureLevel::V1 {
+                self.status.set_conditions(CODE, []);
                 continue;
             }
             reported.retain(|token, incarnation| members.get(token) == Some(incarnation));
             let tokens = members.keys().copied().collect();
+            let mut conditions = Vec::new();
             for (token, support) in self.log.support(tokens, ROUND).await {
                 let Some(obstacle) = support.as_ref().and_then(|it| it.obstacle(level)) else {
                     continue;
                 };
                 let is_new = reported.insert(token, members[&token]).is_none();
+                let condition = incompatible(token, level, &obstacle);
                 if is_new {
-                    self.alert(token, level, &obstacle);
+                    let text = condition.to_string();
+                    self.notifier.report(self.token, Severity::Warn, &text);
+                    self.notifier.raise(Topic::Incompatible(token), &text);
                 }
+                conditions.push(condition);
                 // Release 0.1.0 reports no version, and cannot read a notice.
                 let reads_notices = support.is_some_and(|it| it.version.is_some());
                 if reads_notices && (is_new || round % NOTICE_EVERY_ROUNDS == 0) {
                     self.notify(token, level, &obstacle).await;
                 }
             }
+            self.status.set_conditions(CODE, conditions);
         }
-    }
-
-    fn alert(&self, token: Token, level: FeatureLevel, obstacle: &str) {
-        let text = format!(
-            "node {token} cannot follow the log: the cluster is at feature level {level}, but that node {obstacle}. \
-             Restart it with the program that the other nodes run"
-        );
-        self.notifier.report(self.token, Severity::Warn, &text);
-        self.notifier.raise(Topic::Incompatible(token), &text);
     }
 
     async fn notify(&self, token: Token, level: FeatureLevel, obstacle: &str) {
@@ -68,4 +70,12 @@ impl Monitor {
             tracing::debug!(%token, %why, "cannot tell the member that its program is incompatible");
         }
     }
+}
+
+fn incompatible(token: Token, level: FeatureLevel, obstacle: &str) -> Condition {
+    let cause = format!(
+        "node {token} cannot follow the log: the cluster is at feature level {level}, but that node {obstacle}"
+    );
+    let action = "Restart it with the program that the other nodes run.";
+    Condition::warning(CODE, cause, action).about(token.0)
 }

@@ -128,7 +128,8 @@ async fn gas(
     running: Option<&Running>,
 ) -> Finding {
     let member = view.member(config.token);
-    let named = running.and_then(|running| running.status.wallet_address.parse::<Address>().ok());
+    let named =
+        running.and_then(|running| running.full.status.wallet_address.parse::<Address>().ok());
     let Some(wallet) = named.or(member.map(|member| member.wallet)) else {
         let why = "skipped: the node creates its wallet when it first starts";
         return Finding::unseen(GAS, why);

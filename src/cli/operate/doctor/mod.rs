@@ -13,11 +13,12 @@ mod processors;
 mod tcb;
 
 use crate::args::json_flag;
+use crate::operate::conditions::{self, Page};
 use crate::operate::findings::{self, Finding};
 use crate::options;
 use clap::{ArgMatches, Command};
 use synod_api::Client;
-use synod_api::types::{Members, Status};
+use synod_api::types::{Condition, FullStatus, Members};
 use synod_command::progress::Progress;
 use synod_node::datadir::CONTROL;
 use synod_node::sizing::Quotas;
@@ -26,6 +27,8 @@ use synod_wire::Address;
 
 const CONFIGURATION: &str = "configuration";
 const NODE: &str = "node";
+/// Conditions that other findings cover, because those also work without a running node.
+const COVERED: [&str; 4] = ["gas_low", "tcb_update", "member_down", "member_rejected"];
 /// The number of steps in the progress bar.
 const PLACES: u64 = 7;
 
@@ -68,7 +71,8 @@ async fn examine(config: &Config, quotas: Quotas, progress: Progress) -> Vec<Fin
     look(0, "the node");
     let running = Running::find(config).await;
     let of = format!("token {}, chain id {}", config.token, config.chain_id);
-    let mut found = vec![Finding::good(CONFIGURATION, of), itself(running.as_ref())];
+    let mut found = vec![Finding::good(CONFIGURATION, of)];
+    found.extend(itself(running.as_ref()));
     look(1, "the guest agent");
     let (of_agent, answered) = agent::look(config).await;
     found.extend(of_agent);
@@ -82,12 +86,9 @@ async fn examine(config: &Config, quotas: Quotas, progress: Progress) -> Vec<Fin
     found.push(machine::multicast(config).await);
     look(4, "the other members");
     found.push(peers::look(config, running.as_ref(), view.as_ref()).await);
-    let own = running
-        .as_ref()
-        .and_then(|_| Client::unix(&config.data_dir.join(CONTROL)).ok());
-    found.extend(super::admission::look(&own).await);
-    if let (Some(node), Some(running)) = (&own, &running) {
-        found.extend(processors::look(node, &running.members).await);
+    if let Some(running) = &running {
+        conditions::add_passed(&mut found, &running.node, &running.full).await;
+        found.extend(processors::look(&running.node, &running.members).await);
     }
     look(5, "the disk");
     found.push(machine::disk(config, quotas));
@@ -98,65 +99,44 @@ async fn examine(config: &Config, quotas: Quotas, progress: Progress) -> Vec<Fin
 }
 
 struct Running {
-    status: Status,
+    node: Client,
+    full: FullStatus,
     members: Members,
+    conditions: Vec<Condition>,
 }
 
 impl Running {
     /// By its control socket, which only its own user may open.
     async fn find(config: &Config) -> Option<Self> {
         let node = Client::unix(&config.data_dir.join(CONTROL)).ok()?;
-        let status = node.status().await.ok()?;
-        let members = node.members().await.ok()?;
-        (status.token_id == config.token.0).then_some(Self { status, members })
+        let page = Page::fetch(&node).await.ok()?;
+        let (members, conditions) = (node.members().await.ok()?, page.conditions(&node).await);
+        (page.full.status.token_id == config.token.0).then_some(Self {
+            node,
+            full: page.full,
+            members,
+            conditions,
+        })
     }
 }
 
-/// The node's own word, which has a remedy for everything that it waits for.
-fn itself(running: Option<&Running>) -> Finding {
-    let Some(Running { status, .. }) = running else {
-        return Finding::unseen(
-            NODE,
-            "skipped: the node is not running, or belongs to another user",
-        );
+/// The node's own conditions. The one that keeps it from serving is listed first, and has the name `node`.
+fn itself(running: Option<&Running>) -> Vec<Finding> {
+    let Some(running) = running else {
+        let why = "skipped: the node is not running, or belongs to another user";
+        return vec![Finding::unseen(NODE, why)];
     };
-    if let Some(missing) = status.missing.first() {
-        let (what, expected, found) = (&missing.what, &missing.expected, &missing.found);
-        let detail = format!("Waiting for {what}. Needed: {expected}. Found: {found}");
-        return Finding::bad(NODE, detail, missing.remedy.as_str());
+    let listed = running
+        .conditions
+        .iter()
+        .filter(|it| !COVERED.contains(&it.code.as_str()));
+    let mut found: Vec<_> = listed.map(conditions::finding).collect();
+    let status = &running.full.status;
+    match found.first_mut() {
+        Some(first) if !status.missing.is_empty() || status.log.fault.is_some() => {
+            NODE.clone_into(&mut first.name)
+        }
+        _ => found.insert(0, Finding::good(NODE, &status.summary)),
     }
-    if let Some(why) = &status.log.fault {
-        let remedy = "See \"Disk problems\" in docs/operate.md.";
-        return Finding::bad(NODE, why, remedy);
-    }
-    Finding::good(NODE, &status.summary)
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use synod_api::types::Missing;
-
-    #[test]
-    fn waiting_node_is_reported_with_its_own_remedy() {
-        let mut running = Running {
-            status: Status {
-                summary: "leads term 1".to_owned(),
-                ..Status::default()
-            },
-            members: Members::default(),
-        };
-        assert_eq!(itself(Some(&running)), Finding::good(NODE, "leads term 1"));
-        running.status.log.fault = Some("the log cannot be written".to_owned());
-        assert_eq!(itself(Some(&running)).ok, Some(false));
-        running.status.missing.push(Missing {
-            what: "gas".to_owned(),
-            expected: "1 ether".to_owned(),
-            found: "0 ether".to_owned(),
-            remedy: "send it there".to_owned(),
-        });
-        let found = itself(Some(&running));
-        assert_eq!(found.remedy.as_deref(), Some("send it there"));
-        assert_eq!(itself(None).ok, None);
-    }
+    found
 }

@@ -3,7 +3,6 @@
 use super::Running;
 use crate::operate::findings::Finding;
 use std::time::Duration;
-use synod_api::types::{Member, Members};
 use synod_net::endpoint::Endpoint;
 use synod_node::Config;
 use synod_wire::ChainView;
@@ -21,7 +20,7 @@ pub(super) async fn look(
     view: Option<&ChainView>,
 ) -> Finding {
     let (many, wrong) = match (running, view) {
-        (Some(running), _) => heard(&running.members),
+        (Some(running), _) => heard(running),
         (None, Some(view)) => knocked(config, view).await,
         (None, None) => {
             return Finding::unseen(
@@ -47,23 +46,15 @@ pub(super) async fn look(
 }
 
 /// The number of peers, and a description of each problem.
-fn heard(members: &Members) -> (usize, Vec<String>) {
-    let others = members
+fn heard(running: &Running) -> (usize, Vec<String>) {
+    let others = running
+        .members
         .members
         .iter()
-        .filter(|member| member.state != "SELF");
-    let wrong = |member: &Member| {
-        let (token, evidence) = (member.token_id, &member.evidence);
-        match member.state.as_str() {
-            "ALIVE" if evidence.standing != "refused" => None,
-            "ALIVE" => Some(format!(
-                "node {token} is not admitted: {}",
-                evidence.verdict
-            )),
-            state => Some(format!("node {token} is {state}")),
-        }
-    };
-    (others.clone().count(), others.filter_map(wrong).collect())
+        .filter(|it| it.state != "SELF");
+    let listed = running.conditions.iter();
+    let wrong = listed.filter(|it| matches!(it.code.as_str(), "member_down" | "member_rejected"));
+    (others.count(), wrong.map(|it| it.cause.clone()).collect())
 }
 
 async fn knocked(config: &Config, view: &ChainView) -> (usize, Vec<String>) {
@@ -100,43 +91,5 @@ async fn knock(endpoint: Option<Endpoint>) -> Result<(), String> {
         Ok(Ok(_)) => Ok(()),
         Ok(Err(why)) => Err(why.to_string()),
         Err(_) => Err(format!("timed out after {KNOCK_MAX:?}")),
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use synod_api::types::MemberEvidence;
-
-    #[test]
-    fn failed_and_rejected_peers_are_reported_and_self_is_excluded() {
-        let member = |token_id, state: &str, standing: &str| Member {
-            token_id,
-            state: state.to_owned(),
-            evidence: MemberEvidence {
-                standing: standing.to_owned(),
-                verdict: "REFUSED: compose text".to_owned(),
-                ..MemberEvidence::default()
-            },
-            ..Member::default()
-        };
-        let members = Members {
-            members: vec![
-                member(1, "SELF", "self"),
-                member(2, "ALIVE", "admitted"),
-                member(3, "ALIVE", "refused"),
-                member(4, "FAILED", "admitted"),
-            ],
-            ..Members::default()
-        };
-        let (many, wrong) = heard(&members);
-        assert_eq!(many, 3);
-        assert_eq!(
-            wrong,
-            [
-                "node 3 is not admitted: REFUSED: compose text",
-                "node 4 is FAILED"
-            ]
-        );
     }
 }

@@ -4,6 +4,7 @@ use serde::Serialize;
 use std::fmt;
 use synod_api::types::{Admission, AllowedHash, HashKind, HashState, MemberVersion, UpgradeStatus};
 use synod_attest::date::utc;
+use synod_node::observe::conditions::restart::answer;
 
 /// The output of `synod upgrade --json`.
 #[derive(Serialize)]
@@ -22,7 +23,7 @@ pub(super) struct Member {
     pub status: MemberVersion,
     pub compose_hash: Option<String>,
     pub image_hash: Option<String>,
-    /// A quorum remains while it is down.
+    /// Its restart is safe, and a quorum remains while it is down.
     pub can_restart: bool,
 }
 
@@ -37,6 +38,11 @@ pub(super) enum Step {
         node: u64,
     },
     WaitForLeader,
+    /// The next node cannot restart safely yet.
+    WaitToRestart {
+        node: u64,
+        reason: String,
+    },
     Restart {
         node: u64,
         stops_writes: bool,
@@ -50,6 +56,12 @@ pub(super) enum Step {
 }
 
 impl Member {
+    /// Why it must not restart now.
+    fn obstacle(&self) -> Option<String> {
+        let restart = self.status.restart.as_ref().filter(|it| !it.safe)?;
+        restart.conditions.first().map(ToString::to_string)
+    }
+
     fn hash(&self, kind: HashKind) -> Option<&String> {
         match kind {
             HashKind::Compose => self.compose_hash.as_ref(),
@@ -73,17 +85,19 @@ impl Plan {
     }
 
     pub(super) fn new(status: &UpgradeStatus, admission: Admission) -> Self {
-        let voters = || status.members.iter().filter(|member| member.voter);
-        let has_leader = voters().any(|member| member.leader);
         let member = |member: &MemberVersion| {
             let mut software = admission.members.iter();
             let software = software.find(|it| it.token_id == member.token_id);
-            let others = voters().filter(|it| it.caught_up && it.token_id != member.token_id);
+            let restart = answer(status, member);
+            let can_restart =
+                restart.safe && restart.conditions.iter().all(|it| it.code != "writes_stop");
+            let mut status = member.clone();
+            status.restart = Some(restart);
             Member {
-                status: member.clone(),
+                status,
                 compose_hash: software.and_then(|it| it.compose_hash.clone()),
                 image_hash: software.and_then(|it| it.image_hash.clone()),
-                can_restart: !member.voter || has_leader && 2 * others.count() > voters().count(),
+                can_restart,
             }
         };
         let members: Vec<_> = status.members.iter().map(member).collect();
@@ -130,8 +144,16 @@ fn next_step(status: &UpgradeStatus, members: &[Member], hashes: &[AllowedHash])
         let level = member.status.max_feature_level;
         level.is_some() && level < highest || targets.iter().any(|hash| member.lacks(hash))
     };
-    // Nodes that are down go first, and the leader last, which saves elections.
-    let order = |it: &&Member| (it.status.caught_up, it.status.leader, it.status.token_id);
+    // Nodes that are down go first, and the leader last, which saves elections. The one node that can restart may
+    // be what blocks the others.
+    let order = |it: &&Member| {
+        (
+            it.status.caught_up,
+            it.obstacle().is_some(),
+            it.status.leader,
+            it.status.token_id,
+        )
+    };
     let outdated = members.iter().filter(is_outdated).min_by_key(order);
     let is_late = |it: &&Member| {
         it.status.voter && (!it.status.caught_up || it.status.max_feature_level.is_none())
@@ -146,7 +168,13 @@ fn next_step(status: &UpgradeStatus, members: &[Member], hashes: &[AllowedHash])
         (Some(member), _) if !member.status.caught_up => restart(member, false),
         (_, Some(node)) => Step::WaitForNode { node },
         _ if !members.iter().any(|it| it.status.leader) => Step::WaitForLeader,
-        (Some(member), None) => restart(member, !member.can_restart),
+        (Some(member), None) => match member.obstacle() {
+            Some(reason) => Step::WaitToRestart {
+                node: member.status.token_id,
+                reason,
+            },
+            None => restart(member, !member.can_restart),
+        },
         (None, None) if KINDS.into_iter().any(differ) => Step::Align,
         (None, None) => match status.supported_level {
             Some(level) if level > status.feature_level => Step::Raise { level },
@@ -171,6 +199,7 @@ impl fmt::Display for Step {
                 write!(f, "Wait until node {node} has caught up. Start it if it is down.")
             }
             Self::WaitForLeader => f.write_str("Wait until the cluster has a leader."),
+            Self::WaitToRestart { node, reason } => write!(f, "Do not restart node {node} yet. {reason}"),
             Self::Restart { node, stops_writes } => {
                 write!(f, "Restart node {node} on the new release, and keep its disk.")?;
                 match stops_writes {
@@ -265,6 +294,26 @@ mod tests {
         assert_eq!(can(&[OLD, STARTING, OLD, OLD, OLD]), [true; 5]);
         assert_eq!(can(&[OLD; 2]), [false; 2]);
         assert_eq!(plan(&[OLD; 2], ALLOWED).next, restart(2, true));
+    }
+
+    #[test]
+    fn the_roll_takes_the_node_that_can_restart_or_waits() {
+        let next = |safe: u64| {
+            let mut status = UpgradeStatus::default();
+            for mut member in plan(&[OLD, OLD, NEW], None)
+                .members
+                .into_iter()
+                .map(|it| it.status)
+            {
+                let obstacle = synod_api::types::Condition::critical("peers_without_chain", "", "");
+                member.restart =
+                    Some(Vec::from_iter((member.token_id != safe).then_some(obstacle)).into());
+                status.members.push(member);
+            }
+            Plan::new(&status, Admission::default()).next
+        };
+        assert_eq!(next(1), restart(1, false));
+        assert!(matches!(next(3), Step::WaitToRestart { node: 2, .. }));
     }
 
     #[test]

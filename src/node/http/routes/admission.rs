@@ -8,39 +8,45 @@ use synod_api::types::{Admission, AllowedHash, HashKind, HashState, MemberSoftwa
 use synod_attest::contract::{HashAge, ListedHash, Software};
 
 pub(super) async fn show(Node(node): Node) -> Json<Admission> {
-    let mut admission = Admission::default();
-    let mut running = BTreeSet::new();
-    let registered = node.registered.get();
-    for member in node.member_list().members {
-        let token = Token(member.token_id);
-        let software = if token == node.config.token {
-            let own = node.attester.get().and_then(|it| it.boot_info());
-            own.map(|boot| boot.software)
-        } else {
-            registered.and_then(|it| it.admissions.software(token))
+    Json(node.admission(&node.member_list().members))
+}
+
+impl NodeBackend {
+    pub(super) fn admission(&self, members: &[types::Member]) -> Admission {
+        let mut admission = Admission::default();
+        let mut running = BTreeSet::new();
+        let registered = self.registered.get();
+        for member in members {
+            let token = Token(member.token_id);
+            let software = if token == self.config.token {
+                let own = self.attester.get().and_then(|it| it.boot_info());
+                own.map(|boot| boot.software)
+            } else {
+                registered.and_then(|it| it.admissions.software(token))
+            };
+            running.extend(software.iter().flat_map(hashes));
+            let mut shown = MemberSoftware::default();
+            shown.token_id = member.token_id;
+            shown.standing.clone_from(&member.evidence.standing);
+            shown.compose_hash = software.map(|it| hex::encode(it.compose_hash));
+            shown.image_hash = software.and_then(|it| it.image_hash).map(hex::encode);
+            admission.members.push(shown);
+        }
+        let Some(allowed) = self.allowed_hashes.get() else {
+            return admission;
         };
-        running.extend(software.iter().flat_map(hashes));
-        let mut shown = MemberSoftware::default();
-        shown.token_id = member.token_id;
-        shown.standing = member.evidence.standing;
-        shown.compose_hash = software.map(|it| hex::encode(it.compose_hash));
-        shown.image_hash = software.and_then(|it| it.image_hash).map(hex::encode);
-        admission.members.push(shown);
+        let published = lock(&allowed.published).clone();
+        admission.delay_s = Some(allowed.rule.delay_s);
+        admission.error = published.error.map(str::to_owned);
+        if let Some(lists) = published.lists {
+            admission.kms_delay_s = lists.kms_delay.map(|it| it.delay_s);
+            admission.block = Some(lists.block.number);
+            admission.block_time = Some(lists.block.time);
+            running.extend(lists.history.hashes());
+            admission.hashes = running.iter().map(|it| describe(*it, &lists)).collect();
+        }
+        admission
     }
-    let Some(allowed) = node.allowed_hashes.get() else {
-        return Json(admission);
-    };
-    let published = lock(&allowed.published).clone();
-    admission.delay_s = Some(allowed.rule.delay_s);
-    admission.error = published.error.map(str::to_owned);
-    if let Some(lists) = published.lists {
-        admission.kms_delay_s = lists.kms_delay.map(|it| it.delay_s);
-        admission.block = Some(lists.block.number);
-        admission.block_time = Some(lists.block.time);
-        running.extend(lists.history.hashes());
-        admission.hashes = running.iter().map(|it| describe(*it, &lists)).collect();
-    }
-    Json(admission)
 }
 
 fn hashes(software: &Software) -> impl Iterator<Item = ListedHash> + use<> {

@@ -4,17 +4,12 @@
 use super::prelude::*;
 use crate::contract::gas::ELECTIONS_LOW;
 use crate::http::node::heard_leader;
+use crate::observe::conditions::{FULL_DISK_REMEDY, STOPPED_LOG_REMEDY};
 use crate::observe::messages;
 use crate::observe::status::{Missing, Phase};
 use synod_api::errors::NOT_READY;
 use synod_api::types::Part;
 use synod_chain::in_ether;
-
-const ROOM: &str = "Free some disk space. The node resumes automatically.";
-
-const LOG: &str = "If the disk has failed, restart the node on a working disk. If its log has diverged, stop this \
-    node, move the `log` directory out of its data directory, and restart it (docs/operate.md). Keep that directory: \
-    it may hold writes that the other nodes lack.";
 
 pub(super) async fn livez() -> &'static str {
     "ok"
@@ -75,8 +70,8 @@ fn parts(snapshot: &StatusSnapshot, fault: Option<&str>) -> Vec<Part> {
     let judged = well(snapshot).into_iter().map(|part| {
         let name = part.name.as_str();
         let trouble = match (name, fault, &snapshot.full) {
-            ("log", Some(why), _) => Some((why.to_owned(), LOG.to_owned())),
-            ("disk", _, Some(why)) => Some((messages::full(why), ROOM.to_owned())),
+            ("log", Some(why), _) => Some((why.to_owned(), STOPPED_LOG_REMEDY.to_owned())),
+            ("disk", _, Some(why)) => Some((messages::full(why), FULL_DISK_REMEDY.to_owned())),
             _ if name == waits_for => {
                 held_up = starting;
                 Some(waiting(snapshot))
@@ -112,7 +107,7 @@ fn waits_for(snapshot: &StatusSnapshot) -> (&'static str, bool) {
         Phase::ReadOnly if snapshot.full.is_some() => ("disk", false),
         Phase::ReadOnly => match snapshot.missing.as_ref().map(|missing| missing.what) {
             Some(Missing::DISK) => ("disk", false),
-            Some(Missing::REPLICATION) => ("log", false),
+            Some(Missing::REPLICATION | Missing::LOG) => ("log", false),
             Some(Missing::LOG_QUORUM) => ("majority", false),
             Some(Missing::GAS | Missing::GAS_BUDGET) => ("gas", false),
             Some(Missing::REGISTRATION) => ("registration", false),

@@ -27,6 +27,8 @@ pub(super) struct Body {
     signing: Option<types::SigningStatus>,
     /// Null until the log is open, and unless the credentials of this request allow writes.
     usage: Option<types::Usage>,
+    /// What needs attention, the most severe first. Empty if all is well.
+    conditions: Vec<types::Condition>,
 }
 
 /// The tag is weak. It ignores counts of frames, blocks and heartbeats, which change on an idle node.
@@ -37,8 +39,6 @@ pub(super) async fn status(
 ) -> Response {
     let node = node.ok().map(|Node(node)| node);
     let registered = node.as_ref().and_then(|node| node.registered.get());
-    let latency = registered.map(|it| it.log.commit_latency());
-    let latency = latency.unwrap_or_default();
     let can_elect_without_chain = node
         .as_ref()
         .is_some_and(|it| it.status.can_elect_without_chain());
@@ -47,22 +47,17 @@ pub(super) async fn status(
         .as_ref()
         .filter(|_| reader == Reader::Own)
         .and_then(|it| it.usage());
-    let mut anchor = node.as_ref().and_then(|node| node.metrics.anchor());
-    // It may quote an RPC endpoint.
-    if let Some(anchor) = anchor.as_mut().filter(|_| reader != Reader::Own) {
-        anchor.error = None;
-    }
-    let full = types::FullStatus {
-        anchor,
-        feature_level: registered.map(|it| it.log.feature_level().get()),
-        status: backend.status(reader),
-        admission: node.map(|it| it.admission_status()).unwrap_or_default(),
-        can_write: reader == Reader::Own,
-        commit_latency: types::CommitLatency {
-            count: latency.count,
-            total_us: u64::try_from(latency.total.as_micros()).unwrap_or(u64::MAX),
+    let full = match &node {
+        Some(node) => node.full_status(reader),
+        None => types::FullStatus {
+            status: backend.status(reader),
+            can_write: reader == Reader::Own,
+            ..types::FullStatus::default()
         },
     };
+    let conditions = node.as_ref().map_or_else(Vec::new, |node| {
+        node.conditions(&full, signing.as_ref(), &node.member_list().members)
+    });
     let mut stable = full.clone();
     if let Some(anchor) = &mut stable.anchor {
         anchor.unanchored_s = 0;
@@ -75,6 +70,7 @@ pub(super) async fn status(
         can_elect_without_chain,
         signing: signing.clone(),
         usage: usage.clone(),
+        conditions: conditions.clone(),
     });
     etag::json_weak(&full, &stable)
 }
@@ -88,6 +84,27 @@ pub(super) async fn wallet_info(State(backend): State<Shared>) -> Json<types::Wa
 }
 
 impl NodeBackend {
+    pub(super) fn full_status(&self, reader: Reader) -> types::FullStatus {
+        let log = self.replica();
+        let latency = log.map(|it| it.commit_latency()).unwrap_or_default();
+        let mut anchor = self.metrics.anchor();
+        // It may quote an RPC endpoint.
+        if let Some(anchor) = anchor.as_mut().filter(|_| reader != Reader::Own) {
+            anchor.error = None;
+        }
+        types::FullStatus {
+            anchor,
+            feature_level: log.map(|it| it.feature_level().get()),
+            status: self.node_status(reader),
+            admission: self.admission_status(),
+            can_write: reader == Reader::Own,
+            commit_latency: types::CommitLatency {
+                count: latency.count,
+                total_us: u64::try_from(latency.total.as_micros()).unwrap_or(u64::MAX),
+            },
+        }
+    }
+
     pub(super) fn node_status(&self, reader: Reader) -> types::Status {
         let snapshot = self.snapshot_for(reader);
         self.update_metrics(&snapshot);
@@ -289,7 +306,7 @@ fn explain_rejection(snapshot: &mut StatusSnapshot, rejections: &[Rejection]) {
     }
     let nodes = rejections.iter().map(|it| format!("node {}", it.token_id));
     let missing = Missing {
-        what: "admission by the other members",
+        what: Missing::ADMISSION,
         expected: "evidence that their policy allows".to_owned(),
         found: format!(
             "a rejection by {} (failed check: {})",

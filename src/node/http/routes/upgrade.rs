@@ -1,7 +1,8 @@
-//! `GET /upgrade` shows what each member supports, and `POST /upgrade` raises the cluster's feature level.
+//! `GET /upgrade` shows what each member supports and whether it can restart, and `POST /upgrade` raises the cluster's feature level.
 
 use super::prelude::*;
 use crate::http::node::leader;
+use crate::observe::conditions::restart::Reports;
 use std::collections::BTreeSet;
 use synod_api::errors::{BAD_UPGRADE, OUTCOME_UNKNOWN, UPGRADE_REFUSED};
 use synod_api::types::{MemberVersion, UpgradeStatus};
@@ -25,7 +26,11 @@ pub(super) async fn show(Node(node): Node) -> Result<Json<UpgradeStatus>, Proble
     let registered = snapshot.view.iter().flat_map(|view| &view.members);
     let mut tokens: BTreeSet<Token> = registered.filter(|m| m.active).map(|m| m.token).collect();
     tokens.extend(&raft.needed);
-    let reports = log.support(tokens, REPORT_WITHIN).await;
+    let asked = Vec::from_iter(raft.needed.iter().copied());
+    let (reports, health) = tokio::join!(
+        log.support(tokens, REPORT_WITHIN),
+        log.ask_health(asked, REPORT_WITHIN)
+    );
 
     let shared = |token| Some(reports.get(token)?.as_ref()?.shared_level().get());
     let describe = |(token, support): (&Token, &Option<Support>)| {
@@ -37,6 +42,19 @@ pub(super) async fn show(Node(node): Node) -> Result<Json<UpgradeStatus>, Proble
     // `None` is lower than any level.
     status.supported_level = raft.needed.iter().map(shared).min().flatten();
     status.members = reports.iter().map(describe).collect();
+    let silent = raft.needed.iter().filter(|it| !health.contains_key(it));
+    let reported = Reports {
+        silent: silent.map(|it| it.0).collect(),
+        health: health
+            .into_iter()
+            .filter_map(|(token, it)| Some((token.0, it?)))
+            .collect(),
+        strict_signing: log.signs_strictly(),
+    };
+    let members = status.members.clone();
+    for member in &mut status.members {
+        member.restart = Some(reported.judge(&members, member));
+    }
     Ok(Json(status))
 }
 

@@ -9,7 +9,6 @@ use crate::driver::watchdog;
 use crate::identity::session::PendingSession;
 use crate::identity::tcb;
 use crate::observe::webhook::{self, Webhook};
-use crate::observe::{confidence, kv_space};
 use crate::peers::admission::appraiser::{self, Appraiser};
 use crate::peers::admission::monitor::Monitor;
 use crate::peers::admission::{Admissions, Change};
@@ -142,39 +141,32 @@ impl<'a> Background<'a> {
             config: node.config.clone(),
             attester: member.identity.attester.clone(),
             metrics: node.metrics.clone(),
-            notifier: notifier(),
         };
         self.tasks.spawn(tcb.run());
         let watchdog = watchdog::run(node.status.clone(), notifier());
         self.tasks.spawn(watchdog);
     }
 
-    /// Warns of members whose program cannot follow the log, and of those that the log distrusts.
+    /// Watches the list of conditions, and finds members whose program cannot follow the log.
     pub(super) fn monitor_members(&mut self, log: &Log, fence: &Arc<Fence>, links: &Links) {
         let node = self.member.node;
-        self.tasks.spawn(confidence::monitor(
-            node.config.token,
-            log.clone(),
-            node.commands.notifier.clone(),
-        ));
+        self.tasks
+            .spawn(node.backend.clone().watch_conditions(log.clone()));
         let monitor = compatibility::Monitor {
             token: node.config.token,
             log: log.clone(),
             fence: fence.clone(),
             links: links.clone(),
+            status: node.status.clone(),
             notifier: node.commands.notifier.clone(),
         };
         self.tasks.spawn(monitor.run());
     }
 
-    /// Gives the etcd API its log, which starts watches and the leader's duties, and reports the NOSPACE alarm.
+    /// Gives the etcd API its log, which starts watches and the leader's duties.
     pub(super) fn serve_etcd(&mut self, log: &Log) {
-        let node = self.member.node;
-        let (etcd, notifier) = (node.etcd.clone(), node.commands.notifier.clone());
-        self.tasks.spawn(etcd.clone().run(log.handle()));
-        let metrics = move || etcd.metrics();
         self.tasks
-            .spawn(kv_space::run(node.config.token, metrics, notifier));
+            .spawn(self.member.node.etcd.clone().run(log.handle()));
     }
 
     /// Renews the registration, and replaces it if it expires.

@@ -1,0 +1,201 @@
+//! The one list of what is wrong. `/status`, the commands, the console and the alerts all show it.
+//!
+//! Most conditions follow from the released fields of the API, so the commands can also [`derive`] them for a node of an
+//! older release. A task that knows more calls `SharedStatus::set_conditions`. A new code needs a row in
+//! `docs/operate.md`, and an entry in `alerting::ALERTS` if it should reach the webhook.
+
+pub(crate) mod alerting;
+mod hashes;
+pub(crate) mod members;
+pub mod restart;
+#[cfg(test)]
+mod tests;
+
+use super::status::{Missing, Phase};
+use crate::clock::unix_seconds;
+use synod_api::types::{Admission, Condition, FullStatus, Member, SigningStatus, Status};
+
+pub(crate) const STOPPED_LOG_REMEDY: &str = "If the disk has failed, restart the node on a working disk. If its log has \
+    diverged, stop this node, move the `log` directory out of its data directory, and restart it (docs/operate.md). Keep \
+    that directory: it may hold writes that the other nodes lack.";
+pub(crate) const FULL_DISK_REMEDY: &str = "Free some disk space. The node resumes automatically.";
+pub(crate) const TCB_REMEDY: &str = "Update the host's firmware, microcode and TDX module, then restart the CVM (docs/tcb-updates.md).";
+pub(crate) const OVERDUE_ANCHOR_REMEDY: &str = "Check anchor.error in the leader's /status, its gas and its RPC endpoints. \
+    Its host may be dropping the transactions.";
+pub(crate) const ANCHOR_CONFLICT_REMEDY: &str = "The disk may have been rolled back. If other nodes report no conflict, \
+    stop this node and move its log directory aside. Otherwise restart all nodes and follow their /status \
+    (docs/anchors.md).";
+
+/// One node's responses to `/status`, `/members` and `/admission`.
+pub struct Facts<'a> {
+    pub status: &'a FullStatus,
+    pub signing: Option<&'a SigningStatus>,
+    pub members: &'a [Member],
+    pub admission: &'a Admission,
+}
+
+/// The conditions that the facts show, the most severe first.
+pub fn derive(facts: &Facts) -> Vec<Condition> {
+    let (full, status) = (facts.status, &facts.status.status);
+    let mut all = Vec::from_iter(availability(status));
+    all.extend(facts.signing.into_iter().flat_map(|it| trust(it, status)));
+    all.extend(status.alarms.iter().map(|it| alarm(it)));
+    all.extend(anchor(full));
+    all.extend(hashes::condition(facts.admission));
+    all.extend(facts.members.iter().filter_map(members::condition));
+    all.extend(chain(status));
+    all.extend(registration(facts.members));
+    let tcb = full.admission.tcb.as_ref().filter(|it| it.needs_update());
+    all.extend(tcb.map(|it| Condition::warning("tcb_update", &it.detail, TCB_REMEDY)));
+    all.sort_by_key(|it| it.severity);
+    all
+}
+
+/// Why this node does not serve. The first cause hides the others, which follow from it.
+fn availability(status: &Status) -> Option<Condition> {
+    if let Some(why) = &status.log.fault {
+        let cause = format!("The log of node {} has stopped: {why}", status.token_id);
+        return Some(Condition::critical(
+            "log_stopped",
+            cause,
+            STOPPED_LOG_REMEDY,
+        ));
+    }
+    if let Some(why) = &status.log.full {
+        let cause = format!("The disk of node {} is full: {why}", status.token_id);
+        return Some(Condition::critical("disk_full", cause, FULL_DISK_REMEDY));
+    }
+    if let Some(missing) = status.missing.first() {
+        let cause = Missing::sentence(&missing.what, &missing.expected, &missing.found);
+        let code = waiting_code(&missing.what, &status.phase);
+        return Some(Condition::critical(code, cause, &missing.remedy));
+    }
+    let (phase, summary) = (status.phase.as_str(), &status.summary);
+    if phase == Phase::Fenced.name() {
+        let action = "To make it a member again, its owner has to adopt it (docs/owner.md).";
+        return Some(Condition::critical(phase, summary, action));
+    }
+    let action = "Wait. If this lasts, read this node's log output and the leader's status.";
+    (phase != Phase::Serving.name() && !summary.is_empty())
+        .then(|| Condition::warning("starting", summary, action))
+}
+
+/// During the start, the phase is the code.
+fn waiting_code<'a>(what: &str, phase: &'a str) -> &'a str {
+    let running = [Phase::Joining, Phase::ReadOnly, Phase::WaitingForMajority];
+    if !running.map(Phase::name).contains(&phase) {
+        return phase;
+    }
+    match what {
+        Missing::QUORUM | Missing::LOG_QUORUM => "no_quorum",
+        Missing::COLD_START => "cold_start_blocked",
+        Missing::LEADER => "no_leader",
+        Missing::REPLICATION => "leader_unreachable",
+        Missing::ANCHOR => "writes_paused",
+        Missing::ANCHORED_LOG => "anchored_log_missing",
+        Missing::GAS | Missing::GAS_BUDGET => "no_gas",
+        Missing::REGISTRATION => "registration_expired",
+        Missing::DISK => "disk_stuck",
+        Missing::RPC | Missing::BLOCKS => "no_chain",
+        Missing::ADMISSION => "rejected",
+        _ => "writes_stalled",
+    }
+}
+
+fn trust(signing: &SigningStatus, status: &Status) -> Vec<Condition> {
+    let distrusted = signing.distrusted.iter().map(|member| {
+        let (cause, action) = split(&member.detail);
+        match member.reason.as_str() {
+            "contradiction" => Condition::critical("contradiction", cause, action),
+            _ => Condition::warning("no_confidence", cause, action),
+        }
+        .about(member.token_id)
+    });
+    let is_due = signing.strict && status.phase == Phase::Serving.name();
+    let refusal = signing.refusal.as_ref().filter(|_| is_due).map(|why| {
+        let cause = format!("Node {} signs no checkpoints: {why}", status.token_id);
+        let action = "Restart no other voter until it signs again.";
+        Condition::warning("not_signing", cause, action)
+    });
+    distrusted.chain(refusal).collect()
+}
+
+/// A text's first sentence, and the rest.
+fn split(text: &str) -> (&str, &str) {
+    text.split_once(". ").unwrap_or((text, ""))
+}
+
+/// `alarms` holds sentences, in which released nodes mark the store's alarms with these words.
+fn alarm(text: &str) -> Condition {
+    let (cause, action) = split(text);
+    if text.contains("NOSPACE") {
+        return Condition::critical("kv_no_space", cause, format!("{action}."));
+    }
+    if text.contains("memory_full") {
+        let node = cause.split(' ').find_map(|word| word.parse().ok());
+        let mut condition = Condition::critical("memory_full", cause, format!("{action}."));
+        condition.node = node;
+        return condition;
+    }
+    let action = "Its leader may be compromised. GET /proofs returns the entry.";
+    Condition::warning("alarm", text, action)
+}
+
+fn anchor(full: &FullStatus) -> Option<Condition> {
+    let (anchor, node) = (full.anchor.as_ref()?, full.status.token_id);
+    if anchor.conflict {
+        let cause = format!(
+            "The log of node {node} does not contain the entries that are anchored on chain"
+        );
+        return Some(Condition::critical(
+            "anchor_conflict",
+            cause,
+            ANCHOR_CONFLICT_REMEDY,
+        ));
+    }
+    if full.feature_level == Some(1) && !anchor.writes_paused {
+        let cause = "Nothing is anchored at feature level 1";
+        let action = "Update every node, then run `synod upgrade`.";
+        return Some(Condition::warning("anchor_unsupported", cause, action));
+    }
+    let cause = "The anchor is overdue, so a rollback of all disks could undo recent writes";
+    let action = match &anchor.error {
+        Some(why) => {
+            format!("Check the leader's gas and RPC endpoints. Its last attempt failed: {why}")
+        }
+        None => OVERDUE_ANCHOR_REMEDY.to_owned(),
+    };
+    anchor
+        .overdue
+        .then(|| Condition::critical("anchor_overdue", cause, action))
+}
+
+fn chain(status: &Status) -> Vec<Condition> {
+    let node = status.token_id;
+    let unreachable = status.chain.why.as_ref().map(|why| {
+        let cause = format!("The chain is unreachable from node {node}: {why}");
+        let action = "Repair its RPC endpoints. Until then it can neither rejoin after a restart nor admit a node that has \
+            restarted.";
+        Condition::warning("chain_unreachable", cause, action)
+    });
+    let gas = status.chain.gas.as_ref().filter(|it| it.low).map(|gas| {
+        let cause = format!(
+            "The wallet or the gas budget of node {node} is low: it holds {} ether",
+            gas.balance
+        );
+        let action = format!(
+            "Add funds with `synod contract fund {node}`, or refill the budget (docs/owner.md)."
+        );
+        Condition::warning("gas_low", cause, action)
+    });
+    unreachable.into_iter().chain(gas).collect()
+}
+
+fn registration(members: &[Member]) -> Option<Condition> {
+    let own = members.iter().find(|it| it.state == "SELF")?;
+    let cause = format!("The registration of node {} has expired", own.token_id);
+    let action = "The node registers again by itself. If this lasts, its log output says why.";
+    (1..unix_seconds())
+        .contains(&own.evidence.registered_until)
+        .then(|| Condition::warning("attestation_expires", cause, action))
+}
