@@ -1,10 +1,11 @@
 //! Decides which members this node refuses as its leader. It does no I/O. See `docs/design/compromised-node.md`.
 
+mod convictions;
 pub(crate) mod starvation;
 
+use convictions::Convictions;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
-use synod_proof::Contradiction;
 use synod_wire::{SessionPublic, Term, Token};
 use tokio::time::Instant;
 
@@ -22,7 +23,7 @@ const RECHECK_WITHIN: Duration = Duration::from_secs(10);
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Distrust {
-    /// Its current session has signed two checkpoints of one size.
+    /// A session of its current wallet has signed two checkpoints of one size.
     Contradiction,
     /// Its log contradicts this node's, or it is this node and contradicts the others.
     Mismatch,
@@ -45,10 +46,7 @@ pub(crate) type Leader = (Term, Token);
 
 #[derive(Default)]
 pub(crate) struct Confidence {
-    /// The newest proof against each member. It outlasts the session.
-    pub proofs: BTreeMap<Token, Contradiction>,
-    /// The voters whose current session a proof names.
-    pub convicted: BTreeSet<Token>,
+    pub convictions: Convictions,
     mismatches: BTreeMap<Token, Instant>,
     complaints: BTreeMap<Token, (Leader, Instant)>,
     barred: Option<Token>,
@@ -57,7 +55,7 @@ pub(crate) struct Confidence {
 
 impl Confidence {
     pub(crate) fn distrust(&self, token: Token, now: Instant) -> Option<Distrust> {
-        if self.convicted.contains(&token) {
+        if self.convictions.binds(token) {
             return Some(Distrust::Contradiction);
         }
         if self
@@ -71,8 +69,8 @@ impl Confidence {
     }
 
     pub(crate) fn distrusted(&self, now: Instant) -> BTreeMap<Token, Distrust> {
-        let tokens = self
-            .convicted
+        let convicted = self.convictions.bound();
+        let tokens = convicted
             .iter()
             .chain(self.mismatches.keys())
             .chain(&self.barred);
@@ -83,16 +81,9 @@ impl Confidence {
 
     /// Whether clients' reads and writes may go to this leader.
     pub(crate) fn may_forward_to(&self, leader: Token) -> bool {
-        !self.convicted.contains(&leader)
+        !self.convictions.binds(leader)
             && !self.mismatches.contains_key(&leader)
             && self.barred != Some(leader)
-    }
-
-    /// Takes a verified proof against a current session.
-    pub(crate) fn convict(&mut self, proof: Contradiction) {
-        if self.convicted.insert(proof.token) {
-            self.proofs.insert(proof.token, proof);
-        }
     }
 
     pub(crate) fn mismatch(&mut self, token: Token, now: Instant) {
@@ -111,15 +102,10 @@ impl Confidence {
         ready: &BTreeSet<Token>,
         now: Instant,
     ) {
-        let current = self
-            .proofs
-            .values()
-            .filter(|it| voters.get(&it.token) == Some(&it.session));
-        self.convicted = current.map(|it| it.token).collect();
         self.mismatches
             .retain(|_, at| now - *at < MISMATCH_LASTS + RECHECK_WITHIN);
         self.complaints.retain(|from, (about, at)| {
-            let may_complain = voters.contains_key(from) && !self.convicted.contains(from);
+            let may_complain = voters.contains_key(from) && !self.convictions.binds(*from);
             may_complain && Some(*about) == leader && now - *at < COMPLAINT_LASTS
         });
         let leader = leader.map(|(_, token)| token);

@@ -36,6 +36,7 @@ mod pacing;
 mod past_root;
 mod peers;
 mod pins;
+mod proof_file;
 mod propose;
 mod pruning;
 mod reads;

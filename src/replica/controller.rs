@@ -363,6 +363,7 @@ impl Controller {
         let mut ended = inherits.then(removed).unwrap_or_default();
         ended.retain(|token, _| raft.needed.contains(token));
         let accepts_writes = self.accepts_writes(now);
+        log.follow_registrations(&view.members);
         bridge::update_fence(fence, cluster, view, |fence| {
             (fence.confirmations, fence.ended, fence.pen_down) =
                 (self.confirmations, ended, !accepts_writes);

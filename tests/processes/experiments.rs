@@ -1,5 +1,6 @@
 //! Experiments in `synod up`, through its prompt and its console server.
 
+use crate::inspection::synod;
 use crate::support::up::Up;
 use crate::support::{client, eventually, turn};
 use anyhow::{Context, Result, ensure};
@@ -196,11 +197,49 @@ async fn a_lying_leader_is_replaced_and_its_proof_verifies() -> Result<()> {
     proof["proof"]["statements"][1]["checkpoint"]["time_ms"] = json!(1);
     ensure!(verify(&up, &proof, flags)? == Some(4));
 
-    for line in ["kill 4", "start 4"] {
-        ensure!(send(command(&console(&up)?, line)).await?.0 == 200);
+    a_conviction_lasts_until_a_new_wallet(&up).await
+}
+
+async fn a_conviction_lasts_until_a_new_wallet(up: &Up) -> Result<()> {
+    let run = async |verb: &str, nodes: &[u16]| {
+        for node in nodes {
+            let (status, body) = send(command(&console(up)?, &format!("{verb} {node}"))).await?;
+            ensure!(status == 200, "{status} {body}");
+        }
+        Ok(())
+    };
+    let convicts =
+        |it: &Value| it["phase"] == "serving" && it["conditions"][0]["code"] == "contradiction";
+    run("kill", &[4]).await?;
+    run("start", &[4]).await?;
+    wait_for(up, 4, "status", |it| {
+        convicts(it) && it["signing"]["refusal"].is_null() && it["cold_starts"] == 0
+    })
+    .await?;
+    run("kill", &[1, 2, 3, 4]).await?;
+    run("start", &[1, 2, 3, 4]).await?;
+    for node in 1..=3 {
+        let is_led = |it: &Value| it["leader_token"].as_u64().is_some_and(|it| it != 4);
+        wait_for(up, node, "status", |it| convicts(it) && is_led(it)).await?;
     }
-    wait_for(&up, 4, "status", |it| signs(it) && it["cold_starts"] == 0).await?;
-    wait_for(&up, 3, "status", |it| {
+    let url = up.url(1, "");
+    for (words, code) in [
+        (&["check", "--read-only"][..], 1),
+        (&["status"], 0),
+        (&["members"], 0),
+    ] {
+        let (found, out, err) = synod(&[words, &[&url]].concat()).await?;
+        ensure!(
+            found == Some(code) && out.contains("contract deactivate 4"),
+            "{words:?}: {found:?} {out}{err}"
+        );
+    }
+
+    // `synod up` is the owner, and adopts the new wallet.
+    run("kill", &[4]).await?;
+    std::fs::remove_file(up.dir.path().join("node4/wallet.salt"))?;
+    run("start", &[4]).await?;
+    wait_for(up, 3, "status", |it| {
         it["signing"]["distrusted"] == json!([])
     })
     .await

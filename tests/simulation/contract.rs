@@ -22,6 +22,8 @@ pub struct Contract {
     pub elections: BTreeMap<Term, Token>,
     /// A planted bug: the contract does not count ballots.
     pub one_ballot_elects: bool,
+    /// The wallets that owners have adopted in place of the first ones.
+    pub adopted: BTreeMap<Token, Address>,
     /// The view before the last election.
     before: Option<ChainView>,
 }
@@ -48,6 +50,7 @@ impl Contract {
             },
             elections: BTreeMap::new(),
             one_ballot_elects: false,
+            adopted: BTreeMap::new(),
             before: None,
         }
     }
@@ -99,7 +102,7 @@ impl Contract {
             active: true,
             seated: before.map_or(view.founding, |at| view.members[at].seated),
             owner: Address::ZERO,
-            wallet: Address::ZERO,
+            wallet: self.adopted.get(&token).copied().unwrap_or(Address::ZERO),
             instance_id: Address::ZERO,
             session,
             expires_at: u64::MAX,

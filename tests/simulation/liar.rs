@@ -8,7 +8,7 @@ use crate::scheduler::{chance, pick};
 use crate::world::{World, world};
 use std::cell::Cell;
 use std::rc::Rc;
-use synod_log::format::audit::{Audit, Finding, Memory};
+use synod_log::format::audit::{Audit, Conviction, Finding, Memory};
 use synod_log::format::rpc::{AppendResponse, Cosignature, Request, Response, Rpc, decode, encode};
 use synod_proof::{Checkpoint, Contradiction, Signature};
 use synod_wire::{Hash, Token};
@@ -68,7 +68,7 @@ impl Liar {
         decode(&served.await.ok()?).ok()
     }
 
-    async fn audit(&self, to: Token, audit: Audit) -> Option<Response> {
+    pub async fn audit(&self, to: Token, audit: Audit) -> Option<Response> {
         self.send(to, None, Rpc::Audit(audit)).await
     }
 
@@ -134,6 +134,26 @@ impl Liar {
         Some(encode(&response))
     }
 
+    /// Signs two histories, and returns the proof.
+    pub async fn contradict_itself(&self) -> Contradiction {
+        let size = self.replica.store.root().0;
+        let true_one = self.checkpoint_of(self.token, size).await.unwrap();
+        let forged = Checkpoint {
+            root: Hash::ZERO,
+            ..true_one
+        };
+        let signed = [true_one, forged].map(|it| (it, self.sign(&it).signature));
+        Contradiction::new(self.token, self.replica.session.public(), signed)
+    }
+
+    /// The node's checkpoint of this size, with its signature.
+    pub async fn signed_by(&self, node: Token, size: u64) -> Option<(Checkpoint, [u8; 64])> {
+        Some((
+            self.checkpoint_of(node, size).await?,
+            self.signature_of(node, size).await?.signature,
+        ))
+    }
+
     /// Complains about the leader, and accuses an honest node with everything that it can get signed.
     pub async fn frame(&self) -> Option<()> {
         let (victim, view) = (pick(&self.honest()), world().chain.view());
@@ -141,12 +161,7 @@ impl Liar {
             world().replica(victim)?.store.root().0,
             view.member(victim)?.session,
         );
-        let signed = async |size| {
-            Some((
-                self.checkpoint_of(victim, size).await?,
-                self.signature_of(victim, size).await?.signature,
-            ))
-        };
+        let signed = async |size| self.signed_by(victim, size).await;
         let (true_one, earlier) = (signed(size).await?, signed(size - 1).await?);
         let forged = Checkpoint {
             root: Hash::ZERO,
@@ -169,9 +184,12 @@ impl Liar {
             self.replica.session.public(),
             [own(true_one.0), own(forged)],
         )]) {
-            lies.push(Audit::Accuse(Box::new(Contradiction::new(
-                victim, key, pair,
-            ))));
+            let (proof, wallet) = (
+                Contradiction::new(victim, key, pair),
+                view.member(victim)?.wallet,
+            );
+            lies.push(Audit::Accuse(Box::new(proof)));
+            lies.push(Audit::Testify(Box::new(Conviction { proof, wallet })));
         }
         for node in self.honest() {
             for lie in &lies {

@@ -112,7 +112,7 @@ pub async fn run(token: Token, process: Rc<Process>, disk: Arc<Disk>) {
     let key = session.public();
     let (incarnation, _) = world.chain.mine().await.register(now_ms(), token, key);
     let (peer, view) = (Peer { token, incarnation }, world.chain.view());
-    let (epoch, machine) = (Instant::now(), Machine::new(disk, &view));
+    let (epoch, machine) = (Instant::now(), Machine::new(disk.clone(), &view));
     let fence = Arc::new(Fence::since(token, epoch.into_std()));
     if view.elected_block != 0 {
         fence.update(|state| state.mute = Mute::Muted);
@@ -122,6 +122,7 @@ pub async fn run(token: Token, process: Rc<Process>, disk: Arc<Disk>) {
         .start(settings, fence.clone(), links.clone())
         .await
         .unwrap();
+    log.keep_proofs_in(disk).await;
     if world.config.strict_signing {
         log.sign_strictly(view.term);
         log.waive(world.config.waived);

@@ -43,6 +43,7 @@ impl Log {
                 log.find_contradictions(*checkpoint, &signatures).await
             }
             Audit::Accuse(proof) => log.convict(*proof)?,
+            Audit::Testify(conviction) => log.hear_testimony(peer.token, *conviction)?,
             Audit::Complain(term, leader) => {
                 lock(&out.confidence).complain(peer.token, (term, leader), Instant::now())
             }

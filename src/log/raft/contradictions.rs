@@ -2,37 +2,75 @@
 
 use super::{Inner, Log};
 use crate::fencing::Refusal;
-use crate::format::audit::Audit;
+use crate::format::audit::{Audit, Conviction};
 use crate::util::lock;
 use futures_util::future::join_all;
 use synod_proof::{Checkpoint, Contradiction, Signature};
-use synod_wire::{SessionPublic, Token};
+use synod_wire::{Member, SessionPublic, Token};
 
 /// Earlier signed checkpoints that a node shows too, because a liar may stop signing.
 const SHOWN_MAX: usize = 8;
 
 impl Log {
-    /// The newest proof that this member has signed two histories.
+    /// A proof that a node of this token has signed two histories. One that binds its present wallet comes first.
     pub fn contradiction(&self, token: Token) -> Option<Contradiction> {
-        lock(&self.0.out.confidence).proofs.get(&token).copied()
+        let convictions = &lock(&self.0.out.confidence).convictions;
+        let earlier = || convictions.all().find(|it| it.proof.token == token);
+        convictions.of(token).or_else(earlier).map(|it| it.proof)
+    }
+
+    /// Takes the members in this node's own view of the chain. Their wallets decide whom a proof binds.
+    #[doc(hidden)]
+    pub fn follow_registrations(&self, members: &[Member]) {
+        lock(&self.0.out.confidence).convictions.follow(members);
     }
 }
 
 impl Inner {
-    /// Accepts a proof only against the key that this node sees on the chain.
+    /// Accepts a proof only against a key that this node has seen on the chain.
     pub(super) fn convict(&self, proof: Contradiction) -> Result<(), Refusal> {
-        let is_current = self.out.fence.voter_keys().get(&proof.token) == Some(&proof.session);
-        if !is_current || proof.statements[0].checkpoint.cluster != self.cluster {
+        let wallet = lock(&self.out.confidence).convictions.wallet_of(&proof);
+        let wallet = wallet
+            .ok_or_else(|| Refusal::NotDone("the proof names no known session".to_owned()))?;
+        self.check_proof(&proof)?;
+        lock(&self.out.confidence)
+            .convictions
+            .insert(Conviction { proof, wallet });
+        self.oversight.wake.notify_one();
+        Ok(())
+    }
+
+    /// What this node has seen on the chain goes before the witness's word.
+    pub(super) fn hear_testimony(
+        &self,
+        witness: Token,
+        conviction: Conviction,
+    ) -> Result<(), Refusal> {
+        if self.convict(conviction.proof).is_ok() {
+            return Ok(());
+        }
+        self.check_proof(&conviction.proof)?;
+        if !lock(&self.out.confidence)
+            .convictions
+            .testify(witness, conviction)
+        {
             return Err(Refusal::NotDone(
-                "the proof names no current voter".to_owned(),
+                "the proof names no current wallet".to_owned(),
+            ));
+        }
+        self.oversight.wake.notify_one();
+        Ok(())
+    }
+
+    fn check_proof(&self, proof: &Contradiction) -> Result<(), Refusal> {
+        if proof.statements[0].checkpoint.cluster != self.cluster {
+            return Err(Refusal::NotDone(
+                "the proof is of another cluster".to_owned(),
             ));
         }
         proof
             .verify()
-            .map_err(|why| Refusal::Malformed(format!("the proof has {why}")))?;
-        lock(&self.out.confidence).convict(proof);
-        self.oversight.wake.notify_one();
-        Ok(())
+            .map_err(|why| Refusal::Malformed(format!("the proof has {why}")))
     }
 
     /// This node's checkpoint, with a voter's unverified signature from an earlier round or a new request.

@@ -94,7 +94,7 @@ impl Inner {
     pub(super) async fn resolve_fork(&self, index: u64) {
         let (mut voters, convicted) = (
             self.chain_voters(),
-            lock(&self.out.confidence).convicted.clone(),
+            lock(&self.out.confidence).convictions.bound(),
         );
         let all = voters.len();
         voters.retain(|it| !convicted.contains(it));

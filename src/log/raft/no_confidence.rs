@@ -1,13 +1,14 @@
 //! Watches the leader in the background, and sends complaints and proofs to the other voters.
 
 use super::error::ProposeError;
+use super::proof_file::ProofFile;
 use super::{Inner, Log};
 use crate::confidence::starvation::Starvation;
 use crate::confidence::{Distrust, Leader};
 use crate::fencing::Refusal;
 use crate::format::audit::{Audit, Health};
 use crate::util::lock;
-use futures_util::future::BoxFuture;
+use futures_util::future::{BoxFuture, join_all};
 use futures_util::stream::{FuturesUnordered, StreamExt};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -29,8 +30,9 @@ pub(super) struct Oversight {
     /// The leader that the failures count against.
     leader: Mutex<Option<Leader>>,
     starvation: Mutex<Starvation>,
-    /// For each accused and each recipient of a proof, their keys when it was delivered.
-    delivered: Mutex<BTreeMap<[Token; 2], [SessionPublic; 2]>>,
+    pub file: tokio::sync::Mutex<Option<ProofFile>>,
+    /// For each accused and each recipient of a proof: the keys of the proof, the sender and the recipient at delivery.
+    delivered: Mutex<BTreeMap<[Token; 2], [SessionPublic; 3]>>,
 }
 
 impl Log {
@@ -150,7 +152,7 @@ impl Inner {
             }
         };
         let accuse = async {
-            let convicted = lock(&self.out.confidence).convicted.clone();
+            let convicted = lock(&self.out.confidence).convictions.bound();
             if let Some(size) = fork.filter(|_| convicted.is_empty()) {
                 self.show_signatures(size).await;
             }
@@ -158,24 +160,29 @@ impl Inner {
                 self.spread_proof(token).await;
             }
         };
-        tokio::join!(complain, resolve, accuse);
+        tokio::join!(self.save_proofs(), complain, resolve, accuse);
     }
 
-    /// Each session of each voter gets the proof once, so a restart does not lose it.
+    /// Each session of each voter gets the proof once, so a lost disk does not lose it.
     async fn spread_proof(&self, accused: Token) {
-        let (proof, delivered) = (
-            lock(&self.out.confidence).proofs[&accused],
-            &self.oversight.delivered,
-        );
-        let mut voters = self.out.fence.voter_keys();
-        voters
-            .retain(|to, key| lock(delivered).get(&[accused, *to]) != Some(&[proof.session, *key]));
-        let recipients = voters.keys().copied().collect();
-        for (to, _) in self
-            .audit(recipients, &Audit::Accuse(Box::new(proof)))
-            .await
-        {
-            lock(delivered).insert([accused, to], [proof.session, voters[&to]]);
-        }
+        let (voters, delivered) = (self.out.fence.voter_keys(), &self.oversight.delivered);
+        let conviction = lock(&self.out.confidence).convictions.of(accused);
+        let Some((conviction, &own)) = conviction.zip(voters.get(&self.token)) else {
+            return;
+        };
+        let proof = conviction.proof;
+        // Older releases know only the first request.
+        let audit = &match voters.get(&accused) == Some(&proof.session) {
+            true => Audit::Accuse(Box::new(proof)),
+            false => Audit::Testify(Box::new(conviction)),
+        };
+        let deliver = |(&to, &key): (&Token, &SessionPublic)| async move {
+            let (keys, deadline) = ([proof.session, own, key], self.out.peers.timeout(to.0));
+            let is_due = to != self.token && lock(delivered).get(&[accused, to]) != Some(&keys);
+            if is_due && self.audit_one(to, audit.clone(), deadline).await.is_some() {
+                lock(delivered).insert([accused, to], keys);
+            }
+        };
+        join_all(voters.iter().map(deliver)).await;
     }
 }

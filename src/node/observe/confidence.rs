@@ -7,8 +7,9 @@ use synod_wire::Token;
 fn describe(token: Token, why: Distrust) -> String {
     match why {
         Distrust::Contradiction => format!(
-            "Node {token} has signed two different histories, so it may not lead. Save the proof from \
-             /members/{token}/contradiction, check it with synod verify --contradiction, and replace that node."
+            "Node {token} has signed two different histories, so it may not lead, even after a restart. Save the proof \
+             from /members/{token}/contradiction and check it with synod verify --contradiction. Then run synod contract \
+             deactivate {token}, and adopt a new node on another machine."
         ),
         Distrust::Mismatch => format!(
             "The log of node {token} contradicts another voter's, so it may not lead. A disk was rolled back, or a \

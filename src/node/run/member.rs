@@ -24,6 +24,7 @@ use std::sync::Arc;
 use std::time::Duration;
 use synod_chain::Chain;
 use synod_counter::Replica;
+use synod_log::storage::folder::Directory;
 use synod_log::{Fence, Files, Log};
 use synod_net::links::{LinkListener, LinkSettings, Links};
 use synod_net::send_queue::SendQueues;
@@ -211,6 +212,8 @@ impl<'a> Member<'a> {
         let log = files
             .start(settings, gate.clone(), transport.clone())
             .await?;
+        log.keep_proofs_in(Arc::new(Directory(config.data_dir.clone())))
+            .await;
         if self.node.strict_signing {
             log.sign_strictly(self.membership.term);
         }

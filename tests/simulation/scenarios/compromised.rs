@@ -5,16 +5,21 @@ use crate::client::Client;
 use crate::faults::power_cycle;
 use crate::history::Property::OneHistory;
 use crate::liar::{Liar, forks::Forks, judge::Judge};
-use crate::scheduler::{chance, pick, random, sleep_ms};
+use crate::scheduler::{chance, now_ms, pick, random, sleep_ms};
 use crate::world::{Config, World, simulate};
 use std::ops::Range;
 use std::rc::Rc;
+use std::sync::Arc;
 use std::time::Duration;
 use synod_cluster::Ended;
+use synod_log::format::audit::{Audit, Conviction};
+use synod_log::format::rpc::Response;
 use synod_log::{Distrust, Log, SigningRule};
-use synod_wire::Token;
+use synod_proof::Contradiction;
+use synod_wire::{Address, Token};
 
 const DEADLINE: Duration = Duration::from_secs(2);
+const PREEMPT_AFTER_MS: u64 = 2_000;
 
 fn strict() -> Config {
     Config {
@@ -222,6 +227,136 @@ fn a_follower_can_neither_frame_nor_depose_nor_stop_the_leader() {
     });
 }
 
+/// The highest id takes over whenever it may, so it shows whether a conviction holds.
+fn preempting() -> Config {
+    let mut config = Config {
+        nodes: 4,
+        ..Config::local()
+    };
+    config.timing.preempt_after_ms = Some(PREEMPT_AFTER_MS);
+    config
+}
+
+/// The leader contradicts itself, and runs the honest program from then on.
+async fn lie_once(world: &World) -> (Rc<Liar>, Contradiction) {
+    world
+        .until("node 4 leads", async || world.leader() == Token(4))
+        .await;
+    world.write_through(Token(4)).await;
+    let liar = Liar::compromise(world, Token(4));
+    let proof = liar.contradict_itself().await;
+    world.liar.take();
+    (liar, proof)
+}
+
+async fn until_convicted(world: &World, liar: Token, nodes: &[Token]) {
+    let knows = |node: &Token| {
+        let distrusted = world.replica(*node).map(|it| it.store.distrusted());
+        distrusted == Some([(liar, Distrust::Contradiction)].into())
+    };
+    world
+        .until("the nodes have the proof", async || nodes.iter().all(knows))
+        .await;
+}
+
+/// The liar is running and up to date, and has time to take over.
+async fn assert_barred(world: &World, liar: Token) {
+    let (elected, honest) = (world.chain.view().term, [1, 2, 3].map(Token));
+    until_convicted(world, liar, &honest).await;
+    world.until_ready().await;
+    sleep_ms(3 * PREEMPT_AFTER_MS).await;
+    world.write_through(honest[0]).await;
+    assert_ne!(world.leader(), liar);
+    let contract = world.chain.mine().await;
+    assert!(
+        contract
+            .elections
+            .iter()
+            .all(|(term, it)| *term <= elected || *it != liar)
+    );
+}
+
+#[test]
+fn a_proof_binds_a_liar_that_registers_again_before_it_arrives() {
+    passes(preempting(), async |world| {
+        let (liar, proof) = lie_once(world).await;
+        power_cycle(world, &[liar.token], 100).await;
+        let messenger = Liar::compromise(world, Token(1));
+        world.liar.take();
+        let has_registered =
+            async || world.chain.view().member(liar.token).unwrap().session != proof.session;
+        world
+            .until("the liar has a new session", has_registered)
+            .await;
+        world.until_ready().await;
+        messenger
+            .audit(Token(2), Audit::Accuse(Box::new(proof)))
+            .await;
+        assert_barred(world, liar.token).await;
+    });
+}
+
+#[test]
+fn signatures_from_before_and_after_a_rollback_frame_nobody() {
+    passes(
+        Config {
+            nodes: 4,
+            ..Config::local()
+        },
+        async |world| {
+            let liar = Liar::compromise(world, world.leader());
+            let victim = liar.honest()[0];
+            let session = || world.replica(victim).unwrap().session.public();
+            let (mut forks, size) = (
+                Forks::begin(&liar, victim).await,
+                log(world, victim).root().0 + 5,
+            );
+            while forks.write(1).await < size {}
+            let (old_session, before) = (session(), liar.signed_by(victim, size).await.unwrap());
+            forks.move_by_restart(victim, false).await;
+            while forks.write(0).await < size {}
+            let (new_session, after) = (session(), liar.signed_by(victim, size).await.unwrap());
+            assert_ne!(before.0, after.0);
+
+            for session in [old_session, new_session] {
+                let (proof, wallet) = (
+                    Contradiction::new(victim, session, [before, after]),
+                    Address::ZERO,
+                );
+                for node in liar.honest() {
+                    liar.audit(node, Audit::Accuse(Box::new(proof))).await;
+                    liar.audit(node, Audit::Testify(Box::new(Conviction { proof, wallet })))
+                        .await;
+                }
+            }
+            assert_unharmed(world, &liar);
+        },
+    );
+}
+
+#[test]
+fn one_witness_cannot_frame_a_node_by_testifying_again_after_a_restart() {
+    passes(Config::local(), async |world| {
+        let token = world.by_role()[1];
+        for _ in 0..2 {
+            world.until_ready().await;
+            let liar = Liar::compromise(world, token);
+            let mut proof = liar.contradict_itself().await;
+            proof.token = liar.honest()[0];
+            let wallet = Address::ZERO;
+            for node in liar.honest() {
+                let answer = liar
+                    .audit(node, Audit::Testify(Box::new(Conviction { proof, wallet })))
+                    .await;
+                assert!(matches!(answer, Some(Response::Audit(_))));
+            }
+            assert_unharmed(world, &liar);
+            world.liar.take();
+            world.restart(token).await;
+        }
+    });
+}
+
 /// Waits for a checkpoint with this node's signature.
 async fn signed_cold_starts(world: &World, node: Token) -> u64 {
     let signs = async || {
@@ -268,6 +403,53 @@ fn signing_resumes_after_a_snapshot_or_a_restart_and_overlapping_restarts_count_
 
 mod slow {
     use super::*;
+
+    #[test]
+    #[ignore = ".ci/run"]
+    fn a_conviction_outlasts_restarts_and_lost_disks_until_an_owner_adopts_a_new_wallet() {
+        passes(preempting(), async |world| {
+            let ((liar, proof), honest) = (lie_once(world).await, [1, 2, 3].map(Token));
+            let (earlier, token) = (world.copy_disk(honest[0]), liar.token);
+            liar.audit(honest[0], Audit::Accuse(Box::new(proof))).await;
+            until_convicted(world, token, &honest).await;
+            world.write_through(honest[0]).await;
+
+            // The liar drops its own copy of the proof. Then every node that has seen its session restarts.
+            world.power_off(token);
+            world.start(token, Arc::default());
+            assert_barred(world, token).await;
+            power_cycle(world, &world.tokens(), 100).await;
+            assert_barred(world, token).await;
+
+            // Only the other voters' word is left to a node whose disk predates the proof.
+            world.power_off(honest[0]);
+            world.start(honest[0], earlier);
+            assert_barred(world, token).await;
+
+            // A node can leave and register again without its owner.
+            let disk = world.power_off(token);
+            world.chain.mine().await.deactivate(now_ms(), token);
+            world.start(token, disk);
+            world.until_members_vote().await;
+            assert_barred(world, token).await;
+
+            world.power_off(token);
+            world
+                .chain
+                .mine()
+                .await
+                .adopted
+                .insert(token, Address([1; 20]));
+            world.start(token, Arc::default());
+            let leads = async || world.replica(token).is_some_and(|it| it.leads());
+            world.until("the new node takes over", leads).await;
+            assert!(
+                honest
+                    .iter()
+                    .all(|it| log(world, *it).distrusted().is_empty())
+            );
+        });
+    }
 
     #[test]
     #[ignore = ".ci/run"]

@@ -53,6 +53,6 @@ pub(super) async fn lie(Node(node): Node) -> Result<Json<Value>, Problem> {
     let sent = links.call(witness, request, DEADLINE).await;
     sent.map_err(|why| retry(&why.to_string()))?;
     Ok(success(&format!(
-        "Node {me} showed node {witness} a false root. A restart undoes it."
+        "Node {me} showed node {witness} a false root. It may not lead until its owner adopts a new wallet."
     )))
 }
