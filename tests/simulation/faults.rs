@@ -1,26 +1,31 @@
 //! The faults of random runs. Each ends by itself, and together they stay within the fault model of SECURITY.md.
 
-use crate::scheduler::{chance, now_ms, pick, random, sleep_ms, stop};
+use crate::scheduler::{Process, chance, now_ms, pick, random, sleep_ms, stop};
 use crate::world::World;
+use futures_util::future::join_all;
 use synod_wire::Token;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Fault {
     Loss,
     Delay,
+    Jitter,
     Partition,
     OneWayCut,
     Pause,
     Hiccups,
     SlowDisk,
+    SlowDisks,
     ClockStep,
     HaltedChain,
     Reorganisation,
     PowerLoss,
+    TwoPowerLosses,
     Blackout,
     StaleDisk,
     ClonedDisk,
     UnreachableChain,
+    RpcLoss,
     MoveLeader,
     CleanRestart,
     CleanBlackout,
@@ -31,23 +36,15 @@ pub enum Fault {
 
 use Fault::*;
 
-/// One of these can overlap with one of [`RESTARTS`].
-pub const DISTURBANCES: [Fault; 12] = [
-    UnreachableChain,
-    MoveLeader,
-    Loss,
-    Delay,
-    Partition,
-    OneWayCut,
-    Pause,
-    Hiccups,
-    SlowDisk,
+/// One fault of each of these three lists can be in force at a time.
+pub const DISTURBANCES: [Fault; 11] = [
+    MoveLeader, Loss, Delay, Jitter, Partition, OneWayCut, Pause, Hiccups, SlowDisk, SlowDisks,
     ClockStep,
-    HaltedChain,
-    Reorganisation,
 ];
-/// These start or stop processes, one fault at a time.
-pub const RESTARTS: [Fault; 9] = [
+pub const CHAIN_FAULTS: [Fault; 4] = [UnreachableChain, RpcLoss, HaltedChain, Reorganisation];
+/// These start or stop processes.
+pub const RESTARTS: [Fault; 10] = [
+    TwoPowerLosses,
     CleanRestart,
     CleanBlackout,
     Join,
@@ -64,16 +61,32 @@ pub const CLOCK_STEPS_MS: [i64; 4] = [40_000, -40_000, 86_400_000, -86_400_000];
 impl Fault {
     pub async fn inject(self, world: &World) {
         let any = || pick(&world.tokens());
-        let (victim, ms) = (
-            if chance(50) { world.leader() } else { any() },
-            random(200..=12_000),
-        );
+        let victim = if chance(50) { world.leader() } else { any() };
+        // Some faults outlast the time in which the other nodes have to make progress.
+        let ms = random(200..=if chance(25) { 35_000 } else { 12_000 });
         let (network, process) = (&world.network, world.process(victim));
         tracing::info!("{self:?} for {ms} ms, at node {victim}");
         match self {
             Loss => set_for(&network.loss_percent, random(1..=30), ms).await,
             Delay => set_for(&network.delay_ms, random(10..=200), ms).await,
-            SlowDisk => set_for(&process.disk_latency_ms, random(20..=1_000), ms).await,
+            Jitter => set_for(&network.jitter_ms, random(20..=500), ms).await,
+            SlowDisk => slow_down(&process, random(20..=4_000), ms).await,
+            SlowDisks => {
+                let (all, latency_ms) = (world.tokens().into_iter(), random(20..=500));
+                join_all(all.map(async |it| slow_down(&world.process(it), latency_ms, ms).await))
+                    .await;
+            }
+            RpcLoss => {
+                let blind = Vec::from_iter(
+                    [any(), any()]
+                        .into_iter()
+                        .filter_map(|it| world.replica(it)),
+                );
+                let blind = &blind[..blind.len().min(if chance(70) { 1 } else { 2 })];
+                blind.iter().for_each(|it| it.set_blind(true));
+                sleep_ms(2 * ms).await;
+                blind.iter().for_each(|it| it.set_blind(false));
+            }
             HaltedChain => set_for(&world.chain.is_halted, true, ms).await,
             ClockStep => set_for(&process.clock_offset_ms, pick(&CLOCK_STEPS_MS), ms).await,
             Partition | OneWayCut => {
@@ -106,6 +119,22 @@ impl Fault {
             }
             Reorganisation => world.chain.reorganise(),
             PowerLoss => power_cycle(world, &[victim], ms).await,
+            TwoPowerLosses => {
+                let mut others = world.tokens();
+                others.retain(|it| *it != victim);
+                let second = async {
+                    sleep_ms(random(0..=ms / 2)).await;
+                    let is_leader = others.contains(&world.leader()) && chance(50);
+                    let token = if is_leader {
+                        world.leader()
+                    } else {
+                        pick(&others)
+                    };
+                    power_cycle(world, &[token], random(0..=1_000)).await;
+                };
+                let first = [victim];
+                tokio::join!(power_cycle(world, &first, ms), second);
+            }
             Blackout => power_cycle(world, &world.tokens(), ms / 4).await,
             StaleDisk | ClonedDisk => self.start_from_old_disk(world, victim, ms).await,
         }
@@ -144,6 +173,7 @@ impl Fault {
             world.power_off(victim);
         }
         world.start(victim, copy);
+        world.bad_disks.borrow_mut().insert(victim);
         // A second stale disk would exceed the rollback tolerance.
         let patient_until = now_ms() + 60_000;
         let has_caught_up = async || {
@@ -156,6 +186,7 @@ impl Fault {
         world
             .until("the stale node has caught up", has_caught_up)
             .await;
+        world.bad_disks.borrow_mut().remove(&victim);
     }
 }
 
@@ -184,6 +215,10 @@ pub fn lacks_snapshot_witnesses(world: &World) -> bool {
         .filter_map(status)
         .filter(|it| it.appended + 1 < begins);
     2 * behind.count() > world.tokens().len()
+}
+
+async fn slow_down(process: &Process, latency_ms: u64, ms: u64) {
+    set_for(&process.disk_latency_ms, latency_ms, ms).await;
 }
 
 async fn set_for<T>(setting: &std::cell::Cell<T>, value: T, ms: u64) {

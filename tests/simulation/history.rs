@@ -53,7 +53,7 @@ pub struct History {
     pub compacted: Cell<i64>,
     /// The time for which the cluster has been committing.
     pub available_ms: Cell<u64>,
-    last_commit_ms: Cell<u64>,
+    pub last_commit_ms: Cell<u64>,
 }
 
 /// Records everything that a replica applies.

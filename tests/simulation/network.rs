@@ -20,6 +20,8 @@ const RETRANSMIT_MS: u64 = 200;
 pub struct Network {
     pub delay_ms: Cell<u64>,
     pub loss_percent: Cell<u64>,
+    /// Each message is late by up to this much more, so datagrams overtake each other.
+    pub jitter_ms: Cell<u64>,
     /// Pairs of sender and receiver between which nothing passes.
     pub cuts: RefCell<BTreeSet<(Token, Token)>>,
     /// When the last message of each link arrives.
@@ -46,7 +48,8 @@ impl Network {
 
     fn delay(&self, from: Token, to: Token) -> Option<u64> {
         let ms = self.delay_ms.get();
-        (!self.cuts.borrow().contains(&(from, to))).then(|| random(ms..=ms + ms / 4 + 1))
+        let longest = ms + ms / 4 + 1 + self.jitter_ms.get();
+        (!self.cuts.borrow().contains(&(from, to))).then(|| random(ms..=longest))
     }
 
     pub fn send_datagram(&self, to: Rc<Replica>, frame: Authentic<Message>) {

@@ -252,6 +252,10 @@ impl Process {
         enter(caller);
     }
 
+    pub fn is_paused(&self) -> bool {
+        self.pauses.get() > 0
+    }
+
     pub fn is_dead(&self) -> bool {
         self.is_dead.get()
     }

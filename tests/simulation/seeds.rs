@@ -1,6 +1,6 @@
 //! Random runs. A seed chooses the cluster, a subset of the faults, the clients' requests and the order of all tasks.
 
-use crate::faults::{DISTURBANCES, Fault, RESTARTS};
+use crate::faults::{CHAIN_FAULTS, DISTURBANCES, Fault, RESTARTS};
 use crate::scheduler::{chance, now_ms, pick, random, sleep_ms, spawn};
 use crate::workload::{churn, every, late_renewal, lease_holder, operation, watcher};
 use crate::world::{Config, Outcome, World, simulate};
@@ -13,7 +13,7 @@ const FAULTS_MS: u64 = 50_000;
 
 fn config() -> Config {
     Config {
-        nodes: pick(&[3, 3, 5]),
+        nodes: pick(&[3, 3, 4, 5]),
         delay_ms: pick(&[1, 5, 25]),
         anchor_interval_ms: pick(&[None, Some(5_000)]),
         snapshot_after_bytes: pick(&[8 << 10, 64 << 10, 8 << 20]),
@@ -36,6 +36,7 @@ fn config() -> Config {
 
 async fn scenario(world: &World, faults_ms: u64) {
     every(150, operation);
+    spawn(crate::progress::monitor());
     every(6_000, || {
         lease_holder(pick(&[6, 20]), pick(&[0, 3_000, 20_000]))
     });
@@ -47,9 +48,13 @@ async fn scenario(world: &World, faults_ms: u64) {
     }
     let subset = |all: &[Fault]| Vec::from_iter(all.iter().copied().filter(|_| chance(40)));
     let (disturbances, mut restarts) = (subset(&DISTURBANCES), subset(&RESTARTS));
-    if disturbances.contains(&Fault::Reorganisation) {
-        // With an old disk it can lose writes. `scenarios::limits` shows how.
-        restarts.retain(|it| !matches!(it, Fault::StaleDisk | Fault::ClonedDisk));
+    let chain_faults = subset(&CHAIN_FAULTS);
+    // With an old disk it can lose writes, unless there are four voters. `scenarios::limits` shows how.
+    if chain_faults.contains(&Fault::Reorganisation) {
+        restarts.retain(|it| match world.config.nodes {
+            4 => !matches!(it, Fault::Join | Fault::Removal | Fault::Leave),
+            _ => !matches!(it, Fault::StaleDisk | Fault::ClonedDisk),
+        });
     }
     let end = now_ms() + faults_ms;
     let inject = async |faults: Vec<Fault>, pause_ms| {
@@ -60,7 +65,11 @@ async fn scenario(world: &World, faults_ms: u64) {
             }
         }
     };
-    tokio::join!(inject(disturbances, 5_000), inject(restarts, 15_000));
+    tokio::join!(
+        inject(disturbances, 8_000),
+        inject(chain_faults, 15_000),
+        inject(restarts, 15_000)
+    );
     world.until_ready().await;
     world
         .until("a lease has ended", async || {

@@ -11,6 +11,7 @@ mod faults;
 mod history;
 mod liar;
 mod network;
+mod progress;
 mod replica;
 mod scenarios;
 mod scheduler;

@@ -122,6 +122,8 @@ pub struct World {
     pub liar: RefCell<Option<Rc<Liar>>>,
     /// The highest feature level that a node supports from its next start on.
     pub level: Cell<FeatureLevel>,
+    /// The nodes whose disks a random fault has made stale or has damaged, until they have caught up.
+    pub bad_disks: RefCell<BTreeSet<Token>>,
     /// The nodes that have been started and not removed.
     members: RefCell<BTreeSet<Token>>,
     /// The process that was started last for each token, and its disk.
@@ -164,6 +166,7 @@ pub fn simulate(
         let world = Rc::new(World {
             chain: Chain::new(config.nodes, config.block_ms),
             level: config.level.into(),
+            bad_disks: RefCell::default(),
             members: RefCell::default(),
             config,
             network: Network::default(),

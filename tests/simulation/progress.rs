@@ -1,0 +1,124 @@
+//! Checks that the cluster commits while faults last, and not only after them. It needs a workload that keeps writing.
+
+use crate::faults::lacks_snapshot_witnesses;
+use crate::history::Property;
+use crate::scheduler::{now_ms, sleep_ms};
+use crate::world::{World, world};
+use std::collections::BTreeSet;
+use synod_wire::{Incarnation, Token};
+
+const SAMPLE_MS: u64 = 100;
+/// A disk that is slower than this counts as faulty.
+const HEALTHY_DISK_MS: u64 = 10;
+
+/// The faults of the machines and of the network. The chain's are not among them.
+#[derive(PartialEq, Eq)]
+struct Faults {
+    cuts: BTreeSet<(Token, Token)>,
+    /// The loss, the delay and the jitter.
+    network: [u64; 3],
+    nodes: Vec<Node>,
+}
+
+#[derive(PartialEq, Eq)]
+struct Node {
+    token: Token,
+    /// `None` unless it runs and has registered.
+    incarnation: Option<Incarnation>,
+    is_paused: bool,
+    is_slow: bool,
+    has_wrong_clock: bool,
+    has_bad_disk: bool,
+}
+
+impl Node {
+    fn is_healthy(&self) -> bool {
+        self.incarnation.is_some()
+            && !(self.is_paused || self.is_slow || self.has_wrong_clock || self.has_bad_disk)
+    }
+}
+
+fn faults(world: &World) -> Faults {
+    let node = |token| {
+        let process = world.process(token);
+        Node {
+            token,
+            incarnation: world.replica(token).map(|it| it.peer.incarnation),
+            is_paused: process.is_paused(),
+            is_slow: process.disk_latency_ms.get() > HEALTHY_DISK_MS,
+            has_wrong_clock: process.clock_offset_ms.get() != 0,
+            has_bad_disk: world.bad_disks.borrow().contains(&token),
+        }
+    };
+    let network = &world.network;
+    Faults {
+        cuts: network.cuts.borrow().clone(),
+        network: [&network.loss_percent, &network.delay_ms, &network.jitter_ms].map(|it| it.get()),
+        nodes: world.tokens().into_iter().map(node).collect(),
+    }
+}
+
+/// Whether some healthy nodes reach each other and the chain, and are enough to elect at rollback tolerance 1.
+fn could_elect(world: &World, faults: &Faults) -> bool {
+    let usable = faults.nodes.iter().filter(|it| it.is_healthy());
+    let usable = usable.filter(|it| world.replica(it.token).unwrap().machine.reaches_chain());
+    let (usable, voters) = (
+        Vec::from_iter(usable.map(|it| it.token)),
+        faults.nodes.len(),
+    );
+    let suffices = |bits: u32| {
+        let chosen = (0..).zip(&usable).filter(|(at, _)| bits >> at & 1 == 1);
+        let set = Vec::from_iter(chosen.map(|(_, token)| *token));
+        let is_cut = |(from, to): &(Token, Token)| set.contains(from) && set.contains(to);
+        let is_recovering = set.iter().any(|it| !world.has_caught_up(*it));
+        2 * set.len() > voters
+            && set.len() - usize::from(is_recovering) >= voters.div_ceil(2)
+            && !faults.cuts.iter().any(is_cut)
+    };
+    !world.chain.is_halted.get()
+        && !lacks_snapshot_witnesses(world)
+        && (0..1 << usable.len()).any(suffices)
+}
+
+/// Runs until the simulation ends. While the faults stay the same, it requires two things:
+///
+/// - A majority that could elect a leader commits in time.
+/// - With fast elections, a cluster that has committed keeps committing, whatever happens to the chain.
+pub async fn monitor() {
+    let world = world();
+    let (history, config) = (&world.history, &world.config);
+    let election_ms = 6 * config.timing.fail_ms + 5 * config.block_ms + 5_000;
+    let (mut known, mut known_since, mut electable_since) = (faults(&world), now_ms(), now_ms());
+    loop {
+        sleep_ms(SAMPLE_MS).await;
+        let (now, current, last_commit) = (now_ms(), faults(&world), history.last_commit_ms.get());
+        if current != known {
+            (known, known_since) = (current, now);
+        }
+        if known_since == now || !could_elect(&world, &known) {
+            electable_since = now;
+        }
+        let waited_ms = now - electable_since.max(last_commit);
+        history.require(waited_ms < election_ms, Property::Progress, || {
+            format!("a healthy majority has not committed for {waited_ms} ms")
+        });
+        // A write that was in flight when the faults changed proves nothing.
+        let has_worked = last_commit > known_since + config.timing.fail_ms;
+        let is_clean = known.network == [0, config.delay_ms, 0]
+            && !known
+                .nodes
+                .iter()
+                .any(|it| it.is_slow || it.has_wrong_clock);
+        let stalled_ms = now - last_commit;
+        let has_stopped = has_worked && is_clean && stalled_ms > 5 * config.timing.fail_ms;
+        history.require(
+            !(config.fast_elections && has_stopped),
+            Property::Progress,
+            || {
+                format!(
+                    "a working cluster has not committed for {stalled_ms} ms, without a new fault"
+                )
+            },
+        );
+    }
+}
