@@ -1,9 +1,10 @@
 //! Four nodes with one fault of each kind. The search is breadth-first with the steps of `coarse.rs`, and reports
 //! whether it was exhaustive.
 
-use super::search::{ELECTED_WINS, NOTHING_LOST, ONE_LEADER, RECOVERS};
-use super::state::Budget;
+use super::search::{ELECTED_WINS, NOTHING_LOST, ONE_LEADER, RECOVERS, Step};
+use super::state::{Body, Budget, State, bit};
 use super::{Broken, CALM, Searched, Synod, four, search_within, three_and_a_joiner};
+use stateright::Model;
 
 /// The step limit of one search, including steps to known states. Each search finishes within it.
 const STEPS: usize = 4_000_000;
@@ -66,6 +67,40 @@ fn any_node_restarts_until_a_fourth_voter_has_its_seat() {
         growth,
         ..CALM
     }));
+}
+
+/// A fourth voter counts in the log before it has a seat. If only it had the leader's last entry, no candidate would
+/// suit both the contract and the log.
+#[test]
+fn the_leader_can_die_at_any_step_of_adding_a_voter() {
+    let (writes, growth) = (1, 3);
+    let synod = three_and_a_joiner(Budget {
+        elections: 0,
+        writes,
+        growth,
+        ..CALM
+    });
+    let steps = [
+        Step::Propose(0, Body::Joint),
+        Step::Append { from: 0, to: 2 },
+        Step::Append { from: 0, to: 3 },
+        Step::Commit(0),
+        Step::Propose(0, Body::Grown),
+        Step::Append { from: 0, to: 3 },
+    ];
+    let take = |s: State, step| synod.next_state(&s, step).unwrap();
+    let overtaken = steps.into_iter().fold(synod.init_states()[0], take);
+    assert!(!synod.recovers_without(&overtaken, bit(0)));
+    let delays_unseated = true;
+    let searched = search_within(
+        Synod {
+            delays_unseated,
+            ..synod
+        },
+        &[RECOVERS],
+        STEPS,
+    );
+    assert!(searched.ended && searched.failure.is_none());
 }
 
 /// Shows that the searches in this file can find a failure.

@@ -1,10 +1,9 @@
 //! Known limits that the model has found, each with a failing execution. If you fix one in the code, fix the model too
 //! and move the test to `runs.rs`.
 
-use super::search::{ELECTED_WINS, NOTHING_LOST, Step};
-use super::state::{Body, Budget, Disk, State, bit};
-use super::{CALM, Synod, search, three, three_and_a_joiner};
-use stateright::Model;
+use super::search::{ELECTED_WINS, NOTHING_LOST};
+use super::state::Budget;
+use super::{CALM, Synod, search, three};
 
 fn fails(synod: Synod, property: &'static str) {
     for coarse in [false, true] {
@@ -59,40 +58,4 @@ fn at_tolerance_0_a_cold_start_of_two_loses_what_one_stale_disk_had_acknowledged
         ..CALM
     });
     fails(Synod { tolerance, ..synod }, NOTHING_LOST);
-}
-
-/// A fourth voter counts in the log before it has a seat. If only that node has the leader's last entry when the leader
-/// dies, no candidate suits both the contract and the log: the fourth has no seat, and the others are behind it. That
-/// lasts until the leader returns. After some failed terms it then leads in a cold start (`has_begun` in
-/// `cold_start.rs`, and the transcript `voter_without_seat.txt`).
-#[test]
-fn a_leader_crash_during_a_voter_change_can_block_elections_until_it_returns() {
-    let synod = three_and_a_joiner(Budget {
-        restarts: 1,
-        growth: 2,
-        ..CALM
-    });
-    let steps = [
-        Step::Propose(0, Body::Joint),
-        Step::Append { from: 0, to: 2 },
-        Step::Append { from: 0, to: 3 },
-        Step::Commit(0),
-        Step::Propose(0, Body::Grown),
-        Step::Append { from: 0, to: 3 },
-    ];
-    let take = |s: State, step| synod.next_state(&s, step).unwrap();
-    let s = steps.into_iter().fold(synod.init_states()[0], take);
-    assert!(synod.recovers_without(&s, 0), "while it lives");
-    assert!(
-        !synod.recovers_without(&s, bit(0)),
-        "repaired? then say so in the code"
-    );
-    let s = take(
-        s,
-        Step::Restart {
-            id: 0,
-            disk: Disk::Current,
-        },
-    );
-    assert!(synod.recovers_without(&s, 0), "by its disk");
 }

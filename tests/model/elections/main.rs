@@ -104,6 +104,9 @@ struct Synod {
     broken: Option<Broken>,
     /// Use larger steps and symmetry reduction (`coarse.rs`).
     coarse: bool,
+    /// The leader sends an entry to a voter without a seat only after a seated follower has it. The code gives that up
+    /// in some cases, so the searches for a lost write leave it off.
+    delays_unseated: bool,
     /// Demand also what is known not to hold (`limits.rs`).
     strict: bool,
 }
@@ -131,6 +134,7 @@ fn three(budget: Budget) -> Synod {
         budget,
         broken: None,
         coarse: false,
+        delays_unseated: false,
         strict: false,
     }
 }

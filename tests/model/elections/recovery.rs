@@ -36,8 +36,8 @@ impl Synod {
                 .all(|away| self.recovers_without(s, away))
     }
 
-    /// Whether these nodes must be enough. They need a majority of every voter set. While a voter is added, they
-    /// also need a seated candidate that a majority may follow; `limits.rs` shows what happens otherwise.
+    /// Whether these nodes must be enough. They need a majority of every voter set. While a voter is added without
+    /// `delays_unseated`, they also need a seated candidate that a majority may follow.
     fn counts(&self, s: &State, present: Set) -> bool {
         let decides = |id: Id, part: Set| self.decide(&s.nodes[id].log, part);
         if !ids(self.members).all(|id| decides(id, present)) {
@@ -59,7 +59,8 @@ impl Synod {
         let plain = self.tolerance == 0
             || muted == 0
             || present == self.members && self.members.count_ones() > 2;
-        plain && !self.grows(s) || ids(present & s.chain.seated).any(can_win)
+        plain && (!self.grows(s) || self.delays_unseated && muted == 0)
+            || ids(present & s.chain.seated).any(can_win)
     }
 
     pub fn recovers_without(&self, s: &State, away: Set) -> bool {

@@ -388,6 +388,9 @@ impl Synod {
             s.settle(self);
             return Some(());
         }
+        let has_all = |id: Id| id != from && leader.acks[id] == leader.log.len();
+        let is_seated = s.chain.seated & bit(to) != 0;
+        need(!self.delays_unseated || is_seated || ids(s.chain.seated).any(has_all))?;
         let node = &mut s.nodes[to];
         // Different content under one id, or a truncation of committed entries, stops the follower.
         let (ours, theirs) = (node.log.entries(), leader.log.entries());

@@ -168,6 +168,30 @@ fn a_reorganisation_loses_nothing_unless_the_stale_disk_revives_the_replaced_lea
     })));
 }
 
+/// Node 2 leads term 2 with a bare majority. The chain removes that election, and node 1 forgets the term.
+fn after_a_forgotten_term(synod: Synod, followers: Set) -> Option<String> {
+    let forget = [Step::Commit(2), Step::Reorganise, roll_back(1, 1)];
+    let prefix = [&elect(2, followers)[..], &append(2, followers), &forget].concat();
+    let synod = Synod {
+        prefix,
+        strict: true,
+        ..synod
+    };
+    search_within(synod, &[ONE_LEADER, NOTHING_LOST], usize::MAX).failure
+}
+
+/// Two majorities of four voters share two nodes, and those of five only one.
+#[test]
+fn four_voters_survive_a_reorganisation_and_a_stale_disk_and_five_do_not() {
+    let (budget, followers) = (AFTER_ROLLBACK, bit(1) | bit(3));
+    assert_eq!(
+        after_a_forgotten_term(coarse(four(budget)), followers),
+        None
+    );
+    let failure = after_a_forgotten_term(five(budget), followers);
+    assert!(failure.is_some_and(|it| it.contains(NOTHING_LOST)));
+}
+
 fn a_reorganisation_and_two_elections() {
     let budget = Budget {
         elections: 2,

@@ -55,6 +55,7 @@ impl Model for Bounds {
         );
         for at in sessions.clone().filter(|at| state.may_lead(self, *at)) {
             steps.extend([Step::Resume(at), Step::Mine(at)]);
+            steps.extend((2..=self.terms).map(|term| Step::Switch(at, term)));
             steps.extend((1..=state.window_count).map(|window| Step::Claim(at, window)));
             if state.is_elected(at) {
                 steps.extend(sessions.clone().map(|other| Step::CatchUp(at, other)));
@@ -95,6 +96,19 @@ fn lost_write(bounds: Bounds) -> Option<Vec<Step>> {
     steps
 }
 
+fn run(bounds: Bounds, steps: &[Step]) -> Option<State> {
+    let take = |state: State, step: &Step| state.after(&bounds, *step);
+    steps.iter().try_fold(State::new(&bounds), take)
+}
+
+/// These steps lose a write without the rule, and are impossible with it.
+fn needs(bounds: Bounds, rule: Rule, steps: &[Step]) {
+    let without = Some(rule);
+    let state = run(Bounds { without, ..bounds }, steps);
+    assert!(state.is_some_and(|it| it.has_lost_a_write));
+    assert_eq!(run(bounds, steps), None);
+}
+
 #[test]
 fn three_voters_lose_nothing() {
     assert_eq!(lost_write(SMALL), None);
@@ -127,7 +141,7 @@ fn removing_any_rule_loses_a_write() {
 /// A candidate collects a minority of the votes in each of two windows, so both can be closed.
 #[test]
 fn joining_a_later_window_after_a_round_loses_a_write() {
-    use Step::{Campaign, Claim, Clone, Close, Commit, LateVotes, Mine, Open};
+    use Step::{Campaign, Claim, Clone, Close, Commit, LateVotes, Mine, Open, Switch};
     let steps = [
         Open(0, 0b11111),
         Claim(1, 1),
@@ -140,31 +154,57 @@ fn joining_a_later_window_after_a_round_loses_a_write() {
         Clone(4),
         Commit(0, 0b101001),
         Mine(1),
+        Switch(1, 2),
         Campaign(1, 0b01110),
         Commit(1, 0b01110),
     ];
-    let run = |bounds| {
-        steps.iter().try_fold(State::new(&bounds), |state, step| {
-            state.after(&bounds, *step)
-        })
-    };
-    let without = Some(Rule::NoLaterWindowAfterARound);
-    assert!(
-        run(Bounds {
-            without,
-            ..FIVE_WITH_LATE_VOTES
-        })
-        .unwrap()
-        .has_lost_a_write
+    needs(FIVE_WITH_LATE_VOTES, Rule::NoLaterWindowAfterARound, &steps);
+}
+
+/// Session 1 leads term 2, which session 0 defers, and the clone of session 2 has forgotten that term's write.
+#[test]
+fn resuming_while_an_election_is_deferred_loses_a_write() {
+    use Step::{Campaign, Clone, Commit, Mine, Resume, Switch};
+    let steps = [
+        Mine(1),
+        Switch(1, 2),
+        Campaign(1, 0b0110),
+        Commit(1, 0b0110),
+        Clone(2),
+        Resume(0),
+        Mine(0),
+        Switch(0, 3),
+        Campaign(0, 0b1001),
+        Commit(0, 0b1001),
+    ];
+    needs(
+        Bounds { terms: 3, ..SMALL },
+        Rule::NoResumeWhileDeferring,
+        &steps,
     );
-    assert_eq!(run(FIVE_WITH_LATE_VOTES), None);
+}
+
+/// Session 2 never reads the chain, and session 0 is dead.
+#[test]
+fn a_recorded_leader_commits_in_its_round_with_a_follower_that_lacks_the_chain() {
+    use Step::{Campaign, Claim, Commit, Mine, Open};
+    let steps = [
+        Open(0, 0b111),
+        Claim(1, 1),
+        Campaign(1, 0b110),
+        Mine(1),
+        Commit(1, 0b110),
+    ];
+    let state = run(SMALL, &steps).unwrap();
+    assert!(state.has_committed_in_a_round() && !state.has_lost_a_write);
 }
 
 #[test]
 #[ignore = ".ci/full soak"]
-fn five_voters_and_longer_histories_lose_nothing() {
+fn more_voters_and_longer_histories_lose_nothing() {
     for bounds in [
         THREE,
+        Bounds { voters: 4, ..SMALL },
         FIVE,
         Bounds {
             restarts: 2,

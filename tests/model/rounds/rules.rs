@@ -1,8 +1,8 @@
 //! The states and steps of the model. Each step is taken by a leader or candidate and a set of other sessions.
 //!
 //! The model allows more than the code does. The contract may elect any session at any time, which covers recordings
-//! that are mined late. A session may follow any round of its window, whether or not its leader is gone. A session
-//! reads the chain only when a step needs that. A crash or a partition is a session that takes no step.
+//! that are mined late. A session may follow any round of its window, whether or not its leader is gone. Any session,
+//! even the winner, may defer an election for any time. A crash or a partition is a session that takes no step.
 
 /// A bit for each session.
 pub type Set = u8;
@@ -16,6 +16,7 @@ pub enum Rule {
     NoRoundAfterAClose,
     NoLaterWindowAfterARound,
     NoResumeWhileOpen,
+    NoResumeWhileDeferring,
     OpeningVoidsAResume,
     RecordingKeepsTheList,
     ElectionEndsTheWindow,
@@ -46,6 +47,8 @@ pub enum Step {
     /// Collects the ballots of a cold start as a leader that resumes.
     Resume(usize),
     Mine(usize),
+    /// The winner of this term stops deferring it.
+    Switch(usize, u8),
     Open(usize, Set),
     Close(usize, Set),
     /// Makes this session the leader of a round in a window.
@@ -181,13 +184,15 @@ impl State {
             }
             Step::Resume(at) => {
                 let me = self.sessions[at];
-                ensure(self.term < bounds.terms && me.led == self.term && self.is_elected(at))?;
+                ensure(self.term < bounds.terms && me.led == me.term && self.is_elected(at))?;
+                ensure(me.term == self.term || !bounds.has(Rule::NoResumeWhileDeferring))?;
                 ensure(self.session_count > bounds.voters)?;
                 ensure(me.restricted_to == 0 || !bounds.has(Rule::NoResumeWhileOpen))?;
                 let next = &mut self.terms[usize::from(self.term) + 1];
                 (next.winner, next.resume_signers) = (at as u8, self.session_count);
             }
             Step::Mine(at) => self.mine(bounds, at)?,
+            Step::Switch(at, term) => self.switch(bounds, at, term)?,
             Step::Open(at, set) => self.open(bounds, at, set)?,
             Step::Close(at, set) => self.close(bounds, at, set)?,
             Step::Claim(at, window) => {
@@ -253,7 +258,13 @@ impl State {
         let term = &mut self.terms[usize::from(self.term)];
         ensure(term.resume_signers == 0 || usize::from(term.winner) == at)?;
         (term.winner, term.signers) = (at as u8, self.session_count);
-        self.see(at, self.term)?;
+        Some(())
+    }
+
+    fn switch(&mut self, bounds: &Bounds, at: usize, term: u8) -> Option<()> {
+        let is_winner = usize::from(self.terms[usize::from(term)].winner) == at;
+        ensure(is_winner && (self.sessions[at].term + 1..=self.term).contains(&term))?;
+        self.see(at, term)?;
         let me = &mut self.sessions[at];
         if me.led + 1 != me.term && me.restricted_to == 0 {
             me.votes = (0, 0);
@@ -288,9 +299,10 @@ impl State {
             self.connect(at, other)?;
             self.see(other, self.sessions[at].term)?;
         }
-        let next = &mut self.terms[usize::from(self.term) + 1];
-        if usize::from(next.winner) == at && bounds.has(Rule::OpeningVoidsAResume) {
-            *next = Term::default();
+        for later in &mut self.terms[usize::from(self.sessions[at].term) + 1..] {
+            if usize::from(later.winner) == at && bounds.has(Rule::OpeningVoidsAResume) {
+                later.resume_signers = 0;
+            }
         }
         self.window_count += 1;
         self.windows[usize::from(self.window_count)] = (self.sessions[at].term, set);
