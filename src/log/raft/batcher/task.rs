@@ -33,6 +33,8 @@ const LARGE_BATCH_LEN: usize = 256;
 const BUSY_WITHIN: Duration = Duration::from_millis(1);
 /// Entries of one kind in flight.
 const IN_FLIGHT_MAX: usize = 32;
+/// An entry that takes this much longer than a round trip to a quorum has waited behind too many others.
+const BACKLOG_MAX: Duration = Duration::from_secs(1);
 /// The shortest round trip to a quorum at which several entries are in flight.
 const DISTANT: Duration = Duration::from_millis(5);
 /// A write waits for its entry for at most this fraction of the round trip.
@@ -52,12 +54,15 @@ struct Flight<R> {
     /// The same, with the entries that were in flight when it left.
     window_len: usize,
     started_at: Instant,
+    late_at: Instant,
 }
 
 pub(super) struct Batcher<W: Batchable> {
     queue: SharedQueue<W>,
     wallet: Address,
     flights: InOrder<'static, Flight<W::Response>, Written<W>>,
+    /// How many may be in flight. On slow disks the writes then wait in the queue, where a follower's can go first.
+    flights_max: usize,
     /// The number of entries that have left.
     started: Arc<AtomicU64>,
     started_at: Instant,
@@ -82,6 +87,7 @@ impl<W: Batchable> Batcher<W> {
             queue,
             wallet,
             flights: InOrder::new(),
+            flights_max: IN_FLIGHT_MAX,
             started: Arc::default(),
             started_at: Instant::now(),
             has_backlog: false,
@@ -135,7 +141,8 @@ impl<W: Batchable> Batcher<W> {
             let is_local = self.flights.is_empty() && !queue.has_forwarded;
             queue.has_forwarded &= self.has_backlog;
             drop(queue);
-            self.pacer.set_latency(log.0.quorum_round_trip());
+            let round_trip = log.0.quorum_round_trip();
+            self.pacer.set_latency(round_trip);
             let delays_notice =
                 W::DELAYS_COMMIT_NOTICE || is_local && now - self.finished_at < BUSY_WITHIN;
             log.0
@@ -153,6 +160,7 @@ impl<W: Batchable> Batcher<W> {
                 len,
                 window_len: self.window_len() + len,
                 started_at: now,
+                late_at: now + round_trip.unwrap_or_default() + BACKLOG_MAX,
             };
             self.flights.push(flight, Box::pin(written));
         }
@@ -165,7 +173,7 @@ impl<W: Batchable> Batcher<W> {
     /// Below level 2, an append waits for the previous one anyway.
     fn has_room(&self, log: &Inner, now: Instant) -> bool {
         self.flights.is_empty()
-            || self.flights.len() < IN_FLIGHT_MAX
+            || self.flights.len() < self.flights_max
                 && self.window_len() < self.pacer.window_len(now).max(BATCH_BYTES_MAX)
                 && log.out.level() >= FeatureLevel::V2
                 && log.holds_lease()
@@ -202,6 +210,10 @@ impl<W: Batchable> Batcher<W> {
             });
         }
         self.finished_at = Instant::now();
+        self.flights_max = match self.finished_at > flight.late_at {
+            true => self.flights_max.div_ceil(2),
+            false => (self.flights_max + 1).min(IN_FLIGHT_MAX),
+        };
         match responses {
             Ok(_) => self
                 .pacer
