@@ -41,6 +41,7 @@ mod propose;
 mod pruning;
 mod reads;
 mod restriction;
+mod roster_check;
 mod rounds;
 mod signer;
 #[cfg(feature = "simulation")]
@@ -192,6 +193,7 @@ impl Log {
             lease: settings.lease,
             readmitting: Mutex::default(),
             pins: pins::Pins::default(),
+            seated_match: Default::default(),
             is_at_latest_level: false.into(),
             reads_begun: 0.into(),
             delays_notice: false.into(),

@@ -43,6 +43,7 @@ impl Request {
             | Rpc::Write { .. }
             | Rpc::Writes { .. }
             | Rpc::MoreResults(_)
+            | Rpc::Roster(..)
             | Rpc::LegacyWrite(_)
             | Rpc::LegacyWriteTraced(_)
             | Rpc::Message(_)

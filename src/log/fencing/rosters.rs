@@ -75,6 +75,10 @@ impl Rosters {
         *self = Self::default();
     }
 
+    pub(crate) fn has_seen(&self, roster: Hash) -> bool {
+        self.seen.contains(&roster)
+    }
+
     /// Whether the membership was seen and, if its tokens changed, they have lasted for `confirmations` blocks.
     pub fn confirm(&self, named: &RosterAt, confirmations: u64) -> bool {
         let lasted = |tokens: Hash| {
@@ -83,6 +87,6 @@ impl Rosters {
             span.is_some_and(|span| span.first.saturating_add(confirmations) <= span.last)
         };
         let settled = confirmations == 0 || named.others.is_none_or(lasted);
-        self.seen.contains(&named.roster) && settled
+        self.has_seen(named.roster) && settled
     }
 }

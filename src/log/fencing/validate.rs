@@ -29,6 +29,7 @@ impl Request {
             Rpc::Write { .. }
             | Rpc::Writes { .. }
             | Rpc::MoreResults(_)
+            | Rpc::Roster(..)
             | Rpc::LegacyWrite(_)
             | Rpc::LegacyWriteTraced(_) => Ok(()),
             Rpc::Features | Rpc::RaiseLevel(_) | Rpc::Sign { .. } => Ok(()),

@@ -97,6 +97,9 @@ pub enum Rpc {
     },
     /// Asks for the results that did not fit into the previous response.
     MoreResults(u64),
+    /// Asks whether the peer could check a `Members` entry with the fields of this [`crate::RosterAt`]. The response is
+    /// `Written`. Older nodes reject it as malformed.
+    Roster(Hash, u64, Option<Hash>),
 }
 
 #[derive(Serialize, Deserialize)]

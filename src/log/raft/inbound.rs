@@ -183,6 +183,7 @@ async fn dispatch(
             Ok(Response::Append(answer))
         }
         Rpc::Report(report) => log.receive_report(from, report),
+        Rpc::Roster(roster, block, others) => log.serve_roster(roster, block, others),
         Rpc::Read => read_for(log, from, &[]).await,
         Rpc::ReadTraced(of) => read_for(log, from, &of).await,
         Rpc::Write {

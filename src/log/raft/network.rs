@@ -3,6 +3,7 @@
 
 mod append;
 mod snapshot;
+mod unseated;
 mod vote_round;
 
 use super::Log;
@@ -109,6 +110,7 @@ pub(super) struct Outbound {
     /// One for each [`crate::Log::readmit`] that Raft has not heard of yet.
     pub readmitting: Mutex<Vec<Token>>,
     pub pins: Pins,
+    pub seated_match: unseated::SeatedMatch,
     /// The level never falls, so this spares each write the lock that apply holds.
     pub is_at_latest_level: AtomicBool,
     /// How often this node has begun to confirm its leadership for reads.

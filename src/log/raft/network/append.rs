@@ -216,6 +216,7 @@ impl<'a> Pipeline<'a> {
             1 => out.entry_timeout(to, used + len),
             _ => out.chunk_timeout(to, used + len),
         };
+        out.await_seated(to, &request).await?;
         // This may read the disk, and a later append must not leave meanwhile.
         let prev_hash = out.hash_of(request.prev_log_id, timeout).await?;
         let sent = Sent {
@@ -240,7 +241,10 @@ impl<'a> Pipeline<'a> {
             Err(CallError::Refused(_) | CallError::Unsent(_)) => {}
         }
         match (reply?, sent.prev) {
-            (AppendResponse::Success, _) => Ok(Progress::Matched(sent.last)),
+            (AppendResponse::Success, _) => {
+                self.out.on_match(self.to, sent.last);
+                Ok(Progress::Matched(sent.last))
+            }
             (AppendResponse::HigherVote(vote), _) => Ok(Progress::HigherVote(vote)),
             (AppendResponse::Conflict, Some(prev)) => Ok(Progress::Conflict(prev)),
             (AppendResponse::Conflict, None) | (AppendResponse::PartialSuccess(_), _) => {

@@ -1,0 +1,92 @@
+//! A follower rejects a `Members` entry until it has seen that membership on the chain, and with it every later entry.
+//! So the leader first asks who could check it. A follower without the chain then delays only that entry.
+
+use super::{Inner, Log};
+use crate::fencing::{Refusal, RosterAt};
+use crate::format::rpc::{Response, Rest, Rpc, decode};
+use crate::util::lock;
+use futures_util::future::BoxFuture;
+use futures_util::stream::{FuturesUnordered, StreamExt as _};
+use std::collections::BTreeSet;
+use std::time::Duration;
+use synod_wire::{Hash, Token};
+use tokio::time::{sleep, timeout};
+
+const ASK_AGAIN: Duration = Duration::from_millis(50);
+
+#[doc(hidden)]
+impl Log {
+    /// Whether a majority of the voters that this leader counts has read the chain up to this membership, in time.
+    pub fn majority_can_check(&self, named: RosterAt, deadline: Duration) -> BoxFuture<'_, bool> {
+        let ask_all = async move {
+            let (log, status) = (&*self.0, self.status());
+            let others = status.needed.iter().filter(|it| **it != log.token);
+            let asks = others.map(|it| log.until_it_can_check(*it, named));
+            let (mut answers, mut ready) = (
+                FuturesUnordered::from_iter(asks),
+                BTreeSet::from([log.token]),
+            );
+            while status
+                .electorate
+                .iter()
+                .any(|set| 2 * set.intersection(&ready).count() <= set.len())
+            {
+                ready.insert(answers.next().await?);
+            }
+            Some(())
+        };
+        Box::pin(async move {
+            timeout(deadline, ask_all)
+                .await
+                .is_ok_and(|it| it.is_some())
+        })
+    }
+}
+
+impl Inner {
+    async fn until_it_can_check(&self, peer: Token, named: RosterAt) -> Token {
+        while self.can_check(peer, named).await != Some(true) {
+            sleep(ASK_AGAIN).await;
+        }
+        peer
+    }
+
+    async fn can_check(&self, peer: Token, named: RosterAt) -> Option<bool> {
+        let out = &self.out;
+        let office = lock(&out.office).filter(|it| !out.restriction.excludes(peer, it.0))?;
+        let rpc = Rpc::Roster(named.roster, named.block, named.others);
+        let request = out.request(office, None, rpc);
+        let bytes = out
+            .transport
+            .call(peer, request, out.peers.timeout(peer.0))
+            .await;
+        Some(match decode(&bytes.ok()?).ok()? {
+            Response::Refused { reason, .. } => reason == "malformed",
+            response => matches!(response, Response::Written(_)),
+        })
+    }
+
+    /// A node that has read this block and has not seen the membership agrees too. It has either missed that block,
+    /// and reads it when the entry comes, or it is on another chain, which its refusal of the entry then shows.
+    pub(super) fn serve_roster(
+        &self,
+        roster: Hash,
+        block: u64,
+        others: Option<Hash>,
+    ) -> Result<Response, Refusal> {
+        let named = RosterAt {
+            roster,
+            block,
+            others,
+        };
+        let fence = &self.out.fence;
+        let can_check = fence.read(|it| {
+            it.confirms(&named) || named.block <= it.block && !it.rosters.has_seen(named.roster)
+        });
+        if !can_check {
+            fence.behind().notify_one();
+            return Err(Refusal::Unconfirmed(named));
+        }
+        Ok(Response::Written(Rest(Vec::new())))
+    }
+}
