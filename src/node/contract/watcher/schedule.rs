@@ -19,6 +19,8 @@ const SLOW_PACE_MAX_MS: u64 = 3_000;
 const BACKOFF_DIVISOR: u64 = 8;
 /// Interval after a hint's poll. It doubles while hints keep coming and polls find no change.
 const HINT_GAP_MS: u64 = 50;
+/// The same at most while an election is due, because its winner waits for this node to see it.
+const ELECTION_HINT_GAP_MS: u64 = 250;
 /// Hints that are further apart than this start again at [`HINT_GAP_MS`].
 const HINT_QUIET_MS: u64 = 2 * PACE_MAX_MS;
 /// Requests that one reason may cause in a burst.
@@ -146,7 +148,13 @@ impl Schedule {
     /// The time of the next poll, not before `now`, and its reason.
     pub(super) fn next(&self, now: u64) -> (u64, Option<Reason>) {
         let hints = self.lanes.iter().filter(|(_, lane)| lane.hinted);
-        let hints = hints.map(|(reason, lane)| (lane.polled + lane.gap_ms, *reason));
+        let gap_max_ms = |reason| match (reason, self.concern) {
+            (Reason::Member, Some((Reason::Election, _))) => {
+                ELECTION_HINT_GAP_MS.max(SLOW_FACTOR * self.last_duration_ms)
+            }
+            _ => PACE_MAX_MS,
+        };
+        let hints = hints.map(|(it, lane)| (lane.polled + lane.gap_ms.min(gap_max_ms(*it)), *it));
         let mut next = (now.max(self.last_started + self.idle_ms), None);
         for (wanted, reason) in hints.chain(self.concern_due()) {
             let affordable = self.lanes.get(&reason).map_or(0, Lane::affordable_at);

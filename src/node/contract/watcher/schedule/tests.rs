@@ -212,3 +212,12 @@ fn a_routine_poll_does_not_answer_the_hint_of_a_member() {
     node.poll(Some(Reason::Member), false);
     assert_eq!(node.schedule.next(0), (IDLE_MS, None));
 }
+
+#[test]
+fn futile_hints_do_not_delay_the_news_of_an_election() {
+    let mut node = Node::new(2_000);
+    node.schedule.set_concern(0, Some(Reason::Election));
+    node.run(5_000, &[Reason::Member]);
+    let longest = node.polls.windows(2).map(|it| it[1] - it[0]).max();
+    assert_eq!(longest, Some(ELECTION_HINT_GAP_MS));
+}
