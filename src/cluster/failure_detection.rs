@@ -5,7 +5,7 @@ pub(crate) mod detector;
 use crate::events::{Notice, Outbox};
 use crate::settings::Settings;
 use detector::{Detector, Health};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use synod_wire::{ChainView, Token, message::Heartbeat};
 
 /// The result of a link probe.
@@ -24,6 +24,8 @@ pub(crate) struct Peers {
     pub links: BTreeMap<Token, Link>,
     pub probing_since: Option<u64>,
     pub heartbeats: BTreeMap<Token, Heartbeat>,
+    /// The former members that were recovering when the contract removed them. No leader answers their JOIN.
+    pub removed_recovering: BTreeSet<Token>,
 }
 
 impl Peers {
@@ -33,6 +35,7 @@ impl Peers {
             links: BTreeMap::new(),
             probing_since: None,
             heartbeats: BTreeMap::new(),
+            removed_recovering: BTreeSet::new(),
         }
     }
 
@@ -46,6 +49,11 @@ impl Peers {
 
     pub(crate) fn has_failed(&self, token: Token) -> bool {
         self.detector.health(token) == Health::Failed
+    }
+
+    /// Whether the peer's process is known to have ended, so that it can only come back as a recovering node.
+    pub(crate) fn has_exited(&self, token: Token) -> bool {
+        self.detector.is_refused(token) || self.detector.has_left(token)
     }
 
     /// Whether the peer's last heartbeat says that it is neither recovering nor stopped.
@@ -62,6 +70,11 @@ impl Peers {
         let others = chain.members.iter().filter(|m| m.active && m.token != me);
         let others: Vec<_> = others.map(|m| (m.token, m.incarnation)).collect();
         self.detector.follow(now, &others);
+        let recovering = self.heartbeats.iter().filter(|(_, beat)| beat.muted);
+        self.removed_recovering
+            .extend(recovering.map(|(token, _)| token));
+        self.removed_recovering
+            .retain(|token| chain.member(*token).is_none());
         let is_present = |token| self.detector.health(token) != Health::Failed;
         self.heartbeats.retain(|token, _| is_present(*token));
     }

@@ -4,14 +4,14 @@ use crate::leadership::TermRole;
 use crate::recovery::Context;
 use crate::rounds::choice::{Choice, Facts};
 use crate::rounds::report::RoundReport;
-use crate::view::Round;
+use crate::view::{Round, elected_term};
 use crate::{Cluster, Effect, Notice};
 use std::collections::BTreeSet;
 use synod_wire::message::Cold;
-use synod_wire::{Ballot, ChainView, Incarnation, LogPosition, Term, Token};
+use synod_wire::{Ballot, Incarnation, LogPosition, Term, Token};
 
-/// The longest time for which a node holds back the view that records its leader.
-const HOLD_VIEW_MAX_MS: u64 = 3_000;
+/// Rounds that begin within this time share one recording, as long as no voter is missing.
+const SHARE_RECORDING_MS: u64 = 30_000;
 /// A follower that has left the window needs a new term. That costs gas, so one member can cause only one in this time.
 const TERM_FOR_FOLLOWER_MS: u64 = 600_000;
 
@@ -66,38 +66,9 @@ impl Cluster {
                 self.view.prefers_rounds,
                 self.rounds.choice,
             ) = (None, false, Choice::default());
+            self.rounds.record_by = None;
         }
         self.view.is_restricted = self.rounds.window.is_restricted();
-    }
-
-    /// Returns the view, unless it records the leader and has to wait for the other nodes.
-    pub(crate) fn hold_view(&mut self, chain: ChainView) -> Option<ChainView> {
-        let (view, rounds) = (&self.view, &mut self.rounds);
-        rounds.window.on_members(&chain);
-        let since = rounds
-            .recording
-            .held_view
-            .take()
-            .map_or(view.now, |(_, since)| since);
-        let records = view.round.is_some()
-            && chain.leader == view.leader()
-            && chain.term > view.highest_term();
-        let waits = match rounds.reports.of_leader(view) {
-            Some(leader) => leader.term < chain.term,
-            None => rounds
-                .reports
-                .all(view)
-                .any(|(_, it)| it.round == view.round && it.seen_term < chain.term),
-        };
-        if !records
-            || !waits
-            || view.now - since >= HOLD_VIEW_MAX_MS
-            || self.leadership.leader_gone(view)
-        {
-            return Some(chain);
-        }
-        rounds.recording.held_view = Some((chain, since));
-        None
     }
 
     pub(crate) fn is_recording(&self, ballot: &Ballot, cold: Cold) -> bool {
@@ -109,7 +80,7 @@ impl Cluster {
         let is_followed = self.leader() == Some(ballot.candidate) && !self.leader_gone();
         // A recovering node follows no round, but the contract's quorum may need its ballot.
         cold == Cold::No
-            && (is_followed && (asks || self.view.round.is_some())
+            && (is_followed && (asks || self.view.is_unrecorded())
                 || asks && self.context().is_recovering())
     }
 
@@ -118,9 +89,7 @@ impl Cluster {
         if self.rounds.own.is_none() {
             return;
         }
-        if let Some((chain, _)) = self.rounds.recording.held_view.clone() {
-            self.on_chain(chain);
-        }
+        self.end_deferral_if_due();
         self.maintain_window();
         self.choose_round();
         self.start_round();
@@ -135,8 +104,7 @@ impl Cluster {
             .reports
             .all(&self.view)
             .any(|(_, it)| it.seen_term > report.seen_term);
-        self.out
-            .read_chain_if(beats && is_behind && self.view.round.is_some());
+        self.out.read_chain_if(beats && is_behind);
         if let Some(own) = self.rounds.own.as_mut().filter(|own| **own != report) {
             *own = RoundReport {
                 sequence: own.sequence + 1,
@@ -208,12 +176,12 @@ impl Cluster {
                 self.out.notify(Notice::Candidate(round.term));
             }
         }
-        if self
-            .rounds
-            .reports
-            .of_leader(view)
-            .is_some_and(|it| it.successor.is_some() && !it.is_departing)
-        {
+        let leader = self.rounds.reports.of_leader(view);
+        let is_planned = leader.is_some_and(|it| it.successor.is_some())
+            || self.leadership.transfer.successor(view).is_some();
+        let record_by = view.now + if is_planned { 0 } else { SHARE_RECORDING_MS };
+        self.rounds.record_by = Some(record_by.min(self.rounds.record_by.unwrap_or(u64::MAX)));
+        if leader.is_some_and(|it| it.successor.is_some() && !it.is_departing) {
             self.leadership.transfer.on_done(view);
         }
         (view.round, view.round_starts_after, view.term_since) = (round, None, view.now);
@@ -256,27 +224,47 @@ impl Cluster {
     fn wants_recording(&self) -> bool {
         let (view, rounds) = (&self.view, &self.rounds);
         if !self.in_office() {
-            return view.round.is_some() && self.won().is_none() && !self.leader_gone();
+            let follows = self.won().is_none() && !self.leader_gone();
+            return follows && view.is_unrecorded() && !self.recording_can_wait();
         }
         let has_stray = rounds.reports.all(view).any(|(token, it)| {
             rounds.window.voters().contains(&token)
                 && it.has_followed
                 && it.term == rounds.window.term()
         });
-        let is_due = rounds.window.needs_new_term(view)
+        let is_due = (rounds.window.needs_new_term(view) || view.is_unrecorded())
+            && !self.recording_can_wait()
             || has_stray && view.now - view.term_since >= TERM_FOR_FOLLOWER_MS;
         is_due && !self.pen_down()
+    }
+
+    /// Only a new term lets the leader of a round serve a restarted voter. So a recording waits only while all voters
+    /// follow, and briefly for a leader that may just have paused.
+    fn recording_can_wait(&self) -> bool {
+        let (view, rounds) = (&self.view, &self.rounds);
+        let follows = |token: &Token| match rounds.reports.of(view, *token) {
+            _ if *token == view.me.token => !self.departure.is_departing(),
+            Some(it) => rounds.window.is_same(it) && it.is_up_to_date && !it.is_departing,
+            None => {
+                !view.peers.has_exited(*token) && view.now - view.term_since < view.settings.fail_ms
+            }
+        };
+        let voters = rounds.window.voters();
+        rounds.record_by.is_some_and(|at| view.now < at)
+            && rounds.steady_voters.as_ref() == Some(voters)
+            && voters
+                .iter()
+                .all(|it| rounds.window.lists(view, *it) && follows(it))
     }
 
     fn build_report(&self, wants_recording: bool) -> RoundReport {
         let (view, rounds) = (&self.view, &self.rounds);
         RoundReport {
             sequence: rounds.own.as_ref().map_or(0, RoundReport::sequence),
-            seen_term: rounds
-                .recording
-                .held_view
+            seen_term: view
+                .deferred
                 .as_ref()
-                .map_or(rounds.window.term(), |(it, _)| it.term),
+                .map_or(rounds.window.term(), elected_term),
             round: view.round,
             leads: self.in_office(),
             wants_recording,

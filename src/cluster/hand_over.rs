@@ -161,8 +161,8 @@ impl Cluster {
         };
         match (view.prefers_rounds, uses_chain) {
             (true, _) => self.begin_transfer(decision),
-            (false, true) => self.hand_over(Some(decision)),
-            (false, false) => return,
+            (false, true) if view.deferred.is_none() => self.hand_over(Some(decision)),
+            (false, _) => return,
         }
         self.departure.has_named_successor |= self.departure.stopping_since.is_some();
     }

@@ -70,7 +70,8 @@ impl Leadership {
         let is_silent = lacks_appends && !view.claims_quorum(leader);
         let was_heard = |(token, _, age_ms)| token == leader && age_ms != u64::MAX;
         view.peers.has_failed(leader) && (settled || detector.iter(view.now).any(was_heard))
-            || settled && (is_silent || self.progress.leader_has_stepped_down(view))
+            || settled && is_silent
+            || !view.was_starved() && self.progress.leader_has_stepped_down(view)
     }
 
     /// Overrides what Raft has just reported: a stuck node counts as stopped, and one that steps down does not lead.

@@ -17,6 +17,7 @@
 //! | `membership` | Who becomes a voter, and when does a removed node exit? The driver calls this part directly. |
 
 mod compat;
+mod deferral;
 mod election;
 mod events;
 mod failure_detection;
@@ -111,7 +112,10 @@ impl Cluster {
                 self.on_chain(chain);
             }
             Event::ChainSilent => view.chain_silent = true,
-            Event::ChainTurned => view.chain.iter_mut().for_each(|it| it.block.number = 0),
+            Event::ChainTurned => {
+                let views = view.chain.iter_mut().chain(&mut view.deferred);
+                views.for_each(|it| it.block.number = 0);
+            }
             Event::Refused(token, boot) => view.peers.detector.refused(view.now, token, boot),
             Event::CallElection => match self.with_transfer(Transfer::call) {
                 Ok(decision) => self.hand_over(decision),
@@ -119,7 +123,10 @@ impl Cluster {
             },
             // The new term arrives with the next view of the contract.
             Event::Elected { mined: true, .. } => {}
-            Event::Elected { term, .. } => candidate.on_transaction_failed(view, term, out),
+            Event::Elected { term, .. } => {
+                candidate.on_transaction_failed(view, term, out);
+                self.election.voter.on_transaction_failed(view, term);
+            }
             Event::CannotPay(term) => {
                 relay.on_unpaid(view, term, candidate, out);
                 self.rounds.recording.on_unpaid(out);
@@ -176,6 +183,7 @@ impl Cluster {
         if self.view.peers.on_tick(now, &mut self.out) {
             self.election.candidate.backoff.reset();
         }
+        self.election.voter.end_abandoned_promise(&self.view);
         self.advance_rounds(now >= self.heartbeat_due);
         let beats = now >= self.heartbeat_due;
         if beats {
@@ -229,14 +237,12 @@ impl Cluster {
 
     /// A new term ends whatever this node was doing for the previous one.
     fn on_chain(&mut self, chain: ChainView) {
-        let Some(chain) = self.hold_view(chain) else {
-            return;
-        };
-        let (view, election) = (&mut self.view, &mut self.election);
-        let (old, won_before) = (view.chain.as_ref(), view.won());
-        if old.is_some_and(|old| old.block.number > chain.block.number) {
+        if matches!(&self.view.chain, Some(old) if old.block.number > chain.block.number) {
             return;
         }
+        let chain = self.defer_election(chain);
+        let (view, election) = (&mut self.view, &mut self.election);
+        let (old, won_before) = (view.chain.as_ref(), view.won());
         if let Some(ended) = old.filter(|old| old.leader.is_some() && old.term < chain.term) {
             self.recovery.cold_start.on_term_end(view, ended.term);
             if ended.leader == Some(view.me.token) && !view.has_started(ended.term) {
@@ -244,7 +250,10 @@ impl Cluster {
                 election.candidate.backoff.on_failed_term(cx);
             }
         }
-        if old.is_none_or(|old| old.term != chain.term) {
+        // While an election is deferred, a vacancy can have the number of its term.
+        if old.is_none_or(|old| {
+            old.term != chain.term || old.leader.is_none() && chain.leader.is_some()
+        }) {
             view.term_since = view.now;
             self.leadership.on_new_term();
             election.candidate.reset(view);
@@ -267,7 +276,7 @@ impl Cluster {
         let (view, candidate, out) = (&self.view, &mut self.election.candidate, &mut self.out);
         match message {
             Message::Heartbeat(beat) => {
-                out.read_chain_if(beat.term > view.known_term());
+                out.read_chain_if(beat.term > view.seen_term());
                 self.recovery.disks.on_heartbeat(view, from, &beat);
                 self.view.peers.heartbeats.insert(from, beat);
             }
@@ -364,8 +373,7 @@ impl Cluster {
     fn on_signed(&mut self, ballot: &Ballot, log: LogPosition) {
         let (view, out) = (&self.view, &mut self.out);
         self.recovery.voting.support(view, ballot, log, out);
-        let cx = Context::new(view, &self.leadership, &self.recovery);
-        self.election.voter.on_signed(cx, ballot);
+        self.election.voter.on_signed(view, ballot);
     }
 
     fn submit(&mut self, certificate: Option<Certificate>) {

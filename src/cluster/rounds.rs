@@ -18,6 +18,8 @@ pub(crate) struct Rounds {
     pub choice: choice::Choice,
     pub recording: recording::Recording,
     pub reports: report::Reports,
+    /// When the rounds of this term have to be recorded at the latest.
+    pub record_by: Option<u64>,
     /// The report that peers should have. `None` while fast elections are off.
     pub own: Option<report::RoundReport>,
     /// Raft's voters, if the cluster has the feature level and no change of voters is due.

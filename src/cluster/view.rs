@@ -31,7 +31,12 @@ pub(crate) struct View {
     pub raft: EngineFacts,
     pub peers: Peers,
     pub distrusted: BTreeSet<Token>,
+    /// The contract, without the elections that this node defers.
     pub chain: Option<ChainView>,
+    /// The contract as it is, while this node defers an election.
+    pub deferred: Option<ChainView>,
+    /// The term whose election's transaction this node has looked up.
+    pub known_election: Option<Term>,
     pub chain_silent: bool,
     pub chain_outdated: bool,
     /// While this node follows a round, that stands in for the contract's term and leader.
@@ -52,6 +57,11 @@ pub(crate) fn majority(set: &BTreeSet<Token>, counts: impl Fn(Token) -> bool) ->
     2 * set.iter().filter(|token| counts(**token)).count() > set.len()
 }
 
+/// The last term that has had a winner. The contract counts a vacancy as one further term.
+pub(crate) fn elected_term(chain: &ChainView) -> Term {
+    Term(chain.term.0.saturating_sub(chain.leader.is_none().into()))
+}
+
 impl View {
     pub(crate) fn new(settings: Settings, me: Identity, now: u64) -> Self {
         Self {
@@ -63,6 +73,8 @@ impl View {
             last_tick: now,
             raft: EngineFacts::default(),
             chain: None,
+            deferred: None,
+            known_election: None,
             chain_silent: false,
             chain_outdated: false,
             round: None,
@@ -119,12 +131,11 @@ impl View {
         self.round.map_or_else(|| self.known_term(), |it| it.term)
     }
 
-    /// The last term that has had a winner. The contract counts a vacancy as one further term.
+    /// The last term that has had a winner, except those that this node defers.
     pub(crate) fn elected_term(&self) -> Term {
-        let elected = |it: &ChainView| Term(it.term.0.saturating_sub(it.leader.is_none().into()));
         self.chain
             .as_ref()
-            .map(elected)
+            .map(elected_term)
             .max(self.started_term())
             .unwrap_or_default()
     }
@@ -150,7 +161,25 @@ impl View {
     }
 
     pub(crate) fn next_term(&self) -> Option<Term> {
-        self.chain.as_ref()?.term.0.checked_add(1).map(Term)
+        let chain = self.deferred.as_ref().or(self.chain.as_ref())?;
+        chain.term.0.checked_add(1).map(Term)
+    }
+
+    /// The highest term that this node knows of, even if it defers that one.
+    pub(crate) fn seen_term(&self) -> Term {
+        let deferred = self.deferred.as_ref().map(|it| it.term);
+        self.known_term().max(deferred.unwrap_or_default())
+    }
+
+    /// Whether a deferred election names the leader that this node follows.
+    pub(crate) fn defers_recording(&self) -> bool {
+        let winner = self.deferred.as_ref().and_then(|it| it.leader);
+        winner.is_some() && winner == self.leader()
+    }
+
+    /// Whether this node follows a leader that the contract's last election did not choose.
+    pub(crate) fn is_unrecorded(&self) -> bool {
+        (self.round.is_some() || self.deferred.is_some()) && !self.defers_recording()
     }
 
     /// The contract's term, if it has a winner that neither the log nor a heartbeat shows as leader yet.

@@ -73,33 +73,33 @@ pub(crate) fn update_confidence(cluster: &mut Cluster, log: &Log) {
     log.expect_service(!cluster.leader_gone() && !cluster.expects_election());
 }
 
-/// The entry that records the contract's membership, if that has changed and is confirmed.
-pub fn membership_entry(
-    log: &LogState,
-    view: &ChainView,
-    is_confirmed: impl Fn(&RosterAt) -> bool,
-) -> Option<Control> {
+/// The contract's membership, if it differs from the log's.
+pub(crate) fn membership_change(log: &LogState, view: &ChainView) -> Option<RosterAt> {
     let logged = log.members.as_ref().map(|logged| {
         let tokens = logged.members.iter().map(|m| m.token);
         (logged.roster_hash, logged.block.number, tokens)
     });
     let change = roster_change(view, logged)?;
-    let change = RosterAt {
+    Some(RosterAt {
         roster: change.roster,
         block: view.block.number,
         others: change.tokens,
-    };
+    })
+}
+
+/// The entry that records the contract's membership.
+pub fn members_entry(view: &ChainView) -> Control {
     let key = |m: &Member| MemberKey {
         token: m.token,
         incarnation: m.incarnation,
         seated: m.seated,
         session: m.session,
     };
-    is_confirmed(&change).then(|| Control::Members {
+    Control::Members {
         block: view.block,
-        roster_hash: change.roster,
+        roster_hash: view.roster_hash(),
         members: view.members.iter().filter(|m| m.active).map(key).collect(),
-    })
+    }
 }
 
 /// Why the log cannot go on in this incarnation.

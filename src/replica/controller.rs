@@ -4,7 +4,8 @@
 use crate::anchors::{Anchors, Stopping};
 use crate::bridge;
 use crate::contract_view::ContractView;
-use crate::host::{Concern, Contracts, Host, Warning};
+use crate::host::{Concern, Warning};
+use crate::interface::{Output, Parts, Wake};
 use crate::probes::Probes;
 use crate::round_reports::{self, RoundReports};
 use crate::settings::Settings;
@@ -13,54 +14,13 @@ use crate::tasks::{Report, Tasks};
 use std::sync::Arc;
 use std::time::Duration;
 use synod_cluster::{Cluster, Effect, Ended, Event, Identity, Lifecycle, Notice};
-use synod_log::{Changes, Fence, Log, Recovery, Status};
+use synod_log::{Changes, Recovery, Status};
 use synod_wire::message::Join;
-use synod_wire::{Anchor, ChainView, Clock, Message, SessionKey, Token};
+use synod_wire::{Anchor, ChainView, Message, SessionKey, Token};
 use tokio::sync::{mpsc, watch};
 use tokio::time::{Instant, sleep_until};
 
 const LEAVE_COPIES_MAX: u32 = 3;
-
-/// What a [`Controller`] is connected to.
-pub struct Parts {
-    /// The replicated log.
-    pub log: Log,
-    /// Its fencing, which must count time from `epoch` too.
-    pub fence: Arc<Fence>,
-    /// The process.
-    pub host: Box<dyn Host>,
-    /// The contracts.
-    pub contracts: Arc<dyn Contracts>,
-    /// All times in milliseconds count from here.
-    pub epoch: Instant,
-    /// True while the node ends its own registration.
-    pub leaving: watch::Receiver<bool>,
-}
-
-/// Why a turn began.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Wake {
-    /// Only time has passed.
-    Deadline,
-    /// The log has changed.
-    Log,
-    /// Anything else has happened.
-    Event,
-}
-
-/// What the caller does for the election core.
-#[expect(
-    clippy::large_enum_variant,
-    reason = "carried out at once, never stored"
-)]
-pub enum Output {
-    /// Signs and sends a message to one member, or to all.
-    Send(Option<Token>, Message),
-    /// Passes a leader's vector clock to the ledger, as [`Effect::Baseline`].
-    Baseline(Token, Clock),
-    /// Tells the operator.
-    Notice(Notice),
-}
 
 /// The elections, fencing, voter changes and anchors of one replica.
 ///
@@ -293,6 +253,7 @@ impl Controller {
     pub fn on_reorganisation(&mut self) {
         self.parts.fence.update(|state| state.rosters.forget());
         self.contract.reorganised();
+        self.tasks.forget_election();
         self.lifecycle.reorganised(self.now());
         self.handle(Event::ChainTurned);
     }
@@ -337,6 +298,10 @@ impl Controller {
         if let Some(to) = host.take_successor() {
             cluster.move_leader(to);
         }
+        if let Some(term) = cluster.deferred_win() {
+            self.tasks.look_up_election(view, term);
+        }
+        cluster.set_known_election(self.tasks.known_election(view));
         let fail_ms = cluster.fail_ms();
         let facts = log.with_state(|state| bridge::raft_facts(raft, &state.log, view, fail_ms));
         cluster.handle(now, Event::Tick(facts));

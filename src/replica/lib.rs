@@ -11,6 +11,7 @@ mod bridge;
 mod contract_view;
 mod controller;
 mod host;
+mod interface;
 mod probes;
 mod round_reports;
 #[cfg(test)]
@@ -21,9 +22,10 @@ mod tasks;
 
 pub use anchors::{CONFLICT, LAST_ANCHOR_TIMEOUT};
 pub use backoff::Backoff;
-pub use bridge::membership_entry;
-pub use controller::{Controller, Output, Parts, Wake};
+pub use bridge::members_entry;
+pub use controller::Controller;
 pub use host::{AnchorState, Anchored, Concern, Contracts, ElectError, Host, Transaction, Warning};
+pub use interface::{Output, Parts, Wake};
 pub use settings::{AnchorSettings, Genesis, Settings};
 pub use shutdown::Shutdown;
 pub use tasks::{Report, Tasks};

@@ -2,6 +2,7 @@
 //! kind runs at a time, so a core may repeat its request at every tick. The end of a task wakes the loop.
 
 mod election;
+mod lookup;
 
 use crate::backoff::Backoff;
 use crate::bridge;
@@ -68,14 +69,13 @@ pub struct Tasks {
     seated: Arc<Mutex<Option<(u64, Instant)>>>,
     shortfall: Arc<Mutex<election::Shortfall>>,
     seat_backoff: Arc<Backoff>,
-    lookup_backoff: Arc<Backoff>,
+    looking_up: Arc<AtomicBool>,
+    lookup: Arc<lookup::Lookup>,
 }
 
 /// After a seat that the contract refused.
 const SEAT_AGAIN: Duration = Duration::from_secs(1);
 const SEAT_AGAIN_MAX: Duration = Duration::from_secs(120);
-/// The longest pause after a leader failed to find its election.
-const LOOKUP_AGAIN_MAX: Duration = Duration::from_secs(10);
 /// Between two steps of a change of voters.
 const FOLLOW_EVERY: Duration = Duration::from_millis(50);
 
@@ -106,7 +106,8 @@ impl Tasks {
             seated: Arc::default(),
             shortfall: Arc::default(),
             seat_backoff: Arc::new(Backoff::new(SEAT_AGAIN, SEAT_AGAIN_MAX)),
-            lookup_backoff: Arc::new(Backoff::new(Duration::ZERO, LOOKUP_AGAIN_MAX)),
+            looking_up: Arc::default(),
+            lookup: Arc::default(),
         };
         (tasks, receiver)
     }
@@ -171,16 +172,10 @@ impl Tasks {
         let (contracts, log) = (Arc::clone(&self.contracts), self.log.clone());
         let (token, incarnation) = (self.token, self.incarnation);
         let (block, elected_block) = (view.block, view.elected_block);
-        let backoff = Arc::clone(&self.lookup_backoff);
+        let lookup = Arc::clone(&self.lookup);
         self.run(&self.starting, async move {
             let started = async {
-                let record = contracts.election(term, elected_block).await;
-                if !matches!(record, Ok(Some(_))) {
-                    backoff.pause().await;
-                }
-                let record = record?.ok_or_else(|| {
-                    format!("block {elected_block} has no LeaderElected({term}) event")
-                })?;
+                let record = lookup.find(&*contracts, term, elected_block).await?;
                 if log.needs_genesis(PROPOSE_DEADLINE).await? {
                     let genesis = Control::Genesis {
                         cluster,
@@ -218,14 +213,19 @@ impl Tasks {
 
     /// Writes the contract's roster to the log, if it has changed and is confirmed.
     pub fn adopt_roster(&self, view: &ChainView, is_confirmed: &dyn Fn(&RosterAt) -> bool) {
-        let entry = self
+        let change = self
             .log
-            .with_state(|state| bridge::membership_entry(&state.log, view, is_confirmed));
-        let Some(entry @ Control::Members { roster_hash, .. }) = entry else {
+            .with_state(|state| bridge::membership_change(&state.log, view));
+        let Some(named) = change.filter(is_confirmed) else {
             return;
         };
-        let log = self.log.clone();
+        let (log, entry, roster_hash) =
+            (self.log.clone(), bridge::members_entry(view), named.roster);
         self.run(&self.adopting, async move {
+            // Followers reject a membership that they have not seen, and with it every later entry.
+            if !log.majority_can_check(named, PROPOSE_DEADLINE).await {
+                return Report::Done;
+            }
             match log.propose_control(entry, PROPOSE_DEADLINE).await {
                 Ok(index) => tracing::info!(index, "committed membership {roster_hash} to the log"),
                 Err(why) => tracing::debug!("cannot commit the membership change: {why}"),

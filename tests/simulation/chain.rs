@@ -23,6 +23,8 @@ pub struct Chain {
     pub reorganisations: Cell<u64>,
     /// No RPC endpoint answers.
     pub is_unreachable: Cell<bool>,
+    /// The endpoints answer everything but requests for events.
+    pub hides_events: Cell<bool>,
     /// The nodes that cannot pay for an election.
     pub without_gas: RefCell<Vec<Token>>,
     /// The last election that can be taken back.
@@ -42,6 +44,7 @@ impl Chain {
             reorganisations: 0.into(),
             revertible: None.into(),
             is_unreachable: false.into(),
+            hides_events: false.into(),
             without_gas: RefCell::default(),
         }
     }
@@ -68,6 +71,11 @@ impl Chain {
         while self.is_halted.get() || self.is_unreachable.get() {
             sleep_ms(self.block_ms).await;
         }
+        self.mine_now()
+    }
+
+    /// Goes ahead of the transactions that wait.
+    pub fn mine_now(&self) -> RefMut<'_, Contract> {
         self.contract.borrow_mut()
     }
 

@@ -77,15 +77,12 @@ impl Fault {
                     .await;
             }
             RpcLoss => {
-                let blind = Vec::from_iter(
-                    [any(), any()]
-                        .into_iter()
-                        .filter_map(|it| world.replica(it)),
-                );
-                let blind = &blind[..blind.len().min(if chance(70) { 1 } else { 2 })];
-                blind.iter().for_each(|it| it.set_blind(true));
-                sleep_ms(2 * ms).await;
-                blind.iter().for_each(|it| it.set_blind(false));
+                lose_rpc(
+                    world,
+                    &[any(), any()][..if chance(70) { 1 } else { 2 }],
+                    2 * ms,
+                )
+                .await
             }
             HaltedChain => set_for(&world.chain.is_halted, true, ms).await,
             ClockStep => set_for(&process.clock_offset_ms, pick(&CLOCK_STEPS_MS), ms).await,
@@ -119,22 +116,7 @@ impl Fault {
             }
             Reorganisation => world.chain.reorganise(),
             PowerLoss => power_cycle(world, &[victim], ms).await,
-            TwoPowerLosses => {
-                let mut others = world.tokens();
-                others.retain(|it| *it != victim);
-                let second = async {
-                    sleep_ms(random(0..=ms / 2)).await;
-                    let is_leader = others.contains(&world.leader()) && chance(50);
-                    let token = if is_leader {
-                        world.leader()
-                    } else {
-                        pick(&others)
-                    };
-                    power_cycle(world, &[token], random(0..=1_000)).await;
-                };
-                let first = [victim];
-                tokio::join!(power_cycle(world, &first, ms), second);
-            }
+            TwoPowerLosses => crash_twice(world, victim, ms).await,
             Blackout => power_cycle(world, &world.tokens(), ms / 4).await,
             StaleDisk | ClonedDisk => self.start_from_old_disk(world, victim, ms).await,
         }
@@ -215,6 +197,26 @@ pub fn lacks_snapshot_witnesses(world: &World) -> bool {
         .filter_map(status)
         .filter(|it| it.appended + 1 < begins);
     2 * behind.count() > world.tokens().len()
+}
+
+async fn lose_rpc(world: &World, tokens: &[Token], ms: u64) {
+    let blind = Vec::from_iter(tokens.iter().filter_map(|it| world.replica(*it)));
+    blind.iter().for_each(|it| it.set_blind(true));
+    sleep_ms(ms).await;
+    blind.iter().for_each(|it| it.set_blind(false));
+}
+
+/// Another node, often the leader, crashes while the first is down.
+async fn crash_twice(world: &World, first: Token, ms: u64) {
+    let (mut others, first) = (world.tokens(), [first]);
+    others.retain(|it| !first.contains(it));
+    let second = async {
+        sleep_ms(random(0..=ms / 2)).await;
+        let leader = Some(world.leader()).filter(|it| others.contains(it) && chance(50));
+        let token = leader.unwrap_or_else(|| pick(&others));
+        power_cycle(world, &[token], random(0..=1_000)).await;
+    };
+    tokio::join!(power_cycle(world, &first, ms), second);
 }
 
 async fn slow_down(process: &Process, latency_ms: u64, ms: u64) {

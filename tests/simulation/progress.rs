@@ -23,7 +23,7 @@ struct Faults {
 #[derive(PartialEq, Eq)]
 struct Node {
     token: Token,
-    /// `None` unless it runs and has registered.
+    /// `None` unless it has registered, runs and is not stopping.
     incarnation: Option<Incarnation>,
     is_paused: bool,
     is_slow: bool,
@@ -43,7 +43,10 @@ fn faults(world: &World) -> Faults {
         let process = world.process(token);
         Node {
             token,
-            incarnation: world.replica(token).map(|it| it.peer.incarnation),
+            incarnation: world
+                .replica(token)
+                .filter(|it| !it.is_stopping())
+                .map(|it| it.peer.incarnation),
             is_paused: process.is_paused(),
             is_slow: process.disk_latency_ms.get() > HEALTHY_DISK_MS,
             has_wrong_clock: process.clock_offset_ms.get() != 0,

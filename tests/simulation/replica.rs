@@ -45,6 +45,8 @@ pub enum Input {
     /// The owner runs `synod recover`.
     Recover,
     CallElection,
+    /// This peer's host has refused a connection.
+    Refused(Peer),
 }
 
 impl Replica {
@@ -55,6 +57,10 @@ impl Replica {
     /// As SIGTERM.
     pub fn stop(&self) {
         self.stop.send_replace(true);
+    }
+
+    pub fn is_stopping(&self) -> bool {
+        *self.stop.borrow() || *self.leaving.borrow()
     }
 
     pub fn begin_leaving(&self) {

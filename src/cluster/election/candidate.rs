@@ -182,7 +182,9 @@ fn is_eligible(cx: Context) -> bool {
     let is_accepted = cx.view.is_elector() && cx.view.may_lead(cx.view.me.token);
     let confirms_itself = cx.is_successor() && cx.view.won().is_some();
     let needs_chain = !cx.view.prefers_rounds || confirms_itself;
-    is_accepted && needs_chain && !cx.view.raft.stopped && may_stand(cx).is_some()
+    // A leader that resumes in a cold start relies on having led the contract's newest term.
+    let is_current = cx.view.deferred.is_none();
+    is_accepted && needs_chain && is_current && !cx.view.raft.stopped && may_stand(cx).is_some()
 }
 
 /// Rank alone would elect a node whose Raft hangs or cannot win again and again, so it lets the others go first.

@@ -1,15 +1,16 @@
 //! When a member signs a ballot, as in Raft's RequestVote. It must consider the leader gone, the candidate's log must
 //! be at least as new as its own, and the ballot must match its view of the contract. It promises to reject appends
-//! from earlier leaders until the ballot's deadline, so a candidate elected by live signers also wins the Raft vote.
+//! from earlier leaders while the election lasts, so a candidate elected by live signers also wins the Raft vote.
 
 use crate::events::{Promise, require};
 use crate::recovery::{Context, term_mark, voting_after_restart};
 use crate::view::{BALLOT_BLOCKS, View};
-use synod_wire::message::{BallotRefusal, Cold, Voice};
+use std::collections::BTreeMap;
+use synod_wire::message::{BallotRefusal, Cold, Role, Voice};
 use synod_wire::{Ballot, LogPosition, Message, Term, Token};
 
 /// The contract rejects deadlines that are further ahead than this, and so does a voter.
-pub(crate) const DEADLINE_MAX_S: u64 = 60;
+const DEADLINE_MAX_S: u64 = 60;
 /// A promise outlives its deadline by this much, because blocks arrive late.
 const PROMISE_SLACK_MS: u64 = 1_000;
 
@@ -28,6 +29,19 @@ pub(crate) fn request(view: &View, ballot: Ballot, cold_start: Cold) -> Message 
     }
 }
 
+/// Whether the contract, as this node sees it, would accept the ballot as one for `from`.
+pub(crate) fn check_ballot(view: &View, from: Token, ballot: &Ballot) -> Result<(), BallotRefusal> {
+    use BallotRefusal::{Deadline, NotACandidate};
+    require(view.next_term() == Some(ballot.term), BallotRefusal::Term)?;
+    // The newest block is unknown while the chain is silent.
+    require(!view.chain_silent, Deadline)?;
+    let time = view.block_time().ok_or(Deadline)?;
+    let ttl_s = ballot.deadline.saturating_sub(time);
+    require((1..=DEADLINE_MAX_S).contains(&ttl_s), Deadline)?;
+    require(view.is_valid_candidate(from, ballot), NotACandidate)?;
+    require(term_mark::is_known(view, ballot.anchor), NotACandidate)
+}
+
 /// The capacity in which this node signs for a candidate whose log ends at `log`.
 pub(crate) fn decide(
     cx: Context,
@@ -38,14 +52,8 @@ pub(crate) fn decide(
 ) -> Result<Voice, BallotRefusal> {
     use BallotRefusal::{Behind, Deadline, LeaderLives, Muted, NotACandidate};
     let (view, me) = (cx.view, cx.view.me.token);
-    require(view.next_term() == Some(ballot.term), BallotRefusal::Term)?;
-    // The newest block is unknown while the chain is silent.
-    require(!view.chain_silent, Deadline)?;
-    let time = view.block_time().ok_or(Deadline)?;
-    let ttl_s = ballot.deadline.saturating_sub(time);
-    require((1..=DEADLINE_MAX_S).contains(&ttl_s), Deadline)?;
-    require(view.is_valid_candidate(from, ballot), NotACandidate)?;
-    require(term_mark::is_known(view, ballot.anchor), NotACandidate)?;
+    check_ballot(view, from, ballot)?;
+    require(view.deferred.is_none(), LeaderLives)?;
     // The ballot of an expired or unseated member is left out of the certificate, but its promise counts.
     let may_be_needed = cold != Cold::No || view.all_voters().contains(&me);
     let only_promises = may_be_needed && !view.may_elect(me) && view.is_member(me);
@@ -91,6 +99,8 @@ pub(crate) struct Voter {
     pub promise: Option<Promise>,
     /// The term and block time of the last ballot, and when this node first signed at that block time.
     signed_at: Option<((Term, Option<u64>), u64)>,
+    /// The candidates that the promise is for, and when this node last signed for each.
+    candidates: BTreeMap<Token, u64>,
 }
 
 impl Voter {
@@ -99,11 +109,11 @@ impl Voter {
         matches!(self.promise, Some(it) if view.now < it.until_ms && it.term > view.highest_term())
     }
 
-    /// A ballot that confirms the leader promises nothing. The signer accepts only that candidate's entries, so it
+    /// A ballot for the present leader promises nothing. The signer accepts only that candidate's entries, so it
     /// cannot get ahead of it, and writes need not wait for the contract.
-    pub(crate) fn on_signed(&mut self, cx: Context, ballot: &Ballot) {
-        let (view, term, deadline) = (cx.view, ballot.term, ballot.deadline);
-        if cx.successor() == Some(ballot.candidate) && view.is_elected(ballot.candidate) {
+    pub(crate) fn on_signed(&mut self, view: &View, ballot: &Ballot) {
+        let (term, deadline) = (ballot.term, ballot.deadline);
+        if view.is_elected(ballot.candidate) {
             return;
         }
         // The deadline is in block time, and the promise is in this node's monotonic time.
@@ -116,6 +126,35 @@ impl Voter {
         let earlier = self.promise.filter(|it| it.term == term);
         let until_ms = earlier.map_or(until_ms, |it| it.until_ms.max(until_ms));
         self.promise = Some(Promise { term, until_ms });
+        self.candidates.retain(|_, _| earlier.is_some());
+        self.candidates.insert(ballot.candidate, view.now);
+    }
+
+    /// A promise only helps a candidate to win the Raft vote, and safety never depends on it. So it ends when its
+    /// candidates have failed or given up, or when the leader has kept a quorum for longer than they could collect one.
+    pub(crate) fn end_abandoned_promise(&mut self, view: &View) {
+        let Some(Promise { term, .. }) = self.promise else {
+            return;
+        };
+        let (peers, settings) = (&view.peers, &view.settings);
+        let leader_works = view.leader().is_some_and(|it| view.claims_quorum(it));
+        self.candidates.retain(|&token, signed_at| {
+            let age_ms = view.now - *signed_at;
+            let has_given_up = age_ms >= settings.suspect_ms
+                && peers.is_alive(token)
+                && peers
+                    .heartbeat(token)
+                    .is_some_and(|it| it.role != Role::Candidate && it.term < term);
+            let has_lost = leader_works && age_ms >= settings.gather_ms + view.fail_ms();
+            view.is_present(token) && !has_given_up && !has_lost
+        });
+        self.promise.take_if(|_| self.candidates.is_empty());
+    }
+
+    pub(crate) fn on_transaction_failed(&mut self, view: &View, term: Term) {
+        if self.promise.is_some_and(|it| it.term == term) {
+            self.candidates.remove(&view.me.token);
+        }
     }
 
     pub(crate) fn on_contract_term(&mut self, term: Term) {

@@ -43,7 +43,7 @@ pub struct Detector {
     fail_ms: u64,
     advanced: Option<u64>,
     starved: Option<u64>,
-    /// Short timeouts suit a clean network, but TCP stalls for seconds on a lossy one. So each late frame lengthens them.
+    /// Short timeouts suit a clean network, but TCP stalls for seconds on a lossy one. So late frames lengthen them.
     pub(crate) is_adaptive: bool,
     pub(crate) peers: BTreeMap<Token, Peer>,
 }
@@ -91,7 +91,9 @@ impl Detector {
             let left_ms = peer
                 .slack_ms
                 .saturating_sub((now / SLACK_DECAY).saturating_sub(before / SLACK_DECAY));
-            peer.slack_ms = (left_ms + (4 * late_ms).min(self.fail_ms / 2)).min(SLACK_MAX_MS);
+            // One outage adds little, and any number of small delays adds only a few times their size.
+            let wanted_ms = (4 * late_ms).min(left_ms + self.fail_ms / 2);
+            peer.slack_ms = wanted_ms.max(left_ms).min(SLACK_MAX_MS);
         }
         peer.left = false;
         // The last frames of a dead process may still be in flight.

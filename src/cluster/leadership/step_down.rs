@@ -64,8 +64,8 @@ impl Progress {
     pub(crate) fn must_step_down(&self, view: &View) -> bool {
         self.node_is_stuck(view)
             || view.raft.leading && self.commit.is_stuck(view) && others_could_lead(view)
-            // `TermStart` names the election's transaction, so a winner that has lost the chain cannot write it.
-            || view.chain_silent && view.won().is_some() && view.unstarted_term().is_some()
+            // `TermStart` names the election's transaction, so a winner that has lost the chain too early cannot write it.
+            || view.chain_silent && view.won().is_some() && view.unstarted_term() > view.known_election
             // The leader's ballot for a successor keeps it from writing until the ballot expires, even if that election
             // has failed. A new election ends the promise sooner.
             || self.paused.waited_ms >= stuck_after_ms(view) + BALLOT_BLOCKS * view.block_ms()

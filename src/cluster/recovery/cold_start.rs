@@ -25,7 +25,14 @@ impl ColdStart {
         let (view, wait_ms) = (cx.view, cx.view.settings.cold_start_wait_ms);
         // After a long pause, a frame can arrive before the tick that updates these timers.
         let is_fresh = view.now - view.last_tick <= 2 * view.settings.heartbeat_ms;
-        let has_waited = self.needed_since.is_some_and(|at| view.now - at >= wait_ms);
+        // The shorter wait only makes sure that the heartbeats are recent.
+        let needed_ms = match cx.forecast.could_improve() {
+            true => wait_ms,
+            false => wait_ms.min(2 * view.settings.heartbeat_ms),
+        };
+        let has_waited = self
+            .needed_since
+            .is_some_and(|at| view.now - at >= needed_ms);
         let winners_fail = view.started_term() != Some(view.highest_term())
             && self.failures_left(cx.forecast) == Some(0)
             && cx.leader_gone();

@@ -24,9 +24,10 @@ impl Forecast<'_> {
         self.view.is_present(token) && self.is_up_to_date(token)
     }
 
-    /// A voter that the contract no longer lists cannot restart, so it is assumed to be up to date.
+    /// A voter that the contract no longer lists cannot restart, so it is assumed to be as it was last seen.
     pub(crate) fn has_raft_vote(self, token: Token) -> bool {
-        self.is_up_to_date(token) || !self.view.is_member(token)
+        self.is_up_to_date(token)
+            || !self.view.is_member(token) && !self.view.peers.removed_recovering.contains(&token)
     }
 
     pub(crate) fn could_vote_for(self, token: Token, log: LogPosition) -> bool {
@@ -39,6 +40,17 @@ impl Forecast<'_> {
         let votes = |token| self.has_raft_vote(token) && self.could_vote_for(token, best);
         !majority(&self.view.seats(), |token| self.is_ready(token))
             || self.anyone_could_win() && !self.view.raft_majority(votes)
+    }
+
+    /// Whether waiting could make a cold start unnecessary or safer: an absent voter may return, or the contract's
+    /// leader may go on.
+    pub(crate) fn could_improve(self) -> bool {
+        let view = self.view;
+        let may_return = |it| !view.is_present(it) && !view.peers.has_exited(it);
+        let may_lead = |it| view.is_elected(it) && self.is_ready(it);
+        view.all_voters().into_iter().any(may_return)
+            || view.leader().is_some_and(may_lead)
+            || self.trusts_every_disk() && !view.all_voters().iter().all(|it| view.is_present(*it))
     }
 
     /// Whether some seated node could win the Raft vote if recovering nodes vote too.

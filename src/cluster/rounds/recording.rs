@@ -1,12 +1,12 @@
 //! Records a working leader in the contract, as the winner of the next term. The ballots promise nothing, so writes go
 //! on meanwhile. Followers record a leader that does not, because owners can vote out only a recorded leader.
 
-use crate::election::voter::{self, DEADLINE_MAX_S};
+use crate::election::voter;
 use crate::events::{Effect, Outbox, require};
 use crate::recovery::{Context, term_mark};
 use crate::view::View;
 use synod_wire::message::{BallotRefusal, Cold, SIGNATURES_MAX, Voice};
-use synod_wire::{Ballot, Certificate, ChainView, Message, SignedBallot, Term, Token};
+use synod_wire::{Ballot, Certificate, Message, SignedBallot, Term, Token};
 
 const REQUEST_EVERY_MS: u64 = 150;
 /// The time that the leader, and then each follower, gets before the next one tries too.
@@ -29,9 +29,6 @@ pub(crate) struct Recording {
     is_active: bool,
     /// The term of the last ballot that this node signed, and when.
     signed: Option<(Term, u64)>,
-    /// The view that shows the recording, and when it was first read. Nodes in different terms reject each other's
-    /// requests, so they hold it back until they can all switch together.
-    pub held_view: Option<(ChainView, u64)>,
 }
 
 impl Recording {
@@ -40,13 +37,12 @@ impl Recording {
         self.is_active && self.attempts.as_ref().is_some_and(|it| view.now >= it.due)
     }
 
-    /// Whether the contract is about to name the present leader, which would undo a hand-over.
+    /// Whether the contract is about to name the present leader, which a node of release 0.3.0 takes for the
+    /// end of a hand-over.
     pub(crate) fn is_imminent(&self, view: &View) -> bool {
         let wait_ms = 2 * view.block_ms() + view.settings.gather_ms;
-        self.held_view.is_some()
-            || self
-                .signed
-                .is_some_and(|(term, at)| view.next_term() == Some(term) && view.now - at < wait_ms)
+        self.signed
+            .is_some_and(|(term, at)| view.next_term() == Some(term) && view.now - at < wait_ms)
     }
 
     pub(crate) fn on_tick(&mut self, cx: Context, is_wanted: bool, out: &mut Outbox) {
@@ -55,7 +51,7 @@ impl Recording {
             .take_if(|it| Some(it.goal.0) != view.next_term() || view.chain_silent);
         self.is_active = is_wanted
             && !view.chain_silent
-            && self.held_view.is_none()
+            && !view.defers_recording()
             && keeps_a_majority_seated(view)
             && view.leader().is_some_and(|it| view.may_lead(it));
         let Some(goal @ (term, leader)) = view
@@ -115,15 +111,8 @@ impl Recording {
     /// grants no Raft vote with that.
     pub(crate) fn sign(&mut self, cx: Context, ballot: &Ballot) -> Result<Voice, BallotRefusal> {
         let view = cx.view;
-        require(view.next_term() == Some(ballot.term), BallotRefusal::Term)?;
-        let ttl_s = ballot
-            .deadline
-            .saturating_sub(view.block_time().unwrap_or(0));
-        require(ttl_s <= DEADLINE_MAX_S, BallotRefusal::Deadline)?;
-        let is_valid = view.is_valid_candidate(ballot.candidate, ballot)
-            && term_mark::is_known(view, ballot.anchor);
-        require(is_valid && view.is_elector(), BallotRefusal::NotACandidate)?;
-
+        voter::check_ballot(view, ballot.candidate, ballot)?;
+        require(view.is_elector(), BallotRefusal::NotACandidate)?;
         self.signed = Some((ballot.term, view.now));
         Ok(if cx.is_recovering() {
             Voice::Disk

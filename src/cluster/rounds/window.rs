@@ -144,10 +144,10 @@ impl Window {
         };
         let sessions: Option<BTreeMap<_, _>> = voters
             .iter()
-            .filter(|it| view.is_present(**it))
+            .filter(|it| self.can_serve(view, **it))
             .map(session)
             .collect();
-        let has_spare = majority(voters, |it| it != view.me.token && view.is_present(it));
+        let has_spare = majority(voters, |it| it != view.me.token && self.can_serve(view, it));
         let Some(sessions) = sessions.filter(|_| has_spare) else {
             return false;
         };
@@ -167,8 +167,8 @@ impl Window {
         let is_due = steady_voters != Some(voters)
             || voters
                 .iter()
-                .any(|it| view.is_present(*it) && !self.lists(view, *it))
-            || !majority(voters, |it| it != me && view.is_present(it))
+                .any(|it| self.can_serve(view, *it) && !self.lists(view, *it))
+            || !majority(voters, |it| it != me && self.can_serve(view, it))
                 && majority(voters, |it| it == me || view.peers.is_alive(it));
         if self.is_open && !self.has_followed && is_due {
             (self.is_open, self.closing_since) = (false, view.now);
@@ -192,6 +192,15 @@ impl Window {
         self.has_followed
             || matches!(self.restriction, Some((term, _)) if term < self.term)
             || self.is_closing() && view.now - self.closing_since >= view.settings.grace_ms()
+    }
+
+    /// A voter that is still in an earlier term after the fail time lacks the chain, and rejects this term's leader.
+    fn can_serve(&self, view: &View, token: Token) -> bool {
+        let is_behind = view
+            .peers
+            .heartbeat(token)
+            .is_some_and(|it| it.term < self.term);
+        view.is_present(token) && !(is_behind && view.now - view.term_since >= view.fail_ms())
     }
 
     fn is_closing(&self) -> bool {

@@ -16,8 +16,8 @@ use synod_log::format::record::Record;
 use synod_log::format::rpc::{AppendRequest, Chunk, Response, Rpc};
 use synod_log::format::types::{LogEntry, LogId, Vote};
 use synod_log::storage::folder::Folder as _;
-use synod_log::{FeatureLevel, LogState, Payload, Proposal};
-use synod_replica::membership_entry;
+use synod_log::{FeatureLevel, Payload, Proposal};
+use synod_replica::members_entry;
 use synod_wire::{Hash, Token};
 
 pub struct Forks {
@@ -134,7 +134,7 @@ impl Forks {
     async fn list_members(&mut self, side: usize, tokens: &[Token]) {
         let mut view = world().chain.view();
         view.members.retain(|it| tokens.contains(&it.token));
-        let entry = membership_entry(&LogState::default(), &view, |_| true).unwrap();
+        let entry = members_entry(&view);
         self.commit(side, entry.into()).await;
     }
 

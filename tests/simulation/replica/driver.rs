@@ -186,6 +186,9 @@ impl Driver {
     fn receive(&mut self, input: Input) {
         match input {
             Input::CallElection => self.controller.handle(Event::CallElection),
+            Input::Refused(it) => self
+                .controller
+                .handle(Event::Refused(it.token, it.incarnation)),
             Input::Recover => _ = self.controller.accept_loss(),
             Input::Frame(frame) => self.receive_frame(*frame),
         }

@@ -217,13 +217,15 @@ impl Contracts for Wallet {
         block: u64,
     ) -> BoxFuture<'_, Result<Option<Transaction>, String>> {
         let tx = Hash::ZERO;
-        ready(match self.0.1.reaches_chain() {
-            true => Ok(world()
-                .chain
-                .has_election(term)
-                .then_some(Transaction { tx, block })),
-            false => Err("the chain is unreachable".to_owned()),
-        })
+        ready(
+            match self.0.1.reaches_chain() && !world().chain.hides_events.get() {
+                true => Ok(world()
+                    .chain
+                    .has_election(term)
+                    .then_some(Transaction { tx, block })),
+                false => Err("the chain is unreachable".to_owned()),
+            },
+        )
         .boxed()
     }
 

@@ -1,15 +1,15 @@
 //! The losses that SECURITY.md lists as limits, as expected counterexamples. Where a setting prevents the loss, the
 //! same scenario runs with it too, and the cluster has to stop instead.
 
-use super::violates;
+use super::{passes, violates};
 use crate::client::Client;
-use crate::faults::lacks_snapshot_witnesses;
 use crate::history::Property::{Agreement, Linearizability, Progress};
 use crate::replica::Input;
 use crate::scheduler::sleep_ms;
 use crate::workload::every;
 use crate::world::{Config, World, world};
 use synod_cluster::RollbackTolerance;
+use synod_wire::Token;
 
 /// Only two nodes have a write. One of them dies, and the other restarts from an older disk.
 async fn one_stale_disk(world: &World) {
@@ -87,53 +87,79 @@ fn a_rollback_of_all_disks_loses_only_writes_that_are_not_anchored() {
     violates(Progress, anchored(Some(3_000)), all_disks_stale);
 }
 
+fn voters(nodes: u64) -> Config {
+    Config {
+        nodes,
+        ..Config::deployed()
+    }
+}
+
+/// A bare majority elects a successor and commits. The chain removes that election, one of these nodes restarts from
+/// an older disk, and the others are away for a while.
+async fn reorganisation_and_stale_disk(world: &World) {
+    let tokens = world.by_role();
+    let (old, majority) = tokens.split_at((tokens.len() - 1) / 2);
+    let copies = Vec::from_iter(majority.iter().map(|it| (*it, world.copy_disk(*it))));
+    world.network.isolate(old);
+    let meanwhile = async {
+        world.write_through(majority[0]).await;
+        let (stale, copy) = copies
+            .into_iter()
+            .find(|it| it.0 != world.leader())
+            .unwrap();
+        let mut disks = Vec::from_iter(majority.iter().map(|it| (*it, world.power_off(*it))));
+        disks.retain(|it| it.0 != stale);
+        world.chain.reorganise();
+        world.start(stale, copy);
+        disks
+    };
+    let process = world.process(old[0]);
+    let ((), disks) = tokio::join!(process.pause(30_000), meanwhile);
+    world.network.heal();
+    every(1_000, async || Client::anywhere().put("key", 8, 0).await);
+    sleep_ms(20_000).await;
+    for (token, disk) in disks {
+        world.start(token, disk);
+    }
+    world.verify().await;
+}
+
 #[test]
 fn a_reorganisation_and_one_stale_disk_lose_a_write() {
-    violates(Agreement, Config::deployed(), async |world| {
-        let [old, first, second] = world.by_role().try_into().unwrap();
-        let copies = [first, second].map(|it| (it, world.copy_disk(it)));
-        let process = world.process(old);
-        world.network.isolate(&[old]);
-        let meanwhile = async {
-            world.write_through(first).await;
-            let (stale, copy) = copies
-                .into_iter()
-                .find(|it| it.0 != world.leader())
-                .unwrap();
-            world.power_off(first);
-            world.power_off(second);
-            world.chain.reorganise();
-            world.start(stale, copy);
-        };
-        tokio::join!(process.pause(30_000), meanwhile);
-        world.network.heal();
-        world.verify().await;
-    });
+    violates(Agreement, voters(3), reorganisation_and_stale_disk);
 }
 
 #[test]
 #[ignore = ".ci/full soak"]
-fn one_stale_disk_and_one_node_that_needs_a_snapshot_stop_writes() {
-    violates(
-        Progress,
-        Config {
-            snapshot_after_bytes: 1 << 10,
-            ..Config::deployed()
-        },
-        async |world| {
-            let [leader, stale, behind] = world.by_role().try_into().unwrap();
-            let copy = world.copy_disk(stale);
-            world.network.isolate(&[behind]);
-            for _ in 0..30 {
-                Client::at(leader).put("key", 1_000, 0).await.unwrap();
-                sleep_ms(100).await;
-            }
-            world.power_off(stale);
-            world.start(stale, copy);
-            sleep_ms(4_000).await;
-            world.network.heal();
-            assert!(lacks_snapshot_witnesses(world));
-            world.verify().await;
-        },
-    );
+fn four_voters_survive_a_reorganisation_and_one_stale_disk_and_five_do_not() {
+    passes(voters(4), reorganisation_and_stale_disk);
+    violates(Agreement, voters(5), reorganisation_and_stale_disk);
+}
+
+/// Two followers need a snapshot: one was cut off, and one has an old disk.
+async fn stale_disk_and_snapshot(world: &World) {
+    let (leader, stale, behind) = (world.leader(), Token(1), Token(2));
+    let copy = world.copy_disk(stale);
+    world.network.isolate(&[behind]);
+    for _ in 0..30 {
+        Client::at(leader).put("key", 1_000, 0).await.unwrap();
+        sleep_ms(100).await;
+    }
+    world.power_off(stale);
+    world.start(stale, copy);
+    sleep_ms(4_000).await;
+    world.network.heal();
+    world.verify().await;
+}
+
+#[test]
+#[ignore = ".ci/full soak"]
+fn one_stale_disk_and_one_node_that_needs_a_snapshot_stop_only_three_voters() {
+    let config = |nodes| Config {
+        snapshot_after_bytes: 1 << 10,
+        ..voters(nodes)
+    };
+    violates(Progress, config(3), stale_disk_and_snapshot);
+    passes(config(4), stale_disk_and_snapshot);
+    passes(config(5), stale_disk_and_snapshot);
 }

@@ -66,7 +66,8 @@ fn a_rolled_back_disk_is_noticed_and_catches_up_before_it_serves() {
             assert!(world.keyspace(&world.replica(stale).unwrap()).revision() >= revision);
             let is_it =
                 |it: &Notice| matches!(it, Notice::OlderDisk { token, .. } if *token == stale);
-            assert!(has_noticed(world, witness, is_it));
+            let is_noticed = async || has_noticed(world, witness, is_it);
+            world.until("the old disk is noticed", is_noticed).await;
         }
         world.verify().await;
         assert_eq!(restarts(world, world.leader()), (0, 0));

@@ -101,6 +101,7 @@ struct Bench {
     now: u64,
     facts: EngineFacts,
     dead: Option<Token>,
+    standing: Option<Token>,
     said: Vec<String>,
     sent: Vec<(Option<Token>, Message)>,
 }
@@ -140,6 +141,7 @@ impl Bench {
             now: 0,
             facts,
             dead: None,
+            standing: None,
             said: Vec::new(),
             sent: Vec::new(),
         };
@@ -160,6 +162,8 @@ impl Bench {
                     let beat = Heartbeat {
                         role: if token == LEADER {
                             Role::Leader
+                        } else if Some(token) == self.standing {
+                            Role::Candidate
                         } else {
                             Role::Follower
                         },
@@ -355,8 +359,12 @@ fn a_leader_signs_for_its_successor_only_when_it_has_looked_at_its_own_log() {
     bench.run(20, |_| position(50));
     assert!(!bench.signs_for(Token(5), position(50)), "it has");
     assert!(bench.signs_for(Token(5), position(51)));
+    bench.standing = Some(Token(5));
     bench.run(1_500, |_| position(51));
     assert!(bench.cluster.pen_down(), "its ballot outlives the window");
+    bench.standing = None;
+    bench.run(200, |_| position(51));
+    assert!(!bench.cluster.pen_down(), "the candidate has given up");
 }
 
 #[test]
