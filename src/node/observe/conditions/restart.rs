@@ -100,7 +100,8 @@ impl Reports {
             .or_else(|| Some(format!("node {}, the leader", leader?.token_id)))?;
         let cause =
             format!("The other voters could not admit the new session. Without the chain: {nodes}");
-        let action = "Repair their RPC endpoints, or restart them first if they need other ones.";
+        let action = "Repair their RPC endpoints. If they need other ones, restart them first, or all nodes at once if \
+            they are a majority.";
         Some(Condition::critical("peers_without_chain", cause, action))
     }
 
