@@ -12,6 +12,7 @@ mod guard;
 #[cfg(feature = "operator")]
 mod kv;
 mod log_file;
+mod log_queue;
 mod operate;
 mod options;
 #[cfg(feature = "operator")]
@@ -88,6 +89,11 @@ pub fn main_with(extension: Extension) -> ExitCode {
     if let Some(("guard", args)) = matches.subcommand() {
         return guard::run(args);
     }
+    let _flush = log_queue::FlushOnDrop;
+    if matches.subcommand_name() == Some("node") {
+        // A restarted node can inherit a full pipe. If this fails, setting up the log reports it.
+        let _ = log_queue::stderr();
+    }
     match check_environment(&matches).and_then(|()| run(&matches, extension)) {
         Ok(()) => ExitCode::SUCCESS,
         // `synod contract history | head`
@@ -95,7 +101,9 @@ pub fn main_with(extension: Extension) -> ExitCode {
             ExitCode::SUCCESS
         }
         Err(why) => {
-            output::warn(&format!("synod: {}", output::told(&why)));
+            // Standard error may be the log file, which must end with this line.
+            log_queue::flush();
+            log_queue::warn(&format!("synod: {}", output::told(&why)));
             #[cfg(feature = "operator")]
             if why.is::<kv::NoSuchKey>() {
                 return ExitCode::from(kv::EXIT_NO_SUCH_KEY);
@@ -120,7 +128,7 @@ fn check_environment(matches: &ArgMatches) -> anyhow::Result<()> {
     }
     for (variable, _) in std::env::vars_os() {
         if let Some(warning) = unknown_variable(&variable.to_string_lossy()) {
-            output::warn(&format!("warning: {warning}"));
+            log_queue::warn(&format!("warning: {warning}"));
         }
     }
     // A node that has a contract reports these errors together with all others, and so does `doctor`.

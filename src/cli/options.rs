@@ -82,7 +82,7 @@ pub(crate) fn print(said: &Said) -> anyhow::Result<()> {
 /// Prints the warnings about a valid configuration.
 pub(crate) fn warn(options: &config::Options) {
     for warning in options.warnings() {
-        output::warn(&format!("warning: {}", output::plain(warning)));
+        crate::log_queue::warn(&format!("warning: {}", output::plain(warning)));
     }
 }
 

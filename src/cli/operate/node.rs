@@ -3,6 +3,7 @@
 
 use crate::args::{switch, value};
 use crate::log_file::{self, LogFile};
+use crate::log_queue;
 use crate::options::{print, said, settings};
 use anyhow::Context;
 use clap::{ArgMatches, Command};
@@ -13,13 +14,11 @@ use rustix::process::{
 use std::io::IsTerminal;
 use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
-use std::sync::Mutex;
 use std::time::Duration;
 use synod_node::datadir::CONTROL;
 use synod_node::{Extension, NodeError, Options};
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::watch;
-use tracing_subscriber::fmt::writer::BoxMakeWriter;
 use tracing_subscriber::layer::SubscriberExt;
 use tracing_subscriber::util::SubscriberInitExt;
 use tracing_subscriber::{EnvFilter, Layer};
@@ -139,6 +138,7 @@ fn start_again() -> anyhow::Result<()> {
     if let Some(name) = arguments.next() {
         program.arg0(name);
     }
+    log_queue::flush();
     Err(program.args(arguments).exec()).context("cannot restart the node")
 }
 
@@ -179,14 +179,14 @@ fn log(level: &str, json: bool, quiet: bool, dir: &Path) -> anyhow::Result<()> {
     let filter = |level: &str| EnvFilter::try_new(format!("openraft=error,h2=error,{level}"));
     let path = dir.join("node.log");
     let open = || {
-        let file = LogFile::open(&path).map(Mutex::new);
+        let file = LogFile::open(&path).and_then(log_queue::file);
         file.with_context(|| format!("cannot open log file {}", path.display()))
     };
     // A supervisor sends stderr to node.log. Only one writer may rotate the file.
     let is_redirected = log_file::is_stderr(&path);
     let writer = match is_redirected {
-        true => BoxMakeWriter::new(open()?),
-        false => BoxMakeWriter::new(std::io::stderr),
+        true => open()?,
+        false => log_queue::stderr().context("cannot start the log's thread")?,
     };
     let console = tracing_subscriber::fmt::layer()
         .with_writer(writer)
@@ -231,6 +231,7 @@ async fn signals(stop: watch::Sender<bool>, stop_within: Duration) {
     stop.send_replace(true);
     tokio::select! { () = next() => {}, () = tokio::time::sleep(stop_within) => {} }
     tracing::warn!("Shutdown did not finish. Exiting now.");
+    log_queue::flush();
     std::process::exit(crate::EXIT_REFUSED.into());
 }
 
