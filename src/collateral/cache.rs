@@ -4,10 +4,15 @@
 //! floors only once a caller has verified it. Unverified collateral is soon fetched again, so bad data does not
 //! persist. If the source fails, verified collateral is used until it expires. Untrusted quotes name the platforms, so
 //! the number of platforms and of concurrent fetches is bounded.
+//!
+//! A saved copy stands in for a source that is slow. The fetch goes on, and its answer replaces the copy.
+
+mod background;
 
 use crate::file::Files;
 use crate::floors::{Floors, PLATFORMS_MAX};
 use crate::{CollateralError, Facts, Source};
+use background::Background;
 use std::{
     collections::BTreeMap,
     path::Path,
@@ -21,6 +26,8 @@ use tokio::sync::{Mutex as Turn, Semaphore};
 const FETCHES_MAX: usize = 4;
 /// The longest that a caller waits to start its fetch.
 const TURN_MAX: Duration = Duration::from_secs(15);
+/// How long a caller waits for the source if there is a saved copy.
+const SAVED_AFTER: Duration = Duration::from_millis(200);
 /// The pause after a failed fetch when nothing usable is cached, in seconds.
 const RETRY_S: u64 = 10;
 /// How long unverified collateral is used before it is fetched again, in seconds.
@@ -30,8 +37,9 @@ const RECHECK_S: u64 = 600;
 
 /// Collateral of one source, by platform.
 pub struct Cache {
-    source: Box<dyn Source>,
+    source: Arc<dyn Source>,
     saved: Option<Files>,
+    background: Arc<Background>,
     floors: Arc<Floors>,
     /// At most [`PLATFORMS_MAX`] entries. Only platforms that were never verified are evicted.
     kept: Mutex<BTreeMap<PlatformId, Kept>>,
@@ -58,6 +66,9 @@ struct Kept {
     turn: Arc<Turn<()>>,
 }
 
+/// Collateral that has not expired, and is no older than what was verified.
+type Checked = (Endorsements, Facts);
+
 enum Choice {
     Use(Arc<Endorsements>),
     /// Ask the source, with an optional fallback if it fails.
@@ -69,15 +80,17 @@ impl Cache {
     /// An empty cache that enforces and raises these floors.
     pub fn new(source: Box<dyn Source>, floors: Arc<Floors>) -> Self {
         Self {
-            source,
+            source: source.into(),
             saved: None,
+            background: Arc::default(),
             floors,
             kept: Mutex::default(),
             fetches: Semaphore::new(FETCHES_MAX),
         }
     }
 
-    /// Falls back on what [`Self::save`] has written to `dir` when the source fails. It is checked like any other.
+    /// Falls back on what [`Self::save`] has written to `dir` when the source fails or is slow. It is checked like
+    /// any other.
     #[must_use]
     pub fn saving_in(mut self, dir: &Path) -> Self {
         self.saved = Some(Files::new(dir));
@@ -109,6 +122,12 @@ impl Cache {
         let (fallback, turn) = {
             let mut kept = self.kept();
             let kept = room(&mut kept, &self.floors, platform, now)?;
+            // The caller whose turn it is could overwrite the answer with the saved copy.
+            if kept.turn.try_lock().is_ok()
+                && let Some(answer) = self.background_answer(platform, now)
+            {
+                kept.prefer(answer, now);
+            }
             match kept.choose(now) {
                 Choice::Use(endorsements) => return Ok(endorsements),
                 Choice::Fail(why) => return Err(why),
@@ -131,16 +150,49 @@ impl Cache {
             Some(Choice::Fail(why)) => return Err(why),
             Some(Choice::Fetch(_)) | None => {}
         }
-        let check = |endorsements: Endorsements| {
-            let facts = self.judge(&endorsements, platform, now)?;
-            Ok((endorsements, facts))
-        };
-        let mut judged = self.source.fetch(platform).await.and_then(check);
-        if let Some(saved) = self.saved.as_ref().filter(|_| judged.is_err()) {
-            judged = saved.fetch(platform).await.and_then(check).or(judged);
-        }
+        let judged = self.fetch(platform, now).await;
         let mut kept = self.kept();
         room(&mut kept, &self.floors, platform, now)?.take(judged, now)
+    }
+
+    /// The source's collateral, or else the saved copy.
+    async fn fetch(&self, platform: PlatformId, now: u64) -> Result<Checked, CollateralError> {
+        let check = |endorsements| self.check(endorsements, platform, now);
+        let saved = match &self.saved {
+            Some(files) => files.fetch(platform).await.and_then(check).ok(),
+            None => None,
+        };
+        // Collateral that revokes every quote is never verified, and so never saved. The copy must not undo it.
+        let is_current = |(copy, _): &&Checked| {
+            let kept = self.kept();
+            let candidate = kept.get(&platform).and_then(|it| it.candidate.as_ref());
+            candidate.is_none_or(|held| *held.endorsements == *copy)
+        };
+        if let Some(copy) = saved.as_ref().filter(is_current) {
+            self.background.start(&self.source, platform, &copy.0);
+            let _ = tokio::time::timeout(SAVED_AFTER, self.background.finished(platform)).await;
+            let answer = self.background_answer(platform, now);
+            return Ok(answer.unwrap_or_else(|| copy.clone()));
+        }
+        let fetched = self.source.fetch(platform).await.and_then(check);
+        fetched.or_else(|why| saved.ok_or(why))
+    }
+
+    fn background_answer(&self, platform: PlatformId, now: u64) -> Option<Checked> {
+        let answer = self.background.take(platform)?;
+        self.check(answer, platform, now).ok()
+    }
+
+    /// How often the source's answer has differed from a saved copy. When it rises, verdicts may be outdated.
+    #[doc(hidden)]
+    pub fn updates(&self) -> u64 {
+        self.background.updates()
+    }
+
+    /// Waits for the fetch for which a saved copy stands in, if there is one.
+    #[doc(hidden)]
+    pub async fn await_source(&self, platform: PlatformId) {
+        self.background.finished(platform).await;
     }
 
     /// Reports that an appraisal has verified this collateral's signatures, so its numbers and dates become the
@@ -166,14 +218,14 @@ impl Cache {
     }
 
     /// Checks that the collateral has not expired, and is no older than what was verified.
-    fn judge(
+    fn check(
         &self,
-        endorsements: &Endorsements,
+        endorsements: Endorsements,
         platform: PlatformId,
         now: u64,
-    ) -> Result<Facts, CollateralError> {
+    ) -> Result<Checked, CollateralError> {
         let from = self.name();
-        let facts = self.floors.admit(platform, endorsements, &from)?;
+        let facts = self.floors.admit(platform, &endorsements, &from)?;
         if now >= facts.until {
             return Err(CollateralError::Expired {
                 from,
@@ -181,7 +233,7 @@ impl Cache {
                 now,
             });
         }
-        Ok(facts)
+        Ok((endorsements, facts))
     }
 
     fn kept(&self) -> MutexGuard<'_, BTreeMap<PlatformId, Kept>> {
@@ -242,10 +294,17 @@ impl Kept {
         }
     }
 
+    /// Records a late answer of the source. It replaces the saved copy, which would otherwise be used until it ages.
+    fn prefer(&mut self, answer: Checked, now: u64) {
+        self.proven.take_if(|held| !held.facts.is_ageing(now));
+        // Only a failed fetch gives an error.
+        let _ = self.take(Ok(answer), now);
+    }
+
     /// Records the outcome of a fetch, and returns the collateral to use.
     fn take(
         &mut self,
-        judged: Result<(Endorsements, Facts), CollateralError>,
+        judged: Result<Checked, CollateralError>,
         now: u64,
     ) -> Result<Arc<Endorsements>, CollateralError> {
         let held = [&self.proven, &self.candidate].into_iter().flatten();

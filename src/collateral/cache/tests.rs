@@ -401,3 +401,32 @@ async fn more_verified_platforms_than_are_kept_are_refused() {
     cache.accepted(simulated(), &numbered(T0, 17), 17);
     assert_eq!(cache.floors.evaluation_number(simulated()), 0);
 }
+
+#[tokio::test]
+async fn a_saved_copy_stands_in_for_a_slow_source_only_until_it_answers() {
+    let (dir, gate) = (tempfile::tempdir().unwrap(), Arc::new(Semaphore::new(0)));
+    let (saved, newer) = (numbered(T0, 17), numbered(T0 + DAY, 18));
+    Files::new(dir.path()).save(simulated(), &saved).unwrap();
+    let script = Script {
+        gate: Some(gate.clone()),
+        ..Script::default()
+    };
+    let (cache, now) = (script.cache().saving_in(dir.path()), T0 + 2 * DAY);
+    assert_eq!(*cache.get(simulated(), now).await.unwrap(), saved);
+    cache.accepted(simulated(), &saved, 17);
+    assert_eq!(cache.updates(), 0);
+
+    script.says(Ok(newer.clone()));
+    gate.add_permits(1);
+    cache.await_source(simulated()).await;
+    assert_eq!(cache.updates(), 1);
+    assert_eq!(*cache.get(simulated(), now).await.unwrap(), newer);
+
+    // The answer has verified no quote, as if it revoked them all. Now the cache waits for the source.
+    let mut again = std::pin::pin!(cache.get(simulated(), now + UNPROVEN_S));
+    let early = tokio::time::timeout(2 * SAVED_AFTER, &mut again).await;
+    assert!(early.is_err());
+    script.says(Ok(newer.clone()));
+    gate.add_permits(1);
+    assert_eq!(*again.await.unwrap(), newer);
+}

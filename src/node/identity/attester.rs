@@ -221,7 +221,31 @@ impl Attester {
         BootInfo::of(&held.document.evidence(), &held.verdict)
     }
 
+    /// Rises when the source has replaced saved collateral, on which earlier verdicts may rest.
+    pub(crate) fn collateral_updates(&self) -> u64 {
+        self.collateral.updates()
+    }
+
+    /// Saved collateral may be outdated, so a rejection waits for a source that is only slow.
     pub(crate) async fn appraise_by(
+        &self,
+        policy: &Policy,
+        document: &Document,
+        expected: &Expected,
+        now: u64,
+    ) -> Result<Appraisal, CollateralError> {
+        let updates = self.collateral.updates();
+        let first = self.appraise_once(policy, document, expected, now).await;
+        if !first.as_ref().is_ok_and(passes) {
+            self.collateral.await_source(&document.quote).await;
+        }
+        match self.collateral.updates() == updates {
+            true => first,
+            false => self.appraise_once(policy, document, expected, now).await,
+        }
+    }
+
+    async fn appraise_once(
         &self,
         policy: &Policy,
         document: &Document,
@@ -244,8 +268,7 @@ impl Attester {
             &self.trust_roots,
             now,
         );
-        // A candidate lacks only the contract's approval, without which it cannot become a signer.
-        let passes = appraisal.verdict.is_admissible() || appraisal.candidate.is_some();
+        let passes = passes(&appraisal);
         match (outage, &with) {
             // The source's own collateral may still admit the node.
             (Some(why), _) if !passes => return Err(why),
@@ -453,6 +476,11 @@ fn expiry(now: u64, lifetime_s: u64, policy: &Policy, verdict: &Verdict) -> u64 
     verdict
         .platform()
         .map_or(latest, |platform| latest.min(platform.collateral_until))
+}
+
+/// A candidate lacks only the contract's approval, without which it cannot become a signer.
+fn passes(appraisal: &Appraisal) -> bool {
+    appraisal.verdict.is_admissible() || appraisal.candidate.is_some()
 }
 
 #[cfg(test)]

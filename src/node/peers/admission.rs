@@ -269,6 +269,13 @@ impl Admissions {
             .collect()
     }
 
+    /// Makes every member's evidence due. The verdicts hold until they are replaced.
+    fn appraise_all_again(&self) {
+        for entry in lock(&self.inner).entries.values_mut() {
+            (entry.renew_at_s, entry.next_ms) = (0, 0);
+        }
+    }
+
     /// Records that this member's evidence was requested.
     pub fn asked(&self, token: Token, now_ms: u64) {
         lock(&self.inner).history.entry(token).or_default().asked_ms = now_ms.max(1);

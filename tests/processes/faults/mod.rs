@@ -7,6 +7,7 @@ mod links;
 pub mod load;
 mod progress;
 mod rollback;
+mod silent_services;
 
 use crate::support::class::Class;
 use crate::support::eventually;

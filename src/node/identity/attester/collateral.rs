@@ -69,6 +69,18 @@ impl CollateralProvider {
         }))
     }
 
+    /// See [`Cache::updates`].
+    pub(super) fn updates(&self) -> u64 {
+        self.cache.as_ref().map_or(0, Cache::updates)
+    }
+
+    /// Waits for the source, if a saved copy stands in for it on this quote's platform.
+    pub(super) async fn await_source(&self, bytes: &[u8]) {
+        if let (Some(cache), Ok(platform)) = (&self.cache, quote::platform_id(bytes)) {
+            cache.await_source(platform).await;
+        }
+    }
+
     /// The collateral in the document, if there is no source.
     pub(super) fn attached(&self, document: &Document) -> Option<Collateral> {
         Collateral::of(document).filter(|_| self.cache.is_none())

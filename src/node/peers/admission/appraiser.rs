@@ -48,7 +48,14 @@ pub async fn keep(
     changes: mpsc::Sender<Change>,
 ) {
     let mut in_flight = InFlight::default();
+    let mut collateral_updates = appraiser.attester.collateral_updates();
     loop {
+        let updates = appraiser.attester.collateral_updates();
+        if std::mem::replace(&mut collateral_updates, updates) != updates {
+            // A running appraisal may have used the older collateral too.
+            in_flight = InFlight::default();
+            admissions.appraise_all_again();
+        }
         let (now_ms, now_s) = (clock.now_ms(), appraiser.attester.now_s());
         for due in admissions.due(now_ms, now_s) {
             if in_flight.has_room_for(due.member.token) {
