@@ -105,11 +105,11 @@ groups:
           summary: "{{ $labels.instance }} cannot see which hashes the contract adds or removes"
           description: "Its RPC endpoints must serve eth_getLogs and agree. Its log has the cause."
       - alert: SynodGasLow
-        expr: synod_gas_elections_left < 10
+        expr: synod_gas_low == 1 or synod_gas_elections_left < 10
         for: 5m
         labels: { severity: warning }
         annotations:
-          summary: "{{ $labels.instance }} can pay for only {{ $value }} more elections"
+          summary: "{{ $labels.instance }} has less gas than a month of renewals and ten restarts take"
           description: "Send ether to the wallet_address in its /status."
       - alert: SynodChainSilent
         expr: synod_chain_reachable == 0

@@ -6,6 +6,7 @@ pub(crate) mod keystore;
 pub(crate) mod membership;
 mod nonces;
 pub(crate) mod price;
+pub(crate) mod rates;
 mod receipt;
 mod request;
 mod wallet;

@@ -235,6 +235,9 @@ pub mod gas {
             wallet: keeper.wallet,
             board: keeper.board,
             notifier: Arc::clone(&keeper.desk.notifier),
+            metrics: Arc::default(),
+            max_age_s: u64::MAX,
+            max_lifetime_s: Default::default(),
         };
         gas::keep_every(monitor, gas::interval(false)).await;
     }

@@ -15,7 +15,7 @@ pub use extension::Extension;
 use crate::backup::Backups;
 use crate::config::{Config, Faults, Options};
 use crate::driver::Ended;
-use crate::identity::boot::{BootError, Identity};
+use crate::identity::boot::{BootError, Identity, restarts};
 use member::Member;
 use node::Node;
 use std::sync::Arc;
@@ -102,6 +102,7 @@ pub(crate) async fn serve(
         started = start => started?,
         () = node.stopped() => {
             crash_loop::reset(&node.disk);
+            restarts::forget(&node.disk);
             return Ok(());
         }
     };
@@ -111,6 +112,9 @@ pub(crate) async fn serve(
         Ended::Stopped | Ended::Superseded(_) | Ended::Anew(_)
     ) {
         crash_loop::reset(&node.disk);
+    }
+    if matches!(ended, Ended::Stopped) {
+        restarts::forget(&node.disk);
     }
     match ended {
         Ended::Stopped if backups.needs_restart() => {

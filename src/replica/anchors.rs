@@ -27,6 +27,8 @@ const LAST_SIGN_TIMEOUT: Duration = Duration::from_secs(2);
 /// The longest time by which the last anchor delays a shutdown.
 pub const LAST_ANCHOR_TIMEOUT: Duration = Duration::from_secs(5);
 const NEEDS_UPGRADE: &str = "anchors need feature level 2. Run `synod upgrade`";
+const SAVES_GAS: &str =
+    "the leader keeps its last ether for renewals and restarts (--anchor-reserve). Fund its wallet";
 /// Why writes are paused by a conflict. Clients read this.
 pub const CONFLICT: &str = "the log does not contain the anchor that is on chain. See /status";
 const OVERDUE: &str = "the anchor is overdue. They resume when an anchor is mined; retry later";
@@ -241,10 +243,13 @@ impl Anchors {
             self.schedule.attempted(now, attempt);
             self.error = error;
         }
+        self.error.take_if(|why| why == SAVES_GAS);
         if !leads || self.facts.applied <= self.facts.anchored {
             self.error = None;
         } else if self.sender.log.feature_level() < FeatureLevel::V2 {
             self.error = Some(NEEDS_UPGRADE.to_owned());
+        } else if !self.schedule.is_urgent() && host.saves_gas() {
+            self.error = Some(SAVES_GAS.to_owned());
         } else if may_replace(check) && self.sending.is_none() && self.schedule.is_due(now) {
             let (sender, view, size) = (self.sender.clone(), view.clone(), self.facts.applied.size);
             self.sending = Some(Task(runtime::spawn(async move {

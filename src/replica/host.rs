@@ -16,6 +16,10 @@ pub trait Host: Send + Sync {
     fn is_outdated(&self, block: Hash) -> bool;
     /// The anchor at this block, if there is one. `None` if it has not been read there.
     fn anchor_at(&self, block: Hash) -> Option<Option<Anchored>>;
+    /// Whether the wallet is down to a reserve that routine anchors must leave alone.
+    fn saves_gas(&self) -> bool {
+        false
+    }
 
     /// Allows links to the view's members, and to former members that are still among the log's `replicas`.
     fn follow_peers(&mut self, view: &ChainView, replicas: &[Token]);

@@ -7,6 +7,7 @@ use anyhow::{Context, Result, bail, ensure};
 use serde_json::{Value, json};
 use std::time::Duration;
 use synod_agent::Agent;
+use synod_chain::governance::{self, Decision};
 use synod_chain::{Wallet, in_ether, operator};
 use synod_devchain::{DEV_ADDRESSES, DEV_CHAIN_ID, DEV_KEYS};
 use synod_wire::{Address, Token};
@@ -147,4 +148,113 @@ async fn a_restart_needs_no_reserve_and_no_collateral_source_and_the_owner_refil
         },
     )
     .await
+}
+
+/// Leaves a running node with exactly this much more than dust.
+async fn leave_with(world: &World, node: u64, wei: u128) -> Result<Address> {
+    let wallet = drain(world, node).await?;
+    pay(world, wallet, wei).await?;
+    Ok(wallet)
+}
+
+async fn pay(world: &World, to: Address, wei: u128) -> Result<()> {
+    let owner = Wallet::from_secret(&DEV_KEYS[0])?;
+    governance::decide(&world.chain, &owner, &Decision::Pay { to, wei }).await?;
+    Ok(())
+}
+
+/// Kills the only node and starts it. Returns whether it pauses instead of registering.
+async fn pauses_after_crash(world: &mut World) -> Result<bool> {
+    world.kill(1)?;
+    world.start(1)?;
+    eventually(SOON, "it serves or pauses", async || {
+        let status = world.status(1).await?;
+        let pauses = status["missing"][0]["what"] == "the next registration";
+        ensure!(pauses || status["phase"] == "serving", "{status}");
+        Ok(pauses)
+    })
+    .await
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_crash_loop_pauses_before_it_empties_a_small_wallet() -> Result<()> {
+    let _turn = turn().await;
+    let mut world = World::new(1).await?;
+    world.add_options(&["--auto-restart"]);
+    world.run().await?;
+    for crash in 1..=5 {
+        ensure!(!pauses_after_crash(&mut world).await?, "crash {crash}");
+    }
+    // This is what the default funds buy at 10 gwei.
+    let small_wei = 10_u128.pow(15);
+    let wallet = leave_with(&world, 1, small_wei).await?;
+    let balance_wei = world.chain.balance_wei(wallet).await?;
+    for _ in 0..2 {
+        ensure!(pauses_after_crash(&mut world).await?);
+    }
+    ensure!(world.chain.balance_wei(wallet).await? == balance_wei);
+    pay(&world, wallet, 10 * small_wei).await?;
+    world.add(1).await?;
+
+    // Neither a clean restart nor a single crash waits, however little is left.
+    leave_with(&world, 1, small_wei).await?;
+    ensure!(world.stop(1, SOON).await?.success());
+    world.start(1)?;
+    world.add(1).await?;
+    ensure!(!pauses_after_crash(&mut world).await?);
+    Ok(())
+}
+
+/// Writes, and waits until an anchor covers that.
+async fn write_is_anchored(world: &World) -> Result<()> {
+    world.add(1).await?;
+    let applied = world.status(1).await?["log"]["applied"].as_u64();
+    let anchored = eventually(SOON, "an anchor", async || {
+        let anchor = &world.status(1).await?["anchor"];
+        ensure!(anchor["size"].as_u64() >= applied, "{anchor}");
+        Ok(())
+    });
+    anchored.await.with_context(|| world.logs())
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_reserve_holds_back_only_routine_anchors_and_only_on_request() -> Result<()> {
+    let _turn = turn().await;
+    let mut world = World::new(1).await?;
+    let anchor = world.deploy_anchor().await?.to_string();
+    world.add_options(&["--anchor-contract", &anchor, "--anchor-interval", "1"]);
+    world.run().await?;
+    write_is_anchored(&world).await?;
+    // Enough for more than ten elections, which was the only threshold of release 0.3.0.
+    let reserve_wei = world.chain.rates().await?.reserve_wei(86_400);
+    let wallet = leave_with(&world, 1, reserve_wei - reserve_wei / 20).await?;
+    write_is_anchored(&world).await?;
+    eventually(SOON, "gas is low", async || {
+        let gas = &world.status(1).await?["chain"]["gas"];
+        ensure!(
+            gas["low"] == true && gas["elections_left"].as_u64() >= Some(10),
+            "{gas}"
+        );
+        Ok(())
+    })
+    .await?;
+    write_is_anchored(&world).await?;
+
+    world.add_options(&["--anchor-reserve"]);
+    world.kill(1)?;
+    let before = world.chain.view().await?.term;
+    world.start(1)?;
+    world.leader_after(before, SOON).await?;
+    let cold_start = world.status(1).await?["log"]["applied"].as_u64();
+    let held = eventually(SOON, "only the cold start is anchored", async || {
+        world.add(1).await?;
+        let anchor = world.status(1).await?["anchor"].clone();
+        let is_held = anchor["error"].to_string().contains("--anchor-reserve");
+        ensure!(is_held && anchor["overdue"] == true, "{anchor}");
+        ensure!(anchor["size"].as_u64() >= cold_start, "{anchor}");
+        Ok(())
+    });
+    held.await.with_context(|| world.logs())?;
+    pay(&world, wallet, reserve_wei).await?;
+    write_is_anchored(&world).await
 }

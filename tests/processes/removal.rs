@@ -178,11 +178,11 @@ async fn with_auto_restart_a_departed_node_stays_out_until_it_is_adopted_again()
     client().post(url).send().await?.error_for_status()?;
     ensure!(ends(&mut world, 3).await?.success());
     let balance_wei = chain.balance_wei(wallet).await?;
-    for _ in 0..3 {
+    for _ in 0..10 {
         let status = restarts_and_waits_for(&mut world, ADOPTION).await?;
         ensure!(status["phase"] == "fenced", "{status}");
     }
-    // The third kill in a row causes a pause, which a clean stop ends.
+    // The tenth kill in a row causes a pause, which a clean stop ends.
     restarts_and_waits_for(&mut world, "the next start").await?;
     ensure!(world.stop(3, SOON).await?.success());
     ensure!(!world.dir.path().join("node3/starts.json").exists());

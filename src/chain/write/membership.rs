@@ -1,7 +1,7 @@
 //! A node's transactions to the membership contract. Each call returns once its transaction is mined.
 
 use crate::read::Chain;
-use crate::write::price::{market, rollup_reserve_per_byte};
+use crate::write::rates::Rates;
 use crate::write::{Policy, Receipt, Request, Sent, Wallet, sent};
 use crate::{ChainError, abi, convert};
 use alloy::primitives::B256;
@@ -67,6 +67,20 @@ pub struct Prices {
     pub election_wei: u128,
 }
 
+impl Rates {
+    /// What a wallet must hold at these fees.
+    pub fn prices(&self, ballots: u64) -> Prices {
+        let ballots = u128::from(ballots);
+        Prices {
+            registration_wei: self.most_wei(REGISTER_GAS_MAX, REGISTER_LEN_MAX),
+            election_wei: self.most_wei(
+                ELECT_GAS + BALLOT_GAS * ballots,
+                ELECT_LEN + BALLOT_LEN * ballots,
+            ),
+        }
+    }
+}
+
 impl Chain {
     /// Register this boot.
     pub async fn register(
@@ -129,22 +143,13 @@ impl Chain {
 
     /// What a wallet must hold at today's price.
     pub async fn prices(&self, ballots: u64) -> Result<Prices, ChainError> {
-        let (fees, byte_wei) = tokio::join!(
-            market(self.network(), "register"),
-            rollup_reserve_per_byte(self.network())
-        );
-        let (gas_wei, ballots) = (fees?.max, u128::from(ballots));
-        let price = |gas: u128, len: u128| {
-            let execution = gas_wei.saturating_mul(gas);
-            execution.saturating_add(byte_wei.saturating_mul(len))
-        };
-        Ok(Prices {
-            registration_wei: price(REGISTER_GAS_MAX, REGISTER_LEN_MAX),
-            election_wei: price(
-                ELECT_GAS + BALLOT_GAS * ballots,
-                ELECT_LEN + BALLOT_LEN * ballots,
-            ),
-        })
+        Ok(self.rates().await?.prices(ballots))
+    }
+
+    /// Today's fees.
+    #[doc(hidden)]
+    pub async fn rates(&self) -> Result<Rates, ChainError> {
+        Rates::read(self.network()).await
     }
 
     /// Resends this wallet's transactions that a reorganisation reverted. Returns how many.

@@ -16,7 +16,7 @@ use synod_wire::Address;
 /// (EIP-8037) and Arbitrum adds its L1 cost to it. The daily budget and the owner's approval are tighter limits.
 const COST_MAX: u128 = 12_000_000_000_000_000_000;
 /// A transaction cannot cap its rollup fee, so this multiple of the current fee is reserved.
-const ROLLUP_MARGIN: u128 = 2;
+pub(crate) const ROLLUP_MARGIN: u128 = 2;
 /// Quotes of honest endpoints differ by less than this factor.
 const SPREAD_MAX: u128 = 2;
 /// Most wei per gas that we sign: 2,000 gwei.

@@ -10,6 +10,8 @@ const INTERVAL_MIN_MS: u64 = 1_000;
 const INTERVAL_MAX_MS: u64 = 86_400_000;
 /// The time for a real chain to mine an anchor, and for an idle node to read it.
 const CHAIN_DELAY_MS: u64 = 180_000;
+/// A reorganisation is not expected to remove an anchor of this age.
+const FINAL_AFTER_S: u64 = 3_600;
 
 /// The options of a node that has an anchor contract.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -20,6 +22,9 @@ pub(crate) struct AnchorOptions {
     pub overdue_ms: u64,
     /// Whether writes are refused while the anchor is overdue.
     pub pause: bool,
+    /// Whether routine anchors stop while gas is low.
+    pub reserve: bool,
+    pub final_after_s: u64,
 }
 
 impl Resolver<'_> {
@@ -34,9 +39,11 @@ impl Resolver<'_> {
         let interval_ms =
             self.milliseconds_in("anchor-interval", INTERVAL_MIN_MS..=INTERVAL_MAX_MS);
         let pause = self.flag("anchor-pause").is_some();
+        let reserve = self.flag("anchor-reserve").is_some();
         for (origin, is_set) in [
             ("--anchor-interval", interval_ms.is_some()),
             ("--anchor-pause", pause),
+            ("--anchor-reserve", reserve),
         ] {
             if is_absent && is_set {
                 let remedy = "set --anchor-contract, or remove this option";
@@ -46,6 +53,10 @@ impl Resolver<'_> {
                     remedy,
                 );
             }
+        }
+        if pause && reserve {
+            let problem = "with --anchor-pause it would stop writes while the wallet can still pay for anchors";
+            self.reject("--anchor-reserve", problem, "remove one of the two");
         }
         let interval_ms = interval_ms.unwrap_or(INTERVAL_DEFAULT_MS);
         let delay_ms = match chain_id {
@@ -57,6 +68,8 @@ impl Resolver<'_> {
             interval_ms,
             overdue_ms: 2 * interval_ms + delay_ms,
             pause,
+            reserve,
+            final_after_s: FINAL_AFTER_S,
         })
     }
 }
@@ -99,6 +112,12 @@ mod tests {
             &[("anchor-contract", "0x12")][..],
             &[("anchor-interval", "1h")],
             &[("anchor-pause", "true")],
+            &[("anchor-reserve", "true")],
+            &[
+                ("anchor-reserve", "true"),
+                ("anchor-pause", "true"),
+                CONTRACT,
+            ],
             &[("anchor-interval", "0"), CONTRACT],
             &[("anchor-interval", "25h"), CONTRACT],
         ] {

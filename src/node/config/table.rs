@@ -47,6 +47,8 @@ pub const OPTION_GROUPS: &[(&str, &[OptionSpec])] = &[
             "Time between anchors while the log grows").described_default("1h"),
         option("anchor-pause", "SYNOD_ANCHOR_PAUSE", Boolean, "BOOL", "Refuse writes while an anchor is overdue")
             .default("false"),
+        option("anchor-reserve", "SYNOD_ANCHOR_RESERVE", Boolean, "BOOL", "Hold back routine anchors while gas is low")
+            .default("false"),
     ]),
     ("HTTP API", &[
         option("http-host", "SYNOD_HTTP_HOST", Ip, "IP",

@@ -1,13 +1,15 @@
-//! Monitors the wallet's balance, measured in elections. It reports once when the balance falls below
-//! [`ELECTIONS_LOW`], and once when it recovers. A node without gas needs another member to pay for its election.
+//! Monitors the wallet's balance. It reports once when the balance falls below the reserve, which is a month of renewals
+//! and ten restarts, and once when it recovers. A node without gas needs another member to pay for its election.
 
 use crate::observe::alerts::{Alert, Notifier};
 use crate::observe::messages::Severity;
+use crate::observe::metrics::Metrics;
 use crate::observe::status::{Gas, Missing, SharedStatus};
 use std::sync::Arc;
 use std::time::Duration;
-use synod_chain::{Chain, ChainError, Wallet, in_ether};
+use synod_chain::{Chain, ChainError, Rates, Wallet, in_ether};
 use synod_wire::{Address, Token};
+use tokio::sync::OnceCell;
 use tokio::time::Instant;
 
 /// Elections that a wallet should be able to pay.
@@ -28,19 +30,25 @@ struct LowBalance {
 
 impl LowBalance {
     /// Returns whether the balance is low, if that has changed.
-    fn update(&mut self, gas: &Gas) -> Option<bool> {
-        let low = gas.elections() < ELECTIONS_LOW;
+    fn update(&mut self, low: bool) -> Option<bool> {
         let changed = low != std::mem::replace(&mut self.low, low);
         changed.then_some(low)
     }
 }
 
-/// The balance that is recommended for a new node: for the registration and [`ELECTIONS_LOW`] elections.
+/// The balance below which gas is low. It also covers [`ELECTIONS_LOW`] elections, which cost more in a large cluster.
+fn reserve_wei(rates: &Rates, lifetime_s: u64, seats: u64) -> u128 {
+    let election_wei = rates.prices(seats).election_wei;
+    let elections_wei = election_wei.saturating_mul(ELECTIONS_LOW.into());
+    rates.reserve_wei(lifetime_s).max(elections_wei)
+}
+
+/// The balance that is recommended for a new node: for the registration and the reserve.
 pub async fn first_wei(chain: &Chain) -> Result<u128, ChainError> {
-    let seats = chain.view().await?.seated_count;
-    let prices = chain.prices(seats.max(1)).await?;
-    let elections = prices.election_wei.saturating_mul(ELECTIONS_LOW.into());
-    Ok(prices.registration_wei.saturating_add(elections))
+    let seats = chain.view().await?.seated_count.max(1);
+    let (rates, lifetime_s) = tokio::try_join!(chain.rates(), chain.max_lifetime_s())?;
+    let registration_wei = rates.prices(seats).registration_wei;
+    Ok(registration_wei.saturating_add(reserve_wei(&rates, lifetime_s, seats)))
 }
 
 pub(crate) struct GasMonitor {
@@ -49,6 +57,11 @@ pub(crate) struct GasMonitor {
     pub wallet: Arc<Wallet>,
     pub board: Arc<SharedStatus>,
     pub notifier: Arc<Notifier>,
+    pub metrics: Arc<Metrics>,
+    /// The policy's limit on a registration's lifetime.
+    pub max_age_s: u64,
+    /// The contract's limit, once it is read.
+    pub max_lifetime_s: OnceCell<u64>,
 }
 
 pub(crate) fn interval(frugal: bool) -> Duration {
@@ -66,9 +79,11 @@ pub(crate) async fn keep_every(monitor: GasMonitor, interval: Duration) {
             .ok();
         monitor.board.update(|status| status.gas = gas);
         monitor.board.show_gas_budget(monitor.wallet.left_today());
+        let is_low = gas.is_some_and(|gas| monitor.board.is_gas_low(&gas));
         if let Some(gas) = &gas
-            && let Some(low) = alarm.update(gas)
+            && let Some(low) = alarm.update(is_low)
         {
+            monitor.metrics.gas_low(low);
             monitor.report(gas, low);
         }
         let pause = match gas {
@@ -127,7 +142,14 @@ impl GasMonitor {
         let ballots = self
             .board
             .look(|status| status.view.as_ref().map(|view| view.seated_count));
-        let prices = self.chain.prices(ballots.unwrap_or(1)).await?;
+        let (rates, ballots) = (self.chain.rates().await?, ballots.unwrap_or(1));
+        let lifetime_s = self
+            .max_lifetime_s
+            .get_or_try_init(|| self.chain.max_lifetime_s());
+        let lifetime_s = self.max_age_s.min(*lifetime_s.await?);
+        self.board
+            .show_gas_reserve(reserve_wei(&rates, lifetime_s, ballots));
+        let prices = rates.prices(ballots);
         if self.lacks_budget(prices.election_wei)
             && let Some(instance) = self.board.look(|status| status.instance_id)
         {
@@ -152,8 +174,9 @@ impl GasMonitor {
             return self.notifier.report(self.token, Severity::Info, &text);
         }
         let text = format!(
-            "gas is low: wallet {wallet} holds {holds} ether, enough for {elections} elections \
-             ({ELECTIONS_LOW} are recommended). Add funds: synod contract fund {}",
+            "gas is low: wallet {wallet} holds {holds} ether, and a month of renewals and ten restarts take {}. Add \
+             funds: synod deploy --top-up, or synod contract fund {}",
+            in_ether(self.board.gas_reserve_wei()),
             self.token
         );
         self.notifier.report(self.token, Severity::Warn, &text);
@@ -167,15 +190,9 @@ mod tests {
 
     #[test]
     fn low_gas_and_its_end_are_reported_once() {
-        let holds = |elections: u128| Gas {
-            balance_wei: elections * 7 + 6,
-            election_wei: 7,
-        };
         let mut alarm = LowBalance::default();
-        assert_eq!(alarm.update(&holds(10)), None);
-        assert_eq!(alarm.update(&holds(9)), Some(true));
-        assert_eq!(alarm.update(&holds(0)), None);
-        assert_eq!(alarm.update(&holds(10)), Some(false));
+        let reports = [false, true, true, false].map(|low| alarm.update(low));
+        assert_eq!(reports, [None, Some(true), None, Some(false)]);
         let free = Gas {
             balance_wei: 0,
             election_wei: 0,

@@ -20,9 +20,6 @@ use synod_replica::{
 };
 use synod_wire::{ChainView, Hash, Incarnation, Token};
 
-/// A reorganisation is not expected to remove an anchor of this age.
-const FINAL_AFTER_S: u64 = 3_600;
-
 pub(super) fn controller(
     cx: &Arc<Context>,
     setup: &Setup,
@@ -39,7 +36,7 @@ pub(super) fn controller(
             interval_ms: options.interval_ms,
             overdue_ms: options.overdue_ms,
             pause: options.pause,
-            final_after_s: FINAL_AFTER_S,
+            final_after_s: options.final_after_s,
         }),
         genesis: genesis(&cx.config),
     };
@@ -98,6 +95,14 @@ impl Host for NodeHost {
             block_time: it.block_time,
             term: it.term,
         }))
+    }
+
+    fn saves_gas(&self) -> bool {
+        let (status, keeps_reserve) = (&self.cx.status, self.anchor.is_some_and(|it| it.reserve));
+        keeps_reserve
+            && status
+                .look(|it| it.gas)
+                .is_some_and(|gas| status.is_gas_low(&gas))
     }
 
     fn follow_peers(&mut self, view: &ChainView, replicas: &[Token]) {

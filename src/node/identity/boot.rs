@@ -8,6 +8,7 @@ mod error;
 mod key_chain;
 mod prerequisites;
 mod registration;
+pub(crate) mod restarts;
 
 pub(crate) use chain::{block_for_quote, connect_anchors, view_from};
 pub use chain::{chain_settings, connect};

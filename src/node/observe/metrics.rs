@@ -128,6 +128,7 @@ struct Values {
     attestations_refused: LabelledCounters,
     renewals: LabelledCounters,
     evidence_until: Gauge<u64, AtomicU64>,
+    gas_low: Gauge<u64, AtomicU64>,
     feature_level: Gauge,
     takes_writes: Gauge,
     writes_stalled: Gauge,
@@ -221,6 +222,10 @@ impl Metrics {
     pub fn renewal(&self, done: bool) {
         let outcome = if done { "done" } else { "failed" };
         self.values.renewals.inc_by("outcome", outcome, 1);
+    }
+
+    pub(crate) fn gas_low(&self, is_low: bool) {
+        self.values.gas_low.set(is_low.into());
     }
 
     /// Reports the Unix time at which the registration expires.

@@ -298,6 +298,7 @@ pub struct SharedStatus {
     snapshot: Mutex<StatusSnapshot>,
     rollback_tolerance: Mutex<RollbackTolerance>,
     gas_budget_wei: Mutex<Option<u128>>,
+    gas_reserve_wei: Mutex<u128>,
     /// How often the driver has published the status.
     publications: AtomicU64,
     sees_commits: AtomicBool,
@@ -367,6 +368,19 @@ impl SharedStatus {
     /// What was left of the gas budget when the balance was read.
     pub(crate) fn gas_budget_wei(&self) -> u128 {
         lock(&self.gas_budget_wei).unwrap_or(u128::MAX)
+    }
+
+    pub(crate) fn show_gas_reserve(&self, wei: u128) {
+        *lock(&self.gas_reserve_wei) = wei;
+    }
+
+    /// What a month of renewals and ten restarts cost when the balance was read.
+    pub(crate) fn gas_reserve_wei(&self) -> u128 {
+        *lock(&self.gas_reserve_wei)
+    }
+
+    pub(crate) fn is_gas_low(&self, gas: &Gas) -> bool {
+        gas.balance_wei < self.gas_reserve_wei()
     }
 
     pub(crate) fn show_window(&self, is_usable: bool) {

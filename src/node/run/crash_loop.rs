@@ -1,5 +1,5 @@
-//! Slows down a node that keeps failing under `--auto-restart`. Each start costs RPC requests and may pay for a
-//! registration, and Docker restarts at once a container that has run for ten seconds.
+//! Slows down a node that keeps failing under `--auto-restart`. Each start costs RPC requests, and Docker restarts
+//! at once a container that has run for ten seconds. `identity::boot::restarts` protects the wallet.
 
 use crate::datadir::DataDir;
 use crate::observe::status::{Missing, Phase, SharedStatus};
@@ -8,7 +8,7 @@ use std::time::Duration;
 
 /// The number of starts since the last clean stop or long run. Counting starts also covers a kill by the kernel.
 const FILE: &str = "starts.json";
-const FAILURES_BEFORE_PAUSE: u32 = 3;
+const FAILURES_BEFORE_PAUSE: u32 = 10;
 const PAUSE_MIN: Duration = Duration::from_secs(10);
 const PAUSE_MAX: Duration = Duration::from_secs(30 * 60);
 const STABLE_AFTER: Duration = Duration::from_secs(10 * 60);

@@ -146,18 +146,22 @@ impl Schedule {
         self.waited_ms(now).is_some_and(|ms| ms >= self.overdue_ms)
     }
 
-    /// Whether a leader should send an anchor now. Until the first one, and until a recovery is anchored, a host could
-    /// bring back another log, so these two do not wait for the interval. Nor does a cold start: a second rollback
-    /// could undo its entry, and clients would see the same count of cold starts.
-    pub(super) fn is_due(&self, now: u64) -> bool {
+    /// Whether the next anchor waits neither for the interval nor for funds beyond the reserve. Until the first one, and
+    /// until a recovery is anchored, a host could bring back another log. A second rollback could undo the entry of a
+    /// cold start, and clients would see the same count of cold starts.
+    pub(super) fn is_urgent(&self) -> bool {
         let Facts {
             anchored, applied, ..
         } = self.facts;
-        let is_urgent = anchored.size == 0
+        anchored.size == 0
             || applied.recovery_term > anchored.recovery_term
-            || self.facts.cold_start_index > anchored.size;
+            || self.facts.cold_start_index > anchored.size
+    }
+
+    /// Whether a leader should send an anchor now.
+    pub(super) fn is_due(&self, now: u64) -> bool {
         let is_due = |waited_ms: u64| {
-            is_urgent || waited_ms.max(self.anchor_age_ms(now)) >= self.interval_ms
+            self.is_urgent() || waited_ms.max(self.anchor_age_ms(now)) >= self.interval_ms
         };
         now >= self.paused_until && self.waited_ms(now).is_some_and(is_due)
     }

@@ -6,7 +6,7 @@ use crate::operate::findings::Finding;
 use synod_chain::{Chain, ChainError, in_ether};
 use synod_node::Config;
 use synod_node::clock::unix_seconds;
-use synod_node::contract::gas::{ELECTIONS_LOW, first_wei};
+use synod_node::contract::gas::first_wei;
 use synod_node::identity::boot::{chain_settings, clock_off, place};
 use synod_wire::{Address, BlockRef, ChainView};
 
@@ -136,10 +136,10 @@ async fn gas(
     };
     let priced = async {
         let held = chain.balance_wei(wallet).await?;
-        let elections = chain.prices(view.seated_count.max(1)).await?.election_wei;
+        let first = first_wei(chain).await?;
         let need = match member {
-            Some(_) => elections.saturating_mul(ELECTIONS_LOW.into()),
-            None => first_wei(chain).await?,
+            Some(_) => first.saturating_sub(chain.prices(1).await?.registration_wei),
+            None => first,
         };
         Ok::<_, ChainError>((held, need))
     };

@@ -2,7 +2,6 @@
 //! startup order, and names the first that fails. `/readyz?verbose` lists all of them.
 
 use super::prelude::*;
-use crate::contract::gas::ELECTIONS_LOW;
 use crate::http::node::heard_leader;
 use crate::observe::conditions::{FULL_DISK_REMEDY, STOPPED_LOG_REMEDY};
 use crate::observe::messages;
@@ -59,7 +58,15 @@ pub(super) async fn readyz(
 impl NodeBackend {
     pub(super) fn parts(&self, reader: Reader) -> Vec<Part> {
         let fault = self.replica().and_then(|log| log.status().fault);
-        parts(&self.snapshot_for(reader), fault.as_deref())
+        let snapshot = self.snapshot_for(reader);
+        let mut parts = parts(&snapshot, fault.as_deref());
+        if let Some((gas, wallet)) = snapshot.gas.zip(snapshot.wallet)
+            && self.status.is_gas_low(&gas)
+            && let Some(part) = parts.iter_mut().find(|it| it.name == "gas" && it.ok)
+        {
+            part.remedy = format!("Gas is low. Add funds: synod contract fund {wallet}");
+        }
+        parts
     }
 }
 
@@ -154,7 +161,6 @@ fn well(snapshot: &StatusSnapshot) -> [Part; 10] {
         let balance = in_ether(gas.balance_wei);
         format!("{balance} ether, enough for {} elections", gas.elections())
     });
-    let low = snapshot.gas.filter(|gas| gas.elections() < ELECTIONS_LOW);
     let wallet = snapshot.wallet.map(|wallet| wallet.to_string());
     let wallet = wallet.unwrap_or_default();
     let seats = snapshot.view.as_ref().map_or(0, |view| view.seated_count);
@@ -166,15 +172,10 @@ fn well(snapshot: &StatusSnapshot) -> [Part; 10] {
         part("agent", format!("reachable at {}", snapshot.socket)),
         part("evidence", snapshot.attestation.clone()),
         part("adoption", format!("the owner adopted wallet {wallet}")),
-        Part {
-            remedy: low.map_or_else(String::new, |_| {
-                format!("Gas is low. Add funds: synod contract fund {wallet}")
-            }),
-            ..part(
-                "gas",
-                gas.unwrap_or_else(|| "the balance is not known".to_owned()),
-            )
-        },
+        part(
+            "gas",
+            gas.unwrap_or_else(|| "the balance is not known".to_owned()),
+        ),
         part(
             "registration",
             format!("incarnation {}", snapshot.incarnation.0),

@@ -199,7 +199,7 @@ impl NodeBackend {
                 balance: in_ether(gas.balance_wei),
                 election: in_ether(gas.election_wei),
                 elections_left: gas.elections(),
-                low: gas.elections() < ELECTIONS_LOW
+                low: self.status.is_gas_low(&gas)
                     || self.status.gas_budget_wei() / u128::from(ELECTIONS_LOW) < gas.election_wei,
             }),
         }

@@ -2,6 +2,7 @@
 
 use super::chain::{backoff, block_for_quote, is_transient, view_from};
 use super::prerequisites::{self, Ready};
+use super::restarts::Restarts;
 use super::{Context, Identity, RETRY_MIN, error::BootError};
 use crate::config::Config;
 use crate::datadir::DataDir;
@@ -34,7 +35,7 @@ pub struct Membership {
     pub former: Option<(Incarnation, SessionPublic)>,
 }
 
-/// Waits for adoption and gas, then registers.
+/// Waits for adoption and gas, and after repeated crashes for a pause. Then it registers.
 pub async fn register(
     config: &Config,
     identity: &Identity,
@@ -46,6 +47,7 @@ pub async fn register(
     let context = Context { config, status };
     let (mut former, mut reverted) = (None, 0);
     let (backoff, register_backoff) = (backoff(), Backoff::new(RETRY_MIN, PAUSE_MAX));
+    let restarts = Restarts::open(disk);
     loop {
         let looked = prerequisites::check(context, identity, chain, adoption).await;
         if looked.is_ok() {
@@ -65,6 +67,13 @@ pub async fn register(
             }
             Err(other) => return Err(other),
         };
+        let pause = || restarts.pause(chain, identity.wallet.address());
+        if let Some((left, missing)) = context.read_chain(pause).await? {
+            status.wait(Phase::WaitingForGas, missing);
+            // New funds or lower fees shorten the pause.
+            let _ = tokio::time::timeout(left, backoff.pause()).await;
+            continue;
+        }
         let view = context.read_chain(|| chain.view()).await?;
         status.enter(Phase::Registering, "registering with a fresh quote");
         if view.elected_block == 0 {
@@ -73,6 +82,7 @@ pub async fn register(
         let before = view.member(config.token);
         let before = before.filter(|m| m.session != identity.session.public());
         former = before.map(|m| (m.incarnation, m.session)).or(former);
+        restarts.record(disk);
         let sent = register_once(context, identity, chain, owner_signature).await;
         let block = sent.as_ref().map_or(0, |block| *block);
         let view = context.read_chain(|| view_from(chain, block)).await?;

@@ -174,7 +174,7 @@ impl Values {
 
     /// Gauges that are absent until their value is known, because a zero would trigger alerts.
     #[rustfmt::skip]
-    fn optional_gauges(&self) -> [(&'static str, Option<u64>, &'static str); 4] {
+    fn optional_gauges(&self) -> [(&'static str, Option<u64>, &'static str); 5] {
         let tcb = lock(&self.tcb).clone().filter(|tcb| tcb.state != TcbState::Unknown);
         let gas = lock(&self.shown).gas;
         [
@@ -182,6 +182,8 @@ impl Values {
                 "Unix time at which the registered evidence expires and this node loses its vote"),
             ("gas_elections_left", gas.map(|gas| gas.elections()),
                 "Elections that this node's wallet can pay for at the current gas price"),
+            ("gas_low", gas.map(|_| self.gas_low.get()),
+                "1 if this node's wallet holds less than a month of renewals and ten restarts"),
             ("tcb_update_needed", tcb.as_ref().map(|tcb| tcb.needs_update().into()),
                 "1 if Intel's current or coming TCB level demotes this platform"),
             ("tcb_deadline_timestamp_seconds", tcb.and_then(|tcb| tcb.deadline),

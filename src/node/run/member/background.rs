@@ -6,6 +6,7 @@ use crate::contract::gas::{self, GasMonitor};
 use crate::contract::watcher::{Registration, Sight, Watcher, short_max};
 use crate::driver::tasks::Report;
 use crate::driver::watchdog;
+use crate::identity::boot::restarts;
 use crate::identity::session::PendingSession;
 use crate::identity::tcb;
 use crate::observe::webhook::{self, Webhook};
@@ -134,7 +135,12 @@ impl<'a> Background<'a> {
             wallet: member.identity.wallet.clone(),
             board: node.status.clone(),
             notifier: notifier(),
+            metrics: node.metrics.clone(),
+            max_age_s: node.config.policy.max_age_s,
+            max_lifetime_s: Default::default(),
         };
+        self.tasks
+            .spawn(restarts::forget_when_stable(node.disk.clone()));
         let interval = gas::interval(member.polls.is_frugal());
         self.tasks.spawn(gas::keep_every(gas, interval));
         let tcb = tcb::Monitor {
