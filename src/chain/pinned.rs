@@ -9,7 +9,7 @@ use crate::read::block::{BLOCK, Head, block_on};
 use crate::read::client::{call_on, call_params, decoded};
 use crate::rpc::{Network, Rpc};
 use crate::write::price::market;
-use crate::{ChainError, abi, convert};
+use crate::{ChainError, Rates, abi, convert};
 use alloy::primitives::{Bytes, U64, U256};
 use alloy::sol_types::SolCall;
 use serde::de::DeserializeOwned;
@@ -80,6 +80,12 @@ impl<'a> Pinned<'a> {
     /// The most that a transaction would offer now, in wei per gas.
     pub async fn fee_wei(&self) -> Result<u128, ChainError> {
         Ok(market(self.network, "deploy").await?.max)
+    }
+
+    /// Today's fees.
+    #[doc(hidden)] // internal to `synod deploy`
+    pub async fn rates(&self) -> Result<Rates, ChainError> {
+        Rates::read(self.network).await
     }
 
     /// The nonce of the account's next transaction.

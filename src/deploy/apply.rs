@@ -4,7 +4,7 @@ mod adoption;
 mod before_restart;
 
 use super::cluster::Cluster;
-use super::file::{Kind, NODES_MAX};
+use super::file::{Kind, LIFETIME_S, NODES_MAX};
 use super::journal::Served;
 use super::payer::{Payer, Transaction};
 use super::plan::{Step, Tcb};
@@ -106,6 +106,7 @@ impl Run<'_> {
                 name: self.cluster.token_name(node),
                 price_wei: 0,
             }),
+            Step::TopUp { wallet, wei, .. } => Action::Decision(Decision::Pay { to: wallet, wei }),
             Step::AllowCompose => self.allow(Entry::Compose(self.cluster.release()?.hash)),
             Step::Allow(entry) => self.allow(entry),
             Step::SetTcbRule(tcb) => {
@@ -150,7 +151,7 @@ impl Run<'_> {
             allowed_apps: Vec::new(),
             founders: self.cluster.spec.nodes.len().min(3) as u64,
             max_nodes: NODES_MAX,
-            max_lifetime_s: 86_400,
+            max_lifetime_s: LIFETIME_S,
         };
         let address = self.pay(Transaction::Contract(&params)).await?;
         if self.payer.signer.is_some() {

@@ -365,8 +365,14 @@ impl Cluster<'_> {
         let identity = Vec::from_iter(
             identity.filter(|(wallet, instance)| !wallet.is_empty() && !instance.is_empty()),
         );
+        let mut wallet = None;
+        if !has_left && self.has_adoption(at, node, &identity).await? {
+            let address = identity[0].0.parse()?;
+            wallet = Some((address, at.balance_wei(address).await?));
+        }
         Ok(NodeFacts {
-            is_funded: is_current && !has_left && self.has_adoption(at, node, &identity).await?,
+            is_funded: is_current && wallet.is_some(),
+            wallet,
             exists: vm.is_some(),
             is_stopped: vm.as_ref().is_some_and(|it| it.is_stopped()),
             is_current,

@@ -1,7 +1,9 @@
 //! The deployment file, which describes the cluster that the owner wants.
 
+mod fund;
 mod section;
 
+pub(super) use fund::{FUND_DEFAULT_WEI, Fund};
 pub(super) use section::Setting;
 
 use anyhow::{Context, Result, anyhow, bail, ensure};
@@ -11,7 +13,7 @@ use sha2::{Digest, Sha256};
 use std::collections::{BTreeMap, BTreeSet};
 use synod_api::client::Url;
 use synod_chain::operator::account as address;
-use synod_command::owner::{positive, seconds, wei};
+use synod_command::owner::{positive, seconds};
 use synod_command::parse::hash;
 use synod_wire::{Address, Hash};
 
@@ -22,6 +24,8 @@ const OS_VERSION_MIN: [u64; 3] = [0, 6, 5];
 pub(super) const NODES_MAX: u64 = 100;
 pub(super) const SIMULATOR_ROOT: &str = "insecure-simulator-root";
 const DAY_S: u32 = 86_400;
+/// How long the contract lets a registration last.
+pub(super) const LIFETIME_S: u64 = 86_400;
 const TCB_STATUSES: &str = "tcb-statuses";
 const GRACE_PERIOD: &str = "out-of-date-grace-s";
 
@@ -52,6 +56,8 @@ pub(super) struct Spec {
     pub cleanup_script: Option<Hash>,
     pub webhook: String,
     pub delay_s: u32,
+    pub fund: Fund,
+    /// What an adoption fills a wallet up to, once the chain's fees are known.
     pub fund_wei: u128,
     pub apps: Vec<Address>,
     /// The provider's options for a CVM's size.
@@ -91,6 +97,15 @@ pub(super) struct Node {
 }
 
 impl Spec {
+    /// The text of a key in `[options]` or `[policy]`.
+    pub(super) fn setting(&self, name: &str) -> Option<&str> {
+        self.settings
+            .iter()
+            .find(|it| it.name == name)?
+            .value
+            .as_str()
+    }
+
     /// Whether the nodes' policy admits any TCB status that the contract refuses by default.
     pub(super) fn admits_outdated_hosts(&self) -> bool {
         let mut statuses = self
@@ -163,7 +178,7 @@ fn read(mut top: Section<'_>, provider: Kind) -> Spec {
             .map(String::from)
             .unwrap_or_default(),
         delay_s: top.optional("delay", delay).unwrap_or(DAY_S),
-        fund_wei: top.optional("fund", wei).unwrap_or(10_u128.pow(16)),
+        fund: top.optional("fund", Fund::parse).unwrap_or_default(),
         apps: top.optional("apps", apps).unwrap_or_default(),
         settings: [top.settings("options"), top.settings("policy")].concat(),
         ..Spec::default()

@@ -12,6 +12,7 @@ mod apply;
 mod clients;
 mod cluster;
 mod file;
+mod funding;
 mod journal;
 mod keys;
 mod kms;
@@ -38,6 +39,7 @@ pub use wait::Paused;
 use anyhow::{Context, Result, ensure};
 use cluster::Cluster;
 use file::Spec;
+use funding::Upkeep;
 use journal::{Folder, Journal};
 use keys::{open_deployer, open_owner, open_wallet};
 use payer::Account;
@@ -139,6 +141,8 @@ async fn deploy(path: &Path, options: &Options<'_>) -> Result<()> {
         spec.chain_id,
         ground.chain_id
     );
+    let upkeep = Upkeep::new(&spec, &Pinned::newest(&ground).await?.rates().await?);
+    spec.fund_wei = funding::adoption_wei(&spec, &upkeep, options.tops_up);
     let stored_token = api_token(&folder)?;
     let cluster = Cluster {
         kms: match simulated {
@@ -156,7 +160,7 @@ async fn deploy(path: &Path, options: &Options<'_>) -> Result<()> {
         chain: None,
         release: None,
     };
-    converge(options, cluster, &ground, wallet).await
+    converge(options, cluster, &ground, wallet, &upkeep).await
 }
 
 async fn converge<'a>(
@@ -164,6 +168,7 @@ async fn converge<'a>(
     mut cluster: Cluster<'a>,
     ground: &'a Ground,
     wallet: Option<Wallet>,
+    upkeep: &Upkeep,
 ) -> Result<()> {
     let (spec, folder, owner) = (cluster.spec, cluster.folder, cluster.owner);
     payer::await_interrupted(ground, &cluster.journal, owner).await?;
@@ -176,10 +181,10 @@ async fn converge<'a>(
     let balance_wei = at.balance_wei(owner).await?;
     let facts = observe(options, &mut cluster, &at).await?;
     let restarts = options.restarts;
-    let steps = plan::plan(spec, &facts, restarts)?;
+    let steps = funded_plan(options, &cluster, &facts, upkeep)?;
     preflight::check(&mut cluster, &steps, ground).await?;
     let cost = Cost::of(&cluster, &facts, &steps, at.fee_wei().await?);
-    summary::show(&cluster, &facts, &steps, &cost, balance_wei)?;
+    summary::show(&cluster, &facts, &steps, &cost, upkeep, balance_wei)?;
     if options.plan_only {
         return Ok(());
     }
@@ -200,13 +205,7 @@ async fn converge<'a>(
     );
     let never_asks = options.never_asks;
     confirmed("Continue?", never_asks || steps == [Step::Publish])?;
-    if cluster.has_new_token {
-        folder.write(API_TOKEN, &cluster.api_token)?;
-    }
-    cluster.provider.save_credentials()?;
-    cluster.journal.records_credentials = true;
-    cluster.pin_kms()?;
-    cluster.write_compose()?;
+    prepare(&mut cluster)?;
     let mut run = apply::Run {
         cluster,
         payer: payer::Payer {
@@ -228,6 +227,40 @@ async fn converge<'a>(
     };
     run.apply(&steps).await?;
     report(&run.cluster)
+}
+
+/// Top-ups come first, because a node without gas would hold up the other steps.
+fn funded_plan(
+    options: &Options<'_>,
+    cluster: &Cluster<'_>,
+    facts: &Facts,
+    upkeep: &Upkeep,
+) -> Result<Vec<Step>> {
+    let spec = cluster.spec;
+    let mut steps = plan::plan(spec, facts, options.restarts)?;
+    funding::check_reserve(spec, facts, upkeep)?;
+    if options.tops_up {
+        steps = [
+            funding::top_ups(spec, facts, &steps, upkeep, cluster.owner),
+            steps,
+        ]
+        .concat();
+    }
+    if options.never_asks && !options.plan_only {
+        funding::check_unattended(spec, &steps)?;
+    }
+    Ok(steps)
+}
+
+/// Writes what the steps need, once the owner has agreed to them.
+fn prepare(cluster: &mut Cluster<'_>) -> Result<()> {
+    if cluster.has_new_token {
+        cluster.folder.write(API_TOKEN, &cluster.api_token)?;
+    }
+    cluster.provider.save_credentials()?;
+    cluster.journal.records_credentials = true;
+    cluster.pin_kms()?;
+    cluster.write_compose()
 }
 
 fn report(cluster: &Cluster<'_>) -> Result<()> {

@@ -11,6 +11,8 @@ pub struct Options<'a> {
     /// Show the steps and their cost, and take none.
     pub plan_only: bool,
     pub never_asks: bool,
+    /// Also fund the nodes for 90 days.
+    pub tops_up: bool,
     pub restarts: Restarts,
     /// The names of CVMs that the user confirms do not exist.
     pub absent: Vec<String>,

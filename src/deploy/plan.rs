@@ -77,6 +77,8 @@ pub(super) struct NodeFacts {
     pub is_adopted: bool,
     /// The contract shows an adoption of its current wallet, so no further one is paid.
     pub is_funded: bool,
+    /// The wallet that it reports, with its balance, if the contract shows that wallet's adoption.
+    pub wallet: Option<(Address, u128)>,
     /// It has left, or an owner has ended its adoption.
     pub is_deactivated: bool,
     /// Its host lacks Intel's updates, and the node runs only thanks to a grace period.
@@ -110,6 +112,11 @@ pub(super) enum Step {
     AwaitQuorum(u64),
     Update(u64),
     Adopt(u64),
+    TopUp {
+        node: u64,
+        wallet: Address,
+        wei: u128,
+    },
     Join(u64),
     Publish,
     Admit(Address),
@@ -283,6 +290,7 @@ impl Step {
             Self::ProposeRoot | Self::AcceptRoot | Self::SetDelay(_) | Self::SetTcbRule(_) => {
                 100_000
             }
+            Self::TopUp { .. } => 50_000,
             Self::Create(_)
             | Self::Start(_)
             | Self::Update(_)
@@ -335,6 +343,10 @@ impl Step {
             Self::Adopt(node) => format!(
                 "verify and adopt node {node}, and fund it up to {} ether",
                 in_ether(spec.fund_wei)
+            ),
+            Self::TopUp { node, wallet, wei } => format!(
+                "send {} ether to wallet {wallet} of node {node}",
+                in_ether(*wei)
             ),
             Self::Join(node) => format!("wait until node {node} has caught up"),
             Self::Publish => "verify the cluster, and write the clients' files".to_owned(),

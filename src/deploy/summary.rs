@@ -2,11 +2,16 @@
 
 use super::cluster::Cluster;
 use super::file::{Kind, Spec};
+use super::funding::{self, Upkeep};
 use super::plan::{self, Facts, Step, Tcb};
 use anyhow::Result;
 use std::collections::BTreeSet;
 use synod_chain::in_ether;
 use synod_command::say;
+
+const VOTERS: &str = "\
+Three cannot tell a dead node plus a crash from a rollback, and then need an owner. Four heal that unaided
+           and can survive a compromised node, but pause more often. Five heal it too, and tolerate two failures.";
 
 /// Upper estimates.
 pub(super) struct Cost {
@@ -26,10 +31,15 @@ impl Cost {
             steps.iter().partition(|it| it.is_deployment());
         let gas_wei =
             |steps: Vec<&Step>| fee_wei.saturating_mul(steps.into_iter().map(Step::gas).sum());
+        let top_ups = steps.iter().map(|step| match step {
+            Step::TopUp { wei, .. } => *wei,
+            _ => 0,
+        });
+        let adoptions_wei = spec.fund_wei.saturating_mul(funded.count() as u128);
         Self {
             deployments_wei: gas_wei(deployments),
             calls_wei: gas_wei(calls),
-            funds_wei: spec.fund_wei.saturating_mul(funded.count() as u128),
+            funds_wei: top_ups.fold(adoptions_wei, u128::saturating_add),
         }
     }
 
@@ -47,6 +57,7 @@ pub(super) fn show(
     facts: &Facts,
     steps: &[Step],
     cost: &Cost,
+    upkeep: &Upkeep,
     balance_wei: u128,
 ) -> Result<()> {
     let spec = cluster.spec;
@@ -72,6 +83,15 @@ pub(super) fn show(
         in_ether(cost.gas_wei()),
         in_ether(cost.funds_wei)
     );
+    for (index, line) in funding::describe(spec, facts, steps, upkeep)
+        .iter()
+        .enumerate()
+    {
+        say!("{:<11}{line}", if index == 0 { "gas" } else { "" });
+    }
+    if steps.iter().any(|it| matches!(it, Step::Mint(_))) {
+        say!("voters     {}\n           {VOTERS}", spec.nodes.len());
+    }
     let created = steps
         .iter()
         .filter(|it| matches!(it, Step::Create(_)))

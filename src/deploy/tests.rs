@@ -21,7 +21,7 @@ fn filled(kind: Kind) -> String {
     fill("kms-contract", format!("0x{:040}", 9));
     fill("kms-url", "https://kms.example".to_owned());
     fill("tcb-grace", "none".to_owned());
-    for node in 1..=3 {
+    for node in 1..=5 {
         fill("host", format!("https://host{node}.example"));
         fill("device", format!("{node:064}"));
         fill("gateway", format!("gateway{node}.example"));
@@ -54,10 +54,12 @@ fn the_defaults_pass_the_audit_without_a_warning_or_a_secret() {
         let (spec, release) = load(filled(kind).as_bytes()).unwrap();
         assert_eq!(release.warnings, [""; 0]);
         assert!(!release.json.contains("secret"));
+        assert_eq!(spec.nodes.len(), 5);
+        assert!(release.yaml.contains("no-preempt = \"true\""));
         let variables = release::variables(&spec, 2, "token");
         assert!(
             variables
-                .starts_with("SYNOD_GATEWAY=gateway2.example,gateway1.example,gateway3.example\n")
+                .starts_with("SYNOD_GATEWAY=gateway2.example,gateway1.example,gateway3.example,")
         );
         let names = Vec::from_iter(variables.lines().filter_map(|it| it.split('=').next()));
         let manifest: serde_json::Value = serde_json::from_str(&release.json).unwrap();
@@ -73,7 +75,7 @@ fn each_weaker_option_gets_a_warning() {
         "rollback-tolerance = 0",
         "fast-elections = false",
     ] {
-        let text = format!("{}[options]\n{option}", filled(Kind::Dstack));
+        let text = format!("{}{option}", filled(Kind::Dstack));
         let warnings = load(text.as_bytes()).unwrap().1.warnings;
         assert!(
             matches!(&warnings[..], [only] if only.contains(&option[..6])),
@@ -110,8 +112,8 @@ fn another_spelling_restarts_and_replaces_nothing() {
 
 #[test]
 fn a_mistake_is_reported_with_its_line() {
-    let text = filled(Kind::Dstack)
-        + "[options]\nkv-quota = 64\nlog-level = 'info'\n[policy]\nmax_age_s = '12h'\n";
+    let text =
+        filled(Kind::Dstack) + "kv-quota = 64\nlog-level = 'info'\n[policy]\nmax_age_s = '12h'\n";
     for (right, wrong) in [
         ("\"dstack\"", "\"aws\""),
         ("\"synod\"", "synod"),
@@ -125,7 +127,10 @@ fn a_mistake_is_reported_with_its_line() {
         ("https://a.example", "http://a.example"),
         ("b.example", "a.example"),
         ("apps = []", "aps = []"),
-        ("apps = []", "fund = '0,5'"),
+        ("\"90d\"", "'0,5'"),
+        ("\"90d\"", "'3m'"),
+        ("\"90d\"", "'1.000d'"),
+        ("\"90d\"", "'0d'"),
         ("apps = []", "chain_id = 1"),
         ("apps = []", "memory = 4096"),
         ("host3", "host1"),
@@ -159,7 +164,7 @@ fn a_mistake_is_reported_with_its_line() {
 
 #[test]
 fn a_mistyped_address_in_an_option_or_the_policy_is_refused() {
-    for setting in ["[options]\nhttp-keys", "[policy]\napp_ids"] {
+    for setting in ["http-keys", "[policy]\napp_ids"] {
         let text = format!(
             "{}{setting} = ['0xf39Fd6e51aad88F6F4ce6aB8827279cffFb92267']",
             filled(Kind::Dstack)

@@ -146,8 +146,16 @@ async fn three_commands_lead_to_a_guarded_application() -> Result<()> {
     project.run("synod deploy --plan --restart-all", 0).await?;
     project.edit("kms-epoch = 1", "kms-epoch = 0")?;
     ensure!(project.run(guard, 0).await?.contains("hello"));
-    project.run("synod deploy --timeout 90", 0).await?;
-    project.has_paid_for(FIRST_TRANSACTIONS, 3).await
+    let plan = project.run("synod deploy --timeout 90", 0).await?;
+    ensure!(plan.contains("--top-up"), "{plan}");
+    project.run("synod deploy --top-up", 1).await?;
+    project.has_paid_for(FIRST_TRANSACTIONS, 3).await?;
+    for _ in 0..2 {
+        let plan = project.run(&format!("{DEPLOY} --top-up"), 0).await?;
+        ensure!(!plan.contains("--top-up"), "{plan}");
+        project.has_paid_for(FIRST_TRANSACTIONS + 3, 3).await?;
+    }
+    Ok(())
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -21,6 +21,7 @@ pub(super) fn command() -> Command {
             flag("init", "PROVIDER", "Write a new file for simulator, dstack or phala").value_parser(synod_deploy::kind),
             switch("plan", "Show the steps and their cost, and take none"),
             options::yes_flag(),
+            switch("top-up", "Also fund each node for 90 days at today's fees"),
             switch("unsigned", "Write the transactions to a file for a cold wallet").conflicts_with("keystore"),
             switch("restart-all", "Update all nodes at once, after a key rotation or without a quorum"),
             flag("absent", "CVM", "Confirm that this CVM does not exist").action(ArgAction::Append),
@@ -60,6 +61,7 @@ pub(super) async fn run(args: &ArgMatches) -> Result<()> {
         unsigned: args.get_flag("unsigned"),
         plan_only: args.get_flag("plan"),
         never_asks: args.get_flag("yes"),
+        tops_up: args.get_flag("top-up"),
         restarts: match args.get_flag("restart-all") {
             true => Restarts::AllAtOnce,
             false => Restarts::OneAtATime,

@@ -1,0 +1,99 @@
+use super::*;
+use crate::file::{self, Kind};
+use crate::plan::NodeFacts;
+
+const GWEI: u128 = 1_000_000_000;
+const MILLIETHER: u128 = 1_000_000 * GWEI;
+const OWNER: Address = Address([9; 20]);
+
+/// The simulator's three nodes, with these lines before and after them.
+fn at_fee(gas_wei: u128, keys: &str, tables: &str) -> (Spec, Upkeep) {
+    let text = format!("{keys}\n{}\n{tables}", file::template(Kind::Simulator));
+    let spec = file::parse(text.as_bytes()).unwrap();
+    let rates = Rates {
+        gas_wei,
+        ..Rates::default()
+    };
+    let upkeep = Upkeep::new(&spec, &rates);
+    (spec, upkeep)
+}
+
+fn holding(balances: [Option<u128>; 3]) -> Facts {
+    let node = |(id, wei): (u8, Option<u128>)| {
+        let wallet = wei.map(|wei| (Address([id; 20]), wei));
+        let facts = NodeFacts {
+            wallet,
+            ..NodeFacts::default()
+        };
+        (u64::from(id), facts)
+    };
+    Facts {
+        nodes: (1..).zip(balances).map(node).collect(),
+        ..Facts::default()
+    }
+}
+
+#[test]
+fn only_days_or_a_top_up_make_the_amount_follow_the_fees() {
+    for (gas_wei, keys, tables, tops_up, milliether) in [
+        (GWEI, "", "", false, 10),
+        (GWEI, "fund = 0", "", false, 0),
+        (GWEI, "fund = 90", "", false, 90_000),
+        (GWEI, "fund = 2", "", true, 2_000),
+        (GWEI, "", "", true, 290),
+        (GWEI, "fund = '90d'", "", false, 290),
+        (GWEI, "fund = ' 90 Days'", "", false, 290),
+        (
+            GWEI,
+            "fund = '90d'",
+            "[options]\nanchor-interval = '24h'",
+            false,
+            28,
+        ),
+        (0, "fund = '90d'", "", false, 10),
+    ] {
+        let (spec, upkeep) = at_fee(gas_wei, keys, tables);
+        let found = adoption_wei(&spec, &upkeep, tops_up);
+        assert_eq!(found, milliether * MILLIETHER, "{keys} {tables}");
+    }
+}
+
+#[test]
+fn a_top_up_skips_wallets_that_are_full_unknown_foreign_or_about_to_change() {
+    let (mut spec, upkeep) = at_fee(GWEI, "", "");
+    let facts = holding([Some(10 * MILLIETHER), Some(285 * MILLIETHER), None]);
+    let payment = Step::TopUp {
+        node: 1,
+        wallet: Address([1; 20]),
+        wei: 280 * MILLIETHER,
+    };
+    assert_eq!(top_ups(&spec, &facts, &[], &upkeep, OWNER), [payment]);
+    assert_eq!(
+        top_ups(&spec, &facts, &[Step::Adopt(1)], &upkeep, OWNER),
+        []
+    );
+    spec.nodes.get_mut(&1).unwrap().owner = Some(Address([8; 20]));
+    assert_eq!(top_ups(&spec, &facts, &[], &upkeep, OWNER), []);
+}
+
+#[test]
+fn only_a_funded_new_cluster_may_hold_back_anchors() {
+    let (mut spec, upkeep) = at_fee(GWEI, "", "[options]\nanchor-reserve = true");
+    spec.fund_wei = adoption_wei(&spec, &upkeep, false);
+    assert!(check_reserve(&spec, &holding([None; 3]), &upkeep).is_err());
+    check_reserve(&spec, &holding([Some(1), None, None]), &upkeep).unwrap();
+    spec.fund_wei = upkeep.wei_for(RESERVE_DAYS_MIN);
+    check_reserve(&spec, &holding([None; 3]), &upkeep).unwrap();
+}
+
+#[test]
+fn yes_does_not_confirm_a_large_amount_that_the_fees_decide() {
+    let (mut spec, upkeep) = at_fee(10 * GWEI, "fund = '90d'", "");
+    spec.fund_wei = adoption_wei(&spec, &upkeep, false);
+    assert!(check_unattended(&spec, &[Step::Adopt(1)]).is_err());
+    check_unattended(&spec, &[Step::Publish]).unwrap();
+    spec.fund = Fund::Wei(spec.fund_wei);
+    check_unattended(&spec, &[Step::Adopt(1)]).unwrap();
+    let steps = top_ups(&spec, &holding([Some(0); 3]), &[], &upkeep, OWNER);
+    assert!(check_unattended(&spec, &steps).is_err());
+}
