@@ -5,6 +5,7 @@ mod anchors;
 mod backup;
 mod compacted;
 mod long_log;
+mod pruning;
 
 use crate::owner::by_cold_wallet;
 use crate::support::liar::config_of;

@@ -70,7 +70,23 @@ pub(crate) fn command() -> Command {
             .requires("supervised-by")
             .hide(true),
     );
+    #[cfg(feature = "demo")]
+    let command = command.arg(
+        value("prune-after", "ENTRIES")
+            .value_parser(synod_command::owner::positive)
+            .requires("contract")
+            .help("On the development chain, keep only so many Merkle leaves, and trust an anchor after a second"),
+    );
     settings(command)
+}
+
+#[cfg(feature = "demo")]
+fn with_early_pruning(mut options: Options, args: &ArgMatches) -> anyhow::Result<Options> {
+    if let Some(entries) = args.get_one("prune-after") {
+        let set = options.prune_early(*entries);
+        set.map_err(|why| anyhow::anyhow!("--prune-after: {why}"))?;
+    }
+    Ok(options)
 }
 
 pub(crate) fn run(args: &ArgMatches, extension: Extension) -> anyhow::Result<()> {
@@ -95,6 +111,8 @@ pub(crate) fn run(args: &ArgMatches, extension: Extension) -> anyhow::Result<()>
     }
     let options =
         Options::resolve(&said, &synod_command::variable).inspect(crate::options::warn)?;
+    #[cfg(feature = "demo")]
+    let options = with_early_pruning(options, args)?;
     let config = &options.config;
     keep_memory_inside()?;
     allow_more_files();

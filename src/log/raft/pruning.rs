@@ -24,7 +24,7 @@ const STEP_LEN: usize = 1 << 18;
 #[derive(Default)]
 pub(super) struct Pruning {
     pub allowed: watch::Sender<u64>,
-    /// Replaces [`WINDOW`] in tests.
+    /// Replaces [`WINDOW`] in tests and demonstrations.
     window: Mutex<Option<u64>>,
     /// The applied index in each voter's last heartbeat.
     heard: Mutex<BTreeMap<Token, u64>>,
@@ -57,7 +57,6 @@ impl Log {
         leaves.set_base_max(size.unwrap_or(u64::MAX));
     }
 
-    #[cfg(any(test, feature = "simulation"))]
     #[doc(hidden)]
     pub fn set_leaf_window(&self, entries: u64) {
         *lock(&self.0.pruning.window) = Some(entries);

@@ -29,6 +29,8 @@ pub struct Options {
     pub(crate) strict_signing: bool,
     /// Whether a supervisor starts the node again after every exit, even a clean one.
     pub(crate) auto_restart: bool,
+    /// See [`Self::prune_early`].
+    pub(crate) leaf_window: Option<u64>,
     pub(crate) kv: KvOptions,
     pub(crate) anchor: Option<AnchorOptions>,
     /// Whether the cluster's CA certifies the node's own TLS key (`--http-tls cluster`).
@@ -54,6 +56,20 @@ impl Options {
         &self.warnings
     }
 
+    /// Keeps only the Merkle leaves of so many entries, and takes an anchor as final after a second. No option of the
+    /// table leads here, only a flag of development builds.
+    #[doc(hidden)]
+    pub fn prune_early(&mut self, entries: u64) -> Result<(), &'static str> {
+        if self.config.chain_id != DEVELOPMENT_CHAIN {
+            return Err("it works only on the development chain. Remove it");
+        }
+        self.leaf_window = Some(entries);
+        if let Some(anchor) = &mut self.anchor {
+            anchor.final_after_s = 1;
+        }
+        Ok(())
+    }
+
     /// The longest time by which a hand-over and a last anchor delay a clean shutdown.
     pub fn shutdown_delay(&self) -> Duration {
         Duration::from_millis(synod_cluster::HAND_OVER_MAX_MS)
@@ -74,6 +90,7 @@ impl Options {
             fast_elections: false,
             strict_signing: false,
             auto_restart: false,
+            leaf_window: None,
             kv: KvOptions::default(),
             anchor: None,
             cluster_ca: false,

@@ -217,6 +217,9 @@ impl<'a> Member<'a> {
         if self.node.strict_signing {
             log.sign_strictly(self.membership.term);
         }
+        if let Some(entries) = self.node.leaf_window {
+            log.set_leaf_window(entries);
+        }
         registrar::sign_log_with(&log, self.identity.session.clone());
         Ok(OpenLog {
             replica: Replica::new(&log),

@@ -12,7 +12,7 @@ const SHUTDOWNS_MAX: u32 = 4;
 /// The last call that [`drop_anchors`] has withheld.
 static WITHHELD: Mutex<Value> = Mutex::new(Value::Null);
 
-async fn anchored_world(options: &[&str]) -> Result<(World, AnchorContract)> {
+pub(super) async fn anchored_world(options: &[&str]) -> Result<(World, AnchorContract)> {
     let mut world = World::new(3).await?;
     let address = world.deploy_anchor().await?;
     for node in &mut world.nodes {
@@ -25,7 +25,7 @@ async fn anchored_world(options: &[&str]) -> Result<(World, AnchorContract)> {
     Ok((world, contract))
 }
 
-async fn latest(world: &World, contract: &AnchorContract) -> Result<Anchored> {
+pub(super) async fn latest(world: &World, contract: &AnchorContract) -> Result<Anchored> {
     let anchor = contract.at(world.chain.head().await?).await?;
     anchor.context("no anchor")
 }
