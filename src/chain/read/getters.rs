@@ -32,7 +32,7 @@ impl Chain {
         wallet: Address,
         instance_id: Address,
     ) -> Result<TokenState, ChainError> {
-        let balance = self.balance_wei(wallet).await?;
+        let (balance, head) = tokio::try_join!(self.balance_wei(wallet), self.head())?;
         let absent = TokenState {
             owner: None,
             adopted: false,
@@ -40,8 +40,7 @@ impl Chain {
             incarnation: Incarnation(0),
             balance_wei: balance,
         };
-        let at = self.head().await?.hash;
-        let id = convert::to_id(token);
+        let (at, id) = (head.hash, convert::to_id(token));
         let member = match self
             .call("memberOf", &abi::memberOfCall { tokenId: id }, at)
             .await

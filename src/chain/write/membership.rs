@@ -92,7 +92,9 @@ impl Chain {
             registration: encode(registration),
             ownerSignature: registration.owner_signature.clone().into(),
         };
-        let receipt = self.transact(wallet, "register", &call).await?;
+        let request = self.request("register", &call);
+        let sending = wallet.send_with(self.network(), &request, Policy::Registration, &|_| {});
+        let receipt = sending.await?;
         let event = self.event::<abi::Registered>("register", &receipt)?;
         if event.tokenId != convert::to_id(registration.token) {
             let why = format!(

@@ -35,6 +35,7 @@ pub(super) struct Outgoing {
 }
 
 struct Failure {
+    peer: LinkPeer,
     endpoint: Endpoint,
     retry_at: Instant,
     backoff: Duration,
@@ -62,6 +63,8 @@ pub(super) async fn link(shared: &Arc<Shared>, token: Token) -> Result<Arc<Conne
         return Ok(Arc::clone(open));
     }
     let endpoint = endpoint(shared, token)?;
+    // A peer that has restarted does not inherit the backoff from the time when it was down.
+    slot.failure.take_if(|failure| failure.peer != to);
     if let Some(failure) = &slot.failure
         && failure.endpoint == endpoint
         && let Some(wait) = failure.retry_at.checked_duration_since(Instant::now())
@@ -175,6 +178,7 @@ async fn dial(
     let last = slot.failure.as_ref();
     let backoff = last.map_or(BACKOFF_MIN, |last| (last.backoff * 2).min(BACKOFF_MAX));
     slot.failure = Some(Failure {
+        peer: to,
         endpoint: endpoint.clone(),
         retry_at: Instant::now() + backoff,
         backoff,

@@ -35,6 +35,9 @@ const FIRST_PAUSES: [Duration; 3] = [
 const PAUSE: Duration = Duration::from_secs(1);
 /// Half of this is added to the mean failover time.
 const ELECTION_PAUSE: Duration = Duration::from_millis(500);
+/// A registration's pause grows with each poll, which makes at most 12 polls for a block of 2 s, and 40 for one of 12 s.
+const REGISTRATION_PAUSE: Duration = Duration::from_millis(125);
+const REGISTRATION_PAUSE_STEP: Duration = Duration::from_millis(10);
 /// The interval between broadcasts while no endpoint has accepted the transaction.
 const RESEND_EVERY: Duration = Duration::from_secs(1);
 
@@ -46,6 +49,8 @@ pub(crate) type OnSigned<'a> = &'a (dyn Fn(Hash) + Sync);
 pub(crate) enum Policy {
     /// The wallet does, and it raises the fees until the transaction is mined.
     Routine,
+    /// Like `Routine`, but it polls more often, because the node is down until it has the receipt.
+    Registration,
     /// Like `Routine`, without the requests that a failover need not wait for.
     Election,
     /// Like `Routine`, but it must leave half of the daily budget to the others, and its fee stays near the market's.
@@ -122,7 +127,10 @@ impl<'a> Sender<'a> {
                 // The previous attempt may be mined, which also makes an estimate revert.
                 Err(why) => {
                     let likely = previous == Some(Refusal::NonceUsed)
-                        && matches!(self.policy, Policy::Routine | Policy::Optional);
+                        && matches!(
+                            self.policy,
+                            Policy::Routine | Policy::Registration | Policy::Optional
+                        );
                     let timeout = if likely {
                         self.network.pace.give_up
                     } else {
@@ -268,9 +276,10 @@ impl<'a> Sender<'a> {
             let mut state = self.wallet.state();
             let reserved = match self.policy {
                 Policy::Optional => state.budget.reserve_optional(unix_s(), nonce, most_wei),
-                Policy::Routine | Policy::Election | Policy::Approved { .. } => {
-                    state.budget.reserve(unix_s(), nonce, most_wei)
-                }
+                Policy::Routine
+                | Policy::Registration
+                | Policy::Election
+                | Policy::Approved { .. } => state.budget.reserve(unix_s(), nonce, most_wei),
             };
             reserved.map_err(|(needed, left)| ChainError::OverBudget {
                 wallet: self.wallet.address(),
@@ -381,8 +390,14 @@ impl<'a> Sender<'a> {
 
     fn pause(&self, round: usize) -> Duration {
         let steady = match self.policy {
+            Policy::Registration if round > 0 => {
+                let steps = u32::try_from(round).unwrap_or(u32::MAX);
+                return PAUSE.min(REGISTRATION_PAUSE + REGISTRATION_PAUSE_STEP * steps);
+            }
             Policy::Election => ELECTION_PAUSE,
-            Policy::Routine | Policy::Optional | Policy::Approved { .. } => PAUSE,
+            Policy::Routine | Policy::Registration | Policy::Optional | Policy::Approved { .. } => {
+                PAUSE
+            }
         };
         FIRST_PAUSES.get(round).copied().unwrap_or(steady)
     }

@@ -186,8 +186,7 @@ async fn register_once(
     chain: &Chain,
     owner_signature: Vec<u8>,
 ) -> Result<u64, BootError> {
-    let block = block_for_quote(chain).await?;
-    let lifetime = chain.max_lifetime_s().await?;
+    let (block, lifetime) = tokio::try_join!(block_for_quote(chain), chain.max_lifetime_s())?;
     let attester = &identity.attester;
     let evidence = async || attester.for_block(block, lifetime).await;
     let held = context.retry(evidence).await?;
