@@ -197,7 +197,7 @@ pub struct Gas {
     pub election: String,
     /// Elections that the wallet can pay for.
     pub elections_left: u64,
-    /// True if `elections_left` is below ten.
+    /// True below a month of renewals and ten restarts, or if the wallet or its budget lacks ten elections.
     pub low: bool,
 }
 

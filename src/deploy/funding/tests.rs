@@ -1,3 +1,5 @@
+//! The amounts that a plan sends, and the wallets that get them.
+
 use super::*;
 use crate::file::{self, Kind};
 use crate::plan::NodeFacts;
