@@ -14,6 +14,7 @@
 //! | `recovery` | When may a restarted node vote (`recovery/voting_after_restart.rs`)? What does a cold start need? |
 //! | `election` | Who stands, who signs, and how does the winner start its term? |
 //! | `rounds` | Who leads before the contract knows it, and which sessions count meanwhile? |
+//! | `repair` | When does a node with a damaged log hand over and restart? |
 //! | `membership` | Who becomes a voter, and when does a removed node exit? The driver calls this part directly. |
 
 mod compat;
@@ -30,6 +31,7 @@ mod membership;
 mod no_confidence;
 mod queries;
 mod recovery;
+mod repair;
 mod reregistration;
 mod rounds;
 mod settings;
@@ -45,6 +47,8 @@ pub use membership::{RosterChange, leader_confirmations, roster_change, seats_du
 pub use recovery::anchor::AnchorCheck;
 pub use recovery::rollback_tolerance::RollbackTolerance;
 pub use recovery::voting_after_restart::Mute;
+#[doc(hidden)]
+pub use repair::{Damage, RepairStep};
 pub use reregistration::must_reregister;
 pub use rounds::report::RoundReport;
 pub use settings::{Settings, SettingsFault};
@@ -67,6 +71,7 @@ pub struct Cluster {
     election: Election,
     rounds: rounds::Rounds,
     departure: hand_over::Departure,
+    repair: Option<repair::Repair>,
     out: Outbox,
     heartbeat_due: u64,
 }
@@ -81,6 +86,7 @@ impl Cluster {
             election: Election::default(),
             rounds: Default::default(),
             departure: Default::default(),
+            repair: None,
             out: Outbox {
                 effects: Default::default(),
                 act_due: now,

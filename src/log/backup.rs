@@ -11,6 +11,7 @@ use crate::merkle::file::{header, read_header};
 use crate::merkle::leaves::PIECE_LEN;
 use crate::merkle::tree::Tree;
 use crate::merkle::view::LeafView;
+use crate::quarantine::{KEPT_PREFIX, RESTORED_MARKER};
 use crate::snapshot::Snapshots;
 use crate::storage::disk::Owner;
 use crate::storage::{LogStore, OpenError};
@@ -22,8 +23,6 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use synod_wire::{Hash, Token};
 
-/// A file in a restored log directory. While it exists, the node must not vote without its owner's approval.
-pub const RESTORED_MARKER: &str = "restored";
 /// The extension of the directory that is being built.
 const DRAFT: &str = "restoring";
 /// The extension of the complete directory.
@@ -266,6 +265,7 @@ pub(crate) fn activate(live: &Path, owner: &Owner) -> Result<(), OpenError> {
         !Snapshots::open(live).is_stored() && LogStore::open(live, owner)?.last().is_none();
     let replace = || {
         if is_empty {
+            move_damaged_files(live, &staged)?;
             remove_dir(live)?;
             fs::rename(&staged, live)?;
             tracing::warn!("the log was restored from a backup");
@@ -279,6 +279,17 @@ pub(crate) fn activate(live: &Path, owner: &Owner) -> Result<(), OpenError> {
         sync_parent(live)
     };
     replace().map_err(failed)
+}
+
+/// They may hold writes that the backup lacks.
+fn move_damaged_files(from: &Path, to: &Path) -> io::Result<()> {
+    for file in fs::read_dir(from)? {
+        let name = file?.file_name();
+        if name.to_string_lossy().starts_with(KEPT_PREFIX) {
+            fs::rename(from.join(&name), to.join(&name))?;
+        }
+    }
+    File::open(to)?.sync_all()
 }
 
 fn array<const N: usize>(input: &mut dyn Read) -> io::Result<[u8; N]> {

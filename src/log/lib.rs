@@ -17,6 +17,7 @@ mod histogram;
 mod machines;
 mod merkle;
 mod operations;
+mod quarantine;
 mod raft;
 mod state;
 mod state_machine;
@@ -43,7 +44,7 @@ mod tests;
 pub use application::{Application, Handle, Proposal};
 pub use archive::manifest::Manifest;
 pub use archive::{ArchiveError, ArchiveStatus};
-pub use backup::{Backup, RESTORED_MARKER, RestoredLog};
+pub use backup::{Backup, RestoredLog};
 pub use confidence::Distrust;
 pub use fencing::{
     Before, Fence, FenceState, Mute, Now, Peer, Promise, Refusal, RequestHead, RequestKind,
@@ -67,6 +68,7 @@ pub use merkle::roots::Difference;
 pub use merkle::tree::{Tree, entry_leaf};
 pub use operations::error::OperationError;
 pub use operations::recorder::OperationId;
+pub use quarantine::RESTORED_MARKER;
 #[cfg(feature = "simulation")]
 #[doc(hidden)]
 pub use raft::SigningRule;

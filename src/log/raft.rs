@@ -16,6 +16,7 @@ mod changes;
 mod compaction;
 mod contradictions;
 mod cosign;
+mod damage;
 mod divergence;
 mod election;
 mod error;
@@ -43,6 +44,7 @@ mod reads;
 mod restriction;
 mod roster_check;
 mod rounds;
+mod scrub;
 mod signer;
 #[cfg(feature = "simulation")]
 mod simulated;
@@ -156,6 +158,8 @@ pub(crate) struct Inner {
     oversight: no_confidence::Oversight,
     divergence: Mutex<divergence::Divergence>,
     pruning: pruning::Pruning,
+    scrubber: scrub::Scrubber,
+    repair: damage::Repair,
     /// The snapshot that is being received.
     incoming: Arc<tokio::sync::Mutex<install::Incoming>>,
     closed: watch::Sender<bool>,
@@ -225,6 +229,8 @@ impl Log {
             oversight: no_confidence::Oversight::default(),
             divergence: Mutex::default(),
             pruning: pruning::Pruning::default(),
+            scrubber: scrub::Scrubber::default(),
+            repair: damage::Repair::default(),
             incoming: Arc::default(),
             closed: watch::Sender::default(),
         });
@@ -373,6 +379,7 @@ impl Log {
             // A panic there is already in the log output.
             let _ = runtime::spawn_blocking(move || snapshots.archive.close()).await;
             self.0.out.store.close().await;
+            self.0.store_repair_request().await;
         })
     }
 }
@@ -446,6 +453,7 @@ impl Inner {
         runtime::spawn(snapshot_signatures::collect(weak()));
         self.archive().started();
         runtime::spawn(archive::maintain(weak()));
+        runtime::spawn(scrub::run(weak()));
     }
 
     /// The highest id known to be committed, whether or not it is applied.

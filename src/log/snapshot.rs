@@ -122,6 +122,10 @@ impl Snapshots {
         self.exists(FILE) || self.exists(RELEASED_FILE)
     }
 
+    pub(crate) fn folder(&self) -> &dyn Folder {
+        &*self.folder
+    }
+
     pub fn path(&self) -> PathBuf {
         self.dir.join(*lock(&self.name))
     }
@@ -286,6 +290,10 @@ impl Snapshots {
             replaced.mark_replaced();
         }
     }
+}
+
+pub(crate) fn is_snapshot_file(name: &str) -> bool {
+    [FILE, RELEASED_FILE].contains(&name)
 }
 
 fn name_of(file: &SnapshotFile) -> io::Result<&'static str> {

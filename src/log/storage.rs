@@ -8,7 +8,8 @@ mod latency;
 pub mod space;
 mod tail;
 
-pub use damage::{OpenError, told};
+pub(crate) use damage::damaged;
+pub use damage::{OpenError, is_damage, told};
 pub use latency::CommitLatency;
 
 use crate::format::level::FeatureLevel;
@@ -63,6 +64,7 @@ struct Inner {
     cut: AtomicU64,
     reads: Arc<Semaphore>,
     commit_timer: CommitTimer,
+    damage: Mutex<Option<String>>,
 }
 
 /// A handle to the stored log. Clones are cheap and refer to the same log.
@@ -109,6 +111,7 @@ impl LogStore {
             cut: AtomicU64::new(0),
             reads: Arc::new(Semaphore::new(READS_MAX)),
             commit_timer: CommitTimer::default(),
+            damage: Mutex::default(),
         })))
     }
 
@@ -233,11 +236,56 @@ impl LogStore {
         self.0.disk.close().await;
     }
 
+    /// The first damage that a read has found.
+    pub(crate) fn damage(&self) -> Option<String> {
+        lock(&self.0.damage).clone()
+    }
+
+    /// Ignores an error that is no damage.
+    pub(crate) fn report_damage(&self, why: &io::Error) {
+        let mut known = lock(&self.0.damage);
+        if known.is_none() && is_damage(why) {
+            let what = known.insert(damage::describe(why));
+            tracing::error!(
+                "the log is damaged: {what}. The node repairs it once the other voters can do without it; check its disk"
+            );
+        }
+    }
+
+    /// Returns whether there was any.
+    pub(crate) fn forget_damage(&self) -> bool {
+        lock(&self.0.damage).take().is_some()
+    }
+
+    /// Reads the first of these entries from the disk, and returns the index after them. It blocks.
+    pub(crate) fn check_entries(
+        &self,
+        indexes: Range<u64>,
+        bytes_max: usize,
+    ) -> io::Result<Option<u64>> {
+        let records = self.0.disk.read(indexes.start, indexes.end, bytes_max);
+        let records = records.inspect_err(|why| self.report_damage(why))?;
+        Ok(records.last().map(|last| last.id.index + 1))
+    }
+
+    /// Checks that all files exist, and that the manifest is intact. It blocks.
+    pub(crate) fn check_files(&self) -> io::Result<()> {
+        self.0.disk.check_files()
+    }
+
+    /// Drops the durable records from memory, as many newer entries would.
+    #[cfg(feature = "simulation")]
+    pub(crate) fn evict_tail(&self) {
+        let unsynced = log_index(*self.0.durable.borrow());
+        lock(&self.0.shared).tail.keep(unsynced..);
+    }
+
     /// Reads consecutive records. It stops once it has read more than `bytes_max` from the disk.
     fn records(&self, start: u64, end: u64, bytes_max: usize) -> io::Result<Vec<Record>> {
         let (split, newer) = self.in_memory(start, end);
         let older = if start < split {
-            self.0.disk.read(start, split, bytes_max)?
+            let read = self.0.disk.read(start, split, bytes_max);
+            read.inspect_err(|why| self.report_damage(why))?
         } else {
             Vec::new()
         };

@@ -2,7 +2,6 @@
 //! carries out its effects.
 
 use crate::anchors::{Anchors, Stopping};
-use crate::bridge;
 use crate::contract_view::ContractView;
 use crate::host::{Concern, Warning};
 use crate::interface::{Output, Parts, Wake};
@@ -11,6 +10,7 @@ use crate::round_reports::{self, RoundReports};
 use crate::settings::Settings;
 use crate::shutdown::Shutdown;
 use crate::tasks::{Report, Tasks};
+use crate::{bridge, repair};
 use std::sync::Arc;
 use std::time::Duration;
 use synod_cluster::{Cluster, Effect, Ended, Event, Identity, Lifecycle, Notice};
@@ -269,9 +269,9 @@ impl Controller {
         }
         self.update_log(&raft);
         let ended = self.review(now, &raft);
-        self.ended = bridge::ending(&self.parts.log)
-            .or(ended)
-            .or(self.ended.take());
+        let Parts { log, host, .. } = &self.parts;
+        let ended = bridge::ending(log).or(ended).or(self.ended.take());
+        self.ended = ended.or_else(|| repair::advance(&mut self.cluster, log, &**host));
         let (host, view, replicas) = (&mut self.parts.host, &self.contract.view, raft.replicas());
         // The peers depend on the log's replicas only after a removal from the contract.
         if view.former.iter().any(|m| replicas.contains(&m.token))

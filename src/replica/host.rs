@@ -33,6 +33,9 @@ pub trait Host: Send + Sync {
     /// Records on disk that a log that was lost is complete again.
     fn end_refilling(&mut self) -> Result<(), String>;
 
+    /// Whether the wallet can pay for the registration after a restart, and for elections afterwards.
+    fn affords_restart(&self) -> bool;
+
     /// The next leader that an operator has asked for.
     fn take_successor(&mut self) -> Option<Token>;
     /// Tells a node that is leaving that the log no longer needs it.

@@ -13,6 +13,7 @@ mod controller;
 mod host;
 mod interface;
 mod probes;
+mod repair;
 mod round_reports;
 #[cfg(test)]
 mod sample;

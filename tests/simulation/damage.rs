@@ -29,10 +29,27 @@ impl World {
     /// [`Disk::damage`] on the disk that [`Self::power_off`] returns.
     ///
     /// A damaged disk counts as a lost one, and the damage may stay unnoticed until the next start. So this is within
-    /// the fault model only while all other disks are complete: none is damaged, stale or still being refilled. A cold
-    /// start before the repair is over needs at least four voters, or an owner.
+    /// the fault model only while all other disks are complete: none is damaged, stale or still being refilled. It lasts
+    /// until [`Self::until_repaired`] returns. A cold start before that needs at least four voters, or an owner.
     pub fn damage(&self, token: Token, file: LogFile, damage: Damage) -> bool {
         self.disk(token).damage(file, damage)
+    }
+
+    /// Makes a node scrub its files, and waits until it has caught up and finds no damage. It may restart meanwhile.
+    pub async fn until_repaired(&self, token: Token) {
+        let mut scrubbing = None;
+        let is_repaired = async || {
+            let Some(replica) = self.replica(token) else {
+                return false;
+            };
+            let (incarnation, passes) = (replica.peer.incarnation, replica.store.scrub());
+            scrubbing.take_if(|(of, _)| *of != incarnation);
+            // The pass that is under way may have begun before the damage.
+            passes >= scrubbing.get_or_insert((incarnation, passes + 2)).1
+                && replica.store.damage().is_none()
+                && replica.status().has_caught_up
+        };
+        self.until("the node is repaired", is_repaired).await;
     }
 }
 

@@ -67,6 +67,10 @@ impl Disk {
             .clone()
     }
 
+    pub fn has(&self, name: &str) -> bool {
+        self.names.lock().unwrap().contains_key(name)
+    }
+
     /// A separate disk, with what this one would hold if the power failed now.
     pub fn image(&self) -> Arc<Self> {
         let names = if chance(50) {

@@ -18,7 +18,7 @@ use synod_cluster::{Ended, Identity};
 use synod_etcd::Etcd;
 use synod_kv::{Kv, Namespaces};
 use synod_log::runtime::simulated::Host as _;
-use synod_log::{Application, Fence, Files, Handle, Mute, Peer, Settings};
+use synod_log::{Application, Fence, Files, Handle, Mute, Peer, RESTORED_MARKER, Settings};
 use synod_replica::{AnchorSettings, Controller, Genesis, Parts};
 use synod_wire::{
     Address, Authentic, ChainView, ClusterId, LogPosition, Message, SessionKey, Token, Wh,
@@ -170,9 +170,11 @@ pub async fn run(token: Token, process: Rc<Process>, disk: Arc<Disk>) {
 
 fn exit(replica: &Replica, ended: Ended) {
     tracing::info!("{ended:?}");
-    // The node sets a diverged log aside, and starts again.
+    // The node starts again. It sets a diverged log aside, and repairs a damaged one.
     if matches!(ended, Ended::Anew(_)) {
-        world().start(replica.peer.token, Arc::default());
+        let repairs = replica.store.damage().is_some() && !replica.store.needs_rebuild();
+        let disk = repairs.then(|| replica.machine.disk.image());
+        world().start(replica.peer.token, disk.unwrap_or_default());
     }
     replica.machine.state().ended = Some(ended);
     replica.process.kill();
@@ -191,7 +193,7 @@ fn identity(replica: &Replica, view: &ChainView) -> Identity {
         founder: marks.is_founding,
         session: replica.session.clone(),
         domain: DOMAIN,
-        lost: marks.is_refilling,
+        lost: marks.is_refilling || replica.machine.disk.has(RESTORED_MARKER),
         nonce: *replica.process.random_bytes().first_chunk().unwrap(),
         http: String::new(),
         held,

@@ -4,7 +4,6 @@
 
 mod chain;
 mod client;
-#[expect(dead_code, reason = "no scenario damages files yet")]
 mod damage;
 mod disk;
 mod faults;

@@ -11,6 +11,7 @@ use super::tree::Tree;
 use super::view::{LeafView, Newest};
 use crate::runtime::spawn_background;
 use crate::storage::folder::Folder;
+use crate::storage::is_damage;
 use crate::util::{lock, to_usize};
 use std::io;
 use std::ops::Range;
@@ -152,6 +153,18 @@ impl Leaves {
             .map_or(Ok(Vec::new()), |view| view.read(first, count))
     }
 
+    /// Adds the stored leaves that follow `tree`, up to `size` or as far as there are any. They are not verified.
+    pub(crate) fn extend(&self, mut tree: Tree, size: u64) -> io::Result<Tree> {
+        let view = self.view()?;
+        loop {
+            let leaves = view.read(tree.size() + 1, size - tree.size())?;
+            if leaves.is_empty() {
+                return Ok(tree);
+            }
+            leaves.into_iter().for_each(|leaf| tree.push_leaf(leaf));
+        }
+    }
+
     /// `None` while leaves are missing.
     pub fn complete_view(&self) -> io::Result<Option<LeafView>> {
         let is_complete = *self.missing.borrow() == 0;
@@ -229,6 +242,25 @@ impl Leaves {
         Ok(tree_before(&proof).root())
     }
 
+    /// As [`Self::root_at`], from a trusted tree and the leaves after it. Earlier leaves may be missing or wrong.
+    pub(crate) fn root_after(
+        &self,
+        base: Tree,
+        earlier: u64,
+        size: u64,
+        root: Hash,
+    ) -> Option<Hash> {
+        if !(base.size()..=size).contains(&earlier) {
+            return None;
+        }
+        let tree = self
+            .extend(base, earlier)
+            .ok()
+            .filter(|it| it.size() == earlier)?;
+        let found = tree.root();
+        (self.extend(tree, size).ok()?.root() == root).then_some(found)
+    }
+
     /// As [`Self::prove`], with the entry's leaf.
     pub fn checked_path(
         &self,
@@ -247,10 +279,12 @@ impl Leaves {
         let proven = self.path(index, size);
         match proven {
             Ok((leaf, proof)) if proof.root(leaf) == Some(root) => return Ok((leaf, proof)),
-            Err(NoRoot::Disk(why)) => return Err(disk(why)),
+            Err(NoRoot::Disk(why)) if !is_damage(&why) => return Err(disk(why)),
             Err(NoRoot::Pruned) => return Err(NoProof::Missing),
             // Roots that were computed from wrong leaves are wrong too.
-            Ok(_) | Err(NoRoot::Truncated) => *lock(&self.subtrees) = Subtrees::default(),
+            Ok(_) | Err(NoRoot::Truncated | NoRoot::Disk(_)) => {
+                *lock(&self.subtrees) = Subtrees::default()
+            }
         }
         tracing::warn!(file = %self.path.display(), "the stored leaves do not match the log's Merkle root; fetching them from peers");
         self.miss(size).map_err(disk)?;

@@ -9,6 +9,7 @@ use crate::format::snapshot::{Decoded, SnapshotHeader, SnapshotId};
 use crate::format::types::{LogEntry, Payload, log_index};
 use crate::machines::{Responses, State, View};
 use crate::merkle::roots::Roots;
+use crate::merkle::tree::Tree;
 use crate::runtime::spawn_blocking;
 use crate::snapshot::Snapshots;
 use crate::snapshot::file::{Draft, SnapshotFile};
@@ -35,6 +36,8 @@ pub(super) struct Applied {
     /// The same state machines without entries. It validates entries and decodes snapshots without the lock.
     pub schema: State,
     pub roots: Mutex<Roots>,
+    /// The tree of the snapshot that was loaded last. This process has computed all later leaves.
+    pub loaded_tree: Mutex<Tree>,
     pub checkpoints: Mutex<Recent>,
     /// The applier owns the sender, so that waiting tasks notice when Raft stops.
     pub index: watch::Receiver<u64>,
@@ -81,6 +84,7 @@ impl Applier {
             state: RwLock::new(schema.empty()),
             schema,
             roots: Mutex::default(),
+            loaded_tree: Mutex::default(),
             checkpoints: Mutex::default(),
             index: index.subscribe(),
             events: watch::Sender::default(),
@@ -148,6 +152,7 @@ impl Applier {
             self.store.continue_at(last, header.chain);
         }
         lock(&self.shared.roots).installed(id.index, state.log.tree.root());
+        lock(&self.shared.loaded_tree).clone_from(&state.log.tree);
         let mut live = write(&self.shared.state);
         let old = std::mem::replace(&mut *live, state);
         self.snapshots.archive.follow(&mut live.log.archive);
@@ -221,6 +226,26 @@ impl Applier {
                 commit(&snapshots, draft, encoded, header, previous);
                 drop(ticket);
             }));
+        Ok(())
+    }
+
+    /// Queues a snapshot of the current state, and leaves the schedule as it is.
+    pub(super) async fn save_unscheduled(&mut self, compacts: bool) -> io::Result<()> {
+        let view = self.view().await?;
+        // All drafts share one file.
+        self.snapshots.idle().await;
+        let (snapshots, index) = (Arc::clone(&self.snapshots), log_index(view.header.last));
+        let ticket = snapshots.queue.ticket();
+        let previous = match compacts {
+            true => index,
+            false => snapshots.subscribe().borrow().previous,
+        };
+        self.snapshots.queue.push(Job::new(index, index, move || {
+            let mut draft = snapshots.draft();
+            let encoded = view.write_to(&mut draft);
+            commit(&snapshots, draft, encoded, view.header.clone(), previous);
+            drop(ticket);
+        }));
         Ok(())
     }
 

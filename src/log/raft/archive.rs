@@ -263,7 +263,7 @@ impl Inner {
         self.log_state(|state| state.archive.block(number))
     }
 
-    fn read_block(&self, number: u64) -> Result<Arc<Vec<u8>>, ArchiveError> {
+    pub(super) fn read_block(&self, number: u64) -> Result<Arc<Vec<u8>>, ArchiveError> {
         let block = self.block(number).ok_or(ArchiveError::Missing(number))?;
         self.archive().read(block)
     }

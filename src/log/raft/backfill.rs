@@ -6,7 +6,7 @@
 use super::Inner;
 use super::network::CallError;
 use super::pacing::Pacer;
-use crate::fencing::Refusal;
+use crate::fencing::{Mute, Refusal};
 use crate::format::audit::{Audit, Finding};
 use crate::format::level::FeatureLevel;
 use crate::format::rpc::{Response, Rpc};
@@ -27,6 +27,8 @@ const SHORT_PIECES_MAX: u64 = 16;
 /// The pause after no member could supply the leaves. It doubles each time.
 const AGAIN_MIN: Duration = Duration::from_millis(100);
 const AGAIN_MAX: Duration = Duration::from_secs(60);
+/// A cold start may be waiting for the leaves.
+const AGAIN_RECOVERING_MAX: Duration = Duration::from_secs(2);
 
 /// Fetches missing leaves and prunes old ones, until the log is closed or dropped.
 pub(super) async fn serve(log: Weak<Inner>) {
@@ -59,6 +61,9 @@ async fn fill(log: Weak<Inner>) {
     while let Some(log) = log.upgrade() {
         let last_missing = *missing.borrow_and_update();
         if last_missing > 0 && !log.restore_leaves(last_missing, &mut target).await {
+            if log.out.fence.read(|it| it.mute != Mute::Unmuted) {
+                again = again.min(AGAIN_RECOVERING_MAX);
+            }
             drop(log);
             tokio::time::sleep(again).await;
             again = AGAIN_MAX.min(again * 2);
@@ -187,6 +192,11 @@ impl Inner {
             let sent = Instant::now();
             let count = PIECE_LEN.min((pacer.chunk_len(sent) / size_of::<Hash>()) as u64);
             let mut leaves = self.ask_piece(from, tree.size() + 1, count).await?;
+            if leaves.is_empty() {
+                // In a cold start no peer may have applied as much. This node's own later leaves may be intact.
+                tree = self.on_disk(move |file| file.extend(tree, size)).await?;
+                break;
+            }
             pacer.delivered(size_of_val(leaves.as_slice()), sent, Instant::now());
             short += u64::from((leaves.len() as u64) < count);
             leaves.truncate(to_usize(size - tree.size()));
@@ -212,7 +222,7 @@ impl Inner {
         }
     }
 
-    /// Fetches at least one leaf.
+    /// Empty if the peer lacks the first leaf.
     async fn ask_piece(&self, from: Token, first: u64, count: u64) -> Result<Vec<Hash>, String> {
         let office = self.out.fence.read(|s| (s.term, s.block));
         let rpc = Rpc::LeavesUpTo { first, count };
@@ -223,8 +233,8 @@ impl Inner {
             asked = self.out.call(from, office, None, rpc, PIECE_WITHIN).await;
         }
         match asked {
-            Ok(Response::Leaves(leaves)) if !leaves.is_empty() => Ok(leaves),
-            Ok(_) => Err(format!("the peer has no leaves from entry {first} on")),
+            Ok(Response::Leaves(leaves)) => Ok(leaves),
+            Ok(_) => Err("the peer sent something else".to_owned()),
             Err(why) => Err(why.into_reason()),
         }
     }

@@ -7,11 +7,13 @@ use super::membership::matched;
 use super::types::Types;
 use super::{Inner, Log};
 use crate::format::types::log_index;
+use crate::runtime::spawn_blocking;
 use crate::snapshot::SnapshotIndexes;
 use crate::util::lock;
 use openraft::RaftMetrics;
 use openraft::async_runtime::watch::WatchReceiver as _;
-use std::sync::Weak;
+use std::io;
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 use tokio::time::Instant;
 use tokio::time::{sleep, timeout};
@@ -75,7 +77,7 @@ struct Request {
 
 impl Inner {
     /// Takes one step, and returns whether more are needed.
-    async fn compact(&self, written: SnapshotIndexes, requested: &mut Request) -> bool {
+    async fn compact(self: &Arc<Self>, written: SnapshotIndexes, requested: &mut Request) -> bool {
         let metrics = self.metrics();
         let (known, purged) = (log_index(metrics.snapshot), log_index(metrics.purged));
         // Raft purges only what a snapshot that it knows covers.
@@ -130,11 +132,14 @@ impl Inner {
         keys.is_empty() || lock(&self.out.snapshots.signatures).signed_index(&keys) >= index
     }
 
-    async fn erase(&self, index: u64) {
+    async fn erase(self: &Arc<Self>, index: u64) {
         // This closes the older snapshots.
         self.hold_for_signed_snapshots();
         match self.out.store.rewrite().await {
-            Ok(()) => _ = self.erased.send_replace(index),
+            Ok(()) => {
+                self.erase_damaged_files().await;
+                self.erased.send_replace(index);
+            }
             Err(why) => {
                 tracing::warn!(%why, "cannot rewrite the log file; deleted data stays on the disk until that succeeds");
                 sleep(RETRY).await;
@@ -146,6 +151,10 @@ impl Inner {
     async fn purge_step(&self, from: u64, upto: u64) -> Result<u64, String> {
         let end = self.out.store.purge_step(from..upto).await;
         let end = end.map_err(|why| why.to_string())?;
+        // The purge reads this entry, and damage would stop Raft there.
+        let store = self.out.store.clone();
+        let last = spawn_blocking(move || store.check_entries(end - 1..end, 0)).await;
+        (last.map_err(io::Error::other).flatten()).map_err(|why| why.to_string())?;
         let purging = self.raft.trigger().purge_log(end - 1).await;
         purging.map(|()| end).map_err(|why| why.to_string())
     }

@@ -16,11 +16,13 @@ use crate::format::shared;
 use crate::format::types::{LogEntry, LogId, Membership, Payload, log_index, tokens};
 use crate::runtime::{system_ms, wall_ms};
 use crate::state::MembersRecord;
+use crate::storage::is_damage;
 use crate::util::lock;
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use openraft::async_runtime::watch::WatchReceiver as _;
 use std::collections::BTreeSet;
+use std::io;
 use std::sync::Arc;
 use synod_wire::{Hash, Token, TraceContext};
 use tokio::sync::{MutexGuard, oneshot};
@@ -301,6 +303,8 @@ async fn compare(
     let store = &log.out.store;
     let committed = log.committed();
     let cuts = |index: u64| committed.is_some_and(|c| index <= c.index);
+    // The chain hashes of later entries cover a damaged one, and the store never truncates it.
+    let may_skip = |why: &io::Error, index| is_damage(why) && cuts(index);
     let purged = store.purged();
     let below = |index: u64| Refusal::BelowCommit {
         index: index.saturating_add(1),
@@ -314,7 +318,11 @@ async fn compare(
         if cuts(prev.index) && Some(prev) > committed {
             return Err(below(prev.index));
         }
-        match store.id_at(prev.index).await.map_err(refuse_stopped)? {
+        let held = match store.id_at(prev.index).await {
+            Err(why) if may_skip(&why, prev.index) => None,
+            held => held.map_err(refuse_stopped)?,
+        };
+        match held {
             Some((id, hash)) if id == prev && hash != named => {
                 return Err(log.diverged(prev.index, from));
             }
@@ -330,7 +338,11 @@ async fn compare(
         if purged.is_some_and(|purged| index <= purged.index) {
             continue; // It is committed and compacted, so Raft skips it too.
         }
-        match store.holds(entry).await.map_err(refuse_stopped)? {
+        let held = match store.holds(entry).await {
+            Err(why) if may_skip(&why, index) => continue,
+            held => held.map_err(refuse_stopped)?,
+        };
+        match held {
             None => break, // The log ends here.
             Some((true, false)) => return Err(log.diverged(index, from)),
             Some((false, _)) if cuts(index) => return Err(below(index)),

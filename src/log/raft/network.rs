@@ -21,7 +21,7 @@ use crate::format::level::FeatureLevel;
 use crate::format::rpc::{AppendResponse, Request, Response, Rpc, decode, encode};
 use crate::format::types::LogId;
 use crate::snapshot::Snapshots;
-use crate::storage::LogStore;
+use crate::storage::{LogStore, damaged};
 use crate::util::{lock, read};
 use append::{Pipeline, Progress};
 use futures_util::future::BoxFuture;
@@ -33,8 +33,7 @@ use openraft::raft::{
     AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, StreamAppendError,
     StreamAppendResult, TransferLeaderRequest, TransferLeaderResponse, VoteRequest, VoteResponse,
 };
-use openraft::type_config::TypeConfigExt as _;
-use openraft::{EmptyNode, OptionalSend, StorageError};
+use openraft::{EmptyNode, OptionalSend};
 use std::future::Future;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
@@ -463,11 +462,12 @@ impl RaftNetworkV2<Types> for Connection {
         match sent {
             Ok(vote) => Ok(SnapshotResponse::new(vote.into())),
             Err(snapshot::Failure::Peer(why)) => Err(Unreachable::from_string(why).into()),
-            // Raft stops, and a node with a sound file takes over.
+            // This node hands over to one with an intact file.
             Err(snapshot::Failure::Disk(why)) => {
-                let path = self.out.snapshots.path();
-                let why = Types::err_from_string(format!("{}: {why}", path.display()));
-                Err(StorageError::read_snapshot(None, why).into())
+                let why = damaged(self.out.snapshots.path(), why.to_string());
+                self.out.store.report_damage(&why);
+                tokio::time::sleep(snapshot::RETRY_MAX).await;
+                Err(Unreachable::from_string(why).into())
             }
         }
     }

@@ -93,7 +93,12 @@ impl Log {
                 return replay(&out.store, fork, size);
             }
             let recent = lock(&out.applied.roots).at(size);
-            recent.map_or_else(|| out.snapshots.leaves.root_at(size, applied, root), Ok)
+            let leaves = &out.snapshots.leaves;
+            let proven = recent.map_or_else(|| leaves.root_at(size, applied, root), Ok);
+            proven.or_else(|why| {
+                let base = lock(&out.applied.loaded_tree).clone();
+                leaves.root_after(base, size, applied, root).ok_or(why)
+            })
         };
         Box::pin(async { spawn_blocking(compute).await.map_err(failed)? })
     }

@@ -45,6 +45,11 @@ impl SnapshotFile {
         Ok(bytes)
     }
 
+    /// Whether the file still has the hash and the length that a start expects.
+    pub(crate) fn has_prefix(&self) -> io::Result<bool> {
+        Ok(read_prefix(&*self.page)? == (self.id.hash, self.id.len))
+    }
+
     /// Its successor is durable.
     pub(super) fn mark_replaced(&self) {
         self.is_replaced.store(true, Ordering::Release);

@@ -3,6 +3,7 @@
 
 use crate::format::{LOG_FORMAT, LOG_FORMAT_WITH_SEGMENTS};
 use redb::{Database, Error};
+use rustix::io::Errno;
 use std::io;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::{Path, PathBuf};
@@ -61,8 +62,28 @@ pub enum OpenError {
 }
 
 /// Damage as an I/O error, because a read can find it at any time. [`told`] unwraps it.
-pub(super) fn damaged(path: PathBuf, what: String) -> io::Error {
+pub(crate) fn damaged(path: PathBuf, what: String) -> io::Error {
     io::Error::other(OpenError::Damaged { path, what })
+}
+
+/// Whether a read failed because of what is on the disk. A file system with checksums reports that as an I/O error.
+pub fn is_damage(why: &io::Error) -> bool {
+    let inner = why.get_ref();
+    if let Some(why) = inner.and_then(|it| it.downcast_ref::<Error>()) {
+        return matches!(why, Error::Corrupted(_))
+            || matches!(why, Error::Io(why) if is_damage(why));
+    }
+    inner.is_some_and(|it| matches!(it.downcast_ref(), Some(OpenError::Damaged { .. })))
+        || [io::ErrorKind::UnexpectedEof, io::ErrorKind::InvalidData].contains(&why.kind())
+        || matches!(Errno::from_io_error(why), Some(Errno::IO | Errno::BADMSG))
+}
+
+/// The file and what is wrong with it, without the advice of [`OpenError::Damaged`].
+pub(super) fn describe(why: &io::Error) -> String {
+    match why.get_ref().and_then(|it| it.downcast_ref()) {
+        Some(OpenError::Damaged { path, what }) => format!("{}: {what}", path.display()),
+        Some(_) | None => format!("cannot read the stored entries: {why}"),
+    }
 }
 
 /// Converts a redb error about the file at `path`.
@@ -70,9 +91,20 @@ pub fn told(path: &Path, why: Error) -> OpenError {
     let path = path.to_owned();
     match why {
         Error::Corrupted(what) => OpenError::Damaged { path, what },
-        Error::Io(why) => why.downcast().unwrap_or_else(|why| OpenError::Disk {
+        // Every release has written the same file format.
+        Error::UpgradeRequired(_) => OpenError::Damaged {
             path,
-            why: Error::Io(why).to_string(),
+            what: "the database has an unknown file format".to_owned(),
+        },
+        Error::Io(why) => why.downcast().unwrap_or_else(|why| match is_damage(&why) {
+            true => OpenError::Damaged {
+                path,
+                what: why.to_string(),
+            },
+            false => OpenError::Disk {
+                path,
+                why: Error::Io(why).to_string(),
+            },
         }),
         other => OpenError::Disk {
             path,

@@ -5,6 +5,8 @@ mod log_dir;
 mod marker;
 mod meta;
 mod migration;
+mod salvage;
+mod scrub;
 mod segment;
 mod segment_log;
 mod segments;
@@ -32,6 +34,8 @@ use synod_wire::{ClusterId, Hash, Token};
 use tokio::sync::oneshot;
 use writer::{Thread, Writer};
 
+pub(crate) use log_dir::is_log_file;
+pub(crate) use salvage::Salvage;
 #[cfg(test)]
 pub(crate) use table::journal::tests::written as released_journal;
 
@@ -115,6 +119,7 @@ pub struct Recovered {
 pub struct Disk {
     pub space: Arc<DiskSpace>,
     pub timings: Arc<Mutex<Timings>>,
+    dir: Arc<LogDir>,
     reader: Arc<Reader>,
     orders: SyncSender<(WriteOp, Flushed)>,
     /// The commit index, shared with the writer.
@@ -144,14 +149,7 @@ impl Disk {
         durable: impl Fn(Option<LogId>) + Send + 'static,
     ) -> Result<(Self, Recovered), OpenError> {
         let path = dir.join(FILE);
-        let dir = Arc::new(LogDir {
-            folder,
-            path: dir.to_owned(),
-            owner: owner.clone(),
-            options,
-            space: Arc::default(),
-            timings: Arc::default(),
-        });
+        let dir = Arc::new(LogDir::new(folder, dir, owner, options));
         let (store, found) = damage::named(&path, || Store::open(&dir))?;
         let (orders, queue) = sync_channel(QUEUE_LEN_MAX);
         let committed = Arc::new(Mutex::new(found.committed));
@@ -169,6 +167,7 @@ impl Disk {
         let disk = Self {
             timings: Arc::clone(&dir.timings),
             space: Arc::clone(&dir.space),
+            dir,
             reader,
             orders,
             committed,
@@ -212,6 +211,10 @@ impl Disk {
     /// Reads the stored records in `start..end`. It stops after more than `bytes_max`.
     pub fn read(&self, start: u64, end: u64, bytes_max: usize) -> io::Result<Vec<Record>> {
         self.reader.read(start..end, bytes_max)
+    }
+
+    pub(super) fn check_files(&self) -> io::Result<()> {
+        scrub::check_files(&self.dir, &self.reader)
     }
 
     /// Whether the entries are in segments, where a purge takes the same short time for any number of them.

@@ -13,7 +13,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use synod_api::types::AnchorStatus;
 use synod_chain::Wallet;
-use synod_cluster::Identity;
+use synod_cluster::{Identity, affords_restart};
 use synod_log::Log;
 use synod_replica::{
     AnchorSettings, AnchorState, Anchored, Concern, Controller, Host, Parts, Settings, Warning,
@@ -48,6 +48,7 @@ pub(super) fn controller(
             directory: Arc::clone(&setup.sockets.directory),
             anchor: setup.anchor,
             alerts: Alerts::default(),
+            wallet: Arc::clone(wallet),
         }),
         contracts: Arc::new(OnChain {
             chain: setup.chain.clone(),
@@ -67,6 +68,7 @@ struct NodeHost {
     directory: Arc<PeerDirectory>,
     anchor: Option<AnchorOptions>,
     alerts: Alerts,
+    wallet: Arc<Wallet>,
 }
 
 impl Host for NodeHost {
@@ -123,6 +125,12 @@ impl Host for NodeHost {
 
     fn end_refilling(&mut self) -> Result<(), String> {
         self.cx.disk.end_refilling().map_err(|why| why.to_string())
+    }
+
+    fn affords_restart(&self) -> bool {
+        let budget_wei = self.wallet.left_today();
+        (self.cx.status.look(|status| status.gas))
+            .is_some_and(|gas| affords_restart(gas.election_wei, gas.balance_wei, budget_wei))
     }
 
     fn take_successor(&mut self) -> Option<Token> {

@@ -104,7 +104,13 @@ impl Driver {
 
     fn check_log(&self) {
         let log = &self.replica.store;
-        if let Some(why) = log.status().fault {
+        let damage = log.damage().or(log.repaired_damage().map(str::to_owned));
+        let was_damaged = self.replica.machine.disk.marks.lock().unwrap().was_damaged;
+        if let Some(what) = damage.filter(|_| !was_damaged) {
+            self.world.history.fail(Property::Durability, what);
+        }
+        // Damage can stop Raft. Only a fork also stops the log itself.
+        if let Some(why) = log.status().fault.filter(|_| !was_damaged).or(log.fault()) {
             self.world.history.fail(Property::Agreement, why);
         }
         if let Some(anchor) = self.world.chain.anchor.get() {
@@ -225,6 +231,7 @@ impl Driver {
             round: cluster.round(),
             can_elect_without_chain: cluster.can_elect_without_chain(),
             stall: cluster.stall(),
+            repair: cluster.repair_step(),
         };
     }
 

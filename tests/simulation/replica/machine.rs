@@ -9,7 +9,9 @@ use futures_util::FutureExt as _;
 use futures_util::future::{BoxFuture, ready};
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard};
-use synod_cluster::{Ended, Notice, Stall};
+use synod_cluster::{Ended, Notice, RepairStep, Stall};
+use synod_log::RESTORED_MARKER;
+use synod_log::storage::folder::Folder as _;
 use synod_proof::{Checkpoint, Signature};
 use synod_replica::{AnchorState, Anchored, Concern, Contracts, ElectError, Transaction, Warning};
 use synod_wire::{Certificate, ChainView, Hash, Incarnation, Term, Token};
@@ -29,6 +31,7 @@ pub struct State {
     pub status: Status,
     pub peers: BTreeMap<Token, PeerEntry>,
     pub is_blind: bool,
+    pub lacks_gas_to_restart: bool,
     /// When the chain is read next, in the simulation's time.
     pub poll_due_ms: u64,
     /// The last block that was read, and its anchor.
@@ -46,6 +49,7 @@ pub struct State {
 pub struct Status {
     pub has_caught_up: bool,
     pub stall: Option<Stall>,
+    pub repair: Option<RepairStep>,
     pub round: u64,
     pub can_elect_without_chain: bool,
     pub leader: Option<Token>,
@@ -148,7 +152,11 @@ impl synod_replica::Host for Host {
 
     fn end_refilling(&mut self) -> Result<(), String> {
         self.0.disk.marks.lock().unwrap().is_refilling = false;
-        Ok(())
+        (self.0.disk.remove(RESTORED_MARKER)).map_err(|why| why.to_string())
+    }
+
+    fn affords_restart(&self) -> bool {
+        !self.0.state().lacks_gas_to_restart
     }
 
     fn take_successor(&mut self) -> Option<Token> {

@@ -73,6 +73,21 @@ fn leaves_move_to_the_file_between_snapshots_and_stay_provable() {
 }
 
 #[test]
+fn a_root_after_a_trusted_tree_needs_only_the_later_leaves() {
+    let dir = TempDir::new().unwrap();
+    let (leaves, mut trees) = (open(dir.path()), vec![Tree::default()]);
+    for index in 1..=20_u64 {
+        let mut tree = trees.last().unwrap().clone();
+        tree.push(&[&index.to_be_bytes()]);
+        leaves.push(index, if index == 5 { Hash::ZERO } else { tree.last() });
+        trees.push(tree);
+    }
+    let root = |base: usize, at| leaves.root_after(trees[base].clone(), at, 20, trees[20].root());
+    assert_eq!(root(5, 12), Some(trees[12].root()));
+    assert_eq!([root(4, 12), root(5, 4), root(5, 21)], [None; 3]);
+}
+
+#[test]
 fn a_damaged_or_truncated_file_gives_no_proofs_until_it_is_repaired() {
     let dir = TempDir::new().unwrap();
     let (leaves, tree) = grown(dir.path());

@@ -17,7 +17,7 @@ use tokio::time::Instant;
 
 /// The first pause after a failure. It doubles each time.
 const RETRY_MIN: Duration = Duration::from_millis(25);
-const RETRY_MAX: Duration = Duration::from_secs(1);
+pub(super) const RETRY_MAX: Duration = Duration::from_secs(1);
 /// The deadline for the announcement, which the receiver checks with other members, and for the last chunk, which it
 /// answers after the installation.
 const ANSWER_WITHIN: Duration = Duration::from_secs(30);
@@ -222,7 +222,7 @@ fn verify(file: &SnapshotFile) -> io::Result<()> {
     match found == expected {
         true => Ok(()),
         false => Err(io::Error::other(format!(
-            "the snapshot file is damaged: checksum {expected} expected, found {found}"
+            "checksum {expected} expected, found {found}"
         ))),
     }
 }

@@ -11,6 +11,7 @@ mod model;
 mod newcomer;
 mod partial;
 mod pruning;
+mod repair;
 mod whole;
 
 use crate::FeatureLevel;

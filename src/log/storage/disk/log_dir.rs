@@ -11,7 +11,7 @@ use crate::util::lock;
 use redb::Error::Corrupted;
 use redb::{Database, ReadableTable, StorageBackend, WriteTransaction};
 use std::io;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex};
 use synod_wire::{ClusterId, Hash, Token};
 use tokio::time::Instant;
@@ -29,13 +29,41 @@ pub(super) struct LogDir {
     pub options: Options,
     pub space: Arc<DiskSpace>,
     pub timings: Arc<Mutex<Timings>>,
+    /// The last transaction of the manifest. The lock is held while the file changes.
+    pub manifest_epoch: Mutex<u64>,
 }
 
 pub(super) fn segment_name(number: u64) -> String {
     format!("{SEGMENT_PREFIX}{number:08}")
 }
 
+pub(super) fn is_segment(name: &str) -> bool {
+    name.starts_with(SEGMENT_PREFIX)
+}
+
+/// Whether the file holds entries, or lists those that do.
+pub(crate) fn is_log_file(name: &str) -> bool {
+    [FILE, DRAFT].contains(&name) || is_segment(name)
+}
+
 impl LogDir {
+    pub(super) fn new(
+        folder: Arc<dyn Folder>,
+        path: &Path,
+        owner: &Owner,
+        options: Options,
+    ) -> Self {
+        Self {
+            folder,
+            path: path.to_owned(),
+            owner: owner.clone(),
+            options,
+            space: Arc::default(),
+            timings: Arc::default(),
+            manifest_epoch: Mutex::default(),
+        }
+    }
+
     /// The numbers of the segment files that exist.
     pub(super) fn segment_numbers(&self) -> io::Result<Vec<u64>> {
         let number = |name: &String| {

@@ -14,8 +14,7 @@ use crate::storage::folder::Page;
 use crate::storage::space::DiskSpace;
 use crate::util::to_usize;
 use cursor::{Cursor, Position};
-pub(super) use header::HEADER_LEN;
-use header::Header;
+pub(super) use header::{HEADER_LEN, Header};
 use serde::{Deserialize, Serialize};
 use std::io::{self, IoSlice};
 use std::ops::Range;
@@ -216,7 +215,12 @@ impl Segment {
         let mark = marks.iter().chain([end]).rfind(|mark| mark.index <= index);
         let mut cursor = Cursor::new(&*self.file, *salt, *mark.unwrap_or(start), end.offset);
         while cursor.position.index < index.min(end.index) {
-            cursor.skip()?.map_err(|why| self.damaged(why))?;
+            // Damage to an earlier entry must not stop a truncation or a purge.
+            if let Err(why) = cursor.skip()?
+                && !(cursor.skip_damage()? && cursor.position.index <= index)
+            {
+                return Err(self.damaged(why));
+            }
         }
         Ok(cursor)
     }

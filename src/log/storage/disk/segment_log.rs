@@ -271,6 +271,7 @@ impl SegmentLog {
         old.segments
             .retain(|number, _| !self.stored.segments.contains_key(number));
         let (dir, dropped) = (&self.dir, old.segments);
+        let mut epoch = lock(&dir.manifest_epoch);
         dir.transact(&self.db, |txn| {
             let mut rows = txn.open_table(SEGMENTS)?;
             for segment in changed {
@@ -281,6 +282,8 @@ impl SegmentLog {
             }
             self.meta.write(txn, Entries::InSegments, &dir.owner.layout)
         })?;
+        *epoch = self.meta.epoch;
+        drop(epoch);
         self.stored.at = Instant::now();
         lock(&self.published).clone_from(&self.segments);
         // The files are still open, so this only removes their names.

@@ -51,6 +51,12 @@ impl Reader {
         segments.read(indexes, bytes_max)
     }
 
+    pub(super) fn segment_numbers(&self) -> Vec<u64> {
+        let numbers =
+            |it: &Arc<Mutex<Segments>>| lock(it).list.iter().map(|it| it.number).collect();
+        self.segments.get().map(numbers).unwrap_or_default()
+    }
+
     pub(super) fn has_segments(&self) -> bool {
         self.segments.get().is_some()
     }
@@ -60,8 +66,14 @@ impl Store {
     /// Also completes a migration that is due.
     pub(super) fn open(dir: &Arc<LogDir>) -> Result<(Self, Recovered), OpenError> {
         let told = |why| damage::told(&dir.path.join(FILE), why);
-        let (db, file) = dir.open_database().map_err(told)?;
-        let entries = dir.check_owner(&db)?;
+        let (mut db, file) = dir.open_database().map_err(told)?;
+        // A flipped bit must not pass for another owner or format.
+        let entries = dir.check_owner(&db).map_err(|refusal| {
+            match damage::check_pages(&mut db).map_err(told) {
+                Err(damaged @ OpenError::Damaged { .. }) => damaged,
+                Ok(()) | Err(_) => refusal,
+            }
+        })?;
         let open = || {
             let (dir, reader) = (Arc::clone(dir), Arc::<Reader>::default());
             let log = match entries {

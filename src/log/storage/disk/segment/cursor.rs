@@ -9,6 +9,8 @@ use std::io;
 use synod_wire::Hash;
 
 const READ_AHEAD_BYTES: u64 = 16 << 10;
+/// Two numbers of up to ten bytes.
+const LOG_ID_LEN_MAX: u64 = 20;
 
 /// The outer error is the disk's. The inner one says which bytes are invalid.
 pub(super) type Checked<T> = io::Result<Result<T, String>>;
@@ -55,6 +57,31 @@ impl<'a> Cursor<'a> {
     /// Passes a record without reading its entry.
     pub(super) fn skip(&mut self) -> Checked<()> {
         Ok(self.header()?.map(|header| self.position.advance(&header)))
+    }
+
+    /// Moves from an unreadable header to the next record that can be verified. That is the second one after it, because
+    /// a record is checked against the hash in the previous header. Returns whether there is such a record.
+    pub(super) fn skip_damage(&mut self) -> io::Result<bool> {
+        let (salt, limit) = (self.salt, self.limit);
+        for offset in self.position.offset + 1..limit {
+            let bytes = self.bytes(offset, HEADER_LEN as u64 + LOG_ID_LEN_MAX)?;
+            if bytes.starts_with(&salt.to_be_bytes())
+                && let Some(header) = Header::parse(bytes, offset)
+                && header.record_len() < limit - offset
+                && let Ok(id) = postcard::from_bytes::<LogId>(&bytes[HEADER_LEN..])
+            {
+                let next = Position {
+                    index: id.index.saturating_add(1),
+                    offset: offset + header.record_len(),
+                    before: header.hash,
+                };
+                if Cursor::new(self.file, salt, next, limit).record()?.is_ok() {
+                    self.position = next;
+                    return Ok(true);
+                }
+            }
+        }
+        Ok(false)
     }
 
     pub(super) fn record(&mut self) -> Checked<(Header, Record)> {

@@ -13,7 +13,7 @@ const NUMBERS_LEN: usize = 6 * 8;
 const FIELDS_LEN: usize = NUMBERS_LEN + 32;
 pub(crate) const HEADER_LEN: usize = FIELDS_LEN + 8;
 
-pub(super) struct Header {
+pub(crate) struct Header {
     /// Random for each segment. Clients never see it, so no value can pass for a header.
     pub salt: u64,
     /// The length of the entry.
@@ -44,7 +44,7 @@ impl Header {
     }
 
     /// `None` unless `bytes` begin with a header that was written at this offset.
-    pub(super) fn parse(bytes: &[u8], at: u64) -> Option<Self> {
+    pub(crate) fn parse(bytes: &[u8], at: u64) -> Option<Self> {
         let (fields, check) = bytes.get(..HEADER_LEN)?.split_at(FIELDS_LEN);
         let numbers = fields.as_chunks::<8>().0.first_chunk::<6>()?;
         let [salt, len, synced, epoch, term, index] = numbers.map(u64::from_be_bytes);
@@ -59,7 +59,7 @@ impl Header {
     }
 
     /// The length of the header and its entry.
-    pub(super) fn record_len(&self) -> u64 {
+    pub(crate) fn record_len(&self) -> u64 {
         self.len.saturating_add(HEADER_LEN as u64)
     }
 }

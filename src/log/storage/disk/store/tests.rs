@@ -58,6 +58,7 @@ impl Model {
 fn run(seed: u64) {
     let temp = tempfile::tempdir().unwrap();
     let dir = Arc::new(LogDir {
+        manifest_epoch: Default::default(),
         folder: Arc::new(Directory(temp.path().to_owned())),
         path: temp.path().to_owned(),
         owner: owner(Token(1)),

@@ -1,0 +1,165 @@
+//! What a running node does while its log's files are damaged.
+//!
+//! A repair needs a restart, after which the node counts as one that lost its disk. Until then it can still vote, and
+//! the others may need that. So it first hands over, and restarts only once they have a quorum without it.
+
+use crate::Cluster;
+use crate::view::{View, majority};
+use synod_wire::Token;
+
+/// The pause after a hand-over. It doubles, because the successor may be unable to win, or damaged too.
+const HAND_OVER_PAUSE_MIN_MS: u64 = 15_000;
+const HAND_OVER_PAUSE_MAX_MS: u64 = 3_600_000;
+const TURN_MIN_MS: u64 = 1_000;
+
+/// What the core needs to know about a damaged log.
+#[doc(hidden)]
+#[derive(Clone, Copy, Debug)]
+pub struct Damage {
+    /// Raft has stopped for good, so the node is of no use to the others.
+    pub has_stopped_raft: bool,
+    /// The node has the gas for another registration.
+    pub affords_restart: bool,
+}
+
+/// What a node with a damaged log is doing about it.
+#[doc(hidden)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum RepairStep {
+    /// It leads, and hands over to a voter that keeps up.
+    HandingOver,
+    /// The other voters are not yet a quorum with a leader and every committed entry.
+    WaitingForPeers,
+    /// It could not register again, because it cannot reach the chain.
+    WaitingForChain,
+    /// It could not register again, because it lacks gas.
+    WaitingForGas,
+    /// It sets the files aside and starts again.
+    Restarting,
+}
+
+pub(crate) struct Repair {
+    step: RepairStep,
+    found: Progress,
+    hand_over_due: u64,
+    hand_over_pause_ms: u64,
+    /// Since when the others have been a quorum.
+    spare: Option<Progress>,
+}
+
+/// A time, and this node's commit index then.
+#[derive(Clone, Copy)]
+struct Progress {
+    at: u64,
+    committed: u64,
+}
+
+impl Progress {
+    fn of(view: &View) -> Self {
+        let (at, committed) = (view.now, view.raft.committed);
+        Self { at, committed }
+    }
+
+    fn is_held_by(self, view: &View, token: Token) -> bool {
+        token != view.me.token
+            && view.is_present(token)
+            && view.position_of(token).index >= self.committed
+    }
+}
+
+impl Cluster {
+    /// Call this after each tick.
+    #[doc(hidden)]
+    pub fn set_damage(&mut self, damage: Option<Damage>) {
+        let (Some(damage), repair) = (damage, self.repair.take()) else {
+            return;
+        };
+        let mut repair = repair.unwrap_or(Repair {
+            step: RepairStep::WaitingForPeers,
+            found: Progress::of(&self.view),
+            hand_over_due: 0,
+            hand_over_pause_ms: HAND_OVER_PAUSE_MIN_MS,
+            spare: None,
+        });
+        // A node that is about to exit for good must not register again.
+        let is_spare = (self.is_spare(&mut repair) || damage.has_stopped_raft)
+            && !self.departure.is_departing()
+            && (self.view.member(self.view.me.token)).is_some_and(|it| it.active);
+        repair.step = match self.hand_over_damaged(&mut repair) {
+            true => RepairStep::HandingOver,
+            false if !is_spare => RepairStep::WaitingForPeers,
+            false if self.view.chain_silent => RepairStep::WaitingForChain,
+            false if !damage.affords_restart => RepairStep::WaitingForGas,
+            false => RepairStep::Restarting,
+        };
+        self.repair = Some(repair);
+    }
+
+    /// `None` unless the log is damaged.
+    #[doc(hidden)]
+    pub fn repair_step(&self) -> Option<RepairStep> {
+        self.repair.as_ref().map(|it| it.step)
+    }
+
+    /// Whether the log is damaged, and no voter that is present has what was committed when that was found.
+    #[doc(hidden)]
+    pub fn holds_last_copy(&self) -> bool {
+        let view = &self.view;
+        self.repair.as_ref().is_some_and(|Repair { found, .. }| {
+            let mut voters = view.all_voters().into_iter();
+            view.now - found.at >= turn_ms(view) && !voters.any(|it| found.is_held_by(view, it))
+        })
+    }
+
+    /// Returns whether this node leads and has a successor.
+    fn hand_over_damaged(&mut self, repair: &mut Repair) -> bool {
+        let (view, now) = (&self.view, self.view.now);
+        let fits = |&it: &Token| {
+            it != view.me.token && view.may_lead(it) && self.leadership.transfer.keeps_up(view, it)
+        };
+        let successor = view.seats().into_iter().rfind(fits);
+        let Some(to) = successor.filter(|_| self.in_office()) else {
+            return false;
+        };
+        if now >= repair.hand_over_due {
+            repair.hand_over_due = now + repair.hand_over_pause_ms;
+            repair.hand_over_pause_ms = HAND_OVER_PAUSE_MAX_MS.min(2 * repair.hand_over_pause_ms);
+            self.move_leader(to);
+        }
+        true
+    }
+
+    /// Whether the others have had a leader and a quorum for a while, and hold what was committed before that.
+    fn is_spare(&self, repair: &mut Repair) -> bool {
+        let (view, me) = (&self.view, self.view.me.token);
+        let is_quorum = |counts: &dyn Fn(Token) -> bool| {
+            majority(&view.seats(), counts) && view.raft_majority(counts)
+        };
+        let is_ready = |it| {
+            let beat = view.peers.heartbeat(it);
+            it != me
+                && view.peers.is_alive(it)
+                && view.may_elect(it)
+                && beat.is_some_and(|it| !it.muted && it.term == view.highest_term())
+        };
+        let is_led = (view.leader()).is_some_and(|it| is_ready(it) && view.claims_quorum(it));
+        if !is_led || self.leader_gone() || !is_quorum(&is_ready) {
+            repair.spare = None;
+            return false;
+        }
+        let since = *repair.spare.get_or_insert(Progress::of(view));
+        // Lower ids go first, so that two nodes that have waited for the same event do not both restart.
+        let turns = 1 + view.seats().range(..me).count() as u64;
+        if view.now - since.at < turns * turn_ms(view) {
+            return false;
+        }
+        let is_held = is_quorum(&|it| is_ready(it) && since.is_held_by(view, it));
+        repair.spare = is_held.then_some(since);
+        is_held
+    }
+}
+
+/// Long enough for a heartbeat to arrive, or for its absence to be noticed.
+fn turn_ms(view: &View) -> u64 {
+    view.fail_ms().max(TURN_MIN_MS)
+}

@@ -1,0 +1,108 @@
+//! A running log whose files are damaged. Raft goes on: the state, the vote and the ids of all entries are in memory,
+//! so the node can still append and vote. It only cannot send some entries or its snapshot.
+//!
+//! The node decides when the others can do without it. It then asks for a repair and starts again.
+
+use super::{Inner, Log};
+use crate::quarantine;
+use crate::runtime::{spawn, spawn_blocking};
+use std::io;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, OnceLock};
+
+#[derive(Default)]
+pub(super) struct Repair {
+    /// The damage that this start has set aside.
+    found_at_start: OnceLock<String>,
+    is_requested: AtomicBool,
+    has_saved_state: AtomicBool,
+}
+
+impl Log {
+    /// What is damaged in the files that the log is running on.
+    #[doc(hidden)]
+    pub fn damage(&self) -> Option<String> {
+        self.0.out.store.damage()
+    }
+
+    /// The damage that was set aside when the log was opened.
+    #[doc(hidden)]
+    pub fn repaired_damage(&self) -> Option<&str> {
+        self.0.repair.found_at_start.get().map(String::as_str)
+    }
+
+    pub(crate) fn set_repaired_damage(&self, what: String) {
+        self.0.repair.found_at_start.get_or_init(|| what);
+    }
+
+    /// Makes the log read its durable entries from the disk, as it does once they are old.
+    #[cfg(feature = "simulation")]
+    #[doc(hidden)]
+    pub fn evict_tail(&self) {
+        self.0.out.store.evict_tail();
+    }
+
+    /// Makes the next start set the files aside, provided that the log is closed first.
+    #[doc(hidden)]
+    pub fn request_repair(&self) {
+        self.0.repair.is_requested.store(true, Ordering::Relaxed);
+    }
+
+    /// Writes a snapshot from memory, once for each case of damage. No other node takes one at that index, and so none
+    /// can confirm it to a third. Call it only if this node may hold the last copy.
+    #[doc(hidden)]
+    pub fn save_state(&self) {
+        if self.0.repair.has_saved_state.swap(true, Ordering::Relaxed) {
+            return;
+        }
+        // Any other voter may need the older entries, because it could not install this snapshot.
+        let compacts = self.status().needed.into_iter().eq([self.0.token]);
+        let raft = self.0.raft.clone();
+        spawn(async move {
+            let saving = raft.with_state_machine(move |it| Box::pin(it.save_unscheduled(compacts)));
+            if let Err(why) = saving.await.map_err(io::Error::other).flatten() {
+                tracing::warn!(%why, "cannot save the state beside the damaged log; take a backup before this node stops");
+            }
+        });
+    }
+}
+
+impl Inner {
+    pub(super) fn forget_damage(&self) {
+        if self.out.store.forget_damage() {
+            tracing::info!("the log's files are intact again");
+            self.repair.has_saved_state.store(false, Ordering::Relaxed);
+        }
+    }
+
+    /// Call it after the log's last write.
+    pub(super) async fn store_repair_request(&self) {
+        let is_requested = self.repair.is_requested.load(Ordering::Relaxed);
+        let Some(reason) = self.out.store.damage().filter(|_| is_requested) else {
+            return;
+        };
+        let snapshots = Arc::clone(&self.out.snapshots);
+        let storing = spawn_blocking(move || quarantine::request(snapshots.folder(), &reason));
+        if let Err(why) = storing.await.map_err(io::Error::other).flatten() {
+            tracing::warn!(%why, "cannot mark the log as damaged; the next start checks it again");
+        }
+    }
+
+    /// Deletes the damaged files if the peers have everything that they held. It blocks.
+    pub(super) fn discard_damaged_files(&self) -> io::Result<()> {
+        // They may be the only record of writes that a recovery has given up.
+        match self.log_state(|state| state.recoveries) {
+            0 => quarantine::discard_if_caught_up(self.out.snapshots.folder()),
+            _ => Ok(()),
+        }
+    }
+
+    /// The damaged files hold deleted data too.
+    pub(super) async fn erase_damaged_files(self: &Arc<Self>) {
+        let log = Arc::clone(self);
+        let erasing = spawn_blocking(move || log.discard_damaged_files());
+        if let Err(why) = erasing.await.map_err(io::Error::other).flatten() {
+            tracing::warn!(%why, "cannot delete the damaged files that were set aside");
+        }
+    }
+}

@@ -1,0 +1,21 @@
+//! Connects the core's rules for a damaged log to the log.
+
+use crate::host::Host;
+use synod_cluster::{Cluster, Damage, Ended, RepairStep};
+use synod_log::Log;
+
+/// Returns the end of this incarnation once it should start again to repair its log.
+pub(crate) fn advance(cluster: &mut Cluster, log: &Log, host: &dyn Host) -> Option<Ended> {
+    let damage = log.damage();
+    cluster.set_damage(damage.as_ref().map(|_| Damage {
+        has_stopped_raft: log.stop_reason().is_some(),
+        affords_restart: host.affords_restart(),
+    }));
+    if cluster.holds_last_copy() {
+        log.save_state();
+    }
+    let what = damage.filter(|_| cluster.repair_step() == Some(RepairStep::Restarting))?;
+    log.request_repair();
+    tracing::warn!("restarting to repair the damaged log");
+    Some(Ended::Anew(format!("the log needs a repair: {what}")))
+}

@@ -1,0 +1,294 @@
+//! A node's files are damaged. It repairs them from its peers, and the cluster goes on writing.
+
+use super::passes;
+use super::recovery::{needs_owners, restarts};
+use crate::client::Client;
+use crate::damage::Damage::{Cut, Delete, Flip};
+use crate::damage::LogFile::{Leaves, Manifest, NewestSegment, Segment, Snapshot};
+use crate::faults::power_cycle;
+use crate::scheduler::{now_ms, sleep_ms, spawn};
+use crate::world::{Config, World};
+use synod_cluster::RepairStep;
+use synod_wire::{Incarnation, Token};
+
+const KEPT_MANIFEST: &str = "damaged.1.log.redb";
+
+fn compacting(config: Config) -> Config {
+    Config {
+        snapshot_after_bytes: 4 << 10,
+        ..config
+    }
+}
+
+async fn write(world: &World, count: usize) {
+    let client = Client::at(world.leader());
+    for _ in 0..count {
+        drop(client.put("key", 200, 0).await);
+    }
+}
+
+fn incarnation(world: &World, node: Token) -> Incarnation {
+    world.chain.view().member(node).unwrap().incarnation
+}
+
+async fn until_step(world: &World, node: Token, step: RepairStep) {
+    let replica = world.replica(node).unwrap();
+    replica.store.scrub();
+    let has_reached = async || replica.status().repair == Some(step);
+    world.until(&format!("{step:?}"), has_reached).await;
+}
+
+/// Stops a follower, and damages an entry that it lacks on the leader's disk. Returns the three nodes by role.
+async fn damage_what_a_follower_needs(world: &World) -> [Token; 3] {
+    let nodes @ [leader, away, _] = world.by_role().try_into().unwrap();
+    world.shut_down(away).await;
+    write(world, 30).await;
+    world.replica(leader).unwrap().store.evict_tail();
+    assert!(world.damage(leader, Segment(1), Flip(30)));
+    nodes
+}
+
+#[test]
+fn a_leader_that_cannot_read_an_entry_for_a_restarted_follower_hands_over_and_then_repairs_itself()
+{
+    passes(Config::shipped(), async |world| {
+        let [leader, away, other] = damage_what_a_follower_needs(world).await;
+        let (damaged, began) = (world.replica(leader).unwrap(), now_ms());
+        world.start(away, world.copy_disk(away));
+        world.write_through(away).await;
+        assert!(now_ms() - began < 10_000);
+        assert!(damaged.store.damage().is_some() && world.leader() == other);
+        world.until_ended(&damaged).await;
+        assert!(world.has_caught_up(away));
+        world.verify().await;
+        assert!(world.disk(leader).has(KEPT_MANIFEST));
+        assert_eq!(incarnation(world, leader), Incarnation(2));
+        assert_eq!(restarts(world, away), (0, 0));
+    });
+}
+
+mod slow {
+    use super::*;
+
+    #[test]
+    #[ignore = ".ci/run"]
+    fn a_damaged_leader_that_is_an_entry_ahead_needs_no_owner() {
+        passes(Config::shipped(), async |world| {
+            let [leader, away, other] = damage_what_a_follower_needs(world).await;
+            world.network.isolate(&[other]);
+            spawn(async move { drop(Client::at(leader).put("ahead", 8, 0).await) });
+            world.start(away, world.copy_disk(away));
+            let log = |node| world.replica(node).unwrap().store.clone();
+            let has_noticed = async || log(leader).damage().is_some();
+            world
+                .until("the leader finds the damage", has_noticed)
+                .await;
+            assert!(log(leader).status().position > log(other).status().position);
+            world.network.heal();
+            world.until_repaired(leader).await;
+            world.verify().await;
+            assert_eq!(restarts(world, away).1, 0);
+        });
+    }
+
+    #[test]
+    #[ignore = ".ci/run"]
+    fn a_cold_start_of_four_or_five_does_without_the_damaged_disk() {
+        // Without its manifest, the damaged log is still the longest.
+        for (nodes, file, damage) in [
+            (4, NewestSegment, Flip(50)),
+            (5, NewestSegment, Flip(50)),
+            (4, Manifest, Delete),
+        ] {
+            let config = Config {
+                nodes,
+                ..Config::shipped()
+            };
+            passes(config, async move |world| {
+                write(world, 5).await;
+                let damaged = world.leader();
+                world.network.isolate(&[damaged]);
+                spawn(async move { drop(Client::at(damaged).put("ahead", 8, 0).await) });
+                sleep_ms(100).await;
+                assert!(world.damage(damaged, file, damage));
+                power_cycle(world, &world.tokens(), 0).await;
+                world.network.heal();
+                world.verify().await;
+                assert!(
+                    world
+                        .replica(damaged)
+                        .unwrap()
+                        .store
+                        .repaired_damage()
+                        .is_some()
+                );
+                assert_eq!(restarts(world, damaged), (1, 0));
+            });
+        }
+    }
+
+    /// The anchor lies before the snapshot, and only the node with the bad leaves has the longest log.
+    #[test]
+    #[ignore = ".ci/run"]
+    fn bad_leaves_on_the_longest_log_do_not_block_a_cold_start() {
+        let config = Config {
+            anchor_interval_ms: Some(3_600_000),
+            ..compacting(Config::deployed())
+        };
+        passes(config, async |world| {
+            let is_anchored = async || world.chain.anchor.get().is_some();
+            world.until("the first anchor", is_anchored).await;
+            world.compact_logs().await;
+            sleep_ms(500).await;
+            let [leader, first, second] = world.by_role().try_into().unwrap();
+            // The followers stop before they record that the last write is committed.
+            world.write_through(leader).await;
+            let mut disks = Vec::from([first, second].map(|it| (it, world.power_off(it))));
+            spawn(async move { drop(Client::at(leader).put("ahead", 8, 0).await) });
+            sleep_ms(500).await;
+            assert!(world.damage(leader, Leaves, Flip(0)));
+            disks.push((leader, world.power_off(leader)));
+            (disks.into_iter()).for_each(|(node, disk)| world.start(node, disk));
+            world.verify().await;
+            assert_eq!(restarts(world, leader), (1, 0));
+        });
+    }
+}
+
+/// The damage spares the acknowledged writes that only this disk has.
+#[test]
+#[ignore = ".ci/full soak"]
+fn a_repaired_log_votes_only_in_an_owners_recovery_which_uses_what_is_readable() {
+    passes(Config::deployed(), async |world| {
+        let [leader, emptied, lagging] = world.by_role().try_into().unwrap();
+        let behind = world.power_off(lagging);
+        write(world, 10).await;
+        world.power_off(emptied);
+        assert!(world.damage(leader, Manifest, Delete));
+        power_cycle(world, &[leader], 0).await;
+        world.start(emptied, Default::default());
+        world.start(lagging, behind);
+        needs_owners(world, &[leader, lagging]).await;
+        world.verify().await;
+        assert_eq!(restarts(world, leader).1, 1);
+    });
+}
+
+#[test]
+#[ignore = ".ci/full soak"]
+fn a_follower_repairs_each_kind_of_damage_that_its_start_or_its_scrub_finds() {
+    let cases = [
+        (NewestSegment, Delete),
+        (NewestSegment, Flip(99)),
+        (NewestSegment, Cut(40)),
+        (Manifest, Flip(0)),
+        (Manifest, Delete),
+        (Snapshot, Flip(50)),
+        (Snapshot, Delete),
+    ];
+    for (is_running, (file, damage)) in [false, true]
+        .into_iter()
+        .flat_map(|it| cases.map(|case| (it, case)))
+    {
+        passes(compacting(Config::shipped()), async move |world| {
+            let [_, node, _] = world.by_role().try_into().unwrap();
+            world.compact_logs().await;
+            sleep_ms(1_500).await;
+            if is_running {
+                assert!(world.damage(node, file, damage));
+            } else {
+                let disk = world.power_off(node);
+                assert!(disk.damage(file, damage));
+                world.start(node, disk);
+            }
+            world.until_repaired(node).await;
+            world.verify().await;
+            let log = &world.replica(node).unwrap().store;
+            assert!(
+                log.repaired_damage().is_some(),
+                "{file:?} {damage:?} {is_running}"
+            );
+            assert_eq!(incarnation(world, node), Incarnation(2));
+            assert_eq!(restarts(world, node), (0, 0));
+        });
+    }
+}
+
+#[test]
+#[ignore = ".ci/full soak"]
+fn a_leader_with_a_damaged_snapshot_hands_over_to_refill_an_empty_node() {
+    passes(compacting(Config::shipped()), async |world| {
+        let [leader, emptied, _] = world.by_role().try_into().unwrap();
+        world.compact_logs().await;
+        sleep_ms(1_500).await;
+        assert!(world.damage(leader, Snapshot, Flip(50)));
+        let damaged = world.replica(leader).unwrap();
+        world.power_off(emptied);
+        world.start(emptied, Default::default());
+        world.until_ended(&damaged).await;
+        world.verify().await;
+        assert_eq!(restarts(world, leader), (0, 0));
+    });
+}
+
+#[test]
+#[ignore = ".ci/full soak"]
+fn the_scrub_runs_unasked_and_fetches_bad_leaves_without_a_restart() {
+    passes(compacting(Config::deployed()), async |world| {
+        let node = world.by_role()[1];
+        world.compact_logs().await;
+        let first_byte = || {
+            let (mut byte, file) = ([0], world.disk(node).file("leaves"));
+            synod_log::storage::folder::Page::get(&file, 0, &mut byte).unwrap();
+            byte
+        };
+        let intact = first_byte();
+        assert!(world.damage(node, Leaves, Flip(0)));
+        let is_restored = async || first_byte() == intact;
+        world.until("the leaves are restored", is_restored).await;
+        assert_eq!(incarnation(world, node), Incarnation(1));
+    });
+}
+
+#[test]
+#[ignore = ".ci/full soak"]
+fn a_damaged_node_keeps_voting_until_the_others_have_a_quorum_and_it_can_register() {
+    passes(Config::shipped(), async |world| {
+        let [damaged, away, other] = damage_what_a_follower_needs(world).await;
+        let replica = world.replica(damaged).unwrap();
+        until_step(world, damaged, RepairStep::HandingOver).await;
+        sleep_ms(15_000).await;
+        assert_eq!(replica.status().repair, Some(RepairStep::WaitingForPeers));
+        assert_eq!(world.leader(), other);
+        world.write_through(damaged).await;
+        replica.machine.state().lacks_gas_to_restart = true;
+        world.start(away, world.copy_disk(away));
+        until_step(world, damaged, RepairStep::WaitingForGas).await;
+        replica.set_blind(true);
+        until_step(world, damaged, RepairStep::WaitingForChain).await;
+        replica.set_blind(false);
+        replica.machine.state().lacks_gas_to_restart = false;
+        world.until_repaired(damaged).await;
+        world.verify().await;
+    });
+}
+
+#[test]
+#[ignore = ".ci/full soak"]
+fn a_single_voter_saves_its_state_from_memory() {
+    let config = Config {
+        nodes: 1,
+        ..Config::deployed()
+    };
+    passes(config, async |world| {
+        let node = world.leader();
+        write(world, 10).await;
+        assert!(world.damage(node, NewestSegment, Flip(60)));
+        until_step(world, node, RepairStep::WaitingForPeers).await;
+        world.until_repaired(node).await;
+        assert_eq!(incarnation(world, node), Incarnation(1));
+        power_cycle(world, &[node], 0).await;
+        world.verify().await;
+        assert_eq!(restarts(world, node).1, 0);
+    });
+}
