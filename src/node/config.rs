@@ -10,6 +10,7 @@ mod chain;
 mod development;
 mod fault;
 mod forms;
+mod genesis;
 #[cfg(test)]
 mod input_tests;
 mod kv;

@@ -5,10 +5,10 @@
 //! which the owner must adopt again.
 
 mod outbox;
+mod salt;
 
 pub use outbox::{Outbox, Unsynced};
 
-use rand_core::{OsRng, RngCore};
 use rustix::fs::{FlockOperation, flock};
 use serde::{Serialize, de::DeserializeOwned};
 use std::fs::{File, OpenOptions, Permissions};
@@ -22,6 +22,8 @@ use synod_wire::{ClusterId, Token};
 /// An opened, locked data directory. The lock ends with the process, however it ends.
 pub struct DataDir {
     dir: PathBuf,
+    /// Names the cluster and the token.
+    marker: String,
     _lock: File,
 }
 
@@ -93,10 +95,11 @@ impl DataDir {
         }
         let disk = Self {
             dir: dir.to_owned(),
+            marker: marker(cluster, token),
             _lock: lock,
         };
         if !is_marked(dir, cluster, token)? {
-            disk.write(MARKER, marker(cluster, token).as_bytes())?;
+            disk.write(MARKER, disk.marker.as_bytes())?;
         }
         check_space(
             dir,
@@ -132,19 +135,6 @@ impl DataDir {
             "kept the diverged log as {name} in the data directory; delete it once you have examined it"
         );
         Ok(())
-    }
-
-    /// 32 random bytes, made at first use.
-    pub fn wallet_salt(&self) -> Result<[u8; 32], DataDirError> {
-        if let Some(bytes) = self.read(SALT, 33)? {
-            let found = format!("{SALT} of {} bytes", bytes.len());
-            let foreign = |_| foreign(&self.dir, format!("{SALT} of 32 bytes"), found);
-            return bytes.try_into().map_err(foreign);
-        }
-        let mut salt = [0; 32];
-        OsRng.fill_bytes(&mut salt);
-        self.write(SALT, &salt)?;
-        Ok(salt)
     }
 
     /// The index of the last log entry that was reported to the user.
@@ -325,10 +315,13 @@ fn check_space(dir: &Path, spare: &Path, options: &OpenOptions) -> Result<(), Da
 /// Whether the directory is marked as this node's. Another node's marker is an error.
 fn is_marked(dir: &Path, cluster: ClusterId, token: Token) -> Result<bool, DataDirError> {
     let expected = marker(cluster, token);
-    match read(dir, MARKER, MARKER_LEN_MAX)? {
-        None => Ok(false),
-        Some(found) if found == expected.as_bytes() => Ok(true),
-        Some(found) => Err(foreign(dir, expected, String::from_utf8_lossy(&found))),
+    match read(dir, MARKER, MARKER_LEN_MAX) {
+        Ok(None) => Ok(false),
+        Ok(Some(found)) if found == expected.as_bytes() => Ok(true),
+        // The marker is damaged.
+        _ if salt::read_copy(dir, &expected).is_some() => Ok(false),
+        Ok(Some(found)) => Err(foreign(dir, expected, String::from_utf8_lossy(&found))),
+        Err(why) => Err(why),
     }
 }
 

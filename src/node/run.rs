@@ -1,4 +1,4 @@
-//! Starts and stops a node. The data directory, the ports and the log are opened before any gas is spent.
+//! Starts and stops a node. The ports are bound, and the files and settings checked, before any gas is spent.
 
 mod certificate;
 mod crash_loop;
@@ -14,13 +14,14 @@ pub use extension::Extension;
 
 use crate::backup::Backups;
 use crate::config::{Config, Faults, Options};
+use crate::datadir::Outbox;
 use crate::driver::Ended;
 use crate::identity::boot::{BootError, Identity, restarts};
 use member::Member;
 use node::Node;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use synod_counter::Replica;
-use synod_log::{Files, OpenError};
+use synod_log::{Application, Files, OpenError};
 use synod_net::links::LinkError;
 use tokio::sync::watch;
 
@@ -93,9 +94,7 @@ pub(crate) async fn serve(
             crash_loop::begin(&node.disk, &node.status).await;
             tasks.spawn(crash_loop::reset_when_stable(node.disk.clone()));
         }
-        // A node that keeps restarting on a damaged log must not pay for a registration each time.
-        let (cluster, token) = (node.config.cluster(), node.config.token);
-        let files = Files::open(node.disk.log_dir(), cluster, token, application).await?;
+        let files = open_files(&node, application).await?;
         Ok::<_, NodeError>((files, Member::register(&node).await?))
     };
     let (files, member) = tokio::select! {
@@ -106,11 +105,14 @@ pub(crate) async fn serve(
             return Ok(());
         }
     };
+    let log = OnceLock::new();
+    let opened = |replica: Replica, identity| opened(log.get_or_init(|| replica).clone(), identity);
     let ended = member.run(files, listeners.peers, asks, opened).await?;
-    if matches!(
-        ended,
-        Ended::Stopped | Ended::Superseded(_) | Ended::Anew(_)
-    ) {
+    // A disk that keeps failing must not cause registrations without a pause.
+    let is_intact = log.get().is_some_and(|log| log.damage().is_none());
+    if matches!(ended, Ended::Stopped | Ended::Superseded(_))
+        || matches!(ended, Ended::Anew(_)) && is_intact
+    {
         crash_loop::reset(&node.disk);
     }
     if matches!(ended, Ended::Stopped) {
@@ -131,4 +133,18 @@ pub(crate) async fn serve(
         Ended::Contradicted(why) => Err(NodeError::Contradicted(why)),
         Ended::Broken(why) => Err(NodeError::Broken(why)),
     }
+}
+
+/// Checks everything on the disk that could stop the node later, because each start pays for a registration.
+async fn open_files(node: &Node, application: Application) -> Result<Files, NodeError> {
+    let (config, disk) = (&node.config, &node.disk);
+    let opening =
+        Files::open_or_repair(disk.log_dir(), config.cluster(), config.token, application);
+    let files = opening.await?;
+    let agrees = files.with_genesis(|state| config.check_genesis(&state.get()));
+    agrees.transpose().map_err(NodeError::Contradicted)?;
+    // The log comes first, because it refuses the directory of a later release.
+    let outbox = Outbox::new(Arc::clone(disk));
+    outbox.set_aside_if_damaged().map_err(BootError::from)?;
+    Ok(files)
 }

@@ -6,6 +6,7 @@ mod backup;
 mod compacted;
 mod long_log;
 mod pruning;
+mod repair;
 
 use crate::owner::by_cold_wallet;
 use crate::support::liar::config_of;

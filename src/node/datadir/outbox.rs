@@ -15,8 +15,11 @@ use std::io;
 use std::os::unix::fs::FileExt;
 use std::sync::Arc;
 use synod_ledger::{Intent, News};
+use synod_log::storage::is_damage;
 use synod_wire::TradeId;
 
+/// The last file that was unreadable.
+const DAMAGED: &str = "outbox.damaged";
 /// Enough for about a thousand trades, or seven thousand in the compact form.
 const FILE_LEN: usize = 512 << 10;
 /// At level 2 a new file has room for three times its first list, up to this many bytes.
@@ -94,6 +97,25 @@ impl Outbox {
         synced.map_err(|why| self.disk.io(OUTBOX, why))?;
         let expected = format!("{OUTBOX} in this version's format");
         parse(&bytes).map_err(|why| foreign(&self.disk.dir, expected, why))
+    }
+
+    /// Moves an unreadable file away. Its requests are not offered again, as after the loss of the disk: their old offers
+    /// are void, and a client's retry is still looked up in the log.
+    pub(crate) fn set_aside_if_damaged(&self) -> Result<(), DataDirError> {
+        let what = match self.read() {
+            Ok(_) => return Ok(()),
+            Err(DataDirError::Foreign { found, .. }) => found,
+            Err(DataDirError::Io { why, .. }) if is_damage(&why) => why.to_string(),
+            Err(other) => return Err(other),
+        };
+        let dir = &self.disk.dir;
+        std::fs::rename(dir.join(OUTBOX), dir.join(DAMAGED))
+            .map_err(|why| self.disk.io(OUTBOX, why))?;
+        tracing::warn!(
+            "{OUTBOX} is damaged ({what}), and is kept as {DAMAGED}. Trades that were still open are not offered again; \
+             request them again with the same idempotency key"
+        );
+        Ok(())
     }
 
     /// The requests in memory, or those of an earlier process if this one has written none.

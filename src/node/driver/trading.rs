@@ -368,30 +368,8 @@ impl Trading {
 
     /// Stops a node whose options contradict the log's first entry.
     fn check_genesis(&mut self, log: &impl Applied) {
-        let config = &self.cx.config;
-        let (credit, after) = (config.initial_credit, config.snapshot_after_bytes);
-        let Some((agreed, agreed_after)) = log.read_local(|state| {
-            let rules = (
-                state.accounts.initial_credit(),
-                state.log.schedule.after_bytes(),
-            );
-            state.log.log_id.map(|_| rules)
-        }) else {
-            return;
-        };
-        let other = |option: &str, expected: String, found: String| {
-            Some(Ended::Contradicted(format!(
-                "{option} differs from the value that the cluster was created with: expected {expected}, found \
-                 {found}. Remove the option, or correct it"
-            )))
-        };
-        if let Some(said) = credit.filter(|said| *said != agreed) {
-            let option = "--initial-credits (DS_INITIAL_CREDITS)";
-            self.failure = other(option, agreed.to_string(), said.to_string());
-        } else if let Some(said) = after.filter(|said| *said != agreed_after) {
-            let (agreed, said) = (agreed_after >> 10, said >> 10);
-            let option = "--snapshot-after (SYNOD_SNAPSHOT_AFTER)";
-            self.failure = other(option, format!("{agreed} kilobytes"), said.to_string());
+        if let Err(why) = log.read_local(|state| self.cx.config.check_genesis(state)) {
+            self.failure = Some(Ended::Contradicted(why));
         }
     }
 }

@@ -40,7 +40,7 @@ async fn says(world: &World, id: u64, words: &str) -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn damaged_snapshot_fails_startup_before_registration() -> Result<()> {
+async fn damaged_snapshot_is_set_aside_and_fetched_again() -> Result<()> {
     let _turn = turn().await;
     let (mut world, leader) = hasty().await?;
     let damaged = leader % 3 + 1;
@@ -51,20 +51,11 @@ async fn damaged_snapshot_fails_startup_before_registration() -> Result<()> {
     bytes[40] ^= 1;
     std::fs::write(file, bytes)?;
     world.start(damaged)?;
-    let ended = eventually(SOON, "it ends", async || {
-        world.ended(damaged)?.context("it runs")
-    });
-    ensure!(!ended.await?.success());
-    let said = std::fs::read_to_string(&world.node(damaged).log)?;
-    ensure!(said.matches("the file is damaged").count() == 1, "{said}");
+    world.all_count(value, SOON).await?;
+    says(&world, damaged, "snapshot.v3: checksum").await?;
     let view = world.chain.view().await?;
     let member = view.member(Token(damaged)).context("a member")?;
-    assert_eq!(member.incarnation.0, 1);
-    // as it says
-    world.kill(damaged)?;
-    std::fs::remove_dir_all(log_of(&world, damaged))?;
-    world.start(damaged)?;
-    world.all_count(value, SOON).await?;
+    assert_eq!(member.incarnation.0, 2);
     let url = format!("http://127.0.0.1:{}/metrics", world.node(leader).http);
     eventually(SOON, "the leader reports a signed snapshot", async || {
         let metrics = client().get(&url).send().await?.text().await?;

@@ -1,6 +1,11 @@
 //! The lines of the outbox file. The first is a JSON list of requests, and each further one is a [`Change`].
+//!
+//! A line ends with a checksum, or a flipped digit would make the node offer a trade that nobody asked for. It is written
+//! as spaces and tabs, which earlier releases skip.
 
+use serde::de::{DeserializeOwned, Error as _};
 use serde::{Deserialize, Serialize};
+use sha2::{Digest as _, Sha256};
 use synod_ledger::{Intent, Wish};
 use synod_wire::terms::{Note, Price, WishName};
 use synod_wire::trade::Side;
@@ -82,14 +87,31 @@ impl Serialize for Rows<'_> {
 
 fn line(value: &impl Serialize) -> serde_json::Result<Vec<u8>> {
     let mut bytes = serde_json::to_vec(value)?;
+    bytes.extend(checksum(&bytes));
     bytes.push(b'\n');
     Ok(bytes)
+}
+
+fn checksum(json: &[u8]) -> [u8; 24] {
+    let digest = Sha256::digest(json);
+    std::array::from_fn(|at| b" \t"[usize::from(digest[at] & 1)])
+}
+
+fn parse_line<T: DeserializeOwned>(line: &[u8]) -> serde_json::Result<T> {
+    let (json, found) = line.split_at(line.trim_ascii_end().len());
+    // Earlier releases wrote no checksum.
+    match found.is_empty() || found == checksum(json) {
+        true => serde_json::from_slice(json),
+        false => Err(serde_json::Error::custom(
+            "a line does not match its checksum",
+        )),
+    }
 }
 
 /// The start of a file.
 pub(super) fn list(intents: &[Intent], is_compact: bool) -> serde_json::Result<Vec<u8>> {
     match is_compact {
-        true => Ok([b"[]\n", &change(&[], intents, true)?[..]].concat()),
+        true => Ok([line(&[(); 0])?, change(&[], intents, true)?].concat()),
         false => line(&intents),
     }
 }
@@ -114,9 +136,9 @@ pub(super) fn change(
 pub(super) fn parse(bytes: &[u8]) -> serde_json::Result<Vec<Intent>> {
     let mut lines = bytes.split(|byte| *byte == b'\n');
     // An earlier version wrote only this list, without a line break.
-    let mut intents: Vec<Intent> = serde_json::from_slice(lines.next().unwrap_or_default())?;
+    let mut intents: Vec<Intent> = parse_line(lines.next().unwrap_or_default())?;
     for line in lines {
-        let Ok(Change(gone, new, rows)) = serde_json::from_slice(line) else {
+        let Ok(Change(gone, new, rows)) = parse_line(line) else {
             break;
         };
         if !gone.is_empty() {

@@ -125,6 +125,22 @@ fn torn_line_truncates_the_outbox() {
 }
 
 #[test]
+fn a_flipped_bit_never_changes_a_request() {
+    let mut scratch = scratch("flipped");
+    scratch.outbox.note(&intents(&[1])).expect("room");
+    scratch.outbox.use_compact_form();
+    scratch.outbox.add(&intents(&[2])).expect("room");
+    let mut whole = scratch.bytes();
+    whole.retain(|byte| *byte != 0);
+    for bit in 0..whole.len() * 8 {
+        let mut damaged = whole.clone();
+        damaged[bit / 8] ^= 1 << (bit % 8);
+        let found = parse(&damaged).unwrap_or_default();
+        assert!(intents(&[1, 2]).starts_with(&found), "bit {bit}");
+    }
+}
+
+#[test]
 fn full_file_is_replaced_by_a_synced_new_one() {
     let mut scratch = scratch("full");
     let (mut files, mut end) = (0, usize::MAX);

@@ -1,0 +1,100 @@
+//! A node repairs damaged files by itself, and pays for one registration at most.
+
+use super::{SOON, count, home_of, log_of, sells};
+use crate::support::{World, eventually, turn};
+use anyhow::{Context, Result, ensure};
+use std::os::unix::fs::FileExt as _;
+use std::path::{Path, PathBuf};
+use synod_wire::Token;
+
+const SHIPPED: [&str; 2] = ["--fast-elections", "--no-preempt"];
+
+fn newest_segment(world: &World, id: u64) -> Result<PathBuf> {
+    let files = std::fs::read_dir(log_of(world, id))?.flatten();
+    let segments = files.filter(|it| it.file_name().to_string_lossy().starts_with("segment."));
+    segments.map(|it| it.path()).max().context("no segment")
+}
+
+/// Flips a bit at this percentage of the bytes before the trailing zeros.
+fn flip(path: &Path, percent: usize) -> Result<()> {
+    let bytes = std::fs::read(path)?;
+    let at = bytes.iter().rposition(|it| *it != 0).context("empty")? * percent / 100;
+    let file = std::fs::OpenOptions::new().write(true).open(path)?;
+    Ok(file.write_all_at(&[bytes[at] ^ 1], at as u64)?)
+}
+
+async fn registrations(world: &World, id: u64) -> Result<u64> {
+    let view = world.chain.view().await?;
+    Ok(view.member(Token(id)).context("a member")?.incarnation.0)
+}
+
+async fn until_repaired(world: &World, id: u64) -> Result<()> {
+    let is_repaired = async || {
+        let log = log_of(world, id);
+        ensure!(log.join("damaged.1.log.redb").exists() && !log.join("restored").exists());
+        Ok(())
+    };
+    let repaired = eventually(SOON, "the repair", is_repaired).await;
+    repaired.with_context(|| world.logs())
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_start_repairs_the_log_and_the_outbox_and_refuses_a_wrong_option_without_gas()
+-> Result<()> {
+    let _turn = turn().await;
+    let mut world = World::led_with(&SHIPPED).await?;
+    let leader = world.leader(SOON).await?;
+    let node = leader % 3 + 1;
+    let sold = sells(&world, node, leader, 10, 200).await?;
+    let value = count(&world, leader, 5).await?;
+    world.all_count(value, SOON).await?;
+    world.kill(node)?;
+
+    let wrong = ["--initial-credits", "7"].map(str::to_owned);
+    world.nodes[node as usize - 1].args.extend(wrong);
+    world.start(node)?;
+    let ended = eventually(SOON, "the refusal", async || {
+        world.ended(node)?.context("it runs")
+    });
+    ensure!(!ended.await?.success());
+    ensure!(std::fs::read_to_string(&world.node(node).log)?.contains("--initial-credits"));
+    assert_eq!(registrations(&world, node).await?, 1);
+    let args = &mut world.nodes[node as usize - 1].args;
+    args.truncate(args.len() - 2);
+    world.kill(node)?;
+
+    flip(&newest_segment(&world, node)?, 50)?;
+    for name in ["outbox.json", "wallet.salt"] {
+        flip(&home_of(&world, node).join(name), 0)?;
+    }
+    world.start(node)?;
+    until_repaired(&world, node).await?;
+    world.all_count(value, SOON).await?;
+    assert_eq!(registrations(&world, node).await?, 2);
+    ensure!(home_of(&world, node).join("outbox.damaged").exists());
+    let retried = sells(&world, node, leader, 10, 200).await?;
+    ensure!(
+        sold["trade"]["id"].is_string() && retried["trade"]["id"] == sold["trade"]["id"],
+        "{sold} {retried}"
+    );
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_leader_that_cannot_read_an_entry_hands_over_and_repairs_itself() -> Result<()> {
+    let _turn = turn().await;
+    let mut world = World::led_with(&SHIPPED).await?;
+    let leader = world.leader(SOON).await?;
+    let away = leader % 3 + 1;
+    world.stop(away, SOON).await?;
+    // The newest 1,024 entries are read from memory.
+    let value = count(&world, leader, 1_300).await?;
+    flip(&newest_segment(&world, leader)?, 15)?;
+    world.start(away)?;
+    until_repaired(&world, leader).await?;
+    assert_eq!(world.add(away).await?, value + 1);
+    world.all_count(value + 1, SOON).await?;
+    assert_eq!(registrations(&world, leader).await?, 2);
+    assert_eq!(world.status(away).await?["recoveries"], 0);
+    Ok(())
+}
