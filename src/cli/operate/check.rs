@@ -187,8 +187,8 @@ fn distinct(mut listed: Vec<Condition>) -> Vec<Condition> {
 
 /// Whom everybody names, if it is one of those that were asked; else what to say of all that it would have shown.
 fn one_leader<'s, 'a>(seen: &'s [Seen<'a>]) -> (Result<&'s Seen<'a>, &'static str>, Finding) {
-    const REMEDY: &str = "An election may be running, so repeat the check in a few seconds. If it still fails, \
-                          `synod status URL` shows what each node is waiting for.";
+    const REMEDY: &str = "See the conditions below. If there are none, repeat the check in a few seconds, because the \
+                          leader may be changing.";
     if seen.is_empty() {
         let why = "skipped: no node is reachable";
         return (Err(why), Finding::unseen(LEADER, why));

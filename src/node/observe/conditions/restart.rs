@@ -33,7 +33,7 @@ impl Reports {
         let voters = members.iter().filter(|it| it.voter);
         let others: Vec<_> = voters.filter(|it| it.token_id != member.token_id).collect();
         if !member.leader && !others.iter().any(|it| it.leader && self.is_ready(it)) {
-            let action = "Wait for the election. If it lasts, `synod status` gives the cause.";
+            let action = "Wait for one. If that lasts, the nodes' conditions give the cause.";
             return vec![Condition::critical(
                 "no_leader",
                 "The cluster has no working leader",
