@@ -183,7 +183,11 @@ fn after_a_forgotten_term(synod: Synod, followers: Set) -> Option<String> {
 /// Two majorities of four voters share two nodes, and those of five only one.
 #[test]
 fn four_voters_survive_a_reorganisation_and_a_stale_disk_and_five_do_not() {
-    let (budget, followers) = (AFTER_ROLLBACK, bit(1) | bit(3));
+    let budget = Budget {
+        reorganisations: 1,
+        ..AFTER_ROLLBACK
+    };
+    let followers = bit(1) | bit(3);
     assert_eq!(
         after_a_forgotten_term(coarse(four(budget)), followers),
         None
