@@ -18,6 +18,7 @@ mod outbound;
 pub(crate) mod proposals;
 mod publish;
 mod quorum;
+mod repair;
 mod sources;
 mod stalls;
 pub mod tasks;
@@ -430,6 +431,8 @@ impl Driver {
             listed,
             closed,
         };
+        let damage = repair::condition(now, &self.log, observed.cluster);
+        self.cx.status.set_conditions(repair::CODE, damage);
         self.publisher.publish(now, &observed, &self.log);
         self.trading.publish(&self.log);
     }

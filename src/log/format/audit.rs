@@ -74,6 +74,8 @@ pub struct Health {
     pub elections_in_budget: Option<u64>,
     /// The voters whose heartbeats it receives.
     pub hears: Vec<Token>,
+    /// Its start has set a damaged log aside, and it has not caught up since.
+    pub is_refilling: bool,
 }
 
 /// Whether a voter can tell that its log contains every checkpoint that it has helped to sign.

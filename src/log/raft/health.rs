@@ -1,6 +1,7 @@
 //! Members tell each other on request what heartbeats do not carry. Only status reports use it.
 
 use super::{Inner, Log};
+use crate::fencing::Mute;
 use crate::format::audit::{Audit, Finding, Health};
 use crate::util::lock;
 use futures_util::future::{BoxFuture, join_all};
@@ -9,7 +10,7 @@ use std::time::Duration;
 use synod_wire::Token;
 
 impl Log {
-    /// Sets what this node reports. The log fills in `stopped` and `signs` itself.
+    /// Sets what this node reports. The log fills in `stopped`, `signs` and `is_refilling` itself.
     #[doc(hidden)]
     pub fn report_health(&self, health: Health) {
         *lock(&self.0.oversight.health) = Some(health);
@@ -20,6 +21,8 @@ impl Log {
         Some(Health {
             stopped: self.stop_reason().is_some(),
             signs: self.signing_refusal().is_none(),
+            is_refilling: self.repaired_damage().is_some()
+                && self.0.out.fence.read(|it| it.mute != Mute::Unmuted),
             ..reported
         })
     }

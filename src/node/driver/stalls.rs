@@ -80,17 +80,27 @@ pub(crate) fn stopped_log(why: &str) -> Missing {
     }
 }
 
-/// A voter whose log has stopped still sends heartbeats, so the election core cannot tell that it is the cause.
+/// A voter whose log has stopped or was damaged still sends heartbeats, so the election core cannot tell that it is the cause.
 pub(crate) fn name_stopped_voters(missing: &mut Missing, conditions: &[Condition]) {
-    let stopped = conditions.iter().filter(|it| it.code == members::STOPPED);
-    let stopped: Vec<Token> = stopped.filter_map(|it| it.node.map(Token)).collect();
-    if stopped.is_empty() || missing.what == Missing::DISK {
+    let with = |code| {
+        let listed = conditions.iter().filter(|it| it.code == code);
+        Vec::from_iter(listed.filter_map(|it| it.node.map(Token)))
+    };
+    let (stopped, damaged) = (with(members::STOPPED), with(members::DAMAGED));
+    let all = [&stopped[..], &damaged].concat();
+    if all.is_empty() || missing.what == Missing::DISK {
         return;
     }
-    let found = findings(&[(&stopped, "its log has stopped")], "");
+    let found = findings(
+        &[
+            (&stopped, "its log has stopped"),
+            (&damaged, "its log was damaged"),
+        ],
+        "",
+    );
     let remedy = format!(
         "The status of {} gives the cause and the repair.",
-        nodes(&stopped, "and")
+        nodes(&all, "and")
     );
     (missing.found, missing.remedy) = match missing.what {
         // These are guesses, while the others list further voters.

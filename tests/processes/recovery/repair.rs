@@ -1,13 +1,13 @@
 //! A node repairs damaged files by itself, and pays for one registration at most.
 
-use super::{SOON, count, home_of, log_of, sells};
+use super::{SOON, count, home_of, log_of, recover, restart_all, sells, waits_for_its_owner};
 use crate::support::{World, eventually, turn};
 use anyhow::{Context, Result, ensure};
 use std::os::unix::fs::FileExt as _;
 use std::path::{Path, PathBuf};
 use synod_wire::Token;
 
-const SHIPPED: [&str; 2] = ["--fast-elections", "--no-preempt"];
+const SHIPPED: [&str; 3] = ["--fast-elections", "--no-preempt", "--rollback-tolerance=1"];
 
 fn newest_segment(world: &World, id: u64) -> Result<PathBuf> {
     let files = std::fs::read_dir(log_of(world, id))?.flatten();
@@ -26,6 +26,16 @@ fn flip(path: &Path, percent: usize) -> Result<()> {
 async fn registrations(world: &World, id: u64) -> Result<u64> {
     let view = world.chain.view().await?;
     Ok(view.member(Token(id)).context("a member")?.incarnation.0)
+}
+
+async fn lists(world: &World, id: u64, code: &str) -> Result<()> {
+    let is_listed = async || {
+        let status = world.status(id).await?;
+        let conditions = status["conditions"].as_array().context("conditions")?;
+        ensure!(conditions.iter().any(|it| it["code"] == code), "{status}");
+        Ok(())
+    };
+    eventually(SOON, code, is_listed).await
 }
 
 async fn until_repaired(world: &World, id: u64) -> Result<()> {
@@ -71,6 +81,7 @@ async fn a_start_repairs_the_log_and_the_outbox_and_refuses_a_wrong_option_witho
     until_repaired(&world, node).await?;
     world.all_count(value, SOON).await?;
     assert_eq!(registrations(&world, node).await?, 2);
+    lists(&world, node, "log_damaged").await?;
     ensure!(home_of(&world, node).join("outbox.damaged").exists());
     let retried = sells(&world, node, leader, 10, 200).await?;
     ensure!(
@@ -97,4 +108,19 @@ async fn a_leader_that_cannot_read_an_entry_hands_over_and_repairs_itself() -> R
     assert_eq!(registrations(&world, leader).await?, 2);
     assert_eq!(world.status(away).await?["recoveries"], 0);
     Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_cold_start_of_three_names_the_damaged_node_and_needs_only_its_owner() -> Result<()> {
+    let _turn = turn().await;
+    let mut world = World::led_with(&SHIPPED).await?;
+    let value = count(&world, world.leader(SOON).await?, 20).await?;
+    world.all_count(value, SOON).await?;
+    restart_all(&mut world, |world| flip(&newest_segment(world, 1)?, 50)).await?;
+    waits_for_its_owner(&world, 1, "lost its log").await?;
+    lists(&world, 1, "log_damaged").await?;
+    lists(&world, 2, "member_damaged").await?;
+    let (is_accepted, said) = recover(&world, 1).await?;
+    ensure!(is_accepted, "{said}");
+    world.all_count(value, SOON).await
 }

@@ -95,6 +95,11 @@ impl NodeBackend {
             .filter(|(_, health)| health.as_ref().is_some_and(|it| it.stopped));
         let conditions = stopped.map(|(token, _)| members::stopped(token.0));
         self.status.set_conditions(members::STOPPED, conditions);
+        let damaged = answers
+            .iter()
+            .filter(|(_, health)| health.as_ref().is_some_and(|it| it.is_refilling));
+        let conditions = damaged.map(|(token, _)| members::damaged(token.0));
+        self.status.set_conditions(members::DAMAGED, conditions);
     }
 
     async fn find_lost(&self, log: &Log, members: &[Member], absences: &mut Absences) {

@@ -15,6 +15,7 @@ const ALERTS: &[&str] = &[
     "contradiction",
     "kv_namespace_no_space",
     "kv_no_space",
+    "log_damaged",
     "log_stopped",
     "memory_full",
     "no_confidence",

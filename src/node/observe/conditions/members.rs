@@ -6,6 +6,7 @@ use synod_api::types::{Condition, Member};
 use tokio::time::Instant;
 
 pub(crate) const STOPPED: &str = "member_stopped";
+pub(crate) const DAMAGED: &str = "member_damaged";
 pub(crate) const LOST: &str = "voter_lost";
 
 pub(super) fn condition(member: &Member) -> Option<Condition> {
@@ -40,6 +41,16 @@ pub(crate) fn stopped(node: u64) -> Condition {
         format!("The log of node {node} has stopped, so it neither votes nor stores entries");
     let action = format!("The status of node {node} gives the cause and the repair.");
     Condition::critical(STOPPED, cause, action).about(node)
+}
+
+/// A member has reported that it has set a damaged log aside, and has not caught up since.
+pub(crate) fn damaged(node: u64) -> Condition {
+    let cause = format!(
+        "Node {node} has set a damaged log aside, and does not vote until it has caught up"
+    );
+    let action =
+        format!("It needs a leader. If none is elected, follow the status of node {node}.");
+    Condition::warning(DAMAGED, cause, action).about(node)
 }
 
 /// `place` is the options that name the contract.
