@@ -237,7 +237,9 @@ async fn a_conviction_lasts_until_a_new_wallet(up: &Up) -> Result<()> {
 
     // `synod up` is the owner, and adopts the new wallet.
     run("kill", &[4]).await?;
-    std::fs::remove_file(up.dir.path().join("node4/wallet.salt"))?;
+    let disk = up.dir.path().join("node4");
+    std::fs::remove_dir_all(&disk)?;
+    std::fs::create_dir(disk)?;
     run("start", &[4]).await?;
     wait_for(up, 3, "status", |it| {
         it["signing"]["distrusted"] == json!([])

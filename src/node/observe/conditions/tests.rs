@@ -1,3 +1,5 @@
+//! Tests of the conditions, their alerts, and the answer about restarts.
+
 use super::alerting::Alerting;
 use super::members::Absences;
 use super::restart::Reports;
