@@ -165,7 +165,7 @@ fn walk(
                     named: tokens(&members.nodes),
                     before: before.clone(),
                 };
-                before.voted = Some(change.sets.iter().flatten().copied().collect());
+                before.voted = change.sets.last().cloned();
                 before.known = me.union(&change.named).copied().collect();
                 if is_new(entry) {
                     head.voter_sets.push(change);

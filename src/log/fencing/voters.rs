@@ -16,7 +16,8 @@ pub(super) const VOTER_SETS_MAX: usize = 8;
 pub struct Before {
     /// This node, and every node of the previous Raft configuration.
     pub known: BTreeSet<Token>,
-    /// The previous voters, or `None` if there was no voter set.
+    /// The previous voters, or `None` if there was no voter set. In joint consensus it is the new set, because a removal
+    /// that has begun must finish even if the member has returned.
     pub voted: Option<BTreeSet<Token>>,
     /// The block and the tokens of the log's newest membership.
     pub listed: Option<(u64, BTreeSet<Token>)>,

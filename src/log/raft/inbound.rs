@@ -285,9 +285,8 @@ async fn before(log: &Inner, request: &Request) -> Result<Before, Refusal> {
         .with_raft_state(|state| Membership::from(state.membership_state.effective().membership()))
         .await
         .map_err(refuse_stopped)?;
-    let sets = effective.voter_sets();
-    if !sets.is_empty() {
-        before.voted = Some(sets.into_iter().flatten().collect());
+    if let Some(voters) = effective.voter_sets().pop() {
+        before.voted = Some(voters);
         before.known.extend(tokens(&effective.nodes));
     }
     Ok(before)

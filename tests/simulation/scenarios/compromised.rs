@@ -5,7 +5,7 @@ use crate::client::Client;
 use crate::faults::power_cycle;
 use crate::history::Property::OneHistory;
 use crate::liar::{Liar, forks::Forks, judge::Judge};
-use crate::scheduler::{chance, pick, random, sleep_ms};
+use crate::scheduler::{chance, now_ms, pick, random, sleep_ms};
 use crate::world::{Config, World, simulate};
 use std::ops::Range;
 use std::rc::Rc;
@@ -426,10 +426,9 @@ mod slow {
             world.start(honest[0], earlier);
             assert_barred(world, token).await;
 
-            // A node can leave and register again without its owner.
+            // A node can leave and register again without its owner, even before Raft has removed it.
             let disk = world.power_off(token);
-            world.remove(&[token]).await;
-            world.until_members_vote().await;
+            world.chain.mine().await.deactivate(now_ms(), token);
             world.start(token, disk);
             world.until_members_vote().await;
             assert_barred(world, token).await;
