@@ -1,5 +1,6 @@
 //! The faults of random runs. Each ends by itself, and together they stay within the fault model of SECURITY.md.
 
+use crate::damage::{Damage, LogFile};
 use crate::scheduler::{Process, chance, now_ms, pick, random, sleep_ms, stop};
 use crate::world::World;
 use futures_util::future::join_all;
@@ -24,6 +25,7 @@ pub enum Fault {
     Blackout,
     StaleDisk,
     ClonedDisk,
+    DamagedFile,
     UnreachableChain,
     RpcLoss,
     MoveLeader,
@@ -43,7 +45,8 @@ pub const DISTURBANCES: [Fault; 11] = [
 ];
 pub const CHAIN_FAULTS: [Fault; 4] = [UnreachableChain, RpcLoss, HaltedChain, Reorganisation];
 /// These start or stop processes.
-pub const RESTARTS: [Fault; 10] = [
+pub const RESTARTS: [Fault; 11] = [
+    DamagedFile,
     TwoPowerLosses,
     CleanRestart,
     CleanBlackout,
@@ -116,6 +119,7 @@ impl Fault {
             }
             Reorganisation => world.chain.reorganise(),
             PowerLoss => power_cycle(world, &[victim], ms).await,
+            DamagedFile => damage_file(world, victim, ms).await,
             TwoPowerLosses => crash_twice(world, victim, ms).await,
             Blackout => power_cycle(world, &world.tokens(), ms / 4).await,
             StaleDisk | ClonedDisk => self.start_from_old_disk(world, victim, ms).await,
@@ -217,6 +221,42 @@ async fn crash_twice(world: &World, first: Token, ms: u64) {
         power_cycle(world, &[token], random(0..=1_000)).await;
     };
     tokio::join!(power_cycle(world, &first, ms), second);
+}
+
+/// The node finds the damage by a scrub, at its next start, or when a follower that was away needs the file.
+async fn damage_file(world: &World, victim: Token, ms: u64) {
+    let is_whole = async || world.tokens().into_iter().all(|it| world.has_caught_up(it));
+    world.until("all nodes have caught up", is_whole).await;
+    let other = Some(pick(&world.tokens())).filter(|it| *it != victim && chance(50));
+    let away = other.map(|it| (it, world.power_off(it)));
+    sleep_ms(ms / 4).await;
+    let segment = LogFile::Segment(random(0..=1) as usize);
+    let file = pick(&[
+        segment,
+        LogFile::NewestSegment,
+        LogFile::Snapshot,
+        LogFile::Leaves,
+    ]);
+    let damage = pick(&[
+        Damage::Flip(random(0..=100)),
+        Damage::Cut(40),
+        Damage::Delete,
+    ]);
+    world.bad_disks.borrow_mut().insert(victim);
+    world.damage(victim, file, damage);
+    match away {
+        Some((token, disk)) => {
+            world
+                .replica(victim)
+                .iter()
+                .for_each(|it| it.store.evict_tail());
+            world.start(token, disk);
+        }
+        None if chance(50) => power_cycle(world, &[victim], 0).await,
+        None => {}
+    }
+    world.until_repaired(victim).await;
+    world.bad_disks.borrow_mut().remove(&victim);
 }
 
 async fn slow_down(process: &Process, latency_ms: u64, ms: u64) {
