@@ -11,6 +11,8 @@ use synod_wire::Token;
 const HAND_OVER_PAUSE_MIN_MS: u64 = 15_000;
 const HAND_OVER_PAUSE_MAX_MS: u64 = 3_600_000;
 const TURN_MIN_MS: u64 = 1_000;
+/// A leader that blocks every commit for this long restarts, although the others then need an owner or a cold start.
+const BLOCKING_MAX_MS: u64 = 30_000;
 
 /// What the core needs to know about a damaged log.
 #[doc(hidden)]
@@ -45,6 +47,8 @@ pub(crate) struct Repair {
     hand_over_pause_ms: u64,
     /// Since when the others have been a quorum.
     spare: Option<Progress>,
+    /// Since when its commit index has been stuck while it won Raft's votes.
+    blocking: Option<Progress>,
 }
 
 /// A time, and this node's commit index then.
@@ -80,9 +84,12 @@ impl Cluster {
             hand_over_due: 0,
             hand_over_pause_ms: HAND_OVER_PAUSE_MIN_MS,
             spare: None,
+            blocking: None,
         });
         // A node that is about to exit for good must not register again.
-        let is_spare = (self.is_spare(&mut repair) || damage.has_stopped_raft)
+        let is_spare = (self.is_spare(&mut repair)
+            || damage.has_stopped_raft
+            || self.blocks_commits(&mut repair))
             && !self.departure.is_departing()
             && (self.view.member(self.view.me.token)).is_some_and(|it| it.active);
         repair.step = match self.hand_over_damaged(&mut repair) {
@@ -127,6 +134,21 @@ impl Cluster {
             self.move_leader(to);
         }
         true
+    }
+
+    /// Whether this leader commits nothing although every voter is present, because no follower can get past its damaged
+    /// entries. While it leads, nobody else could, not even in a recovery. Another voter has what it has committed.
+    fn blocks_commits(&self, repair: &mut Repair) -> bool {
+        let (view, voters) = (&self.view, self.view.all_voters());
+        let now = Progress::of(view);
+        let has_voters = voters.iter().all(|it| view.is_present(*it))
+            && voters.iter().any(|it| now.is_held_by(view, *it));
+        repair
+            .blocking
+            .take_if(|it| !has_voters || it.committed != now.committed);
+        // It may be elected again and again meanwhile, because its log is the longest.
+        let is_stuck = self.won().is_some() && self.leadership.progress.commit.is_stuck(view);
+        has_voters && is_stuck && now.at - repair.blocking.get_or_insert(now).at >= BLOCKING_MAX_MS
     }
 
     /// Whether the others have had a leader and a quorum for a while, and hold what was committed before that.

@@ -255,7 +255,18 @@ async fn damage_file(world: &World, victim: Token, ms: u64) {
         None if chance(50) => power_cycle(world, &[victim], 0).await,
         None => {}
     }
-    world.until_repaired(victim).await;
+    let gives_up = async {
+        sleep_ms(90_000).await;
+        while world.tokens().len() > 3 || !needs_an_owner(world, victim) {
+            sleep_ms(1_000).await;
+        }
+        stop();
+    };
+    tokio::select! {
+        biased;
+        () = world.until_repaired(victim) => {}
+        () = gives_up => {}
+    }
     world.bad_disks.borrow_mut().remove(&victim);
 }
 

@@ -292,3 +292,26 @@ fn a_single_voter_saves_its_state_from_memory() {
         assert_eq!(restarts(world, node).1, 0);
     });
 }
+
+/// Only the restarted follower has the last commit, and the entries after it are unreadable.
+#[test]
+#[ignore = ".ci/full soak"]
+fn a_leader_whose_damaged_entries_block_every_commit_makes_way_for_a_recovery() {
+    passes(Config::shipped(), async |world| {
+        let [leader, away, behind] = world.by_role().try_into().unwrap();
+        world.network.isolate(&[behind]);
+        write(world, 3).await;
+        sleep_ms(1_500).await;
+        let disk = world.power_off(away);
+        spawn(async move { drop(Client::at(leader).put("ahead", 200, 0).await) });
+        sleep_ms(100).await;
+        let damaged = world.replica(leader).unwrap();
+        damaged.store.evict_tail();
+        assert!(world.damage(leader, NewestSegment, Cut(40)));
+        world.start(away, disk);
+        world.network.heal();
+        world.until_ended(&damaged).await;
+        needs_owners(world, &[away]).await;
+        world.verify().await;
+    });
+}
