@@ -5,8 +5,15 @@
 //! the chain late. Only the election waits: new sessions, removals and the owners' votes bind at once.
 
 use crate::Cluster;
-use crate::view::elected_term;
+use crate::view::{elected_term, majority};
 use synod_wire::{ChainView, Term};
+
+/// How long a node keeps deferring without a leader, while the voters that are present could not elect one.
+const AWAIT_VOTERS_MS: u64 = 15_000;
+/// A leader that cannot follow the contract for this long hands over to a follower that can.
+const BEHIND_MAX_MS: u64 = 10_000;
+/// Each such hand-over costs a recording, and the successor's endpoint may fail in the same way.
+const HAND_OVER_EVERY_MS: u64 = 600_000;
 
 impl Cluster {
     /// The deferred term that this node has won. It needs that election's transaction before it changes its term.
@@ -63,12 +70,40 @@ impl Cluster {
             return false;
         }
         if self.leader_gone() {
-            // A node that is cut off may find the term still working when it is back.
-            return view.prefers_rounds || view.seated_peers().next().is_none();
+            // The missing voters may come back to this term. Owners who recover need the new one, so the wait ends.
+            let is_patient = self.rounds.choice.gone_for_ms(view) < AWAIT_VOTERS_MS;
+            return view.prefers_rounds || is_patient && !self.could_elect_on_chain();
         }
         match view.leader() {
             Some(leader) if leader != me => !has_left(leader),
             Some(_) | None => !self.can_start_recorded_term(),
+        }
+    }
+
+    fn could_elect_on_chain(&self) -> bool {
+        let (view, forecast) = (&self.view, self.context().forecast);
+        majority(&view.seats(), |it| view.is_present(it))
+            && (!forecast.needs_recovering_voters()
+                || forecast.could_suffice(&forecast.possible_votes(|_| true)))
+    }
+
+    /// Without the new term, a restricted leader serves no restarted voter. Call this with each tick.
+    pub(crate) fn hand_over_if_behind(&mut self) {
+        let (view, lacks_record) = (&self.view, self.deferred_win() > self.view.known_election);
+        let has_seen = |term| term > view.seen_term() || lacks_record && term == view.seen_term();
+        let successor = self.rounds.reports.all(view).find(|(token, it)| {
+            has_seen(it.seen_term) && self.leadership.transfer.keeps_up(view, *token)
+        });
+        let successor = successor.map(|(token, _)| token);
+        let is_behind = successor.is_some() && view.prefers_rounds && self.in_office();
+        let behind = &mut self.rounds.behind;
+        behind.since = is_behind.then_some(behind.since.unwrap_or(view.now));
+        let is_due = behind
+            .since
+            .is_some_and(|at| view.now - at >= BEHIND_MAX_MS);
+        if let Some(to) = successor.filter(|_| is_due && view.now >= behind.hand_over_due) {
+            behind.hand_over_due = view.now + HAND_OVER_EVERY_MS;
+            self.move_leader(to);
         }
     }
 

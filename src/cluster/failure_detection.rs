@@ -5,8 +5,11 @@ pub(crate) mod detector;
 use crate::events::{Notice, Outbox};
 use crate::settings::Settings;
 use detector::{Detector, Health};
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use synod_wire::{ChainView, Token, message::Heartbeat};
+
+/// A removed voter may have caught up after its last heartbeat, so candidates count on its vote again after this long.
+const REMOVED_RECOVERING_MS: u64 = 30_000;
 
 /// The result of a link probe.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -24,8 +27,8 @@ pub(crate) struct Peers {
     pub links: BTreeMap<Token, Link>,
     pub probing_since: Option<u64>,
     pub heartbeats: BTreeMap<Token, Heartbeat>,
-    /// The former members that were recovering when the contract removed them. No leader answers their JOIN.
-    pub removed_recovering: BTreeSet<Token>,
+    /// The former members that were recovering when the contract removed them, and when that was.
+    removed_recovering: BTreeMap<Token, u64>,
 }
 
 impl Peers {
@@ -35,7 +38,7 @@ impl Peers {
             links: BTreeMap::new(),
             probing_since: None,
             heartbeats: BTreeMap::new(),
-            removed_recovering: BTreeSet::new(),
+            removed_recovering: BTreeMap::new(),
         }
     }
 
@@ -49,6 +52,11 @@ impl Peers {
 
     pub(crate) fn has_failed(&self, token: Token) -> bool {
         self.detector.health(token) == Health::Failed
+    }
+
+    /// No leader answers the JOIN of a removed member, so one that was recovering probably still is.
+    pub(crate) fn was_removed_recovering(&self, now: u64, token: Token) -> bool {
+        matches!(self.removed_recovering.get(&token), Some(at) if now - at < REMOVED_RECOVERING_MS)
     }
 
     /// Whether the peer's process is known to have ended, so that it can only come back as a recovering node.
@@ -70,11 +78,13 @@ impl Peers {
         let others = chain.members.iter().filter(|m| m.active && m.token != me);
         let others: Vec<_> = others.map(|m| (m.token, m.incarnation)).collect();
         self.detector.follow(now, &others);
-        let recovering = self.heartbeats.iter().filter(|(_, beat)| beat.muted);
         self.removed_recovering
-            .extend(recovering.map(|(token, _)| token));
-        self.removed_recovering
-            .retain(|token| chain.member(*token).is_none());
+            .retain(|token, _| chain.member(*token).is_none());
+        for (token, beat) in &self.heartbeats {
+            if beat.muted && chain.member(*token).is_none() {
+                self.removed_recovering.insert(*token, now);
+            }
+        }
         let is_present = |token| self.detector.health(token) != Health::Failed;
         self.heartbeats.retain(|token, _| is_present(*token));
     }

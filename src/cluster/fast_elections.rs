@@ -93,6 +93,7 @@ impl Cluster {
         self.maintain_window();
         self.choose_round();
         self.start_round();
+        self.hand_over_if_behind();
         let wants_recording = self.wants_recording();
         let cx = Context::new(&self.view, &self.leadership, &self.recovery);
         self.rounds

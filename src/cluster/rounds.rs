@@ -12,12 +12,20 @@ pub(crate) mod window;
 use std::collections::BTreeSet;
 use synod_wire::Token;
 
+/// Times a leader whose RPC endpoint keeps it from the contract's newest term.
+#[derive(Default)]
+pub(crate) struct Behind {
+    pub since: Option<u64>,
+    pub hand_over_due: u64,
+}
+
 #[derive(Default)]
 pub(crate) struct Rounds {
     pub window: window::Window,
     pub choice: choice::Choice,
     pub recording: recording::Recording,
     pub reports: report::Reports,
+    pub behind: Behind,
     /// When the rounds of this term have to be recorded at the latest.
     pub record_by: Option<u64>,
     /// The report that peers should have. `None` while fast elections are off.

@@ -65,18 +65,28 @@ fn faults(world: &World) -> Faults {
 fn could_elect(world: &World, faults: &Faults) -> bool {
     let usable = faults.nodes.iter().filter(|it| it.is_healthy());
     let usable = usable.filter(|it| world.replica(it.token).unwrap().machine.reaches_chain());
-    let (usable, voters) = (
+    let (usable, view) = (
         Vec::from_iter(usable.map(|it| it.token)),
-        faults.nodes.len(),
+        world.chain.view(),
+    );
+    let seats = Vec::from_iter(
+        view.members
+            .iter()
+            .filter(|it| it.seated)
+            .map(|it| it.token),
     );
     let suffices = |bits: u32| {
         let chosen = (0..).zip(&usable).filter(|(at, _)| bits >> at & 1 == 1);
         let set = Vec::from_iter(chosen.map(|(_, token)| *token));
         let is_cut = |(from, to): &(Token, Token)| set.contains(from) && set.contains(to);
-        let is_recovering = set.iter().any(|it| !world.has_caught_up(*it));
-        2 * set.len() > voters
-            && set.len() - usize::from(is_recovering) >= voters.div_ceil(2)
-            && !faults.cuts.iter().any(is_cut)
+        let is_quorum_of = |voters: &[Token]| {
+            let counted = Vec::from_iter(set.iter().filter(|it| voters.contains(it)));
+            let is_recovering = counted.iter().any(|it| !world.has_caught_up(**it));
+            2 * counted.len() > voters.len()
+                && counted.len() - usize::from(is_recovering) >= voters.len().div_ceil(2)
+        };
+        // A member without a seat may or may not be a Raft voter yet.
+        is_quorum_of(&seats) && is_quorum_of(&world.tokens()) && !faults.cuts.iter().any(is_cut)
     };
     !world.chain.is_halted.get()
         && !lacks_snapshot_witnesses(world)

@@ -78,6 +78,9 @@ impl Transfer {
             TermRole::LeaderElect => return Err(CallRefusal::TooSoon),
             TermRole::Follower | TermRole::SteppedDown => None,
         };
+        // A leader that defers an election cannot stand for the next.
+        let must_stand = successor == Some(view.me.token);
+        require(!must_stand || view.deferred.is_none(), CallRefusal::TooSoon)?;
         out.notify(Notice::ElectionCalled(term));
         match (successor, view.leader()) {
             (Some(to), _) => return Ok(Some((term, to))),

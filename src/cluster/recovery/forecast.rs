@@ -27,7 +27,8 @@ impl Forecast<'_> {
     /// A voter that the contract no longer lists cannot restart, so it is assumed to be as it was last seen.
     pub(crate) fn has_raft_vote(self, token: Token) -> bool {
         self.is_up_to_date(token)
-            || !self.view.is_member(token) && !self.view.peers.removed_recovering.contains(&token)
+            || !self.view.is_member(token)
+                && !self.view.peers.was_removed_recovering(self.view.now, token)
     }
 
     pub(crate) fn could_vote_for(self, token: Token, log: LogPosition) -> bool {

@@ -72,6 +72,10 @@ impl Choice {
         is_gone && !was_gone
     }
 
+    pub(crate) fn gone_for_ms(&self, view: &View) -> u64 {
+        self.gone_since.map_or(0, |at| view.now - at)
+    }
+
     /// Whether a round is likely to succeed. A ballot for the contract would only delay it.
     pub(crate) fn is_promising(&self, facts: Facts) -> bool {
         let view = facts.cx.view;

@@ -2,7 +2,7 @@
 //! So the leader first asks who could check it. A follower without the chain then delays only that entry.
 
 use super::{Inner, Log};
-use crate::fencing::{Refusal, RosterAt};
+use crate::fencing::{FenceState, Refusal, RosterAt};
 use crate::format::rpc::{Response, Rest, Rpc, decode};
 use crate::util::lock;
 use futures_util::future::BoxFuture;
@@ -36,9 +36,9 @@ impl Log {
             Some(())
         };
         Box::pin(async move {
-            timeout(deadline, ask_all)
-                .await
-                .is_ok_and(|it| it.is_some())
+            // A reorganisation or a hand-over may have begun meanwhile.
+            let is_wanted = |fence: &FenceState| fence.confirms(&named) && !fence.pen_down;
+            timeout(deadline, ask_all).await == Ok(Some(())) && self.0.out.fence.read(is_wanted)
         })
     }
 }

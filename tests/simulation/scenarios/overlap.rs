@@ -34,6 +34,8 @@ fn a_follower_without_the_chain_does_not_stop_a_new_leader() {
         world.start(Token(3), disk);
         assert!(longest_pause_ms(Token(2), 8_000).await < 500);
         assert_eq!(world.chain.view().leader, Some(Token(2)));
+        blind.process.pause(3_000).await;
+        world.write_through(Token(2)).await;
         blind.set_blind(false);
         assert!(longest_pause_ms(Token(2), 2_000).await < 500);
         world.verify().await;
@@ -183,5 +185,21 @@ fn five_voters_keep_fast_elections_while_one_lacks_the_chain() {
         world.chain.is_unreachable.set(true);
         world.power_off(world.leader());
         assert!(longest_pause_ms(Token(2), 3_000).await < 1_500);
+    });
+}
+
+#[test]
+#[ignore = ".ci/full soak"]
+fn a_leader_without_the_chain_hands_over_so_that_a_restarted_voter_is_served() {
+    passes(voters(5), async |world| {
+        world.until_window_opens().await;
+        world.replica(Token(4)).unwrap().set_blind(true);
+        power_cycle(world, &[Token(5)], 2_000).await;
+        assert_eq!(world.leader(), Token(4));
+        let ((), pause_ms) = tokio::join!(
+            world.write_through(Token(5)),
+            longest_pause_ms(Token(3), 45_000)
+        );
+        assert!(pause_ms < 1_000, "{pause_ms} ms");
     });
 }
