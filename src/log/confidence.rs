@@ -1,6 +1,6 @@
 //! Decides which members this node refuses as its leader. It does no I/O. See `docs/design/compromised-node.md`.
 
-mod convictions;
+pub(crate) mod convictions;
 pub(crate) mod starvation;
 
 use convictions::Convictions;

@@ -332,9 +332,16 @@ impl Fence {
         Arc::clone(&self.behind)
     }
 
-    /// Takes the block whose membership the node must read before the last refused append can pass.
+    /// Takes the block whose membership the node must read before the last refused append, or a proof, can pass.
     pub fn passed_by(&self) -> Option<u64> {
         lock(&self.passed_by).take()
+    }
+
+    /// Asks for a view of this past block. Returns false if another one is waiting to be read.
+    pub(crate) fn ask_for_block(&self, block: u64) -> bool {
+        let is_next = *lock(&self.passed_by).get_or_insert(block) == block;
+        self.behind.notify_one();
+        is_next
     }
 
     /// The current term, if this node is its leader.

@@ -234,6 +234,7 @@ impl Controller {
         }
         let raft = self.parts.log.status();
         self.confirm_roster(&view);
+        self.parts.log.follow_registrations(&view);
         self.handle(Event::Chain(view));
         round_reports::restrict(&self.cluster, &self.parts.log);
         let host = &mut self.parts.host;
@@ -247,6 +248,7 @@ impl Controller {
         let (roster, tokens, block) = (view.roster_hash(), view.tokens_hash(), view.block.number);
         let fence = &self.parts.fence;
         fence.update(|state| state.rosters.see(roster, tokens, block));
+        self.parts.log.see_registrations(view);
     }
 
     /// The last block that was read is no longer on the chain, so every roster has to be seen again.
@@ -328,7 +330,6 @@ impl Controller {
         let mut ended = inherits.then(removed).unwrap_or_default();
         ended.retain(|token, _| raft.needed.contains(token));
         let accepts_writes = self.accepts_writes(now);
-        log.follow_registrations(&view.members);
         bridge::update_fence(fence, cluster, view, |fence| {
             (fence.confirmations, fence.ended, fence.pen_down) =
                 (self.confirmations, ended, !accepts_writes);

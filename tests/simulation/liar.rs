@@ -8,7 +8,7 @@ use crate::scheduler::{chance, pick};
 use crate::world::{World, world};
 use std::cell::Cell;
 use std::rc::Rc;
-use synod_log::format::audit::{Audit, Conviction, Finding, Memory};
+use synod_log::format::audit::{Audit, Finding, Memory};
 use synod_log::format::rpc::{AppendResponse, Cosignature, Request, Response, Rpc, decode, encode};
 use synod_proof::{Checkpoint, Contradiction, Signature};
 use synod_wire::{Hash, Token};
@@ -146,6 +146,15 @@ impl Liar {
         Contradiction::new(self.token, self.replica.session.public(), signed)
     }
 
+    /// Tells the honest nodes that the chain's newest block shows the proof's session.
+    pub async fn testify(&self, proof: Contradiction) {
+        let block = world().chain.view().block.number;
+        for node in self.honest() {
+            self.audit(node, Audit::Testify(Box::new(proof), block))
+                .await;
+        }
+    }
+
     /// The node's checkpoint of this size, with its signature.
     pub async fn signed_by(&self, node: Token, size: u64) -> Option<(Checkpoint, [u8; 64])> {
         Some((
@@ -184,12 +193,9 @@ impl Liar {
             self.replica.session.public(),
             [own(true_one.0), own(forged)],
         )]) {
-            let (proof, wallet) = (
-                Contradiction::new(victim, key, pair),
-                view.member(victim)?.wallet,
-            );
+            let proof = Contradiction::new(victim, key, pair);
             lies.push(Audit::Accuse(Box::new(proof)));
-            lies.push(Audit::Testify(Box::new(Conviction { proof, wallet })));
+            lies.push(Audit::Testify(Box::new(proof), view.block.number));
         }
         for node in self.honest() {
             for lie in &lies {

@@ -4,62 +4,103 @@
 //! A node cannot change its wallet by itself, because the contract accepts only one that the token's owner has adopted.
 //!
 //! Anybody can make a proof with a key of their own and put another member's token on it. So a node believes the token
-//! and the wallet only if it has seen that key registered for them, or if two other voters say so.
+//! and the wallet only if it has read that registration on the chain itself, and only until the chain contradicts it.
+//! Other voters and the log are no substitute: one misled voter and one compromised leader can falsify both.
 
-use crate::format::audit::Conviction;
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use serde::{Deserialize, Serialize};
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
 use synod_proof::Contradiction;
-use synod_wire::{Address, Member, SessionPublic, Token};
+use synod_wire::{Address, ChainView, Incarnation, Member, SessionPublic, Token};
+use tokio::time::Instant;
 
-/// A liar may register again before its proof has reached every voter.
-const SESSIONS_MAX: usize = 16;
-/// One of them may be compromised.
-const WITNESSES: usize = 2;
+/// A liar may register again before its proof has reached every voter. A key that was read longer ago is read again, so
+/// that an endpoint which prunes old blocks can still refute a new conviction.
+const SEEN_LASTS: Duration = Duration::from_secs(60);
 
-type Registration = (SessionPublic, Address);
+/// A member's session, as this node has read it at one block.
+#[derive(Clone, Copy, Serialize, Deserialize)]
+pub(crate) struct Registration {
+    token: Token,
+    incarnation: Incarnation,
+    session: SessionPublic,
+    wallet: Address,
+    pub block: u64,
+}
+
+impl Registration {
+    fn all_in(view: &ChainView) -> impl Iterator<Item = Self> {
+        let active = view.members.iter().filter(|it| it.active);
+        active.map(|it| Self {
+            token: it.token,
+            incarnation: it.incarnation,
+            session: it.session,
+            wallet: it.wallet,
+            block: view.block.number,
+        })
+    }
+
+    fn is(&self, member: &Member) -> bool {
+        (member.token, member.session, member.wallet) == (self.token, self.session, self.wallet)
+    }
+
+    fn is_refuted_at_its_block(&self, view: &ChainView) -> bool {
+        view.block.number == self.block && !view.members.iter().any(|it| self.is(it))
+    }
+
+    /// Only a higher incarnation in a later block can have replaced it.
+    fn is_refuted_by_newest(&self, view: &ChainView) -> bool {
+        view.member(self.token).is_some_and(|it| {
+            let is_later = it.incarnation > self.incarnation && view.block.number > self.block;
+            !self.is(it) && !is_later
+        })
+    }
+}
+
+/// A verified proof, and the registration of its session.
+#[derive(Clone, Copy, Serialize, Deserialize)]
+pub(crate) struct Conviction {
+    pub proof: Contradiction,
+    pub registration: Registration,
+}
 
 #[derive(Default)]
 pub(crate) struct Convictions {
-    /// A proof is never dropped, so it binds again if a reorganisation undoes the new wallet's registration.
-    proofs: BTreeMap<(Token, Address), Contradiction>,
-    /// The active members in this node's view of the chain.
+    /// A new wallet drops no proof, so it binds again if a reorganisation undoes that wallet's registration.
+    proofs: BTreeMap<(Token, Address), Conviction>,
+    /// The active members in this node's newest view of the chain.
     members: BTreeMap<Token, Registration>,
-    /// The last registrations of each token that this node has seen, oldest first.
-    seen: BTreeMap<Token, VecDeque<Registration>>,
-    /// For each accused and each witness: the witness's session, and the wallet that it has named.
-    testimonies: BTreeMap<(Token, Token), Registration>,
+    /// The registrations that this node has read recently, and when.
+    seen: BTreeMap<(Token, Incarnation), (Registration, Instant)>,
 }
 
 impl Convictions {
-    pub(crate) fn follow(&mut self, members: &[Member]) {
-        let active = || {
-            let members = members.iter().filter(|it| it.active);
-            members.map(|it| (it.token, (it.session, it.wallet)))
-        };
-        if active().eq(self.members.iter().map(|(token, it)| (*token, *it))) {
-            return;
+    /// Takes the newest view, after [`Self::see`].
+    pub(crate) fn follow(&mut self, view: &ChainView) {
+        self.forget(|it| it.is_refuted_by_newest(view));
+        self.members = Registration::all_in(view)
+            .map(|it| (it.token, it))
+            .collect();
+    }
+
+    /// Takes a view of any block.
+    pub(crate) fn see(&mut self, view: &ChainView, now: Instant) {
+        self.forget(|it| it.is_refuted_at_its_block(view));
+        self.seen.retain(|_, (_, at)| now - *at < SEEN_LASTS);
+        for it in Registration::all_in(view) {
+            self.seen.insert((it.token, it.incarnation), (it, now));
         }
-        self.members = active().collect();
-        for (token, registration) in active() {
-            let seen = self.seen.entry(token).or_default();
-            if !seen.contains(&registration) {
-                if seen.len() == SESSIONS_MAX {
-                    seen.pop_front();
-                }
-                seen.push_back(registration);
-            }
-        }
-        let members = &self.members;
-        self.testimonies.retain(|(_, witness), (session, _)| {
-            members.get(witness).is_some_and(|it| it.0 == *session)
-        });
+    }
+
+    fn forget(&mut self, is_refuted: impl Fn(&Registration) -> bool) {
+        self.seen.retain(|_, (it, _)| !is_refuted(it));
+        self.proofs.retain(|_, it| !is_refuted(&it.registration));
     }
 
     /// The conviction that binds this member now.
     pub(crate) fn of(&self, token: Token) -> Option<Conviction> {
-        let (_, wallet) = *self.members.get(&token)?;
-        let proof = *self.proofs.get(&(token, wallet))?;
-        Some(Conviction { proof, wallet })
+        let wallet = self.members.get(&token)?.wallet;
+        self.proofs.get(&(token, wallet)).copied()
     }
 
     pub(crate) fn binds(&self, token: Token) -> bool {
@@ -72,41 +113,19 @@ impl Convictions {
     }
 
     /// Also those that bind nobody now.
-    pub(crate) fn all(&self) -> impl ExactSizeIterator<Item = Conviction> {
-        self.proofs
-            .iter()
-            .map(|(&(_, wallet), &proof)| Conviction { proof, wallet })
+    pub(crate) fn all(&self) -> impl Iterator<Item = Conviction> {
+        self.proofs.values().copied()
     }
 
-    /// The wallet that this node has seen register the proof's session for the proof's token.
-    pub(crate) fn wallet_of(&self, proof: &Contradiction) -> Option<Address> {
-        let mut seen = self.seen.get(&proof.token)?.iter();
-        seen.rfind(|it| it.0 == proof.session).map(|it| it.1)
+    /// The registration of the proof's session for the proof's token, if this node has read one.
+    pub(crate) fn registration_of(&self, proof: &Contradiction) -> Option<Registration> {
+        let earlier = self.seen.values().map(|(it, _)| it);
+        let mut known = self.members.values().chain(earlier).copied();
+        known.find(|it| (it.token, it.session) == (proof.token, proof.session))
     }
 
-    /// Takes a verified proof whose wallet is established.
-    pub(crate) fn insert(&mut self, Conviction { proof, wallet }: Conviction) {
-        self.proofs.entry((proof.token, wallet)).or_insert(proof);
-    }
-
-    /// Takes another voter's word for the wallet of a verified proof. Returns false if that word cannot count now.
-    pub(crate) fn testify(&mut self, witness: Token, conviction: Conviction) -> bool {
-        let (accused, wallet) = (conviction.proof.token, conviction.wallet);
-        let is_current = self.members.get(&accused).is_some_and(|it| it.1 == wallet);
-        let Some(&(session, _)) = self.members.get(&witness).filter(|_| is_current) else {
-            return false;
-        };
-        self.testimonies
-            .insert((accused, witness), (session, wallet));
-        let agreeing = self
-            .testimonies
-            .iter()
-            .filter(|&(&(about, witness), &(_, named))| {
-                (about, named) == (accused, wallet) && witness != accused && !self.binds(witness)
-            });
-        if agreeing.count() >= WITNESSES {
-            self.insert(conviction);
-        }
-        true
+    pub(crate) fn insert(&mut self, conviction: Conviction) {
+        let key = (conviction.proof.token, conviction.registration.wallet);
+        self.proofs.entry(key).or_insert(conviction);
     }
 }

@@ -5,7 +5,7 @@ use super::level::LOG_TAG;
 use super::types::LogId;
 use serde::{Deserialize, Serialize};
 use synod_proof::{Checkpoint, Contradiction, Signature};
-use synod_wire::{Address, Hash, Term, Token};
+use synod_wire::{Hash, Term, Token};
 
 const COUNT_COLD_START: u8 = 8;
 
@@ -31,15 +31,8 @@ pub enum Audit {
     },
     /// Releases up to 0.3.0 reject this and the following requests as malformed.
     Health,
-    /// As `Accuse`, after the session has ended. The sender vouches for the wallet.
-    Testify(Box<Conviction>),
-}
-
-/// A proof, and the wallet that registered its session.
-#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
-pub struct Conviction {
-    pub proof: Contradiction,
-    pub wallet: Address,
+    /// As `Accuse`, after the session has ended. The number is a block at which the chain lists that session.
+    Testify(Box<Contradiction>, u64),
 }
 
 #[derive(Serialize, Deserialize)]

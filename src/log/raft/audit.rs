@@ -43,7 +43,7 @@ impl Log {
                 log.find_contradictions(*checkpoint, &signatures).await
             }
             Audit::Accuse(proof) => log.convict(*proof)?,
-            Audit::Testify(conviction) => log.hear_testimony(peer.token, *conviction)?,
+            Audit::Testify(proof, block) => log.hear_testimony(peer.token, *proof, block)?,
             Audit::Complain(term, leader) => {
                 lock(&out.confidence).complain(peer.token, (term, leader), Instant::now())
             }

@@ -1,15 +1,20 @@
 //! Finds voters that have signed two histories. Nodes whose roots differ show each other the signatures that they hold.
 
 use super::{Inner, Log};
+use crate::confidence::convictions::Conviction;
 use crate::fencing::Refusal;
-use crate::format::audit::{Audit, Conviction};
+use crate::format::audit::Audit;
 use crate::util::lock;
 use futures_util::future::join_all;
+use std::time::Duration;
 use synod_proof::{Checkpoint, Contradiction, Signature};
-use synod_wire::{Member, SessionPublic, Token};
+use synod_wire::{ChainView, SessionPublic, Token};
+use tokio::time::Instant;
 
 /// Earlier signed checkpoints that a node shows too, because a liar may stop signing.
 const SHOWN_MAX: usize = 8;
+/// Each voter can make this node read one past block in this time.
+const READ_INTERVAL: Duration = Duration::from_secs(5);
 
 impl Log {
     /// A proof that a node of this token has signed two histories. One that binds its present wallet comes first.
@@ -19,47 +24,56 @@ impl Log {
         convictions.of(token).or_else(earlier).map(|it| it.proof)
     }
 
-    /// Takes the members in this node's own view of the chain. Their wallets decide whom a proof binds.
+    /// Takes this node's own view of any block, which shows whose a session was.
     #[doc(hidden)]
-    pub fn follow_registrations(&self, members: &[Member]) {
-        lock(&self.0.out.confidence).convictions.follow(members);
+    pub fn see_registrations(&self, view: &ChainView) {
+        let convictions = &mut lock(&self.0.out.confidence).convictions;
+        convictions.see(view, Instant::now());
+    }
+
+    /// Takes the newest view, after [`Self::see_registrations`]. Its wallets decide whom a proof binds.
+    #[doc(hidden)]
+    pub fn follow_registrations(&self, view: &ChainView) {
+        lock(&self.0.out.confidence).convictions.follow(view);
     }
 }
 
 impl Inner {
     /// Accepts a proof only against a key that this node has seen on the chain.
     pub(super) fn convict(&self, proof: Contradiction) -> Result<(), Refusal> {
-        let wallet = lock(&self.out.confidence).convictions.wallet_of(&proof);
-        let wallet = wallet
-            .ok_or_else(|| Refusal::NotDone("the proof names no known session".to_owned()))?;
         self.check_proof(&proof)?;
-        lock(&self.out.confidence)
-            .convictions
-            .insert(Conviction { proof, wallet });
+        // One lock covers both steps, so that no view refutes the registration between them.
+        let convictions = &mut lock(&self.out.confidence).convictions;
+        let registration = convictions
+            .registration_of(&proof)
+            .ok_or_else(|| Refusal::NotDone("the proof names no known session".to_owned()))?;
+        convictions.insert(Conviction {
+            proof,
+            registration,
+        });
         self.oversight.wake.notify_one();
         Ok(())
     }
 
-    /// What this node has seen on the chain goes before the witness's word.
+    /// The witness only says which block to read. It repeats a refused request, which succeeds after that read.
     pub(super) fn hear_testimony(
         &self,
         witness: Token,
-        conviction: Conviction,
+        proof: Contradiction,
+        block: u64,
     ) -> Result<(), Refusal> {
-        if self.convict(conviction.proof).is_ok() {
+        if lock(&self.out.confidence).convictions.binds(proof.token) {
             return Ok(());
         }
-        self.check_proof(&conviction.proof)?;
-        if !lock(&self.out.confidence)
-            .convictions
-            .testify(witness, conviction)
-        {
-            return Err(Refusal::NotDone(
-                "the proof names no current wallet".to_owned(),
-            ));
-        }
-        self.oversight.wake.notify_one();
-        Ok(())
+        self.convict(proof).inspect_err(|_| {
+            let (mut reads, now) = (lock(&self.oversight.reads), Instant::now());
+            let is_due = reads
+                .get(&witness)
+                .is_none_or(|at| now - *at >= READ_INTERVAL);
+            if is_due && self.out.fence.ask_for_block(block) {
+                reads.insert(witness, now);
+            }
+        })
     }
 
     fn check_proof(&self, proof: &Contradiction) -> Result<(), Refusal> {

@@ -21,6 +21,8 @@ use tokio::time::{Instant, sleep_until};
 const INTERVAL: Duration = Duration::from_secs(1);
 /// Rounds overlap, so that a silent voter delays none.
 const ROUNDS_MAX: usize = 8;
+/// A false view of the chain can cause or end a conviction, so convictions are checked and sent again this often.
+const RECHECK_INTERVAL: Duration = Duration::from_secs(30);
 
 #[derive(Default)]
 pub(super) struct Oversight {
@@ -31,6 +33,8 @@ pub(super) struct Oversight {
     leader: Mutex<Option<Leader>>,
     starvation: Mutex<Starvation>,
     pub file: tokio::sync::Mutex<Option<ProofFile>>,
+    /// When each witness last made this node read a past block.
+    pub reads: Mutex<BTreeMap<Token, Instant>>,
     /// For each accused and each recipient of a proof: the keys of the proof, the sender and the recipient at delivery.
     delivered: Mutex<BTreeMap<[Token; 2], [SessionPublic; 3]>>,
 }
@@ -57,6 +61,7 @@ pub(super) async fn run(weak: Weak<Inner>) {
     drop(log);
     let mut rounds = FuturesUnordered::<BoxFuture<'static, ()>>::new();
     let (mut due, mut is_starved) = (Instant::now() + INTERVAL, false);
+    let (mut recheck_due, mut rechecks) = (Instant::now() + RECHECK_INTERVAL, 0);
     loop {
         tokio::select! {
             biased;
@@ -76,6 +81,9 @@ pub(super) async fn run(weak: Weak<Inner>) {
         }
         if Instant::now() >= due {
             (due, is_starved) = (Instant::now() + INTERVAL, log.is_starved());
+        }
+        if Instant::now() >= recheck_due && log.recheck_conviction(rechecks) {
+            (recheck_due, rechecks) = (Instant::now() + RECHECK_INTERVAL, rechecks + 1);
         }
         let complaint = log.review(leader, is_starved);
         if rounds.len() < ROUNDS_MAX {
@@ -137,6 +145,18 @@ impl Inner {
         complaint
     }
 
+    /// Has the block of one conviction read again, each in its turn. Returns false if the chain's reader is busy.
+    fn recheck_conviction(&self, turn: usize) -> bool {
+        lock(&self.oversight.delivered).clear();
+        let conviction = {
+            let convictions = &lock(&self.out.confidence).convictions;
+            let bound = convictions.bound();
+            let accused = bound.iter().nth(turn % bound.len().max(1));
+            accused.and_then(|it| convictions.of(*it))
+        };
+        conviction.is_none_or(|it| self.out.fence.ask_for_block(it.registration.block))
+    }
+
     /// Sends nothing in a healthy cluster.
     async fn inform_voters(&self, complaint: Option<Leader>) {
         let fork = self.suspected_fork();
@@ -163,7 +183,7 @@ impl Inner {
         tokio::join!(self.save_proofs(), complain, resolve, accuse);
     }
 
-    /// Each session of each voter gets the proof once, so a lost disk does not lose it.
+    /// Each session of each voter gets the proof, so a lost disk does not lose it.
     async fn spread_proof(&self, accused: Token) {
         let (voters, delivered) = (self.out.fence.voter_keys(), &self.oversight.delivered);
         let conviction = lock(&self.out.confidence).convictions.of(accused);
@@ -174,7 +194,7 @@ impl Inner {
         // Older releases know only the first request.
         let audit = &match voters.get(&accused) == Some(&proof.session) {
             true => Audit::Accuse(Box::new(proof)),
-            false => Audit::Testify(Box::new(conviction)),
+            false => Audit::Testify(Box::new(proof), conviction.registration.block),
         };
         let deliver = |(&to, &key): (&Token, &SessionPublic)| async move {
             let (keys, deadline) = ([proof.session, own, key], self.out.peers.timeout(to.0));

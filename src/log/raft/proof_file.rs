@@ -1,7 +1,7 @@
 //! Keeps the convictions on disk. The file lies outside the log's directory, so it outlasts a rebuild and a restore.
 
 use super::{Inner, Log};
-use crate::format::audit::Conviction;
+use crate::confidence::convictions::Conviction;
 use crate::format::encoded;
 use crate::runtime;
 use crate::storage::folder::Folder;
@@ -16,8 +16,8 @@ const LEN_MAX: u64 = 4 << 20;
 
 pub(super) struct ProofFile {
     folder: Arc<dyn Folder>,
-    /// The number of convictions in the file. None is ever removed.
-    saved: usize,
+    /// The convictions in the file, encoded.
+    saved: Vec<u8>,
 }
 
 impl Log {
@@ -28,7 +28,7 @@ impl Log {
             tracing::warn!(%why, "cannot read {FILE}, so this node relies on the other voters' proofs");
             Vec::new()
         });
-        let saved = loaded.len();
+        let saved = encoded(&loaded);
         for conviction in loaded {
             lock(&self.0.out.confidence).convictions.insert(conviction);
         }
@@ -37,18 +37,19 @@ impl Log {
 }
 
 impl Inner {
-    /// Does nothing unless there is a new conviction. After a failure, the next round tries again.
+    /// Does nothing unless the convictions have changed. After a failure, the next round tries again.
     pub(super) async fn save_proofs(&self) {
         let Ok(mut file) = self.oversight.file.try_lock() else {
             return;
         };
         let all: Vec<_> = lock(&self.out.confidence).convictions.all().collect();
-        let Some(file) = file.as_mut().filter(|it| it.saved < all.len()) else {
+        let all = encoded(&all);
+        let Some(file) = file.as_mut().filter(|it| it.saved != all) else {
             return;
         };
-        let (folder, bytes) = (Arc::clone(&file.folder), encoded(&all));
+        let (folder, bytes) = (Arc::clone(&file.folder), all.clone());
         match runtime::spawn_blocking(move || save(&*folder, &bytes)).await {
-            Ok(Ok(())) => file.saved = all.len(),
+            Ok(Ok(())) => file.saved = all,
             Ok(Err(why)) => tracing::warn!(%why, "cannot write {FILE}"),
             // A panic is already in the log output.
             Err(_) => {}
@@ -56,7 +57,7 @@ impl Inner {
     }
 }
 
-/// Damage to a token or a wallet makes the pair name no member, and other damage fails the signatures.
+/// Damage to a proof fails its signatures. Other damage can only make a conviction name no member, or be refuted.
 fn load(folder: &dyn Folder) -> io::Result<Vec<Conviction>> {
     let (Some(file), mut bytes) = (folder.read(FILE, 0)?, Vec::new()) else {
         return Ok(Vec::new());

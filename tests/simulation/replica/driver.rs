@@ -127,15 +127,15 @@ impl Driver {
         if !machine.reaches_chain() {
             return self.controller.handle(Event::ChainSilent);
         }
-        let (chain, view) = (&world.chain, world.chain.view());
+        let (chain, view) = (&world.chain, machine.reported(world.chain.view()));
         machine.state().anchor_read = Some((view.block.hash, chain.anchor.get()));
         if self.reorganisations != chain.reorganisations.get() {
             self.reorganisations = chain.reorganisations.get();
             self.controller.on_reorganisation();
         }
         if let Some(block) = self.fence.passed_by() {
-            self.controller
-                .confirm_roster(&chain.blocks.borrow()[&block]);
+            let past = chain.blocks.borrow()[&block].clone();
+            self.controller.confirm_roster(&machine.reported(past));
         }
         if self.follow_own_session(&view) {
             self.renew_if_expired(&view);

@@ -14,7 +14,7 @@ use synod_log::RESTORED_MARKER;
 use synod_log::storage::folder::Folder as _;
 use synod_proof::{Checkpoint, Signature};
 use synod_replica::{AnchorState, Anchored, Concern, Contracts, ElectError, Transaction, Warning};
-use synod_wire::{Certificate, ChainView, Hash, Incarnation, Term, Token};
+use synod_wire::{Certificate, ChainView, Hash, Incarnation, SessionPublic, Term, Token};
 use tokio::sync::oneshot;
 
 /// The time from a request for a view to its arrival.
@@ -31,6 +31,8 @@ pub struct State {
     pub status: Status,
     pub peers: BTreeMap<Token, PeerEntry>,
     pub is_blind: bool,
+    /// Its RPC endpoint shows this member under this key, at every block.
+    pub false_session: Option<(Token, SessionPublic)>,
     pub lacks_gas_to_restart: bool,
     /// When the chain is read next, in the simulation's time.
     pub poll_due_ms: u64,
@@ -83,6 +85,15 @@ impl Machine {
             (it.token, entry)
         });
         self.state().peers = entries.collect();
+    }
+
+    /// The view as this node's RPC endpoint reports it.
+    pub fn reported(&self, mut view: ChainView) -> ChainView {
+        if let Some((token, session)) = self.state().false_session {
+            let members = view.members.iter_mut().filter(|it| it.token == token);
+            members.for_each(|it| it.session = session);
+        }
+        view
     }
 
     pub fn reaches_chain(&self) -> bool {

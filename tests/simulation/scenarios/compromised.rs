@@ -12,8 +12,7 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 use synod_cluster::Ended;
-use synod_log::format::audit::{Audit, Conviction};
-use synod_log::format::rpc::Response;
+use synod_log::format::audit::Audit;
 use synod_log::{Distrust, Log, SigningRule};
 use synod_proof::Contradiction;
 use synod_wire::{Address, Token};
@@ -26,6 +25,13 @@ fn strict() -> Config {
         nodes: 4,
         strict_signing: true,
         snapshot_after_bytes: 8 << 10,
+        ..Config::local()
+    }
+}
+
+fn four() -> Config {
+    Config {
+        nodes: 4,
         ..Config::local()
     }
 }
@@ -229,10 +235,7 @@ fn a_follower_can_neither_frame_nor_depose_nor_stop_the_leader() {
 
 /// The highest id takes over whenever it may, so it shows whether a conviction holds.
 fn preempting() -> Config {
-    let mut config = Config {
-        nodes: 4,
-        ..Config::local()
-    };
+    let mut config = four();
     config.timing.preempt_after_ms = Some(PREEMPT_AFTER_MS);
     config
 }
@@ -298,62 +301,97 @@ fn a_proof_binds_a_liar_that_registers_again_before_it_arrives() {
 
 #[test]
 fn signatures_from_before_and_after_a_rollback_frame_nobody() {
-    passes(
-        Config {
-            nodes: 4,
-            ..Config::local()
-        },
-        async |world| {
-            let liar = Liar::compromise(world, world.leader());
-            let victim = liar.honest()[0];
-            let session = || world.replica(victim).unwrap().session.public();
-            let (mut forks, size) = (
-                Forks::begin(&liar, victim).await,
-                log(world, victim).root().0 + 5,
-            );
-            while forks.write(1).await < size {}
-            let (old_session, before) = (session(), liar.signed_by(victim, size).await.unwrap());
-            forks.move_by_restart(victim, false).await;
-            while forks.write(0).await < size {}
-            let (new_session, after) = (session(), liar.signed_by(victim, size).await.unwrap());
-            assert_ne!(before.0, after.0);
+    passes(four(), async |world| {
+        let liar = Liar::compromise(world, world.leader());
+        let victim = liar.honest()[0];
+        let session = || world.replica(victim).unwrap().session.public();
+        let (mut forks, size) = (
+            Forks::begin(&liar, victim).await,
+            log(world, victim).root().0 + 5,
+        );
+        while forks.write(1).await < size {}
+        let (old_session, before) = (session(), liar.signed_by(victim, size).await.unwrap());
+        forks.move_by_restart(victim, false).await;
+        while forks.write(0).await < size {}
+        let (new_session, after) = (session(), liar.signed_by(victim, size).await.unwrap());
+        assert_ne!(before.0, after.0);
 
-            for session in [old_session, new_session] {
-                let (proof, wallet) = (
-                    Contradiction::new(victim, session, [before, after]),
-                    Address::ZERO,
-                );
-                for node in liar.honest() {
-                    liar.audit(node, Audit::Accuse(Box::new(proof))).await;
-                    liar.audit(node, Audit::Testify(Box::new(Conviction { proof, wallet })))
-                        .await;
-                }
+        for session in [old_session, new_session] {
+            let proof = Contradiction::new(victim, session, [before, after]);
+            for node in liar.honest() {
+                liar.audit(node, Audit::Accuse(Box::new(proof))).await;
             }
-            assert_unharmed(world, &liar);
-        },
-    );
+            liar.testify(proof).await;
+        }
+        assert_unharmed(world, &liar);
+    });
 }
 
 #[test]
-fn one_witness_cannot_frame_a_node_by_testifying_again_after_a_restart() {
+fn a_voter_of_three_that_was_down_convicts_a_liar_that_has_restarted() {
     passes(Config::local(), async |world| {
-        let token = world.by_role()[1];
-        for _ in 0..2 {
-            world.until_ready().await;
-            let liar = Liar::compromise(world, token);
-            let mut proof = liar.contradict_itself().await;
-            proof.token = liar.honest()[0];
-            let wallet = Address::ZERO;
-            for node in liar.honest() {
-                let answer = liar
-                    .audit(node, Audit::Testify(Box::new(Conviction { proof, wallet })))
-                    .await;
-                assert!(matches!(answer, Some(Response::Audit(_))));
-            }
-            assert_unharmed(world, &liar);
-            world.liar.take();
-            world.restart(token).await;
+        let [token, witness, absent] = world.by_role().try_into().unwrap();
+        world.write_through(token).await;
+        let disk = world.power_off(absent);
+        let liar = Liar::compromise(world, token);
+        let proof = liar.contradict_itself().await;
+        world.liar.take();
+        liar.audit(witness, Audit::Accuse(Box::new(proof))).await;
+        until_convicted(world, token, &[witness]).await;
+        power_cycle(world, &[token], 100).await;
+        let has_registered =
+            async || world.chain.view().member(token).unwrap().session != proof.session;
+        world
+            .until("the liar has a new session", has_registered)
+            .await;
+
+        world.start(absent, disk);
+        until_convicted(world, token, &[witness, absent]).await;
+        world.write_through(absent).await;
+        assert_ne!(world.leader(), token);
+    });
+}
+
+/// A follower's endpoint shows an honest node under the liar's key, and the liar accuses that node before everybody.
+/// Returns the liar, the misled node and the accused.
+async fn frame_through_an_endpoint(world: &World) -> (Rc<Liar>, Token, Token) {
+    let [leader, token, misled, accused] = world.by_role().try_into().unwrap();
+    world.write_through(leader).await;
+    let liar = Liar::compromise(world, token);
+    let mut proof = liar.contradict_itself().await;
+    proof.token = accused;
+    world.replica(misled).unwrap().machine.state().false_session = Some((accused, proof.session));
+    sleep_ms(600).await;
+    liar.audit(misled, Audit::Accuse(Box::new(proof))).await;
+    liar.testify(proof).await;
+    until_convicted(world, accused, &[misled]).await;
+    (liar, misled, accused)
+}
+
+async fn until_acquitted(world: &World, liar: &Liar, misled: Token, accused: Token) {
+    world.replica(misled).unwrap().machine.state().false_session = None;
+    let is_acquitted = async || {
+        let others = liar.honest().into_iter().filter(|it| *it != misled);
+        for node in others.filter_map(|it| world.replica(it)) {
+            assert!(node.store.contradiction(accused).is_none());
         }
+        log(world, misled).contradiction(accused).is_none()
+    };
+    world.until("the accused is acquitted", is_acquitted).await;
+}
+
+#[test]
+fn a_false_view_and_a_liar_frame_a_node_only_at_the_misled_voter_and_only_while_it_is_misled() {
+    passes(four(), async |world| {
+        let (liar, misled, accused) = frame_through_an_endpoint(world).await;
+        sleep_ms(3_000).await;
+        until_acquitted(world, &liar, misled, accused).await;
+
+        // A new session of the accused cannot refute the proof, so the file must have lost it.
+        sleep_ms(1_500).await;
+        power_cycle(world, &[misled, accused], 100).await;
+        world.until_ready().await;
+        assert_unharmed(world, &liar);
     });
 }
 
@@ -421,7 +459,7 @@ mod slow {
             power_cycle(world, &world.tokens(), 100).await;
             assert_barred(world, token).await;
 
-            // Only the other voters' word is left to a node whose disk predates the proof.
+            // A node whose disk predates the proof has to read the liar's old session from a past block.
             world.power_off(honest[0]);
             world.start(honest[0], earlier);
             assert_barred(world, token).await;
@@ -448,6 +486,21 @@ mod slow {
                     .iter()
                     .all(|it| log(world, *it).distrusted().is_empty())
             );
+        });
+    }
+
+    #[test]
+    #[ignore = ".ci/run"]
+    fn a_false_conviction_ends_although_the_accused_has_registered_again_meanwhile() {
+        passes(four(), async |world| {
+            let (liar, misled, accused) = frame_through_an_endpoint(world).await;
+            let registered = || world.chain.view().member(accused).unwrap().incarnation;
+            let before = registered();
+            power_cycle(world, &[accused], 100).await;
+            world
+                .until("the accused has registered", async || registered() > before)
+                .await;
+            until_acquitted(world, &liar, misled, accused).await;
         });
     }
 
