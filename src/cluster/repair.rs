@@ -10,7 +10,9 @@ use synod_wire::Token;
 /// The pause after a hand-over. It doubles, because the successor may be unable to win, or damaged too.
 const HAND_OVER_PAUSE_MIN_MS: u64 = 15_000;
 const HAND_OVER_PAUSE_MAX_MS: u64 = 3_600_000;
-const TURN_MIN_MS: u64 = 1_000;
+const NOTICE_MIN_MS: u64 = 1_000;
+/// A turn lasts this many times [`notice_ms`], because the nodes do not begin to count at the same moment.
+const TURN_NOTICES: u64 = 3;
 /// A leader that blocks every commit for this long restarts, although the others then need an owner or a cold start.
 const BLOCKING_MAX_MS: u64 = 30_000;
 
@@ -22,6 +24,8 @@ pub struct Damage {
     pub has_stopped_raft: bool,
     /// The node has the gas for another registration.
     pub affords_restart: bool,
+    /// The disk has room for a copy of the log.
+    pub has_space: bool,
 }
 
 /// What a node with a damaged log is doing about it.
@@ -36,6 +40,8 @@ pub enum RepairStep {
     WaitingForChain,
     /// It could not register again, because it lacks gas.
     WaitingForGas,
+    /// It could not start again, because it lacks disk space.
+    WaitingForSpace,
     /// It sets the files aside and starts again.
     Restarting,
 }
@@ -86,18 +92,29 @@ impl Cluster {
             spare: None,
             blocking: None,
         });
-        // A node that is about to exit for good must not register again.
-        let is_spare = (self.is_spare(&mut repair)
+        let is_due = self.is_spare(&mut repair)
             || damage.has_stopped_raft
-            || self.blocks_commits(&mut repair))
-            && !self.departure.is_departing()
+            || self.blocks_commits(&mut repair);
+        let obstacle = match damage {
+            Damage {
+                has_space: false, ..
+            } => Some(RepairStep::WaitingForSpace),
+            _ if self.view.chain_silent => Some(RepairStep::WaitingForChain),
+            Damage {
+                affords_restart: false,
+                ..
+            } => Some(RepairStep::WaitingForGas),
+            _ => None,
+        };
+        // The turns begin after the obstacle, which may end for several nodes at once.
+        let would_count = repair.spare.take_if(|_| obstacle.is_some()).is_some();
+        // A node that is about to exit for good must not register again.
+        let stays = !self.departure.is_departing()
             && (self.view.member(self.view.me.token)).is_some_and(|it| it.active);
         repair.step = match self.hand_over_damaged(&mut repair) {
             true => RepairStep::HandingOver,
-            false if !is_spare => RepairStep::WaitingForPeers,
-            false if self.view.chain_silent => RepairStep::WaitingForChain,
-            false if !damage.affords_restart => RepairStep::WaitingForGas,
-            false => RepairStep::Restarting,
+            false if stays && (is_due || would_count) => obstacle.unwrap_or(RepairStep::Restarting),
+            false => RepairStep::WaitingForPeers,
         };
         self.repair = Some(repair);
     }
@@ -114,7 +131,7 @@ impl Cluster {
         let view = &self.view;
         self.repair.as_ref().is_some_and(|Repair { found, .. }| {
             let mut voters = view.all_voters().into_iter();
-            view.now - found.at >= turn_ms(view) && !voters.any(|it| found.is_held_by(view, it))
+            view.now - found.at >= notice_ms(view) && !voters.any(|it| found.is_held_by(view, it))
         })
     }
 
@@ -171,8 +188,8 @@ impl Cluster {
         }
         let since = *repair.spare.get_or_insert(Progress::of(view));
         // Lower ids go first, so that two nodes that have waited for the same event do not both restart.
-        let turns = 1 + view.seats().range(..me).count() as u64;
-        if view.now - since.at < turns * turn_ms(view) {
+        let turns = view.seats().range(..me).count() as u64;
+        if view.now - since.at < (1 + turns * TURN_NOTICES) * notice_ms(view) {
             return false;
         }
         let is_held = is_quorum(&|it| is_ready(it) && since.is_held_by(view, it));
@@ -182,6 +199,6 @@ impl Cluster {
 }
 
 /// Long enough for a heartbeat to arrive, or for its absence to be noticed.
-fn turn_ms(view: &View) -> u64 {
-    view.fail_ms().max(TURN_MIN_MS)
+fn notice_ms(view: &View) -> u64 {
+    view.fail_ms().max(NOTICE_MIN_MS)
 }

@@ -77,7 +77,8 @@ pub(super) fn adoption_wei(spec: &Spec, upkeep: &Upkeep, tops_up: bool) -> u128 
     }
 }
 
-/// The payments of `--top-up`. A node that `steps` adopt gets its funds that way, and may have a new wallet by then.
+/// The payments of `--top-up`. A node whose adoption is yet to be paid gets its funds that way, and may have a new wallet
+/// by then. So may every node after a change of keys.
 pub(super) fn top_ups(
     spec: &Spec,
     facts: &Facts,
@@ -85,10 +86,12 @@ pub(super) fn top_ups(
     upkeep: &Upkeep,
     owner: Address,
 ) -> Vec<Step> {
+    let rotates = steps.contains(&Step::AwaitRefunds);
     let payments = facts.nodes.iter().filter_map(|(&node, it)| {
         let (wallet, balance_wei) = it.wallet?;
         let is_ours = spec.nodes[&node].owner.is_none_or(|it| it == owner);
-        let is_due = !upkeep.lasts(balance_wei, TOP_UP_DAYS) && !steps.contains(&Step::Adopt(node));
+        let adoption_pays = steps.contains(&Step::Adopt(node)) && (rotates || !it.is_funded);
+        let is_due = !upkeep.lasts(balance_wei, TOP_UP_DAYS) && !adoption_pays;
         let wei = upkeep.wei_for(TOP_UP_DAYS).saturating_sub(balance_wei);
         (is_ours && is_due).then_some(Step::TopUp { node, wallet, wei })
     });

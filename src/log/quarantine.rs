@@ -1,5 +1,5 @@
 //! Sets damaged files aside in the log's directory, as `damaged.N.` and their old name. They may be the last copy of a
-//! write, so they are deleted only after the node has caught up with a leader.
+//! write, so only a running node deletes them: a start cannot tell whether a recovery has given up their writes.
 //!
 //! One marker file holds the reason, and its name says how far the repair has come. A start continues from there.
 
@@ -13,8 +13,8 @@ use std::io::{self, Read as _};
 pub const RESTORED_MARKER: &str = "restored";
 
 pub(crate) const KEPT_PREFIX: &str = "damaged.";
-/// The most sets of damaged files. The second is for a log that is damaged again before it has caught up.
-const SETS_MAX: u8 = 2;
+/// The most sets of damaged files.
+pub(crate) const SETS_MAX: u8 = 8;
 const MARKER_PREFIX: &str = "repair.";
 const REQUESTED: &str = "repair.requested";
 const REASON_LEN_MAX: u64 = 1_024;
@@ -98,8 +98,6 @@ fn begin(folder: &dyn Folder, reason: &str) -> io::Result<Option<KeptSet>> {
     if let Some(set) = sets.clone().find(is_begun) {
         return Ok(Some(set));
     }
-    discard_if_caught_up(folder)?;
-    let names = folder.names()?;
     let is_free = |set: &KeptSet| !names.iter().any(|it| it.starts_with(&set.prefix()));
     let Some(set) = sets.find(is_free) else {
         return Ok(None);
@@ -115,6 +113,13 @@ fn keep(folder: &dyn Folder, set: KeptSet, is_kept: fn(&str) -> bool) -> io::Res
         folder.rename(name, &format!("{}{name}", set.prefix()))?;
     }
     folder.sync()
+}
+
+/// Whether a second repair has kept its files.
+pub(crate) fn has_several_sets(folder: &dyn Folder) -> io::Result<bool> {
+    let first = KeptSet(1).prefix();
+    let is_later = |it: &String| it.starts_with(KEPT_PREFIX) && !it.starts_with(&first);
+    Ok(folder.names()?.iter().any(is_later))
 }
 
 /// Deletes the damaged files, unless the node has yet to catch up.

@@ -14,6 +14,7 @@ use crate::format::types::LogId;
 use crate::merkle::leaves::Leaves;
 use crate::operations::store::Operations;
 use crate::storage::folder::{Directory, Folder};
+use crate::storage::io_errors;
 use crate::storage::space::DiskSpace;
 use crate::util::lock;
 use file::{Draft, Partial, Reader, SnapshotFile, read_prefix};
@@ -79,6 +80,7 @@ impl Snapshots {
 
     /// As [`Self::open`], on any disk. `dir` is for messages.
     pub fn within(folder: Arc<dyn Folder>, dir: &Path) -> Self {
+        let folder = io_errors::filtered(folder);
         Self {
             leaves: Leaves::within(Arc::clone(&folder), dir),
             archive: Archive::within(Arc::clone(&folder), dir),

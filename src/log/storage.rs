@@ -4,6 +4,7 @@
 mod damage;
 pub mod disk;
 pub mod folder;
+pub(crate) mod io_errors;
 mod latency;
 pub mod space;
 mod tail;

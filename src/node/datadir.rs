@@ -319,7 +319,7 @@ fn is_marked(dir: &Path, cluster: ClusterId, token: Token) -> Result<bool, DataD
         Ok(None) => Ok(false),
         Ok(Some(found)) if found == expected.as_bytes() => Ok(true),
         // The marker is damaged.
-        _ if salt::read_copy(dir, &expected).is_some() => Ok(false),
+        _ if salt::read_copy(dir, &expected)?.is_some() => Ok(false),
         Ok(Some(found)) => Err(foreign(dir, expected, String::from_utf8_lossy(&found))),
         Err(why) => Err(why),
     }

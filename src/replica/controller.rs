@@ -50,6 +50,8 @@ pub struct Controller {
     needs_tick: bool,
     /// The data directory still says that no log has existed.
     founding: bool,
+    /// The log was repaired before the first election. No catching up clears that mark, because the node votes at once.
+    repaired_early: bool,
     was_leader: bool,
     /// A clean shutdown has begun.
     is_stopping: bool,
@@ -62,6 +64,7 @@ impl Controller {
     /// `view` is the one that showed this node's registration.
     pub fn new(settings: Settings, me: Identity, view: ChainView, parts: Parts) -> Self {
         let (token, founding, log) = (me.token, me.founder, &parts.log);
+        let repaired_early = me.lost && !me.restarted;
         let (tasks, reports) = Tasks::new(
             (token, me.incarnation),
             settings.genesis,
@@ -89,6 +92,7 @@ impl Controller {
             reports,
             needs_tick: true,
             founding,
+            repaired_early,
             was_leader: false,
             is_stopping: false,
             stops_as_leader: false,
@@ -355,6 +359,12 @@ impl Controller {
         if self.founding && raft.born {
             match host.end_founding() {
                 Ok(()) => self.founding = false,
+                Err(why) => tracing::warn!("{why}"),
+            }
+        }
+        if self.repaired_early && raft.born {
+            match host.end_refilling() {
+                Ok(()) => self.repaired_early = false,
                 Err(why) => tracing::warn!("{why}"),
             }
         }

@@ -10,6 +10,7 @@ pub(crate) fn advance(cluster: &mut Cluster, log: &Log, host: &dyn Host) -> Opti
     cluster.set_damage(damage.as_ref().map(|_| Damage {
         has_stopped_raft: log.stop_reason().is_some(),
         affords_restart: host.affords_restart(),
+        has_space: log.repair_lacks_bytes() == 0,
     }));
     if cluster.holds_last_copy() {
         log.save_state();

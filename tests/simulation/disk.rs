@@ -22,6 +22,8 @@ pub struct Marks {
     pub is_refilling: bool,
     /// A scenario has damaged a file. On any other disk, a node must never find damage.
     pub was_damaged: bool,
+    /// There is room for appends, but not for a snapshot or a copy of the log.
+    pub is_nearly_full: bool,
 }
 
 #[derive(Clone, Debug, Default)]
@@ -121,7 +123,14 @@ impl Folder for Disk {
     }
 
     fn open(&self, name: &str) -> io::Result<Box<dyn Page>> {
-        Ok(Box::new(self.file(name)))
+        match name == "snapshot.new" && self.free_bytes().is_some() {
+            true => Err(io::ErrorKind::StorageFull.into()),
+            false => Ok(Box::new(self.file(name))),
+        }
+    }
+
+    fn free_bytes(&self) -> Option<u64> {
+        self.marks.lock().unwrap().is_nearly_full.then_some(0)
     }
 
     fn names(&self) -> io::Result<Vec<String>> {

@@ -52,6 +52,8 @@ pub struct Config {
     /// The clients' namespace, or `None` for the shared keyspace.
     pub app: Option<Address>,
     pub strict_signing: bool,
+    /// This node's first start finds a damaged log.
+    pub starts_damaged: Option<Token>,
     /// A rule of strict signing that the nodes ignore.
     pub waived: Option<SigningRule>,
 }
@@ -78,6 +80,7 @@ impl Config {
             capacity_bytes: RefCell::default(),
             retention: None,
             app: None,
+            starts_damaged: None,
             strict_signing: false,
             waived: None,
         }
@@ -178,7 +181,13 @@ pub fn simulate(
         WORLD.set(Some(world.clone()));
         world.network.delay_ms.set(world.config.delay_ms);
         for token in (1..=world.config.nodes).map(Token) {
-            world.start(token, Arc::default());
+            let disk = Arc::<Disk>::default();
+            if world.config.starts_damaged == Some(token) {
+                // A segment without a manifest.
+                disk.file("segment.00000001");
+                disk.marks.lock().unwrap().was_damaged = true;
+            }
+            world.start(token, disk);
         }
         world.until_ready().await;
         scenario(&world).await;

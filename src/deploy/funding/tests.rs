@@ -79,6 +79,16 @@ fn a_top_up_skips_wallets_that_are_full_unknown_foreign_or_about_to_change() {
 }
 
 #[test]
+fn a_top_up_pays_a_node_whose_adoption_is_mined_unless_the_keys_change() {
+    let (spec, upkeep) = at_fee(GWEI, "", "");
+    let mut facts = holding([Some(10 * MILLIETHER), None, None]);
+    facts.nodes.get_mut(&1).unwrap().is_funded = true;
+    let payments = |steps: &[Step]| top_ups(&spec, &facts, steps, &upkeep, OWNER).len();
+    assert_eq!(payments(&[Step::Adopt(1)]), 1);
+    assert_eq!(payments(&[Step::AwaitRefunds, Step::Adopt(1)]), 0);
+}
+
+#[test]
 fn only_a_funded_new_cluster_may_hold_back_anchors() {
     let (mut spec, upkeep) = at_fee(GWEI, "", "[options]\nanchor-reserve = true");
     spec.fund_wei = adoption_wei(&spec, &upkeep, false);

@@ -8,7 +8,7 @@ use crate::quarantine;
 use crate::snapshot::Snapshots;
 use crate::storage::disk::{Options, Owner, Salvage};
 use crate::storage::folder::Folder;
-use crate::storage::{OpenError, is_damage, told};
+use crate::storage::{OpenError, is_damage};
 use std::io;
 use std::path::Path;
 use std::sync::Arc;
@@ -74,7 +74,10 @@ impl Repair<'_> {
         };
         let set = quarantine::set_log_aside(folder, reason).map_err(|why| self.failed(why))?;
         let set = set.ok_or_else(|| {
-            let what = format!("{reason}, and two earlier repairs have not finished");
+            let what = format!(
+                "{reason}, and the files of {} earlier repairs are still kept",
+                quarantine::SETS_MAX
+            );
             refused(self.dir.to_owned(), what)
         })?;
         if level.is_none() {
@@ -91,6 +94,7 @@ impl Repair<'_> {
     }
 
     fn failed(&self, why: io::Error) -> OpenError {
-        told(self.dir, why.into())
+        let (path, why) = (self.dir.to_owned(), why.to_string());
+        OpenError::Disk { path, why }
     }
 }

@@ -69,6 +69,8 @@ pub struct Health {
     pub hears: Vec<Token>,
     /// Its start has set a damaged log aside, and it has not caught up since.
     pub is_refilling: bool,
+    /// It runs on a damaged log, and would count as a lost disk after a restart.
+    pub is_damaged: bool,
 }
 
 /// Whether a voter can tell that its log contains every checkpoint that it has helped to sign.

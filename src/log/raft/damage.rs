@@ -6,9 +6,19 @@
 use super::{Inner, Log};
 use crate::quarantine;
 use crate::runtime::{spawn, spawn_blocking};
+use crate::storage::disk::is_log_file;
+use crate::util::lock;
 use std::io;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, OnceLock};
+use std::sync::{Arc, Mutex, OnceLock};
+use std::time::Duration;
+use tokio::time::{Instant, sleep};
+
+/// The pause after a snapshot from memory has failed.
+const SAVE_PAUSE: Duration = Duration::from_secs(15);
+const SPACE_CHECK_INTERVAL: Duration = Duration::from_secs(1);
+/// A start needs this much space beside the copies.
+const RESERVE_BYTES: u64 = 16 << 20;
 
 #[derive(Default)]
 pub(super) struct Repair {
@@ -16,6 +26,8 @@ pub(super) struct Repair {
     found_at_start: OnceLock<String>,
     is_requested: AtomicBool,
     has_saved_state: AtomicBool,
+    /// The last result of [`Log::repair_lacks_bytes`], and its time.
+    lacking: Mutex<Option<(Instant, u64)>>,
 }
 
 impl Log {
@@ -48,8 +60,21 @@ impl Log {
         self.0.repair.is_requested.store(true, Ordering::Relaxed);
     }
 
-    /// Writes a snapshot from memory, once for each case of damage. No other node takes one at that index, and so none
-    /// can confirm it to a third. Call it only if this node may hold the last copy.
+    /// The disk space that must be freed before a start could repair the log.
+    #[doc(hidden)]
+    pub fn repair_lacks_bytes(&self) -> u64 {
+        let mut lacking = lock(&self.0.repair.lacking);
+        lacking.take_if(|(at, _)| at.elapsed() >= SPACE_CHECK_INTERVAL);
+        let measure = || {
+            let free = self.0.out.snapshots.folder().free_bytes();
+            let bytes = free.map_or(0, |free| self.0.repair_bytes().saturating_sub(free));
+            (Instant::now(), bytes)
+        };
+        lacking.get_or_insert_with(measure).1
+    }
+
+    /// Writes a snapshot from memory, once for each case of damage, or again some time after a failure. No other node takes
+    /// one at that index, and so none can confirm it to a third. Call it only if this node may hold the last copy.
     #[doc(hidden)]
     pub fn save_state(&self) {
         if self.0.repair.has_saved_state.swap(true, Ordering::Relaxed) {
@@ -57,17 +82,44 @@ impl Log {
         }
         // Any other voter may need the older entries, because it could not install this snapshot.
         let compacts = self.status().needed.into_iter().eq([self.0.token]);
-        let raft = self.0.raft.clone();
+        let (raft, snapshots) = (self.0.raft.clone(), Arc::clone(&self.0.out.snapshots));
+        let log = Arc::downgrade(&self.0);
+        let saving = async move {
+            snapshots.idle().await;
+            let written = snapshots.subscribe();
+            let before = written.borrow().count;
+            let queuing =
+                raft.with_state_machine(move |it| Box::pin(it.save_unscheduled(compacts)));
+            queuing.await.map_err(io::Error::other).flatten()?;
+            snapshots.idle().await;
+            let is_saved = written.borrow().count > before;
+            is_saved
+                .then_some(())
+                .ok_or_else(|| io::Error::other("the snapshot was not written"))
+        };
         spawn(async move {
-            let saving = raft.with_state_machine(move |it| Box::pin(it.save_unscheduled(compacts)));
-            if let Err(why) = saving.await.map_err(io::Error::other).flatten() {
-                tracing::warn!(%why, "cannot save the state beside the damaged log; take a backup before this node stops");
+            let Err(why) = saving.await else {
+                return;
+            };
+            tracing::warn!(%why, "cannot save the state beside the damaged log; take a backup before this node stops");
+            sleep(SAVE_PAUSE).await;
+            if let Some(log) = log.upgrade() {
+                log.repair.has_saved_state.store(false, Ordering::Relaxed);
             }
         });
     }
 }
 
 impl Inner {
+    /// The disk space for a copy of the entries, and for another snapshot.
+    pub(super) fn repair_bytes(&self) -> u64 {
+        let (snapshots, folder) = (&self.out.snapshots, self.out.snapshots.folder());
+        let names = folder.names().unwrap_or_default();
+        let files = names.iter().filter(|it| is_log_file(it));
+        let entries: u64 = files.filter_map(|it| folder.file_bytes(it)).sum();
+        entries + snapshots.newest().map_or(0, |it| it.id.len) + RESERVE_BYTES
+    }
+
     pub(super) fn forget_damage(&self) {
         if self.out.store.forget_damage() {
             tracing::info!("the log's files are intact again");

@@ -10,7 +10,7 @@ use std::time::Duration;
 use synod_wire::Token;
 
 impl Log {
-    /// Sets what this node reports. The log fills in `stopped`, `signs` and `is_refilling` itself.
+    /// Sets what this node reports. The log fills in `stopped`, `signs`, `is_refilling` and `is_damaged` itself.
     #[doc(hidden)]
     pub fn report_health(&self, health: Health) {
         *lock(&self.0.oversight.health) = Some(health);
@@ -23,6 +23,7 @@ impl Log {
             signs: self.signing_refusal().is_none(),
             is_refilling: self.repaired_damage().is_some()
                 && self.0.out.fence.read(|it| it.mute != Mute::Unmuted),
+            is_damaged: self.damage().is_some(),
             ..reported
         })
     }

@@ -6,6 +6,7 @@
 use super::{Inner, Log};
 use crate::format::types::log_index;
 use crate::merkle::leaves::PIECE_LEN;
+use crate::quarantine;
 use crate::runtime::spawn_blocking;
 use crate::storage::{damaged, is_damage};
 use sha2::{Digest as _, Sha256};
@@ -25,7 +26,7 @@ const INTERVAL: Duration = Duration::from_secs(600);
 const SHORT_INTERVAL: Duration = Duration::from_secs(60);
 /// Raft may have stopped on damage, so a pass begins this soon after that.
 const STOP_NOTICED_WITHIN: Duration = Duration::from_secs(5);
-/// Damaged files that are no longer needed give way to a new snapshot and this much more.
+/// Damaged files that are no longer needed give way to a repair and this much more.
 const RESERVE_BYTES: u64 = 256 << 20;
 
 #[derive(Default)]
@@ -207,10 +208,11 @@ async fn check_archive(weak: &Weak<Inner>) -> io::Result<()> {
 }
 
 fn free_space(log: &Inner) -> io::Result<()> {
-    let snapshots = &log.out.snapshots;
-    let needed = RESERVE_BYTES.saturating_add(snapshots.newest().map_or(0, |it| it.id.len));
-    match snapshots.folder().free_bytes() {
-        Some(free) if free < needed => log.discard_damaged_files(),
-        Some(_) | None => Ok(()),
+    let folder = log.out.snapshots.folder();
+    let needed = RESERVE_BYTES.saturating_add(log.repair_bytes());
+    let is_short = folder.free_bytes().is_some_and(|free| free < needed);
+    match is_short || quarantine::has_several_sets(folder)? {
+        true => log.discard_damaged_files(),
+        false => Ok(()),
     }
 }

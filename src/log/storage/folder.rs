@@ -39,6 +39,11 @@ pub trait Folder: Send + Sync {
     fn free_bytes(&self) -> Option<u64> {
         None
     }
+    /// The length of a file, if it is known. Unlike [`Self::open`], it never creates one.
+    #[doc(hidden)]
+    fn file_bytes(&self, _name: &str) -> Option<u64> {
+        None
+    }
 }
 
 /// An open file.
@@ -126,6 +131,10 @@ impl Folder for Directory {
     fn free_bytes(&self) -> Option<u64> {
         let disk = rustix::fs::statvfs(&self.0).ok()?;
         (disk.f_blocks > 0).then(|| disk.f_bavail.saturating_mul(disk.f_frsize))
+    }
+
+    fn file_bytes(&self, name: &str) -> Option<u64> {
+        Some(std::fs::metadata(self.0.join(name)).ok()?.len())
     }
 }
 

@@ -1,7 +1,8 @@
 //! Handles a full disk. A write that finds no space is retried until it succeeds, so nothing is acknowledged or lost.
-//! Meanwhile the node is read-only and does not lead. Other disk errors are not retried.
+//! Meanwhile the node is read-only and does not lead. Other write errors are not retried.
 
 use super::folder::Page;
+use super::io_errors::{reading, writing};
 use crate::util::lock;
 use redb::{BackendError, Database, StorageBackend};
 use rustix::io::Errno;
@@ -154,27 +155,27 @@ type Edge = Bound<u64>;
 
 impl StorageBackend for Patient {
     fn len(&self) -> io::Result<u64> {
-        self.file.len()
+        reading(|| self.file.len())
     }
 
     fn read(&self, offset: u64, out: &mut [u8]) -> io::Result<()> {
-        self.file.read(offset, out)
+        reading(|| self.file.read(offset, out))
     }
 
     /// Needs no space, because the file becomes sparse.
     fn set_len(&self, len: u64) -> io::Result<()> {
-        self.file.set_len(len)
+        writing(self.file.set_len(len))
     }
 
     /// Never retried, because the file's content is unknown after a failed sync.
     fn sync_data(&self) -> io::Result<()> {
-        self.file.sync_data()
+        writing(self.file.sync_data())
     }
 
     /// Even a write of the header may wait, because a copy-on-write file system needs new space for it. dstack's
     /// volumes use ZFS. Readers may have to wait too (`LogStore::fetch`).
     fn write(&self, offset: u64, data: &[u8]) -> io::Result<()> {
-        self.space.patiently(|| self.file.write(offset, data))
+        writing(self.space.patiently(|| self.file.write(offset, data)))
     }
 
     fn close(&self) -> io::Result<()> {

@@ -12,7 +12,7 @@ pub(super) fn condition(now: u64, log: &Log, cluster: &Cluster) -> Option<Condit
     let (cause, doing) = match log.damage() {
         Some(what) => (
             format!("The log of this node is damaged: {what}"),
-            doing(cluster.repair_step()?),
+            doing(cluster.repair_step()?, log),
         ),
         None => {
             let what = log.repaired_damage()?;
@@ -22,15 +22,15 @@ pub(super) fn condition(now: u64, log: &Log, cluster: &Cluster) -> Option<Condit
                 true => return None,
             };
             let cause = format!("This node has set a damaged log aside: {what}");
-            (cause, doing)
+            (cause, doing.to_owned())
         }
     };
     let action = format!("{doing} Check its disk.");
     Some(Condition::warning(CODE, cause, action))
 }
 
-fn doing(step: RepairStep) -> &'static str {
-    match step {
+fn doing(step: RepairStep, log: &Log) -> String {
+    let text = match step {
         RepairStep::HandingOver => "It is handing its leadership over.",
         RepairStep::WaitingForPeers => {
             "It keeps voting, and repairs the log once the other voters have a quorum without it. Start any that are \
@@ -42,6 +42,11 @@ fn doing(step: RepairStep) -> &'static str {
         RepairStep::WaitingForGas => {
             "The repair needs a restart, which waits for gas. Fund the node, or refill its budget (docs/owner.md)."
         }
+        RepairStep::WaitingForSpace => &format!(
+            "It keeps voting, because the repair lacks disk space. Free or add {} MiB, and do not restart it before that.",
+            log.repair_lacks_bytes().div_ceil(1 << 20)
+        ),
         RepairStep::Restarting => "It is restarting to repair the log.",
-    }
+    };
+    text.to_owned()
 }

@@ -31,6 +31,10 @@ fn incarnation(world: &World, node: Token) -> Incarnation {
     world.chain.view().member(node).unwrap().incarnation
 }
 
+fn set_nearly_full(world: &World, node: Token, is_full: bool) {
+    world.disk(node).marks.lock().unwrap().is_nearly_full = is_full;
+}
+
 async fn until_step(world: &World, node: Token, step: RepairStep) {
     let replica = world.replica(node).unwrap();
     replica.store.scrub();
@@ -264,6 +268,13 @@ fn a_damaged_node_keeps_voting_until_the_others_have_a_quorum_and_it_can_registe
         replica.machine.state().lacks_gas_to_restart = true;
         world.start(away, world.copy_disk(away));
         until_step(world, damaged, RepairStep::WaitingForGas).await;
+        set_nearly_full(world, damaged, true);
+        replica.machine.state().lacks_gas_to_restart = false;
+        until_step(world, damaged, RepairStep::WaitingForSpace).await;
+        sleep_ms(10_000).await;
+        assert_eq!(incarnation(world, damaged), Incarnation(1));
+        replica.machine.state().lacks_gas_to_restart = true;
+        set_nearly_full(world, damaged, false);
         replica.set_blind(true);
         until_step(world, damaged, RepairStep::WaitingForChain).await;
         replica.set_blind(false);
@@ -284,7 +295,11 @@ fn a_single_voter_saves_its_state_from_memory() {
         let node = world.leader();
         write(world, 10).await;
         assert!(world.damage(node, NewestSegment, Flip(60)));
+        // The first attempt fails.
+        set_nearly_full(world, node, true);
         until_step(world, node, RepairStep::WaitingForPeers).await;
+        sleep_ms(5_000).await;
+        set_nearly_full(world, node, false);
         world.until_repaired(node).await;
         assert_eq!(incarnation(world, node), Incarnation(1));
         power_cycle(world, &[node], 0).await;
@@ -314,4 +329,71 @@ fn a_leader_whose_damaged_entries_block_every_commit_makes_way_for_a_recovery() 
         needs_owners(world, &[away]).await;
         world.verify().await;
     });
+}
+
+#[test]
+#[ignore = ".ci/full soak"]
+fn two_damaged_voters_that_get_gas_together_restart_one_after_the_other() {
+    passes(Config::shipped(), async |world| {
+        let mut nodes = world.by_role().split_off(1);
+        nodes.sort();
+        let [first, second] = [0, 1].map(|at| world.replica(nodes[at]).unwrap());
+        write(world, 10).await;
+        for replica in [&first, &second] {
+            replica.machine.state().lacks_gas_to_restart = true;
+            assert!(world.damage(replica.peer.token, NewestSegment, Flip(60)));
+            until_step(world, replica.peer.token, RepairStep::WaitingForGas).await;
+        }
+        sleep_ms(10_000).await;
+        for replica in [&first, &second] {
+            replica.machine.state().lacks_gas_to_restart = false;
+        }
+        world.until_ended(&second).await;
+        assert!(incarnation(world, nodes[0]) == Incarnation(2) && world.has_caught_up(nodes[0]));
+        world.verify().await;
+    });
+}
+
+#[test]
+#[ignore = ".ci/full soak"]
+fn a_repair_before_the_first_election_leaves_no_mark() {
+    let config = Config {
+        starts_damaged: Some(Token(2)),
+        ..Config::shipped()
+    };
+    passes(config, async |world| {
+        let log = world.replica(Token(2)).unwrap().store.clone();
+        assert!(log.repaired_damage().is_some());
+        assert!(!world.disk(Token(2)).has(synod_log::RESTORED_MARKER));
+    });
+}
+
+#[test]
+#[ignore = ".ci/full soak"]
+fn the_scrub_deletes_damaged_files_after_a_second_repair_unless_there_was_a_recovery() {
+    for recovers in [false, true] {
+        passes(Config::deployed(), async move |world| {
+            let [node, emptied, other] = world.by_role().try_into().unwrap();
+            let restart_damaged = || {
+                let disk = world.power_off(node);
+                assert!(disk.damage(Manifest, Flip(0)));
+                world.start(node, disk);
+            };
+            restart_damaged();
+            if recovers {
+                world.power_off(emptied);
+                power_cycle(world, &[other], 0).await;
+                world.start(emptied, Default::default());
+                needs_owners(world, &[node, other]).await;
+            }
+            world.until_repaired(node).await;
+            world.verify().await;
+            assert!(world.disk(node).has(KEPT_MANIFEST));
+            restart_damaged();
+            world.until_repaired(node).await;
+            // This pass begins after the node has caught up.
+            world.until_repaired(node).await;
+            assert_eq!(world.disk(node).has(KEPT_MANIFEST), recovers);
+        });
+    }
 }

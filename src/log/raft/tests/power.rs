@@ -160,6 +160,8 @@ struct Platter {
     /// The steps until the power fails, or `None` if it never does.
     left: Option<u64>,
     steps: u64,
+    /// The reads and steps until one fails with `EIO`.
+    error_in: Option<u64>,
 }
 
 /// All files of one node. Clones are one disk.
@@ -186,6 +188,7 @@ impl Drive {
                 cached: Vec::new(),
                 left: None,
                 steps: 0,
+                error_in: None,
             })),
             options,
         )
@@ -279,6 +282,7 @@ impl Drive {
         if platter.left == Some(0) {
             return Err(io::Error::other("the power has failed"));
         }
+        platter.may_fail()?;
         platter.left = platter.left.map(|left| left - 1);
         platter.steps += 1;
         Ok(act(&mut platter))
@@ -335,6 +339,15 @@ impl Folder for Drive {
 }
 
 impl Platter {
+    fn may_fail(&mut self) -> io::Result<()> {
+        let left = self.error_in;
+        self.error_in = left.and_then(|it| it.checked_sub(1));
+        match left {
+            Some(0) => Err(rustix::io::Errno::IO.into()),
+            Some(_) | None => Ok(()),
+        }
+    }
+
     fn name(&mut self, naming: Naming) {
         naming.apply(&mut self.seen);
         self.cached.push(naming);
@@ -369,7 +382,8 @@ impl Page for Sheet {
     }
 
     fn get(&self, offset: u64, out: &mut [u8]) -> io::Result<()> {
-        let platter = lock(&self.drive.0);
+        let mut platter = lock(&self.drive.0);
+        platter.may_fail()?;
         let seen = &platter.files[self.file].seen;
         let found = seen.get(place(offset)..place(offset) + out.len());
         out.copy_from_slice(found.ok_or_else(|| io::Error::other("behind the end"))?);

@@ -6,6 +6,7 @@ use crate::histogram::Timings;
 use crate::runtime::spawn_background;
 use crate::storage::damage::{self, OpenError};
 use crate::storage::folder::{Folder, Page, RELEASE_BYTES};
+use crate::storage::io_errors;
 use crate::storage::space::{DiskSpace, lacks_descriptor};
 use crate::util::lock;
 use redb::Error::Corrupted;
@@ -54,7 +55,7 @@ impl LogDir {
         options: Options,
     ) -> Self {
         Self {
-            folder,
+            folder: io_errors::filtered(folder),
             path: path.to_owned(),
             owner: owner.clone(),
             options,

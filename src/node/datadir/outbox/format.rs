@@ -137,9 +137,13 @@ pub(super) fn parse(bytes: &[u8]) -> serde_json::Result<Vec<Intent>> {
     let mut lines = bytes.split(|byte| *byte == b'\n');
     // An earlier version wrote only this list, without a line break.
     let mut intents: Vec<Intent> = parse_line(lines.next().unwrap_or_default())?;
-    for line in lines {
-        let Ok(Change(gone, new, rows)) = parse_line(line) else {
-            break;
+    while let Some(line) = lines.next() {
+        let Change(gone, new, rows) = match parse_line(line) {
+            Ok(change) => change,
+            // A power failure leaves zeros, even before a complete line. Nothing after them was synced.
+            Err(_) if line.contains(&0) => break,
+            Err(why) if lines.any(|it| parse_line::<Change>(it).is_ok()) => return Err(why),
+            Err(_) => break,
         };
         if !gone.is_empty() {
             let mut places = 0..;

@@ -125,6 +125,22 @@ fn torn_line_truncates_the_outbox() {
 }
 
 #[test]
+fn a_bad_line_before_a_good_one_is_damage_unless_it_is_torn() {
+    let mut scratch = scratch("middle");
+    for list in [&[1][..], &[1, 2], &[]] {
+        scratch.outbox.note(&intents(list)).expect("room");
+    }
+    let mut bytes = scratch.bytes();
+    let second = bytes.iter().position(|it| *it == b'\n').expect("a line") + 1;
+    bytes[second] = 0;
+    assert_eq!(parse(&bytes).expect("torn"), intents(&[1]));
+    bytes[second] = b'{';
+    std::fs::write(scratch.dir.join(OUTBOX), bytes).expect("written");
+    scratch.outbox.set_aside_if_damaged().expect("renamed");
+    assert!(scratch.found().is_empty() && scratch.dir.join(DAMAGED).exists());
+}
+
+#[test]
 fn a_flipped_bit_never_changes_a_request() {
     let mut scratch = scratch("flipped");
     scratch.outbox.note(&intents(&[1])).expect("room");

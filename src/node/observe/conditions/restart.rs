@@ -163,6 +163,16 @@ impl Reports {
                 "Repair its RPC endpoints, or give it other ones.",
             ));
         }
+        if health.is_damaged {
+            let cause = format!(
+                "The log of node {node} is damaged, so after a restart it could not vote without a leader"
+            );
+            all.push(repairable(
+                "log_damaged",
+                cause,
+                "Wait for the repair. `synod status` on that node says what it needs.",
+            ));
+        }
         all.into_iter().map(|it| it.about(node)).collect()
     }
 }

@@ -165,7 +165,7 @@ async fn a_condition_raises_one_alert_until_it_ends_or_half_a_day_has_passed() {
 }
 
 /// Judges a restart of node 2. Node 1 leads. A voter is well (`.`), down, without the chain, without gas, not signing,
-/// stopped, quiet, or of an old release.
+/// stopped, quiet, with a bad log, or of an old release.
 fn restart_of_second(voters: &str, strict_signing: bool) -> String {
     let mut reports = Reports {
         strict_signing,
@@ -182,6 +182,7 @@ fn restart_of_second(voters: &str, strict_signing: bool) -> String {
             elections_left: Some(if state == 'g' { 0 } else { 50 }),
             signs: state != 'n',
             stopped: state == 's',
+            is_damaged: state == 'b',
             ..Health::default()
         };
         match state {
@@ -241,6 +242,9 @@ fn a_restart_that_may_be_the_repair_and_one_in_a_small_cluster_are_allowed() {
         (".", "writes_stop"),
         ("..", "writes_stop"),
         (".c", "chain_unreachable! writes_stop"),
+        (".b.", "log_damaged"),
+        (".b", "log_damaged! writes_stop"),
+        ("b", "log_damaged! writes_stop"),
     ] {
         assert_eq!(restart_of_second(voters, true), expected, "{voters}");
     }

@@ -3,6 +3,7 @@
 use super::model::{ME, next, running};
 use super::{Drive, SEGMENTS, TABLE};
 use crate::format::types::LogEntry;
+use crate::quarantine::SETS_MAX;
 use crate::storage::disk::{FILE, Options};
 use crate::storage::folder::Folder;
 use crate::tests::{app::application, append, id, large, normal, owner, vote};
@@ -98,20 +99,41 @@ async fn the_rows_before_the_damage_are_kept_from_a_table() {
 }
 
 #[tokio::test]
-async fn damaged_files_are_replaced_only_after_the_node_has_caught_up() {
+async fn a_start_never_deletes_the_files_of_an_earlier_repair() {
     let (drive, _) = written(SEGMENTS).await;
-    let damaged = [1, 2].map(|_| {
-        let damaged = flip(&drive, FILE, 0);
+    let mut damaged = Vec::new();
+    for _ in 0..SETS_MAX {
+        damaged.push(flip(&drive, FILE, 0));
         start(&drive).unwrap();
-        damaged
-    });
-    let third = flip(&drive, FILE, 0);
+        drive.remove(RESTORED_MARKER).unwrap();
+    }
+    let last = flip(&drive, FILE, 0);
     assert!(matches!(start(&drive), Err(OpenError::Damaged { .. })));
-    let kept = ["damaged.1.log.redb", "damaged.2.log.redb"];
-    assert!(kept.map(|name| drive.content(name)) == damaged && drive.content(FILE) == third);
-    drive.remove(RESTORED_MARKER).unwrap();
-    start(&drive).unwrap();
-    assert!(drive.content(kept[0]) == third && !has(&drive, kept[1]));
+    let kept = (1..=SETS_MAX).map(|set| drive.content(&format!("damaged.{set}.{FILE}")));
+    assert!(kept.eq(damaged) && drive.content(FILE) == last);
+}
+
+/// Starts a copy of the drive for each read, write or sync, which fails once. Then it starts the copy again.
+fn after_each_passing_error(whole: &Drive) -> impl Iterator<Item = Drive> {
+    (0..).map_while(|operation| {
+        let drive = whole.copy();
+        lock(&drive.0).error_in = Some(operation);
+        drop(start(&drive));
+        let has_failed = lock(&drive.0).error_in.take().is_none();
+        start(&drive).unwrap_or_else(|why| panic!("operation {operation}: {why}"));
+        has_failed.then_some(drive)
+    })
+}
+
+#[tokio::test]
+#[ignore = ".ci/full soak"]
+async fn a_passing_io_error_costs_neither_the_vote_nor_an_entry() {
+    let (whole, all) = written(SEGMENTS).await;
+    assert!(after_each_passing_error(&whole).all(|it| !has(&it, RESTORED_MARKER)));
+    flip(&whole, SECOND, 2_000);
+    for drive in after_each_passing_error(&whole) {
+        assert_eq!(entries(&drive).await, all[..4]);
+    }
 }
 
 #[tokio::test]
