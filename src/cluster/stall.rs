@@ -42,6 +42,9 @@ pub enum Stall {
     Backoff,
     /// An election is due or in progress.
     NoLeader,
+    /// This peer leads a majority, but in a term or a round that this node cannot follow.
+    #[doc(hidden)]
+    OtherTerm(Token),
 }
 
 impl Cluster {
@@ -62,7 +65,8 @@ impl Cluster {
             return None;
         }
         if self.leader_gone() {
-            return Some(self.why_no_leader());
+            let other = view.working_leader().map(Stall::OtherTerm);
+            return Some(other.unwrap_or_else(|| self.why_no_leader()));
         }
         if self.leader() == Some(view.me.token) || view.unstarted_term().is_some() {
             return Some(Stall::NoLeader);

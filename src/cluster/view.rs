@@ -252,6 +252,14 @@ impl View {
         self.role_of(leader) == Some(Role::Leader) && self.peers.is_alive(leader)
     }
 
+    /// A peer that reports a quorum, even in a term or round that this node does not follow.
+    pub(crate) fn working_leader(&self) -> Option<Token> {
+        let mut peers = self.peers.heartbeats.iter();
+        let leads = |token| self.peers.is_alive(token) && !self.is_barred(token);
+        let (token, _) = peers.find(|(token, beat)| beat.role == Role::Leader && leads(**token))?;
+        Some(*token)
+    }
+
     pub(crate) fn member(&self, token: Token) -> Option<&Member> {
         self.chain.as_ref()?.member(token)
     }

@@ -69,6 +69,7 @@ impl ColdStart {
         let awake = !view.was_starved();
         let start = |since: Option<u64>| since.filter(|_| awake).or(leader_gone.then_some(now));
         let is_leaderless = (leader_gone || view.unstarted_term().is_some())
+            && view.working_leader().is_none()
             && majority(&view.seats(), |token| view.is_present(token));
         self.leaderless_since = start(self.leaderless_since).filter(|_| is_leaderless);
         let was_asked = matches!(self.requested_at, Some(at) if now - at < round_ms(view));

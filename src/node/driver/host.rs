@@ -13,7 +13,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use synod_api::types::AnchorStatus;
 use synod_chain::Wallet;
-use synod_cluster::{Identity, affords_restart};
+use synod_cluster::Identity;
 use synod_log::Log;
 use synod_replica::{
     AnchorSettings, AnchorState, Anchored, Concern, Controller, Host, Parts, Settings, Warning,
@@ -128,9 +128,11 @@ impl Host for NodeHost {
     }
 
     fn affords_restart(&self) -> bool {
-        let budget_wei = self.wallet.left_today();
+        // A registration costs about two elections. The rest is a margin for rising fees.
+        const ELECTIONS: u128 = 5;
+        let budget_wei = self.wallet.left_today().unwrap_or(u128::MAX);
         (self.cx.status.look(|status| status.gas))
-            .is_some_and(|gas| affords_restart(gas.election_wei, gas.balance_wei, budget_wei))
+            .is_some_and(|gas| gas.balance_wei.min(budget_wei) / ELECTIONS >= gas.election_wei)
     }
 
     fn take_successor(&mut self) -> Option<Token> {

@@ -23,7 +23,10 @@ impl Stalls {
     pub(crate) fn lasting(&mut self, now_ms: u64, stall: Option<Stall>) -> Option<Stall> {
         self.since_ms = stall.as_ref().map(|_| self.since_ms.unwrap_or(now_ms));
         // The core reports the others only after a timeout of its own.
-        let needs_delay = matches!(stall, Some(Stall::NoLeader | Stall::NoLogQuorum { .. }));
+        let needs_delay = matches!(
+            stall,
+            Some(Stall::NoLeader | Stall::NoLogQuorum { .. } | Stall::OtherTerm(_))
+        );
         let has_lasted = now_ms - self.since_ms? >= self.delay_ms;
         stall.filter(|_| has_lasted || !needs_delay)
     }
@@ -51,6 +54,14 @@ pub(crate) fn explain(stall: &Stall) -> (Phase, Missing) {
             expected: "appends from the leader".to_owned(),
             found: "only its heartbeats".to_owned(),
             remedy: "Check the TCP connection between this node and the leader.".to_owned(),
+        },
+        Stall::OtherTerm(leader) => Missing {
+            what: Missing::REPLICATION,
+            expected: "appends from the leader".to_owned(),
+            found: format!("that node {leader} leads a majority in another term than this node's"),
+            remedy: "The other nodes go on writing. This one joins them once it and a majority can read the chain, \
+                     so check the RPC endpoints of all voters."
+                .to_owned(),
         },
         Stall::Backoff => no_leader(
             "elections that this node won without becoming leader, so it waits before it pays for another",

@@ -156,7 +156,9 @@ fn anchor(full: &FullStatus) -> Option<Condition> {
     if full.feature_level == Some(1) && !anchor.writes_paused {
         let cause = "Nothing is anchored at feature level 1";
         let action = "Update every node, then run `synod upgrade`.";
-        return Some(Condition::warning("anchor_unsupported", cause, action));
+        // A log that is being fetched begins at level 1.
+        let condition = Condition::warning("anchor_unsupported", cause, action);
+        return (!full.status.muted).then_some(condition);
     }
     let cause = "The anchor is overdue, so a rollback of all disks could undo recent writes";
     let action = match &anchor.error {

@@ -7,7 +7,7 @@ use crate::faults::power_cycle;
 use crate::scheduler::{now_ms, sleep_ms};
 use crate::workload::{every, operation};
 use crate::world::{Config, World};
-use synod_cluster::Notice;
+use synod_cluster::{Notice, Stall};
 use synod_wire::Token;
 
 fn voters(nodes: u64) -> Config {
@@ -34,6 +34,8 @@ fn a_follower_without_the_chain_does_not_stop_a_new_leader() {
         world.start(Token(3), disk);
         assert!(longest_pause_ms(Token(2), 8_000).await < 500);
         assert_eq!(world.chain.view().leader, Some(Token(2)));
+        let stall = world.replica(Token(3)).unwrap().status().stall;
+        assert_eq!(stall, Some(Stall::OtherTerm(Token(2))));
         blind.process.pause(3_000).await;
         world.write_through(Token(2)).await;
         blind.set_blind(false);

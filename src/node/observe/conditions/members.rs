@@ -61,8 +61,8 @@ pub(crate) fn lost(node: u64, after: Duration, place: &str) -> Condition {
         after.as_secs()
     );
     let action = format!(
-        "Start it. If it will not return soon, deactivate it now, while the other two have a quorum, and then add a new \
-         node: synod contract deactivate {node} {place}"
+        "Start it. If it will not return soon, deactivate it now, while the other two have a quorum, and soon add a new \
+         node, because two voters survive no failure: synod contract deactivate {node} {place}"
     );
     Condition::warning(LOST, cause, action).about(node)
 }
