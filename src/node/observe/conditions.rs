@@ -1,6 +1,6 @@
 //! The one list of what is wrong. `/status`, the commands, the console and the alerts all show it.
 //!
-//! Most conditions follow from the released fields of the API, so the commands can also [`derive`] them for a node of an
+//! Most conditions follow from the released fields of the API, so the commands can also [`derive()`] them for a node of an
 //! older release. A task that knows more calls `SharedStatus::set_conditions`. A new code needs a row in
 //! `docs/operate.md`, and an entry in `alerting::ALERTS` if it should reach the webhook.
 

@@ -280,6 +280,7 @@ async fn assert_barred(world: &World, liar: Token) {
 }
 
 #[test]
+#[ignore = ".ci/full soak"]
 fn a_proof_binds_a_liar_that_registers_again_before_it_arrives() {
     passes(preempting(), async |world| {
         let (liar, proof) = lie_once(world).await;
@@ -328,6 +329,7 @@ fn signatures_from_before_and_after_a_rollback_frame_nobody() {
 }
 
 #[test]
+#[ignore = ".ci/full soak"]
 fn a_voter_of_three_that_was_down_convicts_a_liar_that_has_restarted() {
     passes(Config::local(), async |world| {
         let [token, witness, absent] = world.by_role().try_into().unwrap();
@@ -491,22 +493,22 @@ mod slow {
 
     #[test]
     #[ignore = ".ci/run"]
-    fn a_false_conviction_ends_although_the_accused_has_registered_again_meanwhile() {
-        passes(four(), async |world| {
-            let (liar, misled, accused) = frame_through_an_endpoint(world).await;
-            let registered = || world.chain.view().member(accused).unwrap().incarnation;
-            let before = registered();
-            power_cycle(world, &[accused], 100).await;
-            world
-                .until("the accused has registered", async || registered() > before)
-                .await;
-            until_acquitted(world, &liar, misled, accused).await;
-        });
-    }
-
-    #[test]
-    #[ignore = ".ci/run"]
     fn a_random_liar_among_four_deceives_no_client() {
         assert_eq!(deceiving_seed(1..3, None), None);
     }
+}
+
+#[test]
+#[ignore = ".ci/full soak"]
+fn a_false_conviction_ends_although_the_accused_has_registered_again_meanwhile() {
+    passes(four(), async |world| {
+        let (liar, misled, accused) = frame_through_an_endpoint(world).await;
+        let registered = || world.chain.view().member(accused).unwrap().incarnation;
+        let before = registered();
+        power_cycle(world, &[accused], 100).await;
+        world
+            .until("the accused has registered", async || registered() > before)
+            .await;
+        until_acquitted(world, &liar, misled, accused).await;
+    });
 }

@@ -87,6 +87,7 @@ fn the_leader_can_die_while_only_a_new_voter_hears_it() {
 }
 
 #[test]
+#[ignore = ".ci/full soak"]
 fn a_promise_ends_when_its_candidate_dies() {
     let config = Config {
         fast_elections: false,
@@ -126,20 +127,6 @@ mod slow {
                 tokio::join!(leader.pause(8_000), longest_pause_ms(Token(1), 4_000));
             assert!(pause_ms < 2_500, "{pause_ms} ms");
         });
-    }
-
-    #[test]
-    #[ignore = ".ci/run"]
-    fn four_and_five_voters_survive_a_dead_node_and_a_crash_of_the_leader() {
-        for nodes in [4, 5] {
-            passes(voters(nodes), async |world| {
-                every(1_000, operation);
-                world.power_off(Token(1));
-                sleep_ms(2_000).await;
-                power_cycle(world, &[world.leader()], 0).await;
-                verify_without_recovery(world).await;
-            });
-        }
     }
 }
 
@@ -204,4 +191,18 @@ fn a_leader_without_the_chain_hands_over_so_that_a_restarted_voter_is_served() {
         );
         assert!(pause_ms < 1_000, "{pause_ms} ms");
     });
+}
+
+#[test]
+#[ignore = ".ci/full soak"]
+fn four_and_five_voters_survive_a_dead_node_and_a_crash_of_the_leader() {
+    for nodes in [4, 5] {
+        passes(voters(nodes), async |world| {
+            every(1_000, operation);
+            world.power_off(Token(1));
+            sleep_ms(2_000).await;
+            power_cycle(world, &[world.leader()], 0).await;
+            verify_without_recovery(world).await;
+        });
+    }
 }

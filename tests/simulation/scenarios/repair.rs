@@ -94,69 +94,6 @@ mod slow {
             assert_eq!(restarts(world, away).1, 0);
         });
     }
-
-    #[test]
-    #[ignore = ".ci/run"]
-    fn a_cold_start_of_four_or_five_does_without_the_damaged_disk() {
-        // Without its manifest, the damaged log is still the longest.
-        for (nodes, file, damage) in [
-            (4, NewestSegment, Flip(50)),
-            (5, NewestSegment, Flip(50)),
-            (4, Manifest, Delete),
-        ] {
-            let config = Config {
-                nodes,
-                ..Config::shipped()
-            };
-            passes(config, async move |world| {
-                write(world, 5).await;
-                let damaged = world.leader();
-                world.network.isolate(&[damaged]);
-                spawn(async move { drop(Client::at(damaged).put("ahead", 8, 0).await) });
-                sleep_ms(100).await;
-                assert!(world.damage(damaged, file, damage));
-                power_cycle(world, &world.tokens(), 0).await;
-                world.network.heal();
-                world.verify().await;
-                assert!(
-                    world
-                        .replica(damaged)
-                        .unwrap()
-                        .store
-                        .repaired_damage()
-                        .is_some()
-                );
-                assert_eq!(restarts(world, damaged), (1, 0));
-            });
-        }
-    }
-
-    /// The anchor lies before the snapshot, and only the node with the bad leaves has the longest log.
-    #[test]
-    #[ignore = ".ci/run"]
-    fn bad_leaves_on_the_longest_log_do_not_block_a_cold_start() {
-        let config = Config {
-            anchor_interval_ms: Some(3_600_000),
-            ..compacting(Config::deployed())
-        };
-        passes(config, async |world| {
-            let is_anchored = async || world.chain.anchor.get().is_some();
-            world.until("the first anchor", is_anchored).await;
-            world.compact_logs().await;
-            sleep_ms(500).await;
-            let [leader, first, second] = world.by_role().try_into().unwrap();
-            // The followers stop before they record that the last write is committed.
-            world.write_through(leader).await;
-            let mut disks = Vec::from([first, second].map(|it| (it, world.power_off(it))));
-            spawn(async move { drop(Client::at(leader).put("ahead", 8, 0).await) });
-            sleep_ms(500).await;
-            assert!(world.damage(leader, Leaves, Flip(0)));
-            disks.push((leader, world.power_off(leader)));
-            (disks.into_iter()).for_each(|(node, disk)| world.start(node, disk));
-            world.verify().await;
-            assert_eq!(restarts(world, leader), (1, 0));
-        });
-    }
 }
 
 /// The damage spares the acknowledged writes that only this disk has.
@@ -396,4 +333,67 @@ fn the_scrub_deletes_damaged_files_after_a_second_repair_unless_there_was_a_reco
             assert_eq!(world.disk(node).has(KEPT_MANIFEST), recovers);
         });
     }
+}
+
+#[test]
+#[ignore = ".ci/full soak"]
+fn a_cold_start_of_four_or_five_does_without_the_damaged_disk() {
+    // Without its manifest, the damaged log is still the longest.
+    for (nodes, file, damage) in [
+        (4, NewestSegment, Flip(50)),
+        (5, NewestSegment, Flip(50)),
+        (4, Manifest, Delete),
+    ] {
+        let config = Config {
+            nodes,
+            ..Config::shipped()
+        };
+        passes(config, async move |world| {
+            write(world, 5).await;
+            let damaged = world.leader();
+            world.network.isolate(&[damaged]);
+            spawn(async move { drop(Client::at(damaged).put("ahead", 8, 0).await) });
+            sleep_ms(100).await;
+            assert!(world.damage(damaged, file, damage));
+            power_cycle(world, &world.tokens(), 0).await;
+            world.network.heal();
+            world.verify().await;
+            assert!(
+                world
+                    .replica(damaged)
+                    .unwrap()
+                    .store
+                    .repaired_damage()
+                    .is_some()
+            );
+            assert_eq!(restarts(world, damaged), (1, 0));
+        });
+    }
+}
+
+/// The anchor lies before the snapshot, and only the node with the bad leaves has the longest log.
+#[test]
+#[ignore = ".ci/full soak"]
+fn bad_leaves_on_the_longest_log_do_not_block_a_cold_start() {
+    let config = Config {
+        anchor_interval_ms: Some(3_600_000),
+        ..compacting(Config::deployed())
+    };
+    passes(config, async |world| {
+        let is_anchored = async || world.chain.anchor.get().is_some();
+        world.until("the first anchor", is_anchored).await;
+        world.compact_logs().await;
+        sleep_ms(500).await;
+        let [leader, first, second] = world.by_role().try_into().unwrap();
+        // The followers stop before they record that the last write is committed.
+        world.write_through(leader).await;
+        let mut disks = Vec::from([first, second].map(|it| (it, world.power_off(it))));
+        spawn(async move { drop(Client::at(leader).put("ahead", 8, 0).await) });
+        sleep_ms(500).await;
+        assert!(world.damage(leader, Leaves, Flip(0)));
+        disks.push((leader, world.power_off(leader)));
+        (disks.into_iter()).for_each(|(node, disk)| world.start(node, disk));
+        world.verify().await;
+        assert_eq!(restarts(world, leader), (1, 0));
+    });
 }
