@@ -114,10 +114,13 @@ impl Cluster {
             return false;
         };
         let voters = view.raft_voters();
-        let is_listed = |it| rounds.window.lists(view, it);
+        // A removed voter does not defer, and its reports no longer count.
+        let is_listed = |it| rounds.window.lists(view, it) || !view.is_member(it);
         let has_seen = |token| {
             let report = rounds.reports.of(view, token);
-            token == view.me.token || report.is_some_and(|it| it.seen_term >= term)
+            token == view.me.token
+                || !view.is_member(token)
+                || report.is_some_and(|it| it.seen_term >= term)
         };
         let is_ahead = |it| {
             view.peers

@@ -198,12 +198,14 @@ impl DataDir {
 
     /// Clears both marks, if they are set.
     pub fn end_refilling(&self) -> Result<(), DataDirError> {
-        let remove = |path: PathBuf, name| match std::fs::remove_file(path) {
-            Err(why) if why.kind() != io::ErrorKind::NotFound => Err(self.io(name, why)),
-            Ok(()) | Err(_) => Ok(()),
+        // A mark that came back after a power loss would cost the node its vote in the cold start.
+        let remove = |dir: &Path, name| match std::fs::remove_file(dir.join(name)) {
+            Err(why) if why.kind() == io::ErrorKind::NotFound => Ok(()),
+            removed => (removed.and_then(|()| File::open(dir)?.sync_all()))
+                .map_err(|why| self.io(name, why)),
         };
-        remove(self.log_dir().join(RESTORED_MARKER), RESTORED_MARKER)?;
-        remove(self.dir.join(REFILLING), REFILLING)
+        remove(&self.log_dir(), RESTORED_MARKER)?;
+        remove(&self.dir, REFILLING)
     }
 
     /// The used part of the gas budget. An unreadable file counts as none.

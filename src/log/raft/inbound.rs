@@ -259,7 +259,9 @@ fn believed(log: &Inner, from: Token, rpc: &Rpc) -> u64 {
     let voters = Membership::from(newest.membership()).voter_sets();
     let own = (log.token, log_index(log.committed()));
     let fence = &log.out.fence;
-    said.min(fence.read(|standing| standing.committed_at_most(&voters, from, own)))
+    let most = fence.read(|standing| standing.committed_at_most(&voters, from, own));
+    // A new leader probes with old entries, which this node may have compacted.
+    said.min(most).max(own.1)
 }
 
 /// The local log's voters and members, as far as they are needed to check the request.

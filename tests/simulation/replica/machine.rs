@@ -163,7 +163,8 @@ impl synod_replica::Host for Host {
 
     fn end_refilling(&mut self) -> Result<(), String> {
         self.0.disk.marks.lock().unwrap().is_refilling = false;
-        (self.0.disk.remove(RESTORED_MARKER)).map_err(|why| why.to_string())
+        let removed = self.0.disk.remove(RESTORED_MARKER);
+        (removed.and_then(|()| self.0.disk.sync())).map_err(|why| why.to_string())
     }
 
     fn affords_restart(&self) -> bool {
