@@ -96,14 +96,20 @@ fn could_elect(world: &World, faults: &Faults) -> bool {
 /// Runs until the simulation ends. While the faults stay the same, it requires two things:
 ///
 /// - A majority that could elect a leader commits in time.
-/// - With fast elections, a cluster that has committed keeps committing, whatever happens to the chain.
+/// - With fast elections, a cluster that has committed keeps committing, whether or not it reaches the chain. A
+///   reorganisation can give a term two winners, and so cost an election.
 pub async fn monitor() {
     let world = world();
     let (history, config) = (&world.history, &world.config);
     let election_ms = 6 * config.timing.fail_ms + 5 * config.block_ms + 5_000;
     let (mut known, mut known_since, mut electable_since) = (faults(&world), now_ms(), now_ms());
+    let (mut reorganisations, mut reorganised_until) = (0, 0);
     loop {
         sleep_ms(SAMPLE_MS).await;
+        if reorganisations != world.chain.reorganisations.get() {
+            reorganisations = world.chain.reorganisations.get();
+            reorganised_until = now_ms() + election_ms;
+        }
         let (now, current, last_commit) = (now_ms(), faults(&world), history.last_commit_ms.get());
         if current != known {
             (known, known_since) = (current, now);
@@ -116,7 +122,7 @@ pub async fn monitor() {
             format!("a healthy majority has not committed for {waited_ms} ms")
         });
         // A write that was in flight when the faults changed proves nothing.
-        let has_worked = last_commit > known_since + config.timing.fail_ms;
+        let has_worked = last_commit > reorganised_until.max(known_since + config.timing.fail_ms);
         let is_clean = known.network == [0, config.delay_ms, 0]
             && !known
                 .nodes
