@@ -23,8 +23,11 @@ impl FeatureLevel {
     pub const V2: Self = Self(NonZeroU8::MIN.saturating_add(1));
     /// Keep-alives outside the log, compaction on demand, and revisions that never repeat.
     pub const V3: Self = Self(NonZeroU8::MIN.saturating_add(2));
+    /// Quotas that the owner changes in the log.
+    #[doc(hidden)]
+    pub const V4: Self = Self(NonZeroU8::MIN.saturating_add(3));
     /// The highest level that this build supports.
-    pub const LATEST: Self = Self::V3;
+    pub const LATEST: Self = Self::V4;
 
     /// `None` for 0.
     pub fn new(number: u8) -> Option<Self> {
