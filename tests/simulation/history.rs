@@ -75,12 +75,13 @@ pub async fn observe(replica: Rc<Replica>) {
         if replica.process.is_dead() || replica.store.stop_reason().is_some() {
             return;
         }
-        drop(
-            replica
-                .store
-                .wait_applied(applied + 1, Duration::from_secs(60))
-                .await,
-        );
+        let next = replica
+            .store
+            .wait_applied(applied + 1, Duration::from_secs(60));
+        // A log that is closing answers at once, and this task would then never yield.
+        if next.await.is_err() || replica.store.root().0 == applied {
+            scheduler::sleep_ms(1).await;
+        }
     }
 }
 
