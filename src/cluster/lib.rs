@@ -189,7 +189,8 @@ impl Cluster {
         if self.view.peers.on_tick(now, &mut self.out) {
             self.election.candidate.backoff.reset();
         }
-        self.election.voter.end_abandoned_promise(&self.view);
+        let has_submitted = self.election.candidate.has_submitted();
+        (self.election.voter).end_abandoned_promise(&self.view, has_submitted);
         self.advance_rounds(now >= self.heartbeat_due);
         let beats = now >= self.heartbeat_due;
         if beats {

@@ -132,12 +132,15 @@ impl Voter {
 
     /// A promise only helps a candidate to win the Raft vote, and safety never depends on it. So it ends when its
     /// candidates have failed or given up, or when the leader has kept a quorum for longer than they could collect one.
-    pub(crate) fn end_abandoned_promise(&mut self, view: &View) {
+    /// The quorum of a leader that has signed too proves nothing, nor does it matter once this node has submitted its
+    /// own certificate.
+    pub(crate) fn end_abandoned_promise(&mut self, view: &View, has_submitted: bool) {
         let Some(Promise { term, .. }) = self.promise else {
             return;
         };
         let (peers, settings) = (&view.peers, &view.settings);
-        let leader_works = view.leader().is_some_and(|it| view.claims_quorum(it));
+        let is_working = |it| it != view.me.token && view.claims_quorum(it);
+        let leader_works = !has_submitted && view.leader().is_some_and(is_working);
         self.candidates.retain(|&token, signed_at| {
             let age_ms = view.now - *signed_at;
             let has_given_up = age_ms >= settings.suspect_ms
