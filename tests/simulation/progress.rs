@@ -104,6 +104,7 @@ pub async fn monitor() {
     let election_ms = 6 * config.timing.fail_ms + 5 * config.block_ms + 5_000;
     let (mut known, mut known_since, mut electable_since) = (faults(&world), now_ms(), now_ms());
     let (mut reorganisations, mut reorganised_until) = (0, 0);
+    let (mut previous_commit, mut working_since) = (0, 0);
     loop {
         sleep_ms(SAMPLE_MS).await;
         if reorganisations != world.chain.reorganisations.get() {
@@ -121,8 +122,13 @@ pub async fn monitor() {
         history.require(waited_ms < election_ms, Property::Progress, || {
             format!("a healthy majority has not committed for {waited_ms} ms")
         });
-        // A write that was in flight when the faults changed proves nothing.
-        let has_worked = last_commit > reorganised_until.max(known_since + config.timing.fail_ms);
+        if last_commit > previous_commit + config.timing.fail_ms {
+            working_since = last_commit;
+        }
+        previous_commit = last_commit;
+        // A write that was in flight when the faults changed proves nothing, nor does one that slips into an election.
+        let settled = known_since.max(working_since) + config.timing.fail_ms;
+        let has_worked = last_commit > reorganised_until.max(settled);
         let is_clean = known.network == [0, config.delay_ms, 0]
             && !known
                 .nodes
