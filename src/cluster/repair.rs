@@ -92,9 +92,9 @@ impl Cluster {
             spare: None,
             blocking: None,
         });
-        let is_due = self.is_spare(&mut repair)
-            || damage.has_stopped_raft
-            || self.blocks_commits(&mut repair);
+        // No successor can win against the log of a leader that blocks every commit.
+        let is_blocking = self.blocks_commits(&mut repair);
+        let is_due = self.is_spare(&mut repair) || damage.has_stopped_raft || is_blocking;
         let obstacle = match damage {
             Damage {
                 has_space: false, ..
@@ -111,7 +111,7 @@ impl Cluster {
         // A node that is about to exit for good must not register again.
         let stays = !self.departure.is_departing()
             && (self.view.member(self.view.me.token)).is_some_and(|it| it.active);
-        repair.step = match self.hand_over_damaged(&mut repair) {
+        repair.step = match !is_blocking && self.hand_over_damaged(&mut repair) {
             true => RepairStep::HandingOver,
             false if stays && (is_due || would_count) => obstacle.unwrap_or(RepairStep::Restarting),
             false => RepairStep::WaitingForPeers,

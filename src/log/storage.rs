@@ -49,6 +49,8 @@ struct Shared {
     tail: Tail,
     last: Option<LogId>,
     last_hash: Hash,
+    /// The entry that was last when the tail was empty. Sending the next one needs its hash, even if it gets damaged.
+    before_tail: Option<(LogId, Hash)>,
     /// The last purged entry and its chain hash.
     purged: Option<(LogId, Hash)>,
     /// The last entry of the installed snapshot. The log may continue from it without ever having stored it.
@@ -210,13 +212,14 @@ impl LogStore {
         Ok(self.fetch(index, end, usize::MAX).await?.pop())
     }
 
-    /// The last purged entry and the last entry are known without a read.
+    /// The entries that are known without a read.
     fn edge_at(&self, index: u64) -> Option<(LogId, Hash)> {
         let s = lock(&self.0.shared);
         let last = s.last.map(|id| (id, s.last_hash));
         s.purged
             .into_iter()
             .chain(last)
+            .chain(s.before_tail)
             .find(|(id, _)| id.index == index)
     }
 
@@ -366,6 +369,9 @@ impl LogStore {
         let levels = levels.collect();
         let records = {
             let mut s = lock(&self.0.shared);
+            if s.tail.first().is_none() {
+                s.before_tail = s.last.map(|id| (id, s.last_hash));
+            }
             let chain = |entry: LogEntry| {
                 let bytes = encoded(&entry).into();
                 let record = Record::new(s.last_hash, entry.log_id, bytes);
@@ -405,6 +411,7 @@ impl LogStore {
             let cut = log_index(s.last).saturating_sub(from);
             self.0.cut.fetch_add(cut, Ordering::Relaxed);
             s.tail.keep(..from);
+            s.before_tail.take_if(|(id, _)| id.index >= from);
             (s.last, s.last_hash) = (last, hash.unwrap_or(Hash::ZERO));
         }
         self.0.disk.write(WriteOp::Truncate(last)).await
@@ -430,6 +437,7 @@ impl LogStore {
             // Only openraft's test suite purges an entry that is neither in the log nor in a snapshot.
             let hash = installed.or(held).map_or(Hash::ZERO, |(_, hash)| hash);
             s.tail.keep(upto.index.saturating_add(1)..);
+            s.before_tail.take_if(|(id, _)| id.index <= upto.index);
             s.purged = s.purged.max(Some((upto, hash)));
             // Compare indexes, because a deposed leader's entries may have a higher term.
             if s.last.is_none_or(|last| last.index <= upto.index) {

@@ -124,10 +124,15 @@ pub async fn run(token: Token, process: Rc<Process>, disk: Arc<Disk>) {
         fence.update(|state| state.mute = Mute::Muted);
     }
     let links = Arc::new(Links(peer.into(), machine.clone()));
-    let log = files
-        .start(settings, fence.clone(), links.clone())
-        .await
-        .unwrap();
+    let log = match files.start(settings, fence.clone(), links.clone()).await {
+        Ok(log) => log,
+        // Raft has read damage that the checks had not. The node exits, and its next start repairs the log.
+        Err(_) if disk.marks.lock().unwrap().was_damaged => {
+            world.start(token, disk.image());
+            return process.kill();
+        }
+        Err(why) => return world.history.fail(Property::Durability, why.to_string()),
+    };
     log.keep_proofs_in(disk).await;
     if world.config.strict_signing {
         log.sign_strictly(view.term);

@@ -29,7 +29,8 @@ use synod_wire::Token;
 
 #[track_caller]
 fn passes(config: Config, scenario: impl AsyncFnOnce(&World) + 'static) {
-    assert_eq!(simulate(1, || config, scenario).violation, None);
+    let seed = crate::seeds::selected().start;
+    assert_eq!(simulate(seed, || config, scenario).violation, None);
 }
 
 #[track_caller]

@@ -91,9 +91,8 @@ fn run(seed: u64, faults_ms: u64) -> Outcome {
     })
 }
 
-/// `SIMULATION_SEEDS` selects one seed, or a range such as `100..200`.
-#[test]
-fn random_faults_violate_no_property() {
+/// Seed 1, unless `SIMULATION_SEEDS` selects another, or a range such as `100..200`.
+pub fn selected() -> std::ops::Range<u64> {
     let seeds = std::env::var("SIMULATION_SEEDS").unwrap_or_else(|_| "1".to_owned());
     let number = |text: &str| -> u64 {
         text.trim()
@@ -105,8 +104,13 @@ fn random_faults_violate_no_property() {
         None => number(&seeds)..number(&seeds) + 1,
     };
     assert!(!seeds.is_empty(), "SIMULATION_SEEDS selects no seed");
+    seeds
+}
+
+#[test]
+fn random_faults_violate_no_property() {
     let (began, mut hours, mut failed) = (Instant::now(), 0.0, Vec::new());
-    for seed in seeds {
+    for seed in selected() {
         let violation = std::panic::catch_unwind(|| run(seed, FAULTS_MS)).map(|outcome| {
             hours += outcome.elapsed_ms as f64 / 3.6e6;
             outcome.violation

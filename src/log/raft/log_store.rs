@@ -1,7 +1,6 @@
 //! Adapts the log store to openraft's storage traits.
 
 use super::types::{RaftEntry, RaftLogId, RaftVote, Types};
-use crate::format::types::log_index;
 use crate::storage::{LogStore, is_damage};
 use openraft::storage::{IOFlushed, RaftLogStorage};
 use openraft::{LogState, OptionalSend, RaftLogReader};
@@ -10,8 +9,8 @@ use std::io;
 use std::ops::{Bound, RangeBounds};
 use std::time::Duration;
 
-/// How often a replication that waits at a damaged entry checks whether it is still needed.
-const DAMAGE_PAUSE: Duration = Duration::from_secs(1);
+/// The pause of a replication at a damaged entry.
+const DAMAGE_PAUSE: Duration = Duration::from_millis(200);
 
 pub(super) struct RaftStore(pub LogStore);
 
@@ -40,19 +39,15 @@ impl RaftLogReader<Types> for RaftStore {
         end: u64,
     ) -> io::Result<Vec<RaftEntry>> {
         let (store, mut len) = (&self.0, end.saturating_sub(start));
-        let vote = store.vote();
         // Only replication calls this. An error would stop Raft, and the others may need this node's vote.
         loop {
             match store.first_entries(start..start + len).await {
                 Err(why) if is_damage(&why) && len > 1 => len /= 2,
                 Err(why) if is_damage(&why) => {
-                    while store.damage().is_some() && store.vote() == vote {
-                        tokio::time::sleep(DAMAGE_PAUSE).await;
-                    }
-                    if store.vote() != vote || log_index(store.purged()) > start {
-                        // This replication has ended.
-                        return Ok(Vec::new());
-                    }
+                    // openraft then sends an empty append. That is enough for a new leader's search for the end of a
+                    // follower's log, which goes on with later entries.
+                    tokio::time::sleep(DAMAGE_PAUSE).await;
+                    return Ok(Vec::new());
                 }
                 entries => return Ok(entries?.into_iter().map(Into::into).collect()),
             }

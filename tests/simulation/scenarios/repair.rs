@@ -71,6 +71,30 @@ fn a_leader_that_cannot_read_an_entry_for_a_restarted_follower_hands_over_and_th
     });
 }
 
+/// A new leader searches its log for the end of each follower's, and the search starts in the damage.
+#[test]
+fn a_new_leader_with_an_emptied_segment_commits_with_the_follower_that_keeps_up() {
+    passes(Config::shipped(), async |world| {
+        let [leader, away, other] = world.by_role().try_into().unwrap();
+        write(world, 160).await;
+        let damaged = world.replica(other).unwrap();
+        world.shut_down(away).await;
+        write(world, 5).await;
+        damaged.store.evict_tail();
+        assert!(world.damage(other, Segment(1), Cut(u64::MAX)));
+        world.replica(leader).unwrap().move_leader(other);
+        let has_noticed = async || damaged.store.damage().is_some();
+        world
+            .until("the new leader finds the damage", has_noticed)
+            .await;
+        world.write_through(other).await;
+        world.start(away, world.copy_disk(away));
+        world.until_repaired(other).await;
+        world.verify().await;
+        assert_eq!(restarts(world, leader), (0, 0));
+    });
+}
+
 mod slow {
     use super::*;
 

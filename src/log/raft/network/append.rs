@@ -13,6 +13,7 @@ use crate::format::rpc::{AppendRequest, AppendResponse, Response, Rpc};
 use crate::format::types::{LogEntry, LogId, Payload, Vote};
 use crate::raft::in_order::InOrder;
 use crate::raft::pacing::Pacer;
+use crate::storage::is_damage;
 use crate::util::lock;
 use futures_util::stream::{BoxStream, FuturesUnordered, StreamExt};
 use std::pin::Pin;
@@ -217,6 +218,14 @@ impl<'a> Pipeline<'a> {
             _ => out.chunk_timeout(to, used + len),
         };
         out.await_seated(to, &request).await?;
+        if !self.has_sent && out.substitute_for(request.prev_log_id).await.is_some() {
+            // Entries cannot follow one whose hash is unreadable, but an empty append can probe the peer.
+            sleep(out.heartbeat).await;
+            request.entries.clear();
+            self.input = None;
+            self.send_empty(request);
+            return Ok(());
+        }
         // This may read the disk, and a later append must not leave meanwhile.
         let prev_hash = out.hash_of(request.prev_log_id, timeout).await?;
         let sent = Sent {
@@ -277,16 +286,32 @@ impl Outbound {
     async fn send_heartbeat(&self, to: Token, request: AppendRequest) -> Reply {
         let timeout = self.peers.timeout(to.0);
         let mut copies = FuturesUnordered::new();
+        let substitute = self.substitute_for(request.prev_log_id).await;
         loop {
             let copy = AppendRequest {
                 entries: Vec::new(),
+                prev_log_id: substitute.or(request.prev_log_id),
                 ..request
             };
             copies.push(self.send(to, Rpc::Append(copy), timeout));
             if let Ok(Some(answer)) = tokio::time::timeout(self.heartbeat, copies.next()).await {
-                return self.append_response(to, answer?);
+                return match self.append_response(to, answer?)? {
+                    AppendResponse::Conflict if substitute.is_some() => Err(CallError::Refused(
+                        format!("token {to} may need entries that are damaged on this node"),
+                    )),
+                    response => Ok(response),
+                };
             }
         }
+    }
+
+    /// The newest committed entry, if the earlier entry `prev` is damaged. A peer that has the one has the other too.
+    async fn substitute_for(&self, prev: Option<LogId>) -> Option<LogId> {
+        self.store.damage()?;
+        let prev = prev?;
+        let later = self.store.committed().filter(|it| it.index > prev.index)?;
+        let read = self.store.id_at(prev.index).await;
+        read.is_err_and(|why| is_damage(&why)).then_some(later)
     }
 
     fn append_response(&self, from: Token, answer: Response) -> Reply {
