@@ -73,6 +73,8 @@ pub(super) struct Spec {
     /// Keys that replace those of `app-compose.json`. Null removes one.
     pub compose_keys: BTreeMap<String, Value>,
     pub simulator: Simulator,
+    /// About values that are valid, but probably not what was meant.
+    pub warnings: Vec<String>,
 }
 
 #[derive(Clone, Default)]
@@ -140,10 +142,11 @@ pub(super) fn template(kind: Kind) -> &'static str {
 }
 
 pub(super) fn parse(bytes: &[u8]) -> Result<Spec> {
-    let text = synod_input::text(bytes)?;
+    let text = synod_input::toml_spaces(&synod_input::text(bytes)?);
     let source = Source {
         text: &text,
         mistakes: Default::default(),
+        warnings: Default::default(),
     };
     let table = toml::de::DeTable::parse(&text).map_err(|why| {
         let line = source.line(why.span().map_or(0, |span| span.start));
@@ -153,6 +156,8 @@ pub(super) fn parse(bytes: &[u8]) -> Result<Spec> {
     // The provider decides which other keys exist.
     let provider = top.required("provider", |it| kind(it).map(Some));
     let spec = provider.map(|provider| read(top, provider));
+    let warnings = source.warnings.take();
+    let spec = spec.map(|spec| Spec { warnings, ..spec });
     let mut mistakes = source.mistakes.take();
     mistakes.sort();
     let lines = mistakes

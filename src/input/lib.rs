@@ -7,12 +7,18 @@ mod checksum;
 mod encoding;
 mod number;
 mod size;
+mod spaces;
+mod units;
 mod words;
 
 pub use checksum::{WrongChecksum, checksum, wrong_checksums};
 pub use encoding::{secret, text};
 pub use number::{duration, integer, without_exponent};
 pub use size::{SizeUnit, size};
+#[doc(hidden)]
+pub use spaces::{line_with_unusual_space, toml_spaces};
+#[doc(hidden)]
+pub use units::missing_unit;
 pub use words::{boolean, key, list, path, suggest, value, word};
 
 /// Why the input cannot be read. The message never repeats the input, so the caller decides whether to show it.

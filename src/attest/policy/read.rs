@@ -83,6 +83,7 @@ pub(super) fn node_file(text: &str) -> Result<NodePolicy, PolicyRefused> {
 pub(super) fn any_file(text: &str) -> Result<Parsed, PolicyRefused> {
     let text = synod_input::text(text.as_bytes());
     let text = text.map_err(|why| PolicyRefused::Toml(why.to_string()))?;
+    let text = synod_input::toml_spaces(&text);
     let top: Table = text.parse().map_err(|why| syntax(&text, &why))?;
     let entries = top.iter().flat_map(|(key, value)| match value {
         Value::Table(inner) if synod_input::key(key) == HEADER => inner.iter().collect(),

@@ -89,14 +89,24 @@ pub(super) fn per_node() -> Vec<String> {
 
 /// Returns the variables that the file passes on to the node.
 pub(super) fn check(text: &str) -> anyhow::Result<BTreeSet<String>> {
-    let (service, volumes) = parse(text)?;
-    service.check(&volumes)
+    let checked = parse(text).and_then(|(service, volumes)| service.check(&volumes));
+    checked.map_err(|why| with_unusual_space(text, why))
+}
+
+/// The file is measured, so its spaces cannot be replaced. One of them is the likely cause of any error.
+fn with_unusual_space(text: &str, why: anyhow::Error) -> anyhow::Error {
+    match synod_input::line_with_unusual_space(text) {
+        Some(line) => anyhow::anyhow!(
+            "line {line} contains a no-break or invisible space, so replace it with an ordinary one: {why:#}"
+        ),
+        None => why,
+    }
 }
 
 /// Runs the node's own validation on the environment that the file gives it, and returns warnings.
 pub(super) fn check_startup(text: &str) -> anyhow::Result<Vec<String>> {
-    let (service, volumes) = parse(text)?;
-    let mut unknown = service.check(&volumes)?;
+    let mut unknown = check(text)?;
+    let (service, _) = parse(text)?;
     let literals = service.literals(&unknown);
     // Another image may set another directory, so a difference is only a warning.
     let (variable, directory) = IMAGE_DATA_DIR;
@@ -180,10 +190,13 @@ fn parse(text: &str) -> anyhow::Result<(Service, Volumes)> {
     // YAML parsers disagree on these line breaks, so one could hide a key inside a comment
     let breaks =
         |c: char| c.is_control() && c != '\n' || "\u{85}\u{2028}\u{2029}\u{feff}".contains(c);
-    ensure!(
-        !text.contains(breaks),
-        "the compose file contains a control character, such as a tab or a carriage return. Use spaces and \\n line endings"
-    );
+    if let Some(index) = text.split('\n').position(|line| line.contains(breaks)) {
+        bail!(
+            "line {} of the compose file contains a control character, such as a tab or a carriage return. Use spaces \
+             and \\n line endings",
+            index + 1
+        );
+    }
     let written = text
         .lines()
         .filter(|line| !line.trim_start().starts_with('#'));
@@ -221,7 +234,12 @@ fn explain(why: &serde_saphyr::Error) -> anyhow::Error {
                 location.line()
             )
         }
-        _ => anyhow::anyhow!("the compose file is malformed: {why}"),
+        _ => {
+            // The parser's advice is for Rust programmers.
+            let null = "cannot deserialize null into string; use Option<String>";
+            let why = why.to_string().replace(null, "a value is missing");
+            anyhow::anyhow!("the compose file is malformed: {why}")
+        }
     }
 }
 

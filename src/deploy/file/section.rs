@@ -9,6 +9,7 @@ use toml::de::{DeTable, DeValue};
 pub(super) struct Source<'a> {
     pub text: &'a str,
     pub mistakes: RefCell<Vec<(usize, String)>>,
+    pub warnings: RefCell<Vec<String>>,
 }
 
 impl Source<'_> {
@@ -102,6 +103,12 @@ impl<'a> Section<'a> {
         let value = self.source.value(self.entries.get(key)?.1);
         if value.is_none() {
             self.report(key, "a table is not allowed here. Write a value or a list");
+        }
+        if let Some(Value::Text(text)) = &value
+            && let Some(why) = synod_input::missing_unit(key, text)
+        {
+            let warning = format!("line {}: {key}: {why}", self.line_of(key));
+            self.source.warnings.borrow_mut().push(warning);
         }
         value
     }

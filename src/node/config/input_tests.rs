@@ -255,3 +255,25 @@ fn option_names_and_variables_are_unique() {
         assert!(seen.insert(name.clone()), "{name}");
     }
 }
+
+#[test]
+fn a_no_break_space_in_the_file_is_a_space() {
+    let text =
+        "data-dir = '.'\n\tchain-id = 5\n[policy]\n same_as_own = true".replace(' ', "\u{a0}");
+    assert_eq!(from_file(text.as_bytes(), &[]).unwrap().chain_id, 5);
+}
+
+#[test]
+fn a_time_in_etcds_milliseconds_gets_a_warning_and_stays_seconds() {
+    let resolve = |text| {
+        let variables = [("SYNOD_ELECTION_TIMEOUT", text)];
+        super::Options::resolve(&said(&[]), &env(&variables)).unwrap()
+    };
+    let (bare, seconds) = (resolve("1000"), resolve("1000s"));
+    assert!(bare.warnings().iter().any(|it| it.contains("1000ms")));
+    assert!(seconds.warnings().iter().all(|it| !it.contains("1000ms")));
+    assert_eq!(
+        format!("{:?}", bare.config),
+        format!("{:?}", seconds.config)
+    );
+}

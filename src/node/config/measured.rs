@@ -137,6 +137,7 @@ fn table(source: &str, inline: bool) -> Result<Table, Problem> {
         let remedy = "pass --config the path of a TOML file, or TOML text with a line break";
         (format!("cannot read the file: {why}"), remedy.to_owned())
     })?;
+    let text = synod_input::toml_spaces(&text);
     text.parse().map_err(|why| syntax(&text, &why))
 }
 
@@ -148,10 +149,6 @@ fn syntax(text: &str, why: &toml::de::Error) -> Problem {
     let is_hex = |part: &str| part.trim_start().to_ascii_lowercase().starts_with("0x");
     let (cause, remedy) = match line.split(['=', '[', ',']).any(is_hex) {
         true => ("TOML reads 0x… as a number", QUOTE_ADDRESS),
-        false if line.contains('\u{a0}') => (
-            "it contains a non-breaking space",
-            "replace it with an ordinary space",
-        ),
         false => (
             why.message().trim(),
             "write one option per line, with text in quotes, as in heartbeat-timeout = \"10s\"",

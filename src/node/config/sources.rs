@@ -1,7 +1,7 @@
 //! Finds the value of an option in the configuration file, the flags, the environment or the defaults.
 
 use super::fault::{Fault, shortened};
-use super::forms::shown;
+use super::forms::{Form, shown};
 use super::resolver::{Resolver, Value};
 use super::table::{OptionSpec, Secret, option_specs, spec};
 use std::path::Path;
@@ -92,7 +92,16 @@ impl Resolver<'_> {
     pub(super) fn value(&mut self, name: &'static str) -> Option<Value> {
         let option = spec(name);
         if ADDRESSES.contains(&name) {
-            self.check_typed_addresses(option);
+            for (origin, text) in self.as_typed(option) {
+                self.check_addresses(&origin, &text);
+            }
+        }
+        if option.form == Form::Duration {
+            for (origin, text) in self.as_typed(option) {
+                let warning = synod_input::missing_unit(name, &text);
+                self.warnings
+                    .extend(warning.map(|why| format!("{origin}: {why}")));
+            }
         }
         let given = match self.given(option) {
             Ok(given) => given,
@@ -123,20 +132,21 @@ impl Resolver<'_> {
         Some(value)
     }
 
-    /// The canonical form is in lower case, so this reads the sources again.
-    fn check_typed_addresses(&mut self, option: &OptionSpec) {
+    /// The origin and text of each source, because the canonical form has neither letter case nor units.
+    fn as_typed(&self, option: &OptionSpec) -> Vec<(String, String)> {
         let name = option.name;
+        let variable = |name: String| (name.clone(), (self.env)(&name));
         let outside = match self.args.0.get(name) {
-            Some(text) => (flag(name), Some(text.clone())),
-            None => (option.variable.to_owned(), (self.env)(option.variable)),
+            Some(text) => vec![(flag(name), Some(text.clone()))],
+            None => option.variables().into_iter().map(variable).collect(),
         };
         let fixed = (
             format!("{name} in {}", self.measured.path),
             self.measured.values.get(name).cloned(),
         );
-        for (origin, text) in [outside, fixed] {
-            self.check_addresses(&origin, &text.unwrap_or_default());
-        }
+        let all = outside.into_iter().chain([fixed]);
+        all.filter_map(|(origin, text)| Some((origin, text?)))
+            .collect()
     }
 
     pub(super) fn optional(&mut self, name: &'static str) -> Option<Value> {

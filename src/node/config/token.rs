@@ -63,6 +63,8 @@ impl Resolver<'_> {
                 let problem = |why| format!("cannot read the token file: {why}");
                 read.map_err(|why| self.reject(origin, &problem(why), "check the path after file:"))
                     .ok()?
+                    .trim_start()
+                    .to_owned()
             }
             None if is_path(synod_input::value(text)) => {
                 let remedy = "write file:PATH to read the token from that file";
