@@ -1,11 +1,13 @@
 //! A typed client for one node, over TCP, TLS or its control socket.
 //!
 //! Every request has a time limit and every response a size limit. The client uses no proxy, follows no redirect and
-//! never retries. It needs a Tokio runtime, and `https://` needs the `tls` feature of `synod-chain`, whose trust rules
+//! never repeats a write. It needs a Tokio runtime, and `https://` needs the `tls` feature of `synod-chain`, whose trust rules
 //! it shares. Routes without a method here are reached through [`Client::get`] and [`Client::call`].
 
 mod backup;
 mod error;
+mod nodes;
+mod relay;
 mod routes;
 mod stream;
 mod writing;
@@ -17,11 +19,13 @@ pub use routes::Decision;
 pub use stream::{Event, Events, Lines};
 
 use crate::types::{Consistency, ProblemDetails};
+use nodes::{Node, Nodes};
 use reqwest::header::{AUTHORIZATION, CONTENT_TYPE};
 use reqwest::{ClientBuilder, redirect};
 use serde::de::DeserializeOwned;
 use std::net::IpAddr;
 use std::path::Path;
+use std::sync::Arc;
 use std::time::Duration;
 use synod_chain::Roots;
 use synod_wire::Hash;
@@ -38,8 +42,7 @@ pub type Response = axum::http::Response<Vec<u8>>;
 #[derive(Clone)]
 pub struct Client {
     http: reqwest::Client,
-    url: Url,
-    address: String,
+    nodes: Arc<Nodes>,
     pinned: bool,
     timeout: Duration,
     body_len_max: usize,
@@ -68,8 +71,9 @@ impl Client {
         let url = Url::parse("http://localhost").map_err(Error::setup)?;
         let transport = Roots::default().client().map_err(Error::setup)?;
         let transport = transport.unix_socket(socket).pool_max_idle_per_host(0);
-        let mut client = Self::with_transport(url, transport)?;
-        client.address = socket.display().to_string();
+        let mut client = Self::with_transport(url.clone(), transport)?;
+        let address = socket.display().to_string();
+        client.nodes = Nodes::one(Node { url, address });
         Ok(client)
     }
 
@@ -78,8 +82,7 @@ impl Client {
         let transport = transport.no_proxy().redirect(redirect::Policy::none());
         Ok(Self {
             http: transport.build().map_err(Error::setup)?,
-            address: url.origin().ascii_serialization(),
-            url,
+            nodes: Nodes::one(url.into()),
             pinned: false,
             timeout: TIMEOUT,
             body_len_max: BODY_LEN_MAX,
@@ -103,11 +106,14 @@ impl Client {
 
     /// Sends this API token with each request. Fails if it would leave this machine unencrypted.
     pub fn with_token(self, token: &str) -> Result<Self, Error> {
-        let host = self.url.host_str().unwrap_or_default();
-        let ip = host.trim_matches(['[', ']']).parse::<IpAddr>();
-        let is_local = host == "localhost" || ip.is_ok_and(|ip| ip.is_loopback());
-        if self.url.scheme() != "https" && !is_local {
-            return Err(self.error("", ErrorKind::Unencrypted, ""));
+        for Node { url, address } in &self.nodes.list {
+            let host = url.host_str().unwrap_or_default();
+            let ip = host.trim_matches(['[', ']']).parse::<IpAddr>();
+            let is_local = host == "localhost" || ip.is_ok_and(|ip| ip.is_loopback());
+            if url.scheme() != "https" && !is_local {
+                let (why, address) = (self.error("", ErrorKind::Unencrypted, ""), address.clone());
+                return Err(Error { address, ..why });
+            }
         }
         Ok(self.with_authorization(format!("Bearer {token}")))
     }
@@ -132,12 +138,12 @@ impl Client {
 
     /// The URL that the client was created with, including any path and query.
     pub fn url(&self) -> &Url {
-        &self.url
+        &self.nodes.current().url
     }
 
     /// The scheme, host and port, or the path of the socket, for messages.
     pub fn address(&self) -> &str {
-        &self.address
+        &self.nodes.current().address
     }
 
     /// Like [`Client::call`], for a `GET`.
@@ -164,8 +170,19 @@ impl Client {
     /// after the limit, so the caller can tell.
     pub async fn send(&self, method: Method, path: &str, body: &str) -> Result<Response, Error> {
         let write = method != Method::GET;
-        let exchange = async { self.read(self.open(method, path, body).await?).await };
-        self.timed(path, write, exchange).await
+        let exchange =
+            |method| async move { self.read(self.open(method, path, body).await?).await };
+        self.choose().await?;
+        match self.limited(path, write, exchange(method.clone())).await {
+            // Only a read, or a write that was never sent, goes to another node.
+            Err(why)
+                if self.has_fallbacks()
+                    && (!write || matches!(why.kind, ErrorKind::Connect(_))) =>
+            {
+                self.timed(path, write, exchange(method)).await
+            }
+            result => result,
+        }
     }
 
     fn rejected(&self, path: &str, response: &Response) -> Error {
@@ -183,7 +200,7 @@ impl Client {
         body: &str,
     ) -> reqwest::Result<reqwest::Response> {
         // Setting the parts, unlike joining, cannot change the host and so send the credentials elsewhere.
-        let (mut url, mut parts) = (self.url.clone(), path.splitn(2, '?'));
+        let (mut url, mut parts) = (self.url().clone(), path.splitn(2, '?'));
         url.set_path(parts.next().unwrap_or_default());
         url.set_query(parts.next());
         let mut request = self.http.request(method, url).body(body.to_owned());
@@ -207,8 +224,19 @@ impl Client {
         Ok(axum::http::Response::<reqwest::Body>::from(response).map(|_| body))
     }
 
-    /// Applies the time limit to `work`, and classifies its error.
+    /// Like [`Client::limited`], after choosing the node. `work` must not read the URL before it is polled.
     async fn timed<T>(
+        &self,
+        path: &str,
+        write: bool,
+        work: impl Future<Output = reqwest::Result<T>>,
+    ) -> Result<T, Error> {
+        self.choose().await?;
+        self.limited(path, write, work).await
+    }
+
+    /// Applies the time limit to `work`, and classifies its error.
+    async fn limited<T>(
         &self,
         path: &str,
         write: bool,
@@ -220,13 +248,14 @@ impl Client {
             Ok(Err(why)) => error::classify(why, self.pinned, write),
             Err(elapsed) => (ErrorKind::Timeout { after, write }, elapsed.to_string()),
         };
+        self.nodes.forget_choice();
         Err(self.error(path, kind, cause))
     }
 
     fn error(&self, path: &str, kind: ErrorKind, cause: impl ToString) -> Error {
         Error {
             kind,
-            address: self.address.clone(),
+            address: self.address().to_owned(),
             path: path.to_owned(),
             cause: cause.to_string(),
         }

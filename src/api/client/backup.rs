@@ -28,7 +28,8 @@ impl Client {
 
     /// `POST /restore/file`, after the owner's `POST /restore`. The time limit applies to the whole upload.
     pub async fn upload_backup(&self, file: File) -> Result<Acknowledgement, Error> {
-        let mut url = self.url.clone();
+        self.choose().await?;
+        let mut url = self.url().clone();
         url.set_path(UPLOAD);
         url.set_query(None);
         let request = self.http.post(url).body(reqwest::Body::wrap(Upload(file)));

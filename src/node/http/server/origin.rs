@@ -75,7 +75,10 @@ fn is_ours(host: &str, names: &[String]) -> bool {
         Some(inner) => inner.parse::<Ipv6Addr>().is_ok(),
         None => name.parse::<IpAddr>().is_ok_and(|ip| ip.is_ipv4()),
     };
+    // etcd's clients send the endpoint `:8081` as it is. A browser cannot, because a URL needs a host.
+    let is_port_alone = name.is_empty() && !host.is_empty();
     literal
+        || is_port_alone
         || name.eq_ignore_ascii_case("localhost")
         || names
             .iter()

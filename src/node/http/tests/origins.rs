@@ -13,6 +13,7 @@ async fn only_our_own_host_names_are_served() {
         "[::1]:80".into(),
         "node1.example:8081".into(),
         "10.0.0.7".into(),
+        ":8081".into(),
     ] {
         assert_eq!(
             ask(&api, "GET /counter", &[&format!("Host: {ours}")])
