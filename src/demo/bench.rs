@@ -24,6 +24,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 use synod_api::client::{Client, ErrorKind};
 use synod_api::types::ProblemDetails;
+use synod_command::parse::with_scheme;
 use synod_command::progress::Progress;
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep, sleep_until};
@@ -39,11 +40,12 @@ const ANSWER_LEN_MAX: usize = 4 << 20;
 /// With `--rate`: what is late is still begun until so many times the whole duration have gone.
 const OVERTIME: u32 = 2;
 const AFTER_REFUSAL: Duration = Duration::from_millis(10);
+const LEADER_GONE: &str = "the leader accepts no connections, so the run ended early";
 const SECOND: Duration = Duration::from_secs(1);
 
 pub struct Options<'a> {
     pub workload: Workload,
-    /// The API of any node.
+    /// The API of any node, or a list of them.
     pub url: &'a str,
     pub token: Option<String>,
     pub clients: u64,
@@ -109,7 +111,13 @@ pub fn run(options: Options<'_>, progress: Progress) -> anyhow::Result<Value> {
     let runtime = builder.worker_threads(threads).enable_all().build()?;
     runtime.block_on(async {
         progress.say("looking for the leader");
-        let host = leader(options.url, options.token.as_deref()).await?;
+        let mut host = Err(anyhow::anyhow!("--url is empty. Pass HOST:PORT."));
+        for url in synod_input::list(options.url) {
+            if host.is_err() {
+                host = leader(url, options.token.as_deref()).await;
+            }
+        }
+        let host = host?;
         let plan = Plan {
             what: match options.workload {
                 Workload::Counter => What::Counter,
@@ -131,7 +139,7 @@ pub fn run(options: Options<'_>, progress: Progress) -> anyhow::Result<Value> {
 
 /// The `HOST:PORT` of a URL. The scheme may be left out.
 fn host(url: &str) -> anyhow::Result<String> {
-    let text = synod_input::word(url);
+    let text = with_scheme(&synod_input::word(url), "http");
     let host = text
         .strip_prefix("http://")
         .unwrap_or(&text)
@@ -306,10 +314,21 @@ async fn client(load: Arc<Load>) -> anyhow::Result<()> {
                 continue;
             }
             Ok(Err(why)) => why,
-            Err(why) => {
-                connection = connect(&load.plan.host).await?;
-                why.to_string()
-            }
+            Err(why) => match connect(&load.plan.host).await {
+                Ok(new) => {
+                    connection = new;
+                    why.to_string()
+                }
+                // The figures up to here are still worth showing.
+                Err(_) => {
+                    *load
+                        .tally()
+                        .refused
+                        .entry(LEADER_GONE.to_owned())
+                        .or_default() += 1;
+                    return Ok(());
+                }
+            },
         };
         *load.tally().refused.entry(refusal).or_default() += 1;
         sleep(AFTER_REFUSAL).await;

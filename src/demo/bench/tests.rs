@@ -35,6 +35,33 @@ fn benchmark_ends_even_if_the_cluster_is_slower_than_the_rate() {
 }
 
 #[tokio::test]
+async fn the_figures_survive_the_leaders_death() {
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let plan = Plan {
+        what: What::Read,
+        host: listener.local_addr().unwrap().to_string(),
+        token: None,
+        clients: 1,
+        lasts: Duration::from_secs(600),
+        rate: None,
+        requests: u64::MAX,
+    };
+    tokio::spawn(async move {
+        let (mut stream, _) = listener.accept().await.unwrap();
+        drop(listener);
+        let mut request = Vec::new();
+        while !request.ends_with(b"\r\n\r\n") {
+            request.push(stream.read_u8().await.unwrap());
+        }
+        let answer = b"HTTP/1.1 200 OK\r\ncontent-length: 0\r\n\r\n";
+        stream.write_all(answer).await.unwrap();
+    });
+    let figures = drive(plan, &Progress::hidden()).await.unwrap();
+    assert_eq!(figures["answers"], 1);
+    assert_eq!(figures["refused"], json!({ LEADER_GONE: 1 }));
+}
+
+#[tokio::test]
 async fn token_is_sent_only_to_the_given_node() {
     let named = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let other = TcpListener::bind("127.0.0.1:0").await.unwrap();

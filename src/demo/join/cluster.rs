@@ -1,11 +1,14 @@
 //! What a simulated node needs to know about its cluster, and how it learns that from a `synod devnet`.
 
 use super::endpoint::Endpoint;
+use super::plan::instance_seed;
 use crate::class::ClassCode;
 use crate::simulation::{self, Simulated, datadir};
+use dstack_simulator::{InstanceConfig, Running};
 use std::path::PathBuf;
 use synod_chain::Chain;
 use synod_devchain::DEV_CHAIN_ID;
+use synod_node::Said;
 use synod_wire::{Address, ClusterId};
 
 /// Digits of the cluster id that name its folder: a whole id makes paths too long for sockets, and the node checks
@@ -25,6 +28,29 @@ pub(super) struct Cluster {
 }
 
 impl Cluster {
+    /// Starts the node's guest agent, and adds the flags that the cluster decides. The directory holds the agent's socket.
+    pub(super) async fn serve(
+        &self,
+        node: u64,
+        salt: &[u8; 32],
+        flags: &mut Said,
+    ) -> anyhow::Result<(Running, tempfile::TempDir)> {
+        // A data directory's path may be too long for a socket.
+        let sockets = tempfile::Builder::new().prefix("synod-").tempdir()?;
+        let socket = sockets.path().join("agent.sock");
+        let agent = InstanceConfig::new(socket.clone(), instance_seed(&self.seed, node, salt));
+        let agent = self.simulated.serve(vec![agent]).await?;
+        flags.0.extend(self.flags.clone());
+        flags.0.extend([
+            ("data-dir", self.dir.display().to_string()),
+            ("contract", self.chain.domain().contract.to_string()),
+            ("chain-id", DEV_CHAIN_ID.to_string()),
+            ("dstack-socket", socket.display().to_string()),
+            ("insecure-simulator-root", self.simulated.root()),
+        ]);
+        Ok((agent, sockets))
+    }
+
     pub(super) async fn of_devnet(
         endpoint: &Endpoint,
         class: &ClassCode,

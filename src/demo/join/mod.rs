@@ -10,9 +10,11 @@
 
 mod cluster;
 mod endpoint;
+mod examine;
 mod local;
 mod plan;
 
+pub use examine::{Surroundings, surroundings};
 pub use plan::{Options, is_deployed};
 
 use crate::prompt::{Ended, at_terminal, say};
@@ -20,8 +22,7 @@ use crate::simulation::log::Log;
 use crate::simulation::{self, Adoption, OWNERS, Simulated, child, datadir};
 use anyhow::Context;
 use cluster::Cluster;
-use dstack_simulator::InstanceConfig;
-use plan::{Plan, instance_seed};
+use plan::Plan;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 use synod_api::Client;
@@ -29,12 +30,13 @@ use synod_api::types::Status;
 use synod_chain::Chain;
 use synod_command::progress::Progress;
 use synod_command::status::{STATUS_TIMEOUT, line};
-use synod_devchain::DEV_CHAIN_ID;
 use synod_node::Config;
 use synod_wire::{Address, Token};
 
 const LOOK_EVERY: Duration = Duration::from_millis(100);
 const TAIL_LINES: usize = 8;
+/// The file in the data directory that makes the instance this machine's own.
+const SALT: &str = "instance.salt";
 
 pub fn run(options: &Options<'_>, progress: Progress) -> anyhow::Result<()> {
     let plan = Plan::from(options, &synod_command::variable)?;
@@ -100,42 +102,21 @@ impl Joined {
             }
             None => local::join(node, progress).await?,
         };
-        let Cluster {
-            seed,
-            simulated,
-            chain,
-            dir,
-            ..
-        } = cluster;
-        let contract = chain.domain().contract;
-        minted(&chain, node, contract).await?;
+        let dir = cluster.dir.clone();
+        minted(&cluster.chain, node, cluster.chain.domain().contract).await?;
         datadir::private_dir(&dir)?;
         let lock = datadir::lock(&dir, "join.lock")?;
-        // a data directory's path may be too long for a socket
-        let sockets = tempfile::Builder::new().prefix("synod-").tempdir()?;
-        let socket = sockets.path().join("agent.sock");
-        let agent = InstanceConfig::new(
-            socket.clone(),
-            instance_seed(&seed, node, &datadir::secret(&dir.join("instance.salt"))?),
-        );
-        let agent = simulated.serve(vec![agent]).await?;
-        flags.0.extend(cluster.flags);
-        flags.0.extend([
-            ("data-dir", dir.display().to_string()),
-            ("contract", contract.to_string()),
-            ("chain-id", DEV_CHAIN_ID.to_string()),
-            ("dstack-socket", socket.display().to_string()),
-            ("insecure-simulator-root", simulated.root()),
-        ]);
+        let salt = datadir::secret(&dir.join(SALT))?;
+        let (agent, sockets) = cluster.serve(node, &salt, &mut flags).await?;
         let config = variables.resolve(&flags)?;
         let api = Client::new(format!("http://{}", config.http).parse()?)?;
-        tell(&cluster.banner, &simulated, &dir, &config);
+        tell(&cluster.banner, &cluster.simulated, &dir, &config);
         variables.announce();
         let (program, log) = (child::program()?, dir.join("node.log"));
         let (child, log) = child::spawn(&program, &flags, &[], &variables, &log)?;
         Ok(Self {
             node,
-            chain,
+            chain: cluster.chain,
             api: api.with_timeout(STATUS_TIMEOUT),
             child,
             log,
