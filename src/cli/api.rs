@@ -1,11 +1,11 @@
-//! Turns a command's node address, `--tls-pin` and `--tls-ca` into an API client.
+//! Turns a command's node addresses, `--tls-pin` and `--tls-ca` into an API client.
 
 use crate::args::value;
 use anyhow::{Context, anyhow, bail, ensure};
 use clap::{Arg, ArgAction, ArgMatches};
 use synod_api::client::{Client, Url};
 use synod_chain::{Roots, SCHEMES};
-use synod_command::files::read_pem;
+use synod_command::files::{read_pem, typed_path};
 use synod_command::parse::{hash, with_scheme};
 use synod_wire::Hash;
 
@@ -28,7 +28,7 @@ pub(crate) fn tls_ca_option() -> Arg {
     ))
 }
 
-/// Parses a node's address: a URL, or `HOST:PORT`, which gets `default_scheme`.
+/// Parses a node's address: a URL, or `HOST:PORT` or `:PORT`, which get `default_scheme`.
 fn node_url(address: &str, default_scheme: &str) -> anyhow::Result<Url> {
     let text = synod_input::value(address);
     let supported = |url: &Url| SCHEMES.contains(&url.scheme()) && url.has_host();
@@ -46,44 +46,85 @@ fn node_url(address: &str, default_scheme: &str) -> anyhow::Result<Url> {
     )
 }
 
-/// A client for the node at `address`, which is `HOST:PORT` or a URL. It applies the command's [`tls_pin_option`] and
-/// [`tls_ca_option`].
-pub(crate) fn client(args: &ArgMatches, address: &str) -> anyhow::Result<Client> {
+/// `--node`, which also has the name that `etcdctl` gives it.
+#[cfg(feature = "operator")]
+pub(crate) fn node_option() -> Arg {
+    value("node", "URLS").alias("endpoints")
+}
+
+/// Whether `address`, reached over TLS unless it names a scheme, is the node at `url`.
+#[cfg(feature = "operator")]
+pub(crate) fn is_same_node(url: &str, address: &str) -> bool {
+    let origin = |text: &str| node_url(text, "https").ok().map(|url| url.origin());
+    origin(url).is_some_and(|own| origin(address) == Some(own))
+}
+
+/// A client for a list of addresses, or for one `unix:PATH`. It applies the command's [`tls_pin_option`] and
+/// [`tls_ca_option`]. Of a list it uses the node that the command's `--token` names, or else one that is up.
+pub(crate) fn client(args: &ArgMatches, addresses: &str) -> anyhow::Result<Client> {
+    client_of(args, &synod_input::list(addresses))
+}
+
+/// Like [`client`], for addresses that may have commas in their paths.
+pub(crate) fn client_of(args: &ArgMatches, addresses: &[&str]) -> anyhow::Result<Client> {
     if let Some(path) = args.try_get_one::<String>(TLS_CA).ok().flatten() {
-        return with_ca(https_url(address, "--tls-ca")?, path).context("--tls-ca");
+        let urls = https_urls(addresses, "--tls-ca")?;
+        return connect(args, urls, |url| with_ca(url, path).context("--tls-ca"));
     }
-    let pins = args.get_many::<Hash>(TLS_PIN).into_iter().flatten();
-    let pins: Vec<Hash> = pins.copied().collect();
+    let pins = pins(args);
+    if !pins.is_empty() {
+        let urls = https_urls(addresses, "--tls-pin")?;
+        return connect(args, urls, |url| Ok(Client::pinned(url, &pins)?));
+    }
+    if let [address] = addresses
+        && let Some(path) = address.strip_prefix("unix:")
+    {
+        let path = typed_path(path.strip_prefix("//").unwrap_or(path))?;
+        return Ok(Client::unix(&path)?);
+    }
+    let urls = addresses.iter().map(|address| node_url(address, "http"));
+    let urls = urls.collect::<anyhow::Result<Vec<_>>>()?;
     // The variable applies only to https:// URLs, so that local nodes stay reachable while it is set.
-    match (ca_variable(), node_url(address, "http")) {
-        (Some(path), Ok(url)) if pins.is_empty() && url.scheme() == "https" => {
-            with_ca(url, &path).context(TLS_CA_VARIABLE)
-        }
-        _ => with_pins(address, &pins),
-    }
+    let ca = ca_variable().filter(|_| urls.iter().any(|url| url.scheme() == "https"));
+    connect(args, urls, |url| match ca {
+        Some(path) => with_ca(url, &path).context(TLS_CA_VARIABLE),
+        None => Ok(Client::new(url)?),
+    })
 }
 
 /// Like [`client`], over TLS with a client certificate.
 #[cfg(feature = "operator")]
 pub(crate) fn client_as(
     args: &ArgMatches,
-    address: &str,
+    addresses: &str,
     identity: &synod_chain::ClientIdentity,
 ) -> anyhow::Result<Client> {
-    let url = https_url(address, "a client certificate")?;
-    let pins = Vec::from_iter(
-        args.get_many::<Hash>(TLS_PIN)
-            .into_iter()
-            .flatten()
-            .copied(),
-    );
+    let urls = https_urls(&synod_input::list(addresses), "a client certificate")?;
+    let pins = pins(args);
     let path = args.get_one::<String>(TLS_CA).cloned().or_else(ca_variable);
     let roots = path.filter(|_| pins.is_empty()).map(|path| roots(&path));
     let transport = identity.client(&roots.transpose()?.unwrap_or_default(), &pins);
-    Ok(Client::with_transport(
-        url,
-        transport.map_err(|why| anyhow!(why))?,
-    )?)
+    let transport = transport.map_err(|why| anyhow!(why))?;
+    connect(args, urls, |url| {
+        Ok(Client::with_transport(url, transport)?)
+    })
+}
+
+fn connect(
+    args: &ArgMatches,
+    urls: Vec<Url>,
+    new: impl FnOnce(Url) -> anyhow::Result<Client>,
+) -> anyhow::Result<Client> {
+    let mut urls = urls.into_iter();
+    let first = urls.next();
+    let first = first.context("no node address. Write HOST:PORT, such as localhost:8081")?;
+    let token_id = args.try_get_one::<u64>("token").ok().flatten();
+    Ok(new(first)?.with_fallbacks(urls.collect(), token_id.copied()))
+}
+
+fn pins(args: &ArgMatches) -> Vec<Hash> {
+    let pins = args.get_many::<Hash>(TLS_PIN).into_iter().flatten();
+    pins.copied().collect()
 }
 
 fn ca_variable() -> Option<String> {
@@ -99,11 +140,8 @@ fn with_ca(url: Url, path: &str) -> anyhow::Result<Client> {
     Ok(Client::with_transport(url, transport)?)
 }
 
-fn with_pins(address: &str, pins: &[Hash]) -> anyhow::Result<Client> {
-    if pins.is_empty() {
-        return Ok(Client::new(node_url(address, "http")?)?);
-    }
-    Ok(Client::pinned(https_url(address, "--tls-pin")?, pins)?)
+fn https_urls(addresses: &[&str], option: &str) -> anyhow::Result<Vec<Url>> {
+    addresses.iter().map(|it| https_url(it, option)).collect()
 }
 
 fn https_url(address: &str, option: &str) -> anyhow::Result<Url> {
@@ -126,6 +164,8 @@ mod tests {
             ("localhost:8082", "http://localhost:8082/"),
             (" \"LocalHost:8082\"\r\n", "http://localhost:8082/"),
             ("127.0.0.1:80/trades?x=1", "http://127.0.0.1/trades?x=1"),
+            (":8082", "http://127.0.0.1:8082/"),
+            ("http://:8082", "http://127.0.0.1:8082/"),
             ("[::1]:8081", "http://[::1]:8081/"),
             ("HTTP://node.example", "http://node.example/"),
         ] {
@@ -137,7 +177,7 @@ mod tests {
             "/status",
             "localhost",
             "8082",
-            ":8082",
+            ":x",
             "a:65536",
         ] {
             let why = node_url(wrong, "http").unwrap_err().to_string();
@@ -147,8 +187,11 @@ mod tests {
 
     #[test]
     fn a_pin_is_never_ignored() {
-        let why = with_pins("http://localhost:8081", &[Hash([7; 32])]);
-        let why = why.map(drop).unwrap_err().to_string();
-        assert!(why.contains("--tls-pin"), "{why}");
+        let command = clap::Command::new("synod").arg(tls_pin_option());
+        let args = command.get_matches_from(["synod", "--tls-pin", &"07".repeat(32)]);
+        for addresses in ["http://localhost:8081", ":8081,http://:8082"] {
+            let why = client(&args, addresses).map(drop).unwrap_err().to_string();
+            assert!(why.contains("--tls-pin"), "{why}");
+        }
     }
 }

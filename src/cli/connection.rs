@@ -18,10 +18,8 @@ use zeroize::Zeroizing;
 /// The options that [`client`] reads.
 pub(crate) fn options() -> impl Iterator<Item = Arg> {
     let remote = [
-        flag(
-            "node",
-            "URL",
-            "The node, as HOST:PORT or a URL [default: as for synod status]",
+        api::node_option().help(
+            "Any nodes, as HOST:PORT or URLs with commas between [default: as for synod status]",
         ),
         api::tls_pin_option(),
         api::tls_ca_option(),
@@ -63,6 +61,8 @@ pub(crate) async fn client(args: &ArgMatches) -> anyhow::Result<Client> {
             let client = api::client_as(args, &address, &identity)?;
             let mut chain = identity.chain.iter();
             if args.contains_id("dstack-socket") || chain.any(|it| is_from_dstack(&it[..].into())) {
+                // The check holds only for the node that has passed it.
+                let client = client.without_fallbacks().await?;
                 return require_namespace(&client).await.map(|()| client);
             }
             client

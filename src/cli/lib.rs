@@ -5,8 +5,12 @@ mod api;
 mod args;
 #[cfg(feature = "operator")]
 mod connection;
+#[cfg(feature = "operator")]
+mod console;
 #[cfg(feature = "demo")]
 mod demo;
+#[cfg(feature = "operator")]
+mod deployment;
 #[cfg(feature = "tls")]
 mod guard;
 #[cfg(feature = "operator")]
@@ -35,6 +39,9 @@ use synod_node::config::unknown_variable;
 
 /// Exit code of a refused configuration or start; see [`EXIT_CODES`].
 pub(crate) const EXIT_REFUSED: u8 = 1;
+/// Exit code of an invalid command line, as clap has it.
+#[cfg(feature = "operator")]
+const EXIT_USAGE: u8 = 2;
 
 /// The sections of `synod --help`, by audience.
 const SECTIONS: [(&str, &[&str]); 7] = [
@@ -46,7 +53,15 @@ const SECTIONS: [(&str, &[&str]); 7] = [
     ),
     (
         "Inspect a cluster",
-        &["status", "members", "health", "check", "statement", "bench"],
+        &[
+            "status",
+            "members",
+            "health",
+            "check",
+            "console",
+            "statement",
+            "bench",
+        ],
     ),
     (
         "Own a node or the contract",
@@ -62,6 +77,7 @@ const AFTER_HELP: &str = "\
 Examples:
   synod up                              Start a local cluster of three nodes
   synod status localhost:8081           Show the state of node 1
+  synod check --deployment deploy       Test the cluster that synod deploy has created
   synod verify http://127.0.0.1:8081    Verify its attestation
   synod node --help                     List a command's options
 
@@ -81,7 +97,16 @@ pub fn main() -> ExitCode {
 
 /// Like [`main`], for a program whose nodes have their own state machines and routes. `up` starts the same program.
 pub fn main_with(extension: Extension) -> ExitCode {
-    let matches = command().get_matches();
+    let words = Vec::from_iter(std::env::args_os());
+    #[cfg(feature = "operator")]
+    let words = match deployment::complete(command, words) {
+        Ok(words) => words,
+        Err(why) => {
+            output::warn(&format!("synod: {}", output::told(&why)));
+            return ExitCode::from(EXIT_USAGE);
+        }
+    };
+    let matches = command().get_matches_from(words);
     if let Some(("verify", args)) = matches.subcommand() {
         return verify::run(args);
     }
@@ -182,6 +207,8 @@ fn command() -> Command {
         .subcommands(operator_commands());
     #[cfg(feature = "tls")]
     let synod = synod.subcommands([guard::command(), sidecar::command()]);
+    #[cfg(feature = "operator")]
+    let synod = synod.mut_subcommands(deployment::add_option);
     let template = help_template(&synod);
     synod.help_template(template)
 }
@@ -204,6 +231,7 @@ fn help_template(synod: &Command) -> String {
 fn operator_commands() -> impl Iterator<Item = Command> {
     let owners = owner::commands().into_iter();
     owners.chain([
+        console::command(),
         kv::command(),
         receipt::command(),
         operate::completions::command(),
@@ -218,7 +246,7 @@ fn operator_commands() -> impl Iterator<Item = Command> {
         .trailing_var_arg(true)
         .allow_hyphen_values(true);
     let names =
-        "app contract deploy kv leave receipt recover request snapshot statement upgrade completions"
+        "app console contract deploy kv leave receipt recover request snapshot statement upgrade completions"
             .split(' ');
     names.map(move |name| Command::new(name).about(NOT_BUILT).arg(anything.clone()))
 }
@@ -243,6 +271,8 @@ fn run(matches: &ArgMatches, extension: Extension) -> anyhow::Result<()> {
             args,
         )) => owner::run(name, args),
         #[cfg(feature = "operator")]
+        Some(("console", args)) => console::run(args),
+        #[cfg(feature = "operator")]
         Some(("kv", args)) => kv::run(args),
         #[cfg(feature = "operator")]
         Some(("receipt", args)) => receipt::run(args),
@@ -251,7 +281,7 @@ fn run(matches: &ArgMatches, extension: Extension) -> anyhow::Result<()> {
         #[cfg(not(feature = "operator"))]
         Some((
             name @ ("app" | "contract" | "leave" | "recover" | "request" | "snapshot" | "statement"
-            | "upgrade" | "deploy" | "completions" | "kv" | "receipt"),
+            | "upgrade" | "deploy" | "completions" | "console" | "kv" | "receipt"),
             _,
         )) => {
             anyhow::bail!(

@@ -43,6 +43,17 @@ pub fn warn(line: &str) {
     let _ = writeln!(io::stderr(), "{line}");
 }
 
+/// Like [`warn`], for a parser of an option. A command line with a deployment is parsed twice.
+pub fn warn_once(line: String) {
+    static SHOWN: std::sync::Mutex<Vec<String>> = std::sync::Mutex::new(Vec::new());
+    if let Ok(mut shown) = SHOWN.lock()
+        && !shown.contains(&line)
+    {
+        warn(&line);
+        shown.push(line);
+    }
+}
+
 /// Untrusted text on one line, with control and invisible characters as escapes.
 pub fn plain(text: &str) -> String {
     escape(text, TEXT_LEN_MAX)

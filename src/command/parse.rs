@@ -1,6 +1,6 @@
 //! Parsers for hex, addresses and URLs as users type them.
 
-use crate::output::warn;
+use crate::output::warn_once;
 use synod_wire::Hash;
 
 /// Hex in either case, with or without `0x`.
@@ -27,7 +27,7 @@ pub fn address_or_warn(text: &str) -> Result<[u8; 20], String> {
 
 pub fn warn_of_checksums(text: &str) {
     for why in synod_input::wrong_checksums(text) {
-        warn(&format!("warning: {why}"));
+        warn_once(format!("warning: {why}"));
     }
 }
 
@@ -37,8 +37,12 @@ pub fn hash(text: &str) -> Result<Hash, &'static str> {
     hash.map_err(|_| "not a 32-byte hash. Write 64 hex digits, with or without 0x")
 }
 
-/// Puts `scheme` in front of `HOST:PORT`, and leaves any other text as it is.
+/// Puts `scheme` in front of `HOST:PORT`. As in etcd, an empty host is this machine. Any other text stays as it is.
 pub fn with_scheme(text: &str, scheme: &str) -> String {
+    let (scheme, rest) = text.split_once("://").unwrap_or((scheme, text));
+    if rest.starts_with(':') {
+        return format!("{scheme}://127.0.0.1{rest}");
+    }
     let authority = text.split(['/', '?', '#']).next().unwrap_or_default();
     let port = authority.rsplit_once(':').map(|(_, port)| port);
     match port.is_some_and(|port| port.parse::<u16>().is_ok()) {

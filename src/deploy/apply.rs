@@ -348,7 +348,9 @@ impl Run<'_> {
                 may_start = false;
                 provider.start(&cvm, app)?;
             }
-            verified
+            verified.with_context(|| {
+                format!("node {node} is not ready (if its host is gone, see \"Replace a host\" in docs/deploy.md)")
+            })
         })
         .await?;
         self.await_serving(node, &url).await

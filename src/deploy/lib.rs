@@ -23,6 +23,7 @@ mod payer;
 mod plan;
 mod preflight;
 mod provider;
+mod published;
 mod release;
 mod rotation;
 mod summary;
@@ -33,6 +34,7 @@ mod wait;
 pub use file::{Kind, kind};
 pub use options::Options;
 pub use plan::Restarts;
+pub use published::Published;
 pub use rotation::refuse_earlier_root;
 pub use wait::Paused;
 
@@ -330,6 +332,9 @@ fn open_journal(folder: &Folder, spec: &Spec, owner: Address) -> Result<Journal>
 
 fn read(path: &Path) -> Result<Spec> {
     let spec = file::parse(&owner::read(path, FILE_LEN_MAX)?)?;
+    for warning in &spec.warnings {
+        synod_command::output::warn(&format!("warning: {}: {warning}", path.display()));
+    }
     release::validate(&spec)?;
     Ok(spec)
 }

@@ -112,6 +112,8 @@ pub(super) async fn verify(
             NEW_CA,
         ])
         .args(expected)
+        // It may name another deployment, whose values `verify` would then expect.
+        .env_remove("SYNOD_DEPLOYMENT")
         .current_dir(&folder.path)
         .stdin(folder.lock.try_clone()?)
         .output()

@@ -3,6 +3,7 @@
 use anyhow::Result;
 use std::time::{Duration, Instant};
 
+const FIRST_REPORT: Duration = Duration::from_secs(5);
 const REPORT_INTERVAL: Duration = Duration::from_secs(20);
 
 /// The deployment cannot go on until somebody signs, or until the upgrade delay ends.
@@ -15,7 +16,7 @@ pub(super) async fn until<T>(
     timeout: Duration,
     mut attempt: impl AsyncFnMut() -> Result<T>,
 ) -> Result<T> {
-    let (began, mut reported) = (Instant::now(), Instant::now());
+    let (began, mut report_at) = (Instant::now(), FIRST_REPORT);
     loop {
         let why = match attempt().await {
             Ok(value) => return Ok(value),
@@ -24,11 +25,13 @@ pub(super) async fn until<T>(
         if began.elapsed() >= timeout {
             return Err(why.context(format!("gave up after {} s", timeout.as_secs())));
         }
-        if reported.elapsed() >= REPORT_INTERVAL {
-            reported = Instant::now();
+        if began.elapsed() >= report_at {
+            report_at = began.elapsed() + REPORT_INTERVAL;
             synod_command::output::warn(&format!(
-                "waiting: {}",
-                synod_command::output::plain(&format!("{why:#}"))
+                "waiting: {} ({} s of {} s)",
+                synod_command::output::plain(&format!("{why:#}")),
+                began.elapsed().as_secs(),
+                timeout.as_secs()
             ));
         }
         let pause =

@@ -14,7 +14,7 @@ use wallet::Account;
 const DEPLOY: &str = "synod deploy --yes --timeout 90";
 const GUARD: &str =
     "synod guard $(cat deploy/guard.flags) --dir deploy/simulator/app1 --counter db --";
-const KV: &str = "--node $(cut -d, -f1 deploy/endpoints) --tls-ca deploy/ca.pem --http-token file:deploy/api-token";
+const KV: &str = "--deployment deploy";
 /// Two contracts, a compose file, an image and the delay; and a token, a processor and an adoption for each node.
 const FIRST_TRANSACTIONS: u64 = 5 + 3 * 3;
 
@@ -146,6 +146,14 @@ async fn three_commands_lead_to_a_guarded_application() -> Result<()> {
     project.run("synod deploy --plan --restart-all", 0).await?;
     project.edit("kms-epoch = 1", "kms-epoch = 0")?;
     ensure!(project.run(guard, 0).await?.contains("hello"));
+    for line in [
+        "kv put colour mauve",
+        "contract members",
+        "deploy --timeout 90",
+    ] {
+        let line = format!("env SYNOD_DEPLOYMENT=deploy synod {line}");
+        project.run(&line, 0).await?;
+    }
     let plan = project.run("synod deploy --timeout 90", 0).await?;
     ensure!(plan.contains("--top-up"), "{plan}");
     project.run("synod deploy --top-up", 1).await?;

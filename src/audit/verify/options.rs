@@ -9,6 +9,7 @@ use synod_attest::{Expected, Policy};
 use synod_chain::SCHEMES;
 use synod_collateral::Place;
 use synod_command::files::typed_path;
+use synod_command::parse::with_scheme;
 use synod_wire::Address;
 
 pub struct Options {
@@ -63,14 +64,14 @@ impl FromStr for Target {
     fn from_str(text: &str) -> anyhow::Result<Self> {
         let value = synod_input::value(text);
         let url = if value.contains("://") {
-            value.to_owned()
+            with_scheme(value, "http")
         } else if is_address(value) && !Path::new(text).exists() {
             let scheme = if value.ends_with(":443") {
                 "https"
             } else {
                 "http"
             };
-            format!("{scheme}://{value}")
+            with_scheme(value, scheme)
         } else {
             return Ok(Self::File(typed_path(text)?));
         };
@@ -90,6 +91,6 @@ impl FromStr for Target {
 fn is_address(text: &str) -> bool {
     let plain = |c: char| c.is_ascii_alphanumeric() || ".-_:[]".contains(c);
     text.rsplit_once(':')
-        .is_some_and(|(host, port)| !host.is_empty() && port.parse::<u16>().is_ok())
+        .is_some_and(|(_, port)| port.parse::<u16>().is_ok())
         && text.chars().all(plain)
 }

@@ -38,8 +38,7 @@ pub(crate) fn command() -> Command {
         .ignore_case(true)
         .value_parser(["counter", "sessions", "read", "mixed", "trades"])
         .help("Requests to send. They change the counter or the ledger");
-    let url =
-        "API of any node; the load goes to its leader. With --http-token, this must be the leader";
+    let url = "API of any node, or a list; the load goes to the leader. With --http-token, name the leader";
     let rate = "Send this many requests per second, at most 10000000 [default: as fast as the cluster responds]";
     Command::new("bench")
         .about("Measure a cluster's throughput and latency")

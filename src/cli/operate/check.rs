@@ -177,9 +177,13 @@ fn all_answer(seen: &[Seen<'_>], silent: &[String]) -> Finding {
     Finding::good(NODES, format!("{} reachable: {}", all.len(), tokens(&all)))
 }
 
-/// Several nodes report the same condition. The most severe come first.
+/// Several nodes report the same condition, and may describe the member that it concerns differently. The most severe
+/// come first.
 fn distinct(mut listed: Vec<Condition>) -> Vec<Condition> {
-    let key = |it: &Condition| (it.severity, it.code.clone(), it.cause.clone());
+    let key = |it: &Condition| {
+        let cause = it.node.is_none().then(|| it.cause.clone());
+        (it.severity, it.code.clone(), it.node, cause)
+    };
     listed.sort_by_key(key);
     listed.dedup_by_key(|it| key(it));
     listed
@@ -347,6 +351,15 @@ mod tests {
     fn led(seen: &[Seen<'_>]) -> (Option<bool>, String, Option<u64>) {
         let (leader, finding) = one_leader(seen);
         (finding.ok, finding.detail, leader.ok().map(Seen::token))
+    }
+
+    #[test]
+    fn a_members_condition_is_listed_once_whoever_reports_it() {
+        let down = |node, cause: &str| Condition::warning("member_down", cause, "").about(node);
+        let gas = |cause: &str| Condition::warning("gas_low", cause, "");
+        let members = [down(3, "FAILED"), down(2, "FAILED"), down(3, "SUSPECTED")];
+        assert_eq!(distinct(members.into()).len(), 2);
+        assert_eq!(distinct(vec![gas("1"), gas("2"), gas("1")]).len(), 2);
     }
 
     #[test]

@@ -37,7 +37,7 @@ Examples:
 
 pub(crate) fn commands() -> [Command; 2] {
     let url = Arg::new("url").value_name("URL").help(
-        "The node, as HOST:PORT or a URL [default: localhost, port SYNOD_HTTP_PORT, 8080 + SYNOD_TOKEN or 8081]",
+        "The node, as HOST:PORT or a URL, or a list to try in turn [default: localhost, port SYNOD_HTTP_PORT, 8080 + SYNOD_TOKEN or 8081]",
     );
     let status = Command::new("status")
         .about("Show a node's state: leader, term, log, chain and gas")

@@ -41,7 +41,9 @@ pub(super) fn command() -> Command {
     .value_parser(size_bytes);
     let help = "Refuse its certificates from before this key epoch. Once set, it must be repeated";
     let epoch = flag("min-key-epoch", "ROOT.APP", help).value_parser(key_epoch);
-    let node = flag("node", "URL", "Any node of the cluster").default_value("127.0.0.1:8081");
+    let node = api::node_option()
+        .help("Any nodes of the cluster")
+        .default_value("127.0.0.1:8081");
     Command::new("app")
         .about("Admit and remove applications, and set their quotas")
         .subcommand_required(true)

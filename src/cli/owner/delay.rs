@@ -1,12 +1,11 @@
 //! `synod contract delay`: shows or sets how long the contract makes the KMS wait for a newly allowed hash.
 
 use super::send::Owner;
-use super::signer;
+use super::{options, signer};
 use anyhow::{Context, ensure};
 use clap::{Arg, ArgMatches, Command};
 use synod_chain::Chain;
 use synod_chain::governance::Action;
-use synod_command::owner::seconds;
 use synod_command::say;
 
 /// The contract's limit.
@@ -15,7 +14,7 @@ const DELAY_MAX_S: u32 = 30 * 86_400;
 pub(super) fn command() -> Command {
     let delay = Arg::new("delay")
         .value_name("DURATION")
-        .value_parser(seconds);
+        .value_parser(|text: &str| options::seconds("delay", text));
     Command::new("delay")
         .about("Show or set how long the KMS waits for a newly allowed hash (set: contract owner)")
         .arg(

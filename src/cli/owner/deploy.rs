@@ -1,6 +1,6 @@
 //! `synod contract deploy`: prints the constructor arguments, then deploys the membership contract.
 
-use super::options::{address, roots, rpc};
+use super::options::{address, roots, rpc, seconds};
 use super::{send, signer};
 use crate::args::value;
 use anyhow::{Context, ensure};
@@ -9,7 +9,7 @@ use serde_json::json;
 use synod_chain::Wallet;
 use synod_chain::operator::{DeployParams, Ground};
 use synod_chain::transaction::Prepared;
-use synod_command::owner::{positive, report, seconds};
+use synod_command::owner::{positive, report};
 use synod_command::say;
 use synod_wire::Address;
 
@@ -32,7 +32,7 @@ pub(super) fn command() -> Command {
         .help("Maximum number of tokens, up to 2000");
     let lifetime = value("lifetime", "DURATION")
         .default_value("86400")
-        .value_parser(seconds)
+        .value_parser(|text: &str| seconds("lifetime", text))
         .help("Maximum lifetime of a registration, in seconds or as 24h. Nodes renew after a third of it");
     let owner = value("owner", "ADDRESS")
         .value_parser(address)

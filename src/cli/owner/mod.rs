@@ -11,6 +11,7 @@ mod deploy;
 mod node;
 mod options;
 mod past_voters;
+mod request;
 pub(crate) mod rollout;
 mod rotate;
 mod send;
@@ -37,7 +38,7 @@ pub(crate) use {options::key_options, signer::open as open_wallet};
 
 pub(crate) fn commands() -> [Command; 9] {
     let [leave, recover] = [node::leave_command(), node::recover_command()];
-    let request = node::request_command();
+    let request = request::command();
     [
         app::command(),
         contract(),
@@ -165,7 +166,7 @@ pub(crate) fn run(name: &str, args: &ArgMatches) -> anyhow::Result<()> {
             "deploy" => rollout::run(args).await,
             "leave" => node::leave(args).await,
             "recover" => node::recover(args).await,
-            "request" => node::request(args).await,
+            "request" => request::run(args).await,
             "upgrade" => upgrade::run(args).await,
             "snapshot" => snapshot::run(args).await,
             "statement" => statement::run(args).await,

@@ -1,4 +1,4 @@
-//! The owner's requests to a node's API: `synod leave`, `synod recover`, `synod request`, and adoption by signature.
+//! The owner's requests to a node's API: `synod leave`, `synod recover` and adoption by signature.
 
 use super::options::{self, text, yes_flag};
 use super::{cold, signer, typed, waiting};
@@ -9,14 +9,14 @@ use clap::builder::TypedValueParser;
 use clap::{Arg, ArgMatches, Command};
 use rand_core::{OsRng, RngCore};
 use serde::de::DeserializeOwned;
-use serde_json::{Value, json};
+use serde_json::json;
 use std::ffi::OsStr;
 use std::fmt;
 use std::time::Duration;
-use synod_api::client::{Client, ErrorKind, Method, Url};
+use synod_api::client::{Client, Method};
 use synod_api::types::{Acknowledgement, Status};
 use synod_chain::{Wallet, operator};
-use synod_command::output::{ascii, plain};
+use synod_command::output::plain;
 use synod_command::owner::{confirmed, report};
 use synod_command::say;
 use synod_node::clock::unix_seconds;
@@ -28,7 +28,7 @@ use synod_wire::{Incarnation, Request, Token, key};
 /// What a command waits for, for whoever watches.
 pub(super) const ANSWER: &str = "waiting for the node's response";
 /// Two transactions on a slow chain.
-const ANSWER_MAX: Duration = Duration::from_secs(180);
+pub(super) const ANSWER_MAX: Duration = Duration::from_secs(180);
 /// A node responds to `/leave` within 25 s, and its two transactions may take a minute each.
 const LEAVE_POLLS_MAX: usize = 8;
 /// A signature's time, seconds.
@@ -63,7 +63,7 @@ impl TypedValueParser for TokenId {
     }
 }
 
-fn keys(command: Command) -> Command {
+pub(super) fn keys(command: Command) -> Command {
     let token = value("token", "TOKEN_ID")
         .value_parser(TokenId)
         .help("Token id of the node. The signature is valid for this node only");
@@ -75,12 +75,12 @@ fn keys(command: Command) -> Command {
 /// Adds the options that select a node, and those that sign for it.
 pub(super) fn place(command: Command) -> Command {
     let dir = value("data-dir", "DIR");
-    let node = value("node", "URL").conflicts_with("data-dir");
+    let node = api::node_option().conflicts_with("data-dir");
     keys(command)
         .arg(dir.help("Data directory of a node on this machine. Needs no signature"))
         .arg(
             node.help(
-                "A node anywhere, as HOST:PORT or a URL. The token's owner signs the request",
+                "A node anywhere, as HOST:PORT or a URL, or a list of them. The token's owner signs the request",
             ),
         )
         .args([tls_pin_option(), tls_ca_option()].map(|arg| arg.conflicts_with("data-dir")))
@@ -125,22 +125,6 @@ pub(super) fn leave_command() -> Command {
             "synod leave --data-dir DIR --refund\n\
              synod leave --node https://node1.example --token 1 --contract ADDRESS --keystore owner.json\n\
              synod leave --node https://node1.example --token 1 --contract ADDRESS --print",
-        ))
-}
-
-pub(super) fn request_command() -> Command {
-    let method = Arg::new("method").value_name("METHOD").required(true);
-    let url = Arg::new("url").value_name("URL").required(true);
-    let body = Arg::new("body").value_name("JSON");
-    keys(Command::new("request"))
-        .about("Send an API request signed by the token's owner, without an API token")
-        .arg(method.help("GET or POST"))
-        .arg(url.help("Node and path, such as localhost:8081/increment"))
-        .arg(body.help("Body of a POST request, signed (EIP-712) and sent exactly as given"))
-        .args([tls_pin_option(), tls_ca_option()])
-        .after_help(signer::help(
-            "synod request --token 1 --keystore owner.json POST localhost:8081/increment\n\
-             synod request --token 1 POST localhost:8081/trades '{\"type\":\"sell\",\"with\":2,\"amount\":1}'",
         ))
 }
 
@@ -227,7 +211,7 @@ pub(super) fn unsigned(args: &ArgMatches) -> anyhow::Result<Client> {
     let url = text(args, "node");
     ensure!(
         !url.is_empty(),
-        "no node given. Pass --node URL, or --data-dir DIR for a node on this machine"
+        "no node given. Pass --deployment DIR or --node URL, or --data-dir DIR for a node on this machine"
     );
     client(args, url)
 }
@@ -249,39 +233,7 @@ pub(super) async fn ask<T: DeserializeOwned>(
     Ok(node.call(method, path, body).await?)
 }
 
-pub(super) async fn request(args: &ArgMatches) -> anyhow::Result<()> {
-    let typed = synod_input::value(text(args, "method"));
-    let method = Method::from_bytes(typed.to_uppercase().as_bytes()).ok();
-    let method =
-        method.with_context(|| format!("{typed:?} is not an HTTP method. Write GET or POST"))?;
-    let node = client(args, text(args, "url"))?;
-    let (path, body) = (target(node.url())?, text(args, "body"));
-    let asking = async {
-        let node = signed(args, &mut None, node, &method, &path, body).await?;
-        match node.call(method, &path, body).await {
-            // Some routes respond with text.
-            Err(why) if matches!(why.kind, ErrorKind::Decode) => Ok(Value::Null),
-            answer => anyhow::Ok(answer?),
-        }
-    };
-    let answer = waiting(args, ANSWER, asking).await?;
-    say!("{}", ascii(&format!("{answer:#}")));
-    Ok(())
-}
-
-/// The path and query of a URL, as they are signed.
-fn target(url: &Url) -> anyhow::Result<String> {
-    let path = url.path();
-    // Read as a relative URL, `//name` names another host.
-    ensure!(
-        !path.starts_with("//"),
-        "the path {path} starts with two slashes. Remove one"
-    );
-    let query = url.query();
-    Ok(query.map_or(path.to_owned(), |query| format!("{path}?{query}")))
-}
-
-fn client(args: &ArgMatches, url: &str) -> anyhow::Result<Client> {
+pub(super) fn client(args: &ArgMatches, url: &str) -> anyhow::Result<Client> {
     Ok(api::client(args, url)?.with_timeout(ANSWER_MAX))
 }
 
@@ -462,13 +414,6 @@ impl fmt::Display for Moment {
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn a_signed_path_cannot_name_another_host() {
-        let of = |url: &str| target(&url.parse().unwrap());
-        assert_eq!(of("http://node/trades?from=1").unwrap(), "/trades?from=1");
-        assert!(of("http://node//increment").is_err());
-    }
 
     #[test]
     fn message_id_round_trips() {

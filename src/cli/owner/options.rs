@@ -8,6 +8,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 pub(super) use synod_chain::operator::account as address;
 use synod_chain::{Chain, ChainSettings, Pace, Roots};
+use synod_command::output::warn_once;
 use synod_command::owner;
 use synod_command::parse::with_scheme;
 use synod_wire::Address;
@@ -66,6 +67,14 @@ pub(crate) fn key_options() -> [Arg; 2] {
     ]
 }
 
+/// Parses whole seconds, and warns if the unit of `option` seems to be missing.
+pub(super) fn seconds(option: &str, text: &str) -> anyhow::Result<u64> {
+    if let Some(why) = synod_input::missing_unit(option, text) {
+        warn_once(format!("warning: {option}: {why}"));
+    }
+    owner::seconds(text)
+}
+
 pub(super) fn yes_flag() -> Arg {
     switch("yes", "Do not ask for confirmation").short('y')
 }
@@ -103,7 +112,9 @@ fn endpoints(text: &str) -> anyhow::Result<String> {
 
 pub(super) fn contract(args: &ArgMatches) -> anyhow::Result<Address> {
     let contract = args.get_one::<Address>("contract").copied();
-    contract.context("no contract address. Pass --contract ADDRESS or set SYNOD_CONTRACT")
+    contract.context(
+        "no contract address. Pass --deployment DIR or --contract ADDRESS, or set SYNOD_CONTRACT",
+    )
 }
 
 /// Connects to the contract, and checks the chain id.

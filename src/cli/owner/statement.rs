@@ -40,6 +40,10 @@ pub(super) fn command() -> Command {
 }
 
 pub(super) async fn run(args: &ArgMatches) -> anyhow::Result<()> {
+    ensure!(
+        args.contains_id("token") || !node::unsigned(args)?.has_fallbacks(),
+        "a statement is one node's. Pass --token TOKEN_ID, or one address"
+    );
     let (progress, mut read) = (crate::args::progress(args), 0);
     progress.say("fetching the node's trades");
     let balances: Balances = node::ask(args, &mut None, Method::GET, "/balances", "").await?;

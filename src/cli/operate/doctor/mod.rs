@@ -12,6 +12,8 @@ mod peers;
 mod processors;
 mod tcb;
 
+#[cfg(feature = "demo")]
+use crate::args::flag;
 use crate::args::json_flag;
 use crate::operate::conditions::{self, Page};
 use crate::operate::findings::{self, Finding};
@@ -22,7 +24,7 @@ use synod_api::types::{Condition, FullStatus, Members};
 use synod_command::progress::Progress;
 use synod_node::datadir::CONTROL;
 use synod_node::sizing::Quotas;
-use synod_node::{Config, Fault, Faults};
+use synod_node::{Config, Fault, Faults, Said};
 use synod_wire::Address;
 
 const CONFIGURATION: &str = "configuration";
@@ -41,25 +43,50 @@ Exits with code 1 if a check fails; a warning does not change the exit code.
 Examples:
   synod doctor 2 --contract ADDRESS --data-dir DIR
   synod doctor 2 --json | jq '.[] | select(.ok == false)'
+  synod doctor 2 --join 192.168.1.10:8545 --class WORDS
   docker exec CONTAINER /synod doctor";
 
 pub(crate) fn command() -> Command {
     let command = Command::new("doctor").about("Diagnose why a node does not start or serve");
+    #[cfg(feature = "demo")]
+    let command = command.args([
+        flag(
+            "join",
+            "HOST:PORT",
+            "Check a node of the `synod devnet` at this address",
+        ),
+        flag("class", "WORDS", "Class code for --join").requires("join"),
+    ]);
     options::settings(command).arg(json_flag()).after_help(HELP)
 }
 
 pub(crate) fn run(args: &ArgMatches) -> anyhow::Result<()> {
-    let found = match synod_node::Options::resolve(&options::said(args), &synod_command::variable)
-        .inspect(options::warn)
-    {
-        Err(Faults(faults)) => faults.iter().map(misconfigured).collect(),
-        Ok(options) => synod_command::runtime::block_on(examine(
-            &options.config,
-            Quotas::of(&options),
-            crate::args::progress(args),
-        ))?,
-    };
+    let found = synod_command::runtime::block_on(async {
+        let flags = options::said(args);
+        #[cfg(feature = "demo")]
+        if let Some(join) = args.get_one::<String>("join") {
+            let options = synod_demo::join::Options {
+                flags,
+                join: Some(join.as_str()),
+                class: args.get_one::<String>("class").map(String::as_str),
+                debug: false,
+            };
+            let surroundings = synod_demo::join::surroundings(&options).await?;
+            return Ok(diagnose(&surroundings.flags, args).await);
+        }
+        anyhow::Ok(diagnose(&flags, args).await)
+    })??;
     findings::tell(&found, args.get_flag("json"))
+}
+
+async fn diagnose(flags: &Said, args: &ArgMatches) -> Vec<Finding> {
+    match synod_node::Options::resolve(flags, &synod_command::variable).inspect(options::warn) {
+        Err(Faults(faults)) => faults.iter().map(misconfigured).collect(),
+        Ok(options) => {
+            let progress = crate::args::progress(args);
+            examine(&options.config, Quotas::of(&options), progress).await
+        }
+    }
 }
 
 fn misconfigured(fault: &Fault) -> Finding {

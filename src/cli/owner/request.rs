@@ -1,0 +1,84 @@
+//! `synod request`: sends any API request with the signature of a token's owner.
+
+use super::node::{ANSWER, ANSWER_MAX, client, keys, signed};
+use super::options::text;
+use super::{signer, waiting};
+use crate::api::{self, tls_ca_option, tls_pin_option};
+use anyhow::{Context, ensure};
+use clap::{Arg, ArgMatches, Command};
+use serde_json::Value;
+use synod_api::client::{ErrorKind, Method, Url};
+use synod_command::output::ascii;
+use synod_command::say;
+
+pub(super) fn command() -> Command {
+    let method = Arg::new("method").value_name("METHOD").required(true);
+    let url = Arg::new("url").value_name("URL").required(true);
+    let body = Arg::new("body").value_name("JSON");
+    keys(Command::new("request"))
+        .about("Send an API request signed by the token's owner, without an API token")
+        .arg(method.help("GET or POST"))
+        .arg(url.help("Node and path, such as localhost:8081/increment, or only the path"))
+        .arg(api::node_option().help("The node, if URL is only a path"))
+        .arg(body.help("Body of a POST request, signed (EIP-712) and sent exactly as given"))
+        .args([tls_pin_option(), tls_ca_option()])
+        .after_help(signer::help(
+            "synod request --token 1 --keystore owner.json POST localhost:8081/increment\n\
+             synod request --token 1 POST localhost:8081/trades '{\"type\":\"sell\",\"with\":2,\"amount\":1}'",
+        ))
+}
+
+pub(super) async fn run(args: &ArgMatches) -> anyhow::Result<()> {
+    let typed = synod_input::value(text(args, "method"));
+    let method = Method::from_bytes(typed.to_uppercase().as_bytes()).ok();
+    let method =
+        method.with_context(|| format!("{typed:?} is not an HTTP method. Write GET or POST"))?;
+    let (url, body) = (synod_input::value(text(args, "url")), text(args, "body"));
+    let (node, path) = if url.starts_with('/') && args.contains_id("node") {
+        let path = target(&format!("http://localhost{url}").parse()?)?;
+        (client(args, text(args, "node"))?, path)
+    } else {
+        ensure!(
+            !args.contains_id("node"),
+            "URL names a node too. Give only its path, or remove --node"
+        );
+        let node = api::client_of(args, &[url])?.with_timeout(ANSWER_MAX);
+        let path = target(node.url())?;
+        (node, path)
+    };
+    let asking = async {
+        let node = signed(args, &mut None, node, &method, &path, body).await?;
+        match node.call(method, &path, body).await {
+            // Some routes respond with text.
+            Err(why) if matches!(why.kind, ErrorKind::Decode) => Ok(Value::Null),
+            answer => anyhow::Ok(answer?),
+        }
+    };
+    let answer = waiting(args, ANSWER, asking).await?;
+    say!("{}", ascii(&format!("{answer:#}")));
+    Ok(())
+}
+
+/// The path and query of a URL, as they are signed.
+fn target(url: &Url) -> anyhow::Result<String> {
+    let path = url.path();
+    // Read as a relative URL, `//name` names another host.
+    ensure!(
+        !path.starts_with("//"),
+        "the path {path} starts with two slashes. Remove one"
+    );
+    let query = url.query();
+    Ok(query.map_or(path.to_owned(), |query| format!("{path}?{query}")))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_signed_path_cannot_name_another_host() {
+        let of = |url: &str| target(&url.parse().unwrap());
+        assert_eq!(of("http://node/trades?from=1").unwrap(), "/trades?from=1");
+        assert!(of("http://node//increment").is_err());
+    }
+}
