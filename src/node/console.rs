@@ -16,6 +16,8 @@ macro_rules! files {
 
 /// The name and text of each file that the page loads.
 pub const FILES: &[(&str, &str)] = &files![
+    "admin.css",
+    "admin.js",
     "api.js",
     "attestation.css",
     "attestation.js",

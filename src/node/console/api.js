@@ -1,5 +1,5 @@
-// The HTTP client. It contacts only the server that served the page: a node, or `synod up`, which forwards requests to
-// its nodes.
+// The HTTP client. It contacts only the server that served the page: a node, or `synod up` or `synod console`, which
+// forward requests to the nodes.
 
 /** True if `synod up` served the page. */
 export const IN_LAB = document.documentElement.hasAttribute("data-lab");
@@ -8,15 +8,17 @@ const READ_TIMEOUT_MS = 5000;
 /** Longer than the 30 s within which a node answers. */
 const WRITE_TIMEOUT_MS = 35_000;
 
-/** The API token. It is never stored outside this variable. */
+/** The API token, or a user's session. It is never stored outside this variable. */
 let token = "";
+let user = "";
 
-/** @param {string} value */
-export function setToken(value) {
-  token = value;
+/** @param {string} value @param {string} name The user whose session it is. Empty for the API token. */
+export function setToken(value, name = "") {
+  [token, user] = [value, name];
 }
 
 export const hasToken = () => token !== "";
+export const hasApiToken = () => hasToken() && user === "";
 
 export class ApiError extends Error {
   /**
@@ -47,7 +49,8 @@ export function noResponse() {
 /** @param {string} url @param {RequestInit} options */
 export async function request(url, options) {
   const headers = new Headers(options.headers);
-  if (token && !headers.has("Authorization")) headers.set("Authorization", `Bearer ${token}`);
+  const isLogin = url.endsWith("/auth/authenticate");
+  if (token && !isLogin && !headers.has("Authorization")) headers.set("Authorization", `Bearer ${token}`);
   const response = await fetch(url, { ...options, headers, cache: "no-store" }).catch(noResponse);
   if (response.ok) return response;
   const problem = await response.json().catch(() => ({}));

@@ -46,7 +46,8 @@ const range = query => post(at(state.home, "/v3/kv/range"), { ...query, serializ
 
 async function pollTree() {
   const of = listing;
-  const { revision } = (await range({ key: btoa("\0"), count_only: true })).header;
+  // A user may be allowed to read only this prefix.
+  const { revision } = (await range({ key: btoa(utf8(of.prefix) || "\0"), count_only: true })).header;
   const started = performance.now();
   if (tree?.of === of && (tree.revision === revision || started < tree.restsUntil)) return;
   const root = await readFolder(range, utf8(of.prefix), of.open);
@@ -174,6 +175,7 @@ export function init() {
 /** @param {ApiError} error */
 function explain({ status, message }) {
   if (status === 401 || message.includes("user name is empty")) return "Sign in to see the keys.";
+  if (message.includes("permission denied")) return "Your roles do not cover these keys. Enter a prefix that they cover.";
   if (status === 412) {
     return "The key-value store needs feature level 2. Update every node, then run “synod upgrade”.";
   }

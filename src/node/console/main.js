@@ -1,5 +1,6 @@
 // Starts the console, and draws what all views share: navigation, the attestation strip and the health banner.
 
+import * as admin from "./admin.js";
 import { IN_LAB, post } from "./api.js";
 import * as attestation from "./attestation.js";
 import * as dom from "./dom.js";
@@ -13,7 +14,7 @@ import { onChange, state } from "./state.js";
 import * as timeline from "./timeline.js";
 
 const { byId, field, html, show } = dom;
-const VIEWS = new Map(Object.entries({ overview, timeline, attestation, ledger, keys }));
+const VIEWS = new Map(Object.entries({ overview, timeline, attestation, ledger, keys, admin }));
 const EXPERIMENTS = "/lab/experiments.js";
 const FAVICON_COLOURS = {
   ok: "1a9b57",

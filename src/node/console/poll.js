@@ -1,7 +1,7 @@
 // Keeps the state current. Three loops poll the cluster, the ledger and the trace. The event stream of the home node
 // wakes them, so a change shows at once.
 
-import { ApiError, IN_LAB, at, forEachLimited, get, hasToken, ignoreFailure, repeat } from "./api.js";
+import { ApiError, IN_LAB, at, forEachLimited, get, hasApiToken, ignoreFailure, repeat } from "./api.js";
 import { EventStream } from "./events.js";
 import { memberProblem } from "./health.js";
 import { CHART_WINDOW_MS, ROWS_MAX, TRACE_EVENTS_MAX, changed, prepend, state } from "./state.js";
@@ -44,12 +44,12 @@ export function startPolling() {
 
 /** @param {unknown} error */
 function noteLock(error) {
-  if (error instanceof ApiError && error.status === 401 && !hasToken()) state.locked = true;
+  if (error instanceof ApiError && [401, 403].includes(error.status) && !hasApiToken()) state.locked = true;
   ignoreFailure(error);
 }
 
 async function pollCluster() {
-  const sendsToken = hasToken();
+  const sendsToken = hasApiToken();
   try {
     const statuses = await fetchStatuses();
     const home = statuses.has(state.selected) ? state.selected : Math.min(...statuses.keys());

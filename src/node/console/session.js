@@ -1,6 +1,6 @@
-// Sign-in with the API token, and what the user is told when a write fails.
+// Sign-in as a user or with the API token, and what the user is told when a write fails.
 
-import { ApiError, at, get, hasToken, isUndecided, setToken } from "./api.js";
+import { ApiError, at, get, hasApiToken, hasToken, isUndecided, post, setToken } from "./api.js";
 import { byId, field, report, show } from "./dom.js";
 import { capital } from "./format.js";
 import { parseToken } from "./input.js";
@@ -15,11 +15,27 @@ function openDialog() {
   if (!dialog.open) dialog.showModal();
 }
 
-async function signIn() {
+/** @param {string} name */
+async function signInAsUser(name) {
+  const login = { name, password: field("token").value };
+  const { token } = await post(at(state.home, "/v3/auth/authenticate"), login).catch(error => {
+    if (error.message.includes("authentication failed")) throw new Error("The user or the password is wrong.");
+    if (error.message.includes("not enabled")) throw new Error("Users cannot sign in until “etcdctl auth enable”.");
+    throw error;
+  });
+  setToken(token, name);
+}
+
+async function signInWithApiToken() {
   const token = parseToken(field("token").value);
   const status = await get(at(state.home, "/status"), { Authorization: `Bearer ${token}` });
   if (!status.can_write) throw new Error("This is not the node's API token.");
   setToken(token);
+}
+
+async function signIn() {
+  const name = field("user").value.trim();
+  await (name ? signInAsUser(name) : signInWithApiToken());
   dialog.close();
   reconnect();
 }
@@ -38,6 +54,7 @@ export function renderSession() {
   byId("session").hidden = !hasToken() && state.statuses.get(state.home)?.can_write !== false;
   show("session", hasToken() ? "Sign out" : "Sign in");
   document.body.classList.toggle("locked", state.locked);
+  document.body.toggleAttribute("data-user", hasToken() && !hasApiToken());
 }
 
 /** The node's explanation, without its advice for programs that call the API. @param {ApiError} error */
@@ -50,7 +67,7 @@ function explain({ code, message }) {
 export function reportFailure(output, error) {
   if (!(error instanceof ApiError)) throw error;
   if (error.status === 401) {
-    report(output, "bad", "Sign in, then try again.");
+    report(output, "bad", `Sign in${hasToken() ? " with the API token" : ""}, then try again.`);
     openDialog();
   } else if (isUndecided(error)) {
     report(output, "warn", `The outcome is unknown. Try again: it takes effect only once. ${explain(error)}`);

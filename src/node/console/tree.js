@@ -14,7 +14,7 @@ const KEYS_PER_REQUEST = 200;
  * A zero byte means no end.
  * @param {string} prefix
  */
-const after = prefix =>
+export const after = prefix =>
   prefix ? prefix.slice(0, -1) + String.fromCharCode(prefix.charCodeAt(prefix.length - 1) + 1) : "\0";
 
 /**

@@ -1,0 +1,90 @@
+// The console of a deployed cluster, through `synod console`: signing in as a user, and the Admin view.
+
+import { execFileSync, spawn } from "node:child_process";
+import { once } from "node:events";
+import { mkdtempSync, readFileSync, rmSync, writeFileSync } from "node:fs";
+import { request } from "node:https";
+import { tmpdir } from "node:os";
+import { join } from "node:path";
+import { ROOT } from "./cluster.js";
+import { capture, expect, expectHealth, goTo, test } from "./fixtures.js";
+
+const MARKUP = "<img src=x>";
+const PASSWORD = "pass word 0123";
+
+/** Deploys one simulated node, and starts `synod console` for it. */
+const deployed = test.extend({
+  // eslint-disable-next-line no-empty-pattern -- Playwright reads a fixture's dependencies from this pattern.
+  site: async ({}, use) => {
+    const cwd = mkdtempSync(join(tmpdir(), "synod-browser-"));
+    const synod = (...words) => execFileSync(process.env.SYNOD_BINARY, words, { cwd });
+    const read = name => readFileSync(join(cwd, "deploy", name), "utf8").trim();
+    const port = Number(execFileSync(join(ROOT, "scripts/ports.py"), ["20"]));
+    const options = `[options]\nbackup-to = "${cwd}"\n`;
+    writeFileSync(
+      join(cwd, "deploy.toml"),
+      `name = "synod"\nprovider = "simulator"\ndelay = "2s"\nport = ${port}\n[node.1]\nhost = 1\n${options}`,
+    );
+    let relay;
+    try {
+      synod("deploy", "--yes", "--timeout", "90s");
+      const etcd = async (path, body) => {
+        const headers = { Authorization: `Bearer ${read("api-token")}` };
+        const sent = request(`https://127.0.0.1:${port + 1}/v3/${path}`, { method: "POST", headers, ca: read("ca.pem") });
+        const [response] = await once(sent.end(JSON.stringify(body)), "response");
+        expect(response.resume().statusCode, path).toBe(200);
+      };
+      relay = spawn(process.env.SYNOD_BINARY, ["console", "--deployment", "deploy"], { cwd });
+      const [line] = await once(relay.stdout, "data");
+      await use({ url: /^Console: (\S+)/.exec(line)[1], etcd });
+    } finally {
+      relay?.kill();
+      synod("deploy", "--stop");
+      rmSync(cwd, { recursive: true, force: true });
+    }
+  },
+});
+
+deployed.use({ failedRequests: [400, 401, 403] });
+
+async function signIn(page, user, password) {
+  if (!(await page.getByRole("dialog").isVisible())) await page.getByRole("button", { name: "Sign in" }).click();
+  await page.getByRole("dialog").getByLabel("User").fill(user);
+  await page.getByLabel("Password").fill(password);
+  await page.keyboard.press("Enter");
+}
+
+deployed("users sign in to a deployed cluster, and root sees the users and backups", async ({ site, page, open }) => {
+  const perm = { permType: "READWRITE", key: btoa("/shop/"), range_end: btoa("/shop0") };
+  for (const name of ["root", MARKUP]) {
+    await site.etcd("auth/user/add", { name, password: PASSWORD });
+    await site.etcd("auth/role/add", { name });
+    await site.etcd("auth/user/grant", { user: name, role: name });
+  }
+  await site.etcd("auth/role/grant", { name: MARKUP, perm });
+  await site.etcd("kv/put", { key: btoa("/shop/lamp"), value: btoa("1") });
+  await site.etcd("auth/enable", {});
+
+  await open(`${site.url}#admin`);
+  await expectHealth(page, "healthy");
+  await expect(page.locator("#users-note")).toContainText("sign in");
+  await signIn(page, MARKUP, "wrong");
+  await expect(page.locator("#token-error")).toContainText("password is wrong");
+  await signIn(page, MARKUP, PASSWORD);
+  await goTo(page, "Keys");
+  await expect(page.locator("#keys-note")).toContainText("Enter a prefix");
+  await page.getByLabel("Prefix").fill("/shop/");
+  await expect(page.locator("#keys li")).toContainText("lamp");
+
+  await page.getByRole("button", { name: "Sign out" }).click();
+  await signIn(page, "root", PASSWORD);
+  await goTo(page, "Admin");
+  await expect(page.locator("#users tr")).toHaveText([
+    `${MARKUP}${MARKUP}read and write the prefix /shop/`,
+    "rootrooteverything",
+  ]);
+  await expect(page.locator("#backups tr").first()).toContainText("up to entry");
+  await capture(page, "admin");
+  const stored = () => JSON.stringify([localStorage.length, sessionStorage.length, document.cookie, location.search]);
+  expect(await page.evaluate(stored)).toBe('[0,0,"",""]');
+});
