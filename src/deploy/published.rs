@@ -149,7 +149,7 @@ fn read(path: &Path) -> Result<Option<String>> {
 fn flags_in(dir: &Path, text: &str) -> Vec<(String, String)> {
     let text = format!(" {}", text.trim());
     let flags = text.split(" --").skip(1);
-    let flags = Vec::from_iter(flags.map(|it| it.split_once(' ').unwrap_or((it, ""))));
+    let flags = Vec::from_iter(flags.map(|it| it.split_once([' ', '=']).unwrap_or((it, ""))));
     let policy = flags.iter().find(|(name, _)| *name == "policy");
     let written_in = policy.and_then(|(_, path)| Path::new(*path).parent());
     let written_in = written_in.filter(|it| !it.as_os_str().is_empty());
@@ -158,7 +158,7 @@ fn flags_in(dir: &Path, text: &str) -> Vec<(String, String)> {
             Some(old) => Path::new(value).strip_prefix(old).ok(),
             None => (name == "policy").then_some(Path::new(value)),
         };
-        let is_path = ["policy", "tls-ca", "dstack-socket"].contains(&name);
+        let is_path = ["policy", "tls-ca", "rpc-ca", "dstack-socket"].contains(&name);
         match inside.filter(|_| is_path) {
             Some(inside) => dir.join(inside).display().to_string(),
             None => value.to_owned(),
@@ -195,12 +195,13 @@ mod tests {
 
     #[test]
     fn the_paths_of_guard_flags_follow_the_folder() {
-        let text = "--node https://a:1 --policy my site/policy.toml --dstack-socket my site/simulator/app1.sock\n";
+        let text = "--offset=-10 --node https://a:1 --policy my site/policy.toml --dstack-socket my site/simulator/app1.sock\n";
         let flags = flags_in(Path::new("/moved"), text);
         let values = Vec::from_iter(flags.iter().map(|(_, value)| value.as_str()));
         assert_eq!(
             values,
             [
+                "-10",
                 "https://a:1",
                 "/moved/policy.toml",
                 "/moved/simulator/app1.sock"
