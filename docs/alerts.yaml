@@ -163,7 +163,7 @@ groups:
         labels: { severity: critical }
         annotations:
           summary: "{{ $labels.job }}: the key-value store has raised NOSPACE and refuses puts"
-          description: "Delete keys and compact, or raise --kv-quota. Then run etcdctl alarm disarm."
+          description: "Delete keys and compact, or raise the quota with synod app quotas. Then run etcdctl alarm disarm."
       - alert: SynodMemoryFull
         expr: max by (job) (synod_memory_full) == 1
         for: 1m
@@ -177,11 +177,11 @@ groups:
         labels: { severity: warning }
         annotations:
           summary: "{{ $labels.job }}: an application's namespace is full and refuses puts"
-          description: "The application must delete keys and disarm its alarm. Or raise --kv-app-quota or --kv-all-apps-quota."
+          description: "The application must delete keys and disarm its alarm. Or raise the quota with synod app."
       - alert: SynodStoreNearlyFull
         expr: max by (job) (synod_kv_size_bytes) > 0.8 * max by (job) (synod_kv_quota_bytes)
         for: 10m
         labels: { severity: warning }
         annotations:
           summary: "{{ $labels.job }}: the key-value store has used 80% of its quota"
-          description: "Delete keys, shorten --kv-retention, or raise --kv-quota."
+          description: "Delete keys, shorten --kv-retention, or raise the quota with synod app quotas."

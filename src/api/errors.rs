@@ -25,9 +25,10 @@ pub fn find(code: &str) -> Option<&'static Fault> {
 
 /// Name, code, status, title; meaning; remedy.
 macro_rules! faults {
-    ($($name:ident $code:literal $status:literal $title:literal: $meaning:literal, $remedy:literal;)*) => {
+    ($($(#[$attribute:meta])* $name:ident $code:literal $status:literal $title:literal: $meaning:literal, $remedy:literal;)*) => {
         $(
             #[doc = $meaning]
+            $(#[$attribute])*
             pub const $name: Fault = Fault { code: $code, status: $status, title: $title, meaning: $meaning, remedy: $remedy };
         )*
         /// All of them, by status.
@@ -73,6 +74,10 @@ faults! {
     BAD_APP_DECISION "bad-app-decision" 400 "Bad decision about an application":
         "The body of POST /apps is invalid. Nothing was changed.",
         "Correct what `detail` names, or use synod app.";
+    #[doc(hidden)]
+    BAD_QUOTAS "bad-quotas" 400 "Bad quotas":
+        "The body of POST /quotas is invalid. Nothing was changed.",
+        "Correct what `detail` names, or use synod app quotas.";
     BAD_UPGRADE "bad-upgrade" 400 "Bad upgrade":
         "The body of POST /upgrade does not name a feature level.",
         "Send {\"level\": 2}. `supported_level` in GET /upgrade is the highest level that the voters support.";
@@ -160,6 +165,10 @@ faults! {
     APP_DECISION_REFUSED "app-decision-refused" 409 "Decision about an application refused":
         "The decision does not have the next number, or the cluster has no room for it. Nothing was changed.",
         "Check GET /apps, and sign a new decision.";
+    #[doc(hidden)]
+    QUOTAS_REFUSED "quotas-refused" 409 "Quotas refused":
+        "The request does not have the next number, or a voter's memory or disk is too small. Nothing was changed.",
+        "Check GET /quotas and sign a new request, with smaller quotas or after the voter in `detail` has grown.";
     UPGRADE_REFUSED "upgrade-refused" 409 "Upgrade refused":
         "The feature level was not changed. Every voter must respond and support the level, and a level never falls.",
         "Upgrade or start the nodes named in `detail`. GET /upgrade shows what each member supports.";

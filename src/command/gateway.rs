@@ -29,7 +29,7 @@ const ADVICE: [(&str, &str); 9] = [
     ),
     (
         "has been compacted",
-        "That history is gone. Read the current state, or raise --kv-quota or --kv-retention on the nodes",
+        "That history is gone. Read the current state, or raise the quota (synod app quotas) or --kv-retention",
     ),
     (
         "future revision",

@@ -15,6 +15,7 @@ pub(crate) use unread::{Pieces, Unread};
 use crate::error::Error;
 use crate::metrics::Counter;
 use crate::settings::Settings;
+use std::sync::atomic::{AtomicUsize, Ordering};
 use tonic::Code;
 
 /// The HTTP/2 stream window that a server should use. A request that waits for memory is charged this much.
@@ -74,30 +75,55 @@ pub(crate) struct Admission {
     pub event_bytes: Pool,
     pub response_bytes: Pool,
     pub scans: Pool,
-    memory_bytes: usize,
+    memory_bytes: AtomicUsize,
     unread: unread::Registry,
     refused: [Counter; Limit::LABELS.len()],
 }
 
 impl Admission {
     pub(crate) fn new(settings: &Settings) -> Self {
-        let memory_bytes = usize::try_from(settings.memory_bytes).unwrap_or(usize::MAX);
-        // A setting bounds the shared keyspace, which gets seven eighths of a pool.
-        let pool = |size: usize, max: u32| {
-            Pool::new(size.min((max as usize).saturating_add(max as usize / 7)))
-        };
-        Self {
-            calls: Pool::new(memory_bytes / 4),
-            streams: pool(memory_bytes / 4 / STREAM_BYTES, settings.streams_max),
-            watchers: pool(memory_bytes / 8 / WATCHER_BYTES, settings.watchers_max),
-            request_bytes: pool(memory_bytes / 16, settings.request_bytes_max),
-            event_bytes: pool(memory_bytes / 16, settings.event_bytes_max),
-            response_bytes: pool(memory_bytes / 4, settings.response_bytes_max),
+        let admission = Self {
+            calls: Pool::new(0),
+            streams: Pool::new(0),
+            watchers: Pool::new(0),
+            request_bytes: Pool::new(0),
+            event_bytes: Pool::new(0),
+            response_bytes: Pool::new(0),
             scans: Pool::new(SCANS_MAX),
-            memory_bytes,
+            memory_bytes: AtomicUsize::new(0),
             unread: unread::Registry::default(),
             refused: Default::default(),
-        }
+        };
+        admission.resize(settings, settings.memory_bytes);
+        admission
+    }
+
+    /// Divides this much memory. Work that is under way keeps what it holds.
+    pub(crate) fn resize(&self, settings: &Settings, memory_bytes: u64) {
+        let bytes = usize::try_from(memory_bytes).unwrap_or(usize::MAX);
+        // A setting bounds the shared keyspace, which gets seven eighths of a pool.
+        let resize = |pool: &Pool, size: usize, max: u32| {
+            pool.resize(size.min((max as usize).saturating_add(max as usize / 7)));
+        };
+        self.calls.resize(bytes / 4);
+        resize(
+            &self.streams,
+            bytes / 4 / STREAM_BYTES,
+            settings.streams_max,
+        );
+        resize(
+            &self.watchers,
+            bytes / 8 / WATCHER_BYTES,
+            settings.watchers_max,
+        );
+        resize(&self.request_bytes, bytes / 16, settings.request_bytes_max);
+        resize(&self.event_bytes, bytes / 16, settings.event_bytes_max);
+        resize(&self.response_bytes, bytes / 4, settings.response_bytes_max);
+        self.memory_bytes.store(bytes, Ordering::Relaxed);
+    }
+
+    pub(crate) fn memory_bytes(&self) -> usize {
+        self.memory_bytes.load(Ordering::Relaxed)
     }
 
     /// Counts a refusal, and returns its error.

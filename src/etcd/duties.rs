@@ -7,7 +7,7 @@ pub(crate) mod namespaces;
 use crate::settings::{Retention, Settings};
 use crate::shared::{Shared, TICK, now_ms};
 use std::time::Duration;
-use synod_kv::{Command, Kv};
+use synod_kv::{Command, Kv, Namespaces};
 use synod_log::{FeatureLevel, Handle, Log, LogState, StateMachine as _, StateRef};
 use tokio::time::Instant;
 
@@ -36,8 +36,12 @@ fn is_older(at: Option<Instant>, age: Duration) -> bool {
 /// Writes at most one command, and returns whether the next may follow at once.
 async fn step(shared: &Shared, log: &Handle<Kv>, compacted: &mut Option<Instant>) -> bool {
     let history_bytes_max = shared.capacity.history_bytes_max(log);
+    let settings = &shared.settings;
+    let decided_bytes =
+        log.with_state(|state| Some(state.get::<Namespaces>().quota_decision()?.shared_bytes));
+    let quota_bytes = decided_bytes.unwrap_or(settings.quota_bytes);
     let Some(command) =
-        log.read_local(|kv| next_command(kv, &shared.settings, *compacted, history_bytes_max))
+        log.read_local(|kv| next_command(kv, settings, quota_bytes, *compacted, history_bytes_max))
     else {
         return false;
     };
@@ -63,15 +67,15 @@ fn keeps_history(log: &LogState, settings: &Settings) -> bool {
 fn next_command(
     kv: &StateRef<Kv>,
     settings: &Settings,
+    quota_bytes: u64,
     compacted: Option<Instant>,
     history_bytes_max: u64,
 ) -> Option<Command> {
     if kv.keeps_history() != keeps_history(kv.log, settings) {
         return Some(Command::KeepHistory(!kv.keeps_history()));
     }
-    if kv.quota_bytes() != settings.quota_bytes {
-        let bytes = settings.quota_bytes;
-        return Some(Command::SetQuota { bytes });
+    if kv.quota_bytes() != quota_bytes {
+        return Some(Command::SetQuota { bytes: quota_bytes });
     }
     let turn_ms = is_older(compacted, COMPACTION_INTERVAL).then(|| now_ms(kv.log));
     compaction(kv, settings.retention, turn_ms, history_bytes_max)

@@ -179,6 +179,19 @@ impl Lessor {
         self.send(to, Request::Capacity(bytes)).await
     }
 
+    pub(crate) async fn check_quotas(
+        &self,
+        to: Token,
+        shared_bytes: u64,
+        all_apps_bytes: u64,
+    ) -> Option<Result<(), String>> {
+        let request = Request::CheckQuotas {
+            shared_bytes,
+            all_apps_bytes,
+        };
+        self.send(to, request).await
+    }
+
     async fn send<R: DeserializeOwned>(&self, to: Token, request: Request) -> Option<R> {
         let response = match to == self.token {
             true => self.serve(to, request).await?,
@@ -207,6 +220,10 @@ impl Lessor {
                     self.capacity.record(from, bytes);
                     Ok(Vec::new())
                 }
+                Request::CheckQuotas {
+                    shared_bytes,
+                    all_apps_bytes,
+                } => postcard::to_stdvec(&self.node.check_quotas(shared_bytes, all_apps_bytes)),
                 Request::Deadlines {
                     source,
                     applied,

@@ -17,6 +17,7 @@ mod metrics;
 mod node;
 mod passwords;
 pub mod pb;
+mod quotas;
 mod scope;
 mod server;
 mod services;
@@ -31,6 +32,8 @@ mod watchers;
 pub use admission::{Connection, STREAM_WINDOW_BYTES};
 pub use metrics::{MethodCount, Metrics};
 pub use node::{Access, Attested, Denied, Encrypted, Member, Node, Open};
+#[doc(hidden)]
+pub use quotas::QuotaObstacle;
 pub use server::Etcd;
 pub use settings::{
     ALL_APPS_QUOTA_BYTES_DEFAULT, APP_QUOTA_BYTES_DEFAULT, QUOTA_BYTES_DEFAULT, Retention, Settings,

@@ -28,6 +28,19 @@ pub trait Node: Send + Sync + 'static {
         None
     }
 
+    /// Says why this node's memory or disk is too small for these quotas.
+    #[doc(hidden)]
+    fn check_quotas(&self, _shared_bytes: u64, _all_apps_bytes: u64) -> Result<(), String> {
+        Ok(())
+    }
+
+    /// Called once the node has caught up, and whenever the owner's quotas of the shared keyspace and of all namespaces
+    /// change. Returns the memory that they leave to clients, or `None` to keep it.
+    #[doc(hidden)]
+    fn follow_quotas(&self, _decided_bytes: Option<(u64, u64)>) -> Option<u64> {
+        None
+    }
+
     /// The members, or none while the node does not know them. `authority` is the host and port that the client has dialled.
     fn members(&self, authority: Option<&str>) -> Vec<Member>;
 }

@@ -10,6 +10,7 @@ use crate::leases::Lessor;
 use crate::methods::{self, METHODS, Needs, Responding};
 use crate::metrics::{Calls, MethodCount, Metrics, Outcome};
 use crate::node::{Access, Denied, Node};
+use crate::quotas::{self, QuotaObstacle};
 use crate::services::admin::{CLUSTER_VERSION, SERVER_VERSION};
 use crate::settings::{Retention, Settings};
 use crate::shared::Shared;
@@ -67,6 +68,7 @@ impl Etcd {
             biased;
             _ = health.wait_for(|health| health.is_stopping) => {}
             () = shared.monitor() => {}
+            () = quotas::follow(shared) => {}
             () = serving => {}
             () = shared.capacity.run(&stores.shared, |to, bytes| lessor.announce_capacity(to, bytes)) => {}
             () = duties::expiry::run(shared, stores, lessor) => {}
@@ -82,6 +84,16 @@ impl Etcd {
     pub fn shutdown(&self) {
         let health = &self.0.shared.health;
         health.send_modify(|health| health.is_stopping = true);
+    }
+
+    /// Asks every voter whether its memory and disk allow these quotas.
+    #[doc(hidden)]
+    pub async fn check_quotas(
+        &self,
+        shared_bytes: u64,
+        all_apps_bytes: u64,
+    ) -> std::result::Result<(), QuotaObstacle> {
+        quotas::check(&self.0.shared, shared_bytes, all_apps_bytes).await
     }
 
     /// Whether a request is for this API.

@@ -24,7 +24,7 @@ pub enum Retention {
     Space,
 }
 
-/// The settings of one node. The leader's quotas and retention apply to the cluster.
+/// The settings of one node. The leader's retention applies to the cluster, and its quotas until the owner sets others.
 ///
 /// The limits on streams, watchers and bytes follow from [`Self::memory_bytes`]. The fields that end in `_max` lower them.
 #[derive(Clone, Debug)]

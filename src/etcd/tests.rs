@@ -9,6 +9,7 @@ mod gateway;
 mod leader;
 mod limits;
 mod namespaces;
+mod quotas;
 mod users;
 mod watch;
 
@@ -106,6 +107,8 @@ struct View {
     /// 0 means that there is none.
     leader: AtomicU64,
     is_readable: AtomicBool,
+    /// The quotas and the clients share it.
+    memory_bytes: AtomicU64,
 }
 
 impl Node for View {
@@ -116,6 +119,16 @@ impl Node for View {
 
     fn leader(&self) -> Option<Token> {
         Some(Token(self.leader.load(Ordering::SeqCst))).filter(|token| token.0 != 0)
+    }
+
+    fn check_quotas(&self, shared_bytes: u64, all_apps_bytes: u64) -> Result<(), String> {
+        let fits = shared_bytes + all_apps_bytes < self.memory_bytes.load(Ordering::SeqCst);
+        fits.then_some(()).ok_or("too small".to_owned())
+    }
+
+    fn follow_quotas(&self, decided_bytes: Option<(u64, u64)>) -> Option<u64> {
+        let (shared_bytes, all_apps_bytes) = decided_bytes?;
+        Some(self.memory_bytes.load(Ordering::SeqCst) - shared_bytes - all_apps_bytes)
     }
 
     fn members(&self, authority: Option<&str>) -> Vec<Member> {
@@ -151,6 +164,7 @@ impl Cluster {
             let view = Arc::new(View {
                 leader,
                 is_readable,
+                memory_bytes: (1 << 30).into(),
             });
             let etcd = Etcd::new(settings, view.clone());
             let log: Handle<Kv> = world.engine(token).handle();

@@ -160,7 +160,7 @@ impl Error {
                 "synod: the source's data does not continue the copy; run `synod kv import --abort` and start again"
             }
             Self::ImportTooLarge => {
-                "synod: the source does not fit into the quota; raise --kv-quota on the nodes, and import again"
+                "synod: the source does not fit into the quota; raise it with `synod app quotas`, and import again"
             }
             Self::NotReadOnly => "synod: the transaction writes; submit it as a command",
             Self::TooManyNamespaces => {
@@ -171,7 +171,7 @@ impl Error {
             }
             Self::NamespacesFull => {
                 "synod: the applications' namespaces together have reached their quota; delete keys and compact, or \
-                 ask the cluster's owners to raise --kv-all-apps-quota"
+                 ask the cluster's owner to raise it with `synod app quotas`"
             }
         }
     }

@@ -18,6 +18,7 @@ mod moment;
 mod namespaces;
 mod nesting;
 mod operations;
+mod quotas;
 mod range;
 mod request;
 mod response;
@@ -43,6 +44,8 @@ pub use namespaces::{
     NamespacesSnapshot,
 };
 pub use nesting::TXN_DEPTH_MAX;
+#[doc(hidden)]
+pub use quotas::QuotaDecision;
 pub use request::auth::{AuthCommand, Identity, PasswordHash, Permission};
 pub use request::{
     Command, Compare, CompareResult, CompareTarget, DeleteRequest, ImportStep, KeyRange, Op,

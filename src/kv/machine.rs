@@ -51,6 +51,7 @@ impl Default for Kv {
             import: None,
             keeps_history: false,
             admission: None,
+            quota_decision: None,
         })
     }
 }

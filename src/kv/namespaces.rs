@@ -3,11 +3,14 @@
 //! An application without a namespace sees an empty store. Its first write creates the namespace. A namespace is removed
 //! only while it has no lease, no [`Admission`] and has never had a key, because a new one would repeat its revisions.
 
+mod decisions;
+
 use crate::admission::Admission;
 use crate::error::Error;
 use crate::index::Index;
 use crate::machine::Kv;
 use crate::moment::{Moment, Transition};
+use crate::quotas::QuotaDecision;
 use crate::request::Command;
 use crate::response::Response;
 use crate::signed_read;
@@ -16,6 +19,7 @@ use crate::txn;
 use serde::{Deserialize, Serialize};
 use std::fmt;
 use std::ops::Range;
+use std::sync::Arc;
 use synod_log::{Context, Event, FeatureLevel, StateMachine};
 use synod_proof::Series;
 use synod_wire::Address;
@@ -37,7 +41,7 @@ pub enum NamespaceCommand {
     App(Address, Command),
     /// From the leader. Restarts the time to live of every lease in every namespace: `Done`, with revision 0.
     RenewLeases,
-    /// From the leader. Replicates its configured quotas: `Done`, with revision 0.
+    /// From the leader. Replicates its configured quotas, unless the owner has set them: `Done`, with revision 0.
     SetQuotas {
         /// The quota of each namespace.
         app_bytes: u64,
@@ -48,6 +52,9 @@ pub enum NamespaceCommand {
     KeepHistory(bool),
     /// From the contract's owner. It reserves the namespace: `Done`, with revision 0.
     Decide(Address, Admission),
+    /// From the contract's owner, at feature level 4: `Done`, with revision 0.
+    #[doc(hidden)]
+    DecideQuotas(QuotaDecision),
 }
 
 /// Operators read the log output, so this shows neither the app id nor the command.
@@ -59,6 +66,7 @@ impl fmt::Debug for NamespaceCommand {
             Self::SetQuotas { .. } => "SetQuotas",
             Self::KeepHistory(_) => "KeepHistory",
             Self::Decide(..) => "Decide",
+            Self::DecideQuotas(_) => "DecideQuotas",
         })
     }
 }
@@ -68,6 +76,7 @@ pub struct Namespaces {
     /// The store of every application that has no namespace. It carries the quota for new ones.
     blank: Kv,
     quota_bytes: u64,
+    quota_decision: Option<Arc<QuotaDecision>>,
     /// Each store, and the number of its last change.
     stores: Index<Address, (Kv, u64)>,
     last_change: u64,
@@ -95,6 +104,7 @@ impl Default for Namespaces {
         Self {
             blank,
             quota_bytes: DEFAULT_ALL_APPS_QUOTA_BYTES,
+            quota_decision: None,
             stores: Index::default(),
             last_change: 0,
             by_change: Index::default(),
@@ -126,8 +136,10 @@ impl StateMachine for Namespaces {
     fn snapshot(&self) -> NamespacesSnapshot {
         let stores = self.stores.iter();
         let stores = stores.map(|(app, (kv, change))| (*app, *change, kv.snapshot()));
+        let mut blank = self.blank.clone();
+        blank.0.quota_decision.clone_from(&self.quota_decision);
         NamespacesSnapshot {
-            blank: self.blank.snapshot(),
+            blank: blank.snapshot(),
             quota_bytes: self.quota_bytes,
             last_change: self.last_change,
             stores: stores.collect(),
@@ -141,6 +153,7 @@ impl StateMachine for Namespaces {
             last_change: snapshot.last_change,
             ..Self::default()
         };
+        all.quota_decision = all.blank.0.quota_decision.take();
         let is_sorted = snapshot.stores.is_sorted_by(|a, b| a.0 < b.0);
         if !is_unused(&all.blank, &all.blank)
             || !is_sorted
@@ -172,13 +185,15 @@ impl StateMachine for Namespaces {
                 Err("the command is only for the shared keyspace")
             }
             NamespaceCommand::App(_, command) => Kv::validate(command),
-            NamespaceCommand::Decide(_, it)
-                if it.signature.len() > Admission::SIGNATURE_LEN_MAX =>
+            NamespaceCommand::Decide(_, Admission { signature, .. })
+            | NamespaceCommand::DecideQuotas(QuotaDecision { signature, .. })
+                if signature.len() > Admission::SIGNATURE_LEN_MAX =>
             {
                 Err("the signature is too long")
             }
             NamespaceCommand::RenewLeases
             | NamespaceCommand::Decide(..)
+            | NamespaceCommand::DecideQuotas(_)
             | NamespaceCommand::SetQuotas { .. }
             | NamespaceCommand::KeepHistory(_) => Ok(()),
         }
@@ -194,6 +209,7 @@ impl StateMachine for Namespaces {
         match command {
             NamespaceCommand::App(_, command) => Kv::level(command),
             NamespaceCommand::KeepHistory(_) | NamespaceCommand::Decide(..) => FeatureLevel::V3,
+            NamespaceCommand::DecideQuotas(_) => FeatureLevel::V4,
             NamespaceCommand::RenewLeases | NamespaceCommand::SetQuotas { .. } => Self::LEVEL,
         }
     }
@@ -217,15 +233,6 @@ fn is_unused(kv: &Kv, blank: &Kv) -> bool {
         && kv.used_bytes() == 0
         && !kv.alarm()
         && kv.0.admission.is_none()
-}
-
-/// A removed application keeps its quota, so that its history is not compacted to fit a smaller one.
-fn set_quota(kv: &mut Kv, default_bytes: u64) {
-    kv.0.quota_bytes = match kv.0.admission.as_deref() {
-        Some(it) if it.is_admitted => it.quota_bytes.unwrap_or(default_bytes),
-        Some(_) => kv.0.quota_bytes,
-        None => default_bytes,
-    };
 }
 
 /// Commands.
@@ -253,31 +260,11 @@ impl Namespaces {
             NamespaceCommand::SetQuotas {
                 app_bytes,
                 all_apps_bytes,
-            } => {
-                self.quota_bytes = all_apps_bytes;
-                self.change_all(|kv| set_quota(kv, app_bytes));
-            }
+            } => self.set_configured_quotas(app_bytes, all_apps_bytes),
+            NamespaceCommand::DecideQuotas(decision) => self.decide_quotas(decision)?,
             NamespaceCommand::Decide(app, admission) => self.decide(app, admission)?,
         }
         Ok(Response::Done { revision: 0 })
-    }
-
-    fn decide(&mut self, app: Address, admission: Admission) -> Result<(), Error> {
-        if !admission.follows(self.admission(app)) {
-            return Err(Error::DecisionOutOfOrder);
-        }
-        if self.has_no_room_for(app) {
-            return Err(Error::TooManyNamespaces);
-        }
-        let default_bytes = self.app_quota_bytes();
-        self.change(app, |kv| {
-            let old_bytes = kv.quota_bytes();
-            kv.0.admission = Some(admission.into());
-            set_quota(kv, default_bytes);
-            // The owner cannot reach the namespace to disarm it.
-            kv.0.alarm &= kv.quota_bytes() <= old_bytes;
-        });
-        Ok(())
     }
 
     fn has_no_room_for(&self, app: Address) -> bool {

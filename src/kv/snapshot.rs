@@ -6,6 +6,7 @@ use crate::auth::Auth;
 use crate::import::{Import, ImportStatus};
 use crate::keyspace::{Keyspace, Loader, Record};
 use crate::leases::{Lease, Leases};
+use crate::quotas::QuotaDecision;
 use crate::timeline::{Sample, Timeline};
 use bytes::Bytes;
 use serde::de::{SeqAccess, Visitor};
@@ -31,6 +32,8 @@ pub(crate) struct Contents {
     pub(crate) keeps_history: bool,
     /// Only a namespace has one.
     pub(crate) admission: Option<Arc<Admission>>,
+    /// Set only in a snapshot of the namespaces, whose own format has no room for it.
+    pub(crate) quota_decision: Option<Arc<QuotaDecision>>,
 }
 
 /// A view of the store that later commands do not change. A decoded one may instead hold the reason why it is
@@ -60,6 +63,8 @@ enum Item<B> {
     Import(ImportStatus),
     ImportLease(i64, Lease),
     ImportKeyspace(Record<B>),
+    /// It needs feature level 4.
+    QuotaDecision(QuotaDecision),
 }
 
 impl Serialize for Snapshot {
@@ -75,6 +80,7 @@ impl Serialize for Snapshot {
         let auth = (!contents.auth.is_unused()).then(|| Item::Auth(Auth::clone(&contents.auth)));
         let keeps_history = contents.keeps_history.then_some(Item::KeepsHistory);
         let admission = contents.admission.as_deref().cloned().map(Item::Admission);
+        let quotas = contents.quota_decision.as_deref().cloned();
         let import = || {
             contents.import.iter().flat_map(|it| {
                 let leases = it
@@ -89,6 +95,7 @@ impl Serialize for Snapshot {
         let mut out = out.serialize_seq(Some(
             1 + keeps_history.iter().len()
                 + admission.iter().len()
+                + quotas.iter().len()
                 + leases.len()
                 + auth.iter().len()
                 + contents.alarm_members.len()
@@ -99,6 +106,7 @@ impl Serialize for Snapshot {
             .chain(auth)
             .chain(keeps_history)
             .chain(admission)
+            .chain(quotas.map(Item::QuotaDecision))
             .chain(leases.by_id().map(|(id, lease)| match lease.index {
                 0 => Item::Lease(id, lease),
                 index => Item::IndexedLease(id, lease, index),
@@ -129,6 +137,7 @@ struct Reader {
     auth: Arc<Auth>,
     keeps_history: bool,
     admission: Option<Arc<Admission>>,
+    quota_decision: Option<Arc<QuotaDecision>>,
     leases: Leases,
     keyspace: Loader,
     alarm_members: Vec<u64>,
@@ -181,6 +190,10 @@ impl Reader {
                 self.admission = Some(Arc::new(admission));
                 Ok(())
             }
+            Item::QuotaDecision(decision) => {
+                self.quota_decision = Some(Arc::new(decision));
+                Ok(())
+            }
             Item::KeepsHistory => {
                 self.keeps_history = true;
                 Ok(())
@@ -217,6 +230,7 @@ impl Reader {
             alarm: header.alarm,
             keeps_history: self.keeps_history,
             admission: self.admission,
+            quota_decision: self.quota_decision,
         })
     }
 }

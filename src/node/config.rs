@@ -31,7 +31,7 @@ pub use crate::compat::SOURCES;
 pub(crate) use anchor::AnchorOptions;
 pub(crate) use development::{DEVELOPMENT_CHAIN, instance_id};
 pub use fault::{Fault, Faults};
-pub(crate) use kv::KvOptions;
+pub(crate) use kv::{KvOptions, QUOTA_MIB_MAX};
 pub use options::Options;
 pub use sources::from_environment;
 pub use table::{OPTION_GROUPS, OptionSpec, option_specs};

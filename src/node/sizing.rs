@@ -3,7 +3,7 @@
 
 mod machine;
 
-pub use machine::memory_bytes;
+pub use machine::{disk_bytes, memory_bytes};
 
 use crate::config::{KvOptions, Options};
 use std::fmt;
@@ -65,6 +65,12 @@ pub fn check_cvm(
     Ok(())
 }
 
+/// `kv-quota`, `kv-app-quota` and `kv-all-apps-quota` of this `SYNOD_CONFIG`, or their defaults.
+pub fn configured_bytes(config: &str) -> [u64; 3] {
+    let (kv, _) = KvOptions::measured(config);
+    [kv.quota_bytes, kv.app_quota_bytes, kv.all_apps_quota_bytes]
+}
+
 /// The quotas that clients can fill.
 #[derive(Clone, Copy, Debug)]
 pub struct Quotas {
@@ -84,6 +90,14 @@ impl Quotas {
     /// The quotas of a node with these options.
     pub fn of(options: &Options) -> Self {
         Self::new(&options.kv, options.apps.is_some())
+    }
+
+    /// The quotas of the same node once the owner has set these.
+    pub fn replaced(self, shared_bytes: u64, all_apps_bytes: u64) -> Self {
+        Self {
+            shared_bytes,
+            apps_bytes: self.apps_bytes.map(|_| all_apps_bytes),
+        }
     }
 
     pub(crate) fn total_bytes(self) -> u64 {

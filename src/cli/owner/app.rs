@@ -1,19 +1,20 @@
-//! `synod app`: the contract's owner admits and removes applications, and sets their quotas.
+//! `synod app`: the contract's owner admits and removes applications, and sets the quotas.
+
+mod quotas;
+mod signing;
 
 use super::options::{self, text};
 use super::signer;
 use crate::api;
-use crate::args::{flag, json_flag, switch};
+use crate::args::{flag, json_flag};
 use anyhow::{Context, ensure};
 use clap::{Arg, ArgMatches, Command};
+use signing::size_bytes;
 use synod_agent::KeyEpoch;
 use synod_api::client::Method;
 use synod_api::types::{AppDecision, Apps};
 use synod_command::output;
-use synod_command::parse::typed_hex;
 use synod_wire::Address;
-use synod_wire::ballot::Domain;
-use synod_wire::key::message_digest;
 
 pub(super) fn command() -> Command {
     let decision = |name, about| {
@@ -21,22 +22,12 @@ pub(super) fn command() -> Command {
         Command::new(name)
             .about(about)
             .arg(app.value_parser(options::address).help("The dstack app id"))
-            .args(options::contract_options())
-            .args(options::key_options())
-            .arg(switch(
-                "print",
-                "Print the line for a cold wallet to sign (EIP-191), and send nothing",
-            ))
-            .arg(
-                flag("signature", "HEX", "The signature of that line")
-                    .value_parser(typed_hex)
-                    .conflicts_with_all(["print", "keystore"]),
-            )
+            .args(signing::options())
     };
     let quota = flag(
         "quota",
         "SIZE",
-        "Its quota, such as 64MiB or 1GiB [default: the nodes' --kv-app-quota]",
+        "Its quota, such as 64MiB or 1GiB [default: the cluster's kv-app-quota]",
     )
     .value_parser(size_bytes);
     let help = "Refuse its certificates from before this key epoch. Once set, it must be repeated";
@@ -45,7 +36,7 @@ pub(super) fn command() -> Command {
         .help("Any nodes of the cluster")
         .default_value("127.0.0.1:8081");
     Command::new("app")
-        .about("Admit and remove applications, and set their quotas")
+        .about("Admit and remove applications, and set the quotas")
         .subcommand_required(true)
         .arg_required_else_help(true)
         .args([node, api::tls_pin_option(), api::tls_ca_option()].map(|arg| arg.global(true)))
@@ -62,9 +53,11 @@ pub(super) fn command() -> Command {
             Command::new("list")
                 .about("List the owner's decisions")
                 .arg(json_flag()),
+            quotas::command(),
         ])
         .after_help(signer::help(
             "synod app admit APP_ID --quota 64MiB --contract ADDRESS --keystore owner.json\n\
+             synod app quotas --kv-quota 1GiB --contract ADDRESS --keystore owner.json\n\
              synod app list --node https://node1.example --tls-ca ca.pem",
         ))
 }
@@ -76,18 +69,14 @@ fn key_epoch(text: &str) -> anyhow::Result<String> {
     }
 }
 
-/// A bare number is in MiB, like the node's quotas.
-fn size_bytes(text: &str) -> anyhow::Result<u64> {
-    let mib = synod_input::size(text, synod_input::SizeUnit::MiB)?;
-    ensure!(mib > 0, "the smallest quota is 1MiB");
-    mib.checked_mul(1 << 20).context("the size is too large")
-}
-
 pub(super) async fn run(args: &ArgMatches) -> anyhow::Result<()> {
     let (name, args) = args
         .subcommand()
         .context("no command given. See `synod app --help`")?;
     let node = api::client(args, text(args, "node"))?;
+    if name == "quotas" {
+        return quotas::run(args, &node).await;
+    }
     let mut apps: Apps = node.get("/apps").await?;
     if name == "list" {
         let shown = if args.get_flag("json") {
@@ -118,22 +107,10 @@ pub(super) async fn run(args: &ArgMatches) -> anyhow::Result<()> {
             "this application has its own quota, which `synod app list` shows. Pass --quota to keep or change it"
         );
     }
-    let (chain_id, contract) = (
-        *args.get_one("chain-id").context("--chain-id")?,
-        options::contract(args)?,
-    );
-    let message = decision.message(Domain { chain_id, contract });
-    if args.get_flag("print") {
-        return Ok(output::write(&format!("{message}\n"))?);
-    }
-    let signature = match args.get_one::<Vec<u8>>("signature") {
-        Some(signature) => hex::encode(signature),
-        None => hex::encode(synod_chain::operator::sign(
-            &signer::open(args, chain_id)?,
-            message_digest(message.as_bytes()),
-        )),
+    let Some(signature) = signing::sign(args, |it| decision.message(it))? else {
+        return Ok(());
     };
-    decision.signature = format!("0x{signature}");
+    decision.signature = format!("0x{}", hex::encode(signature));
     apps.apps = vec![
         node.call(Method::POST, "/apps", &serde_json::to_string(&decision)?)
             .await?,

@@ -42,8 +42,8 @@ struct State {
     /// The waiters by their number. No queue is empty.
     queues: BTreeMap<Account, BTreeMap<u64, (usize, oneshot::Sender<()>)>>,
     next_waiter: u64,
-    /// One item for each permit of at least [`State::amount_max`].
-    huge: Vec<Account>,
+    /// Each permit that had at least [`State::amount_max`] when it last changed.
+    huge: Vec<(Account, usize)>,
 }
 
 pub(super) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
@@ -95,13 +95,11 @@ impl State {
     }
 
     fn change(&mut self, account: Account, from: usize, to: usize) {
-        if self.is_huge(account, from)
-            && let Some(at) = self.huge.iter().position(|it| *it == account)
-        {
+        if let Some(at) = self.huge.iter().position(|it| *it == (account, from)) {
             self.huge.swap_remove(at);
         }
         if self.is_huge(account, to) {
-            self.huge.push(account);
+            self.huge.push((account, to));
         }
         self.used = self.used + to - from;
         match self.held(account) + to - from {
@@ -114,14 +112,20 @@ impl State {
     fn heads(&self) -> impl Iterator<Item = (Account, u64, usize)> {
         self.queues.iter().filter_map(|(account, queue)| {
             let (number, (amount, _)) = queue.first_key_value()?;
-            Some((*account, *number, *amount))
+            Some((*account, *number, self.needed(*account, *amount)))
         })
+    }
+
+    /// What has to be free for a waiter. The pool may have shrunk since it asked, and it must not wait for ever.
+    fn needed(&self, (caller, _): Account, amount: usize) -> usize {
+        amount.min(self.amount_max(caller))
     }
 
     /// As [`Self::heads`], but a huge waiter holds up nobody while it waits for another huge one, which may be slow.
     fn next_in_turn(&self) -> impl Iterator<Item = (Account, u64, usize)> {
         self.queues.iter().filter_map(|(account, queue)| {
-            let is_blocked = |amount| self.huge.contains(account) && self.is_huge(*account, amount);
+            let has_huge = self.huge.iter().any(|(holder, _)| holder == account);
+            let is_blocked = |amount| has_huge && self.is_huge(*account, amount);
             let (number, (amount, _)) =
                 queue.iter().find(|(_, (amount, _))| !is_blocked(*amount))?;
             Some((*account, *number, *amount))
@@ -145,7 +149,7 @@ impl State {
         loop {
             let fitting = self
                 .next_in_turn()
-                .filter(|(account, _, amount)| self.fits(*account, *amount));
+                .filter(|(account, _, amount)| self.fits(*account, self.needed(*account, *amount)));
             let next =
                 fitting.min_by_key(|(account, number, _)| (self.held_by(account.0), *number));
             let Some((account, number, amount)) = next else {
@@ -163,6 +167,12 @@ impl Pool {
             size,
             ..State::default()
         })))
+    }
+
+    pub(crate) fn resize(&self, size: usize) {
+        let mut state = lock(&self.0);
+        state.size = size;
+        state.serve();
     }
 
     pub(crate) fn used(&self) -> u64 {
@@ -330,6 +340,21 @@ mod tests {
         assert!((&mut later).now_or_never().is_none());
         drop(slow);
         assert!((&mut later).now_or_never().is_none() && huge.now_or_never().is_some());
+    }
+
+    #[test]
+    fn no_waiter_is_stranded_when_the_pool_changes_its_size() {
+        for size in [8, 80] {
+            let pool = Pool::new(64);
+            let first = pool.take(None, Bulk, 1_000).now_or_never().unwrap();
+            let mut waiter = pool.take(None, Bulk, 1_000).boxed();
+            assert!((&mut waiter).now_or_never().is_none());
+            pool.resize(size);
+            drop(first);
+            assert!(waiter.now_or_never().is_some());
+            assert!(pool.take(None, Bulk, 1_000).now_or_never().is_some());
+            assert_eq!(exhaust(&pool, None).len(), size - size / 8);
+        }
     }
 
     #[test]

@@ -183,7 +183,7 @@ impl Ticket {
 
     /// Reserves memory for a result before it is read.
     pub(crate) async fn reserve_result(&self, bytes: usize) -> Result<()> {
-        if bytes > self.admission.memory_bytes / self.caller.map_or(1, |_| 8) {
+        if bytes > self.admission.memory_bytes() / self.caller.map_or(1, |_| 8) {
             return Err(self.admission.refuse(Limit::ResponseSize));
         }
         lock(&self.held).response = None;

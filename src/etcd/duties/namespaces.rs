@@ -70,7 +70,9 @@ impl Duties {
         let (app_bytes, all_apps_bytes) = (settings.app_quota_bytes, settings.all_apps_quota_bytes);
         if all.keeps_history() != keeps_history(all.log, settings) {
             vec![NamespaceCommand::KeepHistory(!all.keeps_history())]
-        } else if (all.app_quota_bytes(), all.quota_bytes()) != (app_bytes, all_apps_bytes) {
+        } else if all.quota_decision().is_none()
+            && (all.app_quota_bytes(), all.quota_bytes()) != (app_bytes, all_apps_bytes)
+        {
             vec![NamespaceCommand::SetQuotas {
                 app_bytes,
                 all_apps_bytes,

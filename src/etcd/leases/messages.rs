@@ -20,6 +20,11 @@ pub(super) enum Request {
     },
     /// The largest state that the sender can hold, in bytes. A node that does not know this variant refuses it.
     Capacity(u64),
+    /// Asks whether the receiver's memory and disk allow these quotas. The response says why not. Sent at feature level 4.
+    CheckQuotas {
+        shared_bytes: u64,
+        all_apps_bytes: u64,
+    },
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]

@@ -274,3 +274,54 @@ fn the_owners_quota_overrides_the_leaders_and_never_deletes_a_key() {
         (2_000, 1)
     );
 }
+
+fn quota_decision(number: u64, app_bytes: u64) -> NamespaceCommand {
+    NamespaceCommand::DecideQuotas(QuotaDecision {
+        number,
+        shared_bytes: 7,
+        app_bytes,
+        all_apps_bytes: 10 * app_bytes,
+        signature: vec![7; 65],
+    })
+}
+
+#[test]
+fn neither_a_replay_nor_the_leader_undoes_the_owners_quotas_after_a_snapshot() {
+    let level = Namespaces::level(&quota_decision(1, 1));
+    assert_eq!(level, synod_log::FeatureLevel::V4);
+    let mut all = Namespaces::default();
+    all.at(0, quota_decision(1, 1_000)).unwrap();
+    all.at(0, quota_decision(2, 2_000)).unwrap();
+    let mut restored = Namespaces::decode(&all.encode()).unwrap();
+    for number in [0, 1, 2, 4, u64::MAX] {
+        let replayed = restored.at(0, quota_decision(number, 1_000));
+        assert_eq!(replayed, Err(Error::DecisionOutOfOrder));
+    }
+    restored.set_quotas(5, 5);
+    let quotas = (restored.app_quota_bytes(), restored.quota_bytes());
+    assert_eq!(quotas, (2_000, 20_000));
+    assert_eq!(restored.quota_decision().unwrap().shared_bytes, 7);
+    // A node that has loaded a snapshot must write the same next one as the others.
+    for it in [&mut all, &mut restored] {
+        it.run(A, write("a", "1")).unwrap();
+    }
+    assert_eq!(all.encode(), restored.encode());
+}
+
+#[test]
+fn the_owners_default_quota_disarms_only_the_namespaces_that_it_raises() {
+    let (mut all, large) = (Namespaces::default(), write("a", &"x".repeat(5_000)));
+    all.set_quotas(1_000, u64::MAX);
+    all.at(0, decision(1, true, Some(1_000))).unwrap();
+    for app in [A, B] {
+        assert_eq!(all.run(app, large.clone()), Err(Error::NoSpace));
+    }
+    all.at(0, quota_decision(1, 10_000)).unwrap();
+    assert_eq!(
+        (all.get(A).alarm(), all.get(A).quota_bytes()),
+        (true, 1_000)
+    );
+    all.run(B, large).unwrap();
+    all.at(0, quota_decision(2, 1)).unwrap();
+    assert_eq!((all.get(B).quota_bytes(), all.get(B).key_count()), (1, 1));
+}

@@ -9,11 +9,11 @@ use synod_etcd::{
 };
 
 /// The largest quota that etcd recommends.
-const QUOTA_MIB_MAX: u64 = 8_192;
+pub(crate) const QUOTA_MIB_MAX: u64 = 8_192;
 const RETENTION_DEFAULT: Retention = Retention::Space;
 const AGE_MAX: Duration = Duration::from_secs(30 * 86_400);
 
-/// The options of the key-value store. Those of the current leader apply.
+/// The options of the key-value store. Those of the current leader apply, but the owner can override the quotas.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct KvOptions {
     pub quota_bytes: u64,

@@ -15,8 +15,12 @@ use synod_etcd::{Etcd, Member, Settings};
 use synod_net::endpoint::socket_address;
 use synod_wire::Token;
 
-/// The reference is weak, because the backend owns the API.
-struct EtcdNode(Weak<NodeBackend>);
+struct EtcdNode {
+    /// The reference is weak, because the backend owns the API.
+    backend: Weak<NodeBackend>,
+    configured: Quotas,
+    memory_bytes: u64,
+}
 
 impl NodeBackend {
     /// Creates the node's etcd API, which is unavailable until [`Etcd::run`] gives it the log.
@@ -31,42 +35,75 @@ impl NodeBackend {
         let memory_bytes = sizing::memory_bytes();
         settings.memory_bytes = sizing::client_bytes(memory_bytes, quotas.total_bytes());
         settings.capacity_bytes = sizing::capacity_bytes(memory_bytes);
-        let node = Arc::new(EtcdNode(Arc::downgrade(self)));
+        let node = Arc::new(EtcdNode {
+            backend: Arc::downgrade(self),
+            configured: quotas,
+            memory_bytes,
+        });
         self.etcd.get_or_init(|| Etcd::new(settings, node)).clone()
     }
 }
 
 impl synod_etcd::Node for EtcdNode {
     fn readable(&self) -> Result<(), String> {
-        self.0.upgrade().ok_or("this node has stopped")?.readable()
+        self.backend
+            .upgrade()
+            .ok_or("this node has stopped")?
+            .readable()
     }
 
     fn leader(&self) -> Option<Token> {
-        let node = self.0.upgrade()?;
+        let node = self.backend.upgrade()?;
         node.status.look(|snapshot| {
             leader(snapshot).filter(|leader| *leader != node.config.token || snapshot.in_office)
         })
     }
 
     fn move_leader(&self, to: Token) -> bool {
-        self.0
+        self.backend
             .upgrade()
             .map(|node| *crate::lock(&node.commands.successor) = Some(to))
             .is_some()
     }
 
     fn backup(&self) -> Option<BoxStream<'static, Result<Bytes, String>>> {
-        self.0.upgrade().map(super::etcd_backup::backup)
+        self.backend.upgrade().map(super::etcd_backup::backup)
     }
 
     fn sees_commits(&self) -> bool {
-        self.0
+        self.backend
             .upgrade()
             .is_some_and(|node| node.status.sees_commits())
     }
 
+    fn check_quotas(&self, shared_bytes: u64, all_apps_bytes: u64) -> Result<(), String> {
+        let node = self.backend.upgrade().ok_or("this node has stopped")?;
+        let quotas = self.configured.replaced(shared_bytes, all_apps_bytes);
+        let disk_bytes = sizing::disk_bytes(&node.config.data_dir);
+        quotas
+            .check_memory(self.memory_bytes)
+            .and_then(|()| disk_bytes.map_or(Ok(()), |bytes| quotas.check_disk(bytes)))
+            .map_err(|why| why.to_string())
+    }
+
+    /// A node with too little memory runs anyway, because clients must be able to read and delete its data.
+    fn follow_quotas(&self, decided_bytes: Option<(u64, u64)>) -> Option<u64> {
+        let quotas = decided_bytes.map_or(self.configured, |(shared, all_apps)| {
+            self.configured.replaced(shared, all_apps)
+        });
+        if let Err(why) = quotas.check_memory(self.memory_bytes) {
+            let me = self.backend.upgrade()?.config.token;
+            let mib = sizing::capacity_bytes(self.memory_bytes) >> 20;
+            tracing::warn!("Node {me}: {why}. Until then, the cluster stores at most {mib} MiB");
+        }
+        Some(sizing::client_bytes(
+            self.memory_bytes,
+            quotas.total_bytes(),
+        ))
+    }
+
     fn members(&self, _: Option<&str>) -> Vec<Member> {
-        let Some(node) = self.0.upgrade() else {
+        let Some(node) = self.backend.upgrade() else {
             return Vec::new();
         };
         node.status

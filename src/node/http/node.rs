@@ -43,7 +43,7 @@ pub(super) struct Registered {
     pub(super) admissions: Arc<Admissions>,
 }
 
-/// What limits the requests to the chain that `POST /apps` can cause.
+/// What limits the requests to the chain that `POST /apps` and `POST /quotas` can cause.
 #[derive(Default)]
 pub(super) struct OwnerCheck {
     /// The contract's owner, as it was read last.

@@ -23,6 +23,7 @@ mod named_counters;
 mod node_backend;
 mod prelude;
 mod probes;
+pub(super) mod quotas;
 mod reads;
 pub(super) mod receipts;
 pub(super) mod reference;
@@ -95,6 +96,12 @@ pub(super) fn all() -> Vec<Route> {
         POST "/apps" SelfSigned apps::decide => "Admit or remove an application, with the contract owner's signature",
             json::<AppDecision>().body(parts::app_decision()).errors(&[
                 BAD_APP_DECISION, NOT_THE_OWNER, APP_DECISION_REFUSED, UPGRADE_NEEDED, NOT_NOW, OUTCOME_UNKNOWN,
+            ]);
+        GET "/quotas" Public quotas::show
+            => "Get the quotas of the key-value store", json::<Quotas>().errors(&[NOT_NOW]);
+        POST "/quotas" SelfSigned quotas::decide => "Change the quotas, with the contract owner's signature",
+            json::<Quotas>().body(parts::quotas()).errors(&[
+                BAD_QUOTAS, NOT_THE_OWNER, QUOTAS_REFUSED, UPGRADE_NEEDED, NOT_NOW, OUTCOME_UNKNOWN,
             ]);
         GET "/checkpoint" Public checkpoint::show
             => "Get a checkpoint that a majority has signed: a C2SP note, or JSON with Accept: application/json",

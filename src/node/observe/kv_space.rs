@@ -6,7 +6,7 @@ use synod_wire::Token;
 
 /// `/status` lists it among its alarms, where it is recognised by the word NOSPACE.
 pub(crate) const FULL: &str = "the key-value store has reached its quota (NOSPACE) and refuses puts. Delete keys and compact, or \
-    raise --kv-quota. Then run etcdctl alarm disarm";
+    raise the quota with synod app quotas. Then run etcdctl alarm disarm";
 
 /// `/status` lists it among its alarms, where it is recognised by the word `memory_full`.
 pub(crate) fn memory_full(member: Token) -> String {
@@ -20,7 +20,7 @@ pub(crate) fn memory_full(member: Token) -> String {
 pub(crate) fn full_namespaces(kv: &Metrics) -> Option<Condition> {
     let count = kv.namespaces_no_space;
     let cause = format!("An application's namespace is full and refuses puts ({count} in all)");
-    let action = "The application must delete keys and disarm its alarm, or the cluster needs a higher --kv-app-quota or \
-        --kv-all-apps-quota.";
+    let action = "The application must delete keys and disarm its alarm, or the owner must raise the quota with \
+        synod app admit or synod app quotas.";
     (count > 0).then(|| Condition::warning("kv_namespace_no_space", cause, action))
 }

@@ -15,7 +15,7 @@ use crate::identity::boot::BootError;
 use crate::observe::metrics::Metrics;
 use crate::observe::status::SharedStatus;
 use crate::peers::admission::monitor::AllowedHashes;
-use crate::sizing::{self, Quotas};
+use crate::sizing::Quotas;
 use std::sync::{Arc, Mutex};
 use synod_cluster::RollbackTolerance;
 use synod_etcd::Etcd;
@@ -55,7 +55,6 @@ impl Node {
         options: Options,
         stop: watch::Receiver<bool>,
     ) -> Result<(Self, Listeners, mpsc::Receiver<Ask>), NodeError> {
-        warn_of_little_memory(&options);
         let quotas = Quotas::of(&options);
         let (mut config, rollback_tolerance) = (options.config, options.rollback_tolerance);
         let (commands, asks) = CommandQueue::new();
@@ -153,18 +152,6 @@ impl Node {
 
     pub(super) fn stopped(&self) -> impl Future<Output = ()> + use<> {
         stopped(self.stop.clone())
-    }
-}
-
-/// The node starts anyway, because clients must be able to read and delete its data.
-fn warn_of_little_memory(options: &Options) {
-    let memory_bytes = sizing::memory_bytes();
-    if let Err(why) = Quotas::of(options).check_memory(memory_bytes) {
-        let (me, mib) = (
-            options.config.token,
-            sizing::capacity_bytes(memory_bytes) >> 20,
-        );
-        tracing::warn!("Node {me}: {why}. Until then, the cluster stores at most {mib} MiB");
     }
 }
 

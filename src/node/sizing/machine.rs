@@ -1,4 +1,4 @@
-//! The memory that this process may use.
+//! The memory and the disk that this process may use.
 
 use std::path::Path;
 
@@ -8,6 +8,15 @@ const FALLBACK_BYTES: u64 = 2 << 30;
 /// The machine's memory, or the lowest limit of this process's control groups.
 pub fn memory_bytes() -> u64 {
     lowest_limit(|path| std::fs::read_to_string(path).ok()).unwrap_or(FALLBACK_BYTES)
+}
+
+/// The size of the file system that holds this directory, or will hold it.
+pub fn disk_bytes(dir: &Path) -> Option<u64> {
+    let dir = std::path::absolute(dir).ok()?;
+    let disk = dir
+        .ancestors()
+        .find_map(|it| rustix::fs::statvfs(it).ok())?;
+    Some(disk.f_blocks.saturating_mul(disk.f_frsize)).filter(|bytes| *bytes > 0)
 }
 
 fn lowest_limit(read: impl Fn(&Path) -> Option<String>) -> Option<u64> {

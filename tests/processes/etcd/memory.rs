@@ -1,7 +1,7 @@
 //! A node whose machine reports little memory warns, refuses puts, and accepts them again after a delete.
 
 use super::TIMEOUT;
-use crate::support::{SYNOD, World, client, eventually, skipped, turn};
+use crate::support::{SYNOD, World, client, eventually, quotas, skipped, turn};
 use anyhow::{Context, Result, ensure};
 use serde_json::{Value, json};
 use tokio::process::Command;
@@ -66,7 +66,11 @@ async fn a_small_node_refuses_puts_until_keys_are_deleted() -> Result<()> {
         call(&world, "put", json!({"key": "AAAA"})).await
     })
     .await?;
-    ensure!(std::fs::read_to_string(&world.node(1).log)?.contains("kv-quota"));
+    eventually(TIMEOUT, "a warning", async || {
+        ensure!(std::fs::read_to_string(&world.node(1).log)?.contains("kv-quota"));
+        Ok(())
+    })
+    .await?;
     let put = async |key: &str| {
         call(
             &world,
@@ -92,5 +96,20 @@ async fn a_small_node_refuses_puts_until_keys_are_deleted() -> Result<()> {
     .await?;
     put("AAAD").await?;
     ensure!(!reports_full_memory(&world).await?);
+    the_owner_can_only_lower_the_quota(&world, wrapped(SYNOD)).await
+}
+
+async fn the_owner_can_only_lower_the_quota(world: &World, mut doctor: Command) -> Result<()> {
+    assert_eq!(quotas::set(world, 1, 513).await?, "quotas-refused");
+    let first = quotas::sign(world, 1, 77).await?;
+    for _ in ["request", "retry"] {
+        assert_eq!(quotas::send(world, 1, &first).await?, "ok");
+    }
+    assert_eq!(quotas::set(world, 1, 66).await?, "ok");
+    assert_eq!(quotas::send(world, 1, &first).await?, "quotas-refused");
+    assert_eq!(quotas::set(world, 1, 0).await?, "bad-quotas");
+    let findings = doctor.arg("doctor").args(&world.node(1).args[1..]);
+    let findings = String::from_utf8(findings.output().await?.stdout)?;
+    ensure!(findings.contains("kv-quota = 66 MiB"), "{findings}");
     Ok(())
 }

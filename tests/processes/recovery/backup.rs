@@ -1,6 +1,7 @@
 //! A cluster loses all its disks, and its owners restore it from a backup.
 
 use super::*;
+use crate::support::quotas;
 use std::os::unix::fs::PermissionsExt;
 
 /// Runs `synod snapshot` on a node's control socket.
@@ -86,6 +87,14 @@ async fn save_with_etcdctl(world: &World, fallback: &str) -> Result<String> {
     .await
 }
 
+/// The restore has taken the number back, so that `lost` would be the next request.
+async fn quotas_are_restored(world: &World, lost: &Value) -> Result<()> {
+    assert_eq!(quotas::send(world, 2, lost).await?, "not-the-owner");
+    assert_eq!(quotas::get(world, 3).await?.kv_quota_bytes, 300 << 20);
+    assert_eq!(world.status(3).await?["usage"]["quota_bytes"], 300 << 20);
+    Ok(())
+}
+
 async fn lose_all_disks(world: &mut World) -> Result<()> {
     restart_all(world, |world| {
         (1..=3).try_for_each(|id| Ok(std::fs::remove_dir_all(home_of(world, id))?))
@@ -110,6 +119,8 @@ async fn a_backup_restores_a_cluster_that_lost_all_disks() -> Result<()> {
     let put = |value: &str| json!({ "key": "a2V5", "value": value });
     kv(&world, 1, "kv/put", put(&value)).await?;
     add_root(&world).await?;
+    assert_eq!(quotas::set(&world, 2, 300).await?, "ok");
+    let lost = quotas::sign(&world, 2, 200).await?;
     eventually(SOON, "a backup is saved", async || {
         let (works, said) = snapshot(&world, 2, &["save", &file]).await?;
         ensure!(works && said.contains("index"), "{said}");
@@ -164,6 +175,7 @@ async fn a_backup_restores_a_cluster_that_lost_all_disks() -> Result<()> {
     assert!(!log_of(&world, 1).join("leaves.missing").exists());
     assert!(count(&world, leader, 1).await? > saved);
     sells(&world, 1, 2, 30, 200).await?;
+    quotas_are_restored(&world, &lost).await?;
     users_are_restored(&world).await?;
     all_have_sold(&world, 1, 2, 2, 60_000).await
 }

@@ -10,6 +10,7 @@ pub mod lan;
 pub mod liar;
 mod measured;
 pub mod pty;
+pub mod quotas;
 pub mod switch;
 pub mod volume;
 pub mod web;

@@ -103,19 +103,12 @@ pub(super) fn memory(quotas: Quotas) -> Finding {
     }
 }
 
-/// The size of the file system that holds the data directory, or will hold it.
-fn disk_bytes(config: &Config) -> Option<u64> {
-    let dir = std::path::absolute(&config.data_dir).ok()?;
-    let disk = dir
-        .ancestors()
-        .find_map(|it| rustix::fs::statvfs(it).ok())?;
-    Some(disk.f_blocks.saturating_mul(disk.f_frsize)).filter(|bytes| *bytes > 0)
-}
-
 pub(super) fn disk(config: &Config, quotas: Quotas) -> Finding {
     match datadir::examine(&config.data_dir, config.cluster(), config.token) {
         Ok(()) => {
-            if let Some(Err(why)) = disk_bytes(config).map(|bytes| quotas.check_disk(bytes)) {
+            if let Some(Err(why)) =
+                sizing::disk_bytes(&config.data_dir).map(|bytes| quotas.check_disk(bytes))
+            {
                 return Finding::warning(DISK, why.problem(), &format!("{}.", why.remedy()));
             }
             let dir = config.data_dir.display();

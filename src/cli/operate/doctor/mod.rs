@@ -118,11 +118,20 @@ async fn examine(config: &Config, quotas: Quotas, progress: Progress) -> Vec<Fin
         found.extend(processors::look(&running.node, &running.members).await);
     }
     look(5, "the disk");
+    let quotas = owners_quotas(running.as_ref(), quotas)
+        .await
+        .unwrap_or(quotas);
     found.push(machine::disk(config, quotas));
     found.push(machine::memory(quotas));
     look(6, "Intel's TCB levels");
     found.push(tcb::look(config, agent.as_ref()).await);
     found
+}
+
+/// The quotas that the owner has set in place of the configured ones. Only a running node knows them.
+async fn owners_quotas(running: Option<&Running>, configured: Quotas) -> Option<Quotas> {
+    let it: synod_api::types::Quotas = running?.node.get("/quotas").await.ok()?;
+    (it.number > 0).then(|| configured.replaced(it.kv_quota_bytes, it.kv_all_apps_quota_bytes))
 }
 
 struct Running {

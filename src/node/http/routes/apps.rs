@@ -13,6 +13,7 @@ use synod_chain::ChainError;
 use synod_kv::{Admission, NamespaceCommand, Namespaces};
 use synod_log::{FeatureLevel, Handle};
 use synod_wire::Address;
+use synod_wire::ballot::Domain;
 use synod_wire::key::{message_digest, signer};
 use tokio::time::Instant;
 
@@ -21,7 +22,7 @@ const READ_WITHIN: Duration = Duration::from_secs(5);
 const CHECK_INTERVAL: Duration = Duration::from_secs(10);
 
 /// The namespaces, with every decision that was acknowledged so far.
-async fn current(node: &NodeBackend) -> Result<Handle<Namespaces>, Problem> {
+pub(super) async fn current(node: &NodeBackend) -> Result<Handle<Namespaces>, Problem> {
     node.readable().map_err(|why| not_now(why, RETRY_AFTER_S))?;
     let log = node
         .replica()
@@ -93,11 +94,17 @@ pub(super) async fn decide(
     }
     if admission.is_admitted && admission.quota_bytes > Some(total_bytes) {
         return Err(refused(&format!(
-            "All applications together have {} MiB. Choose a smaller quota, or raise --kv-all-apps-quota.",
+            "All applications together have {} MiB. Choose a smaller quota, or raise the total with synod app quotas --kv-all-apps-quota.",
             total_bytes >> 20
         )));
     }
-    check_signature(&node, &client, &decision, &admission.signature).await?;
+    check_signature(
+        &node,
+        &client,
+        |it| decision.message(it),
+        &admission.signature,
+    )
+    .await?;
     let applied = log.submit(NamespaceCommand::Decide(app, admission)).await;
     applied
         .map_err(failure)?
@@ -106,17 +113,17 @@ pub(super) async fn decide(
 }
 
 /// The owner is read anew each time, so that a former one has no say.
-async fn check_signature(
+pub(super) async fn check_signature(
     node: &NodeBackend,
     client: &Client,
-    decision: &AppDecision,
+    message: impl FnOnce(Domain) -> String,
     signature: &[u8],
 ) -> Result<(), Problem> {
     let chain = node
         .chain
         .get()
         .ok_or_else(|| not_now("this node is starting", RETRY_AFTER_S))?;
-    let message = decision.message(chain.domain());
+    let message = message(chain.domain());
     let digest = message_digest(message.as_bytes());
     let key = signer(&digest, signature);
     {
@@ -150,6 +157,13 @@ async fn check_signature(
     Ok(())
 }
 
+pub(super) fn parse_signature(body: &Object<'_>) -> Result<Vec<u8>, String> {
+    let signature = body.required("signature")?;
+    let bytes = hex::decode(synod_input::word(&signature.string()?).trim_start_matches("0x")).ok();
+    let bytes = bytes.filter(|it| it.len() <= Admission::SIGNATURE_LEN_MAX);
+    bytes.ok_or_else(|| signature.invalid("not a signature in hex"))
+}
+
 fn parse(body: &[u8]) -> Result<(Address, Admission), String> {
     let text = decode(body)?;
     let body = Object::parse(
@@ -163,11 +177,9 @@ fn parse(body: &[u8]) -> Result<(Address, Admission), String> {
             "signature",
         ],
     )?;
-    let (app, signature) = (body.required("app")?, body.required("signature")?);
+    let app = body.required("app")?;
     synod_input::checksum(&app.string()?).map_err(|why| app.invalid(why))?;
     let id = synod_input::word(&app.string()?).parse();
-    let bytes = hex::decode(synod_input::word(&signature.string()?).trim_start_matches("0x")).ok();
-    let bytes = bytes.filter(|it| it.len() <= Admission::SIGNATURE_LEN_MAX);
     let mut admission = Admission::default();
     admission.number = body.required("number")?.integer()?;
     admission.is_admitted = body.required("admitted")?.boolean()?;
@@ -181,7 +193,7 @@ fn parse(body: &[u8]) -> Result<(Address, Admission), String> {
         };
         admission.min_key_epoch = Some((root, app));
     }
-    admission.signature = bytes.ok_or_else(|| signature.invalid("not a signature in hex"))?;
+    admission.signature = parse_signature(&body)?;
     Ok((
         id.map_err(|_| app.invalid("not 20 bytes in hex"))?,
         admission,

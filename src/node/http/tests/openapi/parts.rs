@@ -510,6 +510,21 @@ pub(crate) fn app_decision() -> Value {
     json!({ "schema": schema, "example": example })
 }
 
+pub(crate) fn quotas() -> Value {
+    let quota = json!({ "type": "integer", "multipleOf": 1 << 20, "minimum": 1 << 20, "maximum": 8_u64 << 30 });
+    let schema = json!({
+        "type": "object", "additionalProperties": false,
+        "required": ["kv_quota_bytes", "kv_app_quota_bytes", "kv_all_apps_quota_bytes", "number", "signature"],
+        "properties": {
+            "kv_quota_bytes": quota, "kv_app_quota_bytes": quota, "kv_all_apps_quota_bytes": quota,
+            "number": { "type": "integer", "minimum": 0, "maximum": u64::MAX },
+            "signature": { "type": "string", "pattern": "^(0x)?([0-9a-fA-F]{2})*$", "maxLength": 8_192 },
+        },
+    });
+    let example = synod_api::types::Quotas::default().next([1 << 30, 16 << 20, 256 << 20]);
+    json!({ "schema": schema, "example": example.request(&"01".repeat(65)) })
+}
+
 pub(crate) fn leave() -> Value {
     let schema = json!({
         "type": "object", "additionalProperties": false,
