@@ -17,6 +17,7 @@ use synod_command::files::{read_option, typed_path};
 use synod_command::output::{told, warn};
 use synod_command::parse::{address_or_warn, fixed, warn_of_checksums};
 use synod_input::integer;
+use synod_receipt::Releases;
 
 /// What each exit code means; shown by `synod verify --help`.
 const EXIT_CODES: &str = "\
@@ -31,7 +32,7 @@ Examples:
   synod verify https://node.example:8081 --policy policy.toml --token 1
   synod verify https://node.example:8081 --policy policy.toml --save-ca ca.pem
   synod verify evidence.json --policy policy.toml --any-age
-  synod verify receipt.json --policy policy.toml --contract ADDRESS --members members.json
+  synod verify receipt.json --policy receipts.toml --contract ADDRESS --members members.json
   synod verify receipt.json --policy policy.toml --app APP_ID --key /orders/17 --value value.txt";
 const EXIT_VERIFIED: u8 = 0;
 const EXIT_SIMULATED: u8 = 3;
@@ -39,6 +40,8 @@ const EXIT_REFUSED: u8 = 4;
 const EXIT_NO_VERDICT: u8 = 2;
 /// Longest policy file; a node's has the same limit.
 const POLICY_LEN_MAX: u64 = 64 * 1024;
+/// Longest list of releases: about 3,000.
+const RELEASES_LEN_MAX: u64 = 4 << 20;
 /// Longest compose text: what `appraise` hashes at most.
 const COMPOSE_LEN_MAX: u64 = 1024 * 1024;
 
@@ -52,7 +55,7 @@ pub(crate) fn command() -> Command {
              quote (binary or hex). A self-signed HTTPS certificate is accepted only if the evidence names its key",
         ))
         .arg(value("policy", "FILE").help(
-            "Policy file, as in docs/policy.toml [default: refuse every node, and suggest a policy]",
+            "Policy file, as in docs/policy.toml, or for a receipt the receipts.toml of synod deploy [default: refuse every node, and suggest a policy]",
         ))
         .arg(value("collateral", "SOURCE").help(
             "Intel collateral: a file, a directory, unix:PATH or the URL of a PCCS [default: the copy in the evidence]",
@@ -141,14 +144,8 @@ fn read(args: &ArgMatches) -> anyhow::Result<Options> {
         evidence_hash.is_none() || !fresh,
         "--evidence-hash cannot match a fresh quote. Add --stored, or pass a file"
     );
-    let ClientPolicy {
-        mut policy,
-        signer_quorum,
-        ..
-    } = match text("policy") {
-        None => ClientPolicy::default(),
-        Some(path) => policy(path)?,
-    };
+    let (pinned, releases) = text("policy").map(policy).transpose()?.unwrap_or_default();
+    let (mut policy, signer_quorum) = (pinned.policy, pinned.signer_quorum);
     policy.any_age = any_age;
     let collateral = text("collateral").map(|text| place(text).context("--collateral"));
     let compose = text("compose").map(compose);
@@ -160,6 +157,7 @@ fn read(args: &ArgMatches) -> anyhow::Result<Options> {
         contradiction: args.get_flag("contradiction"),
         policy,
         signer_quorum,
+        releases,
         policy_file: text("policy").map(str::to_owned),
         collateral: collateral.transpose()?,
         compose: compose.transpose()?,
@@ -208,10 +206,19 @@ fn age(args: &ArgMatches, fresh: bool) -> anyhow::Result<(bool, Option<u64>)> {
     Ok((any_age, nonce_time))
 }
 
-fn policy(path: &str) -> anyhow::Result<ClientPolicy> {
-    let bytes = read_option("--policy", path, POLICY_LEN_MAX)?;
+fn policy(path: &str) -> anyhow::Result<(ClientPolicy, Option<Releases>)> {
+    let bytes = read_option("--policy", path, RELEASES_LEN_MAX)?;
     let text = synod_input::text(&bytes).with_context(|| format!("--policy {path}"))?;
     warn_of_checksums(&text);
+    if Releases::is_releases(&text) {
+        let releases = Releases::from_toml(&text)
+            .map_err(|why| anyhow!("--policy {path}: {why}. See docs/receipts.md"))?;
+        return Ok((ClientPolicy::default(), Some(releases)));
+    }
+    ensure!(
+        bytes.len() as u64 <= POLICY_LEN_MAX,
+        "--policy {path} is larger than the limit of {POLICY_LEN_MAX} bytes"
+    );
     let policy = ClientPolicy::from_toml(&text)
         .map_err(|why| anyhow!("--policy {path}: {why}. See docs/policy.toml"))?;
     ensure!(
@@ -219,7 +226,7 @@ fn policy(path: &str) -> anyhow::Result<ClientPolicy> {
         "--policy {path}: same_as_own = true works only inside a node. Remove it and list the allowed values; synod \
          verify without --policy prints them for a node that you trust"
     );
-    Ok(policy)
+    Ok((policy, None))
 }
 
 fn place(text: &str) -> anyhow::Result<Place> {

@@ -6,12 +6,16 @@
 mod file;
 mod history;
 mod numbers;
+mod releases;
 mod signer;
 mod signer_count;
 mod verifier;
 
 pub use file::{Evidence, Format, IssueError, Issuer, ParseError, RECEIPT_MAX, Receipt};
 pub use history::{CLOCK_SKEW_S, VoterPeriod};
+#[doc(hidden)]
+pub use releases::Release;
+pub use releases::{Releases, ReleasesError};
 pub use signer::{DEVELOPMENT_CHAIN, Signer, distinct_instances, verify_signer};
 pub use signer_count::{SignerCount, count_signers};
 pub use verifier::{Class, Verdict, Verifier};

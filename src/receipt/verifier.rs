@@ -6,8 +6,10 @@
 
 use crate::file::{Evidence, Receipt, voter_of};
 use crate::history::{VoterPeriod, voters_around};
+use crate::releases::Releases;
 use crate::signer::{DEVELOPMENT_CHAIN, Rules, Signer, distinct_instances};
 use crate::signer_count::{SignerCount, count_signers};
+use std::borrow::Cow;
 use std::collections::BTreeMap;
 use std::fmt::Display;
 use synod_attest::date::utc;
@@ -25,6 +27,8 @@ const UNLISTED_SIGNERS_MIN: usize = 2;
 pub struct Verifier {
     /// The rules for each signer's evidence. Its limits on a quote's age do not apply.
     pub policy: Policy,
+    /// Replaces `policy`. Each signer must run one of these releases, at a log time within its dates.
+    pub releases: Option<Releases>,
     /// How many different processors must have signed.
     pub signer_quorum: Option<usize>,
     /// The chain that the cluster must use.
@@ -131,6 +135,7 @@ impl Verifier {
     pub fn new(policy: Policy) -> Self {
         Self {
             policy,
+            releases: None,
             signer_quorum: None,
             chain_id: None,
             contract: None,
@@ -143,8 +148,14 @@ impl Verifier {
 
     /// Makes every check, also after one has failed.
     pub fn verify(&self, receipt: &Receipt) -> Verdict {
-        let rules = Rules::new(receipt.chain_id, receipt.contract, &self.policy);
-        self.verify_by(&rules, receipt)
+        let mut verifier = Cow::Borrowed(self);
+        if let Some(releases) = &self.releases {
+            let (policy, signer_quorum) = releases.common_rules(log_time_s(receipt));
+            verifier.to_mut().policy = policy;
+            verifier.to_mut().signer_quorum = signer_quorum.max(self.signer_quorum);
+        }
+        let rules = Rules::new(receipt.chain_id, receipt.contract, &verifier.policy);
+        verifier.verify_by(&rules, receipt)
     }
 
     pub(crate) fn verify_by(&self, rules: &Rules, receipt: &Receipt) -> Verdict {
@@ -218,15 +229,25 @@ impl Verifier {
         let found = if is_valid { "valid" } else { "invalid" };
         verdict.pinned("issuer's signature", Some("valid"), found);
 
-        let proof = &receipt.proof;
-        let claimed = proof.inclusion.time_ms.max(proof.signed.checkpoint.time_ms) / 1_000;
+        let claimed = log_time_s(receipt);
         for ((token, session), evidence) in nodes.into_iter().zip(&receipt.evidence) {
             let document = &evidence.document;
             let platform = quote::platform_id(&document.quote).ok();
             let collateral = platform.and_then(|platform| self.collateral.get(&platform));
             let collateral = collateral.or(document.endorsements.as_ref());
             let at = self.at.unwrap_or(evidence.verified_at).max(claimed);
-            let signer = rules.appraise(document, collateral, token, session, at);
+            let appraise = |rules: &Rules| rules.appraise(document, collateral, token, session, at);
+            let Some(releases) = &self.releases else {
+                verdict.signers.push(appraise(rules));
+                continue;
+            };
+            let signed_at = (verdict.signers.len() < voters.len()).then_some(claimed);
+            let (signer, finding) = releases.appraise(document, signed_at, |policy| {
+                appraise(&Rules::new(receipt.chain_id, receipt.contract, policy))
+            });
+            if let Some(it) = finding {
+                verdict.check(it.name, it.expected, it.found, it.passed);
+            }
             verdict.signers.push(signer);
         }
         let is_distinct = distinct_instances(verdict.signers.iter().take(voters.len()));
@@ -267,6 +288,12 @@ impl Verifier {
         let expected = format!("signatures of a majority of the {} {which}", all.len());
         verdict.check(MEMBERSHIP, expected, signed(all), is_majority(all));
     }
+}
+
+/// The latest time that the signers have signed.
+fn log_time_s(receipt: &Receipt) -> u64 {
+    let proof = &receipt.proof;
+    proof.inclusion.time_ms.max(proof.signed.checkpoint.time_ms) / 1_000
 }
 
 fn check_proof(receipt: &Receipt, verdict: &mut Verdict) {

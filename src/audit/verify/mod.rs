@@ -149,6 +149,10 @@ pub fn run(options: &Options, progress: Progress) -> anyhow::Result<(String, Con
         return receipt::run(options, &seen.origin, &text, now);
     }
     receipt::reject_options(&options.receipt)?;
+    ensure!(
+        options.releases.is_none(),
+        "--policy lists releases, also retired ones, so it verifies only receipts. Pass policy.toml instead"
+    );
     if options.contradiction {
         ensure!(
             matches!(options.target, Target::File(_)),

@@ -20,6 +20,8 @@ pub struct Options {
     pub contradiction: bool,
     pub policy: Policy,
     pub signer_quorum: Option<usize>,
+    /// Set if the policy file lists releases. `policy` then allows nothing.
+    pub releases: Option<synod_receipt::Releases>,
     /// Name of the policy file.
     pub policy_file: Option<String>,
     pub collateral: Option<Place>,

@@ -66,6 +66,7 @@ pub(super) fn run(
     }
     let receipt = parse(origin, text)?;
     let mut verifier = Verifier::new(options.policy.clone());
+    verifier.releases.clone_from(&options.releases);
     verifier.signer_quorum = options.signer_quorum;
     verifier.chain_id = options.expected.chain_id;
     verifier.contract = options.expected.contract.map(Address);

@@ -3,6 +3,7 @@
 mod formats;
 mod history;
 mod processors;
+mod releases;
 
 use crate::signer::Rules;
 use crate::*;

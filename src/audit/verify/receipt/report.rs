@@ -24,6 +24,15 @@ const OPTIONAL: [(&str, &str); 7] = [
     ("request's nonce", "--nonce"),
 ];
 
+/// The checks that an upgrade, a key rotation or a new host makes an earlier receipt fail.
+const CHANGING: [&str; 5] = [
+    "PPID",
+    "firmware and image",
+    "compose hash",
+    "key provider",
+    "key chain",
+];
+
 pub(super) struct Report<'a> {
     pub options: &'a Options,
     /// Where the receipt and the collateral are from, in words.
@@ -142,7 +151,23 @@ impl Report<'_> {
             0 | 1 => String::new(),
             _ => format!(", or with --at {}", signed.checkpoint.time_ms / 1_000),
         };
-        match self.verdict.failed()?.name {
+        let Some(failed) = self.verdict.failed() else {
+            let is_unlisted = |it: &Signer| {
+                let name = it.verdict.decided_by().map(|check| check.name);
+                name.is_some_and(|name| CHANGING.contains(&name))
+            };
+            let is_pinned = self.options.policy_file.is_some() && self.options.releases.is_none();
+            return (is_pinned && self.verdict.signers.iter().any(is_unlisted)).then(|| {
+                "If the cluster has changed since, pass the receipts.toml that synod deploy keeps as --policy.".to_owned()
+            });
+        };
+        match failed.name {
+            "struck out" => Some(
+                "The policy strikes this out as broken, so its receipts prove nothing, whatever their date.".to_owned(),
+            ),
+            "release" | "release's dates" => {
+                Some("If the policy is older than the receipt, ask the cluster's owner for the current one.".to_owned())
+            }
             "membership" if self.has_history => {
                 Some("If the list of members is older than the receipt, save it again.".to_owned())
             }
