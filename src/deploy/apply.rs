@@ -10,7 +10,7 @@ use super::payer::{Payer, Transaction};
 use super::plan::{Step, Tcb};
 use super::provider::VARIABLES;
 use super::wait::{Paused, until};
-use super::{clients, nodes, release};
+use super::{clients, nodes, quotas, receipts, release};
 use anyhow::{Context, Result, ensure};
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -36,7 +36,7 @@ pub(super) struct Run<'a> {
     pub admitted_at: Option<u64>,
     /// The nodes of `--readopt`.
     pub readopted: BTreeSet<u64>,
-    /// The commands that admit applications with a cold wallet.
+    /// The commands that set quotas and admit applications with a cold wallet.
     pub admissions: Vec<String>,
     /// For each wait.
     pub timeout: Duration,
@@ -74,7 +74,7 @@ impl Run<'_> {
         ensure!(
             self.admissions.is_empty(),
             Paused(format!(
-                "The cluster serves, but its applications are not admitted. Sign with:\n{}",
+                "The cluster serves, but its owner has yet to sign for quotas or applications. Sign with:\n{}",
                 self.admissions.join("\n")
             ))
         );
@@ -96,6 +96,12 @@ impl Run<'_> {
             Step::Adopt(node) => return self.adopt(node).await,
             Step::Join(node) => return self.join(node).await,
             Step::Publish => return self.publish().await,
+            Step::SetQuotas(_) => {
+                let wallet = self.payer.owner_wallet();
+                let command = quotas::set(&mut self.cluster, wallet, self.timeout).await?;
+                self.admissions.extend(command);
+                return Ok(());
+            }
             Step::Admit(app) => return until(self.timeout, async || self.admit(app).await).await,
             Step::Delete(ref name) => return self.delete(name),
             Step::Register => {
@@ -185,6 +191,7 @@ impl Run<'_> {
     /// Writes the node's variables, and returns the fingerprint of what it will run.
     async fn before_boot(&mut self, node: u64) -> Result<String> {
         self.await_kms(node).await?;
+        receipts::open(&self.cluster, self.payer.ground).await?;
         let incarnation = self.token(node).await?.incarnation.0;
         let cluster = &mut self.cluster;
         cluster.journal.mark_used(&cluster.entries());
@@ -398,6 +405,9 @@ impl Run<'_> {
                 .collect(),
         });
         self.cluster.journal.mark_used(&self.cluster.entries());
+        let leader = nodes::leader(self.cluster.folder, &self.cluster.journal).await;
+        quotas::observe(&mut self.cluster, leader.ok().as_ref()).await?;
+        receipts::retire_others(&self.cluster, self.payer.ground).await?;
         clients::write_all(&mut self.cluster)
     }
 

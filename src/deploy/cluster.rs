@@ -6,7 +6,7 @@ use super::manifest::{self, Format};
 use super::plan::{Facts, NodeFacts, Root, hardware};
 use super::provider::{COMPOSE_JSON, COMPOSE_YAML, Provider};
 use super::release::{self, Kms, Release};
-use super::{kms, nodes};
+use super::{kms, nodes, quotas};
 use anyhow::{Context, Result, ensure};
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -87,7 +87,8 @@ impl Cluster<'_> {
     }
 
     pub(super) async fn set_release(&mut self, at: &Pinned<'_>, anchor: Address) -> Result<()> {
-        let (spec, contract) = (self.spec, self.chain()?.domain().contract);
+        let spec = &quotas::measured(self.spec, &self.journal);
+        let contract = self.chain()?.domain().contract;
         let build = |format| Release::new(spec, format, &self.kms, contract, anchor);
         let (released, draft) = (build(Format::Release030), build(Format::Current));
         let image = Entry::Image(spec.os_image_hash);
@@ -171,6 +172,8 @@ impl Cluster<'_> {
     }
 
     pub(super) async fn observe(&mut self, at: &Pinned<'_>) -> Result<Facts> {
+        let leader = nodes::leader(self.folder, &self.journal).await.ok();
+        let current_quotas = quotas::observe(self, leader.as_ref()).await?;
         self.find_contracts(at).await?;
         let served = self.journal.served.as_ref();
         let mut facts = Facts {
@@ -181,6 +184,7 @@ impl Cluster<'_> {
             kms_changed: served.is_some_and(|it| it.kms_id != hex::encode(&self.kms.id)),
             has_other_kms: self.has_other_kms(),
             served_gateways: served.map(|it| it.gateways.clone()).unwrap_or_default(),
+            quota_changes: quotas::changes(self.spec, &self.journal, current_quotas.as_ref()),
             ..Facts::default()
         };
         let mut tokens = Vec::new();
@@ -211,7 +215,7 @@ impl Cluster<'_> {
                 .insert(node, self.observe_node(at, node, token).await?);
         }
         facts.retired = self.retired(&tokens)?;
-        if let Ok(leader) = nodes::leader(self.folder, &self.journal).await {
+        if let Some(leader) = leader {
             let apps = leader
                 .get::<Apps>("/apps")
                 .await

@@ -104,6 +104,17 @@ pub(super) struct Journal {
     /// A transaction may have let the KMS release keys at any TCB status.
     #[serde(default)]
     pub has_relaxed_tcb: bool,
+    /// Set while the cluster changes its quotas by signed request.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub quotas: Option<QuotaRecord>,
+}
+
+#[derive(Clone, Serialize, Deserialize)]
+pub(super) struct QuotaRecord {
+    /// The quota lines that the compose file keeps.
+    pub compose: BTreeMap<String, serde_json::Value>,
+    /// The quotas that the deployment file has named since the last request.
+    pub named: BTreeSet<String>,
 }
 
 #[derive(Clone, Serialize, Deserialize)]

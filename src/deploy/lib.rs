@@ -24,6 +24,8 @@ mod plan;
 mod preflight;
 mod provider;
 mod published;
+mod quotas;
+mod receipts;
 mod release;
 mod rotation;
 mod summary;
@@ -262,6 +264,7 @@ fn prepare(cluster: &mut Cluster<'_>) -> Result<()> {
     cluster.provider.save_credentials()?;
     cluster.journal.records_credentials = true;
     cluster.pin_kms()?;
+    receipts::prepare(cluster)?;
     cluster.write_compose()
 }
 
@@ -273,10 +276,10 @@ fn report(cluster: &Cluster<'_>) -> Result<()> {
         Kind::Dstack | Kind::Phala => "VERIFIED",
     };
     owner::report(&format!(
-        "\nThe cluster is {verdict}.\ncontract   {}\nendpoints  {}clients    policy.toml, ca.pem, guard.flags and api-token in {}/",
+        "\nThe cluster is {verdict}.\ncontract   {}\nendpoints  {}clients    policy.toml, ca.pem, guard.flags and api-token in {dir}/\nreceipts   verify them with {dir}/receipts.toml",
         cluster.release()?.contract,
         folder.read("endpoints")?.unwrap_or_default(),
-        folder.path.display()
+        dir = folder.path.display()
     ));
     Ok(())
 }

@@ -9,6 +9,7 @@ pub(super) use refusals::PHALA_CANNOT_ROTATE;
 use super::file::Spec;
 use anyhow::{Result, ensure};
 use std::collections::{BTreeMap, BTreeSet};
+use synod_api::types::Quotas;
 use synod_chain::in_ether;
 use synod_chain::pinned::Entry;
 use synod_wire::Address;
@@ -50,6 +51,8 @@ pub(super) struct Facts {
     pub retired: Vec<String>,
     /// Applications that the owner has admitted or removed. It is empty while no leader answers.
     pub decided_apps: BTreeSet<Address>,
+    /// See `quotas::changes`.
+    pub quota_changes: [Option<u64>; 3],
 }
 
 /// What the contract knows of the KMS's current root.
@@ -119,6 +122,7 @@ pub(super) enum Step {
     },
     Join(u64),
     Publish,
+    SetQuotas([Option<u64>; 3]),
     Admit(Address),
     Delete(String),
     Remove(Entry),
@@ -162,6 +166,8 @@ pub(super) fn plan(spec: &Spec, facts: &Facts, restarts: Restarts) -> Result<Vec
         steps.push(Step::SetDelay(spec.delay_s));
     }
     // A host can make these fail, so no transaction waits for them.
+    steps
+        .extend((facts.quota_changes != [None; 3]).then_some(Step::SetQuotas(facts.quota_changes)));
     let apps = BTreeSet::from_iter(spec.apps.iter().copied());
     steps.extend(
         apps.difference(&facts.decided_apps)
@@ -271,6 +277,16 @@ fn on_nodes(facts: &Facts, rotates: bool, is_rolling: bool) -> Vec<Step> {
     steps
 }
 
+fn describe_quotas(changes: [Option<u64>; 3]) -> String {
+    let change =
+        |(name, bytes): (&str, Option<u64>)| Some(format!("{name} to {} MiB", bytes? >> 20));
+    let changes = Quotas::OPTIONS.into_iter().zip(changes).filter_map(change);
+    format!(
+        "set {}, without a restart",
+        Vec::from_iter(changes).join(" and ")
+    )
+}
+
 impl Step {
     pub(super) fn changes_cvm(&self) -> bool {
         matches!(self, Self::Create(_) | Self::Update(_))
@@ -295,6 +311,7 @@ impl Step {
             | Self::Start(_)
             | Self::Update(_)
             | Self::Delete(_)
+            | Self::SetQuotas(_)
             | Self::Admit(_) => 0,
             Self::AwaitDelay
             | Self::AwaitKms
@@ -350,6 +367,7 @@ impl Step {
             ),
             Self::Join(node) => format!("wait until node {node} has caught up"),
             Self::Publish => "verify the cluster, and write the clients' files".to_owned(),
+            Self::SetQuotas(changes) => describe_quotas(*changes),
             Self::Admit(app) => {
                 format!("admit application {app}, unless it was admitted or removed before")
             }

@@ -1,5 +1,7 @@
 //! `synod deploy` on the simulator, including the commands of docs/deploy.md.
 
+mod quotas;
+mod receipts;
 mod wallet;
 
 use crate::support::{SYNOD, ports, turn};
@@ -181,7 +183,13 @@ async fn kills_during_every_kind_of_change_lose_nothing_and_pay_once() -> Result
         .run(&format!("{GUARD} touch deploy/simulator/app1/file"), 0)
         .await?;
     for (old, new, flags, transactions, cvms) in [
-        ("[node.1]", "[options]\nkv-quota = 256\n[node.1]", "", 2, 3),
+        (
+            "[node.1]",
+            "[options]\nkv-retention = '1h'\n[node.1]",
+            "",
+            2,
+            3,
+        ),
         ("kms-epoch = 0", "kms-epoch = 1", "--restart-all", 7, 3),
         ("host = \"3\"", "host = \"5\"", "", 3, 3),
         ("[node.1]", "[node.4]\nhost = 4\n[node.1]", "", 3, 4),

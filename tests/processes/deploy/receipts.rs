@@ -1,0 +1,63 @@
+//! Receipts outlast the releases that signed them.
+
+use super::*;
+
+const POLICY: &str = "deploy/receipts.toml";
+
+async fn verify(project: &Project, receipt: usize, code: i32) -> Result<String> {
+    let line = format!("synod verify {receipt}.json --policy {POLICY}");
+    project.run(&line, code).await
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = ".ci/full soak"]
+async fn receipts_verify_after_every_change_until_their_release_is_struck_out() -> Result<()> {
+    let (_turn, project) = (turn().await, Project::new()?);
+    let file = project.dir.path().join(POLICY);
+    project.init("synod deploy --init simulator").await?;
+    let mut first_compose = None;
+    for (newest, (old, new, flags)) in [
+        ("", "", ""),
+        ("kms-epoch = 0", "kms-epoch = 1", "--restart-all"),
+        ("host = \"3\"", "host = \"5\"", ""),
+    ]
+    .into_iter()
+    .enumerate()
+    {
+        project.edit(old, new)?;
+        project.run(&format!("{DEPLOY} {flags}"), 0).await?;
+        let read = format!("synod kv get colour --prove --output {newest}.json {KV}");
+        project.run(&read, 0).await?;
+        for receipt in 0..=newest {
+            verify(&project, receipt, 3).await.context(new)?;
+        }
+        first_compose.get_or_insert(project.read("deploy/app-compose.json")?);
+    }
+    let pinned = "synod verify 0.json --policy deploy/policy.toml";
+    ensure!(project.run(pinned, 4).await?.contains("receipts.toml"));
+    let live = format!("synod verify $(cut -d, -f1 deploy/endpoints) --policy {POLICY}");
+    project.run(&live, 2).await?;
+
+    // Release 0.3.0 kept no such file.
+    std::fs::remove_file(&file)?;
+    project.run(DEPLOY, 0).await?;
+    verify(&project, 0, 3).await?;
+
+    let hash = <sha2::Sha256 as sha2::Digest>::digest(first_compose.unwrap_or_default());
+    let struck = format!("struck_out = ['{}']", hex::encode(hash));
+    std::fs::write(
+        &file,
+        project.read(POLICY)?.replace("struck_out = []", &struck),
+    )?;
+    project.edit("\"2s\"", "\"3s\"")?;
+    project.run(DEPLOY, 0).await?;
+    ensure!(
+        verify(&project, 0, 4)
+            .await?
+            .contains("REFUSED: struck out")
+    );
+    for receipt in 1..=2 {
+        verify(&project, receipt, 3).await?;
+    }
+    Ok(())
+}
