@@ -11,9 +11,10 @@ use clap::parser::ValueSource;
 use clap::{Arg, ArgMatches, Command};
 use std::ffi::OsString;
 use std::path::PathBuf;
-use synod_command::files::typed_path;
+use synod_command::files::{read_file, typed_path};
 use synod_command::output;
 use synod_deploy::Published;
+use synod_receipt::{RECEIPT_MAX, Receipt};
 
 const OPTION: &str = "deployment";
 const VARIABLE: &str = "SYNOD_DEPLOYMENT";
@@ -208,10 +209,21 @@ fn supply_nodes(line: &mut Line<'_>, folder: &Published) -> Result<()> {
     Ok(())
 }
 
+/// Only a regular file is looked at, because a pipe can be read only once.
+fn is_receipt(path: &str) -> bool {
+    let path = typed_path(path).ok().filter(|it| it.is_file());
+    let bytes = path.and_then(|it| read_file(&it, RECEIPT_MAX as u64).ok());
+    let text = bytes.and_then(|it| synod_input::text(&it).ok());
+    text.is_some_and(|it| Receipt::is_receipt(&it))
+}
+
 fn supply_chain(line: &mut Line<'_>, folder: &Published) -> Result<()> {
     line.add("contract", folder.contract());
     line.add("chain-id", folder.chain_id());
-    line.add("policy", shown(folder.policy()));
+    // A nonce asks for a fresh answer, which a retired release must not give.
+    let is_for_receipt = !line.is_given("nonce") && line.text("what").is_some_and(is_receipt);
+    let releases = folder.receipts_policy().filter(|_| is_for_receipt);
+    line.add("policy", shown(releases.or(folder.policy())));
     if line.lacks("rpc") {
         let rpc = folder.rpc()?;
         ensure!(

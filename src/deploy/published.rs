@@ -121,6 +121,11 @@ impl Published {
         self.existing("policy.toml")
     }
 
+    /// The policy for receipts, which also lists the earlier releases.
+    pub fn receipts_policy(&self) -> Option<PathBuf> {
+        self.existing(crate::receipts::FILE)
+    }
+
     fn existing(&self, name: &str) -> Option<PathBuf> {
         Some(self.dir.join(name)).filter(|path| path.is_file())
     }

@@ -14,7 +14,7 @@ use synod_chain::pinned::{Entry, Pinned};
 use synod_receipt::{Release, Releases};
 use toml::de::DeTable;
 
-const FILE: &str = "receipts.toml";
+pub(super) const FILE: &str = "receipts.toml";
 const HEADER: &str = "\
 # Verifies the receipts of every release that this cluster has run: synod verify RECEIPT --policy receipts.toml
 # `synod deploy` adds each release, and keeps your edits. See docs/receipts.md.
@@ -174,6 +174,7 @@ fn with_release(text: Option<&str>, rules: &str, now_s: u64) -> Result<Option<St
 
 fn with_others_retired(text: &str, rules: &str, now_s: u64) -> Result<String> {
     let (current, known) = (release_of(rules)?, Releases::from_toml(text)?);
+    let text = &synod_input::toml_spaces(text);
     let top = DeTable::parse(text)?;
     let tables = top
         .get_ref()

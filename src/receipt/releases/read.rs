@@ -19,6 +19,7 @@ pub(super) fn has_own_key(text: &str) -> bool {
 
 pub(super) fn file(text: &str) -> Result<Releases, String> {
     let text = synod_input::text(text.as_bytes()).map_err(|why| why.to_string())?;
+    let text = synod_input::toml_spaces(&text);
     let top: Table = text.parse().map_err(|why: toml::de::Error| {
         let before = why.span().and_then(|span| text.get(..span.start));
         let line = before.unwrap_or_default().matches('\n').count() + 1;
@@ -136,15 +137,28 @@ fn time(value: &Value, second_of_day: u64) -> Result<u64, String> {
         Value::String(text) => text.trim().to_uppercase(),
         _ => String::new(),
     };
-    let text = text
-        .replace(" UTC", "Z")
-        .replace("+00:00", "Z")
-        .replace(' ', "T");
+    let text = text.replace(" UTC", "Z").replace(' ', "T");
     let day = || date::parse(&format!("{text}T00:00:00Z")).map(|start| start + second_of_day);
-    let time = date::parse(&text).or_else(day);
+    let time = date::parse(&text)
+        .or_else(day)
+        .or_else(|| with_offset(&text));
     time.ok_or_else(|| {
-        "write a date or a time in UTC, such as 2026-05-14 or 2026-05-14T11:20:00Z".to_owned()
+        "write a date, or a time with its zone, such as 2026-05-14 or 2026-05-14T11:20:00Z"
+            .to_owned()
     })
+}
+
+/// `2026-05-14T16:50:00+05:30`.
+fn with_offset(text: &str) -> Option<u64> {
+    let (local, offset) = text.split_at_checked("2026-05-14T16:50:00".len())?;
+    let (sign, offset) = offset.split_at_checked(1)?;
+    let local_s = date::parse(&format!("{local}Z"))?;
+    let offset_s = date::parse(&format!("1970-01-01T{offset}:00Z"))?;
+    match sign {
+        "+" => Some(local_s.saturating_sub(offset_s)),
+        "-" => Some(local_s + offset_s),
+        _ => None,
+    }
 }
 
 fn hashes(value: &Value) -> Result<Vec<[u8; 32]>, String> {

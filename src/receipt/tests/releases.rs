@@ -126,6 +126,10 @@ fn a_date_covers_its_whole_day_and_a_mistake_is_never_ignored() {
     let releases = Releases::from_toml(text).unwrap();
     let release = &releases.all()[0];
     assert_eq!((release.from, release.until), (DAY, Some(2 * DAY - 1)));
+    for time in ["1970-01-02T05:30:00+05:30", "'1970-01-01 20:00:00-04:00'"] {
+        let with_zone = Releases::from_toml(&text.replacen("1970-01-02", time, 1));
+        assert_eq!(with_zone.as_ref(), Ok(&releases));
+    }
     for mistake in [
         String::new(),
         format!("{text}struck_out = true"),

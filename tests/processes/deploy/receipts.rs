@@ -35,6 +35,9 @@ async fn receipts_verify_after_every_change_until_their_release_is_struck_out() 
     }
     let pinned = "synod verify 0.json --policy deploy/policy.toml";
     ensure!(project.run(pinned, 4).await?.contains("receipts.toml"));
+    project
+        .run("synod verify 0.json --deployment deploy", 3)
+        .await?;
     let live = format!("synod verify $(cut -d, -f1 deploy/endpoints) --policy {POLICY}");
     project.run(&live, 2).await?;
 
