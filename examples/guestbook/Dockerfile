@@ -1,4 +1,4 @@
-# Put your cluster's policy.toml beside this file, then:
+# Copy your cluster's follow.toml to policy.toml beside this file, then:
 #   docker build --build-arg SYNOD_IMAGE=REGISTRY/synod@sha256:DIGEST examples/guestbook
 ARG SYNOD_IMAGE=synod
 FROM ${SYNOD_IMAGE} AS guard

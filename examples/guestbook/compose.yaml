@@ -5,10 +5,12 @@ services:
     image: REGISTRY/guestbook@sha256:DIGEST
     command: >-
       /synod guard --replicate --dir /data --counter guestbook
-      --chain-id CHAIN_ID --contract CONTRACT --policy /app/policy.toml --owner OWNER --max-cold-starts COLD_STARTS
+      --chain-id CHAIN_ID --contract CONTRACT --policy /app/policy.toml --rpc-hosts RPC_HOSTS
+      --owner OWNER --max-cold-starts COLD_STARTS
       -- /usr/local/bin/python3 /app/guestbook.py /data/guestbook.db --host 0.0.0.0
     environment:
       SYNOD_GUARD_NODES: ${SYNOD_GUARD_NODES}
+      SYNOD_GUARD_RPC: ${SYNOD_GUARD_RPC:-}
       SYNOD_GUARD_APPROVAL: ${SYNOD_GUARD_APPROVAL:-}
     ports: ["8000:8000"]
     volumes: ["/var/run/dstack.sock:/var/run/dstack.sock"]

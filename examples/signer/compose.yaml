@@ -34,5 +34,4 @@ services:
 configs:
   policy:
     content: |
-      contract_delay_s = "24h"
-      REPLACE-WITH-THE-POLICY-THAT-VERIFIES-THE-NODES
+      REPLACE-WITH-THE-FOLLOW-TOML-OF-THE-CLUSTER

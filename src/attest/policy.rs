@@ -5,6 +5,8 @@
 pub(crate) mod binding;
 mod config_id;
 pub(crate) mod delay;
+#[doc(hidden)]
+pub mod follow;
 pub(crate) mod guest;
 pub(crate) mod image;
 pub(crate) mod keys;

@@ -11,6 +11,7 @@ pub(crate) mod endings;
 #[cfg(feature = "operator")]
 pub(crate) mod events;
 pub mod follow;
+mod followed;
 pub(crate) mod getters;
 mod logs;
 pub mod probe;

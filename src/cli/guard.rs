@@ -170,7 +170,7 @@ fn read(args: &ArgMatches) -> anyhow::Result<Options> {
             given.display()
         )
     })?;
-    for name in ["policy", "tls-ca", "approval-file", "receipts"] {
+    for name in ["policy", "tls-ca", "rpc-ca", "approval-file", "receipts"] {
         let existing = path(name).and_then(|it| {
             let absolute = std::path::absolute(it).ok()?;
             absolute.ancestors().find_map(|it| it.canonicalize().ok())

@@ -10,7 +10,7 @@ use crate::error::Error;
 use crate::keys::Keys;
 use crate::mac;
 use crate::signers::Signers;
-use crate::transport::Transport;
+use crate::transport::{Node, Transport};
 use rand_core::{OsRng, RngCore};
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -138,9 +138,10 @@ impl Client {
     pub async fn receipt(&self, counter: &Counter) -> Result<Vec<u8>, Error> {
         let ((index, position), transport) = (counter.operation, &self.0.transport);
         let path = format!("receipts/operations/{index}/{position}");
-        transport
-            .retry(|node| transport.fetch(node, &path, RECEIPT_MAX))
-            .await
+        let path = path.as_str();
+        let attempt =
+            |node: Arc<Node>| async move { transport.fetch(&node, path, RECEIPT_MAX).await };
+        transport.retry(attempt).await
     }
 
     fn request(&self, name: &str) -> CounterRequest {
@@ -199,10 +200,10 @@ impl Client {
             signers,
             ..
         } = &*self.0;
-        let attempt = |node| async move {
-            let proof = transport.ask(node, request).await?;
+        let attempt = |node: Arc<Node>| async move {
+            let proof = transport.ask(&node, request).await?;
             let (operation, signed) = answer::verify(&proof, request, config)?;
-            let signed = signers.verify(&signed, transport, node, config).await?;
+            let signed = signers.verify(&signed, transport, &node, config).await?;
             let voters = proof.signed.voters.len();
             let count = count_signers(&signed, voters, &config.policy, config.signer_quorum);
             Ok(Answer {

@@ -91,6 +91,10 @@ pub struct FollowContract {
     pub(crate) rpc: Vec<String>,
     pub(crate) hosts: Vec<String>,
     pub(crate) agree: usize,
+    pub(crate) rpc_ca: Option<String>,
+    /// The policy's `follow_from_block`, with which the client also follows the processors and the voters.
+    pub(crate) from_block: Option<u64>,
+    pub(crate) api_port_offset: i32,
 }
 
 impl FollowContract {
@@ -102,7 +106,35 @@ impl FollowContract {
             rpc,
             hosts,
             agree,
+            rpc_ca: None,
+            from_block: None,
+            api_port_offset: 0,
         }
+    }
+
+    /// Trusts these PEM certificates for the RPC endpoints, instead of the public roots.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn with_rpc_ca(self, rpc_ca: Option<String>) -> Self {
+        Self { rpc_ca, ..self }
+    }
+
+    /// Also follows the contract's processors and voters, if the policy has `follow_from_block`. A voter's API is
+    /// expected `api_port_offset` ports above the link that it has registered.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn with_voters(self, from_block: Option<u64>, api_port_offset: i32) -> Self {
+        Self {
+            from_block,
+            api_port_offset,
+            ..self
+        }
+    }
+
+    /// Whether the processors and the voters are followed too.
+    #[doc(hidden)]
+    pub fn follows_voters(&self) -> bool {
+        self.from_block.is_some()
     }
 }
 

@@ -4,20 +4,31 @@
 //! pass off expired collateral, and only the policy's `min_evaluation_number` prevents that. No answer's freshness
 //! depends on the clock.
 
+mod following;
+
 use crate::config::Config;
 use crate::error::Error;
-use crate::transport::Transport;
-use std::collections::VecDeque;
+use crate::transport::{Node, Transport};
+use std::collections::{BTreeSet, VecDeque};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{SystemTime, UNIX_EPOCH};
 use synod_attest::Document;
-use synod_attest::document::DOCUMENT_MAX;
+use synod_attest::policy::follow::Boot;
 use synod_proof::{VOTERS_MAX, Voter};
 use synod_receipt::{Signer, count_signers, distinct_instances, verify_signer};
 
-/// Admitted signers with the expiry of their verdicts, oldest first. It holds at most [`VOTERS_MAX`].
 #[derive(Default)]
-pub(crate) struct Signers(Mutex<VecDeque<(Signer, u64)>>);
+pub(crate) struct Signers {
+    /// Admitted signers with the expiry of their verdicts, oldest first. It holds at most [`VOTERS_MAX`].
+    admitted: Mutex<VecDeque<(Signer, u64)>>,
+    /// The contract's voters whose evidence a client that follows the cluster has asked for.
+    met: Mutex<BTreeSet<Boot>>,
+}
+
+fn now() -> u64 {
+    let now = SystemTime::now().duration_since(UNIX_EPOCH);
+    now.unwrap_or_default().as_secs()
+}
 
 impl Signers {
     /// Asks `node` for the evidence of each signer that has no current verdict.
@@ -25,27 +36,25 @@ impl Signers {
         &self,
         voters: &[Voter],
         transport: &Transport,
-        node: usize,
+        node: &Node,
         config: &Config,
     ) -> Result<Vec<Signer>, Error> {
-        let now = SystemTime::now().duration_since(UNIX_EPOCH);
-        let now = now.unwrap_or_default().as_secs();
-        let mut signers = Vec::new();
+        if let Some(follower) = transport.follower() {
+            let count = following::Count {
+                signers: self,
+                follower,
+                transport,
+                node,
+                config,
+            };
+            return count.verify(voters).await;
+        }
+        let (mut signers, now) = (Vec::new(), now());
         for voter in voters {
-            if let Some(signer) = self.cached(voter, now) {
-                signers.push(signer);
-                continue;
-            }
-            let (token, session) = (voter.token, voter.session);
-            let path = format!("members/{token}/evidence?session_key=0x{session}");
-            let body = transport.fetch(node, &path, DOCUMENT_MAX).await;
-            // The node may not have verified this signer yet.
-            let body = body.map_err(|why| match why {
-                Error::Refused(why) => Error::Unavailable(why),
-                other => other,
-            })?;
-            let config = &transport.config_for(&body, now).await?;
-            signers.push(self.admit(&body, voter, config, now)?);
+            signers.push(match self.cached(voter, now) {
+                Some(signer) => signer,
+                None => self.appraise(voter, transport, node, now).await?,
+            });
         }
         let count = count_signers(&signers, voters.len(), &config.policy, config.signer_quorum);
         if count.has_quorum == Some(false) {
@@ -61,6 +70,18 @@ impl Signers {
                 "two of its signers run in one virtual machine".to_owned(),
             )),
         }
+    }
+
+    async fn appraise(
+        &self,
+        voter: &Voter,
+        transport: &Transport,
+        node: &Node,
+        now: u64,
+    ) -> Result<Signer, Error> {
+        let body = transport.evidence(node, voter.token, voter.session).await?;
+        let config = transport.config_for(&body, now).await?;
+        self.admit(&body, voter, &config, now)
     }
 
     fn admit(
@@ -112,6 +133,6 @@ impl Signers {
     }
 
     fn lock(&self) -> MutexGuard<'_, VecDeque<(Signer, u64)>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.admitted.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

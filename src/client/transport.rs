@@ -2,26 +2,38 @@
 
 mod allowed_hashes;
 mod channel;
+mod connector;
+mod follower;
+mod nodes;
+mod rpc;
 
 pub(crate) use channel::{Channel, Lost};
+pub(crate) use follower::{Follower, Snapshot};
+pub(crate) use nodes::Node;
 
 use crate::config::{Config, Credentials};
 use crate::error::Error;
 use allowed_hashes::AllowedHashes;
-use channel::Dialer;
+use channel::Contract;
+use connector::Connector;
+use nodes::{NODES_MAX, Nodes};
+use reqwest::header::HeaderMap;
 use reqwest::{Method, RequestBuilder, StatusCode, Url};
+use std::collections::BTreeMap;
 use std::net::IpAddr;
-use std::sync::Arc;
-use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 use synod_agent::Agent;
 use synod_attest::Document;
-use synod_proof::{CounterAction, CounterRequest, ProvenOperation, ReadRequest, SignedRead};
-use synod_wire::Address;
-use tokio::sync::Mutex;
+use synod_attest::document::DOCUMENT_MAX;
+use synod_attest::policy::follow::FollowRule;
+use synod_proof::{
+    CounterAction, CounterRequest, ProvenOperation, ReadRequest, SignedRead, VOTERS_MAX,
+};
+use synod_receipt::Signer;
+use synod_wire::{Address, SessionPublic, Token};
 use tokio::time::{Instant, sleep, timeout};
 
-const NODES_MAX: usize = 64;
 /// An answer with the most voters has about 80 kB.
 pub(crate) const ANSWER_MAX: usize = 256 * 1024;
 /// A signed read has up to 4 MiB of keys and values, in hex.
@@ -32,19 +44,27 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(15);
 pub(crate) const PAUSE_MIN: Duration = Duration::from_millis(50);
 pub(crate) const PAUSE_MAX: Duration = Duration::from_secs(2);
+/// Names the voters whose signatures the client does not count.
+const SKIP_HEADER: &str = "synod-skip-signers";
+const SKIP_LIFETIME: Duration = Duration::from_secs(600);
 
 pub(crate) struct Transport {
-    http: reqwest::Client,
-    /// Without a trailing slash.
-    nodes: Vec<String>,
-    dialer: Arc<Dialer>,
-    /// The attested connection to each node.
-    channels: Vec<Mutex<Option<Arc<Channel>>>>,
-    /// The node that answered last.
-    preferred: AtomicUsize,
-    token: Option<String>,
+    connector: Mutex<Arc<Connector>>,
+    contract: Contract,
+    credentials: Credentials,
+    nodes: Nodes,
+    /// The snapshot of the contract from which the voters' addresses were taken.
+    applied: Mutex<Option<Arc<Snapshot>>>,
+    /// The contract's KMS root when the certificate was issued.
+    certificate_root: Mutex<Option<Address>>,
+    /// Since when each voter is named in [`SKIP_HEADER`]. It holds at most [`VOTERS_MAX`].
+    skipped: Mutex<BTreeMap<Token, Instant>>,
     timeout: Duration,
     pub app: Option<Address>,
+}
+
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 impl Transport {
@@ -56,79 +76,156 @@ impl Transport {
         }
         let check = |node: &String| node_url(node, &credentials, config.tls_ca.is_some());
         let nodes = config.nodes.iter().map(check).collect::<Result<_, _>>()?;
-        let (app, certificate, token) = match credentials {
-            Credentials::Agent(socket) => {
-                let agent = Agent::new(&socket)?;
-                let app = Address(agent.info().await?.app_id);
-                (
-                    Some(app),
-                    Some(agent.client_certificate("synod-client").await?),
-                    None,
-                )
-            }
-            Credentials::Token(token) => (None, None, Some(token)),
-            Credentials::Anonymous => (None, None, None),
+        let app = match &credentials {
+            Credentials::Agent(socket) => Some(Address(Agent::new(socket)?.info().await?.app_id)),
+            Credentials::Token(_) | Credentials::Anonymous => None,
         };
-        let tls =
-            crate::tls::config(config.tls_ca.as_deref(), certificate.as_ref()).map_err(no_tls)?;
+        let contract = contract(config)?;
+        let connector = Connector::new(config, &credentials, contract.clone()).await?;
         Ok(Self {
-            http: http_client(tls.clone())?,
-            dialer: Arc::new(dialer(config, tls, token.as_deref())?),
-            channels: config.nodes.iter().map(|_| Mutex::default()).collect(),
-            nodes,
-            preferred: AtomicUsize::new(0),
-            token,
+            connector: Mutex::new(Arc::new(connector)),
+            contract,
+            credentials,
+            nodes: Nodes::new(nodes),
+            applied: Mutex::default(),
+            certificate_root: Mutex::default(),
+            skipped: Mutex::default(),
             timeout: config.timeout,
             app,
         })
     }
 
+    fn connector(&self) -> Arc<Connector> {
+        Arc::clone(&lock(&self.connector))
+    }
+
+    pub(crate) fn follower(&self) -> Option<&Follower> {
+        match &self.contract {
+            Contract::Cluster(follower) => Some(follower),
+            Contract::Nothing | Contract::Hashes(_) => None,
+        }
+    }
+
     /// The attested connection to a node. It is opened if there is none.
-    pub(crate) async fn channel(&self, node: usize) -> Result<Arc<Channel>, Error> {
-        let mut slot = self.channels[node].lock().await;
+    pub(crate) async fn channel(&self, node: &Node) -> Result<Arc<Channel>, Error> {
+        let mut slot = node.channel.lock().await;
         let channel = match slot.take().filter(|it| it.is_open()) {
             Some(channel) => channel,
-            None => Arc::new(Channel::open(&self.nodes[node], &self.dialer).await?),
+            None => Arc::new(Channel::open(&node.url, &self.connector().dialer).await?),
         };
         Ok(Arc::clone(slot.insert(channel)))
     }
 
     /// The configuration with which to verify this evidence. Its policy includes what the contract allows.
     pub(crate) async fn config_for(&self, evidence: &[u8], now: u64) -> Result<Config, Error> {
-        let mut config = self.dialer.config.clone();
-        if let Some(hashes) = &self.dialer.hashes
+        let dialer = Arc::clone(&self.connector().dialer);
+        let mut config = dialer.config.clone();
+        if config.follow_contract.is_some()
             && let Ok(document) = Document::parse(evidence)
         {
-            config.policy = hashes.policy_for(&document, now).await?;
+            config.policy = dialer.policy_for(&document, now).await?;
         }
         Ok(config)
     }
 
     /// Makes the next [`Self::retry`] start with this node.
-    pub(crate) fn prefer(&self, node: usize) {
-        self.preferred
-            .store(node % self.nodes.len(), Ordering::Relaxed);
+    pub(crate) fn prefer(&self, node: &Arc<Node>) {
+        self.nodes.prefer(node);
+    }
+
+    /// Makes the next [`Self::retry`] start after this node.
+    pub(crate) fn prefer_next(&self, node: &Arc<Node>) {
+        self.nodes.prefer_next(node);
+    }
+
+    /// Asks the nodes for other signatures in place of these voters'. Returns whether one of them is new.
+    pub(crate) fn skip(&self, tokens: impl Iterator<Item = Token>) -> bool {
+        let mut skipped = lock(&self.skipped);
+        let before = skipped.len();
+        for token in tokens.take(VOTERS_MAX.saturating_sub(before)) {
+            skipped.insert(token, Instant::now());
+        }
+        skipped.len() > before
+    }
+
+    pub(crate) fn skips(&self, token: Token) -> bool {
+        lock(&self.skipped).contains_key(&token)
+    }
+
+    pub(crate) fn stop_skipping(&self, signers: &[Signer]) {
+        lock(&self.skipped).retain(|token, _| signers.iter().all(|it| it.token != *token));
+    }
+
+    /// The headers of a request for a signed answer.
+    pub(crate) fn headers(&self) -> HeaderMap {
+        let (mut skipped, mut headers) = (lock(&self.skipped), HeaderMap::new());
+        skipped.retain(|_, since| since.elapsed() < SKIP_LIFETIME);
+        for token in skipped.keys() {
+            headers.append(SKIP_HEADER, token.0.into());
+        }
+        headers
+    }
+
+    /// Takes the voters' addresses from the contract. After a key rotation the nodes refuse the old certificate, so it
+    /// asks the guest agent for another.
+    async fn follow(&self, follower: &Follower) -> Result<(), Error> {
+        let snapshot = match follower.latest() {
+            Some(snapshot) => snapshot,
+            None => follower.read_again().await?,
+        };
+        let before = lock(&self.applied).replace(Arc::clone(&snapshot));
+        if before.is_some_and(|it| Arc::ptr_eq(&it, &snapshot)) {
+            return Ok(());
+        }
+        let dialer = Arc::clone(&self.connector().dialer);
+        let config = &dialer.config;
+        // A token goes only to an address that the caller has given, or to a certificate of its CA.
+        if config.tls_ca.is_some() || !matches!(self.credentials, Credentials::Token(_)) {
+            let offset = config.follow_contract.as_ref();
+            let offset = offset.map_or(0, |it| it.api_port_offset);
+            let urls = snapshot.endpoints.iter();
+            self.nodes
+                .set_voters(urls.filter_map(|it| nodes::api_url(it, offset)));
+        }
+        let root = *lock(&self.certificate_root).get_or_insert(snapshot.kms_root);
+        // The nodes may still take the old certificate, so a failure only waits for the next snapshot.
+        if root != snapshot.kms_root
+            && let Ok(new) = Connector::new(config, &self.credentials, self.contract.clone()).await
+        {
+            *lock(&self.connector) = Arc::new(new);
+            *lock(&self.certificate_root) = Some(snapshot.kms_root);
+        }
+        Ok(())
     }
 
     /// Tries the nodes in turn until an attempt succeeds, the time is up, or every node has failed for good.
     pub(crate) async fn retry<T, F: Future<Output = Result<T, Error>>>(
         &self,
-        attempt: impl Fn(usize) -> F,
+        attempt: impl Fn(Arc<Node>) -> F,
     ) -> Result<T, Error> {
-        let (started, count) = (Instant::now(), self.nodes.len());
+        let started = Instant::now();
         let left = || self.timeout.saturating_sub(started.elapsed());
         let mut pause = PAUSE_MIN;
         let mut failure = Error::Unavailable("no node answered in time".to_owned());
-        loop {
-            let first = self.preferred.load(Ordering::Relaxed);
-            let mut may_pass = false;
-            for node in (first..count).chain(0..first) {
+        while !left().is_zero() {
+            let followed = match self.follower() {
+                Some(follower) => Box::pin(self.follow(follower)).await,
+                None => Ok(()),
+            };
+            let (nodes, mut may_pass) = match followed {
+                Ok(()) => (self.nodes.in_order(), false),
+                Err(why) => {
+                    failure = why;
+                    (Vec::new(), true)
+                }
+            };
+            for node in nodes {
                 if left().is_zero() {
                     return Err(failure);
                 }
-                match timeout(left().min(ATTEMPT_TIMEOUT), attempt(node)).await {
+                match timeout(left().min(ATTEMPT_TIMEOUT), attempt(Arc::clone(&node))).await {
                     Ok(Ok(value)) => {
-                        self.preferred.store(node, Ordering::Relaxed);
+                        self.nodes.prefer(&node);
                         return Ok(value);
                     }
                     Ok(Err(why)) => {
@@ -141,17 +238,38 @@ impl Transport {
                     Err(_) => may_pass = true,
                 }
             }
+            // The voters may have moved.
+            if let Some(follower) = self.follower() {
+                follower.wake();
+            }
             if !may_pass {
-                return Err(failure);
+                break;
             }
             sleep(pause.min(left())).await;
             pause = PAUSE_MAX.min(2 * pause);
         }
+        Err(failure)
+    }
+
+    /// The evidence of one boot of a member.
+    pub(crate) async fn evidence(
+        &self,
+        node: &Node,
+        token: Token,
+        session: SessionPublic,
+    ) -> Result<Vec<u8>, Error> {
+        let path = format!("members/{token}/evidence?session_key=0x{session}");
+        // The node may not have verified this member yet.
+        let body = self.fetch(node, &path, DOCUMENT_MAX).await;
+        body.map_err(|why| match why {
+            Error::Refused(why) => Error::Unavailable(why),
+            other => other,
+        })
     }
 
     pub(crate) async fn read(
         &self,
-        node: usize,
+        node: &Node,
         request: &ReadRequest,
     ) -> Result<SignedRead, Error> {
         let http = self.request(node, Method::POST, "reads").json(request);
@@ -161,7 +279,7 @@ impl Transport {
 
     pub(crate) async fn ask(
         &self,
-        node: usize,
+        node: &Node,
         request: &CounterRequest,
     ) -> Result<ProvenOperation, Error> {
         let path = format!("counters/{}", request.name);
@@ -183,7 +301,7 @@ impl Transport {
 
     pub(crate) async fn fetch(
         &self,
-        node: usize,
+        node: &Node,
         path: &str,
         len_max: usize,
     ) -> Result<Vec<u8>, Error> {
@@ -194,25 +312,25 @@ impl Transport {
         }
     }
 
-    fn request(&self, node: usize, method: Method, path: &str) -> RequestBuilder {
-        let request = self
-            .http
-            .request(method, format!("{}/{path}", self.nodes[node]));
-        match &self.token {
-            Some(token) => request.bearer_auth(token),
-            None => request,
+    fn request(&self, node: &Node, method: Method, path: &str) -> RequestBuilder {
+        let url = format!("{}/{path}", node.url);
+        let request = self.connector().http.request(method, url);
+        let request = request.headers(self.headers());
+        match &self.credentials {
+            Credentials::Token(token) => request.bearer_auth(token),
+            Credentials::Agent(_) | Credentials::Anonymous => request,
         }
     }
 
     async fn send(
         &self,
-        node: usize,
+        node: &Node,
         request: RequestBuilder,
         len_max: usize,
     ) -> Result<(StatusCode, Vec<u8>), Error> {
-        let url = &self.nodes[node];
+        let url = &node.url;
         let unavailable = |why: reqwest::Error| Error::Unavailable(cause(url, &why));
-        if self.dialer.config.attested_tls {
+        if self.connector().dialer.config.attested_tls {
             let request = request
                 .build()
                 .and_then(TryInto::try_into)
@@ -234,8 +352,8 @@ impl Transport {
         Ok((response.status(), body))
     }
 
-    fn problem(&self, node: usize, status: StatusCode, body: &[u8]) -> Error {
-        problem(&self.nodes[node], status, body)
+    fn problem(&self, node: &Node, status: StatusCode, body: &[u8]) -> Error {
+        problem(&node.url, status, body)
     }
 }
 
@@ -261,41 +379,19 @@ pub(crate) fn cause(url: &str, why: &(dyn std::error::Error + 'static)) -> Strin
     )
 }
 
-fn no_tls(why: impl std::fmt::Display) -> Error {
-    Error::Invalid(format!("cannot set up TLS: {why}"))
-}
-
-fn dialer(
-    config: &Config,
-    mut tls: rustls::ClientConfig,
-    token: Option<&str>,
-) -> Result<Dialer, Error> {
-    tls.alpn_protocols = vec![b"h2".to_vec()];
-    // Each connection proves its key anew.
-    tls.resumption = rustls::client::Resumption::disabled();
-    let hashes = config
-        .follow_contract
-        .as_ref()
-        .map(|it| AllowedHashes::new(config, it));
-    let bearer = token
-        .map(|token| format!("Bearer {token}").parse())
-        .transpose();
-    Ok(Dialer {
-        tls: Arc::new(tls).into(),
-        config: config.clone(),
-        hashes: hashes.transpose()?,
-        bearer: bearer
-            .map_err(|_| Error::Invalid("the token has control characters".to_owned()))?,
+fn contract(config: &Config) -> Result<Contract, Error> {
+    let Some(follow) = &config.follow_contract else {
+        return Ok(Contract::Nothing);
+    };
+    let (policy, delay) = (config.policy.clone(), follow.rule);
+    let settings = rpc::settings(config, follow)?;
+    Ok(match follow.from_block {
+        None => Contract::Hashes(Arc::new(AllowedHashes::new(policy, delay, settings))),
+        Some(from_block) => {
+            let rule = FollowRule { delay, from_block };
+            Contract::Cluster(Arc::new(Follower::start(policy, rule, settings)))
+        }
     })
-}
-
-fn http_client(tls: rustls::ClientConfig) -> Result<reqwest::Client, Error> {
-    let builder = reqwest::Client::builder()
-        .tls_backend_preconfigured(tls)
-        .no_proxy()
-        .redirect(reqwest::redirect::Policy::none())
-        .connect_timeout(CONNECT_TIMEOUT);
-    builder.build().map_err(no_tls)
 }
 
 fn node_url(text: &str, credentials: &Credentials, has_ca: bool) -> Result<String, Error> {

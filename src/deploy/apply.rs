@@ -10,7 +10,7 @@ use super::payer::{Payer, Transaction};
 use super::plan::{Step, Tcb};
 use super::provider::VARIABLES;
 use super::wait::{Paused, until};
-use super::{clients, nodes, quotas, receipts, release};
+use super::{clients, following, nodes, quotas, receipts, release};
 use anyhow::{Context, Result, ensure};
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -87,6 +87,7 @@ impl Run<'_> {
             Step::DeployContract => return self.deploy_contract().await,
             Step::DeployAnchor => return self.deploy_anchor().await,
             Step::AwaitDelay => return self.await_delay().await,
+            Step::AwaitClients => return self.await_clients().await,
             Step::AwaitKms => return self.await_kms_for_all().await,
             Step::AwaitRefunds => return self.await_refunds().await,
             Step::Create(node) => return self.create(node).await,
@@ -393,6 +394,9 @@ impl Run<'_> {
         for &node in spec.nodes.keys() {
             self.join(node).await?;
         }
+        let block = self.cluster.chain()?.head().await?.number;
+        let record = following::next(self.cluster.journal.following, spec.delay_s, block);
+        self.cluster.journal.following = following::is_wanted(&self.cluster).then_some(record);
         let kms_id = hex::encode(&self.cluster.kms.id);
         self.cluster.journal.served = Some(Served {
             kms_id,

@@ -2,7 +2,7 @@
 
 use super::cluster::Cluster;
 use super::file::Kind;
-use super::{nodes, release};
+use super::{following, nodes, release};
 use anyhow::{Context, Result};
 use std::collections::BTreeSet;
 use synod_chain::pinned::Entry;
@@ -54,8 +54,12 @@ pub(super) fn write_all(cluster: &mut Cluster<'_>) -> Result<()> {
     let endpoints = Vec::from_iter(endpoints.map(with_port)).join(",");
     folder.write("endpoints", &format!("{endpoints}\n"))?;
     let (dir, contract) = (folder.path.display(), cluster.release()?.contract);
+    let policy = match cluster.journal.following {
+        Some(record) => following::write(cluster, record)?,
+        None => format!("--policy {dir}/policy.toml"),
+    };
     let mut flags = format!(
-        "--node {endpoints} --chain-id {} --contract {contract} --policy {dir}/policy.toml",
+        "--node {endpoints} --chain-id {} --contract {contract} {policy}",
         spec.chain_id
     );
     if spec.nodes.len() == 1 {

@@ -1,8 +1,10 @@
 //! The deployment file, which describes the cluster that the owner wants.
 
+mod clients;
 mod fund;
 mod section;
 
+pub(super) use clients::Clients;
 pub(super) use fund::{FUND_DEFAULT_WEI, Fund};
 pub(super) use section::Setting;
 
@@ -56,6 +58,7 @@ pub(super) struct Spec {
     pub cleanup_script: Option<Hash>,
     pub webhook: String,
     pub delay_s: u32,
+    pub clients: Option<Clients>,
     pub fund: Fund,
     /// What an adoption fills a wallet up to, once the chain's fees are known.
     pub fund_wei: u128,
@@ -183,6 +186,7 @@ fn read(mut top: Section<'_>, provider: Kind) -> Spec {
             .map(String::from)
             .unwrap_or_default(),
         delay_s: top.optional("delay", delay).unwrap_or(DAY_S),
+        clients: top.optional("clients", Clients::parse),
         fund: top.optional("fund", Fund::parse).unwrap_or_default(),
         apps: top.optional("apps", apps).unwrap_or_default(),
         settings: [top.settings("options"), top.settings("policy")].concat(),

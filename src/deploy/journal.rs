@@ -104,6 +104,9 @@ pub(super) struct Journal {
     /// A transaction may have let the KMS release keys at any TCB status.
     #[serde(default)]
     pub has_relaxed_tcb: bool,
+    /// Set while `guard.flags` names a policy that follows the contract.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub following: Option<Following>,
     /// Set while the cluster changes its quotas by signed request.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub quotas: Option<QuotaRecord>,
@@ -115,6 +118,15 @@ pub(super) struct QuotaRecord {
     pub compose: BTreeMap<String, serde_json::Value>,
     /// The quotas that the deployment file has named since the last request.
     pub named: BTreeSet<String>,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct Following {
+    pub delay_s: u32,
+    pub from_block: u64,
+    /// These two bound every such policy that an application may still have.
+    pub longest_delay_s: u32,
+    pub first_block: u64,
 }
 
 #[derive(Clone, Serialize, Deserialize)]

@@ -12,6 +12,7 @@ mod apply;
 mod clients;
 mod cluster;
 mod file;
+mod following;
 mod funding;
 mod journal;
 mod keys;
@@ -276,9 +277,10 @@ fn report(cluster: &Cluster<'_>) -> Result<()> {
         Kind::Dstack | Kind::Phala => "VERIFIED",
     };
     owner::report(&format!(
-        "\nThe cluster is {verdict}.\ncontract   {}\nendpoints  {}clients    policy.toml, ca.pem, guard.flags and api-token in {dir}/\nreceipts   verify them with {dir}/receipts.toml",
+        "\nThe cluster is {verdict}.\ncontract   {}\nendpoints  {}clients    {}policy.toml, ca.pem, guard.flags and api-token in {dir}/\nreceipts   verify them with {dir}/receipts.toml",
         cluster.release()?.contract,
         folder.read("endpoints")?.unwrap_or_default(),
+        cluster.journal.following.map_or("", |_| "follow.toml, "),
         dir = folder.path.display()
     ));
     Ok(())
@@ -294,6 +296,8 @@ async fn observe(
         cluster.give_up(name)?;
     }
     let mut facts = cluster.observe(at).await?;
+    facts.has_followers = following::handed_out(cluster).is_some();
+    facts.lost_hosts = following::lost_hosts(cluster).await;
     for node in &options.readopt {
         let missing = || format!("--readopt: the file has no [node.{node}]");
         facts

@@ -47,6 +47,10 @@ pub(super) struct Facts {
     /// The nodes last served under other keys of the KMS.
     pub kms_changed: bool,
     pub nodes: BTreeMap<u64, NodeFacts>,
+    /// Applications may have a policy that follows the contract.
+    pub has_followers: bool,
+    /// The nodes that last served on a host that the file no longer names, and do not serve now.
+    pub lost_hosts: usize,
     /// CVMs that the file no longer describes.
     pub retired: Vec<String>,
     /// Applications that the owner has admitted or removed. It is empty while no leader answers.
@@ -106,6 +110,7 @@ pub(super) enum Step {
     Allow(Entry),
     SetTcbRule(Tcb),
     AwaitDelay,
+    AwaitClients,
     AwaitKms,
     ProposeRoot,
     AcceptRoot,
@@ -145,6 +150,7 @@ pub(super) fn plan(spec: &Spec, facts: &Facts, restarts: Restarts) -> Result<Vec
     if facts.nodes.values().any(|it| !it.is_current) {
         steps.push(Step::AwaitDelay);
     }
+    steps.extend(awaits_clients(facts).then_some(Step::AwaitClients));
     // This wait is long, so it comes before a rotation stops the nodes.
     let boots = facts
         .nodes
@@ -176,6 +182,15 @@ pub(super) fn plan(spec: &Spec, facts: &Facts, restarts: Restarts) -> Result<Vec
     );
     steps.extend(facts.retired.iter().cloned().map(Step::Delete));
     Ok(steps)
+}
+
+/// A following client does not count a new processor until its delay ends. A node on it would take the place of one that
+/// counts, or raise the majority. Only the successor of a lost host does neither, and the cluster needs it at once.
+fn awaits_clients(facts: &Facts) -> bool {
+    let newcomers = facts.nodes.iter().filter(|(node, it)| {
+        it.is_replacement || !it.is_adopted && !facts.served_gateways.contains_key(*node)
+    });
+    facts.has_followers && newcomers.count() > facts.lost_hosts
 }
 
 /// A restarted node applies its new delay to the hashes that its peers still run, so those must be this old first.
@@ -314,6 +329,7 @@ impl Step {
             | Self::SetQuotas(_)
             | Self::Admit(_) => 0,
             Self::AwaitDelay
+            | Self::AwaitClients
             | Self::AwaitKms
             | Self::AwaitRefunds
             | Self::AwaitQuorum(_)
@@ -339,6 +355,10 @@ impl Step {
             Self::AllowCompose => "allow the compose file".to_owned(),
             Self::Allow(entry) => format!("allow {}", named(entry)),
             Self::AwaitDelay => "wait for the upgrade delay, if one applies".to_owned(),
+            Self::AwaitClients => {
+                "wait until following clients accept the new processors, which takes the upgrade delay"
+                    .to_owned()
+            }
             Self::SetTcbRule(Tcb::Any) => "let the KMS release keys at ANY TCB status".to_owned(),
             Self::SetTcbRule(Tcb::UpToDate) => {
                 "let the KMS release keys only to hosts with an up-to-date TCB".to_owned()

@@ -16,7 +16,7 @@ const RESERVED: &str = "chain-id contract anchor-contract rpc-hosts data-dir dst
 
 /// Keys of the deployment file that land in its last table if somebody appends them.
 const TOP_KEYS: &str =
-    "image os-image delay fund apps vcpus memory disk instance-type tcb-grace compose-keys";
+    "image os-image delay clients fund apps vcpus memory disk instance-type tcb-grace compose-keys";
 
 /// In the order of `allowed_envs`. With another order, the providers' CLIs rewrite the compose file.
 const VARIABLES: [&str; 5] = [

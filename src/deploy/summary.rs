@@ -2,6 +2,7 @@
 
 use super::cluster::Cluster;
 use super::file::{Kind, Spec};
+use super::following;
 use super::funding::{self, Upkeep};
 use super::plan::{self, Facts, Step, Tcb};
 use anyhow::Result;
@@ -91,6 +92,9 @@ pub(super) fn show(
     }
     if steps.iter().any(|it| matches!(it, Step::Mint(_))) {
         say!("voters     {}\n           {VOTERS}", spec.nodes.len());
+    }
+    for line in following::describe(cluster)? {
+        say!("{line}");
     }
     let created = steps
         .iter()

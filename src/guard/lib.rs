@@ -14,6 +14,7 @@ mod digest;
 mod failure;
 mod keyboard;
 mod note;
+mod notices;
 mod options;
 mod program;
 pub mod replicated;
@@ -109,9 +110,7 @@ impl<'a> Guard<'a> {
         let client = Client::connect(options.config.clone(), credentials).await?;
         let epoch = client.key_epoch().unwrap_or(KeyEpoch::V0);
         let key = client.key(KEY_DOMAIN, epoch).await?;
-        if options.config.policy.insecure_simulator_root.is_some() {
-            say("warning: the policy accepts a SIMULATED cluster, which protects nothing");
-        }
+        notices::of(&options.config).for_each(say);
         Ok(Self {
             options,
             client,

@@ -28,6 +28,8 @@ def _guestbook(site: Site, machine: Machine, images: Images, policy: str, nodes:
         "REGISTRY/guestbook@sha256:DIGEST": images.example("guestbook", policy),
         "CHAIN_ID": str(site.chain.id),
         "CONTRACT": f"0x{site.fleet.cvms[0].config.app}",
+        # A bridged container cannot reach the chain, so it gets the pinned policy.
+        " --rpc-hosts RPC_HOSTS": "",
         "OWNER": chain.OWNER,
         # The default lease can run out while the emulated processor is busy.
         "COLD_STARTS": "0 --lease 30s",
@@ -47,7 +49,7 @@ def _signer(site: Site, machine: Machine, images: Images, policy: str, nodes: st
         "CONTRACT-ADDRESS": f"0x{site.fleet.cvms[0].config.app}",
         "HOSTS-OF-YOUR-ENDPOINTS": "127.0.0.1",
         "COLD-STARTS-IN-STATUS": "0",
-        "POLICY-THAT-VERIFIES-THE-NODES": policy.strip().replace("\n", "\n      "),
+        "FOLLOW-TOML-OF-THE-CLUSTER": (site.folder / "deploy/follow.toml").read_text().strip().replace("\n", "\n      "),
     }
     text = _filled_in("signer", {f"REPLACE-WITH-THE-{name}": it for name, it in values.items()})
     rpc = f"127.0.0.1:{chain.PORT}"

@@ -41,6 +41,16 @@ impl std::fmt::Display for ListedHash {
     }
 }
 
+/// An entry of any of the contract's lists. Only a client that follows the cluster delays devices.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[doc(hidden)]
+pub enum Listed {
+    /// A compose file or an image.
+    Hash(ListedHash),
+    /// SHA-256 of a processor's PPID.
+    Device([u8; 32]),
+}
+
 /// What the contract's events prove about a hash. Whether it is on the list is a separate question.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
@@ -76,7 +86,7 @@ pub struct HashHistory {
     block_time: u64,
     unread_until: Option<u64>,
     /// The times of the addition and of the end of its delay. `None` is a removal.
-    latest: BTreeMap<ListedHash, Option<(u64, u64)>>,
+    latest: BTreeMap<Listed, Option<(u64, u64)>>,
 }
 
 impl HashHistory {
@@ -97,17 +107,27 @@ impl HashHistory {
     /// nodes should decide alike.
     pub fn added(&mut self, hash: ListedHash, time: u64, contract_from: u64) {
         let effective_at = time.saturating_add(self.rule.delay_s).max(contract_from);
-        self.latest.insert(hash, Some((time, effective_at)));
+        self.set(Listed::Hash(hash), Some((time, effective_at)));
     }
 
     /// Records a removal.
     pub fn removed(&mut self, hash: ListedHash) {
-        self.latest.insert(hash, None);
+        self.set(Listed::Hash(hash), None);
+    }
+
+    pub(super) fn set(&mut self, entry: Listed, times: Option<(u64, u64)>) {
+        self.latest.insert(entry, times);
     }
 
     /// What is known about this hash.
     pub fn age(&self, hash: ListedHash) -> HashAge {
-        match (self.latest.get(&hash), self.unread_until) {
+        self.age_of(Listed::Hash(hash))
+    }
+
+    /// What is known about this entry.
+    #[doc(hidden)]
+    pub fn age_of(&self, entry: Listed) -> HashAge {
+        match (self.latest.get(&entry), self.unread_until) {
             (Some(&Some((added_at, effective_at))), _) if effective_at <= self.block_time => {
                 HashAge::Matured {
                     added_at,
@@ -129,7 +149,10 @@ impl HashHistory {
 
     /// Every hash that has an event.
     pub fn hashes(&self) -> impl Iterator<Item = ListedHash> {
-        self.latest.keys().copied()
+        self.latest.keys().filter_map(|entry| match entry {
+            Listed::Hash(hash) => Some(*hash),
+            Listed::Device(_) => None,
+        })
     }
 
     /// The earliest block time at which the age of some hash changes without a new event.

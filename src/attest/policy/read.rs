@@ -36,6 +36,9 @@ const FIELDS: [(&str, Setter); 16] = [
 // These keys are not fields of `Policy`.
 const CONTRACT_DELAY: &str = "contract_delay_s";
 const SIGNER_QUORUM: &str = "signer_quorum";
+const FOLLOW: &str = "follow_from_block";
+const ONLY_FOLLOWERS: &str = "follow_from_block works only in guard and the sidecar. Use a policy that lists its \
+    hashes, such as the policy.toml of `synod deploy`";
 
 const REGISTERS: [&str; 4] = ["mrtd", "rtmr0", "rtmr1", "rtmr2"];
 
@@ -43,11 +46,13 @@ const REGISTERS: [&str; 4] = ["mrtd", "rtmr0", "rtmr1", "rtmr2"];
 pub(super) struct Parsed {
     pub(super) node: NodePolicy,
     signer_quorum: Option<usize>,
+    pub(super) follow_from_block: Option<u64>,
 }
 
 impl Parsed {
     pub(super) fn for_node(self) -> Result<NodePolicy, PolicyRefused> {
         match self.signer_quorum {
+            _ if self.follow_from_block.is_some() => Err(PolicyRefused::Toml(ONLY_FOLLOWERS.into())),
             None => Ok(self.node),
             Some(_) => Err(PolicyRefused::Toml(
                 "signer_quorum works only in a client. Remove it from a node's policy; in Rust, read the file with \
@@ -58,6 +63,9 @@ impl Parsed {
     }
 
     pub(super) fn for_client(self) -> Result<ClientPolicy, PolicyRefused> {
+        if self.follow_from_block.is_some() {
+            return Err(PolicyRefused::Toml(ONLY_FOLLOWERS.into()));
+        }
         let (policy, signer_quorum) = (self.node.without_chain()?, self.signer_quorum);
         let listed = BTreeSet::from_iter(&policy.ppid_hashes).len();
         if let Some(quorum) = signer_quorum.filter(|quorum| (1..*quorum).contains(&listed)) {
@@ -97,7 +105,7 @@ pub(super) fn policy<'a>(
 ) -> Result<Parsed, PolicyRefused> {
     let names = names();
     let (mut policy, mut contract, mut signer_quorum) = (Policy::default(), None, None);
-    let mut seen = BTreeSet::new();
+    let (mut seen, mut follow_from_block) = (BTreeSet::new(), None);
     for (key, value) in entries {
         let index = find(key, &names, &mut seen).map_err(PolicyRefused::Toml)?;
         let set = match FIELDS.get(index) {
@@ -105,6 +113,7 @@ pub(super) fn policy<'a>(
             None if names[index] == SIGNER_QUORUM => {
                 quorum(value).map(|it| signer_quorum = Some(it))
             }
+            None if names[index] == FOLLOW => integer(value).map(|it| follow_from_block = Some(it)),
             None => contract_rule(value).map(|rule| contract = Some(rule)),
         };
         set.map_err(|why| PolicyRefused::Toml(format!("{}: {why}", names[index])))?;
@@ -116,12 +125,15 @@ pub(super) fn policy<'a>(
     Ok(Parsed {
         node,
         signer_quorum,
+        follow_from_block,
     })
 }
 
 fn names() -> Vec<&'static str> {
     let fields = FIELDS.iter().map(|(name, _)| *name);
-    fields.chain([CONTRACT_DELAY, SIGNER_QUORUM]).collect()
+    fields
+        .chain([CONTRACT_DELAY, SIGNER_QUORUM, FOLLOW])
+        .collect()
 }
 
 fn quorum(value: &Value) -> Result<usize, String> {
@@ -279,9 +291,12 @@ fn boolean(value: &Value) -> Result<bool, String> {
     synod_input::boolean(&scalar(value)?).map_err(|why| why.to_string())
 }
 
+fn integer(value: &Value) -> Result<u64, String> {
+    synod_input::integer(&scalar(value)?).map_err(|why| why.to_string())
+}
+
 fn number(value: &Value) -> Result<u32, String> {
-    let number = synod_input::integer(&scalar(value)?).map_err(|why| why.to_string())?;
-    u32::try_from(number).map_err(|_| format!("the largest value is {}", u32::MAX))
+    u32::try_from(integer(value)?).map_err(|_| format!("the largest value is {}", u32::MAX))
 }
 
 fn seconds(value: &Value) -> Result<u64, String> {

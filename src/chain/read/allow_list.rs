@@ -67,6 +67,8 @@ pub struct ListEvent {
     pub change: ListChange,
     /// For a recent addition, the time from which `isAppAllowed` accepts it. Otherwise 0.
     pub contract_from: u64,
+    /// The device that the event names, and whether it adds it.
+    pub(super) device: Option<(Hash, bool)>,
 }
 
 /// The delay that the contract applies in `isAppAllowed`.
@@ -414,6 +416,11 @@ impl Chain {
         let event = Event::decode_log(&log.to_log());
         let event = event.map_err(|why| self.nonsense(GET_LOGS, why.to_string()))?;
         let hash = convert::hash;
+        let device = match &event.data {
+            Event::DeviceAdded(it) => Some((hash(it.deviceId), true)),
+            Event::DeviceRemoved(it) => Some((hash(it.deviceId), false)),
+            _ => None,
+        };
         let change = match event.data {
             Event::ComposeHashAdded(it) => ListChange::Added(List::Compose, hash(it.composeHash)),
             Event::ComposeHashRemoved(it) => {
@@ -427,6 +434,7 @@ impl Chain {
             block,
             change,
             contract_from: 0,
+            device,
         })
     }
 

@@ -5,9 +5,8 @@ use crate::args::{all, flag};
 use anyhow::{Context, anyhow, ensure};
 use clap::{Arg, ArgAction, ArgMatches};
 use std::path::PathBuf;
-use synod_client::{
-    Address, ClientPolicy, Config, ContractRule, FollowContract, Hash, KeyEpoch, Term,
-};
+use synod_attest::policy::follow;
+use synod_client::{Address, Config, ContractRule, FollowContract, Hash, KeyEpoch, Term};
 use synod_command::parse::{address_or_warn, fixed, warn_of_checksums, with_scheme};
 use synod_input::{duration, integer};
 
@@ -66,7 +65,7 @@ pub(crate) fn options() -> impl Iterator<Item = Arg> {
 }
 
 /// For a policy with `contract_delay_s`.
-fn chain_options() -> [Arg; 3] {
+fn chain_options() -> [Arg; 5] {
     [
         flag(
             "rpc",
@@ -87,6 +86,20 @@ fn chain_options() -> [Arg; 3] {
         )
         .value_parser(integer)
         .requires("rpc-hosts"),
+        path(
+            "rpc-ca",
+            "FILE",
+            "Root certificates (PEM) for the RPC endpoints, instead of the public ones",
+        )
+        .requires("rpc-hosts"),
+        flag(
+            "api-port-offset",
+            "NUMBER",
+            "With follow_from_block in the policy, how far a node's API port is above its link port",
+        )
+        .value_parser(clap::value_parser!(i32).range(-65_535..=65_535))
+        .allow_negative_numbers(true)
+        .default_value("2080"),
     ]
 }
 
@@ -96,11 +109,13 @@ pub(crate) fn config(args: &ArgMatches) -> anyhow::Result<Config> {
     let nodes = nodes.map(|node| with_scheme(node, "https")).collect();
     let policy = text(&required::<PathBuf>(args, "policy")?).context("--policy")?;
     warn_of_checksums(&policy);
-    let (policy, rule) = ClientPolicy::with_contract_rule(&policy)
+    let (policy, rule, from_block) = follow::read_policy(&policy)
         .map_err(|why| anyhow!("--policy: {why}. See docs/policy.toml"))?;
     let contract = Address(required(args, "contract")?);
     let mut config = Config::with_policy(nodes, required(args, "chain-id")?, contract, policy);
-    config.follow_contract = follow_contract(args, rule)?;
+    let offset = required(args, "api-port-offset")?;
+    let follow = follow_contract(args, rule)?;
+    config.follow_contract = follow.map(|it| it.with_voters(from_block, offset));
     config.log_id = args.get_one("log-id").copied().map(Hash);
     config.min_signers = required::<u64>(args, "min-signers")?.try_into()?;
     config.accepted_recovery = Term(args.get_one("accept-recovery").copied().unwrap_or(0));
@@ -130,13 +145,22 @@ fn follow_contract(
         return Ok(None);
     };
     ensure!(
-        !rpc.is_empty() && !hosts.is_empty(),
+        !hosts.is_empty(),
         "the policy has contract_delay_s, so it needs the chain. Pass --rpc-hosts and --rpc"
+    );
+    ensure!(
+        !rpc.is_empty(),
+        "no RPC endpoints. Put a URL on each of {} into SYNOD_GUARD_RPC, or for the sidecar SYNOD_SIDECAR_RPC",
+        hosts.join(", ")
     );
     let agree = args
         .get_one::<u64>("rpc-agree")
         .map(|it| usize::try_from(*it))
         .transpose()?;
     let agree = agree.unwrap_or(hosts.len() / 2 + 1);
-    Ok(Some(FollowContract::new(rule, rpc, hosts, agree)))
+    let ca = args.get_one::<PathBuf>("rpc-ca").map(|file| text(file));
+    let ca = ca.transpose().context("--rpc-ca")?;
+    Ok(Some(
+        FollowContract::new(rule, rpc, hosts, agree).with_rpc_ca(ca),
+    ))
 }

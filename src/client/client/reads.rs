@@ -3,6 +3,8 @@
 use super::{Client, Shared, random};
 use crate::answer;
 use crate::error::Error;
+use crate::transport::Node;
+use std::sync::Arc;
 use synod_proof::{ReadRequest, SignedRead};
 use synod_wire::Hash;
 
@@ -23,10 +25,10 @@ impl Client {
             ..
         } = &*self.0;
         let (request, before) = (&request, *self.trust());
-        let attempt = |node| async move {
-            let answer = transport.read(node, request).await?;
+        let attempt = |node: Arc<Node>| async move {
+            let answer = transport.read(&node, request).await?;
             let voters = answer::verify_read(&answer, self.app(), request, config)?;
-            signers.verify(&voters, transport, node, config).await?;
+            signers.verify(&voters, transport, &node, config).await?;
             Ok(answer)
         };
         let answer = Box::pin(transport.retry(attempt)).await?;

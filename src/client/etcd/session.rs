@@ -7,7 +7,8 @@
 use crate::answer;
 use crate::client::{Client, random};
 use crate::error::Error;
-use crate::transport::{ANSWER_MAX, Channel, problem};
+use crate::transport::{ANSWER_MAX, Channel, Node, problem};
+use hyper::HeaderMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
@@ -23,7 +24,7 @@ const HEALTH_TIMEOUT: Duration = Duration::from_secs(5);
 
 pub(super) struct Session {
     pub channel: Arc<Channel>,
-    node: usize,
+    node: Arc<Node>,
     proved_at: Instant,
     is_suspect: AtomicBool,
 }
@@ -77,7 +78,10 @@ impl Sessions {
         }
         let (_, transport, _) = self.client.parts();
         if let Some(last) = self.latest() {
-            transport.prefer(last.node + usize::from(!last.works()));
+            match last.works() {
+                true => transport.prefer(&last.node),
+                false => transport.prefer_next(&last.node),
+            }
         }
         let session = Arc::new(transport.retry(|node| self.probe(node)).await?);
         self.latest.send_replace(Some(Arc::clone(&session)));
@@ -87,7 +91,10 @@ impl Sessions {
     /// A healthy node gets a new probe only when its proof is old, which also moves streams off a removed node.
     pub(super) async fn check(&self) -> Result<Arc<Session>, Error> {
         if let Some(session) = self.latest().filter(|it| it.works()) {
-            let health = session.channel.get("/readyz/linearizable_read", ANSWER_MAX);
+            let health =
+                session
+                    .channel
+                    .get("/readyz/linearizable_read", HeaderMap::new(), ANSWER_MAX);
             match timeout(HEALTH_TIMEOUT, health).await {
                 // A node that is only busy sends 503 without a body, and the application's rate limit can delay it.
                 Ok(Ok((status, body))) if status.is_server_error() && !body.is_empty() => {
@@ -112,16 +119,16 @@ impl Sessions {
         }
     }
 
-    async fn probe(&self, node: usize) -> Result<Session, Error> {
+    async fn probe(&self, node: Arc<Node>) -> Result<Session, Error> {
         let (config, transport, signers) = self.client.parts();
-        let channel = transport.channel(node).await?;
+        let channel = transport.channel(&node).await?;
         let request = CounterRequest::read(self.client.app(), PROBE_COUNTER, random());
         let path = format!("/counters/{PROBE_COUNTER}?nonce={}", request.nonce);
-        let (status, body) = channel.get(&path, ANSWER_MAX).await?;
+        let (status, body) = channel.get(&path, transport.headers(), ANSWER_MAX).await?;
         let answer: ProvenOperation =
             serde_json::from_slice(&body).map_err(|_| problem(channel.url(), status, &body))?;
         let (_, signed_by) = answer::verify(&answer, &request, config)?;
-        signers.verify(&signed_by, transport, node, config).await?;
+        signers.verify(&signed_by, transport, &node, config).await?;
         if !channel.is_among(&answer.signed.voters).await? {
             return Err(Error::Unavailable(format!(
                 "{} is not a voter",

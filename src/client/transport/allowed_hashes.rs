@@ -4,24 +4,18 @@
 //! Evidence that the policy accepts by itself needs no chain.
 
 use super::printable;
-use crate::config::{Config, FollowContract};
 use crate::error::Error;
-use reqwest::Url;
-use std::collections::{BTreeSet, VecDeque};
+use std::collections::VecDeque;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 use synod_attest::contract::{Appraisal, BootInfo, Candidate, ContractRule, Ruling};
 use synod_attest::{Document, Expected, Policy};
 use synod_chain::allow_list::{AllowList, AllowListReader};
-use synod_chain::{Chain, ChainError, ChainSettings, Pace, Roots};
+use synod_chain::{Chain, ChainError, ChainSettings};
 use synod_proof::VOTERS_MAX;
-use synod_receipt::DEVELOPMENT_CHAIN;
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, timeout};
 
-const RPC_TIMEOUT: Duration = Duration::from_secs(10);
-/// The greatest age of the newest block, as in a node.
-const STALE_AFTER: Duration = Duration::from_secs(300);
 /// A verdict that rests on the contract is compared with the latest ruling this often.
 const VERDICT_LIFETIME_S: u64 = 60;
 /// A ruling that admits is read again after this time.
@@ -47,29 +41,15 @@ struct Source {
 }
 
 impl AllowedHashes {
-    pub(crate) fn new(config: &Config, follow: &FollowContract) -> Result<Arc<Self>, Error> {
-        let is_development = config.chain_id == DEVELOPMENT_CHAIN;
-        check_endpoints(follow, config.chain_id).map_err(Error::Invalid)?;
-        let mut policy = config.policy.clone();
+    pub(super) fn new(mut policy: Policy, rule: ContractRule, settings: ChainSettings) -> Self {
         policy.any_age = true;
-        Ok(Arc::new(Self {
+        Self {
             policy,
-            rule: follow.rule,
-            settings: ChainSettings {
-                rpc: follow.rpc.join(","),
-                agree: Some(follow.agree),
-                roots: Roots::default(),
-                contract: config.contract,
-                chain_id: config.chain_id,
-                timeout: RPC_TIMEOUT,
-                pace: Pace {
-                    stale: (!is_development).then_some(STALE_AFTER),
-                    ..Pace::default()
-                },
-            },
+            rule,
+            settings,
             source: Arc::default(),
             rulings: Mutex::default(),
-        }))
+        }
     }
 
     /// The policy with which the caller must verify this document. It lists the document's hashes if the contract
@@ -194,68 +174,5 @@ impl AllowedHashes {
 
     fn lock(&self) -> MutexGuard<'_, VecDeque<(BootInfo, Ruling, Instant)>> {
         self.rulings.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-}
-
-/// The host may choose the URLs, so each needs a pinned host of its own. Errors quote no URL, because it may hold a key.
-fn check_endpoints(follow: &FollowContract, chain_id: u64) -> Result<(), String> {
-    let mut seen = BTreeSet::new();
-    for (number, text) in (1..).zip(&follow.rpc) {
-        let url = Url::parse(text).ok().filter(|_| !text.contains(','));
-        let url = url.filter(|url| {
-            url.scheme() == "https" || url.scheme() == "http" && chain_id == DEVELOPMENT_CHAIN
-        });
-        let Some(host) = url.as_ref().and_then(Url::host_str) else {
-            return Err(format!("RPC endpoint {number} is not an https:// URL"));
-        };
-        if !follow.hosts.iter().any(|it| it.eq_ignore_ascii_case(host)) {
-            return Err(format!(
-                "RPC endpoint {number} is on {host}. Use one of the RPC hosts: {}",
-                follow.hosts.join(", ")
-            ));
-        }
-        if !seen.insert(host.to_owned()) {
-            return Err(format!(
-                "two RPC endpoints are on {host}, so its answer would count twice. Remove one"
-            ));
-        }
-    }
-    match (1..=seen.len()).contains(&follow.agree) {
-        true => Ok(()),
-        false => Err(format!(
-            "{} RPC endpoints must agree, and {} are given. The quorum must be from 1 to the number of endpoints",
-            follow.agree,
-            seen.len()
-        )),
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn the_host_cannot_weaken_the_quorum_by_its_choice_of_urls() {
-        let words = |text: &str| text.split_whitespace().map(str::to_owned).collect();
-        for (rpc, is_allowed) in [
-            ("https://a.example/key https://B.example", true),
-            ("", false),
-            ("https://a.example", false),
-            ("https://a.example/1 https://a.example:8443/2", false),
-            ("https://a.example http://b.example", false),
-            ("https://a.example https://b.example@c.example", false),
-            (
-                "https://a.example https://b.example/,https://c.example",
-                false,
-            ),
-        ] {
-            let follow = FollowContract::new(
-                ContractRule::new(1).unwrap(),
-                words(rpc),
-                words("a.example b.example"),
-                2,
-            );
-            assert_eq!(check_endpoints(&follow, 1).is_ok(), is_allowed, "{rpc}");
-        }
     }
 }

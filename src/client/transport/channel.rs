@@ -4,6 +4,7 @@
 //! must be the one in evidence that meets the policy. Nothing but the request for that evidence is sent before.
 
 use super::allowed_hashes::AllowedHashes;
+use super::follower::Follower;
 use super::{CONNECT_TIMEOUT, cause, printable, problem};
 use crate::config::Config;
 use crate::error::Error;
@@ -11,7 +12,7 @@ use http_body_util::{BodyExt, Limited};
 use hyper::body::{Bytes, Incoming};
 use hyper::client::conn::http2::{Builder, SendRequest};
 use hyper::header::{AUTHORIZATION, HeaderValue};
-use hyper::{Request, Response, StatusCode, Version};
+use hyper::{HeaderMap, Request, Response, StatusCode, Version};
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
 use reqwest::{Body, Url};
 use rustls::pki_types::ServerName;
@@ -20,8 +21,8 @@ use sha2::{Digest, Sha256};
 use std::net::Shutdown;
 use std::sync::Arc;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
-use synod_attest::Document;
 use synod_attest::document::DOCUMENT_MAX;
+use synod_attest::{Document, Policy};
 use synod_proof::Voter;
 use synod_wire::{Incarnation, SessionPublic, Token};
 use tokio::net::TcpStream;
@@ -46,8 +47,29 @@ type BoxError = Box<dyn std::error::Error + Send + Sync>;
 pub(crate) struct Dialer {
     pub tls: TlsConnector,
     pub config: Config,
-    pub hashes: Option<Arc<AllowedHashes>>,
+    pub contract: Contract,
     pub bearer: Option<HeaderValue>,
+}
+
+/// What the membership contract decides for a client.
+#[derive(Clone)]
+pub(crate) enum Contract {
+    Nothing,
+    /// The hashes that the policy does not list.
+    Hashes(Arc<AllowedHashes>),
+    /// All hashes, the processors and the voters.
+    Cluster(Arc<Follower>),
+}
+
+impl Dialer {
+    /// The policy with which to verify this evidence. It includes what the contract allows.
+    pub(super) async fn policy_for(&self, document: &Document, now: u64) -> Result<Policy, Error> {
+        match &self.contract {
+            Contract::Nothing => Ok(self.config.policy.clone()),
+            Contract::Hashes(hashes) => hashes.policy_for(document, now).await,
+            Contract::Cluster(follower) => follower.policy_for(document, now).await,
+        }
+    }
 }
 
 /// A request that failed in a way that another node may not.
@@ -125,9 +147,12 @@ impl Channel {
     pub(crate) async fn get(
         &self,
         path: &str,
+        headers: HeaderMap,
         len_max: usize,
     ) -> Result<(StatusCode, Bytes), Error> {
-        collect(self.url(), self.send(get(path)?).await, len_max).await
+        let mut request = get(path)?;
+        *request.headers_mut() = headers;
+        collect(self.url(), self.send(request).await, len_max).await
     }
 }
 
@@ -220,10 +245,7 @@ impl Link {
         }
         let now = SystemTime::now().duration_since(UNIX_EPOCH);
         let (now, config) = (now.unwrap_or_default().as_secs(), &dialer.config);
-        let policy = match &dialer.hashes {
-            Some(hashes) => hashes.policy_for(&document, now).await?,
-            None => config.policy.clone(),
-        };
+        let policy = dialer.policy_for(&document, now).await?;
         // Evidence does not name the incarnation.
         let voter = Voter {
             token,

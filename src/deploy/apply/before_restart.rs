@@ -2,10 +2,10 @@
 
 use super::Run;
 use crate::wait::{Paused, until};
-use crate::{clients, kms};
+use crate::{clients, following, kms};
 use anyhow::{Context, Result, ensure};
 use std::time::Duration;
-use synod_chain::pinned::Pinned;
+use synod_chain::pinned::{Entry, Pinned};
 use synod_chain::{ChainError, in_ether, operator};
 use synod_command::owner::confirmed;
 
@@ -32,21 +32,40 @@ impl Run<'_> {
                 end = end.max(from.map_or(0, |from| from + u64::from(delay_s)));
             }
         }
-        let left = Duration::from_secs(end.saturating_sub(at.block().time));
-        let (time, dir) = (
-            synod_attest::date::utc(end),
-            self.cluster.folder.path.display(),
+        // A client's delay may be longer than the contract's.
+        let is_new_code =
+            |it: &Entry| !matches!(it, Entry::Device(_)) && !self.cluster.journal.has_used(*it);
+        let code = self.cluster.entries().into_iter().filter(is_new_code);
+        end = end.max(following::accepted_from(&self.cluster, code).await?);
+        let dir = self.cluster.folder.path.display();
+        let advice = format!(
+            "Publish {dir}/app-compose.json, give {dir}/policy.toml to the clients that use it, and repeat this \
+             command then."
         );
+        self.await_time(end, "the upgrade delay ends", &advice)
+            .await
+    }
+
+    pub(super) async fn await_clients(&self) -> Result<()> {
+        let entries = self.cluster.entries().into_iter();
+        let devices = entries.filter(|it| matches!(it, Entry::Device(_)));
+        let end = following::accepted_from(&self.cluster, devices).await?;
+        let advice = "Keep the present hosts running, and repeat this command then.";
+        self.await_time(end, "following clients accept the new processors", advice)
+            .await
+    }
+
+    /// Waits for a block time, or pauses if that is further off than the timeout.
+    async fn await_time(&self, end: u64, event: &str, advice: &str) -> Result<()> {
+        let now = async || anyhow::Ok(Pinned::newest(self.payer.ground).await?.block().time);
+        let left = Duration::from_secs(end.saturating_sub(now().await?));
+        let time = synod_attest::date::utc(end);
         ensure!(
             left <= self.timeout,
-            Paused(format!(
-                "The upgrade delay ends at {time}. Publish {dir}/app-compose.json, give the clients \
-                 {dir}/policy.toml, and repeat this command then."
-            ))
+            Paused(format!("At {time}, {event}. {advice}"))
         );
         until(left + self.timeout, async || {
-            let now = Pinned::newest(self.payer.ground).await?.block().time;
-            ensure!(now >= end, "the upgrade delay ends at {time}");
+            ensure!(now().await? >= end, "{event} at {time}");
             Ok(())
         })
         .await

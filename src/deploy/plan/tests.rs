@@ -261,3 +261,24 @@ fn nodes_without_the_chain_are_updated_first_and_a_leader_among_them_before_the_
         assert_eq!(steps, expected.map(Update));
     }
 }
+
+#[test]
+fn following_clients_are_awaited_unless_every_new_node_succeeds_a_lost_one() {
+    let (spec, mut facts) = replacing();
+    facts.served_gateways = (1..=3).map(|node| (node, String::new())).collect();
+    let awaits = |facts: &Facts| {
+        let steps = rolling(&spec, facts);
+        let first_change = steps.iter().position(Step::changes_cvm).unwrap();
+        steps[..first_change].contains(&AwaitClients)
+    };
+    assert!(!awaits(&facts));
+    facts.has_followers = true;
+    assert!(awaits(&facts));
+    facts.lost_hosts = 1;
+    assert!(!awaits(&facts));
+    facts.nodes.insert(4, NodeFacts::default());
+    assert!(awaits(&facts));
+    facts.nodes = upgrading().1.nodes;
+    facts.lost_hosts = 0;
+    assert!(!awaits(&facts));
+}

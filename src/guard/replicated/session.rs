@@ -35,9 +35,7 @@ impl Session {
         let mut config = options.config.clone();
         // This mode has never written a note without a MAC.
         config.min_key_epoch.get_or_insert(KeyEpoch::V0);
-        if config.policy.insecure_simulator_root.is_some() {
-            say("warning: the policy accepts a SIMULATED cluster, which protects nothing");
-        }
+        crate::notices::of(&config).for_each(say);
         let client = Client::connect(config, Credentials::Agent(options.socket.clone())).await?;
         if client.key_epoch() == Some(KeyEpoch::V0) {
             say(

@@ -34,9 +34,7 @@ pub fn run(address: SocketAddr, mut config: Config, socket: &Path) -> anyhow::Re
     config
         .min_key_epoch
         .get_or_insert(synod_client::KeyEpoch::V0);
-    if config.policy.insecure_simulator_root.is_some() {
-        say("warning: the policy accepts a SIMULATED cluster, which protects nothing");
-    }
+    crate::notices::of(&config).for_each(say);
     synod_command::runtime::serve(async {
         let (mut interrupt, mut terminate) = (
             signal(SignalKind::interrupt())?,

@@ -27,6 +27,8 @@ const RETRY_MAX: Duration = Duration::from_millis(250);
 const NOTE_INTERVAL: Duration = Duration::from_secs(1);
 /// How long a note waits for the other voters once it has a majority. A reader may know only some of the keys.
 const NOTE_GRACE: Duration = Duration::from_millis(100);
+/// How long the voters beyond a checkpoint's majority have to sign it, for a caller that does not count some signers.
+const FURTHER_DEADLINE: Duration = Duration::from_secs(2);
 
 /// Why there is no checkpoint or proof.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -117,6 +119,43 @@ impl Log {
                 unavailable(lock(&collector.failure).clone().unwrap_or_else(silent))
             })
         })
+    }
+
+    /// Adds signatures until a majority of the voters has signed besides `skipped`, or no other voter can. A client may
+    /// not accept a voter's processor yet, and that voter may always be among the first to sign.
+    #[doc(hidden)]
+    pub async fn signed_besides(
+        &self,
+        mut signed: Arc<SignedCheckpoint>,
+        skipped: &[Token],
+    ) -> Arc<SignedCheckpoint> {
+        let (checkpoint, majority) = (signed.checkpoint, signed.voters.len() / 2 + 1);
+        let signers = Vec::from_iter(signed.signatures.iter().map(|it| it.token));
+        let mut count = signers.iter().filter(|it| !skipped.contains(it)).count();
+        let mut answers = FuturesUnordered::new();
+        for &voter in &signed.voters {
+            if !skipped.contains(&voter.token) && !signers.contains(&voter.token) {
+                answers.push(async move {
+                    (voter, self.0.ask(voter.token, checkpoint.size, false).await)
+                });
+            }
+        }
+        let deadline = Instant::now() + FURTHER_DEADLINE;
+        while count < majority
+            && let Ok(Some((voter, answer))) = timeout_at(deadline, answers.next()).await
+        {
+            if let Some(answer) = answer
+                .ok()
+                .filter(|it| is_valid(it, &checkpoint, &voter, false))
+            {
+                let (token, signature) = (voter.token, answer.signature.into());
+                let signatures = &mut Arc::make_mut(&mut signed).signatures;
+                let at = signatures.partition_point(|it| it.token < token);
+                signatures.insert(at, Signature { token, signature });
+                count += 1;
+            }
+        }
+        signed
     }
 
     /// An operation with its proof under a signed checkpoint.

@@ -57,6 +57,22 @@ fn is_sign(request: &[u8]) -> bool {
     matches!(decode::<Request>(request).unwrap().rpc, Rpc::Sign { .. })
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn a_skipped_signer_is_made_up_for_by_another_voter() {
+    let world = raised().await;
+    let (signed, log) = (newest(&world, 1).await, world.engine(1));
+    assert_eq!(signers(&signed).len(), 2);
+    for skipped in 1..=3 {
+        let more = log
+            .signed_besides(Arc::clone(&signed), &[Token(skipped)])
+            .await;
+        let mut others = signers(&more);
+        others.retain(|token| *token != skipped);
+        assert_eq!((others.len(), more.checkpoint), (2, signed.checkpoint));
+    }
+    world.end().await;
+}
+
 #[tokio::test]
 async fn every_node_collects_the_same_checkpoint_from_level_2_on() {
     let world = World::born().await;

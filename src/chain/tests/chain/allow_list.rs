@@ -4,6 +4,8 @@ use crate::common::{Kms, deploy, dev, devchain, settings, url};
 use crate::liar::{Liar, Said};
 use crate::released::deploy_released;
 use serde_json::{Value, json};
+use synod_attest::contract::ContractRule;
+use synod_attest::policy::follow::{FollowRule, check_device};
 use synod_chain::Chain;
 use synod_chain::allow_list::{AllowList, AllowListReader, AppQuery, List, ListChange};
 use synod_chain::governance::{Action, Decision};
@@ -182,6 +184,40 @@ async fn an_endpoint_that_hides_an_addition_is_outvoted_or_fails_the_read() {
         assert_eq!(changes(&two.read().await.unwrap()).last(), Some(&ADDED));
         liar.lies(true);
     }
+}
+
+#[tokio::test]
+async fn one_endpoint_cannot_shorten_the_delay_of_a_device() {
+    const DEVICE: Hash = Hash([3; 32]);
+    let running = devchain(None).await;
+    let rpc = url(&running);
+    let chain = deploy(&rpc, &Kms::new()).await;
+    // Without an event, the device would count as older than the delay.
+    mine(&rpc, 1_100, 10).await;
+    let rule = FollowRule {
+        delay: ContractRule::new(3_600).unwrap(),
+        from_block: chain.head().await.unwrap().number,
+    };
+    let hides = |call: &Value, _: &Value| no_logs().filter(|_| call["method"] == "eth_getLogs");
+    let (liar, honest) = (
+        Liar::before(&rpc, hides).await,
+        Liar::before(&rpc, hides).await,
+    );
+    liar.lies(true);
+    let counts = async |endpoints: &[&str]| {
+        let list = through(endpoints, &chain).await.read().await.unwrap();
+        let is_listed = chain.lists_device(DEVICE, list.block).await.unwrap();
+        check_device(DEVICE.0, is_listed, &list.followed(rule)).is_ok()
+    };
+    let three = [liar.url.as_str(), &honest.url, &rpc];
+    allow_all(&chain).await;
+    assert!(!counts(&three).await);
+    send(&chain, Action::AllowDevice(DEVICE)).await;
+    assert!(counts(&three[..1]).await && !counts(&three).await);
+    mine(&rpc, 1, 3_600).await;
+    assert!(counts(&three).await);
+    send(&chain, Action::RemoveDevice(DEVICE)).await;
+    assert!(!counts(&three).await);
 }
 
 #[tokio::test]

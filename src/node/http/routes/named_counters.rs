@@ -4,7 +4,8 @@
 use super::counter::sessions::failure;
 use super::prelude::*;
 use super::signed::{
-    Answer, bytes, checkpoint_json, hash, hex_field, json_response, prove, to_json, writable,
+    Answer, besides, bytes, checkpoint_json, hash, hex_field, json_response, prove,
+    skipped_signers, to_json, writable,
 };
 use crate::http::request::requester::Requester;
 use rand_core::{OsRng, RngCore};
@@ -38,30 +39,33 @@ pub(super) async fn read(
     Node(node): Node,
     name: Name,
     uri: Uri,
+    headers: HeaderMap,
 ) -> Result<Response, Problem> {
     let nonce = Parameters::of(&uri)?.single("nonce", hash)?;
     let request = read_request(requester, name, nonce).and_then(checked);
-    answer(&node, request.map_err(bad)?).await
+    answer(&node, request.map_err(bad)?, &headers).await
 }
 
 pub(super) async fn create(
     requester: Requester,
     backend: State<Shared>,
     name: Name,
+    headers: HeaderMap,
     body: Bytes,
 ) -> Result<Response, Problem> {
     let request = write_request(requester, name, CounterAction::Create, &body).map_err(bad)?;
-    answer(&Node::of(&backend)?.0, request).await
+    answer(&Node::of(&backend)?.0, request, &headers).await
 }
 
 pub(super) async fn advance(
     requester: Requester,
     backend: State<Shared>,
     name: Name,
+    headers: HeaderMap,
     body: Bytes,
 ) -> Result<Response, Problem> {
     let request = write_request(requester, name, CounterAction::Advance, &body).map_err(bad)?;
-    answer(&Node::of(&backend)?.0, request).await
+    answer(&Node::of(&backend)?.0, request, &headers).await
 }
 
 fn bad(why: String) -> Problem {
@@ -118,7 +122,12 @@ fn checked(request: CounterRequest) -> Result<CounterRequest, String> {
     checked.map_err(|why| format!("The request is invalid: {why}"))
 }
 
-async fn answer(node: &NodeBackend, request: CounterRequest) -> Result<Response, Problem> {
+async fn answer(
+    node: &NodeBackend,
+    request: CounterRequest,
+    headers: &HeaderMap,
+) -> Result<Response, Problem> {
+    let skipped = skipped_signers(headers).map_err(bad)?;
     let log = writable(node, FeatureLevel::V2, "Named counters").await?;
     let log = log.handle::<NamedCounters>();
     let asked = (request.app, request.nonce);
@@ -131,6 +140,7 @@ async fn answer(node: &NodeBackend, request: CounterRequest) -> Result<Response,
         ))
     };
     let (operation, inclusion, signed) = prove(&log, id).await.map_err(unsigned)?;
+    let signed = besides(node, signed, &skipped).await;
     let outcome = match &operation {
         Operation::Counter(it) if (it.app, it.nonce) == asked => it.outcome,
         // A wrong id from the leader must not reveal another caller's operation.

@@ -64,13 +64,16 @@ pub(super) async fn read(
     requester: Requester,
     Extension(client): Extension<Client>,
     backend: State<Shared>,
+    headers: HeaderMap,
     body: Bytes,
 ) -> Result<Response, Problem> {
+    let skipped = signed::skipped_signers(&headers).map_err(bad)?;
     let (node, proved) = serve(requester, &client, &backend, &body).await?;
+    let signed = signed::besides(&node, proved.signed, &skipped).await;
     let proof = Answer {
         operation: proved.operation,
         inclusion: proved.inclusion,
-        signed: &checkpoint_json(&node, proved.signed),
+        signed: &checkpoint_json(&node, signed),
     };
     let (kvs, _share) = (proved.kvs, proved.share);
     let result_bytes = _share.as_ref().map_or(0, SemaphorePermit::num_permits);

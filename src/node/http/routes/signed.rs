@@ -8,7 +8,7 @@ use serde::Serialize;
 use serde_json::value::{RawValue, to_raw_value};
 use synod_api::errors::UPGRADE_NEEDED;
 use synod_log::{FeatureLevel, Log, OperationId};
-use synod_proof::{Inclusion, Operation, SignedCheckpoint};
+use synod_proof::{Inclusion, Operation, SignedCheckpoint, VOTERS_MAX};
 use synod_wire::Hash;
 
 /// For the signatures, after the request has committed.
@@ -60,6 +60,28 @@ pub(super) async fn writable(
         ));
     }
     Ok(Log::clone(&log))
+}
+
+/// The voters whose signatures the caller does not count.
+pub(super) fn skipped_signers(headers: &HeaderMap) -> Result<Vec<Token>, String> {
+    let values = headers.get_all("synod-skip-signers").iter();
+    let words = values.flat_map(|it| it.to_str().unwrap_or_default().split(','));
+    let tokens = words.map(|it| it.trim().parse().map(Token));
+    let tokens: Result<_, _> = tokens.take(VOTERS_MAX).collect();
+    tokens.map_err(|_| "The header synod-skip-signers must list token ids".to_owned())
+}
+
+/// Adds other voters' signatures in place of the skipped ones.
+pub(super) async fn besides(
+    node: &NodeBackend,
+    signed: Arc<SignedCheckpoint>,
+    skipped: &[Token],
+) -> Arc<SignedCheckpoint> {
+    let log = (!skipped.is_empty()).then(|| node.replica_for(true).ok().map(|it| Log::clone(&it)));
+    match log.flatten() {
+        Some(log) => log.signed_besides(signed, skipped).await,
+        None => signed,
+    }
 }
 
 pub(super) async fn prove(
