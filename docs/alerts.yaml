@@ -155,6 +155,22 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} has a log that does not contain the anchor"
           description: "Its disk may have been rolled back. See its /status and docs/anchors.md."
+  - name: synod-backups
+    rules:
+      - alert: SynodBackupOverdue
+        expr: max by (job) (synod_backup_overdue) == 1
+        for: 5m
+        labels: { severity: critical }
+        annotations:
+          summary: "{{ $labels.job }}: the scheduled backup is overdue"
+          description: "Read error in the leader's GET /backups, and check the bucket and its credentials."
+      - alert: SynodBackupFailed
+        expr: synod_backup_failed == 1
+        for: 30m
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.instance }} cannot list, store or delete backups"
+          description: "Read error in its GET /backups, and check the bucket and its credentials."
   - name: synod-kv
     rules:
       - alert: SynodStoreFull

@@ -6,6 +6,9 @@
 //! salt     random(32) with a key of guest API v0, or else "KEYEPOC" key epoch(9) random(16)
 //! chunk    last(1) length(3) ciphertext tag(16)
 //! ```
+//! Version 2 differs only in its meaning: the backup was saved without a quorum, so it may be stale. Releases that
+//! would not show this mark refuse the version.
+//!
 //! Numbers are big-endian. The file's key is HKDF-SHA256 of the secret and the header up to its tag. The nonce of a
 //! chunk is its number, counted from 1, and its first four bytes. The header's tag seals an empty text with a nonce of 0.
 #![doc(hidden)]
@@ -21,6 +24,7 @@ use zeroize::Zeroizing;
 
 const MAGIC: [u8; 8] = *b"SYNODBAK";
 const VERSION: u8 = 1;
+const STALE_VERSION: u8 = 2;
 /// The key epoch is inside the salt, so that `synod snapshot` of release 0.2.0 still saves and uploads such a file.
 const EPOCH_MARKER: &[u8] = b"KEYEPOC";
 const TAG_LEN: usize = 16;
@@ -40,6 +44,7 @@ pub struct Header {
     pub index: u64,
     /// Unix time by the clock of the node that saved it.
     pub time_ms: u64,
+    version: u8,
     salt: [u8; 32],
     tag: [u8; TAG_LEN],
 }
@@ -54,9 +59,22 @@ impl Header {
             log_id,
             index,
             time_ms,
+            version: VERSION,
             salt: [0; 32],
             tag: [0; TAG_LEN],
         }
+    }
+
+    /// Marks a backup that no quorum has confirmed.
+    #[doc(hidden)]
+    pub fn mark_stale(&mut self) {
+        self.version = STALE_VERSION;
+    }
+
+    /// Whether it may lack writes that were acknowledged before it was saved.
+    #[doc(hidden)]
+    pub fn may_be_stale(&self) -> bool {
+        self.version == STALE_VERSION
     }
 
     /// Reads the start of a file. Bad content is reported as `InvalidData`.
@@ -65,9 +83,9 @@ impl Header {
             return Err(invalid("the file is not a Synod backup"));
         }
         let [version, level] = array(input)?;
-        if version != VERSION {
+        if ![VERSION, STALE_VERSION].contains(&version) {
             return Err(invalid(format!(
-                "the backup has format version {version}, but this program reads only version {VERSION}"
+                "the backup has format version {version}, but this program reads only up to version {STALE_VERSION}"
             )));
         }
         Ok(Self {
@@ -76,6 +94,7 @@ impl Header {
             log_id: Hash(array(input)?),
             index: u64::from_be_bytes(array(input)?),
             time_ms: u64::from_be_bytes(array(input)?),
+            version,
             salt: array(input)?,
             tag: array(input)?,
         })
@@ -100,7 +119,7 @@ impl Header {
     fn fields(&self) -> Vec<u8> {
         let parts: [&[u8]; 7] = [
             &MAGIC,
-            &[VERSION, self.level],
+            &[self.version, self.level],
             &self.cluster.0.0,
             &self.log_id.0,
             &self.index.to_be_bytes(),
@@ -386,6 +405,19 @@ mod tests {
             assert!(check_framing(&mut &file[..at]).is_err(), "cut at {at}");
         }
         assert!(is_refused(&[&file[..], &[0]].concat()));
+    }
+
+    #[test]
+    fn the_stale_mark_cannot_be_removed_or_added() {
+        let mut header = Header::new(3, ClusterId(Hash([1; 32])), Hash([2; 32]), 77, 1_000);
+        header.mark_stale();
+        let file = Encryptor::new(&Key::new(&[7; 32], EPOCH), header, Vec::new()).unwrap();
+        for (mut file, is_stale) in [(file.finish().unwrap(), true), (encrypt(b""), false)] {
+            let is_marked = |mut file: &[u8]| Header::read(&mut file).unwrap().may_be_stale();
+            assert!(is_marked(&file) == is_stale && !is_refused(&file));
+            file[MAGIC.len()] ^= VERSION ^ STALE_VERSION;
+            assert!(is_marked(&file) != is_stale && is_refused(&file));
+        }
     }
 
     #[test]

@@ -2,6 +2,7 @@
 
 mod adoption;
 mod before_restart;
+mod restoring;
 
 use super::cluster::Cluster;
 use super::file::{Kind, LIFETIME_S, NODES_MAX};
@@ -9,6 +10,7 @@ use super::journal::Served;
 use super::payer::{Payer, Transaction};
 use super::plan::{Step, Tcb};
 use super::provider::VARIABLES;
+use super::restore::Chosen;
 use super::wait::{Paused, until};
 use super::{clients, following, nodes, quotas, receipts, release};
 use anyhow::{Context, Result, ensure};
@@ -38,6 +40,8 @@ pub(super) struct Run<'a> {
     pub readopted: BTreeSet<u64>,
     /// The commands that set quotas and admit applications with a cold wallet.
     pub admissions: Vec<String>,
+    /// The backup of `--restore`.
+    pub backup: Option<Chosen>,
     /// For each wait.
     pub timeout: Duration,
 }
@@ -95,6 +99,8 @@ impl Run<'_> {
             Step::AwaitQuorum(node) => return self.await_quorum(node).await,
             Step::Update(node) => return self.update(node).await,
             Step::Adopt(node) => return self.adopt(node).await,
+            Step::CheckBackup => return self.check_backup().await,
+            Step::Restore => return self.restore().await,
             Step::Join(node) => return self.join(node).await,
             Step::Publish => return self.publish().await,
             Step::SetQuotas(_) => {
@@ -369,8 +375,11 @@ impl Run<'_> {
         let Cluster {
             folder, journal, ..
         } = &self.cluster;
-        until(self.timeout, async || {
+        let has_log = until(self.timeout, async || {
             let status = nodes::status(folder, Some(url)).await?;
+            if nodes::waits_for_log(&status) && restoring::all_logs_are_lost(&self.cluster).await {
+                return Ok(false);
+            }
             ensure!(
                 status.phase == "serving" && !status.muted,
                 "node {node}: {}",
@@ -382,9 +391,10 @@ impl Run<'_> {
                 voters.iter().any(|it| it.token_id == node && it.caught_up),
                 "node {node} is catching up"
             );
-            Ok(())
+            Ok(true)
         })
         .await?;
+        ensure!(has_log, restoring::ALL_LOST);
         self.cluster.cvm(node).booted_after = None;
         Ok(())
     }

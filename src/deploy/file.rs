@@ -1,9 +1,11 @@
 //! The deployment file, which describes the cluster that the owner wants.
 
+mod backup;
 mod clients;
 mod fund;
 mod section;
 
+pub(super) use backup::{Backup, load as load_backup};
 pub(super) use clients::Clients;
 pub(super) use fund::{FUND_DEFAULT_WEI, Fund};
 pub(super) use section::Setting;
@@ -57,6 +59,7 @@ pub(super) struct Spec {
     /// The hash of Phala's init script, which the owner has accepted in place of Synod's.
     pub cleanup_script: Option<Hash>,
     pub webhook: String,
+    pub backup: Option<Backup>,
     pub delay_s: u32,
     pub clients: Option<Clients>,
     pub fund: Fund,
@@ -196,6 +199,7 @@ fn read(mut top: Section<'_>, provider: Kind) -> Spec {
         Kind::Simulator => read_simulator(&mut top, &mut spec),
         Kind::Dstack | Kind::Phala => read_hardware(&mut top, &mut spec),
     }
+    backup::read(&mut top, &mut spec);
     if let Some(nodes) = top.table("node") {
         spec.nodes = read_nodes(nodes, provider);
     }

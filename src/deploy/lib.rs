@@ -28,6 +28,7 @@ mod published;
 mod quotas;
 mod receipts;
 mod release;
+mod restore;
 mod rotation;
 mod summary;
 #[cfg(test)]
@@ -138,6 +139,9 @@ async fn deploy(path: &Path, options: &Options<'_>) -> Result<()> {
         Kind::Simulator => Some(start_simulator(options, &mut spec, &folder).await?),
         Kind::Dstack | Kind::Phala => None,
     };
+    if simulated.is_some() && !options.plan_only {
+        nodes::await_start(&folder, &journal).await;
+    }
     let roots = owner::roots(options.rpc_ca)?;
     let ground = Ground::find(&release::rpc(&spec), &roots).await?;
     ensure!(
@@ -186,6 +190,7 @@ async fn converge<'a>(
     let balance_wei = at.balance_wei(owner).await?;
     let facts = observe(options, &mut cluster, &at).await?;
     let restarts = options.restarts;
+    let backup = restore::prepare(options, &cluster, &facts).await?;
     let steps = funded_plan(options, &cluster, &facts, upkeep)?;
     preflight::check(&mut cluster, &steps, ground).await?;
     let cost = Cost::of(&cluster, &facts, &steps, at.fee_wei().await?);
@@ -209,7 +214,8 @@ async fn converge<'a>(
         "the owner's balance does not cover the plan. Fund {owner} first"
     );
     let never_asks = options.never_asks;
-    confirmed("Continue?", never_asks || steps == [Step::Publish])?;
+    let question = restore::question(options);
+    confirmed(question, never_asks || steps == [Step::Publish])?;
     prepare(&mut cluster)?;
     let mut run = apply::Run {
         cluster,
@@ -227,6 +233,7 @@ async fn converge<'a>(
         // Without a new file or CVM, the KMS has admitted every node before.
         admitted_at: (!steps.iter().any(Step::changes_cvm)).then_some(0),
         admissions: Vec::new(),
+        backup,
         outdated: facts.outdated,
         timeout: options.timeout,
     };
@@ -298,6 +305,7 @@ async fn observe(
     let mut facts = cluster.observe(at).await?;
     facts.has_followers = following::handed_out(cluster).is_some();
     facts.lost_hosts = following::lost_hosts(cluster).await;
+    facts.restores = options.restore.is_some();
     for node in &options.readopt {
         let missing = || format!("--readopt: the file has no [node.{node}]");
         facts
@@ -338,7 +346,8 @@ fn open_journal(folder: &Folder, spec: &Spec, owner: Address) -> Result<Journal>
 }
 
 fn read(path: &Path) -> Result<Spec> {
-    let spec = file::parse(&owner::read(path, FILE_LEN_MAX)?)?;
+    let mut spec = file::parse(&owner::read(path, FILE_LEN_MAX)?)?;
+    file::load_backup(&mut spec, path.parent().unwrap_or(Path::new("")))?;
     for warning in &spec.warnings {
         synod_command::output::warn(&format!("warning: {}: {warning}", path.display()));
     }

@@ -3,7 +3,7 @@
 use super::journal::{Folder, Journal};
 use anyhow::{Context, Result, anyhow, bail, ensure};
 use serde_json::Value;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 use synod_api::client::{Client, Url};
 use synod_api::types::{Condition, FullStatus, MemberVersion, Status, TcbState};
 use synod_chain::Roots;
@@ -13,6 +13,14 @@ use synod_node::observe::conditions::restart;
 pub(super) const CA: &str = "work/ca.pem";
 const NEW_CA: &str = "work/new-ca.pem";
 const POLICY: &str = "work/policy.toml";
+/// The phases before a node knows whether it needs an adoption.
+const STARTING: [&str; 4] = [
+    "waiting_for_agent",
+    "waiting_for_collateral",
+    "waiting_for_chain",
+    "registering",
+];
+const START_TIMEOUT: Duration = Duration::from_secs(10);
 
 pub(super) fn client(folder: &Folder, url: Option<&str>) -> Result<Client> {
     let url = Url::parse(url.context("the CVM has not booted")?)?;
@@ -54,6 +62,27 @@ pub(super) async fn leader(folder: &Folder, journal: &Journal) -> Result<Client>
         }
     }
     bail!("the cluster has no leader")
+}
+
+/// Gives the nodes of a simulator that has just started time to show whether they still have their disks.
+pub(super) async fn await_start(folder: &Folder, journal: &Journal) {
+    let deadline = Instant::now() + START_TIMEOUT;
+    let cvms = journal
+        .cvms
+        .iter()
+        .filter(|it| it.is_adopted && !it.is_deleted);
+    for url in cvms.map(|it| it.url.as_deref()) {
+        let is_starting = |it: Status| it.incarnation == 0 && STARTING.contains(&it.phase.as_str());
+        while status(folder, url).await.map_or(true, is_starting) && Instant::now() < deadline {
+            tokio::time::sleep(Duration::from_millis(100)).await;
+        }
+    }
+}
+
+/// Whether the node has registered, and has reported why it cannot join.
+pub(super) fn waits_for_log(status: &Status) -> bool {
+    let has_registered = ["joining", "waiting_for_majority"].contains(&status.phase.as_str());
+    has_registered && status.muted && !status.missing.is_empty()
 }
 
 /// The voters, as the leader sees them.

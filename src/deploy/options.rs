@@ -14,6 +14,8 @@ pub struct Options<'a> {
     /// Also fund the nodes for 90 days.
     pub tops_up: bool,
     pub restarts: Restarts,
+    /// The backup to restore: a file, a name in the bucket, or empty for the latest there.
+    pub restore: Option<&'a str>,
     /// The names of CVMs that the user confirms do not exist.
     pub absent: Vec<String>,
     /// Nodes whose CVM is adopted again after it left or was deactivated.

@@ -24,6 +24,8 @@ pub(super) struct Facts {
     pub founders: u64,
     /// The cluster has had a leader.
     pub has_data: bool,
+    /// `--restore`: every disk is lost.
+    pub restores: bool,
     pub delay_s: u64,
     /// The delay that the nodes apply, once all of them have served.
     pub served_delay_s: Option<u32>,
@@ -125,6 +127,8 @@ pub(super) enum Step {
         wallet: Address,
         wei: u128,
     },
+    CheckBackup,
+    Restore,
     Join(u64),
     Publish,
     SetQuotas([Option<u64>; 3]),
@@ -277,16 +281,25 @@ fn on_nodes(facts: &Facts, rotates: bool, is_rolling: bool) -> Vec<Step> {
             steps.push(Step::Start(node));
         }
         steps.extend((is_rolling && it.is_replacement).then_some(Step::AwaitQuorum(node)));
-        steps.extend((rotates || !it.is_adopted).then_some(Step::Adopt(node)));
+        steps.extend((rotates || facts.restores || !it.is_adopted).then_some(Step::Adopt(node)));
         if it.is_booting || steps.len() > before {
             steps.push(Step::Join(node));
         }
     }
+    if facts.restores {
+        steps.extend([Step::CheckBackup, Step::Restore]);
+    }
+    let is_down = facts
+        .nodes
+        .values()
+        .all(|it| it.is_current && !it.serves && !it.is_replacement);
     // A node catches up only with a quorum, so whatever restores one comes before the first wait.
     steps.sort_by_key(|step| match step {
         Step::Start(node) | Step::Update(node) if facts.nodes[node].is_stopped => 0,
-        Step::Adopt(_) if !is_rolling => 2,
-        Step::Join(_) if !is_rolling => 3,
+        Step::CheckBackup => 2,
+        Step::Adopt(_) if !is_rolling || is_down => 3,
+        Step::Restore => 4,
+        Step::Join(_) if !is_rolling || is_down => 5,
         _ => 1,
     });
     steps
@@ -333,6 +346,8 @@ impl Step {
             | Self::AwaitKms
             | Self::AwaitRefunds
             | Self::AwaitQuorum(_)
+            | Self::CheckBackup
+            | Self::Restore
             | Self::Join(_)
             | Self::Publish => 0,
         }
@@ -385,6 +400,10 @@ impl Step {
                 "send {} ether to wallet {wallet} of node {node}",
                 in_ether(*wei)
             ),
+            Self::CheckBackup => "let a node authenticate the backup".to_owned(),
+            Self::Restore => {
+                "RESTORE the backup, and accept the loss of all later writes".to_owned()
+            }
             Self::Join(node) => format!("wait until node {node} has caught up"),
             Self::Publish => "verify the cluster, and write the clients' files".to_owned(),
             Self::SetQuotas(changes) => describe_quotas(*changes),

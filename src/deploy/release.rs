@@ -27,6 +27,9 @@ const VARIABLES: [&str; 5] = [
     "SYNOD_WEBHOOK",
 ];
 
+/// Only a cluster with a bucket has it, so that the compose files of the others stay the same.
+const BUCKET_VARIABLE: &str = "SYNOD_BACKUP_CREDENTIALS";
+
 const SERVICE: &str = r#"    stop_grace_period: 45s
     network_mode: host
     read_only: true
@@ -70,7 +73,7 @@ impl Release {
         let json = manifest::write(spec, format, &kms_id, &yaml)?;
         let audited = match format {
             Format::Release030 => compose::audited(&json, &kms_id),
-            Format::Current => manifest::audit(&json, &kms_id, &yaml, &VARIABLES, None),
+            Format::Current => manifest::audit(&json, &kms_id, &yaml, &variable_names(spec), None),
         };
         Ok(Self {
             warnings: match spec.compose_keys.is_empty() {
@@ -92,7 +95,7 @@ impl Release {
                 &json,
                 &self.kms_id,
                 &self.yaml,
-                &VARIABLES,
+                &variable_names(spec),
                 spec.cleanup_script,
             )?,
             hash: manifest::hash(&json),
@@ -120,6 +123,15 @@ impl Release {
     }
 }
 
+fn bucket_secret(spec: &Spec) -> Option<&str> {
+    spec.backup.as_ref()?.secret.as_deref()
+}
+
+fn variable_names(spec: &Spec) -> Vec<&'static str> {
+    let bucket = bucket_secret(spec).map(|_| BUCKET_VARIABLE);
+    bucket.into_iter().chain(VARIABLES).collect()
+}
+
 fn docker_file(spec: &Spec, format: Format, config: &[String]) -> Result<String> {
     let mut yaml = format!("services:\n  synod:\n    image: \"{}\"\n", spec.image);
     yaml += match format {
@@ -137,7 +149,7 @@ fn docker_file(spec: &Spec, format: Format, config: &[String]) -> Result<String>
     if format == Format::Current {
         yaml += "      SYNOD_AUTO_RESTART: \"true\"\n";
     }
-    for name in VARIABLES {
+    for name in variable_names(spec) {
         // The audit insists on a working gateway only if the variable is required.
         let is_required = name == "SYNOD_GATEWAY" && spec.provider != Kind::Simulator;
         let rule = if is_required { "?required" } else { "-" };
@@ -333,9 +345,9 @@ pub(super) fn variables(spec: &Spec, node: u64, api_token: &str) -> String {
         &node.to_string(),
         &spec.webhook,
     ];
-    VARIABLES
+    variable_names(spec)
         .iter()
-        .zip(values)
+        .zip(bucket_secret(spec).into_iter().chain(values))
         .map(|(name, value)| format!("{name}={value}\n"))
         .collect()
 }

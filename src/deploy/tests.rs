@@ -69,6 +69,25 @@ fn the_defaults_pass_the_audit_without_a_warning_or_a_secret() {
 }
 
 #[test]
+fn a_buckets_credentials_are_a_variable_and_its_address_is_measured() {
+    let with = |table: &str| format!("{}\n[backup]\n{table}\n", filled(Kind::Dstack));
+    let bucket = "to = 'https://s3.example/bucket'\ncredentials = 'file:hidden'";
+    let (spec, release) = load(with(bucket).as_bytes()).unwrap();
+    assert!(release.json.contains("s3.example/bucket") && !release.json.contains("hidden"));
+    let variables = release::variables(&spec, 2, "token");
+    assert!(variables.starts_with("SYNOD_BACKUP_CREDENTIALS=file:hidden\nSYNOD_GATEWAY=gateway2"));
+    for table in [
+        "to = 'folder'",
+        "to = 'https://s3.example/bucket'",
+        "interval = '1h'",
+        &format!("{bucket}\nkeep = 0"),
+        &format!("{bucket}\ninterval = 24"),
+    ] {
+        assert!(load(with(table).as_bytes()).is_err(), "{table}");
+    }
+}
+
+#[test]
 fn each_weaker_option_gets_a_warning() {
     for option in [
         "trades = 'auto'",

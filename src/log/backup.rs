@@ -21,7 +21,7 @@ use std::fs::{self, File};
 use std::io::{self, Read, Write};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use synod_wire::{Hash, Token};
+use synod_wire::{Hash, Term, Token};
 
 /// The extension of the directory that is being built.
 const DRAFT: &str = "restoring";
@@ -48,6 +48,12 @@ impl Backup {
     /// The last entry that it includes.
     pub fn index(&self) -> u64 {
         self.view.log.applied_index
+    }
+
+    /// The term of that entry.
+    #[doc(hidden)]
+    pub fn term(&self) -> Term {
+        self.view.log.term.as_ref().map_or(Term(0), |it| it.term)
     }
 
     /// The cluster's feature level.

@@ -111,6 +111,8 @@ mod config_methods {
                 "http-client-ca"
             } else if options.anchor.is_some() {
                 "anchor-contract"
+            } else if options.backup.is_some() {
+                "backup-to"
             } else if options.strict_signing {
                 "strict-signing"
             } else if options.cluster_ca {

@@ -5,6 +5,7 @@ pub(crate) mod advertised;
 mod anchor;
 mod appraisal;
 mod apps;
+mod backup;
 mod certificate;
 mod chain;
 mod development;
@@ -29,6 +30,7 @@ mod unknown;
 #[doc(hidden)]
 pub use crate::compat::SOURCES;
 pub(crate) use anchor::AnchorOptions;
+pub(crate) use backup::BackupOptions;
 pub(crate) use development::{DEVELOPMENT_CHAIN, instance_id};
 pub use fault::{Fault, Faults};
 pub(crate) use kv::{KvOptions, QUOTA_MIB_MAX};
@@ -283,6 +285,7 @@ impl Resolver<'_> {
         let apps = self.apps();
         let client_ca = self.client_ca();
         let kv = self.kv();
+        let backup = self.backup();
         let log_level = self.log_level();
         let log_json = self.choice("log-format", [("json", true), ("text", false)]);
         let trades = self.trades();
@@ -342,6 +345,7 @@ impl Resolver<'_> {
             strict_signing,
             auto_restart,
             anchor,
+            backup,
             kv,
             cluster_ca,
             apps,

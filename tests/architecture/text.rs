@@ -27,8 +27,11 @@ fn no_unfinished_code_or_unscheduled_ignored_tests() {
     let mut faults = Vec::new();
     for (file, text) in rust_files() {
         // An ignored test must name the stage that runs it.
-        let is_image = file == "tests/processes/image.rs";
-        let stage = if is_image { "image" } else { "soak" };
+        let stage = match file.as_str() {
+            "tests/processes/image.rs" => "image",
+            "tests/processes/deploy/s3.rs" => "s3",
+            _ => "soak",
+        };
         let deferred = format!("{} = \".ci/full {stage}\"]", needles[0]);
         // The gate runs the modules named `slow`.
         let has_slow_module = text.contains("\nmod slow {");

@@ -2,6 +2,8 @@
 
 mod quotas;
 mod receipts;
+mod restore;
+mod s3;
 mod wallet;
 
 use crate::support::{SYNOD, ports, turn};

@@ -262,6 +262,7 @@ fn the_host_may_set_an_option_under_all_of_its_variables_or_none() {
         };
         let per_node = [
             "advertise-url",
+            "backup-credentials",
             "collateral",
             "gateway",
             "host",

@@ -5,6 +5,7 @@ use crate::args::{all, flag, switch};
 #[cfg(feature = "demo")]
 use crate::demo::cloud;
 use anyhow::{Context, Result};
+use clap::parser::ValueSource;
 use clap::{Arg, ArgAction, ArgMatches, Command};
 use synod_deploy::{Error, Kind, Options, Restarts};
 
@@ -24,6 +25,8 @@ pub(super) fn command() -> Command {
             switch("top-up", "Also fund each node for 90 days at today's fees"),
             switch("unsigned", "Write the transactions to a file for a cold wallet").conflicts_with("keystore"),
             switch("restart-all", "Update all nodes at once, after a key rotation or without a quorum"),
+            flag("restore", "BACKUP", "Rebuild a cluster whose disks are all lost, from the latest scheduled backup or from this one")
+                .num_args(0..=1).default_missing_value("").conflicts_with_all(["init", "stop"]),
             flag("absent", "CVM", "Confirm that this CVM does not exist").action(ArgAction::Append),
             flag("readopt", "NODE", "Adopt this node's CVM again after it left or was deactivated").action(ArgAction::Append).value_parser(synod_input::integer),
             rotate::earlier_root_flag(),
@@ -49,7 +52,14 @@ pub(super) async fn run(args: &ArgMatches) -> Result<()> {
     if let Some((_, args)) = args.subcommand() {
         return cloud::run(args).await;
     }
-    let file = options::path(args, "file")?.context("FILE is empty")?;
+    let mut file = options::path(args, "file")?.context("FILE is empty")?;
+    let mut restore = args.get_one::<String>("restore").map(String::as_str);
+    // In `synod deploy --restore production.toml`, the flag has taken the deployment file.
+    if restore.is_some_and(|it| it.ends_with(".toml"))
+        && args.value_source("file") == Some(ValueSource::DefaultValue)
+    {
+        (file, restore) = (options::path(args, "restore")?.unwrap_or(file), Some(""));
+    }
     if let Some(kind) = args.get_one::<Kind>("init") {
         return synod_deploy::init(&file, *kind);
     }
@@ -62,10 +72,11 @@ pub(super) async fn run(args: &ArgMatches) -> Result<()> {
         plan_only: args.get_flag("plan"),
         never_asks: args.get_flag("yes"),
         tops_up: args.get_flag("top-up"),
-        restarts: match args.get_flag("restart-all") {
+        restarts: match args.get_flag("restart-all") || restore.is_some() {
             true => Restarts::AllAtOnce,
             false => Restarts::OneAtATime,
         },
+        restore,
         absent: all(args, "absent"),
         readopt: all(args, "readopt"),
         allow_earlier_root: args.get_flag("allow-earlier-root"),

@@ -1,26 +1,21 @@
-//! `synod snapshot save` and `synod snapshot restore`.
+//! `synod snapshot save`, `status`, `verify` and `restore`.
 
 use super::options::{self, text, yes_flag};
 use super::{node, signer, waiting};
-use crate::args::{secret, value};
-use anyhow::{Context, bail};
+use crate::args::{secret, switch, value};
+use anyhow::{Context, anyhow};
 use clap::{Arg, ArgMatches, Command};
 use serde_json::json;
-use sha2::{Digest as _, Sha256};
 use std::fs::File;
-use std::io::{BufReader, Read, Seek, Write};
+use std::io::Write;
 use std::path::Path;
-use std::time::Duration;
 use synod_agent::KeyEpoch;
 use synod_api::client::{Client, Method};
+use synod_api::types::{Acknowledgement, BackupCheck};
 use synod_command::draft::Draft;
 use synod_command::output::plain;
 use synod_command::say;
-use synod_node::backup::{Header, check_framing, len_before_trailer};
-
-/// An upload has this long, and a second for every `UPLOAD_RATE_MIN` bytes.
-const UPLOAD_BASE_S: u64 = 180;
-const UPLOAD_RATE_MIN: u64 = 100_000;
+use synod_node::backup::Inspected;
 
 pub(super) fn command() -> Command {
     let file = || Arg::new("file").value_name("FILE").required(true);
@@ -31,25 +26,41 @@ pub(super) fn command() -> Command {
     let save = node::place(Command::new("save"))
         .about("Save an encrypted backup of the cluster's state from any node")
         .arg(file().help("The file to write. It is replaced only by a complete backup"))
-        .arg(token)
+        .arg(switch(
+            "allow-stale",
+            "Without a quorum, save what this node has. The backup is marked as possibly stale",
+        ))
+        .arg(token.clone())
         .after_help(signer::help(
             "synod snapshot save synod.backup --node localhost:8081\n\
              synod snapshot save synod.backup --node https://node1.example --http-token file:token.txt",
         ));
+    let existing =
+        || file().help("A backup from the schedule, synod snapshot save or etcdctl snapshot save");
+    let status = Command::new("status")
+        .about("Check offline that a backup is complete, and show its header")
+        .args([existing(), switch("json", "Print a JSON object")])
+        .after_help("Examples:\n  synod snapshot status synod.backup");
+    let verify = node::place(Command::new("verify"))
+        .about("Let a node prove that a backup restores, without changing the cluster")
+        .args([existing(), token])
+        .after_help(signer::help(
+            "synod snapshot verify synod.backup --node localhost:8081",
+        ));
     let restore = node::signed_place(Command::new("restore"))
         .about("Upload a backup to one node after all disks are lost")
-        .arg(file().help("A file that synod snapshot save or etcdctl snapshot save wrote"))
+        .arg(existing())
         .arg(yes_flag())
         .after_help(signer::help(
             "synod snapshot restore synod.backup --data-dir DIR\n\
              synod snapshot restore synod.backup --node https://node1.example --token 1 --contract ADDRESS --keystore owner.json",
         ));
     Command::new("snapshot")
-        .about("Save or restore an encrypted backup")
+        .about("Save, check or restore an encrypted backup")
         .after_help("Examples:\n  synod snapshot save synod.backup --node localhost:8081")
         .subcommand_required(true)
         .arg_required_else_help(true)
-        .subcommands([save, restore])
+        .subcommands([save, status, verify, restore])
 }
 
 pub(super) async fn run(args: &ArgMatches) -> anyhow::Result<()> {
@@ -57,65 +68,65 @@ pub(super) async fn run(args: &ArgMatches) -> anyhow::Result<()> {
     let path = options::path(args, "file")?.context("no file given")?;
     match name {
         "save" => save(args, &path).await,
+        "status" => status(args, &path),
+        "verify" => verify(args, &path).await,
         _ => restore(args, &path).await,
     }
 }
 
-async fn save(args: &ArgMatches, path: &Path) -> anyhow::Result<()> {
-    let unchanged = || format!("no backup was saved to {}", path.display());
-    let mut draft = Draft::create(path).with_context(unchanged)?;
+/// A client with the credentials for one `POST`.
+async fn authorised(args: &ArgMatches, path: &str, body: &str) -> anyhow::Result<Client> {
     let mut client = node::unsigned(args)?;
     if options::path(args, "data-dir")?.is_none() {
         let token = text(args, "http-token");
         if !token.is_empty() {
             client = client.with_token(&secret(token)?)?;
         } else if args.get_one::<u64>("token").is_some() {
-            client = node::signed(args, &mut None, client, &Method::POST, "/backup", "").await?;
+            client = node::signed(args, &mut None, client, &Method::POST, path, body).await?;
         }
     }
-    let saving = async {
-        let header = download(&client, &mut draft.file).await?;
-        draft.commit(path).map(|len| (header, len))
-    };
-    let saved = waiting(args, "downloading the backup", saving).await;
-    let (header, len) = saved.with_context(unchanged)?;
-    say!("saved      {} ({len} bytes)", path.display());
-    describe(&header)
+    Ok(client)
 }
 
-async fn download(client: &Client, file: &mut File) -> anyhow::Result<Header> {
-    let mut download = match client.backup().await {
-        Err(why) if why.problem().is_some_and(|problem| problem.status == 401) => bail!(
+fn explain(why: synod_api::client::Error) -> anyhow::Error {
+    match why.problem().is_some_and(|problem| problem.status == 401) {
+        true => anyhow!(
             "{}. Pass the node's API token with --http-token file:PATH, or sign with --token TOKEN_ID",
             why.to_string().trim_end_matches('.')
         ),
-        download => download?,
+        false => why.into(),
+    }
+}
+
+async fn save(args: &ArgMatches, path: &Path) -> anyhow::Result<()> {
+    let unchanged = || format!("no backup was saved to {}", path.display());
+    let mut draft = Draft::create(path).with_context(unchanged)?;
+    let route = match args.get_flag("allow-stale") {
+        true => "/backup?allow_stale=true",
+        false => "/backup",
     };
+    let client = authorised(args, route, "").await?;
+    let saving = async {
+        let backup = download(&client, route, &mut draft.file).await?;
+        draft.commit(path).map(|len| (backup, len))
+    };
+    let saved = waiting(args, "downloading the backup", saving).await;
+    let (backup, len) = saved.with_context(unchanged)?;
+    say!("saved      {} ({len} bytes)", path.display());
+    describe(&backup)
+}
+
+async fn download(client: &Client, route: &str, file: &mut File) -> anyhow::Result<Inspected> {
+    let mut download = client.download(route).await.map_err(explain)?;
     while let Some(chunk) = download.next().await? {
         file.write_all(&chunk)?;
     }
-    check(file).context("the node sent no complete backup. See its log, or use another node")
+    Inspected::read(file)
+        .context("the node sent no complete backup. See its log, or use another node")
 }
 
-/// Checks that the file is complete, and rewinds it.
-fn check(file: &mut File) -> anyhow::Result<Header> {
-    file.rewind()?;
-    let header = check_framing(&mut BufReader::new(&*file))?;
-    file.rewind()?;
-    Ok(header)
-}
-
-/// Hashes the file, and rewinds it.
-fn sha256(file: &mut File) -> std::io::Result<String> {
-    let (mut hasher, mut chunk) = (Sha256::new(), vec![0_u8; 1 << 16]);
-    while let len @ 1.. = file.read(&mut chunk)? {
-        hasher.update(&chunk[..len]);
-    }
-    file.rewind()?;
-    Ok(hex::encode(hasher.finalize()))
-}
-
-fn describe(header: &Header) -> anyhow::Result<()> {
+fn describe(backup: &Inspected) -> anyhow::Result<()> {
+    let header = &backup.header;
     let time = synod_attest::date::utc(header.time_ms / 1_000);
     say!("cluster    {}", header.cluster);
     say!("log        {}", header.log_id);
@@ -128,44 +139,85 @@ fn describe(header: &Header) -> anyhow::Result<()> {
         ),
         epoch => say!("key epoch  {epoch}"),
     }
+    say!("sha256     {}", hex::encode(backup.sha256));
+    if header.may_be_stale() {
+        say!("warning    {}", Inspected::STALE_WARNING);
+    }
     Ok(())
 }
 
-/// Opens a backup. A file from `etcdctl` is copied without its trailer.
-fn open(path: &Path) -> anyhow::Result<File> {
-    let mut file = File::open(path)?;
-    let Some(len) = len_before_trailer(&mut file)? else {
-        return Ok(file);
-    };
-    file.rewind()?;
-    let advice = "cannot make a temporary copy. Set TMPDIR to a directory with room for it";
-    let mut copy = tempfile::tempfile().context(advice)?;
-    std::io::copy(&mut file.take(len), &mut copy).context(advice)?;
-    Ok(copy)
+fn open(path: &Path) -> anyhow::Result<(File, Inspected)> {
+    let opened =
+        File::open(path).and_then(|mut file| Inspected::read(&mut file).map(|it| (file, it)));
+    opened.with_context(|| format!("cannot use {}", path.display()))
+}
+
+fn status(args: &ArgMatches, path: &Path) -> anyhow::Result<()> {
+    let (_, backup) = open(path)?;
+    let header = &backup.header;
+    if args.get_flag("json") {
+        let report = json!({
+            "cluster": header.cluster.to_string(),
+            "log_id": header.log_id.to_string(),
+            "index": header.index,
+            "level": header.level,
+            "time": header.time_ms / 1_000,
+            "key_epoch": header.key_epoch().to_string(),
+            "sha256": hex::encode(backup.sha256),
+            "may_be_stale": header.may_be_stale(),
+            "has_checksum": backup.has_checksum,
+        });
+        say!("{report}");
+        return Ok(());
+    }
+    describe(&backup)?;
+    match backup.has_checksum {
+        true => say!("checked    The file is complete, and its checksum shows no damage."),
+        false => say!(
+            "checked    The file is complete. It has no checksum, so changed bytes would not show."
+        ),
+    }
+    say!(
+        "unchecked  Only a node has the key. To prove that it is authentic and restores, run: synod snapshot verify"
+    );
+    Ok(())
+}
+
+async fn verify(args: &ArgMatches, path: &Path) -> anyhow::Result<()> {
+    let (file, backup) = open(path)?;
+    describe(&backup)?;
+    let body = json!({ "header": hex::encode(backup.header.to_bytes()) }).to_string();
+    let client = authorised(args, "/backup/check", &body).await?;
+    let announced = client.call::<Acknowledgement>(Method::POST, "/backup/check", &body);
+    announced.await.map_err(explain)?;
+    let upload = client.upload("/backup/check/file", file, backup.len);
+    let checked: BackupCheck = waiting(args, "uploading the backup", upload).await?;
+    let voters = Vec::from_iter(checked.voters.iter().map(u64::to_string));
+    say!(
+        "voters     {} (a restore needs a majority of these nodes)",
+        voters.join(", ")
+    );
+    say!(
+        "verified   The backup is authentic, and the node has built a log from it. Nothing was changed."
+    );
+    Ok(())
 }
 
 async fn restore(args: &ArgMatches, path: &Path) -> anyhow::Result<()> {
-    let unusable = || format!("cannot restore {}", path.display());
-    let mut file = open(path).with_context(unusable)?;
-    let header = check(&mut file).with_context(unusable)?;
-    describe(&header)?;
+    let (file, backup) = open(path)?;
+    describe(&backup)?;
     let what =
         "The cluster goes back to this backup, and all later writes are discarded permanently";
     node::agreed(args, what, "Are all newer disks lost for good?")?;
-    let mut body = json!({ "header": hex::encode(header.to_bytes()) });
-    // Release 0.2.0 rejects this field, and a key of guest API v0 is never an earlier one.
-    if header.key_epoch() != KeyEpoch::V0 {
-        body["sha256"] = sha256(&mut file).with_context(unusable)?.into();
-    }
-    if node::post(args, "/restore", &body.to_string())
+    if node::post(args, "/restore", &backup.approval().to_string())
         .await?
         .is_none()
     {
         return Ok(());
     }
-    let limit = Duration::from_secs(UPLOAD_BASE_S + file.metadata()?.len() / UPLOAD_RATE_MIN);
-    let client = node::unsigned(args)?.with_timeout(limit);
-    let answer = waiting(args, "uploading the backup", client.upload_backup(file)).await?;
+    let client = node::unsigned(args)?;
+    let upload = client.upload("/restore/file", file, backup.len);
+    let answer: Acknowledgement = waiting(args, "uploading the backup", upload).await?;
     say!("{}", plain(&answer.message));
     Ok(())
 }

@@ -46,7 +46,7 @@ pub(super) fn check(spec: &Spec, facts: &Facts, rotates: bool, is_rolling: bool)
              updated and restart the CVM first, or set a period in `tcb-grace` that is no shorter than the last (docs/tcb-updates.md)"
         );
     }
-    if facts.has_data {
+    if facts.has_data && !facts.restores {
         check_disks(spec, facts, is_rolling)?;
     }
     if is_rolling {

@@ -74,6 +74,32 @@ fn an_upgrade_restarts_the_leader_last_and_then_removes_the_old_hash() {
 }
 
 #[test]
+fn after_the_loss_of_all_disks_every_node_is_adopted_before_the_first_wait() {
+    let (spec, mut facts) = deployed();
+    for it in facts.nodes.values_mut() {
+        (it.is_adopted, it.serves, it.leads) = (false, false, false);
+    }
+    let (adoptions, joins) = ([1, 2, 3].map(Adopt), [Join(1), Join(2), Join(3), Publish]);
+    assert_eq!(rolling(&spec, &facts), [&adoptions[..], &joins].concat());
+
+    facts.restores = true;
+    for it in facts.nodes.values_mut() {
+        (it.exists, it.is_replacement) = (false, true);
+    }
+    let steps = [
+        &[1, 2, 3].map(Create)[..],
+        &[CheckBackup],
+        &adoptions,
+        &[Restore],
+        &joins,
+    ];
+    assert_eq!(
+        plan(&spec, &facts, Restarts::AllAtOnce).unwrap(),
+        steps.concat()
+    );
+}
+
+#[test]
 fn a_resumed_upgrade_waits_for_the_node_that_it_restarted() {
     let (spec, mut facts) = upgrading();
     facts.allows_compose = true;

@@ -1,4 +1,5 @@
 //! `etcdctl snapshot save` keeps a file only if it has whole sectors and then a checksum, so its backups get a trailer.
+//! Scheduled backups have it too, because the checksum reveals damage without the key.
 //!
 //! ```text
 //! backup   zeros   length of the backup(8) "SYNODEND"   SHA-256 of all that(32)
@@ -17,21 +18,60 @@ fn padding_len(backup_len: u64) -> u64 {
     (backup_len + FIELDS_LEN).next_multiple_of(SECTOR_LEN) - backup_len - FIELDS_LEN
 }
 
+/// Writes a backup, and then its trailer.
+pub(crate) struct WithTrailer<W> {
+    output: W,
+    hasher: Sha256,
+    len: u64,
+}
+
+impl<W: Write> WithTrailer<W> {
+    pub(crate) fn new(output: W) -> Self {
+        Self {
+            output,
+            hasher: Sha256::new(),
+            len: 0,
+        }
+    }
+
+    pub(crate) fn finish(mut self) -> io::Result<()> {
+        let mut trailer = Vec::from_iter((0..padding_len(self.len)).map(|_| 0));
+        trailer.extend([self.len.to_be_bytes(), MAGIC].concat());
+        let checksum = self.hasher.chain_update(&trailer).finalize();
+        trailer.extend(checksum);
+        self.output.write_all(&trailer)?;
+        self.output.flush()
+    }
+}
+
+impl<W: Write> Write for WithTrailer<W> {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        self.output.write_all(bytes)?;
+        self.hasher.update(bytes);
+        self.len += bytes.len() as u64;
+        Ok(bytes.len())
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        self.output.flush()
+    }
+}
+
 /// Copies a backup, and adds the trailer only if the backup is complete.
 pub(crate) fn copy_with_trailer(input: impl Read, output: impl Write) -> io::Result<()> {
-    let mut tee = Tee {
-        input,
-        output,
-        hasher: Sha256::new(),
-        len: 0,
-    };
+    let mut tee = Tee(input, WithTrailer::new(output));
     check_framing(&mut tee)?;
-    let mut trailer = Vec::from_iter((0..padding_len(tee.len)).map(|_| 0));
-    trailer.extend([tee.len.to_be_bytes(), MAGIC].concat());
-    let checksum = tee.hasher.chain_update(&trailer).finalize();
-    trailer.extend(checksum);
-    tee.output.write_all(&trailer)?;
-    tee.output.flush()
+    tee.1.finish()
+}
+
+/// The file must have a trailer.
+pub(crate) fn has_valid_checksum(file: &mut (impl Read + Seek)) -> io::Result<bool> {
+    let len = file.seek(SeekFrom::End(0))?.saturating_sub(CHECKSUM_LEN);
+    let (mut hasher, mut checksum) = (Sha256::new(), [0; CHECKSUM_LEN as usize]);
+    file.rewind()?;
+    io::copy(&mut file.by_ref().take(len), &mut hasher)?;
+    file.read_exact(&mut checksum)?;
+    Ok(hasher.finalize()[..] == checksum)
 }
 
 /// The length of the backup in a file from `etcdctl`, or `None` if the file has no trailer. It ignores the checksum,
@@ -53,19 +93,12 @@ pub fn len_before_trailer(file: &mut (impl Read + Seek)) -> io::Result<Option<u6
     )
 }
 
-struct Tee<R, W> {
-    input: R,
-    output: W,
-    hasher: Sha256,
-    len: u64,
-}
+struct Tee<R, W>(R, W);
 
 impl<R: Read, W: Write> Read for Tee<R, W> {
     fn read(&mut self, bytes: &mut [u8]) -> io::Result<usize> {
-        let len = self.input.read(bytes)?;
-        self.output.write_all(&bytes[..len])?;
-        self.hasher.update(&bytes[..len]);
-        self.len += len as u64;
+        let len = self.0.read(bytes)?;
+        self.1.write_all(&bytes[..len])?;
         Ok(len)
     }
 }

@@ -1,6 +1,7 @@
 //! All of a node's options. [`Config`] has public fields, so further options go here.
 
 use super::anchor::AnchorOptions;
+use super::backup::BackupOptions;
 use super::development::DEVELOPMENT_CHAIN;
 use super::kv::KvOptions;
 use super::resolver::Resolver;
@@ -33,6 +34,7 @@ pub struct Options {
     pub(crate) leaf_window: Option<u64>,
     pub(crate) kv: KvOptions,
     pub(crate) anchor: Option<AnchorOptions>,
+    pub(crate) backup: Option<BackupOptions>,
     /// Whether the cluster's CA certifies the node's own TLS key (`--http-tls cluster`).
     pub(crate) cluster_ca: bool,
     pub(crate) apps: Option<AppPolicy>,
@@ -93,6 +95,7 @@ impl Options {
             leaf_window: None,
             kv: KvOptions::default(),
             anchor: None,
+            backup: None,
             cluster_ca: false,
             apps: None,
             client_ca: None,

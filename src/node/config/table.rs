@@ -160,6 +160,18 @@ pub const OPTION_GROUPS: &[(&str, &[OptionSpec])] = &[
             "History that automatic compaction keeps: space (all that fits), an age, a count such as 10000rev, or off")
             .described_default("space"),
     ]),
+    ("Scheduled backups", &[
+        option("backup-to", "SYNOD_BACKUP_TO", Text, "URL|DIR",
+            "Bucket as https://HOST/BUCKET[/PREFIX], or a folder that all nodes share"),
+        option("backup-credentials", "SYNOD_BACKUP_CREDENTIALS", Verbatim, "SECRET",
+            "The bucket's access key: KEY_ID:SECRET, or file:PATH").host_may_set().secret(Secret::Value),
+        option("backup-ca", "SYNOD_BACKUP_CA", PathOrContent, "PATH", "PEM root certificates for the bucket")
+            .described_default("built-in roots"),
+        option("backup-interval", "SYNOD_BACKUP_INTERVAL", Duration, "SECONDS", "Time between backups")
+            .described_default("1h"),
+        option("backup-keep", "SYNOD_BACKUP_KEEP", Integer, "COUNT",
+            "Keep this many newest backups, and the last one of this many days").described_default("14"),
+    ]),
     ("Development (chain 31337 only)", &[
         option("insecure-simulator-root", "SYNOD_INSECURE_SIMULATOR_ROOT", Hex, "SHA256",
             "Accept quotes under this simulator root, as SIMULATED"),

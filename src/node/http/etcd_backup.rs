@@ -1,8 +1,8 @@
 //! Turns the response of `POST /backup` into the stream for `etcdctl snapshot save`.
 
 use crate::backup::copy_with_trailer;
-use crate::http::node::{Node, NodeBackend};
-use crate::http::routes::backup::{IDLE_MAX, save};
+use crate::http::node::NodeBackend;
+use crate::http::routes::backup::{Freshness, IDLE_MAX, download};
 use axum::body::{BodyDataStream, Bytes};
 use futures_util::stream::{self, BoxStream};
 use futures_util::{StreamExt as _, TryFutureExt as _};
@@ -16,7 +16,7 @@ const MESSAGE_LEN: usize = 128 << 10;
 
 pub(super) fn backup(node: Arc<NodeBackend>) -> BoxStream<'static, Result<Bytes, String>> {
     let starting = async move {
-        let response = save(Node(node)).await;
+        let response = download(&node, Freshness::Linearizable).await;
         let response =
             response.map_err(|why| why.body()["detail"].as_str().unwrap_or_default().to_owned())?;
         let input = Input(response.into_body().into_data_stream(), Bytes::new());

@@ -5,6 +5,7 @@ mod admission;
 pub(super) mod apps;
 pub(super) mod attestation;
 pub(super) mod backup;
+mod backup_check;
 mod checkpoint;
 mod conditions;
 mod console;
@@ -27,6 +28,7 @@ pub(super) mod quotas;
 mod reads;
 pub(super) mod receipts;
 pub(super) mod reference;
+mod scheduled_backups;
 mod signed;
 mod status;
 mod trades;
@@ -176,8 +178,15 @@ pub(super) fn all() -> Vec<Route> {
             => "Get the cluster's feature level and each member's version", json::<UpgradeStatus>().errors(&[NOT_NOW]);
         POST "/upgrade" Owner upgrade::raise => "Raise the cluster's feature level (owner only)",
             message().body(parts::upgrade()).errors(&[BAD_UPGRADE, UPGRADE_REFUSED, NOT_NOW, OUTCOME_UNKNOWN]);
-        POST "/backup" Protected backup::save => "Download an encrypted backup",
+        POST "/backup" Protected backup::save, &["allow_stale"] => "Download an encrypted backup",
             text("application/octet-stream").errors(&[BACKUP_REFUSED, NOT_NOW]);
+        GET "/backups" Protected scheduled_backups::show
+            => "Get the schedule of backups, and the newest ones", json::<BackupSchedule>();
+        POST "/backup/check" Protected backup_check::announce => "Announce a backup for a trial restore",
+            message().body(parts::backup_check()).errors(&[BAD_BACKUP, BACKUP_REFUSED, NOT_NOW]);
+        POST "/backup/check/file" ApprovedUpload backup_check::upload
+            => "Upload the announced backup as the raw request body; nothing is changed",
+            json::<BackupCheck>().errors(&[BAD_BACKUP, BACKUP_REFUSED, NOT_NOW]);
         POST "/restore" Owner backup::approve => "Approve the restore of one backup (owner only)",
             message().body(parts::restore()).errors(&[BAD_BACKUP, BACKUP_REFUSED, NOT_NOW]);
         POST "/restore/file" ApprovedUpload backup::upload => "Upload the approved backup as the raw request body",

@@ -18,7 +18,7 @@ use prometheus_client::registry::Registry;
 use std::collections::BTreeMap;
 use std::sync::atomic::AtomicU64;
 use std::sync::{Arc, Mutex, OnceLock};
-use synod_api::types::{AnchorStatus, Tcb, TraceEvent};
+use synod_api::types::{AnchorStatus, BackupSchedule, Tcb, TraceEvent};
 use synod_chain::Chain;
 use synod_log::{ArchiveStatus, CheckpointStats, Timings};
 use synod_net::links::{LinkStats, Links};
@@ -139,6 +139,8 @@ struct Values {
     shown: Mutex<Shown>,
     tcb: Mutex<Option<Tcb>>,
     anchor: Mutex<Option<AnchorStatus>>,
+    /// With the seconds since the last backup.
+    backups: Mutex<Option<(BackupSchedule, u64)>>,
     kv: Mutex<synod_etcd::Metrics>,
     archive: Mutex<ArchiveStatus>,
     checkpoints: Mutex<CheckpointStats>,
@@ -279,6 +281,14 @@ impl Metrics {
 
     pub(crate) fn anchor(&self) -> Option<AnchorStatus> {
         lock(&self.values.anchor).clone()
+    }
+
+    pub(crate) fn show_backups(&self, schedule: BackupSchedule, age_s: u64) {
+        *lock(&self.values.backups) = Some((schedule, age_s));
+    }
+
+    pub(crate) fn backups(&self) -> Option<BackupSchedule> {
+        lock(&self.values.backups).as_ref().map(|it| it.0.clone())
     }
 
     pub(crate) fn show_tcb(&self, tcb: Tcb) {

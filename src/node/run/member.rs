@@ -115,6 +115,7 @@ impl<'a> Member<'a> {
         background.monitor_health();
         background.monitor_members(&log.replica, &log.gate, &links);
         background.serve_etcd(&log.replica);
+        background.schedule_backups(&log.replica);
         let datagrams = self.receive_udp(&udp, reception.clone());
         let me = self.cluster_identity(held)?;
         let setup = Setup {

@@ -5,7 +5,7 @@ use super::certificate;
 use super::listeners::Listeners;
 use super::tasks::Tasks;
 use crate::clock::Clock;
-use crate::config::{AnchorOptions, Config, DEVELOPMENT_CHAIN, Options};
+use crate::config::{AnchorOptions, BackupOptions, Config, DEVELOPMENT_CHAIN, Options};
 use crate::datadir::DataDir;
 use crate::driver::commands::{Ask, CommandQueue};
 use crate::http::{self, Access, Callers, NodeBackend, Route, control};
@@ -33,6 +33,7 @@ pub(super) struct Node {
     pub strict_signing: bool,
     pub leaf_window: Option<u64>,
     pub anchor: Option<AnchorOptions>,
+    pub backup: Option<BackupOptions>,
     pub clock: Clock,
     pub disk: Arc<DataDir>,
     pub adoption: Arc<Adoption>,
@@ -90,6 +91,7 @@ impl Node {
             strict_signing: options.strict_signing,
             leaf_window: options.leaf_window,
             anchor: options.anchor,
+            backup: options.backup,
             clock,
             disk,
             adoption,

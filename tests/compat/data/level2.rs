@@ -165,6 +165,12 @@ pub async fn restore(archive: &Path) -> Result<(Up, Value)> {
         std::fs::remove_dir_all(dir.path().join(format!("node{node}/log")))?;
     }
     let up = start(dir, &expected)?;
+    for words in [
+        "status synod.backup",
+        "verify synod.backup --data-dir node1",
+    ] {
+        succeeds(&up, &format!("snapshot {words}")).await?;
+    }
     succeeds(&up, "snapshot restore synod.backup --yes --data-dir node1").await?;
     status_shows(&up, 1, |status| status["log"]["begins"].as_u64() > Some(1)).await?;
     let recovered = eventually(SOON, "the owners recover the cluster", async || {

@@ -179,3 +179,109 @@ async fn a_backup_restores_a_cluster_that_lost_all_disks() -> Result<()> {
     users_are_restored(&world).await?;
     all_have_sold(&world, 1, 2, 2, 60_000).await
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_lone_survivor_gives_a_marked_backup_only_on_request() -> Result<()> {
+    let (_turn, folder) = (turn().await, tempfile::tempdir()?);
+    let to = folder.path().display().to_string();
+    let mut world = World::led_with(&["--backup-to", &to, "--backup-interval", "1s"]).await?;
+    let file = world.dir.path().join("saved").display().to_string();
+    let last = world.leader(SOON).await?;
+    let saved = count(&world, last, 3).await?;
+    let (works, said) = snapshot(&world, last, &["save", "--allow-stale", &file]).await?;
+    ensure!(works && !said.contains("STALE"), "{said}");
+    (1..=3)
+        .filter(|id| *id != last)
+        .try_for_each(|id| world.kill(id))?;
+    for is_restarted in [false, true] {
+        if is_restarted {
+            world.kill(last)?;
+            world.start(last)?;
+        }
+        eventually(SOON, "only the option gives a backup", async || {
+            let (works, said) = snapshot(&world, last, &["save", &file]).await?;
+            ensure!(!works && said.contains("--allow-stale"), "{said}");
+            let (works, said) = snapshot(&world, last, &["save", "--allow-stale", &file]).await?;
+            ensure!(works && said.contains("STALE"), "{said}");
+            Ok(())
+        })
+        .await?;
+    }
+    let (works, said) = snapshot(&world, last, &["verify", &file]).await?;
+    ensure!(works && said.contains("STALE"), "{said}");
+    let scheduled = world.get(last, "/backups").await?;
+    for it in scheduled["recent"].as_array().context("no list")? {
+        let mut file =
+            std::fs::File::open(folder.path().join(it["name"].as_str().context("no name")?))?;
+        assert!(!synod_node::backup::Header::read(&mut file)?.may_be_stale());
+    }
+
+    world.kill(last)?;
+    for id in 1..=3 {
+        std::fs::remove_dir_all(log_of(&world, id))?;
+        world.start(id)?;
+    }
+    waits_for_its_owner(&world, 1, "lost its log").await?;
+    let (works, said) = snapshot(&world, 1, &["restore", "--yes", &file]).await?;
+    ensure!(
+        works && said.contains("STALE") && said.contains("may be stale"),
+        "{said}"
+    );
+    eventually(SOON, "node 1 has the backup", async || {
+        let status = world.status(1).await?;
+        ensure!(
+            status["log"]["begins"].as_u64() > Some(1) && status["counter_value"] == saved,
+            "{status}"
+        );
+        Ok(())
+    })
+    .await
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_new_leader_continues_the_schedule_and_every_node_notices_when_it_stops() -> Result<()> {
+    let (_turn, root) = (turn().await, tempfile::tempdir()?);
+    let to = root.path().join("backups");
+    let options = [
+        "--backup-to",
+        &to.display().to_string(),
+        "--backup-interval",
+        "4s",
+    ];
+    let mut world = World::led_with(&options).await?;
+    let times = async |world: &World, id, at_least: usize| {
+        eventually(SOON, "backups are stored", async || {
+            let schedule = world.get(id, "/backups").await?;
+            let recent = schedule["recent"].as_array().context("no list")?;
+            ensure!(recent.len() >= at_least, "{schedule}");
+            Ok(Vec::from_iter(
+                recent.iter().filter_map(|it| it["time"].as_u64()),
+            ))
+        })
+        .await
+    };
+    let (first, term) = (world.leader(SOON).await?, world.chain.view().await?.term);
+    let before = times(&world, first, 2).await?.len();
+    world.kill(first)?;
+    let second = world.leader_after(term, SOON).await?;
+    let all = times(&world, second, before + 2).await?;
+    assert!(all.windows(2).all(|it| it[0] >= it[1] + 4), "{all:?}");
+
+    std::fs::rename(&to, root.path().join("moved"))?;
+    std::fs::write(&to, "not a folder")?;
+    for is_broken in [true, false] {
+        for id in [second, 6 - first - second] {
+            eventually(SOON, "the conditions follow the folder", async || {
+                let conditions = world.status(id).await?["conditions"].to_string();
+                let listed = ["backup_overdue", "backup_failed"].map(|it| conditions.contains(it));
+                ensure!(listed == [is_broken; 2], "{conditions}");
+                Ok(())
+            })
+            .await?;
+        }
+        if is_broken {
+            std::fs::remove_file(&to)?;
+        }
+    }
+    Ok(())
+}

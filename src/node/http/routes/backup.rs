@@ -3,7 +3,7 @@
 //! `POST /recovery`.
 
 use super::prelude::*;
-use crate::backup::{Approval, Backups, Decryptor, Encryptor, Header, Key};
+use crate::backup::{Approval, Backups, Decryptor, Encryptor, Header, Key, Purpose, WithTrailer};
 use axum::body::Body;
 use futures_util::{StreamExt, stream};
 use sha2::{Digest as _, Sha256};
@@ -11,8 +11,9 @@ use std::collections::BTreeSet;
 use std::io::{self, Read, Write};
 use synod_agent::{Agent, AgentError, Family, KeyEpoch};
 use synod_api::errors::{BACKUP_REFUSED, BAD_BACKUP};
+use synod_bucket::Chunks;
 use synod_cluster::Health;
-use synod_log::{FeatureLevel, Log, runtime};
+use synod_log::{Backup, FeatureLevel, Log, runtime};
 use tokio::sync::{OwnedSemaphorePermit, mpsc};
 use tokio::time::timeout;
 
@@ -31,34 +32,38 @@ pub(in crate::http) fn refused(why: impl Into<String>) -> Problem {
     Problem::of(&BACKUP_REFUSED).detail(why)
 }
 
-fn bad(why: impl std::fmt::Display) -> Problem {
+pub(super) fn bad(why: impl std::fmt::Display) -> Problem {
     Problem::of(&BAD_BACKUP).detail(format!("Nothing was restored: {why}."))
 }
 
-fn restore_failed(why: &io::Error) -> Problem {
+pub(super) fn restore_failed(why: &io::Error) -> Problem {
     match why.kind() {
         io::ErrorKind::InvalidData | io::ErrorKind::UnexpectedEof => bad(why),
         _ => refused(format!(
-            "Nothing was restored: {why}. Check the node's disk, and try again."
+            "Nothing was restored: {why}. Check the node's disk and memory, and try again."
         )),
     }
 }
 
-fn parts(node: &NodeBackend) -> Result<(&Log, &Arc<Backups>), Problem> {
-    let (Some(replica), Some(backups)) = (node.replica(), node.backups.get()) else {
-        return Err(not_now("this node is starting", RETRY_AFTER_S));
-    };
-    let log: &Log = replica;
-    Ok((log, backups))
+fn starting() -> Problem {
+    not_now("this node is starting", RETRY_AFTER_S)
 }
 
-fn begin(backups: &Backups) -> Result<OwnedSemaphorePermit, Problem> {
+pub(super) fn backups(node: &NodeBackend) -> Result<&Arc<Backups>, Problem> {
+    node.backups.get().ok_or_else(starting)
+}
+
+pub(super) fn parts(node: &NodeBackend) -> Result<(&Log, &Arc<Backups>), Problem> {
+    let log: &Log = node.replica().ok_or_else(starting)?;
+    Ok((log, backups(node)?))
+}
+
+async fn begin(backups: &Backups) -> Result<OwnedSemaphorePermit, Problem> {
     let busy = || not_now("another backup or restore is in progress", RETRY_AFTER_S);
-    backups.begin().ok_or_else(busy)
+    backups.begin().await.ok_or_else(busy)
 }
 
 fn agent(node: &NodeBackend) -> Result<Agent, Problem> {
-    let starting = || not_now("this node is starting", RETRY_AFTER_S);
     let socket = node.attester.get().ok_or_else(starting)?.agent_socket();
     Agent::new(socket).map_err(|why| no_key(&why))
 }
@@ -101,19 +106,45 @@ async fn key_of(node: &NodeBackend, header: &Header) -> Result<Key, Problem> {
     })
 }
 
-pub(in crate::http) async fn save(Node(node): Node) -> Result<Response, Problem> {
-    let (log, backups) = parts(&node)?;
-    let turn = begin(backups)?;
+/// Whether a node without a quorum gives a backup.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(in crate::http) enum Freshness {
+    Linearizable,
+    /// The backup is marked unless a quorum answers after all.
+    MayBeStale,
+}
+
+/// The state for one backup. No other backup starts until it is written or dropped.
+pub(super) struct Captured {
+    pub header: Header,
+    pub backup: Backup,
+    key: Key,
+    turn: OwnedSemaphorePermit,
+}
+
+pub(super) async fn capture(node: &NodeBackend, freshness: Freshness) -> Result<Captured, Problem> {
+    let (log, backups) = parts(node)?;
+    let turn = begin(backups).await?;
     let later = |why: String| not_now(why, RETRY_AFTER_S);
-    if node.status.look(|status| status.muted) {
-        return Err(later("this node is recovering".to_owned()));
+    let unconfirmed = match node.status.look(|status| status.muted) {
+        true => Some("this node is recovering".to_owned()),
+        false => (log.read_barrier(None, BARRIER_WITHIN).await.err()).map(|why| why.to_string()),
+    };
+    if let (Some(why), Freshness::Linearizable) = (&unconfirmed, freshness) {
+        return Err(later(format!(
+            "{}. If the quorum is lost, synod snapshot save --allow-stale saves what this node has",
+            why.trim_end_matches('.')
+        )));
     }
-    let barrier = log.read_barrier(None, BARRIER_WITHIN).await;
-    barrier.map_err(|why| later(why.to_string()))?;
     if let Some(why) = log.fault() {
         return Err(refused(format!("{why}. Use another node.")));
     }
     let backup = log.backup().await.map_err(|why| later(why.to_string()))?;
+    if backup.index() == 0 {
+        return Err(refused(
+            "This node has applied no log entry. Use another node.",
+        ));
+    }
     if backup.level() < FeatureLevel::V2 {
         return Err(refused(
             "Backups need feature level 2. Run synod upgrade first.",
@@ -124,24 +155,65 @@ pub(in crate::http) async fn save(Node(node): Node) -> Result<Response, Problem>
             "this node is still checking or fetching the trade history. Wait, or use another node";
         return Err(later(why.to_owned()));
     }
-    // Without anchors, a backup that lacks the leaves is better than none: they may be lost on every node.
-    if node.metrics.anchor().is_some() && !backup.has_leaves() {
+    // Without anchors or a quorum, a backup that lacks the leaves is better than none: they may be lost on every node.
+    if node.metrics.anchor().is_some() && unconfirmed.is_none() && !backup.has_leaves() {
         let why = "this node lacks Merkle leaves that the anchor needs. Wait, or use another node";
         return Err(later(why.to_owned()));
     }
-    let key = current_key(&node, backup.level()).await?;
+    let key = current_key(node, backup.level()).await?;
     let (level, cluster) = (backup.level().get(), node.config.cluster());
     let now_ms = synod_log::wall_ms();
-    let header = Header::new(level, cluster, backup.log_id(), backup.index(), now_ms);
+    let mut header = Header::new(level, cluster, backup.log_id(), backup.index(), now_ms);
+    if unconfirmed.is_some() {
+        header.mark_stale();
+    }
+    Ok(Captured {
+        header,
+        backup,
+        key,
+        turn,
+    })
+}
+
+impl Captured {
+    /// It blocks this thread.
+    fn write_to<W: Write>(self, output: W) -> io::Result<W> {
+        let _turn = self.turn;
+        let mut file = Encryptor::new(&self.key, self.header, output)?;
+        self.backup.write_to(&mut file)?;
+        file.finish()
+    }
+
+    /// The file with a trailer. If it is incomplete, the last item is an error.
+    pub(super) fn with_checksum(self) -> Chunks<'static> {
+        let (sender, mut chunks) = mpsc::channel(QUEUE_LEN);
+        let output = WithTrailer::new(ChannelWriter(sender));
+        let writing = runtime::spawn_blocking(move || self.write_to(output)?.finish());
+        let failure = stream::once(writing)
+            .map(|ended| ended.map_err(io::Error::from).flatten())
+            .flat_map(|ended| stream::iter(ended.err().map(Err)));
+        let chunks = stream::poll_fn(move |context| chunks.poll_recv(context));
+        chunks.map(Ok).chain(failure).boxed()
+    }
+}
+
+pub(super) async fn save(Node(node): Node, uri: Uri) -> Result<Response, Problem> {
+    let freshness = match Parameters::of(&uri)?.single("allow_stale", synod_input::boolean)? {
+        Some(true) => Freshness::MayBeStale,
+        Some(false) | None => Freshness::Linearizable,
+    };
+    download(&node, freshness).await
+}
+
+pub(in crate::http) async fn download(
+    node: &NodeBackend,
+    freshness: Freshness,
+) -> Result<Response, Problem> {
+    let captured = capture(node, freshness).await?;
     let (sender, chunks) = mpsc::channel(QUEUE_LEN);
     runtime::spawn_blocking(move || {
-        let _turn = turn;
-        let written = Encryptor::new(&key, header, ChannelWriter(sender)).and_then(|mut file| {
-            backup.write_to(&mut file)?;
-            file.finish()
-        });
         // The client sees that the last chunk is missing.
-        if let Err(why) = written {
+        if let Err(why) = captured.write_to(ChannelWriter(sender)) {
             tracing::warn!("a backup was not completed: {why}");
         }
     });
@@ -161,21 +233,28 @@ fn response_body(mut chunks: mpsc::Receiver<Bytes>) -> Body {
     Body::from_stream(chunks.map(io::Result::Ok))
 }
 
-pub(super) async fn approve(
-    node: Result<Node, Problem>,
-    body: Bytes,
-) -> Result<Json<Value>, Problem> {
-    let Approval { header, sha256 } = read_approval(&body).map_err(bad)?;
-    let Node(node) = node?;
-    let (log, backups) = parts(&node)?;
-    let cluster = node.config.cluster();
-    if header.cluster != cluster {
-        let found = header.cluster;
+/// Fails unless this cluster has written the header.
+pub(super) async fn authenticate(node: &NodeBackend, header: &Header) -> Result<(), Problem> {
+    let (cluster, found) = (node.config.cluster(), header.cluster);
+    if found != cluster {
         return Err(bad(format!(
             "the backup is from cluster {found}, but this node belongs to cluster {cluster}"
         )));
     }
-    Decryptor::new(&key_of(&node, &header).await?, &header, io::empty()).map_err(bad)?;
+    let key = key_of(node, header).await?;
+    Decryptor::new(&key, header, io::empty())
+        .map(drop)
+        .map_err(bad)
+}
+
+pub(super) async fn approve(
+    node: Result<Node, Problem>,
+    body: Bytes,
+) -> Result<Json<Value>, Problem> {
+    let (header, sha256) = read_approval(&body).map_err(bad)?;
+    let Node(node) = node?;
+    let (log, backups) = parts(&node)?;
+    authenticate(&node, &header).await?;
     let highest = log.with_state(synod_log::State::highest_level);
     if header.level > highest.get() {
         return Err(refused(format!(
@@ -194,22 +273,26 @@ pub(super) async fn approve(
             "The backup is from before a key rotation, so the approval must have its sha256. Use synod 0.3.0 or later.",
         ));
     }
-    backups.approve(Approval { header, sha256 });
+    backups.approve(Purpose::Restore, header, sha256);
     Ok(success("approved; send the file to POST /restore/file"))
 }
 
-fn read_approval(body: &[u8]) -> Result<Approval, String> {
-    let body = decode(body)?;
-    let body = Object::parse(&body, &["header", "sha256"])?;
+pub(super) fn read_header(body: &Object<'_>) -> Result<Header, String> {
     let field = body.required("header")?;
     let bytes = hex::decode(field.string()?).map_err(|why| field.invalid(why))?;
-    let header = Header::read(&mut &bytes[..]).map_err(|why| why.to_string())?;
+    Header::read(&mut &bytes[..]).map_err(|why| why.to_string())
+}
+
+fn read_approval(body: &[u8]) -> Result<(Header, Option<[u8; 32]>), String> {
+    let body = decode(body)?;
+    let body = Object::parse(&body, &["header", "sha256"])?;
+    let header = read_header(&body)?;
     let mut sha256 = None;
     if let Some(field) = body.non_null("sha256") {
         hex::decode_to_slice(field.string()?, sha256.insert([0_u8; 32]))
             .map_err(|why| field.invalid(why))?;
     }
-    Ok(Approval { header, sha256 })
+    Ok((header, sha256))
 }
 
 /// A restore must not replace a log, and is pointless while a better one exists.
@@ -255,10 +338,24 @@ fn ensure_voters_exist(node: &NodeBackend, sets: &[BTreeSet<Token>]) -> Result<(
     )))
 }
 
-pub(super) async fn upload(Node(node): Node, body: Body) -> Result<Json<Value>, Problem> {
-    let backups = Arc::clone(parts(&node)?.1);
-    let unapproved = || refused("The owner has not approved this file. Send POST /restore first.");
-    if !backups.has_approval() {
+/// An approved file that is arriving.
+pub(super) struct Upload {
+    pub approval: Approval,
+    pub key: Key,
+    /// What follows the header.
+    pub chunks: ChannelReader,
+}
+
+/// Runs `work` on a blocking thread, if the file in `body` is approved for one of these purposes.
+pub(super) async fn receive<T: Send + 'static>(
+    node: Arc<NodeBackend>,
+    body: Body,
+    purposes: &[Purpose],
+    unapproved: fn() -> Problem,
+    work: fn(&Arc<NodeBackend>, Upload) -> Result<T, Problem>,
+) -> Result<T, Problem> {
+    let backups = Arc::clone(backups(&node)?);
+    if !backups.has_approval(purposes) {
         return Err(unapproved());
     }
     let mut body = body.into_data_stream();
@@ -274,40 +371,48 @@ pub(super) async fn upload(Node(node): Node, body: Body) -> Result<Json<Value>, 
     let _ = timeout(HEADER_WITHIN, arriving).await;
     let mut rest = io::Cursor::new(Bytes::from(start));
     let header = Header::read(&mut rest).map_err(bad)?;
-    let approval = backups.take_approval(&header).ok_or_else(unapproved)?;
-    let (turn, key) = (begin(&backups)?, key_of(&node, &header).await?);
+    let approval = backups
+        .take_approval(purposes, &header)
+        .ok_or_else(unapproved)?;
+    let (turn, key) = (begin(&backups).await?, key_of(&node, &header).await?);
     let (sender, chunks) = mpsc::channel(QUEUE_LEN);
-    let (index, runtime) = (header.index, tokio::runtime::Handle::current());
-    let restoring = runtime::spawn_blocking(move || {
+    let chunks = ChannelReader { rest, chunks };
+    let working = runtime::spawn_blocking(move || {
         let _turn = turn;
-        restore(&node, &key, &approval, ChannelReader { rest, chunks })?;
-        // The node restarts even if the client has gone.
-        backups.set_needs_restart();
-        runtime.spawn(async move {
-            tokio::time::sleep(RESTART_AFTER).await;
-            node.commands.quit();
-        });
-        Ok::<_, Problem>(())
+        work(
+            &node,
+            Upload {
+                approval,
+                key,
+                chunks,
+            },
+        )
     });
     while let Ok(Some(Ok(chunk))) = timeout(IDLE_MAX, body.next()).await {
         // After a failure the rest is discarded, because a client reads the response only when it has sent everything.
         let _ = sender.send(chunk).await;
     }
     drop(sender);
-    restoring.await.map_err(|why| refused(why.to_string()))??;
+    working.await.map_err(|why| refused(why.to_string()))?
+}
+
+pub(super) async fn upload(Node(node): Node, body: Body) -> Result<Json<Value>, Problem> {
+    let unapproved = || refused("The owner has not approved this file. Send POST /restore first.");
+    let header = receive(node, body, &[Purpose::Restore], unapproved, restore).await?;
+    let (index, mark) = match header.may_be_stale() {
+        true => (header.index, ", which may be stale,"),
+        false => (header.index, ""),
+    };
     Ok(success(&format!(
-        "the backup at log index {index} is stored, and the node is restarting. Wait until its /status shows that \
-         index. It then reports a lost log: run synod recover on this node first, and then on the others"
+        "the backup at log index {index}{mark} is stored, and the node is restarting. Wait until its /status shows \
+         that index. It then reports a lost log: run synod recover on this node first, and then on the others"
     )))
 }
 
-fn restore(
-    node: &NodeBackend,
-    key: &Key,
-    Approval { header, sha256 }: &Approval,
-    input: ChannelReader,
-) -> Result<(), Problem> {
+fn restore(node: &Arc<NodeBackend>, upload: Upload) -> Result<Header, Problem> {
     let (log, backups) = parts(node)?;
+    let (key, input) = (&upload.key, upload.chunks);
+    let Approval { header, sha256, .. } = &upload.approval;
     let mut file = HashingReader(input, Sha256::new_with_prefix(header.to_bytes()));
     let mut input = Decryptor::new(key, header, &mut file).map_err(bad)?;
     let restored = log.restore(&backups.log_dir, &mut input);
@@ -322,7 +427,18 @@ fn restore(
     }
     ensure_voters_exist(node, restored.voters())?;
     ensure_log_is_lost(node, header)?;
-    restored.commit().map_err(|why| restore_failed(&why))
+    restored.commit().map_err(|why| restore_failed(&why))?;
+    if header.may_be_stale() {
+        tracing::warn!("the restored backup was saved without a quorum, so it may be stale");
+    }
+    // The node restarts even if the client has gone.
+    backups.set_needs_restart();
+    let node = Arc::clone(node);
+    runtime::spawn(async move {
+        tokio::time::sleep(RESTART_AFTER).await;
+        node.commands.quit();
+    });
+    Ok(header.clone())
 }
 
 struct ChannelWriter(mpsc::Sender<Bytes>);
@@ -339,7 +455,7 @@ impl Write for ChannelWriter {
     }
 }
 
-struct ChannelReader {
+pub(super) struct ChannelReader {
     rest: io::Cursor<Bytes>,
     chunks: mpsc::Receiver<Bytes>,
 }

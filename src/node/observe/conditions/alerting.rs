@@ -12,6 +12,7 @@ use tokio::time::Instant;
 const ALERTS: &[&str] = &[
     "anchor_conflict",
     "anchor_overdue",
+    "backup_overdue",
     "contradiction",
     "kv_namespace_no_space",
     "kv_no_space",

@@ -41,6 +41,7 @@ fn exported() -> BTreeSet<String> {
     kv.quota_bytes = 1;
     metrics.show_kv(kv);
     metrics.show_anchor(AnchorStatus::default());
+    metrics.show_backups(BackupSchedule::default(), 0);
     metrics.show(|shown| shown.gas = Some(Gas::default()));
     metrics.frame_sent(Kind::Heartbeat);
     metrics.frame_received(Kind::Heartbeat, PeerPath::Link);

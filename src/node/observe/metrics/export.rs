@@ -94,7 +94,8 @@ impl Collector for Values {
 
         self.encode_kv(&mut put)?;
         self.encode_checkpoints(&mut put)?;
-        for (name, value, help) in self.optional_gauges().into_iter().chain(self.anchor_gauges()) {
+        let optional = self.optional_gauges().into_iter().chain(self.backup_gauges());
+        for (name, value, help) in optional.chain(self.anchor_gauges()) {
             value.map_or(Ok(()), |value| put(name, &gauge(value), help))?;
         }
         Ok(())
@@ -154,6 +155,20 @@ impl Values {
         put("snapshot_signed_index", &gauge(stats.snapshot_index),
             "Log index of the newest snapshot that this node keeps with the signatures of a majority")?;
         Ok(())
+    }
+
+    /// Absent without a schedule.
+    #[rustfmt::skip]
+    fn backup_gauges(&self) -> [(&'static str, Option<u64>, &'static str); 3] {
+        let backups = lock(&self.backups);
+        let backups = backups.as_ref();
+        [
+            ("backup_age_seconds", backups.map(|it| it.1),
+                "Time since the last scheduled backup, or since this node started if there is none"),
+            ("backup_overdue", backups.map(|it| it.0.overdue.into()), "1 while the scheduled backup is overdue"),
+            ("backup_failed", backups.map(|it| it.0.error.is_some().into()),
+                "1 if this node's last attempt to list, store or delete backups failed"),
+        ]
     }
 
     /// Absent without an anchor contract.

@@ -175,6 +175,15 @@ impl<'a> Background<'a> {
             .spawn(self.member.node.etcd.clone().run(log.handle()));
     }
 
+    pub(super) fn schedule_backups(&mut self, log: &Log) {
+        let node = self.member.node;
+        if let Some(options) = node.backup.clone() {
+            let backend = node.backend.clone();
+            self.tasks
+                .spawn(backend.run_backup_schedule(log.clone(), options));
+        }
+    }
+
     /// Renews the registration, and replaces it if it expires.
     pub(super) fn stay_registered(
         &mut self,

@@ -167,6 +167,13 @@ pub(super) fn parameters() -> Value {
         ),
         (
             "query",
+            "allow_stale",
+            "Without a quorum, give a backup that is marked as possibly stale",
+            json!({ "type": "boolean", "default": false }),
+            json!(true),
+        ),
+        (
+            "query",
             "forward",
             "Let a follower forward the request to the leader",
             json!({ "type": "boolean", "default": false }),
@@ -547,6 +554,16 @@ pub(crate) fn restore() -> Value {
     });
     let example = format!("{}0102{}", hex::encode("SYNODBAK"), "00".repeat(128));
     json!({ "schema": schema, "example": { "header": example } })
+}
+
+pub(crate) fn backup_check() -> Value {
+    let mut body = restore();
+    let header = body["schema"]["properties"]["header"].take();
+    let decrypt_only = json!({
+        "type": ["boolean", "null"], "description": "Only authenticate the file. An unregistered node can do that too.",
+    });
+    body["schema"]["properties"] = json!({ "header": header, "decrypt_only": decrypt_only });
+    body
 }
 
 pub(crate) fn upgrade() -> Value {

@@ -1,0 +1,212 @@
+//! A bucket in S3-compatible storage, or a folder. This crate is internal to Synod and has no stable API.
+//!
+//! A bucket gets only the credentials that its caller gives. Nothing is read from variables, from configuration files
+//! or from an instance metadata service, because a host controls all of them.
+#![doc(hidden)]
+
+mod location;
+#[cfg(test)]
+mod tests;
+mod transport;
+
+pub use bytes::Bytes;
+pub use location::{Credentials, Location, S3Location};
+
+use futures_util::stream::BoxStream;
+use futures_util::{StreamExt as _, TryStreamExt as _};
+use object_store::aws::AmazonS3Builder;
+use object_store::local::LocalFileSystem;
+use object_store::path::Path;
+use object_store::prefix::PrefixStore;
+use object_store::{MultipartUpload, ObjectStore, ObjectStoreExt as _, RetryConfig};
+use std::io;
+use std::sync::Arc;
+use std::time::Duration;
+use synod_chain::Roots;
+use transport::Transport;
+
+/// S3 needs at least 5 MiB and allows 10,000 parts. Cloudflare R2 needs all but the last to be equal.
+const PART_LEN: usize = 8 << 20;
+const RETRIES_MAX: usize = 3;
+const ERROR_LEN_MAX: usize = 600;
+/// An upload to a folder that has written nothing for so long belongs to a process that was killed.
+const ABANDONED_AFTER: Duration = Duration::from_secs(86_400);
+
+pub type Chunks<'a> = BoxStream<'a, io::Result<Bytes>>;
+
+/// An entry of a listing.
+pub struct Object {
+    /// Its path below the location.
+    pub name: String,
+    pub size_bytes: u64,
+}
+
+/// Its errors never contain the credentials.
+pub struct Bucket {
+    store: Arc<dyn ObjectStore>,
+    location: Location,
+    credentials: Option<Credentials>,
+}
+
+impl Bucket {
+    /// Creates a folder that does not exist, and sends no request. `roots` may name a private CA.
+    pub fn open(
+        location: &Location,
+        credentials: Option<&Credentials>,
+        roots: &Roots,
+    ) -> io::Result<Self> {
+        let store: Arc<dyn ObjectStore> = match (location, credentials) {
+            (Location::Folder(path), _) => {
+                std::fs::create_dir_all(path)?;
+                let folder = LocalFileSystem::new_with_prefix(path).map_err(io::Error::other)?;
+                Arc::new(folder.with_fsync(true))
+            }
+            // The builder would ask an instance metadata service for some.
+            (Location::S3(_), None) => {
+                return Err(io::Error::other("the bucket needs credentials"));
+            }
+            (Location::S3(at), Some(credentials)) => {
+                let builder = AmazonS3Builder::new()
+                    .with_endpoint(&at.endpoint)
+                    .with_bucket_name(&at.bucket)
+                    .with_region(&at.region)
+                    .with_access_key_id(credentials.key_id.as_str())
+                    .with_secret_access_key(credentials.secret.as_str())
+                    .with_http_connector(Transport::new(roots)?)
+                    // Not every service has the bulk request.
+                    .with_disable_bulk_delete(true)
+                    .with_retry(RetryConfig {
+                        max_retries: RETRIES_MAX,
+                        ..RetryConfig::default()
+                    });
+                let bucket = builder.build().map_err(io::Error::other)?;
+                Arc::new(PrefixStore::new(bucket, at.prefix.as_str()))
+            }
+        };
+        Ok(Self {
+            store,
+            location: location.clone(),
+            credentials: credentials.cloned(),
+        })
+    }
+
+    /// The objects below `folder`, in any order.
+    pub fn list(&self, folder: &str) -> BoxStream<'_, io::Result<Object>> {
+        let listing = self.store.list(Some(&Path::from(folder)));
+        let objects = listing.map_ok(|it| Object {
+            name: it.location.to_string(),
+            size_bytes: it.size,
+        });
+        objects.map_err(|why| self.error(&why)).boxed()
+    }
+
+    pub async fn download(&self, name: &str) -> io::Result<Chunks<'_>> {
+        let object = self.store.get(&Path::from(name)).await;
+        let chunks = object.map_err(|why| self.error(&why))?.into_stream();
+        Ok(chunks.map_err(|why| self.error(&why)).boxed())
+    }
+
+    /// The object appears only once `chunks` has ended without an error. One part at a time is in memory.
+    pub async fn upload(&self, name: &str, chunks: Chunks<'_>) -> io::Result<()> {
+        let (path, mut parts) = (Path::from(name), Parts(chunks.fuse().boxed(), Bytes::new()));
+        let first = parts.next().await?;
+        if first.len() < PART_LEN {
+            let stored = self.store.put(&path, first.into()).await;
+            return stored.map(drop).map_err(|why| self.error(&why));
+        }
+        let upload = self.store.put_multipart(&path).await;
+        let mut upload = upload.map_err(|why| self.error(&why))?;
+        let uploaded = self.upload_parts(upload.as_mut(), first, parts).await;
+        if uploaded.is_err() {
+            // The first error says more, and unfinished parts are no object.
+            let _ = upload.abort().await;
+        }
+        uploaded
+    }
+
+    async fn upload_parts(
+        &self,
+        upload: &mut dyn MultipartUpload,
+        mut part: Vec<u8>,
+        mut rest: Parts<'_>,
+    ) -> io::Result<()> {
+        while !part.is_empty() {
+            let sent = upload.put_part(part.into()).await;
+            sent.map_err(|why| self.error(&why))?;
+            part = rest.next().await?;
+        }
+        let completed = upload.complete().await;
+        completed.map(drop).map_err(|why| self.error(&why))
+    }
+
+    /// It also succeeds if there is no such object.
+    pub async fn delete(&self, name: &str) -> io::Result<()> {
+        match self.store.delete(&Path::from(name)).await {
+            Ok(()) | Err(object_store::Error::NotFound { .. }) => Ok(()),
+            Err(why) => Err(self.error(&why)),
+        }
+    }
+
+    /// Removes what killed uploads have left in `folder`. S3 needs a lifecycle rule for that.
+    pub async fn remove_abandoned_uploads(&self, folder: &str) -> io::Result<()> {
+        let Location::Folder(root) = &self.location else {
+            return Ok(());
+        };
+        let mut files = tokio::fs::read_dir(root.join(folder)).await?;
+        while let Some(file) = files.next_entry().await? {
+            // `object_store` writes to NAME#NUMBER, and hides such files.
+            let name = file.file_name().to_string_lossy().into_owned();
+            let is_draft = name
+                .split_once('#')
+                .is_some_and(|(_, number)| number.parse::<u64>().is_ok());
+            if is_draft
+                && let Ok(age) = file.metadata().await?.modified()?.elapsed()
+                && age > ABANDONED_AFTER
+            {
+                tokio::fs::remove_file(file.path()).await?;
+            }
+        }
+        Ok(())
+    }
+
+    /// A service's error may repeat the key id, and has any length and characters.
+    fn error(&self, why: &object_store::Error) -> io::Error {
+        let mut text = why.to_string();
+        let causes = std::iter::successors(std::error::Error::source(why), |it| it.source());
+        if let Some(cause) = causes.last().map(ToString::to_string)
+            && !text.contains(&cause)
+        {
+            text = format!("{text}: {cause}");
+        }
+        for key in self
+            .credentials
+            .iter()
+            .flat_map(|it| [&it.secret, &it.key_id])
+        {
+            text = text.replace(key.as_str(), "(a secret)");
+        }
+        let printable = text.chars().map(|c| if c.is_control() { ' ' } else { c });
+        io::Error::other(String::from_iter(printable.take(ERROR_LEN_MAX)))
+    }
+}
+
+/// Chunks of any size, and the unused rest of the last one.
+struct Parts<'a>(Chunks<'a>, Bytes);
+
+impl Parts<'_> {
+    /// Only the last part is shorter than `PART_LEN`. After it, they are empty.
+    async fn next(&mut self) -> io::Result<Vec<u8>> {
+        let mut part = Vec::new();
+        loop {
+            let len = self.1.len().min(PART_LEN - part.len());
+            part.extend_from_slice(&self.1.split_to(len));
+            if part.len() == PART_LEN {
+                return Ok(part);
+            }
+            match self.0.try_next().await? {
+                Some(chunk) => self.1 = chunk,
+                None => return Ok(part),
+            }
+        }
+    }
+}

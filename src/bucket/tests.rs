@@ -1,0 +1,141 @@
+//! Folders, addresses and errors. `tests/processes/deploy/s3.rs` uses a real S3 service.
+
+use super::*;
+use futures_util::stream;
+use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+
+fn folder(dir: &tempfile::TempDir) -> Bucket {
+    Bucket::open(
+        &Location::Folder(dir.path().into()),
+        None,
+        &Roots::default(),
+    )
+    .unwrap()
+}
+
+fn chunks(bytes: &[u8]) -> Chunks<'_> {
+    stream::iter(
+        bytes
+            .chunks(999_983)
+            .map(|it| Ok(Bytes::copy_from_slice(it))),
+    )
+    .boxed()
+}
+
+#[tokio::test]
+async fn objects_around_the_size_of_a_part_round_trip() {
+    let dir = tempfile::tempdir().unwrap();
+    let bucket = folder(&dir);
+    for len in [1, PART_LEN, PART_LEN + 1] {
+        let bytes = &b"0123456".repeat(len / 7 + 1)[..len];
+        bucket.upload("a/b", chunks(bytes)).await.unwrap();
+        let stored = bucket.download("a/b").await.unwrap();
+        let stored: Vec<Bytes> = stored.try_collect().await.unwrap();
+        assert!(stored.concat() == bytes, "{len}");
+    }
+}
+
+#[tokio::test]
+async fn a_failed_upload_leaves_no_object() {
+    let dir = tempfile::tempdir().unwrap();
+    let bucket = folder(&dir);
+    for len in [1, PART_LEN + 1] {
+        let (bytes, failure) = (vec![0; len], stream::iter([Err(io::Error::other("cut"))]));
+        let cut = chunks(&bytes).chain(failure).boxed();
+        assert!(bucket.upload("a/b", cut).await.is_err());
+        assert_eq!(bucket.list("a").count().await, 0);
+    }
+}
+
+#[tokio::test]
+async fn only_old_drafts_are_removed() {
+    let dir = tempfile::tempdir().unwrap();
+    let names = ["old#1", "new#1", "old", "old#x"];
+    for name in names {
+        let file = std::fs::File::create(dir.path().join(name)).unwrap();
+        if name.starts_with("old") {
+            file.set_modified(std::time::UNIX_EPOCH).unwrap();
+        }
+    }
+    folder(&dir).remove_abandoned_uploads("").await.unwrap();
+    let exists = names.map(|it| dir.path().join(it).exists());
+    assert_eq!(exists, [false, true, true, true]);
+}
+
+#[test]
+fn a_url_names_endpoint_bucket_prefix_and_region() {
+    for (text, expected) in [
+        (
+            "https://s3.eu-west-1.amazonaws.com/b/",
+            ["https://s3.eu-west-1.amazonaws.com", "b", "", "eu-west-1"],
+        ),
+        (
+            "https://s3.my-firm.example:9000/b/c/d",
+            ["https://s3.my-firm.example:9000", "b", "c/d", "us-east-1"],
+        ),
+        (
+            "http://127.0.0.1:1/b?region=auto",
+            ["http://127.0.0.1:1", "b", "", "auto"],
+        ),
+    ] {
+        let Ok(Location::S3(it)) = text.parse() else {
+            panic!("{text}");
+        };
+        assert_eq!([it.endpoint, it.bucket, it.prefix, it.region], expected);
+    }
+    for text in [
+        "",
+        "s3://b",
+        "http://s3.example/b",
+        "https://s3.example",
+        "https://s3.example/b//c",
+        "https://s3.example/b?regoin=x",
+        "https://id:secret@s3.example/b",
+        "https://b.s3.eu-west-1.amazonaws.com/c",
+    ] {
+        assert!(text.parse::<Location>().is_err(), "{text}");
+    }
+}
+
+#[test]
+fn a_bucket_without_credentials_is_refused() {
+    let location = "http://127.0.0.1:1/b".parse().unwrap();
+    assert!(Bucket::open(&location, None, &Roots::default()).is_err());
+}
+
+/// The error of a listing, from a server that sends this status and body.
+async fn listing_error(status: &'static str, body: String) -> String {
+    let server = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let location = format!("http://{}/b", server.local_addr().unwrap());
+    tokio::spawn(async move {
+        let (mut link, _) = server.accept().await.unwrap();
+        assert!(link.read(&mut [0; 4_096]).await.unwrap() > 0);
+        let len = body.len();
+        let response = format!("HTTP/1.1 {status}\r\nContent-Length: {len}\r\n\r\n{body}");
+        let _ = link.write_all(response.as_bytes()).await;
+    });
+    let credentials = "THE-ID:THE-SECRET".parse().unwrap();
+    let bucket = Bucket::open(
+        &location.parse().unwrap(),
+        Some(&credentials),
+        &Roots::default(),
+    );
+    let listed = bucket.unwrap().list("a").try_next().await;
+    listed.err().unwrap().to_string()
+}
+
+#[tokio::test]
+async fn an_error_hides_the_credentials() {
+    let why = listing_error("403 Forbidden", "<Key>THE-ID</Key>\n".repeat(99)).await;
+    assert!(why.contains("403") && !why.contains("THE-"), "{why}");
+    assert!(
+        why.chars().count() <= ERROR_LEN_MAX && !why.contains('\n'),
+        "{why}"
+    );
+}
+
+#[tokio::test]
+async fn a_huge_listing_is_not_read_into_memory() {
+    let why = listing_error("200 OK", " ".repeat(5 << 20)).await;
+    assert!(why.contains("length limit"), "{why}");
+}

@@ -1,0 +1,270 @@
+//! The steps of `--restore`. They send the requests of `synod snapshot restore` and `synod recover`, with the same
+//! signatures. What the nodes report decides what is left to do, so an interrupted run can be repeated.
+
+use super::Run;
+use crate::cluster::Cluster;
+use crate::nodes;
+use crate::restore::{Chosen, is_final};
+use crate::wait::{Paused, until};
+use anyhow::{Context, Result, bail, ensure};
+use rand_core::{OsRng, RngCore};
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+use synod_api::client::{self, Client, Method};
+use synod_api::types::{Acknowledgement, Status};
+use synod_chain::operator;
+use synod_command::output::warn;
+use synod_command::owner::report;
+use synod_node::clock::unix_seconds;
+use synod_wire::{Incarnation, Request, Token};
+
+pub(super) const ALL_LOST: &str = "every node has lost its disk. To restore a backup, run `synod deploy --restore`. To \
+    start with an empty log instead, run `synod recover` (docs/backup.md)";
+const SIGNATURE_LIFETIME_S: u64 = 120;
+const ANSWER_TIMEOUT: Duration = Duration::from_secs(40);
+
+type Statuses = BTreeMap<u64, Status>;
+
+fn client(cluster: &Cluster<'_>, node: u64) -> Result<Client> {
+    let index = cluster.journal.find(node, &cluster.spec.nodes[&node].host);
+    let url = index.and_then(|it| cluster.journal.cvms[it].url.as_deref());
+    nodes::client(cluster.folder, url)
+}
+
+async fn statuses(cluster: &Cluster<'_>) -> Result<Statuses> {
+    let mut all = Statuses::new();
+    for &node in cluster.spec.nodes.keys() {
+        all.insert(node, client(cluster, node)?.status().await?);
+    }
+    Ok(all)
+}
+
+pub(super) async fn all_logs_are_lost(cluster: &Cluster<'_>) -> bool {
+    let is_lost = |it: &Status| nodes::waits_for_log(it) && it.log.position.index == 0;
+    statuses(cluster)
+        .await
+        .is_ok_and(|all| all.values().all(is_lost))
+}
+
+fn has_recovered(all: &Statuses) -> bool {
+    all.values().any(|it| it.is_leader && it.takes_writes)
+}
+
+impl Run<'_> {
+    pub(super) async fn check_backup(&mut self) -> Result<()> {
+        let node = *self.cluster.spec.nodes.keys().next().context("no node")?;
+        let mut backup = self.backup.take().context("no backup was chosen")?;
+        if !backup.is_authentic {
+            let checking = until(self.timeout, async || {
+                self.verify(node, &[]).await?;
+                let (client, token) = (client(&self.cluster, node)?, &self.cluster.api_token);
+                match backup.authenticate(client, token).await? {
+                    Err(why) if why.problem().is_some_and(|it| it.status == 404) => {
+                        warn("warning: this image checks the backup only during the restore");
+                        Ok(Ok(()))
+                    }
+                    Err(why) if !is_final(&why) => Err(why.into()),
+                    answer => Ok(answer),
+                }
+            });
+            checking.await??;
+        }
+        self.backup = Some(backup);
+        Ok(())
+    }
+
+    pub(super) async fn restore(&self) -> Result<()> {
+        let backup = self.backup.as_ref().context("no backup was chosen")?;
+        let header = &backup.inspected.header;
+        let holds_backup = |it: &Status| {
+            it.log.position.index == header.index
+                && it.log.log_id == Some(header.log_id.to_string())
+        };
+        let all = until(self.timeout, async || {
+            let all = statuses(&self.cluster).await?;
+            match all.values().find(|it| !nodes::waits_for_log(it)) {
+                Some(it) if !has_recovered(&all) => bail!("node {}: {}", it.token_id, it.summary),
+                _ => Ok(all),
+            }
+        })
+        .await?;
+        let holder = all.values().find(|it| holds_backup(it));
+        ensure!(
+            !has_recovered(&all),
+            "the cluster has recovered from its own disks, so nothing was restored. Repeat the command without --restore"
+        );
+        if let Some(it) = all.values().find(|it| it.log.position.index > header.index) {
+            bail!(
+                "node {} has a longer log than the backup, so nothing was restored. Use `synod recover` (docs/backup.md)",
+                it.token_id
+            );
+        }
+        let owned = self.owned_nodes().await?;
+        let holder = match holder {
+            Some(it) => it.token_id,
+            None => self.upload(backup, &all, &owned).await?,
+        };
+        report(&format!("        node {holder} has the backup"));
+        until(self.timeout, async || {
+            let status = client(&self.cluster, holder)?.status().await?;
+            ensure!(
+                status.log.position.index >= header.index,
+                "node {holder} is restarting"
+            );
+            Ok(())
+        })
+        .await?;
+        self.recover(holder, &owned).await?;
+        report(
+            "        Repeat any later revocation, and see \"What clients see\" in docs/backup.md.",
+        );
+        Ok(())
+    }
+
+    /// The nodes for which this run can sign.
+    async fn owned_nodes(&self) -> Result<BTreeSet<u64>> {
+        let signer = self.payer.owner_wallet().map(|it| it.address());
+        let tokens = operator::tokens(&self.cluster.chain()?).await?;
+        let owned = tokens.iter().filter(|it| Some(it.owner) == signer);
+        let nodes = owned.map(|it| it.token.0);
+        Ok(nodes
+            .filter(|it| self.cluster.spec.nodes.contains_key(it))
+            .collect())
+    }
+
+    /// Returns the node that took the backup. One that was no voter at the backup's time refuses it.
+    async fn upload(&self, backup: &Chosen, all: &Statuses, owned: &BTreeSet<u64>) -> Result<u64> {
+        let empty = Vec::from_iter(all.values().filter(|it| it.log.position.index == 0));
+        let first = empty.first().context(
+            "every node has a log, which a restore never replaces. Use `synod recover` (docs/backup.md)",
+        )?;
+        let mut failure = anyhow::Error::from(Paused(format!(
+            "The owner of a node must approve the restore. Sign this, and then repeat the command:\n\
+             synod snapshot restore {} {}",
+            backup.path.display(),
+            self.signing_flags(first.token_id)?
+        )));
+        let approval = backup.inspected.approval().to_string();
+        for status in empty.iter().filter(|it| owned.contains(&it.token_id)) {
+            let (node, file) = (
+                client(&self.cluster, status.token_id)?,
+                backup.file.try_clone()?,
+            );
+            let uploaded = match self.post_signed(status, "/restore", &approval).await? {
+                Ok(_) => {
+                    node.upload("/restore/file", file, backup.inspected.len)
+                        .await
+                }
+                refused => refused,
+            };
+            match uploaded {
+                Ok(_) => return Ok(status.token_id),
+                Err(why) if is_final(&why) => failure = why.into(),
+                Err(why) => return Err(why.into()),
+            }
+        }
+        Err(failure)
+    }
+
+    /// Gives the owner's consent for each of its nodes, until one leads.
+    async fn recover(&self, holder: u64, owned: &BTreeSet<u64>) -> Result<()> {
+        let nodes = &self.cluster.spec.nodes;
+        let can_elect = owned.contains(&holder) && 2 * owned.len() > nodes.len();
+        let mut consents = BTreeSet::new();
+        let has_leader = until(self.timeout, async || {
+            let all = statuses(&self.cluster).await?;
+            if has_recovered(&all) {
+                return Ok(true);
+            }
+            let order = [&holder]
+                .into_iter()
+                .chain(owned)
+                .filter(|it| owned.contains(it));
+            for status in order.map(|it| &all[it]) {
+                let boot = (status.token_id, status.incarnation);
+                if status.muted && !consents.contains(&boot) {
+                    self.ensure_sees_backup(status.token_id, &all[&holder])
+                        .await?;
+                    self.post_signed(status, "/recovery", "").await??;
+                    consents.insert(boot);
+                }
+            }
+            ensure!(!can_elect, "the nodes are electing a leader");
+            Ok(false)
+        })
+        .await?;
+        let mut others = Vec::from_iter(nodes.keys().filter(|it| !owned.contains(it)));
+        others.sort_by_key(|it| **it != holder);
+        let commands = others
+            .into_iter()
+            .map(|it| Ok(format!("synod recover {}", self.signing_flags(*it)?)));
+        ensure!(
+            has_leader,
+            Paused(format!(
+                "The owners must accept the loss. Sign these in order until a leader is elected, and then repeat the \
+                 command without --restore:\n{}",
+                commands.collect::<Result<Vec<_>>>()?.join("\n")
+            ))
+        );
+        Ok(())
+    }
+
+    /// Nodes that still believe every disk to be empty would use the consent to start an empty log.
+    async fn ensure_sees_backup(&self, node: u64, holder: &Status) -> Result<()> {
+        let members = client(&self.cluster, node)?.members().await?.members;
+        let seen = members.iter().find(|it| it.token_id == holder.token_id);
+        let is_seen = seen.is_some_and(|it| {
+            it.incarnation == holder.incarnation
+                && (it.state == "SELF" || it.state == "ALIVE" && it.applied > 0)
+        });
+        ensure!(
+            is_seen && holder.log.position.index > 0,
+            "node {node} does not see the restored node {} yet",
+            holder.token_id
+        );
+        Ok(())
+    }
+
+    /// The inner error is the node's.
+    async fn post_signed(
+        &self,
+        node: &Status,
+        path: &str,
+        body: &str,
+    ) -> Result<Result<Acknowledgement, client::Error>> {
+        let wallet = self.payer.owner_wallet().context("no key of the owner")?;
+        let mut request = Request {
+            token: Token(node.token_id),
+            incarnation: Incarnation(node.incarnation),
+            method: "POST",
+            path,
+            body: body.as_bytes(),
+            deadline: unix_seconds() + SIGNATURE_LIFETIME_S,
+            nonce: [0; 32],
+        };
+        OsRng.try_fill_bytes(&mut request.nonce)?;
+        let digest = self.cluster.chain()?.domain().request_digest(&request);
+        let authorization = format!(
+            "Synod deadline={},nonce={},signature=0x{}",
+            request.deadline,
+            hex::encode(request.nonce),
+            hex::encode(operator::sign(wallet, digest))
+        );
+        let client = client(&self.cluster, node.token_id)?.with_timeout(ANSWER_TIMEOUT);
+        Ok(client
+            .with_authorization(authorization)
+            .call(Method::POST, path, body)
+            .await)
+    }
+
+    fn signing_flags(&self, node: u64) -> Result<String> {
+        let cluster = &self.cluster;
+        Ok(format!(
+            "--print --token {node} --node {} --tls-ca {} --contract {} --chain-id {}",
+            client(cluster, node)?.address(),
+            cluster.folder.path.join(nodes::CA).display(),
+            cluster.release()?.contract,
+            cluster.spec.chain_id
+        ))
+    }
+}

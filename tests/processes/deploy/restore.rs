@@ -1,0 +1,171 @@
+//! Scheduled backups, and `synod deploy --restore` after all disks are lost.
+
+use super::*;
+use crate::support::eventually;
+use serde_json::Value;
+use std::path::PathBuf;
+use synod_api::client::Client;
+
+const SOON: Duration = Duration::from_secs(90);
+
+impl Project {
+    pub(super) async fn with_backups(table: &str) -> Result<Self> {
+        let project = Self::new()?;
+        project.init("synod deploy --init simulator").await?;
+        project.edit("[node.1]", &format!("[backup]\n{table}\n\n[node.1]"))?;
+        Ok(project)
+    }
+
+    pub(super) async fn get(&self, path: &str) -> Result<Value> {
+        let endpoints = self.read("deploy/endpoints")?;
+        let url = endpoints
+            .split(',')
+            .next()
+            .context("no endpoint")?
+            .parse()?;
+        let roots = synod_chain::Roots::from_pem(&self.read("deploy/ca.pem")?).unwrap();
+        let node = Client::with_transport(url, roots.client().unwrap())?;
+        Ok(node
+            .with_token(self.read("deploy/api-token")?.trim())?
+            .get(path)
+            .await?)
+    }
+
+    /// Writes a key, and waits until a backup has it and retention has caught up. Returns `GET /backups`.
+    pub(super) async fn put_and_back_up(&self, value: &str) -> Result<Value> {
+        self.run(&format!("synod kv put colour {value} {KV}"), 0)
+            .await?;
+        self.run(&format!("synod kv get colour {KV}"), 0).await?;
+        let index = self.get("/status").await?["log"]["applied"].as_u64();
+        eventually(SOON, "a backup has the write", async || {
+            let schedule = self.get("/backups").await?;
+            let recent = schedule["recent"].as_array().context("no list")?;
+            let current = Vec::from_iter(recent.iter().filter(|it| it["current"] == true));
+            let has_write = current
+                .iter()
+                .filter(|it| it["index"].as_u64() >= index)
+                .count();
+            // The day may have changed, and its last backup stays.
+            ensure!(has_write == 2 && current.len() <= 3, "{schedule}");
+            Ok(schedule)
+        })
+        .await
+    }
+
+    pub(super) async fn lose_all_disks(&self) -> Result<()> {
+        self.run("synod deploy --stop", 0).await?;
+        for vm in std::fs::read_dir(self.dir.path().join("deploy/simulator/vms"))? {
+            std::fs::remove_dir_all(vm?.path().join("data"))?;
+        }
+        Ok(())
+    }
+
+    pub(super) async fn restores(&self, value: &str) -> Result<()> {
+        let said = self.run(&format!("{DEPLOY} --restore"), 0).await?;
+        let (before_steps, _) = said.split_once("\n1/").context("no step")?;
+        ensure!(
+            before_steps.contains(" old (") && before_steps.contains("\nanchor "),
+            "{said}"
+        );
+        let found = self.run(&format!("synod kv get colour {KV}"), 0).await?;
+        ensure!(found.contains(value), "{found}");
+        self.has_paid_for(FIRST_TRANSACTIONS + 3, 3).await
+    }
+}
+
+fn stored(project: &Project) -> Result<Vec<PathBuf>> {
+    let cluster = std::fs::read_dir(project.dir.path().join("backups"))?.next();
+    let files = std::fs::read_dir(cluster.context("no folder")??.path())?;
+    let mut all = Vec::from_iter(files.flatten().map(|it| it.path()));
+    all.retain(|it| it.extension().is_some_and(|it| it == "backup"));
+    all.sort();
+    Ok(all)
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn one_command_restores_the_latest_scheduled_backup() -> Result<()> {
+    let _turn = turn().await;
+    let project = Project::with_backups("to = \"backups\"\ninterval = \"1s\"\nkeep = 2").await?;
+    project.run(DEPLOY, 0).await?;
+    project.put_and_back_up("mauve").await?;
+    project.run(&format!("{DEPLOY} --restore"), 1).await?;
+    project.lose_all_disks().await?;
+
+    let before = stored(&project)?;
+    let latest = before.last().context("no backup")?;
+    let (whole, status) = (
+        std::fs::read(latest)?,
+        format!("synod snapshot status {}", latest.display()),
+    );
+    let mut damaged = whole.clone();
+    damaged[200] ^= 1;
+    // Without the trailer and its checksum, only a node can notice the change.
+    let len = synod_node::backup::len_before_trailer(&mut std::io::Cursor::new(&whole))?;
+    let forged = &damaged[..len.context("no trailer")?.try_into()?];
+    for (bytes, offline) in [(&whole[..whole.len() / 2], 1), (&damaged, 1), (forged, 0)] {
+        std::fs::write(latest, bytes)?;
+        project.run(&status, offline).await?;
+        let said = project.run(&format!("{DEPLOY} --restore"), 1).await?;
+        ensure!(
+            said.contains("truncated") || said.contains("changed or damaged"),
+            "{said}"
+        );
+        project.has_paid_for(FIRST_TRANSACTIONS, 3).await?;
+    }
+    std::fs::write(latest, &whole)?;
+    project.run("synod deploy --restore", 1).await?;
+    project.has_paid_for(FIRST_TRANSACTIONS, 3).await?;
+    project.restores("mauve").await?;
+
+    project.put_and_back_up("teal").await?;
+    ensure!(stored(&project)?.starts_with(&before));
+    project
+        .run(
+            &format!("synod snapshot verify {} {KV}", latest.display()),
+            0,
+        )
+        .await?;
+    let found = project.run(&format!("synod kv get colour {KV}"), 0).await?;
+    ensure!(
+        found.contains("teal") && project.get("/status").await?["recoveries"] == 1,
+        "{found}"
+    );
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_killed_restore_from_a_file_continues_on_new_hosts() -> Result<()> {
+    let (_turn, project) = (turn().await, Project::new()?);
+    project.init("synod deploy --init simulator").await?;
+    project.run(DEPLOY, 0).await?;
+    project
+        .run(&format!("synod kv put colour mauve {KV}"), 0)
+        .await?;
+    project
+        .run(&format!("synod snapshot save saved {KV}"), 0)
+        .await?;
+    project.lose_all_disks().await?;
+    let said = project.run(DEPLOY, 1).await?;
+    ensure!(
+        said.contains("--restore") && !said.contains("gave up"),
+        "{said}"
+    );
+    for host in 1..=3 {
+        project.edit(
+            &format!("host = \"{host}\""),
+            &format!("host = \"{}\"", host + 3),
+        )?;
+    }
+    let restore = format!("{DEPLOY} --restore saved");
+    let mut child = project.command(&restore).stdout(Stdio::piped()).spawn()?;
+    let mut lines = BufReader::new(child.stdout.take().context("no output")?).lines();
+    let mut said = String::new();
+    while !said.contains("has the backup") {
+        said += &format!("{}\n", lines.next_line().await?.context(said.clone())?);
+    }
+    child.kill().await?;
+    project.run(&restore, 0).await?;
+    let found = project.run(&format!("synod kv get colour {KV}"), 0).await?;
+    ensure!(found.contains("mauve"), "{found}");
+    Ok(())
+}
