@@ -24,7 +24,7 @@ const UNRELATED: &str =
     "agent bench completions compose compose-hash deploy devnet doctor explain node up";
 /// These run where the host may control the environment, so they ignore [`VARIABLE`].
 const GUARDS: [&str; 2] = ["guard", "sidecar"];
-/// Whoever passes one of these does not want to act with the token that overrides every role.
+/// With one of these, also from a variable, a command does not get the token that overrides every role.
 const CREDENTIALS: [&str; 4] = ["cert", "dstack-socket", "keystore", "user"];
 
 /// Adds the option to a subcommand of `synod`, if it calls a cluster.
@@ -194,7 +194,8 @@ fn supply_nodes(line: &mut Line<'_>, folder: &Published) -> Result<()> {
     }
     // Without the cluster's CA, whoever has a public certificate for the gateway's domain would get the token.
     let token = folder.api_token().filter(|_| folder.ca().is_some());
-    let has_credential = CREDENTIALS.iter().any(|id| line.is_given(id));
+    let is_set = |id: &str| line.is_given(id) || line.text(id).is_some_and(|it| !it.is_empty());
+    let has_credential = CREDENTIALS.into_iter().any(is_set);
     let Some(token) = shown(token).filter(|_| line.lacks("http-token") && !has_credential) else {
         return Ok(());
     };
@@ -231,6 +232,7 @@ fn supply_chain(line: &mut Line<'_>, folder: &Published) -> Result<()> {
             "its deployment file, which lists the RPC endpoints, is not beside the folder. Pass --rpc URL"
         );
         line.add("rpc", rpc);
+        line.add("rpc-ca", shown(folder.rpc_ca()));
     }
     Ok(())
 }
@@ -240,14 +242,18 @@ fn supply_guard(line: &mut Line<'_>, folder: &Published) -> Result<()> {
         !folder.guard_flags.is_empty(),
         "it has no guard.flags yet. Run synod deploy until it finishes"
     );
-    for (name, value) in &folder.guard_flags {
+    // The endpoints belong to the folder's policy, and a pinned one refuses them.
+    let has_own_policy = line.is_given("policy");
+    let flags = folder.guard_flags.iter();
+    let flags = Vec::from_iter(flags.filter(|it| !(has_own_policy && it.0.starts_with("rpc"))));
+    for (name, value) in &flags {
         ensure!(
             line.arg(name).is_some(),
             "guard.flags has --{name}, which this command does not know. Use the release that wrote the file"
         );
         line.add(name, Some(value));
     }
-    let lists = |name: &str| folder.guard_flags.iter().any(|it| it.0 == name);
+    let lists = |name: &str| flags.iter().any(|it| it.0 == name);
     if lists("rpc-hosts") && !lists("rpc") && line.lacks("rpc") {
         line.add("rpc", folder.rpc()?);
     }

@@ -56,11 +56,15 @@ impl Published {
             dir.display()
         );
         let state = state.map(|text| serde_json::from_str(&text)).transpose();
+        let endpoints = [
+            read(&dir.join("endpoints"))?,
+            read(&dir.join("client-endpoints"))?,
+        ];
         let damaged = || format!("{} is damaged", dir.join(STATE).display());
         Ok(Self {
             state: state.with_context(damaged)?.unwrap_or_default(),
             guard_flags: flags_in(&dir, &flags.unwrap_or_default()),
-            endpoints: read(&dir.join("endpoints"))?.unwrap_or_default(),
+            endpoints: Vec::from_iter(endpoints.into_iter().flatten()).join(","),
             dir,
             file,
         })
@@ -116,7 +120,7 @@ impl Published {
         self.existing(API_TOKEN)
     }
 
-    /// The policy for `synod verify`.
+    /// The policy for a node's evidence.
     pub fn policy(&self) -> Option<PathBuf> {
         self.existing("policy.toml")
     }
@@ -124,6 +128,10 @@ impl Published {
     /// The policy for receipts, which also lists the earlier releases.
     pub fn receipts_policy(&self) -> Option<PathBuf> {
         self.existing(crate::receipts::FILE)
+    }
+
+    pub fn rpc_ca(&self) -> Option<PathBuf> {
+        self.existing("rpc-ca.pem")
     }
 
     fn existing(&self, name: &str) -> Option<PathBuf> {

@@ -106,6 +106,22 @@ fn each_command_gets_what_it_lacks() {
 }
 
 #[test]
+fn a_receipt_gets_the_policy_that_knows_earlier_releases() {
+    let site = Site::new();
+    let policy = |content: &str| {
+        let file = site.dir().join("file.json");
+        std::fs::write(&file, content).unwrap();
+        let added = site.added(&format!("verify {}", file.display())).unwrap();
+        added.rsplit('/').next().unwrap().to_owned()
+    };
+    let receipt = r#"{"receipt_version": 1}"#;
+    assert_eq!(policy(receipt), "policy.toml");
+    std::fs::write(site.dir().join("receipts.toml"), "").unwrap();
+    assert_eq!(policy(receipt), "receipts.toml");
+    assert_eq!(policy("{}"), "policy.toml");
+}
+
+#[test]
 fn the_token_goes_only_to_the_deployments_nodes_under_its_ca() {
     let site = Site::new();
     let sends_token = |nodes: &str| {

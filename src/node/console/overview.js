@@ -112,7 +112,7 @@ export function render() {
   show("count", own && !own.muted ? number(own.counter_value) : "–");
   show("count-source", `at node ${home}`);
   show("latency-source", `at node ${status.token_id}`);
-  show("writes-source", status.can_write ? "last minute" : "sign in to see");
+  show("writes-source", status.can_write || status.usage ? "last minute" : "sign in to see");
   renderCharts();
   show("usage", ...usageFigures(status));
   show("chain", `chain ${status.chain.chain_id}`);
