@@ -40,7 +40,8 @@ const ANSWER_LEN_MAX: usize = 4 << 20;
 /// With `--rate`: what is late is still begun until so many times the whole duration have gone.
 const OVERTIME: u32 = 2;
 const AFTER_REFUSAL: Duration = Duration::from_millis(10);
-const LEADER_GONE: &str = "the leader accepts no connections, so the run ended early";
+/// The cause under `refused` for each client that could not go on.
+pub const LEADER_GONE: &str = "the leader accepts no connections, so the run ended early";
 const SECOND: Duration = Duration::from_secs(1);
 
 pub struct Options<'a> {

@@ -146,7 +146,9 @@ fn show(told: &Value) -> anyhow::Result<()> {
     for name in ["p50", "p90", "p99", "p999", "max"] {
         writeln!(out, "  {name:<6} {} ms", told[format!("{name}_ms")])?;
     }
-    if told["left_out"] != 0 {
+    // A dead leader explains the missing and the failed requests.
+    let has_leader = told["refused"].get(bench::LEADER_GONE).is_none();
+    if has_leader && told["left_out"] != 0 {
         writeln!(
             out,
             "  {} requests were not sent, because the cluster cannot keep up with --rate",
@@ -157,7 +159,7 @@ fn show(told: &Value) -> anyhow::Result<()> {
     for (reason, times) in refused.into_iter().flatten() {
         writeln!(out, "  {times} requests failed: {reason}")?;
     }
-    if refused.is_some_and(|refused| !refused.is_empty()) {
+    if has_leader && refused.is_some_and(|refused| !refused.is_empty()) {
         writeln!(out, "{LIMITED}")?;
     }
     Ok(())
