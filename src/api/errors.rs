@@ -90,7 +90,7 @@ faults! {
     TOKEN_MISSING "token-missing" 401 "Token missing or wrong":
         "This route requires authentication.",
         "Send the operator's token as Authorization: Bearer, or sign the request as the node's owner with synod \
-         request.";
+         request. Metrics, backups, receipts and signed reads also accept an etcd user.";
     SIGNATURE_REFUSED "signature-refused" 401 "Signature refused":
         "The signature is from an unauthorized key, covers a different request, has expired, or was already used.",
         "Sign the request again with a new nonce (synod request). A signature covers the node, its incarnation, \
@@ -110,6 +110,10 @@ faults! {
     APP_FORBIDDEN "app-forbidden" 403 "Forbidden for this app":
         "The client certificate is invalid or names an app that the node does not allow, or the route is for operators.",
         "Renew the certificate, or have the app admitted with synod app admit. For an operator's route, connect without the client certificate.";
+    #[doc(hidden)]
+    PERMISSION_DENIED "permission-denied" 403 "Permission denied":
+        "The etcd user's roles do not allow this request.",
+        "`detail` names the permission. Grant it with etcdctl role grant-permission, or use another user.";
     NO_ROUTE "no-such-route" 404 "No such route":
         "No route matches this path.",
         "`detail` lists the routes, and /openapi.json describes them.";

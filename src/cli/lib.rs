@@ -25,6 +25,8 @@ mod owner;
 mod receipt;
 #[cfg(feature = "tls")]
 mod sidecar;
+#[cfg(feature = "operator")]
+mod user;
 mod verify;
 
 use clap::{ArgMatches, Command};

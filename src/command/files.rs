@@ -50,3 +50,18 @@ pub fn read_pem(path: &str) -> anyhow::Result<String> {
     );
     Ok(synod_input::text(&bytes)?)
 }
+
+/// A password as it was typed, or from the file that `file:PATH` names.
+pub fn read_password(text: &str) -> anyhow::Result<String> {
+    const LEN_MAX: u64 = 4_096;
+    let Some(path) = text.strip_prefix("file:") else {
+        return Ok(text.to_owned());
+    };
+    let read = || {
+        anyhow::Ok(synod_input::secret(&read_file(
+            &typed_path(path)?,
+            LEN_MAX,
+        )?)?)
+    };
+    read().with_context(|| text.to_owned())
+}

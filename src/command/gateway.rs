@@ -18,11 +18,12 @@ const RESOURCE_EXHAUSTED: i64 = 8;
 const UNAVAILABLE: i64 = 14;
 
 /// Advice for etcd's error texts. Synod's own errors contain theirs.
-const ADVICE: [(&str, &str); 9] = [
+const ADVICE: [(&str, &str); 10] = [
     (
         "user name is empty",
-        "Pass the API token with --http-token file:PATH or SYNOD_HTTP_TOKEN",
+        "Pass --user NAME, or the API token with --http-token file:PATH or SYNOD_HTTP_TOKEN",
     ),
+    ("authentication failed", "Check --user and its password"),
     (
         "invalid auth token",
         "Check that --http-token or SYNOD_HTTP_TOKEN is this node's API token",
@@ -125,6 +126,35 @@ impl From<client::Error> for Error {
             _ => Self::Transport(why),
         }
     }
+}
+
+/// Fails if a password would leave this machine unencrypted.
+pub fn require_encryption(client: Client) -> anyhow::Result<Client> {
+    anyhow::ensure!(
+        client.clone().with_token("").is_ok(),
+        "the password was not sent, because {} is not encrypted. Use an https:// address",
+        client.address()
+    );
+    Ok(client)
+}
+
+/// The client with a user's session. Like etcd's clients, it goes on without one while authentication is disabled.
+pub async fn log_in(client: Client, login: &pb::AuthenticateRequest) -> anyhow::Result<Client> {
+    let gateway = Gateway::new(require_encryption(client.clone())?);
+    let session: pb::AuthenticateResponse =
+        match gateway.write("/v3/auth/authenticate", login).await {
+            Err(Error::Status { message, .. }) if message.ends_with("is not enabled") => {
+                return Ok(client);
+            }
+            session => session?,
+        };
+    // The password may be the API token, whose sessions open only etcd's API.
+    Ok(
+        client.with_token(match synod_etcd::Etcd::claim(&session.token) {
+            Some(_) => &session.token,
+            None => &login.password,
+        })?,
+    )
 }
 
 pub struct Gateway(Client);

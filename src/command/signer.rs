@@ -80,7 +80,8 @@ fn passwords(bytes: &[u8]) -> anyhow::Result<Vec<Password>> {
     })
 }
 
-fn ask_password(keystore: &str) -> anyhow::Result<Password> {
+/// Reads the password of a keystore or a user from the terminal.
+pub fn ask_password(keystore: &str) -> anyhow::Result<Password> {
     ensure!(
         stdin().is_terminal(),
         "cannot ask for the password of {keystore} without a terminal. Pass --password-file FILE"

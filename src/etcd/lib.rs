@@ -34,6 +34,8 @@ pub use metrics::{MethodCount, Metrics};
 pub use node::{Access, Attested, Denied, Encrypted, Member, Node, Open};
 #[doc(hidden)]
 pub use quotas::QuotaObstacle;
+#[doc(hidden)]
+pub use server::Credential;
 pub use server::Etcd;
 pub use settings::{
     ALL_APPS_QUOTA_BYTES_DEFAULT, APP_QUOTA_BYTES_DEFAULT, QUOTA_BYTES_DEFAULT, Retention, Settings,

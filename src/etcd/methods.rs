@@ -161,7 +161,7 @@ pub(crate) static METHODS: &[Method] = methods! {
     etcdserverpb.Maintenance/Defragment ["maintenance/defragment"] ROOT unary!(admin::defragment);
     etcdserverpb.Maintenance/MoveLeader ["maintenance/transfer-leadership"] ROOT unary!(admin::move_leader);
     etcdserverpb.Maintenance/Hash [] ROOT unary!(admin::hash);
-    etcdserverpb.Maintenance/Snapshot ["maintenance/snapshot"] ROOT not_for_apps!(streaming!(snapshot::snapshot));
+    etcdserverpb.Maintenance/Snapshot ["maintenance/snapshot"] KEYS not_for_apps!(streaming!(snapshot::snapshot));
     synodpb.Import/Import ["synod/import"] ROOT not_for_apps!(unary!(import::import));
     etcdserverpb.Auth/Authenticate ["auth/authenticate"] PUBLIC unary!(auth::authenticate);
     etcdserverpb.Auth/AuthStatus ["auth/status"] PUBLIC unary!(auth::status);

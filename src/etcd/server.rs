@@ -2,6 +2,8 @@
 
 mod users;
 
+pub use users::Credential;
+
 use crate::admission::Limit;
 use crate::call::{Call, within};
 use crate::duties;

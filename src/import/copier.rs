@@ -4,7 +4,8 @@ use super::merge::{Key, Merge};
 use super::report::{Report, note};
 use super::source::{Compacted, Source};
 use super::target::{BATCH_LEN, Batch, Target};
-use anyhow::{Result, bail, ensure};
+use super::users::UserCopier;
+use anyhow::{Context, Result, bail, ensure};
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -21,6 +22,7 @@ const LEASE_QUERIES_MAX: usize = 32;
 pub(super) struct Copier<'a> {
     source: &'a Source,
     target: Target,
+    users: UserCopier<'a>,
     report: Report,
     /// The copy's revision, or the store's own if that is later.
     revision: i64,
@@ -40,6 +42,7 @@ impl<'a> Copier<'a> {
     pub(crate) async fn open(
         source: &'a Source,
         mut target: Target,
+        mut users: UserCopier<'a>,
         report: Report,
     ) -> Result<Self> {
         let request = ImportRequest {
@@ -48,6 +51,8 @@ impl<'a> Copier<'a> {
             ..Default::default()
         };
         target.step(Action::Open, request).await?;
+        // Passwords can then be set while the keys are copied.
+        users.copy(&mut target).await?;
         let status = target.status().await?;
         let revision = status
             .revision
@@ -56,10 +61,15 @@ impl<'a> Copier<'a> {
         Ok(Self {
             source,
             target,
+            users,
             report,
             revision,
             is_complete,
         })
+    }
+
+    pub(crate) async fn report_users(&self) -> Result<()> {
+        self.users.report(&self.target).await
     }
 
     /// Waits a moment, and catches up.
@@ -161,6 +171,12 @@ impl<'a> Copier<'a> {
         self.target
             .step(Action::Finish, ImportRequest::default())
             .await?;
+        // A role may have changed since the last reading.
+        let copied = self.users.copy(&mut self.target).await;
+        copied.context(
+            "Synod serves etcd's keys, but a late change of a user or role cannot be ruled out",
+        )?;
+        self.report_users().await?;
         Ok(self.revision)
     }
 
@@ -172,6 +188,7 @@ impl<'a> Copier<'a> {
         }
         let leases_in_use = self.compare().await?;
         self.copy_leases(leases_in_use).await?;
+        self.users.copy(&mut self.target).await?;
         Ok(!self.source.is_written_after(self.revision).await?)
     }
 

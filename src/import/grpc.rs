@@ -9,7 +9,8 @@ use hyper::{HeaderMap, Request};
 use hyper_util::rt::{TokioExecutor, TokioIo};
 use prost::Message;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName, pem::PemObject as _};
-use rustls::{ClientConfig, RootCertStore};
+use rustls::sign::{CertifiedKey, SingleCertAndKey};
+use rustls::{ClientConfig, InconsistentKeys, RootCertStore};
 use std::sync::Arc;
 use std::time::Duration;
 use synod_api::client::Url;
@@ -117,8 +118,17 @@ fn connector(from: Etcd<'_>) -> anyhow::Result<TlsConnector> {
         Some((chain, key)) => {
             let der = PrivateKeyDer::from_pem_slice(Zeroizing::new(read_pem(key)?).as_bytes());
             let der = der.map_err(|_| anyhow!("{key} contains no unencrypted PEM private key"))?;
-            tls.with_client_auth_cert(certificates(chain)?, der)
-                .context("cannot use --from-cert with --from-key")?
+            let signer = rustls::crypto::ring::sign::any_supported_type(&der);
+            let own = CertifiedKey::new(
+                certificates(chain)?,
+                signer.context("cannot use --from-key")?,
+            );
+            // rustls cannot read a certificate of X.509 version 1, but can present it, and etcd accepts it.
+            ensure!(
+                own.keys_match() != Err(InconsistentKeys::KeyMismatch.into()),
+                "--from-key is not the key of --from-cert"
+            );
+            tls.with_client_cert_resolver(Arc::new(SingleCertAndKey::from(own)))
         }
         None => tls.with_no_client_auth(),
     };

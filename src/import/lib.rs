@@ -9,10 +9,13 @@ mod copier;
 mod grpc;
 mod merge;
 mod report;
+mod rights;
 mod source;
 mod target;
+mod users;
 
 pub use grpc::Etcd;
+pub use users::Users;
 
 use anyhow::{Context, ensure};
 use copier::Copier;
@@ -20,14 +23,12 @@ use report::Report;
 use source::Source;
 use std::io::{self, IsTerminal as _};
 use synod_api::client::Client;
-use synod_command::files::{read_file, typed_path};
-use synod_command::gateway::Gateway;
+use synod_command::files::read_password;
 use synod_command::output;
 use synod_etcd::pb;
 use synod_etcd::pb::import::{Action, Phase};
 use target::Target;
-
-const PASSWORD_LEN_MAX: u64 = 4_096;
+use users::UserCopier;
 
 /// When the copy is opened to clients.
 #[derive(PartialEq, Eq)]
@@ -40,7 +41,7 @@ pub enum Switch {
 
 /// Discards an unfinished copy.
 pub async fn abort(node: Client) -> anyhow::Result<()> {
-    let (mut target, status) = Target::connect(Gateway::new(node)).await?;
+    let (mut target, status) = Target::connect(node, None).await?;
     target.step(Action::Abort, Default::default()).await?;
     let is_finished = target.status().await?.phase == Phase::Finished as i32;
     ensure!(
@@ -49,24 +50,31 @@ pub async fn abort(node: Client) -> anyhow::Result<()> {
     );
     Ok(output::write(match status.phase == Phase::None as i32 {
         true => "No import is in progress.\n",
-        false => "Discarded the unfinished copy.\n",
+        false => "Discarded the unfinished copy. Any users and roles that it has copied remain.\n",
     })?)
 }
 
 /// Copies etcd into the cluster of `node`.
-pub async fn run(node: Client, from: Etcd<'_>, switch: Switch) -> anyhow::Result<()> {
-    let (target, status) = Target::connect(Gateway::new(node)).await?;
-    let source = Source::connect(grpc::Endpoint::new(from)?, login(from)?).await?;
+pub async fn run(node: Client, from: Etcd<'_>, switch: Switch, users: Users) -> anyhow::Result<()> {
+    let login = login(from)?;
+    let copied_login = login.as_ref().filter(|_| users == Users::Copy);
+    let (target, status) = Target::connect(node, copied_login).await?;
+    let source = Source::connect(grpc::Endpoint::new(from)?, login).await?;
     let header = status.header.unwrap_or_default();
     ensure!(
         source.cluster_id != header.cluster_id,
         "--from names the Synod cluster itself. Give the address of etcd"
     );
     let is_repeat = status.phase == Phase::Finished as i32 && status.source == source.cluster_id;
+    let users = UserCopier::new(&source, users);
+    if !is_repeat {
+        // This refusal must come before the import closes the store.
+        users.check(&target).await?;
+    }
     // A store that was emptied after a rehearsal takes the same etcd again.
     let copier = match is_repeat && header.revision == status.revision {
         true => None,
-        false => match Copier::open(&source, target, Report::start()).await {
+        false => match Copier::open(&source, target, users, Report::start()).await {
             Err(why) if is_repeat && is_not_empty(&why) => None,
             opened => Some(opened?),
         },
@@ -107,6 +115,7 @@ fn is_not_empty(why: &anyhow::Error) -> bool {
 /// Returns when the user presses Enter.
 async fn follow(copier: &mut Copier<'_>) -> anyhow::Result<()> {
     copier.catch_up().await?;
+    copier.report_users().await?;
     let (press, pressed) = std::sync::mpsc::channel();
     let mut how = "run this command with --switch";
     if io::stdin().is_terminal() {
@@ -130,15 +139,8 @@ fn login(from: Etcd<'_>) -> anyhow::Result<Option<pb::AuthenticateRequest>> {
     let Some((name, password)) = from.user_and_password else {
         return Ok(None);
     };
-    let (name, mut password) = (name.to_owned(), password.to_owned());
-    if let Some(path) = password.strip_prefix("file:") {
-        let read = || {
-            anyhow::Ok(synod_input::secret(&read_file(
-                &typed_path(path)?,
-                PASSWORD_LEN_MAX,
-            )?)?)
-        };
-        password = read().with_context(|| format!("cannot read --from-password file:{path}"))?;
-    }
-    Ok(Some(pb::AuthenticateRequest { name, password }))
+    Ok(Some(pb::AuthenticateRequest {
+        name: name.to_owned(),
+        password: read_password(password).context("cannot read --from-password")?,
+    }))
 }

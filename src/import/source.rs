@@ -48,7 +48,7 @@ impl Source {
                 Code::Unavailable => {
                     "Check the address and its scheme, --from-ca, --from-cert and --from-key"
                 }
-                _ => "Give a user who may read every key in --from-user and --from-password",
+                _ => "Give a user with the role root in --from-user and --from-password",
             };
             anyhow!(
                 "cannot read etcd at {}: {}. {advice}",
@@ -95,6 +95,8 @@ impl Source {
             | Code::DeadlineExceeded
             | Code::Cancelled => {}
             _ if text.ends_with("auth store is old") || text.ends_with("too many requests") => {}
+            // Authentication has been enabled meanwhile.
+            _ if text.ends_with("user name is empty") && self.login.is_some() => {}
             _ => bail!(text),
         }
         *self.channel.lock().await = None;
@@ -102,13 +104,40 @@ impl Source {
         Ok(())
     }
 
-    async fn call<T: Message + Default>(&self, method: &str, request: &impl Message) -> Result<T> {
+    pub(crate) fn login(&self) -> Option<&pb::AuthenticateRequest> {
+        self.login.as_ref()
+    }
+
+    pub(crate) async fn call<T: Message + Default>(
+        &self,
+        method: &str,
+        request: &impl Message,
+    ) -> Result<T> {
         let mut backoff = Backoff::default();
         loop {
             match async { self.channel().await?.call(method, request).await }.await {
                 Ok(response) => return Ok(response),
                 Err(why) => self.recover(why, &mut backoff).await?,
             }
+        }
+    }
+
+    /// Whether etcd enforces its roles. Release 3.4 has no `AuthStatus`, but its refusal of a login tells.
+    pub(crate) async fn has_auth(&self) -> Result<bool> {
+        let status: Result<pb::AuthStatusResponse> = self
+            .call("Auth/AuthStatus", &pb::AuthStatusRequest {})
+            .await;
+        match status {
+            Err(why) if why.to_string().contains("unknown method") => {}
+            status => return Ok(status?.enabled),
+        }
+        let login = self.login.clone().unwrap_or_default();
+        let session: Result<pb::AuthenticateResponse> =
+            self.call("Auth/Authenticate", &login).await;
+        match session {
+            Err(why) if why.to_string().ends_with("authentication is not enabled") => Ok(false),
+            Err(why) if !why.to_string().contains("authentication failed") => Err(why),
+            _ => Ok(true),
         }
     }
 

@@ -5,7 +5,10 @@ use anyhow::{Context, Result, bail};
 use bytes::Bytes;
 use prost::Message as _;
 use rand_core::{OsRng, RngCore as _};
-use synod_command::gateway::{Error, Gateway};
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+use synod_api::client::Client;
+use synod_command::gateway::{self, Error, Gateway};
 use synod_command::output::escaped;
 use synod_etcd::pb;
 use synod_etcd::pb::import::{Action, ImportRequest, ImportResponse};
@@ -16,48 +19,78 @@ pub(super) const BATCH_LEN: usize = 2_000;
 const BATCH_BYTES: usize = 512 << 10;
 
 pub(super) struct Target {
+    client: Client,
     gateway: Gateway,
     session: u64,
     number: u64,
 }
 
 impl Target {
-    /// Makes one attempt to read the status, so that a wrong address or credential is reported at once.
-    pub(crate) async fn connect(gateway: Gateway) -> Result<(Self, ImportResponse)> {
-        let status = match gateway.write(PATH, &ImportRequest::default()).await {
+    /// Makes one attempt to read the status, so that a wrong address or credential is reported at once. An earlier run
+    /// may have enabled authentication on a node that has no API token, and has then copied etcd's `login`.
+    pub(crate) async fn connect(
+        client: Client,
+        login: Option<&pb::AuthenticateRequest>,
+    ) -> Result<(Self, ImportResponse)> {
+        let mut target = Self {
+            gateway: Gateway::new(client.clone()),
+            client,
+            session: OsRng.next_u64(),
+            number: 0,
+        };
+        let request = ImportRequest::default();
+        let mut status = target.gateway.write(PATH, &request).await;
+        if let (Err(Error::Status { message, .. }), Some(login)) = (&status, login)
+            && (message.ends_with("user name is empty") || message.ends_with("permission denied"))
+            && target.log_in(login).await.is_ok()
+        {
+            status = target.gateway.write(PATH, &request).await;
+        }
+        match status {
             Err(Error::Status { code, .. }) if code == tonic::Code::NotFound as i64 => {
                 bail!("this node cannot import. Update every node, then run `synod upgrade`")
             }
-            status => status?,
-        };
-        Ok((
-            Self {
-                gateway,
-                session: OsRng.next_u64(),
-                number: 0,
-            },
-            status,
-        ))
+            status => Ok((target, status?)),
+        }
+    }
+
+    pub(crate) async fn log_in(&mut self, login: &pb::AuthenticateRequest) -> Result<()> {
+        let client = gateway::log_in(self.client.clone(), login).await;
+        let advice = "cannot log in to Synod with --from-user. Pass --http-token, or a root of Synod's in --user";
+        self.gateway = Gateway::new(client.context(advice)?);
+        Ok(())
     }
 
     async fn call(&self, action: Action, request: ImportRequest) -> Result<ImportResponse> {
-        let (request, mut backoff) = (
-            ImportRequest {
-                action: action as i32,
-                ..request
-            },
-            Backoff::default(),
-        );
+        let action = action as i32;
+        self.post(PATH, &ImportRequest { action, ..request }).await
+    }
+
+    /// Calls a method of etcd's Auth service.
+    pub(crate) async fn auth<T: DeserializeOwned>(
+        &self,
+        method: &str,
+        request: &impl Serialize,
+    ) -> Result<T> {
+        self.post(&format!("/v3/auth/{method}"), request).await
+    }
+
+    /// Who the caller is, and which users have no password.
+    pub(crate) async fn users(&self) -> Result<ImportResponse> {
+        let response = self.call(Action::Users, ImportRequest::default()).await;
+        response
+            .context("cannot check Synod's users. A node of release 0.3.0 must be updated first")
+    }
+
+    async fn post<T: DeserializeOwned>(&self, path: &str, request: &impl Serialize) -> Result<T> {
+        let mut backoff = Backoff::default();
         loop {
-            match self.gateway.write(PATH, &request).await {
+            match self.gateway.write(path, request).await {
                 Err(why) if why.to_string().contains("database space exceeded") => bail!(
                     "the copy does not fit in a node's memory. Give more to the node that `synod status` names, and \
                      run the import again"
                 ),
-                // The store's limit on leases has the same code as a busy node.
-                Err(why)
-                    if why.is_transient() && !why.to_string().starts_with("too many leases") =>
-                {
+                Err(why) if why.is_transient() && !is_full(&why) => {
                     // The usual advice is for writes that are unsafe to repeat.
                     let why = match why {
                         Error::Status { message, .. } => message,
@@ -123,6 +156,12 @@ impl Target {
             .await;
         sent.with_context(|| format!("the copy stopped at the key \"{}\"", escaped(&first)))
     }
+}
+
+/// The store's limits on leases and users have the same code as a busy node.
+fn is_full(why: &Error) -> bool {
+    let text = why.to_string();
+    text.starts_with("too many leases") || text.starts_with("users and roles have reached")
 }
 
 #[derive(Default)]

@@ -73,11 +73,13 @@ impl Auth {
 
     /// `None` unless this user can log in.
     pub fn password_of(&self, user: &str) -> Option<&PasswordHash> {
-        self.users
-            .get(user)
-            .filter(|_| self.is_enabled)?
-            .password
-            .as_ref()
+        self.stored_password(user).filter(|_| self.is_enabled)
+    }
+
+    /// The user's password, whether or not permissions are enforced.
+    #[doc(hidden)]
+    pub fn stored_password(&self, user: &str) -> Option<&PasswordHash> {
+        self.users.get(user)?.password.as_ref()
     }
 
     /// Succeeds if the caller may do what needs no permission.
@@ -99,9 +101,10 @@ impl Auth {
         caller: &Identity,
     ) -> Result<Option<Vec<&Role>>, AuthError> {
         match caller {
-            Identity::Session { name, verifier } => {
+            Identity::Session { .. } if !self.is_enabled => return Err(AuthError::InvalidToken),
+            Identity::Session { name, verifier } | Identity::Login { name, verifier } => {
                 if self
-                    .password_of(name)
+                    .stored_password(name)
                     .is_none_or(|it| it.verifier != *verifier)
                 {
                     return Err(AuthError::InvalidToken);

@@ -11,6 +11,7 @@ use crate::keyspace::Keyspace;
 use crate::leases::{LEASE_BYTES, Leases};
 use crate::moment::{Moment, Transition};
 use crate::operations;
+use crate::request::auth::Identity;
 use crate::request::{Command, PutRequest, RangeRequest, Txn};
 use crate::response::{LeaseStatus, PutResponse, RangeResponse, Response, TxnResponse};
 use crate::signed_read;
@@ -92,6 +93,7 @@ impl StateMachine for Kv {
 
     fn level(command: &Command) -> FeatureLevel {
         match command {
+            Command::As(request) if matches!(request.0, Identity::Login { .. }) => FeatureLevel::V4,
             Command::ExpireLeases { .. }
             | Command::Auth(_)
             | Command::As(_)

@@ -13,6 +13,7 @@ pub use clients::{BadClientCa, ClientCa};
 pub use cluster::ClusterCa;
 pub use extensions::{NoRaTls, RaTls};
 
+use crate::client_verifier::{OLD_VERSION, has_old_version};
 use crate::tls::{TlsFault, TlsIdentity, asking_for_certificate, spki_hash};
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, UnixTime};
@@ -76,6 +77,10 @@ pub enum Rejected {
     /// It is not valid under the operator's CAs.
     #[error("{0}. Use a current client certificate under the node's --http-client-ca, or none")]
     Client(rustls::Error),
+    /// It is older than X.509 version 3.
+    #[doc(hidden)]
+    #[error("{}", OLD_VERSION)]
+    OldVersion,
 }
 
 /// Provides the current certificate to each new connection.
@@ -132,6 +137,9 @@ impl Certificates {
         let Some(ca) = &self.client_ca else {
             return Ok(Holder::default());
         };
+        if chain.first().is_some_and(|leaf| has_old_version(leaf)) {
+            return Err(Rejected::OldVersion);
+        }
         ca.verify(chain, UnixTime::now())
             .map_err(Rejected::Client)?;
         Ok(Holder {

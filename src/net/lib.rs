@@ -3,6 +3,8 @@
 
 pub mod certificate;
 pub mod client_name;
+#[doc(hidden)]
+pub mod client_verifier;
 mod compat;
 pub mod endpoint;
 #[cfg(feature = "demo")]

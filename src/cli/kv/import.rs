@@ -3,12 +3,13 @@
 use crate::args::{flag, switch};
 use crate::connection;
 use clap::{ArgMatches, Command};
-use synod_import::{Etcd, Switch};
+use synod_import::{Etcd, Switch, Users};
 
 const HELP: &str = "\
 The command only reads etcd. Synod's store must be empty, and refuses clients until the switch.
 It follows etcd's changes until you press Enter, or run it again with --switch. Stop etcd's clients before that.
-After an interruption, run it again: it sends only what is missing. Users and roles are not copied.
+After an interruption, run it again: it sends only what is missing.
+Users, roles and permissions are copied. etcd does not reveal passwords, so the command lists the users who need one.
 
 Examples:
   synod kv import --from localhost:2379 --node localhost:8081
@@ -29,7 +30,7 @@ pub(super) fn command() -> Command {
             ),
             flag("from-cert", "FILE", "Present this PEM certificate to etcd").requires("from-key"),
             flag("from-key", "FILE", "The PEM private key of --from-cert").requires("from-cert"),
-            flag("from-user", "NAME", "An etcd user who may read every key")
+            flag("from-user", "NAME", "An etcd user with the role root")
                 .requires("from-password"),
             flag(
                 "from-password",
@@ -40,6 +41,10 @@ pub(super) fn command() -> Command {
             switch(
                 "switch",
                 "Wait until etcd gets no writes, compare both sides, and open the copy to clients",
+            ),
+            switch(
+                "skip-users",
+                "Copy no users or roles, even if clients then get more rights. --from-user need only read every key",
             ),
             switch("abort", "Discard an unfinished copy").conflicts_with("switch"),
         ])
@@ -66,5 +71,9 @@ pub(super) async fn run(args: &ArgMatches) -> anyhow::Result<()> {
         true => Switch::WhenQuiet,
         false => Switch::OnEnter,
     };
-    synod_import::run(node, from, switch).await
+    let users = match args.get_flag("skip-users") {
+        true => Users::Skip,
+        false => Users::Copy,
+    };
+    synod_import::run(node, from, switch, users).await
 }

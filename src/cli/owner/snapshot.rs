@@ -3,6 +3,7 @@
 use super::options::{self, text, yes_flag};
 use super::{node, signer, waiting};
 use crate::args::{secret, switch, value};
+use crate::connection;
 use anyhow::{Context, anyhow};
 use clap::{Arg, ArgMatches, Command};
 use serde_json::json;
@@ -31,6 +32,7 @@ pub(super) fn command() -> Command {
             "Without a quorum, save what this node has. The backup is marked as possibly stale",
         ))
         .arg(token.clone())
+        .args(connection::user_options())
         .after_help(signer::help(
             "synod snapshot save synod.backup --node localhost:8081\n\
              synod snapshot save synod.backup --node https://node1.example --http-token file:token.txt",
@@ -44,6 +46,7 @@ pub(super) fn command() -> Command {
     let verify = node::place(Command::new("verify"))
         .about("Let a node prove that a backup restores, without changing the cluster")
         .args([existing(), token])
+        .args(connection::user_options())
         .after_help(signer::help(
             "synod snapshot verify synod.backup --node localhost:8081",
         ));
@@ -77,7 +80,9 @@ pub(super) async fn run(args: &ArgMatches) -> anyhow::Result<()> {
 /// A client with the credentials for one `POST`.
 async fn authorised(args: &ArgMatches, path: &str, body: &str) -> anyhow::Result<Client> {
     let mut client = node::unsigned(args)?;
-    if options::path(args, "data-dir")?.is_none() {
+    if let Some(user) = connection::as_user(args)? {
+        client = user;
+    } else if options::path(args, "data-dir")?.is_none() {
         let token = text(args, "http-token");
         if !token.is_empty() {
             client = client.with_token(&secret(token)?)?;
@@ -91,7 +96,7 @@ async fn authorised(args: &ArgMatches, path: &str, body: &str) -> anyhow::Result
 fn explain(why: synod_api::client::Error) -> anyhow::Error {
     match why.problem().is_some_and(|problem| problem.status == 401) {
         true => anyhow!(
-            "{}. Pass the node's API token with --http-token file:PATH, or sign with --token TOKEN_ID",
+            "{}. Pass --user NAME, or the node's API token with --http-token file:PATH, or sign with --token TOKEN_ID",
             why.to_string().trim_end_matches('.')
         ),
         false => why.into(),

@@ -4,7 +4,10 @@ use crate::call::{Call, Consistency};
 use crate::error::{Error, INTERNAL, NOT_READY, Result};
 use crate::node::Denied;
 use crate::pb::{self, PermissionType};
-use synod_kv::{Auth, AuthCommand, AuthError, Command, KeyRange, Kv, Permission, Response};
+use synod_kv::{
+    Auth, AuthCommand, AuthError, Command, Identity, KeyRange, Kv, PasswordHash, Permission,
+    Response,
+};
 use synod_log::FeatureLevel;
 use tonic::Code;
 
@@ -47,11 +50,17 @@ async fn log_in(
     request: pb::AuthenticateRequest,
     refusal: Denied,
 ) -> Result<(String, i64)> {
+    // As in etcd, a client that needs no login is told so, and goes on without one until `auth enable`.
+    let needs_login = !matches!(
+        call.access.identity(),
+        Some(Identity::Anonymous | Identity::Certificate(_))
+    );
     match call.shared.readable_log() {
         Some(log) if log.shared.feature_level() >= FeatureLevel::V3 => {}
         // Clients give up after a wrong password, so a node that cannot tell must not claim that.
         None => return Err(NOT_READY),
-        Some(_) => return Err(refusal.into()),
+        Some(_) if needs_login => return Err(refusal.into()),
+        Some(_) => return Err(Denied::AuthNotEnabled.into()),
     }
     // Above the rate limit, a client must not cause messages to the leader.
     let consistency = match refusal {
@@ -61,12 +70,15 @@ async fn log_in(
     let log = call.read(consistency).await?;
     let (stored, is_enabled, revision) = log.read_local(|kv| {
         (
-            kv.auth().password_of(&request.name).copied(),
+            kv.auth().stored_password(&request.name).copied(),
             kv.auth().is_enabled(),
             kv.revision(),
         )
     });
-    if let Some(stored) = stored {
+    if !is_enabled && !needs_login {
+        return Err(Denied::AuthNotEnabled.into());
+    }
+    if let Some(stored) = stored.filter(|_| is_enabled || log.feature_level() >= FeatureLevel::V4) {
         let checking = call
             .shared
             .passwords
@@ -131,10 +143,19 @@ async fn change(call: &Call, command: AuthCommand) -> Changed {
     })
 }
 
-async fn hash(call: &Call, password: String) -> Result<synod_kv::PasswordHash> {
-    // A caller who will be refused must not occupy the hasher.
+/// `command` makes the change from the user's name and the password's hash.
+async fn change_with_password(
+    call: &Call,
+    name: String,
+    password: String,
+    command: fn(String, PasswordHash) -> AuthCommand,
+) -> Changed {
+    // A caller who will be refused must not occupy a hasher.
     current(call).await?;
-    call.shared.passwords.hash(password).await
+    let new = call.shared.passwords.hash(password).await?;
+    let response = change(call, command(name.clone(), new.hash)).await?;
+    call.shared.passwords.remember(&name, &new);
+    Ok(response)
 }
 
 pub(crate) async fn enable(call: &Call, _: pb::AuthEmptyRequest) -> Changed {
@@ -146,11 +167,11 @@ pub(crate) async fn disable(call: &Call, _: pb::AuthEmptyRequest) -> Changed {
 }
 
 pub(crate) async fn add_user(call: &Call, request: pb::AuthUserAddRequest) -> Changed {
-    let password = match request.options.is_some_and(|it| it.no_password) {
-        true => None,
-        false => Some(hash(call, request.password).await?),
-    };
-    change(call, AuthCommand::AddUser(request.name, password)).await
+    if request.options.is_some_and(|it| it.no_password) {
+        return change(call, AuthCommand::AddUser(request.name, None)).await;
+    }
+    let add = |name, hash| AuthCommand::AddUser(name, Some(hash));
+    change_with_password(call, request.name, request.password, add).await
 }
 
 pub(crate) async fn delete_user(call: &Call, request: pb::AuthNameRequest) -> Changed {
@@ -161,8 +182,13 @@ pub(crate) async fn set_password(
     call: &Call,
     request: pb::AuthUserChangePasswordRequest,
 ) -> Changed {
-    let password = hash(call, request.password).await?;
-    change(call, AuthCommand::SetPassword(request.name, password)).await
+    change_with_password(
+        call,
+        request.name,
+        request.password,
+        AuthCommand::SetPassword,
+    )
+    .await
 }
 
 pub(crate) async fn grant_role(call: &Call, request: pb::AuthUserGrantRoleRequest) -> Changed {

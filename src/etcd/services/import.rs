@@ -61,6 +61,7 @@ pub(crate) async fn import(call: &Call, request: ImportRequest) -> Result<Import
                 let kvs = call.scan(log, move |kv| page(kv, &after)).await?;
                 return Ok(ImportResponse { kvs, ..response });
             }
+            Action::Users => return Ok(log.read_local(|kv| users(call, kv, response))),
             Action::Open => ImportStep::Open { source, revision },
             Action::Rebase => ImportStep::Rebase { revision },
             Action::Load => ImportStep::Load { kvs, more },
@@ -78,6 +79,17 @@ pub(crate) async fn import(call: &Call, request: ImportRequest) -> Result<Import
     })
     .await?;
     Ok(response)
+}
+
+fn users(call: &Call, store: &Kv, response: ImportResponse) -> ImportResponse {
+    let (caller, mut without_password) = (call.access.identity(), store.auth().users());
+    without_password.retain(|name| store.auth().stored_password(name).is_none());
+    ImportResponse {
+        is_limited: caller.is_some(),
+        caller: caller.map_or("", |it| it.name()).to_owned(),
+        without_password,
+        ..response
+    }
 }
 
 fn key_value(from: pb::KeyValue) -> KeyValue {

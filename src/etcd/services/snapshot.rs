@@ -6,17 +6,15 @@ use crate::error::{Error, Result};
 use crate::pb::maintenance::{SnapshotRequest, SnapshotResponse};
 use crate::transport::{Reader, Sender};
 use futures_util::TryStreamExt as _;
+use synod_kv::{Action, KeyRange};
 use tonic::Code;
 
 pub(crate) async fn snapshot(call: &Call, mut input: Reader, mut output: Sender) -> Result<()> {
     input.only::<SnapshotRequest>().await?;
-    if call
-        .access
-        .identity()
-        .is_some_and(|it| *it != synod_kv::Identity::Anonymous)
-    {
-        let why = "synod: permission denied. A backup includes the namespaces, so use the API token as the password";
-        return Err(Error::new(Code::PermissionDenied, why));
+    // etcd asks for the role `root`. This file is encrypted, so it shows nothing to a user who may read every key.
+    if call.access.identity().is_some() {
+        call.require_now(Action::Read(&KeyRange::prefix("")))
+            .await?;
     }
     let header = call.header(call.log().await?.read_local(|kv| kv.revision()));
     let unsupported = Error::new(Code::Unimplemented, "synod: this server makes no backups");

@@ -175,17 +175,19 @@ async fn a_revocation_ends_watchers_and_observers_before_the_next_event() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn the_root_role_gets_no_backup() {
+async fn a_backup_needs_read_on_every_key() {
     let cluster = Cluster::start().await;
-    with_user(&cluster).await;
-    let root = certified(cluster.node(2), "root");
-    let body = root
-        .open("maintenance/snapshot", String::from("{}"))
-        .await
-        .into_body();
-    let answer = within(body.collect()).await.unwrap().to_bytes();
-    assert!(
-        String::from_utf8_lossy(&answer).contains("permission denied"),
-        "{answer:?}"
-    );
+    let (operator, user) = with_user(&cluster).await;
+    let is_denied = async || {
+        let response = user.open("maintenance/snapshot", String::from("{}")).await;
+        let answer = within(response.into_body().collect()).await.unwrap();
+        String::from_utf8_lossy(&answer.to_bytes()).contains("permission denied")
+    };
+    assert!(is_denied().await);
+    let perm = json!({"permType": "READ", "key": b64("\0"), "range_end": b64("\0")});
+    operator
+        .ok("auth/role/grant", json!({"name": "user", "perm": perm}))
+        .await;
+    assert!(!is_denied().await);
+    cluster.end().await;
 }

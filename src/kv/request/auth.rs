@@ -23,6 +23,9 @@ pub enum Identity {
         /// It must equal [`PasswordHash::verifier`].
         verifier: [u8; 32],
     },
+    /// Like `Session`, but the user has its roles also while authentication is disabled. It needs feature level 4.
+    #[doc(hidden)]
+    Login { name: String, verifier: [u8; 32] },
 }
 
 impl Identity {
@@ -35,7 +38,7 @@ impl Identity {
     pub fn name(&self) -> &str {
         match self {
             Self::Anonymous => "",
-            Self::Certificate(name) | Self::Session { name, .. } => name,
+            Self::Certificate(name) | Self::Session { name, .. } | Self::Login { name, .. } => name,
         }
     }
 }

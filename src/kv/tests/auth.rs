@@ -166,6 +166,28 @@ fn a_session_ends_with_its_password_its_user_or_authentication() {
 }
 
 #[test]
+fn from_level_4_a_login_has_only_its_roles_while_authentication_is_disabled() {
+    let write = |verifier, key| {
+        let name = "user".into();
+        by(
+            Identity::Login { name, verifier },
+            Command::Put(put(key, "")),
+        )
+    };
+    assert_eq!(Kv::level(&write([0; 32], "a")), synod_log::FeatureLevel::V4);
+    let mut kv = store(&[(one("a"), Write)]);
+    for step in [AuthCommand::Disable, AuthCommand::Enable] {
+        change(&mut kv, step).unwrap();
+        apply(&mut kv, write([0; 32], "a")).unwrap();
+        assert_eq!(apply(&mut kv, write([0; 32], "b")), Err(DENIED));
+        assert_eq!(
+            apply(&mut kv, write([1; 32], "a")),
+            Err(AuthError::InvalidToken.into())
+        );
+    }
+}
+
+#[test]
 fn a_caller_costs_a_command_no_depth_and_cannot_be_nested() {
     let deepest = (1..TXN_DEPTH_MAX).fold(Txn::default(), |txn, _| always(vec![Op::Txn(txn)]));
     let once = by(user(), Command::Txn(deepest));

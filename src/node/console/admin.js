@@ -103,7 +103,7 @@ function userRow({ name, roles }, permissions) {
 
 /** @param {ApiError} error @param {string} what */
 function explain({ status, message }, what) {
-  const isRefused = status === 401 || /user name is empty|permission denied/.test(message);
+  const isRefused = [401, 403].includes(status) || /user name is empty|permission denied/.test(message);
   if (!isRefused) return capital(message);
   return `To see the ${what}, sign in as a user with the role root, or with the API token.`;
 }

@@ -27,7 +27,7 @@ pub(crate) struct Client {
     pub encrypted: bool,
     /// The app that the client certificate names. Such a connection is never an operator's.
     pub app: Option<Address>,
-    /// The holder of a certificate under `--http-client-ca`, which opens only the shared keyspace.
+    /// The holder of a certificate under `--http-client-ca`, which counts as an etcd user.
     pub certified: Option<synod_kv::Identity>,
     pub stop: watch::Receiver<bool>,
 }

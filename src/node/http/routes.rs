@@ -33,6 +33,7 @@ mod signed;
 mod status;
 mod trades;
 pub(super) mod upgrade;
+mod viewer;
 
 #[cfg(test)]
 use {
@@ -40,20 +41,22 @@ use {
     synod_api::{errors::*, types::*},
 };
 
-use crate::http::table::{BuiltIn, Permission, Route};
+use crate::http::table::{BuiltIn, Permission, Route, Users};
 use axum::handler::Handler;
 use axum::http::Method;
 use axum::routing::any;
 
 /// A row is `METHOD "path" Permission handler, query parameters => "summary", description;`.
 ///
+/// `Permission + Users` also admits those of etcd's users.
 /// A second path after `|` is shown in the route lists. The part after `=>` is compiled only in tests, where it
 /// generates `openapi.json`.
 macro_rules! routes {
-    ($($method:ident $path:literal $(| $listed:literal)? $permission:ident $handler:path $(, $query:expr)?
-        $(=> $summary:literal, $operation:expr)?;)*) => {
+    ($($method:ident $path:literal $(| $listed:literal)? $permission:ident $(+ $users:ident)?
+        $handler:path $(, $query:expr)? $(=> $summary:literal, $operation:expr)?;)*) => {
         vec![$(Route {
             $(listed_as: Some($listed),)?
+            $(users: Some(Users::$users),)?
             $(query: $query,)?
             $(#[cfg(test)] operation: Some(|| $operation.summary($summary)),)?
             ..Route::built_in(Method::$method, $path, Permission::$permission, BuiltIn(|request, backend| {
@@ -72,7 +75,7 @@ const PAGED_READ: &[&str] = &["from", "limit", "consistency", "min_index"];
 pub(super) fn all() -> Vec<Route> {
     let mut all = routes! {
         GET "/" Public console::page => "Web console", text("text/html");
-        GET "/status" HealthCheck status::status => "Get the node's status", json::<status::Body>().etag();
+        GET "/status" HealthCheck + Any status::status => "Get the node's status", json::<status::Body>().etag();
         GET "/counter" Protected counter::read, READ => "Read the counter", replicated::<Counter>();
         POST "/increment" Protected counter::increment, &["forward"]
             => "Increment the counter (leader only, unless forwarded)",
@@ -120,16 +123,18 @@ pub(super) fn all() -> Vec<Route> {
             json::<Session>().errors(&[BAD_SESSION, UPGRADE_NEEDED, TOO_MANY_SESSIONS, NOT_NOW, OUTCOME_UNKNOWN]);
         DELETE "/sessions/{session}" Protected counter::sessions::close => "Close a client session, if it is open",
             message().errors(&[BAD_SESSION, UPGRADE_NEEDED, NOT_NOW, OUTCOME_UNKNOWN]);
-        GET "/receipts/increments/{value}" ProtectedOrApp receipts::increment, RECEIPT
+        GET "/receipts/increments/{value}" ProtectedOrApp + Root receipts::increment, RECEIPT
             => "Get the receipt for an increment", receipt();
-        GET "/receipts/trades/{id}" ProtectedOrApp receipts::trade, RECEIPT
+        GET "/receipts/trades/{id}" ProtectedOrApp + Root receipts::trade, RECEIPT
             => "Get the receipt for a finished trade", receipt();
-        GET "/receipts/revisions/{revision}" Namespaced receipts::revision, RECEIPT
+        GET "/receipts/revisions/{revision}" Namespaced + Any receipts::revision, RECEIPT
             => "Get the receipt for a key-value write", receipt();
-        GET "/receipts/operations/{index}/{position}" Namespaced receipts::operation, RECEIPT
+        GET "/receipts/operations/{index}/{position}" Namespaced + Any receipts::operation, RECEIPT
             => "Get the receipt for any operation, such as a named counter's update", receipt();
-        POST "/receipts/reads" Namespaced reads::receipt => "Read keys, and get a receipt for the result", signed_read();
-        POST "/reads" Namespaced reads::read => "Read keys, with a proof that a majority has signed", signed_read();
+        POST "/receipts/reads" Namespaced + Any reads::receipt
+            => "Read keys, and get a receipt for the result", signed_read();
+        POST "/reads" Namespaced + Any reads::read
+            => "Read keys, with a proof that a majority has signed", signed_read();
         GET "/counters/{name}" Namespaced named_counters::read, &["nonce"]
             => "Read a named counter", signed_answer(&[404]);
         PUT "/counters/{name}" Namespaced named_counters::create
@@ -158,7 +163,7 @@ pub(super) fn all() -> Vec<Route> {
             => "Check that the node sees the cluster commit", text("text/plain").errors(&[NOT_READY]);
         GET "/readyz/non_learner" HealthCheck probes::non_learner, PROBE
             => "Check that the node is a voter", text("text/plain").errors(&[NOT_READY]);
-        GET "/metrics" Protected metrics::metrics
+        GET "/metrics" Protected + Any metrics::metrics
             => "Metrics in the OpenMetrics text format", text("application/openmetrics-text");
         GET "/events" Protected events::stream => "Stream events (server-sent events)", event_stream();
         GET "/trace" Protected console::trace, &["after"]
@@ -178,11 +183,12 @@ pub(super) fn all() -> Vec<Route> {
             => "Get the cluster's feature level and each member's version", json::<UpgradeStatus>().errors(&[NOT_NOW]);
         POST "/upgrade" Owner upgrade::raise => "Raise the cluster's feature level (owner only)",
             message().body(parts::upgrade()).errors(&[BAD_UPGRADE, UPGRADE_REFUSED, NOT_NOW, OUTCOME_UNKNOWN]);
-        POST "/backup" Protected backup::save, &["allow_stale"] => "Download an encrypted backup",
+        POST "/backup" Protected + ReadingEveryKey backup::save, &["allow_stale"] => "Download an encrypted backup",
             text("application/octet-stream").errors(&[BACKUP_REFUSED, NOT_NOW]);
-        GET "/backups" Protected scheduled_backups::show
+        GET "/backups" Protected + ReadingEveryKey scheduled_backups::show
             => "Get the schedule of backups, and the newest ones", json::<BackupSchedule>();
-        POST "/backup/check" Protected backup_check::announce => "Announce a backup for a trial restore",
+        POST "/backup/check" Protected + ReadingEveryKey backup_check::announce
+            => "Announce a backup for a trial restore",
             message().body(parts::backup_check()).errors(&[BAD_BACKUP, BACKUP_REFUSED, NOT_NOW]);
         POST "/backup/check/file" ApprovedUpload backup_check::upload
             => "Upload the announced backup as the raw request body; nothing is changed",

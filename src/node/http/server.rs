@@ -1,6 +1,6 @@
 //! The HTTP server. A request passes `connection`, `router` and `guard` before it reaches its handler. The guard calls
-//! `access`, which uses `origin`, `signatures` and `rate_limit`. Plain increments take `fast_path` instead of the router.
-//! etcd's requests have their own guard in `etcd`. `slots` limits the connections.
+//! `access`, which uses `origin`, `signatures` and `rate_limit`, and `users` for etcd's users. Plain increments take
+//! `fast_path` instead of the router. etcd's requests have their own guard in `etcd`. `slots` limits the connections.
 
 pub(super) mod access;
 pub(super) mod connection;
@@ -16,6 +16,7 @@ mod router;
 pub(super) mod signatures;
 mod slots;
 mod ticket;
+mod users;
 
 use crate::http::backend::Backend;
 use crate::http::node::Node;
@@ -95,7 +96,13 @@ pub(crate) async fn serve_node(
     routes.retain(|route| route.permission != Permission::ControlSocket);
     let apps = certificate.as_ref().and_then(Certificates::apps);
     let app_rate = apps.map_or(0, |apps| apps.rate);
-    let authorizer = Authorizer::new(access, app_rate, &routes, Arc::clone(&backend));
+    let authorizer = Authorizer::new(
+        access,
+        app_rate,
+        &routes,
+        Arc::clone(&backend),
+        etcd.clone(),
+    );
     let authorizer = Arc::new(authorizer);
     let health_checks = routes
         .iter()

@@ -32,6 +32,17 @@ pub(super) enum Permission {
     ControlSocket,
 }
 
+/// The etcd users who may call a route, besides the callers that its [`Permission`] admits.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Users {
+    /// Every user, even one without a role. A handler that shows keys must check the user's permissions itself.
+    Any,
+    /// Those who may read every key of the shared keyspace.
+    ReadingEveryKey,
+    /// Those with the role `root`.
+    Root,
+}
+
 /// One method of one path. Pass your own to [`serve_with`](super::serve_with) and
 /// [`control::serve_with`](super::control::serve_with).
 #[derive(Clone)]
@@ -42,6 +53,7 @@ pub struct Route {
     /// Replaces `path` in the route lists.
     pub(super) listed_as: Option<&'static str>,
     pub(super) permission: Permission,
+    pub(super) users: Option<Users>,
     pub(super) query: &'static [&'static str],
     pub(super) handler: MethodRouter<Shared>,
     #[cfg(test)]
@@ -101,6 +113,7 @@ impl Route {
             path,
             listed_as: None,
             permission,
+            users: None,
             query: &[],
             handler,
             #[cfg(test)]

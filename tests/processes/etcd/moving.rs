@@ -113,14 +113,13 @@ fn secure_etcd<'a>(dir: &'a Path, url: &str) -> Result<Tool<'a>> {
     })
 }
 
+/// Calls the node as etcd's root, once the import has copied that user.
 async fn post(node: &str, path: &str, body: Value) -> Result<Value> {
-    Ok(client()
-        .post(format!("http://{node}/v3/{path}"))
-        .json(&body)
-        .send()
-        .await?
-        .json()
-        .await?)
+    let post = |path: &str| client().post(format!("http://{node}/v3/{path}"));
+    let login = post("auth/authenticate").json(&json!({"name": "root", "password": "secret"}));
+    let login: Value = login.send().await?.json().await?;
+    let request = post(path).bearer_auth(login["token"].as_str().context("no session")?);
+    Ok(request.json(&body).send().await?.json().await?)
 }
 
 async fn has_caught_up(node: &str, source: &Tool<'_>) -> Result<()> {
@@ -160,18 +159,9 @@ async fn an_import_survives_interruptions_and_ends_with_equal_keys_revisions_and
             dir,
             &format!("{url} --cacert ca.pem --cert cert.pem --key key.pem"),
         ),
-        etcdctl(dir, &node),
+        etcdctl(dir, &format!("{node} --user root:secret")),
     );
-    for words in [
-        "put a 1",
-        "put b 1",
-        "put a 2",
-        "put c 1",
-        "user add root:secret",
-        "auth enable",
-    ] {
-        source.run(words).await?;
-    }
+    fill(&source).await?;
     source.options += " --user root:secret";
     let (kept, ended) = (source.lease("kept").await?, source.lease("ended").await?);
     let mut import = Tool {
@@ -183,6 +173,7 @@ async fn an_import_survives_interruptions_and_ends_with_equal_keys_revisions_and
     target.run("put trial 1").await?;
     import.fails("", "never replaces").await?;
     target.run("del trial").await?;
+    refuses_to_widen_rights(&import, &target).await?;
 
     let mut following = import.start("", "import.log")?;
     has_caught_up(&node, &source).await?;
@@ -201,7 +192,12 @@ async fn an_import_survives_interruptions_and_ends_with_equal_keys_revisions_and
     .await?;
     has_caught_up(&node, &source).await?;
     following.kill().await?;
-    for words in ["del b", "put a 3", &format!("lease revoke {ended}")] {
+    for words in [
+        "del b",
+        "put a 3",
+        &format!("lease revoke {ended}"),
+        "role grant-permission shop read a b",
+    ] {
         source.run(words).await?;
     }
     source
@@ -210,10 +206,56 @@ async fn an_import_survives_interruptions_and_ends_with_equal_keys_revisions_and
     switch(&import, &source, &target, &kept).await
 }
 
+async fn fill(source: &Tool<'_>) -> Result<()> {
+    for words in [
+        "put a 1",
+        "put b 1",
+        "put a 2",
+        "put c 1",
+        "user add root:secret",
+        "user add shop:first",
+        "role add shop",
+        "role grant-permission shop readwrite a b",
+        "user grant-role shop shop",
+        "auth enable",
+    ] {
+        source.run(words).await?;
+    }
+    Ok(())
+}
+
+async fn refuses_to_widen_rights(import: &Tool<'_>, target: &Tool<'_>) -> Result<()> {
+    target.run("user add stranger --no-password").await?;
+    import.fails("", "stranger").await?;
+    target.run("user delete stranger").await.map(drop)
+}
+
+/// The role has lost `write` during the import.
+async fn roles_apply(target: &Tool<'_>) -> Result<()> {
+    let login = json!({"name": "shop", "password": "second"});
+    let node = target
+        .options
+        .split([' ', '='])
+        .nth(5)
+        .context("no endpoint")?;
+    post(node, "auth/user/changepw", login).await?;
+    target.run("--user shop:second get a").await?;
+    target
+        .fails("--user shop:second get c", "permission denied")
+        .await?;
+    target
+        .fails("--user shop:second del a", "permission denied")
+        .await
+}
+
 /// Three keys have changed since the last run. `kept` is the remaining lease.
 async fn switch(import: &Tool<'_>, source: &Tool<'_>, target: &Tool<'_>, kept: &str) -> Result<()> {
     let output = import.run("--switch").await?;
-    ensure!(output.contains("4 keys, 3 sent"), "{output}");
+    ensure!(
+        output.contains("4 keys, 3 sent") && output.contains("none in Synod: shop."),
+        "{output}"
+    );
+    roles_apply(target).await?;
     assert_eq!(target.dump().await?, source.dump().await?);
     assert_eq!(
         target.run("lease list").await?,
@@ -226,11 +268,13 @@ async fn switch(import: &Tool<'_>, source: &Tool<'_>, target: &Tool<'_>, kept: &
             .contains("TTL(600)")
     );
     let node = import.options.split(' ').nth(3).unwrap_or_default();
-    let options = format!("receipt revision 4 --node {node}");
+    let options = format!("receipt revision 4 --node {node} --user root:secret");
     Tool { options, ..*import }
         .fails("", "imported writes have no receipts")
         .await?;
-    import.fails("--abort", "Nothing was discarded").await?;
+    import
+        .fails("--abort --user root:secret", "Nothing was discarded")
+        .await?;
     source.run(&format!("lease revoke {kept}")).await?;
     import.run("--switch").await?;
     source.run("put late 1").await?;

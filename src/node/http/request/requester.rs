@@ -14,6 +14,8 @@ pub(crate) enum Requester {
     /// An attested caller.
     App(Address),
     Signer(Address),
+    /// One of etcd's users. The extensions also have its [`synod_kv::Identity`].
+    User,
     /// `None` on the control socket.
     Address(Option<IpAddr>),
 }
@@ -23,7 +25,7 @@ impl Requester {
     pub(crate) fn app(self) -> Option<Address> {
         match self {
             Self::App(app) => Some(app),
-            Self::Signer(_) | Self::Address(_) => None,
+            Self::Signer(_) | Self::User | Self::Address(_) => None,
         }
     }
 
@@ -32,6 +34,7 @@ impl Requester {
             Self::App(app) => format!("app {app}"),
             Self::Signer(account) => format!("account {account}"),
             Self::Address(Some(address)) => format!("address {}", client_key(address)),
+            Self::User => "user".to_owned(),
             Self::Address(None) => "control socket".to_owned(),
         })
     }

@@ -2,11 +2,11 @@
 //! The log records only the result's hash, so this node takes the keys from its own store.
 
 use super::prelude::*;
-use super::receipts::{self, KEYS_NEED, may_see_keys, unavailable};
+use super::receipts::{self, unavailable};
 use super::signed::{self, Answer, checkpoint_json, hash, hex_field, json_response, to_json};
-use crate::http::request::requester::Requester;
+use super::viewer::{KEYS_NEED, Viewer};
 use serde::Serialize;
-use synod_api::errors::{BAD_READ, TOKEN_MISSING};
+use synod_api::errors::{BAD_READ, PERMISSION_DENIED, TOKEN_MISSING};
 use synod_kv::{Command, Kv, NamespaceCommand, Namespaces, SignedRange};
 use synod_log::{FeatureLevel, Log, OperationId};
 use synod_proof::{
@@ -61,14 +61,13 @@ struct SignedRead<'a> {
 }
 
 pub(super) async fn read(
-    requester: Requester,
-    Extension(client): Extension<Client>,
+    viewer: Viewer,
     backend: State<Shared>,
     headers: HeaderMap,
     body: Bytes,
 ) -> Result<Response, Problem> {
     let skipped = signed::skipped_signers(&headers).map_err(bad)?;
-    let (node, proved) = serve(requester, &client, &backend, &body).await?;
+    let (node, proved) = serve(&viewer, &backend, &body).await?;
     let signed = signed::besides(&node, proved.signed, &skipped).await;
     let proof = Answer {
         operation: proved.operation,
@@ -82,12 +81,11 @@ pub(super) async fn read(
 }
 
 pub(super) async fn receipt(
-    requester: Requester,
-    Extension(client): Extension<Client>,
+    viewer: Viewer,
     backend: State<Shared>,
     body: Bytes,
 ) -> Result<Response, Problem> {
-    let (node, proved) = serve(requester, &client, &backend, &body).await?;
+    let (node, proved) = serve(&viewer, &backend, &body).await?;
     let proof = ProvenOperation {
         operation: proved.operation,
         inclusion: proved.inclusion,
@@ -100,24 +98,45 @@ pub(super) async fn receipt(
 }
 
 async fn serve(
-    requester: Requester,
-    client: &Client,
+    viewer: &Viewer,
     backend: &Shared,
     body: &[u8],
 ) -> Result<(Arc<NodeBackend>, Proved), Problem> {
-    let check = || match may_see_keys(backend, requester, client) {
-        true => Ok(()),
-        false => Err(Problem::of(&TOKEN_MISSING).detail(format!("Signed reads need {KEYS_NEED}."))),
-    };
-    check()?;
+    // An empty store has no users, so this refuses only the credentials that never open keys.
+    if !viewer.is_user() && !viewer.may_see_keys(&Kv::default()) {
+        return Err(refusal(viewer));
+    }
     let request = parse(body).map_err(bad)?;
     let Node(node) = Node::of(backend)?;
     let log = signed::writable(&node, FeatureLevel::V3, "Signed reads").await?;
-    let proved = tokio::time::timeout(DEADLINE, prove(&log, requester.app(), &request)).await;
+    let may_read = || viewer.may_read(&shared_store(&log), &request);
+    if !may_read() {
+        // Another node may just have granted the permission.
+        let current = log.read_barrier(None, DEADLINE).await;
+        current.map_err(unavailable)?;
+        if !may_read() {
+            return Err(refusal(viewer));
+        }
+    }
+    let proved = tokio::time::timeout(DEADLINE, prove(&log, viewer.app, &request)).await;
     let proved = proved.map_err(|_| unavailable("The read was not signed in time"))??;
     // This node has now applied every change of the users that precedes the read.
-    check()?;
-    Ok((node, proved))
+    match may_read() {
+        true => Ok((node, proved)),
+        false => Err(refusal(viewer)),
+    }
+}
+
+fn shared_store(log: &Log) -> Kv {
+    log.with_state(|state| Kv::clone(&state.get::<Kv>()))
+}
+
+fn refusal(viewer: &Viewer) -> Problem {
+    match viewer.is_user() {
+        true => Problem::of(&PERMISSION_DENIED)
+            .detail("This user may not read the whole range. Ask for fewer keys, or grant one of its roles read."),
+        false => Problem::of(&TOKEN_MISSING).detail(format!("Signed reads need {KEYS_NEED}.")),
+    }
 }
 
 fn bad(why: impl std::fmt::Display) -> Problem {

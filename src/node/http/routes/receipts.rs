@@ -1,10 +1,10 @@
 //! `GET /receipts/…`: the receipt for an operation, or with `?size=` its Merkle proof against an earlier checkpoint.
 //!
-//! A caller sees only the operations of its own namespace. Any other gets the same error as one that does not exist.
+//! An operation that the caller may not see gets the same error as one that does not exist.
 
 use super::prelude::*;
+use super::viewer::{KEYS_NEED, Viewer};
 use crate::http::node::read_failure;
-use crate::http::request::requester::Requester;
 use crate::http::request::truncate;
 use axum::extract::FromRequestParts;
 use axum::http::request::Parts;
@@ -15,14 +15,12 @@ use synod_kv::{ImportPhase, Kv, Namespaces};
 use synod_log::{CheckpointError, FeatureLevel, OperationError, OperationId};
 use synod_proof::{Operation, ProvenOperation, Series};
 use synod_receipt::{Format, Receipt};
-use synod_wire::{Address, TradeId};
+use synod_wire::TradeId;
 
 /// For the read barrier, and again for the voters' signatures.
 const DEADLINE: Duration = Duration::from_secs(5);
 /// How many trades are searched for an id, besides those in memory.
 const ARCHIVED_TRADES_MAX: u64 = 32 * 1_024;
-pub(super) const KEYS_NEED: &str =
-    "what the etcd API needs: the API token or an app's certificate, and TLS from another machine";
 
 type Segment<T = String> = Result<Path<T>, PathRejection>;
 
@@ -30,28 +28,9 @@ type Segment<T = String> = Result<Path<T>, PathRejection>;
 pub(super) struct Request {
     node: Arc<NodeBackend>,
     log: Replica,
-    app: Option<Address>,
-    may_see_keys: bool,
+    viewer: Viewer,
     size: Option<u64>,
     format: Format,
-}
-
-/// The etcd API's rule: keys need an encrypted connection, and a wallet's signature gives no access to them.
-/// A development node asks for no credential, so it hides keys here once it enforces users and roles.
-pub(super) fn may_see_keys(backend: &Shared, requester: Requester, client: &Client) -> bool {
-    let lacks_credential = |Node(node)| {
-        node.config.http_token.is_none()
-            && node
-                .etcd
-                .get()
-                .is_some_and(synod_etcd::Etcd::enforces_roles)
-    };
-    (client.encrypted || client.is_local())
-        && match requester {
-            Requester::App(_) | Requester::Address(None) => true,
-            Requester::Address(Some(_)) => !Node::of(backend).is_ok_and(lacks_credential),
-            Requester::Signer(_) => false,
-        }
 }
 
 impl FromRequestParts<Shared> for Request {
@@ -63,7 +42,7 @@ impl FromRequestParts<Shared> for Request {
         let size = parameters.single("size", synod_input::integer)?;
         let format = |text: &str| Format::try_from(synod_input::integer(text).unwrap_or(0));
         let format = parameters.single("format", format)?.unwrap_or_default();
-        let Ok(requester) = Requester::from_request_parts(parts, backend).await;
+        let Ok(viewer) = Viewer::from_request_parts(parts, backend).await;
         let retry = |why| not_now(why, RETRY_AFTER_S);
         backend.readable().map_err(retry)?;
         let log = node.replica().cloned();
@@ -75,13 +54,10 @@ impl FromRequestParts<Shared> for Request {
                 "Receipts need feature level 2, and this cluster is at level 1. Run synod upgrade to see the next step.",
             ));
         }
-        let client = parts.extensions.get::<Client>();
-        let may_see_keys = client.is_some_and(|client| may_see_keys(backend, requester, client));
         Ok(Self {
             node,
             log,
-            app: requester.app(),
-            may_see_keys,
+            viewer,
             format,
             size,
         })
@@ -105,12 +81,12 @@ pub(super) async fn trade(request: Request, id: Segment) -> Result<Response, Pro
 
 pub(super) async fn revision(request: Request, revision: Segment) -> Result<Response, Problem> {
     let revision: u64 = parse(&segment(revision), "a revision")?;
-    if !request.may_see_keys {
+    if !request.viewer.may_see_keys(&request.store()) {
         return Err(
             Problem::of(&NO_OPERATION).detail(format!("Receipts for keys need {KEYS_NEED}."))
         );
     }
-    let series = Series::Revisions(request.app);
+    let series = Series::Revisions(request.viewer.app);
     let id = request.log.find_operation(series, revision).await;
     if matches!(
         id,
@@ -138,8 +114,12 @@ pub(super) async fn operation(
 }
 
 impl Request {
+    fn store(&self) -> Kv {
+        self.log.with_state(|state| Kv::clone(&state.get::<Kv>()))
+    }
+
     fn last_imported_revision(&self) -> Option<u64> {
-        let import = self.log.with_state(|state| match self.app {
+        let import = self.log.with_state(|state| match self.viewer.app {
             None => state.get::<Kv>().import_status(),
             Some(app) => state.get::<Namespaces>().get(app).import_status(),
         })?;
@@ -148,7 +128,7 @@ impl Request {
 
     /// The counter and the ledger are in no app's namespace.
     fn require_operator(&self) -> Result<(), Problem> {
-        match self.app {
+        match self.viewer.app {
             None => Ok(()),
             Some(_) => Err(failure(OperationError::NoSuchOperation)),
         }
@@ -158,9 +138,7 @@ impl Request {
         // This comes first, so that no later error tells a hidden operation from a missing one.
         let found = self.log.prove_operation(id, id.index).await;
         let (operation, _) = found.map_err(failure)?;
-        let is_hidden =
-            matches!(operation, Operation::Kv(_) | Operation::Read(_)) && !self.may_see_keys;
-        if is_hidden || operation.app() != self.app {
+        if !self.viewer.may_see(&self.store(), &operation) {
             return Err(failure(OperationError::NoSuchOperation));
         }
         match self.size {
@@ -268,8 +246,10 @@ pub(crate) fn failure(why: OperationError) -> Problem {
             "This node does not keep the operation. It is too old, or precedes feature level 2 or the snapshot that \
              this node started from. Ask another node.",
         ),
-        OperationError::NoSuchOperation => Problem::of(&NO_OPERATION)
-            .detail("Your namespace has no such operation. Use the numbers from the write's response."),
+        OperationError::NoSuchOperation => Problem::of(&NO_OPERATION).detail(
+            "Your namespace has no such operation, or your user may not read all its keys. Use the numbers from the \
+             write's response.",
+        ),
         why => unavailable(why),
     }
 }

@@ -3,6 +3,7 @@
 use super::prelude::*;
 use crate::contract::gas::ELECTIONS_LOW;
 use crate::http::node::leader;
+use crate::http::request::requester::Requester;
 use crate::observe::metrics::string_keys;
 use crate::observe::status::{Missing, Phase, waiting};
 use synod_api::types::{AdmissionStatus, Rejection};
@@ -25,7 +26,7 @@ pub(super) struct Body {
     can_elect_without_chain: bool,
     /// Signed answers and compromised nodes. Null until the log is open.
     signing: Option<types::SigningStatus>,
-    /// Null until the log is open, and unless the credentials of this request allow writes.
+    /// Null until the log is open, and unless this request is from an etcd user or may write.
     usage: Option<types::Usage>,
     /// What needs attention, the most severe first. Empty if all is well.
     conditions: Vec<types::Condition>,
@@ -35,6 +36,7 @@ pub(super) struct Body {
 pub(super) async fn status(
     State(backend): State<Shared>,
     Extension(reader): Extension<Reader>,
+    requester: Requester,
     node: Result<Node, Problem>,
 ) -> Response {
     let node = node.ok().map(|Node(node)| node);
@@ -45,7 +47,7 @@ pub(super) async fn status(
     let signing = registered.map(|it| crate::observe::confidence::status(&it.log));
     let usage = node
         .as_ref()
-        .filter(|_| reader == Reader::Own)
+        .filter(|_| reader == Reader::Own || matches!(requester, Requester::User))
         .and_then(|it| it.usage());
     let full = match &node {
         Some(node) => node.full_status(reader),

@@ -18,6 +18,8 @@ use std::net::IpAddr;
 use std::sync::Arc;
 use synod_api::errors::{APP_FORBIDDEN, TOKEN_MISSING};
 use synod_api::problem::Problem;
+use synod_etcd::Etcd;
+use synod_kv::Identity;
 use synod_wire::Address;
 use synod_wire::ballot::Domain;
 
@@ -54,6 +56,8 @@ pub(super) struct Authorizer {
     /// Separate, because anybody can create apps under a public KMS.
     app_limiter: Arc<RateLimiter>,
     public: Vec<Route>,
+    /// It knows the users.
+    pub etcd: Option<Etcd>,
 }
 
 /// An admitted request. It counts as in progress until this is dropped.
@@ -64,6 +68,8 @@ pub(super) struct Admitted {
     /// Must pass [`Authorizer::verify`] before the handler runs.
     pub signature: Option<Signature>,
     pub reader: Reader,
+    /// The etcd user whose permissions limit the request.
+    pub user: Option<Identity>,
 }
 
 impl Admitted {
@@ -72,12 +78,20 @@ impl Admitted {
         turn: None,
         signature: None,
         reader: Reader::Own,
+        user: None,
     };
 }
 
 impl Authorizer {
-    pub(super) fn new(access: Access, app_rate: u32, routes: &[Route], backend: Shared) -> Self {
+    pub(super) fn new(
+        access: Access,
+        app_rate: u32,
+        routes: &[Route],
+        backend: Shared,
+        etcd: Option<Etcd>,
+    ) -> Self {
         Self {
+            etcd,
             verifier: Verifier::new(access.domain, access.keys.clone(), backend),
             limiter: Arc::new(RateLimiter::new(access.rate)),
             app_limiter: Arc::new(RateLimiter::new(app_rate)),
@@ -126,6 +140,36 @@ impl Authorizer {
             .is_some_and(|token| token.shown(authorization(headers)))
     }
 
+    pub(super) fn is_api_token(&self, text: &str) -> bool {
+        let token = self.access.token.as_ref();
+        token.is_some_and(|token| token.shown(Some(("bearer", text))))
+    }
+
+    pub(super) fn take_anonymous(&self, client: &Client) -> Result<Permit, Problem> {
+        self.limiter.take(Subject::of(client.address))
+    }
+
+    pub(super) fn admit_operator(&self) -> Result<Admitted, Problem> {
+        Ok(Admitted {
+            turn: Some(self.limiter.queue(Subject::Operator).if_soon()?),
+            ..Admitted::TRUSTED
+        })
+    }
+
+    /// On a development chain a user keeps what every caller may see.
+    pub(super) fn admit_user(&self, user: Identity) -> Result<Admitted, Problem> {
+        Ok(Admitted {
+            permit: None,
+            turn: Some(self.limiter.queue(Subject::user(user.name())).if_soon()?),
+            signature: None,
+            reader: match self.access.open {
+                true => Reader::Own,
+                false => Reader::Stranger,
+            },
+            user: Some(user),
+        })
+    }
+
     /// Checks everything that does not need the body. `permission` is `None` if no route has the path.
     pub(super) fn admit<B>(
         &self,
@@ -141,6 +185,7 @@ impl Authorizer {
                 turn: Some(self.queue_app(app).if_soon()?),
                 signature: None,
                 reader: Reader::Stranger,
+                user: None,
             };
             return check_app_route(permission).map(|()| admitted);
         }
@@ -166,11 +211,7 @@ impl Authorizer {
             return Ok(Admitted::TRUSTED);
         }
         if self.has_token(headers) && permission != Some(Permission::Owner) {
-            let turn = Some(self.limiter.queue(Subject::Operator).if_soon()?);
-            return Ok(Admitted {
-                turn,
-                ..Admitted::TRUSTED
-            });
+            return self.admit_operator();
         }
         let reads = is_read(request.method());
         if reads && client.is_local() && permission == Some(Permission::HealthCheck) {
@@ -227,6 +268,7 @@ impl Authorizer {
             permit: Some(self.limiter.take(subject)?),
             signature,
             reader,
+            user: None,
         })
     }
 
@@ -265,7 +307,7 @@ fn check_app_route(permission: Option<Permission>) -> Result<(), Problem> {
     }
 }
 
-fn authorization(headers: &HeaderMap) -> Option<(&str, &str)> {
+pub(super) fn authorization(headers: &HeaderMap) -> Option<(&str, &str)> {
     single_header(headers, header::AUTHORIZATION)?.split_once(' ')
 }
 

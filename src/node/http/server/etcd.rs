@@ -4,7 +4,7 @@
 //! `Authenticate`, unless the API is open. Requests with a credential are not rate limited, and their connection
 //! becomes trusted. The others are limited in rate, size and number.
 //!
-//! A certificate under `--http-client-ca` takes the place of the token, here and nowhere else.
+//! A certificate under `--http-client-ca` takes the place of the token.
 //!
 //! Once users and roles are enforced, only the API token and the control socket may do everything. Every other caller
 //! gets an [`Identity`], whose permissions the API checks.
@@ -125,7 +125,12 @@ impl EtcdGuard {
             .or(authorizer.policy().open.then_some(Identity::Anonymous));
         let ignores_token =
             without_token.is_some() && (token.is_none() || !self.etcd.enforces_roles());
-        if let Some(claim) = token.and_then(Etcd::claim) {
+        // Before `auth enable`, a session must not take away what a caller has without it.
+        let claim = token.and_then(|token| match without_token {
+            Some(_) => Etcd::claim(token),
+            None => self.etcd.claim_at_level(token),
+        });
+        if let Some(claim) = claim {
             match self.etcd.check_session(&claim) {
                 Ok(()) => return self.respond_to(caller(Ok(Some(claim))), request, slot),
                 Err(Denied::InvalidToken) if ignores_token => {}

@@ -4,12 +4,14 @@
 use super::access::{Admitted, Authorizer};
 use super::rate_limit::{Permit, Subject};
 use super::ticket::Ticket;
+use super::users;
 use crate::http::request::requester::Requester;
 use crate::http::request::{Client, etag, query};
 use crate::http::table::{Permission, Route};
 use axum::Extension;
 use axum::body::{Body, Bytes};
 use axum::extract::{Request, State};
+use axum::http::request::Parts;
 use axum::http::{HeaderValue, Method, header};
 use axum::middleware::Next;
 use axum::response::{IntoResponse, Response};
@@ -50,11 +52,13 @@ impl Guard {
         let route = self.route(request.method());
         // An unsupported method gets the rule of the path's first route, and then 405.
         let permission = route.or(self.routes.first()).map(|route| route.permission);
+        let (parts, body) = request.into_parts();
+        let head = Request::from_parts(parts, ());
         let mut admitted = match &self.authorizer {
-            Some(authorizer) => authorizer.admit(&request, client, permission)?,
+            Some(authorizer) => admit(authorizer, &head, client, route, permission).await?,
             None => Admitted::TRUSTED,
         };
-        let (mut parts, body) = request.into_parts();
+        let (mut parts, ()) = head.into_parts();
         let (body, upload) = match permission {
             Some(Permission::ApprovedUpload) => (Bytes::new(), Some(body)),
             _ => (read_body(body).await?, None),
@@ -65,13 +69,14 @@ impl Guard {
                 // From here on the request counts against its key, and not against an address that others may share.
                 admitted.turn = Some(turn);
                 admitted.permit.take().into_iter().for_each(Permit::refund);
-                if let Some(ticket) = parts.extensions.get::<Arc<Ticket>>() {
-                    ticket.authenticate(Subject::Key(signer));
-                }
+                charge(&parts, Subject::Key(signer));
                 Some(signer)
             }
             None => None,
         };
+        if let Some(user) = &admitted.user {
+            charge(&parts, Subject::user(user.name()));
+        }
         if let Some(route) = route {
             query::check(&parts.method, &parts.uri, route.query)?;
         }
@@ -82,8 +87,12 @@ impl Guard {
         parts.extensions.insert(match (client.app, &signed) {
             (Some(app), _) => Requester::App(app),
             (None, Some(signer)) => Requester::Signer(*signer),
+            (None, None) if admitted.user.is_some() => Requester::User,
             (None, None) => Requester::Address(client.address),
         });
+        if let Some(user) = admitted.user {
+            parts.extensions.insert(user);
+        }
         if let Some(upload) = upload {
             return Ok(next.run(Request::from_parts(parts, upload)).await);
         }
@@ -98,6 +107,36 @@ impl Guard {
                 .find(|route| route.method.as_ref() == Some(method))
         };
         find(method).or_else(|| find(&Method::GET).filter(|_| method == Method::HEAD))
+    }
+}
+
+/// A user who is refused may still do what a caller without a credential may.
+async fn admit(
+    authorizer: &Authorizer,
+    request: &Request<()>,
+    client: &Client,
+    route: Option<&Route>,
+    permission: Option<Permission>,
+) -> Result<Admitted, Problem> {
+    let rule = route.and_then(|route| route.users);
+    let credential = rule.and_then(|_| users::presented(request.headers(), client));
+    let Some((rule, credential)) = rule.zip(credential) else {
+        return authorizer.admit(request, client, permission);
+    };
+    authorizer.check_origin(request, client)?;
+    // The box keeps the future of an ordinary request small.
+    let admitted = Box::pin(users::admit(authorizer, client, credential, rule)).await;
+    admitted.or_else(|why| {
+        authorizer
+            .admit(request, client, permission)
+            .map_err(|_| why)
+    })
+}
+
+/// Moves the request and its connection to the caller's share.
+fn charge(request: &Parts, caller: Subject) {
+    if let Some(ticket) = request.extensions.get::<Arc<Ticket>>() {
+        ticket.authenticate(caller);
     }
 }
 

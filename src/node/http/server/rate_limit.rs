@@ -3,6 +3,7 @@
 
 use crate::lock;
 use crate::observe::refusals::Refusal;
+use sha2::{Digest as _, Sha256};
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::sync::{Arc, Mutex};
@@ -27,6 +28,8 @@ pub(super) enum Subject {
     Operator,
     Key(Address),
     App(Address),
+    /// The hash of an etcd user's name.
+    User([u8; 32]),
     /// An IP address, or the network that one IPv6 customer has.
     Network(IpAddr),
     /// Health checks from this machine, which other local clients must not crowd out.
@@ -36,6 +39,10 @@ pub(super) enum Subject {
 }
 
 impl Subject {
+    pub(super) fn user(name: &str) -> Self {
+        Self::User(Sha256::digest(name).into())
+    }
+
     /// Whoever is at this address.
     pub(super) fn of(address: Option<IpAddr>) -> Self {
         address.map_or(Self::Others, |address| Self::Network(client_key(address)))
@@ -209,6 +216,7 @@ impl RateLimiter {
         let buckets = lock(&self.buckets);
         let (each, at_once, option) = match subject {
             Subject::App(_) => ("app", WAIT_MAX_S * buckets.per_s, "app-rate"),
+            Subject::User(_) => ("user", WAIT_MAX_S * buckets.per_s, "http-rate"),
             Subject::Operator | Subject::Key(_) => ("key", WAIT_MAX_S * buckets.per_s, "http-rate"),
             Subject::Network(_) | Subject::HealthCheck | Subject::Others => {
                 ("address", buckets.at_once().into(), "http-rate")

@@ -43,7 +43,7 @@ fn document() -> Value {
             "license": { "name": "MIT OR Apache-2.0", "identifier": "MIT OR Apache-2.0" },
         },
         // on a development chain nobody is asked; elsewhere it depends on who asks for what
-        "security": [{}, { "operator": [] }, { "signature": [] }],
+        "security": [{}, { "operator": [] }, { "signature": [] }, { "user": [] }],
         "paths": paths,
         "components": {
             "schemas": schemas,

@@ -1,4 +1,4 @@
-//! An operator's client CA opens the shared keyspace and nothing else, and never for an app.
+//! An operator's client CA opens only what an etcd user may use, and never for an app.
 
 use super::*;
 use crate::http::tests::etcd::Starting;
@@ -49,7 +49,7 @@ async fn range(address: SocketAddr, chain: Option<&Chain>, header: &str) -> u16 
 }
 
 #[tokio::test]
-async fn a_certificate_opens_only_the_etcd_api() {
+async fn a_certificate_opens_only_the_routes_of_users() {
     let (old, new) = (operator(), operator());
     let without_password = Access {
         token: None,
@@ -65,16 +65,18 @@ async fn a_certificate_opens_only_the_etcd_api() {
             new.issue(ca("Team", 0, &[])).issue(named("no usage", &[])),
         ] {
             assert_eq!(range(address, Some(&chain), "X: y").await, ADMITTED);
-            for line in [
-                "POST /increment",
-                "POST /backup",
-                "POST /leave",
-                "GET /metrics",
-                "GET /counters/a",
+            for (line, status) in [
+                ("POST /increment", 401),
+                ("POST /leave", 401),
+                ("GET /counters/a", 401),
+                ("GET /status", 200),
+                // The node cannot tell yet whether the certificate's user exists.
+                ("POST /backup", 503),
+                ("GET /metrics", 503),
             ] {
                 assert_eq!(
                     call(address, Some(&chain), line, "X: y").await.status,
-                    401,
+                    status,
                     "{line}"
                 );
             }
@@ -113,6 +115,20 @@ async fn an_invalid_certificate_opens_nothing() {
         .await
         .ok();
     assert!(stream.read_u8().await.is_err());
+}
+
+#[tokio::test]
+async fn a_certificate_before_version_3_is_refused_with_the_fix() {
+    let own = operator();
+    let address = start(&pem(&own), None, with_token(PASSWORD)).await;
+    let mut old = own.issue(named("client", &[]));
+    let mut der = old.certificates[0].to_vec();
+    let version = der.windows(5).position(|it| it == [0xa0, 3, 2, 1, 2]);
+    der[version.unwrap() + 4] = 1;
+    old.certificates[0] = der.into();
+    let answer = call(address, Some(&old), "POST /v3/kv/range", "X: y").await;
+    assert_eq!(answer.status, 401);
+    assert!(answer.body.contains("-extfile"), "{}", answer.body);
 }
 
 #[tokio::test]

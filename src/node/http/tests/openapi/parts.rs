@@ -83,6 +83,10 @@ pub(super) fn refusals() -> Value {
 pub(super) fn security() -> Value {
     json!({
         "operator": { "type": "http", "scheme": "bearer", "description": "The operator's token (--http-token)." },
+        "user": {
+            "type": "http", "scheme": "basic",
+            "description": "An etcd user's name and password, for the status, metrics, backups, receipts and signed reads.",
+        },
         "signature": {
             "type": "apiKey", "in": "header", "name": "Authorization",
             "description": "`Synod deadline=…,nonce=…,signature=…`: the owner's EIP-712 signature. \
