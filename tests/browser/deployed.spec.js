@@ -20,7 +20,7 @@ const deployed = test.extend({
     const synod = (...words) => execFileSync(process.env.SYNOD_BINARY, words, { cwd });
     const read = name => readFileSync(join(cwd, "deploy", name), "utf8").trim();
     const port = Number(execFileSync(join(ROOT, "scripts/ports.py"), ["20"]));
-    const options = `[options]\nbackup-to = "${cwd}"\n`;
+    const options = `[backup]\nto = "${cwd}"\n`;
     writeFileSync(
       join(cwd, "deploy.toml"),
       `name = "synod"\nprovider = "simulator"\ndelay = "2s"\nport = ${port}\n[node.1]\nhost = 1\n${options}`,
