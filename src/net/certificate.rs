@@ -11,6 +11,8 @@ mod extensions;
 pub use apps::{AppPolicy, NoApp, is_from_dstack};
 pub use clients::{BadClientCa, ClientCa};
 pub use cluster::ClusterCa;
+#[doc(hidden)]
+pub use cluster::EpochRoot;
 pub use extensions::{NoRaTls, RaTls};
 
 use crate::client_verifier::{OLD_VERSION, has_old_version};
@@ -192,8 +194,9 @@ impl Issuer {
 
     /// Gives new connections a certificate from `ca` for these DNS names and IP addresses.
     pub fn issue(&self, ca: &ClusterCa, names: &[String], now_s: u64) -> Result<(), TlsFault> {
-        let certificate = ca.certify(self.own.public_point(), names, now_s)?;
-        let config = api_config(&self.own.with_certificate(certificate))?;
+        let mut chain = vec![ca.certify(self.own.public_point(), names, now_s)?];
+        chain.extend_from_slice(&ca.chain);
+        let config = api_config(&self.own.with_chain(chain))?;
         self.shown.send_replace(config);
         Ok(())
     }

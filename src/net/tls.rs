@@ -81,9 +81,9 @@ impl TlsIdentity {
         &self.point
     }
 
-    /// The same key with another certificate.
-    pub(crate) fn with_certificate(&self, certificate: CertificateDer<'static>) -> Self {
-        let key = CertifiedKey::new(vec![certificate], Arc::clone(&self.key.key));
+    /// The same key with another certificate, which is the first of the chain.
+    pub(crate) fn with_chain(&self, chain: Vec<CertificateDer<'static>>) -> Self {
+        let key = CertifiedKey::new(chain, Arc::clone(&self.key.key));
         Self {
             key: Arc::new(key),
             ..self.clone()

@@ -5,6 +5,10 @@
 //! self-signed, which OpenSSL requires of a trust anchor by default. Its leaves have no Authority Key Identifier, which
 //! Python requires since 3.13.
 
+mod epochs;
+
+pub use epochs::EpochRoot;
+
 use crate::tls::TlsFault;
 use p256_v13::ecdsa::signature::Signer;
 use p256_v13::ecdsa::{Signature, SigningKey};
@@ -25,26 +29,25 @@ const NOW_MAX_S: u64 = 221_900_000_000;
 
 /// A self-signed root that certifies the API keys of one cluster's nodes. It has no `Debug`, because it holds the key.
 pub struct ClusterCa {
-    issuer: Issuer<'static, CaKey>,
+    params: CertificateParams,
+    key: CaKey,
     pem: String,
+    /// What a node sends after its own certificate.
+    pub(super) chain: Vec<CertificateDer<'static>>,
 }
 
 impl ClusterCa {
     /// The same arguments always give the same certificate, because the dates are fixed and signing follows RFC 6979.
     pub fn new(secret: &[u8; 32], cluster: ClusterId) -> Result<Self, TlsFault> {
-        let key = SigningKey::from_slice(secret);
-        let key = key.map_err(|_| TlsFault("the derived secret is not a P-256 key".to_owned()))?;
-        let point = key.verifying_key().to_encoded_point(false);
-        let key = CaKey(key, point.as_bytes().to_vec());
-        let mut params = CertificateParams::default();
-        params.distinguished_name = common_name(&format!("Synod CA {:.32}", cluster.to_string()));
-        params.not_before = rcgen::date_time_ymd(2025, 1, 1);
-        params.not_after = rcgen::date_time_ymd(2125, 1, 1);
-        params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
-        params.key_usages = vec![KeyUsagePurpose::KeyCertSign];
-        let pem = params.self_signed(&key).map_err(fault)?.pem();
-        let issuer = Issuer::new(params, key);
-        Ok(Self { issuer, pem })
+        let key = CaKey::new(secret)?;
+        let name = format!("Synod CA {:.32}", cluster.to_string());
+        let params = ca_params(&name, BasicConstraints::Constrained(0));
+        Ok(Self {
+            pem: params.self_signed(&key).map_err(fault)?.pem(),
+            params,
+            key,
+            chain: Vec::new(),
+        })
     }
 
     /// The root certificate, which clients must trust.
@@ -72,9 +75,20 @@ impl ClusterCa {
         params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
         params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ServerAuth];
         params.use_authority_key_identifier_extension = true;
-        let certificate = params.signed_by(&Point(point), &self.issuer);
+        let issuer = Issuer::from_params(&self.params, &self.key);
+        let certificate = params.signed_by(&Point(point), &issuer);
         Ok(certificate.map_err(fault)?.der().clone())
     }
+}
+
+fn ca_params(name: &str, depth: BasicConstraints) -> CertificateParams {
+    let mut params = CertificateParams::default();
+    params.distinguished_name = common_name(name);
+    params.not_before = rcgen::date_time_ymd(2025, 1, 1);
+    params.not_after = rcgen::date_time_ymd(2125, 1, 1);
+    params.is_ca = IsCa::Ca(depth);
+    params.key_usages = vec![KeyUsagePurpose::KeyCertSign];
+    params
 }
 
 fn common_name(text: &str) -> DistinguishedName {
@@ -102,6 +116,15 @@ impl PublicKeyData for Point<'_> {
 
 /// A secret key with its public point. ring cannot compute the point from a secret.
 struct CaKey(SigningKey, Vec<u8>);
+
+impl CaKey {
+    fn new(secret: &[u8; 32]) -> Result<Self, TlsFault> {
+        let key = SigningKey::from_slice(secret);
+        let key = key.map_err(|_| TlsFault("the derived secret is not a P-256 key".to_owned()))?;
+        let point = key.verifying_key().to_encoded_point(false);
+        Ok(Self(key, point.as_bytes().to_vec()))
+    }
+}
 
 impl PublicKeyData for CaKey {
     fn der_bytes(&self) -> &[u8] {
@@ -139,15 +162,25 @@ mod tests {
     }
 
     fn accepts(root: &ClusterCa, leaf: &CertificateDer<'_>, name: &str, now_s: u64) -> bool {
+        accepts_chain(root, std::slice::from_ref(leaf), name, now_s)
+    }
+
+    fn accepts_chain(
+        root: &ClusterCa,
+        chain: &[CertificateDer<'_>],
+        name: &str,
+        now_s: u64,
+    ) -> bool {
         let mut roots = RootCertStore::empty();
-        let root = CertificateDer::from_pem_slice(root.pem().as_bytes());
-        roots.add(root.unwrap()).unwrap();
+        for root in CertificateDer::pem_slice_iter(root.pem().as_bytes()) {
+            roots.add(root.unwrap()).unwrap();
+        }
         let provider = Arc::new(rustls::crypto::ring::default_provider());
         let verifier = WebPkiServerVerifier::builder_with_provider(Arc::new(roots), provider);
         let name = ServerName::try_from(name).unwrap();
         let now = UnixTime::since_unix_epoch(Duration::from_secs(now_s));
         let verifier = verifier.build().unwrap();
-        let verified = verifier.verify_server_cert(leaf, &[], &name, &[], now);
+        let verified = verifier.verify_server_cert(&chain[0], &chain[1..], &name, &[], now);
         verified.is_ok()
     }
 
@@ -163,6 +196,45 @@ mod tests {
         assert!(!accepts(&ca(1), &leaf, "::1", NOW_S + 31 * 86_400));
         assert!(!accepts(&ca(1), &leaf, "other.example", NOW_S));
         assert!(!accepts(&ca(2), &leaf, "node.example", NOW_S));
+    }
+
+    /// The CA of a node that has booted in this root epoch.
+    fn ca_in(epoch: u8) -> ClusterCa {
+        let cluster = ClusterId::of(1, Address([7; 20]));
+        let root = |it: u8| EpochRoot::new(&[100 + it; 32], cluster, it.into()).unwrap();
+        let epochs = (0..=epoch).rev().take(1 + EpochRoot::EARLIER_MAX as usize);
+        let mut ca = ca(1 + epoch);
+        ca.set_roots(&Vec::from_iter(epochs.map(root))).unwrap();
+        ca
+    }
+
+    #[test]
+    fn a_client_keeps_its_roots_for_six_rotations_and_new_roots_refuse_old_keys() {
+        let own = TlsIdentity::generate().unwrap();
+        let connects = |client: &ClusterCa, node: ClusterCa| {
+            let leaf = node.certify(own.public_point(), &["::1".to_owned()], NOW_S);
+            let chain = [vec![leaf.unwrap()], node.chain].concat();
+            accepts_chain(client, &chain, "::1", NOW_S)
+        };
+        for (client, node, is_accepted) in [
+            (0, 0, true),
+            (0, 1, true),
+            (0, 6, true),
+            (0, 7, false),
+            (5, 7, true),
+            (7, 7, true),
+            (1, 0, false),
+            (7, 6, false),
+        ] {
+            assert_eq!(
+                connects(&ca_in(client), ca_in(node)),
+                is_accepted,
+                "{client} to {node}"
+            );
+        }
+        // Release 0.3.0 handed out only the CA.
+        assert!(ca_in(0).pem().starts_with(ca(1).pem()));
+        assert!(connects(&ca(1), ca_in(0)) && !connects(&ca(1), ca_in(1)));
     }
 
     #[test]

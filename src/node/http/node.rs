@@ -74,7 +74,7 @@ pub struct NodeBackend {
     pub(super) events: Arc<Events>,
     pub(super) etcd: OnceLock<Etcd>,
     /// The cluster's CA in PEM format.
-    pub(super) ca: OnceLock<String>,
+    pub(super) ca: Mutex<Option<String>>,
     /// The checkpoint in the last signed answer, and its JSON.
     pub(super) checkpoint_json: Mutex<Option<(Arc<SignedCheckpoint>, Arc<RawValue>)>>,
 }
@@ -106,7 +106,7 @@ impl NodeBackend {
             backups: OnceLock::new(),
             events: Arc::default(),
             etcd: OnceLock::new(),
-            ca: OnceLock::new(),
+            ca: Mutex::default(),
             checkpoint_json: Mutex::default(),
         }
     }
@@ -136,7 +136,10 @@ impl NodeBackend {
     }
 
     pub(crate) fn show_ca(&self, pem: &str) {
-        let _ = self.ca.set(pem.to_owned());
+        *self
+            .ca
+            .lock()
+            .unwrap_or_else(std::sync::PoisonError::into_inner) = Some(pem.to_owned());
     }
 
     /// Attaches the source of evidence.

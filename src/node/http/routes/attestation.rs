@@ -94,7 +94,8 @@ pub(crate) fn no_evidence() -> Problem {
 }
 
 pub(super) async fn ca(Node(node): Node) -> Result<Response, Problem> {
-    let pem = node.ca.get().cloned().ok_or_else(|| {
+    let pem = node.ca.lock().ok().and_then(|it| it.clone());
+    let pem = pem.ok_or_else(|| {
         Problem::of(&NO_ROUTE)
             .detail("This node has no CA. It needs --http-tls cluster, and a running guest agent.")
     })?;
