@@ -52,6 +52,9 @@ pub(super) fn write_all(cluster: &mut Cluster<'_>) -> Result<()> {
         }
     };
     let endpoints = Vec::from_iter(endpoints.map(with_port)).join(",");
+    let gateways = super::endpoints::at_gateways(spec, cluster.release()?.contract);
+    // etcd's clients log in at the first address that answers, and wait for each one that is gone.
+    folder.write("client-endpoints", &format!("{gateways},{endpoints}\n"))?;
     folder.write("endpoints", &format!("{endpoints}\n"))?;
     let (dir, contract) = (folder.path.display(), cluster.release()?.contract);
     let policy = match cluster.journal.following {

@@ -9,8 +9,10 @@
 #![doc(hidden)]
 
 mod apply;
+mod by_hand;
 mod clients;
 mod cluster;
+mod endpoints;
 mod file;
 mod following;
 mod funding;

@@ -100,10 +100,11 @@ pub(super) fn show(
         .iter()
         .filter(|it| matches!(it, Step::Create(_)))
         .count();
+    for task in super::by_hand::tasks(cluster, facts, steps)? {
+        say!("by hand    {task}");
+    }
     if cluster.has_new_token && facts.has_data {
-        say!(
-            "warning    The file api-token is missing, so the nodes get a new token, and the old one stops working."
-        );
+        say!("warning    The file api-token is missing, so the nodes get a new token.");
     }
     if spec.provider == Kind::Simulator {
         return Ok(());

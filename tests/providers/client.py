@@ -13,6 +13,7 @@ class Client:
     def __init__(self, files: Path) -> None:
         self._files = files
         self._round = 0
+        self._gateway = ""
 
     def check(self) -> None:
         """Verifies each node, and writes. What the earlier checks wrote must still be there."""
@@ -34,7 +35,10 @@ class Client:
             return subprocess.run(["etcdctl", *flags, *words], stdout=subprocess.PIPE, text=True, check=False).stdout
 
         until("an etcd write", lambda: etcdctl(nodes[0], "put", f"round/{self._round:03}", str(self._round)))
-        values = until("an etcd read", lambda: etcdctl(nodes[2], "get", "--prefix", "round/", "--print-value-only"))
+        # The address of the first check must outlast the replacement of node 3.
+        self._gateway = self._gateway or (self._files / "client-endpoints").read_text().split(",")[2]
+        get = ["get", "--prefix", "round/", "--print-value-only"]
+        values = until("an etcd read", lambda: etcdctl(self._gateway, *get))
         assert values.split() == [str(it + 1) for it in range(self._round)], values
 
     def _trade(self, seller: str, buyer: str) -> None:

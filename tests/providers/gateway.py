@@ -31,9 +31,11 @@ class Gateway:
         loop.run_until_complete(asyncio.start_server(self._to_chain, network.ADDRESS, RPC_PORT, ssl=rpc_tls))
         threading.Thread(target=loop.run_forever, daemon=True).start()
 
-    def register(self, instance: str, domain: str, address: str) -> None:
-        self._guests[instance, domain] = address
-        network.publish(*(f"{instance}-{port}s.{domain}" for port in (8081, 6001)))
+    def register(self, instance: str, app: str, domain: str, address: str) -> None:
+        """The app id reaches the guest that has booted last."""
+        for name in (instance, app):
+            self._guests[name, domain] = address
+            network.publish(*(f"{name}-{port}s.{domain}" for port in (8081, 6001)))
 
     async def _to_chain(self, reader: StreamReader, writer: StreamWriter) -> None:
         def prune(data: bytes) -> bytes:

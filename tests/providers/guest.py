@@ -145,7 +145,7 @@ class Cvm:
             return
         (instance_id,) = agent.printed["instance"]
         if compose.get("gateway_enabled") or compose.get("tproxy_enabled"):
-            self._fleet.gateway.register(instance_id, self.host.gateway, self._address)
+            self._fleet.gateway.register(instance_id, config.app, self.host.gateway, self._address)
         self.instance_id = instance_id
         container.run(self._shutdown, self._power_cut)
         agent.stop()

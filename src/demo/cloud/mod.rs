@@ -1,6 +1,7 @@
 //! Simulated dstack hosts for `synod deploy`. They take the commands of dstack's `vmm-cli.py`, and outlive the command
 //! that started them. Like real hosts, they create a second VM if asked twice.
 
+mod gateway;
 mod server;
 mod store;
 

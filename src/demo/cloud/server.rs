@@ -1,4 +1,4 @@
-//! The background process: the chain, the applications' guest agents, and a guest agent and a node for each VM.
+//! The background process: the chain, the gateway, the applications' guest agents, and a guest agent and a node for each VM.
 
 use super::store::{self, APPLIED, DIR, Guest, Settings, Vm, WANTED, host_seed};
 use crate::simulation::log::Log;
@@ -41,6 +41,11 @@ struct Machine {
 pub(super) async fn serve() -> Result<()> {
     let first: Settings = store::load(WANTED)?.context("no settings")?;
     let chain = simulation::chain(Path::new(DIR), first.port, None).await?;
+    let port = first.port + 10;
+    let listener = tokio::net::TcpListener::bind(("127.0.0.1", port)).await;
+    let listener =
+        listener.with_context(|| format!("cannot listen on port {port}. Set another `port`"))?;
+    let gateway = tokio::spawn(super::gateway::serve(listener, first.port));
     for (dir, _) in store::vms()? {
         store::save(dir.join("guest.json"), &Guest::default())?;
     }
@@ -75,6 +80,7 @@ pub(super) async fn serve() -> Result<()> {
         tokio::time::sleep(POLL_INTERVAL).await;
     }
     child::stop(machines.values_mut().filter_map(Machine::node).collect()).await;
+    gateway.abort();
     chain.stop().await;
     Ok(())
 }

@@ -20,7 +20,7 @@ pub(super) const VMS: &str = "simulator/vms";
 
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Settings {
-    /// The chain's. Host N has this port plus N for its API, and plus 10 + N for its peers.
+    /// The chain's. Host N has this port plus N for its API, and plus 10 + N for its peers. The gateway has plus 10.
     pub port: u16,
     pub kms_epoch: u32,
     pub apps: Vec<Address>,

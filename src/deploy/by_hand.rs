@@ -1,0 +1,43 @@
+//! What a plan leaves to a person. Whatever it does not name here keeps working without a change.
+
+use super::cluster::Cluster;
+use super::plan::{Facts, Step};
+use super::provider::VARIABLES;
+use anyhow::Result;
+use std::collections::BTreeSet;
+
+pub(super) fn tasks(cluster: &Cluster<'_>, facts: &Facts, steps: &[Step]) -> Result<Vec<String>> {
+    let (spec, dir) = (cluster.spec, cluster.folder.path.display());
+    let mut tasks = Vec::new();
+    if !facts.has_data {
+        return Ok(tasks);
+    }
+    if steps.contains(&Step::AwaitRefunds) {
+        tasks.push(
+            "Reboot the guests of each application afterwards. The nodes refuse keys of the old root.".to_owned(),
+        );
+        tasks.push(format!(
+            "Afterwards, replace each copy of {dir}/ca.pem that has only one certificate. If the old root was stolen, \
+             replace all copies (docs/rotation.md)."
+        ));
+    }
+    let is_new_entry = |it: &Step| matches!(it, Step::AllowCompose | Step::Allow(_));
+    if steps.iter().any(is_new_entry) {
+        tasks.push(format!(
+            "Clients that pin {dir}/policy.toml need the new file before the first node restarts or joins."
+        ));
+    }
+    let last_variables = cluster.folder.read(VARIABLES)?;
+    if cluster.has_new_token || last_variables.is_some_and(|it| !it.contains(&cluster.api_token)) {
+        tasks.push(format!(
+            "Give the new {dir}/api-token to those who use the API token. The old one stops working."
+        ));
+    }
+    let served = BTreeSet::from_iter(facts.served_gateways.values());
+    for gateway in &served - &spec.nodes.values().map(|it| &it.gateway).collect() {
+        tasks.push(format!(
+            "No node stays behind {gateway}. Clients that know no other gateway need the new {dir}/client-endpoints."
+        ));
+    }
+    Ok(tasks)
+}
