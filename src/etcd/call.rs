@@ -36,8 +36,8 @@ pub(crate) struct Call {
     /// `None` for the shared keyspace.
     namespace: Option<Arc<Scope>>,
     pub protocol: Protocol,
-    /// The response is a stream.
-    pub is_stream: bool,
+    /// The response is a stream, or a login. Go's client logs in for each stream, and an error there ends the stream.
+    pub serves_stream: bool,
     /// The client's deadline, from `grpc-timeout`.
     pub deadline: Option<Instant>,
     /// The client prefers an error to waiting for a leader (`hasleader`).
@@ -93,7 +93,7 @@ impl Call {
             shared,
             access,
             protocol,
-            is_stream: false,
+            serves_stream: false,
             deadline: grpc_timeout(&request.headers).and_then(|it| Instant::now().checked_add(it)),
             requires_leader: has_leader.is_some_and(|value| value == "true"),
             rejects_progress: request
@@ -110,7 +110,7 @@ impl Call {
             access: Arc::clone(&self.access),
             namespace: self.namespace.clone(),
             protocol: self.protocol,
-            is_stream: false,
+            serves_stream: false,
             deadline: None,
             requires_leader: false,
             rejects_progress: self.rejects_progress,
@@ -143,7 +143,7 @@ impl Call {
         if self.shared.readable_log().is_none() {
             return Some(NOT_READY);
         }
-        let has_none = match self.is_stream {
+        let has_none = match self.serves_stream {
             true => self.shared.is_leaderless(),
             false => self.shared.working_leader().is_none(),
         };

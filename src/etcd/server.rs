@@ -231,7 +231,7 @@ fn start(
     request: &Parts,
     body: Body,
 ) -> Result<Responding> {
-    call.is_stream = method.is_stream();
+    call.serves_stream = method.is_stream() || method.name == "Auth.Authenticate";
     if method.needs != Needs::Nothing {
         call.access.authorize(token(&request.headers))?;
     } else if call.access.authorize(token(&request.headers)).is_err() {

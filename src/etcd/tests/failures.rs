@@ -83,6 +83,35 @@ async fn requests_wait_for_a_leader_unless_they_require_one() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn the_login_for_a_stream_outlasts_an_election() {
+    fn strict<T>(message: T) -> tonic::Request<T> {
+        let mut request = tonic::Request::new(message);
+        request
+            .metadata_mut()
+            .insert("hasleader", "true".parse().unwrap());
+        request
+    }
+    let mut cluster = Cluster::with(|it| it.leader_timeout = Duration::from_secs(600)).await;
+    let node = cluster.node(3);
+    node.put("a", "").await;
+    cluster.world.name(0);
+    cluster.announce(0);
+    let login = node.grpc::<pb::AuthenticateRequest, pb::AuthenticateResponse>(
+        "/etcdserverpb.Auth/Authenticate",
+        strict(pb::AuthenticateRequest::default()),
+    );
+    let no_leader = (Code::Unavailable, "etcdserver: no leader");
+    let election = async {
+        let read = node.grpc::<pb::RangeRequest, pb::RangeResponse>(RANGE, strict(get(false)));
+        assert_eq!(error(&read.await.unwrap_err()), no_leader);
+        cluster.elect(2).await;
+    };
+    let (login, ()) = tokio::join!(login, election);
+    assert_ne!(login.as_ref().err().map(error), Some(no_leader));
+    cluster.end().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_failed_keep_alive_is_not_reported_as_success() {
     let cluster = Cluster::start().await;
     let node = cluster.node(3);
