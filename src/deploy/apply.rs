@@ -391,6 +391,7 @@ impl Run<'_> {
                 voters.iter().any(|it| it.token_id == node && it.caught_up),
                 "node {node} is catching up"
             );
+            super::history::ensure_fetched(&self.cluster, node, url).await?;
             Ok(true)
         })
         .await?;

@@ -16,6 +16,7 @@ mod endpoints;
 mod file;
 mod following;
 mod funding;
+mod history;
 mod journal;
 mod keys;
 mod kms;
