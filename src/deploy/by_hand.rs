@@ -24,7 +24,7 @@ pub(super) fn tasks(cluster: &Cluster<'_>, facts: &Facts, steps: &[Step]) -> Res
     let is_new_entry = |it: &Step| matches!(it, Step::AllowCompose | Step::Allow(_));
     if steps.iter().any(is_new_entry) {
         tasks.push(format!(
-            "Clients that pin {dir}/policy.toml need the new file before the first node restarts or joins."
+            "Give the new {dir}/policy.toml to clients that pin it, if any, before the first node restarts or joins."
         ));
     }
     let last_variables = cluster.folder.read(VARIABLES)?;

@@ -6,7 +6,6 @@ usage: main.py                               one journey for each provider
        main.py shell PROVIDER [COMMAND...]   a shell, or a command, in a new site
 """
 
-import os
 import shutil
 import signal
 import subprocess
@@ -50,24 +49,9 @@ TABLE: list[tuple[Callable[[Site], None], list[str], dict[str, int]]] = [
 TESTS = {f"{test.__name__}:{it}": (test, it, settings) for test, providers, settings in TABLE for it in providers}
 
 
-def isolated(folder: Path, *words: str) -> int:
-    """Runs this program in new namespaces, without the caller's credentials. Its end kills all that it started."""
-    user = [] if os.geteuid() == 0 else ["--map-root-user"]
-    unshare = ["unshare", *user, "--net", "--mount", "--pid", "--mount-proc", "--kill-child"]
-    environment = {
-        "HOME": str(folder),
-        "PATH": f"{os.environ['PATH']}:/usr/sbin",
-        "PYTHONPATH": os.pathsep.join(sys.path),
-        "TERM": os.environ.get("TERM", "dumb"),
-        "SYNOD_BINARY": str(tools.SYNOD),
-        "SIMULATOR_BINARY": str(tools.SIMULATOR),
-    }
-    return subprocess.call([*unshare, sys.executable, "-B", __file__, "inside", *words], cwd=folder, env=environment)
-
-
 def passes(name: str) -> bool:
     folder, began = Path(tempfile.mkdtemp(prefix="synod-site-")), time.monotonic()
-    if isolated(folder, name) == 0:
+    if tools.isolated(folder, __file__, "inside", name) == 0:
         shutil.rmtree(folder)
         print(f"ok      {name} ({time.monotonic() - began:.0f} s)", flush=True)
         return True
@@ -99,7 +83,7 @@ def main(words: list[str]) -> int:
         case ["shell", "dstack" | "phala", *_]:
             tools.install()
             with tempfile.TemporaryDirectory(prefix="synod-site-") as folder:
-                return isolated(Path(folder), *words)
+                return tools.isolated(Path(folder), __file__, "inside", *words)
     chosen = [[it for it in TESTS if word in ("all", it, *it.split(":"))] for word in words or ["journey"]]
     if not all(chosen):
         print(__doc__, "The tests are:", *TESTS, sep="\n", file=sys.stderr)

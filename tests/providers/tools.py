@@ -5,6 +5,7 @@ import hashlib
 import json
 import os
 import subprocess
+import sys
 import time
 from collections.abc import Callable
 from pathlib import Path
@@ -28,9 +29,9 @@ def run(*command: str | Path, stdin: str = "") -> str:
     return done.stdout.strip()
 
 
-def until(what: str, attempt: Callable[[], T | None]) -> T:
+def until(what: str, attempt: Callable[[], T | None], timeout_s: float = TIMEOUT_S) -> T:
     """Returns the first true result. A failed connection counts as a false one."""
-    deadline, error = time.monotonic() + TIMEOUT_S, None
+    deadline, error = time.monotonic() + timeout_s, None
     while time.monotonic() < deadline:
         try:
             if result := attempt():
@@ -39,6 +40,21 @@ def until(what: str, attempt: Callable[[], T | None]) -> T:
             error = why
         time.sleep(0.1)
     raise AssertionError(f"timed out while waiting for {what}") from error
+
+
+def isolated(folder: Path, script: str, *words: str) -> int:
+    """Runs a script in new namespaces, without the caller's credentials. Its end kills all that it started."""
+    user = [] if os.geteuid() == 0 else ["--map-root-user"]
+    unshare = ["unshare", *user, "--net", "--mount", "--pid", "--mount-proc", "--kill-child"]
+    environment = {
+        "HOME": str(folder),
+        "PATH": f"{os.environ['PATH']}:/usr/sbin",
+        "PYTHONPATH": os.pathsep.join(sys.path),
+        "TERM": os.environ.get("TERM", "dumb"),
+        "SYNOD_BINARY": str(SYNOD),
+        "SIMULATOR_BINARY": str(SIMULATOR),
+    }
+    return subprocess.call([*unshare, sys.executable, "-B", script, *words], cwd=folder, env=environment)
 
 
 def sha256(text: str) -> str:

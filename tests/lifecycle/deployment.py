@@ -1,0 +1,150 @@
+"""The owner's side: `deploy.toml` as `synod deploy --init simulator` writes it, and the nodes that it describes."""
+
+import json
+import os
+import shutil
+import signal
+import ssl
+import subprocess
+import tomllib
+from contextlib import suppress
+from pathlib import Path
+from typing import Any
+
+from calls import TIMEOUT_S, command, request, until
+from tools import SYNOD, Json, run
+
+FILES = Path("deploy")
+# The first development account.
+OWNER_KEY = "ac0974bec39a17e36ba4a6b4d238ff944bacb478cbed5efcae784d7bf4f2ff80"
+PORT = 8180
+HOSTS = range(1, 10)
+SCHEDULE = {"to": "backups", "interval": "15s"}
+
+
+def toml(table: Json, path: str = "") -> str:
+    values = "".join(f"{name} = {json.dumps(it)}\n" for name, it in table.items() if not isinstance(it, dict))
+    tables = (f"\n[{path}{name}]\n{toml(it, f'{path}{name}.')}" for name, it in table.items() if isinstance(it, dict))
+    return values + "".join(tables)
+
+
+class Deployment:
+    """Operations edit `file`, and then call `apply`."""
+
+    def __init__(self, binary: Path) -> None:
+        self.program = Path("synod").absolute()
+        self.program.touch()
+        self.install(binary)
+        self.synod("deploy", "--init", "simulator")
+        self.file: Json = tomllib.loads(Path("deploy.toml").read_text())
+        if binary == SYNOD:
+            self.file["backup"] = SCHEDULE
+        self.tokens = len(self.nodes)
+        # The host that has been unused for longest comes first, so that the clients' first addresses stay dead.
+        self.free_hosts = [str(it) for it in HOSTS[self.tokens :]]
+        self.plan = ""
+        self.apply()
+        self.contract: str = json.loads((FILES / "state.json").read_text())["contract"]
+        os.environ.update(SYNOD_CONTRACT=self.contract, SYNOD_RPC=f"http://127.0.0.1:{PORT}", SYNOD_KEY=OWNER_KEY)
+
+    def install(self, binary: Path) -> None:
+        """The simulator starts each node from its own path, so a node gets this binary at its next start."""
+        run("mount", "--bind", binary, self.program)
+        self.binary = binary
+
+    @property
+    def nodes(self) -> Json:
+        return self.file["node"]
+
+    def synod(self, *words: str | Path, code: int = 0) -> str:
+        return command(self.program, *words, code=code)
+
+    def deploy(self, *flags: str, code: int = 0) -> str:
+        Path("deploy.toml").write_text(toml(self.file))
+        words = [str(self.program), "deploy", *flags]
+        done = subprocess.run(words, input=b"", stdout=subprocess.PIPE, stderr=subprocess.STDOUT, check=False)
+        output = done.stdout.decode()
+        with Path("deploy.log").open("a") as log:
+            print("$ synod deploy", *flags, f"\n{output}exit code {done.returncode}", file=log)
+        assert done.returncode == code, f"synod deploy exited with code {done.returncode}:\n{output[-1500:]}"
+        return output
+
+    def apply(self, *flags: str) -> None:
+        """Keeps what the command has shown before its first step."""
+        top_up = ["--top-up"] if self.binary == SYNOD else []
+        self.plan, _, _ = self.deploy("--yes", f"--timeout={TIMEOUT_S}s", *top_up, *flags).partition("\n1/")
+
+    def announced(self, word: str) -> None:
+        """A step that needs a person is allowed only if the last plan has named it."""
+        tasks = [line for line in self.plan.splitlines() if line.startswith("by hand")]
+        assert any(word in task for task in tasks), f"the plan does not mention `{word}` among {tasks}"
+
+    def urls(self) -> dict[str, str]:
+        return {node: f"https://127.0.0.1:{PORT + int(it['host'])}" for node, it in self.nodes.copy().items()}
+
+    def connection(self, node: str) -> list[str]:
+        return [f"--node={self.urls()[node]}", f"--tls-ca={FILES}/ca.pem"]
+
+    def token(self) -> str:
+        return (FILES / "api-token").read_text().strip()
+
+    def get(self, node: str, path: str) -> Any:
+        tls = ssl.create_default_context(cafile=FILES / "ca.pem")
+        return request(self.urls()[node] + path, tls=tls, Authorization=f"Bearer {self.token()}")
+
+    def statuses(self) -> dict[str, Json]:
+        return until("each node's status", lambda: {node: self.get(node, "/status") for node in self.nodes})
+
+    def incarnations(self) -> dict[str, int]:
+        return {node: status["incarnation"] for node, status in self.statuses().items()}
+
+    def await_health(self) -> None:
+        """Exactly the nodes of the file are voters, and all of them serve."""
+
+        def is_healthy() -> bool:
+            for node in self.nodes:
+                status = self.get(node, "/status")
+                critical = [it for it in status.get("conditions", []) if it["severity"] == "critical"]
+                if status["phase"] != "serving" or status["muted"] or critical:
+                    raise OSError(f"node {node}: {status['summary']} {critical}")
+                voters = [it for it in self.get(node, "/upgrade")["members"] if it["voter"]]
+                if {str(it["token_id"]) for it in voters if it["caught_up"]} != self.nodes.keys():
+                    raise OSError(f"node {node} knows the voters {voters}")
+                if len(voters) != len(self.nodes):
+                    raise OSError(f"node {node} still has {len(voters)} voters")
+            return True
+
+        until("a healthy cluster", is_healthy)
+
+    def folder(self, node: str) -> Path:
+        """The node's VM in the simulator."""
+        host = int(self.nodes[node]["host"])
+        (file,) = (it for it in FILES.glob("simulator/vms/*/vm.json") if json.loads(it.read_text())["host"] == host)
+        return file.parent
+
+    def pid(self, node: str) -> int:
+        flag = f"--data-dir={self.folder(node).relative_to(FILES)}/data"
+        for process in Path("/proc").glob("[0-9]*"):
+            with suppress(OSError):
+                if flag in (process / "cmdline").read_text().split("\0"):
+                    return int(process.name)
+        raise AssertionError(f"node {node} does not run")
+
+    def destroy(self, node: str) -> str:
+        """Returns the name of the VM."""
+        folder, pid = self.folder(node), self.pid(node)
+        vm = json.loads((folder / "vm.json").read_text())
+        os.kill(pid, signal.SIGSTOP)
+        command("env", f"--chdir={FILES}", self.program, "deploy", "simulated-vmm", "stop", folder.name)
+        os.kill(pid, signal.SIGKILL)
+        until("the VM to stop", lambda: not json.loads((folder / "guest.json").read_text())["is_running"])
+        shutil.rmtree(folder)
+        return str(vm["name"])
+
+    def kill(self, nodes: list[str]) -> None:
+        """Returns when the simulator has started them again."""
+        before = self.incarnations()
+        for pid in [self.pid(node) for node in nodes]:
+            os.kill(pid, signal.SIGKILL)
+        for node in nodes:
+            until(f"node {node}", lambda node=node: self.get(node, "/status")["incarnation"] > before[node])

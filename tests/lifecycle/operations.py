@@ -1,0 +1,214 @@
+"""What happens to a cluster in a year. To add an operation, write its function and add it to `TABLE`."""
+
+import os
+import random
+import shutil
+import signal
+import time
+from collections.abc import Callable
+from dataclasses import dataclass
+from pathlib import Path
+from random import Random
+
+from calls import command, until
+from deployment import FILES
+from world import World
+
+VOTERS = range(3, 6)
+
+
+def upgrade(world: World, rng: Random) -> None:
+    deployment, before = world.deployment, world.deployment.incarnations()
+    deployment.file["image"] = f"synod@sha256:{rng.randbytes(32).hex()}"
+    deployment.apply()
+    assert all(it > before[node] for node, it in deployment.incarnations().items()), "a node has not restarted"
+
+
+def change_quota(world: World, rng: Random) -> None:
+    deployment, quota_mib = world.deployment, rng.randrange(64, 1024)
+    before = deployment.incarnations()
+    deployment.file.setdefault("options", {})["kv-quota"] = f"{quota_mib}MiB"
+    deployment.apply()
+    wanted = quota_mib << 20
+    until("the quota", lambda: all(it["usage"]["quota_bytes"] == wanted for it in deployment.statuses().values()))
+    assert deployment.incarnations() == before, "a node has restarted"
+
+
+def add_host(world: World, _: Random) -> None:
+    deployment = world.deployment
+    deployment.tokens += 1
+    deployment.nodes[str(deployment.tokens)] = {"host": deployment.free_hosts.pop(0)}
+    deployment.apply()
+
+
+def replace_host(world: World, rng: Random) -> None:
+    deployment = world.deployment
+    node = deployment.nodes[rng.choice(list(deployment.nodes))]
+    deployment.free_hosts.append(node["host"])
+    node["host"] = deployment.free_hosts.pop(0)
+    deployment.apply()
+
+
+def replace_all_hosts(world: World, _: Random) -> None:
+    """Afterwards no client knows the address of any node."""
+    deployment = world.deployment
+    for node in deployment.nodes.values():
+        deployment.free_hosts.append(node["host"])
+        node["host"] = deployment.free_hosts.pop(0)
+        deployment.apply()
+
+
+def lose_host(world: World, rng: Random) -> None:
+    """The host is gone for good, with its disk. Its node comes back on another."""
+    deployment = world.deployment
+    node = rng.choice(list(deployment.nodes))
+    name = deployment.destroy(node)
+    deployment.synod("contract", "deactivate", node, "--yes")
+    table = deployment.nodes.pop(node)
+    deployment.await_health()
+    deployment.free_hosts.append(table["host"])
+    deployment.nodes[node] = {"host": deployment.free_hosts.pop(0)}
+    deployment.apply(f"--absent={name}")
+
+
+def remove_host(world: World, rng: Random) -> None:
+    deployment = world.deployment
+    node = rng.choice(list(deployment.nodes))
+    connection = deployment.connection(node)
+    deployment.free_hosts.append(deployment.nodes.pop(node)["host"])
+    assert "synod leave" in deployment.deploy("--plan", code=1)
+    deployment.synod("leave", "--refund", "--yes", f"--token={node}", *connection)
+    deployment.apply()
+
+
+def rotate_keys(world: World, _: Random) -> None:
+    world.deployment.file["kms-epoch"] += 1
+    world.deployment.apply("--restart-all")
+    world.deployment.announced("Reboot")
+    world.reboot_guests()
+
+
+def new_token(world: World, rng: Random) -> None:
+    (FILES / "api-token").write_text(rng.randbytes(32).hex())
+    world.deployment.apply()
+    world.deployment.announced("api-token")
+    for url in world.deployment.urls().values():
+        check_refused(" 401 ", lambda url=url: world.image.request(f"{url}/increment?forward=true", {}))
+    world.image.hand_out("api-token")
+
+
+def new_password(world: World, rng: Random) -> None:
+    """Another user's sessions must not notice it."""
+    shop, password = world.shop, rng.randbytes(8).hex()
+    old, shop.auditor = shop.auditor, f"auditor:{password}"
+    shop.as_root("user", "passwd", "auditor", "--interactive=false", stdin=password)
+    check_refused("authentication failed", lambda: command(*shop.etcdctl(old, "get", "/shop/open")))
+
+
+def backup(world: World, rng: Random) -> None:
+    """The schedule must still run, and the backups of earlier operations must still restore."""
+    deployment, began = world.deployment, time.time()
+    node = rng.choice(list(deployment.nodes))
+    connection = [*deployment.connection(node), f"--http-token=file:{FILES}/api-token"]
+    deployment.synod("snapshot", "save", f"{rng.randbytes(4).hex()}.backup", *connection)
+    for file in Path().glob("*.backup"):
+        deployment.synod("snapshot", "status", file)
+        deployment.synod("snapshot", "verify", file, *connection)
+    until("a scheduled backup", lambda: (deployment.get(node, "/backups")["last"] or {}).get("time", 0) > began)
+
+
+def crash_node(world: World, rng: Random) -> None:
+    world.deployment.kill([rng.choice(list(world.deployment.nodes))])
+
+
+def crash_leader(world: World, _: Random) -> None:
+    deployment = world.deployment
+    deployment.kill(until("a leader", lambda: [node for node, it in deployment.statuses().items() if it["is_leader"]]))
+
+
+def crash_guard(world: World, _: Random) -> None:
+    world.guestbook.crash_active_copy()
+
+
+def power_cut(world: World, _: Random) -> None:
+    world.deployment.kill(list(world.deployment.nodes))
+
+
+def full_restart(world: World, _: Random) -> None:
+    """The chain and the guest agents stop too."""
+    world.deployment.deploy("--stop")
+    world.deployment.apply()
+
+
+def lose_writes(world: World, _: Random) -> None:
+    """Rolls every disk back within one term, which the anchor does not reveal. It shows that the checks can fail."""
+    deployment = world.deployment
+    logs = [deployment.folder(node) / "data/log" for node in deployment.nodes]
+    pids = [deployment.pid(node) for node in deployment.nodes]
+
+    def send(number: signal.Signals) -> None:
+        for pid in pids:
+            os.kill(pid, number)
+
+    send(signal.SIGSTOP)
+    for log in logs:
+        shutil.copytree(log, log.with_name("old"))
+    send(signal.SIGCONT)
+    world.check("before the rollback")
+    send(signal.SIGSTOP)
+    for log in logs:
+        shutil.rmtree(log)
+        log.with_name("old").rename(log)
+    send(signal.SIGKILL)
+
+
+def check_refused(reason: str, attempt: Callable[[], object]) -> None:
+    try:
+        attempt()
+    except OSError as why:
+        assert reason in str(why), why
+    else:
+        raise AssertionError("the old credential still works")
+
+
+@dataclass(frozen=True)
+class Operation:
+    run: Callable[[World, Random], None]
+    added_voters: int = 0
+    is_random: bool = True
+
+
+TABLE = [
+    Operation(upgrade),
+    Operation(change_quota),
+    Operation(add_host, added_voters=1),
+    Operation(replace_host),
+    Operation(replace_all_hosts, is_random=False),
+    Operation(lose_host),
+    Operation(remove_host, added_voters=-1),
+    Operation(rotate_keys),
+    Operation(new_token),
+    Operation(new_password),
+    Operation(backup),
+    Operation(crash_node),
+    Operation(crash_leader),
+    Operation(crash_guard),
+    Operation(power_cut),
+    Operation(full_restart),
+    Operation(lose_writes, is_random=False),
+]
+ALL = {it.run.__name__: it for it in TABLE}
+
+
+def random_order(seed: int, length: int) -> list[str]:
+    """Draws from shuffled decks, so that a long order has every operation."""
+    rng, voters, deck, order = random.Random(seed), VOTERS[0], [], []
+    while len(order) < length:
+        if drawn := next((it for it in deck if voters + it.added_voters in VOTERS), None):
+            deck.remove(drawn)
+            voters += drawn.added_voters
+            order.append(drawn.run.__name__)
+        else:
+            new = [it for it in TABLE if it.is_random]
+            deck += rng.sample(new, len(new))
+    return order

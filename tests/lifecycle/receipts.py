@@ -1,0 +1,35 @@
+"""A verifier who gets one more receipt after each operation, and verifies all of them again."""
+
+import itertools
+from pathlib import Path
+
+from calls import until
+from deployment import FILES, Deployment
+
+MEMBERS = Path("members.json")
+SIMULATED = 3
+
+
+class Receipts:
+    def __init__(self, deployment: Deployment) -> None:
+        self._deployment = deployment
+        self.files: list[Path] = []
+
+    def fetch(self, *subject: str) -> None:
+        deployment, file = self._deployment, Path(f"receipt-{len(self.files)}.json")
+        nodes, token = itertools.cycle(deployment.nodes), f"--http-token=file:{FILES}/api-token"
+
+        def save() -> bool:
+            deployment.synod("receipt", *subject, *deployment.connection(next(nodes)), token, f"--output={file}")
+            return True
+
+        until(f"the receipt of {subject}", save)
+        self.files.append(file)
+
+    def check(self) -> None:
+        synod = self._deployment.synod
+        MEMBERS.write_text(synod("contract", "members", "--history", "--json"))
+        # Release 0.3.0 has only one policy.
+        policy = next(it for it in (FILES / "receipts.toml", FILES / "policy.toml") if it.exists())
+        for file in self.files:
+            synod("verify", file, f"--policy={policy}", f"--members={MEMBERS}", code=SIMULATED)

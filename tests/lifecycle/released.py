@@ -1,0 +1,56 @@
+"""The steps of docs/upgrade.md, from a cluster and applications of release 0.3.0 to this build."""
+
+from random import Random
+
+import operations
+from calls import until
+from deployment import FILES, SCHEDULE
+from tools import SYNOD
+from world import World
+
+PAUSED = 3
+
+
+def upgrade_nodes(world: World) -> None:
+    """The released guard and sidecar keep running, on the pinned policy that the owner hands out."""
+    deployment = world.deployment
+    token = f"--http-token=file:{FILES}/api-token"
+    deployment.synod("snapshot", "save", "released.backup", *deployment.connection("1"), token)
+    deployment.install(SYNOD)
+    deployment.file["image"] = f"synod@sha256:{'4' * 64}"
+    # A timeout below the upgrade delay makes the command pause, as it does for a real delay.
+    deployment.plan = deployment.deploy("--yes", "--timeout=1s", code=PAUSED)
+    deployment.announced("policy.toml")
+    world.image.hand_out("policy.toml")
+    world.reboot_guests()
+    deployment.apply()
+
+
+def raise_level(world: World) -> None:
+    deployment = world.deployment
+    deployment.synod("upgrade", "--raise=4", "--token=1", "--yes", *deployment.connection("1"))
+    until("level 4", lambda: {it["feature_level"] for it in deployment.statuses().values()} == {4})
+
+
+def update_simulator(world: World) -> None:
+    """Real gateways have the cluster's address already. The released simulator does not."""
+    operations.full_restart(world, Random())
+
+
+def rebuild_applications(world: World) -> None:
+    """For the last time, with the files that follow the cluster."""
+    world.deployment.file["clients"] = "follow"
+    world.deployment.apply()
+    world.image.build()
+    world.reboot_guests()
+    for service in world.shop.services:
+        service.kill()
+        service.start()
+
+
+def schedule_backups(world: World) -> None:
+    world.deployment.file["backup"] = SCHEDULE
+    world.deployment.apply()
+
+
+STEPS = [upgrade_nodes, raise_level, update_simulator, rebuild_applications, schedule_backups]

@@ -1,0 +1,89 @@
+"""etcd's own client, as a user with a role. It holds a lease and a watch for the whole test."""
+
+import base64
+import itertools
+import json
+from pathlib import Path
+from typing import Any
+
+from calls import REQUEST_TIMEOUT_S, command, until
+from image import FOLDER, Image
+from service import Service
+from tools import Json
+from workload import Workload, check_contains
+
+PREFIX = "/shop/"
+LEASED_KEY = f"{PREFIX}open"
+# The client gives up on a lease that it cannot renew for this long, so it must outlast a rotation.
+LEASE_S = 120
+USER = "shop:secret"
+EVENTS = Path("watch.out")
+# etcdctl's watch requires a leader. As with etcd, it ends in a long outage, and the application resumes it.
+WATCH_CANCELLED = 5
+
+
+def decoded(pairs: list[Json]) -> dict[Any, Any]:
+    def text(encoded: str) -> str:
+        return base64.b64decode(encoded).decode()
+
+    return {it["mod_revision"]: (text(it["key"]), text(it.get("value", ""))) for it in pairs}
+
+
+class Shop(Workload):
+    """The user `auditor` reads back what the user `shop` has written."""
+
+    def __init__(self, image: Image) -> None:
+        self._image, self._numbers = image, itertools.count()
+        self._acknowledged: dict[Any, Any] = {}
+        self.revision = 0
+        self.auditor = "auditor:first"
+        steps = ["user add root --no-password", "role add root", "user grant-role root root"]
+        for user, right in [(USER, "readwrite"), (self.auditor, "read")]:
+            name = user.partition(":")[0]
+            steps += [f"user add {user}", f"role add {name}", f"user grant-role {name} {name}"]
+            steps += [f"role grant-permission {name} {right} {PREFIX} --prefix"]
+        for step in [*steps, "auth enable"]:
+            self.as_root(*step.split())
+        self._lease = self._call(USER, "lease", "grant", str(LEASE_S))["ID"]
+        self._call(USER, "put", LEASED_KEY, "yes", f"--lease={self._lease:x}")
+        watch = Service("watch", self._watch_command, restart_after=[WATCH_CANCELLED])
+        keep_alive = Service("lease", lambda: self.etcdctl(USER, "lease", "keep-alive", f"{self._lease:x}"))
+        super().__init__(watch, keep_alive)
+
+    def etcdctl(self, user: str, *words: str) -> list[str]:
+        flags = [f"--endpoints={self._image.read('endpoints')}", f"--cacert={FOLDER}/ca.pem", f"--user={user}"]
+        timeouts = [f"--{name}-timeout={REQUEST_TIMEOUT_S}s" for name in ("dial", "command")]
+        return ["etcdctl", *flags, *timeouts, "--write-out=json", *words]
+
+    def _call(self, user: str, *words: str) -> Any:
+        return json.loads(command(*self.etcdctl(user, *words)))
+
+    def as_root(self, *words: str, stdin: str = "") -> None:
+        command(*self.etcdctl(f"root:{self._image.read('api-token')}", *words), stdin=stdin)
+
+    def _events(self) -> list[Json]:
+        lines = EVENTS.read_text().split("\n")[:-1] if EVENTS.exists() else []
+        return [event["kv"] for line in lines for event in json.loads(line)["Events"] or []]
+
+    def _watch_command(self) -> list[str]:
+        last = max(decoded(self._events()), default=0)
+        return self.etcdctl(USER, "watch", "--prefix", PREFIX, f"--rev={last + 1}")
+
+    def write(self) -> None:
+        number = next(self._numbers)
+        key, value = f"{PREFIX}orders/{number}", f"paid {number}"
+        revision = self._call(USER, "put", key, value)["header"]["revision"]
+        assert revision > self.revision, f"revision {revision} follows {self.revision}"
+        self._acknowledged[revision], self.revision = (key, value), revision
+
+    def verify(self) -> None:
+        acknowledged = self._acknowledged.copy()
+        pairs = self._call(self.auditor, "get", "--prefix", PREFIX).get("kvs", [])
+        stored = decoded(pairs)
+        check_contains(stored, acknowledged)
+        assert [it["lease"] for it in pairs if "lease" in it] == [self._lease], "the lease has expired"
+        until("the watch", lambda: max(decoded(self._events()), default=0) >= max(stored))
+        events = self._events()
+        revisions = [it["mod_revision"] for it in events]
+        assert revisions == sorted(set(revisions)), "the watch has repeated or reordered events"
+        check_contains(decoded(events), stored)

@@ -1,0 +1,52 @@
+"""The deployment with its applications, and what must hold after each operation."""
+
+from concurrent.futures import ThreadPoolExecutor
+
+from deployment import Deployment
+from guestbook import Guestbook
+from image import Image
+from increments import Increments
+from receipts import Receipts
+from shop import Shop
+from sidecar import Sidecar
+from trades import Trades
+
+
+class World:
+    def __init__(self, deployment: Deployment) -> None:
+        self.deployment = deployment
+        self.image = image = Image(deployment)
+        self.shop, self.guestbook, self.sidecar = Shop(image), Guestbook(image), Sidecar(image)
+        self.increments, self.trades = Increments(image), Trades(image, deployment)
+        self.workloads = [self.shop, self.guestbook, self.sidecar, self.increments, self.trades]
+        self.receipts = Receipts(deployment)
+
+    def reboot_guests(self) -> None:
+        """Of the attested applications, which then get new keys."""
+        for service in (*self.guestbook.services, *self.sidecar.services):
+            service.kill()
+            service.start()
+
+    def check(self, step: str) -> None:
+        """Reports every application that fails, not only the first."""
+        self.image.check_unchanged()
+        checks = {type(it).__name__: it.check for it in self.workloads} | {"Cluster": self.deployment.await_health}
+        with ThreadPoolExecutor(len(checks)) as pool:
+            running = {name: pool.submit(check) for name, check in checks.items()}
+        errors = {name: it.exception() for name, it in running.items()}
+        failures = [f"\n  {name}: {why!r} {why.__cause__ or ''}" for name, why in errors.items() if why]
+        assert not failures, f"{step}:{''.join(failures)}"
+        newest = {"revision": self.shop.revision, "increment": self.increments.value, "trade": self.trades.last_id}
+        kind = list(newest)[len(self.receipts.files) % len(newest)]
+        self.receipts.fetch(kind, str(newest[kind]))
+        self.receipts.check()
+
+    def totals(self) -> str:
+        writes = ", ".join(f"{type(it).__name__} {it.writes}" for it in self.workloads)
+        restarts = {it.name: it.restarts for workload in self.workloads for it in workload.services if it.restarts}
+        return f"{len(self.receipts.files)} receipts; writes: {writes}; restarts: {restarts or 'none'}"
+
+    def stop(self) -> None:
+        for workload in self.workloads:
+            workload.stop()
+        self.deployment.deploy("--stop")
