@@ -182,7 +182,7 @@ pub(super) fn describe(cluster: &Cluster<'_>) -> Result<Vec<String>> {
     let unchanged = policy(spec, release.contract, following);
     if folder.read(POLICY)?.is_some_and(|it| it != unchanged) {
         lines.push(format!(
-            "warning    No contract holds `tcb-grace` or [policy]. Applications apply this change only with the new {POLICY}."
+            "warning    Applications apply a change of `tcb-grace` or [policy] only once they get the new {POLICY}."
         ));
     }
     let flags = folder.read("guard.flags")?.map(|it| it.replace('\n', " "));

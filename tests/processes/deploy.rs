@@ -1,5 +1,6 @@
 //! `synod deploy` on the simulator, including the commands of docs/deploy.md.
 
+mod following;
 mod quotas;
 mod receipts;
 mod restore;
@@ -31,7 +32,7 @@ impl Project {
     fn new() -> Result<Self> {
         Ok(Self {
             dir: tempfile::tempdir()?,
-            port: ports(16),
+            port: ports(20),
         })
     }
 
