@@ -402,7 +402,7 @@ async fn unknown_routes_and_methods_are_problems_that_list_the_routes() {
             " /wallet-info",
             " /health",
             " /metrics",
-            "POST /increment /apps /trades",
+            "POST /increment /apps /quotas /trades",
         ] {
             assert!(told.contains(route), "{route}: {told}");
         }
