@@ -110,10 +110,24 @@ def backup(world: World, rng: Random) -> None:
     deployment, began = world.deployment, time.time()
     node = rng.choice(list(deployment.nodes))
     connection = [*deployment.connection(node), f"--http-token=file:{FILES}/api-token"]
-    deployment.synod("snapshot", "save", f"{rng.randbytes(4).hex()}.backup", *connection)
+
+    def at_node(*words: str | Path) -> None:
+        """A node makes or checks one backup at a time, and the schedule may be at work."""
+
+        def attempt() -> bool:
+            try:
+                deployment.synod("snapshot", *words, *connection)
+            except OSError as why:
+                assert "503" in str(why), why
+                raise
+            return True
+
+        until(f"snapshot {words[0]}", attempt)
+
+    at_node("save", f"{rng.randbytes(4).hex()}.backup")
     for file in Path().glob("*.backup"):
         deployment.synod("snapshot", "status", file)
-        deployment.synod("snapshot", "verify", file, *connection)
+        at_node("verify", file)
     until("a scheduled backup", lambda: (deployment.get(node, "/backups")["last"] or {}).get("time", 0) > began)
 
 
