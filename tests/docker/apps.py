@@ -42,6 +42,7 @@ def _guestbook(site: Site, machine: Machine, images: Images, policy: str, nodes:
 
 
 def _signer(site: Site, machine: Machine, images: Images, policy: str, nodes: str) -> Project:
+    policy = (site.folder / "deploy/follow.toml").read_text().strip()
     values = {
         "REGISTRY/signer@sha256:REPLACE-WITH-THE-DIGEST": images.example("signer", policy),
         "REGISTRY/synod@sha256:REPLACE-WITH-THE-DIGEST": images.node(),
@@ -49,7 +50,7 @@ def _signer(site: Site, machine: Machine, images: Images, policy: str, nodes: st
         "CONTRACT-ADDRESS": f"0x{site.fleet.cvms[0].config.app}",
         "HOSTS-OF-YOUR-ENDPOINTS": "127.0.0.1",
         "COLD-STARTS-IN-STATUS": "0",
-        "FOLLOW-TOML-OF-THE-CLUSTER": (site.folder / "deploy/follow.toml").read_text().strip().replace("\n", "\n      "),
+        "FOLLOW-TOML-OF-THE-CLUSTER": policy.replace("\n", "\n      "),
     }
     text = _filled_in("signer", {f"REPLACE-WITH-THE-{name}": it for name, it in values.items()})
     rpc = f"127.0.0.1:{chain.PORT}"
