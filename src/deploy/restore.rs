@@ -67,7 +67,7 @@ pub(super) async fn prepare(
     };
     let refused = || match others.first() {
         Some(next) => format!(
-            "{name} cannot be restored, and nothing was changed. For the next older one, pass --restore {}",
+            "nothing was changed. For the next older one, pass --restore {}. {name} cannot be restored",
             next.name(id)
         ),
         None => format!("{name} cannot be restored, and nothing was changed"),

@@ -137,7 +137,8 @@ pub async fn preview(dir: &Path, settings: &Settings) -> Result<World> {
     let applied = store::load::<Settings>(dir.join(APPLIED))?;
     ensure!(
         datadir::lock(dir, LOCK).is_err() && applied.is_some_and(|it| it.port == settings.port),
-        "the simulator does not run on port {}. Without --plan, the command starts it and shows the plan",
+        "the simulator does not run on port {}. Without --plan, the command starts it there and shows the plan. \
+         A new port stops all nodes at once",
         settings.port
     );
     settings.world(dir, Address([1; 20]), None)
