@@ -66,7 +66,10 @@ pub(crate) fn run(args: &ArgMatches) -> anyhow::Result<()> {
             .with_context(|| format!("cannot listen on port {port}. Pass another --port"))?;
         say!("Console: http://{}/", listener.local_addr()?);
         let router = Router::new().fallback(relay).with_state(client);
-        axum::serve(listener, router).await?;
+        tokio::select! {
+            served = axum::serve(listener, router).into_future() => served?,
+            stopped = tokio::signal::ctrl_c() => stopped?,
+        }
         anyhow::Ok(())
     })?
 }

@@ -1,10 +1,9 @@
 //! What a simulated node needs to know about its cluster, and how it learns that from a `synod devnet`.
 
 use super::endpoint::Endpoint;
-use super::plan::instance_seed;
 use crate::class::ClassCode;
 use crate::simulation::{self, Simulated, datadir};
-use dstack_simulator::{InstanceConfig, Running};
+use dstack_simulator::{InstanceConfig, Running, SharedSecret};
 use std::path::PathBuf;
 use synod_chain::Chain;
 use synod_devchain::DEV_CHAIN_ID;
@@ -96,4 +95,29 @@ fn default_data_dir(node: u64, contract: Address, kms_root: Address) -> anyhow::
     Ok(datadir::data_home()?
         .join(format!("{cluster}-{class}"))
         .join(format!("node{node}")))
+}
+
+/// This machine's own: the plain seed of the number, and a salt that only this directory has.
+fn instance_seed(world_seed: &[u8; 32], node: u64, salt: &[u8; 32]) -> [u8; 32] {
+    let number = u32::try_from(node).unwrap_or(u32::MAX);
+    let plain = dstack_simulator::instance_seed(world_seed, number);
+    let mut both = [0; 64];
+    let (left, right) = both.split_at_mut(32);
+    left.copy_from_slice(&plain);
+    right.copy_from_slice(salt);
+    *SharedSecret::new(both).derive("synod/join/v1/instance")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn two_machines_with_one_node_number_are_different_instances() {
+        let seed = |node, salt| instance_seed(&[1; 32], node, &[salt; 32]);
+        assert_eq!(seed(2, 1), seed(2, 1));
+        assert_ne!(seed(2, 1), seed(2, 2));
+        assert_ne!(seed(2, 1), seed(3, 1));
+        assert_ne!(seed(2, 1), dstack_simulator::instance_seed(&[1; 32], 2));
+    }
 }

@@ -7,7 +7,6 @@ use crate::devnet::route_to;
 use crate::simulation::variables::{Environment, NO_GOSSIP, Variables};
 use crate::simulation::{OWNERS, discovery, flags};
 use anyhow::{Context, anyhow, bail, ensure};
-use dstack_simulator::SharedSecret;
 use std::net::UdpSocket;
 use std::path::PathBuf;
 use synod_node::{Config, Said};
@@ -195,17 +194,6 @@ fn check_peers_are_local(node: u64, config: &Config) -> anyhow::Result<()> {
     )
 }
 
-/// This machine's own: the plain seed of the number, and a salt that only this directory has.
-pub(crate) fn instance_seed(world_seed: &[u8; 32], node: u64, salt: &[u8; 32]) -> [u8; 32] {
-    let number = u32::try_from(node).unwrap_or(u32::MAX);
-    let plain = dstack_simulator::instance_seed(world_seed, number);
-    let mut both = [0; 64];
-    let (left, right) = both.split_at_mut(32);
-    left.copy_from_slice(&plain);
-    right.copy_from_slice(salt);
-    *SharedSecret::new(both).derive("synod/join/v1/instance")
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -268,14 +256,5 @@ mod tests {
             let text = plan(&joining(number), &[]).map(drop).expect_err("no owner");
             assert!(text.contains("1 to 9") && text.contains(number), "{text}");
         }
-    }
-
-    #[test]
-    fn two_machines_with_one_node_number_are_different_instances() {
-        let seed = |node, salt| instance_seed(&[1; 32], node, &[salt; 32]);
-        assert_eq!(seed(2, 1), seed(2, 1));
-        assert_ne!(seed(2, 1), seed(2, 2));
-        assert_ne!(seed(2, 1), seed(3, 1));
-        assert_ne!(seed(2, 1), dstack_simulator::instance_seed(&[1; 32], 2));
     }
 }
