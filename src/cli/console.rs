@@ -6,7 +6,7 @@
 use crate::api;
 use crate::args::flag;
 use crate::operate::inspect;
-use anyhow::Context;
+use anyhow::{Context, ensure};
 use axum::Router;
 use axum::extract::{Request, State};
 use axum::http::{HeaderMap, StatusCode, header};
@@ -54,12 +54,9 @@ pub(crate) fn command() -> Command {
 }
 
 pub(crate) fn run(args: &ArgMatches) -> anyhow::Result<()> {
-    let addresses = args.get_one::<String>("node").cloned();
     let port = args.get_one::<u16>("port").copied().unwrap_or(0);
     synod_command::runtime::block_on(async {
-        let client = api::client(args, &addresses.unwrap_or_else(inspect::default_node))?;
-        // The page will send credentials, so the rule for tokens applies.
-        let client = client.with_token("")?;
+        let client = client(args)?;
         client.status().await?;
         let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, port)).await;
         let listener = listener
@@ -72,6 +69,18 @@ pub(crate) fn run(args: &ArgMatches) -> anyhow::Result<()> {
         }
         anyhow::Ok(())
     })?
+}
+
+fn client(args: &ArgMatches) -> anyhow::Result<Client> {
+    let addresses = args.get_one::<String>("node").cloned();
+    let addresses = addresses.unwrap_or_else(inspect::default_node);
+    let addresses = synod_input::list(&addresses);
+    ensure!(
+        !addresses.iter().any(|it| it.starts_with("unix:")),
+        "the console would open the control socket to every user of this machine. Pass the node's HTTP address"
+    );
+    // The page will send credentials, so the rule for tokens applies.
+    Ok(api::client_of(args, &addresses)?.with_token("")?)
 }
 
 async fn relay(State(client): State<Client>, request: Request) -> Response {
@@ -121,6 +130,14 @@ fn problem(status: StatusCode, detail: &str) -> Response {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn it_relays_neither_to_a_control_socket_nor_in_plain_text() {
+        let accepts =
+            |node| client(&command().get_matches_from(["console", "--node", node])).is_ok();
+        assert!(accepts("127.0.0.1:8081"));
+        assert!(!accepts("unix:data/control.sock") && !accepts("node.example:8081"));
+    }
 
     #[test]
     fn only_the_consoles_own_page_may_use_it() {
