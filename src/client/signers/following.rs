@@ -63,11 +63,10 @@ impl Count<'_> {
         if let Some(voters) = self.follower.latest().map(|it| it.voters.clone()) {
             passed.retain(|it| voters.seated.contains(&(it.token.0, it.session.0)));
         }
+        // Also without a majority: if every voter stayed skipped, no node could add a signature that counts.
+        self.transport.stop_skipping(&passed);
         let shortfall = match snapshot.map(|it| self.check(&it, &passed)) {
-            Ok(Ok(())) => {
-                self.transport.stop_skipping(&passed);
-                return Ok(passed);
-            }
+            Ok(Ok(())) => return Ok(passed),
             // The log learns of a change in the contract some blocks later.
             Ok(Err(why)) if passed.len() < verified || failure.is_none() => Error::Unavailable(why),
             Ok(Err(why)) => failure.unwrap_or(Error::Untrusted(why)),
