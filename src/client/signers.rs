@@ -10,8 +10,9 @@ use crate::config::Config;
 use crate::error::Error;
 use crate::transport::{Node, Transport};
 use std::collections::{BTreeSet, VecDeque};
+use std::ops::Range;
 use std::sync::{Mutex, MutexGuard, PoisonError};
-use std::time::{SystemTime, UNIX_EPOCH};
+use std::time::{Instant, SystemTime, UNIX_EPOCH};
 use synod_attest::Document;
 use synod_attest::policy::follow::Boot;
 use synod_proof::{VOTERS_MAX, Voter};
@@ -19,10 +20,25 @@ use synod_receipt::{Signer, count_signers, distinct_instances, verify_signer};
 
 #[derive(Default)]
 pub(crate) struct Signers {
-    /// Admitted signers with the expiry of their verdicts, oldest first. It holds at most [`VOTERS_MAX`].
-    admitted: Mutex<VecDeque<(Signer, u64)>>,
+    /// Oldest first. It holds at most [`VOTERS_MAX`].
+    admitted: Mutex<VecDeque<(Signer, Lifetime)>>,
     /// The contract's voters whose evidence a client that follows the cluster has asked for.
     met: Mutex<BTreeSet<Boot>>,
+}
+
+/// How long a verdict counts. It also ends by the monotonic clock, or a host that holds the wall clock back could keep
+/// a processor or a release that the contract has removed.
+struct Lifetime {
+    /// In Unix seconds.
+    period: Range<u64>,
+    began: Instant,
+}
+
+impl Lifetime {
+    fn includes(&self, now: u64) -> bool {
+        let Range { start, end } = self.period;
+        (start..end).contains(&now) && self.began.elapsed().as_secs() < end - start
+    }
 }
 
 fn now() -> u64 {
@@ -116,14 +132,17 @@ impl Signers {
         if cache.len() >= VOTERS_MAX {
             cache.pop_front();
         }
-        cache.push_back((signer.clone(), until.min(platform.collateral_until)));
+        let lifetime = Lifetime {
+            period: signer.verified_at..until.min(platform.collateral_until),
+            began: Instant::now(),
+        };
+        cache.push_back((signer.clone(), lifetime));
         Ok(signer)
     }
 
     fn cached(&self, voter: &Voter, now: u64) -> Option<Signer> {
-        let is_current = |(signer, until): &&(Signer, u64)| {
-            (signer.token, signer.session) == (voter.token, voter.session)
-                && (signer.verified_at..*until).contains(&now)
+        let is_current = |(signer, lifetime): &&(Signer, Lifetime)| {
+            (signer.token, signer.session) == (voter.token, voter.session) && lifetime.includes(now)
         };
         let cache = self.lock();
         cache
@@ -132,7 +151,23 @@ impl Signers {
             .map(|(signer, _)| signer.clone())
     }
 
-    fn lock(&self) -> MutexGuard<'_, VecDeque<(Signer, u64)>> {
+    fn lock(&self) -> MutexGuard<'_, VecDeque<(Signer, Lifetime)>> {
         self.admitted.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use std::time::Duration;
+
+    #[test]
+    fn a_verdict_expires_while_the_wall_clock_stands_still() {
+        let aged = |seconds| Lifetime {
+            period: 1_000..1_010,
+            began: Instant::now() - Duration::from_secs(seconds),
+        };
+        assert!(aged(0).includes(1_000) && !aged(10).includes(1_000));
+        assert!(!aged(0).includes(999) && !aged(0).includes(1_010));
     }
 }
