@@ -11,7 +11,7 @@ use rand_core::{OsRng, RngCore};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 use synod_api::client::{self, Client, Method};
-use synod_api::types::{Acknowledgement, Status};
+use synod_api::types::{Acknowledgement, Position, Status};
 use synod_chain::operator;
 use synod_command::output::warn;
 use synod_command::owner::report;
@@ -48,6 +48,20 @@ pub(super) async fn all_logs_are_lost(cluster: &Cluster<'_>) -> bool {
 
 fn has_recovered(all: &Statuses) -> bool {
     all.values().any(|it| it.is_leader && it.takes_writes)
+}
+
+/// A recovery elects the log with the latest term, even a short one from an earlier restore or an empty start.
+fn ensure_is_latest(restored: Position, all: &Statuses) -> Result<()> {
+    let is_later = |it: &&Status| it.log.position.raft_term > restored.raft_term;
+    let mut with_log = all.values().filter(|it| it.log.position.index > 0);
+    match with_log.find(is_later) {
+        Some(it) => bail!(
+            "node {} has a later log than the backup, and a recovery would choose that one. To go back to the backup, \
+             give that node an empty disk, and repeat the command",
+            it.token_id
+        ),
+        None => Ok(()),
+    }
 }
 
 impl Run<'_> {
@@ -105,15 +119,16 @@ impl Run<'_> {
             None => self.upload(backup, &all, &owned).await?,
         };
         report(&format!("        node {holder} has the backup"));
-        until(self.timeout, async || {
+        let restored = until(self.timeout, async || {
             let status = client(&self.cluster, holder)?.status().await?;
             ensure!(
                 status.log.position.index >= header.index,
                 "node {holder} is restarting"
             );
-            Ok(())
+            Ok(status.log.position)
         })
         .await?;
+        ensure_is_latest(restored, &all)?;
         self.recover(holder, &owned).await?;
         report(
             "        Repeat any later revocation, and see \"What clients see\" in docs/backup.md.",
@@ -266,5 +281,21 @@ impl Run<'_> {
             cluster.release()?.contract,
             cluster.spec.chain_id
         ))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_shorter_log_of_a_later_term_stops_the_restore() {
+        let at = |raft_term, index| Position { raft_term, index };
+        for (other, passes) in [(at(0, 0), true), (at(4, 9), true), (at(5, 2), false)] {
+            let mut status = Status::default();
+            status.log.position = other;
+            let checked = ensure_is_latest(at(4, 90), &[(1, status)].into());
+            assert_eq!(checked.is_ok(), passes, "{other:?}");
+        }
     }
 }
