@@ -10,6 +10,7 @@ use crate::signer::Signer;
 use sha2::{Digest, Sha256};
 use std::collections::BTreeSet;
 use synod_attest::date::utc;
+use synod_attest::policy::follow::for_compose;
 use synod_attest::{Document, Policy};
 
 /// The releases whose receipts count. It is not a [`Policy`], so that no live connection can accept a retired release.
@@ -64,14 +65,7 @@ impl Release {
 
     /// The compose hash commits to `key_provider_id`, and the appraisal checks the text against that hash.
     fn policy_for(&self, document: &Document) -> Policy {
-        let mut policy = self.policy.clone();
-        if policy.key_providers.is_empty() {
-            let compose = serde_json::from_str::<serde_json::Value>(&document.compose).ok();
-            let named =
-                compose.and_then(|it| Some(it.get("key_provider_id")?.as_str()?.to_owned()));
-            policy.key_providers.extend(named);
-        }
-        policy
+        for_compose(&self.policy, &document.compose)
     }
 }
 
