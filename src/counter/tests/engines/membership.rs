@@ -10,8 +10,9 @@ use synod_log::{FeatureLevel, LogError, Mute, Outcome};
 use synod_wire::{Term, Token};
 use tempfile::TempDir;
 
-/// Longer than the lease, so that an earlier response no longer counts as recent.
-const BEYOND_THE_LEASE: Duration = Duration::from_millis(450);
+/// Longer than the lease and two round trips, so that an earlier response no longer counts as recent. On a busy machine
+/// the measured round trip reaches its limit of 2 s.
+const BEYOND_THE_LEASE: Duration = Duration::from_millis(4_450);
 
 /// Token 4 has registered, is a voter of the log, and then gets its seat.
 async fn four(level: FeatureLevel) -> World {

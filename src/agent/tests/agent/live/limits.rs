@@ -18,7 +18,8 @@ async fn silent_server_times_out() {
 async fn oversized_response_is_refused() {
     let liar = liar(|_, _| {
         let mut answer = b"HTTP/1.1 200 OK\r\ncontent-length: 20000000\r\n\r\n".to_vec();
-        answer.resize(20_000_000, b' ');
+        // `resize` fills byte by byte in a debug build, which can outlast the client's timeout.
+        answer.extend_from_slice(&b" ".repeat(20_000_000));
         Some(answer)
     });
     let error = liar.agent.info().await.unwrap_err();
