@@ -203,6 +203,7 @@ mod tests {
         assert!(matches!("node.json".parse(), Ok(Target::File(_))));
         assert!(matches!("http://[::1]:8081".parse(), Ok(Target::Node(_))));
         assert!(matches!("http://node:8081/".parse(), Ok(Target::Node(_))));
+        assert!(matches!(":8081".parse(), Ok(Target::Node(_))));
         for address in ["127.0.0.1:8081", "node:80", "[::1]:8081", "node-1.lan:8081"] {
             let wanted: Url = format!("http://{address}").parse().unwrap();
             let target = format!(" '{address}' ").parse();
@@ -211,7 +212,7 @@ mod tests {
                 "{address}"
             );
         }
-        for file in ["node:json", "a:99999", ":8081", "./a:80", "C:\\node.json"] {
+        for file in ["node:json", "a:99999", "./a:80", "C:\\node.json"] {
             assert!(matches!(file.parse(), Ok(Target::File(_))), "{file}");
         }
         assert!(matches!(
