@@ -24,9 +24,10 @@ use tokio::time::{Instant, sleep, timeout};
 const POLL_INTERVAL: Duration = Duration::from_secs(60);
 /// The least time between two reads. It doubles while callers ask for reads that bring nothing new.
 const PAUSE_MIN: Duration = Duration::from_millis(100);
-const PAUSE_MAX: Duration = Duration::from_secs(5);
+const PAUSE_MAX: Duration = Duration::from_secs(2);
 /// How long an attempt waits for a read. The read goes on, and a later attempt finds its result.
-const READ_WAIT: Duration = Duration::from_secs(3);
+/// It outlasts the longest pause, or a refusal would look like an outage.
+const READ_WAIT: Duration = PAUSE_MAX.saturating_mul(2);
 /// A verdict is compared with the latest snapshot this often.
 const VERDICT_LIFETIME_S: u64 = 60;
 /// The contract is no longer asked about a refused boot that the client has not met for this long.
