@@ -10,10 +10,13 @@ const METRIC: &str = "synod_history_blocks_missing ";
 /// Fails while another node has more of the history than this one.
 pub(super) async fn ensure_fetched(cluster: &Cluster<'_>, node: u64, url: &str) -> Result<()> {
     let own = missing_blocks(cluster, Some(url)).await?;
+    let own = own.with_context(|| format!("node {node} does not report {METRIC}"))?;
     let mut others = Vec::new();
     for cvm in &cluster.journal.cvms {
         if own > 0 && cvm.is_adopted && !cvm.is_deleted && cvm.node != node {
-            others.extend(missing_blocks(cluster, cvm.url.as_deref()).await.ok());
+            // A node that runs but does not tell, such as one with the old API token, may have every block.
+            let answer = missing_blocks(cluster, cvm.url.as_deref()).await.ok();
+            others.extend(answer.map(|missing| missing.unwrap_or(0)));
         }
     }
     ensure!(
@@ -28,12 +31,10 @@ fn can_fetch_more(own: u64, others: &[u64]) -> bool {
     others.iter().any(|it| *it < own)
 }
 
-async fn missing_blocks(cluster: &Cluster<'_>, url: Option<&str>) -> Result<u64> {
+async fn missing_blocks(cluster: &Cluster<'_>, url: Option<&str>) -> Result<Option<u64>> {
     let client = nodes::client(cluster.folder, url)?.with_token(&cluster.api_token)?;
     let response = client.send(Method::GET, "/metrics", "").await?;
-    let status = response.status();
-    parse(&String::from_utf8_lossy(response.body()))
-        .with_context(|| format!("{} answered {status} without {METRIC}", client.address()))
+    Ok(parse(&String::from_utf8_lossy(response.body())))
 }
 
 fn parse(metrics: &str) -> Option<u64> {
