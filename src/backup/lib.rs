@@ -316,7 +316,9 @@ impl Chunk {
         fill(input, &mut text)?;
         let tag = array(input)?;
         if last == 1 && input.read(&mut [0])? > 0 {
-            return Err(invalid("the backup has bytes after its end, or its checksum is cut short"));
+            return Err(invalid(
+                "the backup has bytes after its end, or its checksum is cut short",
+            ));
         }
         Ok(Self { prefix, text, tag })
     }

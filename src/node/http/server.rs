@@ -16,7 +16,7 @@ mod router;
 pub(super) mod signatures;
 mod slots;
 mod ticket;
-mod users;
+pub(super) mod users;
 
 use crate::http::backend::Backend;
 use crate::http::node::Node;

@@ -77,7 +77,7 @@ pub(super) async fn admit(
     authorizer.admit_user(user)
 }
 
-fn refusal(why: Denied, users: Users) -> Problem {
+pub(in crate::http) fn refusal(why: Denied, users: Users) -> Problem {
     match why {
         Denied::NotReady | Denied::TooManyRequests => not_now(
             "This node cannot check the user now. Retry, or ask another node.",

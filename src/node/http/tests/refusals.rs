@@ -34,6 +34,9 @@ async fn every_catalogued_error_can_be_triggered() {
     codes.heard(&control::one_reader_too_many().await);
     codes.heard(&read(server::connection::not_encrypted().into_response()).await);
     codes.heard(&read(server::connection::app_not_allowed().into_response()).await);
+    let forbidden = synod_etcd::Denied::Forbidden(String::new());
+    let forbidden = server::users::refusal(forbidden, crate::http::table::Users::Root);
+    codes.heard(&read(forbidden.into_response()).await);
     let never = guard::with_timeout(Duration::ZERO, std::future::pending()).await;
     codes.heard(&read(never).await);
     codes.heard(&read(too_many_signatures().into_response()).await);
