@@ -85,8 +85,12 @@ fn could_elect(world: &World, faults: &Faults) -> bool {
             2 * counted.len() > voters.len()
                 && counted.len() - usize::from(is_recovering) >= voters.len().div_ceil(2)
         };
-        // A member without a seat may or may not be a Raft voter yet.
-        is_quorum_of(&seats) && is_quorum_of(&world.tokens()) && !faults.cuts.iter().any(is_cut)
+        // A member without a seat may or may not be a Raft voter yet, and a removed one may still be.
+        let electorate = |it: &Token| world.replica(*it).unwrap().store.status().electorate;
+        is_quorum_of(&seats)
+            && is_quorum_of(&world.tokens())
+            && !faults.cuts.iter().any(is_cut)
+            && (set.iter().flat_map(electorate)).all(|it| is_quorum_of(&Vec::from_iter(it)))
     };
     !world.chain.is_halted.get()
         && !lacks_snapshot_witnesses(world)
