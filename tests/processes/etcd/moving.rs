@@ -113,12 +113,15 @@ fn secure_etcd<'a>(dir: &'a Path, url: &str) -> Result<Tool<'a>> {
     })
 }
 
-/// Calls the node as etcd's root, once the import has copied that user.
+/// Calls the node as etcd's root if an import has copied that user, and otherwise without a login.
 async fn post(node: &str, path: &str, body: Value) -> Result<Value> {
     let post = |path: &str| client().post(format!("http://{node}/v3/{path}"));
     let login = post("auth/authenticate").json(&json!({"name": "root", "password": "secret"}));
     let login: Value = login.send().await?.json().await?;
-    let request = post(path).bearer_auth(login["token"].as_str().context("no session")?);
+    let request = match login["token"].as_str() {
+        Some(token) => post(path).bearer_auth(token),
+        None => post(path),
+    };
     Ok(request.json(&body).send().await?.json().await?)
 }
 

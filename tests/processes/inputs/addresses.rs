@@ -49,20 +49,19 @@ fn a_node_warns_and_accepts_its_configuration() -> Result<()> {
 /// Each command lacks a file or an option, so it contacts no node.
 #[test]
 fn commands_report_flags_and_policies() -> Result<()> {
-    for (command, reports) in [
-        (
-            "verify absent.json --contract @ --wallet @ --app @ --policy file",
-            4,
-        ),
-        ("guard --contract @ --owner @", 2),
-        ("sidecar --contract @", 1),
-        ("app admit @ --quota 0", 1),
+    for command in [
+        "verify absent.json --contract @",
+        "verify absent.json --wallet @",
+        "verify absent.json --app @",
+        "verify absent.json --policy file",
+        "guard --contract @",
+        "guard --owner @",
+        "sidecar --contract @",
+        "app admit @ --quota 0",
+        // The same address is reported once.
+        "guard --contract @ --owner @",
     ] {
-        assert_eq!(
-            run(command, "app_ids = ['@']", MISTYPED)?.1,
-            reports,
-            "{command}"
-        );
+        assert_eq!(run(command, "app_ids = ['@']", MISTYPED)?.1, 1, "{command}");
     }
     Ok(())
 }
