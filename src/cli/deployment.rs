@@ -192,7 +192,7 @@ fn supply_nodes(line: &mut Line<'_>, folder: &Published) -> Result<()> {
     if named.iter().all(|it| is_own(it) || is_tls(it)) && !named.is_empty() {
         line.add("tls-ca", shown(folder.ca()));
     }
-    // Without the cluster's CA, whoever has a public certificate for the gateway's domain would get the token.
+    // Without the cluster's CA, anyone with a public certificate for the gateway's domain would get the token.
     let token = folder.api_token().filter(|_| folder.ca().is_some());
     let is_set = |id: &str| line.is_given(id) || line.text(id).is_some_and(|it| !it.is_empty());
     let has_credential = CREDENTIALS.into_iter().any(is_set);

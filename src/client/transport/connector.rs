@@ -37,7 +37,7 @@ impl Connector {
             .redirect(reqwest::redirect::Policy::none())
             .connect_timeout(CONNECT_TIMEOUT);
         tls.alpn_protocols = vec![b"h2".to_vec()];
-        // Each connection proves its key anew.
+        // Each connection proves its key again.
         tls.resumption = rustls::client::Resumption::disabled();
         Ok(Self {
             http: http.build().map_err(no_tls)?,

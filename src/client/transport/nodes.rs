@@ -1,7 +1,7 @@
 //! The nodes' addresses, and the order in which they are tried.
 //!
 //! A client that follows the cluster adds the addresses of the contract's voters to those that it was given. No address
-//! is trusted: whoever answers there must still prove who it is.
+//! is trusted: the server there must still prove its identity.
 
 use super::channel::Channel;
 use reqwest::Url;
