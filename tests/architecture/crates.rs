@@ -15,6 +15,7 @@ const PURE: &[&str] = &[
     "proof",
     "receipt",
     "directory",
+    "volume",
     "base2histogram",
 ];
 
