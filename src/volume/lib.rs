@@ -1,7 +1,52 @@
-//! This crate is internal to Synod and has no stable API.
+//! A file tree that is stored as a short log in the cluster and immutable, encrypted packs. `docs/design/volume.md`
+//! describes the design. This crate is internal to Synod and has no stable API.
+//!
+//! A [`Volume`] is the state in memory, and never blocks. The procedures that wait for the network, in [`Follower`],
+//! [`Writer`] and [`upkeep`], do so through [`Ports`], and never while they have [`Access`] to the volume.
 
 #![doc(hidden)]
 
+mod checkpoint;
+mod cipher;
+mod collector;
+mod error;
+mod fencing;
+mod follower;
+mod image;
+mod item;
 mod lease;
+mod log;
+mod note;
+mod objects;
+mod pack;
+mod patch;
+mod ports;
+mod read;
+mod record;
+mod saved;
+mod settings;
+mod space;
+mod tree;
+pub mod upkeep;
+mod volume;
+mod writer;
 
+pub use error::Error;
+pub use fencing::{Obstacle, Rules};
+pub use follower::{Follower, Permission};
+pub use image::Snapshot;
+pub use item::{BLOCK_BYTES, Change, Ino, Inode, Kind, ROOT, Time, WRITE_BYTES_MAX};
 pub use lease::{LeaseState, Standing};
+pub use log::Op;
+pub use note::{ApprovalId, Head, Note, State};
+pub use ports::{
+    Answer, Bucket, Cluster, Entry, Epoch, History, Keys, NoBucket, ObjectChanges, PackId, Ports,
+    Reading, Room, VolumeId, Write,
+};
+pub use read::Read;
+pub use saved::Saved;
+pub use settings::{Retention, Settings};
+pub use space::{Refusal, Usage};
+pub use tree::Tree;
+pub use volume::{Access, Volume};
+pub use writer::Writer;

@@ -1,0 +1,256 @@
+//! Writes a frozen tree into packs. It runs beside further operations, and changes nothing until its root is committed.
+
+use crate::collector::{self, Holds, Live};
+use crate::error::Error;
+use crate::image::{Image, Leaf, Root, Snapshot, encode, in_bucket};
+use crate::item::{Block, Item, Key, Pointer};
+use crate::objects::Objects;
+use crate::pack::{Pack, Packer};
+use crate::ports::{PackId, Ports, VolumeId};
+use crate::read::Part;
+use crate::settings::Settings;
+use crate::tree::Items;
+use bytes::Bytes;
+use std::collections::BTreeSet;
+use std::ops::Bound;
+
+/// Random overwrites rewrite one leaf for each block, so leaves are small.
+const LEAF_BYTES: u64 = 6 << 10;
+
+pub(crate) struct Job {
+    pub volume: VolumeId,
+    pub settings: Settings,
+    pub now_s: u64,
+    pub ops: u64,
+    pub items: Items,
+    pub changed: Vec<Key>,
+    pub data_bytes: u64,
+    pub image: Image,
+    pub objects: Objects,
+    pub cleaning_bytes: u64,
+    pub snapshot_budget_bytes: u64,
+    pub takes_snapshot: bool,
+    pub seeks_orphans: bool,
+    /// Packs that could not be read, and are not worth another attempt at cleaning.
+    pub damaged: BTreeSet<PackId>,
+}
+
+pub(crate) struct Checkpoint {
+    pub image: Image,
+    /// Each block that got a new chunk, as it was and as it is.
+    pub stored: Vec<(Key, Block, Block)>,
+    /// The packs that must be in the cluster before the root.
+    pub resident: Vec<(PackId, Bytes)>,
+    /// The packs that may be deleted after the root.
+    pub given_up: Vec<Pack>,
+    pub damaged: BTreeSet<PackId>,
+    /// More packs are worth copying than the budget allowed.
+    pub needs_cleaning: bool,
+    /// Retired packs that a later checkpoint can give up.
+    pub waiting_bytes: u64,
+}
+
+impl Job {
+    pub(crate) fn run(mut self, ports: &Ports) -> Result<Checkpoint, Error> {
+        let manifest = &mut self.image.manifest;
+        manifest.number += 1;
+        manifest.packs.append(&mut self.image.root.packs);
+        if self.seeks_orphans {
+            collector::adopt_orphans(manifest, ports.bucket.list(self.volume)?, self.now_s);
+        }
+        let mut packer = Packer {
+            ports,
+            settings: self.settings,
+            volume: self.volume,
+            checkpoint: manifest.number,
+            now_s: self.now_s,
+            next_number: manifest.next_pack,
+            open: None,
+            written: Vec::new(),
+            resident: Vec::new(),
+        };
+        let live = self.live(|block| block.patch.is_none());
+        let victims = collector::victims(self.candidates(&live, ports), &live, self.cleaning_bytes);
+        let stored = self.store_blocks(&victims, &mut packer)?;
+        // Leaves get packs of their own, which a start downloads as a whole.
+        packer.close()?;
+        self.changed
+            .extend(stored.iter().map(|(key, ..)| key.clone()));
+        self.store_leaves(&victims, &mut packer)?;
+        self.image.manifest.leaves = packer.add_parts(&encode(&self.image.leaves))?;
+        packer.close()?;
+        self.image.manifest.packs.extend(packer.written.drain(..));
+
+        let mut live = self.live(|_| true);
+        add(&mut live, self.image.manifest.leaves.iter());
+        let (given_up, waiting_bytes) = self.collect(&live, ports)?;
+        let needs_cleaning = !self.candidates(&live, ports).is_empty();
+        // The manifest's own packs follow, and each of its parts ends at most one.
+        let parts = encode(&self.image.manifest).len() as u64 / self.settings.pack_bytes + 2;
+        self.image.manifest.next_pack = packer.next_number + parts;
+        let manifest = packer.add_parts(&encode(&self.image.manifest))?;
+        packer.close()?;
+        self.image.root = Root {
+            ops: self.ops,
+            packs: packer.written.into_iter().collect(),
+            manifest,
+        };
+        Ok(Checkpoint {
+            image: self.image,
+            stored,
+            resident: packer.resident,
+            given_up,
+            damaged: self.damaged,
+            needs_cleaning,
+            waiting_bytes,
+        })
+    }
+
+    /// Counts from the tree itself each time. A count that is kept up to date could drift, and free a pack in use.
+    fn live(&self, counts: impl Fn(&Block) -> bool) -> Live {
+        let blocks = self.items.into_iter().filter_map(|(_, item)| item.block());
+        let stored = blocks.filter(|it| counts(it)).flat_map(|it| &it.stored);
+        let mut live = Live::new();
+        add(&mut live, stored);
+        add(&mut live, self.image.leaves.iter().map(|it| &it.pointer));
+        live
+    }
+
+    fn candidates(&self, live: &Live, ports: &Ports) -> Vec<u64> {
+        let (manifest, epoch) = (&self.image.manifest, ports.keys.epoch());
+        collector::candidates(manifest, live, &self.settings, epoch, &self.damaged)
+    }
+
+    fn store_blocks(
+        &mut self,
+        victims: &BTreeSet<u64>,
+        packer: &mut Packer,
+    ) -> Result<Vec<(Key, Block, Block)>, Error> {
+        let bucket = &*packer.ports.bucket;
+        bucket.prefetch(&in_bucket(victims.iter().map(|it| self.image.pack(*it))));
+        let (mut stored, mut moved, mut patched) = (Vec::new(), Vec::new(), Vec::new());
+        for (key, block) in self
+            .items
+            .into_iter()
+            .filter_map(|(key, it)| Some((key, it.block()?)))
+        {
+            if block.patch.is_some() {
+                patched.push((key.clone(), block.clone()));
+            } else if block.stored.is_some_and(|it| victims.contains(&it.pack)) {
+                moved.push((key.clone(), block.clone()));
+            }
+        }
+        // Blocks that have outlived their pack tend to live on, so they stay together.
+        for (key, old) in moved.into_iter().chain(patched) {
+            let mut text = vec![0; old.len as usize];
+            let part = Part::new(&old, 0..text.len(), &self.image, &self.objects);
+            match part.fill(&mut text, |chunk| chunk.read(bucket)) {
+                Ok(()) => {}
+                // The block stays as it is, so one lost pack does not stop all writes.
+                Err(Error::Damaged(id)) => {
+                    self.damaged.insert(id);
+                    continue;
+                }
+                Err(why) => return Err(why),
+            }
+            let is_hole = text.iter().all(|byte| *byte == 0);
+            let new = Block {
+                len: old.len,
+                stored: (!is_hole).then(|| packer.add(&text)).transpose()?,
+                patch: None,
+            };
+            self.items.insert_cow(key.clone(), Item::Block(new.clone()));
+            stored.push((key, old, new));
+        }
+        Ok(stored)
+    }
+
+    fn store_leaves(&mut self, victims: &BTreeSet<u64>, packer: &mut Packer) -> Result<(), Error> {
+        let old = std::mem::take(&mut self.image.leaves);
+        let mut is_dirty = Vec::from_iter(old.iter().map(|it| victims.contains(&it.pointer.pack)));
+        if old.is_empty() {
+            is_dirty.push(true);
+        }
+        for key in &self.changed {
+            is_dirty[old.partition_point(|it| it.first <= *key).saturating_sub(1)] = true;
+        }
+        let mut start = 0;
+        for run in is_dirty.chunk_by(|a, b| a == b) {
+            let end = start + run.len();
+            if run[0] {
+                let from = old.get(start).filter(|_| start > 0);
+                let from = from.map_or(Bound::Unbounded, |it| Bound::Included(it.first.clone()));
+                let to = old.get(end);
+                let to = to.map_or(Bound::Unbounded, |it| Bound::Excluded(it.first.clone()));
+                let items = Vec::from_iter(self.items.range((from, to)));
+                self.image.leaves.extend(write_leaves(&items, packer)?);
+            } else {
+                self.image.leaves.extend_from_slice(&old[start..end]);
+            }
+            start = end;
+        }
+        Ok(())
+    }
+
+    fn collect(&mut self, live: &Live, ports: &Ports) -> Result<(Vec<Pack>, u64), Error> {
+        let (manifest, retention) = (&mut self.image.manifest, &self.settings.retention);
+        collector::retire(manifest, live, self.now_s);
+        if self.takes_snapshot {
+            manifest.snapshots.push(Snapshot {
+                number: manifest.number,
+                time_s: self.now_s,
+                data_bytes: self.data_bytes,
+                ops: self.ops,
+                leaves: manifest.leaves.clone(),
+            });
+        }
+        collector::expire_snapshots(retention, &mut manifest.snapshots);
+        while !self.settings.has_bucket
+            && collector::snapshot_bytes(manifest) > self.snapshot_budget_bytes
+        {
+            manifest.snapshots.remove(0);
+        }
+        let ages = match self.settings.has_bucket {
+            true => ports.cluster.backup_ages()?,
+            false => None,
+        };
+        let holds = Holds {
+            now_s: self.now_s,
+            garbage_s: retention.garbage_s,
+            epoch: ports.keys.epoch(),
+            backups: ages.map(|ages| {
+                ages.iter()
+                    .map(|it| self.now_s.saturating_sub(*it))
+                    .collect()
+            }),
+        };
+        Ok(holds.give_up(manifest))
+    }
+}
+
+fn add<'a>(live: &mut Live, pointers: impl Iterator<Item = &'a Pointer>) {
+    for pointer in pointers {
+        *live.entry(pointer.pack).or_default() += u64::from(pointer.len);
+    }
+}
+
+/// Divides items evenly, so that one more item does not leave a nearly empty leaf.
+fn write_leaves(mut items: &[(&Key, &Item)], packer: &mut Packer) -> Result<Vec<Leaf>, Error> {
+    let total: u64 = items.iter().map(|(key, item)| item.index_bytes(key)).sum();
+    let (share, mut leaves) = (total / total.div_ceil(LEAF_BYTES).max(1), Vec::new());
+    while let Some((first, _)) = items.first() {
+        let mut bytes = 0;
+        let fitting = items.iter().take_while(|(key, item)| {
+            let fits = bytes < share;
+            bytes += item.index_bytes(key);
+            fits
+        });
+        let (leaf, rest) = items.split_at(fitting.count());
+        leaves.push(Leaf {
+            first: (*first).clone(),
+            pointer: packer.add(&encode(&leaf))?,
+        });
+        items = rest;
+    }
+    Ok(leaves)
+}

@@ -1,0 +1,34 @@
+//! Why a procedure failed.
+
+use crate::ports::PackId;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum Error {
+    /// A port has given up. The last write may have been committed.
+    #[error("this copy of the directory has stopped")]
+    Stopped,
+    /// Nothing was written, and the call can be repeated.
+    #[error("the application's quota is full. Ask the cluster's owner to raise it")]
+    Full,
+    #[error("another copy has taken over the directory")]
+    Superseded,
+    /// Nothing was written. The commit can be repeated, and succeeds after [`crate::Writer::approve`].
+    #[error("the cluster may have lost writes to the directory")]
+    Behind,
+    /// The counter has changed since the reading that a start was decided on.
+    #[error("the counter has changed during the start")]
+    Changed,
+    #[error("record {0} of the directory is missing or damaged on every node that answered")]
+    Missing(u64),
+    /// The bytes are authentic, but have another format or key.
+    #[error("cannot decrypt the directory. Use the release and the KMS that wrote it")]
+    Unreadable,
+    #[error("pack {0} of the directory is missing or damaged")]
+    Damaged(PackId),
+    #[error("the directory is stored in a bucket. Pass the --bucket that it was written with")]
+    NeedsBucket,
+    #[error("the directory has no snapshot {0}. List them with --snapshots")]
+    NoSnapshot(u64),
+    #[error("the counter was not written by this version of --replicate. Pass another --counter")]
+    Foreign,
+}

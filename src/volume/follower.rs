@@ -1,0 +1,357 @@
+//! A copy that does not write: a standby, an export, or a start before its claim.
+
+use crate::error::Error;
+use crate::fencing::{Obstacle, Rules};
+use crate::image::Image;
+use crate::note::{ApprovalId, Head, Note, State};
+use crate::objects::{Objects, everything};
+use crate::ports::{Answer, ObjectChanges, Ports, Reading, VolumeId, random};
+use crate::record::Record;
+use crate::saved::Saved;
+use crate::settings::Settings;
+use crate::volume::Volume;
+use crate::writer::{Writer, attempt, text};
+use std::cell::RefCell;
+
+/// How often a load follows a running copy that deletes the records under it.
+const RESTARTS_MAX: usize = 100;
+/// How often a claim may lose against a running copy's commits.
+const CLAIMS_MAX: usize = 1_000;
+
+/// What the owner has approved for the reading that a claim is based on.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Permission {
+    /// Nothing. The reading must have no obstacle.
+    Ordinary,
+    Start(ApprovalId),
+    /// [`crate::upkeep::restore`] must follow.
+    Restore,
+}
+
+pub struct Follower {
+    ports: Ports,
+    rules: Rules,
+    settings: Settings,
+    /// Unverified.
+    objects: Objects,
+    /// The newest note that this copy has read.
+    seen: Option<Note>,
+    /// The last note of an earlier run on this machine, which then found the cluster behind.
+    lost: Option<Note>,
+    /// Records below this number have been searched for a root.
+    searched: u64,
+}
+
+impl Follower {
+    pub fn new(ports: Ports, rules: Rules, settings: Settings, saved: Option<&Saved>) -> Self {
+        Self {
+            ports,
+            rules,
+            settings,
+            objects: Objects::default(),
+            seen: saved.map(|it| it.note),
+            lost: saved.filter(|it| it.has_data()).map(|it| it.note),
+            searched: 0,
+        }
+    }
+
+    pub fn read(&mut self) -> Result<Reading, Error> {
+        let reading = self.ports.cluster.read()?;
+        self.observe(&reading);
+        Ok(reading)
+    }
+
+    fn observe(&mut self, reading: &Reading) {
+        let note = note_of(reading);
+        if self
+            .seen
+            .is_none_or(|seen| seen.position() <= note.position())
+        {
+            self.seen = Some(note);
+        }
+    }
+
+    /// Why a start from this reading needs the owner.
+    pub fn obstacle(&self, reading: &Reading) -> Option<Obstacle> {
+        let rollback = self.lacks(reading).then_some(Obstacle::Rollback);
+        rollback.or(self.rules.obstacle(reading, self.seen.as_ref()))
+    }
+
+    /// Whether the cluster lacks the saved data, and the owner has not decided about that. Another copy may have gone
+    /// on from the older state, so more records prove nothing.
+    pub fn lacks(&self, reading: &Reading) -> bool {
+        let note = note_of(reading);
+        self.lost
+            .is_some_and(|lost| note.approvals <= lost.approvals && note.head != lost.head)
+    }
+
+    /// What this copy has seen, so that its next start notices the same rollback.
+    pub fn save(&self) -> Option<Saved> {
+        self.seen.map(|it| Saved::new(it, &Objects::default()))
+    }
+
+    /// Downloads the new records, and the index of a new checkpoint. Returns a reading if anything has changed.
+    pub fn follow(&mut self) -> Result<Option<Reading>, Error> {
+        if !self.download()? {
+            return Ok(None);
+        }
+        let reading = self.read()?;
+        self.download()?;
+        match self.prefetch(note_of(&reading).head) {
+            Err(Error::Missing(_) | Error::Damaged(_)) | Ok(()) => Ok(Some(reading)),
+            Err(why) => Err(why),
+        }
+    }
+
+    fn prefetch(&mut self, head: Head) -> Result<(), Error> {
+        let first = self.searched.clamp(head.first, head.next);
+        let chain = Record::chain(Head { first, ..head }, &self.objects)?;
+        let root = Record::root(&chain, &*self.ports.keys)?;
+        self.searched = head.next;
+        let bucket = &*self.ports.bucket;
+        Image::load(root, &self.objects, bucket).map(|it| it.prefetch_leaves(bucket))
+    }
+
+    /// Returns whether the objects have changed.
+    fn download(&mut self) -> Result<bool, Error> {
+        let listed = self.ports.cluster.list()?;
+        let known = self.objects.clone();
+        let mut is_changed = false;
+        for (name, _) in known.iter().filter(|(name, _)| !listed.contains_key(*name)) {
+            self.objects.remove(name);
+            is_changed = true;
+        }
+        let missing = Vec::from_iter(listed.into_keys().filter(|it| known.get(it).is_none()));
+        for (name, value) in self.ports.cluster.get(&missing)? {
+            // A copy, so that the rest of the node's response is freed.
+            self.objects.insert(name, value.to_vec().into());
+        }
+        Ok(is_changed || !missing.is_empty())
+    }
+
+    /// Loads the files of this reading, or newer ones of the same history. It fences nobody.
+    pub fn load(&mut self, reading: &Reading) -> Result<Volume, Error> {
+        let (mut nodes_left, mut restarts_left) = (self.ports.cluster.nodes(), RESTARTS_MAX);
+        let mut note = note_of(reading);
+        loop {
+            self.download()?;
+            let (id, objects) = (note.volume, &self.objects);
+            let why = match Volume::open(id, self.settings, note.head, objects, &self.ports) {
+                Err(why @ (Error::Missing(_) | Error::Damaged(_))) => why,
+                done => return done,
+            };
+            let now = self.read()?;
+            let newer = note_of(&now);
+            let is_later = newer.position() >= note.position() && newer.state == note.state;
+            if now.history != reading.history || !is_later {
+                return Err(Error::Changed);
+            }
+            if newer.head.first > note.head.first {
+                restarts_left -= 1;
+            } else {
+                nodes_left -= 1;
+                self.objects = Objects::default();
+                self.ports.cluster.next_node();
+            }
+            if nodes_left == 0 || restarts_left == 0 {
+                return Err(why);
+            }
+            note = newer;
+        }
+    }
+}
+
+/// Becoming the writer.
+impl Follower {
+    /// Fences every other copy. The load comes first, because a copy that cannot start must leave the running one
+    /// alone. If nothing has been published yet, the writer [is hidden](Writer::is_hidden).
+    pub fn claim(
+        &mut self,
+        reading: &Reading,
+        permission: Permission,
+    ) -> Result<(Writer, RefCell<Volume>), Error> {
+        if reading
+            .counter
+            .as_ref()
+            .is_some_and(|it| Note::of(it).is_none_or(is_deleted))
+        {
+            return Err(Error::Foreign);
+        }
+        let is_new = note_of(reading).head.next == 0;
+        let loaded = (!is_new).then(|| self.load(reading)).transpose()?;
+        let (note, replaced, answer) = self.replace(reading, permission)?;
+        let (ports, claimed) = (self.ports.clone(), answer.reading);
+        let mut writer =
+            Writer::new(ports, self.rules, note, claimed.clone()).accepting(replaced.history);
+        let mut volume = match loaded {
+            None => Volume::new(note.volume, self.settings),
+            Some(volume) if volume.head() == note.head => volume,
+            Some(outdated) => {
+                drop(outdated);
+                self.load(&claimed)?
+            }
+        };
+        self.objects = Objects::default();
+        if note_of(&replaced).needs_anchor {
+            writer.anchor(&note)?;
+        }
+        if volume.head() != note.head {
+            return Err(Error::Changed);
+        }
+        writer.anchored();
+        if is_new {
+            writer.hide_behind(text(writer.note()));
+        }
+        volume.set_room(answer.room);
+        Ok((writer, RefCell::new(volume)))
+    }
+
+    /// Returns the claim's note, the reading that it has replaced, and its answer.
+    fn replace(
+        &mut self,
+        reading: &Reading,
+        permission: Permission,
+    ) -> Result<(Note, Reading, Answer), Error> {
+        let (mut reading, run) = (reading.clone(), random(&*self.ports.keys));
+        let first = note_of(&reading);
+        for _ in 0..CLAIMS_MAX {
+            let is_ordinary = permission == Permission::Ordinary;
+            if is_ordinary && self.obstacle(&reading).is_some() {
+                break;
+            }
+            let note = Note {
+                run,
+                ..self.successor(&reading, permission)
+            };
+            let mut changes = ObjectChanges::default();
+            // They are from an import that was interrupted.
+            changes
+                .deletes
+                .extend((note.head.next == 0).then(everything));
+            let last = reading.counter.as_ref();
+            let (written, answer) =
+                attempt(&self.ports, last, reading.history, &text(&note), &changes)?;
+            if written.is_some() {
+                return Ok((note, reading, answer));
+            }
+            reading = answer.reading;
+            self.observe(&reading);
+            let now = note_of(&reading);
+            if !is_ordinary
+                || now.state != State::Ready
+                || (now.state, now.volume) != (first.state, first.volume)
+            {
+                break;
+            }
+        }
+        Err(Error::Changed)
+    }
+
+    fn successor(&self, reading: &Reading, permission: Permission) -> Note {
+        let (found, value) = (
+            note_of(reading),
+            reading.counter.as_ref().map(|it| it.value),
+        );
+        let known = [self.seen, self.lost].into_iter().flatten();
+        let approvals = known.map(|it| it.approvals).fold(found.approvals, u64::max);
+        let mut note = Note {
+            volume: value.map_or_else(|| random(&*self.ports.keys), |_| found.volume),
+            state: if found.head.next == 0 {
+                State::Empty
+            } else {
+                State::Ready
+            },
+            from: (found.run, value.unwrap_or(0)),
+            needs_anchor: found.needs_anchor || self.rules.resumes,
+            ..found
+        };
+        match permission {
+            Permission::Ordinary => {}
+            Permission::Start(approval) => {
+                (note.approvals, note.approval) = (approvals.saturating_add(1), approval);
+            }
+            Permission::Restore => (note.state, note.approvals) = (State::Restoring, approvals),
+        }
+        note
+    }
+
+    /// Verifies saved data. Its next commit replaces what the reading shows, which the owner has approved.
+    pub fn resume(
+        &self,
+        reading: &Reading,
+        saved: &Saved,
+        approval: ApprovalId,
+    ) -> Result<(Writer, RefCell<Volume>), Error> {
+        let note = Note {
+            state: State::Ready,
+            ..saved.note
+        };
+        let volume = Volume::open(
+            note.volume,
+            self.settings,
+            note.head,
+            &saved.objects(),
+            &self.ports,
+        )?;
+        let mut writer = Writer::new(self.ports.clone(), self.rules, note, reading.clone());
+        writer.approve(approval);
+        Ok((writer, RefCell::new(volume)))
+    }
+
+    /// Begins an empty volume behind a directory of another format, which the caller has claimed. The counter goes on
+    /// naming that directory until the volume is published.
+    pub fn migrate(&self, claimed: &Reading) -> Result<(Writer, RefCell<Volume>), Error> {
+        let entry = claimed.counter.as_ref().filter(|it| it.is_authentic);
+        let entry = entry.ok_or(Error::Changed)?;
+        let note = Note {
+            // So a further attempt finds the packs of this one, and collects them.
+            volume: *entry.digest.first_chunk().expect("8 of 32 bytes"),
+            run: random(&*self.ports.keys),
+            needs_anchor: self.rules.resumes,
+            ..Note::default()
+        };
+        let (old, mut changes) = ((entry.digest, entry.note.clone()), ObjectChanges::default());
+        changes.deletes.push(everything());
+        let (written, answer) = attempt(&self.ports, Some(entry), claimed.history, &old, &changes)?;
+        written.ok_or(Error::Changed)?;
+        let writer = Writer::new(self.ports.clone(), self.rules, note, answer.reading);
+        let (mut writer, mut volume) = (
+            writer.accepting(claimed.history),
+            Volume::new(note.volume, self.settings),
+        );
+        writer.hide_behind(old);
+        volume.set_room(answer.room);
+        Ok((writer, RefCell::new(volume)))
+    }
+
+    /// Deletes the objects for good, with the owner's approval. Returns whose packs the caller may then delete.
+    pub fn delete(&self, reading: &Reading, approval: ApprovalId) -> Result<VolumeId, Error> {
+        let note = Note {
+            state: State::Deleted,
+            head: Head::default(),
+            run: random(&*self.ports.keys),
+            ..self.successor(reading, Permission::Start(approval))
+        };
+        let changes = ObjectChanges {
+            deletes: vec![everything()],
+            reserve_bytes: Some(0),
+            ..ObjectChanges::default()
+        };
+        let last = reading.counter.as_ref();
+        let (written, _) = attempt(&self.ports, last, reading.history, &text(&note), &changes)?;
+        written.map(|_| note.volume).ok_or(Error::Changed)
+    }
+}
+
+fn is_deleted(note: Note) -> bool {
+    note.state == State::Deleted
+}
+
+/// The default if there is none.
+fn note_of(reading: &Reading) -> Note {
+    reading
+        .counter
+        .as_ref()
+        .and_then(Note::of)
+        .unwrap_or_default()
+}

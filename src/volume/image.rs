@@ -1,0 +1,176 @@
+//! What a checkpoint stores. Each level holds the hashes of the next:
+//!
+//! ```text
+//! record ─► root ─► manifest ─► list of leaves ─► leaves of items ─► blocks
+//!                       └─────► the list of each snapshot
+//! ```
+
+use crate::cipher;
+use crate::error::Error;
+use crate::item::{Item, Key, Pointer};
+use crate::objects::Objects;
+use crate::pack::{Chunk, Pack, Place};
+use crate::ports::{Bucket, PackId};
+use crate::tree::Tree;
+use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
+use std::collections::{BTreeMap, BTreeSet};
+
+/// A tree is built from this many leaves at a time.
+const LEAVES_PER_STEP: usize = 256;
+
+/// The part of a checkpoint that is in a record.
+#[derive(Clone, Default, Serialize, Deserialize)]
+pub(crate) struct Root {
+    /// The number of operations that the checkpoint includes.
+    pub ops: u64,
+    /// The manifest's own packs, which it cannot list.
+    pub packs: BTreeMap<u64, Pack>,
+    pub manifest: Vec<Pointer>,
+}
+
+#[derive(Clone, Default, Serialize, Deserialize)]
+pub(crate) struct Manifest {
+    /// Checkpoints count from 1.
+    pub number: u64,
+    pub next_pack: u64,
+    /// Every pack that has not been given up, by number.
+    pub packs: BTreeMap<u64, Pack>,
+    pub leaves: Vec<Pointer>,
+    /// Oldest first.
+    pub snapshots: Vec<Snapshot>,
+}
+
+/// A checkpoint whose packs are kept.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct Snapshot {
+    /// The number of its checkpoint.
+    pub number: u64,
+    /// Unix time, by the clock of the copy that took it.
+    pub time_s: u64,
+    /// Allocated in its files.
+    pub data_bytes: u64,
+    pub(crate) ops: u64,
+    pub(crate) leaves: Vec<Pointer>,
+}
+
+impl Snapshot {
+    /// Identifies its contents.
+    pub fn digest(&self) -> [u8; 32] {
+        cipher::hash(&encode(self))
+    }
+
+    pub(crate) fn needs(&self, pack: &Pack) -> bool {
+        pack.first_use <= self.number && pack.retired.is_none_or(|it| self.number < it.checkpoint)
+    }
+}
+
+/// The items from `first` up to the next leaf's.
+#[derive(Clone, Serialize, Deserialize)]
+pub(crate) struct Leaf {
+    pub first: Key,
+    pub pointer: Pointer,
+}
+
+/// The newest checkpoint, without its items.
+#[derive(Clone, Default)]
+pub(crate) struct Image {
+    pub root: Root,
+    pub manifest: Manifest,
+    pub leaves: Vec<Leaf>,
+}
+
+pub(crate) fn encode(value: &impl Serialize) -> Vec<u8> {
+    postcard::to_stdvec(value).expect("all lengths are known")
+}
+
+impl Image {
+    pub(crate) fn load(root: Root, objects: &Objects, bucket: &dyn Bucket) -> Result<Self, Error> {
+        let mut image = Self {
+            root,
+            ..Self::default()
+        };
+        if !image.root.manifest.is_empty() {
+            image.manifest = image.read(&image.root.manifest, objects, bucket)?;
+            image.leaves = image.read(&image.manifest.leaves, objects, bucket)?;
+        }
+        Ok(image)
+    }
+
+    /// The leaves of a snapshot in place of the current ones.
+    pub(crate) fn at_snapshot(
+        &self,
+        number: u64,
+        objects: &Objects,
+        bucket: &dyn Bucket,
+    ) -> Result<Self, Error> {
+        let snapshot = self.snapshot(number)?;
+        let mut image = self.clone();
+        image.leaves = self.read(&snapshot.leaves, objects, bucket)?;
+        Ok(image)
+    }
+
+    pub(crate) fn snapshot(&self, number: u64) -> Result<&Snapshot, Error> {
+        let mut snapshots = self.manifest.snapshots.iter();
+        let found = snapshots.find(|it| it.number == number);
+        found.ok_or(Error::NoSnapshot(number))
+    }
+
+    pub(crate) fn tree(&self, objects: &Objects, bucket: &dyn Bucket) -> Result<Tree, Error> {
+        self.prefetch_leaves(bucket);
+        let mut tree = Tree::default();
+        for leaves in self.leaves.chunks(LEAVES_PER_STEP) {
+            let mut items = Vec::new();
+            for leaf in leaves {
+                items.extend(self.read::<Vec<(Key, Item)>>(&[leaf.pointer], objects, bucket)?);
+            }
+            tree.extend(items);
+        }
+        Ok(tree)
+    }
+
+    pub(crate) fn prefetch_leaves(&self, bucket: &dyn Bucket) {
+        let numbers = BTreeSet::from_iter(self.leaves.iter().map(|it| it.pointer.pack));
+        bucket.prefetch(&in_bucket(numbers.into_iter().map(|it| self.pack(it))));
+    }
+
+    pub(crate) fn pack(&self, number: u64) -> &Pack {
+        let listed = self.manifest.packs.get(&number);
+        let pack = listed.or_else(|| self.root.packs.get(&number));
+        pack.expect("a pack stays in the manifest while a pointer needs it")
+    }
+
+    pub(crate) fn packs(&self) -> impl DoubleEndedIterator<Item = &Pack> {
+        self.manifest.packs.values().chain(self.root.packs.values())
+    }
+
+    /// The packs of this checkpoint and of the snapshots.
+    pub(crate) fn needed_packs(&self) -> impl DoubleEndedIterator<Item = &Pack> {
+        let snapshots = &self.manifest.snapshots;
+        let packs = self.packs();
+        packs.filter(|pack| pack.retired.is_none() || snapshots.iter().any(|it| it.needs(pack)))
+    }
+
+    pub(crate) fn chunk(&self, pointer: Pointer, objects: &Objects) -> Chunk {
+        objects.chunk(self.pack(pointer.pack), pointer)
+    }
+
+    fn read<T: DeserializeOwned>(
+        &self,
+        parts: &[Pointer],
+        objects: &Objects,
+        bucket: &dyn Bucket,
+    ) -> Result<T, Error> {
+        let mut text = Vec::new();
+        for part in parts {
+            text.extend(self.chunk(*part, objects).read(bucket)?);
+        }
+        postcard::from_bytes(&text).map_err(|_| Error::Unreadable)
+    }
+}
+
+/// The names and sizes of those packs that are in the bucket.
+pub(crate) fn in_bucket<'a>(packs: impl Iterator<Item = &'a Pack>) -> Vec<(PackId, u64)> {
+    let packs = packs.filter(|it| it.place == Place::Bucket);
+    packs.map(|it| (it.id, it.bytes)).collect()
+}

@@ -1,0 +1,204 @@
+//! What a volume needs from the cluster, the bucket and the guest agent. Every call blocks until its outcome is known,
+//! so an outage is a long call.
+
+use crate::error::Error;
+use bytes::Bytes;
+use serde::{Deserialize, Serialize};
+use std::collections::BTreeMap;
+use std::fmt;
+use std::ops::Range;
+use std::sync::Arc;
+use zeroize::Zeroizing;
+
+#[derive(Clone)]
+pub struct Ports {
+    pub cluster: Arc<dyn Cluster>,
+    pub bucket: Arc<dyn Bucket>,
+    pub keys: Arc<dyn Keys>,
+}
+
+/// The events in which the cluster may have lost writes.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct History {
+    pub recovery_term: u64,
+    pub cold_starts: u64,
+}
+
+/// A write to the volume's counter.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Entry {
+    pub value: u64,
+    pub digest: [u8; 32],
+    pub note: Vec<u8>,
+    /// The cluster's history when it stored the write.
+    pub written: History,
+    /// Its MAC is right. Otherwise the digest and the note prove nothing.
+    pub is_authentic: bool,
+}
+
+/// What a majority has signed about the counter.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Reading {
+    pub counter: Option<Entry>,
+    pub history: History,
+    /// The log index of the request.
+    pub index: u64,
+}
+
+/// Changes to the objects that the cluster stores beside the counter.
+#[derive(Clone, Default)]
+pub struct ObjectChanges {
+    /// Ranges of names. They are deleted before the puts.
+    pub deletes: Vec<Range<Bytes>>,
+    pub puts: Vec<(Bytes, Bytes)>,
+    /// The part of the quota to set aside. `None` keeps it as it is.
+    pub reserve_bytes: Option<u64>,
+    /// The program has been refused space.
+    pub is_full: bool,
+}
+
+/// It takes effect as a whole, and only if the counter is at `last` and the cluster's history is `history`.
+pub struct Write<'a> {
+    pub last: Option<&'a Entry>,
+    pub history: History,
+    pub digest: [u8; 32],
+    pub note: &'a [u8],
+    pub changes: &'a ObjectChanges,
+}
+
+/// A volume's share of its application's quota.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Room {
+    /// Objects up to this size are never refused.
+    pub reserved_bytes: u64,
+    /// What a reservation could be raised to.
+    pub available_bytes: u64,
+}
+
+pub struct Answer {
+    /// The counter after the request.
+    pub reading: Reading,
+    /// The write was refused because its objects did not fit.
+    pub is_full: bool,
+    pub room: Room,
+}
+
+/// A trusted counter, with untrusted objects.
+pub trait Cluster: Send + Sync {
+    fn read(&self) -> Result<Reading, Error>;
+    fn write(&self, write: &Write) -> Result<Answer, Error>;
+    /// Waits until the chain has an anchor that covers this log index, or until the cluster's history is no longer
+    /// `history`. It returns at once if the cluster has no anchors.
+    fn anchor(&self, index: u64, history: History) -> Result<(), Error>;
+    fn has_anchors(&self) -> Result<bool, Error>;
+    /// The age in seconds of each retained backup of the cluster, or `None` if that is not known now.
+    fn backup_ages(&self) -> Result<Option<Vec<u64>>, Error>;
+
+    /// The names and sizes of all objects.
+    fn list(&self) -> Result<BTreeMap<Bytes, u64>, Error>;
+    /// Those of these objects that exist.
+    fn get(&self, names: &[Bytes]) -> Result<Vec<(Bytes, Bytes)>, Error>;
+    fn nodes(&self) -> usize;
+    /// Sends further calls of `list` and `get` to another node.
+    fn next_node(&self);
+}
+
+/// Chosen at random when a volume is created, so that two volumes never collect each other's packs.
+pub type VolumeId = [u8; 8];
+
+/// A pack's name. It is never used for other bytes.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct PackId {
+    pub volume: VolumeId,
+    /// Unix time.
+    pub created_s: u64,
+    pub random: [u8; 16],
+}
+
+/// `VOLUME/TIME-RANDOM`, in hex.
+impl fmt::Display for PackId {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let (volume, random) = (
+            u64::from_be_bytes(self.volume),
+            u128::from_be_bytes(self.random),
+        );
+        write!(f, "{volume:016x}/{:010x}-{random:032x}", self.created_s)
+    }
+}
+
+impl PackId {
+    /// Accepts only what `Display` writes.
+    pub fn parse(name: &str) -> Option<Self> {
+        let (volume, rest) = name.split_once('/')?;
+        let (time, random) = rest.split_once('-')?;
+        let id = Self {
+            volume: u64::from_str_radix(volume, 16).ok()?.to_be_bytes(),
+            created_s: u64::from_str_radix(time, 16).ok()?,
+            random: u128::from_str_radix(random, 16).ok()?.to_be_bytes(),
+        };
+        (id.to_string() == name).then_some(id)
+    }
+}
+
+/// A store of packs with a local cache. The caller verifies every byte that either returns.
+pub trait Bucket: Send + Sync {
+    /// What the cache has for this range. It does not use the network.
+    fn cached(&self, id: PackId, range: Range<u64>) -> Option<Bytes>;
+    /// Gets a range from the bucket, and caches it. `None` means that the bucket lacks it.
+    fn fetch(&self, id: PackId, pack_bytes: u64, range: Range<u64>)
+    -> Result<Option<Bytes>, Error>;
+    /// Tries to bring these packs, which have these sizes, into the cache.
+    fn prefetch(&self, packs: &[(PackId, u64)]);
+    /// Gets up to `pack_bytes` of a pack from the bucket, and leaves the cache alone.
+    fn download(&self, id: PackId, pack_bytes: u64) -> Result<Option<Bytes>, Error>;
+    /// Stores a pack in the bucket and in the cache.
+    fn store(&self, id: PackId, pack: Bytes) -> Result<(), Error>;
+    /// The names and sizes of a volume's packs.
+    fn list(&self, volume: VolumeId) -> Result<BTreeMap<PackId, u64>, Error>;
+    fn delete(&self, id: PackId) -> Result<(), Error>;
+}
+
+/// The bucket of a volume that has none.
+pub struct NoBucket;
+
+impl Bucket for NoBucket {
+    fn cached(&self, _: PackId, _: Range<u64>) -> Option<Bytes> {
+        None
+    }
+
+    fn fetch(&self, _: PackId, _: u64, _: Range<u64>) -> Result<Option<Bytes>, Error> {
+        Err(Error::NeedsBucket)
+    }
+
+    fn prefetch(&self, _: &[(PackId, u64)]) {}
+
+    fn download(&self, _: PackId, _: u64) -> Result<Option<Bytes>, Error> {
+        Err(Error::NeedsBucket)
+    }
+
+    fn store(&self, _: PackId, _: Bytes) -> Result<(), Error> {
+        Err(Error::NeedsBucket)
+    }
+
+    fn list(&self, _: VolumeId) -> Result<BTreeMap<PackId, u64>, Error> {
+        Err(Error::NeedsBucket)
+    }
+
+    fn delete(&self, _: PackId) -> Result<(), Error> {
+        Err(Error::NeedsBucket)
+    }
+}
+
+/// Names one of the application's successive keys.
+pub type Epoch = [u8; 9];
+
+pub trait Keys: Send + Sync {
+    /// The epoch of new records. It does not change during a run.
+    fn epoch(&self) -> Epoch;
+    fn secret(&self, epoch: Epoch) -> Result<Zeroizing<[u8; 32]>, Error>;
+    fn random(&self) -> [u8; 32];
+}
+
+pub(crate) fn random<const N: usize>(keys: &dyn Keys) -> [u8; N] {
+    *keys.random().first_chunk().expect("at most 32 bytes")
+}

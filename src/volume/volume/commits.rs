@@ -1,0 +1,199 @@
+//! What the next commit holds. One is in flight at a time, and it takes every operation that has queued up meanwhile.
+
+use super::Volume;
+use crate::cipher;
+use crate::error::Error;
+use crate::log::Op;
+use crate::note::Head;
+use crate::objects::{
+    REQUEST_BYTES_MAX, REQUEST_OBJECTS_MAX, cost_bytes, only, pack_name, record_name, records_below,
+};
+use crate::ports::{Keys, ObjectChanges, Room};
+use crate::record::Body;
+use bytes::Bytes;
+
+/// Packs that share a commit with the program's operations, and so delay them.
+const PACKS_BYTES_MAX: u64 = 384 << 10;
+/// So much data that no sync has asked for is a bulk load. A checkpoint commits it without passing through the cluster.
+const BULK_BYTES: u64 = 4 << 20;
+/// After that, a bulk load goes through the cluster after all.
+const BULK_TICKS_MAX: u32 = 10;
+/// With this much free, a volume is no longer reported as full.
+const FREE_BYTES_MIN: u64 = 1 << 20;
+
+pub(crate) struct Commit {
+    pub head: Head,
+    pub changes: ObjectChanges,
+    pub has_root: bool,
+    /// Until it is encrypted.
+    body: Option<Body>,
+    /// The last operation of the record, if there is one.
+    last: Option<Op>,
+    /// How many objects it takes from the outbox.
+    sent: usize,
+}
+
+impl Commit {
+    /// It is separate, because it needs no lock.
+    pub(crate) fn encrypt(&mut self, keys: &dyn Keys) -> Result<(), Error> {
+        if let Some(body) = &self.body {
+            let record = body.encrypt(&self.head.hash, keys)?;
+            self.head.hash = cipher::hash(&record);
+            let name = record_name(self.head.next, &self.head.hash);
+            self.changes.puts.push((name, record));
+            self.head.next += 1;
+            self.body = None;
+        }
+        Ok(())
+    }
+}
+
+impl Volume {
+    /// Call it every second, with the Unix time.
+    pub fn tick(&mut self, now_s: u64) {
+        self.now_s = now_s;
+        self.checkpoints.tick();
+        let is_bulk = self.settings.has_bucket && self.log.pending_bytes() >= BULK_BYTES;
+        if is_bulk && self.bulk_ticks < BULK_TICKS_MAX {
+            self.bulk_ticks += 1;
+        } else {
+            self.requested = self.log.last();
+        }
+        if self.full_ticks > 0 {
+            let is_full = self.usage().free_bytes < FREE_BYTES_MIN;
+            self.full_ticks = if is_full { self.full_ticks - 1 } else { 0 };
+            // The answer shows whether the quota has been raised.
+            self.needs_refresh = true;
+        }
+    }
+
+    pub fn wants_commit(&self) -> bool {
+        self.requested > self.log.committed()
+            || self.needs_refresh
+            || !self.outbox.is_empty()
+            || !self.trash.is_empty()
+            || self.checkpoints.finished.is_some()
+    }
+
+    /// Makes a commit due, which also shows whether this copy may still write.
+    pub fn refresh(&mut self) {
+        self.needs_refresh = true;
+    }
+
+    pub(crate) fn set_room(&mut self, room: Room) {
+        self.room = room;
+    }
+
+    pub(crate) fn wanted_bytes(&self) -> u64 {
+        self.space().wanted_bytes(self.extra_bytes)
+    }
+
+    pub(crate) fn idle_bytes(&self) -> u64 {
+        self.space().idle_bytes()
+    }
+
+    pub(crate) fn put_later(&mut self, name: Bytes, value: Bytes) {
+        self.outbox_bytes += cost_bytes(&value);
+        self.outbox.push_back((name, value));
+    }
+
+    /// Returns whether the object is still needed.
+    pub(crate) fn repair_later(&mut self, name: &Bytes) -> bool {
+        let is_given_up =
+            name.starts_with(b"p") && !self.image.packs().any(|it| pack_name(it.id) == *name);
+        let is_needed = !is_given_up || self.checkpoints.finished.is_some();
+        let value = self.objects.get(name).filter(|_| is_needed).cloned();
+        value.map(|it| self.put_later(name.clone(), it)).is_some()
+    }
+
+    pub(crate) fn delete_later(&mut self, name: Bytes) {
+        self.trash.insert(name);
+    }
+
+    pub(crate) fn begin_commit(&mut self) -> Commit {
+        let reserve_bytes = self.wanted_bytes();
+        // Operations that are accepted from now on must not count on what this commit gives back.
+        self.room.reserved_bytes = self.room.reserved_bytes.min(reserve_bytes);
+        self.needs_refresh = false;
+        let mut commit = Commit {
+            head: self.log.head(),
+            changes: ObjectChanges {
+                reserve_bytes: Some(reserve_bytes),
+                is_full: self.full_ticks > 0,
+                ..ObjectChanges::default()
+            },
+            has_root: false,
+            body: None,
+            last: None,
+            sent: 0,
+        };
+        let mut bytes = 0;
+        for (name, value) in self.outbox.iter().take(REQUEST_OBJECTS_MAX) {
+            if bytes > 0 && bytes + cost_bytes(value) > PACKS_BYTES_MAX {
+                break;
+            }
+            bytes += cost_bytes(value);
+            commit.changes.puts.push((name.clone(), value.clone()));
+            commit.sent += 1;
+        }
+        self.add_record(&mut commit, REQUEST_BYTES_MAX.saturating_sub(bytes));
+        self.add_deletes(&mut commit);
+        commit
+    }
+
+    fn add_record(&self, commit: &mut Commit, budget_bytes: u64) {
+        let finished = self.checkpoints.finished.as_ref();
+        let root = finished.filter(|_| commit.sent == self.outbox.len());
+        let root = root.map(|it| it.image.root.clone());
+        let committed = self.log.committed();
+        let before = root
+            .as_ref()
+            .map_or(committed, |it| committed.max(Op(it.ops)));
+        let ops = match self.requested > before {
+            true => self.log.take(before, budget_bytes),
+            false => Vec::new(),
+        };
+        if ops.is_empty() && root.is_none() {
+            return;
+        }
+        if let Some(root) = &root {
+            commit.head.first = self.log.first_after(Op(root.ops));
+            commit
+                .changes
+                .deletes
+                .push(records_below(commit.head.first));
+        }
+        (commit.has_root, commit.last) = (root.is_some(), Some(Op(before.0 + ops.len() as u64)));
+        commit.body = Some(Body {
+            ops_before: before.0,
+            ops,
+            root,
+        });
+    }
+
+    fn add_deletes(&mut self, commit: &mut Commit) {
+        while commit.changes.deletes.len() < REQUEST_OBJECTS_MAX
+            && let Some(name) = self.trash.pop_first()
+        {
+            // An audit may have listed an object whose commit was in flight.
+            if !self.needs_object(&name) {
+                commit.changes.deletes.push(only(name));
+            }
+        }
+    }
+
+    pub(crate) fn end_commit(&mut self, commit: &Commit, room: Room) {
+        self.room = room;
+        for (_, value) in self.outbox.drain(..commit.sent) {
+            self.outbox_bytes -= cost_bytes(&value);
+        }
+        self.objects.apply(&commit.changes);
+        if let Some(last) = commit.last {
+            self.log.appended(commit.head, last);
+            self.bulk_ticks = 0;
+        }
+        if commit.has_root {
+            self.adopt_checkpoint();
+        }
+    }
+}

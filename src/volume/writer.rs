@@ -1,0 +1,312 @@
+//! The one copy that may write. Every write is conditional on its last one, so a copy that has been replaced, or whose
+//! cluster has lost writes, changes nothing.
+
+use crate::cipher;
+use crate::error::Error;
+use crate::fencing::{Obstacle, Rules, Verdict};
+use crate::note::{ApprovalId, Note, State};
+use crate::objects::{REQUEST_BYTES_MAX, REQUEST_OBJECTS_MAX, cost_bytes, only};
+use crate::ports::{Answer, Entry, History, ObjectChanges, Ports, Reading, Room, Write, random};
+use crate::saved::Saved;
+use crate::volume::{Access, Commit};
+
+/// A counter's digest and note.
+pub(crate) type Text = ([u8; 32], Vec<u8>);
+
+pub(crate) fn text(note: &Note) -> Text {
+    let bytes = note.encode();
+    (cipher::hash(&bytes), bytes)
+}
+
+/// Sends one write. The entry is there if the counter now shows it, whichever attempt has stored it.
+pub(crate) fn attempt(
+    ports: &Ports,
+    last: Option<&Entry>,
+    history: History,
+    (digest, note): &Text,
+    changes: &ObjectChanges,
+) -> Result<(Option<Entry>, Answer), Error> {
+    let answer = ports.cluster.write(&Write {
+        last,
+        history,
+        digest: *digest,
+        note,
+        changes,
+    })?;
+    let value = last.map_or(0, |it| it.value.wrapping_add(1));
+    let found = answer.reading.counter.clone();
+    let is_own =
+        |it: &Entry| it.is_authentic && (it.value, &it.digest, &it.note) == (value, digest, note);
+    Ok((found.filter(is_own), answer))
+}
+
+pub struct Writer {
+    ports: Ports,
+    rules: Rules,
+    /// With the head that this copy has committed.
+    note: Note,
+    /// What the counter should show.
+    own: Option<Entry>,
+    /// The history that this copy has accepted.
+    history: History,
+    /// The newest answer.
+    latest: Reading,
+    obstacle: Option<Obstacle>,
+    /// What the counter keeps showing while an import stores its objects.
+    hidden_behind: Option<Text>,
+    /// What the counter shows while all objects are stored again.
+    storing_again: Option<Note>,
+    /// The next root completes the restore that this has approved.
+    restore: Option<ApprovalId>,
+    /// It is repeated unchanged, because an attempt may still take effect.
+    in_flight: Option<Commit>,
+}
+
+impl Writer {
+    /// Goes on from the counter in `latest`.
+    pub(crate) fn new(ports: Ports, rules: Rules, note: Note, latest: Reading) -> Self {
+        Self {
+            ports,
+            rules,
+            note,
+            own: latest.counter.clone(),
+            history: latest.history,
+            latest,
+            obstacle: None,
+            hidden_behind: None,
+            storing_again: None,
+            restore: None,
+            in_flight: None,
+        }
+    }
+
+    /// Goes on from a claim, which was accepted under `history`.
+    pub(crate) fn accepting(self, history: History) -> Self {
+        Self { history, ..self }
+    }
+
+    pub fn ports(&self) -> &Ports {
+        &self.ports
+    }
+
+    pub fn note(&self) -> &Note {
+        &self.note
+    }
+
+    /// Commits what is due, if need be nothing. After [`Error::Full`] and [`Error::Behind`], call it again later.
+    pub fn commit(&mut self, volume: &impl Access) -> Result<(), Error> {
+        if let Some(note) = self.storing_again {
+            self.store_again(note, volume)?;
+        }
+        loop {
+            let waiting = self.in_flight.take();
+            let mut commit = waiting.unwrap_or_else(|| volume.with(|it| it.begin_commit()));
+            match self.send(&mut commit) {
+                Ok(room) => volume.with(|it| it.end_commit(&commit, room)),
+                Err(why) => {
+                    self.in_flight = Some(commit);
+                    return Err(why);
+                }
+            }
+            // Otherwise the write preceded a restart, which only a further one judges.
+            if self.latest.history == self.history {
+                return Ok(());
+            }
+        }
+    }
+
+    fn send(&mut self, commit: &mut Commit) -> Result<Room, Error> {
+        commit.encrypt(&*self.ports.keys)?;
+        let mut note = Note {
+            head: commit.head,
+            ..self.note
+        };
+        let restore = self.restore.filter(|_| commit.has_root);
+        if let Some(approval) = restore {
+            (note.state, note.approval) = (State::Ready, approval);
+            note.approvals = note.approvals.saturating_add(1);
+        }
+        let room = self.write(&note, &commit.changes)?;
+        self.note = note;
+        self.restore.take_if(|_| restore.is_some());
+        Ok(room)
+    }
+
+    fn write(&mut self, note: &Note, changes: &ObjectChanges) -> Result<Room, Error> {
+        let text = self.hidden_behind.clone().unwrap_or_else(|| text(note));
+        loop {
+            let (written, answer) =
+                attempt(&self.ports, self.own.as_ref(), self.history, &text, changes)?;
+            (self.latest, self.obstacle) = (answer.reading, None);
+            if written.is_some() {
+                self.own = written;
+                return Ok(answer.room);
+            }
+            self.judge()?;
+            if answer.is_full {
+                return Err(Error::Full);
+            }
+        }
+    }
+
+    fn judge(&mut self) -> Result<(), Error> {
+        let own = self.own.as_ref();
+        self.obstacle = match self
+            .rules
+            .verdict(own, &self.note, self.history, &self.latest)
+        {
+            Verdict::Continue => None,
+            Verdict::ContinueIfAnchored if self.ports.cluster.has_anchors()? => None,
+            Verdict::ContinueIfAnchored => Some(Obstacle::ColdStart),
+            Verdict::Superseded => return Err(Error::Superseded),
+            Verdict::Blocked(obstacle) => Some(obstacle),
+        };
+        if self.obstacle.is_some() {
+            return Err(Error::Behind);
+        }
+        self.history = self.latest.history;
+        Ok(())
+    }
+
+    /// Returns once no cold start can erase this run's takeover.
+    pub(crate) fn anchor(&mut self, note: &Note) -> Result<(), Error> {
+        loop {
+            let Reading { index, history, .. } = self.latest;
+            self.ports.cluster.anchor(index, history)?;
+            // An index means something only within one history.
+            self.write(note, &ObjectChanges::default())?;
+            if self.latest.history == history {
+                return Ok(());
+            }
+        }
+    }
+
+    pub(crate) fn anchored(&mut self) {
+        self.note.needs_anchor = self.rules.resumes;
+    }
+
+    /// Commits every operation, gives back the spare reservation, and tells the next copy that this one is gone.
+    pub fn finish(&mut self, volume: &impl Access) -> Result<(), Error> {
+        self.flush(volume)?;
+        let changes = ObjectChanges {
+            reserve_bytes: Some(volume.with(|it| it.idle_bytes())),
+            ..ObjectChanges::default()
+        };
+        let note = Note {
+            needs_anchor: false,
+            ..self.note
+        };
+        self.write(&note, &changes).map(drop)
+    }
+
+    /// Commits every operation so far, and a finished checkpoint.
+    pub fn flush(&mut self, volume: &impl Access) -> Result<(), Error> {
+        volume.with(|it| it.request(it.last()));
+        loop {
+            self.commit(volume)?;
+            if !volume.with(|it| it.wants_commit()) {
+                return Ok(());
+            }
+        }
+    }
+}
+
+/// Imports and restores.
+impl Writer {
+    pub(crate) fn hide_behind(&mut self, text: Text) {
+        self.hidden_behind = Some(text);
+    }
+
+    /// Whether the volume is still to be filled and published.
+    pub fn is_hidden(&self) -> bool {
+        self.hidden_behind.is_some()
+    }
+
+    /// The next write makes the counter name what has been committed.
+    pub(crate) fn reveal(&mut self) {
+        (self.hidden_behind, self.note.state) = (None, State::Ready);
+    }
+
+    pub(crate) fn restore_with_next_root(&mut self, approval: ApprovalId) {
+        self.restore = Some(approval);
+    }
+}
+
+/// A cluster that is behind.
+impl Writer {
+    /// After [`Error::Behind`]: why, and what the cluster has.
+    pub fn obstacle(&self) -> Option<(Obstacle, &Reading)> {
+        self.obstacle.map(|it| (it, &self.latest))
+    }
+
+    /// All that this copy has committed, if the cluster may lack some of it.
+    pub fn save(&self, volume: &impl Access) -> Option<Saved> {
+        let is_lost = matches!(self.obstacle, Some(Obstacle::Rollback | Obstacle::Forgery));
+        let objects = volume.with(|it| it.objects().clone());
+        (is_lost || self.storing_again.is_some()).then(|| Saved::new(self.note, &objects))
+    }
+
+    /// The owner has approved that this copy's data replaces what [`Self::obstacle`] shows. The next commit does it.
+    pub fn approve(&mut self, approval: ApprovalId) {
+        let found = self.latest.counter.as_ref();
+        let other = found.and_then(Note::of).unwrap_or(Note {
+            volume: self.note.volume,
+            ..Note::default()
+        });
+        self.note = Note {
+            // The counter's value goes back, so a successor of the old run must not pass for one of this.
+            run: random(&*self.ports.keys),
+            from: (other.run, found.map_or(0, |it| it.value)),
+            approvals: self.note.approvals.max(other.approvals).saturating_add(1),
+            approval,
+            needs_anchor: self.rules.resumes,
+            ..self.note
+        };
+        self.storing_again = Some(Note {
+            volume: other.volume,
+            state: State::Restoring,
+            head: other.head,
+            approvals: other.approvals,
+            needs_anchor: other.needs_anchor || self.rules.resumes,
+            ..self.note
+        });
+        (self.own, self.history) = (found.cloned(), self.latest.history);
+        self.obstacle = None;
+    }
+
+    /// The cluster's own objects stay until the next audit, unless there is no room for both.
+    fn store_again(&mut self, note: Note, volume: &impl Access) -> Result<(), Error> {
+        let (objects, wanted) = volume.with(|it| (it.objects().clone(), it.wanted_bytes()));
+        let mut rest = objects.iter().peekable();
+        loop {
+            let (mut changes, mut bytes) = (ObjectChanges::default(), 0);
+            changes.reserve_bytes = Some(wanted);
+            while let Some((name, value)) = rest.next_if(|(_, value)| {
+                let fits = bytes + cost_bytes(value) <= REQUEST_BYTES_MAX;
+                bytes == 0 || fits && changes.puts.len() < REQUEST_OBJECTS_MAX
+            }) {
+                bytes += cost_bytes(value);
+                changes.puts.push((name.clone(), value.clone()));
+            }
+            while let Err(why) = self.write(&note, &changes) {
+                if why != Error::Full || !changes.deletes.is_empty() {
+                    return Err(why);
+                }
+                let listed = self.ports.cluster.list()?.into_keys();
+                let others = listed.filter(|it| objects.get(it).is_none());
+                changes.deletes = others.take(REQUEST_OBJECTS_MAX).map(only).collect();
+                if changes.deletes.is_empty() {
+                    return Err(why);
+                }
+            }
+            if rest.peek().is_none() {
+                break;
+            }
+        }
+        if note.needs_anchor {
+            self.anchor(&note)?;
+        }
+        self.storing_again = None;
+        Ok(())
+    }
+}
