@@ -4,7 +4,7 @@
 
 mod method;
 mod reply;
-mod session;
+pub(crate) mod session;
 
 pub use method::EtcdMethod;
 

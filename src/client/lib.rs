@@ -19,6 +19,7 @@ mod signers;
 mod store;
 mod tls;
 mod transport;
+mod volume;
 
 pub use client::Client;
 pub use config::{Config, Credentials, FollowContract};
@@ -31,3 +32,7 @@ pub use synod_attest::contract::ContractRule;
 pub use synod_attest::{ClientPolicy, Policy};
 pub use synod_proof::{ReadEntry, ReadRequest, SignedRead};
 pub use synod_wire::{Address, Hash, Term};
+#[doc(hidden)]
+pub use volume::{
+    Volume, VolumeAnchor, VolumeAnswer, VolumeEntry, VolumeReading, VolumeSummary, VolumeWrite,
+};

@@ -128,6 +128,10 @@ impl Transport {
         Ok(config)
     }
 
+    pub(crate) fn nodes(&self) -> Vec<Arc<Node>> {
+        self.nodes.in_order()
+    }
+
     /// Makes the next [`Self::retry`] start with this node.
     pub(crate) fn prefer(&self, node: &Arc<Node>) {
         self.nodes.prefer(node);

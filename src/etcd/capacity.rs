@@ -149,6 +149,13 @@ impl Capacity {
         }
     }
 
+    /// The size of all namespaces that fits beside the other state machines, and beside the admitted writes.
+    pub(crate) fn apps_bytes_max(&self, log: &Log) -> u64 {
+        let reserved = self.reserved_bytes.load(Ordering::Acquire);
+        let others = log.with_state(|it| it.size_bytes() - it.get::<Namespaces>().used_bytes());
+        self.limit().bytes.saturating_sub(others + reserved)
+    }
+
     /// Sleeps, but only until a write needs compaction.
     pub(crate) async fn sleep_until_wanted(&self, duration: Duration) {
         timeout(duration, self.wanted.notified()).await.ok();

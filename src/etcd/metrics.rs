@@ -68,7 +68,7 @@ pub struct Metrics {
     pub no_space: bool,
     /// Applications that have a namespace.
     pub namespaces: u64,
-    /// Namespaces that refuse puts, because of their own alarm or of the quota that they share.
+    /// Namespaces that refuse puts, because of their own alarm or of the quota that they share, or that have a full volume.
     pub namespaces_no_space: u64,
     /// The size of all namespaces together.
     pub namespaces_size_bytes: u64,

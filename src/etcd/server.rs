@@ -48,6 +48,13 @@ impl Etcd {
         }))
     }
 
+    /// The size of all namespaces for which every member has memory. `None` until the log is attached.
+    #[doc(hidden)]
+    pub fn apps_capacity_bytes(&self) -> Option<u64> {
+        let shared = &self.0.shared;
+        Some(shared.capacity.apps_bytes_max(&shared.log.get()?.shared))
+    }
+
     /// Attaches the log, and then wakes watchers and does the leader's duties until [`Self::shutdown`]. Call it once.
     /// The log must have [`synod_kv::Namespaces`] too.
     pub async fn run(self, log: Handle<Kv>) {
@@ -166,9 +173,9 @@ impl Etcd {
             stores.namespaces.read_local(|all| {
                 metrics.namespaces = all.count();
                 let are_all_full = all.used_bytes() >= all.quota_bytes();
-                let full = all
-                    .changed_after(0)
-                    .filter(|app| are_all_full || all.get(*app).alarm());
+                let full = all.changed_after(0).filter(|app| {
+                    are_all_full || all.get(*app).alarm() || all.has_full_volume(*app)
+                });
                 metrics.namespaces_no_space = full.count() as u64;
                 metrics.namespaces_size_bytes = all.used_bytes();
                 metrics.namespaces_quota_bytes = all.quota_bytes();

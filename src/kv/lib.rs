@@ -28,6 +28,7 @@ mod snapshot;
 mod timeline;
 mod txn;
 mod version;
+mod volume;
 mod watch;
 
 #[cfg(test)]
@@ -57,4 +58,6 @@ pub use response::{
 };
 pub use rights::Action;
 pub use snapshot::Snapshot;
+#[doc(hidden)]
+pub use volume::Volume;
 pub use watch::{Pulled, WatchCursor, WatchEvent};

@@ -53,6 +53,8 @@ impl Default for Kv {
             keeps_history: false,
             admission: None,
             quota_decision: None,
+            anchor_request: 0,
+            volumes: Default::default(),
         })
     }
 }
@@ -467,9 +469,9 @@ impl Kv {
         self.0.quota_bytes
     }
 
-    /// What counts against the quota: every stored version and lease, with its overhead.
+    /// What counts against the quota: every stored version and lease, with its overhead, and a namespace's volumes.
     pub fn used_bytes(&self) -> u64 {
-        self.0.keyspace.bytes() + self.lease_count() * LEASE_BYTES
+        self.0.keyspace.bytes() + self.lease_count() * LEASE_BYTES + self.0.volumes.charged_bytes()
     }
 
     /// The part of [`Self::used_bytes`] that replaced and deleted versions take.

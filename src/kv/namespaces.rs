@@ -1,9 +1,10 @@
 //! The state machine that gives each attested application a store of its own.
 //!
 //! An application without a namespace sees an empty store. Its first write creates the namespace. A namespace is removed
-//! only while it has no lease, no [`Admission`] and has never had a key, because a new one would repeat its revisions.
+//! only while it has no lease, volume or [`Admission`] and has never had a key, because a new one would repeat its revisions.
 
 mod decisions;
+mod volumes;
 
 use crate::admission::Admission;
 use crate::error::Error;
@@ -22,6 +23,7 @@ use std::ops::Range;
 use std::sync::Arc;
 use synod_log::{Context, Event, FeatureLevel, StateMachine};
 use synod_proof::Series;
+use synod_proof::volume::Commit;
 use synod_wire::Address;
 
 /// The quota of one namespace until a leader sets another one.
@@ -55,6 +57,17 @@ pub enum NamespaceCommand {
     /// From the contract's owner, at feature level 4: `Done`, with revision 0.
     #[doc(hidden)]
     DecideQuotas(QuotaDecision),
+    /// Writes a named counter and its objects, at feature level 4: `Volume`.
+    #[doc(hidden)]
+    Commit {
+        /// The application's request.
+        commit: Box<Commit>,
+        /// The size of all namespaces for which every member has memory, as the receiving node knew it.
+        capacity_bytes: u64,
+    },
+    /// Asks the leader to anchor the log up to this index, at feature level 4: `Done`, with revision 0.
+    #[doc(hidden)]
+    RequestAnchor(u64),
 }
 
 /// Operators read the log output, so this shows neither the app id nor the command.
@@ -67,6 +80,8 @@ impl fmt::Debug for NamespaceCommand {
             Self::KeepHistory(_) => "KeepHistory",
             Self::Decide(..) => "Decide",
             Self::DecideQuotas(_) => "DecideQuotas",
+            Self::Commit { .. } => "Commit",
+            Self::RequestAnchor(_) => "RequestAnchor",
         })
     }
 }
@@ -77,6 +92,7 @@ pub struct Namespaces {
     blank: Kv,
     quota_bytes: u64,
     quota_decision: Option<Arc<QuotaDecision>>,
+    anchor_request: u64,
     /// Each store, and the number of its last change.
     stores: Index<Address, (Kv, u64)>,
     last_change: u64,
@@ -105,6 +121,7 @@ impl Default for Namespaces {
             blank,
             quota_bytes: DEFAULT_ALL_APPS_QUOTA_BYTES,
             quota_decision: None,
+            anchor_request: 0,
             stores: Index::default(),
             last_change: 0,
             by_change: Index::default(),
@@ -128,6 +145,13 @@ impl StateMachine for Namespaces {
         if let NamespaceCommand::App(app, Command::SignedRead(read)) = &command {
             return signed_read::apply(&self.get(*app).0.keyspace, context, Some(*app), read);
         }
+        if let NamespaceCommand::Commit {
+            commit,
+            capacity_bytes,
+        } = &command
+        {
+            return Ok(self.commit(context, commit, *capacity_bytes));
+        }
         self.execute(Moment::of(context), command, |kv, app, command| {
             kv.apply_as(context, Some(app), command)
         })
@@ -138,6 +162,7 @@ impl StateMachine for Namespaces {
         let stores = stores.map(|(app, (kv, change))| (*app, *change, kv.snapshot()));
         let mut blank = self.blank.clone();
         blank.0.quota_decision.clone_from(&self.quota_decision);
+        blank.0.anchor_request = self.anchor_request;
         NamespacesSnapshot {
             blank: blank.snapshot(),
             quota_bytes: self.quota_bytes,
@@ -154,6 +179,7 @@ impl StateMachine for Namespaces {
             ..Self::default()
         };
         all.quota_decision = all.blank.0.quota_decision.take();
+        all.anchor_request = std::mem::take(&mut all.blank.0.anchor_request);
         let is_sorted = snapshot.stores.is_sorted_by(|a, b| a.0 < b.0);
         if !is_unused(&all.blank, &all.blank)
             || !is_sorted
@@ -185,6 +211,7 @@ impl StateMachine for Namespaces {
                 Err("the command is only for the shared keyspace")
             }
             NamespaceCommand::App(_, command) => Kv::validate(command),
+            NamespaceCommand::Commit { commit, .. } => commit.check(),
             NamespaceCommand::Decide(_, Admission { signature, .. })
             | NamespaceCommand::DecideQuotas(QuotaDecision { signature, .. })
                 if signature.len() > Admission::SIGNATURE_LEN_MAX =>
@@ -195,6 +222,7 @@ impl StateMachine for Namespaces {
             | NamespaceCommand::Decide(..)
             | NamespaceCommand::DecideQuotas(_)
             | NamespaceCommand::SetQuotas { .. }
+            | NamespaceCommand::RequestAnchor(_)
             | NamespaceCommand::KeepHistory(_) => Ok(()),
         }
     }
@@ -209,7 +237,9 @@ impl StateMachine for Namespaces {
         match command {
             NamespaceCommand::App(_, command) => Kv::level(command),
             NamespaceCommand::KeepHistory(_) | NamespaceCommand::Decide(..) => FeatureLevel::V3,
-            NamespaceCommand::DecideQuotas(_) => FeatureLevel::V4,
+            NamespaceCommand::DecideQuotas(_)
+            | NamespaceCommand::Commit { .. }
+            | NamespaceCommand::RequestAnchor(_) => FeatureLevel::V4,
             NamespaceCommand::RenewLeases | NamespaceCommand::SetQuotas { .. } => Self::LEVEL,
         }
     }
@@ -232,6 +262,7 @@ fn is_unused(kv: &Kv, blank: &Kv) -> bool {
     revisions(kv) == revisions(blank)
         && kv.used_bytes() == 0
         && !kv.alarm()
+        && kv.0.volumes.is_empty()
         && kv.0.admission.is_none()
 }
 
@@ -263,6 +294,10 @@ impl Namespaces {
             } => self.set_configured_quotas(app_bytes, all_apps_bytes),
             NamespaceCommand::DecideQuotas(decision) => self.decide_quotas(decision)?,
             NamespaceCommand::Decide(app, admission) => self.decide(app, admission)?,
+            NamespaceCommand::RequestAnchor(index) => {
+                self.anchor_request = self.anchor_request.max(index.min(at.index));
+            }
+            NamespaceCommand::Commit { .. } => unreachable!("`apply` has run it"),
         }
         Ok(Response::Done { revision: 0 })
     }
@@ -302,16 +337,19 @@ impl Namespaces {
     fn make_room(&mut self) {
         while self.used_bytes >= self.quota_bytes
             && self.used_bytes - self.history_bytes < self.quota_bytes
-        {
-            let droppable = self
-                .stores
-                .iter()
-                .filter(|(_, (kv, _))| kv.can_drop_history());
-            let Some((&app, _)) = droppable.max_by_key(|(_, (kv, _))| kv.history_bytes()) else {
-                return;
-            };
-            self.change(app, Kv::drop_history);
-        }
+            && self.drop_largest_history()
+        {}
+    }
+
+    /// Returns whether there was any to drop.
+    fn drop_largest_history(&mut self) -> bool {
+        let stores = self.stores.iter();
+        let droppable = stores.filter(|(_, (kv, _))| kv.can_drop_history());
+        let Some((&app, _)) = droppable.max_by_key(|(_, (kv, _))| kv.history_bytes()) else {
+            return false;
+        };
+        self.change(app, Kv::drop_history);
+        true
     }
 
     pub(crate) fn pass(&mut self, at: Moment, transition: Transition) {

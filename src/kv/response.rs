@@ -144,6 +144,14 @@ pub enum Response {
     },
     /// Of a large signed read for which its entry had no time left. Submit it again.
     ReadDeferred,
+    /// Of a commit to a volume.
+    #[doc(hidden)]
+    Volume {
+        /// The recorded operation.
+        id: OperationId,
+        /// The volume's share of the quota afterwards.
+        room: synod_proof::volume::Room,
+    },
 }
 
 /// The state of a lease.

@@ -8,6 +8,7 @@ use crate::keyspace::{Keyspace, Loader, Record};
 use crate::leases::{Lease, Leases};
 use crate::quotas::QuotaDecision;
 use crate::timeline::{Sample, Timeline};
+use crate::volume::{VolumeHeader, VolumeLoader, Volumes};
 use bytes::Bytes;
 use serde::de::{SeqAccess, Visitor};
 use serde::ser::SerializeSeq;
@@ -32,8 +33,11 @@ pub(crate) struct Contents {
     pub(crate) keeps_history: bool,
     /// Only a namespace has one.
     pub(crate) admission: Option<Arc<Admission>>,
-    /// Set only in a snapshot of the namespaces, whose own format has no room for it.
+    /// Only a namespace has any.
+    pub(crate) volumes: Volumes,
+    /// This and the next are set only in a snapshot of the namespaces, whose own format has no room for them.
     pub(crate) quota_decision: Option<Arc<QuotaDecision>>,
+    pub(crate) anchor_request: u64,
 }
 
 /// A view of the store that later commands do not change. A decoded one may instead hold the reason why it is
@@ -63,8 +67,12 @@ enum Item<B> {
     Import(ImportStatus),
     ImportLease(i64, Lease),
     ImportKeyspace(Record<B>),
-    /// It needs feature level 4.
+    /// This variant and the following ones need feature level 4.
     QuotaDecision(QuotaDecision),
+    AnchorRequest(u64),
+    Volume(String, VolumeHeader),
+    /// It belongs to the last volume.
+    Object(Bytes, Bytes),
 }
 
 impl Serialize for Snapshot {
@@ -81,6 +89,12 @@ impl Serialize for Snapshot {
         let keeps_history = contents.keeps_history.then_some(Item::KeepsHistory);
         let admission = contents.admission.as_deref().cloned().map(Item::Admission);
         let quotas = contents.quota_decision.as_deref().cloned();
+        let anchor_request = Some(contents.anchor_request).filter(|it| *it > 0);
+        let volumes = contents.volumes.iter().flat_map(|(name, volume)| {
+            let objects = volume.after(&[]);
+            std::iter::once(Item::Volume(name.clone(), volume.header.clone()))
+                .chain(objects.map(|(name, value)| Item::Object(name.clone(), value.clone())))
+        });
         let import = || {
             contents.import.iter().flat_map(|it| {
                 let leases = it
@@ -96,6 +110,8 @@ impl Serialize for Snapshot {
             1 + keeps_history.iter().len()
                 + admission.iter().len()
                 + quotas.iter().len()
+                + anchor_request.iter().len()
+                + contents.volumes.item_count()
                 + leases.len()
                 + auth.iter().len()
                 + contents.alarm_members.len()
@@ -120,6 +136,8 @@ impl Serialize for Snapshot {
                     .map(Item::AlarmMember),
             )
             .chain(import())
+            .chain(anchor_request.map(Item::AnchorRequest))
+            .chain(volumes)
             .try_for_each(|item| out.serialize_element(&item))?;
         out.end()
     }
@@ -138,6 +156,8 @@ struct Reader {
     keeps_history: bool,
     admission: Option<Arc<Admission>>,
     quota_decision: Option<Arc<QuotaDecision>>,
+    anchor_request: u64,
+    volumes: VolumeLoader,
     leases: Leases,
     keyspace: Loader,
     alarm_members: Vec<u64>,
@@ -194,6 +214,12 @@ impl Reader {
                 self.quota_decision = Some(Arc::new(decision));
                 Ok(())
             }
+            Item::AnchorRequest(index) => {
+                self.anchor_request = index;
+                Ok(())
+            }
+            Item::Volume(name, header) => self.volumes.begin(name, header),
+            Item::Object(name, value) => self.volumes.add(name, value),
             Item::KeepsHistory => {
                 self.keeps_history = true;
                 Ok(())
@@ -230,7 +256,9 @@ impl Reader {
             alarm: header.alarm,
             keeps_history: self.keeps_history,
             admission: self.admission,
+            volumes: self.volumes.finish(),
             quota_decision: self.quota_decision,
+            anchor_request: self.anchor_request,
         })
     }
 }

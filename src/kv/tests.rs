@@ -15,6 +15,7 @@ mod random;
 mod signed_reads;
 mod snapshots;
 mod transactions;
+mod volumes;
 
 use crate::*;
 use bytes::Bytes;

@@ -227,7 +227,11 @@ impl State {
             None => {
                 let owner = self.owner(entry.tag())?;
                 let mut context = Context::new(&mut self.log, &mut self.recorder, entry);
-                if let Some(responses) = self.machines[owner].apply_entry(&mut context)? {
+                let (earlier, rest) = self.machines.split_at_mut(owner);
+                for machine in earlier {
+                    context.earlier.push(&mut **machine);
+                }
+                if let Some(responses) = rest[0].apply_entry(&mut context)? {
                     return Ok((Outcome::Applied(responses), context.notify));
                 }
                 Err(Violation::AboveLevel)

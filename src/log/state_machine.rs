@@ -7,8 +7,10 @@ use crate::operations::recorder::{OperationId, Recorder};
 use crate::state::{LogState, Violation};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
+use std::any::Any;
 use std::io;
 use std::ops::{Range, RangeInclusive};
+use std::panic::AssertUnwindSafe;
 use synod_proof::{Operation, Series};
 use synod_wire::{Address, Hash};
 
@@ -99,6 +101,8 @@ pub struct Context<'a> {
     pub(crate) entry: &'a Entry,
     pub(crate) notify: bool,
     spent: u64,
+    /// The state machines with lower tags, while a command is applied. A panic stops the log, so nobody sees them broken.
+    pub(crate) earlier: AssertUnwindSafe<Vec<&'a mut (dyn Any + Send + Sync)>>,
 }
 
 impl<'a> Context<'a> {
@@ -110,6 +114,7 @@ impl<'a> Context<'a> {
             entry,
             notify,
             spent: 0,
+            earlier: AssertUnwindSafe(Vec::new()),
         }
     }
 
@@ -126,6 +131,15 @@ impl<'a> Context<'a> {
     /// Terms and members, including this entry. The Merkle tree may lack it until [`Self::seal`] is called.
     pub fn log(&self) -> &LogState {
         self.log
+    }
+
+    /// The log's state, and a state machine with a lower tag, for a command that changes two of them atomically.
+    /// Panics if the log has no such state machine, or in [`StateMachine::observe`].
+    #[doc(hidden)]
+    pub fn machine<M: StateMachine>(&mut self) -> (&LogState, &mut M) {
+        let found = self.earlier.iter_mut().find_map(|it| it.downcast_mut());
+        let machine = found.unwrap_or_else(|| panic!("the command needs {}", M::NAME));
+        (self.log, machine)
     }
 
     /// The encoded entry.

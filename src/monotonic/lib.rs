@@ -5,7 +5,7 @@
 
 use immutable_chunkmap::map::Map;
 use serde::{Deserialize, Serialize};
-use synod_log::{Context, FeatureLevel, OperationId, StateMachine};
+use synod_log::{Context, FeatureLevel, LogState, OperationId, StateMachine};
 use synod_proof::{
     CounterAction, CounterOperation, CounterOutcome, CounterRequest, CounterState, Operation,
 };
@@ -155,14 +155,37 @@ impl NamedCounters {
         }
     }
 
+    /// Runs a request, whose operation the caller must record. `write` is called if and only if the counter is about to
+    /// change. If it returns `false`, the counter stays, and the outcome is `QuotaExceeded`.
+    #[doc(hidden)]
+    pub fn execute_if(
+        &mut self,
+        log: &LogState,
+        request: CounterRequest,
+        write: impl FnOnce() -> bool,
+    ) -> CounterOperation {
+        let epoch = Epoch {
+            cold_starts: log.cold_starts,
+            recovery_term: log.recovery_term(),
+        };
+        self.execute(log.level, epoch, request, write)
+    }
+
     fn execute(
         &mut self,
         level: FeatureLevel,
         epoch: Epoch,
         request: CounterRequest,
+        write: impl FnOnce() -> bool,
     ) -> CounterOperation {
         let request_hash = request.hash();
-        let (outcome, state) = match self.decide(level, epoch, &request, request_hash) {
+        let decided = self.decide(level, epoch, &request, request_hash);
+        let written = |value| {
+            write()
+                .then_some(value)
+                .ok_or(CounterOutcome::QuotaExceeded)
+        };
+        let (outcome, state) = match decided.and_then(written) {
             Ok(value) => {
                 let counter = Counter::new(value, epoch, &request, request_hash);
                 let state = counter.state();
@@ -195,11 +218,7 @@ impl StateMachine for NamedCounters {
     type Snapshot = Self;
 
     fn apply(&mut self, context: &mut Context, request: CounterRequest) -> OperationId {
-        let epoch = Epoch {
-            cold_starts: context.log().cold_starts,
-            recovery_term: context.log().recovery_term(),
-        };
-        let operation = self.execute(context.log().level, epoch, request);
+        let operation = self.execute_if(context.log(), request, || true);
         context.record(&Operation::Counter(operation))
     }
 

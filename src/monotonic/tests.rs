@@ -53,14 +53,14 @@ impl NamedCounters {
     }
 
     fn run(&mut self, request: CounterRequest) -> (CounterOutcome, u64) {
-        let operation = self.execute(LEVEL, Epoch::default(), request);
+        let operation = self.execute(LEVEL, Epoch::default(), request, || true);
         (operation.outcome, operation.state.value)
     }
 
     #[track_caller]
     fn unchanged(&mut self, epoch: Epoch, request: CounterRequest) -> (CounterOutcome, u64) {
         let before = self.encode();
-        let operation = self.execute(LEVEL, epoch, request.clone());
+        let operation = self.execute(LEVEL, epoch, request.clone(), || true);
         assert!(operation.answers(&request) && self.encode() == before);
         (operation.outcome, operation.state.value)
     }
@@ -86,7 +86,7 @@ fn a_counter_advances_only_from_its_current_value_and_digest() {
     }
     assert_eq!(counters.run(expecting(1)), (OK, 2));
     assert_eq!(counters.unchanged(epoch, read()), (OK, 2));
-    let state = counters.execute(LEVEL, epoch, read()).state;
+    let state = counters.execute(LEVEL, epoch, read(), || true).state;
     assert_eq!((state.digest, state.note), (Hash([2; 32]), vec![2]));
 }
 
@@ -133,7 +133,7 @@ fn a_write_cannot_hide_a_loss_that_it_does_not_accept() {
     for write in [new(), advance(1, 2)] {
         assert_eq!(
             counters
-                .execute(LEVEL, RECOVERED, accepting(write, 7, Some(2)))
+                .execute(LEVEL, RECOVERED, accepting(write, 7, Some(2)), || true)
                 .outcome,
             OK
         );
@@ -153,7 +153,9 @@ fn after_a_recovery_an_advance_must_accept_that_recovery() {
     // Neither a read nor a retry hides the recovery from later requests.
     assert_eq!(counters.unchanged(RECOVERED, read()), (OK, 1));
     assert_eq!(counters.unchanged(RECOVERED, advance(0, 1)), (OK, 1));
-    let state = counters.execute(LEVEL, RECOVERED, accepting(7)).state;
+    let state = counters
+        .execute(LEVEL, RECOVERED, accepting(7), || true)
+        .state;
     assert_eq!(
         (state.value, state.cold_starts, state.recovery_term),
         (2, 2, Term(7))
@@ -162,7 +164,9 @@ fn after_a_recovery_an_advance_must_accept_that_recovery() {
         cold_starts: 3,
         ..RECOVERED
     };
-    let state = counters.execute(LEVEL, cold_start, advance(2, 3)).state;
+    let state = counters
+        .execute(LEVEL, cold_start, advance(2, 3), || true)
+        .state;
     assert_eq!((state.value, state.cold_starts), (3, 3));
 }
 
@@ -255,7 +259,8 @@ fn invalid_requests_stay_out_of_the_log() {
 
 #[test]
 fn an_answer_fits_no_other_request() {
-    let operation = NamedCounters::advanced().execute(LEVEL, Epoch::default(), advance(9, 2));
+    let operation =
+        NamedCounters::advanced().execute(LEVEL, Epoch::default(), advance(9, 2), || true);
     assert!(operation.answers(&advance(9, 2)));
     let changes: [fn(&mut CounterRequest); 10] = [
         |it| it.app = None,
@@ -283,7 +288,7 @@ fn markers_have_their_own_quota_from_level_3() {
         let mut counters = NamedCounters::default();
         for number in 0..=APP_COUNTERS_MAX {
             for name in [number.to_string(), format!("~mac.{number}")] {
-                counters.execute(level, Epoch::default(), create(APP, &name));
+                counters.execute(level, Epoch::default(), create(APP, &name), || true);
             }
         }
         assert_eq!(NamedCounters::restore(counters).unwrap().len, len);

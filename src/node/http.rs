@@ -4,6 +4,7 @@
 //!
 //! - `backend`: the [`Backend`] trait, through which handlers read and change a node.
 //! - `request`: parsing of queries, bodies and headers.
+//! - `volumes`: the memory and the caches that the routes of volumes share.
 //! - `node`: [`NodeBackend`], which holds the parts of a running node.
 //! - `etcd_node`: what the etcd API needs to know about the node.
 //! - `replicated`: [`Replicated`], through which a handler uses a state machine.
@@ -20,6 +21,7 @@ mod request;
 mod routes;
 mod server;
 mod table;
+mod volumes;
 
 #[doc(hidden)]
 pub use crate::compat::http::*;

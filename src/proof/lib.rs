@@ -12,6 +12,8 @@ mod operation;
 mod signed_read;
 #[cfg(test)]
 mod tests;
+#[doc(hidden)]
+pub mod volume;
 
 pub use checkpoint::{Checkpoint, ProofError, Signature, SignedCheckpoint, VOTERS_MAX, Voter};
 pub use contradiction::{Contradiction, Statement};

@@ -2,6 +2,7 @@
 //! The leader also sends anchors. `synod_cluster` has the rule for cold starts.
 
 mod horizon;
+mod requests;
 mod schedule;
 mod sender;
 mod verifier;
@@ -10,6 +11,7 @@ use crate::host::{AnchorState, Anchored, Contracts, Host};
 use crate::settings::AnchorSettings;
 use futures_util::FutureExt;
 use horizon::{Horizon, Sighting};
+use requests::Requests;
 use schedule::{Attempt, Facts, Position, Schedule};
 use sender::Sender;
 use std::sync::Arc;
@@ -29,6 +31,8 @@ pub const LAST_ANCHOR_TIMEOUT: Duration = Duration::from_secs(5);
 const NEEDS_UPGRADE: &str = "anchors need feature level 2. Run `synod upgrade`";
 const SAVES_GAS: &str =
     "the leader keeps its last ether for renewals and restarts (--anchor-reserve). Fund its wallet";
+const REQUEST_WAITS: &str = "an application waits for an anchor, but requested anchors are too frequent, or gas is low. \
+    Check the leader's wallet and --gas-budget";
 /// Why writes are paused by a conflict. Clients read this.
 pub const CONFLICT: &str = "the log does not contain the anchor that is on chain. See /status";
 const OVERDUE: &str = "the anchor is overdue. They resume when an anchor is mined; retry later";
@@ -52,6 +56,9 @@ pub(crate) struct Anchors {
     verifier: Verifier,
     horizon: Horizon,
     schedule: Schedule,
+    requests: Requests,
+    /// Whether only a request has caused the last attempt.
+    is_requested: bool,
     /// At most one attempt, with its error.
     sending: Option<Task<(Attempt, Option<String>)>>,
     /// Why this node's last attempt failed.
@@ -91,6 +98,8 @@ impl Anchors {
             verifier: Verifier::default(),
             horizon: Horizon::new(options.final_after_s),
             schedule: Schedule::new(options.interval_ms, options.overdue_ms),
+            requests: Requests::new(options.request_interval_ms),
+            is_requested: false,
             sending: None,
             error: None,
             facts: Facts::default(),
@@ -217,6 +226,28 @@ impl Anchors {
         self.schedule.observe(now, self.facts);
     }
 
+    fn collect_attempt(&mut self, now: u64, host: &mut dyn Host) {
+        let finished = |task: &mut Task<_>| coop::unconstrained(&mut task.0).now_or_never();
+        let Some(ended) = self.sending.as_mut().and_then(finished) else {
+            return;
+        };
+        self.sending = None;
+        let (attempt, error) = ended.unwrap_or_else(|why| (Attempt::Failed, Some(why.to_string())));
+        match (attempt, &error) {
+            (Attempt::Unsigned, Some(why)) => tracing::debug!("cannot anchor the log yet: {why}"),
+            (_, Some(why)) => tracing::warn!("cannot anchor the log: {why}"),
+            (_, None) => {}
+        }
+        if attempt != Attempt::Unsigned {
+            host.read_chain();
+        }
+        if attempt == Attempt::Mined && self.is_requested {
+            self.requests.charge(now);
+        }
+        self.schedule.attempted(now, attempt);
+        self.error = error;
+    }
+
     fn send_if_due(
         &mut self,
         now: u64,
@@ -225,43 +256,51 @@ impl Anchors {
         check: AnchorCheck,
         host: &mut dyn Host,
     ) {
-        let finished = |task: &mut Task<_>| coop::unconstrained(&mut task.0).now_or_never();
-        if let Some(ended) = self.sending.as_mut().and_then(finished) {
-            self.sending = None;
-            let (attempt, error) =
-                ended.unwrap_or_else(|why| (Attempt::Failed, Some(why.to_string())));
-            match (attempt, &error) {
-                (Attempt::Unsigned, Some(why)) => {
-                    tracing::debug!("cannot anchor the log yet: {why}")
-                }
-                (_, Some(why)) => tracing::warn!("cannot anchor the log: {why}"),
-                (_, None) => {}
-            }
-            if attempt != Attempt::Unsigned {
-                host.read_chain();
-            }
-            self.schedule.attempted(now, attempt);
-            self.error = error;
+        self.collect_attempt(now, host);
+        self.error
+            .take_if(|why| why == SAVES_GAS || why == REQUEST_WAITS);
+        let Facts {
+            anchored, applied, ..
+        } = self.facts;
+        let requested = Position {
+            size: host.anchor_request().min(applied.size),
+            ..applied
+        };
+        let is_wanted = requested.size > 0 && requested > anchored;
+        if is_wanted && !leads && self.requests.should_read(now, anchored.size) {
+            host.read_chain();
         }
-        self.error.take_if(|why| why == SAVES_GAS);
-        if !leads || self.facts.applied <= self.facts.anchored {
+        if !leads || applied <= anchored {
             self.error = None;
         } else if self.sender.log.feature_level() < FeatureLevel::V2 {
             self.error = Some(NEEDS_UPGRADE.to_owned());
         } else if !self.schedule.is_urgent() && host.saves_gas() {
             self.error = Some(SAVES_GAS.to_owned());
-        } else if may_replace(check) && self.sending.is_none() && self.schedule.is_due(now) {
-            let (sender, view, size) = (self.sender.clone(), view.clone(), self.facts.applied.size);
-            self.sending = Some(Task(runtime::spawn(async move {
-                match sender.sign(&view, size, SIGN_TIMEOUT).await {
-                    Err(why) => (Attempt::Unsigned, Some(why)),
-                    Ok(signed) => match sender.send(signed).await {
-                        Ok(()) => (Attempt::Mined, None),
-                        Err(why) => (Attempt::Failed, Some(why)),
-                    },
+        } else if may_replace(check) && self.sending.is_none() {
+            self.is_requested = !self.schedule.is_due(now);
+            if !self.is_requested {
+                self.send(view);
+            } else if is_wanted && self.schedule.is_ready(now) {
+                match self.requests.allows(now) && host.affords_requested_anchor() {
+                    true => self.send(view),
+                    false => _ = self.error.get_or_insert_with(|| REQUEST_WAITS.to_owned()),
                 }
-            })));
+            }
         }
+    }
+
+    fn send(&mut self, view: &ChainView) {
+        self.schedule.begin();
+        let (sender, view, size) = (self.sender.clone(), view.clone(), self.facts.applied.size);
+        self.sending = Some(Task(runtime::spawn(async move {
+            match sender.sign(&view, size, SIGN_TIMEOUT).await {
+                Err(why) => (Attempt::Unsigned, Some(why)),
+                Ok(signed) => match sender.send(signed).await {
+                    Ok(()) => (Attempt::Mined, None),
+                    Err(why) => (Attempt::Failed, Some(why)),
+                },
+            }
+        })));
     }
 
     /// Every node sets the pause, so that a new leader has it from its first write on.

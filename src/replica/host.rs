@@ -20,6 +20,10 @@ pub trait Host: Send + Sync {
     fn saves_gas(&self) -> bool {
         false
     }
+    /// The highest log index for which an application has requested an anchor, or 0.
+    fn anchor_request(&self) -> u64;
+    /// Whether the wallet can pay for a requested anchor, and still for routine anchors and elections.
+    fn affords_requested_anchor(&self) -> bool;
 
     /// Allows links to the view's members, and to former members that are still among the log's `replicas`.
     fn follow_peers(&mut self, view: &ChainView, replicas: &[Token]);

@@ -24,6 +24,8 @@ pub struct Settings {
 pub struct AnchorSettings {
     /// The time between two anchors of a log that grows.
     pub interval_ms: u64,
+    /// The time between two requested anchors, after a burst.
+    pub request_interval_ms: u64,
     /// An entry that stays unanchored for this long makes the anchor overdue.
     pub overdue_ms: u64,
     /// Whether writes are refused while the anchor is overdue.

@@ -84,6 +84,10 @@ deployed("users sign in to a deployed cluster, and root sees the users and backu
     "rootrooteverything",
   ]);
   await expect(page.locator("#backups tr").first()).toContainText("up to entry");
+  await expect(page.locator("#published")).toBeHidden();
+  const volume = { app: "0x01", name: "data", holder: MARKUP, standbys: ["b"], size_bytes: 0, last_snapshot: null };
+  await page.route("**/volumes", route => route.fulfill({ json: { volumes: [volume] } }));
+  await expect(page.locator("#volumes td")).toHaveText(["dataapp 0x01", MARKUP, "b", /^0/, "none"]);
   await capture(page, "admin");
   const stored = () => JSON.stringify([localStorage.length, sessionStorage.length, document.cookie, location.search]);
   expect(await page.evaluate(stored)).toBe('[0,0,"",""]');

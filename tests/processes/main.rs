@@ -52,6 +52,7 @@ mod trades;
 mod up;
 mod upgrade;
 mod verify_command;
+mod volumes;
 
 use support::client;
 use synod_testing::rpc::{self as lying_rpc, keccak};

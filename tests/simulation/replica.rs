@@ -214,6 +214,7 @@ fn controller_settings() -> synod_replica::Settings {
         rollback_tolerance: config.tolerance,
         anchors: config.anchor_interval_ms.map(|interval_ms| AnchorSettings {
             interval_ms,
+            request_interval_ms: 900_000,
             overdue_ms: 2 * interval_ms,
             pause: config.anchor_pause,
             final_after_s: 2,

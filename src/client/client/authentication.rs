@@ -10,7 +10,7 @@ use crate::keys::Keys;
 use crate::mac::{self, Scope, Trailer};
 use std::sync::PoisonError;
 use synod_agent::KeyEpoch;
-use synod_proof::{CounterAction, CounterOutcome, CounterRequest};
+use synod_proof::{CounterAction, CounterOutcome, CounterRequest, CounterState};
 use synod_wire::Term;
 
 fn refusal(counter: &Counter, reason: &str) -> Error {
@@ -34,7 +34,7 @@ impl Client {
         }
     }
 
-    pub(super) async fn add_mac(
+    pub(crate) async fn add_mac(
         &self,
         write: &mut CounterRequest,
         last: Option<&Counter>,
@@ -101,6 +101,24 @@ impl Client {
         counter.note.truncate(counter.note.len() - mac::TRAILER_LEN);
         (counter.key_epoch, counter.tolerated) = (Some(epoch), answer.tolerated);
         Ok(())
+    }
+
+    /// A counter's note without its MAC, and whether that MAC is right. No marker can excuse a missing one.
+    pub(crate) async fn open_note(
+        &self,
+        name: &str,
+        state: &CounterState,
+    ) -> Result<(Vec<u8>, bool), Error> {
+        let Some((keys, trailer)) = self.mac_keys().zip(Trailer::parse(&state.note)) else {
+            return Ok((state.note.clone(), false));
+        };
+        let is_authentic = match keys.mac(trailer.epoch).await {
+            Ok(key) => self.scope(name).verify(key.expose(), state),
+            Err(why) if why.is_transient() => return Err(why),
+            Err(_) => false,
+        };
+        let note = &state.note[..state.note.len() - mac::TRAILER_LEN];
+        Ok((note.to_vec(), is_authentic))
     }
 
     /// The marker is read after the counter. If it is absent, no write with a MAC was acknowledged before that answer.

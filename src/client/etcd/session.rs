@@ -1,4 +1,4 @@
-//! Chooses the node that gets the etcd requests.
+//! Chooses the node that gets the etcd requests, or those of a volume.
 //!
 //! Evidence alone does not show that a node is still a member. So the node must first read a counter with a new nonce.
 //! A majority's signatures on that answer prove that it is a voter, that it reaches a quorum, and that it puts this
@@ -13,7 +13,9 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 use synod_proof::{CounterRequest, ProvenOperation};
+use synod_wire::Token;
 use tokio::sync::{Mutex, watch};
+use tokio::task::JoinSet;
 use tokio::time::{Instant, timeout};
 
 /// It is only read, and need not exist.
@@ -22,16 +24,16 @@ const PROBE_COUNTER: &str = "synod.probe";
 const PROOF_LIFETIME: Duration = Duration::from_secs(300);
 const HEALTH_TIMEOUT: Duration = Duration::from_secs(5);
 
-pub(super) struct Session {
+pub(crate) struct Session {
     pub channel: Arc<Channel>,
-    node: Arc<Node>,
+    pub node: Arc<Node>,
     proved_at: Instant,
     is_suspect: AtomicBool,
 }
 
 impl Session {
     /// Makes the next request try the other nodes first.
-    pub(super) fn suspect(&self) {
+    pub(crate) fn suspect(&self) {
         self.is_suspect.store(true, Ordering::Relaxed);
     }
 
@@ -40,14 +42,14 @@ impl Session {
     }
 }
 
-pub(super) struct Sessions {
+pub(crate) struct Sessions {
     client: Client,
     latest: watch::Sender<Option<Arc<Session>>>,
     choosing: Mutex<()>,
 }
 
 impl Sessions {
-    pub(super) fn new(client: Client) -> Self {
+    pub(crate) fn new(client: Client) -> Self {
         Self {
             client,
             latest: watch::Sender::new(None),
@@ -55,15 +57,15 @@ impl Sessions {
         }
     }
 
-    pub(super) fn timeout(&self) -> Duration {
+    pub(crate) fn timeout(&self) -> Duration {
         self.client.parts().0.timeout
     }
 
-    pub(super) fn latest(&self) -> Option<Arc<Session>> {
+    pub(crate) fn latest(&self) -> Option<Arc<Session>> {
         self.latest.borrow().clone()
     }
 
-    pub(super) async fn current(&self) -> Result<Arc<Session>, Error> {
+    pub(crate) async fn current(&self) -> Result<Arc<Session>, Error> {
         let usable = || {
             self.latest()
                 .filter(|it| it.works() && it.proved_at.elapsed() < PROOF_LIFETIME)
@@ -89,7 +91,7 @@ impl Sessions {
     }
 
     /// A healthy node gets a new probe only when its proof is old, which also moves streams off a removed node.
-    pub(super) async fn check(&self) -> Result<Arc<Session>, Error> {
+    pub(crate) async fn check(&self) -> Result<Arc<Session>, Error> {
         if let Some(session) = self.latest().filter(|it| it.works()) {
             let health =
                 session
@@ -107,8 +109,29 @@ impl Sessions {
         self.current().await
     }
 
+    /// Continues on this node, if one of the known addresses is its own. A silent address delays no other.
+    pub(crate) async fn move_to(self: Arc<Self>, token: Token) {
+        let mut attempts = JoinSet::new();
+        for node in self.client.parts().1.nodes() {
+            let sessions = Arc::clone(&self);
+            attempts.spawn(async move {
+                let channel = sessions.client.parts().1.channel(&node).await.ok()?;
+                match channel.token() == token {
+                    true => sessions.probe(node).await.ok(),
+                    false => None,
+                }
+            });
+        }
+        while let Some(attempt) = attempts.join_next().await {
+            if let Ok(Some(session)) = attempt {
+                self.latest.send_replace(Some(Arc::new(session)));
+                return;
+            }
+        }
+    }
+
     /// Ends when another connection has replaced this session's.
-    pub(super) fn left(&self, session: &Session) -> impl Future<Output = ()> + Send + use<> {
+    pub(crate) fn left(&self, session: &Session) -> impl Future<Output = ()> + Send + use<> {
         let (mut latest, channel) = (self.latest.subscribe(), Arc::clone(&session.channel));
         async move {
             let is_other = |it: &Option<Arc<Session>>| {

@@ -3,6 +3,8 @@
 //! Every node can derive the key of the cluster's CA, so a certificate does not identify one. The connection's TLS key
 //! must be the one in evidence that meets the policy. Nothing but the request for that evidence is sent before.
 
+mod upload;
+
 use super::allowed_hashes::AllowedHashes;
 use super::follower::Follower;
 use super::{CONNECT_TIMEOUT, cause, printable, problem};
@@ -85,6 +87,7 @@ pub(crate) struct Channel {
     peer: (Token, SessionPublic),
     dialer: Arc<Dialer>,
     renewal: JoinHandle<()>,
+    idle: upload::Idle,
 }
 
 /// A connection whose peer may not be verified yet.
@@ -116,11 +119,16 @@ impl Channel {
             peer,
             dialer: Arc::clone(dialer),
             renewal,
+            idle: upload::Idle::default(),
         })
     }
 
     pub(crate) fn url(&self) -> &str {
         &self.link.url
+    }
+
+    pub(crate) fn token(&self) -> Token {
+        self.peer.0
     }
 
     pub(crate) fn is_open(&self) -> bool {
@@ -165,18 +173,7 @@ impl Drop for Channel {
 impl Link {
     /// Also returns a handle that can close the socket.
     async fn dial(url: &str, tls: &TlsConnector) -> Result<(Self, std::net::TcpStream), BoxError> {
-        let parsed = Url::parse(url)?;
-        let host = parsed
-            .host_str()
-            .unwrap_or_default()
-            .trim_matches(['[', ']']);
-        let stream = TcpStream::connect((host, parsed.port().unwrap_or(443))).await?;
-        stream.set_nodelay(true)?;
-        let socket = stream.into_std()?;
-        let stream = TcpStream::from_std(socket.try_clone()?)?;
-        let stream = tls
-            .connect(ServerName::try_from(host.to_owned())?, stream)
-            .await?;
+        let (stream, socket) = connect(url, tls, b"h2").await?;
         let tls_spki = key_hash(&stream).ok_or("the server has no valid certificate")?;
         let (sender, connection) = Builder::new(TokioExecutor::new())
             .timer(TokioTimer::new())
@@ -289,6 +286,28 @@ impl Link {
             }
         }
     }
+}
+
+/// Also returns a handle that can close the socket.
+async fn connect(
+    url: &str,
+    tls: &TlsConnector,
+    protocol: &[u8],
+) -> Result<(TlsStream<TcpStream>, std::net::TcpStream), BoxError> {
+    let parsed = Url::parse(url)?;
+    let host = parsed
+        .host_str()
+        .unwrap_or_default()
+        .trim_matches(['[', ']']);
+    let stream = TcpStream::connect((host, parsed.port().unwrap_or(443))).await?;
+    stream.set_nodelay(true)?;
+    let socket = stream.into_std()?;
+    let stream = TcpStream::from_std(socket.try_clone()?)?;
+    let stream = tls
+        .with_alpn(vec![protocol.to_vec()])
+        .connect(ServerName::try_from(host.to_owned())?, stream)
+        .await?;
+    Ok((stream, socket))
 }
 
 fn key_hash(stream: &TlsStream<TcpStream>) -> Option<[u8; 32]> {

@@ -36,7 +36,6 @@ impl Connector {
             .no_proxy()
             .redirect(reqwest::redirect::Policy::none())
             .connect_timeout(CONNECT_TIMEOUT);
-        tls.alpn_protocols = vec![b"h2".to_vec()];
         // Each connection proves its key again.
         tls.resumption = rustls::client::Resumption::disabled();
         Ok(Self {

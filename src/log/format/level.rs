@@ -23,7 +23,7 @@ impl FeatureLevel {
     pub const V2: Self = Self(NonZeroU8::MIN.saturating_add(1));
     /// Keep-alives outside the log, compaction on demand, and revisions that never repeat.
     pub const V3: Self = Self(NonZeroU8::MIN.saturating_add(2));
-    /// Quotas that the owner changes in the log.
+    /// Quotas that the owner changes in the log, and objects beside named counters.
     #[doc(hidden)]
     pub const V4: Self = Self(NonZeroU8::MIN.saturating_add(3));
     /// The highest level that this build supports.

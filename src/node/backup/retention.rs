@@ -1,6 +1,6 @@
 //! Which stored backups the current log continues, and which of those are no longer needed. It does no I/O.
 
-use super::catalog::{Stored, short_id};
+use super::catalog::{LISTED_MAX, Stored, short_id};
 use std::collections::BTreeSet;
 use synod_log::LogState;
 
@@ -8,6 +8,8 @@ use synod_log::LogState;
 const CONSECUTIVE_TERMS: usize = 256;
 /// A backup that is dated further ahead was taken with a wrong clock, and must not postpone the next.
 const CLOCK_SKEW_MAX_S: u64 = 60;
+/// A listing may lack the backups that were begun this long before it.
+const UNLISTED_MAX_S: u64 = 30;
 const DAY_S: u64 = 86_400;
 
 /// A log since its last recovery.
@@ -45,6 +47,13 @@ impl History {
         all.iter()
             .copied()
             .find(|it| self.continues(it) && is_past(it))
+    }
+
+    /// Whether a listing that began at `listed_s` has every backup but those of the last moments. A backup is listed only
+    /// once its upload has ended, which can take hours, and an upload can be under way whenever a backup is due.
+    pub(crate) fn is_complete(&self, all: &[Stored], listed_s: u64, interval_s: u64) -> bool {
+        let is_recent = |last: Stored| listed_s <= last.time_s + interval_s + UNLISTED_MAX_S;
+        all.len() < LISTED_MAX && self.last(all, listed_s).is_some_and(is_recent)
     }
 
     /// What may be deleted now that `verified` has been read back. The newest `keep` backups stay, and the last one of
@@ -131,6 +140,21 @@ mod tests {
 
     fn indexes(all: &[Stored]) -> Vec<u64> {
         all.iter().map(|it| it.index).collect()
+    }
+
+    #[test]
+    fn a_listing_is_incomplete_while_a_backup_may_be_uploading() {
+        let (history, interval_s) = (history(&[(1, 1)], None), 3_600);
+        let last = Stored {
+            term: 1,
+            index: 5,
+            time_s: 1_000,
+            log: short_id(LOG),
+            size_bytes: 0,
+        };
+        let is_complete = |all: &[Stored], at| history.is_complete(all, at, interval_s);
+        assert!(is_complete(&[last], 4_630) && !is_complete(&[last], 4_631));
+        assert!(!is_complete(&[], 1_000) && !is_complete(&[Stored { log: 0, ..last }], 1_000));
     }
 
     #[test]

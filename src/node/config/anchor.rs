@@ -10,6 +10,9 @@ const INTERVAL_MIN_MS: u64 = 1_000;
 const INTERVAL_MAX_MS: u64 = 86_400_000;
 /// The time for a real chain to mine an anchor, and for an idle node to read it.
 const CHAIN_DELAY_MS: u64 = 180_000;
+/// After a burst, applications get one anchor in this time. Gas on a development chain is free.
+const REQUEST_INTERVAL_MS: u64 = 900_000;
+const REQUEST_INTERVAL_IN_DEVELOPMENT_MS: u64 = 1_000;
 /// A reorganisation is not expected to remove an anchor of this age.
 const FINAL_AFTER_S: u64 = 3_600;
 
@@ -18,6 +21,7 @@ const FINAL_AFTER_S: u64 = 3_600;
 pub(crate) struct AnchorOptions {
     pub contract: Address,
     pub interval_ms: u64,
+    pub request_interval_ms: u64,
     /// An entry that stays unanchored for this long makes the anchor overdue.
     pub overdue_ms: u64,
     /// Whether writes are refused while the anchor is overdue.
@@ -59,13 +63,14 @@ impl Resolver<'_> {
             self.reject("--anchor-reserve", problem, "remove one of the two");
         }
         let interval_ms = interval_ms.unwrap_or(INTERVAL_DEFAULT_MS);
-        let delay_ms = match chain_id {
-            Some(DEVELOPMENT_CHAIN) => 0,
-            _ => CHAIN_DELAY_MS,
+        let (delay_ms, request_interval_ms) = match chain_id {
+            Some(DEVELOPMENT_CHAIN) => (0, REQUEST_INTERVAL_IN_DEVELOPMENT_MS),
+            _ => (CHAIN_DELAY_MS, REQUEST_INTERVAL_MS),
         };
         Some(AnchorOptions {
             contract: contract?,
             interval_ms,
+            request_interval_ms,
             overdue_ms: 2 * interval_ms + delay_ms,
             pause,
             reserve,

@@ -1,9 +1,10 @@
-// The Admin view: the users of the key-value store, and the scheduled backups. It polls while it is visible.
+// The Admin view: the users of the key-value store, the scheduled backups and the published volumes. It polls while it
+// is visible.
 
 import { ApiError, at, forEachLimited, get, post, repeat } from "./api.js";
 import { keyText, utf8 } from "./bytes.js";
 import { byId, html, report, show } from "./dom.js";
-import { age, capital, number, plural, size } from "./format.js";
+import { age, capital, number, plural, shortHex, size } from "./format.js";
 import { ROWS_MAX, changed, state } from "./state.js";
 import { after } from "./tree.js";
 
@@ -26,6 +27,15 @@ import { after } from "./tree.js";
  * @property {boolean} overdue
  * @property {string | null} error
  */
+/**
+ * @typedef {object} Volume
+ * @property {string} app
+ * @property {string} name
+ * @property {string} holder
+ * @property {string[]} standbys
+ * @property {number} size_bytes
+ * @property {number | null} last_snapshot
+ */
 
 const POLL_MS = 2000;
 const TEXT_BYTES_MAX = 120;
@@ -35,6 +45,7 @@ const VERBS = { READ: "read", WRITE: "write", READWRITE: "read and write" };
 
 let users = /** @type {Users | ApiError | null} */ (null);
 let schedule = /** @type {Schedule | ApiError | null} */ (null);
+let published = /** @type {{ volumes: Volume[] } | ApiError | null} */ (null);
 
 /** @param {string} method @param {object} body */
 const auth = (method, body = {}) => post(at(state.home, `/v3/auth/${method}`), body);
@@ -71,6 +82,7 @@ export function init() {
   const wakers = [
     async () => (users = await readUsers().catch(failure)),
     async () => (schedule = await get(at(state.home, "/backups")).catch(failure)),
+    async () => (published = await get(at(state.home, "/volumes")).catch(failure)),
   ].map(read => repeat(POLL_MS, whileVisible(read)));
   addEventListener("hashchange", () => setTimeout(() => wakers.forEach(wake => wake())));
 }
@@ -152,7 +164,26 @@ function renderBackups() {
   show("backups", ...recent.map(backupRow));
 }
 
+/** @param {Volume} volume */
+const volumeRow = ({ app, name, holder, standbys, size_bytes: bytes, last_snapshot: snapshot }) =>
+  html(
+    "tr",
+    { "data-key": `${app}/${name}` },
+    html("td", {}, code(utf8(name)), html("small", { title: app }, `app ${shortHex(app)}`)),
+    html("td", {}, holder ? code(utf8(holder)) : "none"),
+    html("td", {}, standbys.length ? html("ul", {}, ...standbys.map(it => html("li", {}, code(utf8(it))))) : "none"),
+    html("td", {}, size(bytes)),
+    html("td", {}, snapshot === null ? "none" : `${age(Date.now() / 1000 - snapshot)} ago`),
+  );
+
+function renderVolumes() {
+  const volumes = !published || published instanceof ApiError ? [] : published.volumes;
+  byId("published").hidden = volumes.length === 0;
+  show("volumes", ...volumes.slice(0, ROWS_MAX).map(volumeRow));
+}
+
 export function render() {
   renderUsers();
   renderBackups();
+  renderVolumes();
 }

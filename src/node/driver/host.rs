@@ -13,7 +13,8 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use synod_api::types::AnchorStatus;
 use synod_chain::Wallet;
-use synod_cluster::Identity;
+use synod_cluster::{AnchorCheck, Identity};
+use synod_kv::Namespaces;
 use synod_log::Log;
 use synod_replica::{
     AnchorSettings, AnchorState, Anchored, Concern, Controller, Host, Parts, Settings, Warning,
@@ -34,6 +35,7 @@ pub(super) fn controller(
         rollback_tolerance: setup.rollback_tolerance,
         anchors: setup.anchor.map(|options| AnchorSettings {
             interval_ms: options.interval_ms,
+            request_interval_ms: options.request_interval_ms,
             overdue_ms: options.overdue_ms,
             pause: options.pause,
             final_after_s: options.final_after_s,
@@ -48,6 +50,7 @@ pub(super) fn controller(
             directory: Arc::clone(&setup.sockets.directory),
             anchor: setup.anchor,
             alerts: Alerts::default(),
+            log: Log::clone(&setup.log),
             wallet: Arc::clone(wallet),
         }),
         contracts: Arc::new(OnChain {
@@ -68,6 +71,7 @@ struct NodeHost {
     directory: Arc<PeerDirectory>,
     anchor: Option<AnchorOptions>,
     alerts: Alerts,
+    log: Log,
     wallet: Arc<Wallet>,
 }
 
@@ -105,6 +109,19 @@ impl Host for NodeHost {
             && status
                 .look(|it| it.gas)
                 .is_some_and(|gas| status.is_gas_low(&gas))
+    }
+
+    fn anchor_request(&self) -> u64 {
+        self.log
+            .with_state(|it| it.get::<Namespaces>().anchor_request())
+    }
+
+    fn affords_requested_anchor(&self) -> bool {
+        // Elections have one half of the budget to themselves, and routine anchors a further quarter.
+        let kept_wei = self.cx.config.gas_budget_wei / 4 * 3;
+        let (status, left_wei) = (&self.cx.status, self.wallet.left_today());
+        let gas = status.look(|it| it.gas);
+        left_wei.is_none_or(|it| it > kept_wei) && gas.is_some_and(|it| !status.is_gas_low(&it))
     }
 
     fn follow_peers(&mut self, view: &ChainView, replicas: &[Token]) {
@@ -165,6 +182,11 @@ impl Host for NodeHost {
         let Some(options) = self.anchor else { return };
         self.alerts.warn_if_unproven(&self.cx, now, state.check);
         let (mut status, anchor) = (AnchorStatus::default(), state.anchor);
+        let checked = anchor.filter(|_| state.check == AnchorCheck::Passed);
+        let (term, size) = checked
+            .map(|it| (it.recovery_term, it.size))
+            .unwrap_or_default();
+        self.cx.metrics.show_checked_anchor(term, size);
         status.contract = options.contract.to_string();
         status.interval_s = options.interval_ms / 1_000;
         status.size = anchor.map_or(0, |anchor| anchor.size);

@@ -6,6 +6,7 @@ use crate::backup::Backups;
 use crate::config::{Config, advertised};
 use crate::driver::commands::CommandQueue;
 use crate::http::backend::Shared;
+use crate::http::volumes::Volumes;
 use crate::identity::adoption::Adoption;
 use crate::identity::attester::Attester;
 use crate::identity::session::CurrentSession;
@@ -71,6 +72,7 @@ pub struct NodeBackend {
     /// Set if the policy follows the contract.
     pub(crate) allowed_hashes: OnceLock<Arc<AllowedHashes>>,
     pub(crate) backups: OnceLock<Arc<Backups>>,
+    pub(crate) volumes: Volumes,
     pub(super) events: Arc<Events>,
     pub(super) etcd: OnceLock<Etcd>,
     /// The cluster's CA in PEM format.
@@ -104,6 +106,7 @@ impl NodeBackend {
             registered: OnceLock::new(),
             allowed_hashes: OnceLock::new(),
             backups: OnceLock::new(),
+            volumes: Volumes::default(),
             events: Arc::default(),
             etcd: OnceLock::new(),
             ca: Mutex::default(),

@@ -34,6 +34,7 @@ mod status;
 mod trades;
 pub(super) mod upgrade;
 mod viewer;
+mod volumes;
 
 #[cfg(test)]
 use {
@@ -141,6 +142,18 @@ pub(super) fn all() -> Vec<Route> {
             => "Create a named counter with the value 0", signed_answer(&[403, 409, 412]).body(parts::counter_create());
         POST "/counters/{name}" Namespaced named_counters::advance => "Advance a named counter from an expected value",
             signed_answer(&[404, 409, 412]).body(parts::counter_advance());
+        GET "/volumes" Protected + Root volumes::published
+            => "List the volumes that applications have published", object();
+        POST "/volumes/commit" App volumes::commit
+            => "Write a named counter and its objects atomically (apps only, binary body)", object().errors(VOLUME);
+        POST "/volumes/list" App volumes::list
+            => "List a counter's objects (apps only, binary body)", text("application/octet-stream").errors(VOLUME);
+        POST "/volumes/get" App volumes::get
+            => "Get a counter's objects (apps only, binary body)", text("application/octet-stream").errors(VOLUME);
+        POST "/volumes/anchor" App volumes::anchor::cover, &["index"]
+            => "Get the anchored size, and request an anchor for a log index (apps only)", nullable("object").errors(VOLUME);
+        GET "/volumes/backups" App volumes::backups::ages
+            => "Get the ages of the retained backups (apps only)", nullable("array").errors(VOLUME);
         GET "/clock" Protected ledger::clock, READ => "Get the node's vector clock", replicated::<ClockView>();
         GET "/proofs" Protected ledger::proofs, &["from", "limit"]
             => "List proofs of misbehaviour by members", json::<Proofs>().etag();

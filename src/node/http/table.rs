@@ -22,6 +22,8 @@ pub(super) enum Permission {
     ProtectedOrApp,
     /// Like `ProtectedOrApp`, but an operator's read needs the credentials of a write.
     Namespaced,
+    /// For attested apps, and the body is streamed. The handler must refuse other callers, and limit the body and the time.
+    App,
     /// Anybody may write, because the body carries the owner's signature.
     SelfSigned,
     /// Anybody may write, and the body is streamed without limits. The handler must check an earlier approval first.

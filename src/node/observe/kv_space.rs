@@ -20,7 +20,7 @@ pub(crate) fn memory_full(member: Token) -> String {
 pub(crate) fn full_namespaces(kv: &Metrics) -> Option<Condition> {
     let count = kv.namespaces_no_space;
     let cause = format!("An application's namespace is full and refuses puts ({count} in all)");
-    let action = "The application must delete keys and disarm its alarm, or the owner must raise the quota with \
-        synod app admit or synod app quotas.";
+    let action = "The application must delete files, or delete keys and disarm its alarm. Or the owner must raise the \
+        quota with synod app admit or synod app quotas.";
     (count > 0).then(|| Condition::warning("kv_namespace_no_space", cause, action))
 }

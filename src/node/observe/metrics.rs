@@ -139,6 +139,7 @@ struct Values {
     shown: Mutex<Shown>,
     tcb: Mutex<Option<Tcb>>,
     anchor: Mutex<Option<AnchorStatus>>,
+    checked_anchor: Mutex<(synod_wire::Term, u64)>,
     /// With the seconds since the last backup.
     backups: Mutex<Option<(BackupSchedule, u64)>>,
     kv: Mutex<synod_etcd::Metrics>,
@@ -277,6 +278,15 @@ impl Metrics {
 
     pub(crate) fn show_anchor(&self, status: AnchorStatus) {
         *lock(&self.values.anchor) = Some(status);
+    }
+
+    pub(crate) fn show_checked_anchor(&self, recovery_term: synod_wire::Term, size: u64) {
+        *lock(&self.values.checked_anchor) = (recovery_term, size);
+    }
+
+    /// The recovery term and the size of the anchor on chain. The size is 0 unless the anchor has passed this node's check.
+    pub(crate) fn checked_anchor(&self) -> (synod_wire::Term, u64) {
+        *lock(&self.values.checked_anchor)
     }
 
     pub(crate) fn anchor(&self) -> Option<AnchorStatus> {

@@ -69,6 +69,8 @@ pub(super) struct Schedule {
     /// anchor's own age does not bound theirs.
     batches: VecDeque<Batch>,
     paused_until: u64,
+    /// The applied log when the last attempt began, unless that failed.
+    sent: Option<Position>,
     failed_pause_ms: u64,
 }
 
@@ -166,7 +168,17 @@ impl Schedule {
         now >= self.paused_until && self.waited_ms(now).is_some_and(is_due)
     }
 
+    /// Whether an anchor that is not due may be sent. It need not wait once the view shows the last one.
+    pub(super) fn is_ready(&self, now: u64) -> bool {
+        now >= self.paused_until || self.sent.is_some_and(|it| it <= self.facts.anchored)
+    }
+
+    pub(super) fn begin(&mut self) {
+        self.sent = Some(self.facts.applied);
+    }
+
     pub(super) fn attempted(&mut self, now: u64, attempt: Attempt) {
+        self.sent.take_if(|_| attempt != Attempt::Mined);
         let pause_ms = match attempt {
             Attempt::Mined => MINED_PAUSE_MS,
             Attempt::Unsigned => UNSIGNED_PAUSE_MS,

@@ -34,6 +34,8 @@ pub struct State {
     /// Its RPC endpoint shows this member under this key, at every block.
     pub false_session: Option<(Token, SessionPublic)>,
     pub lacks_gas_to_restart: bool,
+    pub anchor_request: u64,
+    pub lacks_gas_for_requests: bool,
     /// When the chain is read next, in the simulation's time.
     pub poll_due_ms: u64,
     /// The last block that was read, and its anchor.
@@ -138,6 +140,14 @@ impl synod_replica::Host for Host {
     fn anchor_at(&self, block: Hash) -> Option<Option<Anchored>> {
         let (hash, anchor) = self.0.state().anchor_read?;
         (hash == block).then_some(anchor)
+    }
+
+    fn anchor_request(&self) -> u64 {
+        self.0.state().anchor_request
+    }
+
+    fn affords_requested_anchor(&self) -> bool {
+        !self.0.state().lacks_gas_for_requests
     }
 
     fn follow_peers(&mut self, view: &ChainView, replicas: &[Token]) {

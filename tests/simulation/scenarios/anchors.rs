@@ -75,6 +75,43 @@ fn dropped_anchors_pause_writes_until_one_is_mined() {
     });
 }
 
+#[test]
+fn requested_anchors_are_sent_at_once_within_their_limits() {
+    passes(hourly(Config::deployed()), async |world| {
+        until_anchored(world).await;
+        world.until_ready().await;
+        let leader = world.replica(world.leader()).unwrap();
+        let is_granted = async || {
+            world.write_through(leader.peer.token).await;
+            let (index, began) = (leader.store.root().0, now_ms());
+            leader.machine.state().anchor_request = index;
+            let is_covered = || world.chain.anchor.get().unwrap().size >= index;
+            while !is_covered() && now_ms() - began < 3 * world.config.block_ms + 3_000 {
+                sleep_ms(100).await;
+            }
+            is_covered()
+        };
+        leader.machine.state().lacks_gas_for_requests = true;
+        assert!(!is_granted().await);
+        assert!(
+            leader
+                .machine
+                .state()
+                .anchor
+                .clone()
+                .unwrap()
+                .error
+                .is_some()
+        );
+        leader.machine.state().anchor_request = 0;
+        leader.machine.state().lacks_gas_for_requests = false;
+        for _ in 0..16 {
+            assert!(is_granted().await);
+        }
+        assert!(!is_granted().await);
+    });
+}
+
 mod slow {
     use super::*;
 

@@ -10,10 +10,10 @@ use super::signed::{
 use crate::http::request::requester::Requester;
 use rand_core::{OsRng, RngCore};
 use synod_api::errors::{BAD_COUNTER, OUTCOME_UNKNOWN};
-use synod_log::FeatureLevel;
+use synod_log::{FeatureLevel, Log, OperationId};
 use synod_monotonic::NamedCounters;
 use synod_proof::{CounterAction, CounterOutcome, CounterRequest, Operation};
-use synod_wire::{Hash, Term};
+use synod_wire::{Address, Hash, Term};
 
 const CREATE_FIELDS: &[&str] = &[
     "nonce",
@@ -68,7 +68,7 @@ pub(super) async fn advance(
     answer(&Node::of(&backend)?.0, request, &headers).await
 }
 
-fn bad(why: String) -> Problem {
+pub(super) fn bad(why: String) -> Problem {
     Problem::of(&BAD_COUNTER).detail(format!("{why}. Nothing was changed."))
 }
 
@@ -132,6 +132,23 @@ async fn answer(
     let log = log.handle::<NamedCounters>();
     let asked = (request.app, request.nonce);
     let id = log.submit(request).await.map_err(failure)?;
+    signed_answer(node, &log, id, asked, &skipped, |answer, outcome| {
+        let mut response = json_response(to_json(&answer, 0).into());
+        *response.status_mut() = status(outcome);
+        response
+    })
+    .await
+}
+
+/// Proves the operation of a committed request. `asked` is the request's app id and nonce.
+pub(super) async fn signed_answer(
+    node: &NodeBackend,
+    log: &Log,
+    id: OperationId,
+    asked: (Option<Address>, Hash),
+    skipped: &[Token],
+    respond: impl FnOnce(Answer<'_>, CounterOutcome) -> Response,
+) -> Result<Response, Problem> {
     let unsigned = |why: String| {
         Problem::of(&OUTCOME_UNKNOWN).detail(format!(
             "The request was committed, but its answer could not be signed: {why}. It is safe to send it again, to any \
@@ -139,8 +156,8 @@ async fn answer(
             asked.1
         ))
     };
-    let (operation, inclusion, signed) = prove(&log, id).await.map_err(unsigned)?;
-    let signed = besides(node, signed, &skipped).await;
+    let (operation, inclusion, signed) = prove(log, id).await.map_err(unsigned)?;
+    let signed = besides(node, signed, skipped).await;
     let outcome = match &operation {
         Operation::Counter(it) if (it.app, it.nonce) == asked => it.outcome,
         // A wrong id from the leader must not reveal another caller's operation.
@@ -151,9 +168,7 @@ async fn answer(
         inclusion,
         signed: &checkpoint_json(node, signed),
     };
-    let mut response = json_response(to_json(&answer, 0).into());
-    *response.status_mut() = status(outcome);
-    Ok(response)
+    Ok(respond(answer, outcome))
 }
 
 fn status(outcome: CounterOutcome) -> StatusCode {
@@ -169,7 +184,6 @@ fn status(outcome: CounterOutcome) -> StatusCode {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use synod_wire::Address;
 
     const APP: Address = Address([1; 20]);
 

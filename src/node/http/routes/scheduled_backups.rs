@@ -23,6 +23,7 @@ const RETRY_MIN: Duration = Duration::from_secs(2);
 const RETRY_MAX: Duration = Duration::from_secs(900);
 /// Ends a transfer that makes progress, but will never finish.
 const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(6 * 3_600);
+const FORMER_LEADER_TIMEOUT: Duration = Duration::from_secs(30);
 /// A backup is overdue after two intervals and this long, which covers an upload and the next listing.
 const GRACE_S: u64 = 600;
 const GRACE_IN_DEVELOPMENT_S: u64 = 20;
@@ -151,7 +152,10 @@ impl Schedule {
 
     /// Returns whether a backup was stored.
     async fn save(&self, bucket: &Bucket) -> bool {
-        let stored = timeout(ATTEMPT_TIMEOUT, self.store(bucket)).await;
+        let stored = tokio::select! {
+            stored = timeout(ATTEMPT_TIMEOUT, self.store(bucket)) => stored,
+            () = self.replaced() => Ok(Err(io::Error::other("another node has become the leader"))),
+        };
         let (is_stored, error) = match stored.unwrap_or_else(|why| Err(why.into())) {
             Ok(new) => {
                 let (cluster, history) = (self.node.config.cluster(), self.history());
@@ -171,6 +175,15 @@ impl Schedule {
         let last = self.last();
         lock(&self.seen).saving_error = error.map(|why| (why, last));
         is_stored
+    }
+
+    /// Ends a long upload of a former leader. Its successor stores a backup too, and once that is listed, applications
+    /// are told that the listing is complete.
+    async fn replaced(&self) {
+        sleep(FORMER_LEADER_TIMEOUT).await;
+        while self.node.status.look(|it| it.in_office) {
+            sleep(TICK).await;
+        }
     }
 
     async fn store(&self, bucket: &Bucket) -> io::Result<Stored> {

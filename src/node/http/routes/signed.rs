@@ -55,11 +55,16 @@ pub(super) async fn writable(
         current.map_err(|why| not_now(read_failure(why), RETRY_AFTER_S))?;
     }
     if log.feature_level() < level {
-        return Err(Problem::of(&UPGRADE_NEEDED).detail(
-            format!("{feature} need feature level {level}, and this cluster is at level {}. Run synod upgrade to see the next step.", log.feature_level())
-        ));
+        return Err(upgrade_needed(&log, level, feature));
     }
     Ok(Log::clone(&log))
+}
+
+pub(super) fn upgrade_needed(log: &Log, level: FeatureLevel, feature: &str) -> Problem {
+    Problem::of(&UPGRADE_NEEDED).detail(format!(
+        "{feature} need feature level {level}, and this cluster is at level {}. Run synod upgrade to see the next step.",
+        log.feature_level()
+    ))
 }
 
 /// The voters whose signatures the caller does not count.

@@ -226,7 +226,7 @@ impl Authorizer {
             Some(Permission::Protected | Permission::ProtectedOrApp | Permission::Owner) => {
                 reads && here
             }
-            Some(Permission::Namespaced | Permission::ControlSocket) => false,
+            Some(Permission::Namespaced | Permission::App | Permission::ControlSocket) => false,
             None => reads && (here || self.is_below_public(request.uri().path())),
         };
         match allowed {
@@ -297,7 +297,7 @@ impl Authorizer {
 fn check_app_route(permission: Option<Permission>) -> Result<(), Problem> {
     use Permission::*;
     match permission {
-        None | Some(HealthCheck | Public | ProtectedOrApp | Namespaced) => Ok(()),
+        None | Some(HealthCheck | Public | ProtectedOrApp | Namespaced | App) => Ok(()),
         Some(Protected | SelfSigned | ApprovedUpload | Owner | ControlSocket) => Err(Problem::of(
             &APP_FORBIDDEN,
         )

@@ -60,7 +60,7 @@ impl Guard {
         };
         let (mut parts, ()) = head.into_parts();
         let (body, upload) = match permission {
-            Some(Permission::ApprovedUpload) => (Bytes::new(), Some(body)),
+            Some(Permission::ApprovedUpload | Permission::App) => (Bytes::new(), Some(body)),
             _ => (read_body(body).await?, None),
         };
         let signed = match self.authorizer.as_ref().zip(admitted.signature.as_ref()) {

@@ -177,6 +177,8 @@ impl<'a> Background<'a> {
 
     pub(super) fn schedule_backups(&mut self, log: &Log) {
         let node = self.member.node;
+        let volumes = &node.backend.volumes;
+        volumes.configure(node.anchor.is_some(), node.backup.clone());
         if let Some(options) = node.backup.clone() {
             let backend = node.backend.clone();
             self.tasks

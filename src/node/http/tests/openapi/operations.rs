@@ -26,6 +26,15 @@ pub(super) const EVERYWHERE: &[Fault] = &[
 /// What no described route refuses: another method, a dropped route, a port that has a certificate.
 pub(super) const NOWHERE: &[Fault] = &[WRONG_METHOD, DROPPED, TLS_EXPECTED, APP_FORBIDDEN];
 
+/// What the routes of volumes refuse.
+pub(crate) const VOLUME: &[Fault] = &[
+    BAD_COUNTER,
+    APP_FORBIDDEN,
+    UPGRADE_NEEDED,
+    NOT_NOW,
+    OUTCOME_UNKNOWN,
+];
+
 /// The OpenAPI description of a route, without what its row already says.
 #[derive(Default)]
 pub(crate) struct Operation {
@@ -206,6 +215,10 @@ pub(crate) fn console_file() -> Operation {
 
 pub(crate) fn object() -> Operation {
     Operation::default().or(200, JSON, json!({ "type": "object" }))
+}
+
+pub(crate) fn nullable(kind: &str) -> Operation {
+    Operation::default().or(200, JSON, json!({ "type": [kind, "null"] }))
 }
 
 /// `success` and `message`.

@@ -1,0 +1,166 @@
+//! `/volumes`: the objects that applications store beside their named counters. Commits, listings and objects are
+//! encoded with postcard. `synod_proof::volume` has the messages.
+
+pub(super) mod anchor;
+pub(super) mod backups;
+
+use super::apps::current;
+use super::counter::sessions::failure;
+use super::named_counters::{bad, signed_answer};
+use super::prelude::*;
+use super::signed::{json_response, skipped_signers, to_json, upgrade_needed, writable};
+use crate::http::node::leader;
+use crate::http::request::requester::Requester;
+use axum::body::Body;
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+use synod_api::errors::{APP_FORBIDDEN, OUTCOME_UNKNOWN};
+use synod_kv::{NamespaceCommand, Namespaces};
+use synod_log::{FeatureLevel, Handle};
+use synod_proof::volume::{
+    Commit, Committed, Get, List, OBJECTS_MAX, PAGE_LEN_MAX, VALUES_BYTES_MAX,
+};
+use synod_wire::Address;
+
+const LEVEL: FeatureLevel = FeatureLevel::V4;
+const FEATURE: &str = "Volumes";
+const PUBLISHED_MAX: usize = 1_000;
+
+fn app_of(requester: Requester) -> Result<Address, Problem> {
+    requester.app().ok_or_else(|| {
+        let why =
+            "This route is for attested applications. Connect with the app's client certificate.";
+        Problem::of(&APP_FORBIDDEN).detail(why)
+    })
+}
+
+fn parse<T: DeserializeOwned>(body: &[u8]) -> Result<T, Problem> {
+    match postcard::take_from_bytes(body) {
+        Ok((message, [])) => Ok(message),
+        Ok(_) | Err(_) => Err(bad("The body is not this route's message".to_owned())),
+    }
+}
+
+/// The namespaces, with every commit that was acknowledged so far.
+async fn readable(node: &NodeBackend) -> Result<Handle<Namespaces>, Problem> {
+    let log = current(node).await?;
+    match log.feature_level() >= LEVEL {
+        true => Ok(log),
+        false => Err(upgrade_needed(&log, LEVEL, FEATURE)),
+    }
+}
+
+pub(super) async fn commit(
+    Node(node): Node,
+    requester: Requester,
+    headers: HeaderMap,
+    body: Body,
+) -> Result<Response, Problem> {
+    let app = app_of(requester)?;
+    let (body, _share) = node.volumes.requests.read(app, body).await?;
+    let commit: Box<Commit> = parse(&body)?;
+    drop(body);
+    let checked = match commit.request.app == Some(app) {
+        true => commit.check(),
+        false => Err("it names another app id than the client certificate"),
+    };
+    checked.map_err(|why| bad(format!("The request is invalid: {why}")))?;
+    let skipped = skipped_signers(&headers).map_err(bad)?;
+    let log = writable(&node, LEVEL, FEATURE).await?;
+    let asked = (Some(app), commit.request.nonce);
+    let capacity_bytes = node.etcd.get().and_then(|it| it.apps_capacity_bytes());
+    let command = NamespaceCommand::Commit {
+        commit,
+        capacity_bytes: capacity_bytes
+            .ok_or_else(|| not_now("this node is starting", RETRY_AFTER_S))?,
+    };
+    let response = log.handle::<Namespaces>().submit(command).await;
+    let Ok(synod_kv::Response::Volume { id, room }) = response.map_err(failure)? else {
+        let why = "The leader sent an unexpected response. Send the request again unchanged.";
+        return Err(Problem::of(&OUTCOME_UNKNOWN).detail(why));
+    };
+    let leader = node.status.look(leader);
+    let leader = leader.filter(|it| *it != node.config.token);
+    signed_answer(&node, &log, id, asked, &skipped, |proof, _| {
+        let answer = Committed {
+            proof,
+            room,
+            leader,
+        };
+        json_response(to_json(&answer, 0).into())
+    })
+    .await
+}
+
+pub(super) async fn list(
+    Node(node): Node,
+    requester: Requester,
+    body: Body,
+) -> Result<Response, Problem> {
+    let app = app_of(requester)?;
+    let List { volume, after } = parse(&node.volumes.requests.read(app, body).await?.0)?;
+    let log = readable(&node).await?;
+    let volume = || log.read_local(|all| all.volume(app, &volume));
+    binary(&node, app, || {
+        let volume = volume();
+        let page = volume.after(&after).take(PAGE_LEN_MAX);
+        Vec::from_iter(page.map(|(name, value)| (name.clone(), value.len() as u64)))
+    })
+    .await
+}
+
+pub(super) async fn get(
+    Node(node): Node,
+    requester: Requester,
+    body: Body,
+) -> Result<Response, Problem> {
+    let app = app_of(requester)?;
+    let (body, _share) = node.volumes.requests.read(app, body).await?;
+    let Get { volume, names } = parse(&body)?;
+    if names.len() > OBJECTS_MAX {
+        return Err(bad(format!("A get has at most {OBJECTS_MAX} names")));
+    }
+    let log = readable(&node).await?;
+    binary(&node, app, || {
+        let (volume, mut bytes) = (log.read_local(|all| all.volume(app, &volume)), 0);
+        let values = names.iter().map(|name| volume.get(name).cloned());
+        Vec::from_iter(values.take_while(|value| {
+            bytes += value.as_ref().map_or(0, Bytes::len);
+            bytes <= VALUES_BYTES_MAX
+        }))
+    })
+    .await
+}
+
+/// Builds an answer once there is memory for it.
+async fn binary<T: Serialize>(
+    node: &NodeBackend,
+    app: Address,
+    build: impl FnOnce() -> T,
+) -> Result<Response, Problem> {
+    let encode = || postcard::to_stdvec(&build()).expect("an answer is bytes and numbers");
+    let body = node.volumes.answers.write(app, encode).await?;
+    Ok(body.into_response())
+}
+
+/// It reads this node's state, which may be behind.
+pub(super) async fn published(Node(node): Node) -> Json<Value> {
+    let look = |all: &Namespaces| {
+        let is_admitted = |app| all.admission(app).is_none_or(|it| it.is_admitted);
+        let shown = all.volumes().filter_map(|(app, name, volume)| {
+            let summary = volume.summary().filter(|_| is_admitted(app))?;
+            Some(json!({
+                "app": app.to_string(),
+                "name": name,
+                "holder": summary.holder,
+                "standbys": summary.standbys,
+                "size_bytes": summary.size_bytes,
+                "last_snapshot": summary.last_snapshot_s,
+            }))
+        });
+        Vec::from_iter(shown.take(PUBLISHED_MAX))
+    };
+    let log = node.replica().map(|log| log.handle::<Namespaces>());
+    let volumes = log.map(|log| log.read_local(|all| look(all)));
+    Json(json!({ "volumes": volumes.unwrap_or_default() }))
+}

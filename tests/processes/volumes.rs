@@ -1,0 +1,122 @@
+//! Objects beside a named counter, through the Rust client.
+
+use crate::guard::client::connect;
+use crate::support::up::Up;
+use crate::support::{eventually, turn};
+use anyhow::{Context, Result, ensure};
+use bytes::Bytes;
+use serde_json::json;
+use std::time::Duration;
+use synod_client::{Hash, Volume, VolumeAnswer, VolumeSummary, VolumeWrite};
+
+const WITHIN: Duration = Duration::from_secs(60);
+const MIB: usize = 1 << 20;
+
+fn after(last: &VolumeAnswer, puts: Vec<(Bytes, Bytes)>) -> VolumeWrite {
+    let counter = last.reading.counter.as_ref();
+    VolumeWrite {
+        last: counter.map(|it| (it.value, it.digest)),
+        puts,
+        ..VolumeWrite::default()
+    }
+}
+
+fn object(name: &'static str, len: usize) -> Vec<(Bytes, Bytes)> {
+    vec![(name.into(), vec![name.as_bytes()[0]; len].into())]
+}
+
+/// Fills the volume with more than one page of names and of values.
+async fn objects_are_stored_with_the_counter(volume: &Volume) -> Result<VolumeAnswer> {
+    ensure!(volume.is_supported().await? && volume.read().await?.counter.is_none());
+    let create = VolumeWrite {
+        digest: Hash([1; 32]),
+        note: b"note".to_vec(),
+        reserve_bytes: Some(8 << 20),
+        ..VolumeWrite::default()
+    };
+    let mut last = volume.write(&create).await?;
+    let entry = last.reading.counter.clone().context("a counter")?;
+    ensure!(entry.is_authentic && entry.note == b"note" && last.reserved_bytes == 8 << 20);
+    let small = |number: u16| (Bytes::from(format!("n{number:05}")), Bytes::new());
+    let mut batches = vec![object("a", MIB + MIB / 4), object("b", MIB)];
+    batches.extend((0..17).map(|batch| Vec::from_iter((batch * 1_000..).take(1_000).map(small))));
+    let stale = after(&last, object("c", 1));
+    for puts in &batches {
+        last = volume.write(&after(&last, puts.clone())).await?;
+    }
+    let refused = volume.write(&stale).await?;
+    ensure!(refused.reading.counter == last.reading.counter && !refused.is_full);
+    let all = batches.concat();
+    for _ in 0..3 {
+        let listed = volume.list().await?;
+        let sizes = all
+            .iter()
+            .map(|(name, value)| (name.clone(), value.len() as u64));
+        ensure!(listed.into_iter().eq(sizes));
+        let names = ["a", "missing", "b", "n00000"].map(Bytes::from);
+        ensure!(volume.get(&names).await? == all[..3]);
+        volume.next_node();
+    }
+    Ok(last)
+}
+
+async fn a_full_volume_is_shown(
+    up: &Up,
+    volume: &Volume,
+    mut last: VolumeAnswer,
+) -> Result<VolumeAnswer> {
+    ensure!(up.get(1, "volumes").await? == json!({ "volumes": [] }));
+    for number in 0.. {
+        let puts = vec![(format!("x{number}").into(), vec![0; MIB].into())];
+        let answer = volume.write(&after(&last, puts)).await?;
+        ensure!(answer.is_full == (answer.reading.counter == last.reading.counter));
+        if answer.is_full {
+            break;
+        }
+        last = answer;
+    }
+    let summary = VolumeSummary {
+        holder: "h".repeat(100),
+        ..VolumeSummary::default()
+    };
+    let write = VolumeWrite {
+        is_full: true,
+        summary: Some(summary),
+        ..after(&last, Vec::new())
+    };
+    let last = volume.write(&write).await?;
+    eventually(WITHIN, "the summary and the alert", async || {
+        ensure!(up.get(1, "volumes").await?["volumes"][0]["holder"] == "h".repeat(64));
+        ensure!(
+            up.status(1)
+                .await?
+                .to_string()
+                .contains("kv_namespace_no_space")
+        );
+        Ok(())
+    })
+    .await?;
+    Ok(last)
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_application_stores_objects_beside_its_counter() -> Result<()> {
+    let _turn = turn().await;
+    let mut up = Up::with_flags(3, &["--apps", "2"])?;
+    up.ready().await?;
+    let client = connect(&up, 1).await?;
+    let volume = Volume::new(&client, "data");
+    let last = objects_are_stored_with_the_counter(&volume).await?;
+    let other = Volume::new(&connect(&up, 2).await?, "data");
+    ensure!(other.list().await?.is_empty() && other.read().await?.counter.is_none());
+    let last = a_full_volume_is_shown(&up, &volume, last).await?;
+    ensure!(volume.backup_ages().await? == Some(Vec::new()));
+
+    let index = last.reading.index;
+    eventually(WITHIN, "the requested anchor", async || {
+        let anchor = volume.anchors(Some(index)).await?.context("anchors")?;
+        ensure!(anchor.size >= index && anchor.history == last.reading.history);
+        Ok(())
+    })
+    .await
+}
