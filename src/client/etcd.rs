@@ -18,6 +18,7 @@ use method::Repeat;
 use reply::Reply;
 use session::Sessions;
 use std::sync::Arc;
+use std::time::Duration;
 use tokio::time::{Instant, sleep, timeout};
 
 /// The compression flag and the length that precede a gRPC message.
@@ -99,6 +100,13 @@ impl Etcd {
         if let Some(session) = self.0.latest() {
             session.suspect();
         }
+    }
+
+    /// Moves to the next node that answers, and gives each a head start of `delay`. Requests go to the old node
+    /// meanwhile, so unlike after [`Self::next_node`], a silent node holds none of them up.
+    #[doc(hidden)]
+    pub async fn switch_node(&self, delay: Duration) {
+        Box::pin(self.0.switch(delay)).await;
     }
 
     /// Relays a gRPC or JSON request that has one response. Returns that response and its trailers.

@@ -142,6 +142,10 @@ impl Transport {
         self.nodes.prefer_next(node);
     }
 
+    pub(crate) fn nodes_after(&self, node: &Arc<Node>) -> Vec<Arc<Node>> {
+        self.nodes.after(node)
+    }
+
     /// Asks the nodes for other signatures in place of these voters'. Returns whether one of them is new.
     pub(crate) fn skip(&self, tokens: impl Iterator<Item = Token>) -> bool {
         let mut skipped = lock(&self.skipped);

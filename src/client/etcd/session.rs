@@ -8,6 +8,8 @@ use crate::answer;
 use crate::client::{Client, random};
 use crate::error::Error;
 use crate::transport::{ANSWER_MAX, Channel, Node, problem};
+use futures_util::StreamExt;
+use futures_util::stream::FuturesUnordered;
 use hyper::HeaderMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -16,13 +18,16 @@ use synod_proof::{CounterRequest, ProvenOperation};
 use synod_wire::Token;
 use tokio::sync::{Mutex, watch};
 use tokio::task::JoinSet;
-use tokio::time::{Instant, timeout};
+use tokio::time::{Instant, sleep, timeout};
 
 /// It is only read, and need not exist.
 const PROBE_COUNTER: &str = "synod.probe";
 /// A node that was removed gets no new request after this time.
 const PROOF_LIFETIME: Duration = Duration::from_secs(300);
 const HEALTH_TIMEOUT: Duration = Duration::from_secs(5);
+/// A switch repeats a failed probe after this time.
+const SWITCH_PAUSE: Duration = Duration::from_millis(300);
+const SWITCH_TIMEOUT: Duration = Duration::from_secs(15);
 
 pub(crate) struct Session {
     pub channel: Arc<Channel>,
@@ -88,6 +93,34 @@ impl Sessions {
         let session = Arc::new(transport.retry(|node| self.probe(node)).await?);
         self.latest.send_replace(Some(Arc::clone(&session)));
         Ok(session)
+    }
+
+    /// Probes one more node after each failure and each `delay`, as in RFC 8305. The one in use comes last.
+    pub(super) async fn switch(&self, delay: Duration) {
+        let Some(last) = self.latest() else {
+            return;
+        };
+        let (_, transport, _) = self.client.parts();
+        let mut untried = transport.nodes_after(&last.node).into_iter();
+        let probe = |node: Arc<Node>, pause: Duration| async move {
+            sleep(pause).await;
+            self.probe(Arc::clone(&node)).await.map_err(|_| node)
+        };
+        let first = async {
+            let mut probes = FuturesUnordered::new();
+            loop {
+                probes.extend(untried.next().map(|node| probe(node, Duration::ZERO)));
+                match timeout(delay, probes.next()).await {
+                    Ok(Some(Ok(session))) => return session,
+                    Ok(Some(Err(node))) => probes.push(probe(node, SWITCH_PAUSE)),
+                    Ok(None) | Err(_) => {}
+                }
+            }
+        };
+        if let Ok(session) = timeout(SWITCH_TIMEOUT, first).await {
+            transport.prefer(&session.node);
+            self.latest.send_replace(Some(Arc::new(session)));
+        }
     }
 
     /// A healthy node gets a new probe only when its proof is old, which also moves streams off a removed node.

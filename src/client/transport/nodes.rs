@@ -65,6 +65,14 @@ impl Nodes {
         self.lock().groups().concat()
     }
 
+    /// All nodes, from the one after this node around to itself.
+    pub(super) fn after(&self, node: &Arc<Node>) -> Vec<Arc<Node>> {
+        let mut all = self.in_order();
+        let position = all.iter().position(|it| Arc::ptr_eq(it, node));
+        all.rotate_left(position.map_or(0, |it| it + 1));
+        all
+    }
+
     pub(super) fn prefer(&self, node: &Arc<Node>) {
         self.lock().preferred = Some(Arc::clone(node));
     }
