@@ -23,7 +23,7 @@ pub fn empty_like(dir: &Path) -> io::Result<Tree> {
     Ok(Tree::new(attributes(&dir.metadata()?)?))
 }
 
-/// Reads a plain directory, except a top-level `lost+found`.
+/// Reads a plain directory, except a top-level `lost+found` and guard's own `.synod`.
 pub fn import(dir: &Path) -> io::Result<Tree> {
     let failed = |path: &Path, why: Failure| {
         io::Error::other(format!("cannot import {}: {why}", path.display()))
@@ -37,7 +37,8 @@ pub fn import(dir: &Path) -> io::Result<Tree> {
     while let Some((path, ino)) = import.unread.pop() {
         for entry in path.read_dir().map_err(|why| failed(&path, why.into()))? {
             let entry = entry?;
-            if ino != ROOT || entry.file_name() != "lost+found" {
+            let name = entry.file_name();
+            if ino != ROOT || (name != "lost+found" && name != ".synod") {
                 import
                     .add(ino, &entry)
                     .map_err(|why| failed(&entry.path(), why))?;

@@ -6,9 +6,9 @@
 use crate::attributes::{errno, file_type, nanoseconds, now_ns, permissions, stat};
 use crate::volume::Volume;
 use fuser::{
-    BsdFileFlags, Errno, FileHandle, FopenFlags, Generation, INodeNo, KernelConfig, LockOwner,
-    OpenFlags, Owner, RenameFlags, ReplyAttr, ReplyCreate, ReplyData, ReplyDirectory, ReplyEmpty,
-    ReplyEntry, ReplyOpen, ReplyStatfs, ReplyWrite, Request, TimeOrNow, WriteFlags,
+    BsdFileFlags, Errno, FileHandle, FopenFlags, Generation, INodeNo, InitFlags, KernelConfig,
+    LockOwner, OpenFlags, Owner, RenameFlags, ReplyAttr, ReplyCreate, ReplyData, ReplyDirectory,
+    ReplyEmpty, ReplyEntry, ReplyOpen, ReplyStatfs, ReplyWrite, Request, TimeOrNow, WriteFlags,
 };
 use rustix::fs::{FileType, OFlags};
 use std::ffi::OsStr;
@@ -91,6 +91,11 @@ fn open_flags(flags: i32) -> OFlags {
     OFlags::from_bits_retain(flags.cast_unsigned())
 }
 
+/// Later requests lack `O_TRUNC`, so the handle keeps the flags.
+fn handle(flags: i32) -> FileHandle {
+    FileHandle(flags.cast_unsigned().into())
+}
+
 /// With direct I/O the kernel refuses shared mappings, whose writes would bypass the commit.
 fn caching(volume: &mut Volume, ino: INodeNo, flags: i32) -> Result<FopenFlags, Error> {
     let is_local = volume.open(Ino(ino.0), open_flags(flags))?;
@@ -103,6 +108,10 @@ fn caching(volume: &mut Volume, ino: INodeNo, flags: i32) -> Result<FopenFlags, 
 
 impl fuser::Filesystem for Filesystem {
     fn init(&mut self, _: &Request, config: &mut KernelConfig) -> io::Result<()> {
+        // `open` then gets `O_TRUNC`, instead of a separate request that looks like `truncate`.
+        config
+            .add_capabilities(InitFlags::FUSE_ATOMIC_O_TRUNC)
+            .map_err(|_| io::Error::other("the kernel lacks FUSE_ATOMIC_O_TRUNC"))?;
         let limited = config.set_max_write(WRITE_BYTES_MAX);
         limited
             .map(drop)
@@ -267,8 +276,14 @@ impl fuser::Filesystem for Filesystem {
     }
 
     fn open(&self, _: &Request, ino: INodeNo, flags: OpenFlags, _: bool, reply: ReplyOpen) {
-        match self.run(|it| caching(it, ino, flags.0)) {
-            Ok(caching) => reply.opened(FileHandle(0), caching),
+        let opened = self.run(|it| {
+            if open_flags(flags.0).contains(OFlags::TRUNC) {
+                it.truncate(Ino(ino.0))?;
+            }
+            caching(it, ino, flags.0)
+        });
+        match opened {
+            Ok(caching) => reply.opened(handle(flags.0), caching),
             Err(why) => reply.error(why),
         }
     }
@@ -286,8 +301,7 @@ impl fuser::Filesystem for Filesystem {
         reply: ReplyCreate,
     ) {
         let (parent, name) = (Ino(parent.0), name.as_bytes());
-        // Later requests lack O_TRUNC, so the handle keeps the flags.
-        let handle = FileHandle(flags.cast_unsigned().into());
+        let handle = handle(flags);
         let created = self.run(|it| {
             it.create(parent, name, attributes(mode, owner), open_flags(flags))?;
             let found = it.lookup(parent, name)?;
@@ -335,6 +349,15 @@ impl fuser::Filesystem for Filesystem {
         }) {
             Ok(()) => reply.written(data.len() as u32),
             Err(why) => reply.error(why),
+        }
+    }
+
+    fn flush(&self, _: &Request, _: INodeNo, handle: FileHandle, _: LockOwner, reply: ReplyEmpty) {
+        // A reader must not commit another handle's truncation.
+        match open_flags(handle.0 as i32).intersects(OFlags::WRONLY | OFlags::RDWR | OFlags::TRUNC)
+        {
+            true => self.done(reply, Volume::close),
+            false => reply.ok(),
         }
     }
 

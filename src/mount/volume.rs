@@ -11,7 +11,7 @@ use synod_directory::{Attributes, Commit, Directory, Error, Ino, Kind, ROOT, Tre
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum CommitOn {
-    /// Every operation that has returned.
+    /// Every operation that has returned. A truncation at open waits for the next write, close or sync.
     Write,
     /// Every operation before an `fsync` or a synchronous write.
     Fsync,
@@ -32,6 +32,9 @@ pub struct Volume {
     references: BTreeMap<Ino, Reference>,
     /// Each open directory keeps its entries, so that changes do not shift them under a reader.
     listings: BTreeMap<u64, Vec<(Bytes, Ino, Kind)>>,
+    /// A file was opened with `O_TRUNC` since the last maintenance.
+    has_truncated: bool,
+    has_postponed: bool,
     warn: fn(&str),
     warned: BTreeSet<&'static str>,
 }
@@ -44,8 +47,20 @@ impl Volume {
             commit_on,
             references: BTreeMap::new(),
             listings: BTreeMap::new(),
+            has_truncated: false,
+            has_postponed: false,
             warn,
             warned: BTreeSet::new(),
+        }
+    }
+
+    /// [`Directory::maintain`], but it skips one turn for a truncation that still waits for its write.
+    #[doc(hidden)]
+    pub fn maintain(&mut self) -> Result<(), Error> {
+        self.has_postponed = std::mem::take(&mut self.has_truncated) && !self.has_postponed;
+        match self.has_postponed {
+            true => Ok(()),
+            false => self.directory.maintain(),
         }
     }
 
@@ -115,6 +130,12 @@ impl Volume {
         })
     }
 
+    /// For `O_TRUNC`. The next commit includes it, so that a crash leaves a rewritten file's old or new contents.
+    pub(crate) fn truncate(&mut self, ino: Ino) -> Result<(), Error> {
+        self.has_truncated = true;
+        self.change_or_defer(|tree| tree.resize(ino, 0).map(|()| true))
+    }
+
     /// Returns whether the file is local.
     pub(crate) fn open(&mut self, ino: Ino, flags: OFlags) -> Result<bool, Error> {
         // An imported or copied database can have a replicated `-shm` file.
@@ -168,10 +189,14 @@ impl Volume {
     }
 
     pub(crate) fn sync(&mut self) -> Result<(), Error> {
+        self.directory.flush()
+    }
+
+    pub(crate) fn close(&mut self) -> Result<(), Error> {
+        self.has_truncated = false;
         match self.commit_on {
-            // Only unfinished work of SQLite can be waiting. It syncs that for the order, which every commit keeps.
-            CommitOn::Write => self.directory.tree().map(drop),
-            CommitOn::Fsync => self.directory.flush(),
+            CommitOn::Write => self.directory.flush(),
+            CommitOn::Fsync => Ok(()),
         }
     }
 
