@@ -36,7 +36,7 @@ Exit codes (any other is the program's, or 128 plus the number of a signal):
   121  The start needs the owner's approval
   122  Another copy has advanced the counter
   123  The cluster or the guest agent is unavailable; try again
-  124  The program ended, but the directory's digest was not committed
+  124  The program ended, but its last state was not committed, or an outage kept it from stopping
   125  Another failure of guard, such as a cluster that the policy refuses
   126  The program cannot be run
   127  The program was not found";
@@ -63,6 +63,7 @@ pub(crate) fn command() -> Command {
         .about("Run a program only on the latest copy of its data directory")
         .after_help(format!("{EXAMPLES}\n\n{EXIT_CODES}"))
         .subcommand(approve)
+        .subcommand(replicated::health_command())
         .subcommand(replicated::exec_command())
         .disable_help_subcommand(true)
         .subcommand_negates_reqs(true)
@@ -116,6 +117,7 @@ pub(crate) fn command() -> Command {
 pub(crate) fn run(args: &ArgMatches) -> ExitCode {
     let result = match args.subcommand() {
         Some(("exec", args)) => replicated::exec(args),
+        Some(("health", args)) => replicated::health(args),
         Some((_, args)) => sign(args).map(|()| 0).map_err(Failure::from),
         None if args.get_flag("replicate") => replicated::run(args),
         None => read(args)

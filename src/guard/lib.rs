@@ -16,6 +16,7 @@ mod keyboard;
 mod note;
 mod notices;
 mod options;
+mod processes;
 mod program;
 pub mod replicated;
 pub mod sidecar;
@@ -73,7 +74,7 @@ async fn guard(options: &Options) -> Result<u8, Failure> {
             return Err(exit.with(format!("cannot run {program}: {why}. Check its path.")));
         }
     };
-    let ended = program::wait(pid, &mut signals).await?;
+    let ended = program::wait(pid, &mut signals, &options.clean_exits).await?;
     let tree = guard.hash().await;
     let tree = tree.map_err(|why| failure::not_committed(&why.message, None))?;
     let digest = tree.digest(guard.key.expose());

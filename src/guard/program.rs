@@ -5,11 +5,16 @@
 
 use super::failure::say;
 use super::keyboard::{self, Keyboard, Sender};
+use super::processes::{children, kill_all};
 use rustix::io::Errno;
 use rustix::process::{self, Pid, Signal, WaitOptions, WaitStatus};
+use std::cell::Cell;
 use std::collections::BTreeSet;
 use std::ffi::OsString;
 use std::io;
+use std::path::Path;
+use std::process::Command;
+use std::rc::Rc;
 use std::task::Poll;
 use std::time::Duration;
 use tokio::signal::unix::{self, SignalKind};
@@ -18,6 +23,27 @@ const STOPPING: [Signal; 4] = [Signal::TERM, Signal::INT, Signal::QUIT, Signal::
 const OTHERS: [Signal; 4] = [Signal::USR1, Signal::USR2, Signal::WINCH, Signal::CHILD];
 /// How long leftover processes get to end by themselves, before they receive an earlier request to stop.
 const LEFTOVER_GRACE: Duration = Duration::from_secs(2);
+/// How long the processes of a failed program get before they are killed. `docker stop` waits as long.
+const KILL_DELAY: Duration = Duration::from_secs(10);
+/// Guard's credentials. The URLs of RPC endpoints may hold keys.
+const SECRET_VARIABLES: [&str; 3] = [
+    "SYNOD_GUARD_BUCKET_KEY_ID",
+    "SYNOD_GUARD_BUCKET_SECRET",
+    "SYNOD_GUARD_RPC",
+];
+
+/// A request to stop that the program has received.
+pub(crate) type Stop = Option<(Signal, Sender)>;
+
+/// Counts SIGTERM and SIGINT. Many programs take SIGHUP and SIGQUIT for something else.
+#[derive(Clone, Default)]
+pub(crate) struct StopRequests(Rc<Cell<u64>>);
+
+impl StopRequests {
+    pub(crate) fn count(&self) -> u64 {
+        self.0.get()
+    }
+}
 
 /// Runs `work`, which must begin with [`Signals::listen`].
 pub(crate) fn serve<F: Future>(work: F) -> io::Result<F::Output> {
@@ -28,6 +54,7 @@ pub(crate) fn serve<F: Future>(work: F) -> io::Result<F::Output> {
 pub(crate) struct Signals {
     streams: Vec<(Signal, unix::Signal)>,
     keyboard: Keyboard,
+    requests: StopRequests,
 }
 
 impl Signals {
@@ -39,7 +66,12 @@ impl Signals {
         Ok(Self {
             streams: streams.collect::<io::Result<_>>()?,
             keyboard: Keyboard::listen()?,
+            requests: StopRequests::default(),
         })
+    }
+
+    pub(crate) fn stop_requests(&self) -> StopRequests {
+        self.requests.clone()
     }
 
     async fn next(&mut self) -> (Signal, Sender) {
@@ -50,11 +82,15 @@ impl Signals {
             });
             ready.map_or(Poll::Pending, Poll::Ready)
         });
-        tokio::select! {
+        let (signal, sender) = tokio::select! {
             biased;
             Some(received) = self.keyboard.next() => received,
             signal = handled => (signal, Sender::Other),
+        };
+        if [Signal::TERM, Signal::INT].contains(&signal) {
+            self.requests.0.set(self.requests.count() + 1);
         }
+        (signal, sender)
     }
 
     /// Waits for a request to stop, and returns the exit code of a process that it ends.
@@ -75,13 +111,56 @@ pub(crate) struct Ended {
     pub leftovers: BTreeSet<u8>,
 }
 
+/// Whether the program is a guard too, as when one program has two directories.
+pub(crate) fn is_guard(words: &[OsString]) -> bool {
+    let program = Path::new(&words[0]);
+    (program.ends_with("synod") || program == Path::new("/proc/self/exe"))
+        && words.get(1).is_some_and(|it| it == "guard")
+}
+
+pub(crate) fn command(words: &[OsString]) -> Command {
+    let mut command = Command::new(&words[0]);
+    command.args(&words[1..]);
+    if !is_guard(words) {
+        for name in SECRET_VARIABLES {
+            command.env_remove(name);
+        }
+    }
+    command
+}
+
 pub(crate) fn spawn(words: &[OsString]) -> io::Result<Pid> {
-    let mut command = std::process::Command::new(&words[0]);
-    let child = keyboard::unblocked(|| command.args(&words[1..]).spawn())?;
+    let child = keyboard::unblocked(|| command(words).spawn())?;
     Ok(Pid::from_child(&child))
 }
 
-pub(crate) async fn wait(program: Pid, signals: &mut Signals) -> io::Result<Ended> {
+/// If the program fails unasked, its processes are told to stop, and then killed.
+pub(crate) async fn wait(
+    program: Pid,
+    signals: &mut Signals,
+    clean_exits: &[u8],
+) -> io::Result<Ended> {
+    let (code, mut stop) = wait_for_program(program, signals).await?;
+    let has_failed = code != 0 && !clean_exits.contains(&code) && stop.is_none();
+    if has_failed {
+        stop = Some((Signal::TERM, Sender::Other));
+    }
+    let mut leftovers = std::pin::pin!(wait_for_leftovers(stop, signals));
+    let leftovers = tokio::select! {
+        ended = &mut leftovers => ended?,
+        () = tokio::time::sleep(KILL_DELAY), if has_failed => {
+            kill_all();
+            leftovers.await?
+        }
+    };
+    Ok(Ended { code, leftovers })
+}
+
+/// Returns the program's exit code.
+pub(crate) async fn wait_for_program(
+    program: Pid,
+    signals: &mut Signals,
+) -> io::Result<(u8, Stop)> {
     let mut stop = None;
     let code = 'running: loop {
         while let Some((pid, status)) = process::wait(WaitOptions::NOHANG)? {
@@ -101,8 +180,7 @@ pub(crate) async fn wait(program: Pid, signals: &mut Signals) -> io::Result<Ende
             stop = Some((signal, sender));
         }
     };
-    let leftovers = wait_for_leftovers(stop, signals).await?;
-    Ok(Ended { code, leftovers })
+    Ok((code, stop))
 }
 
 fn forward(to: Pid, signal: Signal, sender: Sender) -> Result<(), Errno> {
@@ -119,8 +197,8 @@ fn shares_group(program: Pid) -> bool {
 }
 
 /// A process that outlives the program may still be writing, so the digest has to wait for it.
-async fn wait_for_leftovers(
-    mut stop: Option<(Signal, Sender)>,
+pub(crate) async fn wait_for_leftovers(
+    mut stop: Stop,
     signals: &mut Signals,
 ) -> io::Result<BTreeSet<u8>> {
     let (mut signalled, mut codes, mut has_said) = (Vec::new(), BTreeSet::new(), false);
@@ -157,29 +235,6 @@ async fn wait_for_leftovers(
             signalled.extend(targets.into_iter().filter(reached));
         }
     }
-}
-
-fn children() -> Vec<Pid> {
-    children_of(process::getpid())
-}
-
-/// Empty if `/proc` is missing, or belongs to another pid namespace.
-pub(crate) fn children_of(parent: Pid) -> Vec<Pid> {
-    let wanted = parent.as_raw_nonzero().to_string();
-    let own = std::process::id().to_string();
-    if !std::fs::read_link("/proc/self").is_ok_and(|link| link.as_os_str() == own.as_str()) {
-        return Vec::new();
-    }
-    let child = |entry: std::fs::DirEntry| {
-        let pid = Pid::from_raw(entry.file_name().to_str()?.parse().ok()?)?;
-        let stat = std::fs::read(entry.path().join("stat")).ok()?;
-        // The state and the parent follow the name, which is in parentheses and may contain any byte.
-        let stat = String::from_utf8_lossy(&stat);
-        let parent = stat.rsplit_once(") ")?.1.split(' ').nth(1)?;
-        (parent == wanted).then_some(pid)
-    };
-    let entries = std::fs::read_dir("/proc").into_iter().flatten().flatten();
-    entries.filter_map(child).collect()
 }
 
 fn exit_code(status: WaitStatus) -> u8 {

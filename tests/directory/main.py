@@ -10,6 +10,7 @@ import faults
 import guarded
 import journeys
 import operations
+import supervision
 
 parser = argparse.ArgumentParser(description=__doc__)
 parser.add_argument("--full", action="store_true", help="200 faults, more operations, and the slow journeys")
@@ -27,7 +28,8 @@ def random_faults(cluster: clusters.Cluster, machines: guarded.Machines) -> None
 
 
 os.environ["SYNOD_KV_APP_QUOTA"] = str(journeys.QUOTA_MIB)
-tests = [random_operations, *journeys.QUICK, random_faults, *(journeys.SLOW if arguments.full else [])]
+tests = [random_operations, *journeys.QUICK, *supervision.QUICK, random_faults]
+tests += [*supervision.SLOW, *journeys.SLOW] if arguments.full else []
 tests = [test for test in tests if re.search(arguments.only, test.__name__)]
 if not tests:
     parser.error("no test has that name")

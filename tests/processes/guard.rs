@@ -326,6 +326,15 @@ async fn a_leftover_process_that_fails_makes_the_stop_unclean(up: &Up) -> Result
     Ok(())
 }
 
+async fn a_program_that_fails_takes_its_processes_with_it(up: &Up) -> Result<()> {
+    for (name, worker) in [("obeys", ""), ("ignores", "trap '' TERM;")] {
+        let app = Instance::new(up, 1, name)?;
+        let script = format!("{worker} sleep 900 & exit 3");
+        app.run(&script).await?.with(3).saying("this digest");
+    }
+    Ok(())
+}
+
 async fn kill_nodes(up: &Up) -> Result<()> {
     let mut prompt = up.child.stdin.as_ref().context("a pipe")?;
     writeln!(prompt, "kill 1\nkill 2\nkill 3")?;
@@ -439,6 +448,7 @@ async fn applications_run_only_on_their_latest_state() -> Result<()> {
         an_unclean_stop_needs_an_approval_that_works_once(&up),
         signals_are_forwarded_and_leftover_processes_are_awaited(&up),
         a_leftover_process_that_fails_makes_the_stop_unclean(&up),
+        a_program_that_fails_takes_its_processes_with_it(&up),
         terminal::each_interrupt_reaches_the_program_once(&up),
     )?;
     tokio::try_join!(

@@ -56,7 +56,7 @@ pub(crate) fn options() -> impl Iterator<Item = Arg> {
         time("timeout", "How long to retry each request before the start").default_value("60s"),
         time(
             "commit-timeout",
-            "How long to retry the commit after the program has ended",
+            "How long to wait for the cluster after the program has ended, or was asked to stop",
         )
         .default_value("10m"),
     ]

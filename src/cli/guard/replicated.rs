@@ -3,10 +3,12 @@
 use crate::args::{all, flag, switch};
 use clap::{Arg, ArgMatches, Command, value_parser};
 use std::ffi::OsString;
+use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::time::Duration;
-use synod_guard::Failure;
+use synod_command::output;
 use synod_guard::replicated::{self, CommitOn, Replication};
+use synod_guard::{Failure, say};
 
 const LEASE_DEFAULT: Duration = Duration::from_secs(5);
 const LEASE_MIN: Duration = Duration::from_secs(2);
@@ -20,6 +22,7 @@ pub(super) fn args() -> impl Iterator<Item = Arg> {
         flag("lease", "DURATION", "How long after this copy's failure a standby starts [default: 5s]").value_parser(lease),
         switch("no-wait", "Fence a running copy at once, instead of waiting as its standby"),
         flag("commit-on", "WHEN", "With fsync, a host can undo every write that the program has not synced [default: write]").value_parser(["write", "fsync"]),
+        flag("health", "ADDRESS", "Serve /health, /live, /metrics and /approval on this IP:PORT").value_parser(value_parser!(SocketAddr)),
     ];
     let replicate =
         switch("replicate", replicate).conflicts_with_all(["adopt", "clean-exit", "receipts"]);
@@ -35,6 +38,29 @@ pub(super) fn exec_command() -> Command {
         .about("Start the program of --replicate")
         .hide(true)
         .arg(words.value_parser(value_parser!(OsString)))
+}
+
+pub(super) fn health_command() -> Command {
+    let address = Arg::new("address").value_name("ADDRESS").required(true);
+    Command::new("health")
+        .about("Exit with 0 if a guard serves or is a standby, and otherwise with 1")
+        .arg(address.help("The HOST:PORT of its --health"))
+}
+
+pub(super) fn health(args: &ArgMatches) -> Result<u8, Failure> {
+    let address = args.get_one::<String>("address").map_or("", String::as_str);
+    match replicated::check_health(address) {
+        Ok((text, is_healthy)) => {
+            for line in text.lines() {
+                output::write(&format!("{}\n", output::plain(line)))?;
+            }
+            Ok(u8::from(!is_healthy))
+        }
+        Err(why) => {
+            say(&format!("{why:#}"));
+            Ok(1)
+        }
+    }
 }
 
 fn lease(text: &str) -> Result<Duration, String> {
@@ -65,6 +91,8 @@ fn read(args: &ArgMatches) -> Replication {
         exports: args.get_flag("export"),
         lease: args.get_one("lease").copied().unwrap_or(LEASE_DEFAULT),
         waits: !args.get_flag("no-wait"),
+        health: args.get_one("health").copied(),
+        publishes: false,
         commit_on: if is_on_fsync {
             CommitOn::Fsync
         } else {

@@ -1,70 +1,95 @@
-//! The lease that keeps standbys waiting. It decides only when a copy starts; the counter decides who may write.
+//! The lease that keeps standbys waiting. It decides when a copy starts and when its program may run; the counter decides
+//! who may write. The copy that has it keeps the key `holder` attached to it.
 
 use super::session::Session;
+use super::status::Phase;
 use crate::failure::{Exit, Failure, say};
 use std::cell::Cell;
 use std::convert::Infallible;
 use std::time::{Duration, Instant};
 use synod_client::{EtcdError, EtcdMethod};
 use synod_etcd::pb;
+use synod_volume::Standing;
 use tokio::time::{sleep, timeout};
 
 const POLL: Duration = Duration::from_millis(500);
 /// How long a copy waits if the quota has no room for a lease.
 const FULL_DELAY: Duration = Duration::from_secs(60);
 const REVOKE_TIMEOUT: Duration = Duration::from_secs(2);
+const TAKE_TIMEOUT: Duration = Duration::from_secs(5);
+/// A request goes to another node too after this time, or a quarter of the lease.
+const HEDGE_DELAY_MAX: Duration = Duration::from_secs(1);
+const HEAD_START: Duration = Duration::from_millis(300);
 
 /// What to do about a copy that has the lease.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Holder {
+pub(super) enum Holder {
     Respect,
     Replace,
 }
 
-pub(crate) struct Lease<'a> {
+/// Who has the lease.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Found {
+    Unknown,
+    Own,
+    Other,
+    /// Nobody, and the quota had no room for it at this time.
+    NoRoom(u64),
+}
+
+pub(super) struct Lease<'a> {
     session: &'a Session,
     ttl: Duration,
     id: Cell<Option<i64>>,
-    held_at: Cell<Option<Instant>>,
-    had_gap: Cell<bool>,
+    found: Cell<Found>,
+}
+
+/// The key `holder`, after a renewal that was sent at `sent_ms`.
+struct Look {
+    sent_ms: u64,
+    key: Option<pb::KeyValue>,
 }
 
 impl<'a> Lease<'a> {
-    pub(crate) fn new(session: &'a Session, ttl: Duration) -> Self {
+    pub(super) fn new(session: &'a Session, ttl: Duration) -> Self {
         Self {
             session,
             ttl,
             id: Cell::new(None),
-            held_at: Cell::new(None),
-            had_gap: Cell::new(false),
+            found: Cell::new(Found::Unknown),
         }
     }
 
-    /// Whether this copy has held the lease without a gap since the last call.
-    pub(crate) fn was_held(&self) -> bool {
-        !self.had_gap.take() && self.held_at.get().is_some_and(|at| at.elapsed() < self.ttl)
+    pub(super) fn found(&self) -> Found {
+        self.found.get()
     }
 
-    pub(crate) async fn acquire(&self, holder: Holder) -> Result<(), Failure> {
+    pub(super) async fn acquire(&self, holder: Holder) -> Result<(), Failure> {
         let (mut is_standby, mut refusals, started) = (false, 0, Instant::now());
         loop {
             match self.try_hold(holder).await {
-                Ok(true) => return Ok(()),
+                Ok(Found::Own) => return Ok(()),
                 // Only the program can free the space. The delay keeps two copies from fencing each other all the time.
-                Err(why)
-                    if why.is_no_space()
-                        && (holder == Holder::Replace || started.elapsed() > FULL_DELAY) =>
+                Ok(Found::NoRoom(_))
+                    if holder == Holder::Replace || started.elapsed() > FULL_DELAY =>
                 {
                     return Ok(());
                 }
-                Ok(false) if is_standby => {}
-                Ok(false) => {
-                    is_standby = true;
-                    say("another copy holds the lease. Waiting as its standby");
+                Ok(Found::NoRoom(_)) => {
+                    say("the quota has no room for a lease. Retrying");
+                    sleep(self.ttl.min(FULL_DELAY)).await;
+                }
+                Ok(Found::Unknown) => {}
+                Ok(Found::Other) => {
+                    let status = &self.session.status;
+                    status.set_phase(Phase::Standby(Instant::now()));
+                    if !std::mem::replace(&mut is_standby, true) {
+                        say("another copy holds the lease. Waiting as its standby");
+                    }
                 }
                 Err(why) => {
-                    refusals +=
-                        usize::from(!why.is_transient() && !why.is_no_space() && !is_standby);
+                    refusals += usize::from(!why.is_transient() && !is_standby);
                     if refusals > self.session.nodes {
                         return Err(Exit::Failed.with(format!("cannot get a lease: {why}")));
                     }
@@ -78,71 +103,129 @@ impl<'a> Lease<'a> {
     }
 
     /// Renews the lease, and takes it again if it has expired.
-    pub(crate) async fn keep(&self) -> Infallible {
+    pub(super) async fn keep(&self) -> Infallible {
+        let mut has_said = false;
         loop {
             sleep(POLL).await;
-            // A silent node must be left before the lease ends.
-            if timeout(self.ttl / 2, self.try_hold(Holder::Respect))
-                .await
-                .is_err()
-            {
-                self.session.etcd.next_node();
-                let _ = self.try_hold(Holder::Respect).await;
+            match self.try_hold(Holder::Respect).await {
+                Ok(_) => has_said = false,
+                Err(why) => {
+                    if !why.is_transient() {
+                        self.session.etcd.next_node();
+                    }
+                    if !std::mem::replace(&mut has_said, true) {
+                        say(&format!("cannot renew the lease: {why}. Retrying"));
+                    }
+                }
             }
         }
     }
 
     /// If this fails, the lease expires.
-    pub(crate) async fn revoke(&self) {
-        if let Some(id) = self.id.take() {
-            let request = pb::LeaseRevokeRequest { id };
-            let revoke = self
-                .session
-                .call_once::<pb::LeaseRevokeResponse>(EtcdMethod::LeaseRevoke, &request);
-            let _ = timeout(REVOKE_TIMEOUT, revoke).await;
+    pub(super) async fn revoke(&self) {
+        let status = &self.session.status;
+        // The cluster does not answer then, or has given the lease to another copy.
+        let has_lapsed = status.standing() == Standing::Lapsed;
+        status.change_lease(|lease, _| lease.lost());
+        self.found.set(Found::Unknown);
+        if let Some(id) = self.id.take().filter(|_| !has_lapsed) {
+            revoke(self.session, id).await;
         }
     }
 
-    async fn try_hold(&self, holder: Holder) -> Result<bool, EtcdError> {
-        let (session, started) = (self.session, Instant::now());
-        if let Some(id) = self.id.get() {
-            let request = pb::LeaseKeepAliveRequest { id };
-            let renewed: pb::LeaseKeepAliveResponse = session
-                .call_once(EtcdMethod::LeaseKeepAlive, &request)
-                .await?;
-            self.id.set((renewed.ttl > 0).then_some(id));
+    async fn try_hold(&self, holder: Holder) -> Result<Found, EtcdError> {
+        let status = &self.session.status;
+        let Look { sent_ms, key } = tokio::select! {
+            look = self.look() => look?,
+            look = self.look_elsewhere() => look,
+        };
+        let lease = key.as_ref().map_or(0, |it| it.lease);
+        if Some(lease) == self.id.get() {
+            let was_own = self.found.replace(Found::Own) == Found::Own;
+            // The cluster may have been restored during a gap, with this lease in it.
+            status.change_lease(|state, now_ms| {
+                match was_own && state.standing(now_ms) != Standing::Lapsed {
+                    true => state.renewed(sent_ms),
+                    false => state.taken(sent_ms),
+                }
+            });
+            return Ok(Found::Own);
+        }
+        // No copy writes the key without a lease, so such a key counts as free.
+        let is_free = lease == 0;
+        if !is_free || !matches!(self.found(), Found::NoRoom(_)) {
+            status.change_lease(|state, _| state.lost());
+            self.found.set(Found::Unknown);
+        }
+        let found = match is_free || holder == Holder::Replace {
+            true => timeout(TAKE_TIMEOUT, self.take(key, holder))
+                .await
+                .unwrap_or(Ok(Found::Unknown))?,
+            false => Found::Other,
+        };
+        self.found.set(found);
+        Ok(found)
+    }
+
+    async fn look(&self) -> Result<Look, EtcdError> {
+        let (session, sent_ms) = (self.session, self.session.status.now_ms());
+        if let Some(id) = self.id.get()
+            && !renew(session, id).await?
+        {
+            self.id.set(None);
         }
         let request = pb::RangeRequest {
             key: session.key("holder"),
             ..Default::default()
         };
-        let found: pb::RangeResponse = session.call_once(EtcdMethod::Range, &request).await?;
-        let is_held = match found.kvs.first() {
-            Some(key) if Some(key.lease) == self.id.get() => true,
-            Some(_) if holder == Holder::Respect => false,
-            key => {
-                self.had_gap.set(true);
-                self.take(key.map_or(0, |it| it.mod_revision)).await?
-            }
-        };
-        self.held_at.set(is_held.then_some(started));
-        Ok(is_held)
+        let mut found: pb::RangeResponse = session.call_once(EtcdMethod::Range, &request).await?;
+        let key = found.kvs.pop();
+        Ok(Look { sent_ms, key })
     }
 
-    async fn take(&self, revision: i64) -> Result<bool, EtcdError> {
-        let request = pb::LeaseGrantRequest {
-            ttl: self.ttl.as_secs_f64().ceil() as i64,
-            id: 0,
-        };
-        let granted: pb::LeaseGrantResponse = self
-            .session
-            .call_once(EtcdMethod::LeaseGrant, &request)
-            .await?;
-        self.id.set(Some(granted.id));
+    /// A silent node must be left before the lease ends.
+    async fn look_elsewhere(&self) -> Look {
+        loop {
+            sleep(HEDGE_DELAY_MAX.min(self.ttl / 4)).await;
+            self.session.etcd.switch_node(HEAD_START).await;
+            if let Ok(Ok(look)) = timeout(self.ttl.min(TAKE_TIMEOUT), self.look()).await {
+                return look;
+            }
+        }
+    }
+
+    /// Takes the key, if it is still as it was read.
+    async fn take(&self, key: Option<pb::KeyValue>, holder: Holder) -> Result<Found, EtcdError> {
+        let (session, sent_ms) = (self.session, self.session.status.now_ms());
+        match self.put(key.map_or(0, |it| it.mod_revision)).await {
+            Ok(true) => {
+                session.status.change_lease(|state, _| state.taken(sent_ms));
+                Ok(Found::Own)
+            }
+            Ok(false) => Ok(Found::Unknown),
+            Err(why) if why.is_no_space() => {
+                // The replaced copy must notice, or its lease would keep this one frozen.
+                if holder == Holder::Replace {
+                    let request = pb::DeleteRangeRequest {
+                        key: session.key("holder"),
+                        ..Default::default()
+                    };
+                    let _: pb::DeleteRangeResponse =
+                        session.call_once(EtcdMethod::DeleteRange, &request).await?;
+                }
+                Ok(Found::NoRoom(sent_ms))
+            }
+            Err(why) => Err(why),
+        }
+    }
+
+    async fn put(&self, revision: i64) -> Result<bool, EtcdError> {
+        let id = grant(self.session, self.ttl).await?;
+        self.id.set(Some(id));
         let key = self.session.key("holder");
         let put = pb::PutRequest {
             key: key.clone(),
-            lease: granted.id,
+            lease: id,
             ..Default::default()
         };
         let request = pb::TxnRequest {
@@ -161,4 +244,29 @@ impl<'a> Lease<'a> {
         let response: pb::TxnResponse = self.session.call_once(EtcdMethod::Txn, &request).await?;
         Ok(response.succeeded)
     }
+}
+
+pub(super) async fn grant(session: &Session, ttl: Duration) -> Result<i64, EtcdError> {
+    let request = pb::LeaseGrantRequest {
+        ttl: ttl.as_secs_f64().ceil() as i64,
+        id: 0,
+    };
+    let granted: pb::LeaseGrantResponse =
+        session.call_once(EtcdMethod::LeaseGrant, &request).await?;
+    Ok(granted.id)
+}
+
+/// Returns whether the lease still exists.
+pub(super) async fn renew(session: &Session, id: i64) -> Result<bool, EtcdError> {
+    let request = pb::LeaseKeepAliveRequest { id };
+    let renewed: pb::LeaseKeepAliveResponse = session
+        .call_once(EtcdMethod::LeaseKeepAlive, &request)
+        .await?;
+    Ok(renewed.ttl > 0)
+}
+
+pub(super) async fn revoke(session: &Session, id: i64) {
+    let request = pb::LeaseRevokeRequest { id };
+    let revoke = session.call_once::<pb::LeaseRevokeResponse>(EtcdMethod::LeaseRevoke, &request);
+    let _ = timeout(REVOKE_TIMEOUT, revoke).await;
 }

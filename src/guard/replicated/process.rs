@@ -1,10 +1,11 @@
-//! Ties the program's life to that of its mount.
+//! Ties the program's life to that of its mount, and takes the right to mount from it.
 
 use crate::failure::{Exit, Failure};
 use crate::program;
 use anyhow::Context;
 use rustix::fs::{Mode, OFlags};
 use rustix::process::{self, Pid, Signal};
+use rustix::thread::{self, CapabilitySet};
 use std::ffi::OsString;
 use std::io::{self, ErrorKind};
 use std::os::unix::process::CommandExt;
@@ -20,9 +21,10 @@ pub(crate) fn spawn(dir: &Path, words: &[OsString]) -> io::Result<Pid> {
 
 /// `synod guard exec`, with guard's pid, the directory and the program. It returns only on failure.
 pub fn exec(words: &[OsString]) -> Result<u8, Failure> {
-    let mut words = words.iter();
-    let mut next = || words.next().context("an argument is missing");
-    let (guard, dir, program) = (next()?, Path::new(next()?), next()?);
+    let [guard, dir, program, ..] = words else {
+        return Err(Exit::Failed.with("an argument is missing"));
+    };
+    let (dir, words) = (Path::new(dir), &words[2..]);
     process::set_parent_process_death_signal(Some(Signal::KILL)).map_err(io::Error::from)?;
     if *guard != *std::os::unix::process::parent_id().to_string() {
         return Err(Exit::Failed.with("guard has ended, so the program does not start"));
@@ -37,7 +39,10 @@ pub fn exec(words: &[OsString]) -> Result<u8, Failure> {
         std::env::set_current_dir(&inside)
             .with_context(|| format!("cannot enter {}", inside.display()))?;
     }
-    let why = std::process::Command::new(program).args(words).exec();
+    if !(program::is_guard(words) && words.iter().any(|it| it == "--replicate")) {
+        drop_mount_capability().context("cannot take CAP_SYS_ADMIN from the program")?;
+    }
+    let why = program::command(words).exec();
     let exit = if why.kind() == ErrorKind::NotFound {
         Exit::NotFound
     } else {
@@ -49,21 +54,20 @@ pub fn exec(words: &[OsString]) -> Result<u8, Failure> {
     )))
 }
 
-/// Kills the program and its descendants. Orphans move to guard, so it searches until it finds no new process.
-pub(crate) fn kill_all() {
-    let mut known = vec![process::getpid()];
-    loop {
-        let children = known
-            .iter()
-            .flat_map(|parent| program::children_of(*parent));
-        let new: Vec<_> = children.filter(|pid| !known.contains(pid)).collect();
-        if new.is_empty() {
-            return;
-        }
-        for pid in new {
-            // It may have ended.
-            let _ = process::kill_process(pid, Signal::KILL);
-            known.push(pid);
-        }
+/// With it, the program could unmount its directory, or leave its container. It keeps every other capability, so an
+/// entrypoint can still change owners and its user.
+fn drop_mount_capability() -> rustix::io::Result<()> {
+    let (admin, mut sets) = (CapabilitySet::SYS_ADMIN, thread::capabilities(None)?);
+    if !sets.permitted.contains(admin) {
+        return Ok(());
     }
+    // Root regains its bounding set at each `exec`. Changing that set needs CAP_SETPCAP.
+    if thread::remove_capability_from_bounding_set(admin).is_err() {
+        thread::set_no_new_privs(true)?;
+    }
+    // The kernel then removes it from the ambient set.
+    sets.effective.remove(admin);
+    sets.permitted.remove(admin);
+    sets.inheritable.remove(admin);
+    thread::set_capabilities(None, sets)
 }

@@ -1,9 +1,12 @@
 //! One run's connection to the cluster. Its requests are repeated until their outcome is known, or the run stops.
 
-use super::process;
+use super::status::Status;
 use crate::failure::{Exit, Failure, say};
 use crate::options::Options;
+use crate::processes;
 use bytes::Bytes;
+use std::fs::File;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 use synod_agent::Agent;
@@ -15,6 +18,8 @@ use tokio::sync::watch;
 
 const PAUSE_MIN: Duration = Duration::from_millis(100);
 const PAUSE_MAX: Duration = Duration::from_secs(5);
+/// Long enough to connect to a node and to verify its evidence.
+const HEAD_START: Duration = Duration::from_secs(2);
 
 pub(crate) type Outcome<T> = Result<T, synod_directory::Error>;
 
@@ -23,6 +28,10 @@ pub(crate) struct Session {
     pub etcd: Etcd,
     pub counter: String,
     pub nodes: usize,
+    pub status: Arc<Status>,
+    /// The directory beneath all of guard's mounts. Its path may lead to a read-only cover, even before the takeover.
+    #[allow(dead_code, reason = "format 1 keeps nothing on the disk")]
+    pub disk: File,
     runtime: Handle,
     /// Refusals are unsigned, so they do not end a program that runs.
     outlasts_refusals: AtomicBool,
@@ -30,7 +39,11 @@ pub(crate) struct Session {
 }
 
 impl Session {
-    pub(crate) async fn connect(options: &Options) -> Result<Self, Error> {
+    pub(crate) async fn connect(
+        options: &Options,
+        status: Arc<Status>,
+        disk: File,
+    ) -> Result<Self, Error> {
         Agent::wait(&options.socket, options.config.timeout, say).await?;
         let mut config = options.config.clone();
         // This mode has never written a note without a MAC.
@@ -47,6 +60,8 @@ impl Session {
             client,
             counter: options.counter.clone(),
             nodes: options.config.nodes.len(),
+            status,
+            disk,
             runtime: Handle::current(),
             outlasts_refusals: AtomicBool::new(false),
             failure: watch::Sender::new(None),
@@ -63,7 +78,7 @@ impl Session {
 
     /// Ends the run. The program is killed before its call fails, because it might ignore the error.
     pub(crate) fn stop(&self, why: Failure) -> synod_directory::Error {
-        process::kill_all();
+        processes::kill_all();
         self.failure
             .send_modify(|first| _ = first.get_or_insert((why.exit, why.message)));
         Stopped
@@ -81,9 +96,9 @@ impl Session {
         exit.with(message)
     }
 
-    /// For threads outside the runtime.
+    /// For threads outside the runtime. It counts as [`Status::waiting`].
     pub(crate) fn block_on<T>(&self, work: impl Future<Output = Outcome<T>>) -> Outcome<T> {
-        let work = Box::pin(work);
+        let (work, _waiting) = (Box::pin(work), self.status.waiting());
         self.runtime.block_on(async {
             tokio::select! {
                 biased;
@@ -151,6 +166,11 @@ impl Session {
         result
     }
 
+    /// Moves to the next node that answers. No request waits for that.
+    pub(crate) async fn switch_node(&self) {
+        self.etcd.switch_node(HEAD_START).await;
+    }
+
     /// Moves to the leader if it can, which saves each commit two round trips.
     pub(crate) async fn seek_leader(&self) {
         let request = pb::StatusRequest::default();
@@ -165,7 +185,7 @@ impl Session {
                         .as_ref()
                         .is_some_and(|it| it.member_id != status.leader) =>
                 {
-                    self.etcd.next_node()
+                    self.switch_node().await
                 }
                 _ => return,
             }

@@ -7,6 +7,7 @@ use bytes::Bytes;
 use rand_core::{OsRng, RngCore};
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use synod_client::{EtcdMethod, KeyEpoch};
 use synod_directory::Error::Full;
 use synod_directory::{Epoch, Head, RESERVE_BYTES, RecordId, Storage};
@@ -23,15 +24,18 @@ pub(crate) struct Namespace {
     secrets: BTreeMap<Epoch, Zeroizing<[u8; 32]>>,
     /// The revision of the last collection.
     collected_at: Option<i64>,
+    /// The caller has made the next change of the node in advance.
+    has_switched: Arc<AtomicBool>,
 }
 
 impl Namespace {
-    pub(crate) fn new(session: &Arc<Session>) -> Self {
+    pub(crate) fn new(session: &Arc<Session>, has_switched: Arc<AtomicBool>) -> Self {
         Self {
             session: Arc::clone(session),
             counter: HeadCounter::new(Arc::clone(session)),
             secrets: BTreeMap::new(),
             collected_at: None,
+            has_switched,
         }
     }
 
@@ -256,7 +260,9 @@ impl Storage for Namespace {
     }
 
     fn next_node(&mut self) {
-        self.session.etcd.next_node();
+        if !self.has_switched.swap(false, Ordering::Relaxed) {
+            self.session.etcd.next_node();
+        }
     }
 
     fn epoch(&self) -> Epoch {

@@ -1,0 +1,218 @@
+//! The server behind `--health`, and its client. It needs no authentication: it shows no file names or secrets, and an
+//! approval proves itself.
+
+use super::status::{Metric, Refusal, State, Status};
+use anyhow::Context;
+use axum::http::{Method, Request, StatusCode};
+use axum::response::IntoResponse;
+use http_body_util::{BodyExt, Limited};
+use hyper::body::Incoming;
+use hyper::server::conn::http1;
+use hyper::service::service_fn;
+use hyper_util::rt::TokioIo;
+use std::convert::Infallible;
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::net::{TcpListener, TcpStream};
+use tokio::sync::Semaphore;
+use tokio::time::{sleep, timeout};
+
+const CONNECTIONS_MAX: usize = 64;
+/// The time for a whole exchange. Each connection carries one.
+const EXCHANGE_TIMEOUT: Duration = Duration::from_secs(5);
+const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
+const HEAD_BYTES_MAX: usize = 16 * 1024;
+const APPROVAL_BYTES_MAX: usize = 1024;
+const ANSWER_BYTES_MAX: u64 = 64 * 1024;
+const SIGNATURE_BYTES: usize = 65;
+const ROUTES: &str = "Guard serves GET /health, /live and /metrics, and POST /approval.";
+
+/// Serves until the runtime ends, and returns the address.
+pub(super) async fn listen(
+    address: SocketAddr,
+    status: &Arc<Status>,
+) -> anyhow::Result<SocketAddr> {
+    let listener = TcpListener::bind(address).await.with_context(|| {
+        format!("cannot listen on {address}. Choose another port with --health")
+    })?;
+    let address = listener.local_addr()?;
+    tokio::spawn(accept(listener, Arc::clone(status)));
+    Ok(address)
+}
+
+async fn accept(listener: TcpListener, status: Arc<Status>) {
+    let slots = Arc::new(Semaphore::new(CONNECTIONS_MAX));
+    while let Ok(slot) = Arc::clone(&slots).acquire_owned().await {
+        let Ok((stream, _)) = listener.accept().await else {
+            sleep(ACCEPT_PAUSE).await;
+            continue;
+        };
+        let status = Arc::clone(&status);
+        let service = service_fn(move |request| {
+            let status = Arc::clone(&status);
+            async move { Ok::<_, Infallible>(respond(&status, request).await.into_response()) }
+        });
+        let connection = http1::Builder::new()
+            .keep_alive(false)
+            .max_buf_size(HEAD_BYTES_MAX)
+            .serve_connection(TokioIo::new(stream), service);
+        tokio::spawn(async move {
+            drop(timeout(EXCHANGE_TIMEOUT, connection).await);
+            drop(slot);
+        });
+    }
+}
+
+async fn respond(status: &Status, request: Request<Incoming>) -> (StatusCode, String) {
+    let (head, body) = request.into_parts();
+    let (code, text) = match (head.method, head.uri.path()) {
+        (Method::GET | Method::HEAD, "/health") => match status.state() {
+            State::Serving => (StatusCode::OK, State::Serving.name().to_owned()),
+            State::Blocked(reason) => (
+                StatusCode::SERVICE_UNAVAILABLE,
+                format!("blocked\n{reason}"),
+            ),
+            state => (StatusCode::SERVICE_UNAVAILABLE, state.name().to_owned()),
+        },
+        (Method::GET | Method::HEAD, "/live") => (StatusCode::OK, "live".to_owned()),
+        (Method::GET | Method::HEAD, "/metrics") => (StatusCode::OK, metrics(status)),
+        (Method::POST, "/approval") => {
+            let (code, text) = approve(status, body).await;
+            (code, text.to_owned())
+        }
+        _ => (StatusCode::NOT_FOUND, ROUTES.to_owned()),
+    };
+    (code, text + "\n")
+}
+
+async fn approve(status: &Status, body: Incoming) -> (StatusCode, &'static str) {
+    let body = Limited::new(body, APPROVAL_BYTES_MAX).collect().await.ok();
+    let signature = body.and_then(|body| {
+        let text = synod_input::text(&body.to_bytes()).ok()?;
+        let bytes = synod_command::parse::typed_hex(text.trim()).unwrap_or_default();
+        (bytes.len() == SIGNATURE_BYTES).then(|| format!("0x{}", hex::encode(bytes)))
+    });
+    match signature.map(|it| status.add_approval(it)) {
+        None => (
+            StatusCode::BAD_REQUEST,
+            "The body is not a signature. Send 65 bytes in hex.",
+        ),
+        Some(Ok(())) => (
+            StatusCode::ACCEPTED,
+            "Guard will check the signature. GET /health shows whether it goes on.",
+        ),
+        Some(Err(Refusal::NotBlocked)) => {
+            (StatusCode::CONFLICT, "This copy waits for no approval.")
+        }
+        Some(Err(Refusal::QueueFull)) => (
+            StatusCode::TOO_MANY_REQUESTS,
+            "Too many signatures wait to be checked. Try again.",
+        ),
+    }
+}
+
+/// Prometheus's text format.
+fn metrics(status: &Status) -> String {
+    let heading = |name: &str, help: &str| {
+        let kind = match name.ends_with("_total") {
+            true => "counter",
+            false => "gauge",
+        };
+        format!("# HELP {name} {help}\n# TYPE {name} {kind}")
+    };
+    let (name, state) = ("synod_guard_state", status.state().name());
+    let mut lines = vec![heading(name, "1 for the state that this copy is in")];
+    let series = |it: &str| format!("{name}{{state=\"{it}\"}} {}", u8::from(it == state));
+    lines.extend(State::NAMES.map(series));
+    let own = [
+        Metric {
+            name: "synod_guard_freezes_total",
+            help: "Times that guard has frozen its program",
+            value: status.freezes() as f64,
+        },
+        Metric {
+            name: "synod_guard_standbys",
+            help: "Standbys that publish themselves",
+            value: status.standbys().len() as f64,
+        },
+    ];
+    for Metric { name, help, value } in own.into_iter().chain(status.engine_metrics()) {
+        lines.extend([heading(name, help), format!("{name} {value}")]);
+    }
+    lines.join("\n")
+}
+
+/// `synod guard health`. Returns the answer, and whether it is that of a serving copy or a standby.
+pub fn check(address: &str) -> anyhow::Result<(String, bool)> {
+    let answer = synod_command::runtime::block_on(async {
+        timeout(EXCHANGE_TIMEOUT, ask(address))
+            .await
+            .context("timed out")?
+    })?;
+    let text = answer.with_context(|| {
+        format!("guard does not answer on {address}. Check that it runs with --health")
+    })?;
+    let is_healthy = [State::Serving, State::Standby]
+        .iter()
+        .any(|it| it.name() == text);
+    Ok((text, is_healthy))
+}
+
+async fn ask(address: &str) -> anyhow::Result<String> {
+    let address = address.strip_prefix("http://").unwrap_or(address);
+    let mut stream = TcpStream::connect(address.trim_end_matches('/')).await?;
+    stream.write_all(b"GET /health HTTP/1.0\r\n\r\n").await?;
+    let mut answer = String::new();
+    let mut stream = stream.take(ANSWER_BYTES_MAX);
+    stream.read_to_string(&mut answer).await?;
+    let (_, body) = answer
+        .split_once("\r\n\r\n")
+        .context("the answer is not HTTP")?;
+    Ok(body.trim_end().to_owned())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    async fn post(address: SocketAddr, body: &str) -> u16 {
+        let mut stream = TcpStream::connect(address).await.unwrap();
+        let len = body.len();
+        let request = format!("POST /approval HTTP/1.0\r\ncontent-length: {len}\r\n\r\n{body}");
+        stream.write_all(request.as_bytes()).await.unwrap();
+        let mut start = [0; 12];
+        stream.read_exact(&mut start).await.unwrap();
+        str::from_utf8(&start[9..]).unwrap().parse().unwrap()
+    }
+
+    #[tokio::test]
+    async fn a_blocked_copy_shows_its_reason_and_queues_some_signatures() {
+        let status = Arc::new(Status::new(Duration::from_secs(60)).unwrap());
+        let address = listen(([127, 0, 0, 1], 0).into(), &status).await.unwrap();
+        let signature = |byte: u8| format!("0x{}", hex::encode([byte; SIGNATURE_BYTES]));
+        status.change_lease(|lease, now_ms| {
+            lease.taken(now_ms);
+            lease.confirmed(1);
+        });
+        assert!(status.may_run());
+        assert_eq!(post(address, &signature(0)).await, 409);
+
+        status.set_blocked(Some("sign this".to_owned()));
+        assert!(!status.may_run());
+        let answer = ask(&address.to_string()).await.unwrap();
+        assert_eq!(answer, "blocked\nsign this");
+        let padded = signature(0) + &" ".repeat(APPROVAL_BYTES_MAX);
+        for body in ["", "yes", "0x00", &padded] {
+            assert_eq!(post(address, body).await, 400);
+        }
+        for byte in (0..16).chain([0]) {
+            assert_eq!(post(address, &(signature(byte) + "\n")).await, 202);
+        }
+        assert_eq!(post(address, &signature(16)).await, 429);
+        let expected: Vec<_> = (0..16).map(signature).collect();
+        assert_eq!(status.take_approvals(), expected);
+        assert_eq!(post(address, &signature(16)).await, 202);
+    }
+}

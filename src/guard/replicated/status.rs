@@ -1,0 +1,265 @@
+//! What the supervisor, the engine, the freezer and the health server share. Any thread may call any method, and none
+//! waits for the network or the file system.
+
+use std::collections::BTreeMap;
+use std::fs::File;
+use std::io;
+use std::os::unix::fs::FileExt;
+use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
+use std::time::{Duration, Instant};
+use synod_volume::{LeaseState, Standing};
+
+const APPROVALS_MAX: usize = 16;
+/// A standby that has not seen the holder's lease for this long no longer counts as one.
+const STANDBY_LIFETIME: Duration = Duration::from_secs(10);
+
+/// How far the supervisor is.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Phase {
+    Starting,
+    /// Another copy held the lease at this time.
+    Standby(Instant),
+    Running,
+    Stopping,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) enum State {
+    Starting,
+    Standby,
+    Serving,
+    Frozen,
+    Blocked(String),
+    Stopping,
+}
+
+impl State {
+    pub(super) const NAMES: [&str; 6] = [
+        "starting", "standby", "serving", "frozen", "blocked", "stopping",
+    ];
+
+    pub(super) fn name(&self) -> &'static str {
+        match self {
+            Self::Starting => "starting",
+            Self::Standby => "standby",
+            Self::Serving => "serving",
+            Self::Frozen => "frozen",
+            Self::Blocked(_) => "blocked",
+            Self::Stopping => "stopping",
+        }
+    }
+}
+
+/// A series without labels. It is a counter if its name ends in `_total`, and otherwise a gauge.
+pub(crate) struct Metric {
+    pub name: &'static str,
+    pub help: &'static str,
+    pub value: f64,
+}
+
+/// It runs for each scrape, and must not wait for the network or for a lock that a commit holds.
+pub(crate) type Metrics = Box<dyn Fn() -> Vec<Metric> + Send + Sync>;
+
+pub(super) enum Refusal {
+    NotBlocked,
+    QueueFull,
+}
+
+pub(crate) struct Status {
+    shared: Mutex<Shared>,
+    changed: Condvar,
+    uptime: File,
+}
+
+struct Shared {
+    phase: Phase,
+    lease: LeaseState,
+    blocked: Option<String>,
+    approvals: Vec<String>,
+    standbys: Vec<String>,
+    metrics: Option<Arc<Metrics>>,
+    freezes: u64,
+    /// The last renewal of the lease that let the program run.
+    renewed_at: Instant,
+    /// When each of the engine's open requests began, oldest first.
+    requests: BTreeMap<u64, Instant>,
+}
+
+/// Counts as an open request until it is dropped.
+pub(crate) struct Waiting<'a>(&'a Status, u64);
+
+impl Drop for Waiting<'_> {
+    fn drop(&mut self) {
+        self.0.lock().requests.remove(&self.1);
+    }
+}
+
+impl Status {
+    pub(super) fn new(lease: Duration) -> io::Result<Self> {
+        let uptime = File::open("/proc/uptime").map_err(|why| {
+            io::Error::other(format!("cannot open /proc/uptime: {why}. Mount /proc"))
+        })?;
+        Ok(Self {
+            shared: Mutex::new(Shared {
+                phase: Phase::Starting,
+                lease: LeaseState::new(lease.as_millis() as u64),
+                blocked: None,
+                approvals: Vec::new(),
+                standbys: Vec::new(),
+                metrics: None,
+                freezes: 0,
+                renewed_at: Instant::now(),
+                requests: BTreeMap::new(),
+            }),
+            changed: Condvar::new(),
+            uptime,
+        })
+    }
+
+    fn lock(&self) -> MutexGuard<'_, Shared> {
+        self.shared.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// While there is a reason, the program is frozen, `/health` fails with that text, and the lease is kept.
+    #[allow(dead_code, reason = "format 1 ends instead")]
+    pub(crate) fn set_blocked(&self, reason: Option<String>) {
+        self.lock().blocked = reason;
+        self.changed.notify_all();
+    }
+
+    /// The unverified signatures that `POST /approval` has received since the last call. It takes them only while this
+    /// copy is blocked.
+    #[allow(dead_code, reason = "format 1 takes approvals only at its start")]
+    pub(crate) fn take_approvals(&self) -> Vec<String> {
+        std::mem::take(&mut self.lock().approvals)
+    }
+
+    /// The names of the standbys that publish themselves. It is empty unless this copy publishes too.
+    pub(crate) fn standbys(&self) -> Vec<String> {
+        self.lock().standbys.clone()
+    }
+
+    pub(crate) fn set_metrics(&self, metrics: Metrics) {
+        self.lock().metrics = Some(Arc::new(metrics));
+    }
+
+    /// Marks a wait for the cluster or the bucket. After a request to stop, one that lasts `--commit-timeout` ends guard.
+    pub(crate) fn waiting(&self) -> Waiting<'_> {
+        let requests = &mut self.lock().requests;
+        let id = requests.last_key_value().map_or(0, |(last, _)| last + 1);
+        requests.insert(id, Instant::now());
+        Waiting(self, id)
+    }
+
+    /// How long the lease has not been renewed, the program has been frozen, or a request has been open.
+    pub(super) fn stalled_for(&self) -> Duration {
+        let shared = self.lock();
+        let oldest = shared.requests.values().next().map(Instant::elapsed);
+        shared.renewed_at.elapsed().max(oldest.unwrap_or_default())
+    }
+
+    /// `CLOCK_BOOTTIME`, which also counts the time for which the machine was suspended, in steps of 10 ms.
+    pub(super) fn now_ms(&self) -> u64 {
+        let mut text = [0; 64];
+        let seconds = self.uptime.read_at(&mut text, 0).ok().and_then(|len| {
+            let (first, _) = str::from_utf8(&text[..len]).ok()?.split_once(' ')?;
+            first.parse::<f64>().ok()
+        });
+        (seconds.expect("/proc/uptime begins with a number") * 1000.0) as u64
+    }
+
+    pub(super) fn standing(&self) -> Standing {
+        let now_ms = self.now_ms();
+        self.lock().lease.standing(now_ms)
+    }
+
+    /// The second argument of `change` is the time.
+    pub(super) fn change_lease(&self, change: impl FnOnce(&mut LeaseState, u64)) {
+        let (now_ms, mut shared) = (self.now_ms(), self.lock());
+        change(&mut shared.lease, now_ms);
+        if shared.time_to_run(now_ms).is_some() {
+            shared.renewed_at = Instant::now();
+        }
+        self.changed.notify_all();
+    }
+
+    pub(super) fn may_run(&self) -> bool {
+        let now_ms = self.now_ms();
+        self.lock().time_to_run(now_ms).is_some()
+    }
+
+    /// Blocks while [`Self::may_run`] stays as given, for `limit` at most.
+    pub(super) fn wait_while(&self, may_run: bool, limit: Duration) {
+        let (now_ms, shared) = (self.now_ms(), self.lock());
+        let left = shared.time_to_run(now_ms);
+        if left.is_some() == may_run {
+            let limit = limit.min(left.unwrap_or(limit));
+            drop(self.changed.wait_timeout(shared, limit));
+        }
+    }
+
+    pub(super) fn set_phase(&self, phase: Phase) {
+        self.lock().phase = phase;
+        self.changed.notify_all();
+    }
+
+    pub(super) fn phase(&self) -> Phase {
+        self.lock().phase
+    }
+
+    pub(super) fn state(&self) -> State {
+        let (now_ms, shared) = (self.now_ms(), self.lock());
+        if let Some(reason) = &shared.blocked {
+            return State::Blocked(reason.clone());
+        }
+        match shared.phase {
+            Phase::Standby(at) if at.elapsed() < STANDBY_LIFETIME => State::Standby,
+            Phase::Starting | Phase::Standby(_) => State::Starting,
+            Phase::Running if shared.time_to_run(now_ms).is_some() => State::Serving,
+            Phase::Running => State::Frozen,
+            Phase::Stopping => State::Stopping,
+        }
+    }
+
+    pub(super) fn add_approval(&self, signature: String) -> Result<(), Refusal> {
+        let mut shared = self.lock();
+        if shared.blocked.is_none() {
+            return Err(Refusal::NotBlocked);
+        }
+        if !shared.approvals.contains(&signature) {
+            if shared.approvals.len() >= APPROVALS_MAX {
+                return Err(Refusal::QueueFull);
+            }
+            shared.approvals.push(signature);
+        }
+        Ok(())
+    }
+
+    pub(super) fn set_standbys(&self, names: Vec<String>) {
+        self.lock().standbys = names;
+    }
+
+    pub(super) fn count_freeze(&self) {
+        self.lock().freezes += 1;
+    }
+
+    pub(super) fn freezes(&self) -> u64 {
+        self.lock().freezes
+    }
+
+    pub(super) fn engine_metrics(&self) -> Vec<Metric> {
+        let metrics = self.lock().metrics.clone();
+        metrics.map_or(Vec::new(), |read| read())
+    }
+}
+
+impl Shared {
+    fn time_to_run(&self, now_ms: u64) -> Option<Duration> {
+        match self.lease.standing(now_ms) {
+            Standing::Valid(until_ms) if self.blocked.is_none() => {
+                Some(Duration::from_millis(until_ms - now_ms))
+            }
+            Standing::Valid(_) | Standing::Unconfirmed(_) | Standing::Lapsed => None,
+        }
+    }
+}
