@@ -9,7 +9,8 @@ mod error;
 mod item;
 mod load;
 mod record;
-mod sqlite;
+#[doc(hidden)]
+pub mod sqlite;
 mod storage;
 mod tree;
 

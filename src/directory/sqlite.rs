@@ -13,21 +13,36 @@ const WAL_HEADER_BYTES: u64 = 32;
 const FRAME_HEADER_BYTES: u64 = 24;
 const SMALL_JOURNAL_BYTES: u64 = 64 * 1024;
 
+/// What the recognition needs of a file tree.
+pub trait Files {
+    type Ino: Copy;
+
+    fn find(&self, parent: Self::Ino, name: &[u8]) -> Option<Self::Ino>;
+    /// Up to `len` bytes, or `None` if they are not at hand.
+    fn bytes(&self, ino: Self::Ino, offset: u64, len: u64) -> Option<Vec<u8>>;
+}
+
+impl Files for Tree {
+    type Ino = Ino;
+
+    fn find(&self, parent: Ino, name: &[u8]) -> Option<Ino> {
+        self.lookup(parent, name).ok()
+    }
+
+    fn bytes(&self, ino: Ino, offset: u64, len: u64) -> Option<Vec<u8>> {
+        self.read(ino, offset, len).ok()
+    }
+}
+
 impl Tree {
     /// Whether this is the name of a database's WAL index, which SQLite maps into memory and rebuilds after a crash.
     pub fn is_sqlite_shared_memory(&self, parent: Ino, name: &[u8]) -> bool {
-        name.strip_suffix(b"-shm").is_some_and(|database| {
-            self.lookup(parent, database).is_ok()
-                && sibling(self, parent, database, b"-wal").is_some()
-        })
+        is_shared_memory(self, parent, name)
     }
 
     /// Whether this is the name of a database's rollback journal.
     pub fn is_sqlite_journal(&self, parent: Ino, name: &[u8]) -> bool {
-        let database = name
-            .strip_suffix(b"-journal")
-            .and_then(|it| self.lookup(parent, it).ok());
-        database.is_some_and(|ino| starts_with(self, ino, DATABASE_MAGIC))
+        is_journal(self, parent, name)
     }
 
     /// Lets the current operation use the reserve if this file is a small journal or WAL. Without one, SQLite can neither
@@ -53,55 +68,85 @@ impl Tree {
         offset: u64,
         len: u64,
     ) -> bool {
-        let Ok(ino) = self.lookup(parent, name) else {
-            return false;
-        };
-        if self.is_sqlite_journal(parent, name) {
-            // Zeroing the header is the commit in the modes PERSIST and EXCLUSIVE.
-            return offset >= JOURNAL_HEADER_BYTES
-                || !starts_with(self, ino, &[0; JOURNAL_HEADER_BYTES as usize]);
-        }
-        if let Some(wal) = Wal::of(self, ino).filter(|_| name.ends_with(b"-wal")) {
-            return wal.is_unfinished(offset, len) == Some(true);
-        }
-        let journal = sibling(self, parent, name, b"-journal");
-        let would_roll_back = journal.is_some_and(|it| starts_with(self, it, JOURNAL_MAGIC));
-        // A checkpoint copies pages that stay in the WAL until a later write.
-        let wal = sibling(self, parent, name, b"-wal").and_then(|it| Wal::of(self, it));
-        let is_checkpoint =
-            wal.is_some_and(|wal| len == wal.page_bytes && offset.is_multiple_of(len));
-        (would_roll_back || is_checkpoint) && starts_with(self, ino, DATABASE_MAGIC)
+        is_unfinished_write(self, parent, name, offset, len)
     }
 }
 
-fn sibling(tree: &Tree, parent: Ino, database: &[u8], suffix: &[u8]) -> Option<Ino> {
-    tree.lookup(parent, &[database, suffix].concat()).ok()
+/// See [`Tree::is_sqlite_shared_memory`].
+pub fn is_shared_memory<F: Files>(files: &F, parent: F::Ino, name: &[u8]) -> bool {
+    name.strip_suffix(b"-shm").is_some_and(|database| {
+        files.find(parent, database).is_some()
+            && sibling(files, parent, database, b"-wal").is_some()
+    })
 }
 
-fn starts_with(tree: &Tree, ino: Ino, prefix: &[u8]) -> bool {
-    tree.read(ino, 0, prefix.len() as u64)
-        .is_ok_and(|start| start == prefix)
+/// See [`Tree::is_sqlite_journal`].
+pub fn is_journal<F: Files>(files: &F, parent: F::Ino, name: &[u8]) -> bool {
+    let database = name
+        .strip_suffix(b"-journal")
+        .and_then(|it| files.find(parent, it));
+    database.is_some_and(|ino| starts_with(files, ino, DATABASE_MAGIC))
 }
 
-fn word(tree: &Tree, ino: Ino, offset: u64) -> Option<u32> {
+/// See [`Tree::is_unfinished_sqlite_write`].
+pub fn is_unfinished_write<F: Files>(
+    files: &F,
+    parent: F::Ino,
+    name: &[u8],
+    offset: u64,
+    len: u64,
+) -> bool {
+    let Some(ino) = files.find(parent, name) else {
+        return false;
+    };
+    if is_journal(files, parent, name) {
+        // Zeroing the header is the commit in the modes PERSIST and EXCLUSIVE.
+        let header = || files.bytes(ino, 0, JOURNAL_HEADER_BYTES);
+        return offset >= JOURNAL_HEADER_BYTES
+            || header().is_some_and(|it| it != [0; JOURNAL_HEADER_BYTES as usize]);
+    }
+    if name.ends_with(b"-wal")
+        && let Some(wal) = Wal::of(files, ino)
+    {
+        return wal.is_unfinished(offset, len) == Some(true);
+    }
+    let journal = sibling(files, parent, name, b"-journal");
+    let would_roll_back = journal.is_some_and(|it| starts_with(files, it, JOURNAL_MAGIC));
+    // A checkpoint copies pages that stay in the WAL until a later write.
+    let wal = sibling(files, parent, name, b"-wal").and_then(|it| Wal::of(files, it));
+    let is_checkpoint = wal.is_some_and(|wal| len == wal.page_bytes && offset.is_multiple_of(len));
+    (would_roll_back || is_checkpoint) && starts_with(files, ino, DATABASE_MAGIC)
+}
+
+fn sibling<F: Files>(files: &F, parent: F::Ino, database: &[u8], suffix: &[u8]) -> Option<F::Ino> {
+    files.find(parent, &[database, suffix].concat())
+}
+
+fn starts_with<F: Files>(files: &F, ino: F::Ino, prefix: &[u8]) -> bool {
+    files
+        .bytes(ino, 0, prefix.len() as u64)
+        .is_some_and(|start| start == prefix)
+}
+
+fn word<F: Files>(files: &F, ino: F::Ino, offset: u64) -> Option<u32> {
     Some(u32::from_be_bytes(
-        tree.read(ino, offset, 4).ok()?.try_into().ok()?,
+        files.bytes(ino, offset, 4)?.try_into().ok()?,
     ))
 }
 
-struct Wal<'a> {
-    tree: &'a Tree,
-    ino: Ino,
+struct Wal<'a, F: Files> {
+    files: &'a F,
+    ino: F::Ino,
     page_bytes: u64,
     is_big_endian: bool,
 }
 
-impl<'a> Wal<'a> {
-    fn of(tree: &'a Tree, ino: Ino) -> Option<Self> {
-        let (magic, page_bytes) = (word(tree, ino, 0)?, u64::from(word(tree, ino, 8)?));
+impl<'a, F: Files> Wal<'a, F> {
+    fn of(files: &'a F, ino: F::Ino) -> Option<Self> {
+        let (magic, page_bytes) = (word(files, ino, 0)?, u64::from(word(files, ino, 8)?));
         let is_wal = magic & !1 == WAL_MAGIC && (512..=65_536).contains(&page_bytes);
         is_wal.then_some(Self {
-            tree,
+            files,
             ino,
             page_bytes,
             is_big_endian: magic & 1 == 1,
@@ -113,7 +158,7 @@ impl<'a> Wal<'a> {
     fn is_unfinished(&self, offset: u64, len: u64) -> Option<bool> {
         let within = offset.checked_sub(WAL_HEADER_BYTES)? % (FRAME_HEADER_BYTES + self.page_bytes);
         let frame = offset - within;
-        let is_commit = word(self.tree, self.ino, frame + 4)? != 0;
+        let is_commit = word(self.files, self.ino, frame + 4)? != 0;
         match (within, len) {
             (0, FRAME_HEADER_BYTES) => Some(!is_commit || !self.has_valid_checksum(frame)?),
             (FRAME_HEADER_BYTES, _) => Some(!is_commit && len == self.page_bytes),
@@ -122,9 +167,9 @@ impl<'a> Wal<'a> {
     }
 
     fn has_valid_checksum(&self, frame: u64) -> Option<bool> {
-        let read = |offset, len| self.tree.read(self.ino, offset, len).ok();
+        let read = |offset, len| self.files.bytes(self.ino, offset, len);
         let checksum_before =
-            |end| word(self.tree, self.ino, end - 8).zip(word(self.tree, self.ino, end - 4));
+            |end| word(self.files, self.ino, end - 8).zip(word(self.files, self.ino, end - 4));
         let page = frame + FRAME_HEADER_BYTES;
         let (mut first, mut second) = checksum_before(match frame {
             WAL_HEADER_BYTES => frame,

@@ -4,6 +4,8 @@ mod attributes;
 mod copy;
 mod filesystem;
 mod mount;
+#[doc(hidden)]
+pub mod served;
 mod volume;
 
 pub use copy::{empty_like, export, import};

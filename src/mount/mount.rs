@@ -35,7 +35,10 @@ impl Mount {
     }
 }
 
-fn mount(dir: &Path, filesystem: impl fuser::Filesystem) -> io::Result<BackgroundSession> {
+pub(crate) fn mount(
+    dir: &Path,
+    filesystem: impl fuser::Filesystem,
+) -> io::Result<BackgroundSession> {
     let mut config = Config::default();
     config.mount_options = vec![
         MountOption::FSName("synod".to_owned()),

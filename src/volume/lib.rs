@@ -11,6 +11,7 @@ mod cipher;
 mod collector;
 mod error;
 mod fencing;
+pub mod files;
 mod follower;
 mod image;
 mod item;

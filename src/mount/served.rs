@@ -1,0 +1,19 @@
+//! Serves a volume of format 2 through FUSE, and copies files into and out of one.
+
+mod caller;
+mod convert;
+mod export;
+mod filesystem;
+mod import;
+mod mount;
+mod queue;
+mod replies;
+mod state;
+#[cfg(test)]
+mod tests;
+mod transfers;
+
+pub use export::export;
+pub use import::{Target, create_root, import, import_tree};
+pub use mount::Mount;
+pub use queue::Served;

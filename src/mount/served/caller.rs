@@ -1,0 +1,65 @@
+//! Facts about the calling process that FUSE does not pass on. They come from `/proc`, and default to the cautious answer.
+
+use fuser::Request;
+use std::fs;
+use std::path::{Path, PathBuf};
+use std::sync::mpsc;
+use std::time::Duration;
+use synod_volume::Ino;
+use synod_volume::files::Caller;
+
+/// The descriptors that a POSIX shell can redirect.
+const REDIRECTABLE: u32 = 10;
+const INSPECTION_TIMEOUT: Duration = Duration::from_millis(200);
+
+#[derive(Clone, Copy)]
+pub(super) struct Process {
+    uid: Option<u32>,
+    gid: Option<u32>,
+    pid: u32,
+}
+
+impl Process {
+    pub(super) fn of(request: &Request) -> Self {
+        Self {
+            uid: request.uid(),
+            gid: request.gid(),
+            pid: request.pid(),
+        }
+    }
+
+    pub(super) fn is_root(self) -> bool {
+        self.uid == Some(0)
+    }
+
+    /// Whether one of its first descriptors is this file. For `> file`, a shell opens the file, duplicates the descriptor
+    /// and closes the original, all before the first write.
+    pub(super) fn has_redirected(self, mount: &Path, ino: Ino) -> bool {
+        let (process, mount) = (
+            PathBuf::from(format!("/proc/{}", self.pid)),
+            mount.to_owned(),
+        );
+        let is_file = move |fd| {
+            let info = fs::read_to_string(process.join(format!("fdinfo/{fd}")));
+            info.is_ok_and(|it| it.contains(&format!("\nino:\t{}\n", ino.0)))
+                && fs::read_link(process.join(format!("fd/{fd}")))
+                    .is_ok_and(|it| it.starts_with(&mount))
+        };
+        // A process that closes files in `execve` holds a lock that `/proc` may need, and waits for our answer.
+        let (sender, receiver) = mpsc::channel();
+        let inspect = move || sender.send((0..REDIRECTABLE).any(is_file));
+        std::thread::Builder::new().spawn(inspect).is_ok()
+            && receiver.recv_timeout(INSPECTION_TIMEOUT) == Ok(true)
+    }
+}
+
+impl Caller for Process {
+    fn acts_for_group(&self, gid: u32) -> bool {
+        if self.is_root() || self.gid == Some(gid) {
+            return true;
+        }
+        let status = fs::read_to_string(format!("/proc/{}/status", self.pid)).unwrap_or_default();
+        let groups = status.lines().find_map(|it| it.strip_prefix("Groups:"));
+        groups.is_some_and(|it| it.split_whitespace().any(|it| it.parse() == Ok(gid)))
+    }
+}

@@ -1,0 +1,122 @@
+//! Copies a volume into a plain directory. Owners and privileged attributes are kept where the user may set them.
+
+use rustix::fs::{AtFlags, CWD, FileType, Mode, Timespec, Timestamps, XattrFlags};
+use rustix::io::Errno;
+use std::collections::BTreeMap;
+use std::ffi::OsStr;
+use std::fs::{self, File, Permissions};
+use std::io;
+use std::os::unix::ffi::OsStrExt;
+use std::os::unix::fs::{DirBuilderExt, FileExt, PermissionsExt, lchown, symlink};
+use std::path::Path;
+use synod_volume::{Bucket, Ino, Inode, Kind, ROOT, Time, Tree, Volume, files};
+
+/// Writes the files into an empty directory, and syncs them.
+pub fn export(volume: &Volume, bucket: &dyn Bucket, dir: &Path) -> io::Result<()> {
+    // The dot makes every call follow a symbolic link.
+    write_tree(volume, bucket, &dir.join(".")).map_err(|why| {
+        let dir = dir.display();
+        io::Error::other(format!(
+            "the export to {dir} is incomplete: {why}. Empty it and try again"
+        ))
+    })
+}
+
+fn write_tree(volume: &Volume, bucket: &dyn Bucket, dir: &Path) -> io::Result<()> {
+    let failed = |path: &Path, why| io::Error::other(format!("{}: {why}", path.display()));
+    let (tree, root) = (volume.tree(), File::open(dir)?);
+    root.set_permissions(Permissions::from_mode(0o700))?;
+    // The files must not inherit it.
+    match rustix::fs::fremovexattr(&root, files::DEFAULT_ACL) {
+        Err(Errno::NODATA | Errno::NOTSUP) => {}
+        removed => removed?,
+    }
+    let mut paths = BTreeMap::from([(ROOT, dir.to_owned())]);
+    let (mut order, mut next) = (vec![ROOT], 0);
+    while let Some(parent) = order.get(next).copied() {
+        next += 1;
+        for (name, ino) in tree.entries(parent) {
+            let path = paths[&parent].join(OsStr::from_bytes(name));
+            if let Some(first) = paths.get(&ino) {
+                fs::hard_link(first, &path).map_err(|why| failed(&path, why))?;
+                continue;
+            }
+            create(volume, bucket, ino, &path).map_err(|why| failed(&path, why))?;
+            paths.insert(ino, path);
+            order.push(ino);
+        }
+    }
+    // Children come first, because a directory's permissions may shut the user out.
+    for ino in order.into_iter().rev() {
+        describe(tree, ino, &paths[&ino]).map_err(|why| failed(&paths[&ino], why))?;
+    }
+    Ok(rustix::fs::syncfs(root)?)
+}
+
+fn inode(tree: &Tree, ino: Ino) -> io::Result<Inode> {
+    Ok(tree.inode(ino).ok_or(Errno::NOENT)?)
+}
+
+fn create(volume: &Volume, bucket: &dyn Bucket, ino: Ino, path: &Path) -> io::Result<()> {
+    let (tree, inode) = (volume.tree(), inode(volume.tree(), ino)?);
+    let node = |kind| {
+        Ok(rustix::fs::mknodat(
+            CWD,
+            path,
+            kind,
+            Mode::RUSR | Mode::WUSR,
+            0,
+        )?)
+    };
+    match inode.kind {
+        Kind::Directory => fs::DirBuilder::new().mode(0o700).create(path),
+        Kind::Socket => node(FileType::Socket),
+        Kind::Pipe => node(FileType::Fifo),
+        Kind::Symlink => {
+            let target = files::symlink_target(tree, ino).map_err(|_| Errno::INVAL)?;
+            symlink(OsStr::from_bytes(&target), path)
+        }
+        Kind::File => {
+            let file = File::create_new(path)?;
+            file.set_len(inode.size)?;
+            for extent in tree.extents(ino, 0) {
+                let read = volume.read(ino, extent.start, extent.end - extent.start);
+                file.write_all_at(&read.run(bucket).map_err(io::Error::other)?, extent.start)?;
+            }
+            Ok(())
+        }
+    }
+}
+
+/// The order matters: a new owner clears capabilities and the setuid bit, and an ACL can forbid setting `user.*`.
+fn describe(tree: &Tree, ino: Ino, path: &Path) -> io::Result<()> {
+    let inode = inode(tree, ino)?;
+    if rustix::process::geteuid().is_root() {
+        lchown(path, Some(inode.uid), Some(inode.gid))?;
+    }
+    let attributes = tree.attributes(ino).filter(|(name, _)| !name.is_empty());
+    for (name, value) in Vec::from_iter(attributes).into_iter().rev() {
+        let is_privileged = name.starts_with(b"trusted.") || name.starts_with(b"security.");
+        match rustix::fs::lsetxattr(path, &name[..], value, XattrFlags::empty()) {
+            Err(Errno::PERM) if is_privileged => {}
+            set => set?,
+        }
+    }
+    if inode.kind != Kind::Symlink {
+        fs::set_permissions(path, Permissions::from_mode(inode.mode.into()))?;
+    }
+    let timespec = |time: Time| Timespec {
+        tv_sec: time.seconds,
+        tv_nsec: time.nanos.into(),
+    };
+    let times = Timestamps {
+        last_access: timespec(inode.accessed),
+        last_modification: timespec(inode.modified),
+    };
+    Ok(rustix::fs::utimensat(
+        CWD,
+        path,
+        &times,
+        AtFlags::SYMLINK_NOFOLLOW,
+    )?)
+}

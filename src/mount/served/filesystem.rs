@@ -1,0 +1,489 @@
+//! Translates the kernel's requests. The kernel itself keeps locks, pipes and sockets, and checks permissions.
+
+use super::caller::Process;
+use super::convert;
+use super::queue::Served;
+use super::replies::{TTL, answer};
+use super::state::{Handle, State, Write};
+use super::transfers::{Transfers, Wanted};
+use crate::attributes::permissions;
+use bytes::Bytes;
+use fuser::{
+    BsdFileFlags, Errno, FileHandle, FopenFlags, Generation, INodeNo, InitFlags, KernelConfig,
+    LockOwner, OpenFlags, Owner, RenameFlags, ReplyAttr, ReplyCreate, ReplyData, ReplyDirectory,
+    ReplyEmpty, ReplyEntry, ReplyLseek, ReplyOpen, ReplyStatfs, ReplyWrite, ReplyXattr, Request,
+    TimeOrNow, WriteFlags,
+};
+use rustix::fs::OFlags;
+use std::ffi::OsStr;
+use std::io;
+use std::os::unix::ffi::OsStrExt;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::SystemTime;
+use synod_volume::files::{self, NAME_BYTES_MAX, New, Update};
+use synod_volume::{Ino, Kind, WRITE_BYTES_MAX};
+
+/// The unit of `statfs`.
+const PAGE_BYTES: u32 = 4096;
+/// Readahead and writeback requests in flight.
+const BACKGROUND_MAX: u16 = 64;
+/// Not the writeback cache: it would report a full volume only at the sync, and reorder writes. `KILLPRIV_V2` saves a
+/// request for `security.capability` before each write.
+const CAPABILITIES: InitFlags = InitFlags::FUSE_ATOMIC_O_TRUNC
+    .union(InitFlags::FUSE_DONT_MASK)
+    .union(InitFlags::FUSE_POSIX_ACL)
+    .union(InitFlags::FUSE_HANDLE_KILLPRIV_V2)
+    .union(InitFlags::FUSE_PARALLEL_DIROPS)
+    .union(InitFlags::FUSE_CACHE_SYMLINKS)
+    .union(InitFlags::FUSE_DIRECT_IO_ALLOW_MMAP);
+
+pub(super) struct Filesystem {
+    pub served: Arc<Served>,
+    pub transfers: Transfers,
+    pub dir: PathBuf,
+}
+
+impl Filesystem {
+    fn make(&self, reply: ReplyEntry, parent: INodeNo, name: &OsStr, new: New, target: Bytes) {
+        let name = bytes(name);
+        self.served
+            .entry(reply, move |it| it.make(Ino(parent.0), &name, new, &target));
+    }
+
+    fn created(
+        &self,
+        reply: ReplyCreate,
+        parent: INodeNo,
+        name: Option<Bytes>,
+        new: New,
+        flags: i32,
+    ) {
+        self.served.run(
+            move |it| it.create(Ino(parent.0), name.as_ref(), new, flags),
+            answer!(reply, (found, (Handle(handle), caching)) => {
+                reply.created(&TTL, &found, Generation(0), FileHandle(handle), caching);
+            }),
+        );
+    }
+}
+
+fn bytes(name: &OsStr) -> Bytes {
+    Bytes::copy_from_slice(name.as_bytes())
+}
+
+fn new(kind: Kind, mode: u32, umask: u32, Owner { uid, gid }: Owner) -> New {
+    let (mode, umask) = (permissions(mode), permissions(umask));
+    New {
+        kind,
+        mode,
+        umask,
+        uid,
+        gid,
+    }
+}
+
+impl fuser::Filesystem for Filesystem {
+    fn init(&mut self, _: &Request, config: &mut KernelConfig) -> io::Result<()> {
+        let is_accepted = config.set_max_write(WRITE_BYTES_MAX).is_ok()
+            && config.set_max_background(BACKGROUND_MAX).is_ok()
+            && config
+                .add_capabilities(CAPABILITIES & config.capabilities())
+                .is_ok();
+        is_accepted
+            .then_some(())
+            .ok_or(io::Error::other("cannot configure FUSE"))
+    }
+
+    fn lookup(&self, _: &Request, parent: INodeNo, name: &OsStr, reply: ReplyEntry) {
+        let name = bytes(name);
+        self.served
+            .entry(reply, move |it| it.lookup(Ino(parent.0), &name));
+    }
+
+    fn forget(&self, _: &Request, ino: INodeNo, lookups: u64) {
+        self.served
+            .run(move |it| it.forget(Ino(ino.0), lookups), drop);
+    }
+
+    fn getattr(&self, _: &Request, ino: INodeNo, _: Option<FileHandle>, reply: ReplyAttr) {
+        self.served.attr(reply, move |it| it.stat(Ino(ino.0)));
+    }
+
+    fn setattr(
+        &self,
+        request: &Request,
+        ino: INodeNo,
+        mode: Option<u32>,
+        uid: Option<u32>,
+        gid: Option<u32>,
+        size: Option<u64>,
+        accessed: Option<TimeOrNow>,
+        modified: Option<TimeOrNow>,
+        _: Option<SystemTime>,
+        _: Option<FileHandle>,
+        _: Option<SystemTime>,
+        _: Option<SystemTime>,
+        _: Option<SystemTime>,
+        _: Option<BsdFileFlags>,
+        drops_set_id: bool,
+        reply: ReplyAttr,
+    ) {
+        let update = Update {
+            mode: mode.map(permissions),
+            uid,
+            gid,
+            size,
+            accessed: accessed.map(convert::time),
+            modified: modified.map(convert::time),
+        };
+        // `chown(-1, -1)` arrives as an empty request.
+        let caller = (drops_set_id || update == Update::default()).then(|| Process::of(request));
+        self.served
+            .attr(reply, move |it| it.update(Ino(ino.0), update, caller));
+    }
+
+    fn readlink(&self, _: &Request, ino: INodeNo, reply: ReplyData) {
+        self.served.run(
+            move |it| Ok(files::symlink_target(it.volume.tree(), Ino(ino.0))?),
+            answer!(reply, target => reply.data(&target)),
+        );
+    }
+
+    fn mknod(
+        &self,
+        _: &Request,
+        parent: INodeNo,
+        name: &OsStr,
+        mode: u32,
+        umask: u32,
+        _: u32,
+        owner: Owner,
+        reply: ReplyEntry,
+    ) {
+        let Some(kind) = convert::kind(mode) else {
+            return reply.error(Errno::EPERM);
+        };
+        let new = new(kind, mode, umask, owner);
+        self.make(reply, parent, name, new, Bytes::new());
+    }
+
+    fn mkdir(
+        &self,
+        _: &Request,
+        parent: INodeNo,
+        name: &OsStr,
+        mode: u32,
+        umask: u32,
+        owner: Owner,
+        reply: ReplyEntry,
+    ) {
+        let new = new(Kind::Directory, mode, umask, owner);
+        self.make(reply, parent, name, new, Bytes::new());
+    }
+
+    fn symlink(
+        &self,
+        _: &Request,
+        parent: INodeNo,
+        name: &OsStr,
+        target: &Path,
+        owner: Owner,
+        reply: ReplyEntry,
+    ) {
+        let new = new(Kind::Symlink, 0o777, 0, owner);
+        self.make(reply, parent, name, new, bytes(target.as_os_str()));
+    }
+
+    fn unlink(&self, _: &Request, parent: INodeNo, name: &OsStr, reply: ReplyEmpty) {
+        let (parent, name) = (Ino(parent.0), bytes(name));
+        self.served.done(reply, move |it| {
+            it.change(&[], |it| it.unlink(parent, &name))
+        });
+    }
+
+    fn rmdir(&self, _: &Request, parent: INodeNo, name: &OsStr, reply: ReplyEmpty) {
+        let (parent, name) = (Ino(parent.0), bytes(name));
+        self.served.done(reply, move |it| {
+            it.change(&[], |it| it.remove_directory(parent, &name))
+        });
+    }
+
+    fn rename(
+        &self,
+        _: &Request,
+        parent: INodeNo,
+        name: &OsStr,
+        new_parent: INodeNo,
+        new_name: &OsStr,
+        flags: RenameFlags,
+        _: Option<Owner>,
+        reply: ReplyEmpty,
+    ) {
+        let from = (Ino(parent.0), bytes(name));
+        let to = (Ino(new_parent.0), bytes(new_name));
+        self.served.done(reply, move |it| {
+            it.rename(&from, &to, convert::rename(flags)?)
+        });
+    }
+
+    fn link(&self, _: &Request, ino: INodeNo, parent: INodeNo, name: &OsStr, reply: ReplyEntry) {
+        let name = bytes(name);
+        self.served
+            .entry(reply, move |it| it.link(Ino(ino.0), Ino(parent.0), &name));
+    }
+
+    fn open(
+        &self,
+        request: &Request,
+        ino: INodeNo,
+        flags: OpenFlags,
+        drops_set_id: bool,
+        reply: ReplyOpen,
+    ) {
+        let caller = drops_set_id.then(|| Process::of(request));
+        self.served.run(
+            move |it| it.open(Ino(ino.0), flags.0, caller),
+            answer!(reply, (Handle(handle), caching) => reply.opened(FileHandle(handle), caching)),
+        );
+    }
+
+    fn create(
+        &self,
+        _: &Request,
+        parent: INodeNo,
+        name: &OsStr,
+        mode: u32,
+        umask: u32,
+        flags: i32,
+        _: bool,
+        owner: Owner,
+        reply: ReplyCreate,
+    ) {
+        let new = new(Kind::File, mode, umask, owner);
+        self.created(reply, parent, Some(bytes(name)), new, flags);
+    }
+
+    fn tmpfile(
+        &self,
+        _: &Request,
+        parent: INodeNo,
+        mode: u32,
+        umask: u32,
+        flags: i32,
+        _: bool,
+        owner: Owner,
+        reply: ReplyCreate,
+    ) {
+        let new = new(Kind::File, mode, umask, owner);
+        self.created(reply, parent, None, new, flags);
+    }
+
+    fn read(
+        &self,
+        request: &Request,
+        ino: INodeNo,
+        _: FileHandle,
+        offset: u64,
+        len: u32,
+        _: OpenFlags,
+        owner: Option<LockOwner>,
+        reply: ReplyData,
+    ) {
+        let wanted = Wanted {
+            request: request.unique().0,
+            ino: Ino(ino.0),
+            offset,
+            len,
+            // Only a direct read names the owner of its locks.
+            is_for_cache: owner.is_none(),
+        };
+        self.transfers.read(wanted, reply);
+    }
+
+    fn write(
+        &self,
+        request: &Request,
+        ino: INodeNo,
+        handle: FileHandle,
+        offset: u64,
+        data: &[u8],
+        how: WriteFlags,
+        flags: OpenFlags,
+        _: Option<LockOwner>,
+        reply: ReplyWrite,
+    ) {
+        let drops_set_id = how.contains(WriteFlags::FUSE_WRITE_KILL_SUIDGID);
+        let write = Write {
+            ino: Ino(ino.0),
+            handle: Handle(handle.0),
+            offset,
+            data: Bytes::copy_from_slice(data),
+            flags: OFlags::from_bits_retain(flags.0.cast_unsigned()),
+            is_mapped: how.contains(WriteFlags::FUSE_WRITE_CACHE),
+            unprivileged: drops_set_id.then(|| Process::of(request)),
+        };
+        self.transfers.write(write, reply);
+    }
+
+    fn flush(
+        &self,
+        request: &Request,
+        ino: INodeNo,
+        handle: FileHandle,
+        _: LockOwner,
+        reply: ReplyEmpty,
+    ) {
+        let (ino, handle) = (Ino(ino.0), Handle(handle.0));
+        if self.served.state(|it| it.has_truncated(ino, handle))
+            && Process::of(request).has_redirected(&self.dir, ino)
+        {
+            return reply.ok();
+        }
+        self.served.done(reply, move |it| it.flush(ino, handle));
+    }
+
+    fn release(
+        &self,
+        _: &Request,
+        ino: INodeNo,
+        handle: FileHandle,
+        _: OpenFlags,
+        _: Option<LockOwner>,
+        _: bool,
+        reply: ReplyEmpty,
+    ) {
+        self.served
+            .done(reply, move |it| it.release(Ino(ino.0), Handle(handle.0)));
+    }
+
+    fn fsync(&self, _: &Request, ino: INodeNo, _: FileHandle, _: bool, reply: ReplyEmpty) {
+        self.served.done(reply, move |it| it.sync(Ino(ino.0)));
+    }
+
+    fn fsyncdir(&self, _: &Request, ino: INodeNo, _: FileHandle, _: bool, reply: ReplyEmpty) {
+        self.served.done(reply, move |it| it.sync(Ino(ino.0)));
+    }
+
+    fn opendir(&self, _: &Request, _: INodeNo, _: OpenFlags, reply: ReplyOpen) {
+        let handle = self.served.state(State::open_listing);
+        reply.opened(FileHandle(handle), FopenFlags::empty());
+    }
+
+    fn readdir(
+        &self,
+        _: &Request,
+        ino: INodeNo,
+        handle: FileHandle,
+        offset: u64,
+        mut reply: ReplyDirectory,
+    ) {
+        self.served.run(
+            move |it| Ok(it.listing(Ino(ino.0), handle.0, offset)),
+            answer!(reply, listing => {
+                for (at, (name, ino, kind)) in listing.iter().enumerate().skip(offset as usize) {
+                    let (name, kind) = (OsStr::from_bytes(name), convert::file_type(*kind));
+                    if reply.add(INodeNo(ino.0), at as u64 + 1, kind, name) {
+                        break;
+                    }
+                }
+                reply.ok();
+            }),
+        );
+    }
+
+    fn releasedir(
+        &self,
+        _: &Request,
+        _: INodeNo,
+        handle: FileHandle,
+        _: OpenFlags,
+        reply: ReplyEmpty,
+    ) {
+        self.served.state(|it| it.close_listing(handle.0));
+        reply.ok();
+    }
+
+    fn statfs(&self, _: &Request, _: INodeNo, reply: ReplyStatfs) {
+        let usage = self.served.state(|it| it.volume.usage());
+        let free = usage.free_bytes / u64::from(PAGE_BYTES);
+        let all = usage.used_bytes.div_ceil(PAGE_BYTES.into()) + free;
+        let name_max = NAME_BYTES_MAX as u32;
+        reply.statfs(all, free, free, 0, 0, PAGE_BYTES, name_max, PAGE_BYTES);
+    }
+
+    fn setxattr(
+        &self,
+        request: &Request,
+        ino: INodeNo,
+        name: &OsStr,
+        value: &[u8],
+        flags: i32,
+        _: u32,
+        reply: ReplyEmpty,
+    ) {
+        let (ino, name, value) = (Ino(ino.0), bytes(name), value.to_vec());
+        let (condition, caller) = (convert::condition(flags), Process::of(request));
+        self.served.done(reply, move |it| {
+            it.change(&[], |it| {
+                it.set_attribute(ino, (&name, &value), condition, &caller)
+            })
+        });
+    }
+
+    fn getxattr(&self, _: &Request, ino: INodeNo, name: &OsStr, room: u32, reply: ReplyXattr) {
+        let (ino, name) = (Ino(ino.0), bytes(name));
+        self.served.xattr(reply, room, move |it| {
+            it.observe(ino);
+            Ok(files::attribute(it.volume.tree(), ino, &name)?)
+        });
+    }
+
+    fn listxattr(&self, request: &Request, ino: INodeNo, room: u32, reply: ReplyXattr) {
+        let (ino, is_root) = (Ino(ino.0), Process::of(request).is_root());
+        self.served.xattr(reply, room, move |it| {
+            it.observe(ino);
+            let names = files::attribute_names(it.volume.tree(), ino);
+            let names = names.filter(|it| is_root || !it.starts_with(b"trusted."));
+            Ok(names.flat_map(|it| it.iter().copied().chain([0])).collect())
+        });
+    }
+
+    fn removexattr(&self, _: &Request, ino: INodeNo, name: &OsStr, reply: ReplyEmpty) {
+        let (ino, name) = (Ino(ino.0), bytes(name));
+        self.served.done(reply, move |it| {
+            it.change(&[], |it| it.remove_attribute(ino, &name))
+        });
+    }
+
+    fn fallocate(
+        &self,
+        request: &Request,
+        ino: INodeNo,
+        _: FileHandle,
+        offset: u64,
+        len: u64,
+        mode: i32,
+        reply: ReplyEmpty,
+    ) {
+        let (ino, caller) = (Ino(ino.0), Process::of(request));
+        self.served.done(reply, move |it| {
+            it.allocate(ino, (offset, len), convert::allocation(mode)?, caller)
+        });
+    }
+
+    fn lseek(
+        &self,
+        _: &Request,
+        ino: INodeNo,
+        _: FileHandle,
+        offset: i64,
+        whence: i32,
+        reply: ReplyLseek,
+    ) {
+        self.served.run(
+            move |it| it.seek(Ino(ino.0), offset, whence),
+            answer!(reply, found => reply.offset(u64::cast_signed(found))),
+        );
+    }
+}

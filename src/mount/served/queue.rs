@@ -1,0 +1,245 @@
+//! Shares a volume between the kernel's requests and guard's threads. No request blocks a thread: its reply is queued
+//! until its commit, and the request itself while the volume has no room.
+
+use super::state::{Failure, Need, Outcome, State};
+use crate::volume::CommitOn;
+use fuser::Errno;
+use std::collections::{BTreeMap, VecDeque};
+use std::sync::{Arc, Condvar, Mutex, MutexGuard};
+use std::time::Duration;
+use synod_volume::{Access, Bucket, Op, Volume};
+
+const POISONED: &str = "a thread has panicked while it changed the volume";
+
+/// Sends a reply, or else this error.
+type Answer = Box<dyn FnOnce(Result<(), Errno>) + Send>;
+/// Returns `None` if it has to wait for room.
+type Call = Box<dyn FnMut(&mut State) -> Option<Answer> + Send>;
+/// Takes the result of a read from the bucket.
+pub(super) type Receiver = Box<dyn FnOnce(Result<Vec<u8>, Errno>) + Send>;
+
+/// A volume that can be mounted.
+pub struct Served {
+    queue: Mutex<Queue>,
+    pub(super) bucket: Arc<dyn Bucket>,
+    /// Wakes [`Self::wait`].
+    changed: Condvar,
+    /// Wakes [`Self::gather`].
+    gathered: Condvar,
+}
+
+/// The kernel bounds these collections: each entry is one of its requests.
+struct Queue {
+    state: State,
+    blocked: VecDeque<Call>,
+    waiting: Vec<(Need, Answer)>,
+    /// The reads that wait for the bucket, by the kernel's request number.
+    fetching: BTreeMap<u64, Receiver>,
+    /// Replies up to this operation have been released.
+    released: Op,
+    /// How many writers waited when the last commit ended.
+    expected: usize,
+    /// Whether the volume wanted a commit and a checkpoint when it was last unlocked.
+    wanted: [bool; 2],
+}
+
+impl Queue {
+    /// Returns whether the call has run. A reply that is due goes into `ready`.
+    fn attempt(&mut self, call: &mut Call, ready: &mut Vec<Answer>) -> bool {
+        self.state.need = Need::default();
+        match call(&mut self.state) {
+            None => return false,
+            Some(answer) if self.state.need.op <= self.state.volume.committed() => {
+                ready.push(answer)
+            }
+            Some(answer) => self.waiting.push((self.state.need, answer)),
+        }
+        true
+    }
+
+    /// Collects the replies that a commit has released, and repeats the calls that wait for room.
+    fn advance(&mut self) -> Vec<Answer> {
+        let (committed, mut ready) = (self.state.volume.committed(), Vec::new());
+        if std::mem::replace(&mut self.released, committed) != committed {
+            self.expected = self.writers();
+            self.state.forget_committed();
+            let due = self
+                .waiting
+                .extract_if(.., |(need, _)| need.op <= committed);
+            ready.extend(due.map(|(_, answer)| answer));
+        }
+        self.state.must_queue = false;
+        while let Some(mut call) = self.blocked.pop_front() {
+            if !self.attempt(&mut call, &mut ready) {
+                self.blocked.push_front(call);
+                break;
+            }
+        }
+        ready
+    }
+
+    fn writers(&self) -> usize {
+        self.waiting
+            .iter()
+            .filter(|(need, _)| need.is_writer)
+            .count()
+    }
+
+    /// Whether the volume has begun to want a commit or a checkpoint.
+    fn has_new_work(&mut self) -> bool {
+        let volume = &self.state.volume;
+        let wanted = [volume.wants_commit(), volume.wants_checkpoint()];
+        let before = std::mem::replace(&mut self.wanted, wanted);
+        wanted
+            .iter()
+            .zip(before)
+            .any(|(now, before)| *now && !before)
+    }
+}
+
+impl Served {
+    /// `warn` gets one message for each kind of trouble.
+    pub fn new(
+        volume: Volume,
+        bucket: Arc<dyn Bucket>,
+        commit_on: CommitOn,
+        warn: fn(&str),
+    ) -> Arc<Self> {
+        let queue = Queue {
+            released: volume.committed(),
+            state: State::new(volume, bucket.clone(), commit_on, warn),
+            blocked: VecDeque::new(),
+            waiting: Vec::new(),
+            fetching: BTreeMap::new(),
+            expected: 0,
+            wanted: [false; 2],
+        };
+        Arc::new(Self {
+            queue: Mutex::new(queue),
+            bucket,
+            changed: Condvar::new(),
+            gathered: Condvar::new(),
+        })
+    }
+
+    /// Blocks until `is_due` holds, the time is up, or [`Self::stop`] is called. Returns whether it holds.
+    ///
+    /// It is checked after each [`Access::with`], and when a file operation makes the volume want a commit or a checkpoint.
+    pub fn wait(&self, timeout: Duration, mut is_due: impl FnMut(&Volume) -> bool) -> bool {
+        let is_idle = |it: &mut Queue| !it.state.is_stopped && !is_due(&it.state.volume);
+        let waited = self
+            .changed
+            .wait_timeout_while(self.lock(), timeout, is_idle);
+        is_due(&waited.expect(POISONED).0.state.volume)
+    }
+
+    /// Gives the writers that the last commit released up to `limit` to join the next one. Without this pause they would
+    /// just miss it, and get only every second commit.
+    pub fn gather(&self, limit: Duration) {
+        let is_early = |it: &mut Queue| !it.state.is_stopped && it.writers() < it.expected;
+        let waited = self
+            .gathered
+            .wait_timeout_while(self.lock(), limit, is_early);
+        waited.expect(POISONED).0.expected = 0;
+    }
+
+    /// Fails all waiting and later file operations with `EIO`. [`Access::with`] still works.
+    pub fn stop(&self) {
+        let mut queue = self.lock();
+        queue.state.is_stopped = true;
+        let ready = queue.advance();
+        let waiting = std::mem::take(&mut queue.waiting);
+        let fetching = std::mem::take(&mut queue.fetching);
+        drop(queue);
+        self.changed.notify_all();
+        self.gathered.notify_all();
+        ready.into_iter().for_each(|answer| answer(Ok(())));
+        waiting
+            .into_iter()
+            .for_each(|(_, answer)| answer(Err(Errno::EIO)));
+        fetching
+            .into_values()
+            .for_each(|receiver| receiver(Err(Errno::EIO)));
+    }
+
+    /// Runs `work` under the lock, again if it has to wait for room. `send` runs without the lock, after the commit that
+    /// the work needs, and on any thread.
+    pub(super) fn run<T: Send + 'static>(
+        &self,
+        mut work: impl FnMut(&mut State) -> Outcome<T> + Send + 'static,
+        send: impl FnOnce(Result<T, Errno>) + Send + 'static,
+    ) {
+        let mut send = Some(send);
+        let mut call: Call = Box::new(move |state| {
+            let result = match (!state.is_stopped).then(|| work(state)) {
+                None => Err(Errno::EIO),
+                Some(Ok(value)) => Ok(value),
+                Some(Err(Failure::Errno(why))) => Err(why),
+                Some(Err(Failure::Wait)) => return None,
+            };
+            let send = send.take().expect("a call ends once");
+            Some(Box::new(move |committed: Result<(), Errno>| {
+                send(committed.and(result))
+            }))
+        });
+        let (mut queue, mut ready) = (self.lock(), Vec::new());
+        queue.state.must_queue = !queue.blocked.is_empty();
+        if !queue.attempt(&mut call, &mut ready) {
+            queue.blocked.push_back(call);
+        }
+        let is_complete = queue.state.need.is_writer && queue.writers() == queue.expected;
+        let has_new_work = queue.has_new_work();
+        drop(queue);
+        if has_new_work {
+            self.changed.notify_all();
+        }
+        if is_complete {
+            self.gathered.notify_all();
+        }
+        ready.into_iter().for_each(|answer| answer(Ok(())));
+    }
+
+    /// For work that submits nothing, and needs no commit.
+    pub(super) fn state<T>(&self, work: impl FnOnce(&mut State) -> T) -> T {
+        work(&mut self.lock().state)
+    }
+
+    /// Keeps the receiver of a read, so that [`Self::stop`] can fail it while the bucket does not answer.
+    pub(super) fn begin_fetch(&self, request: u64, receiver: Receiver) {
+        let mut queue = self.lock();
+        if queue.state.is_stopped {
+            drop(queue);
+            return receiver(Err(Errno::EIO));
+        }
+        queue.fetching.insert(request, receiver);
+    }
+
+    pub(super) fn end_fetch(&self, request: u64, result: Result<Vec<u8>, Errno>) {
+        let receiver = self.lock().fetching.remove(&request);
+        if let Some(receiver) = receiver {
+            receiver(result);
+        }
+    }
+
+    #[cfg(test)]
+    pub(super) fn waiting(&self) -> usize {
+        self.lock().waiting.len()
+    }
+
+    fn lock(&self) -> MutexGuard<'_, Queue> {
+        self.queue.lock().expect(POISONED)
+    }
+}
+
+impl Access for Served {
+    fn with<T>(&self, work: impl FnOnce(&mut Volume) -> T) -> T {
+        let mut queue = self.lock();
+        let value = work(&mut queue.state.volume);
+        let ready = queue.advance();
+        queue.has_new_work();
+        drop(queue);
+        ready.into_iter().for_each(|answer| answer(Ok(())));
+        self.changed.notify_all();
+        value
+    }
+}

@@ -1,0 +1,51 @@
+//! Runs a call, and sends its result as one of the kernel's kinds of reply.
+
+use super::queue::Served;
+use super::state::{Outcome, State};
+use bytes::Bytes;
+use fuser::{Errno, FileAttr, Generation, ReplyAttr, ReplyEmpty, ReplyEntry, ReplyXattr};
+use std::time::Duration;
+
+/// How long the kernel may cache names and attributes. Every change passes through it.
+pub(super) const TTL: Duration = Duration::from_secs(3_600);
+
+/// A closure that sends a result.
+macro_rules! answer {
+    ($reply:ident, $value:pat => $send:expr) => {
+        move |result| match result {
+            Ok($value) => $send,
+            Err(why) => $reply.error(why),
+        }
+    };
+}
+pub(super) use answer;
+
+pub(super) trait Work<T>: FnMut(&mut State) -> Outcome<T> + Send + 'static {}
+impl<T, F: FnMut(&mut State) -> Outcome<T> + Send + 'static> Work<T> for F {}
+
+impl Served {
+    pub(super) fn done(&self, reply: ReplyEmpty, work: impl Work<()>) {
+        self.run(work, answer!(reply, () => reply.ok()));
+    }
+
+    pub(super) fn entry(&self, reply: ReplyEntry, work: impl Work<FileAttr>) {
+        self.run(
+            work,
+            answer!(reply, it => reply.entry(&TTL, &it, Generation(0))),
+        );
+    }
+
+    pub(super) fn attr(&self, reply: ReplyAttr, work: impl Work<FileAttr>) {
+        self.run(work, answer!(reply, it => reply.attr(&TTL, &it)));
+    }
+
+    /// A `room` of 0 asks for the size.
+    pub(super) fn xattr(&self, reply: ReplyXattr, room: u32, work: impl Work<Bytes>) {
+        let send = answer!(reply, value => match Bytes::len(&value) as u32 {
+            len if room == 0 => reply.size(len),
+            len if len > room => reply.error(Errno::ERANGE),
+            _ => reply.data(&value),
+        });
+        self.run(work, send);
+    }
+}

@@ -1,0 +1,283 @@
+//! The calls on open files, and when each of them is committed.
+
+use super::{Outcome, State, Submitted, Truncation};
+use crate::served::caller::Process;
+use crate::served::convert::now;
+use crate::volume::CommitOn;
+use bytes::Bytes;
+use fuser::{FileAttr, FopenFlags, Notifier};
+use rustix::fs::OFlags;
+use synod_directory::sqlite;
+use synod_volume::files::{self, Allocation, New, Update};
+use synod_volume::{Ino, Inode, Read};
+
+const MAPPED: &str = "the program writes to a file through a shared mapping. Such writes are durable only after msync or fsync";
+const SEEK_DATA: i32 = 3;
+const SEEK_HOLE: i32 = 4;
+
+/// An open file: a serial number in the upper half, and the flags of the open in the lower.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) struct Handle(pub u64);
+
+impl Handle {
+    fn flags(self) -> OFlags {
+        OFlags::from_bits_retain(self.0 as u32)
+    }
+
+    /// SQLite opens its files for reading and writing. A program that copies them does not, and relies on every byte.
+    fn may_be_sqlite(self) -> bool {
+        self.flags().contains(OFlags::RDWR) && !self.flags().contains(OFlags::TRUNC)
+    }
+}
+
+pub(crate) struct Write {
+    pub ino: Ino,
+    pub handle: Handle,
+    pub offset: u64,
+    pub data: Bytes,
+    pub flags: OFlags,
+    /// The kernel writes back the pages of a shared mapping.
+    pub is_mapped: bool,
+    pub unprivileged: Option<Process>,
+}
+
+pub(crate) type Opened = (Handle, FopenFlags);
+
+impl State {
+    pub(crate) fn open(
+        &mut self,
+        ino: Ino,
+        flags: i32,
+        unprivileged: Option<Process>,
+    ) -> Outcome<Opened> {
+        let handle = self.new_handle(flags);
+        if handle.flags().contains(OFlags::TRUNC) {
+            self.change(&[], |it| {
+                it.drop_capabilities(ino)?;
+                unprivileged.map_or(Ok(()), |caller| it.drop_set_id(ino, &caller))
+            })?;
+            let (modified, changed) = (now(), now());
+            self.truncations.insert(
+                ino,
+                Truncation {
+                    handle,
+                    modified,
+                    changed,
+                },
+            );
+        }
+        Ok((handle, self.caching(ino, handle)))
+    }
+
+    /// Without a name, it creates a temporary file.
+    pub(crate) fn create(
+        &mut self,
+        parent: Ino,
+        name: Option<&Bytes>,
+        new: New,
+        flags: i32,
+    ) -> Outcome<(FileAttr, Opened)> {
+        let (ino, submitted) = self.change_later(&[], |it| match name {
+            Some(name) => it.create(parent, name, new),
+            None => it.create_unnamed(parent, new),
+        })?;
+        let handle = self.new_handle(flags);
+        let is_sqlite = |name: &Bytes| {
+            sqlite::is_shared_memory(self, parent, name) || sqlite::is_journal(self, parent, name)
+        };
+        if !(handle.may_be_sqlite() && name.is_some_and(is_sqlite)) {
+            self.await_if_named(ino, submitted);
+        }
+        let found = self.remember(ino, parent, name.unwrap_or(&Bytes::new()))?;
+        Ok((found, (handle, self.caching(ino, handle))))
+    }
+
+    fn new_handle(&mut self, flags: i32) -> Handle {
+        self.opened += 1;
+        Handle((self.opened << 32) | u64::from(flags.cast_unsigned()))
+    }
+
+    /// Write mode bypasses the page cache, which would show a write before its commit, and split unaligned writes.
+    fn caching(&self, ino: Ino, handle: Handle) -> FopenFlags {
+        let may_write = handle
+            .flags()
+            .intersects(OFlags::WRONLY | OFlags::RDWR | OFlags::TRUNC);
+        let is_strict = self.commit_on == CommitOn::Write;
+        let is_index = || handle.may_be_sqlite() && self.is_sqlite_index(ino);
+        let mut flags = FopenFlags::FOPEN_KEEP_CACHE;
+        flags.set(FopenFlags::FOPEN_DIRECT_IO, is_strict && !is_index());
+        flags.set(FopenFlags::FOPEN_NOFLUSH, !(is_strict && may_write));
+        flags
+    }
+
+    fn is_sqlite_index(&self, ino: Ino) -> bool {
+        self.name(ino)
+            .is_some_and(|(parent, name)| sqlite::is_shared_memory(self, parent, name))
+    }
+
+    /// A file without a name does not survive a crash anyway.
+    fn await_if_named(&mut self, ino: Ino, submitted: Submitted) {
+        if self.inode(ino).is_ok_and(|it| it.links > 0) {
+            self.await_commit(submitted);
+        }
+    }
+
+    pub(crate) fn read(&mut self, ino: Ino, offset: u64, len: u32, is_for_cache: bool) -> Read {
+        self.observe(ino);
+        if let Some(node) = self.nodes.get_mut(&ino) {
+            node.is_cached |= is_for_cache;
+        }
+        let len = if self.truncations.contains_key(&ino) {
+            0
+        } else {
+            len
+        };
+        self.volume.read(ino, offset, len.into())
+    }
+
+    /// Returns a notifier if the write has bypassed the page cache, which may hold the old bytes.
+    pub(crate) fn write(&mut self, write: &Write) -> Outcome<Option<Notifier>> {
+        let (ino, offset, mut data) = (write.ino, write.offset, write.data.clone());
+        if write.is_mapped {
+            // The pages may have been under way during a truncation.
+            data.truncate(self.inode(ino)?.size.saturating_sub(offset) as usize);
+        }
+        if data.is_empty() {
+            return Ok(None);
+        }
+        let ((), submitted) = self.change_later(&[ino], |it| {
+            it.write(ino, offset, data)?;
+            write
+                .unprivileged
+                .map_or(Ok(()), |caller| it.drop_set_id(ino, &caller))
+        })?;
+        let is_synced = write.flags.intersects(OFlags::SYNC | OFlags::DSYNC);
+        if self.commit_on == CommitOn::Fsync {
+            // The kernel follows a synchronous write through the page cache with an fsync.
+            if is_synced && write.flags.contains(OFlags::DIRECT) {
+                self.commit_all();
+            }
+            return Ok(None);
+        }
+        if write.is_mapped {
+            if !self.is_sqlite_index(ino) && self.inode(ino)?.links > 0 {
+                self.warn_once(MAPPED, MAPPED);
+            }
+            return Ok(None);
+        }
+        if is_synced {
+            self.await_commit(submitted);
+        } else if !self.is_unfinished_sqlite(write) {
+            self.await_if_named(ino, submitted);
+        }
+        let is_direct = self
+            .caching(ino, write.handle)
+            .contains(FopenFlags::FOPEN_DIRECT_IO);
+        let is_stale = is_direct && self.nodes.get(&ino).is_some_and(|it| it.is_cached);
+        Ok(self.notifier.clone().filter(|_| is_stale))
+    }
+
+    fn is_unfinished_sqlite(&self, write: &Write) -> bool {
+        let name = self
+            .name(write.ino)
+            .filter(|_| write.handle.may_be_sqlite());
+        name.is_some_and(|(parent, name)| {
+            sqlite::is_shared_memory(self, parent, name)
+                || sqlite::is_unfinished_write(
+                    self,
+                    parent,
+                    name,
+                    write.offset,
+                    write.data.len() as u64,
+                )
+        })
+    }
+
+    pub(crate) fn update(
+        &mut self,
+        ino: Ino,
+        update: Update,
+        unprivileged: Option<Process>,
+    ) -> Outcome<FileAttr> {
+        let before = self.inode(ino)?;
+        let truncated = update.size.map(|_| ino);
+        let ((), submitted) = self.change_later(truncated.as_slice(), |it| {
+            unprivileged.map_or(Ok(()), |caller| it.drop_set_id(ino, &caller))?;
+            it.update(ino, update)
+        })?;
+        if let Some(truncation) = self.truncations.get_mut(&ino) {
+            truncation.modified = update.modified.unwrap_or(truncation.modified);
+        }
+        // SQLite gives each new journal the owner that it already has.
+        let changed = before.changed;
+        if before
+            != (Inode {
+                changed,
+                ..self.inode(ino)?
+            })
+        {
+            self.await_if_named(ino, submitted);
+        }
+        self.stat(ino)
+    }
+
+    pub(crate) fn allocate(
+        &mut self,
+        ino: Ino,
+        (offset, len): (u64, u64),
+        how: Allocation,
+        caller: Process,
+    ) -> Outcome<()> {
+        let ((), submitted) = self.change_later(&[ino], |it| {
+            if !caller.is_root() {
+                it.drop_set_id(ino, &caller)?;
+            }
+            it.allocate(ino, offset, len, how)
+        })?;
+        self.await_if_named(ino, submitted);
+        Ok(())
+    }
+
+    pub(crate) fn seek(&mut self, ino: Ino, offset: i64, whence: i32) -> Outcome<u64> {
+        self.observe(ino);
+        let size = self.inode(ino)?.size;
+        let offset = u64::try_from(offset).ok().filter(|it| *it < size);
+        let (tree, offset) = (self.volume.tree(), offset.ok_or(files::Errno::PastEnd)?);
+        Ok(match whence {
+            SEEK_DATA => files::seek_data(tree, ino, offset),
+            SEEK_HOLE => files::seek_hole(tree, ino, offset),
+            _ => Err(files::Errno::Invalid),
+        }?)
+    }
+
+    pub(crate) fn sync(&mut self, ino: Ino) -> Outcome<()> {
+        self.change(&[ino], |_| Ok(()))?;
+        if self.commit_on == CommitOn::Fsync || self.uncommitted.contains_key(&ino) {
+            self.commit_all();
+        }
+        Ok(())
+    }
+
+    pub(crate) fn has_truncated(&self, ino: Ino, handle: Handle) -> bool {
+        self.truncations
+            .get(&ino)
+            .is_some_and(|it| it.handle == handle)
+    }
+
+    /// The program closes a descriptor, and waits.
+    pub(crate) fn flush(&mut self, ino: Ino, handle: Handle) -> Outcome<()> {
+        self.release(ino, handle)?;
+        if self.uncommitted.contains_key(&ino) && self.inode(ino)?.links > 0 {
+            self.commit_all();
+        }
+        Ok(())
+    }
+
+    /// An open file has lost its last descriptor and mapping.
+    pub(crate) fn release(&mut self, ino: Ino, handle: Handle) -> Outcome<()> {
+        match self.has_truncated(ino, handle) {
+            true => self.change(&[ino], |_| Ok(())),
+            false => Ok(()),
+        }
+    }
+}

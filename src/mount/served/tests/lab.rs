@@ -1,0 +1,263 @@
+//! A mounted volume with guard's threads, on a cluster in memory.
+
+use crate::served::{Mount, Served, Target, create_root};
+use crate::volume::CommitOn;
+use bytes::Bytes;
+use std::cell::RefCell;
+use std::collections::BTreeMap;
+use std::fs::File;
+use std::io::{self, Write as _};
+use std::path::PathBuf;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::thread;
+use std::time::{Duration, Instant};
+use synod_volume::{
+    Access, Answer, Change, Cluster, Entry, Epoch, Error, Follower, History, Keys, NoBucket,
+    Permission, Ports, ROOT, Reading, Retention, Room, Rules, Settings, Tree, Volume, Write,
+    Writer, upkeep,
+};
+use tempfile::TempDir;
+use zeroize::Zeroizing;
+
+const QUOTA_BYTES: u64 = 4 << 20;
+const TIMEOUT: Duration = Duration::from_secs(60);
+
+/// A child process of one test would close the files of another.
+static ONE_AT_A_TIME: Mutex<()> = Mutex::new(());
+
+#[derive(Default)]
+struct Memory {
+    stored: Mutex<Stored>,
+    /// Writes wait while a test holds it.
+    gate: Mutex<()>,
+    random: AtomicU64,
+}
+
+#[derive(Default)]
+struct Stored {
+    counter: Option<Entry>,
+    objects: BTreeMap<Bytes, Bytes>,
+    reserved_bytes: u64,
+}
+
+impl Cluster for Memory {
+    fn read(&self) -> Result<Reading, Error> {
+        let counter = self.stored.lock().unwrap().counter.clone();
+        Ok(Reading {
+            counter,
+            history: History::default(),
+            index: 0,
+        })
+    }
+
+    fn write(&self, write: &Write) -> Result<Answer, Error> {
+        drop(self.gate.lock());
+        let mut stored = self.stored.lock().unwrap();
+        assert_eq!(stored.counter.as_ref(), write.last);
+        stored.counter = Some(Entry {
+            value: write.last.map_or(0, |it| it.value + 1),
+            digest: write.digest,
+            note: write.note.to_vec(),
+            written: write.history,
+            is_authentic: true,
+        });
+        stored
+            .objects
+            .retain(|name, _| !write.changes.deletes.iter().any(|it| it.contains(name)));
+        stored.objects.extend(write.changes.puts.iter().cloned());
+        stored.reserved_bytes = write.changes.reserve_bytes.unwrap_or(stored.reserved_bytes);
+        let room = Room {
+            reserved_bytes: stored.reserved_bytes,
+            available_bytes: QUOTA_BYTES,
+        };
+        drop(stored);
+        Ok(Answer {
+            reading: self.read()?,
+            is_full: false,
+            room,
+        })
+    }
+
+    fn anchor(&self, _: u64, _: History) -> Result<(), Error> {
+        Ok(())
+    }
+
+    fn has_anchors(&self) -> Result<bool, Error> {
+        Ok(false)
+    }
+
+    fn backup_ages(&self) -> Result<Option<Vec<u64>>, Error> {
+        Ok(None)
+    }
+
+    fn list(&self) -> Result<BTreeMap<Bytes, u64>, Error> {
+        let objects = &self.stored.lock().unwrap().objects;
+        Ok(objects
+            .iter()
+            .map(|(name, it)| (name.clone(), it.len() as u64))
+            .collect())
+    }
+
+    fn get(&self, names: &[Bytes]) -> Result<Vec<(Bytes, Bytes)>, Error> {
+        let objects = &self.stored.lock().unwrap().objects;
+        Ok(names
+            .iter()
+            .filter_map(|it| Some((it.clone(), objects.get(it)?.clone())))
+            .collect())
+    }
+
+    fn nodes(&self) -> usize {
+        1
+    }
+
+    fn next_node(&self) {}
+}
+
+impl Keys for Memory {
+    fn epoch(&self) -> Epoch {
+        Epoch::default()
+    }
+
+    fn secret(&self, _: Epoch) -> Result<Zeroizing<[u8; 32]>, Error> {
+        Ok([7; 32].into())
+    }
+
+    fn random(&self) -> [u8; 32] {
+        let next = self.random.fetch_add(1, Ordering::Relaxed) + 1;
+        [next.to_le_bytes(); 4].as_flattened().try_into().unwrap()
+    }
+}
+
+impl Target for (Writer, RefCell<Volume>) {
+    fn tree(&mut self) -> &Tree {
+        self.1.get_mut().tree()
+    }
+
+    fn submit(&mut self, changes: Vec<Change>) -> io::Result<()> {
+        upkeep::fill(&mut self.0, &self.1, &changes).map_err(io::Error::other)
+    }
+}
+
+fn follower(memory: &Arc<Memory>) -> (Follower, Reading) {
+    let ports = Ports {
+        cluster: memory.clone(),
+        bucket: Arc::new(NoBucket),
+        keys: memory.clone(),
+    };
+    let retention = Retention {
+        interval_s: 3_600,
+        recent: 0,
+        daily: 0,
+        garbage_s: 0,
+    };
+    let follower = Follower::new(
+        ports,
+        Rules::default(),
+        Settings::new(false, retention),
+        None,
+    );
+    (follower, memory.read().unwrap())
+}
+
+/// Nothing ticks, so only requested commits happen.
+pub(super) struct Lab {
+    pub served: Arc<Served>,
+    memory: Arc<Memory>,
+    has_ended: Arc<AtomicBool>,
+    _mount: Mount,
+    dir: TempDir,
+    _turn: MutexGuard<'static, ()>,
+}
+
+impl Lab {
+    /// `None` if this machine cannot mount.
+    pub(super) fn new(commit_on: CommitOn) -> Option<Self> {
+        let turn = ONE_AT_A_TIME.lock().unwrap_or_else(PoisonError::into_inner);
+        let (dir, memory) = (TempDir::new().unwrap(), Arc::default());
+        if let Err(why) = crate::mount::probe(dir.path()) {
+            assert!(
+                std::env::var_os("SYNOD_CI").is_none_or(|it| it.is_empty()),
+                "{why}"
+            );
+            writeln!(io::stderr(), "SKIPPED served: {why}").unwrap();
+            return None;
+        }
+        let (mut follower, reading) = follower(&memory);
+        let mut target = follower.claim(&reading, Permission::Ordinary).unwrap();
+        create_root(dir.path(), &mut target).unwrap();
+        let (mut writer, volume) = target;
+        upkeep::publish(&mut writer, &volume).unwrap();
+        let ports = writer.ports().clone();
+        let served = Served::new(volume.into_inner(), ports.bucket.clone(), commit_on, |_| {});
+        let lab = Self {
+            _mount: Mount::new(dir.path(), served.clone()).unwrap(),
+            served,
+            memory,
+            has_ended: Arc::default(),
+            dir,
+            _turn: turn,
+        };
+        lab.repeat(Volume::wants_checkpoint, move |it| {
+            upkeep::checkpoint(it, &ports).unwrap()
+        });
+        lab.repeat(Volume::wants_commit, move |it| {
+            it.gather(Duration::from_millis(500));
+            writer.commit(it).unwrap();
+        });
+        Some(lab)
+    }
+
+    fn repeat(&self, is_due: fn(&Volume) -> bool, mut work: impl FnMut(&Served) + Send + 'static) {
+        let (served, has_ended) = (self.served.clone(), self.has_ended.clone());
+        thread::spawn(move || {
+            while !has_ended.load(Ordering::Relaxed) {
+                if served.wait(TIMEOUT, is_due) {
+                    work(&served);
+                }
+            }
+        });
+    }
+
+    pub(super) fn path(&self, name: &str) -> PathBuf {
+        self.dir.path().join(name)
+    }
+
+    pub(super) fn file(&self, name: &str, contents: &[u8]) -> File {
+        let mut file = File::create_new(self.path(name)).unwrap();
+        file.write_all(contents).unwrap();
+        file
+    }
+
+    /// No commit ends until the result is dropped.
+    pub(super) fn pause(&self) -> MutexGuard<'_, ()> {
+        self.memory.gate.lock().unwrap()
+    }
+
+    /// What a file would hold after a crash.
+    pub(super) fn durable(&self, name: &str) -> Vec<u8> {
+        let (mut follower, reading) = follower(&self.memory);
+        let volume = follower.load(&reading).unwrap();
+        let ino = volume.tree().lookup(ROOT, name.as_bytes()).unwrap();
+        volume.read(ino, 0, u64::MAX).run(&NoBucket).unwrap()
+    }
+
+    pub(super) fn has_pending(&self) -> bool {
+        self.served.with(|it| it.last() > it.committed())
+    }
+}
+
+impl Drop for Lab {
+    fn drop(&mut self) {
+        self.has_ended.store(true, Ordering::Relaxed);
+        self.served.stop();
+    }
+}
+
+pub(super) fn until(condition: impl Fn() -> bool) {
+    let deadline = Instant::now() + TIMEOUT;
+    while !condition() {
+        assert!(Instant::now() < deadline, "timed out");
+        thread::sleep(Duration::from_millis(1));
+    }
+}
