@@ -22,6 +22,7 @@ pub(crate) struct Job {
     pub settings: Settings,
     pub now_s: u64,
     pub ops: u64,
+    pub approvals: u64,
     pub items: Items,
     pub changed: Vec<Key>,
     pub data_bytes: u64,
@@ -52,8 +53,11 @@ pub(crate) struct Checkpoint {
 
 impl Job {
     pub(crate) fn run(mut self, ports: &Ports) -> Result<Checkpoint, Error> {
+        // The last tick can be old, if the machine has been paused.
+        self.now_s = ports.keys.now_s();
         let manifest = &mut self.image.manifest;
         manifest.number += 1;
+        collector::note_approvals(manifest, self.approvals, self.now_s);
         manifest.packs.append(&mut self.image.root.packs);
         if self.seeks_orphans {
             collector::adopt_orphans(manifest, ports.bucket.list(self.volume)?, self.now_s);
@@ -210,19 +214,15 @@ impl Job {
         {
             manifest.snapshots.remove(0);
         }
-        let ages = match self.settings.has_bucket {
-            true => ports.cluster.backup_ages()?,
+        let backups = match self.settings.has_bucket {
+            true => ports.cluster.backup_times()?,
             false => None,
         };
         let holds = Holds {
             now_s: self.now_s,
             garbage_s: retention.garbage_s,
             epoch: ports.keys.epoch(),
-            backups: ages.map(|ages| {
-                ages.iter()
-                    .map(|it| self.now_s.saturating_sub(*it))
-                    .collect()
-            }),
+            backups,
         };
         Ok(holds.give_up(manifest))
     }

@@ -90,11 +90,27 @@ pub(crate) fn snapshot_bytes(manifest: &Manifest) -> u64 {
     packs.map(|it| it.bytes + OBJECT_OVERHEAD_BYTES).sum()
 }
 
+/// An approval can end a time in which the cluster had older files. A backup of those needs packs that were retired
+/// before it was taken, so they count as retired only from now on.
+pub(crate) fn note_approvals(manifest: &mut Manifest, approvals: u64, now_s: u64) {
+    if std::mem::replace(&mut manifest.approvals, approvals) != approvals {
+        let packs = manifest.packs.values_mut();
+        for time_s in packs.filter_map(|it| it.retired.as_mut()?.time_s.as_mut()) {
+            *time_s = now_s.max(*time_s);
+        }
+    }
+}
+
 /// Marks the packs that the manifest's own checkpoint does not need. A restore makes it need retired ones again.
 pub(crate) fn retire(manifest: &mut Manifest, live: &Live, now_s: u64) {
     for (number, pack) in &mut manifest.packs {
         pack.retired = match pack.retired {
             _ if live.contains_key(number) => None,
+            // A backup of the cluster needs the snapshots that it lists, too.
+            Some(retired) if manifest.snapshots.iter().any(|it| it.needs(pack)) => Some(Retired {
+                time_s: None,
+                ..retired
+            }),
             Some(retired) => Some(Retired {
                 time_s: retired.time_s.or(Some(now_s)),
                 ..retired

@@ -34,6 +34,8 @@ pub(crate) struct Manifest {
     /// Checkpoints count from 1.
     pub number: u64,
     pub next_pack: u64,
+    /// The counter's number of approvals when the checkpoint began.
+    pub approvals: u64,
     /// Every pack that has not been given up, by number.
     pub packs: BTreeMap<u64, Pack>,
     pub leaves: Vec<Pointer>,

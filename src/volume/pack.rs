@@ -43,7 +43,7 @@ pub(crate) struct Pack {
 pub(crate) struct Retired {
     /// The first checkpoint that does not need it.
     pub checkpoint: u64,
-    /// A Unix time by which that checkpoint was committed. Only the next one can know it.
+    /// A Unix time since which no committed checkpoint or snapshot has needed it. Only a later checkpoint can know that.
     pub time_s: Option<u64>,
 }
 

@@ -91,8 +91,8 @@ pub trait Cluster: Send + Sync {
     /// `history`. It returns at once if the cluster has no anchors.
     fn anchor(&self, index: u64, history: History) -> Result<(), Error>;
     fn has_anchors(&self) -> Result<bool, Error>;
-    /// The age in seconds of each retained backup of the cluster, or `None` if that is not known now.
-    fn backup_ages(&self) -> Result<Option<Vec<u64>>, Error>;
+    /// When each retained backup of the cluster was taken, by [`Keys::now_s`], or `None` if that is not known now.
+    fn backup_times(&self) -> Result<Option<Vec<u64>>, Error>;
 
     /// The names and sizes of all objects.
     fn list(&self) -> Result<BTreeMap<Bytes, u64>, Error>;
@@ -192,11 +192,14 @@ impl Bucket for NoBucket {
 /// Names one of the application's successive keys.
 pub type Epoch = [u8; 9];
 
+/// The guest: its keys, its randomness and its clock.
 pub trait Keys: Send + Sync {
     /// The epoch of new records. It does not change during a run.
     fn epoch(&self) -> Epoch;
     fn secret(&self, epoch: Epoch) -> Result<Zeroizing<[u8; 32]>, Error>;
     fn random(&self) -> [u8; 32];
+    /// Unix time.
+    fn now_s(&self) -> u64;
 }
 
 pub(crate) fn random<const N: usize>(keys: &dyn Keys) -> [u8; N] {

@@ -102,7 +102,7 @@ impl Writer {
             let waiting = self.in_flight.take();
             let mut commit = waiting.unwrap_or_else(|| volume.with(|it| it.begin_commit()));
             match self.send(&mut commit) {
-                Ok(room) => volume.with(|it| it.end_commit(&commit, room)),
+                Ok(room) => volume.with(|it| it.end_commit(&commit, room, self.note.approvals)),
                 Err(why) => {
                     self.in_flight = Some(commit);
                     return Err(why);

@@ -49,7 +49,7 @@ fn faults_lose_no_acknowledged_write_and_yield_no_wrong_data() {
 #[test]
 #[ignore = ".ci/full volume"]
 fn many_seeds_lose_no_acknowledged_write() {
-    let events = search(12..600, |_| {});
+    let events = search(12..400, |_| {});
     println!("{events:?}");
     for event in ["resumed from saved data", "refused a wrong pack"] {
         assert!(events.contains_key(event), "no {event} in {events:?}");

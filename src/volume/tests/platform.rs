@@ -285,14 +285,11 @@ impl Cluster for Machine {
         self.platform().map(|_| true)
     }
 
-    fn backup_ages(&self) -> Result<Option<Vec<u64>>, Error> {
+    fn backup_times(&self) -> Result<Option<Vec<u64>>, Error> {
         let mut platform = self.platform()?;
         let is_known = platform.rng.random_bool(0.9);
-        let ages = platform
-            .backups
-            .iter()
-            .map(|(time_s, _)| platform.now_s - time_s);
-        Ok(is_known.then(|| ages.collect()))
+        let times = platform.backups.iter().map(|(time_s, _)| *time_s);
+        Ok(is_known.then(|| times.collect()))
     }
 
     fn list(&self) -> Result<BTreeMap<Bytes, u64>, Error> {
@@ -381,6 +378,10 @@ impl Keys for Machine {
         is_known
             .then(|| Zeroizing::new([epoch[0]; 32]))
             .ok_or(Error::Stopped)
+    }
+
+    fn now_s(&self) -> u64 {
+        self.platform.get().now_s
     }
 
     fn random(&self) -> [u8; 32] {

@@ -133,7 +133,6 @@ impl World {
                 copy.volume.borrow_mut().tick(self.platform.get().now_s);
             }
             80..90 if copy.volume.borrow().wants_checkpoint() || self.rng.random_bool(0.2) => {
-                copy.volume.borrow_mut().tick(self.platform.get().now_s);
                 upkeep::checkpoint(&copy.volume, &ports)?;
             }
             90..95 => upkeep::collect(&copy.volume, &ports)?,
@@ -279,11 +278,7 @@ impl World {
             upkeep::publish(&mut writer, &volume)?;
         }
         if let Some(snapshot) = snapshot {
-            match upkeep::restore(&mut writer, &volume, snapshot.number, [4; 8]) {
-                // A backup can list a snapshot that has expired since.
-                Err(Error::Damaged(_)) if reading.history.recovery_term > 0 => return Ok(None),
-                other => other?,
-            }
+            upkeep::restore(&mut writer, &volume, snapshot.number, [4; 8])?;
             self.check_snapshot(&snapshot, &volume.borrow());
             self.count("restore");
         }
@@ -344,7 +339,7 @@ impl World {
         }
     }
 
-    /// The cluster, each of its snapshots, and each backup hold a whole version.
+    /// The cluster, each backup, and each of their snapshots hold a whole version.
     pub(crate) fn verify(&mut self) {
         let (current, backups, packs, epoch) = {
             let it = self.platform.get();
@@ -355,11 +350,10 @@ impl World {
                 it.epoch,
             )
         };
-        let is_restored = current.history.recovery_term > 0;
         let all = [current]
             .into_iter()
             .chain(backups.into_iter().map(|(_, it)| it));
-        for (index, disks) in all.enumerate() {
+        for disks in all {
             let mut copy = Platform::new(0, 0);
             (copy.disks, copy.packs, copy.epoch) = (disks, packs.clone(), epoch);
             let ports = Shared::new(copy).ports();
@@ -380,12 +374,7 @@ impl World {
             };
             check(&volume);
             let mut shown = Vec::new();
-            for snapshot in volume
-                .snapshots()
-                .to_vec()
-                .into_iter()
-                .filter(|_| index == 0 && !is_restored)
-            {
+            for snapshot in volume.snapshots().to_vec() {
                 volume
                     .show_snapshot(snapshot.number, &*ports.bucket)
                     .expect("a needed pack is gone");

@@ -23,6 +23,8 @@ pub(super) struct Checkpoints {
     pub promised_bytes: u64,
     pub snapshot_bytes: u64,
     pub is_forced: bool,
+    /// The counter's number of approvals.
+    pub approvals: u64,
     /// It is off during an import, which no snapshot may show in part.
     pub takes_snapshots: bool,
     pub needs_cleaning: bool,
@@ -124,6 +126,7 @@ impl Volume {
             settings: self.settings,
             now_s: self.now_s,
             ops,
+            approvals: state.approvals,
             items,
             changed,
             data_bytes: space.size.data_bytes,
@@ -154,7 +157,11 @@ impl Volume {
         }
         for pack in checkpoint.given_up {
             match pack.place {
-                Place::Bucket => state.deletable.push(pack.id),
+                Place::Bucket if checkpoint.image.manifest.approvals == state.approvals => {
+                    state.deletable.push(pack.id)
+                }
+                // The decision is older than an approval. A later checkpoint finds the pack as an orphan.
+                Place::Bucket => {}
                 Place::Cluster => {
                     state.given_up.insert(pack_name(pack.id));
                     self.trash.insert(pack_name(pack.id));

@@ -182,8 +182,8 @@ impl Volume {
         }
     }
 
-    pub(crate) fn end_commit(&mut self, commit: &Commit, room: Room) {
-        self.room = room;
+    pub(crate) fn end_commit(&mut self, commit: &Commit, room: Room, approvals: u64) {
+        (self.room, self.checkpoints.approvals) = (room, approvals);
         for (_, value) in self.outbox.drain(..commit.sent) {
             self.outbox_bytes -= cost_bytes(&value);
         }
