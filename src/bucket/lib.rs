@@ -18,8 +18,9 @@ use object_store::aws::AmazonS3Builder;
 use object_store::local::LocalFileSystem;
 use object_store::path::Path;
 use object_store::prefix::PrefixStore;
-use object_store::{MultipartUpload, ObjectStore, ObjectStoreExt as _, RetryConfig};
+use object_store::{GetOptions, MultipartUpload, ObjectStore, ObjectStoreExt as _, RetryConfig};
 use std::io;
+use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
 use synod_chain::Roots;
@@ -106,13 +107,40 @@ impl Bucket {
         Ok(chunks.map_err(|why| self.error(&why)).boxed())
     }
 
+    /// A range of an object, or less if the object ends before it does. `None` if there is no such object.
+    pub async fn read(&self, name: &str, range: Range<u64>) -> io::Result<Option<Bytes>> {
+        let (path, len) = (Path::from(name), (range.end - range.start) as usize);
+        let options = GetOptions::new().with_range(Some(range.clone()));
+        let mut chunks = match self.store.get_opts(&path, options).await {
+            Ok(object) => object.into_stream(),
+            Err(object_store::Error::NotFound { .. }) => return Ok(None),
+            // A range beyond the end is an error too.
+            Err(why) => match self.store.head(&path).await {
+                Ok(object) if object.size <= range.start => return Ok(Some(Bytes::new())),
+                _ => return Err(self.error(&why)),
+            },
+        };
+        let mut bytes = Vec::new();
+        while bytes.len() < len
+            && let Some(chunk) = chunks.try_next().await.map_err(|why| self.error(&why))?
+        {
+            bytes.extend_from_slice(&chunk[..chunk.len().min(len - bytes.len())]);
+        }
+        Ok(Some(bytes.into()))
+    }
+
+    /// Stores an object with one request.
+    pub async fn put(&self, name: &str, bytes: Bytes) -> io::Result<()> {
+        let stored = self.store.put(&Path::from(name), bytes.into()).await;
+        stored.map(drop).map_err(|why| self.error(&why))
+    }
+
     /// The object appears only once `chunks` has ended without an error. One part at a time is in memory.
     pub async fn upload(&self, name: &str, chunks: Chunks<'_>) -> io::Result<()> {
         let (path, mut parts) = (Path::from(name), Parts(chunks.fuse().boxed(), Bytes::new()));
         let first = parts.next().await?;
         if first.len() < PART_LEN {
-            let stored = self.store.put(&path, first.into()).await;
-            return stored.map(drop).map_err(|why| self.error(&why));
+            return self.put(name, first.into()).await;
         }
         let upload = self.store.put_multipart(&path).await;
         let mut upload = upload.map_err(|why| self.error(&why))?;

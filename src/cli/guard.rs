@@ -1,10 +1,12 @@
 //! The command line of `synod guard`.
 //!
-//! The host may control the environment. So only the addresses of nodes and RPC endpoints and the approval, which are
-//! all verified, can come from a variable. For the same reason `~` is not expanded in paths.
+//! The host may control the environment. So a variable can give only what is verified or needs an approval: the
+//! addresses of nodes and RPC endpoints, a snapshot to restore, and the approval itself. For the same reason `~` is not
+//! expanded in paths.
 
 pub(crate) mod cluster;
 mod replicated;
+mod volume;
 
 use crate::args::{all, flag, switch};
 use anyhow::{Context, ensure};
@@ -51,7 +53,7 @@ pub(crate) fn command() -> Command {
         .num_args(1..)
         .last(true);
     let program = program
-        .required_unless_present("export")
+        .required_unless_present_any(volume::TASKS)
         .value_parser(value_parser!(OsString));
     let approve = Command::new("approve")
         .about("Sign the line that a refusal prints, as the application's owner");
@@ -70,7 +72,8 @@ pub(crate) fn command() -> Command {
         .args_conflicts_with_subcommands(true)
         .args([
             program.help("The program and its arguments"),
-            path("dir", "DIR", "The program's data directory").required(true),
+            path("dir", "DIR", "The program's data directory")
+                .required_unless_present_any(["snapshots", "delete"]),
             flag(
                 "counter",
                 "NAME",
@@ -90,6 +93,7 @@ pub(crate) fn command() -> Command {
         ])
         .next_help_heading("Replicated directory")
         .args(replicated::args())
+        .args(volume::args())
         .next_help_heading("Cluster")
         .args(cluster::options())
         .next_help_heading("Approval")
@@ -120,6 +124,9 @@ pub(crate) fn run(args: &ArgMatches) -> ExitCode {
         Some(("health", args)) => replicated::health(args),
         Some((_, args)) => sign(args).map(|()| 0).map_err(Failure::from),
         None if args.get_flag("replicate") => replicated::run(args),
+        None if volume::restore(args).is_ok_and(|it| it.is_some()) => {
+            Err(anyhow::anyhow!("--restore needs --replicate").into())
+        }
         None => read(args)
             .map_err(Failure::from)
             .and_then(|options| synod_guard::run(&options)),
@@ -165,14 +172,22 @@ fn sign(_: &ArgMatches) -> anyhow::Result<()> {
 
 fn read(args: &ArgMatches) -> anyhow::Result<Options> {
     let path = |name| args.get_one::<PathBuf>(name).cloned();
-    let given: PathBuf = required(args, "dir")?;
+    // Only the tasks that do not use it may leave it out.
+    let given = path("dir").unwrap_or_else(|| "/proc/self".into());
     let dir = given.canonicalize().with_context(|| {
         format!(
             "cannot open --dir {}. Create or mount it first",
             given.display()
         )
     })?;
-    for name in ["policy", "tls-ca", "rpc-ca", "approval-file", "receipts"] {
+    for name in [
+        "policy",
+        "tls-ca",
+        "rpc-ca",
+        "bucket-ca",
+        "approval-file",
+        "receipts",
+    ] {
         let existing = path(name).and_then(|it| {
             let absolute = std::path::absolute(it).ok()?;
             absolute.ancestors().find_map(|it| it.canonicalize().ok())
@@ -248,6 +263,6 @@ mod tests {
             .get_arguments()
             .filter(|arg| arg.get_env().is_some());
         let names: Vec<_> = from_environment.map(|arg| arg.get_id().as_str()).collect();
-        assert_eq!(names, ["node", "rpc", "approval"]);
+        assert_eq!(names, ["restore", "node", "rpc", "approval"]);
     }
 }

@@ -5,6 +5,9 @@
 use synod_client::{Address, Hash, History};
 
 const PREFIX: &str = "Synod guard approval: start once from this directory.";
+const REPLACE_PREFIX: &str = "Synod guard approval: replace the stored directory with this copy.";
+const RESTORE_PREFIX: &str = "Synod guard approval: restore this snapshot.";
+const DELETE_PREFIX: &str = "Synod guard approval: delete this directory.";
 const FIELDS: [&str; 9] = [
     "chain",
     "contract",
@@ -17,7 +20,17 @@ const FIELDS: [&str; 9] = [
     "digest",
 ];
 
-/// The start that the owner approves.
+#[derive(Clone, Copy)]
+pub(crate) enum Purpose {
+    Start,
+    /// The digest is that of the data that replaces the cluster's.
+    Replace,
+    /// The number of a snapshot.
+    Restore(u64),
+    Delete,
+}
+
+/// The state that the owner approves.
 pub(crate) struct Request<'a> {
     pub chain_id: u64,
     pub contract: Address,
@@ -32,6 +45,16 @@ pub(crate) struct Request<'a> {
 impl Request<'_> {
     /// No value contains a space or a quote, so the text is unambiguous and safe in a shell's single quotes.
     pub(crate) fn message(&self) -> String {
+        self.message_for(Purpose::Start)
+    }
+
+    pub(crate) fn message_for(&self, purpose: Purpose) -> String {
+        let prefix = match purpose {
+            Purpose::Start => PREFIX.to_owned(),
+            Purpose::Replace => REPLACE_PREFIX.to_owned(),
+            Purpose::Restore(number) => format!("{RESTORE_PREFIX} snapshot={number}"),
+            Purpose::Delete => DELETE_PREFIX.to_owned(),
+        };
         let values = [
             self.chain_id.to_string(),
             self.contract.to_string(),
@@ -45,7 +68,7 @@ impl Request<'_> {
             self.digest.to_string(),
         ];
         let fields = FIELDS.iter().zip(values);
-        fields.fold(PREFIX.to_owned(), |text, (name, value)| {
+        fields.fold(prefix, |text, (name, value)| {
             format!("{text} {name}={value}")
         })
     }
@@ -68,7 +91,14 @@ pub(crate) fn verify(signature: &str, message: &str, owner: Address) -> Result<V
 /// The chain id of a well-formed message. The owner's key signs no other text.
 #[cfg(feature = "operator")]
 pub fn chain_id(message: &str) -> Option<u64> {
-    let words = message.strip_prefix(PREFIX)?.strip_prefix(' ')?.split(' ');
+    let after_snapshot = || {
+        let rest = message.strip_prefix(RESTORE_PREFIX)?;
+        let (number, rest) = rest.strip_prefix(" snapshot=")?.split_once(' ')?;
+        number.parse::<u64>().ok().map(|_| rest)
+    };
+    let prefixes = [PREFIX, REPLACE_PREFIX, DELETE_PREFIX].into_iter();
+    let mut rests = prefixes.filter_map(|it| message.strip_prefix(it)?.strip_prefix(' '));
+    let words = rests.next().or_else(after_snapshot)?.split(' ');
     let pairs: Vec<_> = words
         .map(|word| word.split_once('='))
         .collect::<Option<_>>()?;
@@ -85,9 +115,13 @@ mod tests {
     #[test]
     fn only_a_whole_approval_is_signed() {
         let fields: String = FIELDS.iter().map(|name| format!(" {name}=5")).collect();
-        assert_eq!(chain_id(&format!("{PREFIX}{fields}")), Some(5));
+        let restore = format!("{RESTORE_PREFIX} snapshot=7");
+        for prefix in [PREFIX, REPLACE_PREFIX, DELETE_PREFIX, &restore] {
+            assert_eq!(chain_id(&format!("{prefix}{fields}")), Some(5));
+        }
         for other in [
             format!("Pay{fields}"),
+            format!("{RESTORE_PREFIX}{fields}"),
             format!("{PREFIX} chain=5"),
             format!("{PREFIX}{fields} more=1"),
             format!("{PREFIX}{fields}\nPay"),

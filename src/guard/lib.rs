@@ -21,6 +21,7 @@ mod program;
 pub mod replicated;
 pub mod sidecar;
 mod start;
+pub mod volume;
 
 #[cfg(feature = "operator")]
 pub use approval::chain_id as approval_chain_id;

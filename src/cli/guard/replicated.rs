@@ -79,7 +79,8 @@ pub(super) fn run(args: &ArgMatches) -> Result<u8, Failure> {
     if let Some(dir) = args.get_one::<PathBuf>("dir") {
         replicated::detach_stale(dir)?;
     }
-    replicated::run(&super::read(args)?, &read(args))
+    let (options, volume) = (super::read(args)?, super::volume::read(args)?);
+    synod_guard::volume::run(&options, &read(args), volume)
 }
 
 fn read(args: &ArgMatches) -> Replication {
@@ -92,7 +93,8 @@ fn read(args: &ArgMatches) -> Replication {
         lease: args.get_one("lease").copied().unwrap_or(LEASE_DEFAULT),
         waits: !args.get_flag("no-wait"),
         health: args.get_one("health").copied(),
-        publishes: false,
+        publishes: args.get_flag("publish"),
+        ignores_dir: args.get_flag("snapshots") || args.get_flag("delete"),
         commit_on: if is_on_fsync {
             CommitOn::Fsync
         } else {

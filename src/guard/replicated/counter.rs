@@ -65,6 +65,10 @@ fn head_of(counter: Option<&Counter>) -> Result<Head, Failure> {
         })
     };
     parse().ok_or_else(|| {
+        if counter.note.starts_with(b"directory/2 ") {
+            return Exit::Unavailable
+                .with("the directory has been migrated to format 2. Start guard again.");
+        }
         Exit::Failed.with(format!(
             "counter {} was not written by this version of --replicate. Pass another --counter.",
             counter.name

@@ -16,7 +16,6 @@ pub(crate) trait Engine {
 pub(crate) enum Takeover<R> {
     Mounted(R),
     /// This copy may not start now. The supervisor revokes the lease, waits one lease time, and is a standby again.
-    #[allow(dead_code, reason = "format 1 never postpones a takeover")]
     Later,
 }
 

@@ -228,17 +228,26 @@ async fn blocking<T: Send + 'static>(
     session: &Session,
     work: impl FnOnce() -> Outcome<T> + Send + 'static,
 ) -> Result<T, Failure> {
-    match tokio::task::spawn_blocking(work).await.map_err(anyhow::Error::from)? {
+    match tokio::task::spawn_blocking(work)
+        .await
+        .map_err(anyhow::Error::from)?
+    {
         Ok(value) => Ok(value),
         Err(Error::Stopped) => {
             // The session keeps an earlier reason.
             session.stop(Exit::Failed.with(Error::Stopped.to_string()));
             Err(session.stopped().await)
         }
-        Err(why @ Error::Missing(_)) => Err(Exit::Mismatch.with(format!(
+        Err(why) => Err(failure(why)),
+    }
+}
+
+pub(crate) fn failure(why: Error) -> Failure {
+    match why {
+        Error::Missing(_) => Exit::Mismatch.with(format!(
             "{why}. A running copy repairs that within a minute. Otherwise restore the cluster's backup, or --import \
              an export under a new --counter."
-        ))),
-        Err(why) => Err(Exit::Failed.with(why.to_string())),
+        )),
+        _ => Exit::Failed.with(why.to_string()),
     }
 }

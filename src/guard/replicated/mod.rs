@@ -1,6 +1,6 @@
 //! `synod guard --replicate`: runs a program on a directory that is stored in the cluster. docs/rollback.md is the guide.
 
-mod counter;
+pub(crate) mod counter;
 mod cover;
 pub(crate) mod engine;
 pub(crate) mod format1;
@@ -11,7 +11,7 @@ mod process;
 pub(crate) mod session;
 pub(crate) mod standbys;
 pub(crate) mod status;
-mod storage;
+pub(crate) mod storage;
 pub(crate) mod supervisor;
 
 pub use health::check as check_health;
@@ -36,6 +36,8 @@ const IGNORED: [&str; 2] = ["lost+found", ".synod"];
 pub struct Replication {
     pub import: Option<PathBuf>,
     pub exports: bool,
+    /// No program runs, and `--dir` is not used.
+    pub ignores_dir: bool,
     pub lease: Duration,
     pub waits: bool,
     pub commit_on: CommitOn,
@@ -44,20 +46,14 @@ pub struct Replication {
     pub publishes: bool,
 }
 
-/// Runs the program, and returns its exit code. Call [`detach_stale`] before anything opens the directory.
-pub fn run(options: &Options, replication: &Replication) -> Result<u8, Failure> {
-    serve(options, replication, async |session, signals| {
-        format1::run(session, options, replication, signals).await
-    })
-}
-
 /// Checks the directory, starts the health server, connects, and leaves the rest to `work`.
 pub(crate) fn serve(
     options: &Options,
     replication: &Replication,
     work: impl AsyncFnOnce(&Arc<Session>, &mut Signals) -> Result<u8, Failure>,
 ) -> Result<u8, Failure> {
-    let (dir, mounts) = (&options.dir, !replication.exports);
+    let dir = &options.dir;
+    let mounts = !replication.exports && !replication.ignores_dir;
     if mounts {
         synod_mount::probe(dir)?;
         if !processes::are_visible() {
@@ -68,9 +64,11 @@ pub(crate) fn serve(
     }
     let import = replication.import.as_ref();
     let imports_in_place = import.and_then(|it| it.canonicalize().ok()).as_ref() == Some(dir);
-    cover::remove(dir)?;
+    if !replication.ignores_dir {
+        cover::remove(dir)?;
+    }
     let disk = File::open(dir)?;
-    if !imports_in_place {
+    if !imports_in_place && !replication.ignores_dir {
         require_empty(dir)?;
         if mounts {
             cover::place(dir)?;

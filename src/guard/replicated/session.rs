@@ -30,7 +30,6 @@ pub(crate) struct Session {
     pub nodes: usize,
     pub status: Arc<Status>,
     /// The directory beneath all of guard's mounts. Its path may lead to a read-only cover, even before the takeover.
-    #[allow(dead_code, reason = "format 1 keeps nothing on the disk")]
     pub disk: File,
     runtime: Handle,
     /// Refusals are unsigned, so they do not end a program that runs.
@@ -96,14 +95,31 @@ impl Session {
         exit.with(message)
     }
 
+    pub(crate) fn has_stopped(&self) -> bool {
+        self.failure.borrow().is_some()
+    }
+
     /// For threads outside the runtime. It counts as [`Status::waiting`].
     pub(crate) fn block_on<T>(&self, work: impl Future<Output = Outcome<T>>) -> Outcome<T> {
+        self.until_stopped(work).unwrap_or(Err(Stopped))
+    }
+
+    /// [`Self::block_on`] for format 2.
+    pub(crate) fn wait_for<T>(
+        &self,
+        work: impl Future<Output = Result<T, synod_volume::Error>>,
+    ) -> Result<T, synod_volume::Error> {
+        self.until_stopped(work)
+            .unwrap_or(Err(synod_volume::Error::Stopped))
+    }
+
+    fn until_stopped<T>(&self, work: impl Future<Output = T>) -> Option<T> {
         let (work, _waiting) = (Box::pin(work), self.status.waiting());
         self.runtime.block_on(async {
             tokio::select! {
                 biased;
-                _ = self.stopped() => Err(Stopped),
-                result = work => result,
+                _ = self.stopped() => None,
+                result = work => Some(result),
             }
         })
     }

@@ -121,7 +121,6 @@ impl Status {
     }
 
     /// While there is a reason, the program is frozen, `/health` fails with that text, and the lease is kept.
-    #[allow(dead_code, reason = "format 1 ends instead")]
     pub(crate) fn set_blocked(&self, reason: Option<String>) {
         self.lock().blocked = reason;
         self.changed.notify_all();
@@ -129,7 +128,6 @@ impl Status {
 
     /// The unverified signatures that `POST /approval` has received since the last call. It takes them only while this
     /// copy is blocked.
-    #[allow(dead_code, reason = "format 1 takes approvals only at its start")]
     pub(crate) fn take_approvals(&self) -> Vec<String> {
         std::mem::take(&mut self.lock().approvals)
     }
@@ -137,6 +135,15 @@ impl Status {
     /// The names of the standbys that publish themselves. It is empty unless this copy publishes too.
     pub(crate) fn standbys(&self) -> Vec<String> {
         self.lock().standbys.clone()
+    }
+
+    pub(crate) fn is_blocked(&self) -> bool {
+        self.lock().blocked.is_some()
+    }
+
+    /// Whether this copy has found the lease taken, and has not got it since.
+    pub(crate) fn is_standby(&self) -> bool {
+        matches!(self.phase(), Phase::Standby(_))
     }
 
     pub(crate) fn set_metrics(&self, metrics: Metrics) {

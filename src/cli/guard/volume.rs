@@ -1,0 +1,155 @@
+//! The options of `synod guard --replicate` that need a directory of format 2.
+
+use super::{path, text};
+use crate::args::{flag, switch};
+use anyhow::{Context, anyhow, ensure};
+use clap::{Arg, ArgMatches};
+use std::path::PathBuf;
+use std::time::Duration;
+use synod_guard::volume::{BucketOptions, Location, Retention, Source, Task, VolumeOptions};
+use synod_input::{SizeUnit, duration, integer};
+
+const KEY_ID: &str = "SYNOD_GUARD_BUCKET_KEY_ID";
+const SECRET: &str = "SYNOD_GUARD_BUCKET_SECRET";
+const INTERVAL_DEFAULT: Duration = Duration::from_secs(3_600);
+const GARBAGE_DEFAULT: Duration = Duration::from_secs(900);
+const RECENT_DEFAULT: usize = 24;
+const DAILY_DEFAULT: usize = 7;
+/// Every checkpoint lists the packs of all snapshots.
+const SNAPSHOTS_MAX: u64 = 400;
+/// The options that replace the program.
+pub(super) const TASKS: [&str; 3] = ["export", "snapshots", "delete"];
+
+pub(super) fn args() -> impl Iterator<Item = Arg> {
+    let time = |name, help| flag(name, "DURATION", help).value_parser(duration);
+    let count = |name, help| flag(name, "NUMBER", help).value_parser(count);
+    let others = ["program", "import", "export", "migrate"];
+    let args = [
+        switch("resume-after-cold-start", "Let a running copy that finds its last write go on after any cold start. A takeover then waits for an anchor").requires("max-cold-starts"),
+        switch("migrate", "Convert a directory of release 0.3.0. Guards of that release can then no longer open it").conflicts_with("export"),
+        flag("bucket", "URL", "Keep the data at https://HOST/BUCKET[/PREFIX] or in a folder. The key is in SYNOD_GUARD_BUCKET_KEY_ID and SYNOD_GUARD_BUCKET_SECRET"),
+        path("bucket-ca", "FILE", "Root certificates (PEM) for the bucket, instead of the public ones").requires("bucket"),
+        flag("cache-size", "SIZE", "How much of the bucket the disk beneath --dir keeps [default: half of its free space]").value_parser(size).requires("bucket"),
+        time("snapshot-interval", "The time between snapshots [default: 1h]"),
+        count("keep-snapshots", "How many of the newest snapshots are kept [default: 24 with a bucket, else 0]"),
+        count("keep-daily", "For how many days the first snapshot is kept [default: 7 with a bucket, else 0]"),
+        time("keep-garbage", "How long a pack stays in the bucket after its last use [default: 15m]").requires("bucket"),
+        switch("snapshots", "Run no program, but list the snapshots").conflicts_with_all(others),
+        flag("snapshot", "NUMBER", "Export this snapshot instead of the latest files").value_parser(integer).requires("export"),
+        switch("delete", "Run no program, but delete the directory, once the owner has approved").conflicts_with_all(others).conflicts_with("snapshots"),
+        switch("publish", "Show the holder, the standbys, the size and the last snapshot in the cluster's console"),
+    ];
+    // A variable that is set but empty must not need --replicate.
+    let restore = flag(
+        "restore",
+        "SNAPSHOT",
+        "Go back to this snapshot, or with `bucket` to the bucket's last checkpoint, once the owner has approved",
+    );
+    let args = args.into_iter().map(|arg| arg.requires("replicate"));
+    args.chain([restore.env("SYNOD_GUARD_RESTORE")])
+}
+
+fn count(text: &str) -> Result<usize, String> {
+    let count = integer(text).map_err(|why| why.to_string())?;
+    match count <= SNAPSHOTS_MAX {
+        true => Ok(count as usize),
+        false => Err(format!("keep at most {SNAPSHOTS_MAX} snapshots")),
+    }
+}
+
+fn size(text: &str) -> Result<u64, synod_input::Error> {
+    synod_input::size(text, SizeUnit::MiB)
+}
+
+pub(super) fn restore(args: &ArgMatches) -> anyhow::Result<Option<Source>> {
+    let text = args.get_one::<String>("restore").map_or("", String::as_str);
+    Ok(match synod_input::word(text).as_str() {
+        "" => None,
+        "bucket" => Some(Source::Bucket),
+        number => Some(Source::Snapshot(integer(number).map_err(|_| {
+            anyhow!("--restore takes the number of a snapshot, or `bucket`. List the snapshots with --snapshots")
+        })?)),
+    })
+}
+
+pub(super) fn read(args: &ArgMatches) -> anyhow::Result<VolumeOptions> {
+    let (bucket, restore) = (bucket(args)?, restore(args)?);
+    let time = |name, default| args.get_one::<Duration>(name).unwrap_or(&default).as_secs();
+    let count = |name, default| {
+        args.get_one(name)
+            .copied()
+            .or(bucket.as_ref().map(|_| default))
+    };
+    let retention = Retention {
+        interval_s: time("snapshot-interval", INTERVAL_DEFAULT),
+        recent: count("keep-snapshots", RECENT_DEFAULT).unwrap_or(0),
+        daily: count("keep-daily", DAILY_DEFAULT).unwrap_or(0),
+        garbage_s: time("keep-garbage", GARBAGE_DEFAULT),
+    };
+    ensure!(
+        retention.interval_s > 0,
+        "--snapshot-interval must be at least 1s"
+    );
+    ensure!(
+        !args.contains_id("snapshot-interval") || retention.recent > 0,
+        "--snapshot-interval has no effect. Set --keep-snapshots too"
+    );
+    let task = match TASKS.map(|name| args.get_flag(name)) {
+        [true, _, _] => Some(Task::Export(args.get_one("snapshot").copied())),
+        [_, true, _] => Some(Task::ListSnapshots),
+        [_, _, true] => Some(Task::Delete),
+        _ => None,
+    };
+    let needs = [
+        ("--bucket", bucket.is_some()),
+        ("--restore", restore.is_some()),
+        ("--keep-snapshots", retention.recent + retention.daily > 0),
+        ("--snapshot", args.contains_id("snapshot")),
+        ("--snapshots", task == Some(Task::ListSnapshots)),
+        ("--delete", task == Some(Task::Delete)),
+    ];
+    Ok(VolumeOptions {
+        needs_format_2: needs
+            .into_iter()
+            .find(|(_, is_given)| *is_given)
+            .map(|(name, _)| name),
+        bucket,
+        cache_bytes: args.get_one("cache-size").copied(),
+        retention,
+        resumes: args.get_flag("resume-after-cold-start"),
+        migrates: args.get_flag("migrate"),
+        publishes: args.get_flag("publish"),
+        approval_file: args.get_one("approval-file").cloned(),
+        restore,
+        task,
+    })
+}
+
+/// The host could only choose credentials that fail, or an account of its own at the measured address.
+fn bucket(args: &ArgMatches) -> anyhow::Result<Option<BucketOptions>> {
+    let Some(url) = args.get_one::<String>("bucket") else {
+        return Ok(None);
+    };
+    let location: Location = url
+        .trim()
+        .parse()
+        .map_err(|why| anyhow!("--bucket: {why}"))?;
+    let credentials = match (&location, [KEY_ID, SECRET].map(synod_command::variable)) {
+        (Location::Folder(_), _) => None,
+        (Location::S3(_), [Some(id), Some(secret)]) => {
+            let parsed = format!("{}:{}", id.trim(), secret.trim()).parse();
+            Some(parsed.map_err(|_| {
+                anyhow!("{KEY_ID} and {SECRET} must have no spaces, quotes, $ or #")
+            })?)
+        }
+        (Location::S3(_), _) => {
+            anyhow::bail!("--bucket needs an access key. Set {KEY_ID} and {SECRET}")
+        }
+    };
+    let ca = args.get_one::<PathBuf>("bucket-ca").map(|file| text(file));
+    Ok(Some(BucketOptions {
+        location,
+        credentials,
+        ca: ca.transpose().context("--bucket-ca")?,
+    }))
+}

@@ -1,0 +1,206 @@
+//! A volume's packs in the bucket, under `APP/COUNTER/VOLUME/`. Requests are repeated until they succeed.
+
+use super::cache::Cache;
+use crate::failure::{Exit, say};
+use crate::replicated::session::Session;
+use bytes::Bytes;
+use futures_util::{StreamExt, TryStreamExt, stream};
+use std::collections::BTreeMap;
+use std::io;
+use std::ops::Range;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::time::{Duration, Instant};
+use synod_volume::{Bucket, Error, PackId, Saved, VolumeId};
+
+/// A miss fetches this much, because the neighbours of a block were written with it.
+const WINDOW_BYTES: u64 = 512 << 10;
+const PREFETCHES_MAX: usize = 4;
+const ROOT_BYTES_MAX: u64 = 4 << 20;
+/// Bounds what a wrong listing can make guard hold.
+const LISTING_LEN_MAX: usize = 1 << 20;
+const PAUSE_MIN: Duration = Duration::from_millis(100);
+const PAUSE_MAX: Duration = Duration::from_secs(3);
+/// The shortest time between two reports of an outage.
+const REPORT_INTERVAL: Duration = Duration::from_secs(30);
+
+pub(super) struct Packs {
+    session: Arc<Session>,
+    bucket: synod_bucket::Bucket,
+    pub cache: Cache,
+    prefix: String,
+    /// Until a request has succeeded, a failure is probably a wrong address or key, and ends guard after this time.
+    timeout: Duration,
+    has_worked: AtomicBool,
+    pub failures: AtomicU64,
+}
+
+impl Packs {
+    pub(super) fn new(
+        session: &Arc<Session>,
+        bucket: synod_bucket::Bucket,
+        cache: Cache,
+        timeout: Duration,
+    ) -> Self {
+        let app = session.client.app().unwrap_or_default();
+        Self {
+            prefix: format!("{}/{}", hex::encode(app.0), session.counter),
+            session: Arc::clone(session),
+            bucket,
+            cache,
+            timeout,
+            has_worked: AtomicBool::new(false),
+            failures: AtomicU64::new(0),
+        }
+    }
+
+    fn name(&self, id: PackId) -> String {
+        format!("{}/{id}", self.prefix)
+    }
+
+    fn folder(&self, volume: VolumeId) -> String {
+        format!("{}/{}", self.prefix, hex::encode(volume))
+    }
+
+    fn retry<T>(&self, request: impl AsyncFn() -> io::Result<T>) -> Result<T, Error> {
+        let (started, mut pause, mut reported) = (Instant::now(), PAUSE_MIN, None::<Instant>);
+        self.session.wait_for(async {
+            loop {
+                let why = match request().await {
+                    Ok(value) => {
+                        self.has_worked.store(true, Ordering::Relaxed);
+                        return Ok(value);
+                    }
+                    Err(why) => format!("the bucket has failed: {why}"),
+                };
+                self.failures.fetch_add(1, Ordering::Relaxed);
+                if !self.has_worked.load(Ordering::Relaxed) && started.elapsed() > self.timeout {
+                    self.session.stop(Exit::Unavailable.with(format!(
+                        "{why}. Check --bucket, that the bucket exists, and its credentials."
+                    )));
+                    return Err(Error::Stopped);
+                }
+                if reported.is_none_or(|it| it.elapsed() > REPORT_INTERVAL) {
+                    say(&format!("{why}. Retrying"));
+                    reported = Some(Instant::now());
+                }
+                tokio::time::sleep(pause).await;
+                pause = PAUSE_MAX.min(2 * pause);
+            }
+        })
+    }
+
+    fn packs_in(&self, folder: &str) -> Result<BTreeMap<PackId, u64>, Error> {
+        self.retry(async || {
+            let objects = self.bucket.list(folder).take(LISTING_LEN_MAX);
+            let packs = objects.try_filter_map(async |object| {
+                let name = object.name.strip_prefix(&self.prefix);
+                let id = name.and_then(|it| PackId::parse(it.strip_prefix('/')?));
+                Ok(id.map(|id| (id, object.size_bytes)))
+            });
+            packs.try_collect().await
+        })
+    }
+
+    /// For the loss of the whole cluster. It must be stored before the packs of the previous one are deleted.
+    pub(super) fn store_root(&self, root: &Saved) -> Result<(), Error> {
+        let name = format!("{}/root", self.folder(root.note.volume));
+        let bytes = Bytes::from(root.encode());
+        self.retry(async || self.bucket.put(&name, bytes.clone()).await)
+    }
+
+    /// Without a volume, that of the newest pack under this counter.
+    pub(super) fn root(&self, volume: Option<VolumeId>) -> Result<Option<Saved>, Error> {
+        let newest = || {
+            let packs = self.packs_in(&self.prefix)?.into_keys();
+            Ok(packs.max_by_key(|it| it.created_s).map(|it| it.volume))
+        };
+        let Some(volume) = volume.map_or_else(newest, |it| Ok(Some(it)))? else {
+            return Ok(None);
+        };
+        let name = format!("{}/root", self.folder(volume));
+        let bytes = self.retry(async || self.bucket.read(&name, 0..ROOT_BYTES_MAX).await)?;
+        Ok(bytes.and_then(|it| Saved::decode(&it)))
+    }
+
+    /// Returns the number of packs.
+    pub(super) fn delete_volume(&self, volume: VolumeId) -> Result<usize, Error> {
+        let (root, packs) = (format!("{}/root", self.folder(volume)), self.list(volume)?);
+        self.retry(async || self.bucket.delete(&root).await)?;
+        packs.keys().try_for_each(|id| self.delete(*id))?;
+        Ok(packs.len())
+    }
+}
+
+impl Bucket for Packs {
+    fn cached(&self, id: PackId, range: Range<u64>) -> Option<Bytes> {
+        self.cache.read(id, range)
+    }
+
+    fn fetch(
+        &self,
+        id: PackId,
+        pack_bytes: u64,
+        range: Range<u64>,
+    ) -> Result<Option<Bytes>, Error> {
+        // A whole file may be the only good copy of its other chunks.
+        let window = match self.cache.is_whole(id, pack_bytes) || self.cache.limit_bytes() == 0 {
+            true => range.clone(),
+            false => {
+                let end = range.end.next_multiple_of(WINDOW_BYTES).min(pack_bytes);
+                range.start / WINDOW_BYTES * WINDOW_BYTES..end
+            }
+        };
+        let name = self.name(id);
+        let Some(bytes) = self.retry(async || self.bucket.read(&name, window.clone()).await)?
+        else {
+            return Ok(None);
+        };
+        self.cache.write(id, window.start, &bytes);
+        let (start, end) = (range.start - window.start, range.end - window.start);
+        Ok((end <= bytes.len() as u64).then(|| bytes.slice(start as usize..end as usize)))
+    }
+
+    fn prefetch(&self, packs: &[(PackId, u64)]) {
+        let mut room = self.cache.limit_bytes() / 2;
+        let fitting = packs.iter().take_while(|(_, bytes)| {
+            room = room.saturating_sub(*bytes);
+            room > 0
+        });
+        let missing = fitting.filter(|(id, bytes)| !self.cache.is_whole(*id, *bytes));
+        let download = async |&(id, bytes): &(PackId, u64)| {
+            if let Ok(Some(pack)) = self.bucket.read(&self.name(id), 0..bytes).await {
+                self.cache.write(id, 0, &pack);
+            }
+        };
+        let all = stream::iter(missing).for_each_concurrent(PREFETCHES_MAX, download);
+        // The read that needs a pack reports the failure.
+        let _ = self.session.wait_for(async {
+            all.await;
+            Ok(())
+        });
+    }
+
+    fn download(&self, id: PackId, pack_bytes: u64) -> Result<Option<Bytes>, Error> {
+        let name = self.name(id);
+        self.retry(async || self.bucket.read(&name, 0..pack_bytes).await)
+    }
+
+    fn store(&self, id: PackId, pack: Bytes) -> Result<(), Error> {
+        let name = self.name(id);
+        self.cache.write(id, 0, &pack);
+        self.retry(async || self.bucket.put(&name, pack.clone()).await)
+    }
+
+    fn list(&self, volume: VolumeId) -> Result<BTreeMap<PackId, u64>, Error> {
+        let mut packs = self.packs_in(&self.folder(volume))?;
+        packs.retain(|id, _| id.volume == volume);
+        Ok(packs)
+    }
+
+    fn delete(&self, id: PackId) -> Result<(), Error> {
+        let name = self.name(id);
+        self.cache.remove(id);
+        self.retry(async || self.bucket.delete(&name).await)
+    }
+}

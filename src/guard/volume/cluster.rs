@@ -1,0 +1,242 @@
+//! The cluster and the guest agent, as the engine needs them. Requests are repeated until their outcome is known.
+
+use crate::failure::{Exit, say};
+use crate::replicated::session::Session;
+use bytes::Bytes;
+use rand_core::{OsRng, RngCore};
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
+use synod_client::{Hash, KeyEpoch, VolumeReading, VolumeSummary, VolumeWrite};
+use synod_volume::{Answer, Cluster, Entry, Epoch, Error, History, Keys, Reading, Room, Write};
+use zeroize::Zeroizing;
+
+const KEY_DOMAIN: &str = "synod/directory/v2";
+const ANCHOR_PAUSE: Duration = Duration::from_millis(200);
+const ANCHOR_REPORT_INTERVAL: Duration = Duration::from_secs(15);
+/// A checkpoint does not wait longer for the list of backups. It then deletes nothing.
+const BACKUPS_TIMEOUT: Duration = Duration::from_secs(3);
+
+pub(super) struct Nodes {
+    session: Arc<Session>,
+    volume: synod_client::Volume,
+    /// That of the newest answer.
+    history: Mutex<Option<synod_client::History>>,
+    summary: Mutex<Option<VolumeSummary>>,
+    secrets: Mutex<BTreeMap<Epoch, Zeroizing<[u8; 32]>>>,
+}
+
+pub(super) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+fn history(of: synod_client::History) -> History {
+    History {
+        recovery_term: of.recovery_term.0,
+        cold_starts: of.cold_starts,
+    }
+}
+
+impl Nodes {
+    pub(super) fn new(session: &Arc<Session>) -> Self {
+        Self {
+            volume: synod_client::Volume::new(&session.client, &session.counter),
+            session: Arc::clone(session),
+            history: Mutex::default(),
+            summary: Mutex::default(),
+            secrets: Mutex::default(),
+        }
+    }
+
+    pub(super) async fn is_supported(&self) -> Result<bool, synod_client::Error> {
+        self.volume.is_supported().await
+    }
+
+    /// The history of a reading, with the log's id.
+    pub(super) fn signed_history(&self, of: History) -> synod_client::History {
+        let mut history = lock(&self.history).expect("a reading comes from an answer");
+        (history.recovery_term.0, history.cold_starts) = (of.recovery_term, of.cold_starts);
+        history
+    }
+
+    /// The next commits show this in the console. Returns whether it has changed in more than its size.
+    pub(super) fn publish(&self, summary: VolumeSummary) -> bool {
+        let facts = |it: &VolumeSummary| (it.standbys.clone(), it.last_snapshot_s);
+        let new = facts(&summary);
+        lock(&self.summary).replace(summary).as_ref().map(facts) != Some(new)
+    }
+
+    pub(super) fn unpublish_holder(&self) {
+        if let Some(summary) = &mut *lock(&self.summary) {
+            (summary.holder, summary.standbys) = Default::default();
+        }
+    }
+
+    fn retry<T>(
+        &self,
+        request: impl AsyncFn() -> Result<T, synod_client::Error>,
+    ) -> Result<T, Error> {
+        self.session.wait_for(async {
+            let mut failures = 0;
+            loop {
+                let why = match request().await {
+                    Ok(value) => return Ok(value),
+                    Err(why) => why,
+                };
+                let (text, is_transient) = (why.to_string(), why.is_transient());
+                let paused = self.session.pause(&mut failures, text, is_transient).await;
+                paused.map_err(|_| Error::Stopped)?;
+            }
+        })
+    }
+
+    /// Only a recovery gives a cluster another log.
+    fn check(&self, reading: VolumeReading) -> Result<Reading, synod_client::Error> {
+        let (now, mut known) = (reading.history, lock(&self.history));
+        if known.is_some_and(|it| it.log_id != now.log_id && it.recovery_term == now.recovery_term)
+        {
+            let why = "it is from another log than the earlier answers".to_owned();
+            return Err(synod_client::Error::Untrusted(why));
+        }
+        *known = Some(now);
+        let counter = reading.counter.map(|it| Entry {
+            value: it.value,
+            digest: it.digest.0,
+            note: it.note,
+            written: History {
+                recovery_term: it.recovery_term,
+                cold_starts: it.cold_starts,
+            },
+            is_authentic: it.is_authentic,
+        });
+        Ok(Reading {
+            counter,
+            history: history(reading.history),
+            index: reading.index,
+        })
+    }
+}
+
+impl Cluster for Nodes {
+    fn read(&self) -> Result<Reading, Error> {
+        self.retry(async || self.check(self.volume.read().await?))
+    }
+
+    fn write(&self, write: &Write) -> Result<Answer, Error> {
+        let write = VolumeWrite {
+            last: write.last.map(|it| (it.value, Hash(it.digest))),
+            recovery_term: write.history.recovery_term,
+            cold_starts: write.history.cold_starts,
+            digest: Hash(write.digest),
+            note: write.note.to_vec(),
+            deletes: write.changes.deletes.clone(),
+            puts: write.changes.puts.clone(),
+            reserve_bytes: write.changes.reserve_bytes,
+            is_full: write.changes.is_full,
+            summary: lock(&self.summary).clone(),
+        };
+        self.retry(async || {
+            let answer = self.volume.write(&write).await?;
+            Ok(Answer {
+                reading: self.check(answer.reading)?,
+                is_full: answer.is_full,
+                room: Room {
+                    reserved_bytes: answer.reserved_bytes,
+                    available_bytes: answer.available_bytes,
+                },
+            })
+        })
+    }
+
+    fn anchor(&self, index: u64, known: History) -> Result<(), Error> {
+        let mut reported = Instant::now();
+        while let Some(anchor) = self.retry(async || self.volume.anchors(Some(index)).await)? {
+            // Only a signed answer may end the wait early. A node that lags has another history too.
+            match history(anchor.history) == known {
+                true if anchor.size >= index => break,
+                false if self.read()?.history != known => break,
+                _ => std::thread::sleep(ANCHOR_PAUSE),
+            }
+            if reported.elapsed() > ANCHOR_REPORT_INTERVAL {
+                say("waiting until the takeover is anchored. Check the chain and the leader's gas");
+                reported = Instant::now();
+            }
+        }
+        Ok(())
+    }
+
+    fn has_anchors(&self) -> Result<bool, Error> {
+        self.retry(async || Ok(self.volume.anchors(None).await?.is_some()))
+    }
+
+    fn backup_times(&self) -> Result<Option<Vec<u64>>, Error> {
+        let asked_s = self.now_s();
+        let ages = self.session.wait_for(async {
+            let ages = tokio::time::timeout(BACKUPS_TIMEOUT, self.volume.backup_ages()).await;
+            Ok(ages.ok().and_then(Result::ok).flatten())
+        })?;
+        // The ages are worthless after a pause of the machine, or a step of its clock.
+        let ages = ages.filter(|_| self.now_s().abs_diff(asked_s) <= 2 * BACKUPS_TIMEOUT.as_secs());
+        Ok(ages.map(|ages| ages.iter().map(|it| asked_s.saturating_sub(*it)).collect()))
+    }
+
+    fn list(&self) -> Result<BTreeMap<Bytes, u64>, Error> {
+        self.retry(async || self.volume.list().await)
+    }
+
+    fn get(&self, names: &[Bytes]) -> Result<Vec<(Bytes, Bytes)>, Error> {
+        match names.is_empty() {
+            true => Ok(Vec::new()),
+            false => self.retry(async || self.volume.get(names).await),
+        }
+    }
+
+    fn nodes(&self) -> usize {
+        self.session.nodes
+    }
+
+    fn next_node(&self) {
+        self.volume.next_node();
+    }
+}
+
+impl Keys for Nodes {
+    fn epoch(&self) -> Epoch {
+        let epoch = self.session.client.key_epoch();
+        epoch.unwrap_or(KeyEpoch::V0).to_bytes()
+    }
+
+    fn secret(&self, epoch: Epoch) -> Result<Zeroizing<[u8; 32]>, Error> {
+        if let Some(secret) = lock(&self.secrets).get(&epoch) {
+            return Ok(secret.clone());
+        }
+        let key = self.session.wait_for(async {
+            let unknown = "the directory has a key of a newer release. Use that release.";
+            let key = match KeyEpoch::from_bytes(epoch) {
+                Some(named) => self
+                    .session
+                    .client
+                    .key(KEY_DOMAIN, named)
+                    .await
+                    .map_err(Into::into),
+                None => Err(Exit::Failed.with(unknown)),
+            };
+            key.map_err(|why| self.session.stop(why))
+                .map_err(|_| Error::Stopped)
+        })?;
+        let secret = Zeroizing::new(*key.expose());
+        lock(&self.secrets).insert(epoch, secret.clone());
+        Ok(secret)
+    }
+
+    fn now_s(&self) -> u64 {
+        let since = SystemTime::now().duration_since(UNIX_EPOCH);
+        since.map_or(0, |it| it.as_secs())
+    }
+
+    fn random(&self) -> [u8; 32] {
+        let mut bytes = [0; 32];
+        OsRng.fill_bytes(&mut bytes);
+        bytes
+    }
+}

@@ -1,0 +1,141 @@
+//! The lines that the owner signs, and the signatures that guard has been given.
+
+use super::cluster::lock;
+use super::context::{Context, note};
+use crate::approval::{self, Purpose, Request};
+use crate::failure::{Exit, Failure, say};
+use sha2::{Digest, Sha256};
+use synod_client::Hash;
+use synod_command::files::read_file;
+use synod_volume::{ApprovalId, Note, Obstacle, Reading};
+
+const FILE_LEN_MAX: u64 = 64 * 1024;
+
+/// What only the owner can allow, and the line that allows it.
+pub(super) struct Question {
+    /// Completes "To …, the owner signs".
+    action: String,
+    line: String,
+}
+
+fn id(signature: &[u8]) -> ApprovalId {
+    *Sha256::digest(signature)
+        .first_chunk()
+        .expect("8 of 32 bytes")
+}
+
+/// A sentence.
+pub(super) fn explain(obstacle: Obstacle, reading: &Reading) -> String {
+    let history = reading.history;
+    match obstacle {
+        Obstacle::Recovery => format!(
+            "the cluster was recovered in term {}, and may have lost writes to the counter.",
+            history.recovery_term
+        ),
+        Obstacle::ColdStart => format!(
+            "the cluster has had cold start number {}, and may have lost writes to the counter.",
+            history.cold_starts
+        ),
+        Obstacle::Rollback => {
+            "the cluster was ROLLED BACK: it lacks writes that this copy has made or seen."
+                .to_owned()
+        }
+        Obstacle::Forgery => {
+            "the last write to the counter is not this application's, so a node may be compromised."
+                .to_owned()
+        }
+        Obstacle::Unfinished => "a restore of the directory was interrupted.".to_owned(),
+    }
+}
+
+impl Context {
+    pub(super) fn question(
+        &self,
+        purpose: Purpose,
+        reading: &Reading,
+        digest: [u8; 32],
+    ) -> Question {
+        let request = Request {
+            chain_id: self.signer.chain_id,
+            contract: self.signer.contract,
+            app: self.session.client.app().unwrap_or_default(),
+            counter: &self.session.counter,
+            value: reading.counter.as_ref().map(|it| it.value),
+            history: self.nodes.signed_history(reading.history),
+            digest: Hash(digest),
+        };
+        let is_empty = note(reading).is_none_or(|it| it.head.next == 0);
+        let action = match purpose {
+            Purpose::Start if is_empty => "start with an EMPTY directory".to_owned(),
+            Purpose::Start => {
+                "start from what the cluster has, which may lack the latest writes".to_owned()
+            }
+            Purpose::Replace => "replace what the cluster has with this copy's data".to_owned(),
+            Purpose::Restore(number) => {
+                format!("restore snapshot {number}, and undo all later writes")
+            }
+            Purpose::Delete => "delete the directory and its snapshots for good".to_owned(),
+        };
+        Question {
+            action,
+            line: request.message_for(purpose),
+        }
+    }
+
+    fn signatures(&self) -> Vec<String> {
+        let file = self.options.approval_file.as_ref();
+        let file = file.and_then(|it| synod_input::text(&read_file(it, FILE_LEN_MAX).ok()?).ok());
+        let posted = self.session.status.take_approvals();
+        let all = self.signer.given.iter().cloned().chain(file).chain(posted);
+        let mut all = Vec::from_iter(all.filter(|it| !it.trim().is_empty()));
+        all.dedup();
+        all
+    }
+
+    /// Whether the last approval that the counter records is among the given ones.
+    pub(super) fn has_used_approval(&self, note: &Note) -> bool {
+        let given = self.signer.given.iter();
+        let mut given = given.filter_map(|it| synod_command::parse::typed_hex(it).ok());
+        given.any(|it| id(&it) == note.approval)
+    }
+
+    /// The first of the questions that the owner has answered. The failure has the lines to sign.
+    pub(super) fn ask(
+        &self,
+        reason: &str,
+        questions: &[Question],
+    ) -> Result<(usize, ApprovalId), Failure> {
+        let Some(owner) = self.signer.owner else {
+            return Err(Exit::NeedsApproval.with(format!(
+                "{reason} Only the application's owner can approve what follows. Add --owner ADDRESS to guard's \
+                 command line."
+            )));
+        };
+        let mut text = reason.to_owned();
+        for signature in self.signatures() {
+            let mut refusal = String::new();
+            for (index, Question { line, .. }) in questions.iter().enumerate() {
+                match approval::verify(&signature, line, owner) {
+                    Ok(signature) => {
+                        if std::mem::replace(&mut *lock(&self.signer.announced), line.clone())
+                            != *line
+                        {
+                            say(&format!("the owner has approved this:\n  {line}"));
+                        }
+                        return Ok((index, id(&signature)));
+                    }
+                    Err(why) => refusal = why,
+                }
+            }
+            text = format!("{text} {refusal}");
+        }
+        for Question { action, line } in questions {
+            text = format!("{text}\nTo {action}, the owner {owner} signs this line:\n  {line}");
+        }
+        Err(Exit::NeedsApproval.with(format!(
+            "{text}\nMake sure that no other copy is running. Sign with synod guard approve 'LINE' --keystore FILE, or \
+             with any wallet (EIP-191). Give guard the signature in SYNOD_GUARD_APPROVAL or --approval-file. While it \
+             runs, it reads that file again, and takes POST /approval at --health."
+        )))
+    }
+}

@@ -1,0 +1,133 @@
+//! What all of format 2's threads share.
+
+use super::bucket::Packs;
+use super::cache::Cache;
+use super::cluster::Nodes;
+use super::disk::Disk;
+use super::options::{BucketOptions, Task, VolumeOptions};
+use crate::failure::{Exit, Failure};
+use crate::options::Options;
+use crate::replicated::Replication;
+use crate::replicated::session::Session;
+use std::path::PathBuf;
+use std::sync::{Arc, Mutex};
+use synod_chain::Roots;
+use synod_client::Address;
+use synod_volume::{Bucket, Entry, Error, NoBucket, Note, Ports, Reading, Rules, Settings};
+
+/// The cache of a task, which has no disk of its own.
+const TEMPORARY_CACHE_BYTES: u64 = 256 << 20;
+
+pub(super) struct Context {
+    pub session: Arc<Session>,
+    pub options: VolumeOptions,
+    pub dir: PathBuf,
+    pub import: Option<PathBuf>,
+    pub signer: Signer,
+    pub rules: Rules,
+    pub settings: Settings,
+    pub nodes: Arc<Nodes>,
+    pub packs: Option<Arc<Packs>>,
+    pub ports: Ports,
+    pub disk: Disk,
+}
+
+/// Who approves, and for which cluster.
+pub(super) struct Signer {
+    pub owner: Option<Address>,
+    pub chain_id: u64,
+    pub contract: Address,
+    /// Signatures from the start of guard.
+    pub given: Vec<String>,
+    /// The last approved line that guard has printed.
+    pub announced: Mutex<String>,
+}
+
+impl Context {
+    pub(super) fn new(
+        session: &Arc<Session>,
+        options: &Options,
+        replication: &Replication,
+        volume: VolumeOptions,
+    ) -> Result<Self, Failure> {
+        let (config, app) = (&options.config, session.client.app().unwrap_or_default());
+        let disk = Disk::open(session.disk.try_clone()?, options, app);
+        let cache = || match volume.task {
+            None => disk.cache(volume.cache_bytes),
+            Some(Task::Export(_) | Task::ListSnapshots) => Cache::temporary(TEMPORARY_CACHE_BYTES),
+            Some(Task::Delete) => Cache::none(),
+        };
+        let bucket = volume.bucket.as_ref().map(open).transpose()?;
+        let packs = bucket.map(|it| Arc::new(Packs::new(session, it, cache(), config.timeout)));
+        let nodes = Arc::new(Nodes::new(session));
+        let ports = Ports {
+            cluster: nodes.clone(),
+            bucket: packs
+                .clone()
+                .map_or(Arc::new(NoBucket) as Arc<dyn Bucket>, |it| it),
+            keys: nodes.clone(),
+        };
+        Ok(Self {
+            session: Arc::clone(session),
+            dir: options.dir.clone(),
+            import: replication.import.clone(),
+            signer: Signer {
+                owner: options.owner,
+                chain_id: config.chain_id,
+                contract: config.contract,
+                given: options.approvals.clone(),
+                announced: Mutex::default(),
+            },
+            rules: Rules {
+                max_cold_starts: config.max_cold_starts,
+                accepted_recovery: config.accepted_recovery.0,
+                resumes: volume.resumes,
+            },
+            settings: Settings::new(packs.is_some(), volume.retention),
+            options: volume,
+            nodes,
+            packs,
+            ports,
+            disk,
+        })
+    }
+}
+
+fn open(options: &BucketOptions) -> Result<synod_bucket::Bucket, Failure> {
+    let roots = options.ca.as_deref().map(Roots::from_pem).transpose();
+    let roots = roots.map_err(|why| Exit::Failed.with(format!("--bucket-ca: {why}")))?;
+    let credentials = options.credentials.as_ref();
+    synod_bucket::Bucket::open(&options.location, credentials, &roots.unwrap_or_default())
+        .map_err(|why| Exit::Failed.with(format!("cannot open --bucket: {why}")))
+}
+
+pub(super) fn note(reading: &Reading) -> Option<Note> {
+    reading.counter.as_ref().and_then(Note::of)
+}
+
+/// Whether the entry claims to, even if it is forged.
+pub(super) fn has_format_2(entry: &Entry) -> bool {
+    entry.note.starts_with(b"directory/2 ")
+}
+
+pub(super) fn deleted() -> Failure {
+    Exit::Mismatch
+        .with("the owner has deleted this directory. Pass another --counter for a new one.")
+}
+
+impl From<Error> for Failure {
+    fn from(why: Error) -> Self {
+        match why {
+            Error::Superseded => Exit::Forked.with(format!("{why}. Start this one again to make it a standby.")),
+            Error::Missing(_) | Error::Damaged(_) => Exit::Mismatch.with(format!(
+                "{why}. A running copy repairs what it has within a minute. Otherwise check --bucket, restore the \
+                 cluster's backup, or --import an export under a new --counter."
+            )),
+            Error::NoSnapshot(_) => Exit::Mismatch.with(format!("{why}.")),
+            Error::Changed | Error::Behind => Exit::Unavailable.with(format!("{why}. Start guard again.")),
+            Error::Stopped | Error::Full | Error::Unreadable | Error::NeedsBucket | Error::Foreign => {
+                Exit::Failed.with(format!("{why}."))
+            }
+        }
+    }
+}

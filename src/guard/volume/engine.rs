@@ -1,0 +1,142 @@
+//! Runs the blocking steps of a start for the supervisor.
+
+use super::cluster::lock;
+use super::context::Context;
+use super::filling::Setback;
+use super::running::Mounted;
+use crate::failure::{Exit, Failure, say};
+use crate::replicated::Replication;
+use crate::replicated::engine::{Engine, Takeover};
+use std::cell::{Cell, RefCell};
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+use synod_client::KeyEpoch;
+use synod_mount::CommitOn;
+use synod_volume::{Error, Follower, Obstacle, Reading};
+
+const FOLLOW_INTERVAL: Duration = Duration::from_secs(1);
+/// How often a start is decided again because the counter has changed under it.
+const ATTEMPTS_MAX: usize = 10;
+
+pub(super) struct Format2 {
+    pub context: Arc<Context>,
+    follower: Arc<Mutex<Follower>>,
+    commit_on: CommitOn,
+    has_waited: Cell<bool>,
+    /// Why this standby last left the lease to others.
+    refusal: RefCell<String>,
+}
+
+impl Format2 {
+    pub(super) fn new(context: Context, replication: &Replication) -> Result<Self, Failure> {
+        let (ports, saved) = (context.ports.clone(), context.disk.saved()?);
+        let follower = Follower::new(ports, context.rules, context.settings, saved.as_ref());
+        Ok(Self {
+            context: Arc::new(context),
+            follower: Arc::new(Mutex::new(follower)),
+            commit_on: replication.commit_on,
+            has_waited: Cell::new(false),
+            refusal: RefCell::default(),
+        })
+    }
+
+    /// The counter, and whether it lacks what an earlier run on this machine has seen.
+    pub(super) async fn look(&self) -> Result<(Reading, bool), Failure> {
+        self.blocking(|_, follower| {
+            let reading = follower.read()?;
+            let is_rolled_back = follower.obstacle(&reading) == Some(Obstacle::Rollback);
+            Ok((reading, is_rolled_back))
+        })
+        .await
+    }
+
+    /// Runs the task, if there is one. Otherwise a start that would take the lease from a running copy, or wait for it
+    /// in vain, learns here that it needs an approval.
+    pub(super) async fn begin(&self, waits: bool) -> Result<(), Failure> {
+        self.blocking(move |context, follower| match context.options.task {
+            Some(task) => context.run_task(follower, task),
+            None if waits && context.options.restore.is_none() => Ok(()),
+            None => {
+                let reading = follower.read()?;
+                context.plan(follower, &reading).map(drop)
+            }
+        })
+        .await
+    }
+
+    async fn blocking<T: Send + 'static>(
+        &self,
+        work: impl Fn(&Context, &mut Follower) -> Result<T, Setback> + Send + 'static,
+    ) -> Result<T, Failure> {
+        let (context, follower) = (Arc::clone(&self.context), Arc::clone(&self.follower));
+        let attempts = move || {
+            for _ in 0..ATTEMPTS_MAX {
+                match work(&context, &mut lock(&follower)) {
+                    Ok(value) => return Ok(value),
+                    Err(Setback::Failed(why)) => return Err(why),
+                    Err(Setback::Changed) => {}
+                }
+            }
+            Err(Error::Changed.into())
+        };
+        let result = tokio::task::spawn_blocking(attempts).await;
+        // The session has the reason why a port gave up.
+        if self.context.session.has_stopped() {
+            return Err(self.context.session.stopped().await);
+        }
+        result.map_err(anyhow::Error::from)?
+    }
+}
+
+impl Engine for Format2 {
+    type Running = Mounted;
+
+    async fn follow(&self) -> Failure {
+        let session = &self.context.session;
+        loop {
+            tokio::time::sleep(FOLLOW_INTERVAL).await;
+            if session.status.is_standby() {
+                self.has_waited.set(true);
+                session.outlast_refusals();
+            }
+            let followed = self.blocking(|context, follower| {
+                match follower.follow()?.map(|it| follower.obstacle(&it)) {
+                    Some(None) => context.session.status.set_blocked(None),
+                    Some(Some(Obstacle::Rollback)) => context.remember_rollback(follower)?,
+                    _ => {}
+                }
+                Ok(())
+            });
+            if let Err(why) = followed.await {
+                return why;
+            }
+        }
+    }
+
+    async fn take_over(&self) -> Result<Takeover<Mounted>, Failure> {
+        let Context { session, dir, .. } = &*self.context;
+        let claimed = match self.blocking(Context::take_over).await {
+            // The copy that it has stood by for may only have been slower to renew its lease.
+            Err(why)
+                if self.has_waited.get()
+                    && matches!(why.exit, Exit::NeedsApproval | Exit::Forked) =>
+            {
+                if self.refusal.replace(why.message.clone()) != why.message {
+                    say(&why.message);
+                }
+                session.status.set_blocked(Some(why.message));
+                return Ok(Takeover::Later);
+            }
+            other => other?,
+        };
+        session.status.set_blocked(None);
+        let kib = claimed.1.borrow().data_bytes().div_ceil(1024);
+        let mounted = Mounted::start(&self.context, claimed, self.commit_on)?;
+        let epoch = session.client.key_epoch().unwrap_or(KeyEpoch::V0);
+        say(&format!(
+            "{} is replicated: {kib} KiB, key epoch {epoch}, format 2",
+            dir.display()
+        ));
+        Ok(Takeover::Mounted(mounted))
+    }
+}

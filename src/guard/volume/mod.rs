@@ -1,0 +1,123 @@
+//! `synod guard --replicate` on format 2. `docs/design/volume.md` describes the design.
+
+mod bucket;
+mod cache;
+mod cluster;
+mod committer;
+mod consent;
+mod context;
+mod disk;
+mod engine;
+mod filling;
+mod metrics;
+mod migration;
+mod options;
+mod running;
+mod start;
+mod tasks;
+
+pub use options::{BucketOptions, Location, Retention, Source, Task, VolumeOptions};
+
+use crate::failure::{Exit, Failure, say};
+use crate::options::Options;
+use crate::program::Signals;
+use crate::replicated::session::Session;
+use crate::replicated::supervisor::{interruptible, supervise};
+use crate::replicated::{self, Replication, format1};
+use context::{Context, has_format_2};
+use engine::Format2;
+use std::ops::ControlFlow;
+use std::sync::Arc;
+
+/// Runs the program or the task in the directory's format, and returns the exit code. Call
+/// [`replicated::detach_stale`] before anything opens the directory.
+pub fn run(
+    options: &Options,
+    replication: &Replication,
+    volume: VolumeOptions,
+) -> Result<u8, Failure> {
+    replicated::serve(options, replication, async |session, signals| {
+        let engine = interruptible(
+            session,
+            signals,
+            choose(session, options, replication, volume),
+        );
+        match engine.await? {
+            ControlFlow::Break(code) => Ok(code),
+            ControlFlow::Continue(None) => {
+                format1::run(session, options, replication, signals).await
+            }
+            ControlFlow::Continue(Some(engine)) => {
+                run_format_2(&engine, options, replication, signals).await
+            }
+        }
+    })
+}
+
+async fn run_format_2(
+    engine: &Format2,
+    options: &Options,
+    replication: &Replication,
+    signals: &mut Signals,
+) -> Result<u8, Failure> {
+    let session = &engine.context.session;
+    let begun = interruptible(session, signals, engine.begin(replication.waits)).await;
+    let is_task = engine.context.options.task.is_some();
+    if let Some(packs) = engine.context.packs.as_ref().filter(|_| is_task) {
+        packs.cache.discard();
+    }
+    match begun? {
+        ControlFlow::Break(code) => Ok(code),
+        ControlFlow::Continue(()) if is_task => Ok(0),
+        ControlFlow::Continue(()) => {
+            supervise(engine, session, options, replication, signals).await
+        }
+    }
+}
+
+/// `None` stands for format 1.
+async fn choose(
+    session: &Arc<Session>,
+    options: &Options,
+    replication: &Replication,
+    volume: VolumeOptions,
+) -> Result<Option<Format2>, Failure> {
+    let engine = Format2::new(
+        Context::new(session, options, replication, volume)?,
+        replication,
+    )?;
+    let wanted = &engine.context.options;
+    let advice = if engine.context.nodes.is_supported().await? {
+        let (reading, is_rolled_back) = engine.look().await?;
+        let converts = wanted.migrates || wanted.task == Some(Task::Delete);
+        if is_rolled_back || reading.counter.as_ref().is_none_or(has_format_2) {
+            return Ok(Some(engine));
+        }
+        if converts && migration::is_format_1(&reading) {
+            if wanted.migrates {
+                replicated::counter::check(session, options).await?;
+            }
+            return Ok(Some(engine));
+        }
+        "Stop all guards of release 0.3.0, and start this one with --migrate"
+    } else if engine.context.disk.saved()?.is_some() {
+        return Err(Exit::Mismatch.with(
+            "the cluster was ROLLED BACK to before feature level 4. Upgrade it again, so that this copy can store its data.",
+        ));
+    } else if wanted.migrates {
+        return Err(Exit::Failed.with(
+            "--migrate needs a cluster at feature level 4. Upgrade it as docs/upgrade.md describes.",
+        ));
+    } else {
+        "Upgrade the cluster to feature level 4, and pass --migrate if the directory exists"
+    };
+    if let Some(option) = wanted.needs_format_2 {
+        return Err(Exit::Failed.with(format!("{option} needs a directory of format 2. {advice}.")));
+    }
+    if wanted.resumes {
+        say(&format!(
+            "warning: --resume-after-cold-start has no effect on a directory of format 1. {advice}"
+        ));
+    }
+    Ok(None)
+}

@@ -1,0 +1,45 @@
+//! The options of format 2.
+
+use std::path::PathBuf;
+use synod_bucket::Credentials;
+pub use synod_bucket::Location;
+pub use synod_volume::Retention;
+
+pub struct VolumeOptions {
+    pub bucket: Option<BucketOptions>,
+    pub cache_bytes: Option<u64>,
+    pub retention: Retention,
+    pub resumes: bool,
+    pub migrates: bool,
+    pub publishes: bool,
+    /// A running copy reads it again while it waits for an approval.
+    pub approval_file: Option<PathBuf>,
+    pub restore: Option<Source>,
+    /// What to do instead of running a program.
+    pub task: Option<Task>,
+    /// An option that was given, and that format 1 cannot serve.
+    pub needs_format_2: Option<&'static str>,
+}
+
+pub struct BucketOptions {
+    pub location: Location,
+    pub credentials: Option<Credentials>,
+    /// PEM.
+    pub ca: Option<String>,
+}
+
+/// What `--restore` names.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Source {
+    Snapshot(u64),
+    /// The newest checkpoint in the bucket.
+    Bucket,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Task {
+    /// A snapshot, or else the latest files.
+    Export(Option<u64>),
+    ListSnapshots,
+    Delete,
+}

@@ -1,0 +1,211 @@
+//! A mounted volume, and the threads that commit, checkpoint and check it.
+
+use super::committer::{Committer, Progress, REPAIRED};
+use super::context::Context;
+use super::filling::Claimed;
+use super::metrics::{self, Findings};
+use crate::failure::{Exit, Failure, say};
+use crate::replicated::engine::Running;
+use crate::replicated::standbys::own_name;
+use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::{Duration, Instant};
+use synod_client::VolumeSummary;
+use synod_mount::CommitOn;
+use synod_mount::served::{Mount, Served};
+use synod_volume::upkeep::{self, Audit, Scrub};
+use synod_volume::{Access, Error, Saved, Volume};
+
+const TICK: Duration = Duration::from_secs(1);
+const CHECK_INTERVAL: Duration = Duration::from_secs(60);
+/// The scrub reads one pack at each check, and every pack at most once in this time.
+const SCRUB_INTERVAL: Duration = Duration::from_secs(86_400);
+/// The newest packs hold what a program's recovery reads first.
+const WARM_BYTES_MAX: u64 = 512 << 20;
+
+pub(crate) struct Mounted {
+    context: Arc<Context>,
+    served: Arc<Served>,
+    progress: Arc<Progress>,
+    _mount: Mount,
+}
+
+impl Mounted {
+    pub(super) fn start(
+        context: &Arc<Context>,
+        claimed: Claimed,
+        commit_on: CommitOn,
+    ) -> Result<Self, Failure> {
+        let (writer, volume) = (claimed.0, claimed.1.into_inner());
+        let served = Served::new(volume, Arc::clone(&context.ports.bucket), commit_on, say);
+        let mounted = Self {
+            _mount: Mount::new(&context.dir, Arc::clone(&served))?,
+            context: Arc::clone(context),
+            served,
+            progress: Arc::default(),
+        };
+        let (progress, findings) = (Arc::clone(&mounted.progress), Arc::new(Findings::default()));
+        metrics::register(context, &mounted.served, &progress, &findings);
+        mounted.spawn("commit", |context, served| {
+            Committer::new(Arc::clone(context), Arc::clone(served), progress, writer).run()
+        })?;
+        mounted.spawn("tick", |context, served| tick(context, served))?;
+        mounted.spawn("checkpoint", |context, served| checkpoint(context, served))?;
+        mounted.spawn("check", move |context, served| {
+            check(context, served, &findings)
+        })?;
+        Ok(mounted)
+    }
+
+    fn spawn(
+        &self,
+        name: &str,
+        work: impl FnOnce(&Arc<Context>, &Arc<Served>) -> Result<(), Error> + Send + 'static,
+    ) -> std::io::Result<()> {
+        let (context, served) = (Arc::clone(&self.context), Arc::clone(&self.served));
+        let run = move || {
+            let why = match catch_unwind(AssertUnwindSafe(|| work(&context, &served))) {
+                Ok(Ok(())) => return,
+                Ok(Err(why)) => why.into(),
+                Err(_) => Exit::Failed.with("the file system has crashed. Start guard again."),
+            };
+            // The program is killed before its calls fail, because it might ignore the error.
+            context.session.stop(why);
+            served.stop();
+        };
+        std::thread::Builder::new()
+            .name(name.to_owned())
+            .spawn(run)
+            .map(drop)
+    }
+}
+
+impl Drop for Mounted {
+    fn drop(&mut self) {
+        self.served.stop();
+    }
+}
+
+impl Running for Mounted {
+    async fn confirm(&self) -> Result<(), Failure> {
+        let mut confirmed = self.progress.confirmed.subscribe();
+        let number = self.progress.asked.fetch_add(1, Ordering::SeqCst) + 1;
+        self.served.with(Volume::refresh);
+        // The sender is in `self`.
+        let _ = confirmed.wait_for(|it| *it >= number).await;
+        Ok(())
+    }
+
+    /// The committer ends the run if its write finds a successor.
+    async fn is_superseded(&self) -> Result<(), Failure> {
+        self.served.with(Volume::refresh);
+        Ok(())
+    }
+
+    async fn maintain(&self) -> Failure {
+        self.context.session.stopped().await
+    }
+
+    async fn finish(&self) -> Result<(), Failure> {
+        let mut finished = self.progress.finished.subscribe();
+        self.progress.is_finishing.store(true, Ordering::SeqCst);
+        self.served.with(Volume::refresh);
+        let _ = finished.wait_for(|it| *it).await;
+        Ok(())
+    }
+}
+
+fn tick(context: &Context, served: &Served) -> Result<(), Error> {
+    while !context.session.has_stopped() {
+        let (size_bytes, last_snapshot_s) = served.with(|volume| {
+            volume.tick(context.ports.keys.now_s());
+            (
+                volume.data_bytes(),
+                volume.snapshots().last().map(|it| it.time_s),
+            )
+        });
+        if context.options.publishes {
+            let summary = VolumeSummary {
+                holder: own_name(),
+                standbys: context.session.status.standbys(),
+                size_bytes,
+                last_snapshot_s,
+            };
+            if context.nodes.publish(summary) {
+                served.with(Volume::refresh);
+            }
+        }
+        std::thread::sleep(TICK);
+    }
+    Ok(())
+}
+
+fn checkpoint(context: &Context, served: &Served) -> Result<(), Error> {
+    let mut stored = 0;
+    while !context.session.has_stopped() {
+        served.wait(TICK, |it| {
+            it.wants_checkpoint() || it.checkpoint_number() != stored
+        });
+        let number = served.with(|it| it.checkpoint_number());
+        if number != stored {
+            // Only this thread begins checkpoints, so the root is that of `number`.
+            if let Some(packs) = &context.packs
+                && let Some(root) = Saved::of_checkpoint(served, &*context.ports.keys)?
+            {
+                packs.store_root(&root)?;
+            }
+            upkeep::collect(served, &context.ports)?;
+            stored = number;
+        } else if served.with(|it| it.wants_checkpoint()) {
+            upkeep::checkpoint(served, &context.ports)?;
+        }
+    }
+    Ok(())
+}
+
+fn check(context: &Context, served: &Served, findings: &Findings) -> Result<(), Error> {
+    let mut warm_bytes = 0;
+    let mut newest = upkeep::newest_packs(served);
+    newest.retain(|(_, bytes)| {
+        warm_bytes += bytes;
+        warm_bytes <= WARM_BYTES_MAX
+    });
+    context.ports.bucket.prefetch(&newest);
+    let (mut audit, mut scrub, mut next_scrub) =
+        (Audit::default(), Scrub::default(), Instant::now());
+    loop {
+        std::thread::sleep(CHECK_INTERVAL);
+        if context.session.has_stopped() {
+            return Ok(());
+        }
+        // A cluster that is behind lacks objects for a known reason.
+        if !context.session.status.is_blocked() && audit.step(served, &context.ports)? {
+            say(REPAIRED);
+        }
+        if context.packs.is_some() {
+            if scrub.step(served, &context.ports, Instant::now() >= next_scrub)? {
+                next_scrub = Instant::now() + SCRUB_INTERVAL;
+            }
+            report(&scrub, findings);
+        }
+    }
+}
+
+fn report(scrub: &Scrub, findings: &Findings) {
+    let repaired = scrub.repaired - findings.repaired.swap(scrub.repaired, Ordering::Relaxed);
+    if repaired > 0 {
+        say(&format!(
+            "warning: the bucket had lost or changed {repaired} packs. They were stored again from the cache"
+        ));
+    }
+    let lost = scrub.lost().len() as u64;
+    if findings.lost.swap(lost, Ordering::Relaxed) != lost
+        && let Some(first) = scrub.lost().first()
+    {
+        say(&format!(
+            "warning: the bucket has lost or changed {lost} packs, such as {first}. Reads of them fail. Get them back \
+             from the bucket's own versions or backup, or restore a snapshot"
+        ));
+    }
+}
