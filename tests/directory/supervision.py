@@ -11,11 +11,12 @@ import urllib.error
 import urllib.request
 from collections.abc import Iterator
 from pathlib import Path
+from unittest.mock import patch
 
 import clusters
 from app_gateway import Gateway
 from clusters import Cluster
-from guarded import Copy, Machines, until
+from guarded import Copy, Machines, data_of, until
 from journeys import encoded
 
 HEALTH = ("--health", "127.0.0.1:0")
@@ -192,6 +193,22 @@ def only_an_outage_cuts_a_shutdown_short(cluster: Cluster, machines: Machines) -
         patient.ends(124)
 
 
+def a_program_runs_although_the_quota_has_no_room_for_a_lease(cluster: Cluster, machines: Machines) -> None:
+    machines.start("cramped", ["touch", "file"], app=6).ends(0)
+    gateway, count = Gateway(machines.data / "agents/app6.sock", cluster.leader()), 0
+    for size in (1 << 19, 1 << 15, 1 << 11, 1 << 7, 0):
+        with contextlib.suppress(urllib.error.HTTPError):
+            while count := count + 1:
+                gateway.call("kv/put", key=encoded(f"filler{count}"), value=encoded("x" * size))
+        gateway.call("maintenance/alarm", action="DEACTIVATE", alarm="NOSPACE")
+    first = machines.mount("cramped", "--no-wait", *HEALTH, app=6)
+    becomes(first, "serving")
+    assert not gateway.call("kv/range", key=encoded("synod/directory/cramped/holder")).get("kvs")
+    machines.mount("cramped", "--no-wait", app=6)
+    first.ends(122)
+    gateway.call("kv/deleterange", key=encoded("filler"), range_end=encoded("filles"))
+
+
 # With a WAL beside it, the file's pages look like those of a checkpoint.
 OVERWRITE = """
 import os, sqlite3
@@ -213,9 +230,8 @@ os.killpg(0, 9)
 
 
 def format_1_commits_at_a_sync_or_close_and_not_at_a_truncation(_: Cluster, machines: Machines) -> None:
-    with clusters.synod("--apps", 1, "--max-feature-level", 3) as old:
-        assert old.output
-        machines = Machines(old.output.with_name("data"), machines.root)
+    with patch.dict(os.environ, SYNOD_MAX_FEATURE_LEVEL="3"), clusters.synod("--apps", 1) as old:
+        machines = Machines(data_of(old), machines.root)
         after = {"none": "", "write": "os.write(file, b'new')", "sync": "os.fsync(file)", "close": "os.close(file)"}
         programs = [OVERWRITE.format(f"{call}.db", call) for call in ("fsync", "close")]
         for program in programs + [TRUNCATE.format(*it) for it in after.items()]:
@@ -230,6 +246,7 @@ SLOW = [
     a_copy_without_its_lease_is_frozen_until_it_has_it_again,
     a_silent_follower_does_not_cost_the_lease,
     only_an_outage_cuts_a_shutdown_short,
+    a_program_runs_although_the_quota_has_no_room_for_a_lease,
     format_1_commits_at_a_sync_or_close_and_not_at_a_truncation,
 ]
 if os.geteuid() == 0:
