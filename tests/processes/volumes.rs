@@ -1,13 +1,16 @@
 //! Objects beside a named counter, through the Rust client.
 
-use crate::guard::client::connect;
+use crate::guard::client::{config, connect};
 use crate::support::up::Up;
-use crate::support::{eventually, turn};
+use crate::support::{SYNOD, eventually, turn};
 use anyhow::{Context, Result, ensure};
 use bytes::Bytes;
 use serde_json::json;
+use std::io::Write as _;
 use std::time::Duration;
-use synod_client::{Hash, Volume, VolumeAnswer, VolumeSummary, VolumeWrite};
+use synod_client::{
+    Client, Credentials, Error, Hash, Volume, VolumeAnswer, VolumeSummary, VolumeWrite,
+};
 
 const WITHIN: Duration = Duration::from_secs(60);
 const MIB: usize = 1 << 20;
@@ -119,4 +122,69 @@ async fn an_application_stores_objects_beside_its_counter() -> Result<()> {
         Ok(())
     })
     .await
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn level_3_is_unsupported_and_an_outage_is_an_error() -> Result<()> {
+    let _turn = turn().await;
+    let env = [("SYNOD_MAX_FEATURE_LEVEL", "3")];
+    let mut up = Up::launch(SYNOD.into(), 3, &env, &["--apps", "1"])?;
+    up.ready().await?;
+    let mut config = config(&up)?;
+    config.timeout = Duration::from_secs(10);
+    let agent = Credentials::Agent(up.dir.path().join("agents/app1.sock"));
+    let volume = Volume::new(&Client::connect(config, agent).await?, "data");
+    ensure!(!volume.is_supported().await?);
+    let refused = volume.write(&VolumeWrite::default()).await;
+    ensure!(matches!(refused, Err(Error::Refused(_))), "{refused:?}");
+    prompt(&mut up, "kill 1\nkill 2\nkill 3")?;
+    eventually(WITHIN, "the nodes' end", async || {
+        ensure!(up.children().is_empty());
+        Ok(())
+    })
+    .await?;
+    ensure!(
+        volume
+            .is_supported()
+            .await
+            .is_err_and(|it| it.is_transient())
+    );
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_silent_leader_is_left_and_its_successor_knows_its_backups() -> Result<()> {
+    let (_turn, backups) = (turn().await, tempfile::tempdir()?);
+    let env = [(
+        "SYNOD_BACKUP_TO",
+        backups.path().to_str().context("a path")?,
+    )];
+    let mut up = Up::launch(SYNOD.into(), 3, &env, &["--apps", "1"])?;
+    up.ready().await?;
+    let volume = Volume::new(&connect(&up, 1).await?, "data");
+    let mut last = volume.write(&VolumeWrite::default()).await?;
+    let has_backup = async || {
+        let ages = volume.backup_ages().await?.context("a complete listing")?;
+        ensure!(ages.len() == 1 && ages[0] < 600, "{ages:?}");
+        Ok(())
+    };
+    eventually(WITHIN, "the first backup", &has_backup).await?;
+    let leader = async |up: &Up, node| up.status(node).await.map(|it| it["leader_token"].as_u64());
+    let first = leader(&up, 1).await?.context("a leader")?;
+    prompt(&mut up, &format!("pause {first}"))?;
+    let (other, mut writes) = (if first == 1 { 2 } else { 1 }, 0);
+    while writes < 3 || leader(&up, other).await? == Some(first) {
+        last = volume.write(&after(&last, object("a", MIB))).await?;
+        writes += 1;
+    }
+    ensure!(last.reading.counter.context("a counter")?.value == writes);
+    ensure!(volume.get(&["a".into()]).await? == object("a", MIB));
+    eventually(WITHIN, "the successor's listing", &has_backup).await
+}
+
+fn prompt(up: &mut Up, lines: &str) -> Result<()> {
+    Ok(writeln!(
+        up.child.stdin.as_mut().context("a prompt")?,
+        "{lines}"
+    )?)
 }

@@ -76,6 +76,7 @@ fn dropped_anchors_pause_writes_until_one_is_mined() {
 }
 
 #[test]
+#[ignore = ".ci/full soak"]
 fn requested_anchors_are_sent_at_once_within_their_limits() {
     passes(hourly(Config::deployed()), async |world| {
         until_anchored(world).await;
