@@ -21,6 +21,8 @@ pub struct Releases {
     releases: Vec<Release>,
     /// Hashes of compose files, OS images and processors.
     struck_out: BTreeSet<[u8; 32]>,
+    /// If set, only the releases that nodes may run at this Unix time count.
+    current_at: Option<u64>,
 }
 
 /// One `[[release]]` table.
@@ -54,6 +56,10 @@ impl Release {
     fn covers(&self, time_s: u64) -> bool {
         let last = self.until.unwrap_or(u64::MAX).saturating_add(CLOCK_SKEW_S);
         (self.from.saturating_sub(CLOCK_SKEW_S)..=last).contains(&time_s)
+    }
+
+    fn is_current(&self, now_s: u64) -> bool {
+        self.covers(now_s) && self.until.is_none_or(|until| now_s < until)
     }
 
     fn period(&self) -> String {
@@ -90,10 +96,22 @@ impl Releases {
         self.struck_out.contains(hash)
     }
 
+    /// For an answer that must be fresh. Its signers choose the log time, so a retired release could backdate one.
+    #[doc(hidden)]
+    pub fn require_current(&mut self, now_s: u64) {
+        self.current_at = Some(now_s);
+    }
+
+    fn is_retired(&self, release: &Release) -> bool {
+        self.current_at
+            .is_some_and(|now_s| !release.is_current(now_s))
+    }
+
     /// The rules that concern all signers together: the simulator's root, the processors and their quorum. While a
     /// cluster changes, its signers run several releases, so these are the most lenient of that time.
     pub(crate) fn common_rules(&self, time_s: u64) -> (Policy, Option<usize>) {
-        let current = || self.releases.iter().filter(|it| it.covers(time_s));
+        let counts = |it: &&Release| it.covers(time_s) && !self.is_retired(it);
+        let current = || self.releases.iter().filter(counts);
         let mut policy = Policy {
             insecure_simulator_root: current().find_map(|it| it.policy.insecure_simulator_root),
             ..Policy::default()
@@ -117,7 +135,7 @@ impl Releases {
         let is_listed = |it: &Release| it.policy.compose_hashes.contains(&compose);
         let is_in_time = |it: &Release| signed_at.is_none_or(|time_s| it.covers(time_s));
         let mut ranked = Vec::from_iter(self.releases.iter().rev());
-        ranked.sort_by_key(|it| (!is_listed(it), !is_in_time(it)));
+        ranked.sort_by_key(|it| (!is_listed(it), self.is_retired(it), !is_in_time(it)));
         let attempt = |release: &Release| appraise(&release.policy_for(document));
         let mut attempts = ranked.iter().map(|it| (*it, attempt(it)));
         let first = attempts.next().expect("there is at least one release");
@@ -146,6 +164,13 @@ impl Releases {
                 name: "struck out",
                 expected: "nothing that the policy strikes out".to_owned(),
                 found: format!("{what} on node {token}"),
+                passed: false,
+            })
+        } else if signed_at.is_some() && self.is_retired(release) {
+            Some(Finding {
+                name: "current release",
+                expected: format!("a release that node {token} may run now"),
+                found: format!("the one {}", release.period()),
                 passed: false,
             })
         } else {

@@ -67,6 +67,13 @@ pub(super) fn run(
     let receipt = parse(origin, text)?;
     let mut verifier = Verifier::new(options.policy.clone());
     verifier.releases.clone_from(&options.releases);
+    // With --nonce-time, the checkpoint must be later than that time, and its time selects the release.
+    if let Some(releases) = &mut verifier.releases
+        && options.expected.nonce.is_some()
+        && options.expected.nonce_time.is_none()
+    {
+        releases.require_current(now);
+    }
     verifier.signer_quorum = options.signer_quorum;
     verifier.chain_id = options.expected.chain_id;
     verifier.contract = options.expected.contract.map(Address);

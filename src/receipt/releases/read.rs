@@ -68,6 +68,7 @@ pub(super) fn file(text: &str) -> Result<Releases, String> {
     Ok(Releases {
         releases,
         struck_out,
+        current_at: None,
     })
 }
 

@@ -79,6 +79,24 @@ fn each_signer_needs_a_release_whose_dates_cover_the_log_time() {
 }
 
 #[test]
+fn a_fresh_answer_needs_a_release_that_is_current_whatever_its_log_time() {
+    let (retired, returned) = (Some("current release"), table("old", NOW + 60, None));
+    for (text, versions, time_s, expected) in [
+        (upgraded(), ["old"; 3], NOW - DAY, retired),
+        (upgraded(), ["new", "old", "new"], NOW, retired),
+        (upgraded(), ["new"; 3], NOW, None),
+        (upgraded() + &returned, ["old"; 3], NOW + 60, None),
+    ] {
+        let mut releases = Releases::from_toml(&text).unwrap();
+        releases.require_current(NOW + 60);
+        let (mut cluster, mut verifier) = (running(versions), Verifier::new(Policy::default()));
+        (cluster.time_s, verifier.releases) = (time_s, Some(releases));
+        assert_eq!(refusal(&verifier.verify(&cluster.receipt())), expected);
+        assert_eq!(refused(&text, versions, time_s), None);
+    }
+}
+
+#[test]
 fn a_replaced_processor_and_the_quorum_keep_their_meaning() {
     let replaced = table("old", NOW, None).replace(&processor(3), &processor(4));
     let text = table("old", NOW - 9 * DAY, Some(NOW)) + &replaced;

@@ -165,6 +165,9 @@ impl Report<'_> {
             "struck out" => Some(
                 "The policy strikes this out as broken, so its receipts prove nothing, whatever their date.".to_owned(),
             ),
+            "current release" => Some(
+                "A fresh answer must come from a current release. For an earlier one, add --nonce-time UNIX.".to_owned(),
+            ),
             "release" | "release's dates" => {
                 Some("If the policy is older than the receipt, ask the cluster's owner for the current one.".to_owned())
             }
