@@ -44,10 +44,29 @@ pub(super) fn prepare(cluster: &Cluster<'_>) -> Result<()> {
 pub(super) async fn open(cluster: &Cluster<'_>, ground: &Ground) -> Result<()> {
     let [earliest, _] = now(ground).await?;
     let (old, rules) = (cluster.folder.read(FILE)?, current_rules(cluster)?);
-    match with_release(old.as_deref(), &rules, earliest)? {
+    let from = match larger_release(old.as_deref(), &rules)? {
+        Some(larger) => earliest.min(shrank_at(cluster, &larger).await?.unwrap_or(earliest)),
+        None => earliest,
+    };
+    match with_release(old.as_deref(), &rules, from)? {
         Some(new) => write(cluster, &new),
         None => Ok(()),
     }
+}
+
+/// When the voters became too few for the quorum of this release. Nodes leave before the deployment file loses them,
+/// and fewer voters have signed since.
+async fn shrank_at(cluster: &Cluster<'_>, larger: &Release) -> Result<Option<u64>> {
+    let voters = (2 * larger.signer_quorum.unwrap_or(0) as u64).saturating_sub(3);
+    let found = cluster.chain()?.shrank_at(voters, larger.from).await;
+    let found = found.ok().flatten();
+    if found.is_none() {
+        synod_command::output::warn(&format!(
+            "warning: the RPC endpoints do not show when the cluster shrank, so receipts since then may be refused. \
+             Set `from` of the last release in {FILE} to that time"
+        ));
+    }
+    Ok(found)
 }
 
 /// Ends the other releases, once every node runs that of the deployment file.
@@ -154,20 +173,26 @@ fn is_same(a: &Release, b: &Release) -> bool {
     identity(&a.policy) == identity(&b.policy)
 }
 
+fn open_releases(text: Option<&str>) -> Result<Vec<Release>> {
+    let known = text.map(Releases::from_toml).transpose()?;
+    let all = known.iter().flat_map(Releases::all);
+    Ok(all.filter(|it| it.until.is_none()).cloned().collect())
+}
+
+/// The open release with the smallest quorum, if these rules are new and have a still smaller one.
+fn larger_release(text: Option<&str>, rules: &str) -> Result<Option<Release>> {
+    let (new, open) = (release_of(rules)?, open_releases(text)?);
+    let is_new = !open.iter().any(|it| is_same(it, &new));
+    let smallest = open.into_iter().min_by_key(|it| it.signer_quorum);
+    Ok(smallest.filter(|it| is_new && it.signer_quorum > new.signer_quorum))
+}
+
 /// The text with a table for these rules, or `None` if it has an open one.
-fn with_release(text: Option<&str>, rules: &str, now_s: u64) -> Result<Option<String>> {
-    let (new, known) = (
-        release_of(rules)?,
-        text.map(Releases::from_toml).transpose()?,
-    );
-    let all = known.as_ref().map_or(&[][..], Releases::all);
-    let open = || all.iter().filter(|it| it.until.is_none());
-    if open().any(|it| is_same(it, &new)) {
+fn with_release(text: Option<&str>, rules: &str, from: u64) -> Result<Option<String>> {
+    let new = release_of(rules)?;
+    if open_releases(text)?.iter().any(|it| is_same(it, &new)) {
         return Ok(None);
     }
-    // Nodes leave before the deployment file loses them, and fewer voters have signed since.
-    let larger = open().filter(|it| it.signer_quorum > new.signer_quorum);
-    let from = larger.map(|it| it.from).fold(now_s, u64::min);
     let text = text.unwrap_or(HEADER).trim_end();
     Ok(Some(format!("{text}\n\n{}", table(rules, from))))
 }
@@ -240,13 +265,12 @@ mod tests {
     }
 
     #[test]
-    fn a_smaller_quorum_also_covers_the_time_since_the_nodes_may_have_left() {
+    fn only_a_smaller_quorum_needs_the_time_at_which_the_nodes_left() {
         let five = deploy(None, &rules(1, 3), 100);
+        let larger = |rules: String| larger_release(Some(&five), &rules).unwrap();
+        assert_eq!(larger(rules(1, 2)).map(|it| it.from), Some(100));
+        assert_eq!((larger(rules(1, 3)), larger(rules(2, 3))), (None, None));
         let three = deploy(Some(&five), &rules(1, 2), 200);
-        let grown = deploy(Some(&three), &rules(1, 3), 300);
-        assert_eq!(
-            periods(&grown),
-            [(100, Some(205)), (100, Some(305)), (300, None)]
-        );
+        assert_eq!(periods(&three), [(100, Some(205)), (200, None)]);
     }
 }

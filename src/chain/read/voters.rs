@@ -13,6 +13,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use synod_proof::Voter;
 use synod_wire::{BlockRef, ChainView, Incarnation, SessionPublic, Token};
 
+/// A search for the last shrinking goes back in steps, over at most 23 days on Base.
+const SEARCH_STEP_BLOCKS: u64 = 10_000;
+const SEARCH_STEPS_MAX: usize = 100;
+
 /// The time for which one boot of a node was a voter.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
@@ -108,6 +112,29 @@ impl Chain {
             return Err(self.rpc().unavailable(GET_LOGS, why));
         }
         Ok(tenures)
+    }
+
+    /// The block time at which the number of voters last fell to `voters`, if that was recent, or `since_s` if later.
+    #[doc(hidden)]
+    pub async fn shrank_at(&self, voters: u64, since_s: u64) -> Result<Option<u64>, ChainError> {
+        let topics = json!([[abi::Unseated::SIGNATURE_HASH]]);
+        let mut last = self.head().await?.number;
+        for _ in 0..SEARCH_STEPS_MAX {
+            let first = last.saturating_sub(SEARCH_STEP_BLOCKS - 1);
+            let page = logs(self, &topics, first..=last).await?;
+            let found = page.iter().rfind(|log| {
+                abi::Unseated::decode_log(&log.to_log()).is_ok_and(|it| it.seatedCount == voters)
+            });
+            if let Some(log) = found {
+                let time_s = self.past_block(log.block_number.to()).await?.time;
+                return Ok(Some(time_s.max(since_s)));
+            }
+            if first == 0 || self.past_block(first).await?.time < since_s {
+                break;
+            }
+            last = first - 1;
+        }
+        Ok(None)
     }
 
     /// The view at the last block up to this Unix time. The endpoint must keep old state.

@@ -38,6 +38,16 @@ async fn receipts_verify_after_every_change_until_their_release_is_struck_out() 
     project
         .run("synod verify 0.json --deployment deploy", 3)
         .await?;
+    let first = synod_receipt::Receipt::parse(&project.read("0.json")?)?;
+    let synod_proof::Operation::Read(read) = first.proof.operation else {
+        anyhow::bail!("it is no signed read");
+    };
+    let nonce = read.request.nonce;
+    let fresh = format!("synod verify 0.json --policy {POLICY} --nonce {nonce}");
+    ensure!(project.run(&fresh, 4).await?.contains("current release"));
+    project
+        .run(&format!("{fresh} --nonce-time 1700000000"), 3)
+        .await?;
     let live = format!("synod verify $(cut -d, -f1 deploy/endpoints) --policy {POLICY}");
     project.run(&live, 2).await?;
 
@@ -62,5 +72,31 @@ async fn receipts_verify_after_every_change_until_their_release_is_struck_out() 
     for receipt in 1..=2 {
         verify(&project, receipt, 3).await?;
     }
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = ".ci/full soak"]
+async fn a_smaller_quorum_counts_from_the_time_at_which_the_node_left() -> Result<()> {
+    let (_turn, project) = (turn().await, Project::new()?);
+    let fourth = "[node.4]\nhost = 4\n[node.1]";
+    project.init("synod deploy --init simulator").await?;
+    project.edit("[node.1]", fourth)?;
+    project.run(DEPLOY, 0).await?;
+    let before_s = std::time::UNIX_EPOCH.elapsed()?.as_secs();
+    let key = hex::encode(synod_devchain::DEV_KEYS[0]);
+    let leave = format!("env SYNOD_KEY={key} synod leave --token 4 --yes {KV}");
+    project.run(&leave, 0).await?;
+    project.edit(fourth, "[node.1]")?;
+    let said = project.run(DEPLOY, 0).await?;
+    let releases = synod_receipt::Releases::from_toml(&project.read(POLICY)?)?;
+    let [four, three] = releases.all() else {
+        anyhow::bail!("{releases:?}");
+    };
+    ensure!(
+        four.from < before_s && before_s <= three.from,
+        "{releases:?}"
+    );
+    ensure!(!said.contains("when the cluster shrank"), "{said}");
     Ok(())
 }
