@@ -92,6 +92,18 @@ macro_rules! streaming {
     };
 }
 
+/// Like `streaming!`, for a method that decides for itself what interrupts it.
+fn serve_snapshot(call: Call, input: Reader, _: &Parts) -> Responding {
+    Box::pin(async move {
+        let ticket = std::sync::Arc::clone(&call.ticket);
+        ticket.admit_stream()?;
+        ticket.pace().await;
+        let (protocol, timeout) = (call.protocol, call.shared.settings.stall_timeout);
+        let produce = move |output| async move { snapshot::snapshot(&call, input, output).await };
+        Ok(transport::stream(ticket, protocol, timeout, produce).await)
+    })
+}
+
 /// Refuses an application before its request is read.
 macro_rules! not_for_apps {
     ($serve:expr) => {
@@ -161,7 +173,7 @@ pub(crate) static METHODS: &[Method] = methods! {
     etcdserverpb.Maintenance/Defragment ["maintenance/defragment"] ROOT unary!(admin::defragment);
     etcdserverpb.Maintenance/MoveLeader ["maintenance/transfer-leadership"] ROOT unary!(admin::move_leader);
     etcdserverpb.Maintenance/Hash [] ROOT unary!(admin::hash);
-    etcdserverpb.Maintenance/Snapshot ["maintenance/snapshot"] KEYS not_for_apps!(streaming!(snapshot::snapshot));
+    etcdserverpb.Maintenance/Snapshot ["maintenance/snapshot"] KEYS not_for_apps!(serve_snapshot);
     synodpb.Import/Import ["synod/import"] ROOT not_for_apps!(unary!(import::import));
     etcdserverpb.Auth/Authenticate ["auth/authenticate"] PUBLIC unary!(auth::authenticate);
     etcdserverpb.Auth/AuthStatus ["auth/status"] PUBLIC unary!(auth::status);

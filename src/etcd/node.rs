@@ -28,6 +28,12 @@ pub trait Node: Send + Sync + 'static {
         None
     }
 
+    /// Like [`Self::backup`], for a user, whose download must not hold back an operator's.
+    #[doc(hidden)]
+    fn backup_for_user(&self) -> Option<BoxStream<'static, Result<Bytes, String>>> {
+        self.backup()
+    }
+
     /// Says why this node's memory or disk is too small for these quotas.
     #[doc(hidden)]
     fn check_quotas(&self, _shared_bytes: u64, _all_apps_bytes: u64) -> Result<(), String> {

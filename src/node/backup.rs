@@ -2,6 +2,7 @@
 
 #[doc(hidden)]
 pub mod catalog;
+pub(crate) mod channel;
 mod inspection;
 pub(crate) mod retention;
 pub(crate) mod store;
@@ -25,8 +26,19 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 /// An upload must begin this soon after the owner's approval.
 const APPROVAL_LIFETIME: Duration = Duration::from_secs(60);
-/// A backup, check or restore waits this long for the one before it, which may be a scheduled backup.
-const TURN_TIMEOUT: Duration = Duration::from_secs(5);
+/// The `detail` of `not-now` while a slot is taken. `synod snapshot` recognises it, also from earlier releases.
+#[doc(hidden)]
+pub const BUSY: &str = "another backup or restore is in progress";
+
+/// Each slot has one transfer at a time. A user's slow download must not hold back the schedule or an operator.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Slot {
+    /// A backup for the schedule, an operator or an owner.
+    Backup,
+    UserBackup,
+    /// A check or a restore. They build their log in the same directory.
+    Upload,
+}
 
 /// What a node does with an uploaded file. Only the owner can approve a restore.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -43,10 +55,11 @@ pub(crate) struct Approval {
     pub sha256: Option<[u8; 32]>,
 }
 
-/// The backup or restore in progress.
+/// The backups and restores in progress.
 pub(crate) struct Backups {
     pub log_dir: PathBuf,
-    turn: Arc<Semaphore>,
+    /// Indexed by [`Slot`].
+    slots: [Arc<Semaphore>; 3],
     approved: Mutex<BTreeMap<Purpose, (Approval, Instant)>>,
     needs_restart: AtomicBool,
 }
@@ -55,16 +68,16 @@ impl Backups {
     pub(crate) fn new(log_dir: PathBuf) -> Self {
         Self {
             log_dir,
-            turn: Arc::new(Semaphore::new(1)),
+            slots: std::array::from_fn(|_| Arc::new(Semaphore::new(1))),
             approved: Mutex::default(),
             needs_restart: AtomicBool::default(),
         }
     }
 
-    /// `None` if another backup, check or restore is still in progress after a short wait.
-    pub(crate) async fn begin(&self) -> Option<OwnedSemaphorePermit> {
-        let turn = Arc::clone(&self.turn).acquire_owned();
-        tokio::time::timeout(TURN_TIMEOUT, turn).await.ok()?.ok()
+    /// `None` if the slot is still taken after `wait`.
+    pub(crate) async fn begin(&self, slot: Slot, wait: Duration) -> Option<OwnedSemaphorePermit> {
+        let turn = Arc::clone(&self.slots[slot as usize]).acquire_owned();
+        tokio::time::timeout(wait, turn).await.ok()?.ok()
     }
 
     pub(crate) fn approve(&self, purpose: Purpose, header: Header, sha256: Option<[u8; 32]>) {
@@ -93,7 +106,7 @@ impl Backups {
     /// A restored log is on disk, and the next start moves it into place.
     pub(crate) fn set_needs_restart(&self) {
         self.needs_restart.store(true, Ordering::Release);
-        self.turn.close();
+        self.slots.iter().for_each(|it| it.close());
     }
 
     pub(crate) fn needs_restart(&self) -> bool {

@@ -110,24 +110,10 @@ def backup(world: World, rng: Random) -> None:
     deployment, began = world.deployment, time.time()
     node = rng.choice(list(deployment.nodes))
     connection = [*deployment.connection(node), f"--http-token=file:{FILES}/api-token"]
-
-    def at_node(*words: str | Path) -> None:
-        """A node makes or checks one backup at a time, and the schedule may be at work."""
-
-        def attempt() -> bool:
-            try:
-                deployment.synod("snapshot", *words, *connection)
-            except OSError as why:
-                assert "503" in str(why), why
-                raise
-            return True
-
-        until(f"snapshot {words[0]}", attempt)
-
-    at_node("save", f"{rng.randbytes(4).hex()}.backup")
+    deployment.synod("snapshot", "save", f"{rng.randbytes(4).hex()}.backup", *connection)
     for file in Path().glob("*.backup"):
         deployment.synod("snapshot", "status", file)
-        at_node("verify", file)
+        deployment.synod("snapshot", "verify", file, *connection)
     until("a scheduled backup", lambda: (deployment.get(node, "/backups")["last"] or {}).get("time", 0) > began)
 
 

@@ -10,13 +10,19 @@ use serde_json::json;
 use std::fs::File;
 use std::io::Write;
 use std::path::Path;
+use std::time::{Duration, Instant};
 use synod_agent::KeyEpoch;
 use synod_api::client::{Client, Method};
 use synod_api::types::{Acknowledgement, BackupCheck};
+use synod_chain::Wallet;
 use synod_command::draft::Draft;
 use synod_command::output::plain;
 use synod_command::say;
-use synod_node::backup::Inspected;
+use synod_node::backup::{BUSY, Inspected};
+
+/// A scheduled backup can keep the node busy for this long.
+const TURN_TIMEOUT: Duration = Duration::from_secs(6 * 3_600);
+const TURN_PAUSE: Duration = Duration::from_secs(1);
 
 pub(super) fn command() -> Command {
     let file = || Arg::new("file").value_name("FILE").required(true);
@@ -77,20 +83,61 @@ pub(super) async fn run(args: &ArgMatches) -> anyhow::Result<()> {
     }
 }
 
-/// A client with the credentials for one `POST`.
-async fn authorised(args: &ArgMatches, path: &str, body: &str) -> anyhow::Result<Client> {
-    let mut client = node::unsigned(args)?;
-    if let Some(user) = connection::as_user(args)? {
-        client = user;
-    } else if options::path(args, "data-dir")?.is_none() {
-        let token = text(args, "http-token");
-        if !token.is_empty() {
-            client = client.with_token(&secret(token)?)?;
-        } else if args.get_one::<u64>("token").is_some() {
-            client = node::signed(args, &mut None, client, &Method::POST, path, body).await?;
+/// The credentials, which are asked for once. A signature works once, so each request gets its own.
+struct Caller {
+    client: Client,
+    signs: bool,
+    key: Option<Wallet>,
+}
+
+impl Caller {
+    fn new(args: &ArgMatches) -> anyhow::Result<Self> {
+        let (mut client, mut signs, key) = (node::unsigned(args)?, false, None);
+        if let Some(user) = connection::as_user(args)? {
+            client = user.with_timeout(node::ANSWER_MAX);
+        } else if options::path(args, "data-dir")?.is_none() {
+            match text(args, "http-token") {
+                "" => signs = args.get_one::<u64>("token").is_some(),
+                token => client = client.with_token(&secret(token)?)?,
+            }
+        }
+        Ok(Self { client, signs, key })
+    }
+
+    /// A client for one `POST`.
+    async fn authorised(
+        &mut self,
+        args: &ArgMatches,
+        path: &str,
+        body: &str,
+    ) -> anyhow::Result<Client> {
+        let client = self.client.clone();
+        match self.signs {
+            true => node::signed(args, &mut self.key, client, &Method::POST, path, body).await,
+            false => Ok(client),
         }
     }
-    Ok(client)
+}
+
+/// Repeats a transfer while the node is busy with another one. Any other error ends it, such as a missing quorum.
+async fn in_turn<T>(mut attempt: impl AsyncFnMut() -> anyhow::Result<T>) -> anyhow::Result<T> {
+    let is_busy = |why: &anyhow::Error| {
+        let problem = why
+            .downcast_ref()
+            .and_then(synod_api::client::Error::problem);
+        problem.is_some_and(|it| it.detail == BUSY)
+    };
+    let (began, mut has_waited) = (Instant::now(), false);
+    loop {
+        match attempt().await {
+            Err(why) if is_busy(&why) && began.elapsed() < TURN_TIMEOUT => {}
+            result => return result,
+        }
+        if !std::mem::replace(&mut has_waited, true) {
+            synod_command::output::warn(&format!("waiting: {BUSY}"));
+        }
+        tokio::time::sleep(TURN_PAUSE).await;
+    }
 }
 
 fn explain(why: synod_api::client::Error) -> anyhow::Error {
@@ -110,13 +157,14 @@ async fn save(args: &ArgMatches, path: &Path) -> anyhow::Result<()> {
         true => "/backup?allow_stale=true",
         false => "/backup",
     };
-    let client = authorised(args, route, "").await?;
-    let saving = async {
-        let backup = download(&client, route, &mut draft.file).await?;
-        draft.commit(path).map(|len| (backup, len))
-    };
-    let saved = waiting(args, "downloading the backup", saving).await;
-    let (backup, len) = saved.with_context(unchanged)?;
+    let mut caller = Caller::new(args)?;
+    let saved = in_turn(async || {
+        let client = caller.authorised(args, route, "").await?;
+        let saving = download(&client, route, &mut draft.file);
+        waiting(args, "downloading the backup", saving).await
+    });
+    let backup = saved.await.with_context(unchanged)?;
+    let len = draft.commit(path).with_context(unchanged)?;
     say!("saved      {} ({len} bytes)", path.display());
     describe(&backup)
 }
@@ -192,11 +240,15 @@ async fn verify(args: &ArgMatches, path: &Path) -> anyhow::Result<()> {
     let (file, backup) = open(path)?;
     describe(&backup)?;
     let body = json!({ "header": hex::encode(backup.header.to_bytes()) }).to_string();
-    let client = authorised(args, "/backup/check", &body).await?;
-    let announced = client.call::<Acknowledgement>(Method::POST, "/backup/check", &body);
-    announced.await.map_err(explain)?;
-    let upload = client.upload("/backup/check/file", file, backup.len);
-    let checked: BackupCheck = waiting(args, "uploading the backup", upload).await?;
+    let mut caller = Caller::new(args)?;
+    let checking = in_turn(async || {
+        let client = caller.authorised(args, "/backup/check", &body).await?;
+        let announced = client.call::<Acknowledgement>(Method::POST, "/backup/check", &body);
+        announced.await.map_err(explain)?;
+        let upload = client.upload("/backup/check/file", file.try_clone()?, backup.len);
+        Ok(waiting(args, "uploading the backup", upload).await?)
+    });
+    let checked: BackupCheck = checking.await?;
     let voters = Vec::from_iter(checked.voters.iter().map(u64::to_string));
     say!(
         "voters     {} (a restore needs a majority of these nodes)",

@@ -1,24 +1,32 @@
 //! Turns the response of `POST /backup` into the stream for `etcdctl snapshot save`.
 
-use crate::backup::copy_with_trailer;
+use crate::backup::{Slot, copy_with_trailer};
 use crate::http::node::NodeBackend;
-use crate::http::routes::backup::{Freshness, IDLE_MAX, download};
+use crate::http::routes::backup::{Freshness, IDLE_MAX, begin, download};
 use axum::body::{BodyDataStream, Bytes};
 use futures_util::stream::{self, BoxStream};
 use futures_util::{StreamExt as _, TryFutureExt as _};
 use std::io::{self, BufWriter, Read, Write};
 use std::sync::Arc;
+use std::time::Duration;
+use synod_api::problem::Problem;
 use synod_log::runtime;
 use tokio::runtime::Handle;
 use tokio::sync::mpsc;
 
 const MESSAGE_LEN: usize = 128 << 10;
+/// `etcdctl` does not ask again, so its call waits for the slot.
+const TURN_TIMEOUT: Duration = Duration::from_secs(6 * 3_600);
 
-pub(super) fn backup(node: Arc<NodeBackend>) -> BoxStream<'static, Result<Bytes, String>> {
+pub(super) fn backup(
+    node: Arc<NodeBackend>,
+    slot: Slot,
+) -> BoxStream<'static, Result<Bytes, String>> {
     let starting = async move {
-        let response = download(&node, Freshness::Linearizable).await;
-        let response =
-            response.map_err(|why| why.body()["detail"].as_str().unwrap_or_default().to_owned())?;
+        let detail = |why: Problem| why.body()["detail"].as_str().unwrap_or_default().to_owned();
+        let turn = begin(&node, slot, TURN_TIMEOUT).await.map_err(detail)?;
+        let response = download(&node, Freshness::Linearizable, turn).await;
+        let response = response.map_err(detail)?;
         let input = Input(response.into_body().into_data_stream(), Bytes::new());
         let (sender, mut chunks) = mpsc::channel(1);
         let output = BufWriter::with_capacity(MESSAGE_LEN, Output(sender));

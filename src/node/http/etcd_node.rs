@@ -1,5 +1,6 @@
 //! What the etcd API needs to know about the node: whether it may be read, the leader, and the members.
 
+use crate::backup::Slot;
 use crate::config::{Config, KvOptions, advertised};
 use crate::http::backend::Backend;
 use crate::http::node::{NodeBackend, leader};
@@ -67,7 +68,17 @@ impl synod_etcd::Node for EtcdNode {
     }
 
     fn backup(&self) -> Option<BoxStream<'static, Result<Bytes, String>>> {
-        self.backend.upgrade().map(super::etcd_backup::backup)
+        Some(super::etcd_backup::backup(
+            self.backend.upgrade()?,
+            Slot::Backup,
+        ))
+    }
+
+    fn backup_for_user(&self) -> Option<BoxStream<'static, Result<Bytes, String>>> {
+        Some(super::etcd_backup::backup(
+            self.backend.upgrade()?,
+            Slot::UserBackup,
+        ))
     }
 
     fn sees_commits(&self) -> bool {

@@ -206,6 +206,17 @@ async fn a_lone_survivor_gives_a_marked_backup_only_on_request() -> Result<()> {
             Ok(())
         })
         .await?;
+        if let Some(etcdctl) = crate::etcd::installed("etcdctl", "etcd-client") {
+            let node = format!("--endpoints=127.0.0.1:{}", world.node(last).http);
+            let mut command = Command::new(etcdctl);
+            command.args([&node, "snapshot", "save", &format!("{file}.db")]);
+            let run = tokio::time::timeout(SOON, command.kill_on_drop(true).output()).await??;
+            let said = String::from_utf8_lossy(&run.stderr);
+            ensure!(
+                !run.status.success() && said.contains("--allow-stale"),
+                "{said}"
+            );
+        }
     }
     let (works, said) = snapshot(&world, last, &["verify", &file]).await?;
     ensure!(works && said.contains("STALE"), "{said}");

@@ -3,7 +3,10 @@
 //! `POST /recovery`.
 
 use super::prelude::*;
-use crate::backup::{Approval, Backups, Decryptor, Encryptor, Header, Key, Purpose, WithTrailer};
+use crate::backup::channel::{ChannelReader, ChannelWriter};
+use crate::backup::{Approval, BUSY, Backups, Header, Purpose, Slot};
+use crate::backup::{Decryptor, Encryptor, Key, WithTrailer};
+use crate::http::request::requester::Requester;
 use axum::body::Body;
 use futures_util::{StreamExt, stream};
 use sha2::{Digest as _, Sha256};
@@ -14,10 +17,12 @@ use synod_api::errors::{BACKUP_REFUSED, BAD_BACKUP};
 use synod_bucket::Chunks;
 use synod_cluster::Health;
 use synod_log::{Backup, FeatureLevel, Log, runtime};
-use tokio::sync::{OwnedSemaphorePermit, mpsc};
+use tokio::sync::{OwnedSemaphorePermit as Turn, mpsc};
 use tokio::time::timeout;
 
 const BARRIER_WITHIN: Duration = Duration::from_secs(5);
+/// How long a request waits for its slot. It must be answered within the server's time limit, so the client asks again.
+pub(super) const TURN_TIMEOUT: Duration = Duration::from_secs(5);
 /// A transfer ends if the client sends or accepts nothing for this long.
 pub(in crate::http) const IDLE_MAX: Duration = Duration::from_secs(30);
 /// An upload is anonymous until its header has arrived.
@@ -58,9 +63,13 @@ pub(super) fn parts(node: &NodeBackend) -> Result<(&Log, &Arc<Backups>), Problem
     Ok((log, backups(node)?))
 }
 
-async fn begin(backups: &Backups) -> Result<OwnedSemaphorePermit, Problem> {
-    let busy = || not_now("another backup or restore is in progress", RETRY_AFTER_S);
-    backups.begin().await.ok_or_else(busy)
+pub(in crate::http) async fn begin(
+    node: &NodeBackend,
+    slot: Slot,
+    wait: Duration,
+) -> Result<Turn, Problem> {
+    let turn = backups(node)?.begin(slot, wait).await;
+    turn.ok_or_else(|| not_now(BUSY, RETRY_AFTER_S))
 }
 
 fn agent(node: &NodeBackend) -> Result<Agent, Problem> {
@@ -114,17 +123,20 @@ pub(in crate::http) enum Freshness {
     MayBeStale,
 }
 
-/// The state for one backup. No other backup starts until it is written or dropped.
+/// The state for one backup. It keeps its slot until it is written or dropped.
 pub(super) struct Captured {
     pub header: Header,
     pub backup: Backup,
     key: Key,
-    turn: OwnedSemaphorePermit,
+    turn: Turn,
 }
 
-pub(super) async fn capture(node: &NodeBackend, freshness: Freshness) -> Result<Captured, Problem> {
-    let (log, backups) = parts(node)?;
-    let turn = begin(backups).await?;
+pub(super) async fn capture(
+    node: &NodeBackend,
+    freshness: Freshness,
+    turn: Turn,
+) -> Result<Captured, Problem> {
+    let (log, _) = parts(node)?;
     let later = |why: String| not_now(why, RETRY_AFTER_S);
     let unconfirmed = match node.status.look(|status| status.muted) {
         true => Some("this node is recovering".to_owned()),
@@ -197,19 +209,28 @@ impl Captured {
     }
 }
 
-pub(super) async fn save(Node(node): Node, uri: Uri) -> Result<Response, Problem> {
+pub(super) async fn save(
+    Node(node): Node,
+    requester: Requester,
+    uri: Uri,
+) -> Result<Response, Problem> {
     let freshness = match Parameters::of(&uri)?.single("allow_stale", synod_input::boolean)? {
         Some(true) => Freshness::MayBeStale,
         Some(false) | None => Freshness::Linearizable,
     };
-    download(&node, freshness).await
+    let slot = match requester {
+        Requester::User | Requester::App(_) => Slot::UserBackup,
+        Requester::Signer(_) | Requester::Address(_) => Slot::Backup,
+    };
+    download(&node, freshness, begin(&node, slot, TURN_TIMEOUT).await?).await
 }
 
 pub(in crate::http) async fn download(
     node: &NodeBackend,
     freshness: Freshness,
+    turn: Turn,
 ) -> Result<Response, Problem> {
-    let captured = capture(node, freshness).await?;
+    let captured = capture(node, freshness, turn).await?;
     let (sender, chunks) = mpsc::channel(QUEUE_LEN);
     runtime::spawn_blocking(move || {
         // The client sees that the last chunk is missing.
@@ -374,7 +395,8 @@ pub(super) async fn receive<T: Send + 'static>(
     let approval = backups
         .take_approval(purposes, &header)
         .ok_or_else(unapproved)?;
-    let (turn, key) = (begin(&backups).await?, key_of(&node, &header).await?);
+    let turn = begin(&node, Slot::Upload, TURN_TIMEOUT).await?;
+    let key = key_of(&node, &header).await?;
     let (sender, chunks) = mpsc::channel(QUEUE_LEN);
     let chunks = ChannelReader { rest, chunks };
     let working = runtime::spawn_blocking(move || {
@@ -439,40 +461,6 @@ fn restore(node: &Arc<NodeBackend>, upload: Upload) -> Result<Header, Problem> {
         node.commands.quit();
     });
     Ok(header.clone())
-}
-
-struct ChannelWriter(mpsc::Sender<Bytes>);
-
-impl Write for ChannelWriter {
-    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        let sent = self.0.blocking_send(Bytes::copy_from_slice(bytes));
-        sent.map_err(|_| io::Error::other("the client stopped reading"))?;
-        Ok(bytes.len())
-    }
-
-    fn flush(&mut self) -> io::Result<()> {
-        Ok(())
-    }
-}
-
-pub(super) struct ChannelReader {
-    rest: io::Cursor<Bytes>,
-    chunks: mpsc::Receiver<Bytes>,
-}
-
-impl Read for ChannelReader {
-    fn read(&mut self, bytes: &mut [u8]) -> io::Result<usize> {
-        loop {
-            let len = self.rest.read(bytes)?;
-            if len > 0 || bytes.is_empty() {
-                return Ok(len);
-            }
-            match self.chunks.blocking_recv() {
-                Some(chunk) => self.rest = io::Cursor::new(chunk),
-                None => return Ok(0),
-            }
-        }
-    }
 }
 
 struct HashingReader(ChannelReader, Sha256);

@@ -1,9 +1,10 @@
 //! Proves that a backup restores, and changes nothing. `POST /backup/check` names the file by its header, and
 //! `POST /backup/check/file` uploads it. There are two requests because a signature cannot cover a streamed body.
 
-use super::backup::{Upload, authenticate, backups, bad, parts, receive, refused, restore_failed};
+use super::backup::{TURN_TIMEOUT, Upload, authenticate, backups, bad, begin, parts, receive};
+use super::backup::{refused, restore_failed};
 use super::prelude::*;
-use crate::backup::{Decryptor, Header, Purpose};
+use crate::backup::{Decryptor, Header, Purpose, Slot};
 use crate::sizing;
 use axum::body::Body;
 use std::io::{self, Read};
@@ -24,6 +25,8 @@ pub(super) async fn announce(
     if purpose == Purpose::TrialRestore {
         parts(&node)?;
     }
+    // A client notices a refusal of its upload only after it has sent the whole file.
+    drop(begin(&node, Slot::Upload, TURN_TIMEOUT).await?);
     backups(&node)?.approve(purpose, header, None);
     Ok(success("send the file to POST /backup/check/file"))
 }

@@ -3,8 +3,9 @@
 //! The bucket is the schedule's only memory. Every node lists it, and the leader stores a backup when the last one in
 //! the listing is an interval old. So a new leader continues the schedule, and a follower notices a leader that does not.
 
-use super::backup::{Freshness, capture};
+use super::backup::{Freshness, begin, capture};
 use super::prelude::*;
+use crate::backup::Slot;
 use crate::backup::catalog::{self, Stored, short_id};
 use crate::backup::retention::History;
 use crate::backup::store::{prune, store};
@@ -21,6 +22,8 @@ const TICK: Duration = Duration::from_millis(500);
 const LISTING_INTERVAL_MAX: Duration = Duration::from_secs(300);
 const RETRY_MIN: Duration = Duration::from_secs(2);
 const RETRY_MAX: Duration = Duration::from_secs(900);
+/// An operator's download may have the slot.
+const TURN_TIMEOUT: Duration = Duration::from_secs(300);
 /// Ends a transfer that makes progress, but will never finish.
 const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(6 * 3_600);
 const FORMER_LEADER_TIMEOUT: Duration = Duration::from_secs(30);
@@ -187,8 +190,11 @@ impl Schedule {
     }
 
     async fn store(&self, bucket: &Bucket) -> io::Result<Stored> {
-        let captured = capture(&self.node, Freshness::Linearizable).await;
-        let captured = captured.map_err(|why| {
+        let capturing = async {
+            let turn = begin(&self.node, Slot::Backup, TURN_TIMEOUT).await?;
+            capture(&self.node, Freshness::Linearizable, turn).await
+        };
+        let captured = capturing.await.map_err(|why| {
             io::Error::other(why.body()["detail"].as_str().unwrap_or_default().to_owned())
         })?;
         let new = Stored {

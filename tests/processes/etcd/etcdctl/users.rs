@@ -254,3 +254,59 @@ async fn commands_take_a_user(etcdctl: &Etcdctl<'_>) -> Result<()> {
     }
     Ok(())
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_users_stalled_backup_delays_only_other_users() -> Result<()> {
+    use tokio::io::AsyncBufReadExt as _;
+    let _turn = turn().await;
+    let mut world = World::new(1).await?;
+    world.nodes[0]
+        .args
+        .push(format!("--http-token={API_TOKEN}"));
+    world.run().await?;
+    let node = format!("127.0.0.1:{}", world.node(1).http);
+    let post = |path: &str| crate::client().post(format!("http://{node}/{path}"));
+    let all = json!({"permType": "READ", "key": "AA==", "range_end": "AA=="});
+    let mut setup = vec![
+        ("auth/role/add", json!({"name": "backup"})),
+        ("auth/role/grant", json!({"name": "backup", "perm": all})),
+        ("auth/user/add", json!({"name": "backup", "password": "a"})),
+        (
+            "auth/user/grant",
+            json!({"user": "backup", "role": "backup"}),
+        ),
+    ];
+    // The backup must not fit into the connection's buffers.
+    let put = |key: u8| json!({"key": STANDARD.encode([key]), "value": "QUJD".repeat(350_000)});
+    setup.extend((1..=12).map(|key| ("kv/put", put(key))));
+    for (path, body) in setup {
+        let request = post(&format!("v3/{path}")).bearer_auth(API_TOKEN);
+        request.json(&body).send().await?.error_for_status()?;
+    }
+    let save = |file: &str, credential: &str| {
+        let mut command = Command::new(SYNOD);
+        command.args(["snapshot", "save", file, "--node", &node, credential]);
+        command.current_dir(world.dir.path()).kill_on_drop(true);
+        command
+    };
+    let stalled = post("backup").basic_auth("backup", Some("a")).send();
+    let stalled = stalled.await?.error_for_status()?;
+    let mut second = save("second", "--user=backup:a");
+    second.stdout(std::process::Stdio::null());
+    let mut second = second.stderr(std::process::Stdio::piped()).spawn()?;
+    let token = format!("--http-token={API_TOKEN}");
+    let own = save("own", &token).output().await?;
+    let said = String::from_utf8_lossy(&own.stderr);
+    ensure!(own.status.success() && !said.contains("waiting"), "{said}");
+    let stderr = second.stderr.take().context("no output")?;
+    let mut lines = tokio::io::BufReader::new(stderr).lines();
+    while !lines
+        .next_line()
+        .await?
+        .context("it did not wait")?
+        .contains("waiting")
+    {}
+    drop(stalled);
+    ensure!(second.wait().await?.success());
+    Ok(())
+}
