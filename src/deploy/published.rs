@@ -28,6 +28,7 @@ pub struct Published {
 struct State {
     identity: String,
     contract: Option<String>,
+    anchor: Option<String>,
     cvms: Vec<Cvm>,
 }
 
@@ -103,6 +104,10 @@ impl Published {
 
     pub fn contract(&self) -> Option<&str> {
         self.state.contract.as_deref().or(self.flag("contract"))
+    }
+
+    pub fn anchor_contract(&self) -> Option<&str> {
+        self.state.anchor.as_deref()
     }
 
     pub fn chain_id(&self) -> Option<&str> {

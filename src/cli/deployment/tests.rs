@@ -4,6 +4,7 @@ use super::*;
 use serde_json::json;
 
 const CONTRACT: &str = "0x5fbdb2315678afecb367f032d93f642f64180aa3";
+const ANCHOR: &str = "0xe7f1725e7734ce288f8367e1bb143e90bb3f0512";
 const ONE: &str = "https://one.invalid";
 const TWO: &str = "https://127.0.0.1:8182";
 
@@ -18,6 +19,7 @@ impl Site {
         let state = json!({
             "identity": "synod at Simulator on chain 31337, owned by 0x00",
             "contract": CONTRACT,
+            "anchor": ANCHOR,
             "cvms": [cvm(1, ONE, false), cvm(2, "https://old.invalid", true), cvm(2, TWO, false)],
         });
         let flags = format!(
@@ -91,6 +93,11 @@ fn each_command_gets_what_it_lacks() {
             format!("--node={TWO} {ca} {chain}"),
         ),
         ("contract fund 2", format!("{chain} {rpc}")),
+        ("contract anchor", format!("{chain} {rpc} {ANCHOR}")),
+        (
+            &format!("contract anchor {CONTRACT}"),
+            format!("{chain} {rpc}"),
+        ),
         ("contract --rpc r members", chain.clone()),
         (
             "contract adopt 1",

@@ -31,7 +31,7 @@ pub(super) fn show_command() -> Command {
     Command::new("anchor")
         .about("Show the latest checkpoint in an anchor contract")
         .args([contract, switch("json", "Print a JSON object")])
-        .after_help("Examples:\n  synod contract anchor ADDRESS --contract ADDRESS")
+        .after_help("Examples:\n  synod contract anchor --deployment deploy\n  synod contract anchor ADDRESS --contract ADDRESS")
 }
 
 pub(super) async fn deploy(chain: &Chain, args: &ArgMatches) -> anyhow::Result<()> {
