@@ -4,7 +4,7 @@
 //! verified hello has named it. The hello proves who the peer is. There is no resumption or early data, so each session
 //! has a fresh exporter value. The API may use the same certificate; ALPN keeps the two protocols apart.
 
-use crate::client_verifier::ClientVerifier;
+use crate::client_verifier::key_if_old;
 use rustls::client::Resumption;
 use rustls::crypto::CryptoProvider;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, PrivatePkcs8KeyDer};
@@ -157,7 +157,7 @@ fn verifier(pin: Option<Hash>) -> KeyVerifier {
 /// proves its key on every connection.
 pub(crate) fn asking_for_certificate(server: &ServerConfig) -> ServerConfig {
     let provider = server.crypto_provider();
-    let verifier = ClientVerifier(verifier(None).optional());
+    let verifier = verifier(None).optional().with_raw_keys(key_if_old);
     let mut config = ServerConfig::builder_with_provider(Arc::clone(provider))
         .with_protocol_versions(&[&rustls::version::TLS13])
         .expect("the server has the same provider and version")

@@ -4,6 +4,7 @@
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::crypto::{
     WebPkiSupportedAlgorithms, ring, verify_tls12_signature, verify_tls13_signature,
+    verify_tls13_signature_with_raw_key,
 };
 use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
 use rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
@@ -11,12 +12,14 @@ use rustls::{DigitallySignedStruct, DistinguishedName, Error, SignatureScheme};
 use std::fmt;
 
 type Check = dyn Fn(&CertificateDer<'_>) -> Result<(), Error> + Send + Sync;
+type RawKey = fn(&[u8]) -> Option<Vec<u8>>;
 
 /// Verifies servers and clients.
 pub struct KeyVerifier {
     algorithms: WebPkiSupportedAlgorithms,
     check: Box<Check>,
     optional: bool,
+    raw_key: RawKey,
 }
 
 impl KeyVerifier {
@@ -28,6 +31,7 @@ impl KeyVerifier {
             algorithms: ring::default_provider().signature_verification_algorithms,
             check: Box::new(check),
             optional: false,
+            raw_key: |_| None,
         }
     }
 
@@ -35,6 +39,15 @@ impl KeyVerifier {
     #[must_use]
     pub fn optional(mut self) -> Self {
         self.optional = true;
+        self
+    }
+
+    /// Also accepts a TLS 1.3 client whose certificate webpki cannot read, if `raw_key` returns its
+    /// SubjectPublicKeyInfo. Such a client proves only that it holds that key, and skips `check`.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn with_raw_keys(mut self, raw_key: RawKey) -> Self {
+        self.raw_key = raw_key;
         self
     }
 }
@@ -95,7 +108,10 @@ impl ClientCertVerifier for KeyVerifier {
         _intermediates: &[CertificateDer<'_>],
         _now: UnixTime,
     ) -> Result<ClientCertVerified, Error> {
-        (self.check)(end_entity).map(|()| ClientCertVerified::assertion())
+        if (self.raw_key)(end_entity).is_none() {
+            (self.check)(end_entity)?;
+        }
+        Ok(ClientCertVerified::assertion())
     }
 
     fn verify_tls12_signature(
@@ -113,7 +129,13 @@ impl ClientCertVerifier for KeyVerifier {
         certificate: &CertificateDer<'_>,
         signed: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        verify_tls13_signature(message, certificate, signed, &self.algorithms)
+        let algorithms = &self.algorithms;
+        match (self.raw_key)(certificate) {
+            Some(key) => {
+                verify_tls13_signature_with_raw_key(message, &key.into(), signed, algorithms)
+            }
+            None => verify_tls13_signature(message, certificate, signed, algorithms),
+        }
     }
 
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
