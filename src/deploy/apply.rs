@@ -12,7 +12,7 @@ use super::plan::{Step, Tcb};
 use super::provider::VARIABLES;
 use super::restore::Chosen;
 use super::wait::{Paused, until};
-use super::{clients, following, nodes, quotas, receipts, release};
+use super::{changes, clients, following, nodes, quotas, receipts, release};
 use anyhow::{Context, Result, ensure};
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -423,6 +423,7 @@ impl Run<'_> {
         let leader = nodes::leader(self.cluster.folder, &self.cluster.journal).await;
         quotas::observe(&mut self.cluster, leader.ok().as_ref()).await?;
         receipts::retire_others(&self.cluster, self.payer.ground).await?;
+        changes::record_served(&self.cluster)?;
         clients::write_all(&mut self.cluster)
     }
 
@@ -456,6 +457,7 @@ impl Run<'_> {
         leader
             .call::<AppDecision>(Method::POST, "/apps", &serde_json::to_string(&decision)?)
             .await?;
+        self.cluster.journal.apps.insert(decision.app, true);
         Ok(())
     }
 

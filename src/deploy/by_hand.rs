@@ -12,6 +12,13 @@ pub(super) fn tasks(cluster: &Cluster<'_>, facts: &Facts, steps: &[Step]) -> Res
     if !facts.has_data {
         return Ok(tasks);
     }
+    if !facts.restores && !facts.has_leader && facts.nodes.values().all(|it| it.lacks_log) {
+        tasks.push(
+            "No node has a log, and this plan brings none back. If all disks are lost, run `synod deploy --restore` \
+             instead (docs/backup.md)."
+                .to_owned(),
+        );
+    }
     if steps.contains(&Step::AwaitRefunds) {
         tasks.push(
             "Reboot the guests of each application afterwards. The nodes refuse keys of the old root.".to_owned(),
@@ -38,6 +45,13 @@ pub(super) fn tasks(cluster: &Cluster<'_>, facts: &Facts, steps: &[Step]) -> Res
         tasks.push(format!(
             "No node stays behind {gateway}. Clients that know no other gateway need the new {dir}/client-endpoints."
         ));
+    }
+    for (app, is_admitted) in &cluster.journal.apps {
+        if *is_admitted && !spec.apps.iter().any(|it| it.to_string() == *app) {
+            tasks.push(format!(
+                "Application {app} stays admitted. List it in `apps`, or run: synod app remove {app} --deployment {dir}"
+            ));
+        }
     }
     Ok(tasks)
 }

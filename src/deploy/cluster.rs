@@ -173,7 +173,7 @@ impl Cluster<'_> {
 
     pub(super) async fn observe(&mut self, at: &Pinned<'_>) -> Result<Facts> {
         let leader = nodes::leader(self.folder, &self.journal).await.ok();
-        let current_quotas = quotas::observe(self, leader.as_ref()).await?;
+        quotas::observe(self, leader.as_ref()).await?;
         self.find_contracts(at).await?;
         let served = self.journal.served.as_ref();
         let mut facts = Facts {
@@ -184,7 +184,8 @@ impl Cluster<'_> {
             kms_changed: served.is_some_and(|it| it.kms_id != hex::encode(&self.kms.id)),
             has_other_kms: self.has_other_kms(),
             served_gateways: served.map(|it| it.gateways.clone()).unwrap_or_default(),
-            quota_changes: quotas::changes(self.spec, &self.journal, current_quotas.as_ref()),
+            quota_changes: quotas::changes(self.spec, &self.journal, self.journal.quota_bytes),
+            has_leader: leader.is_some(),
             ..Facts::default()
         };
         let mut tokens = Vec::new();
@@ -215,14 +216,13 @@ impl Cluster<'_> {
                 .insert(node, self.observe_node(at, node, token).await?);
         }
         facts.retired = self.retired(&tokens)?;
-        if let Some(leader) = leader {
-            let apps = leader
-                .get::<Apps>("/apps")
-                .await
-                .into_iter()
-                .flat_map(|it| it.apps);
-            facts.decided_apps = apps.filter_map(|it| it.app.parse().ok()).collect();
+        if let Some(leader) = leader
+            && let Ok(Apps { apps, .. }) = leader.get("/apps").await
+        {
+            self.journal.apps = apps.into_iter().map(|it| (it.app, it.admitted)).collect();
         }
+        let decided = self.journal.apps.keys();
+        facts.decided_apps = decided.filter_map(|it| it.parse().ok()).collect();
         Ok(facts)
     }
 
@@ -388,6 +388,7 @@ impl Cluster<'_> {
             is_demoted: is_in("serving") && nodes::is_demoted(self.folder, url.as_deref()).await?,
             is_booting: cvm.booted_after.is_some(),
             is_replacement: has_run && has_sibling && !cvm.is_adopted,
+            lacks_log: vm.is_none() || status.as_ref().is_some_and(|it| nodes::lacks_log(it, &cvm)),
             serves: is_in("serving"),
             lacks_chain: status.as_ref().is_some_and(|it| !it.chain.reachable),
             leads: status.as_ref().is_some_and(|it| it.is_leader),

@@ -110,6 +110,12 @@ pub(super) struct Journal {
     /// Set while the cluster changes its quotas by signed request.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub quotas: Option<QuotaRecord>,
+    /// Whether each application that the owner has decided about is admitted, as a leader last showed it.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub apps: BTreeMap<String, bool>,
+    /// The quotas in bytes, as a leader last showed them.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub quota_bytes: Option<[u64; 3]>,
 }
 
 #[derive(Clone, Serialize, Deserialize)]
@@ -172,6 +178,11 @@ impl Journal {
 
     pub(super) fn save(&self, folder: &Folder) -> Result<()> {
         folder.write(JOURNAL, &serde_json::to_string_pretty(self)?)
+    }
+
+    /// A restore brings back the applications and quotas of its backup.
+    pub(super) fn forget_decisions(&mut self) {
+        (self.apps, self.quota_bytes) = Default::default();
     }
 
     pub(super) fn deployer_or(&self, owner: Address) -> Result<Address> {

@@ -10,6 +10,7 @@
 
 mod apply;
 mod by_hand;
+mod changes;
 mod clients;
 mod cluster;
 mod endpoints;
@@ -276,6 +277,7 @@ fn prepare(cluster: &mut Cluster<'_>) -> Result<()> {
     cluster.journal.records_credentials = true;
     cluster.pin_kms()?;
     receipts::prepare(cluster)?;
+    changes::prepare(cluster)?;
     cluster.write_compose()
 }
 
@@ -304,6 +306,9 @@ async fn observe(
 ) -> Result<Facts> {
     for name in &options.absent {
         cluster.give_up(name)?;
+    }
+    if options.restore.is_some() {
+        cluster.journal.forget_decisions();
     }
     let mut facts = cluster.observe(at).await?;
     facts.has_followers = following::handed_out(cluster).is_some();

@@ -1,6 +1,6 @@
 //! Talks to the nodes: verifies them, and asks how they are.
 
-use super::journal::{Folder, Journal};
+use super::journal::{Cvm, Folder, Journal};
 use anyhow::{Context, Result, anyhow, bail, ensure};
 use serde_json::Value;
 use std::time::{Duration, Instant};
@@ -83,6 +83,13 @@ pub(super) async fn await_start(folder: &Folder, journal: &Journal) {
 pub(super) fn waits_for_log(status: &Status) -> bool {
     let has_registered = ["joining", "waiting_for_majority"].contains(&status.phase.as_str());
     has_registered && status.muted && !status.missing.is_empty()
+}
+
+/// Whether the node runs on an empty disk. A new disk gives a new instance id, which shows before the adoption.
+pub(super) fn lacks_log(status: &Status, cvm: &Cvm) -> bool {
+    let is_new = cvm.identities.iter().all(|it| it.1 != status.instance_id);
+    status.log.position.index == 0
+        && (waits_for_log(status) || is_new && status.phase == "waiting_for_adoption")
 }
 
 /// The voters, as the leader sees them.

@@ -24,6 +24,7 @@ pub(super) struct Facts {
     pub founders: u64,
     /// The cluster has had a leader.
     pub has_data: bool,
+    pub has_leader: bool,
     /// `--restore`: every disk is lost.
     pub restores: bool,
     pub delay_s: u64,
@@ -55,7 +56,7 @@ pub(super) struct Facts {
     pub lost_hosts: usize,
     /// CVMs that the file no longer describes.
     pub retired: Vec<String>,
-    /// Applications that the owner has admitted or removed. It is empty while no leader answers.
+    /// Applications that the owner has admitted or removed. While no leader answers, those of the last run.
     pub decided_apps: BTreeSet<Address>,
     /// See `quotas::changes`.
     pub quota_changes: [Option<u64>; 3],
@@ -96,6 +97,8 @@ pub(super) struct NodeFacts {
     pub is_booting: bool,
     /// It takes over the token from another CVM, with an empty disk.
     pub is_replacement: bool,
+    /// It has no CVM, or reports an empty disk.
+    pub lacks_log: bool,
     pub serves: bool,
     pub leads: bool,
     /// It cannot reach the chain, so it could not admit another node that restarts.

@@ -39,21 +39,18 @@ fn lines_in(text: &str) -> BTreeMap<String, Value> {
         .collect()
 }
 
-/// Records whether the cluster takes signed requests, and returns its quotas if so. Without a leader, the record stays.
-pub(super) async fn observe(
-    cluster: &mut Cluster<'_>,
-    leader: Option<&Client>,
-) -> Result<Option<Quotas>> {
+/// Records whether the cluster takes signed requests, and its quotas if so. Without a leader, the record stays.
+pub(super) async fn observe(cluster: &mut Cluster<'_>, leader: Option<&Client>) -> Result<()> {
     let Some(leader) = leader else {
-        return Ok(None);
+        return Ok(());
     };
     let Ok(status) = leader.upgrade_status().await else {
-        return Ok(None);
+        return Ok(());
     };
     // The restore of an old backup lowers the level.
     if status.feature_level < LEVEL_MIN {
-        cluster.journal.quotas = None;
-        return Ok(None);
+        (cluster.journal.quotas, cluster.journal.quota_bytes) = (None, None);
+        return Ok(());
     }
     if cluster.journal.quotas.is_none() {
         let written = cluster.folder.read(COMPOSE_YAML)?;
@@ -64,7 +61,12 @@ pub(super) async fn observe(
     if let Some(record) = &mut cluster.journal.quotas {
         record.named.extend(names_in(cluster.spec));
     }
-    Ok(leader.get("/quotas").await.ok())
+    cluster.journal.quota_bytes = leader
+        .get("/quotas")
+        .await
+        .ok()
+        .map(|it: Quotas| it.bytes());
+    Ok(())
 }
 
 /// The deployment file with the quota lines that belong in the compose file.
@@ -88,7 +90,7 @@ pub(super) fn measured(spec: &Spec, journal: &Journal) -> Spec {
 pub(super) fn changes(
     spec: &Spec,
     journal: &Journal,
-    current: Option<&Quotas>,
+    current: Option<[u64; 3]>,
 ) -> [Option<u64>; 3] {
     let Some(record) = &journal.quotas else {
         return [None; 3];
@@ -96,7 +98,7 @@ pub(super) fn changes(
     let governed = &record.named | &names_in(spec);
     let wanted = synod_node::sizing::configured_bytes(&release::example_config(spec));
     std::array::from_fn(|at| {
-        let differs = current.is_none_or(|it| it.bytes()[at] != wanted[at]);
+        let differs = current.is_none_or(|it| it[at] != wanted[at]);
         (differs && governed.contains(Quotas::OPTIONS[at])).then_some(wanted[at])
     })
 }
@@ -110,6 +112,8 @@ pub(super) async fn set(
     let command = until(timeout, async || request(cluster, wallet).await).await??;
     if let (None, Some(record)) = (&command, &mut cluster.journal.quotas) {
         record.named = names_in(cluster.spec);
+        let leader = nodes::leader(cluster.folder, &cluster.journal).await;
+        observe(cluster, leader.ok().as_ref()).await?;
     }
     Ok(command)
 }
@@ -118,7 +122,7 @@ pub(super) async fn set(
 async fn request(cluster: &Cluster<'_>, wallet: Option<&Wallet>) -> Result<Result<Option<String>>> {
     let leader = nodes::leader(cluster.folder, &cluster.journal).await?;
     let old: Quotas = leader.get("/quotas").await?;
-    let changes = changes(cluster.spec, &cluster.journal, Some(&old));
+    let changes = changes(cluster.spec, &cluster.journal, Some(old.bytes()));
     if changes == [None; 3] {
         return Ok(Ok(None));
     }
@@ -185,8 +189,7 @@ mod tests {
 
     #[test]
     fn the_file_governs_only_the_quotas_that_it_names_or_has_named() {
-        let current = Quotas::default().next([64 * MIB, 5 * MIB, 9 * MIB]);
-        let (known, reached) = (Some(&current), journal("kv-quota = 64"));
+        let (known, reached) = (Some([64 * MIB, 5 * MIB, 9 * MIB]), journal("kv-quota = 64"));
         for (options, current, expected) in [
             ("kv-quota = '64MiB'", known, [None; 3]),
             ("kv-quota = 64", None, [Some(64 * MIB), None, None]),

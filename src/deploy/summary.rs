@@ -76,6 +76,9 @@ pub(super) fn show(
             release.hash
         );
     }
+    for change in super::changes::describe(cluster)? {
+        say!("changes    {change}");
+    }
     for (number, step) in (1..).zip(steps) {
         say!("{number:>4}. {}", step.describe(spec));
     }

@@ -148,12 +148,19 @@ async fn three_commands_lead_to_a_guarded_application() -> Result<()> {
     project.has_paid_for(0, 0).await?;
     project.run(&format!("{deploy} --timeout 90"), 0).await?;
     project.edit("kms-epoch = 0", "kms-epoch = 1")?;
-    project.run("synod deploy --plan --restart-all", 0).await?;
+    project.edit("apps = ", "# apps = ")?;
+    let plan = project.run("synod deploy --plan --restart-all", 0).await?;
+    ensure!(
+        plan.contains("changes    app-kms-roots") && plan.contains("synod app remove 0x01"),
+        "{plan}"
+    );
+    project.edit("# apps = ", "apps = ")?;
     project.edit("kms-epoch = 1", "kms-epoch = 0")?;
     ensure!(project.run(guard, 0).await?.contains("hello"));
     for line in [
         "kv put colour mauve",
         "contract members",
+        "contract anchor",
         "deploy --timeout 90",
     ] {
         let line = format!("env SYNOD_DEPLOYMENT=deploy synod {line}");

@@ -68,7 +68,7 @@ fn check_disks(spec: &Spec, facts: &Facts, is_rolling: bool) -> Result<()> {
     ensure!(
         2 * emptied < members,
         "a node on a new host starts with an empty disk, and too few other nodes would keep the data. Replace one \
-         node at a time, in a cluster of at least three"
+         node at a time, in a cluster of at least three. If all disks are lost, pass --restore"
     );
     let setting = spec
         .settings

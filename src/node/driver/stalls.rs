@@ -179,8 +179,8 @@ fn cold_start(absent: &[Token], stale: &[Token], restarted: &[Token]) -> Missing
                 .to_owned()
         }
         ([], _) => format!(
-            "If no node has the log, first restore a backup with synod snapshot restore. Run synod recover on {} to \
-             continue from the longest log.",
+            "If no node has the log, first restore a backup with synod deploy --restore or synod snapshot restore. Run \
+             synod recover on {} to continue from the longest log.",
             nodes(stale, "and")
         ),
         (_, _) => format!(

@@ -123,7 +123,8 @@ pub fn lost(loss: Loss) -> String {
     };
     format!(
         "{what}. Start the members that still have their disks. If all disks are permanently lost, first restore a \
-         backup with synod snapshot restore. As a last step, the owner can accept the data loss with synod recover"
+         backup with synod deploy --restore or synod snapshot restore. As a last step, the owner can accept the data \
+         loss with synod recover"
     )
 }
 
@@ -339,6 +340,7 @@ mod tests {
         assert!(short.contains("entry 41"), "{short}");
         for text in [short, lost(Loss::NoLog)] {
             assert!(text.contains("synod snapshot restore") && text.contains("synod recover"));
+            assert!(text.contains("synod deploy --restore"));
         }
     }
 

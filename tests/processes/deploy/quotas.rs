@@ -29,7 +29,11 @@ async fn a_quota_changes_without_a_restart_or_a_transaction() -> Result<()> {
 
     // The nodes start on their first configuration, and the command cannot ask them before.
     project.run("synod deploy --stop", 0).await?;
-    project.run(DEPLOY, 0).await?;
+    let steps = project.run(DEPLOY, 0).await?;
+    ensure!(
+        !steps.contains("set kv-") && !steps.contains("admit app"),
+        "{steps}"
+    );
     assert_eq!(quotas_mib(&project).await?, [96, 8, 256]);
 
     let owner = Account::new(project.port, 0).wallet;

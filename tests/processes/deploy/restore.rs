@@ -114,6 +114,19 @@ async fn one_command_restores_the_latest_scheduled_backup() -> Result<()> {
     }
     std::fs::write(latest, &whole)?;
     project.run("synod deploy --restore", 1).await?;
+    for line in [
+        "deploy --plan",
+        &format!("check {KV}"),
+        &format!("status {KV}"),
+    ] {
+        eventually(SOON, line, async || {
+            let output = project.command(&format!("synod {line}")).output().await?;
+            let said = String::from_utf8(output.stdout)?;
+            ensure!(said.contains("deploy --restore"), "{said}");
+            Ok(())
+        })
+        .await?;
+    }
     project.has_paid_for(FIRST_TRANSACTIONS, 3).await?;
     project.restores("mauve").await?;
 

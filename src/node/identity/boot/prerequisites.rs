@@ -167,12 +167,17 @@ fn unadopted(config: &Config, asked: &Asked) -> Missing {
     let (token, owner) = (asked.token, asked.owner);
     let (wallet, instance_id) = (asked.wallet, asked.instance_id);
     let node = advertised::own(config, Some(instance_id));
+    // A node that has lost its disk has a new wallet.
+    let restore = match asked.number {
+        0 => "",
+        _ => "If every node has lost its disk, use synod deploy --restore (docs/backup.md). ",
+    };
     Missing {
         what: "adoption by the token's owner",
         expected: format!("an adoption of wallet {wallet} of instance {instance_id}"),
         found: "none for this wallet and instance".to_owned(),
         remedy: format!(
-            "As the owner {owner}, run: synod contract adopt {token} --wallet {wallet} --instance {instance_id} \
+            "{restore}As the owner {owner}, run: synod contract adopt {token} --wallet {wallet} --instance {instance_id} \
              {}; for a cold wallet add --print --node {}",
             place(config),
             node.as_deref().unwrap_or("URL")

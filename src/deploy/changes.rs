@@ -1,0 +1,104 @@
+//! Names the settings that an upgrade changes. They are all in the compose file, so none is a secret.
+
+use super::cluster::Cluster;
+use super::provider::COMPOSE_JSON;
+use anyhow::Result;
+use serde_json::Value;
+use std::collections::{BTreeMap, BTreeSet};
+
+/// The compose file when all nodes last served. The other copy changes as soon as an upgrade begins.
+const SERVED: &str = "work/served-compose.json";
+const DOCKER_FILE: &str = "docker_compose_file";
+/// A longer value, such as a certificate or a script, is not shown.
+const VALUE_LEN_MAX: usize = 120;
+
+/// Keeps the compose file of a cluster that an earlier release deployed, before a run replaces it.
+pub(super) fn prepare(cluster: &Cluster<'_>) -> Result<()> {
+    match cluster.journal.served.is_some() && cluster.folder.read(SERVED)?.is_none() {
+        true => record_served(cluster),
+        false => Ok(()),
+    }
+}
+
+pub(super) fn record_served(cluster: &Cluster<'_>) -> Result<()> {
+    let json = cluster.folder.read(COMPOSE_JSON)?;
+    json.map_or(Ok(()), |it| cluster.folder.write(SERVED, &it))
+}
+
+/// One line for each difference between what the nodes last served and what they will run.
+pub(super) fn describe(cluster: &Cluster<'_>) -> Result<Vec<String>> {
+    let (folder, new) = (cluster.folder, cluster.release.as_ref());
+    let old = folder.read(SERVED)?.or(folder.read(COMPOSE_JSON)?);
+    let both = old.zip(new).filter(|_| cluster.journal.served.is_some());
+    Ok(both.map_or_else(Vec::new, |(old, new)| differences(&old, &new.json)))
+}
+
+fn differences(old: &str, new: &str) -> Vec<String> {
+    let (old, new) = (settings(old), settings(new));
+    let names = BTreeSet::from_iter(old.keys().chain(new.keys()));
+    let line = |name: &String| {
+        let values = [&old, &new].map(|it| it.get(name).map_or("unset", String::as_str));
+        let [from, to] = values;
+        let is_short = |it: &&str| it.len() <= VALUE_LEN_MAX && !it.contains('\n');
+        (from != to).then(|| match values.iter().all(is_short) {
+            true => format!("{name}: {from} -> {to}"),
+            false => name.clone(),
+        })
+    };
+    names.into_iter().filter_map(line).collect()
+}
+
+/// The keys of `app-compose.json`, with its Docker file split into the image, the options, the policy and the rest.
+fn settings(json: &str) -> BTreeMap<String, String> {
+    let mut keys: BTreeMap<String, Value> = serde_json::from_str(json).unwrap_or_default();
+    let yaml = keys.remove(DOCKER_FILE).unwrap_or_default();
+    let mut all = BTreeMap::from_iter(keys.into_iter().map(|(name, it)| (name, it.to_string())));
+    let mut table = "";
+    for line in yaml.as_str().unwrap_or_default().lines().map(str::trim) {
+        if line == "[policy]" {
+            table = "[policy] ";
+        } else if let Some(image) = line.strip_prefix("image: ") {
+            all.insert("image".to_owned(), image.to_owned());
+        } else if let Some((name, value)) = line.split_once(" = ") {
+            all.insert(format!("{table}{name}"), value.to_owned());
+        } else {
+            let rest = all.entry("the container's settings".to_owned());
+            rest.or_default().extend([line, "\n"]);
+        }
+    }
+    all
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::file::{self, Kind};
+    use crate::release::{self, Kms};
+
+    fn compose(old: &str, new: &str) -> String {
+        let text = file::template(Kind::Simulator).replacen(old, new, 1);
+        let (root, key, id) = (synod_wire::Address([1; 20]), None, vec![1]);
+        let spec = file::parse(text.as_bytes()).unwrap();
+        release::example(&spec, &Kms { root, key, id })
+            .unwrap()
+            .json
+    }
+
+    #[test]
+    fn an_upgrade_names_exactly_what_it_changes() {
+        let first = compose("", "");
+        for (old, new, expected) in [
+            ("", "", &[][..]),
+            ("\"5s\"", "\"9s\"", &["[policy] contract-delay-s: 5 -> 9"]),
+            (
+                "[node.1]",
+                "[options]\nno-preempt = true\n[node.1]",
+                &["no-preempt: unset -> \"true\""],
+            ),
+        ] {
+            assert_eq!(differences(&first, &compose(old, new)), expected);
+        }
+        let released = first.replace("restart: unless-stopped", "restart: on-failure");
+        assert_eq!(differences(&released, &first), ["the container's settings"]);
+    }
+}
