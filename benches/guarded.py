@@ -7,7 +7,8 @@ import subprocess
 import tempfile
 import threading
 import time
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from copy import copy as shallow_copy
 from pathlib import Path
 
 import clusters
@@ -83,13 +84,27 @@ class Machines:
         self.copies: list[Copy] = []
         until("guard.flags", (data / "guard.flags").exists)
         self.flags = (data / "guard.flags").read_text().split()
+        self.launcher: Sequence[object] = [clusters.synod_binary()]
+
+    def running(self, *launcher: object) -> "Machines":
+        """The same machines, with another command in place of `synod`."""
+        other = shallow_copy(self)
+        other.launcher = launcher
+        return other
+
+    def through(self, ports: Iterable[int]) -> "Machines":
+        """The same machines, which reach the nodes at these ports."""
+        other = shallow_copy(self)
+        other.flags = self.flags.copy()
+        other.flags[self.flags.index("--node") + 1] = ",".join(f"https://127.0.0.1:{port}" for port in ports)
+        return other
 
     def empty(self, name: str) -> Path:
         return Path(tempfile.mkdtemp(prefix=f"{name}-", dir=self.root))
 
     def command(self, name: str, folder: Path, app: int = 1) -> list[object]:
         own = ["--dir", folder, "--counter", name, "--dstack-socket", self.data / f"agents/app{app}.sock"]
-        return [clusters.synod_binary(), "guard", "--replicate", *own, *self.flags]
+        return [*self.launcher, "guard", "--replicate", *own, *self.flags]
 
     def spawn(self, command: Sequence[object], folder: Path) -> Copy:
         copy = Copy(command, folder)

@@ -1,4 +1,4 @@
-"""Four programs write while they are killed, moved and cloned, and while Synod loses its leader."""
+"""Programs write while they are killed, moved and cloned, and while Synod's nodes restart."""
 
 import collections
 import contextlib
@@ -11,24 +11,40 @@ import time
 from concurrent.futures import ThreadPoolExecutor
 
 import clusters
+import outages
 import programs
+from clusters import Cluster
 from guarded import Copy, Machines
 
-# With their weights. A move waits for the lease, and a failover for an election.
-KINDS = {"failover": 1, "kill program": 3, "kill guard": 3, "clone": 3, "move": 1}
+# A move waits for the lease, and a failover for an election.
+QUICK = ["failover", "kill program", "kill guard", "clone", "move"]
+DECK = ["failover", "node restart", "full restart", *["kill program", "kill guard", "clone"] * 3, "move", "move"]
+SMALL = ["journal", "wal", "redis", "rename"]
+DATABASES = ["postgres", "redis", "wal", "lmdb", "leveldb", "etcd"]
+# Debian's packages of the databases' libraries are for this interpreter.
+DEBIAN_PYTHON = "/usr/bin/python3"
+# PostgreSQL's lock file and shared memory would reveal the other copy, and its processes leave their group.
+CONTAINER = ["unshare", "--pid", "--ipc", "--mount-proc", "--kill-child"]
 FENCED = 122
+FOUND = "last stored: "
 
 
 class Application:
-    def __init__(self, machines: Machines, name: str, app: int, seed: int) -> None:
+    def __init__(self, machines: Machines, name: str, app: int, seed: int, lease: str) -> None:
         self.machines, self.name, self.app = machines, name, app
         self.random = random.Random(f"{seed} {name}")
         self.acknowledged: dict[int, str] = {}
+        self.options = ["--lease", lease]
+        if name == "postgres":
+            machines.root.chmod(0o755)
+            self.machines = machines.running(*CONTAINER, *machines.launcher)
+            self.options += ["--commit-on", "fsync"]
         self.copy = self.start()
 
     def start(self, *options: str, **where: object) -> Copy:
-        program = [sys.executable, "-S", programs.__file__, self.name]
-        return self.machines.start(self.name, program, "--lease", "2s", *options, app=self.app, **where)
+        python = [sys.executable, "-S"] if self.name in SMALL else [DEBIAN_PYTHON]
+        program = [*python, programs.__file__, self.name]
+        return self.machines.start(self.name, program, *self.options, *options, app=self.app, **where)
 
     def writes(self) -> None:
         self.copy.says("ack ", len(self.copy.lines))
@@ -41,10 +57,11 @@ class Application:
         time.sleep(self.random.uniform(0, 0.15))
         match kind:
             case "kill program":
+                guard = clusters.children(old.process.pid)[0] if self.name == "postgres" else old.process.pid
                 # Guard inherits the orphans.
                 while old.process.poll() is None:
                     with contextlib.suppress(OSError):
-                        for pid in clusters.children(old.process.pid):
+                        for pid in clusters.children(guard):
                             os.kill(pid, signal.SIGKILL)
                     time.sleep(0.01)
                 old.ends(128 + signal.SIGKILL)
@@ -56,7 +73,7 @@ class Application:
                 old.kill()
             case "clone":
                 self.copy = self.start("--no-wait")
-                self.copy.says("found ")
+                self.copy.says(FOUND)
                 old.ends(FENCED)
         self.check(old)
         self.copy.says("ack ")
@@ -65,33 +82,44 @@ class Application:
         for number, token in re.findall(r"ack (\d+) (\w{8})", "\n".join(old.lines)):
             assert int(number) not in self.acknowledged, f"{self.name} acknowledged {number} twice"
             self.acknowledged[int(number)] = token
-        _, found, token = self.copy.says("found ").split()
+        found, token = self.copy.says(FOUND).partition(FOUND)[2].split()
         last = max(self.acknowledged)
         assert int(found) in (last, last + 1), f"{self.name} acknowledged {last}, and then found {found}"
         assert self.acknowledged.get(int(found), token) == token, f"{self.name} found a fork"
 
 
-def fail_over(cluster: clusters.Cluster, applications: list[Application]) -> None:
-    port = cluster.leader()
-    node = cluster.ports.index(port) + 1
-    cluster.experiment(f"kill {node}")
+def restart(cluster: Cluster, kind: str, chance: random.Random, applications: list[Application]) -> None:
+    leader = cluster.ports.index(cluster.leader()) + 1
+    follower = chance.choice([it for it in outages.NODES if it != leader])
+    nodes = {"failover": [leader], "node restart": [follower], "full restart": outages.NODES}[kind]
+    outages.order(cluster, "kill", nodes)
+    if kind == "full restart":
+        outages.order(cluster, "start", nodes)
     cluster.leader()
     for application in applications:
         application.writes()
-    cluster.experiment(f"start {node}")
-    clusters.wait_for("the node", lambda: clusters.request(port, "/counter?consistency=linearizable"))
+    if kind != "full restart":
+        outages.order(cluster, "start", nodes)
+    outages.await_voters(cluster)
 
 
-def run(cluster: clusters.Cluster, machines: Machines, seed: int, count: int) -> None:
-    # Every kind occurs, and the last fault reloads the data.
-    kinds = random.Random(seed).choices(list(KINDS), list(KINDS.values()), k=count - len(KINDS)) + list(KINDS)
-    applications = [Application(machines, name, app, seed) for app, name in enumerate(programs.PROGRAMS, 2)]
+def shuffled(seed: int, decks: int) -> list[str]:
+    """Ends with a move, which checks the writes around the last restart."""
+    kinds = DECK * decks
+    return [*random.Random(seed).sample(kinds, len(kinds)), "move"]
+
+
+def run(cluster: Cluster, machines: Machines, seed: int, names: list[str], kinds: list[str], lease: str) -> None:
+    applications = [Application(machines, name, app, seed, lease) for app, name in enumerate(names, 2)]
+    chance, counts = random.Random(seed), collections.Counter()
     with ThreadPoolExecutor(len(applications)) as pool:
         list(pool.map(Application.writes, applications))
         for kind in kinds:
-            if kind == "failover":
-                fail_over(cluster, applications)
+            if kind in ("failover", "node restart", "full restart"):
+                restart(cluster, kind, chance, applications)
+                counts[kind] += 1
             else:
                 list(pool.map(Application.suffer, applications, [kind] * len(applications)))
-    clusters.say(f"Faults for each program: {dict(collections.Counter(kinds))}")
+                counts[kind] += len(applications)
+    clusters.say(f"{counts.total()} faults in all: {dict(counts)}")
     clusters.say(f"Acknowledged writes: { {it.name: len(it.acknowledged) for it in applications} }")

@@ -6,7 +6,6 @@ import errno
 import mmap
 import os
 import re
-import shutil
 import signal
 import sqlite3
 import subprocess
@@ -14,11 +13,13 @@ import sys
 from collections.abc import Callable, Iterator
 
 import clusters
+import outages
 from app_gateway import Gateway
 from clusters import Cluster
 from guarded import Machines
+from outages import synod
 
-QUOTA_MIB = 4
+QUOTA_MIB = 8
 # The first development account.
 OWNER = "0xf39Fd6e51aad88F6F4ce6aB8827279cffFb92266"
 OWNER_KEY = "ac0974bec39a17e36ba4a6b4d238ff944bacb478cbed5efcae784d7bf4f2ff80"
@@ -33,9 +34,8 @@ def fails(code: int, operation: Callable[[], object]) -> None:
         raise AssertionError(f"It did not fail with {errno.errorcode[code]}.")
 
 
-def synod(*words: object, **variables: str) -> str:
-    command = [clusters.synod_binary(), *map(str, words)]
-    return subprocess.check_output(command, text=True, env=os.environ | variables, stderr=subprocess.DEVNULL).strip()
+def sign(line: str) -> str:
+    return synod("guard", "approve", line, SYNOD_KEY=OWNER_KEY)
 
 
 def encoded(text: str) -> str:
@@ -65,8 +65,8 @@ def the_guide_runs_and_no_disk_or_backup_has_plain_text(cluster: Cluster, machin
         assert not any(text in file for file in files), text
 
 
-def unsupported_operations_and_wrong_directories_are_refused(_: Cluster, machines: Machines) -> None:
-    copy = machines.mount("refusals")
+def unsupported_operations_and_options_are_refused(_: Cluster, machines: Machines) -> None:
+    copy = machines.mount("unsupported")
     (path := copy.folder / "not-sqlite-shm").write_bytes(b"data")
     with path.open("r+b") as file:
         fails(errno.ENODEV, lambda: mmap.mmap(file.fileno(), 0))
@@ -75,13 +75,20 @@ def unsupported_operations_and_wrong_directories_are_refused(_: Cluster, machine
     fails(errno.EOPNOTSUPP, lambda: os.setxattr(path, "user.name", b"value"))
     fails(errno.EOPNOTSUPP, lambda: os.mkfifo(copy.folder / "pipe"))
     copy.says("cannot be replicated")
+    for option in (["--migrate"], ["--bucket", machines.empty("bucket")]):
+        machines.start("unsupported", ["true"], "--no-wait", *option).ends(125).says("feature level 4")
+    path.write_text("none of them has fenced this copy")
+
+
+def wrong_directories_are_refused(_: Cluster, machines: Machines) -> None:
+    copy = machines.mount("refusals")
     machines.start("refusals", ["true"], folder=copy.folder).ends(125).says("already mounted")
     ((used := machines.empty("used")) / "file").touch()
     machines.start("refusals", ["true"], folder=used).ends(120).says("--import")
     without_device = ["unshare", "-rm", "sh", "-c", 'mount -t tmpfs none /dev && exec "$@"', "sh"]
     command = [*without_device, *machines.command("refusals", machines.empty("bare")), "--no-wait", "--", "true"]
     machines.spawn(command, used).ends(125).says("devices: [/dev/fuse]")
-    path.write_text("none of them has fenced this copy")
+    (copy.folder / "file").write_text("none of them has fenced this copy")
 
 
 def every_sqlite_mode_commits_before_it_returns(_: Cluster, machines: Machines) -> None:
@@ -112,8 +119,8 @@ def a_sqlite_transaction_costs_few_records(cluster: Cluster, machines: Machines)
 
 
 def a_full_quota_loses_nothing_and_can_be_freed(_: Cluster, machines: Machines) -> None:
-    copy, data, rows = machines.mount("full", app=8), os.urandom(QUOTA_MIB << 19), 0
-    (copy.folder / "half").write_bytes(data)
+    copy, data, rows = machines.mount("full", app=8), os.urandom(QUOTA_MIB << 18), 0
+    (copy.folder / "large").write_bytes(data)
     with contextlib.closing(sqlite3.connect(copy.folder / "db", isolation_level=None)) as db:
         db.execute("CREATE TABLE t(v)")
         with contextlib.suppress(sqlite3.OperationalError):
@@ -126,8 +133,8 @@ def a_full_quota_loses_nothing_and_can_be_freed(_: Cluster, machines: Machines) 
     with contextlib.closing(sqlite3.connect(copy.folder / "db")) as db:
         assert db.execute("SELECT (SELECT count(*) FROM t), * FROM pragma_integrity_check").fetchall() == [(rows, "ok")]
         db.executescript("PRAGMA secure_delete=OFF; DELETE FROM t WHERE rowid = 1")
-    assert (copy.folder / "half").read_bytes() == data
-    (copy.folder / "half").unlink()
+    assert (copy.folder / "large").read_bytes() == data
+    (copy.folder / "large").unlink()
     (copy.folder / "new").write_bytes(data[::2])
     assert (machines.export("full", app=8) / "new").read_bytes() == data[::2]
 
@@ -142,6 +149,18 @@ def damaged_records_are_refused_and_repaired(cluster: Cluster, machines: Machine
     copy.stop()
     copy.says("written again")
     assert (machines.export("damage", app=7) / "file").read_text() == "kept"
+
+
+def key_requests_cannot_reach_the_files(cluster: Cluster, machines: Machines) -> None:
+    copy = machines.mount("cleared", app=7)
+    (copy.folder / "file").write_bytes(data := os.urandom(100_000))
+    gateway = Gateway(machines.data / "agents/app7.sock", cluster.leader())
+    every_key = {"key": encoded("\0"), "range_end": encoded("\0")}
+    assert all(len(it.get("value", "")) < 1000 for it in gateway.call("kv/range", **every_key)["kvs"])
+    # The copy could repair its records.
+    copy.kill()
+    gateway.call("kv/deleterange", **every_key)
+    assert (machines.mount("cleared", app=7).folder / "file").read_bytes() == data
 
 
 def no_process_writes_beside_the_mount(_: Cluster, machines: Machines) -> None:
@@ -188,37 +207,29 @@ def a_rotation_needs_the_old_keys_once(_: Cluster, machines: Machines) -> None:
         assert (after.export("keys", "--min-key-epoch", "0.1") / "file").read_text() == "kept"
 
 
-def writes_outlast_an_outage_and_a_recovery_needs_an_approval(cluster: Cluster, machines: Machines) -> None:
-    def nodes(command: str) -> None:
-        for node in (1, 2, 3):
-            cluster.experiment(f"{command} {node}")
-
-    def recovered() -> bool:
-        for node in (2, 3, 1):
-            with contextlib.suppress(subprocess.CalledProcessError):
-                synod("recover", "--yes", "--data-dir", machines.data / f"node{node}")
-        return clusters.request(cluster.ports[0], "/status").get("recoveries") == 1
-
+def writes_outlast_an_outage(cluster: Cluster, machines: Machines) -> None:
     copy = machines.mount("outage", "--timeout", "3s", app=9)
-    nodes("kill")
+    outages.order(cluster, "kill")
     writer = machines.spawn(["sh", "-c", f"echo kept >{copy.folder}/file"], copy.folder)
     copy.says("Retrying")
     assert writer.process.poll() is None
-    nodes("start")
+    outages.order(cluster, "start")
     writer.ends(0)
-    clusters.wait_for("node 1", lambda: clusters.request(cluster.ports[0], "/counter?consistency=linearizable"))
+    outages.await_voters(cluster)
+    assert (machines.export("outage", app=9) / "file").read_text() == "kept\n"
 
-    nodes("kill")
-    for node in (2, 3):
-        shutil.rmtree(machines.data / f"node{node}/log")
-    nodes("start")
-    clusters.wait_for("the recovery", recovered)
+
+def a_recovery_ends_the_copy_and_needs_an_approval(cluster: Cluster, machines: Machines) -> None:
+    copy = machines.mount("recovery", app=9)
+    (copy.folder / "file").write_text("kept\n")
+    outages.await_voters(cluster)
+    outages.lose_disks(cluster, [2, 3])
+    outages.recover(cluster)
     machines.spawn(["sh", "-c", f"echo late >{copy.folder}/file"], copy.folder)
     copy.ends(121)
-    line = machines.start("outage", ["true"], "--owner", OWNER, app=9).ends(121).says("Synod guard approval")
-    approval = synod("guard", "approve", line, SYNOD_KEY=OWNER_KEY)
-    machines.start("outage", ["true"], "--owner", OWNER, "--approval", approval, app=9).ends(0)
-    machines.start("outage", ["cat", "file"], app=9).ends(0).says("kept")
+    line = machines.start("recovery", ["true"], "--owner", OWNER, app=9).ends(121).says("Synod guard approval")
+    machines.start("recovery", ["true"], "--owner", OWNER, "--approval", sign(line), app=9).ends(0)
+    machines.start("recovery", ["cat", "file"], app=9).ends(0).says("kept")
 
 
 COUNT_INTERRUPTS = """
@@ -258,17 +269,22 @@ def ctrl_c_reaches_the_program_once_and_keeps_the_mount(_: Cluster, machines: Ma
 
 QUICK = [
     the_guide_runs_and_no_disk_or_backup_has_plain_text,
-    unsupported_operations_and_wrong_directories_are_refused,
+    wrong_directories_are_refused,
     ctrl_c_reaches_the_program_once_and_keeps_the_mount,
 ]
-# The last one leaves the cluster recovered.
-SLOW = [
+BOTH_FORMATS = [
     every_sqlite_mode_commits_before_it_returns,
-    a_sqlite_transaction_costs_few_records,
-    a_full_quota_loses_nothing_and_can_be_freed,
-    damaged_records_are_refused_and_repaired,
     no_process_writes_beside_the_mount,
     commits_on_fsync_keep_what_was_synced,
     a_rotation_needs_the_old_keys_once,
-    writes_outlast_an_outage_and_a_recovery_needs_an_approval,
+    writes_outlast_an_outage,
+]
+FORMAT_2 = [key_requests_cannot_reach_the_files]
+# The last one leaves the cluster recovered.
+FORMAT_1 = [
+    a_full_quota_loses_nothing_and_can_be_freed,
+    unsupported_operations_and_options_are_refused,
+    a_sqlite_transaction_costs_few_records,
+    damaged_records_are_refused_and_repaired,
+    a_recovery_ends_the_copy_and_needs_an_approval,
 ]
