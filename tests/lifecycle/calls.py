@@ -23,12 +23,12 @@ def until(what: str, attempt: Callable[[], T | None]) -> T:
     return tools.until(what, attempt, TIMEOUT_S)
 
 
-def command(*words: str | Path, code: int = 0, stdin: str = "") -> str:
+def command(*words: str | Path, code: int = 0, stdin: str = "", with_errors: bool = False) -> str:
     done = subprocess.run(words, input=stdin, capture_output=True, text=True, check=False)
     if done.returncode != code:
         name = " ".join(map(str, words[:3]))
         raise OSError(f"{name}: exit code {done.returncode}: {done.stdout[-1000:]}{done.stderr[-1000:]}")
-    return done.stdout
+    return done.stdout + done.stderr if with_errors else done.stdout
 
 
 def request(url: str, body: object = None, tls: ssl.SSLContext | None = None, method: str = "", **headers: str) -> Any:

@@ -16,6 +16,7 @@ from tools import SYNOD, Json, run
 
 FILES = Path("deploy")
 # The first development account.
+OWNER = "0xf39Fd6e51aad88F6F4ce6aB8827279cffFb92266"
 OWNER_KEY = "ac0974bec39a17e36ba4a6b4d238ff944bacb478cbed5efcae784d7bf4f2ff80"
 PORT = 8180
 HOSTS = range(1, 10)

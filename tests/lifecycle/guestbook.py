@@ -4,35 +4,69 @@ import itertools
 import sqlite3
 import sys
 import tempfile
+import time
 from contextlib import closing
+from datetime import datetime
 from pathlib import Path
 from typing import Any
 
-from calls import command, request
+from calls import command, request, until
+from deployment import OWNER
 from image import Image
 from service import Service
-from tools import ROOT
+from tools import ROOT, SYNOD
 from workload import Workload, check_contains
 
 PORTS = (8000, 8001)
 # A standby has taken over, or the cluster was unavailable at the start. Both are normal under a supervisor.
 RESTART_AFTER = (122, 123)
+NEEDS_APPROVAL = 121
+APPROVAL = Path("approval")
+SNAPSHOTS = ["--snapshot-interval=10s", "--keep-garbage=30s"]
 
 
 class Guestbook(Workload):
-    def __init__(self, image: Image) -> None:
+    def __init__(self, image: Image, has_bucket: bool) -> None:
         self._image, self._numbers = image, itertools.count()
         self._acknowledged: dict[Any, Any] = {}
-        self._active = 0
+        self._times: dict[Any, float] = {}
+        self._active, self._has_bucket = 0, has_bucket
+        # Guard's own options, which change only with the image.
+        self._options: list[str] = []
+        self._migrate: list[str] = []
+        if image.binary == SYNOD:
+            self._use_format_2()
         super().__init__(*(self._copy(port) for port in PORTS))
 
+    def _use_format_2(self) -> None:
+        """With the options of a generated file."""
+        APPROVAL.touch()
+        self._options = [f"--max-cold-starts={self._image.cold_starts}", "--resume-after-cold-start"]
+        self._options += [f"--owner={OWNER}", f"--approval-file={APPROVAL}"]
+        if self._has_bucket:
+            (bucket := Path("bucket").absolute()).mkdir()
+            self._options += [f"--bucket={bucket}", *SNAPSHOTS]
+
     def _guard(self, folder: Path | str, *words: str) -> list[str]:
-        return self._image.synod("guard", "--replicate", "--counter=guestbook", f"--dir={folder}", *words)
+        own = ["--replicate", "--counter=guestbook", f"--dir={folder}", *self._options]
+        return self._image.synod("guard", *own, *words)
 
     def _copy(self, port: int) -> Service:
         (folder := Path(f"mount-{port}").absolute()).mkdir()
         program = [sys.executable, f"{ROOT}/examples/guestbook/guestbook.py", f"{folder}/db", f"--port={port}"]
-        return Service(f"guard-{port}", lambda: self._guard(folder, "--", *program), RESTART_AFTER)
+        return Service(f"guard-{port}", lambda: self._guard(folder, *self._migrate, "--", *program), RESTART_AFTER)
+
+    def migrate(self) -> None:
+        """With the next start."""
+        self._use_format_2()
+        self._migrate = ["--migrate"]
+
+    def approve_start(self) -> None:
+        """After a cold start that no running copy has survived."""
+        with tempfile.TemporaryDirectory(dir=".") as folder:
+            refusal = command(*self._guard(folder, "--no-wait", "--", "true"), code=NEEDS_APPROVAL, with_errors=True)
+        (line,) = (it.strip() for it in refusal.splitlines() if "Synod guard approval" in it)
+        APPROVAL.write_text(command(self._image.binary, "guard", "approve", line))
 
     def crash_active_copy(self) -> None:
         """Returns when the standby has taken over."""
@@ -51,13 +85,38 @@ class Guestbook(Workload):
         # An earlier request that timed out may have been stored after this one.
         if newest["text"] == text:
             assert newest["id"] not in self._acknowledged, f"row {newest['id']} was written twice"
+            self._times[newest["id"]] = time.time()
             self._acknowledged[newest["id"]] = text
 
     def verify(self) -> None:
         """The export also shows that guard can still start with the image's files."""
-        acknowledged = self._acknowledged.copy()
+        self._check_export(self._acknowledged.copy())
+
+    def verify_snapshots(self) -> None:
+        """They must still be taken, and the first must have outlasted every collection and rotation."""
+        if not self._has_bucket:
+            return
+        began = time.time()
+
+        def snapshots() -> list[tuple[str, float]]:
+            with tempfile.TemporaryDirectory(dir=".") as folder:
+                rows = [it.split() for it in command(*self._guard(folder, "--snapshots")).splitlines()[1:]]
+            found = [(it[0], datetime.fromisoformat(f"{it[1]}T{it[2]}Z").timestamp()) for it in rows]
+            if found and found[-1][1] > began:
+                return found
+            time.sleep(3)
+            return []
+
+        first, *_, newest = 2 * until("a new snapshot", snapshots)
+        assert first[0] == "1", f"the oldest snapshot is {first}"
+        for number, taken in (first, newest):
+            earlier = {row: text for row, text in self._acknowledged.copy().items() if self._times[row] < taken}
+            self._check_export(earlier, f"--snapshot={number}")
+
+    def _check_export(self, acknowledged: dict[Any, Any], *options: str) -> None:
         with tempfile.TemporaryDirectory(dir=".") as folder:
-            command(*self._guard(folder, "--export"))
+            command(*self._guard(folder, "--export", *options))
             with closing(sqlite3.connect(f"{folder}/db")) as db:
                 assert db.execute("PRAGMA integrity_check").fetchall() == [("ok",)]
-                check_contains(dict(db.execute("SELECT id, text FROM entries")), acknowledged)
+                # The first snapshot can precede the table.
+                check_contains(dict(db.execute("SELECT id, text FROM entries")) if acknowledged else {}, acknowledged)

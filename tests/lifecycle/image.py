@@ -20,7 +20,9 @@ class Image:
     def build(self) -> None:
         FOLDER.mkdir(exist_ok=True)
         (FOLDER / "synod").unlink(missing_ok=True)
-        (FOLDER / "synod").symlink_to(self._deployment.binary)
+        self.binary = self._deployment.binary
+        (FOLDER / "synod").symlink_to(self.binary)
+        self.cold_starts = max(it["cold_starts"] for it in self._deployment.statuses().values())
         flags = (FILES / "guard.flags").read_text().split()
         for place, word in enumerate(flags):
             if word.startswith(f"{FILES}/") and Path(word).is_file():

@@ -85,7 +85,7 @@ def rotate_keys(world: World, _: Random) -> None:
     world.deployment.file["kms-epoch"] += 1
     world.deployment.apply("--restart-all")
     world.deployment.announced("Reboot")
-    world.reboot_guests()
+    world.reboot_guests(meanwhile=world.guestbook.approve_start)
 
 
 def new_token(world: World, rng: Random) -> None:

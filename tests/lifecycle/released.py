@@ -1,5 +1,6 @@
 """The steps of docs/upgrade.md, from a cluster and applications of release 0.3.0 to this build."""
 
+from pathlib import Path
 from random import Random
 
 import operations
@@ -48,9 +49,15 @@ def rebuild_applications(world: World) -> None:
         service.start()
 
 
+def migrate_directory(world: World) -> None:
+    """No guard of release 0.3.0 runs any more."""
+    world.reboot_guests(meanwhile=world.guestbook.migrate)
+    until("format 2", lambda: any("has format 2" in it.read_text() for it in Path().glob("guard-*.log")))
+
+
 def schedule_backups(world: World) -> None:
     world.deployment.file["backup"] = SCHEDULE
     world.deployment.apply()
 
 
-STEPS = [upgrade_nodes, raise_level, update_simulator, rebuild_applications, schedule_backups]
+STEPS = [upgrade_nodes, raise_level, update_simulator, rebuild_applications, migrate_directory, schedule_backups]

@@ -26,7 +26,7 @@ def play(seed: int, order: list[str], released_binary: Path | None) -> None:
         print(f"ok      seed {seed}, {step} ({times})", flush=True)
         began = time.monotonic()
 
-    world = World(Deployment(released_binary or SYNOD))
+    world = World(Deployment(released_binary or SYNOD), has_bucket=seed % 2 == 1)
     check("start")
     for step in released.STEPS if released_binary else []:
         step(world)
@@ -35,6 +35,7 @@ def play(seed: int, order: list[str], released_binary: Path | None) -> None:
         # The choices within an operation do not depend on how the order was chosen.
         operations.ALL[name].run(world, random.Random(f"{seed} {number}"))
         check(f"{number}/{len(order)} {name}")
+    world.guestbook.verify_snapshots()
     print(f"passed  seed {seed}:", world.totals(), flush=True)
     world.stop()
     # The simulator is an orphan, whose CPU time counts only once it is reaped.

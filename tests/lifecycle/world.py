@@ -1,5 +1,6 @@
 """The deployment with its applications, and what must hold after each operation."""
 
+from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
 
 from deployment import Deployment
@@ -13,18 +14,21 @@ from trades import Trades
 
 
 class World:
-    def __init__(self, deployment: Deployment) -> None:
+    def __init__(self, deployment: Deployment, has_bucket: bool) -> None:
         self.deployment = deployment
         self.image = image = Image(deployment)
-        self.shop, self.guestbook, self.sidecar = Shop(image), Guestbook(image), Sidecar(image)
+        self.shop, self.guestbook, self.sidecar = Shop(image), Guestbook(image, has_bucket), Sidecar(image)
         self.increments, self.trades = Increments(image), Trades(image, deployment)
         self.workloads = [self.shop, self.guestbook, self.sidecar, self.increments, self.trades]
         self.receipts = Receipts(deployment)
 
-    def reboot_guests(self) -> None:
+    def reboot_guests(self, meanwhile: Callable[[], None] = lambda: None) -> None:
         """Of the attested applications, which then get new keys."""
-        for service in (*self.guestbook.services, *self.sidecar.services):
+        services = (*self.guestbook.services, *self.sidecar.services)
+        for service in services:
             service.kill()
+        meanwhile()
+        for service in services:
             service.start()
 
     def check(self, step: str) -> None:
