@@ -1,5 +1,5 @@
 #!/usr/bin/env python3
-"""Measures the replicated directory: SQLite beside the local disk, a standby's start, and growth under overwrites."""
+"""Measures the replicated directory: commits and reads beside the local disk, a standby's start, and growth."""
 
 import argparse
 import asyncio
@@ -7,8 +7,11 @@ import contextlib
 import os
 import random
 import sqlite3
+import statistics
 import threading
 import time
+from collections.abc import Iterable
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 import clusters
@@ -22,6 +25,7 @@ SECONDS = 8
 # The rate limit allows a burst at first.
 WARM_UP_SECONDS = 3
 ONE_WAY_MS = 10
+WRITERS = 16
 MB = 1_000_000
 WRITE_BYTES = 65_536
 
@@ -35,6 +39,43 @@ def commits_per_s(folder: Path, mode: str, synchronous: str, scale: float) -> fl
                 db.execute("INSERT INTO t VALUES (randomblob(100))")
                 count += 1
         return count / elapsed
+
+
+def append(path: Path, until: float) -> int:
+    with path.open("ab", buffering=0) as file:
+        count = 0
+        while time.monotonic() < until:
+            file.write(bytes(100))
+            os.fsync(file.fileno())
+            count += 1
+        return count
+
+
+def appends_per_s(folder: Path, writers: int, scale: float) -> float:
+    paths = [folder / f"log{number}" for number in range(writers)]
+    with ThreadPoolExecutor(writers) as pool:
+        list(pool.map(Path.touch, paths))
+        started = time.monotonic()
+        count = sum(pool.map(append, paths, [started + SECONDS * scale] * writers))
+    return count / (time.monotonic() - started)
+
+
+def read_ms(folder: Path, scale: float) -> list[float]:
+    """The median and the 99th percentile for opening and reading one file, while another is appended to."""
+    (path := folder / "other").write_bytes(os.urandom(4096))
+    times_ms: list[float] = []
+    with ThreadPoolExecutor(1) as pool:
+        writer = pool.submit(append, folder / "busy", time.monotonic() + SECONDS * scale)
+        while not writer.done() or len(times_ms) < 2:
+            # A pause of random length keeps the reads out of step with the commits.
+            time.sleep(random.uniform(0, 0.005))
+            started = time.monotonic()
+            with path.open("rb", buffering=0) as file:
+                os.posix_fadvise(file.fileno(), 0, 0, os.POSIX_FADV_DONTNEED)
+                file.read()
+            times_ms.append(1000 * (time.monotonic() - started))
+        writer.result()
+    return [statistics.median(times_ms), statistics.quantiles(times_ms, n=100, method="inclusive")[-1]]
 
 
 def delayed_port(port: int) -> int:
@@ -57,19 +98,31 @@ def delayed_port(port: int) -> int:
 
 
 def speed(cluster: Cluster, machines: Machines, scale: float) -> None:
-    def row(place: str, folder: Path) -> None:
-        say(f"| {place} | {' | '.join(f'{commits_per_s(folder, *mode, scale):,.1f}' for mode in MODES)} |")
+    sqlite = [f"| SQLite {sqlite3.sqlite_version}, commits per second | {' | '.join(map(', '.join, MODES))} |"]
+    files = [f"| synced appends per second | 1 writer | {WRITERS} writers | reading another file, ms: median | p99 |"]
+    sqlite.append("|---|---|---|---|")
+    files.append("|---|---|---|---|---|")
 
-    say(f"| SQLite {sqlite3.sqlite_version}, commits per second | {' | '.join(map(', '.join, MODES))} |")
-    say("|---|---|---|---|")
-    row("local disk", machines.empty("local"))
-    near = machines.mount("near")
-    row("replicated, loopback", near.folder)
-    near.stop()
-    urls = ",".join(f"https://127.0.0.1:{delayed_port(port)}" for port in cluster.ports)
-    machines.flags[machines.flags.index("--node") + 1] = urls
+    def measure(place: str, folder: Path) -> None:
+        sqlite.append(f"| {place} | {' | '.join(f'{commits_per_s(folder, *mode, scale):,.1f}' for mode in MODES)} |")
+        figures = [appends_per_s(folder, 1, scale), appends_per_s(folder, WRITERS, scale), *read_ms(folder, scale)]
+        files.append(f"| {place} | {' | '.join(f'{it:,.1f}' for it in figures)} |")
+
+    def replicated(name: str, place: str, ports: Iterable[int]) -> None:
+        guards = {"replicated": machines}
+        if "SYNOD_RELEASED" in os.environ:
+            guards["released guard"] = machines.running(os.path.abspath(os.environ["SYNOD_RELEASED"]))
+        for number, (guard, its_machines) in enumerate(guards.items()):
+            copy = its_machines.through(ports).mount(f"{name}{number}")
+            measure(f"{guard}, {place}", copy.folder)
+            copy.stop()
+
+    clusters.wait_for("the last node to lead", lambda: cluster.leader() == cluster.ports[-1])
+    measure("local disk", machines.empty("local"))
+    replicated("near", "loopback", cluster.ports)
     cluster.experiment(f"delay {ONE_WAY_MS}")
-    row(f"replicated, {2 * ONE_WAY_MS} ms round trip between all machines", machines.mount("far").folder)
+    replicated("far", f"{2 * ONE_WAY_MS} ms round trip between all machines", list(map(delayed_port, cluster.ports)))
+    say("\n".join([*sqlite, "", *files]))
 
 
 def standby(_: Cluster, machines: Machines, scale: float) -> None:
@@ -108,7 +161,7 @@ def growth(cluster: Cluster, machines: Machines, scale: float) -> None:
 
 def main() -> None:
     parts = {"speed": speed, "standby": standby, "growth": growth}
-    parser = argparse.ArgumentParser(description=__doc__)
+    parser = argparse.ArgumentParser(description=__doc__, epilog="SYNOD_RELEASED adds an earlier release's guard.")
     parser.add_argument("--scale", type=float, default=100.0, help="percent of the full durations and sizes")
     parser.add_argument("--only", choices=parts, help="run one part")
     arguments = parser.parse_args()
