@@ -282,7 +282,6 @@ BOTH_FORMATS = [
 FORMAT_2 = [key_requests_cannot_reach_the_files]
 # The last one leaves the cluster recovered.
 FORMAT_1 = [
-    a_full_quota_loses_nothing_and_can_be_freed,
     unsupported_operations_and_options_are_refused,
     a_sqlite_transaction_costs_few_records,
     damaged_records_are_refused_and_repaired,

@@ -18,6 +18,8 @@ import rollbacks
 import supervision
 
 Test = Callable[[clusters.Cluster, guarded.Machines], None]
+# Each directory of format 2 reserves a part of its application's quota, and the tests leave many behind.
+QUOTAS = {"SYNOD_KV_APP_QUOTA": "512", "SYNOD_KV_ALL_APPS_QUOTA": "2048"}
 
 parser = argparse.ArgumentParser(description=__doc__)
 parser.add_argument("--full", action="store_true", help="all tests, on both formats, with more faults and operations")
@@ -47,7 +49,7 @@ def run(group: str, tests: list[Test], binary: str | None = None, **variables: s
     """The tests share a new cluster. Returns their number."""
     tests = [test for test in tests if re.search(arguments.only, f"{group}/{test.__name__}")]
     if tests:
-        os.environ.update(variables)
+        os.environ.update(QUOTAS | variables)
         with clusters.synod("--apps", 9, binary=binary) as cluster:
             for test in tests:
                 started = time.monotonic()
@@ -64,17 +66,19 @@ if not arguments.full:
     count = run("format2", [random_operations, *both])
 else:
     small = {"SYNOD_KV_APP_QUOTA": str(journeys.QUOTA_MIB)}
+    quota = [journeys.a_full_quota_loses_nothing_and_can_be_freed]
+    quota += [supervision.a_program_runs_although_the_quota_has_no_room_for_a_lease]
     both += journeys.BOTH_FORMATS
     count = run("format2", [random_operations, *both, *supervision.SLOW, *journeys.FORMAT_2])
-    count += run("format2", [journeys.a_full_quota_loses_nothing_and_can_be_freed], **small)
+    count += run("format2", quota, **small)
     both += [supervision.a_copy_without_its_lease_is_frozen_until_it_has_it_again]
-    tests = [random_basic_operations, *both, *journeys.FORMAT_1]
+    tests = [random_basic_operations, *both, *quota, *journeys.FORMAT_1]
     count += run("format1", tests, SYNOD_MAX_FEATURE_LEVEL="3", **small)
     count += sum(run("rollbacks", [test]) for test in rollbacks.ALL)
     if released := os.environ.get("SYNOD_RELEASED"):
         count += run("releases", releases.OLD_CLUSTER, released) + run("releases", releases.NEW_CLUSTER)
     else:
         print("SKIPPED releases: SYNOD_RELEASED does not name the binary of release 0.3.0", file=sys.stderr)
-    count += run("databases", [databases_survive_200_faults], SYNOD_KV_APP_QUOTA="512", SYNOD_KV_ALL_APPS_QUOTA="1024")
+    count += run("databases", [databases_survive_200_faults])
 if not count:
     parser.error("no test has that name")

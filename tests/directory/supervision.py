@@ -47,7 +47,8 @@ def becomes(copy: Copy, state: str) -> None:
 
 
 def health_check(copy: Copy) -> int:
-    return subprocess.run([clusters.synod_binary(), "guard", "health", address(copy)], capture_output=True).returncode
+    command = [clusters.synod_binary(), "guard", "health", address(copy)]
+    return subprocess.run(command, capture_output=True, check=False).returncode
 
 
 def freezes(copy: Copy) -> int:
@@ -246,7 +247,6 @@ SLOW = [
     a_copy_without_its_lease_is_frozen_until_it_has_it_again,
     a_silent_follower_does_not_cost_the_lease,
     only_an_outage_cuts_a_shutdown_short,
-    a_program_runs_although_the_quota_has_no_room_for_a_lease,
     format_1_commits_at_a_sync_or_close_and_not_at_a_truncation,
 ]
 if os.geteuid() == 0:
