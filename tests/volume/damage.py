@@ -1,0 +1,104 @@
+"""A bucket that changes or loses packs, or refuses guard."""
+
+import errno
+import os
+import shutil
+
+import clusters
+import guarded
+import seaweedfs
+from guarded_postgres import metric
+from lab import EAGER, MISMATCH, UNAVAILABLE, Lab, contents, lab
+
+
+def flip(data: bytes) -> bytes:
+    middle = len(data) // 2
+    return data[:middle] + bytes([data[middle] ^ 1]) + data[middle + 1 :]
+
+
+def reads_fail(it: Lab, expected: bytes) -> None:
+    """On a machine with an empty cache, either the start or a read must fail."""
+    it.start([], "--export").ends(MISMATCH, 125).says("missing or damaged")
+    copy = it.start(["sh", "-c", "echo mounted; exec cat"], "--keep-snapshots=0", "--keep-daily=0")
+    guarded.until("the start", lambda: "mounted" in copy.lines or copy.process.poll() is not None)
+    if "mounted" not in copy.lines:
+        copy.ends(MISMATCH).says("missing or damaged")
+        return
+    errors = set()
+    with (copy.folder / "file").open("rb", buffering=0) as file:
+        for offset in range(0, len(expected), 4096):
+            try:
+                assert os.pread(file.fileno(), 4096, offset) == expected[offset : offset + 4096], "wrong bytes"
+            except OSError as error:
+                errors.add(error.errno)
+    assert errors == {errno.EIO}, errors
+    copy.stop()
+
+
+def altered_swapped_old_and_missing_packs_give_errors() -> None:
+    with lab() as it:
+        copy = it.mount(*EAGER)
+        old = it.store(copy, "file", contents("old"))
+        yesterday = shutil.copytree(it.bucket, it.machines.root / "yesterday")
+        pack, other = it.store(copy, "file", contents("new")), it.store(copy, "other", contents("other"))
+        # The newest tree is in a pack of its own, so that the damage reaches a mounted directory.
+        it.store(copy, "last", contents("last"))
+        copy.stop()
+        expected, good = it.export(), pack.read_bytes()
+        assert expected["file"] == contents("new")
+
+        for wrong in (flip(good), other.read_bytes(), old.read_bytes(), good[: len(good) // 2], None):
+            pack.unlink() if wrong is None else pack.write_bytes(wrong)
+            reads_fail(it, expected["file"])
+        pack.write_bytes(good)
+        today, it.bucket = it.bucket, yesterday
+        reads_fail(it, expected["file"])
+        it.bucket = today
+        assert it.export() == expected, "the errors have done no harm"
+
+        cached = list(copy.folder.glob(".synod/cache/*"))
+        assert cached
+        for path in cached:
+            path.write_bytes(flip(path.read_bytes()))
+        assert (it.mount(folder=copy.folder).folder / "file").read_bytes() == expected["file"]
+
+
+def the_scrub_repairs_packs_from_the_cache() -> None:
+    with lab() as it:
+        copy = it.mount(*EAGER)
+        missing, cut = (it.store(copy, name, contents(name)) for name in ("missing", "cut"))
+        # The scrub compares the sizes of all packs, but reads only one each minute.
+        altered = min(it.packs())
+        good = {path: path.read_bytes() for path in (missing, cut, altered)}
+        altered.write_bytes(flip(good[altered]))
+        missing.unlink()
+        cut.write_bytes(good[cut][:-1])
+        clusters.wait_for("the scrub", lambda: metric(copy, "repaired_packs_total") == len(good))
+        assert {path: path.read_bytes() for path in good} == good
+        assert metric(copy, "lost_packs") == 0
+
+
+def wrong_credentials_give_a_clear_error() -> None:
+    with seaweedfs.bucket() as bucket, lab() as it:
+
+        def start(*variables: str) -> guarded.Copy:
+            folder = it.machines.empty("credentials")
+            guard = [*it.machines.command("credentials", folder), *bucket.flags, "--timeout", "10s"]
+            return it.machines.spawn(["env", *variables, *guard, "--", "echo", "started"], folder)
+
+        def is_refused() -> None:
+            copy = start("SYNOD_GUARD_BUCKET_SECRET=wrong-secret").ends(UNAVAILABLE)
+            assert "403" in copy.says("and its credentials")
+            assert not any("wrong-secret" in line or line == "started" for line in copy.lines), copy.lines
+
+        start("-u", "SYNOD_GUARD_BUCKET_SECRET").ends(125).says("SYNOD_GUARD_BUCKET_SECRET")
+        is_refused()
+        start().ends(0).says("started")
+        is_refused()
+
+
+TESTS = [
+    altered_swapped_old_and_missing_packs_give_errors,
+    the_scrub_repairs_packs_from_the_cache,
+    wrong_credentials_give_a_clear_error,
+]

@@ -1,0 +1,146 @@
+"""Runs the commands of docs/postgres.md, on the shipped settings."""
+
+import contextlib
+import json
+import os
+import re
+import shutil
+import signal
+import subprocess
+import tempfile
+from collections.abc import Iterator
+from pathlib import Path
+
+import clusters
+from guarded import Copy
+from guarded_postgres import READY
+from lab import NEEDS_APPROVAL, OWNER
+
+# Distributions let every user open /dev/fuse, but a machine without udev does not. Only this namespace sees the change.
+PRIVATE_MOUNTS = """mount -t tmpfs none /dev/shm
+mknod -m 666 /dev/shm/fuse c 10 229
+mount --bind /dev/shm/fuse /dev/fuse
+exec "$@"
+"""
+# It stands in for an engine that has pulled the image.
+DOCKER = """#!/bin/sh
+echo '[{"RepoDigests": ["postgres@sha256:%s"], "Config": {}}]'
+""" % ("17" * 32)
+
+
+class Reader:
+    """Types into terminals. All of them end with the shell that holds their namespaces."""
+
+    def __init__(self, home: Path, user: str) -> None:
+        page = (clusters.ROOT / "docs/postgres.md").read_text().replace("/tmp/", f"{home}/").replace("\\\n", "")
+        # The test does not wait for a minute.
+        page = page.replace("--snapshot-interval 1m", "--snapshot-interval 2s")
+        blocks = re.findall(r"<!-- run by tests/volume/guide.py -->\n```sh\n(.*?)\n```", page, re.DOTALL)
+        self.commands = iter("\n".join(blocks).splitlines())
+        self.home, self.user = home, user
+        # The user may not be able to read the repository.
+        shutil.copytree(clusters.ROOT / "examples/postgres", home / "examples/postgres")
+        (home / "bin").mkdir()
+        shutil.copy(clusters.synod_binary(), home / "bin/synod")
+        (home / "bin/docker").write_text(DOCKER)
+        (home / "bin/docker").chmod(0o755)
+        home.chmod(0o755)
+        subprocess.run(["chown", "-R", user, home], check=True)
+        self.variables = {"HOME": home, "DATA": home / "cluster", "PATH": f"{home}/bin:/usr/bin:/bin"}
+        unshare = ["unshare", "--pid", "--ipc", "--fork", "--kill-child", "--mount-proc", "sh", "-ec", PRIVATE_MOUNTS]
+        self.machine = Copy([*unshare, "sh", "sh", "-c", "echo started; sleep infinity & wait"], home / "bin")
+        self.machine.says("started")
+
+    def start(self, command: str | None = None) -> Copy:
+        """Runs the page's next command, unless it gets another."""
+        enter = ["nsenter", "--all", "--target", clusters.children(self.machine.process.pid)[0], "--wd"]
+        user = ["setpriv", "--reuid", self.user, "--clear-groups", "env", "-i", "--default-signal"]
+        variables = [f"{name}={value}" for name, value in self.variables.items()]
+        return Copy([*enter, *user, *variables, "bash", "-c", command or next(self.commands)], self.home / "bin")
+
+    def run(self, command: str | None = None) -> str:
+        return "\n".join(self.start(f"set -o pipefail; {command or next(self.commands)}").ends(0).lines)
+
+    def assign(self) -> None:
+        command = next(self.commands)
+        name = re.findall(r"(\w+)=", command)[0]
+        self.variables[name] = self.run(f"{command}\necho ${name}").splitlines()[-1]
+
+
+def send(copy: Copy, number: int) -> None:
+    os.kill(clusters.children(copy.process.pid)[0], number)
+
+
+def stop(copy: Copy) -> None:
+    send(copy, signal.SIGINT)
+    copy.ends(0)
+
+
+@contextlib.contextmanager
+def reading(user: str) -> Iterator[Reader]:
+    with tempfile.TemporaryDirectory(prefix="synod-guide-") as home:
+        reader = Reader(Path(home), user)
+        try:
+            yield reader
+        finally:
+            reader.machine.kill()
+
+
+def follow(reader: Reader) -> None:
+    reader.start().says("ready")
+    (first := reader.start()).says(READY)
+    (second := reader.start()).says("standby")
+    reader.assign()
+    reader.run()
+    send(first, signal.SIGKILL)
+    second.says(READY)
+    assert re.search(r"tea +\| +5434", reader.run())
+    (first := reader.start("examples/postgres/guard ~/first 5433")).says("standby")
+    stop(second)
+    first.says(READY)
+    stop(first)
+
+    def last_snapshot(command: str) -> str:
+        return reader.run(command).splitlines()[-1].split()[0]
+
+    start, listing = next(reader.commands), next(reader.commands)
+    earlier = last_snapshot(listing)
+    (first := reader.start(start)).says(READY)
+    clusters.wait_for("a new snapshot", lambda: last_snapshot(listing) != earlier)
+    reader.variables["N"] = last_snapshot(listing)
+    reader.run()
+    reader.run()
+    (exported := reader.start(next(reader.commands).removesuffix("&"))).says(READY)
+    reader.run()
+    assert reader.run("psql $DB -Atc 'SELECT item FROM orders' -c 'DROP TABLE orders'").startswith("tea")
+    stop(exported)
+    stop(first)
+
+    reader.start().ends(NEEDS_APPROVAL)
+    reader.assign()
+    reader.assign()
+    (first := reader.start()).says(READY)
+    assert reader.run("psql $DB -Atc 'SELECT item FROM orders'") == "tea"
+    stop(first)
+
+    reader.variables["OWNER"] = OWNER
+    reader.run("ln -s $DATA deploy")
+    reader.run()
+    reader.run(next(reader.commands).replace(" -- ", f" --synod-image synod@sha256:{'04' * 32} -- "))
+    reader.run("synod compose examples/postgres/app-compose.json")
+    written = json.loads((reader.home / "examples/postgres/app-compose.json").read_text())
+    assert "docker-entrypoint.sh" in written["docker_compose_file"] and "POSTGRES_PASSWORD" in written["allowed_envs"]
+    assert next(reader.commands, None) is None, "the page has a command that this test does not run"
+
+
+def the_guide_runs_as_root() -> None:
+    with reading("root") as reader:
+        follow(reader)
+
+
+def the_guide_runs_as_an_ordinary_user() -> None:
+    with reading("nobody") as reader:
+        follow(reader)
+
+
+TESTS = [the_guide_runs_as_root, the_guide_runs_as_an_ordinary_user]

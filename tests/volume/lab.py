@@ -1,0 +1,74 @@
+"""A cluster and one directory, whose bucket is a folder that a test can change."""
+
+import contextlib
+import os
+import random
+import subprocess
+from collections.abc import Iterator
+from pathlib import Path
+
+import clusters
+import guarded
+from guarded import Copy
+from guarded_postgres import metric
+
+# The first two development accounts.
+OWNER = "0xf39Fd6e51aad88F6F4ce6aB8827279cffFb92266"
+OWNER_KEY = "ac0974bec39a17e36ba4a6b4d238ff944bacb478cbed5efcae784d7bf4f2ff80"
+OTHER_KEY = "59c6995e998f97a5a0044966f0945389dc9e86dae88c7a8412f4603b6b78690d"
+MISMATCH, NEEDS_APPROVAL, FENCED, UNAVAILABLE = 120, 121, 122, 123
+FILE_BYTES = 1 << 20
+# Each change is followed by a checkpoint.
+EAGER = ["--snapshot-interval", "1s"]
+
+
+def synod(*words: object, **variables: str) -> str:
+    command = [clusters.synod_binary(), *map(str, words)]
+    return subprocess.check_output(command, text=True, env=os.environ | variables, stderr=subprocess.DEVNULL).strip()
+
+
+def approval(refused: Copy, key: str = OWNER_KEY) -> list[str]:
+    """The options that answer a refusal."""
+    line = refused.ends(NEEDS_APPROVAL).says("Synod guard approval:").strip()
+    return ["--owner", OWNER, "--approval", synod("guard", "approve", line, SYNOD_KEY=key)]
+
+
+def contents(label: str, size: int = FILE_BYTES) -> bytes:
+    return random.Random(label).randbytes(size)
+
+
+class Lab:
+    def __init__(self, cluster: clusters.Cluster, machines: guarded.Machines) -> None:
+        self.cluster, self.machines, self.bucket = cluster, machines, machines.empty("bucket")
+
+    def start(self, program: list[str], *options: object, folder: Path | None = None) -> Copy:
+        return self.machines.start("files", program, "--bucket", self.bucket, *options, folder=folder)
+
+    def mount(self, *options: object, folder: Path | None = None) -> Copy:
+        copy = self.start(["sh", "-c", "echo mounted; exec cat"], "--health=127.0.0.1:0", *options, folder=folder)
+        copy.says("mounted")
+        return copy
+
+    def export(self, *options: object) -> dict[str, bytes]:
+        return {it.name: it.read_bytes() for it in self.start([], "--export", *options).ends(0).folder.iterdir()}
+
+    def snapshots(self) -> list[int]:
+        return [int(line.split()[0]) for line in self.start([], "--snapshots").ends(0).lines if line[:1].isdigit()]
+
+    def packs(self) -> set[Path]:
+        return {it for it in self.bucket.glob("*/*/*/*-*") if "#" not in it.name}
+
+    def store(self, copy: Copy, name: str, data: bytes) -> Path:
+        """Writes a file, and returns its pack once the log no longer has it. The copy needs EAGER."""
+        before = self.packs()
+        with (copy.folder / name).open("wb", buffering=0) as file:
+            file.write(data)
+            os.fsync(file.fileno())
+        clusters.wait_for("a checkpoint", lambda: metric(copy, "cluster_bytes") < len(data) / 8)
+        return max(self.packs() - before, key=lambda it: it.stat().st_size)
+
+
+@contextlib.contextmanager
+def lab() -> Iterator[Lab]:
+    with clusters.synod("--apps", 1) as cluster, guarded.machines(cluster) as machines:
+        yield Lab(cluster, machines)

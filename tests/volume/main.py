@@ -1,0 +1,33 @@
+"""The tests of a replicated directory with a bucket. `tests/volume/run` runs this file."""
+
+import argparse
+import re
+import time
+
+import clusters
+import damage
+import faults
+import guarded_postgres
+import guide
+import owner
+
+parser = argparse.ArgumentParser(description=__doc__)
+parser.add_argument("--faults", type=int, default=200, help="how many pgbench must survive")
+parser.add_argument("--seed", type=int, default=1)
+parser.add_argument("--only", default="", help="run the tests whose name matches this regular expression")
+arguments = parser.parse_args()
+
+
+def pgbench_survives_faults() -> None:
+    faults.run(arguments.seed, arguments.faults)
+
+
+tests = [*guide.TESTS, *damage.TESTS, *owner.TESTS, pgbench_survives_faults]
+tests = [test for test in tests if re.search(arguments.only, test.__name__)]
+if not tests:
+    parser.error("no test has that name")
+guarded_postgres.enter_own_network()
+for test in tests:
+    started = time.monotonic()
+    test()
+    clusters.say(f"ok {test.__name__} ({time.monotonic() - started:.1f} s)")
