@@ -8,7 +8,9 @@ pub enum Error {
     #[error("this copy of the directory has stopped")]
     Stopped,
     /// Nothing was written, and the call can be repeated.
-    #[error("the application's quota is full. Ask the cluster's owner to raise it")]
+    #[error(
+        "the application's quota is full, with its keys and what its other directories have reserved. Ask the cluster's owner to raise it"
+    )]
     Full,
     #[error("another copy has taken over the directory")]
     Superseded,

@@ -7,6 +7,7 @@ use super::migration;
 use super::options::Task;
 use crate::approval::Purpose;
 use crate::failure::{Exit, Failure, say};
+use std::io::ErrorKind;
 use synod_attest::date::utc;
 use synod_client::EtcdMethod;
 use synod_command::output;
@@ -42,7 +43,14 @@ impl Context {
                 if let Some(number) = snapshot {
                     volume.show_snapshot(number, bucket)?;
                 }
-                synod_mount::served::export(&volume, bucket, &self.dir)?;
+                synod_mount::served::export(&volume, bucket, &self.dir).map_err(|why| match why
+                    .kind()
+                {
+                    ErrorKind::InvalidData => {
+                        Exit::Mismatch.with(format!("{why}. Check --bucket, or export a snapshot."))
+                    }
+                    _ => Exit::Failed.with(format!("{why}. Empty it and try again.")),
+                })?;
                 say(&format!(
                     "exported the files to {}, unencrypted",
                     self.dir.display()

@@ -11,19 +11,22 @@ use std::os::unix::fs::{DirBuilderExt, FileExt, PermissionsExt, lchown, symlink}
 use std::path::Path;
 use synod_volume::{Bucket, Ino, Inode, Kind, ROOT, Time, Tree, Volume, files};
 
-/// Writes the files into an empty directory, and syncs them.
+/// Writes the files into an empty directory, and syncs them. A pack that cannot be read gives `InvalidData`.
 pub fn export(volume: &Volume, bucket: &dyn Bucket, dir: &Path) -> io::Result<()> {
     // The dot makes every call follow a symbolic link.
     write_tree(volume, bucket, &dir.join(".")).map_err(|why| {
         let dir = dir.display();
-        io::Error::other(format!(
-            "the export to {dir} is incomplete: {why}. Empty it and try again"
-        ))
+        io::Error::new(
+            why.kind(),
+            format!("the export to {dir} is incomplete: {why}"),
+        )
     })
 }
 
 fn write_tree(volume: &Volume, bucket: &dyn Bucket, dir: &Path) -> io::Result<()> {
-    let failed = |path: &Path, why| io::Error::other(format!("{}: {why}", path.display()));
+    let failed = |path: &Path, why: io::Error| {
+        io::Error::new(why.kind(), format!("{}: {why}", path.display()))
+    };
     let (tree, root) = (volume.tree(), File::open(dir)?);
     root.set_permissions(Permissions::from_mode(0o700))?;
     // The files must not inherit it.
@@ -81,7 +84,8 @@ fn create(volume: &Volume, bucket: &dyn Bucket, ino: Ino, path: &Path) -> io::Re
             file.set_len(inode.size)?;
             for extent in tree.extents(ino, 0) {
                 let read = volume.read(ino, extent.start, extent.end - extent.start);
-                file.write_all_at(&read.run(bucket).map_err(io::Error::other)?, extent.start)?;
+                let unreadable = |why| io::Error::new(io::ErrorKind::InvalidData, why);
+                file.write_all_at(&read.run(bucket).map_err(unreadable)?, extent.start)?;
             }
             Ok(())
         }
