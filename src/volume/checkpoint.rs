@@ -2,11 +2,12 @@
 
 use crate::collector::{self, Holds, Live};
 use crate::error::Error;
+use crate::id::{PackId, VolumeId};
 use crate::image::{Image, Leaf, Root, Snapshot, encode, in_bucket};
 use crate::item::{Block, Item, Key, Pointer};
 use crate::objects::Objects;
 use crate::pack::{Pack, Packer};
-use crate::ports::{PackId, Ports, VolumeId};
+use crate::ports::Ports;
 use crate::read::Part;
 use crate::settings::Settings;
 use crate::tree::Items;
@@ -34,6 +35,8 @@ pub(crate) struct Job {
     pub seeks_orphans: bool,
     /// Packs that could not be read, and are not worth another attempt at cleaning.
     pub damaged: BTreeSet<PackId>,
+    /// Packs whose leaves must be written again.
+    pub lost: BTreeSet<PackId>,
 }
 
 pub(crate) struct Checkpoint {
@@ -171,7 +174,9 @@ impl Job {
 
     fn store_leaves(&mut self, victims: &BTreeSet<u64>, packer: &mut Packer) -> Result<(), Error> {
         let old = std::mem::take(&mut self.image.leaves);
-        let mut is_dirty = Vec::from_iter(old.iter().map(|it| victims.contains(&it.pointer.pack)));
+        let must_move =
+            |pack: u64| victims.contains(&pack) || self.lost.contains(&self.image.pack(pack).id);
+        let mut is_dirty = Vec::from_iter(old.iter().map(|it| must_move(it.pointer.pack)));
         if old.is_empty() {
             is_dirty.push(true);
         }

@@ -3,10 +3,11 @@
 //! A pack is deleted only after the manifest that gives it up has been committed. A fenced copy cannot commit, so it
 //! deletes only what the copy that fenced it has given up too.
 
+use crate::id::PackId;
 use crate::image::{Manifest, Snapshot};
 use crate::objects::OBJECT_OVERHEAD_BYTES;
 use crate::pack::{Pack, Place, Retired};
-use crate::ports::{Epoch, PackId};
+use crate::ports::Epoch;
 use crate::settings::{Retention, Settings};
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -1,6 +1,6 @@
 //! Why a procedure failed.
 
-use crate::ports::PackId;
+use crate::id::PackId;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Error {

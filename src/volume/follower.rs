@@ -2,14 +2,15 @@
 
 use crate::error::Error;
 use crate::fencing::{Obstacle, Rules};
+use crate::id::VolumeId;
 use crate::image::Image;
 use crate::note::{ApprovalId, Head, Note, State};
 use crate::objects::{Objects, everything};
-use crate::ports::{Answer, ObjectChanges, Ports, Reading, VolumeId, random};
+use crate::ports::{Answer, ObjectChanges, Ports, Reading, random};
 use crate::record::Record;
 use crate::saved::Saved;
 use crate::settings::Settings;
-use crate::volume::Volume;
+use crate::volume::{Contents, Volume};
 use crate::writer::{Writer, attempt, text};
 use std::cell::RefCell;
 
@@ -23,7 +24,7 @@ const CLAIMS_MAX: usize = 1_000;
 pub enum Permission {
     /// Nothing. The reading must have no obstacle.
     Ordinary,
-    Start(ApprovalId),
+    Start,
     /// [`crate::upkeep::restore`] must follow.
     Restore,
 }
@@ -109,7 +110,8 @@ impl Follower {
         let root = Record::root(&chain, &*self.ports.keys)?;
         self.searched = head.next;
         let bucket = &*self.ports.bucket;
-        Image::load(root, &self.objects, bucket).map(|it| it.prefetch_leaves(bucket))
+        let image = Image::load(root, &self.objects, bucket)?.with_leaves(&self.objects, bucket);
+        image.map(|it| it.prefetch_leaves(bucket))
     }
 
     /// Returns whether the objects have changed.
@@ -131,15 +133,28 @@ impl Follower {
 
     /// Loads the files of this reading, or newer ones of the same history. It fences nobody.
     pub fn load(&mut self, reading: &Reading) -> Result<Volume, Error> {
+        self.load_with(reading, Contents::Files)
+    }
+
+    /// Like [`Self::load`]. If the current files are lost, the result serves only to list and to show snapshots.
+    pub fn load_for_snapshots(&mut self, reading: &Reading) -> Result<Volume, Error> {
+        match self.load(reading) {
+            Err(Error::Damaged(_)) => self.load_with(reading, Contents::Snapshots),
+            other => other,
+        }
+    }
+
+    fn load_with(&mut self, reading: &Reading, contents: Contents) -> Result<Volume, Error> {
         let (mut nodes_left, mut restarts_left) = (self.ports.cluster.nodes(), RESTARTS_MAX);
         let mut note = note_of(reading);
         loop {
             self.download()?;
             let (id, objects) = (note.volume, &self.objects);
-            let why = match Volume::open(id, self.settings, note.head, objects, &self.ports) {
-                Err(why @ (Error::Missing(_) | Error::Damaged(_))) => why,
-                done => return done,
-            };
+            let why =
+                match Volume::open(id, self.settings, note.head, objects, contents, &self.ports) {
+                    Err(why @ (Error::Missing(_) | Error::Damaged(_))) => why,
+                    done => return done,
+                };
             let now = self.read()?;
             let newer = note_of(&now);
             let is_later = newer.position() >= note.position() && newer.state == note.state;
@@ -178,7 +193,11 @@ impl Follower {
             return Err(Error::Foreign);
         }
         let is_new = note_of(reading).head.next == 0;
-        let loaded = (!is_new).then(|| self.load(reading)).transpose()?;
+        let load = |follower: &mut Self, reading| match permission {
+            Permission::Restore => follower.load_for_snapshots(reading),
+            Permission::Ordinary | Permission::Start => follower.load(reading),
+        };
+        let loaded = (!is_new).then(|| load(self, reading)).transpose()?;
         let (note, replaced, answer) = self.replace(reading, permission)?;
         let (ports, claimed) = (self.ports.clone(), answer.reading);
         let mut writer =
@@ -188,7 +207,7 @@ impl Follower {
             Some(volume) if volume.head() == note.head => volume,
             Some(outdated) => {
                 drop(outdated);
-                self.load(&claimed)?
+                load(self, &claimed)?
             }
         };
         self.objects = Objects::default();
@@ -267,9 +286,7 @@ impl Follower {
         };
         match permission {
             Permission::Ordinary => {}
-            Permission::Start(approval) => {
-                (note.approvals, note.approval) = (approvals.saturating_add(1), approval);
-            }
+            Permission::Start => note.approvals = approvals.saturating_add(1),
             Permission::Restore => (note.state, note.approvals) = (State::Restoring, approvals),
         }
         note
@@ -284,6 +301,7 @@ impl Follower {
     ) -> Result<(Writer, RefCell<Volume>), Error> {
         let note = Note {
             state: State::Ready,
+            restored: approval,
             ..saved.note
         };
         let volume = Volume::open(
@@ -291,10 +309,11 @@ impl Follower {
             self.settings,
             note.head,
             &saved.objects(),
+            Contents::Files,
             &self.ports,
         )?;
         let mut writer = Writer::new(self.ports.clone(), self.rules, note, reading.clone());
-        writer.approve(approval);
+        writer.approve();
         Ok((writer, RefCell::new(volume)))
     }
 
@@ -325,12 +344,12 @@ impl Follower {
     }
 
     /// Deletes the objects for good, with the owner's approval. Returns whose packs the caller may then delete.
-    pub fn delete(&self, reading: &Reading, approval: ApprovalId) -> Result<VolumeId, Error> {
+    pub fn delete(&self, reading: &Reading) -> Result<VolumeId, Error> {
         let note = Note {
             state: State::Deleted,
             head: Head::default(),
             run: random(&*self.ports.keys),
-            ..self.successor(reading, Permission::Start(approval))
+            ..self.successor(reading, Permission::Start)
         };
         let changes = ObjectChanges {
             deletes: vec![everything()],

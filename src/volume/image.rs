@@ -7,10 +7,11 @@
 
 use crate::cipher;
 use crate::error::Error;
+use crate::id::PackId;
 use crate::item::{Item, Key, Pointer};
 use crate::objects::Objects;
 use crate::pack::{Chunk, Pack, Place};
-use crate::ports::{Bucket, PackId};
+use crate::ports::Bucket;
 use crate::tree::Tree;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
@@ -87,6 +88,7 @@ pub(crate) fn encode(value: &impl Serialize) -> Vec<u8> {
 }
 
 impl Image {
+    /// Without its leaves.
     pub(crate) fn load(root: Root, objects: &Objects, bucket: &dyn Bucket) -> Result<Self, Error> {
         let mut image = Self {
             root,
@@ -94,9 +96,19 @@ impl Image {
         };
         if !image.root.manifest.is_empty() {
             image.manifest = image.read(&image.root.manifest, objects, bucket)?;
-            image.leaves = image.read(&image.manifest.leaves, objects, bucket)?;
         }
         Ok(image)
+    }
+
+    pub(crate) fn with_leaves(
+        mut self,
+        objects: &Objects,
+        bucket: &dyn Bucket,
+    ) -> Result<Self, Error> {
+        if !self.manifest.leaves.is_empty() {
+            self.leaves = self.read(&self.manifest.leaves, objects, bucket)?;
+        }
+        Ok(self)
     }
 
     /// The leaves of a snapshot in place of the current ones.

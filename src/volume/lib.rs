@@ -13,6 +13,7 @@ mod error;
 mod fencing;
 pub mod files;
 mod follower;
+mod id;
 mod image;
 mod item;
 mod lease;
@@ -35,14 +36,15 @@ mod writer;
 pub use error::Error;
 pub use fencing::{Obstacle, Rules};
 pub use follower::{Follower, Permission};
+pub use id::{PackId, VolumeId};
 pub use image::Snapshot;
 pub use item::{BLOCK_BYTES, Change, Ino, Inode, Kind, ROOT, Time, WRITE_BYTES_MAX};
 pub use lease::{LeaseState, Standing};
 pub use log::Op;
 pub use note::{ApprovalId, Head, Note, State};
 pub use ports::{
-    Answer, Bucket, Cluster, Entry, Epoch, History, Keys, NoBucket, ObjectChanges, PackId, Ports,
-    Reading, Room, VolumeId, Write,
+    Answer, Bucket, Cluster, Entry, Epoch, History, Keys, NoBucket, ObjectChanges, Ports, Reading,
+    Room, Write,
 };
 pub use read::Read;
 pub use saved::Saved;

@@ -2,8 +2,9 @@
 //! So no two runs write the same digest, and a condition on the digest names one run's write.
 
 use crate::cipher;
+use crate::id::VolumeId;
 use crate::image::encode;
-use crate::ports::{Entry, VolumeId};
+use crate::ports::Entry;
 use serde::{Deserialize, Serialize};
 
 const PREFIX: &[u8] = b"directory/2 ";
@@ -41,9 +42,10 @@ pub struct Note {
     pub run: Run,
     /// The run and the counter's value that this run took over from.
     pub from: (Run, u64),
-    /// How many approvals of the owner have been used, and the last one.
+    /// How many approvals of the owner have been used.
     pub approvals: u64,
-    pub approval: ApprovalId,
+    /// The approval of the last restore, so that a start which still asks for it does not wait for another.
+    pub restored: ApprovalId,
     /// A copy may be alive that resumes after a cold start if it finds its own last write. The next run must therefore
     /// anchor its takeover before it serves.
     pub needs_anchor: bool,

@@ -1,9 +1,10 @@
 //! The objects that the cluster should have for a volume: its records, and its packs if there is no bucket. A copy
 //! keeps all of them, so that it can repair them, or store them again after a rollback.
 
+use crate::id::PackId;
 use crate::item::Pointer;
 use crate::pack::{Chunk, Pack, Place};
-use crate::ports::{ObjectChanges, PackId};
+use crate::ports::ObjectChanges;
 use bytes::Bytes;
 use immutable_chunkmap::map::Map;
 use std::ops::{Bound, Range};

@@ -3,8 +3,9 @@
 
 use crate::cipher;
 use crate::error::Error;
+use crate::id::{PackId, VolumeId};
 use crate::item::Pointer;
-use crate::ports::{Bucket, Epoch, PackId, Ports, VolumeId, random};
+use crate::ports::{Bucket, Epoch, Ports, random};
 use crate::settings::Settings;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};

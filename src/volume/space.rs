@@ -108,9 +108,14 @@ impl Space {
         }
         match self.need_bytes() + extra {
             need if need <= self.room.reserved_bytes => Ok(()),
-            need if need <= self.limit_bytes() => Err((Refusal::Wait, extra)),
+            need if need - self.snapshot_bytes <= self.limit_bytes() => Err((Refusal::Wait, extra)),
             _ => Err((Refusal::Full, 0)),
         }
+    }
+
+    /// Whether snapshots have to go before the reservation can cover so much more.
+    pub(crate) fn needs_snapshots_space(&self, extra_bytes: u64) -> bool {
+        self.need_bytes() + extra_bytes > self.limit_bytes()
     }
 
     pub(crate) fn has_room_for(&self, log_bytes: u64, growth: Size) -> bool {
@@ -146,17 +151,17 @@ impl Space {
         }
     }
 
-    /// What snapshots may take in the cluster. They give way before an overwrite has to fail.
-    pub(crate) fn snapshot_budget_bytes(&self) -> u64 {
-        let files = weight_bytes(self.size) + FIXED_BYTES;
-        self.room.reserved_bytes.saturating_sub(files)
+    /// What snapshots may take in the cluster. They give way before an operation has to fail.
+    pub(crate) fn snapshot_budget_bytes(&self, extra_bytes: u64) -> u64 {
+        let files = weight_bytes(self.size) + FIXED_BYTES + extra_bytes;
+        self.limit_bytes().saturating_sub(files)
     }
 
     pub(crate) fn usage(&self) -> Usage {
         let (used_bytes, capacity) = match self.settings.has_bucket {
             true => (self.size.data_bytes, DATA_BYTES_MAX),
             false => (
-                (self.need_bytes() - FIXED_BYTES) / 2,
+                weight_bytes(self.size) / 2,
                 self.limit_bytes().saturating_sub(FIXED_BYTES) / 2,
             ),
         };

@@ -2,11 +2,12 @@
 
 use crate::cipher;
 use crate::error::Error;
+use crate::id::PackId;
 use crate::image::in_bucket;
 use crate::item::Change;
 use crate::note::ApprovalId;
 use crate::pack::{Pack, Place};
-use crate::ports::{PackId, Ports};
+use crate::ports::Ports;
 use crate::space::Refusal;
 use crate::volume::{Access, Volume};
 use crate::writer::Writer;
@@ -90,7 +91,7 @@ pub fn restore(
     check_packs(volume, &ports, Some(number))?;
     writer.flush(volume)?;
     let settings = volume.borrow().settings();
-    if settings.has_bucket {
+    if settings.has_bucket && volume.borrow().has_files() {
         // The snapshot that is to be restored may be the next to expire.
         volume.borrow_mut().keep_snapshots(usize::MAX);
         run_checkpoint(volume, &ports, true)?;
@@ -237,6 +238,9 @@ impl Scrub {
                 }
                 None => _ = lost.insert(pack.id),
             }
+        }
+        for id in lost.difference(&self.lost) {
+            volume.with(|it| it.replace_index_in(*id));
         }
         self.lost = lost;
         if reads {

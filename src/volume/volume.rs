@@ -6,13 +6,14 @@ mod commits;
 pub(crate) use commits::Commit;
 
 use crate::error::Error;
+use crate::id::VolumeId;
 use crate::image::{Image, Snapshot};
 use crate::item::{Change, Ino};
 use crate::log::{self, Log, Op};
 use crate::note::Head;
 use crate::objects::{Objects, pack_name};
 use crate::pack::{Pack, Place};
-use crate::ports::{Bucket, Ports, Room, VolumeId};
+use crate::ports::{Bucket, Ports, Room};
 use crate::read::Read;
 use crate::record::Record;
 use crate::settings::Settings;
@@ -40,7 +41,15 @@ impl Access for RefCell<Volume> {
     }
 }
 
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Contents {
+    Files,
+    /// The tree is empty, and must never be stored.
+    Snapshots,
+}
+
 pub struct Volume {
+    contents: Contents,
     id: VolumeId,
     settings: Settings,
     tree: Tree,
@@ -72,6 +81,7 @@ impl Volume {
     /// A volume without a top directory.
     pub(crate) fn new(id: VolumeId, settings: Settings) -> Self {
         Self {
+            contents: Contents::Files,
             id,
             settings,
             tree: Tree::default(),
@@ -98,13 +108,18 @@ impl Volume {
         settings: Settings,
         head: Head,
         found: &Objects,
+        contents: Contents,
         ports: &Ports,
     ) -> Result<Self, Error> {
         let (mut volume, chain) = (Self::new(id, settings), Record::chain(head, found)?);
         let root = Record::root(&chain, &*ports.keys)?;
         volume.image = Image::load(root, found, &*ports.bucket)?;
         volume.keep_packs(found)?;
-        volume.tree = volume.image.tree(found, &*ports.bucket)?;
+        volume.contents = contents;
+        if volume.has_files() {
+            volume.image = volume.image.with_leaves(found, &*ports.bucket)?;
+            volume.tree = volume.image.tree(found, &*ports.bucket)?;
+        }
         let (mut applied, mut records) = (volume.image.root.ops, VecDeque::new());
         for record in chain {
             let body = record.decrypt(&*ports.keys)?;
@@ -168,7 +183,7 @@ impl Volume {
         assert_eq!(self.log.last(), self.log.committed());
         let image = self.image.at_snapshot(number, &self.objects, bucket)?;
         self.tree = image.tree(&self.objects, bucket)?;
-        self.image = image;
+        (self.image, self.contents) = (image, Contents::Files);
         Ok(())
     }
 }
@@ -201,6 +216,9 @@ impl Volume {
             Ok(()) => {}
             Err((Refusal::Full, _)) => return Err(self.refuse()),
             Err((Refusal::Wait, extra_bytes)) => {
+                if space.needs_snapshots_space(extra_bytes) && !self.make_room() {
+                    return Err(self.refuse());
+                }
                 (self.extra_bytes, self.needs_refresh) = (extra_bytes, true);
                 return Err(Refusal::Wait);
             }
@@ -248,6 +266,10 @@ impl Volume {
 impl Volume {
     pub fn id(&self) -> VolumeId {
         self.id
+    }
+
+    pub(crate) fn has_files(&self) -> bool {
+        self.contents == Contents::Files
     }
 
     pub fn head(&self) -> Head {

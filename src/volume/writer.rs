@@ -5,7 +5,7 @@ use crate::cipher;
 use crate::error::Error;
 use crate::fencing::{Obstacle, Rules, Verdict};
 use crate::note::{ApprovalId, Note, State};
-use crate::objects::{REQUEST_BYTES_MAX, REQUEST_OBJECTS_MAX, cost_bytes, only};
+use crate::objects::{REQUEST_BYTES_MAX, REQUEST_OBJECTS_MAX, cost_bytes, everything, only};
 use crate::ports::{Answer, Entry, History, ObjectChanges, Ports, Reading, Room, Write, random};
 use crate::saved::Saved;
 use crate::volume::{Access, Commit};
@@ -123,7 +123,7 @@ impl Writer {
         };
         let restore = self.restore.filter(|_| commit.has_root);
         if let Some(approval) = restore {
-            (note.state, note.approval) = (State::Ready, approval);
+            (note.state, note.restored) = (State::Ready, approval);
             note.approvals = note.approvals.saturating_add(1);
         }
         let room = self.write(&note, &commit.changes)?;
@@ -227,6 +227,17 @@ impl Writer {
         (self.hidden_behind, self.note.state) = (None, State::Ready);
     }
 
+    /// Gives back the space of a volume that will not be published.
+    pub fn abandon(&mut self) -> Result<(), Error> {
+        assert!(self.is_hidden());
+        let changes = ObjectChanges {
+            deletes: vec![everything()],
+            reserve_bytes: Some(0),
+            ..ObjectChanges::default()
+        };
+        self.write(&self.note.clone(), &changes).map(drop)
+    }
+
     pub(crate) fn restore_with_next_root(&mut self, approval: ApprovalId) {
         self.restore = Some(approval);
     }
@@ -247,7 +258,7 @@ impl Writer {
     }
 
     /// The owner has approved that this copy's data replaces what [`Self::obstacle`] shows. The next commit does it.
-    pub fn approve(&mut self, approval: ApprovalId) {
+    pub fn approve(&mut self) {
         let found = self.latest.counter.as_ref();
         let other = found.and_then(Note::of).unwrap_or(Note {
             volume: self.note.volume,
@@ -258,7 +269,6 @@ impl Writer {
             run: random(&*self.ports.keys),
             from: (other.run, found.map_or(0, |it| it.value)),
             approvals: self.note.approvals.max(other.approvals).saturating_add(1),
-            approval,
             needs_anchor: self.rules.resumes,
             ..self.note
         };

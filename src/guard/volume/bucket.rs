@@ -5,6 +5,7 @@ use crate::failure::{Exit, say};
 use crate::replicated::session::Session;
 use bytes::Bytes;
 use futures_util::{StreamExt, TryStreamExt, stream};
+use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use std::io;
 use std::ops::Range;
@@ -16,6 +17,7 @@ use synod_volume::{Bucket, Error, PackId, Saved, VolumeId};
 /// A miss fetches this much, because the neighbours of a block were written with it.
 const WINDOW_BYTES: u64 = 512 << 10;
 const PREFETCHES_MAX: usize = 4;
+const ROOTS_MAX: usize = 8;
 const ROOT_BYTES_MAX: u64 = 4 << 20;
 /// Bounds what a wrong listing can make guard hold.
 const LISTING_LEN_MAX: usize = 1 << 20;
@@ -109,18 +111,24 @@ impl Packs {
         self.retry(async || self.bucket.put(&name, bytes.clone()).await)
     }
 
-    /// Without a volume, that of the newest pack under this counter.
-    pub(super) fn root(&self, volume: Option<VolumeId>) -> Result<Option<Saved>, Error> {
-        let newest = || {
-            let packs = self.packs_in(&self.prefix)?.into_keys();
-            Ok(packs.max_by_key(|it| it.created_s).map(|it| it.volume))
-        };
-        let Some(volume) = volume.map_or_else(newest, |it| Ok(Some(it)))? else {
-            return Ok(None);
-        };
-        let name = format!("{}/root", self.folder(volume));
-        let bytes = self.retry(async || self.bucket.read(&name, 0..ROOT_BYTES_MAX).await)?;
-        Ok(bytes.and_then(|it| Saved::decode(&it)))
+    /// The roots of the volumes that have had this counter's name, those with the newest packs first.
+    pub(super) fn roots(&self) -> Result<Vec<Saved>, Error> {
+        let packs = self.packs_in(&self.prefix)?.into_keys();
+        let newest = BTreeMap::from_iter(packs.map(|it| (it.volume, it.created_s)));
+        let mut volumes = Vec::from_iter(newest);
+        volumes.sort_by_key(|(_, time_s)| Reverse(*time_s));
+        let mut roots = Vec::new();
+        for (volume, _) in volumes.into_iter().take(ROOTS_MAX) {
+            let name = format!("{}/root", self.folder(volume));
+            let bytes = self.retry(async || self.bucket.read(&name, 0..ROOT_BYTES_MAX).await)?;
+            roots.extend(bytes.and_then(|it| Saved::decode(&it)));
+        }
+        Ok(roots)
+    }
+
+    /// From now on a failure is an outage, and not a wrong address.
+    pub(super) fn outlast_failures(&self) {
+        self.has_worked.store(true, Ordering::Relaxed);
     }
 
     /// Returns the number of packs.

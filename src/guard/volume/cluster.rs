@@ -90,6 +90,24 @@ impl Nodes {
         })
     }
 
+    /// A cluster that has been restored to before feature level 4 refuses every write, but still shows its counter.
+    async fn after_refusal(
+        &self,
+        write: &VolumeWrite,
+    ) -> Result<Option<Answer>, synod_client::Error> {
+        let reading = self.check(self.volume.read().await?)?;
+        let found = reading
+            .counter
+            .as_ref()
+            .map(|it| (it.value, Hash(it.digest)));
+        let is_expected = found == write.last || found.is_some_and(|(_, it)| it == write.digest);
+        Ok((!is_expected).then(|| Answer {
+            reading,
+            is_full: false,
+            room: Room::default(),
+        }))
+    }
+
     /// Only a recovery gives a cluster another log.
     fn check(&self, reading: VolumeReading) -> Result<Reading, synod_client::Error> {
         let (now, mut known) = (reading.history, lock(&self.history));
@@ -136,7 +154,11 @@ impl Cluster for Nodes {
             summary: lock(&self.summary).clone(),
         };
         self.retry(async || {
-            let answer = self.volume.write(&write).await?;
+            let answer = match self.volume.write(&write).await {
+                Ok(answer) => answer,
+                Err(why) if why.is_transient() => return Err(why),
+                Err(why) => return self.after_refusal(&write).await?.ok_or(why),
+            };
             Ok(Answer {
                 reading: self.check(answer.reading)?,
                 is_full: answer.is_full,

@@ -144,9 +144,9 @@ impl Committer {
         }
         let message = match context.ask(&reason, &[question]) {
             Err(refusal) => refusal.message,
-            Ok((_, approval)) => match upkeep::check_packs(&*self.served, &context.ports, None) {
+            Ok(_) => match upkeep::check_packs(&*self.served, &context.ports, None) {
                 Ok(()) => {
-                    self.writer.approve(approval);
+                    self.writer.approve();
                     self.reported = Some(reason);
                     return Ok(true);
                 }

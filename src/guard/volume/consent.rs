@@ -24,6 +24,13 @@ fn id(signature: &[u8]) -> ApprovalId {
         .expect("8 of 32 bytes")
 }
 
+impl Question {
+    /// Another description of the same line.
+    pub(super) fn to(self, action: String) -> Self {
+        Self { action, ..self }
+    }
+}
+
 /// A sentence.
 pub(super) fn explain(obstacle: Obstacle, reading: &Reading) -> String {
     let history = reading.history;
@@ -92,11 +99,11 @@ impl Context {
         all
     }
 
-    /// Whether the last approval that the counter records is among the given ones.
+    /// Whether the approval of the last restore is among the given ones.
     pub(super) fn has_used_approval(&self, note: &Note) -> bool {
         let given = self.signer.given.iter();
         let mut given = given.filter_map(|it| synod_command::parse::typed_hex(it).ok());
-        given.any(|it| id(&it) == note.approval)
+        given.any(|it| id(&it) == note.restored)
     }
 
     /// The first of the questions that the owner has answered. The failure has the lines to sign.

@@ -12,7 +12,8 @@ use crate::replicated::session::Session;
 use std::path::PathBuf;
 use std::sync::{Arc, Mutex};
 use synod_chain::Roots;
-use synod_client::Address;
+use synod_client::{Address, EtcdMethod};
+use synod_etcd::pb;
 use synod_volume::{Bucket, Entry, Error, NoBucket, Note, Ports, Reading, Rules, Settings};
 
 /// The cache of a task, which has no disk of its own.
@@ -90,6 +91,19 @@ impl Context {
             ports,
             disk,
         })
+    }
+
+    /// Whether a copy has the lease.
+    pub(super) fn is_held(&self) -> Result<bool, Error> {
+        let request = pb::RangeRequest {
+            key: self.session.key("holder"),
+            ..Default::default()
+        };
+        let found = self
+            .session
+            .block_on(self.session.call(EtcdMethod::Range, &request));
+        let found: pb::RangeResponse = found.map_err(|_| Error::Stopped)?;
+        Ok(!found.kvs.is_empty())
     }
 }
 

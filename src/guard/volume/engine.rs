@@ -3,6 +3,7 @@
 use super::cluster::lock;
 use super::context::Context;
 use super::filling::Setback;
+use super::migration;
 use super::running::Mounted;
 use crate::failure::{Exit, Failure, say};
 use crate::replicated::Replication;
@@ -46,6 +47,16 @@ impl Format2 {
             let reading = follower.read()?;
             let is_rolled_back = follower.obstacle(&reading) == Some(Obstacle::Rollback);
             Ok((reading, is_rolled_back))
+        })
+        .await
+    }
+
+    pub(super) async fn abandon_migration(&self, checked: Reading) -> Result<(), Failure> {
+        self.blocking(move |context, follower| {
+            match migration::abandon(context, follower, &checked) {
+                Err(Setback::Changed) => Ok(()),
+                other => other,
+            }
         })
         .await
     }
@@ -100,10 +111,14 @@ impl Engine for Format2 {
                 session.outlast_refusals();
             }
             let followed = self.blocking(|context, follower| {
-                match follower.follow()?.map(|it| follower.obstacle(&it)) {
-                    Some(None) => context.session.status.set_blocked(None),
-                    Some(Some(Obstacle::Rollback)) => context.remember_rollback(follower)?,
-                    _ => {}
+                if let Some(reading) = follower.follow()? {
+                    match follower.obstacle(&reading) {
+                        None => context.session.status.set_blocked(None),
+                        Some(Obstacle::Rollback) => {
+                            context.remember_rollback(follower, &reading)?
+                        }
+                        Some(_) => {}
+                    }
                 }
                 Ok(())
             });

@@ -68,7 +68,14 @@ pub(super) fn fill(
         failure: None,
     };
     let copied = copy(&mut filling);
-    filling.failure.map_or(Ok(()), Err)?;
-    copied?;
-    Ok(upkeep::publish(writer, volume)?)
+    let filled = match (filling.failure, copied) {
+        (Some(why), _) => Err(why.into()),
+        (None, copied) => copied.map_err(Setback::from),
+    };
+    let published = filled.and_then(|()| Ok(upkeep::publish(writer, volume)?));
+    if published.is_err() && writer.is_hidden() {
+        // The first failure says more.
+        let _ = writer.abandon();
+    }
+    published
 }

@@ -38,6 +38,19 @@ pub(super) fn migrate(context: &Context, follower: &mut Follower) -> Result<Clai
     Ok((writer, volume))
 }
 
+/// Gives back the space that a killed migration has taken, unless a copy is running. Call it only after format 1 has
+/// checked the start, because the write counts as accepting the cluster's history.
+pub(super) fn abandon(
+    context: &Context,
+    follower: &Follower,
+    checked: &Reading,
+) -> Result<(), Setback> {
+    if is_format_1(checked) && !context.ports.cluster.list()?.is_empty() && !context.is_held()? {
+        follower.migrate(checked)?.0.abandon()?;
+    }
+    Ok(())
+}
+
 fn call<R: prost::Message + Default>(
     context: &Context,
     method: EtcdMethod,

@@ -99,6 +99,10 @@ async fn choose(
             }
             return Ok(Some(engine));
         }
+        if wanted.task.is_none() && wanted.needs_format_2.is_none() {
+            replicated::counter::check(session, options).await?;
+            engine.abandon_migration(reading).await?;
+        }
         "Stop all guards of release 0.3.0, and start this one with --migrate"
     } else if engine.context.disk.saved()?.is_some() {
         return Err(Exit::Mismatch.with(

@@ -21,6 +21,8 @@ const TICK: Duration = Duration::from_secs(1);
 const CHECK_INTERVAL: Duration = Duration::from_secs(60);
 /// The scrub reads one pack at each check, and every pack at most once in this time.
 const SCRUB_INTERVAL: Duration = Duration::from_secs(86_400);
+/// A fenced copy may have overwritten the root in the bucket with an older one.
+const ROOT_INTERVAL: Duration = Duration::from_secs(600);
 /// The newest packs hold what a program's recovery reads first.
 const WARM_BYTES_MAX: u64 = 512 << 20;
 
@@ -38,6 +40,9 @@ impl Mounted {
         commit_on: CommitOn,
     ) -> Result<Self, Failure> {
         let (writer, volume) = (claimed.0, claimed.1.into_inner());
+        if let Some(packs) = context.packs.as_ref().filter(|_| volume.bucket_bytes() > 0) {
+            packs.outlast_failures();
+        }
         let served = Served::new(volume, Arc::clone(&context.ports.bucket), commit_on, say);
         let mounted = Self {
             _mount: Mount::new(&context.dir, Arc::clone(&served))?,
@@ -142,13 +147,13 @@ fn tick(context: &Context, served: &Served) -> Result<(), Error> {
 }
 
 fn checkpoint(context: &Context, served: &Served) -> Result<(), Error> {
-    let mut stored = 0;
+    let (mut stored, mut stored_at) = (0, Instant::now());
     while !context.session.has_stopped() {
         served.wait(TICK, |it| {
             it.wants_checkpoint() || it.checkpoint_number() != stored
         });
         let number = served.with(|it| it.checkpoint_number());
-        if number != stored {
+        if number != stored || stored_at.elapsed() > ROOT_INTERVAL {
             // Only this thread begins checkpoints, so the root is that of `number`.
             if let Some(packs) = &context.packs
                 && let Some(root) = Saved::of_checkpoint(served, &*context.ports.keys)?
@@ -156,7 +161,7 @@ fn checkpoint(context: &Context, served: &Served) -> Result<(), Error> {
                 packs.store_root(&root)?;
             }
             upkeep::collect(served, &context.ports)?;
-            stored = number;
+            (stored, stored_at) = (number, Instant::now());
         } else if served.with(|it| it.wants_checkpoint()) {
             upkeep::checkpoint(served, &context.ports)?;
         }

@@ -9,10 +9,8 @@ use crate::approval::Purpose;
 use crate::failure::{Exit, Failure, say};
 use std::io::ErrorKind;
 use synod_attest::date::utc;
-use synod_client::EtcdMethod;
 use synod_command::output;
-use synod_etcd::pb;
-use synod_volume::{Error, Follower, Reading, State, Volume};
+use synod_volume::{Error, Follower, Reading, State};
 
 impl Context {
     pub(super) fn run_task(&self, follower: &mut Follower, task: Task) -> Result<(), Setback> {
@@ -20,7 +18,7 @@ impl Context {
         match task {
             Task::Delete => self.delete(follower, &reading),
             Task::ListSnapshots => {
-                let volume = self.load(follower, &reading)?;
+                let volume = follower.load_for_snapshots(self.existing(&reading)?)?;
                 let row = |it: &synod_volume::Snapshot| {
                     let size = format!("{} KiB", it.data_bytes.div_ceil(1024));
                     [it.number.to_string(), utc(it.time_s), size]
@@ -39,7 +37,11 @@ impl Context {
                         &[self.question(Purpose::Start, &reading, digest)],
                     )?;
                 }
-                let (mut volume, bucket) = (self.load(follower, &reading)?, &*self.ports.bucket);
+                let (reading, bucket) = (self.existing(&reading)?, &*self.ports.bucket);
+                let mut volume = match snapshot {
+                    Some(_) => follower.load_for_snapshots(reading)?,
+                    None => follower.load(reading)?,
+                };
                 if let Some(number) = snapshot {
                     volume.show_snapshot(number, bucket)?;
                 }
@@ -60,10 +62,10 @@ impl Context {
         }
     }
 
-    fn load(&self, follower: &mut Follower, reading: &Reading) -> Result<Volume, Setback> {
+    fn existing<'a>(&self, reading: &'a Reading) -> Result<&'a Reading, Setback> {
         match note(reading) {
             Some(found) if found.state == State::Deleted => Err(deleted().into()),
-            Some(found) if found.head.next > 0 => Ok(follower.load(reading)?),
+            Some(found) if found.head.next > 0 => Ok(reading),
             _ => Err(self.unknown().into()),
         }
     }
@@ -81,15 +83,19 @@ impl Context {
             Some(found) if found.state == State::Deleted => found.volume,
             None if !migration::is_format_1(reading) => return Err(self.unknown().into()),
             _ => {
-                self.require_abandoned()?;
+                if self.is_held()? {
+                    return Err(Exit::Forked
+                        .with("a copy is running on this directory. Stop all copies first.")
+                        .into());
+                }
                 let digest = reading
                     .counter
                     .as_ref()
                     .map(|it| it.digest)
                     .unwrap_or_default();
                 let question = self.question(Purpose::Delete, reading, digest);
-                let (_, approval) = self.ask("a deletion needs an approval.", &[question])?;
-                follower.delete(reading, approval)?
+                self.ask("a deletion needs an approval.", &[question])?;
+                follower.delete(reading)?
             }
         };
         migration::delete_records(self, || match note(&follower.read()?) {
@@ -104,22 +110,5 @@ impl Context {
             None => say("deleted the directory. If it had a bucket, repeat this with --bucket"),
         }
         Ok(())
-    }
-
-    fn require_abandoned(&self) -> Result<(), Setback> {
-        let request = pb::RangeRequest {
-            key: self.session.key("holder"),
-            ..Default::default()
-        };
-        let found = self
-            .session
-            .block_on(self.session.call(EtcdMethod::Range, &request));
-        let found: pb::RangeResponse = found.map_err(|_| Error::Stopped)?;
-        match found.kvs.is_empty() {
-            true => Ok(()),
-            false => Err(Exit::Forked
-                .with("a copy is running on this directory. Stop all copies first.")
-                .into()),
-        }
     }
 }

@@ -359,9 +359,7 @@ fn a_restart_remembers_a_rollback_until_the_owner_approves() {
         restarted.claim(&reading, Permission::Ordinary),
         Err(Error::Changed)
     ));
-    restarted
-        .claim(&reading, Permission::Start([1; 8]))
-        .unwrap();
+    restarted.claim(&reading, Permission::Start).unwrap();
     let reading = restarted.read().unwrap();
     assert_eq!(restarted.obstacle(&reading), None);
 }
@@ -383,4 +381,73 @@ fn a_lease_that_returns_counts_only_after_the_counter_is_confirmed() {
     lease.taken(7_000);
     lease.confirmed(first);
     assert!(matches!(lease.standing(7_001), Standing::Unconfirmed(_)));
+}
+
+#[test]
+fn snapshots_in_the_cluster_give_way_to_growth() {
+    let retention = Retention {
+        interval_s: 1,
+        recent: 20,
+        ..NO_SNAPSHOTS
+    };
+    let mut lab = Lab::new(false, 6 * MIB, retention);
+    lab.append(512 * KIB);
+    for _ in 0..40 {
+        (0..4).for_each(|_| lab.overwrite(100 * KIB));
+        lab.pass_second();
+    }
+    let before = lab.volume.borrow().snapshots().len();
+    lab.append(1536 * KIB);
+    lab.checkpoint();
+    assert!(lab.volume.borrow().snapshots().len() < before);
+    assert_eq!(lab.is_stored(), Ok(true));
+}
+
+#[test]
+fn a_lost_index_is_written_again_or_else_a_snapshot_returns() {
+    for is_scrubbed in [true, false] {
+        let retention = Retention {
+            recent: 5,
+            ..NO_SNAPSHOTS
+        };
+        let mut lab = Lab::new(true, 8 * MIB, retention);
+        lab.append(64 * KIB);
+        lab.pass_second();
+        let (old_file, old_packs) = (lab.file.clone(), lab.platform.get().packs.clone());
+        lab.overwrite(KIB);
+        lab.checkpoint();
+        lab.restart();
+        // A checkpoint writes its blocks, its leaves and its manifest in this order.
+        let newest = upkeep::newest_packs(&lab.volume)[1].0;
+        assert!(!old_packs.contains_key(&newest));
+        lab.platform.get().packs.remove(&newest);
+        assert_eq!(lab.is_stored(), Err(Error::Damaged(newest)));
+        if is_scrubbed {
+            Scrub::default()
+                .step(&lab.volume, lab.writer.ports(), false)
+                .unwrap();
+            lab.pass_second();
+        } else {
+            let number = lab.volume.borrow().snapshots()[0].number;
+            let (mut follower, reading) = follower(&lab.platform, lab.settings);
+            let (mut writer, volume) = follower.claim(&reading, Permission::Restore).unwrap();
+            upkeep::restore(&mut writer, &volume, number, [1; 8]).unwrap();
+            lab.file = old_file;
+        }
+        assert_eq!(lab.is_stored(), Ok(true));
+    }
+}
+
+#[test]
+fn an_import_that_does_not_fit_gives_its_space_back() {
+    let platform = Shared::new(Platform::new(1, 2 * MIB));
+    let (mut follower, reading) = follower(&platform, Settings::new(false, NO_SNAPSHOTS));
+    let (mut writer, volume) = follower.claim(&reading, Permission::Ordinary).unwrap();
+    let data = Bytes::from(vec![1; 64 << 10]);
+    let write = |at: u64| [Change::Write(FILE, at << 16, data.clone())];
+    let filled = (0..99).try_for_each(|at| upkeep::fill(&mut writer, &volume, &write(at)));
+    assert_eq!(filled, Err(Error::Full));
+    writer.abandon().unwrap();
+    let disks = &platform.get().disks;
+    assert_eq!((disks.stored_bytes(), disks.reserved_bytes), (0, 0));
 }

@@ -205,7 +205,7 @@ impl World {
         match saved.filter(|_| self.rng.random_bool(0.3)) {
             Some(saved) => self.saved = Saved::decode(&saved.encode()).map(|it| (it, copy.durable)),
             None => {
-                copy.writer.approve([1; 8]);
+                copy.writer.approve();
                 match self.commit(&mut copy) {
                     Ok(()) => self.count("stored again"),
                     Err(why) => return assert_eq!(why, Error::Stopped),
@@ -263,7 +263,7 @@ impl World {
                 self.acknowledged = 0;
                 let permission = snapshot
                     .as_ref()
-                    .map_or(Permission::Start([3; 8]), |_| Permission::Restore);
+                    .map_or(Permission::Start, |_| Permission::Restore);
                 follower.claim(&reading, permission)?
             }
             None => follower.claim(&reading, Permission::Ordinary)?,

@@ -3,10 +3,10 @@
 use super::Volume;
 use crate::checkpoint::{Checkpoint, Job};
 use crate::collector;
+use crate::id::PackId;
 use crate::log::Op;
 use crate::objects::pack_name;
 use crate::pack::Place;
-use crate::ports::PackId;
 use bytes::Bytes;
 use std::collections::BTreeSet;
 
@@ -36,6 +36,7 @@ pub(super) struct Checkpoints {
     orphans_in_ticks: u64,
     waiting_bytes: u64,
     damaged: BTreeSet<PackId>,
+    lost: BTreeSet<PackId>,
     /// Packs that a committed manifest has given up.
     deletable: Vec<PackId>,
     /// Packs in the cluster that a committed manifest has given up, until a commit deletes them.
@@ -60,6 +61,7 @@ impl Volume {
         let has_garbage = state.waiting_bytes >= self.settings.pack_bytes
             && state.ticks >= retention.garbage_s.clamp(1, INTERVAL_TICKS * 5);
         state.is_forced
+            || !state.lost.is_empty()
             || state.is_awaited
             || has_news && (self.bulk_ticks > 0 || is_long())
             || state.ticks > 0 && (state.needs_cleaning || has_garbage || self.is_snapshot_due())
@@ -74,6 +76,11 @@ impl Volume {
         let (retention, ops) = (&self.settings.retention, self.log.last().0);
         self.checkpoints.takes_snapshots
             && collector::is_snapshot_due(retention, self.snapshots(), ops, self.now_s)
+    }
+
+    /// The next checkpoint writes the part of the index that was in this pack again, from memory.
+    pub(crate) fn replace_index_in(&mut self, lost: PackId) {
+        self.checkpoints.lost.insert(lost);
     }
 
     pub(crate) fn begin_snapshots(&mut self) {
@@ -98,6 +105,7 @@ impl Volume {
 
     /// `None` while another one runs.
     pub(crate) fn begin_checkpoint(&mut self, forces_snapshot: bool) -> Option<Job> {
+        assert!(self.has_files());
         if self.checkpoints.is_running {
             return None;
         }
@@ -133,10 +141,11 @@ impl Volume {
             image: self.image.clone(),
             objects: self.objects.clone(),
             cleaning_bytes: space.cleaning_bytes(),
-            snapshot_budget_bytes: space.snapshot_budget_bytes(),
+            snapshot_budget_bytes: space.snapshot_budget_bytes(self.extra_bytes),
             takes_snapshot,
             seeks_orphans,
             damaged: state.damaged.clone(),
+            lost: std::mem::take(&mut state.lost),
         })
     }
 
