@@ -12,9 +12,10 @@ use std::sync::Arc;
 use std::thread::{self, JoinHandle};
 use std::time::{Duration, Instant};
 
-/// A timed wait does not count a suspension of the machine, so the clock is read this often. While the program is frozen,
-/// a process that something has resumed is stopped again after this time.
-const CHECK_INTERVAL: Duration = Duration::from_millis(100);
+/// A timed wait does not count a suspension of the machine, so the clock is read this often.
+const CLOCK_INTERVAL: Duration = Duration::from_millis(100);
+/// While the program is frozen, a process that something has resumed is stopped again after this time.
+const SEARCH_INTERVAL: Duration = Duration::from_millis(500);
 /// How long one freeze waits for processes to stop. A thread that waits for the mount stops only when it has its answer,
 /// but runs no code before that.
 const SETTLE_TIMEOUT: Duration = Duration::from_millis(250);
@@ -57,7 +58,10 @@ fn watch(status: &Status) {
         } else if let Some(stopped) = frozen.take() {
             resume(&stopped);
         }
-        status.wait_while(may_run, CHECK_INTERVAL);
+        match may_run {
+            true => status.wait_while(true, CLOCK_INTERVAL),
+            false => status.wait_while(false, SEARCH_INTERVAL),
+        }
     }
 }
 

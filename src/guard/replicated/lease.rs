@@ -17,9 +17,8 @@ const POLL: Duration = Duration::from_millis(500);
 const FULL_DELAY: Duration = Duration::from_secs(60);
 const REVOKE_TIMEOUT: Duration = Duration::from_secs(2);
 const TAKE_TIMEOUT: Duration = Duration::from_secs(5);
-/// A request goes to another node too after this time, or a quarter of the lease.
-const HEDGE_DELAY_MAX: Duration = Duration::from_secs(1);
-const HEAD_START: Duration = Duration::from_millis(300);
+/// How long a node that is usually fast may be silent before the next one is asked too, or a quarter of the lease.
+const HEDGE_DELAY: Duration = Duration::from_secs(1);
 
 /// What to do about a copy that has the lease.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -43,6 +42,8 @@ pub(super) struct Lease<'a> {
     ttl: Duration,
     id: Cell<Option<i64>>,
     found: Cell<Found>,
+    /// How long the last renewal took.
+    latency: Cell<Duration>,
 }
 
 /// The key `holder`, after a renewal that was sent at `sent_ms`.
@@ -58,6 +59,7 @@ impl<'a> Lease<'a> {
             ttl,
             id: Cell::new(None),
             found: Cell::new(Found::Unknown),
+            latency: Cell::default(),
         }
     }
 
@@ -104,9 +106,10 @@ impl<'a> Lease<'a> {
 
     /// Renews the lease, and takes it again if it has expired.
     pub(super) async fn keep(&self) -> Infallible {
-        let mut has_said = false;
+        let (mut has_said, mut started) = (false, Instant::now());
         loop {
-            sleep(POLL).await;
+            sleep(POLL.saturating_sub(started.elapsed())).await;
+            started = Instant::now();
             match self.try_hold(Holder::Respect).await {
                 Ok(_) => has_said = false,
                 Err(why) => {
@@ -169,25 +172,32 @@ impl<'a> Lease<'a> {
 
     async fn look(&self) -> Result<Look, EtcdError> {
         let (session, sent_ms) = (self.session, self.session.status.now_ms());
-        if let Some(id) = self.id.get()
-            && !renew(session, id).await?
-        {
-            self.id.set(None);
-        }
+        let (id, started) = (self.id.get(), Instant::now());
+        let renewal = async {
+            match id {
+                Some(id) => renew(session, id).await,
+                None => Ok(false),
+            }
+        };
         let request = pb::RangeRequest {
             key: session.key("holder"),
             ..Default::default()
         };
-        let mut found: pb::RangeResponse = session.call_once(EtcdMethod::Range, &request).await?;
+        let range = session.call_once::<pb::RangeResponse>(EtcdMethod::Range, &request);
+        let (exists, mut found) = tokio::try_join!(renewal, range)?;
+        self.id.set(id.filter(|_| exists));
+        self.latency.set(started.elapsed());
         let key = found.kvs.pop();
         Ok(Look { sent_ms, key })
     }
 
-    /// A silent node must be left before the lease ends.
+    /// A silent node must be left before the lease ends. A cluster that is only slow must not get more work.
     async fn look_elsewhere(&self) -> Look {
+        let delay = HEDGE_DELAY.min(self.ttl / 4);
+        let delay = (2 * self.latency.get()).clamp(delay, self.ttl / 2);
         loop {
-            sleep(HEDGE_DELAY_MAX.min(self.ttl / 4)).await;
-            self.session.etcd.switch_node(HEAD_START).await;
+            sleep(delay).await;
+            self.session.etcd.switch_node(delay).await;
             if let Ok(Ok(look)) = timeout(self.ttl.min(TAKE_TIMEOUT), self.look()).await {
                 return look;
             }
