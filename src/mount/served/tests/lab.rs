@@ -87,7 +87,7 @@ impl Cluster for Memory {
         Ok(false)
     }
 
-    fn backup_ages(&self) -> Result<Option<Vec<u64>>, Error> {
+    fn backup_times(&self) -> Result<Option<Vec<u64>>, Error> {
         Ok(None)
     }
 
@@ -121,6 +121,10 @@ impl Keys for Memory {
 
     fn secret(&self, _: Epoch) -> Result<Zeroizing<[u8; 32]>, Error> {
         Ok([7; 32].into())
+    }
+
+    fn now_s(&self) -> u64 {
+        0
     }
 
     fn random(&self) -> [u8; 32] {
