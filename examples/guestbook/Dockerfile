@@ -1,9 +1,5 @@
-# Copy your cluster's follow.toml to policy.toml beside this file, then:
-#   docker build --build-arg SYNOD_IMAGE=REGISTRY/synod@sha256:DIGEST examples/guestbook
-ARG SYNOD_IMAGE=synod
-FROM ${SYNOD_IMAGE} AS guard
-
 FROM python:3.13-slim
-COPY --from=guard /synod /synod
-COPY guestbook.py policy.toml /app/
-RUN mkdir /data
+COPY guestbook.py /app/
+RUN install -d -o 1000 -g 1000 /data
+USER 1000:1000
+ENTRYPOINT ["python3", "/app/guestbook.py", "/data/guestbook.db", "--host", "0.0.0.0"]

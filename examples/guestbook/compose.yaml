@@ -1,20 +1,10 @@
-# The guestbook on dstack (docs/rollback.md). Replace the capitals in the image and the command with literals, because
-# they must be measured. COLD_STARTS is in the cluster's /status. A second CVM of the same application becomes a standby.
+# Build and push the Dockerfile, and name your image below. docs/rollback.md then turns this file into one like
+# app-compose.yaml, for your cluster:
+#   synod compose protect compose.yaml --dir /data --deployment DIR --owner ADDRESS
 services:
   guestbook:
-    image: REGISTRY/guestbook@sha256:DIGEST
-    command: >-
-      /synod guard --replicate --dir /data --counter guestbook
-      --chain-id CHAIN_ID --contract CONTRACT --policy /app/policy.toml --rpc-hosts RPC_HOSTS
-      --owner OWNER --max-cold-starts COLD_STARTS
-      -- /usr/local/bin/python3 /app/guestbook.py /data/guestbook.db --host 0.0.0.0
-    environment:
-      SYNOD_GUARD_NODES: ${SYNOD_GUARD_NODES}
-      SYNOD_GUARD_RPC: ${SYNOD_GUARD_RPC:-}
-      SYNOD_GUARD_APPROVAL: ${SYNOD_GUARD_APPROVAL:-}
+    image: registry.example/guestbook@sha256:0000000000000000000000000000000000000000000000000000000000000000
+    # As in the image, so that the command needs no Docker.
+    entrypoint: python3 /app/guestbook.py /data/guestbook.db --host 0.0.0.0
+    user: "1000:1000"
     ports: ["8000:8000"]
-    volumes: ["/var/run/dstack.sock:/var/run/dstack.sock"]
-    devices: [/dev/fuse]
-    cap_add: [SYS_ADMIN]
-    security_opt: ["apparmor:unconfined"]
-    restart: always

@@ -3,6 +3,7 @@
 //! The same Docker Compose file always gives the same bytes: keys are sorted, and there are no spaces or dates. An existing
 //! `app-compose.json` is hashed exactly as it is. Nothing is started, sent or signed.
 
+pub mod application;
 mod audit;
 mod docker;
 mod guarantees;
@@ -15,6 +16,7 @@ pub use docker::PERSISTENT_DATA;
 use anyhow::{Context, bail, ensure};
 use serde_json::json;
 use sha2::{Digest, Sha256};
+use std::collections::BTreeSet;
 use std::io::Write;
 use std::path::{Path, PathBuf};
 use synod_command::files::read_file;
@@ -41,6 +43,9 @@ pub fn hash_of(file: &str) -> anyhow::Result<String> {
     let shown = || file.display().to_string();
     let measured = match read(&file).with_context(shown)? {
         Input::Json(text) => audit::parse(&text).map(|_| text),
+        Input::Yaml(text) if application::is_application(&text) => {
+            application_compose(NAME, None, Logs::Private, &text)
+        }
         Input::Yaml(text) => app_compose(NAME, None, &text),
     };
     Ok(hash(&measured.with_context(shown)?))
@@ -65,13 +70,20 @@ pub fn run(options: &Options<'_>) -> anyhow::Result<()> {
         }
     };
     let name = options.name.unwrap_or(NAME);
+    let beside = file.with_file_name("app-compose.json");
+    let path = options.out.map_or(Ok(beside), path)?;
+    if application::is_application(&text) {
+        let measured = application_compose(name, kms, Logs::Private, &text)?;
+        check_json(&measured, None).with_context(shown)?;
+        std::fs::write(&path, measured)
+            .with_context(|| format!("cannot write {}", path.display()))?;
+        return Ok(writeln!(std::io::stderr(), "Wrote {}.", path.display())?);
+    }
     let measured = app_compose(name, kms, &text).with_context(shown)?;
     for warning in docker::check_startup(&text).with_context(shown)? {
         writeln!(std::io::stderr(), "warning: docker_compose_file: {warning}")?;
     }
     warn_of_weaknesses(&measured)?;
-    let beside = file.with_file_name("app-compose.json");
-    let path = options.out.map_or(Ok(beside), path)?;
     std::fs::write(&path, &measured).with_context(|| format!("cannot write {}", path.display()))?;
     let hash = hash(&measured);
     let mut policy = format!("compose_hashes = [\"{hash}\"]\n");
@@ -103,6 +115,9 @@ fn check_json(text: &str, kms_id: Option<&str>) -> anyhow::Result<()> {
     let report = audit::audit(text, kms_id)?;
     writeln!(std::io::stdout(), "{}", hash(text))?;
     warn_of_weaknesses(text)?;
+    for line in &report.summary {
+        writeln!(std::io::stderr(), "{}", synod_command::output::plain(line))?;
+    }
     for (level, findings) in [("warning", &report.warnings), ("error", &report.errors)] {
         for finding in findings {
             writeln!(std::io::stderr(), "{level}: {finding}")?;
@@ -119,6 +134,9 @@ fn warn_of_weaknesses(measured: &str) -> anyhow::Result<()> {
     let key = "docker_compose_file";
     let file = audit::parse(measured)?;
     let text = file.get(key).and_then(|it| it.as_str()).unwrap_or_default();
+    if application::is_application(text) {
+        return Ok(());
+    }
     if file.get("requirements").is_none_or(|it| it.is_null()) {
         let warning = "if the contract allows any device, a guest without TDX may get keys. `synod deploy` requires TDX";
         writeln!(std::io::stderr(), "warning: requirements: {warning}")?;
@@ -196,7 +214,7 @@ fn is_json(file: &Path, text: &str) -> bool {
     text.trim_start().starts_with('{') || named_json && docker::check(text).is_err()
 }
 
-fn hash(text: &str) -> String {
+pub fn hash(text: &str) -> String {
     hex::encode(Sha256::digest(text))
 }
 
@@ -215,16 +233,43 @@ fn kms_id(typed: &str) -> anyhow::Result<String> {
 
 /// The exact bytes.
 pub fn app_compose(name: &str, kms: Option<&str>, text: &str) -> anyhow::Result<String> {
+    // The log shows which wallet to adopt, and never holds a secret.
+    manifest(name, kms, Logs::Public, &docker::check(text)?, text)
+}
+
+/// Whether anybody can read the containers' logs through dstack.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum Logs {
+    Public,
+    Private,
+}
+
+/// The exact bytes for an application's Docker Compose file. This does not audit it.
+pub fn application_compose(
+    name: &str,
+    kms: Option<&str>,
+    logs: Logs,
+    text: &str,
+) -> anyhow::Result<String> {
+    manifest(name, kms, logs, &application::review(text).variables, text)
+}
+
+fn manifest(
+    name: &str,
+    kms: Option<&str>,
+    logs: Logs,
+    variables: &BTreeSet<String>,
+    text: &str,
+) -> anyhow::Result<String> {
     let mut measured = json!({
-        "allowed_envs": docker::check(text)?,
+        "allowed_envs": variables,
         "docker_compose_file": text,
         "gateway_enabled": true,
         "init_script": INIT,
         "kms_enabled": true,
         "manifest_version": 2,
         "name": name,
-        // the log shows which wallet to adopt, and never holds a secret
-        "public_logs": true,
+        "public_logs": logs == Logs::Public,
         "public_sysinfo": false,
         "public_tcbinfo": true,
         "runner": "docker-compose",

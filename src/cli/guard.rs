@@ -5,6 +5,7 @@
 //! expanded in paths.
 
 pub(crate) mod cluster;
+mod container;
 mod replicated;
 mod volume;
 
@@ -16,6 +17,7 @@ use std::ffi::OsString;
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
+use synod_audit::compose::application::layout::INLINE;
 use synod_client::Address;
 use synod_command::files::read_file;
 use synod_command::parse::address_or_warn;
@@ -67,6 +69,7 @@ pub(crate) fn command() -> Command {
         .subcommand(approve)
         .subcommand(replicated::health_command())
         .subcommand(replicated::exec_command())
+        .subcommands(container::commands())
         .disable_help_subcommand(true)
         .subcommand_negates_reqs(true)
         .args_conflicts_with_subcommands(true)
@@ -122,6 +125,8 @@ pub(crate) fn run(args: &ArgMatches) -> ExitCode {
     let result = match args.subcommand() {
         Some(("exec", args)) => replicated::exec(args),
         Some(("health", args)) => replicated::health(args),
+        Some(("install", args)) => container::install(args),
+        Some(("as", args)) => container::run_as(args),
         Some((_, args)) => sign(args).map(|()| 0).map_err(Failure::from),
         None if args.get_flag("replicate") => replicated::run(args),
         None if volume::restore(args).is_ok_and(|it| it.is_some()) => {
@@ -188,7 +193,8 @@ fn read(args: &ArgMatches) -> anyhow::Result<Options> {
         "approval-file",
         "receipts",
     ] {
-        let existing = path(name).and_then(|it| {
+        let file = path(name).filter(|it| inline(it).is_none());
+        let existing = file.and_then(|it| {
             let absolute = std::path::absolute(it).ok()?;
             absolute.ancestors().find_map(|it| it.canonicalize().ok())
         });
@@ -236,7 +242,15 @@ fn approval_file(file: &Path) -> Option<String> {
     None
 }
 
+/// The content that follows `text:`, which a measured command line has in place of a path.
+fn inline(file: &Path) -> Option<&str> {
+    file.to_str()?.strip_prefix(INLINE)
+}
+
 fn text(file: &Path) -> anyhow::Result<String> {
+    if let Some(text) = inline(file) {
+        return Ok(text.to_owned());
+    }
     let shown = file.display();
     let bytes = read_file(file, FILE_LEN_MAX).with_context(|| format!("cannot read {shown}"))?;
     ensure!(

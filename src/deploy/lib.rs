@@ -27,6 +27,7 @@ mod options;
 mod payer;
 mod plan;
 mod preflight;
+pub mod protect;
 mod provider;
 mod published;
 mod quotas;

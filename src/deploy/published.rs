@@ -143,6 +143,12 @@ impl Published {
         Some(self.dir.join(name)).filter(|path| path.is_file())
     }
 
+    /// The nodes' image, which only the deployment file names. The simulator runs none.
+    pub(crate) fn image(&self) -> Option<String> {
+        let spec = file::parse(&owner::read(&self.file, FILE_LEN_MAX).ok()?).ok()?;
+        (spec.provider != Kind::Simulator).then_some(spec.image)
+    }
+
     /// The RPC endpoints, joined with commas. Their URLs hold keys, so only the deployment file has them.
     pub fn rpc(&self) -> Result<Option<String>> {
         if !self.file.is_file() {

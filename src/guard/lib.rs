@@ -10,6 +10,7 @@
 
 mod added;
 mod approval;
+pub mod container;
 mod digest;
 mod failure;
 mod keyboard;

@@ -17,6 +17,13 @@ CARGO = """#!/bin/sh -e
 install -D synod target/x86_64-unknown-linux-gnu/release/synod
 cp -r libraries /image
 """
+REDIS = """FROM with-redis
+COPY redis-entrypoint /usr/local/bin/docker-entrypoint.sh
+WORKDIR /data
+VOLUME /data
+ENTRYPOINT ["docker-entrypoint.sh"]
+CMD ["redis-server"]
+"""
 
 
 class Images:
@@ -28,15 +35,23 @@ class Images:
         self._buildah("tag", self._buildah("pull", "--quiet", f"dir:{node_image}"), "synod")
         self._extend("scratch", prepared / "python", "/", "python:3.13-slim")
         self._extend("python:3.13-slim", prepared / "nodejs", "/usr/local", "node:24-alpine")
+        self._prepared = prepared
         _serve(work / "registry")
 
     def node(self) -> str:
         return self._reference("synod")
 
-    def example(self, name: str, policy: str) -> str:
-        context = shutil.copytree(ROOT / "examples" / name, self._work / name)
-        (context / "policy.toml").write_text(policy)
-        return self._build(name, context)
+    def example(self, name: str) -> str:
+        return self._build(name, ROOT / "examples" / name)
+
+    def redis(self) -> str:
+        """Debian's Redis, laid out as in the stock image."""
+        self._extend("scratch", self._prepared / "redis", "/", "with-redis")
+        context = self._work / "redis"
+        context.mkdir()
+        shutil.copy(Path(__file__).with_name("redis-entrypoint"), context)
+        (context / "Dockerfile").write_text(REDIS)
+        return self._build("redis", context)
 
     def chain(self) -> str:
         anvil = (FOUNDRY / "anvil").resolve()

@@ -13,8 +13,8 @@ import network
 from tools import Json, run
 
 TIMEOUT_S = 900
-# These ports of the guest's loopback appear on ours: the nodes' links and APIs, the guestbook and the signer.
-PORTS = [6001, 8081, 8082, 8083, 8000, 9000]
+# These ports of the guest's loopback appear on ours: the nodes' links and APIs, the examples and the sidecar.
+PORTS = [6001, 8081, 8082, 8083, 8000, 9000, 6379, 2379]
 KERNEL_OPTIONS = (
     "root=/dev/vda rw console=ttyS0 net.ifnames=0 no_timer_check mitigations=off norandmaps cryptomgr.notests "
     f"systemd.default_timeout_start_sec={TIMEOUT_S} init_on_alloc=0 audit=0 fsck.mode=skip loglevel=4"

@@ -1,7 +1,7 @@
 #!/usr/bin/env -S python3 -B
 """Runs the compose files under a real Docker engine, in a Debian guest. CONTRIBUTING.md lists the checks.
 
-usage: main.py [laptop] [memory] [deployed] [examples]
+usage: main.py [laptop] [memory] [deployed] [examples] [redis]
 """
 
 import contextlib
@@ -22,12 +22,12 @@ from images import Images
 from machine import Machine, report
 from rehearsal import Site
 
-# compose.yaml comes first, because the examples keep the guest's port 8545.
 CHECKS: dict[str, Callable[[Site, Machine, Images], None]] = {
     "laptop": lambda _, machine, images: laptop.cluster(machine, images),
     "memory": lambda _, machine, images: laptop.memory(machine, images),
     "deployed": deployed.node,
     "examples": apps.both,
+    "redis": apps.redis,
 }
 IMAGE = tools.ROOT / "target/image/layers"
 PREPARED = tools.ROOT / "target/docker/prepared"

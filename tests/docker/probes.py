@@ -2,6 +2,7 @@
 
 import base64
 import json
+import socket
 from http.client import HTTPConnection, HTTPException
 from typing import Any
 
@@ -20,6 +21,17 @@ def request(port: int, path: str, body: object = None) -> tuple[int, Any]:
         return 0, {}
     finally:
         connection.close()
+
+
+def increment(port: int) -> int | None:
+    """The count that Redis acknowledges, if it does."""
+    try:
+        with socket.create_connection(("127.0.0.1", port), timeout=60) as connection:
+            connection.sendall(b"INCR count\r\n")
+            reply = connection.makefile("rb").readline()
+    except OSError:
+        return None
+    return int(reply[1:]) if reply.startswith(b":") and reply.endswith(b"\n") else None
 
 
 def status(port: int) -> Json:

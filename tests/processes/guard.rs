@@ -2,6 +2,7 @@
 
 mod authentication;
 pub mod client;
+mod protected;
 mod rotation;
 mod terminal;
 mod tickets;

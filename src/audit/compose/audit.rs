@@ -4,6 +4,7 @@
 //! than `synod compose` would write. Each check removes the keys that it knows. Any key that is left is an error, because a later
 //! dstack may act on it.
 
+mod application;
 mod gateway;
 mod requirements;
 
@@ -41,6 +42,8 @@ impl fmt::Display for Finding {
 pub(super) struct Report {
     pub(super) errors: Vec<Finding>,
     pub(super) warnings: Vec<Finding>,
+    /// What an application's file protects.
+    pub(super) summary: Vec<String>,
 }
 
 pub(super) fn parse(text: &str) -> anyhow::Result<Object> {
@@ -58,14 +61,21 @@ pub(super) fn audit(text: &str, kms_id: Option<&str>) -> anyhow::Result<Report> 
         report: Report::default(),
     };
     audit.encoding(text);
-    // These two read keys that later checks remove.
+    // These three read keys that later checks remove.
+    let is_application = audit.is_application();
+    match is_application {
+        true => audit.application(),
+        false => audit.gateway(),
+    }
     audit.requirements();
-    audit.gateway();
     audit.format();
     audit.runner();
     audit.scripts();
-    audit.init_script();
-    audit.containers();
+    audit.init_script(is_application);
+    if !is_application {
+        audit.containers();
+    }
+    audit.registry();
     audit.keys(kms_id);
     audit.storage();
     audit.visibility_and_time();
@@ -184,7 +194,7 @@ impl Audit {
         }
     }
 
-    fn init_script(&mut self) {
+    fn init_script(&mut self, is_required: bool) {
         let key = "init_script";
         if let Some(single @ Value::String(_)) = self.unchecked.get_mut(key) {
             *single = Value::Array(vec![single.take()]);
@@ -198,7 +208,12 @@ impl Audit {
                 format!("an unknown script runs as root in the guest. Keep only {INIT:?}"),
             );
         }
-        if !scripts.iter().any(is_ours) {
+        if is_required && !scripts.iter().any(is_ours) {
+            self.error(
+                key,
+                format!("the host could start an old container, with its old options and binary, under this hash. Set it to {INIT:?}"),
+            );
+        } else if !scripts.iter().any(is_ours) {
             self.warn(
                 key,
                 "nothing removes old containers at boot. If this app id ever ran another compose file, the host can restart that \
@@ -239,6 +254,9 @@ impl Audit {
                 ),
             );
         }
+    }
+
+    fn registry(&mut self) {
         let login = self.take::<Option<Object>>("docker_config").flatten();
         let is_set = |value: &Value| !value.is_null() && value != "";
         if login.unwrap_or_default().values().any(is_set) {

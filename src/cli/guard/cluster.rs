@@ -29,7 +29,7 @@ pub(crate) fn options() -> impl Iterator<Item = Arg> {
         path(
             "policy",
             "FILE",
-            "What the nodes' evidence must meet, as in docs/policy.toml",
+            "What the nodes' evidence must meet, as in docs/policy.toml. text:CONTENT needs no file",
         )
         .required(true),
         flag("log-id", "HEX", "Accept only the log with this id").value_parser(fixed::<32>),

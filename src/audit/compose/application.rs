@@ -1,0 +1,71 @@
+//! The Docker Compose file of an application that runs `synod guard` or `synod sidecar`.
+//!
+//! Unlike a node's file, it may have any service. The audit checks that Synod's part is intact, and that the host can
+//! choose no code. It cannot tell whether a program keeps its data in the protected folder.
+
+pub mod client;
+mod containers;
+pub mod layout;
+mod review;
+pub mod syntax;
+mod trust;
+mod variables;
+mod yaml;
+
+pub use review::{Review, Severity};
+pub use yaml::Yaml;
+
+use client::{Client, Kind};
+
+/// A node's file has no entrypoint and no command, so it never counts.
+pub fn is_application(text: &str) -> bool {
+    let file = Yaml::parse(text).unwrap_or_default();
+    let is_ours = |(name, service): &(String, Yaml)| {
+        Kind::of(service).is_some()
+            || name == layout::INSTALLER && !service.get("entrypoint").is_null()
+    };
+    file.get("services").entries().iter().any(is_ours)
+}
+
+pub fn review(text: &str) -> Review {
+    let mut review = Review::default();
+    // One parser could take a key for a part of a comment.
+    if let Some(index) = text
+        .split('\n')
+        .position(|line| line.contains(yaml::needs_escape))
+    {
+        let why = "it contains a control character, such as a tab or a carriage return. Use spaces and \\n line endings";
+        review.error(&format!("line {}", index + 1), why);
+    }
+    let file = match Yaml::parse(text) {
+        Ok(file) => file,
+        Err(why) => {
+            review.error("file", format!("{why:#}"));
+            return review;
+        }
+    };
+    let services = file.get("services").entries().iter();
+    let clients = Vec::from_iter(
+        services.filter_map(|(name, it)| Some((name, Client::read(Kind::of(it)?, it)))),
+    );
+    if clients.is_empty() {
+        review.error(
+            "services",
+            "none runs guard or the sidecar, so nothing is protected",
+        );
+    }
+    for (name, client) in clients {
+        match client {
+            Ok(client) => {
+                trust::check(name, &client, &mut review);
+                containers::check_client(&file, name, &client, &mut review);
+            }
+            Err(why) => review.error(name, format!("{why:#}")),
+        }
+    }
+    containers::check_all(&file, &mut review);
+    variables::check(&file, &mut review);
+    let variables = Vec::from_iter(review.variables.iter().cloned()).join(", ");
+    review.say("host may set", variables);
+    review
+}

@@ -1,0 +1,142 @@
+//! Finds the services that run `synod guard` or `synod sidecar`, and reads their command lines.
+
+use super::syntax;
+use super::yaml::Yaml;
+use anyhow::{Context, Result, bail, ensure};
+use std::collections::BTreeMap;
+
+/// The options of guard and the sidecar that the audit knows. A test compares them with the real parser.
+pub const SWITCHES: &str =
+    "adopt delete export migrate no-wait publish replicate resume-after-cold-start snapshots";
+pub const VALUED: &str = "accept-recovery api-port-offset approval approval-file bucket bucket-ca cache-size chain-id \
+    clean-exit commit-on commit-timeout contract counter dir dstack-socket health import keep-daily keep-garbage \
+    keep-snapshots lease listen log-id max-cold-starts min-key-epoch min-signers node owner policy receipts restore rpc \
+    rpc-agree rpc-ca rpc-hosts snapshot snapshot-interval timeout tls-ca";
+/// These name a file whose content decides what is trusted.
+pub const FILES: [&str; 4] = ["policy", "tls-ca", "rpc-ca", "bucket-ca"];
+
+/// Options by name. A switch has no value.
+pub type Flags = BTreeMap<String, Option<String>>;
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum Kind {
+    Guard,
+    Sidecar,
+}
+
+impl Kind {
+    /// `None` for a service that runs neither.
+    pub fn of(service: &Yaml) -> Option<Self> {
+        let scalars = ["entrypoint", "command"]
+            .map(|key| service.get(key).scalars())
+            .concat();
+        let words = Vec::from_iter(scalars.iter().flat_map(|it| it.split_whitespace()).take(3));
+        let is_synod = |path: &str| {
+            path.rsplit('/')
+                .next()
+                .is_some_and(|it| it.starts_with("synod"))
+        };
+        match words[..] {
+            [_, "guard", "install"] => None,
+            [path, "guard", ..] if is_synod(path) => Some(Self::Guard),
+            [path, "sidecar", ..] if is_synod(path) => Some(Self::Sidecar),
+            _ => None,
+        }
+    }
+}
+
+pub struct Client {
+    pub kind: Kind,
+    pub binary: String,
+    pub flags: Flags,
+    /// Guard's program and its arguments, as in the file.
+    pub program: Vec<String>,
+}
+
+impl Client {
+    pub fn read(kind: Kind, service: &Yaml) -> Result<Self> {
+        let mut words = syntax::words(service.get("entrypoint")).context("entrypoint")?;
+        ensure!(
+            words.len() >= 2,
+            "the image's own entrypoint would run first. Start Synod in `entrypoint`"
+        );
+        words.extend(syntax::words(service.get("command")).context("command")?);
+        let end = words.iter().position(|it| it == "--");
+        let program = end.map_or_else(Vec::new, |end| words.drain(end..).skip(1).collect());
+        let literals = words.iter().map(|word| {
+            let shown = word.lines().next().unwrap_or_default();
+            syntax::literal(word).with_context(|| {
+                format!("{shown} uses a variable, which the host can set. Write a literal value")
+            })
+        });
+        let literals = literals.collect::<Result<Vec<_>>>()?;
+        let [binary, _, options @ ..] = &literals[..] else {
+            bail!("the entrypoint has no command of Synod");
+        };
+        Ok(Self {
+            kind,
+            binary: binary.clone(),
+            flags: flags(options)?,
+            program,
+        })
+    }
+
+    pub fn has(&self, name: &str) -> bool {
+        self.flags.contains_key(name)
+    }
+
+    pub fn value(&self, name: &str) -> Option<&str> {
+        self.flags.get(name)?.as_deref()
+    }
+
+    pub fn number(&self, name: &str) -> Option<u64> {
+        synod_input::integer(self.value(name)?).ok()
+    }
+
+    /// The program, without the step that changes its user.
+    pub fn own_program(&self) -> &[String] {
+        match &self.program[..] {
+            [binary, guard, step, user, _, rest @ ..]
+                if *binary == self.binary
+                    && guard == "guard"
+                    && step == "as"
+                    && !user.contains('$') =>
+            {
+                rest
+            }
+            all => all,
+        }
+    }
+}
+
+pub fn flags(words: &[String]) -> Result<Flags> {
+    let (mut flags, mut words) = (Flags::new(), words.iter());
+    while let Some(word) = words.next() {
+        let (name, value) = word
+            .split_once('=')
+            .map_or((word.as_str(), None), |(name, value)| (name, Some(value)));
+        let is_in = |list: &str| {
+            list.split(' ')
+                .any(|it| name.strip_prefix("--") == Some(it))
+        };
+        let value = match value {
+            None if is_in(SWITCHES) => None,
+            Some(value) if is_in(VALUED) => Some(value.to_owned()),
+            None if is_in(VALUED) => {
+                let value = words.next().filter(|it| !it.starts_with("--"));
+                Some(
+                    value
+                        .with_context(|| format!("{name} has no value"))?
+                        .clone(),
+                )
+            }
+            Some(_) if is_in(SWITCHES) => bail!("{name} takes no value"),
+            _ => bail!("{name} is not a known option, so its effect cannot be audited. Remove it"),
+        };
+        ensure!(
+            flags.insert(name[2..].to_owned(), value).is_none(),
+            "{name} is given twice. Keep only one"
+        );
+    }
+    Ok(flags)
+}

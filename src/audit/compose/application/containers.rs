@@ -1,0 +1,249 @@
+//! Audits an application's containers: their images, their mounts, and where guard's binary comes from.
+
+use super::client::{Client, Kind};
+use super::layout::{self, FOLDER, INSTALLED, INSTALLER, SOCKET};
+use super::review::Review;
+use super::syntax::{Mount, Source, clean_path, is_within};
+use super::yaml::Yaml;
+
+const REGENERATE: &str = "Write the file again with `synod compose protect`";
+const TOP_KEYS: [&str; 7] = [
+    "configs", "name", "networks", "secrets", "services", "version", "volumes",
+];
+const UNMEASURED: [(&str, &str); 5] = [
+    ("build", "Push the image, and name it by its digest"),
+    ("env_file", "Move its variables to `environment`"),
+    ("extends", "Copy those settings here"),
+    ("label_file", "Move its labels to `labels`"),
+    ("provider", "Remove it"),
+];
+
+/// The rules for every service.
+pub(super) fn check_all(file: &Yaml, review: &mut Review) {
+    for (key, _) in file.entries() {
+        if !TOP_KEYS.contains(&key.as_str()) && !key.starts_with("x-") {
+            review.error(key, "the effect of this key cannot be audited. Remove it");
+        }
+    }
+    for (name, service) in file.get("services").entries() {
+        let image = service.get("image").text().unwrap_or_default();
+        if layout::digest(image).is_none() {
+            review.error(
+                name,
+                format!("image {image:?} is not pinned. Name it by digest: name@sha256:…"),
+            );
+        }
+        for (key, advice) in UNMEASURED
+            .into_iter()
+            .filter(|it| !service.get(it.0).is_null())
+        {
+            review.error(
+                name,
+                format!("the input of `{key}` is not measured. {advice}"),
+            );
+        }
+        if !service.get("volumes_from").is_null() {
+            review.error(
+                name,
+                "volumes_from hides what is mounted. List each mount in `volumes`",
+            );
+        }
+        if service.get("privileged").is_true() || service.get("pid").text() == Some("host") {
+            review.warn(
+                name,
+                "it can control the whole guest, including Synod. Remove `privileged` and `pid`",
+            );
+        }
+        let is_guard = Kind::of(service) == Some(Kind::Guard);
+        for mount in Mount::all(service) {
+            match &mount.source {
+                Source::Bind(path) if !is_socket(path) => {
+                    review.warn(name, format!("the content of {path} is not measured. Prefer a named volume, or `configs`"));
+                }
+                Source::Volume(volume)
+                    if volume == INSTALLER
+                        && name != INSTALLER
+                        && !(is_guard && mount.is_read_only) =>
+                {
+                    review.error(
+                        name,
+                        format!("it must not have guard's binary in this way. {REGENERATE}"),
+                    );
+                }
+                _ => {}
+            }
+        }
+    }
+    for (name, volume) in file.get("volumes").entries() {
+        let is_alias = volume.scalars().iter().any(|it| it.contains(INSTALLER));
+        if is_alias || name == INSTALLER && !volume.entries().is_empty() {
+            review.error(
+                name,
+                format!("this volume could replace guard's binary. {REGENERATE}"),
+            );
+        } else if !volume.get("driver_opts").is_null() {
+            review.warn(
+                name,
+                "the content of a volume with driver_opts is not measured",
+            );
+        }
+    }
+}
+
+fn is_socket(path: &str) -> bool {
+    [SOCKET, "/run/dstack.sock", "/var/run/tappd.sock"].contains(&path)
+}
+
+/// The rules for a service that runs guard or the sidecar.
+pub(super) fn check_client(file: &Yaml, name: &str, client: &Client, review: &mut Review) {
+    let service = file.get("services").get(name);
+    let mounts = Mount::all(service);
+    let is_agent = |it: &Mount| {
+        it.target == SOCKET
+            && matches!(&it.source, Source::Bind(path) if path.ends_with("/dstack.sock") && is_socket(path))
+    };
+    let covers_socket = |it: &Mount| [SOCKET, "/run/dstack.sock"].contains(&it.target.as_str());
+    if !mounts.iter().any(is_agent) || mounts.iter().filter(|it| covers_socket(it)).count() > 1 {
+        review.error(
+            name,
+            format!("the keys must come from dstack. Mount {SOCKET}:{SOCKET}, and nothing over it"),
+        );
+    }
+    if !service.get("profiles").is_null() {
+        review.error(
+            name,
+            "dstack does not start a service with `profiles`. Remove them",
+        );
+    }
+    match client.kind {
+        Kind::Guard => {
+            binary(file, name, client, review);
+            data(file, name, client, review);
+            runtime(name, service, review);
+        }
+        Kind::Sidecar if client.binary != "/synod" || mounts.len() > 1 => {
+            review.error(
+                name,
+                format!(
+                    "the sidecar must be the image's /synod, with no other mount. {REGENERATE}"
+                ),
+            );
+        }
+        Kind::Sidecar => {}
+    }
+    let image = |service: &Yaml| service.get("image").text().unwrap_or_default().to_owned();
+    if client.kind == Kind::Guard {
+        review.say("image", image(service));
+        review.say("synod", image(file.get("services").get(INSTALLER)));
+    } else {
+        review.say("synod", image(service));
+    }
+}
+
+fn binary(file: &Yaml, name: &str, client: &Client, review: &mut Review) {
+    let (service, installer) = (
+        file.get("services").get(name),
+        file.get("services").get(INSTALLER),
+    );
+    let image = installer.get("image").text().unwrap_or_default();
+    let mut mounts = Mount::all(service);
+    mounts.retain(|it| is_within(&it.target, FOLDER) || it.target == "/");
+    let is_mounted = matches!(&mounts[..], [it] if it.target == FOLDER && it.source == Source::Volume(INSTALLER.to_owned()));
+    if *installer != layout::installer(image)
+        || client.binary != layout::binary(image)
+        || !is_mounted
+    {
+        review.error(
+            name,
+            format!(
+                "guard is not the binary that {INSTALLER} copies from Synod's image. {REGENERATE}"
+            ),
+        );
+    }
+    // With `required: false`, the service would start although the copy has failed.
+    if *service.get("depends_on").get(INSTALLER) != Yaml::map([("condition", INSTALLED.into())]) {
+        review.error(name, format!("it does not wait for {INSTALLER}, so a binary from an old disk could run. {REGENERATE}"));
+    }
+}
+
+fn data(file: &Yaml, name: &str, client: &Client, review: &mut Review) {
+    let Some(dir) = client.value("dir") else {
+        return;
+    };
+    if !dir.starts_with('/') {
+        return review.error(name, "--dir is relative. Write an absolute path");
+    }
+    let dir = clean_path(dir);
+    let mounts = Mount::all(file.get("services").get(name));
+    for mount in &mounts {
+        let target = &mount.target;
+        let is_beneath = is_within(&dir, target);
+        if is_beneath && mount.propagates {
+            review.error(name, format!("the mount at {target} propagates, so others could write beneath guard's. Remove that option"));
+        } else if is_beneath && mount.is_read_only {
+            review.error(name, format!("the mount at {target} is read-only, but guard keeps its cache there. Remove that option"));
+        } else if !is_beneath && is_within(target, &dir) {
+            review.error(
+                name,
+                format!("guard would hide the mount at {target}. Move it out of {dir}"),
+            );
+        } else if !is_beneath && !mount.is_read_only && matches!(mount.source, Source::Volume(_)) {
+            review.warn(
+                name,
+                format!("the host can roll back {target}, which is outside {dir}"),
+            );
+        }
+    }
+    let beneath = mounts
+        .iter()
+        .filter(|it| is_within(&dir, &it.target))
+        .max_by_key(|it| it.target.len());
+    let Some(source) = beneath
+        .map(|it| &it.source)
+        .filter(|it| **it != Source::Other)
+    else {
+        return review.warn(name, format!("guard cannot keep data on the disk while the cluster is behind. Mount a named volume at {dir}"));
+    };
+    for (other, service) in file.get("services").entries() {
+        let uses = Mount::all(service)
+            .iter()
+            .filter(|it| it.source == *source)
+            .count();
+        if uses > usize::from(other == name) {
+            review.error(other, format!("it mounts the disk beneath {dir} of {name}, which does not have the protected files. Remove that mount"));
+        }
+    }
+}
+
+fn runtime(name: &str, service: &Yaml, review: &mut Review) {
+    let has = |key, wanted: &str| {
+        service
+            .get(key)
+            .scalars()
+            .iter()
+            .any(|it| it.to_ascii_uppercase().contains(wanted))
+    };
+    let can_mount = has("devices", "/DEV/FUSE") && has("cap_add", "SYS_ADMIN");
+    let is_root = service
+        .get("user")
+        .text()
+        .is_none_or(|it| matches!(it.split(':').next(), Some("0" | "root")));
+    if !is_root || !can_mount && !service.get("privileged").is_true() {
+        review.error(
+            name,
+            format!("guard needs root, /dev/fuse and SYS_ADMIN to mount. {REGENERATE}"),
+        );
+    }
+    if service.get("stop_grace_period").is_null() {
+        review.warn(
+            name,
+            "Docker kills guard 10 s after a stop. Set stop_grace_period",
+        );
+    }
+    if !matches!(
+        service.get("restart").text(),
+        Some("always" | "unless-stopped")
+    ) {
+        review.warn(name, "guard exits after a takeover or a long outage, and may stay down. Set `restart: always`");
+    }
+}

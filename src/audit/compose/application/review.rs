@@ -1,0 +1,39 @@
+//! What the audit of an application's Docker Compose file has found.
+
+use std::collections::BTreeSet;
+use std::fmt::Display;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Severity {
+    Warning,
+    /// It fails the audit, but an owner can need it for one start.
+    FirstStart,
+    Error,
+}
+
+#[derive(Default)]
+pub struct Review {
+    /// What is protected, and by which cluster. It quotes the file, so escape it for a terminal.
+    pub summary: Vec<String>,
+    pub findings: Vec<(Severity, String)>,
+    /// The variables that the file uses, and that the host may set.
+    pub variables: BTreeSet<String>,
+}
+
+impl Review {
+    pub(super) fn add(&mut self, severity: Severity, place: &str, reason: impl Display) {
+        self.findings.push((severity, format!("{place}: {reason}")));
+    }
+
+    pub(super) fn error(&mut self, place: &str, reason: impl Display) {
+        self.add(Severity::Error, place, reason);
+    }
+
+    pub(super) fn warn(&mut self, place: &str, reason: impl Display) {
+        self.add(Severity::Warning, place, reason);
+    }
+
+    pub(super) fn say(&mut self, label: &str, text: impl Display) {
+        self.summary.push(format!("{label:14}{text}"));
+    }
+}

@@ -1,0 +1,60 @@
+//! Audits the keys in which an application's `app-compose.json` differs from a node's.
+
+use super::Audit;
+use crate::compose::application::{self, Severity};
+use serde_json::Value;
+use std::collections::BTreeSet;
+
+impl Audit {
+    pub(super) fn is_application(&self) -> bool {
+        let text = self
+            .unchecked
+            .get("docker_compose_file")
+            .and_then(Value::as_str);
+        text.is_some_and(application::is_application)
+    }
+
+    /// It reads keys that the shared checks remove later.
+    pub(super) fn application(&mut self) {
+        let key = "docker_compose_file";
+        let review = application::review(&self.require::<String>(key).unwrap_or_default());
+        for (severity, finding) in review.findings {
+            match severity {
+                Severity::Warning => self.warn(key, finding),
+                Severity::FirstStart | Severity::Error => self.error(key, finding),
+            }
+        }
+        self.report.summary = review.summary;
+        let key = "allowed_envs";
+        let allowed: BTreeSet<String> = self.take(key).unwrap_or_default();
+        for name in allowed.difference(&review.variables) {
+            let why = "is no value of the compose file, and the host could set it for the guest's boot script. Remove it";
+            self.error(key, format!("{name:?} {why}"));
+        }
+        for name in review.variables.difference(&allowed) {
+            self.warn(
+                key,
+                format!("the compose file uses {name}, but dstack drops it"),
+            );
+        }
+        if self
+            .unchecked
+            .get("key_provider_id")
+            .is_none_or(|it| it == "")
+        {
+            let why = "the host could boot the guest under its own KMS, and change the code on its disk. Pass --kms-id";
+            self.warn("key_provider_id", why);
+        }
+        let requirements = self
+            .unchecked
+            .get_mut("requirements")
+            .and_then(Value::as_object_mut);
+        if requirements.and_then(|it| it.remove("ephemeral_data_disk")) == Some(Value::Bool(true)) {
+            self.warn("requirements", "with ephemeral_data_disk, a reboot erases what guard has kept while the cluster is behind");
+        }
+        // The gateway reaches only the application's own ports.
+        for key in ["gateway_enabled", "tproxy_enabled", "port_policy"] {
+            self.take::<Value>(key);
+        }
+    }
+}

@@ -1,0 +1,179 @@
+//! The command line of `synod compose protect`.
+
+use crate::args::{all, flag, switch};
+use clap::{Arg, ArgMatches, Command};
+use synod_audit::compose::Logs;
+use synod_audit::compose::application::client::{Flags, Kind};
+use synod_deploy::protect::{self, Options};
+
+/// Options that are passed on to guard or the sidecar.
+#[rustfmt::skip]
+const PASSED_ON: [(&str, &str, &str); 8] = [
+    ("owner", "ADDRESS", "Who may approve a start after a rollback or a recovery of the cluster"),
+    ("counter", "NAME", "The counter that protects the folder. Another name starts with no data [default: the service]"),
+    ("bucket", "URL", "Keep most of the data in this S3 bucket"),
+    ("bucket-ca", "FILE", "Root certificates (PEM) for the bucket, instead of the public ones"),
+    ("policy", "FILE", "Another policy than the one in the deployment's guard.flags"),
+    ("max-cold-starts", "NUMBER", "Cold starts that need no approval [default: as in the previous output, or else the cluster's count]"),
+    ("accept-recovery", "TERM", "A recovery that needs no approval [default: as in the previous output, or else the cluster's last]"),
+    ("min-key-epoch", "ROOT.APP", "Refuse older keys [default: as in the previous output, or else v0]"),
+];
+
+const EXAMPLES: &str = "\
+It asks `docker image inspect` for what FILE does not say: digests, and the image's entrypoint, command and user.
+See docs/rollback.md.
+
+Examples:
+  synod compose protect compose.yaml --service redis --dir /data --deployment deploy --owner 0x…
+  synod compose protect compose.yaml --dir /data --deployment deploy --owner 0x… -- --lease 30s
+  synod compose protect compose.yaml --service signer --sidecar --deployment deploy";
+
+pub(super) fn command() -> Command {
+    let file = Arg::new("file").required(true).value_name("FILE");
+    let rest = Arg::new("rest")
+        .value_name("OPTION")
+        .num_args(..)
+        .last(true);
+    let folder = "The folder that synod deploy has written, or the data directory of synod up";
+    Command::new("protect")
+        .about("Write an app-compose.json in which an unchanged image runs under guard")
+        .after_help(EXAMPLES)
+        .args([
+            file.help("The application's Docker Compose file"),
+            rest.help("Further options of synod guard or synod sidecar"),
+            flag("service", "NAME", "The service to protect [default: the only one]"),
+            flag("dir", "PATH", "Its data folder, inside the container").required_unless_present("sidecar"),
+            switch("sidecar", "Add synod sidecar beside the service, instead of guard")
+                .conflicts_with_all(["dir", "owner", "counter", "bucket", "bucket-ca"]),
+            // With the id `deployment`, the shared option would add the nodes' policy.
+            flag("folder", "DIR", folder).long("deployment").env("SYNOD_DEPLOYMENT").required(true),
+            flag("synod-image", "IMAGE", "Synod's image, of this release or later [default: the deployment's]"),
+            flag("name", "NAME", "Name of the app; it is part of the hash [default: the service]"),
+            flag("kms-id", "HEX", "Accept keys only from this KMS [default: the one in the deployment's policy.toml]"),
+            switch("public-logs", "Let anybody read the containers' logs through dstack"),
+            flag("out", "PATH", "Where to write. The Docker Compose file goes beside it [default: app-compose.json beside FILE]"),
+        ])
+        .next_help_heading("Guard")
+        .args(PASSED_ON.map(|(name, value, help)| flag(name, value, help)))
+        .mut_arg("owner", |arg| arg.required_unless_present("sidecar"))
+}
+
+pub(super) fn run(args: &ArgMatches) -> anyhow::Result<()> {
+    let text = |name: &str| args.get_one::<String>(name).cloned();
+    let named = PASSED_ON
+        .iter()
+        .filter_map(|(name, ..)| Some(format!("--{name}={}", text(name)?)));
+    protect::run(&Options {
+        file: text("file").unwrap_or_default(),
+        service: text("service"),
+        dir: text("dir"),
+        deployment: text("folder").unwrap_or_default(),
+        synod_image: text("synod-image"),
+        name: text("name"),
+        kms_id: text("kms-id"),
+        logs: if args.get_flag("public-logs") {
+            Logs::Public
+        } else {
+            Logs::Private
+        },
+        out: text("out"),
+        words: named.chain(all::<String>(args, "rest")).collect(),
+        parse,
+    })
+}
+
+#[cfg(feature = "tls")]
+fn parse(kind: Kind, flags: &Flags) -> anyhow::Result<()> {
+    let (command, program) = match kind {
+        Kind::Guard => (crate::guard::command(), &["--", "program"][..]),
+        Kind::Sidecar => (crate::sidecar::command(), &[][..]),
+    };
+    let flags = flags.iter().map(|(name, value)| match value {
+        Some(value) => format!("--{name}={value}"),
+        None => format!("--{name}"),
+    });
+    // The nodes are in a variable.
+    let start = ["synod", "--node=https://node.example"].map(str::to_owned);
+    let words = start
+        .into_iter()
+        .chain(flags)
+        .chain(program.iter().map(|it| (*it).to_owned()));
+    let Err(why) = command.try_get_matches_from(words) else {
+        return Ok(());
+    };
+    let why = why.to_string();
+    let why = why
+        .split("\n\n")
+        .next()
+        .unwrap_or_default()
+        .trim_start_matches("error: ");
+    anyhow::bail!("the service would not start: {why}")
+}
+
+#[cfg(not(feature = "tls"))]
+fn parse(_: Kind, _: &Flags) -> anyhow::Result<()> {
+    anyhow::bail!("this build has no guard. Rebuild with the default feature `tls`")
+}
+
+#[cfg(all(test, feature = "tls"))]
+mod tests {
+    use super::*;
+    use std::collections::BTreeSet;
+    use synod_audit::compose::application::client::{Client, SWITCHES, VALUED};
+    use synod_audit::compose::application::{Yaml, layout};
+
+    #[test]
+    fn the_audit_knows_exactly_the_options_of_guard_and_the_sidecar() {
+        let commands = [crate::guard::command(), crate::sidecar::command()];
+        let args = commands.iter().flat_map(Command::get_arguments);
+        let real = BTreeSet::from_iter(
+            args.filter_map(|it| Some((it.get_long()?, it.get_action().takes_values()))),
+        );
+        let (switches, valued) = (SWITCHES.split(' '), VALUED.split(' '));
+        let known = switches
+            .map(|it| (it, false))
+            .chain(valued.map(|it| (it, true)));
+        assert_eq!(real, BTreeSet::from_iter(known));
+    }
+
+    #[test]
+    fn every_command_line_of_the_examples_parses() {
+        for (example, name) in [
+            ("guestbook", "guestbook"),
+            ("redis", "redis"),
+            ("signer", "synod-sidecar"),
+        ] {
+            let path = format!(
+                "{}/../../examples/{example}/app-compose.yaml",
+                env!("CARGO_MANIFEST_DIR")
+            );
+            let file = Yaml::parse(&std::fs::read_to_string(path).unwrap()).unwrap();
+            let service = file.get("services").get(name);
+            let mut client = Client::read(Kind::of(service).unwrap(), service).unwrap();
+            parse(client.kind, &client.flags).unwrap();
+            let others = [
+                file.get("services")
+                    .get(layout::INSTALLER)
+                    .get("entrypoint")
+                    .scalars(),
+                service
+                    .get("healthcheck")
+                    .get("test")
+                    .scalars()
+                    .into_iter()
+                    .skip(1)
+                    .collect(),
+                client.program.iter().map(String::as_str).collect(),
+            ];
+            for words in others.iter().filter(|it| it.get(1) == Some(&"guard")) {
+                crate::guard::command()
+                    .try_get_matches_from(&words[1..])
+                    .unwrap();
+            }
+            client
+                .flags
+                .insert("lease".to_owned(), Some("1ms".to_owned()));
+            assert!(parse(client.kind, &client.flags).is_err());
+        }
+    }
+}

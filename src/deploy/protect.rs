@@ -1,0 +1,195 @@
+//! `synod compose protect`: turns an application's Docker Compose file into a measured one that runs guard or the
+//! sidecar. It writes only what passes the audit of `synod compose`.
+
+mod flags;
+mod image;
+mod services;
+#[cfg(test)]
+mod tests;
+
+use crate::Published;
+use anyhow::{Context, Result, bail, ensure};
+use image::Inspect;
+use services::Plan;
+use std::path::Path;
+use synod_audit::compose::application::client::{Client, Flags, Kind};
+use synod_audit::compose::application::{self, Severity, Yaml, syntax};
+use synod_audit::compose::{self, Logs};
+use synod_command::files::{read_option, typed_path};
+use synod_command::output;
+
+const FILE_LEN_MAX: u64 = 1 << 20;
+const HEADER: &str = "# Written by `synod compose protect`. Change its input, and run it again.\n";
+
+/// The options as the user typed them.
+pub struct Options {
+    pub file: String,
+    pub service: Option<String>,
+    /// `None` adds the sidecar.
+    pub dir: Option<String>,
+    pub deployment: String,
+    pub synod_image: Option<String>,
+    pub name: Option<String>,
+    pub kms_id: Option<String>,
+    pub logs: Logs,
+    pub out: Option<String>,
+    /// Options of guard or the sidecar.
+    pub words: Vec<String>,
+    /// Checks the finished options with the program's own parser, so that no mistake first shows in a CVM.
+    pub parse: fn(Kind, &Flags) -> Result<()>,
+}
+
+struct Protected {
+    yaml: String,
+    json: String,
+    summary: Vec<String>,
+    warnings: Vec<String>,
+}
+
+pub fn run(options: &Options) -> Result<()> {
+    let input = typed_path(&options.file)?;
+    let json = options.out.as_deref().map(typed_path).transpose()?;
+    let json = json.unwrap_or_else(|| input.with_file_name("app-compose.json"));
+    let yaml = json.with_extension("yaml");
+    ensure!(json != yaml, "--out names the JSON file. End it with .json");
+    let text = read_text("FILE", &options.file)?;
+    let previous = previous_output(&input, &json, &yaml)?;
+    let made = protect(options, &text, &previous, &image::docker)?;
+    for (path, text) in [(&yaml, &made.yaml), (&json, &made.json)] {
+        std::fs::write(path, text).with_context(|| format!("cannot write {}", path.display()))?;
+    }
+    for warning in &made.warnings {
+        output::warn(&output::plain(&format!("warning: {warning}")));
+    }
+    let mut lines = made.summary;
+    lines.push(format!(
+        "written       {} and {}",
+        json.display(),
+        yaml.display()
+    ));
+    lines.push(format!("compose hash  {}", compose::hash(&made.json)));
+    Ok(output::write(&String::from_iter(
+        lines.iter().map(|it| output::plain(it) + "\n"),
+    ))?)
+}
+
+fn read_text(option: &str, path: &str) -> Result<String> {
+    synod_input::text(&read_option(option, path, FILE_LEN_MAX)?).with_context(|| path.to_owned())
+}
+
+/// The Docker Compose file of an earlier run. Any other file in the way is an error.
+fn previous_output(input: &Path, json: &Path, yaml: &Path) -> Result<Yaml> {
+    let mut previous = Yaml::Null;
+    for path in [yaml, json].into_iter().filter(|it| it.exists()) {
+        let mut text = read_text("--out", &path.to_string_lossy())?;
+        if path == json {
+            let keys: serde_json::Value = serde_json::from_str(&text).unwrap_or_default();
+            text = keys["docker_compose_file"]
+                .as_str()
+                .unwrap_or_default()
+                .to_owned();
+        }
+        ensure!(
+            text.starts_with(HEADER) && path.canonicalize()? != input.canonicalize()?,
+            "{} would be overwritten. Move it, or choose another --out",
+            path.display()
+        );
+        previous = Yaml::parse(&text).with_context(|| path.display().to_string())?;
+    }
+    Ok(previous)
+}
+
+fn protect(
+    options: &Options,
+    text: &str,
+    previous: &Yaml,
+    inspect: Inspect<'_>,
+) -> Result<Protected> {
+    let unusual = synod_input::line_with_unusual_space(text);
+    let hint = unusual.map_or(String::new(), |line| {
+        format!(" (line {line} has a no-break or invisible space)")
+    });
+    let place = format!("{}{hint}", options.file);
+    let mut file = Yaml::parse(text).context(place.clone())?;
+    let service = choose(&file, options.service.as_deref()).context(place.clone())?;
+    let folder = Published::open(&typed_path(&options.deployment)?).context("--deployment")?;
+    let synod_image = options.synod_image.clone().or_else(|| folder.image());
+    let synod_image = synod_image.context(
+        "the deployment names no image. Pass --synod-image REGISTRY/synod@sha256:DIGEST",
+    )?;
+    let dir = options.dir.as_deref().map(data_folder).transpose()?;
+    let (kind, name) = match dir {
+        Some(_) => (Kind::Guard, service.as_str()),
+        None => (Kind::Sidecar, services::SIDECAR),
+    };
+    let earlier = Client::read(kind, previous.get("services").get(name)).ok();
+    let mut warnings = Vec::new();
+    let plan = Plan {
+        synod_image: image::pin(&synod_image, inspect).context("--synod-image")?,
+        flags: flags::choose(&folder, &options.words, earlier.as_ref(), &mut warnings)?,
+        service: &service,
+        inspect,
+    };
+    services::prepare(&mut file, inspect, &mut warnings)?;
+    match dir {
+        Some(dir) => services::add_guard(&mut file, plan, &dir, &mut warnings),
+        None => services::add_sidecar(&mut file, plan),
+    }
+    .with_context(|| format!("service {service}"))?;
+    let yaml = format!("{HEADER}{file}");
+    let (review, mut errors) = (application::review(&yaml), Vec::new());
+    for (severity, finding) in review.findings {
+        match severity {
+            Severity::Warning => warnings.push(finding),
+            Severity::FirstStart => warnings.push(format!("{finding}. Until then the audit fails")),
+            Severity::Error => errors.push(output::plain(&finding)),
+        }
+    }
+    ensure!(
+        errors.is_empty(),
+        "{place} cannot be protected yet:\n  {}",
+        errors.join("\n  ")
+    );
+    (options.parse)(
+        kind,
+        &Client::read(kind, file.get("services").get(name))?.flags,
+    )?;
+    let kms_id = options.kms_id.clone().or_else(|| flags::kms_id(&folder));
+    if kms_id.is_none() {
+        warnings.push("the host could boot the guest under its own KMS, and change the code on its disk. Pass --kms-id".to_owned());
+    }
+    let name = options.name.as_deref().unwrap_or(&service);
+    Ok(Protected {
+        json: compose::application_compose(name, kms_id.as_deref(), options.logs, &yaml)?,
+        yaml,
+        summary: review.summary,
+        warnings,
+    })
+}
+
+fn choose(file: &Yaml, wanted: Option<&str>) -> Result<String> {
+    let names = Vec::from_iter(
+        file.get("services")
+            .entries()
+            .iter()
+            .map(|it| it.0.as_str()),
+    );
+    match (wanted, &names[..]) {
+        (_, []) => bail!("the file has no services. Pass the application's Docker Compose file"),
+        (None, [only]) => Ok((*only).to_owned()),
+        (Some(name), _) if names.contains(&name) => Ok(name.to_owned()),
+        _ => bail!(
+            "pass --service with one of its services: {}",
+            names.join(", ")
+        ),
+    }
+}
+
+fn data_folder(typed: &str) -> Result<String> {
+    let dir = syntax::clean_path(typed);
+    ensure!(
+        typed.starts_with('/') && dir != "/" && !dir.contains([':', '$']),
+        "--dir is not a folder inside the container. Write an absolute path without : and $, such as /data"
+    );
+    Ok(dir)
+}

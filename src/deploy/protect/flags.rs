@@ -1,0 +1,163 @@
+//! Chooses the options of guard or the sidecar. The user's come first, then those of an earlier output, and then the
+//! deployment's.
+
+use super::read_text;
+use crate::Published;
+use anyhow::{Context, Result, anyhow, ensure};
+use std::time::Duration;
+use synod_api::client::{Client as Api, Url};
+use synod_attest::policy::follow::read_policy;
+use synod_audit::compose::application::client::{self, Client, FILES, Flags};
+use synod_audit::compose::application::layout::INLINE;
+use synod_chain::Roots;
+
+/// A later run must neither accept a loss that has happened meanwhile, nor leave the data behind.
+const KEPT: [&str; 5] = [
+    "max-cold-starts",
+    "accept-recovery",
+    "min-key-epoch",
+    "counter",
+    "bucket",
+];
+const TIMEOUT: Duration = Duration::from_secs(10);
+
+pub(super) fn choose(
+    folder: &Published,
+    words: &[String],
+    earlier: Option<&Client>,
+    warnings: &mut Vec<String>,
+) -> Result<Flags> {
+    ensure!(
+        !folder.guard_flags.is_empty(),
+        "--deployment has no guard.flags yet. Run synod deploy until it finishes, or synod up with --apps"
+    );
+    let published = folder
+        .guard_flags
+        .iter()
+        .filter(|it| it.0 != "dstack-socket");
+    let published =
+        Vec::from_iter(published.map(|(name, value)| format!("--{name}={}", value.trim())));
+    let (mut flags, given) = (
+        client::flags(&published).context("guard.flags")?,
+        client::flags(words)?,
+    );
+    let has_own_policy = given.contains_key("policy");
+    flags.extend(given);
+    for name in FILES {
+        if let Some(Some(value)) = flags.get_mut(name) {
+            *value = format!(
+                "{INLINE}\n{}\n",
+                read_text(&format!("--{name}"), value)?.trim_end()
+            );
+        }
+    }
+    let policy = value(&flags, "policy").and_then(|it| it.strip_prefix(INLINE));
+    let parsed =
+        read_policy(policy.unwrap_or_default()).map_err(|why| anyhow!("the policy: {why}"))?;
+    // The endpoints belong to the deployment's policy, and a pinned one refuses them.
+    if has_own_policy && parsed.1.is_none() {
+        flags.retain(|name, _| !name.starts_with("rpc"));
+    }
+    if let Some(bucket) = value(&flags, "bucket") {
+        bucket
+            .parse::<synod_bucket::Location>()
+            .map_err(|why| anyhow!("--bucket: {why}"))?;
+    }
+    let is_same = |it: &&Client| {
+        ["chain-id", "contract"]
+            .iter()
+            .all(|name| it.value(name) == value(&flags, name))
+    };
+    if let Some(earlier) = earlier.filter(is_same) {
+        let kept = KEPT
+            .into_iter()
+            .chain(earlier.has("bucket").then_some("bucket-ca"));
+        for (name, value) in kept.filter_map(|name| earlier.flags.get_key_value(name)) {
+            flags.entry(name.clone()).or_insert_with(|| value.clone());
+        }
+    }
+    if !flags.contains_key("max-cold-starts") {
+        let (cold_starts, recovery) = history(folder, &flags).unwrap_or_else(|why| {
+            warnings.push(format!(
+                "the cluster did not answer ({why:#}), so the file accepts no cold start and no recovery. If it has had \
+                 any, pass --max-cold-starts and --accept-recovery"
+            ));
+            (0, 0)
+        });
+        set_default(&mut flags, "max-cold-starts", cold_starts);
+        if recovery != 0 {
+            set_default(&mut flags, "accept-recovery", recovery);
+        }
+    }
+    set_default(&mut flags, "min-key-epoch", "v0");
+    Ok(flags)
+}
+
+pub(super) fn value<'a>(flags: &'a Flags, name: &str) -> Option<&'a str> {
+    flags.get(name)?.as_deref()
+}
+
+pub(super) fn set_default(flags: &mut Flags, name: &str, value: impl ToString) {
+    flags
+        .entry(name.to_owned())
+        .or_insert_with(|| Some(value.to_string()));
+}
+
+/// The number of cold starts, and the term of the last recovery.
+fn history(folder: &Published, flags: &Flags) -> Result<(u64, u64)> {
+    let urls = synod_input::list(value(flags, "node").unwrap_or_default());
+    synod_command::runtime::block_on(async {
+        let mut answer = Err(anyhow!("guard.flags names no node"));
+        for url in urls {
+            answer = ask(folder, url).await;
+            if answer.is_ok() {
+                break;
+            }
+        }
+        answer
+    })?
+}
+
+async fn ask(folder: &Published, url: &str) -> Result<(u64, u64)> {
+    let mut url = Url::parse(url)?;
+    let node = match folder.ca() {
+        Some(path) => {
+            let roots = Roots::from_pem(&read_text("ca.pem", &path.to_string_lossy())?);
+            let transport = roots
+                .and_then(|it| it.client())
+                .map_err(|why| anyhow!(why))?;
+            Api::with_transport(url, transport)?
+        }
+        // `synod up` saves no CA, and a node answers its own machine without TLS.
+        None if url.host_str() == Some("127.0.0.1") && url.set_scheme("http").is_ok() => {
+            Api::new(url)?
+        }
+        None => return Err(anyhow!("the folder has no ca.pem")),
+    };
+    let node = node.with_timeout(TIMEOUT);
+    let status = node.status().await?;
+    ensure!(
+        status.phase == "serving" && !status.muted,
+        "node {} does not serve",
+        status.token_id
+    );
+    if status.recoveries == 0 {
+        return Ok((status.cold_starts, 0));
+    }
+    let quotas: serde_json::Value = node.get("/quotas").await?;
+    let term = quotas["recovery_term"]
+        .as_u64()
+        .context("/quotas has no recovery_term")?;
+    Ok((status.cold_starts, term))
+}
+
+/// The KMS of the nodes, which is the one whose applications they serve. During a rotation there are two.
+pub(super) fn kms_id(folder: &Published) -> Option<String> {
+    let text = read_text("policy.toml", &folder.policy()?.to_string_lossy()).ok()?;
+    let (rules, ..) = read_policy(&text).ok()?;
+    let [provider] = &rules.policy.key_providers[..] else {
+        return None;
+    };
+    let event: serde_json::Value = serde_json::from_str(provider).unwrap_or_default();
+    Some(event["id"].as_str().unwrap_or(provider).to_owned())
+}

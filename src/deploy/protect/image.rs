@@ -1,0 +1,143 @@
+//! What a Docker Compose file leaves to its images: their digests, and the program and user that they start.
+
+use anyhow::{Context, Result, bail, ensure};
+use serde_json::Value;
+use std::process::{Command, Stdio};
+use synod_audit::compose::application::{Yaml, layout, syntax};
+
+/// Describes an image as `docker image inspect` does, if the local engine has it.
+pub(super) type Inspect<'a> = &'a dyn Fn(&str) -> Option<Value>;
+
+pub(super) fn docker(image: &str) -> Option<Value> {
+    // Without PATH, the C library would search its own default.
+    std::env::var_os("PATH")?;
+    let mut command = Command::new("docker");
+    let output = command
+        .args(["image", "inspect", "--", image])
+        .stdin(Stdio::null())
+        .output()
+        .ok()?;
+    let images: Vec<Value> = serde_json::from_slice(&output.stdout).ok()?;
+    images
+        .into_iter()
+        .next()
+        .filter(|_| output.status.success())
+}
+
+/// The name without its tag, its digest and Docker Hub's prefixes.
+fn repository(image: &str) -> &str {
+    let name = image.split('@').next().unwrap_or_default();
+    let tagged = name.rsplit_once(':').filter(|(_, tag)| !tag.contains('/'));
+    let name = tagged.map_or(name, |(name, _)| name);
+    let name = name.strip_prefix("docker.io/").unwrap_or(name);
+    name.strip_prefix("library/").unwrap_or(name)
+}
+
+pub(super) fn pin(image: &str, inspect: Inspect<'_>) -> Result<String> {
+    if layout::digest(image).is_some() {
+        return Ok(image.to_owned());
+    }
+    ensure!(
+        !image.contains('$'),
+        "image {image} uses a variable, which the host can set. Write a literal value"
+    );
+    ensure!(
+        !image.contains('@'),
+        "image {image} has no valid digest. Write 64 lower-case hex digits after @sha256:"
+    );
+    let about = inspect(image).unwrap_or_default();
+    let names = about["RepoDigests"]
+        .as_array()
+        .into_iter()
+        .flatten()
+        .filter_map(Value::as_str);
+    match names
+        .filter(|it| repository(it) == repository(image))
+        .find_map(layout::digest)
+    {
+        Some(digest) => Ok(format!("{image}@sha256:{digest}")),
+        None => bail!(
+            "image {image} is not pinned, and Docker knows no digest of it. Run `docker pull {image}`, or write \
+             {image}@sha256:DIGEST"
+        ),
+    }
+}
+
+/// What Docker would start, in the text of a Docker Compose file.
+pub(super) struct Start {
+    pub entrypoint: Vec<String>,
+    pub command: Yaml,
+    /// `None` for root.
+    pub user: Option<String>,
+}
+
+impl Start {
+    pub(super) fn of(
+        service: &Yaml,
+        inspect: Inspect<'_>,
+        warnings: &mut Vec<String>,
+    ) -> Result<Self> {
+        let image = service.get("image").text().unwrap_or_default();
+        let (entrypoint, command, user) = (
+            service.get("entrypoint"),
+            service.get("command"),
+            service.get("user"),
+        );
+        let about = (entrypoint.is_null() || user.is_null())
+            .then(|| inspect(image))
+            .flatten();
+        let config = about
+            .as_ref()
+            .map(|it| &it["Config"])
+            .filter(|it| it.is_object());
+        let listed = |key: &str| {
+            let words = config
+                .and_then(|it| it[key].as_array())
+                .into_iter()
+                .flatten();
+            Vec::from_iter(words.filter_map(Value::as_str).map(syntax::escape))
+        };
+        ensure!(
+            config.is_some() || !entrypoint.is_null(),
+            "guard must start the image's own ENTRYPOINT, but Docker does not have the image. Run `docker pull {image}`, \
+             or copy these from its Dockerfile to the service:\n  entrypoint: [its ENTRYPOINT, or nothing if it has none]{}{}",
+            if command.is_null() {
+                "\n  command: [its CMD]"
+            } else {
+                ""
+            },
+            if user.is_null() {
+                "\n  user: its USER, or root"
+            } else {
+                ""
+            },
+        );
+        if config.is_none() && user.is_null() {
+            warnings.push(format!(
+                "the program will run as root, because Docker does not have {image}. If that has a USER, add it as `user`"
+            ));
+        }
+        let user = user.text().or(config.and_then(|it| it["User"].as_str()));
+        let is_root = |user: &&str| user.split(':').all(|it| ["", "0", "root"].contains(&it));
+        let start = Self {
+            entrypoint: match entrypoint {
+                Yaml::Null => listed("Entrypoint"),
+                _ => syntax::words(entrypoint).context("entrypoint")?,
+            },
+            // An entrypoint in the file also replaces the image's CMD.
+            command: match entrypoint.is_null() && command.scalars().concat().is_empty() {
+                true => Yaml::list(listed("Cmd")),
+                false => command.clone(),
+            },
+            user: user.filter(|it| !is_root(it)).map(str::to_owned),
+        };
+        ensure!(
+            !start.entrypoint.is_empty() || !start.command.scalars().concat().is_empty(),
+            "it has no program. Add its `command`"
+        );
+        if let Some(user) = start.user.as_ref().filter(|it| it.contains('$')) {
+            bail!("user {user} uses a variable, which the host can set. Write a literal value");
+        }
+        Ok(start)
+    }
+}

@@ -1,0 +1,393 @@
+//! Edits the services of a Docker Compose file.
+
+use super::flags::{set_default, value};
+use super::image::{self, Inspect, Start};
+use anyhow::{Context, Result, bail, ensure};
+use std::net::SocketAddr;
+use synod_audit::compose::application::Yaml;
+use synod_audit::compose::application::client::{FILES, Flags, Kind};
+use synod_audit::compose::application::layout::{self, FOLDER, INSTALLED, INSTALLER, SOCKET};
+use synod_audit::compose::application::syntax::{self, Mount, escape};
+
+pub(super) const SIDECAR: &str = "synod-sidecar";
+/// Each further guard in the file gets the next port.
+const HEALTH_PORT: usize = 9_180;
+/// Covers the program's own shutdown, and a failover during the last commit.
+const STOP_GRACE_PERIOD: &str = "60s";
+
+pub(super) struct Plan<'a> {
+    pub service: &'a str,
+    pub synod_image: String,
+    pub flags: Flags,
+    pub inspect: Inspect<'a>,
+}
+
+/// Pins every image, and removes what a measured file does not need.
+pub(super) fn prepare(
+    file: &mut Yaml,
+    inspect: Inspect<'_>,
+    warnings: &mut Vec<String>,
+) -> Result<()> {
+    let keys = |map: &Yaml| Vec::from_iter(map.entries().iter().map(|it| it.0.clone()));
+    for key in keys(file)
+        .iter()
+        .filter(|it| it.starts_with("x-") || *it == "version")
+    {
+        file.remove(key);
+    }
+    for name in keys(file.get("services")) {
+        let service = file.entry("services").entry(&name);
+        let image = service
+            .get("image")
+            .text()
+            .context("it names no image. Push one, and add it as `image`");
+        let pinned = image.and_then(|it| image::pin(it, inspect));
+        service.set("image", pinned.with_context(|| format!("service {name}"))?);
+        // dstack has no build context, and would try to build.
+        service.remove("build");
+        for key in ["entrypoint", "command"] {
+            if service
+                .get(key)
+                .text()
+                .is_some_and(|it| !syntax::variables(it).is_empty())
+            {
+                let words = syntax::words(service.get(key))
+                    .with_context(|| format!("service {name}: {key}"))?;
+                service.set(key, Yaml::list(words));
+                warnings.push(format!(
+                    "{name}: {key} is now a list, so that a variable cannot add arguments"
+                ));
+            }
+        }
+    }
+    Ok(())
+}
+
+pub(super) fn add_guard(
+    file: &mut Yaml,
+    mut plan: Plan<'_>,
+    dir: &str,
+    warnings: &mut Vec<String>,
+) -> Result<()> {
+    let (name, services) = (plan.service, file.get("services"));
+    let mut service = services.get(name).clone();
+    ensure!(
+        Kind::of(&service).is_none() && name != INSTALLER,
+        "it already runs Synod. Pass the file that starts the program itself"
+    );
+    let installer = layout::installer(&plan.synod_image);
+    ensure!(
+        services.get(INSTALLER).is_null() || *services.get(INSTALLER) == installer,
+        "the file has another service {INSTALLER}. Rename it, or pass its image as --synod-image"
+    );
+    ensure!(
+        !plan.flags.contains_key("dir"),
+        "--dir is given twice. Keep only one"
+    );
+    let health = complete(&mut plan.flags, services, name, dir)?;
+    let start = Start::of(&service, plan.inspect, warnings)?;
+    let binary = layout::binary(&plan.synod_image);
+    let as_user = start
+        .user
+        .iter()
+        .flat_map(|user| [binary.as_str(), "guard", "as", user, "--"]);
+    let as_user = Vec::from_iter(as_user.map(str::to_owned));
+    set_variables(&mut service, "SYNOD_GUARD", &mut plan.flags);
+    let guard = [binary.clone(), "guard".to_owned()];
+    let parts = [
+        &guard[..],
+        &words(&plan.flags),
+        &["--".to_owned()],
+        &as_user,
+        &start.entrypoint,
+    ];
+    service.set("entrypoint", Yaml::list(parts.concat()));
+    service.remove("command");
+    if !start.command.scalars().is_empty() {
+        service.set("command", start.command);
+    }
+    let new_volume = set_mounts(&mut service, name, dir, warnings)?;
+    set_privileges(&mut service, name, start.user.is_some(), warnings);
+    set_health(&mut service, &binary, health, &as_user)?;
+    publish(&mut service, name, health, warnings)?;
+    depend(&mut service, INSTALLER, INSTALLED);
+    // Guard must be process 1, so that no process outlives its mount.
+    service.remove("init");
+    for (key, default) in [
+        ("restart", "always"),
+        ("stop_grace_period", STOP_GRACE_PERIOD),
+    ] {
+        if service.get(key).is_null() {
+            service.set(key, default);
+        }
+    }
+    file.entry("services").set(name, service);
+    file.entry("services").set(INSTALLER, installer);
+    for volume in new_volume.iter().map(String::as_str).chain([INSTALLER]) {
+        file.entry("volumes").entry(volume);
+    }
+    Ok(())
+}
+
+/// Adds the options that only guard has, and returns the address of its health server.
+fn complete(flags: &mut Flags, services: &Yaml, name: &str, dir: &str) -> Result<SocketAddr> {
+    let guards = services
+        .entries()
+        .iter()
+        .filter(|it| Kind::of(&it.1) == Some(Kind::Guard));
+    set_default(
+        flags,
+        "health",
+        format!("0.0.0.0:{}", HEALTH_PORT + guards.count()),
+    );
+    set_default(flags, "dir", dir);
+    set_default(flags, "counter", name);
+    flags.extend(["replicate", "resume-after-cold-start"].map(|it| (it.to_owned(), None)));
+    let health = value(flags, "health").and_then(|it| it.parse::<SocketAddr>().ok());
+    health.context("--health is not an address. Write IP:PORT, such as 0.0.0.0:9180")
+}
+
+pub(super) fn add_sidecar(file: &mut Yaml, mut plan: Plan<'_>) -> Result<()> {
+    ensure!(
+        file.get("services").get(SIDECAR).is_null(),
+        "the file already has the service {SIDECAR}. Pass the file without it"
+    );
+    let service = file.entry("services").entry(plan.service);
+    ensure!(
+        service.get("network_mode").text() == Some("host"),
+        "the sidecar listens only on the guest's loopback. Add `network_mode: host` to the service"
+    );
+    depend(service, SIDECAR, "service_started");
+    let mut sidecar = Yaml::map([("image", plan.synod_image.into())]);
+    set_variables(&mut sidecar, "SYNOD_SIDECAR", &mut plan.flags);
+    let program = ["/synod", "sidecar"].map(str::to_owned);
+    sidecar.set(
+        "entrypoint",
+        Yaml::list(program.into_iter().chain(words(&plan.flags))),
+    );
+    sidecar.set("volumes", Yaml::list([format!("{SOCKET}:{SOCKET}")]));
+    sidecar.set("network_mode", "host");
+    sidecar.set("read_only", true);
+    sidecar.set("cap_drop", Yaml::list(["ALL"]));
+    // The image's own check is for a node.
+    sidecar.set("healthcheck", Yaml::map([("disable", true.into())]));
+    sidecar.set("restart", "always");
+    file.entry("services").set(SIDECAR, sidecar);
+    Ok(())
+}
+
+/// The long ones come last.
+fn words(flags: &Flags) -> Vec<String> {
+    let mut flags = Vec::from_iter(flags);
+    flags.sort_by_key(|(name, value)| (value.is_some(), FILES.contains(&name.as_str())));
+    let word = |(name, value): (&String, &Option<String>)| match value {
+        Some(value) => format!("--{name}={}", escape(value)),
+        None => format!("--{name}"),
+    };
+    flags.into_iter().map(word).collect()
+}
+
+/// Moves the addresses to variables, so that they can change under the same hash.
+fn set_variables(service: &mut Yaml, prefix: &str, flags: &mut Flags) {
+    let mut wanted = Vec::new();
+    let has_rpc = flags.contains_key("rpc-hosts");
+    for (flag, suffix) in [("node", "NODES")]
+        .into_iter()
+        .chain(has_rpc.then_some(("rpc", "RPC")))
+    {
+        let rule = flags
+            .remove(flag)
+            .flatten()
+            .map(|urls| format!("-{}", escape(&urls)));
+        let rule = rule.unwrap_or_else(|| "?URLs, separated by commas".to_owned());
+        wanted.push((suffix, format!("${{{prefix}_{suffix}:{rule}}}").into()));
+    }
+    // Without a value, a variable stays unset unless dstack has it.
+    if flags.contains_key("replicate") {
+        wanted.extend(["APPROVAL", "RESTORE"].map(|it| (it, Yaml::Null)));
+    }
+    if flags.contains_key("bucket") {
+        wanted.extend(["BUCKET_KEY_ID", "BUCKET_SECRET"].map(|it| (it, Yaml::Null)));
+    }
+    for (suffix, value) in wanted {
+        let name = format!("{prefix}_{suffix}");
+        if syntax::environment(service).iter().any(|it| it.0 == name) {
+            continue;
+        }
+        match (service.entry("environment"), value.text()) {
+            (Yaml::List(items), Some(value)) => items.push(format!("{name}={value}").into()),
+            (Yaml::List(items), None) => items.push(name.into()),
+            (map, _) => map.set(&name, value.clone()),
+        }
+    }
+}
+
+/// Returns the volume that it has added beneath `dir`. One that is there stays, so that guard notices its files.
+fn set_mounts(
+    service: &mut Yaml,
+    name: &str,
+    dir: &str,
+    warnings: &mut Vec<String>,
+) -> Result<Option<String>> {
+    let mounts = Mount::all(service);
+    let has_own = mounts.iter().any(|it| it.target == dir);
+    if let Some(outer) = mounts
+        .iter()
+        .find(|it| !has_own && syntax::is_within(dir, &it.target))
+    {
+        let outer = &outer.target;
+        bail!(
+            "{dir} is a part of the mount at {outer}. Pass --dir {outer}, or mount a volume at {dir}"
+        );
+    }
+    let mut items = service.get("volumes").items().to_vec();
+    for item in &mut items {
+        let mount = Mount::of(item);
+        if mount.propagates && syntax::is_within(dir, &mount.target) {
+            warnings.push(format!(
+                "{name}: the mount at {} no longer propagates",
+                mount.target
+            ));
+            match item.text().and_then(|it| it.rsplit_once(':')) {
+                Some((paths, options)) => {
+                    let kept =
+                        Vec::from_iter(options.split(',').filter(|it| !syntax::is_propagation(it)));
+                    *item = format!("{paths}:{}", kept.join(","))
+                        .trim_end_matches(':')
+                        .into();
+                }
+                None => item.entry("bind").remove("propagation"),
+            }
+        }
+    }
+    // An anonymous volume would be lost with its container, at each boot.
+    let is_anonymous = |item: &Yaml| {
+        item.text().is_some_and(|it| !it.contains(':')) && Mount::of(item).target == dir
+    };
+    let volume = (!has_own || items.iter().any(is_anonymous)).then(|| format!("{name}-guarded"));
+    items.retain(|it| !is_anonymous(it));
+    items.extend(volume.iter().map(|it| Yaml::from(format!("{it}:{dir}"))));
+    items.push(format!("{INSTALLER}:{FOLDER}:ro").into());
+    if !mounts.iter().any(|it| it.target == SOCKET) {
+        items.push(format!("{SOCKET}:{SOCKET}").into());
+    }
+    service.set("volumes", Yaml::List(items));
+    Ok(volume)
+}
+
+fn set_privileges(service: &mut Yaml, name: &str, changes_user: bool, warnings: &mut Vec<String>) {
+    service.set("user", "0:0");
+    let lists = |service: &Yaml, key: &str, wanted: &str| {
+        let names = service
+            .get(key)
+            .scalars()
+            .into_iter()
+            .map(str::to_ascii_uppercase);
+        Vec::from_iter(names)
+            .iter()
+            .any(|it| it.trim_start_matches("CAP_") == wanted)
+    };
+    // Docker grants these by default. Guard uses them for its cache, and to signal a program of another user.
+    let mut needed = vec!["DAC_OVERRIDE", "KILL"];
+    if changes_user {
+        needed.extend(["SETGID", "SETUID"]);
+    }
+    needed.retain(|it| lists(service, "cap_drop", it) || lists(service, "cap_drop", "ALL"));
+    needed.retain(|it| !lists(service, "cap_add", it));
+    if !needed.is_empty() && !changes_user {
+        warnings.push(format!(
+            "{name}: guard needs {}, so the program has them too",
+            needed.join(", ")
+        ));
+    }
+    for capability in needed.into_iter().chain(["SYS_ADMIN"]) {
+        service.entry("cap_add").add(capability);
+    }
+    if !service
+        .get("devices")
+        .scalars()
+        .iter()
+        .any(|it| it.starts_with("/dev/fuse"))
+    {
+        service.entry("devices").add("/dev/fuse");
+    }
+    // Docker's AppArmor profile forbids mounts. A profile of the user's own may allow them.
+    if !service
+        .get("security_opt")
+        .scalars()
+        .iter()
+        .any(|it| it.starts_with("apparmor"))
+    {
+        service.entry("security_opt").add("apparmor:unconfined");
+    }
+}
+
+/// A service's own check stays, because others may wait for it.
+fn set_health(
+    service: &mut Yaml,
+    binary: &str,
+    address: SocketAddr,
+    as_user: &[String],
+) -> Result<()> {
+    let check = service.entry("healthcheck");
+    let own = match check.get("test").scalars()[..] {
+        ["NONE"] => return Ok(()),
+        [] if check.get("disable").is_true() => return Ok(()),
+        [] => Vec::new(),
+        ["CMD", ref words @ ..] => words.iter().map(|it| (*it).to_owned()).collect(),
+        [script] | ["CMD-SHELL", script] => ["/bin/sh", "-c", script].map(str::to_owned).into(),
+        _ => bail!("its healthcheck has an unknown form. Start the list with CMD or CMD-SHELL"),
+    };
+    if own.is_empty() {
+        let address = match address.ip().is_unspecified() {
+            true => format!("127.0.0.1:{}", address.port()),
+            false => address.to_string(),
+        };
+        check.set(
+            "test",
+            Yaml::list(["CMD", binary, "guard", "health", &address]),
+        );
+    } else if !as_user.is_empty() {
+        check.set(
+            "test",
+            Yaml::list([&["CMD".to_owned()], as_user, &own].concat()),
+        );
+    }
+    Ok(())
+}
+
+/// The owner cannot put a file into a CVM, so an approval for a running guard has to arrive on this port.
+fn publish(
+    service: &mut Yaml,
+    name: &str,
+    address: SocketAddr,
+    warnings: &mut Vec<String>,
+) -> Result<()> {
+    let port = address.port();
+    match service.get("network_mode").text() {
+        Some("none") => bail!("guard must reach the cluster. Remove `network_mode: none`"),
+        Some("host") => {}
+        _ if address.ip().is_loopback() => {}
+        Some(mode) if mode.contains(':') => {
+            warnings.push(format!(
+                "{name}: publish port {port} in {mode}, so that guard can receive approvals"
+            ));
+        }
+        _ => service.entry("ports").add(format!("{port}:{port}")),
+    }
+    Ok(())
+}
+
+fn depend(service: &mut Yaml, other: &str, condition: &str) {
+    let until = |condition: &str| Yaml::map([("condition", condition.into())]);
+    let dependencies = service.entry("depends_on");
+    if let Yaml::List(names) = dependencies {
+        let names = names.iter().filter_map(Yaml::text);
+        *dependencies = Yaml::Map(
+            names
+                .map(|it| (it.to_owned(), until("service_started")))
+                .collect(),
+        );
+    }
+    dependencies.set(other, until(condition));
+}
