@@ -61,7 +61,7 @@ class Files:
         copy = machines.mount(self.name, "--no-wait")
         assert (copy.folder / "log").read_text().splitlines() == self.log
         assert contents(copy.folder) == self.contents
-        copy.kill()
+        copy.stop()
 
 
 def both_guards_share_a_directory_on_a_released_cluster(_: Cluster, new: Machines) -> None:

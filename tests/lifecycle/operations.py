@@ -85,7 +85,9 @@ def rotate_keys(world: World, _: Random) -> None:
     world.deployment.file["kms-epoch"] += 1
     world.deployment.apply("--restart-all")
     world.deployment.announced("Reboot")
-    world.reboot_guests(meanwhile=world.guestbook.approve_start)
+    # A rotation is a cold start, which only the running copy can accept.
+    world.guestbook.check()
+    world.reboot_guests()
 
 
 def new_token(world: World, rng: Random) -> None:
@@ -132,6 +134,17 @@ def crash_guard(world: World, _: Random) -> None:
 
 def power_cut(world: World, _: Random) -> None:
     world.deployment.kill(list(world.deployment.nodes))
+
+
+def blackout(world: World, rng: Random) -> None:
+    """The applications lose power too, so no copy can tell that the cluster has lost nothing."""
+
+    def restart_nodes() -> None:
+        power_cut(world, rng)
+        world.deployment.await_health()
+        world.guestbook.approve_start()
+
+    world.reboot_guests(meanwhile=restart_nodes)
 
 
 def full_restart(world: World, _: Random) -> None:
@@ -194,6 +207,7 @@ TABLE = [
     Operation(crash_leader),
     Operation(crash_guard),
     Operation(power_cut),
+    Operation(blackout),
     Operation(full_restart),
     Operation(lose_writes, is_random=False),
 ]
