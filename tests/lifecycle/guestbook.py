@@ -30,6 +30,7 @@ class Guestbook(Workload):
         self._image, self._numbers = image, itertools.count()
         self._acknowledged: dict[Any, Any] = {}
         self._times: dict[Any, float] = {}
+        self._first_snapshot: tuple[str, float] | None = None
         self._active, self._has_bucket = 0, has_bucket
         # Guard's own options, which change only with the image.
         self._options: list[str] = []
@@ -91,24 +92,27 @@ class Guestbook(Workload):
     def verify(self) -> None:
         """The export also shows that guard can still start with the image's files."""
         self._check_export(self._acknowledged.copy())
+        if self._has_bucket and self._options and not self._first_snapshot:
+            self._first_snapshot = self._snapshots(since=0)[0]
+
+    def _snapshots(self, since: float) -> list[tuple[str, float]]:
+        """Their numbers and times, if the newest is that recent."""
+        with tempfile.TemporaryDirectory(dir=".") as folder:
+            rows = [it.split() for it in command(*self._guard(folder, "--snapshots")).splitlines()[1:]]
+        found = [(it[0], datetime.fromisoformat(f"{it[1]}T{it[2]}Z").timestamp()) for it in rows]
+        if not found or found[-1][1] <= since:
+            # Each attempt starts a guard.
+            time.sleep(3)
+            raise OSError(f"there is no new snapshot among {found}")
+        return found
 
     def verify_snapshots(self) -> None:
         """They must still be taken, and the first must have outlasted every collection and rotation."""
         if not self._has_bucket:
             return
         began = time.time()
-
-        def snapshots() -> list[tuple[str, float]]:
-            with tempfile.TemporaryDirectory(dir=".") as folder:
-                rows = [it.split() for it in command(*self._guard(folder, "--snapshots")).splitlines()[1:]]
-            found = [(it[0], datetime.fromisoformat(f"{it[1]}T{it[2]}Z").timestamp()) for it in rows]
-            if found and found[-1][1] > began:
-                return found
-            time.sleep(3)
-            return []
-
-        first, *_, newest = 2 * until("a new snapshot", snapshots)
-        assert first[0] == "1", f"the oldest snapshot is {first}"
+        first, *_, newest = 2 * until("a new snapshot", lambda: self._snapshots(since=began))
+        assert first == self._first_snapshot, f"the snapshot {self._first_snapshot} is gone"
         for number, taken in (first, newest):
             earlier = {row: text for row, text in self._acknowledged.copy().items() if self._times[row] < taken}
             self._check_export(earlier, f"--snapshot={number}")
