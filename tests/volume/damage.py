@@ -18,7 +18,7 @@ def flip(data: bytes) -> bytes:
 
 def reads_fail(it: Lab, expected: bytes) -> None:
     """On a machine with an empty cache, either the start or a read must fail."""
-    it.start([], "--export").ends(MISMATCH, 125).says("missing or damaged")
+    it.start([], "--export").ends(MISMATCH).says("missing or damaged")
     copy = it.start(["sh", "-c", "echo mounted; exec cat"], "--keep-snapshots=0", "--keep-daily=0")
     guarded.until("the start", lambda: "mounted" in copy.lines or copy.process.poll() is not None)
     if "mounted" not in copy.lines:

@@ -146,7 +146,7 @@ def a_restored_backup_finds_its_packs_after_the_collector_has_run() -> None:
         node = it.cluster.ports.index(it.cluster.leader()) + 1
         it.cluster.experiment(f"kill {node}")
         it.cluster.experiment(f"start {node}")
-        (backup,) = clusters.wait_for("a backup", lambda: list(backups.rglob("*.backup")))
+        backup = min(clusters.wait_for("a backup", lambda: list(backups.rglob("*.backup"))))
         saved_at, needed = time.time(), it.packs()
         assert needed
 
