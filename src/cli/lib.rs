@@ -22,6 +22,8 @@ mod options;
 #[cfg(feature = "operator")]
 mod owner;
 #[cfg(feature = "operator")]
+mod protect;
+#[cfg(feature = "operator")]
 mod receipt;
 #[cfg(feature = "tls")]
 mod sidecar;
@@ -185,6 +187,9 @@ fn command() -> Command {
     let bench = bench::command();
     #[cfg(not(feature = "demo"))]
     let bench = Command::new("bench").about(NOT_BUILT);
+    let compose = compose::command();
+    #[cfg(feature = "operator")]
+    let compose = protect::add_to(compose);
     let synod = Command::new("synod")
         .about(
             "A Raft cluster of attested Intel TDX nodes, with membership in an Ethereum contract",
@@ -197,7 +202,7 @@ fn command() -> Command {
         .subcommand(devnet)
         .subcommand(bench)
         .subcommand(node::command())
-        .subcommand(compose::command())
+        .subcommand(compose)
         .subcommand(health::command())
         .subcommands(inspect::commands())
         .subcommand(check::command())
@@ -256,6 +261,8 @@ fn operator_commands() -> impl Iterator<Item = Command> {
 fn run(matches: &ArgMatches, extension: Extension) -> anyhow::Result<()> {
     match matches.subcommand() {
         Some(("node", args)) => node::run(args, extension),
+        #[cfg(feature = "operator")]
+        Some(("compose", args)) if args.subcommand().is_some() => protect::run(args),
         Some(("compose", args)) => compose::run(args),
         Some(("health", args)) => health::run(args),
         Some((name @ ("status" | "members"), args)) => inspect::run(name, args),

@@ -12,5 +12,3 @@ pub(crate) mod findings;
 pub(crate) mod health;
 pub(crate) mod inspect;
 pub(crate) mod node;
-#[cfg(feature = "operator")]
-mod protect;

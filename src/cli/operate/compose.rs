@@ -6,7 +6,7 @@ use clap::{Arg, ArgMatches, Command};
 use synod_audit::compose::{self, NAME, Options};
 
 pub(crate) fn command() -> Command {
-    let command = Command::new("compose")
+    Command::new("compose")
         .about("Write or audit the app-compose.json that dstack measures, and print its hash")
         .arg(
             Arg::new("file")
@@ -29,12 +29,6 @@ pub(crate) fn command() -> Command {
             "Examples:\n  synod compose app-compose.yaml    Validate the file and write app-compose.json\n  \
              synod compose app-compose.json    Audit an existing file, of a node or of a protected application",
         )
-        .disable_help_subcommand(true)
-        .subcommand_negates_reqs(true)
-        .args_conflicts_with_subcommands(true);
-    #[cfg(feature = "operator")]
-    let command = command.subcommand(super::protect::command());
-    command
 }
 
 pub(crate) fn hash_command() -> Command {
@@ -50,10 +44,6 @@ pub(crate) fn show_hash(args: &ArgMatches) -> anyhow::Result<()> {
 }
 
 pub(crate) fn run(args: &ArgMatches) -> anyhow::Result<()> {
-    #[cfg(feature = "operator")]
-    if let Some(args) = args.subcommand_matches("protect") {
-        return super::protect::run(args);
-    }
     let has_name = args.value_source("name") == Some(ValueSource::CommandLine);
     compose::run(&Options {
         file: text(args, "file").unwrap_or_default(),

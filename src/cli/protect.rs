@@ -28,7 +28,16 @@ Examples:
   synod compose protect compose.yaml --dir /data --deployment deploy --owner 0x… -- --lease 30s
   synod compose protect compose.yaml --service signer --sidecar --deployment deploy";
 
-pub(super) fn command() -> Command {
+/// Adds the command to `synod compose`.
+pub(crate) fn add_to(compose: Command) -> Command {
+    compose
+        .subcommand(command())
+        .disable_help_subcommand(true)
+        .subcommand_negates_reqs(true)
+        .args_conflicts_with_subcommands(true)
+}
+
+fn command() -> Command {
     let file = Arg::new("file").required(true).value_name("FILE");
     let rest = Arg::new("rest")
         .value_name("OPTION")
@@ -58,7 +67,9 @@ pub(super) fn command() -> Command {
         .mut_arg("owner", |arg| arg.required_unless_present("sidecar"))
 }
 
-pub(super) fn run(args: &ArgMatches) -> anyhow::Result<()> {
+/// Takes the arguments of `synod compose`.
+pub(crate) fn run(compose: &ArgMatches) -> anyhow::Result<()> {
+    let args = compose.subcommand_matches("protect").unwrap_or(compose);
     let text = |name: &str| args.get_one::<String>(name).cloned();
     let named = PASSED_ON
         .iter()
