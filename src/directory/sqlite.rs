@@ -88,6 +88,14 @@ pub fn is_journal<F: Files>(files: &F, parent: F::Ino, name: &[u8]) -> bool {
     database.is_some_and(|ino| starts_with(files, ino, DATABASE_MAGIC))
 }
 
+/// Whether this is the name of a database's journal, WAL or WAL index, and a file of this size is small.
+pub fn is_small_companion<F: Files>(files: &F, parent: F::Ino, name: &[u8], size: u64) -> bool {
+    let mut suffixes = ["-journal", "-wal", "-shm"].into_iter();
+    let database = suffixes.find_map(|it| files.find(parent, name.strip_suffix(it.as_bytes())?));
+    size <= SMALL_JOURNAL_BYTES
+        && database.is_some_and(|ino| starts_with(files, ino, DATABASE_MAGIC))
+}
+
 /// See [`Tree::is_unfinished_sqlite_write`].
 pub fn is_unfinished_write<F: Files>(
     files: &F,

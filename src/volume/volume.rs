@@ -203,7 +203,16 @@ impl Volume {
     }
 
     /// Applies one operation as a whole, or nothing of it. It may write up to [`crate::WRITE_BYTES_MAX`].
-    pub fn submit(&mut self, mut changes: Vec<Change>) -> Result<Op, Refusal> {
+    pub fn submit(&mut self, changes: Vec<Change>) -> Result<Op, Refusal> {
+        self.submit_leaving(changes, 0)
+    }
+
+    /// Like [`Self::submit`], but the files may not grow into the last `spare_bytes` of the free space.
+    pub fn submit_leaving(
+        &mut self,
+        mut changes: Vec<Change>,
+        spare_bytes: u64,
+    ) -> Result<Op, Refusal> {
         let is_huge = |change: &Change| match change {
             Change::Allocate(_, range) => range.end - range.start > ALLOCATION_BYTES_MAX,
             _ => false,
@@ -212,6 +221,10 @@ impl Volume {
             return Err(self.refuse());
         }
         let (space, growth) = (self.space(), self.tree.growth(&changes));
+        let grown_bytes = growth.data_bytes + growth.index_bytes;
+        if spare_bytes > 0 && grown_bytes > space.usage().free_bytes.saturating_sub(spare_bytes) {
+            return Err(self.refuse());
+        }
         match space.may_grow(growth) {
             Ok(()) => {}
             Err((Refusal::Full, _)) => return Err(self.refuse()),

@@ -32,9 +32,16 @@ impl Process {
         self.uid == Some(0)
     }
 
+    /// Whether a file that it has opened stays open, although `closer` closes a descriptor. Children inherit descriptors,
+    /// and close them when they start their program.
+    pub(super) fn keeps_open(self, closer: Self, mount: &Path, ino: Ino) -> bool {
+        let has_thread = |id: u32| Path::new(&format!("/proc/{}/task/{id}", self.pid)).exists();
+        (has_thread(self.pid) && !has_thread(closer.pid)) || closer.has_redirected(mount, ino)
+    }
+
     /// Whether one of its first descriptors is this file. For `> file`, a shell opens the file, duplicates the descriptor
     /// and closes the original, all before the first write.
-    pub(super) fn has_redirected(self, mount: &Path, ino: Ino) -> bool {
+    fn has_redirected(self, mount: &Path, ino: Ino) -> bool {
         let (process, mount) = (
             PathBuf::from(format!("/proc/{}", self.pid)),
             mount.to_owned(),

@@ -4,7 +4,7 @@ use super::caller::Process;
 use super::convert;
 use super::queue::Served;
 use super::replies::{TTL, answer};
-use super::state::{Handle, State, Write};
+use super::state::{Handle, SPARE_BYTES, State, Write};
 use super::transfers::{Transfers, Wanted};
 use crate::attributes::permissions;
 use bytes::Bytes;
@@ -241,9 +241,9 @@ impl fuser::Filesystem for Filesystem {
         drops_set_id: bool,
         reply: ReplyOpen,
     ) {
-        let caller = drops_set_id.then(|| Process::of(request));
+        let caller = Process::of(request);
         self.served.run(
-            move |it| it.open(Ino(ino.0), flags.0, caller),
+            move |it| it.open(Ino(ino.0), flags.0, caller, drops_set_id),
             answer!(reply, (Handle(handle), caching) => reply.opened(FileHandle(handle), caching)),
         );
     }
@@ -335,9 +335,8 @@ impl fuser::Filesystem for Filesystem {
         reply: ReplyEmpty,
     ) {
         let (ino, handle) = (Ino(ino.0), Handle(handle.0));
-        if self.served.state(|it| it.has_truncated(ino, handle))
-            && Process::of(request).has_redirected(&self.dir, ino)
-        {
+        let opener = self.served.state(|it| it.truncator(ino, handle));
+        if opener.is_some_and(|it| it.keeps_open(Process::of(request), &self.dir, ino)) {
             return reply.ok();
         }
         self.served.done(reply, move |it| it.flush(ino, handle));
@@ -406,7 +405,7 @@ impl fuser::Filesystem for Filesystem {
 
     fn statfs(&self, _: &Request, _: INodeNo, reply: ReplyStatfs) {
         let usage = self.served.state(|it| it.volume.usage());
-        let free = usage.free_bytes / u64::from(PAGE_BYTES);
+        let free = usage.free_bytes.saturating_sub(SPARE_BYTES) / u64::from(PAGE_BYTES);
         let all = usage.used_bytes.div_ceil(PAGE_BYTES.into()) + free;
         let name_max = NAME_BYTES_MAX as u32;
         reply.statfs(all, free, free, 0, 0, PAGE_BYTES, name_max, PAGE_BYTES);

@@ -5,6 +5,7 @@ mod names;
 
 pub(super) use contents::{Handle, Write};
 
+use super::caller::Process;
 use super::convert::{self, now};
 use crate::volume::CommitOn;
 use bytes::Bytes;
@@ -15,6 +16,9 @@ use synod_volume::files::{self, Operation, SET_GROUP_ID, SET_USER_ID, Update};
 use synod_volume::{Bucket, Change, Ino, Inode, Kind, Op, Refusal, Time, Volume};
 
 const FULL: &str = "the directory is full, so writes fail with ENOSPC. Delete files, or have the application's quota raised";
+
+/// Only SQLite's small journals may use the last free bytes. Without one, it can neither open a database nor delete rows.
+pub(super) const SPARE_BYTES: u64 = 128 << 10;
 
 pub(super) enum Failure {
     Errno(Errno),
@@ -61,6 +65,7 @@ struct Uncommitted {
 #[derive(Clone, Copy)]
 struct Truncation {
     handle: Handle,
+    opener: Process,
     modified: Time,
     changed: Time,
 }
@@ -158,7 +163,7 @@ impl State {
         truncated: &[Ino],
         work: impl FnOnce(&mut Operation) -> Result<T, files::Errno>,
     ) -> Outcome<T> {
-        let (value, submitted) = self.change_later(truncated, work)?;
+        let (value, submitted) = self.change_later(truncated, SPARE_BYTES, work)?;
         self.await_commit(submitted);
         Ok(value)
     }
@@ -167,6 +172,7 @@ impl State {
     fn change_later<T>(
         &mut self,
         truncated: &[Ino],
+        spare_bytes: u64,
         work: impl FnOnce(&mut Operation) -> Result<T, files::Errno>,
     ) -> Outcome<(T, Submitted)> {
         let mut operation = Operation::new(self.volume.tree(), now());
@@ -182,14 +188,14 @@ impl State {
         }
         let value = work(&mut operation)?;
         let changes = operation.finish();
-        let submitted = self.submit(changes)?;
+        let submitted = self.submit(changes, spare_bytes)?;
         for ino in truncated {
             self.truncations.remove(ino);
         }
         Ok((value, submitted))
     }
 
-    fn submit(&mut self, changes: Vec<Change>) -> Outcome<Submitted> {
+    fn submit(&mut self, changes: Vec<Change>, spare_bytes: u64) -> Outcome<Submitted> {
         if changes.is_empty() {
             return Ok(Submitted(Vec::new()));
         }
@@ -203,7 +209,7 @@ impl State {
                 inodes.push(*ino);
             }
         }
-        match self.volume.submit(changes) {
+        match self.volume.submit_leaving(changes, spare_bytes) {
             Ok(op) if self.commit_on == CommitOn::Write => {
                 for ino in &inodes {
                     self.uncommitted.entry(*ino).or_default().last = op;

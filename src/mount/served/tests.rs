@@ -92,6 +92,7 @@ fn a_truncation_at_open_is_never_durable_alone() {
         file.set_permissions(other.metadata().unwrap().permissions())
             .unwrap();
         assert_eq!(fs::read(&path).unwrap(), b"");
+        Command::new("true").status().unwrap();
         assert_eq!(after_a_commit(), b"the old state");
         file.write_all(b"new").unwrap();
         assert_eq!(after_a_commit(), b"new");
@@ -170,13 +171,14 @@ fn a_full_volume_refuses_growth_and_frees_deleted_files() {
     let Some(lab) = Lab::new(CommitOn::Fsync) else {
         return;
     };
-    let mut file = lab.file("file", b"");
-    let refusal = (0..1_000).find_map(|_| file.write_all(&[1; 100_000]).err());
+    let (mut file, _database) = (lab.file("file", b""), lab.file("db", b"SQLite format 3\0"));
+    let refusal = (0..1_000).find_map(|_| file.write_all(&[1; 8_192]).err());
     assert_eq!(Errno::from_io_error(&refusal.unwrap()), Some(Errno::NOSPC));
+    drop(lab.file("db-journal", &[1; 60_000]));
     file.write_all_at(&[2; 100_000], 0).unwrap();
     file.sync_all().unwrap();
     fs::remove_file(lab.path("file")).unwrap();
     assert!(lab.served.with(|it| it.data_bytes()) > 500_000);
     drop(file);
-    until(|| lab.served.with(|it| it.data_bytes()) == 0);
+    until(|| lab.served.with(|it| it.data_bytes()) < 100_000);
 }

@@ -1,6 +1,6 @@
 //! The calls on open files, and when each of them is committed.
 
-use super::{Outcome, State, Submitted, Truncation};
+use super::{Outcome, SPARE_BYTES, State, Submitted, Truncation};
 use crate::served::caller::Process;
 use crate::served::convert::now;
 use crate::volume::CommitOn;
@@ -48,19 +48,24 @@ impl State {
         &mut self,
         ino: Ino,
         flags: i32,
-        unprivileged: Option<Process>,
+        opener: Process,
+        drops_set_id: bool,
     ) -> Outcome<Opened> {
         let handle = self.new_handle(flags);
         if handle.flags().contains(OFlags::TRUNC) {
             self.change(&[], |it| {
                 it.drop_capabilities(ino)?;
-                unprivileged.map_or(Ok(()), |caller| it.drop_set_id(ino, &caller))
+                match drops_set_id {
+                    true => it.drop_set_id(ino, &opener),
+                    false => Ok(()),
+                }
             })?;
             let (modified, changed) = (now(), now());
             self.truncations.insert(
                 ino,
                 Truncation {
                     handle,
+                    opener,
                     modified,
                     changed,
                 },
@@ -77,7 +82,8 @@ impl State {
         new: New,
         flags: i32,
     ) -> Outcome<(FileAttr, Opened)> {
-        let (ino, submitted) = self.change_later(&[], |it| match name {
+        let spare_bytes = self.spare_bytes(name.map(|it| (parent, &it[..])), 0);
+        let (ino, submitted) = self.change_later(&[], spare_bytes, |it| match name {
             Some(name) => it.create(parent, name, new),
             None => it.create_unnamed(parent, new),
         })?;
@@ -90,6 +96,14 @@ impl State {
         }
         let found = self.remember(ino, parent, name.unwrap_or(&Bytes::new()))?;
         Ok((found, (handle, self.caching(ino, handle))))
+    }
+
+    /// What must stay free when a file of this name grows to this size.
+    fn spare_bytes(&self, name: Option<(Ino, &[u8])>, size: u64) -> u64 {
+        match name {
+            Some((parent, name)) if sqlite::is_small_companion(self, parent, name, size) => 0,
+            _ => SPARE_BYTES,
+        }
     }
 
     fn new_handle(&mut self, flags: i32) -> Handle {
@@ -145,7 +159,9 @@ impl State {
         if data.is_empty() {
             return Ok(None);
         }
-        let ((), submitted) = self.change_later(&[ino], |it| {
+        let name = self.nodes.get(&ino).map(|it| (it.parent, &it.name[..]));
+        let spare_bytes = self.spare_bytes(name, offset + data.len() as u64);
+        let ((), submitted) = self.change_later(&[ino], spare_bytes, |it| {
             it.write(ino, offset, data)?;
             write
                 .unprivileged
@@ -201,7 +217,7 @@ impl State {
     ) -> Outcome<FileAttr> {
         let before = self.inode(ino)?;
         let truncated = update.size.map(|_| ino);
-        let ((), submitted) = self.change_later(truncated.as_slice(), |it| {
+        let ((), submitted) = self.change_later(truncated.as_slice(), SPARE_BYTES, |it| {
             unprivileged.map_or(Ok(()), |caller| it.drop_set_id(ino, &caller))?;
             it.update(ino, update)
         })?;
@@ -228,7 +244,7 @@ impl State {
         how: Allocation,
         caller: Process,
     ) -> Outcome<()> {
-        let ((), submitted) = self.change_later(&[ino], |it| {
+        let ((), submitted) = self.change_later(&[ino], SPARE_BYTES, |it| {
             if !caller.is_root() {
                 it.drop_set_id(ino, &caller)?;
             }
@@ -258,10 +274,10 @@ impl State {
         Ok(())
     }
 
-    pub(crate) fn has_truncated(&self, ino: Ino, handle: Handle) -> bool {
-        self.truncations
-            .get(&ino)
-            .is_some_and(|it| it.handle == handle)
+    /// Who opened this handle, if its truncation is still held.
+    pub(crate) fn truncator(&self, ino: Ino, handle: Handle) -> Option<Process> {
+        let truncation = self.truncations.get(&ino).filter(|it| it.handle == handle);
+        truncation.map(|it| it.opener)
     }
 
     /// The program closes a descriptor, and waits.
@@ -275,9 +291,9 @@ impl State {
 
     /// An open file has lost its last descriptor and mapping.
     pub(crate) fn release(&mut self, ino: Ino, handle: Handle) -> Outcome<()> {
-        match self.has_truncated(ino, handle) {
-            true => self.change(&[ino], |_| Ok(())),
-            false => Ok(()),
+        match self.truncator(ino, handle) {
+            Some(_) => self.change(&[ino], |_| Ok(())),
+            None => Ok(()),
         }
     }
 }

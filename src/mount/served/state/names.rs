@@ -38,7 +38,7 @@ impl State {
             return Ok(());
         }
         if self.inode(ino)?.links == 0 {
-            self.submit(vec![Change::Inode(ino, None)])?;
+            self.submit(vec![Change::Inode(ino, None)], 0)?;
             self.truncations.remove(&ino);
         }
         self.nodes.remove(&ino);
