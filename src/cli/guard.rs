@@ -159,7 +159,7 @@ fn sign(args: &ArgMatches) -> anyhow::Result<()> {
     let signature =
         synod_chain::operator::sign(&wallet, synod_wire::key::message_digest(message.as_bytes()));
     synod_command::output::warn(&format!(
-        "Signed by {}. Start guard with this signature in SYNOD_GUARD_APPROVAL:",
+        "Signed by {}. Give guard this signature in SYNOD_GUARD_APPROVAL, --approval-file or POST /approval:",
         wallet.address()
     ));
     Ok(synod_command::output::write(&format!(

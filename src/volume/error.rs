@@ -1,6 +1,6 @@
 //! Why a procedure failed.
 
-use crate::id::PackId;
+use crate::id::{PackId, VolumeId};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Error {
@@ -29,6 +29,8 @@ pub enum Error {
     Damaged(PackId),
     #[error("the directory is stored in a bucket. Pass the --bucket that it was written with")]
     NeedsBucket,
+    #[error("the bucket has nothing of this directory. Pass the --bucket that it was written with")]
+    OtherBucket(VolumeId),
     #[error("the directory has no snapshot {0}. List them with --snapshots")]
     NoSnapshot(u64),
     #[error("the counter was not written by this version of --replicate. Pass another --counter")]

@@ -153,6 +153,10 @@ impl Follower {
             let why =
                 match Volume::open(id, self.settings, note.head, objects, contents, &self.ports) {
                     Err(why @ (Error::Missing(_) | Error::Damaged(_))) => why,
+                    // The cache has hidden it. New packs would end up apart from the old ones.
+                    Ok(volume) if volume.bucket_bytes() > 0 && self.ports.bucket.lacks(id) => {
+                        return Err(Error::OtherBucket(id));
+                    }
                     done => return done,
                 };
             let now = self.read()?;
@@ -275,10 +279,10 @@ impl Follower {
         let approvals = known.map(|it| it.approvals).fold(found.approvals, u64::max);
         let mut note = Note {
             volume: value.map_or_else(|| random(&*self.ports.keys), |_| found.volume),
-            state: if found.head.next == 0 {
-                State::Empty
-            } else {
-                State::Ready
+            state: match (found.state, found.head.next) {
+                (State::Importing, _) => State::Importing,
+                (_, 0) => State::Empty,
+                _ => State::Ready,
             },
             from: (found.run, value.unwrap_or(0)),
             needs_anchor: found.needs_anchor || self.rules.resumes,

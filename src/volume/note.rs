@@ -25,13 +25,15 @@ pub struct Head {
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub enum State {
-    /// No program has run on it, and an import may have been interrupted.
+    /// No program has run on it.
     #[default]
     Empty,
     Ready,
     /// An approved change has begun. The head still names what was there before, which nobody has approved.
     Restoring,
     Deleted,
+    /// An import has begun. Only another import may follow, or its user would take an empty directory for the result.
+    Importing,
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]

@@ -118,6 +118,10 @@ pub trait Bucket: Send + Sync {
     /// The names and sizes of a volume's packs.
     fn list(&self, volume: VolumeId) -> Result<BTreeMap<PackId, u64>, Error>;
     fn delete(&self, id: PackId) -> Result<(), Error>;
+    /// Whether the bucket answers now, and has nothing at all of this volume.
+    fn lacks(&self, _: VolumeId) -> bool {
+        false
+    }
 }
 
 /// The bucket of a volume that has none.

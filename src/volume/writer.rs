@@ -227,6 +227,15 @@ impl Writer {
         (self.hidden_behind, self.note.state) = (None, State::Ready);
     }
 
+    /// Makes the counter say that this new volume is being imported.
+    pub fn begin_import(&mut self) -> Result<(), Error> {
+        assert!(self.is_hidden() && self.note.head.next == 0);
+        self.note.state = State::Importing;
+        self.hidden_behind = Some(text(&self.note));
+        self.write(&self.note.clone(), &ObjectChanges::default())
+            .map(drop)
+    }
+
     /// Gives back the space of a volume that will not be published.
     pub fn abandon(&mut self) -> Result<(), Error> {
         assert!(self.is_hidden());

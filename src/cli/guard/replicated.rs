@@ -22,7 +22,7 @@ pub(super) fn args() -> impl Iterator<Item = Arg> {
         flag("lease", "DURATION", "How long after this copy's failure a standby starts [default: 5s]").value_parser(lease),
         switch("no-wait", "Fence a running copy at once, instead of waiting as its standby"),
         flag("commit-on", "WHEN", "With fsync, a host can undo every write that the program has not synced [default: write]").value_parser(["write", "fsync"]),
-        flag("health", "ADDRESS", "Serve /health, /live, /metrics and /approval on this IP:PORT").value_parser(value_parser!(SocketAddr)),
+        flag("health", "ADDRESS", "Serve /health, /live, /metrics and /approval on this IP:PORT, such as 127.0.0.1:9090").value_parser(value_parser!(SocketAddr)),
     ];
     let replicate =
         switch("replicate", replicate).conflicts_with_all(["adopt", "clean-exit", "receipts"]);

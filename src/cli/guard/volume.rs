@@ -35,7 +35,7 @@ pub(super) fn args() -> impl Iterator<Item = Arg> {
         count("keep-daily", "For how many days the first snapshot is kept [default: 7 with a bucket, else 0]"),
         time("keep-garbage", "How long a pack stays in the bucket after its last use [default: 15m]").requires("bucket"),
         switch("snapshots", "Run no program, but list the snapshots").conflicts_with_all(others),
-        flag("snapshot", "NUMBER", "Export this snapshot instead of the latest files").value_parser(integer).requires("export"),
+        flag("snapshot", "NUMBER", "Export this snapshot instead of the latest files").value_parser(integer).requires("export").conflicts_with("program"),
         switch("delete", "Run no program, but delete the directory, once the owner has approved").conflicts_with_all(others).conflicts_with("snapshots"),
         switch("publish", "Show the holder, the standbys, the size and the last snapshot in the cluster's console"),
     ];

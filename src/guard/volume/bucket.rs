@@ -21,6 +21,8 @@ const ROOTS_MAX: usize = 8;
 const ROOT_BYTES_MAX: u64 = 4 << 20;
 /// Bounds what a wrong listing can make guard hold.
 const LISTING_LEN_MAX: usize = 1 << 20;
+/// A start with a warm cache waits no longer for a bucket that is down.
+const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
 const PAUSE_MIN: Duration = Duration::from_millis(100);
 const PAUSE_MAX: Duration = Duration::from_secs(3);
 /// The shortest time between two reports of an outage.
@@ -204,6 +206,12 @@ impl Bucket for Packs {
         let mut packs = self.packs_in(&self.folder(volume))?;
         packs.retain(|id, _| id.volume == volume);
         Ok(packs)
+    }
+
+    fn lacks(&self, volume: VolumeId) -> bool {
+        let mut objects = self.bucket.list(&self.folder(volume));
+        let first = async { Ok(tokio::time::timeout(PROBE_TIMEOUT, objects.next()).await) };
+        matches!(self.session.wait_for(first), Ok(Ok(None)))
     }
 
     fn delete(&self, id: PackId) -> Result<(), Error> {

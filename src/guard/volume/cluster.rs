@@ -81,6 +81,13 @@ impl Nodes {
             loop {
                 let why = match request().await {
                     Ok(value) => return Ok(value),
+                    Err(synod_client::Error::Invalid(why))
+                        if failures == 0 && lock(&self.history).is_none() =>
+                    {
+                        self.session
+                            .stop(Exit::Failed.with(format!("--counter: {why}")));
+                        return Err(Error::Stopped);
+                    }
                     Err(why) => why,
                 };
                 let (text, is_transient) = (why.to_string(), why.is_transient());

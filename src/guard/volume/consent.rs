@@ -2,6 +2,7 @@
 
 use super::cluster::lock;
 use super::context::{Context, note};
+use super::options::Source;
 use crate::approval::{self, Purpose, Request};
 use crate::failure::{Exit, Failure, say};
 use sha2::{Digest, Sha256};
@@ -16,12 +17,6 @@ pub(super) struct Question {
     /// Completes "To …, the owner signs".
     action: String,
     line: String,
-}
-
-fn id(signature: &[u8]) -> ApprovalId {
-    *Sha256::digest(signature)
-        .first_chunk()
-        .expect("8 of 32 bytes")
 }
 
 impl Question {
@@ -89,6 +84,25 @@ impl Context {
         }
     }
 
+    /// A start is planned more than once, and says each thing once.
+    pub(super) fn announce(&self, text: String) {
+        if lock(&self.signer.announced).insert(text.clone()) {
+            say(&text);
+        }
+    }
+
+    /// It covers `--restore`, so that an old signature does not stand for another snapshot.
+    fn id(&self, signature: &[u8]) -> ApprovalId {
+        let number = match self.options.restore {
+            Some(Source::Snapshot(number)) => number,
+            Some(Source::Bucket) | None => 0,
+        };
+        let hash = Sha256::new()
+            .chain_update(signature)
+            .chain_update(number.to_be_bytes());
+        *hash.finalize().first_chunk().expect("8 of 32 bytes")
+    }
+
     fn signatures(&self) -> Vec<String> {
         let file = self.options.approval_file.as_ref();
         let file = file.and_then(|it| synod_input::text(&read_file(it, FILE_LEN_MAX).ok()?).ok());
@@ -103,7 +117,7 @@ impl Context {
     pub(super) fn has_used_approval(&self, note: &Note) -> bool {
         let given = self.signer.given.iter();
         let mut given = given.filter_map(|it| synod_command::parse::typed_hex(it).ok());
-        given.any(|it| id(&it) == note.restored)
+        given.any(|it| self.id(&it) == note.restored)
     }
 
     /// The first of the questions that the owner has answered. The failure has the lines to sign.
@@ -124,12 +138,8 @@ impl Context {
             for (index, Question { line, .. }) in questions.iter().enumerate() {
                 match approval::verify(&signature, line, owner) {
                     Ok(signature) => {
-                        if std::mem::replace(&mut *lock(&self.signer.announced), line.clone())
-                            != *line
-                        {
-                            say(&format!("the owner has approved this:\n  {line}"));
-                        }
-                        return Ok((index, id(&signature)));
+                        self.announce(format!("the owner has approved this:\n  {line}"));
+                        return Ok((index, self.id(&signature)));
                     }
                     Err(why) => refusal = why,
                 }
@@ -141,8 +151,8 @@ impl Context {
         }
         Err(Exit::NeedsApproval.with(format!(
             "{text}\nMake sure that no other copy is running. Sign with synod guard approve 'LINE' --keystore FILE, or \
-             with any wallet (EIP-191). Give guard the signature in SYNOD_GUARD_APPROVAL or --approval-file. While it \
-             runs, it reads that file again, and takes POST /approval at --health."
+             with any wallet (EIP-191). Give guard the signature in SYNOD_GUARD_APPROVAL or --approval-file. A copy that \
+             keeps waiting reads that file again, and takes POST /approval at --health."
         )))
     }
 }

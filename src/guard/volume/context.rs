@@ -9,6 +9,7 @@ use crate::failure::{Exit, Failure};
 use crate::options::Options;
 use crate::replicated::Replication;
 use crate::replicated::session::Session;
+use std::collections::BTreeSet;
 use std::path::PathBuf;
 use std::sync::{Arc, Mutex};
 use synod_chain::Roots;
@@ -40,8 +41,8 @@ pub(super) struct Signer {
     pub contract: Address,
     /// Signatures from the start of guard.
     pub given: Vec<String>,
-    /// The last approved line that guard has printed.
-    pub announced: Mutex<String>,
+    /// What guard has said about approvals.
+    pub announced: Mutex<BTreeSet<String>>,
 }
 
 impl Context {
@@ -137,9 +138,15 @@ impl From<Error> for Failure {
                 "{why}. A running copy repairs what it has within a minute. Otherwise check --bucket, restore the \
                  cluster's backup, or --import an export under a new --counter."
             )),
+            Error::OtherBucket(volume) => Exit::Mismatch.with(format!(
+                "{why}. If it has really lost everything, create any object in its folder APP/COUNTER/{}. Guard then \
+                 starts, and stores what its cache has.",
+                hex::encode(volume)
+            )),
+            Error::Full => Exit::Failed.with(format!("{why}. Without --bucket, a directory needs 2.5 times its size, plus 2 MiB.")),
             Error::NoSnapshot(_) => Exit::Mismatch.with(format!("{why}.")),
             Error::Changed | Error::Behind => Exit::Unavailable.with(format!("{why}. Start guard again.")),
-            Error::Stopped | Error::Full | Error::Unreadable | Error::NeedsBucket | Error::Foreign => {
+            Error::Stopped | Error::Unreadable | Error::NeedsBucket | Error::Foreign => {
                 Exit::Failed.with(format!("{why}."))
             }
         }

@@ -39,12 +39,16 @@ impl Context {
         if found.is_some_and(|it| it.state == State::Deleted) {
             return Err(deleted().into());
         }
+        if self.import.is_none() && found.is_some_and(|it| it.state == State::Importing) {
+            let why = "an import into this directory has not finished. Repeat it with --import, or pass another --counter.";
+            return Err(Exit::Mismatch.with(why).into());
+        }
         let mut restore = self.options.restore;
         if restore
             .take_if(|_| found.is_some_and(|it| self.has_used_approval(&it)))
             .is_some()
         {
-            say("--restore is ignored, because its approval has been used");
+            self.announce("--restore is ignored, because it has been done. To repeat it, remove the old signature".to_owned());
         }
         let is_format_1 = migration::is_format_1(reading);
         // Format 1 asks for its own approvals.
@@ -118,7 +122,7 @@ impl Context {
         reading: &Reading,
         number: u64,
     ) -> Result<Choice, Setback> {
-        note(reading).ok_or(Error::NoSnapshot(number))?;
+        self.existing(reading)?;
         let volume = RefCell::new(follower.load_for_snapshots(reading)?);
         upkeep::check_packs(&volume, &self.ports, Some(number))?;
         let volume = volume.into_inner();
@@ -182,14 +186,17 @@ impl Context {
             }
             (Plan::Resume(..), _) => upkeep::check_packs(&volume, &self.ports, None)?,
             (_, Some(plain)) if writer.is_hidden() => {
-                fill(&mut writer, &mut volume, |it| served::import(plain, it))?
+                say(&format!("importing {}", plain.display()));
+                writer.begin_import()?;
+                fill(&mut writer, &mut volume, |it| served::import(plain, it))?;
+                say("the import is complete");
             }
             (_, None) if writer.is_hidden() => fill(&mut writer, &mut volume, |it| {
                 served::create_root(&self.dir, it)
             })?,
-            (_, Some(_)) => {
-                say("--import is ignored, because the cluster already has this directory")
-            }
+            (_, Some(_)) => say(
+                "--import is ignored, because the cluster already has this directory. To import again, pass a new --counter",
+            ),
             (_, None) => {}
         }
         upkeep::prepare(&mut writer, &volume)?;

@@ -23,6 +23,11 @@ impl Context {
                     let size = format!("{} KiB", it.data_bytes.div_ceil(1024));
                     [it.number.to_string(), utc(it.time_s), size]
                 };
+                if volume.snapshots().is_empty() {
+                    say(
+                        "there are no snapshots. A running copy takes them with --bucket or --keep-snapshots",
+                    );
+                }
                 let rows = Vec::from_iter(volume.snapshots().iter().map(row));
                 Ok(output::write(&output::table(
                     ["SNAPSHOT", "TIME", "SIZE"],
@@ -62,7 +67,7 @@ impl Context {
         }
     }
 
-    fn existing<'a>(&self, reading: &'a Reading) -> Result<&'a Reading, Setback> {
+    pub(super) fn existing<'a>(&self, reading: &'a Reading) -> Result<&'a Reading, Setback> {
         match note(reading) {
             Some(found) if found.state == State::Deleted => Err(deleted().into()),
             Some(found) if found.head.next > 0 => Ok(reading),
@@ -102,12 +107,18 @@ impl Context {
             Some(found) if found.state == State::Deleted => Ok(()),
             _ => Err(Error::Changed),
         })?;
-        match &self.packs {
-            Some(packs) => say(&format!(
-                "deleted the directory, and {} packs in the bucket",
-                packs.delete_volume(volume)?
+        match self
+            .packs
+            .as_ref()
+            .map(|it| it.delete_volume(volume))
+            .transpose()?
+        {
+            Some(count @ 1..) => say(&format!(
+                "deleted the directory, and {count} packs in the bucket"
             )),
-            None => say("deleted the directory. If it had a bucket, repeat this with --bucket"),
+            _ => say(
+                "deleted the directory, but no packs. If it had a bucket, repeat this with that --bucket",
+            ),
         }
         Ok(())
     }

@@ -37,7 +37,9 @@ impl History {
         let Some(at) = self.terms.iter().position(|it| it.0 == backup.term) else {
             return false;
         };
-        let end = self.terms.get(at + 1).map_or(u64::MAX, |it| it.1);
+        // A fast election lists its term again. Its leader needs a new term before it serves a restarted node.
+        let later = self.terms[at..].iter().find(|it| it.0 != backup.term);
+        let end = later.map_or(u64::MAX, |it| it.1);
         backup.log == self.log && (self.terms[at].1..end).contains(&backup.index)
     }
 
@@ -140,6 +142,13 @@ mod tests {
 
     fn indexes(all: &[Stored]) -> Vec<u64> {
         all.iter().map(|it| it.index).collect()
+    }
+
+    #[test]
+    fn a_backup_after_a_fast_election_counts() {
+        let history = history(&[(1, 1), (1, 8), (3, 12)], None);
+        assert!(history.continues(&backup(1, 9, 0)));
+        assert!(!history.continues(&backup(1, 12, 0)));
     }
 
     #[test]

@@ -1,3 +1,5 @@
+//! The file operations, on a tree in memory.
+
 use super::attributes::{ACCESS_ACL, CAPABILITY};
 use super::*;
 use crate::item::{BLOCK_BYTES, Kind, ROOT};
