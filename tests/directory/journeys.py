@@ -202,7 +202,8 @@ def a_rotation_needs_the_old_keys_once(_: Cluster, machines: Machines) -> None:
     with booted("0.0") as before:
         before.start("keys", ["sh", "-c", "printf kept >file"]).ends(0)
     with booted("0.1") as after:
-        after.start("keys", [], "--export", "--min-key-epoch", "0.1").ends(125)
+        # Format 2 treats the old key's write as forged, and asks for an approval.
+        after.start("keys", [], "--export", "--min-key-epoch", "0.1").ends(121, 125)
         after.start("keys", ["true"]).ends(0)
         assert (after.export("keys", "--min-key-epoch", "0.1") / "file").read_text() == "kept"
 
