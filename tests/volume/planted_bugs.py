@@ -12,11 +12,26 @@ ROOT = Path(__file__).resolve().parents[2]
 BUGS = [
     ("ignores snapshots", "image.rs", "pack.first_use <= self.number &&", "pack.first_use > u64::MAX - 1 &&"),
     ("misses a snapshot's own packs", "image.rs", "pack.first_use <= self.number", "pack.first_use < self.number"),
-    ("ignores backups", "collector.rs", "|it| !self.is_in_backup(pack, it)", "|it| !self.is_in_backup(pack, it) || true"),
+    (
+        "ignores backups",
+        "collector.rs",
+        "|it| !self.is_in_backup(pack, it)",
+        "|it| !self.is_in_backup(pack, it) || true",
+    ),
     ("deletes while the backups are unknown", "collector.rs", "|| self.backups.is_none()", ""),
-    ("lets a restored pack stay retired", "collector.rs", "if live.contains_key(number) =>", "if live.contains_key(number) && pack.retired.is_none() =>"),
+    (
+        "lets a restored pack stay retired",
+        "collector.rs",
+        "if live.contains_key(number) =>",
+        "if live.contains_key(number) && pack.retired.is_none() =>",
+    ),
     ("deletes orphans at once", "collector.rs", "Some(now_s + ORPHAN_S)", "Some(now_s - ORPHAN_S)"),
-    ("takes listed packs for orphans", "collector.rs", "listed.remove(&pack.id);", "listed.insert(pack.id, pack.bytes);"),
+    (
+        "takes listed packs for orphans",
+        "collector.rs",
+        "listed.remove(&pack.id);",
+        "listed.insert(pack.id, pack.bytes);",
+    ),
     ("forgets the leaves", "checkpoint.rs", "add(&mut live, self.image.leaves.iter().map(|it| &it.pointer));", ""),
     (
         "deletes before the commit",
@@ -32,7 +47,10 @@ def passes(workspace: Path) -> bool:
     subprocess.run([*command, "--no-run"], cwd=workspace, check=True, capture_output=True)
     # The long search runs only if the short tests miss the bug.
     runs = ([], ["--ignored", "many_seeds"])
-    return all(subprocess.run([*command, "--", *it], cwd=workspace, check=False, capture_output=True).returncode == 0 for it in runs)
+    return all(
+        subprocess.run([*command, "--", *it], cwd=workspace, check=False, capture_output=True).returncode == 0
+        for it in runs
+    )
 
 
 def copy_crate(workspace: Path) -> None:

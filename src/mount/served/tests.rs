@@ -95,6 +95,8 @@ fn a_truncation_at_open_is_never_durable_alone() {
         Command::new("true").status().unwrap();
         assert_eq!(after_a_commit(), b"the old state");
         file.write_all(b"new").unwrap();
+        // With a low number, it would pass for a shell's duplicate in the last step.
+        drop(file);
         assert_eq!(after_a_commit(), b"new");
 
         let mut shell = Command::new("sh");
