@@ -21,7 +21,8 @@ pub(super) fn tasks(cluster: &Cluster<'_>, facts: &Facts, steps: &[Step]) -> Res
     }
     if steps.contains(&Step::AwaitRefunds) {
         tasks.push(
-            "Reboot the guests of each application afterwards. The nodes refuse keys of the old root.".to_owned(),
+            "Reboot the guests of each application afterwards. The nodes refuse keys of the old root. A replicated \
+             directory needs its owner's approval if no running copy has resumed before that.".to_owned(),
         );
         tasks.push(format!(
             "Afterwards, replace each copy of {dir}/ca.pem that has only one certificate. If the old root was stolen, \
