@@ -1,6 +1,7 @@
 #!/usr/bin/env python3
 """Plants one bug at a time in a copy of the storage engine, and expects its tests to fail."""
 
+import re
 import shutil
 import subprocess
 import sys
@@ -60,6 +61,7 @@ def copy_crate(workspace: Path) -> None:
     shutil.copy(ROOT / "rust-toolchain.toml", workspace)
     manifest = (ROOT / "Cargo.toml").read_text()
     shared = manifest[manifest.index("[workspace.package]") : manifest.index("[lints]")]
+    shared = re.sub(r"^\[patch\..*?^(?=\[)", "", shared, flags=re.DOTALL | re.MULTILINE)
     head = '[workspace]\nmembers = ["src/volume"]\nresolver = "3"\n[profile.dev]\nopt-level = 1\ndebug = false\n'
     (workspace / "Cargo.toml").write_text(head + '[profile.dev.package."*"]\nopt-level = 3\n' + shared)
 
