@@ -30,7 +30,7 @@ pub(crate) struct Pack {
     pub id: PackId,
     pub place: Place,
     pub key: [u8; 32],
-    /// Whoever has the secret of this epoch can have learnt the key.
+    /// A leaked secret of this epoch reveals the key.
     pub epoch: Epoch,
     pub bytes: u64,
     pub hash: [u8; 32],

@@ -30,7 +30,7 @@ const FULL_TICKS: u32 = 60;
 /// A shorter run of zeros costs less than the changes that would replace it.
 const ZEROS_BYTES_MIN: usize = 512;
 
-/// Gives a procedure the volume for a moment. Whoever implements it holds the lock.
+/// Gives a procedure the volume for a moment. The implementation holds the lock.
 pub trait Access {
     fn with<T>(&self, work: impl FnOnce(&mut Volume) -> T) -> T;
 }

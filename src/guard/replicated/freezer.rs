@@ -91,7 +91,7 @@ fn freeze(stopped: &mut Vec<Pid>) {
 }
 
 fn resume(stopped: &[Pid]) {
-    // A pid that has been reaped may belong to a stranger by now, so only descendants count.
+    // A pid that has been reaped may belong to another process by now, so only descendants count.
     let mut left = stopped.to_vec();
     // A process moves to guard when its parent ends, and one search can miss it then.
     for _ in 0..2 {

@@ -62,7 +62,7 @@ impl Format2 {
     }
 
     /// Runs the task, if there is one. Otherwise a start that would take the lease from a running copy, or wait for it
-    /// in vain, learns here that it needs an approval.
+    /// without end, checks here whether it needs an approval.
     pub(super) async fn begin(&self, waits: bool) -> Result<(), Failure> {
         self.blocking(move |context, follower| match context.options.task {
             Some(task) => context.run_task(follower, task),
