@@ -2,7 +2,7 @@
 # same binary (docs/auditor.md, "Audit the code"):
 #   docker build --build-arg SOURCE_DATE_EPOCH=$(git log -1 --format=%ct) --build-arg REVISION=$(git rev-parse HEAD) -t synod .
 # RUST_IMAGE needs Rust 1.95, a C compiler and glibc 2.36 or later. It is pinned by digest, because a tag can move.
-ARG RUST_IMAGE=rust:1.95-slim-bookworm@sha256:d7482085ff5b415f84dba5647ae71606650bdef00db7aeb69f4b3d170c3e4082
+ARG RUST_IMAGE=docker.io/library/rust:1.95-slim-bookworm@sha256:d7482085ff5b415f84dba5647ae71606650bdef00db7aeb69f4b3d170c3e4082
 
 FROM --platform=linux/amd64 ${RUST_IMAGE} AS build
 ARG RUST_IMAGE
@@ -26,7 +26,7 @@ RUN mkdir -p /image/data && cp target/x86_64-unknown-linux-gnu/dist/synod /image
 FROM scratch
 ARG REVISION=unknown
 LABEL org.opencontainers.image.title="synod" \
-  org.opencontainers.image.description="A replicated key-value store for confidential VMs" \
+  org.opencontainers.image.description="An attested cluster for confidential VMs: an etcd store, rollback-protected volumes, a counter and a ledger" \
   org.opencontainers.image.licenses="MIT OR Apache-2.0" \
   org.opencontainers.image.revision="${REVISION}"
 COPY --from=build /image/ /

@@ -192,7 +192,7 @@ fn command() -> Command {
     let compose = protect::add_to(compose);
     let synod = Command::new("synod")
         .about(
-            "A Raft cluster of attested Intel TDX nodes, with membership in an Ethereum contract",
+            "An attested cluster for confidential VMs: an etcd store, rollback-protected volumes, a counter and a ledger",
         )
         .version(env!("CARGO_PKG_VERSION"))
         .after_help(AFTER_HELP)
