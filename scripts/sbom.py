@@ -108,7 +108,8 @@ def bill_of_materials(program: Path, glibc: str, options: list[str]) -> Json:
         component("glibc", "glibc", glibc, "LGPL-2.1-or-later", "generic"),
         component("rust-std", "rust-std", rustc[1].decode(), "MIT OR Apache-2.0", "generic"),
     ]
-    edges = {key: crates[key].dependencies for key in linked} | {"glibc": set(), "rust-std": set()}
+    edges = {key: crates[key].dependencies for key in linked}
+    edges |= {"glibc": set(), "rust-std": set()}
     edges[root] |= {"glibc", "rust-std"}
     return {
         "bomFormat": "CycloneDX",
