@@ -1,8 +1,10 @@
-"""A bucket that changes or loses packs, or refuses guard."""
+"""A bucket that changes or loses packs, is the wrong one or refuses guard, and an import that is killed."""
 
 import errno
+import fcntl
 import os
 import shutil
+import signal
 
 import clusters
 import guarded
@@ -78,6 +80,21 @@ def the_scrub_repairs_packs_from_the_cache() -> None:
         assert metric(copy, "lost_packs") == 0
 
 
+def a_warm_cache_does_not_hide_a_wrong_bucket() -> None:
+    with lab() as it:
+        copy = it.mount(*EAGER)
+        it.store(copy, "file", contents("file"))
+        copy.stop()
+        assert list(copy.folder.glob(".synod/cache/*"))
+
+        right, it.bucket = it.bucket, it.machines.empty("mistyped")
+        refused = it.start(["echo", "started"], folder=copy.folder).ends(MISMATCH)
+        refused.says("--bucket")
+        assert "started" not in refused.lines and not it.packs()
+        it.bucket = right
+        assert (it.mount(folder=copy.folder).folder / "file").read_bytes() == contents("file")
+
+
 def wrong_credentials_give_a_clear_error() -> None:
     with seaweedfs.bucket() as bucket, lab() as it:
 
@@ -97,8 +114,33 @@ def wrong_credentials_give_a_clear_error() -> None:
         is_refused()
 
 
+def a_killed_import_must_be_repeated() -> None:
+    with lab() as it:
+        plain, files = it.machines.empty("plain"), {name: contents(name, 8 << 20) for name in ("a", "b", "c")}
+        for name, data in files.items():
+            (plain / name).write_bytes(data)
+        # This file lease stops the import when it opens the file. The signal that announces it is ignored by default.
+        with (plain / "c").open("rb") as file:
+            fcntl.fcntl(file, fcntl.F_SETSIG, signal.SIGURG)
+            fcntl.fcntl(file, fcntl.F_SETLEASE, fcntl.F_WRLCK)
+            killed = it.start(["echo", "started"], "--import", plain)
+            guarded.until("the import", lambda: fcntl.fcntl(file, fcntl.F_GETLEASE) != fcntl.F_WRLCK)
+            killed.kill()
+
+        refused = it.start(["echo", "started"], "--no-wait", folder=killed.folder).ends(MISMATCH)
+        refused.says("--import")
+        assert "started" not in killed.lines + refused.lines
+        # Nothing of the first attempt may remain.
+        (plain / "a").unlink()
+        del files["a"]
+        it.start(["true"], "--no-wait", "--import", plain, folder=killed.folder).ends(0)
+        assert it.export() == files
+
+
 TESTS = [
     altered_swapped_old_and_missing_packs_give_errors,
     the_scrub_repairs_packs_from_the_cache,
+    a_warm_cache_does_not_hide_a_wrong_bucket,
     wrong_credentials_give_a_clear_error,
+    a_killed_import_must_be_repeated,
 ]

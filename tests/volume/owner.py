@@ -12,7 +12,7 @@ import guarded
 import postgres
 import seaweedfs
 from guarded_postgres import Database, client, run, sql
-from lab import EAGER, FENCED, MISMATCH, NEEDS_APPROVAL, OTHER_KEY, OWNER, approval, contents, lab, synod
+from lab import EAGER, FENCED, MISMATCH, NEEDS_APPROVAL, OTHER_KEY, OWNER, OWNER_KEY, approval, contents, lab, synod
 
 # The collector keeps a pack for a backup that is this much older.
 BACKUP_SLACK_S = 120
@@ -132,6 +132,30 @@ def the_bucket_restores_a_directory_after_the_loss_of_the_cluster() -> None:
         assert it.export()["file"] == contents("file")
 
 
+def the_owner_chooses_among_the_roots_in_the_bucket() -> None:
+    with lab() as it:
+        copy = it.mount(*EAGER)
+        it.store(copy, "file", contents("file"))
+        (root,) = it.bucket.glob("*/*/*/root")
+        stored = root.read_bytes()
+        (copy.folder / "file").chmod(0o600)
+        clusters.wait_for("a new root", lambda: root.read_bytes() != stored)
+        copy.kill()
+        lose_cluster(it.cluster)
+        # The owner first approves an empty directory by mistake. Its root is then the newest.
+        copy = it.mount(*EAGER, *approval(it.start(["true"], "--owner", OWNER)))
+        (copy.folder / "mistake").touch()
+        clusters.wait_for("a second root", lambda: len(list(it.bucket.glob("*/*/*/root"))) == 2)
+        copy.stop()
+
+        refused = it.start(["true"], "--restore=bucket", "--owner", OWNER).ends(NEEDS_APPROVAL)
+        assert sum("Synod guard approval:" in line for line in refused.lines) == 2, refused.lines
+        line = refused.says("Synod guard approval:", refused.lines.index(refused.says("1024 KiB")))
+        signature = synod("guard", "approve", line.strip(), SYNOD_KEY=OWNER_KEY)
+        it.mount("--restore=bucket", "--owner", OWNER, "--approval", signature).stop()
+        assert it.export() == {"file": contents("file")}
+
+
 def a_restored_backup_finds_its_packs_after_the_collector_has_run() -> None:
     collects = ["--keep-snapshots=0", "--keep-daily=0", "--keep-garbage=1s"]
     with (
@@ -170,5 +194,6 @@ TESTS = [
     a_dropped_table_returns_from_a_snapshot,
     a_deletion_needs_the_owner_and_keeps_the_counter,
     the_bucket_restores_a_directory_after_the_loss_of_the_cluster,
+    the_owner_chooses_among_the_roots_in_the_bucket,
     a_restored_backup_finds_its_packs_after_the_collector_has_run,
 ]
