@@ -1,4 +1,4 @@
-"""Runs the commands of docs/postgres.md, on the shipped settings."""
+"""Runs the commands of docs/postgres.md and docs/directory.md, on the shipped settings."""
 
 import contextlib
 import json
@@ -31,13 +31,13 @@ echo '[{"RepoDigests": ["postgres@sha256:%s"], "Config": {}}]'
 class Reader:
     """Types into terminals. All of them end with the shell that holds their namespaces."""
 
-    def __init__(self, home: Path, user: str) -> None:
-        page = (clusters.ROOT / "docs/postgres.md").read_text().replace("/tmp/", f"{home}/").replace("\\\n", "")
+    def __init__(self, home: Path, user: str, path: str) -> None:
+        page = (clusters.ROOT / path).read_text().replace("/tmp/", f"{home}/").replace("\\\n", "")
         # The test does not wait for a minute.
         page = page.replace("--snapshot-interval 1m", "--snapshot-interval 2s")
         blocks = re.findall(r"<!-- run by tests/volume/guide.py -->\n```sh\n(.*?)\n```", page, re.DOTALL)
         self.commands = iter("\n".join(blocks).splitlines())
-        self.home, self.user = home, user
+        self.home, self.user, self.page = home, user, page
         # The user may not be able to read the repository.
         shutil.copytree(clusters.ROOT / "examples/postgres", home / "examples/postgres")
         (home / "bin").mkdir()
@@ -77,9 +77,9 @@ def stop(copy: Copy) -> None:
 
 
 @contextlib.contextmanager
-def reading(user: str) -> Iterator[Reader]:
+def reading(user: str, path: str = "docs/postgres.md") -> Iterator[Reader]:
     with tempfile.TemporaryDirectory(prefix="synod-guide-") as home:
-        reader = Reader(Path(home), user)
+        reader = Reader(Path(home), user, path)
         try:
             yield reader
         finally:
@@ -143,4 +143,13 @@ def the_guide_runs_as_an_ordinary_user() -> None:
         follow(reader)
 
 
-TESTS = [the_guide_runs_as_root, the_guide_runs_as_an_ordinary_user]
+def the_directory_page_shows_real_output() -> None:
+    with reading("nobody", "docs/directory.md") as reader:
+        reader.start().says("ready")
+        output = reader.run("\n".join(["set -e", *reader.commands]))
+        shown = re.findall(r"guide.py -->\n```sh\n[^`]*```\n\n```console\n([^`]*)\n```", reader.page)
+        pattern = ".*".join(map(re.escape, "…".join(shown).split("…")))
+        assert shown and re.search(pattern, output, re.DOTALL), output
+
+
+TESTS = [the_guide_runs_as_root, the_guide_runs_as_an_ordinary_user, the_directory_page_shows_real_output]
