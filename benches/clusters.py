@@ -5,12 +5,15 @@
 """
 
 import contextlib
+import http.server
 import json
 import os
 import re
+import ssl
 import subprocess
 import sys
 import tempfile
+import threading
 import time
 import urllib.request
 from collections.abc import Callable, Iterator, Sequence
@@ -36,6 +39,17 @@ class Cluster:
     pids: list[int]
     # The output of `synod up`, which names its console.
     output: Path | None = None
+    # With TLS, the certificate of the nodes' CA.
+    ca: Path | None = None
+    # With authentication, an administrator's Authorization header and the token of the user who sends the load.
+    admin: str | None = None
+    token: str | None = None
+
+    def url(self, port: int) -> str:
+        return f"{'https' if self.ca else 'http'}://127.0.0.1:{port}"
+
+    def request(self, port: int, path: str, body: object = None) -> Any:
+        return request(port, path, body, self.ca, self.admin)
 
     def experiment(self, command: str) -> None:
         """Runs a command of `synod up`'s prompt, such as `delay 25`."""
@@ -48,7 +62,7 @@ class Cluster:
 
         def leads(port: int) -> bool:
             with contextlib.suppress(OSError):
-                status = request(port, "/v3/maintenance/status", {})
+                status = self.request(port, "/v3/maintenance/status", {})
                 return bool(status.get("leader") == status["header"]["member_id"])
             return False
 
@@ -63,7 +77,9 @@ def synod_binary() -> str:
     """The binary that SYNOD_BINARY names. Without one, it builds the shipped profile and sets the variable."""
     if not os.environ.get("SYNOD_BINARY"):
         shipped = ["--profile", "dist", "--no-default-features", "--features", "demo,tls"]
-        subprocess.run(["cargo", "build", "--locked", *shipped, "--bin", "synod"], cwd=ROOT, check=True)
+        # Profiles and counts need the names of functions.
+        symbols = {"CARGO_PROFILE_DIST_STRIP": "false", **os.environ}
+        subprocess.run(["cargo", "build", "--locked", *shipped, "--bin", "synod"], cwd=ROOT, env=symbols, check=True)
         os.environ["SYNOD_BINARY"] = str(ROOT / "target/dist/synod")
     return os.path.abspath(os.environ["SYNOD_BINARY"])
 
@@ -73,13 +89,15 @@ def free_ports(count: int) -> int:
     return int(subprocess.check_output([ROOT / "scripts/ports.py", str(count)]))
 
 
-def request(port: int, path: str, body: object = None) -> Any:
-    """Sends a GET, or a POST if there is a body. It presents SYNOD_HTTP_TOKEN if that is set."""
-    token = os.environ.get("SYNOD_HTTP_TOKEN")
-    headers = {"Authorization": f"Bearer {token}"} if token else {}
+def request(port: int, path: str, body: object = None, ca: Path | None = None, authorization: str | None = None) -> Any:
+    """Sends a GET, or a POST if there is a body. By default it presents SYNOD_HTTP_TOKEN if that is set."""
+    if not authorization and (token := os.environ.get("SYNOD_HTTP_TOKEN")):
+        authorization = f"Bearer {token}"
+    headers = {"Authorization": authorization} if authorization else {}
     data = None if body is None else json.dumps(body).encode()
-    message = urllib.request.Request(f"http://127.0.0.1:{port}{path}", data, headers)
-    with urllib.request.urlopen(message, timeout=30) as response:
+    message = urllib.request.Request(f"{'https' if ca else 'http'}://127.0.0.1:{port}{path}", data, headers)
+    context = ssl.create_default_context(cafile=ca) if ca else None
+    with urllib.request.urlopen(message, timeout=30, context=context) as response:
         return json.load(response)
 
 
@@ -100,8 +118,11 @@ def memory_mb(pid: int, field: str = "VmRSS") -> float:
 
 
 def cpu_s(pid: int, with_reaped: bool = False) -> float:
+    """The time of all threads is exact. That of reaped children is in clock ticks."""
     fields = Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split()
-    return sum(map(int, fields[11 : 15 if with_reaped else 13])) / os.sysconf("SC_CLK_TCK")
+    reaped_s = sum(map(int, fields[13:15])) / os.sysconf("SC_CLK_TCK") if with_reaped else 0
+    # This is the clock that clock_getcpuclockid(3) returns.
+    return time.clock_gettime(~pid << 3 | 2) + reaped_s
 
 
 def children(pid: int) -> list[int]:
@@ -158,6 +179,68 @@ def settled_synod(*options: object) -> Iterator[Cluster]:
 
 
 @contextlib.contextmanager
+def relay(port: int, target: int) -> Iterator[None]:
+    """Answers GET requests with the JSON of another port."""
+
+    class Handler(http.server.BaseHTTPRequestHandler):
+        def do_GET(self) -> None:
+            with contextlib.suppress(OSError):
+                body = json.dumps(request(target, self.path)).encode()
+                self.wfile.write(b"HTTP/1.0 200 OK\r\nContent-Type: application/json\r\n\r\n" + body)
+
+    with http.server.HTTPServer(("127.0.0.1", port), Handler) as server:
+        threading.Thread(target=server.serve_forever, args=[0.01], daemon=True).start()
+        try:
+            yield
+        finally:
+            server.shutdown()
+
+
+@contextlib.contextmanager
+def separate_nodes(launcher: Sequence[object], count: int, *options: object) -> Iterator[tuple[Cluster, Path]]:
+    """Runs each node as `LAUNCHER node`, with the chain and the agents of `synod up`, until all are voters.
+
+    It also yields their working directory. `synod up` polls the nodes ten times a second to adopt them. It does so
+    through relays that end after the start, so that no measurement includes that work.
+    """
+    first = free_ports(3 * count + 2)
+    relays, ports, rpc = range(first, first + count), range(first + count, first + 2 * count), first + 2 * count
+    with scratch("synod-") as folder, contextlib.ExitStack() as stack:
+
+        def start(name: str, *command: object) -> int:
+            log = stack.enter_context((folder / f"{name}.log").open("wb"))
+            words = [*command, "--data-dir", folder / name, "--udp-port-base", rpc, "--multicast-port", rpc + count + 1]
+            process = stack.enter_context(running(words, stdout=log, stderr=log, cwd=folder))
+            stack.callback(process.kill)
+            return process.pid
+
+        start("up", synod_binary(), "up", "--no-nodes", "--nodes", count, "--base-http-port", first, "--rpc-port", rpc)
+        wait_for("the contract", (folder / "up/node.toml").read_text)
+        shared = ["--config", folder / "up/node.toml", "--rpc", f"http://127.0.0.1:{rpc}", *options]
+        pids = []
+        for node, port in enumerate(ports, 1):
+            own = ["--http-port", port, "--dstack-socket", folder / f"up/agents/{node}.sock"]
+            pids.append(start(f"node{node}", *launcher, "node", node, *own, *shared))
+        with contextlib.ExitStack() as relaying:
+            for port, target in zip(relays, ports, strict=True):
+                relaying.enter_context(relay(port, target))
+            wait_for("every node to vote", lambda: all(map(is_voter, ports)))
+        yield Cluster(ports, pids), folder
+
+
+def is_voter(port: int) -> bool:
+    status = request(port, "/status")
+    return bool(status["phase"] == "serving" and status.get("can_elect_without_chain"))
+
+
+@contextlib.contextmanager
+def quiet_synod(*options: object, wrapper: Sequence[object] = ()) -> Iterator[Cluster]:
+    """Three nodes that elect as those of `synod up` do, but keep their leader, and that nothing polls."""
+    with separate_nodes([*wrapper, synod_binary()], NODES, "--fast-elections", "--no-preempt", *options) as started:
+        yield started[0]
+
+
+@contextlib.contextmanager
 def profile(pids: Sequence[int], seconds: float) -> Iterator[None]:
     """Samples the processes with perf, and prints where they spent their CPU time."""
     with scratch("perf-") as folder:
@@ -171,9 +254,9 @@ def profile(pids: Sequence[int], seconds: float) -> Iterator[None]:
             say("".join(f"    {share:>7} {name[:110]}\n" for share, name in shares[:PROFILED_FUNCTIONS]))
 
 
-def etcd_command(folder: Path, ports: range, port: int) -> list[str]:
-    peers = ",".join(f"n{port}=http://127.0.0.1:{port + len(ports)}" for port in ports)
-    client, peer = f"http://127.0.0.1:{port}", f"http://127.0.0.1:{port + len(ports)}"
+def etcd_command(folder: Path, ports: range, port: int, scheme: str = "http") -> list[str]:
+    peers = ",".join(f"n{port}={scheme}://127.0.0.1:{port + len(ports)}" for port in ports)
+    client, peer = f"{scheme}://127.0.0.1:{port}", f"{scheme}://127.0.0.1:{port + len(ports)}"
     command = ["etcd", "--name", f"n{port}", "--data-dir", f"{folder}/{port}", "--initial-cluster", peers]
     command += ["--listen-client-urls", client, "--advertise-client-urls", client, "--log-level", "error"]
     command += ["--listen-peer-urls", peer, "--initial-advertise-peer-urls", peer]
@@ -181,18 +264,19 @@ def etcd_command(folder: Path, ports: range, port: int) -> list[str]:
 
 
 @contextlib.contextmanager
-def etcd() -> Iterator[Cluster]:
+def etcd(*options: object, count: int = NODES, ca: Path | None = None) -> Iterator[Cluster]:
     """Runs etcd with its default settings, which sync each write on a majority."""
-    first = free_ports(2 * NODES)
-    ports = range(first, first + NODES)
+    first = free_ports(2 * count)
+    ports = range(first, first + count)
     with scratch("etcd-") as folder, (folder / "etcd.log").open("ab") as log, contextlib.ExitStack() as stack:
         pids = []
         for port in ports:
-            member = stack.enter_context(running(etcd_command(folder, ports, port), stdout=log, stderr=log))
+            command = [*etcd_command(folder, ports, port, "https" if ca else "http"), *options]
+            member = stack.enter_context(running(command, stdout=log, stderr=log))
             # The last members would wait in vain to hand over their leadership.
             stack.callback(member.kill)
             pids.append(member.pid)
-        yield Cluster(ports, pids)
+        yield Cluster(ports, pids, ca=ca)
 
 
 def main() -> None:

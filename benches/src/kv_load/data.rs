@@ -1,9 +1,18 @@
 //! The keys and values of every load.
 
+use crate::pb;
 use bytes::Bytes;
 
 /// All keys are in this range.
-pub const RANGE: (&str, &str) = ("key/", "key0");
+const RANGE: (&str, &str) = ("key/", "key0");
+
+/// Asks for all keys.
+pub fn range() -> pb::KeyRequest {
+    pb::KeyRequest {
+        key: RANGE.0.into(),
+        value: RANGE.1.into(),
+    }
+}
 
 /// Scatters consecutive numbers over the keyspace. The factor is odd, so no two collide.
 pub fn key(number: u64) -> Bytes {

@@ -10,38 +10,48 @@ use http::{HeaderName, HeaderValue, Request, Response, Uri};
 use prost::Message;
 use std::io;
 use std::pin::Pin;
+use std::sync::Arc;
 use std::task::{Context, Poll};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::TcpStream;
+use tokio_rustls::TlsConnector;
+use tokio_rustls::rustls::crypto::ring;
+use tokio_rustls::rustls::pki_types::pem::PemObject as _;
+use tokio_rustls::rustls::pki_types::{CertificateDer, ServerName};
+use tokio_rustls::rustls::{ClientConfig, RootCertStore};
 
 /// A message follows a compression flag and its length.
 const PREFIX_LEN: usize = 5;
 pub const WINDOW_BYTES: u32 = 4 << 20;
 pub const GRPC: HeaderValue = HeaderValue::from_static("application/grpc");
 pub const STATUS: HeaderName = HeaderName::from_static("grpc-status");
+const TOKEN: HeaderName = HeaderName::from_static("token");
 
 /// Clones share one connection.
 #[derive(Clone)]
 pub struct Client {
     connection: SendRequest<Bytes>,
     endpoint: Uri,
+    token: Option<HeaderValue>,
 }
 
 impl Client {
     pub async fn connect(endpoint: &str) -> Result<Self> {
-        let address = endpoint.strip_prefix("http://");
-        let address = address.context("the endpoint must start with http://")?;
-        let socket = TcpStream::connect(address).await?;
-        let (connection, driver) = h2::client::Builder::new()
-            .initial_connection_window_size(WINDOW_BYTES)
-            .handshake(Unvectored::new(socket)?)
-            .await?;
-        // Its failure reaches every call.
-        tokio::spawn(driver);
-        let endpoint = endpoint.parse()?;
+        let endpoint: Uri = endpoint.parse()?;
+        let address = endpoint.authority().context("the endpoint has no host")?;
+        let socket = TcpStream::connect(address.as_str()).await?;
+        socket.set_nodelay(true)?;
+        let connection = if endpoint.scheme_str() == Some("https") {
+            let name = ServerName::try_from(address.host().to_owned())?;
+            handshake(tls()?.connect(name, socket).await?).await?
+        } else {
+            handshake(socket).await?
+        };
+        let token = std::env::var("KV_LOAD_TOKEN").ok();
         Ok(Self {
             connection,
             endpoint,
+            token: token.map(HeaderValue::try_from).transpose()?,
         })
     }
 
@@ -77,15 +87,45 @@ impl Client {
     ) -> Result<(SendStream<Bytes>, Response<RecvStream>)> {
         let mut uri = self.endpoint.clone().into_parts();
         uri.path_and_query = Some(PathAndQuery::from_static(method));
-        let request = Request::post(uri)
+        let mut request = Request::post(uri)
             .header(CONTENT_TYPE, GRPC)
             .header(TE, HeaderValue::from_static("trailers"))
             .body(())?;
+        if let Some(token) = &self.token {
+            request.headers_mut().insert(TOKEN, token.clone());
+        }
         std::future::poll_fn(|cx| self.connection.poll_ready(cx)).await?;
         let (response, mut stream) = self.connection.send_request(request, false)?;
         stream.send_data(frame(message)?, is_last)?;
         Ok((stream, response.await?))
     }
+}
+
+fn tls() -> Result<TlsConnector> {
+    let path = std::env::var("KV_LOAD_CA").context("an https:// endpoint needs KV_LOAD_CA")?;
+    let mut roots = RootCertStore::empty();
+    for certificate in CertificateDer::pem_file_iter(path)? {
+        roots.add(certificate?)?;
+    }
+    let mut config = ClientConfig::builder_with_provider(ring::default_provider().into())
+        .with_safe_default_protocol_versions()?
+        .with_root_certificates(roots)
+        .with_no_client_auth();
+    config.alpn_protocols = vec![b"h2".into()];
+    Ok(Arc::new(config).into())
+}
+
+async fn handshake(
+    socket: impl AsyncRead + AsyncWrite + Send + Unpin + 'static,
+) -> Result<SendRequest<Bytes>> {
+    let (connection, driver) = h2::client::Builder::new()
+        .initial_connection_window_size(WINDOW_BYTES)
+        .initial_window_size(WINDOW_BYTES)
+        .handshake(Unvectored(socket))
+        .await?;
+    // Its failure reaches every call.
+    tokio::spawn(driver);
+    Ok(connection)
 }
 
 pub fn frame(message: &impl Message) -> Result<Bytes> {
@@ -129,16 +169,9 @@ impl Messages {
 
 /// A socket without vectored writes. With them, h2 makes a system call for each message of 256 bytes or more. Without
 /// them it gathers messages of up to 1 KiB in its buffer.
-pub struct Unvectored(TcpStream);
+pub struct Unvectored<S>(pub S);
 
-impl Unvectored {
-    pub fn new(socket: TcpStream) -> io::Result<Self> {
-        socket.set_nodelay(true)?;
-        Ok(Self(socket))
-    }
-}
-
-impl AsyncRead for Unvectored {
+impl<S: AsyncRead + Unpin> AsyncRead for Unvectored<S> {
     fn poll_read(
         mut self: Pin<&mut Self>,
         cx: &mut Context<'_>,
@@ -148,7 +181,7 @@ impl AsyncRead for Unvectored {
     }
 }
 
-impl AsyncWrite for Unvectored {
+impl<S: AsyncWrite + Unpin> AsyncWrite for Unvectored<S> {
     fn poll_write(
         mut self: Pin<&mut Self>,
         cx: &mut Context<'_>,

@@ -1,6 +1,6 @@
 //! A server that stores nothing, to measure the client's own ceiling.
 
-use crate::data::value_of;
+use crate::data::{key, value_of};
 use crate::grpc::{GRPC, Messages, STATUS, Unvectored, WINDOW_BYTES, frame};
 use crate::pb;
 use anyhow::{Context as _, Result};
@@ -9,6 +9,7 @@ use h2::RecvStream;
 use h2::server::SendResponse;
 use http::header::CONTENT_TYPE;
 use http::{HeaderMap, HeaderValue, Request, Response};
+use std::ops::Range;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, Ordering};
 use tokio::net::{TcpListener, TcpStream};
@@ -19,20 +20,29 @@ const EVENTS_MAX: usize = 1_024;
 
 struct Responder {
     value_len: usize,
+    /// The response to a list of all keys.
+    list: Bytes,
     revision: AtomicI64,
     events: broadcast::Sender<pb::Event>,
 }
 
 /// Starts the responder on a thread of its own, and returns its endpoint.
-pub fn start(value_len: usize) -> Result<String> {
+pub fn start(numbers: Range<u64>, value_len: usize) -> Result<String> {
     let listener = std::net::TcpListener::bind("127.0.0.1:0")?;
     listener.set_nonblocking(true)?;
     let endpoint = format!("http://{}", listener.local_addr()?);
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_io()
         .build()?;
+    let stored = |key: Bytes| pb::KeyValue {
+        value: value_of(&key, value_len),
+        key,
+        mod_revision: 1,
+    };
+    let kvs = numbers.map(key).map(stored).collect();
     let responder = Arc::new(Responder {
         value_len,
+        list: frame(&pb::KeyResponse { kvs })?,
         revision: 1.into(),
         events: broadcast::Sender::new(EVENTS_MAX),
     });
@@ -50,9 +60,10 @@ impl Responder {
     }
 
     async fn serve(self: Arc<Self>, socket: TcpStream) -> Result<()> {
+        socket.set_nodelay(true)?;
         let mut connection = h2::server::Builder::new()
             .initial_connection_window_size(WINDOW_BYTES)
-            .handshake(Unvectored::new(socket)?)
+            .handshake(Unvectored(socket))
             .await?;
         while let Some((request, reply)) = connection.accept().await.transpose()? {
             tokio::spawn(Arc::clone(&self).respond(request, reply));
@@ -79,6 +90,7 @@ impl Responder {
             mod_revision: 0,
         };
         let response = match head.uri.path() {
+            pb::RANGE if !kv.value.is_empty() => Ok(self.list.clone()),
             pb::RANGE => {
                 kv.value = value_of(&kv.key, self.value_len);
                 frame(&pb::KeyResponse { kvs: vec![kv] })

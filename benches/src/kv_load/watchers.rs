@@ -21,10 +21,7 @@ impl Watchers {
                 .map(|number| (data::key(number), Semaphore::new(0)))
                 .collect(),
         ));
-        let create = pb::KeyRequest {
-            key: data::RANGE.0.into(),
-            value: data::RANGE.1.into(),
-        };
+        let create = data::range();
         let request = pb::WatchRequest { create };
         for (first, endpoint) in (0..WATCHERS)
             .step_by(CLIENTS_PER_CONNECTION)
