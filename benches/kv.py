@@ -75,8 +75,8 @@ COUNTS = {
     "wake_ups": "wake-ups",
     "written_bytes": "bytes written",
     "allocations": "allocations",
-    "instructions": "instructions",
-    "sha_instructions": "SHA-256's instructions",
+    "instructions": "instructions without SHA-256",
+    "sha_instructions": "SHA-256's",
     "hashed_bytes": "bytes hashed",
 }
 
@@ -187,7 +187,7 @@ def fixed_load(cluster: Cluster, work: Work, requests: float) -> counts.Load:
     def send() -> float:
         result = run_client(endpoints, work, f"{max(1, round(requests))}x", cluster)
         if result["refused"]:
-            sys.exit(f"{result['refused']} requests were refused, so the counts would be wrong. Use an idle machine.")
+            raise TimeoutError(f"{result['refused']} requests were refused")
         return result["requests"]
 
     return send
@@ -203,7 +203,10 @@ def count(name: str, row: Row, share: float) -> list[str]:
     if shutil.which("valgrind"):
         with counts.under_callgrind(is_idle) as cluster:
             send = fixed_load(cluster, row.work, row.requests * share)
-            found["Synod"] |= counts.in_user_space(cluster.pids, send, keep, is_idle)
+            try:
+                found["Synod"] |= counts.in_user_space(cluster.pids, send, keep, is_idle)
+            except TimeoutError as why:
+                print(f"No counts from callgrind for {name}: {why}. It needs an idle machine.", file=sys.stderr)
 
     def cell(key: str) -> str:
         values = [its[key] for its in found.values() if key in its]
@@ -239,8 +242,9 @@ def main() -> None:
         if part == "distant" and part in parts and os.geteuid() != 0:
             say(f"\nThe table {title} needs root.")
         elif part in parts:
-            # The delayed network reaches no registry.
-            clusters.synod_binary(), deployed.image_binary()
+            # These may build, which the delayed network does not allow.
+            stands_in = deployed.image_binary() == clusters.synod_binary()
+            title += ", but not the image's build" * stands_in
             with deployed.round_trip(ROUND_TRIP_MS, LOAD) if part == "distant" else contextlib.nullcontext():
                 rates(f"As deployed, {title}", DEPLOYED, rows[part], seconds, 1)
     for row in rows["rates"].values() if arguments.profile else []:
