@@ -9,6 +9,7 @@ import shutil
 import statistics
 import subprocess
 import sys
+import tempfile
 import time
 from collections.abc import Callable, Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
@@ -23,30 +24,40 @@ CALLGRIND = ["--tool=callgrind", "--instr-atstart=no", "--dump-instr=yes", "--du
 BUSY_HEARTBEAT_S = 1
 HEARTBEAT_TIMEOUT_S = 30
 # Callgrind translates the code anew when it begins to count.
-TRANSLATE_S = 1
+TRANSLATE_S = 4
 BACKGROUND_S = 3
 ALLOCATORS = re.compile(r"(malloc|calloc|realloc|posix_memalign)('\d+)?")
 SHA_256 = re.compile(r"sha2::sha256::|sha256_block_data_order")
 SHA_256_BLOCK_BYTES = 64
+SECTOR_BYTES = 512
 
 Counts = dict[str, float]
 # Sends requests, and returns their number.
 Load = Callable[[], float]
 
 
-def written_bytes(pids: Sequence[int]) -> int:
+def written(pids: Sequence[int]) -> Counts:
+    """The bytes of the nodes' write calls, and those that the whole machine has sent to their disk.
+
+    A process's own `write_bytes` is of no use: it counts a whole folio for each small append.
+    """
     texts = (Path(f"/proc/{pid}/io").read_text() for pid in pids)
-    return sum(int(text.partition("\nwrite_bytes:")[2].split()[0]) for text in texts)
+    counts: Counts = {"written_bytes": sum(int(text.partition("wchar:")[2].split()[0]) for text in texts)}
+    device = os.stat(tempfile.gettempdir()).st_dev
+    with contextlib.suppress(FileNotFoundError):
+        fields = Path(f"/sys/dev/block/{os.major(device)}:{os.minor(device)}/stat").read_text().split()
+        counts["disk_bytes"] = int(fields[6]) * SECTOR_BYTES
+    return counts
 
 
 def in_kernel(pids: Sequence[int], load: Load) -> Counts:
-    """System calls, context switches and bytes for the disk, for each request. The first two need perf and root."""
-    events: Counts = {}
-    with perf_stat(pids, events) if shutil.which("perf") and os.geteuid() == 0 else contextlib.nullcontext():
-        before = written_bytes(pids)
+    """System calls, context switches and written bytes, for each request. The first two need perf and root."""
+    totals: Counts = {}
+    with perf_stat(pids, totals) if shutil.which("perf") and os.geteuid() == 0 else contextlib.nullcontext():
+        before = written(pids)
         requests = load()
-        written = written_bytes(pids) - before
-    return {name: count / requests for name, count in {**events, "written_bytes": written}.items()}
+        totals |= {name: count - before[name] for name, count in written(pids).items()}
+    return {name: count / requests for name, count in totals.items()}
 
 
 @contextlib.contextmanager

@@ -74,6 +74,7 @@ COUNTS = {
     "system_calls": "system calls",
     "wake_ups": "wake-ups",
     "written_bytes": "bytes written",
+    "disk_bytes": "bytes to disk",
     "allocations": "allocations",
     "instructions": "instructions without SHA-256",
     "sha_instructions": "SHA-256's",
