@@ -44,7 +44,8 @@ pub fn hash_of(file: &str) -> anyhow::Result<String> {
     let measured = match read(&file).with_context(shown)? {
         Input::Json(text) => audit::parse(&text).map(|_| text),
         Input::Yaml(text) if application::is_application(&text) => {
-            application_compose(NAME, None, Logs::Private, &text)
+            measured_in(&file.with_file_name("app-compose.json"), &text)
+                .map_or_else(|| application_compose(NAME, None, Logs::Private, &text), Ok)
         }
         Input::Yaml(text) => app_compose(NAME, None, &text),
     };
@@ -73,11 +74,7 @@ pub fn run(options: &Options<'_>) -> anyhow::Result<()> {
     let beside = file.with_file_name("app-compose.json");
     let path = options.out.map_or(Ok(beside), path)?;
     if application::is_application(&text) {
-        let measured = application_compose(name, kms, Logs::Private, &text)?;
-        check_json(&measured, None).with_context(shown)?;
-        std::fs::write(&path, measured)
-            .with_context(|| format!("cannot write {}", path.display()))?;
-        return Ok(writeln!(std::io::stderr(), "Wrote {}.", path.display())?);
+        return write_application(options, &text, &path).with_context(shown);
     }
     let measured = app_compose(name, kms, &text).with_context(shown)?;
     for warning in docker::check_startup(&text).with_context(shown)? {
@@ -108,6 +105,34 @@ pub fn run(options: &Options<'_>) -> anyhow::Result<()> {
         path.display(),
         ""
     ))?)
+}
+
+/// An existing file stays if it has this text, because `synod compose protect` may have given it stricter keys.
+fn write_application(options: &Options<'_>, text: &str, path: &Path) -> anyhow::Result<()> {
+    let shown = path.display();
+    if let Some(measured) = measured_in(path, text) {
+        writeln!(
+            std::io::stderr(),
+            "{shown} already has this file, so it is only audited. To write it again, remove it."
+        )?;
+        let kms = options.kms_id.map(kms_id).transpose()?;
+        return check_json(&measured, kms.as_deref());
+    }
+    let name = options.name.unwrap_or(NAME);
+    let measured = application_compose(name, options.kms_id, Logs::Private, text)?;
+    check_json(&measured, None)?;
+    std::fs::write(path, measured).with_context(|| format!("cannot write {shown}"))?;
+    Ok(writeln!(std::io::stderr(), "Wrote {shown}.")?)
+}
+
+/// The `app-compose.json` at `path`, if its Docker Compose file is `yaml`.
+fn measured_in(path: &Path, yaml: &str) -> Option<String> {
+    // Reading `--out /dev/stdout` would block.
+    let Some(Ok(Input::Json(text))) = path.is_file().then(|| read(path)) else {
+        return None;
+    };
+    let keys = audit::parse(&text).ok()?;
+    (keys.get("docker_compose_file")?.as_str()? == yaml).then_some(text)
 }
 
 /// Standard output gets only the hash, also for a file that fails. Findings go to standard error.

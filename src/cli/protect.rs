@@ -109,16 +109,39 @@ fn parse(kind: Kind, flags: &Flags) -> anyhow::Result<()> {
         .into_iter()
         .chain(flags)
         .chain(program.iter().map(|it| (*it).to_owned()));
-    let Err(why) = command.try_get_matches_from(words) else {
-        return Ok(());
+    let why = match command.try_get_matches_from(words) {
+        Ok(args) if kind == Kind::Guard => return check_snapshots(&args),
+        Ok(_) => return Ok(()),
+        Err(why) => why.to_string(),
     };
-    let why = why.to_string();
     let why = why
         .split("\n\n")
         .next()
         .unwrap_or_default()
         .trim_start_matches("error: ");
     anyhow::bail!("the service would not start: {why}")
+}
+
+/// What guard refuses after it has parsed its options. Its own `read` also needs the bucket's credentials.
+#[cfg(feature = "tls")]
+fn check_snapshots(args: &ArgMatches) -> anyhow::Result<()> {
+    if let Some(interval) = args.get_one::<std::time::Duration>("snapshot-interval") {
+        let kept = args.get_one::<usize>("keep-snapshots");
+        anyhow::ensure!(
+            interval.as_secs() > 0,
+            "the service would not start: --snapshot-interval must be at least 1s"
+        );
+        anyhow::ensure!(
+            kept.map_or(args.contains_id("bucket"), |it| *it > 0),
+            "the service would not start: --snapshot-interval has no effect. Set --keep-snapshots too"
+        );
+    }
+    let restore = synod_input::word(args.get_one::<String>("restore").map_or("", String::as_str));
+    anyhow::ensure!(
+        matches!(restore.as_str(), "" | "bucket") || synod_input::integer(&restore).is_ok(),
+        "the service would not start: --restore takes the number of a snapshot, or `bucket`"
+    );
+    Ok(())
 }
 
 #[cfg(not(feature = "tls"))]
@@ -185,6 +208,30 @@ mod tests {
                 .flags
                 .insert("lease".to_owned(), Some("1ms".to_owned()));
             assert!(parse(client.kind, &client.flags).is_err());
+        }
+    }
+
+    #[test]
+    fn options_that_guard_refuses_at_its_start_are_refused() {
+        let file = Yaml::parse(include_str!("../../examples/redis/app-compose.yaml")).unwrap();
+        let client = Client::read(Kind::Guard, file.get("services").get("redis")).unwrap();
+        for (options, is_valid) in [
+            ("snapshot-interval=1h", false),
+            ("snapshot-interval=1h keep-snapshots=2", true),
+            ("snapshot-interval=1h bucket=https://s3.example/b", true),
+            (
+                "snapshot-interval=1h bucket=https://s3.example/b keep-snapshots=0",
+                false,
+            ),
+            ("snapshot-interval=500ms keep-snapshots=2", false),
+            ("restore=bucket", true),
+            ("restore=latest", false),
+        ] {
+            let mut flags = client.flags.clone();
+            for (name, value) in options.split(' ').filter_map(|it| it.split_once('=')) {
+                flags.insert(name.to_owned(), Some(value.to_owned()));
+            }
+            assert_eq!(parse(Kind::Guard, &flags).is_ok(), is_valid, "{options}");
         }
     }
 }

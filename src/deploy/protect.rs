@@ -3,6 +3,7 @@
 
 mod flags;
 mod image;
+mod network;
 mod services;
 #[cfg(test)]
 mod tests;
@@ -13,7 +14,7 @@ use image::Inspect;
 use services::Plan;
 use std::path::Path;
 use synod_audit::compose::application::client::{Client, Flags, Kind};
-use synod_audit::compose::application::{self, Severity, Yaml, syntax};
+use synod_audit::compose::application::{self, Review, Severity, Yaml, syntax};
 use synod_audit::compose::{self, Logs};
 use synod_command::files::{read_option, typed_path};
 use synod_command::output;
@@ -136,8 +137,44 @@ fn protect(
         None => services::add_sidecar(&mut file, plan),
     }
     .with_context(|| format!("service {service}"))?;
+    require_still_protected(previous, &file)?;
     let yaml = format!("{HEADER}{file}");
-    let (review, mut errors) = (application::review(&yaml), Vec::new());
+    let summary = require_passed(application::review(&yaml), &place, &mut warnings)?;
+    let client = Client::read(kind, file.get("services").get(name))?;
+    (options.parse)(kind, &client.flags)?;
+    if let Some(earlier) = &earlier {
+        warnings.extend(flags::changes(&earlier.flags, &client.flags));
+    }
+    let kms_id = options.kms_id.clone().or_else(|| flags::kms_id(&folder));
+    if kms_id.is_none() {
+        warnings.push("the host could boot the guest under its own KMS, and change the code on its disk. Pass --kms-id".to_owned());
+    }
+    let name = options.name.as_deref().unwrap_or(&service);
+    Ok(Protected {
+        json: compose::application_compose(name, kms_id.as_deref(), options.logs, &yaml)?,
+        yaml,
+        summary,
+        warnings,
+    })
+}
+
+/// Options are kept by the service's name. Under another name, the program would start with no data.
+fn require_still_protected(previous: &Yaml, file: &Yaml) -> Result<()> {
+    for (name, service) in previous.get("services").entries() {
+        let kind = Kind::of(service);
+        ensure!(
+            kind.is_none() || kind == Kind::of(file.get("services").get(name)),
+            "the earlier output runs Synod in the service {name}, and the new one would not. To protect a second service, \
+             pass the earlier output as FILE, with another --out. If you have renamed or removed {name}, move the earlier \
+             output away, and pass its --counter, --bucket and limits to keep the data"
+        );
+    }
+    Ok(())
+}
+
+/// Returns the audit's summary.
+fn require_passed(review: Review, place: &str, warnings: &mut Vec<String>) -> Result<Vec<String>> {
+    let mut errors = Vec::new();
     for (severity, finding) in review.findings {
         match severity {
             Severity::Warning => warnings.push(finding),
@@ -150,21 +187,7 @@ fn protect(
         "{place} cannot be protected yet:\n  {}",
         errors.join("\n  ")
     );
-    (options.parse)(
-        kind,
-        &Client::read(kind, file.get("services").get(name))?.flags,
-    )?;
-    let kms_id = options.kms_id.clone().or_else(|| flags::kms_id(&folder));
-    if kms_id.is_none() {
-        warnings.push("the host could boot the guest under its own KMS, and change the code on its disk. Pass --kms-id".to_owned());
-    }
-    let name = options.name.as_deref().unwrap_or(&service);
-    Ok(Protected {
-        json: compose::application_compose(name, kms_id.as_deref(), options.logs, &yaml)?,
-        yaml,
-        summary: review.summary,
-        warnings,
-    })
+    Ok(review.summary)
 }
 
 fn choose(file: &Yaml, wanted: Option<&str>) -> Result<String> {

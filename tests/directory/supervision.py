@@ -46,8 +46,8 @@ def becomes(copy: Copy, state: str) -> None:
     until(state, lambda: get(copy, "/health") == (200 if state == "serving" else 503, state))
 
 
-def health_check(copy: Copy) -> int:
-    command = [clusters.synod_binary(), "guard", "health", address(copy)]
+def health_check(copy: Copy, *own_check: str) -> int:
+    command = [clusters.synod_binary(), "guard", "health", address(copy), "--", *own_check]
     return subprocess.run(command, capture_output=True, check=False).returncode
 
 
@@ -90,6 +90,7 @@ def a_standby_replaces_a_program_that_fails_beside_its_worker(_: Cluster, machin
     second = machines.start("worker", ["sh", "-c", "cat file; exec cat"], *HEALTH)
     becomes(second, "standby")
     assert (health_check(first), health_check(second), get(second, "/live")[0]) == (0, 0, 200)
+    assert (health_check(first, "true"), health_check(first, "false"), health_check(second, "false")) == (0, 1, 0)
     assert 'synod_guard_state{state="standby"} 1' in get(second, "/metrics")[1]
     assert first.process.stdin
     first.process.stdin.close()

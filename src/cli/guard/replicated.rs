@@ -4,6 +4,7 @@ use crate::args::{all, flag, switch};
 use clap::{Arg, ArgMatches, Command, value_parser};
 use std::ffi::OsString;
 use std::net::SocketAddr;
+use std::os::unix::process::CommandExt;
 use std::path::PathBuf;
 use std::time::Duration;
 use synod_command::output;
@@ -42,14 +43,31 @@ pub(super) fn exec_command() -> Command {
 
 pub(super) fn health_command() -> Command {
     let address = Arg::new("address").value_name("ADDRESS").required(true);
+    let check = Arg::new("words")
+        .value_name("CHECK")
+        .num_args(1..)
+        .last(true);
     Command::new("health")
         .about("Exit with 0 if a guard serves or is a standby, and otherwise with 1")
         .arg(address.help("The HOST:PORT of its --health"))
+        .arg(
+            check
+                .value_parser(value_parser!(OsString))
+                .help("The program's own check, which decides while guard serves"),
+        )
 }
 
 pub(super) fn health(args: &ArgMatches) -> Result<u8, Failure> {
     let address = args.get_one::<String>("address").map_or("", String::as_str);
+    let check: Vec<OsString> = all(args, "words");
     match replicated::check_health(address) {
+        Ok((text, _)) if text == "serving" && !check.is_empty() => {
+            let why = std::process::Command::new(&check[0])
+                .args(&check[1..])
+                .exec();
+            say(&format!("cannot run {}: {why}", check[0].display()));
+            Ok(1)
+        }
         Ok((text, is_healthy)) => {
             for line in text.lines() {
                 output::write(&format!("{}\n", output::plain(line)))?;

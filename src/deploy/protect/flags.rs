@@ -11,13 +11,18 @@ use synod_audit::compose::application::client::{self, Client, FILES, Flags};
 use synod_audit::compose::application::layout::INLINE;
 use synod_chain::Roots;
 
-/// A later run must neither accept a loss that has happened meanwhile, nor leave the data behind.
-const KEPT: [&str; 5] = [
+/// A later run must not accept a loss that has happened meanwhile, leave the data behind, or delete snapshots.
+const KEPT: [&str; 10] = [
     "max-cold-starts",
     "accept-recovery",
     "min-key-epoch",
     "counter",
     "bucket",
+    "keep-snapshots",
+    "keep-daily",
+    "snapshot-interval",
+    "keep-garbage",
+    "log-id",
 ];
 const TIMEOUT: Duration = Duration::from_secs(10);
 
@@ -91,6 +96,26 @@ pub(super) fn choose(
     }
     set_default(&mut flags, "min-key-epoch", "v0");
     Ok(flags)
+}
+
+/// A warning for each option of the earlier output that is gone or has another value.
+pub(super) fn changes(earlier: &Flags, flags: &Flags) -> Vec<String> {
+    let mut warnings = Vec::new();
+    for (name, old) in earlier {
+        let shown = match old {
+            Some(value) if !FILES.contains(&name.as_str()) => format!("--{name}={value}"),
+            _ => format!("--{name}"),
+        };
+        let change = match flags.get(name) {
+            Some(new) if new == old => continue,
+            Some(_) => "has changed",
+            None => "is dropped",
+        };
+        warnings.push(format!(
+            "{shown} of the earlier output {change}. To keep it, pass it again"
+        ));
+    }
+    warnings
 }
 
 pub(super) fn value<'a>(flags: &'a Flags, name: &str) -> Option<&'a str> {

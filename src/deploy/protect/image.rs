@@ -69,6 +69,10 @@ pub(super) struct Start {
     pub command: Yaml,
     /// `None` for root.
     pub user: Option<String>,
+    /// The image's HEALTHCHECK, which is empty if it has none. `None` if Docker does not have the image.
+    pub check: Option<Vec<String>>,
+    /// The image's VOLUMEs, as clean paths.
+    pub volumes: Vec<String>,
 }
 
 impl Start {
@@ -83,20 +87,12 @@ impl Start {
             service.get("command"),
             service.get("user"),
         );
-        let about = (entrypoint.is_null() || user.is_null())
-            .then(|| inspect(image))
-            .flatten();
+        let about = inspect(image);
         let config = about
             .as_ref()
             .map(|it| &it["Config"])
             .filter(|it| it.is_object());
-        let listed = |key: &str| {
-            let words = config
-                .and_then(|it| it[key].as_array())
-                .into_iter()
-                .flatten();
-            Vec::from_iter(words.filter_map(Value::as_str).map(syntax::escape))
-        };
+        let listed = |key: &str| config.map(|it| escaped(&it[key])).unwrap_or_default();
         ensure!(
             config.is_some() || !entrypoint.is_null(),
             "guard must start the image's own ENTRYPOINT, but Docker does not have the image. Run `docker pull {image}`, \
@@ -119,17 +115,21 @@ impl Start {
         }
         let user = user.text().or(config.and_then(|it| it["User"].as_str()));
         let is_root = |user: &&str| user.split(':').all(|it| ["", "0", "root"].contains(&it));
+        let words = match entrypoint {
+            Yaml::Null => listed("Entrypoint"),
+            _ => syntax::words(entrypoint).context("entrypoint")?,
+        };
         let start = Self {
-            entrypoint: match entrypoint {
-                Yaml::Null => listed("Entrypoint"),
-                _ => syntax::words(entrypoint).context("entrypoint")?,
-            },
+            // Docker reads `[""]` as no entrypoint.
+            entrypoint: if words == [""] { Vec::new() } else { words },
             // An entrypoint in the file also replaces the image's CMD.
             command: match entrypoint.is_null() && command.scalars().concat().is_empty() {
                 true => Yaml::list(listed("Cmd")),
                 false => command.clone(),
             },
             user: user.filter(|it| !is_root(it)).map(str::to_owned),
+            check: config.map(|it| escaped(&it["Healthcheck"]["Test"])),
+            volumes: config.map(volumes).unwrap_or_default(),
         };
         ensure!(
             !start.entrypoint.is_empty() || !start.command.scalars().concat().is_empty(),
@@ -140,4 +140,31 @@ impl Start {
         }
         Ok(start)
     }
+
+    /// Docker mounts an anonymous volume at each VOLUME, and so creates a folder in any volume above it.
+    pub(super) fn check_volumes(&self, dir: &str, warnings: &mut Vec<String>) -> Result<()> {
+        let is_below = |path: &&String| path.as_str() != dir && syntax::is_within(path, dir);
+        if let Some(path) = self.volumes.iter().find(is_below) {
+            bail!(
+                "its image has a VOLUME at {path}, so {dir} would not be empty and guard would not start. Pass --dir {path}"
+            );
+        }
+        if !self.volumes.is_empty() && !self.volumes.iter().any(|it| syntax::is_within(dir, it)) {
+            warnings.push(format!(
+                "the image keeps data in {}, but only {dir} is protected. Check --dir",
+                self.volumes.join(", ")
+            ));
+        }
+        Ok(())
+    }
+}
+
+fn escaped(list: &Value) -> Vec<String> {
+    let words = list.as_array().into_iter().flatten();
+    Vec::from_iter(words.filter_map(Value::as_str).map(syntax::escape))
+}
+
+fn volumes(config: &Value) -> Vec<String> {
+    let paths = config["Volumes"].as_object().into_iter().flatten();
+    Vec::from_iter(paths.map(|(path, _)| syntax::clean_path(path)))
 }

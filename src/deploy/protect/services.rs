@@ -2,12 +2,13 @@
 
 use super::flags::{set_default, value};
 use super::image::{self, Inspect, Start};
+use super::network;
 use anyhow::{Context, Result, bail, ensure};
 use std::net::SocketAddr;
 use synod_audit::compose::application::Yaml;
 use synod_audit::compose::application::client::{FILES, Flags, Kind};
 use synod_audit::compose::application::layout::{self, FOLDER, INSTALLED, INSTALLER, SOCKET};
-use synod_audit::compose::application::syntax::{self, Mount, escape};
+use synod_audit::compose::application::syntax::{self, Mount, Source, escape};
 
 pub(super) const SIDECAR: &str = "synod-sidecar";
 /// Each further guard in the file gets the next port.
@@ -86,6 +87,9 @@ pub(super) fn add_guard(
     );
     let health = complete(&mut plan.flags, services, name, dir)?;
     let start = Start::of(&service, plan.inspect, warnings)?;
+    start.check_volumes(dir, warnings)?;
+    network::check(file, name, health)?;
+    inherit_check(&mut service, name, &start, services, warnings);
     let binary = layout::binary(&plan.synod_image);
     let as_user = start
         .user
@@ -109,7 +113,7 @@ pub(super) fn add_guard(
     let new_volume = set_mounts(&mut service, name, dir, warnings)?;
     set_privileges(&mut service, name, start.user.is_some(), warnings);
     set_health(&mut service, &binary, health, &as_user)?;
-    publish(&mut service, name, health, warnings)?;
+    network::publish(&mut service, name, health, warnings)?;
     depend(&mut service, INSTALLER, INSTALLED);
     // Guard must be process 1, so that no process outlives its mount.
     service.remove("init");
@@ -262,7 +266,9 @@ fn set_mounts(
     }
     // An anonymous volume would be lost with its container, at each boot.
     let is_anonymous = |item: &Yaml| {
-        item.text().is_some_and(|it| !it.contains(':')) && Mount::of(item).target == dir
+        let mount = Mount::of(item);
+        let is_volume = item.get("type").text().is_none_or(|it| it == "volume");
+        is_volume && mount.source == Source::Other && mount.target == dir
     };
     let volume = (!has_own || items.iter().any(is_anonymous)).then(|| format!("{name}-guarded"));
     items.retain(|it| !is_anonymous(it));
@@ -322,7 +328,33 @@ fn set_privileges(service: &mut Yaml, name: &str, changes_user: bool, warnings: 
     }
 }
 
-/// A service's own check stays, because others may wait for it.
+/// Copies the image's HEALTHCHECK to a service that has none. Docker still takes the intervals from the image.
+fn inherit_check(
+    service: &mut Yaml,
+    name: &str,
+    start: &Start,
+    services: &Yaml,
+    warnings: &mut Vec<String>,
+) {
+    let own = service.get("healthcheck");
+    if !own.get("test").scalars().is_empty() || own.get("disable").is_true() {
+        return;
+    }
+    let waits = |other: &Yaml| {
+        other.get("depends_on").get(name).get("condition").text() == Some("service_healthy")
+    };
+    match &start.check {
+        // A single word is NONE.
+        Some(test) if test.len() > 1 => service.entry("healthcheck").set("test", Yaml::list(test.clone())),
+        None if services.entries().iter().any(|it| waits(&it.1)) => warnings.push(format!(
+            "{name}: Docker does not have the image, so guard's health check replaces the image's. It also passes while \
+             the program is not running. Add a `healthcheck`, because another service waits for it"
+        )),
+        _ => {}
+    }
+}
+
+/// A service's own check stays, because others may wait for it. It would fail on a standby, where they must start too.
 fn set_health(
     service: &mut Yaml,
     binary: &str,
@@ -338,43 +370,15 @@ fn set_health(
         [script] | ["CMD-SHELL", script] => ["/bin/sh", "-c", script].map(str::to_owned).into(),
         _ => bail!("its healthcheck has an unknown form. Start the list with CMD or CMD-SHELL"),
     };
-    if own.is_empty() {
-        let address = match address.ip().is_unspecified() {
-            true => format!("127.0.0.1:{}", address.port()),
-            false => address.to_string(),
-        };
-        check.set(
-            "test",
-            Yaml::list(["CMD", binary, "guard", "health", &address]),
-        );
-    } else if !as_user.is_empty() {
-        check.set(
-            "test",
-            Yaml::list([&["CMD".to_owned()], as_user, &own].concat()),
-        );
+    let address = match address.ip().is_unspecified() {
+        true => format!("127.0.0.1:{}", address.port()),
+        false => address.to_string(),
+    };
+    let mut test = Vec::from(["CMD", binary, "guard", "health", &address].map(str::to_owned));
+    if !own.is_empty() {
+        test.extend([&["--".to_owned()], as_user, &own].concat());
     }
-    Ok(())
-}
-
-/// The owner cannot put a file into a CVM, so an approval for a running guard has to arrive on this port.
-fn publish(
-    service: &mut Yaml,
-    name: &str,
-    address: SocketAddr,
-    warnings: &mut Vec<String>,
-) -> Result<()> {
-    let port = address.port();
-    match service.get("network_mode").text() {
-        Some("none") => bail!("guard must reach the cluster. Remove `network_mode: none`"),
-        Some("host") => {}
-        _ if address.ip().is_loopback() => {}
-        Some(mode) if mode.contains(':') => {
-            warnings.push(format!(
-                "{name}: publish port {port} in {mode}, so that guard can receive approvals"
-            ));
-        }
-        _ => service.entry("ports").add(format!("{port}:{port}")),
-    }
+    check.set("test", Yaml::list(test));
     Ok(())
 }
 

@@ -1,5 +1,7 @@
 //! What `synod compose protect` writes, and what `synod compose` says about each edit of it.
 
+mod hazards;
+
 use super::*;
 use serde_json::{Value, json};
 use std::path::PathBuf;
@@ -74,10 +76,7 @@ fn the_examples_are_what_the_command_writes() {
             options.words.retain(|it| it != OWNER);
         }
         let text = std::fs::read_to_string(folder.join("compose.yaml")).unwrap();
-        let made = protect(&options, &text, &Yaml::Null, &|it| {
-            panic!("it needs Docker for {it}")
-        })
-        .unwrap();
+        let made = protect(&options, &text, &Yaml::Null, &|_| None).unwrap();
         assert_eq!(made.warnings, [""; 0], "{name}");
         assert_eq!(
             compose::audited(&made.json, KMS).unwrap(),
@@ -112,6 +111,7 @@ fn the_program_is_the_one_that_docker_would_start() {
         ("command: [a, 010, no]", &["start.sh", "a", "010", "no"]),
         ("entrypoint: sh -c 'echo $$A'", &["sh", "-c", "echo $$A"]),
         ("entrypoint: \"\"\ncommand: a", &["a"]),
+        ("entrypoint: [\"\"]\ncommand: a", &["a"]),
         (
             "entrypoint: [a]\ncommand: --b=${C:-d e}",
             &["a", "--b=${C:-d e}"],
@@ -132,8 +132,9 @@ fn guard_is_root_and_the_program_and_its_check_keep_their_user() {
     assert_eq!(service.get("user").text(), Some("0:0"));
     assert_eq!(words[1..6], ["guard", "as", "redis", "--", "start.sh"]);
     let check = service.get("healthcheck").get("test").scalars();
+    assert_eq!(check[3..6], ["health", "127.0.0.1:9180", "--"]);
     assert_eq!(
-        check[3..],
+        check[8..],
         ["as", "redis", "--", "/bin/sh", "-c", "redis-cli ping"]
     );
     assert!(service.get("cap_add").scalars().contains(&"SETUID"));
@@ -215,6 +216,7 @@ fn the_disk_beneath_the_folder_persists_and_does_not_propagate() {
     for (volumes, expected) in [
         ("[]", "app-guarded:/data"),
         ("[/data/]", "app-guarded:/data"),
+        ("[{ type: volume, target: /data }]", "app-guarded:/data"),
         ("[\"mine:/data\"]", "mine:/data"),
         ("[\"/srv:/data:rw,rshared\"]", "/srv:/data:rw"),
         ("[\"/srv:/data:shared\"]", "/srv:/data"),
@@ -327,6 +329,11 @@ fn a_second_run_keeps_the_limits_and_the_place_of_the_data() {
         "--accept-recovery=4",
         "--min-key-epoch=1.0",
         "--counter=db",
+        "--keep-snapshots=100",
+        "--keep-daily=30",
+        "--snapshot-interval=5m",
+        "--keep-garbage=1h",
+        "--log-id=ab",
         "--bucket=https://s3.example/b",
     ];
     let first = made_with(&options(&words), &file("")).unwrap();

@@ -53,6 +53,8 @@ pub(super) fn check_all(file: &Yaml, review: &mut Review) {
                 name,
                 "it can control the whole guest, including Synod. Remove `privileged` and `pid`",
             );
+        } else if !service.get("pid").is_null() {
+            review.warn(name, "it shares processes with another container, which lets one reach beneath guard's mount. Remove `pid`");
         }
         let is_guard = Kind::of(service) == Some(Kind::Guard);
         for mount in Mount::all(service) {
@@ -74,6 +76,10 @@ pub(super) fn check_all(file: &Yaml, review: &mut Review) {
             }
         }
     }
+    volumes(file, review);
+}
+
+fn volumes(file: &Yaml, review: &mut Review) {
     for (name, volume) in file.get("volumes").entries() {
         let is_alias = volume.scalars().iter().any(|it| it.contains(INSTALLER));
         if is_alias || name == INSTALLER && !volume.entries().is_empty() {
@@ -207,12 +213,30 @@ fn data(file: &Yaml, name: &str, client: &Client, review: &mut Review) {
     for (other, service) in file.get("services").entries() {
         let uses = Mount::all(service)
             .iter()
-            .filter(|it| it.source == *source)
+            .filter(|it| resolve(file, &it.source) == resolve(file, source))
             .count();
         if uses > usize::from(other == name) {
             review.error(other, format!("it mounts the disk beneath {dir} of {name}, which does not have the protected files. Remove that mount"));
         }
     }
+}
+
+/// Replaces a volume's key with its name in Docker. Two keys with the same name are one volume.
+fn resolve(file: &Yaml, source: &Source) -> Source {
+    let Source::Volume(key) = source else {
+        return source.clone();
+    };
+    let volume = file.get("volumes").get(key);
+    let external = volume.get("external");
+    // A project is named after its folder by default, and dstack's is /dstack.
+    let project = file.get("name").text().unwrap_or("dstack");
+    Source::Volume(
+        match volume.get("name").text().or(external.get("name").text()) {
+            Some(name) => name.to_owned(),
+            None if external.is_true() => key.clone(),
+            None => format!("{project}_{key}"),
+        },
+    )
 }
 
 fn runtime(name: &str, service: &Yaml, review: &mut Review) {

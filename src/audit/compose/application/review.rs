@@ -22,7 +22,11 @@ pub struct Review {
 
 impl Review {
     pub(super) fn add(&mut self, severity: Severity, place: &str, reason: impl Display) {
-        self.findings.push((severity, format!("{place}: {reason}")));
+        let finding = (severity, format!("{place}: {reason}"));
+        // Two rules can find the same fault, one after the other.
+        if self.findings.last() != Some(&finding) {
+            self.findings.push(finding);
+        }
     }
 
     pub(super) fn error(&mut self, place: &str, reason: impl Display) {

@@ -84,6 +84,7 @@ pub(super) fn check(name: &str, client: &Client, review: &mut Review) {
         ),
     );
     policy(name, client, review);
+    roots(name, client, review);
     let limits = ["max-cold-starts", "accept-recovery", "min-key-epoch"]
         .map(|it| format!("{it} {}", shown(it)));
     review.say("limits", limits.join(", "));
@@ -223,6 +224,20 @@ fn policy(name: &str, client: &Client, review: &mut Review) {
     review.say("", format!("SHA-256 {}", hex::encode(Sha256::digest(text))));
     if policy.insecure_simulator_root.is_some() {
         review.say("", "SIMULATED: it protects nothing");
+    }
+}
+
+fn roots(name: &str, client: &Client, review: &mut Review) {
+    if client.has("rpc-ca") {
+        review.warn(name, "whoever holds the key of --rpc-ca can forge the chain. Remove it, or check whose it is");
+    }
+    for flag in ["rpc-ca", "bucket-ca"] {
+        if let Some(text) = client.value(flag).and_then(|it| it.strip_prefix(INLINE)) {
+            review.say(
+                flag,
+                format!("SHA-256 {}", hex::encode(Sha256::digest(text))),
+            );
+        }
     }
 }
 

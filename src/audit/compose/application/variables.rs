@@ -21,6 +21,8 @@ const VERIFIED: [&str; 8] = [
 const SELECT_CODE: &str = "APP_COMPOSE_FILE BASH* BUILDKIT_* BUILDX_* CDPATH CLASSPATH COMPOSE_* DOCKER_* ENV GCONV_PATH \
     GLIBC_TUNABLES HOME IFS JAVA_TOOL_OPTIONS LD_* NERDCTL_* NODE_OPTIONS NODE_PATH PATH PERL5* PS4 PYTHONHOME \
     PYTHONPATH PYTHONSTARTUP RUBYLIB RUBYOPT SHELLOPTS XDG_*";
+/// Without a version at the end, as in `python3.12`.
+const INTERPRETERS: &str = "ash bash dash ksh node perl python ruby sh zsh";
 
 pub(super) fn check(file: &Yaml, review: &mut Review) {
     for (key, value) in file.entries() {
@@ -32,7 +34,7 @@ pub(super) fn check(file: &Yaml, review: &mut Review) {
             "configs" | "secrets" => value
                 .entries()
                 .iter()
-                .for_each(|(name, it)| config(name, it, review)),
+                .for_each(|(name, it)| config(name, it, is_run(file, key, name), review)),
             // Docker Compose ignores extensions, and their aliases are expanded.
             _ if key.starts_with("x-") => {}
             _ => forbid(key, value, review),
@@ -75,9 +77,25 @@ fn service(name: &str, service: &Yaml, review: &mut Review) {
                     "the host could add arguments through a variable. Write a list of words",
                 );
             }
-            "command" | "entrypoint" => {}
+            // Most entrypoints run their first argument, unless it is an option.
+            "command" => {
+                let first = value.items().first().and_then(Yaml::text);
+                if let Some(word) = first.filter(|it| !(it.starts_with('-') && is_setting(it))) {
+                    command(&place, &[word], review);
+                }
+            }
+            "entrypoint" => {}
             "healthcheck" => {
-                let words = match value.get("test").scalars()[..] {
+                let mut test = value.get("test").scalars();
+                if let ["CMD", binary, "guard", "health", _, "--", ..] = test[..] {
+                    forbid(&place, &Yaml::from(binary), review);
+                    test.drain(1..6);
+                }
+                let words = match test[..] {
+                    ["CMD", _, "guard", "as", user, "--", ref words @ ..] => {
+                        forbid(&place, &Yaml::from(user), review);
+                        words.to_vec()
+                    }
                     ["CMD", ref words @ ..] => words.to_vec(),
                     [.., script] => vec!["sh", "-c", script],
                     [] => Vec::new(),
@@ -109,18 +127,9 @@ fn service(name: &str, service: &Yaml, review: &mut Review) {
 }
 
 fn command(place: &str, words: &[&str], review: &mut Review) {
-    let is_shell = |word: &&str| {
-        ["sh", "ash", "bash", "dash", "zsh"].contains(&word.rsplit('/').next().unwrap_or_default())
-    };
-    let takes_script =
-        |word: &str| word.starts_with('-') && !word.starts_with("--") && word.contains('c');
     for (index, word) in words.iter().enumerate() {
         for name in variables(word) {
-            let before = &words[..index];
-            if before
-                .last()
-                .is_none_or(|last| takes_script(last) && before.iter().any(is_shell))
-            {
+            if index == 0 || is_script(&words[..index], word) {
                 let why = format!("the host could run its own code through {name}");
                 review.error(
                     place,
@@ -130,6 +139,69 @@ fn command(place: &str, words: &[&str], review: &mut Review) {
             review.variables.insert(name.to_owned());
         }
     }
+}
+
+/// Whether the word is `name=value` with a literal name, as in `postgres -c port=$PORT`.
+fn is_setting(word: &str) -> bool {
+    let is_plain = |c: char| c.is_ascii_alphanumeric() || "-_.".contains(c);
+    word.split_once('=')
+        .is_some_and(|(name, _)| name.chars().all(is_plain))
+}
+
+fn is_script(before: &[&str], word: &str) -> bool {
+    let is_interpreter = |path: &str| {
+        let name = path.rsplit('/').next().unwrap_or_default();
+        let name = name.trim_end_matches(|c: char| c.is_ascii_digit() || c == '.');
+        INTERPRETERS.split(' ').any(|it| it == name)
+    };
+    let is_short = |word: &str| word.starts_with(['-', '+']) && !word.starts_with("--");
+    // Other options can come between `-c` and the script, such as `-e` and `-o pipefail`.
+    let mut program = before;
+    loop {
+        program = match program {
+            [rest @ .., option, _] if is_short(option) && option.ends_with(['o', 'O']) => rest,
+            [rest @ .., option] if option.starts_with(['-', '+']) => rest,
+            _ => break,
+        };
+    }
+    let options = &before[program.len()..];
+    let has = |letter: char| options.iter().any(|it| is_short(it) && it.contains(letter));
+    has('c') && program.iter().copied().any(is_interpreter)
+        || has('e') && program.last().copied().is_some_and(is_interpreter)
+        || before.last() == Some(&"-c") && !is_setting(word)
+}
+
+/// Whether a service may run this item of `configs` or `secrets`, which is `section`.
+fn is_run(file: &Yaml, section: &str, name: &str) -> bool {
+    let folder = if section == "secrets" {
+        "/run/secrets"
+    } else {
+        ""
+    };
+    for (_, service) in file.get("services").entries() {
+        let commands = [
+            service.get("entrypoint"),
+            service.get("command"),
+            service.get("healthcheck").get("test"),
+        ];
+        let text = commands.map(Yaml::scalars).concat().join(" ");
+        let words = text.split(|c: char| c.is_whitespace() || "\"'`;&|<>()=".contains(c));
+        let paths = Vec::from_iter(words.filter(|it| it.contains('/')).map(syntax::clean_path));
+        for item in service.get(section).items() {
+            if item.text().or(item.get("source").text()) != Some(name) {
+                continue;
+            }
+            let target = match item.get("target").text().unwrap_or(name) {
+                path if path.starts_with('/') => syntax::clean_path(path),
+                path => syntax::clean_path(&format!("{folder}/{path}")),
+            };
+            // A secret that a command names is a password file.
+            if target.ends_with(".sh") || section == "configs" && paths.contains(&target) {
+                return true;
+            }
+        }
+    }
+    false
 }
 
 fn environment(place: &str, service: &Yaml, review: &mut Review) {
@@ -152,9 +224,17 @@ fn environment(place: &str, service: &Yaml, review: &mut Review) {
     }
 }
 
-fn config(name: &str, definition: &Yaml, review: &mut Review) {
+fn config(name: &str, definition: &Yaml, is_run: bool, review: &mut Review) {
+    const MAY_RUN: &str = "a service may run this file, so the host could add code through a variable. Write a literal \
+        `content`, and let it read \"$$NAME\" from the service's `environment`";
     for (key, value) in definition.entries() {
         match (key.as_str(), value.text()) {
+            ("content", Some(text))
+                if (is_run || text.starts_with("#!")) && !variables(text).is_empty() =>
+            {
+                review.error(name, MAY_RUN);
+            }
+            ("environment", _) if is_run => review.error(name, MAY_RUN),
             ("content", _) => allow(value, review),
             ("environment", Some(variable)) if !variable.contains('$') => {
                 review.variables.insert(variable.to_owned());
