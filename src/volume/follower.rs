@@ -41,6 +41,7 @@ pub struct Follower {
     lost: Option<Note>,
     /// Records below this number have been searched for a root.
     searched: u64,
+    has_other_bucket: bool,
 }
 
 impl Follower {
@@ -53,6 +54,7 @@ impl Follower {
             seen: saved.map(|it| it.note),
             lost: saved.filter(|it| it.has_data()).map(|it| it.note),
             searched: 0,
+            has_other_bucket: false,
         }
     }
 
@@ -99,9 +101,19 @@ impl Follower {
         let reading = self.read()?;
         self.download()?;
         match self.prefetch(note_of(&reading).head) {
-            Err(Error::Missing(_) | Error::Damaged(_)) | Ok(()) => Ok(Some(reading)),
-            Err(why) => Err(why),
+            Err(Error::Damaged(pack)) => {
+                self.has_other_bucket = self.ports.bucket.lacks(pack.volume)
+            }
+            Ok(()) => self.has_other_bucket = false,
+            Err(Error::Missing(_)) => {}
+            Err(why) => return Err(why),
         }
+        Ok(Some(reading))
+    }
+
+    /// Whether the bucket had nothing of this directory at the last checkpoint that [`Self::follow`] found.
+    pub fn has_other_bucket(&self) -> bool {
+        self.has_other_bucket
     }
 
     fn prefetch(&mut self, head: Head) -> Result<(), Error> {

@@ -56,6 +56,8 @@ SUMS = """SELECT (SELECT sum(abalance) FROM pgbench_accounts), (SELECT sum(tbala
 PROGRESS = """DO $$ DECLARE goal int := (SELECT count(*) + {count} FROM numbers WHERE round = {round}); BEGIN
     WHILE (SELECT count(*) FROM numbers WHERE round = {round}) < goal LOOP PERFORM pg_sleep(0.02); END LOOP; END $$"""
 DAMAGE = re.compile("PANIC|invalid page|verification failed|Input/output error|missing or damaged|panicked")
+# A killed guard takes its mount with it, and PostgreSQL may notice that before the kernel has killed it too.
+LOST_MOUNT = re.compile("Transport endpoint is not connected|Software caused connection abort")
 
 
 class Trial:
@@ -90,7 +92,7 @@ class Trial:
 
     def end_round(self) -> None:
         _, errors = self.pgbench.communicate(timeout=clusters.WAIT_S)
-        assert "ERROR" not in errors, errors
+        assert all(LOST_MOUNT.search(line) for line in errors.splitlines() if "ERROR" in line), errors
         lines = (self.logs / f"{self.round}.{self.pgbench.pid}").read_text().splitlines()
         logged = collections.Counter(int(line.split()[0]) for line in lines)
         found = {}
@@ -245,7 +247,7 @@ def run(seed: int, count: int) -> None:
                 clusters.say(f"  {number} {kind} ({time.monotonic() - started:.1f} s)")
             trial.finish()
             damage = [line for copy in machines.copies for line in copy.lines if DAMAGE.search(line)]
-            assert not damage, damage
+            assert all(map(LOST_MOUNT.search, damage)), damage
         except BaseException:
             for copy in machines.copies[-3:]:
                 clusters.say("\n".join([f"--- {copy.folder.name}", *copy.lines[-30:]]))

@@ -4,6 +4,8 @@ import contextlib
 import shutil
 import subprocess
 import time
+import urllib.error
+import urllib.request
 from pathlib import Path
 from unittest import mock
 
@@ -71,6 +73,49 @@ def a_dropped_table_returns_from_a_snapshot() -> None:
         again = database.start(*approved, "--no-wait").ready()
         assert sql([again.port], "SELECT sum(n) FROM orders") == "50005001", "an approval works once"
         run(client("pg_amcheck", [again.port], "--install-missing"))
+
+
+def a_restore_needs_only_the_health_port() -> None:
+    def restoring(number: int) -> tuple[guarded.Copy, str]:
+        program = ["sh", "-c", "ls; exec cat"]
+        copy = it.start(program, "--health=127.0.0.1:0", "--owner", OWNER, "--restore", number)
+        return copy, clusters.wait_for("the reason", lambda: blocked_by(copy))
+
+    with lab() as it:
+        copy = it.mount(*EAGER)
+        it.store(copy, "file", contents("file"))
+        wanted = it.snapshots()[-1]
+        (copy.folder / "file").unlink()
+        copy.stop()
+        copy, listing = restoring(999_999)
+        assert f"  {wanted} from " in listing, listing
+        copy.kill()
+        copy, question = restoring(wanted)
+        line = next(line for line in question.splitlines() if "Synod guard approval:" in line).strip()
+        signature = synod("guard", "approve", line, SYNOD_KEY=OWNER_KEY)
+        urllib.request.urlopen(f"{health_url(copy)}/approval", signature.encode()).close()
+        copy.says("is replicated")
+        assert (copy.folder / "file").read_bytes() == contents("file")
+
+
+def a_standby_with_the_wrong_bucket_is_blocked() -> None:
+    with lab() as it:
+        it.store(it.mount(*EAGER), "file", contents("file"))
+        it.bucket = it.machines.empty("other")
+        standby = it.start(["true"], "--health=127.0.0.1:0")
+        assert "--bucket" in clusters.wait_for("the reason", lambda: blocked_by(standby))
+
+
+def health_url(copy: guarded.Copy) -> str:
+    return "http://" + copy.says("health and metrics").split("http://")[1]
+
+
+def blocked_by(copy: guarded.Copy) -> str:
+    try:
+        urllib.request.urlopen(f"{health_url(copy)}/health").close()
+    except urllib.error.HTTPError as error:
+        return error.read().decode().partition("blocked\n")[2]
+    return ""
 
 
 def a_deletion_needs_the_owner_and_keeps_the_counter() -> None:
@@ -192,6 +237,8 @@ def a_restored_backup_finds_its_packs_after_the_collector_has_run() -> None:
 
 TESTS = [
     a_dropped_table_returns_from_a_snapshot,
+    a_restore_needs_only_the_health_port,
+    a_standby_with_the_wrong_bucket_is_blocked,
     a_deletion_needs_the_owner_and_keeps_the_counter,
     the_bucket_restores_a_directory_after_the_loss_of_the_cluster,
     the_owner_chooses_among_the_roots_in_the_bucket,

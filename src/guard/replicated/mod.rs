@@ -99,7 +99,8 @@ fn require_empty(dir: &Path) -> Result<(), Failure> {
         if !IGNORED.iter().any(|ignored| name == *ignored) {
             let dir = dir.display();
             return Err(Exit::Mismatch.with(format!(
-                "{dir} is not empty. Use an empty directory. To run a program on these files instead, pass --import {dir} and a new --counter."
+                "{dir} is not empty. Use an empty directory. If these files were imported before, the cluster has newer ones, so \
+                 move them away. To import them for the first time, pass --import {dir}."
             )));
         }
     }

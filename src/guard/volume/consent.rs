@@ -107,7 +107,15 @@ impl Context {
         let file = self.options.approval_file.as_ref();
         let file = file.and_then(|it| synod_input::text(&read_file(it, FILE_LEN_MAX).ok()?).ok());
         let posted = self.session.status.take_approvals();
-        let all = self.signer.given.iter().cloned().chain(file).chain(posted);
+        let accepted = lock(&self.signer.accepted).take();
+        let all = self
+            .signer
+            .given
+            .iter()
+            .cloned()
+            .chain(file)
+            .chain(accepted)
+            .chain(posted);
         let mut all = Vec::from_iter(all.filter(|it| !it.trim().is_empty()));
         all.dedup();
         all
@@ -137,9 +145,10 @@ impl Context {
             let mut refusal = String::new();
             for (index, Question { line, .. }) in questions.iter().enumerate() {
                 match approval::verify(&signature, line, owner) {
-                    Ok(signature) => {
+                    Ok(bytes) => {
+                        *lock(&self.signer.accepted) = Some(signature);
                         self.announce(format!("the owner has approved this:\n  {line}"));
-                        return Ok((index, self.id(&signature)));
+                        return Ok((index, self.id(&bytes)));
                     }
                     Err(why) => refusal = why,
                 }

@@ -43,6 +43,8 @@ pub(super) struct Signer {
     pub given: Vec<String>,
     /// What guard has said about approvals.
     pub announced: Mutex<BTreeSet<String>>,
+    /// The last signature that matched. A posted one is handed out only once, and a start is planned more than once.
+    pub accepted: Mutex<Option<String>>,
 }
 
 impl Context {
@@ -79,6 +81,7 @@ impl Context {
                 contract: config.contract,
                 given: options.approvals.clone(),
                 announced: Mutex::default(),
+                accepted: Mutex::default(),
             },
             rules: Rules {
                 max_cold_starts: config.max_cold_starts,
@@ -139,8 +142,8 @@ impl From<Error> for Failure {
                  cluster's backup, or --import an export under a new --counter."
             )),
             Error::OtherBucket(volume) => Exit::Mismatch.with(format!(
-                "{why}. If it has really lost everything, create any object in its folder APP/COUNTER/{}. Guard then \
-                 starts, and stores what its cache has.",
+                "{why}. If it has really lost everything, create any object in its folder APP/COUNTER/{}, where APP is \
+                 the app id without 0x, and COUNTER is --counter. Guard then starts, and stores what its cache has.",
                 hex::encode(volume)
             )),
             Error::Full => Exit::Failed.with(format!("{why}. Without --bucket, a directory needs 2.5 times its size, plus 2 MiB.")),

@@ -16,15 +16,17 @@ use synod_mount::CommitOn;
 use synod_volume::{Error, Follower, Obstacle, Reading};
 
 const FOLLOW_INTERVAL: Duration = Duration::from_secs(1);
+const RESTORE_INTERVAL: Duration = Duration::from_secs(3);
 /// How often a start is decided again because the counter has changed under it.
 const ATTEMPTS_MAX: usize = 10;
+const OTHER_BUCKET: &str = "this standby cannot take over, because its bucket has nothing of the directory. Pass the holder's --bucket.";
 
 pub(super) struct Format2 {
     pub context: Arc<Context>,
     follower: Arc<Mutex<Follower>>,
     commit_on: CommitOn,
     has_waited: Cell<bool>,
-    /// Why this standby last left the lease to others.
+    /// Why this copy last did not start.
     refusal: RefCell<String>,
 }
 
@@ -59,6 +61,30 @@ impl Format2 {
             }
         })
         .await
+    }
+
+    /// As [`Self::begin`], but a refused restore waits and shows its reason on the health port. The owner of a CVM
+    /// cannot read its log.
+    pub(super) async fn begin_visibly(&self, waits: bool) -> Result<(), Failure> {
+        loop {
+            match self.begin(waits).await {
+                Err(why) if matches!(why.exit, Exit::NeedsApproval | Exit::Mismatch) => {
+                    self.block(why)
+                }
+                other => {
+                    self.context.session.status.set_blocked(None);
+                    return other;
+                }
+            }
+            tokio::time::sleep(RESTORE_INTERVAL).await;
+        }
+    }
+
+    fn block(&self, why: Failure) {
+        if self.refusal.replace(why.message.clone()) != why.message {
+            say(&why.message);
+        }
+        self.context.session.status.set_blocked(Some(why.message));
     }
 
     /// Runs the task, if there is one. Otherwise a start that would take the lease from a running copy, or wait for it
@@ -111,8 +137,18 @@ impl Engine for Format2 {
                 session.outlast_refusals();
             }
             let followed = self.blocking(|context, follower| {
+                let was_reported = follower.has_other_bucket();
                 if let Some(reading) = follower.follow()? {
                     match follower.obstacle(&reading) {
+                        None if follower.has_other_bucket() => {
+                            if !was_reported {
+                                say(OTHER_BUCKET);
+                            }
+                            context
+                                .session
+                                .status
+                                .set_blocked(Some(OTHER_BUCKET.to_owned()));
+                        }
                         None => context.session.status.set_blocked(None),
                         Some(Obstacle::Rollback) => {
                             context.remember_rollback(follower, &reading)?
@@ -136,10 +172,7 @@ impl Engine for Format2 {
                 if self.has_waited.get()
                     && matches!(why.exit, Exit::NeedsApproval | Exit::Forked) =>
             {
-                if self.refusal.replace(why.message.clone()) != why.message {
-                    say(&why.message);
-                }
-                session.status.set_blocked(Some(why.message));
+                self.block(why);
                 return Ok(Takeover::Later);
             }
             other => other?,

@@ -61,7 +61,13 @@ async fn run_format_2(
     signals: &mut Signals,
 ) -> Result<u8, Failure> {
     let session = &engine.context.session;
-    let begun = interruptible(session, signals, engine.begin(replication.waits)).await;
+    let begin = async {
+        match engine.context.options.restore.and(replication.health) {
+            Some(_) => engine.begin_visibly(replication.waits).await,
+            None => engine.begin(replication.waits).await,
+        }
+    };
+    let begun = interruptible(session, signals, begin).await;
     let is_task = engine.context.options.task.is_some();
     if let Some(packs) = engine.context.packs.as_ref().filter(|_| is_task) {
         packs.cache.discard();

@@ -23,6 +23,7 @@ pub(super) enum Plan {
     Migrate,
 }
 
+const IMPORTING: &str = "an import into this directory has not finished. Repeat it with --import, or pass another --counter.";
 const NO_RESTORE: &str = "If you want no restore, remove --restore or SYNOD_GUARD_RESTORE.";
 
 /// Why the owner has to decide, and between what.
@@ -39,10 +40,8 @@ impl Context {
         if found.is_some_and(|it| it.state == State::Deleted) {
             return Err(deleted().into());
         }
-        if self.import.is_none() && found.is_some_and(|it| it.state == State::Importing) {
-            let why = "an import into this directory has not finished. Repeat it with --import, or pass another --counter.";
-            return Err(Exit::Mismatch.with(why).into());
-        }
+        let is_importing =
+            self.import.is_none() && found.is_some_and(|it| it.state == State::Importing);
         let mut restore = self.options.restore;
         if restore
             .take_if(|_| found.is_some_and(|it| self.has_used_approval(&it)))
@@ -63,6 +62,9 @@ impl Context {
                 self.snapshot_choice(follower, reading, number)?
             }
             (Some(Source::Bucket), _) => self.bucket_choice(follower, reading)?,
+            (None, None) if is_importing => return Err(Exit::Mismatch.with(IMPORTING).into()),
+            // The cluster may have been restored to the middle of an import.
+            (None, Some(_)) if is_importing => (IMPORTING.to_owned(), Vec::new()),
             (None, Some(obstacle)) => self.start_choice(obstacle, reading),
             (None, None) if !is_format_1 => {
                 return Ok((Plan::Claim(Permission::Ordinary), ApprovalId::default()));
@@ -124,10 +126,18 @@ impl Context {
     ) -> Result<Choice, Setback> {
         self.existing(reading)?;
         let volume = RefCell::new(follower.load_for_snapshots(reading)?);
+        let all = volume.borrow().snapshots().to_vec();
+        let Some(snapshot) = all.iter().find(|it| it.number == number) else {
+            let rows = all
+                .iter()
+                .map(|it| format!("\n  {} from {}", it.number, utc(it.time_s)));
+            let (count, rows) = (all.len(), String::from_iter(rows));
+            let why = format!(
+                "the directory has no snapshot {number}. {NO_RESTORE} It has {count}:{rows}"
+            );
+            return Err(Exit::Mismatch.with(why).into());
+        };
         upkeep::check_packs(&volume, &self.ports, Some(number))?;
-        let volume = volume.into_inner();
-        let snapshot = volume.snapshots().iter().find(|it| it.number == number);
-        let snapshot = snapshot.ok_or(Error::NoSnapshot(number))?;
         let reason = format!(
             "snapshot {number} is from {}. {NO_RESTORE}",
             utc(snapshot.time_s)
