@@ -23,6 +23,9 @@ use synod_node::backup::{BUSY, Inspected};
 /// A scheduled backup can keep the node busy for this long.
 const TURN_TIMEOUT: Duration = Duration::from_secs(6 * 3_600);
 const TURN_PAUSE: Duration = Duration::from_secs(1);
+/// A node stops a second after it has taken a backup to restore.
+const STOP_TIMEOUT: Duration = Duration::from_secs(60);
+const STOP_POLL: Duration = Duration::from_millis(100);
 
 pub(super) fn command() -> Command {
     let file = || Arg::new("file").value_name("FILE").required(true);
@@ -273,8 +276,19 @@ async fn restore(args: &ArgMatches, path: &Path) -> anyhow::Result<()> {
         return Ok(());
     }
     let client = node::unsigned(args)?;
+    let boot = async || client.status().await.ok().map(|it| it.incarnation);
+    let before = boot().await;
     let upload = client.upload("/restore/file", file, backup.len);
     let answer: Acknowledgement = waiting(args, "uploading the backup", upload).await?;
+    // Until it stops, the node reports that it has no log. A recovery in that time would begin an empty one.
+    let started = Instant::now();
+    while before.is_some() && boot().await == before {
+        anyhow::ensure!(
+            started.elapsed() < STOP_TIMEOUT,
+            "the node has the backup, but has not restarted. Restart it before you run `synod recover`"
+        );
+        tokio::time::sleep(STOP_POLL).await;
+    }
     say!("{}", plain(&answer.message));
     Ok(())
 }
