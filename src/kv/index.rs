@@ -95,8 +95,21 @@ impl<K: Ord + Clone, V: Clone> Index<K, V> {
 
     /// Replaces an equal key too, and returns its value.
     pub(crate) fn insert(&mut self, key: K, value: V) -> Option<V> {
-        let is_append = self.root.last_key().is_none_or(|last| *last < key);
-        let replaced = self.root.insert(key, value, is_append);
+        let replaced = self.insert_with(&key.clone(), |_| (key, value));
+        replaced.map(|(_, value)| value)
+    }
+
+    /// Makes the entry for `key` from the one that it replaces, in one descent. The new key must equal `key`.
+    pub(crate) fn insert_with<Q: Ord + ?Sized>(
+        &mut self,
+        key: &Q,
+        make: impl FnOnce(Option<&(K, V)>) -> (K, V),
+    ) -> Option<(K, V)>
+    where
+        K: Borrow<Q>,
+    {
+        let is_append = self.root.last_key().is_none_or(|last| last.borrow() < key);
+        let (replaced, _) = self.root.insert(key, make, is_append);
         self.len += usize::from(replaced.is_none());
         if self.root.len() > NODE_LEN_MAX {
             let second = self.root.split(is_append);
@@ -171,28 +184,38 @@ impl<K: Ord + Clone, V: Clone> Node<K, V> {
         (first.clone(), self)
     }
 
-    /// The caller splits this node if it becomes too long.
-    fn insert(&mut self, key: K, value: V, is_append: bool) -> Option<V> {
+    /// Also returns whether the entry is this node's first. The caller splits this node if it becomes too long.
+    fn insert<Q: Ord + ?Sized>(
+        &mut self,
+        key: &Q,
+        make: impl FnOnce(Option<&(K, V)>) -> (K, V),
+        is_append: bool,
+    ) -> (Option<(K, V)>, bool)
+    where
+        K: Borrow<Q>,
+    {
         match self {
             Self::Leaf(entries) => {
                 let entries = Arc::make_mut(entries);
-                let at = count(entries, |it| *it <= key);
-                if let Some(equal) = entries[..at].last_mut().filter(|(it, _)| *it == key) {
-                    return Some(std::mem::replace(equal, (key, value)).1);
+                let at = position(entries, key, is_append);
+                let before = entries[..at].last_mut();
+                if let Some(equal) = before.filter(|(it, _)| it.borrow() == key) {
+                    let entry = make(Some(equal));
+                    return (Some(std::mem::replace(equal, entry)), at == 1);
                 }
-                insert_at(entries, at, (key, value));
-                None
+                insert_at(entries, at, make(None));
+                (None, at == 0)
             }
             Self::Branch(children) => {
                 let children = Arc::make_mut(children);
-                let at = count(children, |first| *first <= key).saturating_sub(1);
+                let at = position(children, key, is_append).saturating_sub(1);
                 let (first, child) = &mut children[at];
-                if key <= *first {
-                    *first = key.clone();
+                let (replaced, is_first) = child.insert(key, make, is_append);
+                if is_first {
+                    first.clone_from(child.first_key().expect("it has the new entry"));
                 }
-                let replaced = child.insert(key, value, is_append);
                 split_if_long(children, at, is_append);
-                replaced
+                (replaced, is_first && at == 0)
             }
         }
     }
@@ -280,6 +303,14 @@ fn count<K, T>(items: &[(K, T)], is_before: impl Fn(&K) -> bool) -> usize {
             .count();
     let rest = items[skipped..].iter().take(STRIDE - 1);
     skipped + rest.take_while(|(key, _)| is_before(key)).count()
+}
+
+/// The number of items up to and including `key`.
+fn position<K: Borrow<Q>, Q: Ord + ?Sized, T>(items: &[(K, T)], key: &Q, is_append: bool) -> usize {
+    match is_append {
+        true => items.len(),
+        false => count(items, |it| it.borrow() <= key),
+    }
 }
 
 /// `Vec::insert` would double the capacity, which a node never needs.

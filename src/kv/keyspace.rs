@@ -147,12 +147,12 @@ impl Keyspace {
     }
 
     /// The id for the version that follows `latest`.
-    fn key_id_after(&mut self, latest: Option<&(Version, DeletedAt)>) -> KeyId {
-        if let Some((latest, _)) = latest {
+    fn key_id_after(latest: Option<&Version>, newest: &mut KeyId) -> KeyId {
+        if let Some(latest) = latest {
             return latest.key_id();
         }
-        self.next_key_id.0 += 1;
-        self.next_key_id
+        newest.0 += 1;
+        *newest
     }
 
     /// Visits, in key order, the versions in `range` that were live at a readable revision.
@@ -234,15 +234,21 @@ impl Keyspace {
     }
 
     /// Makes `version` the latest one of its key.
-    fn install(&mut self, version: &Version, replaced: Option<(Version, DeletedAt)>) {
-        if let Some((replaced, deleted_at)) = replaced {
+    fn install(&mut self, version: &Version) {
+        let entry = (ByKey(version.clone()), NOT_DELETED);
+        let replaced = self.latest.insert_with(version.key(), |_| entry);
+        self.record_latest(version, replaced);
+    }
+
+    /// Updates the other indexes and the totals.
+    fn record_latest(&mut self, version: &Version, replaced: Option<(ByKey, DeletedAt)>) {
+        if let Some((ByKey(replaced), deleted_at)) = replaced {
             if deleted_at == NOT_DELETED {
                 self.retire(&replaced);
             }
             let place = (replaced.key_id(), replaced.position());
             self.older.insert(place, (replaced, deleted_at));
         }
-        self.latest.insert(ByKey(version.clone()), NOT_DELETED);
         if version.lease() != 0 {
             self.leased.insert(ByLease(version.clone()), ());
         }
@@ -290,20 +296,24 @@ impl Writer<'_> {
     }
 
     pub(crate) fn put(&mut self, key: &[u8], value: &[u8], lease: i64) {
-        let replaced = self.keyspace.latest_of(key);
-        let (create_revision, version) = match &replaced {
-            Some((live, NOT_DELETED)) => (live.create_revision(), live.version() + 1),
-            _ => (self.next.revision, 1),
-        };
-        let metadata = Metadata {
-            position: self.next,
-            create_revision,
-            version,
-            lease,
-        };
-        let id = self.keyspace.key_id_after(replaced.as_ref());
-        let version = Version::new(metadata, id, key, value);
-        self.keyspace.install(&version, replaced);
+        let (keyspace, position, mut made) = (&mut *self.keyspace, self.next, None);
+        let replaced = keyspace.latest.insert_with(key, |latest| {
+            let (create_revision, version) = match latest {
+                Some((ByKey(live), NOT_DELETED)) => (live.create_revision(), live.version() + 1),
+                _ => (position.revision, 1),
+            };
+            let metadata = Metadata {
+                position,
+                create_revision,
+                version,
+                lease,
+            };
+            let id = Keyspace::key_id_after(latest.map(|it| &it.0.0), &mut keyspace.next_key_id);
+            let version = made.insert(Version::new(metadata, id, key, value));
+            (ByKey(version.clone()), NOT_DELETED)
+        });
+        let version = made.expect("the index has asked for it");
+        keyspace.record_latest(&version, replaced);
         self.record(Change::Put(version));
     }
 

@@ -135,11 +135,12 @@ impl Kv {
             // Another store made these revisions, so they get no receipts.
             return Ok(response);
         }
+        let (entry, keyspace) = (context.entry(), &self.0.keyspace);
         for revision in before + 1..=self.revision() {
             context.record(&Operation::Kv(KvOperation {
                 app,
                 revision: revision.cast_unsigned(),
-                changes: operations::changes(&self.0.keyspace, revision, &command, &response),
+                changes: operations::changes(entry, keyspace, revision, &command, &response),
             }));
         }
         Ok(response)

@@ -4,23 +4,23 @@ use crate::keyspace::{Change, Keyspace};
 use crate::request::{Command, DeleteRequest, Op, PutRequest, Txn};
 use crate::response::{DeleteResponse, OpResponse, Response, TxnResponse};
 use crate::version::{Position, Version};
-use sha2::{Digest, Sha256};
+use synod_log::Entry;
 use synod_proof::KvChange;
-use synod_wire::Hash;
 
 /// The steps of a revision that `command` has just made. Only an expiry makes more than one revision.
 pub(crate) fn changes(
+    entry: &Entry,
     keyspace: &Keyspace,
     revision: i64,
     command: &Command,
     response: &Response,
 ) -> Vec<KvChange> {
     match (command, response) {
-        (Command::Put(request), _) => vec![put(keyspace, revision, request)],
+        (Command::Put(request), _) => vec![put(entry, keyspace, revision, request)],
         (Command::Delete(request), Response::Delete(response)) => vec![delete(request, response)],
         (Command::Txn(txn), Response::Txn(response)) => {
             let mut changes = Vec::new();
-            follow(keyspace, revision, txn, response, &mut changes);
+            follow(entry, keyspace, revision, txn, response, &mut changes);
             changes
         }
         (Command::Revoke { .. } | Command::Expire | Command::ExpireLeases { .. }, _) => {
@@ -35,7 +35,7 @@ fn history(keyspace: &Keyspace, revision: i64) -> impl Iterator<Item = &Change> 
     changes.map_while(move |(position, change)| (position.revision == revision).then_some(change))
 }
 
-fn put(keyspace: &Keyspace, revision: i64, request: &PutRequest) -> KvChange {
+fn put(entry: &Entry, keyspace: &Keyspace, revision: i64, request: &PutRequest) -> KvChange {
     // The history has the version even if a later step of the transaction has deleted it.
     let stored = || {
         history(keyspace, revision).find_map(|change| match change {
@@ -47,7 +47,7 @@ fn put(keyspace: &Keyspace, revision: i64, request: &PutRequest) -> KvChange {
     let stored = keeps.then(stored).flatten();
     let value = stored.map_or(&request.value[..], Version::value);
     KvChange::Put {
-        value_hash: Hash(Sha256::digest(value).into()),
+        value_hash: entry.hash_of(value),
         lease: stored.map_or(request.lease, Version::lease),
         key: request.key.to_vec(),
     }
@@ -74,6 +74,7 @@ fn revoke(keyspace: &Keyspace, revision: i64) -> KvChange {
 
 /// Appends the puts and deletes of the branches that ran.
 fn follow(
+    entry: &Entry,
     keyspace: &Keyspace,
     revision: i64,
     txn: &Txn,
@@ -86,12 +87,12 @@ fn follow(
     };
     for step in ops.iter().zip(&response.responses) {
         match step {
-            (Op::Put(request), _) => changes.push(put(keyspace, revision, request)),
+            (Op::Put(request), _) => changes.push(put(entry, keyspace, revision, request)),
             (Op::Delete(request), OpResponse::Delete(response)) => {
                 changes.push(delete(request, response));
             }
             (Op::Txn(nested), OpResponse::Txn(response)) => {
-                follow(keyspace, revision, nested, response, changes);
+                follow(entry, keyspace, revision, nested, response, changes);
             }
             _ => {}
         }

@@ -31,17 +31,21 @@ pub(crate) fn range(
     let order = |a: &&Version, b: &&Version| request.order(a, b);
     let limit = request.keys_max();
     let more = found.len() > limit;
-    if more {
+    let is_sorted =
+        request.sort_target == SortTarget::Key && request.sort_order != SortOrder::Descend;
+    if more && !is_sorted {
         found.select_nth_unstable_by(limit, order);
-        found.truncate(limit);
     }
+    found.truncate(limit);
     for version in &found {
         budget.respond(match request.keys_only {
             true => version.key().len() as u64,
             false => version.data_bytes(),
         })?;
     }
-    found.sort_unstable_by(order);
+    if !is_sorted {
+        found.sort_unstable_by(order);
+    }
     Ok(RangeResponse {
         revision: keyspace.revision(),
         kvs: found.iter().map(|found| request.project(found)).collect(),

@@ -106,7 +106,7 @@ impl<C> Proposal<C> {
         match self {
             Self::Control(control) => Ok(extend(Vec::new(), &control)),
             Self::RaiseLevel(raise) => Ok(raise.encode()),
-            Self::Command(command) => encode_commands::<M>(&[command]),
+            Self::Command(command) => encode_commands::<M>(&[command]).map(|it| it.bytes),
         }
     }
 

@@ -12,6 +12,7 @@ pub mod shared;
 pub mod snapshot;
 pub mod stream;
 pub mod types;
+pub(crate) mod values;
 
 use serde::Serialize;
 

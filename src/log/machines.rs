@@ -11,6 +11,7 @@ use crate::format::level::{FeatureLevel, LOG_TAG};
 use crate::format::round::RoundStart;
 use crate::format::stream::{Decoder, Encoder};
 use crate::format::types::Payload;
+use crate::format::values::Body;
 use crate::format::{encodes_as, shared};
 use crate::operations::recorder::Recorder;
 use crate::state::{LogState, Outcome, Violation};
@@ -189,6 +190,7 @@ impl State {
                 self.check_supported(FeatureLevel::V3)
             }
             (None, None) => {
+                self.check_supported(entry.format_level())?;
                 entry.decode_body(|body| self.machines[self.owner(entry.tag())?].check(body))
             }
         }
@@ -272,20 +274,21 @@ fn missing<M: StateMachine>() -> ! {
 }
 
 /// Encodes commands as the body of one entry: the state machine's tag, and then the list.
-pub(crate) fn encode_commands<M: StateMachine>(
-    commands: &[M::Command],
-) -> Result<Vec<u8>, BadEntry> {
+pub(crate) fn encode_commands<M: StateMachine>(commands: &[M::Command]) -> Result<Body, BadEntry> {
     if let (Some(legacy), [command]) = (M::LEGACY, commands)
         && let Some(body) = (legacy.encode)(command)
     {
-        return Ok(body);
+        return Ok(body.into());
     }
     let len = postcard::serialize_with_flavor(commands, Size::default())?;
-    let mut body = Vec::with_capacity(1 + len);
-    body.push(M::TAG);
-    let body = Bytes::from(postcard::to_io(commands, body)?);
+    let mut bytes = Vec::with_capacity(1 + len);
+    bytes.push(M::TAG);
+    let Body { bytes, values } = postcard::serialize_with_flavor(commands, Body::from(bytes))?;
+    let bytes = Bytes::from(bytes);
     // An entry that the followers refuse would block the log.
-    shared::within(&body, check_commands::<M>).map(|()| body.into())
+    shared::within(&bytes, check_commands::<M>)?;
+    let bytes = bytes.into();
+    Ok(Body { bytes, values })
 }
 
 fn decode_commands<M: StateMachine>(body: &[u8]) -> Result<Vec<M::Command>, BadEntry> {

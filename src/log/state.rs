@@ -15,7 +15,7 @@ use crate::format::level::{FeatureLevel, RaiseLevel};
 use crate::format::round::RoundStart;
 use crate::format::salt::SaltSecret;
 use crate::format::types::Payload;
-use crate::merkle::tree::{Tree, content};
+use crate::merkle::tree::{ENTRY_DIGEST, Tree, content};
 use crate::operations::recorder::Recorder;
 use crate::snapshot::schedule::Schedule;
 use serde::{Deserialize, Serialize};
@@ -82,7 +82,12 @@ impl LogState {
             Payload::Normal(entry) => self.log_time_ms.max(entry.time_ms()),
             Payload::Blank | Payload::Membership(_) => self.log_time_ms,
         };
-        let entry_hash = self.salt_secret.entry_hash(index, kind, &bytes);
+        let entry_hash = match payload {
+            Payload::Normal(entry) if let Some(digest) = entry.digest() => {
+                self.salt_secret.entry_hash(index, ENTRY_DIGEST, &digest.0)
+            }
+            _ => self.salt_secret.entry_hash(index, kind, &bytes),
+        };
         recorder.open(self.salt_secret, index, time_ms, entry_hash);
     }
 
@@ -137,7 +142,9 @@ impl LogState {
             }
             None => match entry.raise_level() {
                 Some(raise) => Outcome::LevelRaised(self.raise(raise)),
-                None if entry.as_bytes().len() > self.level.entry_len_max() => {
+                None if entry.as_bytes().len() > self.level.entry_len_max()
+                    || entry.format_level() > self.level =>
+                {
                     return Err(Violation::AboveLevel);
                 }
                 None => return Ok(None),
@@ -189,9 +196,11 @@ impl LogState {
         if current.is_none_or(|current| current.roster_hash != roster_hash) {
             self.history.adopt(index, entry);
         }
+        let keeps_snapshot =
+            self.level >= FeatureLevel::V4 && self.schedule.has_recent_large_snapshot();
         for member in members {
             let known = self.incarnations.insert(member.token, member.incarnation);
-            if known.is_none() {
+            if known.is_none() && !keeps_snapshot {
                 self.schedule.newcomer();
             }
         }

@@ -16,7 +16,7 @@ pub use latency::CommitLatency;
 use crate::format::level::FeatureLevel;
 use crate::format::record::Record;
 use crate::format::types::{LogEntry, LogId, Payload, Vote, log_index};
-use crate::format::{encoded, encodes_as, shared};
+use crate::format::{encoded, encodes_as};
 use crate::runtime::spawn_blocking;
 use crate::util::lock;
 use disk::{Disk, Flushed, Owner, Recovered, WriteOp};
@@ -464,8 +464,7 @@ fn decode(records: Vec<Record>) -> io::Result<Vec<LogEntry>> {
     let one = |r: Record| {
         let index = r.id.index;
         let why = |e| format!("cannot read entry {index} from this node's disk: {e}");
-        shared::within(&r.bytes, |bytes| postcard::from_bytes(bytes))
-            .map_err(|e| io::Error::other(why(e)))
+        r.decode().map_err(|e| io::Error::other(why(e)))
     };
     records.into_iter().map(one).collect()
 }

@@ -174,7 +174,7 @@ pub(crate) fn vote(term: u64, voted_for: u64, committed: bool) -> Vote {
 pub(crate) fn entry(time_ms: u64, proposal: Proposal<Up>) -> Entry {
     let body = match proposal {
         Proposal::Control(control) => extend(Vec::new(), &control),
-        Proposal::Command(up) => encode_commands::<Tally>(&[up]).unwrap(),
+        Proposal::Command(up) => encode_commands::<Tally>(&[up]).unwrap().bytes,
         Proposal::RaiseLevel(raise) => raise.encode(),
     };
     Entry::new(time_ms, &body)

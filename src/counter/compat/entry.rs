@@ -171,6 +171,10 @@ impl Entry {
         if bytes.len() > synod_log::ENTRY_LEN_MAX {
             return Err(BadEntry::TooLong { found: bytes.len() });
         }
+        // This type cannot hold a table of values.
+        if bytes.first() == Some(&5) {
+            return Err(BadEntry::Version { found: Some(5) });
+        }
         let entry = synod_log::Entry::parse(bytes)?;
         synod_log::State::default()
             .with::<Counter>()

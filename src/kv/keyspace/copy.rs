@@ -44,8 +44,8 @@ impl Keyspace {
             lease: kv.lease,
         };
         ensure(!kv.key.is_empty() && metadata.is_possible_at(self.revision))?;
-        let id = self.key_id_after(None);
-        self.install(&Version::new(metadata, id, &kv.key, &kv.value), None);
+        let id = Self::key_id_after(None, &mut self.next_key_id);
+        self.install(&Version::new(metadata, id, &kv.key, &kv.value));
         Ok(())
     }
 

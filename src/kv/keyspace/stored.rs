@@ -134,7 +134,7 @@ impl Loader {
                 let is_valid = self.last_change.is_none() && self.keyspace.get(&key).is_none();
                 ensure(is_valid, "a compacted version is repeated or misplaced")?;
                 self.newest_base = self.newest_base.max(Some(metadata.position));
-                self.keyspace.install(&version, None);
+                self.keyspace.install(&version);
                 Ok(())
             }
             Record::Put(metadata, key, value) => {
@@ -170,7 +170,8 @@ impl Loader {
             && of.is_possible_at(self.keyspace.revision);
         ensure(is_valid, "a version has an impossible key or revision")?;
         let latest = self.keyspace.latest_of(key);
-        let id = self.keyspace.key_id_after(latest.as_ref());
+        let latest = latest.as_ref().map(|(version, _)| version);
+        let id = Keyspace::key_id_after(latest, &mut self.keyspace.next_key_id);
         Ok(Version::new(of, id, key, value))
     }
 
@@ -210,7 +211,7 @@ impl Loader {
             _ => numbers == (position.revision, 1),
         };
         ensure(continues, "a put does not continue its key's history")?;
-        self.keyspace.install(&version, replaced);
+        self.keyspace.install(&version);
         let change = Change::Put(version);
         self.keyspace.changes.insert(position, change);
         Ok(())

@@ -9,7 +9,8 @@ use synod_wire::Hash;
 fn described(kv: &mut Kv, now_ms: u64, command: Command) -> Vec<Vec<KvChange>> {
     let before = kv.revision();
     let response = kv.execute(now_ms, &command).unwrap();
-    let describe = |at| crate::operations::changes(&kv.0.keyspace, at, &command, &response);
+    let entry = synod_log::Entry::new(now_ms, &[8]);
+    let describe = |at| crate::operations::changes(&entry, &kv.0.keyspace, at, &command, &response);
     (before + 1..=kv.revision()).map(describe).collect()
 }
 

@@ -1,15 +1,18 @@
 //! The encoding of an entry: a version byte, the leader's time, and a body whose first byte is a tag. Tags 0 to 2 are
 //! the log's own [`Control`] entries, tag 7 is its [`RaiseLevel`] entry, and every other tag belongs to a state machine.
+//! In version 5, a [table of large values](super::values) precedes the body.
 //!
 //! An entry has exactly one encoding, so that its hash identifies it. Bytes that decode but would encode differently
 //! are rejected.
 
-use super::level::{FeatureLevel, RaiseLevel};
+use super::level::{FeatureLevel, LOG_TAG, RaiseLevel};
+use super::values::{Body, Digests, VALUE_LEN_MIN, read_table};
 use super::{encoded_len, encodes_as, extend, shared};
 use bytes::Bytes;
 use serde::{Deserialize, Deserializer, Serialize, Serializer, de::Error as _};
 use sha2::{Digest, Sha256};
 use std::fmt;
+use std::sync::{Arc, OnceLock};
 use synod_wire::{Anchor, BlockRef, ClusterId, Hash, Incarnation, SessionPublic, Term, Token, Wh};
 
 /// The largest encoded entry at feature level 1, in bytes.
@@ -22,6 +25,7 @@ pub const BATCH_LEN_MAX: usize = 1_024;
 pub const FIRST_MACHINE_TAG: u8 = 3;
 
 const VERSION: u8 = 4;
+const VERSION_WITH_VALUES: u8 = 5;
 
 impl FeatureLevel {
     /// The largest encoded entry at this level, in bytes.
@@ -140,13 +144,30 @@ impl From<postcard::Error> for BadEntry {
 }
 
 /// An entry. It is encoded once, and those bytes are stored, sent and hashed.
-#[derive(Clone, PartialEq, Eq)]
+#[derive(Clone)]
 pub struct Entry {
     /// Shared, because Raft clones an entry for the disk, for each follower and for apply.
     bytes: Bytes,
     time_ms: u64,
     body_start: usize,
     control: Option<Box<Control>>,
+    /// A cache. It holds `None` for an entry without a table.
+    digests: OnceLock<Option<Arc<Digests>>>,
+}
+
+impl PartialEq for Entry {
+    fn eq(&self, other: &Self) -> bool {
+        self.bytes == other.bytes
+    }
+}
+
+impl Eq for Entry {}
+
+/// Hashes an encoded entry, if it has a valid table of values.
+pub(super) fn digests_of(entry: &[u8]) -> Option<Arc<Digests>> {
+    let rest = entry.strip_prefix(&[VERSION_WITH_VALUES])?;
+    let (_time_ms, table) = postcard::take_from_bytes::<u64>(rest).ok()?;
+    Digests::of(entry, entry.len() - table.len()).map(Arc::new)
 }
 
 impl Entry {
@@ -156,6 +177,20 @@ impl Entry {
         let body_start = bytes.len();
         bytes.extend_from_slice(body);
         Self::from_parts(bytes.into(), time_ms, body_start)
+    }
+
+    /// As [`Self::new`], with a table of the body's values if it has any and the table fits.
+    pub(crate) fn with_values(time_ms: u64, body: &Body) -> Self {
+        if body.values.is_empty() {
+            return Self::new(time_ms, &body.bytes);
+        }
+        let head = extend(Vec::new(), &(VERSION_WITH_VALUES, time_ms));
+        let bytes = [&head[..], &body.table(), &body.bytes].concat();
+        let body_start = bytes.len() - body.bytes.len();
+        match bytes.len() <= LARGE_ENTRY_LEN_MAX {
+            true => Self::from_parts(bytes.into(), time_ms, body_start),
+            false => Self::new(time_ms, &body.bytes),
+        }
     }
 
     fn from_parts(bytes: Bytes, time_ms: u64, body_start: usize) -> Self {
@@ -169,6 +204,7 @@ impl Entry {
             time_ms,
             body_start,
             control,
+            digests: OnceLock::new(),
         }
     }
 
@@ -181,11 +217,17 @@ impl Entry {
         if bytes.len() > LARGE_ENTRY_LEN_MAX {
             return Err(BadEntry::TooLong { found: bytes.len() });
         }
-        let Some((&VERSION, rest)) = bytes.split_first() else {
+        let Some((&version @ (VERSION | VERSION_WITH_VALUES), rest)) = bytes.split_first() else {
             let found = bytes.first().copied();
             return Err(BadEntry::Version { found });
         };
-        let (time_ms, body) = postcard::take_from_bytes(rest)?;
+        let (time_ms, mut body) = postcard::take_from_bytes(rest)?;
+        let head_len = bytes.len() - body.len();
+        if version == VERSION_WITH_VALUES {
+            let is_for_machine = |body: &&[u8]| body[0] >= FIRST_MACHINE_TAG && body[0] != LOG_TAG;
+            let after_table = read_table(body, drop).filter(is_for_machine);
+            body = after_table.ok_or(BadEntry::NotCanonical)?;
+        }
         let is_canonical = postcard::from_bytes::<u8>(body)? >= FIRST_MACHINE_TAG
             || encodes_as(&postcard::from_bytes::<Control>(body)?, body);
         let (found, body_start) = (bytes.len(), bytes.len() - body.len());
@@ -194,7 +236,7 @@ impl Entry {
             return Err(BadEntry::TooLong { found });
         }
         // The time can be encoded with redundant bytes.
-        match is_canonical && body_start == encoded_len(&(VERSION, time_ms)) {
+        match is_canonical && head_len == encoded_len(&(VERSION, time_ms)) {
             true => Ok(entry),
             false => Err(BadEntry::NotCanonical),
         }
@@ -206,6 +248,39 @@ impl Entry {
             Some(_) => ENTRY_LEN_MAX,
             None => level.entry_len_max(),
         }
+    }
+
+    /// The feature level that its version needs.
+    pub(crate) fn format_level(&self) -> FeatureLevel {
+        match self.bytes[0] {
+            VERSION_WITH_VALUES => FeatureLevel::V4,
+            _ => FeatureLevel::V1,
+        }
+    }
+
+    /// `digests` must be those of these very bytes.
+    pub(super) fn set_digests(&mut self, digests: Arc<Digests>) {
+        self.digests = Some(digests).into();
+    }
+
+    fn digests(&self) -> Option<&Digests> {
+        let digests = self.digests.get_or_init(|| digests_of(&self.bytes));
+        digests.as_deref()
+    }
+
+    /// The hash that stands for an entry with a table of values.
+    pub(crate) fn digest(&self) -> Option<Hash> {
+        self.digests().map(|it| it.entry)
+    }
+
+    /// The SHA-256 of `value`. It is already known for a large value that was decoded from this entry.
+    #[doc(hidden)]
+    pub fn hash_of(&self, value: &[u8]) -> Hash {
+        let known =
+            (value.len() >= VALUE_LEN_MIN).then(|| self.digests()?.find(self.body(), value));
+        known
+            .flatten()
+            .unwrap_or_else(|| Hash(Sha256::digest(value).into()))
     }
 
     /// The canonical encoding.

@@ -1,13 +1,20 @@
 //! A stored entry with its chain hash: SHA-256("synod/entry/v1" ‖ 0 ‖ previous hash ‖ the entry's bytes with its log
-//! id).
+//! id). An entry with a [table of values](super::values) has the prefix "synod/entry/v2", and its digest replaces it.
 //!
 //! Raft compares log ids, not contents, and redb verifies its checksums only after a crash. So every record that is
 //! read is checked against this hash.
 
-use super::types::{LogId, log_index};
+use super::entry::digests_of;
+use super::shared;
+use super::types::{LogEntry, LogId, Payload, log_index};
+use super::values::Digests;
 use bytes::Bytes;
 use sha2::{Digest, Sha256};
+use std::sync::Arc;
 use synod_wire::Hash;
+
+/// The position of [`Payload::Normal`] among its variants.
+const NORMAL: u32 = 1;
 
 /// An entry's id, its encoding, and the chain hash up to and including it.
 #[derive(Clone)]
@@ -15,13 +22,29 @@ pub struct Record {
     pub id: LogId,
     pub bytes: Bytes,
     pub hash: Hash,
+    /// Kept so that apply need not hash the entry again.
+    digests: Option<Arc<Digests>>,
 }
 
 impl Record {
     /// Creates the record that follows the chain hash `before`.
     pub fn new(before: Hash, id: LogId, bytes: Bytes) -> Self {
-        let hash = chain(before, &bytes);
-        Self { id, bytes, hash }
+        let (hash, digests) = chain(before, &bytes);
+        Self {
+            id,
+            bytes,
+            hash,
+            digests,
+        }
+    }
+
+    /// The entry shares the record's bytes.
+    pub(crate) fn decode(self) -> postcard::Result<LogEntry> {
+        let mut entry: LogEntry = shared::within(&self.bytes, |it| postcard::from_bytes(it))?;
+        if let (Payload::Normal(entry), Some(digests)) = (&mut entry.payload, self.digests) {
+            entry.set_digests(digests);
+        }
+        Ok(entry)
     }
 
     /// Parses a stored record: the chain hash, then the encoded entry.
@@ -34,12 +57,13 @@ impl Record {
             id,
             bytes: Bytes::copy_from_slice(bytes),
             hash: Hash(*hash),
+            digests: None,
         })
     }
 
     /// Checks that this record follows the chain hash `before`.
     pub fn check(&self, before: Hash) -> Result<(), String> {
-        let found = chain(before, &self.bytes);
+        let (found, _) = chain(before, &self.bytes);
         if found == self.hash {
             return Ok(());
         }
@@ -51,10 +75,21 @@ impl Record {
     }
 }
 
-fn chain(before: Hash, bytes: &[u8]) -> Hash {
-    let digest = Sha256::new()
-        .chain_update(b"synod/entry/v1\0")
-        .chain_update(before.0)
-        .chain_update(bytes);
-    Hash(digest.finalize().into())
+/// The bytes may be damaged.
+fn chain(before: Hash, bytes: &[u8]) -> (Hash, Option<Arc<Digests>>) {
+    let with_values = match postcard::take_from_bytes::<(LogId, u32, &[u8])>(bytes) {
+        Ok(((_, NORMAL, entry), [])) => digests_of(entry).map(|it| (entry.len(), it)),
+        Ok(_) | Err(_) => None,
+    };
+    let digest = match &with_values {
+        Some((entry_len, digests)) => Sha256::new_with_prefix(b"synod/entry/v2\0")
+            .chain_update(before.0)
+            .chain_update(&bytes[..bytes.len() - entry_len])
+            .chain_update(digests.entry.0),
+        None => Sha256::new_with_prefix(b"synod/entry/v1\0")
+            .chain_update(before.0)
+            .chain_update(bytes),
+    };
+    let digests = with_values.map(|(_, digests)| digests);
+    (Hash(digest.finalize().into()), digests)
 }

@@ -86,6 +86,9 @@ impl Tree {
     }
 }
 
+/// The kind of a normal entry whose digest stands for its bytes.
+pub(crate) const ENTRY_DIGEST: u8 = 4;
+
 /// The kind and the canonical bytes of an entry.
 pub(crate) fn content(payload: &Payload) -> (u8, Cow<'_, [u8]>) {
     match payload {

@@ -7,7 +7,9 @@ use super::error::{ProposeError, not_leader, unavailable, unknown};
 use super::types::Types;
 use super::{Inner, Log};
 use crate::format::entry::Entry;
+use crate::format::level::FeatureLevel;
 use crate::format::types::log_index;
+use crate::format::values;
 use crate::machines::Responses;
 use crate::runtime::wall_ms;
 use crate::state::Outcome;
@@ -40,7 +42,7 @@ pub struct Committed<R> {
 }
 
 /// The encoded body of an entry, or the reason why it has none.
-type Body = Result<Vec<u8>, String>;
+type Body = Result<values::Body, String>;
 type Results<E> = Vec<Result<Committed<Responses>, E>>;
 
 /// The future result of an entry that was handed to Raft.
@@ -82,9 +84,10 @@ impl Log {
     /// As [`crate::Handle::propose_in_order`].
     pub(crate) fn append(
         &self,
-        bodies: Vec<Body>,
+        bodies: Vec<Result<Vec<u8>, String>>,
         deadline: Duration,
     ) -> BoxFuture<'_, Results<ProposeError>> {
+        let bodies = bodies.into_iter().map(|it| it.map(Into::into)).collect();
         self.0.out.delays_notice.store(false, Ordering::Relaxed);
         self.0.append(bodies, deadline, &|| true)
     }
@@ -179,9 +182,12 @@ impl Inner {
         let office = lock(&self.out.office).map(|(term, _)| term);
         let earliest = stamp.earliest(office, self.log_state(|state| state.log_time_ms));
         let body = body.as_ref().map_err(unavailable)?;
-        let entry = Entry::new(wall_ms().max(earliest), body);
-        let found = entry.as_bytes().len();
-        let len_max = entry.len_max(self.out.level());
+        let (time_ms, level) = (wall_ms().max(earliest), self.out.level());
+        let entry = match level >= FeatureLevel::V4 {
+            true => Entry::with_values(time_ms, body),
+            false => Entry::new(time_ms, &body.bytes),
+        };
+        let (found, len_max) = (entry.as_bytes().len(), entry.len_max(level));
         if found > len_max {
             let why = format!("the entry has {found} bytes, at most {len_max} are written");
             return Err(unavailable(why).into());

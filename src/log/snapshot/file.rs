@@ -117,6 +117,7 @@ impl Appender {
             self.len += part.len() as u64;
             if part.len() == room {
                 self.page.sync()?;
+                self.page.uncache(self.len - SYNC_BYTES, SYNC_BYTES);
             }
             bytes = rest;
         }

@@ -9,6 +9,8 @@ const ENTRY_BYTES: u64 = 64;
 const AFTER_BYTES_MIN: u64 = 1 << 10;
 /// A new member triggers a snapshot if this many bytes follow the last one: about 300 trades, or 600 signatures.
 const NEWCOMER_BYTES: u64 = 64 << 10;
+/// A snapshot of this size takes about a second to write.
+const LARGE_BYTES: u64 = 64 << 20;
 
 /// The snapshot interval, and the progress towards the next snapshot.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -40,6 +42,11 @@ impl Schedule {
         if self.since_bytes >= NEWCOMER_BYTES {
             self.since_bytes = u64::MAX;
         }
+    }
+
+    /// Whether the entries since the last snapshot are sooner sent than a new snapshot is written.
+    pub(crate) fn has_recent_large_snapshot(&self) -> bool {
+        self.written_bytes >= LARGE_BYTES && self.since_bytes < self.written_bytes / 4
     }
 
     /// Asks for a snapshot right after the current entry.
@@ -98,6 +105,16 @@ mod tests {
         assert!(!schedule.is_due());
         schedule.applied(0);
         assert!(schedule.is_due());
+    }
+
+    #[test]
+    fn a_large_snapshot_is_recent_for_a_quarter_of_its_size() {
+        for (written, since, is_recent) in [(100, 24, true), (100, 25, false), (63, 1, false)] {
+            let mut schedule = Schedule::default();
+            schedule.wrote(written << 20);
+            schedule.applied(since << 20);
+            assert_eq!(schedule.has_recent_large_snapshot(), is_recent);
+        }
     }
 
     #[test]

@@ -3,9 +3,11 @@
 
 use redb::StorageBackend;
 use redb::backends::FileBackend;
+use rustix::fs::Advice;
 use std::fmt;
 use std::fs::{File, OpenOptions};
 use std::io::{self, IoSlice, Read, Seek, SeekFrom};
+use std::num::NonZeroU64;
 use std::os::unix::fs::{FileExt, MetadataExt};
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -56,6 +58,9 @@ pub trait Page: Send + Sync {
     fn release(&self) -> io::Result<()> {
         Ok(())
     }
+    /// Says that these synced bytes will not be read soon, so the page cache can reuse their memory.
+    #[doc(hidden)]
+    fn uncache(&self, _at: u64, _len: u64) {}
     /// Empties the file.
     fn clear(&self) -> io::Result<()> {
         self.set_len(0)
@@ -159,6 +164,10 @@ impl Page for File {
             std::thread::sleep(RELEASE_PAUSE);
         }
         Ok(())
+    }
+
+    fn uncache(&self, at: u64, len: u64) {
+        let _ = rustix::fs::fadvise(self, at, NonZeroU64::new(len), Advice::DontNeed);
     }
 
     fn set_len(&self, len: u64) -> io::Result<()> {

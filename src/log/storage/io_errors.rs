@@ -88,6 +88,10 @@ impl Read for Filtered<Box<dyn Read>> {
 }
 
 impl Page for Filtered<Box<dyn Page>> {
+    fn uncache(&self, at: u64, len: u64) {
+        self.0.uncache(at, len);
+    }
+
     fn size(&self) -> io::Result<u64> {
         reading(|| self.0.size())
     }

@@ -61,7 +61,6 @@ mod tests {
     use super::Tail;
     use crate::format::record::Record;
     use crate::format::types::{LogId, log_index};
-    use bytes::Bytes;
     use synod_wire::Hash;
 
     fn id(index: u64) -> LogId {
@@ -70,11 +69,12 @@ mod tests {
 
     /// How many of 3,000 records of `len` bytes stay in memory if the disk has those up to `durable`.
     fn kept(len: usize, durable: Option<u64>) -> usize {
-        let (bytes, hash): (Bytes, _) = (vec![0; len].into(), Hash::ZERO);
+        let record = Record::new(Hash::ZERO, id(0), vec![0; len].into());
         let mut tail = Tail::default();
         for index in 0..3_100 {
-            let (id, bytes) = (id(index), bytes.clone());
-            tail.insert(Record { id, bytes, hash });
+            let mut record = record.clone();
+            record.id = id(index);
+            tail.insert(record);
         }
         tail.keep(..3_000);
         tail.forget_old(log_index(durable.map(id)));

@@ -161,6 +161,40 @@ async fn a_trade_and_a_put_are_recorded_once_and_a_trade_keeps_the_root_of_its_e
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn large_values_have_their_sha256_in_receipts_before_and_after_a_restart() {
+    let mut world = World::born().await;
+    world.raise().await;
+    let values = [127, 128, 70_000].map(|len| "v".repeat(len));
+    let store = world.engine(2).handle::<Kv>();
+    for value in values.clone() {
+        let put = synod_kv::Command::Put(PutRequest::new("key", value));
+        store.submit(put).await.unwrap().unwrap();
+    }
+    drop(store);
+    world.agree(0).await;
+    let dir = world.stop(3).await;
+    world.restart(3, dir).await;
+    world.agree(0).await;
+    for (revision, value) in (2..).zip(&values) {
+        for token in [1, 3] {
+            let log = world.engine(token);
+            let id = log.find_operation(Series::Revisions(None), revision).await;
+            let proved = log.prove_operation(id.unwrap(), log.root().0).await;
+            let Operation::Kv(KvOperation { changes, .. }) = proved.unwrap().0 else {
+                panic!("revision {revision} is not a write");
+            };
+            let expected = KvChange::Put {
+                value_hash: Hash(Sha256::digest(value).into()),
+                lease: 0,
+                key: b"key".to_vec(),
+            };
+            assert_eq!(changes, [expected]);
+        }
+    }
+    world.end().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn level_1_stores_no_operations() {
     let mut world = crate::snapshots::compacted(FeatureLevel::V1).await;
     assert!(!has_operation_files(world.stop(3).await.path()));

@@ -2,7 +2,7 @@
 
 use super::queue::Priority;
 use super::results::checked;
-use super::{Batchable, FORWARDED_WITHIN, Inlet, OWED_LEN_MAX, Writer};
+use super::{Batchable, FORWARDED_WITHIN, Inlet, OWED_LEN_MAX, Pending, Writer};
 use crate::fencing::Refusal;
 use crate::format::entry::BATCH_LEN_MAX;
 use crate::format::rpc::{Response, Rest, decode_exact};
@@ -11,6 +11,7 @@ use crate::raft::Log;
 use crate::raft::error::ProposeError;
 use crate::util::lock;
 use futures_util::future::{BoxFuture, join_all};
+use futures_util::stream::{self, StreamExt};
 use std::any::Any;
 use synod_wire::{Token, TraceContext};
 
@@ -112,14 +113,17 @@ impl<W: Batchable> Writer<W> {
             (is_owed && lock(&self.queue.unserved).remove(&from)).then_some(Priority::First);
         lock(&self.queue.writes).has_forwarded = true;
         let enqueue = |write| {
-            let pending = self.enqueue(
-                write,
-                first.take().unwrap_or(Priority::Normal),
-                FORWARDED_WITHIN,
-            );
-            async { pending?.await }
+            let priority = first.take().unwrap_or(Priority::Normal);
+            self.enqueue(write, priority, FORWARDED_WITHIN)
         };
-        let results = join_all(writes.into_iter().map(enqueue)).await;
+        let all = Vec::from_iter(writes.into_iter().map(enqueue));
+        let are_queued = !all.iter().any(|it| matches!(it, Ok(Pending::Running(_))));
+        let responses = all.into_iter().map(|pending| async { pending?.await });
+        let results: Vec<_> = match are_queued {
+            // The batcher works on these without being polled, so each need not be a future of its own.
+            true => stream::iter(responses).then(|it| it).collect().await,
+            false => join_all(responses).await,
+        };
         if results.iter().any(Result::is_err) {
             lock(&self.queue.unserved).insert(from);
         }

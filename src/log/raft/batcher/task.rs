@@ -29,6 +29,8 @@ pub(super) const ENTRY_OVERHEAD: usize = 64;
 const BATCH_BYTES_MAX: usize = 256 << 10;
 /// An entry with so many writes does not wait for the previous one.
 const LARGE_BATCH_LEN: usize = 256;
+/// So many writes are worth an entry. Waiting for more would leave the cores idle while all clients share one sync.
+const LINGER_LEN_MAX: usize = 64;
 /// An entry that starts this soon after the previous one has ended will probably be followed as soon.
 const BUSY_WITHIN: Duration = Duration::from_millis(1);
 /// Entries of one kind in flight.
@@ -188,7 +190,7 @@ impl<W: Batchable> Batcher<W> {
             );
             let lingers = awaited > 1 && !self.has_backlog && now < until;
             return match lingers && interval(log).is_none() {
-                true => (awaited.min(LARGE_BATCH_LEN), Some(until)),
+                true => (awaited.min(LINGER_LEN_MAX), Some(until)),
                 false => (1, None),
             };
         }

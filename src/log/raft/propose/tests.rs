@@ -24,7 +24,7 @@ async fn a_proposal_right_after_an_election_waits_for_the_first_heartbeat() {
     let soon = Instant::now() + Duration::from_secs(1);
     let refused = engine
         .0
-        .write_all(&[Ok(entry(0, up(3)).body().to_vec())], soon)
+        .write_all(&[Ok(entry(0, up(3)).body().to_vec().into())], soon)
         .await;
     assert!(matches!(refused[..], [Err(Unwritten::Lease)]));
     let proposed = engine.propose(start_of(world.term, 3), PATIENCE);

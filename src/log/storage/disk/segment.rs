@@ -26,6 +26,8 @@ const MARK_BYTES: u64 = 256 << 10;
 /// A write up to this size that extends the file also writes zeros after itself. The next syncs then change no
 /// metadata. For larger writes, writing every block twice costs more than it saves.
 const SMALL_WRITE_BYTES: u64 = 16 << 10;
+/// Older records leave the page cache. Replication and apply read the newest ones from memory.
+const CACHED_BYTES: u64 = 2 << 20;
 const ZERO_PAGES: usize = 32;
 static ZERO_PAGE: [u8; 4_096] = [0; 4_096];
 
@@ -176,6 +178,10 @@ impl Segment {
         space.patiently(|| self.file.put_all(synced, &parts))?;
         // A failed sync is never repeated, because the kernel may have dropped the data.
         self.file.sync_data()?;
+        let [from, to] = [synced, row.end.offset].map(|it| it / CACHED_BYTES * CACHED_BYTES);
+        if from < to {
+            self.file.uncache(from, to - from);
+        }
         (self.row, self.size) = (row, self.size.max(end));
         Ok(())
     }

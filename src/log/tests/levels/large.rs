@@ -53,6 +53,26 @@ fn a_committed_entry_over_64_kib_is_ignored_at_level_1() {
     assert_eq!(apply(large(ENTRY_LEN_MAX)), Outcome::Applied(()));
 }
 
+#[test]
+fn an_entry_with_a_table_of_values_needs_level_4() {
+    let bytes = entry(0, large(200)).body().to_vec();
+    let values = Vec::from_iter(std::iter::once(1..200));
+    let listed = Entry::with_values(0, &crate::format::values::Body { bytes, values });
+    let mut state = State::default().with::<Tally>();
+    let mut apply = |entry| {
+        let applied = state.apply(state.log.applied_index + 1, &Payload::Normal(entry));
+        applied.unwrap().0.map(drop)
+    };
+    apply(entry(0, genesis(1 << 20).into()));
+    apply(entry(0, Proposal::raise(FeatureLevel::V3)));
+    let ignored = Outcome::Rejected(Violation::AboveLevel, listed.clone());
+    assert_eq!(apply(listed.clone()), ignored);
+    apply(entry(0, Proposal::raise(FeatureLevel::V4)));
+    assert_eq!(apply(listed.clone()), Outcome::Applied(()));
+    state.level_limit = Some(FeatureLevel::V3);
+    assert!(state.validate(&listed).is_err());
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn a_leader_writes_no_entry_above_the_limit_of_its_level_and_kind() {
     let world = cluster([V2; 3]).await;
