@@ -8,7 +8,6 @@ mod ticket;
 mod unread;
 
 pub(crate) use pool::{Class, Permit, Pool};
-pub use ticket::Connection;
 pub(crate) use ticket::Ticket;
 pub(crate) use unread::{Pieces, Unread};
 

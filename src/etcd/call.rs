@@ -14,8 +14,9 @@ use crate::scope::Scope;
 use crate::shared::{Health, Shared};
 use crate::store::Store;
 use crate::transport::Protocol;
-use axum::http::HeaderMap;
+use axum::http::header::USER_AGENT;
 use axum::http::request::Parts;
+use axum::http::{HeaderMap, HeaderName};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -29,6 +30,11 @@ const BACKOFF_MIN: Duration = Duration::from_millis(5);
 const BACKOFF_MAX: Duration = Duration::from_millis(200);
 /// A call waits this long for the node to catch up. Then the client is better off with another node.
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(1);
+
+// A name that is given as text would be parsed for every request.
+static HAS_LEADER: HeaderName = HeaderName::from_static("hasleader");
+static GATEWAY_HAS_LEADER: HeaderName = HeaderName::from_static("grpc-metadata-hasleader");
+static GRPC_TIMEOUT: HeaderName = HeaderName::from_static("grpc-timeout");
 
 pub(crate) struct Call {
     pub shared: Arc<Shared>,
@@ -80,14 +86,16 @@ impl Call {
     pub(crate) fn new(shared: Arc<Shared>, access: Arc<dyn Access>, request: &Parts) -> Self {
         let protocol = Protocol::of(&request.headers);
         let has_leader = request.headers.get(match protocol {
-            Protocol::Grpc => "hasleader",
-            Protocol::Json => "grpc-metadata-hasleader",
+            Protocol::Grpc => &HAS_LEADER,
+            Protocol::Json => &GATEWAY_HAS_LEADER,
         });
         Self {
             ticket: Ticket::new(
                 Arc::clone(&shared.admission),
                 access.app(),
-                request.extensions.get().cloned(),
+                access
+                    .connection()
+                    .or_else(|| request.extensions.get().cloned()),
             ),
             namespace: access.app().map(|app| shared.apps.open(app)),
             shared,
@@ -98,7 +106,7 @@ impl Call {
             requires_leader: has_leader.is_some_and(|value| value == "true"),
             rejects_progress: request
                 .headers
-                .get("user-agent")
+                .get(USER_AGENT)
                 .is_some_and(|it| it.as_bytes().starts_with(b"grpc-python/")),
         }
     }
@@ -337,7 +345,7 @@ pub(crate) async fn wait_until(
 
 /// A number and a unit, as "gRPC over HTTP2" specifies.
 fn grpc_timeout(headers: &HeaderMap) -> Option<Duration> {
-    let (unit, digits) = headers.get("grpc-timeout")?.as_bytes().split_last()?;
+    let (unit, digits) = headers.get(&GRPC_TIMEOUT)?.as_bytes().split_last()?;
     let unit = match unit {
         b'H' => Duration::from_secs(3600),
         b'M' => Duration::from_secs(60),

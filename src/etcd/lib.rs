@@ -29,9 +29,9 @@ mod tests;
 mod transport;
 mod watchers;
 
-pub use admission::{Connection, STREAM_WINDOW_BYTES};
+pub use admission::STREAM_WINDOW_BYTES;
 pub use metrics::{MethodCount, Metrics};
-pub use node::{Access, Attested, Denied, Encrypted, Member, Node, Open};
+pub use node::{Access, Attested, Connection, Denied, Encrypted, Member, Node, Open};
 #[doc(hidden)]
 pub use quotas::QuotaObstacle;
 #[doc(hidden)]

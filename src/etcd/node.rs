@@ -1,7 +1,9 @@
 //! What the services need from the node that mounts them: the state of the cluster, and decisions about access.
 
 use bytes::Bytes;
+use futures_util::future::BoxFuture;
 use futures_util::stream::BoxStream;
+use std::sync::Arc;
 use synod_wire::{Address, Token};
 
 /// This node's view of the cluster.
@@ -84,6 +86,21 @@ impl Member {
     }
 }
 
+/// The connection of a request. A server may put an `Arc<dyn Connection>` into the request's extensions.
+pub trait Connection: Send + Sync + 'static {
+    /// Waits until the client's rate limit allows another call. Keep-alives skip this.
+    fn pace(&self) -> BoxFuture<'_, ()>;
+
+    /// Closes the connection, to free the responses that its client has not read.
+    fn close(&self);
+
+    /// Means the same as the request extension [`crate::Encrypted`].
+    #[doc(hidden)]
+    fn is_encrypted(&self) -> bool {
+        false
+    }
+}
+
 /// Checks the credentials of one connection.
 pub trait Access: Send + Sync + 'static {
     /// Checks the token of a request, or of a stream when it opens. `/version`, `MemberList`, `Authenticate` and
@@ -103,6 +120,12 @@ pub trait Access: Send + Sync + 'static {
 
     /// The application whose namespace the connection uses, or `None` for the shared keyspace.
     fn app(&self) -> Option<Address> {
+        None
+    }
+
+    /// The request's connection. Passing it in the request's extensions takes three allocations.
+    #[doc(hidden)]
+    fn connection(&self) -> Option<Arc<dyn Connection>> {
         None
     }
 }

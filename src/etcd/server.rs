@@ -20,7 +20,9 @@ use crate::store::Stores;
 use crate::transport::{self, Protocol, Reader};
 use axum::body::{Body, HttpBody};
 use axum::http::request::Parts;
-use axum::http::{HeaderMap, HeaderValue, Method, Request, Response, StatusCode, header};
+use axum::http::{
+    HeaderMap, HeaderName, HeaderValue, Method, Request, Response, StatusCode, header,
+};
 use bytes::Bytes;
 use futures_util::future::Either;
 use std::sync::Arc;
@@ -262,8 +264,9 @@ fn start(
 }
 
 fn token(headers: &HeaderMap) -> Option<&[u8]> {
+    static TOKEN: HeaderName = HeaderName::from_static("token");
     let value = headers
-        .get("token")
+        .get(&TOKEN)
         .or_else(|| headers.get(header::AUTHORIZATION))?;
     Some(match value.as_bytes().split_at_checked("Bearer ".len()) {
         Some((scheme, token)) if scheme.eq_ignore_ascii_case(b"Bearer ") => token,

@@ -3,18 +3,9 @@
 use super::pool::{Caller, Class, Permit, Pool, lock};
 use super::{Admission, CALL_BYTES, Limit, STREAM_BYTES, STREAM_WINDOW_BYTES};
 use crate::error::{Error, Result};
-use futures_util::future::BoxFuture;
+use crate::node::Connection;
 use std::sync::{Arc, Mutex};
 use tonic::Code;
-
-/// The connection of a request. A server may put an `Arc<dyn Connection>` into the request's extensions.
-pub trait Connection: Send + Sync + 'static {
-    /// Waits until the client's rate limit allows another call. Keep-alives skip this.
-    fn pace(&self) -> BoxFuture<'_, ()>;
-
-    /// Closes the connection, to free the responses that its client has not read.
-    fn close(&self);
-}
 
 pub(crate) struct Ticket {
     pub admission: Arc<Admission>,
@@ -109,6 +100,10 @@ impl Ticket {
         };
         lock(&self.held).place = Some(place);
         Ok(())
+    }
+
+    pub(crate) fn is_encrypted(&self) -> bool {
+        self.connection.as_ref().is_some_and(|it| it.is_encrypted())
     }
 
     pub(crate) async fn pace(&self) {

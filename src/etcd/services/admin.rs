@@ -27,6 +27,7 @@ pub(crate) fn member_list(
     authority: Option<&str>,
     tls: Option<&Encrypted>,
 ) -> Result<pb::MemberListResponse> {
+    let tls = tls.or(call.ticket.is_encrypted().then_some(&Encrypted));
     // A client that followed an `http://` URL would lose its certificate, and with it its namespace.
     let keep_tls = |url: String| match tls.and(url.strip_prefix("http://")) {
         Some(address) => format!("https://{address}"),

@@ -11,7 +11,7 @@ use prost::Message;
 use prost::encoding::{WireType, encode_key, encode_varint};
 use serde::Serialize;
 use std::any::Any;
-use std::iter::once;
+use std::iter::{from_fn, once};
 use std::mem::take;
 
 /// Larger messages are split into their fields. That also spares their base64 the escaping of JSON strings.
@@ -75,6 +75,25 @@ fn prefix((number, _): Field, len: usize) -> std::iter::Once<Bytes> {
     encode_key(number, WireType::LengthDelimited, &mut bytes);
     encode_varint(len as u64, &mut bytes);
     piece(bytes)
+}
+
+/// The next items of a protobuf list. Small ones share a piece, and a large one is split.
+fn next_items(field: Field, items: &mut impl Iterator<Item: Outgoing>) -> Option<Pieces> {
+    let mut bytes = Vec::with_capacity(PIECE_BYTES + 2 * WHOLE_BYTES_MAX);
+    while bytes.len() < PIECE_BYTES
+        && let Some(mut item) = items.next()
+    {
+        let len = item.protobuf_len();
+        encode_key(field.0, WireType::LengthDelimited, &mut bytes);
+        encode_varint(len as u64, &mut bytes);
+        if len > WHOLE_BYTES_MAX {
+            let large = Protocol::Grpc.pieces(&mut item);
+            // A copy, so that many short pieces do not each keep a whole buffer.
+            return Some(Box::new(piece(bytes.clone()).chain(large)));
+        }
+        item.append(Protocol::Grpc, &mut bytes);
+    }
+    (!bytes.is_empty()).then(|| Box::new(piece(bytes)) as Pieces)
 }
 
 impl Protocol {
@@ -145,11 +164,9 @@ impl Protocol {
     }
 
     fn list(self, field: Field, items: &mut Vec<impl Outgoing>) -> Option<Pieces> {
-        let items = (!items.is_empty()).then(|| take(items))?.into_iter();
+        let mut items = (!items.is_empty()).then(|| take(items))?.into_iter();
         Some(match self {
-            Self::Grpc => Box::new(items.flat_map(move |mut it| {
-                prefix(field, it.protobuf_len()).chain(self.pieces(&mut it))
-            })),
+            Self::Grpc => Box::new(from_fn(move || next_items(field, &mut items)).flatten()),
             Self::Json => {
                 let items = items
                     .flat_map(move |mut it| piece(",").chain(self.pieces(&mut it)))

@@ -7,7 +7,7 @@ use crate::admission::Ticket;
 use crate::error::{Error, Result};
 use axum::body::Body;
 use axum::http::header::CONTENT_TYPE;
-use axum::http::{HeaderMap, HeaderValue, Response, StatusCode};
+use axum::http::{HeaderMap, HeaderName, HeaderValue, Response, StatusCode};
 use bytes::Bytes;
 use futures_util::{Stream, StreamExt as _};
 use http_body_util::StreamBody;
@@ -29,9 +29,15 @@ pub(super) fn grpc(body: Body) -> Response<Body> {
 
 fn with_type(content_type: &'static str, body: Body) -> Response<Body> {
     let mut response = Response::new(body);
-    let content_type = HeaderValue::from_static(content_type);
-    response.headers_mut().insert(CONTENT_TYPE, content_type);
+    *response.headers_mut() = single(CONTENT_TYPE, content_type);
     response
+}
+
+/// The default capacity would take the allocator's slow path.
+fn single(name: HeaderName, value: &'static str) -> HeaderMap {
+    let mut headers = HeaderMap::with_capacity(1);
+    headers.insert(name, HeaderValue::from_static(value));
+    headers
 }
 
 /// The response of a call that returns one message.
@@ -84,12 +90,12 @@ fn grpc_unary(message: Bytes) -> Response<Body> {
 
 /// The end of a gRPC response.
 pub(super) fn trailers(result: Result<()>) -> HeaderMap {
+    let Err(why) = result else {
+        return single(Status::GRPC_STATUS, "0");
+    };
     let mut trailers = HeaderMap::new();
-    match result {
-        Ok(()) => drop(trailers.insert(Status::GRPC_STATUS, HeaderValue::from_static("0"))),
-        // The message is percent-encoded, so every text is a valid header.
-        Err(why) => drop(Status::new(why.code, why.message).add_header(&mut trailers)),
-    }
+    // The message is percent-encoded, so every text is a valid header.
+    drop(Status::new(why.code, why.message).add_header(&mut trailers));
     trailers
 }
 

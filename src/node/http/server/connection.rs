@@ -29,12 +29,14 @@ use synod_etcd::{Denied, Etcd};
 use synod_kv::Identity;
 use synod_net::certificate::Rejected;
 use synod_net::client_name::common_name;
-use tokio::io::{AsyncRead, AsyncWrite};
+use tokio::io::{AsyncRead, AsyncWrite, BufReader};
 use tokio::net::{TcpListener, TcpStream, UnixListener, UnixStream};
 use tokio::sync::watch;
 
 /// After an error of `accept` itself, and while a client has sent too little to tell its protocol.
 const RETRY: Duration = Duration::from_millis(50);
+/// rustls would read 4 KiB with each system call.
+const TLS_READ_BYTES: usize = 16 << 10;
 /// With a handshake record TLS begins (RFC 8446, section 5.1), and no request does.
 const HANDSHAKE: u8 = 22;
 /// The start of HTTP/2's connection preface (RFC 9113, section 3.4). No HTTP/1.1 request has this method.
@@ -156,6 +158,7 @@ async fn handshake<D: Listener>(
     };
     match &served.certificate {
         Some(certificate) if opening == Opening::Tls => {
+            let stream = BufReader::with_capacity(TLS_READ_BYTES, stream);
             match in_time(&mut client, certificate.acceptor().accept(stream)).await {
                 Some(Ok(stream)) => {
                     client.encrypted = true;

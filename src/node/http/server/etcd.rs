@@ -20,7 +20,7 @@ use crate::clock::unix_seconds;
 use crate::http::request::Client;
 use crate::observe::refusals::Refusal;
 use axum::body::Body;
-use axum::http::{HeaderMap, Request, Version, header};
+use axum::http::{HeaderMap, HeaderName, Request, Version, header};
 use axum::response::Response;
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
@@ -29,7 +29,7 @@ use hyper::body::Incoming;
 use std::convert::Infallible;
 use std::net::IpAddr;
 use std::sync::Arc;
-use synod_etcd::{Access, Attested, Denied, Encrypted, Etcd, Open};
+use synod_etcd::{Access, Attested, Connection, Denied, Etcd, Open};
 use synod_kv::Identity;
 use tokens::{Credential, Tokens};
 
@@ -42,7 +42,11 @@ const LOGIN_PATHS: [&str; 3] = [
 ];
 const HEALTH_SERVICE: &str = "/grpc.health.v1.Health/";
 /// etcd's JSON gateway passes a header with this prefix on as gRPC metadata.
-const TOKEN_HEADERS: [&str; 3] = ["token", "authorization", "grpc-metadata-token"];
+static TOKEN_HEADERS: [HeaderName; 3] = [
+    HeaderName::from_static("token"),
+    header::AUTHORIZATION,
+    HeaderName::from_static("grpc-metadata-token"),
+];
 const NOT_ENCRYPTED: &str = "the etcd API needs TLS that ends inside the node, but this request arrived unencrypted. \
     Run the node with --http-tls cluster and use https://. Behind a dstack gateway, use the passthrough name, which has \
     an s after the port. If the request contained the API token, replace that token";
@@ -76,9 +80,10 @@ impl EtcdGuard {
         mut request: Request<Incoming>,
         client: &Client,
         slot: &Arc<Slot>,
+        connection: &Arc<dyn Connection>,
     ) -> Responding {
-        if client.encrypted {
-            request.extensions_mut().insert(Encrypted);
+        if self.authorizer.is_none() || client.app.is_some() {
+            request.extensions_mut().insert(Arc::clone(connection));
         }
         let Some(authorizer) = &self.authorizer else {
             // Watches must not use up the control socket's few connections.
@@ -94,7 +99,7 @@ impl EtcdGuard {
                 false => refuse(&request, Denied::TooManyConnections, slot),
             };
         }
-        self.identify(authorizer, request, client, slot)
+        self.identify(authorizer, request, client, slot, connection)
     }
 
     /// Finds out who calls the shared keyspace.
@@ -104,10 +109,12 @@ impl EtcdGuard {
         request: Request<Incoming>,
         client: &Client,
         slot: &Arc<Slot>,
+        connection: &Arc<dyn Connection>,
     ) -> Responding {
         let token = presented(request.headers());
         let caller = |identity| Caller {
             guard: Arc::clone(self),
+            connection: Arc::clone(connection),
             address: client.address,
             identity,
         };
@@ -266,7 +273,7 @@ fn finish(response: Response, version: Version) -> Response {
 
 /// Go's client sends `token`, Patroni sends a bare `Authorization`, and curl sends `Authorization: Bearer`.
 fn presented(headers: &HeaderMap) -> Option<&str> {
-    let value = TOKEN_HEADERS.iter().find_map(|name| headers.get(*name))?;
+    let value = TOKEN_HEADERS.iter().find_map(|name| headers.get(name))?;
     let text = value.to_str().unwrap_or_default();
     Some(match text.split_once(' ') {
         Some((scheme, token)) if scheme.eq_ignore_ascii_case("bearer") => token,
@@ -277,6 +284,7 @@ fn presented(headers: &HeaderMap) -> Option<&str> {
 /// The sender of one request, whose credential has been checked.
 struct Caller {
     guard: Arc<EtcdGuard>,
+    connection: Arc<dyn Connection>,
     address: Option<IpAddr>,
     /// `Ok(None)` is the operator.
     identity: Result<Option<Identity>, Denied>,
@@ -293,6 +301,10 @@ impl Caller {
 impl Access for Caller {
     fn authorize(&self, _: Option<&[u8]>) -> Result<(), Denied> {
         self.identity.as_ref().map(drop).map_err(Denied::clone)
+    }
+
+    fn connection(&self) -> Option<Arc<dyn Connection>> {
+        Some(Arc::clone(&self.connection))
     }
 
     fn identity(&self) -> Option<&Identity> {

@@ -3,7 +3,7 @@
 
 use crate::http::request::{Client, single_header, truncate};
 use axum::extract::Request;
-use axum::http::{HeaderValue, Method, Version, header};
+use axum::http::{HeaderName, HeaderValue, Method, Version, header};
 use std::net::{IpAddr, Ipv6Addr};
 use synod_api::errors::{CROSS_SITE, FOREIGN_ORIGIN, UNKNOWN_HOST};
 use synod_api::problem::Problem;
@@ -31,7 +31,8 @@ pub(super) fn check<B>(
                 \"{scheme}://{host}\", but is {found}."
         )));
     }
-    let site = headers.get_all("sec-fetch-site");
+    static SITE: HeaderName = HeaderName::from_static("sec-fetch-site");
+    let site = headers.get_all(&SITE);
     if site
         .iter()
         .any(|site| site.as_bytes().eq_ignore_ascii_case(b"cross-site"))

@@ -47,6 +47,20 @@ impl<S> SingleAuthority<S> {
         }
     }
 
+    /// `None` unless the input can pass as it is.
+    fn skip_len_after(&self, mut input: &[u8]) -> Option<usize> {
+        let mut skip_len = self.skip_len;
+        while input.len() > skip_len {
+            input = &input[skip_len..];
+            let hold_len;
+            (hold_len, skip_len) = lengths(input);
+            if !self.held.is_empty() || rewrite(input.split_off(..hold_len)?).is_some() {
+                return None;
+            }
+        }
+        Some(skip_len - input.len())
+    }
+
     fn filter(&mut self, mut input: &[u8]) -> Vec<u8> {
         let mut output = Vec::with_capacity(self.held.len() + input.len());
         while !input.is_empty() {
@@ -187,8 +201,8 @@ impl<S: AsyncRead + Unpin> AsyncRead for SingleAuthority<S> {
             ready!(Pin::new(&mut self.stream).poll_read(cx, buffer))?;
             let input = &buffer.filled()[start..];
             // This includes the end of the stream.
-            if input.len() <= self.skip_len {
-                self.skip_len -= input.len();
+            if let Some(skip_len) = self.skip_len_after(input) {
+                self.skip_len = skip_len;
                 return Poll::Ready(Ok(()));
             }
             self.output = self.filter(input).into();

@@ -102,6 +102,7 @@ pub(super) async fn serve(
         connection: Arc::new(EtcdConnection {
             slot: Arc::downgrade(&slot),
             app: served.authorizer.clone().zip(client.app),
+            is_encrypted: client.encrypted,
         }),
         writes: Arc::clone(&stream.writes),
         backlog: AtomicUsize::new(0),
@@ -133,6 +134,7 @@ pub(super) async fn serve(
 struct EtcdConnection {
     slot: Weak<Slot>,
     app: Option<(Arc<Authorizer>, Address)>,
+    is_encrypted: bool,
 }
 
 impl Connection for EtcdConnection {
@@ -141,6 +143,10 @@ impl Connection for EtcdConnection {
             Some((authorizer, app)) => authorizer.queue_app(*app).wait().boxed(),
             None => std::future::ready(()).boxed(),
         }
+    }
+
+    fn is_encrypted(&self) -> bool {
+        self.is_encrypted
     }
 
     fn close(&self) {
@@ -180,10 +186,7 @@ impl Dispatcher {
             return std::future::ready(Ok(with_common_headers(response))).boxed();
         }
         if let Some(etcd) = served.etcd.as_ref().filter(|_| Etcd::accepts(&request)) {
-            request
-                .extensions_mut()
-                .insert(Arc::clone(&self.connection));
-            let response = etcd.respond(request, client, slot);
+            let response = etcd.respond(request, client, slot, &self.connection);
             // The etcd API closes the connection when it needs the memory of its unread responses.
             self.writes
                 .may_stall
