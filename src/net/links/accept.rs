@@ -202,7 +202,7 @@ mod tests {
     fn handshake_limit_is_per_canonical_address_and_higher_for_shared_ones() {
         let one = HANDSHAKES_PER_ADDRESS;
         let here = HANDSHAKES_PER_SHARED_ADDRESS;
-        assert_eq!((one, here), (8, 24), "as SECURITY.md says");
+        assert_eq!((one, here), (8, 24), "as docs/design/transport.md says");
         for (addresses, expected) in [
             (&["192.0.2.1"][..], one),
             (&["::ffff:192.0.2.1"], one),

@@ -78,6 +78,8 @@ pub struct Attester {
     pub(crate) trust_roots: TrustRoots,
     store: Mutex<EvidenceStore>,
     verified: Mutex<VerifiedEvidence>,
+    /// By the evidence's hash. Every status needs it, and it takes a replay of the event log.
+    boot_info: Mutex<Option<(Hash, Option<BootInfo>)>>,
 }
 
 impl Attester {
@@ -98,6 +100,7 @@ impl Attester {
             policy: OnceLock::new(),
             store: Mutex::default(),
             verified: Mutex::default(),
+            boot_info: Mutex::default(),
         })
     }
 
@@ -218,7 +221,15 @@ impl Attester {
     /// What this node's registered evidence proves about it.
     pub(crate) fn boot_info(&self) -> Option<BootInfo> {
         let held = self.current()?;
-        BootInfo::of(&held.document.evidence(), &held.verdict)
+        let mut known = lock(&self.boot_info);
+        known.take_if(|(hash, _)| *hash != held.hash);
+        let parse = || {
+            (
+                held.hash,
+                BootInfo::of(&held.document.evidence(), &held.verdict),
+            )
+        };
+        known.get_or_insert_with(parse).1.clone()
     }
 
     /// Rises when the source has replaced saved collateral, on which earlier verdicts may rest.

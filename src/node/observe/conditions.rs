@@ -17,13 +17,14 @@ use synod_api::types::{Admission, Condition, FullStatus, Member, SigningStatus, 
 
 pub(crate) const STOPPED_LOG_REMEDY: &str = "If the disk has failed, restart the node on a working disk. If its log has \
     diverged, stop this node, move the `log` directory out of its data directory, and restart it (docs/operate.md). Keep \
-    that directory: it may hold writes that the other nodes lack.";
-pub(crate) const FULL_DISK_REMEDY: &str = "Free some disk space. The node resumes automatically.";
+    that directory: it may hold writes that the other nodes lack. Without a shell, replace the node's disk (docs/alerts.md).";
+pub(crate) const FULL_DISK_REMEDY: &str =
+    "Free some disk space, or enlarge the disk (docs/alerts.md). The node resumes automatically.";
 pub(crate) const TCB_REMEDY: &str = "Update the host's firmware, microcode and TDX module, then restart the CVM (docs/tcb-updates.md).";
 pub(crate) const OVERDUE_ANCHOR_REMEDY: &str = "Check anchor.error in the leader's /status, its gas and its RPC endpoints. \
     Its host may be dropping the transactions.";
 pub(crate) const ANCHOR_CONFLICT_REMEDY: &str = "The disk may have been rolled back. If other nodes report no conflict, \
-    stop this node and move its log directory aside. Otherwise restart all nodes and follow their /status \
+    stop this node and move its log directory aside, or replace its disk. Otherwise restart all nodes and follow their /status \
     (docs/anchors.md).";
 
 /// One node's responses to `/status`, `/members` and `/admission`.

@@ -223,6 +223,10 @@ fn alerts_use_exported_metrics_and_give_a_remedy() {
             for part in ["summary", "description"] {
                 assert!(rule.annotations.contains_key(part), "{name}: {part}");
             }
+            let runbook = format!("docs/alerts.md#{}", name.to_lowercase());
+            assert_eq!(rule.annotations["runbook"], runbook);
+            let page = include_str!("../../../../docs/alerts.md");
+            assert!(page.contains(&format!("\n### {name}\n")), "{name}");
         }
     }
 }
