@@ -15,7 +15,9 @@ import clusters
 from clusters import Cluster, request, say
 from kv_client import allow_many_files, b64, next_result, puts, send
 
-SYSTEMS = {"Synod": clusters.synod, "etcd": clusters.etcd}
+from kv import Systems
+
+SYSTEMS: Systems = {"Synod": clusters.synod, "etcd": clusters.etcd}
 LEASES = 10_000
 TTL_S = 600
 ROUNDS = 3
