@@ -10,11 +10,11 @@ pub(crate) use stored::{Loader, Record};
 
 use crate::budget::{Budget, HISTORY_STEPS, STEP_BYTES};
 use crate::error::Error;
-use crate::index::Index;
 use crate::request::KeyRange;
 use crate::version::{ByKey, ByLease, KeyId, Metadata, Position, Version};
 use bytes::Bytes;
 use std::sync::Arc;
+use synod_index::Index;
 
 /// A delete is recorded in blocks of this many keys, so that compaction can free it in small steps.
 const DELETE_BLOCK_LEN: usize = 256;

@@ -3,9 +3,9 @@
 //! From feature level 3 on, the etcd API keeps the deadlines that count in memory, and `ExpireLeases` ignores these.
 
 use crate::error::Error;
-use crate::index::Index;
 use crate::moment::Moment;
 use serde::{Deserialize, Serialize};
+use synod_index::Index;
 
 /// A new term renews every lease in one step, so their number is bounded.
 pub(crate) const LEASES_MAX: usize = 100_000;

@@ -10,7 +10,6 @@ mod check;
 mod error;
 mod growth;
 mod import;
-mod index;
 mod keyspace;
 mod leases;
 mod machine;

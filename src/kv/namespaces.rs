@@ -8,7 +8,6 @@ mod volumes;
 
 use crate::admission::Admission;
 use crate::error::Error;
-use crate::index::Index;
 use crate::machine::Kv;
 use crate::moment::{Moment, Transition};
 use crate::quotas::QuotaDecision;
@@ -21,6 +20,7 @@ use serde::{Deserialize, Serialize};
 use std::fmt;
 use std::ops::Range;
 use std::sync::Arc;
+use synod_index::Index;
 use synod_log::{Context, Event, FeatureLevel, StateMachine};
 use synod_proof::Series;
 use synod_proof::volume::Commit;

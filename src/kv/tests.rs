@@ -3,7 +3,6 @@
 mod auth;
 mod history;
 mod import;
-mod index;
 mod keys;
 mod leases;
 mod level3;

@@ -1,9 +1,9 @@
 //! The objects that an application stores beside its named counters, and what they are charged.
 
-use crate::index::Index;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use std::ops::Range;
+use synod_index::Index;
 use synod_proof::volume::{NAME_LEN_MAX, Summary, VALUES_BYTES_MAX, VOLUME_BYTES_MAX};
 
 /// What an object costs beside its name and its value.
@@ -87,7 +87,7 @@ impl Volumes {
     }
 
     pub(crate) fn is_empty(&self) -> bool {
-        self.by_name.len() == 0
+        self.by_name.is_empty()
     }
 
     pub(crate) fn charged_bytes(&self) -> u64 {

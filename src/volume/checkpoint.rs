@@ -13,7 +13,6 @@ use crate::settings::Settings;
 use crate::tree::Items;
 use bytes::Bytes;
 use std::collections::BTreeSet;
-use std::ops::Bound;
 
 /// Random overwrites rewrite one leaf for each block, so leaves are small.
 const LEAF_BYTES: u64 = 6 << 10;
@@ -115,7 +114,7 @@ impl Job {
 
     /// Counts from the tree itself each time. A count that is kept up to date could drift, and free a pack in use.
     fn live(&self, counts: impl Fn(&Block) -> bool) -> Live {
-        let blocks = self.items.into_iter().filter_map(|(_, item)| item.block());
+        let blocks = self.items.iter().filter_map(|(_, item)| item.block());
         let stored = blocks.filter(|it| counts(it)).flat_map(|it| &it.stored);
         let mut live = Live::new();
         add(&mut live, stored);
@@ -138,7 +137,7 @@ impl Job {
         let (mut stored, mut moved, mut patched) = (Vec::new(), Vec::new(), Vec::new());
         for (key, block) in self
             .items
-            .into_iter()
+            .iter()
             .filter_map(|(key, it)| Some((key, it.block()?)))
         {
             if block.patch.is_some() {
@@ -166,7 +165,7 @@ impl Job {
                 stored: (!is_hole).then(|| packer.add(&text)).transpose()?,
                 patch: None,
             };
-            self.items.insert_cow(key.clone(), Item::Block(new.clone()));
+            self.items.insert(key.clone(), Item::Block(new.clone()));
             stored.push((key, old, new));
         }
         Ok(stored)
@@ -187,11 +186,12 @@ impl Job {
         for run in is_dirty.chunk_by(|a, b| a == b) {
             let end = start + run.len();
             if run[0] {
-                let from = old.get(start).filter(|_| start > 0);
-                let from = from.map_or(Bound::Unbounded, |it| Bound::Included(it.first.clone()));
-                let to = old.get(end);
-                let to = to.map_or(Bound::Unbounded, |it| Bound::Excluded(it.first.clone()));
-                let items = Vec::from_iter(self.items.range((from, to)));
+                let (from, to) = (old.get(start).filter(|_| start > 0), old.get(end));
+                let items = self
+                    .items
+                    .seek(|key| from.is_some_and(|it| *key < it.first));
+                let items = items.take_while(|(key, _)| to.is_none_or(|it| **key < it.first));
+                let items = Vec::from_iter(items);
                 self.image.leaves.extend(write_leaves(&items, packer)?);
             } else {
                 self.image.leaves.extend_from_slice(&old[start..end]);

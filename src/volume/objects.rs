@@ -6,8 +6,8 @@ use crate::item::Pointer;
 use crate::pack::{Chunk, Pack, Place};
 use crate::ports::ObjectChanges;
 use bytes::Bytes;
-use immutable_chunkmap::map::Map;
-use std::ops::{Bound, Range};
+use std::ops::Range;
+use synod_index::Index;
 
 /// What the cluster charges for an object beside its value: at most 128 bytes, and the name.
 pub(crate) const OBJECT_OVERHEAD_BYTES: u64 = 192;
@@ -47,7 +47,7 @@ pub(crate) fn cost_bytes(value: &[u8]) -> u64 {
 /// A clone is cheap.
 #[derive(Clone, Default)]
 pub(crate) struct Objects {
-    map: Map<Bytes, Bytes, 32>,
+    map: Index<Bytes, Bytes>,
     record_bytes: u64,
     pack_bytes: u64,
 }
@@ -58,7 +58,7 @@ impl Objects {
     }
 
     pub(crate) fn iter(&self) -> impl Iterator<Item = (&Bytes, &Bytes)> {
-        self.map.into_iter()
+        self.map.iter()
     }
 
     pub(crate) fn record_bytes(&self) -> u64 {
@@ -80,19 +80,19 @@ impl Objects {
     pub(crate) fn insert(&mut self, name: Bytes, value: Bytes) {
         self.remove(&name);
         *self.total(&name) += cost_bytes(&value);
-        self.map.insert_cow(name, value);
+        self.map.insert(name, value);
     }
 
     pub(crate) fn remove(&mut self, name: &Bytes) {
-        if let Some(value) = self.map.remove_cow(name) {
+        if let Some(value) = self.map.remove(name) {
             *self.total(name) -= cost_bytes(&value);
         }
     }
 
     pub(crate) fn apply(&mut self, changes: &ObjectChanges) {
         for Range { start, end } in &changes.deletes {
-            let bounds = (Bound::Included(start.clone()), Bound::Excluded(end.clone()));
-            for name in Vec::from_iter(self.map.range(bounds).map(|(name, _)| name.clone())) {
+            let names = self.map.seek(|it| it < start).map(|(name, _)| name.clone());
+            for name in Vec::from_iter(names.take_while(|it| it < end)) {
                 self.remove(&name);
             }
         }

@@ -6,14 +6,14 @@ use crate::item::{
 };
 use crate::patch::Patch;
 use bytes::Bytes;
-use immutable_chunkmap::map::Map;
 use std::collections::BTreeMap;
-use std::ops::{Bound, Range};
+use std::ops::Range;
+use synod_index::Index;
 
 static ZEROS: [u8; BLOCK_BYTES as usize] = [0; BLOCK_BYTES as usize];
 
 /// A clone is cheap, and later changes do not affect it.
-pub(crate) type Items = Map<Key, Item, 32>;
+pub(crate) type Items = Index<Key, Item>;
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Size {
@@ -88,7 +88,7 @@ impl Tree {
     }
 
     pub(crate) fn orphans(&self) -> impl Iterator<Item = Ino> {
-        let inodes = self.items.into_iter().map_while(|item| match item {
+        let inodes = self.items.iter().map_while(|item| match item {
             (Key::Inode(ino), Item::Inode(inode)) => Some((*ino, inode.links)),
             _ => None,
         });
@@ -115,7 +115,7 @@ impl Tree {
     }
 
     fn from(&self, first: Key) -> impl Iterator<Item = (&Key, &Item)> {
-        self.items.range((Bound::Included(first), Bound::Unbounded))
+        self.items.seek(|key| *key < first)
     }
 
     pub(crate) fn size(&self) -> Size {
@@ -256,9 +256,9 @@ impl Tree {
         let old = match item {
             Some(item) => {
                 self.count(&key, &item);
-                self.items.insert_cow(key.clone(), item)
+                self.items.insert(key.clone(), item)
             }
-            None => self.items.remove_cow(&key),
+            None => self.items.remove(&key),
         };
         if let Some(old) = old {
             self.size.data_bytes -= old.block().map_or(0, |it| u64::from(it.len));
@@ -286,13 +286,13 @@ fn write(block: &mut Block, start: usize, data: Bytes) {
 impl Tree {
     /// Adds items of a checkpoint.
     pub(crate) fn extend(&mut self, items: Vec<(Key, Item)>) {
-        for (key, item) in &items {
-            self.count(key, item);
+        for (key, item) in items {
+            self.count(&key, &item);
             if let Key::Inode(ino) = key {
                 self.last_ino = self.last_ino.max(ino.0);
             }
+            self.items.insert(key, item);
         }
-        self.items = self.items.insert_many(items);
     }
 
     /// The items as they are now, and the keys that have changed since the last call.
@@ -304,7 +304,7 @@ impl Tree {
 
     /// A checkpoint has stored the contents of `old` as `new`. The block may have changed since.
     pub(crate) fn rebase(&mut self, key: &Key, old: &Block, new: &Block) {
-        let Some(Item::Block(block)) = self.items.get_mut_cow(key) else {
+        let Some(Item::Block(block)) = self.items.get_mut(key) else {
             return;
         };
         // A block without a chunk depends on none. Otherwise its patch covers at least what the old one did.

@@ -16,6 +16,7 @@ const PURE: &[&str] = &[
     "receipt",
     "directory",
     "volume",
+    "index",
     "base2histogram",
 ];
 

@@ -56,7 +56,8 @@ def passes(workspace: Path) -> bool:
 
 def copy_crate(workspace: Path) -> None:
     """A workspace of this crate alone, so that each bug compiles nothing else."""
-    shutil.copytree(ROOT / "src/volume", workspace / "src/volume")
+    for crate in ("src/volume", "src/index"):
+        shutil.copytree(ROOT / crate, workspace / crate)
     shutil.copy(ROOT / "Cargo.lock", workspace)
     shutil.copy(ROOT / "rust-toolchain.toml", workspace)
     manifest = (ROOT / "Cargo.toml").read_text()

@@ -1,6 +1,6 @@
 //! The encoding of an entry: a version byte, the leader's time, and a body whose first byte is a tag. Tags 0 to 2 are
 //! the log's own [`Control`] entries, tag 7 is its [`RaiseLevel`] entry, and every other tag belongs to a state machine.
-//! In version 5, a [table of large values](super::values) precedes the body.
+//! In version 5, a table of large values (`values.rs`) precedes the body.
 //!
 //! An entry has exactly one encoding, so that its hash identifies it. Bytes that decode but would encode differently
 //! are rejected.

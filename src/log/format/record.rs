@@ -1,5 +1,5 @@
 //! A stored entry with its chain hash: SHA-256("synod/entry/v1" ‖ 0 ‖ previous hash ‖ the entry's bytes with its log
-//! id). An entry with a [table of values](super::values) has the prefix "synod/entry/v2", and its digest replaces it.
+//! id). An entry with a table of values (`values.rs`) has the prefix "synod/entry/v2", and its digest replaces it.
 //!
 //! Raft compares log ids, not contents, and redb verifies its checksums only after a crash. So every record that is
 //! read is checked against this hash.

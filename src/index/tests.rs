@@ -1,12 +1,22 @@
 //! The persistent map under the access patterns of the store.
 
-use crate::index::{Index, NODE_LEN_MAX};
+use crate::{Index, NODE_LEN_MAX};
 use proptest::prelude::*;
 use std::cell::Cell;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 const KEYS: u64 = 20_000;
+
+#[test]
+fn a_change_through_get_mut_leaves_a_clone_alone() {
+    let mut index = Index::default();
+    (0..1_000).for_each(|key| _ = index.insert(2 * key + 1, key));
+    let before = index.clone();
+    *index.get_mut(&777).unwrap() = 0;
+    assert_eq!((index.get(&777), before.get(&777)), (Some(&0), Some(&388)));
+    assert!(index.get_mut(&0).is_none() && index.get_mut(&778).is_none());
+}
 
 #[track_caller]
 fn check(index: &Index<u64, ()>, expected: &BTreeSet<u64>, fill_percent: usize) {

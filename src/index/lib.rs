@@ -1,19 +1,21 @@
-//! The persistent ordered map behind every index: a B+ tree whose clones share their nodes. A clone takes O(1), and a
-//! change copies only the shared nodes on its path.
+//! A persistent ordered map: a B+ tree whose clones share their nodes. A clone takes O(1), and a change copies only the
+//! shared nodes on its path. This crate is internal to Synod and has no stable API.
 //!
-//! A key can own a large value (see `ByKey`), so the tree never keeps a key that has been replaced or removed.
+//! A key can own a large value, so the tree never keeps a key that has been replaced or removed.
+
+#![doc(hidden)]
 
 use std::borrow::Borrow;
 use std::slice;
 use std::sync::Arc;
 
 /// Small nodes keep the first write after a clone cheap.
-pub(crate) const NODE_LEN_MAX: usize = 32;
+const NODE_LEN_MAX: usize = 32;
 /// A node that shrinks below this length is merged with its neighbour.
 const NODE_LEN_MIN: usize = NODE_LEN_MAX / 4;
 
 #[derive(Clone)]
-pub(crate) struct Index<K, V> {
+pub struct Index<K, V> {
     root: Node<K, V>,
     len: usize,
 }
@@ -36,18 +38,39 @@ impl<K, V> Default for Index<K, V> {
 }
 
 impl<K: Ord + Clone, V: Clone> Index<K, V> {
-    pub(crate) fn len(&self) -> usize {
+    pub fn len(&self) -> usize {
         self.len
     }
 
-    pub(crate) fn get<Q: Ord + ?Sized>(&self, key: &Q) -> Option<&V>
+    pub fn is_empty(&self) -> bool {
+        self.len == 0
+    }
+
+    pub fn get<Q: Ord + ?Sized>(&self, key: &Q) -> Option<&V>
     where
         K: Borrow<Q>,
     {
         self.get_key_value(key).map(|(_, value)| value)
     }
 
-    pub(crate) fn get_key_value<Q: Ord + ?Sized>(&self, key: &Q) -> Option<(&K, &V)>
+    /// It copies the shared nodes on the way, even if the key is missing.
+    pub fn get_mut(&mut self, key: &K) -> Option<&mut V> {
+        let mut node = &mut self.root;
+        loop {
+            match node {
+                Node::Branch(children) => {
+                    let at = count(children, |first| first <= key).checked_sub(1)?;
+                    node = &mut Arc::make_mut(children)[at].1;
+                }
+                Node::Leaf(entries) => {
+                    let at = entries.binary_search_by(|(it, _)| it.cmp(key)).ok()?;
+                    return Some(&mut Arc::make_mut(entries)[at].1);
+                }
+            }
+        }
+    }
+
+    pub fn get_key_value<Q: Ord + ?Sized>(&self, key: &Q) -> Option<(&K, &V)>
     where
         K: Borrow<Q>,
     {
@@ -56,7 +79,7 @@ impl<K: Ord + Clone, V: Clone> Index<K, V> {
     }
 
     /// The last entry for which `is_before` is true. It must be true for a prefix of the keys.
-    pub(crate) fn last_before(&self, is_before: impl Fn(&K) -> bool) -> Option<(&K, &V)> {
+    pub fn last_before(&self, is_before: impl Fn(&K) -> bool) -> Option<(&K, &V)> {
         let mut node = &self.root;
         loop {
             match node {
@@ -72,7 +95,7 @@ impl<K: Ord + Clone, V: Clone> Index<K, V> {
     }
 
     /// The entries from the first one for which `is_before` is false. It must be true for a prefix of the keys.
-    pub(crate) fn seek(&self, is_before: impl Fn(&K) -> bool) -> Iter<'_, K, V> {
+    pub fn seek(&self, is_before: impl Fn(&K) -> bool) -> Iter<'_, K, V> {
         let (mut node, mut branches) = (&self.root, Vec::new());
         loop {
             match node {
@@ -89,18 +112,18 @@ impl<K: Ord + Clone, V: Clone> Index<K, V> {
         }
     }
 
-    pub(crate) fn iter(&self) -> Iter<'_, K, V> {
+    pub fn iter(&self) -> Iter<'_, K, V> {
         self.seek(|_| false)
     }
 
     /// Replaces an equal key too, and returns its value.
-    pub(crate) fn insert(&mut self, key: K, value: V) -> Option<V> {
+    pub fn insert(&mut self, key: K, value: V) -> Option<V> {
         let replaced = self.insert_with(&key.clone(), |_| (key, value));
         replaced.map(|(_, value)| value)
     }
 
     /// Makes the entry for `key` from the one that it replaces, in one descent. The new key must equal `key`.
-    pub(crate) fn insert_with<Q: Ord + ?Sized>(
+    pub fn insert_with<Q: Ord + ?Sized>(
         &mut self,
         key: &Q,
         make: impl FnOnce(Option<&(K, V)>) -> (K, V),
@@ -119,7 +142,7 @@ impl<K: Ord + Clone, V: Clone> Index<K, V> {
         replaced
     }
 
-    pub(crate) fn remove(&mut self, key: &K) -> Option<V> {
+    pub fn remove(&mut self, key: &K) -> Option<V> {
         let removed = self.root.remove(key)?;
         self.len -= 1;
         while let Node::Branch(children) = &self.root
@@ -131,12 +154,8 @@ impl<K: Ord + Clone, V: Clone> Index<K, V> {
     }
 
     /// Changes the values of the keys from `first` to `last`, inclusive.
-    pub(crate) fn update_range<Q: Ord + ?Sized>(
-        &mut self,
-        first: &Q,
-        last: &Q,
-        update: impl Fn(&mut V),
-    ) where
+    pub fn update_range<Q: Ord + ?Sized>(&mut self, first: &Q, last: &Q, update: impl Fn(&mut V))
+    where
         K: Borrow<Q>,
     {
         self.root.update_range(first, last, &update);
@@ -144,7 +163,7 @@ impl<K: Ord + Clone, V: Clone> Index<K, V> {
 
     /// The number of leaves, and the height.
     #[cfg(test)]
-    pub(crate) fn shape(&self) -> (usize, usize) {
+    fn shape(&self) -> (usize, usize) {
         let (mut level, mut height) = (vec![&self.root], 1);
         while let Node::Branch(_) = level[0] {
             let children = level.into_iter().flat_map(|node| match node {
@@ -348,7 +367,7 @@ fn merge_if_short<K: Ord + Clone, V: Clone>(children: &mut Vec<Child<K, V>>, at:
 }
 
 /// Entries in the order of their keys.
-pub(crate) struct Iter<'a, K, V> {
+pub struct Iter<'a, K, V> {
     /// The subtrees that follow on each level, from the root down.
     branches: Vec<slice::Iter<'a, Child<K, V>>>,
     leaf: slice::Iter<'a, (K, V)>,
@@ -370,3 +389,6 @@ impl<'a, K, V> Iterator for Iter<'a, K, V> {
         }
     }
 }
+
+#[cfg(test)]
+mod tests;
