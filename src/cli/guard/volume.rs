@@ -29,7 +29,7 @@ pub(super) fn args() -> impl Iterator<Item = Arg> {
         switch("migrate", "Convert a directory of release 0.3.0. Guards of that release can then no longer open it").conflicts_with("export"),
         flag("bucket", "URL", "Keep the data at https://HOST/BUCKET[/PREFIX] or in a folder. The key is in SYNOD_GUARD_BUCKET_KEY_ID and SYNOD_GUARD_BUCKET_SECRET"),
         path("bucket-ca", "FILE", "Root certificates (PEM) for the bucket, instead of the public ones").requires("bucket"),
-        flag("cache-size", "SIZE", "How much of the bucket the disk beneath --dir keeps [default: half of its free space]").value_parser(size).requires("bucket"),
+        flag("cache-size", "SIZE", "How much of the bucket the disk beneath --dir keeps, in MiB or with a unit [default: half of its free space]").value_parser(size_bytes).requires("bucket"),
         time("snapshot-interval", "The time between snapshots [default: 1h]"),
         count("keep-snapshots", "How many of the newest snapshots are kept [default: 24 with a bucket, else 0]"),
         count("keep-daily", "For how many days the first snapshot is kept [default: 7 with a bucket, else 0]"),
@@ -57,8 +57,9 @@ fn count(text: &str) -> Result<usize, String> {
     }
 }
 
-fn size(text: &str) -> Result<u64, synod_input::Error> {
-    synod_input::size(text, SizeUnit::MiB)
+/// A bare number is in MiB.
+fn size_bytes(text: &str) -> Result<u64, synod_input::Error> {
+    synod_input::size(text, SizeUnit::MiB).map(|mib| mib.saturating_mul(1 << 20))
 }
 
 pub(super) fn restore(args: &ArgMatches) -> anyhow::Result<Option<Source>> {
@@ -152,4 +153,10 @@ fn bucket(args: &ArgMatches) -> anyhow::Result<Option<BucketOptions>> {
         credentials,
         ca: ca.transpose().context("--bucket-ca")?,
     }))
+}
+
+#[test]
+fn the_cache_size_is_in_bytes() {
+    let sizes = ["512", "1GiB"].map(|text| size_bytes(text).ok());
+    assert_eq!(sizes, [Some(512 << 20), Some(1 << 30)]);
 }
