@@ -24,6 +24,7 @@ use synod_node::backup::{BUSY, Inspected};
 const TURN_TIMEOUT: Duration = Duration::from_secs(6 * 3_600);
 const TURN_PAUSE: Duration = Duration::from_secs(1);
 /// A node stops a second after it has taken a backup to restore.
+const STOP_WAIT: Duration = Duration::from_secs(3);
 const STOP_TIMEOUT: Duration = Duration::from_secs(60);
 const STOP_POLL: Duration = Duration::from_millis(100);
 
@@ -282,7 +283,11 @@ async fn restore(args: &ArgMatches, path: &Path) -> anyhow::Result<()> {
     let answer: Acknowledgement = waiting(args, "uploading the backup", upload).await?;
     // Until it stops, the node reports that it has no log. A recovery in that time would begin an empty one.
     let started = Instant::now();
-    while before.is_some() && boot().await == before {
+    while match before.zip(boot().await) {
+        Some((before, now)) => before == now,
+        // Behind a gateway, a stopped node and a busy one give the same errors.
+        None => started.elapsed() < STOP_WAIT,
+    } {
         anyhow::ensure!(
             started.elapsed() < STOP_TIMEOUT,
             "the node has the backup, but has not restarted. Restart it before you run `synod recover`"
