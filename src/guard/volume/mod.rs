@@ -61,14 +61,15 @@ async fn run_format_2(
     signals: &mut Signals,
 ) -> Result<u8, Failure> {
     let session = &engine.context.session;
+    let is_task = engine.context.options.task.is_some();
+    let restores = engine.context.options.restore.is_some() && !is_task;
     let begin = async {
-        match engine.context.options.restore.and(replication.health) {
-            Some(_) => engine.begin_visibly(replication.waits).await,
-            None => engine.begin(replication.waits).await,
+        match restores && replication.health.is_some() {
+            true => engine.begin_visibly(replication.waits).await,
+            false => engine.begin(replication.waits).await,
         }
     };
     let begun = interruptible(session, signals, begin).await;
-    let is_task = engine.context.options.task.is_some();
     if let Some(packs) = engine.context.packs.as_ref().filter(|_| is_task) {
         packs.cache.discard();
     }

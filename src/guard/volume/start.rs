@@ -210,6 +210,11 @@ impl Context {
             (_, None) => {}
         }
         upkeep::prepare(&mut writer, &volume)?;
+        if is_approved && self.options.restore.is_some() && !self.has_used_approval(writer.note()) {
+            say(
+                "warning: the next start would wait for another restore. Remove --restore, or put the signature into SYNOD_GUARD_APPROVAL",
+            );
+        }
         if is_approved {
             self.disk.forget();
         }
