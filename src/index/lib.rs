@@ -340,10 +340,11 @@ fn insert_at<T>(items: &mut Vec<T>, at: usize, item: T) {
     items.insert(at, item);
 }
 
+/// The second half keeps the spare capacity. Rising keys in the middle of the map never return to the first.
 fn split_off<T: Clone>(items: &mut Arc<Vec<T>>, at: usize) -> Arc<Vec<T>> {
-    let mut rest = Vec::with_capacity(NODE_LEN_MAX + 1);
-    rest.extend(Arc::make_mut(items).drain(at..));
-    Arc::new(rest)
+    let items = Arc::make_mut(items);
+    let first = items.drain(..at).collect();
+    Arc::new(std::mem::replace(items, first))
 }
 
 fn split_if_long<K: Ord + Clone, V: Clone>(
