@@ -62,10 +62,15 @@ def a_dropped_table_returns_from_a_snapshot() -> None:
         assert '"50005000"' in exported.stdout, exported
 
         restore = ["--restore", number]
-        ownerless = database.start(*restore).copy.ends(NEEDS_APPROVAL)
+
+        def request_restore(*options: object) -> guarded.Copy:
+            """Without a health port, guard exits when it refuses."""
+            return it.machines.start("snapshots", ["true"], *bucket.flags, *restore, *options)
+
+        ownerless = request_restore().ends(NEEDS_APPROVAL)
         assert "--owner" in ownerless.lines[-1], ownerless.lines
-        refused = database.start(*restore, "--owner", OWNER).copy
-        database.start(*restore, *approval(refused, OTHER_KEY)).copy.ends(NEEDS_APPROVAL)
+        refused = request_restore("--owner", OWNER)
+        request_restore(*approval(refused, OTHER_KEY)).ends(NEEDS_APPROVAL)
         approved = [*restore, *approval(refused)]
         restored = database.start(*approved).ready()
         assert sql([restored.port], "SELECT sum(n) FROM orders", "INSERT INTO orders VALUES (1)") == "50005000"
