@@ -224,6 +224,23 @@ fn packs_of_a_crashed_copy_are_deleted_after_a_week() {
 }
 
 #[test]
+fn packs_in_use_are_not_taken_for_orphans() {
+    let mut lab = Lab::new(true, 4 * MIB, NO_SNAPSHOTS);
+    lab.append(MIB);
+    lab.checkpoint();
+    lab.restart();
+    for days in [0, 8] {
+        lab.platform.get().now_s += days * 86_400;
+        for _ in 0..3 {
+            lab.pass_second();
+            lab.checkpoint();
+        }
+    }
+    let stored: usize = lab.platform.get().packs.values().map(|it| it.len()).sum();
+    assert!(stored >= 1 << 20, "the bucket has only {stored} bytes");
+}
+
+#[test]
 fn a_key_rotation_needs_the_old_key_for_one_start_and_rewrites_every_pack() {
     for has_bucket in [false, true] {
         let mut lab = Lab::new(has_bucket, 8 * MIB, NO_SNAPSHOTS);
