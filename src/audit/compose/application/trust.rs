@@ -229,7 +229,10 @@ fn policy(name: &str, client: &Client, review: &mut Review) {
 
 fn roots(name: &str, client: &Client, review: &mut Review) {
     if client.has("rpc-ca") {
-        review.warn(name, "anyone with the key of --rpc-ca can forge the chain. Remove it, or check whose it is");
+        review.warn(
+            name,
+            "anyone with the key of --rpc-ca can forge the chain. Remove it, or check whose it is",
+        );
     }
     for flag in ["rpc-ca", "bucket-ca"] {
         if let Some(text) = client.value(flag).and_then(|it| it.strip_prefix(INLINE)) {
