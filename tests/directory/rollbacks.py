@@ -81,7 +81,11 @@ def a_full_restart_needs_no_owner_if_a_copy_resumes(cluster: Cluster, machines: 
 
     # No copy can tell that this one has lost nothing.
     signature = approval(refused(machines, "stopped", *options), START)
-    machines.start("stopped", ["cat", "log"], *options, "--approval", signature).ends(0).says("before")
+    # In a CVM, the owner has only the health port.
+    fresh = machines.start("stopped", ["cat", "log"], *options)
+    until("the line to sign", lambda: "Synod guard approval" in get(fresh, "/health")[1])
+    urllib.request.urlopen(f"http://{address(fresh)}/approval", signature.encode()).close()
+    fresh.ends(0).says("before")
 
 
 def a_running_copy_stores_what_a_restored_backup_lacks(cluster: Cluster, machines: Machines) -> None:

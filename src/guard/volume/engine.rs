@@ -26,6 +26,8 @@ pub(super) struct Format2 {
     follower: Arc<Mutex<Follower>>,
     commit_on: CommitOn,
     has_waited: Cell<bool>,
+    /// A start that needs an approval waits for it, because the owner of a CVM can read only the health port.
+    awaits_approval: bool,
     /// Why this copy last did not start.
     refusal: RefCell<String>,
 }
@@ -39,6 +41,7 @@ impl Format2 {
             follower: Arc::new(Mutex::new(follower)),
             commit_on: replication.commit_on,
             has_waited: Cell::new(false),
+            awaits_approval: replication.waits && replication.health.is_some(),
             refusal: RefCell::default(),
         })
     }
@@ -78,6 +81,14 @@ impl Format2 {
             }
             tokio::time::sleep(RESTORE_INTERVAL).await;
         }
+    }
+
+    /// Whether this copy becomes a standby again after a refused takeover.
+    fn outlasts(&self, why: &Failure) -> bool {
+        // The copy that it has stood by for may only have been slower to renew its lease.
+        let has_waited = self.has_waited.get();
+        has_waited && matches!(why.exit, Exit::NeedsApproval | Exit::Forked)
+            || self.awaits_approval && matches!(why.exit, Exit::NeedsApproval)
     }
 
     fn block(&self, why: Failure) {
@@ -167,11 +178,7 @@ impl Engine for Format2 {
     async fn take_over(&self) -> Result<Takeover<Mounted>, Failure> {
         let Context { session, dir, .. } = &*self.context;
         let claimed = match self.blocking(Context::take_over).await {
-            // The copy that it has stood by for may only have been slower to renew its lease.
-            Err(why)
-                if self.has_waited.get()
-                    && matches!(why.exit, Exit::NeedsApproval | Exit::Forked) =>
-            {
+            Err(why) if self.outlasts(&why) => {
                 self.block(why);
                 return Ok(Takeover::Later);
             }
