@@ -1,8 +1,9 @@
 //! Linearizable reads. A quorum confirms the leader, and the node applies the leader's commit index before it reads.
 //! This uses ReadIndex and never a lease, because a host can stop the clock. Reads that arrive during a confirmation
-//! share the next one.
+//! share the next one. A follower whose leader is far away begins that one before the previous one has ended.
 
 use super::error::{ProposeError, not_leader, unavailable};
+use super::in_order::InOrder;
 use super::{Inner, Log};
 use crate::format::rpc::{Response, Rpc, TRACED_MAX};
 use crate::util::lock;
@@ -14,12 +15,17 @@ use std::sync::{Mutex, Weak};
 use std::time::Duration;
 use synod_wire::TraceContext;
 use tokio::sync::watch;
-use tokio::time::timeout;
+use tokio::time::{Instant, sleep_until, timeout};
 
 /// A follower stops waiting for a leader that has sent no append for this long.
 const LEADER_SILENCE_MAX: Duration = Duration::from_secs(1);
 
 const LEADER_POLL: Duration = Duration::from_millis(100);
+
+/// A follower's next confirmation waits at most this long for the previous one. A near leader answers sooner.
+const OVERLAP_AFTER: Duration = Duration::from_millis(4);
+/// A follower's confirmations in flight.
+const RUNNING_MAX: usize = 16;
 
 /// The newest confirmation, and the next one.
 #[derive(Default)]
@@ -68,21 +74,42 @@ impl Confirmations {
     }
 }
 
-/// Runs one confirmation at a time, and wakes all of its readers together. It ends when the log is dropped.
+/// Runs the confirmations, and wakes all readers of one together. It ends when the log is dropped.
 pub(super) async fn confirm_all(log: Weak<Inner>, mut wake: watch::Receiver<()>) {
     while wake.changed().await.is_ok() {
         // The other tasks that are ready add their reads first.
         tokio::task::yield_now().await;
         let Some(log) = log.upgrade() else { return };
-        let (number, traced, Some(deadline)) = log.confirmations.begin() else {
-            continue;
-        };
-        let last = &log.confirmations.last;
-        tokio::select! {
-            biased;
-            () = last.closed() => {}
-            confirmed = timeout(deadline, log.confirm(traced, deadline)) => {
-                last.send_replace(Some((number, confirmed.unwrap_or_else(|_| Err(late(deadline))))));
+        confirm_overlapping(&log, &mut wake).await;
+    }
+}
+
+/// Runs the next confirmation, and those that begin before it ends. Their results are published in order.
+async fn confirm_overlapping(log: &Inner, wake: &mut watch::Receiver<()>) {
+    let (last, mut running) = (&log.confirmations.last, InOrder::new());
+    loop {
+        if let (number, traced, Some(deadline)) = log.confirmations.begin() {
+            let confirming = timeout(deadline, log.confirm(traced, deadline));
+            running.push((number, deadline), Box::pin(confirming));
+        }
+        let overlaps_at = Instant::now() + OVERLAP_AFTER;
+        loop {
+            if running.is_empty() {
+                return;
+            }
+            // The leader would gain nothing, because openraft sends a peer one heartbeat at a time.
+            let may_overlap = running.len() < RUNNING_MAX && log.ensure_elected().is_err();
+            let is_due = async {
+                sleep_until(overlaps_at).await;
+                wake.changed().await
+            };
+            tokio::select! {
+                biased;
+                () = last.closed() => return,
+                ((number, deadline), confirmed) = running.next() => {
+                    last.send_replace(Some((number, confirmed.unwrap_or_else(|_| Err(late(deadline))))));
+                }
+                Ok(()) = is_due, if may_overlap => break,
             }
         }
     }

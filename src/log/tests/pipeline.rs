@@ -2,7 +2,7 @@
 
 use super::Notes;
 use super::world::{PATIENCE, World, eventually};
-use crate::format::rpc::{AppendResponse, Request, Response, decode};
+use crate::format::rpc::{AppendResponse, Request, Response, Rpc, decode};
 use crate::{Handle, ProposeError};
 use futures_util::FutureExt as _;
 use futures_util::future::{BoxFuture, join_all};
@@ -159,6 +159,42 @@ async fn replies_to_appends_in_flight_confirm_no_read_on_a_leader_that_is_cut_of
     world.links.cut.lock().unwrap().insert(1);
     assert!(world.engine(1).read_barrier(None, PATIENCE).await.is_err());
     world.links.cut.lock().unwrap().clear();
+    check(&world, &join_all(writes).await).await;
+    world.end().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_distant_followers_reads_overlap_and_see_every_earlier_write() {
+    let world = distant().await;
+    world.raise().await;
+    let (most, in_flight) = (Arc::new(AtomicUsize::new(0)), AtomicUsize::new(0));
+    let seen = Arc::clone(&most);
+    world.tap(move |_, _, request, answer| {
+        let request = decode::<Request>(request).unwrap();
+        match (&request.rpc, answer) {
+            (Rpc::Read, None) => _ = seen.fetch_max(in_flight.fetch_add(1, SeqCst) + 1, SeqCst),
+            (Rpc::Read, Some(_)) => _ = in_flight.fetch_sub(1, SeqCst),
+            _ => {}
+        }
+        true
+    });
+    let writes = submit_until(world.engine(1).handle(), |len| len >= 30);
+    let reads = async {
+        let (mut reads, began) = (Vec::new(), Instant::now());
+        while reads.len() < 60 || most.load(SeqCst) < 4 {
+            assert!(began.elapsed() < PATIENCE, "the reads do not overlap");
+            let (applied, follower) = (world.engine(1).root().0, world.engine(2).clone());
+            reads.push(tokio::spawn(async move {
+                (applied, follower.read_barrier(None, PATIENCE).await)
+            }));
+            tokio::time::sleep(Duration::from_millis(3)).await;
+        }
+        join_all(reads).await
+    };
+    let (writes, reads) = tokio::join!(writes, reads);
+    for (applied, index) in reads.into_iter().map(Result::unwrap) {
+        assert!(index.unwrap() >= applied);
+    }
     check(&world, &join_all(writes).await).await;
     world.end().await;
 }
