@@ -79,7 +79,7 @@ impl Lessor {
             let keep_time = async {
                 loop {
                     drop(lessor.table());
-                    sleep(CLOCK_POLL).await;
+                    synod_log::runtime::tick(CLOCK_POLL).await;
                 }
             };
             tokio::join!(

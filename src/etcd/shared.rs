@@ -151,7 +151,7 @@ impl Shared {
             });
             self.follow_auth();
             self.apps.close_idle(self.log.get());
-            tokio::time::sleep(TICK).await;
+            synod_log::runtime::tick(TICK).await;
         }
     }
 }

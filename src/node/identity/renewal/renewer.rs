@@ -99,7 +99,7 @@ impl Renewer {
                 }
             };
             tokio::select! {
-                () = tokio::time::sleep(TICK) => {}
+                () = synod_log::runtime::tick(TICK) => {}
                 event = attempt => {
                     in_flight = None;
                     renewal.handle(self.now(), event);
