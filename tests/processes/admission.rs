@@ -78,12 +78,23 @@ async fn a_new_compose_hash_is_admitted_after_its_delay_and_dropped_on_removal()
     world.allow_compose(&text).await?;
     let alert = webhook.hears(&world, 1, "upgrade_pending").await?;
     ensure!(alert["text"].to_string().contains(&hash), "{alert}");
-    let metrics = format!("http://127.0.0.1:{}/metrics", world.node(1).http);
-    let metrics = client().get(metrics).send().await?.text().await?;
+    let url = format!("http://127.0.0.1:{}/metrics", world.node(1).http);
+    let metrics = client().get(&url).send().await?.text().await?;
     ensure!(metrics.contains("synod_hashes_pending 1"), "{metrics}");
 
     // From here on `isAppAllowed` accepts both nodes, so only the nodes' own delay refuses.
     world.allow_development_guests().await?;
+    // That has added the two hashes which node 1 runs already, and they do not count.
+    eventually(SOON, "three pending hashes", async || {
+        let shown = world.get(1, "/admission").await?;
+        let hashes = shown["hashes"].as_array().context("hashes")?.iter();
+        let pending = hashes.filter(|it| it["state"] == "pending");
+        ensure!(pending.count() == 3, "{shown}");
+        Ok(())
+    })
+    .await?;
+    let metrics = client().get(&url).send().await?.text().await?;
+    ensure!(metrics.contains("synod_hashes_pending 1"), "{metrics}");
     let hosts =
         dstack_simulator::World::build(dstack_simulator::WorldSpec::new(crate::support::SEED))?;
     let device = hex::encode(hosts.ppid_hash(&[0; 32]));

@@ -87,7 +87,8 @@ impl Collector for Values {
         put("messages_held_back", &gauge(queues.held_back), "Messages buffered for causal delivery")?;
         put("trades_undecided", &gauge(queues.undecided),
             "Trades delivered to this node whose outcome is not committed yet")?;
-        put("hashes_pending", &self.hashes_pending, "Compose and image hashes that are inside their delay")?;
+        put("hashes_pending", &self.hashes_pending,
+            "Compose and image hashes inside their delay, except those that this node and all its peers run")?;
         put("hashes_unreadable", &self.hashes_unreadable, "1 if this node cannot read the contract's allowed hashes")?;
         put("takes_writes", &self.takes_writes, "1 if this node is the leader and commits writes")?;
         put("writes_stalled", &self.writes_stalled, "1 if this node does not see the cluster commit writes")?;

@@ -127,6 +127,16 @@ impl Admissions {
     pub(crate) fn software(&self, token: Token) -> Option<Software> {
         lock(&self.inner).entries.get(&token)?.software
     }
+
+    /// What the peers with verified evidence run, also those that are refused.
+    pub(super) fn all_software(&self) -> Vec<Software> {
+        let inner = lock(&self.inner);
+        inner
+            .entries
+            .values()
+            .filter_map(|it| it.software)
+            .collect()
+    }
 }
 
 #[cfg(test)]

@@ -1,5 +1,5 @@
-//! The background task that follows the contract's allowed hashes. It rules on candidates, raises an alert for each hash
-//! inside its delay, and publishes what `GET /admission` shows.
+//! The background task that follows the contract's allowed hashes. It rules on candidates, raises an alert for each new
+//! hash inside its delay, and publishes what `GET /admission` shows.
 //!
 //! An idle node sends one request after each of the watcher's polls, to see whether an event has occurred. It reads the
 //! lists in full after an event, at the end of a delay, for a new candidate, and every half hour.
@@ -13,7 +13,7 @@ use crate::observe::metrics::Metrics;
 use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
-use synod_attest::contract::{ContractRule, HashAge, HashHistory, Ruling, Software};
+use synod_attest::contract::{ContractRule, HashAge, HashHistory, ListedHash, Ruling, Software};
 use synod_chain::allow_list::{AllowList, AllowListReader, ListChange, UpgradeDelay};
 use synod_chain::{Chain, ChainError};
 use synod_wire::{BlockRef, Token};
@@ -189,7 +189,10 @@ impl Monitor {
 
     /// Reports each warning once for as long as it applies.
     fn alert(&self, reported: &mut BTreeSet<String>, history: &HashHistory, list: &AllowList) {
-        let pending = history.hashes().filter_map(|hash| match history.age(hash) {
+        let own = self.attester.boot_info().map(|boot| boot.software);
+        let peers = self.admissions.all_software();
+        let hashes = history.hashes().filter(|hash| is_new(*hash, own, &peers));
+        let pending = hashes.filter_map(|hash| match history.age(hash) {
             HashAge::Pending { added_at, effective_at } => Some(format!(
                 "{hash} was added to the contract at block time {added_at}, and is admitted from {effective_at}. \
                  Inspect it before then, or leave the cluster"
@@ -232,4 +235,14 @@ impl Monitor {
         }
         *reported = warnings;
     }
+}
+
+/// A new cluster's own hashes are inside their delay too, but they bring no other code. Peers can only make a hash count,
+/// so a member that starts early on new code cannot silence the other nodes.
+pub(super) fn is_new(hash: ListedHash, own: Option<Software>, peers: &[Software]) -> bool {
+    let runs = |software: &Software| match hash {
+        ListedHash::Compose(hash) => software.compose_hash == hash,
+        ListedHash::Image(hash) => software.image_hash == Some(hash),
+    };
+    !(own.as_ref().is_some_and(runs) && peers.iter().all(runs))
 }

@@ -2,10 +2,11 @@
 
 use super::*;
 use crate::peers::admission::Standing;
+use crate::peers::admission::monitor::is_new;
 use crate::sample::{member, view};
 use dstack_simulator::{Guest, Traits, World, WorldSpec};
 use std::sync::Arc;
-use synod_attest::contract::{ContractRule, HashHistory};
+use synod_attest::contract::{ContractRule, HashHistory, ListedHash};
 use synod_attest::{Endorsements, Evidence, Expected, Own, Policy};
 
 const NOW: u64 = 1_771_500_000;
@@ -104,4 +105,21 @@ fn without_the_option_the_contract_is_not_asked() {
     let admissions = Admissions::new(Token(1), false);
     assert!(!appraise(&admissions, 1).unwrap().is_admissible());
     assert!(admissions.questions().is_empty() && admissions.software(PEER).is_some());
+}
+
+#[test]
+fn a_hash_is_new_unless_this_node_and_all_verified_peers_run_it() {
+    let admissions = Admissions::new(Token(1), false).following_contract();
+    appraise(&admissions, 1);
+    let peers = admissions.all_software();
+    let (same, mut other) = (peers[0], peers[0]);
+    other.compose_hash = [1; 32];
+    let hash = ListedHash::Compose(same.compose_hash);
+    assert!(!is_new(hash, Some(same), &peers));
+    assert!(!is_new(hash, Some(same), &[]));
+    assert!(is_new(hash, Some(other), &peers), "only the peers run it");
+    assert!(is_new(hash, Some(same), &[same, other]), "a peer does not");
+    assert!(is_new(hash, None, &peers), "this node's code is unknown");
+    let on_other_list = ListedHash::Image(same.compose_hash);
+    assert!(is_new(on_other_list, Some(same), &peers));
 }
