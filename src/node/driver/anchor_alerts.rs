@@ -1,7 +1,9 @@
 //! Tells the operator about overdue anchors, and about logs that lack the anchor.
 
 use crate::driver::context::Context;
-use crate::observe::conditions::{ANCHOR_CONFLICT_REMEDY, OVERDUE_ANCHOR_REMEDY};
+use crate::observe::conditions::{
+    ANCHOR_CONFLICT_REMEDY, ANCHORED_LOG_REMEDY, OVERDUE_ANCHOR_REMEDY,
+};
 use crate::observe::messages::Severity;
 use crate::observe::status::Missing;
 use synod_cluster::AnchorCheck;
@@ -28,9 +30,7 @@ pub(super) fn missing_log(check: AnchorCheck) -> Option<Missing> {
         what: Missing::ANCHORED_LOG,
         expected: format!("the {size} entries that are anchored on chain"),
         found: found.to_owned(),
-        remedy: "Start the members that still have the current disks. Only if those are permanently lost, the owners of \
-            a majority of nodes can accept the data loss with synod recover."
-            .to_owned(),
+        remedy: ANCHORED_LOG_REMEDY.to_owned(),
     })
 }
 

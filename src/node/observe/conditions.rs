@@ -23,9 +23,11 @@ pub(crate) const FULL_DISK_REMEDY: &str =
 pub(crate) const TCB_REMEDY: &str = "Update the host's firmware, microcode and TDX module, then restart the CVM (docs/tcb-updates.md).";
 pub(crate) const OVERDUE_ANCHOR_REMEDY: &str = "Check anchor.error in the leader's /status, its gas and its RPC endpoints. \
     Its host may be dropping the transactions.";
-pub(crate) const ANCHOR_CONFLICT_REMEDY: &str = "The disk may have been rolled back. If other nodes report no conflict, \
-    stop this node and move its log directory aside, or replace its disk. Otherwise restart all nodes and follow their /status \
-    (docs/anchors.md).";
+pub(crate) const ANCHOR_CONFLICT_REMEDY: &str = "The disk may have been rolled back. If the other nodes accept writes, \
+    stop this node and move its log directory aside, or replace its disk. Otherwise keep every disk, restart all nodes and \
+    follow their /status (docs/anchors.md).";
+pub(crate) const ANCHORED_LOG_REMEDY: &str = "Start the members that still have the current disks. Only if those are \
+    permanently lost, the owners of a majority of nodes can accept the data loss with synod recover.";
 
 /// One node's responses to `/status`, `/members` and `/admission`.
 pub struct Facts<'a> {
@@ -148,11 +150,12 @@ fn anchor(full: &FullStatus) -> Option<Condition> {
         let cause = format!(
             "The log of node {node} does not contain the entries that are anchored on chain"
         );
-        return Some(Condition::critical(
-            "anchor_conflict",
-            cause,
-            ANCHOR_CONFLICT_REMEDY,
-        ));
+        // Without a majority there is no log to fetch, and a recovery may need this one.
+        let action = match full.status.phase == Phase::WaitingForMajority.name() {
+            true => ANCHORED_LOG_REMEDY,
+            false => ANCHOR_CONFLICT_REMEDY,
+        };
+        return Some(Condition::critical("anchor_conflict", cause, action));
     }
     if full.feature_level == Some(1) && !anchor.writes_paused {
         let cause = "Nothing is anchored at feature level 1";

@@ -85,6 +85,21 @@ fn an_overdue_or_conflicting_anchor_is_critical_and_level_1_only_warns() {
 }
 
 #[test]
+fn both_conditions_of_a_rollback_of_all_disks_give_the_same_advice() {
+    let found = serving_except(|full, _| {
+        full.anchor.get_or_insert_default().conflict = true;
+        full.status.phase = Phase::WaitingForMajority.name().to_owned();
+        full.status.missing.push(synod_api::types::Missing {
+            what: Missing::ANCHORED_LOG.to_owned(),
+            remedy: ANCHORED_LOG_REMEDY.to_owned(),
+            ..Default::default()
+        });
+    });
+    assert_eq!(codes(&found), "anchored_log_missing! anchor_conflict!");
+    assert_eq!(found[0].action, found[1].action);
+}
+
+#[test]
 fn pending_and_removed_hashes_warn_and_unreadable_lists_are_critical() {
     for (peer_hash, state, error, expected) in [
         ("cd", "allowed", None, ""),
