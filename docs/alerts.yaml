@@ -64,11 +64,11 @@ groups:
           description: "Its disk has failed or its log has diverged. log.fault in its /status says which."
           runbook: docs/alerts.md#synodlogstopped
       - alert: SynodDiskFull
-        expr: synod_disk_full == 1
+        expr: synod_disk_full == 1 or synod_disk_free_bytes < 256 * 1024 * 1024
         for: 1m
         labels: { severity: critical }
         annotations:
-          summary: "{{ $labels.instance }} is read-only because its disk is full"
+          summary: "{{ $labels.instance }} has under 256 MiB of free disk space, or is read-only because its disk is full"
           description: "Raise disk in deploy.toml, and run synod deploy. The other nodes' disks may be nearly full too."
           runbook: docs/alerts.md#synoddiskfull
       - alert: SynodEvidenceEnds

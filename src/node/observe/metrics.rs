@@ -16,6 +16,7 @@ use counters::{FrameCounters, LabelledCounters, Labels};
 use prometheus_client::metrics::{counter::Counter, family::Family, gauge::Gauge};
 use prometheus_client::registry::Registry;
 use std::collections::BTreeMap;
+use std::path::{Path, PathBuf};
 use std::sync::atomic::AtomicU64;
 use std::sync::{Arc, Mutex, OnceLock};
 use synod_api::types::{AnchorStatus, BackupSchedule, Tcb, TraceEvent};
@@ -149,6 +150,7 @@ struct Values {
     links: OnceLock<Links>,
     udp: OnceLock<Arc<Udp>>,
     chain: OnceLock<Chain>,
+    data_dir: OnceLock<PathBuf>,
 }
 
 impl Default for Metrics {
@@ -322,6 +324,11 @@ impl Metrics {
     /// Exports the request counts of this client. Only the first call has an effect.
     pub fn follow_chain(&self, chain: &Chain) {
         self.values.chain.set(chain.clone()).ok();
+    }
+
+    /// Exports the free space of this directory's file system. Only the first call has an effect.
+    pub(crate) fn follow_disk(&self, data_dir: &Path) {
+        self.values.data_dir.set(data_dir.to_owned()).ok();
     }
 
     /// Takes a snapshot.

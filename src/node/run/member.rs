@@ -55,6 +55,7 @@ impl<'a> Member<'a> {
     /// Connects to the chain, derives the keys and registers. This is the first step that spends gas.
     pub(super) async fn register(node: &'a Node) -> Result<Self, NodeError> {
         let (config, disk, status) = (&node.config, &node.disk, &node.status);
+        node.metrics.follow_disk(&config.data_dir);
         let chain = boot::connect(config, status).await?;
         node.backend.follow(&chain);
         node.metrics.follow_chain(&chain);

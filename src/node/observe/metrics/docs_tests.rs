@@ -37,6 +37,7 @@ fn exported() -> BTreeSet<String> {
         detail: String::new(),
     });
     metrics.evidence_until(1);
+    metrics.follow_disk(Path::new("."));
     let mut kv = synod_etcd::Metrics::default();
     kv.quota_bytes = 1;
     metrics.show_kv(kv);

@@ -190,10 +190,13 @@ impl Values {
 
     /// Gauges that are absent until their value is known, because a zero would trigger alerts.
     #[rustfmt::skip]
-    fn optional_gauges(&self) -> [(&'static str, Option<u64>, &'static str); 5] {
+    fn optional_gauges(&self) -> [(&'static str, Option<u64>, &'static str); 6] {
         let tcb = lock(&self.tcb).clone().filter(|tcb| tcb.state != TcbState::Unknown);
         let gas = lock(&self.shown).gas;
+        let disk = self.data_dir.get().and_then(|dir| rustix::fs::statvfs(dir).ok());
         [
+            ("disk_free_bytes", disk.map(|it| it.f_bavail.saturating_mul(it.f_frsize)),
+                "Free space on the file system of the data directory"),
             ("evidence_expires_timestamp_seconds", Some(self.evidence_until.get()).filter(|until| *until > 0),
                 "Unix time at which the registered evidence expires and this node loses its vote"),
             ("gas_elections_left", gas.map(|gas| gas.elections()),
