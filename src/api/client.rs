@@ -158,12 +158,18 @@ impl Client {
         path: &str,
         body: &str,
     ) -> Result<T, Error> {
+        let answer = self.call_raw(method, path, body).await?;
+        serde_json::from_slice(&answer).map_err(|why| self.error(path, ErrorKind::Decode, why))
+    }
+
+    /// Like [`Client::call`], but returns the body without parsing it.
+    #[doc(hidden)]
+    pub async fn call_raw(&self, method: Method, path: &str, body: &str) -> Result<Vec<u8>, Error> {
         let response = self.send(method, path, body).await?;
         if !response.status().is_success() || response.body().len() > self.body_len_max {
             return Err(self.rejected(path, &response));
         }
-        serde_json::from_slice(response.body())
-            .map_err(|why| self.error(path, ErrorKind::Decode, why))
+        Ok(response.into_body())
     }
 
     /// Sends a request and returns the response, whatever its status. A body over the size limit is cut off one byte

@@ -7,9 +7,9 @@ use crate::api::{self, tls_ca_option, tls_pin_option};
 use anyhow::{Context, ensure};
 use clap::{Arg, ArgMatches, Command};
 use serde_json::Value;
-use synod_api::client::{ErrorKind, Method, Url};
+use std::io::{IsTerminal as _, Write as _, stdout};
+use synod_api::client::{Method, Url, escape};
 use synod_command::output::ascii;
-use synod_command::say;
 
 pub(super) fn command() -> Command {
     let method = Arg::new("method").value_name("METHOD").required(true);
@@ -48,15 +48,25 @@ pub(super) async fn run(args: &ArgMatches) -> anyhow::Result<()> {
     };
     let asking = async {
         let node = signed(args, &mut None, node, &method, &path, body).await?;
-        match node.call(method, &path, body).await {
-            // Some routes respond with text.
-            Err(why) if matches!(why.kind, ErrorKind::Decode) => Ok(Value::Null),
-            answer => anyhow::Ok(answer?),
-        }
+        anyhow::Ok(node.call_raw(method, &path, body).await?)
     };
     let answer = waiting(args, ANSWER, asking).await?;
-    say!("{}", ascii(&format!("{answer:#}")));
-    Ok(())
+    let mut out = stdout();
+    out.write_all(&shown(answer, out.is_terminal()))?;
+    Ok(out.flush()?)
+}
+
+/// Indents JSON. Any other body stays as it is, except that a terminal gets no control characters.
+fn shown(body: Vec<u8>, is_terminal: bool) -> Vec<u8> {
+    match serde_json::from_slice::<Value>(&body) {
+        Ok(json) => ascii(&format!("{json:#}\n")).into_bytes(),
+        Err(_) if is_terminal => {
+            let text = String::from_utf8_lossy(&body);
+            let lines = text.lines().map(|line| escape(line, line.len()) + "\n");
+            lines.collect::<String>().into_bytes()
+        }
+        Err(_) => body,
+    }
 }
 
 /// The path and query of a URL, as they are signed.
@@ -74,6 +84,14 @@ fn target(url: &Url) -> anyhow::Result<String> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_body_that_is_not_json_is_printed_but_cannot_steer_a_terminal() {
+        let body = b"a{b=\"c\"} 1\n\x1b[2J";
+        assert_eq!(shown(body.to_vec(), false), body);
+        assert_eq!(shown(body.to_vec(), true), b"a{b=\"c\"} 1\n\\u{1b}[2J\n");
+        assert_eq!(shown(b"[1]".to_vec(), false), b"[\n  1\n]\n");
+    }
 
     #[test]
     fn a_signed_path_cannot_name_another_host() {
