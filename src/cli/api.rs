@@ -47,7 +47,6 @@ fn node_url(address: &str, default_scheme: &str) -> anyhow::Result<Url> {
 }
 
 /// `--node`, which also has the name that `etcdctl` gives it.
-#[cfg(feature = "operator")]
 pub(crate) fn node_option() -> Arg {
     value("node", "URLS").alias("endpoints")
 }

@@ -70,7 +70,9 @@ fn each_command_gets_what_it_lacks() {
     );
     let rpc = "--rpc=http://127.0.0.1:8180";
     for (line, added) in [
-        ("status", format!("{ca} {all}")),
+        ("status", format!("--node={all} {ca}")),
+        ("status :8182", ca.to_owned()),
+        ("members --node :8182", ca.to_owned()),
         ("check", format!("{ca} {token} {all}")),
         ("kv put -- -k -v", format!("--node={all} {ca} {token}")),
         ("kv get k --data-dir d", String::new()),

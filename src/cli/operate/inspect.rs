@@ -47,6 +47,9 @@ pub(crate) fn commands() -> [Command; 2] {
         .after_help(MEMBERS_HELP);
     let arguments = [
         url,
+        api::node_option()
+            .conflicts_with("url")
+            .help("The same as URL"),
         api::tls_pin_option(),
         api::tls_ca_option(),
         json_flag(),
@@ -60,10 +63,8 @@ pub(crate) fn default_node() -> String {
 }
 
 pub(crate) fn run(name: &str, args: &ArgMatches) -> anyhow::Result<()> {
-    let place = match args.get_one::<String>("url") {
-        Some(url) => url.clone(),
-        None => default_node(),
-    };
+    let named = args.get_one::<String>("url").or(args.get_one("node"));
+    let place = named.cloned().unwrap_or_else(default_node);
     let node = api::client(args, &place)?;
     synod_command::runtime::block_on(show(name, &node, args))?
 }
