@@ -261,7 +261,7 @@ pub(super) fn validate(spec: &Spec) -> Result<()> {
         }
         ensure!(
             !TOP_KEYS.split(' ').any(|name| name == it.name),
-            "line {}: {}: this key belongs to no table. Move the line above the first one",
+            "line {}: {}: this setting belongs to no table. Move the line above the first one",
             it.line,
             it.name
         );

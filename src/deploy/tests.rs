@@ -182,6 +182,17 @@ fn a_mistake_is_reported_with_its_line() {
 }
 
 #[test]
+fn errors_do_not_call_a_setting_a_key() {
+    for text in [
+        "provider = 'simulator'\nzzz = 1".to_owned(),
+        format!("{}memory = '8GB'", filled(Kind::Dstack)),
+    ] {
+        let why = load(text.as_bytes()).map(drop).unwrap_err().to_string();
+        assert!(why.contains("setting") && !why.contains(" key"), "{why}");
+    }
+}
+
+#[test]
 fn a_mistyped_address_in_an_option_or_the_policy_is_refused() {
     for setting in ["http-keys", "[policy]\napp_ids"] {
         let text = format!(

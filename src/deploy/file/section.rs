@@ -136,7 +136,7 @@ impl<'a> Section<'a> {
         parse: impl FnOnce(&str) -> Result<T, E>,
     ) -> T {
         if !self.entries.contains_key(key) {
-            self.report(key, "this key is missing. Add it");
+            self.report(key, "this setting is missing. Add it");
         }
         self.optional(key, parse).unwrap_or_default()
     }
@@ -176,9 +176,9 @@ impl<'a> Section<'a> {
         for key in self.entries.keys().filter(|key| !self.known.contains(key)) {
             let advice = match synod_input::suggest(key, self.known.iter().map(String::as_str)) {
                 Some(meant) => format!("Did you mean {meant}?"),
-                None => format!("The keys here are {}", self.known.join(", ")),
+                None => format!("The settings here are {}", self.known.join(", ")),
             };
-            self.report(key, format!("unknown key. {advice}"));
+            self.report(key, format!("unknown setting. {advice}"));
         }
     }
 }
