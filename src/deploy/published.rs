@@ -116,6 +116,15 @@ impl Published {
         recorded.or(self.flag("chain-id"))
     }
 
+    /// The public development wallet with which `synod deploy` signs on the simulator. `None` for any other provider.
+    #[cfg(feature = "demo")]
+    pub fn simulated_owner(&self) -> Option<synod_chain::Wallet> {
+        let place = format!(" at {:?} on chain ", Kind::Simulator);
+        let secret = &synod_devchain::DEV_KEYS[0];
+        let secret = self.state.identity.contains(&place).then_some(secret)?;
+        synod_chain::Wallet::from_secret(secret).ok()
+    }
+
     /// Until the first deployment has finished, only the CA of a single verified node exists.
     pub fn ca(&self) -> Option<PathBuf> {
         self.existing("ca.pem").or_else(|| self.existing(nodes::CA))
@@ -212,6 +221,8 @@ mod tests {
             let contract = "0x5fbdb2315678afecb367f032d93f642f64180aa3";
             assert_eq!(found.contract(), Some(contract));
             assert_eq!(found.chain_id(), Some("31337"));
+            #[cfg(feature = "demo")]
+            assert!(found.simulated_owner().is_none());
             assert_eq!(found.rpc().unwrap().unwrap(), "http://127.0.0.1:8545/");
         }
         assert!(Published::open(site.path()).is_err());

@@ -175,7 +175,20 @@ async fn three_commands_lead_to_a_guarded_application() -> Result<()> {
         ensure!(!plan.contains("--top-up"), "{plan}");
         project.has_paid_for(FIRST_TRANSACTIONS + 3, 3).await?;
     }
-    Ok(())
+    // The owner's commands need no key on the simulator.
+    for (line, code, expected) in [
+        (
+            "request --token 1 GET /metrics",
+            0,
+            "\nsynod_disk_free_bytes ",
+        ),
+        ("recover --token 1 --yes", 1, "409 Conflict"),
+        ("contract deactivate 3 --yes", 0, ""),
+    ] {
+        let text = project.run(&format!("synod {line} {KV}"), code).await?;
+        ensure!(text.contains(expected), "{text}");
+    }
+    project.has_paid_for(FIRST_TRANSACTIONS + 4, 3).await
 }
 
 #[tokio::test(flavor = "multi_thread")]
