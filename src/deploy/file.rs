@@ -24,7 +24,7 @@ use synod_wire::{Address, Hash};
 pub(super) const DEVELOPMENT_CHAIN: u64 = 31_337;
 /// Earlier images have known holes, and lose their disk when the KMS rotates its keys.
 const OS_VERSION_MIN: [u64; 3] = [0, 6, 5];
-/// The contract's limit on tokens.
+/// The limit on tokens with which a deployment creates its contract.
 pub(super) const NODES_MAX: u64 = 100;
 pub(super) const SIMULATOR_ROOT: &str = "insecure-simulator-root";
 const DAY_S: u32 = 86_400;

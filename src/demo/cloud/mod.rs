@@ -136,7 +136,11 @@ pub async fn preview(dir: &Path, settings: &Settings) -> Result<World> {
     }
     let applied = store::load::<Settings>(dir.join(APPLIED))?;
     ensure!(
-        datadir::lock(dir, LOCK).is_err() && applied.is_some_and(|it| it.port == settings.port),
+        datadir::lock(dir, LOCK).is_err(),
+        "the simulator is stopped. Without --plan, the command starts it and shows the plan"
+    );
+    ensure!(
+        applied.is_some_and(|it| it.port == settings.port),
         "the simulator does not run on port {}. Without --plan, the command starts it there and shows the plan. \
          A new port stops all nodes at once",
         settings.port

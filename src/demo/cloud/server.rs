@@ -40,7 +40,11 @@ struct Machine {
 
 pub(super) async fn serve() -> Result<()> {
     let first: Settings = store::load(WANTED)?.context("no settings")?;
-    let chain = simulation::chain(Path::new(DIR), first.port, None).await?;
+    let chain = simulation::chain(Path::new(DIR), first.port, None).await;
+    let chain = chain.context(
+        "its chain did not start. If another rehearsal has the port, run `synod deploy --stop` in its folder, or set \
+         `port` in this deployment file",
+    )?;
     let port = first.port + 10;
     let listener = tokio::net::TcpListener::bind(("127.0.0.1", port)).await;
     let listener =

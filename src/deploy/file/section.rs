@@ -176,7 +176,10 @@ impl<'a> Section<'a> {
         for key in self.entries.keys().filter(|key| !self.known.contains(key)) {
             let advice = match synod_input::suggest(key, self.known.iter().map(String::as_str)) {
                 Some(meant) => format!("Did you mean {meant}?"),
-                None => format!("The settings here are {}", self.known.join(", ")),
+                None => format!(
+                    "The settings here are {}. A line belongs to the nearest [table] above it",
+                    self.known.join(", ")
+                ),
             };
             self.report(key, format!("unknown setting. {advice}"));
         }

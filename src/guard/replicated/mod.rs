@@ -69,7 +69,7 @@ pub(crate) fn serve(
     }
     let disk = File::open(dir)?;
     if !imports_in_place && !replication.ignores_dir {
-        require_empty(dir)?;
+        require_empty(dir, mounts)?;
         if mounts {
             cover::place(dir)?;
         }
@@ -93,15 +93,19 @@ pub(crate) fn serve(
     result
 }
 
-fn require_empty(dir: &Path) -> Result<(), Failure> {
+fn require_empty(dir: &Path, may_import: bool) -> Result<(), Failure> {
     for entry in dir.read_dir()? {
         let name = entry?.file_name();
         if !IGNORED.iter().any(|ignored| name == *ignored) {
             let dir = dir.display();
-            return Err(Exit::Mismatch.with(format!(
-                "{dir} is not empty. Use an empty directory. If these files were imported before, the cluster has newer ones, so \
-                 move them away. To import them for the first time, pass --import {dir}."
-            )));
+            let mut text = format!("{dir} is not empty. Use an empty directory.");
+            if may_import {
+                text += &format!(
+                    " If these files were imported before, the cluster has newer ones, so move them away. To import \
+                     them for the first time, pass --import {dir}."
+                );
+            }
+            return Err(Exit::Mismatch.with(text));
         }
     }
     Ok(())
