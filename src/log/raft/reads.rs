@@ -27,14 +27,40 @@ const OVERLAP_AFTER: Duration = Duration::from_millis(4);
 /// A follower's confirmations in flight.
 const RUNNING_MAX: usize = 16;
 
-/// The newest confirmation, and the next one.
+/// The newest confirmations, and the next one.
 #[derive(Default)]
 pub(crate) struct Confirmations {
     next: Mutex<Next>,
-    /// Its number and result. Each waiting reader has a receiver.
-    last: watch::Sender<Option<(u64, Result<u64, ProposeError>)>>,
+    /// Each waiting reader has a receiver.
+    last: watch::Sender<Results>,
     /// Wakes [`confirm_all`].
     pub wake: watch::Sender<()>,
+}
+
+/// The newest success and the newest failure, each with its number. A failure must not replace a success whose readers
+/// have not run yet.
+#[derive(Default)]
+struct Results {
+    confirmed: Option<(u64, u64)>,
+    failed: Option<(u64, ProposeError)>,
+}
+
+impl Results {
+    fn record(&mut self, number: u64, result: Result<u64, ProposeError>) {
+        match result {
+            Ok(index) => self.confirmed = Some((number, index)),
+            Err(why) => self.failed = Some((number, why)),
+        }
+    }
+
+    /// The result for a reader that arrived when `asked` confirmations had begun.
+    fn after(&self, asked: u64) -> Option<Result<u64, &ProposeError>> {
+        match (&self.confirmed, &self.failed) {
+            (Some((number, index)), _) if *number > asked => Some(Ok(*index)),
+            (_, Some((number, why))) if *number > asked => Some(Err(why)),
+            _ => None,
+        }
+    }
 }
 
 /// The confirmation that will serve a read which arrives now.
@@ -107,7 +133,8 @@ async fn confirm_overlapping(log: &Inner, wake: &mut watch::Receiver<()>) {
                 biased;
                 () = last.closed() => return,
                 ((number, deadline), confirmed) = running.next() => {
-                    last.send_replace(Some((number, confirmed.unwrap_or_else(|_| Err(late(deadline))))));
+                    let result = confirmed.unwrap_or_else(|_| Err(late(deadline)));
+                    last.send_modify(|last| last.record(number, result));
                 }
                 Ok(()) = is_due, if may_overlap => break,
             }
@@ -158,13 +185,13 @@ impl Inner {
         Box::pin(async move {
             let mut last = self.confirmations.last.subscribe();
             let asked = self.confirmations.ask(traced, deadline);
-            let confirming =
-                last.wait_for(|last| matches!(last, Some((number, _)) if *number > asked));
+            let confirming = last.wait_for(|last| last.after(asked).is_some());
             let last = timeout(deadline, confirming)
                 .await
                 .ok()
-                .and_then(|it| it.ok()?.clone());
-            last.ok_or_else(|| late(deadline))?.1
+                .and_then(Result::ok);
+            let result = last.as_ref().and_then(|last| last.after(asked));
+            result.ok_or_else(|| late(deadline))?.map_err(Clone::clone)
         })
     }
 
@@ -235,6 +262,16 @@ impl Inner {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_later_failure_hides_no_success_and_an_earlier_success_serves_no_reader() {
+        let mut results = Results::default();
+        results.record(1, Ok(70));
+        results.record(2, Err(late(LEADER_POLL)));
+        assert!(matches!(results.after(0), Some(Ok(70))));
+        assert!(matches!(results.after(1), Some(Err(_))));
+        assert!(results.after(2).is_none());
+    }
 
     #[test]
     fn a_trace_context_goes_with_the_confirmation_that_serves_its_reader() {
