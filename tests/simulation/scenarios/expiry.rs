@@ -102,6 +102,9 @@ fn a_process_that_displaces_its_clone_does_not_vote_without_the_clones_writes() 
         original.set_blind(true);
         let disk = world.copy_disk(cloned);
         world.start(cloned, world.copy_disk(cloned));
+        // Until then, the original could take the write.
+        let has_registered = async || world.replica(cloned).is_some();
+        world.until("the clone registers", has_registered).await;
         world.write_through(cloned).await;
 
         world.chain.withheld.take();
