@@ -164,6 +164,8 @@ mod slow {
             let copies = Vec::from_iter(nodes.iter().map(|it| world.copy_disk(*it)));
             // The second election records where the term before it began.
             for _ in 0..2 {
+                // A candidate proposes that mark only once the heartbeats show that the voters have it.
+                sleep_ms(1_500).await;
                 world.restart(world.leader()).await;
                 world.until_ready().await;
             }
