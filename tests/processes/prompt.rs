@@ -142,7 +142,8 @@ async fn prompt_runs_every_command_and_prints_every_event() -> Result<()> {
     ask(&mut pty, "use 1", &["Node 1> "])?;
 
     // an election by a person's wish: the highest id leads again, in a later term
-    ask(&mut pty, "election", &["COORDINATOR for term"])?;
+    // The first election may have been only a moment ago, and a node then refuses to call another.
+    until(&mut pty, "election", "COORDINATOR for term")?;
 
     // 2 to 5: the leader dies. The highest id follows only among those with the longest log: so all have it first
     all_have_the_same_log(&lan).await?;
@@ -376,7 +377,7 @@ async fn standalone_node_has_the_same_prompt() -> Result<()> {
         "sell 2 5",
         &["Node 2 is not available in the system. Active nodes: [1]"],
     )?;
-    ask(&mut node, "election", &["COORDINATOR for term 2"])?;
+    until(&mut node, "election", "COORDINATOR for term 2")?;
     ask(&mut node, "start 2", &["only at the prompt of synod up"])?;
     ask(&mut node, "exit", &["Shutting down..."])?;
     let ended = node.wait(SOON)?;

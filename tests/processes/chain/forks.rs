@@ -82,7 +82,8 @@ async fn one_leader_per_term(world: &World) -> Result<()> {
 async fn leader_with_a_lying_rpc_endpoint_cannot_remove_the_other_members() -> Result<()> {
     let _turn = turn().await;
     let mut world = kept().await?;
-    let leader = world.leader(SOON).await?;
+    // Only the highest id is sure to win again after its restart.
+    let leader = make_lead(&world, 3).await?;
     count(&world, 3).await?;
     // the leader alone gets an endpoint of its own
     let honest = world.rpc.url().trim_start_matches("http://").parse()?;

@@ -214,6 +214,8 @@ async fn without_any_datagram_frames_go_over_the_link(class: &Class) -> Result<(
         ensure!(now == *datagrams, "node {node}: a datagram came through");
     }
     eventually(SOON, "so does the answer", async || {
+        // Node 3 may have answered before it changed to the link, and it does not repeat a settled trade's answer.
+        class.sell(1, 3, 1).await?;
         let (_, now) = arrived(class, 2, "TRADE_CONFIRM").await?;
         ensure!(now > confirms, "node 2: no answer over the link");
         Ok(())
