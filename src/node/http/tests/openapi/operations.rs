@@ -152,7 +152,10 @@ impl Operation {
         let takes = self.parameters(route);
         if !takes.is_empty() {
             let shared = parts::parameters();
-            let named = |name: &&str| match shared.get(name) {
+            // A query parameter may have the name of another route's path parameter.
+            let fits =
+                |name: &&str, it: &Value| (it["in"] == "query") == route.query.contains(name);
+            let named = |name: &&str| match shared.get(name).filter(|it| fits(name, it)) {
                 Some(nonce) if self.nonce_optional && *name == "nonce" => {
                     let mut nonce = nonce.clone();
                     nonce["required"] = json!(false);
