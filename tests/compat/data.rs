@@ -4,18 +4,27 @@ mod level2;
 mod level3;
 mod migration;
 
+use crate::support::eventually;
 use crate::support::up::Up;
-use crate::support::{eventually, turn};
 use anyhow::{Context, Result, ensure};
 use serde_json::{Value, json};
 use std::path::Path;
 use std::time::Duration;
 use tempfile::TempDir;
+use tokio::sync::{Semaphore, SemaphorePermit};
 
 const SOON: Duration = Duration::from_secs(30);
 const NODES: u16 = 3;
 /// The releases served node `n` on this port plus `n`.
 const RELEASED_PORT_BASE: u64 = 8080;
+
+/// An unoptimised cluster that replays a sample fills a core. With four of them on two cores, heartbeats come so late
+/// that the nodes keep electing.
+async fn turn() -> [SemaphorePermit<'static>; 2] {
+    static REPLAYING: Semaphore = Semaphore::const_new(2);
+    let replaying = REPLAYING.acquire().await.expect("it is never closed");
+    [replaying, crate::support::turn().await]
+}
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn released_data_opens_whole_and_accepts_writes() -> Result<()> {

@@ -2,10 +2,11 @@
 //! backup.
 
 use super::{
-    NODES, SOON, all_show, contains, holds_and_accepts_writes, list, number, open, start, unpack,
+    NODES, SOON, all_show, contains, holds_and_accepts_writes, list, number, open, start, turn,
+    unpack,
 };
 use crate::support::up::Up;
-use crate::support::{SYNOD, client, eventually, turn};
+use crate::support::{SYNOD, client, eventually};
 use anyhow::{Context, Result, ensure};
 use base64::prelude::{BASE64_STANDARD, Engine as _};
 use rustix::process::{Pid, Signal, kill_process};

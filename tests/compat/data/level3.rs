@@ -5,9 +5,9 @@ use super::level2::{
     REJECTED, SIMULATED, counter_and_lease_still_work, etcd, receipt_verifies_only_with_its_value,
     recovery_term, restore, succeeds, verify,
 };
-use super::{holds_and_accepts_writes, list, number, open, unpack};
+use super::{holds_and_accepts_writes, list, number, open, turn, unpack};
+use crate::support::client;
 use crate::support::up::Up;
-use crate::support::{client, turn};
 use anyhow::{Context, Result, ensure};
 use serde_json::{Value, json};
 use sha2::{Digest, Sha256};

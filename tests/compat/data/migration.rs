@@ -1,9 +1,9 @@
 //! The data directory of each release migrates to the latest feature level, even if every node is killed on the way.
 //! strace kills each node at a given call that changes its disk.
 
-use super::{NODES, SOON, all_show, holds_and_accepts_writes, open};
+use super::{NODES, SOON, all_show, holds_and_accepts_writes, open, turn};
 use crate::support::up::Up;
-use crate::support::{client, eventually, skipped, turn};
+use crate::support::{client, eventually, skipped};
 use anyhow::{Context, Result, ensure};
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::json;
