@@ -120,13 +120,19 @@ def in_user_space(pids: Sequence[int], load: Load, keep: Path, is_idle: bool) ->
     return totals
 
 
+def address_in(line: str, previous: int) -> int:
+    """A line of costs begins with an address, with its distance from the previous one, or with `*` for the same."""
+    word = line.split()[0]
+    return previous if word == "*" else int(word, 0) + (previous if word[0] in "+-" else 0)
+
+
 def read_profile(path: Path) -> Counts:
     """Reads callgrind's format. A count is missing if the binary lacks the symbols for it."""
     counts: Counts = collections.defaultdict(float)
     names: dict[str, str] = {}
-    # For each function of SHA-256, how often each of its instructions ran.
-    hashing: dict[str, list[int]] = collections.defaultdict(list)
-    current = {"fn": "", "cfn": ""}
+    # For each function of SHA-256, how often each of its instructions ran. One address can have several lines.
+    hashing: dict[str, collections.Counter[int]] = collections.defaultdict(collections.Counter)
+    current, address = {"fn": "", "cfn": ""}, 0
     with path.open(errors="replace") as lines:
         for line in lines:
             if named := re.match(r"(c?fn)=(\(\d+\)) ?(.*)", line):
@@ -134,18 +140,18 @@ def read_profile(path: Path) -> Counts:
                 current[named[1]] = named[2]
             elif line.startswith("calls="):
                 # The next line has the callee's cost, which is also listed under the callee.
-                next(lines)
+                address = address_in(next(lines), address)
                 if ALLOCATORS.fullmatch(names[current["cfn"]]) and not ALLOCATORS.fullmatch(names[current["fn"]]):
                     counts["allocations"] += int(line.removeprefix("calls=").split()[0])
             elif line[0] in "0+-*":
-                cost = int(line.split()[1])
+                address, cost = address_in(line, address), int(line.split()[1])
                 if SHA_256.search(names[current["fn"]]):
-                    hashing[current["fn"]].append(cost)
+                    hashing[current["fn"]][address] += cost
                 else:
                     counts["instructions"] += cost
     for function, costs in hashing.items():
-        counts["sha_instructions"] += sum(costs)
+        counts["sha_instructions"] += costs.total()
         # The portable code of the sha2 crate is unrolled, so nearly all its instructions run once for each block.
         if names[function].startswith("sha2::") and len(costs) > 1_000:
-            counts["hashed_bytes"] += statistics.mode(costs) * SHA_256_BLOCK_BYTES
+            counts["hashed_bytes"] += statistics.mode(costs.values()) * SHA_256_BLOCK_BYTES
     return counts

@@ -210,7 +210,8 @@ def count(name: str, row: Row, share: float) -> list[str]:
                 print(f"No counts from callgrind for {name}: {why}. It needs an idle machine.", file=sys.stderr)
 
     def cell(key: str) -> str:
-        values = [its[key] for its in found.values() if key in its]
+        # Subtracting the work of timers can leave a small negative count.
+        values = [max(0, its[key]) for its in found.values() if key in its]
         return " / ".join(f"{value:,.0f}" if value >= 1_000 else f"{value:#.3g}".rstrip(".") for value in values) or "–"
 
     return [row.title, *map(cell, COUNTS)]
