@@ -14,7 +14,7 @@ use synod_kv::{Command, Error, Kv, NamespaceCommand, Namespaces, REQUEST_BYTES_M
 use synod_log::{Log, Reservation, Screened, State};
 use synod_wire::{Address, Token};
 use tokio::sync::Notify;
-use tokio::time::{Instant, sleep};
+use tokio::time::{Instant, sleep, timeout};
 
 const ANNOUNCE_INTERVAL: Duration = Duration::from_secs(1);
 /// A member's capacity outlasts a reboot of its CVM, or it could not load the state afterwards.
@@ -156,13 +156,9 @@ impl Capacity {
         self.limit().bytes.saturating_sub(others + reserved)
     }
 
-    /// Sleeps until the next tick, or until a write needs compaction.
-    pub(crate) async fn sleep_until_wanted(&self, period: Duration) {
-        tokio::select! {
-            biased;
-            () = self.wanted.notified() => {}
-            () = synod_log::runtime::tick(period) => {}
-        }
+    /// Sleeps, but only until a write needs compaction.
+    pub(crate) async fn sleep_until_wanted(&self, duration: Duration) {
+        timeout(duration, self.wanted.notified()).await.ok();
     }
 
     fn screen(

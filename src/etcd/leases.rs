@@ -79,7 +79,7 @@ impl Lessor {
             let keep_time = async {
                 loop {
                     drop(lessor.table());
-                    synod_log::runtime::tick(CLOCK_POLL).await;
+                    sleep(CLOCK_POLL).await;
                 }
             };
             tokio::join!(

@@ -29,7 +29,7 @@ pub(crate) async fn follow(shared: &Shared) {
                 shared.admission.resize(&shared.settings, bytes);
             }
         }
-        synod_log::runtime::tick(TICK).await;
+        tokio::time::sleep(TICK).await;
     }
 }
 

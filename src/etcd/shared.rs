@@ -151,7 +151,7 @@ impl Shared {
             });
             self.follow_auth();
             self.apps.close_idle(self.log.get());
-            synod_log::runtime::tick(TICK).await;
+            tokio::time::sleep(TICK).await;
         }
     }
 }

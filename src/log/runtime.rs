@@ -17,8 +17,7 @@ use std::marker::PhantomData;
 use std::pin::Pin;
 use std::sync::{LazyLock, Mutex};
 use std::task::{Context, Poll, ready};
-use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
-use tokio::runtime::{Handle, RuntimeFlavor};
+use std::time::{Instant, SystemTime, UNIX_EPOCH};
 use tokio::task::{JoinError, JoinHandle};
 
 /// As [`tokio::spawn`]. It boxes the future, because tokio compiles some 20 KB of code for each type of task.
@@ -60,19 +59,6 @@ impl<T: 'static> Future for Blocking<T> {
         let output = ready!(Pin::new(&mut self.0).poll(context))?;
         Poll::Ready(Ok(*output.downcast().expect("the work returns a T")))
     }
-}
-
-/// Sleeps for at most `period`, until its next multiple. Periodic tasks that use this share their wake-ups, which are
-/// most of an idle node's work. Their periods should be multiples of 50 ms.
-pub async fn tick(period: Duration) {
-    static EPOCH: LazyLock<Instant> = LazyLock::new(Instant::now);
-    // Only a single-threaded runtime can have a virtual clock, which must not depend on the real one.
-    if Handle::current().runtime_flavor() == RuntimeFlavor::CurrentThread {
-        return tokio::time::sleep(period).await;
-    }
-    let periods = EPOCH.elapsed().as_nanos() / period.as_nanos().max(1) + 1;
-    let due = *EPOCH + Duration::from_nanos_u128(periods * period.as_nanos());
-    tokio::time::sleep_until(due.into()).await;
 }
 
 /// Runs long disk work on a thread of its own, at a low priority.

@@ -38,7 +38,7 @@ pub(crate) async fn run(shared: &Shared, stores: &Stores, lessor: &Lessor) {
         }
         shared.leases_expired.add(expired);
         if expired == 0 {
-            synod_log::runtime::tick(TICK).await;
+            tokio::time::sleep(TICK).await;
         }
     }
 }

@@ -26,7 +26,7 @@ type Voted = Result<VoteResponse<Types>, Refusal>;
 /// Sends heartbeats while this node leads, until the log is closed or dropped.
 pub(super) async fn send_heartbeats(log: Weak<Inner>, interval: Duration) {
     loop {
-        crate::runtime::tick(interval).await;
+        tokio::time::sleep(interval).await;
         let Some(log) = log.upgrade().filter(|log| !*log.closed.borrow()) else {
             return;
         };

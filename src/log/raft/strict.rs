@@ -219,7 +219,7 @@ fn confirmations_needed(voters: usize) -> usize {
 /// Runs until the log is closed or dropped.
 async fn run(log: Weak<Inner>) {
     loop {
-        crate::runtime::tick(INTERVAL).await;
+        tokio::time::sleep(INTERVAL).await;
         let Some(log) = log.upgrade().filter(|log| !*log.closed.borrow()) else {
             return;
         };

@@ -121,7 +121,7 @@ impl GasMonitor {
     async fn wait(&self, pause: Duration, attempts: u64) {
         let mut due = Instant::now() + pause;
         loop {
-            synod_log::runtime::tick(TICK).await;
+            tokio::time::sleep(TICK).await;
             if self.board.look(|status| status.chain_trouble.is_some()) {
                 self.board.update(|status| status.gas = None);
                 due = due.min(Instant::now() + TICK);

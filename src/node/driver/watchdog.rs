@@ -18,7 +18,7 @@ const REPEAT_EVERY_ROUNDS: u64 = 260;
 pub(crate) async fn run(status: Arc<SharedStatus>, notifier: Arc<Notifier>) {
     let (mut published, mut blocked_rounds, mut stalled_rounds) = (0, 0, 0);
     loop {
-        synod_log::runtime::tick(ROUND).await;
+        tokio::time::sleep(ROUND).await;
         let before = std::mem::replace(&mut published, status.publications());
         blocked_rounds = if before == published {
             blocked_rounds + 1

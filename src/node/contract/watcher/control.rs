@@ -77,7 +77,7 @@ impl PollControl {
     pub(crate) async fn follow_handshakes(self: Arc<Self>, links: Links) {
         let mut known = 0;
         loop {
-            synod_log::runtime::tick(HANDSHAKES_EVERY).await;
+            tokio::time::sleep(HANDSHAKES_EVERY).await;
             let refused = links.stats().refused;
             let unknown = refused.iter().filter(|(why, _)| UNKNOWN_PEER.contains(why));
             let count: u64 = unknown.map(|(_, count)| *count).sum();

@@ -99,7 +99,7 @@ impl Renewer {
                 }
             };
             tokio::select! {
-                () = synod_log::runtime::tick(TICK) => {}
+                () = tokio::time::sleep(TICK) => {}
                 event = attempt => {
                     in_flight = None;
                     renewal.handle(self.now(), event);

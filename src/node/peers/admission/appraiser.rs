@@ -23,7 +23,7 @@ use synod_wire::{Address, Hash, Token};
 use tokio::sync::mpsc;
 use tokio::task::{Id, JoinSet};
 
-const POLL_INTERVAL: Duration = Duration::from_millis(50);
+const POLL_INTERVAL: Duration = Duration::from_millis(40);
 const IN_FLIGHT_MAX: usize = 4;
 
 /// What an appraisal needs.
@@ -67,7 +67,7 @@ pub async fn keep(
         let mut pending = admissions.lapsed(now_s);
         let mut verdicts = Vec::new();
         tokio::select! {
-            () = synod_log::runtime::tick(POLL_INTERVAL) => {}
+            () = tokio::time::sleep(POLL_INTERVAL) => {}
             Some((due, outcome)) = in_flight.next() => {
                 let (now_ms, now_s) = (clock.now_ms(), appraiser.attester.now_s());
                 let token = due.member.token;

@@ -92,7 +92,7 @@ impl Monitor {
         loop {
             let Err(why) = self.step(&mut progress).await else {
                 (pause, failures) = (RETRY_MIN, 0);
-                synod_log::runtime::tick(TICK).await;
+                sleep(TICK).await;
                 continue;
             };
             failures = failures.saturating_add(1);

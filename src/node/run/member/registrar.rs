@@ -124,7 +124,7 @@ impl Registrar {
             .status
             .look(|status| status.view.as_ref().is_some_and(shows_it))
         {
-            synod_log::runtime::tick(TICK).await;
+            tokio::time::sleep(TICK).await;
         }
     }
 

@@ -45,7 +45,7 @@ impl NodeBackend {
                 0 => LOOK_SELDOM,
                 1.. => LOOK_EVERY,
             };
-            synod_log::runtime::tick(pause).await;
+            tokio::time::sleep(pause).await;
         }
     }
 }
