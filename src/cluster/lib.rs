@@ -60,7 +60,9 @@ use leadership::transfer::{HandOver, Node, Transfer};
 use leadership::{Leadership, TermRole};
 use recovery::{Context, Recovery, join, owner_consent, voting_after_restart};
 use synod_wire::message::{Cold, Heartbeat, Role};
-use synod_wire::{Ballot, Certificate, ChainView, LogPosition, Message, SignedBallot, Token};
+use synod_wire::{
+    Ballot, Certificate, ChainView, Incarnation, LogPosition, Message, SignedBallot, Term, Token,
+};
 use view::View;
 
 /// One node's protocol state. It takes [`Event`]s and returns [`Effect`]s.
@@ -240,6 +242,12 @@ impl Cluster {
             applied: Default::default(),
             unheard: Vec::new(),
         }));
+    }
+
+    /// Call this before each tick, with the log's last term and the incarnation in which its leader began it.
+    #[doc(hidden)]
+    pub fn set_started_by(&mut self, start: Option<(Term, Incarnation)>) {
+        self.view.started_by = start;
     }
 
     /// A new term ends whatever this node was doing for the previous one.

@@ -29,6 +29,8 @@ pub(crate) struct View {
     pub now: u64,
     pub last_tick: u64,
     pub raft: EngineFacts,
+    /// The log's last term, and the incarnation in which its leader began it.
+    pub started_by: Option<(Term, Incarnation)>,
     pub peers: Peers,
     pub distrusted: BTreeSet<Token>,
     /// The contract, without the elections that this node defers.
@@ -72,6 +74,7 @@ impl View {
             now,
             last_tick: now,
             raft: EngineFacts::default(),
+            started_by: None,
             chain: None,
             deferred: None,
             known_election: None,
@@ -206,13 +209,23 @@ impl View {
         }
     }
 
+    /// After a reorganisation, the contract can give a term to a later session of the node that began it. That session
+    /// needs a term of its own, because only a new `TermStart` records a cold start.
+    fn was_begun_by_another_session(&self, chain: &ChainView) -> bool {
+        self.started_by.is_some_and(|(term, incarnation)| {
+            term == chain.term && incarnation != chain.leader_incarnation
+        })
+    }
+
     /// The contract's term, if it elected this incarnation and the log does not contradict it.
     pub(crate) fn won(&self) -> Option<Term> {
         if let Some(round) = self.round {
             return self.is_elected(self.me.token).then_some(round.term);
         }
         let (chain, me) = (self.chain.as_ref()?, self.me.token);
-        let is_mine = chain.leader == Some(me) && chain.leader_incarnation == self.me.incarnation;
+        let is_mine = chain.leader == Some(me)
+            && chain.leader_incarnation == self.me.incarnation
+            && !self.was_begun_by_another_session(chain);
         let agrees = |(term, leader)| term < chain.term || term == chain.term && leader == me;
         (is_mine && self.raft.log_term.is_none_or(agrees)).then_some(chain.term)
     }
@@ -238,6 +251,7 @@ impl View {
                 && chain.leader == Some(token)
                 && self.leader() == Some(token)
                 && chain.term == self.highest_term()
+                && !self.was_begun_by_another_session(chain)
         })
     }
 

@@ -309,7 +309,10 @@ impl Controller {
         }
         cluster.set_known_election(self.tasks.known_election(view));
         let fail_ms = cluster.fail_ms();
-        let facts = log.with_state(|state| bridge::raft_facts(raft, &state.log, view, fail_ms));
+        let facts = log.with_state(|state| {
+            cluster.set_started_by(state.log.term.as_ref().map(|it| (it.term, it.incarnation)));
+            bridge::raft_facts(raft, &state.log, view, fail_ms)
+        });
         cluster.handle(now, Event::Tick(facts));
         self.needs_tick = false;
     }

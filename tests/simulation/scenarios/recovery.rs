@@ -50,6 +50,23 @@ pub async fn needs_owners(world: &World, nodes: &[Token]) {
 }
 
 #[test]
+fn a_cold_start_is_recorded_although_the_chain_repeats_the_last_election() {
+    passes(Config::deployed(), async |world| {
+        power_cycle(world, &world.tokens(), 0).await;
+        world.until_ready().await;
+        // With equal logs, the same node wins again.
+        sleep_ms(2_000).await;
+        let disks = Vec::from_iter(world.tokens().iter().map(|it| (*it, world.power_off(*it))));
+        world.chain.reorganise();
+        for (token, disk) in disks {
+            world.start(token, disk);
+        }
+        world.verify().await;
+        assert_eq!(restarts(world, world.leader()), (2, 0));
+    });
+}
+
+#[test]
 fn a_rolled_back_disk_is_noticed_and_catches_up_before_it_serves() {
     passes(Config::deployed(), async |world| {
         for role in [0, 1] {
