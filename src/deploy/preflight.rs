@@ -35,16 +35,20 @@ pub(super) async fn check(
             changed.push((node, cluster.provider.find(&cvm, cluster.app())?));
         }
     }
-    let Some((_, first)) = changed.first() else {
+    // A new quota restarts no node, but must fit the CVMs too.
+    if changed.is_empty() && !steps.iter().any(|it| matches!(it, Step::SetQuotas(_))) {
         return Ok(());
-    };
-    if spec.kms_contract.is_some() {
+    }
+    if !changed.is_empty() && spec.kms_contract.is_some() {
         kms::check(spec, &cluster.kms, steps, ground).await?;
     }
     if let Some(memory_bytes) = cluster.provider.check_hosts(&changed)? {
         check_sizes(spec, &mut cluster.journal, memory_bytes)
             .context("`instance-type` or `disk` is too small")?;
     }
+    let Some((_, first)) = changed.first() else {
+        return Ok(());
+    };
     match &cluster.release {
         // The contracts' addresses do not affect what the provider does to the file.
         None => cluster
