@@ -95,6 +95,7 @@ def a_standby_replaces_a_program_that_fails_beside_its_worker(_: Cluster, machin
     assert first.process.stdin
     first.process.stdin.close()
     assert not first.ends(3).reader.is_alive(), "the worker has ended"
+    first.says("code 3")
     assert health_check(first) == 1
     second.says("kept")
     becomes(second, "serving")

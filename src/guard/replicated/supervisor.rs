@@ -180,6 +180,7 @@ impl Supervisor<'_> {
         } else if stop.is_some() {
             drop(timeout(options.commit_timeout, leftovers).await);
         } else {
+            say(&format!("the program ended with code {code}"));
             drop(leftovers);
         }
         processes::kill_all();
