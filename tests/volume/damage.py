@@ -68,15 +68,19 @@ def altered_swapped_old_and_missing_packs_give_errors() -> None:
 def the_scrub_repairs_packs_from_the_cache() -> None:
     with lab() as it:
         copy = it.mount(*EAGER)
-        missing, cut = (it.store(copy, name, contents(name)) for name in ("missing", "cut"))
-        # The scrub compares the sizes of all packs, but reads only one each minute.
-        altered = min(it.packs())
-        good = {path: path.read_bytes() for path in (missing, cut, altered)}
-        altered.write_bytes(flip(good[altered]))
+        packs = [it.store(copy, name, contents(name)) for name in ("one", "two", "three")]
+        first, missing, cut = sorted(packs)
+        # The scrub compares the sizes of all packs, but reads only one each minute. It begins with the first that is
+        # still needed, which may be any of these.
+        altered = [path for path in it.packs() if path <= first]
+        good = {path: path.read_bytes() for path in (missing, cut, *altered)}
+        for path in altered:
+            path.write_bytes(flip(good[path]))
         missing.unlink()
         cut.write_bytes(good[cut][:-1])
-        clusters.wait_for("the scrub", lambda: metric(copy, "repaired_packs_total") == len(good))
-        assert {path: path.read_bytes() for path in good} == good
+        clusters.wait_for("the scrub", lambda: metric(copy, "repaired_packs_total") == len(packs))
+        repaired = [path for path in good if path.exists() and path.read_bytes() == good[path]]
+        assert len(repaired) == len(packs) and {missing, cut} < set(repaired)
         assert metric(copy, "lost_packs") == 0
 
 
