@@ -1,7 +1,7 @@
 //! A running `synod up`, with its data directory and output.
 
 use super::anvil::Anvil;
-use super::{client, eventually, free_port, ports, synod};
+use super::{build, client, eventually, free_port, ports, synod};
 use anyhow::{Context, Result, ensure};
 use serde_json::Value;
 use std::os::unix::process::CommandExt;
@@ -75,10 +75,10 @@ impl Up {
         env: &[(&str, &str)],
         flags: Vec<String>,
     ) -> Result<Self> {
-        let http = api_ports(nodes);
+        let (http, program) = (api_ports(nodes), PathBuf::from(build()));
         Ok(Self {
-            program: synod(),
-            child: Self::spawn(&synod(), nodes, http, dir.path(), &flags, env)?,
+            child: Self::spawn(&program, nodes, http, dir.path(), &flags, env)?,
+            program,
             http,
             dir,
             chain: (flags, None),
