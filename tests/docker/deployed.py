@@ -29,7 +29,7 @@ class Guest:
         file.write_text(config.compose)
         self._agent = Agent([host.number], "--socket", AGENT, "--compose", file, "--app-id", config.app)
         (instance,) = self._agent.printed["instance"]
-        self._site.fleet.gateway.register(instance, host.gateway, "127.0.0.1")
+        self._site.fleet.gateway.register(instance, config.app, host.gateway, "127.0.0.1")
         variables = {name: it for name, it in config.variables.items() if name in manifest["allowed_envs"]}
         self._project = Project(self._machine, "dstack", manifest["docker_compose_file"], variables)
         self._machine.write("/etc/init-script", manifest["init_script"])

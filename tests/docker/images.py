@@ -63,7 +63,9 @@ class Images:
         context = self._work / "simulator"
         (context / "libraries").mkdir(parents=True)
         run("strip", SYNOD, "-o", context / "synod")
-        run("cp", "--parents", *re.findall(r"/\S+", run("ldd", SYNOD)), context / "libraries")
+        # The archive's static binary has none.
+        for library in re.findall(r"/\S+", run("ldd", SYNOD)):
+            run("cp", "--parents", library, context / "libraries")
         run("install", "/dev/stdin", context / "cargo", stdin=CARGO)
         self._extend("python:3.13-slim", context / "cargo", "/usr/bin/cargo", "with-cargo")
         flags = ["--target=simulator", "--build-arg=RUST_IMAGE=with-cargo", f"--file={ROOT}/simulator/Dockerfile"]
