@@ -244,9 +244,10 @@ impl Cluster {
         }));
     }
 
-    /// Call this before each tick, with the log's last term and the incarnation in which its leader began it.
+    /// Call this before each tick, with the log's last term, the incarnation in which its leader began it, and the
+    /// block of its election.
     #[doc(hidden)]
-    pub fn set_started_by(&mut self, start: Option<(Term, Incarnation)>) {
+    pub fn set_started_by(&mut self, start: Option<(Term, Incarnation, u64)>) {
         self.view.started_by = start;
     }
 

@@ -29,8 +29,8 @@ pub(crate) struct View {
     pub now: u64,
     pub last_tick: u64,
     pub raft: EngineFacts,
-    /// The log's last term, and the incarnation in which its leader began it.
-    pub started_by: Option<(Term, Incarnation)>,
+    /// The log's last term, the incarnation in which its leader began it, and the block of its election.
+    pub started_by: Option<(Term, Incarnation, u64)>,
     pub peers: Peers,
     pub distrusted: BTreeSet<Token>,
     /// The contract, without the elections that this node defers.
@@ -212,8 +212,11 @@ impl View {
     /// After a reorganisation, the contract can give a term to a later session of the node that began it. That session
     /// needs a term of its own, because only a new `TermStart` records a cold start.
     fn was_begun_by_another_session(&self, chain: &ChainView) -> bool {
-        self.started_by.is_some_and(|(term, incarnation)| {
-            term == chain.term && incarnation != chain.leader_incarnation
+        self.started_by.is_some_and(|(term, incarnation, block)| {
+            // If the registration was removed too, the later session has the same incarnation.
+            let winner = chain.leader.and_then(|it| chain.member(it));
+            let registered_later = winner.is_some_and(|it| it.registered_block > block);
+            term == chain.term && (incarnation != chain.leader_incarnation || registered_later)
         })
     }
 

@@ -310,7 +310,8 @@ impl Controller {
         cluster.set_known_election(self.tasks.known_election(view));
         let fail_ms = cluster.fail_ms();
         let facts = log.with_state(|state| {
-            cluster.set_started_by(state.log.term.as_ref().map(|it| (it.term, it.incarnation)));
+            let start = state.log.term.as_ref();
+            cluster.set_started_by(start.map(|it| (it.term, it.incarnation, it.block)));
             bridge::raft_facts(raft, &state.log, view, fail_ms)
         });
         cluster.handle(now, Event::Tick(facts));

@@ -61,6 +61,12 @@ impl Chain {
             .clone()
     }
 
+    pub fn last_view_before_any_election(&self) -> ChainView {
+        let blocks = self.blocks.borrow();
+        let view = blocks.values().rfind(|it| it.elected_block == 0);
+        view.expect("a founder has read the chain").clone()
+    }
+
     pub fn has_election(&self, term: Term) -> bool {
         self.contract.borrow().elections.contains_key(&term)
     }
@@ -111,6 +117,17 @@ impl Chain {
         if self.revertible.take() == Some(self.view().term) {
             self.contract.borrow_mut().take_back_election(now_ms());
         }
+        self.reorganisations.update(|count| count + 1);
+    }
+
+    /// Removes every transaction after this view, including registrations.
+    pub fn reorganise_to(&self, view: ChainView) {
+        let mut contract = self.mine_now();
+        contract.elections.retain(|term, _| *term <= view.term);
+        let block = contract.view.block;
+        contract.view = ChainView { block, ..view };
+        contract.mine(now_ms());
+        self.revertible.set(None);
         self.reorganisations.update(|count| count + 1);
     }
 }

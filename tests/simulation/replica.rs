@@ -120,7 +120,10 @@ pub async fn run(token: Token, process: Rc<Process>, disk: Arc<Disk>) {
     let (peer, view) = (Peer { token, incarnation }, world.chain.view());
     let (epoch, machine) = (Instant::now(), Machine::new(disk.clone(), &view));
     let fence = Arc::new(Fence::since(token, epoch.into_std()));
-    if view.elected_block != 0 {
+    let is_refilling = disk.marks.lock().unwrap().is_refilling || disk.has(RESTORED_MARKER);
+    let restarted =
+        view.elected_block != 0 || !is_refilling && files.with_genesis(|_| ()).is_some();
+    if restarted {
         fence.update(|state| state.mute = Mute::Muted);
     }
     let links = Arc::new(Links(peer.into(), machine.clone()));
@@ -163,7 +166,7 @@ pub async fn run(token: Token, process: Rc<Process>, disk: Arc<Disk>) {
         epoch,
         leaving: replica.leaving.subscribe(),
     };
-    let me = identity(&replica, &view);
+    let me = identity(&replica, &view, restarted);
     let controller = Controller::new(controller_settings(), me, view, parts);
     let services = replica.etcd.clone().run(replica.store.clone());
     replica.process.run(services);
@@ -185,8 +188,8 @@ fn exit(replica: &Replica, ended: Ended) {
     replica.process.kill();
 }
 
-fn identity(replica: &Replica, view: &ChainView) -> Identity {
-    let (held, restarted) = (replica.store.status().position, view.elected_block != 0);
+fn identity(replica: &Replica, view: &ChainView, restarted: bool) -> Identity {
+    let held = replica.store.status().position;
     let mut marks = replica.machine.disk.marks.lock().unwrap();
     let had_log = restarted && replica.peer.incarnation.0 > 1 && !marks.is_founding;
     marks.is_refilling |= had_log && held == LogPosition::default();

@@ -82,7 +82,7 @@ impl<'a> Member<'a> {
 
     /// Runs until the driver ends.
     pub(super) async fn run(
-        self,
+        mut self,
         files: Files,
         PeerSockets { links, udp }: PeerSockets,
         asks: mpsc::Receiver<Ask>,
@@ -90,6 +90,10 @@ impl<'a> Member<'a> {
     ) -> Result<Ended, NodeError> {
         let node = self.node;
         self.log_notices();
+        // A reorganisation can remove the first election, so the log counts as evidence of one too.
+        if !self.membership.restarted && !node.disk.is_refilling() {
+            self.membership.restarted = files.with_genesis(|_| ()).is_some();
+        }
         let (admissions, directory) = self.peer_directory();
         let log = self.open_log(files).await?;
         opened(log.replica.clone(), self.identity.clone());

@@ -2,6 +2,7 @@
 
 use super::passes;
 use crate::client::Client;
+use crate::contract::Contract;
 use crate::faults::power_cycle;
 use crate::replica::Input;
 use crate::scheduler::sleep_ms;
@@ -49,21 +50,49 @@ pub async fn needs_owners(world: &World, nodes: &[Token]) {
     world.until("the cluster has recovered", commits).await;
 }
 
+/// Checks that one cold start is recorded if the chain changes while all nodes are down.
+async fn records_a_cold_start(world: &World, reorganise: impl FnOnce()) {
+    world.until_ready().await;
+    // With equal logs, the same node wins again.
+    sleep_ms(2_000).await;
+    let (cold_starts, _) = restarts(world, world.leader());
+    let disks = Vec::from_iter(world.tokens().iter().map(|it| (*it, world.power_off(*it))));
+    reorganise();
+    for (token, disk) in disks {
+        world.start(token, disk);
+    }
+    world.verify().await;
+    assert_eq!(restarts(world, world.leader()), (cold_starts + 1, 0));
+}
+
 #[test]
 fn a_cold_start_is_recorded_although_the_chain_repeats_the_last_election() {
     passes(Config::deployed(), async |world| {
         power_cycle(world, &world.tokens(), 0).await;
-        world.until_ready().await;
-        // With equal logs, the same node wins again.
-        sleep_ms(2_000).await;
-        let disks = Vec::from_iter(world.tokens().iter().map(|it| (*it, world.power_off(*it))));
-        world.chain.reorganise();
-        for (token, disk) in disks {
-            world.start(token, disk);
-        }
-        world.verify().await;
-        assert_eq!(restarts(world, world.leader()), (2, 0));
+        records_a_cold_start(world, || world.chain.reorganise()).await;
     });
+}
+
+#[test]
+fn a_cold_start_is_recorded_although_the_chain_repeats_the_winners_incarnation() {
+    passes(Config::deployed(), async |world| {
+        let before = world.chain.view();
+        power_cycle(world, &world.tokens(), 0).await;
+        records_a_cold_start(world, || world.chain.reorganise_to(before)).await;
+    });
+}
+
+#[test]
+fn a_cold_start_is_recorded_although_the_chain_has_lost_the_first_election() {
+    for keeps_registrations in [true, false] {
+        passes(Config::deployed(), async move |world| {
+            let before = match keeps_registrations {
+                true => world.chain.last_view_before_any_election(),
+                false => Contract::new(world.chain.view().founders).view,
+            };
+            records_a_cold_start(world, || world.chain.reorganise_to(before)).await;
+        });
+    }
 }
 
 #[test]
