@@ -215,7 +215,9 @@ impl View {
         self.started_by.is_some_and(|(term, incarnation, block)| {
             // If the registration was removed too, the later session has the same incarnation.
             let winner = chain.leader.and_then(|it| chain.member(it));
-            let registered_later = winner.is_some_and(|it| it.registered_block > block);
+            // On Arbitrum, the contract stores the parent chain's block numbers, which may be above this chain's.
+            let since = block.saturating_add(1)..=chain.block.number;
+            let registered_later = winner.is_some_and(|it| since.contains(&it.registered_block));
             term == chain.term && (incarnation != chain.leader_incarnation || registered_later)
         })
     }

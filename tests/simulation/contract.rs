@@ -24,6 +24,8 @@ pub struct Contract {
     pub one_ballot_elects: bool,
     /// The wallets that owners have adopted in place of the first ones.
     pub adopted: BTreeMap<Token, Address>,
+    /// Added to the block of a registration, as on a chain whose contracts see the parent chain's numbers.
+    pub parent_blocks_ahead: u64,
     /// The view before the last election.
     before: Option<ChainView>,
 }
@@ -51,6 +53,7 @@ impl Contract {
             elections: BTreeMap::new(),
             one_ballot_elects: false,
             adopted: BTreeMap::new(),
+            parent_blocks_ahead: 0,
             before: None,
         }
     }
@@ -106,7 +109,7 @@ impl Contract {
             instance_id: Address::ZERO,
             session,
             expires_at: u64::MAX,
-            registered_block: view.block.number,
+            registered_block: view.block.number + self.parent_blocks_ahead,
             evidence_hash: Hash::ZERO,
             name: String::new(),
             endpoint: String::new(),

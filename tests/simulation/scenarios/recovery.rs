@@ -84,8 +84,12 @@ fn a_cold_start_is_recorded_although_the_chain_repeats_the_winners_incarnation()
 
 #[test]
 fn a_cold_start_is_recorded_although_the_chain_has_lost_the_first_election() {
-    for keeps_registrations in [true, false] {
+    for (keeps_registrations, cycles) in [(true, 0), (false, 0), (true, 2)] {
         passes(Config::deployed(), async move |world| {
+            for _ in 0..cycles {
+                power_cycle(world, &world.tokens(), 0).await;
+                world.until_ready().await;
+            }
             let before = match keeps_registrations {
                 true => world.chain.last_view_before_any_election(),
                 false => Contract::new(world.chain.view().founders).view,
@@ -93,6 +97,17 @@ fn a_cold_start_is_recorded_although_the_chain_has_lost_the_first_election() {
             records_a_cold_start(world, || world.chain.reorganise_to(before)).await;
         });
     }
+}
+
+#[test]
+fn a_leader_stays_on_a_chain_whose_contracts_see_higher_block_numbers() {
+    passes(Config::deployed(), async |world| {
+        world.chain.mine_now().parent_blocks_ahead = 1_000_000;
+        records_a_cold_start(world, || ()).await;
+        let term = world.chain.view().term;
+        sleep_ms(STALL_MS).await;
+        assert_eq!(world.chain.view().term, term);
+    });
 }
 
 #[test]
