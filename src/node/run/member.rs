@@ -90,10 +90,6 @@ impl<'a> Member<'a> {
     ) -> Result<Ended, NodeError> {
         let node = self.node;
         self.log_notices();
-        // A reorganisation can remove the first election, so the log counts as evidence of one too.
-        if !self.membership.restarted && !node.disk.is_refilling() {
-            self.membership.restarted = files.with_genesis(|_| ()).is_some();
-        }
         let (admissions, directory) = self.peer_directory();
         let log = self.open_log(files).await?;
         opened(log.replica.clone(), self.identity.clone());
@@ -200,7 +196,11 @@ impl<'a> Member<'a> {
     }
 
     /// After a restart the disk may be stale, so Raft starts without a vote.
-    async fn open_log(&self, files: Files) -> Result<OpenLog, NodeError> {
+    async fn open_log(&mut self, files: Files) -> Result<OpenLog, NodeError> {
+        // A reorganisation can remove the first election, so the log counts as evidence of one too.
+        if !self.membership.restarted && !self.node.disk.is_refilling() {
+            self.membership.restarted = files.with_genesis(|_| ()).is_some();
+        }
         let config = &self.node.config;
         let gate = Arc::new(Fence::since(config.token, self.node.clock.epoch()));
         if self.membership.restarted {
