@@ -27,6 +27,7 @@ impl Election {
     pub(crate) fn act(&mut self, cx: Context, out: &mut Outbox) -> Option<Certificate> {
         self.relay.broadcast_own(cx.view, out);
         self.relay.pay_if_due(cx.view, out);
+        let mut unstarted = None;
         if let Some(term) = cx.view.won().filter(|_| cx.view.round.is_none()) {
             // A recovering winner would vote for itself in Raft with a disk that may be stale. It was elected by others
             // or with a ballot of its former session, and they elect again after the grace period.
@@ -36,10 +37,19 @@ impl Election {
                     self.winner.announce(cx.view, term, out);
                 } else if !self.voter.has_promised(cx.view) {
                     // A promise binds the winner too, or the candidate that it signed for would lose the Raft vote.
-                    self.winner.start_term(cx, term, out);
+                    unstarted = Some(term);
                 }
             }
         }
+        let certificate = self.stand(cx, out);
+        // The certificate for the next term is such a promise.
+        if let Some(term) = unstarted.filter(|_| certificate.is_none()) {
+            self.winner.start_term(cx, term, out);
+        }
+        certificate
+    }
+
+    fn stand(&mut self, cx: Context, out: &mut Outbox) -> Option<Certificate> {
         let tally = self.candidate.advance(cx, out)?;
         let has_asked = tally.request_ballots(cx, &mut self.winner, out);
         has_asked.then(|| tally.certify(cx, &mut self.winner))?

@@ -124,3 +124,34 @@ fn a_term_start_from_before_a_reorganisation_replaces_neither_election_nor_votes
     assert_eq!(candidate.win().len(), 4);
     assert_eq!(candidate.cluster.mute(), Mute::ColdStart { term: TERM });
 }
+
+#[test]
+fn a_sole_recovering_voter_leaves_its_term_alone_once_it_has_signed_for_the_next() {
+    let (me, members) = (Token(1), [(1, 1)]);
+    let mut cluster = Cluster::new(Settings::lan(), identity(me, 1, true), 0);
+    let mut vacant = elected(me, 1, 0, &members);
+    vacant.leader = None;
+    cluster.handle(0, Event::Chain(vacant));
+    let mut asked_for_votes = false;
+    // Raft never makes it leader, so it gives up term 2.
+    for now in (100..60_000).step_by(100) {
+        let facts = EngineFacts {
+            born: true,
+            voters: vec![[me].into()],
+            ..EngineFacts::default()
+        };
+        cluster.handle(now, Event::Tick(facts));
+        let effects = Vec::from_iter(std::iter::from_fn(|| cluster.poll()));
+        let asks = effects.contains(&Effect::Seek);
+        let stands_for = effects.iter().find_map(|effect| match effect {
+            Effect::Elect(certificate) => Some(certificate.ballot.term),
+            _ => None,
+        });
+        match stands_for {
+            Some(Term(2)) => cluster.handle(now, Event::Chain(elected(me, 2, 1, &members))),
+            Some(_) => return assert!(asked_for_votes && !asks),
+            None => asked_for_votes |= asks,
+        }
+    }
+    panic!("it never stood for term 3");
+}
