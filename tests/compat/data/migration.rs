@@ -7,8 +7,10 @@ use crate::support::{client, eventually, skipped};
 use anyhow::{Context, Result, ensure};
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::json;
+use std::fs::File;
 use std::io::Write as _;
-use std::path::Path;
+use std::os::unix::fs::MetadataExt as _;
+use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use synod_log::FeatureLevel;
 
@@ -40,20 +42,25 @@ async fn kill_at(pid: u32, call: &str, count: u32) -> Result<Child> {
     Ok(strace)
 }
 
-/// Asks for the latest level, and says whether every node has migrated its files.
-async fn migrate(up: &Up) -> bool {
+fn log_dir(up: &Up, node: u16) -> PathBuf {
+    up.dir.path().join(format!("node{node}/log"))
+}
+
+/// Asks for the latest level, and says whether every node has migrated its files. Segments appear long before the
+/// migration ends, so the old databases must have been replaced too.
+async fn migrate(up: &Up, old_databases: &[File]) -> bool {
     let request = client().post(up.url(1, "upgrade"));
     // The request fails if a node dies meanwhile.
     let _ = request
         .json(&json!({ "level": FeatureLevel::LATEST }))
         .send()
         .await;
-    (1..=NODES).all(|node| {
-        let log = up.dir.path().join(format!("node{node}/log"));
+    (1..=NODES).zip(old_databases).all(|(node, old)| {
+        let log = log_dir(up, node);
         let files = std::fs::read_dir(&log).into_iter().flatten().flatten();
         let mut names = files.map(|it| it.file_name().to_string_lossy().into_owned());
         names.any(|it| it.starts_with("segment."))
-            && !log.join("log.redb.new").exists()
+            && old.metadata().is_ok_and(|it| it.nlink() == 0)
             && log.join("snapshot.v3").exists()
             && !log.join("snapshot").exists()
     })
@@ -63,12 +70,14 @@ async fn migrate(up: &Up) -> bool {
 async fn survives(archive: &Path, call: &str, count: u32) -> Result<bool> {
     let (mut up, expected) = open(archive).await?;
     all_show(&up, &expected).await?;
+    let databases = (1..=NODES).map(|node| File::open(log_dir(&up, node).join("log.redb")));
+    let databases = databases.collect::<Result<Vec<_>, _>>()?;
     let (nodes, mut tracers) = (up.children(), Vec::new());
     for pid in &nodes {
         tracers.push(kill_at(*pid, call, count).await?);
     }
     let was_killed = eventually(SOON, "a node dies, or the migration ends", async || {
-        let has_ended = migrate(&up).await;
+        let has_ended = migrate(&up, &databases).await;
         let was_killed = tracers
             .iter_mut()
             .any(|it| matches!(it.try_wait(), Ok(Some(_))));
@@ -89,7 +98,12 @@ async fn survives(archive: &Path, call: &str, count: u32) -> Result<bool> {
     up.again(NODES)?;
     up.ready().await?;
     all_show(&up, &expected).await?;
-    let migrated = async || migrate(&up).await.then_some(()).context("not yet");
+    let migrated = async || {
+        migrate(&up, &databases)
+            .await
+            .then_some(())
+            .context("not yet")
+    };
     let migrated = eventually(SOON, "the migration ends", migrated).await;
     migrated.with_context(|| up.out())?;
     holds_and_accepts_writes(&up, expected).await?;
