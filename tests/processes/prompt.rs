@@ -4,7 +4,7 @@
 use crate::support::anvil::Anvil;
 use crate::support::lan::Lan;
 use crate::support::pty::Pty;
-use crate::support::{SYNOD, World, build, client, eventually, turn};
+use crate::support::{SYNOD, World, build, client, eventually, turn_alone};
 use anyhow::{Context, Result, ensure};
 use futures_util::future::try_join_all;
 use serde_json::Value;
@@ -55,7 +55,7 @@ fn until(pty: &mut Pty, line: &str, words: &str) -> Result<()> {
     reason = "one session at a terminal, read from top to bottom"
 )]
 async fn prompt_runs_every_command_and_prints_every_event() -> Result<()> {
-    let _turn = turn().await;
+    let _turn = turn_alone().await;
     let Some(lan) = Lan::alone()? else {
         return Ok(());
     };
@@ -227,7 +227,7 @@ async fn prompt_runs_every_command_and_prints_every_event() -> Result<()> {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn offer_to_a_failed_node_stays_pending_and_settles_after_its_restart() -> Result<()> {
-    let _turn = turn().await;
+    let _turn = turn_alone().await;
     let Some(lan) = Lan::alone()? else {
         return Ok(());
     };
@@ -261,7 +261,7 @@ async fn offer_to_a_failed_node_stays_pending_and_settles_after_its_restart() ->
 
 #[tokio::test(flavor = "multi_thread")]
 async fn end_of_input_shuts_down_gracefully() -> Result<()> {
-    let _turn = turn().await;
+    let _turn = turn_alone().await;
     let Some(lan) = Lan::alone()? else {
         return Ok(());
     };
@@ -274,7 +274,7 @@ async fn end_of_input_shuts_down_gracefully() -> Result<()> {
 /// A node at a terminal: it says goodbye, and what nobody had answered is offered again when it is back (docs/operate.md).
 #[tokio::test(flavor = "multi_thread")]
 async fn ctrl_c_shuts_down_gracefully_and_open_offers_resume_after_restart() -> Result<()> {
-    let _turn = turn().await;
+    let _turn = turn_alone().await;
     let mut world = World::new(3).await?;
     // its owner answers, and has the time
     world.add_options(&["--trades", "ask", "--offer-ttl", "300"]);
@@ -348,7 +348,7 @@ fn leaves_nothing(lan: &Lan, pty: &mut Pty, chain: Option<Anvil>) -> Result<()> 
 /// One terminal per node, as in the prototype: `devnet` in one, `node 1` in another.
 #[tokio::test(flavor = "multi_thread")]
 async fn standalone_node_has_the_same_prompt() -> Result<()> {
-    let _turn = turn().await;
+    let _turn = turn_alone().await;
     let Some(lan) = Lan::alone()? else {
         return Ok(());
     };

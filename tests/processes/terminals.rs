@@ -3,7 +3,7 @@
 use crate::prompt::ask;
 use crate::support::lan::Lan;
 use crate::support::pty::Pty;
-use crate::support::{SYNOD, eventually, turn};
+use crate::support::{SYNOD, eventually, turn_alone};
 use anyhow::{Context, Result, ensure};
 use std::process::Command;
 use std::time::Duration;
@@ -85,7 +85,7 @@ fn expect_refusal(command: Command, advice: &str) -> Result<()> {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn three_terminals_form_a_cluster_that_survives_ctrl_c_in_each() -> Result<()> {
-    let _turn = turn().await;
+    let _turn = turn_alone().await;
     let Some(machine) = Machine::new()? else {
         return Ok(());
     };
