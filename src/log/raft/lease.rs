@@ -91,7 +91,10 @@ impl Inner {
             let release = TransferLeaderRequest::new(vote, NOBODY, None);
             self.raft.handle_transfer_leader(release).await?.ok();
         }
-        self.raft.trigger().elect(true).await
+        self.raft.trigger().elect(true).await?;
+        // A sole voter skips the pre-vote. A trigger that is queued while it syncs its vote would discard that vote and
+        // sync another, so this waits until openraft has handled the trigger.
+        self.raft.with_raft_state(|_| ()).await
     }
 
     /// Answers by Raft's rules for logs and terms, with this module's lease in place of openraft's.

@@ -149,6 +149,24 @@ fn a_dead_members_signature_lets_a_returning_node_install_a_snapshot() {
     });
 }
 
+#[test]
+fn a_sole_voter_with_a_slow_disk_needs_one_election_after_a_restart() {
+    for latency_ms in [50, 400] {
+        let config = Config {
+            nodes: 1,
+            ..Config::local()
+        };
+        passes(config, async move |world| {
+            let (node, before) = (world.leader(), world.chain.view().term);
+            world.restart(node).await;
+            world.process(node).disk_latency_ms.set(latency_ms);
+            world.verify().await;
+            // The contract counts the vacancy as a term too.
+            assert_eq!(world.chain.view().term.0, before.0 + 2);
+        });
+    }
+}
+
 mod slow {
     use super::*;
 
