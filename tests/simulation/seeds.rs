@@ -1,9 +1,10 @@
 //! Random runs. A seed chooses the cluster, a subset of the faults, the clients' requests and the order of all tasks.
 
 use crate::faults::{CHAIN_FAULTS, DISTURBANCES, Fault, RESTARTS};
-use crate::scheduler::{chance, now_ms, pick, random, sleep_ms, spawn};
+use crate::scheduler::{Process, chance, now_ms, pick, random, sleep_ms, spawn};
 use crate::workload::{churn, every, late_renewal, lease_holder, operation, watcher};
-use crate::world::{Config, Outcome, World, simulate};
+use crate::world::{Config, Outcome, World, simulate, simulate_bootstrap};
+use futures_util::future::join_all;
 use std::rc::Rc;
 use std::time::{Duration, Instant};
 use synod_etcd::Retention;
@@ -130,6 +131,34 @@ fn random_faults_violate_no_property() {
         failed.is_empty(),
         "Replay each of {failed:?} with SIMULATION_SEEDS=N SIMULATION_LOG=info"
     );
+}
+
+/// Stalls a process and its disk at random, as an overloaded machine does.
+async fn overload(process: Rc<Process>, until_ms: u64) {
+    let (gap_ms, stall_ms) = (pick(&[20, 200, 1_000]), pick(&[100, 1_500, 6_000]));
+    let usual_ms = process.disk_latency_ms.get();
+    while now_ms() < until_ms {
+        sleep_ms(random(1..=gap_ms)).await;
+        let ms = random(1..=stall_ms);
+        match chance(50) {
+            true => process.pause(ms).await,
+            false => process.disk_latency_ms.set(pick(&[usual_ms, ms])),
+        }
+    }
+    process.disk_latency_ms.set(usual_ms);
+}
+
+#[test]
+fn random_faults_only_delay_the_bootstrap() {
+    for seed in selected() {
+        let outcome = simulate_bootstrap(seed, config, async |world| {
+            let until_ms = now_ms() + random(1_000..=12_000);
+            let nodes = world.tokens().into_iter();
+            join_all(nodes.map(|token| overload(world.process(token), until_ms))).await;
+            world.verify().await;
+        });
+        assert_eq!(outcome.violation, None, "seed {seed}");
+    }
 }
 
 mod slow {

@@ -155,6 +155,18 @@ pub fn simulate(
     config: impl FnOnce() -> Config + 'static,
     scenario: impl AsyncFnOnce(&World) + 'static,
 ) -> Outcome {
+    simulate_bootstrap(seed, config, async move |world| {
+        world.until_ready().await;
+        scenario(world).await;
+    })
+}
+
+/// Like [`simulate`], but the scenario begins before the founders have registered.
+pub fn simulate_bootstrap(
+    seed: u64,
+    config: impl FnOnce() -> Config + 'static,
+    scenario: impl AsyncFnOnce(&World) + 'static,
+) -> Outcome {
     let _log = std::env::var("SIMULATION_LOG").map(|filter| {
         let time: fn(&mut Writer) -> std::fmt::Result = |out| write!(out, "{:7}", now_ms());
         let lines = tracing_subscriber::fmt()
@@ -189,7 +201,6 @@ pub fn simulate(
             }
             world.start(token, disk);
         }
-        world.until_ready().await;
         scenario(&world).await;
         scheduler::stop();
     });
