@@ -42,6 +42,7 @@ impl Log {
     }
 
     /// Asks for votes once, with a pre-vote first. It reports no result: repeat it until this node leads or is replaced.
+    /// Wait for each call before the next, or a sole voter discards the vote that it is syncing.
     pub fn campaign(&self) -> BoxFuture<'_, Result<(), LogError>> {
         Box::pin(async {
             self.0.ensure_elected()?;

@@ -26,8 +26,8 @@ pub async fn turn() -> SemaphorePermit<'static> {
 }
 
 /// Permission to run the only cluster. All other clusters wait, so this is for soak tests and for nodes on a
-/// pseudo-terminal. Those have their own session, and Linux's autogroups can give a whole session the CPU share of one
-/// thread (sched(7)). Beside other clusters, that is too little to elect a leader.
+/// pseudo-terminal. A terminal has its own session, and Linux's autogroups can give a whole session the CPU share of
+/// one thread (sched(7)). Beside other clusters, that is too little to elect a leader.
 pub async fn turn_alone() -> SemaphorePermit<'static> {
     take(*CLUSTERS).await
 }
