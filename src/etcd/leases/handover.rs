@@ -58,6 +58,8 @@ impl Lessor {
     }
 
     async fn copy_from(&self, leader: Token) -> Option<()> {
+        // A grant that this node applied after the copy would get its full time, however old it is.
+        self.log().read_barrier(None, TIMEOUT).await.ok()?;
         let mark = self.table().mark();
         let report = self.fetch(leader, Source::Leader, mark.applied).await?;
         self.table().adopt(mark, Source::Leader, |key| {

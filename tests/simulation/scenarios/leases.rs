@@ -269,4 +269,29 @@ mod slow {
             });
         }
     }
+
+    #[test]
+    #[ignore = ".ci/run"]
+    fn a_lease_keeps_its_age_although_a_voter_applies_its_grant_late() {
+        passes(Config::local(), async |world| {
+            let (leader, late) = (world.leader(), world.by_role()[1]);
+            world.write_through(late).await;
+            let disk = world.shut_down(late).await;
+            // More entries than one append carries, so the voter needs several round trips to reach the grant.
+            for _ in 0..300 {
+                world.write_through(leader).await;
+            }
+            let id = Client::at(leader).grant(0, 3_600).await.unwrap();
+            sleep_ms(10_000).await;
+            world.network.delay_ms.set(100);
+            world.start(late, disk);
+            world.write_through(late).await;
+            sleep_ms(2_000).await;
+            let before = left_s(world, id).await;
+            world.power_off(leader);
+            world.until_ready().await;
+            let after = left_s(world, id).await;
+            assert!((before - 10..=before).contains(&after), "{before} {after}");
+        });
+    }
 }
