@@ -35,18 +35,21 @@ pub(crate) fn to_propose(cx: Context) -> TermMark {
     if suffice { newest } else { known }
 }
 
-/// A voter that has applied more than the candidate may have a newer mark, and then refuses the candidate's. Heartbeats
-/// do not show that, so after a failure the candidate tries the contract's mark, which every voter accepts.
+/// After a failure the candidate tries the contract's mark, which every voter accepts, if its own may be the cause:
+///
+/// - A voter that has applied more than the candidate may have a newer mark, and then refuses the candidate's.
+/// - A voter that lacks the mark is needed if one that has it cannot vote, for example without access to the chain.
 pub(crate) fn to_propose_after(cx: Context, failed: Option<TermMark>) -> TermMark {
     let (view, preferred) = (cx.view, to_propose(cx));
-    let is_ahead = |token| {
+    let same_mark = view.raft.begun.map_or(0, |(at, _)| at)..=view.raft.applied;
+    let may_refuse = |token| {
         !view.peers.has_failed(token)
             && view
                 .peers
                 .heartbeat(token)
-                .is_some_and(|it| it.committed > view.raft.applied)
+                .is_some_and(|it| !same_mark.contains(&it.committed))
     };
-    match failed == Some(preferred) && view.all_voters().into_iter().any(is_ahead) {
+    match failed == Some(preferred) && view.all_voters().into_iter().any(may_refuse) {
         true => on_contract(view),
         false => preferred,
     }

@@ -4,7 +4,8 @@ use super::passes;
 use crate::client::Client;
 use crate::faults::power_cycle;
 use crate::scheduler::{now_ms, sleep_ms};
-use crate::world::{Config, simulate};
+use crate::world::{Config, World, simulate};
+use synod_wire::Token;
 
 #[test]
 #[ignore = ".ci/full soak"]
@@ -79,6 +80,55 @@ fn a_leader_is_elected_after_blackouts_that_leave_the_voters_with_different_term
         });
         assert_eq!(outcome.violation, None, "seed {seed}");
     }
+}
+
+/// Returns a follower that is cut off, and has missed the newest election.
+async fn isolate_during_an_election(world: &World) -> Token {
+    world.until_ready().await;
+    let (leader, follower) = (world.leader(), world.by_role()[1]);
+    world.network.isolate(&[follower]);
+    power_cycle(world, &[leader], 100).await;
+    world.write_through(leader).await;
+    sleep_ms(2_000).await;
+    follower
+}
+
+#[test]
+fn a_voter_that_lacks_the_term_mark_replaces_one_that_lacks_the_chain() {
+    let config = Config {
+        nodes: 5,
+        ..Config::local()
+    };
+    passes(config, async |world| {
+        let lagging = isolate_during_an_election(world).await;
+        let mut others = world.by_role();
+        others.retain(|it| *it != lagging);
+        world.replica(others[1]).unwrap().set_blind(true);
+        sleep_ms(15_000).await;
+        world.power_off(others[0]);
+        world.network.heal();
+        world.write_through(lagging).await;
+    });
+}
+
+#[test]
+fn a_voter_that_lacks_the_term_mark_replaces_one_with_a_stale_disk() {
+    let config = Config {
+        nodes: 4,
+        ..Config::local()
+    };
+    passes(config, async |world| {
+        let lagging = isolate_during_an_election(world).await;
+        let leader = world.leader();
+        let stale = world.copy_disk(leader);
+        world.write_through(leader).await;
+        sleep_ms(1_000).await;
+        world.power_off(leader);
+        world.start(leader, stale);
+        power_cycle(world, &[lagging], 100).await;
+        world.network.heal();
+        world.verify().await;
+    });
 }
 
 #[test]
