@@ -111,10 +111,16 @@ pub async fn lease_holder(ttl_s: u64, hold_ms: u64) -> Option<()> {
             || format!("{key} ended while it was renewed"),
         );
     }
-    let (mut resets, mut since) = (None, 0);
+    let (mut resets, mut since, mut term_start) = (None, 0, None);
     while history.deleted_at_ms(&key).is_none() {
+        // A fast election shows only in the log.
+        for replica in world.replicas() {
+            let log = &replica.store;
+            term_start = term_start.max(log.with_state(|it| Some(it.log.term.as_ref()?.index)));
+        }
         // A late keep-alive renews the lease, and so does an election among nodes that have lost track of it.
-        let current = Some((world.chain.view().term, Rc::strong_count(&promised_ms)));
+        let election = (world.chain.view().term, term_start);
+        let current = Some((election, Rc::strong_count(&promised_ms)));
         if std::mem::replace(&mut resets, current) != current {
             since = history.available_ms.get();
         }

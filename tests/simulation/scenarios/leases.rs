@@ -220,6 +220,21 @@ fn a_keep_alive_that_waits_for_an_election_counts() {
     });
 }
 
+#[test]
+fn a_lease_keeps_its_age_over_a_fast_election() {
+    passes(Config::shipped(), async |world| {
+        world.until_window_opens().await;
+        let id = Client::anywhere().grant(0, 60).await.unwrap();
+        sleep_ms(10_000).await;
+        // Only a fast election can succeed now.
+        world.chain.is_halted.set(true);
+        world.power_off(world.leader());
+        world.until_ready().await;
+        let left = left_s(world, id).await;
+        assert!((45..=50).contains(&left), "{left}");
+    });
+}
+
 mod slow {
     use super::*;
 
