@@ -57,20 +57,32 @@ pub(crate) fn mount(
     })
 }
 
+struct Empty;
+
+impl fuser::Filesystem for Empty {}
+
 /// Checks that a mount will work, so that a copy that cannot run does not fence one that can.
 pub fn probe(dir: &Path) -> io::Result<()> {
-    struct Empty;
-    impl fuser::Filesystem for Empty {}
-
-    if rustix::fs::statfs(dir)?.f_type == FUSE_SUPER_MAGIC
-        && dir.metadata()?.dev() != dir.join("..").metadata()?.dev()
-    {
+    if is_mounted(dir)? {
         return Err(io::Error::other(format!(
             "{} is already mounted. Give each copy its own --dir",
             dir.display()
         )));
     }
-    mount(dir, Empty)?.umount_and_join()
+    end_probe(mount(dir, Empty)?, dir)
+}
+
+fn is_mounted(dir: &Path) -> io::Result<bool> {
+    Ok(rustix::fs::statfs(dir)?.f_type == FUSE_SUPER_MAGIC
+        && dir.metadata()?.dev() != dir.join("..").metadata()?.dev())
+}
+
+/// A container that starts during the probe inherits its mount, and keeps it busy. That is harmless once `dir` is free.
+fn end_probe(session: BackgroundSession, dir: &Path) -> io::Result<()> {
+    match session.umount_and_join() {
+        Err(why) if why.kind() == io::ErrorKind::ResourceBusy && !is_mounted(dir)? => Ok(()),
+        result => result,
+    }
 }
 
 /// Removes the mount of a killed guard. That fails while its program lives, which would then write beside a new copy.
@@ -100,4 +112,27 @@ pub fn detach_stale(dir: &Path) -> io::Result<()> {
         "cannot unmount {}, which a killed guard left behind. Stop the processes that still use it",
         dir.display()
     )))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use rustix::fs::{Mode, OFlags};
+
+    #[test]
+    fn a_probe_succeeds_while_its_mount_is_still_in_use() -> io::Result<()> {
+        let folder = tempfile::tempdir()?;
+        let dir = folder.path();
+        let session = match mount(dir, Empty) {
+            Err(why) if std::env::var_os("SYNOD_CI").is_none() => {
+                eprintln!("SKIPPED: {why}");
+                return Ok(());
+            }
+            session => session?,
+        };
+        let _user = rustix::fs::open(dir, OFlags::PATH, Mode::empty())?;
+        end_probe(session, dir)?;
+        assert!(!is_mounted(dir)?);
+        probe(dir)
+    }
 }
