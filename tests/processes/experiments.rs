@@ -3,7 +3,7 @@
 use crate::inspection::synod;
 use crate::support::up::Up;
 use crate::support::{client, eventually, turn};
-use anyhow::{Context, Result, ensure};
+use anyhow::{Context, Result, bail, ensure};
 use reqwest::RequestBuilder;
 use serde_json::{Value, json};
 use std::io::Write;
@@ -52,6 +52,21 @@ async fn wait_for(up: &Up, node: u16, what: &str, holds: impl Fn(&Value) -> bool
     waited.await.with_context(|| up.out())
 }
 
+/// The node that takes over from node 3. The newer log wins, so it need not be node 2.
+async fn successor(up: &Up) -> Result<u16> {
+    let console = console(up)?;
+    eventually(SOON, "node 1 or 2 leads", async || {
+        for node in [1, 2] {
+            let (_, status) = send(client().get(format!("{console}nodes/{node}/status"))).await?;
+            if status["takes_writes"] == true {
+                return Ok(node);
+            }
+        }
+        bail!("{}", up.out())
+    })
+    .await
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn delay_partition_and_pause_affect_a_real_cluster() -> Result<()> {
     let _turn = turn().await;
@@ -68,8 +83,8 @@ async fn delay_partition_and_pause_affect_a_real_cluster() -> Result<()> {
     ask(&mut up, "heal", "Healed").await?;
 
     ask(&mut up, "partition 3", "[3] | [1, 2]").await?;
-    wait_for(&up, 2, "status", leads).await?;
-    ask(&mut up, "use 2\nincrement 5", "Counter: 5").await?;
+    let next = successor(&up).await?;
+    ask(&mut up, &format!("use {next}\nincrement 5"), "Counter: 5").await?;
     let (_, lab) = send(client().get(format!("{console}lab"))).await?;
     ensure!(lab["partition"] == json!([[3], [1, 2]]), "{lab}");
     // A restart does not escape the partition.
@@ -92,8 +107,8 @@ async fn delay_partition_and_pause_affect_a_real_cluster() -> Result<()> {
         status == 504 && problem["code"] == "node-paused",
         "{problem}"
     );
-    wait_for(&up, 2, "status", leads).await?;
-    ask(&mut up, "use 2\ncounter", "Counter: 5").await?;
+    let next = successor(&up).await?;
+    ask(&mut up, &format!("use {next}\ncounter"), "Counter: 5").await?;
     ask(&mut up, "resume 3", "Resumed node 3").await?;
     wait_for(&up, 3, "status", |it| it["counter_value"] == 5).await?;
 

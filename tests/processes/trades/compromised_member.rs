@@ -2,7 +2,7 @@
 
 use crate::support::liar::Liar;
 use crate::support::{World, eventually, turn};
-use anyhow::{Result, ensure};
+use anyhow::{Result, bail, ensure};
 use serde_json::json;
 use std::time::Duration;
 use synod_wire::clock::{Clock, Tick};
@@ -245,25 +245,32 @@ async fn forged_trades_move_nothing_and_are_counted() -> Result<()> {
         let alarms = world.status(node).await?["alarms"].clone();
         ensure!(alarms == json!([]), "a leader wrote some of it: {alarms}");
     }
-    let id = forger.twins()?;
-    one_settles_and_the_other_is_refused(&world, id).await
+    only_one_twin_settles(&mut forger).await
 }
 
-/// Both nodes agreed; whoever of them does not lead reads why nothing came of it.
-async fn one_settles_and_the_other_is_refused(world: &World, id: TradeId) -> Result<()> {
+async fn answers_sent(world: &World, node: u64) -> Result<Option<u64>> {
+    Ok(world.status(node).await?["frames"]["sent"]["TRADE_CONFIRM"].as_u64())
+}
+
+/// A node that agreed in vain logs why. One that hears of the other offer first never agrees, and has nothing to log.
+async fn only_one_twin_settles(forger: &mut Forger<'_>) -> Result<()> {
+    let world = forger.world;
+    let before = [answers_sent(world, 1).await?, answers_sent(world, 2).await?];
+    let id = forger.twins()?;
     let refused = format!("trade {id} of Node 3 refused: Node 3 signed two offers");
     let bought = "BUY 1 credit from Node 3 [100 -> 101]";
-    let ends = [
-        [(true, false), (false, true)],
-        [(false, true), (true, false)],
-    ];
-    eventually(SOON, "each of the two is told", async || {
-        let mut told = Vec::new();
-        for node in [1, 2] {
+    eventually(SOON, "each node that agreed logs the result", async || {
+        let mut buyers = 0;
+        for (node, before) in (1..).zip(before) {
             let log = std::fs::read_to_string(&world.node(node).log)?;
-            told.push((log.contains(bought), log.contains(&refused)));
+            let has_agreed = answers_sent(world, node).await? > before;
+            match (has_agreed, log.contains(bought), log.contains(&refused)) {
+                (true, true, false) => buyers += 1,
+                (true, false, true) | (false, false, false) => {}
+                found => bail!("node {node}: (agreed, bought, refused) is {found:?}"),
+            }
         }
-        ensure!(ends.iter().any(|end| told == end), "{told:?}");
+        ensure!(buyers == 1, "{buyers} nodes bought");
         Ok(())
     })
     .await
