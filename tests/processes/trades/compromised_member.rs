@@ -224,13 +224,15 @@ async fn forged_trades_move_nothing_and_are_counted() -> Result<()> {
     .await?;
     let id = forger.overdraw()?.to_string();
     eventually(SOON, "the overdraft is refused", async || {
-        let page = world.get(2, "/trades").await?;
-        let mut trades = page["trades"].as_array().into_iter().flatten();
-        let found = trades.find(|t| t["id"] == id.as_str());
-        let refused = |t: &serde_json::Value| {
-            t["status"] == "refused" && t["reason"] == "Insufficient credits"
-        };
-        ensure!(found.is_some_and(refused), "{page}");
+        for node in [1, 2] {
+            let page = world.get(node, "/trades").await?;
+            let mut trades = page["trades"].as_array().into_iter().flatten();
+            let found = trades.find(|t| t["id"] == id.as_str());
+            let refused = |t: &serde_json::Value| {
+                t["status"] == "refused" && t["reason"] == "Insufficient credits"
+            };
+            ensure!(found.is_some_and(refused), "{page}");
+        }
         Ok(())
     })
     .await?;
@@ -262,6 +264,8 @@ async fn only_one_twin_settles(forger: &mut Forger<'_>) -> Result<()> {
     eventually(SOON, "each node that agreed logs the result", async || {
         let mut buyers = 0;
         for (node, before) in (1..).zip(before) {
+            let shown = world.get(node, "/balances").await?;
+            ensure!(shown["balances"][2]["balance_wh"] == 99_000, "{shown}");
             let log = std::fs::read_to_string(&world.node(node).log)?;
             let has_agreed = answers_sent(world, node).await? > before;
             match (has_agreed, log.contains(bought), log.contains(&refused)) {
