@@ -254,7 +254,7 @@ async fn answers_sent(world: &World, node: u64) -> Result<Option<u64>> {
     Ok(world.status(node).await?["frames"]["sent"]["TRADE_CONFIRM"].as_u64())
 }
 
-/// A node that agreed in vain logs why. One that hears of the other offer first never agrees, and has nothing to log.
+/// A node that accepted the losing offer logs its refusal. A node that saw the other offer first never accepts its own.
 async fn only_one_twin_settles(forger: &mut Forger<'_>) -> Result<()> {
     let world = forger.world;
     let before = [answers_sent(world, 1).await?, answers_sent(world, 2).await?];
