@@ -265,11 +265,12 @@ async fn serve_http2(
     dispatcher: Dispatcher,
 ) -> hyper::Result<()> {
     let (mut watcher, watched) = (dispatcher.client.clone(), Arc::clone(&dispatcher.slot));
+    let streams = Streams::spawn(Arc::clone(&dispatcher.writes));
     let service = service_fn(move |request| {
         dispatcher.check_backlog();
         dispatcher.respond(request)
     });
-    let connection = http2::Builder::new(Streams::spawn())
+    let connection = http2::Builder::new(streams)
         .timer(TokioTimer::new())
         .max_concurrent_streams(watched.streams_max())
         .max_pending_accept_reset_streams(EARLY_RESETS_MAX)

@@ -18,6 +18,8 @@ pub(super) struct Writes {
     pub may_stall: AtomicBool,
     /// Whether the last write had to wait.
     pub is_blocked: AtomicBool,
+    /// Makes every further write fail.
+    pub is_aborted: AtomicBool,
 }
 
 pub(super) struct Socket<S> {
@@ -40,6 +42,9 @@ impl<S: Unpin> Socket<S> {
         context: &mut Context<'_>,
         write: impl FnOnce(Pin<&mut S>, &mut Context<'_>) -> Poll<io::Result<T>>,
     ) -> Poll<io::Result<T>> {
+        if self.writes.is_aborted.load(Ordering::Acquire) {
+            return Poll::Ready(Err(io::ErrorKind::ConnectionAborted.into()));
+        }
         let result = write(Pin::new(&mut self.stream), context);
         self.writes
             .is_blocked
