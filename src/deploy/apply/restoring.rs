@@ -151,7 +151,8 @@ impl Run<'_> {
     async fn upload(&self, backup: &Chosen, all: &Statuses, owned: &BTreeSet<u64>) -> Result<u64> {
         let empty = Vec::from_iter(all.values().filter(|it| it.log.position.index == 0));
         let first = empty.first().context(
-            "every node has a log, which a restore never replaces. Use `synod recover` (docs/backup.md)",
+            "every node has a log, which a restore never replaces. If the backup is newer than those logs, restore it \
+             onto empty disks, because `synod recover` would lose writes. Otherwise recover (docs/backup.md)",
         )?;
         let mut failure = anyhow::Error::from(Paused(format!(
             "The owner of a node must approve the restore. Sign this, and then repeat the command:\n\
