@@ -18,6 +18,7 @@ use std::time::Duration;
 use synod_client::{Client, Config, Credentials};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::signal::unix::{SignalKind, signal};
+use tokio::task::JoinSet;
 use tokio::time::sleep;
 
 /// Between two checks of the node in use, and after a failure.
@@ -40,11 +41,16 @@ pub fn run(address: SocketAddr, mut config: Config, socket: &Path) -> anyhow::Re
             signal(SignalKind::interrupt())?,
             signal(SignalKind::terminate())?,
         );
-        tokio::select! {
-            failed = serve(address, config, Credentials::Agent(socket.into())) => failed,
+        let mut connections = JoinSet::new();
+        let result = tokio::select! {
+            failed = serve(address, config, Credentials::Agent(socket.into()), &mut connections) => failed,
             _ = interrupt.recv() => Ok(()),
             _ = terminate.recv() => Ok(()),
-        }
+        };
+        // If the runtime dropped a stream before its connection, h2 would reset it with CANCEL. etcd's Go client ends a
+        // watch on that error, but not on a lost connection.
+        connections.shutdown().await;
+        result
     })?
 }
 
@@ -52,6 +58,7 @@ async fn serve(
     address: SocketAddr,
     config: Config,
     credentials: Credentials,
+    connections: &mut JoinSet<()>,
 ) -> anyhow::Result<()> {
     // An application that starts at the same time waits in the backlog.
     let listener = TcpListener::bind(address).await;
@@ -73,8 +80,9 @@ async fn serve(
     let sidecar = Arc::new(Sidecar::new(client, url));
     tokio::spawn(monitor(Arc::clone(&sidecar)));
     loop {
+        while connections.try_join_next().is_some() {}
         match listener.accept().await {
-            Ok((stream, _)) => drop(tokio::spawn(connection(stream, Arc::clone(&sidecar)))),
+            Ok((stream, _)) => drop(connections.spawn(connection(stream, Arc::clone(&sidecar)))),
             Err(why) => {
                 say(&format!("cannot accept connections now: {why}"));
                 sleep(PAUSE).await;
