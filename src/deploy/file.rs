@@ -4,6 +4,7 @@ mod backup;
 mod clients;
 mod fund;
 mod section;
+mod tolerance;
 
 pub(super) use backup::{Backup, load as load_backup};
 pub(super) use clients::Clients;
@@ -162,7 +163,8 @@ pub(super) fn parse(bytes: &[u8]) -> Result<Spec> {
     // The provider decides which other keys exist.
     let provider = top.required("provider", |it| kind(it).map(Some));
     let spec = provider.map(|provider| read(top, provider));
-    let warnings = source.warnings.take();
+    let mut warnings = source.warnings.take();
+    warnings.extend(spec.as_ref().and_then(tolerance::warning));
     let spec = spec.map(|spec| Spec { warnings, ..spec });
     let mut mistakes = source.mistakes.take();
     mistakes.sort();

@@ -88,6 +88,15 @@ fn a_buckets_credentials_are_a_variable_and_its_address_is_measured() {
 }
 
 #[test]
+fn a_rollback_tolerance_that_five_nodes_cannot_meet_gets_a_warning() {
+    for (value, count) in [("2", 0), ("3", 1), ("'3'", 1), ("'all'", 0)] {
+        let text = format!("{}rollback-tolerance = {value}", filled(Kind::Dstack));
+        let warnings = load(text.as_bytes()).unwrap().0.warnings;
+        assert_eq!(warnings.len(), count, "{value}: {warnings:?}");
+    }
+}
+
+#[test]
 fn each_weaker_option_gets_a_warning() {
     for option in [
         "trades = 'auto'",

@@ -70,14 +70,7 @@ fn check_disks(spec: &Spec, facts: &Facts, is_rolling: bool) -> Result<()> {
         "a node on a new host starts with an empty disk, and too few other nodes would keep the data. Replace one \
          node at a time, in a cluster of at least three. If all disks are lost, pass --restore"
     );
-    let setting = spec
-        .settings
-        .iter()
-        .find(|it| it.name == "rollback-tolerance");
-    // The only valid value that is no number is "all".
-    let stale = setting.map_or(1, |it| {
-        synod_input::integer(it.value.to_string().trim_matches('"')).unwrap_or(u64::MAX)
-    });
+    let stale = spec.rollback_tolerance().unwrap_or(1);
     ensure!(
         is_rolling || (members - emptied).saturating_sub(stale) >= members.div_ceil(2),
         "after a restart of all nodes, too few would have a disk to elect a leader. Change `host` in a separate run, \
