@@ -20,6 +20,8 @@ USER = "shop:secret"
 EVENTS = Path("watch.out")
 # etcdctl's watch requires a leader. As with etcd, it ends in a long outage, and the application resumes it.
 WATCH_CANCELLED = 5
+# If the outage has not ended by then, etcdctl cannot log in. `verify` fails if the watch never catches up.
+CANNOT_CONNECT = 2
 
 
 def decoded(pairs: list[Json]) -> dict[Any, Any]:
@@ -46,7 +48,7 @@ class Shop(Workload):
             self.as_root(*step.split())
         self._lease = self._call(USER, "lease", "grant", str(LEASE_S))["ID"]
         self._call(USER, "put", LEASED_KEY, "yes", f"--lease={self._lease:x}")
-        watch = Service("watch", self._watch_command, restart_after=[WATCH_CANCELLED])
+        watch = Service("watch", self._watch_command, restart_after=[WATCH_CANCELLED, CANNOT_CONNECT])
         keep_alive = Service("lease", lambda: self.etcdctl(USER, "lease", "keep-alive", f"{self._lease:x}"))
         super().__init__(watch, keep_alive)
 
