@@ -200,7 +200,8 @@ impl Mounted {
                 say(NOT_REWRITTEN);
             } else if was_damaged {
                 say(
-                    "warning: stored records were missing or changed, and have been written again. A node may be compromised",
+                    "warning: stored records were missing or changed, and have been written again. Unless the cluster \
+                     was just recovered or restored, a node may be compromised",
                 );
             }
             Ok(was_damaged)

@@ -17,7 +17,8 @@ const RETRY_PAUSE: Duration = Duration::from_secs(1);
 /// The writers that a commit has released get this share of its duration to join the next one.
 const GATHER_DIVISOR: u32 = 8;
 const GATHER_MAX: Duration = Duration::from_millis(10);
-pub(super) const REPAIRED: &str = "warning: stored records were missing or changed, and are written again. A node may be compromised";
+pub(super) const REPAIRED: &str = "warning: stored records were missing or changed, and are written again. Unless the \
+    cluster was just recovered or restored, a node may be compromised";
 
 /// What the committer shares with guard's other threads.
 #[derive(Default)]

@@ -155,6 +155,9 @@ impl Context {
             }
             text = format!("{text} {refusal}");
         }
+        if questions.len() > 1 {
+            text += " Choose one of the following.";
+        }
         for Question { action, line } in questions {
             text = format!("{text}\nTo {action}, the owner {owner} signs this line:\n  {line}");
         }
