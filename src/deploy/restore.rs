@@ -153,7 +153,10 @@ async fn download(
     wanted: &str,
 ) -> Result<(PathBuf, String, Vec<Stored>)> {
     let Some(backup) = &cluster.spec.backup else {
-        ensure!(wanted.is_empty(), "there is no backup file {wanted}");
+        ensure!(
+            wanted.is_empty(),
+            "there is no backup file {wanted}. Pass --restore with the path of a backup"
+        );
         bail!(
             "no backup was found, and the file has no table [backup]. Pass --restore with the path of a backup"
         );

@@ -179,8 +179,8 @@ fn cold_start(absent: &[Token], stale: &[Token], restarted: &[Token]) -> Missing
                 .to_owned()
         }
         ([], _) => format!(
-            "If no node has the log, first restore a backup with synod deploy --restore or synod snapshot restore. Run \
-             synod recover on {} to continue from the longest log.",
+            "If a backup has writes that no node has, first restore it with synod deploy --restore or synod snapshot \
+             restore. Run synod recover on {} to continue from the longest log.",
             nodes(stale, "and")
         ),
         (_, _) => format!(
@@ -190,7 +190,7 @@ fn cold_start(absent: &[Token], stale: &[Token], restarted: &[Token]) -> Missing
             if stale.is_empty() {
                 ""
             } else {
-                "restore a backup if no node has the log, and "
+                "restore a backup if it is newer than every disk, and "
             },
             nodes(restarted, "and")
         ),

@@ -26,8 +26,9 @@ pub(crate) const OVERDUE_ANCHOR_REMEDY: &str = "Check anchor.error in the leader
 pub(crate) const ANCHOR_CONFLICT_REMEDY: &str = "The disk may have been rolled back. If the other nodes accept writes, \
     stop this node and move its log directory aside, or replace its disk. Otherwise keep every disk, restart all nodes and \
     follow their /status (docs/anchors.md).";
-pub(crate) const ANCHORED_LOG_REMEDY: &str = "Start the members that still have the current disks. Only if those are \
-    permanently lost, the owners of a majority of nodes can accept the data loss with synod recover.";
+pub(crate) const ANCHORED_LOG_REMEDY: &str = "Start the members that still have the current disks. If those are \
+    permanently lost and a backup is newer than the remaining disks, restore it (docs/backup.md). As a last step, the \
+    owners of a majority of nodes can accept the data loss with synod recover.";
 
 /// One node's responses to `/status`, `/members` and `/admission`.
 pub struct Facts<'a> {

@@ -107,8 +107,9 @@ pub const LOSS_ACCEPTED: &str =
     "the owner accepted possible data loss; this node may vote until a leader is elected";
 /// The reply when other owners must consent too.
 pub const LOSS_WAITS: &str = "the owner accepted possible data loss; waiting for the owners of a majority of nodes \
-    to do the same. If no member has a log, every voter must be online before a new log starts. Remove a voter \
-    that is permanently lost with synod contract deactivate";
+    to do the same. If all disks are old copies, include the node with the longest log. If no member has a log, every \
+    voter must be online before a new log starts. Remove a voter that is permanently lost with \
+    synod contract deactivate";
 
 /// Why no leader is elected after a cold start, and the remedy.
 pub fn lost(loss: Loss) -> String {
@@ -122,9 +123,9 @@ pub fn lost(loss: Loss) -> String {
         ),
     };
     format!(
-        "{what}. Start the members that still have their disks. If all disks are permanently lost, first restore a \
-         backup with synod deploy --restore or synod snapshot restore. As a last step, the owner can accept the data \
-         loss with synod recover"
+        "{what}. Start the members that still have their disks. If all disks are permanently lost or older than a \
+         backup, first restore the backup onto empty disks with synod deploy --restore or synod snapshot restore. As a \
+         last step, the owner can accept the data loss with synod recover"
     )
 }
 

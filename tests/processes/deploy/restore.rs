@@ -60,6 +60,11 @@ impl Project {
         Ok(())
     }
 
+    fn replace_all_hosts(&self) -> Result<()> {
+        let line = |host| format!("host = \"{host}\"");
+        (1..=3).try_for_each(|host| self.edit(&line(host), &line(host + 3)))
+    }
+
     pub(super) async fn restores(&self, value: &str) -> Result<()> {
         let said = self.run(&format!("{DEPLOY} --restore"), 0).await?;
         let (before_steps, _) = said.split_once("\n1/").context("no step")?;
@@ -163,12 +168,7 @@ async fn a_killed_restore_from_a_file_continues_on_new_hosts() -> Result<()> {
         said.contains("--restore") && !said.contains("gave up"),
         "{said}"
     );
-    for host in 1..=3 {
-        project.edit(
-            &format!("host = \"{host}\""),
-            &format!("host = \"{}\"", host + 3),
-        )?;
-    }
+    project.replace_all_hosts()?;
     let restore = format!("{DEPLOY} --restore saved");
     let mut child = project.command(&restore).stdout(Stdio::piped()).spawn()?;
     let mut lines = BufReader::new(child.stdout.take().context("no output")?).lines();
@@ -177,6 +177,45 @@ async fn a_killed_restore_from_a_file_continues_on_new_hosts() -> Result<()> {
         said += &format!("{}\n", lines.next_line().await?.context(said.clone())?);
     }
     child.kill().await?;
+    project.run(&restore, 0).await?;
+    let found = project.run(&format!("synod kv get colour {KV}"), 0).await?;
+    ensure!(found.contains("mauve"), "{found}");
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_backup_that_is_newer_than_every_disk_is_restored_on_new_hosts() -> Result<()> {
+    let (_turn, project) = (turn().await, Project::new()?);
+    project.init("synod deploy --init simulator").await?;
+    // The later elections move the term mark past the copies, so the nodes notice the rollback without an anchor.
+    for line in [
+        DEPLOY,
+        "synod deploy --stop",
+        "cp -a deploy/simulator/vms old",
+        DEPLOY,
+        &format!("synod kv put colour mauve {KV}"),
+        "synod deploy --stop",
+        DEPLOY,
+        &format!("synod snapshot save saved {KV}"),
+    ] {
+        project.run(line, 0).await?;
+    }
+    project.lose_all_disks().await?;
+    let vms = project.dir.path().join("deploy/simulator/vms");
+    for old in std::fs::read_dir(project.dir.path().join("old"))? {
+        let old = old?;
+        std::fs::rename(
+            old.path().join("data"),
+            vms.join(old.file_name()).join("data"),
+        )?;
+    }
+    let said = project.run(&format!("{DEPLOY} --restore typo"), 1).await?;
+    ensure!(said.contains("no backup file typo"), "{said}");
+    let restore = format!("{DEPLOY} --restore saved");
+    let said = project.run(&restore, 1).await?;
+    ensure!(said.contains("empty disks"), "{said}");
+
+    project.replace_all_hosts()?;
     project.run(&restore, 0).await?;
     let found = project.run(&format!("synod kv get colour {KV}"), 0).await?;
     ensure!(found.contains("mauve"), "{found}");
