@@ -6,9 +6,11 @@
 #![allow(clippy::unwrap_used)] // A panic fails the test.
 
 mod entries;
+mod files;
 mod links;
 
 pub use entries::{key, roster, roster_of, start_of};
+pub use files::copy;
 pub use links::{Links, Post, Tap};
 
 use crate::*;
@@ -467,13 +469,4 @@ impl<A: App> World<A> {
             self.stop(token).await;
         }
     }
-}
-
-pub fn copy(from: &Path) -> TempDir {
-    let to = TempDir::new().unwrap();
-    for file in std::fs::read_dir(from).unwrap() {
-        let file = file.unwrap();
-        std::fs::copy(file.path(), to.path().join(file.file_name())).unwrap();
-    }
-    to
 }
