@@ -45,12 +45,22 @@ def databases_survive_200_faults(cluster: clusters.Cluster, machines: guarded.Ma
     faults.run(cluster, machines, arguments.seed, faults.DATABASES, faults.shuffled(arguments.seed, decks=3), "5s")
 
 
+def wait_for_quotas(cluster: clusters.Cluster) -> None:
+    """A new cluster has the default quotas until its first leader commits the configured ones, both in one entry."""
+    wanted_bytes = int(QUOTAS["SYNOD_KV_ALL_APPS_QUOTA"]) << 20
+    clusters.wait_for(
+        "the configured quotas",
+        lambda: clusters.request(cluster.ports[0], "/status")["usage"]["apps_quota_bytes"] == wanted_bytes,
+    )
+
+
 def run(group: str, tests: list[Test], binary: str | None = None, **variables: str) -> int:
     """The tests share a new cluster. Returns their number."""
     tests = [test for test in tests if re.search(arguments.only, f"{group}/{test.__name__}")]
     if tests:
         os.environ.update(QUOTAS | variables)
         with clusters.synod("--apps", 9, binary=binary) as cluster:
+            wait_for_quotas(cluster)
             for test in tests:
                 started = time.monotonic()
                 with guarded.machines(cluster) as machines:
