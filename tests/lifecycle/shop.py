@@ -46,6 +46,8 @@ class Shop(Workload):
             steps += [f"role grant-permission {name} {right} {PREFIX} --prefix"]
         for step in [*steps, "auth enable"]:
             self.as_root(*step.split())
+        # The first login hashes the password. A busy node asks the client to try again, and keeps the result.
+        until("the first login", lambda: self._call(USER, "get", LEASED_KEY))
         self._lease = self._call(USER, "lease", "grant", str(LEASE_S))["ID"]
         self._call(USER, "put", LEASED_KEY, "yes", f"--lease={self._lease:x}")
         watch = Service("watch", self._watch_command, restart_after=[WATCH_CANCELLED, CANNOT_CONNECT])
