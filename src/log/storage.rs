@@ -6,12 +6,14 @@ pub mod disk;
 pub mod folder;
 pub(crate) mod io_errors;
 mod latency;
+mod read_ahead;
 pub mod space;
 mod tail;
 
 pub(crate) use damage::damaged;
 pub use damage::{OpenError, is_damage, told};
 pub use latency::CommitLatency;
+pub(crate) use read_ahead::ReadAhead;
 
 use crate::format::level::FeatureLevel;
 use crate::format::record::Record;
@@ -66,6 +68,8 @@ struct Inner {
     flushes: Arc<AtomicU64>,
     cut: AtomicU64,
     reads: Arc<Semaphore>,
+    #[cfg(test)]
+    disk_reads: AtomicU64,
     commit_timer: CommitTimer,
     damage: Mutex<Option<String>>,
 }
@@ -113,6 +117,8 @@ impl LogStore {
             flushes,
             cut: AtomicU64::new(0),
             reads: Arc::new(Semaphore::new(READS_MAX)),
+            #[cfg(test)]
+            disk_reads: AtomicU64::new(0),
             commit_timer: CommitTimer::default(),
             damage: Mutex::default(),
         })))
@@ -226,8 +232,7 @@ impl LogStore {
     /// Whether the stored entry at this index has (the same id, the same bytes). `None` if there is none.
     pub async fn holds(&self, entry: &LogEntry) -> io::Result<Option<(bool, bool)>> {
         let own = self.record(entry.log_id.index).await?;
-        let same_bytes = |own: &Record| encodes_as(entry, &own.bytes);
-        Ok(own.map(|own| (own.id == entry.log_id, same_bytes(&own))))
+        Ok(own.map(|own| same_id_and_bytes(&own, entry)))
     }
 
     /// Erases removed entries from the files.
@@ -277,8 +282,13 @@ impl LogStore {
         self.0.disk.check_files()
     }
 
+    #[cfg(test)]
+    pub(crate) fn disk_reads(&self) -> u64 {
+        self.0.disk_reads.load(Ordering::Relaxed)
+    }
+
     /// Drops the durable records from memory, as many newer entries would.
-    #[cfg(feature = "simulation")]
+    #[cfg(any(test, feature = "simulation"))]
     pub(crate) fn evict_tail(&self) {
         let unsynced = log_index(*self.0.durable.borrow());
         lock(&self.0.shared).tail.keep(unsynced..);
@@ -310,6 +320,8 @@ impl LogStore {
         if split <= start {
             return Ok(newer);
         }
+        #[cfg(test)]
+        self.0.disk_reads.fetch_add(1, Ordering::Relaxed);
         let permit = Arc::clone(&self.0.reads).acquire_owned().await;
         let store = self.clone();
         let reading = spawn_blocking(move || {
@@ -447,6 +459,10 @@ impl LogStore {
         };
         self.0.disk.write(WriteOp::Purge(upto, hash)).await
     }
+}
+
+fn same_id_and_bytes(own: &Record, entry: &LogEntry) -> (bool, bool) {
+    (own.id == entry.log_id, encodes_as(entry, &own.bytes))
 }
 
 /// The first records that fit into `bytes_max`, and at least one.

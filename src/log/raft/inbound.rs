@@ -16,7 +16,7 @@ use crate::format::shared;
 use crate::format::types::{LogEntry, LogId, Membership, Payload, log_index, tokens};
 use crate::runtime::{system_ms, wall_ms};
 use crate::state::MembersRecord;
-use crate::storage::is_damage;
+use crate::storage::{ReadAhead, is_damage};
 use crate::util::lock;
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
@@ -225,8 +225,9 @@ async fn dispatch(
 /// The entries that the log already has, with the same content. [`Request::check`] rejects a repeated id.
 async fn stored(log: &Inner, entries: &[LogEntry]) -> BTreeSet<LogId> {
     let mut stored = BTreeSet::new();
+    let mut reader = ReadAhead::new(&log.out.store, entries);
     for entry in entries {
-        let found = log.out.store.holds(entry).await;
+        let found = reader.holds(entry).await;
         if found.is_ok_and(|found| found == Some((true, true))) {
             stored.insert(entry.log_id);
         }
@@ -306,7 +307,7 @@ async fn compare(
     let cuts = |index: u64| committed.is_some_and(|c| index <= c.index);
     // The chain hashes of later entries cover a damaged one, and the store never truncates it.
     let may_skip = |why: &io::Error, index| is_damage(why) && cuts(index);
-    let purged = store.purged();
+    let is_purged = |index: u64| store.purged().is_some_and(|it| index <= it.index);
     let below = |index: u64| Refusal::BelowCommit {
         index: index.saturating_add(1),
         committed: log_index(committed),
@@ -331,19 +332,22 @@ async fn compare(
             _ => {}
         }
     }
+    let mut reader = ReadAhead::new(store, &append.entries);
     for entry in &append.entries {
         let index = entry.log_id.index;
         if cuts(index) && Some(entry.log_id) > committed {
             return Err(below(index));
         }
-        if purged.is_some_and(|purged| index <= purged.index) {
+        if is_purged(index) {
             continue; // It is committed and compacted, so Raft skips it too.
         }
-        let held = match store.holds(entry).await {
+        let held = match reader.holds(entry).await {
             Err(why) if may_skip(&why, index) => continue,
             held => held.map_err(refuse_stopped)?,
         };
         match held {
+            // It was compacted during the read, and the later entries must still be compared.
+            None if is_purged(index) => {}
             None => break, // The log ends here.
             Some((true, false)) => return Err(log.diverged(index, from)),
             Some((false, _)) if cuts(index) => return Err(below(index)),

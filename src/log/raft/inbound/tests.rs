@@ -4,6 +4,7 @@
 mod commands;
 mod committed;
 mod order;
+mod probes;
 
 use super::*;
 use crate::format::rpc::{Chunk, Rest, TRACED_MAX, VoteRequest};

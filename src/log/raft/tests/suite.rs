@@ -1,5 +1,6 @@
 //! openraft's storage suite, and the log store's own rules.
 
+mod read_ahead;
 mod transfer;
 
 use crate::format::types::LogEntry;
