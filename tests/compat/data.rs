@@ -18,10 +18,9 @@ const NODES: u16 = 3;
 /// The releases served node `n` on this port plus `n`.
 const RELEASED_PORT_BASE: u64 = 8080;
 
-/// An unoptimised cluster that replays a sample fills a core. With four of them on two cores, heartbeats come so late
-/// that the nodes keep electing.
+/// Three unoptimised nodes that replay a sample fill two cores, so a second cluster would only use up their deadlines.
 async fn turn() -> [SemaphorePermit<'static>; 2] {
-    static REPLAYING: Semaphore = Semaphore::const_new(2);
+    static REPLAYING: Semaphore = Semaphore::const_new(1);
     let replaying = REPLAYING.acquire().await.expect("it is never closed");
     [replaying, crate::support::turn().await]
 }
