@@ -2,6 +2,7 @@
 //! claim. Vote requests that the node did not ask for are blocked and counted.
 
 mod append;
+mod probe;
 mod snapshot;
 mod unseated;
 mod vote_round;
@@ -341,7 +342,14 @@ impl RaftNetworkFactory<Types> for Network {
             to: Token(target),
             retries: snapshot::Retries::default(),
             pacer: Pacer::default(),
+            is_for_heartbeats: false,
         }
+    }
+
+    async fn new_heartbeat_client(&mut self, target: u64, node: &EmptyNode) -> Connection {
+        let mut connection = self.new_client(target, node).await;
+        connection.is_for_heartbeats = true;
+        connection
     }
 }
 
@@ -351,6 +359,7 @@ pub(super) struct Connection {
     to: Token,
     retries: snapshot::Retries,
     pacer: Pacer,
+    is_for_heartbeats: bool,
 }
 
 fn unreachable(why: String) -> RPCError<Types> {
@@ -410,7 +419,8 @@ impl RaftNetworkV2<Types> for Connection {
         S: Stream<Item = AppendEntriesRequest<Types>> + OptionalSend + Unpin + 'static,
     {
         let input = input.map(Into::into).boxed();
-        let pipeline = Pipeline::new(&self.out, self.to, &mut self.pacer, input);
+        let mut pipeline = Pipeline::new(&self.out, self.to, &mut self.pacer, input);
+        pipeline.is_heartbeat = self.is_for_heartbeats;
         let output = stream::unfold(Some(pipeline), |pipeline| async move {
             let mut pipeline = pipeline?;
             let appended = appended(pipeline.next().await?);

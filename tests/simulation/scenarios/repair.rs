@@ -95,6 +95,34 @@ fn a_new_leader_with_an_emptied_segment_commits_with_the_follower_that_keeps_up(
     });
 }
 
+/// A new leader resends its last entries to end that search, although the follower has them.
+#[test]
+fn a_new_leader_with_damage_in_its_last_entries_commits_with_a_follower_that_has_them() {
+    for damage in [Cut(40), Flip(93)] {
+        passes(Config::shipped(), async move |world| {
+            let [leader, away, other] = world.by_role().try_into().unwrap();
+            world.shut_down(away).await;
+            write(world, 30).await;
+            sleep_ms(500).await;
+            let damaged = world.replica(other).unwrap();
+            damaged.store.evict_tail();
+            assert!(world.damage(other, NewestSegment, damage));
+            world.replica(leader).unwrap().move_leader(other);
+            let has_noticed = async || damaged.store.damage().is_some();
+            world
+                .until("the new leader finds the damage", has_noticed)
+                .await;
+            let began = now_ms();
+            world.write_through(other).await;
+            assert!(now_ms() - began < 10_000, "{damage:?}");
+            world.start(away, world.copy_disk(away));
+            world.until_repaired(other).await;
+            world.verify().await;
+            assert_eq!(restarts(world, leader), (0, 0));
+        });
+    }
+}
+
 mod slow {
     use super::*;
 
@@ -116,6 +144,35 @@ mod slow {
             world.until_repaired(leader).await;
             world.verify().await;
             assert_eq!(restarts(world, away).1, 0);
+        });
+    }
+}
+
+#[test]
+#[ignore = ".ci/full soak"]
+fn a_follower_catches_up_whether_or_not_it_has_a_new_leaders_damaged_entry() {
+    for missed in [0, 1, 5] {
+        passes(Config::shipped(), async move |world| {
+            let [leader, behind, other] = world.by_role().try_into().unwrap();
+            write(world, 30).await;
+            sleep_ms(500).await;
+            world.network.isolate(&[behind]);
+            write(world, missed).await;
+            sleep_ms(200).await;
+            let damaged = world.replica(other).unwrap();
+            damaged.store.evict_tail();
+            assert!(world.damage(other, NewestSegment, Cut(40)));
+            world.replica(leader).unwrap().move_leader(other);
+            let has_noticed = async || damaged.store.damage().is_some();
+            world
+                .until("the new leader finds the damage", has_noticed)
+                .await;
+            world.network.heal();
+            let began = now_ms();
+            world.write_through(behind).await;
+            assert!(now_ms() - began < 10_000, "{missed}");
+            world.until_repaired(other).await;
+            world.verify().await;
         });
     }
 }

@@ -65,6 +65,8 @@ pub(super) struct Pipeline<'a> {
     /// `None` once nothing more is to be sent.
     input: Option<BoxStream<'a, AppendRequest>>,
     has_sent: bool,
+    /// A heartbeat must not wait for a probe past damage, and openraft would ignore its result.
+    pub(super) is_heartbeat: bool,
     /// Entries that wait for room in the window.
     blocked: Option<AppendRequest>,
     /// A commit index that waits for entries, until the timer fires.
@@ -86,6 +88,7 @@ impl<'a> Pipeline<'a> {
             pacer,
             input: Some(input),
             has_sent: false,
+            is_heartbeat: false,
             blocked: None,
             notice: None,
             notice_timer: Box::pin(sleep(NOTICE_DELAY)),
@@ -113,16 +116,30 @@ impl<'a> Pipeline<'a> {
                     Ok(Progress::Conflict(_)) if sent.is_pipelined => return None,
                     progress => return Some(progress),
                 },
-                request = next_of(input) => match request {
-                    Some(request) if request.entries.is_empty() => self.send_empty(request),
-                    Some(request) => (self.blocked, self.notice) = (Some(request), None),
-                    None => self.input = None,
-                },
+                request = next_of(input) => {
+                    if let Some(progress) = self.skip_damage(request.as_ref()).await {
+                        return Some(Ok(progress));
+                    }
+                    match request {
+                        Some(request) if request.entries.is_empty() => self.send_empty(request),
+                        Some(request) => (self.blocked, self.notice) = (Some(request), None),
+                        None => self.input = None,
+                    }
+                }
                 () = &mut self.notice_timer, if has_room && self.notice.is_some() => {
                     self.send_notice(None);
                 }
             }
         }
+    }
+
+    /// Ends the stream at its first request, if that meets damaged entries which the peer already has.
+    async fn skip_damage(&mut self, request: Option<&AppendRequest>) -> Option<Progress> {
+        let request = request.filter(|_| !self.has_sent && !self.is_heartbeat)?;
+        let matched = Some(self.out.probe_past_damage(self.to, request).await?);
+        self.input = None;
+        self.out.on_match(self.to, matched);
+        Some(Progress::Matched(matched))
     }
 
     /// Release 0.1.0 checks concurrent appends in any order, so it could miss a differing chain hash.
@@ -314,7 +331,7 @@ impl Outbound {
         read.is_err_and(|why| is_damage(&why)).then_some(later)
     }
 
-    fn append_response(&self, from: Token, answer: Response) -> Reply {
+    pub(super) fn append_response(&self, from: Token, answer: Response) -> Reply {
         let Response::Append(response) = answer else {
             return Err(unexpected(from));
         };
