@@ -30,8 +30,12 @@ async fn kill_at(pid: u32, call: &str, count: u32) -> Result<Child> {
     let mut strace = Command::new("strace");
     strace.args(["-f", "-p", &pid.to_string(), &format!("--trace={call}")]);
     strace.arg(format!("--inject={call}:signal=KILL:when={count}"));
-    let strace = strace.stderr(Stdio::null()).spawn()?;
+    let mut strace = strace.stderr(Stdio::null()).spawn()?;
     eventually(SOON, "strace is attached", async || {
+        // It can kill the node and exit before this check sees it attached.
+        if strace.try_wait()?.is_some_and(|it| it.success()) {
+            return Ok(());
+        }
         for thread in std::fs::read_dir(format!("/proc/{pid}/task"))? {
             let status = std::fs::read_to_string(thread?.path().join("status"))?;
             ensure!(!status.contains("TracerPid:\t0\n"));
