@@ -14,17 +14,15 @@ use crate::write::nonces::Nonces;
 use crate::write::receipt::find_receipt;
 use crate::write::wallet::versions::Signed;
 use crate::write::{Fees, Receipt, Request};
-use crate::{ChainError, TokenState, convert};
+use crate::{ChainError, TokenState};
 use alloy::consensus::{SignableTransaction as _, TxEip1559, TxEnvelope};
 use alloy::eips::Encodable2718 as _;
-use alloy::primitives::B256;
-use alloy::signers::SignerSync as _;
-use alloy::signers::local::PrivateKeySigner;
+use alloy::primitives::{B256, Signature};
 use sender::Sender;
 use std::collections::VecDeque;
 use std::sync::{Mutex as Lock, MutexGuard, PoisonError};
 use std::time::Duration;
-use synod_wire::Address;
+use synod_wire::{Address, SessionKey};
 use tokio::sync::Mutex;
 use tokio::time::Instant;
 
@@ -37,7 +35,9 @@ const INCLUDED_MAX: usize = 64;
 
 /// A secp256k1 key that sends transactions. No `Debug`; the key is wiped on drop.
 pub struct Wallet {
-    signer: PrivateKeySigner,
+    /// Signs with libsecp256k1. alloy's signer uses arithmetic that may not be constant-time (RUSTSEC-2026-0387).
+    key: SessionKey,
+    address: Address,
     preparing: Mutex<()>,
     state: Lock<State>,
 }
@@ -103,9 +103,10 @@ impl Drop for NonceGuard<'_> {
 impl Wallet {
     /// From 32 secret bytes.
     pub fn from_secret(secret: &[u8; 32]) -> Result<Self, ChainError> {
-        let signer = PrivateKeySigner::from_slice(secret).map_err(|_| ChainError::BadKey)?;
+        let key = SessionKey::from_bytes(secret).map_err(|_| ChainError::BadKey)?;
         Ok(Self {
-            signer,
+            address: key.public().address().map_err(|_| ChainError::BadKey)?,
+            key,
             preparing: Mutex::new(()),
             state: Lock::default(),
         })
@@ -137,17 +138,17 @@ impl Wallet {
 
     /// Its account.
     pub fn address(&self) -> Address {
-        convert::address(self.signer.address())
+        self.address
     }
 
     /// Sign 32 bytes: r ‖ s ‖ v with v 27 or 28.
     #[cfg(feature = "operator")]
     pub(crate) fn sign_digest(&self, digest: [u8; 32]) -> Vec<u8> {
-        let signature = self
-            .signer
-            .sign_hash_sync(&digest.into())
-            .expect("a local key signs every digest");
-        signature.as_bytes().to_vec()
+        self.signature(&digest).as_bytes().to_vec()
+    }
+
+    fn signature(&self, digest: &[u8; 32]) -> Signature {
+        Signature::from_erc2098(&self.key.sign_compact(digest))
     }
 
     /// A panic leaves the state consistent, so poisoning is ignored.
@@ -157,10 +158,7 @@ impl Wallet {
 
     fn sign(&self, tx: TxEip1559) -> Signed {
         let nonce = tx.nonce;
-        let signature = self
-            .signer
-            .sign_hash_sync(&tx.signature_hash())
-            .expect("a local key signs every digest");
+        let signature = self.signature(&tx.signature_hash());
         let tx = TxEnvelope::from(tx.into_signed(signature));
         Signed {
             nonce,
@@ -229,6 +227,27 @@ impl Wallet {
                 // The next transaction asks again.
                 Err(_) => {}
             }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use alloy::signers::{SignerSync as _, local::PrivateKeySigner};
+
+    #[test]
+    fn addresses_and_signatures_match_alloy() {
+        for byte in 1..=16 {
+            let wallet = Wallet::from_secret(&[byte; 32]).unwrap();
+            let reference = PrivateKeySigner::from_slice(&[byte; 32]).unwrap();
+            let digest = B256::repeat_byte(!byte);
+            let expected = reference.sign_hash_sync(&digest).unwrap();
+            assert_eq!(wallet.address().0, reference.address().into_array());
+            assert_eq!(wallet.signature(&digest), expected);
+        }
+        for invalid in [[0; 32], [0xff; 32]] {
+            assert!(Wallet::from_secret(&invalid).is_err());
         }
     }
 }
