@@ -1,5 +1,5 @@
 //! The session key, which signs frames, ballots and hellos. It is generated in memory at each boot and bound to the
-//! node by its quote and registration. It is never stored or printed.
+//! node by its quote and registration. It is never stored or printed. A wallet signs with the same type.
 //!
 //! libsecp256k1 signs and verifies several times faster than k256, and a trade waits for eight operations in sequence.
 
