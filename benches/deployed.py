@@ -18,7 +18,7 @@ from pathlib import Path
 import clusters
 import providers
 from clusters import ROOT, Cluster
-from kv_client import prefix
+from harness.kv_client import prefix
 
 VOTERS = 5
 # The exit code of `synod verify`.
@@ -85,7 +85,7 @@ def synod() -> Iterator[Cluster]:
     options.append("--no-preempt")
     with clusters.separate_nodes([binary], VOTERS, *options) as (cluster, folder):
         cluster.ca, cluster.admin = folder / "ca.pem", f"Bearer {token}"
-        clusters.wait_for("the CA", lambda: save_ca(cluster, folder))
+        clusters.until("the CA", lambda: save_ca(cluster, folder))
         add_user(cluster)
         yield cluster
 

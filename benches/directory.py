@@ -15,10 +15,10 @@ from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 import clusters
-import guarded
-from app_gateway import Gateway
 from clusters import Cluster, say
-from guarded import Machines
+from harness import guarded
+from harness.guarded import Machines
+from harness.kv_client import Gateway
 
 MODES = (("DELETE", "FULL"), ("WAL", "FULL"), ("WAL", "NORMAL"))
 SECONDS = 8
@@ -117,7 +117,7 @@ def speed(cluster: Cluster, machines: Machines, scale: float) -> None:
             measure(f"{guard}, {place}", copy.folder)
             copy.stop()
 
-    clusters.wait_for("the last node to lead", lambda: cluster.leader() == cluster.ports[-1])
+    clusters.until("the last node to lead", lambda: cluster.leader() == cluster.ports[-1])
     measure("local disk", machines.empty("local"))
     replicated("near", "loopback", cluster.ports)
     cluster.experiment(f"delay {ONE_WAY_MS}")

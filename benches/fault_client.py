@@ -13,7 +13,7 @@ from concurrent.futures import ThreadPoolExecutor
 from typing import Any
 
 from clusters import ROOT
-from kv_client import b64, prefix
+from harness.kv_client import b64, prefix
 from providers import request
 
 # Each node gets a request at this interval: four puts, then a read.

@@ -66,7 +66,7 @@ class Store:
                 time.sleep(3 * BLOCK_S)
             return leader == self.ports[-1]
 
-        clusters.wait_for("the highest node to lead a settled cluster", last_node_leads)
+        clusters.until("the highest node to lead a settled cluster", last_node_leads)
 
 
 class Etcd(Store):
@@ -87,7 +87,7 @@ class Synod(Store):
     def __init__(self, members: int, folder: Path, binary: str, anvil: str) -> None:
         super().__init__(members, folder)
         build = providers.build_of(binary)
-        self.cluster = providers.Cluster(build, BLOCK_S, anvil, CHAIN_PORT, str(folder), threading.Event(), members)
+        self.cluster = providers.Testnet(build, BLOCK_S, anvil, CHAIN_PORT, str(folder), threading.Event(), members)
         self.cluster.options = ["--auto-restart", "--log-format", "text", *["--no-preempt"] * (members >= 5)]
         self.cluster.groups = {"up": OWNER_GROUP, **{f"node{node}": OWNER_GROUP + node for node in self.nodes}}
         self.processes = self.cluster.nodes

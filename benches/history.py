@@ -18,6 +18,8 @@ from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from typing import Any
 
+from clusters import GaveUp, until
+
 TRADES = 1_000_000
 # The oldest trades have left the memory after this many.
 TRADES_MIN = 4_500
@@ -30,7 +32,7 @@ LISTS_PER_NODE = 3
 STEP_WITHIN_S = 180
 
 
-class Cluster:
+class Devnet:
     """`synod devnet` and its nodes."""
 
     def __init__(self, binary: pathlib.Path, first_port: int, folder: pathlib.Path) -> None:
@@ -62,12 +64,13 @@ class Cluster:
         return SystemExit(f"{tails}\ncampaign: {why}")
 
     def until(self, what: str, condition: Callable[[], Any]) -> Any:
-        deadline = time.monotonic() + STEP_WITHIN_S
-        while not (found := condition()):
-            if time.monotonic() > deadline or any(child.poll() is not None for child in self.children.values()):
-                raise self.fail(f"gave up waiting for {what}")
-            time.sleep(0.02)
-        return found
+        def has_failed() -> bool:
+            return any(child.poll() is not None for child in self.children.values())
+
+        try:
+            return until(what, condition, STEP_WITHIN_S, 0.02, unless=has_failed)
+        except GaveUp as why:
+            raise self.fail(str(why)) from why
 
     def start(self) -> None:
         self.spawn("devnet", "devnet", "--rpc-port", self.port, "--founders", len(FOUNDERS))
@@ -151,7 +154,7 @@ def order(node: int, number: int) -> dict[str, object]:
 class Load:
     """Clients of every founder, and the trades that they were told are settled."""
 
-    def __init__(self, cluster: Cluster) -> None:
+    def __init__(self, cluster: Devnet) -> None:
         self.cluster, self.lists, self.stop = cluster, itertools.count(), threading.Event()
         self.settled: list[str] = []
         self.others: list[int] = []
@@ -196,7 +199,7 @@ class Load:
         time.sleep(0.02)
 
 
-def verify(cluster: Cluster, node: int, settled: list[str]) -> str:
+def verify(cluster: Devnet, node: int, settled: list[str]) -> str:
     """Pages through the history, checks it against the clients and the balances, and returns its hash."""
     sheet, digest = cluster.get(node, "/balances"), hashlib.sha256()
     credit = sheet["issued_wh"] // len(sheet["balances"])
@@ -218,7 +221,7 @@ def verify(cluster: Cluster, node: int, settled: list[str]) -> str:
     return digest.hexdigest()
 
 
-def measure(cluster: Cluster, goal: int, report: Callable[[str, str, str], None]) -> None:
+def measure(cluster: Devnet, goal: int, report: Callable[[str, str, str], None]) -> None:
     load, memory = Load(cluster), []
     for count in (goal // 10, goal):
         rate = load.run(count)
@@ -271,7 +274,7 @@ def run(scale: float, binary: pathlib.Path, first_port: int) -> list[str]:
 
     with (
         tempfile.TemporaryDirectory(prefix="synod-campaign-") as folder,
-        contextlib.closing(Cluster(binary, first_port, pathlib.Path(folder))) as cluster,
+        contextlib.closing(Devnet(binary, first_port, pathlib.Path(folder))) as cluster,
     ):
         cluster.start()
         measure(cluster, max(TRADES_MIN, round(TRADES * scale / 100)), report)

@@ -41,7 +41,7 @@ POLL_S = 0.05
 
 class Synod:
     def __init__(self, folder: Path) -> None:
-        self.network = history.Cluster(Path(clusters.synod_binary()), clusters.free_ports(history.PORTS), folder)
+        self.network = history.Devnet(Path(clusters.synod_binary()), clusters.free_ports(history.PORTS), folder)
         self.network.node_options = ["--kv-quota", QUOTA_MIB, "--no-preempt"]
         self.ports = range(self.network.port + 2, self.network.port + 2 + NEWCOMER)
         self.pid, self.start, self.close = self.network.pid, self.network.start_node, self.network.close
@@ -95,7 +95,7 @@ class Etcd:
     def add_member(self) -> None:
         """etcd refuses until its members have been connected for 5 s."""
         member = {"peerURLs": [self.peer_url(NEWCOMER)]}
-        clusters.wait_for("the new member", lambda: clusters.request(self.ports[0], "/v3/cluster/member/add", member))
+        clusters.until("the new member", lambda: clusters.request(self.ports[0], "/v3/cluster/member/add", member))
 
     def kill(self, node: int) -> None:
         process = self.processes.pop(node)

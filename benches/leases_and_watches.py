@@ -13,7 +13,7 @@ from pathlib import Path
 
 import clusters
 from clusters import Cluster, request, say
-from kv_client import allow_many_files, b64, next_result, puts, send
+from harness.kv_client import allow_many_files, b64, next_result, puts, send
 
 from kv import Systems
 

@@ -19,7 +19,7 @@ from typing import Any, NamedTuple
 
 import clusters
 import providers
-from kv_client import b64
+from harness.kv_client import b64
 from providers import NODES, request
 
 BLOCK_S = 2
@@ -120,7 +120,7 @@ class Store:
         self.began = time.monotonic()
 
     def measure(self, fault: Callable[[Any], None]) -> str:
-        clusters.wait_for("the first puts", lambda: all(map(self.put, NODES)))
+        clusters.until("the first puts", lambda: all(map(self.put, NODES)))
         with self.writing():
             time.sleep(BLOCK_S)
             self.begin()
@@ -162,7 +162,7 @@ class Endpoint(providers.CountingProxy):
 
 
 class Synod(Store):
-    def __init__(self, cluster: providers.Cluster, row: "Row", stack: contextlib.ExitStack) -> None:
+    def __init__(self, cluster: providers.Testnet, row: "Row", stack: contextlib.ExitStack) -> None:
         super().__init__(range(cluster.port + 2, cluster.port + 2 + len(NODES)), cluster.nodes)
         self.cluster, self.stack = cluster, stack
         self.rpc = self.endpoint()
@@ -319,7 +319,7 @@ def crash_loop(synod: Synod) -> None:
                 synod.launch(node)
         return all("budget" in status.get("summary", "") for status in statuses.values())
 
-    clusters.wait_for("the budgets to be spent", are_stuck)
+    clusters.until("the budgets to be spent", are_stuck)
     synod.begin()
     for node in followers:
         synod.adopt(node)
@@ -366,7 +366,7 @@ ROWS = {
 
 def run(row: Row, build: providers.Build, anvil: str, port: int) -> str:
     with clusters.scratch("synod-outage-") as folder, contextlib.ExitStack() as stack:
-        cluster = providers.Cluster(build, BLOCK_S, anvil, port, str(folder), threading.Event())
+        cluster = providers.Testnet(build, BLOCK_S, anvil, port, str(folder), threading.Event())
         stack.callback(cluster.close)
         ours = Synod(cluster, row, stack).measure(row.synod)
     with clusters.scratch("etcd-outage-") as folder, contextlib.ExitStack() as stack:

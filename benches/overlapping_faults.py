@@ -24,6 +24,7 @@ import fault_schedule
 import providers
 from clusters import say
 from fault_schedule import Fault
+from harness.tools import new_seed
 
 STORES = ("Synod", "etcd")
 SECONDS = 120
@@ -135,7 +136,7 @@ def say_pauses(trial: Trial) -> None:
 def arguments() -> argparse.Namespace:
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--members", type=int, nargs="+", choices=(3, 4, 5), default=[3, 4, 5])
-    parser.add_argument("--seeds", type=int, nargs="+", default=[1, 2, 3, 4, 5], metavar="SEED", help="default: 1 to 5")
+    parser.add_argument("--seeds", type=int, nargs="+", metavar="SEED", help="default: five new ones")
     parser.add_argument("--stale-disks-and-rpc-outages", action="store_true", help="add these faults, for Synod only")
     parser.add_argument("--jobs", type=int, default=1, help="schedules that run side by side (default: 1)")
     parser.add_argument("--keep", metavar="DIR", help="keep the logs, disks and histories in this new directory")
@@ -145,6 +146,7 @@ def arguments() -> argparse.Namespace:
         parser.error("Network namespaces need root. Run it with sudo.")
     if args.keep and Path(args.keep).exists():
         parser.error(f"{args.keep} exists. Pass a new directory to --keep.")
+    args.seeds = args.seeds or [new_seed() for _ in range(5)]
     return args
 
 
@@ -162,6 +164,7 @@ def main() -> None:
         "reaches a majority.\n\n"
         f"{providers.described([providers.build_of(programs['binary'])])[0]}, with anchors and `--auto-restart`, and "
         f"with `--no-preempt` for five\n- {version}\n"
+        f"- Seeds: {' '.join(map(str, sorted({seed for _, seed in jobs})))}\n"
         f"- {'With' if args.stale_disks_and_rpc_outages else 'Without'} stale disks and RPC outages\n\n"
         "| members | seed | faults | overlap | quorum | Synod | etcd | Synod / etcd | acknowledged puts |\n"
         "|---|---|---|---|---|---|---|---|---|"

@@ -10,6 +10,7 @@ from pathlib import Path
 from typing import Any
 
 import clusters
+from harness.postgres import programs
 
 TABLES = """
 CREATE TABLE accounts (id int PRIMARY KEY, wh bigint NOT NULL CHECK (wh >= 0));
@@ -35,12 +36,8 @@ END;
 FUNCTION_CALL = "SELECT transfer(:a, :b);"
 
 
-def tools() -> Path:
-    return max(Path("/usr/lib/postgresql").glob("*/bin"))
-
-
 def version() -> str:
-    return subprocess.check_output([tools() / "postgres", "--version"], text=True).strip()
+    return subprocess.check_output([programs() / "postgres", "--version"], text=True).strip()
 
 
 def serves_client(pid: int) -> bool:
@@ -57,7 +54,7 @@ class Server:
 
     def command(self, program: str, *words: object) -> list[str]:
         address = ["--host", "127.0.0.1", "--port", self.port, "--username", "postgres"]
-        return [str(word) for word in (tools() / program, *address, *words)]
+        return [str(word) for word in (programs() / program, *address, *words)]
 
     def transfers(self, sql: str, clients: int, seconds: int) -> list[str]:
         """The pgbench command. It logs each transaction for `latencies_ms`."""
@@ -72,7 +69,7 @@ class Server:
 
     def cpu_s(self) -> float:
         """Waits until no client is connected, because a process's time moves to its parent when it ends."""
-        clusters.wait_for("connections to end", lambda: not any(map(serves_client, clusters.children(self.pid))))
+        clusters.until("connections to end", lambda: not any(map(serves_client, clusters.children(self.pid))))
         return clusters.cpu_s(self.pid, with_reaped=True) + sum(map(clusters.cpu_s, clusters.children(self.pid)))
 
     def memory_mb(self) -> float:
@@ -95,11 +92,11 @@ def server() -> Iterator[Server]:
             shutil.chown(folder, "postgres", "postgres")
             options |= {"user": "postgres", "group": "postgres", "extra_groups": []}
         data = folder / "data"
-        initdb = [tools() / "initdb", "--auth", "trust", "--locale", "C", "--username", "postgres", "-D", data]
+        initdb = [programs() / "initdb", "--auth", "trust", "--locale", "C", "--username", "postgres", "-D", data]
         subprocess.run([str(word) for word in initdb], check=True, **options)
-        command = [tools() / "postgres", "-D", data, "-p", port, "-k", data, "-c", "listen_addresses=127.0.0.1"]
+        command = [programs() / "postgres", "-D", data, "-p", port, "-k", data, "-c", "listen_addresses=127.0.0.1"]
         with clusters.running(command, **options) as process:
             found = Server(process.pid, port, folder)
-            clusters.wait_for("PostgreSQL", lambda: subprocess.call(found.command("pg_isready", "--quiet")) == 0)
+            clusters.until("PostgreSQL", lambda: subprocess.call(found.command("pg_isready", "--quiet")) == 0)
             subprocess.run(found.command("psql", "--quiet", "--command", TABLES), check=True)
             yield found

@@ -21,7 +21,7 @@ from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
 from typing import Any, NamedTuple
 
-from clusters import ROOT, free_ports
+from clusters import ROOT, GaveUp, free_ports, until
 
 NODES = (1, 2, 3)
 # The defaults on every chain but the development chain.
@@ -107,7 +107,7 @@ class CountingProxy(http.server.ThreadingHTTPServer):
         threading.Thread(target=self.serve_forever, daemon=True).start()
 
 
-class Cluster:
+class Testnet:
     """anvil, the contract, simulated guest agents and the nodes. `stop` is set when any cluster has failed."""
 
     def __init__(
@@ -153,17 +153,18 @@ class Cluster:
             raise InterruptedError
 
     def until(self, what: str, condition: Callable[[], Any], every_s: float = 0.25) -> Any:
-        deadline = time.monotonic() + STEP_WITHIN_S
-        while not (found := condition()):
-            exited = any(child.poll() not in (None, -signal.SIGKILL) for child in self.children)
-            if exited or time.monotonic() > deadline:
-                logs = "".join(
-                    f"\n{log.name}:\n{log.read_text(errors='replace')[-2000:]}"
-                    for log in sorted(self.folder.glob("*.log"))
-                )
-                raise TimeoutError(f"{self.build.name}, {self.block_s} s blocks: gave up waiting for the {what}{logs}")
-            self.sleep(every_s)
-        return found
+        def has_failed() -> bool:
+            return self.stop.is_set() or any(child.poll() not in (None, -signal.SIGKILL) for child in self.children)
+
+        try:
+            return until(f"the {what}", condition, STEP_WITHIN_S, every_s, unless=has_failed)
+        except GaveUp as why:
+            if self.stop.is_set():
+                raise InterruptedError from None
+            logs = (
+                f"\n{it.name}:\n{it.read_text(errors='replace')[-2000:]}" for it in sorted(self.folder.glob("*.log"))
+            )
+            raise TimeoutError(f"{self.build.name}, {self.block_s} s blocks: {why}{''.join(logs)}") from why
 
     def chain(self, method: str, *params: object) -> Any:
         call = json.dumps({"jsonrpc": "2.0", "id": 1, "method": method, "params": params})
@@ -256,7 +257,7 @@ class Cluster:
         return seconds
 
 
-Work = Callable[[Cluster], Any]
+Work = Callable[[Testnet], Any]
 
 
 def find_anvil() -> str:
@@ -271,7 +272,7 @@ def side_by_side(jobs: list[tuple[Build, int, Work]]) -> list[Any]:
     def run(place: int, build: Build, block_s: int, work: Work) -> Any:
         with (
             tempfile.TemporaryDirectory(prefix="synod-campaign-") as folder,
-            contextlib.closing(Cluster(build, block_s, anvil, first + place * PORTS, folder, stop)) as cluster,
+            contextlib.closing(Testnet(build, block_s, anvil, first + place * PORTS, folder, stop)) as cluster,
         ):
             try:
                 return work(cluster)
@@ -298,7 +299,7 @@ def failover(scale: float, builds: list[Build]) -> list[str]:
     kills = max(1, round(KILLS * scale / 100))
 
     def killing(phases: list[float]) -> Work:
-        def work(cluster: Cluster) -> Any:
+        def work(cluster: Testnet) -> Any:
             cluster.start()
             return [cluster.failover(phase, random.uniform(0, REST_MAX_S)) for phase in phases]
 
@@ -337,7 +338,7 @@ def idle(scale: float, builds: list[Build]) -> list[str]:
     # Whole routine intervals, so that the phase does not matter.
     seconds = ROUTINE_S * max(1, round(IDLE_S * scale / 100 / ROUTINE_S))
 
-    def work(cluster: Cluster) -> Any:
+    def work(cluster: Testnet) -> Any:
         proxies = {node: [CountingProxy(cluster.port) for _ in range(1 if node == 1 else 3)] for node in NODES}
         cluster.endpoints = {node: [proxy.server_port for proxy in some] for node, some in proxies.items()}
         cluster.start()

@@ -14,7 +14,7 @@ from concurrent.futures import ThreadPoolExecutor
 
 import clusters
 from clusters import Cluster, request, say
-from kv_client import TXN_OPS, allow_many_files, b64, next_result, prefix, puts, send
+from harness.kv_client import TXN_OPS, allow_many_files, b64, next_result, prefix, puts, send
 
 MEMORY_BYTES = 1 << 30
 KERNEL_BYTES = 64 << 20

@@ -17,14 +17,13 @@ from collections.abc import Iterator
 from pathlib import Path
 
 import clusters
-import guarded
-import guarded_postgres
 import postgres
-import seaweedfs
-from app_gateway import Gateway
 from clusters import Cluster, say
-from guarded import Machines
-from guarded_postgres import ENTRYPOINT, READY, Database, Machine, client, run, sql
+from harness import guarded, seaweedfs
+from harness.guarded import Machines
+from harness.kv_client import Gateway
+from harness.postgres import ENTRYPOINT, FIRST_PORT, MACHINE, READY, Database, Machine, client, sql
+from harness.tools import enter_own_network, run
 
 from directory import ONE_WAY_MS, delayed_port
 
@@ -84,7 +83,7 @@ def size(cluster: Cluster, machines: Machines, bucket: seaweedfs.Bucket, scale: 
     # A new table then bypasses the WAL, which halves the time to fill it.
     database = Database(machines, "size", [*bucket.flags, "--cache-size=1GiB"], wal_level="minimal", max_wal_senders=0)
     holder, namespace = database.start().ready(), Peak(cluster, machines)
-    run(client("pgbench", [holder.port], "--initialize", "--init-steps=dtGvp", "--scale", max(1, round(8 * scale))))
+    run(*client("pgbench", [holder.port], "--initialize", "--init-steps=dtGvp", "--scale", max(1, round(8 * scale))))
     say("| database | filled at | namespace's peak | holder's peak memory | standby's | mounted after | first query |")
     say("|---|---|---|---|---|---|---|")
     for gigabytes in (1, 10):
@@ -127,7 +126,7 @@ def plain(machines: Machines, template: Path | None, port: int, *settings: str) 
     if any("primary_conninfo" in it for it in settings):
         (folder / "data/standby.signal").touch()
     os.sync()
-    copy = machines.spawn([*guarded_postgres.MACHINE, "plain", ENTRYPOINT, folder, "-p", port, *settings], folder)
+    copy = machines.spawn([*MACHINE, "plain", ENTRYPOINT, folder, "-p", port, *settings], folder)
     copy.says(READY.removesuffix("connections"))
     yield folder
     if template:
@@ -141,18 +140,18 @@ def speed(cluster: Cluster, machines: Machines, bucket: seaweedfs.Bucket, scale:
     rates: list[float] = []
 
     def row(place: str, port: int) -> None:
-        run(load(port, CLIENTS, WARM_UP_SECONDS * scale))
-        report = run(load(port, CLIENTS, SECONDS * scale))
+        run(*load(port, CLIENTS, WARM_UP_SECONDS * scale))
+        report = run(*load(port, CLIENTS, SECONDS * scale))
         rate, latency = (float(re.findall(rf"{name} = ([\d.]+)", report)[0]) for name in ("tps", "latency average"))
         rates.append(rate)
         say(f"| {place} | {rate:,.0f} | {rate / rates[0]:.0%} | {latency:.0f} ms |")
 
     database, branches = Database(machines, "speed", bucket.flags), max(1, round(BRANCHES * scale))
-    port, far = guarded_postgres.FIRST_PORT - 2, f"{2 * ONE_WAY_MS} ms round trip"
+    port, far = FIRST_PORT - 2, f"{2 * ONE_WAY_MS} ms round trip"
     with plain(machines, None, port, "--wal_level=minimal", "--max_wal_senders=0", "--max_wal_size=64MB") as template:
-        run(client("pgbench", [port], "--initialize", "--scale", branches))
+        run(*client("pgbench", [port], "--initialize", "--scale", branches))
     # A standby cannot begin at a checkpoint of the minimal level.
-    restart = machines.spawn([*guarded_postgres.MACHINE, "plain", ENTRYPOINT, template, "-p", port], template)
+    restart = machines.spawn([*MACHINE, "plain", ENTRYPOINT, template, "-p", port], template)
     Machine("plain", port, restart).ready().stop()
 
     say(f"{postgres.version()}, pgbench at scale {branches} with {CLIENTS} clients.\n")
@@ -166,9 +165,7 @@ def speed(cluster: Cluster, machines: Machines, bucket: seaweedfs.Bucket, scale:
             plain(machines, template, port, "--synchronous_standby_names=*"),
             plain(machines, template, port + 1, follows),
         ):
-            clusters.wait_for(
-                "the standby", lambda: sql([port], "SELECT sync_state FROM pg_stat_replication") == "sync"
-            )
+            clusters.until("the standby", lambda: sql([port], "SELECT sync_state FROM pg_stat_replication") == "sync")
             row(f"synchronous standby, {place}", port)
 
     holder = database.start("--import", template).ready()
@@ -192,7 +189,7 @@ def main() -> None:
     parser.add_argument("--scale", type=float, default=100.0, help="percent of the full durations and sizes")
     parser.add_argument("--only", choices=parts, help="run one part")
     arguments = parser.parse_args()
-    guarded_postgres.enter_own_network()
+    enter_own_network()
     os.environ["SYNOD_KV_APP_QUOTA"] = "256"
     for name, part in parts.items():
         if arguments.only in (None, name):

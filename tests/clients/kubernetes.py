@@ -28,10 +28,11 @@ from http import HTTPStatus
 from pathlib import Path
 from typing import Any
 
-sys.path.append(str(Path(__file__).resolve().parents[2] / "benches"))
+sys.path.append(str(Path(__file__).resolve().parents[1] / "support"))
 
-import clusters
-from clusters import Cluster, say, wait_for
+from harness import clusters, tools
+from harness.clusters import Cluster
+from harness.tools import say, until
 
 OBJECT_BYTES = 4096
 WRITERS = 16
@@ -41,7 +42,7 @@ LOCAL_OPTIONS = re.compile("chain-id|contract|rpc-.*|collateral|data-dir|dstack-
 
 
 def deployed_settings() -> dict[str, str]:
-    options = (clusters.ROOT / "app-compose.yaml").read_text().partition("[policy]")[0]
+    options = (tools.ROOT / "app-compose.yaml").read_text().partition("[policy]")[0]
     pairs = re.findall(r'^\s*([a-z-]+) = "?([^"\s]+)', options, re.MULTILINE)
     kept = [pair for pair in pairs if not LOCAL_OPTIONS.fullmatch(pair[0])]
     return {f"SYNOD_{name.upper().replace('-', '_')}": text for name, text in kept}
@@ -107,7 +108,7 @@ class ApiServer:
     """kube-apiserver, and a connection to it for each thread."""
 
     def __init__(self, folder: Path, servers: str) -> None:
-        self.folder, self.servers, self.port = folder, servers, clusters.free_ports(1)
+        self.folder, self.servers, self.port = folder, servers, tools.free_ports(1)
         self.tls = ssl.create_default_context(cafile=folder / "ca.pem")
         self.tls.load_cert_chain(folder / "client.pem", folder / "client.key")
         self.local = threading.local()
@@ -121,9 +122,9 @@ class ApiServer:
             --service-account-signing-key-file=client.key --service-cluster-ip-range=10.0.0.0/24"""
         with (
             (self.folder / "kube-apiserver.log").open("ab") as log,
-            clusters.running(command.split(), cwd=self.folder, stdout=log, stderr=log) as process,
+            tools.running(command.split(), cwd=self.folder, stdout=log, stderr=log) as process,
         ):
-            wait_for("kube-apiserver", lambda: self.call("/readyz")[0] == HTTPStatus.OK)
+            until("kube-apiserver", lambda: self.call("/readyz")[0] == HTTPStatus.OK)
             yield
             process.kill()
 
@@ -143,7 +144,7 @@ class ApiServer:
     def create(self, name: str) -> None:
         """A conflict acknowledges an earlier attempt whose response was lost."""
         body = {"metadata": {"name": name}, "data": content(name)}
-        wait_for(name, lambda: self.call(OBJECTS, body)[0] in (HTTPStatus.CREATED, HTTPStatus.CONFLICT))
+        until(name, lambda: self.call(OBJECTS, body)[0] in (HTTPStatus.CREATED, HTTPStatus.CONFLICT))
 
     def list_all(self) -> Any:
         status, body = self.call(OBJECTS)
@@ -160,25 +161,25 @@ def bystanders(folder: Path, proxy: Proxy) -> Iterator[None]:
 
     def start(name: str, *words: str) -> "subprocess.Popen[bytes]":
         log = stack.enter_context((folder / f"{name}.log").open("wb"))
-        return stack.enter_context(clusters.running([*etcdctl, *words], cwd=folder, stdout=log, stderr=log))
+        return stack.enter_context(tools.running([*etcdctl, *words], cwd=folder, stdout=log, stderr=log))
 
     def printed(name: str, text: str) -> bool:
         return any(line.startswith(text) for line in (folder / f"{name}.log").read_text().splitlines())
 
     with contextlib.ExitStack() as stack:
         watch = start("watch", "watch", "/quiet")
-        wait_for("the watch", lambda: run("put", "/quiet", "before") and printed("watch", "before"))
+        until("the watch", lambda: run("put", "/quiet", "before") and printed("watch", "before"))
         holder = start("holder", "lock", "--ttl=30", "/lock")
-        wait_for("the lock", lambda: printed("holder", "/lock/"))
+        until("the lock", lambda: printed("holder", "/lock/"))
         waiter = start("waiter", "lock", "--ttl=30", "/lock")
-        wait_for("the waiter", lambda: run("get", "--prefix", "/lock/").count("/lock/") > 1)
+        until("the waiter", lambda: run("get", "--prefix", "/lock/").count("/lock/") > 1)
         yield
         if any(process.poll() is not None for process in (watch, holder, waiter)) or printed("waiter", "/lock/"):
             sys.exit("The watch, the lock's holder or its waiter did not survive.")
-        wait_for("a put", lambda: run("put", "/quiet", "after"))
-        wait_for("the watch's event", lambda: printed("watch", "after"))
+        until("a put", lambda: run("put", "/quiet", "after"))
+        until("the watch's event", lambda: printed("watch", "after"))
         holder.terminate()
-        wait_for("the waiter to get the lock", lambda: printed("waiter", "/lock/"))
+        until("the waiter to get the lock", lambda: printed("waiter", "/lock/"))
         say(f"The quiet watch and the lock waiter survived {proxy.cuts} cuts of all connections.")
 
 
@@ -195,7 +196,7 @@ def write(api: ApiServer, synod: Cluster, names: list[str]) -> None:
 
 
 def check(api: ApiServer, names: list[str]) -> None:
-    found = {item["metadata"]["name"]: item.get("data") for item in wait_for("the list", api.list_all)["items"]}
+    found = {item["metadata"]["name"]: item.get("data") for item in until("the list", api.list_all)["items"]}
     if lost := [name for name in names if found.get(name) != content(name)]:
         sys.exit(f"{len(lost)} acknowledged objects are lost or changed, such as {lost[0]}.")
 
@@ -209,7 +210,7 @@ def scenario(folder: Path, synod: Cluster, objects: int, cut_every_s: float) -> 
         with api.running():
             write(api, synod, names)
             cuts = proxy.cuts
-            wait_for("another cut", lambda: proxy.cuts > cuts)
+            until("another cut", lambda: proxy.cuts > cuts)
             check(api, names)
         # The first list came from a cache that a watch had filled. A new process has to read the store.
         with api.running():
@@ -222,7 +223,7 @@ def main() -> None:
     parser.add_argument("--objects", type=int, default=20_000)
     parser.add_argument("--cut-every", type=float, default=60, metavar="SECONDS")
     args = parser.parse_args()
-    with clusters.scratch("kubernetes-") as folder:
+    with tools.scratch("kubernetes-") as folder:
         make_certificates(folder)
         settings = deployed_settings()
         say(" ".join(f"{name}={text}" for name, text in settings.items()))

@@ -16,11 +16,12 @@ from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from typing import Any
 
-sys.path.append(str(Path(__file__).resolve().parents[2] / "benches"))
+sys.path.append(str(Path(__file__).resolve().parents[1] / "support"))
 
-import clusters
 import kubernetes
-from clusters import Cluster, say, wait_for
+from harness import clusters, tools
+from harness.clusters import Cluster
+from harness.tools import say, until
 from kubernetes import ApiServer
 
 RESOURCES = (
@@ -34,7 +35,7 @@ RESOURCES = (
 
 def objects(api: ApiServer) -> list[Any]:
     def items(path: str) -> Any:
-        return wait_for(path, lambda: json.loads(api.call(path)[1] or "{}").get("items"))
+        return until(path, lambda: json.loads(api.call(path)[1] or "{}").get("items"))
 
     return [item for path in RESOURCES for item in items(path)]
 
@@ -54,7 +55,7 @@ def scenario(folder: Path, etcd: Cluster, synod: Cluster, count: int) -> None:
     node, source = min(set(synod.ports) - {synod.leader()}), etcd.leader()
     with urllib.request.urlopen(f"http://127.0.0.1:{node}/ca.pem", timeout=30) as response:
         (folder / "synod.pem").write_bytes(response.read())
-    command = [clusters.synod_binary(), "kv", "import", f"--from=127.0.0.1:{source}"]
+    command = [tools.synod_binary(), "kv", "import", f"--from=127.0.0.1:{source}"]
     command += [f"--node=https://127.0.0.1:{node}", f"--tls-ca={folder}/synod.pem"]
     names = [f"object-{number}" for number in range(count)]
     api = ApiServer(folder, f"http://127.0.0.1:{source}")
@@ -63,12 +64,12 @@ def scenario(folder: Path, etcd: Cluster, synod: Cluster, count: int) -> None:
         # An event has a lease.
         event = {"metadata": {"name": "moving"}, "involvedObject": {"namespace": "default"}}
         api.call("/api/v1/namespaces/default/events", event)
-        with clusters.running(command) as interrupted:
-            wait_for("some keys", lambda: clusters.request(node, "/v3/synod/import", {"action": "LIST"}).get("kvs"))
+        with tools.running(command) as interrupted:
+            until("some keys", lambda: clusters.request(node, "/v3/synod/import", {"action": "LIST"}).get("kvs"))
             interrupted.kill()
         create(api, names[1::3])
         compact(source)
-        with clusters.running(command) as following:
+        with tools.running(command) as following:
             kubernetes.write(api, synod, names[2::3])
             kubernetes.check(api, names)
             before = objects(api)
@@ -91,7 +92,7 @@ def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--objects", type=int, default=6_000)
     args = parser.parse_args()
-    with clusters.scratch("kubernetes-") as folder:
+    with tools.scratch("kubernetes-") as folder:
         kubernetes.make_certificates(folder)
         settings = kubernetes.deployed_settings()
         os.environ.update(settings, SYNOD_HTTP_TOKEN=secrets.token_hex(16), SYNOD_HTTP_CLIENT_CA=str(folder / "ca.pem"))

@@ -17,10 +17,11 @@ import time
 from dataclasses import dataclass
 from pathlib import Path
 
-sys.path.append(str(Path(__file__).resolve().parents[2] / "benches"))
+sys.path.append(str(Path(__file__).resolve().parents[1] / "support"))
 
-import clusters
-from clusters import Cluster, say, wait_for
+from harness import clusters, tools
+from harness.clusters import Cluster
+from harness.tools import say, until
 
 # Patroni's minimum. It requires loop_wait + 2 * retry_timeout <= ttl.
 TTL_S = 20
@@ -54,7 +55,7 @@ class Database:
         with contextlib.suppress(FileNotFoundError, ProcessLookupError):
             pid_file = self.folder / "postmaster.pid"
             postmaster = int(pid_file.read_text().split()[0])
-            for pid in [postmaster, *clusters.children(postmaster)]:
+            for pid in [postmaster, *tools.children(postmaster)]:
                 os.kill(pid, signal.SIGKILL)
             pid_file.unlink()
 
@@ -86,7 +87,7 @@ def start(stack: contextlib.ExitStack, folder: Path, name: str, synod: Cluster, 
     path.write_text(json.dumps(configuration))
     log = stack.enter_context((folder / f"{name}.log").open("wb"))
     command, environment = [folder / "venv/bin/patroni", path], {"HOME": str(folder), "PATH": os.defpath}
-    process = clusters.running(command, stdout=log, stderr=log, cwd=folder, env=environment, user="postgres")
+    process = tools.running(command, stdout=log, stderr=log, cwd=folder, env=environment, user="postgres")
     database = Database(api_port, api_port + 1, folder / name, stack.enter_context(process))
     stack.callback(database.kill)
     return database
@@ -98,33 +99,33 @@ def insert(database: Database) -> None:
 
 
 def scenario(stack: contextlib.ExitStack, folder: Path, synod: Cluster) -> None:
-    first_port = clusters.free_ports(4)
+    first_port = tools.free_ports(4)
     primary = start(stack, folder, "one", synod, first_port)
-    wait_for("the primary", lambda: primary.has_role("primary") and primary.sql("create table writes (id serial)"))
+    until("the primary", lambda: primary.has_role("primary") and primary.sql("create table writes (id serial)"))
     replica = start(stack, folder, "two", synod, first_port + 2)
-    wait_for("the replica", lambda: replica.has_role("replica"))
+    until("the replica", lambda: replica.has_role("replica"))
     say("Patroni runs a primary and a replica.")
 
     leader = synod.leader()
     os.kill(synod.pids[synod.ports.index(leader)], signal.SIGKILL)
     # The primary's lease would have run out by then if Patroni could not renew it.
-    writes, until = 0, time.monotonic() + 1.5 * TTL_S
-    while time.monotonic() < until:
+    writes, deadline = 0, time.monotonic() + 1.5 * TTL_S
+    while time.monotonic() < deadline:
         insert(primary)
         writes += 1
         if not (primary.has_role("primary") and replica.has_role("replica")):
             sys.exit("The roles changed after Synod's leader was killed.")
-        time.sleep(clusters.POLL_S)
+        time.sleep(tools.POLL_S)
     if synod.leader() == leader:
         sys.exit("Synod has no new leader, so the wrong process was killed.")
     say(f"Synod's leader was killed. The primary kept its role for {1.5 * TTL_S:.0f} s and accepted {writes} writes.")
 
-    wait_for("replication", lambda: replica.sql("select count(*) from writes") == str(writes))
+    until("replication", lambda: replica.sql("select count(*) from writes") == str(writes))
     primary.kill()
     killed = time.monotonic()
-    wait_for("the failover", lambda: replica.has_role("primary"))
+    until("the failover", lambda: replica.has_role("primary"))
     # Patroni reports the new role before PostgreSQL has finished the promotion.
-    wait_for("the end of recovery", lambda: replica.sql("select pg_is_in_recovery()") == "f")
+    until("the end of recovery", lambda: replica.sql("select pg_is_in_recovery()") == "f")
     insert(replica)
     if replica.sql("select count(*) from writes") != str(writes + 1):
         sys.exit("The new primary has lost rows.")
@@ -133,10 +134,10 @@ def scenario(stack: contextlib.ExitStack, folder: Path, synod: Cluster) -> None:
 
 def main() -> None:
     os.environ["SYNOD_HTTP_TOKEN"] = secrets.token_hex(16)
-    with clusters.scratch("patroni-") as folder:
+    with tools.scratch("patroni-") as folder:
         shutil.chown(folder, "postgres")
         subprocess.run([PYTHON, "-m", "venv", folder / "venv"], check=True)
-        requirements = clusters.ROOT / "tests/clients/patroni/requirements.txt"
+        requirements = tools.ROOT / "tests/clients/patroni/requirements.txt"
         subprocess.run([folder / "venv/bin/pip", "install", "--quiet", "-r", requirements], check=True)
         with clusters.synod() as synod, contextlib.ExitStack() as stack:
             scenario(stack, folder, synod)

@@ -5,7 +5,7 @@ import random
 import stat
 from pathlib import Path
 
-from guarded import Machines
+from harness.guarded import Machines
 
 NAMES = ["a", "b", "c", "d", "e", "ü\udcff \n"]
 FLAGS = [0, os.O_CREAT, os.O_CREAT, os.O_CREAT | os.O_EXCL, os.O_CREAT | os.O_TRUNC, os.O_CREAT | os.O_APPEND]

@@ -10,11 +10,10 @@ import sys
 import time
 from concurrent.futures import ThreadPoolExecutor
 
-import clusters
-import outages
 import programs
-from clusters import Cluster
-from guarded import Copy, Machines
+from harness import clusters, tools
+from harness.clusters import Cluster
+from harness.guarded import FENCED, Copy, Machines
 
 # A move waits for the lease, and a failover for an election.
 QUICK = ["failover", "kill program", "kill guard", "clone", "move"]
@@ -25,7 +24,6 @@ DATABASES = ["postgres", "redis", "wal", "lmdb", "leveldb", "etcd"]
 DEBIAN_PYTHON = "/usr/bin/python3"
 # PostgreSQL's lock file and shared memory would reveal the other copy, and its processes leave their group.
 CONTAINER = ["unshare", "--pid", "--ipc", "--mount-proc", "--kill-child"]
-FENCED = 122
 FOUND = "last stored: "
 
 
@@ -57,11 +55,11 @@ class Application:
         time.sleep(self.random.uniform(0, 0.15))
         match kind:
             case "kill program":
-                guard = clusters.children(old.process.pid)[0] if self.name == "postgres" else old.process.pid
+                guard = tools.children(old.process.pid)[0] if self.name == "postgres" else old.process.pid
                 # Guard inherits the orphans.
                 while old.process.poll() is None:
                     with contextlib.suppress(OSError):
-                        for pid in clusters.children(guard):
+                        for pid in tools.children(guard):
                             os.kill(pid, signal.SIGKILL)
                     time.sleep(0.01)
                 old.ends(128 + signal.SIGKILL)
@@ -90,17 +88,17 @@ class Application:
 
 def restart(cluster: Cluster, kind: str, chance: random.Random, applications: list[Application]) -> None:
     leader = cluster.ports.index(cluster.leader()) + 1
-    follower = chance.choice([it for it in outages.NODES if it != leader])
-    nodes = {"failover": [leader], "node restart": [follower], "full restart": outages.NODES}[kind]
-    outages.order(cluster, "kill", nodes)
+    follower = chance.choice([it for it in clusters.ALL if it != leader])
+    nodes = {"failover": [leader], "node restart": [follower], "full restart": clusters.ALL}[kind]
+    cluster.order("kill", nodes)
     if kind == "full restart":
-        outages.order(cluster, "start", nodes)
+        cluster.order("start", nodes)
     cluster.leader()
     for application in applications:
         application.writes()
     if kind != "full restart":
-        outages.order(cluster, "start", nodes)
-    outages.await_voters(cluster)
+        cluster.order("start", nodes)
+    cluster.await_voters()
 
 
 def shuffled(seed: int, decks: int) -> list[str]:
@@ -121,5 +119,5 @@ def run(cluster: Cluster, machines: Machines, seed: int, names: list[str], kinds
             else:
                 list(pool.map(Application.suffer, applications, [kind] * len(applications)))
                 counts[kind] += len(applications)
-    clusters.say(f"{counts.total()} faults in all: {dict(counts)}")
-    clusters.say(f"Acknowledged writes: { {it.name: len(it.acknowledged) for it in applications} }")
+    tools.say(f"{counts.total()} faults in all: {dict(counts)}")
+    tools.say(f"Acknowledged writes: { {it.name: len(it.acknowledged) for it in applications} }")

@@ -1,6 +1,5 @@
 """What users meet: the guide's example, refusals, a full quota, damage, a rotation and a recovery."""
 
-import base64
 import contextlib
 import errno
 import mmap
@@ -12,17 +11,13 @@ import subprocess
 import sys
 from collections.abc import Callable, Iterator
 
-import clusters
-import outages
-from app_gateway import Gateway
-from clusters import Cluster
-from guarded import Machines
-from outages import synod
+from harness import clusters, tools
+from harness.clusters import Cluster
+from harness.guarded import Machines, sign
+from harness.kv_client import Gateway, b64
+from harness.tools import OWNER
 
 QUOTA_MIB = 8
-# The first development account.
-OWNER = "0xf39Fd6e51aad88F6F4ce6aB8827279cffFb92266"
-OWNER_KEY = "ac0974bec39a17e36ba4a6b4d238ff944bacb478cbed5efcae784d7bf4f2ff80"
 
 
 def fails(code: int, operation: Callable[[], object]) -> None:
@@ -34,31 +29,25 @@ def fails(code: int, operation: Callable[[], object]) -> None:
         raise AssertionError(f"It did not fail with {errno.errorcode[code]}.")
 
 
-def sign(line: str) -> str:
-    return synod("guard", "approve", line, SYNOD_KEY=OWNER_KEY)
-
-
-def encoded(text: str) -> str:
-    return base64.b64encode(text.encode()).decode()
-
-
 def the_guide_runs_and_no_disk_or_backup_has_plain_text(cluster: Cluster, machines: Machines) -> None:
-    port = clusters.free_ports(1)
-    page = (clusters.ROOT / "docs/rollback.md").read_text().replace("8000", str(port))
+    port = tools.free_ports(1)
+    page = (tools.ROOT / "docs/rollback.md").read_text().replace("8000", str(port))
     serve, post = re.findall(r"<!-- run by \S+ -->\n```sh\n(.*?)\n```", page, re.DOTALL)
     programs = machines.empty("bin")
-    (programs / "synod").symlink_to(clusters.synod_binary())
+    (programs / "synod").symlink_to(tools.synod_binary())
     variables = [f"DATA={machines.data}", f"TMPDIR={machines.root}", f"PATH={programs}:{os.environ['PATH']}"]
     for count in (1, 2):
-        copy = machines.spawn(["env", "--chdir", clusters.ROOT, *variables, "sh", "-c", f"exec {serve}"], programs)
+        copy = machines.spawn(["env", "--chdir", tools.ROOT, *variables, "sh", "-c", f"exec {serve}"], programs)
         copy.says("Listening")
         assert subprocess.check_output(post, shell=True, text=True).count("Hello, guestbook") == count
         copy.stop()
 
     # This value shows that the search would find plain text.
     gateway = Gateway(machines.data / "agents/app1.sock", cluster.leader())
-    gateway.call("kv/put", key=encoded("control"), value=encoded("unencrypted control"))
-    synod("snapshot", "save", backup := machines.root / "backup", "--data-dir", machines.data / "node1")
+    gateway.call("kv/put", key=b64("control"), value=b64("unencrypted control"))
+    tools.run(
+        tools.SYNOD, "snapshot", "save", backup := machines.root / "backup", "--data-dir", machines.data / "node1"
+    )
     files = [path.read_bytes() for path in [backup, *machines.data.glob("node*/**/*")] if path.is_file()]
     assert any(b"unencrypted control" in file for file in files)
     for text in (b"Hello, guestbook", b"guestbook.db", b"SQLite format"):
@@ -143,7 +132,7 @@ def damaged_records_are_refused_and_repaired(cluster: Cluster, machines: Machine
     copy = machines.mount("damage", app=7)
     (copy.folder / "file").write_text("kept")
     gateway, prefix = Gateway(machines.data / "agents/app7.sock", cluster.leader()), "synod/directory/damage/records"
-    *_, older, newest = gateway.call("kv/range", key=encoded(f"{prefix}/"), range_end=encoded(f"{prefix}0"))["kvs"]
+    *_, older, newest = gateway.call("kv/range", key=b64(f"{prefix}/"), range_end=b64(f"{prefix}0"))["kvs"]
     gateway.call("kv/put", key=newest["key"], value=older["value"])
     machines.start("damage", ["true"], "--no-wait", app=7).ends(120)
     copy.stop()
@@ -155,7 +144,7 @@ def key_requests_cannot_reach_the_files(cluster: Cluster, machines: Machines) ->
     copy = machines.mount("cleared", app=7)
     (copy.folder / "file").write_bytes(data := os.urandom(100_000))
     gateway = Gateway(machines.data / "agents/app7.sock", cluster.leader())
-    every_key = {"key": encoded("\0"), "range_end": encoded("\0")}
+    every_key = {"key": b64("\0"), "range_end": b64("\0")}
     assert all(len(it.get("value", "")) < 1000 for it in gateway.call("kv/range", **every_key)["kvs"])
     # The copy could repair its records.
     copy.kill()
@@ -189,15 +178,12 @@ def commits_on_fsync_keep_what_was_synced(_: Cluster, machines: Machines) -> Non
 
 
 def a_rotation_needs_the_old_keys_once(_: Cluster, machines: Machines) -> None:
-    data, port = machines.empty("cluster"), clusters.free_ports(8) + 1
+    home = machines.empty("cluster")
 
     @contextlib.contextmanager
     def booted(epoch: str) -> Iterator[Machines]:
-        up = [clusters.synod_binary(), "up", "--apps", 1, "--app-key-epoch", epoch, "--data-dir", data]
-        up += ["--base-http-port", port, "--rpc-port", port + 3, "--udp-port-base", port + 3]
-        with clusters.running(up, stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL):
-            clusters.wait_for("Synod", lambda: clusters.request(port, "/counter?consistency=linearizable"))
-            yield Machines(data, machines.root)
+        with clusters.synod("--apps", 1, "--app-key-epoch", epoch, home=home) as cluster:
+            yield Machines(cluster.data, machines.root)
 
     with booted("0.0") as before:
         before.start("keys", ["sh", "-c", "printf kept >file"]).ends(0)
@@ -210,22 +196,22 @@ def a_rotation_needs_the_old_keys_once(_: Cluster, machines: Machines) -> None:
 
 def writes_outlast_an_outage(cluster: Cluster, machines: Machines) -> None:
     copy = machines.mount("outage", "--timeout", "3s", app=9)
-    outages.order(cluster, "kill")
+    cluster.order("kill")
     writer = machines.spawn(["sh", "-c", f"echo kept >{copy.folder}/file"], copy.folder)
     copy.says("Retrying")
     assert writer.process.poll() is None
-    outages.order(cluster, "start")
+    cluster.order("start")
     writer.ends(0)
-    outages.await_voters(cluster)
+    cluster.await_voters()
     assert (machines.export("outage", app=9) / "file").read_text() == "kept\n"
 
 
 def a_recovery_ends_the_copy_and_needs_an_approval(cluster: Cluster, machines: Machines) -> None:
     copy = machines.mount("recovery", app=9)
     (copy.folder / "file").write_text("kept\n")
-    outages.await_voters(cluster)
-    outages.lose_disks(cluster, [2, 3])
-    outages.recover(cluster)
+    cluster.await_voters()
+    cluster.lose_disks([2, 3])
+    cluster.recover()
     machines.spawn(["sh", "-c", f"echo late >{copy.folder}/file"], copy.folder)
     copy.ends(121)
     line = machines.start("recovery", ["true"], "--owner", OWNER, app=9).ends(121).says("Synod guard approval")

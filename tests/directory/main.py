@@ -8,14 +8,14 @@ import time
 from collections.abc import Callable
 
 import basic_operations
-import clusters
 import faults
-import guarded
 import journeys
 import operations
 import releases
 import rollbacks
 import supervision
+from harness import clusters, guarded, tools
+from harness.tools import until
 
 Test = Callable[[clusters.Cluster, guarded.Machines], None]
 # Each directory of format 2 reserves a part of its application's quota, and the tests leave many behind.
@@ -23,9 +23,12 @@ QUOTAS = {"SYNOD_KV_APP_QUOTA": "512", "SYNOD_KV_ALL_APPS_QUOTA": "2048"}
 
 parser = argparse.ArgumentParser(description=__doc__)
 parser.add_argument("--full", action="store_true", help="all tests, on both formats, with more faults and operations")
-parser.add_argument("--seed", type=int, default=1)
+parser.add_argument("--seed", type=int, help="default: a new one with --full, and otherwise 1")
 parser.add_argument("--only", default="", help="run the tests whose GROUP/NAME matches this regular expression")
 arguments = parser.parse_args()
+if arguments.seed is None:
+    arguments.seed = tools.new_seed() if arguments.full else 1
+tools.say(f"seed {arguments.seed}")
 
 
 def random_operations(_: clusters.Cluster, machines: guarded.Machines) -> None:
@@ -48,10 +51,7 @@ def databases_survive_200_faults(cluster: clusters.Cluster, machines: guarded.Ma
 def wait_for_quotas(cluster: clusters.Cluster) -> None:
     """A new cluster has the default quotas until its first leader commits the configured ones, both in one entry."""
     wanted_bytes = int(QUOTAS["SYNOD_KV_ALL_APPS_QUOTA"]) << 20
-    clusters.wait_for(
-        "the configured quotas",
-        lambda: clusters.request(cluster.ports[0], "/status")["usage"]["apps_quota_bytes"] == wanted_bytes,
-    )
+    until("the configured quotas", lambda: cluster.status()["usage"]["apps_quota_bytes"] == wanted_bytes)
 
 
 def run(group: str, tests: list[Test], binary: str | None = None, **variables: str) -> int:
@@ -65,7 +65,7 @@ def run(group: str, tests: list[Test], binary: str | None = None, **variables: s
                 started = time.monotonic()
                 with guarded.machines(cluster) as machines:
                     test(cluster, machines)
-                clusters.say(f"ok {group}/{test.__name__} ({time.monotonic() - started:.1f} s)")
+                tools.say(f"ok {group}/{test.__name__} ({time.monotonic() - started:.1f} s)")
         for name in variables:
             del os.environ[name]
     return len(tests)

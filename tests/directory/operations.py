@@ -14,7 +14,7 @@ import struct
 import time
 from pathlib import Path
 
-from guarded import Machines
+from harness.guarded import Machines
 
 NAMES = ["a", "b", "c", "d", "e", "ü\udcff \n"]
 FLAGS = [0, os.O_TRUNC, os.O_SYNC, *(os.O_CREAT | it for it in (0, 0, os.O_EXCL, os.O_TRUNC, os.O_APPEND))]

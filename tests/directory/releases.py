@@ -9,11 +9,11 @@ import subprocess
 from collections.abc import Callable
 from pathlib import Path
 
-import clusters
-from app_gateway import Gateway
-from clusters import Cluster
-from guarded import Copy, Machines, until
-from journeys import encoded
+from harness import tools
+from harness.clusters import Cluster
+from harness.guarded import Copy, Machines
+from harness.kv_client import Gateway, b64
+from harness.tools import until
 from proxy import Proxy
 
 FILL = """mkdir -p a/b; head -c 300000 /dev/urandom >a/b/random; ln a/b/random hard; ln -s a/b soft; touch empty
@@ -114,7 +114,11 @@ def interrupt_each_step(cluster: Cluster, new: Machines, name: str, interrupt: C
         with contextlib.closing(Proxy(cluster.ports, step)) as proxy:
             options = ["--no-wait", "--migrate", "--lease", "60s"]
             copy = new.through(proxy.ports).start(files.name, ["echo", "started"], *options)
-            until("the step", lambda proxy=proxy, copy=copy: proxy.holds.is_set() or not copy.reader.is_alive())
+            until(
+                "the step",
+                lambda proxy=proxy, copy=copy: proxy.holds.is_set() or not copy.reader.is_alive(),
+                every_s=0.01,
+            )
             if not proxy.holds.is_set():
                 copy.ends(0)
                 break
@@ -127,11 +131,11 @@ def interrupt_each_step(cluster: Cluster, new: Machines, name: str, interrupt: C
         files.check(new)
         if not is_format_1 or copy.process.returncode == 0:
             records = f"synod/directory/{files.name}/records"
-            assert "kvs" not in gateway.call("kv/range", key=encoded(f"{records}/"), range_end=encoded(f"{records}0"))
+            assert "kvs" not in gateway.call("kv/range", key=b64(f"{records}/"), range_end=b64(f"{records}0"))
             files = None
     files.check(new)
     assert not files.append(old)
-    clusters.say(f"Interruptions of the migration: {dict(outcomes)}")
+    tools.say(f"Interruptions of the migration: {dict(outcomes)}")
     assert outcomes.keys() == {"before", "during", "after"}
 
 

@@ -1,24 +1,21 @@
 """Format 2 while the cluster restarts or loses writes. Each test needs a cluster of its own."""
 
 import signal
-import urllib.request
 from pathlib import Path
 
-import clusters
-import outages
-from clusters import Cluster
-from guarded import Copy, Machines, until
-from journeys import OWNER, sign
-from supervision import HEALTH, address, becomes, get, is_stopped
+from harness import tools
+from harness.clusters import Cluster
+from harness.guarded import NEEDS_APPROVAL, Copy, Machines, sign
+from harness.tools import OWNER, until
+from supervision import HEALTH, becomes, is_stopped
 
-NEEDS_APPROVAL = 121
 RAN = ["echo", "the program ran"]
 REPLACE, START = "replace what the cluster has", "start from what the cluster has"
 NEWER = "written after the older state"
 
 
 def strict(cluster: Cluster) -> list[object]:
-    return ["--owner", OWNER, "--max-cold-starts", outages.status(cluster)["cold_starts"], *HEALTH]
+    return ["--owner", OWNER, "--max-cold-starts", cluster.status()["cold_starts"], *HEALTH]
 
 
 def resuming(cluster: Cluster) -> list[object]:
@@ -41,9 +38,9 @@ def approval(copy: Copy, action: str) -> str:
 
 
 def is_blocked(copy: Copy) -> None:
-    until("the refusal", lambda: get(copy, "/health")[1].startswith("blocked"))
+    until("the refusal", lambda: copy.request("/health")[1].startswith("blocked"))
     until("the freeze", lambda: is_stopped(copy))
-    assert get(copy, "/health")[0] == 503
+    assert copy.request("/health")[0] == 503
 
 
 def refused(machines: Machines, name: str, *options: object, folder: Path | None = None) -> Copy:
@@ -60,8 +57,8 @@ def a_full_restart_needs_no_owner_if_a_copy_resumes(cluster: Cluster, machines: 
     machines.start("stopped", ["sh", "-c", "echo before >log"], *options).ends(0)
     for copy in (holder, waiting):
         append(machines, copy, "before").ends(0)
-    outages.order(cluster, "kill")
-    outages.order(cluster, "start")
+    cluster.order("kill")
+    cluster.order("start")
 
     append(machines, holder, "after").ends(0)
     becomes(holder, "serving")
@@ -74,8 +71,7 @@ def a_full_restart_needs_no_owner_if_a_copy_resumes(cluster: Cluster, machines: 
     writer = append(machines, waiting, "after")
     is_blocked(waiting)
     assert writer.process.poll() is None
-    with urllib.request.urlopen(f"http://{address(waiting)}/approval", approval(waiting, REPLACE).encode()) as answer:
-        assert answer.status == 202
+    waiting.approve(approval(waiting, REPLACE))
     writer.ends(0)
     assert log(machines.export("strict", *strict_options[:-2])) == ["before", "after"]
 
@@ -83,8 +79,8 @@ def a_full_restart_needs_no_owner_if_a_copy_resumes(cluster: Cluster, machines: 
     signature = approval(refused(machines, "stopped", *options), START)
     # In a CVM, the owner has only the health port.
     fresh = machines.start("stopped", ["cat", "log"], *options)
-    until("the line to sign", lambda: "Synod guard approval" in get(fresh, "/health")[1])
-    urllib.request.urlopen(f"http://{address(fresh)}/approval", signature.encode()).close()
+    until("the line to sign", lambda: "Synod guard approval" in fresh.request("/health")[1])
+    fresh.approve(signature)
     fresh.ends(0).says("before")
 
 
@@ -93,9 +89,11 @@ def a_running_copy_stores_what_a_restored_backup_lacks(cluster: Cluster, machine
     options = [*resuming(cluster), "--approval-file", file]
     copy = machines.mount("restored", *options)
     append(machines, copy, "before").ends(0)
-    outages.synod("snapshot", "save", backup := machines.root / "backup", "--data-dir", machines.data / "node1")
+    tools.run(
+        tools.SYNOD, "snapshot", "save", backup := machines.root / "backup", "--data-dir", machines.data / "node1"
+    )
     append(machines, copy, NEWER).ends(0)
-    outages.restore(cluster, backup)
+    cluster.restore(backup)
 
     writer = append(machines, copy, "late")
     is_blocked(copy)
@@ -117,10 +115,10 @@ def a_restart_of_guard_keeps_its_data_and_its_refusal(cluster: Cluster, machines
     options = ["--owner", OWNER, *HEALTH]
     copy = machines.mount("behind", *options)
     append(machines, copy, "before").ends(0)
-    outages.copy_disks(cluster)
+    cluster.copy_disks()
     append(machines, copy, NEWER).ends(0)
-    outages.roll_disks_back(cluster)
-    outages.await_voters(cluster)
+    cluster.roll_disks_back()
+    cluster.await_voters()
     copy.says("ROLLED BACK")
     is_blocked(copy)
     assert log(machines.export("behind")) == ["before"]
@@ -142,11 +140,11 @@ def a_paused_copy_does_not_resume_once_its_successor_is_rolled_back(cluster: Clu
     paused = machines.mount("paused", *options)
     append(machines, paused, "before").ends(0)
     paused.process.send_signal(signal.SIGSTOP)
-    outages.copy_disks(cluster)
+    cluster.copy_disks()
     successor = machines.mount("paused", "--no-wait", *options)
     append(machines, successor, NEWER).ends(0)
     successor.kill()
-    outages.roll_disks_back(cluster)
+    cluster.roll_disks_back()
 
     # These disks have the paused copy's last write. They lack the anchor of the takeover, so they cannot lead.
     paused.process.send_signal(signal.SIGCONT)
@@ -154,10 +152,10 @@ def a_paused_copy_does_not_resume_once_its_successor_is_rolled_back(cluster: Clu
 
     def lacks_the_anchor() -> bool:
         assert writer.process.poll() is None, "the paused copy has resumed"
-        return "contains the anchor" in outages.status(cluster)["summary"]
+        return "contains the anchor" in cluster.status()["summary"]
 
-    clusters.wait_for("the missing anchor", lacks_the_anchor)
-    outages.recover(cluster)
+    until("the missing anchor", lacks_the_anchor)
+    cluster.recover()
     is_blocked(paused)
     assert writer.process.poll() is None
     refused(machines, "paused", *options)

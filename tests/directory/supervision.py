@@ -7,17 +7,15 @@ import signal
 import subprocess
 import sys
 import time
-import urllib.error
-import urllib.request
 from collections.abc import Iterator
 from pathlib import Path
 from unittest.mock import patch
 
-import clusters
-from app_gateway import Gateway
-from clusters import Cluster
-from guarded import Copy, Machines, data_of, until
-from journeys import encoded
+from harness import clusters, tools
+from harness.clusters import Cluster
+from harness.guarded import Copy, Machines
+from harness.kv_client import Gateway, b64
+from harness.tools import until
 
 HEALTH = ("--health", "127.0.0.1:0")
 CAP_SYS_ADMIN = 1 << 21
@@ -29,37 +27,20 @@ FORKING = [
 ]
 
 
-def address(copy: Copy) -> str:
-    return copy.says("health and metrics").split("http://")[1]
-
-
-def get(copy: Copy, path: str) -> tuple[int, str]:
-    try:
-        response = urllib.request.urlopen(f"http://{address(copy)}{path}")
-    except urllib.error.HTTPError as error:
-        response = error
-    with response:
-        return response.status, response.read().decode().strip()
-
-
 def becomes(copy: Copy, state: str) -> None:
-    until(state, lambda: get(copy, "/health") == (200 if state == "serving" else 503, state))
+    until(state, lambda: copy.request("/health") == (200 if state == "serving" else 503, state))
 
 
 def health_check(copy: Copy, *own_check: str) -> int:
-    command = [clusters.synod_binary(), "guard", "health", address(copy), "--", *own_check]
+    command = [tools.synod_binary(), "guard", "health", copy.address(), "--", *own_check]
     return subprocess.run(command, capture_output=True, check=False).returncode
-
-
-def freezes(copy: Copy) -> int:
-    return int(re.findall(r"^synod_guard_freezes_total (\d+)", get(copy, "/metrics")[1], re.MULTILINE)[0])
 
 
 def descendants(pid: int) -> dict[int, str]:
     """The state of each."""
     found = {}
     with contextlib.suppress(OSError):
-        for child in clusters.children(pid):
+        for child in tools.children(pid):
             found[child] = Path(f"/proc/{child}/status").read_text().split("State:")[1].split()[0]
             found |= descendants(child)
     return found
@@ -73,15 +54,12 @@ def is_stopped(copy: Copy) -> bool:
 
 @contextlib.contextmanager
 def paused(cluster: Cluster, *nodes: int) -> Iterator[None]:
-    for node in nodes:
-        cluster.experiment(f"pause {node}")
+    cluster.order("pause", nodes)
     try:
         yield
     finally:
-        for node in nodes:
-            cluster.experiment(f"resume {node}")
-        for port in cluster.ports:
-            clusters.wait_for("the node", lambda port=port: clusters.request(port, "/counter?consistency=linearizable"))
+        cluster.order("resume", nodes)
+        cluster.await_voters()
 
 
 def a_standby_replaces_a_program_that_fails_beside_its_worker(_: Cluster, machines: Machines) -> None:
@@ -89,9 +67,9 @@ def a_standby_replaces_a_program_that_fails_beside_its_worker(_: Cluster, machin
     becomes(first, "serving")
     second = machines.start("worker", ["sh", "-c", "cat file; exec cat"], *HEALTH)
     becomes(second, "standby")
-    assert (health_check(first), health_check(second), get(second, "/live")[0]) == (0, 0, 200)
+    assert (health_check(first), health_check(second), second.request("/live")[0]) == (0, 0, 200)
     assert (health_check(first, "true"), health_check(first, "false"), health_check(second, "false")) == (0, 1, 0)
-    assert 'synod_guard_state{state="standby"} 1' in get(second, "/metrics")[1]
+    assert 'synod_guard_state{state="standby"} 1' in second.request("/metrics")[1]
     assert first.process.stdin
     first.process.stdin.close()
     assert not first.ends(3).reader.is_alive(), "the worker has ended"
@@ -143,11 +121,11 @@ def a_copy_without_its_lease_is_frozen_until_it_has_it_again(cluster: Cluster, m
 
     gateway, key = Gateway(machines.data / "agents/app1.sock", cluster.leader()), "synod/directory/frozen/holder"
     for method in ("kv/deleterange", "kv/put"):
-        count = freezes(copy)
-        gateway.call(method, key=encoded(key))
-        until("the key", lambda: gateway.call("kv/range", key=encoded(key)).get("kvs", [{}])[0].get("lease"))
+        count = copy.metric("freezes_total")
+        gateway.call(method, key=b64(key))
+        until("the key", lambda: gateway.call("kv/range", key=b64(key)).get("kvs", [{}])[0].get("lease"))
         becomes(copy, "serving")
-        assert freezes(copy) <= count + 1
+        assert copy.metric("freezes_total") <= count + 1
     assert not any("ended" in line or "Stopped" in line for line in copy.lines), copy.lines
 
     machines.mount("frozen", "--no-wait")
@@ -163,13 +141,13 @@ def a_silent_follower_does_not_cost_the_lease(cluster: Cluster, machines: Machin
     copy = machines.mount("silent", *HEALTH)
     with paused(cluster, follower):
         gateway, key = Gateway(machines.data / "agents/app1.sock", cluster.ports[leader - 1]), "synod/directory/silent"
-        held = gateway.call("kv/range", key=encoded(f"{key}/holder"))["kvs"]
+        held = gateway.call("kv/range", key=b64(f"{key}/holder"))["kvs"]
         # This lease outlasts the copy's, so its end shows that the copy's was renewed.
         lease = gateway.call("lease/grant", TTL=8)["ID"]
-        gateway.call("kv/put", key=encoded(f"{key}/timer"), lease=lease)
-        until("the timer", lambda: not gateway.call("kv/range", key=encoded(f"{key}/timer")).get("kvs"))
-        assert gateway.call("kv/range", key=encoded(f"{key}/holder"))["kvs"] == held
-        assert freezes(copy) == 0
+        gateway.call("kv/put", key=b64(f"{key}/timer"), lease=lease)
+        until("the timer", lambda: not gateway.call("kv/range", key=b64(f"{key}/timer")).get("kvs"))
+        assert gateway.call("kv/range", key=b64(f"{key}/holder"))["kvs"] == held
+        assert copy.metric("freezes_total") == 0
 
 
 def only_an_outage_cuts_a_shutdown_short(cluster: Cluster, machines: Machines) -> None:
@@ -200,16 +178,16 @@ def a_program_runs_although_the_quota_has_no_room_for_a_lease(cluster: Cluster, 
     machines.start("cramped", ["touch", "file"], app=6).ends(0)
     gateway, count = Gateway(machines.data / "agents/app6.sock", cluster.leader()), 0
     for size in (1 << 19, 1 << 15, 1 << 11, 1 << 7, 0):
-        with contextlib.suppress(urllib.error.HTTPError):
+        with contextlib.suppress(tools.Refused):
             while count := count + 1:
-                gateway.call("kv/put", key=encoded(f"filler{count}"), value=encoded("x" * size))
+                gateway.call("kv/put", key=b64(f"filler{count}"), value=b64("x" * size))
         gateway.call("maintenance/alarm", action="DEACTIVATE", alarm="NOSPACE")
     first = machines.mount("cramped", "--no-wait", *HEALTH, app=6)
     becomes(first, "serving")
-    assert not gateway.call("kv/range", key=encoded("synod/directory/cramped/holder")).get("kvs")
+    assert not gateway.call("kv/range", key=b64("synod/directory/cramped/holder")).get("kvs")
     machines.mount("cramped", "--no-wait", app=6)
     first.ends(122)
-    gateway.call("kv/deleterange", key=encoded("filler"), range_end=encoded("filles"))
+    gateway.call("kv/deleterange", key=b64("filler"), range_end=b64("filles"))
 
 
 # With a WAL beside it, the file's pages look like those of a checkpoint.
@@ -234,7 +212,7 @@ os.killpg(0, 9)
 
 def format_1_commits_at_a_sync_or_close_and_not_at_a_truncation(_: Cluster, machines: Machines) -> None:
     with patch.dict(os.environ, SYNOD_MAX_FEATURE_LEVEL="3"), clusters.synod("--apps", 1) as old:
-        machines = Machines(data_of(old), machines.root)
+        machines = Machines(old.data, machines.root)
         after = {"none": "", "write": "os.write(file, b'new')", "sync": "os.fsync(file)", "close": "os.close(file)"}
         programs = [OVERWRITE.format(f"{call}.db", call) for call in ("fsync", "close")]
         for program in programs + [TRUNCATE.format(*it) for it in after.items()]:

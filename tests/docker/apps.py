@@ -11,13 +11,12 @@ from urllib.parse import urlsplit
 import deployed
 import gateway
 import network
+from harness.tools import OWNER, ROOT, SYNOD, run
 from images import Images
 from machine import AGENT, Machine, Project, eventually
 from probes import increment, request
 from rehearsal import Site
-from tools import ROOT, SYNOD, run
 
-import chain
 from agent import Agent
 
 
@@ -47,7 +46,7 @@ def _protected(site: Site, machine: Machine, name: str, image: str, *flags: str)
 
 
 def _guarded(site: Site, machine: Machine, name: str, image: str, ports: list[str], health_port: int) -> Project:
-    flags = ["--dir=/data", f"--owner={chain.OWNER}", "--"]
+    flags = ["--dir=/data", f"--owner={OWNER}", "--"]
     # The default lease can run out while the emulated processor is busy.
     flags += ["--lease=30s", f"--health=0.0.0.0:{health_port}"]
     project = _protected(site, machine, name, image, *flags)

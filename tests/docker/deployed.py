@@ -4,11 +4,12 @@ import json
 from unittest.mock import patch
 
 import guest
+from harness import tools
+from harness.tools import SYNOD, run
 from images import Images
 from machine import AGENT, Machine, Project, eventually, report
 from probes import serves, status, stays_out
 from rehearsal import Site
-from tools import SYNOD, run
 
 from agent import Agent
 
@@ -69,7 +70,7 @@ def node(site: Site, machine: Machine, images: Images) -> None:
                 return super()._run(config)
             try:
                 self.instance_id = inside.install(config, self.host)
-            except (AssertionError, RuntimeError) as why:
+            except (AssertionError, RuntimeError, tools.CommandFailed) as why:
                 site.fleet.refused_boots.append(repr(why))
             self._shutdown.wait()
 

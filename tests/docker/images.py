@@ -8,7 +8,8 @@ import threading
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from pathlib import Path
 
-from tools import FOUNDRY, ROOT, SYNOD, run
+from harness.tools import ROOT, SYNOD, run
+from programs import FOUNDRY
 
 # QEMU maps this address to our loopback.
 REGISTRY = "10.0.2.2:5000"

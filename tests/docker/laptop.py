@@ -3,10 +3,10 @@
 import functools
 import os
 
+from harness.tools import ROOT, Json
 from images import Images
 from machine import Machine, Project, eventually, report
 from probes import kv, request, serves, stays_out
-from tools import ROOT, Json
 
 PORTS = [8081, 8082, 8083]
 MEMORY_LIMIT_MIB = 128

@@ -10,7 +10,7 @@ from pathlib import Path
 from typing import TypeVar
 
 import network
-from tools import Json, run
+from harness.tools import Json, run, until
 
 TIMEOUT_S = 900
 # These ports of the guest's loopback appear on ours: the nodes' links and APIs, the examples and the sidecar.
@@ -33,10 +33,7 @@ def report(text: str) -> None:
 
 def eventually(what: str, attempt: Callable[[], T | None]) -> T:
     """Polls slowly, because each request takes time from the emulated processors."""
-    deadline = time.monotonic() + TIMEOUT_S
-    while not (result := attempt()):
-        assert time.monotonic() < deadline, f"timed out: {what}"
-        time.sleep(2)
+    result = until(what, attempt, TIMEOUT_S, every_s=2)
     report(what)
     return result
 

@@ -5,7 +5,6 @@ usage: main.py [laptop] [memory] [deployed] [examples] [redis]
 """
 
 import contextlib
-import os
 import shutil
 import subprocess
 import sys
@@ -13,11 +12,13 @@ from collections.abc import Callable
 from pathlib import Path
 
 sys.path.append(str(Path(__file__).resolve().parents[1] / "providers"))
+sys.path.append(str(Path(__file__).resolve().parents[1] / "support"))
 
 import apps
 import deployed
 import laptop
-import tools
+import programs
+from harness import tools
 from images import Images
 from machine import Machine, report
 from rehearsal import Site
@@ -43,7 +44,7 @@ def check(names: list[str]) -> None:
             report(f"=== {name}")
             CHECKS[name](site, machine, images)
     except Exception:
-        with contextlib.suppress(RuntimeError):
+        with contextlib.suppress(tools.CommandFailed):
             print(machine.logs(), flush=True)
         raise
     report("passed")
@@ -56,19 +57,11 @@ def main(names: list[str]) -> None:
         sys.exit(__doc__)
     if not IMAGE.exists():
         sys.exit(f"{IMAGE} does not exist. Run scripts/image first.")
-    tools.install()
+    programs.install()
     subprocess.run([Path(__file__).with_name("prepare"), PREPARED], check=True)
     shutil.rmtree(WORK, ignore_errors=True)
     WORK.mkdir()
-    # The namespaces have no route to the outside, and their end stops the guest and all servers.
-    unshare = ["unshare", "--net", "--mount", "--pid", "--mount-proc", "--kill-child"]
-    variables = {
-        "HOME": str(WORK),
-        "PATH": os.environ["PATH"],
-        "SYNOD_BINARY": str(tools.SYNOD),
-        "SIMULATOR_BINARY": str(tools.SIMULATOR),
-    }
-    if subprocess.call([*unshare, sys.executable, "-B", __file__, "inside", *names], cwd=WORK, env=variables):
+    if tools.isolated(WORK, __file__, "inside", *names):
         sys.exit(f"The guest's console and the other logs are in {WORK}.")
     shutil.rmtree(WORK)
 

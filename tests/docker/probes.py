@@ -6,7 +6,7 @@ import socket
 from http.client import HTTPConnection, HTTPException
 from typing import Any
 
-from tools import Json
+from harness.tools import Json
 
 
 def request(port: int, path: str, body: object = None) -> tuple[int, Any]:

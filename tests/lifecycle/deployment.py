@@ -11,28 +11,21 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Any
 
-from calls import TIMEOUT_S, command, request, until
-from tools import SYNOD, Json, run
+from harness.clusters import ROLLBACK_TOLERANCE, check_tolerance
+from harness.tools import OWNER_KEY, SYNOD, Json, request, run, toml, until
 
 FILES = Path("deploy")
-# The first development account.
-OWNER = "0xf39Fd6e51aad88F6F4ce6aB8827279cffFb92266"
-OWNER_KEY = "ac0974bec39a17e36ba4a6b4d238ff944bacb478cbed5efcae784d7bf4f2ff80"
+# For each step of `synod deploy`. Several clusters of debug builds can share two cores.
+TIMEOUT_S = 180
 PORT = 8180
 HOSTS = range(1, 10)
 SCHEDULE = {"to": "backups", "interval": "15s"}
 
 
-def toml(table: Json, path: str = "") -> str:
-    values = "".join(f"{name} = {json.dumps(it)}\n" for name, it in table.items() if not isinstance(it, dict))
-    tables = (f"\n[{path}{name}]\n{toml(it, f'{path}{name}.')}" for name, it in table.items() if isinstance(it, dict))
-    return values + "".join(tables)
-
-
 class Deployment:
     """Operations edit `file`, and then call `apply`."""
 
-    def __init__(self, binary: Path) -> None:
+    def __init__(self, binary: Path, voters: int) -> None:
         self.program = Path("synod").absolute()
         self.program.touch()
         self.install(binary)
@@ -40,6 +33,13 @@ class Deployment:
         self.file: Json = tomllib.loads(Path("deploy.toml").read_text())
         if binary == SYNOD:
             self.file["backup"] = SCHEDULE
+        else:
+            self.file["options"] = {"rollback-tolerance": ROLLBACK_TOLERANCE}
+        if voters == 5:
+            # This is how `synod deploy --init` sets up a cluster at a real provider.
+            self.synod("deploy", "--init", "dstack", "real.toml")
+            real = tomllib.loads(Path("real.toml").read_text())
+            self.file |= {"options": real["options"], "node": {it: {"host": it} for it in real["node"]}}
         self.tokens = len(self.nodes)
         # The host that has been unused for longest comes first, so that the clients' first addresses stay dead.
         self.free_hosts = [str(it) for it in HOSTS[self.tokens :]]
@@ -58,7 +58,7 @@ class Deployment:
         return self.file["node"]
 
     def synod(self, *words: str | Path, code: int = 0) -> str:
-        return command(self.program, *words, code=code)
+        return run(self.program, *words, code=code)
 
     def deploy(self, *flags: str, code: int = 0) -> str:
         Path("deploy.toml").write_text(toml(self.file))
@@ -105,6 +105,7 @@ class Deployment:
         def is_healthy() -> bool:
             for node in self.nodes:
                 status = self.get(node, "/status")
+                check_tolerance(status)
                 critical = [it for it in status.get("conditions", []) if it["severity"] == "critical"]
                 if status["phase"] != "serving" or status["muted"] or critical:
                     raise OSError(f"node {node}: {status['summary']} {critical}")
@@ -136,7 +137,7 @@ class Deployment:
         folder, pid = self.folder(node), self.pid(node)
         vm = json.loads((folder / "vm.json").read_text())
         os.kill(pid, signal.SIGSTOP)
-        command("env", f"--chdir={FILES}", self.program, "deploy", "simulated-vmm", "stop", folder.name)
+        run("env", f"--chdir={FILES}", self.program, "deploy", "simulated-vmm", "stop", folder.name)
         os.kill(pid, signal.SIGKILL)
         until("the VM to stop", lambda: not json.loads((folder / "guest.json").read_text())["is_running"])
         shutil.rmtree(folder)

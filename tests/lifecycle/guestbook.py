@@ -10,17 +10,15 @@ from datetime import datetime
 from pathlib import Path
 from typing import Any
 
-from calls import command, request, until
-from deployment import OWNER
+from harness.guarded import FENCED, NEEDS_APPROVAL, UNAVAILABLE
+from harness.tools import OWNER, ROOT, SYNOD, request, run, until
 from image import Image
 from service import Service
-from tools import ROOT, SYNOD
 from workload import Workload, check_contains
 
 PORTS = (8000, 8001)
 # A standby has taken over, or the cluster was unavailable at the start. Both are normal under a supervisor.
-RESTART_AFTER = (122, 123)
-NEEDS_APPROVAL = 121
+RESTART_AFTER = (FENCED, UNAVAILABLE)
 APPROVAL = Path("approval")
 SNAPSHOTS = ["--snapshot-interval=10s", "--keep-garbage=30s"]
 
@@ -65,9 +63,9 @@ class Guestbook(Workload):
     def approve_start(self) -> None:
         """After a cold start that no running copy has survived."""
         with tempfile.TemporaryDirectory(dir=".") as folder:
-            refusal = command(*self._guard(folder, "--no-wait", "--", "true"), code=NEEDS_APPROVAL, with_errors=True)
+            refusal = run(*self._guard(folder, "--no-wait", "--", "true"), code=NEEDS_APPROVAL, with_errors=True)
         (line,) = (it.strip() for it in refusal.splitlines() if "Synod guard approval" in it)
-        APPROVAL.write_text(command(self._image.binary, "guard", "approve", line))
+        APPROVAL.write_text(run(self._image.binary, "guard", "approve", line))
 
     def crash_active_copy(self) -> None:
         """Returns when the standby has taken over."""
@@ -98,7 +96,7 @@ class Guestbook(Workload):
     def _snapshots(self, since: float) -> list[tuple[str, float]]:
         """Their numbers and times, if the newest is that recent."""
         with tempfile.TemporaryDirectory(dir=".") as folder:
-            rows = [it.split() for it in command(*self._guard(folder, "--snapshots")).splitlines()[1:]]
+            rows = [it.split() for it in run(*self._guard(folder, "--snapshots")).splitlines()[1:]]
         found = [(it[0], datetime.fromisoformat(f"{it[1]}T{it[2]}Z").timestamp()) for it in rows]
         if not found or found[-1][1] <= since:
             # Each attempt starts a guard.
@@ -119,7 +117,7 @@ class Guestbook(Workload):
 
     def _check_export(self, acknowledged: dict[Any, Any], *options: str) -> None:
         with tempfile.TemporaryDirectory(dir=".") as folder:
-            command(*self._guard(folder, "--export", *options))
+            run(*self._guard(folder, "--export", *options))
             with closing(sqlite3.connect(f"{folder}/db")) as db:
                 assert db.execute("PRAGMA integrity_check").fetchall() == [("ok",)]
                 # The first snapshot can precede the table.

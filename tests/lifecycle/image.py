@@ -6,8 +6,8 @@ import ssl
 from pathlib import Path
 from typing import Any
 
-from calls import request
 from deployment import FILES, Deployment
+from harness.tools import request
 
 FOLDER = Path("image").absolute()
 

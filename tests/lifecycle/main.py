@@ -9,7 +9,7 @@ from pathlib import Path
 
 import operations
 import scenario
-import tools
+from harness import tools
 
 
 def seeds(text: str) -> range:
@@ -25,10 +25,13 @@ def order(text: str) -> list[str]:
 
 def passes(seed: int, arguments: argparse.Namespace) -> bool:
     folder = Path(tempfile.mkdtemp(prefix=f"synod-lifecycle-{seed}-"))
-    names = arguments.order or operations.random_order(seed, arguments.operations)
+    is_released = bool(arguments.released) and seed == arguments.seeds[0]
+    voters = operations.first_voters(seed, is_released)
+    names = arguments.order or operations.random_order(seed, arguments.operations, voters)
     flags = [f"--seeds={seed}", f"--order={','.join(names)}"]
-    if arguments.released and seed == arguments.seeds[0]:
+    if is_released:
         flags.append(f"--released={arguments.released.resolve()}")
+    tools.say(f"running {' '.join(flags)}")
     if tools.isolated(folder, __file__, "--inside", *flags) == 0:
         shutil.rmtree(folder)
         return True
@@ -38,7 +41,7 @@ def passes(seed: int, arguments: argparse.Namespace) -> bool:
 
 def main() -> int:
     parser = argparse.ArgumentParser(prog="tests/lifecycle/run", description=__doc__)
-    parser.add_argument("--seeds", type=seeds, default="1", help="such as 7 or 1-10")
+    parser.add_argument("--seeds", type=seeds, help="such as 7 or 1-10 (default: a new one, or 1 with --order)")
     parser.add_argument("--operations", type=int, default=20, help="for each seed")
     parser.add_argument("--order", type=order, help=f"in place of a random one: {','.join(operations.ALL)}")
     parser.add_argument("--released", type=Path, help="the binary of release 0.3.0, on which the first seed starts")
@@ -51,6 +54,8 @@ def main() -> int:
     for binary in (tools.SYNOD, arguments.released):
         if binary and not binary.exists():
             parser.error(f"{binary} does not exist. Build it first")
+    if arguments.seeds is None:
+        arguments.seeds = [1 if arguments.order else tools.new_seed()]
     if not arguments.seeds:
         parser.error("--seeds names no seed. Write the lower number first")
     with ThreadPoolExecutor(arguments.jobs) as pool:

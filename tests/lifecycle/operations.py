@@ -1,8 +1,6 @@
 """What happens to a cluster in a year. To add an operation, write its function and add it to `TABLE`."""
 
-import os
 import random
-import shutil
 import signal
 import time
 from collections.abc import Callable
@@ -10,9 +8,11 @@ from dataclasses import dataclass
 from pathlib import Path
 from random import Random
 
-from calls import command, until
 from deployment import FILES
-from world import World
+from harness import clusters
+from harness.tools import run, until
+from workload import Workload
+from world import EVERYONE, TOKEN_HOLDERS, World
 
 VOTERS = range(3, 6)
 
@@ -104,7 +104,7 @@ def new_password(world: World, rng: Random) -> None:
     shop, password = world.shop, rng.randbytes(8).hex()
     old, shop.auditor = shop.auditor, f"auditor:{password}"
     shop.as_root("user", "passwd", "auditor", "--interactive=false", stdin=password)
-    check_refused("authentication failed", lambda: command(*shop.etcdctl(old, "get", "/shop/open")))
+    check_refused("authentication failed", lambda: run(*shop.etcdctl(old, "get", "/shop/open")))
 
 
 def backup(world: World, rng: Random) -> None:
@@ -158,21 +158,10 @@ def lose_writes(world: World, _: Random) -> None:
     deployment = world.deployment
     logs = [deployment.folder(node) / "data/log" for node in deployment.nodes]
     pids = [deployment.pid(node) for node in deployment.nodes]
-
-    def send(number: signal.Signals) -> None:
-        for pid in pids:
-            os.kill(pid, number)
-
-    send(signal.SIGSTOP)
-    for log in logs:
-        shutil.copytree(log, log.with_name("old"))
-    send(signal.SIGCONT)
+    clusters.copy_logs(pids, logs)
     world.check("before the rollback")
-    send(signal.SIGSTOP)
-    for log in logs:
-        shutil.rmtree(log)
-        log.with_name("old").rename(log)
-    send(signal.SIGKILL)
+    with clusters.stopped(pids, then=signal.SIGKILL):
+        clusters.roll_logs_back(logs)
 
 
 def check_refused(reason: str, attempt: Callable[[], object]) -> None:
@@ -187,6 +176,8 @@ def check_refused(reason: str, attempt: Callable[[], object]) -> None:
 @dataclass(frozen=True)
 class Operation:
     run: Callable[[World, Random], None]
+    # The applications that may be unable to write until the operation ends.
+    interrupts: tuple[type[Workload], ...] = ()
     added_voters: int = 0
     is_random: bool = True
 
@@ -199,24 +190,28 @@ TABLE = [
     Operation(replace_all_hosts, is_random=False),
     Operation(lose_host),
     Operation(remove_host, added_voters=-1),
-    Operation(rotate_keys),
-    Operation(new_token),
+    Operation(rotate_keys, interrupts=EVERYONE),
+    Operation(new_token, interrupts=TOKEN_HOLDERS),
     Operation(new_password),
     Operation(backup),
     Operation(crash_node),
     Operation(crash_leader),
     Operation(crash_guard),
-    Operation(power_cut),
-    Operation(blackout),
-    Operation(full_restart),
-    Operation(lose_writes, is_random=False),
+    Operation(power_cut, interrupts=EVERYONE),
+    Operation(blackout, interrupts=EVERYONE),
+    Operation(full_restart, interrupts=EVERYONE),
+    Operation(lose_writes, interrupts=EVERYONE, is_random=False),
 ]
 ALL = {it.run.__name__: it for it in TABLE}
 
 
-def random_order(seed: int, length: int) -> list[str]:
+def first_voters(seed: int, is_released: bool) -> int:
+    return 5 if seed % 3 == 0 and not is_released else 3
+
+
+def random_order(seed: int, length: int, voters: int) -> list[str]:
     """Draws from shuffled decks, so that a long order has every operation."""
-    rng, voters, deck, order = random.Random(seed), VOTERS[0], [], []
+    rng, deck, order = random.Random(seed), [], []
     while len(order) < length:
         if drawn := next((it for it in deck if voters + it.added_voters in VOTERS), None):
             deck.remove(drawn)

@@ -3,8 +3,8 @@
 import itertools
 from pathlib import Path
 
-from calls import until
 from deployment import FILES, Deployment
+from harness.tools import until
 
 MEMBERS = Path("members.json")
 SIMULATED = 3

@@ -4,15 +4,15 @@ from pathlib import Path
 from random import Random
 
 import operations
-from calls import until
 from deployment import FILES, SCHEDULE
-from tools import SYNOD
-from world import World
+from harness.tools import SYNOD, until
+from operations import Operation
+from world import EVERYONE, GUESTS, World
 
 PAUSED = 3
 
 
-def upgrade_nodes(world: World) -> None:
+def upgrade_nodes(world: World, _: Random) -> None:
     """The released guard and sidecar keep running, on the pinned policy that the owner hands out."""
     deployment = world.deployment
     token = f"--http-token=file:{FILES}/api-token"
@@ -27,18 +27,18 @@ def upgrade_nodes(world: World) -> None:
     deployment.apply()
 
 
-def raise_level(world: World) -> None:
+def raise_level(world: World, _: Random) -> None:
     deployment = world.deployment
     deployment.synod("upgrade", "--raise=4", "--token=1", "--yes", *deployment.connection("1"))
     until("level 4", lambda: {it["feature_level"] for it in deployment.statuses().values()} == {4})
 
 
-def update_simulator(world: World) -> None:
+def update_simulator(world: World, _: Random) -> None:
     """Real gateways have the cluster's address already. The released simulator does not."""
     operations.full_restart(world, Random())
 
 
-def rebuild_applications(world: World) -> None:
+def rebuild_applications(world: World, _: Random) -> None:
     """For the last time, with the files that follow the cluster."""
     world.deployment.file["clients"] = "follow"
     world.deployment.apply()
@@ -49,15 +49,22 @@ def rebuild_applications(world: World) -> None:
         service.start()
 
 
-def migrate_directory(world: World) -> None:
+def migrate_directory(world: World, _: Random) -> None:
     """No guard of release 0.3.0 runs any more."""
     world.reboot_guests(meanwhile=world.guestbook.migrate)
     until("format 2", lambda: any("has format 2" in it.read_text() for it in Path().glob("guard-*.log")))
 
 
-def schedule_backups(world: World) -> None:
+def schedule_backups(world: World, _: Random) -> None:
     world.deployment.file["backup"] = SCHEDULE
     world.deployment.apply()
 
 
-STEPS = [upgrade_nodes, raise_level, update_simulator, rebuild_applications, migrate_directory, schedule_backups]
+STEPS = [
+    Operation(upgrade_nodes, interrupts=GUESTS),
+    Operation(raise_level),
+    Operation(update_simulator, interrupts=EVERYONE),
+    Operation(rebuild_applications, interrupts=GUESTS),
+    Operation(migrate_directory, interrupts=GUESTS),
+    Operation(schedule_backups),
+]

@@ -8,35 +8,43 @@ from pathlib import Path
 
 import operations
 import released
+from availability import Period
 from deployment import Deployment
-from tools import SYNOD, run
+from harness.tools import SYNOD, run, say
 from world import World
 
 
 def play(seed: int, order: list[str], released_binary: Path | None) -> None:
     assert os.getpid() == 1, "the test needs namespaces of its own. Start it with tests/lifecycle/run"
     run("ip", "link", "set", "lo", "up")
-    began = time.monotonic()
-
-    def check(step: str) -> None:
-        nonlocal began
-        done = time.monotonic()
-        world.check(f"seed {seed}, {step}")
-        times = f"{done - began:.0f} s, checks {time.monotonic() - done:.0f} s"
-        print(f"ok      seed {seed}, {step} ({times})", flush=True)
-        began = time.monotonic()
-
-    world = World(Deployment(released_binary or SYNOD), has_bucket=seed % 2 == 1)
-    check("start")
-    for step in released.STEPS if released_binary else []:
-        step(world)
-        check(step.__name__)
-    for number, name in enumerate(order, 1):
-        # The choices within an operation do not depend on how the order was chosen.
-        operations.ALL[name].run(world, random.Random(f"{seed} {number}"))
-        check(f"{number}/{len(order)} {name}")
-    world.guestbook.verify_snapshots()
-    print(f"passed  seed {seed}:", world.totals(), flush=True)
+    voters = operations.first_voters(seed, bool(released_binary))
+    world = World(Deployment(released_binary or SYNOD, voters), has_bucket=seed % 2 == 1)
+    world.check(f"seed {seed}, start")
+    say(f"ok      seed {seed}, start with {voters} voters")
+    started = began = time.monotonic()
+    steps = [(0, it) for it in released.STEPS if released_binary]
+    steps += enumerate((operations.ALL[it] for it in order), 1)
+    outages = []
+    for number, operation in steps:
+        step = f"seed {seed}, {number}/{len(order)} {operation.run.__name__}"
+        try:
+            # The choices within an operation do not depend on how the order was chosen.
+            operation.run(world, random.Random(f"{seed} {number}"))
+            done = time.monotonic()
+            world.check(step)
+            if number == len(order):
+                world.guestbook.verify_snapshots()
+        except Exception:
+            say(f"FAILED  {step}\n        {Period(world.workloads, began)}")
+            raise
+        period = Period(world.workloads, began)
+        found = period.outages(operation.interrupts, done)
+        times = f"{done - began:.0f} s, checks {period.end - done:.0f} s"
+        say(f"{'OUTAGE' if found else 'ok':8}{step} ({times})\n        {period}")
+        outages += [f"\n  {step}: {it}" for it in found]
+        began = period.end
+    say(f"totals  seed {seed}: {world.totals()}\n        {Period(world.workloads, started)}")
+    assert not outages, f"the operations do not explain these outages:{''.join(outages)}"
     world.stop()
     # The simulator is an orphan, whose CPU time counts only once it is reaped.
     with suppress(ChildProcessError):

@@ -6,10 +6,9 @@ import json
 from pathlib import Path
 from typing import Any
 
-from calls import REQUEST_TIMEOUT_S, command, until
+from harness.tools import REQUEST_TIMEOUT_S, Json, run, until
 from image import FOLDER, Image
 from service import Service
-from tools import Json
 from workload import Workload, check_contains
 
 PREFIX = "/shop/"
@@ -60,10 +59,10 @@ class Shop(Workload):
         return ["etcdctl", *flags, *timeouts, "--write-out=json", *words]
 
     def _call(self, user: str, *words: str) -> Any:
-        return json.loads(command(*self.etcdctl(user, *words)))
+        return json.loads(run(*self.etcdctl(user, *words)))
 
     def as_root(self, *words: str, stdin: str = "") -> None:
-        command(*self.etcdctl(f"root:{self._image.read('api-token')}", *words), stdin=stdin)
+        run(*self.etcdctl(f"root:{self._image.read('api-token')}", *words), stdin=stdin)
 
     def _events(self) -> list[Json]:
         lines = EVENTS.read_text().split("\n")[:-1] if EVENTS.exists() else []

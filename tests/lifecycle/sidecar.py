@@ -3,9 +3,9 @@
 import itertools
 from typing import Any
 
-from calls import request
+from harness.kv_client import b64, prefix
+from harness.tools import request
 from image import Image
-from kv_client import b64, prefix
 from service import Service
 from workload import Workload, check_contains
 

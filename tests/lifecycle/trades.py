@@ -2,12 +2,12 @@
 
 import itertools
 import time
-from contextlib import suppress
+from http import HTTPStatus
 from typing import Any
 
 from deployment import Deployment
+from harness.tools import Json, Refused
 from image import Image
-from tools import Json
 from workload import Workload, check_contains
 
 # An offer that takes longer is left open, and may settle later.
@@ -39,9 +39,13 @@ class Trades(Workload):
             if trade["status"] == "settled":
                 self._acknowledged[trade["id"]], self.last_id = terms(trade), trade["id"]
                 return
-            # The buyer refuses until it has the offer, and again once it has accepted.
-            with suppress(OSError):
+            try:
                 self._image.request(f"{buyer}/trades/{trade['id']}/accept", {})
+            except Refused as why:
+                # The buyer refuses until it has the offer, and again once it has accepted. If its node is down or
+                # starting, this write fails, so that the other operators get their turn.
+                if why.status == HTTPStatus.SERVICE_UNAVAILABLE:
+                    raise
             time.sleep(POLL_EVERY_S)
         raise OSError(f"the trade has not settled: {trade}")
 

@@ -12,6 +12,11 @@ from shop import Shop
 from sidecar import Sidecar
 from trades import Trades
 
+# The applications that an operation can interrupt.
+GUESTS = (Guestbook, Sidecar)
+TOKEN_HOLDERS = (Increments, Trades)
+EVERYONE = (Shop, *GUESTS, *TOKEN_HOLDERS)
+
 
 class World:
     def __init__(self, deployment: Deployment, has_bucket: bool) -> None:
@@ -34,7 +39,7 @@ class World:
     def check(self, step: str) -> None:
         """Reports every application that fails, not only the first."""
         self.image.check_unchanged()
-        checks = {type(it).__name__: it.check for it in self.workloads} | {"Cluster": self.deployment.await_health}
+        checks = {it.name: it.check for it in self.workloads} | {"Cluster": self.deployment.await_health}
         with ThreadPoolExecutor(len(checks)) as pool:
             running = {name: pool.submit(check) for name, check in checks.items()}
         errors = {name: it.exception() for name, it in running.items()}
@@ -46,7 +51,7 @@ class World:
         self.receipts.check()
 
     def totals(self) -> str:
-        writes = ", ".join(f"{type(it).__name__} {it.writes}" for it in self.workloads)
+        writes = ", ".join(f"{it.name} {len(it.acknowledged_at)}" for it in self.workloads)
         restarts = {it.name: it.restarts for workload in self.workloads for it in workload.services if it.restarts}
         return f"{len(self.receipts.files)} receipts; writes: {writes}; restarts: {restarts or 'none'}"
 

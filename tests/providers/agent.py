@@ -8,7 +8,8 @@ from collections import defaultdict
 from dataclasses import dataclass
 from pathlib import Path
 
-from tools import SIMULATOR, run, sha256
+from harness.tools import SIMULATOR, run
+from programs import sha256
 
 
 class Agent:

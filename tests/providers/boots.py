@@ -3,10 +3,8 @@
 import json
 from dataclasses import replace
 
+from harness.tools import OWNER_KEY, SYNOD, run, until
 from rehearsal import Site
-from tools import SYNOD, run, until
-
-from chain import OWNER_KEY
 
 
 def _order(site: Site) -> str | None:

@@ -4,17 +4,15 @@ import json
 import subprocess
 import threading
 import time
-import urllib.request
 from collections.abc import Iterator
 from contextlib import contextmanager
 from typing import Any
 
-from tools import FOUNDRY, Json, bytecode, run, until
+from harness.tools import OWNER, Json, request, run, until
+from programs import FOUNDRY, bytecode
 
 PORT = 8545
-# anvil's first two accounts, whose keys are public.
-OWNER_KEY = "ac0974bec39a17e36ba4a6b4d238ff944bacb478cbed5efcae784d7bf4f2ff80"
-OWNER = "0xf39fd6e51aad88f6f4ce6ab8827279cfffb92266"
+# anvil's second account.
 OPERATOR = "0x70997970c51812dc3a010c7d01b50e0d17dc79c8"
 
 
@@ -37,10 +35,7 @@ class Chain:
                 self.rpc("evm_mine")
 
     def rpc(self, method: str, *params: object) -> Any:
-        body = json.dumps({"jsonrpc": "2.0", "id": 1, "method": method, "params": params}).encode()
-        request = urllib.request.Request(f"http://127.0.0.1:{PORT}", body, {"Content-Type": "application/json"})
-        with urllib.request.urlopen(request) as response:
-            answer = json.load(response)
+        answer = request(f"http://127.0.0.1:{PORT}", {"jsonrpc": "2.0", "id": 1, "method": method, "params": params})
         assert "error" not in answer, (method, answer)
         return answer["result"]
 

@@ -17,7 +17,8 @@ from pathlib import Path
 from typing import ClassVar, NoReturn
 
 from guest import Fleet, Host
-from tools import HERE, Json
+from harness.tools import Json
+from programs import HERE
 
 
 class Exit(Exception):

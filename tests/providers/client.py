@@ -1,12 +1,10 @@
 """Uses a cluster as its clients do: through the gateway, with only the files that `synod deploy` wrote."""
 
-import json
 import ssl
-import subprocess
-import urllib.request
 from pathlib import Path
 
-from tools import SYNOD, Json, until
+from harness.clusters import check_tolerance
+from harness.tools import SYNOD, Json, request, run, until
 
 
 class Client:
@@ -20,10 +18,9 @@ class Client:
         self._round += 1
         nodes = (self._files / "endpoints").read_text().strip().split(",")
         for node in nodes:
-            verify = [str(SYNOD), "verify", node, f"--policy={self._files}/policy.toml"]
-            done = subprocess.run(verify, capture_output=True, check=False)
             # Code 3 means that the evidence is valid under the simulator's root.
-            assert done.returncode == 3, done
+            run(SYNOD, "verify", node, f"--policy={self._files}/policy.toml", code=3)
+            check_tolerance(self._request(node, "/status"))
         self._etcd(nodes)
         increment = self._request(nodes[1], "/increment?forward=true", {})
         assert increment["new_value"] == self._round, increment
@@ -32,7 +29,7 @@ class Client:
     def _etcd(self, nodes: list[str]) -> None:
         def etcdctl(node: str, *words: str) -> str:
             flags = [f"--endpoints={node}", f"--cacert={self._files}/ca.pem", f"--user=root:{self._token()}"]
-            return subprocess.run(["etcdctl", *flags, *words], stdout=subprocess.PIPE, text=True, check=False).stdout
+            return run("etcdctl", *flags, *words)
 
         until("an etcd write", lambda: etcdctl(nodes[0], "put", f"round/{self._round:03}", str(self._round)))
         # The address of the first check must outlast the replacement of node 3.
@@ -52,9 +49,8 @@ class Client:
 
     def _request(self, node: str, path: str, body: Json | None = None) -> Json:
         headers = {"Authorization": f"Bearer {self._token()}", "Idempotency-Key": f"round-{self._round}"}
-        request = urllib.request.Request(node + path, None if body is None else json.dumps(body).encode(), headers)
         tls = ssl.create_default_context(cafile=self._files / "ca.pem")
-        answer: Json = until(path, lambda: json.load(urllib.request.urlopen(request, timeout=60, context=tls)))
+        answer: Json = until(path, lambda: request(node + path, body, tls, **headers))
         return answer
 
     def _token(self) -> str:

@@ -8,7 +8,7 @@ import threading
 from pathlib import Path
 
 import yaml  # type: ignore[import-untyped]
-from tools import SYNOD
+from harness.tools import SYNOD
 
 # The binary is linked dynamically, so it needs more than the image holds.
 ROOT_FILE_SYSTEM = """

@@ -11,7 +11,7 @@ import network
 from container import Container
 from gateway import Gateway
 from kms import Kms
-from tools import sha256
+from programs import sha256
 
 from agent import Agent
 

@@ -15,12 +15,15 @@ import time
 from collections.abc import Callable
 from pathlib import Path
 
+sys.path.append(str(Path(__file__).resolve().parents[1] / "support"))
+
 import boots
 import journeys
 import phala_quirks
+import programs
 import refusals
-import tools
-from rehearsal import Site, toml
+from harness import tools
+from rehearsal import Site
 
 BOTH = ["dstack", "phala"]
 # Each test with its providers, and with the settings of its site.
@@ -65,7 +68,7 @@ def shell(provider: str, command: list[str]) -> int:
     site = Site(provider, Path.cwd())
     site.environment.pop("PRIVATE_KEY", None)
     site.write_file()
-    Path("spare-host.toml").write_text(toml(site.node_on(4)))
+    Path("spare-host.toml").write_text(tools.toml(site.node_on(4)))
     if not command:
         print("deploy.toml is filled in. Run: synod deploy --rpc-ca rpc-ca.pem\n`exit` deletes the site.", flush=True)
     signal.signal(signal.SIGINT, lambda *_: None)
@@ -81,14 +84,14 @@ def main(words: list[str]) -> int:
             test(Site(provider, Path.cwd(), **settings))
             return 0
         case ["shell", "dstack" | "phala", *_]:
-            tools.install()
+            programs.install()
             with tempfile.TemporaryDirectory(prefix="synod-site-") as folder:
                 return tools.isolated(Path(folder), __file__, "inside", *words)
     chosen = [[it for it in TESTS if word in ("all", it, *it.split(":"))] for word in words or ["journey"]]
     if not all(chosen):
         print(__doc__, "The tests are:", *TESTS, sep="\n", file=sys.stderr)
         return 2
-    tools.install()
+    programs.install()
     results = [passes(name) for names in chosen for name in names]
     return 0 if all(results) else 1
 

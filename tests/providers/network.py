@@ -4,7 +4,7 @@ import os
 import ssl
 from pathlib import Path
 
-from tools import run
+from harness.tools import run
 
 ADDRESS = "10.0.0.1"
 HOSTS = Path("/run/hosts")

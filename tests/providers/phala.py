@@ -6,8 +6,8 @@ from argparse import Namespace
 from urllib.parse import parse_qsl
 
 from guest import Fleet, Host
+from harness.tools import Json
 from phala_cloud import Cloud, Refusal, node_name
-from tools import Json
 
 from cli import Call, Cli, Exit, Fault, parse
 

@@ -8,7 +8,8 @@ from dataclasses import replace
 from typing import Any
 
 from guest import Config, Cvm, Fleet, Host
-from tools import Json, sha256
+from harness.tools import Json
+from programs import sha256
 
 INSTANCE_TYPES = {"tdx.small": (1, 2048), "tdx.medium": (2, 4096), "tdx.large": (4, 8192)}
 CAPACITY = {"max_instances": 8, "max_vcpu": 16, "max_memory": 32768, "max_disk": 640}

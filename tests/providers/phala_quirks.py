@@ -5,10 +5,11 @@ from dataclasses import replace
 from unittest.mock import patch
 
 from guest import OS_IMAGE, Config, Cvm
+from harness.tools import Json
 from journeys import NEW_IMAGE, journey
 from phala_cloud import DEFAULTS, INIT_SCRIPTS
+from programs import sha256
 from rehearsal import Site
-from tools import Json, sha256
 
 from cli import Fault
 

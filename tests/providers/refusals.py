@@ -6,8 +6,8 @@ import threading
 from unittest.mock import patch
 
 from journeys import NEW_IMAGE
+from programs import sha256
 from rehearsal import Site
-from tools import sha256
 
 from cli import Exit
 

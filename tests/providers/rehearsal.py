@@ -1,6 +1,5 @@
 """One site with its owner's folder, and the rules that hold after every run of `synod deploy`."""
 
-import json
 import os
 import subprocess
 import time
@@ -13,16 +12,19 @@ import kms
 import network
 import vmm
 from guest import OS_IMAGE, Fleet
+from harness.clusters import ROLLBACK_TOLERANCE
+from harness.tools import OWNER_KEY, SYNOD, Json, run, toml
 from phala import API_KEY, Phala
 from phala_cloud import Cloud
-from tools import FOUNDRY, SYNOD, TIMEOUT_S, Json, run
+from programs import FOUNDRY
 
 import agent
-from chain import OWNER_KEY, Chain
+from chain import Chain
 from cli import Cli
 from client import Client
 
 LOCAL_CHAIN = 31337
+TIMEOUT_S = 300
 
 
 class Site:
@@ -55,7 +57,7 @@ class Site:
             "delay": "2s",
             "tcb-grace": "none",
         }
-        self.options: Json = {"rpc-ca": (folder / "rpc-ca.pem").read_text()}
+        self.options: Json = {"rpc-ca": (folder / "rpc-ca.pem").read_text(), "rollback-tolerance": ROLLBACK_TOLERANCE}
         self._flags = ["--rpc-ca=rpc-ca.pem"]
         if chain_id == LOCAL_CHAIN:
             self.options |= {"insecure-simulator-root": world.quote_root, "collateral": "agent"}
@@ -93,8 +95,7 @@ class Site:
 
     def write_file(self) -> None:
         tables = {"options": self.options} | {f"node.{number}": it for number, it in self.nodes.items()}
-        text = toml(self.keys) + "".join(f"\n[{name}]\n{toml(table)}" for name, table in tables.items())
-        (self.folder / "deploy.toml").write_text(text)
+        (self.folder / "deploy.toml").write_text(toml(self.keys | tables))
 
     def output(self) -> str:
         """Of the current or last run."""
@@ -154,7 +155,3 @@ class Site:
         found = sorted((it.host.device, it.status, it.config.compose == compose) for it in self.fleet.cvms)
         assert found == sorted((it["device"], "running", True) for it in self.nodes.values()), found
         self.client.check()
-
-
-def toml(table: Json) -> str:
-    return "".join(f"{name} = {json.dumps(value)}\n" for name, value in table.items())

@@ -11,7 +11,8 @@ from typing import ClassVar
 
 import kms
 from guest import Config, Cvm, Host
-from tools import Json, sha256
+from harness.tools import Json
+from programs import sha256
 
 from cli import Call, Cli, Exit, Fault, parse
 

@@ -6,11 +6,10 @@ import os
 import shutil
 import signal
 
-import clusters
-import guarded
-import seaweedfs
-from guarded_postgres import metric
-from lab import EAGER, MISMATCH, UNAVAILABLE, Lab, contents, lab
+from harness import guarded, seaweedfs
+from harness.guarded import MISMATCH, UNAVAILABLE
+from harness.tools import until
+from lab import EAGER, Lab, contents, lab
 
 
 def flip(data: bytes) -> bytes:
@@ -22,7 +21,7 @@ def reads_fail(it: Lab, expected: bytes) -> None:
     """On a machine with an empty cache, either the start or a read must fail."""
     it.start([], "--export").ends(MISMATCH).says("missing or damaged")
     copy = it.start(["sh", "-c", "echo mounted; exec cat"], "--keep-snapshots=0", "--keep-daily=0")
-    guarded.until("the start", lambda: "mounted" in copy.lines or copy.process.poll() is not None)
+    until("the start", lambda: "mounted" in copy.lines or copy.process.poll() is not None)
     if "mounted" not in copy.lines:
         copy.ends(MISMATCH).says("missing or damaged")
         return
@@ -78,10 +77,10 @@ def the_scrub_repairs_packs_from_the_cache() -> None:
             path.write_bytes(flip(good[path]))
         missing.unlink()
         cut.write_bytes(good[cut][:-1])
-        clusters.wait_for("the scrub", lambda: metric(copy, "repaired_packs_total") == len(packs))
+        until("the scrub", lambda: copy.metric("repaired_packs_total") == len(packs))
         repaired = [path for path in good if path.exists() and path.read_bytes() == good[path]]
         assert len(repaired) == len(packs) and {missing, cut} < set(repaired)
-        assert metric(copy, "lost_packs") == 0
+        assert copy.metric("lost_packs") == 0
 
 
 def a_warm_cache_does_not_hide_a_wrong_bucket() -> None:
@@ -128,7 +127,7 @@ def a_killed_import_must_be_repeated() -> None:
             fcntl.fcntl(file, fcntl.F_SETSIG, signal.SIGURG)
             fcntl.fcntl(file, fcntl.F_SETLEASE, fcntl.F_WRLCK)
             killed = it.start(["echo", "started"], "--import", plain)
-            guarded.until("the import", lambda: fcntl.fcntl(file, fcntl.F_GETLEASE) != fcntl.F_WRLCK)
+            until("the import", lambda: fcntl.fcntl(file, fcntl.F_GETLEASE) != fcntl.F_WRLCK)
             killed.kill()
 
         refused = it.start(["echo", "started"], "--no-wait", folder=killed.folder).ends(MISMATCH)

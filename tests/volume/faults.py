@@ -10,12 +10,10 @@ import subprocess
 import time
 from pathlib import Path
 
-import clusters
-import guarded
-import postgres
-import seaweedfs
-from guarded_postgres import READY, Database, Machine, client, sql
-from guarded_postgres import run as run_client
+from harness import clusters, guarded, postgres, seaweedfs, tools
+from harness.guarded import FENCED
+from harness.postgres import READY, Database, Machine, client, sql
+from harness.tools import until
 
 # With their weights. Each is a method of Trial.
 KINDS = {
@@ -33,7 +31,6 @@ KINDS = {
 }
 CLIENTS, TRANSACTIONS_PER_S = 4, 200
 AMCHECK_INTERVAL = 50
-FENCED = 122
 # Checkpoints, snapshots and the collector all run between the faults.
 OPTIONS = ["--snapshot-interval=20s", "--keep-snapshots=2", "--keep-daily=0", "--keep-garbage=5s"]
 # pgbench's own transaction at scale 1. Each client also numbers its transactions, and pgbench logs each commit.
@@ -73,7 +70,7 @@ class Trial:
         self.holder = database.start().ready()
         # What the clients try.
         self.ports = [self.holder.port]
-        run_client(client("pgbench", self.ports, "--initialize", "--quiet"))
+        tools.run(*client("pgbench", self.ports, "--initialize", "--quiet"))
         sql(self.ports, TABLE, "CREATE EXTENSION amcheck")
         self.begin_round()
 
@@ -87,11 +84,11 @@ class Trial:
 
     def commits(self) -> None:
         progress = PROGRESS.format(count=self.random.randint(20, 150), round=self.round)
-        sql(self.ports, progress, timeout_s=clusters.WAIT_S)
+        sql(self.ports, progress, timeout_s=tools.WAIT_S)
         assert self.pgbench.poll() is None, self.pgbench.communicate()
 
     def end_round(self) -> None:
-        _, errors = self.pgbench.communicate(timeout=clusters.WAIT_S)
+        _, errors = self.pgbench.communicate(timeout=tools.WAIT_S)
         assert all(LOST_MOUNT.search(line) for line in errors.splitlines() if "ERROR" in line), errors
         lines = (self.logs / f"{self.round}.{self.pgbench.pid}").read_text().splitlines()
         logged = collections.Counter(int(line.split()[0]) for line in lines)
@@ -126,15 +123,15 @@ class Trial:
 
     def kill_backend(self) -> None:
         """PostgreSQL recovers on the same mount, which still has its unsynced writes."""
-        start, (postmaster,) = len(self.holder.copy.lines), clusters.children(self.holder.guard)
-        titles = {pid: read_title(pid) for pid in clusters.children(postmaster)}
+        start, (postmaster,) = len(self.holder.copy.lines), tools.children(self.holder.guard)
+        titles = {pid: read_title(pid) for pid in tools.children(postmaster)}
         os.kill(next(pid for pid, title in titles.items() if "checkpointer" in title), signal.SIGKILL)
         self.holder.copy.says(READY, start)
         self.end_round()
         self.begin_round()
 
     def kill_postgres(self) -> None:
-        os.kill(clusters.children(self.holder.guard)[0], signal.SIGKILL)
+        os.kill(tools.children(self.holder.guard)[0], signal.SIGKILL)
         self.holder.copy.ends(128 + signal.SIGKILL)
         self.replace(self.database.start(folder=self.holder.copy.folder))
 
@@ -177,7 +174,7 @@ class Trial:
         self.cluster.experiment(f"kill {node}")
         self.commits()
         self.cluster.experiment(f"start {node}")
-        clusters.wait_for("the node", lambda: clusters.request(port, "/counter?consistency=linearizable"))
+        self.cluster.await_voters()
 
     def freeze_bucket(self) -> None:
         """A bulk write fills the log, and has to wait."""
@@ -196,7 +193,7 @@ class Trial:
     def restart_bucket(self) -> None:
         failures = self.holder.metric("bucket_failures_total")
         self.bucket.kill()
-        clusters.wait_for("a failed request", lambda: self.holder.metric("bucket_failures_total") > failures)
+        until("a failed request", lambda: self.holder.metric("bucket_failures_total") > failures)
         self.bucket.start()
         self.bucket.wait()
         self.commits()
@@ -212,7 +209,7 @@ class Trial:
         self.replace(standby)
 
     def amcheck(self) -> None:
-        run_client(client("pg_amcheck", self.ports, "--heapallindexed", "--parent-check"))
+        tools.run(*client("pg_amcheck", self.ports, "--heapallindexed", "--parent-check"))
 
     def finish(self) -> None:
         self.holder.stop()
@@ -222,7 +219,7 @@ class Trial:
         self.amcheck()
         self.holder.stop()
         files = self.database.machines.export(self.database.name, *self.bucket.flags)
-        run_client([str(postgres.tools() / "pg_checksums"), "--check", str(files / "data")])
+        tools.run(postgres.programs() / "pg_checksums", "--check", files / "data")
 
 
 def read_title(pid: int) -> str:
@@ -244,14 +241,14 @@ def run(seed: int, count: int) -> None:
                 getattr(trial, kind)()
                 if number % AMCHECK_INTERVAL == 0:
                     trial.amcheck()
-                clusters.say(f"  {number} {kind} ({time.monotonic() - started:.1f} s)")
+                tools.say(f"  {number} {kind} ({time.monotonic() - started:.1f} s)")
             trial.finish()
             damage = [line for copy in machines.copies for line in copy.lines if DAMAGE.search(line)]
             assert all(map(LOST_MOUNT.search, damage)), damage
         except BaseException:
             for copy in machines.copies[-3:]:
-                clusters.say("\n".join([f"--- {copy.folder.name}", *copy.lines[-30:]]))
+                tools.say("\n".join([f"--- {copy.folder.name}", *copy.lines[-30:]]))
             raise
-        clusters.say(f"Faults: {dict(collections.Counter(kinds))}")
-        clusters.say(f"All {trial.acknowledged} acknowledged transactions are there.")
-        clusters.say(f"The bucket holds {bucket.size_bytes() >> 20} MiB.")
+        tools.say(f"Faults: {dict(collections.Counter(kinds))}")
+        tools.say(f"All {trial.acknowledged} acknowledged transactions are there.")
+        tools.say(f"The bucket holds {bucket.size_bytes() >> 20} MiB.")

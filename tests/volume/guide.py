@@ -11,10 +11,10 @@ import tempfile
 from collections.abc import Iterator
 from pathlib import Path
 
-import clusters
-from guarded import Copy
-from guarded_postgres import READY
-from lab import NEEDS_APPROVAL, OWNER
+from harness import clusters, tools
+from harness.guarded import NEEDS_APPROVAL, Copy
+from harness.postgres import READY
+from harness.tools import OWNER, until
 
 # Distributions let every user open /dev/fuse, but a machine without udev does not. Only this namespace sees the change.
 PRIVATE_MOUNTS = """mount -t tmpfs none /dev/shm
@@ -32,28 +32,29 @@ class Reader:
     """Types into terminals. All of them end with the shell that holds their namespaces."""
 
     def __init__(self, home: Path, user: str, path: str) -> None:
-        page = (clusters.ROOT / path).read_text().replace("/tmp/", f"{home}/").replace("\\\n", "")
+        page = (tools.ROOT / path).read_text().replace("/tmp/", f"{home}/").replace("\\\n", "")
         # The test does not wait for a minute.
         page = page.replace("--snapshot-interval 1m", "--snapshot-interval 2s")
         blocks = re.findall(r"<!-- run by tests/volume/guide.py -->\n```sh\n(.*?)\n```", page, re.DOTALL)
         self.commands = iter("\n".join(blocks).splitlines())
         self.home, self.user, self.page = home, user, page
         # The user may not be able to read the repository.
-        shutil.copytree(clusters.ROOT / "examples/postgres", home / "examples/postgres")
+        shutil.copytree(tools.ROOT / "examples/postgres", home / "examples/postgres")
         (home / "bin").mkdir()
-        shutil.copy(clusters.synod_binary(), home / "bin/synod")
+        shutil.copy(tools.synod_binary(), home / "bin/synod")
         (home / "bin/docker").write_text(DOCKER)
         (home / "bin/docker").chmod(0o755)
         home.chmod(0o755)
         subprocess.run(["chown", "-R", user, home], check=True)
         self.variables = {"HOME": home, "DATA": home / "cluster", "PATH": f"{home}/bin:/usr/bin:/bin"}
+        self.variables["SYNOD_ROLLBACK_TOLERANCE"] = clusters.ROLLBACK_TOLERANCE
         unshare = ["unshare", "--pid", "--ipc", "--fork", "--kill-child", "--mount-proc", "sh", "-ec", PRIVATE_MOUNTS]
         self.machine = Copy([*unshare, "sh", "sh", "-c", "echo started; sleep infinity & wait"], home / "bin")
         self.machine.says("started")
 
     def start(self, command: str | None = None) -> Copy:
         """Runs the page's next command, unless it gets another."""
-        enter = ["nsenter", "--all", "--target", clusters.children(self.machine.process.pid)[0], "--wd"]
+        enter = ["nsenter", "--all", "--target", tools.children(self.machine.process.pid)[0], "--wd"]
         user = ["setpriv", "--reuid", self.user, "--clear-groups", "env", "-i", "--default-signal"]
         variables = [f"{name}={value}" for name, value in self.variables.items()]
         return Copy([*enter, *user, *variables, "bash", "-c", command or next(self.commands)], self.home / "bin")
@@ -68,7 +69,7 @@ class Reader:
 
 
 def send(copy: Copy, number: int) -> None:
-    os.kill(clusters.children(copy.process.pid)[0], number)
+    os.kill(tools.children(copy.process.pid)[0], number)
 
 
 def stop(copy: Copy) -> None:
@@ -106,7 +107,7 @@ def follow(reader: Reader) -> None:
     start, listing = next(reader.commands), next(reader.commands)
     earlier = last_snapshot(listing)
     (first := reader.start(start)).says(READY)
-    clusters.wait_for("a new snapshot", lambda: last_snapshot(listing) != earlier)
+    until("a new snapshot", lambda: last_snapshot(listing) != earlier)
     reader.variables["N"] = last_snapshot(listing)
     reader.run()
     reader.run()

@@ -3,34 +3,24 @@
 import contextlib
 import os
 import random
-import subprocess
 from collections.abc import Iterator
 from pathlib import Path
 
-import clusters
-import guarded
-from guarded import Copy
-from guarded_postgres import metric
+from harness import clusters, guarded
+from harness.guarded import NEEDS_APPROVAL, Copy
+from harness.tools import OWNER, OWNER_KEY, until
 
-# The first two development accounts.
-OWNER = "0xf39Fd6e51aad88F6F4ce6aB8827279cffFb92266"
-OWNER_KEY = "ac0974bec39a17e36ba4a6b4d238ff944bacb478cbed5efcae784d7bf4f2ff80"
+# The second development account.
 OTHER_KEY = "59c6995e998f97a5a0044966f0945389dc9e86dae88c7a8412f4603b6b78690d"
-MISMATCH, NEEDS_APPROVAL, FENCED, UNAVAILABLE = 120, 121, 122, 123
 FILE_BYTES = 1 << 20
 # Each change is followed by a checkpoint.
 EAGER = ["--snapshot-interval", "1s"]
 
 
-def synod(*words: object, **variables: str) -> str:
-    command = [clusters.synod_binary(), *map(str, words)]
-    return subprocess.check_output(command, text=True, env=os.environ | variables, stderr=subprocess.DEVNULL).strip()
-
-
 def approval(refused: Copy, key: str = OWNER_KEY) -> list[str]:
     """The options that answer a refusal."""
-    line = refused.ends(NEEDS_APPROVAL).says("Synod guard approval:").strip()
-    return ["--owner", OWNER, "--approval", synod("guard", "approve", line, SYNOD_KEY=key)]
+    line = refused.ends(NEEDS_APPROVAL).says("Synod guard approval:")
+    return ["--owner", OWNER, "--approval", guarded.sign(line, key)]
 
 
 def contents(label: str, size: int = FILE_BYTES) -> bytes:
@@ -64,7 +54,7 @@ class Lab:
         with (copy.folder / name).open("wb", buffering=0) as file:
             file.write(data)
             os.fsync(file.fileno())
-        clusters.wait_for("a checkpoint", lambda: metric(copy, "cluster_bytes") < len(data) / 8)
+        until("a checkpoint", lambda: copy.metric("cluster_bytes") < len(data) / 8)
         return max(self.packs() - before, key=lambda it: it.stat().st_size)
 
 

@@ -4,21 +4,21 @@ import argparse
 import re
 import time
 
-import clusters
 import damage
 import faults
-import guarded_postgres
 import guide
 import owner
+from harness import tools
 
 parser = argparse.ArgumentParser(description=__doc__)
 parser.add_argument("--faults", type=int, default=200, help="how many pgbench must survive")
-parser.add_argument("--seed", type=int, default=1)
+parser.add_argument("--seed", type=int, default=tools.new_seed(), help="default: a new one")
 parser.add_argument("--only", default="", help="run the tests whose name matches this regular expression")
 arguments = parser.parse_args()
 
 
 def pgbench_survives_faults() -> None:
+    tools.say(f"seed {arguments.seed}")
     faults.run(arguments.seed, arguments.faults)
 
 
@@ -26,8 +26,8 @@ tests = [*guide.TESTS, *damage.TESTS, *owner.TESTS, pgbench_survives_faults]
 tests = [test for test in tests if re.search(arguments.only, test.__name__)]
 if not tests:
     parser.error("no test has that name")
-guarded_postgres.enter_own_network()
+tools.enter_own_network()
 for test in tests:
     started = time.monotonic()
     test()
-    clusters.say(f"ok {test.__name__} ({time.monotonic() - started:.1f} s)")
+    tools.say(f"ok {test.__name__} ({time.monotonic() - started:.1f} s)")

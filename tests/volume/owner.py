@@ -1,20 +1,15 @@
 """What only the owner can do: restore a snapshot, restore after the loss of the cluster, and delete."""
 
-import contextlib
 import shutil
 import subprocess
 import time
-import urllib.error
-import urllib.request
-from pathlib import Path
 from unittest import mock
 
-import clusters
-import guarded
-import postgres
-import seaweedfs
-from guarded_postgres import Database, client, run, sql
-from lab import EAGER, FENCED, MISMATCH, NEEDS_APPROVAL, OTHER_KEY, OWNER, OWNER_KEY, approval, contents, lab, synod
+from harness import clusters, guarded, postgres, seaweedfs, tools
+from harness.guarded import FENCED, MISMATCH, NEEDS_APPROVAL
+from harness.postgres import Database, client, sql
+from harness.tools import OWNER, run, until
+from lab import EAGER, OTHER_KEY, approval, contents, lab
 
 # The collector keeps a pack for a backup that is this much older.
 BACKUP_SLACK_S = 120
@@ -35,7 +30,7 @@ def a_dropped_table_returns_from_a_snapshot() -> None:
             is_shown = shown == [("snapshots", first.name, [standby.name], True)]
             return is_shown and volumes[0]["last_snapshot"] > created + 1
 
-        clusters.wait_for("the console to show a new snapshot", is_published)
+        until("the console to show a new snapshot", is_published)
         listing = it.machines.start("snapshots", [], *bucket.flags, "--snapshots").ends(0)
         number = listing.lines[-1].split()[0]
         sql([first.port], "DROP TABLE orders")
@@ -43,17 +38,7 @@ def a_dropped_table_returns_from_a_snapshot() -> None:
         first.stop()
 
         files = it.machines.export("snapshots", *bucket.flags, "--snapshot", number)
-        single = [
-            "runuser",
-            "-u",
-            "postgres",
-            "--",
-            postgres.tools() / "postgres",
-            "--single",
-            "-D",
-            "data",
-            "postgres",
-        ]
+        single = ["runuser", "-upostgres", "--", postgres.programs() / "postgres", "--single", "-Ddata", "postgres"]
         (files / "data/postmaster.pid").unlink()
         shutil.chown(files, "postgres")
         exported = subprocess.run(
@@ -77,14 +62,14 @@ def a_dropped_table_returns_from_a_snapshot() -> None:
         restored.copy.kill()
         again = database.start(*approved, "--no-wait").ready()
         assert sql([again.port], "SELECT sum(n) FROM orders") == "50005001", "an approval works once"
-        run(client("pg_amcheck", [again.port], "--install-missing"))
+        run(*client("pg_amcheck", [again.port], "--install-missing"))
 
 
 def a_restore_needs_only_the_health_port() -> None:
     def restoring(number: int) -> tuple[guarded.Copy, str]:
         program = ["sh", "-c", "ls; exec cat"]
         copy = it.start(program, "--health=127.0.0.1:0", "--owner", OWNER, "--restore", number)
-        return copy, clusters.wait_for("the reason", lambda: blocked_by(copy))
+        return copy, until("the reason", lambda: blocked_by(copy))
 
     with lab() as it:
         copy = it.mount(*EAGER)
@@ -97,8 +82,8 @@ def a_restore_needs_only_the_health_port() -> None:
         copy.kill()
         copy, question = restoring(wanted)
         line = next(line for line in question.splitlines() if "Synod guard approval:" in line).strip()
-        signature = synod("guard", "approve", line, SYNOD_KEY=OWNER_KEY)
-        urllib.request.urlopen(f"{health_url(copy)}/approval", signature.encode()).close()
+        signature = guarded.sign(line)
+        copy.approve(signature)
         copy.says("is replicated")
         assert (copy.folder / "file").read_bytes() == contents("file")
 
@@ -108,19 +93,11 @@ def a_standby_with_the_wrong_bucket_is_blocked() -> None:
         it.store(it.mount(*EAGER), "file", contents("file"))
         it.bucket = it.machines.empty("other")
         standby = it.start(["true"], "--health=127.0.0.1:0")
-        assert "--bucket" in clusters.wait_for("the reason", lambda: blocked_by(standby))
-
-
-def health_url(copy: guarded.Copy) -> str:
-    return "http://" + copy.says("health and metrics").split("http://")[1]
+        assert "--bucket" in until("the reason", lambda: blocked_by(standby))
 
 
 def blocked_by(copy: guarded.Copy) -> str:
-    try:
-        urllib.request.urlopen(f"{health_url(copy)}/health").close()
-    except urllib.error.HTTPError as error:
-        return error.read().decode().partition("blocked\n")[2]
-    return ""
+    return copy.request("/health")[1].partition("blocked\n")[2]
 
 
 def a_deletion_needs_the_owner_and_keeps_the_counter() -> None:
@@ -139,34 +116,6 @@ def a_deletion_needs_the_owner_and_keeps_the_counter() -> None:
         it.start([], "--export").ends(MISMATCH).says("deleted")
 
 
-def lose_cluster(cluster: clusters.Cluster, backup: Path | None = None) -> None:
-    """Deletes the log of every node, and recovers."""
-    homes = {node: guarded.data_of(cluster) / f"node{node}" for node in (1, 2, 3)}
-
-    def works(*words: object) -> bool:
-        with contextlib.suppress(subprocess.CalledProcessError):
-            synod(*words)
-            return True
-        return False
-
-    def has_recovered() -> bool:
-        for home in homes.values():
-            works("recover", "--yes", "--data-dir", home)
-        return clusters.request(cluster.ports[0], "/status").get("recoveries") == 1
-
-    for node in homes:
-        cluster.experiment(f"kill {node}")
-    for node, home in homes.items():
-        shutil.rmtree(home / "log")
-        cluster.experiment(f"start {node}")
-    if backup:
-        clusters.wait_for("the restore", lambda: works("snapshot", "restore", "--yes", backup, "--data-dir", homes[1]))
-        clusters.wait_for("its log", lambda: clusters.request(cluster.ports[0], "/status")["log"]["begins"] > 1)
-    clusters.wait_for("the recovery", has_recovered)
-    for port in cluster.ports:
-        clusters.wait_for("a node", lambda port=port: clusters.request(port, "/counter?consistency=linearizable"))
-
-
 def the_bucket_restores_a_directory_after_the_loss_of_the_cluster() -> None:
     with lab() as it:
         copy = it.mount(*EAGER)
@@ -174,9 +123,10 @@ def the_bucket_restores_a_directory_after_the_loss_of_the_cluster() -> None:
         (root,) = it.bucket.glob("*/*/*/root")
         stored = root.read_bytes()
         it.store(copy, "later", contents("later"))
-        clusters.wait_for("a new root", lambda: root.read_bytes() != stored)
+        until("a new root", lambda: root.read_bytes() != stored)
         copy.kill()
-        lose_cluster(it.cluster)
+        it.cluster.lose_disks()
+        it.cluster.recover()
         it.start(["true"]).ends(NEEDS_APPROVAL)
         it.mount("--restore=bucket", *approval(it.start(["true"], "--restore=bucket", "--owner", OWNER))).stop()
         assert it.export()["file"] == contents("file")
@@ -189,19 +139,20 @@ def the_owner_chooses_among_the_roots_in_the_bucket() -> None:
         (root,) = it.bucket.glob("*/*/*/root")
         stored = root.read_bytes()
         (copy.folder / "file").chmod(0o600)
-        clusters.wait_for("a new root", lambda: root.read_bytes() != stored)
+        until("a new root", lambda: root.read_bytes() != stored)
         copy.kill()
-        lose_cluster(it.cluster)
+        it.cluster.lose_disks()
+        it.cluster.recover()
         # The owner first approves an empty directory by mistake. Its root is then the newest.
         copy = it.mount(*EAGER, *approval(it.start(["true"], "--owner", OWNER)))
         (copy.folder / "mistake").touch()
-        clusters.wait_for("a second root", lambda: len(list(it.bucket.glob("*/*/*/root"))) == 2)
+        until("a second root", lambda: len(list(it.bucket.glob("*/*/*/root"))) == 2)
         copy.stop()
 
         refused = it.start(["true"], "--restore=bucket", "--owner", OWNER).ends(NEEDS_APPROVAL)
         assert sum("Synod guard approval:" in line for line in refused.lines) == 2, refused.lines
         line = refused.says("Synod guard approval:", refused.lines.index(refused.says("1024 KiB")))
-        signature = synod("guard", "approve", line.strip(), SYNOD_KEY=OWNER_KEY)
+        signature = guarded.sign(line)
         it.mount("--restore=bucket", "--owner", OWNER, "--approval", signature).stop()
         assert it.export() == {"file": contents("file")}
 
@@ -209,18 +160,18 @@ def the_owner_chooses_among_the_roots_in_the_bucket() -> None:
 def a_restored_backup_finds_its_packs_after_the_collector_has_run() -> None:
     collects = ["--keep-snapshots=0", "--keep-daily=0", "--keep-garbage=1s"]
     with (
-        clusters.scratch("backups-") as backups,
+        tools.scratch("backups-") as backups,
         mock.patch.dict("os.environ", SYNOD_BACKUP_TO=str(backups)),
         lab() as it,
     ):
         copy = it.mount(*collects)
         (copy.folder / "file").write_bytes(saved := contents("saved", 12 << 20))
         # A new leader finds no backup, and takes one. The next is due in an hour.
-        clusters.wait_for("the first backup", lambda: list(backups.rglob("*.backup")))[0].unlink()
+        until("the first backup", lambda: list(backups.rglob("*.backup")))[0].unlink()
         node = it.cluster.ports.index(it.cluster.leader()) + 1
         it.cluster.experiment(f"kill {node}")
         it.cluster.experiment(f"start {node}")
-        backup = min(clusters.wait_for("a backup", lambda: list(backups.rglob("*.backup"))))
+        backup = min(until("a backup", lambda: list(backups.rglob("*.backup"))))
         saved_at, needed = time.time(), it.packs()
         assert needed
 
@@ -233,9 +184,9 @@ def a_restored_backup_finds_its_packs_after_the_collector_has_run() -> None:
             seen.update(it.packs())
             return bool(seen - it.packs())
 
-        clusters.wait_for("the collector", has_collected)
+        until("the collector", has_collected)
         copy.kill()
-        lose_cluster(it.cluster, backup)
+        it.cluster.restore(backup)
         copy = it.mount("--no-wait", *approval(it.start(["true"], "--no-wait", "--owner", OWNER)))
         assert (copy.folder / "file").read_bytes() == saved
 

@@ -2,24 +2,22 @@
 
 import contextlib
 import os
+import re
 import signal
 import subprocess
 import tempfile
 import threading
-import time
-from collections.abc import Callable, Iterable, Iterator, Sequence
+import urllib.error
+import urllib.request
+from collections.abc import Iterable, Iterator, Sequence
 from copy import copy as shallow_copy
 from pathlib import Path
 
-import clusters
+from harness import clusters, tools
+from harness.tools import until
 
-
-def until(what: str, condition: Callable[[], object]) -> None:
-    deadline = time.monotonic() + clusters.WAIT_S
-    while not condition():
-        if time.monotonic() > deadline:
-            raise TimeoutError(f"Timed out while waiting for {what}.")
-        time.sleep(0.01)
+# Guard's exit codes.
+MISMATCH, NEEDS_APPROVAL, FENCED, UNAVAILABLE = 120, 121, 122, 123
 
 
 class Copy:
@@ -51,14 +49,33 @@ class Copy:
         def find() -> str:
             return next((line for line in self.lines[start:] if text in line), "")
 
-        with contextlib.suppress(TimeoutError):
-            until(text, lambda: find() or not self.reader.is_alive())
-        assert find(), f"{self.folder.name} did not print {text!r}: {self.lines[-20:]}"
-        return find()
+        with contextlib.suppress(tools.GaveUp):
+            return until(text, find, every_s=0.01, unless=lambda: not self.reader.is_alive())
+        raise AssertionError(f"{self.folder.name} did not print {text!r}: {self.lines[-20:]}")
+
+    def address(self) -> str:
+        """The address of guard's health server. The copy needs --health."""
+        return self.says("health and metrics").split("http://")[1]
+
+    def request(self, path: str, body: bytes | None = None) -> tuple[int, str]:
+        """Returns the status and the text of the health server's response."""
+        try:
+            response = urllib.request.urlopen(f"http://{self.address()}{path}", body, tools.WAIT_S)
+        except urllib.error.HTTPError as error:
+            response = error
+        with response:
+            return response.status, response.read().decode().strip()
+
+    def metric(self, name: str) -> float:
+        return float(re.findall(rf"(?m)^synod_guard_{name} (\S+)", self.request("/metrics")[1])[0])
+
+    def approve(self, signature: str) -> None:
+        status, text = self.request("/approval", signature.encode())
+        assert status == 202, text
 
     def ends(self, *codes: int) -> "Copy":
-        code = self.process.wait(clusters.WAIT_S)
-        self.reader.join(clusters.WAIT_S)
+        code = self.process.wait(tools.WAIT_S)
+        self.reader.join(tools.WAIT_S)
         assert code in codes, f"{self.folder.name} exited with {code}: {self.lines[-20:]}"
         if self.process.stdin:
             self.process.stdin.close()
@@ -84,7 +101,7 @@ class Machines:
         self.copies: list[Copy] = []
         until("guard.flags", (data / "guard.flags").exists)
         self.flags = (data / "guard.flags").read_text().split()
-        self.launcher: Sequence[object] = [clusters.synod_binary()]
+        self.launcher: Sequence[object] = [tools.synod_binary()]
 
     def running(self, *launcher: object) -> "Machines":
         """The same machines, with another command in place of `synod`."""
@@ -128,15 +145,15 @@ class Machines:
         return self.start(name, [], "--export", *options, app=app).ends(0).folder
 
 
-def data_of(cluster: clusters.Cluster) -> Path:
-    assert cluster.output
-    return cluster.output.with_name("data")
+def sign(line: str, key: str = tools.OWNER_KEY) -> str:
+    """Signs the approval that guard has asked for."""
+    return tools.run("env", f"SYNOD_KEY={key}", tools.synod_binary(), "guard", "approve", line.strip())
 
 
 @contextlib.contextmanager
 def machines(cluster: clusters.Cluster) -> Iterator[Machines]:
     with tempfile.TemporaryDirectory(prefix="synod-machines-") as root:
-        started = Machines(data_of(cluster), Path(root))
+        started = Machines(cluster.data, Path(root))
         try:
             yield started
         finally:

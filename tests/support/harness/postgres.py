@@ -3,59 +3,38 @@
 import contextlib
 import itertools
 import os
-import re
 import signal
-import subprocess
-import sys
-import urllib.request
 from collections.abc import Sequence
 from dataclasses import dataclass
 from pathlib import Path
 
-import clusters
-import guarded
-import postgres
+from harness import guarded, tools
+from harness.tools import descendants, run
 
 # As in containers, the same process ids occur on every machine, and a kill leaves no shared memory behind.
 MACHINE = ["unshare", "--pid", "--ipc", "--uts", "--fork", "--kill-child", "--mount-proc", "sh", "-ec"]
 MACHINE += ['mount -t tmpfs none /dev/shm; hostname "$0"; exec "$@"']
-ENTRYPOINT = clusters.ROOT / "examples/postgres/entrypoint"
+ENTRYPOINT = tools.ROOT / "examples/postgres/entrypoint"
 READY = "ready to accept connections"
 NUMBERS = itertools.count(1)
 # A standby does not hold its port, so these are below the ports that the kernel assigns.
 FIRST_PORT = 10_000
 
 
-def enter_own_network() -> None:
-    """Runs this script again in a network namespace that has only loopback, where every port is free."""
-    if not os.environ.get("HAS_OWN_NETWORK"):
-        os.environ.update(HAS_OWN_NETWORK="1", SYNOD_BINARY=clusters.synod_binary())
-        os.execvp("unshare", ["unshare", "--net", "sh", "-ec", 'ip link set lo up; exec "$@"', "sh", *sys.orig_argv])
+def programs() -> Path:
+    return max(Path("/usr/lib/postgresql").glob("*/bin"))
 
 
 def client(program: str, ports: Sequence[int], *words: object) -> list[str]:
     """The command of a client that tries each port in turn."""
     hosts = ",".join(f"127.0.0.1:{port}" for port in ports)
     url = f"postgresql://postgres@{hosts}/postgres?connect_timeout=10"
-    return [str(word) for word in (postgres.tools() / program, *words, url)]
-
-
-def run(command: Sequence[str], timeout_s: float = 3_600) -> str:
-    ended = subprocess.run(command, text=True, capture_output=True, timeout=timeout_s, check=False)
-    if ended.returncode:
-        raise OSError(f"{Path(command[0]).name} exited with {ended.returncode}: {ended.stdout}{ended.stderr}")
-    return ended.stdout.strip()
+    return [str(word) for word in (programs() / program, *words, url)]
 
 
 def sql(ports: Sequence[int], *statements: str, timeout_s: float = 3_600) -> str:
     commands = [f"--command={it}" for it in statements]
-    return run(client("psql", ports, "-XAtq", "--set=ON_ERROR_STOP=1", *commands), timeout_s)
-
-
-def descendants(pid: int) -> list[int]:
-    with contextlib.suppress(OSError):
-        return [it for child in clusters.children(pid) for it in (child, *descendants(child))]
-    return []
+    return run(*client("psql", ports, "-XAtq", "--set=ON_ERROR_STOP=1", *commands), timeout_s=timeout_s)
 
 
 @dataclass
@@ -66,7 +45,7 @@ class Machine:
 
     @property
     def guard(self) -> int:
-        return clusters.children(self.copy.process.pid)[0]
+        return tools.children(self.copy.process.pid)[0]
 
     def ready(self) -> "Machine":
         self.copy.says(READY)
@@ -83,14 +62,7 @@ class Machine:
         self.copy.ends(0)
 
     def metric(self, name: str) -> float:
-        return metric(self.copy, name)
-
-
-def metric(copy: guarded.Copy, name: str) -> float:
-    """The copy needs --health."""
-    url = copy.says("health and metrics are on").split()[-1]
-    with urllib.request.urlopen(f"{url}/metrics", timeout=clusters.WAIT_S) as response:
-        return float(re.findall(rf"(?m)^synod_guard_{name} (\S+)", response.read().decode())[0])
+        return self.copy.metric(name)
 
 
 class Database:

@@ -9,7 +9,8 @@ import tempfile
 from collections.abc import Iterator
 from pathlib import Path
 
-import clusters
+from harness import tools
+from harness.tools import until
 
 KEY_ID, SECRET = "THE-KEY-ID", "the/secret+of+the+bucket"
 NAME = "volumes"
@@ -24,7 +25,7 @@ $new -subj /CN=bucket -keyout server.key -out server.pem -CA ca.pem -CAkey ca.ke
 
 class Bucket:
     def __init__(self, folder: Path, has_tls: bool) -> None:
-        self.folder, self.master = folder, clusters.free_ports(2 * len(SERVICES))
+        self.folder, self.master = folder, tools.free_ports(2 * len(SERVICES))
         self.port = self.master + 2 * SERVICES.index("s3.")
         user = {"name": "guard", "credentials": [{"accessKey": KEY_ID, "secretKey": SECRET}]}
         (folder / "s3.json").write_text(json.dumps({"identities": [user | {"actions": ["Read", "Write", "List"]}]}))
@@ -51,7 +52,7 @@ class Bucket:
             with socket.create_connection(("127.0.0.1", self.port)):
                 return True
 
-        clusters.wait_for("SeaweedFS", listens)
+        until("SeaweedFS", listens)
 
     def kill(self) -> None:
         self.process.kill()
@@ -77,7 +78,7 @@ def bucket(has_tls: bool = True) -> Iterator[Bucket]:
         started = Bucket(Path(folder), has_tls)
         try:
             started.wait()
-            clusters.wait_for("the bucket", lambda: "created" in started.shell(f"s3.bucket.create -name {NAME}"))
+            until("the bucket", lambda: "created" in started.shell(f"s3.bucket.create -name {NAME}"))
             yield started
         finally:
             started.kill()

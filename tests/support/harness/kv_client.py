@@ -1,12 +1,18 @@
-"""A small client of etcd's JSON gateway, for scripts that hold many connections."""
+"""Small clients of etcd's JSON gateway."""
 
 import base64
 import http.client
 import json
 import resource
+import socket
+import ssl
 import sys
+import tempfile
 from collections.abc import Iterable
+from pathlib import Path
 from typing import Any
+
+from harness.tools import request
 
 TXN_OPS = 128
 # Reads of a whole store take turns on a small node.
@@ -41,3 +47,26 @@ def send(port: int, path: str, *messages: object) -> http.client.HTTPConnection:
 def next_result(stream: http.client.HTTPResponse) -> Any:
     line = stream.readline()
     return json.loads(line or "{}").get("result") or sys.exit(f"A stream ended early: {line!r}")
+
+
+class Gateway:
+    """The gateway in the namespace of an application of `synod up --apps`."""
+
+    def __init__(self, agent: Path, port: int) -> None:
+        self.port = port
+        connection = http.client.HTTPConnection("localhost")
+        connection.sock = socket.socket(socket.AF_UNIX)
+        connection.sock.connect(str(agent))
+        request = json.dumps({"subject": "test", "usage_client_auth": True})
+        connection.request("POST", "/GetTlsKey", request, {"Content-Type": "application/json"})
+        issued = json.load(connection.getresponse())
+        connection.close()
+        self.tls = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+        self.tls.check_hostname = False
+        self.tls.verify_mode = ssl.CERT_NONE
+        with tempfile.NamedTemporaryFile("w") as file:
+            print(issued["key"], *issued["certificate_chain"], sep="\n", file=file, flush=True)
+            self.tls.load_cert_chain(file.name)
+
+    def call(self, path: str, **body: object) -> Any:
+        return request(f"https://127.0.0.1:{self.port}/v3/{path}", body, self.tls)
