@@ -13,6 +13,8 @@ mod error;
 mod fencing;
 pub mod files;
 mod follower;
+#[cfg(test)]
+mod golden;
 mod id;
 mod image;
 mod item;

@@ -50,3 +50,6 @@ pub(crate) struct Status {
     /// The seconds that the holder can rely on, or 0 if the lease has ended.
     pub ttl: i64,
 }
+
+#[cfg(test)]
+mod golden;

@@ -129,3 +129,6 @@ impl Convictions {
         self.proofs.entry(key).or_insert(conviction);
     }
 }
+
+#[cfg(test)]
+mod golden;
