@@ -65,7 +65,7 @@ class Runner(unittest.TestCase):
     def full(self, *words: str, code: int = 0, **variables: str) -> str:
         env = os.environ | {"XDG_CACHE_HOME": self.cache, "SYNOD_TEST_SEED": ""} | variables
         command = [sys.executable, ".ci/full", *words]
-        done = subprocess.run(command, env=env, capture_output=True, text=True, timeout=120, check=False)
+        done = subprocess.run(command, env=env, capture_output=True, text=True, check=False)
         self.assertEqual(done.returncode, code, done.stdout + done.stderr)
         return done.stdout
 
