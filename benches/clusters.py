@@ -8,11 +8,13 @@ import contextlib
 import http.server
 import json
 import re
+import signal
 import subprocess
 import sys
 import threading
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from pathlib import Path
+from typing import Any
 
 sys.path.append(str(Path(__file__).resolve().parents[1] / "tests/support"))
 
@@ -39,6 +41,56 @@ __all__ += ["POLL_S", "ROOT", "STOP_WITHIN_S", "WAIT_S", "GaveUp", "children", "
 __all__ += ["running", "say", "scratch", "synod_binary", "until"]
 
 PROFILED_FUNCTIONS = 15
+STEP_WITHIN_S = 180
+
+
+class Processes:
+    """A chain and nodes that a benchmark starts one by one. Setting `stop` interrupts its waits."""
+
+    poll_s = 0.25
+
+    def __init__(self, title: str, folder: Path, stop: threading.Event) -> None:
+        self.title, self.folder, self.stop = title, folder, stop
+        self.children: list[subprocess.Popen[bytes]] = []
+        self.nodes: dict[int, subprocess.Popen[bytes]] = {}
+        # The group id of a process, by the name of its log.
+        self.groups: dict[str, int] = {}
+
+    def close(self) -> None:
+        for child in reversed(self.children):
+            child.kill()
+            child.wait()
+
+    def spawn(self, name: str, *command: object) -> subprocess.Popen[bytes]:
+        with (self.folder / f"{name}.log").open("ab") as log:
+            child = subprocess.Popen(
+                list(map(str, command)),
+                stdin=subprocess.DEVNULL,
+                stdout=log,
+                stderr=log,
+                env={"HOME": str(self.folder)},
+                group=self.groups.get(name),
+            )
+        self.children.append(child)
+        return child
+
+    def sleep(self, seconds: float) -> None:
+        if self.stop.wait(seconds):
+            raise InterruptedError
+
+    def until(self, what: str, condition: Callable[[], Any], every_s: float | None = None) -> Any:
+        def has_failed() -> bool:
+            return self.stop.is_set() or any(child.poll() not in (None, -signal.SIGKILL) for child in self.children)
+
+        try:
+            return until(what, condition, STEP_WITHIN_S, every_s or self.poll_s, unless=has_failed)
+        except GaveUp as why:
+            if self.stop.is_set():
+                raise InterruptedError from None
+            logs = (
+                f"\n{it.name}:\n{it.read_text(errors='replace')[-2000:]}" for it in sorted(self.folder.rglob("*.log"))
+            )
+            raise TimeoutError(f"{self.title}: {why}{''.join(logs)}") from why
 
 
 @contextlib.contextmanager

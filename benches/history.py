@@ -18,7 +18,7 @@ from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from typing import Any
 
-from clusters import GaveUp, until
+from clusters import Processes, children, memory_mb
 
 TRADES = 1_000_000
 # The oldest trades have left the memory after this many.
@@ -29,51 +29,28 @@ NEWCOMER = 4
 PORTS = 2 + 2 * NEWCOMER
 LIST_LEN = 64
 LISTS_PER_NODE = 3
-STEP_WITHIN_S = 180
 
 
-class Devnet:
+class Devnet(Processes):
     """`synod devnet` and its nodes."""
 
+    poll_s = 0.02
+
     def __init__(self, binary: pathlib.Path, first_port: int, folder: pathlib.Path) -> None:
-        self.binary, self.port, self.folder = binary, first_port, folder
-        self.children: dict[str, subprocess.Popen[bytes]] = {}
+        super().__init__("devnet", folder, threading.Event())
+        self.binary, self.port = binary, first_port
         self.code = ""
         self.node_options: list[object] = []
 
-    def spawn(self, name: str, *words: object) -> None:
-        with (self.folder / f"{name}.log").open("ab") as log:
-            command = [str(word) for word in (self.binary, *words, "--data-dir", self.folder / name)]
-            environment = {"HOME": str(self.folder)}
-            self.children[name] = subprocess.Popen(
-                command, stdin=subprocess.DEVNULL, stdout=log, stderr=log, env=environment
-            )
+    def synod(self, name: str, *words: object) -> subprocess.Popen[bytes]:
+        return self.spawn(name, self.binary, *words, "--data-dir", self.folder / name)
 
-    def kill(self, name: str) -> None:
-        child = self.children.pop(name)
-        child.kill()
-        child.wait()
-
-    def close(self) -> None:
-        for name in reversed(list(self.children)):
-            self.kill(name)
-
-    def fail(self, why: str) -> SystemExit:
-        logs = sorted(self.folder.glob("**/*.log"))
-        tails = "".join(f"\n{log}:\n{log.read_text(errors='replace')[-1500:]}" for log in logs)
-        return SystemExit(f"{tails}\ncampaign: {why}")
-
-    def until(self, what: str, condition: Callable[[], Any]) -> Any:
-        def has_failed() -> bool:
-            return any(child.poll() is not None for child in self.children.values())
-
-        try:
-            return until(what, condition, STEP_WITHIN_S, 0.02, unless=has_failed)
-        except GaveUp as why:
-            raise self.fail(str(why)) from why
+    def kill(self, node: int) -> None:
+        self.nodes[node].kill()
+        self.nodes[node].wait()
 
     def start(self) -> None:
-        self.spawn("devnet", "devnet", "--rpc-port", self.port, "--founders", len(FOUNDERS))
+        self.synod("devnet", "devnet", "--rpc-port", self.port, "--founders", len(FOUNDERS))
         log = self.folder / "devnet.log"
         self.code = self.until("the chain", lambda: re.search(r"--class (\S+)\n", log.read_text()))[1]
         for node in FOUNDERS:
@@ -92,7 +69,9 @@ class Devnet:
             "--multicast-port": self.port + 1,
             "--interface": "127.0.0.1",
         }
-        self.spawn(f"node{node}", "node", node, *itertools.chain(*options.items()), *self.node_options)
+        self.nodes[node] = self.synod(
+            f"node{node}", "node", node, *itertools.chain(*options.items()), *self.node_options
+        )
 
     def ask(self, node: int, path: str, body: object = None) -> bytes | None:
         """The body of a 200 response."""
@@ -121,13 +100,11 @@ class Devnet:
 
     def pid(self, node: int) -> int:
         """`synod node --join` runs the simulated guest agent, and the node as its only child."""
-        tasks = pathlib.Path(f"/proc/{self.children[f'node{node}'].pid}/task").iterdir()
-        (child,) = (word for task in tasks for word in (task / "children").read_text().split())
-        return int(child)
+        (child,) = children(self.nodes[node].pid)
+        return child
 
     def memory_mb(self, node: int, field: str) -> float:
-        status = pathlib.Path(f"/proc/{self.pid(node)}/status").read_text()
-        return int(status.split(f"{field}:")[1].split()[0]) * 1024 / 1e6
+        return memory_mb(self.pid(node), field)
 
     def disk_mb(self, node: int) -> float:
         size = 0
@@ -237,7 +214,7 @@ def measure(cluster: Devnet, goal: int, report: Callable[[str, str, str], None])
 
     node = next(node for node in FOUNDERS if not cluster.get(node, "/counter")["is_leader"])
     os.kill(cluster.pid(node), signal.SIGKILL)
-    cluster.kill(f"node{node}")
+    cluster.kill(node)
     started = time.monotonic()
     cluster.start_node(node)
     total = cluster.total(node)

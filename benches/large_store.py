@@ -55,7 +55,7 @@ class Synod:
     def kill(self, node: int) -> None:
         process = os.pidfd_open(self.pid(node))
         signal.pidfd_send_signal(process, signal.SIGKILL)
-        self.network.kill(f"node{node}")
+        self.network.kill(node)
         select.select([process], [], [])
         os.close(process)
 
@@ -121,10 +121,7 @@ def revision(port: int, is_linearizable: bool = True) -> int:
 
 def seconds_until_read(port: int, started: float) -> float:
     """Waits until the node has applied all that the cluster had committed, and serves it."""
-    while not 0 < revision(port) <= revision(port, is_linearizable=False):
-        if time.monotonic() - started > STEP_WITHIN_S:
-            sys.exit(f"The node on port {port} served no linearizable read within {STEP_WITHIN_S} s.")
-        time.sleep(POLL_S)
+    clusters.until("a read", lambda: 0 < revision(port) <= revision(port, is_linearizable=False), STEP_WITHIN_S, POLL_S)
     return time.monotonic() - started
 
 

@@ -34,12 +34,9 @@ GWEI = 10**9
 
 
 def within(seconds: float, condition: Callable[[], object]) -> bool:
-    deadline = time.monotonic() + seconds
-    while not condition():
-        if time.monotonic() > deadline:
-            return False
-        time.sleep(0.1)
-    return True
+    with contextlib.suppress(clusters.GaveUp):
+        return bool(clusters.until("the condition", condition, seconds, 0.1))
+    return False
 
 
 class Store:

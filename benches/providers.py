@@ -10,7 +10,6 @@ import math
 import pathlib
 import random
 import re
-import signal
 import statistics
 import subprocess
 import sys
@@ -21,7 +20,7 @@ from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
 from typing import Any, NamedTuple
 
-from clusters import ROOT, GaveUp, free_ports, until
+from clusters import ROOT, Processes, free_ports
 
 NODES = (1, 2, 3)
 # The defaults on every chain but the development chain.
@@ -29,7 +28,6 @@ REAL_CHAIN = ["--stale-after", "300", "--confirmations", "12"]
 SHIPPED_OPTIONS = ("transport", "heartbeat-interval", "heartbeat-timeout", "election-timeout")
 # anvil, the multicast group, each node's API and peer port, and the RPC port of `synod up`
 PORTS = 3 + 2 * len(NODES)
-STEP_WITHIN_S = 180
 # The interval of a node's routine polls.
 ROUTINE_S = 25
 KILLS = 30
@@ -107,7 +105,7 @@ class CountingProxy(http.server.ThreadingHTTPServer):
         threading.Thread(target=self.serve_forever, daemon=True).start()
 
 
-class Testnet:
+class Testnet(Processes):
     """anvil, the contract, simulated guest agents and the nodes. `stop` is set when any cluster has failed."""
 
     def __init__(
@@ -120,51 +118,11 @@ class Testnet:
         stop: threading.Event,
         members: int = len(NODES),
     ) -> None:
-        self.build, self.block_s, self.anvil = build, block_s, anvil
-        self.port, self.folder, self.stop = first_port, pathlib.Path(folder), stop
-        self.children: list[subprocess.Popen[bytes]] = []
-        self.nodes: dict[int, subprocess.Popen[bytes]] = {}
+        super().__init__(f"{build.name}, {block_s} s blocks", pathlib.Path(folder), stop)
+        self.build, self.block_s, self.anvil, self.port = build, block_s, anvil, first_port
         self.members = range(1, members + 1)
         self.endpoints = {node: [first_port] for node in self.members}
-        # The group id of a process, by the name of its log.
-        self.groups: dict[str, int] = {}
         self.options = ["--no-preempt"]
-
-    def close(self) -> None:
-        for child in reversed(self.children):
-            child.kill()
-            child.wait()
-
-    def spawn(self, name: str, *command: object) -> subprocess.Popen[bytes]:
-        with (self.folder / f"{name}.log").open("ab") as log:
-            child = subprocess.Popen(
-                list(map(str, command)),
-                stdin=subprocess.DEVNULL,
-                stdout=log,
-                stderr=log,
-                env={"HOME": str(self.folder)},
-                group=self.groups.get(name),
-            )
-        self.children.append(child)
-        return child
-
-    def sleep(self, seconds: float) -> None:
-        if self.stop.wait(seconds):
-            raise InterruptedError
-
-    def until(self, what: str, condition: Callable[[], Any], every_s: float = 0.25) -> Any:
-        def has_failed() -> bool:
-            return self.stop.is_set() or any(child.poll() not in (None, -signal.SIGKILL) for child in self.children)
-
-        try:
-            return until(f"the {what}", condition, STEP_WITHIN_S, every_s, unless=has_failed)
-        except GaveUp as why:
-            if self.stop.is_set():
-                raise InterruptedError from None
-            logs = (
-                f"\n{it.name}:\n{it.read_text(errors='replace')[-2000:]}" for it in sorted(self.folder.glob("*.log"))
-            )
-            raise TimeoutError(f"{self.build.name}, {self.block_s} s blocks: {why}{''.join(logs)}") from why
 
     def chain(self, method: str, *params: object) -> Any:
         call = json.dumps({"jsonrpc": "2.0", "id": 1, "method": method, "params": params})
@@ -176,7 +134,7 @@ class Testnet:
     def start(self, has_anchors: bool = False) -> None:
         """Deploys on a chain that mines at once, then starts the nodes on one that mines by the clock."""
         self.spawn("anvil", self.anvil, "--host", "127.0.0.1", "--port", self.port, "--silent")
-        self.until("chain", lambda: self.chain("eth_chainId"))
+        self.until("the chain", lambda: self.chain("eth_chainId"))
         ports = [
             "--dev-chain",
             self.port,
@@ -199,7 +157,7 @@ class Testnet:
             *ports,
         )
         config = self.folder / "up/node.toml"
-        text = self.until("contract", lambda: config.exists() and config.read_text())
+        text = self.until("the contract", lambda: config.exists() and config.read_text())
         # The compose file decides these, and not the defaults of `synod up`.
         unwanted = "fast-elections" if has_anchors else "anchor-contract|fast-elections"
         config.write_text(re.sub(rf"(?m)^({unwanted}) = .*\n", "", text))
@@ -226,7 +184,7 @@ class Testnet:
 
     def next_block(self) -> None:
         known = self.chain("eth_blockNumber")
-        self.until("block", lambda: self.chain("eth_blockNumber") != known, 0.05)
+        self.until("the block", lambda: self.chain("eth_blockNumber") != known, 0.05)
 
     def settled(self) -> int:
         """The leader, once every node serves."""
@@ -236,7 +194,7 @@ class Testnet:
             serving = all(status.get("phase") == "serving" for status in statuses.values())
             return next((node for node, status in statuses.items() if serving and status.get("takes_writes")), None)
 
-        return int(self.until("settled cluster", leader))
+        return int(self.until("the settled cluster", leader))
 
     def failover(self, phase: float, idle_s: float) -> float:
         """Seconds from killing the leader, at this phase of a block, to the next acknowledged increment."""
@@ -247,7 +205,7 @@ class Testnet:
         killed = time.monotonic()
         self.nodes[leader].kill()
         self.until(
-            "increment",
+            "the increment",
             lambda: any(self.api(node, "POST", "/increment").get("success") for node in self.members if node != leader),
             0.05,
         )
