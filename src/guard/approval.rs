@@ -1,13 +1,19 @@
 //! The owner's approval of one start: an EIP-191 signature over a line of text.
 //!
-//! The text names the counter's value. The approved start advances the counter, so a signature works once.
+//! The text names the counter's value. The approved start advances the counter, so a signature works once. The
+//! approval of a loss is for a copy that keeps writing, so it names no value. Its digest changes once it is used.
 
+use std::collections::BTreeSet;
 use synod_client::{Address, Hash, History};
+use synod_volume::PackId;
 
 const PREFIX: &str = "Synod guard approval: start once from this directory.";
 const REPLACE_PREFIX: &str = "Synod guard approval: replace the stored directory with this copy.";
 const RESTORE_PREFIX: &str = "Synod guard approval: restore this snapshot.";
 const DELETE_PREFIX: &str = "Synod guard approval: delete this directory.";
+const LOSS_PREFIX: &str = "Synod guard approval: let reads of these lost packs fail.";
+/// How many packs one line names.
+pub(crate) const LOST_PACKS_MAX: usize = 64;
 const FIELDS: [&str; 9] = [
     "chain",
     "contract",
@@ -28,6 +34,8 @@ pub(crate) enum Purpose {
     /// The number of a snapshot.
     Restore(u64),
     Delete,
+    /// Reads of lost packs may fail. [`Request::message_for_loss`] adds their names.
+    Loss,
 }
 
 /// The state that the owner approves.
@@ -48,12 +56,22 @@ impl Request<'_> {
         self.message_for(Purpose::Start)
     }
 
+    pub(crate) fn message_for_loss(&self, packs: &BTreeSet<PackId>) -> String {
+        let names = Vec::from_iter(packs.iter().map(PackId::to_string));
+        format!(
+            "{} packs={}",
+            self.message_for(Purpose::Loss),
+            names.join(",")
+        )
+    }
+
     pub(crate) fn message_for(&self, purpose: Purpose) -> String {
         let prefix = match purpose {
             Purpose::Start => PREFIX.to_owned(),
             Purpose::Replace => REPLACE_PREFIX.to_owned(),
             Purpose::Restore(number) => format!("{RESTORE_PREFIX} snapshot={number}"),
             Purpose::Delete => DELETE_PREFIX.to_owned(),
+            Purpose::Loss => LOSS_PREFIX.to_owned(),
         };
         let values = [
             self.chain_id.to_string(),
@@ -96,9 +114,18 @@ pub fn chain_id(message: &str) -> Option<u64> {
         let (number, rest) = rest.strip_prefix(" snapshot=")?.split_once(' ')?;
         number.parse::<u64>().ok().map(|_| rest)
     };
+    let before_packs = || {
+        let (rest, packs) = message.strip_prefix(LOSS_PREFIX)?.split_once(" packs=")?;
+        let are_packs = packs.split(',').all(|it| PackId::parse(it).is_some());
+        rest.strip_prefix(' ').filter(|_| are_packs)
+    };
     let prefixes = [PREFIX, REPLACE_PREFIX, DELETE_PREFIX].into_iter();
     let mut rests = prefixes.filter_map(|it| message.strip_prefix(it)?.strip_prefix(' '));
-    let words = rests.next().or_else(after_snapshot)?.split(' ');
+    let words = rests
+        .next()
+        .or_else(after_snapshot)
+        .or_else(before_packs)?
+        .split(' ');
     let pairs: Vec<_> = words
         .map(|word| word.split_once('='))
         .collect::<Option<_>>()?;
@@ -119,7 +146,12 @@ mod tests {
         for prefix in [PREFIX, REPLACE_PREFIX, DELETE_PREFIX, &restore] {
             assert_eq!(chain_id(&format!("{prefix}{fields}")), Some(5));
         }
+        let pack = format!("{:016x}/{:010x}-{:032x}", 1, 2, 3);
+        let loss = format!("{LOSS_PREFIX}{fields} packs={pack},{pack}");
+        assert_eq!(chain_id(&loss), Some(5));
         for other in [
+            format!("{LOSS_PREFIX}{fields}"),
+            format!("{loss} Pay"),
             format!("Pay{fields}"),
             format!("{RESTORE_PREFIX}{fields}"),
             format!("{PREFIX} chain=5"),

@@ -3,17 +3,20 @@
 mod caller;
 mod convert;
 mod export;
+mod fetches;
 mod filesystem;
 mod import;
 mod mount;
 mod queue;
+mod reads;
 mod replies;
 mod state;
 #[cfg(test)]
 mod tests;
-mod transfers;
+mod writes;
 
 pub use export::export;
+pub use fetches::WaitingReads;
 pub use import::{Target, create_root, import, import_tree};
 pub use mount::Mount;
 pub use queue::Served;

@@ -1,6 +1,7 @@
 //! Decides whether an operation fits. Space is reserved when an operation is accepted, so that a sync never fails for
 //! lack of it. PostgreSQL, for one, cannot recover from such a failure without a restart.
 
+use crate::item::{Key, ROOT, index_bytes};
 use crate::ports::Room;
 use crate::settings::Settings;
 use crate::tree::Size;
@@ -18,6 +19,8 @@ const LOG_BYTES_MAX: u64 = 96 * MIB;
 /// With a bucket. The items of such a volume take about 1 GiB of memory.
 const DATA_BYTES_MAX: u64 = 128 << 30;
 const INDEX_BYTES_MAX: u64 = 1 << 30;
+/// The length of a name that `df -i` assumes.
+const NAME_BYTES: usize = 16;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Refusal {
@@ -32,6 +35,23 @@ pub enum Refusal {
 pub struct Usage {
     pub used_bytes: u64,
     pub free_bytes: u64,
+    index_bytes: u64,
+}
+
+impl Usage {
+    /// The used and the free part of the index for `df -i`, in empty files. Blocks and attributes share the index, so
+    /// they count as used too. New files may not take the last `spare_bytes`.
+    pub fn inodes(&self, spare_bytes: u64) -> (u64, u64) {
+        let file_bytes = index_bytes(&Key::Inode(ROOT), 0)
+            + index_bytes(&Key::Entry(ROOT, Default::default()), NAME_BYTES);
+        // Without a bucket, a byte of the index takes the space of two bytes of data.
+        let room_bytes = self.free_bytes.saturating_sub(spare_bytes) / 2;
+        let free_bytes = room_bytes.min(INDEX_BYTES_MAX.saturating_sub(self.index_bytes));
+        (
+            self.index_bytes.div_ceil(file_bytes),
+            free_bytes / file_bytes,
+        )
+    }
 }
 
 /// A volume's use of its reservation at one moment.
@@ -168,6 +188,7 @@ impl Space {
         Usage {
             used_bytes,
             free_bytes: capacity.saturating_sub(used_bytes),
+            index_bytes: self.size.index_bytes,
         }
     }
 }

@@ -2,6 +2,7 @@
 
 mod checkpoints;
 mod commits;
+mod losses;
 
 pub(crate) use commits::Commit;
 
@@ -72,6 +73,7 @@ pub struct Volume {
     /// A commit is due even without operations.
     needs_refresh: bool,
     checkpoints: Checkpoints,
+    losses: BTreeSet<crate::id::PackId>,
     /// Unix time.
     now_s: u64,
 }
@@ -98,6 +100,7 @@ impl Volume {
             full_ticks: 0,
             needs_refresh: false,
             checkpoints: Checkpoints::default(),
+            losses: BTreeSet::new(),
             now_s: 0,
         }
     }

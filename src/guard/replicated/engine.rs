@@ -1,6 +1,6 @@
 //! What the supervisor needs from a storage format. All futures run on the main task, so none may block its thread.
 
-use crate::failure::Failure;
+use crate::failure::{Exit, Failure};
 
 /// A directory that this copy does not hold yet.
 pub(crate) trait Engine {
@@ -8,6 +8,11 @@ pub(crate) trait Engine {
 
     /// Runs while this copy waits for the lease, and is dropped when it gets it.
     async fn follow(&self) -> Failure;
+
+    /// Checks that this standby could serve in place of a holder whose bucket is stuck.
+    async fn check_readiness(&self) -> Result<(), Failure> {
+        Err(Exit::Failed.with("it has no bucket"))
+    }
 
     /// Fences the other copies, loads the directory and mounts it. The lease is held and kept meanwhile.
     async fn take_over(&self) -> Result<Takeover<Self::Running>, Failure>;

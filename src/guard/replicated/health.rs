@@ -68,14 +68,7 @@ async fn accept(listener: TcpListener, status: Arc<Status>) {
 async fn respond(status: &Status, request: Request<Incoming>) -> (StatusCode, String) {
     let (head, body) = request.into_parts();
     let (code, text) = match (head.method, head.uri.path()) {
-        (Method::GET | Method::HEAD, "/health") => match status.state() {
-            State::Serving => (StatusCode::OK, State::Serving.name().to_owned()),
-            State::Blocked(reason) => (
-                StatusCode::SERVICE_UNAVAILABLE,
-                format!("blocked\n{reason}"),
-            ),
-            state => (StatusCode::SERVICE_UNAVAILABLE, state.name().to_owned()),
-        },
+        (Method::GET | Method::HEAD, "/health") => health(status),
         (Method::GET | Method::HEAD, "/live") => (StatusCode::OK, "live".to_owned()),
         (Method::GET | Method::HEAD, "/metrics") => (StatusCode::OK, metrics(status)),
         (Method::POST, "/approval") => {
@@ -85,6 +78,21 @@ async fn respond(status: &Status, request: Request<Incoming>) -> (StatusCode, St
         _ => (StatusCode::NOT_FOUND, ROUTES.to_owned()),
     };
     (code, text + "\n")
+}
+
+/// The state's name on the first line, then its reason and any warning.
+fn health(status: &Status) -> (StatusCode, String) {
+    let state = status.state();
+    let mut lines = vec![state.name().to_owned()];
+    if let State::Blocked(reason) | State::Stalled(reason) = &state {
+        lines.push(reason.clone());
+    }
+    lines.extend(status.warning());
+    let code = match state == State::Serving {
+        true => StatusCode::OK,
+        false => StatusCode::SERVICE_UNAVAILABLE,
+    };
+    (code, lines.join("\n"))
 }
 
 async fn approve(status: &Status, body: Incoming) -> (StatusCode, &'static str) {
@@ -126,7 +134,22 @@ fn metrics(status: &Status) -> String {
     let mut lines = vec![heading(name, "1 for the state that this copy is in")];
     let series = |it: &str| format!("{name}{{state=\"{it}\"}} {}", u8::from(it == state));
     lines.extend(State::NAMES.map(series));
+    let (name, stall) = ("synod_guard_unreadable_pack", status.stall());
+    lines.push(heading(name, "1 for each pack that a read waits for"));
+    for (pack, reason) in &stall.packs {
+        lines.push(format!("{name}{{pack=\"{pack}\",reason=\"{reason}\"}} 1"));
+    }
     let own = [
+        Metric {
+            name: "synod_guard_stalled_reads",
+            help: "Reads that have waited long for the bucket",
+            value: stall.reads as f64,
+        },
+        Metric {
+            name: "synod_guard_stalled_writes",
+            help: "Writes that have waited long for a stuck bucket",
+            value: stall.writes as f64,
+        },
         Metric {
             name: "synod_guard_freezes_total",
             help: "Times that guard has frozen its program",
@@ -156,7 +179,7 @@ pub fn check(address: &str) -> anyhow::Result<(String, bool)> {
     })?;
     let is_healthy = [State::Serving, State::Standby]
         .iter()
-        .any(|it| it.name() == text);
+        .any(|it| Some(it.name()) == text.lines().next());
     Ok((text, is_healthy))
 }
 

@@ -67,6 +67,32 @@ impl<'a> Lease<'a> {
         self.found.get()
     }
 
+    pub(super) fn id(&self) -> Option<i64> {
+        self.id.get()
+    }
+
+    /// Returns a lease to which the holder can pass its key. [`Self::acquire`] renews it, and notices the key.
+    pub(super) async fn prepare(&self) -> Result<i64, EtcdError> {
+        if let Some(id) = self.id.get() {
+            return Ok(id);
+        }
+        let granted = grant(self.session, self.ttl).await?;
+        let id = self.id.get().unwrap_or(granted);
+        self.id.set(Some(id));
+        Ok(id)
+    }
+
+    /// Attaches the key to a standby's lease, if this copy still has it. The program must have been killed. If this
+    /// fails, the key ends with this copy's lease.
+    pub(super) async fn pass_to(&self, successor: i64) {
+        let pass = async {
+            let key = self.look().await.ok()?.key;
+            let key = key.filter(|it| Some(it.lease) == self.id.get())?;
+            self.attach(successor, key.mod_revision).await.ok()
+        };
+        let _ = timeout(TAKE_TIMEOUT, pass).await;
+    }
+
     pub(super) async fn acquire(&self, holder: Holder) -> Result<(), Failure> {
         let (mut is_standby, mut refusals, started) = (false, 0, Instant::now());
         loop {
@@ -185,7 +211,10 @@ impl<'a> Lease<'a> {
         };
         let range = session.call_once::<pb::RangeResponse>(EtcdMethod::Range, &request);
         let (exists, mut found) = tokio::try_join!(renewal, range)?;
-        self.id.set(id.filter(|_| exists));
+        // `prepare` may have granted another lease meanwhile.
+        if !exists && self.id.get() == id {
+            self.id.set(None);
+        }
         self.latency.set(started.elapsed());
         let key = found.kvs.pop();
         Ok(Look { sent_ms, key })
@@ -232,6 +261,11 @@ impl<'a> Lease<'a> {
     async fn put(&self, revision: i64) -> Result<bool, EtcdError> {
         let id = grant(self.session, self.ttl).await?;
         self.id.set(Some(id));
+        self.attach(id, revision).await
+    }
+
+    /// Attaches the key to a lease, unless it has changed since this revision.
+    async fn attach(&self, id: i64, revision: i64) -> Result<bool, EtcdError> {
         let key = self.session.key("holder");
         let put = pb::PutRequest {
             key: key.clone(),

@@ -5,6 +5,7 @@ mod cover;
 pub(crate) mod engine;
 pub(crate) mod format1;
 mod freezer;
+mod hand_over;
 mod health;
 mod lease;
 mod process;

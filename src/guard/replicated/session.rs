@@ -101,6 +101,7 @@ impl Session {
 
     /// For threads outside the runtime. It counts as [`Status::waiting`].
     pub(crate) fn block_on<T>(&self, work: impl Future<Output = Outcome<T>>) -> Outcome<T> {
+        let _waiting = self.status.waiting();
         self.until_stopped(work).unwrap_or(Err(Stopped))
     }
 
@@ -109,12 +110,21 @@ impl Session {
         &self,
         work: impl Future<Output = Result<T, synod_volume::Error>>,
     ) -> Result<T, synod_volume::Error> {
+        let _waiting = self.status.waiting();
+        self.in_background(work)
+    }
+
+    /// Like [`Self::wait_for`], but it does not count as [`Status::waiting`].
+    pub(crate) fn in_background<T>(
+        &self,
+        work: impl Future<Output = Result<T, synod_volume::Error>>,
+    ) -> Result<T, synod_volume::Error> {
         self.until_stopped(work)
             .unwrap_or(Err(synod_volume::Error::Stopped))
     }
 
     fn until_stopped<T>(&self, work: impl Future<Output = T>) -> Option<T> {
-        let (work, _waiting) = (Box::pin(work), self.status.waiting());
+        let work = Box::pin(work);
         self.runtime.block_on(async {
             tokio::select! {
                 biased;

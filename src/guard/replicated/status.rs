@@ -7,7 +7,7 @@ use std::io;
 use std::os::unix::fs::FileExt;
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
-use synod_volume::{LeaseState, Standing};
+use synod_volume::{LeaseState, PackId, Standing};
 
 const APPROVALS_MAX: usize = 16;
 /// A standby that has not seen the holder's lease for this long no longer counts as one.
@@ -28,14 +28,16 @@ pub(super) enum State {
     Starting,
     Standby,
     Serving,
+    /// The program runs, but some of its calls wait for the bucket.
+    Stalled(String),
     Frozen,
     Blocked(String),
     Stopping,
 }
 
 impl State {
-    pub(super) const NAMES: [&str; 6] = [
-        "starting", "standby", "serving", "frozen", "blocked", "stopping",
+    pub(super) const NAMES: [&str; 7] = [
+        "starting", "standby", "serving", "stalled", "frozen", "blocked", "stopping",
     ];
 
     pub(super) fn name(&self) -> &'static str {
@@ -43,6 +45,7 @@ impl State {
             Self::Starting => "starting",
             Self::Standby => "standby",
             Self::Serving => "serving",
+            Self::Stalled(_) => "stalled",
             Self::Frozen => "frozen",
             Self::Blocked(_) => "blocked",
             Self::Stopping => "stopping",
@@ -60,6 +63,21 @@ pub(crate) struct Metric {
 /// It runs for each scrape, and must not wait for the network or for a lock that a commit holds.
 pub(crate) type Metrics = Box<dyn Fn() -> Vec<Metric> + Send + Sync>;
 
+/// Returns a line that `/health` adds in any state. It must not wait.
+pub(crate) type Warning = Arc<dyn Fn() -> Option<String> + Send + Sync>;
+
+/// The calls of a running program that wait for the bucket.
+#[derive(Clone, Default)]
+pub(crate) struct Stall {
+    pub reason: String,
+    pub reads: usize,
+    pub writes: usize,
+    /// The packs that reads wait for, each with one word for its fault.
+    pub packs: Vec<(PackId, &'static str)>,
+    pub takes_approval: bool,
+    pub wants_hand_over: bool,
+}
+
 pub(super) enum Refusal {
     NotBlocked,
     QueueFull,
@@ -75,6 +93,8 @@ struct Shared {
     phase: Phase,
     lease: LeaseState,
     blocked: Option<String>,
+    stall: Option<Stall>,
+    warning: Option<Warning>,
     approvals: Vec<String>,
     standbys: Vec<String>,
     metrics: Option<Arc<Metrics>>,
@@ -104,6 +124,8 @@ impl Status {
                 phase: Phase::Starting,
                 lease: LeaseState::new(lease.as_millis() as u64),
                 blocked: None,
+                stall: None,
+                warning: None,
                 approvals: Vec::new(),
                 standbys: Vec::new(),
                 metrics: None,
@@ -126,8 +148,31 @@ impl Status {
         self.changed.notify_all();
     }
 
+    /// While there is a stall, `/health` fails with its reason, but the program runs.
+    pub(crate) fn set_stall(&self, stall: Option<Stall>) {
+        self.lock().stall = stall;
+    }
+
+    pub(super) fn stall(&self) -> Stall {
+        self.lock().stall.clone().unwrap_or_default()
+    }
+
+    /// A frozen or blocked copy never hands over, because it may have writes that the cluster lacks.
+    pub(super) fn wants_hand_over(&self) -> bool {
+        matches!(self.state(), State::Stalled(_)) && self.stall().wants_hand_over
+    }
+
+    pub(crate) fn set_warning(&self, warning: Warning) {
+        self.lock().warning = Some(warning);
+    }
+
+    pub(super) fn warning(&self) -> Option<String> {
+        let read = self.lock().warning.clone()?;
+        read()
+    }
+
     /// The unverified signatures that `POST /approval` has received since the last call. It takes them only while this
-    /// copy is blocked.
+    /// copy is blocked, or its reads wait for a pack.
     pub(crate) fn take_approvals(&self) -> Vec<String> {
         std::mem::take(&mut self.lock().approvals)
     }
@@ -222,7 +267,10 @@ impl Status {
         match shared.phase {
             Phase::Standby(at) if at.elapsed() < STANDBY_LIFETIME => State::Standby,
             Phase::Starting | Phase::Standby(_) => State::Starting,
-            Phase::Running if shared.time_to_run(now_ms).is_some() => State::Serving,
+            Phase::Running if shared.time_to_run(now_ms).is_some() => match &shared.stall {
+                Some(stall) => State::Stalled(stall.reason.clone()),
+                None => State::Serving,
+            },
             Phase::Running => State::Frozen,
             Phase::Stopping => State::Stopping,
         }
@@ -230,7 +278,7 @@ impl Status {
 
     pub(super) fn add_approval(&self, signature: String) -> Result<(), Refusal> {
         let mut shared = self.lock();
-        if shared.blocked.is_none() {
+        if shared.blocked.is_none() && !shared.stall.as_ref().is_some_and(|it| it.takes_approval) {
             return Err(Refusal::NotBlocked);
         }
         if !shared.approvals.contains(&signature) {

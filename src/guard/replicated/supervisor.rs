@@ -3,6 +3,7 @@
 use super::Replication;
 use super::engine::{Engine, Running, Takeover};
 use super::freezer::Freezer;
+use super::hand_over;
 use super::lease::{Found, Holder, Lease};
 use super::process;
 use super::session::Session;
@@ -12,6 +13,7 @@ use crate::failure::{Exit, Failure, say};
 use crate::options::Options;
 use crate::processes;
 use crate::program::{self, Signals, StopRequests};
+use std::cell::Cell;
 use std::convert::Infallible;
 use std::ops::ControlFlow;
 use std::time::{Duration, Instant};
@@ -22,6 +24,8 @@ const POLL: Duration = Duration::from_millis(50);
 const SUPERSEDED_INTERVAL: Duration = Duration::from_secs(1);
 /// A shorter wait for the cluster is no outage, even if `--commit-timeout` is shorter.
 const OUTAGE_MIN: Duration = Duration::from_secs(2);
+/// How long a holder that hands over tries to commit what its program has not synced.
+const HAND_OVER_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Runs work that precedes the program. A request to stop ends it, with that signal's exit code.
 pub(crate) async fn interruptible<T>(
@@ -56,6 +60,7 @@ pub(crate) async fn supervise(
         session,
         lease: Lease::new(session, replication.lease),
         standbys: Standbys::new(session, replication.publishes),
+        successor: Cell::new(None),
     };
     let result = match interruptible(session, signals, supervisor.take_over(engine)).await {
         Ok(ControlFlow::Continue(running)) => {
@@ -69,6 +74,9 @@ pub(crate) async fn supervise(
         Err(why) => Err(why),
     };
     session.status.set_phase(Phase::Stopping);
+    if let Some(successor) = supervisor.successor.get() {
+        supervisor.lease.pass_to(successor).await;
+    }
     tokio::join!(supervisor.lease.revoke(), supervisor.standbys.withdraw());
     result
 }
@@ -79,6 +87,8 @@ struct Supervisor<'a> {
     session: &'a Session,
     lease: Lease<'a>,
     standbys: Standbys<'a>,
+    /// The lease of the standby to which this copy hands over.
+    successor: Cell<Option<i64>>,
 }
 
 impl Supervisor<'_> {
@@ -97,6 +107,7 @@ impl Supervisor<'_> {
                 acquired = Box::pin(acquire) => acquired?,
                 why = Box::pin(engine.follow()) => return Err(why),
                 never = Box::pin(self.standbys.announce()) => match never {},
+                never = Box::pin(hand_over::volunteer(self.session, &self.lease, engine)) => match never {},
             }
             status.set_phase(Phase::Starting);
             let standing = status.standing();
@@ -123,7 +134,7 @@ impl Supervisor<'_> {
             why = self.session.stopped() => Err(why),
             why = Box::pin(running.maintain()) => Err(why),
             Err(why) = Box::pin(self.confirm(running)) => Err(why),
-            code = Box::pin(self.serve(running, signals)) => code,
+            code = Box::pin(self.serve_or_hand_over(running, signals)) => code,
             why = self.watch(&requests) => Err(why),
             never = Box::pin(self.lease.keep()) => match never {},
             never = Box::pin(self.standbys.watch()) => match never {},
@@ -159,6 +170,25 @@ impl Supervisor<'_> {
                 (_, Found::Unknown | Found::Own | Found::NoRoom(_)) => sleep(POLL).await,
             }
         }
+    }
+
+    async fn serve_or_hand_over(
+        &self,
+        running: &impl Running,
+        signals: &mut Signals,
+    ) -> Result<u8, Failure> {
+        let successor = tokio::select! {
+            code = Box::pin(self.serve(running, signals)) => return code,
+            found = Box::pin(hand_over::find_successor(self.session, &self.lease)) => found,
+        };
+        // The program cannot stop by itself, because its calls wait.
+        processes::kill_all();
+        self.successor.set(Some(successor));
+        drop(timeout(HAND_OVER_TIMEOUT, running.finish()).await);
+        Err(Exit::Forked.with(
+            "this copy's bucket is stuck, so it hands over to a standby that can use it. Committed writes and the \
+             cache are kept. Check --bucket and its credentials, and start this copy again to make it a standby.",
+        ))
     }
 
     async fn serve(&self, running: &impl Running, signals: &mut Signals) -> Result<u8, Failure> {
@@ -206,7 +236,7 @@ impl Supervisor<'_> {
             let is_frozen = matches!(state, State::Frozen | State::Blocked(_));
             if state == State::Frozen && !was_frozen {
                 say("this copy cannot show that it holds the lease, so its program is frozen");
-            } else if state == State::Serving && was_frozen {
+            } else if matches!(state, State::Serving | State::Stalled(_)) && was_frozen {
                 say("the program runs again");
             }
             was_frozen = is_frozen;

@@ -1,6 +1,9 @@
 //! A volume's packs in the bucket, under `APP/COUNTER/VOLUME/`. Requests are repeated until they succeed.
 
+mod reads;
+
 use super::cache::Cache;
+use super::outages::Outages;
 use crate::failure::{Exit, say};
 use crate::replicated::session::Session;
 use bytes::Bytes;
@@ -28,15 +31,22 @@ const PAUSE_MAX: Duration = Duration::from_secs(3);
 /// The shortest time between two reports of an outage.
 const REPORT_INTERVAL: Duration = Duration::from_secs(30);
 
+/// Clones share their state.
+#[derive(Clone)]
 pub(super) struct Packs {
     session: Arc<Session>,
-    bucket: synod_bucket::Bucket,
-    pub cache: Cache,
+    bucket: Arc<synod_bucket::Bucket>,
+    pub cache: Arc<Cache>,
     prefix: String,
     /// Until a request has succeeded, a failure is probably a wrong address or key, and ends guard after this time.
     timeout: Duration,
-    has_worked: AtomicBool,
-    pub failures: AtomicU64,
+    has_worked: Arc<AtomicBool>,
+    /// The same for uploads, which a bucket may refuse although it answers other requests.
+    has_stored: Arc<AtomicBool>,
+    skips_refused: Arc<AtomicBool>,
+    reads_once: bool,
+    pub failures: Arc<AtomicU64>,
+    pub outages: Arc<Outages>,
 }
 
 impl Packs {
@@ -47,14 +57,23 @@ impl Packs {
         timeout: Duration,
     ) -> Self {
         let app = session.client.app().unwrap_or_default();
+        let outages = Arc::new(Outages::default());
+        let shown = Arc::clone(&outages);
+        session
+            .status
+            .set_warning(Arc::new(move || shown.warning()));
         Self {
             prefix: format!("{}/{}", hex::encode(app.0), session.counter),
             session: Arc::clone(session),
-            bucket,
-            cache,
+            bucket: Arc::new(bucket),
+            cache: Arc::new(cache),
             timeout,
-            has_worked: AtomicBool::new(false),
-            failures: AtomicU64::new(0),
+            has_worked: Arc::default(),
+            has_stored: Arc::default(),
+            skips_refused: Arc::default(),
+            reads_once: false,
+            failures: Arc::default(),
+            outages,
         }
     }
 
@@ -67,18 +86,50 @@ impl Packs {
     }
 
     fn retry<T>(&self, request: impl AsyncFn() -> io::Result<T>) -> Result<T, Error> {
+        self.retry_watched(&self.has_worked, request)
+    }
+
+    fn put(&self, name: &str, bytes: &Bytes) -> Result<(), Error> {
+        self.retry_watched(&self.has_stored, async || {
+            self.bucket.put(name, bytes.clone()).await
+        })
+    }
+
+    /// Deletes an object. No program waits for that, so it never counts as stuck.
+    fn remove(&self, name: &str) -> Result<(), Error> {
+        self.repeat(&self.has_worked, async || self.bucket.delete(name).await)
+    }
+
+    /// Repeats a request that counts as stuck if it takes long.
+    fn retry_watched<T>(
+        &self,
+        has_worked: &AtomicBool,
+        request: impl AsyncFn() -> io::Result<T>,
+    ) -> Result<T, Error> {
+        let (open, _waiting) = (self.outages.begin(), self.session.status.waiting());
+        self.repeat(has_worked, async || {
+            request().await.inspect_err(|why| open.failed(why))
+        })
+    }
+
+    fn repeat<T>(
+        &self,
+        has_worked: &AtomicBool,
+        request: impl AsyncFn() -> io::Result<T>,
+    ) -> Result<T, Error> {
         let (started, mut pause, mut reported) = (Instant::now(), PAUSE_MIN, None::<Instant>);
-        self.session.wait_for(async {
+        self.session.in_background(async {
             loop {
                 let why = match request().await {
                     Ok(value) => {
                         self.has_worked.store(true, Ordering::Relaxed);
+                        has_worked.store(true, Ordering::Relaxed);
                         return Ok(value);
                     }
                     Err(why) => format!("the bucket has failed: {why}"),
                 };
                 self.failures.fetch_add(1, Ordering::Relaxed);
-                if !self.has_worked.load(Ordering::Relaxed) && started.elapsed() > self.timeout {
+                if !has_worked.load(Ordering::Relaxed) && started.elapsed() > self.timeout {
                     self.session.stop(Exit::Unavailable.with(format!(
                         "{why}. Check --bucket, that the bucket exists, and its credentials."
                     )));
@@ -110,7 +161,7 @@ impl Packs {
     pub(super) fn store_root(&self, root: &Saved) -> Result<(), Error> {
         let name = format!("{}/root", self.folder(root.note.volume));
         let bytes = Bytes::from(root.encode());
-        self.retry(async || self.bucket.put(&name, bytes.clone()).await)
+        self.put(&name, &bytes)
     }
 
     /// The roots of the volumes that have had this counter's name, those with the newest packs first.
@@ -130,13 +181,14 @@ impl Packs {
 
     /// From now on a failure is an outage, and not a wrong address.
     pub(super) fn outlast_failures(&self) {
+        self.has_stored.store(true, Ordering::Relaxed);
         self.has_worked.store(true, Ordering::Relaxed);
     }
 
     /// Returns the number of packs.
     pub(super) fn delete_volume(&self, volume: VolumeId) -> Result<usize, Error> {
         let (root, packs) = (format!("{}/root", self.folder(volume)), self.list(volume)?);
-        self.retry(async || self.bucket.delete(&root).await)?;
+        self.remove(&root)?;
         packs.keys().try_for_each(|id| self.delete(*id))?;
         Ok(packs.len())
     }
@@ -161,9 +213,7 @@ impl Bucket for Packs {
                 range.start / WINDOW_BYTES * WINDOW_BYTES..end
             }
         };
-        let name = self.name(id);
-        let Some(bytes) = self.retry(async || self.bucket.read(&name, window.clone()).await)?
-        else {
+        let Some(bytes) = self.read_pack(id, window.clone())? else {
             return Ok(None);
         };
         self.cache.write(id, window.start, &bytes);
@@ -192,14 +242,13 @@ impl Bucket for Packs {
     }
 
     fn download(&self, id: PackId, pack_bytes: u64) -> Result<Option<Bytes>, Error> {
-        let name = self.name(id);
-        self.retry(async || self.bucket.read(&name, 0..pack_bytes).await)
+        self.read_pack(id, 0..pack_bytes)
     }
 
     fn store(&self, id: PackId, pack: Bytes) -> Result<(), Error> {
         let name = self.name(id);
         self.cache.write(id, 0, &pack);
-        self.retry(async || self.bucket.put(&name, pack.clone()).await)
+        self.put(&name, &pack)
     }
 
     fn list(&self, volume: VolumeId) -> Result<BTreeMap<PackId, u64>, Error> {
@@ -217,6 +266,6 @@ impl Bucket for Packs {
     fn delete(&self, id: PackId) -> Result<(), Error> {
         let name = self.name(id);
         self.cache.remove(id);
-        self.retry(async || self.bucket.delete(&name).await)
+        self.remove(&name)
     }
 }

@@ -77,6 +77,7 @@ impl Context {
                 format!("restore snapshot {number}, and undo all later writes")
             }
             Purpose::Delete => "delete the directory and its snapshots for good".to_owned(),
+            Purpose::Loss => "let reads of lost packs fail".to_owned(),
         };
         Question {
             action,
@@ -103,7 +104,7 @@ impl Context {
         *hash.finalize().first_chunk().expect("8 of 32 bytes")
     }
 
-    fn signatures(&self) -> Vec<String> {
+    pub(super) fn signatures(&self) -> Vec<String> {
         let file = self.options.approval_file.as_ref();
         let file = file.and_then(|it| synod_input::text(&read_file(it, FILE_LEN_MAX).ok()?).ok());
         let posted = self.session.status.take_approvals();

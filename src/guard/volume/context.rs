@@ -63,6 +63,9 @@ impl Context {
         };
         let bucket = volume.bucket.as_ref().map(open).transpose()?;
         let packs = bucket.map(|it| Arc::new(Packs::new(session, it, cache(), config.timeout)));
+        if let (Some(packs), Some(Task::Export(_))) = (&packs, volume.task) {
+            packs.skip_refused_packs();
+        }
         let nodes = Arc::new(Nodes::new(session));
         let ports = Ports {
             cluster: nodes.clone(),

@@ -1,7 +1,7 @@
 //! Runs the blocking steps of a start for the supervisor.
 
 use super::cluster::lock;
-use super::context::Context;
+use super::context::{Context, note};
 use super::filling::Setback;
 use super::migration;
 use super::running::Mounted;
@@ -173,6 +173,22 @@ impl Engine for Format2 {
                 return why;
             }
         }
+    }
+
+    async fn check_readiness(&self) -> Result<(), Failure> {
+        let volume = self.blocking(|_, follower| {
+            let reading = follower.read()?;
+            let found = note(&reading).filter(|_| follower.obstacle(&reading).is_none());
+            Ok(found.map(|it| it.volume))
+        });
+        let volume = volume
+            .await?
+            .ok_or(Exit::NeedsApproval.with("it needs an approval"))?;
+        let packs = self.context.packs.as_ref().ok_or(Error::NeedsBucket)?;
+        let checked = packs.check_access(volume, self.context.settings.pack_bytes);
+        checked
+            .await
+            .map_err(|why| Exit::Unavailable.with(format!("its bucket has failed: {why}")))
     }
 
     async fn take_over(&self) -> Result<Takeover<Mounted>, Failure> {

@@ -3,16 +3,18 @@
 use super::committer::Progress;
 use super::context::Context;
 use crate::replicated::status::Metric;
-use std::sync::Arc;
+use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, Mutex};
 use synod_mount::served::Served;
-use synod_volume::{Access, Volume};
+use synod_volume::{Access, PackId, Volume};
 
 /// What the scrub has found.
 #[derive(Default)]
 pub(super) struct Findings {
     pub repaired: AtomicU64,
     pub lost: AtomicU64,
+    pub lost_packs: Mutex<BTreeSet<PackId>>,
 }
 
 fn metric(name: &'static str, help: &'static str, value: u64) -> Metric {
@@ -102,6 +104,11 @@ pub(super) fn register(
                     "synod_guard_bucket_failures_total",
                     "Requests to the bucket that failed",
                     read(&packs.failures),
+                ),
+                metric(
+                    "synod_guard_bucket_stuck_seconds",
+                    "Age of the oldest stuck request to the bucket, or 0",
+                    packs.outages.stuck().map_or(0, |(age, _)| age.as_secs()),
                 ),
                 metric(
                     "synod_guard_repaired_packs_total",

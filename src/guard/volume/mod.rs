@@ -9,10 +9,13 @@ mod context;
 mod disk;
 mod engine;
 mod filling;
+mod losses;
 mod metrics;
 mod migration;
 mod options;
+mod outages;
 mod running;
+mod stalls;
 mod start;
 mod tasks;
 

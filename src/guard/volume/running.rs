@@ -1,9 +1,11 @@
 //! A mounted volume, and the threads that commit, checkpoint and check it.
 
+use super::cluster::lock;
 use super::committer::{Committer, Progress, REPAIRED};
 use super::context::Context;
 use super::filling::Claimed;
 use super::metrics::{self, Findings};
+use super::stalls;
 use crate::failure::{Exit, Failure, say};
 use crate::replicated::engine::Running;
 use crate::replicated::standbys::own_name;
@@ -43,7 +45,12 @@ impl Mounted {
         if let Some(packs) = context.packs.as_ref().filter(|_| volume.bucket_bytes() > 0) {
             packs.outlast_failures();
         }
-        let served = Served::new(volume, Arc::clone(&context.ports.bucket), commit_on, say);
+        let mut bucket = Arc::clone(&context.ports.bucket);
+        if let Some(packs) = &context.packs {
+            packs.skip_refused_packs();
+            bucket = Arc::new(packs.for_mount());
+        }
+        let served = Served::new(volume, bucket, commit_on, say);
         let mounted = Self {
             _mount: Mount::new(&context.dir, Arc::clone(&served))?,
             context: Arc::clone(context),
@@ -57,6 +64,10 @@ impl Mounted {
         })?;
         mounted.spawn("tick", |context, served| tick(context, served))?;
         mounted.spawn("checkpoint", |context, served| checkpoint(context, served))?;
+        let found = Arc::clone(&findings);
+        mounted.spawn("stalls", move |context, served| {
+            stalls::watch(context, served, &found)
+        })?;
         mounted.spawn("check", move |context, served| {
             check(context, served, &findings)
         })?;
@@ -204,12 +215,13 @@ fn report(scrub: &Scrub, findings: &Findings) {
             "warning: the bucket had lost or changed {repaired} packs. They were stored again from the cache"
         ));
     }
+    lock(&findings.lost_packs).clone_from(scrub.lost());
     let lost = scrub.lost().len() as u64;
     if findings.lost.swap(lost, Ordering::Relaxed) != lost
         && let Some(first) = scrub.lost().first()
     {
         say(&format!(
-            "warning: the bucket has lost or changed {lost} packs, such as {first}. Reads of them fail. Get them back \
+            "warning: the bucket has lost or changed {lost} packs, such as {first}. Reads of them wait. Get them back \
              from the bucket's own versions or backup, or restore a snapshot"
         ));
     }

@@ -1,6 +1,8 @@
 //! Facts about the calling process that FUSE does not pass on. They come from `/proc`, and default to the cautious answer.
 
 use fuser::Request;
+use rustix::io::Errno;
+use rustix::process::{Pid, Signal, test_kill_process};
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::sync::mpsc;
@@ -12,7 +14,7 @@ use synod_volume::files::Caller;
 const REDIRECTABLE: u32 = 10;
 const INSPECTION_TIMEOUT: Duration = Duration::from_millis(200);
 
-#[derive(Clone, Copy)]
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Process {
     uid: Option<u32>,
     gid: Option<u32>,
@@ -30,6 +32,32 @@ impl Process {
 
     pub(super) fn is_root(self) -> bool {
         self.uid == Some(0)
+    }
+
+    /// Whether the calling thread will never run again. The kernel marks each thread with SIGKILL when any signal
+    /// terminates its process. A caller outside this pid namespace has the pid 0, and counts as alive.
+    pub(super) fn is_killed_or_gone(self) -> bool {
+        let Some(pid) = Pid::from_raw(self.pid.cast_signed()) else {
+            return false;
+        };
+        if test_kill_process(pid) == Err(Errno::SRCH) {
+            return true;
+        }
+        let own = std::process::id().to_string();
+        if !fs::read_link("/proc/self").is_ok_and(|it| it == Path::new(&own)) {
+            return false;
+        }
+        let status = fs::read(format!("/proc/{}/status", self.pid)).unwrap_or_default();
+        let has_kill = |mask: u64| mask & (1 << (Signal::KILL.as_raw() - 1)) != 0;
+        String::from_utf8_lossy(&status)
+            .lines()
+            .any(|line| match line.split_once(":\t") {
+                Some(("State", state)) => state.starts_with('Z'),
+                Some(("SigPnd" | "ShdPnd", mask)) => {
+                    u64::from_str_radix(mask, 16).is_ok_and(has_kill)
+                }
+                _ => false,
+            })
     }
 
     /// Whether a file that it has opened stays open, although `closer` closes a descriptor. Children inherit descriptors,

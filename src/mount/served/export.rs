@@ -1,5 +1,8 @@
 //! Copies a volume into a plain directory. Owners and privileged attributes are kept where the user may set them.
 
+mod drafts;
+
+use drafts::Drafts;
 use rustix::fs::{AtFlags, CWD, FileType, Mode, Timespec, Timestamps, XattrFlags};
 use rustix::io::Errno;
 use std::collections::BTreeMap;
@@ -7,11 +10,12 @@ use std::ffi::OsStr;
 use std::fs::{self, File, Permissions};
 use std::io;
 use std::os::unix::ffi::OsStrExt;
-use std::os::unix::fs::{DirBuilderExt, FileExt, PermissionsExt, lchown, symlink};
+use std::os::unix::fs::{DirBuilderExt, PermissionsExt, lchown, symlink};
 use std::path::Path;
 use synod_volume::{Bucket, Ino, Inode, Kind, ROOT, Time, Tree, Volume, files};
 
-/// Writes the files into an empty directory, and syncs them. A pack that cannot be read gives `InvalidData`.
+/// Writes the files into an empty directory, and syncs them. If packs cannot be read, it saves everything else,
+/// lists the gaps, and then fails with `InvalidData`.
 pub fn export(volume: &Volume, bucket: &dyn Bucket, dir: &Path) -> io::Result<()> {
     // The dot makes every call follow a symbolic link.
     write_tree(volume, bucket, &dir.join(".")).map_err(|why| {
@@ -34,6 +38,7 @@ fn write_tree(volume: &Volume, bucket: &dyn Bucket, dir: &Path) -> io::Result<()
         Err(Errno::NODATA | Errno::NOTSUP) => {}
         removed => removed?,
     }
+    let mut drafts = Drafts::create(tree, dir)?;
     let mut paths = BTreeMap::from([(ROOT, dir.to_owned())]);
     let (mut order, mut next) = (vec![ROOT], 0);
     while let Some(parent) = order.get(next).copied() {
@@ -44,23 +49,35 @@ fn write_tree(volume: &Volume, bucket: &dyn Bucket, dir: &Path) -> io::Result<()
                 fs::hard_link(first, &path).map_err(|why| failed(&path, why))?;
                 continue;
             }
-            create(volume, bucket, ino, &path).map_err(|why| failed(&path, why))?;
-            paths.insert(ino, path);
-            order.push(ino);
+            if create(volume, bucket, &mut drafts, ino, &path).map_err(|why| failed(&path, why))? {
+                paths.insert(ino, path);
+                order.push(ino);
+            }
         }
     }
+    let gaps = drafts.finish()?;
     // Children come first, because a directory's permissions may shut the user out.
     for ino in order.into_iter().rev() {
         describe(tree, ino, &paths[&ino]).map_err(|why| failed(&paths[&ino], why))?;
     }
-    Ok(rustix::fs::syncfs(root)?)
+    rustix::fs::syncfs(root)?;
+    gaps.map_or(Ok(()), |it| {
+        Err(io::Error::new(io::ErrorKind::InvalidData, it))
+    })
 }
 
 fn inode(tree: &Tree, ino: Ino) -> io::Result<Inode> {
     Ok(tree.inode(ino).ok_or(Errno::NOENT)?)
 }
 
-fn create(volume: &Volume, bucket: &dyn Bucket, ino: Ino, path: &Path) -> io::Result<()> {
+/// Returns whether `path` exists now, which it does not for a partial file.
+fn create(
+    volume: &Volume,
+    bucket: &dyn Bucket,
+    drafts: &mut Drafts,
+    ino: Ino,
+    path: &Path,
+) -> io::Result<bool> {
     let (tree, inode) = (volume.tree(), inode(volume.tree(), ino)?);
     let node = |kind| {
         Ok(rustix::fs::mknodat(
@@ -71,7 +88,7 @@ fn create(volume: &Volume, bucket: &dyn Bucket, ino: Ino, path: &Path) -> io::Re
             0,
         )?)
     };
-    match inode.kind {
+    let created = match inode.kind {
         Kind::Directory => fs::DirBuilder::new().mode(0o700).create(path),
         Kind::Socket => node(FileType::Socket),
         Kind::Pipe => node(FileType::Fifo),
@@ -79,17 +96,9 @@ fn create(volume: &Volume, bucket: &dyn Bucket, ino: Ino, path: &Path) -> io::Re
             let target = files::symlink_target(tree, ino).map_err(|_| Errno::INVAL)?;
             symlink(OsStr::from_bytes(&target), path)
         }
-        Kind::File => {
-            let file = File::create_new(path)?;
-            file.set_len(inode.size)?;
-            for extent in tree.extents(ino, 0) {
-                let read = volume.read(ino, extent.start, extent.end - extent.start);
-                let unreadable = |why| io::Error::new(io::ErrorKind::InvalidData, why);
-                file.write_all_at(&read.run(bucket).map_err(unreadable)?, extent.start)?;
-            }
-            Ok(())
-        }
-    }
+        Kind::File => return drafts.copy(volume, bucket, (ino, inode.size), path),
+    };
+    created.map(|()| true)
 }
 
 /// The order matters: a new owner clears capabilities and the setuid bit, and an ACL can forbid setting `user.*`.

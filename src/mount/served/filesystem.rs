@@ -2,10 +2,12 @@
 
 use super::caller::Process;
 use super::convert;
+use super::fetches::Wanted;
 use super::queue::Served;
+use super::reads::Reads;
 use super::replies::{TTL, answer};
 use super::state::{Handle, SPARE_BYTES, State, Write};
-use super::transfers::{Transfers, Wanted};
+use super::writes::Writes;
 use crate::attributes::permissions;
 use bytes::Bytes;
 use fuser::{
@@ -26,8 +28,8 @@ use synod_volume::{Ino, Kind, WRITE_BYTES_MAX};
 
 /// The unit of `statfs`.
 const PAGE_BYTES: u32 = 4096;
-/// Readahead and writeback requests in flight.
-const BACKGROUND_MAX: u16 = 64;
+/// Readahead and writeback requests in flight. Reads that wait for a pack keep their slots, and must not use them up.
+const BACKGROUND_MAX: u16 = u16::MAX;
 /// Not the writeback cache: it would report a full volume only at the sync, and reorder writes. `KILLPRIV_V2` saves a
 /// request for `security.capability` before each write.
 const CAPABILITIES: InitFlags = InitFlags::FUSE_ATOMIC_O_TRUNC
@@ -40,7 +42,8 @@ const CAPABILITIES: InitFlags = InitFlags::FUSE_ATOMIC_O_TRUNC
 
 pub(super) struct Filesystem {
     pub served: Arc<Served>,
-    pub transfers: Transfers,
+    pub reads: Arc<Reads>,
+    pub writes: Writes,
     pub dir: PathBuf,
 }
 
@@ -292,13 +295,14 @@ impl fuser::Filesystem for Filesystem {
     ) {
         let wanted = Wanted {
             request: request.unique().0,
+            caller: Process::of(request),
             ino: Ino(ino.0),
             offset,
             len,
             // Only a direct read names the owner of its locks.
             is_for_cache: owner.is_none(),
         };
-        self.transfers.read(wanted, reply);
+        self.reads.read(wanted, reply);
     }
 
     fn write(
@@ -323,7 +327,7 @@ impl fuser::Filesystem for Filesystem {
             is_mapped: how.contains(WriteFlags::FUSE_WRITE_CACHE),
             unprivileged: drops_set_id.then(|| Process::of(request)),
         };
-        self.transfers.write(write, reply);
+        self.writes.write(write, reply);
     }
 
     fn flush(
@@ -407,8 +411,9 @@ impl fuser::Filesystem for Filesystem {
         let usage = self.served.state(|it| it.volume.usage());
         let free = usage.free_bytes.saturating_sub(SPARE_BYTES) / u64::from(PAGE_BYTES);
         let all = usage.used_bytes.div_ceil(PAGE_BYTES.into()) + free;
-        let name_max = NAME_BYTES_MAX as u32;
-        reply.statfs(all, free, free, 0, 0, PAGE_BYTES, name_max, PAGE_BYTES);
+        let (used, unused) = usage.inodes(SPARE_BYTES);
+        let (page, name_max) = (PAGE_BYTES, NAME_BYTES_MAX as u32);
+        reply.statfs(all, free, free, used + unused, unused, page, name_max, page);
     }
 
     fn setxattr(

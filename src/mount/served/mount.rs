@@ -2,7 +2,8 @@
 
 use super::filesystem::Filesystem;
 use super::queue::Served;
-use super::transfers::Transfers;
+use super::reads::Reads;
+use super::writes::Writes;
 use fuser::BackgroundSession;
 use std::io;
 use std::path::Path;
@@ -19,7 +20,8 @@ impl Mount {
     pub fn new(dir: &Path, served: Arc<Served>) -> io::Result<Self> {
         let filesystem = Filesystem {
             served: served.clone(),
-            transfers: Transfers::new(served.clone())?,
+            reads: Reads::start(served.clone())?,
+            writes: Writes::start(served.clone())?,
             dir: dir.canonicalize()?,
         };
         let session = crate::mount::mount(dir, filesystem)?;

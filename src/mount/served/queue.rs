@@ -1,10 +1,11 @@
 //! Shares a volume between the kernel's requests and guard's threads. No request blocks a thread: its reply is queued
 //! until its commit, and the request itself while the volume has no room.
 
+use super::fetches::{Fetches, Receiver, WaitingReads, Wanted};
 use super::state::{Failure, Need, Outcome, State};
 use crate::volume::CommitOn;
 use fuser::Errno;
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::VecDeque;
 use std::sync::{Arc, Condvar, Mutex, MutexGuard};
 use std::time::Duration;
 use synod_volume::{Access, Bucket, Op, Volume};
@@ -15,8 +16,6 @@ const POISONED: &str = "a thread has panicked while it changed the volume";
 type Answer = Box<dyn FnOnce(Result<(), Errno>) + Send>;
 /// Returns `None` if it has to wait for room.
 type Call = Box<dyn FnMut(&mut State) -> Option<Answer> + Send>;
-/// Takes the result of a read from the bucket.
-pub(super) type Receiver = Box<dyn FnOnce(Result<Vec<u8>, Errno>) + Send>;
 
 /// A volume that can be mounted.
 pub struct Served {
@@ -33,8 +32,7 @@ struct Queue {
     state: State,
     blocked: VecDeque<Call>,
     waiting: Vec<(Need, Answer)>,
-    /// The reads that wait for the bucket, by the kernel's request number.
-    fetching: BTreeMap<u64, Receiver>,
+    fetching: Fetches,
     /// Replies up to this operation have been released.
     released: Op,
     /// How many writers waited when the last commit ended.
@@ -98,7 +96,7 @@ impl Queue {
 }
 
 impl Served {
-    /// `warn` gets one message for each kind of trouble.
+    /// `warn` gets one message for each kind of trouble. The bucket need not repeat a failed read: the mount does.
     pub fn new(
         volume: Volume,
         bucket: Arc<dyn Bucket>,
@@ -110,7 +108,7 @@ impl Served {
             state: State::new(volume, bucket.clone(), commit_on, warn),
             blocked: VecDeque::new(),
             waiting: Vec::new(),
-            fetching: BTreeMap::new(),
+            fetching: Fetches::default(),
             expected: 0,
             wanted: [false; 2],
         };
@@ -158,7 +156,7 @@ impl Served {
             .into_iter()
             .for_each(|(_, answer)| answer(Err(Errno::EIO)));
         fetching
-            .into_values()
+            .into_receivers()
             .for_each(|receiver| receiver(Err(Errno::EIO)));
     }
 
@@ -205,20 +203,35 @@ impl Served {
     }
 
     /// Keeps the receiver of a read, so that [`Self::stop`] can fail it while the bucket does not answer.
-    pub(super) fn begin_fetch(&self, request: u64, receiver: Receiver) {
+    pub(super) fn begin_fetch(&self, wanted: Wanted, receiver: Receiver) {
         let mut queue = self.lock();
         if queue.state.is_stopped {
             drop(queue);
             return receiver(Err(Errno::EIO));
         }
-        queue.fetching.insert(request, receiver);
+        queue.fetching.insert(wanted, receiver);
     }
 
     pub(super) fn end_fetch(&self, request: u64, result: Result<Vec<u8>, Errno>) {
-        let receiver = self.lock().fetching.remove(&request);
+        let receiver = self.lock().fetching.remove(request);
         if let Some(receiver) = receiver {
             receiver(result);
         }
+    }
+
+    pub(super) fn fetches<T>(&self, work: impl FnOnce(&mut Fetches) -> T) -> T {
+        work(&mut self.lock().fetching)
+    }
+
+    /// The reads that have waited for the bucket for at least this long.
+    pub fn waiting_reads(&self, age: Duration) -> WaitingReads {
+        self.lock().fetching.older_than(age)
+    }
+
+    /// The last accepted operation, and how many calls wait for room behind it.
+    pub fn waiting_writes(&self) -> (Op, usize) {
+        let queue = self.lock();
+        (queue.state.volume.last(), queue.blocked.len())
     }
 
     #[cfg(test)]

@@ -1,6 +1,7 @@
 //! When calls return, and what is durable then. The tests use a real mount, and a cluster in memory that they can pause.
 
 mod lab;
+mod losses;
 
 use crate::volume::CommitOn;
 use lab::{Lab, until};
@@ -183,4 +184,22 @@ fn a_full_volume_refuses_growth_and_frees_deleted_files() {
     assert!(lab.served.with(|it| it.data_bytes()) > 500_000);
     drop(file);
     until(|| lab.served.with(|it| it.data_bytes()) < 100_000);
+}
+
+#[test]
+fn the_free_inodes_are_the_files_that_still_fit() {
+    let Some(lab) = Lab::new(CommitOn::Fsync) else {
+        return;
+    };
+    let stat = || rustix::fs::statvfs(lab.path("")).unwrap();
+    let mut filler = lab.file("filler", b"");
+    while stat().f_ffree > 100 {
+        filler.write_all(&[1; 8_192]).unwrap();
+    }
+    let free = stat().f_ffree;
+    let created =
+        (0..1_000).take_while(|it| File::create_new(lab.path(&format!("{it:016}"))).is_ok());
+    assert!((free..=free + 1).contains(&(created.count() as u64)));
+    assert_eq!(stat().f_ffree, 0);
+    assert!(stat().f_files > free);
 }

@@ -7,15 +7,16 @@ use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::fs::File;
 use std::io::{self, Write as _};
+use std::ops::Range;
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::thread;
 use std::time::{Duration, Instant};
 use synod_volume::{
-    Access, Answer, Change, Cluster, Entry, Epoch, Error, Follower, History, Keys, NoBucket,
-    Permission, Ports, ROOT, Reading, Retention, Room, Rules, Settings, Tree, Volume, Write,
-    Writer, upkeep,
+    Access, Answer, Bucket, Change, Cluster, Entry, Epoch, Error, Follower, History, Keys,
+    NoBucket, PackId, Permission, Ports, ROOT, Reading, Retention, Room, Rules, Settings, Tree,
+    Volume, VolumeId, Write, Writer, upkeep,
 };
 use tempfile::TempDir;
 use zeroize::Zeroizing;
@@ -32,6 +33,8 @@ struct Memory {
     /// Writes wait while a test holds it.
     gate: Mutex<()>,
     random: AtomicU64,
+    has_bucket: bool,
+    packs: Mutex<BTreeMap<PackId, Bytes>>,
 }
 
 #[derive(Default)]
@@ -114,6 +117,42 @@ impl Cluster for Memory {
     fn next_node(&self) {}
 }
 
+/// A bucket without a cache.
+impl Bucket for Memory {
+    fn cached(&self, _: PackId, _: Range<u64>) -> Option<Bytes> {
+        None
+    }
+
+    fn fetch(&self, id: PackId, len: u64, range: Range<u64>) -> Result<Option<Bytes>, Error> {
+        let range = range.start as usize..range.end as usize;
+        Ok(self.download(id, len)?.map(|it| it.slice(range)))
+    }
+
+    fn prefetch(&self, _: &[(PackId, u64)]) {}
+
+    fn download(&self, id: PackId, _: u64) -> Result<Option<Bytes>, Error> {
+        Ok(self.packs.lock().unwrap().get(&id).cloned())
+    }
+
+    fn store(&self, id: PackId, pack: Bytes) -> Result<(), Error> {
+        self.packs.lock().unwrap().insert(id, pack);
+        Ok(())
+    }
+
+    fn list(&self, _: VolumeId) -> Result<BTreeMap<PackId, u64>, Error> {
+        let packs = self.packs.lock().unwrap();
+        Ok(packs
+            .iter()
+            .map(|(id, it)| (*id, it.len() as u64))
+            .collect())
+    }
+
+    fn delete(&self, id: PackId) -> Result<(), Error> {
+        self.packs.lock().unwrap().remove(&id);
+        Ok(())
+    }
+}
+
 impl Keys for Memory {
     fn epoch(&self) -> Epoch {
         Epoch::default()
@@ -143,12 +182,16 @@ impl Target for (Writer, RefCell<Volume>) {
     }
 }
 
-fn follower(memory: &Arc<Memory>) -> (Follower, Reading) {
-    let ports = Ports {
+fn ports(memory: &Arc<Memory>) -> Ports {
+    Ports {
         cluster: memory.clone(),
-        bucket: Arc::new(NoBucket),
+        bucket: memory.clone(),
         keys: memory.clone(),
-    };
+    }
+}
+
+fn follower(memory: &Arc<Memory>) -> (Follower, Reading) {
+    let ports = ports(memory);
     let retention = Retention {
         interval_s: 3_600,
         recent: 0,
@@ -158,7 +201,7 @@ fn follower(memory: &Arc<Memory>) -> (Follower, Reading) {
     let follower = Follower::new(
         ports,
         Rules::default(),
-        Settings::new(false, retention),
+        Settings::new(memory.has_bucket, retention),
         None,
     );
     (follower, memory.read().unwrap())
@@ -177,8 +220,20 @@ pub(super) struct Lab {
 impl Lab {
     /// `None` if this machine cannot mount.
     pub(super) fn new(commit_on: CommitOn) -> Option<Self> {
+        Self::mount(commit_on, Memory::default())
+    }
+
+    pub(super) fn with_bucket(commit_on: CommitOn) -> Option<Self> {
+        let memory = Memory {
+            has_bucket: true,
+            ..Memory::default()
+        };
+        Self::mount(commit_on, memory)
+    }
+
+    fn mount(commit_on: CommitOn, memory: Memory) -> Option<Self> {
         let turn = ONE_AT_A_TIME.lock().unwrap_or_else(PoisonError::into_inner);
-        let (dir, memory) = (TempDir::new().unwrap(), Arc::default());
+        let (dir, memory) = (TempDir::new().unwrap(), Arc::new(memory));
         if let Err(why) = crate::mount::probe(dir.path()) {
             assert!(
                 std::env::var_os("SYNOD_CI").is_none_or(|it| it.is_empty()),
@@ -246,6 +301,25 @@ impl Lab {
         volume.read(ino, 0, u64::MAX).run(&NoBucket).unwrap()
     }
 
+    pub(super) fn packs(&self) -> MutexGuard<'_, BTreeMap<PackId, Bytes>> {
+        self.memory.packs.lock().unwrap()
+    }
+
+    /// Moves all writes into the bucket, and empties the page cache. Returns the first new pack, which has the blocks.
+    pub(super) fn checkpoint(&self) -> PackId {
+        let number = || self.served.with(|it| it.checkpoint_number());
+        let (before, old) = (number(), self.packs().clone());
+        upkeep::checkpoint(&*self.served, &ports(&self.memory)).unwrap();
+        until(|| number() > before);
+        for entry in self.dir.path().read_dir().unwrap() {
+            let file = File::open(entry.unwrap().path()).unwrap();
+            rustix::fs::fadvise(file, 0, None, rustix::fs::Advice::DontNeed).unwrap();
+        }
+        let packs = self.packs();
+        let new = packs.keys().filter(|it| !old.contains_key(it));
+        *new.min_by_key(|it| u128::from_le_bytes(it.random)).unwrap()
+    }
+
     pub(super) fn has_pending(&self) -> bool {
         self.served.with(|it| it.last() > it.committed())
     }
@@ -258,7 +332,7 @@ impl Drop for Lab {
     }
 }
 
-pub(super) fn until(condition: impl Fn() -> bool) {
+pub(super) fn until(mut condition: impl FnMut() -> bool) {
     let deadline = Instant::now() + TIMEOUT;
     while !condition() {
         assert!(Instant::now() < deadline, "timed out");
