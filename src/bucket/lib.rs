@@ -4,6 +4,7 @@
 //! or from an instance metadata service, because a host controls all of them.
 #![doc(hidden)]
 
+mod hedge;
 mod location;
 #[cfg(test)]
 mod tests;
@@ -14,7 +15,7 @@ pub use location::{Credentials, Location, S3Location};
 
 use futures_util::stream::BoxStream;
 use futures_util::{StreamExt as _, TryStreamExt as _};
-use object_store::aws::AmazonS3Builder;
+use object_store::aws::{AmazonS3Builder, Checksum};
 use object_store::local::LocalFileSystem;
 use object_store::path::Path;
 use object_store::prefix::PrefixStore;
@@ -22,6 +23,7 @@ use object_store::{GetOptions, MultipartUpload, ObjectStore, ObjectStoreExt as _
 use std::io;
 use std::ops::Range;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 use synod_chain::Roots;
 use transport::Transport;
@@ -29,6 +31,8 @@ use transport::Transport;
 /// S3 needs at least 5 MiB and allows 10,000 parts. Cloudflare R2 needs all but the last to be equal.
 const PART_LEN: usize = 8 << 20;
 const RETRIES_MAX: usize = 3;
+/// No retry starts later than this after the request. It includes resuming a long download.
+const RETRY_PERIOD: Duration = Duration::from_secs(6 * 3_600);
 const ERROR_LEN_MAX: usize = 600;
 /// An upload to a folder that has written nothing for so long belongs to a process that was killed.
 const ABANDONED_AFTER: Duration = Duration::from_secs(86_400);
@@ -45,6 +49,9 @@ pub struct Object {
 /// Its errors never contain the credentials.
 pub struct Bucket {
     store: Arc<dyn ObjectStore>,
+    /// The same store, with `x-amz-checksum-sha256` on uploads. Object Lock needs that header, but some services refuse it.
+    checksummed: Arc<dyn ObjectStore>,
+    needs_checksums: AtomicBool,
     location: Location,
     credentials: Option<Credentials>,
 }
@@ -56,20 +63,22 @@ impl Bucket {
         credentials: Option<&Credentials>,
         roots: &Roots,
     ) -> io::Result<Self> {
-        let store: Arc<dyn ObjectStore> = match (location, credentials) {
+        let [store, checksummed]: [Arc<dyn ObjectStore>; 2] = match (location, credentials) {
             (Location::Folder(path), _) => {
                 std::fs::create_dir_all(path)?;
                 let folder = LocalFileSystem::new_with_prefix(path).map_err(io::Error::other)?;
-                Arc::new(folder.with_fsync(true))
+                let folder = Arc::new(folder.with_fsync(true));
+                [folder.clone(), folder]
             }
             // The builder would ask an instance metadata service for some.
             (Location::S3(_), None) => {
                 return Err(io::Error::other("the bucket needs credentials"));
             }
             (Location::S3(at), Some(credentials)) => {
-                let builder = AmazonS3Builder::new()
+                let mut builder = AmazonS3Builder::new()
                     .with_endpoint(&at.endpoint)
                     .with_bucket_name(&at.bucket)
+                    .with_virtual_hosted_style_request(at.bucket.is_empty())
                     .with_region(&at.region)
                     .with_access_key_id(credentials.key_id.as_str())
                     .with_secret_access_key(credentials.secret.as_str())
@@ -78,14 +87,27 @@ impl Bucket {
                     .with_disable_bulk_delete(true)
                     .with_retry(RetryConfig {
                         max_retries: RETRIES_MAX,
+                        retry_timeout: RETRY_PERIOD,
                         ..RetryConfig::default()
                     });
-                let bucket = builder.build().map_err(io::Error::other)?;
-                Arc::new(PrefixStore::new(bucket, at.prefix.as_str()))
+                if let Some(token) = &credentials.token {
+                    builder = builder.with_token(token.as_str());
+                }
+                let build = |builder: AmazonS3Builder| {
+                    let bucket = builder.build().map_err(io::Error::other)?;
+                    io::Result::Ok(Arc::new(PrefixStore::new(bucket, at.prefix.as_str())))
+                };
+                let plain = build(builder.clone())?;
+                let checksummed = build(builder.with_checksum_algorithm(Checksum::SHA256))?;
+                [plain, checksummed]
             }
         };
+        let is_amazon =
+            matches!(location, Location::S3(at) if at.endpoint.ends_with(location::AMAZON));
         Ok(Self {
             store,
+            checksummed,
+            needs_checksums: AtomicBool::new(is_amazon),
             location: location.clone(),
             credentials: credentials.cloned(),
         })
@@ -95,7 +117,8 @@ impl Bucket {
     pub fn list(&self, folder: &str) -> BoxStream<'_, io::Result<Object>> {
         let listing = self.store.list(Some(&Path::from(folder)));
         let objects = listing.map_ok(|it| Object {
-            name: it.location.to_string(),
+            // Of the characters in Synod's names, `Path::from` escapes only this one. Objects are stored under that form.
+            name: it.location.as_ref().replace("%7E", "~"),
             size_bytes: it.size,
         });
         objects.map_err(|why| self.error(&why)).boxed()
@@ -131,20 +154,41 @@ impl Bucket {
 
     /// Stores an object with one request.
     pub async fn put(&self, name: &str, bytes: Bytes) -> io::Result<()> {
-        let stored = self.store.put(&Path::from(name), bytes.into()).await;
-        stored.map(drop).map_err(|why| self.error(&why))
+        let path = Path::from(name);
+        let put = |store: Arc<dyn ObjectStore>| {
+            let (path, bytes) = (&path, bytes.clone());
+            async move { store.put(path, bytes.into()).await }
+        };
+        self.negotiate_checksums(put).await.map(drop)
+    }
+
+    /// Runs `upload`, and repeats it with checksums if the service asks for them. Later uploads then have them at once.
+    async fn negotiate_checksums<T, F: Future<Output = object_store::Result<T>>>(
+        &self,
+        upload: impl Fn(Arc<dyn ObjectStore>) -> F,
+    ) -> io::Result<T> {
+        if !self.needs_checksums.load(Ordering::Relaxed) {
+            match upload(Arc::clone(&self.store)).await {
+                Err(why) if asks_for_checksum(&why) => {}
+                result => return result.map_err(|why| self.error(&why)),
+            }
+        }
+        let result = upload(Arc::clone(&self.checksummed)).await;
+        self.needs_checksums
+            .fetch_or(result.is_ok(), Ordering::Relaxed);
+        result.map_err(|why| self.error(&why))
     }
 
     /// The object appears only once `chunks` has ended without an error. One part at a time is in memory.
     pub async fn upload(&self, name: &str, chunks: Chunks<'_>) -> io::Result<()> {
         let (path, mut parts) = (Path::from(name), Parts(chunks.fuse().boxed(), Bytes::new()));
-        let first = parts.next().await?;
+        let first = Bytes::from(parts.next().await?);
         if first.len() < PART_LEN {
-            return self.put(name, first.into()).await;
+            return self.put(name, first).await;
         }
-        let upload = self.store.put_multipart(&path).await;
-        let mut upload = upload.map_err(|why| self.error(&why))?;
-        let uploaded = self.upload_parts(upload.as_mut(), first, parts).await;
+        let begin = move |store| begin_upload(store, path.clone(), first.clone());
+        let mut upload = self.negotiate_checksums(begin).await?;
+        let uploaded = self.upload_parts(upload.as_mut(), parts).await;
         if uploaded.is_err() {
             // The first error says more, and unfinished parts are no object.
             let _ = upload.abort().await;
@@ -155,9 +199,9 @@ impl Bucket {
     async fn upload_parts(
         &self,
         upload: &mut dyn MultipartUpload,
-        mut part: Vec<u8>,
         mut rest: Parts<'_>,
     ) -> io::Result<()> {
+        let mut part = rest.next().await?;
         while !part.is_empty() {
             let sent = upload.put_part(part.into()).await;
             sent.map_err(|why| self.error(&why))?;
@@ -209,13 +253,32 @@ impl Bucket {
         for key in self
             .credentials
             .iter()
-            .flat_map(|it| [&it.secret, &it.key_id])
+            .flat_map(|it| it.token.iter().chain([&it.secret, &it.key_id]))
         {
             text = text.replace(key.as_str(), "(a secret)");
         }
         let printable = text.chars().map(|c| if c.is_control() { ' ' } else { c });
         io::Error::other(String::from_iter(printable.take(ERROR_LEN_MAX)))
     }
+}
+
+fn asks_for_checksum(why: &object_store::Error) -> bool {
+    let text = why.to_string().to_ascii_lowercase();
+    text.contains("content-md5") || text.contains("x-amz-checksum")
+}
+
+/// Creates a multipart upload and sends its first part, which shows whether the service needs checksums.
+async fn begin_upload(
+    store: Arc<dyn ObjectStore>,
+    path: Path,
+    part: Bytes,
+) -> object_store::Result<Box<dyn MultipartUpload>> {
+    let mut upload = store.put_multipart(&path).await?;
+    let sent = upload.put_part(part.into()).await;
+    if sent.is_err() {
+        let _ = upload.abort().await;
+    }
+    sent.map(|()| upload)
 }
 
 /// Chunks of any size, and the unused rest of the last one.

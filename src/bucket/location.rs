@@ -3,14 +3,17 @@
 use reqwest::Url;
 use std::fmt;
 use std::net::IpAddr;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::str::FromStr;
 use zeroize::Zeroizing;
 
-const FORM: &str = "write https://HOST/BUCKET, optionally with /PREFIX and ?region=REGION, or the path of a folder";
+const FORM: &str = "write https://HOST/BUCKET[/PREFIX] or https://BUCKET.HOST[/PREFIX]?style=host, optionally with the \
+    parameter region=REGION, or the path of a folder";
+pub(crate) const AMAZON: &str = ".amazonaws.com";
 /// Services without regions accept this one.
 const DEFAULT_REGION: &str = "us-east-1";
 const KEY_LEN_MAX: usize = 256;
+const TOKEN_LEN_MAX: usize = 8_192;
 
 /// Where objects are stored.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -22,6 +25,7 @@ pub enum Location {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct S3Location {
     pub(crate) endpoint: String,
+    /// Empty if the endpoint's host names the bucket.
     pub(crate) bucket: String,
     /// Empty, or segments without a slash at either end.
     pub(crate) prefix: String,
@@ -37,6 +41,25 @@ impl FromStr for Location {
             true => S3Location::parse(text).map(Self::S3),
             false if text.is_empty() => Err(FORM),
             false => Ok(Self::Folder(text.into())),
+        }
+    }
+}
+
+impl Location {
+    /// Refuses a folder that looks like a URL without its scheme, unless it exists. A relative path starts at `base`.
+    pub fn check_folder(&self, base: &Path) -> Result<(), &'static str> {
+        const REMEDY: &str =
+            "put https:// before a host name, or ./ before a new folder whose name looks like one";
+        let Self::Folder(path) = self else {
+            return Ok(());
+        };
+        let text = path.to_string_lossy();
+        let first = text.split(['/', '?']).next().unwrap_or_default();
+        let is_host = first.contains('.') && first.split('.').all(is_plain)
+            || ["localhost", "http", "https"].contains(&first);
+        match is_host && !base.join(path).is_dir() {
+            true => Err(REMEDY),
+            false => Ok(()),
         }
     }
 }
@@ -58,18 +81,32 @@ impl S3Location {
         if !url.username().is_empty() || url.password().is_some() {
             return Err("the URL is public, so give the credentials separately");
         }
-        if host.contains(".s3.") && host.ends_with(".amazonaws.com") {
-            return Err("put the bucket in the path, as in https://s3.REGION.amazonaws.com/BUCKET");
+        let (mut region, mut style) = (None, None);
+        for parameter in url.query().into_iter().flat_map(|it| it.split('&')) {
+            match parameter.split_once('=') {
+                Some(("region", value)) if region.is_none() => region = Some(value),
+                Some(("style", value)) if style.is_none() => style = Some(value),
+                _ => return Err(FORM),
+            }
         }
-        let path = url.path().trim_matches('/');
-        let region = match url.query() {
-            Some(query) => query.strip_prefix("region=").ok_or(FORM)?,
-            None => region_in(host).unwrap_or(DEFAULT_REGION),
+        let after_bucket = host.rfind(".s3.").map(|at| &host[at + 1..]);
+        let is_in_host = match style {
+            Some("host") => true,
+            Some("path") => false,
+            Some(_) => return Err(FORM),
+            None => after_bucket.is_some() && host.ends_with(AMAZON),
         };
-        if url.fragment().is_some() || !path.split('/').chain([region]).all(is_plain) {
+        let service = after_bucket.filter(|_| is_in_host).unwrap_or(host);
+        let region = region.or(region_in(service)).unwrap_or(DEFAULT_REGION);
+        let path = url.path().trim_matches('/');
+        let is_path = is_in_host && path.is_empty() || path.split('/').all(is_plain);
+        if url.fragment().is_some() || !is_path || !is_plain(region) {
             return Err(FORM);
         }
-        let (bucket, prefix) = path.split_once('/').unwrap_or((path, ""));
+        let (bucket, prefix) = match is_in_host {
+            true => ("", path),
+            false => path.split_once('/').unwrap_or((path, "")),
+        };
         Ok(Self {
             endpoint: url.origin().ascii_serialization(),
             bucket: bucket.to_owned(),
@@ -95,17 +132,21 @@ impl fmt::Display for Location {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Folder(path) => path.display().fmt(f),
+            Self::S3(it) if it.bucket.is_empty() => {
+                write!(f, "{}/{}?style=host", it.endpoint, it.prefix)
+            }
             Self::S3(it) if it.prefix.is_empty() => write!(f, "{}/{}", it.endpoint, it.bucket),
             Self::S3(it) => write!(f, "{}/{}/{}", it.endpoint, it.bucket, it.prefix),
         }
     }
 }
 
-/// An access key, written as `KEY_ID:SECRET`.
+/// An access key, written as `KEY_ID:SECRET` or `KEY_ID:SECRET:token=SESSION_TOKEN`. A secret may contain colons.
 #[derive(Clone)]
 pub struct Credentials {
     pub(crate) key_id: Zeroizing<String>,
     pub(crate) secret: Zeroizing<String>,
+    pub(crate) token: Option<Zeroizing<String>>,
 }
 
 impl FromStr for Credentials {
@@ -114,14 +155,23 @@ impl FromStr for Credentials {
     fn from_str(text: &str) -> Result<Self, &'static str> {
         // These characters would need quoting in a file of variables.
         let is_allowed = |c: char| c.is_ascii_graphic() && !"\"'`$\\#".contains(c);
-        let is_key = |it: &str| (1..=KEY_LEN_MAX).contains(&it.len()) && it.chars().all(is_allowed);
-        let parts = text.trim().split_once(':');
-        let (key_id, secret) = parts
-            .filter(|(key_id, secret)| is_key(key_id) && is_key(secret))
-            .ok_or("write KEY_ID:SECRET on one line, without spaces, quotes, $ or #")?;
+        let fits =
+            |it: &str, len_max| (1..=len_max).contains(&it.len()) && it.chars().all(is_allowed);
+        let (key, token) = match text.trim().split_once(":token=") {
+            Some((key, token)) => (key, Some(token)),
+            None => (text.trim(), None),
+        };
+        let (key_id, secret) = key
+            .split_once(':')
+            .filter(|(key_id, secret)| fits(key_id, KEY_LEN_MAX) && fits(secret, KEY_LEN_MAX))
+            .filter(|_| token.is_none_or(|it| fits(it, TOKEN_LEN_MAX)))
+            .ok_or(
+                "write KEY_ID:SECRET[:token=TOKEN] on one line, without spaces, quotes, $ or #",
+            )?;
         Ok(Self {
             key_id: key_id.to_owned().into(),
             secret: secret.to_owned().into(),
+            token: token.map(|it| it.to_owned().into()),
         })
     }
 }

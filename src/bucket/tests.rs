@@ -1,5 +1,7 @@
 //! Folders, addresses and errors. `tests/processes/deploy/s3.rs` uses a real S3 service.
 
+mod providers;
+
 use super::*;
 use futures_util::stream;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
@@ -77,6 +79,18 @@ fn a_url_names_endpoint_bucket_prefix_and_region() {
             "http://127.0.0.1:1/b?region=auto",
             ["http://127.0.0.1:1", "b", "", "auto"],
         ),
+        (
+            "https://b.s3.eu-west-1.amazonaws.com/c",
+            ["https://b.s3.eu-west-1.amazonaws.com", "", "c", "eu-west-1"],
+        ),
+        (
+            "https://a.s3.fr-par.my.example/b",
+            ["https://a.s3.fr-par.my.example", "b", "", "us-east-1"],
+        ),
+        (
+            "https://b.example?style=host&region=auto",
+            ["https://b.example", "", "", "auto"],
+        ),
     ] {
         let Ok(Location::S3(it)) = text.parse() else {
             panic!("{text}");
@@ -91,7 +105,8 @@ fn a_url_names_endpoint_bucket_prefix_and_region() {
         "https://s3.example/b//c",
         "https://s3.example/b?regoin=x",
         "https://id:secret@s3.example/b",
-        "https://b.s3.eu-west-1.amazonaws.com/c",
+        "https://s3.example/b?style=dns",
+        "https://s3.example/b?region=a&region=b",
     ] {
         assert!(text.parse::<Location>().is_err(), "{text}");
     }
@@ -138,4 +153,49 @@ async fn an_error_hides_the_credentials() {
 async fn a_huge_listing_is_not_read_into_memory() {
     let why = listing_error("200 OK", " ".repeat(5 << 20)).await;
     assert!(why.contains("length limit"), "{why}");
+}
+
+#[test]
+fn a_host_without_a_scheme_is_refused_unless_the_folder_exists() {
+    let dir = tempfile::tempdir().unwrap();
+    std::fs::create_dir_all(dir.path().join("s3.example/old")).unwrap();
+    let check = |text: &str| text.parse::<Location>().unwrap().check_folder(dir.path());
+    for text in [
+        "s3.example/new",
+        "b.example?style=host",
+        "127.0.0.1/b",
+        "https//s3.example/b",
+    ] {
+        assert!(check(text).is_err(), "{text}");
+    }
+    for text in [
+        "s3.example/old",
+        "./s3.example/new",
+        "/s3.example",
+        "../b",
+        ".hidden",
+        "a/b.c",
+    ] {
+        assert!(check(text).is_ok(), "{text}");
+    }
+}
+
+#[test]
+fn a_colon_in_a_secret_does_not_start_a_token() {
+    let parsed: Credentials = "id:a:b".parse().unwrap();
+    assert!(*parsed.secret == "a:b" && parsed.token.is_none());
+    assert!("id:a:token=".parse::<Credentials>().is_err());
+}
+
+#[tokio::test]
+async fn every_character_of_a_counter_name_is_listed_as_it_was_written() {
+    let dir = tempfile::tempdir().unwrap();
+    let bucket = folder(&dir);
+    bucket.put("aZ0._~-/pack", "x".into()).await.unwrap();
+    assert!(
+        dir.path().join("aZ0._%7E-/pack").exists(),
+        "the released name"
+    );
+    let listed = bucket.list("aZ0._~-").try_next().await.unwrap();
+    assert_eq!(listed.unwrap().name, "aZ0._~-/pack");
 }

@@ -4,13 +4,14 @@ use super::{path, text};
 use crate::args::{flag, switch};
 use anyhow::{Context, anyhow, ensure};
 use clap::{Arg, ArgMatches};
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 use synod_guard::volume::{BucketOptions, Location, Retention, Source, Task, VolumeOptions};
 use synod_input::{SizeUnit, duration, integer};
 
 const KEY_ID: &str = "SYNOD_GUARD_BUCKET_KEY_ID";
 const SECRET: &str = "SYNOD_GUARD_BUCKET_SECRET";
+const TOKEN: &str = "SYNOD_GUARD_BUCKET_TOKEN";
 const INTERVAL_DEFAULT: Duration = Duration::from_secs(3_600);
 const GARBAGE_DEFAULT: Duration = Duration::from_secs(900);
 const RECENT_DEFAULT: usize = 24;
@@ -27,7 +28,7 @@ pub(super) fn args() -> impl Iterator<Item = Arg> {
     let args = [
         switch("resume-after-cold-start", "Let a running copy that finds its last write go on after any cold start. A takeover then waits for an anchor").requires("max-cold-starts"),
         switch("migrate", "Convert a directory of release 0.3.0. Guards of that release can then no longer open it").conflicts_with("export"),
-        flag("bucket", "URL", "Keep the data at https://HOST/BUCKET[/PREFIX] or in a folder. The key is in SYNOD_GUARD_BUCKET_KEY_ID and SYNOD_GUARD_BUCKET_SECRET"),
+        flag("bucket", "URL", "Keep the data at https://HOST/BUCKET[/PREFIX], at https://BUCKET.HOST[/PREFIX]?style=host or in a folder. The key is in SYNOD_GUARD_BUCKET_KEY_ID and SYNOD_GUARD_BUCKET_SECRET, and any session token in SYNOD_GUARD_BUCKET_TOKEN"),
         path("bucket-ca", "FILE", "Root certificates (PEM) for the bucket, instead of the public ones").requires("bucket"),
         flag("cache-size", "SIZE", "How much of the bucket the disk beneath --dir keeps, in MiB or with a unit [default: half of its free space]").value_parser(size_bytes).requires("bucket"),
         time("snapshot-interval", "The time between snapshots [default: 1h]"),
@@ -134,13 +135,16 @@ fn bucket(args: &ArgMatches) -> anyhow::Result<Option<BucketOptions>> {
     let location: Location = url
         .trim()
         .parse()
+        .and_then(|it: Location| it.check_folder(Path::new(".")).map(|()| it))
         .map_err(|why| anyhow!("--bucket: {why}"))?;
     let credentials = match (&location, [KEY_ID, SECRET].map(synod_command::variable)) {
         (Location::Folder(_), _) => None,
         (Location::S3(_), [Some(id), Some(secret)]) => {
-            let parsed = format!("{}:{}", id.trim(), secret.trim()).parse();
+            let token = synod_command::variable(TOKEN).filter(|it| !it.trim().is_empty());
+            let token = token.map_or_else(String::new, |it| format!(":token={}", it.trim()));
+            let parsed = format!("{}:{}{token}", id.trim(), secret.trim()).parse();
             Some(parsed.map_err(|_| {
-                anyhow!("{KEY_ID} and {SECRET} must have no spaces, quotes, $ or #")
+                anyhow!("{KEY_ID}, {SECRET} and {TOKEN} must have no spaces, quotes, $ or #")
             })?)
         }
         (Location::S3(_), _) => {

@@ -106,6 +106,8 @@ pub(crate) fn load(spec: &mut Spec, base: &Path) -> Result<()> {
     let Some(backup) = &mut spec.backup else {
         return Ok(());
     };
+    let checked = backup.location.check_folder(base);
+    checked.map_err(|why| anyhow!("[backup]: `to`: {why}"))?;
     if let Location::Folder(path) = &mut backup.location {
         *path = base.join(&*path);
     }

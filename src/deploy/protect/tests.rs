@@ -432,6 +432,7 @@ fn the_audit_fails_after_an_unsafe_change_of_the_containers() {
         ("- /dev/fuse", "- /dev/null", "/dev/fuse"),
         ("SYNOD_GUARD_APPROVAL: null", "SYNOD_GUARD_BUCKET: null", "SYNOD_GUARD_BUCKET"),
         ("SYNOD_GUARD_APPROVAL: null", "SYNOD_GUARD_BUCKET_SECRET: a", "public"),
+        ("SYNOD_GUARD_APPROVAL: null", "SYNOD_GUARD_BUCKET_TOKEN: a", "public"),
         ("services:\n", "include: [a.yaml]\nservices:\n", "include"),
         ("services:\n", "# \u{2028}\nservices:\n", "control character"),
         ("restart: always", "build: .", "build"),

@@ -2,6 +2,7 @@
 
 use super::measured;
 use super::resolver::Resolver;
+use std::path::Path;
 use std::time::Duration;
 use synod_bucket::{Credentials, Location};
 use synod_chain::Roots;
@@ -28,7 +29,13 @@ impl Resolver<'_> {
         let faults = self.faults.len();
         let location = self.optional("backup-to").and_then(|value| {
             let problem = "this is not the address of a bucket or a folder";
-            let location = value.text.parse::<Location>();
+            let location = value
+                .text
+                .parse::<Location>()
+                .and_then(|it| match self.has_files() {
+                    true => it.check_folder(Path::new(".")).map(|()| it),
+                    false => Ok(it),
+                });
             location
                 .map_err(|remedy| self.reject(&value.origin, problem, remedy))
                 .ok()
@@ -98,6 +105,7 @@ mod tests {
     fn no_backup_option_is_ignored_and_no_error_shows_a_secret() {
         for pairs in [
             &[BUCKET][..],
+            &[("backup-to", "s3.example/bucket")],
             &[("backup-to", "https://id:hidden@s3.example/bucket")],
             &[("backup-credentials", "hidden"), BUCKET],
             &[("backup-credentials", "id:hidden"), ("backup-to", "folder")],

@@ -7,16 +7,18 @@ use super::syntax::{self, variables};
 use super::yaml::Yaml;
 
 /// Synod verifies what it gets from these.
-const VERIFIED: [&str; 8] = [
+const VERIFIED: [&str; 9] = [
     "SYNOD_GUARD_APPROVAL",
     "SYNOD_GUARD_BUCKET_KEY_ID",
     "SYNOD_GUARD_BUCKET_SECRET",
+    "SYNOD_GUARD_BUCKET_TOKEN",
     "SYNOD_GUARD_NODES",
     "SYNOD_GUARD_RESTORE",
     "SYNOD_GUARD_RPC",
     "SYNOD_SIDECAR_NODES",
     "SYNOD_SIDECAR_RPC",
 ];
+const SECRETS: [&str; 2] = ["SYNOD_GUARD_BUCKET_SECRET", "SYNOD_GUARD_BUCKET_TOKEN"];
 /// Shells, loaders, interpreters, Docker and dstack's boot script choose code by these. `*` matches any ending.
 const SELECT_CODE: &str = "APP_COMPOSE_FILE BASH* BUILDKIT_* BUILDX_* CDPATH CLASSPATH COMPOSE_* DOCKER_* ENV GCONV_PATH \
     GLIBC_TUNABLES HOME IFS JAVA_TOOL_OPTIONS LD_* NERDCTL_* NODE_OPTIONS NODE_PATH PATH PERL5* PS4 PYTHONHOME \
@@ -213,7 +215,7 @@ fn environment(place: &str, service: &Yaml, review: &mut Review) {
                 place,
                 format!("the host could set {name}. Remove it, or write a literal value"),
             );
-        } else if name == "SYNOD_GUARD_BUCKET_SECRET" && used.is_empty() {
+        } else if SECRETS.contains(&name) && used.is_empty() {
             review.error(
                 place,
                 format!("this file is public. Remove the value of {name}, and pass it to dstack"),
