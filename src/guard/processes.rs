@@ -44,6 +44,12 @@ pub(crate) fn are_visible() -> bool {
     std::fs::read_link("/proc/self").is_ok_and(|link| link.as_os_str() == own.as_str())
 }
 
+/// Whether the main thread of this process's parent has ended. Its other threads may be stuck in the kernel.
+pub(crate) fn is_parent_a_zombie() -> bool {
+    let entry = format!("/proc/{}", std::os::unix::process::parent_id());
+    are_visible() && Process::read(Path::new(&entry)).is_some_and(|it| it.state == 'Z')
+}
+
 /// Guard's children, then their children, and so on.
 pub(crate) fn generations() -> Vec<Vec<Process>> {
     let mut others = match are_visible() {

@@ -2,6 +2,7 @@
 
 mod authentication;
 pub mod client;
+mod keeper;
 mod protected;
 mod rotation;
 mod terminal;

@@ -1,33 +1,118 @@
 //! Ties the program's life to that of its mount, and takes the right to mount from it.
+//!
+//! The kernel's parent-death signal is not inherited, and a change of the user clears it. So a *keeper* process stands
+//! between guard and the program. It forwards signals, adopts orphans, and kills all of its descendants if guard dies.
 
 use crate::failure::{Exit, Failure};
-use crate::program;
+use crate::program::{self, Signals};
+use crate::{keyboard, processes};
 use anyhow::Context;
 use rustix::fs::{Mode, OFlags};
 use rustix::process::{self, Pid, Signal};
 use rustix::thread::{self, CapabilitySet};
-use std::ffi::OsString;
+use std::ffi::{OsStr, OsString};
 use std::io::{self, ErrorKind};
 use std::os::unix::process::CommandExt;
 use std::path::Path;
+use std::time::Duration;
+use tokio::signal::unix::{self, SignalKind};
+use tokio::time::timeout;
 
-/// Starts the program through [`exec`], because safe Rust can run no code between fork and exec. It must be called on
-/// the main thread, since the death signal follows the parent's thread.
-pub(crate) fn spawn(dir: &Path, words: &[OsString]) -> io::Result<Pid> {
-    let pid = std::process::id().to_string();
-    let step = ["/proc/self/exe", "guard", "exec", "--", &pid].map(OsString::from);
-    program::spawn(&[&step[..], &[dir.into()], words].concat())
+const EXEC: [&str; 4] = ["/proc/self/exe", "guard", "exec", "--"];
+/// The first argument of the keeper.
+const KEEP: &str = "keep";
+/// The death signal can arrive just before guard's end is visible, so the keeper also checks this often.
+const CHECK_INTERVAL: Duration = Duration::from_secs(1);
+const GUARD_ENDED: &str = "guard has ended, so the program does not start";
+
+/// Starts the program under a keeper, which exits with the program's code. After code 0, the keeper first waits for the
+/// remaining processes. After another code, it waits for `stop_timeout` if the program was asked to stop.
+///
+/// It must be called on the main thread, since the death signal follows the parent's thread.
+pub(crate) fn spawn_keeper(
+    dir: &Path,
+    words: &[OsString],
+    stop_timeout: Duration,
+) -> io::Result<Pid> {
+    spawn_step(&[KEEP, &stop_timeout.as_millis().to_string()], dir, words)
 }
 
-/// `synod guard exec`, with guard's pid, the directory and the program. It returns only on failure.
+/// Starts [`exec`] in a child, because safe Rust can run no code between fork and exec.
+fn spawn_step(step: &[&str], dir: &Path, words: &[OsString]) -> io::Result<Pid> {
+    let mut all = Vec::from_iter(EXEC.iter().chain(step).map(OsString::from));
+    all.extend([OsString::from(std::process::id().to_string()), dir.into()]);
+    all.extend_from_slice(words);
+    program::spawn(&all)
+}
+
+/// `synod guard exec -- [keep STOP_TIMEOUT_MS] PARENT_PID DIR PROGRAM…`
 pub fn exec(words: &[OsString]) -> Result<u8, Failure> {
-    let [guard, dir, program, ..] = words else {
-        return Err(Exit::Failed.with("an argument is missing"));
+    match words {
+        [step, timeout_ms, guard, dir, _, ..] if step == KEEP => {
+            let timeout_ms = timeout_ms.to_string_lossy().parse::<u64>();
+            let stop_timeout = Duration::from_millis(timeout_ms.context("the timeout")?);
+            keyboard::block();
+            let runtime = tokio::runtime::Builder::new_current_thread()
+                .enable_all()
+                .build()?;
+            runtime.block_on(keep(guard, Path::new(dir), &words[4..], stop_timeout))
+        }
+        [keeper, dir, _, ..] => become_program(keeper, Path::new(dir), &words[2..]),
+        _ => Err(Exit::Failed.with("an argument is missing")),
+    }
+}
+
+fn is_parent(pid: &OsStr) -> bool {
+    *pid == *std::os::unix::process::parent_id().to_string()
+}
+
+async fn keep(
+    guard: &OsStr,
+    dir: &Path,
+    words: &[OsString],
+    stop_timeout: Duration,
+) -> Result<u8, Failure> {
+    let mut signals = Signals::listen()?;
+    // Guard freezes the keeper with the program, and only SIGCONT wakes a stopped process.
+    let mut wakeups = unix::signal(SignalKind::from_raw(Signal::CONT.as_raw()))?;
+    process::set_parent_process_death_signal(Some(Signal::CONT)).map_err(io::Error::from)?;
+    if !is_parent(guard) {
+        return Err(Exit::Failed.with(GUARD_ENDED));
+    }
+    let pid = spawn_step(&[], dir, words)?;
+    let program_ended = async {
+        let (code, stop) = program::wait_for_program(pid, &mut signals).await?;
+        let leftovers = program::wait_for_leftovers(stop, &mut signals);
+        if code == 0 {
+            leftovers.await?;
+        } else if stop.is_some() {
+            drop(timeout(stop_timeout, leftovers).await);
+        } else {
+            processes::kill_all();
+        }
+        io::Result::Ok(code)
     };
-    let (dir, words) = (Path::new(dir), &words[2..]);
+    let is_guard_alive = || is_parent(guard) && !processes::is_parent_a_zombie();
+    let guard_ended = async {
+        while is_guard_alive() {
+            let _ = timeout(CHECK_INTERVAL, wakeups.recv()).await;
+        }
+    };
+    let code = tokio::select! {
+        code = program_ended => code,
+        () = guard_ended => Err(io::Error::other("guard has ended, so its program was killed")),
+    };
+    if !is_guard_alive() {
+        processes::kill_all();
+    }
+    Ok(code?)
+}
+
+/// Replaces this process with the program. It returns only on failure.
+fn become_program(keeper: &OsStr, dir: &Path, words: &[OsString]) -> Result<u8, Failure> {
     process::set_parent_process_death_signal(Some(Signal::KILL)).map_err(io::Error::from)?;
-    if *guard != *std::os::unix::process::parent_id().to_string() {
-        return Err(Exit::Failed.with("guard has ended, so the program does not start"));
+    if !is_parent(keeper) {
+        return Err(Exit::Failed.with(GUARD_ENDED));
     }
     // The program's descendants inherit this. While one outlives guard, no other guard can replace the mount.
     let _busy = rustix::fs::open(dir, OFlags::PATH, Mode::empty()).map_err(io::Error::from)?;
@@ -50,7 +135,7 @@ pub fn exec(words: &[OsString]) -> Result<u8, Failure> {
     };
     Err(exit.with(format!(
         "cannot run {}: {why}. Check its path.",
-        program.display()
+        words[0].display()
     )))
 }
 

@@ -198,20 +198,12 @@ impl Supervisor<'_> {
                 return Ok(code);
             }
         }
-        let pid = process::spawn(&options.dir, &options.program)?;
+        let pid = process::spawn_keeper(&options.dir, &options.program, options.commit_timeout)?;
         // It starts after the spawn, which would wait for ever for a child that is stopped before its `exec`.
         let freezer = Freezer::start(status)?;
         let (code, stop) = program::wait_for_program(pid, signals).await?;
-        // A program that succeeds may leave a daemon behind. One that fails unasked takes its processes with it, as in a
-        // container.
-        let leftovers = program::wait_for_leftovers(stop, signals);
-        if code == 0 {
-            leftovers.await?;
-        } else if stop.is_some() {
-            drop(timeout(options.commit_timeout, leftovers).await);
-        } else {
+        if code != 0 && stop.is_none() {
             say(&format!("the program ended with code {code}"));
-            drop(leftovers);
         }
         processes::kill_all();
         drop(freezer);
