@@ -34,5 +34,6 @@ pub use synod_proof::{ReadEntry, ReadRequest, SignedRead};
 pub use synod_wire::{Address, Hash, Term};
 #[doc(hidden)]
 pub use volume::{
-    Volume, VolumeAnchor, VolumeAnswer, VolumeEntry, VolumeReading, VolumeSummary, VolumeWrite,
+    Volume, VolumeAnchor, VolumeAnswer, VolumeBackups, VolumeEntry, VolumeReading, VolumeSummary,
+    VolumeWrite,
 };

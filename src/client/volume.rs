@@ -53,6 +53,8 @@ pub struct VolumeReading {
     pub history: History,
     /// The log index of the request.
     pub index: u64,
+    /// The log time of the signed checkpoint, in Unix milliseconds. It goes back only if the log does.
+    pub time_ms: u64,
 }
 
 /// It takes effect as a whole, or not at all.
@@ -100,6 +102,31 @@ pub struct VolumeAnchor {
     pub size: u64,
     /// The node's current history.
     pub history: History,
+}
+
+/// One node's view of the scheduled backups. A position is the contract's term and a log index.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum VolumeBackups {
+    /// The node's release has only [`Volume::backup_ages`].
+    Unsupported,
+    /// The node cannot list the backups at present.
+    Unknown,
+    /// The node has a recent listing, or schedules no backups.
+    Known {
+        /// The node's position after a read barrier.
+        now: (u64, u64),
+        /// Every backup below this position is in `retained`, or will never exist. A later answer may have a lower one.
+        complete_to: (u64, u64),
+        /// The listed backups, newest first.
+        retained: Vec<(u64, u64)>,
+    },
+}
+
+#[derive(serde::Deserialize)]
+struct BackupPositions {
+    now: (u64, u64),
+    complete_to: (u64, u64),
+    retained: Vec<(u64, u64)>,
 }
 
 /// A volume of the client's application. Clones share their connections.
@@ -235,6 +262,29 @@ impl Volume {
         self.commits.retry(NODE_WAIT, attempt).await
     }
 
+    /// Returns the log positions of the retained scheduled backups.
+    pub async fn backup_positions(&self) -> Result<VolumeBackups, Error> {
+        let attempt = |session: Arc<Session>| async move {
+            let path = "/volumes/backup-positions";
+            let answer = self.commits.send(&session, Method::GET, path, Bytes::new());
+            let positions: Option<BackupPositions> = match answer.await? {
+                (StatusCode::OK, body) => {
+                    serde_json::from_slice(&body).map_err(|_| malformed(&session))?
+                }
+                (StatusCode::NOT_FOUND, _) => return Ok(VolumeBackups::Unsupported),
+                (status, body) => return Err(problem(session.channel.url(), status, &body)),
+            };
+            Ok(
+                positions.map_or(VolumeBackups::Unknown, |it| VolumeBackups::Known {
+                    now: it.now,
+                    complete_to: it.complete_to,
+                    retained: it.retained,
+                }),
+            )
+        };
+        self.commits.retry(NODE_WAIT, attempt).await
+    }
+
     async fn commit(&self, write: &VolumeWrite) -> Result<Commit, Error> {
         let mut request = CounterRequest::read(self.client.app(), &self.name, random());
         request.action = match write.last {
@@ -302,6 +352,7 @@ impl Volume {
             counter,
             history: History::of(&proof.signed.checkpoint),
             index: proof.inclusion.index,
+            time_ms: proof.signed.checkpoint.time_ms,
         };
         Ok((reading, operation.outcome))
     }

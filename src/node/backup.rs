@@ -4,6 +4,7 @@
 pub mod catalog;
 pub(crate) mod channel;
 mod inspection;
+pub(crate) mod progress;
 pub(crate) mod retention;
 pub(crate) mod store;
 mod trailer;

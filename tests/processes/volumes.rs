@@ -2,14 +2,15 @@
 
 use crate::guard::client::{config, connect};
 use crate::support::up::Up;
-use crate::support::{SYNOD, eventually, turn};
+use crate::support::{build, eventually, turn};
 use anyhow::{Context, Result, ensure};
 use bytes::Bytes;
 use serde_json::json;
 use std::io::Write as _;
 use std::time::Duration;
 use synod_client::{
-    Client, Credentials, Error, Hash, Volume, VolumeAnswer, VolumeSummary, VolumeWrite,
+    Client, Credentials, Error, Hash, Volume, VolumeAnswer, VolumeBackups, VolumeSummary,
+    VolumeWrite,
 };
 
 const WITHIN: Duration = Duration::from_secs(60);
@@ -114,6 +115,9 @@ async fn an_application_stores_objects_beside_its_counter() -> Result<()> {
     ensure!(other.list().await?.is_empty() && other.read().await?.counter.is_none());
     let last = a_full_volume_is_shown(&up, &volume, last).await?;
     ensure!(volume.backup_ages().await? == Some(Vec::new()));
+    let (now, complete_to, retained) = backup_positions(&volume).await?;
+    ensure!(now.1 >= last.reading.index && complete_to == now && retained.is_empty());
+    ensure!((1..=volume.read().await?.time_ms).contains(&last.reading.time_ms));
 
     let index = last.reading.index;
     eventually(WITHIN, "the requested anchor", async || {
@@ -128,7 +132,7 @@ async fn an_application_stores_objects_beside_its_counter() -> Result<()> {
 async fn level_3_is_unsupported_and_an_outage_is_an_error() -> Result<()> {
     let _turn = turn().await;
     let env = [("SYNOD_MAX_FEATURE_LEVEL", "3")];
-    let mut up = Up::launch(SYNOD.into(), 3, &env, &["--apps", "1"])?;
+    let mut up = Up::launch(build().into(), 3, &env, &["--apps", "1"])?;
     up.ready().await?;
     let mut config = config(&up)?;
     config.timeout = Duration::from_secs(10);
@@ -159,7 +163,7 @@ async fn a_silent_leader_is_left_and_its_successor_knows_its_backups() -> Result
         "SYNOD_BACKUP_TO",
         backups.path().to_str().context("a path")?,
     )];
-    let mut up = Up::launch(SYNOD.into(), 3, &env, &["--apps", "1"])?;
+    let mut up = Up::launch(build().into(), 3, &env, &["--apps", "1"])?;
     up.ready().await?;
     let volume = Volume::new(&connect(&up, 1).await?, "data");
     let mut last = volume.write(&VolumeWrite::default()).await?;
@@ -169,6 +173,13 @@ async fn a_silent_leader_is_left_and_its_successor_knows_its_backups() -> Result
         Ok(())
     };
     eventually(WITHIN, "the first backup", &has_backup).await?;
+    let (before, backups) = eventually(2 * WITHIN, "completeness beyond the backup", async || {
+        volume.read().await?;
+        let (now, complete_to, retained) = backup_positions(&volume).await?;
+        ensure!(retained.len() == 1 && retained[0] < complete_to && complete_to <= now);
+        Ok((now, retained))
+    })
+    .await?;
     let leader = async |up: &Up, node| up.status(node).await.map(|it| it["leader_token"].as_u64());
     let first = leader(&up, 1).await?.context("a leader")?;
     prompt(&mut up, &format!("pause {first}"))?;
@@ -179,7 +190,23 @@ async fn a_silent_leader_is_left_and_its_successor_knows_its_backups() -> Result
     }
     ensure!(last.reading.counter.context("a counter")?.value == writes);
     ensure!(volume.get(&["a".into()]).await? == object("a", MIB));
-    eventually(WITHIN, "the successor's listing", &has_backup).await
+    eventually(WITHIN, "the successor's listing", &has_backup).await?;
+    let (now, _, retained) = backup_positions(&volume).await?;
+    ensure!(now > before && retained == backups);
+    Ok(())
+}
+
+type Position = (u64, u64);
+
+async fn backup_positions(volume: &Volume) -> Result<(Position, Position, Vec<Position>)> {
+    match volume.backup_positions().await? {
+        VolumeBackups::Known {
+            now,
+            complete_to,
+            retained,
+        } => Ok((now, complete_to, retained)),
+        other => anyhow::bail!("the backups are {other:?}"),
+    }
 }
 
 fn prompt(up: &mut Up, lines: &str) -> Result<()> {

@@ -12,7 +12,7 @@ use synod_bucket::Bucket;
 use synod_wire::{ClusterId, Hash};
 
 /// A listing keeps the newest so many backups, and ignores the others.
-pub(super) const LISTED_MAX: usize = 10_000;
+pub(crate) const LISTED_MAX: usize = 10_000;
 const LISTING_TIMEOUT: Duration = Duration::from_secs(120);
 
 /// A scheduled backup. Terms rise through all logs of a cluster, so the order needs no clock.

@@ -152,6 +152,8 @@ pub(super) fn all() -> Vec<Route> {
             => "Get a counter's objects (apps only, binary body)", text("application/octet-stream").errors(VOLUME);
         POST "/volumes/anchor" App volumes::anchor::cover, &["index"]
             => "Get the anchored size, and request an anchor for a log index (apps only)", nullable("object").errors(VOLUME);
+        GET "/volumes/backup-positions" App volumes::backups::positions
+            => "Get the log positions of the retained backups (apps only)", nullable("object").errors(VOLUME);
         GET "/volumes/backups" App volumes::backups::ages
             => "Get the ages of the retained backups (apps only)", nullable("array").errors(VOLUME);
         GET "/clock" Protected ledger::clock, READ => "Get the node's vector clock", replicated::<ClockView>();

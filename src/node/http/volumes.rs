@@ -1,6 +1,7 @@
 //! What the routes of volumes share: the memory for their large bodies, and the last listing of backups.
 
 use crate::backup::catalog::Stored;
+use crate::backup::progress::{Progress, Unfinished};
 use crate::config::BackupOptions;
 use crate::http::request::not_now;
 use crate::lock;
@@ -30,6 +31,7 @@ pub(crate) struct Volumes {
     pub(super) has_anchors: OnceLock<bool>,
     pub(super) backup_options: OnceLock<Option<BackupOptions>>,
     pub(super) backups: Arc<tokio::sync::Mutex<Option<Listing>>>,
+    pub(super) backup_progress: Mutex<Progress>,
 }
 
 impl Volumes {
@@ -40,10 +42,12 @@ impl Volumes {
     }
 }
 
+#[derive(Clone)]
 pub(super) struct Listing {
     pub began: Instant,
     /// In Unix seconds.
     pub began_s: u64,
+    pub unfinished: Unfinished,
     /// `None` after an error.
     pub stored: Option<Vec<Stored>>,
 }

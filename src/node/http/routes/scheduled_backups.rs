@@ -7,6 +7,7 @@ use super::backup::{Freshness, begin, capture};
 use super::prelude::*;
 use crate::backup::Slot;
 use crate::backup::catalog::{self, Stored, short_id};
+use crate::backup::progress::{Applied, FORMER_LEADER_TIMEOUT};
 use crate::backup::retention::History;
 use crate::backup::store::{prune, store};
 use crate::config::{BackupOptions, DEVELOPMENT_CHAIN};
@@ -26,7 +27,6 @@ const RETRY_MAX: Duration = Duration::from_secs(900);
 const TURN_TIMEOUT: Duration = Duration::from_secs(300);
 /// Ends a transfer that makes progress, but will never finish.
 const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(6 * 3_600);
-const FORMER_LEADER_TIMEOUT: Duration = Duration::from_secs(30);
 /// A backup is overdue after two intervals and this long, which covers an upload and the next listing.
 const GRACE_S: u64 = 600;
 const GRACE_IN_DEVELOPMENT_S: u64 = 20;
@@ -72,6 +72,8 @@ impl NodeBackend {
         // A transfer that hangs must not hold back the alert.
         let reporting = async {
             loop {
+                let applied = schedule.applied();
+                lock(&schedule.node.volumes.backup_progress).observe(applied, Instant::now());
                 schedule.report();
                 sleep(TICK).await;
             }
@@ -91,6 +93,9 @@ impl Schedule {
         let (mut retry_after, retry_max) = (RETRY_MIN, interval.clamp(RETRY_MIN, RETRY_MAX));
         loop {
             let began = Instant::now();
+            if !self.is_due() {
+                lock(&self.node.volumes.backup_progress).end_backup();
+            }
             let may_save = began >= next_attempt && self.is_due();
             if may_save || began >= next_listing {
                 next_listing = began + interval.min(LISTING_INTERVAL_MAX);
@@ -110,6 +115,11 @@ impl Schedule {
             }
             sleep(TICK).await;
         }
+    }
+
+    fn applied(&self) -> Applied {
+        let node = self.node.config.token;
+        self.log.with_state(|state| Applied::of(&state.log, node))
     }
 
     fn history(&self) -> History {
@@ -156,12 +166,15 @@ impl Schedule {
 
     /// Returns whether a backup was stored.
     async fn save(&self, bucket: &Bucket) -> bool {
+        let applied = self.applied();
+        lock(&self.node.volumes.backup_progress).begin_backup(applied);
         let stored = tokio::select! {
             stored = timeout(ATTEMPT_TIMEOUT, self.store(bucket)) => stored,
             () = self.replaced() => Ok(Err(io::Error::other("another node has become the leader"))),
         };
         let (is_stored, error) = match stored.unwrap_or_else(|why| Err(why.into())) {
             Ok(new) => {
+                lock(&self.node.volumes.backup_progress).end_backup();
                 let (cluster, history) = (self.node.config.cluster(), self.history());
                 let pruned = prune(bucket, cluster, &history, &new, self.options.keep).await;
                 let error = pruned.err();
@@ -181,8 +194,8 @@ impl Schedule {
         is_stored
     }
 
-    /// Ends a long upload of a former leader. Its successor stores a backup too, and once that is listed, applications
-    /// are told that the listing is complete.
+    /// Ends a long upload of a former leader, because the other nodes will soon tell applications that their listing is
+    /// complete.
     async fn replaced(&self) {
         sleep(FORMER_LEADER_TIMEOUT).await;
         while self.node.status.look(|it| it.in_office) {
