@@ -97,6 +97,7 @@ pub(crate) fn command() -> Command {
         .next_help_heading("Replicated directory")
         .args(replicated::args())
         .args(volume::args())
+        .group(volume::buckets())
         .next_help_heading("Cluster")
         .args(cluster::options())
         .next_help_heading("Approval")

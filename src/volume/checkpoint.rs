@@ -1,14 +1,17 @@
 //! Writes a frozen tree into packs. It runs beside further operations, and changes nothing until its root is committed.
 
-use crate::collector::{self, Holds, Live};
+use crate::cleaning::{self, Live};
+use crate::collector::{self, Collector, Garbage};
 use crate::error::Error;
 use crate::id::{PackId, VolumeId};
 use crate::image::{Image, Leaf, Root, Snapshot, encode, in_bucket};
 use crate::item::{Block, Item, Key, Pointer};
+use crate::metadata::Metadata;
 use crate::objects::Objects;
-use crate::pack::{Pack, Packer};
+use crate::pack::{Packer, Place};
 use crate::ports::Ports;
 use crate::read::Part;
+use crate::saved::Saved;
 use crate::settings::Settings;
 use crate::tree::Items;
 use bytes::Bytes;
@@ -16,6 +19,16 @@ use std::collections::BTreeSet;
 
 /// Random overwrites rewrite one leaf for each block, so leaves are small.
 const LEAF_BYTES: u64 = 6 << 10;
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Purpose {
+    /// The volume is still being filled, so nothing may restore this checkpoint.
+    Partial,
+    Ordinary,
+    Snapshot,
+    /// A snapshot before a restore or an accepted loss. It makes no other snapshot expire.
+    ExtraSnapshot,
+}
 
 pub(crate) struct Job {
     pub volume: VolumeId,
@@ -30,7 +43,8 @@ pub(crate) struct Job {
     pub objects: Objects,
     pub cleaning_bytes: u64,
     pub snapshot_budget_bytes: u64,
-    pub takes_snapshot: bool,
+    pub purpose: Purpose,
+    pub metadata: Metadata,
     pub seeks_orphans: bool,
     /// Packs that could not be read, and are not worth another attempt at cleaning.
     pub damaged: BTreeSet<PackId>,
@@ -44,13 +58,13 @@ pub(crate) struct Checkpoint {
     pub stored: Vec<(Key, Block, Block)>,
     /// The packs that must be in the cluster before the root.
     pub resident: Vec<(PackId, Bytes)>,
-    /// The packs that may be deleted after the root.
-    pub given_up: Vec<Pack>,
+    /// What may be deleted after the commit of the root.
+    pub garbage: Garbage,
+    /// The bucket has a root with writes that this volume lacks, and that the owner has not given up.
+    pub has_rival: bool,
     pub damaged: BTreeSet<PackId>,
     /// More packs are worth copying than the budget allowed.
     pub needs_cleaning: bool,
-    /// Retired packs that a later checkpoint can give up.
-    pub waiting_bytes: u64,
 }
 
 impl Job {
@@ -59,11 +73,16 @@ impl Job {
         self.now_s = ports.keys.now_s();
         let manifest = &mut self.image.manifest;
         manifest.number += 1;
-        collector::note_approvals(manifest, self.approvals, self.now_s);
+        manifest.approvals = self.approvals;
         manifest.packs.append(&mut self.image.root.packs);
-        if self.seeks_orphans {
-            collector::adopt_orphans(manifest, ports.bucket.list(self.volume)?, self.now_s);
-        }
+        let collector = match self.settings.has_bucket {
+            true => Collector::begin(&mut self.image, self.metadata.decisions, ports)?,
+            false => Collector::without_bucket(),
+        };
+        let ancestry = self.metadata.lineage.at(self.ops);
+        let has_rival = (self.seeks_orphans || collector.follows_recovery)
+            && collector::adopt_orphans(&mut self.image, self.volume, ancestry, ports)?;
+        let manifest = &self.image.manifest;
         let mut packer = Packer {
             ports,
             settings: self.settings,
@@ -76,7 +95,7 @@ impl Job {
             resident: Vec::new(),
         };
         let live = self.live(|block| block.patch.is_none());
-        let victims = collector::victims(self.candidates(&live, ports), &live, self.cleaning_bytes);
+        let victims = cleaning::victims(self.candidates(&live, ports), &live, self.cleaning_bytes);
         let stored = self.store_blocks(&victims, &mut packer)?;
         // Leaves get packs of their own, which a start downloads as a whole.
         packer.close()?;
@@ -89,27 +108,54 @@ impl Job {
 
         let mut live = self.live(|_| true);
         add(&mut live, self.image.manifest.leaves.iter());
-        let (given_up, waiting_bytes) = self.collect(&live, ports)?;
+        collector.retire(&mut self.image, &live);
+        self.update_snapshots();
+        let garbage_s = self.settings.retention.garbage_s;
+        let garbage = collector.give_up(&mut self.image, garbage_s, ports.keys.epoch());
         let needs_cleaning = !self.candidates(&live, ports).is_empty();
-        // The manifest's own packs follow, and each of its parts ends at most one.
-        let parts = encode(&self.image.manifest).len() as u64 / self.settings.pack_bytes + 2;
-        self.image.manifest.next_pack = packer.next_number + parts;
-        let manifest = packer.add_parts(&encode(&self.image.manifest))?;
-        packer.close()?;
-        self.image.root = Root {
-            ops: self.ops,
-            packs: packer.written.into_iter().collect(),
-            manifest,
-        };
+        self.store_manifest(&mut packer)?;
         Ok(Checkpoint {
             image: self.image,
             stored,
             resident: packer.resident,
-            given_up,
+            garbage,
+            has_rival,
             damaged: self.damaged,
             needs_cleaning,
-            waiting_bytes,
         })
+    }
+
+    fn store_manifest(&mut self, packer: &mut Packer) -> Result<(), Error> {
+        let image = &mut self.image;
+        // The manifest's own packs follow, and each of its parts ends at most one.
+        let parts = image.encode_manifest().len() as u64 / self.settings.pack_bytes + 2;
+        image.manifest.next_pack = packer.next_number + parts;
+        let manifest = packer.add_parts(&image.encode_manifest())?;
+        packer.close()?;
+        image.root = Root {
+            ops: self.ops,
+            packs: packer.written.drain(..).collect(),
+            manifest,
+        };
+        image.published = None;
+        let is_in_bucket = image
+            .packs()
+            .all(|it| it.place == Place::Bucket || it.retired.is_some());
+        if is_in_bucket && self.purpose != Purpose::Partial {
+            let (number, root, keys) = (
+                image.manifest.number,
+                image.root.clone(),
+                &*packer.ports.keys,
+            );
+            image.published = Some(Saved::of_checkpoint(
+                self.volume,
+                number,
+                root,
+                self.metadata.clone(),
+                keys,
+            )?);
+        }
+        Ok(())
     }
 
     /// Counts from the tree itself each time. A count that is kept up to date could drift, and free a pack in use.
@@ -124,7 +170,7 @@ impl Job {
 
     fn candidates(&self, live: &Live, ports: &Ports) -> Vec<u64> {
         let (manifest, epoch) = (&self.image.manifest, ports.keys.epoch());
-        collector::candidates(manifest, live, &self.settings, epoch, &self.damaged)
+        cleaning::candidates(manifest, live, &self.settings, epoch, &self.damaged)
     }
 
     fn store_blocks(
@@ -201,10 +247,9 @@ impl Job {
         Ok(())
     }
 
-    fn collect(&mut self, live: &Live, ports: &Ports) -> Result<(Vec<Pack>, u64), Error> {
+    fn update_snapshots(&mut self) {
         let (manifest, retention) = (&mut self.image.manifest, &self.settings.retention);
-        collector::retire(manifest, live, self.now_s);
-        if self.takes_snapshot {
+        if matches!(self.purpose, Purpose::Snapshot | Purpose::ExtraSnapshot) {
             manifest.snapshots.push(Snapshot {
                 number: manifest.number,
                 time_s: self.now_s,
@@ -213,23 +258,14 @@ impl Job {
                 leaves: manifest.leaves.clone(),
             });
         }
-        collector::expire_snapshots(retention, &mut manifest.snapshots);
+        if self.purpose != Purpose::ExtraSnapshot {
+            cleaning::expire_snapshots(retention, &mut manifest.snapshots);
+        }
         while !self.settings.has_bucket
-            && collector::snapshot_bytes(manifest) > self.snapshot_budget_bytes
+            && cleaning::snapshot_bytes(manifest) > self.snapshot_budget_bytes
         {
             manifest.snapshots.remove(0);
         }
-        let backups = match self.settings.has_bucket {
-            true => ports.cluster.backup_times()?,
-            false => None,
-        };
-        let holds = Holds {
-            now_s: self.now_s,
-            garbage_s: retention.garbage_s,
-            epoch: ports.keys.epoch(),
-            backups,
-        };
-        Ok(holds.give_up(manifest))
     }
 }
 

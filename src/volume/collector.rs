@@ -1,202 +1,222 @@
-//! Decides which packs a checkpoint copies, which snapshots it keeps, and which packs may then be deleted.
+//! Decides which packs and roots a checkpoint gives up.
 //!
-//! A pack is deleted only after the manifest that gives it up has been committed. A fenced copy cannot commit, so it
+//! An object is deleted only after the manifest that gives it up has been committed. A fenced copy cannot commit, so it
 //! deletes only what the copy that fenced it has given up too.
 
-use crate::id::PackId;
-use crate::image::{Manifest, Snapshot};
-use crate::objects::OBJECT_OVERHEAD_BYTES;
+use crate::catalog::{Catalog, Fate, HOLD_S, Lifetime, Moment};
+use crate::cleaning::Live;
+use crate::error::Error;
+use crate::id::{RootId, VolumeId};
+use crate::image::Image;
+use crate::lineage::Ancestry;
 use crate::pack::{Pack, Place, Retired};
-use crate::ports::Epoch;
-use crate::settings::{Retention, Settings};
-use std::collections::{BTreeMap, BTreeSet};
+use crate::ports::{Backups, Epoch, Ports, Position};
+use std::collections::BTreeSet;
 
-const DAY_S: u64 = 86_400;
-/// A pack that no manifest lists is usually from a crash. But after a rollback of the cluster it can hold the newest data.
-const ORPHAN_S: u64 = 7 * DAY_S;
-/// For the clocks of different copies, and for the time that a backup takes to begin.
-const BACKUP_SLACK_S: u64 = 120;
-const SMALL_PACKS_MAX: usize = 32;
+/// Bounds the manifest if the bucket refuses deletes. Further orphans stay in the bucket until there is room.
+const ORPHANS_MAX: usize = 4_096;
+const ROOTS_MAX: usize = 4_096;
 
-/// The bytes that the tree needs of each pack, by number.
-pub(crate) type Live = BTreeMap<u64, u64>;
-
-/// The packs that are worth copying, the most urgent first.
-pub(crate) fn candidates(
-    manifest: &Manifest,
-    live: &Live,
-    settings: &Settings,
-    epoch: Epoch,
-    damaged: &BTreeSet<PackId>,
-) -> Vec<u64> {
-    let packs = live
-        .iter()
-        .map(|(number, live)| (*number, &manifest.packs[number], *live));
-    let mut packs = Vec::from_iter(packs.filter(|(_, pack, _)| !damaged.contains(&pack.id)));
-    packs.sort_by_key(|(_, pack, live)| 1024 * live / pack.bytes);
-    let live_bytes: u64 = packs.iter().map(|(.., live)| live).sum();
-    let garbage: u64 = packs.iter().map(|(_, pack, live)| pack.bytes - live).sum();
-    let mut excess = garbage.saturating_sub(live_bytes / 2 + settings.pack_bytes);
-    let is_small = |pack: &Pack| pack.bytes < settings.pack_bytes / 4;
-    let merges = packs.iter().filter(|(_, pack, _)| is_small(pack)).count() > SMALL_PACKS_MAX;
-    packs.retain(|(_, pack, live)| {
-        let is_sparse = excess > 0;
-        excess = excess.saturating_sub(pack.bytes - live);
-        let is_outdated = pack.epoch != epoch || pack.place != Place::of(settings);
-        is_sparse || is_outdated || merges && is_small(pack)
-    });
-    packs.into_iter().map(|(number, ..)| number).collect()
+/// One checkpoint's view of the cluster.
+pub(crate) struct Collector {
+    now: Moment,
+    backups: Backups,
+    /// The cluster may have lost writes, or the owner has given data up, since the previous checkpoint.
+    pub follows_recovery: bool,
 }
 
-/// Takes the candidates that fit into the budget, but at least one.
-pub(crate) fn victims(candidates: Vec<u64>, live: &Live, budget_bytes: u64) -> BTreeSet<u64> {
-    let mut total = 0;
-    let fitting = candidates.into_iter().take_while(|number| {
-        let is_first = total == 0;
-        total += live[number];
-        is_first || total <= budget_bytes
-    });
-    fitting.collect()
+#[derive(Default)]
+pub(crate) struct Garbage {
+    pub packs: Vec<Pack>,
+    pub roots: Vec<RootId>,
+    /// What a later checkpoint can give up. It is the maximum if one of those packs has an old key.
+    pub waiting_bytes: u64,
 }
 
-pub(crate) fn is_snapshot_due(
-    retention: &Retention,
-    snapshots: &[Snapshot],
-    ops: u64,
-    now_s: u64,
-) -> bool {
-    let interval_s = match (retention.recent, retention.daily) {
-        (0, 0) => return false,
-        (0, _) => DAY_S,
-        _ => retention.interval_s,
-    };
-    let last = snapshots.last();
-    last.is_none_or(|last| last.ops != ops && last.time_s / interval_s != now_s / interval_s)
-}
+impl Collector {
+    /// The collector of a volume without a bucket. A backup of the cluster contains its packs.
+    pub(crate) fn without_bucket() -> Self {
+        Self {
+            now: Moment::default(),
+            backups: Backups::Unknown,
+            follows_recovery: false,
+        }
+    }
 
-/// It counts snapshots and not their age, so one jump of the clock costs one snapshot.
-pub(crate) fn expire_snapshots(retention: &Retention, snapshots: &mut Vec<Snapshot>) {
-    let days = snapshots.chunk_by(|a, b| a.time_s / DAY_S == b.time_s / DAY_S);
-    let daily = days.rev().take(retention.daily).map(|day| &day[0]);
-    let recent = snapshots.iter().rev().take(retention.recent);
-    let kept = BTreeSet::from_iter(daily.chain(recent).map(|it| it.number));
-    snapshots.retain(|it| kept.contains(&it.number));
-}
+    /// Brings the catalog up to date with the committed image, whose manifest must already list the root's packs.
+    pub(crate) fn begin(image: &mut Image, decisions: u64, ports: &Ports) -> Result<Self, Error> {
+        let reading = ports.cluster.read()?;
+        let backups = ports.cluster.backups()?;
+        let position = match backups {
+            Backups::Positions { now, .. } => Some(now),
+            Backups::Times(_) | Backups::Unknown => None,
+        };
+        add_new_packs(image);
+        let catalog = &mut image.catalog;
+        if let Some(root) = &image.published {
+            catalog
+                .roots
+                .insert(root.id, Lifetime::since(catalog.began));
+        }
+        catalog.clock.advance(ports.keys.now_s(), reading.time_s);
+        catalog.began = Moment {
+            position: position.unwrap_or(catalog.began.position),
+            time_s: reading.time_s,
+        };
+        let has_new_history = catalog.history.replace(reading.history) != Some(reading.history);
+        let has_decision = std::mem::replace(&mut catalog.decisions, decisions) != decisions;
+        if has_decision {
+            hold_all(catalog);
+        } else if has_new_history {
+            hold_needed(catalog);
+        }
+        Ok(Self {
+            now: Moment {
+                position: position.unwrap_or(Position::MAX),
+                time_s: reading.time_s,
+            },
+            backups,
+            follows_recovery: has_decision || has_new_history,
+        })
+    }
 
-/// The bytes in the cluster that only snapshots need.
-pub(crate) fn snapshot_bytes(manifest: &Manifest) -> u64 {
-    let packs = manifest.packs.values();
-    let packs = packs.filter(|it| it.place == Place::Cluster && it.retired.is_some());
-    let packs = packs.filter(|pack| manifest.snapshots.iter().any(|it| it.needs(pack)));
-    packs.map(|it| it.bytes + OBJECT_OVERHEAD_BYTES).sum()
-}
+    /// Releases what neither the committed checkpoint nor this one needs, and retires what this one does not. Call it
+    /// before snapshots expire, because a backup of the cluster needs the snapshots that it lists.
+    pub(crate) fn retire(&self, image: &mut Image, live: &Live) {
+        add_new_packs(image);
+        let (manifest, catalog) = (&mut image.manifest, &mut image.catalog);
+        let (snapshots, elapsed_s) = (&manifest.snapshots, catalog.clock.elapsed_s);
+        let update = |lifetime: &mut Lifetime, is_needed: bool| match is_needed {
+            true => lifetime.released = None,
+            false => lifetime.release(self.now, elapsed_s),
+        };
+        let retired = Retired::at(manifest.number);
+        for (number, pack) in &mut manifest.packs {
+            let is_live = live.contains_key(number);
+            let was_needed = pack.retired.is_none() || snapshots.iter().any(|it| it.needs(pack));
+            if let Some(lifetime) = catalog.packs.get_mut(number) {
+                update(lifetime, is_live || was_needed);
+            }
+            // The restore of a snapshot makes retired packs live again.
+            pack.retired = pack.retired.or(Some(retired)).filter(|_| !is_live);
+        }
+        for (id, lifetime) in &mut catalog.roots {
+            let is_snapshot = snapshots.iter().any(|it| it.number == id.checkpoint);
+            update(
+                lifetime,
+                is_snapshot || id.checkpoint == manifest.number - 1,
+            );
+        }
+    }
 
-/// An approval can end a time in which the cluster had older files. A backup of those needs packs that were retired
-/// before it was taken, so they count as retired only from now on.
-pub(crate) fn note_approvals(manifest: &mut Manifest, approvals: u64, now_s: u64) {
-    if std::mem::replace(&mut manifest.approvals, approvals) != approvals {
-        let packs = manifest.packs.values_mut();
-        for time_s in packs.filter_map(|it| it.retired.as_mut()?.time_s.as_mut()) {
-            *time_s = now_s.max(*time_s);
+    /// Removes what nothing needs from the image, and returns it.
+    pub(crate) fn give_up(&self, image: &mut Image, garbage_s: u64, epoch: Epoch) -> Garbage {
+        let (manifest, catalog) = (&mut image.manifest, &mut image.catalog);
+        let elapsed_s = catalog.clock.elapsed_s;
+        let fate = |it: &Lifetime| it.fate(elapsed_s, garbage_s, &self.backups);
+        let mut waiting_bytes = 0_u64;
+        let packs = manifest.packs.extract_if(.., |number, pack| {
+            if pack.retired.is_none() || manifest.snapshots.iter().any(|it| it.needs(pack)) {
+                return false;
+            }
+            let fate = match pack.place {
+                Place::Cluster => Fate::Delete,
+                Place::Bucket => fate(&catalog.packs[number]),
+            };
+            if fate == Fate::Wait && !pack.is_orphan() {
+                let bytes = if pack.epoch == epoch {
+                    pack.bytes
+                } else {
+                    u64::MAX
+                };
+                waiting_bytes = waiting_bytes.saturating_add(bytes);
+            }
+            fate == Fate::Delete
+        });
+        let packs = packs.map(|(_, pack)| pack).collect();
+        catalog
+            .packs
+            .retain(|number, _| manifest.packs.contains_key(number));
+        let roots = catalog
+            .roots
+            .extract_if(.., |_, it| fate(it) == Fate::Delete);
+        Garbage {
+            packs,
+            roots: roots.map(|(id, _)| id).collect(),
+            waiting_bytes,
         }
     }
 }
 
-/// Marks the packs that the manifest's own checkpoint does not need. A restore makes it need retired ones again.
-pub(crate) fn retire(manifest: &mut Manifest, live: &Live, now_s: u64) {
-    for (number, pack) in &mut manifest.packs {
-        pack.retired = match pack.retired {
-            _ if live.contains_key(number) => None,
-            // A backup of the cluster needs the snapshots that it lists, too.
-            Some(retired) if manifest.snapshots.iter().any(|it| it.needs(pack)) => Some(Retired {
-                time_s: None,
-                ..retired
-            }),
-            Some(retired) => Some(Retired {
-                time_s: retired.time_s.or(Some(now_s)),
-                ..retired
-            }),
-            None => Some(Retired {
-                checkpoint: manifest.number,
-                time_s: None,
-            }),
-        };
+fn add_new_packs(image: &mut Image) {
+    let lifetime = Lifetime::since(image.catalog.began);
+    for (number, pack) in &image.manifest.packs {
+        if pack.place == Place::Bucket {
+            image.catalog.packs.entry(*number).or_insert(lifetime);
+        }
     }
 }
 
-/// Lists the bucket's unknown packs as retired. The listing must precede this checkpoint's uploads. It is older than the
-/// commit of the manifest, so it cannot hold packs of a later copy.
-pub(crate) fn adopt_orphans(
-    manifest: &mut Manifest,
-    mut listed: BTreeMap<PackId, u64>,
-    now_s: u64,
-) {
-    for pack in manifest.packs.values() {
-        listed.remove(&pack.id);
+/// Holds what the committed checkpoint needs. Writes that the cluster has lost build on those objects.
+fn hold_needed(catalog: &mut Catalog) {
+    let all = catalog.packs.values_mut().chain(catalog.roots.values_mut());
+    for lifetime in all.filter(|it| it.released.is_none()) {
+        lifetime.held_until_s = catalog.clock.elapsed_s.saturating_add(HOLD_S);
     }
-    for (id, bytes) in listed {
-        let orphan = Pack {
-            id,
-            place: Place::Bucket,
-            key: [0; 32],
-            epoch: Epoch::default(),
-            bytes,
-            hash: [0; 32],
-            first_use: 0,
-            retired: Some(Retired {
-                checkpoint: 0,
-                time_s: Some(now_s + ORPHAN_S),
-            }),
-        };
-        manifest.packs.insert(manifest.next_pack, orphan);
+}
+
+/// Holds every object. The cluster may have had other data until now, so its backups can need released objects too.
+fn hold_all(catalog: &mut Catalog) {
+    let all = catalog.packs.values_mut().chain(catalog.roots.values_mut());
+    all.for_each(|it| it.released = None);
+    hold_needed(catalog);
+}
+
+/// Adds the bucket's unknown objects to the image, and holds them. Returns whether a root among them has writes about
+/// which the owner has not decided.
+///
+/// Call it before the checkpoint's uploads. The listing is then older than the commit of the manifest, so it has no
+/// objects of a later copy.
+pub(crate) fn adopt_orphans(
+    image: &mut Image,
+    volume: VolumeId,
+    own: Ancestry,
+    ports: &Ports,
+) -> Result<bool, Error> {
+    let (manifest, catalog) = (&mut image.manifest, &mut image.catalog);
+    let (mut roots, mut packs) = (
+        ports.bucket.roots(Some(volume))?,
+        ports.bucket.list(volume)?,
+    );
+    roots
+        .retain(|id| id.volume == volume && !id.is_unnumbered() && !catalog.roots.contains_key(id));
+    let known = BTreeSet::from_iter(manifest.packs.values().map(|it| it.id));
+    packs.retain(|id, _| id.volume == volume && !known.contains(id));
+    let has_rival = roots
+        .iter()
+        .any(|id| !own.covers(id.version) && !own.has_forgotten(id.version));
+    if has_rival {
+        hold_all(catalog);
+    }
+    let lifetime = Lifetime {
+        held_until_s: catalog.clock.elapsed_s.saturating_add(HOLD_S),
+        ..Lifetime::since(catalog.listed)
+    };
+    let orphans = manifest.packs.values().filter(|it| it.is_orphan()).count();
+    let pack_room = ORPHANS_MAX.saturating_sub(orphans);
+    let root_room = ROOTS_MAX.saturating_sub(catalog.roots.len());
+    if packs.len() <= pack_room {
+        catalog.listed = catalog.began;
+    }
+    catalog
+        .roots
+        .extend(roots.into_iter().take(root_room).map(|id| (id, lifetime)));
+    for (id, bytes) in packs.into_iter().take(pack_room) {
+        manifest
+            .packs
+            .insert(manifest.next_pack, Pack::orphan(id, bytes));
+        catalog.packs.insert(manifest.next_pack, lifetime);
         manifest.next_pack += 1;
     }
-}
-
-/// What keeps a retired pack in the bucket, beside snapshots.
-pub(crate) struct Holds {
-    pub now_s: u64,
-    pub garbage_s: u64,
-    pub epoch: Epoch,
-    /// The Unix times of the cluster's retained backups. `None` keeps everything.
-    pub backups: Option<Vec<u64>>,
-}
-
-impl Holds {
-    fn is_in_backup(&self, pack: &Pack, retired_s: u64) -> bool {
-        let used = pack.id.created_s.saturating_sub(BACKUP_SLACK_S)..=retired_s + BACKUP_SLACK_S;
-        self.backups
-            .iter()
-            .flatten()
-            .any(|time| used.contains(time))
-    }
-
-    /// Removes the packs that nothing needs from the manifest, and returns them. Also returns the bytes that only time
-    /// keeps, or the maximum if one of those packs has an old key.
-    pub(crate) fn give_up(&self, manifest: &mut Manifest) -> (Vec<Pack>, u64) {
-        let (snapshots, mut waiting_bytes) = (&manifest.snapshots, 0_u64);
-        let given_up = manifest.packs.extract_if(.., |_, pack| {
-            let Some(Retired { time_s, .. }) = pack.retired else {
-                return false;
-            };
-            if snapshots.iter().any(|it| it.needs(pack)) {
-                return false;
-            }
-            // A backup of the cluster contains these packs themselves.
-            if pack.place == Place::Cluster {
-                return true;
-            }
-            if time_s.is_none_or(|it| self.now_s < it + self.garbage_s) || self.backups.is_none() {
-                waiting_bytes = waiting_bytes.saturating_add(match pack.first_use {
-                    0 => 0,
-                    _ if pack.epoch != self.epoch => u64::MAX,
-                    _ => pack.bytes,
-                });
-                return false;
-            }
-            time_s.is_some_and(|it| !self.is_in_backup(pack, it))
-        });
-        let given_up = given_up.map(|(_, pack)| pack).collect();
-        (given_up, waiting_bytes)
-    }
+    Ok(has_rival)
 }

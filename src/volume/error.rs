@@ -14,7 +14,7 @@ pub enum Error {
     Full,
     #[error("another copy has taken over the directory")]
     Superseded,
-    /// Nothing was written. The commit can be repeated, and succeeds after [`crate::Writer::approve`].
+    /// Nothing was written. The commit can be repeated, and succeeds after [`crate::recovery::Stall::resolve`].
     #[error("the cluster may have lost writes to the directory")]
     Behind,
     /// The counter has changed since the reading that a start was decided on.
@@ -33,6 +33,10 @@ pub enum Error {
     OtherBucket(VolumeId),
     #[error("the directory has no snapshot {0}. List them with --snapshots")]
     NoSnapshot(u64),
+    #[error(
+        "the bucket has no readable checkpoint of this directory. Check the bucket's address and --counter"
+    )]
+    NoRoot,
     #[error("the counter was not written by this version of --replicate. Pass another --counter")]
     Foreign,
 }

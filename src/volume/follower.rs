@@ -7,11 +7,11 @@ use crate::image::Image;
 use crate::note::{ApprovalId, Head, Note, State};
 use crate::objects::{Objects, everything};
 use crate::ports::{Answer, ObjectChanges, Ports, Reading, random};
-use crate::record::Record;
+use crate::record::{Record, Summary};
 use crate::saved::Saved;
 use crate::settings::Settings;
 use crate::volume::{Contents, Volume};
-use crate::writer::{Writer, attempt, text};
+use crate::writer::{Completion, Writer, attempt, text};
 use std::cell::RefCell;
 
 /// How often a load follows a running copy that deletes the records under it.
@@ -25,7 +25,7 @@ pub enum Permission {
     /// Nothing. The reading must have no obstacle.
     Ordinary,
     Start,
-    /// [`crate::upkeep::restore`] must follow.
+    /// The restore of a snapshot must follow.
     Restore,
 }
 
@@ -64,6 +64,21 @@ impl Follower {
         Ok(reading)
     }
 
+    pub(crate) fn ports(&self) -> &Ports {
+        &self.ports
+    }
+
+    pub(crate) fn settings(&self) -> Settings {
+        self.settings
+    }
+
+    /// The cluster has all of the saved data, or the owner has given it up.
+    pub(crate) fn forget_saved(&mut self, reading: &Reading) {
+        if self.lost.take() == self.seen {
+            self.seen = Some(note_of(reading));
+        }
+    }
+
     fn observe(&mut self, reading: &Reading) {
         let note = note_of(reading);
         if self
@@ -100,7 +115,7 @@ impl Follower {
         }
         let reading = self.read()?;
         self.download()?;
-        match self.prefetch(note_of(&reading).head) {
+        match self.prefetch(note_of(&reading)) {
             Err(Error::Damaged(pack)) => {
                 self.has_other_bucket = self.ports.bucket.lacks(pack.volume)
             }
@@ -116,10 +131,10 @@ impl Follower {
         self.has_other_bucket
     }
 
-    fn prefetch(&mut self, head: Head) -> Result<(), Error> {
+    fn prefetch(&mut self, Note { volume, head, .. }: Note) -> Result<(), Error> {
         let first = self.searched.clamp(head.first, head.next);
         let chain = Record::chain(Head { first, ..head }, &self.objects)?;
-        let root = Record::root(&chain, &*self.ports.keys)?;
+        let root = Summary::of(volume, &chain, &*self.ports.keys)?.root;
         self.searched = head.next;
         let bucket = &*self.ports.bucket;
         let image = Image::load(root, &self.objects, bucket)?.with_leaves(&self.objects, bucket);
@@ -157,20 +172,45 @@ impl Follower {
     }
 
     fn load_with(&mut self, reading: &Reading, contents: Contents) -> Result<Volume, Error> {
+        let (ports, settings) = (self.ports.clone(), self.settings);
+        let volume = self.download_until(reading, |note, objects| {
+            Volume::open(
+                note.volume,
+                settings,
+                note.head,
+                objects,
+                contents,
+                ports.store(),
+            )
+        })?;
+        // The cache can hide a wrong bucket. New packs would then end up apart from the old ones.
+        match volume.bucket_bytes() > 0 && ports.bucket.lacks(volume.id()) {
+            true => Err(Error::OtherBucket(volume.id())),
+            false => Ok(volume),
+        }
+    }
+
+    /// Downloads the records of this reading, or newer ones of the same history. It needs no bucket.
+    pub(crate) fn records(&mut self, reading: &Reading) -> Result<Saved, Error> {
+        self.download_until(reading, |note, objects| {
+            Record::chain(note.head, objects).map(|_| Saved::new(note, objects))
+        })
+    }
+
+    /// Asks one node after another until `open` accepts its objects.
+    fn download_until<T>(
+        &mut self,
+        reading: &Reading,
+        open: impl Fn(Note, &Objects) -> Result<T, Error>,
+    ) -> Result<T, Error> {
         let (mut nodes_left, mut restarts_left) = (self.ports.cluster.nodes(), RESTARTS_MAX);
         let mut note = note_of(reading);
         loop {
             self.download()?;
-            let (id, objects) = (note.volume, &self.objects);
-            let why =
-                match Volume::open(id, self.settings, note.head, objects, contents, &self.ports) {
-                    Err(why @ (Error::Missing(_) | Error::Damaged(_))) => why,
-                    // The cache has hidden it. New packs would end up apart from the old ones.
-                    Ok(volume) if volume.bucket_bytes() > 0 && self.ports.bucket.lacks(id) => {
-                        return Err(Error::OtherBucket(id));
-                    }
-                    done => return done,
-                };
+            let why = match open(note, &self.objects) {
+                Err(why @ (Error::Missing(_) | Error::Damaged(_))) => why,
+                done => return done,
+            };
             let now = self.read()?;
             let newer = note_of(&now);
             let is_later = newer.position() >= note.position() && newer.state == note.state;
@@ -236,7 +276,10 @@ impl Follower {
         writer.anchored();
         if is_new {
             writer.hide_behind(text(writer.note()));
+        } else if permission == Permission::Start {
+            writer.complete(Completion::Next(note.restored));
         }
+        volume.begin_run(random(&*self.ports.keys));
         volume.set_room(answer.room);
         Ok((writer, RefCell::new(volume)))
     }
@@ -248,7 +291,7 @@ impl Follower {
         permission: Permission,
     ) -> Result<(Note, Reading, Answer), Error> {
         let (mut reading, run) = (reading.clone(), random(&*self.ports.keys));
-        let first = note_of(&reading);
+        let (first, history) = (note_of(&reading), reading.history);
         for _ in 0..CLAIMS_MAX {
             let is_ordinary = permission == Permission::Ordinary;
             if is_ordinary && self.obstacle(&reading).is_some() {
@@ -273,6 +316,7 @@ impl Follower {
             self.observe(&reading);
             let now = note_of(&reading);
             if !is_ordinary
+                || reading.history != history
                 || now.state != State::Ready
                 || (now.state, now.volume) != (first.state, first.volume)
             {
@@ -282,13 +326,18 @@ impl Follower {
         Err(Error::Changed)
     }
 
+    /// The highest number of approvals that this copy knows of.
+    fn approvals(&self) -> u64 {
+        let known = [self.seen, self.lost].into_iter().flatten();
+        known.map(|it| it.approvals).max().unwrap_or(0)
+    }
+
     fn successor(&self, reading: &Reading, permission: Permission) -> Note {
         let (found, value) = (
             note_of(reading),
             reading.counter.as_ref().map(|it| it.value),
         );
-        let known = [self.seen, self.lost].into_iter().flatten();
-        let approvals = known.map(|it| it.approvals).fold(found.approvals, u64::max);
+        let approvals = self.approvals().max(found.approvals);
         let mut note = Note {
             volume: value.map_or_else(|| random(&*self.ports.keys), |_| found.volume),
             state: match (found.state, found.head.next) {
@@ -302,35 +351,34 @@ impl Follower {
         };
         match permission {
             Permission::Ordinary => {}
-            Permission::Start => note.approvals = approvals.saturating_add(1),
-            Permission::Restore => (note.state, note.approvals) = (State::Restoring, approvals),
+            Permission::Start if found.head.next == 0 => {
+                note.approvals = approvals.saturating_add(1)
+            }
+            Permission::Start | Permission::Restore => {
+                (note.state, note.approvals) = (State::Restoring, approvals)
+            }
         }
         note
     }
 
-    /// Verifies saved data. Its next commit replaces what the reading shows, which the owner has approved.
-    pub fn resume(
+    /// Returns the writer of recovered data. Its next commit replaces what the reading shows, as the owner has approved.
+    pub(crate) fn resume(
         &self,
         reading: &Reading,
-        saved: &Saved,
+        volume: &mut Volume,
         approval: ApprovalId,
-    ) -> Result<(Writer, RefCell<Volume>), Error> {
+    ) -> Writer {
         let note = Note {
-            state: State::Ready,
+            volume: volume.id(),
+            head: volume.head(),
+            approvals: self.approvals().max(volume.image().manifest.approvals),
             restored: approval,
-            ..saved.note
+            ..Note::default()
         };
-        let volume = Volume::open(
-            note.volume,
-            self.settings,
-            note.head,
-            &saved.objects(),
-            Contents::Files,
-            &self.ports,
-        )?;
         let mut writer = Writer::new(self.ports.clone(), self.rules, note, reading.clone());
         writer.approve();
-        Ok((writer, RefCell::new(volume)))
+        volume.begin_run(random(&*self.ports.keys));
+        writer
     }
 
     /// Begins an empty volume behind a directory of another format, which the caller has claimed. The counter goes on
@@ -355,6 +403,7 @@ impl Follower {
             Volume::new(note.volume, self.settings),
         );
         writer.hide_behind(old);
+        volume.begin_run(random(&*self.ports.keys));
         volume.set_room(answer.room);
         Ok((writer, RefCell::new(volume)))
     }
@@ -364,8 +413,12 @@ impl Follower {
         let note = Note {
             state: State::Deleted,
             head: Head::default(),
+            approvals: self
+                .approvals()
+                .max(note_of(reading).approvals)
+                .saturating_add(1),
             run: random(&*self.ports.keys),
-            ..self.successor(reading, Permission::Start)
+            ..self.successor(reading, Permission::Ordinary)
         };
         let changes = ObjectChanges {
             deletes: vec![everything()],
@@ -383,7 +436,7 @@ fn is_deleted(note: Note) -> bool {
 }
 
 /// The default if there is none.
-fn note_of(reading: &Reading) -> Note {
+pub(crate) fn note_of(reading: &Reading) -> Note {
     reading
         .counter
         .as_ref()

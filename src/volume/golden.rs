@@ -87,6 +87,7 @@ fn a_record_keeps_its_bytes() {
         ops_before: 300,
         ops: vec![inodes.into(), changes],
         root: Some(root),
+        ..Body::default()
     };
     assert_golden("record", &body);
 }

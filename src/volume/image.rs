@@ -5,14 +5,16 @@
 //!                       └─────► the list of each snapshot
 //! ```
 
+use crate::catalog::Catalog;
 use crate::cipher;
 use crate::error::Error;
-use crate::id::PackId;
+use crate::id::{PackId, RootId};
 use crate::item::{Item, Key, Pointer};
-use crate::objects::Objects;
+use crate::objects::{Objects, pack_name};
 use crate::pack::{Chunk, Pack, Place};
 use crate::ports::Bucket;
 use crate::tree::Tree;
+use bytes::Bytes;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
@@ -75,11 +77,20 @@ pub(crate) struct Leaf {
     pub pointer: Pointer,
 }
 
+/// A checkpoint's root as the bucket gets it. The commit carries it, so a successor can publish the same bytes.
+#[derive(Clone, Serialize, Deserialize)]
+pub(crate) struct Published {
+    pub id: RootId,
+    pub bytes: Bytes,
+}
+
 /// The newest checkpoint, without its items.
 #[derive(Clone, Default)]
 pub(crate) struct Image {
     pub root: Root,
+    pub published: Option<Published>,
     pub manifest: Manifest,
+    pub catalog: Catalog,
     pub leaves: Vec<Leaf>,
 }
 
@@ -95,7 +106,14 @@ impl Image {
             ..Self::default()
         };
         if !image.root.manifest.is_empty() {
-            image.manifest = image.read(&image.root.manifest, objects, bucket)?;
+            let text = image.text(&image.root.manifest, objects, bucket)?;
+            let (manifest, rest) =
+                postcard::take_from_bytes(&text).map_err(|_| Error::Unreadable)?;
+            image.manifest = manifest;
+            // Release 0.4.0 writes no catalog.
+            if !rest.is_empty() {
+                image.catalog = postcard::from_bytes(rest).map_err(|_| Error::Unreadable)?;
+            }
         }
         Ok(image)
     }
@@ -160,9 +178,39 @@ impl Image {
 
     /// The packs of this checkpoint and of the snapshots.
     pub(crate) fn needed_packs(&self) -> impl DoubleEndedIterator<Item = &Pack> {
-        let snapshots = &self.manifest.snapshots;
-        let packs = self.packs();
-        packs.filter(|pack| pack.retired.is_none() || snapshots.iter().any(|it| it.needs(pack)))
+        self.packs().filter(|pack| self.needs(pack))
+    }
+
+    pub(crate) fn needs(&self, pack: &Pack) -> bool {
+        pack.retired.is_none() || self.manifest.snapshots.iter().any(|it| it.needs(pack))
+    }
+
+    /// The bucket's packs of a snapshot, or of this checkpoint, that a listing lacks.
+    pub(crate) fn missing(
+        &self,
+        snapshot: Option<&Snapshot>,
+        listed: &BTreeMap<PackId, u64>,
+    ) -> Vec<&Pack> {
+        let is_needed = |pack: &&Pack| snapshot.map_or(pack.retired.is_none(), |it| it.needs(pack));
+        let is_missing =
+            |it: &&Pack| it.place == Place::Bucket && listed.get(&it.id) != Some(&it.bytes);
+        self.packs().filter(is_needed).filter(is_missing).collect()
+    }
+
+    /// Forgets the snapshots from before the move into a bucket, unless `objects` has their packs.
+    pub(crate) fn forget_snapshots_in_cluster(&mut self, objects: &Objects) {
+        let Manifest {
+            packs, snapshots, ..
+        } = &mut self.manifest;
+        let is_lost =
+            |it: &Pack| it.place == Place::Cluster && objects.get(&pack_name(it.id)).is_none();
+        for (_, pack) in packs.extract_if(.., |_, it| it.retired.is_some() && is_lost(it)) {
+            snapshots.retain(|it| !it.needs(&pack));
+        }
+    }
+
+    pub(crate) fn encode_manifest(&self) -> Vec<u8> {
+        encode(&(&self.manifest, &self.catalog))
     }
 
     pub(crate) fn chunk(&self, pointer: Pointer, objects: &Objects) -> Chunk {
@@ -175,11 +223,20 @@ impl Image {
         objects: &Objects,
         bucket: &dyn Bucket,
     ) -> Result<T, Error> {
+        postcard::from_bytes(&self.text(parts, objects, bucket)?).map_err(|_| Error::Unreadable)
+    }
+
+    fn text(
+        &self,
+        parts: &[Pointer],
+        objects: &Objects,
+        bucket: &dyn Bucket,
+    ) -> Result<Vec<u8>, Error> {
         let mut text = Vec::new();
         for part in parts {
             text.extend(self.chunk(*part, objects).read(bucket)?);
         }
-        postcard::from_bytes(&text).map_err(|_| Error::Unreadable)
+        Ok(text)
     }
 }
 

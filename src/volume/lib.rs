@@ -2,12 +2,14 @@
 //! describes the design. This crate is internal to Synod and has no stable API.
 //!
 //! A [`Volume`] is the state in memory, and never blocks. The procedures that wait for the network, in [`Follower`],
-//! [`Writer`] and [`upkeep`], do so through [`Ports`], and never while they have [`Access`] to the volume.
+//! [`Writer`], [`recovery`] and [`upkeep`], do so through [`Ports`], and never while they have [`Access`] to the volume.
 
 #![doc(hidden)]
 
+mod catalog;
 mod checkpoint;
 mod cipher;
+mod cleaning;
 mod collector;
 mod error;
 mod fencing;
@@ -19,7 +21,9 @@ mod id;
 mod image;
 mod item;
 mod lease;
+mod lineage;
 mod log;
+mod metadata;
 mod note;
 mod objects;
 mod pack;
@@ -27,7 +31,9 @@ mod patch;
 mod ports;
 mod read;
 mod record;
+pub mod recovery;
 mod saved;
+mod scrub;
 mod settings;
 mod space;
 mod tree;
@@ -35,22 +41,23 @@ pub mod upkeep;
 mod volume;
 mod writer;
 
+pub use catalog::HOLD_S;
 pub use error::Error;
 pub use fencing::{Obstacle, Rules};
 pub use follower::{Follower, Permission};
-pub use id::{PackId, VolumeId};
+pub use id::{ObjectId, PackId, RootId, VolumeId};
 pub use image::Snapshot;
 pub use item::{BLOCK_BYTES, Change, Ino, Inode, Kind, ROOT, Time, WRITE_BYTES_MAX};
 pub use lease::{LeaseState, Standing};
 pub use log::Op;
 pub use note::{ApprovalId, Head, Note, State};
 pub use ports::{
-    Answer, Bucket, Cluster, Entry, Epoch, History, Keys, NoBucket, ObjectChanges, Ports, Reading,
-    Room, Write,
+    Answer, Backups, Bucket, Cluster, Entry, Epoch, History, Keys, NoBucket, ObjectChanges, Ports,
+    Position, Reading, Room, Store, Write,
 };
 pub use read::Read;
 pub use saved::Saved;
-pub use settings::{Retention, Settings};
+pub use settings::{ClusterId, Retention, RetentionOptions, Settings};
 pub use space::{Refusal, Usage};
 pub use tree::Tree;
 pub use volume::{Access, Volume};

@@ -39,13 +39,42 @@ pub(crate) struct Pack {
     pub retired: Option<Retired>,
 }
 
+impl Pack {
+    /// A pack that was found in the bucket, and that no checkpoint of this manifest needs.
+    pub(crate) fn orphan(id: PackId, bytes: u64) -> Self {
+        Self {
+            id,
+            place: Place::Bucket,
+            key: [0; 32],
+            epoch: Epoch::default(),
+            bytes,
+            hash: [0; 32],
+            first_use: 0,
+            retired: Some(Retired::at(0)),
+        }
+    }
+
+    pub(crate) fn is_orphan(&self) -> bool {
+        self.first_use == 0
+    }
+}
+
 /// Since when the newest checkpoint has not needed a pack.
 #[derive(Clone, Copy, Serialize, Deserialize)]
 pub(crate) struct Retired {
     /// The first checkpoint that does not need it.
     pub checkpoint: u64,
-    /// A Unix time since which no committed checkpoint or snapshot has needed it. Only a later checkpoint can know that.
+    /// Only release 0.4.0 uses it.
     pub time_s: Option<u64>,
+}
+
+impl Retired {
+    pub(crate) fn at(checkpoint: u64) -> Self {
+        Self {
+            checkpoint,
+            time_s: None,
+        }
+    }
 }
 
 /// All that is needed to read a chunk.

@@ -2,9 +2,10 @@
 //! so an outage is a long call.
 
 use crate::error::Error;
-use crate::id::{PackId, VolumeId};
+use crate::id::{ObjectId, PackId, RootId, VolumeId};
 use bytes::Bytes;
-use std::collections::BTreeMap;
+use serde::{Deserialize, Serialize};
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 use std::sync::Arc;
 use zeroize::Zeroizing;
@@ -16,8 +17,24 @@ pub struct Ports {
     pub keys: Arc<dyn Keys>,
 }
 
+impl Ports {
+    pub fn store(&self) -> Store<'_> {
+        Store {
+            bucket: &*self.bucket,
+            keys: &*self.keys,
+        }
+    }
+}
+
+/// The ports that reading needs when there is no cluster.
+#[derive(Clone, Copy)]
+pub struct Store<'a> {
+    pub bucket: &'a dyn Bucket,
+    pub keys: &'a dyn Keys,
+}
+
 /// The events in which the cluster may have lost writes.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct History {
     pub recovery_term: u64,
     pub cold_starts: u64,
@@ -42,6 +59,44 @@ pub struct Reading {
     pub history: History,
     /// The log index of the request.
     pub index: u64,
+    /// The cluster's Unix time.
+    pub time_s: u64,
+}
+
+impl Reading {
+    /// Whether the counter claims to be that of a directory of release 0.3.0.
+    pub fn is_format_1(&self) -> bool {
+        self.counter
+            .as_ref()
+            .is_some_and(|it| it.note.starts_with(b"directory/1 "))
+    }
+}
+
+/// A place in the cluster's log. A rollback is followed by a new term, so positions only grow.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct Position {
+    pub term: u64,
+    pub index: u64,
+}
+
+impl Position {
+    pub(crate) const MAX: Self = Self {
+        term: u64::MAX,
+        index: u64::MAX,
+    };
+}
+
+/// The cluster's retained backups.
+pub enum Backups {
+    Unknown,
+    Positions {
+        now: Position,
+        /// `retained` has every backup below this position.
+        complete_to: Position,
+        retained: Vec<Position>,
+    },
+    /// When each was taken, by [`Reading::time_s`]. A node of release 0.4.0 gives no positions.
+    Times(Vec<u64>),
 }
 
 /// Changes to the objects that the cluster stores beside the counter.
@@ -90,8 +145,7 @@ pub trait Cluster: Send + Sync {
     /// `history`. It returns at once if the cluster has no anchors.
     fn anchor(&self, index: u64, history: History) -> Result<(), Error>;
     fn has_anchors(&self) -> Result<bool, Error>;
-    /// When each retained backup of the cluster was taken, by [`Keys::now_s`], or `None` if that is not known now.
-    fn backup_times(&self) -> Result<Option<Vec<u64>>, Error>;
+    fn backups(&self) -> Result<Backups, Error>;
 
     /// The names and sizes of all objects.
     fn list(&self) -> Result<BTreeMap<Bytes, u64>, Error>;
@@ -117,7 +171,12 @@ pub trait Bucket: Send + Sync {
     fn store(&self, id: PackId, pack: Bytes) -> Result<(), Error>;
     /// The names and sizes of a volume's packs.
     fn list(&self, volume: VolumeId) -> Result<BTreeMap<PackId, u64>, Error>;
-    fn delete(&self, id: PackId) -> Result<(), Error>;
+    /// The roots of one volume, or of all volumes that have had this counter's name.
+    fn roots(&self, volume: Option<VolumeId>) -> Result<BTreeSet<RootId>, Error>;
+    fn read_root(&self, id: RootId) -> Result<Option<Bytes>, Error>;
+    fn store_root(&self, id: RootId, root: Bytes) -> Result<(), Error>;
+    /// Makes one attempt, and returns whether it has succeeded.
+    fn delete(&self, id: ObjectId) -> Result<bool, Error>;
     /// Whether the bucket answers now, and has nothing at all of this volume.
     fn lacks(&self, _: VolumeId) -> bool {
         false
@@ -150,7 +209,19 @@ impl Bucket for NoBucket {
         Err(Error::NeedsBucket)
     }
 
-    fn delete(&self, _: PackId) -> Result<(), Error> {
+    fn roots(&self, _: Option<VolumeId>) -> Result<BTreeSet<RootId>, Error> {
+        Err(Error::NeedsBucket)
+    }
+
+    fn read_root(&self, _: RootId) -> Result<Option<Bytes>, Error> {
+        Err(Error::NeedsBucket)
+    }
+
+    fn store_root(&self, _: RootId, _: Bytes) -> Result<(), Error> {
+        Err(Error::NeedsBucket)
+    }
+
+    fn delete(&self, _: ObjectId) -> Result<bool, Error> {
         Err(Error::NeedsBucket)
     }
 }
@@ -163,6 +234,10 @@ pub trait Keys: Send + Sync {
     /// The epoch of new records. It does not change during a run.
     fn epoch(&self) -> Epoch;
     fn secret(&self, epoch: Epoch) -> Result<Zeroizing<[u8; 32]>, Error>;
+    /// Whether [`Self::secret`] would succeed. Its failure ends the copy, and a forged root can name any epoch.
+    fn has_secret(&self, epoch: Epoch) -> Result<bool, Error> {
+        Ok(self.secret(epoch).is_ok())
+    }
     fn random(&self) -> [u8; 32];
     /// Unix time.
     fn now_s(&self) -> u64;

@@ -5,11 +5,16 @@
 //! ```
 //! The key is HKDF-SHA256 of the epoch's secret and all that precedes the ciphertext. The random salt gives each record
 //! its own key, even in two clones, so the nonce is 0.
+//!
+//! Version 2 holds a [`Body`]. Version 3 adds a [`Trailer`], and guards of release 0.4.0 refuse it before they write.
 
 use crate::cipher;
 use crate::error::Error;
-use crate::image::Root;
+use crate::id::VolumeId;
+use crate::image::{Published, Root};
 use crate::item::Change;
+use crate::lineage::Ancestry;
+use crate::metadata::Metadata;
 use crate::note::Head;
 use crate::objects::{Objects, record_name};
 use crate::ports::{Epoch, Keys};
@@ -19,7 +24,8 @@ use serde::{Deserialize, Serialize};
 use sha2::Sha256;
 use zeroize::Zeroizing;
 
-const VERSION: u8 = 2;
+const VERSION: u8 = 3;
+const VERSION_WITHOUT_TRAILER: u8 = 2;
 const HEADER_BYTES: usize = 1 + 32 + 9 + 32;
 
 #[derive(Default, Serialize, Deserialize)]
@@ -28,6 +34,66 @@ pub(crate) struct Body {
     pub ops_before: u64,
     pub ops: Vec<Vec<Change>>,
     pub root: Option<Root>,
+    #[serde(skip)]
+    pub trailer: Trailer,
+}
+
+#[derive(Default, Serialize, Deserialize)]
+pub(crate) struct Trailer {
+    /// The writer's Unix time. It is only shown.
+    pub time_s: u64,
+    /// The number of the checkpoint, if the record has its root.
+    pub checkpoint: u64,
+    pub metadata: Option<Metadata>,
+    pub published: Option<Published>,
+}
+
+/// What the records of a chain say about the volume, without any pack.
+#[derive(Clone, Default)]
+pub(crate) struct Summary {
+    pub ops: u64,
+    pub time_s: u64,
+    /// 0 if release 0.4.0 wrote the root.
+    pub checkpoint: u64,
+    pub root: Root,
+    pub published: Option<Published>,
+    pub metadata: Metadata,
+}
+
+impl Summary {
+    /// Decrypts the records back to the newest root.
+    pub(crate) fn of(volume: VolumeId, chain: &[Record], keys: &dyn Keys) -> Result<Self, Error> {
+        let (mut summary, mut metadata) = (Self::default(), None);
+        for record in chain.iter().rev() {
+            let Body {
+                ops_before,
+                ops,
+                root,
+                trailer,
+            } = record.decrypt(keys)?;
+            summary.ops = summary.ops.max(ops_before + ops.len() as u64);
+            summary.time_s = summary.time_s.max(trailer.time_s);
+            metadata = metadata.or(trailer.metadata);
+            if let Some(root) = root {
+                (summary.root, summary.published, summary.checkpoint) =
+                    (root, trailer.published, trailer.checkpoint);
+                break;
+            }
+        }
+        for pack in summary.root.packs.values() {
+            // The note of a root or a saved copy has no MAC, and must not lend one volume the packs of another.
+            if pack.id.volume != volume {
+                return Err(Error::Unreadable);
+            }
+            summary.time_s = summary.time_s.max(pack.id.created_s);
+        }
+        summary.metadata = metadata.unwrap_or_else(|| Metadata::of_version_2(volume));
+        Ok(summary)
+    }
+
+    pub(crate) fn ancestry(&self) -> Ancestry<'_> {
+        self.metadata.lineage.at(self.ops)
+    }
 }
 
 /// A record whose hash is right.
@@ -42,7 +108,8 @@ impl Body {
         let epoch = keys.epoch();
         let header = [&[VERSION][..], previous, &epoch, &keys.random()].concat();
         let key = derive(&*keys.secret(epoch)?, &header);
-        let mut record = postcard::to_extend(self, header).expect("all lengths are known");
+        let mut record =
+            postcard::to_extend(&(self, &self.trailer), header).expect("all lengths are known");
         cipher::encrypt(&key, 0, &mut record, HEADER_BYTES);
         record.shrink_to_fit();
         Ok(record.into())
@@ -69,22 +136,18 @@ impl Record {
         let (header, rest) = self.bytes.split_at(HEADER_BYTES);
         let key = derive(&*keys.secret(self.epoch)?, header);
         let text = cipher::decrypt(&key, 0, rest).ok_or(Error::Unreadable)?;
-        postcard::from_bytes(&text).map_err(|_| Error::Unreadable)
-    }
-
-    /// The newest root in a chain.
-    pub(crate) fn root(chain: &[Self], keys: &dyn Keys) -> Result<Root, Error> {
-        for record in chain.iter().rev() {
-            if let Some(root) = record.decrypt(keys)?.root {
-                return Ok(root);
-            }
-        }
-        Ok(Root::default())
+        let body = match header[0] {
+            VERSION_WITHOUT_TRAILER => postcard::from_bytes(&text),
+            _ => postcard::from_bytes(&text).map(|(body, trailer)| Body { trailer, ..body }),
+        };
+        body.map_err(|_| Error::Unreadable)
     }
 }
 
 fn header(record: &[u8]) -> Option<([u8; 32], Epoch)> {
-    let header = record.get(..HEADER_BYTES)?.strip_prefix(&[VERSION])?;
+    let [VERSION | VERSION_WITHOUT_TRAILER, header @ ..] = record.get(..HEADER_BYTES)? else {
+        return None;
+    };
     let (previous, rest) = header.split_first_chunk()?;
     Some((*previous, *rest.first_chunk()?))
 }

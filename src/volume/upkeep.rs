@@ -1,16 +1,17 @@
-//! The procedures around a mounted volume: filling, checkpoints, restores, and the search for damage.
+//! The procedures around a mounted volume: filling, checkpoints, deletes, restores and audits.
 
-use crate::cipher;
+pub use crate::scrub::Scrub;
+
 use crate::error::Error;
-use crate::id::PackId;
+use crate::id::{ObjectId, PackId, RootId};
 use crate::image::in_bucket;
 use crate::item::Change;
 use crate::note::ApprovalId;
-use crate::pack::{Pack, Place};
 use crate::ports::Ports;
+use crate::saved::Saved;
 use crate::space::Refusal;
 use crate::volume::{Access, Volume};
-use crate::writer::Writer;
+use crate::writer::{Completion, Writer};
 use bytes::Bytes;
 use std::cell::RefCell;
 use std::collections::BTreeSet;
@@ -23,18 +24,54 @@ pub fn checkpoint(volume: &impl Access, ports: &Ports) -> Result<(), Error> {
     run_checkpoint(volume, ports, false)
 }
 
-fn run_checkpoint(volume: &impl Access, ports: &Ports, is_snapshot: bool) -> Result<(), Error> {
-    if let Some(job) = volume.with(|it| it.begin_checkpoint(is_snapshot)) {
+/// `is_complete` marks the last checkpoint of a volume that is being filled.
+fn run_checkpoint(volume: &impl Access, ports: &Ports, is_complete: bool) -> Result<(), Error> {
+    publish_root(volume, ports)?;
+    if let Some(job) = volume.with(|it| it.begin_checkpoint(is_complete)) {
         let checkpoint = job.run(ports)?;
         volume.with(|it| it.end_checkpoint(checkpoint));
     }
     Ok(())
 }
 
-/// Deletes the packs that committed checkpoints have given up.
-pub fn collect(volume: &impl Access, ports: &Ports) -> Result<(), Error> {
-    let packs = volume.with(Volume::take_deletable);
-    packs.into_iter().try_for_each(|id| ports.bucket.delete(id))
+/// Stores the root of the newest committed checkpoint in the bucket, if that is due.
+pub fn publish_root(volume: &impl Access, ports: &Ports) -> Result<(), Error> {
+    let Some(due) = volume.with(Volume::begin_publication) else {
+        return Ok(());
+    };
+    if let Some(root) = &due.root {
+        if !due.is_check || ports.bucket.read_root(root.id)?.as_ref() != Some(&root.bytes) {
+            ports.bucket.store_root(root.id, root.bytes.clone())?;
+        }
+        // A guard of release 0.4.0 could restore its outdated root, and would then collect all newer packs.
+        let old = RootId::unnumbered(root.id.volume);
+        if due.has_unnumbered_root
+            && let Some((saved, summary)) = Saved::read_root(old, ports.store())?
+        {
+            let renamed = saved.to_root(&summary);
+            ports.bucket.store_root(renamed.id, renamed.bytes)?;
+            volume.with(|it| it.deletable().push_front(ObjectId::Root(old)));
+        }
+    }
+    volume.with(|it| it.end_publication(&due));
+    Ok(())
+}
+
+/// Deletes what committed checkpoints have given up. Returns `false` at the first refusal, and tries that object last.
+pub fn collect(volume: &impl Access, ports: &Ports) -> Result<bool, Error> {
+    while let (own, Some(id)) = volume.with(|it| (it.id(), it.deletable().front().copied())) {
+        assert_eq!(id.volume(), own, "a volume deletes only its own objects");
+        let is_deleted = ports.bucket.delete(id)?;
+        volume.with(|volume| {
+            let queue = volume.deletable();
+            let tried = queue.pop_front_if(|it| *it == id);
+            queue.extend(tried.filter(|_| !is_deleted));
+        });
+        if !is_deleted {
+            return Ok(false);
+        }
+    }
+    Ok(true)
 }
 
 /// Applies an operation of an import, and makes room for it. The data passes only through checkpoints.
@@ -62,7 +99,7 @@ pub fn fill(
 
 /// Makes the counter name all that has been filled in, in one step.
 pub fn publish(writer: &mut Writer, volume: &RefCell<Volume>) -> Result<(), Error> {
-    checkpoint(volume, writer.ports())?;
+    run_checkpoint(volume, writer.ports(), true)?;
     writer.flush(volume)?;
     writer.reveal();
     volume.borrow_mut().begin_snapshots();
@@ -81,7 +118,7 @@ pub fn prepare(writer: &mut Writer, volume: &RefCell<Volume>) -> Result<(), Erro
 }
 
 /// Replaces the files with those of a snapshot. With a bucket, the files as they are become a snapshot first.
-pub fn restore(
+pub(crate) fn restore(
     writer: &mut Writer,
     volume: &RefCell<Volume>,
     number: u64,
@@ -90,19 +127,15 @@ pub fn restore(
     let ports = writer.ports().clone();
     check_packs(volume, &ports, Some(number))?;
     writer.flush(volume)?;
-    let settings = volume.borrow().settings();
-    if settings.has_bucket && volume.borrow().has_files() {
-        // The snapshot that is to be restored may be the next to expire.
-        volume.borrow_mut().keep_snapshots(usize::MAX);
-        run_checkpoint(volume, &ports, true)?;
+    if volume.borrow().settings().has_bucket && volume.borrow().has_files() {
+        volume.borrow_mut().request_snapshot();
+        checkpoint(volume, &ports)?;
         writer.flush(volume)?;
-        volume
-            .borrow_mut()
-            .keep_snapshots(settings.retention.recent);
     }
     volume.borrow_mut().show_snapshot(number, &*ports.bucket)?;
+    volume.borrow_mut().leave_checkpoint();
     checkpoint(volume, &ports)?;
-    writer.restore_with_next_root(approval);
+    writer.complete(Completion::WithRoot(approval));
     writer.flush(volume)
 }
 
@@ -112,22 +145,15 @@ pub fn check_packs(
     ports: &Ports,
     snapshot: Option<u64>,
 ) -> Result<(), Error> {
-    let (id, packs) = volume.with(|volume| {
-        let image = volume.image();
-        let snapshot = snapshot.map(|it| image.snapshot(it)).transpose()?;
-        let is_needed = |pack: &&Pack| snapshot.map_or(pack.retired.is_none(), |it| it.needs(pack));
-        Ok((volume.id(), in_bucket(image.packs().filter(is_needed))))
-    })?;
-    if packs.is_empty() {
+    let (id, image) = volume.with(|it| (it.id(), it.image().clone()));
+    let snapshot = snapshot.map(|it| image.snapshot(it)).transpose()?;
+    if in_bucket(image.packs()).is_empty() {
         return Ok(());
     }
-    let listed = ports.bucket.list(id)?;
-    let mut missing = packs
-        .iter()
-        .filter(|(id, bytes)| listed.get(id) != Some(bytes));
+    let missing = image.missing(snapshot, &ports.bucket.list(id)?);
     missing
-        .next()
-        .map_or(Ok(()), |(id, _)| Err(Error::Damaged(*id)))
+        .first()
+        .map_or(Ok(()), |it| Err(Error::Damaged(it.id)))
 }
 
 /// The packs of the current files with their sizes, newest first.
@@ -183,69 +209,5 @@ impl Audit {
                 .count()
                 > 0
         }))
-    }
-}
-
-/// Looks for packs that the bucket has lost or changed.
-#[derive(Default)]
-pub struct Scrub {
-    /// The pack that was verified last.
-    cursor: Option<PackId>,
-    lost: BTreeSet<PackId>,
-    pub repaired: u64,
-}
-
-impl Scrub {
-    /// The packs that neither the bucket nor the cache has whole.
-    pub fn lost(&self) -> &BTreeSet<PackId> {
-        &self.lost
-    }
-
-    /// Checks the size of every pack, and the contents of one if `reads` is set. Returns whether that was the last one.
-    pub fn step(
-        &mut self,
-        volume: &impl Access,
-        ports: &Ports,
-        reads: bool,
-    ) -> Result<bool, Error> {
-        let needed = |volume: &mut Volume| {
-            let packs = volume.image().needed_packs();
-            Vec::from_iter(packs.filter(|it| it.place == Place::Bucket).cloned())
-        };
-        let (id, packs) = volume.with(|it| (it.id(), needed(it)));
-        let listed = ports.bucket.list(id)?;
-        let later = packs
-            .iter()
-            .map(|it| it.id)
-            .filter(|id| Some(*id) > self.cursor);
-        let next = later.min().filter(|_| reads);
-        let mut lost = BTreeSet::new();
-        for pack in &packs {
-            let is_whole = |bytes: &Bytes| cipher::hash(bytes) == pack.hash;
-            let is_suspect =
-                listed.get(&pack.id) != Some(&pack.bytes) || self.lost.contains(&pack.id);
-            if !is_suspect && next != Some(pack.id)
-                || ports.bucket.download(pack.id, pack.bytes)?.is_some_and(|it| is_whole(&it))
-                // It may have been collected meanwhile.
-                || !volume.with(|it| it.image().needed_packs().any(|it| it.id == pack.id))
-            {
-                continue;
-            }
-            match ports.bucket.cached(pack.id, 0..pack.bytes).filter(is_whole) {
-                Some(bytes) => {
-                    ports.bucket.store(pack.id, bytes)?;
-                    self.repaired += 1;
-                }
-                None => _ = lost.insert(pack.id),
-            }
-        }
-        for id in lost.difference(&self.lost) {
-            volume.with(|it| it.replace_index_in(*id));
-        }
-        self.lost = lost;
-        if reads {
-            self.cursor = next;
-        }
-        Ok(reads && next.is_none())
     }
 }

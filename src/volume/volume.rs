@@ -2,25 +2,28 @@
 
 mod checkpoints;
 mod commits;
+mod decisions;
 mod losses;
 
 pub(crate) use commits::Commit;
 
+use crate::catalog::ScrubProgress;
 use crate::error::Error;
-use crate::id::VolumeId;
+use crate::id::{PackId, VolumeId};
 use crate::image::{Image, Snapshot};
 use crate::item::{Change, Ino};
 use crate::log::{self, Log, Op};
+use crate::metadata::Metadata;
 use crate::note::Head;
 use crate::objects::{Objects, pack_name};
 use crate::pack::{Pack, Place};
-use crate::ports::{Bucket, Ports, Room};
+use crate::ports::{Bucket, Room, Store};
 use crate::read::Read;
-use crate::record::Record;
+use crate::record::{Record, Summary};
 use crate::settings::Settings;
 use crate::space::{ALLOCATION_BYTES_MAX, Refusal, Space, Usage};
 use crate::tree::Tree;
-use crate::{cipher, collector};
+use crate::{cipher, cleaning};
 use bytes::Bytes;
 use checkpoints::Checkpoints;
 use std::cell::RefCell;
@@ -45,6 +48,8 @@ impl Access for RefCell<Volume> {
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Contents {
     Files,
+    /// The files of a root in the bucket, which lacks the snapshots that were in the cluster.
+    Recovered,
     /// The tree is empty, and must never be stored.
     Snapshots,
 }
@@ -55,6 +60,13 @@ pub struct Volume {
     settings: Settings,
     tree: Tree,
     image: Image,
+    metadata: Metadata,
+    /// The next record must carry the metadata.
+    is_metadata_changed: bool,
+    /// The packs whose loss the owner has approved, with the number of the snapshot that must come first.
+    approved_loss: Option<(u64, BTreeSet<PackId>)>,
+    /// The next checkpoint stores it.
+    pub(crate) scrub: ScrubProgress,
     log: Log,
     objects: Objects,
     /// Objects that the next commits put: new packs, and repairs.
@@ -73,7 +85,6 @@ pub struct Volume {
     /// A commit is due even without operations.
     needs_refresh: bool,
     checkpoints: Checkpoints,
-    losses: BTreeSet<crate::id::PackId>,
     /// Unix time.
     now_s: u64,
 }
@@ -88,6 +99,10 @@ impl Volume {
             settings,
             tree: Tree::default(),
             image: Image::default(),
+            metadata: Metadata::default(),
+            is_metadata_changed: false,
+            approved_loss: None,
+            scrub: ScrubProgress::default(),
             log: Log::default(),
             objects: Objects::default(),
             outbox: VecDeque::new(),
@@ -100,7 +115,6 @@ impl Volume {
             full_ticks: 0,
             needs_refresh: false,
             checkpoints: Checkpoints::default(),
-            losses: BTreeSet::new(),
             now_s: 0,
         }
     }
@@ -112,20 +126,25 @@ impl Volume {
         head: Head,
         found: &Objects,
         contents: Contents,
-        ports: &Ports,
+        store: Store,
     ) -> Result<Self, Error> {
         let (mut volume, chain) = (Self::new(id, settings), Record::chain(head, found)?);
-        let root = Record::root(&chain, &*ports.keys)?;
-        volume.image = Image::load(root, found, &*ports.bucket)?;
+        let summary = Summary::of(id, &chain, store.keys)?;
+        volume.image = Image::load(summary.root, found, store.bucket)?;
+        (volume.image.published, volume.metadata) = (summary.published, summary.metadata);
+        volume.scrub = volume.image.catalog.scrub.clone();
+        if contents == Contents::Recovered {
+            volume.image.forget_snapshots_in_cluster(found);
+        }
         volume.keep_packs(found)?;
         volume.contents = contents;
         if volume.has_files() {
-            volume.image = volume.image.with_leaves(found, &*ports.bucket)?;
-            volume.tree = volume.image.tree(found, &*ports.bucket)?;
+            volume.image = volume.image.with_leaves(found, store.bucket)?;
+            volume.tree = volume.image.tree(found, store.bucket)?;
         }
         let (mut applied, mut records) = (volume.image.root.ops, VecDeque::new());
         for record in chain {
-            let body = record.decrypt(&*ports.keys)?;
+            let body = record.decrypt(store.keys)?;
             let last = body.ops_before + body.ops.len() as u64;
             // Only a later root can stand for operations that no record has.
             let known = applied.checked_sub(body.ops_before);
@@ -138,21 +157,24 @@ impl Volume {
             }
             applied = applied.max(last);
             records.push_back(Op(last));
-            volume.checkpoints.is_forced |= record.epoch != ports.keys.epoch();
+            volume.checkpoints.is_forced |= record.epoch != store.keys.epoch();
             volume.objects.insert(record.name, record.bytes);
         }
         volume.log = Log::new(head, Op(applied), records);
         let names = found.iter().map(|(name, _)| name);
         let strays = names.filter(|it| volume.objects.get(it).is_none());
         volume.trash = strays.cloned().collect();
-        let epoch = ports.keys.epoch();
+        let epoch = store.keys.epoch();
         let is_outdated = |it: &Pack| it.epoch != epoch || it.place != Place::of(&settings);
         let mut in_use = volume.image.packs().filter(|it| it.retired.is_none());
         let needs_cleaning = in_use.any(is_outdated);
         drop(in_use);
         volume.checkpoints.needs_cleaning = needs_cleaning;
         volume.begin_snapshots();
-        volume.checkpoints.snapshot_bytes = collector::snapshot_bytes(&volume.image.manifest);
+        volume.check_root();
+        volume.checkpoints.has_unnumbered_root = true;
+        volume.checkpoints.is_requested = settings.has_bucket && volume.image.published.is_none();
+        volume.checkpoints.snapshot_bytes = cleaning::snapshot_bytes(&volume.image.manifest);
         Ok(volume)
     }
 
@@ -285,7 +307,7 @@ impl Volume {
     }
 
     pub(crate) fn has_files(&self) -> bool {
-        self.contents == Contents::Files
+        self.contents != Contents::Snapshots
     }
 
     pub fn head(&self) -> Head {
@@ -321,12 +343,8 @@ impl Volume {
         packs.map(|it| it.bytes).sum()
     }
 
-    pub(crate) fn settings(&self) -> Settings {
+    pub fn settings(&self) -> Settings {
         self.settings
-    }
-
-    pub(crate) fn keep_snapshots(&mut self, recent: usize) {
-        self.settings.retention.recent = recent;
     }
 
     pub(crate) fn image(&self) -> &Image {

@@ -40,6 +40,14 @@ pub(crate) fn attempt(
     Ok((found.filter(is_own), answer))
 }
 
+/// Which commit completes an approved change. Until then the note says `Restoring`, so a crash needs a new approval.
+#[derive(Clone, Copy)]
+pub(crate) enum Completion {
+    /// The next one that begins, which records what the owner has given up.
+    Next(ApprovalId),
+    WithRoot(ApprovalId),
+}
+
 pub struct Writer {
     ports: Ports,
     rules: Rules,
@@ -56,8 +64,7 @@ pub struct Writer {
     hidden_behind: Option<Text>,
     /// What the counter shows while all objects are stored again.
     storing_again: Option<Note>,
-    /// The next root completes the restore that this has approved.
-    restore: Option<ApprovalId>,
+    completion: Option<Completion>,
     /// It is repeated unchanged, because an attempt may still take effect.
     in_flight: Option<Commit>,
 }
@@ -75,7 +82,7 @@ impl Writer {
             obstacle: None,
             hidden_behind: None,
             storing_again: None,
-            restore: None,
+            completion: None,
             in_flight: None,
         }
     }
@@ -100,7 +107,7 @@ impl Writer {
         }
         loop {
             let waiting = self.in_flight.take();
-            let mut commit = waiting.unwrap_or_else(|| volume.with(|it| it.begin_commit()));
+            let mut commit = waiting.unwrap_or_else(|| self.begin_commit(volume));
             match self.send(&mut commit) {
                 Ok(room) => volume.with(|it| it.end_commit(&commit, room, self.note.approvals)),
                 Err(why) => {
@@ -108,11 +115,22 @@ impl Writer {
                     return Err(why);
                 }
             }
-            // Otherwise the write preceded a restart, which only a further one judges.
-            if self.latest.history == self.history {
+            // If the cluster has restarted since this write, it may have lost it. Commit again to find out.
+            if self.latest.history == self.history
+                && !matches!(self.completion, Some(Completion::Next(_)))
+            {
                 return Ok(());
             }
         }
+    }
+
+    fn begin_commit(&self, volume: &impl Access) -> Commit {
+        let mut commit = volume.with(|it| it.begin_commit());
+        commit.completes = self.completion.and_then(|it| match it {
+            Completion::Next(approval) => Some(approval),
+            Completion::WithRoot(approval) => commit.has_root.then_some(approval),
+        });
+        commit
     }
 
     fn send(&mut self, commit: &mut Commit) -> Result<Room, Error> {
@@ -121,14 +139,13 @@ impl Writer {
             head: commit.head,
             ..self.note
         };
-        let restore = self.restore.filter(|_| commit.has_root);
-        if let Some(approval) = restore {
+        if let Some(approval) = commit.completes {
             (note.state, note.restored) = (State::Ready, approval);
             note.approvals = note.approvals.saturating_add(1);
         }
         let room = self.write(&note, &commit.changes)?;
         self.note = note;
-        self.restore.take_if(|_| restore.is_some());
+        self.completion.take_if(|_| commit.completes.is_some());
         Ok(room)
     }
 
@@ -142,14 +159,14 @@ impl Writer {
                 self.own = written;
                 return Ok(answer.room);
             }
-            self.judge()?;
+            self.check_fencing()?;
             if answer.is_full {
                 return Err(Error::Full);
             }
         }
     }
 
-    fn judge(&mut self) -> Result<(), Error> {
+    fn check_fencing(&mut self) -> Result<(), Error> {
         let own = self.own.as_ref();
         self.obstacle = match self
             .rules
@@ -247,8 +264,8 @@ impl Writer {
         self.write(&self.note.clone(), &changes).map(drop)
     }
 
-    pub(crate) fn restore_with_next_root(&mut self, approval: ApprovalId) {
-        self.restore = Some(approval);
+    pub(crate) fn complete(&mut self, completion: Completion) {
+        self.completion = Some(completion);
     }
 }
 
@@ -267,7 +284,7 @@ impl Writer {
     }
 
     /// The owner has approved that this copy's data replaces what [`Self::obstacle`] shows. The next commit does it.
-    pub fn approve(&mut self) {
+    pub(crate) fn approve(&mut self) {
         let found = self.latest.counter.as_ref();
         let other = found.and_then(Note::of).unwrap_or(Note {
             volume: self.note.volume,
@@ -277,13 +294,13 @@ impl Writer {
             // The counter's value goes back, so a successor of the old run must not pass for one of this.
             run: random(&*self.ports.keys),
             from: (other.run, found.map_or(0, |it| it.value)),
-            approvals: self.note.approvals.max(other.approvals).saturating_add(1),
+            approvals: self.note.approvals.max(other.approvals),
+            state: State::Restoring,
             needs_anchor: self.rules.resumes,
             ..self.note
         };
         self.storing_again = Some(Note {
             volume: other.volume,
-            state: State::Restoring,
             head: other.head,
             approvals: other.approvals,
             needs_anchor: other.needs_anchor || self.rules.resumes,
@@ -291,6 +308,10 @@ impl Writer {
         });
         (self.own, self.history) = (found.cloned(), self.latest.history);
         self.obstacle = None;
+        self.completion = Some(Completion::Next(self.note.restored));
+        if let Some(commit) = &mut self.in_flight {
+            commit.completes = None;
+        }
     }
 
     /// The cluster's own objects stay until the next audit, unless there is no room for both.

@@ -158,6 +158,9 @@ def no_process_writes_beside_the_mount(_: Cluster, machines: Machines) -> None:
     guard = ["env", "--chdir", folder, *machines.command("inside", folder, 9), "--import", folder]
     copy = machines.spawn([*guard, "--", "sh", "-c", "echo new >>file; cd /; sleep 600 & echo ready; wait"], folder)
     copy.says("ready")
+    # The keeper would end the program's processes, so it must die too, while guard cannot react.
+    copy.process.send_signal(signal.SIGSTOP)
+    os.kill(tools.children(copy.process.pid)[0], signal.SIGKILL)
     copy.process.kill()
     copy.process.wait()
     machines.start("inside", ["true"], "--no-wait", folder=folder, app=9).ends(125).says("still use it")

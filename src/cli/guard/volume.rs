@@ -3,19 +3,15 @@
 use super::{path, text};
 use crate::args::{flag, switch};
 use anyhow::{Context, anyhow, ensure};
-use clap::{Arg, ArgMatches};
+use clap::{Arg, ArgGroup, ArgMatches};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
-use synod_guard::volume::{BucketOptions, Location, Retention, Source, Task, VolumeOptions};
+use synod_guard::volume::{BucketOptions, Location, RetentionOptions, Source, Task, VolumeOptions};
 use synod_input::{SizeUnit, duration, integer};
 
 const KEY_ID: &str = "SYNOD_GUARD_BUCKET_KEY_ID";
 const SECRET: &str = "SYNOD_GUARD_BUCKET_SECRET";
 const TOKEN: &str = "SYNOD_GUARD_BUCKET_TOKEN";
-const INTERVAL_DEFAULT: Duration = Duration::from_secs(3_600);
-const GARBAGE_DEFAULT: Duration = Duration::from_secs(900);
-const RECENT_DEFAULT: usize = 24;
-const DAILY_DEFAULT: usize = 7;
 /// Every checkpoint lists the packs of all snapshots.
 const SNAPSHOTS_MAX: u64 = 400;
 /// The options that replace the program.
@@ -29,12 +25,13 @@ pub(super) fn args() -> impl Iterator<Item = Arg> {
         switch("resume-after-cold-start", "Let a running copy that finds its last write go on after any cold start. A takeover then waits for an anchor").requires("max-cold-starts"),
         switch("migrate", "Convert a directory of release 0.3.0. Guards of that release can then no longer open it").conflicts_with("export"),
         flag("bucket", "URL", "Keep the data at https://HOST/BUCKET[/PREFIX], at https://BUCKET.HOST[/PREFIX]?style=host or in a folder. The key is in SYNOD_GUARD_BUCKET_KEY_ID and SYNOD_GUARD_BUCKET_SECRET, and any session token in SYNOD_GUARD_BUCKET_TOKEN"),
-        path("bucket-ca", "FILE", "Root certificates (PEM) for the bucket, instead of the public ones").requires("bucket"),
+        flag("from-bucket", "URL", "The bucket that --restore copies from, without changing it. --export and --snapshots read it without the cluster").conflicts_with("delete"),
+        path("bucket-ca", "FILE", "Root certificates (PEM) for the bucket, instead of the public ones").requires("buckets"),
         flag("cache-size", "SIZE", "How much of the bucket the disk beneath --dir keeps, in MiB or with a unit [default: half of its free space]").value_parser(size_bytes).requires("bucket"),
-        time("snapshot-interval", "The time between snapshots [default: 1h]"),
-        count("keep-snapshots", "How many of the newest snapshots are kept [default: 24 with a bucket, else 0]"),
-        count("keep-daily", "For how many days the first snapshot is kept [default: 7 with a bucket, else 0]"),
-        time("keep-garbage", "How long a pack stays in the bucket after its last use [default: 15m]").requires("bucket"),
+        time("snapshot-interval", "The time between snapshots [default: as last set, or 1h]"),
+        count("keep-snapshots", "How many of the newest snapshots are kept [default: as last set, or 24 with a bucket, else 0]"),
+        count("keep-daily", "For how many days the first snapshot is kept [default: as last set, or 7 with a bucket, else 0]"),
+        time("keep-garbage", "How long a pack stays in the bucket after its last use [default: as last set, or 15m]").requires("bucket"),
         switch("snapshots", "Run no program, but list the snapshots").conflicts_with_all(others),
         flag("snapshot", "NUMBER", "Export this snapshot instead of the latest files").value_parser(integer).requires("export").conflicts_with("program"),
         switch("delete", "Run no program, but delete the directory, once the owner has approved").conflicts_with_all(others).conflicts_with("snapshots"),
@@ -44,10 +41,17 @@ pub(super) fn args() -> impl Iterator<Item = Arg> {
     let restore = flag(
         "restore",
         "SNAPSHOT",
-        "Go back to this snapshot, or with `bucket` to the bucket's last checkpoint, once the owner has approved",
+        "Go back to this snapshot, or with `bucket` to a checkpoint in the bucket, once the owner has approved",
     );
     let args = args.into_iter().map(|arg| arg.requires("replicate"));
     args.chain([restore.env("SYNOD_GUARD_RESTORE")])
+}
+
+/// The options that `--bucket-ca` applies to.
+pub(super) fn buckets() -> ArgGroup {
+    ArgGroup::new("buckets")
+        .args(["bucket", "from-bucket"])
+        .multiple(true)
 }
 
 fn count(text: &str) -> Result<usize, String> {
@@ -75,25 +79,24 @@ pub(super) fn restore(args: &ArgMatches) -> anyhow::Result<Option<Source>> {
 }
 
 pub(super) fn read(args: &ArgMatches) -> anyhow::Result<VolumeOptions> {
-    let (bucket, restore) = (bucket(args)?, restore(args)?);
-    let time = |name, default| args.get_one::<Duration>(name).unwrap_or(&default).as_secs();
-    let count = |name, default| {
-        args.get_one(name)
-            .copied()
-            .or(bucket.as_ref().map(|_| default))
-    };
-    let retention = Retention {
-        interval_s: time("snapshot-interval", INTERVAL_DEFAULT),
-        recent: count("keep-snapshots", RECENT_DEFAULT).unwrap_or(0),
-        daily: count("keep-daily", DAILY_DEFAULT).unwrap_or(0),
-        garbage_s: time("keep-garbage", GARBAGE_DEFAULT),
+    let (bucket, from_bucket, restore) = (
+        bucket(args, "bucket")?,
+        bucket(args, "from-bucket")?,
+        restore(args)?,
+    );
+    let time = |name| args.get_one(name).map(Duration::as_secs);
+    let retention = RetentionOptions {
+        interval_s: time("snapshot-interval"),
+        recent: args.get_one("keep-snapshots").copied(),
+        daily: args.get_one("keep-daily").copied(),
+        garbage_s: time("keep-garbage"),
     };
     ensure!(
-        retention.interval_s > 0,
+        retention.interval_s != Some(0),
         "--snapshot-interval must be at least 1s"
     );
     ensure!(
-        !args.contains_id("snapshot-interval") || retention.recent > 0,
+        retention.interval_s.is_none() || retention.recent.map_or(bucket.is_some(), |it| it > 0),
         "--snapshot-interval has no effect. Set --keep-snapshots too"
     );
     let task = match TASKS.map(|name| args.get_flag(name)) {
@@ -102,10 +105,17 @@ pub(super) fn read(args: &ArgMatches) -> anyhow::Result<VolumeOptions> {
         [_, _, true] => Some(Task::Delete),
         _ => None,
     };
+    ensure!(
+        bucket.is_some() || from_bucket.is_none() || task.is_some(),
+        "--from-bucket needs a place for the copy. Pass --bucket too"
+    );
     let needs = [
         ("--bucket", bucket.is_some()),
         ("--restore", restore.is_some()),
-        ("--keep-snapshots", retention.recent + retention.daily > 0),
+        (
+            "--keep-snapshots",
+            retention.recent.max(retention.daily) > Some(0),
+        ),
         ("--snapshot", args.contains_id("snapshot")),
         ("--snapshots", task == Some(Task::ListSnapshots)),
         ("--delete", task == Some(Task::Delete)),
@@ -116,6 +126,7 @@ pub(super) fn read(args: &ArgMatches) -> anyhow::Result<VolumeOptions> {
             .find(|(_, is_given)| *is_given)
             .map(|(name, _)| name),
         bucket,
+        from_bucket,
         cache_bytes: args.get_one("cache-size").copied(),
         retention,
         resumes: args.get_flag("resume-after-cold-start"),
@@ -128,15 +139,15 @@ pub(super) fn read(args: &ArgMatches) -> anyhow::Result<VolumeOptions> {
 }
 
 /// The host could only choose credentials that fail, or an account of its own at the measured address.
-fn bucket(args: &ArgMatches) -> anyhow::Result<Option<BucketOptions>> {
-    let Some(url) = args.get_one::<String>("bucket") else {
+fn bucket(args: &ArgMatches, option: &str) -> anyhow::Result<Option<BucketOptions>> {
+    let Some(url) = args.get_one::<String>(option) else {
         return Ok(None);
     };
     let location: Location = url
         .trim()
         .parse()
         .and_then(|it: Location| it.check_folder(Path::new(".")).map(|()| it))
-        .map_err(|why| anyhow!("--bucket: {why}"))?;
+        .map_err(|why| anyhow!("--{option}: {why}"))?;
     let credentials = match (&location, [KEY_ID, SECRET].map(synod_command::variable)) {
         (Location::Folder(_), _) => None,
         (Location::S3(_), [Some(id), Some(secret)]) => {
@@ -148,7 +159,7 @@ fn bucket(args: &ArgMatches) -> anyhow::Result<Option<BucketOptions>> {
             })?)
         }
         (Location::S3(_), _) => {
-            anyhow::bail!("--bucket needs an access key. Set {KEY_ID} and {SECRET}")
+            anyhow::bail!("--{option} needs an access key. Set {KEY_ID} and {SECRET}")
         }
     };
     let ca = args.get_one::<PathBuf>("bucket-ca").map(|file| text(file));

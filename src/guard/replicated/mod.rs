@@ -94,7 +94,7 @@ pub(crate) fn serve(
     result
 }
 
-fn require_empty(dir: &Path, may_import: bool) -> Result<(), Failure> {
+pub(crate) fn require_empty(dir: &Path, may_import: bool) -> Result<(), Failure> {
     for entry in dir.read_dir()? {
         let name = entry?.file_name();
         if !IGNORED.iter().any(|ignored| name == *ignored) {

@@ -1,29 +1,25 @@
-//! A volume's packs in the bucket, under `APP/COUNTER/VOLUME/`. Requests are repeated until they succeed.
+//! A volume's packs and roots in the bucket. All requests but deletes are repeated until they succeed.
 
 mod reads;
 
 use super::cache::Cache;
+use super::layout::{Layout, ROOT_RANGE};
 use super::outages::Outages;
 use crate::failure::{Exit, say};
 use crate::replicated::session::Session;
 use bytes::Bytes;
-use futures_util::{StreamExt, TryStreamExt, stream};
-use std::cmp::Reverse;
-use std::collections::BTreeMap;
+use futures_util::{StreamExt, stream};
+use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::ops::Range;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
-use synod_volume::{Bucket, Error, PackId, Saved, VolumeId};
+use synod_volume::{Bucket, Error, ObjectId, PackId, RootId, VolumeId};
 
 /// A miss fetches this much, because the neighbours of a block were written with it.
 const WINDOW_BYTES: u64 = 512 << 10;
 const PREFETCHES_MAX: usize = 4;
-const ROOTS_MAX: usize = 8;
-const ROOT_BYTES_MAX: u64 = 4 << 20;
-/// Bounds what a wrong listing can make guard hold.
-const LISTING_LEN_MAX: usize = 1 << 20;
 /// A start with a warm cache waits no longer for a bucket that is down.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
 const PAUSE_MIN: Duration = Duration::from_millis(100);
@@ -37,13 +33,14 @@ pub(super) struct Packs {
     session: Arc<Session>,
     bucket: Arc<synod_bucket::Bucket>,
     pub cache: Arc<Cache>,
-    prefix: String,
+    layout: Layout,
     /// Until a request has succeeded, a failure is probably a wrong address or key, and ends guard after this time.
     timeout: Duration,
     has_worked: Arc<AtomicBool>,
     /// The same for uploads, which a bucket may refuse although it answers other requests.
     has_stored: Arc<AtomicBool>,
     skips_refused: Arc<AtomicBool>,
+    has_refused_delete: Arc<AtomicBool>,
     reads_once: bool,
     pub failures: Arc<AtomicU64>,
     pub outages: Arc<Outages>,
@@ -63,7 +60,7 @@ impl Packs {
             .status
             .set_warning(Arc::new(move || shown.warning()));
         Self {
-            prefix: format!("{}/{}", hex::encode(app.0), session.counter),
+            layout: Layout::new(app, &session.counter),
             session: Arc::clone(session),
             bucket: Arc::new(bucket),
             cache: Arc::new(cache),
@@ -71,18 +68,11 @@ impl Packs {
             has_worked: Arc::default(),
             has_stored: Arc::default(),
             skips_refused: Arc::default(),
+            has_refused_delete: Arc::default(),
             reads_once: false,
             failures: Arc::default(),
             outages,
         }
-    }
-
-    fn name(&self, id: PackId) -> String {
-        format!("{}/{id}", self.prefix)
-    }
-
-    fn folder(&self, volume: VolumeId) -> String {
-        format!("{}/{}", self.prefix, hex::encode(volume))
     }
 
     fn retry<T>(&self, request: impl AsyncFn() -> io::Result<T>) -> Result<T, Error> {
@@ -93,11 +83,6 @@ impl Packs {
         self.retry_watched(&self.has_stored, async || {
             self.bucket.put(name, bytes.clone()).await
         })
-    }
-
-    /// Deletes an object. No program waits for that, so it never counts as stuck.
-    fn remove(&self, name: &str) -> Result<(), Error> {
-        self.repeat(&self.has_worked, async || self.bucket.delete(name).await)
     }
 
     /// Repeats a request that counts as stuck if it takes long.
@@ -145,40 +130,6 @@ impl Packs {
         })
     }
 
-    fn packs_in(&self, folder: &str) -> Result<BTreeMap<PackId, u64>, Error> {
-        self.retry(async || {
-            let objects = self.bucket.list(folder).take(LISTING_LEN_MAX);
-            let packs = objects.try_filter_map(async |object| {
-                let name = object.name.strip_prefix(&self.prefix);
-                let id = name.and_then(|it| PackId::parse(it.strip_prefix('/')?));
-                Ok(id.map(|id| (id, object.size_bytes)))
-            });
-            packs.try_collect().await
-        })
-    }
-
-    /// For the loss of the whole cluster. It must be stored before the packs of the previous one are deleted.
-    pub(super) fn store_root(&self, root: &Saved) -> Result<(), Error> {
-        let name = format!("{}/root", self.folder(root.note.volume));
-        let bytes = Bytes::from(root.encode());
-        self.put(&name, &bytes)
-    }
-
-    /// The roots of the volumes that have had this counter's name, those with the newest packs first.
-    pub(super) fn roots(&self) -> Result<Vec<Saved>, Error> {
-        let packs = self.packs_in(&self.prefix)?.into_keys();
-        let newest = BTreeMap::from_iter(packs.map(|it| (it.volume, it.created_s)));
-        let mut volumes = Vec::from_iter(newest);
-        volumes.sort_by_key(|(_, time_s)| Reverse(*time_s));
-        let mut roots = Vec::new();
-        for (volume, _) in volumes.into_iter().take(ROOTS_MAX) {
-            let name = format!("{}/root", self.folder(volume));
-            let bytes = self.retry(async || self.bucket.read(&name, 0..ROOT_BYTES_MAX).await)?;
-            roots.extend(bytes.and_then(|it| Saved::decode(&it)));
-        }
-        Ok(roots)
-    }
-
     /// From now on a failure is an outage, and not a wrong address.
     pub(super) fn outlast_failures(&self) {
         self.has_stored.store(true, Ordering::Relaxed);
@@ -187,9 +138,14 @@ impl Packs {
 
     /// Returns the number of packs.
     pub(super) fn delete_volume(&self, volume: VolumeId) -> Result<usize, Error> {
-        let (root, packs) = (format!("{}/root", self.folder(volume)), self.list(volume)?);
-        self.remove(&root)?;
-        packs.keys().try_for_each(|id| self.delete(*id))?;
+        let (roots, packs) = (self.roots(Some(volume))?, self.list(volume)?);
+        let roots = roots.iter().map(|id| self.layout.name(id));
+        for name in roots.chain(packs.keys().map(|id| self.layout.name(id))) {
+            // A locked object stays locked, so each delete ends at the timeout.
+            self.repeat(&AtomicBool::new(false), async || {
+                self.bucket.delete(&name).await
+            })?;
+        }
         Ok(packs.len())
     }
 }
@@ -229,7 +185,7 @@ impl Bucket for Packs {
         });
         let missing = fitting.filter(|(id, bytes)| !self.cache.is_whole(*id, *bytes));
         let download = async |&(id, bytes): &(PackId, u64)| {
-            if let Ok(Some(pack)) = self.bucket.read(&self.name(id), 0..bytes).await {
+            if let Ok(Some(pack)) = self.bucket.read(&self.layout.name(id), 0..bytes).await {
                 self.cache.write(id, 0, &pack);
             }
         };
@@ -246,26 +202,53 @@ impl Bucket for Packs {
     }
 
     fn store(&self, id: PackId, pack: Bytes) -> Result<(), Error> {
-        let name = self.name(id);
+        let name = self.layout.name(id);
         self.cache.write(id, 0, &pack);
         self.put(&name, &pack)
     }
 
     fn list(&self, volume: VolumeId) -> Result<BTreeMap<PackId, u64>, Error> {
-        let mut packs = self.packs_in(&self.folder(volume))?;
-        packs.retain(|id, _| id.volume == volume);
-        Ok(packs)
+        self.retry(async || self.layout.packs(&self.bucket, volume).await)
+    }
+
+    fn roots(&self, volume: Option<VolumeId>) -> Result<BTreeSet<RootId>, Error> {
+        self.retry(async || self.layout.roots(&self.bucket, volume).await)
+    }
+
+    fn read_root(&self, id: RootId) -> Result<Option<Bytes>, Error> {
+        self.retry(async || self.bucket.read(&self.layout.name(id), ROOT_RANGE).await)
+    }
+
+    fn store_root(&self, id: RootId, root: Bytes) -> Result<(), Error> {
+        self.put(&self.layout.name(id), &root)
     }
 
     fn lacks(&self, volume: VolumeId) -> bool {
-        let mut objects = self.bucket.list(&self.folder(volume));
+        let mut objects = self.bucket.list(&self.layout.folder(volume));
         let first = async { Ok(tokio::time::timeout(PROBE_TIMEOUT, objects.next()).await) };
         matches!(self.session.wait_for(first), Ok(Ok(None)))
     }
 
-    fn delete(&self, id: PackId) -> Result<(), Error> {
-        let name = self.name(id);
-        self.cache.remove(id);
-        self.remove(&name)
+    fn delete(&self, id: ObjectId) -> Result<bool, Error> {
+        let name = match id {
+            ObjectId::Pack(id) => {
+                self.cache.remove(id);
+                self.layout.name(id)
+            }
+            ObjectId::Root(id) => self.layout.name(id),
+        };
+        let Err(why) = self
+            .session
+            .in_background(async { Ok(self.bucket.delete(&name).await) })?
+        else {
+            return Ok(true);
+        };
+        self.failures.fetch_add(1, Ordering::Relaxed);
+        if !self.has_refused_delete.swap(true, Ordering::Relaxed) {
+            say(&format!(
+                "warning: the bucket has refused a delete: {why}. Garbage stays there until a later attempt succeeds"
+            ));
+        }
+        Ok(false)
     }
 }

@@ -1,17 +1,19 @@
 //! The cluster and the guest agent, as the engine needs them. Requests are repeated until their outcome is known.
 
-use crate::failure::{Exit, say};
+use crate::failure::{Exit, Failure, say};
 use crate::replicated::session::Session;
 use bytes::Bytes;
 use rand_core::{OsRng, RngCore};
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
-use synod_client::{Hash, KeyEpoch, VolumeReading, VolumeSummary, VolumeWrite};
-use synod_volume::{Answer, Cluster, Entry, Epoch, Error, History, Keys, Reading, Room, Write};
+use synod_client::{Hash, KeyEpoch, VolumeBackups, VolumeReading, VolumeSummary, VolumeWrite};
+use synod_volume::{
+    Answer, Backups, Cluster, Entry, Epoch, Error, History, Keys, Position, Reading, Room, Write,
+};
 use zeroize::Zeroizing;
 
-const KEY_DOMAIN: &str = "synod/directory/v2";
+pub(super) const KEY_DOMAIN: &str = "synod/directory/v2";
 const ANCHOR_PAUSE: Duration = Duration::from_millis(200);
 const ANCHOR_REPORT_INTERVAL: Duration = Duration::from_secs(15);
 /// A checkpoint does not wait longer for the list of backups. It then deletes nothing.
@@ -115,6 +117,57 @@ impl Nodes {
         }))
     }
 
+    async fn ask_for_backups(&self) -> Result<Backups, synod_client::Error> {
+        let position = |(term, index)| Position { term, index };
+        Ok(match self.volume.backup_positions().await? {
+            VolumeBackups::Known {
+                now,
+                complete_to,
+                retained,
+            } => Backups::Positions {
+                now: position(now),
+                complete_to: position(complete_to),
+                retained: retained.into_iter().map(position).collect(),
+            },
+            VolumeBackups::Unknown => Backups::Unknown,
+            VolumeBackups::Unsupported => {
+                let asked_s = self.volume.read().await?.time_ms / 1_000;
+                let ages = self.volume.backup_ages().await?;
+                // The ages are worthless after a pause of this machine, or a step of the cluster's clock.
+                let took_s = (self.volume.read().await?.time_ms / 1_000).abs_diff(asked_s);
+                match ages.filter(|_| took_s <= 2 * BACKUPS_TIMEOUT.as_secs()) {
+                    Some(ages) => {
+                        Backups::Times(ages.iter().map(|it| asked_s.saturating_sub(*it)).collect())
+                    }
+                    None => Backups::Unknown,
+                }
+            }
+        })
+    }
+
+    /// Returns the application's secret of an epoch, or why the guest agent does not give it.
+    fn derive(&self, epoch: Epoch) -> Result<Result<Zeroizing<[u8; 32]>, Failure>, Error> {
+        if let Some(secret) = lock(&self.secrets).get(&epoch) {
+            return Ok(Ok(secret.clone()));
+        }
+        let Some(named) = KeyEpoch::from_bytes(epoch) else {
+            let why = "the directory has a key of a newer release. Use that release.";
+            return Ok(Err(Exit::Failed.with(why)));
+        };
+        let key = self
+            .session
+            .wait_for(async { Ok(self.session.client.key(KEY_DOMAIN, named).await) })?;
+        let secret = key
+            .map(|it| Zeroizing::new(*it.expose()))
+            .map_err(Failure::from);
+        Ok(secret.inspect(|it| _ = lock(&self.secrets).insert(epoch, it.clone())))
+    }
+
+    fn stop(&self, why: Failure) -> Error {
+        self.session.stop(why);
+        Error::Stopped
+    }
+
     /// Only a recovery gives a cluster another log.
     fn check(&self, reading: VolumeReading) -> Result<Reading, synod_client::Error> {
         let (now, mut known) = (reading.history, lock(&self.history));
@@ -138,6 +191,7 @@ impl Nodes {
             counter,
             history: history(reading.history),
             index: reading.index,
+            time_s: reading.time_ms / 1_000,
         })
     }
 }
@@ -198,15 +252,14 @@ impl Cluster for Nodes {
         self.retry(async || Ok(self.volume.anchors(None).await?.is_some()))
     }
 
-    fn backup_times(&self) -> Result<Option<Vec<u64>>, Error> {
-        let asked_s = self.now_s();
-        let ages = self.session.wait_for(async {
-            let ages = tokio::time::timeout(BACKUPS_TIMEOUT, self.volume.backup_ages()).await;
-            Ok(ages.ok().and_then(Result::ok).flatten())
-        })?;
-        // The ages are worthless after a pause of the machine, or a step of its clock.
-        let ages = ages.filter(|_| self.now_s().abs_diff(asked_s) <= 2 * BACKUPS_TIMEOUT.as_secs());
-        Ok(ages.map(|ages| ages.iter().map(|it| asked_s.saturating_sub(*it)).collect()))
+    fn backups(&self) -> Result<Backups, Error> {
+        self.session.wait_for(async {
+            let backups = tokio::time::timeout(BACKUPS_TIMEOUT, self.ask_for_backups()).await;
+            Ok(backups
+                .ok()
+                .and_then(Result::ok)
+                .unwrap_or(Backups::Unknown))
+        })
     }
 
     fn list(&self) -> Result<BTreeMap<Bytes, u64>, Error> {
@@ -236,36 +289,32 @@ impl Keys for Nodes {
     }
 
     fn secret(&self, epoch: Epoch) -> Result<Zeroizing<[u8; 32]>, Error> {
-        if let Some(secret) = lock(&self.secrets).get(&epoch) {
-            return Ok(secret.clone());
+        self.derive(epoch)?.map_err(|why| self.stop(why))
+    }
+
+    fn has_secret(&self, epoch: Epoch) -> Result<bool, Error> {
+        match self.derive(epoch)? {
+            Err(why) if why.exit == Exit::Unavailable => Err(self.stop(why)),
+            other => Ok(other.is_ok()),
         }
-        let key = self.session.wait_for(async {
-            let unknown = "the directory has a key of a newer release. Use that release.";
-            let key = match KeyEpoch::from_bytes(epoch) {
-                Some(named) => self
-                    .session
-                    .client
-                    .key(KEY_DOMAIN, named)
-                    .await
-                    .map_err(Into::into),
-                None => Err(Exit::Failed.with(unknown)),
-            };
-            key.map_err(|why| self.session.stop(why))
-                .map_err(|_| Error::Stopped)
-        })?;
-        let secret = Zeroizing::new(*key.expose());
-        lock(&self.secrets).insert(epoch, secret.clone());
-        Ok(secret)
     }
 
     fn now_s(&self) -> u64 {
-        let since = SystemTime::now().duration_since(UNIX_EPOCH);
-        since.map_or(0, |it| it.as_secs())
+        now_s()
     }
 
     fn random(&self) -> [u8; 32] {
-        let mut bytes = [0; 32];
-        OsRng.fill_bytes(&mut bytes);
-        bytes
+        random()
     }
+}
+
+pub(super) fn now_s() -> u64 {
+    let since = SystemTime::now().duration_since(UNIX_EPOCH);
+    since.map_or(0, |it| it.as_secs())
+}
+
+pub(super) fn random() -> [u8; 32] {
+    let mut bytes = [0; 32];
+    OsRng.fill_bytes(&mut bytes);
+    bytes
 }

@@ -1,19 +1,22 @@
 //! The thread that commits. While the cluster is behind, it keeps the program frozen and waits for the owner.
 
-use super::consent::explain;
 use super::context::Context;
-use crate::approval::Purpose;
-use crate::failure::say;
+use super::filling::Setback;
+use super::wording;
+use crate::failure::{Exit, say};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 use synod_mount::served::Served;
-use synod_volume::upkeep::{self, Audit};
-use synod_volume::{Error, Volume, Writer};
+use synod_volume::recovery::Stall;
+use synod_volume::upkeep::Audit;
+use synod_volume::{Access, Error, Volume, Writer};
 use tokio::sync::watch;
 
 const IDLE_WAIT: Duration = Duration::from_secs(1);
 const RETRY_PAUSE: Duration = Duration::from_secs(1);
+/// How long a clean stop waits for deletes. The next run takes what is left for orphans, and keeps it for a month.
+const DELETES_WAIT: Duration = Duration::from_secs(2);
 /// The writers that a commit has released get this share of its duration to join the next one.
 const GATHER_DIVISOR: u32 = 8;
 const GATHER_MAX: Duration = Duration::from_millis(10);
@@ -39,8 +42,7 @@ pub(super) struct Committer {
     writer: Writer,
     /// The last warning, while commits fail.
     reported: Option<String>,
-    /// Whether the disk has this copy's data.
-    is_saved: bool,
+    stall: Stall,
 }
 
 impl Committer {
@@ -56,7 +58,7 @@ impl Committer {
             progress,
             writer,
             reported: None,
-            is_saved: false,
+            stall: Stall::default(),
         }
     }
 
@@ -84,6 +86,7 @@ impl Committer {
 
     fn finish(&mut self) -> Result<(), Error> {
         self.persist(|writer, served| writer.flush(served))?;
+        self.checkpoint()?;
         // This is the last chance to repair objects from memory.
         if Audit::default().step(&*self.served, &self.context.ports)? {
             say(REPAIRED);
@@ -91,6 +94,36 @@ impl Committer {
         self.context.nodes.unpublish_holder();
         self.persist(|writer, served| writer.finish(served))?;
         self.progress.finished.send_replace(true);
+        Ok(())
+    }
+
+    /// Brings the bucket up to date before a clean stop, unless it is stuck or too slow.
+    fn checkpoint(&mut self) -> Result<(), Error> {
+        let Some(packs) = self.context.packs.clone() else {
+            return Ok(());
+        };
+        let deadline = Instant::now() + self.context.stop_timeout;
+        self.served.with(Volume::request_checkpoint);
+        while !self.served.with(|it| it.is_in_bucket()) {
+            if Instant::now() > deadline
+                || packs.outages.stuck().is_some()
+                || self.context.session.has_stopped()
+            {
+                say(
+                    "warning: the last checkpoint has not reached the bucket, so only the cluster may have the latest writes",
+                );
+                return Ok(());
+            }
+            self.served
+                .wait(IDLE_WAIT, |it| it.wants_commit() || it.is_in_bucket());
+            if self.served.with(|it| it.wants_commit()) {
+                self.persist(|writer, served| writer.commit(served))?;
+            }
+        }
+        self.served
+            .wait(DELETES_WAIT.min(self.context.stop_timeout), |it| {
+                it.pending_deletes() == 0
+            });
         Ok(())
     }
 
@@ -110,7 +143,7 @@ impl Committer {
                         .send_if_modified(|it| std::mem::replace(it, asked) != asked);
                     // A check that was asked for meanwhile may have taken this commit for its own.
                     if progress.asked.load(Ordering::SeqCst) != asked {
-                        synod_volume::Access::with(&*self.served, Volume::refresh);
+                        self.served.with(Volume::refresh);
                     }
                     return Ok(());
                 }
@@ -129,33 +162,24 @@ impl Committer {
     fn seek_approval(&mut self) -> Result<bool, Error> {
         let context = Arc::clone(&self.context);
         let (obstacle, reading) = self.writer.obstacle().expect("the cluster is behind");
-        let reason = format!(
-            "{} The program is frozen, and this copy keeps its data.",
-            explain(obstacle, reading)
-        );
-        let question = context.question(Purpose::Replace, reading, self.writer.note().digest());
+        let reason = wording::frozen(obstacle, reading);
         if self.reported.is_none() {
             context.session.status.set_blocked(Some(reason.clone()));
         }
-        if !self.is_saved {
-            self.is_saved = self
-                .writer
-                .save(&*self.served)
-                .is_some_and(|it| context.disk.save(&it));
-        }
-        let message = match context.ask(&reason, &[question]) {
-            Err(refusal) => refusal.message,
-            Ok(_) => match upkeep::check_packs(&*self.served, &context.ports, None) {
-                Ok(()) => {
-                    self.writer.approve();
-                    self.reported = Some(reason);
-                    return Ok(true);
-                }
-                Err(why @ Error::Damaged(_)) => {
-                    format!("{reason} It cannot store it again, because {why}.")
-                }
-                Err(why) => return Err(why),
-            },
+        let message = match self
+            .stall
+            .resolve(&*context, &mut self.writer, &*self.served)
+        {
+            Ok(()) => {
+                self.reported = Some(reason);
+                return Ok(true);
+            }
+            Err(Setback::Changed | Setback::Damaged(_)) => reason,
+            Err(Setback::Failed(why)) if why.exit == Exit::NeedsApproval => why.message,
+            Err(Setback::Failed(why)) => {
+                context.session.stop(why);
+                return Err(Error::Stopped);
+            }
         };
         context.session.status.set_blocked(Some(message.clone()));
         self.report(message);
@@ -172,9 +196,7 @@ impl Committer {
     fn resume(&mut self) {
         if self.reported.take().is_some() {
             say("the cluster has all of this copy's writes");
-            if std::mem::take(&mut self.is_saved) {
-                self.context.disk.forget();
-            }
+            self.stall.end(&*self.context);
             self.context.session.status.set_blocked(None);
         }
     }

@@ -3,50 +3,38 @@
 use super::cluster::lock;
 use super::context::{Context, note};
 use super::options::Source;
+use super::wording;
 use crate::approval::{self, Purpose, Request};
 use crate::failure::{Exit, Failure, say};
 use sha2::{Digest, Sha256};
 use synod_client::Hash;
 use synod_command::files::read_file;
-use synod_volume::{ApprovalId, Note, Obstacle, Reading};
+use synod_volume::recovery::{Facts, Origin};
+use synod_volume::{ApprovalId, Reading};
 
 const FILE_LEN_MAX: u64 = 64 * 1024;
 
 /// What only the owner can allow, and the line that allows it.
 pub(super) struct Question {
-    /// Completes "To …, the owner signs".
-    action: String,
+    /// Completes "To …, the owner signs". `None` for a line that is accepted, but not shown.
+    action: Option<String>,
     line: String,
 }
 
 impl Question {
-    /// Another description of the same line.
-    pub(super) fn to(self, action: String) -> Self {
-        Self { action, ..self }
-    }
-}
-
-/// A sentence.
-pub(super) fn explain(obstacle: Obstacle, reading: &Reading) -> String {
-    let history = reading.history;
-    match obstacle {
-        Obstacle::Recovery => format!(
-            "the cluster was recovered in term {}, and may have lost writes to the counter.",
-            history.recovery_term
-        ),
-        Obstacle::ColdStart => format!(
-            "the cluster has had cold start number {}, and may have lost writes to the counter.",
-            history.cold_starts
-        ),
-        Obstacle::Rollback => {
-            "the cluster was ROLLED BACK: it lacks writes that this copy has made or seen."
-                .to_owned()
+    /// Describes the data that the line is about. Without facts, the line is not shown.
+    pub(super) fn about(self, facts: Option<&Facts>) -> Self {
+        let action = self.action.zip(facts).map(|(action, facts)| {
+            let action = match facts.origin {
+                Origin::Bucket => format!("restore the bucket's checkpoint {}", facts.checkpoint),
+                Origin::Cluster | Origin::Copy => action,
+            };
+            action + &wording::facts(facts)
+        });
+        Self {
+            action,
+            line: self.line,
         }
-        Obstacle::Forgery => {
-            "the last write to the counter is not this application's, so a node may be compromised."
-                .to_owned()
-        }
-        Obstacle::Unfinished => "a restore of the directory was interrupted.".to_owned(),
     }
 }
 
@@ -80,7 +68,7 @@ impl Context {
             Purpose::Loss => "let reads of lost packs fail".to_owned(),
         };
         Question {
-            action,
+            action: Some(action),
             line: request.message_for(purpose),
         }
     }
@@ -122,11 +110,11 @@ impl Context {
         all
     }
 
-    /// Whether the approval of the last restore is among the given ones.
-    pub(super) fn has_used_approval(&self, note: &Note) -> bool {
+    /// Whether guard was started with this approval.
+    pub(super) fn was_given(&self, approval: ApprovalId) -> bool {
         let given = self.signer.given.iter();
         let mut given = given.filter_map(|it| synod_command::parse::typed_hex(it).ok());
-        given.any(|it| self.id(&it) == note.restored)
+        given.any(|it| self.id(&it) == approval)
     }
 
     /// The first of the questions that the owner has answered. The failure has the lines to sign.
@@ -156,10 +144,15 @@ impl Context {
             }
             text = format!("{text} {refusal}");
         }
-        if questions.len() > 1 {
+        let shown = Vec::from_iter(
+            questions
+                .iter()
+                .filter_map(|it| Some((it.action.as_ref()?, &it.line))),
+        );
+        if shown.len() > 1 {
             text += " Choose one of the following.";
         }
-        for Question { action, line } in questions {
+        for (action, line) in shown {
             text = format!("{text}\nTo {action}, the owner {owner} signs this line:\n  {line}");
         }
         Err(Exit::NeedsApproval.with(format!(

@@ -4,21 +4,30 @@ use super::bucket::Packs;
 use super::cache::Cache;
 use super::cluster::Nodes;
 use super::disk::Disk;
+use super::layout::Layout;
 use super::options::{BucketOptions, Task, VolumeOptions};
+use super::original::Original;
+use super::wording;
 use crate::failure::{Exit, Failure};
 use crate::options::Options;
 use crate::replicated::Replication;
 use crate::replicated::session::Session;
+use sha2::{Digest, Sha256};
 use std::collections::BTreeSet;
 use std::path::PathBuf;
 use std::sync::{Arc, Mutex};
+use std::time::Duration;
 use synod_chain::Roots;
 use synod_client::{Address, EtcdMethod};
 use synod_etcd::pb;
-use synod_volume::{Bucket, Entry, Error, NoBucket, Note, Ports, Reading, Rules, Settings};
+use synod_volume::{
+    Bucket, Entry, Error, NoBucket, Note, Ports, Reading, Retention, Rules, Settings,
+};
 
 /// The cache of a task, which has no disk of its own.
 const TEMPORARY_CACHE_BYTES: u64 = 256 << 20;
+/// A standby waits while its holder stops.
+const STOP_TIMEOUT_MAX: Duration = Duration::from_secs(20);
 
 pub(super) struct Context {
     pub session: Arc<Session>,
@@ -30,6 +39,9 @@ pub(super) struct Context {
     pub settings: Settings,
     pub nodes: Arc<Nodes>,
     pub packs: Option<Arc<Packs>>,
+    pub original: Option<Original>,
+    /// How long a clean stop waits for its checkpoint.
+    pub stop_timeout: Duration,
     pub ports: Ports,
     pub disk: Disk,
 }
@@ -66,6 +78,11 @@ impl Context {
         if let (Some(packs), Some(Task::Export(_))) = (&packs, volume.task) {
             packs.skip_refused_packs();
         }
+        let stopped = Arc::clone(session);
+        let original = volume
+            .from_bucket
+            .as_ref()
+            .map(|it| open_original(it, options, app, move |why| _ = stopped.stop(why)));
         let nodes = Arc::new(Nodes::new(session));
         let ports = Ports {
             cluster: nodes.clone(),
@@ -91,7 +108,9 @@ impl Context {
                 accepted_recovery: config.accepted_recovery.0,
                 resumes: volume.resumes,
             },
-            settings: Settings::new(packs.is_some(), volume.retention),
+            settings: settings(options, &volume, packs.is_some()),
+            original: original.transpose()?,
+            stop_timeout: STOP_TIMEOUT_MAX.min(options.commit_timeout / 2),
             options: volume,
             nodes,
             packs,
@@ -114,12 +133,40 @@ impl Context {
     }
 }
 
+pub(super) fn settings(options: &Options, volume: &VolumeOptions, has_bucket: bool) -> Settings {
+    let cluster = Sha256::new()
+        .chain_update(options.config.chain_id.to_be_bytes())
+        .chain_update(options.config.contract.0)
+        .chain_update(&options.counter)
+        .finalize();
+    Settings {
+        cluster: *cluster.first_chunk().expect("8 of 32 bytes"),
+        options: volume.retention,
+        ..Settings::new(has_bucket, Retention::defaults(has_bucket))
+    }
+}
+
+pub(super) fn open_original(
+    bucket: &BucketOptions,
+    options: &Options,
+    app: Address,
+    stop: impl Fn(Failure) + Send + Sync + 'static,
+) -> Result<Original, Failure> {
+    let layout = Layout::new(app, &options.counter);
+    Ok(Original::new(
+        open(bucket)?,
+        layout,
+        options.config.timeout,
+        stop,
+    ))
+}
+
 fn open(options: &BucketOptions) -> Result<synod_bucket::Bucket, Failure> {
     let roots = options.ca.as_deref().map(Roots::from_pem).transpose();
     let roots = roots.map_err(|why| Exit::Failed.with(format!("--bucket-ca: {why}")))?;
     let credentials = options.credentials.as_ref();
     synod_bucket::Bucket::open(&options.location, credentials, &roots.unwrap_or_default())
-        .map_err(|why| Exit::Failed.with(format!("cannot open --bucket: {why}")))
+        .map_err(|why| Exit::Failed.with(format!("cannot open the bucket: {why}")))
 }
 
 pub(super) fn note(reading: &Reading) -> Option<Note> {
@@ -132,8 +179,7 @@ pub(super) fn has_format_2(entry: &Entry) -> bool {
 }
 
 pub(super) fn deleted() -> Failure {
-    Exit::Mismatch
-        .with("the owner has deleted this directory. Pass another --counter for a new one.")
+    Exit::Mismatch.with(wording::DELETED)
 }
 
 impl From<Error> for Failure {
@@ -141,8 +187,8 @@ impl From<Error> for Failure {
         match why {
             Error::Superseded => Exit::Forked.with(format!("{why}. Start this one again to make it a standby.")),
             Error::Missing(_) | Error::Damaged(_) => Exit::Mismatch.with(format!(
-                "{why}. A running copy repairs what it has within a minute. Otherwise check --bucket, restore the \
-                 cluster's backup, or --import an export under a new --counter."
+                "{why}. A running copy repairs what it has within a minute. Otherwise check --bucket, get the pack back \
+                 from the bucket's versions, use --restore bucket, or restore the cluster's backup."
             )),
             Error::OtherBucket(volume) => Exit::Mismatch.with(format!(
                 "{why}. If it has really lost everything, create any object in its folder APP/COUNTER/{}, where APP is \
@@ -150,7 +196,7 @@ impl From<Error> for Failure {
                 hex::encode(volume)
             )),
             Error::Full => Exit::Failed.with(format!("{why}. Without --bucket, a directory needs 2.5 times its size, plus 2 MiB.")),
-            Error::NoSnapshot(_) => Exit::Mismatch.with(format!("{why}.")),
+            Error::NoSnapshot(_) | Error::NoRoot => Exit::Mismatch.with(format!("{why}.")),
             Error::Changed | Error::Behind => Exit::Unavailable.with(format!("{why}. Start guard again.")),
             Error::Stopped | Error::Unreadable | Error::NeedsBucket | Error::Foreign => {
                 Exit::Failed.with(format!("{why}."))

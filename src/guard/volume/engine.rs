@@ -13,7 +13,7 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 use synod_client::KeyEpoch;
 use synod_mount::CommitOn;
-use synod_volume::{Error, Follower, Obstacle, Reading};
+use synod_volume::{Error, Follower, Obstacle, Reading, recovery};
 
 const FOLLOW_INTERVAL: Duration = Duration::from_secs(1);
 const RESTORE_INTERVAL: Duration = Duration::from_secs(3);
@@ -104,10 +104,7 @@ impl Format2 {
         self.blocking(move |context, follower| match context.options.task {
             Some(task) => context.run_task(follower, task),
             None if waits && context.options.restore.is_none() => Ok(()),
-            None => {
-                let reading = follower.read()?;
-                context.plan(follower, &reading).map(drop)
-            }
+            None => recovery::check(context, follower, context.request()),
         })
         .await
     }
@@ -122,6 +119,7 @@ impl Format2 {
                 match work(&context, &mut lock(&follower)) {
                     Ok(value) => return Ok(value),
                     Err(Setback::Failed(why)) => return Err(why),
+                    Err(Setback::Damaged(pack)) => return Err(Error::Damaged(pack).into()),
                     Err(Setback::Changed) => {}
                 }
             }
@@ -161,9 +159,7 @@ impl Engine for Format2 {
                                 .set_blocked(Some(OTHER_BUCKET.to_owned()));
                         }
                         None => context.session.status.set_blocked(None),
-                        Some(Obstacle::Rollback) => {
-                            context.remember_rollback(follower, &reading)?
-                        }
+                        Some(Obstacle::Rollback) => recovery::remember_rollback(context, follower)?,
                         Some(_) => {}
                     }
                 }
@@ -193,12 +189,19 @@ impl Engine for Format2 {
 
     async fn take_over(&self) -> Result<Takeover<Mounted>, Failure> {
         let Context { session, dir, .. } = &*self.context;
-        let claimed = match self.blocking(Context::take_over).await {
-            Err(why) if self.outlasts(&why) => {
+        // A standby outlasts a missing pack, which may return.
+        let waits = self.has_waited.get() || self.awaits_approval;
+        let attempt = self.blocking(move |context, follower| match context.take_over(follower) {
+            Err(Setback::Damaged(pack)) if waits => Ok(Err(Error::Damaged(pack).into())),
+            other => other.map(Ok),
+        });
+        let claimed = match attempt.await {
+            Ok(Ok(claimed)) => claimed,
+            Err(why) if !self.outlasts(&why) => return Err(why),
+            Err(why) | Ok(Err(why)) => {
                 self.block(why);
                 return Ok(Takeover::Later);
             }
-            other => other?,
         };
         session.status.set_blocked(None);
         let kib = claimed.1.borrow().data_bytes().div_ceil(1024);

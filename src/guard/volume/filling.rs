@@ -4,14 +4,14 @@ use crate::failure::Failure;
 use std::cell::RefCell;
 use std::io;
 use synod_mount::served::Target;
-use synod_volume::{Change, Error, Tree, Volume, Writer, upkeep};
-
-pub(super) type Claimed = (Writer, RefCell<Volume>);
+use synod_volume::{Change, Error, PackId, Tree, Volume, Writer, upkeep};
 
 /// Why a start has not happened.
 pub(super) enum Setback {
     /// The counter has changed under it, so it has to be decided again.
     Changed,
+    /// The bucket lacks a part of the index, perhaps only for a moment.
+    Damaged(PackId),
     Failed(Failure),
 }
 
@@ -34,6 +34,7 @@ impl From<Error> for Setback {
     fn from(why: Error) -> Self {
         match why {
             Error::Changed | Error::Behind => Self::Changed,
+            Error::Damaged(pack) => Self::Damaged(pack),
             other => Self::Failed(other.into()),
         }
     }

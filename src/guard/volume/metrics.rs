@@ -54,6 +54,11 @@ fn of_volume(volume: &Volume) -> Vec<Metric> {
             volume.last().0 - volume.committed().0,
         ),
         metric(
+            "synod_guard_pending_deletes",
+            "Objects that the bucket has yet to delete",
+            volume.pending_deletes() as u64,
+        ),
+        metric(
             "synod_guard_checkpoint_timestamp_seconds",
             "Unix time of the newest checkpoint",
             volume.checkpoint_time_s(),

@@ -3,7 +3,7 @@
 //! ends before it writes anything.
 
 use super::context::Context;
-use super::filling::{Claimed, Setback, fill};
+use super::filling::{Setback, fill};
 use crate::failure::say;
 use crate::replicated::format1::failure as failed;
 use crate::replicated::storage::Namespace;
@@ -12,14 +12,8 @@ use synod_client::{EtcdError, EtcdMethod};
 use synod_directory::Directory;
 use synod_etcd::pb;
 use synod_mount::served;
+use synod_volume::recovery::Claimed;
 use synod_volume::{Error, Follower, Reading};
-
-const NOTE_PREFIX: &[u8] = b"directory/1 ";
-
-pub(super) fn is_format_1(reading: &Reading) -> bool {
-    let counter = reading.counter.as_ref();
-    counter.is_some_and(|it| it.note.starts_with(NOTE_PREFIX))
-}
 
 /// The caller has checked format 1's approvals.
 pub(super) fn migrate(context: &Context, follower: &mut Follower) -> Result<Claimed, Setback> {
@@ -45,7 +39,7 @@ pub(super) fn abandon(
     follower: &Follower,
     checked: &Reading,
 ) -> Result<(), Setback> {
-    if is_format_1(checked) && !context.ports.cluster.list()?.is_empty() && !context.is_held()? {
+    if checked.is_format_1() && !context.ports.cluster.list()?.is_empty() && !context.is_held()? {
         follower.migrate(checked)?.0.abandon()?;
     }
     Ok(())

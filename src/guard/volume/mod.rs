@@ -9,17 +9,21 @@ mod context;
 mod disk;
 mod engine;
 mod filling;
+mod layout;
 mod losses;
 mod metrics;
 mod migration;
+mod offline;
 mod options;
+mod original;
 mod outages;
 mod running;
 mod stalls;
 mod start;
 mod tasks;
+mod wording;
 
-pub use options::{BucketOptions, Location, Retention, Source, Task, VolumeOptions};
+pub use options::{BucketOptions, Location, RetentionOptions, Source, Task, VolumeOptions};
 
 use crate::failure::{Exit, Failure, say};
 use crate::options::Options;
@@ -39,6 +43,13 @@ pub fn run(
     replication: &Replication,
     volume: VolumeOptions,
 ) -> Result<u8, Failure> {
+    if let Some(bucket) = volume
+        .from_bucket
+        .as_ref()
+        .filter(|_| volume.task.is_some())
+    {
+        return offline::run(options, &volume, bucket).map(|()| 0);
+    }
     replicated::serve(options, replication, async |session, signals| {
         let engine = interruptible(
             session,
@@ -103,7 +114,7 @@ async fn choose(
         if is_rolled_back || reading.counter.as_ref().is_none_or(has_format_2) {
             return Ok(Some(engine));
         }
-        if converts && migration::is_format_1(&reading) {
+        if converts && reading.is_format_1() {
             if wanted.migrates {
                 replicated::counter::check(session, options).await?;
             }

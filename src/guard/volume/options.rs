@@ -3,12 +3,15 @@
 use std::path::PathBuf;
 use synod_bucket::Credentials;
 pub use synod_bucket::Location;
-pub use synod_volume::Retention;
+pub use synod_volume::RetentionOptions;
+pub use synod_volume::recovery::Source;
 
 pub struct VolumeOptions {
     pub bucket: Option<BucketOptions>,
+    /// The bucket that a restore, an export or a listing of snapshots reads instead.
+    pub from_bucket: Option<BucketOptions>,
     pub cache_bytes: Option<u64>,
-    pub retention: Retention,
+    pub retention: RetentionOptions,
     pub resumes: bool,
     pub migrates: bool,
     pub publishes: bool,
@@ -26,14 +29,6 @@ pub struct BucketOptions {
     pub credentials: Option<Credentials>,
     /// PEM.
     pub ca: Option<String>,
-}
-
-/// What `--restore` names.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Source {
-    Snapshot(u64),
-    /// The newest checkpoint in the bucket.
-    Bucket,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -3,28 +3,26 @@
 use super::cluster::lock;
 use super::committer::{Committer, Progress, REPAIRED};
 use super::context::Context;
-use super::filling::Claimed;
 use super::metrics::{self, Findings};
 use super::stalls;
+use super::wording;
 use crate::failure::{Exit, Failure, say};
 use crate::replicated::engine::Running;
 use crate::replicated::standbys::own_name;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 use synod_client::VolumeSummary;
 use synod_mount::CommitOn;
 use synod_mount::served::{Mount, Served};
+use synod_volume::recovery::Claimed;
 use synod_volume::upkeep::{self, Audit, Scrub};
-use synod_volume::{Access, Error, Saved, Volume};
+use synod_volume::{Access, Error, Volume};
 
 const TICK: Duration = Duration::from_secs(1);
 const CHECK_INTERVAL: Duration = Duration::from_secs(60);
-/// The scrub reads one pack at each check, and every pack at most once in this time.
-const SCRUB_INTERVAL: Duration = Duration::from_secs(86_400);
-/// A fenced copy may have overwritten the root in the bucket with an older one.
-const ROOT_INTERVAL: Duration = Duration::from_secs(600);
+const DELETE_PAUSE_MAX: Duration = Duration::from_secs(60);
 /// The newest packs hold what a program's recovery reads first.
 const WARM_BYTES_MAX: u64 = 512 << 20;
 
@@ -64,6 +62,7 @@ impl Mounted {
         })?;
         mounted.spawn("tick", |context, served| tick(context, served))?;
         mounted.spawn("checkpoint", |context, served| checkpoint(context, served))?;
+        mounted.spawn("delete", |context, served| delete(context, served))?;
         let found = Arc::clone(&findings);
         mounted.spawn("stalls", move |context, served| {
             stalls::watch(context, served, &found)
@@ -158,23 +157,34 @@ fn tick(context: &Context, served: &Served) -> Result<(), Error> {
 }
 
 fn checkpoint(context: &Context, served: &Served) -> Result<(), Error> {
-    let (mut stored, mut stored_at) = (0, Instant::now());
     while !context.session.has_stopped() {
-        served.wait(TICK, |it| {
-            it.wants_checkpoint() || it.checkpoint_number() != stored
-        });
-        let number = served.with(|it| it.checkpoint_number());
-        if number != stored || stored_at.elapsed() > ROOT_INTERVAL {
-            // Only this thread begins checkpoints, so the root is that of `number`.
-            if let Some(packs) = &context.packs
-                && let Some(root) = Saved::of_checkpoint(served, &*context.ports.keys)?
-            {
-                packs.store_root(&root)?;
-            }
-            upkeep::collect(served, &context.ports)?;
-            (stored, stored_at) = (number, Instant::now());
-        } else if served.with(|it| it.wants_checkpoint()) {
+        served.wait(TICK, |it| it.wants_checkpoint() || it.wants_publication());
+        upkeep::publish_root(served, &context.ports)?;
+        if served.with(Volume::take_rival) {
+            context.announce(wording::rival());
+        }
+        if served.with(|it| it.wants_checkpoint()) {
             upkeep::checkpoint(served, &context.ports)?;
+        }
+    }
+    Ok(())
+}
+
+/// Deletes garbage on a thread of its own, so that a bucket which refuses that stops no checkpoint.
+fn delete(context: &Context, served: &Served) -> Result<(), Error> {
+    let mut pause = TICK;
+    while !context.session.has_stopped() {
+        std::thread::sleep(pause);
+        // The owner may be about to choose older data.
+        if !context.session.status.is_blocked() {
+            let before = served.with(|it| it.pending_deletes());
+            let has_progress = upkeep::collect(served, &context.ports)?
+                || served.with(|it| it.pending_deletes()) < before;
+            pause = if has_progress {
+                TICK
+            } else {
+                DELETE_PAUSE_MAX.min(2 * pause)
+            };
         }
     }
     Ok(())
@@ -188,8 +198,7 @@ fn check(context: &Context, served: &Served, findings: &Findings) -> Result<(), 
         warm_bytes <= WARM_BYTES_MAX
     });
     context.ports.bucket.prefetch(&newest);
-    let (mut audit, mut scrub, mut next_scrub) =
-        (Audit::default(), Scrub::default(), Instant::now());
+    let (mut audit, mut scrub) = (Audit::default(), Scrub::default());
     loop {
         std::thread::sleep(CHECK_INTERVAL);
         if context.session.has_stopped() {
@@ -200,9 +209,7 @@ fn check(context: &Context, served: &Served, findings: &Findings) -> Result<(), 
             say(REPAIRED);
         }
         if context.packs.is_some() {
-            if scrub.step(served, &context.ports, Instant::now() >= next_scrub)? {
-                next_scrub = Instant::now() + SCRUB_INTERVAL;
-            }
+            scrub.step(served, &context.ports)?;
             report(&scrub, findings);
         }
     }

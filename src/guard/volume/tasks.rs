@@ -1,16 +1,17 @@
 //! What guard does instead of running a program: export, list the snapshots, or delete the directory.
 
-use super::consent::explain;
 use super::context::{Context, deleted, note};
 use super::filling::Setback;
 use super::migration;
 use super::options::Task;
+use super::wording::explain;
 use crate::approval::Purpose;
 use crate::failure::{Exit, Failure, say};
 use std::io::ErrorKind;
+use std::path::Path;
 use synod_attest::date::utc;
 use synod_command::output;
-use synod_volume::{Error, Follower, Reading, State};
+use synod_volume::{Bucket, Error, Follower, Reading, State, Volume};
 
 impl Context {
     pub(super) fn run_task(&self, follower: &mut Follower, task: Task) -> Result<(), Setback> {
@@ -19,20 +20,7 @@ impl Context {
             Task::Delete => self.delete(follower, &reading),
             Task::ListSnapshots => {
                 let volume = follower.load_for_snapshots(self.existing(&reading)?)?;
-                let row = |it: &synod_volume::Snapshot| {
-                    let size = format!("{} KiB", it.data_bytes.div_ceil(1024));
-                    [it.number.to_string(), utc(it.time_s), size]
-                };
-                if volume.snapshots().is_empty() {
-                    say(
-                        "there are no snapshots. A running copy takes them with --bucket or --keep-snapshots",
-                    );
-                }
-                let rows = Vec::from_iter(volume.snapshots().iter().map(row));
-                Ok(output::write(&output::table(
-                    ["SNAPSHOT", "TIME", "SIZE"],
-                    &rows,
-                ))?)
+                Ok(list_snapshots(&volume)?)
             }
             Task::Export(snapshot) => {
                 if let Some(obstacle) = follower.obstacle(&reading) {
@@ -50,24 +38,12 @@ impl Context {
                 if let Some(number) = snapshot {
                     volume.show_snapshot(number, bucket)?;
                 }
-                synod_mount::served::export(&volume, bucket, &self.dir).map_err(|why| match why
-                    .kind()
-                {
-                    ErrorKind::InvalidData => {
-                        Exit::Mismatch.with(format!("{why}. Check --bucket, or export a snapshot."))
-                    }
-                    _ => Exit::Failed.with(format!("{why}. Empty it and try again.")),
-                })?;
-                say(&format!(
-                    "exported the files to {}, unencrypted",
-                    self.dir.display()
-                ));
-                Ok(())
+                Ok(export(&volume, bucket, &self.dir)?)
             }
         }
     }
 
-    pub(super) fn existing<'a>(&self, reading: &'a Reading) -> Result<&'a Reading, Setback> {
+    fn existing<'a>(&self, reading: &'a Reading) -> Result<&'a Reading, Setback> {
         match note(reading) {
             Some(found) if found.state == State::Deleted => Err(deleted().into()),
             Some(found) if found.head.next > 0 => Ok(reading),
@@ -86,7 +62,7 @@ impl Context {
     fn delete(&self, follower: &mut Follower, reading: &Reading) -> Result<(), Setback> {
         let volume = match note(reading) {
             Some(found) if found.state == State::Deleted => found.volume,
-            None if !migration::is_format_1(reading) => return Err(self.unknown().into()),
+            None if !reading.is_format_1() => return Err(self.unknown().into()),
             _ => {
                 if self.is_held()? {
                     return Err(Exit::Forked
@@ -122,4 +98,33 @@ impl Context {
         }
         Ok(())
     }
+}
+
+pub(super) fn list_snapshots(volume: &Volume) -> Result<(), Failure> {
+    let row = |it: &synod_volume::Snapshot| {
+        let size = format!("{} KiB", it.data_bytes.div_ceil(1024));
+        [it.number.to_string(), utc(it.time_s), size]
+    };
+    if volume.snapshots().is_empty() {
+        say("there are no snapshots. A running copy takes them with --bucket or --keep-snapshots");
+    }
+    let rows = Vec::from_iter(volume.snapshots().iter().map(row));
+    Ok(output::write(&output::table(
+        ["SNAPSHOT", "TIME", "SIZE"],
+        &rows,
+    ))?)
+}
+
+pub(super) fn export(volume: &Volume, bucket: &dyn Bucket, dir: &Path) -> Result<(), Failure> {
+    synod_mount::served::export(volume, bucket, dir).map_err(|why| match why.kind() {
+        ErrorKind::InvalidData => {
+            Exit::Mismatch.with(format!("{why}. Check --bucket, or export a snapshot."))
+        }
+        _ => Exit::Failed.with(format!("{why}. Empty it and try again.")),
+    })?;
+    say(&format!(
+        "exported the files to {}, unencrypted",
+        dir.display()
+    ));
+    Ok(())
 }

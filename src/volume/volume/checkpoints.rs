@@ -1,20 +1,32 @@
 //! When a checkpoint begins, and what changes once it is committed. One runs at a time.
 
 use super::Volume;
-use crate::checkpoint::{Checkpoint, Job};
-use crate::collector;
-use crate::id::PackId;
+use crate::checkpoint::{Checkpoint, Job, Purpose};
+use crate::cleaning;
+use crate::id::{ObjectId, PackId};
+use crate::image::Published;
 use crate::log::Op;
 use crate::objects::pack_name;
 use crate::pack::Place;
 use bytes::Bytes;
-use std::collections::BTreeSet;
+use std::collections::{BTreeSet, VecDeque};
 
 /// Bounds the log that a start has to replay when there are few writes.
 const INTERVAL_TICKS: u64 = 60;
 const ORPHANS_INTERVAL_TICKS: u64 = 3_600;
 /// Cleaning can leave a little garbage in the leaves, which a further checkpoint then cleans.
 const FRUITLESS_MAX: u32 = 8;
+/// While the bucket refuses deletes, further garbage is forgotten. A later listing finds it again.
+const DELETABLE_MAX: usize = 1 << 16;
+
+/// What the newest checkpoint's root needs before the next checkpoint may begin.
+pub(crate) struct Publication {
+    pub checkpoint: u64,
+    pub root: Option<Published>,
+    /// The bucket probably has it already.
+    pub is_check: bool,
+    pub has_unnumbered_root: bool,
+}
 
 #[derive(Default)]
 pub(super) struct Checkpoints {
@@ -23,6 +35,14 @@ pub(super) struct Checkpoints {
     pub promised_bytes: u64,
     pub snapshot_bytes: u64,
     pub is_forced: bool,
+    pub is_requested: bool,
+    wants_snapshot: bool,
+    /// The newest checkpoint's root is still to be stored in the bucket, or to be looked for there.
+    is_unpublished: bool,
+    checks_root: bool,
+    /// The bucket may still have the root of release 0.4.0.
+    pub has_unnumbered_root: bool,
+    has_rival: bool,
     /// The counter's number of approvals.
     pub approvals: u64,
     /// It is off during an import, which no snapshot may show in part.
@@ -37,8 +57,8 @@ pub(super) struct Checkpoints {
     waiting_bytes: u64,
     damaged: BTreeSet<PackId>,
     lost: BTreeSet<PackId>,
-    /// Packs that a committed manifest has given up.
-    deletable: Vec<PackId>,
+    /// Objects that a committed manifest has given up.
+    pub deletable: VecDeque<ObjectId>,
     /// Packs in the cluster that a committed manifest has given up, until a commit deletes them.
     given_up: BTreeSet<Bytes>,
 }
@@ -61,6 +81,8 @@ impl Volume {
         let has_garbage = state.waiting_bytes >= self.settings.pack_bytes
             && state.ticks >= retention.garbage_s.clamp(1, INTERVAL_TICKS * 5);
         state.is_forced
+            || state.is_requested
+            || state.wants_snapshot
             || !state.lost.is_empty()
             || state.is_awaited
             || has_news && (self.bulk_ticks > 0 || is_long())
@@ -75,7 +97,7 @@ impl Volume {
     fn is_snapshot_due(&self) -> bool {
         let (retention, ops) = (&self.settings.retention, self.log.last().0);
         self.checkpoints.takes_snapshots
-            && collector::is_snapshot_due(retention, self.snapshots(), ops, self.now_s)
+            && cleaning::is_snapshot_due(retention, self.snapshots(), ops, self.now_s)
     }
 
     /// The next checkpoint writes the part of the index that was in this pack again, from memory.
@@ -103,14 +125,78 @@ impl Volume {
         state.is_awaited
     }
 
-    /// `None` while another one runs.
-    pub(crate) fn begin_checkpoint(&mut self, forces_snapshot: bool) -> Option<Job> {
+    /// Asks for a checkpoint, unless the newest one has all there is to store.
+    pub fn request_checkpoint(&mut self) {
+        self.checkpoints.is_requested |= self.settings.has_bucket
+            && (self.log.last().0 > self.image.root.ops || self.scrub != self.image.catalog.scrub);
+    }
+
+    /// Makes the next checkpoint a snapshot, and returns its number.
+    pub(crate) fn request_snapshot(&mut self) -> u64 {
+        self.checkpoints.wants_snapshot = true;
+        self.checkpoint_number() + 1 + u64::from(self.checkpoints.is_running)
+    }
+
+    /// Whether the bucket alone restores every operation so far, and no checkpoint is under way.
+    pub fn is_in_bucket(&self) -> bool {
+        let state = &self.checkpoints;
+        self.image.published.is_some()
+            && self.log.last().0 == self.image.root.ops
+            && !(state.is_running || state.is_requested || self.wants_publication())
+    }
+
+    pub fn wants_publication(&self) -> bool {
+        self.checkpoints.is_unpublished || self.checkpoints.checks_root
+    }
+
+    /// Has the newest root stored again if the bucket lacks it.
+    pub(crate) fn check_root(&mut self) {
+        self.checkpoints.checks_root = self.image.published.is_some();
+    }
+
+    pub(crate) fn begin_publication(&mut self) -> Option<Publication> {
+        self.wants_publication().then(|| Publication {
+            checkpoint: self.checkpoint_number(),
+            root: self.image.published.clone(),
+            is_check: !self.checkpoints.is_unpublished,
+            has_unnumbered_root: self.checkpoints.has_unnumbered_root,
+        })
+    }
+
+    pub(crate) fn end_publication(&mut self, done: &Publication) {
+        self.checkpoints.has_unnumbered_root &= done.root.is_none();
+        if done.checkpoint == self.checkpoint_number() {
+            (
+                self.checkpoints.is_unpublished,
+                self.checkpoints.checks_root,
+            ) = (false, false);
+            self.complete_loss();
+        }
+    }
+
+    /// Returns once that a checkpoint has found a root with writes that this volume lacks.
+    pub fn take_rival(&mut self) -> bool {
+        std::mem::take(&mut self.checkpoints.has_rival)
+    }
+
+    /// `None` while another one runs, or until its root is published. Older roots expire only after that.
+    pub(crate) fn begin_checkpoint(&mut self, is_complete: bool) -> Option<Job> {
         assert!(self.has_files());
-        if self.checkpoints.is_running {
+        if self.checkpoints.is_running || self.wants_publication() {
             return None;
         }
         let (space, ops) = (self.space(), self.log.last().0);
-        let takes_snapshot = forces_snapshot || self.is_snapshot_due();
+        let purpose = if std::mem::take(&mut self.checkpoints.wants_snapshot) {
+            Purpose::ExtraSnapshot
+        } else if self.is_snapshot_due() {
+            Purpose::Snapshot
+        } else if self.checkpoints.takes_snapshots || is_complete {
+            Purpose::Ordinary
+        } else {
+            Purpose::Partial
+        };
+        let mut image = self.image.clone();
+        image.catalog.scrub = self.scrub.clone();
         let (items, changed) = self.tree.freeze();
         let state = &mut self.checkpoints;
         let seeks_orphans = self.settings.has_bucket && state.orphans_in_ticks == 0;
@@ -128,7 +214,7 @@ impl Volume {
             0
         };
         (state.is_running, state.is_forced, state.is_awaited) = (true, false, false);
-        state.ticks = 0;
+        (state.ticks, state.is_requested) = (0, false);
         Some(Job {
             volume: self.id,
             settings: self.settings,
@@ -138,11 +224,12 @@ impl Volume {
             items,
             changed,
             data_bytes: space.size.data_bytes,
-            image: self.image.clone(),
+            image,
             objects: self.objects.clone(),
             cleaning_bytes: space.cleaning_bytes(),
             snapshot_budget_bytes: space.snapshot_budget_bytes(self.extra_bytes),
-            takes_snapshot,
+            purpose,
+            metadata: self.metadata.clone(),
             seeks_orphans,
             damaged: state.damaged.clone(),
             lost: std::mem::take(&mut state.lost),
@@ -164,22 +251,33 @@ impl Volume {
         for (key, old, new) in &checkpoint.stored {
             self.tree.rebase(key, old, new);
         }
-        for pack in checkpoint.given_up {
+        // Roots go first, so that the bucket keeps none without its packs.
+        let mut deletable =
+            Vec::from_iter(checkpoint.garbage.roots.into_iter().map(ObjectId::Root));
+        for pack in checkpoint.garbage.packs {
+            assert!(
+                !checkpoint.image.needs(&pack),
+                "a checkpoint gives up a pack that it needs"
+            );
             match pack.place {
-                Place::Bucket if checkpoint.image.manifest.approvals == state.approvals => {
-                    state.deletable.push(pack.id)
-                }
-                // The decision is older than an approval. A later checkpoint finds the pack as an orphan.
-                Place::Bucket => {}
+                Place::Bucket => deletable.push(ObjectId::Pack(pack.id)),
                 Place::Cluster => {
                     state.given_up.insert(pack_name(pack.id));
                     self.trash.insert(pack_name(pack.id));
                 }
             }
         }
+        // If the owner has given data up meanwhile, the next checkpoint finds these objects as orphans, and holds them.
+        if checkpoint.image.catalog.decisions == self.metadata.decisions {
+            state.deletable.extend(deletable);
+            state.deletable.truncate(DELETABLE_MAX);
+        }
+        state.is_unpublished = true;
+        state.has_rival |= checkpoint.has_rival;
         self.image = checkpoint.image;
-        state.snapshot_bytes = collector::snapshot_bytes(&self.image.manifest);
-        (state.damaged, state.waiting_bytes) = (checkpoint.damaged, checkpoint.waiting_bytes);
+        state.snapshot_bytes = cleaning::snapshot_bytes(&self.image.manifest);
+        (state.damaged, state.waiting_bytes) =
+            (checkpoint.damaged, checkpoint.garbage.waiting_bytes);
         (state.needs_cleaning, state.is_running) = (checkpoint.needs_cleaning, false);
     }
 
@@ -188,11 +286,12 @@ impl Volume {
         !self.checkpoints.given_up.remove(name) && self.objects.get(name).is_some()
     }
 
-    pub(crate) fn take_deletable(&mut self) -> Vec<PackId> {
-        std::mem::take(&mut self.checkpoints.deletable)
+    pub(crate) fn deletable(&mut self) -> &mut VecDeque<ObjectId> {
+        &mut self.checkpoints.deletable
     }
 
-    pub fn has_deletable(&self) -> bool {
-        !self.checkpoints.deletable.is_empty()
+    /// How many objects wait for their deletion from the bucket.
+    pub fn pending_deletes(&self) -> usize {
+        self.checkpoints.deletable.len()
     }
 }

@@ -4,12 +4,12 @@ use super::Volume;
 use crate::cipher;
 use crate::error::Error;
 use crate::log::Op;
-use crate::note::Head;
+use crate::note::{ApprovalId, Head};
 use crate::objects::{
     REQUEST_BYTES_MAX, REQUEST_OBJECTS_MAX, cost_bytes, only, pack_name, record_name, records_below,
 };
 use crate::ports::{Keys, ObjectChanges, Room};
-use crate::record::Body;
+use crate::record::{Body, Trailer};
 use bytes::Bytes;
 
 /// Packs that share a commit with the program's operations, and so delay them.
@@ -25,6 +25,8 @@ pub(crate) struct Commit {
     pub head: Head,
     pub changes: ObjectChanges,
     pub has_root: bool,
+    /// The approval whose change this commit completes.
+    pub completes: Option<ApprovalId>,
     /// Until it is encrypted.
     body: Option<Body>,
     /// The last operation of the record, if there is one.
@@ -34,7 +36,7 @@ pub(crate) struct Commit {
 }
 
 impl Commit {
-    /// It is separate, because it needs no lock.
+    /// Encrypts the commit's record. This is a separate step so that it runs without the volume's lock.
     pub(crate) fn encrypt(&mut self, keys: &dyn Keys) -> Result<(), Error> {
         if let Some(body) = &self.body {
             let record = body.encrypt(&self.head.hash, keys)?;
@@ -123,6 +125,7 @@ impl Volume {
                 ..ObjectChanges::default()
             },
             has_root: false,
+            completes: None,
             body: None,
             last: None,
             sent: 0,
@@ -141,10 +144,10 @@ impl Volume {
         commit
     }
 
-    fn add_record(&self, commit: &mut Commit, budget_bytes: u64) {
+    fn add_record(&mut self, commit: &mut Commit, budget_bytes: u64) {
         let finished = self.checkpoints.finished.as_ref();
-        let root = finished.filter(|_| commit.sent == self.outbox.len());
-        let root = root.map(|it| it.image.root.clone());
+        let finished = finished.filter(|_| commit.sent == self.outbox.len());
+        let root = finished.map(|it| it.image.root.clone());
         let committed = self.log.committed();
         let before = root
             .as_ref()
@@ -164,10 +167,18 @@ impl Volume {
                 .push(records_below(commit.head.first));
         }
         (commit.has_root, commit.last) = (root.is_some(), Some(Op(before.0 + ops.len() as u64)));
+        let has_metadata = std::mem::take(&mut self.is_metadata_changed) || root.is_some();
+        let trailer = Trailer {
+            time_s: self.now_s,
+            checkpoint: finished.map_or(0, |it| it.image.manifest.number),
+            metadata: has_metadata.then(|| self.metadata.clone()),
+            published: finished.and_then(|it| it.image.published.clone()),
+        };
         commit.body = Some(Body {
             ops_before: before.0,
             ops,
             root,
+            trailer,
         });
     }
 

@@ -41,14 +41,14 @@ impl Packs {
         if self.skips_refused.load(Ordering::Relaxed) {
             return self.read_or_skip(id, range);
         }
-        self.retry(async || self.bucket.read(&self.name(id), range.clone()).await)
+        self.retry(async || self.bucket.read(&self.layout.name(id), range.clone()).await)
     }
 
     fn read_or_skip(&self, id: PackId, range: Range<u64>) -> Result<Option<Bytes>, Error> {
         if self.outages.is_skipped(id) {
             return Ok(None);
         }
-        let (name, started) = (self.name(id), Instant::now());
+        let (name, started) = (self.layout.name(id), Instant::now());
         let limit = SILENT_MAX * (range.end - range.start).div_ceil(WINDOW_BYTES) as u32;
         let read = async || timeout(limit, self.bucket.read(&name, range.clone())).await?;
         let answer = self.retry(async || {
@@ -69,7 +69,8 @@ impl Packs {
         if !self.outages.begin_read(id) {
             return None;
         }
-        let result = match timeout(SILENT_MAX, self.bucket.read(&self.name(id), range)).await {
+        let result = match timeout(SILENT_MAX, self.bucket.read(&self.layout.name(id), range)).await
+        {
             Ok(Ok(bytes)) => bytes.ok_or(Fault::Missing),
             Ok(Err(why)) => Err(Fault::Refused(quote(&why))),
             Err(_) => Err(Fault::Silent),
@@ -82,7 +83,7 @@ impl Packs {
     }
 
     async fn lists(&self, volume: VolumeId) -> bool {
-        let mut objects = self.bucket.list(&self.folder(volume));
+        let mut objects = self.bucket.list(&self.layout.folder(volume));
         matches!(
             timeout(PROBE_TIMEOUT, objects.next()).await,
             Ok(Some(Ok(_)))
@@ -96,7 +97,7 @@ impl Packs {
         volume: VolumeId,
         pack_bytes: u64,
     ) -> io::Result<()> {
-        let folder = self.folder(volume);
+        let folder = self.layout.folder(volume);
         let name = format!("{folder}/probe.{:016x}", OsRng.next_u64());
         let check = async {
             // This comes first, because a write would make a wrong bucket look like the right one.

@@ -4,7 +4,7 @@ use crate::served::{Mount, Served, Target, create_root};
 use crate::volume::CommitOn;
 use bytes::Bytes;
 use std::cell::RefCell;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fs::File;
 use std::io::{self, Write as _};
 use std::ops::Range;
@@ -14,9 +14,9 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::thread;
 use std::time::{Duration, Instant};
 use synod_volume::{
-    Access, Answer, Bucket, Change, Cluster, Entry, Epoch, Error, Follower, History, Keys,
-    NoBucket, PackId, Permission, Ports, ROOT, Reading, Retention, Room, Rules, Settings, Tree,
-    Volume, VolumeId, Write, Writer, upkeep,
+    Access, Answer, Backups, Bucket, Change, Cluster, Entry, Epoch, Error, Follower, History, Keys,
+    NoBucket, ObjectId, PackId, Permission, Ports, ROOT, Reading, Retention, Room, RootId, Rules,
+    Settings, Tree, Volume, VolumeId, Write, Writer, upkeep,
 };
 use tempfile::TempDir;
 use zeroize::Zeroizing;
@@ -34,6 +34,7 @@ struct Memory {
     gate: Mutex<()>,
     random: AtomicU64,
     has_bucket: bool,
+    roots: Mutex<BTreeMap<RootId, Bytes>>,
     packs: Mutex<BTreeMap<PackId, Bytes>>,
 }
 
@@ -51,6 +52,7 @@ impl Cluster for Memory {
             counter,
             history: History::default(),
             index: 0,
+            time_s: 0,
         })
     }
 
@@ -90,8 +92,8 @@ impl Cluster for Memory {
         Ok(false)
     }
 
-    fn backup_times(&self) -> Result<Option<Vec<u64>>, Error> {
-        Ok(None)
+    fn backups(&self) -> Result<Backups, Error> {
+        Ok(Backups::Unknown)
     }
 
     fn list(&self) -> Result<BTreeMap<Bytes, u64>, Error> {
@@ -147,9 +149,21 @@ impl Bucket for Memory {
             .collect())
     }
 
-    fn delete(&self, id: PackId) -> Result<(), Error> {
-        self.packs.lock().unwrap().remove(&id);
+    fn roots(&self, _: Option<VolumeId>) -> Result<BTreeSet<RootId>, Error> {
+        Ok(self.roots.lock().unwrap().keys().copied().collect())
+    }
+
+    fn read_root(&self, id: RootId) -> Result<Option<Bytes>, Error> {
+        Ok(self.roots.lock().unwrap().get(&id).cloned())
+    }
+
+    fn store_root(&self, id: RootId, root: Bytes) -> Result<(), Error> {
+        self.roots.lock().unwrap().insert(id, root);
         Ok(())
+    }
+
+    fn delete(&self, _: ObjectId) -> Result<bool, Error> {
+        Ok(false)
     }
 }
 
@@ -305,12 +319,19 @@ impl Lab {
         self.memory.packs.lock().unwrap()
     }
 
-    /// Moves all writes into the bucket, and empties the page cache. Returns the first new pack, which has the blocks.
-    pub(super) fn checkpoint(&self) -> PackId {
+    /// Writes and publishes the checkpoint that is due.
+    pub(super) fn snapshot(&self) {
         let number = || self.served.with(|it| it.checkpoint_number());
-        let (before, old) = (number(), self.packs().clone());
+        let before = number();
         upkeep::checkpoint(&*self.served, &ports(&self.memory)).unwrap();
         until(|| number() > before);
+        upkeep::publish_root(&*self.served, &ports(&self.memory)).unwrap();
+    }
+
+    /// Moves all writes into the bucket, and empties the page cache. Returns the first new pack, which has the blocks.
+    pub(super) fn checkpoint(&self) -> PackId {
+        let old = self.packs().clone();
+        self.snapshot();
         for entry in self.dir.path().read_dir().unwrap() {
             let file = File::open(entry.unwrap().path()).unwrap();
             rustix::fs::fadvise(file, 0, None, rustix::fs::Advice::DontNeed).unwrap();

@@ -92,6 +92,7 @@ fn a_waiting_read_ends_with_an_overwrite_or_an_accepted_loss() {
     assert_eq!(first.join().unwrap().unwrap(), b"new");
     assert!(!second.is_finished());
     lab.served.with(|it| it.accept_loss([pack].into()));
+    lab.snapshot();
     until(|| second.is_finished());
     assert_eq!(
         Errno::from_io_error(&second.join().unwrap().unwrap_err()),

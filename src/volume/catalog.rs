@@ -1,0 +1,129 @@
+//! How long each object stays in the bucket. A checkpoint stores the catalog after its manifest.
+
+use crate::id::RootId;
+use crate::ports::{Backups, History, Position};
+use serde::{Deserialize, Serialize};
+use std::collections::{BTreeMap, BTreeSet};
+
+/// How long the bucket keeps what a recovery may have left behind.
+pub const HOLD_S: u64 = 30 * 86_400;
+/// Allows for the clocks of different nodes, where a node of release 0.4.0 gives only the ages of backups.
+const BACKUP_SLACK_S: u64 = 120;
+
+#[derive(Clone, Default, Serialize, Deserialize)]
+pub(crate) struct Catalog {
+    pub clock: Clock,
+    /// The cluster's history and the number of the owner's decisions when the checkpoint began.
+    pub history: Option<History>,
+    pub decisions: u64,
+    /// Moments before this checkpoint's commit, and before the last listing whose objects are all in the catalog.
+    pub began: Moment,
+    pub listed: Moment,
+    /// The manifest's packs in the bucket, by number.
+    pub packs: BTreeMap<u64, Lifetime>,
+    /// All roots but the checkpoint's own.
+    pub roots: BTreeMap<RootId, Lifetime>,
+    pub scrub: ScrubProgress,
+}
+
+/// Counts the seconds that have passed on both guard's clock and the cluster's, so a step of one deletes nothing.
+#[derive(Clone, Copy, Default, Serialize, Deserialize)]
+pub(crate) struct Clock {
+    pub elapsed_s: u64,
+    /// The last Unix time of guard and of the cluster.
+    last_s: Option<(u64, u64)>,
+}
+
+impl Clock {
+    pub(crate) fn advance(&mut self, guard_s: u64, cluster_s: u64) {
+        if let Some((guard, cluster)) = self.last_s.replace((guard_s, cluster_s)) {
+            let passed = guard_s
+                .saturating_sub(guard)
+                .min(cluster_s.saturating_sub(cluster));
+            self.elapsed_s = self.elapsed_s.saturating_add(passed);
+        }
+    }
+}
+
+/// A point in the cluster's log, with the cluster's Unix time.
+#[derive(Clone, Copy, Default, Serialize, Deserialize)]
+pub(crate) struct Moment {
+    pub position: Position,
+    pub time_s: u64,
+}
+
+/// Times in seconds are those of the catalog's [`Clock`].
+#[derive(Clone, Copy, Default, Serialize, Deserialize)]
+pub(crate) struct Lifetime {
+    /// No commit before this moment has needed the object.
+    pub from: Moment,
+    /// Since when no committed checkpoint or snapshot has needed it.
+    pub released: Option<(Moment, u64)>,
+    pub held_until_s: u64,
+}
+
+/// What the collector does with an object.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Fate {
+    /// A backup or a hold keeps it, perhaps for weeks.
+    Keep,
+    /// A later checkpoint should look again.
+    Wait,
+    Delete,
+}
+
+impl Lifetime {
+    pub(crate) fn since(from: Moment) -> Self {
+        Self {
+            from,
+            ..Self::default()
+        }
+    }
+
+    /// `now` must follow the last commit. While its position is unknown it is the maximum, which a later call lowers.
+    pub(crate) fn release(&mut self, now: Moment, elapsed_s: u64) {
+        let (moment, _) = self.released.get_or_insert((now, elapsed_s));
+        moment.position = moment.position.min(now.position);
+    }
+
+    pub(crate) fn fate(&self, elapsed_s: u64, garbage_s: u64, backups: &Backups) -> Fate {
+        if elapsed_s < self.held_until_s {
+            return Fate::Keep;
+        }
+        let is_old = |(_, since_s): &(Moment, u64)| elapsed_s - since_s >= garbage_s;
+        let Some((until, _)) = self.released.filter(is_old) else {
+            return Fate::Wait;
+        };
+        let is_in_backup = match backups {
+            Backups::Unknown => return Fate::Wait,
+            Backups::Positions { complete_to, .. } if *complete_to < until.position => {
+                return Fate::Wait;
+            }
+            Backups::Positions { retained, .. } => {
+                let used = self.from.position..=until.position;
+                retained.iter().any(|it| used.contains(it))
+            }
+            Backups::Times(times) => {
+                let used =
+                    self.from.time_s.saturating_sub(BACKUP_SLACK_S)..=until.time_s + BACKUP_SLACK_S;
+                times.iter().any(|it| used.contains(it))
+            }
+        };
+        if is_in_backup {
+            Fate::Keep
+        } else {
+            Fate::Delete
+        }
+    }
+}
+
+/// How far the scrub has read, by the numbers of packs.
+#[derive(Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct ScrubProgress {
+    /// The Unix time at which the round began.
+    pub began_s: Option<u64>,
+    pub next: u64,
+    pub end: u64,
+    /// The packs that neither the bucket nor the cache had whole.
+    pub lost: BTreeSet<u64>,
+}

@@ -1,0 +1,93 @@
+//! The ancestry of a volume's data. It tells without a clock whether one copy has all the writes of another.
+
+use crate::id::{RunId, Version};
+use serde::{Deserialize, Serialize};
+
+const RUNS_MAX: usize = 256;
+const GIVEN_UP_MAX: usize = 1_024;
+
+#[derive(Clone, Default, Serialize, Deserialize)]
+pub(crate) struct Lineage {
+    /// The newest runs that have written, oldest first, each with the number of operations before its first.
+    runs: Vec<(RunId, u64)>,
+    /// What the owner has given up, oldest first. Each entry also stands for the earlier versions of its run.
+    given_up: Vec<Version>,
+}
+
+impl Lineage {
+    /// Starts a run after `ops` operations, and drops the runs that have contributed none of them.
+    pub(crate) fn begin_run(&mut self, run: RunId, ops: u64) {
+        self.runs.retain(|(_, before)| *before < ops);
+        self.runs.push((run, ops));
+        self.runs.drain(..self.runs.len().saturating_sub(RUNS_MAX));
+    }
+
+    pub(crate) fn at(&self, ops: u64) -> Ancestry<'_> {
+        Ancestry { lineage: self, ops }
+    }
+
+    pub(crate) fn give_up(&mut self, version: Version) {
+        if !self.given_up.contains(&version) {
+            self.given_up.push(version);
+            let excess = self.given_up.len().saturating_sub(GIVEN_UP_MAX);
+            self.given_up.drain(..excess);
+        }
+    }
+}
+
+/// A lineage up to a number of operations.
+#[derive(Clone, Copy)]
+pub(crate) struct Ancestry<'a> {
+    lineage: &'a Lineage,
+    ops: u64,
+}
+
+impl Ancestry<'_> {
+    /// The last version of each run, newest first.
+    fn ends(self) -> impl Iterator<Item = Version> {
+        let mut ops = self.ops;
+        let runs = self.lineage.runs.iter().rev();
+        runs.filter_map(move |&(run, before)| {
+            let end = (before < ops).then_some(Version { run, ops });
+            ops = ops.min(before);
+            end
+        })
+    }
+
+    pub(crate) fn version(self) -> Version {
+        self.ends().next().unwrap_or_default()
+    }
+
+    /// Whether this data has every write of that version.
+    pub(crate) fn contains(self, version: Version) -> bool {
+        self.ends().any(|end| end.includes(version))
+    }
+
+    pub(crate) fn has_given_up(self, version: Version) -> bool {
+        self.lineage.given_up.iter().any(|it| it.includes(version))
+    }
+
+    /// Whether that version is the last one before a restore or a loss, to which the owner may want to return.
+    pub(crate) fn has_left(self, version: Version) -> bool {
+        self.lineage.given_up.contains(&version)
+    }
+
+    /// Whether the owner has nothing to decide about that version.
+    pub(crate) fn covers(self, version: Version) -> bool {
+        self.contains(version) || self.has_given_up(version)
+    }
+
+    /// Whether that version precedes all the runs that the lineage still lists.
+    pub(crate) fn has_forgotten(self, version: Version) -> bool {
+        let oldest = self.lineage.runs.first();
+        oldest.is_some_and(|(_, before)| version.ops <= *before)
+    }
+
+    /// What the owner gives up by choosing this data over the other, including what the other had given up.
+    pub(crate) fn lacks_of(self, other: Ancestry) -> Vec<Version> {
+        let diverged = other.ends().take_while(|it| !self.contains(*it));
+        let earlier = other.lineage.given_up.iter().copied();
+        let earlier = earlier.filter(|it| !self.contains(*it));
+        earlier.chain(diverged).collect()
+    }
+}

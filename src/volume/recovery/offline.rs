@@ -1,0 +1,54 @@
+//! Opens a volume from its bucket alone, for an export. It writes nothing.
+
+use super::candidate::readable;
+use super::host::{Facts, Relation};
+use super::survey::Survey;
+use crate::error::Error;
+use crate::ports::Store;
+use crate::settings::Settings;
+use crate::volume::Volume;
+
+/// Opens the newest checkpoint, even if it lacks packs, or the checkpoint or snapshot that has this number. Also returns
+/// the facts of what it has opened, followed by those of the alternatives.
+pub fn open_bucket(
+    store: Store,
+    settings: Settings,
+    number: Option<u64>,
+) -> Result<(Volume, Vec<Facts>), Error> {
+    let (mut survey, mut offers) = (Survey::empty(settings), Vec::new());
+    survey.find_roots(store)?;
+    for root in survey.roots.clone() {
+        offers.extend(survey.restorable(&root, store)?);
+    }
+    Survey::rank(&mut offers);
+    offers.sort_by_key(|(data, it)| {
+        (
+            it.is_foreign,
+            it.is_given_up,
+            std::cmp::Reverse(data.version().ops),
+        )
+    });
+    let alternatives = Vec::from_iter(offers.iter().map(|(_, facts)| *facts));
+    let Some(number) = number else {
+        let (newest, _) = offers.first().ok_or(Error::NoRoot)?;
+        return Ok((newest.open(settings, store)?, alternatives));
+    };
+    let numbered = survey.numbered(number, store)?;
+    for data in offers.iter().map(|(data, _)| data).chain(&numbered) {
+        let Some(mut volume) = readable(data.open(settings, store))? else {
+            continue;
+        };
+        let mut facts = survey.compare(data);
+        if volume.checkpoint_number() != number {
+            let Ok(snapshot) = volume.image().snapshot(number) else {
+                continue;
+            };
+            facts.time_s = snapshot.time_s;
+            facts.relation = Relation::Older;
+            volume.show_snapshot(number, store.bucket)?;
+        }
+        (facts.checkpoint, facts.data_bytes) = (number, Some(volume.data_bytes()));
+        return Ok((volume, [vec![facts], alternatives].concat()));
+    }
+    Err(Error::NoSnapshot(number))
+}

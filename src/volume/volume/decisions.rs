@@ -1,0 +1,77 @@
+//! What a start and the owner's decisions change in a volume, apart from its files.
+
+use super::Volume;
+use crate::catalog::Catalog;
+use crate::id::{RunId, Version, VolumeId};
+use crate::image::Snapshot;
+use crate::lineage::Ancestry;
+use crate::metadata::Metadata;
+use crate::pack::Place;
+
+impl Volume {
+    /// Makes this copy the author of the next operations, and applies its options.
+    pub(crate) fn begin_run(&mut self, run: RunId) {
+        let (metadata, defaults) = (&mut self.metadata, self.settings.retention);
+        let mut options = self.settings.options.or(metadata.retention);
+        // Release 0.4.0 did not store its options, so only the snapshots show that it kept more.
+        let snapshots = self.image.manifest.snapshots.len();
+        if metadata.cluster.is_none() && snapshots > defaults.recent + options.over(defaults).daily
+        {
+            options.recent.get_or_insert(snapshots);
+        }
+        metadata.cluster = Some(self.settings.cluster);
+        metadata.lineage.begin_run(run, self.log.last().0);
+        self.settings.retention = options.over(defaults);
+        self.is_metadata_changed = true;
+        if std::mem::replace(&mut metadata.retention, options) != options {
+            self.commit_metadata();
+        }
+    }
+
+    pub(crate) fn metadata(&self) -> &Metadata {
+        &self.metadata
+    }
+
+    /// The ancestry of the committed operations.
+    pub(crate) fn ancestry(&self) -> Ancestry<'_> {
+        self.metadata.lineage.at(self.log.committed().0)
+    }
+
+    /// Has the next commit store the metadata. An empty operation makes the result a version of its own.
+    pub(crate) fn commit_metadata(&mut self) {
+        self.is_metadata_changed = true;
+        self.requested = self.log.push(Vec::new());
+    }
+
+    /// Records a decision of the owner, which may also give up data that this copy has not seen.
+    pub(crate) fn give_up(&mut self, versions: impl IntoIterator<Item = Version>) {
+        versions
+            .into_iter()
+            .for_each(|it| self.metadata.lineage.give_up(it));
+        self.metadata.decisions += 1;
+        // The next checkpoint finds these objects as orphans, and holds them.
+        self.checkpoints.deletable.clear();
+        self.commit_metadata();
+    }
+
+    /// Keeps the files of the newest checkpoint restorable, before a restore or an accepted loss changes them.
+    pub(crate) fn leave_checkpoint(&mut self) {
+        self.give_up([self.metadata.lineage.at(self.image.root.ops).version()]);
+    }
+
+    /// Names all needed packs as those of another volume, and forgets the rest. A checkpoint must precede any commit.
+    pub(crate) fn move_to(&mut self, id: VolumeId, snapshots: Vec<Snapshot>) {
+        let image = &mut self.image;
+        image.root.packs.clear();
+        image.manifest.packs.retain(|_, pack| {
+            pack.id.volume = id;
+            pack.retired.is_none()
+                || pack.place == Place::Cluster
+                || snapshots.iter().any(|it| it.needs(pack))
+        });
+        (image.manifest.snapshots, image.catalog, image.published) =
+            (snapshots, Catalog::default(), None);
+        self.metadata.accepted_losses.clear();
+        self.id = id;
+    }
+}
