@@ -6,7 +6,7 @@ mod trust;
 
 use crate::etcd::client::{Endpoint, PROTOCOLS, PUT, Protocol, RANGE, WATCH};
 use crate::support::up::Up;
-use crate::support::{SYNOD, client_for, eventually, free_port, turn};
+use crate::support::{SYNOD, build, client_for, eventually, free_port, turn};
 use anyhow::{Context, Result, ensure};
 use reqwest::Method;
 use serde_json::{Value, json};
@@ -228,7 +228,7 @@ async fn an_admitted_application_uses_the_cluster_on_localhost() -> Result<()> {
         ("SYNOD_APP_KMS_ROOTS", root.as_str()),
         ("SYNOD_HTTP_TLS", "cluster"),
     ];
-    let mut up = Up::launch(SYNOD.into(), 3, &env, &["--apps", "1"])?;
+    let mut up = Up::launch(build().into(), 3, &env, &["--apps", "1"])?;
     up.ready().await?;
     let sidecar = Sidecar::start(&up, &[]).await?;
     admission::only_the_owner_admits(&up, &sidecar).await?;

@@ -108,14 +108,10 @@ fn a_crash_leaves_a_prefix_with_every_acknowledged_operation() {
 
 #[test]
 #[ignore = ".ci/full soak"]
-fn many_crashes_leave_a_prefix_with_every_acknowledged_operation() {
-    (2..20).for_each(crash_at_random);
-}
-
-#[test]
-#[ignore = ".ci/full soak"]
+#[expect(clippy::disallowed_methods, reason = "the caller chooses the seeds")]
 fn a_crash_leaves_a_prefix_for_many_seeds() {
-    (20..102).for_each(crash_at_random);
+    let first = std::env::var("SYNOD_TEST_SEED").map_or(2, |it| it.parse().expect("a number"));
+    (first..first + 100).for_each(crash_at_random);
 }
 
 #[test]

@@ -1,8 +1,8 @@
 //! Kills random nodes under reads and writes, also while another is recovering. Every acknowledged write must count once
-//! and in order, and all disks must agree. `benches/campaign deaths` runs 500 kills, and this test a hundredth of that.
+//! and in order, and all disks must agree. `SYNOD_DEATHS` sets the number of kills.
 
 use crate::faults::load::{Load, SOON, Seen, one_story};
-use crate::support::{World, eventually, figures, turn_alone};
+use crate::support::{World, eventually, turn_alone};
 use anyhow::{Context, Result, bail, ensure};
 use futures_util::future::{BoxFuture, ready};
 use rustix::process::Signal;
@@ -169,7 +169,7 @@ async fn acknowledged_writes_survive_random_crashes() -> Result<()> {
         "deaths": deaths.len(), "led": led, "writes": seen.writes.len(), "reads": seen.reads.len(), "counted": counted,
         "on_the_way": on_the_way,
     });
-    figures("faults-crashes", &format!("deaths figures {told}"))?;
+    eprintln!("deaths figures {told}");
     let all_met = on_the_way.values().all(|times| *times > 0);
     ensure!(times < MANY || all_met, "something was never met: {told}");
     Ok(())

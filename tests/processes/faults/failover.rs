@@ -1,8 +1,8 @@
-//! Kills the leader under load, measures how long writes stop, and checks that each counts once. `benches/campaign failover`
-//! runs 200 kills, and this test two.
+//! Kills the leader under load, measures how long writes stop, and checks that each counts once.
+//! `SYNOD_KILLS` sets the number of kills.
 
 use crate::faults::load::{Load, SOON, one_story};
-use crate::support::{World, eventually, figures, turn_alone};
+use crate::support::{World, eventually, turn_alone};
 use anyhow::{Context, Result};
 use serde_json::json;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
@@ -94,12 +94,13 @@ async fn increments_continue_after_leader_crash() -> Result<()> {
             "noticed": death.noticed.map(|after| after.as_secs_f64()),
             "served": death.served.as_secs_f64(),
         });
-        figures("faults-failover", &format!("failover death {told}"))?;
+        eprintln!("failover death {told}");
         world.start(leader)?;
         world.all_speak(SOON).await?;
     }
     let seen = load.end().await?;
     let counted = one_story(&world, &seen).await?;
     let told = json!({ "acknowledged": seen.writes.len(), "counted": counted });
-    figures("faults-failover", &format!("failover figures {told}"))
+    eprintln!("failover figures {told}");
+    Ok(())
 }

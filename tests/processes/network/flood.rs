@@ -1,5 +1,4 @@
-//! A flood of hostile datagrams is refused and counted, and never answered. `benches/campaign flood` sends a million and
-//! records what clients notice, and this test sends a few thousand.
+//! A flood of hostile datagrams is refused and counted, and never answered. `SYNOD_FLOOD` sets their number.
 //!
 //! The sender has the group secret, as a compromised node would, so its datagrams decrypt and cost a signature check.
 

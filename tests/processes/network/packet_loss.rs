@@ -1,10 +1,10 @@
-//! The leader stays while a fifth of all frames is lost. `benches/campaign patience` runs for ten minutes, and this test
-//! only briefly. With `SYNOD_AS_DEPLOYED=1`, the nodes use the timing and transport of `app-compose.yaml`.
+//! The leader stays while a fifth of all frames is lost. `SYNOD_LOSS_S` sets the minimum duration in seconds.
+//! With `SYNOD_AS_DEPLOYED=1`, the nodes use the timing and transport of `app-compose.yaml`.
 
 use crate::network::partitions::{count, led_with, one_story};
 use crate::support::class::Class;
 use crate::support::switch::Weather;
-use crate::support::{figures, turn_alone};
+use crate::support::turn_alone;
 use anyhow::{Context, Result, ensure};
 use std::time::Instant;
 
@@ -56,7 +56,7 @@ async fn a_leader_stays_while_a_fifth_of_all_frames_is_lost() -> Result<()> {
         started.elapsed(),
         class.lan.tally()?
     );
-    figures("network-packet_loss", &told)?;
+    eprintln!("{told}");
     class.lan.weather(20, &Weather::default())?;
     ensure!(one_story(&class, value).await? == leader);
     class.all_have(&[99_000, 101_000, 100_000]).await

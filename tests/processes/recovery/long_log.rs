@@ -1,8 +1,8 @@
 //! A node that has lost its disk catches up from members that have compacted their logs. Memory, disk space and times are
-//! only measured. `benches/campaign long` uses a million entries, and this test a thousand with more frequent snapshots.
+//! only measured. `SYNOD_LONG` sets the number of entries. The default is a thousand, with more frequent snapshots.
 
 use crate::faults::load::SOON;
-use crate::support::{World, build, eventually, figures, turn_alone};
+use crate::support::{World, build, eventually, turn_alone};
 use crate::trades::settlement::{post, show_the_same};
 use anyhow::{Context, Result, ensure};
 use serde_json::{Value, json};
@@ -181,6 +181,6 @@ async fn a_node_that_lost_its_disk_catches_up_from_compacted_logs() -> Result<()
         "disk_bytes": kept, "leaves_bytes": leaves,
         "offered_s": offered, "served_s": served,
     });
-    figures("recovery-long_log", &format!("long figures {told}"))?;
+    eprintln!("long figures {told}");
     trades_as_before(&world, lost).await
 }

@@ -8,14 +8,12 @@ pub mod gateway;
 pub mod golden;
 pub mod lan;
 pub mod liar;
-mod measured;
 pub mod pty;
 pub mod quotas;
 pub mod switch;
 pub mod volume;
 pub mod web;
 
-pub use measured::figures;
 pub use synod_testing::processes::*;
 
 /// The binary under test.

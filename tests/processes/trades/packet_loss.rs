@@ -3,7 +3,7 @@
 use crate::network::partitions::led_with;
 use crate::support::class::Class;
 use crate::support::switch::Weather;
-use crate::support::{eventually, figures, turn_alone};
+use crate::support::{eventually, turn_alone};
 use anyhow::{Context, Result, ensure};
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
@@ -21,7 +21,7 @@ async fn delayed(class: &Class) -> Result<u64> {
 }
 
 /// How long the network may be well before nothing is open any more, in the profile `lan` and on a machine that stalls. Offers live for twice as long, so
-/// none may wait for its expiry. How long it takes is measured by `benches/campaign trades`, whose goal is 5 s.
+/// none may wait for its expiry. The test prints how long it took.
 const REST: Duration = Duration::from_secs(15);
 /// Trades in each weather.
 const OFFERS: u64 = 10;
@@ -74,7 +74,8 @@ async fn every_trade_is_decided_and_queues_drain_under_network_faults() -> Resul
     );
     both_sides_were_told(&class).await?;
     let told = json!({"trades": offered, "rest_s": rests});
-    figures("trades-packet_loss", &format!("weather figures {told}"))
+    eprintln!("weather figures {told}");
+    Ok(())
 }
 
 /// One after the other sells one credit to the next. In the middle node 3 stops hearing node 2. How many were declined.

@@ -3,7 +3,7 @@
 
 use crate::chain::forks::count;
 use crate::support;
-use crate::support::{World, client_for, eventually, figures, turn, turn_alone};
+use crate::support::{World, client_for, eventually, turn, turn_alone};
 use anyhow::{Context, Result, ensure};
 use serde_json::{Value, json};
 use std::collections::BTreeSet;
@@ -532,7 +532,7 @@ async fn a_late_joiner_gets_everything_there_was() -> Result<()> {
     let log = world.status(3).await?["log"].clone();
     ensure!(log["begins"].as_u64() > Some(total), "{log}");
     let told = json!({"trades": total, "per_s": per_s, "seconds": all.as_secs_f64()});
-    figures("trades-settlement", &format!("join figures {told}"))?;
+    eprintln!("join figures {told}");
     eventually(SOON, "node 3 has what node 1 has", async || {
         show_the_same(&world, 1, 3).await?;
         let seated = world.get(1, "/members").await?["members"][2]["seated"].clone();

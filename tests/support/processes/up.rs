@@ -1,7 +1,7 @@
 //! A running `synod up`, with its data directory and output.
 
 use super::anvil::Anvil;
-use super::{build, client, eventually, free_port, ports, synod};
+use super::{build, client, eventually, free_port, ports};
 use anyhow::{Context, Result, ensure};
 use serde_json::Value;
 use std::os::unix::process::CommandExt;
@@ -31,7 +31,7 @@ impl Up {
 
     /// With these variables in its environment.
     pub fn with(nodes: u16, env: &[(&str, &str)]) -> Result<Self> {
-        Self::of(synod(), nodes, env)
+        Self::of(build().into(), nodes, env)
     }
 
     /// The `up` of another program that is built on the command line.
@@ -41,7 +41,7 @@ impl Up {
 
     /// With more flags.
     pub fn with_flags(nodes: u16, flags: &[&str]) -> Result<Self> {
-        Self::launch(synod(), nodes, &[], flags)
+        Self::launch(build().into(), nodes, &[], flags)
     }
 
     pub fn launch(

@@ -1,6 +1,6 @@
 //! No quote with one flipped bit passes: the default run flips a sample. The soak tests flip every bit of the first
 //! 1,252 bytes and one bit of every later byte, in a simulated quote and in a real one.
-//! `SYNOD_SWEEP` sets a percentage of all bits to flip as well. `benches/campaign sweep` flips them all.
+//! `SYNOD_SWEEP` sets a percentage of all bits to flip as well, up to 100.
 
 #![allow(clippy::disallowed_methods)] // asks the environment how much to sweep
 

@@ -9,7 +9,7 @@
 //! After the faults end, the cluster settles and no node reports a stall.
 
 use crate::engine::{Body, Disk};
-use crate::seeds::tell_bug;
+use crate::seeds::{shifted, tell_bug};
 use crate::story::history;
 use crate::world::{Bugs, World, pair};
 use std::collections::BTreeMap;
@@ -468,7 +468,7 @@ fn a_few_gray_failures_are_survived() {
 #[test]
 #[ignore = ".ci/full soak"]
 fn many_gray_failures_are_survived() {
-    survive(10..SEEDS);
+    survive(shifted(10..SEEDS));
 }
 
 /// Rare combinations of faults that the seeds above do not reach.

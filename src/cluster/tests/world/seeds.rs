@@ -264,6 +264,13 @@ impl Run {
     }
 }
 
+/// Shifts a long search's seeds by `SYNOD_TEST_SEED`, which is new in each run of `.ci/full`.
+#[expect(clippy::disallowed_methods, reason = "the caller chooses the seeds")]
+pub fn shifted(seeds: std::ops::Range<u64>) -> std::ops::Range<u64> {
+    let shift = std::env::var("SYNOD_TEST_SEED").map_or(0, |it| it.parse().expect("a number"));
+    seeds.start + shift..seeds.end + shift
+}
+
 fn survive(seeds: std::ops::Range<u64>) {
     let (mut office, mut settled, mut diverged) = ((0, 0), (0, 0), 0);
     let (mut elections, mut handed, mut moved, mut seated) = (0, 0, 0, 0);
@@ -305,7 +312,7 @@ fn a_few_seeds_keep_every_invariant() {
 #[test]
 #[ignore = ".ci/full soak"]
 fn many_seeds_keep_every_invariant() {
-    survive(8..200);
+    survive(shifted(8..200));
 }
 
 #[test]
@@ -342,18 +349,15 @@ fn random_histories_find_a_missing_rule_within_a_few_seeds() {
     assert!(well, "and with all rules they go well");
 }
 
-/// `benches/campaign seeds` reads this line.
+/// Prints how many seeds it took to find a planted bug, and fails if none did.
 pub fn tell_bug(what: &str, seed: Option<u64>) {
     let seed = seed.unwrap_or_else(|| panic!("nobody misses the rule: {what}"));
     println!("known bug: {what}: found within {} seeds", seed + 1);
 }
 
-/// `benches/campaign seeds` chooses the seeds. The soak stage runs a hundredth of them.
+/// A search of any size: `SYNOD_SEEDS` sets the number of seeds, and `SYNOD_SEEDS_FROM` shifts them.
 #[test]
-#[expect(
-    clippy::disallowed_methods,
-    reason = "a campaign's size comes from outside the test"
-)]
+#[expect(clippy::disallowed_methods, reason = "the caller chooses the seeds")]
 #[ignore = ".ci/full soak"]
 fn further_seeds_keep_every_promise() {
     let number = |name: &str, or: u64| {

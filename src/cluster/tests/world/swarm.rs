@@ -3,7 +3,7 @@
 //! matters. Each disabled rule is detected within [`SEEDS`] seeds, and with all rules the same seeds pass.
 
 use crate::engine::{Body, Entry};
-use crate::seeds::{Run, TROUBLE_MS, TROUBLES_MAX, tell_bug};
+use crate::seeds::{Run, TROUBLE_MS, TROUBLES_MAX, shifted, tell_bug};
 use crate::story::history;
 use crate::world::{Bugs, STEP_MS, pair};
 use synod_cluster::{Event, RollbackTolerance};
@@ -272,7 +272,7 @@ fn a_small_swarm_keeps_every_invariant() {
 #[test]
 #[ignore = ".ci/full soak"]
 fn the_whole_swarm_keeps_every_invariant() {
-    survive(0..SEEDS);
+    survive(shifted(0..SEEDS));
 }
 
 /// Of four nodes one is muted, and one has entries dated two hours ahead. The other two need one of them.

@@ -249,6 +249,13 @@ impl Run {
     }
 }
 
+/// Shifts a long search's seeds by `SYNOD_TEST_SEED`, which is new in each run of `.ci/full`.
+#[expect(clippy::disallowed_methods, reason = "the caller chooses the seeds")]
+fn shifted(seeds: std::ops::Range<u64>) -> std::ops::Range<u64> {
+    let shift = std::env::var("SYNOD_TEST_SEED").map_or(0, |it| it.parse().expect("a number"));
+    seeds.start + shift..seeds.end + shift
+}
+
 fn survive(seeds: std::ops::Range<u64>) {
     let (mut wishes, mut decided, mut settled) = (0, 0, 0);
     for seed in seeds {
@@ -363,7 +370,7 @@ fn batches_are_decided_once_after_healing_and_across_a_level_raise() {
 #[test]
 #[ignore = ".ci/full soak"]
 fn many_seeds_decide_batches_once() {
-    survive_in_batches(200..230);
+    survive_in_batches(shifted(200..230));
 }
 
 #[test]
@@ -374,7 +381,7 @@ fn no_request_is_decided_twice_while_trades_are_archived() {
 #[test]
 #[ignore = ".ci/full soak"]
 fn many_seeds_decide_no_archived_request_twice() {
-    survive_archiving(100..124);
+    survive_archiving(shifted(100..124));
 }
 
 #[test]
@@ -385,7 +392,7 @@ fn a_few_seeds_decide_everything_after_healing() {
 #[test]
 #[ignore = ".ci/full soak"]
 fn many_seeds_decide_everything_after_healing() {
-    survive(0..60);
+    survive(shifted(0..60));
 }
 
 /// The `lan` profile under all network faults at once. See also `tests/processes/trades/packet_loss.rs`.
@@ -433,12 +440,9 @@ fn the_same_seed_gives_the_same_run() {
     assert_ne!(one.hash(), Run::new(8).play().hash());
 }
 
-/// `benches/campaign seeds` chooses the seeds.
+/// A search of any size: `SYNOD_SEEDS` sets the number of seeds, and `SYNOD_SEEDS_FROM` shifts them.
 #[test]
-#[expect(
-    clippy::disallowed_methods,
-    reason = "a campaign's size comes from outside the test"
-)]
+#[expect(clippy::disallowed_methods, reason = "the caller chooses the seeds")]
 #[ignore = ".ci/full soak"]
 fn further_seeds_decide_everything_after_healing() {
     let number = |name: &str, or: u64| {
