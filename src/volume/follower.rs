@@ -377,6 +377,7 @@ impl Follower {
         };
         let mut writer = Writer::new(self.ports.clone(), self.rules, note, reading.clone());
         writer.approve();
+        volume.expect_approvals(writer.note().approvals.saturating_add(1));
         volume.begin_run(random(&*self.ports.keys));
         writer
     }

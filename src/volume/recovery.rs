@@ -14,6 +14,6 @@ pub use host::{
     Source,
 };
 pub use offline::open_bucket;
-pub use plan::{check, remember_rollback};
+pub use plan::{check, obstacle, remember_rollback};
 pub use stall::Stall;
 pub use start::take_over;

@@ -14,6 +14,8 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 const PREFIX: &[u8] = b"synod saved directory 1\n";
+/// A name and an authentication tag.
+const OBJECT_BYTES_MIN: usize = 32;
 /// How often a listed root is requested before it counts as unreadable.
 const READS_MAX: usize = 3;
 
@@ -149,7 +151,13 @@ impl Saved {
     }
 
     pub fn decode(bytes: &[u8]) -> Option<Self> {
-        let saved: Self = postcard::from_bytes(bytes.strip_prefix(PREFIX)?).ok()?;
+        let bytes = bytes.strip_prefix(PREFIX)?;
+        // Nothing is authenticated yet, and empty objects would take many times their size in memory.
+        let (_, count): (Note, usize) = postcard::from_bytes(bytes).ok()?;
+        if count > bytes.len() / OBJECT_BYTES_MIN {
+            return None;
+        }
+        let saved: Self = postcard::from_bytes(bytes).ok()?;
         let Head { first, next, .. } = saved.note.head;
         (first <= next && (first < next || !saved.has_data())).then_some(saved)
     }

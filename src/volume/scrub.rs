@@ -13,11 +13,14 @@ use std::collections::{BTreeMap, BTreeSet};
 const ROUND_S: u64 = 30 * 86_400;
 /// An idle volume makes a checkpoint after this many reads, which stores the scrub's progress.
 const UNSAVED_READS_MAX: u32 = 60;
+const RECHECK_STEPS_MAX: u32 = 64;
 
 #[derive(Default)]
 pub struct Scrub {
     lost: BTreeSet<PackId>,
     reads: u32,
+    /// For how many steps each lost pack has been listed with its right size.
+    altered: BTreeMap<u64, u32>,
     pub repaired: u64,
 }
 
@@ -60,10 +63,20 @@ impl Scrub {
             .map(|(number, _)| *number);
         let listed = ports.bucket.list(id)?;
         let lost_before = std::mem::take(&mut progress.lost);
+        let altered = std::mem::take(&mut self.altered);
         for (number, pack) in &packs {
-            let is_suspect = listed.get(&pack.id) != Some(&pack.bytes)
-                || lost_before.contains(number)
-                || accepted.contains(&pack.id);
+            let is_listed = listed.get(&pack.id) == Some(&pack.bytes);
+            let steps = altered.get(number).map_or(1, |it| it + 1);
+            if is_listed && lost_before.contains(number) {
+                self.altered.insert(*number, steps);
+                // Each download costs money, so they become rarer.
+                if !steps.is_power_of_two() && !steps.is_multiple_of(RECHECK_STEPS_MAX) {
+                    progress.lost.insert(*number);
+                    continue;
+                }
+            }
+            let is_suspect =
+                !is_listed || lost_before.contains(number) || accepted.contains(&pack.id);
             if (is_suspect || next == Some(*number)) && !self.check(pack, volume, ports)? {
                 progress.lost.insert(*number);
             }

@@ -340,7 +340,8 @@ impl Volume {
 
     pub fn bucket_bytes(&self) -> u64 {
         let packs = self.image.packs().filter(|it| it.place == Place::Bucket);
-        packs.map(|it| it.bytes).sum()
+        // The size of an orphan is what the bucket has claimed.
+        packs.map(|it| it.bytes).fold(0, u64::saturating_add)
     }
 
     pub fn settings(&self) -> Settings {

@@ -3,7 +3,7 @@
 mod reads;
 
 use super::cache::Cache;
-use super::layout::{Layout, ROOT_RANGE};
+use super::layout::Layout;
 use super::outages::Outages;
 use crate::failure::{Exit, say};
 use crate::replicated::session::Session;
@@ -139,7 +139,10 @@ impl Packs {
     /// Returns the number of packs.
     pub(super) fn delete_volume(&self, volume: VolumeId) -> Result<usize, Error> {
         let (roots, packs) = (self.roots(Some(volume))?, self.list(volume)?);
-        let roots = roots.iter().map(|id| self.layout.name(id));
+        let roots = roots
+            .iter()
+            .map(|id| self.layout.name(id))
+            .chain([self.layout.probe(volume)]);
         for name in roots.chain(packs.keys().map(|id| self.layout.name(id))) {
             // A locked object stays locked, so each delete ends at the timeout.
             self.repeat(&AtomicBool::new(false), async || {
@@ -216,7 +219,7 @@ impl Bucket for Packs {
     }
 
     fn read_root(&self, id: RootId) -> Result<Option<Bytes>, Error> {
-        self.retry(async || self.bucket.read(&self.layout.name(id), ROOT_RANGE).await)
+        self.read_root_or_skip(id)
     }
 
     fn store_root(&self, id: RootId, root: Bytes) -> Result<(), Error> {

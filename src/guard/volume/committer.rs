@@ -103,8 +103,7 @@ impl Committer {
             return Ok(());
         };
         let deadline = Instant::now() + self.context.stop_timeout;
-        self.served.with(Volume::request_checkpoint);
-        while !self.served.with(|it| it.is_in_bucket()) {
+        while !self.served.with(Volume::request_last_checkpoint) {
             if Instant::now() > deadline
                 || packs.outages.stuck().is_some()
                 || self.context.session.has_stopped()

@@ -42,6 +42,8 @@ pub(super) struct Context {
     pub original: Option<Original>,
     /// How long a clean stop waits for its checkpoint.
     pub stop_timeout: Duration,
+    /// How much longer a start waits for objects that are listed, but unreadable.
+    pub pauses_left: Mutex<Duration>,
     pub ports: Ports,
     pub disk: Disk,
 }
@@ -110,6 +112,7 @@ impl Context {
             },
             settings: settings(options, &volume, packs.is_some()),
             original: original.transpose()?,
+            pauses_left: Mutex::new(config.timeout),
             stop_timeout: STOP_TIMEOUT_MAX.min(options.commit_timeout / 2),
             options: volume,
             nodes,

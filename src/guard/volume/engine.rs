@@ -172,9 +172,10 @@ impl Engine for Format2 {
     }
 
     async fn check_readiness(&self) -> Result<(), Failure> {
-        let volume = self.blocking(|_, follower| {
+        let volume = self.blocking(|context, follower| {
             let reading = follower.read()?;
-            let found = note(&reading).filter(|_| follower.obstacle(&reading).is_none());
+            let obstacle = recovery::obstacle(context, follower, &reading)?;
+            let found = note(&reading).filter(|_| obstacle.is_none());
             Ok(found.map(|it| it.volume))
         });
         let volume = volume

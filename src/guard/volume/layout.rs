@@ -34,6 +34,11 @@ impl Layout {
         self.name(hex::encode(volume))
     }
 
+    /// The object with which a standby tests its access.
+    pub(super) fn probe(&self, volume: VolumeId) -> String {
+        format!("{}/probe", self.folder(volume))
+    }
+
     pub(super) async fn packs(
         &self,
         bucket: &Bucket,

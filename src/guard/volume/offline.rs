@@ -101,8 +101,12 @@ pub(super) fn run(
             bucket: &bucket,
             keys: &keys,
         };
-        let (files, found) =
-            recovery::open_bucket(store, settings(options, volume, true), export.flatten())?;
+        let (files, found) = recovery::open_bucket(
+            store,
+            settings(options, volume, true),
+            export.flatten(),
+            |it| say(&wording::notice(it)),
+        )?;
         say("without the cluster, nothing shows that this data is the newest, so check its time");
         for (index, facts) in found.iter().enumerate() {
             let verb = if index == 0 {

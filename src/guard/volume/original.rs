@@ -25,8 +25,8 @@ pub(super) struct Original {
     timeout: Duration,
     /// The newest downloads, with their offsets.
     windows: Mutex<VecDeque<(PackId, u64, Bytes)>>,
-    /// The packs that a working bucket has refused for the whole timeout.
-    refused: Mutex<BTreeSet<PackId>>,
+    /// The objects that a working bucket has refused for the whole timeout.
+    refused: Mutex<BTreeSet<String>>,
     /// Gets the reason before a call returns [`Error::Stopped`].
     stop: Box<dyn Fn(Failure) + Send + Sync>,
 }
@@ -66,18 +66,22 @@ impl Original {
         })
     }
 
-    fn read_pack(&self, id: PackId, range: Range<u64>) -> Result<Option<Bytes>, Error> {
-        if lock(&self.refused).contains(&id) {
+    fn read(
+        &self,
+        name: String,
+        volume: VolumeId,
+        range: Range<u64>,
+    ) -> Result<Option<Bytes>, Error> {
+        if lock(&self.refused).contains(&name) {
             return Ok(None);
         }
-        let name = self.layout.name(id);
-        self.retry(async || self.bucket.read(&name, range.clone()).await)
-            .or_else(|why| {
-                self.list(id.volume)?;
-                say(&format!("warning: the bucket refuses pack {id}: {why}"));
-                lock(&self.refused).insert(id);
-                Ok(None)
-            })
+        let result = self.retry(async || self.bucket.read(&name, range.clone()).await);
+        result.or_else(|why| {
+            self.list(volume)?;
+            say(&format!("warning: the bucket refuses {name}: {why}"));
+            lock(&self.refused).insert(name);
+            Ok(None)
+        })
     }
 }
 
@@ -101,7 +105,7 @@ impl Bucket for Original {
         range: Range<u64>,
     ) -> Result<Option<Bytes>, Error> {
         let end = (range.start + WINDOW_BYTES).min(pack_bytes).max(range.end);
-        if let Some(bytes) = self.read_pack(id, range.start..end)? {
+        if let Some(bytes) = self.read(self.layout.name(id), id.volume, range.start..end)? {
             let mut windows = lock(&self.windows);
             windows.push_front((id, range.start, bytes));
             windows.truncate(WINDOWS_MAX);
@@ -112,7 +116,7 @@ impl Bucket for Original {
     fn prefetch(&self, _: &[(PackId, u64)]) {}
 
     fn download(&self, id: PackId, pack_bytes: u64) -> Result<Option<Bytes>, Error> {
-        self.read_pack(id, 0..pack_bytes)
+        self.read(self.layout.name(id), id.volume, 0..pack_bytes)
     }
 
     fn list(&self, volume: VolumeId) -> Result<BTreeMap<PackId, u64>, Error> {
@@ -124,7 +128,7 @@ impl Bucket for Original {
     }
 
     fn read_root(&self, id: RootId) -> Result<Option<Bytes>, Error> {
-        self.require(async || self.bucket.read(&self.layout.name(id), ROOT_RANGE).await)
+        self.read(self.layout.name(id), id.volume, ROOT_RANGE)
     }
 
     fn store(&self, _: PackId, _: Bytes) -> Result<(), Error> {

@@ -81,6 +81,13 @@ impl Outages {
         })
     }
 
+    /// Whether a stuck request has had an error. Silence alone may concern only one pack.
+    pub(super) fn is_failing(&self) -> bool {
+        lock(&self.requests)
+            .values()
+            .any(|(started, error)| error.is_some() && started.elapsed() >= FAILING_MAX)
+    }
+
     pub(super) fn warning(&self) -> Option<String> {
         let (age, why) = self.stuck()?;
         Some(format!(

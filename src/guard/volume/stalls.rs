@@ -46,7 +46,7 @@ pub(super) fn watch(context: &Context, served: &Served, findings: &Findings) -> 
         let advice = losses.step(&reads.packs, &lost)?;
         let stall = (reads.count + writes > 0).then(|| Stall {
             takes_approval: advice.is_some() && context.signer.owner.is_some(),
-            wants_hand_over: is_stuck,
+            wants_hand_over: writes > 0 || packs.outages.is_failing(),
             ..describe(&packs.outages, &reads, writes, advice.as_deref())
         });
         // The bucket's errors differ each time, so they are no reason for another message.

@@ -1,14 +1,18 @@
 //! Connects the engine's decisions about a start or a recovery to guard's disk, signatures and output.
 
+use super::cluster::lock;
 use super::context::Context;
 use super::filling::{Setback, fill};
 use super::{migration, wording};
 use crate::approval::Purpose;
 use crate::failure::{Exit, say};
 use std::cell::RefCell;
+use std::time::Duration;
 use synod_mount::served;
 use synod_volume::recovery::{self, Action, Claimed, Host, Notice, Question, Reason, Request};
 use synod_volume::{ApprovalId, Bucket, Follower, Note, Saved, Volume, Writer};
+
+const PAUSE: Duration = Duration::from_secs(3);
 
 impl Context {
     pub(super) fn request(&self) -> Request<'_> {
@@ -76,6 +80,17 @@ impl Host for Context {
 
     fn notify(&self, notice: Notice) {
         self.announce(wording::notice(notice));
+    }
+
+    fn pause(&self) -> bool {
+        let mut left = lock(&self.pauses_left);
+        let pause = PAUSE.min(*left);
+        self.announce(
+            "the bucket lists data that cannot be read. Retrying until --timeout".to_owned(),
+        );
+        *left -= pause;
+        std::thread::sleep(pause);
+        !pause.is_zero()
     }
 
     fn fill(&self, writer: &mut Writer, volume: &mut RefCell<Volume>) -> Result<(), Setback> {

@@ -121,6 +121,7 @@ pub(super) fn notice(notice: Notice) -> String {
     match notice {
         Notice::RestoreIgnored => "--restore is ignored, because it has been done. To repeat it, remove the old signature".to_owned(),
         Notice::ImportIgnored => "--import is ignored, because the cluster already has this directory. To import again, pass a new --counter".to_owned(),
+        Notice::SavedCopyIgnored => "warning: .synod in --dir has writes that the cluster lacks, but the owner has approved other data since. With a bucket, --restore bucket offers them".to_owned(),
         Notice::Restored(number) => format!("restored snapshot {number}"),
         Notice::UnreadableRoots(count) => format!("warning: the bucket {}", unreadable(count)),
         Notice::Copying { from, to, bytes } => format!(

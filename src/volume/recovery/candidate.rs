@@ -58,6 +58,11 @@ impl Candidate {
             && (own.contains(root.version) || own.has_forgotten(root.version))
     }
 
+    /// Whether release 0.4.0 wrote it. That release records neither its runs nor its cluster.
+    pub(super) fn has_version_2(&self) -> bool {
+        self.summary.metadata.cluster.is_none()
+    }
+
     pub(super) fn is_foreign(&self, settings: &Settings) -> bool {
         self.summary
             .metadata

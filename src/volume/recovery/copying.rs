@@ -10,7 +10,7 @@ use crate::pack::{Pack, Place};
 use crate::ports::Bucket;
 use crate::volume::Volume;
 
-const DOWNLOADS_MAX: usize = 3;
+const DOWNLOADS_MIN: usize = 3;
 
 /// Copies the files and the whole snapshots. The approval determines the folder, so a second attempt resumes the first.
 pub(super) fn copy(
@@ -56,6 +56,7 @@ pub(super) fn copy(
             ..pack.id
         };
         if !copy_pack(
+            host,
             pack,
             original,
             listed.contains_key(&original),
@@ -71,6 +72,7 @@ pub(super) fn copy(
 
 /// Returns whether the pack is whole. A damaged one is copied too, because each of its chunks has its own hash.
 fn copy_pack(
+    host: &impl Host,
     pack: &Pack,
     original: PackId,
     is_listed: bool,
@@ -78,7 +80,7 @@ fn copy_pack(
     target: &dyn Bucket,
 ) -> Result<bool, Error> {
     let mut damaged = None;
-    for _ in 0..DOWNLOADS_MAX {
+    for _ in (0..).take_while(|attempt| *attempt < DOWNLOADS_MIN || is_listed && host.pause()) {
         match source.download(original, pack.bytes)? {
             Some(bytes) if cipher::hash(&bytes) == pack.hash => {
                 return target.store(pack.id, bytes).map(|()| true);

@@ -28,6 +28,10 @@ pub trait Host {
     /// Whether the approval of the note's last restore is among those that this start was given.
     fn has_used_approval(&self, note: &Note) -> bool;
     fn notify(&self, notice: Notice);
+    /// Pauses before an unreadable object is requested again. Returns `false` once the start has waited long enough.
+    fn pause(&self) -> bool {
+        false
+    }
 
     /// Gives a new volume its first files, and publishes it.
     fn fill(&self, writer: &mut Writer, volume: &mut RefCell<Volume>) -> Result<(), Self::Failure>;
@@ -143,6 +147,8 @@ pub enum Notice {
     RestoreIgnored,
     ImportIgnored,
     Restored(u64),
+    /// The saved copy has writes that the cluster lacks, but the owner has approved other data since.
+    SavedCopyIgnored,
     /// The start goes on without these roots.
     UnreadableRoots(usize),
     Copying {

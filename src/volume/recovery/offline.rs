@@ -1,7 +1,7 @@
 //! Opens a volume from its bucket alone, for an export. It writes nothing.
 
 use super::candidate::readable;
-use super::host::{Facts, Relation};
+use super::host::{Facts, Notice, Relation};
 use super::survey::Survey;
 use crate::error::Error;
 use crate::ports::Store;
@@ -14,9 +14,13 @@ pub fn open_bucket(
     store: Store,
     settings: Settings,
     number: Option<u64>,
+    notify: impl Fn(Notice),
 ) -> Result<(Volume, Vec<Facts>), Error> {
     let (mut survey, mut offers) = (Survey::empty(settings), Vec::new());
     survey.find_roots(store)?;
+    if let count @ 1.. = survey.unreadable_roots() {
+        notify(Notice::UnreadableRoots(count));
+    }
     for root in survey.roots.clone() {
         offers.extend(survey.restorable(&root, store)?);
     }

@@ -52,6 +52,31 @@ pub fn remember_rollback<H: Host>(host: &H, follower: &Follower) -> Result<(), H
     Ok(())
 }
 
+/// Why a standby could not take over without the owner. It needs no bucket.
+pub fn obstacle<H: Host>(
+    host: &H,
+    follower: &mut Follower,
+    reading: &Reading,
+) -> Result<Option<Obstacle>, H::Failure> {
+    if follower.lacks(reading) {
+        let mut survey = Survey::new(follower, reading, host.saved()?)?;
+        drop_outdated_copy(&mut survey, follower, reading);
+    }
+    Ok(follower.obstacle(reading))
+}
+
+fn drop_outdated_copy(survey: &mut Survey, follower: &mut Follower, reading: &Reading) {
+    let (Some(cluster), Some(copy)) = (&survey.cluster, &survey.copy) else {
+        return;
+    };
+    // Release 0.4.0 records no runs, so more operations prove nothing.
+    let is_comparable = !copy.has_version_2() || !follower.lacks(reading);
+    if is_comparable && cluster.ancestry().covers(copy.version()) {
+        survey.copy = None;
+        follower.forget_saved(reading);
+    }
+}
+
 /// Removes a restore that has been done from the request.
 pub(super) fn plan<H: Host>(
     host: &H,
@@ -164,16 +189,26 @@ impl Planner<'_> {
         if saved.is_some() || self.is_in_doubt() {
             self.survey = Survey::new(self.follower, &self.reading, saved)?;
             self.forgets_saved |= self.survey.copy.is_some();
-            self.drop_outdated_copy();
+            drop_outdated_copy(&mut self.survey, self.follower, &self.reading);
         }
         if self.obstacle() == Some(Obstacle::Rollback) {
             remember_rollback(host, self.follower)?;
         }
         if !self.is_in_doubt() {
+            if self.survey.copy.is_some() {
+                host.notify(Notice::SavedCopyIgnored);
+                // Without a bucket the file is the only copy, so it stays until the owner has been asked about it.
+                if !self.follower.settings().has_bucket {
+                    (self.survey.copy, self.forgets_saved) = (None, false);
+                }
+            }
             return Ok(None);
         }
         if self.follower.settings().has_bucket {
             self.survey.find_roots(self.source)?;
+            while self.survey.unreadable_roots() > 0 && host.pause() {
+                self.survey.find_roots(self.source)?;
+            }
         }
         let has_rival = self.survey.copy.is_some() || self.survey.rivals().next().is_some();
         Ok(Some(match (self.request.restore, self.obstacle()) {
@@ -189,19 +224,6 @@ impl Planner<'_> {
             (None, None) if self.reading.is_format_1() && !self.request.migrates => Reason::Format1,
             (None, None) => return Ok(None),
         }))
-    }
-
-    fn drop_outdated_copy(&mut self) {
-        let (Some(cluster), Some(copy)) = (&self.survey.cluster, &self.survey.copy) else {
-            return;
-        };
-        // Release 0.4.0 records no runs, so more operations prove nothing.
-        let is_comparable =
-            copy.summary.metadata.cluster.is_some() || !self.follower.lacks(&self.reading);
-        if is_comparable && cluster.ancestry().covers(copy.version()) {
-            self.survey.copy = None;
-            self.follower.forget_saved(&self.reading);
-        }
     }
 
     fn choices(&mut self, reason: &mut Reason) -> Result<Vec<(Choice, Step)>, Error> {

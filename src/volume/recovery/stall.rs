@@ -71,7 +71,7 @@ fn survey(writer: &Writer, reading: &Reading, volume: &impl Access) -> Result<Su
         found.run != own.run && found.state == State::Ready && found.position() >= own.position();
     if let (Some(cluster), Some(copy)) = (&survey.cluster, &survey.copy)
         && is_later_run
-        && copy.summary.metadata.cluster.is_some()
+        && !copy.has_version_2()
         && cluster.ancestry().covers(copy.version())
     {
         return Err(Error::Superseded);

@@ -67,6 +67,7 @@ impl Survey {
 
     pub(super) fn find_roots(&mut self, store: Store) -> Result<(), Error> {
         let own = self.cluster.as_ref().map(|it| it.id.volume);
+        (self.roots, self.unreadable) = (Vec::new(), Vec::new());
         self.listed = Vec::from_iter(store.bucket.roots(None)?);
         self.listed
             .sort_by_key(|it| (Some(it.volume) != own, Reverse(*it)));
@@ -141,11 +142,27 @@ impl Survey {
             .filter(|it| self.concerns_cluster(it) && !self.is_settled(it.id))
     }
 
+    /// How many of the unreadable roots could make a start wait.
     pub(super) fn unreadable_roots(&self) -> usize {
+        let is_own = |id: &&RootId| {
+            self.cluster
+                .as_ref()
+                .is_none_or(|it| it.id.volume == id.volume)
+        };
         self.unreadable
             .iter()
+            .filter(is_own)
             .filter(|it| it.is_unnumbered() || !self.is_settled(**it))
             .count()
+    }
+
+    /// The saved copy, if it is from release 0.4.0 and the cluster has as many operations, which may be other ones.
+    fn incomparable_copy(&self) -> Option<&Candidate> {
+        let (copy, cluster) = (self.copy.as_ref()?, self.cluster.as_ref()?);
+        (copy.has_version_2()
+            && copy.id != cluster.id
+            && cluster.ancestry().contains(copy.version()))
+        .then_some(copy)
     }
 
     /// The facts of a candidate, without those that need its packs.
@@ -159,6 +176,11 @@ impl Survey {
             let is_older = theirs.contains(data.version()) || other.continues(data.id);
             facts.is_given_up |=
                 theirs.has_left(data.version()) || !is_older && theirs.has_given_up(data.version());
+            // A folder of release 0.4.0 must not outrank its own restored copy.
+            facts.is_foreign |= is_older
+                && data.has_version_2()
+                && data.origin == Origin::Bucket
+                && other.is_foreign(&self.settings);
             if facts.relation != Relation::Older {
                 facts.relation = if is_older {
                     Relation::Older
@@ -166,6 +188,11 @@ impl Survey {
                     Relation::Diverged
                 };
             }
+        }
+        if self.incomparable_copy().is_some()
+            && (data.origin == Origin::Copy || facts.relation == Relation::Newest)
+        {
+            facts.relation = Relation::Diverged;
         }
         facts
     }
@@ -277,6 +304,7 @@ impl Survey {
             .filter(|it| it.origin != Origin::Bucket || self.concerns_cluster(it));
         let mut versions = Vec::from_iter(others.flat_map(|it| chosen.lacks_of(it.ancestry())));
         versions.retain(|it| !chosen.has_given_up(*it));
+        versions.extend(self.incomparable_copy().map(Candidate::version));
         versions
     }
 }

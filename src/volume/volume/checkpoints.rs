@@ -131,6 +131,14 @@ impl Volume {
             && (self.log.last().0 > self.image.root.ops || self.scrub != self.image.catalog.scrub);
     }
 
+    /// Asks for the checkpoint of a clean stop, unless one is under way. Returns [`Self::is_in_bucket`].
+    pub fn request_last_checkpoint(&mut self) -> bool {
+        if !self.checkpoints.is_running {
+            self.request_checkpoint();
+        }
+        self.is_in_bucket()
+    }
+
     /// Makes the next checkpoint a snapshot, and returns its number.
     pub(crate) fn request_snapshot(&mut self) -> u64 {
         self.checkpoints.wants_snapshot = true;

@@ -28,6 +28,11 @@ impl Volume {
         }
     }
 
+    /// Sets the number of approvals for a checkpoint that precedes this run's first commit.
+    pub(crate) fn expect_approvals(&mut self, approvals: u64) {
+        self.checkpoints.approvals = approvals;
+    }
+
     pub(crate) fn metadata(&self) -> &Metadata {
         &self.metadata
     }

@@ -17,8 +17,9 @@ impl Volume {
 
     /// Takes a snapshot, and accepts the loss once its root is in the bucket. A program may destroy data after an error.
     pub fn accept_loss(&mut self, packs: BTreeSet<PackId>) {
-        if self.approved_loss.is_none() {
-            self.approved_loss = Some((self.request_snapshot(), packs));
+        match &mut self.approved_loss {
+            Some((_, approved)) => approved.extend(packs),
+            None => self.approved_loss = Some((self.request_snapshot(), packs)),
         }
     }
 

@@ -1,15 +1,15 @@
 //! How long a read of a pack is repeated, and the probe with which a standby tests its bucket.
 
 use super::{PROBE_TIMEOUT, Packs, WINDOW_BYTES};
+use crate::volume::layout::ROOT_RANGE;
 use crate::volume::outages::{Fault, SILENT_MAX, quote};
 use bytes::Bytes;
 use futures_util::{StreamExt, TryStreamExt};
-use rand_core::{OsRng, RngCore};
 use std::io;
 use std::ops::Range;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
-use synod_volume::{Error, PackId, VolumeId};
+use synod_volume::{Error, PackId, RootId, VolumeId};
 use tokio::time::timeout;
 
 /// How long a bucket that otherwise works may refuse a pack before it is skipped.
@@ -65,6 +65,18 @@ impl Packs {
         Ok(last.inspect_err(|_| self.outages.skip(id)).unwrap_or(None))
     }
 
+    /// A root that a working bucket keeps refusing counts as missing, so that it stops neither a start nor checkpoints.
+    pub(super) fn read_root_or_skip(&self, id: RootId) -> Result<Option<Bytes>, Error> {
+        let (name, started) = (self.layout.name(id), Instant::now());
+        self.retry(async || {
+            let may_skip = started.elapsed() > REFUSAL_MAX && self.lists(id.volume).await;
+            match self.bucket.read(&name, ROOT_RANGE).await {
+                Err(_) if may_skip => Ok(None),
+                other => other,
+            }
+        })
+    }
+
     async fn read_once(&self, id: PackId, range: Range<u64>) -> Option<Bytes> {
         if !self.outages.begin_read(id) {
             return None;
@@ -98,7 +110,7 @@ impl Packs {
         pack_bytes: u64,
     ) -> io::Result<()> {
         let folder = self.layout.folder(volume);
-        let name = format!("{folder}/probe.{:016x}", OsRng.next_u64());
+        let name = self.layout.probe(volume);
         let check = async {
             // This comes first, because a write would make a wrong bucket look like the right one.
             let first = self.bucket.list(&folder).try_next().await?;
