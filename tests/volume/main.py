@@ -8,6 +8,8 @@ import damage
 import faults
 import guide
 import owner
+import recoveries
+import stalls
 from harness import tools
 
 parser = argparse.ArgumentParser(description=__doc__)
@@ -22,7 +24,7 @@ def pgbench_survives_faults() -> None:
     faults.run(arguments.seed, arguments.faults)
 
 
-tests = [*guide.TESTS, *damage.TESTS, *owner.TESTS, pgbench_survives_faults]
+tests = [*guide.TESTS, *damage.TESTS, *stalls.TESTS, *owner.TESTS, *recoveries.TESTS, pgbench_survives_faults]
 tests = [test for test in tests if re.search(arguments.only, test.__name__)]
 if not tests:
     parser.error("no test has that name")

@@ -1,18 +1,14 @@
-"""What only the owner can do: restore a snapshot, restore after the loss of the cluster, and delete."""
+"""What only the owner can do: restore a snapshot, and delete."""
 
 import shutil
 import subprocess
 import time
-from unittest import mock
 
-from harness import clusters, guarded, postgres, seaweedfs, tools
+from harness import clusters, guarded, postgres, seaweedfs
 from harness.guarded import FENCED, MISMATCH, NEEDS_APPROVAL
 from harness.postgres import Database, client, sql
 from harness.tools import OWNER, run, until
 from lab import EAGER, OTHER_KEY, approval, contents, lab
-
-# The collector keeps a pack for a backup that is this much older.
-BACKUP_SLACK_S = 120
 
 
 def a_dropped_table_returns_from_a_snapshot() -> None:
@@ -116,87 +112,9 @@ def a_deletion_needs_the_owner_and_keeps_the_counter() -> None:
         it.start([], "--export").ends(MISMATCH).says("deleted")
 
 
-def the_bucket_restores_a_directory_after_the_loss_of_the_cluster() -> None:
-    with lab() as it:
-        copy = it.mount(*EAGER)
-        it.store(copy, "file", contents("file"))
-        (root,) = it.bucket.glob("*/*/*/root")
-        stored = root.read_bytes()
-        it.store(copy, "later", contents("later"))
-        until("a new root", lambda: root.read_bytes() != stored)
-        copy.kill()
-        it.cluster.lose_disks()
-        it.cluster.recover()
-        it.start(["true"]).ends(NEEDS_APPROVAL)
-        it.mount("--restore=bucket", *approval(it.start(["true"], "--restore=bucket", "--owner", OWNER))).stop()
-        assert it.export()["file"] == contents("file")
-
-
-def the_owner_chooses_among_the_roots_in_the_bucket() -> None:
-    with lab() as it:
-        copy = it.mount(*EAGER)
-        it.store(copy, "file", contents("file"))
-        (root,) = it.bucket.glob("*/*/*/root")
-        stored = root.read_bytes()
-        (copy.folder / "file").chmod(0o600)
-        until("a new root", lambda: root.read_bytes() != stored)
-        copy.kill()
-        it.cluster.lose_disks()
-        it.cluster.recover()
-        # The owner first approves an empty directory by mistake. Its root is then the newest.
-        copy = it.mount(*EAGER, *approval(it.start(["true"], "--owner", OWNER)))
-        (copy.folder / "mistake").touch()
-        until("a second root", lambda: len(list(it.bucket.glob("*/*/*/root"))) == 2)
-        copy.stop()
-
-        refused = it.start(["true"], "--restore=bucket", "--owner", OWNER).ends(NEEDS_APPROVAL)
-        assert sum("Synod guard approval:" in line for line in refused.lines) == 2, refused.lines
-        line = refused.says("Synod guard approval:", refused.lines.index(refused.says("1024 KiB")))
-        signature = guarded.sign(line)
-        it.mount("--restore=bucket", "--owner", OWNER, "--approval", signature).stop()
-        assert it.export() == {"file": contents("file")}
-
-
-def a_restored_backup_finds_its_packs_after_the_collector_has_run() -> None:
-    collects = ["--keep-snapshots=0", "--keep-daily=0", "--keep-garbage=1s"]
-    with (
-        tools.scratch("backups-") as backups,
-        mock.patch.dict("os.environ", SYNOD_BACKUP_TO=str(backups)),
-        lab() as it,
-    ):
-        copy = it.mount(*collects)
-        (copy.folder / "file").write_bytes(saved := contents("saved", 12 << 20))
-        # A new leader finds no backup, and takes one. The next is due in an hour.
-        until("the first backup", lambda: list(backups.rglob("*.backup")))[0].unlink()
-        node = it.cluster.ports.index(it.cluster.leader()) + 1
-        it.cluster.experiment(f"kill {node}")
-        it.cluster.experiment(f"start {node}")
-        backup = min(until("a backup", lambda: list(backups.rglob("*.backup"))))
-        saved_at, needed = time.time(), it.packs()
-        assert needed
-
-        (copy.folder / "file").write_bytes(contents("later", len(saved)))
-        time.sleep(max(0, saved_at + BACKUP_SLACK_S - time.time()))
-        seen = set()
-
-        def has_collected() -> bool:
-            (copy.folder / "file").write_bytes(contents(str(len(seen)), len(saved)))
-            seen.update(it.packs())
-            return bool(seen - it.packs())
-
-        until("the collector", has_collected)
-        copy.kill()
-        it.cluster.restore(backup)
-        copy = it.mount("--no-wait", *approval(it.start(["true"], "--no-wait", "--owner", OWNER)))
-        assert (copy.folder / "file").read_bytes() == saved
-
-
 TESTS = [
     a_dropped_table_returns_from_a_snapshot,
     a_restore_needs_only_the_health_port,
     a_standby_with_the_wrong_bucket_is_blocked,
     a_deletion_needs_the_owner_and_keeps_the_counter,
-    the_bucket_restores_a_directory_after_the_loss_of_the_cluster,
-    the_owner_chooses_among_the_roots_in_the_bucket,
-    a_restored_backup_finds_its_packs_after_the_collector_has_run,
 ]
