@@ -16,9 +16,8 @@ pub(crate) struct Catalog {
     /// The cluster's history and the number of the owner's decisions when the checkpoint began.
     pub history: Option<History>,
     pub decisions: u64,
-    /// Moments before this checkpoint's commit, and before the last listing whose objects are all in the catalog.
+    /// A moment before this checkpoint's commit.
     pub began: Moment,
-    pub listed: Moment,
     /// The manifest's packs in the bucket, by number.
     pub packs: BTreeMap<u64, Lifetime>,
     /// All roots but the checkpoint's own.

@@ -15,7 +15,9 @@ use std::collections::BTreeSet;
 
 /// Bounds the manifest if the bucket refuses deletes. Further orphans stay in the bucket until there is room.
 const ORPHANS_MAX: usize = 4_096;
+/// A catalog with this many roots adopts only rivals, and with the second number none.
 const ROOTS_MAX: usize = 4_096;
+const RIVALS_MAX: usize = 1 << 16;
 
 /// One checkpoint's view of the cluster.
 pub(crate) struct Collector {
@@ -102,10 +104,9 @@ impl Collector {
         }
         for (id, lifetime) in &mut catalog.roots {
             let is_snapshot = snapshots.iter().any(|it| it.number == id.checkpoint);
-            update(
-                lifetime,
-                is_snapshot || id.checkpoint == manifest.number - 1,
-            );
+            let is_named = is_snapshot || id.checkpoint == manifest.number - 1;
+            // The root of another branch can have the number of a later checkpoint, and must not outlive its packs.
+            update(lifetime, is_named && lifetime.released.is_none());
         }
     }
 
@@ -192,25 +193,29 @@ pub(crate) fn adopt_orphans(
         .retain(|id| id.volume == volume && !id.is_unnumbered() && !catalog.roots.contains_key(id));
     let known = BTreeSet::from_iter(manifest.packs.values().map(|it| it.id));
     packs.retain(|id, _| id.volume == volume && !known.contains(id));
-    let has_rival = roots
-        .iter()
-        .any(|id| !own.covers(id.version) && !own.has_forgotten(id.version));
+    // Rivals are adopted first, because one that stays unknown renews the hold at each listing.
+    let is_rival = |id: &RootId| !own.covers(id.version) && !own.has_forgotten(id.version);
+    let (mut roots, others): (Vec<_>, Vec<_>) = roots.into_iter().partition(is_rival);
+    let has_rival = !roots.is_empty();
+    roots.truncate(RIVALS_MAX.saturating_sub(catalog.roots.len()));
+    roots.extend(
+        others
+            .into_iter()
+            .take(ROOTS_MAX.saturating_sub(catalog.roots.len())),
+    );
     if has_rival {
         hold_all(catalog);
     }
+    // A listing can omit objects, so any earlier backup may need an orphan.
     let lifetime = Lifetime {
         held_until_s: catalog.clock.elapsed_s.saturating_add(HOLD_S),
-        ..Lifetime::since(catalog.listed)
+        ..Lifetime::default()
     };
     let orphans = manifest.packs.values().filter(|it| it.is_orphan()).count();
     let pack_room = ORPHANS_MAX.saturating_sub(orphans);
-    let root_room = ROOTS_MAX.saturating_sub(catalog.roots.len());
-    if packs.len() <= pack_room {
-        catalog.listed = catalog.began;
-    }
     catalog
         .roots
-        .extend(roots.into_iter().take(root_room).map(|id| (id, lifetime)));
+        .extend(roots.into_iter().map(|id| (id, lifetime)));
     for (id, bytes) in packs.into_iter().take(pack_room) {
         manifest
             .packs

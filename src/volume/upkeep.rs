@@ -61,6 +61,13 @@ pub fn publish_root(volume: &impl Access, ports: &Ports) -> Result<(), Error> {
 pub fn collect(volume: &impl Access, ports: &Ports) -> Result<bool, Error> {
     while let (own, Some(id)) = volume.with(|it| (it.id(), it.deletable().front().copied())) {
         assert_eq!(id.volume(), own, "a volume deletes only its own objects");
+        // After a rollback or an approval, the cluster can have data that needs these objects again.
+        let reading = ports.cluster.read()?;
+        if !volume.with(|it| it.may_delete(&reading)) {
+            // A later checkpoint finds them as orphans.
+            volume.with(|it| it.deletable().clear());
+            break;
+        }
         let is_deleted = ports.bucket.delete(id)?;
         volume.with(|volume| {
             let queue = volume.deletable();

@@ -31,8 +31,10 @@ pub(super) struct Plan {
     pub survey: Survey,
     pub step: Step,
     pub approval: Option<(ApprovalId, Reason)>,
-    /// The saved copy is of no use after the start.
-    pub forgets_saved: bool,
+    /// The disk has no saved data, at most a note.
+    pub has_only_note: bool,
+    /// The saved copy, if it is authentic.
+    pub saved: Option<Candidate>,
 }
 
 /// Fails if a start would need the owner now.
@@ -107,8 +109,9 @@ pub(super) fn plan<H: Host>(
             keys: &*ports.keys,
         },
         reading,
-        forgets_saved: saved.is_none(),
+        saved: None,
     };
+    let has_only_note = saved.is_none();
     let reason = planner.examine(host, saved)?;
     let unreadable_roots = planner.survey.unreadable_roots();
     let (step, approval) = if let Some(mut reason) = reason {
@@ -133,7 +136,8 @@ pub(super) fn plan<H: Host>(
         survey: planner.survey,
         step,
         approval,
-        forgets_saved: planner.forgets_saved,
+        has_only_note,
+        saved: planner.saved,
     })
 }
 
@@ -145,7 +149,7 @@ struct Planner<'a> {
     source: Store<'a>,
     reading: Reading,
     survey: Survey,
-    forgets_saved: bool,
+    saved: Option<Candidate>,
 }
 
 impl Planner<'_> {
@@ -188,7 +192,7 @@ impl Planner<'_> {
         }
         if saved.is_some() || self.is_in_doubt() {
             self.survey = Survey::new(self.follower, &self.reading, saved)?;
-            self.forgets_saved |= self.survey.copy.is_some();
+            self.saved.clone_from(&self.survey.copy);
             drop_outdated_copy(&mut self.survey, self.follower, &self.reading);
         }
         if self.obstacle() == Some(Obstacle::Rollback) {
@@ -199,7 +203,7 @@ impl Planner<'_> {
                 host.notify(Notice::SavedCopyIgnored);
                 // Without a bucket the file is the only copy, so it stays until the owner has been asked about it.
                 if !self.follower.settings().has_bucket {
-                    (self.survey.copy, self.forgets_saved) = (None, false);
+                    (self.survey.copy, self.saved) = (None, None);
                 }
             }
             return Ok(None);

@@ -59,7 +59,11 @@ pub fn take_over<H: Host>(
         upkeep::checkpoint(&volume, &ports)?;
     }
     upkeep::prepare(&mut writer, &volume)?;
-    if plan.forgets_saved {
+    // The saved copy of another cluster has got no root, so it stays on the disk while it has writes of its own.
+    let is_spare = |it: &Candidate| {
+        !it.is_foreign(&follower.settings()) || volume.borrow().ancestry().contains(it.version())
+    };
+    if plan.has_only_note || plan.saved.as_ref().is_some_and(is_spare) {
         host.forget_saved();
     }
     Ok((writer, volume))

@@ -6,12 +6,26 @@ use rand::rngs::StdRng;
 use std::collections::BTreeMap;
 use synod_volume::*;
 
-const FILES: u64 = 4;
-const FILE_BYTES_MAX: u64 = 6 * BLOCK_BYTES;
-const NAMES: u64 = 300;
+/// Returns the change that stores the number of a version in the volume.
+pub(crate) fn mark(version: usize) -> Change {
+    Change::Attribute(
+        ROOT,
+        "version".into(),
+        Some(version.to_be_bytes().to_vec().into()),
+    )
+}
 
-#[derive(Clone, Default, PartialEq)]
+pub(crate) fn version_of(volume: &Volume) -> usize {
+    let stored = volume.tree().attribute(ROOT, b"version").unwrap();
+    usize::from_be_bytes(stored[..].try_into().unwrap())
+}
+
+#[derive(Clone, Default)]
 pub(crate) struct Files {
+    count: u64,
+    /// A file has up to about six of these units.
+    unit_bytes: u64,
+    names_max: u64,
     contents: BTreeMap<Ino, Bytes>,
     /// Entries of the top directory, which fill several leaves.
     names: BTreeMap<Bytes, Ino>,
@@ -38,11 +52,30 @@ pub(crate) fn noise(rng: &mut StdRng, len: usize) -> Bytes {
 }
 
 impl Files {
-    pub(crate) fn of(volume: &Volume, bucket: &dyn Bucket) -> Result<Self, Error> {
+    pub(crate) fn large() -> Self {
+        Self {
+            count: 4,
+            unit_bytes: BLOCK_BYTES,
+            names_max: 300,
+            ..Self::default()
+        }
+    }
+
+    pub(crate) fn small() -> Self {
+        Self {
+            count: 8,
+            unit_bytes: 64,
+            names_max: 12,
+            ..Self::default()
+        }
+    }
+
+    /// Whether the volume has exactly these files.
+    pub(crate) fn are_in(&self, volume: &Volume, bucket: &dyn Bucket) -> Result<bool, Error> {
         let mut files = Self::default();
         let names = volume.tree().entries(ROOT);
         files.names = names.map(|(name, ino)| (name.clone(), ino)).collect();
-        for ino in (2..2 + FILES).map(Ino) {
+        for ino in (2..2 + self.count).map(Ino) {
             if let Some(inode) = volume.tree().inode(ino) {
                 let extents = volume.tree().extents(ino, 0);
                 assert_eq!(
@@ -56,15 +89,15 @@ impl Files {
                 files.contents.insert(ino, [first, rest].concat().into());
             }
         }
-        Ok(files)
+        Ok(files.names == self.names && files.contents == self.contents)
     }
 
     pub(crate) fn change(&mut self, rng: &mut StdRng) -> Vec<Change> {
-        let ino = Ino(2 + rng.random_range(0..FILES));
+        let ino = Ino(2 + rng.random_range(0..self.count));
         let mut file = self.contents.get(&ino).map_or(Vec::new(), |it| it.to_vec());
-        let unit = [1, 4096, BLOCK_BYTES][rng.random_range(0..3)];
-        let start = rng.random_range(0..FILE_BYTES_MAX) / unit * unit;
-        let len = rng.random_range(1..=[100, 2 * BLOCK_BYTES][usize::from(unit > 1)]);
+        let unit = [1, self.unit_bytes / 4, self.unit_bytes][rng.random_range(0..3)];
+        let start = rng.random_range(0..6 * self.unit_bytes) / unit * unit;
+        let len = rng.random_range(1..=[100, 2 * self.unit_bytes][usize::from(unit > 1)]);
         let end = start + len.next_multiple_of(unit);
         let (from, to) = (start as usize, end as usize);
         let change = match rng.random_range(0..20) {
@@ -103,11 +136,11 @@ impl Files {
 
     fn rename(&mut self, rng: &mut StdRng, ino: Ino) -> Vec<Change> {
         let (first, target) = (
-            rng.random_range(0..NAMES),
+            rng.random_range(0..self.names_max),
             rng.random_bool(0.6).then_some(ino),
         );
-        let names =
-            (first..first + rng.random_range(1..80)).map(|it| Bytes::from(format!("{it:03}")));
+        let names = (first..first + rng.random_range(1..self.names_max / 4))
+            .map(|it| Bytes::from(format!("{it:03}")));
         let change = |name: Bytes| {
             match target {
                 Some(ino) => self.names.insert(name.clone(), ino),

@@ -1,64 +1,108 @@
-//! The storage engine under faults, on a platform in memory.
+//! The storage engine and guard's decisions under faults, on a platform in memory.
 
 #![allow(clippy::unwrap_used)]
 
+mod disks;
 mod files;
+mod host;
+mod lab;
+mod oracle;
 mod platform;
+mod process;
+mod readonly;
+mod recoveries;
 mod scenarios;
+mod versions;
 mod world;
 
-use std::collections::BTreeMap;
+use std::io::Write;
 use std::ops::Range;
-use world::World;
+use world::{Events, World};
 
-const STEPS: usize = 1_500;
+const STEPS: usize = 1_000;
+const SHORT_SEEDS: Range<u64> = 0..12;
+const LONG_SEEDS: u64 = 500;
 
-/// Returns how often each kind of event has happened.
-fn search(seeds: Range<u64>, prepare: fn(&World)) -> BTreeMap<&'static str, u32> {
-    let mut events = BTreeMap::new();
+fn search(seeds: Range<u64>, prepare: fn(&World)) -> Events {
+    let mut events = Events::new();
     for seed in seeds {
         println!("seed {seed}");
         let mut world = World::new(seed);
         prepare(&world);
         (0..STEPS).for_each(|_| world.step());
-        world.verify();
-        for (event, count) in world.events {
+        for (event, count) in world.finish() {
             *events.entry(event).or_default() += count;
         }
     }
+    println!("{events:?}");
     events
 }
 
-#[test]
-fn faults_lose_no_acknowledged_write_and_yield_no_wrong_data() {
-    let events = search(0..12, |_| {});
-    println!("{events:?}");
-    for event in [
-        "takeover",
-        "crash",
-        "superseded",
-        "resumed",
-        "stored again",
-        "restore",
-        "wait",
-    ] {
-        assert!(events.contains_key(event), "no {event} in {events:?}");
+fn assert_happened(events: &Events, expected: &[&str]) {
+    for event in expected {
+        assert!(events.get(event) > Some(&0), "no {event} in {events:?}");
     }
 }
 
 #[test]
-#[ignore = ".ci/full volume"]
-fn many_seeds_lose_no_acknowledged_write() {
-    let events = search(12..400, |_| {});
-    println!("{events:?}");
-    for event in ["resumed from saved data", "refused a wrong pack"] {
-        assert!(events.contains_key(event), "no {event} in {events:?}");
-    }
+fn faults_and_recoveries_destroy_no_data() {
+    let events = search(SHORT_SEEDS, |_| {});
+    assert_happened(
+        &events,
+        &[
+            "takeover",
+            "crash",
+            "superseded",
+            "resumed",
+            "wait",
+            "collected",
+        ],
+    );
+    assert_happened(
+        &events,
+        &[
+            "stored again",
+            "restore",
+            "drill",
+            "approved root",
+            "expired",
+        ],
+    );
+}
+
+#[test]
+#[ignore = ".ci/full volume-simulated"]
+#[allow(clippy::disallowed_methods, reason = "the caller chooses the seeds")]
+fn many_seeds_destroy_no_data() {
+    let first = std::env::var("SYNOD_TEST_SEED").map_or(SHORT_SEEDS.end, |it| {
+        it.parse().expect("SYNOD_TEST_SEED must be a number")
+    });
+    let seeds = first..first + LONG_SEEDS;
+    writeln!(std::io::stderr(), "simulated volumes: seeds {seeds:?}").unwrap();
+    let events = search(seeds, |_| {});
+    assert_happened(
+        &events,
+        &[
+            "refused a wrong pack",
+            "refused delete",
+            "replayed copy",
+            "bucket copy",
+        ],
+    );
+    assert_happened(
+        &events,
+        &[
+            "total loss",
+            "restored backup",
+            "deletion",
+            "objects return",
+        ],
+    );
 }
 
 /// A paused copy then finds its own last write after its successor's have been rolled back.
 #[test]
-#[ignore = ".ci/full volume"]
+#[ignore = ".ci/full volume-simulated"]
 #[should_panic = "an acknowledged write is lost"]
 fn takeovers_without_anchors_lose_writes() {
     search(0..600, |world| world.platform.get().anchors_work = false);

@@ -1,123 +1,12 @@
 //! Space, repair and recovery, each in a fixed order of events.
 
-use crate::files::{inode, noise};
-use crate::platform::{Platform, Shared};
+use crate::host::Failure;
+use crate::lab::{FILE, KIB, Lab, MIB, NO_SNAPSHOTS, follower};
+use crate::platform::Shared;
 use bytes::Bytes;
-use rand::RngExt;
-use std::cell::RefCell;
+use synod_volume::recovery::{Request, Source};
 use synod_volume::upkeep::{self, Audit, Scrub};
 use synod_volume::*;
-
-const FILE: Ino = Ino(2);
-const KIB: u64 = 1 << 10;
-const MIB: u64 = 1 << 20;
-const NO_SNAPSHOTS: Retention = Retention {
-    interval_s: 3_600,
-    recent: 0,
-    daily: 0,
-    garbage_s: 5,
-};
-
-struct Lab {
-    platform: Shared,
-    settings: Settings,
-    writer: Writer,
-    volume: RefCell<Volume>,
-    file: Vec<u8>,
-}
-
-fn follower(platform: &Shared, settings: Settings) -> (Follower, Reading) {
-    let mut follower = Follower::new(platform.ports(), Rules::default(), settings, None);
-    let reading = follower.read().unwrap();
-    (follower, reading)
-}
-
-impl Lab {
-    fn new(has_bucket: bool, quota_bytes: u64, retention: Retention) -> Self {
-        let platform = Shared::new(Platform::new(1, quota_bytes));
-        let mut settings = Settings::new(has_bucket, retention);
-        settings.pack_bytes = 128 * KIB;
-        let (mut follower, reading) = follower(&platform, settings);
-        let (mut writer, volume) = follower.claim(&reading, Permission::Ordinary).unwrap();
-        volume.borrow_mut().tick(platform.get().now_s);
-        upkeep::fill(&mut writer, &volume, &[Change::Inode(ROOT, inode(0))]).unwrap();
-        upkeep::publish(&mut writer, &volume).unwrap();
-        Self {
-            platform,
-            settings,
-            writer,
-            volume,
-            file: Vec::new(),
-        }
-    }
-
-    fn write(&mut self, offset: u64, len: u64) -> Result<(), Error> {
-        let data = noise(&mut self.platform.get().rng, len as usize);
-        let size = (offset + len).max(self.file.len() as u64);
-        let changes = [
-            Change::Inode(FILE, inode(size)),
-            Change::Write(FILE, offset, data.clone()),
-        ];
-        upkeep::fill(&mut self.writer, &self.volume, &changes)?;
-        self.file.resize(size as usize, 0);
-        self.file[offset as usize..][..data.len()].copy_from_slice(&data);
-        Ok(())
-    }
-
-    fn append(&mut self, bytes: u64) {
-        (0..bytes / (64 * KIB)).for_each(|_| self.write(self.file.len() as u64, 64 * KIB).unwrap());
-    }
-
-    fn overwrite(&mut self, len: u64) {
-        let offset = self
-            .platform
-            .get()
-            .rng
-            .random_range(0..self.file.len() as u64 - len);
-        self.write(offset, len).unwrap();
-        self.writer.flush(&self.volume).unwrap();
-    }
-
-    fn pass_second(&mut self) {
-        self.platform.get().now_s += 1;
-        self.volume.borrow_mut().tick(self.platform.get().now_s);
-        if self.volume.borrow().wants_checkpoint() {
-            upkeep::checkpoint(&self.volume, self.writer.ports()).unwrap();
-        }
-        while self.volume.borrow().wants_commit() {
-            self.writer.commit(&self.volume).unwrap();
-        }
-        upkeep::collect(&self.volume, self.writer.ports()).unwrap();
-    }
-
-    fn checkpoint(&mut self) {
-        upkeep::checkpoint(&self.volume, self.writer.ports()).unwrap();
-        self.writer.flush(&self.volume).unwrap();
-    }
-
-    fn restart(&mut self) {
-        let (mut follower, reading) = follower(&self.platform, self.settings);
-        (self.writer, self.volume) = follower.claim(&reading, Permission::Ordinary).unwrap();
-        self.volume.borrow_mut().tick(self.platform.get().now_s);
-        upkeep::prepare(&mut self.writer, &self.volume).unwrap();
-    }
-
-    /// Whether a new machine finds the file.
-    fn is_stored(&self) -> Result<bool, Error> {
-        let (mut follower, reading) = follower(&self.platform, self.settings);
-        let read = follower.load(&reading)?.read(FILE, 0, u64::MAX);
-        Ok(read.run(&*self.platform.ports().bucket)? == self.file)
-    }
-
-    fn bucket_bytes(&self) -> u64 {
-        self.platform
-            .get()
-            .packs
-            .values()
-            .map(|it| it.len() as u64)
-            .sum()
-    }
-}
 
 #[test]
 fn a_full_volume_takes_overwrites_at_a_bounded_cost() {
@@ -141,7 +30,7 @@ fn a_full_volume_takes_overwrites_at_a_bounded_cost() {
             if step % 20 == 0 {
                 lab.pass_second();
             }
-            let disks = &lab.platform.get().disks;
+            let disks = &lab.platform.get().clusters[0].disks;
             assert!(disks.stored_bytes() <= disks.reserved_bytes);
         }
         assert_eq!(lab.is_stored(), Ok(true));
@@ -152,10 +41,10 @@ fn a_full_volume_takes_overwrites_at_a_bounded_cost() {
 fn a_lower_quota_stops_only_growth_and_a_higher_one_is_noticed() {
     let mut lab = Lab::new(false, 8 * MIB, NO_SNAPSHOTS);
     lab.append(MIB);
-    lab.platform.get().quota_bytes = MIB;
+    lab.platform.get().clusters[0].disks.set_quota(MIB);
     (0..60).for_each(|_| lab.overwrite(100 * KIB));
     while lab.write(lab.file.len() as u64, 64 * KIB).is_ok() {}
-    lab.platform.get().quota_bytes = 16 * MIB;
+    lab.platform.get().clusters[0].disks.set_quota(16 * MIB);
     lab.pass_second();
     lab.append(2 * MIB);
 }
@@ -204,7 +93,7 @@ fn without_the_bucket_commits_fill_the_log_and_then_wait() {
 }
 
 #[test]
-fn packs_of_a_crashed_copy_are_deleted_after_a_week() {
+fn packs_of_a_crashed_copy_are_deleted_after_30_days() {
     let mut lab = Lab::new(true, 4 * MIB, NO_SNAPSHOTS);
     let before = lab.platform.get().packs.clone();
     lab.append(256 * KIB);
@@ -212,12 +101,8 @@ fn packs_of_a_crashed_copy_are_deleted_after_a_week() {
     let mut orphans = lab.platform.get().packs.clone();
     orphans.retain(|id, _| !before.contains_key(id));
     lab.restart();
-    for (days, are_kept) in [(0, true), (6, true), (2, false)] {
-        lab.platform.get().now_s += days * 86_400;
-        for _ in 0..3 {
-            lab.pass_second();
-            lab.checkpoint();
-        }
+    for (days, are_kept) in [(0, true), (29, true), (2, false)] {
+        lab.pass_days(days);
         let packs = &lab.platform.get().packs;
         assert!(orphans.keys().all(|it| packs.contains_key(it) == are_kept));
     }
@@ -229,12 +114,8 @@ fn packs_in_use_are_not_taken_for_orphans() {
     lab.append(MIB);
     lab.checkpoint();
     lab.restart();
-    for days in [0, 8] {
-        lab.platform.get().now_s += days * 86_400;
-        for _ in 0..3 {
-            lab.pass_second();
-            lab.checkpoint();
-        }
+    for days in [0, 31] {
+        lab.pass_days(days);
     }
     let stored: usize = lab.platform.get().packs.values().map(|it| it.len()).sum();
     assert!(stored >= 1 << 20, "the bucket has only {stored} bytes");
@@ -248,7 +129,7 @@ fn a_key_rotation_needs_the_old_key_for_one_start_and_rewrites_every_pack() {
         lab.checkpoint();
         lab.overwrite(KIB);
         let old_packs = lab.platform.get().packs.clone();
-        let old_objects = lab.platform.get().disks.objects.clone();
+        let old_objects = lab.platform.get().clusters[0].disks.view.objects.clone();
         lab.platform.get().epoch = 1;
         lab.restart();
         lab.platform.get().min_epoch = 1;
@@ -259,7 +140,7 @@ fn a_key_rotation_needs_the_old_key_for_one_start_and_rewrites_every_pack() {
         assert!(
             !old_objects
                 .keys()
-                .any(|it| platform.disks.objects.contains_key(it))
+                .any(|it| platform.clusters[0].disks.view.objects.contains_key(it))
         );
     }
 }
@@ -272,7 +153,7 @@ fn packs_move_into_a_new_bucket_and_never_back() {
     lab.settings.has_bucket = true;
     lab.restart();
     (0..10).for_each(|_| lab.pass_second());
-    assert!(lab.platform.get().disks.stored_bytes() < 8 * KIB);
+    assert!(lab.platform.get().clusters[0].disks.stored_bytes() < 8 * KIB);
     assert_eq!(lab.is_stored(), Ok(true));
     lab.settings.has_bucket = false;
     assert_eq!(lab.is_stored(), Err(Error::NeedsBucket));
@@ -284,20 +165,24 @@ fn an_audit_repairs_the_cluster() {
     lab.append(512 * KIB);
     lab.checkpoint();
     lab.overwrite(KIB);
-    let whole = lab.platform.get().disks.objects.clone();
-    {
-        let objects = &mut lab.platform.get().disks.objects;
-        objects.pop_first();
-        objects
-            .values_mut()
-            .for_each(|it| *it = vec![7; it.len()].into());
-        objects.insert("stray".into(), "x".into());
-    }
+    let whole = lab.platform.get().clusters[0].disks.view.objects.clone();
+    let mut puts = Vec::from_iter(
+        whole
+            .iter()
+            .map(|(name, it)| (name.clone(), Bytes::from(vec![7; it.len()]))),
+    );
+    let deletes = Vec::from([puts[0].0.clone()..puts[1].0.clone()]);
+    puts[0] = ("stray".into(), "x".into());
+    lab.platform.get().clusters[0].disks.tamper(&ObjectChanges {
+        deletes,
+        puts,
+        ..ObjectChanges::default()
+    });
     assert!(lab.is_stored().is_err());
     let mut audit = Audit::default();
     assert_eq!(audit.step(&lab.volume, lab.writer.ports()), Ok(true));
     lab.writer.flush(&lab.volume).unwrap();
-    assert_eq!(lab.platform.get().disks.objects, whole);
+    assert_eq!(lab.platform.get().clusters[0].disks.view.objects, whole);
     assert_eq!(audit.step(&lab.volume, lab.writer.ports()), Ok(false));
 }
 
@@ -318,13 +203,13 @@ fn a_scrub_repairs_the_bucket_from_the_cache_and_names_the_rest() {
         .insert(packs[1].0, packs[2].1.clone());
     assert!(matches!(lab.is_stored(), Err(Error::Damaged(_))));
     let mut scrub = Scrub::default();
-    while !scrub.step(&lab.volume, lab.writer.ports(), true).unwrap() {}
+    while !scrub.step(&lab.volume, lab.writer.ports()).unwrap() {}
     assert_eq!((scrub.repaired, lab.is_stored()), (2, Ok(true)));
 
     // The new machine has no cache. Writes over the lost pack still commit, and nothing is lost once it is back.
     lab.restart();
     lab.platform.get().packs.remove(&packs[0].0);
-    scrub.step(&lab.volume, lab.writer.ports(), false).unwrap();
+    scrub.step(&lab.volume, lab.writer.ports()).unwrap();
     assert_eq!(Vec::from_iter(scrub.lost()), [&packs[0].0]);
     (0..32).for_each(|block| lab.write(block * BLOCK_BYTES + 5, 10).unwrap());
     lab.checkpoint();
@@ -341,13 +226,8 @@ fn the_bucket_alone_restores_the_last_checkpoint() {
     let mut lab = Lab::new(true, 8 * MIB, NO_SNAPSHOTS);
     lab.append(256 * KIB);
     lab.checkpoint();
-    let saved = Saved::of_checkpoint(&lab.volume, &*lab.writer.ports().keys)
-        .unwrap()
-        .unwrap();
-    lab.platform.get().disks = Default::default();
-    let (follower, reading) = follower(&lab.platform, lab.settings);
-    (lab.writer, lab.volume) = follower.resume(&reading, &saved, [1; 8]).unwrap();
-    upkeep::prepare(&mut lab.writer, &lab.volume).unwrap();
+    lab.site = 1;
+    lab.restore(Source::Bucket);
     lab.overwrite(KIB);
     assert_eq!(lab.is_stored(), Ok(true));
 }
@@ -355,30 +235,23 @@ fn the_bucket_alone_restores_the_last_checkpoint() {
 #[test]
 fn a_restart_remembers_a_rollback_until_the_owner_approves() {
     let mut lab = Lab::new(false, 8 * MIB, NO_SNAPSHOTS);
-    let old = lab.platform.get().disks.clone();
+    let old = lab.platform.get().clusters[0].backup(0);
     lab.append(64 * KIB);
     lab.overwrite(KIB);
-    lab.platform.get().cold_start(old);
+    lab.platform.get().clusters[0].cold_start(old);
     assert_eq!(lab.writer.commit(&lab.volume), Err(Error::Behind));
     let saved = lab.writer.save(&lab.volume).unwrap();
     // A machine that has seen nothing goes on from the old state, and overtakes the saved one.
     lab.restart();
     (0..5).for_each(|_| lab.overwrite(KIB));
-    let mut restarted = Follower::new(
-        lab.platform.ports(),
-        Rules::default(),
-        lab.settings,
-        Some(&saved),
-    );
-    let reading = restarted.read().unwrap();
-    assert_eq!(restarted.obstacle(&reading), Some(Obstacle::Rollback));
-    assert!(matches!(
-        restarted.claim(&reading, Permission::Ordinary),
-        Err(Error::Changed)
-    ));
-    restarted.claim(&reading, Permission::Start).unwrap();
-    let reading = restarted.read().unwrap();
-    assert_eq!(restarted.obstacle(&reading), None);
+    for (line, result) in [
+        (None, Err(Failure::Unsigned)),
+        (Some(0), Ok(())),
+        (None, Ok(())),
+    ] {
+        lab.disk.replace(Some(saved.clone().into()));
+        assert_eq!(lab.start(Request::default(), |_| line), result);
+    }
 }
 
 #[test]
@@ -441,14 +314,12 @@ fn a_lost_index_is_written_again_or_else_a_snapshot_returns() {
         assert_eq!(lab.is_stored(), Err(Error::Damaged(newest)));
         if is_scrubbed {
             Scrub::default()
-                .step(&lab.volume, lab.writer.ports(), false)
+                .step(&lab.volume, lab.writer.ports())
                 .unwrap();
             lab.pass_second();
         } else {
             let number = lab.volume.borrow().snapshots()[0].number;
-            let (mut follower, reading) = follower(&lab.platform, lab.settings);
-            let (mut writer, volume) = follower.claim(&reading, Permission::Restore).unwrap();
-            upkeep::restore(&mut writer, &volume, number, [1; 8]).unwrap();
+            lab.restore(Source::Snapshot(number));
             lab.file = old_file;
         }
         assert_eq!(lab.is_stored(), Ok(true));
@@ -457,7 +328,7 @@ fn a_lost_index_is_written_again_or_else_a_snapshot_returns() {
 
 #[test]
 fn an_import_that_does_not_fit_gives_its_space_back() {
-    let platform = Shared::new(Platform::new(1, 2 * MIB));
+    let platform = Shared::new(1, 2 * MIB);
     let (mut follower, reading) = follower(&platform, Settings::new(false, NO_SNAPSHOTS));
     let (mut writer, volume) = follower.claim(&reading, Permission::Ordinary).unwrap();
     let data = Bytes::from(vec![1; 64 << 10]);
@@ -465,6 +336,6 @@ fn an_import_that_does_not_fit_gives_its_space_back() {
     let filled = (0..99).try_for_each(|at| upkeep::fill(&mut writer, &volume, &write(at)));
     assert_eq!(filled, Err(Error::Full));
     writer.abandon().unwrap();
-    let disks = &platform.get().disks;
+    let disks = &platform.get().clusters[0].disks;
     assert_eq!((disks.stored_bytes(), disks.reserved_bytes), (0, 0));
 }

@@ -3,11 +3,14 @@
 use super::Volume;
 use crate::checkpoint::{Checkpoint, Job, Purpose};
 use crate::cleaning;
+use crate::follower::note_of;
 use crate::id::{ObjectId, PackId};
 use crate::image::Published;
 use crate::log::Op;
+use crate::note::State;
 use crate::objects::pack_name;
 use crate::pack::Place;
+use crate::ports::Reading;
 use bytes::Bytes;
 use std::collections::{BTreeSet, VecDeque};
 
@@ -292,6 +295,13 @@ impl Volume {
     /// Whether a name in the trash must stay.
     pub(super) fn needs_object(&mut self, name: &Bytes) -> bool {
         !self.checkpoints.given_up.remove(name) && self.objects.get(name).is_some()
+    }
+
+    /// Whether the cluster's data still continues the newest checkpoint.
+    pub(crate) fn may_delete(&self, reading: &Reading) -> bool {
+        let note = note_of(reading);
+        self.image.catalog.history == Some(reading.history)
+            && (note.state, note.approvals) == (State::Ready, self.checkpoints.approvals)
     }
 
     pub(crate) fn deletable(&mut self) -> &mut VecDeque<ObjectId> {

@@ -1,0 +1,207 @@
+//! The rules of recovery and retention that are simplest to show in a fixed order of events.
+
+use crate::host::{Failure, TestHost};
+use crate::lab::{FILE, KIB, Lab, MIB, NO_SNAPSHOTS};
+use crate::platform::DAY_S;
+use crate::readonly::Archive;
+use std::collections::BTreeSet;
+use synod_volume::recovery::{Request, Source, Stall};
+use synod_volume::upkeep::{self, Scrub};
+use synod_volume::*;
+
+fn lab() -> Lab {
+    let mut lab = Lab::new(true, 8 * MIB, NO_SNAPSHOTS);
+    rewrite(&mut lab);
+    lab
+}
+
+/// Replaces the whole file in a checkpoint, and returns that checkpoint's number.
+fn rewrite(lab: &mut Lab) -> u64 {
+    lab.write(0, KIB).unwrap();
+    lab.checkpoint();
+    lab.volume.borrow().checkpoint_number()
+}
+
+/// Reads the file from the bucket alone.
+fn export(lab: &Lab, number: Option<u64>) -> Result<Vec<u8>, Error> {
+    let ports = lab.platform.ports(1);
+    let (volume, _) = recovery::open_bucket(ports.store(), lab.settings, number, drop)?;
+    volume.read(FILE, 0, u64::MAX).run(&*ports.bucket)
+}
+
+#[test]
+fn what_the_owner_gives_up_stays_for_30_days_by_both_clocks() {
+    let year_s = (365 * DAY_S).cast_signed();
+    let mut lab = lab();
+    let backup = lab.platform.get().clusters[0].backup(0);
+    (0..40).for_each(|_| lab.checkpoint());
+    let (number, newer) = (rewrite(&mut lab), lab.file.clone());
+    lab.platform.get().clusters[0].cold_start(backup);
+    assert_eq!(
+        lab.start(Request::default(), |_| None),
+        Err(Failure::Unsigned)
+    );
+    lab.start(Request::default(), |_| Some(1)).unwrap();
+    assert_eq!(lab.is_stored(), Ok(false));
+    for (guard_s, cluster_s) in [(0, 0), (year_s, 0), (-year_s, 0), (0, year_s)] {
+        lab.platform.get().step_clocks(guard_s, cluster_s);
+        lab.pass_days(0);
+    }
+    lab.pass_days(29);
+    assert!(export(&lab, Some(number)) == Ok(newer), "a hold ends early");
+    lab.pass_days(2);
+    assert_eq!(export(&lab, Some(number)), Err(Error::NoSnapshot(number)));
+}
+
+#[test]
+fn a_copy_of_the_bucket_that_was_made_during_writes_restores_with_read_access() {
+    let mut lab = lab();
+    let (file, packs) = (lab.file.clone(), lab.platform.get().packs.clone());
+    for _ in 1..NO_SNAPSHOTS.garbage_s {
+        rewrite(&mut lab);
+        lab.pass_second();
+    }
+    let mut objects = BTreeSet::from_iter(lab.platform.get().objects());
+    objects.retain(|it| !matches!(it, ObjectId::Pack(id) if !packs.contains_key(id)));
+    let copy = Archive::new(&lab.platform, Some(objects));
+    (lab.site, lab.file) = (1, file);
+    lab.platform.get().packs.clear();
+    let request = Request {
+        restore: Some(Source::Bucket),
+        from_bucket: Some(&copy),
+        ..Request::default()
+    };
+    assert_eq!(
+        lab.start(request, |_| Some(0)),
+        Ok(()),
+        "a copy of the bucket does not restore"
+    );
+    assert_eq!(lab.is_stored(), Ok(true));
+}
+
+#[test]
+fn an_accepted_loss_keeps_a_snapshot_first_and_works_once() {
+    let mut lab = lab();
+    let pack = upkeep::newest_packs(&lab.volume)[2].0;
+    lab.overwrite(10);
+    lab.restart();
+    lab.platform.get().hidden.insert(ObjectId::Pack(pack));
+    assert_eq!(lab.is_stored(), Err(Error::Damaged(pack)));
+    let (lost, file) = (BTreeSet::from([pack]), lab.file.clone());
+    let digest = lab.volume.borrow().loss_digest(&lost);
+    lab.volume.get_mut().accept_loss(lost.clone());
+    lab.pass_second();
+    assert!(
+        !lab.volume.borrow().is_loss_accepted(pack),
+        "a loss precedes its snapshot"
+    );
+    let number = lab.volume.borrow().snapshots()[0].number;
+    upkeep::publish_root(&lab.volume, lab.writer.ports()).unwrap();
+    lab.pass_second();
+    lab.restart();
+    assert!(lab.volume.borrow().is_loss_accepted(pack));
+
+    lab.platform.get().hidden.clear();
+    Scrub::default()
+        .step(&lab.volume, lab.writer.ports())
+        .unwrap();
+    assert!(
+        !lab.volume.borrow().is_loss_accepted(pack),
+        "an approval works twice"
+    );
+    assert_ne!(
+        lab.volume.borrow().loss_digest(&lost),
+        digest,
+        "an approval works twice"
+    );
+    rewrite(&mut lab);
+    lab.pass_days(29);
+    lab.restore(Source::Snapshot(number));
+    lab.file = file;
+    assert_eq!(lab.is_stored(), Ok(true));
+}
+
+#[test]
+fn the_scrub_resumes_after_a_restart_and_reads_each_pack_once_a_month() {
+    let mut lab = lab();
+    lab.append(512 * KIB);
+    lab.checkpoint();
+    let mut packs = upkeep::newest_packs(&lab.volume);
+    packs.retain(|(_, bytes)| *bytes > 100 * KIB);
+    assert!(packs.len() > 2);
+    for (days, reads) in [(0, 1), (29, 1), (2, 2)] {
+        lab.pass_days(days);
+        for _ in 0..10 {
+            Scrub::default()
+                .step(&lab.volume, lab.writer.ports())
+                .unwrap();
+            lab.volume.get_mut().request_checkpoint();
+            lab.pass_second();
+            lab.restart();
+        }
+        for (id, _) in &packs {
+            let count = lab
+                .platform
+                .get()
+                .downloads
+                .iter()
+                .filter(|it| *it == id)
+                .count();
+            assert_eq!(count, reads, "the scrub loses its place");
+        }
+    }
+}
+
+#[test]
+fn refused_deletes_stop_no_checkpoint_and_are_repeated() {
+    let mut lab = lab();
+    let old = upkeep::newest_packs(&lab.volume);
+    lab.platform.get().faults.refused_deletes = 1.0;
+    for _ in 0..3 {
+        rewrite(&mut lab);
+        lab.pass_days(0);
+    }
+    assert!(export(&lab, None).unwrap() == lab.file);
+    assert_eq!(upkeep::collect(&lab.volume, lab.writer.ports()), Ok(false));
+    lab.platform.get().faults.refused_deletes = 0.0;
+    lab.pass_second();
+    assert!(
+        old.iter()
+            .all(|(id, _)| !lab.platform.get().packs.contains_key(id)),
+        "garbage stays"
+    );
+}
+
+#[test]
+fn a_requested_checkpoint_brings_the_bucket_up_to_date() {
+    let mut lab = lab();
+    lab.overwrite(10);
+    lab.volume.get_mut().request_checkpoint();
+    lab.pass_second();
+    assert!(
+        !lab.volume.borrow().is_in_bucket(),
+        "a stop leaves the bucket behind"
+    );
+    upkeep::publish_root(&lab.volume, lab.writer.ports()).unwrap();
+    assert!(lab.volume.borrow().is_in_bucket());
+    assert!(export(&lab, None).unwrap() == lab.file);
+}
+
+#[test]
+fn a_frozen_copy_exits_if_a_later_run_has_all_its_writes() {
+    let mut lab = lab();
+    let (mut follower, reading) = crate::lab::follower(&lab.platform, lab.settings);
+    let (mut writer, volume) = follower.claim(&reading, Permission::Ordinary).unwrap();
+    (0..2).for_each(|_| lab.restart());
+    lab.overwrite(10);
+    let disks = lab.platform.get().clusters[0].backup(0);
+    lab.platform.get().clusters[0].cold_start(disks);
+    assert_eq!(writer.commit(&volume), Err(Error::Behind));
+    let result =
+        Stall::default().resolve(&TestHost::new(&lab.disk, |_| None), &mut writer, &volume);
+    assert_eq!(
+        result,
+        Err(Error::Superseded.into()),
+        "a replaced copy asks the owner"
+    );
+}
