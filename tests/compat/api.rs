@@ -8,6 +8,7 @@
 #[rustfmt::skip] mod v0_1_0;
 #[rustfmt::skip] mod v0_2_0;
 #[rustfmt::skip] mod v0_3_0;
+#[rustfmt::skip] mod v0_4_0;
 
 /// Stands for a value of the given type.
 const fn any<T>() -> T {

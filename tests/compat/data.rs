@@ -2,6 +2,7 @@
 
 mod level2;
 mod level3;
+mod level4;
 mod migration;
 
 use crate::support::eventually;
@@ -39,14 +40,7 @@ async fn released_data_opens_whole_and_accepts_writes() -> Result<()> {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn each_releases_sample_opens_whole_and_accepts_writes() -> Result<()> {
     let _turn = turn().await;
-    let table = include_str!("../../docs/upgrade.md").lines();
-    let versions = table.filter_map(|row| Some(row.strip_prefix("| ")?.split_once(" | `")?.0));
-    let versions = Vec::from_iter(versions.filter(|it| it.starts_with(char::is_numeric)));
-    ensure!(
-        versions.len() >= 3,
-        "the table of releases has only {versions:?}"
-    );
-    for version in versions {
+    for (version, _) in crate::releases() {
         let (up, expected) = open(&crate::recorded(&format!("samples/{version}.tar.gz"))).await?;
         for pair in expected["keys"].as_array().into_iter().flatten() {
             let found = up
@@ -54,9 +48,17 @@ async fn each_releases_sample_opens_whole_and_accepts_writes() -> Result<()> {
                 .await?;
             contains(&found["kvs"][0], pair).context(version)?;
         }
-        holds_and_accepts_writes(&up, expected)
+        holds_and_accepts_writes(&up, expected.clone())
             .await
             .context(version)?;
+        if let Some(volumes) = expected.get("volumes") {
+            level4::sample_volumes_open(&up, volumes)
+                .await
+                .context(version)?;
+            level4::scheduled_backup_verifies(&up, &expected["scheduled_backup"])
+                .await
+                .context(version)?;
+        }
     }
     Ok(())
 }
@@ -72,8 +74,14 @@ async fn open(archive: &Path) -> Result<(Up, Value)> {
 /// The default retention would compact the released history of the keys.
 fn start(dir: TempDir, expected: &Value) -> Result<Up> {
     let app = expected["replicated_directory"]["app"].as_u64();
+    let app = app.or(expected.get("volumes").map(|_| 1));
     let flags = Vec::from_iter(app.map(|app| format!("--apps={app}")));
-    Up::on(NODES, dir, &[("SYNOD_KV_RETENTION", "off")], flags)
+    let backups = dir.path().join("backups").display().to_string();
+    let mut variables = vec![("SYNOD_KV_RETENTION", "off")];
+    if expected.get("scheduled_backup").is_some() {
+        variables.push(("SYNOD_BACKUP_TO", &backups));
+    }
+    Up::on(NODES, dir, &variables, flags)
 }
 
 fn unpack(archive: &Path) -> Result<(TempDir, Value)> {
@@ -117,7 +125,15 @@ async fn holds_and_accepts_writes(up: &Up, mut expected: Value) -> Result<()> {
 
 async fn all_show(up: &Up, expected: &Value) -> Result<()> {
     let mut expected = expected.as_object().context("expected.json")?.clone();
-    for checked_elsewhere in ["trade_replays", "keys", "user", "replicated_directory"] {
+    for checked_elsewhere in [
+        "trade_replays",
+        "keys",
+        "user",
+        "replicated_directory",
+        "bucket_directory",
+        "volumes",
+        "scheduled_backup",
+    ] {
         expected.remove(checked_elsewhere);
     }
     let expected = Value::Object(expected);

@@ -1,4 +1,4 @@
-//! `synod deploy` takes over a simulated deployment of release 0.3.0, and changes it only when its file changes.
+//! `synod deploy` takes over a simulated deployment of an earlier release, and changes it only when its file changes.
 
 use crate::support::{SYNOD, client, turn};
 use anyhow::{Context, Result, ensure};
@@ -11,7 +11,7 @@ use tempfile::TempDir;
 /// The recorded nodes have the chain's URL in their variables, so another port would update them. This one is below
 /// those that other tests take.
 const PORT: u16 = 9730;
-/// The owner's nonce in the recording.
+/// The owner's nonce in each recording.
 const TRANSACTIONS: u64 = 14;
 const DEPLOY: &str = "deploy --yes --timeout 90";
 
@@ -93,12 +93,35 @@ async fn owner_nonce() -> Result<u64> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn released_deployment_stays_unchanged_until_an_option_changes() -> Result<()> {
-    let _turn = turn().await;
-    // Another clone may be running this test on the same ports.
+async fn deployment_of_030_stays_unchanged_until_an_option_changes() -> Result<()> {
+    let _turn = (turn().await, lock_ports()?);
+    upgrade(&open_unchanged("0.3.0").await?, "kv-quota", "128").await
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn deployment_of_040_stays_unchanged() -> Result<()> {
+    let _turn = (turn().await, lock_ports()?);
+    open_unchanged("0.4.0").await.map(drop)
+}
+
+/// At feature level 4, a change of the quota is no upgrade, so this test changes another option.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = ".ci/full soak"]
+async fn deployment_of_040_upgrades_when_an_option_changes() -> Result<()> {
+    let _turn = (turn().await, lock_ports()?);
+    upgrade(&open_unchanged("0.4.0").await?, "kv-retention", "'5m'").await
+}
+
+/// Waits until no other test, in any clone, uses the recorded ports.
+fn lock_ports() -> Result<File> {
     let lock = File::create(std::env::temp_dir().join(format!("synod-port-{PORT}.lock")))?;
     lock.lock()?;
-    let archive = crate::recorded("deploy-0.3.0/simulator.tar.gz");
+    Ok(lock)
+}
+
+/// Starts a release's deployment, and checks that this changes nothing.
+async fn open_unchanged(version: &str) -> Result<Deployment> {
+    let archive = crate::recorded(&format!("deploy-{version}/simulator.tar.gz"));
     let site = Deployment(crate::extract(&archive)?);
     let dir = site.0.path();
     fs::copy(dir.join("deploy/ca.pem"), dir.join("released-ca.pem"))?;
@@ -114,12 +137,17 @@ async fn released_deployment_stays_unchanged_until_an_option_changes() -> Result
     // Without --yes, a plan that changes anything fails.
     site.synod("deploy --timeout 90")?;
     site.serves_its_data()?;
+    Ok(site)
+}
 
-    let changed = site.read("deploy.toml")? + "\n[options]\nkv-quota = 128\n";
-    fs::write(dir.join("deploy.toml"), changed)?;
+/// Sets an option, and checks that every node moves to the new compose file.
+async fn upgrade(site: &Deployment, option: &str, value: &str) -> Result<()> {
+    let (identity, vms) = (site.identity()?, site.vms()?);
+    let changed = site.read("deploy.toml")? + &format!("\n[options]\n{option} = {value}\n");
+    fs::write(site.0.path().join("deploy.toml"), changed)?;
     let steps = site.synod(DEPLOY)?;
-    let (upgraded, running) = (compose()?, site.vms()?);
-    ensure!(upgraded.contains("kv-quota"), "{upgraded}");
+    let (upgraded, running) = (site.read("deploy/app-compose.json")?, site.vms()?);
+    ensure!(upgraded.contains(option), "{upgraded}");
     ensure!(
         running.len() == vms.len() && running.iter().all(|vm| vm.0 == upgraded),
         "{steps}"

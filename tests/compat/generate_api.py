@@ -266,6 +266,8 @@ class Writer:
                 required += self.associated(name, path, member)
                 continue
             function, self.self_type = member["inner"]["function"], "This"
+            if function["has_body"] and not visible(self.crate, [member["id"]]):
+                continue
             self.function(f"{name}_{member['name']}", f"This::{member['name']}", function, extra=(f"This: {path}",))
             if not function["has_body"]:
                 self.self_type, sig = "Self", function["sig"]

@@ -5,6 +5,7 @@
 mod api;
 mod data;
 mod deploy;
+mod protect;
 mod surface;
 
 mod support {
@@ -15,6 +16,20 @@ mod support {
 
 use std::path::{Path, PathBuf};
 use synod_testing::vectors;
+
+/// The version and the commit of each release, from the table in docs/upgrade.md.
+fn releases() -> Vec<(&'static str, &'static str)> {
+    let release = |row: &'static str| {
+        let (version, rest) = row.strip_prefix("| ")?.split_once(" | `")?;
+        version
+            .starts_with(char::is_numeric)
+            .then_some((version, rest.split_once('`')?.0))
+    };
+    let rows = include_str!("../../docs/upgrade.md").lines();
+    let releases = Vec::from_iter(rows.filter_map(release));
+    assert!(releases.len() >= 4, "the table has only {releases:?}");
+    releases
+}
 
 /// A file that describes a release, or `None` after saying that `test` is skipped.
 fn released(test: &str, file: &str) -> Option<PathBuf> {

@@ -9,25 +9,21 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::process::Command;
 use std::time::Duration;
 
-const FILES: [&str; 3] = [
-    "surface-9bb57b5.txt",
-    "surface-47a92c3.txt",
-    "surface-7a6c3ce.txt",
-];
 const COMMAND_LINE_KINDS: [&str; 3] = ["command", "flag", "variable"];
 
 /// The distinct lines of the surface files, each split into its kind and the rest.
-fn surface(test: &str) -> Option<Vec<(String, String)>> {
+fn surface() -> Vec<(String, String)> {
     let mut lines = BTreeSet::new();
-    for file in FILES {
-        let text = std::fs::read_to_string(crate::released(test, file)?).unwrap();
+    for (_, commit) in crate::releases() {
+        let file = format!("surface-{commit}.txt");
+        let text = std::fs::read_to_string(crate::recorded(&file)).expect(&file);
         assert!(!text.is_empty(), "{file} is empty");
         for line in text.lines() {
             let (kind, rest) = line.split_once(' ').unwrap();
             lines.insert((kind.to_owned(), rest.to_owned()));
         }
     }
-    Some(Vec::from_iter(lines))
+    Vec::from_iter(lines)
 }
 
 /// Standard output and standard error of `command --help`, where `command` begins with `synod`.
@@ -40,9 +36,7 @@ fn help(command: &str) -> String {
 
 #[test]
 fn released_commands_flags_and_variables_exist() {
-    let Some(mut missing) = surface("released_commands") else {
-        return;
-    };
+    let mut missing = surface();
     let mut helps = BTreeMap::new();
     missing.retain(|(kind, _)| COMMAND_LINE_KINDS.contains(&kind.as_str()));
     missing.retain(|(kind, line)| {
@@ -76,9 +70,7 @@ fn lists_flag(help: &str, flag: &str) -> bool {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn released_routes_fields_errors_and_metrics_exist() -> Result<()> {
-    let Some(mut missing) = surface("released_routes") else {
-        return Ok(());
-    };
+    let mut missing = surface();
     missing.retain(|(kind, _)| !COMMAND_LINE_KINDS.contains(&kind.as_str()));
     let _turn = turn().await;
     let mut up = Up::start(3)?;

@@ -1,7 +1,7 @@
 //! The formats and results of feature level 3, compared with those of release 0.3.0.
 
-mod commands;
-mod messages;
+pub(super) mod commands;
+pub(super) mod messages;
 
 use super::level2::{self, Replica, assert_snapshot, snapshot};
 use super::{Samples, assert_golden, assert_messages, golden, samples};
@@ -58,7 +58,7 @@ fn commands_keep_their_bytes_results_and_snapshot() {
 }
 
 /// Compares the replica's entries and results, and further samples.
-fn assert_steps(kind: &str, replica: &Replica, mut found: Samples) {
+pub(super) fn assert_steps(kind: &str, replica: &Replica, mut found: Samples) {
     for (part, samples) in [("entry", &replica.entries), ("result", &replica.results)] {
         for (name, bytes) in samples {
             found.insert(format!("{name}.{part}"), bytes.clone());

@@ -20,7 +20,7 @@ const ARCHIVE: &str = "data-47a92c3.tar.gz";
 pub const SIMULATED: i32 = 3;
 pub const REJECTED: i32 = 4;
 
-async fn synod(dir: &Path, words: &str) -> Result<Output> {
+pub async fn synod(dir: &Path, words: &str) -> Result<Output> {
     let mut command = tokio::process::Command::new(SYNOD);
     command
         .env_clear()

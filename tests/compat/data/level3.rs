@@ -12,6 +12,7 @@ use anyhow::{Context, Result, ensure};
 use serde_json::{Value, json};
 use sha2::{Digest, Sha256};
 use std::fs;
+use std::path::Path;
 
 const ARCHIVE: &str = "data-7a6c3ce.tar.gz";
 
@@ -60,7 +61,7 @@ async fn user_logs_in_with_its_role(up: &Up, user: &Value) -> Result<()> {
     Ok(())
 }
 
-async fn everything_still_works(up: &Up, expected: &Value) -> Result<()> {
+pub async fn everything_still_works(up: &Up, expected: &Value) -> Result<()> {
     holds_and_accepts_writes(up, expected.clone()).await?;
     directory_has_its_files(up, expected).await?;
     counter_and_lease_still_work(up, expected).await?;
@@ -83,14 +84,20 @@ async fn released_backup_restores() -> Result<()> {
         return Ok(());
     };
     let _turn = turn().await;
-    let (up, mut expected) = restore(&archive).await?;
+    let (up, expected) = restore_with_new_revisions(&archive).await?;
+    everything_still_works(&up, &expected).await
+}
+
+/// Restores the backup. From level 3 on, that skips revisions and compacts the history, which the result expects.
+pub async fn restore_with_new_revisions(archive: &Path) -> Result<(Up, Value)> {
+    let (up, mut expected) = restore(archive).await?;
     let status = up.status(1).await?;
     let mut terms = list(&status, "log_terms")?.iter();
     let recovery = terms.find(|term| term["recovered"][0].is_number());
     let term = number(&recovery.with_context(|| status.to_string())?["term"])?;
     expected["kv"]["revision"] = (term << 40).to_string().into();
     expected["kv"]["kvs_at_400"] = Value::Null;
-    everything_still_works(&up, &expected).await
+    Ok((up, expected))
 }
 
 #[tokio::test]
@@ -98,7 +105,11 @@ async fn released_receipts_and_signed_read_verify() -> Result<()> {
     let Some(archive) = crate::released("level3_receipts", ARCHIVE) else {
         return Ok(());
     };
-    let (dir, expected) = unpack(&archive)?;
+    receipts_and_signed_read_verify(&archive).await
+}
+
+pub async fn receipts_and_signed_read_verify(archive: &Path) -> Result<()> {
+    let (dir, expected) = unpack(archive)?;
     let dir = dir.path();
     for file in ["receipt.json", "receipt-2.json"] {
         receipt_verifies_only_with_its_value(dir, file, &expected).await?;

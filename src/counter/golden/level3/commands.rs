@@ -26,7 +26,7 @@ fn signed_read(revision: u64) -> Command {
     Command::SignedRead(Box::new(SignedRange::new(&read)))
 }
 
-pub(super) fn users() -> Named<Command> {
+pub(crate) fn users() -> Named<Command> {
     use AuthCommand::*;
     let password = |byte: u8| {
         let mut hash = PasswordHash::default();

@@ -48,11 +48,27 @@ fn checkpoint(root: u8) -> Checkpoint {
     }
 }
 
-pub(super) fn requests() -> Vec<(&'static str, Request)> {
-    let (token, key) = (Token(2), key(Token(2)));
-    let sign = |root| Signature::new(&checkpoint(root), token, &key);
+fn sign(root: u8) -> Signature {
+    Signature::new(&checkpoint(root), Token(2), &key(Token(2)))
+}
+
+pub(crate) fn contradiction() -> Contradiction {
     let signed = [6, 7].map(|root| (checkpoint(root), sign(root).signature));
-    let proof = Contradiction::new(token, key.public(), signed);
+    Contradiction::new(Token(2), key(Token(2)).public(), signed)
+}
+
+pub(crate) fn request(rpc: Rpc) -> Request {
+    Request {
+        term: Term(7),
+        block: 501,
+        log_id: None,
+        prev_hash: None,
+        rpc,
+    }
+}
+
+pub(super) fn requests() -> Vec<(&'static str, Request)> {
+    let (token, proof) = (Token(2), contradiction());
     let compare = Audit::Compare(Box::new(checkpoint(6)), vec![sign(6)]);
     let inclusion = Audit::Inclusion { index: 8, size: 9 };
     let cold_start = Audit::CountColdStart(CountColdStart(3));
@@ -74,13 +90,6 @@ pub(super) fn requests() -> Vec<(&'static str, Request)> {
         ("base", Rpc::Audit(Audit::Base)),
         ("inclusion", Rpc::Audit(inclusion)),
     ];
-    let request = |rpc| Request {
-        term: Term(7),
-        block: 501,
-        log_id: None,
-        prev_hash: None,
-        rpc,
-    };
     rpcs.map(|(name, rpc)| (name, request(rpc))).into()
 }
 

@@ -1,0 +1,73 @@
+#!/usr/bin/env -S python3 -B
+"""Records what `synod deploy` and `synod compose protect` of a release write, in tests/compat/deploy-VERSION.
+
+usage: record_deployment.py PROGRAM VERSION
+It needs ports 9730 to 9743, and all that tests/providers needs.
+"""
+
+import os
+import shutil
+import sys
+import tempfile
+from pathlib import Path
+
+from recording import APP, HERE, OWNER, archive, run
+
+ROOT = HERE.parents[1]
+SIMULATED = f'name = "synod"\nprovider = "simulator"\ndelay = "2s"\nport = 9730\napps = ["{APP}"]\n' + "".join(
+    f'\n[node.{number}]\nhost = "{number}"\n' for number in (1, 2, 3)
+)
+
+
+def simulator(program: Path, target: Path) -> None:
+    with tempfile.TemporaryDirectory() as folder:
+        site, app = Path(folder, "sim"), "deploy/simulator/app1"
+        site.mkdir()
+        (site / "deploy.toml").write_text(SIMULATED)
+        try:
+            run(site, program, "deploy", "--yes")
+            run(site, program, "kv", "put", "colour", "mauve", "--deployment=deploy")
+            flags = [*(site / "deploy/guard.flags").read_text().split(), f"--dir={app}", "--counter=db"]
+            run(site, program, "guard", *flags, "--", "sh", "-c", f"echo hello >{app}/file")
+        finally:
+            run(site, program, "deploy", "--stop")
+        archive(site, target / "simulator.tar.gz", (".log",))
+
+
+def provider(program: Path, target: Path, name: str) -> None:
+    """Deploys a cluster to the provider's stand-in."""
+    (target / name).mkdir(exist_ok=True)
+    files = "deploy.toml deploy/app-compose.json deploy/state.json deploy/api-token"
+    script = f'synod deploy --yes --rpc-ca rpc-ca.pem && cp {files} "$0"'
+    os.environ["SYNOD_BINARY"] = str(program)
+    run(ROOT, ROOT / "tests/providers/main.py", "shell", name, "sh", "-c", script, target / name)
+
+
+def protect(program: Path, target: Path) -> None:
+    """Protects one example with guard and one with the sidecar. The file `command` holds the arguments."""
+    shutil.copytree(ROOT / "examples/deployment", target / "protect/deployment", dirs_exist_ok=True)
+    for example, flags in [("redis", f"--dir /data --owner {OWNER}"), ("signer", "--sidecar")]:
+        folder = target / "protect" / example
+        folder.mkdir(exist_ok=True)
+        shutil.copy(ROOT / "examples" / example / "compose.yaml", folder)
+        command = (
+            f"compose protect compose.yaml {flags} --deployment ../deployment --max-cold-starts 0 --kms-id 3059 "
+            f"--synod-image registry.example/synod@sha256:{'0' * 64}\n"
+        )
+        (folder / "command").write_text(command)
+        run(folder, program, *command.split())
+
+
+def main(program: Path, version: str) -> None:
+    target = HERE / f"deploy-{version}"
+    target.mkdir(exist_ok=True)
+    protect(program, target)
+    simulator(program, target)
+    for name in ("dstack", "phala"):
+        provider(program, target, name)
+
+
+if __name__ == "__main__":
+    if len(sys.argv) != 3:
+        sys.exit(__doc__)
+    main(Path(sys.argv[1]).resolve(), sys.argv[2])
