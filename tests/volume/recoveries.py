@@ -62,7 +62,8 @@ def the_bucket_alone_gives_an_export_and_a_copy() -> None:
         choose(it, "2048 KiB", "--restore=bucket", "--from-bucket", original).stop()
         assert it.export() == files
         it.start([], "--delete", *approval(it.start([], "--delete", "--owner", OWNER))).ends(0)
-        assert objects(original) == before and not objects(it.bucket)
+        assert objects(original) == before
+        assert not it.packs()
 
 
 def a_restored_backup_and_the_newer_files_both_outlast_the_collector() -> None:
