@@ -227,6 +227,7 @@ fn read_simulator(top: &mut Section<'_>, spec: &mut Spec) {
     spec.simulator.kms_epoch = top
         .optional("kms-epoch", |it| within(it, 0, u32::MAX.into()))
         .unwrap_or(0);
+    tolerance::read(top, spec);
 }
 
 fn read_hardware(top: &mut Section<'_>, spec: &mut Spec) {

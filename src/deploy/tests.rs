@@ -97,6 +97,22 @@ fn a_rollback_tolerance_that_five_nodes_cannot_meet_gets_a_warning() {
 }
 
 #[test]
+fn only_a_rehearsal_that_sets_the_rollback_tolerance_has_it_in_its_compose_file() {
+    const LINE: &str = "rollback-tolerance = 1";
+    let yaml = |text: &str| load(text.as_bytes()).map(|(_, release)| release.yaml);
+    let new = file::template(Kind::Simulator);
+    let old = new.replace(LINE, "");
+    assert!(yaml(new).unwrap().contains("rollback-tolerance = \"1\""));
+    assert!(!yaml(&old).unwrap().contains("rollback-tolerance"));
+    assert_eq!(
+        yaml(&format!("{old}[options]\n{LINE}")).unwrap(),
+        yaml(new).unwrap()
+    );
+    assert!(yaml(&format!("{new}[options]\n{LINE}")).is_err());
+    assert!(yaml(&new.replace(LINE, "rollback-tolerance = 'some'")).is_err());
+}
+
+#[test]
 fn each_weaker_option_gets_a_warning() {
     for option in [
         "trades = 'auto'",

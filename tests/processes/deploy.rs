@@ -279,6 +279,7 @@ async fn one_node_grows_to_three_and_the_owner_can_take_decisions_back() -> Resu
     let others = "[node.2]\nhost = \"2\"\n\n[node.3]\nhost = \"3\"";
     project.init("synod deploy --init simulator").await?;
     project.edit(others, "# others")?;
+    project.edit("rollback-tolerance = 1", "rollback-tolerance = 0")?;
     project.run(DEPLOY, 0).await?;
 
     // The running hash is younger than the new delay, so nothing may restart yet.
