@@ -1,15 +1,14 @@
 """A bucket that changes or loses packs, is the wrong one or refuses guard, and an import that is killed."""
 
-import errno
 import fcntl
-import os
 import shutil
 import signal
+from pathlib import Path
 
 from harness import guarded, seaweedfs
 from harness.guarded import MISMATCH, UNAVAILABLE
-from harness.tools import until
-from lab import EAGER, Lab, contents, lab
+from harness.tools import WAIT_S, until
+from lab import EAGER, Lab, contents, health, lab, reader
 
 
 def flip(data: bytes) -> bytes:
@@ -17,26 +16,26 @@ def flip(data: bytes) -> bytes:
     return data[:middle] + bytes([data[middle] ^ 1]) + data[middle + 1 :]
 
 
-def reads_fail(it: Lab, expected: bytes) -> None:
-    """On a machine with an empty cache, either the start or a read must fail."""
-    it.start([], "--export").ends(MISMATCH).says("missing or damaged")
-    copy = it.start(["sh", "-c", "echo mounted; exec cat"], "--keep-snapshots=0", "--keep-daily=0")
-    until("the start", lambda: "mounted" in copy.lines or copy.process.poll() is not None)
-    if "mounted" not in copy.lines:
-        copy.ends(MISMATCH).says("missing or damaged")
-        return
-    errors = set()
-    with (copy.folder / "file").open("rb", buffering=0) as file:
-        for offset in range(0, len(expected), 4096):
-            try:
-                assert os.pread(file.fileno(), 4096, offset) == expected[offset : offset + 4096], "wrong bytes"
-            except OSError as error:
-                errors.add(error.errno)
-    assert errors == {errno.EIO}, errors
+def reads_wait(it: Lab, pack: Path, wrong: bytes | None, expected: dict[str, bytes]) -> None:
+    """On a machine with an empty cache, the pack's file is unreadable until the pack returns."""
+    good = pack.read_bytes()
+    pack.unlink() if wrong is None else pack.write_bytes(wrong)
+    export = it.start([], "--export").ends(MISMATCH).folder
+    assert {path.name for path in export.iterdir()} == {"other", "last", "INCOMPLETE"}
+    assert (export / "other").read_bytes() == expected["other"]
+    assert pack.name in (export / "INCOMPLETE/list.txt").read_text()
+
+    copy, fault = it.mount(), "missing" if wrong is None else "altered"
+    waiting = reader(copy.folder / "file")
+    health(copy, f"{pack.name}: {fault}")
+    assert copy.metric(f'unreadable_pack{{pack="{pack.parent.name}/{pack.name}",reason="{fault}"}}') == 1
+    assert (copy.folder / "other").read_bytes() == expected["other"]
+    pack.write_bytes(good)
+    assert waiting.communicate(timeout=WAIT_S) == (expected["file"], b"")
     copy.stop()
 
 
-def altered_swapped_old_and_missing_packs_give_errors() -> None:
+def altered_swapped_old_and_missing_packs_make_reads_wait() -> None:
     with lab() as it:
         copy = it.mount(*EAGER)
         old = it.store(copy, "file", contents("old"))
@@ -49,11 +48,10 @@ def altered_swapped_old_and_missing_packs_give_errors() -> None:
         assert expected["file"] == contents("new")
 
         for wrong in (flip(good), other.read_bytes(), old.read_bytes(), good[: len(good) // 2], None):
-            pack.unlink() if wrong is None else pack.write_bytes(wrong)
-            reads_fail(it, expected["file"])
-        pack.write_bytes(good)
+            reads_wait(it, pack, wrong, expected)
         today, it.bucket = it.bucket, yesterday
-        reads_fail(it, expected["file"])
+        it.start([], "--export").ends(MISMATCH).says("missing or damaged")
+        it.start(["true"]).ends(MISMATCH).says("missing or damaged")
         it.bucket = today
         assert it.export() == expected, "the errors have done no harm"
 
@@ -141,7 +139,7 @@ def a_killed_import_must_be_repeated() -> None:
 
 
 TESTS = [
-    altered_swapped_old_and_missing_packs_give_errors,
+    altered_swapped_old_and_missing_packs_make_reads_wait,
     the_scrub_repairs_packs_from_the_cache,
     a_warm_cache_does_not_hide_a_wrong_bucket,
     wrong_credentials_give_a_clear_error,

@@ -14,6 +14,7 @@ from harness import clusters, guarded, postgres, seaweedfs, tools
 from harness.guarded import FENCED
 from harness.postgres import READY, Database, Machine, client, sql
 from harness.tools import until
+from proxy import Damage, Proxy, proxy
 
 # With their weights. Each is a method of Trial.
 KINDS = {
@@ -28,11 +29,16 @@ KINDS = {
     "freeze_bucket": 2,
     "restart_bucket": 1,
     "fail_over_without_bucket": 1,
+    "fail_over_to_missing_packs": 1,
+    "fail_over_to_altered_packs": 1,
+    "fail_over_to_refused_packs": 1,
 }
 CLIENTS, TRANSACTIONS_PER_S = 4, 200
 AMCHECK_INTERVAL = 50
 # Checkpoints, snapshots and the collector all run between the faults.
 OPTIONS = ["--snapshot-interval=20s", "--keep-snapshots=2", "--keep-daily=0", "--keep-garbage=5s"]
+# A small cache makes PostgreSQL write its pages early.
+SETTINGS = {"shared_buffers": "4MB", "max_wal_size": "48MB", "min_wal_size": "32MB"}
 # pgbench's own transaction at scale 1. Each client also numbers its transactions, and pgbench logs each commit.
 SCRIPT = r"""\set aid random(1, 100000)
 \set tid random(1, 10)
@@ -60,8 +66,10 @@ LOST_MOUNT = re.compile("Transport endpoint is not connected|Software caused con
 class Trial:
     """A round is one run of pgbench, which ends when it loses its connections."""
 
-    def __init__(self, cluster: clusters.Cluster, database: Database, bucket: seaweedfs.Bucket, seed: int) -> None:
-        self.cluster, self.database, self.bucket, self.random = cluster, database, bucket, random.Random(seed)
+    def __init__(self, cluster: clusters.Cluster, database: Database, path: Proxy, seed: int) -> None:
+        self.cluster, self.database, self.bucket, self.random = cluster, database, path.bucket, random.Random(seed)
+        # The same database, for copies that reach the bucket through the proxy.
+        self.path, self.proxied = path, Database(database.machines, database.name, [*path.flags, *OPTIONS], **SETTINGS)
         self.logs = database.machines.empty("pgbench")
         (self.logs / "script").write_text(SCRIPT)
         self.round, self.acknowledged = 0, 0
@@ -121,17 +129,20 @@ class Trial:
         self.commits()
         return standby
 
+    def checkpointer(self) -> int:
+        return next(pid for pid in tools.descendants(self.holder.guard) if "checkpointer" in read_title(pid))
+
     def kill_backend(self) -> None:
         """PostgreSQL recovers on the same mount, which still has its unsynced writes."""
-        start, (postmaster,) = len(self.holder.copy.lines), tools.children(self.holder.guard)
-        titles = {pid: read_title(pid) for pid in tools.children(postmaster)}
-        os.kill(next(pid for pid, title in titles.items() if "checkpointer" in title), signal.SIGKILL)
+        start = len(self.holder.copy.lines)
+        os.kill(self.checkpointer(), signal.SIGKILL)
         self.holder.copy.says(READY, start)
         self.end_round()
         self.begin_round()
 
     def kill_postgres(self) -> None:
-        os.kill(tools.children(self.holder.guard)[0], signal.SIGKILL)
+        (keeper,) = tools.children(self.holder.guard)
+        os.kill(tools.children(keeper)[0], signal.SIGKILL)
         self.holder.copy.ends(128 + signal.SIGKILL)
         self.replace(self.database.start(folder=self.holder.copy.folder))
 
@@ -208,6 +219,40 @@ class Trial:
         self.bucket.start()
         self.replace(standby)
 
+    def fail_over_to_damage(self, fault: str) -> None:
+        """The recovery needs WAL that is unreadable for a while, and that acknowledged transactions follow."""
+        # PostgreSQL must make no checkpoint after the damaged WAL. The stop must not catch it with a lock.
+        sql(self.ports, "CHECKPOINT")
+        os.kill(self.checkpointer(), signal.SIGSTOP)
+        # Each message is larger than the volume's log. The first moves the other files' writes into earlier packs.
+        message = "SELECT pg_logical_emit_message(true, '', repeat('x', 10000000))"
+        sql(self.ports, message, timeout_s=tools.WAIT_S)
+        # Guard dates its packs with a clock that it reads every second.
+        since_s = int(time.time()) - 1
+        sql(self.ports, message, timeout_s=tools.WAIT_S)
+        self.commits()
+        self.path.damage = Damage(fault, since_s)
+        standby = self.proxied.start()
+        standby.copy.says("standby")
+        self.holder.copy.kill()
+
+        def serves() -> bool:
+            return any(READY in line for line in standby.copy.lines)
+
+        until("the recovery", lambda: serves() or f": {fault}" in standby.copy.request("/health")[1])
+        assert not serves(), "PostgreSQL serves without a part of its WAL."
+        self.path.damage = None
+        self.replace(standby)
+
+    def fail_over_to_missing_packs(self) -> None:
+        self.fail_over_to_damage("missing")
+
+    def fail_over_to_altered_packs(self) -> None:
+        self.fail_over_to_damage("altered")
+
+    def fail_over_to_refused_packs(self) -> None:
+        self.fail_over_to_damage("refused")
+
     def amcheck(self) -> None:
         tools.run(*client("pg_amcheck", self.ports, "--heapallindexed", "--parent-check"))
 
@@ -231,11 +276,14 @@ def read_title(pid: int) -> str:
 
 def run(seed: int, count: int) -> None:
     kinds = list(KINDS) + random.Random(seed).choices(list(KINDS), list(KINDS.values()), k=max(0, count - len(KINDS)))
-    with seaweedfs.bucket() as bucket, clusters.synod("--apps", 1) as cluster, guarded.machines(cluster) as machines:
-        # A small cache makes PostgreSQL write its pages early.
-        settings = {"shared_buffers": "4MB", "max_wal_size": "48MB", "min_wal_size": "32MB"}
+    with (
+        seaweedfs.bucket() as bucket,
+        proxy(bucket) as path,
+        clusters.synod("--apps", 1) as cluster,
+        guarded.machines(cluster) as machines,
+    ):
         try:
-            trial = Trial(cluster, Database(machines, "faults", [*bucket.flags, *OPTIONS], **settings), bucket, seed)
+            trial = Trial(cluster, Database(machines, "faults", [*bucket.flags, *OPTIONS], **SETTINGS), path, seed)
             for number, kind in enumerate(kinds, 1):
                 started = time.monotonic()
                 getattr(trial, kind)()

@@ -3,6 +3,7 @@
 import contextlib
 import os
 import random
+import subprocess
 from collections.abc import Iterator
 from pathlib import Path
 
@@ -25,6 +26,22 @@ def approval(refused: Copy, key: str = OWNER_KEY) -> list[str]:
 
 def contents(label: str, size: int = FILE_BYTES) -> bytes:
     return random.Random(label).randbytes(size)
+
+
+def reader(path: Path) -> subprocess.Popen[bytes]:
+    """A process that reads the whole file before it prints any of it."""
+    command = ["dd", f"if={path}", "bs=4M", "iflag=fullblock", "status=none"]
+    return subprocess.Popen(command, stdout=subprocess.PIPE, stderr=subprocess.PIPE, env=os.environ | {"LC_ALL": "C"})
+
+
+def health(copy: Copy, reason: str) -> str:
+    """Waits until the copy is stalled for this reason, and returns the text of /health."""
+
+    def find() -> str:
+        status, text = copy.request("/health")
+        return text if status == 503 and text.startswith("stalled\n") and reason in text else ""
+
+    return until(f"{reason!r} in /health", find, unless=lambda: copy.process.poll() is not None)
 
 
 class Lab:
