@@ -277,8 +277,15 @@ fn compose_keys_cannot_remove_a_protection() {
 }
 
 #[test]
-fn files_and_fingerprints_of_release_030_are_reproduced() {
-    let recorded = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../tests/compat/deploy-0.3.0");
+fn released_files_and_fingerprints_are_reproduced() {
+    assert_reproduced("deploy-0.3.0", Format::Release030);
+    assert_reproduced("deploy-0.4.0", Format::Current);
+}
+
+fn assert_reproduced(folder: &str, format: Format) {
+    let recorded = Path::new(env!("CARGO_MANIFEST_DIR"))
+        .join("../../tests/compat")
+        .join(folder);
     for provider in ["dstack", "phala"] {
         let [file, compose, state, api_token] =
             ["deploy.toml", "app-compose.json", "state.json", "api-token"]
@@ -294,8 +301,14 @@ fn files_and_fingerprints_of_release_030_are_reproduced() {
         };
         let [contract, anchor] =
             [journal.contract, journal.anchor].map(|it| it.unwrap().parse().unwrap());
-        let release = Release::new(&spec, Format::Release030, &kms, contract, anchor).unwrap();
-        assert_eq!(release.json, compose);
+        let mut release = Release::new(&spec, format, &kms, contract, anchor).unwrap();
+        if provider == "phala" && format != Format::Release030 {
+            // The recording has the file as Phala rewrote it, which must still pass the audit.
+            assert_eq!(keys["docker_compose_file"], release.yaml);
+            release = release.with_json(&spec, compose).unwrap();
+        } else {
+            assert_eq!(release.json, compose);
+        }
         for cvm in journal.cvms {
             assert_eq!(
                 cvm.runs,
