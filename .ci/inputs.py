@@ -53,7 +53,11 @@ def toolchain() -> list[str]:
 def environment() -> str:
     """Hashes the toolchain and the settings. A setting that names a file, such as a binary, counts by its content."""
     settings = {name: value for name, value in os.environ.items() if SETTINGS.match(name)}
-    return digest([toolchain(), {name: file_digest(it) if os.path.isfile(it) else it for name, it in settings.items()}])
+    values = {name: file_digest(it) if os.path.isfile(it) else it for name, it in settings.items()}
+    # Tests are skipped without these recordings, so a pass without them must not count for a clone that has them.
+    folders = [Path(settings.get(f"SYNOD_{it.upper()}", f"../shared/{it}")) for it in ("compat", "vectors")]
+    recordings = sorted((it.name, it.stat().st_size) for folder in folders for it in folder.rglob("*") if it.is_file())
+    return digest([toolchain(), values, recordings])
 
 
 class Tree:

@@ -129,6 +129,7 @@ class Runner(unittest.TestCase):
         self.assertEqual(re.findall(r"got (\w+)", text), ["none", "7"])
         self.assertIn("SYNOD_TEST_SEED=7 .ci/full sim", text)
         self.assertIn("sim", self.due())
+        self.assertIn("got 7\n", self.full("sim", DO_sim=show))
 
     def test_an_interrupted_run_prints_its_table(self) -> None:
         text = self.full("checks", code=143, DO_audit="kill $PPID")
