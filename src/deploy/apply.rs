@@ -2,6 +2,7 @@
 
 mod adoption;
 mod before_restart;
+mod quota_request;
 mod restoring;
 
 use super::cluster::Cluster;
@@ -12,7 +13,7 @@ use super::plan::{Step, Tcb};
 use super::provider::VARIABLES;
 use super::restore::Chosen;
 use super::wait::{Paused, until};
-use super::{changes, clients, following, nodes, quotas, receipts, release};
+use super::{changes, clients, following, nodes, receipts, release};
 use anyhow::{Context, Result, ensure};
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -105,7 +106,7 @@ impl Run<'_> {
             Step::Publish => return self.publish().await,
             Step::SetQuotas(_) => {
                 let wallet = self.payer.owner_wallet();
-                let command = quotas::set(&mut self.cluster, wallet, self.timeout).await?;
+                let command = quota_request::set(&mut self.cluster, wallet, self.timeout).await?;
                 self.admissions.extend(command);
                 return Ok(());
             }
@@ -420,8 +421,7 @@ impl Run<'_> {
                 .collect(),
         });
         self.cluster.journal.mark_used(&self.cluster.entries());
-        let leader = nodes::leader(self.cluster.folder, &self.cluster.journal).await;
-        quotas::observe(&mut self.cluster, leader.ok().as_ref()).await?;
+        self.cluster.observe_quotas().await?;
         receipts::retire_others(&self.cluster, self.payer.ground).await?;
         changes::record_served(&self.cluster)?;
         clients::write_all(&mut self.cluster)

@@ -171,9 +171,14 @@ impl Cluster<'_> {
         self.provider.pin_kms(&key, &self.journal.kms_keys)
     }
 
+    pub(super) async fn observe_quotas(&mut self) -> Result<()> {
+        let leader = nodes::leader(self.folder, &self.journal).await.ok();
+        quotas::observe(self.spec, self.folder, &mut self.journal, leader.as_ref()).await
+    }
+
     pub(super) async fn observe(&mut self, at: &Pinned<'_>) -> Result<Facts> {
         let leader = nodes::leader(self.folder, &self.journal).await.ok();
-        quotas::observe(self, leader.as_ref()).await?;
+        quotas::observe(self.spec, self.folder, &mut self.journal, leader.as_ref()).await?;
         self.find_contracts(at).await?;
         let served = self.journal.served.as_ref();
         let mut facts = Facts {

@@ -1,23 +1,17 @@
-//! Changes the quotas by the owner's signed request.
+//! Decides which quotas go into the compose file, and which the owner's signed request has to change.
 //!
 //! From feature level 4 on, the compose file keeps the quota lines that it had then, so that an edit of the deployment
 //! file does not change the compose hash.
 
-use super::cluster::Cluster;
 use super::file::{Setting, Spec};
-use super::journal::{Journal, QuotaRecord};
+use super::journal::{Folder, Journal, QuotaRecord};
 use super::provider::COMPOSE_YAML;
-use super::wait::until;
-use super::{nodes, release};
+use super::release;
 use anyhow::Result;
 use serde_json::Value;
 use std::collections::{BTreeMap, BTreeSet};
-use std::time::Duration;
-use synod_api::client::{Client, Method};
-use synod_api::errors::{QUOTAS_REFUSED, UPGRADE_NEEDED};
+use synod_api::client::Client;
 use synod_api::types::Quotas;
-use synod_chain::{Wallet, operator};
-use synod_wire::key::message_digest;
 
 const LEVEL_MIN: u8 = 4;
 
@@ -25,7 +19,7 @@ fn is_quota(setting: &Setting) -> bool {
     !setting.is_policy && Quotas::OPTIONS.contains(&setting.name.as_str())
 }
 
-fn names_in(spec: &Spec) -> BTreeSet<String> {
+pub(super) fn names_in(spec: &Spec) -> BTreeSet<String> {
     let settings = spec.settings.iter().filter(|it| is_quota(it));
     settings.map(|it| it.name.clone()).collect()
 }
@@ -40,7 +34,12 @@ fn lines_in(text: &str) -> BTreeMap<String, Value> {
 }
 
 /// Records whether the cluster takes signed requests, and its quotas if so. Without a leader, the record stays.
-pub(super) async fn observe(cluster: &mut Cluster<'_>, leader: Option<&Client>) -> Result<()> {
+pub(super) async fn observe(
+    spec: &Spec,
+    folder: &Folder,
+    journal: &mut Journal,
+    leader: Option<&Client>,
+) -> Result<()> {
     let Some(leader) = leader else {
         return Ok(());
     };
@@ -49,19 +48,19 @@ pub(super) async fn observe(cluster: &mut Cluster<'_>, leader: Option<&Client>) 
     };
     // The restore of an old backup lowers the level.
     if status.feature_level < LEVEL_MIN {
-        (cluster.journal.quotas, cluster.journal.quota_bytes) = (None, None);
+        (journal.quotas, journal.quota_bytes) = (None, None);
         return Ok(());
     }
-    if cluster.journal.quotas.is_none() {
-        let written = cluster.folder.read(COMPOSE_YAML)?;
-        let compose = lines_in(&written.unwrap_or_else(|| release::example_config(cluster.spec)));
+    if journal.quotas.is_none() {
+        let written = folder.read(COMPOSE_YAML)?;
+        let compose = lines_in(&written.unwrap_or_else(|| release::example_config(spec)));
         let named = compose.keys().cloned().collect();
-        cluster.journal.quotas = Some(QuotaRecord { compose, named });
+        journal.quotas = Some(QuotaRecord { compose, named });
     }
-    if let Some(record) = &mut cluster.journal.quotas {
-        record.named.extend(names_in(cluster.spec));
+    if let Some(record) = &mut journal.quotas {
+        record.named.extend(names_in(spec));
     }
-    cluster.journal.quota_bytes = leader
+    journal.quota_bytes = leader
         .get("/quotas")
         .await
         .ok()
@@ -101,56 +100,6 @@ pub(super) fn changes(
         let differs = current.is_none_or(|it| it[at] != wanted[at]);
         (differs && governed.contains(Quotas::OPTIONS[at])).then_some(wanted[at])
     })
-}
-
-/// Makes the changes. Without a wallet, it returns the command with which the owner can.
-pub(super) async fn set(
-    cluster: &mut Cluster<'_>,
-    wallet: Option<&Wallet>,
-    timeout: Duration,
-) -> Result<Option<String>> {
-    let command = until(timeout, async || request(cluster, wallet).await).await??;
-    if let (None, Some(record)) = (&command, &mut cluster.journal.quotas) {
-        record.named = names_in(cluster.spec);
-        let leader = nodes::leader(cluster.folder, &cluster.journal).await;
-        observe(cluster, leader.ok().as_ref()).await?;
-    }
-    Ok(command)
-}
-
-/// The inner error is a refusal that waiting does not end.
-async fn request(cluster: &Cluster<'_>, wallet: Option<&Wallet>) -> Result<Result<Option<String>>> {
-    let leader = nodes::leader(cluster.folder, &cluster.journal).await?;
-    let old: Quotas = leader.get("/quotas").await?;
-    let changes = changes(cluster.spec, &cluster.journal, Some(old.bytes()));
-    if changes == [None; 3] {
-        return Ok(Ok(None));
-    }
-    let domain = cluster.chain()?.domain();
-    let Some(wallet) = wallet else {
-        let flag =
-            |(name, bytes): (&str, Option<u64>)| Some(format!("--{name} {}MiB", bytes? >> 20));
-        let flags = Quotas::OPTIONS.into_iter().zip(changes).filter_map(flag);
-        return Ok(Ok(Some(format!(
-            "synod app quotas {} --print --node {} --tls-ca {} --contract {} --chain-id {}",
-            Vec::from_iter(flags).join(" "),
-            leader.url(),
-            cluster.folder.path.join("ca.pem").display(),
-            domain.contract,
-            domain.chain_id
-        ))));
-    };
-    let new = old.next(std::array::from_fn(|at| {
-        changes[at].unwrap_or(old.bytes()[at])
-    }));
-    let signature = operator::sign(wallet, message_digest(new.message(domain).as_bytes()));
-    let body = new.request(&hex::encode(signature)).to_string();
-    let is_final = |code: &str| [QUOTAS_REFUSED.code, UPGRADE_NEEDED.code].contains(&code);
-    match leader.call::<Quotas>(Method::POST, "/quotas", &body).await {
-        Ok(_) => Ok(Ok(None)),
-        Err(why) if why.problem().is_some_and(|it| is_final(&it.code)) => Ok(Err(why.into())),
-        Err(why) => Err(why.into()),
-    }
 }
 
 #[cfg(test)]

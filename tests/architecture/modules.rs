@@ -9,7 +9,13 @@ use std::collections::{BTreeMap, BTreeSet};
 type Path = Vec<String>;
 
 /// The paths that each module names.
-struct Imports(BTreeMap<Path, Vec<Path>>);
+struct Imports(BTreeMap<Path, Paths>);
+
+struct Paths {
+    /// From `use` items. Only these can re-export a name.
+    used: Vec<Path>,
+    inline: Vec<Path>,
+}
 
 impl Imports {
     /// Follows the `mod` declarations from the crate's root file. File names are relative to the crate.
@@ -29,9 +35,12 @@ impl Imports {
             let words = code.split(|c: char| !c.is_alphanumeric() && c != '_' && c != ':');
             let inline =
                 words.filter(|word| word.starts_with("crate::") || word.starts_with("super::"));
-            let paths = used.chain(inline.map(str::to_owned));
-            let paths = paths.filter_map(|path| absolute(&module, &children, &path));
-            imports.insert(module.clone(), paths.collect());
+            let resolve = |path: &str| absolute(&module, &children, path);
+            let paths = Paths {
+                used: used.filter_map(|path| resolve(&path)).collect(),
+                inline: inline.filter_map(resolve).collect(),
+            };
+            imports.insert(module, paths);
         }
         Self(imports)
     }
@@ -43,10 +52,11 @@ impl Imports {
         loop {
             let is_module = |len: &usize| self.0.contains_key(&path[..*len]);
             let len = (0..=path.len()).rfind(is_module).unwrap();
-            let source = self.0[&path[..len]].iter().find(|source| {
-                source.last() == path.get(len)
-                    && !source.starts_with(&path[..path.len().min(len + 1)])
-            });
+            let Some(item) = path.get(len) else {
+                return path.to_vec();
+            };
+            let mut used = self.0[&path[..len]].used.iter();
+            let source = used.find(|it| it.last() == Some(item) && !it.starts_with(&path[..=len]));
             match source.filter(|source| seen.insert(source)) {
                 Some(source) => path = source,
                 None => return path[..len].to_vec(),
@@ -58,7 +68,7 @@ impl Imports {
     fn cycles(&self) -> Vec<String> {
         let mut edges: BTreeMap<(Path, Path), String> = BTreeMap::new();
         for (module, paths) in &self.0 {
-            for path in paths {
+            for path in paths.used.iter().chain(&paths.inline) {
                 let owner = self.owner(path);
                 if let Some(depth) = module.iter().zip(&owner).position(|(a, b)| a != b) {
                     let siblings = (module[..=depth].to_vec(), owner[..=depth].to_vec());
@@ -196,6 +206,30 @@ fn a_cycle_is_found_through_groups_re_exports_and_inline_paths() {
     assert_eq!(cycles("#[cfg(test)]\nmod tests;\nuse crate::a::A;\n"), 2);
     assert_eq!(cycles("use crate::A;\n"), 2);
     assert_eq!(cycles("fn f() -> super::a::A {}\n"), 2);
+}
+
+#[test]
+fn neither_a_group_nor_an_inline_path_is_taken_for_a_re_export() {
+    for (a, b) in [
+        ("use super::{b, c};\n", "use super::{a, c};\n"),
+        (
+            "use crate::b::run;\n",
+            "use crate::a::A;\nfn run() { crate::c::run() }\n",
+        ),
+    ] {
+        let files = [
+            ("lib.rs", "mod a;\nmod b;\nmod c;\n"),
+            ("a.rs", a),
+            ("b.rs", b),
+            ("c.rs", ""),
+        ];
+        let files = files.map(|(name, text)| (name.to_owned(), text.to_owned()));
+        assert_eq!(
+            Imports::of(&files.into(), "lib.rs").cycles().len(),
+            2,
+            "{b}"
+        );
+    }
 }
 
 #[test]
