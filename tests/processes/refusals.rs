@@ -216,6 +216,13 @@ async fn port_in_use_and_foreign_data_directory_are_reported() -> Result<()> {
         &text,
         &["--http-port", &http, "--link-port", &link, "errors"],
     );
+    for line in text.to_lowercase().lines() {
+        let is_repeated = |words: &&str| line.matches(*words).count() > 1;
+        ensure!(
+            !["cannot", "stop the process"].iter().any(is_repeated),
+            "{line}"
+        );
+    }
 
     let text = refused(&world, 1, &[], &[]).await?;
     names(&text, &["in use by another process"]);

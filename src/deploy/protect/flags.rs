@@ -83,10 +83,7 @@ pub(super) fn choose(
     }
     if !flags.contains_key("max-cold-starts") {
         let (cold_starts, recovery) = history(folder, &flags).unwrap_or_else(|why| {
-            warnings.push(format!(
-                "the cluster did not answer ({why:#}), so the file accepts no cold start and no recovery. If it has had \
-                 any, pass --max-cold-starts and --accept-recovery"
-            ));
+            warnings.push(unknown_history(&why));
             (0, 0)
         });
         set_default(&mut flags, "max-cold-starts", cold_starts);
@@ -96,6 +93,17 @@ pub(super) fn choose(
     }
     set_default(&mut flags, "min-key-epoch", "v0");
     Ok(flags)
+}
+
+/// The warning for a cluster that did not answer. It quotes only the error's first line, because the others give advice
+/// about options of other commands.
+pub(super) fn unknown_history(why: &anyhow::Error) -> String {
+    let why = format!("{why:#}");
+    let cause = why.lines().next().unwrap_or_default().trim_end_matches('.');
+    format!(
+        "the cluster did not answer ({cause}), so the file accepts no cold start and no recovery. If it has had any, \
+         pass --max-cold-starts and --accept-recovery"
+    )
 }
 
 /// A warning for each option of the earlier output that is gone or has another value.

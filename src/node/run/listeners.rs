@@ -2,7 +2,7 @@
 
 use crate::config::{Config, Fault, Faults};
 use std::sync::Arc;
-use synod_net::links::{LinkListener, Links};
+use synod_net::links::{LinkError, LinkListener, Links};
 use synod_net::paths::Transport;
 use synod_net::udp::{Udp, UdpSettings};
 use tokio::net::TcpListener;
@@ -51,11 +51,16 @@ impl Listeners {
             taken("http-port", config.http.to_string(), why.to_string());
         }
         if let Err(why) = &links {
-            taken("link-port", config.link.to_string(), why.to_string());
+            let cause = match why {
+                LinkError::Bind { why, .. } => why.to_string(),
+                other => other.to_string(),
+            };
+            taken("link-port", config.link.to_string(), cause);
         }
         if let Err(why) = &udp {
-            let both = format!("{} and multicast group {}", config.udp, config.group);
-            taken("udp-port or --multicast-port", both, why.to_string());
+            // This error names the address and the remedy itself.
+            let options = "--udp-port or --multicast-port";
+            faults.push(Fault::other(options, format!("{options}: {why}"), ""));
         }
         let (Ok(http), Ok(links), Ok(udp)) = (http, links, udp.map(Arc::new)) else {
             return Err(Faults(faults));

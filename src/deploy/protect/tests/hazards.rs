@@ -242,3 +242,13 @@ fn guard_needs_a_way_to_the_cluster_and_a_free_port() {
     let free = with_other("ports: [\"80:9180\", \"9180:80/udp\", 9180]");
     made_with(&of_app(&[]), &free).unwrap();
 }
+
+#[test]
+fn an_error_of_several_lines_gives_a_warning_without_escapes() {
+    let why = anyhow::anyhow!("the certificate is not trusted.\nVerify the node:\n  synod verify");
+    let shown = synod_command::output::plain(&crate::protect::flags::unknown_history(&why));
+    assert!(
+        shown.contains("not trusted") && !shown.contains('\\'),
+        "{shown}"
+    );
+}
