@@ -133,7 +133,9 @@ impl RestoredLog {
         remove_dir(&dir)?;
         let mut restored = Self { dir, voters };
         fs::create_dir(&restored.dir)?;
-        File::create(restored.dir.join(RESTORED_MARKER))?.sync_all()?;
+        let mut marker = File::create(restored.dir.join(RESTORED_MARKER))?;
+        marker.write_all(b"this log is from a backup\n")?;
+        marker.sync_all()?;
 
         let snapshots = Snapshots::open(&restored.dir);
         let Decoded { header, state, .. } = read_snapshot(&snapshots, schema, input)?;

@@ -9,7 +9,7 @@ use crate::storage::folder::Folder;
 use std::io::{self, Read as _};
 
 /// A file in a log directory that was restored or repaired. While it exists, the node must not vote without its owner's
-/// approval.
+/// approval. The file is empty after a repair, and has a line of text after a restore.
 pub const RESTORED_MARKER: &str = "restored";
 
 pub(crate) const KEPT_PREFIX: &str = "damaged.";
@@ -74,7 +74,9 @@ pub(crate) fn set_log_aside(folder: &dyn Folder, reason: &str) -> io::Result<Opt
     let Some(set) = begin(folder, reason)? else {
         return Ok(None);
     };
-    folder.open(RESTORED_MARKER)?.sync()?;
+    let marker = folder.open(RESTORED_MARKER)?;
+    marker.set_len(0)?;
+    marker.sync()?;
     folder.sync()?;
     let names = folder.names()?;
     if names.contains(&set.moving()) {

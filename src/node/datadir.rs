@@ -196,6 +196,11 @@ impl DataDir {
         self.dir.join(REFILLING).exists() || self.log_dir().join(RESTORED_MARKER).exists()
     }
 
+    /// Whether the log came from a backup and has not caught up since.
+    pub(crate) fn holds_backup(&self) -> bool {
+        std::fs::metadata(self.log_dir().join(RESTORED_MARKER)).is_ok_and(|it| it.len() > 0)
+    }
+
     /// Clears both marks, if they are set.
     pub fn end_refilling(&self) -> Result<(), DataDirError> {
         // A mark that came back after a power loss would cost the node its vote in the cold start.

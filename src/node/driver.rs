@@ -13,6 +13,7 @@ mod endpoint;
 mod history;
 mod host;
 mod inbound;
+mod loss;
 mod notices;
 mod outbound;
 pub(crate) mod proposals;

@@ -20,6 +20,8 @@ pub(crate) struct Context {
     pub incarnation: Incarnation,
     pub session: Arc<SessionKey>,
     pub disk: Arc<DataDir>,
+    /// This node has started on a log from a backup.
+    pub holds_backup: bool,
     pub status: Arc<SharedStatus>,
     pub metrics: Arc<Metrics>,
     pub commands: Arc<CommandQueue>,

@@ -2,6 +2,7 @@
 
 use crate::driver::commands::Reply;
 use crate::driver::context::Context;
+use crate::driver::loss;
 use crate::observe::alerts::Alert;
 use crate::observe::messages;
 use synod_cluster::{Cluster, Notice};
@@ -28,7 +29,10 @@ impl Notices {
         cx.metrics.trace.notice(notice);
         let (severity, text) = messages::of_cluster(cluster.leader(), notice);
         let in_round = messages::of_round(notice).filter(|_| cluster.round() > 0);
-        let text = in_round.map_or(text, str::to_owned);
+        let text = match notice {
+            Notice::Lost(lost) => loss::advice(*lost, cluster, cx.holds_backup),
+            _ => in_round.map_or(text, str::to_owned),
+        };
         match notice {
             Notice::Suspected(token) => cx.alert(Alert::Suspected(*token), &text),
             Notice::OlderDisk { token, .. } => cx.alert(Alert::OlderDisk(*token), &text),

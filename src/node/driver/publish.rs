@@ -5,6 +5,7 @@ use crate::driver::alarms::Alarms;
 use crate::driver::anchor_alerts;
 use crate::driver::causes::Causes;
 use crate::driver::context::{Applied, Context};
+use crate::driver::loss;
 use crate::driver::quorum::Majority;
 use crate::driver::stalls::{self, Stalls};
 use crate::observe::alerts::Alert;
@@ -76,7 +77,9 @@ impl Publisher {
         self.report_alarms(log);
         let cluster = node.cluster;
         let muted = !cluster.mute().may_speak();
-        let (phase, mut summary) = node.full_disk(muted).unwrap_or_else(|| node.summary(muted));
+        let (phase, mut summary) = node
+            .full_disk(muted)
+            .unwrap_or_else(|| node.summary(&self.cx, muted));
         if node.closed && phase == Phase::Serving {
             summary.push_str(messages::CLOSED);
         }
@@ -174,10 +177,11 @@ impl Publisher {
         {
             return Some((Phase::ReadOnly, missing));
         }
-        // A lost log has its own message, and so has an owner's decision.
+        // A lost log has its own message, and so have a restored one and an owner's decision.
         if let Some(check) = cluster.missing_anchor()
             && !cluster.accepts_loss()
             && cluster.loss() != Some(Loss::NoLog)
+            && !(muted && self.cx.holds_backup)
             && let Some(missing) = anchor_alerts::missing_log(check)
         {
             return Some((Phase::WaitingForMajority, missing));
@@ -201,7 +205,9 @@ impl Publisher {
         if cluster.accepts_loss() {
             missing.remedy = messages::sentence(messages::LOSS_WAITS);
         } else if let Some(loss) = cluster.loss() {
-            missing.remedy = messages::sentence(&messages::lost(loss));
+            missing.remedy = messages::sentence(&loss::advice(loss, cluster, self.cx.holds_backup));
+        } else if muted && self.cx.holds_backup && matches!(stall, Stall::ColdStart { .. }) {
+            missing.remedy = messages::sentence(messages::HOLDS_BACKUP);
         }
         Some((phase, missing))
     }
@@ -239,7 +245,7 @@ impl Observed<'_> {
         Some((Phase::ReadOnly, messages::full(why)))
     }
 
-    fn summary(&self, muted: bool) -> (Phase, String) {
+    fn summary(&self, cx: &Context, muted: bool) -> (Phase, String) {
         if self.outgoing {
             let text = "the contract no longer lists this node; it only acts as a Raft voter until the other nodes \
                 remove it";
@@ -262,7 +268,7 @@ impl Observed<'_> {
             return (phase, messages::LOSS_WAITS.to_owned());
         }
         if let Some(loss) = self.cluster.loss() {
-            return (phase, messages::lost(loss));
+            return (phase, loss::advice(loss, self.cluster, cx.holds_backup));
         }
         if muted {
             let text = "recovering after a restart: catching up with the leader; cannot vote, sign or serve reads yet";

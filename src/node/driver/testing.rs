@@ -45,6 +45,7 @@ impl Fixture {
             incarnation: Incarnation(1),
             session: key().into(),
             disk: disk.into(),
+            holds_backup: false,
             status: Arc::default(),
             metrics: Arc::default(),
             commands: commands.into(),

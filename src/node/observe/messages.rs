@@ -129,6 +129,20 @@ pub fn lost(loss: Loss) -> String {
     )
 }
 
+/// Replaces [`lost`] on a node whose log is from a backup.
+pub(crate) const HOLDS_BACKUP: &str = "this node lost its log, and now holds a backup. Start any member that still has \
+    a newer disk. If there is none, the owners can accept the loss of all later writes with synod recover, beginning \
+    with this node";
+
+/// Replaces [`lost`] on a node whose peer has a log. Heartbeats do not say whether that log is from a backup.
+pub(crate) fn lost_beside(peer: Token, index: u64) -> String {
+    format!(
+        "this node has lost its log, and too few nodes with a log are online. Node {peer} has one that ends at entry \
+         {index}. Start the members that still have their disks. If a backup has later entries, follow docs/backup.md \
+         first. As a last step, the owner can accept the data loss with synod recover"
+    )
+}
+
 pub(crate) fn sentence(clause: &str) -> String {
     let mut rest = clause.chars();
     let first = rest.next().into_iter().flat_map(char::to_uppercase);

@@ -320,6 +320,7 @@ impl<'a> Member<'a> {
             incarnation: self.membership.incarnation,
             session: self.identity.session.clone(),
             disk: node.disk.clone(),
+            holds_backup: node.disk.holds_backup(),
             status: node.status.clone(),
             metrics: node.metrics.clone(),
             commands: node.commands.clone(),

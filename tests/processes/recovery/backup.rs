@@ -159,8 +159,10 @@ async fn a_backup_restores_a_cluster_that_lost_all_disks() -> Result<()> {
     })
     .await
     .with_context(|| world.logs())?;
-    for id in 1..=2 {
-        waits_for_its_owner(&world, id, "lost its log").await?;
+    for (id, why) in [(1, "holds a backup"), (2, "Node 1 has one")] {
+        waits_for_its_owner(&world, id, why).await?;
+        let status = world.status(id).await?.to_string();
+        ensure!(!status.contains("snapshot restore"), "{status}");
         let url = format!("http://127.0.0.1:{}", world.node(id).http);
         let read = client().get(url + "/counter?consistency=local").send();
         assert_eq!(read.await?.status(), 503);
