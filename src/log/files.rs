@@ -84,7 +84,7 @@ impl Files {
     }
 
     /// As [`Self::open_or_repair`], on a simulated disk.
-    #[cfg(feature = "simulation")]
+    #[cfg(all(feature = "simulation", debug_assertions))]
     #[doc(hidden)]
     pub fn simulated(
         folder: Arc<dyn crate::storage::folder::Folder>,
@@ -100,7 +100,7 @@ impl Files {
         Self::within(&folder, &settings.dir, &owner, options, application)
     }
 
-    #[cfg(any(test, feature = "simulation"))]
+    #[cfg(any(test, all(feature = "simulation", debug_assertions)))]
     pub(crate) fn within(
         folder: &Arc<dyn crate::storage::folder::Folder>,
         dir: &Path,

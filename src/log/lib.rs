@@ -69,7 +69,7 @@ pub use merkle::tree::{Tree, entry_leaf};
 pub use operations::error::OperationError;
 pub use operations::recorder::OperationId;
 pub use quarantine::RESTORED_MARKER;
-#[cfg(feature = "simulation")]
+#[cfg(all(feature = "simulation", debug_assertions))]
 #[doc(hidden)]
 pub use raft::SigningRule;
 pub use raft::{

@@ -4,7 +4,7 @@
 //! use `tokio::time::Instant`, and every `select!` is `biased`. See `docs/design/simulation.md`.
 
 mod clock;
-#[cfg(feature = "simulation")]
+#[cfg(all(feature = "simulation", debug_assertions))]
 pub mod simulated;
 
 pub use clock::SteadyClock;
@@ -26,7 +26,7 @@ pub fn spawn<T: Send + 'static>(task: impl Future<Output = T> + Send + 'static) 
 }
 
 fn spawn_boxed<T: Send + 'static>(task: BoxFuture<'static, T>) -> JoinHandle<T> {
-    #[cfg(feature = "simulation")]
+    #[cfg(all(feature = "simulation", debug_assertions))]
     if let Some(host) = simulated::host() {
         return simulated::spawn(&*host, task);
     }
@@ -42,7 +42,7 @@ pub fn spawn_blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'stat
 type Output = Box<dyn Any + Send>;
 
 fn spawn_blocking_boxed(work: Box<dyn FnOnce() -> Output + Send>) -> JoinHandle<Output> {
-    #[cfg(feature = "simulation")]
+    #[cfg(all(feature = "simulation", debug_assertions))]
     if let Some(host) = simulated::host() {
         return simulated::spawn(&*host, Box::pin(async { work() }));
     }
@@ -66,7 +66,7 @@ pub(crate) fn spawn_background(
     name: &str,
     work: impl FnOnce() + Send + 'static,
 ) -> std::io::Result<()> {
-    #[cfg(feature = "simulation")]
+    #[cfg(all(feature = "simulation", debug_assertions))]
     if let Some(host) = simulated::host() {
         let latency = host.disk_latency();
         host.spawn(Box::pin(async move {
@@ -87,7 +87,7 @@ pub(crate) fn spawn_background(
 
 /// The system clock in Unix milliseconds. The machine's host can set it to anything.
 pub(crate) fn system_ms() -> u64 {
-    #[cfg(feature = "simulation")]
+    #[cfg(all(feature = "simulation", debug_assertions))]
     if let Some(host) = simulated::host() {
         return host.system_ms();
     }
@@ -111,7 +111,7 @@ pub fn witness_time(unix_s: u64) {
 fn steady_ms(witness_ms: Option<u64>) -> u64 {
     static CLOCK: LazyLock<(Instant, Mutex<SteadyClock>)> =
         LazyLock::new(|| (Instant::now(), SteadyClock::new(system_ms()).into()));
-    #[cfg(feature = "simulation")]
+    #[cfg(all(feature = "simulation", debug_assertions))]
     if let Some(host) = simulated::host() {
         return host.steady_ms(witness_ms);
     }
@@ -119,7 +119,7 @@ fn steady_ms(witness_ms: Option<u64>) -> u64 {
 }
 
 pub(crate) fn random_bytes() -> [u8; 32] {
-    #[cfg(feature = "simulation")]
+    #[cfg(all(feature = "simulation", debug_assertions))]
     if let Some(host) = simulated::host() {
         return host.random_bytes();
     }

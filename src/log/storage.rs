@@ -288,7 +288,7 @@ impl LogStore {
     }
 
     /// Drops the durable records from memory, as many newer entries would.
-    #[cfg(any(test, feature = "simulation"))]
+    #[cfg(any(test, all(feature = "simulation", debug_assertions)))]
     pub(crate) fn evict_tail(&self) {
         let unsynced = log_index(*self.0.durable.borrow());
         lock(&self.0.shared).tail.keep(unsynced..);

@@ -48,7 +48,7 @@ impl Log {
     }
 
     /// Makes the log read its durable entries from the disk, as it does once they are old.
-    #[cfg(feature = "simulation")]
+    #[cfg(all(feature = "simulation", debug_assertions))]
     #[doc(hidden)]
     pub fn evict_tail(&self) {
         self.0.out.store.evict_tail();

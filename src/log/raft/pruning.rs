@@ -62,7 +62,7 @@ impl Log {
         *lock(&self.0.pruning.window) = Some(entries);
     }
 
-    #[cfg(any(test, feature = "simulation"))]
+    #[cfg(any(test, all(feature = "simulation", debug_assertions)))]
     #[doc(hidden)]
     pub fn pruned_leaves(&self) -> u64 {
         self.0.out.snapshots.leaves.pruned()

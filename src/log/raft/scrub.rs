@@ -35,7 +35,7 @@ pub(super) struct Scrubber {
     passes: AtomicU64,
 }
 
-#[cfg(any(test, feature = "simulation"))]
+#[cfg(any(test, all(feature = "simulation", debug_assertions)))]
 impl Log {
     /// Begins a pass soon, and returns the number of finished ones.
     #[doc(hidden)]

@@ -28,7 +28,10 @@ const UNPROVED: &str = "this node has installed a snapshot, and has no proof yet
 
 /// The rules of strict signing. The simulation waives each in turn, to show that it is needed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[cfg_attr(not(feature = "simulation"), allow(unreachable_pub))]
+#[cfg_attr(
+    not(all(feature = "simulation", debug_assertions)),
+    allow(unreachable_pub)
+)]
 pub enum Rule {
     /// A new session signs only after a quorum of the other voters has confirmed its log.
     Restart,
@@ -47,17 +50,17 @@ pub(super) struct Strict {
     lists: VecDeque<BTreeMap<Token, SessionPublic>>,
     /// The number of installed snapshots, and the cold starts at the first entry since then that lists this session.
     listed_at: Option<(u64, u64)>,
-    #[cfg(feature = "simulation")]
+    #[cfg(all(feature = "simulation", debug_assertions))]
     waived: Option<Rule>,
 }
 
 impl Strict {
     #[cfg_attr(
-        not(feature = "simulation"),
+        not(all(feature = "simulation", debug_assertions)),
         allow(unused_variables, clippy::unused_self)
     )]
     fn enforces(&self, rule: Rule) -> bool {
-        #[cfg(feature = "simulation")]
+        #[cfg(all(feature = "simulation", debug_assertions))]
         if self.waived == Some(rule) {
             return false;
         }
@@ -108,7 +111,7 @@ impl Log {
         lock(&self.0.strict).is_some()
     }
 
-    #[cfg(feature = "simulation")]
+    #[cfg(all(feature = "simulation", debug_assertions))]
     #[doc(hidden)]
     pub fn waive(&self, rule: Option<Rule>) {
         if let Some(strict) = &mut *lock(&self.0.strict) {

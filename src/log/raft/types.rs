@@ -10,9 +10,9 @@ use openraft::alias::EntryPayloadOf;
 use openraft::raft::{self, AppendEntriesRequest, AppendEntriesResponse};
 use openraft::vote::leader_id_std::{CommittedLeaderId, LeaderId};
 
-#[cfg(feature = "simulation")]
+#[cfg(all(feature = "simulation", debug_assertions))]
 type Runtime = super::simulated::Runtime;
-#[cfg(not(feature = "simulation"))]
+#[cfg(not(all(feature = "simulation", debug_assertions)))]
 type Runtime = openraft::impls::TokioRuntime;
 
 openraft::declare_raft_types!(

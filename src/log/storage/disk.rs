@@ -183,7 +183,7 @@ impl Disk {
         loop {
             order = match self.orders.try_send(order) {
                 Ok(()) => {
-                    #[cfg(feature = "simulation")]
+                    #[cfg(all(feature = "simulation", debug_assertions))]
                     self._writer.queued.notify_one();
                     return Ok(());
                 }

@@ -34,7 +34,7 @@ pub(super) struct Writer {
 pub(super) struct Thread {
     handle: Option<JoinHandle<()>>,
     /// Wakes the task that replaces the thread in a simulation.
-    #[cfg(feature = "simulation")]
+    #[cfg(all(feature = "simulation", debug_assertions))]
     pub queued: Arc<tokio::sync::Notify>,
 }
 
@@ -51,7 +51,7 @@ impl Writer {
     /// Runs until it is told to close, or its queue is dropped.
     pub(super) fn spawn(self, queue: Receiver<Order>) -> io::Result<Thread> {
         let mut thread = Thread::default();
-        #[cfg(feature = "simulation")]
+        #[cfg(all(feature = "simulation", debug_assertions))]
         if let Some(host) = crate::runtime::simulated::host() {
             let running = self.simulate(queue, Arc::clone(&thread.queued));
             host.spawn(Box::pin(futures_util::FutureExt::map(running, drop)));
@@ -80,7 +80,7 @@ impl Writer {
     }
 
     /// As [`Self::run`], in virtual time. A power loss during the disk's latency loses the batch.
-    #[cfg(feature = "simulation")]
+    #[cfg(all(feature = "simulation", debug_assertions))]
     async fn simulate(
         mut self,
         queue: Receiver<Order>,
