@@ -40,7 +40,7 @@ pub(crate) struct Lessor {
     capacity: Arc<Capacity>,
     table: Mutex<Table>,
     queue: mpsc::Sender<renewal::Waiting>,
-    /// A client waits for this leader to collect the deadlines.
+    /// A client, or a change of the voters, waits for this leader to collect the deadlines.
     wanted: Notify,
 }
 
@@ -74,6 +74,15 @@ impl Lessor {
         lessor.log().on_message_from(Box::new(move |from, request| {
             let lessor = weak.upgrade();
             Box::pin(async move { lessor?.serve(from, decode_exact(&request).ok()?).await })
+        }));
+        let weak = Arc::downgrade(&lessor);
+        lessor.log().before_membership_step(Box::new(move || {
+            let lessor = weak.upgrade();
+            Box::pin(async move {
+                if let Some(lessor) = lessor {
+                    lessor.until_collected().await;
+                }
+            })
         }));
         (Arc::clone(&lessor), async move {
             let keep_time = async {

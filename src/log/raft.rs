@@ -46,7 +46,7 @@ mod roster_check;
 mod rounds;
 mod scrub;
 mod signer;
-#[cfg(feature = "simulation")]
+#[cfg(all(feature = "simulation", debug_assertions))]
 mod simulated;
 mod snapshot_signatures;
 mod status;
@@ -68,7 +68,7 @@ pub use membership::MembersStep;
 pub use network::{Transport, TransportError};
 pub use propose::{Committed, PROPOSE_LEN_MAX};
 pub use status::{Role, Status};
-#[cfg(feature = "simulation")]
+#[cfg(all(feature = "simulation", debug_assertions))]
 pub use strict::Rule as SigningRule;
 pub use upgrade::RaiseError;
 
@@ -149,6 +149,7 @@ pub(crate) struct Inner {
     confirmations: reads::Confirmations,
     keys: Mutex<Option<Arc<signer::Keys>>>,
     on_message: OnceLock<messages::Handler>,
+    before_membership_step: OnceLock<membership::Hook>,
     reports: Mutex<Vec<(crate::Peer, Vec<u8>)>>,
     /// No file holds an entry up to this index.
     erased: watch::Sender<u64>,
@@ -222,6 +223,7 @@ impl Log {
             confirmations: reads::Confirmations::default(),
             keys: Mutex::default(),
             on_message: OnceLock::new(),
+            before_membership_step: OnceLock::new(),
             reports: Mutex::default(),
             erased: watch::Sender::default(),
             collector: cosign::Collector::default(),

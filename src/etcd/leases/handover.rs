@@ -2,13 +2,13 @@
 
 use super::messages::{Key, Page, Request, Source};
 use super::table::PAGE_LEN;
-use super::{CLOCK_POLL, Lessor, TIMEOUT, is_quorum};
+use super::{CLOCK_POLL, LEADER_POLL, Lessor, TIMEOUT, is_quorum};
 use futures_util::StreamExt as _;
 use futures_util::stream::FuturesUnordered;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 use synod_wire::Token;
-use tokio::time::timeout;
+use tokio::time::{sleep, timeout};
 
 /// How long the leader waits for further voters once a quorum has reported. One of the first may have restarted.
 const STRAGGLER_WAIT: Duration = Duration::from_millis(100);
@@ -26,6 +26,9 @@ impl Lessor {
                 (Some(term), _) if !self.table().has_collected(term) => {
                     _ = self.under_one_leader(self.collect(term)).await
                 }
+                (Some(term), _) if !self.table().is_informed() => {
+                    _ = self.under_one_leader(self.revalidate(term)).await
+                }
                 (None, Some(leader)) if self.is_active() && !self.table().is_in_step() => {
                     _ = self.under_one_leader(self.copy_from(leader)).await
                 }
@@ -33,6 +36,23 @@ impl Lessor {
             }
             timeout(CLOCK_POLL, self.wanted.notified()).await.ok();
         }
+    }
+
+    /// Waits until this leader has collected the deadlines. After a change of the voters, nobody would report them.
+    pub(super) async fn until_collected(&self) {
+        while self.is_active() && self.table().has_leases_to_collect() {
+            self.wanted.notify_one();
+            sleep(LEADER_POLL).await;
+        }
+    }
+
+    /// Lets the leader report its deadlines again after a change of the voters. It has seen every renewal of its term,
+    /// so it only has to rule out a later term, as it does for a follower's copy.
+    async fn revalidate(&self, term: u64) -> Option<()> {
+        let mark = self.table().mark();
+        self.confirm(term).await?;
+        self.table().revalidate(mark);
+        Some(())
     }
 
     async fn collect(&self, term: u64) -> Option<()> {

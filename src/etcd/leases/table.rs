@@ -28,7 +28,7 @@ pub(super) struct Table {
     pub voters: Vec<BTreeSet<Token>>,
     /// Counts the changes of deadlines.
     version: u64,
-    /// The last time that the deadlines came from other nodes. `None` after a start or a change of the voters.
+    /// When the deadlines were last known to be complete. `None` after a start or a change of the voters.
     informed: Option<Mark>,
     /// The term in which this node has collected the deadlines as the leader. It sees every renewal of that term.
     collected_in: Option<u64>,
@@ -189,6 +189,17 @@ impl Table {
 
     pub(super) fn has_collected(&self, term: u64) -> bool {
         self.term == term && self.collected_in == Some(term)
+    }
+
+    pub(super) fn has_leases_to_collect(&self) -> bool {
+        !self.leases.is_empty() && !self.has_collected(self.term)
+    }
+
+    /// Marks the leader's own deadlines as complete. The caller has confirmed the term since `mark`.
+    pub(super) fn revalidate(&mut self, mark: Mark) {
+        if self.has_collected(mark.term) && mark.voters == self.voters {
+            self.informed = Some(mark);
+        }
     }
 
     /// A follower's deadlines are too late if its clock has stood still while the leader's ran.

@@ -37,6 +37,7 @@ pub enum MembersStep {
 }
 
 type Change = ChangeMembers<u64, EmptyNode>;
+pub(super) type Hook = Box<dyn Fn() -> BoxFuture<'static, ()> + Send + Sync>;
 
 /// The inputs of the rule.
 #[derive(Clone, Debug, Default)]
@@ -111,7 +112,19 @@ impl Log {
         &self,
         deadline: Duration,
     ) -> BoxFuture<'_, Result<MembersStep, LogError>> {
-        Box::pin(self.step_membership(deadline))
+        Box::pin(async move {
+            if let Some(hook) = self.0.before_membership_step.get() {
+                // Work that cannot finish must not prevent a change of the voters.
+                let _ = tokio::time::timeout(deadline, hook()).await;
+            }
+            self.step_membership(deadline).await
+        })
+    }
+
+    /// Makes [`Self::follow_members`] wait for work that needs the current voters. The hook must not own the log.
+    #[doc(hidden)]
+    pub fn before_membership_step(&self, hook: Hook) {
+        self.0.before_membership_step.get_or_init(|| hook);
     }
 
     async fn step_membership(&self, deadline: Duration) -> Result<MembersStep, LogError> {
@@ -151,6 +164,11 @@ impl Log {
         }
         if let ChangeMembers::RemoveNodes(gone) = &change {
             log.see_off(gone).await;
+        }
+        // A hand-over may have begun during these waits. An entry that the successor lacks would cost it this vote.
+        log.ensure_elected()?;
+        if log.accepts_writes().is_err() {
+            return Ok(MembersStep::Waiting(about));
         }
         // The change must not apply if the leader or the configuration has changed meanwhile.
         let unless_changed = [

@@ -134,3 +134,20 @@ mod slow {
         });
     }
 }
+
+/// The old leader is still waiting to tell the removed node, and must not append that node's removal afterwards.
+#[test]
+fn a_hand_over_right_after_a_removal_elects_the_successor() {
+    passes(Config::deployed(), async |world| {
+        let [leader, removed, successor] = world.by_role().try_into().unwrap();
+        sleep_ms(2_000).await;
+        world.remove(&[removed]).await;
+        world.power_off(removed);
+        world.until_members_vote().await;
+        sleep_ms(1_000).await;
+        world.replica(leader).unwrap().move_leader(successor);
+        let has_moved = async || world.replica(successor).unwrap().leads();
+        world.until("the successor leads", has_moved).await;
+        world.verify().await;
+    });
+}

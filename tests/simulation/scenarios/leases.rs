@@ -238,6 +238,53 @@ fn a_lease_keeps_its_age_over_a_fast_election() {
 mod slow {
     use super::*;
 
+    /// Checks that a lease has neither gained nor lost time after `change`. One voter has missed its last renewal.
+    async fn keeps_its_age(world: &World, change: impl Future<Output = ()>) {
+        let client = Client::at(world.leader());
+        let id = client.grant(0, 600).await.unwrap();
+        sleep_ms(10_000).await;
+        world.network.isolate(&world.by_role()[2..3]);
+        let renewed_ms = now_ms();
+        assert!(client.keep_alive(id).await.unwrap());
+        world.network.heal();
+        sleep_ms(10_000).await;
+        change.await;
+        world.until_ready().await;
+        let left = left_s(world, id).await;
+        let least = 599 - (now_ms() - renewed_ms).cast_signed() / 1_000;
+        assert!((least..=590).contains(&left), "{least} {left}");
+    }
+
+    #[test]
+    #[ignore = ".ci/run"]
+    fn a_lease_keeps_its_age_when_the_leader_leaves() {
+        passes(Config::local(), async |world| {
+            let change = async {
+                world.leave(world.leader()).await;
+                world.until_members_vote().await;
+            };
+            keeps_its_age(world, change).await;
+        });
+    }
+
+    #[test]
+    #[ignore = ".ci/run"]
+    fn a_lease_keeps_its_age_at_the_first_election_after_a_change_of_voters() {
+        passes(Config::deployed(), async |world| {
+            let change = async {
+                let [leader, removed, successor] = world.by_role().try_into().unwrap();
+                world.remove(&[removed]).await;
+                world.until_members_vote().await;
+                sleep_ms(1_000).await;
+                // A quorum of the two remaining voters needs the old leader's report.
+                world.replica(leader).unwrap().move_leader(successor);
+                let has_moved = async || world.replica(successor).unwrap().leads();
+                world.until("the successor leads", has_moved).await;
+            };
+            keeps_its_age(world, change).await;
+        });
+    }
+
     #[test]
     #[ignore = ".ci/run"]
     fn a_leader_without_a_quorum_renews_nothing_and_the_outage_does_not_count() {
