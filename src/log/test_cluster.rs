@@ -18,9 +18,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Debug;
 use std::path::Path;
 use std::sync::{Arc, Mutex};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 use synod_wire::{Address, BlockRef, ClusterId, Hash, Incarnation, Term, Token, Wh};
 use tempfile::TempDir;
+use tokio::time::Instant;
 
 /// The application that a cluster runs. One of its state machines is a counter.
 pub trait App: 'static {

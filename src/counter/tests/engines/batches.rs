@@ -1,6 +1,7 @@
 //! Batches of trades in a cluster of three: one entry decides them all, and each has a receipt of its own.
 
 use crate::trades::trade;
+use crate::virtual_time::in_virtual_time;
 use crate::world::*;
 use std::ops::Range;
 use synod_counter::{AlarmKind, Command, Counter, Replica, Response, SETTLE_BATCHES_MAX};
@@ -44,56 +45,58 @@ async fn settle(log: &Replica, batches: Vec<Batch>) -> Option<Response> {
     }
 }
 
-#[tokio::test(flavor = "multi_thread")]
-async fn an_entry_of_batches_needs_level_2_settles_once_and_proves_each_trade() {
-    let world = World::born().await;
-    let leader = world.engine(1).clone();
-    let entry = vec![agreed(1..4, 1), agreed(4..9, 1)];
-    assert_eq!(settle(&leader, entry.clone()).await, None);
-    world.raise().await;
-    for decided in [8, 0] {
-        let response = settle(&leader, entry.clone()).await;
-        assert_eq!(response, Some(Response::Decided(decided)));
-    }
-    let good = agreed(9..11, 1);
-    let entry = vec![good.clone(), agreed(11..13, 3)];
-    let Some(Response::Refused(alarm)) = settle(&leader, entry).await else {
-        panic!("an invented batch took effect");
-    };
-    assert_eq!(
-        alarm.kind,
-        AlarmKind::WrongTrade(WrongTrade::OfferSignature)
-    );
-    for count in [0, SETTLE_BATCHES_MAX + 1] {
-        assert_eq!(settle(&leader, vec![good.clone(); count]).await, None);
-    }
-    let long = postcard::to_stdvec(&Command::SettleBatches(vec![good.clone(); 17])).unwrap();
-    assert!(postcard::from_bytes::<Command>(&long).is_err());
-    let follower = world.engine(2).clone();
-    let submitted = follower.submit(Command::SettleBatches(vec![good])).await;
-    assert!(submitted.is_err(), "only the leader settles: {submitted:?}");
-    world.agree(0).await;
-    for token in 1..=3 {
-        let log = world.engine(token).clone();
-        let accounts = log.read_local(|state| state.accounts.clone());
-        assert_eq!(accounts.balance(Token(2)), Some(Wh(100_008)));
-        for (position, record) in (0..).zip(accounts.trades()) {
-            assert_eq!(accounts.position(&record.offer.id), Some(position));
-            let id = log.find_operation(Series::Trades, position).await.unwrap();
-            let (operation, inclusion) = log.prove_operation(id, id.index).await.unwrap();
-            let Operation::Trade(proven) = operation else {
-                panic!("{operation:?}");
-            };
-            assert_eq!(
-                (proven.sequence, proven.note.as_str()),
-                (position + 1, "say \"hi\"")
-            );
-            assert_eq!((id.index, inclusion.position), (record.index, position + 1));
-            assert_eq!(record.root, accounts.trades()[7].root);
+#[test]
+fn an_entry_of_batches_needs_level_2_settles_once_and_proves_each_trade() {
+    in_virtual_time(async {
+        let world = World::born().await;
+        let leader = world.engine(1).clone();
+        let entry = vec![agreed(1..4, 1), agreed(4..9, 1)];
+        assert_eq!(settle(&leader, entry.clone()).await, None);
+        world.raise().await;
+        for decided in [8, 0] {
+            let response = settle(&leader, entry.clone()).await;
+            assert_eq!(response, Some(Response::Decided(decided)));
         }
-        assert_ne!(accounts.trades()[0].root, synod_wire::Hash::ZERO);
-    }
-    world.end().await;
+        let good = agreed(9..11, 1);
+        let entry = vec![good.clone(), agreed(11..13, 3)];
+        let Some(Response::Refused(alarm)) = settle(&leader, entry).await else {
+            panic!("an invented batch took effect");
+        };
+        assert_eq!(
+            alarm.kind,
+            AlarmKind::WrongTrade(WrongTrade::OfferSignature)
+        );
+        for count in [0, SETTLE_BATCHES_MAX + 1] {
+            assert_eq!(settle(&leader, vec![good.clone(); count]).await, None);
+        }
+        let long = postcard::to_stdvec(&Command::SettleBatches(vec![good.clone(); 17])).unwrap();
+        assert!(postcard::from_bytes::<Command>(&long).is_err());
+        let follower = world.engine(2).clone();
+        let submitted = follower.submit(Command::SettleBatches(vec![good])).await;
+        assert!(submitted.is_err(), "only the leader settles: {submitted:?}");
+        world.agree(0).await;
+        for token in 1..=3 {
+            let log = world.engine(token).clone();
+            let accounts = log.read_local(|state| state.accounts.clone());
+            assert_eq!(accounts.balance(Token(2)), Some(Wh(100_008)));
+            for (position, record) in (0..).zip(accounts.trades()) {
+                assert_eq!(accounts.position(&record.offer.id), Some(position));
+                let id = log.find_operation(Series::Trades, position).await.unwrap();
+                let (operation, inclusion) = log.prove_operation(id, id.index).await.unwrap();
+                let Operation::Trade(proven) = operation else {
+                    panic!("{operation:?}");
+                };
+                assert_eq!(
+                    (proven.sequence, proven.note.as_str()),
+                    (position + 1, "say \"hi\"")
+                );
+                assert_eq!((id.index, inclusion.position), (record.index, position + 1));
+                assert_eq!(record.root, accounts.trades()[7].root);
+            }
+            assert_ne!(accounts.trades()[0].root, synod_wire::Hash::ZERO);
+        }
+        world.end().await;
+    });
 }
 
 #[test]

@@ -1,5 +1,6 @@
 //! The trade history moves to disk when the feature level rises, and a new member gets all of it.
 
+use crate::virtual_time::in_virtual_time;
 use crate::world::*;
 use std::ops::Range;
 use synod_counter::{Command, Replica, Response};
@@ -36,18 +37,13 @@ fn expiry(sequence: u64) -> Settlement {
     }
 }
 
-/// A busy machine may refuse a batch, which is then written again.
 async fn decide(log: &Replica, sequences: Range<u64>) {
     for batch in Vec::from_iter(sequences).chunks(PROPOSE_LEN_MAX.min(64)) {
-        let is_open =
-            |s: &Settlement| !log.read_local(|state| state.accounts.is_decided(&s.offer.id));
-        let mut open: Vec<_> = batch.iter().copied().map(expiry).collect();
-        let deadline = std::time::Instant::now() + PATIENCE;
-        while !open.is_empty() {
-            assert!(std::time::Instant::now() < deadline, "{:?}", log.status());
-            let commands = open.iter().map(|s| Proposal::Command(Command::Settle(*s)));
-            log.propose_in_order(commands.collect(), PATIENCE).await;
-            open.retain(is_open);
+        let commands = batch
+            .iter()
+            .map(|it| Proposal::Command(Command::Settle(expiry(*it))));
+        for done in log.propose_in_order(commands.collect(), PATIENCE).await {
+            done.unwrap();
         }
     }
 }
@@ -69,55 +65,57 @@ async fn history(log: &Replica) -> Vec<TradeRecord> {
     [all, recent].concat()
 }
 
-#[tokio::test(flavor = "multi_thread")]
-async fn the_history_survives_the_migration_and_reaches_a_new_member() {
-    let mut world = World::new().await;
-    world.snapshot_after = 256 << 10;
-    world.bear().await;
-    let leader = world.engine(1).clone();
-    decide(&leader, 0..3_100).await;
-    let before = history(&leader).await;
-    assert_eq!(leader.archive_status().blocks, 0);
-    world.raise().await;
-    assert_eq!(
-        leader.read_local(|s| s.accounts.trades().len()),
-        3_100 - 1_024
-    );
-    decide(&leader, 3_100..4_200).await;
-    let all = history(&leader).await;
-    assert_eq!((all.len(), &all[..3_100]), (4_200, &before[..]));
+#[test]
+fn the_history_survives_the_migration_and_reaches_a_new_member() {
+    in_virtual_time(async {
+        let mut world = World::new().await;
+        world.snapshot_after = 256 << 10;
+        world.bear().await;
+        let leader = world.engine(1).clone();
+        decide(&leader, 0..3_100).await;
+        let before = history(&leader).await;
+        assert_eq!(leader.archive_status().blocks, 0);
+        world.raise().await;
+        assert_eq!(
+            leader.read_local(|s| s.accounts.trades().len()),
+            3_100 - 1_024
+        );
+        decide(&leader, 3_100..4_200).await;
+        let all = history(&leader).await;
+        assert_eq!((all.len(), &all[..3_100]), (4_200, &before[..]));
 
-    let repeated = leader.propose(Proposal::Command(Command::Settle(expiry(0))), PATIENCE);
-    assert_eq!(
-        repeated.await.unwrap().outcome,
-        Outcome::Applied(Response::Void)
-    );
-    let old = all[1_500];
-    let by_key = Query::by_key(ONE, old.offer.terms.name.unwrap());
-    let mut by_id = Query::of(&old.offer);
-    by_id.key = None;
-    let unknown = Query::by_key(ONE, WishName::of("new"));
-    let (searches, indexed) = leader.search(ONE, vec![by_key, by_id, unknown]).await;
-    let found: Vec<_> = searches.iter().map(|s| (s.found, s.covered)).collect();
-    assert_eq!(
-        found,
-        [Some(old), Some(old), None].map(|found| (found, 4_096))
-    );
-    assert_eq!(indexed, 4_096);
+        let repeated = leader.propose(Proposal::Command(Command::Settle(expiry(0))), PATIENCE);
+        assert_eq!(
+            repeated.await.unwrap().outcome,
+            Outcome::Applied(Response::Void)
+        );
+        let old = all[1_500];
+        let by_key = Query::by_key(ONE, old.offer.terms.name.unwrap());
+        let mut by_id = Query::of(&old.offer);
+        by_id.key = None;
+        let unknown = Query::by_key(ONE, WishName::of("new"));
+        let (searches, indexed) = leader.search(ONE, vec![by_key, by_id, unknown]).await;
+        let found: Vec<_> = searches.iter().map(|s| (s.found, s.covered)).collect();
+        assert_eq!(
+            found,
+            [Some(old), Some(old), None].map(|found| (found, 4_096))
+        );
+        assert_eq!(indexed, 4_096);
 
-    eventually("the first trades are compacted", || {
-        leader.status().begins > old.index
-    })
-    .await;
-    world.join(4).await;
-    world.adopt(&[1, 2, 3, 4]).await;
-    world.follow(MembersStep::Promoted(Token(4))).await;
-    let newcomer = world.engine(4).clone();
-    let accounts = |log: &Replica| log.read_local(|state| state.accounts.clone());
-    eventually("it has the state", || {
-        accounts(&newcomer) == accounts(&leader)
-    })
-    .await;
-    assert_eq!(history(&newcomer).await, all);
-    world.end().await;
+        eventually("the first trades are compacted", || {
+            leader.status().begins > old.index
+        })
+        .await;
+        world.join(4).await;
+        world.adopt(&[1, 2, 3, 4]).await;
+        world.follow(MembersStep::Promoted(Token(4))).await;
+        let newcomer = world.engine(4).clone();
+        let accounts = |log: &Replica| log.read_local(|state| state.accounts.clone());
+        eventually("it has the state", || {
+            accounts(&newcomer) == accounts(&leader)
+        })
+        .await;
+        assert_eq!(history(&newcomer).await, all);
+        world.end().await;
+    });
 }

@@ -1,17 +1,17 @@
 //! Runs a test at the oldest and the newest feature level. Level 1 has neither pipelined appends nor segments.
 
+use crate::virtual_time::in_virtual_time;
 use std::thread;
 use synod_log::FeatureLevel;
-use tokio::runtime::Runtime;
 
 pub const LEVELS: [FeatureLevel; 2] = [FeatureLevel::V1, FeatureLevel::LATEST];
 
-/// The two runs overlap, because they mostly wait. A panic message names the level as its thread.
+/// Each run has a thread of its own, so that a panic message names the level.
 pub fn at_both_levels(test: impl AsyncFn(FeatureLevel) + Sync) {
     let test = &test;
     thread::scope(|scope| {
         for level in LEVELS {
-            let run = move || Runtime::new().unwrap().block_on(test(level));
+            let run = move || in_virtual_time(test(level));
             let named = thread::Builder::new().name(format!("feature level {level}"));
             named.spawn_scoped(scope, run).unwrap();
         }

@@ -19,4 +19,5 @@ mod slow_links;
 mod snapshots;
 mod three_engines;
 mod trades;
+mod virtual_time;
 mod world;

@@ -2,13 +2,15 @@
 //! step relies only on a quorum's own view of the chain.
 
 use crate::levels::at_both_levels;
+use crate::virtual_time::in_virtual_time;
 use crate::world::*;
 use futures_util::FutureExt;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 use synod_log::MembersStep::{Learning, Promoted, Removed, Steady, Waiting};
 use synod_log::{FeatureLevel, LogError, Mute, Outcome};
 use synod_wire::{Term, Token};
 use tempfile::TempDir;
+use tokio::time::Instant;
 
 /// Longer than the lease and two round trips, so that an earlier response no longer counts as recent. On a busy machine
 /// the measured round trip reaches its limit of 2 s.
@@ -297,43 +299,45 @@ fn learners_and_voters_that_lost_their_disk_are_repaired_after_readmission() {
     });
 }
 
-#[tokio::test(flavor = "multi_thread")]
-async fn a_voter_set_waits_for_a_chain_that_shows_its_members() {
-    let mut world = World::new().await;
-    world.name(1);
-    for token in [2, 3] {
-        // Their RPC endpoints lag, so they see only the leader as a member.
-        let fence = &world.nodes[&token].fence;
-        fence.update(|s| s.incarnations.retain(|t, _| *t == Token(1)));
-    }
-    let behind = world.nodes[&2].fence.behind();
-    let members = [Token(1), Token(2), Token(3)];
-    world.engine(1).bootstrap(&members).await.unwrap();
-    world.win().await;
-    tokio::time::timeout(PATIENCE, behind.notified())
-        .await
-        .expect("node 2 is told to look at the chain");
-    eventually("both refuse the set", || {
-        [2, 3]
-            .iter()
-            .all(|t| world.refused(*t, "unconfirmed_voters") > 0)
-    })
-    .await;
-    assert!(!world.engine(2).status().born && !world.engine(3).status().born);
-    let fence = &world.nodes[&2].fence;
-    fence.update(|s| {
-        let seen = members.iter().map(|t| (*t, synod_wire::Incarnation(1)));
-        s.incarnations.extend(seen);
+#[test]
+fn a_voter_set_waits_for_a_chain_that_shows_its_members() {
+    in_virtual_time(async {
+        let mut world = World::new().await;
+        world.name(1);
+        for token in [2, 3] {
+            // Their RPC endpoints lag, so they see only the leader as a member.
+            let fence = &world.nodes[&token].fence;
+            fence.update(|s| s.incarnations.retain(|t, _| *t == Token(1)));
+        }
+        let behind = world.nodes[&2].fence.behind();
+        let members = [Token(1), Token(2), Token(3)];
+        world.engine(1).bootstrap(&members).await.unwrap();
+        world.win().await;
+        tokio::time::timeout(PATIENCE, behind.notified())
+            .await
+            .expect("node 2 is told to look at the chain");
+        eventually("both refuse the set", || {
+            [2, 3]
+                .iter()
+                .all(|t| world.refused(*t, "unconfirmed_voters") > 0)
+        })
+        .await;
+        assert!(!world.engine(2).status().born && !world.engine(3).status().born);
+        let fence = &world.nodes[&2].fence;
+        fence.update(|s| {
+            let seen = members.iter().map(|t| (*t, synod_wire::Incarnation(1)));
+            s.incarnations.extend(seen);
+        });
+        // One follower with a current view makes a quorum.
+        eventually("node 2 holds the log and it is committed", || {
+            world.engine(1).status().committed > 0 && world.engine(2).status().born
+        })
+        .await;
+        assert!(!world.engine(3).status().born);
+        world.announce();
+        eventually("node 3 follows", || world.engine(3).status().born).await;
+        world.end().await;
     });
-    // One follower with a current view makes a quorum.
-    eventually("node 2 holds the log and it is committed", || {
-        world.engine(1).status().committed > 0 && world.engine(2).status().born
-    })
-    .await;
-    assert!(!world.engine(3).status().born);
-    world.announce();
-    eventually("node 3 follows", || world.engine(3).status().born).await;
-    world.end().await;
 }
 
 #[test]

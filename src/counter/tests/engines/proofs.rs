@@ -6,9 +6,10 @@ use crate::world::*;
 use std::fs::OpenOptions;
 use std::os::unix::fs::FileExt;
 use std::path::PathBuf;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 use synod_log::{Entry, FeatureLevel, LogState, MembersStep, NoProof, Payload, entry_leaf};
 use synod_wire::{Hash, Token};
+use tokio::time::Instant;
 
 fn file(world: &World, token: u64) -> PathBuf {
     world.nodes[&token].dir.path().join("leaves")

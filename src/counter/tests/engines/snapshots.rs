@@ -1,6 +1,7 @@
 //! Compaction removes old entries. Snapshots keep the state for restarts and for new members.
 
 use crate::levels::{at_both_levels, snapshot_name};
+use crate::virtual_time::{in_virtual_time, on_real_threads};
 use crate::world::*;
 use std::path::Path;
 use synod_counter::{Replica, application};
@@ -228,7 +229,9 @@ fn a_snapshot_whose_log_is_gone_is_refused_at_every_start() {
         let dir = world.stop(3).await;
         std::fs::remove_file(dir.path().join("log.redb")).unwrap();
         for _ in 0..2 {
-            let why = reopen(3, dir.path()).await.err().unwrap().to_string();
+            // A failed start releases its files by joining the writer's thread.
+            let why = on_real_threads(|it| it.block_on(reopen(3, dir.path())).err());
+            let why = why.unwrap().to_string();
             assert!(why.contains("log.redb: the log file is missing"), "{why}");
         }
         world.end().await;
@@ -255,30 +258,32 @@ fn a_snapshot_beside_the_log_of_another_history_is_refused() {
     });
 }
 
-#[tokio::test(flavor = "multi_thread")]
-async fn raising_the_level_replaces_version_2_with_version_3() {
-    let mut world = compacted(FeatureLevel::V1).await;
-    let file = |world: &World, token, name| world.nodes[&token].dir.path().join(name);
-    let released = std::fs::read(file(&world, 3, "snapshot")).unwrap();
-    assert_eq!(released[32], 2);
-    world.raise().await;
-    for token in 1..=3 {
-        let is_gone = || !file(&world, token, "snapshot").exists();
-        eventually("version 2 is removed", is_gone).await;
-    }
-    let read = |token| std::fs::read(file(&world, token, "snapshot.v3")).unwrap();
-    assert_eq!(read(1)[32..34], [3, FeatureLevel::LATEST.get()]);
-    assert!(read(1) == read(2) && read(1) == read(3));
+#[test]
+fn raising_the_level_replaces_version_2_with_version_3() {
+    in_virtual_time(async {
+        let mut world = compacted(FeatureLevel::V1).await;
+        let file = |world: &World, token, name| world.nodes[&token].dir.path().join(name);
+        let released = std::fs::read(file(&world, 3, "snapshot")).unwrap();
+        assert_eq!(released[32], 2);
+        world.raise().await;
+        for token in 1..=3 {
+            let is_gone = || !file(&world, token, "snapshot").exists();
+            eventually("version 2 is removed", is_gone).await;
+        }
+        let read = |token| std::fs::read(file(&world, token, "snapshot.v3")).unwrap();
+        assert_eq!(read(1)[32..34], [3, FeatureLevel::LATEST.get()]);
+        assert!(read(1) == read(2) && read(1) == read(3));
 
-    // As after a crash between the rename and the removal.
-    let dir = world.stop(3).await;
-    std::fs::write(dir.path().join("snapshot"), released).unwrap();
-    world.restart(3, dir).await;
-    world.join(4).await;
-    world.adopt(&[1, 2, 3, 4]).await;
-    world.follow(MembersStep::Promoted(Token(4))).await;
-    world.grow(MANY).await;
-    world.agree(2 * MANY).await;
-    assert!(file(&world, 4, "snapshot.v3").exists());
-    world.end().await;
+        // As after a crash between the rename and the removal.
+        let dir = world.stop(3).await;
+        std::fs::write(dir.path().join("snapshot"), released).unwrap();
+        world.restart(3, dir).await;
+        world.join(4).await;
+        world.adopt(&[1, 2, 3, 4]).await;
+        world.follow(MembersStep::Promoted(Token(4))).await;
+        world.grow(MANY).await;
+        world.agree(2 * MANY).await;
+        assert!(file(&world, 4, "snapshot.v3").exists());
+        world.end().await;
+    });
 }

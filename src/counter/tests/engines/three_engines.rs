@@ -2,10 +2,11 @@
 
 use crate::levels::at_both_levels;
 use crate::world::*;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 use synod_counter::AlarmKind;
 use synod_log::{Difference, LogError, Mute, Outcome, ProposeError, Role};
 use synod_wire::{Term, Token};
+use tokio::time::Instant;
 
 #[test]
 fn three_nodes_bootstrap_and_agree_on_a_hundred_increments() {

@@ -3,7 +3,7 @@
 
 use crate::levels::at_both_levels;
 use crate::world::*;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 use synod_counter::{AlarmKind, Command, Counter, Decided, Response};
 use synod_ledger::{Settlement, WrongTrade};
 use synod_log::{
@@ -13,6 +13,7 @@ use synod_log::{
 use synod_wire::trade::{Answer, Reply, Side};
 use synod_wire::{Incarnation, Offer, Token, TradeId, Wh};
 use tempfile::TempDir;
+use tokio::time::Instant;
 
 /// Token 1 sells token 2 one credit, signed by both.
 pub fn trade(sequence: u64) -> Settlement {
