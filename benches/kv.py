@@ -82,6 +82,10 @@ COUNTS = {
 }
 
 
+class Overloaded(Exception):
+    """The nodes have refused requests that the measurement needs."""
+
+
 def run_client(endpoints: str, work: Work, length: float | str, cluster: Cluster | None = None) -> Result:
     """The result includes the CPU time of the nodes and of the client, for each request."""
     cluster = cluster or Cluster(range(0), [])
@@ -90,6 +94,9 @@ def run_client(endpoints: str, work: Work, length: float | str, cluster: Cluster
     environment = {**os.environ, **{name: str(value) for name, value in credentials.items() if value}}
     nodes_s, client_s = sum(map(clusters.cpu_s, cluster.pids)), sum(os.times()[2:4])
     result: Result = json.loads(subprocess.check_output([str(word) for word in command], env=environment))
+    needs_all = work.operation == "fill" or isinstance(length, str)
+    if not result["requests"] or (needs_all and result["refused"]):
+        raise Overloaded(f"{result['refused']} requests were refused")
     result["nodes_us"] = (sum(map(clusters.cpu_s, cluster.pids)) - nodes_s) * 1e6 / result["requests"]
     result["client_us"] = (sum(os.times()[2:4]) - client_s) * 1e6 / result["requests"]
     result["memory_mb"] = max((clusters.memory_mb(pid, "VmHWM") for pid in cluster.pids), default=0)
@@ -184,14 +191,7 @@ def fixed_load(cluster: Cluster, work: Work, requests: float) -> counts.Load:
     if work.operation == "idle":
         return lambda: idle(cluster, requests)["requests"]
     endpoints = endpoints_of(cluster, work)
-
-    def send() -> float:
-        result = run_client(endpoints, work, f"{max(1, round(requests))}x", cluster)
-        if result["refused"]:
-            raise TimeoutError(f"{result['refused']} requests were refused")
-        return result["requests"]
-
-    return send
+    return lambda: run_client(endpoints, work, f"{max(1, round(requests))}x", cluster)["requests"]
 
 
 def count(name: str, row: Row, share: float) -> list[str]:
@@ -203,11 +203,11 @@ def count(name: str, row: Row, share: float) -> list[str]:
             found[system] = counts.in_kernel(cluster.pids, send)
     if shutil.which("valgrind"):
         with counts.under_callgrind(is_idle) as cluster:
-            send = fixed_load(cluster, row.work, row.requests * share)
             try:
+                send = fixed_load(cluster, row.work, row.requests * share)
                 found["Synod"] |= counts.in_user_space(cluster.pids, send, keep, is_idle)
-            except TimeoutError as why:
-                print(f"No counts from callgrind for {name}: {why}. It needs an idle machine.", file=sys.stderr)
+            except Overloaded as why:
+                print(f"SKIPPED callgrind for {name}: {why}. It needs an idle machine.", file=sys.stderr)
 
     def cell(key: str) -> str:
         # Subtracting the work of timers can leave a small negative count.

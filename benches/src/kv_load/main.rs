@@ -45,7 +45,7 @@ enum Client {
     /// With the number of keys.
     List(grpc::Client, usize),
     /// With the revision of each key.
-    Swap(grpc::Client, HashMap<u64, i64>),
+    Swap(grpc::Client, HashMap<u64, Revision>),
     Watch(grpc::Client, Arc<Watchers>),
 }
 
@@ -106,23 +106,7 @@ impl Client {
                 );
             }
             Self::Swap(client, revisions) => {
-                let revision = revisions.entry(number).or_default();
-                let compare = pb::Compare {
-                    target: pb::MOD_REVISION,
-                    key: put.key.clone(),
-                    mod_revision: *revision,
-                };
-                let txn = pb::TxnRequest {
-                    compare,
-                    success: pb::RequestOp { put },
-                };
-                let Some(pb::TxnResponse { header, succeeded }) =
-                    client.call(pb::TXN, &txn).await?
-                else {
-                    return Ok(false);
-                };
-                ensure!(succeeded, "key {number} has the wrong revision");
-                *revision = header.revision;
+                return revisions.entry(number).or_default().swap(client, put).await;
             }
             Self::Watch(client, watchers) => {
                 let Some(()) = client.call(pb::PUT, &put).await? else {
@@ -150,6 +134,53 @@ impl Client {
             );
         }
         Ok(latencies)
+    }
+}
+
+/// What a client knows of a key's last revision.
+#[derive(Clone, Default)]
+struct Revision {
+    number: i64,
+    /// Whether a swap from this revision was refused. One that timed out may still take effect.
+    is_in_doubt: bool,
+}
+
+impl Revision {
+    /// Puts the key if it still has this revision, and returns whether the server did it.
+    async fn swap(&mut self, client: &mut grpc::Client, put: pb::KeyRequest) -> Result<bool> {
+        let key = put.key.clone();
+        let compare = pb::Compare {
+            target: pb::MOD_REVISION,
+            key: key.clone(),
+            mod_revision: self.number,
+        };
+        let txn = pb::TxnRequest {
+            compare,
+            success: pb::RequestOp { put },
+        };
+        let Some(pb::TxnResponse { header, succeeded }) = client.call(pb::TXN, &txn).await? else {
+            self.is_in_doubt = true;
+            return Ok(false);
+        };
+        if succeeded {
+            (self.number, self.is_in_doubt) = (header.revision, false);
+            return Ok(true);
+        }
+        ensure!(self.is_in_doubt, "key {key:?} has the wrong revision");
+        let get = pb::KeyRequest {
+            key,
+            ..Default::default()
+        };
+        if let Some(pb::KeyResponse { kvs }) = client.call(pb::RANGE, &get).await? {
+            let found = kvs.first().map_or(0, |kv| kv.mod_revision);
+            ensure!(
+                found > self.number,
+                "key {:?} has the wrong revision",
+                get.key
+            );
+            (self.number, self.is_in_doubt) = (found, false);
+        }
+        Ok(false)
     }
 }
 
@@ -237,7 +268,7 @@ async fn main() -> Result<()> {
         )
     };
     let tasks = (0..clients).map(spawn).collect();
-    let report = report(tasks, length, per_request, before, started).await?;
+    let report = report(tasks, per_request, before, started).await?;
     println!("{report}");
     Ok(())
 }
@@ -245,7 +276,6 @@ async fn main() -> Result<()> {
 /// Waits for the clients. `before` is the result of [`ticks`] at their start.
 async fn report(
     clients: Vec<JoinHandle<Result<Vec<Option<Duration>>>>>,
-    length: Length,
     per_request: u32,
     before: (f64, f64),
     started: Instant,
@@ -260,10 +290,6 @@ async fn report(
         }
     }
     let after = ticks()?;
-    ensure!(
-        !served.is_empty() && !(matches!(length, Length::EachKeyOnce) && refused > 0),
-        "{refused} requests were refused"
-    );
     let requests = served.len() * u64::from(per_request);
     let per_s = requests as f64 / started.elapsed().as_secs_f64();
     let ms = |quantile| served.value_at_quantile(quantile) as f64 / 1_000.0;
