@@ -1,7 +1,9 @@
-//! The faults of random runs. Each ends by itself, and together they stay within the fault model of SECURITY.md.
+//! The faults of random runs. Each ends by itself or with the owners' help, and together they stay within the fault
+//! model of SECURITY.md.
 
 use crate::damage::{Damage, LogFile};
-use crate::scheduler::{Process, chance, now_ms, pick, random, sleep_ms, stop};
+use crate::owner::{self, lacks_snapshot_witnesses, lacks_stale_vote};
+use crate::scheduler::{Process, chance, pick, random, sleep_ms};
 use crate::world::World;
 use futures_util::future::join_all;
 use synod_wire::Token;
@@ -63,6 +65,11 @@ pub const CLOCK_STEPS_MS: [i64; 4] = [40_000, -40_000, 86_400_000, -86_400_000];
 
 impl Fault {
     pub async fn inject(self, world: &World) {
+        // These faults never wait for the owners, so the owners can wait for them.
+        let _in_force = match RESTARTS.contains(&self) {
+            true => None,
+            false => Some(world.disturbances.read().await),
+        };
         let any = || pick(&world.tokens());
         let victim = if chance(50) { world.leader() } else { any() };
         // Some faults outlast the time in which the other nodes have to make progress.
@@ -161,46 +168,16 @@ impl Fault {
         world.start(victim, copy);
         world.bad_disks.borrow_mut().insert(victim);
         // A second stale disk would exceed the rollback tolerance.
-        let patient_until = now_ms() + 60_000;
-        let has_caught_up = async || {
-            let is_overdue = now_ms() > patient_until;
-            if lacks_snapshot_witnesses(world) || is_overdue && needs_an_owner(world, victim) {
-                stop();
-            }
-            world.has_caught_up(victim)
+        let has_caught_up = async || world.has_caught_up(victim);
+        let healing = async || {
+            world
+                .until("the stale node has caught up", has_caught_up)
+                .await
         };
-        world
-            .until("the stale node has caught up", has_caught_up)
-            .await;
+        let is_stuck = || lacks_snapshot_witnesses(world) || lacks_stale_vote(world, victim);
+        owner::attend(world, victim, healing, is_stuck).await;
         world.bad_disks.borrow_mut().remove(&victim);
     }
-}
-
-/// Whether a majority has restarted, and a node reports that the cold start lacks the vote of a disk that it knows to be
-/// stale. docs/how-it-works.md lists that among the faults that need an owner. A random run ends there.
-fn needs_an_owner(world: &World, victim: Token) -> bool {
-    world
-        .replicas()
-        .iter()
-        .any(|replica| match &replica.status().stall {
-            Some(synod_cluster::Stall::ColdStart {
-                stale, restarted, ..
-            }) => *stale == [victim] && 2 * restarted.len() > world.tokens().len(),
-            _ => false,
-        })
-}
-
-/// Whether a majority needs a snapshot that too few nodes can confirm. SECURITY.md lists that as a limit, and
-/// `scenarios::limits` shows it. A random run ends there.
-pub fn lacks_snapshot_witnesses(world: &World) -> bool {
-    let status = |token| Some(world.replica(token)?.store.status());
-    let begins = status(world.leader()).map_or(0, |it| it.begins);
-    let behind = world
-        .tokens()
-        .into_iter()
-        .filter_map(status)
-        .filter(|it| it.appended + 1 < begins);
-    2 * behind.count() > world.tokens().len()
 }
 
 async fn lose_rpc(world: &World, tokens: &[Token], ms: u64) {
@@ -255,18 +232,9 @@ async fn damage_file(world: &World, victim: Token, ms: u64) {
         None if chance(50) => power_cycle(world, &[victim], 0).await,
         None => {}
     }
-    let gives_up = async {
-        sleep_ms(90_000).await;
-        while world.tokens().len() > 3 || !needs_an_owner(world, victim) {
-            sleep_ms(1_000).await;
-        }
-        stop();
-    };
-    tokio::select! {
-        biased;
-        () = world.until_repaired(victim) => {}
-        () = gives_up => {}
-    }
+    let healing = async || world.until_repaired(victim).await;
+    let is_stuck = || world.tokens().len() <= 3 && lacks_stale_vote(world, victim);
+    owner::attend(world, victim, healing, is_stuck).await;
     world.bad_disks.borrow_mut().remove(&victim);
 }
 

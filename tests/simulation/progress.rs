@@ -1,7 +1,7 @@
 //! Checks that the cluster commits while faults last, and not only after them. It needs a workload that keeps writing.
 
-use crate::faults::lacks_snapshot_witnesses;
 use crate::history::Property;
+use crate::owner::lacks_snapshot_witnesses;
 use crate::scheduler::{now_ms, sleep_ms};
 use crate::world::{World, world};
 use std::collections::BTreeSet;

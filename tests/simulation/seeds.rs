@@ -111,9 +111,12 @@ pub fn selected() -> std::ops::Range<u64> {
 #[test]
 fn random_faults_violate_no_property() {
     let (began, mut hours, mut failed) = (Instant::now(), 0.0, Vec::new());
-    for seed in selected() {
+    let (seeds, mut recovered) = (selected(), Vec::new());
+    println!("searching SIMULATION_SEEDS={seeds:?}");
+    for seed in seeds.clone() {
         let violation = std::panic::catch_unwind(|| run(seed, FAULTS_MS)).map(|outcome| {
             hours += outcome.elapsed_ms as f64 / 3.6e6;
+            recovered.extend((outcome.owner_recoveries > 0).then_some(seed));
             outcome.violation
         });
         match violation {
@@ -126,6 +129,11 @@ fn random_faults_violate_no_property() {
     println!(
         "simulated {hours:.2} cluster-hours in {:.0?}",
         began.elapsed()
+    );
+    println!(
+        "{} of {} seeds needed an owner: {recovered:?}",
+        recovered.len(),
+        seeds.count()
     );
     assert!(
         failed.is_empty(),

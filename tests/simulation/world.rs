@@ -127,6 +127,10 @@ pub struct World {
     pub level: Cell<FeatureLevel>,
     /// The nodes whose disks a random fault has made stale or has damaged, until they have caught up.
     pub bad_disks: RefCell<BTreeSet<Token>>,
+    /// Each random fault of the network, the machines or the chain holds this for reading. The owners exclude them.
+    pub disturbances: tokio::sync::RwLock<()>,
+    /// How often the owners had to recover the cluster.
+    pub owner_recoveries: Cell<u64>,
     /// The nodes that have been started and not removed.
     members: RefCell<BTreeSet<Token>>,
     /// The process that was started last for each token, and its disk.
@@ -143,6 +147,7 @@ pub struct Outcome {
     pub elapsed_ms: u64,
     pub revision: i64,
     pub trace: u64,
+    pub owner_recoveries: u64,
 }
 
 pub fn world() -> Rc<World> {
@@ -182,6 +187,8 @@ pub fn simulate_bootstrap(
             chain: Chain::new(config.nodes, config.block_ms),
             level: config.level.into(),
             bad_disks: RefCell::default(),
+            disturbances: tokio::sync::RwLock::default(),
+            owner_recoveries: Cell::default(),
             members: RefCell::default(),
             config,
             network: Network::default(),
@@ -204,12 +211,13 @@ pub fn simulate_bootstrap(
         scenario(&world).await;
         scheduler::stop();
     });
-    let history = &WORLD.take().unwrap().history;
+    let world = WORLD.take().unwrap();
     Outcome {
-        violation: history.violation.take(),
+        violation: world.history.violation.take(),
         elapsed_ms,
-        revision: history.revision(),
+        revision: world.history.revision(),
         trace,
+        owner_recoveries: world.owner_recoveries.get(),
     }
 }
 

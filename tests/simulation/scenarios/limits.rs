@@ -3,7 +3,10 @@
 
 use super::{passes, violates};
 use crate::client::Client;
+use crate::damage::{Damage, LogFile};
+use crate::faults::power_cycle;
 use crate::history::Property::{Agreement, Linearizability, Progress};
+use crate::owner::{self, lacks_snapshot_witnesses, lacks_stale_vote};
 use crate::replica::Input;
 use crate::scheduler::sleep_ms;
 use crate::workload::every;
@@ -137,7 +140,7 @@ fn four_voters_survive_a_reorganisation_and_one_stale_disk_and_five_do_not() {
 }
 
 /// Two followers need a snapshot: one was cut off, and one has an old disk.
-async fn stale_disk_and_snapshot(world: &World) {
+async fn strand_two_followers(world: &World) {
     let (leader, stale, behind) = (world.leader(), Token(1), Token(2));
     let copy = world.copy_disk(stale);
     world.network.isolate(&[behind]);
@@ -149,6 +152,10 @@ async fn stale_disk_and_snapshot(world: &World) {
     world.start(stale, copy);
     sleep_ms(4_000).await;
     world.network.heal();
+}
+
+async fn stale_disk_and_snapshot(world: &World) {
+    strand_two_followers(world).await;
     world.verify().await;
 }
 
@@ -162,4 +169,37 @@ fn one_stale_disk_and_one_node_that_needs_a_snapshot_stop_only_three_voters() {
     violates(Progress, config(3), stale_disk_and_snapshot);
     passes(config(4), stale_disk_and_snapshot);
     passes(config(5), stale_disk_and_snapshot);
+}
+
+/// Checks that the cluster needs its owners once, and then has every write.
+async fn owners_recover(world: &World, is_stuck: impl Fn() -> bool) {
+    let healing = async || world.until_repaired(Token(1)).await;
+    owner::attend(world, Token(1), healing, is_stuck).await;
+    world.verify().await;
+    assert_eq!(world.owner_recoveries.get(), 1);
+}
+
+#[test]
+#[ignore = ".ci/full soak"]
+fn the_owners_recover_three_voters_that_cannot_confirm_a_snapshot() {
+    for config in [Config::deployed(), Config::shipped()] {
+        let config = Config {
+            snapshot_after_bytes: 1 << 10,
+            ..config
+        };
+        passes(config, async |world| {
+            strand_two_followers(world).await;
+            owners_recover(world, || lacks_snapshot_witnesses(world)).await;
+        });
+    }
+}
+
+#[test]
+#[ignore = ".ci/full soak"]
+fn the_owners_recover_three_voters_that_restart_with_one_damaged_disk() {
+    passes(Config::deployed(), async |world| {
+        assert!(world.damage(Token(1), LogFile::Manifest, Damage::Delete));
+        power_cycle(world, &world.tokens(), 0).await;
+        owners_recover(world, || lacks_stale_vote(world, Token(1))).await;
+    });
 }

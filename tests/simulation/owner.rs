@@ -1,0 +1,91 @@
+//! The token owners of random runs. They act only in the states for which the manual says that a cluster needs them.
+
+use crate::replica::Input;
+use crate::scheduler::sleep_ms;
+use crate::world::World;
+use std::time::Duration;
+use synod_wire::Token;
+use tokio::time::timeout;
+
+/// The owners notice a stuck cluster after this time.
+const NOTICE_MS: u64 = 60_000;
+/// How long they wait for the effect of each step.
+const STEP_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// Waits for `healing` after a fault of the victim's disk. If the cluster stays stuck, the owners recover it.
+pub async fn attend(
+    world: &World,
+    victim: Token,
+    healing: impl AsyncFn(),
+    is_stuck: impl Fn() -> bool,
+) {
+    let noticing = async {
+        sleep_ms(NOTICE_MS).await;
+        while !is_stuck() {
+            sleep_ms(250).await;
+        }
+    };
+    tokio::select! {
+        biased;
+        () = healing() => return,
+        () = noticing => {}
+    }
+    // The owners first bring back every node, because a recovery discards what only unreachable nodes have.
+    let _undisturbed = world.disturbances.write().await;
+    if timeout(STEP_TIMEOUT, healing()).await.is_err() && is_stuck() {
+        world.owner_recoveries.update(|count| count + 1);
+        recover(world, victim).await;
+    }
+    healing().await;
+}
+
+/// Takes the steps under "Recover" in docs/backup.md, beginning with the victim's owner.
+async fn recover(world: &World, victim: Token) {
+    tracing::info!("the owners recover the cluster");
+    if lacks_snapshot_witnesses(world) {
+        for (token, disk) in world.shut_down_all().await {
+            world.start(token, disk);
+        }
+    }
+    let mut tokens = world.tokens();
+    tokens.sort_by_key(|it| *it != victim);
+    for token in tokens {
+        // A node refuses the command until it has waited for a leader.
+        let consenting = async {
+            while !world.has_caught_up(victim) {
+                world.replica(token).inspect(|it| it.tell(Input::Recover));
+                sleep_ms(1_000).await;
+            }
+        };
+        if timeout(STEP_TIMEOUT, consenting).await.is_ok() {
+            return;
+        }
+    }
+}
+
+/// Whether a majority has restarted, and a node reports that the cold start lacks the vote of a disk that it knows to be
+/// stale. docs/how-it-works.md lists that among the faults that need an owner.
+pub fn lacks_stale_vote(world: &World, victim: Token) -> bool {
+    world
+        .replicas()
+        .iter()
+        .any(|replica| match &replica.status().stall {
+            Some(synod_cluster::Stall::ColdStart {
+                stale, restarted, ..
+            }) => *stale == [victim] && 2 * restarted.len() > world.tokens().len(),
+            _ => false,
+        })
+}
+
+/// Whether a majority needs a snapshot that too few nodes can confirm. SECURITY.md lists that as a limit, and
+/// `scenarios::limits` shows it.
+pub fn lacks_snapshot_witnesses(world: &World) -> bool {
+    let status = |token| Some(world.replica(token)?.store.status());
+    let begins = status(world.leader()).map_or(0, |it| it.begins);
+    let behind = world
+        .tokens()
+        .into_iter()
+        .filter_map(status)
+        .filter(|it| it.appended + 1 < begins);
+    2 * behind.count() > world.tokens().len()
+}
