@@ -7,7 +7,7 @@ mod restore;
 mod s3;
 mod wallet;
 
-use crate::support::{SYNOD, ports, turn};
+use crate::support::{build, eventually, ports, turn};
 use anyhow::{Context, Result, ensure};
 use std::path::Path;
 use std::process::Stdio;
@@ -58,7 +58,8 @@ impl Project {
     }
 
     fn command(&self, line: &str) -> Command {
-        let (dir, programs) = (self.dir.path(), Path::new(SYNOD).parent().unwrap());
+        let program = build();
+        let (dir, programs) = (self.dir.path(), Path::new(&program).parent().unwrap());
         let path = format!("{}:/usr/bin:/bin", programs.display());
         let mut command = Command::new("sh");
         command
@@ -323,4 +324,27 @@ async fn one_node_grows_to_three_and_the_owner_can_take_decisions_back() -> Resu
         .run(&format!("{DEPLOY} --readopt 3"), 0)
         .await
         .map(drop)
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_node_whose_folder_is_removed_releases_its_ports_for_a_successor() -> Result<()> {
+    let (_turn, project) = (turn().await, Project::new()?);
+    project.init("synod deploy --init simulator").await?;
+    project.run(DEPLOY, 0).await?;
+    project
+        .run("rm -r deploy/simulator/vms/synod-2-*", 0)
+        .await?;
+    eventually(
+        Duration::from_secs(30),
+        "the old node has stopped",
+        async || {
+            ensure!(std::net::TcpStream::connect(("127.0.0.1", project.port + 2)).is_err());
+            Ok(())
+        },
+    )
+    .await?;
+    project
+        .run(&format!("{DEPLOY} --absent synod-2"), 0)
+        .await?;
+    project.has_paid_for(FIRST_TRANSACTIONS + 1, 3).await
 }

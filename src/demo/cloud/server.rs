@@ -68,17 +68,20 @@ pub(super) async fn serve() -> Result<()> {
             }
             store::save(APPLIED, applied.insert(settings.clone()))?;
         }
-        for (dir, vm) in store::vms()? {
+        let vms = store::vms()?;
+        // A VM ends with its folder. Its node must release the host's ports before a successor starts.
+        let is_removed = |dir: &PathBuf, _: &mut Machine| vms.iter().all(|it| it.0 != *dir);
+        for (_, mut machine) in Vec::from_iter(machines.extract_if(.., is_removed)) {
+            child::stop(Vec::from_iter(machine.node())).await;
+        }
+        for (dir, vm) in vms {
             if vm.is_started {
-                machines
-                    .entry(dir.clone())
-                    .or_default()
-                    .keep_running(&settings, &dir, &vm)
-                    .await?;
+                let machine = machines.entry(dir.clone()).or_default();
+                unless_removed(&dir, machine.keep_running(&settings, &dir, &vm).await)?;
             } else if let Some(mut machine) = machines.remove(&dir) {
                 child::stop(Vec::from_iter(machine.node())).await;
                 drop(machine);
-                store::save(dir.join("guest.json"), &Guest::default())?;
+                unless_removed(&dir, store::save(dir.join("guest.json"), &Guest::default()))?;
             }
         }
         tokio::time::sleep(POLL_INTERVAL).await;
@@ -87,6 +90,11 @@ pub(super) async fn serve() -> Result<()> {
     gateway.abort();
     chain.stop().await;
     Ok(())
+}
+
+/// Ignores the error of a VM whose folder has just been removed, so that the other VMs keep running.
+fn unless_removed(dir: &Path, result: Result<()>) -> Result<()> {
+    if dir.exists() { result } else { Ok(()) }
 }
 
 impl Machine {
