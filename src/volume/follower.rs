@@ -4,7 +4,7 @@ use crate::error::Error;
 use crate::fencing::{Obstacle, Rules};
 use crate::id::VolumeId;
 use crate::image::Image;
-use crate::note::{ApprovalId, Head, Note, State};
+use crate::note::{ApprovalId, Head, Note, State, note_of};
 use crate::objects::{Objects, everything};
 use crate::ports::{Answer, ObjectChanges, Ports, Reading, random};
 use crate::record::{Record, Summary};
@@ -434,13 +434,4 @@ impl Follower {
 
 fn is_deleted(note: Note) -> bool {
     note.state == State::Deleted
-}
-
-/// The default if there is none.
-pub(crate) fn note_of(reading: &Reading) -> Note {
-    reading
-        .counter
-        .as_ref()
-        .and_then(Note::of)
-        .unwrap_or_default()
 }

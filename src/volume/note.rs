@@ -4,7 +4,7 @@
 use crate::cipher;
 use crate::id::VolumeId;
 use crate::image::encode;
-use crate::ports::Entry;
+use crate::ports::{Entry, Reading};
 use serde::{Deserialize, Serialize};
 
 const PREFIX: &[u8] = b"directory/2 ";
@@ -76,4 +76,13 @@ impl Note {
     pub(crate) fn position(&self) -> (u64, u64) {
         (self.approvals, self.head.next)
     }
+}
+
+/// Returns the counter's note, or the default if it has none.
+pub(crate) fn note_of(reading: &Reading) -> Note {
+    reading
+        .counter
+        .as_ref()
+        .and_then(Note::of)
+        .unwrap_or_default()
 }

@@ -75,6 +75,8 @@ fn crate_dependencies_follow_the_layer_order() {
             if !["simulator", "devchain", "simulation", "testing", &name].contains(&target)
                 && !PURE.contains(&target)
                 && !may.contains(&target)
+                // The volume's simulation commits through `kv`, which needs the log's state.
+                && (name.as_str(), target) != ("volume", "log")
             {
                 faults.push(format!("{name} (tests) → {target}: expected only the simulated world, {PURE:?} or {may:?}"));
             }

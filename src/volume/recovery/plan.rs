@@ -7,9 +7,9 @@ use super::host::{
 use super::survey::Survey;
 use crate::error::Error;
 use crate::fencing::Obstacle;
-use crate::follower::{Follower, note_of};
+use crate::follower::Follower;
 use crate::id::RootId;
-use crate::note::{ApprovalId, Note, State};
+use crate::note::{ApprovalId, Note, State, note_of};
 use crate::ports::{Reading, Store};
 use crate::saved::Saved;
 use crate::upkeep;

@@ -1,14 +1,16 @@
 //! Carries out the plan of a start: it fences the other copies, and gets the volume ready to mount.
 
-use super::candidate::Candidate;
+use super::candidate::{Candidate, readable};
 use super::copying;
 use super::host::{Claimed, Host, Notice, Origin, Reason, Request};
 use super::plan::{Plan, Step, plan};
 use crate::error::Error;
 use crate::fencing::Obstacle;
-use crate::follower::{Follower, Permission, note_of};
-use crate::ports::Store;
+use crate::follower::{Follower, Permission};
+use crate::note::note_of;
+use crate::ports::{Ports, Store};
 use crate::upkeep;
+use crate::volume::{Access, Volume};
 use std::cell::RefCell;
 
 /// After [`Error::Changed`] or [`Error::Behind`], call it again.
@@ -59,14 +61,21 @@ pub fn take_over<H: Host>(
         upkeep::checkpoint(&volume, &ports)?;
     }
     upkeep::prepare(&mut writer, &volume)?;
-    // The saved copy of another cluster has got no root, so it stays on the disk while it has writes of its own.
-    let is_spare = |it: &Candidate| {
-        !it.is_foreign(&follower.settings()) || volume.borrow().ancestry().contains(it.version())
-    };
-    if plan.has_only_note || plan.saved.as_ref().is_some_and(is_spare) {
+    if may_forget_saved(&plan, &volume, &ports)? {
         host.forget_saved();
     }
     Ok((writer, volume))
+}
+
+/// The saved copy of another cluster has got no root, so it stays on the disk until whole files continue it.
+fn may_forget_saved(plan: &Plan, volume: &RefCell<Volume>, ports: &Ports) -> Result<bool, Error> {
+    let Some(saved) = &plan.saved else {
+        return Ok(plan.has_only_note);
+    };
+    let (settings, is_continued) =
+        volume.with(|it| (it.settings(), it.ancestry().contains(saved.version())));
+    Ok(!saved.is_foreign(&settings)
+        || is_continued && readable(upkeep::check_packs(volume, ports, None))?.is_some())
 }
 
 fn claim<H: Host>(

@@ -3,9 +3,10 @@
 use super::candidate::{Candidate, readable};
 use super::host::{Facts, Origin, Relation};
 use crate::error::Error;
-use crate::follower::{Follower, note_of};
+use crate::follower::Follower;
 use crate::id::{PackId, RootId, Version, VolumeId};
 use crate::lineage::Ancestry;
+use crate::note::note_of;
 use crate::ports::{Bucket, Reading, Store};
 use crate::saved::Saved;
 use crate::settings::Settings;

@@ -179,7 +179,8 @@ impl Oracle {
         for snapshot in current.iter().flat_map(|it| &it.snapshots) {
             let is_its_root = |id: &ObjectId| {
                 matches!(*id, ObjectId::Root(id)
-                if id.checkpoint == snapshot.checkpoint && self.versions.of_root(id).is_some_and(|it| it.packs.is_superset(&snapshot.packs) && it.version == snapshot.version))
+                if id.checkpoint == snapshot.checkpoint && self.versions.of_root(id)
+                    .is_some_and(|it| it.packs.is_superset(&snapshot.packs) && it.version == snapshot.version))
             };
             assert!(
                 !deleted.iter().any(is_its_root),

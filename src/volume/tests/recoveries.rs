@@ -205,3 +205,24 @@ fn a_frozen_copy_exits_if_a_later_run_has_all_its_writes() {
         "a replaced copy asks the owner"
     );
 }
+
+#[test]
+fn nothing_is_deleted_before_its_commit_or_after_a_rollback() {
+    let mut lab = lab();
+    let (old, file) = (lab.platform.get().clusters[0].backup(0), lab.file.clone());
+    rewrite(&mut lab);
+    lab.checkpoint();
+    lab.platform.get().pass(10);
+    upkeep::checkpoint(&lab.volume, lab.writer.ports()).unwrap();
+    upkeep::collect(&lab.volume, lab.writer.ports()).unwrap();
+    assert!(
+        lab.platform.get().journal.deleted.is_empty(),
+        "a delete precedes its commit"
+    );
+    lab.writer.flush(&lab.volume).unwrap();
+    assert!(lab.volume.borrow().pending_deletes() > 0);
+    lab.platform.get().clusters[0].cold_start(old);
+    upkeep::collect(&lab.volume, lab.writer.ports()).unwrap();
+    lab.file = file;
+    assert_eq!(lab.is_stored(), Ok(true), "a needed pack is deleted");
+}

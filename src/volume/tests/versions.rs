@@ -1,7 +1,7 @@
 //! The true ancestry of the files, and which version some stored data holds.
 //!
 //! Each operation makes a version, and stores that version's number in the volume. So the oracle needs none of the
-//! engine's own ancestry. It reads each state once, compares its files with the model, and notes the packs that it read.
+//! engine's own ancestry. It reads each state once, compares its files with the model, and notes its packs.
 
 use crate::disks::View;
 use crate::files::{Files, version_of};

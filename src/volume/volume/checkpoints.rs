@@ -3,11 +3,10 @@
 use super::Volume;
 use crate::checkpoint::{Checkpoint, Job, Purpose};
 use crate::cleaning;
-use crate::follower::note_of;
 use crate::id::{ObjectId, PackId};
 use crate::image::Published;
 use crate::log::Op;
-use crate::note::State;
+use crate::note::{State, note_of};
 use crate::objects::pack_name;
 use crate::pack::Place;
 use crate::ports::Reading;

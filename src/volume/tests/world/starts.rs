@@ -367,11 +367,17 @@ impl World {
         let first = sight.data(&question.choices[0]);
         for (origin, data) in &sight.found {
             let is_own = !self.settings.has_bucket || self.oracle.is_own(site, data.volume);
+            // A restore asks for something other than the cluster's data, of which a saved copy may be a part.
+            let is_in_cluster = *origin != Origin::Bucket
+                && sight.found.iter().any(|(origin, it)| {
+                    *origin == Origin::Cluster
+                        && self.oracle.versions.contains(it.version, data.version)
+                });
             // The owner may have preferred an ancestor to older versions.
             if data.version < self.signed_versions
                 || !is_own
                 || !self.looks_whole(data)
-                || *origin == Origin::Cluster && !offers_cluster
+                || is_in_cluster && !offers_cluster
             {
                 continue;
             }
