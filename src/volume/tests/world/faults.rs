@@ -36,7 +36,8 @@ impl World {
             30..50 if self.settings.has_bucket => self.copy_bucket(site),
             50..57 => self.step_clock(),
             57..67 => {
-                if !std::mem::take(&mut self.platform.get().hidden).is_empty() {
+                let hidden = std::mem::take(&mut self.platform.get().hidden);
+                if !hidden.is_empty() {
                     self.count("objects return");
                 }
             }
