@@ -207,7 +207,7 @@ impl Publisher {
         } else if let Some(loss) = cluster.loss() {
             missing.remedy = messages::sentence(&loss::advice(loss, cluster, self.cx.holds_backup));
         } else if muted && self.cx.holds_backup && matches!(stall, Stall::ColdStart { .. }) {
-            missing.remedy = messages::sentence(messages::HOLDS_BACKUP);
+            missing.remedy = messages::sentence(messages::BACKUP_WAITS);
         }
         Some((phase, missing))
     }

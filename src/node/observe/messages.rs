@@ -134,6 +134,10 @@ pub(crate) const HOLDS_BACKUP: &str = "this node lost its log, and now holds a b
     a newer disk. If there is none, the owners can accept the loss of all later writes with synod recover, beginning \
     with this node";
 
+/// Precedes [`HOLDS_BACKUP`], while the node could still refuse `synod recover`.
+pub(crate) const BACKUP_WAITS: &str =
+    "the backup is in place. Start the other nodes, and wait until this status names the next step";
+
 /// Replaces [`lost`] on a node whose peer has a log. Heartbeats do not say whether that log is from a backup.
 pub(crate) fn lost_beside(peer: Token, index: u64) -> String {
     format!(
