@@ -29,8 +29,8 @@ def upgrade_nodes(world: World, _: Random) -> None:
 
 def raise_level(world: World, _: Random) -> None:
     deployment = world.deployment
-    deployment.synod("upgrade", "--raise=4", "--token=1", "--yes", *deployment.connection("1"))
-    until("level 4", lambda: {it["feature_level"] for it in deployment.statuses().values()} == {4})
+    deployment.synod("upgrade", "--raise=5", "--token=1", "--yes", *deployment.connection("1"))
+    until("level 5", lambda: {it["feature_level"] for it in deployment.statuses().values()} == {5})
 
 
 def update_simulator(world: World, _: Random) -> None:

@@ -26,8 +26,11 @@ impl FeatureLevel {
     /// Quotas that the owner changes in the log, and objects beside named counters.
     #[doc(hidden)]
     pub const V4: Self = Self(NonZeroU8::MIN.saturating_add(3));
+    /// The entries and rules of release 0.5.0.
+    #[doc(hidden)]
+    pub const V5: Self = Self(NonZeroU8::MIN.saturating_add(4));
     /// The highest level that this build supports.
-    pub const LATEST: Self = Self::V4;
+    pub const LATEST: Self = Self::V5;
 
     /// `None` for 0.
     pub fn new(number: u8) -> Option<Self> {
