@@ -200,7 +200,6 @@ impl Log {
             pins: pins::Pins::default(),
             seated_match: Default::default(),
             is_at_latest_level: false.into(),
-            reads_begun: 0.into(),
             delays_notice: false.into(),
         });
         let network = Network(Arc::clone(&out));
@@ -425,7 +424,7 @@ fn config(settings: &Settings) -> Config {
         snapshot_policy: SnapshotPolicy::Never,
         // The contract decides who campaigns.
         enable_elect: false,
-        // A restarted leader must ask for votes again.
+        // A restarted leader must not campaign by itself.
         enable_leader_restore: Some(false),
         // Stepping down would change the leader without the contract.
         removed_leader_step_down: StepDownPolicy::Never,

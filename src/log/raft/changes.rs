@@ -14,14 +14,22 @@ pub struct Changes {
     disk_full: watch::Receiver<Option<String>>,
     /// Role, vote, leader and voters. `None` once Raft has stopped.
     server: Option<WatchReceiverOf<Types, RaftServerMetrics<Types>>>,
+    seen: RaftServerMetrics<Types>,
+}
+
+/// The newest metrics, without the time that every append changes.
+fn read(server: &mut WatchReceiverOf<Types, RaftServerMetrics<Types>>) -> RaftServerMetrics<Types> {
+    let mut metrics = server.borrow_and_update().clone();
+    metrics.last_leader_contact = None;
+    metrics
 }
 
 impl Log {
     /// Subscribes to changes after this call.
     pub fn subscribe(&self) -> Changes {
         let mut server = self.0.raft.server_metrics();
-        server.borrow_and_update();
         Changes {
+            seen: read(&mut server),
             events: self.0.out.applied.events.subscribe(),
             disk_full: self.0.out.store.space().subscribe(),
             server: Some(server),
@@ -40,9 +48,12 @@ impl Changes {
             let Some(server) = &mut self.server else {
                 return std::future::pending().await;
             };
-            if server.changed().await.is_err() {
-                self.server = None;
+            while server.changed().await.is_ok() {
+                if std::mem::replace(&mut self.seen, read(server)) != self.seen {
+                    return;
+                }
             }
+            self.server = None;
         };
         tokio::select! {
             biased;

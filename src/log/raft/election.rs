@@ -9,7 +9,7 @@ use crate::format::types::{LogEntry, LogId, Membership, Payload, Vote};
 use crate::util::lock;
 use futures_util::future::BoxFuture;
 use openraft::errors::{InitializeError, RaftError};
-use openraft::raft::{AppendEntriesResponse, VoteRequest};
+use openraft::raft::VoteRequest;
 use std::collections::BTreeSet;
 use std::time::Duration;
 use synod_wire::{Term, Token};
@@ -59,13 +59,13 @@ impl Log {
             if raft.as_leader().is_err() {
                 return Ok(());
             }
-            let raft_term = self.0.metrics().current_term;
+            let vote = self.0.metrics().vote;
             let last_log_id = raft.with_raft_state(|state| state.log_ids.last().copied());
             let request = VoteRequest {
-                vote: RaftVote::new(raft_term.saturating_add(1), NOBODY),
+                vote: RaftVote::new(vote.leader_id.term.saturating_add(1), NOBODY),
                 last_log_id: last_log_id.await.map_err(stopped)?,
                 // Overrides this node's own lease.
-                leadership_transfer: true,
+                leadership_transfer_from: Some(vote),
             };
             raft.vote(request).await.map(drop).map_err(stopped)
         })
@@ -91,6 +91,7 @@ impl Inner {
                 Some(_) => Err(LogError::AlreadyBorn(why.to_string())),
             },
             Err(RaftError::APIError(InitializeError::NotInMembers(_))) => Err(LogError::NotAMember),
+            Err(RaftError::APIError(InitializeError::InvalidMembership(why))) => Err(stopped(why)),
             Err(RaftError::Fatal(why)) => Err(stopped(why)),
         }
     }
@@ -115,8 +116,8 @@ impl Inner {
         };
         let response = self.raft.append_entries(append.into()).await;
         match response.map_err(stopped)? {
-            AppendEntriesResponse::Success => Ok(()),
-            other => Err(LogError::AlreadyBorn(format!("{other:?}"))),
+            Ok(_) => Ok(()),
+            Err(why) => Err(LogError::AlreadyBorn(why.to_string())),
         }
     }
 }

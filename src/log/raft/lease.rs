@@ -114,8 +114,8 @@ impl Inner {
             answer.vote_granted = false;
             return Ok(answer);
         }
-        // The flag makes openraft skip its lease checks, and no others.
-        request.leadership_transfer = true;
+        // Naming the vote that openraft holds makes it skip its lease checks, and no others.
+        request.leadership_transfer_from = Some(self.raft.metrics().borrow_watched().vote);
         self.raft.vote(request).await.map_err(refuse_stopped)
     }
 }

@@ -8,9 +8,10 @@ use super::error::{LogError, stopped};
 use super::types::{RaftLogId, Types};
 use super::{Inner, Log};
 use crate::fencing::VOTERS_MAX;
-use crate::format::types::Membership;
+use crate::format::types::{Membership, Payload};
 use crate::util::lock;
 use futures_util::future::BoxFuture;
+use openraft::alias::{CommittedLeaderIdOf, StoredMembershipOf};
 use openraft::errors::{ClientWriteError, RaftError};
 use openraft::raft::Precondition;
 use openraft::{ChangeMembers, EmptyNode, RaftMetrics};
@@ -63,7 +64,7 @@ fn next(scene: &Scene) -> (MembersStep, Option<Change>) {
         return (MembersStep::Waiting(Token(id)), None);
     }
     if let [from, .., to] = &scene.sets[..] {
-        // Any change makes openraft leave joint consensus for the last set.
+        // Any change of the voters makes openraft leave joint consensus for the last set.
         let finish = Some(ChangeMembers::AddVoterIds(BTreeSet::new()));
         let step = match to.difference(from).next() {
             Some(id) => MembersStep::Promoted(Token(*id)),
@@ -170,19 +171,13 @@ impl Log {
         if log.accepts_writes().is_err() {
             return Ok(MembersStep::Waiting(about));
         }
-        // The change must not apply if the leader or the configuration has changed meanwhile.
-        let unless_changed = [
-            Precondition::CommittedLeaderId {
-                committed_leader_id: leader.to_committed_leader_id(),
-            },
-            Precondition::LastMembershipLogId {
-                last_membership_log_id: *metrics.membership_config.log_id(),
-            },
-        ];
-        // A removed voter stays a learner for one more step, so that it learns of its removal.
-        let changing = log.raft.change_membership_if(change, true, unless_changed);
+        let changing = log.change(
+            leader.to_committed_leader_id(),
+            &metrics.membership_config,
+            change,
+        );
         match tokio::time::timeout(deadline, changing).await {
-            Ok(Ok(_)) => Ok(step),
+            Ok(Ok(())) => Ok(step),
             // The change may still be committed. The next call sees the result.
             Err(_) => Ok(MembersStep::Waiting(about)),
             Ok(Err(RaftError::APIError(
@@ -209,6 +204,44 @@ impl MembersStep {
 }
 
 impl Inner {
+    /// Commits a change, unless the leader or the configuration has changed meanwhile.
+    ///
+    /// openraft would add or remove a single voter without joint consensus. A cold start relies on the old voters having
+    /// committed each later voter set, so this appends the joint configuration itself.
+    async fn change(
+        &self,
+        committed_leader_id: CommittedLeaderIdOf<Types>,
+        from: &StoredMembershipOf<Types>,
+        change: Change,
+    ) -> Result<(), RaftError<Types, ClientWriteError<Types>>> {
+        let after = |last_membership_log_id| {
+            [
+                Precondition::CommittedLeaderId {
+                    committed_leader_id,
+                },
+                Precondition::LastMembershipLogId {
+                    last_membership_log_id,
+                },
+            ]
+        };
+        let (mut joint, mut last) = (Membership::from(from.membership()), *from.log_id());
+        let new_voters = match (&joint.sets[..], &change) {
+            ([old], ChangeMembers::AddVoterIds(ids)) => Some(old | ids),
+            ([old], ChangeMembers::RemoveVoters(ids)) => Some(old - ids),
+            _ => None,
+        };
+        if let Some(voters) = new_voters {
+            joint.sets.push(voters);
+            let appending =
+                self.raft
+                    .append_membership(joint.into(), Payload::Blank.into(), after(last));
+            last = Some(appending.await?.log_id);
+        }
+        // A removed voter stays a learner for one more step, so that it learns of its removal.
+        let changing = self.raft.change_membership_if(change, true, after(last));
+        changing.await.map(drop)
+    }
+
     /// The current members, once this leader's `TermStart` is applied. An older membership would undo changes.
     fn listed(&self) -> Option<BTreeSet<u64>> {
         let office = lock(&self.out.office).map(|(term, _)| term);

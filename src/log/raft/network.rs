@@ -31,8 +31,8 @@ use openraft::alias::SnapshotOf;
 use openraft::errors::{RPCError, ReplicationClosed, StreamingError, Unreachable};
 use openraft::network::{Backoff, RPCOption, RaftNetworkFactory, RaftNetworkV2};
 use openraft::raft::{
-    AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, StreamAppendError,
-    StreamAppendResult, TransferLeaderRequest, TransferLeaderResponse, VoteRequest, VoteResponse,
+    AppendEntriesRequest, AppendError, AppendResult, SnapshotResponse, TransferLeaderRequest,
+    TransferLeaderResponse, VoteRequest, VoteResponse,
 };
 use openraft::{EmptyNode, OptionalSend};
 use std::future::Future;
@@ -113,8 +113,6 @@ pub(super) struct Outbound {
     pub seated_match: unseated::SeatedMatch,
     /// The level never falls, so this spares each write the lock that apply holds.
     pub is_at_latest_level: AtomicBool,
-    /// How often this node has begun to confirm its leadership for reads.
-    pub reads_begun: AtomicU64,
     /// The newest entry's commit notice may wait. See [`crate::Batchable::DELAYS_COMMIT_NOTICE`].
     pub delays_notice: AtomicBool,
 }
@@ -366,13 +364,16 @@ fn unreachable(why: String) -> RPCError<Types> {
     RPCError::Unreachable(Unreachable::from_string(why))
 }
 
-type Appended = Result<StreamAppendResult<Types>, RPCError<Types>>;
+type Appended = Result<AppendResult<Types>, RPCError<Types>>;
 
 fn appended(progress: Result<Progress, CallError>) -> Appended {
     match progress {
         Ok(Progress::Matched(last)) => Ok(Ok(last.map(Into::into))),
-        Ok(Progress::Conflict(prev)) => Ok(Err(StreamAppendError::Conflict(prev.into()))),
-        Ok(Progress::HigherVote(vote)) => Ok(Err(StreamAppendError::HigherVote(vote.into()))),
+        Ok(Progress::Conflict(prev)) => Ok(Err(AppendError::Conflict {
+            log_id: prev.into(),
+            hint: None,
+        })),
+        Ok(Progress::HigherVote(vote)) => Ok(Err(AppendError::HigherVote(vote.into()))),
         Err(why) => Err(unreachable(why.into_reason())),
     }
 }
@@ -405,7 +406,7 @@ impl RaftNetworkV2<Types> for Connection {
         &mut self,
         _rpc: AppendEntriesRequest<Types>,
         _option: RPCOption,
-    ) -> Result<AppendEntriesResponse<Types>, RPCError<Types>> {
+    ) -> Appended {
         // openraft calls this only from its own `stream_append`.
         Err(unreachable("appends are sent as a stream".to_owned()))
     }

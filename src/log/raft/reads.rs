@@ -10,7 +10,6 @@ use crate::util::lock;
 use futures_util::future::BoxFuture;
 use openraft::errors::{LinearizableReadError, RaftError};
 use openraft::{LinearizerOption, ReadPolicy};
-use std::sync::atomic::Ordering;
 use std::sync::{Mutex, Weak};
 use std::time::Duration;
 use synod_wire::TraceContext;
@@ -246,7 +245,6 @@ impl Inner {
     }
 
     async fn confirm_leadership(&self) -> Result<u64, ProposeError> {
-        self.out.reads_begun.fetch_add(1, Ordering::SeqCst);
         let option = LinearizerOption::from(ReadPolicy::ReadIndex);
         let option = option.with_wait_timeout(self.out.two_rounds());
         match self.raft.ensure_linearizable(option).await {

@@ -7,7 +7,7 @@ use crate::format::types::{LogEntry, LogId, Membership, Payload, Vote};
 use crate::machines::Responses;
 use crate::state::Outcome;
 use openraft::alias::EntryPayloadOf;
-use openraft::raft::{self, AppendEntriesRequest, AppendEntriesResponse};
+use openraft::raft::{self, AppendEntriesRequest, AppendError, AppendResult};
 use openraft::vote::leader_id_std::{CommittedLeaderId, LeaderId};
 
 #[cfg(all(feature = "simulation", debug_assertions))]
@@ -123,10 +123,15 @@ convert!(LogEntry, RaftEntry, |entry| Self {
     payload: entry.payload.into(),
 });
 
-convert!(VoteRequest, raft::VoteRequest<Types>, |request| Self {
+convert!(VoteRequest => raft::VoteRequest<Types>, |request| Self::new(
+    request.vote.into(),
+    request.last_log_id.map(Into::into),
+));
+
+convert!(raft::VoteRequest<Types> => VoteRequest, |request| Self {
     vote: request.vote.into(),
     last_log_id: request.last_log_id.map(Into::into),
-    leadership_transfer: request.leadership_transfer,
+    leadership_transfer: request.leadership_transfer_from.is_some(),
 });
 
 convert!(VoteResponse, raft::VoteResponse<Types>, |response| Self {
@@ -142,13 +147,9 @@ convert!(AppendRequest, AppendEntriesRequest<Types>, |request| Self {
     leader_commit: request.leader_commit.map(Into::into),
 });
 
-convert!(
-    AppendResponse,
-    AppendEntriesResponse<Types>,
-    |response| match response {
-        Source::Success => Self::Success,
-        Source::PartialSuccess(id) => Self::PartialSuccess(id.map(Into::into)),
-        Source::Conflict => Self::Conflict,
-        Source::HigherVote(vote) => Self::HigherVote(vote.into()),
-    }
-);
+// A follower's openraft accepts an append whole or not at all.
+convert!(AppendResult<Types> => AppendResponse, |result| match result {
+    Ok(_) => Self::Success,
+    Err(AppendError::Conflict { .. }) => Self::Conflict,
+    Err(AppendError::HigherVote(vote)) => Self::HigherVote(vote.into()),
+});

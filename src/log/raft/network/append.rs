@@ -53,8 +53,6 @@ struct Sent {
     is_pipelined: bool,
     /// Whether openraft is told of a success.
     is_reported: bool,
-    /// [`Outbound::reads_begun`] before it left.
-    reads_begun: u64,
 }
 
 /// One of openraft's streams of appends. When it ends, openraft starts another after the last reported entry.
@@ -127,7 +125,7 @@ impl<'a> Pipeline<'a> {
                     }
                 }
                 () = &mut self.notice_timer, if has_room && self.notice.is_some() => {
-                    self.send_notice(None);
+                    self.send_notice();
                 }
             }
         }
@@ -162,7 +160,6 @@ impl<'a> Pipeline<'a> {
             window_len: 0,
             is_pipelined: !self.window.is_empty(),
             is_reported: true,
-            reads_begun: self.out.reads_begun.load(Ordering::SeqCst),
         }
     }
 
@@ -174,17 +171,8 @@ impl<'a> Pipeline<'a> {
             return self.window.push(sent, Box::pin(reply));
         }
         let is_first = self.notice.replace(request).is_none();
-        // openraft counts the reply to the newest append in flight as a reply to this request too. That would confirm
-        // a read which began after that append left, so its success is reported only with this request's.
-        let reads_begun = self.out.reads_begun.load(Ordering::SeqCst);
-        let reported = self.window.labels_mut().rfind(|sent| sent.is_reported);
-        let withheld = reported.filter(|sent| sent.reads_begun != reads_begun);
-        let withheld = withheld.map(|sent| {
-            sent.is_reported = false;
-            sent.last
-        });
-        if withheld.is_some() || !self.out.delays_notice.load(Ordering::Relaxed) {
-            self.send_notice(withheld);
+        if !self.out.delays_notice.load(Ordering::Relaxed) {
+            self.send_notice();
         } else if is_first {
             let due = tokio::time::Instant::now() + NOTICE_DELAY;
             self.notice_timer.as_mut().reset(due);
@@ -192,14 +180,13 @@ impl<'a> Pipeline<'a> {
     }
 
     /// Sends the commit index. It names no previous entry, so it may overtake the appends in flight.
-    fn send_notice(&mut self, withheld: Option<Option<LogId>>) {
+    fn send_notice(&mut self) {
         let Some(mut notice) = self.notice.take() else {
             return;
         };
         notice.prev_log_id = None;
         let sent = Sent {
-            last: withheld.flatten(),
-            is_reported: withheld.is_some(),
+            is_reported: false,
             ..self.label(None)
         };
         let (out, to) = (self.out, self.to);

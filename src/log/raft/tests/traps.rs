@@ -4,7 +4,7 @@ use crate::format::rpc::{Request, Response, Rpc, VoteRequest, decode, encode};
 use crate::tests::vote;
 use crate::tests::world::{PATIENCE, World, eventually};
 use crate::{Log, Mute, Outcome, Peer, Role};
-use openraft::{ChangeMembers, EmptyNode};
+use openraft::{ChangeMembers, EmptyNode, LinearizerOption, ReadPolicy};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
@@ -196,5 +196,39 @@ async fn an_empty_disk_that_responds_before_its_readmission_is_repaired() {
     let (_until_the_end, end) = tokio::sync::oneshot::channel::<()>();
     std::thread::spawn(move || late.block_on(end));
     world.agree(5).await;
+    world.end().await;
+}
+
+/// Node 2's reply commits an entry, so openraft makes a request for the new commit index. Node 3's later reply is to the
+/// entry, and must not count for that request.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_reply_to_an_append_that_left_before_a_read_does_not_confirm_it() {
+    let world = World::born().await;
+    world.raise().await;
+    world.agree(0).await;
+    let delays = [(2, 300), (3, 600)].map(|(to, us)| (to, Duration::from_micros(us)));
+    *world.links.narrow.lock().unwrap() = delays.into();
+    let sent_to = Arc::new(AtomicU64::new(0));
+    let seen = Arc::clone(&sent_to);
+    // Each follower gets no request after the one with the entry.
+    world.tap(move |_, to, request, answer| {
+        let has_entry = !decode::<Request>(request).unwrap().entries().is_empty();
+        let before = seen.fetch_or(
+            u64::from(has_entry && answer.is_none()) << to,
+            Ordering::SeqCst,
+        );
+        answer.is_some() || before >> to & 1 == 0
+    });
+    let read = async {
+        eventually("both have left", || {
+            sent_to.load(Ordering::SeqCst) == 0b1100
+        })
+        .await;
+        let option = LinearizerOption::from(ReadPolicy::ReadIndex);
+        let option = option.with_wait_timeout(Duration::from_millis(500));
+        world.engine(1).0.raft.ensure_linearizable(option).await
+    };
+    let (_, read) = tokio::join!(world.count(1), read);
+    assert!(read.is_err());
     world.end().await;
 }

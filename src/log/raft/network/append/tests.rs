@@ -1,8 +1,7 @@
 //! Streams of appends that the test makes up, sent by a real leader. They repeat entries that the follower has.
 
 use super::*;
-use crate::format::rpc::{Request, decode};
-use crate::tests::world::{PATIENCE, World};
+use crate::tests::world::World;
 use crate::tests::{app, id, large, normal};
 use futures_util::{FutureExt as _, stream};
 
@@ -30,42 +29,6 @@ async fn repeat_last(out: &Outbound) -> AppendRequest {
     let mut entries = out.store.entries(last - 1..last + 1).await.unwrap();
     let prev = entries.remove(0).log_id;
     request(out, Some(prev), entries)
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn an_append_that_left_before_a_read_is_reported_only_with_a_later_reply() {
-    let world = at_level_2().await;
-    let out = &*world.engine(1).0.out;
-    // The reply to the commit index is lost.
-    world.tap(|_, _, request, answer| {
-        let rpc = decode::<Request>(request).unwrap().rpc;
-        answer.is_none() || !matches!(rpc, Rpc::Append(append) if append.prev_log_id.is_none())
-    });
-    let leader = world.engine(1);
-    for reads in [false, true] {
-        let commit = async move {
-            if reads {
-                let (before, began) = (out.reads_begun.load(Ordering::SeqCst), Instant::now());
-                let mut read = Box::pin(tokio::task::unconstrained(
-                    leader.read_barrier(None, PATIENCE),
-                ));
-                assert!((&mut read).now_or_never().is_none());
-                // Another task starts the confirmation. The pipeline must not run until then.
-                while out.reads_begun.load(Ordering::SeqCst) == before {
-                    assert!(began.elapsed() < PATIENCE);
-                    std::thread::yield_now();
-                }
-            }
-            request(out, out.store.last(), Vec::new())
-        };
-        let input = stream::iter([repeat_last(out).await]).chain(stream::once(commit));
-        let mut pacer = Pacer::default();
-        let mut pipeline = Pipeline::new(out, FOLLOWER, &mut pacer, input.boxed());
-        let first = pipeline.next().await;
-        let is_reported = matches!(first, Some(Ok(Progress::Matched(_))));
-        assert_eq!(is_reported, !reads);
-    }
-    world.end().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
