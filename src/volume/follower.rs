@@ -171,6 +171,14 @@ impl Follower {
         }
     }
 
+    /// Like [`Self::load`], but unreadable leaves of the index become [`Volume::index_gaps`].
+    pub fn load_for_export(&mut self, reading: &Reading) -> Result<Volume, Error> {
+        match self.load(reading) {
+            Err(Error::Damaged(_)) => self.load_with(reading, Contents::Readable),
+            other => other,
+        }
+    }
+
     fn load_with(&mut self, reading: &Reading, contents: Contents) -> Result<Volume, Error> {
         let (ports, settings) = (self.ports.clone(), self.settings);
         let volume = self.download_until(reading, |note, objects| {

@@ -13,14 +13,12 @@ use crate::item::{Item, Key, Pointer};
 use crate::objects::{Objects, pack_name};
 use crate::pack::{Chunk, Pack, Place};
 use crate::ports::Bucket;
+use crate::salvage::IndexGaps;
 use crate::tree::Tree;
 use bytes::Bytes;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
-
-/// A tree is built from this many leaves at a time.
-const LEAVES_PER_STEP: usize = 256;
 
 /// The part of a checkpoint that is in a record.
 #[derive(Clone, Default, Serialize, Deserialize)]
@@ -148,15 +146,26 @@ impl Image {
         found.ok_or(Error::NoSnapshot(number))
     }
 
-    pub(crate) fn tree(&self, objects: &Objects, bucket: &dyn Bucket) -> Result<Tree, Error> {
+    /// Reads the items. With `gaps`, an unreadable leaf is listed there and is no error.
+    pub(crate) fn tree(
+        &self,
+        objects: &Objects,
+        bucket: &dyn Bucket,
+        mut gaps: Option<&mut IndexGaps>,
+    ) -> Result<Tree, Error> {
         self.prefetch_leaves(bucket);
         let mut tree = Tree::default();
-        for leaves in self.leaves.chunks(LEAVES_PER_STEP) {
-            let mut items = Vec::new();
-            for leaf in leaves {
-                items.extend(self.read::<Vec<(Key, Item)>>(&[leaf.pointer], objects, bucket)?);
+        for (index, leaf) in self.leaves.iter().enumerate() {
+            match (
+                self.read::<Vec<(Key, Item)>>(&[leaf.pointer], objects, bucket),
+                &mut gaps,
+            ) {
+                (Err(Error::Damaged(pack)), Some(gaps)) => {
+                    let next = self.leaves.get(index + 1).map(|it| it.first.clone());
+                    gaps.add(leaf.first.clone(), next, pack);
+                }
+                (items, _) => tree.extend(items?),
             }
-            tree.extend(items);
         }
         Ok(tree)
     }

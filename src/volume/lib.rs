@@ -32,6 +32,7 @@ mod ports;
 mod read;
 mod record;
 pub mod recovery;
+mod salvage;
 mod saved;
 mod scrub;
 mod settings;
@@ -56,6 +57,7 @@ pub use ports::{
     Position, Reading, Room, Store, Write,
 };
 pub use read::Read;
+pub use salvage::IndexGaps;
 pub use saved::Saved;
 pub use settings::{ClusterId, Retention, RetentionOptions, Settings};
 pub use space::{Refusal, Usage};

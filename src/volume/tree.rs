@@ -243,7 +243,8 @@ impl Tree {
         edit(&mut block);
         let len = u64::from(block.len);
         if let Some(mut inode) = self.inode(ino).filter(|_| len != old_len) {
-            inode.allocated_bytes = inode.allocated_bytes + len - old_len;
+            // The count is too low if an export has lost the stored inode.
+            inode.allocated_bytes = (inode.allocated_bytes + len).saturating_sub(old_len);
             self.set(Key::Inode(ino), Some(Item::Inode(Box::new(inode))));
         }
         let item = (len > 0).then_some(Item::Block(block));

@@ -20,6 +20,7 @@ use crate::pack::{Pack, Place};
 use crate::ports::{Bucket, Room, Store};
 use crate::read::Read;
 use crate::record::{Record, Summary};
+use crate::salvage::IndexGaps;
 use crate::settings::Settings;
 use crate::space::{ALLOCATION_BYTES_MAX, Refusal, Space, Usage};
 use crate::tree::Tree;
@@ -52,6 +53,8 @@ pub(crate) enum Contents {
     Recovered,
     /// The tree is empty, and must never be stored.
     Snapshots,
+    /// For an export. The tree may lack leaves, and must never be stored.
+    Readable,
 }
 
 pub struct Volume {
@@ -59,6 +62,7 @@ pub struct Volume {
     id: VolumeId,
     settings: Settings,
     tree: Tree,
+    gaps: IndexGaps,
     image: Image,
     metadata: Metadata,
     /// The next record must carry the metadata.
@@ -98,6 +102,7 @@ impl Volume {
             id,
             settings,
             tree: Tree::default(),
+            gaps: IndexGaps::default(),
             image: Image::default(),
             metadata: Metadata::default(),
             is_metadata_changed: false,
@@ -133,14 +138,15 @@ impl Volume {
         volume.image = Image::load(summary.root, found, store.bucket)?;
         (volume.image.published, volume.metadata) = (summary.published, summary.metadata);
         volume.scrub = volume.image.catalog.scrub.clone();
-        if contents == Contents::Recovered {
+        if matches!(contents, Contents::Recovered | Contents::Readable) {
             volume.image.forget_snapshots_in_cluster(found);
         }
         volume.keep_packs(found)?;
         volume.contents = contents;
-        if volume.has_files() {
+        if contents != Contents::Snapshots {
             volume.image = volume.image.with_leaves(found, store.bucket)?;
-            volume.tree = volume.image.tree(found, store.bucket)?;
+            let gaps = (contents == Contents::Readable).then_some(&mut volume.gaps);
+            volume.tree = volume.image.tree(found, store.bucket, gaps)?;
         }
         let (mut applied, mut records) = (volume.image.root.ops, VecDeque::new());
         for record in chain {
@@ -160,6 +166,7 @@ impl Volume {
             volume.checkpoints.is_forced |= record.epoch != store.keys.epoch();
             volume.objects.insert(record.name, record.bytes);
         }
+        volume.gaps.complete(&mut volume.tree);
         volume.log = Log::new(head, Op(applied), records);
         let names = found.iter().map(|(name, _)| name);
         let strays = names.filter(|it| volume.objects.get(it).is_none());
@@ -207,9 +214,29 @@ impl Volume {
     pub fn show_snapshot(&mut self, number: u64, bucket: &dyn Bucket) -> Result<(), Error> {
         assert_eq!(self.log.last(), self.log.committed());
         let image = self.image.at_snapshot(number, &self.objects, bucket)?;
-        self.tree = image.tree(&self.objects, bucket)?;
+        self.tree = image.tree(&self.objects, bucket, None)?;
         (self.image, self.contents) = (image, Contents::Files);
         Ok(())
+    }
+
+    /// Shows what is readable of a snapshot, for an export.
+    pub fn show_snapshot_for_export(
+        &mut self,
+        number: u64,
+        bucket: &dyn Bucket,
+    ) -> Result<(), Error> {
+        self.image = self.image.at_snapshot(number, &self.objects, bucket)?;
+        (self.contents, self.gaps) = (Contents::Readable, IndexGaps::default());
+        self.tree = self
+            .image
+            .tree(&self.objects, bucket, Some(&mut self.gaps))?;
+        self.gaps.complete(&mut self.tree);
+        Ok(())
+    }
+
+    /// What the tree lacks. It is empty unless the volume was opened for an export.
+    pub fn index_gaps(&self) -> &IndexGaps {
+        &self.gaps
     }
 }
 
@@ -307,7 +334,7 @@ impl Volume {
     }
 
     pub(crate) fn has_files(&self) -> bool {
-        self.contents != Contents::Snapshots
+        matches!(self.contents, Contents::Files | Contents::Recovered)
     }
 
     pub fn head(&self) -> Head {

@@ -62,6 +62,28 @@ def altered_swapped_old_and_missing_packs_make_reads_wait() -> None:
         assert (it.mount(folder=copy.folder).folder / "file").read_bytes() == expected["file"]
 
 
+def an_export_outlives_a_lost_pack_of_the_index() -> None:
+    with lab() as it:
+        plain, files = it.machines.empty("plain"), {str(n): contents(str(n), 1000) for n in range(500)}
+        for name, data in files.items():
+            (plain / name).write_bytes(data)
+        it.start(["true"], "--import", plain).ends(0)
+        # Only the pack with the files' contents is larger.
+        leaves = sorted(it.packs(), key=lambda path: path.stat().st_size)[-2]
+        it.start(["sh", "-c", "echo whole >new"]).ends(0)
+        leaves.unlink()
+
+        blocked = it.start(["true"], "--health=127.0.0.1:0")
+        until("the reason", lambda: leaves.name in blocked.request("/health")[1])
+        for source in ("--bucket", "--from-bucket"):
+            export = it.machines.start("files", [], "--export", source, it.bucket).ends(MISMATCH).folder
+            assert (export / "new").read_text() == "whole\n"
+            assert leaves.name in (export / "INCOMPLETE/list.txt").read_text()
+            saved = {path.read_bytes() for path in export.iterdir() if path.is_file() and path.name != "new"}
+            assert saved and saved < set(files.values())
+            assert leaves.name in blocked.request("/health")[1]
+
+
 def the_scrub_repairs_packs_from_the_cache() -> None:
     with lab() as it:
         copy = it.mount(*EAGER)
@@ -140,6 +162,7 @@ def a_killed_import_must_be_repeated() -> None:
 
 TESTS = [
     altered_swapped_old_and_missing_packs_make_reads_wait,
+    an_export_outlives_a_lost_pack_of_the_index,
     the_scrub_repairs_packs_from_the_cache,
     a_warm_cache_does_not_hide_a_wrong_bucket,
     wrong_credentials_give_a_clear_error,

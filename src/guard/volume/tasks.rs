@@ -33,10 +33,10 @@ impl Context {
                 let (reading, bucket) = (self.existing(&reading)?, &*self.ports.bucket);
                 let mut volume = match snapshot {
                     Some(_) => follower.load_for_snapshots(reading)?,
-                    None => follower.load(reading)?,
+                    None => follower.load_for_export(reading)?,
                 };
                 if let Some(number) = snapshot {
-                    volume.show_snapshot(number, bucket)?;
+                    volume.show_snapshot_for_export(number, bucket)?;
                 }
                 Ok(export(&volume, bucket, &self.dir)?)
             }

@@ -55,7 +55,7 @@ fn write_tree(volume: &Volume, bucket: &dyn Bucket, dir: &Path) -> io::Result<()
             }
         }
     }
-    let gaps = drafts.finish()?;
+    let gaps = drafts.finish(&volume.index_gaps().packs())?;
     // Children come first, because a directory's permissions may shut the user out.
     for ino in order.into_iter().rev() {
         describe(tree, ino, &paths[&ino]).map_err(|why| failed(&paths[&ino], why))?;

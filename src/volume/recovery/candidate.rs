@@ -71,15 +71,17 @@ impl Candidate {
     }
 
     pub(super) fn open(&self, settings: Settings, store: Store) -> Result<Volume, Error> {
+        self.open_as(Contents::Recovered, settings, store)
+    }
+
+    pub(super) fn open_as(
+        &self,
+        contents: Contents,
+        settings: Settings,
+        store: Store,
+    ) -> Result<Volume, Error> {
         let (head, objects) = (self.saved.note.head, self.saved.objects());
-        Volume::open(
-            self.id.volume,
-            settings,
-            head,
-            &objects,
-            Contents::Recovered,
-            store,
-        )
+        Volume::open(self.id.volume, settings, head, &objects, contents, store)
     }
 
     /// The facts that need neither a pack nor a comparison.

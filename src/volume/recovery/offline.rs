@@ -1,12 +1,12 @@
 //! Opens a volume from its bucket alone, for an export. It writes nothing.
 
-use super::candidate::readable;
+use super::candidate::{Candidate, readable};
 use super::host::{Facts, Notice, Relation};
 use super::survey::Survey;
 use crate::error::Error;
 use crate::ports::Store;
 use crate::settings::Settings;
-use crate::volume::Volume;
+use crate::volume::{Contents, Volume};
 
 /// Opens the newest checkpoint, even if it lacks packs, or the checkpoint or snapshot that has this number. Also returns
 /// the facts of what it has opened, followed by those of the alternatives.
@@ -21,8 +21,13 @@ pub fn open_bucket(
     if let count @ 1.. = survey.unreadable_roots() {
         notify(Notice::UnreadableRoots(count));
     }
+    let open = |data: &Candidate| data.open_as(Contents::Readable, settings, store);
     for root in survey.roots.clone() {
         offers.extend(survey.restorable(&root, store)?);
+        if offers.iter().all(|(data, _)| data.id != root.id) {
+            let (facts, _) = survey.inspect(&root, open(&root), store.bucket)?;
+            offers.extend(facts.data_bytes.map(|_| (root, facts)));
+        }
     }
     Survey::rank(&mut offers);
     offers.sort_by_key(|(data, it)| {
@@ -35,11 +40,11 @@ pub fn open_bucket(
     let alternatives = Vec::from_iter(offers.iter().map(|(_, facts)| *facts));
     let Some(number) = number else {
         let (newest, _) = offers.first().ok_or(Error::NoRoot)?;
-        return Ok((newest.open(settings, store)?, alternatives));
+        return Ok((open(newest)?, alternatives));
     };
     let numbered = survey.numbered(number, store)?;
     for data in offers.iter().map(|(data, _)| data).chain(&numbered) {
-        let Some(mut volume) = readable(data.open(settings, store))? else {
+        let Some(mut volume) = readable(open(data))? else {
             continue;
         };
         let mut facts = survey.compare(data);
@@ -49,7 +54,7 @@ pub fn open_bucket(
             };
             facts.time_s = snapshot.time_s;
             facts.relation = Relation::Older;
-            volume.show_snapshot(number, store.bucket)?;
+            volume.show_snapshot_for_export(number, store.bucket)?;
         }
         (facts.checkpoint, facts.data_bytes) = (number, Some(volume.data_bytes()));
         return Ok((volume, [vec![facts], alternatives].concat()));

@@ -27,6 +27,8 @@ impl From<Error> for Failure {
 pub(crate) struct TestHost<'a> {
     disk: Disk,
     owner: RefCell<Owner<'a>>,
+    /// Runs while a start waits for an unreadable object. Returns whether it should try again.
+    pub pause: Box<dyn Fn() -> bool + 'a>,
 }
 
 type Owner<'a> = Box<dyn FnMut(&Question) -> Signature + 'a>;
@@ -36,6 +38,7 @@ impl<'a> TestHost<'a> {
         Self {
             disk: disk.clone(),
             owner: RefCell::new(Box::new(owner)),
+            pause: Box::new(|| false),
         }
     }
 }
@@ -66,6 +69,10 @@ impl Host for TestHost<'_> {
     }
 
     fn notify(&self, _: Notice) {}
+
+    fn pause(&self) -> bool {
+        (self.pause)()
+    }
 
     fn fill(&self, writer: &mut Writer, volume: &mut RefCell<Volume>) -> Result<(), Failure> {
         upkeep::fill(writer, volume, &[Change::Inode(ROOT, inode(0)), mark(0)])?;

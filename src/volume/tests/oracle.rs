@@ -98,7 +98,7 @@ impl Oracle {
         found
     }
 
-    /// Starts the retention of some data anew, if it is whole.
+    /// Restarts the retention of some data, if it is whole.
     pub(crate) fn retain(&mut self, data: &Data) {
         let platform = self.platform.get();
         if let Some(owner) = platform.owners.get(&data.volume)

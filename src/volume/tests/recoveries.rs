@@ -1,5 +1,6 @@
 //! The rules of recovery and retention that are simplest to show in a fixed order of events.
 
+use crate::files::inode;
 use crate::host::{Failure, TestHost};
 use crate::lab::{FILE, KIB, Lab, MIB, NO_SNAPSHOTS};
 use crate::platform::DAY_S;
@@ -225,4 +226,86 @@ fn nothing_is_deleted_before_its_commit_or_after_a_rollback() {
     upkeep::collect(&lab.volume, lab.writer.ports()).unwrap();
     lab.file = file;
     assert_eq!(lab.is_stored(), Ok(true), "a needed pack is deleted");
+}
+
+#[test]
+fn a_start_waits_for_a_newer_root_that_is_unreadable_for_a_moment() {
+    let lab = lab();
+    let roots = lab.platform.get().roots.clone();
+    lab.platform
+        .get()
+        .roots
+        .values_mut()
+        .for_each(|it| it.clear());
+    let mut host = TestHost::new(&lab.disk, |_| None);
+    host.pause =
+        Box::new(|| std::mem::replace(&mut lab.platform.get().roots, roots.clone()) != roots);
+    let mut follower = Follower::new(lab.platform.ports(1), Rules::default(), lab.settings, None);
+    let result = recovery::check(&host, &mut follower, Request::default());
+    assert_eq!(result, Err(Failure::Unsigned), "a new counter starts empty");
+}
+
+#[test]
+fn a_second_approval_joins_a_loss_that_waits_for_its_snapshot() {
+    let mut lab = lab();
+    let packs = upkeep::newest_packs(&lab.volume);
+    for (id, _) in &packs {
+        lab.volume.get_mut().accept_loss(BTreeSet::from([*id]));
+    }
+    lab.checkpoint();
+    assert!(
+        packs.len() > 1
+            && packs
+                .iter()
+                .all(|(id, _)| lab.volume.borrow().is_loss_accepted(*id))
+    );
+}
+
+#[test]
+fn an_export_outlives_the_loss_of_any_leaf_and_takes_no_gap_for_a_hole() {
+    const FILES: u64 = 200;
+    let mut lab = Lab::new(true, 8 * MIB, NO_SNAPSHOTS);
+    let contents = |number: u64| format!("contents of {number}");
+    for number in 10..10 + FILES {
+        let changes = [
+            Change::Inode(Ino(number), inode(contents(number).len() as u64)),
+            Change::Entry(ROOT, number.to_string().into(), Some(Ino(number))),
+            Change::Write(Ino(number), 0, contents(number).into()),
+        ];
+        upkeep::fill(&mut lab.writer, &lab.volume, &changes).unwrap();
+    }
+    lab.checkpoint();
+    let pack = upkeep::newest_packs(&lab.volume)[1].0;
+    rewrite(&mut lab);
+    let good = lab.platform.get().packs[&pack].clone();
+    let ports = lab.platform.ports(1);
+    let mut seen = BTreeSet::new();
+    for at in (0..good.len()).step_by(500) {
+        let mut bytes = good.to_vec();
+        bytes[at] ^= 1;
+        lab.platform.get().packs.insert(pack, bytes.into());
+        let (volume, _) = recovery::open_bucket(ports.store(), lab.settings, None, drop).unwrap();
+        assert_eq!(
+            lab.is_stored().is_ok(),
+            volume.index_gaps().packs().is_empty()
+        );
+        let files = Vec::from_iter(volume.tree().entries(ROOT).filter(|(_, ino)| *ino != FILE));
+        assert_eq!(files.len() as u64, FILES);
+        let mut whole = 0;
+        for (name, ino) in files {
+            let data = volume.read(ino, 0, u64::MAX).run(&*ports.bucket).unwrap();
+            let gaps = volume.index_gaps().of_file(ino, data.len() as u64);
+            let lost = match gaps.first() {
+                Some((bytes, _)) if bytes.end == u64::MAX => "inode",
+                Some(_) => "block",
+                None if name.starts_with(b"lost+found") => "name",
+                None => "nothing",
+            };
+            assert_eq!(data == contents(ino.0).as_bytes(), lost != "block");
+            whole += u64::from(gaps.is_empty());
+            seen.insert(lost);
+        }
+        assert!(whole > FILES / 2);
+    }
+    assert_eq!(Vec::from_iter(seen), ["block", "inode", "name", "nothing"]);
 }

@@ -23,6 +23,10 @@ impl Volume {
         }
     }
 
+    pub fn has_accepted_losses(&self) -> bool {
+        !self.metadata.accepted_losses.is_empty()
+    }
+
     pub fn is_loss_accepted(&self, pack: PackId) -> bool {
         self.metadata.accepted_losses.contains(&pack)
     }

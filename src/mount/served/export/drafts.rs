@@ -1,7 +1,7 @@
 //! The folder in which an export writes each file. Only a whole file moves on to its own name, so neither a lost pack
 //! nor an interruption leaves a partial file that looks whole.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, File};
 use std::io;
 use std::ops::Range;
@@ -11,6 +11,8 @@ use synod_volume::{Bucket, Error, Ino, PackId, ROOT, Tree, Volume};
 
 const FOLDER: &str = "INCOMPLETE";
 const LIST: &str = "list.txt";
+const LOST_INDEX: &str = ". A part of the index is lost too, so further files, owners and attributes may be missing. \
+    A file that has lost its name is called lost+found.NUMBER";
 /// How many files the error names. The list has all of them.
 const NAMED_MAX: usize = 20;
 
@@ -55,7 +57,7 @@ impl Drafts {
         let draft = self.folder.join(format!("{}.partial", ino.0));
         let file = File::create_new(&draft)?;
         file.set_len(size)?;
-        let mut gaps = Vec::<(Range<u64>, PackId)>::new();
+        let mut gaps = volume.index_gaps().of_file(ino, size);
         for Range { start, end } in volume.tree().extents(ino, 0) {
             match volume.read(ino, start, end - start).run(bucket) {
                 Ok(data) => file.write_all_at(&data, start)?,
@@ -75,29 +77,38 @@ impl Drafts {
     }
 
     /// Removes the folder if all files were whole. Otherwise it writes the list of gaps, and returns a summary.
-    pub(super) fn finish(self) -> io::Result<Option<String>> {
-        if self.partial.is_empty() {
+    pub(super) fn finish(self, index_packs: &BTreeSet<PackId>) -> io::Result<Option<String>> {
+        if self.partial.is_empty() && index_packs.is_empty() {
             return fs::remove_dir(&self.folder).map(|()| None);
         }
-        let mut list = String::new();
+        let mut list = String::from_iter(
+            index_packs
+                .iter()
+                .map(|it| format!("pack {it} had a part of the index\n")),
+        );
         for (Ino(ino), Partial { paths, gaps }) in &self.partial {
             for path in paths {
                 list += &format!("{ino}.partial is {path:?}\n");
             }
             for (gap, pack) in gaps {
-                list += &format!(
-                    "  bytes {} to {} are in pack {pack}\n",
-                    gap.start,
-                    gap.end - 1
-                );
+                let last = match gap.end {
+                    u64::MAX => "the unknown end".to_owned(),
+                    end => (end - 1).to_string(),
+                };
+                list += &format!("  bytes {} to {last} need pack {pack}\n", gap.start);
             }
         }
         fs::write(self.folder.join(LIST), list)?;
         let paths = Vec::from_iter(self.partial.values().flat_map(|it| &it.paths));
         let named = String::from_iter(paths.iter().take(NAMED_MAX).map(|it| format!("  {it:?}\n")));
+        let index = if index_packs.is_empty() {
+            ""
+        } else {
+            LOST_INDEX
+        };
         Ok(Some(format!(
             "packs are missing or damaged, so it lacks {} of the files:\n{named}All others are whole. {} has the \
-             readable parts, with zeros in the gaps, and its {LIST} names every file and gap",
+             readable parts, with zeros in the gaps, and its {LIST} names every file and gap{index}",
             paths.len(),
             self.folder.display()
         )))
