@@ -56,10 +56,11 @@ class Application:
         match kind:
             case "kill program":
                 guard = tools.children(old.process.pid)[0] if self.name == "postgres" else old.process.pid
-                # Guard inherits the orphans.
+                (keeper,) = tools.children(guard)
+                # The keeper inherits the orphans.
                 while old.process.poll() is None:
                     with contextlib.suppress(OSError):
-                        for pid in tools.children(guard):
+                        for pid in tools.children(keeper):
                             os.kill(pid, signal.SIGKILL)
                     time.sleep(0.01)
                 old.ends(128 + signal.SIGKILL)

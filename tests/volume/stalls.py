@@ -13,6 +13,7 @@ from proxy import Damage, proxy
 HEALTH = "--health=127.0.0.1:0"
 LINE = "Synod guard approval:"
 NOT_COMMITTED = 124
+IDLE = ["sh", "-c", "echo mounted; exec cat"]
 
 
 def checkpoint(copy: Copy, name: str, data: bytes) -> None:
@@ -89,8 +90,7 @@ def a_stuck_holder_hands_over_to_a_standby_with_a_bucket() -> None:
         paths = [stack.enter_context(proxy(bucket)) for _ in range(3)]
         holder = it.machines.mount("files", *paths[0].flags, HEALTH, *EAGER)
         checkpoint(holder, "file", contents("file"))
-        idle = ["sh", "-c", "echo mounted; exec cat"]
-        unfit, fit = (it.machines.start("files", idle, *path.flags, HEALTH) for path in paths[1:])
+        unfit, fit = (it.machines.start("files", IDLE, *path.flags, HEALTH) for path in paths[1:])
         for path in paths:
             path.refused_methods = {"PUT", "DELETE"}
         (holder.folder / "logged").write_bytes(b"only in the log")
@@ -117,7 +117,34 @@ def a_stuck_holder_hands_over_to_a_standby_with_a_bucket() -> None:
         assert sum(path.stat().st_size for path in holder.folder.glob(".synod/cache/*")) > len(contents("file"))
 
 
+def a_copy_that_cannot_read_hands_over() -> None:
+    """First a start that cannot read the index, and then a running copy that cannot read a file."""
+    with seaweedfs.bucket() as bucket, contextlib.ExitStack() as stack, lab() as it:
+        paths = [stack.enter_context(proxy(bucket)) for _ in range(3)]
+        copy = it.machines.mount("files", *bucket.flags, HEALTH, *EAGER)
+        checkpoint(copy, "file", contents("file"))
+        copy.stop()
+
+        paths[0].damage = Damage("refused", min_bytes=1)
+        paths[1].damage = paths[2].damage = Damage("refused", min_bytes=100_000)
+        starting = it.machines.start("files", IDLE, *paths[0].flags, HEALTH, "--timeout=10m")
+        starting.says("the bucket has failed")
+        holder = it.machines.start("files", IDLE, *paths[1].flags, HEALTH)
+        starting.ends(FENCED)
+        holder.says("mounted")
+
+        waiting = reader(holder.folder / "file")
+        standby = it.machines.start("files", IDLE, *paths[2].flags, HEALTH)
+        standby.says("cannot take over")
+        paths[2].damage = None
+        holder.ends(FENCED)
+        waiting.communicate(timeout=tools.WAIT_S)
+        standby.says("mounted")
+        assert (standby.folder / "file").read_bytes() == contents("file")
+
+
 TESTS = [
+    a_copy_that_cannot_read_hands_over,
     only_the_owner_lets_a_read_fail,
     a_refused_pack_stops_only_its_own_reads,
     a_stuck_holder_hands_over_to_a_standby_with_a_bucket,

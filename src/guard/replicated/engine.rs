@@ -1,6 +1,7 @@
 //! What the supervisor needs from a storage format. All futures run on the main task, so none may block its thread.
 
 use crate::failure::{Exit, Failure};
+use synod_volume::PackId;
 
 /// A directory that this copy does not hold yet.
 pub(crate) trait Engine {
@@ -9,8 +10,8 @@ pub(crate) trait Engine {
     /// Runs while this copy waits for the lease, and is dropped when it gets it.
     async fn follow(&self) -> Failure;
 
-    /// Checks that this standby could serve in place of a holder whose bucket is stuck.
-    async fn check_readiness(&self) -> Result<(), Failure> {
+    /// Checks that this standby could serve in place of a holder whose bucket is stuck, and can read these packs.
+    async fn check_readiness(&self, _packs: &[PackId]) -> Result<(), Failure> {
         Err(Exit::Failed.with("it has no bucket"))
     }
 

@@ -1,8 +1,8 @@
 //! Finds a successor for a holder whose bucket is stuck.
 //!
-//! The holder writes a random challenge. A standby that reads it tests its own bucket, and then writes the challenge
-//! back under its own lease. The holder stops, and attaches the key `holder` to that lease, so no other standby can get
-//! in between. A request that fails only delays this.
+//! The holder writes a challenge: a random number, and the packs that it cannot read. A standby tests its own bucket,
+//! and then writes the challenge back under its own lease. The holder stops, and attaches the key `holder` to that lease,
+//! so no other standby can get in between. A request that fails only delays this.
 
 use super::engine::Engine;
 use super::lease::Lease;
@@ -15,6 +15,7 @@ use std::convert::Infallible;
 use std::time::Duration;
 use synod_client::EtcdMethod;
 use synod_etcd::pb;
+use synod_volume::PackId;
 use tokio::time::{sleep, timeout};
 
 const CHALLENGE: &str = "hand-over/challenge";
@@ -48,7 +49,14 @@ pub(super) async fn find_successor(session: &Session, lease: &Lease<'_>) -> i64 
 }
 
 async fn challenge(session: &Session, lease: &Lease<'_>) -> Option<i64> {
-    let value = Bytes::from(format!("{:016x}", OsRng.next_u64()));
+    let packs = String::from_iter(
+        session
+            .status
+            .hand_over()?
+            .iter()
+            .map(|it| format!(" {it}")),
+    );
+    let value = Bytes::from(format!("{:016x}{packs}", OsRng.next_u64()));
     put(session, CHALLENGE, value.clone(), lease.id()?).await?;
     let response = async || get(session, RESPONSE).await.filter(|it| it.value == value);
     while session.status.wants_hand_over() {
@@ -79,7 +87,12 @@ pub(super) async fn volunteer(
         let Some(value) = found.map(|it| it.value).filter(|it| *it != answered) else {
             continue;
         };
-        if let Err(why) = engine.check_readiness().await {
+        let packs = Vec::from_iter(
+            String::from_utf8_lossy(&value)
+                .split(' ')
+                .filter_map(PackId::parse),
+        );
+        if let Err(why) = engine.check_readiness(&packs).await {
             if std::mem::replace(&mut reported, value.clone()) != value {
                 say(&format!(
                     "the holder is stuck, but this standby cannot take over: {}",

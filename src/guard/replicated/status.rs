@@ -63,7 +63,7 @@ pub(crate) struct Metric {
 /// It runs for each scrape, and must not wait for the network or for a lock that a commit holds.
 pub(crate) type Metrics = Box<dyn Fn() -> Vec<Metric> + Send + Sync>;
 
-/// Returns a line that `/health` adds in any state. It must not wait.
+/// Returns a line while the bucket is stuck, which `/health` adds in any state. It must not wait.
 pub(crate) type Warning = Arc<dyn Fn() -> Option<String> + Send + Sync>;
 
 /// The calls of a running program that wait for the bucket.
@@ -75,7 +75,8 @@ pub(crate) struct Stall {
     /// The packs that reads wait for, each with one word for its fault.
     pub packs: Vec<(PackId, &'static str)>,
     pub takes_approval: bool,
-    pub wants_hand_over: bool,
+    /// Set if a standby should take over, with the packs that it must be able to read.
+    pub hand_over: Option<Vec<PackId>>,
 }
 
 pub(super) enum Refusal {
@@ -157,9 +158,19 @@ impl Status {
         self.lock().stall.clone().unwrap_or_default()
     }
 
-    /// A frozen or blocked copy never hands over, because it may have writes that the cluster lacks.
+    /// Returns [`Stall::hand_over`] for a copy that has the lease. A start whose bucket is stuck hands over too. A frozen
+    /// or blocked program never does, because it may have writes that the cluster lacks.
+    pub(super) fn hand_over(&self) -> Option<Vec<PackId>> {
+        if self.phase() == Phase::Starting {
+            return self.warning().map(|_| Vec::new());
+        }
+        self.stall()
+            .hand_over
+            .filter(|_| matches!(self.state(), State::Stalled(_)))
+    }
+
     pub(super) fn wants_hand_over(&self) -> bool {
-        matches!(self.state(), State::Stalled(_)) && self.stall().wants_hand_over
+        self.hand_over().is_some()
     }
 
     pub(crate) fn set_warning(&self, warning: Warning) {

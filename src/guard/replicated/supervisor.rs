@@ -26,6 +26,8 @@ const SUPERSEDED_INTERVAL: Duration = Duration::from_secs(1);
 const OUTAGE_MIN: Duration = Duration::from_secs(2);
 /// How long a holder that hands over tries to commit what its program has not synced.
 const HAND_OVER_TIMEOUT: Duration = Duration::from_secs(5);
+const HANDED_OVER: &str = "this copy's bucket is stuck, so it hands over to a standby that can use it. Committed writes \
+    and the cache are kept. Check --bucket and its credentials, and start this copy again to make it a standby.";
 
 /// Runs work that precedes the program. A request to stop ends it, with that signal's exit code.
 pub(crate) async fn interruptible<T>(
@@ -113,6 +115,10 @@ impl Supervisor<'_> {
             let standing = status.standing();
             let takeover = tokio::select! {
                 takeover = Box::pin(engine.take_over()) => takeover?,
+                successor = Box::pin(hand_over::find_successor(self.session, &self.lease)) => {
+                    self.successor.set(Some(successor));
+                    return Err(Exit::Forked.with(HANDED_OVER));
+                }
                 never = Box::pin(self.lease.keep()) => match never {},
             };
             if let Takeover::Mounted(running) = takeover {
@@ -185,10 +191,7 @@ impl Supervisor<'_> {
         processes::kill_all();
         self.successor.set(Some(successor));
         drop(timeout(HAND_OVER_TIMEOUT, running.finish()).await);
-        Err(Exit::Forked.with(
-            "this copy's bucket is stuck, so it hands over to a standby that can use it. Committed writes and the \
-             cache are kept. Check --bucket and its credentials, and start this copy again to make it a standby.",
-        ))
+        Err(Exit::Forked.with(HANDED_OVER))
     }
 
     async fn serve(&self, running: &impl Running, signals: &mut Signals) -> Result<u8, Failure> {

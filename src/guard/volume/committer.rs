@@ -97,7 +97,7 @@ impl Committer {
         Ok(())
     }
 
-    /// Brings the bucket up to date before a clean stop, unless it is stuck or too slow.
+    /// Brings the bucket up to date before a clean stop, unless it is failing or too slow.
     fn checkpoint(&mut self) -> Result<(), Error> {
         let Some(packs) = self.context.packs.clone() else {
             return Ok(());
@@ -105,7 +105,7 @@ impl Committer {
         let deadline = Instant::now() + self.context.stop_timeout;
         while !self.served.with(Volume::request_last_checkpoint) {
             if Instant::now() > deadline
-                || packs.outages.stuck().is_some()
+                || packs.outages.is_failing()
                 || self.context.session.has_stopped()
             {
                 say(

@@ -13,7 +13,7 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 use synod_client::KeyEpoch;
 use synod_mount::CommitOn;
-use synod_volume::{Error, Follower, Obstacle, Reading, recovery};
+use synod_volume::{Error, Follower, Obstacle, PackId, Reading, recovery};
 
 const FOLLOW_INTERVAL: Duration = Duration::from_secs(1);
 const RESTORE_INTERVAL: Duration = Duration::from_secs(3);
@@ -138,16 +138,22 @@ impl Engine for Format2 {
     type Running = Mounted;
 
     async fn follow(&self) -> Failure {
-        let session = &self.context.session;
+        let (session, mut was_standby) = (&self.context.session, false);
         loop {
             tokio::time::sleep(FOLLOW_INTERVAL).await;
-            if session.status.is_standby() {
+            let is_standby = session.status.is_standby();
+            let has_changed = std::mem::replace(&mut was_standby, is_standby) != is_standby;
+            if is_standby {
                 self.has_waited.set(true);
                 session.outlast_refusals();
             }
-            let followed = self.blocking(|context, follower| {
+            let followed = self.blocking(move |context, follower| {
                 let was_reported = follower.has_other_bucket();
-                if let Some(reading) = follower.follow()? {
+                let reading = match follower.follow()? {
+                    None if has_changed => Some(follower.read()?),
+                    other => other,
+                };
+                if let Some(reading) = reading {
                     match follower.obstacle(&reading) {
                         None if follower.has_other_bucket() => {
                             if !was_reported {
@@ -158,9 +164,10 @@ impl Engine for Format2 {
                                 .status
                                 .set_blocked(Some(OTHER_BUCKET.to_owned()));
                         }
-                        None => context.session.status.set_blocked(None),
+                        // The reason for a refused takeover stays until another copy has the lease.
+                        None if is_standby => context.session.status.set_blocked(None),
                         Some(Obstacle::Rollback) => recovery::remember_rollback(context, follower)?,
-                        Some(_) => {}
+                        None | Some(_) => {}
                     }
                 }
                 Ok(())
@@ -171,7 +178,7 @@ impl Engine for Format2 {
         }
     }
 
-    async fn check_readiness(&self) -> Result<(), Failure> {
+    async fn check_readiness(&self, awaited: &[PackId]) -> Result<(), Failure> {
         let volume = self.blocking(|context, follower| {
             let reading = follower.read()?;
             let obstacle = recovery::obstacle(context, follower, &reading)?;
@@ -182,10 +189,16 @@ impl Engine for Format2 {
             .await?
             .ok_or(Exit::NeedsApproval.with("it needs an approval"))?;
         let packs = self.context.packs.as_ref().ok_or(Error::NeedsBucket)?;
-        let checked = packs.check_access(volume, self.context.settings.pack_bytes);
+        let checked = packs.check_access(volume, awaited, self.context.settings.pack_bytes);
         checked
             .await
-            .map_err(|why| Exit::Unavailable.with(format!("its bucket has failed: {why}")))
+            .map_err(|why| Exit::Unavailable.with(format!("its bucket has failed: {why}")))?;
+        // Only the holder could write a lost part of the index again.
+        self.blocking(|_, follower| {
+            let reading = follower.read()?;
+            Ok(follower.load(&reading).map(drop)?)
+        })
+        .await
     }
 
     async fn take_over(&self) -> Result<Takeover<Mounted>, Failure> {

@@ -16,6 +16,8 @@ const READS_MAX: usize = 32;
 const READ_PAUSE: Duration = Duration::from_millis(200);
 /// How long a pack's last failure is remembered.
 const MEMORY: Duration = Duration::from_secs(60);
+/// How long skipped packs stay skipped after the last of them. Giving up on one can delay a checkpoint by a minute.
+const SKIP_DURATION: Duration = Duration::from_secs(300);
 
 /// Why the bucket has not delivered a pack.
 #[derive(Clone)]
@@ -109,6 +111,9 @@ impl Outages {
     }
 
     pub(super) fn end_read(&self, pack: PackId, fault: Option<Fault>) {
+        if fault.is_none() {
+            lock(&self.skipped).remove(&pack);
+        }
         let mut packs = lock(&self.packs);
         let reads = packs.get_mut(&pack).expect("an open read keeps its entry");
         reads.open -= 1;
@@ -136,7 +141,9 @@ impl Outages {
 
     pub(super) fn is_skipped(&self, pack: PackId) -> bool {
         let mut skipped = lock(&self.skipped);
-        skipped.retain(|_, at| at.elapsed() < MEMORY);
+        if skipped.values().all(|at| at.elapsed() >= SKIP_DURATION) {
+            skipped.clear();
+        }
         skipped.contains_key(&pack)
     }
 }

@@ -191,6 +191,11 @@ fn delete(context: &Context, served: &Served) -> Result<(), Error> {
 }
 
 fn check(context: &Context, served: &Served, findings: &Findings) -> Result<(), Error> {
+    let (mut audit, mut scrub) = (Audit::default(), Scrub::default());
+    // This ends the approval for packs that have returned since the last run.
+    if served.with(|it| it.has_accepted_losses()) {
+        scrub.step(served, &context.ports)?;
+    }
     let mut warm_bytes = 0;
     let mut newest = upkeep::newest_packs(served);
     newest.retain(|(_, bytes)| {
@@ -198,7 +203,6 @@ fn check(context: &Context, served: &Served, findings: &Findings) -> Result<(), 
         warm_bytes <= WARM_BYTES_MAX
     });
     context.ports.bucket.prefetch(&newest);
-    let (mut audit, mut scrub) = (Audit::default(), Scrub::default());
     loop {
         std::thread::sleep(CHECK_INTERVAL);
         if context.session.has_stopped() {

@@ -4,17 +4,18 @@ use super::cluster::lock;
 use super::context::Context;
 use super::losses::Losses;
 use super::metrics::Findings;
-use super::outages::{Fault, Outages};
+use super::outages::{Fault, Outages, SILENT_MAX};
 use crate::approval::LOST_PACKS_MAX;
 use crate::failure::say;
 use crate::replicated::status::Stall;
 use std::time::{Duration, Instant};
 use synod_mount::served::{Served, WaitingReads};
-use synod_volume::Error;
+use synod_volume::{Error, PackId};
 
 const INTERVAL: Duration = Duration::from_millis(500);
 /// A shorter wait does not fail the health check, which would take this copy out of its load balancer.
 const WAIT_MIN: Duration = Duration::from_secs(5);
+const TESTED_PACKS_MAX: usize = 4;
 
 pub(super) fn watch(context: &Context, served: &Served, findings: &Findings) -> Result<(), Error> {
     let (Some(packs), status) = (&context.packs, &context.session.status) else {
@@ -34,7 +35,8 @@ pub(super) fn watch(context: &Context, served: &Served, findings: &Findings) -> 
             blocked_since = Instant::now();
         }
         let is_stuck = packs.outages.stuck().is_some();
-        let writes = if is_stuck && blocked_since.elapsed() >= WAIT_MIN {
+        let limit = if is_stuck { WAIT_MIN } else { SILENT_MAX };
+        let writes = if blocked_since.elapsed() >= limit {
             count
         } else {
             0
@@ -46,7 +48,7 @@ pub(super) fn watch(context: &Context, served: &Served, findings: &Findings) -> 
         let advice = losses.step(&reads.packs, &lost)?;
         let stall = (reads.count + writes > 0).then(|| Stall {
             takes_approval: advice.is_some() && context.signer.owner.is_some(),
-            wants_hand_over: writes > 0 || packs.outages.is_failing(),
+            hand_over: hand_over(&packs.outages, &reads, writes),
             ..describe(&packs.outages, &reads, writes, advice.as_deref())
         });
         // The bucket's errors differ each time, so they are no reason for another message.
@@ -68,9 +70,29 @@ pub(super) fn watch(context: &Context, served: &Served, findings: &Findings) -> 
     Ok(())
 }
 
+/// Returns the packs that a successor must be able to read, or `None` if another copy would do no better.
+fn hand_over(outages: &Outages, reads: &WaitingReads, writes: usize) -> Option<Vec<PackId>> {
+    if writes > 0 && outages.stuck().is_some() || outages.is_failing() {
+        return Some(Vec::new());
+    }
+    let is_unreachable =
+        |it: &PackId| matches!(outages.fault(*it), Some(Fault::Refused(_) | Fault::Silent));
+    let packs = Vec::from_iter(
+        reads
+            .packs
+            .iter()
+            .copied()
+            .filter(is_unreachable)
+            .take(TESTED_PACKS_MAX),
+    );
+    (!packs.is_empty()).then_some(packs)
+}
+
 fn describe(outages: &Outages, reads: &WaitingReads, writes: usize, advice: Option<&str>) -> Stall {
     let (mut lines, mut packs, mut error) = (Vec::new(), Vec::new(), None);
-    if writes > 0 {
+    if writes > 0 && outages.stuck().is_none() {
+        lines.push("writes wait, because the log is full and its checkpoint is slow. Check the bucket and the quota.".to_owned());
+    } else if writes > 0 {
         lines.push("writes wait, because the log is full and the bucket is stuck. Check the bucket and its credentials. \
             A standby that can read and write it will take over.".to_owned());
     }

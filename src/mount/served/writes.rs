@@ -1,4 +1,4 @@
-//! Serves writes. Dropping their cached pages can block, and so runs on a thread of its own.
+//! Serves writes. Dropping their cached pages can block, and so runs on other threads.
 
 use super::queue::Served;
 use super::state::Write;
@@ -10,20 +10,25 @@ type Task = Box<dyn FnOnce() + Send>;
 
 pub(super) struct Writes {
     served: Arc<Served>,
-    invalidations: mpsc::Sender<Task>,
+    /// Takes the invalidations for which no thread can be started.
+    fallback: mpsc::Sender<Task>,
+}
+
+/// Starts a thread that runs tasks until the sender is dropped.
+fn start_worker() -> io::Result<mpsc::Sender<Task>> {
+    let (sender, tasks) = mpsc::channel::<Task>();
+    let work = move || tasks.into_iter().for_each(|task| task());
+    thread::Builder::new()
+        .name("invalidate".into())
+        .spawn(work)?;
+    Ok(sender)
 }
 
 impl Writes {
-    /// Starts the thread. It ends when the result is dropped.
     pub(super) fn start(served: Arc<Served>) -> io::Result<Self> {
-        let (invalidations, tasks) = mpsc::channel::<Task>();
-        let work = move || tasks.into_iter().for_each(|task| task());
-        thread::Builder::new()
-            .name("invalidate".into())
-            .spawn(work)?;
         Ok(Self {
             served,
-            invalidations,
+            fallback: start_worker()?,
         })
     }
 
@@ -31,18 +36,21 @@ impl Writes {
     /// write arrives here, and would keep them for ever. So the pages are dropped again before the write returns.
     pub(super) fn write(&self, write: Write, reply: ReplyWrite) {
         let (ino, offset, len) = (INodeNo(write.ino.0), write.offset, write.data.len() as u32);
-        let invalidations = self.invalidations.clone();
+        let fallback = self.fallback.clone();
         self.served.run(
             move |it| it.write(&write),
             move |result| match result {
                 Ok(None) => reply.written(len),
+                // Each gets its own thread, because a read that waits for a pack keeps its pages locked.
                 // A task that is dropped answers its request with `EIO`.
-                Ok(Some(notifier)) => drop(invalidations.send(Box::new(move || {
-                    match notifier.inval_inode(ino, offset.cast_signed(), len.into()) {
-                        Ok(()) => reply.written(len),
-                        Err(_) => reply.error(Errno::EIO),
-                    }
-                }))),
+                Ok(Some(notifier)) => {
+                    drop(start_worker().unwrap_or(fallback).send(Box::new(move || {
+                        match notifier.inval_inode(ino, offset.cast_signed(), len.into()) {
+                            Ok(()) => reply.written(len),
+                            Err(_) => reply.error(Errno::EIO),
+                        }
+                    })))
+                }
                 Err(why) => reply.error(why),
             },
         );

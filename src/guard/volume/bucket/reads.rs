@@ -107,6 +107,7 @@ impl Packs {
     pub(in crate::volume) async fn check_access(
         &self,
         volume: VolumeId,
+        awaited: &[PackId],
         pack_bytes: u64,
     ) -> io::Result<()> {
         let folder = self.layout.folder(volume);
@@ -116,6 +117,13 @@ impl Packs {
             let first = self.bucket.list(&folder).try_next().await?;
             let first = first.ok_or(io::Error::other("it has nothing of the directory"))?;
             self.bucket.read(&first.name, 0..1).await?;
+            for id in awaited {
+                let bytes = self
+                    .bucket
+                    .read(&self.layout.name(id), 0..WINDOW_BYTES)
+                    .await?;
+                bytes.ok_or_else(|| io::Error::other(format!("pack {id} is missing")))?;
+            }
             self.bucket
                 .put(&name, vec![1; pack_bytes as usize].into())
                 .await?;
