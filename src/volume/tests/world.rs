@@ -26,6 +26,8 @@ pub(crate) type Events = BTreeMap<&'static str, u32>;
 /// The machines of one cluster.
 #[derive(Default)]
 struct Site {
+    /// Earlier versions were written before this cluster existed.
+    first_version: usize,
     disks: [Disk; MACHINES],
     standbys: [Option<Follower>; MACHINES],
     /// Oldest first.

@@ -173,6 +173,7 @@ impl World {
         self.platform.get().clusters[site] = Nodes::new(self.rng.random(), self.quota_bytes);
         self.sites[site] = Site {
             disks: self.sites[site].disks.clone(),
+            first_version: self.oracle.versions.all.len(),
             ..Site::default()
         };
     }

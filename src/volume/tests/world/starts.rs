@@ -366,7 +366,13 @@ impl World {
         };
         let first = sight.data(&question.choices[0]);
         for (origin, data) in &sight.found {
-            let is_own = !self.settings.has_bucket || self.oracle.is_own(site, data.volume);
+            // Once a new cluster has data, that comes before a saved copy from the cluster that it has replaced.
+            let is_own = match self.settings.has_bucket {
+                true => self.oracle.is_own(site, data.volume),
+                false => {
+                    self.note(site).head.next == 0 || data.version >= self.sites[site].first_version
+                }
+            };
             // A restore asks for something other than the cluster's data, of which a saved copy may be a part.
             let is_in_cluster = *origin != Origin::Bucket
                 && sight.found.iter().any(|(origin, it)| {
