@@ -34,7 +34,7 @@ pub enum Error {
     #[error("the directory has no snapshot {0}. List them with --snapshots")]
     NoSnapshot(u64),
     #[error(
-        "the bucket has no readable checkpoint of this directory. Check the bucket's address and --counter"
+        "the bucket has no readable checkpoint of this directory. Check the bucket's address, --counter, the app id and the KMS"
     )]
     NoRoot,
     #[error("the counter was not written by this version of --replicate. Pass another --counter")]

@@ -156,7 +156,8 @@ impl Context {
             text = format!("{text}\nTo {action}, the owner {owner} signs this line:\n  {line}");
         }
         Err(Exit::NeedsApproval.with(format!(
-            "{text}\nMake sure that no other copy is running. Sign with synod guard approve 'LINE' --keystore FILE, or \
+            "{text}\nIf several copies wait, approve only the one that served last. \
+             Sign with synod guard approve 'LINE' --keystore FILE, or \
              with any wallet (EIP-191). Give guard the signature in SYNOD_GUARD_APPROVAL or --approval-file. A copy that \
              keeps waiting reads that file again, and takes POST /approval at --health."
         )))

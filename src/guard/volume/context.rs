@@ -194,7 +194,8 @@ impl From<Error> for Failure {
                  from the bucket's versions, use --restore bucket, or restore the cluster's backup."
             )),
             Error::OtherBucket(volume) => Exit::Mismatch.with(format!(
-                "{why}. If it has really lost everything, create any object in its folder APP/COUNTER/{}, where APP is \
+                "{why}. If the cluster has a wrong or empty directory, replace it with --restore bucket. If the bucket has \
+                 really lost everything, create any object in its folder APP/COUNTER/{}, where APP is \
                  the app id without 0x, and COUNTER is --counter. Guard then starts, and stores what its cache has.",
                 hex::encode(volume)
             )),

@@ -43,6 +43,15 @@ pub fn run(
     replication: &Replication,
     volume: VolumeOptions,
 ) -> Result<u8, Failure> {
+    // The variable may be set for the container in which the task runs.
+    if volume.task.is_some() && volume.restore.is_some() {
+        say(
+            "warning: --restore is ignored without a program. To export a snapshot, pass --snapshot NUMBER",
+        );
+    }
+    if volume.from_bucket.is_some() && volume.task.is_none() && volume.restore.is_none() {
+        say("warning: --from-bucket is ignored without --restore, --export or --snapshots");
+    }
     if let Some(bucket) = volume
         .from_bucket
         .as_ref()

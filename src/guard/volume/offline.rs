@@ -120,6 +120,9 @@ pub(super) fn run(
                 wording::facts(facts)
             ));
         }
+        if found.len() > 1 && export == Some(None) {
+            say("to export another checkpoint, pass its number as --snapshot");
+        }
         match export {
             Some(_) => tasks::export(&files, &bucket, &options.dir),
             None => tasks::list_snapshots(&files),

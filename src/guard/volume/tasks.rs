@@ -26,7 +26,10 @@ impl Context {
                 if let Some(obstacle) = follower.obstacle(&reading) {
                     let digest = note(&reading).unwrap_or_default().digest();
                     self.ask(
-                        &explain(obstacle, &reading),
+                        &format!(
+                            "{} A bucket may have newer files, which --from-bucket exports.",
+                            explain(obstacle, &reading)
+                        ),
                         &[self.question(Purpose::Start, &reading, digest)],
                     )?;
                 }

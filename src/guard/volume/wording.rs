@@ -51,7 +51,8 @@ pub(super) fn reason(question: &Question, has_bucket: bool) -> String {
         Reason::NoSnapshot(number, all) => {
             let rows = all.iter().map(|it| format!("\n  {} from {}", it.number, utc(it.time_s)));
             let (count, rows) = (all.len(), String::from_iter(rows));
-            return format!("the directory has no snapshot {number}. {NO_RESTORE} The cluster lists {count}:{rows}");
+let hint = if count == 0 && has_bucket { "On a new cluster, use --restore bucket first. " } else { "" };
+            return format!("the directory has no snapshot {number}. {hint}{NO_RESTORE} The cluster lists {count}:{rows}");
         }
         Reason::Importing => "an import into this directory has not finished. Repeat it with --import, or pass another --counter.".to_owned(),
         Reason::Deleted => DELETED.to_owned(),
@@ -96,7 +97,10 @@ pub(super) fn facts(facts: &Facts) -> String {
         parts.push(format!("{} packs are MISSING", facts.missing_packs));
     }
     let doubts = [
-        (facts.relation == Relation::Older, "NEWER data exists"),
+        (
+            facts.relation == Relation::Older && !facts.is_given_up,
+            "NEWER data exists",
+        ),
         (
             facts.relation == Relation::Diverged,
             "other data has writes that this LACKS",
