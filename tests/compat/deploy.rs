@@ -134,6 +134,8 @@ async fn open_unchanged(version: &str) -> Result<Deployment> {
     let is_updated = site.vms()? != vms || steps.contains("restart node");
     ensure!(!is_updated, "it updated a node:\n{steps}");
     ensure!(site.identity()? == identity);
+    let (ca, released_ca) = (site.read("deploy/ca.pem")?, site.read("released-ca.pem")?);
+    ensure!(ca.starts_with(&released_ca), "the CA changed");
     // Without --yes, a plan that changes anything fails.
     site.synod("deploy --timeout 90")?;
     site.serves_its_data()?;
