@@ -20,7 +20,7 @@ pub use stream::{Event, Events, Lines};
 
 use crate::types::{Consistency, ProblemDetails};
 use nodes::{Node, Nodes};
-use reqwest::header::{AUTHORIZATION, CONTENT_TYPE};
+use reqwest::header::{ACCEPT, AUTHORIZATION, CONTENT_TYPE};
 use reqwest::{ClientBuilder, redirect};
 use serde::de::DeserializeOwned;
 use std::net::IpAddr;
@@ -189,6 +189,27 @@ impl Client {
             }
             result => result,
         }
+    }
+
+    /// `GET /checkpoint` from the current node. The caller must verify the signatures.
+    #[doc(hidden)]
+    pub async fn checkpoint(&self) -> Result<synod_proof::SignedCheckpoint, Error> {
+        #[derive(serde::Deserialize)]
+        struct Body {
+            signed: synod_proof::SignedCheckpoint,
+        }
+        let (path, mut url) = ("/checkpoint", self.url().clone());
+        url.set_path(path);
+        let request = self.http.get(url).header(ACCEPT, "application/json");
+        let exchange = async { self.read(request.send().await?).await };
+        let response = self.limited(path, false, exchange).await?;
+        if !response.status().is_success() {
+            return Err(self.rejected(path, &response));
+        }
+        let body = serde_json::from_slice::<Body>(response.body());
+        Ok(body
+            .map_err(|why| self.error(path, ErrorKind::Decode, why))?
+            .signed)
     }
 
     fn rejected(&self, path: &str, response: &Response) -> Error {

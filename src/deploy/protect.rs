@@ -3,6 +3,7 @@
 
 mod flags;
 mod image;
+mod losses;
 mod network;
 mod services;
 #[cfg(test)]

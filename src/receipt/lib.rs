@@ -5,6 +5,8 @@
 
 mod file;
 mod history;
+#[doc(hidden)]
+pub mod live;
 mod numbers;
 mod releases;
 mod signer;

@@ -1,15 +1,12 @@
 //! Chooses the options of guard or the sidecar. The user's come first, then those of an earlier output, and then the
 //! deployment's.
 
-use super::read_text;
+use super::{losses, read_text};
 use crate::Published;
 use anyhow::{Context, Result, anyhow, ensure};
-use std::time::Duration;
-use synod_api::client::{Client as Api, Url};
 use synod_attest::policy::follow::read_policy;
 use synod_audit::compose::application::client::{self, Client, FILES, Flags};
 use synod_audit::compose::application::layout::INLINE;
-use synod_chain::Roots;
 
 /// A later run must not accept a loss that has happened meanwhile, leave the data behind, or delete snapshots.
 const KEPT: [&str; 10] = [
@@ -24,7 +21,6 @@ const KEPT: [&str; 10] = [
     "keep-garbage",
     "log-id",
 ];
-const TIMEOUT: Duration = Duration::from_secs(10);
 
 pub(super) fn choose(
     folder: &Published,
@@ -82,7 +78,8 @@ pub(super) fn choose(
         }
     }
     if !flags.contains_key("max-cold-starts") {
-        let (cold_starts, recovery) = history(folder, &flags).unwrap_or_else(|why| {
+        let pinned = parsed.1.is_none().then_some(parsed.0);
+        let (cold_starts, recovery) = losses::read(folder, &flags, pinned).unwrap_or_else(|why| {
             warnings.push(unknown_history(&why));
             (0, 0)
         });
@@ -101,8 +98,8 @@ pub(super) fn unknown_history(why: &anyhow::Error) -> String {
     let why = format!("{why:#}");
     let cause = why.lines().next().unwrap_or_default().trim_end_matches('.');
     format!(
-        "the cluster did not answer ({cause}), so the file accepts no cold start and no recovery. If it has had any, \
-         pass --max-cold-starts and --accept-recovery"
+        "the cluster did not answer with a verified checkpoint ({cause}), so the file accepts no cold start and no \
+         recovery. If it has had any, pass --max-cold-starts and --accept-recovery"
     )
 }
 
@@ -134,54 +131,6 @@ pub(super) fn set_default(flags: &mut Flags, name: &str, value: impl ToString) {
     flags
         .entry(name.to_owned())
         .or_insert_with(|| Some(value.to_string()));
-}
-
-/// The number of cold starts, and the term of the last recovery.
-fn history(folder: &Published, flags: &Flags) -> Result<(u64, u64)> {
-    let urls = synod_input::list(value(flags, "node").unwrap_or_default());
-    synod_command::runtime::block_on(async {
-        let mut answer = Err(anyhow!("guard.flags names no node"));
-        for url in urls {
-            answer = ask(folder, url).await;
-            if answer.is_ok() {
-                break;
-            }
-        }
-        answer
-    })?
-}
-
-async fn ask(folder: &Published, url: &str) -> Result<(u64, u64)> {
-    let mut url = Url::parse(url)?;
-    let node = match folder.ca() {
-        Some(path) => {
-            let roots = Roots::from_pem(&read_text("ca.pem", &path.to_string_lossy())?);
-            let transport = roots
-                .and_then(|it| it.client())
-                .map_err(|why| anyhow!(why))?;
-            Api::with_transport(url, transport)?
-        }
-        // `synod up` saves no CA, and a node answers its own machine without TLS.
-        None if url.host_str() == Some("127.0.0.1") && url.set_scheme("http").is_ok() => {
-            Api::new(url)?
-        }
-        None => return Err(anyhow!("the folder has no ca.pem")),
-    };
-    let node = node.with_timeout(TIMEOUT);
-    let status = node.status().await?;
-    ensure!(
-        status.phase == "serving" && !status.muted,
-        "node {} does not serve",
-        status.token_id
-    );
-    if status.recoveries == 0 {
-        return Ok((status.cold_starts, 0));
-    }
-    let quotas: serde_json::Value = node.get("/quotas").await?;
-    let term = quotas["recovery_term"]
-        .as_u64()
-        .context("/quotas has no recovery_term")?;
-    Ok((status.cold_starts, term))
 }
 
 /// The KMS of the nodes, which is the one whose applications they serve. During a rotation there are two.

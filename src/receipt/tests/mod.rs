@@ -2,6 +2,7 @@
 
 mod formats;
 mod history;
+mod live;
 mod processors;
 mod releases;
 
