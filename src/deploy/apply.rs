@@ -406,6 +406,8 @@ impl Run<'_> {
         for &node in spec.nodes.keys() {
             self.join(node).await?;
         }
+        let record_number = async || super::evaluation::record(&mut self.cluster).await;
+        until(self.timeout, record_number).await?;
         let block = self.cluster.chain()?.head().await?.number;
         let record = following::next(self.cluster.journal.following, spec.delay_s, block);
         self.cluster.journal.following = following::is_wanted(&self.cluster).then_some(record);

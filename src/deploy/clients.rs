@@ -2,7 +2,7 @@
 
 use super::cluster::Cluster;
 use super::file::Kind;
-use super::{following, nodes, release};
+use super::{evaluation, following, nodes, release};
 use anyhow::{Context, Result};
 use std::collections::BTreeSet;
 use synod_chain::pinned::Entry;
@@ -18,6 +18,7 @@ pub(super) fn write_policy(cluster: &Cluster<'_>, outdated: &BTreeSet<Entry>) ->
         &entries,
         &kms_ids,
     );
+    policy += &evaluation::line(cluster);
     // Nodes that do not exist yet cannot sign.
     let serving = cluster
         .journal

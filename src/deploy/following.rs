@@ -3,7 +3,7 @@
 use super::cluster::Cluster;
 use super::file::{Clients, Kind, Spec};
 use super::journal::Following;
-use super::{nodes, release};
+use super::{evaluation, nodes, release};
 use anyhow::{Context, Result};
 use std::collections::{BTreeMap, BTreeSet};
 use synod_api::client::Url;
@@ -101,15 +101,15 @@ pub(super) async fn accepted_from(
     Ok(end)
 }
 
-fn policy(spec: &Spec, contract: Address, following: Following) -> String {
+fn policy(cluster: &Cluster<'_>, contract: Address, following: Following) -> String {
     let mut policy = format!(
         "{HEADER}contract_delay_s = {}\nfollow_from_block = {}\n",
         following.delay_s, following.from_block
     );
-    let pinned = release::policy(spec, contract, &BTreeSet::new(), &BTreeSet::new());
+    let pinned = release::policy(cluster.spec, contract, &BTreeSet::new(), &BTreeSet::new());
     let is_followed = |line: &str| FOLLOWED.iter().any(|key| line.starts_with(key));
     policy.extend(pinned.split_inclusive('\n').filter(|it| !is_followed(it)));
-    policy
+    policy + &evaluation::line(cluster)
 }
 
 /// A client takes one endpoint on each host.
@@ -137,7 +137,7 @@ pub(super) fn write(cluster: &Cluster<'_>, following: Following) -> Result<Strin
     let (spec, folder) = (cluster.spec, cluster.folder);
     folder.write(
         POLICY,
-        &policy(spec, cluster.release()?.contract, following),
+        &policy(cluster, cluster.release()?.contract, following),
     )?;
     let dir = folder.path.display();
     let mut flags = format!("--policy {dir}/{POLICY}{}", hosts_flag(spec));
@@ -179,7 +179,7 @@ pub(super) fn describe(cluster: &Cluster<'_>) -> Result<Vec<String>> {
             following.longest_delay_s
         ));
     }
-    let unchanged = policy(spec, release.contract, following);
+    let unchanged = policy(cluster, release.contract, following);
     if folder.read(POLICY)?.is_some_and(|it| it != unchanged) {
         lines.push(format!(
             "warning    Applications apply a change of `tcb-grace` or [policy] only once they get the new {POLICY}."

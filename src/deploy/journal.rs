@@ -107,6 +107,9 @@ pub(super) struct Journal {
     /// Set while `guard.flags` names a policy that follows the contract.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub following: Option<Following>,
+    /// The default `min_evaluation_number` of the clients' policies.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub evaluation_number: Option<u32>,
     /// Set while the cluster changes its quotas by signed request.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub quotas: Option<QuotaRecord>,

@@ -14,6 +14,7 @@ mod changes;
 mod clients;
 mod cluster;
 mod endpoints;
+mod evaluation;
 mod file;
 mod following;
 mod funding;

@@ -120,6 +120,8 @@ fn record_earlier(cluster: &Cluster<'_>) -> Result<()> {
     let mut used = journal.entries()?;
     used.retain(|it| journal.has_used(*it));
     let mut rules = release::policy(cluster.spec, release.contract, &used, &BTreeSet::new());
+    // Earlier receipts have the collateral of their own time.
+    rules = without(&rules, "min_evaluation_number");
     // The deployment file may have changed, so the published policy has the rules that the nodes have met.
     let published = cluster.folder.read("policy.toml")?.unwrap_or_default();
     for line in published

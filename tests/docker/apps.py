@@ -85,7 +85,8 @@ def both(site: Site, machine: Machine, images: Images) -> None:
 
         # No init script runs here, so Docker Compose itself must see the change.
         policy = site.folder / "strict.toml"
-        policy.write_text("min_evaluation_number = 999999\n" + (site.folder / "deploy/policy.toml").read_text())
+        published = (site.folder / "deploy/policy.toml").read_text()
+        policy.write_text(published.replace("min_evaluation_number = ", "min_evaluation_number = 9999"))
         signer(f"--policy={policy}").up()
         eventually("the sidecar applies a changed policy", lambda: request(2379, "/counters/signer")[0] == 502)
         for project in projects:

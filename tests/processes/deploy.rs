@@ -1,6 +1,7 @@
 //! `synod deploy` on the simulator, including the commands of docs/deploy.md.
 
 mod following;
+mod policies;
 mod quotas;
 mod receipts;
 mod restore;
