@@ -85,6 +85,19 @@ mod tests {
     }
 
     #[test]
+    fn a_named_kms_is_listed_beside_the_clusters_own() {
+        let roots = |list: &str| {
+            let options = format!("[options]\napp-kms-roots = {list}\n[node.1]");
+            settings(&compose("[node.1]", &options))["app-kms-roots"].clone()
+        };
+        let own = &settings(&compose("", ""))["app-kms-roots"];
+        let (named, plain) = (format!("\"partner={:064}\"", 1), format!("\"{:064}\"", 1));
+        assert_eq!(roots(&named), format!("[{own},{named}]"));
+        assert_eq!(roots(&format!("[{named}]")), roots(&named));
+        assert_eq!(roots(&plain), plain);
+    }
+
+    #[test]
     fn an_upgrade_names_exactly_what_it_changes() {
         let first = compose("", "");
         for (old, new, expected) in [

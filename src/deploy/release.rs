@@ -171,7 +171,6 @@ fn config(spec: &Spec, kms: &Kms, contract: Address, anchor: Address) -> Vec<Str
         ("chain-id", json!(spec.chain_id)),
         ("contract", json!(contract.to_string())),
         ("anchor-contract", json!(anchor.to_string())),
-        ("app-kms-roots", json!(hex::encode(Sha256::digest(&kms.id)))),
         ("app-ids", json!("none")),
         ("trades", json!("ask")),
         ("http-tls", json!("cluster")),
@@ -213,6 +212,8 @@ fn config(spec: &Spec, kms: &Kms, contract: Address, anchor: Address) -> Vec<Str
         };
         table.insert(&setting.name, setting.value.clone());
     }
+    let roots = app_kms_roots(kms, options.get("app-kms-roots"));
+    options.insert("app-kms-roots", roots);
     let lines = |table: BTreeMap<&str, Value>| {
         Vec::from_iter(
             table
@@ -221,6 +222,31 @@ fn config(spec: &Spec, kms: &Kms, contract: Address, anchor: Address) -> Vec<Str
         )
     };
     [lines(options), vec!["[policy]".to_owned()], lines(policy)].concat()
+}
+
+/// The cluster's own KMS is the default one, unless the owner has listed a root for that. It thus follows each rotation.
+fn app_kms_roots(kms: &Kms, setting: Option<&Value>) -> Value {
+    let own = hex::encode(Sha256::digest(&kms.id));
+    let Some(setting) = setting else {
+        return json!(own);
+    };
+    let items = setting
+        .as_array()
+        .map_or(std::slice::from_ref(setting), Vec::as_slice);
+    let roots = Vec::from_iter(
+        items
+            .iter()
+            .filter_map(Value::as_str)
+            .flat_map(synod_input::list),
+    );
+    let is_further = |root: &&str| {
+        root.split_once('=')
+            .is_some_and(|(name, _)| synod_input::word(name) != "default")
+    };
+    match !roots.is_empty() && roots.iter().all(is_further) {
+        true => json!([vec![own.as_str()], roots].concat()),
+        false => setting.clone(),
+    }
 }
 
 /// The release with placeholders for the contracts, which may not exist yet.

@@ -17,11 +17,19 @@ pub struct Admission {
     pub min_key_epoch: Option<(u32, u32)>,
     /// The owner's signature, for auditors.
     pub signature: Vec<u8>,
+    /// The name of the KMS that may certify the application. `None` is the default KMS. Entries and snapshots store it
+    /// beside this struct, whose encoding is fixed.
+    #[doc(hidden)]
+    #[serde(skip)]
+    pub kms: Option<String>,
 }
 
 impl Admission {
     /// It leaves room for the signature of a wallet that is a contract (EIP-1271).
     pub const SIGNATURE_LEN_MAX: usize = 4_096;
+
+    #[doc(hidden)]
+    pub const KMS_LEN_MAX: usize = 64;
 
     /// Whether it admits a certificate of this root epoch and app epoch.
     pub fn admits(&self, (root, app): (u32, u32)) -> bool {
@@ -29,9 +37,10 @@ impl Admission {
         self.is_admitted && root >= root_min && app >= app_min
     }
 
-    /// Whether this is the decision that comes after `last`. A minimum epoch cannot be dropped by omission.
+    /// Whether this is the decision that comes after `last`. A minimum epoch or a KMS cannot be dropped by omission.
     pub fn follows(&self, last: Option<&Self>) -> bool {
         self.number.checked_sub(1) == Some(last.map_or(0, |it| it.number))
             && (self.min_key_epoch.is_some() || last.is_none_or(|it| it.min_key_epoch.is_none()))
+            && (self.kms.is_some() || last.is_none_or(|it| it.kms.is_none()))
     }
 }

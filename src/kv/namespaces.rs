@@ -68,6 +68,9 @@ pub enum NamespaceCommand {
     /// Asks the leader to anchor the log up to this index, at feature level 4: `Done`, with revision 0.
     #[doc(hidden)]
     RequestAnchor(u64),
+    /// As `Decide`, with the name of the application's KMS, at feature level 5.
+    #[doc(hidden)]
+    DecideWithKms(Address, Admission, String),
 }
 
 /// Operators read the log output, so this shows neither the app id nor the command.
@@ -78,7 +81,7 @@ impl fmt::Debug for NamespaceCommand {
             Self::RenewLeases => "RenewLeases",
             Self::SetQuotas { .. } => "SetQuotas",
             Self::KeepHistory(_) => "KeepHistory",
-            Self::Decide(..) => "Decide",
+            Self::Decide(..) | Self::DecideWithKms(..) => "Decide",
             Self::DecideQuotas(_) => "DecideQuotas",
             Self::Commit { .. } => "Commit",
             Self::RequestAnchor(_) => "RequestAnchor",
@@ -212,7 +215,11 @@ impl StateMachine for Namespaces {
             }
             NamespaceCommand::App(_, command) => Kv::validate(command),
             NamespaceCommand::Commit { commit, .. } => commit.check(),
+            NamespaceCommand::DecideWithKms(.., kms) if kms.len() > Admission::KMS_LEN_MAX => {
+                Err("the name of the KMS is too long")
+            }
             NamespaceCommand::Decide(_, Admission { signature, .. })
+            | NamespaceCommand::DecideWithKms(_, Admission { signature, .. }, _)
             | NamespaceCommand::DecideQuotas(QuotaDecision { signature, .. })
                 if signature.len() > Admission::SIGNATURE_LEN_MAX =>
             {
@@ -220,6 +227,7 @@ impl StateMachine for Namespaces {
             }
             NamespaceCommand::RenewLeases
             | NamespaceCommand::Decide(..)
+            | NamespaceCommand::DecideWithKms(..)
             | NamespaceCommand::DecideQuotas(_)
             | NamespaceCommand::SetQuotas { .. }
             | NamespaceCommand::RequestAnchor(_)
@@ -240,6 +248,7 @@ impl StateMachine for Namespaces {
             NamespaceCommand::DecideQuotas(_)
             | NamespaceCommand::Commit { .. }
             | NamespaceCommand::RequestAnchor(_) => FeatureLevel::V4,
+            NamespaceCommand::DecideWithKms(..) => FeatureLevel::V5,
             NamespaceCommand::RenewLeases | NamespaceCommand::SetQuotas { .. } => Self::LEVEL,
         }
     }
@@ -293,7 +302,8 @@ impl Namespaces {
                 all_apps_bytes,
             } => self.set_configured_quotas(app_bytes, all_apps_bytes),
             NamespaceCommand::DecideQuotas(decision) => self.decide_quotas(decision)?,
-            NamespaceCommand::Decide(app, admission) => self.decide(app, admission)?,
+            NamespaceCommand::Decide(app, admission) => self.decide(app, admission, None)?,
+            NamespaceCommand::DecideWithKms(app, it, kms) => self.decide(app, it, Some(kms))?,
             NamespaceCommand::RequestAnchor(index) => {
                 self.anchor_request = self.anchor_request.max(index.min(at.index));
             }
@@ -424,18 +434,6 @@ impl Namespaces {
     /// The store of an application. It is empty if the application has no namespace.
     pub fn get(&self, app: Address) -> &Kv {
         self.stores.get(&app).map_or(&self.blank, |(kv, _)| kv)
-    }
-
-    /// The contract owner's latest decision about an application.
-    pub fn admission(&self, app: Address) -> Option<&Admission> {
-        self.get(app).0.admission.as_deref()
-    }
-
-    /// All such decisions, by app id.
-    pub fn admissions(&self) -> impl Iterator<Item = (Address, &Admission)> {
-        self.stores
-            .iter()
-            .filter_map(|(app, (kv, _))| Some((*app, kv.0.admission.as_deref()?)))
     }
 
     /// A number that rises with every command in any namespace. The first change is 1.

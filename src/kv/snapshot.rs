@@ -73,6 +73,8 @@ enum Item<B> {
     Volume(String, VolumeHeader),
     /// It belongs to the last volume.
     Object(Bytes, Bytes),
+    /// It follows the admission, and needs feature level 5.
+    AdmissionKms(String),
 }
 
 impl Serialize for Snapshot {
@@ -88,6 +90,7 @@ impl Serialize for Snapshot {
         let auth = (!contents.auth.is_unused()).then(|| Item::Auth(Auth::clone(&contents.auth)));
         let keeps_history = contents.keeps_history.then_some(Item::KeepsHistory);
         let admission = contents.admission.as_deref().cloned().map(Item::Admission);
+        let kms = contents.admission.as_ref().and_then(|it| it.kms.clone());
         let quotas = contents.quota_decision.as_deref().cloned();
         let anchor_request = Some(contents.anchor_request).filter(|it| *it > 0);
         let volumes = contents.volumes.iter().flat_map(|(name, volume)| {
@@ -109,6 +112,7 @@ impl Serialize for Snapshot {
         let mut out = out.serialize_seq(Some(
             1 + keeps_history.iter().len()
                 + admission.iter().len()
+                + kms.iter().len()
                 + quotas.iter().len()
                 + anchor_request.iter().len()
                 + contents.volumes.item_count()
@@ -122,6 +126,7 @@ impl Serialize for Snapshot {
             .chain(auth)
             .chain(keeps_history)
             .chain(admission)
+            .chain(kms.map(Item::AdmissionKms))
             .chain(quotas.map(Item::QuotaDecision))
             .chain(leases.by_id().map(|(id, lease)| match lease.index {
                 0 => Item::Lease(id, lease),
@@ -208,6 +213,11 @@ impl Reader {
             Item::IndexedLease(id, lease, index) => self.leases.load(id, Lease { index, ..lease }),
             Item::Admission(admission) => {
                 self.admission = Some(Arc::new(admission));
+                Ok(())
+            }
+            Item::AdmissionKms(name) => {
+                let admission = self.admission.as_mut().ok_or("a KMS has no admission")?;
+                Arc::make_mut(admission).kms = Some(name);
                 Ok(())
             }
             Item::QuotaDecision(decision) => {

@@ -24,7 +24,7 @@ use sha2::{Digest, Sha256};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
-use synod_wire::Address;
+use synod_wire::{Address, Hash};
 use tokio::sync::watch;
 use tokio_rustls::TlsAcceptor;
 
@@ -167,6 +167,13 @@ impl Certificates {
         let leaf = session.peer_certificates().and_then(<[_]>::first);
         leaf.and_then(|leaf| extensions::key_epoch(leaf))
             .unwrap_or_default()
+    }
+
+    /// The policy and the KMS root under which [`Self::holder`] has accepted a certificate as an app's.
+    #[doc(hidden)]
+    pub fn app_root(&self, session: &ServerConnection) -> Option<(Arc<AppPolicy>, Hash)> {
+        let root = spki_hash(session.peer_certificates()?.last()?).ok()?;
+        Some((self.apps.clone()?, root))
     }
 
     /// Accepts connections with the current certificate.

@@ -7,6 +7,7 @@ mod admission;
 mod agent_command;
 mod agent_failures;
 mod agents;
+mod app_kms;
 mod attested;
 mod chain;
 mod checkpoint;

@@ -31,6 +31,10 @@ pub struct AppDecision {
     pub quota_bytes: Option<u64>,
     /// Certificates from before this key epoch (`ROOT.APP`) are refused. Null accepts all.
     pub min_key_epoch: Option<String>,
+    /// The name of the only KMS that may certify the application. If it is absent, that is `default`.
+    #[doc(hidden)]
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub kms: Option<String>,
     /// The owner's signature (EIP-191), in hex.
     pub signature: String,
 }
@@ -47,8 +51,11 @@ impl AppDecision {
             .min_key_epoch
             .as_ref()
             .map_or_else(String::new, |it| format!(" min_key_epoch={it}"));
+        // A removal keeps the KMS of the previous decision.
+        let kms = self.kms.as_ref().filter(|_| self.admitted);
+        let kms = kms.map_or_else(String::new, |it| format!(" kms={it}"));
         format!(
-            "Synod: {verb} this application. chain={chain_id} contract={contract} app={app} quota_bytes={quota}{epoch} number={number}"
+            "Synod: {verb} this application. chain={chain_id} contract={contract} app={app} quota_bytes={quota}{epoch}{kms} number={number}"
         )
     }
 }

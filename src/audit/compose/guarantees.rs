@@ -35,7 +35,13 @@ pub(super) fn warnings(yaml: &str) -> Vec<&'static str> {
     let options = options(yaml);
     let get = |name: &str| options.get(name).map(String::as_str);
     let is_on = |name| get(name).is_some_and(|it| synod_input::boolean(it).unwrap_or(false));
+    let roots = synod_input::list(get("app-kms-roots").unwrap_or_default());
     let rules = [
+        (
+            roots.iter().filter(|it| !it.contains('=')).count() > 1,
+            "the roots without a name in app-kms-roots count as one KMS, and can certify each other's apps. Write NAME=HASH \
+             for each further KMS (docs/api.md)",
+        ),
         (
             get("app-kms-roots").is_some() && get("app-ids").is_none(),
             "any app of the KMS can use up the namespaces for good. Set app-ids = \"none\", and admit yours with `synod app admit`",

@@ -32,6 +32,8 @@ pub(super) fn command() -> Command {
     .value_parser(size_bytes);
     let help = "Refuse its certificates from before this key epoch. Once set, it must be repeated";
     let epoch = flag("min-key-epoch", "ROOT.APP", help).value_parser(key_epoch);
+    let help = "Its KMS, as the nodes' app-kms-roots names it. Once set, it must be repeated [default: the roots without a name]";
+    let kms = flag("kms", "NAME", help);
     let node = api::node_option()
         .help("Any nodes of the cluster")
         .default_value("127.0.0.1:8081");
@@ -45,7 +47,7 @@ pub(super) fn command() -> Command {
                 "admit",
                 "Let an application use the cluster, or change its quota (contract owner)",
             )
-            .args([quota, epoch]),
+            .args([quota, epoch, kms]),
             decision(
                 "remove",
                 "Lock an application out, and keep its data (contract owner)",
@@ -101,6 +103,9 @@ pub(super) async fn run(args: &ArgMatches) -> anyhow::Result<()> {
     decision.min_key_epoch = previous.map(key_epoch).transpose()?;
     if name == "admit" {
         decision.min_key_epoch = args.get_one("min-key-epoch").cloned();
+        decision.kms = args
+            .get_one::<String>("kms")
+            .map(|it| synod_input::word(it));
         (decision.admitted, decision.quota_bytes) = (true, args.get_one("quota").copied());
         ensure!(
             decision.quota_bytes.is_some() || last.is_none_or(|it| it.quota_bytes.is_none()),
@@ -129,10 +134,11 @@ fn table(apps: &Apps) -> String {
             Some(epoch) => format!("{state} from key epoch {}", output::plain(epoch)),
             None => state.to_owned(),
         };
-        [it.app.clone(), state, quota]
+        let kms = output::plain(it.kms.as_deref().unwrap_or("default"));
+        [it.app.clone(), state, quota, kms]
     };
     output::table(
-        ["APP", "STATE", "QUOTA"],
+        ["APP", "STATE", "QUOTA", "KMS"],
         &Vec::from_iter(apps.apps.iter().map(row)),
     )
 }

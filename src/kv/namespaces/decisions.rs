@@ -24,6 +24,18 @@ fn set_quota_as_owner(kv: &mut Kv, default_bytes: u64) {
 }
 
 impl Namespaces {
+    /// The contract owner's latest decision about an application.
+    pub fn admission(&self, app: Address) -> Option<&Admission> {
+        self.get(app).0.admission.as_deref()
+    }
+
+    /// All such decisions, by app id.
+    pub fn admissions(&self) -> impl Iterator<Item = (Address, &Admission)> {
+        self.stores
+            .iter()
+            .filter_map(|(app, (kv, _))| Some((*app, kv.0.admission.as_deref()?)))
+    }
+
     /// The contract owner's latest decision about the cluster's quotas.
     #[doc(hidden)]
     pub fn quota_decision(&self) -> Option<&QuotaDecision> {
@@ -48,7 +60,13 @@ impl Namespaces {
         Ok(())
     }
 
-    pub(super) fn decide(&mut self, app: Address, admission: Admission) -> Result<(), Error> {
+    pub(super) fn decide(
+        &mut self,
+        app: Address,
+        admission: Admission,
+        kms: Option<String>,
+    ) -> Result<(), Error> {
+        let admission = Admission { kms, ..admission };
         if !admission.follows(self.admission(app)) {
             return Err(Error::DecisionOutOfOrder);
         }

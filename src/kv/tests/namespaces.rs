@@ -238,6 +238,7 @@ fn decision(number: u64, is_admitted: bool, quota_bytes: Option<u64>) -> Namespa
             quota_bytes,
             min_key_epoch: Some((1, 2)),
             signature,
+            kms: None,
         },
     )
 }
@@ -256,6 +257,23 @@ fn a_decision_counts_once_even_after_a_snapshot() {
     }
     assert!(!all.admission(A).unwrap().is_admitted);
     assert_eq!(all.admission(B), None);
+}
+
+#[test]
+fn the_kms_of_an_admission_survives_a_snapshot_and_cannot_be_omitted() {
+    let NamespaceCommand::Decide(app, admission) = decision(1, true, None) else {
+        unreachable!();
+    };
+    let command = NamespaceCommand::DecideWithKms(app, admission, "partner".to_owned());
+    assert_eq!(Namespaces::level(&command), synod_log::FeatureLevel::V5);
+    let mut all = Namespaces::default();
+    all.at(0, command).unwrap();
+    let mut all = Namespaces::decode(&all.encode()).unwrap();
+    assert_eq!(all.admission(A).unwrap().kms.as_deref(), Some("partner"));
+    assert_eq!(
+        all.at(0, decision(2, true, None)),
+        Err(Error::DecisionOutOfOrder)
+    );
 }
 
 #[test]

@@ -9,7 +9,7 @@ use crate::tls::spki_hash;
 use rustls::RootCertStore;
 use rustls::pki_types::{CertificateDer, UnixTime};
 use rustls::server::WebPkiClientVerifier;
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use synod_wire::{Address, Hash};
 use x509_cert::der::oid::ObjectIdentifier;
@@ -27,6 +27,9 @@ pub struct AppPolicy {
     pub allowed: Option<BTreeSet<Address>>,
     /// The limit for each app, in requests per second.
     pub rate: u32,
+    /// The same roots by the name of their KMS, which outlasts a rotation. If it is empty, all are the default KMS's.
+    #[doc(hidden)]
+    pub named_roots: BTreeMap<String, BTreeSet<Hash>>,
 }
 
 /// Why a client certificate names no app.
@@ -71,12 +74,26 @@ impl NoApp {
 }
 
 impl AppPolicy {
+    /// The KMS of the roots that have no name, and of the apps whose admission names no other.
+    #[doc(hidden)]
+    pub const DEFAULT_KMS: &str = "default";
+
     /// Allows every app of these KMSs.
     pub fn new(kms_roots: BTreeSet<Hash>, rate: u32) -> Self {
         Self {
             kms_roots,
             allowed: None,
             rate,
+            named_roots: BTreeMap::new(),
+        }
+    }
+
+    /// The roots of the KMS with this name.
+    #[doc(hidden)]
+    pub fn roots_of(&self, kms: &str) -> Option<&BTreeSet<Hash>> {
+        match self.named_roots.is_empty() {
+            true => (kms == Self::DEFAULT_KMS).then_some(&self.kms_roots),
+            false => self.named_roots.get(kms),
         }
     }
 

@@ -3,11 +3,39 @@
 use super::resolver::{Resolver, Value};
 use std::collections::BTreeSet;
 use std::str::FromStr;
+use synod_kv::Admission;
 use synod_net::certificate::AppPolicy;
+use synod_wire::Hash;
 
 const ROOTS_MAX: usize = 16;
 const APPS_MAX: usize = 1_024;
 const RATE_DEFAULT: u32 = 500;
+
+/// An entry of `--app-kms-roots`: `HASH` or `NAME=HASH`.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+struct Root {
+    kms: String,
+    hash: Hash,
+}
+
+impl FromStr for Root {
+    type Err = ();
+
+    fn from_str(text: &str) -> Result<Self, ()> {
+        let (kms, hash) = text
+            .split_once('=')
+            .unwrap_or((AppPolicy::DEFAULT_KMS, text));
+        let (kms, hash) = (
+            synod_input::word(kms),
+            synod_input::value(hash).parse().map_err(drop)?,
+        );
+        let is_name = (1..=Admission::KMS_LEN_MAX).contains(&kms.len())
+            && kms
+                .chars()
+                .all(|it| it.is_ascii_alphanumeric() || "-_.".contains(it));
+        is_name.then_some(Self { kms, hash }).ok_or(())
+    }
+}
 
 impl Resolver<'_> {
     /// Runs after `http_tls`. `None` unless `--app-kms-roots` is set.
@@ -30,11 +58,17 @@ impl Resolver<'_> {
         };
         self.require_tls(&roots);
         let help = (
-            "a SHA-256 hash of 64 hex digits",
+            "a SHA-256 hash of 64 hex digits, or NAME=HASH with a name of letters, digits and dashes",
             "hash the DER public key of the KMS's root certificate, as docs/api.md shows",
         );
-        let roots = self.hex_list(&roots, ROOTS_MAX, help);
-        let mut policy = AppPolicy::new(roots, rate.unwrap_or(RATE_DEFAULT));
+        let roots: BTreeSet<Root> = self.hex_list(&roots, ROOTS_MAX, help);
+        let hashes = roots.iter().map(|it| it.hash).collect();
+        let mut policy = AppPolicy::new(hashes, rate.unwrap_or(RATE_DEFAULT));
+        if roots.iter().any(|it| it.kms != AppPolicy::DEFAULT_KMS) {
+            for Root { kms, hash } in roots {
+                policy.named_roots.entry(kms).or_default().insert(hash);
+            }
+        }
         policy.allowed = allowed;
         Some(policy)
     }
@@ -68,7 +102,7 @@ mod tests {
     use super::*;
     use crate::config::tests::{none, said};
     use crate::config::{Config, Faults, Options, option_specs};
-    use synod_wire::{Address, Hash};
+    use synod_wire::Address;
 
     const TLS: (&str, &str) = ("http-tls", "self");
 
@@ -90,6 +124,22 @@ mod tests {
         assert!(listed.allows(Address([1; 20])) && !listed.allows(Address([2; 20])));
         assert_eq!(listed.rate, 7);
         assert!(Config::resolve(&said(&[TLS, roots]), &none).is_err());
+    }
+
+    #[test]
+    fn a_named_root_belongs_only_to_its_kms() {
+        let [a, b, c] = [1, 2, 3].map(|it| Hash([it; 32]));
+        let with = |roots: String| resolve(&[TLS, ("app-kms-roots", &roots)]);
+        let policy = with(format!("{a}, Partner = {b}, partner={c}"))
+            .unwrap()
+            .unwrap();
+        assert_eq!(policy.kms_roots, [a, b, c].into());
+        assert_eq!(policy.roots_of("default"), Some(&[a].into()));
+        assert_eq!(policy.roots_of("partner"), Some(&[b, c].into()));
+        assert_eq!(policy.roots_of("other"), None);
+        for name in ["", "a b", "a=b", "ü", &"n".repeat(65)] {
+            assert!(with(format!("{name}={a}")).is_err(), "{name}");
+        }
     }
 
     #[test]

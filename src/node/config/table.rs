@@ -74,9 +74,9 @@ pub const OPTION_GROUPS: &[(&str, &[OptionSpec])] = &[
     ]),
     ("Attested callers", &[
         option("app-kms-roots", "SYNOD_APP_KMS_ROOTS", Words, "HASHES",
-            "Identify apps by client certificates under these KMS roots (SHA-256 of each public key)"),
+            "Identify apps by client certificates under these KMS roots (SHA-256 of each public key; NAME=HASH for a further KMS)"),
         option("app-ids", "SYNOD_APP_IDS", Words, "IDS", "Apps that need no admission by the owner, or none")
-            .described_default("every app of those KMSs"),
+            .described_default("every app of the default KMS"),
         option("app-rate", "SYNOD_APP_RATE", Integer, "COUNT", "Requests per second per app").described_default("500"),
     ]),
     ("Peer network", &[

@@ -73,6 +73,7 @@ pub struct NodeBackend {
     pub(crate) allowed_hashes: OnceLock<Arc<AllowedHashes>>,
     pub(crate) backups: OnceLock<Arc<Backups>>,
     pub(crate) volumes: Volumes,
+    pub(crate) app_policy: OnceLock<Option<synod_net::certificate::AppPolicy>>,
     pub(super) events: Arc<Events>,
     pub(super) etcd: OnceLock<Etcd>,
     /// The cluster's CA in PEM format.
@@ -107,6 +108,7 @@ impl NodeBackend {
             allowed_hashes: OnceLock::new(),
             backups: OnceLock::new(),
             volumes: Volumes::default(),
+            app_policy: OnceLock::new(),
             events: Arc::default(),
             etcd: OnceLock::new(),
             ca: Mutex::default(),

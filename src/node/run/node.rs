@@ -79,6 +79,7 @@ impl Node {
             commands.clone(),
             adoption.clone(),
         ));
+        backend.app_policy.get_or_init(|| options.apps.clone());
         if let Some(rule) = options.contract_rule {
             let published = Mutex::default();
             let allowed = || Arc::new(AllowedHashes { rule, published });

@@ -61,7 +61,12 @@ impl App {
 
 /// The value of `--app-kms-roots` that admits the applications of [`App::start`].
 pub fn kms_root_hash() -> Result<String> {
-    let world = World::new(&SEED, DEVELOPMENT_COMPOSE.to_owned(), None)?;
+    kms_root_hash_of(&SEED)
+}
+
+/// The same for [`App::under`].
+pub fn kms_root_hash_of(seed: &[u8; 32]) -> Result<String> {
+    let world = World::new(seed, DEVELOPMENT_COMPOSE.to_owned(), None)?;
     let key = world.kms_root_public_key_info().context("a KMS")?;
     Ok(hex::encode(Sha256::digest(key)))
 }

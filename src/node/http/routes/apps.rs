@@ -12,6 +12,7 @@ use synod_api::types::{AppDecision, Apps};
 use synod_chain::ChainError;
 use synod_kv::{Admission, NamespaceCommand, Namespaces};
 use synod_log::{FeatureLevel, Handle};
+use synod_net::certificate::AppPolicy;
 use synod_wire::Address;
 use synod_wire::ballot::Domain;
 use synod_wire::key::{message_digest, signer};
@@ -45,6 +46,7 @@ fn describe(app: Address, admission: &Admission) -> AppDecision {
     decision.min_key_epoch = admission
         .min_key_epoch
         .map(|(root, app)| KeyEpoch::V1 { root, app }.to_string());
+    decision.kms.clone_from(&admission.kms);
     decision.signature = format!("0x{}", hex::encode(&admission.signature));
     decision
 }
@@ -67,7 +69,7 @@ pub(super) async fn decide(
     Extension(client): Extension<Client>,
     body: Bytes,
 ) -> Result<Json<AppDecision>, Problem> {
-    let (app, admission) = parse(&body).map_err(|why| {
+    let (app, mut admission) = parse(&body).map_err(|why| {
         Problem::of(&BAD_APP_DECISION).detail(format!("{why}. Nothing was changed."))
     })?;
     let Node(node) = node?;
@@ -78,6 +80,9 @@ pub(super) async fn decide(
     }
     let (last, total_bytes) =
         log.read_local(|all| (all.admission(app).cloned(), all.quota_bytes()));
+    if !admission.is_admitted {
+        admission.kms = last.as_ref().and_then(|it| it.kms.clone());
+    }
     let decision = describe(app, &admission);
     if last.as_ref() == Some(&admission) {
         return Ok(Json(decision));
@@ -89,6 +94,7 @@ pub(super) async fn decide(
             "This application has a minimum key epoch. Pass --min-key-epoch to keep or change it.",
         ));
     }
+    check_kms(&node, log.feature_level(), &admission, last.as_ref())?;
     if !admission.follows(last.as_ref()) {
         return Err(refused(synod_kv::Error::DecisionOutOfOrder.message()));
     }
@@ -105,11 +111,45 @@ pub(super) async fn decide(
         &admission.signature,
     )
     .await?;
-    let applied = log.submit(NamespaceCommand::Decide(app, admission)).await;
+    let command = match admission.kms.take() {
+        Some(kms) => NamespaceCommand::DecideWithKms(app, admission, kms),
+        None => NamespaceCommand::Decide(app, admission),
+    };
+    let applied = log.submit(command).await;
     applied
         .map_err(failure)?
         .map_err(|why| refused(why.message()))?;
     Ok(Json(decision))
+}
+
+/// Refuses an admission that would lock the application out, or give its data to another KMS by omission.
+fn check_kms(
+    node: &NodeBackend,
+    level: FeatureLevel,
+    admission: &Admission,
+    last: Option<&Admission>,
+) -> Result<(), Problem> {
+    if !admission.is_admitted {
+        return Ok(());
+    }
+    if admission.kms.is_some() && level < FeatureLevel::V5 {
+        let why = "An admission with --kms needs feature level 5. Run synod upgrade to see the next step.";
+        return Err(Problem::of(&UPGRADE_NEEDED).detail(why));
+    }
+    if admission.kms.is_none() && last.is_some_and(|it| it.kms.is_some()) {
+        return Err(refused(
+            "This application's last admission names its KMS. Pass --kms to keep or change it.",
+        ));
+    }
+    let name = admission.kms.as_deref().unwrap_or(AppPolicy::DEFAULT_KMS);
+    let policy = node.app_policy.get().and_then(Option::as_ref);
+    // An owner may admit applications before the nodes have any root.
+    match policy.map_or(admission.kms.is_none(), |it| it.roots_of(name).is_some()) {
+        true => Ok(()),
+        false => Err(refused(
+            "This node has no root of that KMS. Pass --kms with a name from its --app-kms-roots, or add NAME=HASH there.",
+        )),
+    }
 }
 
 /// The owner is read anew each time, so that a former one has no say.
@@ -174,6 +214,7 @@ fn parse(body: &[u8]) -> Result<(Address, Admission), String> {
             "admitted",
             "quota_bytes",
             "min_key_epoch",
+            "kms",
             "signature",
         ],
     )?;
@@ -192,6 +233,9 @@ fn parse(body: &[u8]) -> Result<(Address, Admission), String> {
             return Err(epoch.invalid("not a key epoch such as \"1.0\""));
         };
         admission.min_key_epoch = Some((root, app));
+    }
+    if let Some(kms) = body.non_null("kms") {
+        admission.kms = Some(synod_input::word(&kms.string()?));
     }
     admission.signature = parse_signature(&body)?;
     Ok((

@@ -170,16 +170,9 @@ async fn handshake<D: Listener>(
                             client.certified = holder.is_certified.then(|| {
                                 Identity::of_certificate(&common_name(session).unwrap_or_default())
                             });
-                            served.app =
-                                certificate
-                                    .apps()
-                                    .zip(holder.app)
-                                    .map(|(policy, app)| AppAccess {
-                                        app,
-                                        is_listed: policy.allows(app),
-                                        key_epoch: certificate.key_epoch(session),
-                                        node: served.node.clone(),
-                                    });
+                            served.app = holder.app.map(|app| {
+                                AppAccess::new(app, certificate, session, served.node.clone())
+                            });
                         }
                         Err(why) => {
                             let why = Arc::new(why);

@@ -5,37 +5,73 @@ use crate::http::node::{NodeBackend, RETRY_AFTER_S};
 use crate::http::request::not_now;
 use axum::http::Request;
 use axum::response::{IntoResponse, Response};
+use rustls::ServerConnection;
 use std::sync::Arc;
 use std::time::Duration;
 use synod_api::errors::APP_FORBIDDEN;
 use synod_api::problem::Problem;
 use synod_etcd::{Denied, Etcd};
 use synod_kv::Namespaces;
-use synod_wire::Address;
+use synod_net::certificate::{AppPolicy, Certificates};
+use synod_wire::{Address, Hash};
 
 /// The streams of a removed application end within this time.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
-const NOT_ADMITTED: &str = "This app is not in the node's --app-ids, was removed, or has a certificate from before a key \
-    rotation. See synod app list. Ask the contract's owner to run synod app admit, or reboot the app's CVM after a rotation.";
+const NOT_ADMITTED: &str = "This app is not in the node's --app-ids, was removed, or has a certificate from another KMS \
+    or from before a key rotation. See synod app list. Ask the contract's owner to run synod app admit, or \
+    reboot the app's CVM after a rotation.";
 
 #[derive(Clone)]
 pub(in crate::http::server) struct AppAccess {
-    pub app: Address,
-    pub is_listed: bool,
+    app: Address,
+    policy: Arc<AppPolicy>,
+    /// The KMS root of its certificate.
+    root: Hash,
     /// The root epoch and the app epoch of its certificate.
-    pub key_epoch: (u32, u32),
+    key_epoch: (u32, u32),
     /// `None` if the server has another backend.
-    pub node: Option<Arc<NodeBackend>>,
+    node: Option<Arc<NodeBackend>>,
 }
 
 impl AppAccess {
+    /// `certificates` must have identified the session's client as `app`.
+    pub(super) fn new(
+        app: Address,
+        certificates: &Certificates,
+        session: &ServerConnection,
+        node: Option<Arc<NodeBackend>>,
+    ) -> Self {
+        let (policy, root) = certificates
+            .app_root(session)
+            .expect("an app's chain ends in a listed root");
+        Self {
+            app,
+            policy,
+            root,
+            key_epoch: certificates.key_epoch(session),
+            node,
+        }
+    }
+
     pub(crate) fn is_admitted(&self) -> bool {
+        // An old disk may lack the decision that has given this app id to another KMS.
+        let is_behind = || self.node.as_ref().is_some_and(|it| it.readable().is_err());
+        if !self.policy.named_roots.is_empty() && is_behind() {
+            return false;
+        }
         let log = self.node.as_ref().and_then(|node| node.replica());
         let decided = log.and_then(|log| {
-            log.handle::<Namespaces>()
-                .read_local(|all| Some(all.admission(self.app)?.admits(self.key_epoch)))
+            log.handle::<Namespaces>().read_local(|all| {
+                let admission = all.admission(self.app)?;
+                Some(admission.admits(self.key_epoch) && self.is_from(admission.kms.as_deref()))
+            })
         });
-        decided.unwrap_or(self.is_listed)
+        decided.unwrap_or_else(|| self.policy.allows(self.app) && self.is_from(None))
+    }
+
+    fn is_from(&self, kms: Option<&str>) -> bool {
+        let roots = self.policy.roots_of(kms.unwrap_or(AppPolicy::DEFAULT_KMS));
+        roots.is_some_and(|it| it.contains(&self.root))
     }
 
     /// The response to an application that is not admitted. A node that is catching up may not know better yet.

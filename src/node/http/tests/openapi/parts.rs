@@ -513,6 +513,7 @@ pub(crate) fn app_decision() -> Value {
             "app": { "type": "string", "pattern": "^(0x)?[0-9a-fA-F]{40}$" },
             "number": { "type": "integer", "minimum": 0, "maximum": u64::MAX },
             "admitted": { "type": "boolean" },
+            "kms": { "type": ["string", "null"] },
             "quota_bytes": { "type": ["integer", "null"], "minimum": 0, "maximum": u64::MAX },
             "signature": { "type": "string", "pattern": "^(0x)?([0-9a-fA-F]{2})*$", "maxLength": 8_192 },
         },
