@@ -3,6 +3,7 @@
 //! An application without a namespace sees an empty store. Its first write creates the namespace. A namespace is removed
 //! only while it has no lease, volume or [`Admission`] and has never had a key, because a new one would repeat its revisions.
 
+mod anchors;
 mod decisions;
 mod volumes;
 
@@ -71,6 +72,9 @@ pub enum NamespaceCommand {
     /// As `Decide`, with the name of the application's KMS, at feature level 5.
     #[doc(hidden)]
     DecideWithKms(Address, Admission, String),
+    /// As `RequestAnchor`, from this application's share, at feature level 5.
+    #[doc(hidden)]
+    RequestAnchorFor(Address, u64),
 }
 
 /// Operators read the log output, so this shows neither the app id nor the command.
@@ -84,7 +88,7 @@ impl fmt::Debug for NamespaceCommand {
             Self::Decide(..) | Self::DecideWithKms(..) => "Decide",
             Self::DecideQuotas(_) => "DecideQuotas",
             Self::Commit { .. } => "Commit",
-            Self::RequestAnchor(_) => "RequestAnchor",
+            Self::RequestAnchor(_) | Self::RequestAnchorFor(..) => "RequestAnchor",
         })
     }
 }
@@ -231,6 +235,7 @@ impl StateMachine for Namespaces {
             | NamespaceCommand::DecideQuotas(_)
             | NamespaceCommand::SetQuotas { .. }
             | NamespaceCommand::RequestAnchor(_)
+            | NamespaceCommand::RequestAnchorFor(..)
             | NamespaceCommand::KeepHistory(_) => Ok(()),
         }
     }
@@ -248,7 +253,9 @@ impl StateMachine for Namespaces {
             NamespaceCommand::DecideQuotas(_)
             | NamespaceCommand::Commit { .. }
             | NamespaceCommand::RequestAnchor(_) => FeatureLevel::V4,
-            NamespaceCommand::DecideWithKms(..) => FeatureLevel::V5,
+            NamespaceCommand::DecideWithKms(..) | NamespaceCommand::RequestAnchorFor(..) => {
+                FeatureLevel::V5
+            }
             NamespaceCommand::RenewLeases | NamespaceCommand::SetQuotas { .. } => Self::LEVEL,
         }
     }
@@ -304,9 +311,8 @@ impl Namespaces {
             NamespaceCommand::DecideQuotas(decision) => self.decide_quotas(decision)?,
             NamespaceCommand::Decide(app, admission) => self.decide(app, admission, None)?,
             NamespaceCommand::DecideWithKms(app, it, kms) => self.decide(app, it, Some(kms))?,
-            NamespaceCommand::RequestAnchor(index) => {
-                self.anchor_request = self.anchor_request.max(index.min(at.index));
-            }
+            NamespaceCommand::RequestAnchor(index) => self.request_anchor(None, index, at),
+            NamespaceCommand::RequestAnchorFor(app, it) => self.request_anchor(Some(app), it, at),
             NamespaceCommand::Commit { .. } => unreachable!("`apply` has run it"),
         }
         Ok(Response::Done { revision: 0 })

@@ -35,8 +35,9 @@ pub(crate) struct Contents {
     pub(crate) admission: Option<Arc<Admission>>,
     /// Only a namespace has any.
     pub(crate) volumes: Volumes,
-    /// This and the next are set only in a snapshot of the namespaces, whose own format has no room for them.
+    /// Set only in a snapshot of the namespaces, whose own format has no room for it.
     pub(crate) quota_decision: Option<Arc<QuotaDecision>>,
+    /// A namespace's last request for an anchor. In such a snapshot, the blank store has the highest of all requests.
     pub(crate) anchor_request: u64,
 }
 

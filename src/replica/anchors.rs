@@ -11,7 +11,7 @@ use crate::host::{AnchorState, Anchored, Contracts, Host};
 use crate::settings::AnchorSettings;
 use futures_util::FutureExt;
 use horizon::{Horizon, Sighting};
-use requests::Requests;
+use requests::{Demand, Requests};
 use schedule::{Attempt, Facts, Position, Schedule};
 use sender::Sender;
 use std::sync::Arc;
@@ -57,8 +57,8 @@ pub(crate) struct Anchors {
     horizon: Horizon,
     schedule: Schedule,
     requests: Requests,
-    /// Whether only a request has caused the last attempt.
-    is_requested: bool,
+    /// Set if only requests have caused the last attempt.
+    demand: Option<Demand>,
     /// At most one attempt, with its error.
     sending: Option<Task<(Attempt, Option<String>)>>,
     /// Why this node's last attempt failed.
@@ -99,7 +99,7 @@ impl Anchors {
             horizon: Horizon::new(options.final_after_s),
             schedule: Schedule::new(options.interval_ms, options.overdue_ms),
             requests: Requests::new(options.request_interval_ms),
-            is_requested: false,
+            demand: None,
             sending: None,
             error: None,
             facts: Facts::default(),
@@ -241,8 +241,8 @@ impl Anchors {
         if attempt != Attempt::Unsigned {
             host.read_chain();
         }
-        if attempt == Attempt::Mined && self.is_requested {
-            self.requests.charge(now);
+        if let Some(demand) = self.demand.take().filter(|_| attempt == Attempt::Mined) {
+            self.requests.charge(now, &demand);
         }
         self.schedule.attempted(now, attempt);
         self.error = error;
@@ -277,19 +277,26 @@ impl Anchors {
         } else if !self.schedule.is_urgent() && host.saves_gas() {
             self.error = Some(SAVES_GAS.to_owned());
         } else if may_replace(check) && self.sending.is_none() {
-            self.is_requested = !self.schedule.is_due(now);
-            if !self.is_requested {
-                self.send(view);
+            if self.schedule.is_due(now) {
+                self.send(view, None);
             } else if is_wanted && self.schedule.is_ready(now) {
-                match self.requests.allows(now) && host.affords_requested_anchor() {
-                    true => self.send(view),
+                // Below level 5, a request names no application, so there are no shares.
+                let has_shares = self.sender.log.feature_level() >= FeatureLevel::V5;
+                let requests = has_shares.then(|| host.anchor_requests());
+                let demand = Demand::new(&requests.unwrap_or_default(), anchored.size);
+                match self
+                    .requests
+                    .allows(now, &demand, host.request_gas_percent())
+                {
+                    true => self.send(view, Some(demand)),
                     false => _ = self.error.get_or_insert_with(|| REQUEST_WAITS.to_owned()),
                 }
             }
         }
     }
 
-    fn send(&mut self, view: &ChainView) {
+    fn send(&mut self, view: &ChainView, demand: Option<Demand>) {
+        self.demand = demand;
         self.schedule.begin();
         let (sender, view, size) = (self.sender.clone(), view.clone(), self.facts.applied.size);
         self.sending = Some(Task(runtime::spawn(async move {

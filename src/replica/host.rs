@@ -4,7 +4,7 @@ use futures_util::future::BoxFuture;
 use std::collections::BTreeMap;
 use synod_cluster::AnchorCheck;
 use synod_proof::{Checkpoint, Signature};
-use synod_wire::{Certificate, ChainView, Hash, Incarnation, Term, Token};
+use synod_wire::{Address, Certificate, ChainView, Hash, Incarnation, Term, Token};
 
 /// The process that runs the loop: its reader of the chain, peer directory, data directory and operator. No method waits.
 pub trait Host: Send + Sync {
@@ -22,8 +22,10 @@ pub trait Host: Send + Sync {
     }
     /// The highest log index for which an application has requested an anchor, or 0.
     fn anchor_request(&self) -> u64;
-    /// Whether the wallet can pay for a requested anchor, and still for routine anchors and elections.
-    fn affords_requested_anchor(&self) -> bool;
+    /// The same for each application that has a share of those anchors.
+    fn anchor_requests(&self) -> Vec<(Address, u64)>;
+    /// How much is left of the gas for requested anchors, which excludes that for routine anchors and elections.
+    fn request_gas_percent(&self) -> u64;
 
     /// Allows links to the view's members, and to former members that are still among the log's `replicas`.
     fn follow_peers(&mut self, view: &ChainView, replicas: &[Token]);

@@ -129,6 +129,54 @@ async fn an_application_stores_objects_beside_its_counter() -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_crash_loop_does_not_delay_the_anchor_of_another_application() -> Result<()> {
+    let _turn = turn().await;
+    // With a budget, the development chain has the real limit.
+    let env = [("SYNOD_GAS_BUDGET", "1"), ("SYNOD_ANCHOR_INTERVAL", "1h")];
+    let mut up = Up::launch(build().into(), 3, &env, &["--apps", "2"])?;
+    up.ready().await?;
+    let (looping, other) = (connect(&up, 1).await?, connect(&up, 2).await?);
+    let write = async |client: &Client, name: u8| {
+        let volume = Volume::new(client, &format!("data{name}"));
+        let create = VolumeWrite {
+            puts: object("a", 1),
+            ..VolumeWrite::default()
+        };
+        anyhow::Ok(volume.write(&create).await?.reading.index)
+    };
+    let is_granted = async |client: &Client, index| {
+        let volume = Volume::new(client, "data0");
+        eventually(WITHIN, "the anchor, or the leader's refusal", async || {
+            if volume.anchors(Some(index)).await?.context("anchors")?.size >= index {
+                return Ok(true);
+            }
+            for node in 1..=3 {
+                if up.status(node).await?["anchor"]["error"]
+                    .to_string()
+                    .contains("too frequent")
+                {
+                    return Ok(false);
+                }
+            }
+            anyhow::bail!("the anchor is not mined yet")
+        })
+        .await
+    };
+    // The other application's index is always below the loop's last request.
+    for name in 0..20 {
+        let takeover = write(&other, name).await?;
+        if !is_granted(&looping, write(&looping, name).await?).await? {
+            ensure!(
+                name >= 8 && is_granted(&other, takeover).await?,
+                "after {name} anchors"
+            );
+            return Ok(());
+        }
+    }
+    anyhow::bail!("the loop was never limited")
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn level_3_is_unsupported_and_an_outage_is_an_error() -> Result<()> {
     let _turn = turn().await;
     let env = [("SYNOD_MAX_FEATURE_LEVEL", "3")];

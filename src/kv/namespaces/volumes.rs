@@ -96,12 +96,6 @@ impl Namespaces {
         let mut volumes = self.get(app).0.volumes.iter();
         volumes.any(|(_, it)| it.header.is_full)
     }
-
-    /// The highest log index for which an application has requested an anchor, or 0.
-    #[doc(hidden)]
-    pub fn anchor_request(&self) -> u64 {
-        self.anchor_request
-    }
 }
 
 /// The volume after a commit. `None` if the puts do not fit.

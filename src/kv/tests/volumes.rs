@@ -271,6 +271,30 @@ fn a_snapshot_has_the_volumes_and_the_anchor_request() {
 }
 
 #[test]
+fn anchor_requests_are_kept_by_application_from_level_5() {
+    for (level, expected) in [
+        (FeatureLevel::V4, [(A, 0), (B, 0)]),
+        (FeatureLevel::V5, [(A, 4), (B, 3)]),
+    ] {
+        let mut cluster = Cluster::at(level);
+        cluster.write(A, &[("a", 200)], None);
+        cluster.write(B, &[("b", 200)], None);
+        for (app, index) in [(A, 4), (B, 3), (Address([0xcc; 20]), 5)] {
+            let all = cluster.0.get::<Namespaces>();
+            if let Some(command) = all.anchor_command(level, app, index) {
+                cluster.apply(command).unwrap().unwrap();
+            }
+        }
+        let all = Namespaces::restore(postcard::from_bytes(&cluster.snapshot()).unwrap()).unwrap();
+        assert_eq!(
+            (all.anchor_request(), all.anchor_requests()),
+            (5, expected.into())
+        );
+        assert_eq!(all.anchor_command(level, B, 3), None);
+    }
+}
+
+#[test]
 fn level_3_ignores_commits_and_anchor_requests() {
     let mut cluster = Cluster::at(FeatureLevel::V3);
     let (commit, before) = (cluster.next(A, &[("a", 200)], None), cluster.snapshot());

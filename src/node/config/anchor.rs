@@ -10,8 +10,9 @@ const INTERVAL_MIN_MS: u64 = 1_000;
 const INTERVAL_MAX_MS: u64 = 86_400_000;
 /// The time for a real chain to mine an anchor, and for an idle node to read it.
 const CHAIN_DELAY_MS: u64 = 180_000;
-/// After a burst, applications get one anchor in this time. Gas on a development chain is free.
+/// After a burst, applications get one anchor in this time.
 const REQUEST_INTERVAL_MS: u64 = 900_000;
+/// Gas on a development chain is free, unless the user rehearses a `--gas-budget`.
 const REQUEST_INTERVAL_IN_DEVELOPMENT_MS: u64 = 1_000;
 /// A reorganisation is not expected to remove an anchor of this age.
 const FINAL_AFTER_S: u64 = 3_600;
@@ -64,6 +65,7 @@ impl Resolver<'_> {
         }
         let interval_ms = interval_ms.unwrap_or(INTERVAL_DEFAULT_MS);
         let (delay_ms, request_interval_ms) = match chain_id {
+            Some(DEVELOPMENT_CHAIN) if self.is_given("gas-budget") => (0, REQUEST_INTERVAL_MS),
             Some(DEVELOPMENT_CHAIN) => (0, REQUEST_INTERVAL_IN_DEVELOPMENT_MS),
             _ => (CHAIN_DELAY_MS, REQUEST_INTERVAL_MS),
         };
@@ -109,6 +111,10 @@ mod tests {
         ]);
         let set = set.unwrap().unwrap();
         assert_eq!((set.overdue_ms, set.pause), (600_000, true));
+        assert_eq!(
+            (default.request_interval_ms, set.request_interval_ms),
+            (900_000, 1_000)
+        );
     }
 
     #[test]

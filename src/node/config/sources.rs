@@ -153,6 +153,13 @@ impl Resolver<'_> {
         self.value(name).filter(|value| !value.text.is_empty())
     }
 
+    /// Whether the option has a value from the user. Its errors are reported when it is read.
+    pub(super) fn is_given(&self, name: &str) -> bool {
+        self.args.0.contains_key(name)
+            || self.measured.values.contains_key(name)
+            || variable(spec(name), self.env).is_ok_and(|it| it.is_some())
+    }
+
     /// Whether a compose file passes the option on from the host, and its configuration does not fix it.
     pub(super) fn is_left_to_host(&self, name: &str) -> bool {
         let passed_on = |it: &String| self.passed_on.is_some_and(|names| names.contains(it));

@@ -19,7 +19,7 @@ use synod_log::Log;
 use synod_replica::{
     AnchorSettings, AnchorState, Anchored, Concern, Controller, Host, Parts, Settings, Warning,
 };
-use synod_wire::{ChainView, Hash, Incarnation, Token};
+use synod_wire::{Address, ChainView, Hash, Incarnation, Token};
 
 pub(super) fn controller(
     cx: &Arc<Context>,
@@ -116,12 +116,25 @@ impl Host for NodeHost {
             .with_state(|it| it.get::<Namespaces>().anchor_request())
     }
 
-    fn affords_requested_anchor(&self) -> bool {
+    fn anchor_requests(&self) -> Vec<(Address, u64)> {
+        self.log
+            .with_state(|it| it.get::<Namespaces>().anchor_requests())
+    }
+
+    fn request_gas_percent(&self) -> u64 {
+        let status = &self.cx.status;
+        if status
+            .look(|it| it.gas)
+            .is_none_or(|it| status.is_gas_low(&it))
+        {
+            return 0;
+        }
         // Elections have one half of the budget to themselves, and routine anchors a further quarter.
-        let kept_wei = self.cx.config.gas_budget_wei / 4 * 3;
-        let (status, left_wei) = (&self.cx.status, self.wallet.left_today());
-        let gas = status.look(|it| it.gas);
-        left_wei.is_none_or(|it| it > kept_wei) && gas.is_some_and(|it| !status.is_gas_low(&it))
+        let quarter_wei = self.cx.config.gas_budget_wei / 4;
+        self.wallet.left_today().map_or(100, |left_wei| {
+            let spare_wei = left_wei.saturating_sub(3 * quarter_wei);
+            spare_wei.div_ceil((quarter_wei / 100).max(1)).min(100) as u64
+        })
     }
 
     fn follow_peers(&mut self, view: &ChainView, replicas: &[Token]) {

@@ -14,7 +14,7 @@ use synod_log::RESTORED_MARKER;
 use synod_log::storage::folder::Folder as _;
 use synod_proof::{Checkpoint, Signature};
 use synod_replica::{AnchorState, Anchored, Concern, Contracts, ElectError, Transaction, Warning};
-use synod_wire::{Certificate, ChainView, Hash, Incarnation, SessionPublic, Term, Token};
+use synod_wire::{Address, Certificate, ChainView, Hash, Incarnation, SessionPublic, Term, Token};
 use tokio::sync::oneshot;
 
 /// The time from a request for a view to its arrival.
@@ -34,7 +34,7 @@ pub struct State {
     /// Its RPC endpoint shows this member under this key, at every block.
     pub false_session: Option<(Token, SessionPublic)>,
     pub lacks_gas_to_restart: bool,
-    pub anchor_request: u64,
+    pub anchor_requests: BTreeMap<Address, u64>,
     pub lacks_gas_for_requests: bool,
     /// When the chain is read next, in the simulation's time.
     pub poll_due_ms: u64,
@@ -143,11 +143,21 @@ impl synod_replica::Host for Host {
     }
 
     fn anchor_request(&self) -> u64 {
-        self.0.state().anchor_request
+        self.0
+            .state()
+            .anchor_requests
+            .values()
+            .copied()
+            .max()
+            .unwrap_or(0)
     }
 
-    fn affords_requested_anchor(&self) -> bool {
-        !self.0.state().lacks_gas_for_requests
+    fn anchor_requests(&self) -> Vec<(Address, u64)> {
+        Vec::from_iter(self.0.state().anchor_requests.clone())
+    }
+
+    fn request_gas_percent(&self) -> u64 {
+        100 * u64::from(!self.0.state().lacks_gas_for_requests)
     }
 
     fn follow_peers(&mut self, view: &ChainView, replicas: &[Token]) {

@@ -6,6 +6,7 @@ use crate::client::Client;
 use crate::scheduler::{now_ms, sleep_ms};
 use crate::world::{Config, World};
 use synod_cluster::AnchorCheck;
+use synod_wire::Address;
 
 /// Only the first anchor, a recovery and a shutdown do not wait for the interval.
 fn hourly(config: Config) -> Config {
@@ -82,10 +83,11 @@ fn requested_anchors_are_sent_at_once_within_their_limits() {
         until_anchored(world).await;
         world.until_ready().await;
         let leader = world.replica(world.leader()).unwrap();
-        let is_granted = async || {
+        let [looping, other] = [1, 2].map(|it| Address([it; 20]));
+        let is_granted = async |app| {
             world.write_through(leader.peer.token).await;
             let (index, began) = (leader.store.root().0, now_ms());
-            leader.machine.state().anchor_request = index;
+            leader.machine.state().anchor_requests.insert(app, index);
             let is_covered = || world.chain.anchor.get().unwrap().size >= index;
             while !is_covered() && now_ms() - began < 3 * world.config.block_ms + 3_000 {
                 sleep_ms(100).await;
@@ -93,7 +95,7 @@ fn requested_anchors_are_sent_at_once_within_their_limits() {
             is_covered()
         };
         leader.machine.state().lacks_gas_for_requests = true;
-        assert!(!is_granted().await);
+        assert!(!is_granted(looping).await);
         assert!(
             leader
                 .machine
@@ -104,12 +106,14 @@ fn requested_anchors_are_sent_at_once_within_their_limits() {
                 .error
                 .is_some()
         );
-        leader.machine.state().anchor_request = 0;
+        leader.machine.state().anchor_requests = [(other, 0)].into();
         leader.machine.state().lacks_gas_for_requests = false;
-        for _ in 0..16 {
-            assert!(is_granted().await);
+        for (app, granted) in [(looping, 8), (other, 4)] {
+            for _ in 0..granted {
+                assert!(is_granted(app).await);
+            }
+            assert!(!is_granted(app).await);
         }
-        assert!(!is_granted().await);
     });
 }
 

@@ -4,7 +4,7 @@ use super::{app_of, readable};
 use crate::http::request::requester::Requester;
 use crate::http::routes::counter::sessions::failure;
 use crate::http::routes::prelude::*;
-use synod_kv::{NamespaceCommand, Namespaces};
+use synod_kv::Namespaces;
 use synod_log::Handle;
 use synod_proof::volume::Anchor;
 use tokio::time::{Instant, sleep};
@@ -18,7 +18,7 @@ pub(in crate::http::routes) async fn cover(
     requester: Requester,
     uri: Uri,
 ) -> Result<Json<Option<Anchor>>, Problem> {
-    app_of(requester)?;
+    let app = app_of(requester)?;
     let index = Parameters::of(&uri)?.single("index", str::parse::<u64>)?;
     let (index, log) = (index.unwrap_or(0), readable(&node).await?);
     let has_anchors = node.volumes.has_anchors.get().copied();
@@ -26,10 +26,12 @@ pub(in crate::http::routes) async fn cover(
         return Ok(Json(None));
     }
     // After a loss of data, the caller's index may lie beyond the log. It learns of that from the history.
-    let is_new = |all: &Namespaces, applied| all.anchor_request() < index && index <= applied;
-    if current(&node, &log).size < index && log.read_local(|it| is_new(it, it.log.applied_index)) {
-        let requested = log.submit(NamespaceCommand::RequestAnchor(index)).await;
-        requested.map_err(failure)?.ok();
+    let command = log.read_local(|it| {
+        it.anchor_command(it.log.level, app, index)
+            .filter(|_| index <= it.log.applied_index)
+    });
+    if let Some(command) = command.filter(|_| current(&node, &log).size < index) {
+        log.submit(command).await.map_err(failure)?.ok();
     }
     let deadline = Instant::now() + WAIT;
     while current(&node, &log).size < index && Instant::now() < deadline {
