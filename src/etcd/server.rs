@@ -1,5 +1,6 @@
 //! The entry point: it routes a request, checks its token, and counts it.
 
+mod starting;
 mod users;
 
 pub use users::Credential;
@@ -220,6 +221,7 @@ impl Server {
             Err(why) => return at_once(transport::failure(protocol, why)),
         };
         self.calls[index].total.add(1);
+        let divert = starting::divert_login(METHODS[index].name, &request.headers);
         let started = start(&METHODS[index], call, request, body);
         Either::Right(async move {
             let began = METHODS[index].is_timed().then(tokio::time::Instant::now);
@@ -229,7 +231,7 @@ impl Server {
                 Err(why) => Err(why),
             };
             outcome.set(served.as_ref().map_or_else(|why| why.code, |_| Code::Ok));
-            served.unwrap_or_else(|why| transport::failure(protocol, why))
+            served.unwrap_or_else(|why| transport::failure(protocol, divert(why)))
         })
     }
 }

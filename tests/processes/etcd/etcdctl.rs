@@ -15,6 +15,7 @@ use std::process::ExitStatus;
 use tempfile::NamedTempFile;
 use tokio::process::{Child, Command};
 
+const PASSWORD: &str = "0123456789abcdef0123456789abcdef";
 /// The errors after which the outcome of a command is unknown.
 const UNAVAILABLE: [&str; 3] = [
     "code = Unavailable",
@@ -45,6 +46,64 @@ async fn etcdctl_works_unmodified() -> Result<()> {
         unimplemented_commands(&etcdctl).await
     })
     .await
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_starting_node_among_the_endpoints_fails_no_write() -> Result<()> {
+    let Some(program) = installed("etcdctl", "etcd-client") else {
+        return Ok(());
+    };
+    let _turn = turn().await;
+    let mut world = World::led_with(&["--http-token", PASSWORD]).await?;
+    let starting = world.leader(TIMEOUT).await? % 3 + 1;
+    // Without its chain, the node never finishes its start.
+    let silent = std::net::TcpListener::bind("127.0.0.1:0")?;
+    world.kill(starting)?;
+    world.set_option(
+        starting,
+        "--rpc",
+        &format!("http://{}", silent.local_addr()?),
+    );
+    world.start(starting)?;
+    eventually(TIMEOUT, "its API", async || world.status(starting).await).await?;
+    let endpoints = Vec::from_iter(
+        world
+            .nodes
+            .iter()
+            .map(|it| format!("127.0.0.1:{}", it.http)),
+    );
+    let run = async |words: &str| {
+        let line = format!(
+            "--endpoints={} --user=root:{PASSWORD} {words}",
+            endpoints.join(",")
+        );
+        let output = Command::new(&program)
+            .env_clear()
+            .args(line.split(' '))
+            .output()
+            .await?;
+        ensure!(output.status.success(), "{output:?}");
+        Ok(output.stdout)
+    };
+    for _ in 0..30 {
+        run("put key value").await?;
+    }
+    let read: Value = serde_json::from_slice(&run("get key -w json").await?)?;
+    ensure!(read["kvs"][0]["version"] == 30, "{read}");
+    let login = format!(
+        "--endpoints=127.0.0.1:{} --user=shop:secret get key",
+        world.node(starting).http
+    );
+    let refused = Command::new(&program)
+        .env_clear()
+        .args(login.split(' '))
+        .output()
+        .await?;
+    ensure!(
+        String::from_utf8_lossy(&refused.stderr).contains("there is no connection available"),
+        "{refused:?}"
+    );
+    Ok(())
 }
 
 async fn keys_and_transactions(etcdctl: &Etcdctl<'_>) -> Result<()> {

@@ -99,6 +99,9 @@ impl EtcdGuard {
                 false => refuse(&request, Denied::TooManyConnections, slot),
             };
         }
+        if let Some(response) = self.etcd.divert_write(&request) {
+            return refuse_with(&request, response, slot);
+        }
         self.identify(authorizer, request, client, slot, connection)
     }
 
@@ -251,7 +254,11 @@ fn check_transport(
 
 /// Over HTTP/2 a refusal has a body only if the connection has room to buffer it. gRPC needs none.
 fn refuse(request: &Request<Incoming>, why: Denied, slot: &Slot) -> Responding {
-    let mut response = finish(Etcd::refuse(request, why), request.version());
+    refuse_with(request, Etcd::refuse(request, why), slot)
+}
+
+fn refuse_with(request: &Request<Incoming>, response: Response, slot: &Slot) -> Responding {
+    let mut response = finish(response, request.version());
     response = match (request.version(), slot.anonymous_request()) {
         (Version::HTTP_2, Some(permit)) => hold_until_sent(response, permit),
         (Version::HTTP_2, None) => {
