@@ -242,7 +242,8 @@ impl Anchors {
             host.read_chain();
         }
         if let Some(demand) = self.demand.take().filter(|_| attempt == Attempt::Mined) {
-            self.requests.charge(now, &demand);
+            self.requests
+                .charge(now, &demand, host.request_gas_percent());
         }
         self.schedule.attempted(now, attempt);
         self.error = error;
@@ -283,11 +284,12 @@ impl Anchors {
                 // Below level 5, a request names no application, so there are no shares.
                 let has_shares = self.sender.log.feature_level() >= FeatureLevel::V5;
                 let requests = has_shares.then(|| host.anchor_requests());
-                let demand = Demand::new(&requests.unwrap_or_default(), anchored.size);
-                match self
-                    .requests
-                    .allows(now, &demand, host.request_gas_percent())
-                {
+                let demand = Demand::new(
+                    &requests.unwrap_or_default(),
+                    anchored.size,
+                    host.request_gas_percent(),
+                );
+                match self.requests.allows(now, &demand) {
                     true => self.send(view, Some(demand)),
                     false => _ = self.error.get_or_insert_with(|| REQUEST_WAITS.to_owned()),
                 }

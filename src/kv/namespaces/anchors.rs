@@ -38,10 +38,13 @@ impl Namespaces {
         self.anchor_request
     }
 
-    /// The same for each application that has a volume, or has made a request.
+    /// The same for each application that has a volume, or has made a request, unless the owner has removed it.
     #[doc(hidden)]
     pub fn anchor_requests(&self) -> Vec<(Address, u64)> {
-        let stores = self.stores.iter();
+        let stores = self
+            .stores
+            .iter()
+            .filter(|(_, (kv, _))| kv.0.admission.as_ref().is_none_or(|it| it.is_admitted));
         let sharing =
             stores.filter(|(_, (kv, _))| kv.0.anchor_request > 0 || !kv.0.volumes.is_empty());
         sharing

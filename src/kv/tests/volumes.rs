@@ -291,6 +291,15 @@ fn anchor_requests_are_kept_by_application_from_level_5() {
             (5, expected.into())
         );
         assert_eq!(all.anchor_command(level, B, 3), None);
+        let removal = Admission {
+            number: 1,
+            ..Admission::default()
+        };
+        cluster.apply(NamespaceCommand::Decide(B, removal));
+        assert_eq!(
+            cluster.0.get::<Namespaces>().anchor_requests(),
+            expected[..1]
+        );
     }
 }
 

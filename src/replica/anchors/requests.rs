@@ -8,6 +8,8 @@ use synod_wire::Address;
 
 /// So many requested anchors can follow each other without a pause.
 const BURST: u64 = 16;
+/// The gas for requested anchors, a quarter of the daily budget, refills in this time.
+const GAS_REFILL_MS: u64 = 6 * 3_600_000;
 /// The pause between two reads of the chain doubles between these, while a requested anchor is missing.
 const READ_PAUSE_MIN_MS: u64 = 500;
 const READ_PAUSE_MAX_MS: u64 = 30_000;
@@ -18,15 +20,18 @@ pub(super) struct Demand {
     shares: u64,
     /// Those of them that wait.
     waiting: Vec<Address>,
+    /// What is left of the gas for requested anchors.
+    gas_percent: u64,
 }
 
 impl Demand {
     /// `requests` has each application's last requested index.
-    pub(super) fn new(requests: &[(Address, u64)], anchored: u64) -> Self {
+    pub(super) fn new(requests: &[(Address, u64)], anchored: u64, gas_percent: u64) -> Self {
         let waiting = requests.iter().filter(|(_, index)| *index > anchored);
         Self {
             shares: requests.len() as u64,
             waiting: waiting.map(|(app, _)| *app).collect(),
+            gas_percent,
         }
     }
 
@@ -36,14 +41,21 @@ impl Demand {
     }
 }
 
+/// When one application's share is full again, in anchors and in gas.
+#[derive(Clone, Copy, Default)]
+struct Share {
+    anchors_at: u64,
+    gas_at: u64,
+}
+
 /// Times are monotonic milliseconds.
 #[derive(Default)]
 pub(super) struct Requests {
     interval_ms: u64,
     /// When the whole burst is available again.
     refilled_at: u64,
-    /// The same for each share that has been used.
-    shares_refilled_at: BTreeMap<Address, u64>,
+    /// The shares that are not full.
+    shares: BTreeMap<Address, Share>,
     /// The anchor's size while it was too small, the next read, and the pause after that.
     reads: Option<(u64, u64, u64)>,
 }
@@ -62,29 +74,35 @@ impl Requests {
         ((BURST / parts).max(1), parts * self.interval_ms)
     }
 
-    /// `gas_percent` is what is left of the gas for requested anchors.
-    pub(super) fn allows(&self, now: u64, demand: &Demand, gas_percent: u64) -> bool {
-        let (share_burst, share_interval_ms) = self.share(demand);
-        let has_share = |app| {
-            let refilled_at = self.shares_refilled_at.get(app);
-            refilled_at.is_none_or(|at| *at <= now + (share_burst - 1) * share_interval_ms)
+    pub(super) fn allows(&self, now: u64, demand: &Demand) -> bool {
+        let has_anchor = |burst: u64| self.refilled_at <= now + (burst - 1) * self.interval_ms;
+        let (has_common_anchor, has_common_gas) = (has_anchor(BURST / 2), demand.gas_percent > 50);
+        let (burst, interval_ms) = self.share(demand);
+        let is_covered = |app| {
+            let share = self.shares.get(app).copied().unwrap_or_default();
+            (has_common_anchor || share.anchors_at <= now + (burst - 1) * interval_ms)
+                && (has_common_gas || share.gas_at < now + GAS_REFILL_MS)
         };
-        let (burst, kept_percent) = match demand.is_alone() || demand.waiting.iter().any(has_share)
-        {
-            true => (BURST, 0),
-            false => (BURST / 2, 50),
-        };
-        self.refilled_at <= now + (burst - 1) * self.interval_ms && gas_percent > kept_percent
+        let may_spend = has_common_anchor && has_common_gas
+            || demand.is_alone()
+            || demand.waiting.iter().any(is_covered);
+        may_spend && has_anchor(BURST) && demand.gas_percent > 0
     }
 
-    /// Counts a mined anchor. An empty share runs up no debt, so it refills once a crash loop has ended.
-    pub(super) fn charge(&mut self, now: u64, demand: &Demand) {
+    /// Counts a mined anchor, after which `gas_percent` is left. An empty share owes at most its last anchor, so it
+    /// refills once a crash loop has ended.
+    pub(super) fn charge(&mut self, now: u64, demand: &Demand, gas_percent: u64) {
         self.refilled_at = self.refilled_at.max(now) + self.interval_ms;
-        self.shares_refilled_at.retain(|_, at| *at > now);
+        self.shares
+            .retain(|_, it| it.anchors_at.max(it.gas_at) > now);
         let (burst, interval_ms) = self.share(demand);
+        let cost_percent = demand.gas_percent.saturating_sub(gas_percent);
+        let cost_ms = GAS_REFILL_MS / 50 * cost_percent * demand.shares;
         for app in &demand.waiting {
-            let at = self.shares_refilled_at.entry(*app).or_insert(now);
-            *at = (*at + interval_ms).min(now + burst * interval_ms);
+            let share = self.shares.entry(*app).or_default();
+            share.anchors_at =
+                share.anchors_at.clamp(now, now + (burst - 1) * interval_ms) + interval_ms;
+            share.gas_at = share.gas_at.clamp(now, now + GAS_REFILL_MS) + cost_ms;
         }
     }
 
@@ -108,13 +126,13 @@ mod tests {
 
     fn demand(app: u8, shares: u8) -> Demand {
         let requests = (0..shares).map(|it| (Address([it; 20]), u64::from(it == app)));
-        Demand::new(&Vec::from_iter(requests), 0)
+        Demand::new(&Vec::from_iter(requests), 0, 100)
     }
 
-    fn grants(requests: &mut Requests, now: u64, demand: &Demand, gas_percent: u64) -> bool {
-        let is_allowed = requests.allows(now, demand, gas_percent);
+    fn grants(requests: &mut Requests, now: u64, demand: &Demand) -> bool {
+        let is_allowed = requests.allows(now, demand);
         if is_allowed {
-            requests.charge(now, demand);
+            requests.charge(now, demand, 100);
         }
         is_allowed
     }
@@ -126,7 +144,7 @@ mod tests {
             for now in 0..1_000 {
                 // The last of them has no namespace, and so no share.
                 for app in 1..=shares {
-                    while grants(&mut requests, now, &demand(app, shares), 100) {
+                    while grants(&mut requests, now, &demand(app, shares)) {
                         sent += 1;
                     }
                 }
@@ -136,7 +154,7 @@ mod tests {
                 };
                 for _ in 0..own {
                     assert!(
-                        grants(&mut requests, now, &demand(0, shares), 100),
+                        grants(&mut requests, now, &demand(0, shares)),
                         "{shares} at {now}"
                     );
                     sent += 1;
@@ -151,19 +169,29 @@ mod tests {
 
     #[test]
     fn a_crash_loop_leaves_gas_for_the_others() {
-        let (mut requests, mut gas_percent) = (Requests::new(10), 100);
-        while grants(&mut requests, 0, &demand(1, 4), gas_percent) {
-            gas_percent -= 20;
+        for cost in [1, 10, 25, 29, 45] {
+            let (mut requests, mut left) = (Requests::new(900_000), 100);
+            let with = |app, gas_percent| Demand {
+                gas_percent,
+                ..demand(app, 2)
+            };
+            for now in (0..2_000).map(|step| step * GAS_REFILL_MS / 100) {
+                while requests.allows(now, &with(1, left)) {
+                    requests.charge(now, &with(1, left), left - cost);
+                    left -= cost;
+                }
+                assert!(requests.allows(now, &with(0, left)), "{cost} at {now}");
+                assert!(!requests.allows(now, &with(0, 0)));
+                left = (left + 1).min(100);
+            }
         }
-        assert_eq!(gas_percent, 40);
-        assert!(requests.allows(0, &demand(0, 4), 1) && !requests.allows(0, &demand(0, 4), 0));
     }
 
     #[test]
     fn a_burst_is_followed_by_one_anchor_in_each_interval() {
         let (mut requests, mut sent) = (Requests::new(100), Vec::new());
         for now in (0..300).chain(1_000_000..1_000_050) {
-            if grants(&mut requests, now, &demand(0, 1), 100) {
+            if grants(&mut requests, now, &demand(0, 1)) {
                 sent.push(now);
             }
         }
