@@ -224,7 +224,7 @@ impl Cluster<'_> {
         if let Some(leader) = leader
             && let Ok(Apps { apps, .. }) = leader.get("/apps").await
         {
-            self.journal.apps = apps.into_iter().map(|it| (it.app, it.admitted)).collect();
+            self.journal.apps = apps.into_iter().map(super::journal::app_record).collect();
         }
         let decided = self.journal.apps.keys();
         facts.decided_apps = decided.filter_map(|it| it.parse().ok()).collect();

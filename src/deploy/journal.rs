@@ -113,7 +113,7 @@ pub(super) struct Journal {
     /// Set while the cluster changes its quotas by signed request.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub quotas: Option<QuotaRecord>,
-    /// Whether each application that the owner has decided about is admitted, as a leader last showed it.
+    /// Whether each application that the owner has decided about is admitted for the default KMS, as a leader last showed.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub apps: BTreeMap<String, bool>,
     /// The quotas in bytes, as a leader last showed them.
@@ -257,6 +257,12 @@ impl Journal {
             .chain(devices)
             .collect::<Result<_, _>>()?)
     }
+}
+
+/// An entry of `Journal::apps`. The applications of a further KMS do not belong in the deployment file.
+pub(super) fn app_record(decision: synod_api::types::AppDecision) -> (String, bool) {
+    let is_default = decision.kms.is_none_or(|it| it == "default");
+    (decision.app, decision.admitted && is_default)
 }
 
 fn hash_of(entry: Entry) -> String {

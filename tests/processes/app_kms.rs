@@ -52,6 +52,7 @@ async fn only_the_kms_of_the_admission_certifies_an_application() -> Result<()> 
     let list = |partner: usize| format!("{},partner={}", roots[0], roots[partner]);
     world.add_options(&["--http-tls", "self", "--app-kms-roots", &list(1)]);
     world.run().await?;
+    ensure!(world.get(1, "/apps").await?["default_kms_roots"] == 1);
     ensure!(served(&world, &apps).await? == [0]);
     for (words, is_refused, expected) in [
         ("admit", false, &[0][..]),

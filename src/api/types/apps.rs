@@ -14,6 +14,10 @@ pub struct Apps {
     pub total_quota_bytes: u64,
     /// The latest decision about each application.
     pub apps: Vec<AppDecision>,
+    /// How many of this node's KMS roots belong to the KMS `default`.
+    #[doc(hidden)]
+    #[serde(default)]
+    pub default_kms_roots: u64,
 }
 
 /// The contract owner's decision about one application.

@@ -16,6 +16,9 @@ use synod_api::types::{AppDecision, Apps};
 use synod_command::output;
 use synod_wire::Address;
 
+const UNNAMED_ROOTS: &str = "warning: the nodes' app-kms-roots has several roots without a name, and each can pose as \
+    this application. If they belong to different KMSs, name them (docs/api.md), and pass --kms.";
+
 pub(super) fn command() -> Command {
     let decision = |name, about| {
         let app = Arg::new("app").value_name("APP_ID").required(true);
@@ -106,6 +109,9 @@ pub(super) async fn run(args: &ArgMatches) -> anyhow::Result<()> {
         decision.kms = args
             .get_one::<String>("kms")
             .map(|it| synod_input::word(it));
+        if decision.kms.is_none() && apps.default_kms_roots > 1 {
+            output::warn(UNNAMED_ROOTS);
+        }
         (decision.admitted, decision.quota_bytes) = (true, args.get_one("quota").copied());
         ensure!(
             decision.quota_bytes.is_some() || last.is_none_or(|it| it.quota_bytes.is_none()),

@@ -53,6 +53,9 @@ fn describe(app: Address, admission: &Admission) -> AppDecision {
 
 pub(super) async fn list(Node(node): Node) -> Result<Json<Apps>, Problem> {
     let mut apps = Apps::default();
+    let policy = node.app_policy.get().and_then(Option::as_ref);
+    let roots = policy.and_then(|it| it.roots_of(AppPolicy::DEFAULT_KMS));
+    apps.default_kms_roots = roots.map_or(0, |it| it.len() as u64);
     current(&node).await?.read_local(|all| {
         (apps.default_quota_bytes, apps.total_quota_bytes) =
             (all.app_quota_bytes(), all.quota_bytes());
