@@ -56,10 +56,15 @@ async fn lowest_in_use(cluster: &mut Cluster<'_>) -> Result<u32> {
             }
         }
     }
-    numbers
-        .into_iter()
-        .min()
-        .context("none of it is valid. Check this machine's clock")
+    let lowest = numbers.iter().copied().min();
+    let lowest = lowest.context("none of it is valid. Check this machine's clock")?;
+    if numbers.iter().any(|it| *it > lowest) {
+        synod_command::output::warn(&format!(
+            "warning: the policies get min_evaluation_number = {lowest}, although some nodes have newer collateral. \
+             Raise it once all have (docs/tcb-updates.md)"
+        ));
+    }
+    Ok(lowest)
 }
 
 /// `None` unless the document's collateral is genuine and has not expired.

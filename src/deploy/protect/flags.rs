@@ -99,7 +99,8 @@ pub(super) fn unknown_history(why: &anyhow::Error) -> String {
     let cause = why.lines().next().unwrap_or_default().trim_end_matches('.');
     format!(
         "the cluster did not answer with a verified checkpoint ({cause}), so the file accepts no cold start and no \
-         recovery. If it has had any, pass --max-cold-starts and --accept-recovery"
+         recovery. If it has had any, check that the folder has the current policy.toml, and write a new output with \
+         another --out to learn the verified --max-cold-starts and --accept-recovery"
     )
 }
 
