@@ -246,10 +246,20 @@ fn rules(case: &Case<'_>, verdict: &Verdict, reason: &Reason) -> Option<Rules> {
     {
         policy.kms_root = policy.kms_root.or_else(|| kms_root(case, own));
     }
-    let toml = difference(case.policy, &policy)?;
+    let mut toml = difference(case.policy, &policy)?;
     let waived = case.expected.nonce_time.is_none() && !case.policy.any_age;
     policy.any_age |= waived;
-    let then = tree::first_line(&under(case, &policy), case.evidence.statement);
+    let verdict = under(case, &policy);
+    let is_new = case.policy.app_ids.is_empty() && policy.min_evaluation_number == 0;
+    if let Some(platform) = verdict.platform().filter(|_| is_new && own.is_some()) {
+        // It is a comment, because the collateral may be Intel's early one, and the policy may be for earlier receipts.
+        let line = format!(
+            "# min_evaluation_number = {}   # refuses older collateral, also in earlier receipts\n",
+            platform.evaluation_number
+        );
+        toml.insert_str(toml.find("\n[[").unwrap_or(toml.len()), &line);
+    }
+    let then = tree::first_line(&verdict, case.evidence.statement);
     Some(Rules {
         toml,
         option: waived.then_some("--any-age"),

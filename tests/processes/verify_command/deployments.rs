@@ -36,6 +36,7 @@ fn read_json(path: &str) -> Value {
 /// Saves the policy that a refusal suggests.
 fn suggested(dir: &Path, report: &Value) -> (String, String) {
     let policy = report["advice"]["policy"].as_str().unwrap().to_owned();
+    assert!(policy.contains("# min_evaluation_number = 20 "), "{policy}");
     let path = dir.join("policy.toml");
     std::fs::write(&path, &policy).unwrap();
     (policy, text(&path).to_owned())
