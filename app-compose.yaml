@@ -21,6 +21,8 @@ services:
       SYNOD_RPC: "${SYNOD_RPC:?https:// RPC endpoints of the chain, separated by commas}"
       SYNOD_GATEWAY: "${SYNOD_GATEWAY:?the domain of the dstack gateway in front of this node}"
       SYNOD_HTTP_TOKEN: "${SYNOD_HTTP_TOKEN:?a secret of at least 32 characters that is the API token and the etcd password}"
+      # Uncomment this and variables-hashes, or the host can set its own API token (docs/variables.md).
+      # SYNOD_VARIABLES_SECRET: "${SYNOD_VARIABLES_SECRET:-}"
       # Optional https:// URL that receives alerts.
       SYNOD_WEBHOOK: "${SYNOD_WEBHOOK:-}"
       # Uncomment to open the shared keyspace to client certificates under the operator's CA, as kube-apiserver needs.
@@ -32,6 +34,7 @@ services:
         rpc-hosts = "REPLACE-WITH-THE-HOSTS-OF-YOUR-ENDPOINTS"
         rpc-agree = "REPLACE-WITH-THEIR-MAJORITY"
         collateral = "https://api.trustedservices.intel.com"
+        # variables-hashes = ["<the hash of each operator's secret>"]
 
         data-dir = "/data"
         dstack-socket = "/var/run/dstack.sock"

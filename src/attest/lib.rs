@@ -11,6 +11,8 @@ mod parse;
 mod platform;
 pub mod policy;
 mod text;
+#[doc(hidden)]
+pub mod variables;
 pub mod verdict;
 
 pub use checks::{Check, Outcome, PlatformFault, Reason};

@@ -10,8 +10,10 @@ mod guarantees;
 #[cfg(test)]
 mod tests;
 mod unique;
+mod variables;
 
 pub use docker::PERSISTENT_DATA;
+pub use variables::Variables;
 
 use anyhow::{Context, bail, ensure};
 use serde_json::json;
@@ -81,6 +83,7 @@ pub fn run(options: &Options<'_>) -> anyhow::Result<()> {
         writeln!(std::io::stderr(), "warning: docker_compose_file: {warning}")?;
     }
     warn_of_weaknesses(&measured)?;
+    writeln!(std::io::stderr(), "{}", variables_of(&measured).line())?;
     std::fs::write(&path, &measured).with_context(|| format!("cannot write {}", path.display()))?;
     let hash = hash(&measured);
     let mut policy = format!("compose_hashes = [\"{hash}\"]\n");
@@ -140,7 +143,7 @@ fn check_json(text: &str, kms_id: Option<&str>) -> anyhow::Result<()> {
     let report = audit::audit(text, kms_id)?;
     writeln!(std::io::stdout(), "{}", hash(text))?;
     warn_of_weaknesses(text)?;
-    for line in &report.summary {
+    for line in report.summary.iter().chain([&report.variables.line()]) {
         writeln!(std::io::stderr(), "{}", synod_command::output::plain(line))?;
     }
     for (level, findings) in [("warning", &report.warnings), ("error", &report.errors)] {
@@ -193,6 +196,11 @@ pub fn audited(text: &str, kms_id: &str) -> anyhow::Result<Vec<String>> {
         .map(ToString::to_string)
         .chain(weak)
         .collect())
+}
+
+/// Whether a host can set the variables of this `app-compose.json`.
+pub fn variables_of(text: &str) -> Variables {
+    audit::audit(text, None).map_or(Variables::Unknown, |report| report.variables)
 }
 
 /// The `key-provider` event of a guest under this KMS. Clients of release 0.2.0 match only this spelling.

@@ -7,6 +7,7 @@
 pub(crate) mod cluster;
 mod container;
 mod replicated;
+pub(crate) mod variables;
 mod volume;
 
 use crate::args::{all, flag, switch};
@@ -93,6 +94,7 @@ pub(crate) fn command() -> Command {
                 .default_value("0"),
             path("dstack-socket", "PATH", "The guest agent's socket")
                 .default_value("/var/run/dstack.sock"),
+            variables::option(),
         ])
         .next_help_heading("Replicated directory")
         .args(replicated::args())
@@ -129,18 +131,23 @@ pub(crate) fn run(args: &ArgMatches) -> ExitCode {
         Some(("install", args)) => container::install(args),
         Some(("as", args)) => container::run_as(args),
         Some((_, args)) => sign(args).map(|()| 0).map_err(Failure::from),
-        None if args.get_flag("replicate") => replicated::run(args),
-        None if volume::restore(args).is_ok_and(|it| it.is_some()) => {
-            Err(anyhow::anyhow!("--restore needs --replicate").into())
-        }
-        None => read(args)
-            .map_err(Failure::from)
-            .and_then(|options| synod_guard::run(&options)),
+        None => start(args),
     };
     ExitCode::from(result.unwrap_or_else(|failure| {
         say(&failure.message);
         failure.exit as u8
     }))
+}
+
+fn start(args: &ArgMatches) -> Result<u8, Failure> {
+    variables::authenticate(args)?;
+    if args.get_flag("replicate") {
+        return replicated::run(args);
+    }
+    if volume::restore(args).is_ok_and(|it| it.is_some()) {
+        return Err(anyhow::anyhow!("--restore needs --replicate").into());
+    }
+    synod_guard::run(&read(args)?)
 }
 
 /// `synod guard approve`.

@@ -1,7 +1,7 @@
 //! The command line of `synod sidecar`.
 
 use crate::args::flag;
-use crate::guard::cluster;
+use crate::guard::{cluster, variables};
 use anyhow::Context;
 use clap::{ArgMatches, Command, value_parser};
 use std::net::SocketAddr;
@@ -24,6 +24,7 @@ pub(crate) fn command() -> Command {
             flag("dstack-socket", "PATH", "The guest agent's socket")
                 .value_parser(value_parser!(PathBuf))
                 .default_value("/var/run/dstack.sock"),
+            variables::option(),
         ])
         .next_help_heading("Cluster")
         .args(cluster::options().filter(|arg| arg.get_id() != "commit-timeout"))
@@ -53,6 +54,7 @@ fn loopback(text: &str) -> Result<SocketAddr, &'static str> {
 }
 
 pub(crate) fn run(args: &ArgMatches) -> anyhow::Result<()> {
+    variables::authenticate(args)?;
     let address = *args.get_one::<SocketAddr>("listen").context("--listen")?;
     let socket = args
         .get_one::<PathBuf>("dstack-socket")

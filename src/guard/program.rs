@@ -26,7 +26,8 @@ const LEFTOVER_GRACE: Duration = Duration::from_secs(2);
 /// How long the processes of a failed program get before they are killed. `docker stop` waits as long.
 const KILL_DELAY: Duration = Duration::from_secs(10);
 /// Guard's credentials. The URLs of RPC endpoints may hold keys.
-const SECRET_VARIABLES: [&str; 4] = [
+const SECRET_VARIABLES: [&str; 5] = [
+    synod_attest::variables::SECRET_VARIABLE,
     "SYNOD_GUARD_BUCKET_KEY_ID",
     "SYNOD_GUARD_BUCKET_SECRET",
     "SYNOD_GUARD_BUCKET_TOKEN",

@@ -26,6 +26,7 @@ mod tests;
 mod token;
 mod tuning;
 mod unknown;
+mod variables;
 
 #[doc(hidden)]
 pub use crate::compat::SOURCES;
@@ -227,6 +228,7 @@ impl Resolver<'_> {
     )]
     fn options(&mut self) -> Option<Options> {
         self.read_measured();
+        let checks_variables = self.authenticate_variables()?;
         let token: Option<u64> = self.number("token", 1..=TOKEN_MAX);
         let chain_id = self.number("chain-id", 1..=u64::MAX);
         let contract = self.parse::<Address>(
@@ -344,6 +346,7 @@ impl Resolver<'_> {
             max_feature_level,
             strict_signing,
             auto_restart,
+            checks_variables,
             anchor,
             backup,
             kv,

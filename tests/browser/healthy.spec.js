@@ -72,6 +72,7 @@ test("the keyboard reaches the controls, and each has a name", async ({ page, op
   const application = page.getByRole("region", { name: "Node 2" }).locator('[data-link="Application"]');
   await expect(application).toContainText("It runs an allowed compose file");
   await expect(page.locator("#members .ok"), "simulated evidence is never green").toHaveCount(0);
+  await expect(page.getByRole("region", { name: "Node 2" })).toContainText("Its host can set its variables");
   await capture(page, "attestation");
   await tabTo(application.locator("summary"));
   await page.keyboard.press("Enter");

@@ -7,6 +7,7 @@ mod protected;
 mod rotation;
 mod terminal;
 mod tickets;
+mod variables;
 
 use crate::support::up::Up;
 use crate::support::{SYNOD, eventually, turn};
@@ -459,6 +460,7 @@ async fn applications_run_only_on_their_latest_state() -> Result<()> {
         client::replayed_answers_are_rejected_and_lost_ones_are_retried(&up),
         client::a_store_keeps_state_that_its_counter_has_lost(&up),
         tickets::tickets_never_repeat(&up),
+        variables::only_the_owners_variables_start_a_program(&up),
         crate::pages::run_rollback_guide(&up),
     )?;
     Box::pin(authentication::scenarios(&up)).await?;

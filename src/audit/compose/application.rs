@@ -3,6 +3,7 @@
 //! Unlike a node's file, it may have any service. The audit checks that Synod's part is intact, and that the host can
 //! choose no code. It cannot tell whether a program keeps its data in the protected folder.
 
+mod authentication;
 pub mod client;
 mod containers;
 pub mod layout;
@@ -64,8 +65,11 @@ pub fn review(text: &str) -> Review {
         }
     }
     containers::check_all(&file, &mut review);
-    variables::check(&file, &mut review);
-    let variables = Vec::from_iter(review.variables.iter().cloned()).join(", ");
-    review.say("host may set", variables);
+    let unchecked = authentication::check(&file, &mut review);
+    variables::check(&file, &unchecked, &mut review);
+    review.authentication = super::variables::Variables::with_unchecked(unchecked);
+    if authentication::reaches_the_guest(&file) {
+        review.authentication.doubt();
+    }
     review
 }

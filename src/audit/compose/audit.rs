@@ -9,12 +9,14 @@ mod gateway;
 mod requirements;
 
 use super::unique::UniqueKeys;
+use super::variables::Variables;
 use super::{INIT, docker};
 use anyhow::{Context, ensure};
 use serde::de::DeserializeOwned;
 use serde_json::{Map, Value, json};
 use std::collections::BTreeSet;
 use std::fmt;
+use synod_attest::variables::HASHES_OPTION;
 use synod_node::Faults;
 
 const BOM: char = '\u{feff}';
@@ -44,6 +46,7 @@ pub(super) struct Report {
     pub(super) warnings: Vec<Finding>,
     /// What an application's file protects.
     pub(super) summary: Vec<String>,
+    pub(super) variables: Variables,
 }
 
 pub(super) fn parse(text: &str) -> anyhow::Result<Object> {
@@ -85,7 +88,15 @@ pub(super) fn audit(text: &str, kms_id: Option<&str>) -> anyhow::Result<Report> 
             "unknown key, so its effect cannot be audited. Remove it",
         );
     }
-    Ok(audit.report)
+    let mut report = audit.report;
+    let keeps_old_containers = report.warnings.iter().any(|it| it.key == "init_script");
+    let pins_kms = parse(text)?
+        .get("key_provider_id")
+        .is_some_and(|it| it != "");
+    if keeps_old_containers || !pins_kms || !report.errors.is_empty() {
+        report.variables.doubt();
+    }
+    Ok(report)
 }
 
 struct Audit {
@@ -228,6 +239,11 @@ impl Audit {
         let passed_on = match text.as_deref().map(|text| (text, docker::check(text))) {
             Some((text, Ok(passed_on))) => {
                 self.startup(key, text);
+                self.report.variables = match docker::options(text) {
+                    Ok(options) if options.contains_key(HASHES_OPTION) => Variables::Authenticated,
+                    Ok(_) => Variables::with_unchecked(passed_on.clone()),
+                    Err(_) => Variables::Unknown,
+                };
                 passed_on
             }
             Some((_, Err(why))) => {

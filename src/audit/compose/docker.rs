@@ -4,9 +4,11 @@
 //! the host. Values are literals. dstack does not measure variables, so only those in [`per_node`] may be passed on, each under its
 //! own name.
 
+use super::application::syntax::is_secret_reference;
 use anyhow::{Context, bail, ensure};
 use serde::Deserialize;
 use std::collections::{BTreeMap, BTreeSet};
+use synod_attest::variables::SECRET_VARIABLE;
 use synod_node::Origin;
 
 /// The Dockerfile sets this variable, unless the compose file does.
@@ -299,6 +301,10 @@ impl Service {
         }
         let mut open = BTreeSet::new();
         for (name, value) in &self.environment {
+            ensure!(
+                name != SECRET_VARIABLE || is_secret_reference(value),
+                "this file is public, so it must not hold the secret. Write {name}: \"${{{name}:-}}\""
+            );
             if passed_on(name, value) && per_node().contains(name) {
                 open.insert(name.clone());
                 continue;

@@ -272,6 +272,7 @@ fn the_host_may_set_an_option_under_all_of_its_variables_or_none() {
             "peers",
             "rpc",
             "token",
+            "variables-secret",
             "webhook",
         ];
         let expected = if per_node.contains(option) {
@@ -615,5 +616,35 @@ fn a_tab_or_a_no_break_space_is_named_with_its_line() {
         let typed = text.replace("\n  synod:", &format!("\n{indent}synod:"));
         let why = docker::check_startup(&typed).unwrap_err().to_string();
         assert!(why.starts_with(&format!("line {line} ")), "{why}");
+    }
+}
+
+#[test]
+fn a_nodes_variables_are_authenticated_only_by_a_secret_that_is_not_in_the_file() {
+    let hashes = format!("        variables-hashes = \"{:064}\"\n", 1);
+    let with = |option: &str, secret: &str| {
+        let lines =
+            format!("{option}      SYNOD_VARIABLES_SECRET: \"{secret}\"\n      SYNOD_TOKEN:");
+        app_compose(
+            NAME,
+            Some("3059"),
+            &complete().replace("      SYNOD_TOKEN:", &lines),
+        )
+    };
+    let passed_on = "${SYNOD_VARIABLES_SECRET:-}";
+    let good = with(&hashes, passed_on).unwrap();
+    assert_eq!(variables_of(&good), Variables::Authenticated);
+    assert_eq!(variables_of(&good.replace(INIT, "")), Variables::Unknown);
+    assert!(matches!(
+        variables_of(&with("", passed_on).unwrap()),
+        Variables::Open(_)
+    ));
+    let ignored_by_old_images = format!("      SYNOD_VARIABLES_HASHES: \"{:064}\"\n", 1);
+    assert_eq!(
+        variables_of(&with(&ignored_by_old_images, passed_on).unwrap()),
+        Variables::Unknown
+    );
+    for public in ["public", "${SYNOD_VARIABLES_SECRET:-public}"] {
+        assert!(with(&hashes, public).is_err(), "{public}");
     }
 }

@@ -75,6 +75,17 @@ impl Case<'_> {
         Some(hex::encode(Own::of(&self.evidence).ok()?.measured.hash()))
     }
 
+    fn variables(&self, verdict: &Verdict) -> Option<crate::compose::Variables> {
+        let mut checks = verdict.checks().iter();
+        let is_measured =
+            checks.any(|it| it.name == "compose text" && it.outcome == Outcome::Passed);
+        let compose = self
+            .evidence
+            .compose
+            .filter(|_| is_measured && verdict.is_admissible());
+        compose.map(crate::compose::variables_of)
+    }
+
     fn judge(&self) -> Verdict {
         let Self {
             format,
@@ -109,6 +120,8 @@ struct Report<'a> {
     image_warning: Option<String>,
     /// On Google Cloud, the hash by which a contract or a policy allows this firmware and image.
     measurement_hash: Option<String>,
+    /// Whether the host can set the variables. `None` unless the evidence has passed with its compose file.
+    variables: Option<crate::compose::Variables>,
     /// SHA-256 of its bytes: what the contract keeps of a registered document.
     evidence_hash: [u8; 32],
     /// Where the collateral is from, in words.
@@ -202,6 +215,7 @@ async fn judged(
         ignored: Vec::new(),
         image_warning: None,
         measurement_hash: None,
+        variables: None,
         evidence_hash,
         collateral: collateral.to_owned(),
         at: now,
@@ -249,6 +263,7 @@ async fn judged(
         ignored: subject.ignored(),
         image_warning: case.image_warning(&verdict),
         measurement_hash: case.measurement_hash(&verdict),
+        variables: case.variables(&verdict),
         ..report(collateral, whom, verdict, advice)
     })
 }

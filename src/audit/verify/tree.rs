@@ -65,6 +65,13 @@ pub(super) fn text(report: &Report<'_>) -> String {
             &format!("{hash} (an image hash that includes Google Cloud's firmware)"),
         );
     }
+    if let Some(variables) = &report.variables {
+        fact(
+            &mut out,
+            "variables",
+            &synod_command::output::plain(&variables.to_string()),
+        );
+    }
     if let Some(warning) = &report.image_warning {
         fact(&mut out, "WARNING", warning);
     }

@@ -64,6 +64,7 @@ pub(super) fn health(args: &ArgMatches) -> Result<u8, Failure> {
         Ok((text, _)) if text == "serving" && !check.is_empty() => {
             let why = std::process::Command::new(&check[0])
                 .args(&check[1..])
+                .env_remove(synod_attest::variables::SECRET_VARIABLE)
                 .exec();
             say(&format!("cannot run {}: {why}", check[0].display()));
             Ok(1)

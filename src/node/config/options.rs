@@ -30,6 +30,8 @@ pub struct Options {
     pub(crate) strict_signing: bool,
     /// Whether a supervisor starts the node again after every exit, even a clean one.
     pub(crate) auto_restart: bool,
+    /// Whether the variables have passed the check of `variables-hashes`.
+    pub(crate) checks_variables: bool,
     /// See [`Self::prune_early`].
     pub(crate) leaf_window: Option<u64>,
     pub(crate) kv: KvOptions,
@@ -92,6 +94,7 @@ impl Options {
             fast_elections: false,
             strict_signing: false,
             auto_restart: false,
+            checks_variables: false,
             leaf_window: None,
             kv: KvOptions::default(),
             anchor: None,

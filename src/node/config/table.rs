@@ -110,6 +110,10 @@ pub const OPTION_GROUPS: &[(&str, &[OptionSpec])] = &[
             .described_default("same code, up-to-date hardware"),
         option("collateral", "SYNOD_COLLATERAL", Collateral, "SOURCE", "PCCS or PCS URL, file, unix:PATH or agent")
             .described_default("from the evidence (simulator: agent)").host_may_set(),
+        option("variables-hashes", "SYNOD_VARIABLES_HASHES", Words, "HASHES",
+            "Start only if the variables' secret has one of these hashes; set it in --config"),
+        option("variables-secret", "SYNOD_VARIABLES_SECRET", Verbatim, "SECRET",
+            "Shows that the host did not write the variables").host_may_set().secret(Secret::Value),
     ]),
     ("Failure detection and elections", &[
         option("profile", "SYNOD_PROFILE", Word, "NAME",

@@ -156,6 +156,22 @@ function rejections(member) {
   return status.rejected_by.filter(rejection => !ignored.includes(rejection.token_id));
 }
 
+/** @param {number | undefined} id */
+const composeHash = id => verdicts.get(id ?? 0)?.checks.find(check => check.name === "compose hash")?.found;
+
+/**
+ * Says whether a member's host can set its variables. The observer knows that only for its own compose file.
+ * @param {number} id
+ */
+function variables(id) {
+  const { status } = state;
+  if (!composeHash(id)) return "";
+  if (composeHash(id) !== composeHash(status?.token_id)) return " Run synod verify to see who can set its variables.";
+  return status?.checks_variables
+    ? " It refuses variables that its host has set. synod verify audits the rest of its file."
+    : " Its host can set its variables, including the API token.";
+}
+
 /** @param {Member} member */
 function memberCard(member) {
   const { token_id: id, name, evidence } = member;
@@ -187,7 +203,7 @@ function memberCard(member) {
       ),
     ),
     html("ol", { class: "chain" }, ...LINKS.map(link => linkRow(link, checks, trust))),
-    html("footer", {}, verdict ? `${shortHex(verdict)}.` : "No verdict yet.", expiry),
+    html("footer", {}, verdict ? `${shortHex(verdict)}.` : "No verdict yet.", expiry, variables(id)),
   );
 }
 

@@ -17,6 +17,7 @@
  * @property {number} recoveries
  * @property {{ code: string, cause: string, action: string }[]} [conditions] absent up to release 0.3.0
  * @property {boolean} can_elect_without_chain
+ * @property {boolean} [checks_variables]
  * @property {{ distrusted: { token_id: number, reason: string, detail: string }[] } | null} signing
  * @property {{ remedy: string }[]} missing
  * @property {{ chain_id: number, block: number | null, reachable: boolean, gas: Gas | null }} chain

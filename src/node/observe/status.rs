@@ -297,6 +297,7 @@ impl StatusSnapshot {
 pub struct SharedStatus {
     snapshot: Mutex<StatusSnapshot>,
     rollback_tolerance: Mutex<RollbackTolerance>,
+    checks_variables: Mutex<bool>,
     gas_budget_wei: Mutex<Option<u128>>,
     gas_reserve_wei: Mutex<u128>,
     /// How often the driver has published the status.
@@ -359,6 +360,14 @@ impl SharedStatus {
 
     pub(crate) fn rollback_tolerance(&self) -> RollbackTolerance {
         *lock(&self.rollback_tolerance)
+    }
+
+    pub(crate) fn show_variables_check(&self, has_passed: bool) {
+        *lock(&self.checks_variables) = has_passed;
+    }
+
+    pub(crate) fn checks_variables(&self) -> bool {
+        *lock(&self.checks_variables)
     }
 
     pub(crate) fn show_gas_budget(&self, left_wei: Option<u128>) {

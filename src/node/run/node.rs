@@ -72,6 +72,7 @@ impl Node {
         let (config, commands) = (Arc::new(config), Arc::new(commands));
         let (status, metrics) = (Arc::<SharedStatus>::default(), Arc::<Metrics>::default());
         status.show_rollback_tolerance(rollback_tolerance);
+        status.show_variables_check(options.checks_variables);
         let backend = Arc::new(NodeBackend::new(
             config.clone(),
             status.clone(),

@@ -11,7 +11,7 @@ pub const SWITCHES: &str =
 pub const VALUED: &str = "accept-recovery api-port-offset approval approval-file bucket bucket-ca cache-size chain-id \
     clean-exit commit-on commit-timeout contract counter dir dstack-socket from-bucket health import keep-daily \
     keep-garbage keep-snapshots lease listen log-id max-cold-starts min-key-epoch min-signers node owner policy receipts \
-    restore rpc rpc-agree rpc-ca rpc-hosts snapshot snapshot-interval timeout tls-ca";
+    restore rpc rpc-agree rpc-ca rpc-hosts snapshot snapshot-interval timeout tls-ca variables-hashes";
 /// These name a file whose content decides what is trusted.
 pub const FILES: [&str; 4] = ["policy", "tls-ca", "rpc-ca", "bucket-ca"];
 

@@ -96,7 +96,7 @@ fn volumes(file: &Yaml, review: &mut Review) {
     }
 }
 
-fn is_socket(path: &str) -> bool {
+pub(super) fn is_socket(path: &str) -> bool {
     [SOCKET, "/run/dstack.sock", "/var/run/tappd.sock"].contains(&path)
 }
 

@@ -1,5 +1,6 @@
 //! What the audit of an application's Docker Compose file has found.
 
+use crate::compose::variables::Variables;
 use std::collections::BTreeSet;
 use std::fmt::Display;
 
@@ -16,8 +17,10 @@ pub struct Review {
     /// What is protected, and by which cluster. It quotes the file, so escape it for a terminal.
     pub summary: Vec<String>,
     pub findings: Vec<(Severity, String)>,
-    /// The variables that the file uses, and that the host may set.
+    /// The variables that the file uses.
     pub variables: BTreeSet<String>,
+    /// Whether the host can set them, provided that the audit passes.
+    pub authentication: Variables,
 }
 
 impl Review {

@@ -28,6 +28,15 @@ pub fn variables(text: &str) -> Vec<&str> {
         .collect()
 }
 
+/// Whether the text is the variables' secret and nothing else. A default would be public.
+pub fn is_secret_reference(text: &str) -> bool {
+    let inner = text.strip_prefix("${").and_then(|it| it.strip_suffix('}'));
+    let rule = inner.and_then(|it| it.strip_prefix(synod_attest::variables::SECRET_VARIABLE));
+    rule.is_some_and(|it| {
+        ["", ":-"].contains(&it) || it.starts_with(":?") && !it.contains(['$', '}'])
+    })
+}
+
 /// A `command` or an `entrypoint` as a list.
 pub fn words(value: &Yaml) -> Result<Vec<String>> {
     match value {

@@ -5,9 +5,11 @@ use super::client::{Client, Kind};
 use super::review::Review;
 use super::syntax::{self, variables};
 use super::yaml::Yaml;
+use std::collections::BTreeSet;
 
 /// Synod verifies what it gets from these.
-const VERIFIED: [&str; 9] = [
+const VERIFIED: [&str; 10] = [
+    synod_attest::variables::SECRET_VARIABLE,
     "SYNOD_GUARD_APPROVAL",
     "SYNOD_GUARD_BUCKET_KEY_ID",
     "SYNOD_GUARD_BUCKET_SECRET",
@@ -26,7 +28,8 @@ const SELECT_CODE: &str = "APP_COMPOSE_FILE BASH* BUILDKIT_* BUILDX_* CDPATH CLA
 /// Without a version at the end, as in `python3.12`.
 const INTERPRETERS: &str = "ash bash dash ksh node perl python ruby sh zsh";
 
-pub(super) fn check(file: &Yaml, review: &mut Review) {
+/// `unchecked` names the variables that are not authenticated.
+pub(super) fn check(file: &Yaml, unchecked: &BTreeSet<String>, review: &mut Review) {
     for (key, value) in file.entries() {
         match key.as_str() {
             "services" => value
@@ -46,10 +49,11 @@ pub(super) fn check(file: &Yaml, review: &mut Review) {
         .variables
         .iter()
         .filter(|it| !VERIFIED.contains(&it.as_str()));
-    let (code, values): (Vec<_>, Vec<_>) = own.cloned().partition(|it| selects_code(it));
+    let (code, mut values): (Vec<_>, Vec<_>) = own.cloned().partition(|it| selects_code(it));
     for name in code {
         review.error(&name, "the host could set this for the guest's boot script. Use another name, or a literal value");
     }
+    values.retain(|it| unchecked.contains(it));
     if !values.is_empty() {
         let why = "the host can choose the value. Check that none can open the program to the host, or move its data";
         review.warn(&values.join(", "), why);

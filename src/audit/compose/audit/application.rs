@@ -25,6 +25,7 @@ impl Audit {
             }
         }
         self.report.summary = review.summary;
+        self.report.variables = review.authentication;
         let key = "allowed_envs";
         let allowed: BTreeSet<String> = self.take(key).unwrap_or_default();
         for name in allowed.difference(&review.variables) {

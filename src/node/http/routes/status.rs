@@ -24,6 +24,8 @@ pub(super) struct Body {
     full: types::FullStatus,
     /// Whether the voters could replace the leader now without the chain (`--fast-elections`).
     can_elect_without_chain: bool,
+    /// Whether the node starts only with variables that hold an operator's secret (`variables-hashes`).
+    checks_variables: bool,
     /// Signed answers and compromised nodes. Null until the log is open.
     signing: Option<types::SigningStatus>,
     /// Null until the log is open, and unless this request is from an etcd user or may write.
@@ -70,6 +72,7 @@ pub(super) async fn status(
     let [full, stable] = [full, stable].map(|full| Body {
         full,
         can_elect_without_chain,
+        checks_variables: node.as_ref().is_some_and(|it| it.status.checks_variables()),
         signing: signing.clone(),
         usage: usage.clone(),
         conditions: conditions.clone(),
