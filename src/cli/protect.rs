@@ -1,7 +1,9 @@
 //! The command line of `synod compose protect`.
 
 use crate::args::{all, flag, switch};
+use anyhow::Context;
 use clap::{Arg, ArgMatches, Command};
+use synod_attest::variables::HASHES_OPTION;
 use synod_audit::compose::Logs;
 use synod_audit::compose::application::client::{Flags, Kind};
 use synod_deploy::protect::{self, Options};
@@ -59,6 +61,7 @@ fn command() -> Command {
             flag("synod-image", "IMAGE", "Synod's image, of this release or later [default: the deployment's]"),
             flag("name", "NAME", "Name of the app; it is part of the hash [default: the service]"),
             flag("kms-id", "HEX", "Accept keys only from this KMS [default: the one in the deployment's policy.toml]"),
+            flag("variables-secret", "FILE", "Keep the host from setting variables, with the secret in this file. A missing file is created [default: as in the previous output]"),
             switch("public-logs", "Let anybody read the containers' logs through dstack"),
             flag("out", "PATH", "Where to write. The Docker Compose file goes beside it [default: app-compose.json beside FILE]"),
         ])
@@ -74,6 +77,11 @@ pub(crate) fn run(compose: &ArgMatches) -> anyhow::Result<()> {
     let named = PASSED_ON
         .iter()
         .filter_map(|(name, ..)| Some(format!("--{name}={}", text(name)?)));
+    let hashes = text("variables-secret").map(|file| {
+        let hash = synod_deploy::hash_of_secret(&synod_command::files::typed_path(&file)?)?;
+        anyhow::Ok(format!("--{HASHES_OPTION}={hash}"))
+    });
+    let named = named.chain(hashes.transpose().context("--variables-secret")?);
     protect::run(&Options {
         file: text("file").unwrap_or_default(),
         service: text("service"),

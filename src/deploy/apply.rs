@@ -202,6 +202,8 @@ impl Run<'_> {
         receipts::open(&self.cluster, self.payer.ground).await?;
         let incarnation = self.token(node).await?.incarnation.0;
         let cluster = &mut self.cluster;
+        let variables = &cluster.spec.variables;
+        super::secrets::begin_use(variables, cluster.folder, &mut cluster.journal)?;
         cluster.journal.mark_used(&cluster.entries());
         // A repeated update may find that the provider has nothing left to restart.
         cluster.cvm(node).booted_after.get_or_insert(incarnation);
@@ -343,9 +345,10 @@ impl Run<'_> {
             format!("--contract={}", release.contract),
             format!("--token={node}"),
         ];
-        nodes::verify(folder, &url, &policy, &[&expected, further].concat())
-            .await
-            .with_context(state)?;
+        if let Err(why) = nodes::verify(folder, &url, &policy, &[&expected, further].concat()).await
+        {
+            return Err(super::unverified::explain(why.context(state()), &url).await);
+        }
         self.cluster.cvm(node).url = Some(url.clone());
         Ok(url)
     }

@@ -2,7 +2,6 @@
 
 use super::cluster::Cluster;
 use super::plan::{Facts, Step};
-use super::provider::VARIABLES;
 use anyhow::Result;
 use std::collections::BTreeSet;
 
@@ -33,12 +32,6 @@ pub(super) fn tasks(cluster: &Cluster<'_>, facts: &Facts, steps: &[Step]) -> Res
     if steps.iter().any(is_new_entry) {
         tasks.push(format!(
             "Give the new {dir}/policy.toml to clients that pin it, if any, before the first node restarts or joins."
-        ));
-    }
-    let last_variables = cluster.folder.read(VARIABLES)?;
-    if cluster.has_new_token || last_variables.is_some_and(|it| !it.contains(&cluster.api_token)) {
-        tasks.push(format!(
-            "Give the new {dir}/api-token to those who use the API token. The old one stops working."
         ));
     }
     let served = BTreeSet::from_iter(facts.served_gateways.values());

@@ -26,8 +26,6 @@ pub(super) struct Cluster<'a> {
     pub owner: Address,
     pub kms: Kms,
     pub api_token: String,
-    /// The directory has no API token yet, so this run stores one.
-    pub has_new_token: bool,
     /// `None` until the membership contract exists.
     pub chain: Option<Chain>,
     /// `None` until the anchor contract exists.

@@ -5,11 +5,13 @@ mod clients;
 mod fund;
 mod section;
 mod tolerance;
+mod variables;
 
 pub(super) use backup::{Backup, load as load_backup};
 pub(super) use clients::Clients;
 pub(super) use fund::{FUND_DEFAULT_WEI, Fund};
 pub(super) use section::Setting;
+pub(super) use variables::Variables;
 
 use anyhow::{Context, Result, anyhow, bail, ensure};
 use section::{Section, Source};
@@ -61,6 +63,7 @@ pub(super) struct Spec {
     pub cleanup_script: Option<Hash>,
     pub webhook: String,
     pub backup: Option<Backup>,
+    pub variables: Variables,
     pub delay_s: u32,
     pub clients: Option<Clients>,
     pub fund: Fund,
@@ -194,6 +197,7 @@ fn read(mut top: Section<'_>, provider: Kind) -> Spec {
         clients: top.optional("clients", Clients::parse),
         fund: top.optional("fund", Fund::parse).unwrap_or_default(),
         apps: top.optional("apps", apps).unwrap_or_default(),
+        variables: Variables::read(&mut top),
         settings: [top.settings("options"), top.settings("policy")].concat(),
         ..Spec::default()
     };

@@ -116,6 +116,15 @@ pub(super) struct Journal {
     /// Whether each application that the owner has decided about is admitted for the default KMS, as a leader last showed.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub apps: BTreeMap<String, bool>,
+    /// The hash of the variables' secret that a CVM was last given.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub secret_hash: Option<String>,
+    /// The hashes of other operators' secrets at that time.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub operator_hashes: Vec<String>,
+    /// A secret was added or withdrawn, and the owner has not seen the etcd users since.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub needs_review: bool,
     /// The quotas in bytes, as a leader last showed them.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub quota_bytes: Option<[u64; 3]>,

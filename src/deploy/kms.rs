@@ -59,35 +59,13 @@ pub(super) async fn check(spec: &Spec, kms: &Kms, steps: &[Step], ground: &Groun
     Ok(())
 }
 
-/// A KMS has a private CA, so its certificate is not checked. The answer only finds mistakes early: `vmm-cli.py`
-/// encrypts secrets for the contract's key, whatever this returns.
-#[cfg(feature = "tls")]
+/// The answer only finds mistakes early: `vmm-cli.py` encrypts secrets for the contract's key, whatever this returns.
 async fn public_key(url: &str) -> Result<[u8; 33]> {
-    #[derive(serde::Deserialize)]
-    struct Meta {
-        k256_pubkey: String,
-    }
-    // This fails only if a provider is installed already.
-    let _ = rustls::crypto::ring::default_provider().install_default();
-    let client = reqwest::Client::builder()
-        .no_proxy()
-        .tls_danger_accept_invalid_certs(true)
-        .timeout(std::time::Duration::from_secs(20))
-        .build()?;
-    let request = client.post(format!(
-        "{}/prpc/KMS.GetMeta?json",
-        url.trim_end_matches('/')
-    ));
-    let response = request.json(&serde_json::json!({})).send().await?;
-    let meta: Meta = response.error_for_status()?.json().await?;
-    let key = synod_command::parse::typed_hex(&meta.k256_pubkey)
-        .and_then(|it| synod_command::kms::compressed(&it));
+    let meta = super::unverified::call_kms(url, "KMS.GetMeta", &serde_json::json!({})).await?;
+    let key = meta["k256_pubkey"].as_str().context("it names no key")?;
+    let key =
+        synod_command::parse::typed_hex(key).and_then(|it| synod_command::kms::compressed(&it));
     key.map_err(anyhow::Error::msg)
-}
-
-#[cfg(not(feature = "tls"))]
-async fn public_key(_: &str) -> Result<[u8; 33]> {
-    anyhow::bail!("this build has no TLS")
 }
 
 /// What a CVM shows to the KMS when it boots.

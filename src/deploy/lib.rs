@@ -36,9 +36,12 @@ mod receipts;
 mod release;
 mod restore;
 mod rotation;
+mod secrets;
 mod summary;
 #[cfg(test)]
 mod tests;
+mod unverified;
+mod variables;
 mod wait;
 
 pub use file::{Kind, kind};
@@ -46,6 +49,7 @@ pub use options::Options;
 pub use plan::Restarts;
 pub use published::Published;
 pub use rotation::refuse_earlier_root;
+pub use secrets::hash_of_secret;
 pub use wait::Paused;
 
 use anyhow::{Context, Result, ensure};
@@ -56,7 +60,6 @@ use journal::{Folder, Journal};
 use keys::{open_deployer, open_owner, open_wallet};
 use payer::Account;
 use plan::{Facts, Root, Step};
-use rand_core::{OsRng, RngCore};
 use release::Kms;
 use std::io::Write;
 use std::os::unix::fs::OpenOptionsExt;
@@ -72,7 +75,6 @@ use synod_command::say;
 use synod_demo::cloud;
 use synod_wire::Address;
 
-const API_TOKEN: &str = "api-token";
 const FILE_LEN_MAX: u64 = 1 << 20;
 
 /// Why a run has not finished.
@@ -158,15 +160,14 @@ async fn deploy(path: &Path, options: &Options<'_>) -> Result<()> {
     );
     let upkeep = Upkeep::new(&spec, &Pinned::newest(&ground).await?.rates().await?);
     spec.fund_wei = funding::adoption_wei(&spec, &upkeep, options.tops_up);
-    let stored_token = api_token(&folder)?;
+    let api_token = secrets::load(&mut spec.variables, &folder, &journal)?;
     let cluster = Cluster {
         kms: match simulated {
             Some(kms) => kms,
             None => kms::read(&spec, &Pinned::newest(&ground).await?).await?,
         },
         provider: provider::Provider::open(&spec, &folder, &journal)?,
-        has_new_token: stored_token.is_none(),
-        api_token: stored_token.map_or_else(new_api_token, Ok)?,
+        api_token,
         spec: &spec,
         folder: &folder,
         journal,
@@ -244,6 +245,7 @@ async fn converge<'a>(
         timeout: options.timeout,
     };
     run.apply(&steps).await?;
+    variables::review(&mut run.cluster).await?;
     report(&run.cluster)
 }
 
@@ -272,9 +274,12 @@ fn funded_plan(
 
 /// Writes what the steps need, once the owner has agreed to them.
 fn prepare(cluster: &mut Cluster<'_>) -> Result<()> {
-    if cluster.has_new_token {
-        cluster.folder.write(API_TOKEN, &cluster.api_token)?;
-    }
+    secrets::store(
+        &cluster.spec.variables,
+        cluster.folder,
+        &cluster.journal,
+        &cluster.api_token,
+    )?;
     cluster.provider.save_credentials()?;
     cluster.journal.records_credentials = true;
     cluster.pin_kms()?;
@@ -313,6 +318,7 @@ async fn observe(
         cluster.journal.forget_decisions();
     }
     let mut facts = cluster.observe(at).await?;
+    variables::observe(cluster, &mut facts).await?;
     facts.has_followers = following::handed_out(cluster).is_some();
     facts.lost_hosts = following::lost_hosts(cluster).await;
     facts.restores = options.restore.is_some();
@@ -380,28 +386,6 @@ fn check_against_journal(spec: &Spec, journal: &mut Journal) -> Result<()> {
         preflight::check_sizes(spec, journal, memory_gb << 30)?;
     }
     Ok(())
-}
-
-fn new_api_token() -> Result<String> {
-    let mut token = [0; 32];
-    OsRng.try_fill_bytes(&mut token)?;
-    Ok(hex::encode(token))
-}
-
-fn api_token(folder: &Folder) -> Result<Option<String>> {
-    let Some(text) = folder.read(API_TOKEN)? else {
-        return Ok(None);
-    };
-    let token = text.trim();
-    ensure!(
-        (32..=512).contains(&token.len())
-            && token
-                .chars()
-                .all(|c| c.is_ascii_alphanumeric() || "+/=_-".contains(c)),
-        "{} must hold 32 to 512 characters of hex or base64. Delete it to get a new token",
-        folder.path.join(API_TOKEN).display()
-    );
-    Ok(Some(token.to_owned()))
 }
 
 /// Starts the simulator unless it runs, and fills in what a real deployment has in its file.

@@ -140,7 +140,7 @@ fn protect(
     .with_context(|| format!("service {service}"))?;
     require_still_protected(previous, &file)?;
     let yaml = format!("{HEADER}{file}");
-    let summary = require_passed(application::review(&yaml), &place, &mut warnings)?;
+    let mut summary = require_passed(application::review(&yaml), &place, &mut warnings)?;
     let client = Client::read(kind, file.get("services").get(name))?;
     (options.parse)(kind, &client.flags)?;
     if let Some(earlier) = &earlier {
@@ -151,8 +151,10 @@ fn protect(
         warnings.push("the host could boot the guest under its own KMS, and change the code on its disk. Pass --kms-id".to_owned());
     }
     let name = options.name.as_deref().unwrap_or(&service);
+    let json = compose::application_compose(name, kms_id.as_deref(), options.logs, &yaml)?;
+    summary.push(compose::variables_of(&json).line());
     Ok(Protected {
-        json: compose::application_compose(name, kms_id.as_deref(), options.logs, &yaml)?,
+        json,
         yaml,
         summary,
         warnings,

@@ -3,6 +3,7 @@
 mod cli;
 mod credentials;
 mod dstack;
+mod key_relay;
 mod phala;
 
 pub(super) use cli::{COMPOSE_JSON, COMPOSE_YAML, VARIABLES, Vm};
@@ -229,7 +230,9 @@ impl<'a> Provider<'a> {
     pub(super) fn update(&self, cvm: &Cvm, release: &Release) -> Result<()> {
         let vm = self.get(cvm, release.contract)?;
         match self.spec.provider {
-            Kind::Simulator | Kind::Dstack => dstack::update(&self.on(&cvm.host), self.spec, &vm),
+            Kind::Simulator | Kind::Dstack => {
+                dstack::update(&self.on(&cvm.host), self.spec, &vm, release.contract)
+            }
             Kind::Phala => phala::update(&self.cli, self.spec, &vm, release),
         }
     }

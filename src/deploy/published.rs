@@ -3,7 +3,8 @@
 //! The owner's folder has `state.json`. A client's copy may have only `guard.flags`, `policy.toml` and `ca.pem`.
 
 use super::file::{self, Kind};
-use super::{API_TOKEN, FILE_LEN_MAX, nodes, release};
+use super::secrets::API_TOKEN;
+use super::{FILE_LEN_MAX, nodes, release};
 use anyhow::{Context, Result, ensure};
 use serde::Deserialize;
 use std::path::{Path, PathBuf};

@@ -6,19 +6,20 @@ use anyhow::{Context, Result, bail, ensure};
 use serde_json::{Value, json};
 use sha2::{Digest, Sha256};
 use std::collections::{BTreeMap, BTreeSet};
+use synod_attest::variables::{HASHES_OPTION, SECRET_VARIABLE};
 use synod_audit::compose;
 use synod_chain::pinned::Entry;
 use synod_wire::{Address, Hash};
 
 /// The options that the deployment depends on, besides those that the host may set.
 const RESERVED: &str = "chain-id contract anchor-contract rpc-hosts data-dir dstack-socket http-host http-port \
-    auto-restart http-tls link-port transport insecure-simulator-root same-as-own contract-delay-s";
+    auto-restart http-tls link-port transport insecure-simulator-root same-as-own contract-delay-s variables-hashes variables-secret";
 
 /// Keys of the deployment file that land in its last table if somebody appends them.
-const TOP_KEYS: &str =
-    "image os-image delay clients fund apps vcpus memory disk instance-type tcb-grace compose-keys";
+const TOP_KEYS: &str = "image os-image delay clients fund apps vcpus memory disk instance-type tcb-grace compose-keys \
+    authenticate-variables operator-hashes";
 
-/// In the order of `allowed_envs`. With another order, the providers' CLIs rewrite the compose file.
+/// The variables that every cluster has.
 const VARIABLES: [&str; 5] = [
     "SYNOD_GATEWAY",
     "SYNOD_HTTP_TOKEN",
@@ -127,9 +128,13 @@ fn bucket_secret(spec: &Spec) -> Option<&str> {
     spec.backup.as_ref()?.secret.as_deref()
 }
 
-fn variable_names(spec: &Spec) -> Vec<&'static str> {
+/// In the order of `allowed_envs`. With another order, the providers' CLIs rewrite the compose file.
+pub(super) fn variable_names(spec: &Spec) -> Vec<&'static str> {
     let bucket = bucket_secret(spec).map(|_| BUCKET_VARIABLE);
-    bucket.into_iter().chain(VARIABLES).collect()
+    let secret = spec.variables.secret.as_ref().map(|_| SECRET_VARIABLE);
+    Vec::from_iter(BTreeSet::from_iter(
+        bucket.into_iter().chain(secret).chain(VARIABLES),
+    ))
 }
 
 fn docker_file(spec: &Spec, format: Format, config: &[String]) -> Result<String> {
@@ -152,8 +157,13 @@ fn docker_file(spec: &Spec, format: Format, config: &[String]) -> Result<String>
     for name in variable_names(spec) {
         // The audit insists on a working gateway only if the variable is required.
         let is_required = name == "SYNOD_GATEWAY" && spec.provider != Kind::Simulator;
-        let rule = if is_required { "?required" } else { "-" };
-        yaml += &format!("      {name}: \"${{{name}:{rule}}}\"\n");
+        let rule = match is_required {
+            // Docker must start the node even without variables, so that its log says why it refuses them.
+            true if spec.variables.secret.is_some() => "",
+            true => ":?required",
+            false => ":-",
+        };
+        yaml += &format!("      {name}: \"${{{name}{rule}}}\"\n");
     }
     yaml += "      SYNOD_CONFIG: |\n";
     for line in config {
@@ -200,6 +210,7 @@ fn config(spec: &Spec, kms: &Kms, contract: Address, anchor: Address) -> Vec<Str
             ("link-port", json!(6001)),
         ]);
     }
+    options.extend(spec.variables.hashes().map(|it| (HASHES_OPTION, it)));
     let mut policy = BTreeMap::from([
         ("same-as-own", json!(true)),
         ("contract-delay-s", json!(spec.delay_s)),
@@ -371,9 +382,15 @@ pub(super) fn variables(spec: &Spec, node: u64, api_token: &str) -> String {
         &node.to_string(),
         &spec.webhook,
     ];
-    variable_names(spec)
-        .iter()
-        .zip(bucket_secret(spec).into_iter().chain(values))
+    let mut all = BTreeMap::from_iter(VARIABLES.into_iter().zip(values));
+    all.extend(bucket_secret(spec).map(|it| (BUCKET_VARIABLE, it)));
+    all.extend(
+        spec.variables
+            .secret
+            .as_deref()
+            .map(|it| (SECRET_VARIABLE, it)),
+    );
+    all.iter()
         .map(|(name, value)| format!("{name}={value}\n"))
         .collect()
 }

@@ -106,8 +106,8 @@ pub(super) fn show(
     for task in super::by_hand::tasks(cluster, facts, steps)? {
         say!("by hand    {task}");
     }
-    if cluster.has_new_token && facts.has_data {
-        say!("warning    The file api-token is missing, so the nodes get a new token.");
+    for line in super::variables::describe(cluster, facts, steps)? {
+        say!("{line}");
     }
     if spec.provider == Kind::Simulator {
         return Ok(());

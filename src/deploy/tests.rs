@@ -69,6 +69,30 @@ fn the_defaults_pass_the_audit_without_a_warning_or_a_secret() {
 }
 
 #[test]
+fn the_secret_is_a_variable_and_each_operators_hash_is_measured() {
+    let (other, secret) = ("ab".repeat(32), "s".repeat(32));
+    let text = format!("operator-hashes = ['0x{other}']\n{}", filled(Kind::Dstack));
+    let mut spec = load(text.as_bytes()).unwrap().0;
+    spec.variables.secret = Some(secret.clone());
+    let (root, key, id) = (Address([1; 20]), None, vec![1]);
+    let Release { json, warnings, .. } = release::example(&spec, &Kms { root, key, id }).unwrap();
+    assert_eq!(warnings, [""; 0]);
+    assert_eq!(
+        synod_audit::compose::variables_of(&json).code(),
+        "authenticated"
+    );
+    assert!(json.contains(&other) && json.contains(&spec.variables.own_hash().unwrap()));
+    let variables = release::variables(&spec, 2, "token");
+    assert!(variables.contains(&secret) && !json.contains(&secret));
+    assert!(
+        variables
+            .lines()
+            .filter_map(|it| it.split('=').next())
+            .eq(release::variable_names(&spec))
+    );
+}
+
+#[test]
 fn a_buckets_credentials_are_a_variable_and_its_address_is_measured() {
     let with = |table: &str| format!("{}\n[backup]\n{table}\n", filled(Kind::Dstack));
     let bucket = "to = 'https://s3.example/bucket'\ncredentials = 'file:hidden'";

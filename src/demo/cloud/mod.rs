@@ -65,11 +65,9 @@ pub async fn run(request: &Request<'_>) -> Result<()> {
     match verb {
         "start" | "stop" => vm.is_started = verb == "start",
         "update-app-compose" => vm.compose = file("file", request.file)?,
-        "update" if request.env_file.is_some() => {
-            vm.variables = file("env-file", request.env_file)?
-        }
-        // There is only one image.
-        "update" if !vm.is_started => {}
+        "update-env" => vm.variables = file("env-file", request.env_file)?,
+        // There is only one image, and one KMS.
+        "update" => {}
         "remove" if !vm.is_started => return Ok(fs::remove_dir_all(dir)?),
         _ => bail!("cannot {verb} this VM"),
     }

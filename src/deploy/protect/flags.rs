@@ -5,6 +5,7 @@ use super::{losses, read_text};
 use crate::Published;
 use anyhow::{Context, Result, anyhow, ensure};
 use synod_attest::policy::follow::read_policy;
+use synod_attest::variables::HASHES_OPTION;
 use synod_audit::compose::application::client::{self, Client, FILES, Flags};
 use synod_audit::compose::application::layout::INLINE;
 
@@ -63,6 +64,10 @@ pub(super) fn choose(
         bucket
             .parse::<synod_bucket::Location>()
             .map_err(|why| anyhow!("--bucket: {why}"))?;
+    }
+    // The secret belongs to the application, so it stays with another cluster too.
+    if let Some(hashes) = earlier.and_then(|it| it.value(HASHES_OPTION)) {
+        set_default(&mut flags, HASHES_OPTION, hashes);
     }
     let is_same = |it: &&Client| {
         ["chain-id", "contract"]

@@ -5,6 +5,7 @@ use super::image::{self, Inspect, Start};
 use super::network;
 use anyhow::{Context, Result, bail, ensure};
 use std::net::SocketAddr;
+use synod_attest::variables::{HASHES_OPTION, SECRET_VARIABLE};
 use synod_audit::compose::application::Yaml;
 use synod_audit::compose::application::client::{FILES, Flags, Kind};
 use synod_audit::compose::application::layout::{self, FOLDER, INSTALLED, INSTALLER, SOCKET};
@@ -211,10 +212,16 @@ fn set_variables(service: &mut Yaml, prefix: &str, flags: &mut Flags) {
         wanted.extend(["APPROVAL", "RESTORE"].map(|it| (it, Yaml::Null)));
     }
     if flags.contains_key("bucket") {
-        wanted.extend(["BUCKET_KEY_ID", "BUCKET_SECRET"].map(|it| (it, Yaml::Null)));
+        wanted
+            .extend(["BUCKET_KEY_ID", "BUCKET_SECRET", "BUCKET_TOKEN"].map(|it| (it, Yaml::Null)));
     }
-    for (suffix, value) in wanted {
-        let name = format!("{prefix}_{suffix}");
+    let wanted = wanted
+        .into_iter()
+        .map(|(suffix, value)| (format!("{prefix}_{suffix}"), value));
+    let secret = flags
+        .contains_key(HASHES_OPTION)
+        .then(|| (SECRET_VARIABLE.to_owned(), Yaml::Null));
+    for (name, value) in wanted.chain(secret) {
         if syntax::environment(service).iter().any(|it| it.0 == name) {
             continue;
         }

@@ -1,6 +1,7 @@
 //! What `synod compose protect` writes, and what `synod compose` says about each edit of it.
 
 mod hazards;
+mod variables;
 
 use super::*;
 use serde_json::{Value, json};

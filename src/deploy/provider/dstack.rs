@@ -1,6 +1,7 @@
 //! The calls to dstack's `vmm-cli.py`. The simulated hosts take the same ones. Each `Cli` here is bound to one host.
 
 use super::cli::{COMPOSE_JSON, Cli, Image, POLL_INTERVAL, VARIABLES, Vm, retry};
+use super::key_relay::with_relay;
 use crate::file::Spec;
 use crate::journal::Cvm;
 use anyhow::{Context, Result, ensure};
@@ -72,10 +73,26 @@ fn machine(spec: &Spec) -> Vec<&str> {
     args
 }
 
-/// The CLI encrypts them for a key that it fetches from the first KMS.
-fn variables(spec: &Spec) -> Vec<&str> {
-    let urls = spec.kms_urls.iter().flat_map(|url| ["--kms-url", url]);
-    ["--env-file", VARIABLES].into_iter().chain(urls).collect()
+/// An order encrypts the variables for a key that the CLI fetches from the first KMS.
+fn kms_urls(spec: &Spec) -> Vec<&str> {
+    spec.kms_urls
+        .iter()
+        .flat_map(|url| ["--kms-url", url])
+        .collect()
+}
+
+/// Unlike `update`, `update-env` does not store its `--kms-url` in the CVM.
+fn send_variables(cli: &Cli<'_>, spec: &Spec, vm: &Vm, app: Address) -> Result<String> {
+    with_relay(spec.kms_urls.first().context("no KMS")?, app, |url| {
+        cli.run(&[
+            "update-env",
+            &vm.id,
+            "--env-file",
+            VARIABLES,
+            "--kms-url",
+            url,
+        ])
+    })
 }
 
 pub(super) fn create(cli: &Cli<'_>, spec: &Spec, cvm: &Cvm, app: Address) -> Result<()> {
@@ -88,21 +105,25 @@ pub(super) fn create(cli: &Cli<'_>, spec: &Spec, cvm: &Cvm, app: Address) -> Res
         COMPOSE_JSON,
         "--app-id",
         &app,
+        "--env-file",
+        VARIABLES,
     ];
     let gateways = &spec.nodes[&cvm.node].gateway_urls;
     args.extend(gateways.iter().flat_map(|url| ["--gateway-url", url]));
-    cli.order(&cvm.name, &[args, variables(spec), machine(spec)].concat())
+    cli.order(&cvm.name, &[args, kms_urls(spec), machine(spec)].concat())
         .map(drop)
 }
 
-pub(super) fn update(cli: &Cli<'_>, spec: &Spec, vm: &Vm) -> Result<()> {
-    // These two work on a running CVM, and show that the KMS answers.
+pub(super) fn update(cli: &Cli<'_>, spec: &Spec, vm: &Vm, app: Address) -> Result<()> {
+    // These three work on a running CVM, and show that the KMS answers.
     // `update --compose` would reformat the file, and so change its hash.
     cli.run(&["update-app-compose", &vm.id, COMPOSE_JSON])?;
-    cli.run(&[vec!["update", &vm.id], variables(spec)].concat())?;
-    // The variables go along again, because their encryption depends on the image.
-    let resize = [vec!["update", &vm.id], variables(spec), machine(spec)].concat();
+    send_variables(cli, spec, vm, app)?;
+    cli.run(&[vec!["update", &vm.id], kms_urls(spec)].concat())?;
+    let resize = [vec!["update", &vm.id], machine(spec)].concat();
     let resized = stop(cli, vm).and_then(|()| cli.run(&resize));
+    // The variables are sent again, because their encryption depends on the image.
+    let resized = resized.and_then(|_| send_variables(cli, spec, vm, app));
     start(cli, vm)?;
     resized.map(drop)
 }

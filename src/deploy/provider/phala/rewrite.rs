@@ -7,7 +7,7 @@ use crate::file::Spec;
 use crate::manifest::{self, Keys};
 use crate::plan::PHALA_CANNOT_ROTATE;
 use crate::provider::cli::{Cli, Vm};
-use crate::release::Release;
+use crate::release::{Release, variable_names};
 use anyhow::{Context, Result, anyhow, ensure};
 use serde::Deserialize;
 use serde_json::{Value, json};
@@ -72,7 +72,7 @@ fn file(cli: &Cli<'_>, vm: &Vm) -> Result<Keys> {
     api::get(cli, &format!("/cvms/{}/compose_file", id(vm)))
 }
 
-/// The expected keys, and Phala's hash. The CLI can change only the Docker file of an existing CVM.
+/// The expected keys, and Phala's hash. The CLI can change only the Docker file and the variables of an existing CVM.
 fn after_update(
     cli: &Cli<'_>,
     spec: &Spec,
@@ -87,6 +87,7 @@ fn after_update(
     );
     let is_current =
         keys.insert(DOCKER_FILE.to_owned(), json!(draft.yaml)) == Some(json!(draft.yaml));
+    keys.insert("allowed_envs".to_owned(), json!(variable_names(spec)));
     let hash = match &vm.compose_hash {
         Some(hash) if is_current => hash.clone(),
         _ => {
