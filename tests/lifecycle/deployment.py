@@ -22,6 +22,10 @@ HOSTS = range(1, 10)
 SCHEDULE = {"to": "backups", "interval": "15s"}
 
 
+def is_release_030(binary: Path) -> bool:
+    return run(binary, "--version").endswith(" 0.3.0")
+
+
 class Deployment:
     """Operations edit `file`, and then call `apply`."""
 
@@ -31,9 +35,9 @@ class Deployment:
         self.install(binary)
         self.synod("deploy", "--init", "simulator")
         self.file: Json = tomllib.loads(Path("deploy.toml").read_text())
-        if binary == SYNOD:
+        if not is_release_030(binary):
             self.file["backup"] = SCHEDULE
-        else:
+        if binary != SYNOD:
             self.file["options"] = {"rollback-tolerance": ROLLBACK_TOLERANCE}
         if voters == 5:
             # This is how `synod deploy --init` sets up a cluster at a real provider.
@@ -70,10 +74,11 @@ class Deployment:
         assert done.returncode == code, f"synod deploy exited with code {done.returncode}:\n{output[-1500:]}"
         return output
 
-    def apply(self, *flags: str) -> None:
-        """Keeps what the command has shown before its first step."""
+    def apply(self, *flags: str) -> str:
+        """Keeps what the command has shown before its first step, and returns the rest."""
         top_up = ["--top-up"] if self.binary == SYNOD else []
-        self.plan, _, _ = self.deploy("--yes", f"--timeout={TIMEOUT_S}s", *top_up, *flags).partition("\n1/")
+        self.plan, _, rest = self.deploy("--yes", f"--timeout={TIMEOUT_S}s", *top_up, *flags).partition("\n1/")
+        return rest
 
     def announced(self, word: str) -> None:
         """A step that needs a person is allowed only if the last plan has named it."""

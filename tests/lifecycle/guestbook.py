@@ -10,8 +10,9 @@ from datetime import datetime
 from pathlib import Path
 from typing import Any
 
+from deployment import is_release_030
 from harness.guarded import FENCED, NEEDS_APPROVAL, UNAVAILABLE
-from harness.tools import OWNER, ROOT, SYNOD, request, run, until
+from harness.tools import OWNER, ROOT, request, run, until
 from image import Image
 from service import Service
 from workload import Workload, check_contains
@@ -33,7 +34,7 @@ class Guestbook(Workload):
         # Guard's own options, which change only with the image.
         self._options: list[str] = []
         self._migrate: list[str] = []
-        if image.binary == SYNOD:
+        if not is_release_030(image.binary):
             self._use_format_2()
         super().__init__(*(self._copy(port) for port in PORTS))
 

@@ -1,15 +1,17 @@
 """The applications' only files: copies of what `synod deploy` wrote, as they would be built into an image."""
 
 import hashlib
+import os
 import shutil
 import ssl
 from pathlib import Path
 from typing import Any
 
 from deployment import FILES, Deployment
-from harness.tools import request
+from harness.tools import SYNOD, request
 
 FOLDER = Path("image").absolute()
+SECRET = "the-secret-of-the-applications-variables"
 
 
 class Image:
@@ -27,6 +29,9 @@ class Image:
         for place, word in enumerate(flags):
             if word.startswith(f"{FILES}/") and Path(word).is_file():
                 flags[place] = str(shutil.copy(word, FOLDER))
+        if self.binary == SYNOD:
+            os.environ["SYNOD_VARIABLES_SECRET"] = SECRET
+            flags.append("--variables-hashes=" + hashlib.sha256(f"synod-variables-v1:{SECRET}".encode()).hexdigest())
         (FOLDER / "guard.flags").write_text(" ".join(flags))
         # Release 0.3.0 writes only the nodes' own addresses.
         endpoints = next(it for it in (FILES / "client-endpoints", FILES / "endpoints") if it.exists())

@@ -92,7 +92,26 @@ def rotate_keys(world: World, _: Random) -> None:
 
 def new_token(world: World, rng: Random) -> None:
     (FILES / "api-token").write_text(rng.randbytes(32).hex())
+    compose = (FILES / "app-compose.json").read_text()
     world.deployment.apply()
+    assert (FILES / "app-compose.json").read_text() == compose, "a new token has caused an upgrade"
+    assert "variables-secret" in world.deployment.plan, "the plan does not say how to withdraw a stolen token"
+    hand_out_token(world)
+
+
+def new_secret(world: World, _: Random) -> None:
+    """The secret of the nodes' variables is lost, or a token was stolen."""
+    (FILES / "variables-secret").unlink()
+    deploy_secret(world)
+
+
+def deploy_secret(world: World) -> None:
+    assert 'etcd user "shop"' in world.deployment.apply(), "the command has not listed the users"
+    assert all(it["checks_variables"] for it in world.deployment.statuses().values())
+    hand_out_token(world)
+
+
+def hand_out_token(world: World) -> None:
     world.deployment.announced("api-token")
     for url in world.deployment.urls().values():
         check_refused(" 401 ", lambda url=url: world.image.request(f"{url}/increment?forward=true", {}))
@@ -192,6 +211,7 @@ TABLE = [
     Operation(remove_host, added_voters=-1),
     Operation(rotate_keys, interrupts=EVERYONE),
     Operation(new_token, interrupts=TOKEN_HOLDERS),
+    Operation(new_secret, interrupts=TOKEN_HOLDERS),
     Operation(new_password),
     Operation(backup),
     Operation(crash_node),

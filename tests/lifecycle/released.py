@@ -1,13 +1,13 @@
-"""The steps of docs/upgrade.md, from a cluster and applications of release 0.3.0 to this build."""
+"""The steps of docs/upgrade.md, from a cluster and applications of release 0.3.0 or 0.4.0 to this build."""
 
 from pathlib import Path
 from random import Random
 
 import operations
-from deployment import FILES, SCHEDULE
+from deployment import FILES, SCHEDULE, is_release_030
 from harness.tools import SYNOD, until
 from operations import Operation
-from world import EVERYONE, GUESTS, World
+from world import EVERYONE, GUESTS, TOKEN_HOLDERS, World
 
 PAUSED = 3
 
@@ -34,7 +34,7 @@ def raise_level(world: World, _: Random) -> None:
 
 
 def update_simulator(world: World, _: Random) -> None:
-    """Real gateways have the cluster's address already. The released simulator does not."""
+    """Unlike real hosts, a released simulator passes on no new variable. That of 0.3.0 also has no gateway."""
     operations.full_restart(world, Random())
 
 
@@ -60,7 +60,38 @@ def schedule_backups(world: World, _: Random) -> None:
     world.deployment.apply()
 
 
-STEPS = [
+def upgrade_followed_nodes(world: World, rng: Random) -> None:
+    """The applications of release 0.4.0 follow the contract, so they need no new file."""
+    world.deployment.install(SYNOD)
+    world.deployment.file["authenticate-variables"] = True
+    assert "`image`" in world.deployment.deploy("--plan", code=1), "the old image would not start"
+    del world.deployment.file["authenticate-variables"]
+    operations.upgrade(world, rng)
+
+
+def authenticate_variables(world: World, _: Random) -> None:
+    deployment = world.deployment
+    assert "authenticate-variables = true" in deployment.plan, "the plan has not offered it"
+    assert not any(it["checks_variables"] for it in deployment.statuses().values())
+    deployment.file["authenticate-variables"] = True
+    token = deployment.token()
+    deployment.deploy("--yes", "--timeout=1s", code=PAUSED)
+    assert deployment.token() == token, "the owner has no valid token during the upgrade delay"
+    operations.deploy_secret(world)
+
+
+def steps(binary: Path) -> list[Operation]:
+    first = FROM_030 if is_release_030(binary) else FROM_040
+    return [*first, Operation(authenticate_variables, interrupts=TOKEN_HOLDERS)]
+
+
+FROM_040 = [
+    Operation(upgrade_followed_nodes),
+    Operation(raise_level),
+    Operation(rebuild_applications, interrupts=GUESTS),
+    Operation(update_simulator, interrupts=EVERYONE),
+]
+FROM_030 = [
     Operation(upgrade_nodes, interrupts=GUESTS),
     Operation(raise_level),
     Operation(update_simulator, interrupts=EVERYONE),

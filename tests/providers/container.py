@@ -60,6 +60,15 @@ class Container:
         script = ROOT_FILE_SYSTEM + "\n".join(map(shlex.join, lines))
         self._command = ["nsenter", f"--net=/run/netns/{namespace}", "unshare", "--mount", "sh", "-euc", script]
 
+    def set_surroundings(self, names: Path | None, clock_offset_s: int) -> None:
+        """Applies the host's DNS and clock."""
+        if names:
+            self._command[-1] = shlex.join(["mount", "--bind", str(names), "/etc/hosts"]) + self._command[-1]
+        if clock_offset_s:
+            (library,) = Path("/usr/lib").glob("*/faketime/libfaketimeMT.so.1")
+            self._environment |= {"LD_PRELOAD": str(library), "FAKETIME": f"{clock_offset_s:+}"}
+            self._environment["FAKETIME_DONT_FAKE_MONOTONIC"] = "1"
+
     def run(self, shutdown: threading.Event, power_cut: threading.Event) -> None:
         """Follows the restart policy until the guest shuts down."""
         while True:

@@ -8,6 +8,7 @@ import ssl
 import threading
 from asyncio import StreamReader, StreamWriter
 from collections.abc import Callable
+from pathlib import Path
 
 import network
 
@@ -15,6 +16,7 @@ import chain
 
 RPC_HOSTS = ["rpc1.test", "rpc2.test", "rpc3.test"]
 RPC_PORT = 8546
+LOG_PORT = 8090
 RPC_URLS = [f"https://{host}:{RPC_PORT}" for host in RPC_HOSTS]
 
 Edit = Callable[[bytes], bytes]
@@ -23,12 +25,14 @@ Edit = Callable[[bytes], bytes]
 class Gateway:
     def __init__(self, rpc_tls: ssl.SSLContext) -> None:
         self._guests: dict[tuple[str, str], str] = {}
+        self._logs: dict[str, Path] = {}
         # The hash of a block whose state the endpoints do not have.
         self.pruned_block: Callable[[], str] | None = None
         network.publish(*RPC_HOSTS)
         loop = asyncio.new_event_loop()
         loop.run_until_complete(asyncio.start_server(self._route, network.ADDRESS, 443))
         loop.run_until_complete(asyncio.start_server(self._to_chain, network.ADDRESS, RPC_PORT, ssl=rpc_tls))
+        loop.run_until_complete(asyncio.start_server(self._send_log, "127.0.0.1", LOG_PORT, ssl=rpc_tls))
         threading.Thread(target=loop.run_forever, daemon=True).start()
 
     def register(self, instance: str, app: str, domain: str, address: str) -> None:
@@ -36,6 +40,20 @@ class Gateway:
         for name in (instance, app):
             self._guests[name, domain] = address
             network.publish(*(f"{name}-{port}s.{domain}" for port in (8081, 6001)))
+
+    def publish_log(self, instance: str, domain: str, log: Path) -> None:
+        """The guest agent serves a container's log, and the gateway ends TLS for it."""
+        name = f"{instance}-{LOG_PORT}.{domain}"
+        self._logs[name] = log
+        network.publish(name)
+
+    async def _send_log(self, reader: StreamReader, writer: StreamWriter) -> None:
+        with contextlib.closing(writer), contextlib.suppress(OSError, EOFError):
+            head = (await reader.readuntil(b"\r\n\r\n")).decode()
+            asked = re.match(r"(?is)GET /logs/dstack-synod-1\?text&bare&tail=(\d+) .*\nhost: (\S+)", head)
+            body = b"".join(self._logs[asked[2]].read_bytes().splitlines(True)[-int(asked[1]) :]) if asked else b""
+            writer.write(b"HTTP/1.1 %d \r\nContent-Length: %d\r\n\r\n%b" % (200 if asked else 404, len(body), body))
+            await writer.drain()
 
     async def _to_chain(self, reader: StreamReader, writer: StreamWriter) -> None:
         def prune(data: bytes) -> bytes:
@@ -52,6 +70,8 @@ class Gateway:
             name = re.fullmatch(r"([0-9a-f]{40})-(\d+)s\.(.+)", _server_name(hello))
             if name and (address := self._guests.get((name[1], name[3]))):
                 await _relay(reader, writer, (address, int(name[2])), header + hello)
+            elif _server_name(hello) in self._logs:
+                await _relay(reader, writer, ("127.0.0.1", LOG_PORT), header + hello)
 
 
 def _server_name(client_hello: bytes) -> str:

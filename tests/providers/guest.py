@@ -36,6 +36,11 @@ class Host:
     images: list[str] = field(default_factory=lambda: [OS_IMAGE])
     tcb_status: str = "UpToDate"
     is_down: bool = False
+    # The app id that it reports for a CVM when the CLI is about to encrypt variables.
+    claimed_app: str | None = None
+    # A hosts file that its guests get in place of the site's.
+    names: Path | None = None
+    clock_offset_s: int = 0
 
 
 @dataclass(frozen=True)
@@ -93,8 +98,13 @@ class Cvm:
         self._namespace, self._address = network.add_guest(len(fleet.orders))
         self._disk = fleet.folder / self._namespace
         self._disk.mkdir(parents=True)
+        self.log = self._disk / "node.log"
         self._shutdown, self._power_cut = threading.Event(), threading.Event()
         self._thread = threading.Thread()
+
+    @property
+    def address(self) -> str:
+        return self._address
 
     @property
     def status(self) -> str:
@@ -146,6 +156,9 @@ class Cvm:
         (instance_id,) = agent.printed["instance"]
         if compose.get("gateway_enabled") or compose.get("tproxy_enabled"):
             self._fleet.gateway.register(instance_id, config.app, self.host.gateway, self._address)
+            if compose.get("public_logs"):
+                self._fleet.gateway.publish_log(instance_id, self.host.gateway, self.log)
         self.instance_id = instance_id
+        container.set_surroundings(self.host.names, self.host.clock_offset_s)
         container.run(self._shutdown, self._power_cut)
         agent.stop()

@@ -11,6 +11,7 @@ from agent import World
 from chain import Chain
 
 URL = "https://kms.test:9100"
+KEY_PATH = "/prpc/GetAppEnvEncryptPubKey?json"
 IS_ALLOWED = "isAppAllowed((address,bytes32,address,bytes32,bytes32,bytes32,bytes32,string,string[]))(bool,string)"
 
 
@@ -47,10 +48,12 @@ class Kms:
 def _handler(kms: Kms) -> type[BaseHTTPRequestHandler]:
     class Handler(BaseHTTPRequestHandler):
         def do_POST(self) -> None:
-            self.rfile.read(int(self.headers.get("Content-Length", 0)))
-            if kms.is_down or self.path not in ("/prpc/GetMeta?json", "/prpc/KMS.GetMeta?json"):
+            asked = json.loads(self.rfile.read(int(self.headers.get("Content-Length", 0))) or "{}")
+            if kms.is_down or self.path not in ("/prpc/GetMeta?json", "/prpc/KMS.GetMeta?json", KEY_PATH):
                 return self.send_error(503 if kms.is_down else 404)
             body = json.dumps({"k256_pubkey": kms.world.kms_key, "kms_contract_address": kms.contract}).encode()
+            if self.path == KEY_PATH:
+                body = json.dumps({"signed_for": asked["app_id"]}).encode()
             self.send_response(200)
             self.send_header("Content-Length", str(len(body)))
             self.end_headers()

@@ -18,6 +18,7 @@ from pathlib import Path
 sys.path.append(str(Path(__file__).resolve().parents[1] / "support"))
 
 import boots
+import hosts
 import journeys
 import phala_quirks
 import programs
@@ -44,6 +45,11 @@ TABLE: list[tuple[Callable[[Site], None], list[str], dict[str, int]]] = [
     (refusals.uncertain_orders, ["dstack"], {}),
     (boots.tcb_grace, ["dstack"], {}),
     (boots.departed_node, ["dstack"], {}),
+    (hosts.replaced_variables, BOTH, {}),
+    (hosts.added_later, BOTH, {}),
+    (hosts.replayed_variables, ["dstack"], {}),
+    (hosts.another_app_id, ["dstack"], {}),
+    (hosts.other_inputs, ["dstack"], {}),
     (phala_quirks.harmless_rewrite, ["phala"], {}),
     (phala_quirks.harmful_rewrite, ["phala"], {}),
     (phala_quirks.platform_scripts_only, ["phala"], {}),

@@ -11,7 +11,7 @@ from typing import ClassVar
 
 import kms
 from guest import Config, Cvm, Host
-from harness.tools import Json
+from harness.tools import Json, request
 from programs import sha256
 
 from cli import Call, Cli, Exit, Fault, parse
@@ -184,6 +184,10 @@ class Command:
             self.update_env(args)
         if args.vcpu or args.memory or args.disk or args.image:
             self.resize(args)
+        if args.kms_url:
+            with self._rpc("UpgradeApp"):
+                if kms.URL not in args.kms_url:
+                    self._cli.violations.append(f"a guest would look for its KMS at {args.kms_url}")
         self._call.print(f"Updated VM {args.vm_id}")
 
     def update_env(self, args: Namespace) -> None:
@@ -191,7 +195,8 @@ class Command:
             raise Exit(f"{TRACEBACK}Exception: --kms-url is required to encrypt environment variables")
         with self._rpc("GetInfo") as host:
             cvm = self._find(host, args)
-        self._encryption_key(cvm.config.app, args.kms_url[0])
+        if self._encryption_key(host.claimed_app or cvm.config.app, args.kms_url[0]) != sha256(cvm.config.app):
+            self._cli.violations.append(f"host {host.number} got variables that its own application can decrypt")
         compose, variables = cvm.config.compose, self._call.variables(args.env_file)
         # Other names, or another order, change the file and so its hash.
         if json.loads(compose).get("allowed_envs") != list(variables):
@@ -234,7 +239,12 @@ class Command:
 
     def _ask_kms(self, app: str, kms_url: str) -> str:
         service = self._fleet.kms
-        if service.is_down or kms_url.rstrip("/") != kms.URL:
+        if kms_url.startswith("http://127.0.0.1:"):
+            try:
+                assert request(kms_url + kms.KEY_PATH, {"app_id": app}) == {"signed_for": app}
+            except OSError as why:
+                raise Exit(f"{TRACEBACK}EOFError: EOF when reading a line") from why
+        elif service.is_down or kms_url.rstrip("/") != kms.URL:
             raise Exit(Vmm.connection_errors[Fault.REQUEST_LOST])
         with self._cli.request("GetAppEnvEncryptPubKey"):
             signer = f"0x{service.world.kms_key}" if service.knows(app) else "none"
