@@ -1,10 +1,11 @@
-//! What a running node does while its log's files are damaged.
+//! What a running node does about damaged entries that no peer supplies.
 //!
-//! A repair needs a restart, after which the node counts as one that lost its disk. Until then it can still vote, and
+//! Dropping them needs a restart, after which the node counts as a lost disk. Until then it can still vote, and
 //! the others may need that. So it first hands over, and restarts only once they have a quorum without it.
 
 use crate::Cluster;
 use crate::view::{View, majority};
+use std::collections::BTreeSet;
 use synod_wire::Token;
 
 /// The pause after a hand-over. It doubles, because the successor may be unable to win, or damaged too.
@@ -18,8 +19,10 @@ const BLOCKING_MAX_MS: u64 = 30_000;
 
 /// What the core needs to know about a damaged log.
 #[doc(hidden)]
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Debug)]
 pub struct Damage {
+    /// The peers that know of no damage to their own logs.
+    pub intact_peers: BTreeSet<Token>,
     /// Raft has stopped for good, so the node is of no use to the others.
     pub has_stopped_raft: bool,
     /// The node has the gas for another registration.
@@ -49,6 +52,7 @@ pub enum RepairStep {
 pub(crate) struct Repair {
     step: RepairStep,
     found: Progress,
+    intact_peers: BTreeSet<Token>,
     hand_over_due: u64,
     hand_over_pause_ms: u64,
     /// Since when the others have been a quorum.
@@ -87,11 +91,13 @@ impl Cluster {
         let mut repair = repair.unwrap_or(Repair {
             step: RepairStep::WaitingForPeers,
             found: Progress::of(&self.view),
+            intact_peers: BTreeSet::new(),
             hand_over_due: 0,
             hand_over_pause_ms: HAND_OVER_PAUSE_MIN_MS,
             spare: None,
             blocking: None,
         });
+        repair.intact_peers.clone_from(&damage.intact_peers);
         // No successor can win against the log of a leader that blocks every commit.
         let is_blocking = self.blocks_commits(&mut repair);
         let is_due = self.is_spare(&mut repair) || damage.has_stopped_raft || is_blocking;
@@ -119,19 +125,23 @@ impl Cluster {
         self.repair = Some(repair);
     }
 
-    /// `None` unless the log is damaged.
+    /// `None` unless the log has damage that no peer supplies.
     #[doc(hidden)]
     pub fn repair_step(&self) -> Option<RepairStep> {
         self.repair.as_ref().map(|it| it.step)
     }
 
-    /// Whether the log is damaged, and no voter that is present has what was committed when that was found.
+    /// Whether to write a snapshot from memory. Either no intact voter that is present has what was committed when the
+    /// damage was found, or this node has won and cannot commit until it has purged the damage.
     #[doc(hidden)]
-    pub fn holds_last_copy(&self) -> bool {
+    pub fn should_save_state(&self) -> bool {
         let view = &self.view;
-        self.repair.as_ref().is_some_and(|Repair { found, .. }| {
-            let mut voters = view.all_voters().into_iter();
-            view.now - found.at >= notice_ms(view) && !voters.any(|it| found.is_held_by(view, it))
+        let is_stuck = self.won().is_some() && !self.in_office();
+        self.repair.as_ref().is_some_and(|repair| {
+            let holds =
+                |it: &Token| repair.intact_peers.contains(it) && repair.found.is_held_by(view, *it);
+            view.now - repair.found.at >= notice_ms(view)
+                && (is_stuck || !view.all_voters().iter().any(holds))
         })
     }
 
@@ -139,7 +149,9 @@ impl Cluster {
     fn hand_over_damaged(&mut self, repair: &mut Repair) -> bool {
         let (view, now) = (&self.view, self.view.now);
         let fits = |&it: &Token| {
-            it != view.me.token && view.may_lead(it) && self.leadership.transfer.keeps_up(view, it)
+            repair.intact_peers.contains(&it)
+                && view.may_lead(it)
+                && self.leadership.transfer.keeps_up(view, it)
         };
         let successor = view.seats().into_iter().rfind(fits);
         let Some(to) = successor.filter(|_| self.in_office()) else {
@@ -159,7 +171,9 @@ impl Cluster {
         let (view, voters) = (&self.view, self.view.all_voters());
         let now = Progress::of(view);
         let has_voters = voters.iter().all(|it| view.is_present(*it))
-            && voters.iter().any(|it| now.is_held_by(view, *it));
+            && voters
+                .iter()
+                .any(|it| repair.intact_peers.contains(it) && now.is_held_by(view, *it));
         repair
             .blocking
             .take_if(|it| !has_voters || it.committed != now.committed);
@@ -168,7 +182,7 @@ impl Cluster {
         has_voters && is_stuck && now.at - repair.blocking.get_or_insert(now).at >= BLOCKING_MAX_MS
     }
 
-    /// Whether the others have had a leader and a quorum for a while, and hold what was committed before that.
+    /// Whether the others have had an intact leader and a quorum for a while, and hold what was committed before that.
     fn is_spare(&self, repair: &mut Repair) -> bool {
         let (view, me) = (&self.view, self.view.me.token);
         let is_quorum = |counts: &dyn Fn(Token) -> bool| {
@@ -181,7 +195,8 @@ impl Cluster {
                 && view.may_elect(it)
                 && beat.is_some_and(|it| !it.muted && it.term == view.highest_term())
         };
-        let is_led = (view.leader()).is_some_and(|it| is_ready(it) && view.claims_quorum(it));
+        let leader = view.leader().filter(|it| repair.intact_peers.contains(it));
+        let is_led = leader.is_some_and(|it| is_ready(it) && view.claims_quorum(it));
         if !is_led || self.leader_gone() || !is_quorum(&is_ready) {
             repair.spare = None;
             return false;

@@ -1,33 +1,38 @@
 //! Opens a log's directory, checks that its snapshot and entries belong together, and starts the log on them.
 
+mod in_place;
 mod repair;
+
+pub use in_place::{PendingRepair, RepairObstacle};
 
 use crate::application::Application;
 use crate::fencing::Fence;
 use crate::format::snapshot::{Decoded, SnapshotError};
 use crate::format::types::log_index;
 use crate::machines::State;
-use crate::raft::{Log, Settings, Transport};
+use crate::raft::{Log, Repaired, Settings, Transport};
+use crate::runtime;
 use crate::snapshot::Snapshots;
 use crate::storage::disk::{FILE, Options, Owner};
 use crate::storage::folder::Directory;
+use crate::storage::quarantine;
 use crate::storage::{LogStore, OpenError, is_damage, told};
-use crate::{quarantine, runtime};
 use futures_util::future::BoxFuture;
-use repair::Repair;
+use repair::Opener;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use synod_wire::{ClusterId, Token};
 
 /// The snapshot and entries of one directory, open and verified.
 pub struct Files {
-    store: LogStore,
-    snapshots: Arc<Snapshots>,
-    /// The content of the newest snapshot.
-    restored: Option<Decoded<State>>,
+    content: Content,
     application: Application,
-    /// The damage that was set aside.
-    repaired: Option<String>,
+}
+
+enum Content {
+    Checked(Box<Checked>, Option<Repaired>),
+    /// Only [`Files::open_or_repair`] returns this.
+    Damaged(Arc<PendingRepair>, Box<Opener>),
 }
 
 /// A store, the snapshots that belong to it, and the content of the newest one.
@@ -55,7 +60,7 @@ impl Files {
         opened.map_err(|why| OpenError::Engine(why.to_string()))?
     }
 
-    /// As [`Self::open`], but it repairs a damaged log. The directory then has a [`crate::RESTORED_MARKER`].
+    /// As [`Self::open`], but it accepts a damaged log. Call [`Self::repair`] before [`Self::start`].
     #[doc(hidden)]
     pub async fn open_or_repair(
         dir: PathBuf,
@@ -64,20 +69,21 @@ impl Files {
         application: Application,
     ) -> Result<Self, OpenError> {
         let opening = runtime::spawn_blocking(move || {
-            let (owner, schema) = (&owner(cluster, token, &application), &application.state);
-            let repair = Repair {
+            let opener = Opener {
                 folder: Arc::new(Directory(dir.clone())),
-                dir: &dir,
-                owner,
+                dir,
+                owner: owner(cluster, token, &application),
                 options: Options::DEFAULT,
-                schema,
+                schema: application.state.empty(),
+                prepare: |it| {
+                    crate::backup::activate(&it.dir, &it.owner)?;
+                    std::fs::create_dir_all(&it.dir).map_err(|why| it.failed(why))
+                },
             };
-            let (checked, repaired) = repair.around(|| {
-                crate::backup::activate(&dir, owner)?;
-                let store = || LogStore::open(&dir, owner);
-                Self::check(&dir, Snapshots::open(&dir), store, schema)
-            })?;
-            Ok(Self::new(checked, application, repaired))
+            opener.open().map(|content| Self {
+                content,
+                application,
+            })
         });
         let opened = opening.await;
         opened.map_err(|why| OpenError::Engine(why.to_string()))?
@@ -108,31 +114,60 @@ impl Files {
         options: Options,
         application: Application,
     ) -> Result<Self, OpenError> {
-        use crate::storage::disk::Disk;
-        let (folder, schema) = (|| Arc::clone(folder), &application.state);
-        let repair = Repair {
-            folder: folder(),
-            dir,
-            owner,
+        let opener = Opener {
+            folder: Arc::clone(folder),
+            dir: dir.to_owned(),
+            owner: owner.clone(),
             options,
-            schema,
+            schema: application.state.empty(),
+            prepare: |_| Ok(()),
         };
-        let (checked, repaired) = repair.around(|| {
-            let store = || LogStore::with(|it| Disk::within(folder(), dir, owner, options, it));
-            Self::check(dir, Snapshots::within(folder(), dir), store, schema)
-        })?;
-        Ok(Self::new(checked, application, repaired))
+        opener.open().map(|content| Self {
+            content,
+            application,
+        })
+    }
+
+    /// `None` unless the log needs bytes from the other members before it can start.
+    #[doc(hidden)]
+    pub fn pending_repair(&self) -> Option<Arc<PendingRepair>> {
+        match &self.content {
+            Content::Checked(..) => None,
+            Content::Damaged(repair, _) => Some(Arc::clone(repair)),
+        }
+    }
+
+    /// Carries out the [`Self::pending_repair`]. If the log may lack entries afterwards, the directory has a
+    /// [`crate::RESTORED_MARKER`].
+    #[doc(hidden)]
+    pub fn repair(mut self, transport: &dyn Transport) -> BoxFuture<'_, Result<Self, OpenError>> {
+        Box::pin(async move {
+            if let Content::Damaged(repair, opener) = self.content {
+                let is_intact = repair
+                    .run(transport)
+                    .await
+                    .map_err(|why| opener.failed(why))?;
+                let reopened =
+                    runtime::spawn_blocking(move || opener.reopen(&repair, is_intact)).await;
+                self.content = reopened.map_err(|why| OpenError::Engine(why.to_string()))??;
+            }
+            Ok(self)
+        })
     }
 
     /// Reads a state that includes the committed Genesis, before the log has started. It may block on the disk.
     #[doc(hidden)]
     pub fn with_genesis<R>(&self, look: impl FnOnce(&State) -> R) -> Option<R> {
-        if let Some(restored) = &self.restored {
+        let Content::Checked(checked, _) = &self.content else {
+            return None;
+        };
+        let (store, _, restored) = &**checked;
+        if let Some(restored) = restored {
             return restored.state.log.log_id.map(|_| look(&restored.state));
         }
-        let end = log_index(self.store.committed()).min(GENESIS_INDEX_MAX);
+        let end = log_index(store.committed()).min(GENESIS_INDEX_MAX);
         let mut state = self.application.state.empty();
-        for entry in self.store.read_some(0..end).ok()? {
+        for entry in store.read_some(0..end).ok()? {
             let index = log_index(Some(entry.log_id));
             state.apply(index, &entry.payload).ok()?;
             if state.log.log_id.is_some() {
@@ -150,9 +185,14 @@ impl Files {
         transport: Arc<dyn Transport>,
     ) -> BoxFuture<'static, Result<Log, OpenError>> {
         let Application { state, batchers } = self.application;
-        let (store, snapshots) = (self.store, self.snapshots);
-        let storage = (store.clone(), Arc::clone(&snapshots), self.restored);
         Box::pin(async move {
+            let Content::Checked(checked, repaired) = self.content else {
+                return Err(OpenError::Engine(
+                    "the log has not been repaired".to_owned(),
+                ));
+            };
+            let (store, snapshots, restored) = *checked;
+            let storage = (store.clone(), Arc::clone(&snapshots), restored);
             let started = Log::start(storage, state, batchers, settings, fence, transport).await;
             // Raft has read an older entry than the checks have. The next start must not get this far again.
             if let Some(reason) = store.damage().filter(|_| started.is_err()) {
@@ -160,8 +200,8 @@ impl Files {
                 requested.map_err(|why| told(&snapshots.path(), why.into()))?;
             }
             let log = started?;
-            if let Some(what) = self.repaired {
-                log.set_repaired_damage(what);
+            if let Some(repaired) = repaired {
+                log.set_repaired(repaired);
             }
             Ok(log)
         })
@@ -175,18 +215,11 @@ impl Files {
         application: Application,
     ) -> Result<Self, OpenError> {
         let checked = Self::check(dir, snapshots, store, &application.state)?;
-        Ok(Self::new(checked, application, None))
-    }
-
-    fn new(checked: Checked, application: Application, repaired: Option<String>) -> Self {
-        let (store, snapshots, restored) = checked;
-        Self {
-            store,
-            snapshots,
-            restored,
+        let content = Content::Checked(Box::new(checked), None);
+        Ok(Self {
+            content,
             application,
-            repaired,
-        }
+        })
     }
 
     /// The snapshot is checked first, so that a damaged one leaves the directory untouched.
@@ -247,6 +280,7 @@ impl Files {
             }
         }
         snapshots.remove_draft();
+        snapshots.remove_copy();
         snapshots.remove_superseded();
         Ok((store, Arc::new(snapshots), restored))
     }

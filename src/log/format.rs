@@ -5,6 +5,7 @@ pub mod audit;
 pub mod entry;
 pub mod level;
 pub mod record;
+pub mod repair;
 pub(crate) mod round;
 pub mod rpc;
 pub mod salt;

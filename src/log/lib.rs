@@ -17,7 +17,6 @@ mod histogram;
 mod machines;
 mod merkle;
 mod operations;
-mod quarantine;
 mod raft;
 mod state;
 mod state_machine;
@@ -51,6 +50,8 @@ pub use fencing::{
     RosterAt, VoterSets, check_request,
 };
 pub use files::Files;
+#[doc(hidden)]
+pub use files::{PendingRepair, RepairObstacle};
 pub use format::entry::{
     BATCH_LEN_MAX, BadEntry, Control, ENTRY_LEN_MAX, Entry, LARGE_ENTRY_LEN_MAX, MemberKey,
     Recovery,
@@ -68,7 +69,6 @@ pub use merkle::roots::Difference;
 pub use merkle::tree::{Tree, entry_leaf};
 pub use operations::error::OperationError;
 pub use operations::recorder::OperationId;
-pub use quarantine::RESTORED_MARKER;
 #[cfg(all(feature = "simulation", debug_assertions))]
 #[doc(hidden)]
 pub use raft::SigningRule;
@@ -85,4 +85,5 @@ pub use runtime::wall_ms;
 pub use snapshot::schedule::Schedule;
 pub use state::{LogState, MembersRecord, MembershipHistory, Outcome, TermRecord, Violation};
 pub use state_machine::{Context, Event, LegacyFormat, Message, StateMachine};
+pub use storage::quarantine::RESTORED_MARKER;
 pub use storage::{CommitLatency, OpenError};

@@ -41,6 +41,7 @@ mod proof_file;
 mod propose;
 mod pruning;
 mod reads;
+pub(crate) mod repair;
 mod restriction;
 mod roster_check;
 mod rounds;
@@ -62,6 +63,7 @@ pub use batcher::{Batchable, Recalled, Reservation, Screened, WAITING_LEN_MAX, W
 pub(crate) use batcher::{StartBatcher, start_batcher};
 pub use changes::Changes;
 pub use cosign::{CheckpointError, CheckpointStats};
+pub(crate) use damage::Repaired;
 pub use error::{LogError, ProposeError};
 pub use features::Support;
 pub use membership::MembersStep;
@@ -455,6 +457,7 @@ impl Inner {
         self.archive().started();
         runtime::spawn(archive::maintain(weak()));
         runtime::spawn(scrub::run(weak()));
+        runtime::spawn(repair::run(weak()));
     }
 
     /// The highest id known to be committed, whether or not it is applied.

@@ -39,6 +39,13 @@ pub fn spawn_blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'stat
     Blocking(task, PhantomData)
 }
 
+/// Runs disk work on a blocking thread, and reports a panic as an error.
+pub(crate) async fn run_blocking<T: Send + 'static>(
+    work: impl FnOnce() -> std::io::Result<T> + Send + 'static,
+) -> std::io::Result<T> {
+    spawn_blocking(work).await.map_err(std::io::Error::other)?
+}
+
 type Output = Box<dyn Any + Send>;
 
 fn spawn_blocking_boxed(work: Box<dyn FnOnce() -> Output + Send>) -> JoinHandle<Output> {

@@ -10,12 +10,13 @@ use crate::archive::Archive;
 use crate::format::snapshot::{
     Decoded, SnapshotError, SnapshotHeader, SnapshotId, VERSION_INTERLEAVED,
 };
+use crate::format::stream::Decoder;
 use crate::format::types::LogId;
 use crate::merkle::leaves::Leaves;
 use crate::operations::store::Operations;
 use crate::storage::folder::{Directory, Folder};
-use crate::storage::io_errors;
 use crate::storage::space::DiskSpace;
+use crate::storage::{io_errors, is_damage};
 use crate::util::lock;
 use file::{Draft, Partial, Reader, SnapshotFile, read_prefix};
 use queue::{Queue, Ticket};
@@ -35,6 +36,8 @@ const FILE: &str = "snapshot.v3";
 const DRAFT: &str = "snapshot.new";
 /// The snapshot that this node is receiving.
 const PARTIAL: &str = "snapshot.part";
+/// A peer's copy of this node's damaged snapshot.
+const COPY: &str = "snapshot.copy";
 /// The number of recent snapshots that this node can confirm to others.
 const KNOWN_LEN_MAX: usize = 64;
 /// A transfer must leave this much space for the log, or the snapshot's size if that is less.
@@ -66,6 +69,8 @@ pub struct Snapshots {
     dir: PathBuf,
     /// The name of the newest snapshot.
     name: Mutex<&'static str>,
+    /// Held while a file becomes the newest snapshot.
+    renaming: Mutex<()>,
     turn: Arc<tokio::sync::Mutex<()>>,
     newest: Mutex<Option<Arc<SnapshotFile>>>,
     known: Mutex<VecDeque<SnapshotId>>,
@@ -91,6 +96,7 @@ impl Snapshots {
             folder,
             dir: dir.to_owned(),
             name: Mutex::new(RELEASED_FILE),
+            renaming: Mutex::default(),
             turn: Arc::default(),
             newest: Mutex::default(),
             known: Mutex::default(),
@@ -185,7 +191,7 @@ impl Snapshots {
         self.remember(id);
         let committed = draft.finish(id, header).and_then(|file| {
             self.sync_referenced_files()?;
-            let name = name_of(&file)?;
+            let (name, _renaming) = (name_of(&file)?, lock(&self.renaming));
             self.folder.rename(DRAFT, name)?;
             self.folder.sync()?;
             self.use_name(name);
@@ -201,7 +207,7 @@ impl Snapshots {
         space.patiently(|| self.sync_referenced_files())?;
         // This node has not applied the entries before the snapshot.
         space.patiently(|| self.leaves.miss(file.id.index))?;
-        let name = name_of(&file)?;
+        let (name, _renaming) = (name_of(&file)?, lock(&self.renaming));
         space.patiently(|| self.folder.rename(PARTIAL, name))?;
         space.patiently(|| self.folder.sync())?;
         self.use_name(name);
@@ -218,7 +224,11 @@ impl Snapshots {
 
     /// Opens the file for a transfer. It continues an earlier transfer of the same snapshot, and replaces any other.
     pub(crate) fn receive(&self, id: SnapshotId) -> io::Result<Partial> {
-        let partial = Partial::resume(self.folder.open(PARTIAL)?, id)?;
+        self.with_space(Partial::resume(self.folder.open(PARTIAL)?, id)?)
+    }
+
+    fn with_space(&self, partial: Partial) -> io::Result<Partial> {
+        let id = partial.id;
         let needed = (id.len - partial.offset()).saturating_add(id.len.min(RESERVE_BYTES));
         match self.folder.free_bytes() {
             Some(free) if free < needed => Err(io::Error::new(
@@ -229,6 +239,62 @@ impl Snapshots {
             )),
             Some(_) | None => Ok(partial),
         }
+    }
+
+    /// The newest snapshot, or an older one that is still open.
+    pub(crate) fn with_hash(&self, hash: Hash) -> Option<Arc<SnapshotFile>> {
+        let newest = self.newest().filter(|it| it.id.hash == hash);
+        newest.or_else(|| lock(&self.signatures).file_with_hash(hash))
+    }
+
+    /// Reads the newest snapshot, and returns its hash if the file is damaged or missing.
+    pub(crate) fn find_damage(&self) -> io::Result<Option<Hash>> {
+        let Some(file) = self.newest() else {
+            return Ok(None);
+        };
+        let matches = || {
+            io::Result::Ok(
+                file.has_prefix()?
+                    && Decoder::new(&mut file.reader()).finish()?.hash == file.id.hash,
+            )
+        };
+        match matches() {
+            Ok(true) if self.is_stored() => Ok(None),
+            Err(why) if !is_damage(&why) => Err(why),
+            Ok(_) | Err(_) => Ok(Some(file.id.hash)),
+        }
+    }
+
+    /// Opens the file for a peer's copy of the damaged snapshot.
+    pub(crate) fn begin_copy(&self, id: SnapshotId) -> io::Result<Partial> {
+        self.with_space(Partial::empty(self.folder.open(COPY)?, id)?)
+    }
+
+    /// Renames a verified copy over the damaged file, unless a newer snapshot has replaced that meanwhile.
+    pub(crate) fn replace_damaged(&self, mut copy: Partial) -> io::Result<()> {
+        let _renaming = lock(&self.renaming);
+        let (loaded, name) = (self.newest(), *lock(&self.name));
+        if loaded.as_ref().is_some_and(|it| it.id.hash != copy.id.hash) {
+            return Ok(());
+        }
+        copy.id = loaded.as_ref().map_or(copy.id, |it| it.id);
+        let file = copy.finish(
+            loaded
+                .as_ref()
+                .map(|it| it.header.clone())
+                .unwrap_or_default(),
+        )?;
+        self.folder.rename(COPY, name)?;
+        self.folder.sync()?;
+        if loaded.is_some() {
+            let previous = self.indexes.borrow().previous;
+            self.publish(Arc::new(file), previous);
+        }
+        Ok(())
+    }
+
+    pub(crate) fn remove_copy(&self) {
+        self.remove(COPY);
     }
 
     pub(crate) fn remove_partial(&self) {

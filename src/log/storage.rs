@@ -6,7 +6,9 @@ pub mod disk;
 pub mod folder;
 pub(crate) mod io_errors;
 mod latency;
+pub(crate) mod quarantine;
 mod read_ahead;
+mod repair;
 pub mod space;
 mod tail;
 
@@ -71,7 +73,7 @@ struct Inner {
     #[cfg(test)]
     disk_reads: AtomicU64,
     commit_timer: CommitTimer,
-    damage: Mutex<Option<String>>,
+    damage: repair::KnownDamage,
 }
 
 /// A handle to the stored log. Clones are cheap and refer to the same log.
@@ -120,7 +122,7 @@ impl LogStore {
             #[cfg(test)]
             disk_reads: AtomicU64::new(0),
             commit_timer: CommitTimer::default(),
-            damage: Mutex::default(),
+            damage: repair::KnownDamage::default(),
         })))
     }
 
@@ -181,7 +183,7 @@ impl LogStore {
     /// Records that a snapshot replaces the log up to and including `last`.
     pub fn continue_at(&self, last: LogId, hash: Hash) {
         let mut s = lock(&self.0.shared);
-        s.installed = Some((last, hash));
+        s.installed = s.installed.max(Some((last, hash)));
         s.committed = s.committed.max(Some(last));
     }
 
@@ -245,43 +247,6 @@ impl LogStore {
         self.0.disk.close().await;
     }
 
-    /// The first damage that a read has found.
-    pub(crate) fn damage(&self) -> Option<String> {
-        lock(&self.0.damage).clone()
-    }
-
-    /// Ignores an error that is no damage.
-    pub(crate) fn report_damage(&self, why: &io::Error) {
-        let mut known = lock(&self.0.damage);
-        if known.is_none() && is_damage(why) {
-            let what = known.insert(damage::describe(why));
-            tracing::error!(
-                "the log is damaged: {what}. The node repairs it once the other voters can do without it; check its disk"
-            );
-        }
-    }
-
-    /// Returns whether there was any.
-    pub(crate) fn forget_damage(&self) -> bool {
-        lock(&self.0.damage).take().is_some()
-    }
-
-    /// Reads the first of these entries from the disk, and returns the index after them. It blocks.
-    pub(crate) fn check_entries(
-        &self,
-        indexes: Range<u64>,
-        bytes_max: usize,
-    ) -> io::Result<Option<u64>> {
-        let records = self.0.disk.read(indexes.start, indexes.end, bytes_max);
-        let records = records.inspect_err(|why| self.report_damage(why))?;
-        Ok(records.last().map(|last| last.id.index + 1))
-    }
-
-    /// Checks that all files exist, and that the manifest is intact. It blocks.
-    pub(crate) fn check_files(&self) -> io::Result<()> {
-        self.0.disk.check_files()
-    }
-
     #[cfg(test)]
     pub(crate) fn disk_reads(&self) -> u64 {
         self.0.disk_reads.load(Ordering::Relaxed)
@@ -307,7 +272,7 @@ impl LogStore {
     }
 
     /// The index below which the range must be read from the disk, and the records from there on.
-    fn in_memory(&self, start: u64, end: u64) -> (u64, Vec<Record>) {
+    pub(crate) fn in_memory(&self, start: u64, end: u64) -> (u64, Vec<Record>) {
         let s = lock(&self.0.shared);
         let end = end.min(log_index(s.last));
         let split = s.tail.first().unwrap_or(end).clamp(start.min(end), end);
@@ -442,12 +407,16 @@ impl LogStore {
     }
 
     pub async fn purge(&self, upto: LogId) -> io::Result<()> {
-        let held = self.id_at(upto.index).await?.filter(|(id, _)| *id == upto);
+        let held = self.id_at(upto.index).await;
         let hash = {
             let mut s = lock(&self.0.shared);
             let installed = s.installed.filter(|(id, _)| *id == upto);
+            // The entry may be damaged, so the snapshot's hash comes first.
+            let known = installed
+                .map_or(held, |it| Ok(Some(it)))?
+                .filter(|(id, _)| *id == upto);
             // Only openraft's test suite purges an entry that is neither in the log nor in a snapshot.
-            let hash = installed.or(held).map_or(Hash::ZERO, |(_, hash)| hash);
+            let hash = known.map_or(Hash::ZERO, |(_, hash)| hash);
             s.tail.keep(upto.index.saturating_add(1)..);
             s.before_tail.take_if(|(id, _)| id.index <= upto.index);
             s.purged = s.purged.max(Some((upto, hash)));
@@ -466,7 +435,7 @@ fn same_id_and_bytes(own: &Record, entry: &LogEntry) -> (bool, bool) {
 }
 
 /// The first records that fit into `bytes_max`, and at least one.
-fn fitting(mut records: Vec<Record>, bytes_max: usize) -> Vec<Record> {
+pub(crate) fn fitting(mut records: Vec<Record>, bytes_max: usize) -> Vec<Record> {
     let mut bytes = 0;
     let fits = records.iter().take_while(|record| {
         bytes += record.bytes.len();

@@ -141,10 +141,14 @@ async fn open_files(node: &Node, application: Application) -> Result<Files, Node
     let opening =
         Files::open_or_repair(disk.log_dir(), config.cluster(), config.token, application);
     let files = opening.await?;
-    let agrees = files.with_genesis(|state| config.check_genesis(&state.get()));
-    agrees.transpose().map_err(NodeError::Contradicted)?;
+    check_genesis(node, &files)?;
     // The log comes first, because it refuses the directory of a later release.
     let outbox = Outbox::new(Arc::clone(disk));
     outbox.set_aside_if_damaged().map_err(BootError::from)?;
     Ok(files)
+}
+
+fn check_genesis(node: &Node, files: &Files) -> Result<(), NodeError> {
+    let agrees = files.with_genesis(|state| node.config.check_genesis(&state.get()));
+    agrees.unwrap_or(Ok(())).map_err(NodeError::Contradicted)
 }

@@ -155,6 +155,30 @@ def power_cut(world: World, _: Random) -> None:
     world.deployment.kill(list(world.deployment.nodes))
 
 
+def damage_disks(world: World, _: Random) -> None:
+    """After a power cut, each node has a wrong bit in another entry."""
+    deployment, before = world.deployment, world.deployment.incarnations()
+    values = {node: f"damage {node}.{before[node]}" for node in deployment.nodes}
+
+    def applied() -> list[int]:
+        return [it["log"]["applied"] for it in deployment.statuses().values()]
+
+    def has_repaired(node: str) -> bool:
+        status = deployment.get(node, "/status")
+        return status["incarnation"] > before[node] and any(it["code"] == "log_damaged" for it in status["conditions"])
+
+    for value in [*values.values(), "a later write"]:
+        world.shop.as_root("put", "/damage", value)
+        index = max(applied())
+        until("the put", lambda index=index: min(applied()) >= index)
+    with clusters.stopped([deployment.pid(node) for node in deployment.nodes], then=signal.SIGKILL):
+        for node, value in values.items():
+            for file in deployment.folder(node).glob("data/log/segment.*"):
+                file.write_bytes(file.read_bytes().replace(value.encode(), value.capitalize().encode()))
+    for node in deployment.nodes:
+        until(f"the repair of node {node}", lambda node=node: has_repaired(node))
+
+
 def blackout(world: World, rng: Random) -> None:
     """The applications lose power too, so no copy can tell that the cluster has lost nothing."""
 
@@ -218,6 +242,7 @@ TABLE = [
     Operation(crash_leader),
     Operation(crash_guard),
     Operation(power_cut, interrupts=EVERYONE),
+    Operation(damage_disks, interrupts=EVERYONE),
     Operation(blackout, interrupts=EVERYONE),
     Operation(full_restart, interrupts=EVERYONE),
     Operation(lose_writes, interrupts=EVERYONE, is_random=False),

@@ -219,6 +219,35 @@ async fn add_key(world: &World, id: u64, earlier: usize) -> Result<()> {
     stored.await.with_context(|| world.logs())
 }
 
+/// Starts a node and waits until it has caught up. Damage is to the last entries of each segment.
+async fn start_damaged_if(
+    is_damaged: bool,
+    world: &mut World,
+    id: u64,
+    program: &str,
+) -> Result<()> {
+    let files = std::fs::read_dir(crate::recovery::log_of(world, id))
+        .into_iter()
+        .flatten()
+        .flatten();
+    for file in
+        files.filter(|it| is_damaged && it.file_name().to_string_lossy().starts_with("segment."))
+    {
+        let mut bytes = std::fs::read(file.path())?;
+        let used = bytes.iter_mut().rev().skip_while(|it| **it == 0);
+        used.take(300).for_each(|it| *it ^= 1);
+        std::fs::write(file.path(), bytes)?;
+    }
+    start_program(world, id, program)?;
+    world.all_speak(WITHIN).await?;
+    let status = world.status(id).await?;
+    ensure!(
+        status["conditions"].to_string().contains("log_damaged") == is_damaged,
+        "{status}"
+    );
+    Ok(())
+}
+
 async fn roll_from_release(released: String) -> Result<()> {
     let mut world = World::new(3).await?;
     for id in 1..=3 {
@@ -250,8 +279,9 @@ async fn roll_from_release(released: String) -> Result<()> {
         if id == 1 {
             std::fs::remove_dir_all(crate::recovery::log_of(&world, id))?;
         }
-        start_program(&mut world, id, program)?;
-        world.all_speak(WITHIN).await?;
+        // Releases repair their logs from 0.4.0 on. Each program starts damaged beside peers of the other release.
+        let is_damaged = id != 1 && level >= Some(4);
+        start_damaged_if(is_damaged, &mut world, id, program).await?;
         trade(&world, id, &format!("step {step}")).await?;
         if has_keys {
             add_key(&world, id, step).await?;

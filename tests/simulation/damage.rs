@@ -1,7 +1,13 @@
 //! Damages the files of a node's log, while the node runs or while it is stopped.
 
+mod several_disks;
+
+pub use several_disks::{damage_several_disks, snapshot_hash};
+
 use crate::disk::Disk;
 use crate::world::World;
+use std::ops::Range;
+use synod_log::format::types::LogId;
 use synod_log::storage::folder::{Folder as _, Page as _};
 use synod_wire::Token;
 
@@ -24,11 +30,34 @@ pub enum Damage {
     Delete,
 }
 
+const HEADER_LEN: u64 = 88;
+
+/// The place of an entry and its header in a segment.
+#[derive(Clone, Debug)]
+pub struct StoredEntry {
+    /// Counted from 1.
+    pub index: u64,
+    file: String,
+    bytes: Range<u64>,
+    /// A later write follows it in its file, so damage to it cannot pass for a torn write.
+    is_followed: bool,
+}
+
+#[derive(Clone, Copy, Debug)]
+pub enum EntryDamage {
+    /// Flips a bit of the header's byte with this number.
+    Header(u64),
+    /// Flips a bit at this percentage of the entry.
+    Body(u64),
+    /// Overwrites the header and the entry with zeros.
+    Wipe,
+}
+
 impl World {
     /// Damages a file on a running node's disk. Returns false if it is missing or empty. For a stopped node, call
     /// [`Disk::damage`] on the disk that [`Self::power_off`] returns.
     ///
-    /// A damaged disk counts as a lost one, and the damage may stay unnoticed until the next start. So this is within
+    /// The disk may count as a lost one, and the damage may stay unnoticed until the next start. So this is within
     /// the fault model only while all other disks are complete: none is damaged, stale or still being refilled. It lasts
     /// until [`Self::until_repaired`] returns. A cold start before that needs at least four voters, or an owner.
     pub fn damage(&self, token: Token, file: LogFile, damage: Damage) -> bool {
@@ -54,6 +83,61 @@ impl World {
 }
 
 impl Disk {
+    /// The entries of each segment, up to its first damaged header.
+    pub fn entries(&self) -> Vec<StoredEntry> {
+        let mut all = Vec::<StoredEntry>::new();
+        for name in self
+            .names()
+            .unwrap()
+            .into_iter()
+            .filter(|it| it.starts_with("segment."))
+        {
+            let (file, mut at, mut synced, first) = (self.file(&name), 0, 0, all.len());
+            let mut head = [0; HEADER_LEN as usize];
+            while file.get(at, &mut head).is_ok() && head[0] != 0 {
+                let field = |number: usize| u64::from_be_bytes(head.as_chunks().0[number]);
+                let mut id = vec![0; field(1).min(20) as usize];
+                let end = field(1).saturating_add(at + HEADER_LEN);
+                if end > file.size().unwrap() {
+                    break;
+                }
+                file.get(at + HEADER_LEN, &mut id).unwrap();
+                let Ok(LogId { index, .. }) = postcard::from_bytes(&id) else {
+                    break;
+                };
+                all.push(StoredEntry {
+                    index: index + 1,
+                    file: name.clone(),
+                    bytes: at..end,
+                    is_followed: false,
+                });
+                (at, synced) = (end, field(2));
+            }
+            all[first..]
+                .iter_mut()
+                .for_each(|it| it.is_followed = it.bytes.end <= synced);
+        }
+        all
+    }
+
+    pub fn damage_entry(&self, entry: &StoredEntry, damage: EntryDamage) {
+        tracing::info!("damaging {entry:?}: {damage:?}");
+        self.marks.lock().unwrap().was_damaged = true;
+        let (file, len) = (self.file(&entry.file), entry.bytes.end - entry.bytes.start);
+        let mut bytes = vec![0; len as usize];
+        file.get(entry.bytes.start, &mut bytes).unwrap();
+        match damage {
+            EntryDamage::Header(at) => bytes[at as usize] ^= 1,
+            EntryDamage::Body(percent) => {
+                bytes[(HEADER_LEN + (len - HEADER_LEN - 1) * percent / 100) as usize] ^= 1
+            }
+            EntryDamage::Wipe => bytes.fill(0),
+        }
+        file.put(entry.bytes.start, &bytes)
+            .and_then(|()| file.sync())
+            .unwrap();
+    }
+
     /// As [`World::damage`].
     pub fn damage(&self, file: LogFile, damage: Damage) -> bool {
         let Some(name) = self.name_of(file) else {

@@ -1,7 +1,7 @@
 //! The faults of random runs. Each ends by itself or with the owners' help, and together they stay within the fault
 //! model of SECURITY.md.
 
-use crate::damage::{Damage, LogFile};
+use crate::damage::{Damage, LogFile, damage_several_disks};
 use crate::owner::{self, lacks_snapshot_witnesses, lacks_stale_vote};
 use crate::scheduler::{Process, chance, pick, random, sleep_ms};
 use crate::world::World;
@@ -28,6 +28,7 @@ pub enum Fault {
     StaleDisk,
     ClonedDisk,
     DamagedFile,
+    DamagedDisks,
     UnreachableChain,
     RpcLoss,
     MoveLeader,
@@ -47,7 +48,8 @@ pub const DISTURBANCES: [Fault; 11] = [
 ];
 pub const CHAIN_FAULTS: [Fault; 4] = [UnreachableChain, RpcLoss, HaltedChain, Reorganisation];
 /// These start or stop processes.
-pub const RESTARTS: [Fault; 11] = [
+pub const RESTARTS: [Fault; 12] = [
+    DamagedDisks,
     DamagedFile,
     TwoPowerLosses,
     CleanRestart,
@@ -127,6 +129,7 @@ impl Fault {
             Reorganisation => world.chain.reorganise(),
             PowerLoss => power_cycle(world, &[victim], ms).await,
             DamagedFile => damage_file(world, victim, ms).await,
+            DamagedDisks => damage_several_disks(world, ms).await,
             TwoPowerLosses => crash_twice(world, victim, ms).await,
             Blackout => power_cycle(world, &world.tokens(), ms / 4).await,
             StaleDisk | ClonedDisk => self.start_from_old_disk(world, victim, ms).await,

@@ -9,6 +9,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
+use synod_log::format::audit::Audit;
+use synod_log::format::rpc::{Request, Rpc, decode};
 use synod_log::{Peer, Transport, TransportError};
 use synod_wire::{Authentic, Message, Token};
 use tokio::sync::oneshot;
@@ -24,6 +26,8 @@ pub struct Network {
     pub jitter_ms: Cell<u64>,
     /// Pairs of sender and receiver between which nothing passes.
     pub cuts: RefCell<BTreeSet<(Token, Token)>>,
+    /// These nodes reject the requests of a repair as malformed, as release 0.4.0 does.
+    pub older_releases: RefCell<BTreeSet<Token>>,
     /// When the last message of each link arrives.
     arrivals: RefCell<BTreeMap<(Token, Token), u64>>,
 }
@@ -82,6 +86,10 @@ impl Network {
     }
 }
 
+fn is_fetch(request: &[u8]) -> bool {
+    decode::<Request>(request).is_ok_and(|it| matches!(it.rpc, Rpc::Audit(Audit::Fetch(_))))
+}
+
 /// One replica's links. As with TLS, they reach only the incarnations in its peer directory.
 pub struct Links(pub Mutex<Peer>, pub Arc<Machine>);
 
@@ -89,7 +97,7 @@ impl Transport for Links {
     fn call(
         &self,
         to: Token,
-        request: Vec<u8>,
+        mut request: Vec<u8>,
         deadline: Duration,
     ) -> BoxFuture<'static, Result<Vec<u8>, TransportError>> {
         let (from, incarnation) = (
@@ -97,6 +105,8 @@ impl Transport for Links {
             self.1.state().peers.get(&to).map(|it| it.incarnation),
         );
         let target = incarnation.and_then(|it| world().incarnation(to, it));
+        let repairing =
+            incarnation.and_then(|it| world().repairing.borrow().get(&(to, it)).cloned());
         let (arrival, (reply, response)) =
             (world().network.carry(from.token, to), oneshot::channel());
         let exchange = async move {
@@ -107,13 +117,19 @@ impl Transport for Links {
             {
                 return Ok(response);
             }
-            let Some(target) = target else {
+            if world().network.older_releases.borrow().contains(&to) && is_fetch(&request) {
+                request.clear();
+            }
+            let (done, served) = oneshot::channel();
+            if let Some(target) = target {
+                let log = target.store.clone();
+                (target.process)
+                    .run(async move { drop(done.send(log.serve(from, &request).await)) });
+            } else if let Some((process, repair)) = repairing.filter(|(it, _)| !it.is_dead()) {
+                process.run(async move { drop(done.send(repair.serve(from, request).await)) });
+            } else {
                 return Err(TransportError::unsent("connection refused"));
-            };
-            let (log, (done, served)) = (target.store.clone(), oneshot::channel());
-            target
-                .process
-                .run(async move { drop(done.send(log.serve(from, &request).await)) });
+            }
             let served = served.await;
             world().network.carry(to, from.token).await;
             served.map_err(|_| TransportError::new("connection reset"))

@@ -52,7 +52,7 @@ async fn recover(world: &World, victim: Token) {
     for token in tokens {
         // A node refuses the command until it has waited for a leader.
         let consenting = async {
-            while !world.has_caught_up(victim) {
+            while !world.tokens().into_iter().all(|it| world.has_caught_up(it)) {
                 world.replica(token).inspect(|it| it.tell(Input::Recover));
                 sleep_ms(1_000).await;
             }

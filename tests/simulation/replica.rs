@@ -9,7 +9,7 @@ use crate::contract::DOMAIN;
 use crate::disk::Disk;
 use crate::history::{self, Property};
 use crate::network::Links;
-use crate::scheduler::{Process, now_ms, spawn};
+use crate::scheduler::{Process, now_ms, sleep_ms, spawn};
 use crate::world::world;
 use std::rc::Rc;
 use std::sync::Arc;
@@ -117,16 +117,17 @@ pub async fn run(token: Token, process: Rc<Process>, disk: Arc<Disk>) {
     disk.marks.lock().unwrap().is_founding |= world.chain.view().elected_block == 0;
     let key = session.public();
     let (incarnation, _) = world.chain.mine().await.register(now_ms(), token, key);
-    let (peer, view) = (Peer { token, incarnation }, world.chain.view());
+    let (peer, mut view) = (Peer { token, incarnation }, world.chain.view());
     let (epoch, machine) = (Instant::now(), Machine::new(disk.clone(), &view));
     let fence = Arc::new(Fence::since(token, epoch.into_std()));
-    let is_refilling = disk.marks.lock().unwrap().is_refilling || disk.has(RESTORED_MARKER);
-    let restarted =
-        view.elected_block != 0 || !is_refilling && files.with_genesis(|_| ()).is_some();
+    let (links, registered) = (Arc::new(Links(peer.into(), machine.clone())), view.clone());
+    let Some(files) = repair(files, &process, &links, &mut view).await else {
+        return process.kill();
+    };
+    let restarted = has_restarted(&registered, &disk, &files);
     if restarted {
         fence.update(|state| state.mute = Mute::Muted);
     }
-    let links = Arc::new(Links(peer.into(), machine.clone()));
     let log = match files.start(settings, fence.clone(), links.clone()).await {
         Ok(log) => log,
         // Raft has read damage that the checks had not. The node exits, and its next start repairs the log.
@@ -137,13 +138,7 @@ pub async fn run(token: Token, process: Rc<Process>, disk: Arc<Disk>) {
         Err(why) => return world.history.fail(Property::Durability, why.to_string()),
     };
     log.keep_proofs_in(disk).await;
-    if world.config.strict_signing {
-        log.sign_strictly(view.term);
-        log.waive(world.config.waived);
-    }
-    if let Some(entries) = world.config.leaf_window {
-        log.set_leaf_window(entries);
-    }
+    configure(&log, registered.term);
     log.sign_with(session.clone(), &process.random_bytes());
     let (inbox, inputs) = mpsc::unbounded_channel();
     let replica = Rc::new(Replica {
@@ -166,7 +161,7 @@ pub async fn run(token: Token, process: Rc<Process>, disk: Arc<Disk>) {
         epoch,
         leaving: replica.leaving.subscribe(),
     };
-    let me = identity(&replica, &view, restarted);
+    let me = identity(&replica, &registered, restarted);
     let controller = Controller::new(controller_settings(), me, view, parts);
     let services = replica.etcd.clone().run(replica.store.clone());
     replica.process.run(services);
@@ -176,11 +171,74 @@ pub async fn run(token: Token, process: Rc<Process>, disk: Arc<Disk>) {
     exit(&replica, driver.run(inputs).await);
 }
 
+fn has_restarted(registered: &ChainView, disk: &Disk, files: &Files) -> bool {
+    let is_refilling = disk.marks.lock().unwrap().is_refilling || disk.has(RESTORED_MARKER);
+    registered.elected_block != 0 || !is_refilling && files.with_genesis(|_| ()).is_some()
+}
+
+fn configure(log: &synod_log::Log, registered_term: synod_wire::Term) {
+    let config = &world().config;
+    log.report_health(Default::default());
+    if config.strict_signing {
+        log.sign_strictly(registered_term);
+        log.waive(config.waived);
+    }
+    if let Some(entries) = config.leaf_window {
+        log.set_leaf_window(entries);
+    }
+}
+
+/// Repairs a damaged log, and keeps `view` up to date meanwhile. `None` if the process has to end.
+async fn repair(
+    files: Files,
+    process: &Rc<Process>,
+    links: &Links,
+    view: &mut ChainView,
+) -> Option<Files> {
+    let Some(repair) = files.pending_repair() else {
+        return Some(files);
+    };
+    let (world, machine, Peer { token, incarnation }) =
+        (world(), &links.1, *links.0.lock().unwrap());
+    let was_damaged = machine.disk.marks.lock().unwrap().was_damaged;
+    world
+        .history
+        .require(was_damaged, Property::Durability, || {
+            repair.damage().to_owned()
+        });
+    world
+        .repairing
+        .borrow_mut()
+        .insert((token, incarnation), (process.clone(), repair.clone()));
+    let following = async {
+        while view
+            .member(token)
+            .is_some_and(|it| it.incarnation == incarnation)
+        {
+            machine.follow(view, &[]);
+            repair.follow(view);
+            sleep_ms(500).await;
+            if machine.reaches_chain() {
+                *view = world.chain.view();
+            }
+        }
+    };
+    let repaired = tokio::select! {
+        biased;
+        () = following => None,
+        files = files.repair(links) => Some(files),
+    };
+    world.repairing.borrow_mut().remove(&(token, incarnation));
+    repaired?
+        .map_err(|why| world.history.fail(Property::Durability, why.to_string()))
+        .ok()
+}
+
 fn exit(replica: &Replica, ended: Ended) {
     tracing::info!("{ended:?}");
     // The node starts again. It sets a diverged log aside, and repairs a damaged one.
     if matches!(ended, Ended::Anew(_)) {
-        let repairs = replica.store.damage().is_some() && !replica.store.needs_rebuild();
+        let repairs = replica.status().repair.is_some() && !replica.store.needs_rebuild();
         let disk = repairs.then(|| replica.machine.disk.image());
         world().start(replica.peer.token, disk.unwrap_or_default());
     }

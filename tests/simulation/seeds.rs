@@ -35,7 +35,8 @@ fn config() -> Config {
     }
 }
 
-async fn scenario(world: &World, faults_ms: u64) {
+/// The `focus` faults are always among the chosen ones. Each comes first, and is three times as likely as another.
+async fn scenario(world: &World, faults_ms: u64, focus: &[Fault]) {
     every(150, operation);
     spawn(crate::progress::monitor());
     every(6_000, || {
@@ -47,7 +48,19 @@ async fn scenario(world: &World, faults_ms: u64) {
     if chance(15) {
         churn(12_000).await;
     }
-    let subset = |all: &[Fault]| Vec::from_iter(all.iter().copied().filter(|_| chance(40)));
+    let subset = |all: &[Fault]| {
+        let copies = |it: &Fault| {
+            vec![
+                *it;
+                if focus.contains(it) {
+                    3
+                } else {
+                    chance(40).into()
+                }
+            ]
+        };
+        Vec::from_iter(all.iter().flat_map(copies))
+    };
     let (disturbances, mut restarts) = (subset(&DISTURBANCES), subset(&RESTARTS));
     let chain_faults = subset(&CHAIN_FAULTS);
     // With an old disk it can lose writes, unless there are four voters. `scenarios::limits` shows how.
@@ -59,10 +72,12 @@ async fn scenario(world: &World, faults_ms: u64) {
     }
     let end = now_ms() + faults_ms;
     let inject = async |faults: Vec<Fault>, pause_ms| {
+        let mut first = faults.iter().copied().find(|it| focus.contains(it));
         while now_ms() < end {
             sleep_ms(random(0..=pause_ms)).await;
             if !faults.is_empty() {
-                pick(&faults).inject(world).await;
+                let fault = first.take().unwrap_or_else(|| pick(&faults));
+                fault.inject(world).await;
             }
         }
     };
@@ -86,9 +101,9 @@ async fn scenario(world: &World, faults_ms: u64) {
         .await;
 }
 
-fn run(seed: u64, faults_ms: u64) -> Outcome {
+fn run(seed: u64, faults_ms: u64, focus: &'static [Fault]) -> Outcome {
     simulate(seed, config, async move |world| {
-        scenario(world, faults_ms).await
+        scenario(world, faults_ms, focus).await
     })
 }
 
@@ -110,11 +125,21 @@ pub fn selected() -> std::ops::Range<u64> {
 
 #[test]
 fn random_faults_violate_no_property() {
+    search(&[]);
+}
+
+#[test]
+#[ignore = ".ci/full soak"]
+fn random_damage_on_several_disks_violates_no_property() {
+    search(&[Fault::DamagedDisks, Fault::Reorganisation]);
+}
+
+fn search(focus: &'static [Fault]) {
     let (began, mut hours, mut failed) = (Instant::now(), 0.0, Vec::new());
     let (seeds, mut recovered) = (selected(), Vec::new());
     println!("searching SIMULATION_SEEDS={seeds:?}");
     for seed in seeds.clone() {
-        let violation = std::panic::catch_unwind(|| run(seed, FAULTS_MS)).map(|outcome| {
+        let violation = std::panic::catch_unwind(|| run(seed, FAULTS_MS, focus)).map(|outcome| {
             hours += outcome.elapsed_ms as f64 / 3.6e6;
             recovered.extend((outcome.owner_recoveries > 0).then_some(seed));
             outcome.violation
@@ -175,8 +200,8 @@ mod slow {
     #[test]
     #[ignore = ".ci/run"]
     fn a_seed_replays_exactly() {
-        let outcome = run(2, FAULTS_MS / 2);
+        let outcome = run(2, FAULTS_MS / 2, &[]);
         assert!(outcome.revision > 50, "{outcome:?}");
-        assert_eq!(outcome, run(2, FAULTS_MS / 2));
+        assert_eq!(outcome, run(2, FAULTS_MS / 2, &[]));
     }
 }

@@ -16,7 +16,7 @@ use std::sync::Arc;
 use synod_cluster::{Ended, RollbackTolerance, Settings};
 use synod_etcd::Retention;
 use synod_kv::{Kv, Namespaces};
-use synod_log::{FeatureLevel, SigningRule, StateMachine as _};
+use synod_log::{FeatureLevel, PendingRepair, SigningRule, StateMachine as _};
 use synod_wire::{Address, Incarnation, Token};
 use tracing_subscriber::fmt::format::Writer;
 
@@ -137,8 +137,11 @@ pub struct World {
     machines: RefCell<BTreeMap<Token, Started>>,
     /// Oldest first. After a disk is cloned, a token has two for a while.
     replicas: RefCell<Vec<Rc<Replica>>>,
+    /// The registered processes that repair their logs before they start.
+    pub repairing: RefCell<BTreeMap<(Token, Incarnation), Repairing>>,
 }
 
+type Repairing = (Rc<Process>, Arc<PendingRepair>);
 type Started = (Rc<Process>, Arc<Disk>);
 
 #[derive(Debug, PartialEq, Eq)]
@@ -196,6 +199,7 @@ pub fn simulate_bootstrap(
             liar: RefCell::default(),
             machines: RefCell::default(),
             replicas: RefCell::default(),
+            repairing: RefCell::default(),
         });
         WORLD.set(Some(world.clone()));
         world.network.delay_ms.set(world.config.delay_ms);

@@ -181,6 +181,13 @@ pub(crate) async fn defragment(
             return Err(crate::error::TIMED_OUT);
         }
     }
+    // Only the node that is asked deletes these, because an entry could be replayed after a later recovery.
+    if log.is_shared()
+        && let Err(why) = log.discard_damaged_files().await
+    {
+        tracing::warn!(%why, "cannot delete the damaged files that were set aside");
+        return Err(crate::error::INTERNAL);
+    }
     let header = call.header(log.read_local(|kv| kv.revision()));
     Ok(pb::DefragmentResponse { header })
 }

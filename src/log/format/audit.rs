@@ -2,6 +2,7 @@
 
 use super::extend;
 use super::level::LOG_TAG;
+use super::repair::{Fetch, Fetched};
 use super::types::LogId;
 use serde::{Deserialize, Serialize};
 use synod_proof::{Checkpoint, Contradiction, Signature};
@@ -33,6 +34,8 @@ pub enum Audit {
     Health,
     /// As `Accuse`, after the session has ended. The number is a block at which the chain lists that session.
     Testify(Box<Contradiction>, u64),
+    /// Releases up to 0.4.0 reject it as malformed.
+    Fetch(Fetch),
 }
 
 #[derive(Serialize, Deserialize)]
@@ -50,6 +53,7 @@ pub enum Finding {
     /// The peer has pruned the leaves, or is fetching them.
     NoLeaves,
     Health(Health),
+    Fetched(Fetched),
 }
 
 /// What a member says about itself, for other members' status reports.
@@ -67,9 +71,9 @@ pub struct Health {
     pub elections_in_budget: Option<u64>,
     /// The voters whose heartbeats it receives.
     pub hears: Vec<Token>,
-    /// Its start has set a damaged log aside, and it has not caught up since.
+    /// Damage has made it a lost disk at its start, and it has not caught up since.
     pub is_refilling: bool,
-    /// It runs on a damaged log, and would count as a lost disk after a restart.
+    /// It runs on a damaged log, and may count as a lost disk after a restart.
     pub is_damaged: bool,
 }
 

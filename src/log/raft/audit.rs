@@ -4,7 +4,7 @@ use super::error::refuse_stopped;
 use super::{Inner, Log};
 use crate::fencing::{Peer, Refusal};
 use crate::format::audit::{Audit, Finding};
-use crate::format::rpc::{Response, Rpc, decode};
+use crate::format::rpc::{Response, Rpc};
 use crate::util::lock;
 use futures_util::future::join_all;
 use std::time::Duration;
@@ -22,6 +22,7 @@ impl Log {
         }
         match audit {
             Audit::Checkpoint(size) => return self.serve_checkpoint(size).await,
+            Audit::Fetch(fetch) => return self.serve_fetch(fetch).await.map(Finding::Fetched),
             Audit::Base => return log.give_base().await,
             Audit::Inclusion { index, size } => return self.give_inclusion(index, size).await,
             Audit::Health => {
@@ -80,13 +81,7 @@ impl Inner {
         audit: Audit,
         deadline: Duration,
     ) -> Option<Option<Finding>> {
-        let term = self.out.fence.read(|state| (state.term, state.block));
-        let request = self.out.request(term, None, Rpc::Audit(audit));
-        match decode(&self.out.transport.call(to, request, deadline).await.ok()?).ok()? {
-            Response::Audit(finding) => Some(Some(finding)),
-            Response::Refused { reason, .. } if reason == "malformed" => Some(None),
-            _ => None,
-        }
+        super::repair::call(&*self.out.transport, to, audit, deadline).await
     }
 
     /// The voters in this node's own view of the chain.

@@ -7,12 +7,11 @@ use super::membership::matched;
 use super::types::Types;
 use super::{Inner, Log};
 use crate::format::types::log_index;
-use crate::runtime::spawn_blocking;
+use crate::runtime::run_blocking;
 use crate::snapshot::SnapshotIndexes;
 use crate::util::lock;
 use openraft::RaftMetrics;
 use openraft::async_runtime::watch::WatchReceiver as _;
-use std::io;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 use tokio::time::Instant;
@@ -141,6 +140,7 @@ impl Inner {
                 self.erased.send_replace(index);
             }
             Err(why) => {
+                self.out.store.report_damage(&why);
                 tracing::warn!(%why, "cannot rewrite the log file; deleted data stays on the disk until that succeeds");
                 sleep(RETRY).await;
             }
@@ -148,13 +148,23 @@ impl Inner {
     }
 
     /// Asks Raft to purge some entries after `from`, at most up to `upto`. Returns the last of them.
-    async fn purge_step(&self, from: u64, upto: u64) -> Result<u64, String> {
+    pub(super) async fn purge_step(&self, from: u64, upto: u64) -> Result<u64, String> {
         let end = self.out.store.purge_step(from..upto).await;
         let end = end.map_err(|why| why.to_string())?;
-        // The purge reads this entry, and damage would stop Raft there.
+        // The purge needs this entry's chain hash, and damage would stop Raft there.
         let store = self.out.store.clone();
-        let last = spawn_blocking(move || store.check_entries(end - 1..end, 0)).await;
-        (last.map_err(io::Error::other).flatten()).map_err(|why| why.to_string())?;
+        match self
+            .out
+            .snapshots
+            .last()
+            .filter(|(last, _)| last.index + 1 == end)
+        {
+            Some((last, hash)) => store.continue_at(last, hash),
+            None => {
+                let checking = run_blocking(move || store.check_entries(end - 1..end, 0));
+                checking.await.map_err(|why| why.to_string())?;
+            }
+        }
         let purging = self.raft.trigger().purge_log(end - 1).await;
         purging.map(|()| end).map_err(|why| why.to_string())
     }

@@ -1,17 +1,21 @@
-//! A running log whose files are damaged. Raft goes on: the state, the vote and the ids of all entries are in memory,
-//! so the node can still append and vote. It only cannot send some entries or its snapshot.
+//! A running log with damage that [`super::repair`] cannot fetch. Raft goes on: the state, the vote and the ids of all
+//! entries are in memory, so the node can still append and vote. It only cannot send some entries.
 //!
-//! The node decides when the others can do without it. It then asks for a repair and starts again.
+//! The node decides when the others can do without it. It then starts again, and sets the files aside.
 
+use super::repair::Supplier;
 use super::{Inner, Log};
-use crate::quarantine;
-use crate::runtime::{spawn, spawn_blocking};
+use crate::fencing::Mute;
+use crate::runtime::{run_blocking, spawn, spawn_blocking};
 use crate::storage::disk::is_log_file;
+use crate::storage::quarantine::{self, KeptSet};
 use crate::util::lock;
+use std::collections::BTreeSet;
 use std::io;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, OnceLock};
 use std::time::Duration;
+use synod_wire::Token;
 use tokio::time::{Instant, sleep};
 
 /// The pause after a snapshot from memory has failed.
@@ -20,9 +24,23 @@ const SPACE_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// A start needs this much space beside the copies.
 const RESERVE_BYTES: u64 = 16 << 20;
 
+/// The damage that a start has found, by its outcome.
+pub(crate) enum Repaired {
+    InPlace(String),
+    /// The log may lack acknowledged entries.
+    AsLostDisk(String),
+}
+
 #[derive(Default)]
 pub(super) struct Repair {
-    /// The damage that this start has set aside.
+    pub supplier: Supplier,
+    /// The last damage that was repaired in place, and when.
+    finished: Mutex<Option<(Instant, String)>>,
+    /// As [`Log::unrepaired_damage`].
+    unrepaired: Mutex<Option<BTreeSet<Token>>>,
+    /// When the state was last saved because the snapshot was damaged.
+    saved_at: Mutex<Option<Instant>>,
+    /// The damage that has made this node a lost disk at its start.
     found_at_start: OnceLock<String>,
     is_requested: AtomicBool,
     has_saved_state: AtomicBool,
@@ -37,14 +55,59 @@ impl Log {
         self.0.out.store.damage()
     }
 
-    /// The damage that was set aside when the log was opened.
+    /// The damage that has made this node a lost disk when the log was opened.
     #[doc(hidden)]
     pub fn repaired_damage(&self) -> Option<&str> {
         self.0.repair.found_at_start.get().map(String::as_str)
     }
 
-    pub(crate) fn set_repaired_damage(&self, what: String) {
-        self.0.repair.found_at_start.get_or_init(|| what);
+    pub(super) fn is_refilling(&self) -> bool {
+        self.repaired_damage().is_some() && self.0.out.fence.read(|it| it.mute != Mute::Unmuted)
+    }
+
+    /// The last damage that was repaired in place, and the time since then.
+    #[doc(hidden)]
+    pub fn repaired_in_place(&self) -> Option<(String, Duration)> {
+        let finished = lock(&self.0.repair.finished).clone();
+        finished.map(|(at, what)| (what, at.elapsed()))
+    }
+
+    /// `None` unless a repair in place keeps failing. It then returns the peers that have answered the last attempt,
+    /// and know of no damage to their own logs.
+    #[doc(hidden)]
+    pub fn unrepaired_damage(&self) -> Option<BTreeSet<Token>> {
+        lock(&self.0.repair.unrepaired).clone()
+    }
+
+    pub(crate) fn set_repaired(&self, repaired: Repaired) {
+        let repair = &self.0.repair;
+        match repaired {
+            Repaired::InPlace(what) => *lock(&repair.finished) = Some((Instant::now(), what)),
+            Repaired::AsLostDisk(what) => _ = repair.found_at_start.get_or_init(|| what),
+        }
+    }
+
+    /// Deletes all damaged files that were set aside, even those that may hold the writes which a recovery has lost.
+    #[doc(hidden)]
+    pub async fn discard_damaged_files(&self) -> io::Result<()> {
+        let snapshots = Arc::clone(&self.0.out.snapshots);
+        run_blocking(move || {
+            quarantine::discard(
+                snapshots.folder(),
+                &quarantine::all_sets(snapshots.folder())?,
+            )
+        })
+        .await
+    }
+
+    /// As [`Self::save_state`], also if the damaged snapshot is itself such a saved one.
+    pub(super) fn save_state_again(&self) {
+        let (repair, mut saved_at) = (&self.0.repair, lock(&self.0.repair.saved_at));
+        if saved_at.is_none_or(|at| at.elapsed() >= SAVE_PAUSE) {
+            *saved_at = Some(Instant::now());
+            repair.has_saved_state.store(false, Ordering::Relaxed);
+            self.save_state();
+        }
     }
 
     /// Makes the log read its durable entries from the disk, as it does once they are old.
@@ -54,7 +117,7 @@ impl Log {
         self.0.out.store.evict_tail();
     }
 
-    /// Makes the next start set the files aside, provided that the log is closed first.
+    /// Makes the next start check and repair all files, provided that the log is closed first.
     #[doc(hidden)]
     pub fn request_repair(&self) {
         self.0.repair.is_requested.store(true, Ordering::Relaxed);
@@ -120,11 +183,24 @@ impl Inner {
         entries + snapshots.newest().map_or(0, |it| it.id.len) + RESERVE_BYTES
     }
 
-    pub(super) fn forget_damage(&self) {
-        if self.out.store.forget_damage() {
-            tracing::info!("the log's files are intact again");
-            self.repair.has_saved_state.store(false, Ordering::Relaxed);
-        }
+    pub(super) fn has_saved_state(&self) -> bool {
+        self.repair.has_saved_state.load(Ordering::Relaxed)
+    }
+
+    pub(super) fn set_unrepaired(&self, intact_peers: Option<BTreeSet<Token>>) {
+        *lock(&self.repair.unrepaired) = intact_peers;
+    }
+
+    pub(super) fn finish_repair(&self) {
+        tracing::info!("the log's files are intact again");
+        self.set_unrepaired(None);
+        let mut finished = lock(&self.repair.finished);
+        *finished = self
+            .out
+            .store
+            .take_damage()
+            .map(|what| (Instant::now(), what));
+        self.repair.has_saved_state.store(false, Ordering::Relaxed);
     }
 
     /// Call it after the log's last write.
@@ -140,19 +216,22 @@ impl Inner {
         }
     }
 
-    /// Deletes the damaged files if the peers have everything that they held. It blocks.
-    pub(super) fn discard_damaged_files(&self) -> io::Result<()> {
-        // They may be the only record of writes that a recovery has given up.
-        match self.log_state(|state| state.recoveries) {
-            0 => quarantine::discard_if_caught_up(self.out.snapshots.folder()),
-            _ => Ok(()),
+    /// The sets of damaged files whose writes the peers have. It blocks.
+    pub(super) fn redundant_sets(&self) -> io::Result<BTreeSet<KeptSet>> {
+        let folder = self.out.snapshots.folder();
+        // A node that has not caught up may not know of the last recovery.
+        if quarantine::is_lost(folder)? || self.out.fence.read(|it| it.mute != Mute::Unmuted) {
+            return Ok(BTreeSet::new());
         }
+        quarantine::redundant_sets(folder, self.log_state(|state| state.recovery_term()))
     }
 
     /// The damaged files hold deleted data too.
     pub(super) async fn erase_damaged_files(self: &Arc<Self>) {
         let log = Arc::clone(self);
-        let erasing = spawn_blocking(move || log.discard_damaged_files());
+        let erasing = spawn_blocking(move || {
+            quarantine::discard(log.out.snapshots.folder(), &log.redundant_sets()?)
+        });
         if let Err(why) = erasing.await.map_err(io::Error::other).flatten() {
             tracing::warn!(%why, "cannot delete the damaged files that were set aside");
         }

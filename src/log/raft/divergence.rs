@@ -82,7 +82,8 @@ impl Inner {
                 | Finding::Base(..)
                 | Finding::Inclusion { .. }
                 | Finding::NoLeaves
-                | Finding::Health(_) => None,
+                | Finding::Health(_)
+                | Finding::Fetched(_) => None,
             });
         let others: Vec<_> = others.collect();
         others

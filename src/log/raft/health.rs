@@ -1,7 +1,6 @@
 //! Members tell each other on request what heartbeats do not carry. Only status reports use it.
 
 use super::{Inner, Log};
-use crate::fencing::Mute;
 use crate::format::audit::{Audit, Finding, Health};
 use crate::util::lock;
 use futures_util::future::{BoxFuture, join_all};
@@ -21,8 +20,7 @@ impl Log {
         Some(Health {
             stopped: self.stop_reason().is_some(),
             signs: self.signing_refusal().is_none(),
-            is_refilling: self.repaired_damage().is_some()
-                && self.0.out.fence.read(|it| it.mute != Mute::Unmuted),
+            is_refilling: self.is_refilling(),
             is_damaged: self.damage().is_some(),
             ..reported
         })

@@ -1,18 +1,35 @@
 //! Adapts the log store to openraft's storage traits.
 
 use super::types::{RaftEntry, RaftLogId, RaftVote, Types};
+use crate::format::types::log_index;
+use crate::runtime::run_blocking;
 use crate::storage::{LogStore, is_damage};
 use openraft::storage::{IOFlushed, RaftLogStorage};
 use openraft::{LogState, OptionalSend, RaftLogReader};
 use std::fmt::Debug;
 use std::io;
-use std::ops::{Bound, RangeBounds};
+use std::ops::{Bound, Range, RangeBounds};
 use std::time::Duration;
 
-/// The pause of a replication at a damaged entry.
+/// The pause before a damaged entry is read again.
 const DAMAGE_PAUSE: Duration = Duration::from_millis(200);
 
 pub(super) struct RaftStore(pub LogStore);
+
+/// Repeats a read until its damage is repaired or cannot be, because an error stops Raft.
+async fn after_repair<T, F: Future<Output = io::Result<T>>>(
+    store: &LogStore,
+    indexes: Range<u64>,
+    read: impl Fn() -> F,
+) -> io::Result<T> {
+    loop {
+        match read().await {
+            Err(why) if store.may_repair(&indexes, &why) => {}
+            done => return done,
+        }
+        tokio::time::sleep(DAMAGE_PAUSE).await;
+    }
+}
 
 impl RaftLogReader<Types> for RaftStore {
     async fn try_get_log_entries<R>(&mut self, range: R) -> io::Result<Vec<RaftEntry>>
@@ -29,7 +46,7 @@ impl RaftLogReader<Types> for RaftStore {
             Bound::Excluded(i) => *i,
             Bound::Unbounded => u64::MAX,
         };
-        let entries = self.0.entries(start..end).await?;
+        let entries = after_repair(&self.0, start..end, || self.0.entries(start..end)).await?;
         Ok(entries.into_iter().map(Into::into).collect())
     }
 
@@ -44,8 +61,7 @@ impl RaftLogReader<Types> for RaftStore {
             match store.first_entries(start..start + len).await {
                 Err(why) if is_damage(&why) && len > 1 => len /= 2,
                 Err(why) if is_damage(&why) => {
-                    // openraft then sends an empty append. That is enough for a new leader's search for the end of a
-                    // follower's log, which goes on with later entries.
+                    // openraft then makes an empty append, at which the pipeline ends its stream.
                     tokio::time::sleep(DAMAGE_PAUSE).await;
                     return Ok(Vec::new());
                 }
@@ -97,6 +113,13 @@ impl RaftLogStorage<Types> for RaftStore {
     }
 
     async fn truncate_after(&mut self, last: Option<RaftLogId>) -> io::Result<()> {
+        // The writer reads the new last entry, and would stop for good if that is damaged.
+        let end = log_index(last);
+        let check = || {
+            let store = self.0.clone();
+            run_blocking(move || store.check_entries(end.saturating_sub(1)..end, 0))
+        };
+        after_repair(&self.0, end.saturating_sub(1)..end, check).await?;
         self.0.truncate_after(last.map(Into::into)).await
     }
 

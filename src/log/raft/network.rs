@@ -2,7 +2,6 @@
 //! claim. Vote requests that the node did not ask for are blocked and counted.
 
 mod append;
-mod probe;
 mod snapshot;
 mod unseated;
 mod vote_round;
@@ -340,14 +339,7 @@ impl RaftNetworkFactory<Types> for Network {
             to: Token(target),
             retries: snapshot::Retries::default(),
             pacer: Pacer::default(),
-            is_for_heartbeats: false,
         }
-    }
-
-    async fn new_heartbeat_client(&mut self, target: u64, node: &EmptyNode) -> Connection {
-        let mut connection = self.new_client(target, node).await;
-        connection.is_for_heartbeats = true;
-        connection
     }
 }
 
@@ -357,7 +349,6 @@ pub(super) struct Connection {
     to: Token,
     retries: snapshot::Retries,
     pacer: Pacer,
-    is_for_heartbeats: bool,
 }
 
 fn unreachable(why: String) -> RPCError<Types> {
@@ -420,8 +411,7 @@ impl RaftNetworkV2<Types> for Connection {
         S: Stream<Item = AppendEntriesRequest<Types>> + OptionalSend + Unpin + 'static,
     {
         let input = input.map(Into::into).boxed();
-        let mut pipeline = Pipeline::new(&self.out, self.to, &mut self.pacer, input);
-        pipeline.is_heartbeat = self.is_for_heartbeats;
+        let pipeline = Pipeline::new(&self.out, self.to, &mut self.pacer, input);
         let output = stream::unfold(Some(pipeline), |pipeline| async move {
             let mut pipeline = pipeline?;
             let appended = appended(pipeline.next().await?);
@@ -468,13 +458,13 @@ impl RaftNetworkV2<Types> for Connection {
         let sent = tokio::select! {
             biased;
             closed = cancel => return Err(StreamingError::Closed(closed)),
-            sent = self.send_snapshot(vote.into(), snapshot.snapshot.file) => sent,
+            sent = self.send_snapshot(vote.into(), Arc::clone(&snapshot.snapshot.file)) => sent,
         };
         match sent {
             Ok(vote) => Ok(SnapshotResponse::new(vote.into())),
             Err(snapshot::Failure::Peer(why)) => Err(Unreachable::from_string(why).into()),
-            // This node hands over to one with an intact file.
             Err(snapshot::Failure::Disk(why)) => {
+                lock(&self.out.snapshots.signatures).release_damaged(&snapshot.snapshot.file);
                 let why = damaged(self.out.snapshots.path(), why.to_string());
                 self.out.store.report_damage(&why);
                 tokio::time::sleep(snapshot::RETRY_MAX).await;

@@ -1,13 +1,13 @@
 //! Reads the log's files in the background, so that damage is found while the other nodes can still repair it.
 //!
-//! Leaves and archive blocks are fetched again at once. Damage to the entries, the manifest or the snapshot is only
-//! reported, and [`super::damage`] says what follows.
+//! Leaves and archive blocks are fetched again at once. Damage to the entries, the manifest or the snapshot is
+//! reported to [`super::repair`].
 
 use super::{Inner, Log};
 use crate::format::types::log_index;
 use crate::merkle::leaves::PIECE_LEN;
-use crate::quarantine;
 use crate::runtime::spawn_blocking;
+use crate::storage::quarantine;
 use crate::storage::{damaged, is_damage};
 use sha2::{Digest as _, Sha256};
 use std::io;
@@ -22,7 +22,7 @@ const STEP_BYTES: usize = 1 << 20;
 const STEP_PAUSE: Duration = Duration::from_millis(250);
 /// The pause between two passes.
 const INTERVAL: Duration = Duration::from_secs(600);
-/// The pause before the first pass, and while there is damage.
+/// The pause before the first pass.
 const SHORT_INTERVAL: Duration = Duration::from_secs(60);
 /// Raft may have stopped on damage, so a pass begins this soon after that.
 const STOP_NOTICED_WITHIN: Duration = Duration::from_secs(5);
@@ -65,7 +65,7 @@ async fn repeat(weak: &Weak<Inner>) -> Option<()> {
             .await
             .is_ok();
         let log = Log(weak.upgrade()?);
-        let interval = match is_first || log.damage().is_some() {
+        let interval = match is_first {
             true => SHORT_INTERVAL,
             false => INTERVAL,
         };
@@ -86,8 +86,7 @@ async fn pass(weak: &Weak<Inner>) -> Option<()> {
         check_snapshot(weak).await
     };
     match checked.await {
-        // Compaction or a new snapshot may have removed the damage.
-        Ok(()) => weak.upgrade()?.forget_damage(),
+        Ok(()) => {}
         Err(why) if is_damage(&why) => weak.upgrade()?.out.store.report_damage(&why),
         Err(why) => tracing::debug!(%why, "cannot check the log's files"),
     }
@@ -211,8 +210,9 @@ fn free_space(log: &Inner) -> io::Result<()> {
     let folder = log.out.snapshots.folder();
     let needed = RESERVE_BYTES.saturating_add(log.repair_bytes());
     let is_short = folder.free_bytes().is_some_and(|free| free < needed);
-    match is_short || quarantine::has_several_sets(folder)? {
-        true => log.discard_damaged_files(),
+    let sets = log.redundant_sets()?;
+    match is_short || sets.len() > 1 {
+        true => quarantine::discard(folder, &sets),
         false => Ok(()),
     }
 }

@@ -169,6 +169,18 @@ impl Signatures {
         best.first().copied()
     }
 
+    pub(crate) fn file_with_hash(&self, hash: Hash) -> Option<Arc<SnapshotFile>> {
+        let (file, _) = self.kept().find(|it| it.id.hash == hash)?.file.as_ref()?;
+        Some(Arc::clone(file))
+    }
+
+    /// Releases a file that is damaged, so that it is not offered again.
+    pub(crate) fn release_damaged(&mut self, file: &Arc<SnapshotFile>) {
+        for record in &mut self.0 {
+            record.file.take_if(|(kept, _)| Arc::ptr_eq(kept, file));
+        }
+    }
+
     /// Releases every file.
     pub(crate) fn release(&mut self) {
         self.0.iter_mut().for_each(|record| record.file = None);

@@ -1,6 +1,7 @@
 //! The log's files. One writer thread stores all queued appends with one sync (group commit). The entries are in
 //! segments, or below feature level 3 in a table of the database. See `docs/design/log.md`.
 
+mod kept;
 mod log_dir;
 mod marker;
 mod meta;
@@ -34,8 +35,11 @@ use synod_wire::{ClusterId, Hash, Token};
 use tokio::sync::oneshot;
 use writer::{Thread, Writer};
 
+pub(crate) use kept::KeptEntries;
 pub(crate) use log_dir::is_log_file;
 pub(crate) use salvage::Salvage;
+pub(crate) use segment::{DamagedSegment, Gap, purge_point};
+pub(crate) use segment_log::{GappedLog, Replacement};
 #[cfg(test)]
 pub(crate) use table::journal::tests::written as released_journal;
 
@@ -102,6 +106,8 @@ pub enum WriteOp {
     Purge(LogId, Hash),
     /// Erases purged and truncated entries from the files. It fails on a full disk, and the log goes on.
     Rewrite,
+    /// Replaces a damaged file. It fails on a full disk, and the log goes on.
+    Replace(Replacement),
     /// Completes once the writer has released the file.
     Close,
 }
@@ -215,6 +221,17 @@ impl Disk {
 
     pub(super) fn check_files(&self) -> io::Result<()> {
         scrub::check_files(&self.dir, &self.reader)
+    }
+
+    pub(super) fn read_past_damage(&self, next: (u64, Hash)) -> io::Result<Vec<Record>> {
+        self.reader.segments().read_past_damage(next)
+    }
+
+    pub(super) fn find_damage(
+        &self,
+        purged: Option<(LogId, Hash)>,
+    ) -> io::Result<Vec<DamagedSegment>> {
+        self.reader.segments().find_damage(&self.dir, purged)
     }
 
     /// Whether the entries are in segments, where a purge takes the same short time for any number of them.

@@ -5,36 +5,49 @@ use synod_cluster::{Cluster, RepairStep};
 use synod_log::Log;
 
 pub(super) const CODE: &str = "log_damaged";
-/// A finished repair stays listed until this long after the start, because it may take less than a second.
+/// A finished repair stays listed for this long, because it may take less than a second.
 const LISTED_MS: u64 = 600_000;
 
 pub(super) fn condition(now: u64, log: &Log, cluster: &Cluster) -> Option<Condition> {
     let (cause, doing) = match log.damage() {
         Some(what) => (
             format!("The log of this node is damaged: {what}"),
-            doing(cluster.repair_step()?, log),
+            doing(cluster.repair_step(), log),
         ),
         None => {
-            let what = log.repaired_damage()?;
-            let doing = match cluster.mute().may_speak() {
-                false => "It votes again once it has fetched the rest of the log from a leader.",
-                true if now < LISTED_MS => "It has caught up since.",
-                true => return None,
+            let is_refilling = !cluster.mute().may_speak();
+            let (what, doing) = match log.repaired_damage() {
+                Some(what) if is_refilling => (
+                    what.to_owned(),
+                    "It votes again once it has fetched the rest of the log from a leader.",
+                ),
+                Some(what) if now < LISTED_MS => (what.to_owned(), "It has caught up since."),
+                Some(_) | None => {
+                    let repaired = log.repaired_in_place();
+                    let (what, _) =
+                        repaired.filter(|(_, age)| age.as_millis() < LISTED_MS.into())?;
+                    (what, "It has repaired the files, and lost nothing.")
+                }
             };
-            let cause = format!("This node has set a damaged log aside: {what}");
-            (cause, doing.to_owned())
+            (
+                format!("The log of this node was damaged: {what}"),
+                doing.to_owned(),
+            )
         }
     };
     let action = format!("{doing} Check its disk.");
     Some(Condition::warning(CODE, cause, action))
 }
 
-fn doing(step: RepairStep, log: &Log) -> String {
+fn doing(step: Option<RepairStep>, log: &Log) -> String {
+    let Some(step) = step else {
+        return "It is fetching the damaged part from its peers.".to_owned();
+    };
     let text = match step {
         RepairStep::HandingOver => "It is handing its leadership over.",
         RepairStep::WaitingForPeers => {
-            "It keeps voting, and repairs the log once the other voters have a quorum without it. Start any that are \
-             down, and do not restart this node unless they are lost."
+            "No peer has supplied the damaged part, and the node keeps voting. Start any voters that are down, and do \
+             not restart this node unless they are lost."
         }
         RepairStep::WaitingForChain => {
             "The repair needs a restart, which waits until the node reaches the chain."

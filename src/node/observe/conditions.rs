@@ -100,6 +100,7 @@ fn waiting_code<'a>(what: &str, phase: &'a str) -> &'a str {
         Missing::GAS | Missing::GAS_BUDGET => "no_gas",
         Missing::REGISTRATION => "registration_expired",
         Missing::DISK => "disk_stuck",
+        Missing::REPAIR => "log_damaged",
         Missing::RPC | Missing::BLOCKS => "no_chain",
         Missing::ADMISSION => "rejected",
         _ => "writes_stalled",

@@ -8,9 +8,9 @@ use crate::peers::heartbeats::LinkHeartbeats;
 use crate::peers::packet_filter::{Budgets, TRADES_PER_S, Topic};
 use crate::peers::reception::Reception;
 use futures_util::future::{BoxFuture, FutureExt};
-use std::sync::{Arc, Mutex, OnceLock};
+use std::sync::{Arc, Mutex, OnceLock, Weak};
 use std::time::Duration;
-use synod_log::{Log, Peer, Transport, TransportError};
+use synod_log::{Files, Log, Peer, PendingRepair, Transport, TransportError};
 use synod_net::links::{LinkError, LinkPeer, LinkService, Links};
 use synod_net::paths::PeerPath;
 use synod_net::quota::{Permit, Quota};
@@ -145,14 +145,34 @@ impl Inbox {
 
 /// Handles incoming requests and frames.
 pub(crate) struct PeerService {
-    /// Answers Raft RPCs, after its fencing checks.
-    pub log: Log,
+    /// Answers Raft RPCs, after its fencing checks. It is empty only during `repair`.
+    pub log: Arc<OnceLock<Log>>,
+    /// Answers them until the log has started.
+    pub repair: Weak<PendingRepair>,
     /// Queues frames for the driver.
     pub frames: Inbox,
     /// Verifies trade frames.
     pub reception: Arc<Reception>,
     /// Receives the peers whose host refused a connection.
     pub refused: mpsc::Sender<LinkPeer>,
+}
+
+impl PeerService {
+    pub(crate) fn new(
+        files: &Files,
+        frames: Inbox,
+        reception: Arc<Reception>,
+        refused: mpsc::Sender<LinkPeer>,
+    ) -> Self {
+        let repair = files.pending_repair();
+        Self {
+            log: Arc::default(),
+            repair: repair.as_ref().map(Arc::downgrade).unwrap_or_default(),
+            frames,
+            reception,
+            refused,
+        }
+    }
 }
 
 pub(crate) fn serve(log: Log, from: LinkPeer, request: Vec<u8>) -> BoxFuture<'static, Vec<u8>> {
@@ -165,10 +185,23 @@ pub(crate) fn serve(log: Log, from: LinkPeer, request: Vec<u8>) -> BoxFuture<'st
 
 impl LinkService for PeerService {
     fn answer(&self, from: LinkPeer, request: Vec<u8>) -> BoxFuture<'static, Vec<u8>> {
-        serve(self.log.clone(), from, request)
+        let peer = Peer {
+            token: from.token,
+            incarnation: from.incarnation,
+        };
+        match (self.repair.upgrade(), self.log.get()) {
+            (_, Some(log)) => serve(log.clone(), from, request),
+            (Some(repair), None) => repair.serve(peer, request),
+            // The start has failed, and the links are about to close.
+            (None, None) => std::future::ready(Vec::new()).boxed(),
+        }
     }
 
     fn frame(&self, from: LinkPeer, bytes: Vec<u8>) {
+        // A frame would be out of date when the driver starts.
+        if self.log.get().is_none() {
+            return;
+        }
         let now = self.frames.clock.now_ms();
         if !self.reception.is_trade(&bytes) {
             self.frames.put(now, from, bytes);

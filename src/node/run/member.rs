@@ -2,6 +2,7 @@
 
 mod background;
 mod registrar;
+mod repair;
 mod rotation;
 
 use super::NodeError;
@@ -12,6 +13,7 @@ use crate::contract::watcher::{AnchorReads, PollControl};
 use crate::driver::commands::Ask;
 use crate::driver::{Context, Driver, Ended, Setup, Sockets, Sources};
 use crate::identity::boot::{self, BootError, Identity, Membership};
+use crate::observe::status::Phase;
 use crate::peers::admission::Admissions;
 use crate::peers::directory::PeerDirectory;
 use crate::peers::heartbeats::Heartbeats;
@@ -20,7 +22,7 @@ use crate::peers::raft_transport::{Inbox, LinkTransport, PeerService};
 use crate::peers::reception::{Queued, Reception, TradeQueue};
 use background::Background;
 use rand_core::{OsRng, RngCore};
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 use synod_chain::Chain;
 use synod_counter::Replica;
@@ -48,8 +50,11 @@ pub(super) struct Member<'a> {
 struct OpenLog {
     replica: Replica,
     gate: Arc<Fence>,
-    transport: Arc<LinkTransport>,
+    /// The end of the log before any link could append to it.
+    held: LogPosition,
 }
+
+type Peers<'a> = (&'a Arc<Admissions>, &'a Arc<PeerDirectory>);
 
 impl<'a> Member<'a> {
     /// Connects to the chain, derives the keys and registers. This is the first step that spends gas.
@@ -85,28 +90,26 @@ impl<'a> Member<'a> {
         mut self,
         files: Files,
         PeerSockets { links, udp }: PeerSockets,
-        asks: mpsc::Receiver<Ask>,
+        mut asks: mpsc::Receiver<Ask>,
         opened: impl FnOnce(Replica, Arc<Identity>),
     ) -> Result<Ended, NodeError> {
         let node = self.node;
         self.log_notices();
         let (admissions, directory) = self.peer_directory();
-        let log = self.open_log(files).await?;
-        opened(log.replica.clone(), self.identity.clone());
-        // Read before a link can append anything.
-        let held = log.replica.status().position;
         let (inbox, frames) = Inbox::new(node.clock, node.metrics.clone());
         let heartbeats = Heartbeats::new(inbox.link_heartbeats());
         let (refusals, refused) = mpsc::channel(REFUSALS_MAX);
         let (reception, trade_frames) = self.reception(&directory);
-        let service = PeerService {
-            log: Log::clone(&log.replica),
-            frames: inbox,
-            reception: reception.clone(),
-            refused: refusals,
+        let service = PeerService::new(&files, inbox, reception.clone(), refusals);
+        let peers = (&admissions, &directory);
+        let (log, links) = match self
+            .connect(files, links, service, peers, &mut asks)
+            .await?
+        {
+            Ok(connected) => connected,
+            Err(ended) => return Ok(self.finish_rotation(self.confirm_end(ended).await).await),
         };
-        let links = self.open_links(links, &directory, service)?;
-        log.transport.connect(links.clone());
+        opened(log.replica.clone(), self.identity.clone());
         self.allow_reads(&log, &links, &admissions);
 
         let (reporter, reports) = mpsc::channel(REPORTS_MAX);
@@ -118,7 +121,7 @@ impl<'a> Member<'a> {
         background.serve_etcd(&log.replica);
         background.schedule_backups(&log.replica);
         let datagrams = self.receive_udp(&udp, reception.clone());
-        let me = self.cluster_identity(held)?;
+        let me = self.cluster_identity(log.held)?;
         let setup = Setup {
             clock: node.clock,
             pending: background.stay_registered(&log.replica, &links, reporter.clone()),
@@ -148,17 +151,62 @@ impl<'a> Member<'a> {
             stop: node.stop.clone(),
         };
         let ended = self.driver(setup, me, log.gate).run(sources).await;
-        if matches!(ended, Ended::Superseded(_)) {
-            let (token, wallet) = (node.config.token, self.identity.wallet.address());
-            let absence = &node.adoption.absence;
-            absence.confirm(&self.chain, token, wallet).await;
-        }
+        let ended = self.confirm_end(ended).await;
         // The webhook goes last, so that it can deliver the reason for the stop.
         let drain_webhook = background.stop();
         links.close_all();
         drain_webhook.await;
         self.set_diverged_log_aside(&log.replica)?;
         Ok(self.finish_rotation(ended).await)
+    }
+
+    /// Starts the log and the links. The inner error is the end of a node that has stopped during a repair.
+    async fn connect(
+        &mut self,
+        files: Files,
+        listener: LinkListener,
+        service: PeerService,
+        peers: Peers<'_>,
+        asks: &mut mpsc::Receiver<Ask>,
+    ) -> Result<Result<(OpenLog, Links), Ended>, NodeError> {
+        let (transport, served) = (Arc::new(LinkTransport::default()), service.log.clone());
+        let Some(repair) = files.pending_repair() else {
+            let log = self.open_log(files, &transport, &served).await?;
+            let links = self.open_links(listener, peers.1, service)?;
+            transport.connect(links.clone());
+            return Ok(Ok((log, links)));
+        };
+        let links = self.open_links(listener, peers.1, service)?;
+        transport.connect(links.clone());
+        repair.follow(&self.membership.view);
+        let starting = async {
+            let files = tokio::select! {
+                files = files.repair(&*transport) => files?,
+                ended = self.attend_repair(&repair, &links, peers, asks) => return Ok(Err(ended)),
+            };
+            super::check_genesis(self.node, &files)?;
+            self.node
+                .status
+                .enter(Phase::Joining, "starting the repaired log");
+            Ok(Ok((
+                self.open_log(files, &transport, &served).await?,
+                links.clone(),
+            )))
+        };
+        let started = starting.await;
+        if !matches!(started, Ok(Ok(_))) {
+            links.close_all();
+        }
+        started
+    }
+
+    async fn confirm_end(&self, ended: Ended) -> Ended {
+        if matches!(ended, Ended::Superseded(_)) {
+            let (token, wallet) = (self.node.config.token, self.identity.wallet.address());
+            let absence = &self.node.adoption.absence;
+            absence.confirm(&self.chain, token, wallet).await;
+        }
+        ended
     }
 
     fn set_diverged_log_aside(&self, log: &Log) -> Result<(), BootError> {
@@ -196,7 +244,12 @@ impl<'a> Member<'a> {
     }
 
     /// After a restart the disk may be stale, so Raft starts without a vote.
-    async fn open_log(&mut self, files: Files) -> Result<OpenLog, NodeError> {
+    async fn open_log(
+        &mut self,
+        files: Files,
+        transport: &Arc<LinkTransport>,
+        served: &OnceLock<Log>,
+    ) -> Result<OpenLog, NodeError> {
         // A reorganisation can remove the first election, so the log counts as evidence of one too.
         if !self.membership.restarted && !self.node.disk.is_refilling() {
             self.membership.restarted = files.with_genesis(|_| ()).is_some();
@@ -214,7 +267,6 @@ impl<'a> Member<'a> {
             heartbeat: Duration::from_millis(config.timing.engine_heartbeat_ms()),
             lease: Duration::from_millis(config.timing.lease_ms()),
         };
-        let transport = Arc::new(LinkTransport::default());
         let log = files
             .start(settings, gate.clone(), transport.clone())
             .await?;
@@ -227,10 +279,11 @@ impl<'a> Member<'a> {
             log.set_leaf_window(entries);
         }
         registrar::sign_log_with(&log, self.identity.session.clone());
+        let held = log.status().position;
         Ok(OpenLog {
-            replica: Replica::new(&log),
+            replica: Replica::new(served.get_or_init(|| log)),
             gate,
-            transport,
+            held,
         })
     }
 

@@ -40,7 +40,7 @@ async fn says(world: &World, id: u64, words: &str) -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn damaged_snapshot_is_set_aside_and_fetched_again() -> Result<()> {
+async fn damaged_snapshot_is_fetched_again() -> Result<()> {
     let _turn = turn().await;
     let (mut world, leader) = hasty().await?;
     let damaged = leader % 3 + 1;

@@ -1,12 +1,13 @@
 //! A node repairs damaged files by itself, and pays for one registration at most.
 
 use super::{SOON, count, home_of, log_of, recover, restart_all, sells, waits_for_its_owner};
-use crate::support::{World, eventually, turn};
+use crate::support::{World, client, eventually, turn};
 use anyhow::{Context, Result, ensure};
 use std::os::unix::fs::FileExt as _;
 use std::path::{Path, PathBuf};
 use synod_wire::Token;
 
+const KEPT: &str = "damaged.1.log.redb";
 const SHIPPED: [&str; 3] = ["--fast-elections", "--no-preempt", "--rollback-tolerance=1"];
 
 fn newest_segment(world: &World, id: u64) -> Result<PathBuf> {
@@ -40,8 +41,9 @@ async fn lists(world: &World, id: u64, code: &str) -> Result<()> {
 
 async fn until_repaired(world: &World, id: u64) -> Result<()> {
     let is_repaired = async || {
+        ensure!(std::fs::read_to_string(&world.node(id).log)?.contains("intact again"));
         let log = log_of(world, id);
-        ensure!(log.join("damaged.1.log.redb").exists() && !log.join("restored").exists());
+        ensure!(!log.join(KEPT).exists() && !log.join("restored").exists());
         Ok(())
     };
     let repaired = eventually(SOON, "the repair", is_repaired).await;
@@ -92,7 +94,7 @@ async fn a_start_repairs_the_log_and_the_outbox_and_refuses_a_wrong_option_witho
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_leader_that_cannot_read_an_entry_hands_over_and_repairs_itself() -> Result<()> {
+async fn a_leader_that_cannot_read_an_entry_fetches_it_without_a_restart() -> Result<()> {
     let _turn = turn().await;
     let mut world = World::led_with(&SHIPPED).await?;
     let leader = world.leader(SOON).await?;
@@ -105,22 +107,72 @@ async fn a_leader_that_cannot_read_an_entry_hands_over_and_repairs_itself() -> R
     until_repaired(&world, leader).await?;
     assert_eq!(world.add(away).await?, value + 1);
     world.all_count(value + 1, SOON).await?;
-    assert_eq!(registrations(&world, leader).await?, 2);
+    assert_eq!(registrations(&world, leader).await?, 1);
     assert_eq!(world.status(away).await?["recoveries"], 0);
     Ok(())
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_cold_start_of_three_names_the_damaged_node_and_needs_only_its_owner() -> Result<()> {
+async fn a_start_waits_for_a_good_copy_until_a_peer_brings_it_or_the_owner_gives_up() -> Result<()>
+{
     let _turn = turn().await;
     let mut world = World::led_with(&SHIPPED).await?;
     let value = count(&world, world.leader(SOON).await?, 20).await?;
     world.all_count(value, SOON).await?;
-    restart_all(&mut world, |world| flip(&newest_segment(world, 1)?, 50)).await?;
+    for gives_up in [false, true] {
+        (1..=3).try_for_each(|id| world.kill(id))?;
+        // A single wrong bit may be in a header, which needs no peer.
+        let file = std::fs::OpenOptions::new()
+            .write(true)
+            .open(newest_segment(&world, 1)?)?;
+        file.write_all_at(&[0; 200], 0)?;
+        world.start(1)?;
+        lists(&world, 1, "log_damaged").await?;
+        if gives_up {
+            let (is_accepted, said) = recover(&world, 1).await?;
+            ensure!(is_accepted, "{said}");
+            let is_kept = async || Ok(std::fs::metadata(log_of(&world, 1).join(KEPT))?);
+            eventually(SOON, "the files are set aside", is_kept).await?;
+        } else {
+            (2..=3).try_for_each(|id| world.start(id))?;
+            until_repaired(&world, 1).await?;
+            world.all_count(value, SOON).await?;
+        }
+    }
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_cold_start_of_three_names_a_node_without_its_vote_and_needs_only_its_owner() -> Result<()>
+{
+    let _turn = turn().await;
+    let mut world = World::led_with(&SHIPPED).await?;
+    let value = count(&world, world.leader(SOON).await?, 20).await?;
+    world.all_count(value, SOON).await?;
+    restart_all(&mut world, |world| {
+        flip(&log_of(world, 1).join("log.redb"), 0)
+    })
+    .await?;
     waits_for_its_owner(&world, 1, "lost its log").await?;
     lists(&world, 1, "log_damaged").await?;
     lists(&world, 2, "member_damaged").await?;
     let (is_accepted, said) = recover(&world, 1).await?;
     ensure!(is_accepted, "{said}");
-    world.all_count(value, SOON).await
+    world.all_count(value, SOON).await?;
+    // The files are from before a recovery, so only a request to their own node deletes them.
+    for id in [2, 1] {
+        ensure!(log_of(&world, 1).join(KEPT).exists());
+        let url = format!(
+            "http://127.0.0.1:{}/v3/maintenance/defragment",
+            world.node(id).http
+        );
+        client()
+            .post(url)
+            .json(&serde_json::json!({}))
+            .send()
+            .await?
+            .error_for_status()?;
+    }
+    ensure!(!log_of(&world, 1).join(KEPT).exists());
+    Ok(())
 }

@@ -105,6 +105,7 @@ impl Driver {
     fn check_log(&self) {
         let log = &self.replica.store;
         let damage = log.damage().or(log.repaired_damage().map(str::to_owned));
+        let damage = damage.or_else(|| Some(log.repaired_in_place()?.0));
         let was_damaged = self.replica.machine.disk.marks.lock().unwrap().was_damaged;
         if let Some(what) = damage.filter(|_| !was_damaged) {
             self.world.history.fail(Property::Durability, what);

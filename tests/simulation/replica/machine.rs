@@ -77,7 +77,7 @@ impl Machine {
         self.state.lock().unwrap()
     }
 
-    fn follow(&self, view: &ChainView, replicas: &[Token]) {
+    pub fn follow(&self, view: &ChainView, replicas: &[Token]) {
         let former = view.former.iter().filter(|it| replicas.contains(&it.token));
         let entries = view.members.iter().chain(former).map(|it| {
             let entry = PeerEntry {

@@ -1,4 +1,6 @@
-//! A node's files are damaged. It repairs them from its peers, and the cluster goes on writing.
+//! A node's files are damaged. Here no peer supplies the bytes, or the node has lost their hash.
+
+mod in_place;
 
 use super::passes;
 use super::recovery::{needs_owners, restarts};
@@ -42,6 +44,14 @@ async fn until_step(world: &World, node: Token, step: RepairStep) {
     world.until(&format!("{step:?}"), has_reached).await;
 }
 
+fn run_older_release(world: &World) {
+    world
+        .network
+        .older_releases
+        .borrow_mut()
+        .extend(world.tokens());
+}
+
 /// Stops a follower, and damages an entry that it lacks on the leader's disk. Returns the three nodes by role.
 async fn damage_what_a_follower_needs(world: &World) -> [Token; 3] {
     let nodes @ [leader, away, _] = world.by_role().try_into().unwrap();
@@ -56,6 +66,7 @@ async fn damage_what_a_follower_needs(world: &World) -> [Token; 3] {
 fn a_leader_that_cannot_read_an_entry_for_a_restarted_follower_hands_over_and_then_repairs_itself()
 {
     passes(Config::shipped(), async |world| {
+        run_older_release(world);
         let [leader, away, other] = damage_what_a_follower_needs(world).await;
         let (damaged, began) = (world.replica(leader).unwrap(), now_ms());
         world.start(away, world.copy_disk(away));
@@ -71,50 +82,35 @@ fn a_leader_that_cannot_read_an_entry_for_a_restarted_follower_hands_over_and_th
     });
 }
 
-/// A new leader searches its log for the end of each follower's, and the search starts in the damage.
+/// A new leader searches its log for the end of each follower's, and the search meets the damage.
 #[test]
-fn a_new_leader_with_an_emptied_segment_commits_with_the_follower_that_keeps_up() {
-    passes(Config::shipped(), async |world| {
-        let [leader, away, other] = world.by_role().try_into().unwrap();
-        write(world, 160).await;
-        let damaged = world.replica(other).unwrap();
-        world.shut_down(away).await;
-        write(world, 5).await;
-        damaged.store.evict_tail();
-        assert!(world.damage(other, Segment(1), Cut(u64::MAX)));
-        world.replica(leader).unwrap().move_leader(other);
-        let has_noticed = async || damaged.store.damage().is_some();
-        world
-            .until("the new leader finds the damage", has_noticed)
-            .await;
-        world.write_through(other).await;
-        world.start(away, world.copy_disk(away));
-        world.until_repaired(other).await;
-        world.verify().await;
-        assert_eq!(restarts(world, leader), (0, 0));
-    });
-}
-
-/// A new leader resends its last entries to end that search, although the follower has them.
-#[test]
-fn a_new_leader_with_damage_in_its_last_entries_commits_with_a_follower_that_has_them() {
-    for damage in [Cut(40), Flip(93)] {
+#[ignore = ".ci/full soak"]
+fn a_damaged_new_leader_commits_with_one_follower_of_either_release() {
+    let cases = [(Segment(1), Cut(u64::MAX)), (NewestSegment, Cut(40))];
+    for (is_older, (file, damage)) in [false, true]
+        .into_iter()
+        .flat_map(|it| cases.map(|case| (it, case)))
+    {
         passes(Config::shipped(), async move |world| {
             let [leader, away, other] = world.by_role().try_into().unwrap();
-            world.shut_down(away).await;
-            write(world, 30).await;
-            sleep_ms(500).await;
+            if is_older {
+                run_older_release(world);
+            }
+            write(world, 160).await;
             let damaged = world.replica(other).unwrap();
+            world.shut_down(away).await;
+            sleep_ms(1_500).await;
             damaged.store.evict_tail();
-            assert!(world.damage(other, NewestSegment, damage));
+            assert!(world.damage(other, file, damage));
             world.replica(leader).unwrap().move_leader(other);
-            let has_noticed = async || damaged.store.damage().is_some();
             world
-                .until("the new leader finds the damage", has_noticed)
+                .until("the hand-over", async || {
+                    damaged.store.status().role == synod_log::Role::Leader
+                })
                 .await;
             let began = now_ms();
             world.write_through(other).await;
-            assert!(now_ms() - began < 10_000, "{damage:?}");
+            assert!(is_older || now_ms() - began < 2_000, "{damage:?}");
             world.start(away, world.copy_disk(away));
             world.until_repaired(other).await;
             world.verify().await;
@@ -144,35 +140,6 @@ mod slow {
             world.until_repaired(leader).await;
             world.verify().await;
             assert_eq!(restarts(world, away).1, 0);
-        });
-    }
-}
-
-#[test]
-#[ignore = ".ci/full soak"]
-fn a_follower_catches_up_whether_or_not_it_has_a_new_leaders_damaged_entry() {
-    for missed in [0, 1, 5] {
-        passes(Config::shipped(), async move |world| {
-            let [leader, behind, other] = world.by_role().try_into().unwrap();
-            write(world, 30).await;
-            sleep_ms(500).await;
-            world.network.isolate(&[behind]);
-            write(world, missed).await;
-            sleep_ms(200).await;
-            let damaged = world.replica(other).unwrap();
-            damaged.store.evict_tail();
-            assert!(world.damage(other, NewestSegment, Cut(40)));
-            world.replica(leader).unwrap().move_leader(other);
-            let has_noticed = async || damaged.store.damage().is_some();
-            world
-                .until("the new leader finds the damage", has_noticed)
-                .await;
-            world.network.heal();
-            let began = now_ms();
-            world.write_through(behind).await;
-            assert!(now_ms() - began < 10_000, "{missed}");
-            world.until_repaired(other).await;
-            world.verify().await;
         });
     }
 }
@@ -226,11 +193,25 @@ fn a_follower_repairs_each_kind_of_damage_that_its_start_or_its_scrub_finds() {
             world.until_repaired(node).await;
             world.verify().await;
             let log = &world.replica(node).unwrap().store;
-            assert!(
-                log.repaired_damage().is_some(),
+            // A start cannot do without its manifest, the end of its log or the hash of its snapshot.
+            let is_lost =
+                !is_running && !matches!((file, damage), (NewestSegment | Snapshot, Flip(_)));
+            assert_eq!(
+                (
+                    log.repaired_damage().is_some(),
+                    log.repaired_in_place().is_some()
+                ),
+                (is_lost, !is_lost),
                 "{file:?} {damage:?} {is_running}"
             );
-            assert_eq!(incarnation(world, node), Incarnation(2));
+            assert_eq!(incarnation(world, node).0, 2 - u64::from(is_running));
+            world.restart(node).await;
+            world.verify().await;
+            let log = &world.replica(node).unwrap().store;
+            assert_eq!(
+                (log.repaired_damage(), log.repaired_in_place()),
+                (None, None)
+            );
             assert_eq!(restarts(world, node), (0, 0));
         });
     }
@@ -238,18 +219,24 @@ fn a_follower_repairs_each_kind_of_damage_that_its_start_or_its_scrub_finds() {
 
 #[test]
 #[ignore = ".ci/full soak"]
-fn a_leader_with_a_damaged_snapshot_hands_over_to_refill_an_empty_node() {
+fn a_leader_with_a_damaged_snapshot_fetches_it_to_refill_an_empty_node() {
     passes(compacting(Config::shipped()), async |world| {
         let [leader, emptied, _] = world.by_role().try_into().unwrap();
         world.compact_logs().await;
         sleep_ms(1_500).await;
         assert!(world.damage(leader, Snapshot, Flip(50)));
-        let damaged = world.replica(leader).unwrap();
         world.power_off(emptied);
         world.start(emptied, Default::default());
-        world.until_ended(&damaged).await;
         world.verify().await;
-        assert_eq!(restarts(world, leader), (0, 0));
+        assert!(
+            world
+                .replica(leader)
+                .unwrap()
+                .store
+                .repaired_in_place()
+                .is_some()
+        );
+        assert_eq!(incarnation(world, leader), Incarnation(1));
     });
 }
 
@@ -276,6 +263,7 @@ fn the_scrub_runs_unasked_and_fetches_bad_leaves_without_a_restart() {
 #[ignore = ".ci/full soak"]
 fn a_damaged_node_keeps_voting_until_the_others_have_a_quorum_and_it_can_register() {
     passes(Config::shipped(), async |world| {
+        run_older_release(world);
         let [damaged, away, other] = damage_what_a_follower_needs(world).await;
         let replica = world.replica(damaged).unwrap();
         until_step(world, damaged, RepairStep::HandingOver).await;
@@ -312,7 +300,8 @@ fn a_single_voter_saves_its_state_from_memory() {
     passes(config, async |world| {
         let node = world.leader();
         write(world, 10).await;
-        assert!(world.damage(node, NewestSegment, Flip(60)));
+        world.replica(node).unwrap().store.evict_tail();
+        assert!(world.damage(node, NewestSegment, Cut(40)));
         // The first attempt fails.
         set_nearly_full(world, node, true);
         until_step(world, node, RepairStep::WaitingForPeers).await;
@@ -331,6 +320,7 @@ fn a_single_voter_saves_its_state_from_memory() {
 #[ignore = ".ci/full soak"]
 fn a_leader_whose_damaged_entries_block_every_commit_makes_way_for_a_recovery() {
     passes(Config::shipped(), async |world| {
+        run_older_release(world);
         let [leader, away, behind] = world.by_role().try_into().unwrap();
         world.network.isolate(&[behind]);
         write(world, 3).await;
@@ -353,13 +343,16 @@ fn a_leader_whose_damaged_entries_block_every_commit_makes_way_for_a_recovery() 
 #[ignore = ".ci/full soak"]
 fn two_damaged_voters_that_get_gas_together_restart_one_after_the_other() {
     passes(Config::shipped(), async |world| {
+        run_older_release(world);
         let mut nodes = world.by_role().split_off(1);
         nodes.sort();
         let [first, second] = [0, 1].map(|at| world.replica(nodes[at]).unwrap());
         write(world, 10).await;
         for replica in [&first, &second] {
             replica.machine.state().lacks_gas_to_restart = true;
-            assert!(world.damage(replica.peer.token, NewestSegment, Flip(60)));
+            sleep_ms(100).await;
+            replica.store.evict_tail();
+            assert!(world.damage(replica.peer.token, NewestSegment, Cut(40)));
             until_step(world, replica.peer.token, RepairStep::WaitingForGas).await;
         }
         sleep_ms(10_000).await;
@@ -388,7 +381,7 @@ fn a_repair_before_the_first_election_leaves_no_mark() {
 
 #[test]
 #[ignore = ".ci/full soak"]
-fn the_scrub_deletes_damaged_files_after_a_second_repair_unless_there_was_a_recovery() {
+fn the_scrub_deletes_damaged_files_after_a_second_repair_except_those_from_before_a_recovery() {
     for recovers in [false, true] {
         passes(Config::deployed(), async move |world| {
             let [node, emptied, other] = world.by_role().try_into().unwrap();
@@ -406,12 +399,16 @@ fn the_scrub_deletes_damaged_files_after_a_second_repair_unless_there_was_a_reco
             }
             world.until_repaired(node).await;
             world.verify().await;
-            assert!(world.disk(node).has(KEPT_MANIFEST));
-            restart_damaged();
-            world.until_repaired(node).await;
-            // This pass begins after the node has caught up.
+            for _ in 0..1 + usize::from(recovers) {
+                // This pass begins after the node has caught up.
+                world.until_repaired(node).await;
+                assert!(world.disk(node).has(KEPT_MANIFEST));
+                restart_damaged();
+                world.until_repaired(node).await;
+            }
             world.until_repaired(node).await;
             assert_eq!(world.disk(node).has(KEPT_MANIFEST), recovers);
+            assert!(!world.disk(node).has("damaged.2.log.redb"));
         });
     }
 }
@@ -421,8 +418,8 @@ fn the_scrub_deletes_damaged_files_after_a_second_repair_unless_there_was_a_reco
 fn a_cold_start_of_four_or_five_does_without_the_damaged_disk() {
     // Without its manifest, the damaged log is still the longest.
     for (nodes, file, damage) in [
-        (4, NewestSegment, Flip(50)),
-        (5, NewestSegment, Flip(50)),
+        (4, NewestSegment, Delete),
+        (5, NewestSegment, Delete),
         (4, Manifest, Delete),
     ] {
         let config = Config {

@@ -10,10 +10,9 @@ use super::{CallError, Outbound};
 use crate::format::encoded_len;
 use crate::format::level::FeatureLevel;
 use crate::format::rpc::{AppendRequest, AppendResponse, Response, Rpc};
-use crate::format::types::{LogEntry, LogId, Payload, Vote};
+use crate::format::types::{LogEntry, LogId, Payload, Vote, log_index};
 use crate::raft::in_order::InOrder;
 use crate::raft::pacing::Pacer;
-use crate::storage::is_damage;
 use crate::util::lock;
 use futures_util::stream::{BoxStream, FuturesUnordered, StreamExt};
 use std::pin::Pin;
@@ -63,8 +62,6 @@ pub(super) struct Pipeline<'a> {
     /// `None` once nothing more is to be sent.
     input: Option<BoxStream<'a, AppendRequest>>,
     has_sent: bool,
-    /// A heartbeat must not wait for a probe past damage, and openraft would ignore its result.
-    pub(super) is_heartbeat: bool,
     /// Entries that wait for room in the window.
     blocked: Option<AppendRequest>,
     /// A commit index that waits for entries, until the timer fires.
@@ -86,7 +83,6 @@ impl<'a> Pipeline<'a> {
             pacer,
             input: Some(input),
             has_sent: false,
-            is_heartbeat: false,
             blocked: None,
             notice: None,
             notice_timer: Box::pin(sleep(NOTICE_DELAY)),
@@ -114,30 +110,22 @@ impl<'a> Pipeline<'a> {
                     Ok(Progress::Conflict(_)) if sent.is_pipelined => return None,
                     progress => return Some(progress),
                 },
-                request = next_of(input) => {
-                    if let Some(progress) = self.skip_damage(request.as_ref()).await {
-                        return Some(Ok(progress));
+                request = next_of(input) => match request {
+                    Some(request) if request.entries.is_empty() => {
+                        // openraft purges no entry that an open stream waits at.
+                        if self.has_sent && self.out.store.is_damaged_at(log_index(request.prev_log_id)).await {
+                            return Some(Err(CallError::Refused("the next entry is damaged".to_owned())));
+                        }
+                        self.send_empty(request);
                     }
-                    match request {
-                        Some(request) if request.entries.is_empty() => self.send_empty(request),
-                        Some(request) => (self.blocked, self.notice) = (Some(request), None),
-                        None => self.input = None,
-                    }
-                }
+                    Some(request) => (self.blocked, self.notice) = (Some(request), None),
+                    None => self.input = None,
+                },
                 () = &mut self.notice_timer, if has_room && self.notice.is_some() => {
                     self.send_notice();
                 }
             }
         }
-    }
-
-    /// Ends the stream at its first request, if that meets damaged entries which the peer already has.
-    async fn skip_damage(&mut self, request: Option<&AppendRequest>) -> Option<Progress> {
-        let request = request.filter(|_| !self.has_sent && !self.is_heartbeat)?;
-        let matched = Some(self.out.probe_past_damage(self.to, request).await?);
-        self.input = None;
-        self.out.on_match(self.to, matched);
-        Some(Progress::Matched(matched))
     }
 
     /// Release 0.1.0 checks concurrent appends in any order, so it could miss a differing chain hash.
@@ -222,14 +210,6 @@ impl<'a> Pipeline<'a> {
             _ => out.chunk_timeout(to, used + len),
         };
         out.await_seated(to, &request).await?;
-        if !self.has_sent && out.substitute_for(request.prev_log_id).await.is_some() {
-            // Entries cannot follow one whose hash is unreadable, but an empty append can probe the peer.
-            sleep(out.heartbeat).await;
-            request.entries.clear();
-            self.input = None;
-            self.send_empty(request);
-            return Ok(());
-        }
         // This may read the disk, and a later append must not leave meanwhile.
         let prev_hash = out.hash_of(request.prev_log_id, timeout).await?;
         let sent = Sent {
@@ -290,35 +270,19 @@ impl Outbound {
     async fn send_heartbeat(&self, to: Token, request: AppendRequest) -> Reply {
         let timeout = self.peers.timeout(to.0);
         let mut copies = FuturesUnordered::new();
-        let substitute = self.substitute_for(request.prev_log_id).await;
         loop {
             let copy = AppendRequest {
                 entries: Vec::new(),
-                prev_log_id: substitute.or(request.prev_log_id),
                 ..request
             };
             copies.push(self.send(to, Rpc::Append(copy), timeout));
             if let Ok(Some(answer)) = tokio::time::timeout(self.heartbeat, copies.next()).await {
-                return match self.append_response(to, answer?)? {
-                    AppendResponse::Conflict if substitute.is_some() => Err(CallError::Refused(
-                        format!("token {to} may need entries that are damaged on this node"),
-                    )),
-                    response => Ok(response),
-                };
+                return self.append_response(to, answer?);
             }
         }
     }
 
-    /// The newest committed entry, if the earlier entry `prev` is damaged. A peer that has the one has the other too.
-    async fn substitute_for(&self, prev: Option<LogId>) -> Option<LogId> {
-        self.store.damage()?;
-        let prev = prev?;
-        let later = self.store.committed().filter(|it| it.index > prev.index)?;
-        let read = self.store.id_at(prev.index).await;
-        read.is_err_and(|why| is_damage(&why)).then_some(later)
-    }
-
-    pub(super) fn append_response(&self, from: Token, answer: Response) -> Reply {
+    fn append_response(&self, from: Token, answer: Response) -> Reply {
         let Response::Append(response) = answer else {
             return Err(unexpected(from));
         };

@@ -45,6 +45,8 @@ struct Bytes {
     flushed: Vec<u8>,
     seen: Vec<u8>,
     cached: Vec<Write>,
+    /// A read that includes this offset fails with `EIO`.
+    bad_at: Option<u64>,
 }
 
 #[derive(Clone, Debug)]
@@ -80,6 +82,7 @@ impl Bytes {
             flushed,
             seen,
             cached,
+            bad_at: None,
         }
     }
 
@@ -384,7 +387,10 @@ impl Page for Sheet {
     fn get(&self, offset: u64, out: &mut [u8]) -> io::Result<()> {
         let mut platter = lock(&self.drive.0);
         platter.may_fail()?;
-        let seen = &platter.files[self.file].seen;
+        let Bytes { seen, bad_at, .. } = &platter.files[self.file];
+        if bad_at.is_some_and(|it| (offset..offset + out.len() as u64).contains(&it)) {
+            return Err(rustix::io::Errno::IO.into());
+        }
         let found = seen.get(place(offset)..place(offset) + out.len());
         out.copy_from_slice(found.ok_or_else(|| io::Error::other("behind the end"))?);
         Ok(())

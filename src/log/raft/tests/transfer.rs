@@ -171,16 +171,16 @@ async fn a_partial_file_that_the_host_changed_is_received_again() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_leader_whose_file_is_damaged_reports_it_and_nothing_is_installed() {
+async fn a_leader_whose_file_is_damaged_repairs_it_and_sends_it_again() {
     let mut world = World::new().await;
     let link = begin(&mut world, Some(0)).await;
     eventually("the link breaks", || lock(&link).is_broken()).await;
     flip_a_byte(&world.engine(1).0.out.snapshots.path());
     lock(&link).repair();
-    let has_noticed = || world.engine(1).damage().is_some();
-    eventually("the leader finds the damage", has_noticed).await;
+    let is_repaired = || world.engine(1).repaired_in_place().is_some();
+    eventually("the leader repairs its file", is_repaired).await;
+    eventually("it is installed", || world.engine(NEW).status().applied > 0).await;
     assert_eq!(world.engine(1).status().role, Role::Leader);
-    assert_eq!(world.engine(NEW).status().applied, 0);
     world.end().await;
 }
 

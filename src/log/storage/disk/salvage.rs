@@ -4,7 +4,8 @@
 //! The result is a log that this node had at some time. It has no commit index, so the next leader decides what stays.
 
 use super::log_dir::{LogDir, is_segment};
-use super::segment::{HEADER_LEN, Header};
+use super::meta::Meta;
+use super::segment::{HEADER_LEN, Span};
 use super::store::Store;
 use super::{FILE, LOG, Options, Owner, WriteOp};
 use crate::format::level::FeatureLevel;
@@ -12,7 +13,6 @@ use crate::format::record::Record;
 use crate::format::types::{LogEntry, LogId, Payload, Vote, log_index};
 use crate::storage::damage::{self, OpenError, is_damage};
 use crate::storage::folder::{Folder, Page};
-use crate::util::to_usize;
 use redb::ReadableDatabase as _;
 use std::collections::BTreeMap;
 use std::io;
@@ -20,9 +20,6 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::Path;
 use std::sync::Arc;
 use synod_wire::Hash;
-
-/// An unreadable block costs the records in this many bytes.
-const BLOCK_BYTES: usize = 64 << 10;
 
 pub(crate) struct Salvage {
     /// What the names of the damaged files begin with.
@@ -50,6 +47,8 @@ struct Copy {
     newest: Option<(LogId, Hash)>,
     batch: Vec<Record>,
     batch_bytes: usize,
+    /// The vote in the old database, if all its pages are intact.
+    vote: Option<Vote>,
 }
 
 impl Salvage {
@@ -68,6 +67,7 @@ impl Salvage {
             newest: self.base,
             batch: Vec::new(),
             batch_bytes: 0,
+            vote: None,
         };
         self.fill(&mut copy)
             .map_err(|why| damage::told(&path.join(FILE), why))?;
@@ -89,15 +89,15 @@ impl Salvage {
         }
         copy_segments(copy, &segments)?;
         copy.flush()?;
-        if let Some((last, _)) = copy.newest {
-            // No token has the id 0, so this vote helps no candidate.
-            copy.write(WriteOp::Vote(Vote {
-                term: last.term,
-                voted_for: 0,
-                committed: false,
-            }))?;
-        }
-        Ok(())
+        // No token has the id 0, so this vote helps no candidate.
+        let least = copy.newest.map(|(last, _)| Vote {
+            term: last.term,
+            voted_for: 0,
+            committed: false,
+        });
+        // The node must go on rejecting the leaders that its vote has replaced.
+        let vote = least.into_iter().chain(copy.vote).max_by_key(|it| it.term);
+        vote.map_or(Ok(()), |it| copy.write(WriteOp::Vote(it)))
     }
 }
 
@@ -147,12 +147,12 @@ impl Copy {
     }
 }
 
-/// Below feature level 3 the entries are rows of the database.
+/// Reads the vote from the database, and below feature level 3 also the entries.
 fn copy_table(copy: &mut Copy, name: &str) -> Result<(), redb::Error> {
     let (file, space) = (copy.dir.folder.backend(name)?, Arc::clone(&copy.dir.space));
     let mut written = Ok(());
     let read = || -> Result<(), redb::Error> {
-        let db = space.database(file)?;
+        let mut db = space.database(file)?;
         let table = db.begin_read()?.open_table(LOG)?;
         for row in table.range(copy.next_index()..)? {
             let parsed = Record::parse(row?.1.value()).ok();
@@ -164,6 +164,9 @@ fn copy_table(copy: &mut Copy, name: &str) -> Result<(), redb::Error> {
                 break;
             }
         }
+        drop(table);
+        damage::check_pages(&mut db)?;
+        copy.vote = Meta::read(&db)?.vote;
         Ok(())
     };
     // redb panics on inconsistent pages. The rows up to there are copied.
@@ -181,7 +184,7 @@ fn copy_segments(copy: &mut Copy, names: &[String]) -> Result<(), redb::Error> {
     while let Some(mut candidates) = places.remove(&copy.next_index()) {
         candidates.sort_by_key(|it| it.epoch);
         while let Some(place) = candidates.pop() {
-            let bytes = read_or_zeros(&*place.file, place.offset, place.len)?;
+            let bytes = Span::read(&*place.file, place.offset..place.offset + place.len)?.bytes;
             if let Some(record) = copy.check(&bytes, place.hash) {
                 copy.push(record)?;
                 break;
@@ -193,44 +196,16 @@ fn copy_segments(copy: &mut Copy, names: &[String]) -> Result<(), redb::Error> {
 
 /// Adds the records of one segment, by index. After an invalid header it searches for the next valid one.
 fn find_records(file: &Arc<dyn Page>, places: &mut BTreeMap<u64, Vec<Place>>) -> io::Result<()> {
-    let bytes = read_or_zeros(&**file, 0, file.size()?)?;
-    let (mut at, mut salt) = (0, None::<u64>);
-    while at < bytes.len() {
-        let rest = &bytes[at..];
-        let may_be_header = salt.map_or(rest[0] != 0, |it| rest.starts_with(&it.to_be_bytes()));
-        let header = may_be_header.then(|| Header::parse(rest, at as u64));
-        let Some(header) = header
-            .flatten()
-            .filter(|it| it.record_len() <= rest.len() as u64)
-        else {
-            at += 1;
-            continue;
-        };
-        if let Ok(id) = postcard::from_bytes::<LogId>(&rest[HEADER_LEN..]) {
+    for found in Span::read(&**file, 0..file.size()?)?.records(None) {
+        if let Some(id) = found.id() {
             places.entry(id.index).or_default().push(Place {
-                epoch: header.epoch,
+                epoch: found.header.epoch,
                 file: Arc::clone(file),
-                offset: (at + HEADER_LEN) as u64,
-                len: header.len,
-                hash: header.hash,
+                offset: found.offset + HEADER_LEN as u64,
+                len: found.header.len,
+                hash: found.header.hash,
             });
         }
-        (at, salt) = (at + to_usize(header.record_len()), Some(header.salt));
     }
     Ok(())
-}
-
-/// A file system with checksums fails to read a damaged block. Any other error may pass, so it ends the repair.
-fn read_or_zeros(file: &dyn Page, offset: u64, len: u64) -> io::Result<Vec<u8>> {
-    let mut bytes = vec![0; to_usize(len)];
-    for (at, block) in (offset..)
-        .step_by(BLOCK_BYTES)
-        .zip(bytes.chunks_mut(BLOCK_BYTES))
-    {
-        match file.get(at, block) {
-            Err(why) if !is_damage(&why) => return Err(why),
-            Ok(()) | Err(_) => {}
-        }
-    }
-    Ok(bytes)
 }

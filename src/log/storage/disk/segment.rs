@@ -1,7 +1,10 @@
 //! One append-only file of consecutive entries. A synced record never changes, so readers take no lock.
 
 mod cursor;
+mod gap;
 mod header;
+mod repair;
+mod scan;
 
 use super::FILE;
 use super::log_dir::{LogDir, segment_name};
@@ -14,7 +17,10 @@ use crate::storage::folder::Page;
 use crate::storage::space::DiskSpace;
 use crate::util::to_usize;
 use cursor::{Cursor, Position};
+pub(crate) use gap::{Gap, purge_point};
 pub(super) use header::{HEADER_LEN, Header};
+pub(crate) use repair::DamagedSegment;
+pub(super) use scan::{Span, chained};
 use serde::{Deserialize, Serialize};
 use std::io::{self, IoSlice};
 use std::ops::Range;
@@ -98,21 +104,25 @@ impl Segment {
         })
     }
 
-    /// The file must exist.
+    /// A missing file is created.
     pub(super) fn open(dir: &Arc<LogDir>, number: u64, row: Row) -> io::Result<Self> {
         let file: Arc<dyn Page> = dir.folder.open(&segment_name(number))?.into();
-        let (dir, size, len) = (Arc::clone(dir), file.size()?, row.end.offset);
-        let segment = Self {
+        let (dir, size) = (Arc::clone(dir), file.size()?);
+        Ok(Self {
             dir,
             number,
             row,
             file,
             size,
-        };
-        if size < len {
-            return Err(segment.damaged(format!("expected at least {len} bytes, found {size}")));
+        })
+    }
+
+    pub(super) fn check_length(&self) -> io::Result<()> {
+        let (size, len) = (self.size, self.bytes());
+        match size < len {
+            true => Err(self.damaged(format!("expected at least {len} bytes, found {size}"))),
+            false => Ok(()),
         }
-        Ok(segment)
     }
 
     pub(super) fn indexes(&self) -> Range<u64> {
@@ -234,7 +244,7 @@ impl Segment {
     /// Adopts the records that were written after the manifest's transaction `epoch`, and removes a torn write.
     /// Returns their commit index.
     pub(super) fn recover(&mut self, epoch: u64) -> io::Result<Option<LogId>> {
-        if self.is_closed() || self.size == self.bytes() {
+        if self.is_closed() || self.size <= self.bytes() {
             return Ok(None);
         }
         let mut cursor = Cursor::new(&*self.file, self.row.salt, self.row.end, self.size);
@@ -291,6 +301,10 @@ impl Segment {
 }
 
 impl Row {
+    pub(super) fn first_index(&self) -> u64 {
+        self.start.index
+    }
+
     fn push(&mut self, header: &Header) {
         if self.end.offset >= self.marks.last().unwrap_or(&self.start).offset + MARK_BYTES {
             self.marks.push(self.end);

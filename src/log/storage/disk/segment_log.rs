@@ -4,11 +4,15 @@
 //! A segment's name is durable before the manifest lists it. The manifest lists it before it takes new entries, and
 //! drops it before its file is removed. So a listed segment is never missing, and an unlisted one is never needed.
 
+mod repair;
+
+pub(crate) use repair::{GappedLog, Replacement};
+
 use super::WriteOp;
 use super::log_dir::{self, LogDir, segment_name};
 use super::marker::Entries;
 use super::meta::{Meta, unreadable};
-use super::segment::{Segment, Stamp};
+use super::segment::{Row, Segment, Stamp};
 use super::segments::Segments;
 use crate::format::extend;
 use crate::format::record::Record;
@@ -96,6 +100,16 @@ impl SegmentLog {
         let newest = newest.or(meta.purged);
         // A level is recorded before its entry, which a crash may have prevented.
         meta.levels.truncated(log_index(newest.map(|(id, _)| id)));
+        Self::with_newest(dir, db, meta, segments, newest)
+    }
+
+    fn with_newest(
+        dir: Arc<LogDir>,
+        db: Database,
+        meta: Meta,
+        segments: Segments,
+        newest: Option<(LogId, Hash)>,
+    ) -> Result<Self, redb::Error> {
         let mut log = Self {
             last_number: segments.list.iter().map(|it| it.number).max().unwrap_or(0),
             stored: Stored::new(&meta, &Segments::default()),
@@ -137,6 +151,8 @@ impl SegmentLog {
                 WriteOp::Vote(vote) => self.meta.vote = Some(*vote),
                 WriteOp::Truncate(after) => self.truncate(*after)?,
                 WriteOp::Purge(upto, hash) => self.purge(*upto, *hash)?,
+                // The manifest may be the damaged file.
+                WriteOp::Replace(_) => continue,
                 WriteOp::Rewrite | WriteOp::Close => {}
             }
             self.update_manifest(committed)?;
@@ -196,10 +212,11 @@ impl SegmentLog {
 
     fn purge(&mut self, upto: LogId, hash: Hash) -> io::Result<()> {
         if self.meta.levels.has_entry_up_to(upto.index) {
-            let is_own = self
-                .segments
-                .get(upto.index)?
-                .is_some_and(|it| it.id == upto);
+            let is_own = match self.segments.get(upto.index) {
+                // A level that is too high only keeps an older release from opening the log.
+                Err(why) if damage::is_damage(&why) => true,
+                held => held?.is_some_and(|it| it.id == upto),
+            };
             self.meta.levels.purged(upto.index, is_own);
         }
         self.meta.purged = self.meta.purged.max(Some((upto, hash)));
@@ -300,17 +317,30 @@ impl SegmentLog {
 
 fn open_listed(dir: &Arc<LogDir>, db: &Database) -> Result<Vec<Arc<Segment>>, redb::Error> {
     let (present, mut list) = (dir.segment_numbers()?, Vec::new());
-    let rows = db.begin_read()?.open_table(SEGMENTS)?;
-    for item in rows.iter()? {
-        let (number, row) = item?;
-        let row = postcard::from_bytes(row.value()).map_err(|_| unreadable("list of segments"))?;
-        if !present.contains(&number.value()) {
-            let path = dir.path.join(segment_name(number.value()));
+    for (number, row) in listed_rows(db)? {
+        if !present.contains(&number) {
+            let path = dir.path.join(segment_name(number));
             return Err(damaged(path, "the segment is missing".to_owned()).into());
         }
-        list.push(Arc::new(Segment::open(dir, number.value(), row)?));
+        let segment = Segment::open(dir, number, row)?;
+        segment.check_length()?;
+        list.push(Arc::new(segment));
     }
-    // An erasure gives old entries a new number.
-    list.sort_by_key(|it| it.indexes().start);
     Ok(list)
+}
+
+/// The numbers and rows of the segments, in the order of their entries.
+fn listed_rows(db: &Database) -> Result<Vec<(u64, Row)>, redb::Error> {
+    let (table, mut rows) = (
+        db.begin_read()?.open_table(SEGMENTS)?,
+        Vec::<(u64, Row)>::new(),
+    );
+    for item in table.iter()? {
+        let (number, row) = item?;
+        let row = postcard::from_bytes(row.value()).map_err(|_| unreadable("list of segments"))?;
+        rows.push((number.value(), row));
+    }
+    // An erasure or a repair gives old entries a new number.
+    rows.sort_by_key(|(_, row)| row.first_index());
+    Ok(rows)
 }

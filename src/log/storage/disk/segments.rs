@@ -1,15 +1,17 @@
 //! The ordered list of a log's segments. Readers work on a clone of it.
 
 use super::log_dir::{LogDir, segment_name};
-use super::segment::{self, Segment};
+use super::segment::{self, DamagedSegment, Segment};
 use crate::format::record::Record;
+use crate::format::types::{LogId, log_index};
 use std::io;
 use std::ops::Range;
 use std::sync::Arc;
+use synod_wire::Hash;
 
 #[derive(Clone, Default)]
-pub(super) struct Segments {
-    pub list: Vec<Arc<Segment>>,
+pub(crate) struct Segments {
+    pub(super) list: Vec<Arc<Segment>>,
     /// The entries below this index are purged, even if a segment still holds them.
     pub first: u64,
 }
@@ -41,7 +43,7 @@ impl Segments {
         Ok(records)
     }
 
-    pub(super) fn get(&self, index: u64) -> io::Result<Option<Record>> {
+    pub(crate) fn get(&self, index: u64) -> io::Result<Option<Record>> {
         Ok(self.read(index..index.saturating_add(1), 0)?.pop())
     }
 
@@ -88,6 +90,27 @@ impl Segments {
             bytes += segment.bytes();
         }
         Ok(())
+    }
+
+    /// As [`Segment::read_past_damage`].
+    pub(crate) fn read_past_damage(&self, next: (u64, Hash)) -> io::Result<Vec<Record>> {
+        let segment = self.list.iter().find(|it| it.indexes().contains(&next.0));
+        segment.map_or(Ok(Vec::new()), |it| it.read_past_damage(next))
+    }
+
+    /// Reads every entry after the last purged one.
+    pub(super) fn find_damage(
+        &self,
+        dir: &LogDir,
+        purged: Option<(LogId, Hash)>,
+    ) -> io::Result<Vec<DamagedSegment>> {
+        let (present, (id, hash)) = (dir.segment_numbers()?, purged.unzip());
+        let first = (log_index(id), hash.unwrap_or(Hash::ZERO));
+        let check = |it: &Arc<Segment>| {
+            it.find_damage(first, present.contains(&it.number))
+                .transpose()
+        };
+        self.list.iter().filter_map(check).collect()
     }
 
     /// Removes the files that an interrupted operation has left. It removes nothing, and fails, if one of them was

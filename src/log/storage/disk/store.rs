@@ -51,10 +51,15 @@ impl Reader {
         segments.read(indexes, bytes_max)
     }
 
+    pub(super) fn segments(&self) -> Segments {
+        self.segments
+            .get()
+            .map(|it| lock(it).clone())
+            .unwrap_or_default()
+    }
+
     pub(super) fn segment_numbers(&self) -> Vec<u64> {
-        let numbers =
-            |it: &Arc<Mutex<Segments>>| lock(it).list.iter().map(|it| it.number).collect();
-        self.segments.get().map(numbers).unwrap_or_default()
+        self.segments().list.iter().map(|it| it.number).collect()
     }
 
     pub(super) fn has_segments(&self) -> bool {
@@ -130,13 +135,16 @@ impl Store {
         }
     }
 
-    /// As [`SegmentLog::erase`].
-    pub(super) fn erase(&mut self) -> Result<io::Result<()>, redb::Error> {
+    /// Runs [`SegmentLog::erase`] or [`SegmentLog::replace`].
+    pub(super) fn rewrite(
+        &mut self,
+        work: impl FnOnce(&mut SegmentLog) -> Result<io::Result<()>, redb::Error>,
+    ) -> Result<io::Result<()>, redb::Error> {
         match &mut self.log {
             Log::Table(..) => Ok(Err(io::Error::other(
                 "the log has not moved into segments yet",
             ))),
-            Log::Segments(log) => log.erase(),
+            Log::Segments(log) => work(log),
         }
     }
 

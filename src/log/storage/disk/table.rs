@@ -107,7 +107,7 @@ impl TableLog {
                             *last = Some(*upto);
                         }
                     }
-                    WriteOp::Rewrite | WriteOp::Close => {}
+                    WriteOp::Rewrite | WriteOp::Replace(_) | WriteOp::Close => {}
                 }
             }
             meta.commit(committed, *last);

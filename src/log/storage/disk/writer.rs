@@ -115,12 +115,15 @@ impl Writer {
             lock(&self.timings).syncs.record(began.elapsed());
             (self.durable)(self.store.last());
         }
-        // Durable appends do not wait for an erasure.
+        // Durable appends do not wait for an erasure or a repair.
         let mut completions = Vec::from_iter(batch.iter().zip(waiting));
-        completions.sort_by_key(|(operation, _)| matches!(operation, WriteOp::Rewrite));
+        completions.sort_by_key(|(operation, _)| {
+            matches!(operation, WriteOp::Rewrite | WriteOp::Replace(_))
+        });
         for (operation, done) in completions {
             let result = match operation {
-                WriteOp::Rewrite => self.attempt(Store::erase),
+                WriteOp::Rewrite => self.attempt(|it| it.rewrite(|log| log.erase())),
+                WriteOp::Replace(file) => self.attempt(|it| it.rewrite(|log| log.replace(file))),
                 _ => written.clone().map(|_| Ok(())),
             };
             done(result.unwrap_or_else(|why| Err(io::Error::other(why))));

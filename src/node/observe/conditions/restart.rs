@@ -165,7 +165,7 @@ impl Reports {
         }
         if health.is_damaged {
             let cause = format!(
-                "The log of node {node} is damaged, so after a restart it could not vote without a leader"
+                "The log of node {node} is damaged, so after a restart it may be unable to vote without a leader"
             );
             all.push(repairable(
                 "log_damaged",

@@ -222,6 +222,11 @@ impl<'a> Background<'a> {
         pending
     }
 
+    /// The tasks run until the result is dropped. The webhook's then delivers what is queued.
+    pub(super) fn detach(self) -> impl Sized + use<> {
+        (self.tasks, self.signer, self.webhook)
+    }
+
     /// Aborts all tasks but the webhook's at once. The returned future lets that one deliver its last alerts.
     pub(super) fn stop(self) -> impl Future<Output = ()> + use<'a> {
         drop(self.tasks);

@@ -1,9 +1,10 @@
-//! A start repairs a damaged log. It keeps the readable entries and the damaged files, whenever the power fails.
+//! A start that no peer helps keeps its vote, the readable entries and the damaged files, whenever the power fails.
+
+mod in_place;
 
 use super::model::{ME, next, running};
 use super::{Drive, SEGMENTS, TABLE};
 use crate::format::types::LogEntry;
-use crate::quarantine::SETS_MAX;
 use crate::storage::disk::{FILE, Options};
 use crate::storage::folder::Folder;
 use crate::tests::{app::application, append, id, large, normal, owner, vote};
@@ -33,9 +34,13 @@ async fn written(options: Options) -> (Drive, Vec<LogEntry>) {
     (drive, entries)
 }
 
-fn start(drive: &Drive) -> Result<(), OpenError> {
+fn open(drive: &Drive) -> Result<Files, OpenError> {
     let (folder, dir): (Arc<dyn Folder>, _) = (Arc::new(drive.clone()), Path::new("a drive"));
-    Files::within(&folder, dir, &owner(ME), drive.1, application()).map(drop)
+    Files::within(&folder, dir, &owner(ME), drive.1, application())
+}
+
+fn start(drive: &Drive) -> Result<(), OpenError> {
+    in_place::start_among(drive, &[])
 }
 
 async fn entries(drive: &Drive) -> Vec<LogEntry> {
@@ -59,13 +64,15 @@ async fn the_entries_before_the_damage_are_kept_and_replaced_ones_stay_away() {
     let (whole, all) = written(SEGMENTS).await;
     start(&whole).unwrap();
     assert!(!has(&whole, RESTORED_MARKER));
-    for (name, at, kept) in [(FILE, 0, 8), (SECOND, 3, 3), (SECOND, 2_000, 4)] {
+    for (name, at, kept) in [(FILE, 0, 8), (SECOND, 2_000, 4)] {
         let drive = whole.copy();
         let damaged = flip(&drive, name, at);
         start(&drive).unwrap();
         assert_eq!(entries(&drive).await, all[..kept], "{name} {at}");
         assert_eq!(drive.content(&format!("damaged.1.{name}")), damaged);
         assert!(has(&drive, RESTORED_MARKER));
+        let has_vote = drive.log(ME).unwrap().vote() == Some(vote(2, 3, true));
+        assert_eq!(has_vote, name != FILE);
     }
 }
 
@@ -99,18 +106,16 @@ async fn the_rows_before_the_damage_are_kept_from_a_table() {
 }
 
 #[tokio::test]
-async fn a_start_never_deletes_the_files_of_an_earlier_repair() {
+async fn the_files_of_earlier_repairs_neither_stop_a_start_nor_are_deleted_by_it() {
     let (drive, _) = written(SEGMENTS).await;
     let mut damaged = Vec::new();
-    for _ in 0..SETS_MAX {
+    for _ in 0..10 {
         damaged.push(flip(&drive, FILE, 0));
         start(&drive).unwrap();
         drive.remove(RESTORED_MARKER).unwrap();
     }
-    let last = flip(&drive, FILE, 0);
-    assert!(matches!(start(&drive), Err(OpenError::Damaged { .. })));
-    let kept = (1..=SETS_MAX).map(|set| drive.content(&format!("damaged.{set}.{FILE}")));
-    assert!(kept.eq(damaged) && drive.content(FILE) == last);
+    let kept = (1..=10).map(|set| drive.content(&format!("damaged.{set}.{FILE}")));
+    assert!(kept.eq(damaged));
 }
 
 /// Starts a copy of the drive for each read, write or sync, which fails once. Then it starts the copy again.
@@ -149,6 +154,7 @@ async fn a_repair_survives_a_power_failure_at_any_step() {
             let drive = failing.after_the_failure(step * 3 + chance);
             start(&drive).unwrap_or_else(|why| panic!("step {step}: {why}"));
             assert_eq!(entries(&drive).await, all[..4], "step {step}");
+            assert_eq!(drive.log(ME).unwrap().vote(), Some(vote(2, 3, true)));
             assert_eq!(drive.content(&format!("damaged.1.{SECOND}")), damaged);
             assert!(has(&drive, RESTORED_MARKER) && !has(&drive, "damaged.2.log.redb"));
         }

@@ -84,7 +84,10 @@ fn run(seed: u64) {
             "{when:?}"
         );
         if dice[31] < 40 {
-            assert_eq!(store.erase().unwrap().is_ok(), store.reader.has_segments());
+            assert_eq!(
+                store.rewrite(|log| log.erase()).unwrap().is_ok(),
+                store.reader.has_segments()
+            );
         }
         if dice[30] < 30 {
             drop(store);
