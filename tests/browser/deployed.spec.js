@@ -90,7 +90,7 @@ deployed("users sign in to a deployed cluster, and root sees the users and backu
   await expect(page.locator("#volumes td")).toHaveText(["dataapp 0x01", MARKUP, "b", /^0/, "none"]);
   await capture(page, "admin");
   await goTo(page, "Attestation");
-  await expect(page.getByRole("region", { name: "Node 2" })).toContainText("It refuses variables");
+  await expect(page.getByRole("region", { name: "Node 1" })).toContainText("It refuses variables");
   const stored = () => JSON.stringify([localStorage.length, sessionStorage.length, document.cookie, location.search]);
   expect(await page.evaluate(stored)).toBe('[0,0,"",""]');
 });
