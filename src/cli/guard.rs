@@ -54,8 +54,7 @@ pub(crate) fn command() -> Command {
     let program = Arg::new("program")
         .value_name("PROGRAM")
         .num_args(1..)
-        .last(true);
-    let program = program
+        .last(true)
         .required_unless_present_any(volume::TASKS)
         .value_parser(value_parser!(OsString));
     let approve = Command::new("approve")
