@@ -126,7 +126,8 @@ impl Driver {
     pub async fn run(mut self, mut from: Sources) -> Ended {
         self.on_view(self.controller.view().clone());
         self.trading.restore(self.clock.now_ms(), &self.log);
-        let (mut datagrams, mut trade_frames) = (Vec::new(), Vec::new());
+        let (mut datagrams, mut link_frames, mut trade_frames) =
+            (Vec::new(), Vec::new(), Vec::new());
         let ended = loop {
             let ended = self.controller.ended().cloned().or(self.ended.take());
             if let Some(ended) = self.trading.failure.take().or(ended) {
@@ -151,7 +152,11 @@ impl Driver {
                         self.trading.receive(self.clock.now_ms(), &self.log, queued.frame);
                     }
                 }
-                Some(waiting) = from.frames.recv() => self.on_frame(&waiting.frame, PeerPath::Link, Origin::Link(waiting.peer)),
+                1.. = from.frames.recv_many(&mut link_frames, DATAGRAMS_AT_ONCE) => {
+                    for waiting in link_frames.drain(..) {
+                        self.on_frame(&waiting.frame, PeerPath::Link, Origin::Link(waiting.peer));
+                    }
+                }
                 Some(peer) = from.refused.recv() => self.controller.handle(Event::Refused(peer.token, peer.incarnation)),
                 Some(sight) = from.sights.recv() => self.on_sight(sight),
                 Some(report) = from.reports.recv() => self.on_report(report),

@@ -54,6 +54,8 @@ impl LinkHeartbeats {
 struct Peer {
     newest: (Incarnation, u64),
     since: u64,
+    /// The newest heartbeat that the link had delivered when this node last handled one.
+    linked: Option<LinkHeartbeat>,
     interval: Interval,
 }
 
@@ -80,6 +82,7 @@ impl Heartbeats {
         let first = Peer {
             newest: (incarnation, number),
             since: now,
+            linked: None,
             interval: Interval::default(),
         };
         let peer = self.peers.entry(author).or_insert(first);
@@ -90,7 +93,13 @@ impl Heartbeats {
         let newer = (incarnation, number) >= peer.newest;
         peer.newest = peer.newest.max((incarnation, number));
         let linked = self.links.newest(author, incarnation);
-        newer && linked.is_none_or(|linked| number.saturating_add(BEHIND_MAX) >= linked.number)
+        // On an overloaded node, every queued heartbeat can be far behind. A link that keeps delivering shows that the
+        // member is alive all the same.
+        let link_delivers = newer
+            && std::mem::replace(&mut peer.linked, linked).is_some_and(|it| Some(it) != linked);
+        link_delivers
+            || newer
+                && linked.is_none_or(|linked| number.saturating_add(BEHIND_MAX) >= linked.number)
     }
 
     /// Records the arrival of a member's newest heartbeat. Returns its heartbeat interval, once per incarnation, if
@@ -240,6 +249,21 @@ mod tests {
         let late = (1..18_000).filter(|n| lives(&mut beats, at(*n), &beat, 10_000 + n));
         let end = LINK_VALID_MS + LINK_GRACE_MS;
         assert_eq!(late.max().map(at), Some(end - 2 * BEAT_MS));
+    }
+
+    #[test]
+    fn a_backlog_of_heartbeats_keeps_a_member_alive_only_while_its_link_delivers() {
+        let links = LinkHeartbeats::default();
+        let (mut beats, beat) = (Heartbeats::new(links.clone()), heartbeat());
+        // Two heartbeats arrive for each one that is handled.
+        for number in 0..200 {
+            links.record(number * BEAT_MS, PEER, 2 * number);
+            assert!(
+                lives(&mut beats, number * BEAT_MS, &beat, number),
+                "{number}"
+            );
+        }
+        assert!(!lives(&mut beats, 200 * BEAT_MS, &beat, 200));
     }
 
     #[test]
