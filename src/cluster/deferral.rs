@@ -32,6 +32,16 @@ impl Cluster {
 
     /// Returns the view in which this node acts.
     pub(crate) fn defer_election(&mut self, chain: ChainView) -> ChainView {
+        // A reorganisation can give a new session the incarnation of an earlier one, so the keys are compared.
+        for old in self.view.chain.iter().flat_map(|it| &it.members) {
+            if chain
+                .member(old.token)
+                .is_some_and(|it| it.session != old.session && it.incarnation <= old.incarnation)
+            {
+                self.rounds.window.drop_session(old.token, old.incarnation);
+                self.rounds.reports.forget(old.token);
+            }
+        }
         self.rounds.window.on_members(&chain);
         self.view.deferred = Some(chain.clone());
         match self.view.chain.as_ref().filter(|_| self.stays_in_term()) {

@@ -62,12 +62,14 @@ impl Leadership {
         }
         let settled = view.now - view.term_since >= view.settings.grace_ms() && !view.was_starved();
         if leader == view.me.token {
-            return settled && !self.leads_raft(view);
+            let has_waited = view.now < view.confirmations.waited_at + view.settings.grace_ms();
+            return settled && !has_waited && !self.leads_raft(view);
         }
         // If the leader still claims its quorum, a slow link or this node's own promise keeps its appends out. Neither
         // is a reason to elect: TCP stalls for a second at 20 % packet loss.
         let lacks_appends = view.raft.append_age_ms.is_none_or(|age| age >= fail_ms);
-        let is_silent = lacks_appends && !view.claims_quorum(leader);
+        let is_silent =
+            lacks_appends && !view.claims_quorum(leader) && !view.may_be_waiting(leader);
         let was_heard = |(token, _, age_ms)| token == leader && age_ms != u64::MAX;
         view.peers.has_failed(leader) && (settled || detector.iter(view.now).any(was_heard))
             || settled && is_silent

@@ -14,6 +14,7 @@
 //! | `recovery` | When may a restarted node vote (`recovery/voting_after_restart.rs`)? What does a cold start need? |
 //! | `election` | Who stands, who signs, and how does the winner start its term? |
 //! | `rounds` | Who leads before the contract knows it, and which sessions count meanwhile? |
+//! | `reorganisation` | What does a winner need while the chain can still remove its election? |
 //! | `repair` | When does a node with a damaged log hand over and restart? |
 //! | `membership` | Who becomes a voter, and when does a removed node exit? The driver calls this part directly. |
 
@@ -31,6 +32,7 @@ mod membership;
 mod no_confidence;
 mod queries;
 mod recovery;
+mod reorganisation;
 mod repair;
 mod reregistration;
 mod rounds;
@@ -47,6 +49,8 @@ pub use membership::{RosterChange, leader_confirmations, roster_change, seats_du
 pub use recovery::anchor::AnchorCheck;
 pub use recovery::rollback_tolerance::RollbackTolerance;
 pub use recovery::voting_after_restart::Mute;
+#[doc(hidden)]
+pub use reorganisation::QuorumFacts;
 #[doc(hidden)]
 pub use repair::{Damage, RepairStep};
 pub use reregistration::must_reregister;
@@ -123,6 +127,7 @@ impl Cluster {
             Event::ChainTurned => {
                 let views = view.chain.iter_mut().chain(&mut view.deferred);
                 views.for_each(|it| it.block.number = 0);
+                view.confirmations.on_reorganisation(view.now);
             }
             Event::Refused(token, boot) => view.peers.detector.refused(view.now, token, boot),
             Event::CallElection => match self.with_transfer(Transfer::call) {
@@ -299,6 +304,7 @@ impl Cluster {
             Message::Join(join) => {
                 self.recovery.disks.on_join(view, from, join.held, out);
                 if self.in_office()
+                    && view.may_answer_join()
                     && self
                         .excluded_voters()
                         .is_none_or(|(_, it)| !it.contains(&from))

@@ -45,6 +45,9 @@ pub enum Stall {
     /// This peer leads a majority, but in a term or a round that this node cannot follow.
     #[doc(hidden)]
     OtherTerm(Token),
+    /// The winner has a bare majority, and waits for one more vote or for the confirmations of its election.
+    #[doc(hidden)]
+    Confirmations,
 }
 
 impl Cluster {
@@ -67,6 +70,9 @@ impl Cluster {
         if self.leader_gone() {
             let other = view.working_leader().map(Stall::OtherTerm);
             return Some(other.unwrap_or_else(|| self.why_no_leader()));
+        }
+        if self.awaits_confirmations() {
+            return Some(Stall::Confirmations);
         }
         if self.leader() == Some(view.me.token) || view.unstarted_term().is_some() {
             return Some(Stall::NoLeader);

@@ -2,6 +2,7 @@
 
 use crate::events::{EngineFacts, Identity};
 use crate::failure_detection::{Link, Peers};
+use crate::reorganisation::Confirmations;
 use crate::settings::Settings;
 use std::collections::BTreeSet;
 use synod_wire::message::{Heartbeat, Role};
@@ -39,6 +40,7 @@ pub(crate) struct View {
     pub deferred: Option<ChainView>,
     /// The term whose election's transaction this node has looked up.
     pub known_election: Option<Term>,
+    pub confirmations: Confirmations,
     pub chain_silent: bool,
     pub chain_outdated: bool,
     /// While this node follows a round, that stands in for the contract's term and leader.
@@ -78,6 +80,7 @@ impl View {
             chain: None,
             deferred: None,
             known_election: None,
+            confirmations: Confirmations::default(),
             chain_silent: false,
             chain_outdated: false,
             round: None,
@@ -100,6 +103,8 @@ impl View {
             self.block_ms = Some(self.block_ms.map_or(apart, |least| least.min(apart)));
         }
         self.peers.on_chain(self.now, self.me.token, &chain);
+        self.confirmations
+            .on_chain(self.now, self.chain.as_ref(), &chain);
         self.chain = Some(chain);
     }
 

@@ -69,6 +69,8 @@ pub use merkle::roots::Difference;
 pub use merkle::tree::{Tree, entry_leaf};
 pub use operations::error::OperationError;
 pub use operations::recorder::OperationId;
+#[doc(hidden)]
+pub use raft::ExtraVote;
 #[cfg(all(feature = "simulation", debug_assertions))]
 #[doc(hidden)]
 pub use raft::SigningRule;

@@ -20,6 +20,7 @@ mod damage;
 mod divergence;
 mod election;
 mod error;
+mod extra_vote;
 mod features;
 mod health;
 mod in_order;
@@ -65,6 +66,7 @@ pub use changes::Changes;
 pub use cosign::{CheckpointError, CheckpointStats};
 pub(crate) use damage::Repaired;
 pub use error::{LogError, ProposeError};
+pub use extra_vote::ExtraVote;
 pub use features::Support;
 pub use membership::MembersStep;
 pub use network::{Transport, TransportError};
@@ -194,6 +196,7 @@ impl Log {
             unasked: 0.into(),
             round: Mutex::default(),
             barrier: barrier::Barrier::default(),
+            votes: extra_vote::Votes::default(),
             restriction: restriction::Restriction::default(),
             peers: peers::Peers::default(),
             heartbeat: settings.heartbeat.max(Duration::from_millis(1)),

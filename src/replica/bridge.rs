@@ -1,10 +1,11 @@
 //! Translates between the election core, the contract's view and the log.
 
-use synod_cluster::{Cluster, Ended, EngineFacts, Health, Mute, roster_change};
+use synod_cluster::{Cluster, Ended, EngineFacts, Health, Mute, QuorumFacts, roster_change};
 use synod_log::{
-    Control, Fence, FenceState, Log, LogState, MemberKey, Promise, Role, RosterAt, Status,
+    Control, ExtraVote, FeatureLevel, Fence, FenceState, Log, LogState, MemberKey, Promise, Role,
+    RosterAt, Status,
 };
-use synod_wire::{ChainView, Member};
+use synod_wire::{ChainView, Member, Token};
 
 /// Raft's state, as the election core needs it.
 pub(crate) fn raft_facts(
@@ -32,6 +33,28 @@ pub(crate) fn raft_facts(
     }
 }
 
+/// `now` must have been read before this call.
+pub(crate) fn quorum_facts(now: u64, log: &Log) -> QuorumFacts {
+    QuorumFacts {
+        all_can_wait: log.feature_level() >= FeatureLevel::V5,
+        lacks_extra_vote: log.lacks_extra_vote(),
+        confirmed_at: log.confirmed_age_ms().and_then(|age| now.checked_sub(age)),
+    }
+}
+
+/// Tells the log which votes this node needs beyond a majority.
+pub(crate) fn require_votes(me: Token, cluster: &Cluster, log: &Log) {
+    let term = cluster.highest_term();
+    log.require_votes(term, cluster.required_votes());
+    let needed = |(voter_sets, previous_leader)| ExtraVote {
+        term,
+        winner: me,
+        voter_sets,
+        previous_leader,
+    };
+    log.require_extra_vote(cluster.extra_vote().map(needed));
+}
+
 /// Sets the rules by which the log accepts Raft requests. `also` makes further changes in the same atomic step.
 pub(crate) fn update_fence(
     fence: &Fence,
@@ -49,7 +72,9 @@ pub(crate) fn update_fence(
     fence.update(|state| {
         also(state);
         state.term = cluster.highest_term();
-        state.leader = cluster.leader();
+        state.leader = cluster
+            .leader()
+            .filter(|_| !cluster.withholds_acknowledgements());
         state.block = view.block.number;
         state.incarnations = active().map(|m| (m.token, m.incarnation)).collect();
         state.seated = active().filter(|m| m.seated).map(|m| m.token).collect();
@@ -70,7 +95,9 @@ pub(crate) fn update_fence(
 /// Tells the core whom the log distrusts, and the log whether an election explains failed writes.
 pub(crate) fn update_confidence(cluster: &mut Cluster, log: &Log) {
     cluster.set_distrusted(log.distrusted().into_keys().collect());
-    log.expect_service(!cluster.leader_gone() && !cluster.expects_election());
+    log.expect_service(
+        !cluster.leader_gone() && !cluster.expects_election() && !cluster.awaits_confirmations(),
+    );
 }
 
 /// The contract's membership, if it differs from the log's.

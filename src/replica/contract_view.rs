@@ -1,23 +1,19 @@
 //! Holds the newest view of the membership contract.
 
 use std::collections::BTreeMap;
-use synod_wire::{ChainView, Incarnation, Token};
+use synod_wire::{ChainView, Incarnation, SessionPublic, Token};
 
 pub(crate) struct ContractView {
     me: Token,
     pub view: ChainView,
-    /// The last incarnation seen of each other member, including those that have left.
-    incarnations: BTreeMap<Token, Incarnation>,
+    /// The last session seen of each other member, including those that have left.
+    sessions: BTreeMap<Token, (Incarnation, SessionPublic)>,
 }
 
 impl ContractView {
     pub(crate) fn new(me: Token, view: ChainView) -> Self {
-        let incarnations = BTreeMap::new();
-        Self {
-            me,
-            view,
-            incarnations,
-        }
+        let sessions = BTreeMap::new();
+        Self { me, view, sessions }
     }
 
     /// Rejects a view of an earlier block, which would bring back old sessions.
@@ -29,8 +25,10 @@ impl ContractView {
     pub(crate) fn advance(&mut self, view: ChainView) -> Vec<Token> {
         let mut restarted = Vec::new();
         for m in view.members.iter().filter(|m| m.token != self.me) {
-            let before = self.incarnations.insert(m.token, m.incarnation);
-            restarted.extend(before.filter(|old| *old < m.incarnation).map(|_| m.token));
+            // After a reorganisation, a new session can have the incarnation of the previous one.
+            let session = (m.incarnation, m.session);
+            let before = self.sessions.insert(m.token, session);
+            restarted.extend(before.filter(|old| *old != session).map(|_| m.token));
         }
         if view.block.number > self.view.block.number {
             synod_log::runtime::witness_time(view.block.time);

@@ -74,6 +74,7 @@ impl Controller {
         let leave_copies = settings.timing.join_copies.min(LEAVE_COPIES_MAX);
         let mut cluster = Cluster::new(settings.timing, me, elapsed_ms(parts.epoch));
         cluster.set_rollback_tolerance(settings.rollback_tolerance);
+        cluster.set_confirmations(settings.confirmations);
         if settings.fast_elections {
             cluster.enable_fast_elections();
         }
@@ -258,6 +259,9 @@ impl Controller {
     /// The last block that was read is no longer on the chain, so every roster has to be seen again.
     pub fn on_reorganisation(&mut self) {
         self.parts.fence.update(|state| state.rosters.forget());
+        if self.cluster.has_unconfirmed_election() {
+            self.parts.log.abandon_raft_term();
+        }
         self.contract.reorganised();
         self.tasks.forget_election();
         self.lifecycle.reorganised(self.now());
@@ -308,6 +312,7 @@ impl Controller {
             self.tasks.look_up_election(view, term);
         }
         cluster.set_known_election(self.tasks.known_election(view));
+        cluster.set_quorum_facts(now, bridge::quorum_facts(now, log));
         let fail_ms = cluster.fail_ms();
         let facts = log.with_state(|state| {
             let start = state.log.term.as_ref();
@@ -346,7 +351,7 @@ impl Controller {
         bridge::update_confidence(&mut self.cluster, log);
         let cluster = &self.cluster;
         let term = self.lifecycle.claimed_term(now, cluster);
-        log.require_votes(cluster.highest_term(), cluster.required_votes());
+        bridge::require_votes(self.token, cluster, log);
         log.claim(term.map(|term| (term, view.block.number)));
         self.round_reports
             .send(now, self.token, cluster, view, (log, raft));

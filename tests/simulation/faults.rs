@@ -4,7 +4,7 @@
 use crate::damage::{Damage, LogFile, damage_several_disks};
 use crate::owner::{self, lacks_snapshot_witnesses, lacks_stale_vote};
 use crate::scheduler::{Process, chance, pick, random, sleep_ms};
-use crate::world::World;
+use crate::world::{Config, World};
 use futures_util::future::join_all;
 use synod_wire::Token;
 
@@ -126,7 +126,7 @@ impl Fault {
                     sleep_ms(ms / 3).await;
                 }
             }
-            Reorganisation => world.chain.reorganise(),
+            Reorganisation => reorganise(world, ms).await,
             PowerLoss => power_cycle(world, &[victim], ms).await,
             DamagedFile => damage_file(world, victim, ms).await,
             DamagedDisks => damage_several_disks(world, ms).await,
@@ -181,6 +181,30 @@ impl Fault {
         owner::attend(world, victim, healing, is_stuck).await;
         world.bad_disks.borrow_mut().remove(&victim);
     }
+}
+
+/// Removes the last election. Five voters rely on its confirmations, so for them this waits up to `ms` for one that
+/// lacks those, and otherwise removes none.
+async fn reorganise(world: &World, ms: u64) {
+    let (
+        chain,
+        Config {
+            nodes,
+            confirmations,
+            ..
+        },
+    ) = (&world.chain, &world.config);
+    let is_too_deep = || {
+        let view = chain.view();
+        *nodes == 5 && (1..=view.block.number - view.elected_block).contains(confirmations)
+    };
+    for _ in (0..ms / 1_000).take_while(|_| is_too_deep()) {
+        sleep_ms(1_000).await;
+    }
+    if is_too_deep() {
+        chain.revertible.set(None);
+    }
+    chain.reorganise();
 }
 
 async fn lose_rpc(world: &World, tokens: &[Token], ms: u64) {

@@ -2,9 +2,12 @@
 
 use crate::history::Property;
 use crate::owner::lacks_snapshot_witnesses;
+use crate::replica::Replica;
 use crate::scheduler::{now_ms, sleep_ms};
 use crate::world::{World, world};
 use std::collections::BTreeSet;
+use std::rc::Rc;
+use synod_cluster::Stall;
 use synod_wire::{Incarnation, Token};
 
 const SAMPLE_MS: u64 = 100;
@@ -109,10 +112,13 @@ pub async fn monitor() {
     let (mut known, mut known_since, mut electable_since) = (faults(&world), now_ms(), now_ms());
     let (mut reorganisations, mut reorganised_until) = (0, 0);
     let (mut previous_commit, mut working_since) = (0, 0);
+    let confirmations_ms = 1_000 * config.confirmations;
+    let (mut confirming_ms, mut confirming_max_ms) = (0, confirmations_ms);
     loop {
         sleep_ms(SAMPLE_MS).await;
         if reorganisations != world.chain.reorganisations.get() {
             reorganisations = world.chain.reorganisations.get();
+            confirming_max_ms += confirmations_ms;
             reorganised_until = now_ms() + election_ms;
         }
         let (now, current, last_commit) = (now_ms(), faults(&world), history.last_commit_ms.get());
@@ -123,9 +129,18 @@ pub async fn monitor() {
             electable_since = now;
         }
         let waited_ms = now - electable_since.max(last_commit);
-        history.require(waited_ms < election_ms, Property::Progress, || {
-            format!("a healthy majority has not committed for {waited_ms} ms")
-        });
+        // Three of five voters wait for confirmations, which a reorganisation makes them count again.
+        let is_waiting = |it: &Rc<Replica>| it.status().stall == Some(Stall::Confirmations);
+        if world.replicas().iter().any(is_waiting) {
+            confirming_ms = (confirming_ms + SAMPLE_MS).min(confirming_max_ms);
+        } else if last_commit > previous_commit {
+            (confirming_ms, confirming_max_ms) = (0, confirmations_ms);
+        }
+        history.require(
+            waited_ms < election_ms + confirming_ms,
+            Property::Progress,
+            || format!("a healthy majority has not committed for {waited_ms} ms"),
+        );
         if last_commit > previous_commit + config.timing.fail_ms {
             working_since = last_commit;
         }

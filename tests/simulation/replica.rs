@@ -270,7 +270,7 @@ fn controller_settings() -> synod_replica::Settings {
     let config = &world().config;
     synod_replica::Settings {
         timing: config.timing.clone(),
-        confirmations: 0,
+        confirmations: config.confirmations,
         fast_elections: config.fast_elections,
         rollback_tolerance: config.tolerance,
         anchors: config.anchor_interval_ms.map(|interval_ms| AnchorSettings {

@@ -14,6 +14,7 @@ mod overlap;
 mod partitions;
 mod pruning;
 mod recovery;
+mod reorganisations;
 mod repair;
 mod replication;
 mod require_leader;

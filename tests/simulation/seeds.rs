@@ -18,6 +18,7 @@ fn config() -> Config {
         delay_ms: pick(&[1, 5, 25]),
         anchor_interval_ms: pick(&[None, Some(5_000)]),
         snapshot_after_bytes: pick(&[8 << 10, 64 << 10, 8 << 20]),
+        confirmations: pick(&[0, 6, 6, 6]),
         leaf_window: Some(4),
         retention: pick(&[
             None,
@@ -63,12 +64,21 @@ async fn scenario(world: &World, faults_ms: u64, focus: &[Fault]) {
     };
     let (disturbances, mut restarts) = (subset(&DISTURBANCES), subset(&RESTARTS));
     let chain_faults = subset(&CHAIN_FAULTS);
-    // With an old disk it can lose writes, unless there are four voters. `scenarios::limits` shows how.
+    // SECURITY.md says which clusters can lose writes to a reorganisation and an old disk.
     if chain_faults.contains(&Fault::Reorganisation) {
-        restarts.retain(|it| match world.config.nodes {
-            4 => !matches!(it, Fault::Join | Fault::Removal | Fault::Leave),
-            _ => !matches!(it, Fault::StaleDisk | Fault::ClonedDisk),
+        let Config {
+            nodes,
+            confirmations,
+            ..
+        } = world.config;
+        restarts.retain(|it| match it {
+            Fault::StaleDisk => nodes == 4 || nodes == 5 && confirmations > 0,
+            Fault::ClonedDisk => nodes == 4,
+            _ => true,
         });
+        if restarts.contains(&Fault::StaleDisk) || nodes == 4 {
+            restarts.retain(|it| !matches!(it, Fault::Join | Fault::Removal | Fault::Leave));
+        }
     }
     let end = now_ms() + faults_ms;
     let inject = async |faults: Vec<Fault>, pause_ms| {

@@ -36,6 +36,8 @@ pub struct Config {
     pub timing: Settings,
     pub fast_elections: bool,
     pub block_ms: u64,
+    /// The chain makes one block for each transaction and each idle second.
+    pub confirmations: u64,
     pub delay_ms: u64,
     pub tolerance: RollbackTolerance,
     pub anchor_interval_ms: Option<u64>,
@@ -70,6 +72,7 @@ impl Config {
             },
             fast_elections: false,
             block_ms: 50,
+            confirmations: 0,
             delay_ms: 1,
             tolerance: RollbackTolerance::Default,
             anchor_interval_ms: None,

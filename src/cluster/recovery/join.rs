@@ -29,6 +29,10 @@ impl Joining {
         self.phase == Phase::Done
     }
 
+    pub(crate) fn is_answered(&self) -> bool {
+        self.phase != Phase::Asking
+    }
+
     pub(crate) fn is_sending(&self, view: &View, mute: Mute) -> bool {
         let needs_answer = match mute {
             Mute::Unmuted => !self.is_done(),

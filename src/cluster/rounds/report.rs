@@ -56,6 +56,10 @@ impl Reports {
         }
     }
 
+    pub(crate) fn forget(&mut self, token: Token) {
+        self.0.remove(&token);
+    }
+
     pub(crate) fn of_session(
         &self,
         token: Token,

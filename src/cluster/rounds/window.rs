@@ -7,7 +7,7 @@
 use super::report::{Reports, RoundReport, SessionList};
 use crate::view::{View, majority};
 use std::collections::{BTreeMap, BTreeSet};
-use synod_wire::{ChainView, Term, Token};
+use synod_wire::{ChainView, Incarnation, Term, Token};
 
 #[derive(Default)]
 pub(crate) struct Window {
@@ -79,6 +79,15 @@ impl Window {
         if let Some((_, list)) = &mut self.restriction {
             list.sessions
                 .retain(|token, listed| current(token).is_none_or(|it| it == *listed));
+        }
+    }
+
+    /// Drops a session whose registration a reorganisation has removed.
+    pub(crate) fn drop_session(&mut self, token: Token, incarnation: Incarnation) {
+        let restricted = self.restriction.iter_mut().map(|(_, list)| list);
+        for list in restricted.chain([&mut self.list]) {
+            list.sessions
+                .retain(|it, listed| (*it, *listed) != (token, incarnation));
         }
     }
 

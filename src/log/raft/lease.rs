@@ -4,9 +4,9 @@
 //! The lease affects only liveness: a leader without one refuses writes early, and a node with one refuses votes.
 //! Reads never rely on it.
 
-use super::Inner;
 use super::error::refuse_stopped;
 use super::types::Types;
+use super::{Inner, Log};
 use crate::fencing::Refusal;
 use crate::format::types::Vote;
 use crate::util::lock;
@@ -30,7 +30,13 @@ pub(super) async fn send_heartbeats(log: Weak<Inner>, interval: Duration) {
         let Some(log) = log.upgrade().filter(|log| !*log.closed.borrow()) else {
             return;
         };
-        if log.leads() && log.raft.trigger().heartbeat().await.is_err() {
+        let raft_term = log.raft.metrics().borrow_watched().current_term;
+        let has_stopped = match log.leads() {
+            true if log.out.votes.has_abandoned(raft_term) => Log(log).resign().await.is_err(),
+            true => log.raft.trigger().heartbeat().await.is_err(),
+            false => false,
+        };
+        if has_stopped {
             return;
         }
     }

@@ -4,11 +4,13 @@
 mod append;
 mod snapshot;
 mod unseated;
+mod vote;
 mod vote_round;
 
 use super::Log;
 use super::apply::{Applied, SnapshotData};
 use super::barrier::Barrier;
+use super::extra_vote::{Phase, Votes};
 use super::pacing::Pacer;
 use super::peers::Peers;
 use super::pins::Pins;
@@ -101,6 +103,7 @@ pub(super) struct Outbound {
     pub unasked: AtomicU64,
     pub round: Mutex<Round>,
     pub barrier: Barrier,
+    pub votes: Votes,
     pub restriction: Restriction,
     pub peers: Peers,
     /// As in [`crate::Settings`].
@@ -203,6 +206,9 @@ impl Outbound {
             true => Err(CallError::Refused(format!(
                 "token {to} is not listed in the window"
             ))),
+            false if raft_term.is_some_and(|it| self.votes.has_abandoned(it)) => Err(
+                CallError::Refused("a reorganisation has ended this Raft term".to_owned()),
+            ),
             false => Ok(()),
         };
         counts()?;
@@ -369,27 +375,6 @@ fn appended(progress: Result<Progress, CallError>) -> Appended {
     }
 }
 
-impl Connection {
-    async fn ask_vote(&self, rpc: Rpc) -> Result<VoteResponse<Types>, RPCError<Types>> {
-        if !self.out.asked() {
-            return Err(unreachable("this election was not requested".to_owned()));
-        }
-        let timeout = self.out.peers.timeout(self.to.0);
-        match self.out.send(self.to, rpc, timeout).await {
-            // A late pre-vote must not raise the Raft term of a node that has been replaced meanwhile.
-            Ok(_) if lock(&self.out.office).is_none() => Err(unreachable(
-                "this node is no longer the elected leader".to_owned(),
-            )),
-            Ok(Response::Vote(answer)) => Ok(answer.into()),
-            Ok(_) => Err(unreachable(format!(
-                "token {} sent an unexpected response to a vote request",
-                self.to
-            ))),
-            Err(why) => Err(unreachable(why.into_reason())),
-        }
-    }
-}
-
 impl RaftNetworkV2<Types> for Connection {
     type SnapshotData = SnapshotData;
 
@@ -427,7 +412,8 @@ impl RaftNetworkV2<Types> for Connection {
         _option: RPCOption,
     ) -> Result<VoteResponse<Types>, RPCError<Types>> {
         lock(&self.out.round).begin(rpc.vote.leader_id.term);
-        self.ask_vote(Rpc::Vote(rpc.into())).await
+        let answer = self.ask_vote(Phase::Vote, rpc.into()).await;
+        answer.map(Into::into).map_err(unreachable)
     }
 
     async fn pre_vote(
@@ -441,7 +427,8 @@ impl RaftNetworkV2<Types> for Connection {
         if lock(&self.out.round).is_spoilt_by(raft_term, time) {
             return Err(unreachable("a vote is in progress".to_owned()));
         }
-        let answer = self.ask_vote(Rpc::PreVote(rpc.into())).await?;
+        let answer = self.ask_vote(Phase::PreVote, rpc.into()).await;
+        let answer: VoteResponse<Types> = answer.map_err(unreachable)?.into();
         if answer.vote_granted {
             lock(&self.out.round).begin(raft_term);
         }

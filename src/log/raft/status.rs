@@ -111,6 +111,13 @@ impl Log {
         })
     }
 
+    /// How long ago this leader sent the newest request that a quorum has acknowledged, rounded up.
+    #[doc(hidden)]
+    pub fn confirmed_age_ms(&self) -> Option<u64> {
+        let sent = self.0.raft.metrics().borrow_watched().last_quorum_acked?;
+        Some(millis(sent.elapsed()) + 1)
+    }
+
     /// The current status.
     pub fn status(&self) -> Status {
         let (out, store) = (&self.0.out, &self.0.out.store);

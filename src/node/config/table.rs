@@ -36,7 +36,7 @@ pub const OPTION_GROUPS: &[(&str, &[OptionSpec])] = &[
         option("rpc-ca", "SYNOD_RPC_CA", PathOrContent, "PATH", "PEM root certificates for the endpoints")
             .described_default("built-in roots"),
         option("confirmations", "SYNOD_CONFIRMATIONS", Integer, "BLOCKS",
-            "Blocks before a membership change takes effect").described_default("12 (chain 31337: 0)"),
+            "Blocks before a membership change, or an election by three of five voters, takes effect").described_default("12 (chain 31337: 0)"),
         option("stale-after", "SYNOD_STALE_AFTER", Duration, "SECONDS",
             "Send no transactions while the newest block is older").described_default("300 (chain 31337: never)"),
         option("gas-budget", "SYNOD_GAS_BUDGET", Text, "ETHER", "Most that transactions may cost per day; refills gradually")

@@ -63,6 +63,10 @@ pub(crate) fn explain(stall: &Stall) -> (Phase, Missing) {
                      so check the RPC endpoints of all voters."
                 .to_owned(),
         },
+        Stall::Confirmations => Missing {
+            remedy: "Writes resume when the election has its --confirmations, or as soon as one more voter takes part.".to_owned(),
+            ..no_leader("an election by a bare majority, which a reorganisation could still remove")
+        },
         Stall::Backoff => no_leader(
             "elections that this node won without becoming leader, so it waits before it pays for another",
         ),

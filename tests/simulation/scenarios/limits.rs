@@ -134,9 +134,14 @@ fn a_reorganisation_and_one_stale_disk_lose_a_write() {
 
 #[test]
 #[ignore = ".ci/full soak"]
-fn four_voters_survive_a_reorganisation_and_one_stale_disk_and_five_do_not() {
+fn four_and_six_voters_survive_a_deep_reorganisation_and_one_stale_disk_and_five_do_not() {
+    passes(voters(6), reorganisation_and_stale_disk);
     passes(voters(4), reorganisation_and_stale_disk);
-    violates(Agreement, voters(5), reorganisation_and_stale_disk);
+    let five = Config {
+        confirmations: 3,
+        ..voters(5)
+    };
+    violates(Agreement, five, reorganisation_and_stale_disk);
 }
 
 /// Two followers need a snapshot: one was cut off, and one has an old disk.

@@ -1,0 +1,156 @@
+//! Keeps a reorganisation and one stale disk from reviving a replaced leader. docs/design/reorganisations.md explains the
+//! rules, and `tests/model/reorganisations` checks them.
+
+use crate::view::View;
+use crate::{Cluster, RollbackTolerance};
+use std::collections::BTreeSet;
+use synod_wire::{ChainView, Token, message::Role};
+
+/// What the rules need to know from the log.
+#[doc(hidden)]
+#[derive(Clone, Copy, Debug, Default)]
+pub struct QuorumFacts {
+    /// Every voter knows that a winner may wait for confirmations. Older releases would elect again meanwhile.
+    pub all_can_wait: bool,
+    /// A majority would vote for this node, and only the extra vote is missing.
+    pub lacks_extra_vote: bool,
+    /// When this leader sent the newest request that a quorum has acknowledged.
+    pub confirmed_at: Option<u64>,
+}
+
+/// Counts the blocks after the contract's last election.
+#[derive(Default)]
+pub(crate) struct Confirmations {
+    /// 0 turns all rules off.
+    needed: u64,
+    /// The block in which this node first saw the election. The contract's own number is the parent chain's on Arbitrum.
+    since: Option<u64>,
+    count: u64,
+    facts: QuorumFacts,
+    /// When this node last saw a new session of any member.
+    session_seen_at: u64,
+    /// A winner's time to become leader starts no earlier than this.
+    pub waited_at: u64,
+}
+
+impl Confirmations {
+    pub(crate) fn on_chain(&mut self, now: u64, old: Option<&ChainView>, new: &ChainView) {
+        let election = |it: &ChainView| (it.term, it.leader, it.elected_block);
+        if old.map(election) != Some(election(new)) {
+            (self.since, self.count) = (None, 0);
+        }
+        // A view from before a reorganisation has the block number 0.
+        if let block @ 1.. = new.block.number {
+            self.count = self
+                .count
+                .max(block.saturating_sub(*self.since.get_or_insert(block)));
+        }
+        let known = |token| Some(old?.member(token)?.session);
+        if new
+            .members
+            .iter()
+            .any(|it| known(it.token) != Some(it.session))
+        {
+            self.session_seen_at = now;
+        }
+    }
+
+    pub(crate) fn on_reorganisation(&mut self, now: u64) {
+        if self.are_missing() {
+            (self.since, self.count, self.waited_at) = (None, 0, now);
+        }
+    }
+
+    fn are_missing(&self) -> bool {
+        self.count < self.needed
+    }
+}
+
+impl View {
+    /// The voter sets in which two majorities can share a single voter, and which can spare a vote beside a dead leader's.
+    fn odd_voter_sets(&self) -> impl Iterator<Item = &BTreeSet<Token>> {
+        let Confirmations { needed, facts, .. } = self.confirmations;
+        let leads_round = self.round.is_some_and(|it| it.leader == self.me.token);
+        let applies = needed > 0 && facts.all_can_wait && !leads_round;
+        (self.raft.voters.iter()).filter(move |set| applies && set.len() >= 5 && set.len() % 2 == 1)
+    }
+
+    /// Whether a winner that sends no appends may be waiting for confirmations. One that gives up reports itself as a
+    /// candidate. It may have begun to count later than this node, so it gets more than twice the blocks.
+    pub(crate) fn may_be_waiting(&self, winner: Token) -> bool {
+        self.confirmations.count / 2 <= self.confirmations.needed
+            && self.round.is_none()
+            && self.odd_voter_sets().next().is_some()
+            && self.role_of(winner) == Some(Role::Follower)
+    }
+
+    /// Whether a quorum has acknowledged this leader since the last restart of any member. A replaced leader would
+    /// otherwise give a stale disk its vote back. This compares the order of events, so it holds with any clock.
+    pub(crate) fn may_answer_join(&self) -> bool {
+        let it = &self.confirmations;
+        it.needed == 0
+            || self.raft_voters().len() < 3
+            || it.facts.confirmed_at > Some(it.session_seen_at)
+    }
+}
+
+#[doc(hidden)]
+impl Cluster {
+    /// Sets the number of blocks after which an election is taken to stay. Call it after
+    /// [`Self::set_rollback_tolerance`], and before the first event.
+    pub fn set_confirmations(&mut self, blocks: u64) {
+        let trusts_disks = self.recovery.tolerance == RollbackTolerance::NONE;
+        self.view.confirmations.needed = if trusts_disks { 0 } else { blocks };
+    }
+
+    /// Call this before each tick.
+    pub fn set_quorum_facts(&mut self, now: u64, facts: QuorumFacts) {
+        self.view.confirmations.facts = facts;
+        if facts.lacks_extra_vote && !self.view.chain_silent && !self.is_resuming() {
+            self.view.confirmations.waited_at = now;
+        }
+    }
+
+    /// The voter sets in which a new Raft term needs one vote more than a majority, and the voter that waives this.
+    pub fn extra_vote(&self) -> Option<(Vec<BTreeSet<Token>>, Option<Token>)> {
+        let (view, is_resuming) = (&self.view, self.is_resuming());
+        let is_needed = view.confirmations.are_missing() || is_resuming;
+        let sets = Vec::from_iter(view.odd_voter_sets().filter(|_| is_needed).cloned());
+        let previous = (view.raft.log_term).filter(|(term, _)| {
+            !is_resuming && view.highest_term().0.checked_sub(term.0) == Some(1)
+        });
+        (!sets.is_empty()).then_some((sets, previous.map(|(_, leader)| leader)))
+    }
+
+    /// Whether a reorganisation now ends this node's Raft term. The previous leader may win a later one before this
+    /// node's election is mined again.
+    pub fn has_unconfirmed_election(&self) -> bool {
+        self.view.confirmations.are_missing() && self.view.odd_voter_sets().next().is_some()
+    }
+
+    /// Whether the winner has had its usual time to become leader, and waits for a vote or for confirmations.
+    pub fn awaits_confirmations(&self) -> bool {
+        let view = &self.view;
+        let is_waiting = |winner| match winner == view.me.token {
+            true => view.confirmations.facts.lacks_extra_vote,
+            false => view.may_be_waiting(winner),
+        };
+        view.now - view.term_since >= view.settings.grace_ms()
+            && view.leader().is_some_and(is_waiting)
+    }
+
+    /// Whether this node must reject every leader for now. Among three voters, a lost disk alone would give a replaced
+    /// leader its majority. It therefore waits for an answer to its JOIN, or for its owner.
+    pub fn withholds_acknowledgements(&self) -> bool {
+        let view = &self.view;
+        let is_lost = view.me.lost && !self.mute().may_vote() && !self.recovery.join.is_answered();
+        is_lost && view.confirmations.needed > 0 && view.is_seated() && view.seated().count() == 3
+    }
+
+    /// Whether this node has won a cold start as the last leader, without the ballots that the tolerance demands. A
+    /// reorganisation may have hidden a later leader from it, so confirmations do not replace its extra vote.
+    fn is_resuming(&self) -> bool {
+        let required = self.election.winner.required_votes(self.context());
+        required.is_some_and(BTreeSet::is_empty)
+    }
+}

@@ -1,0 +1,174 @@
+//! Makes a winner wait for one vote more than a majority while a reorganisation can remove its election. See
+//! docs/design/reorganisations.md.
+//!
+//! openraft counts any majority, so granted votes are held back until there are enough. Pre-votes are held back too, so
+//! that a winner which has to wait raises no Raft term.
+
+use super::Log;
+use std::collections::BTreeSet;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
+use synod_wire::{Term, Token};
+use tokio::sync::watch;
+
+/// The votes that the winner of a term needs.
+#[doc(hidden)]
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct ExtraVote {
+    pub term: Term,
+    pub winner: Token,
+    /// Each of these voter sets has to give one vote more than a majority.
+    pub voter_sets: Vec<BTreeSet<Token>>,
+    /// With this voter, any majority is enough.
+    pub previous_leader: Option<Token>,
+}
+
+#[derive(Clone, Copy)]
+pub(super) enum Phase {
+    PreVote,
+    Vote,
+}
+
+#[derive(Default)]
+pub(super) struct Votes {
+    state: watch::Sender<State>,
+    /// This node does not lead in a Raft term below this one.
+    raft_term_min: AtomicU64,
+}
+
+#[derive(Default)]
+struct State {
+    needed: Option<ExtraVote>,
+    /// For each phase, the newest Raft term and the peers that have granted it.
+    granted: [(u64, BTreeSet<Token>); 2],
+}
+
+impl ExtraVote {
+    fn has_majority_plus(&self, extra: usize, peers: &BTreeSet<Token>) -> bool {
+        let votes = |it: &&Token| **it == self.winner || peers.contains(it);
+        (self.voter_sets.iter()).all(|set| set.iter().filter(votes).count() > set.len() / 2 + extra)
+    }
+
+    fn is_met(&self, peers: &BTreeSet<Token>) -> bool {
+        self.previous_leader
+            .is_some_and(|it| it == self.winner || peers.contains(&it))
+            || self.has_majority_plus(1, peers)
+    }
+}
+
+#[doc(hidden)]
+impl Log {
+    /// Call this before [`Log::claim`]. With `None`, any majority is enough.
+    pub fn require_extra_vote(&self, needed: Option<ExtraVote>) {
+        self.0.out.votes.require(needed);
+    }
+
+    /// Whether a majority would vote for this node, and only the extra vote is missing.
+    pub fn lacks_extra_vote(&self) -> bool {
+        self.0.out.votes.lacks_extra()
+    }
+
+    /// Stops all requests for the present Raft term at once. A leader resigns within one heartbeat interval.
+    pub fn abandon_raft_term(&self) {
+        // A vote is stored before its requests leave.
+        let next = self
+            .0
+            .out
+            .store
+            .vote()
+            .map_or(0, |it| it.term.saturating_add(1));
+        self.0.out.votes.raft_term_min.store(next, Ordering::SeqCst);
+    }
+}
+
+impl Votes {
+    fn require(&self, needed: Option<ExtraVote>) {
+        if self.state.borrow().needed != needed {
+            self.state.send_replace(State {
+                needed,
+                ..State::default()
+            });
+        }
+    }
+
+    fn lacks_extra(&self) -> bool {
+        let State {
+            needed,
+            granted: [(_, peers), _],
+        } = &*self.state.borrow();
+        needed
+            .as_ref()
+            .is_some_and(|it| it.has_majority_plus(0, peers) && !it.is_met(peers))
+    }
+
+    pub(super) fn has_abandoned(&self, raft_term: u64) -> bool {
+        raft_term < self.raft_term_min.load(Ordering::SeqCst)
+    }
+
+    /// Records that `from` has granted `raft_term` to the winner of `term`, and waits for enough others. Returns false
+    /// if they do not follow in time.
+    pub(super) async fn pass(
+        &self,
+        phase: Phase,
+        from: Token,
+        (term, raft_term): (Term, u64),
+        timeout: Duration,
+    ) -> bool {
+        self.state.send_if_modified(|state| {
+            let (newest, peers) = &mut state.granted[phase as usize];
+            if state.needed.as_ref().is_none_or(|it| it.term != term) || raft_term < *newest {
+                return false;
+            }
+            if std::mem::replace(newest, raft_term) < raft_term {
+                peers.clear();
+            }
+            peers.insert(from)
+        });
+        let mut changes = self.state.subscribe();
+        let are_enough = changes.wait_for(|state| {
+            let (newest, peers) = &state.granted[phase as usize];
+            (state.needed.as_ref())
+                .is_none_or(|it| (it.term, *newest) == (term, raft_term) && it.is_met(peers))
+        });
+        matches!(tokio::time::timeout(timeout, are_enough).await, Ok(Ok(_)))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::Phase::{PreVote, Vote};
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn votes_pass_with_four_of_five_or_the_previous_leader_or_when_the_rule_ends() {
+        let votes = Votes::default();
+        let pass = |phase, from, term, raft_term| {
+            votes.pass(
+                phase,
+                Token(from),
+                (Term(term), raft_term),
+                Duration::from_secs(1),
+            )
+        };
+        votes.require(Some(ExtraVote {
+            term: Term(7),
+            winner: Token(1),
+            voter_sets: vec![(1..=5).map(Token).collect()],
+            previous_leader: Some(Token(5)),
+        }));
+        assert!(!pass(PreVote, 2, 7, 2).await && !votes.lacks_extra());
+        assert!(!pass(PreVote, 3, 7, 2).await && votes.lacks_extra());
+        assert!(!pass(PreVote, 6, 7, 2).await, "no voter");
+        assert!(!pass(PreVote, 4, 6, 2).await, "an earlier term");
+        assert!(pass(PreVote, 4, 7, 2).await && !votes.lacks_extra());
+        assert!(!pass(Vote, 2, 7, 2).await && !pass(Vote, 3, 7, 2).await);
+        assert!(!pass(Vote, 4, 7, 3).await, "another Raft term");
+        assert!(!pass(Vote, 5, 7, 2).await, "a late vote");
+        assert_eq!(
+            tokio::join!(pass(Vote, 2, 7, 3), pass(Vote, 3, 7, 3)),
+            (true, true)
+        );
+        assert!(pass(Vote, 5, 7, 4).await);
+        assert!(tokio::join!(pass(Vote, 2, 7, 5), async { votes.require(None) }).0);
+    }
+}

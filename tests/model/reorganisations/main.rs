@@ -1,0 +1,150 @@
+//! Model checking of shallow reorganisations together with one disk that forgets its vote and its log.
+#![allow(unreachable_pub)] // a test program exports nothing
+
+mod rules;
+
+use rules::{Bounds, Rule, State, Step};
+use stateright::{Checker, HasDiscoveries, Model, Property};
+
+const SAFE: &str = "no acknowledged write is lost";
+const USEFUL: &str = "the restarted node catches up with a successor";
+
+const FIVE: Bounds = Bounds {
+    voters: 5,
+    candidates: 2,
+    elections: 2,
+    reorganisations: 1,
+    raft_terms: 3,
+    has_window: false,
+    knows_loss: false,
+    without: &[],
+};
+const FAST: Bounds = Bounds {
+    has_window: true,
+    ..FIVE
+};
+const THREE: Bounds = Bounds {
+    voters: 3,
+    knows_loss: true,
+    ..FAST
+};
+
+impl Model for Bounds {
+    type State = State;
+    type Action = Step;
+
+    fn init_states(&self) -> Vec<State> {
+        vec![State::new()]
+    }
+
+    fn actions(&self, state: &State, steps: &mut Vec<Step>) {
+        steps.push(Step::Forget);
+        steps.extend((1..=self.elections).map(Step::Reorganise));
+        for at in 0..self.candidates {
+            steps.push(Step::Elect(at));
+            steps.extend((1..=state.head).map(|view| Step::Read(at, view)));
+            if self.has_window {
+                steps.extend(self.quorums(at, 0).map(|set| Step::Round(at, set)));
+            }
+            if state.won(at).is_some() {
+                steps.extend(self.quorums(at, 1).map(|set| Step::Campaign(at, set)));
+            }
+            if state.leads_raft(at) {
+                steps.extend([Step::Open(at), Step::Close(at)]);
+                let kinds = [Step::Commit, Step::Write, Step::CatchUp];
+                steps.extend(
+                    self.quorums(at, 0)
+                        .flat_map(|set| kinds.map(|kind| kind(at, set))),
+                );
+            }
+        }
+    }
+
+    fn next_state(&self, state: &State, step: Step) -> Option<State> {
+        state.after(self, step).filter(|next| next != state)
+    }
+
+    fn properties(&self) -> Vec<Property<Self>> {
+        vec![
+            Property::always(SAFE, |_, state: &State| !state.has_lost_a_write),
+            Property::sometimes(USEFUL, |bounds, state: &State| state.has_healed(bounds)),
+        ]
+    }
+}
+
+fn loses_a_write(bounds: Bounds) -> bool {
+    let checker = bounds
+        .checker()
+        .finish_when(HasDiscoveries::AnyFailures)
+        .spawn_bfs()
+        .join();
+    let steps = checker.discovery(SAFE).map(|path| path.into_actions());
+    println!(
+        "{bounds:?}: {} states, {steps:?}",
+        checker.unique_state_count()
+    );
+    assert!(steps.is_some() || checker.discovery(USEFUL).is_some());
+    steps.is_some()
+}
+
+#[test]
+fn five_voters_lose_nothing() {
+    assert!(!loses_a_write(FIVE));
+    assert!(!loses_a_write(Bounds {
+        elections: 1,
+        ..FAST
+    }));
+}
+
+#[test]
+fn three_voters_survive_a_lost_disk_but_not_a_stale_one() {
+    assert!(!loses_a_write(THREE));
+    assert!(loses_a_write(Bounds {
+        knows_loss: false,
+        ..THREE
+    }));
+}
+
+#[test]
+fn removing_any_rule_loses_a_write() {
+    for (bounds, without) in [
+        (FIVE, &[Rule::ExtraVote]),
+        (FIVE, &[Rule::ExtraVoteToResume]),
+        (FIVE, &[Rule::QuorumBeforeJoin]),
+        (FIVE, &[Rule::AbandonRaftTerm]),
+        (
+            Bounds {
+                elections: 1,
+                ..FAST
+            },
+            &[Rule::SessionKeys],
+        ),
+        (THREE, &[Rule::SilentLostDisk]),
+        (THREE, &[Rule::QuorumBeforeJoin]),
+    ] {
+        assert!(loses_a_write(Bounds { without, ..bounds }), "{without:?}");
+    }
+}
+
+#[test]
+#[ignore = ".ci/full soak"]
+fn more_voters_and_longer_histories_lose_nothing() {
+    for bounds in [
+        Bounds {
+            reorganisations: 2,
+            ..FIVE
+        },
+        FAST,
+        Bounds {
+            candidates: 3,
+            ..FIVE
+        },
+        Bounds {
+            voters: 7,
+            elections: 1,
+            ..FIVE
+        },
+    ] {
+        assert!(!loses_a_write(bounds));
+    }
+}

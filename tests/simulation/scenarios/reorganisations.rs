@@ -1,0 +1,297 @@
+//! A shallow reorganisation together with a disk that forgets its vote, and what the rules against that cost.
+
+use super::recovery::restarts;
+use super::{limits, longest_pause_ms, passes, violates};
+use crate::client::Client;
+use crate::disk::Disk;
+use crate::history::Property::Agreement;
+use crate::scheduler::{now_ms, sleep_ms};
+use crate::workload::every;
+use crate::world::{Config, World};
+use std::cell::Cell;
+use std::rc::Rc;
+use std::sync::Arc;
+use std::time::Duration;
+use synod_cluster::Stall;
+use synod_log::FeatureLevel;
+use synod_wire::Token;
+use tokio::time::timeout;
+
+fn voters(nodes: u64) -> Config {
+    Config {
+        nodes,
+        confirmations: 12,
+        ..Config::shipped()
+    }
+}
+
+fn on_chain(nodes: u64) -> Config {
+    Config {
+        fast_elections: false,
+        ..voters(nodes)
+    }
+}
+
+fn without_rules(config: Config) -> Config {
+    Config {
+        confirmations: 0,
+        ..config
+    }
+}
+
+/// Writes everywhere while these nodes are cut off, and then brings them back.
+async fn go_on_without(world: &World, away: &[Token], ms: u64) {
+    world.network.heal();
+    world.network.isolate(away);
+    every(500, async || Client::anywhere().put("key", 8, 0).await);
+    sleep_ms(ms).await;
+    world.network.heal();
+    world.verify().await;
+}
+
+/// The lowest ids, a bare majority, elect a successor on chain and try to commit. The chain removes that election, and
+/// node 1 restarts from this disk beside the old leader.
+async fn forget_an_election(world: &World, disk: Arc<Disk>) {
+    let tokens = world.tokens();
+    let (majority, old) = tokens.split_at(tokens.len() / 2 + 1);
+    // The leader closes its window.
+    world.network.isolate(&majority[1..]);
+    sleep_ms(2_000).await;
+    let (leader, term) = (world.process(world.leader()), world.chain.view().term);
+    world.network.heal();
+    world.network.isolate(old);
+    let meanwhile = async {
+        world
+            .until("a successor is elected", async || {
+                world.chain.view().term > term
+            })
+            .await;
+        let _ = timeout(Duration::from_secs(4), world.write_through(Token(1))).await;
+        world.power_off(Token(1));
+        world.chain.reorganise();
+        world.network.isolate(&[Token(1)]);
+        world.start(Token(1), disk);
+    };
+    tokio::join!(leader.pause(15_000), meanwhile);
+    go_on_without(world, &majority[1..], 8_000).await;
+}
+
+async fn with_a_stale_disk(world: &World) {
+    forget_an_election(world, world.copy_disk(Token(1))).await;
+}
+
+async fn with_a_lost_disk(world: &World) {
+    forget_an_election(world, Arc::default()).await;
+}
+
+#[test]
+#[ignore = ".ci/full soak"]
+fn five_and_seven_voters_survive_a_forgotten_election_from_level_5_on() {
+    passes(voters(5), with_a_stale_disk);
+    passes(voters(5), with_a_lost_disk);
+    passes(voters(7), with_a_stale_disk);
+    let level = FeatureLevel::V4;
+    violates(Agreement, Config { level, ..voters(5) }, with_a_stale_disk);
+}
+
+#[test]
+#[ignore = ".ci/full soak"]
+fn a_lost_disk_does_not_revive_the_old_leader_of_three() {
+    passes(voters(3), with_a_lost_disk);
+    violates(Agreement, without_rules(voters(3)), with_a_lost_disk);
+}
+
+#[test]
+#[ignore = ".ci/full soak"]
+fn a_lost_disk_of_three_needs_its_owner_only_beside_a_dead_voter() {
+    passes(voters(3), async |world| {
+        world.power_off(Token(1));
+        world.start(Token(1), Arc::default());
+        world.verify().await;
+        world.power_off(Token(2));
+        sleep_ms(2_000).await;
+        world.power_off(Token(1));
+        world.start(Token(1), Arc::default());
+        assert!(longest_pause_ms(Token(3), 10_000).await > 9_000);
+        let stall = world.replica(Token(3)).unwrap().status().stall;
+        assert!(matches!(stall, Some(Stall::ColdStart { .. })), "{stall:?}");
+        limits::recover();
+        world.verify().await;
+    });
+}
+
+/// Four vote for node 4, but node 2 gets none of its entries. The old leader then resumes with nodes 1 and 2.
+async fn resume_beside_a_voter_without_the_write(world: &World) {
+    let (copy, leader) = (world.copy_disk(Token(1)), world.process(Token(5)));
+    world.network.isolate(&[Token(5)]);
+    let meanwhile = async {
+        let log = world.replica(Token(2)).unwrap().store.clone();
+        let raft_term = log.status().raft_term;
+        while log.status().raft_term == raft_term {
+            sleep_ms(1).await;
+        }
+        world.network.cuts.borrow_mut().insert((Token(4), Token(2)));
+        world.write_through(Token(4)).await;
+        assert_eq!(log.status().position.raft_term, raft_term);
+        world.power_off(Token(1));
+        world.network.isolate(&[Token(3), Token(4)]);
+        world.chain.reorganise();
+        world.start(Token(1), copy);
+    };
+    tokio::join!(leader.pause(8_000), meanwhile);
+    go_on_without(world, &[Token(3), Token(4)], 30_000).await;
+}
+
+#[test]
+#[ignore = ".ci/full soak"]
+fn a_restored_leader_does_not_resume_with_a_stale_disk() {
+    let config = Config {
+        delay_ms: 10,
+        ..on_chain(5)
+    };
+    passes(config.clone(), resume_beside_a_voter_without_the_write);
+    violates(
+        Agreement,
+        without_rules(config),
+        resume_beside_a_voter_without_the_write,
+    );
+}
+
+#[test]
+#[ignore = ".ci/full soak"]
+fn a_window_does_not_count_a_new_session_with_a_listed_incarnation() {
+    passes(voters(5), async |world| {
+        let (before, copy) = (world.chain.view(), world.copy_disk(Token(1)));
+        world.restart(Token(1)).await;
+        world.until_ready().await;
+        world.until_window_opens().await;
+        let (leader, listed) = (
+            world.replica(Token(5)).unwrap(),
+            world.replica(Token(1)).unwrap().peer,
+        );
+        leader.set_blind(true);
+        world.network.isolate(&[Token(4), Token(5)]);
+        world.write_through(Token(1)).await;
+        world.chain.without_gas.replace(world.tokens());
+        world.power_off(Token(1));
+        world.network.isolate(&[Token(1)]);
+        sleep_ms(2_000).await;
+        world.chain.reorganise_to(before);
+        world.start(Token(1), copy);
+        sleep_ms(3_000).await;
+        assert_eq!(world.replica(Token(1)).unwrap().peer, listed);
+        leader.set_blind(false);
+        sleep_ms(1_000).await;
+        world.chain.without_gas.take();
+        go_on_without(world, &[Token(2), Token(3)], 5_000).await;
+    });
+}
+
+#[test]
+#[ignore = ".ci/full soak"]
+fn a_reorganisation_costs_a_new_raft_vote_only_before_the_confirmations() {
+    passes(voters(5), async |world| {
+        let (log, term) = (
+            world.replica(Token(5)).unwrap().store.clone(),
+            world.chain.view().term,
+        );
+        let raft_term = log.status().raft_term;
+        world.chain.revertible.set(None);
+        for ms in [14_000, 2_000] {
+            world.chain.reorganise();
+            let pause_ms = longest_pause_ms(Token(1), ms).await;
+            assert!(pause_ms < 1_000, "{pause_ms} ms");
+            assert_eq!(
+                (log.status().raft_term, world.chain.view().term),
+                (raft_term + 1, term)
+            );
+        }
+    });
+}
+
+/// The time from the death of the leader and `others` to the next write. Blocks come at once, so that their random
+/// delay hides nothing.
+fn failover_ms(config: Config, others: &'static [Token]) -> u64 {
+    let took_ms = Rc::new(Cell::new(0));
+    let result = took_ms.clone();
+    passes(
+        Config {
+            block_ms: 1,
+            ..config
+        },
+        async move |world| {
+            sleep_ms(4_000 - now_ms()).await;
+            for token in others.iter().chain([&world.leader()]) {
+                world.power_off(*token);
+            }
+            let (began, term) = (now_ms(), world.chain.view().term);
+            let serves =
+                |it: &Rc<crate::replica::Replica>| it.leads() && it.status().stall.is_none();
+            while !world.replicas().iter().any(serves) {
+                assert!(now_ms() < began + 60_000);
+                sleep_ms(1).await;
+            }
+            world.write_through(world.leader()).await;
+            took_ms.set(now_ms() - began);
+            assert!(longest_pause_ms(Token(2), 3_000).await < 500);
+            assert_eq!(world.chain.view().term.0, term.0 + 1);
+        },
+    );
+    result.get()
+}
+
+#[test]
+#[ignore = ".ci/full soak"]
+fn only_an_election_on_chain_by_three_of_five_is_slower() {
+    for (config, others, extra_ms) in [
+        (voters(5), &[][..], 0),
+        (voters(5), &[Token(1)], 0),
+        (on_chain(5), &[], 0),
+        (on_chain(5), &[Token(1)], 12_500),
+    ] {
+        let is_fast = config.fast_elections;
+        let [before, after] =
+            [without_rules(config.clone()), config].map(|it| failover_ms(it, others));
+        println!(
+            "fast elections: {is_fast}, also dead: {others:?}: {before} ms without the rules, {after} ms with them"
+        );
+        // The failure detector's phase differs by up to one heartbeat.
+        assert!(after <= before + extra_ms + 100);
+    }
+}
+
+#[test]
+#[ignore = ".ci/full soak"]
+fn a_fourth_voter_ends_the_wait_and_a_hand_over_needs_none() {
+    passes(on_chain(5), async |world| {
+        world.network.isolate(&[Token(1)]);
+        world.power_off(Token(5));
+        let waits =
+            |it| world.replica(Token(it)).unwrap().status().stall == Some(Stall::Confirmations);
+        world
+            .until("all report the wait", async || (2..=4).all(waits))
+            .await;
+        world.network.heal();
+        assert!(longest_pause_ms(Token(2), 3_000).await < 1_000);
+        world.power_off(Token(1));
+        world.replica(Token(4)).unwrap().move_leader(Token(3));
+        assert!(longest_pause_ms(Token(2), 6_000).await < 4_000);
+        assert_eq!(world.leader(), Token(3));
+    });
+}
+
+#[test]
+#[ignore = ".ci/full soak"]
+fn six_voters_heal_a_crash_unaided_while_two_are_dead() {
+    for (crashed, after_ms) in [(6..=6, 2_000), (3..=3, 0), (3..=6, 0)] {
+        passes(voters(6), async move |world| {
+            world.until_window_opens().await;
+            world.power_off(Token(1));
+            world.power_off(Token(2));
+            sleep_ms(after_ms).await;
+            crate::faults::power_cycle(world, &Vec::from_iter(crashed.map(Token)), 0).await;
+            world.verify().await;
+            assert_eq!(restarts(world, world.leader()).1, 0);
+        });
+    }
+}
