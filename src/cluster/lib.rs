@@ -127,7 +127,7 @@ impl Cluster {
             Event::ChainTurned => {
                 let views = view.chain.iter_mut().chain(&mut view.deferred);
                 views.for_each(|it| it.block.number = 0);
-                view.confirmations.on_reorganisation(view.now);
+                view.confirmations.has_turned = true;
             }
             Event::Refused(token, boot) => view.peers.detector.refused(view.now, token, boot),
             Event::CallElection => match self.with_transfer(Transfer::call) {
@@ -261,6 +261,7 @@ impl Cluster {
         if matches!(&self.view.chain, Some(old) if old.block.number > chain.block.number) {
             return;
         }
+        self.view.check_election(&chain);
         let chain = self.defer_election(chain);
         let (view, election) = (&mut self.view, &mut self.election);
         let (old, won_before) = (view.chain.as_ref(), view.won());

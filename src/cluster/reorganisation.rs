@@ -4,7 +4,7 @@
 use crate::view::View;
 use crate::{Cluster, RollbackTolerance};
 use std::collections::BTreeSet;
-use synod_wire::{ChainView, Token, message::Role};
+use synod_wire::{ChainView, Term, Token, message::Role};
 
 /// What the rules need to know from the log.
 #[doc(hidden)]
@@ -26,6 +26,9 @@ pub(crate) struct Confirmations {
     /// The block in which this node first saw the election. The contract's own number is the parent chain's on Arbitrum.
     since: Option<u64>,
     count: u64,
+    /// The chain has been reorganised since the last view.
+    pub has_turned: bool,
+    was_removed: bool,
     facts: QuorumFacts,
     /// When this node last saw a new session of any member.
     session_seen_at: u64,
@@ -33,9 +36,12 @@ pub(crate) struct Confirmations {
     pub waited_at: u64,
 }
 
+fn election(chain: &ChainView) -> (Term, Option<Token>, u64) {
+    (chain.term, chain.leader, chain.elected_block)
+}
+
 impl Confirmations {
     pub(crate) fn on_chain(&mut self, now: u64, old: Option<&ChainView>, new: &ChainView) {
-        let election = |it: &ChainView| (it.term, it.leader, it.elected_block);
         if old.map(election) != Some(election(new)) {
             (self.since, self.count) = (None, 0);
         }
@@ -55,18 +61,24 @@ impl Confirmations {
         }
     }
 
-    pub(crate) fn on_reorganisation(&mut self, now: u64) {
-        if self.are_missing() {
-            (self.since, self.count, self.waited_at) = (None, 0, now);
-        }
-    }
-
     fn are_missing(&self) -> bool {
         self.count < self.needed
     }
 }
 
 impl View {
+    /// Notes whether a reorganisation has removed or moved the election in which this node acts. `new` includes any
+    /// election that it defers.
+    pub(crate) fn check_election(&mut self, new: &ChainView) {
+        let has_turned = new.block.number > 0 && std::mem::take(&mut self.confirmations.has_turned);
+        if has_turned
+            && self.chain.as_ref().map(election) != Some(election(new))
+            && self.odd_voter_sets().next().is_some()
+        {
+            (self.confirmations.was_removed, self.confirmations.waited_at) = (true, self.now);
+        }
+    }
+
     /// The voter sets in which two majorities can share a single voter, and which can spare a vote beside a dead leader's.
     fn odd_voter_sets(&self) -> impl Iterator<Item = &BTreeSet<Token>> {
         let Confirmations { needed, facts, .. } = self.confirmations;
@@ -116,16 +128,15 @@ impl Cluster {
         let (view, is_resuming) = (&self.view, self.is_resuming());
         let is_needed = view.confirmations.are_missing() || is_resuming;
         let sets = Vec::from_iter(view.odd_voter_sets().filter(|_| is_needed).cloned());
-        let previous = (view.raft.log_term).filter(|(term, _)| {
-            !is_resuming && view.highest_term().0.checked_sub(term.0) == Some(1)
-        });
+        let previous = (view.raft.log_term)
+            .filter(|(term, _)| !is_resuming && view.highest_term().0.saturating_sub(term.0) <= 1);
         (!sets.is_empty()).then_some((sets, previous.map(|(_, leader)| leader)))
     }
 
-    /// Whether a reorganisation now ends this node's Raft term. The previous leader may win a later one before this
-    /// node's election is mined again.
-    pub fn has_unconfirmed_election(&self) -> bool {
-        self.view.confirmations.are_missing() && self.view.odd_voter_sets().next().is_some()
+    /// Returns true once if the last view ends this node's Raft term. The previous leader may have won a later one while
+    /// the chain lacked this node's election.
+    pub fn take_removed_election(&mut self) -> bool {
+        std::mem::take(&mut self.view.confirmations.was_removed)
     }
 
     /// Whether the winner has had its usual time to become leader, and waits for a vote or for confirmations.
@@ -144,7 +155,15 @@ impl Cluster {
     pub fn withholds_acknowledgements(&self) -> bool {
         let view = &self.view;
         let is_lost = view.me.lost && !self.mute().may_vote() && !self.recovery.join.is_answered();
-        is_lost && view.confirmations.needed > 0 && view.is_seated() && view.seated().count() == 3
+        // An empty log does not name Raft's voters, and the third may not have its seat yet.
+        let members = view
+            .chain
+            .iter()
+            .flat_map(|it| &it.members)
+            .filter(|it| it.active);
+        is_lost
+            && view.confirmations.needed > 0
+            && (view.seated().count()..=members.count()).contains(&3)
     }
 
     /// Whether this node has won a cold start as the last leader, without the ballots that the tolerance demands. A

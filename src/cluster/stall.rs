@@ -100,6 +100,7 @@ impl Cluster {
         let is_stale = |token| view.is_present(token) && cx.has_stale_disk(token);
         // A leader resumes with any majority, but not with the ballot of a disk that is known to be stale.
         let could_resume = self.leader().is_some_and(|it| cx.forecast.is_ready(it))
+            && view.unstarted_term().is_none()
             && !view.is_restricted
             && !self
                 .rounds

@@ -241,6 +241,9 @@ impl Controller {
         self.confirm_roster(&view);
         self.parts.log.follow_registrations(&view);
         self.handle(Event::Chain(view));
+        if self.cluster.take_removed_election() {
+            self.parts.log.abandon_raft_term();
+        }
         round_reports::restrict(&self.cluster, &self.parts.log);
         let host = &mut self.parts.host;
         host.follow_peers(&self.contract.view, &raft.replicas());
@@ -259,9 +262,6 @@ impl Controller {
     /// The last block that was read is no longer on the chain, so every roster has to be seen again.
     pub fn on_reorganisation(&mut self) {
         self.parts.fence.update(|state| state.rosters.forget());
-        if self.cluster.has_unconfirmed_election() {
-            self.parts.log.abandon_raft_term();
-        }
         self.contract.reorganised();
         self.tasks.forget_election();
         self.lifecycle.reorganised(self.now());

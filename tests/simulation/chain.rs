@@ -20,6 +20,8 @@ pub struct Chain {
     pub is_halted: Cell<bool>,
     /// Running nodes whose new registrations are not mined yet.
     pub withheld: RefCell<BTreeSet<Token>>,
+    /// Random reorganisations remove no election with this many confirmations.
+    pub final_after: Cell<Option<u64>>,
     pub reorganisations: Cell<u64>,
     /// No RPC endpoint answers.
     pub is_unreachable: Cell<bool>,
@@ -42,6 +44,7 @@ impl Chain {
             is_halted: false.into(),
             withheld: RefCell::default(),
             reorganisations: 0.into(),
+            final_after: None.into(),
             revertible: None.into(),
             is_unreachable: false.into(),
             hides_events: false.into(),

@@ -4,7 +4,7 @@
 use crate::damage::{Damage, LogFile, damage_several_disks};
 use crate::owner::{self, lacks_snapshot_witnesses, lacks_stale_vote};
 use crate::scheduler::{Process, chance, pick, random, sleep_ms};
-use crate::world::{Config, World};
+use crate::world::World;
 use futures_util::future::join_all;
 use synod_wire::Token;
 
@@ -183,20 +183,15 @@ impl Fault {
     }
 }
 
-/// Removes the last election. Five voters rely on its confirmations, so for them this waits up to `ms` for one that
-/// lacks those, and otherwise removes none.
+/// Removes the last election. If that is final, this waits up to `ms` for another, and otherwise removes none.
 async fn reorganise(world: &World, ms: u64) {
-    let (
-        chain,
-        Config {
-            nodes,
-            confirmations,
-            ..
-        },
-    ) = (&world.chain, &world.config);
+    let chain = &world.chain;
     let is_too_deep = || {
         let view = chain.view();
-        *nodes == 5 && (1..=view.block.number - view.elected_block).contains(confirmations)
+        chain
+            .final_after
+            .get()
+            .is_some_and(|it| view.block.number - view.elected_block >= it)
     };
     for _ in (0..ms / 1_000).take_while(|_| is_too_deep()) {
         sleep_ms(1_000).await;

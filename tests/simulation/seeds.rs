@@ -76,6 +76,13 @@ async fn scenario(world: &World, faults_ms: u64, focus: &[Fault]) {
             Fault::ClonedDisk => nodes == 4,
             _ => true,
         });
+        let may_forget = restarts
+            .iter()
+            .any(|it| matches!(it, Fault::StaleDisk | Fault::DamagedFile));
+        world
+            .chain
+            .final_after
+            .set((nodes == 5 && confirmations > 0 && may_forget).then_some(confirmations));
         if restarts.contains(&Fault::StaleDisk) || nodes == 4 {
             restarts.retain(|it| !matches!(it, Fault::Join | Fault::Removal | Fault::Leave));
         }

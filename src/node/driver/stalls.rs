@@ -64,7 +64,8 @@ pub(crate) fn explain(stall: &Stall) -> (Phase, Missing) {
                 .to_owned(),
         },
         Stall::Confirmations => Missing {
-            remedy: "Writes resume when the election has its --confirmations, or as soon as one more voter takes part.".to_owned(),
+            remedy: "Writes resume when the chain has made --confirmations more blocks, or when a voter returns that \
+                     has not restarted.".to_owned(),
             ..no_leader("an election by a bare majority, which a reorganisation could still remove")
         },
         Stall::Backoff => no_leader(

@@ -3,6 +3,8 @@
 //! The model allows more than the code does. The contract may elect any candidate at any time, which also covers a
 //! removed transaction that is mined again. A node may read the chain arbitrarily late, and miss a whole fork. A crash
 //! or a partition is a node that takes no step. Node 0 leads at first, and the last node forgets its disk once.
+//!
+//! An election that is mined again is in another block, so its winner notices the reorganisation.
 
 /// A bit for each node.
 pub type Set = u8;
@@ -321,7 +323,8 @@ impl State {
             let may_resume = self.has_started(at) || !bounds.has(Rule::ExtraVoteToResume);
             ensure(has_extra || self.history[usize::from(me.view)].1 && may_resume)?;
         }
-        let has_predecessor = me.started.0 + 1 == term && set >> me.started.1 & 1 == 1;
+        let has_predecessor =
+            self.has_started(at) || me.started.0 + 1 == term && set >> me.started.1 & 1 == 1;
         let is_exempt = bounds.voters < 5 || !bounds.has(Rule::ExtraVote);
         if !(has_extra || has_predecessor || is_exempt) {
             ensure((me.view..=self.head).all(|it| self.election(it).0 >= term))?;

@@ -13,6 +13,7 @@ use synod_wire::Token;
 fn voters(nodes: u64) -> Config {
     Config {
         nodes,
+        confirmations: 12,
         ..Config::shipped()
     }
 }

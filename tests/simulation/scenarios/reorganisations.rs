@@ -113,7 +113,7 @@ fn a_lost_disk_of_three_needs_its_owner_only_beside_a_dead_voter() {
         world.power_off(Token(1));
         world.start(Token(1), Arc::default());
         assert!(longest_pause_ms(Token(3), 10_000).await > 9_000);
-        let stall = world.replica(Token(3)).unwrap().status().stall;
+        let stall = world.replica(Token(1)).unwrap().status().stall;
         assert!(matches!(stall, Some(Stall::ColdStart { .. })), "{stall:?}");
         limits::recover();
         world.verify().await;
@@ -189,21 +189,27 @@ fn a_window_does_not_count_a_new_session_with_a_listed_incarnation() {
 
 #[test]
 #[ignore = ".ci/full soak"]
-fn a_reorganisation_costs_a_new_raft_vote_only_before_the_confirmations() {
+fn only_a_reorganisation_that_moves_the_election_costs_a_new_raft_vote() {
     passes(voters(5), async |world| {
+        world.until_window_opens().await;
+        world.power_off(Token(4));
+        world.power_off(Token(5));
         let (log, term) = (
-            world.replica(Token(5)).unwrap().store.clone(),
-            world.chain.view().term,
+            world.replica(Token(3)).unwrap().store.clone(),
+            world.chain.view().term.0 + 1,
         );
-        let raft_term = log.status().raft_term;
-        world.chain.revertible.set(None);
-        for ms in [14_000, 2_000] {
-            world.chain.reorganise();
-            let pause_ms = longest_pause_ms(Token(1), ms).await;
+        world
+            .until("the round is recorded", async || log.applied_term() == term)
+            .await;
+        for is_moved in [false, true] {
+            let (raft_term, mut view) = (log.status().raft_term, world.chain.view());
+            view.elected_block += u64::from(is_moved);
+            world.chain.reorganise_to(view);
+            let pause_ms = longest_pause_ms(Token(1), 3_000).await;
             assert!(pause_ms < 1_000, "{pause_ms} ms");
             assert_eq!(
-                (log.status().raft_term, world.chain.view().term),
-                (raft_term + 1, term)
+                (log.status().raft_term > raft_term, log.applied_term()),
+                (is_moved, term)
             );
         }
     });
