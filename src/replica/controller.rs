@@ -343,6 +343,7 @@ impl Controller {
         let mut ended = inherits.then(removed).unwrap_or_default();
         ended.retain(|token, _| raft.needed.contains(token));
         let accepts_writes = self.accepts_writes(now);
+        bridge::require_votes(self.token, cluster, log);
         bridge::update_fence(fence, cluster, view, |fence| {
             (fence.confirmations, fence.ended, fence.pen_down) =
                 (self.confirmations, ended, !accepts_writes);
@@ -351,7 +352,6 @@ impl Controller {
         bridge::update_confidence(&mut self.cluster, log);
         let cluster = &self.cluster;
         let term = self.lifecycle.claimed_term(now, cluster);
-        bridge::require_votes(self.token, cluster, log);
         log.claim(term.map(|term| (term, view.block.number)));
         self.round_reports
             .send(now, self.token, cluster, view, (log, raft));

@@ -34,6 +34,8 @@ pub(super) struct Votes {
     state: watch::Sender<State>,
     /// This node does not lead in a Raft term below this one.
     raft_term_min: AtomicU64,
+    /// The last unconfirmed term in which this node has taken part in a Raft vote.
+    voted_in: AtomicU64,
 }
 
 #[derive(Default)]
@@ -99,6 +101,21 @@ impl Votes {
         needed
             .as_ref()
             .is_some_and(|it| it.has_majority_plus(0, peers) && !it.is_met(peers))
+    }
+
+    /// Call this before this node asks for a vote or gives one. A leader that a reorganisation has restored must not
+    /// outvote its successor, whose election may be mined again.
+    pub(super) fn take_part(&self, phase: Phase, term: Term) -> Result<(), String> {
+        let binds = matches!(phase, Phase::Vote) && self.state.borrow().needed.is_some();
+        match self
+            .voted_in
+            .fetch_max(if binds { term.0 } else { 0 }, Ordering::SeqCst)
+        {
+            later if later > term.0 => {
+                Err(format!("this node has voted in the later term {later}"))
+            }
+            _ => Ok(()),
+        }
     }
 
     pub(super) fn has_abandoned(&self, raft_term: u64) -> bool {
@@ -169,6 +186,9 @@ mod tests {
             (true, true)
         );
         assert!(pass(Vote, 5, 7, 4).await);
+        let takes_part = [(PreVote, 8), (Vote, 7), (Vote, 7), (PreVote, 6), (Vote, 6)]
+            .map(|(phase, term)| votes.take_part(phase, Term(term)).is_ok());
+        assert_eq!(takes_part, [true, true, true, false, false]);
         assert!(tokio::join!(pass(Vote, 2, 7, 5), async { votes.require(None) }).0);
     }
 }

@@ -9,6 +9,7 @@ mod tests;
 
 use super::batcher::FORWARDED_WITHIN;
 use super::error::refuse_stopped;
+use super::extra_vote::Phase;
 use super::{Inner, Log};
 use crate::fencing::{Before, CLOCK_AHEAD_MAX_MS, Peer, Refusal, RequestKind};
 use crate::format::rpc::{AppendRequest, Request, Response, Rpc, decode, encode};
@@ -120,6 +121,13 @@ async fn admit<'a>(
     if let Some(why) = lock(&log.out.fault).clone() {
         return Err(Refusal::Stopped(why));
     }
+    let votes = &log.out.votes;
+    let may_vote = match request.rpc {
+        Rpc::PreVote(_) => votes.take_part(Phase::PreVote, request.term),
+        Rpc::Vote(_) => votes.take_part(Phase::Vote, request.term),
+        _ => Ok(()),
+    };
+    may_vote.map_err(Refusal::NotDone)?;
     if bare_head.kind.needs_disk() {
         log.ensure_trusted(from.token)?;
         *lock(&log.last_asked) = Some(Instant::now());

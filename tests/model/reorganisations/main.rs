@@ -111,7 +111,7 @@ fn removing_any_rule_loses_a_write() {
         (FIVE, &[Rule::ExtraVote]),
         (FIVE, &[Rule::ExtraVoteToResume]),
         (FIVE, &[Rule::QuorumBeforeJoin]),
-        (FIVE, &[Rule::AbandonRaftTerm]),
+        (FIVE, &[Rule::NoVoteInEarlierTerm]),
         (
             Bounds {
                 elections: 1,
@@ -126,25 +126,37 @@ fn removing_any_rule_loses_a_write() {
     }
 }
 
+/// A successor starts a term, the chain gives that term to the old leader, and the successor wins the next one.
 #[test]
 #[ignore = ".ci/full soak"]
-fn more_voters_and_longer_histories_lose_nothing() {
-    for bounds in [
+fn keeping_the_raft_term_of_a_removed_election_loses_a_write() {
+    let (bounds, without) = (
         Bounds {
-            reorganisations: 2,
+            elections: 3,
             ..FIVE
         },
-        FAST,
-        Bounds {
-            candidates: 3,
-            ..FIVE
-        },
-        Bounds {
-            voters: 7,
-            elections: 1,
-            ..FIVE
-        },
-    ] {
-        assert!(!loses_a_write(bounds));
-    }
+        &[Rule::AbandonRaftTerm],
+    );
+    assert!(loses_a_write(Bounds { without, ..bounds }));
+    assert!(!loses_a_write(bounds));
+}
+
+#[test]
+#[ignore = ".ci/full soak"]
+fn a_third_candidate_and_seven_voters_lose_nothing() {
+    assert!(!loses_a_write(Bounds {
+        voters: 7,
+        elections: 1,
+        ..FIVE
+    }));
+    assert!(!loses_a_write(Bounds {
+        candidates: 3,
+        ..FIVE
+    }));
+}
+
+#[test]
+#[ignore = ".ci/full soak"]
+fn a_window_beside_two_elections_loses_nothing() {
+    assert!(!loses_a_write(FAST));
 }

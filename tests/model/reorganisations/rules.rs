@@ -19,6 +19,8 @@ pub enum Rule {
     QuorumBeforeJoin,
     /// A leader whose election was removed needs a new Raft vote, even if it is elected again.
     AbandonRaftTerm,
+    /// A node that has given a Raft vote in a term gives none in an earlier one.
+    NoVoteInEarlierTerm,
     /// A window does not list a new session that has the incarnation of a listed one.
     SessionKeys,
     /// A node that knows its disk to be lost acknowledges nothing before its JOIN is answered.
@@ -68,6 +70,8 @@ struct Node {
     /// Its place in the chain's history.
     view: u8,
     raft_term: u8,
+    /// The last term in which it has given a Raft vote.
+    voted_in: u8,
     /// The Raft term of its last entry, and whether it has the write.
     log: (u8, bool),
     leads_raft: bool,
@@ -329,6 +333,11 @@ impl State {
         if !(has_extra || has_predecessor || is_exempt) {
             ensure((me.view..=self.head).all(|it| self.election(it).0 >= term))?;
             self.confirmed_term = self.confirmed_term.max(term);
+        }
+        for voter in
+            members(set).filter(|_| bounds.voters >= 5 && bounds.has(Rule::NoVoteInEarlierTerm))
+        {
+            ensure(std::mem::replace(&mut self.nodes[voter].voted_in, term) <= term)?;
         }
         // A window does not restrict a Raft term that is sought in a later term.
         self.nodes[at].is_restricted &= term <= self.window.term;

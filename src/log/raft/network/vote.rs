@@ -18,6 +18,7 @@ impl Connection {
         }
         let claimed = || lock(&out.office).ok_or("this node is no longer the elected leader");
         let (terms, timeout) = ((claimed()?.0, request.vote.term), out.peers.timeout(to.0));
+        out.votes.take_part(phase, terms.0)?;
         // Pre-votes are repeated at short intervals, so one need not wait long for the others.
         let (rpc, hold) = match phase {
             Phase::PreVote => (Rpc::PreVote(request), out.heartbeat),
