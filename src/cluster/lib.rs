@@ -19,6 +19,7 @@
 //! | `membership` | Who becomes a voter, and when does a removed node exit? The driver calls this part directly. |
 
 mod compat;
+mod confirmations;
 mod deferral;
 mod election;
 mod events;
@@ -40,6 +41,8 @@ mod settings;
 mod stall;
 mod view;
 
+#[doc(hidden)]
+pub use confirmations::QuorumFacts;
 pub use events::{CallRefusal, Effect, EngineFacts, Event, Identity, Loss, Notice, Promise};
 pub use failure_detection::Link;
 pub use failure_detection::detector::{Detector, Health};
@@ -49,8 +52,6 @@ pub use membership::{RosterChange, leader_confirmations, roster_change, seats_du
 pub use recovery::anchor::AnchorCheck;
 pub use recovery::rollback_tolerance::RollbackTolerance;
 pub use recovery::voting_after_restart::Mute;
-#[doc(hidden)]
-pub use reorganisation::QuorumFacts;
 #[doc(hidden)]
 pub use repair::{Damage, RepairStep};
 pub use reregistration::must_reregister;

@@ -1,70 +1,11 @@
 //! Keeps a reorganisation and one stale disk from reviving a replaced leader. docs/design/reorganisations.md explains the
 //! rules, and `tests/model/reorganisations` checks them.
 
+use crate::confirmations::{Confirmations, QuorumFacts, election};
 use crate::view::View;
 use crate::{Cluster, RollbackTolerance};
 use std::collections::BTreeSet;
-use synod_wire::{ChainView, Term, Token, message::Role};
-
-/// What the rules need to know from the log.
-#[doc(hidden)]
-#[derive(Clone, Copy, Debug, Default)]
-pub struct QuorumFacts {
-    /// Every voter knows that a winner may wait for confirmations. Older releases would elect again meanwhile.
-    pub all_can_wait: bool,
-    /// A majority would vote for this node, and only the extra vote is missing.
-    pub lacks_extra_vote: bool,
-    /// When this leader sent the newest request that a quorum has acknowledged.
-    pub confirmed_at: Option<u64>,
-}
-
-/// Counts the blocks after the contract's last election.
-#[derive(Default)]
-pub(crate) struct Confirmations {
-    /// 0 turns all rules off.
-    needed: u64,
-    /// The block in which this node first saw the election. The contract's own number is the parent chain's on Arbitrum.
-    since: Option<u64>,
-    count: u64,
-    /// The chain has been reorganised since the last view.
-    pub has_turned: bool,
-    was_removed: bool,
-    facts: QuorumFacts,
-    /// When this node last saw a new session of any member.
-    session_seen_at: u64,
-    /// A winner's time to become leader starts no earlier than this.
-    pub waited_at: u64,
-}
-
-fn election(chain: &ChainView) -> (Term, Option<Token>, u64) {
-    (chain.term, chain.leader, chain.elected_block)
-}
-
-impl Confirmations {
-    pub(crate) fn on_chain(&mut self, now: u64, old: Option<&ChainView>, new: &ChainView) {
-        if old.map(election) != Some(election(new)) {
-            (self.since, self.count) = (None, 0);
-        }
-        // A view from before a reorganisation has the block number 0.
-        if let block @ 1.. = new.block.number {
-            self.count = self
-                .count
-                .max(block.saturating_sub(*self.since.get_or_insert(block)));
-        }
-        let known = |token| Some(old?.member(token)?.session);
-        if new
-            .members
-            .iter()
-            .any(|it| known(it.token) != Some(it.session))
-        {
-            self.session_seen_at = now;
-        }
-    }
-
-    fn are_missing(&self) -> bool {
-        self.count < self.needed
-    }
-}
+use synod_wire::{ChainView, Token, message::Role};
 
 impl View {
     /// Notes whether a reorganisation has removed or moved the election in which this node acts. `new` includes any

@@ -1,8 +1,8 @@
 //! What this node has observed: the time, the contract, its own Raft log and its peers. The view decides nothing.
 
+use crate::confirmations::Confirmations;
 use crate::events::{EngineFacts, Identity};
 use crate::failure_detection::{Link, Peers};
-use crate::reorganisation::Confirmations;
 use crate::settings::Settings;
 use std::collections::BTreeSet;
 use synod_wire::message::{Heartbeat, Role};

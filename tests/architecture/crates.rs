@@ -187,17 +187,17 @@ fn rustls_with_ring_is_the_only_tls_stack() {
     none("ring and rustls are the only TLS in Cargo.lock", &found);
 }
 
-/// In earlier ones an entry counts as committed that no majority has: openraft's issue 1802. And an alpha changes what it likes.
+/// Its patch releases change behaviour that Synod relies on.
 #[test]
-fn openraft_is_pinned_to_a_version_with_the_commit_quorum_fix() {
+fn openraft_is_pinned_to_the_version_that_was_checked() {
     let manifest = read("Cargo.toml");
     let line = manifest.lines().find(|l| l.starts_with("openraft = "));
     let version = line.and_then(|l| l.split('"').nth(1)).unwrap_or_default();
-    let alpha = version.strip_prefix("=0.10.0-alpha.");
-    let number = alpha.and_then(|n| n.parse::<u32>().ok());
+    let is_checked =
+        |it| read("docs/design/openraft.md").contains(&format!("pinned to version {it},"));
     assert!(
-        number.is_some_and(|n| n >= 26),
-        "expected =0.10.0-alpha.26 or later, found {version:?}: before changing the release line, check each item in docs/design/openraft.md"
+        version.strip_prefix('=').is_some_and(is_checked),
+        "check each row of docs/design/openraft.md for {version:?}, and name that version there"
     );
 }
 

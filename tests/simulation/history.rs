@@ -14,7 +14,7 @@ use std::ops::RangeInclusive;
 use std::rc::Rc;
 use std::time::Duration;
 use synod_etcd::pb::KeyValue;
-use synod_kv::{KeyRange, WatchCursor, WatchEvent};
+use synod_kv::{KeyRange, WatchCursor};
 
 /// A longer time without a commit counts as an outage.
 const OUTAGE_MS: u64 = 700;
@@ -65,11 +65,24 @@ pub async fn observe(replica: Rc<Replica>) {
             .history
             .compacted
             .update(|it| it.max(kv.compacted_revision()));
+        // A recovery compacts at once the puts that it commits, so only the keys show those.
+        let unseen = world.history.revision() + 1..kv.compacted_revision();
+        if cursor.next_revision < unseen.end {
+            let keys = kv
+                .range(&synod_kv::RangeRequest::new(KeyRange::prefix("")))
+                .unwrap()
+                .kvs;
+            for key in keys.iter().filter(|it| unseen.contains(&it.mod_revision)) {
+                world.history.record(vec![convert(key)]);
+            }
+        }
         cursor.next_revision = cursor.next_revision.max(kv.compacted_revision());
         while cursor.next_revision <= kv.revision() {
             let events = kv.events(&mut cursor).unwrap();
             for events in events.chunk_by(|a, b| a.kv.mod_revision == b.kv.mod_revision) {
-                world.history.record(events.iter().map(convert).collect());
+                world
+                    .history
+                    .record(events.iter().map(|it| convert(&it.kv)).collect());
             }
         }
         if replica.process.is_dead() || replica.store.stop_reason().is_some() {
@@ -85,7 +98,7 @@ pub async fn observe(replica: Rc<Replica>) {
     }
 }
 
-fn convert(WatchEvent { kv, .. }: &WatchEvent) -> KeyValue {
+fn convert(kv: &synod_kv::KeyValue) -> KeyValue {
     KeyValue {
         key: kv.key.clone(),
         create_revision: kv.create_revision,

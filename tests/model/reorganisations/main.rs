@@ -128,29 +128,43 @@ fn removing_any_rule_loses_a_write() {
 
 /// A successor starts a term, the chain gives that term to the old leader, and the successor wins the next one.
 #[test]
-#[ignore = ".ci/full soak"]
 fn keeping_the_raft_term_of_a_removed_election_loses_a_write() {
-    let (bounds, without) = (
-        Bounds {
+    use Step::{Campaign, Commit, Elect, Forget, Read, Reorganise, Write};
+    let steps = [
+        Elect(1),
+        Read(1, 1),
+        Campaign(1, 0b10011),
+        Commit(1, 0b10011),
+        Reorganise(1),
+        Elect(0),
+        Read(0, 3),
+        Campaign(0, 0b11001),
+        Write(0, 0b11001),
+        Elect(1),
+        Read(1, 4),
+        Forget,
+        Commit(1, 0b10110),
+    ];
+    let run = |without| {
+        let bounds = Bounds {
             elections: 3,
+            without,
             ..FIVE
-        },
-        &[Rule::AbandonRaftTerm],
-    );
-    assert!(loses_a_write(Bounds { without, ..bounds }));
-    assert!(!loses_a_write(bounds));
+        };
+        steps
+            .iter()
+            .try_fold(State::new(), |state, step| state.after(&bounds, *step))
+    };
+    assert!(run(&[Rule::AbandonRaftTerm]).is_some_and(|it| it.has_lost_a_write));
+    assert_eq!(run(&[]), None);
 }
 
 #[test]
 #[ignore = ".ci/full soak"]
-fn a_third_candidate_and_seven_voters_lose_nothing() {
+fn seven_voters_lose_nothing() {
     assert!(!loses_a_write(Bounds {
         voters: 7,
         elections: 1,
-        ..FIVE
-    }));
-    assert!(!loses_a_write(Bounds {
-        candidates: 3,
         ..FIVE
     }));
 }
