@@ -229,6 +229,7 @@ impl State {
             }
             Step::Close(at) => {
                 ensure(self.nodes[at].is_restricted && !self.window.has_round)?;
+                ensure(!self.nodes[at].has_left_window)?;
                 (self.window.is_open, self.nodes[at].is_restricted) = (false, false);
             }
             Step::Round(at, set) => {
