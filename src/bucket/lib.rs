@@ -6,6 +6,7 @@
 
 mod hedge;
 mod location;
+mod probe;
 #[cfg(test)]
 mod tests;
 mod transport;

@@ -46,6 +46,60 @@ impl FromStr for Location {
 }
 
 impl Location {
+    /// The URL or path of an object. It keeps the parameters that the host name does not imply.
+    pub fn url_of(&self, name: &str) -> String {
+        let at = match self {
+            Self::Folder(path) => return path.join(name).display().to_string(),
+            Self::S3(at) => at,
+        };
+        let parts = [&at.endpoint, &at.bucket, &at.prefix].map(String::as_str);
+        let base = Vec::from_iter(parts.into_iter().filter(|it| !it.is_empty())).join("/");
+        let (style, region) = (
+            if at.bucket.is_empty() { "host" } else { "path" },
+            &at.region,
+        );
+        let query = [
+            String::new(),
+            format!("?style={style}"),
+            format!("?region={region}"),
+        ]
+        .into_iter()
+        .find(|query| S3Location::parse(&format!("{base}{query}")).as_ref() == Ok(at))
+        .unwrap_or_else(|| format!("?style={style}&region={region}"));
+        format!("{base}/{name}{query}")
+    }
+
+    /// Splits the URL or path of an object into its folder and its name.
+    pub fn of_object(url: &str) -> Result<(Self, String), &'static str> {
+        const NO_NAME: &str = "the address names no object. Add the object's path to it";
+        match url.parse()? {
+            Self::Folder(path) => {
+                let name = path
+                    .file_name()
+                    .ok_or(NO_NAME)?
+                    .to_string_lossy()
+                    .into_owned();
+                Ok((Self::Folder(path.with_file_name(".")), name))
+            }
+            Self::S3(at) if at.prefix.is_empty() => Err(NO_NAME),
+            Self::S3(at) => {
+                let (prefix, name) = at.prefix.rsplit_once('/').unwrap_or(("", &at.prefix));
+                Ok((
+                    Self::S3(S3Location {
+                        prefix: prefix.to_owned(),
+                        ..at
+                    }),
+                    name.to_owned(),
+                ))
+            }
+        }
+    }
+
+    /// Whether both are buckets at the same scheme, host and port.
+    pub fn has_endpoint_of(&self, other: &Self) -> bool {
+        matches!((self, other), (Self::S3(one), Self::S3(other)) if one.endpoint == other.endpoint)
+    }
+
     /// Refuses a folder that looks like a URL without its scheme, unless it exists. A relative path starts at `base`.
     pub fn check_folder(&self, base: &Path) -> Result<(), &'static str> {
         const REMEDY: &str =

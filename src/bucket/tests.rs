@@ -199,3 +199,26 @@ async fn every_character_of_a_counter_name_is_listed_as_it_was_written() {
     let listed = bucket.list("aZ0._~-").try_next().await.unwrap();
     assert_eq!(listed.unwrap().name, "aZ0._~-/pack");
 }
+
+#[test]
+fn the_url_of_an_object_keeps_its_region_and_style() {
+    for (base, query) in [
+        ("https://s3.example/b", ""),
+        ("https://s3.example/b/p", "?region=auto"),
+        ("https://b.s3.example", "?style=host"),
+        ("https://b.s3.example/p", "?style=host&region=auto"),
+    ] {
+        let location: Location = format!("{base}{query}").parse().unwrap();
+        let url = location.url_of("name");
+        assert_eq!(url, format!("{base}/name{query}"));
+        assert_eq!(Location::of_object(&url), Ok((location, "name".to_owned())));
+    }
+    assert!(Location::of_object("https://s3.example/b").is_err());
+}
+
+#[tokio::test]
+async fn a_probe_leaves_nothing_behind() {
+    let dir = tempfile::tempdir().unwrap();
+    assert!(folder(&dir).probe(7).await.unwrap().is_none());
+    assert_eq!(std::fs::read_dir(dir.path()).unwrap().count(), 0);
+}

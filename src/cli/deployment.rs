@@ -195,7 +195,8 @@ fn supply_nodes(line: &mut Line<'_>, folder: &Published) -> Result<()> {
     // Without the cluster's CA, anyone with a public certificate for the gateway's domain would get the token.
     let token = folder.api_token().filter(|_| folder.ca().is_some());
     let is_set = |id: &str| line.is_given(id) || line.text(id).is_some_and(|it| !it.is_empty());
-    let has_credential = CREDENTIALS.into_iter().any(is_set);
+    // An undo needs the token as well as the owner's key.
+    let has_credential = CREDENTIALS.into_iter().any(is_set) && line.command.get_name() != "undo";
     let Some(token) = shown(token).filter(|_| line.lacks("http-token") && !has_credential) else {
         return Ok(());
     };

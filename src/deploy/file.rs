@@ -7,7 +7,7 @@ mod section;
 mod tolerance;
 mod variables;
 
-pub(super) use backup::{Backup, load as load_backup};
+pub(super) use backup::{Backup, load as load_backup, secret as bucket_secret};
 pub(super) use clients::Clients;
 pub(super) use fund::{FUND_DEFAULT_WEI, Fund};
 pub(super) use section::Setting;

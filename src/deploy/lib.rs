@@ -9,6 +9,8 @@
 #![doc(hidden)]
 
 mod apply;
+pub mod backups;
+mod bucket_test;
 mod by_hand;
 mod changes;
 mod clients;
@@ -205,6 +207,7 @@ async fn converge<'a>(
     if options.plan_only {
         return Ok(());
     }
+    bucket_test::run(&cluster, &facts).await?;
     // A Safe pays no gas. The account that executes its transaction does.
     let (signer, owed_wei) = match account.is_safe {
         true => (
@@ -249,7 +252,7 @@ async fn converge<'a>(
     report(&run.cluster)
 }
 
-/// Top-ups come first, because a node without gas would hold up the other steps.
+/// Top-ups come first, because a node without gas would hold up the other steps. A restore is checked before them.
 fn funded_plan(
     options: &Options<'_>,
     cluster: &Cluster<'_>,
@@ -260,11 +263,10 @@ fn funded_plan(
     let mut steps = plan::plan(spec, facts, options.restarts)?;
     funding::check_reserve(spec, facts, upkeep)?;
     if options.tops_up {
-        steps = [
-            funding::top_ups(spec, facts, &steps, upkeep, cluster.owner),
-            steps,
-        ]
-        .concat();
+        let top_ups = funding::top_ups(spec, facts, &steps, upkeep, cluster.owner);
+        let checked = steps.iter().position(|it| *it == Step::CheckBackup);
+        let at = checked.map_or(0, |it| it + 1);
+        steps.splice(at..at, top_ups);
     }
     if options.never_asks && !options.plan_only {
         funding::check_unattended(spec, &steps)?;

@@ -5,7 +5,7 @@ use anyhow::{Context, Result, anyhow, bail, ensure};
 use serde_json::Value;
 use std::time::{Duration, Instant};
 use synod_api::client::{Client, Url};
-use synod_api::types::{Condition, FullStatus, MemberVersion, Status, TcbState};
+use synod_api::types::{Condition, FullStatus, MemberVersion, Position, Status, TcbState};
 use synod_chain::Roots;
 use synod_node::observe::conditions::restart;
 
@@ -90,6 +90,23 @@ pub(super) fn lacks_log(status: &Status, cvm: &Cvm) -> bool {
     let is_new = cvm.identities.iter().all(|it| it.1 != status.instance_id);
     status.log.position.index == 0
         && (waits_for_log(status) || is_new && status.phase == "waiting_for_adoption")
+}
+
+/// The end of the node's log, also before its registration. It fails while the node is still opening its files.
+pub(super) async fn log_end(node: &Client) -> Result<Position> {
+    let mut body: Value = node.get("/status").await?;
+    let at_start = body
+        .get_mut("log_at_start")
+        .map(Value::take)
+        .unwrap_or_default();
+    let status: Status = serde_json::from_value(body)?;
+    match serde_json::from_value(at_start)? {
+        Some(at_start) if status.log.position.index == 0 => Ok(at_start),
+        None if STARTING.contains(&status.phase.as_str()) => {
+            bail!("node {}: {}", status.token_id, status.summary)
+        }
+        _ => Ok(status.log.position),
+    }
 }
 
 /// The voters, as the leader sees them.

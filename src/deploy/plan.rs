@@ -403,7 +403,7 @@ impl Step {
                 "send {} ether to wallet {wallet} of node {node}",
                 in_ether(*wei)
             ),
-            Self::CheckBackup => "let a node authenticate the backup".to_owned(),
+            Self::CheckBackup => "let a node authenticate the backup, and check the disks".to_owned(),
             Self::Restore => {
                 "RESTORE the backup, and accept the loss of all later writes".to_owned()
             }

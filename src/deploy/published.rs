@@ -9,6 +9,7 @@ use anyhow::{Context, Result, ensure};
 use serde::Deserialize;
 use std::path::{Path, PathBuf};
 use synod_command::owner;
+use synod_wire::ClusterId;
 
 const STATE: &str = "state.json";
 const GUARD_FLAGS: &str = "guard.flags";
@@ -157,6 +158,29 @@ impl Published {
     pub(crate) fn image(&self) -> Option<String> {
         let spec = file::parse(&owner::read(&self.file, FILE_LEN_MAX).ok()?).ok()?;
         (spec.provider != Kind::Simulator).then_some(spec.image)
+    }
+
+    pub(crate) fn cluster(&self) -> Option<ClusterId> {
+        Some(ClusterId::of(
+            self.chain_id()?.parse().ok()?,
+            self.contract()?.parse().ok()?,
+        ))
+    }
+
+    /// The table `[backup]`. Its key is read only if it is needed, because the caller may have another one.
+    pub(crate) fn backup(&self, needs_key: bool) -> Result<Option<file::Backup>> {
+        let read = || {
+            let mut spec = file::parse(&owner::read(&self.file, FILE_LEN_MAX)?)?;
+            if let Some(backup) = spec.backup.as_mut().filter(|_| !needs_key) {
+                backup.secret = None;
+            }
+            file::load_backup(&mut spec, self.file.parent().unwrap_or(&self.dir))?;
+            anyhow::Ok(spec.backup)
+        };
+        let table = self.file.is_file().then(read).transpose();
+        Ok(table
+            .with_context(|| self.file.display().to_string())?
+            .flatten())
     }
 
     /// The RPC endpoints, joined with commas. Their URLs hold keys, so only the deployment file has them.

@@ -1,20 +1,22 @@
 //! Chooses, checks and shows the backup for `--restore`, before anything is changed or paid.
 
+pub(super) mod obstacles;
+
+use super::backups::{Access, CREDENTIALS_VARIABLE, is_url};
 use super::cluster::Cluster;
 use super::nodes;
 use super::options::Options;
-use super::plan::Facts;
+use super::plan::{Facts, Root};
 use anyhow::{Context, Result, bail, ensure};
-use futures_util::TryStreamExt as _;
+use obstacles::Logs;
 use std::fs::File;
-use std::io::Write as _;
 use std::path::{Path, PathBuf};
 use synod_api::client::{self, Client, Method};
 use synod_api::errors::{BACKUP_REFUSED, BAD_BACKUP};
 use synod_api::types::{Acknowledgement, BackupCheck};
 use synod_attest::date::utc;
-use synod_bucket::Bucket;
 use synod_chain::anchor::{AnchorContract, Anchored};
+use synod_chain::operator;
 use synod_command::draft::Draft;
 use synod_command::say;
 use synod_node::backup::catalog::{self, Stored};
@@ -29,8 +31,8 @@ pub(super) struct Chosen {
     pub path: PathBuf,
     pub file: File,
     pub inspected: Inspected,
-    /// A node has decrypted all of it.
-    pub is_authentic: bool,
+    /// Set once a node has decrypted all of it.
+    pub checked: Option<BackupCheck>,
 }
 
 pub(super) fn question(options: &Options<'_>) -> &'static str {
@@ -58,7 +60,8 @@ pub(super) async fn prepare(
     );
     ensure!(
         !facts.nodes.values().any(|it| it.serves || it.leads),
-        "the cluster still has its data, which a restore never replaces. Repeat the command without --restore"
+        "the cluster still has its data, which a restore never replaces. Repeat the command without --restore. \
+         To bring back deleted or changed keys, use `synod snapshot undo`"
     );
     let id = ClusterId::of(cluster.spec.chain_id, cluster.release()?.contract);
     let (path, name, others) = match Path::new(wanted).is_file() {
@@ -84,19 +87,22 @@ pub(super) async fn prepare(
         path,
         file,
         inspected,
-        is_authentic: false,
+        checked: None,
     };
-    // If no node answers yet, the plan has a step for this before its first adoption.
-    for cvm in cluster.journal.cvms.iter().filter(|it| !it.is_deleted) {
-        if !chosen.is_authentic
-            && let Ok(node) = nodes::client(cluster.folder, cvm.url.as_deref())
-        {
-            let answer = chosen.authenticate(node, &cluster.api_token).await;
-            if let Some(why) = answer?.err().filter(|why| has_code(why, BAD_BACKUP.code)) {
-                return Err(why).with_context(refused);
-            }
-        }
-    }
+    ensure!(
+        facts.root == Root::Accepted
+            || options.allow_earlier_root
+            || chosen.inspected.survives_rotation(),
+        "{name} has a key of guest API v0, which the KMS's new root cannot derive. Nothing was changed (docs/rotation.md)"
+    );
+    let logs = ask_nodes(cluster, facts, &mut chosen)
+        .await
+        .with_context(refused)?;
+    chosen.check_obstacles(cluster, &logs).await?;
+    // Another release may check more, or be unable to read the backup.
+    chosen
+        .checked
+        .take_if(|_| facts.nodes.values().any(|it| !it.is_current));
     say!("backup     {name}");
     for line in describe(
         &chosen.inspected.header,
@@ -115,6 +121,40 @@ pub(super) async fn prepare(
     Ok(Some(chosen))
 }
 
+/// Lets a running node authenticate the backup, and reads the ends of the logs that will stay. The plan has a step for
+/// the nodes that do not answer yet, before its first adoption.
+async fn ask_nodes(cluster: &Cluster<'_>, facts: &Facts, chosen: &mut Chosen) -> Result<Logs> {
+    let mut logs = Logs::from_iter(
+        cluster
+            .spec
+            .nodes
+            .keys()
+            .map(|it| (*it, Default::default())),
+    );
+    for cvm in cluster.journal.cvms.iter().filter(|it| !it.is_deleted) {
+        let Ok(node) = nodes::client(cluster.folder, cvm.url.as_deref()) else {
+            continue;
+        };
+        let stays = cluster
+            .spec
+            .nodes
+            .get(&cvm.node)
+            .is_some_and(|it| it.host == cvm.host);
+        if stays && let Ok(end) = nodes::log_end(&node).await {
+            logs.insert(cvm.node, end);
+        }
+        // An update can give a node the release or the key epoch that it lacks.
+        let is_current = stays && facts.nodes[&cvm.node].is_current;
+        if chosen.checked.is_none()
+            && let Err(why) = chosen.authenticate(node, &cluster.api_token).await?
+            && (has_code(&why, BAD_BACKUP.code) || is_current && is_final(&why))
+        {
+            return Err(why.into());
+        }
+    }
+    Ok(logs)
+}
+
 fn has_code(why: &client::Error, code: &str) -> bool {
     why.problem().is_some_and(|it| it.code == code)
 }
@@ -125,6 +165,15 @@ pub(super) fn is_final(why: &client::Error) -> bool {
 }
 
 impl Chosen {
+    /// Fails if the backup cannot be restored beside these logs.
+    pub(super) async fn check_obstacles(&self, cluster: &Cluster<'_>, logs: &Logs) -> Result<()> {
+        let mut backup = self.checked.clone().unwrap_or_default();
+        backup.index = self.inspected.header.index;
+        let tokens = operator::tokens(&cluster.chain()?).await?;
+        let members = tokens.iter().filter(|it| it.active).map(|it| it.token.0);
+        obstacles::check(&backup, logs, &members.collect())
+    }
+
     /// Lets a node decrypt the file, which it can do before its adoption. The inner error is the node's.
     pub(super) async fn authenticate(
         &mut self,
@@ -140,9 +189,7 @@ impl Chosen {
             node.upload::<BackupCheck>("/backup/check/file", file, self.inspected.len)
                 .await
         };
-        let checked = checking.await;
-        self.is_authentic = checked.is_ok();
-        Ok(checked.map(drop))
+        Ok(checking.await.map(|it| self.checked = Some(it)))
     }
 }
 
@@ -152,6 +199,17 @@ async fn download(
     id: ClusterId,
     wanted: &str,
 ) -> Result<(PathBuf, String, Vec<Stored>)> {
+    let access = Access {
+        credentials: synod_command::variable(CREDENTIALS_VARIABLE).filter(|it| !it.is_empty()),
+        ..Access::default()
+    };
+    if is_url(wanted) {
+        return Ok((
+            copy(cluster, &access, wanted).await?,
+            wanted.to_owned(),
+            Vec::new(),
+        ));
+    }
     let Some(backup) = &cluster.spec.backup else {
         ensure!(
             wanted.is_empty(),
@@ -161,7 +219,10 @@ async fn download(
             "no backup was found, and the file has no table [backup]. Pass --restore with the path of a backup"
         );
     };
-    let (bucket, location) = (backup.open()?, &backup.location);
+    let (bucket, location) = (
+        access.open(&backup.location, Some(backup))?,
+        &backup.location,
+    );
     let listed = catalog::list(&bucket, id).await;
     let mut all = listed.with_context(|| format!("cannot list the backups in {location}"))?;
     let is_wanted = |it: &Stored| {
@@ -177,19 +238,22 @@ async fn download(
             ),
             _ => format!("{wanted} is neither a file nor a backup of this cluster in {location}"),
         })?;
-    let (older, path) = (all.split_off(at + 1), cluster.folder.path.join(DOWNLOAD));
-    let name = all[at].name(id);
-    let copied = copy(&bucket, &name, &path).await;
-    copied.with_context(|| format!("cannot download {name} from {location}"))?;
-    Ok((path, name, older))
+    let (older, name) = (all.split_off(at + 1), all[at].name(id));
+    Ok((
+        copy(cluster, &access, &location.url_of(&name)).await?,
+        name,
+        older,
+    ))
 }
 
-async fn copy(bucket: &Bucket, name: &str, path: &Path) -> Result<()> {
-    let (mut chunks, mut draft) = (bucket.download(name).await?, Draft::create(path)?);
-    while let Some(chunk) = chunks.try_next().await? {
-        draft.file.write_all(&chunk)?;
-    }
-    draft.commit(path).map(drop)
+/// Downloads a backup into the deployment's folder.
+async fn copy(cluster: &Cluster<'_>, access: &Access, url: &str) -> Result<PathBuf> {
+    let path = cluster.folder.path.join(DOWNLOAD);
+    let mut draft = Draft::create(&path)?;
+    access
+        .fetch_with(cluster.spec.backup.as_ref(), url, &mut draft.file)
+        .await?;
+    draft.commit(&path).map(|_| path)
 }
 
 async fn anchor(cluster: &Cluster<'_>) -> Result<Option<Anchored>> {

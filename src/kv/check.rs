@@ -13,6 +13,8 @@ pub const REQUEST_BYTES_MAX: usize = 3 << 19;
 pub const TXN_OPS_MAX: usize = 128;
 /// The most conditions and operations of a transaction and all its nested ones together.
 const TXN_ITEMS_MAX: usize = 4_096;
+/// The numbers of an undo's step come on top of the limit, so that the largest value can be written back.
+const UNDO_OVERHEAD_BYTES: usize = 48;
 
 impl Command {
     /// Refuses a command that is invalid in any state. Applying it would give the same error.
@@ -48,6 +50,12 @@ impl Command {
     fn check_size(&self) -> Result<(), Error> {
         match postcard::serialize_with_flavor(self, postcard::ser_flavors::Size::default()) {
             Ok(0..=REQUEST_BYTES_MAX) => Ok(()),
+            Ok(len)
+                if matches!(self, Self::Undo(_))
+                    && len <= REQUEST_BYTES_MAX + UNDO_OVERHEAD_BYTES =>
+            {
+                Ok(())
+            }
             _ => Err(Error::RequestTooLarge),
         }
     }

@@ -19,6 +19,11 @@ impl Command {
             Self::Grant { .. } => LEASE_BYTES,
             Self::As(inner) => inner.1.growth_bytes(value_len),
             Self::Import { step, .. } => import_bytes(step),
+            Self::Undo(step) => step
+                .writes
+                .iter()
+                .map(|(_, put)| put_bytes(put, value_len))
+                .sum(),
             Self::Auth(_)
             | Self::Delete(_)
             | Self::Compact { .. }

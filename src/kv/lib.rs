@@ -26,6 +26,8 @@ mod signed_read;
 mod snapshot;
 mod timeline;
 mod txn;
+#[doc(hidden)]
+pub mod undo;
 mod version;
 mod volume;
 mod watch;
@@ -46,6 +48,8 @@ pub use namespaces::{
 pub use nesting::TXN_DEPTH_MAX;
 #[doc(hidden)]
 pub use quotas::QuotaDecision;
+#[doc(hidden)]
+pub use request::UndoStep;
 pub use request::auth::{AuthCommand, Identity, PasswordHash, Permission};
 pub use request::{
     Command, Compare, CompareResult, CompareTarget, DeleteRequest, ImportStep, KeyRange, Op,

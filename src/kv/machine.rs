@@ -2,13 +2,13 @@
 
 mod alarm;
 mod importing;
+mod undoing;
 mod users;
 
 use crate::budget::Budget;
 use crate::check::{check_key, check_txn};
 use crate::error::{AuthError, Error};
-use crate::keyspace::Keyspace;
-use crate::leases::{LEASE_BYTES, Leases};
+use crate::leases::LEASE_BYTES;
 use crate::moment::{Moment, Transition};
 use crate::operations;
 use crate::request::auth::Identity;
@@ -42,19 +42,8 @@ pub struct Kv(pub(crate) Contents);
 impl Default for Kv {
     fn default() -> Self {
         Self(Contents {
-            keyspace: Keyspace::default(),
-            leases: Leases::default(),
-            timeline: Timeline::default(),
             quota_bytes: DEFAULT_QUOTA_BYTES,
-            auth: Default::default(),
-            alarm: false,
-            alarm_members: Default::default(),
-            import: None,
-            keeps_history: false,
-            admission: None,
-            quota_decision: None,
-            anchor_request: 0,
-            volumes: Default::default(),
+            ..Contents::default()
         })
     }
 }
@@ -95,6 +84,7 @@ impl StateMachine for Kv {
 
     fn level(command: &Command) -> FeatureLevel {
         match command {
+            Command::Undo(_) => FeatureLevel::V5,
             Command::As(request) if matches!(request.0, Identity::Login { .. }) => FeatureLevel::V4,
             Command::ExpireLeases { .. }
             | Command::Auth(_)
@@ -230,7 +220,9 @@ impl Kv {
             Command::KeepHistory(keeps) => self.0.keeps_history = keeps,
             Command::Defragment | Command::SignedRead(_) => {}
             Command::Revoke { id } => _ = self.revoke(id)?,
-            Command::Auth(_) | Command::As(_) => return Err(AuthError::PermissionDenied.into()),
+            Command::Auth(_) | Command::As(_) | Command::Undo(_) => {
+                return Err(AuthError::PermissionDenied.into());
+            }
             Command::Sweep => self.0.keyspace.sweep(),
             Command::RenewLeases => self.0.leases.renew_all(at),
             Command::SetQuota { bytes } => self.0.quota_bytes = bytes,

@@ -211,9 +211,10 @@ impl StateMachine for Namespaces {
             NamespaceCommand::App(_, Command::SetQuota { .. }) => {
                 Err("a namespace cannot set its own quota")
             }
-            NamespaceCommand::App(_, Command::KeepHistory(_) | Command::Defragment) => {
-                Err("the command is not for a single namespace")
-            }
+            NamespaceCommand::App(
+                _,
+                Command::KeepHistory(_) | Command::Defragment | Command::Undo(_),
+            ) => Err("the command is not for a single namespace"),
             NamespaceCommand::App(_, Command::Import { .. } | Command::SetMemberAlarm { .. }) => {
                 Err("the command is only for the shared keyspace")
             }

@@ -435,6 +435,23 @@ pub enum Command {
         /// The step.
         step: ImportStep,
     },
+    /// At feature level 5, and not in a namespace. Writes keys back from a backup: `Txn`, or `Done` for a repeat.
+    #[doc(hidden)]
+    Undo(UndoStep),
+}
+
+/// A step of an undo.
+#[doc(hidden)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct UndoStep {
+    /// The number that the owner has signed.
+    pub number: u64,
+    /// A random id, which tells a retry from a second use of the number.
+    pub id: u64,
+    /// Batch 0 uses up the number, and ends any earlier undo. The later batches have the writes.
+    pub batch: u64,
+    /// Each put runs only if its key still has this revision. A missing key has revision 0.
+    pub writes: Vec<(i64, PutRequest)>,
 }
 
 /// The steps of an import, in their usual order. A key with version 0 is a deleted one.

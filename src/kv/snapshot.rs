@@ -20,7 +20,7 @@ use std::sync::Arc;
 const GENERATED_ID_MAX: i64 = 3 << 61;
 
 /// Everything that the store replicates.
-#[derive(Clone)]
+#[derive(Clone, Default)]
 pub(crate) struct Contents {
     pub(crate) keyspace: Keyspace,
     pub(crate) leases: Leases,
@@ -31,6 +31,8 @@ pub(crate) struct Contents {
     pub(crate) alarm_members: Arc<[u64]>,
     pub(crate) import: Option<Arc<Import>>,
     pub(crate) keeps_history: bool,
+    /// The number, id and batch of the last step of an undo.
+    pub(crate) last_undo: [u64; 3],
     /// Only a namespace has one.
     pub(crate) admission: Option<Arc<Admission>>,
     /// Only a namespace has any.
@@ -46,7 +48,7 @@ pub(crate) struct Contents {
 pub struct Snapshot(pub(crate) Result<Contents, &'static str>);
 
 #[derive(Serialize, Deserialize)]
-struct Header {
+pub(crate) struct Header {
     quota_bytes: u64,
     alarm: bool,
     last_generated_id: i64,
@@ -55,7 +57,7 @@ struct Header {
 
 /// A snapshot is a sequence of these. New variants go at the end.
 #[derive(Serialize, Deserialize)]
-enum Item<B> {
+pub(crate) enum Item<B> {
     Header(Header),
     Lease(i64, Lease),
     Keyspace(Record<B>),
@@ -76,6 +78,8 @@ enum Item<B> {
     Object(Bytes, Bytes),
     /// It follows the admission, and needs feature level 5.
     AdmissionKms(String),
+    /// It needs feature level 5.
+    LastUndo([u64; 3]),
 }
 
 impl Serialize for Snapshot {
@@ -94,6 +98,7 @@ impl Serialize for Snapshot {
         let kms = contents.admission.as_ref().and_then(|it| it.kms.clone());
         let quotas = contents.quota_decision.as_deref().cloned();
         let anchor_request = Some(contents.anchor_request).filter(|it| *it > 0);
+        let last_undo = Some(contents.last_undo).filter(|it| *it != [0; 3]);
         let volumes = contents.volumes.iter().flat_map(|(name, volume)| {
             let objects = volume.after(&[]);
             std::iter::once(Item::Volume(name.clone(), volume.header.clone()))
@@ -116,6 +121,7 @@ impl Serialize for Snapshot {
                 + kms.iter().len()
                 + quotas.iter().len()
                 + anchor_request.iter().len()
+                + last_undo.iter().len()
                 + contents.volumes.item_count()
                 + leases.len()
                 + auth.iter().len()
@@ -144,6 +150,7 @@ impl Serialize for Snapshot {
             .chain(import())
             .chain(anchor_request.map(Item::AnchorRequest))
             .chain(volumes)
+            .chain(last_undo.map(Item::LastUndo))
             .try_for_each(|item| out.serialize_element(&item))?;
         out.end()
     }
@@ -163,6 +170,7 @@ struct Reader {
     admission: Option<Arc<Admission>>,
     quota_decision: Option<Arc<QuotaDecision>>,
     anchor_request: u64,
+    last_undo: [u64; 3],
     volumes: VolumeLoader,
     leases: Leases,
     keyspace: Loader,
@@ -231,6 +239,10 @@ impl Reader {
             }
             Item::Volume(name, header) => self.volumes.begin(name, header),
             Item::Object(name, value) => self.volumes.add(name, value),
+            Item::LastUndo(step) => {
+                self.last_undo = step;
+                Ok(())
+            }
             Item::KeepsHistory => {
                 self.keeps_history = true;
                 Ok(())
@@ -266,6 +278,7 @@ impl Reader {
             auth: self.auth,
             alarm: header.alarm,
             keeps_history: self.keeps_history,
+            last_undo: self.last_undo,
             admission: self.admission,
             volumes: self.volumes.finish(),
             quota_decision: self.quota_decision,

@@ -14,6 +14,7 @@ mod random;
 mod signed_reads;
 mod snapshots;
 mod transactions;
+mod undo;
 mod volumes;
 
 use crate::*;

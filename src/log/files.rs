@@ -155,6 +155,16 @@ impl Files {
         })
     }
 
+    /// The Raft term and the index of the last entry, or zeros if there is none or the log awaits a repair.
+    #[doc(hidden)]
+    pub fn end(&self) -> (u64, u64) {
+        let last = match &self.content {
+            Content::Checked(checked, _) => checked.0.last(),
+            Content::Damaged(..) => None,
+        };
+        (last.map_or(0, |it| it.term), log_index(last))
+    }
+
     /// Reads a state that includes the committed Genesis, before the log has started. It may block on the disk.
     #[doc(hidden)]
     pub fn with_genesis<R>(&self, look: impl FnOnce(&State) -> R) -> Option<R> {

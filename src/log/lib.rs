@@ -62,6 +62,8 @@ pub use format::salt::SaltSecret;
 pub use format::stream::{Decoder, Encoder};
 pub use format::types::Payload;
 pub use histogram::{Histogram, Timings};
+#[doc(hidden)]
+pub use machines::BackupReader;
 pub use machines::{Responses, State, StateRef};
 pub use merkle::leaves::NoProof;
 pub use merkle::proof::Proof;

@@ -1,8 +1,10 @@
 //! The whole replicated state: the log's own state and its state machines. Their types are erased here, so that neither
 //! Raft nor the node is generic over them.
 
+mod section;
 mod snapshot;
 
+pub use section::BackupReader;
 pub(crate) use snapshot::View;
 
 use crate::format::audit::CountColdStart;

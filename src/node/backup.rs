@@ -8,6 +8,7 @@ pub(crate) mod progress;
 pub(crate) mod retention;
 pub(crate) mod store;
 mod trailer;
+pub(crate) mod undo;
 
 #[doc(hidden)]
 pub use inspection::Inspected;
@@ -21,8 +22,9 @@ use crate::lock;
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex};
+use std::sync::{Arc, Mutex, OnceLock};
 use std::time::{Duration, Instant};
+use synod_api::types::Position;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 /// An upload must begin this soon after the owner's approval.
@@ -37,7 +39,7 @@ pub(crate) enum Slot {
     /// A backup for the schedule, an operator or an owner.
     Backup,
     UserBackup,
-    /// A check or a restore. They build their log in the same directory.
+    /// A check, a restore or an undo. The first two build their log in the same directory.
     Upload,
 }
 
@@ -47,6 +49,7 @@ pub(crate) enum Purpose {
     Restore,
     TrialRestore,
     Decrypt,
+    Undo,
 }
 
 /// A file that may be uploaded. Its header identifies it only while its key is secret.
@@ -59,6 +62,9 @@ pub(crate) struct Approval {
 /// The backups and restores in progress.
 pub(crate) struct Backups {
     pub log_dir: PathBuf,
+    /// The end of the log that this process found on its disk.
+    pub log_at_start: OnceLock<Position>,
+    pub undo: undo::Undo,
     /// Indexed by [`Slot`].
     slots: [Arc<Semaphore>; 3],
     approved: Mutex<BTreeMap<Purpose, (Approval, Instant)>>,
@@ -69,6 +75,8 @@ impl Backups {
     pub(crate) fn new(log_dir: PathBuf) -> Self {
         Self {
             log_dir,
+            log_at_start: OnceLock::new(),
+            undo: undo::Undo::default(),
             slots: std::array::from_fn(|_| Arc::new(Semaphore::new(1))),
             approved: Mutex::default(),
             needs_restart: AtomicBool::default(),

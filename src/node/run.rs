@@ -20,6 +20,7 @@ use crate::identity::boot::{BootError, Identity, restarts};
 use member::Member;
 use node::Node;
 use std::sync::{Arc, OnceLock};
+use synod_api::types::Position;
 use synod_counter::Replica;
 use synod_log::{Application, Files, OpenError};
 use synod_net::links::LinkError;
@@ -95,6 +96,10 @@ pub(crate) async fn serve(
             tasks.spawn(crash_loop::reset_when_stable(node.disk.clone()));
         }
         let files = open_files(&node, application).await?;
+        let (raft_term, index) = files.end();
+        backups
+            .log_at_start
+            .get_or_init(|| Position { raft_term, index });
         Ok::<_, NodeError>((files, Member::register(&node).await?))
     };
     let (files, member) = tokio::select! {

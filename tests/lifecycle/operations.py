@@ -1,5 +1,6 @@
 """What happens to a cluster in a year. To add an operation, write its function and add it to `TABLE`."""
 
+import json
 import random
 import signal
 import time
@@ -138,6 +139,27 @@ def backup(world: World, rng: Random) -> None:
     until("a scheduled backup", lambda: (deployment.get(node, "/backups")["last"] or {}).get("time", 0) > began)
 
 
+def undo_mistake(world: World, rng: Random) -> None:
+    """Deleted keys return from a scheduled backup. The undo covers the applications' keys, and must not harm them."""
+    deployment, node = world.deployment, rng.choice(list(world.deployment.nodes))
+
+    def admin(*words: str) -> str:
+        return deployment.synod(*words, f"--deployment={FILES}")
+
+    for number in range(3):
+        admin("kv", "put", f"/prices/{number}", rng.randbytes(8).hex())
+    before = admin("kv", "get", "/prices/", "--prefix")
+    index = max(it["log"]["applied"] for it in deployment.statuses().values())
+
+    def newer_backups() -> list[str]:
+        return [it["url"] for it in json.loads(admin("snapshot", "list", "--json")) if it["index"] >= index]
+
+    saved = until("a scheduled backup", newer_backups)[0]
+    admin("kv", "del", "/prices/", "--prefix")
+    admin("snapshot", "undo", saved, "--prefix=/", "--yes", *deployment.connection(node))
+    assert admin("kv", "get", "/prices/", "--prefix") == before, "the keys have not returned"
+
+
 def crash_node(world: World, rng: Random) -> None:
     world.deployment.kill([rng.choice(list(world.deployment.nodes))])
 
@@ -238,6 +260,7 @@ TABLE = [
     Operation(new_secret, interrupts=TOKEN_HOLDERS),
     Operation(new_password),
     Operation(backup),
+    Operation(undo_mistake),
     Operation(crash_node),
     Operation(crash_leader),
     Operation(crash_guard),

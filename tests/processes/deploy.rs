@@ -6,6 +6,7 @@ mod quotas;
 mod receipts;
 mod restore;
 mod s3;
+mod undo;
 mod wallet;
 
 use crate::support::{build, eventually, ports, turn};

@@ -32,6 +32,9 @@ pub struct BackupSchedule {
 pub struct StoredBackup {
     /// Its path below the destination.
     pub name: String,
+    /// Its URL, or its path on the node.
+    #[serde(default)]
+    pub url: String,
     /// When it was taken, in Unix seconds.
     pub time: u64,
     /// The last log entry that it includes.
@@ -53,6 +56,12 @@ pub struct BackupCheck {
     pub index: u64,
     /// It was saved without a quorum, so it may lack acknowledged writes.
     pub may_be_stale: bool,
-    /// The voters in the log that was built from it. A restore needs a majority of them. Empty if no log was built.
+    /// The voters at its time. A restore needs a majority of them.
     pub voters: Vec<u64>,
+    /// The same voters as one set, or as two if they were changing. A restore needs a majority of each.
+    #[serde(default)]
+    pub voter_sets: Vec<Vec<u64>>,
+    /// The Raft term of its last entry. Null after a trial restore.
+    #[serde(default)]
+    pub raft_term: Option<u64>,
 }

@@ -134,3 +134,41 @@ async fn stalled_requests_are_repeated() {
         .await
         .unwrap();
 }
+
+#[tokio::test]
+async fn a_probe_names_the_refused_request_and_tolerates_only_a_delete() {
+    const NAME: &str = "synod-test/0000000000000007";
+    // The bucket's name says which request it refuses.
+    let script = |_, head: &str| {
+        let (verb, answer) = match head.split(' ').next() {
+            Some("put") => ("write", response("200 OK", "")),
+            Some("delete") => ("delete", response("200 OK", "")),
+            _ if head.contains("list-type") => {
+                let object = format!(
+                    "<Key>{NAME}</Key><Size>27</Size><LastModified>2026-01-01T00:00:00Z</LastModified>"
+                );
+                (
+                    "list",
+                    response(
+                        "200 OK",
+                        &format!("<Result><Contents>{object}</Contents></Result>"),
+                    ),
+                )
+            }
+            _ => (
+                "read",
+                response("206 Partial Content\r\nContent-Range: bytes 0-26/27", NAME),
+            ),
+        };
+        match head.contains(&format!(" /{verb}")) {
+            true => response("403 Forbidden", ""),
+            false => answer,
+        }
+    };
+    for verb in ["write", "read", "list", "delete"] {
+        let probed = serve(&format!("/{verb}"), script).await.0.probe(7).await;
+        assert_eq!(probed.is_ok(), verb == "delete");
+        let why = probed.unwrap_or_else(Some).unwrap().to_string();
+        assert!(why.starts_with(&format!("cannot {verb} ")), "{why}");
+    }
+}

@@ -1,7 +1,7 @@
 //! `synod app`: the contract's owner admits and removes applications, and sets the quotas.
 
 mod quotas;
-mod signing;
+pub(super) mod signing;
 
 use super::options::{self, text};
 use super::signer;

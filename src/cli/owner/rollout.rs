@@ -25,7 +25,7 @@ pub(super) fn command() -> Command {
             switch("top-up", "Also fund each node for 90 days at today's fees"),
             switch("unsigned", "Write the transactions to a file for a cold wallet").conflicts_with("keystore"),
             switch("restart-all", "Update all nodes at once, after a key rotation or without a quorum"),
-            flag("restore", "BACKUP", "Rebuild a cluster whose disks are all lost, from the latest scheduled backup or from this one")
+            flag("restore", "BACKUP", "Rebuild a cluster whose disks are all lost, from the latest scheduled backup or from this file or URL")
                 .num_args(0..=1).default_missing_value("").conflicts_with_all(["init", "stop"]),
             flag("absent", "CVM", "Confirm that this CVM does not exist").action(ArgAction::Append),
             flag("readopt", "NODE", "Adopt this node's CVM again after it left or was deactivated").action(ArgAction::Append).value_parser(synod_input::integer),

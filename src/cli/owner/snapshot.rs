@@ -1,5 +1,8 @@
 //! `synod snapshot save`, `status`, `verify` and `restore`.
 
+mod source;
+mod undo;
+
 use super::options::{self, text, yes_flag};
 use super::{node, signer, waiting};
 use crate::args::{secret, switch, value};
@@ -47,43 +50,47 @@ pub(super) fn command() -> Command {
             "synod snapshot save synod.backup --node localhost:8081\n\
              synod snapshot save synod.backup --node https://node1.example --http-token file:token.txt",
         ));
-    let existing =
-        || file().help("A backup from the schedule, synod snapshot save or etcdctl snapshot save");
     let status = Command::new("status")
         .about("Check offline that a backup is complete, and show its header")
-        .args([existing(), switch("json", "Print a JSON object")])
+        .args(source::arguments())
+        .arg(switch("json", "Print a JSON object"))
         .after_help("Examples:\n  synod snapshot status synod.backup");
     let verify = node::place(Command::new("verify"))
         .about("Let a node prove that a backup restores, without changing the cluster")
-        .args([existing(), token])
+        .args(source::arguments())
+        .arg(token)
         .args(connection::user_options())
         .after_help(signer::help(
             "synod snapshot verify synod.backup --node localhost:8081",
         ));
     let restore = node::signed_place(Command::new("restore"))
         .about("Upload a backup to one node after all disks are lost")
-        .arg(existing())
+        .args(source::arguments())
         .arg(yes_flag())
         .after_help(signer::help(
             "synod snapshot restore synod.backup --data-dir DIR\n\
              synod snapshot restore synod.backup --node https://node1.example --token 1 --contract ADDRESS --keystore owner.json",
         ));
     Command::new("snapshot")
-        .about("Save, check or restore an encrypted backup")
+        .about("Save, list, check or restore encrypted backups, or undo a mistake with one")
         .after_help("Examples:\n  synod snapshot save synod.backup --node localhost:8081")
         .subcommand_required(true)
         .arg_required_else_help(true)
-        .subcommands([save, status, verify, restore])
+        .subcommands([save, status, verify, restore, undo::command()])
+        .subcommands(source::commands())
 }
 
 pub(super) async fn run(args: &ArgMatches) -> anyhow::Result<()> {
     let (name, args) = args.subcommand().context("no subcommand given")?;
-    let path = options::path(args, "file")?.context("no file given")?;
+    let path = || options::path(args, "file")?.context("no file given");
     match name {
-        "save" => save(args, &path).await,
-        "status" => status(args, &path),
-        "verify" => verify(args, &path).await,
-        _ => restore(args, &path).await,
+        "save" => save(args, &path()?).await,
+        "list" => source::list(args).await,
+        "fetch" => describe(&source::fetch(args, &path()?).await?),
+        "status" => status(args).await,
+        "verify" => verify(args).await,
+        "undo" => undo::run(args).await,
+        _ => restore(args).await,
     }
 }
 
@@ -203,14 +210,8 @@ fn describe(backup: &Inspected) -> anyhow::Result<()> {
     Ok(())
 }
 
-fn open(path: &Path) -> anyhow::Result<(File, Inspected)> {
-    let opened =
-        File::open(path).and_then(|mut file| Inspected::read(&mut file).map(|it| (file, it)));
-    opened.with_context(|| format!("cannot use {}", path.display()))
-}
-
-fn status(args: &ArgMatches, path: &Path) -> anyhow::Result<()> {
-    let (_, backup) = open(path)?;
+async fn status(args: &ArgMatches) -> anyhow::Result<()> {
+    let (_, backup) = source::open(args).await?;
     let header = &backup.header;
     if args.get_flag("json") {
         let report = json!({
@@ -240,8 +241,8 @@ fn status(args: &ArgMatches, path: &Path) -> anyhow::Result<()> {
     Ok(())
 }
 
-async fn verify(args: &ArgMatches, path: &Path) -> anyhow::Result<()> {
-    let (file, backup) = open(path)?;
+async fn verify(args: &ArgMatches) -> anyhow::Result<()> {
+    let (file, backup) = source::open(args).await?;
     describe(&backup)?;
     let body = json!({ "header": hex::encode(backup.header.to_bytes()) }).to_string();
     let mut caller = Caller::new(args)?;
@@ -264,8 +265,8 @@ async fn verify(args: &ArgMatches, path: &Path) -> anyhow::Result<()> {
     Ok(())
 }
 
-async fn restore(args: &ArgMatches, path: &Path) -> anyhow::Result<()> {
-    let (file, backup) = open(path)?;
+async fn restore(args: &ArgMatches) -> anyhow::Result<()> {
+    let (file, backup) = source::open(args).await?;
     describe(&backup)?;
     let what =
         "The cluster goes back to this backup, and all later writes are discarded permanently";

@@ -4,6 +4,7 @@
 use super::Run;
 use crate::cluster::Cluster;
 use crate::nodes;
+use crate::restore::obstacles::{Logs, NO_EMPTY_DISK, later_log};
 use crate::restore::{Chosen, is_final};
 use crate::wait::{Paused, until};
 use anyhow::{Context, Result, bail, ensure};
@@ -55,11 +56,7 @@ fn ensure_is_latest(restored: Position, all: &Statuses) -> Result<()> {
     let is_later = |it: &&Status| it.log.position.raft_term > restored.raft_term;
     let mut with_log = all.values().filter(|it| it.log.position.index > 0);
     match with_log.find(is_later) {
-        Some(it) => bail!(
-            "node {} has a later log than the backup, and a recovery would choose that one. To go back to the backup, \
-             give that node an empty disk, and repeat the command",
-            it.token_id
-        ),
+        Some(it) => bail!(later_log(it.token_id)),
         None => Ok(()),
     }
 }
@@ -68,7 +65,7 @@ impl Run<'_> {
     pub(super) async fn check_backup(&mut self) -> Result<()> {
         let node = *self.cluster.spec.nodes.keys().next().context("no node")?;
         let mut backup = self.backup.take().context("no backup was chosen")?;
-        if !backup.is_authentic {
+        if backup.checked.is_none() {
             let checking = until(self.timeout, async || {
                 self.verify(node, &[]).await?;
                 let (client, token) = (client(&self.cluster, node)?, &self.cluster.api_token);
@@ -83,6 +80,15 @@ impl Run<'_> {
             });
             checking.await??;
         }
+        let mut logs = Logs::new();
+        for &node in self.cluster.spec.nodes.keys() {
+            let reading = until(self.timeout, async || {
+                self.verify(node, &[]).await?;
+                nodes::log_end(&client(&self.cluster, node)?).await
+            });
+            logs.insert(node, reading.await?);
+        }
+        backup.check_obstacles(&self.cluster, &logs).await?;
         self.backup = Some(backup);
         Ok(())
     }
@@ -150,10 +156,7 @@ impl Run<'_> {
     /// Returns the node that took the backup. One that was no voter at the backup's time refuses it.
     async fn upload(&self, backup: &Chosen, all: &Statuses, owned: &BTreeSet<u64>) -> Result<u64> {
         let empty = Vec::from_iter(all.values().filter(|it| it.log.position.index == 0));
-        let first = empty.first().context(
-            "every node has a log, which a restore never replaces. If the backup is newer than those logs, restore it \
-             onto empty disks, because `synod recover` would lose writes. Otherwise recover (docs/backup.md)",
-        )?;
+        let first = empty.first().context(NO_EMPTY_DISK)?;
         let mut failure = anyhow::Error::from(Paused(format!(
             "The owner of a node must approve the restore. Sign this, and then repeat the command:\n\
              synod snapshot restore {} {}",

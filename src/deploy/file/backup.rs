@@ -18,7 +18,7 @@ pub(crate) struct Backup {
     pub secret: Option<String>,
     /// The path of a PEM file.
     ca: Option<String>,
-    roots: Roots,
+    pub roots: Roots,
     line: usize,
 }
 
@@ -128,7 +128,7 @@ fn file(path: &str, base: &Path) -> Result<String> {
     Ok(synod_input::secret(&bytes)?)
 }
 
-fn secret(source: &str, base: &Path) -> Result<String> {
+pub(crate) fn secret(source: &str, base: &Path) -> Result<String> {
     let text = match source.split_once(':') {
         Some(("file", path)) => file(path, base)?,
         Some(("env", name)) => {

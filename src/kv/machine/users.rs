@@ -31,6 +31,7 @@ impl Kv {
                 self.authorize(&request.0, Action::Command(&request.1))?;
                 request.1
             }
+            Command::Undo(step) => return self.undo(step, run),
             command => command,
         };
         let Command::Auth(change) = command else {

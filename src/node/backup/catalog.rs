@@ -70,15 +70,41 @@ impl Stored {
 
 /// The cluster's backups, newest first.
 pub async fn list(bucket: &Bucket, cluster: ClusterId) -> io::Result<Vec<Stored>> {
+    let all = search(bucket, Some(cluster)).await?.into_iter();
+    Ok(all.map(|it| it.0).collect())
+}
+
+/// The backups of one cluster or of all, each with its path, newest first. Only the clock orders different clusters.
+pub async fn search(
+    bucket: &Bucket,
+    cluster: Option<ClusterId>,
+) -> io::Result<Vec<(Stored, String)>> {
+    let any = ClusterId(Hash::ZERO);
     let listing = async {
-        let (mut objects, mut all) = (bucket.list(&folder(cluster)), BTreeSet::new());
+        let (mut objects, mut all) = (
+            bucket.list(&cluster.map(folder).unwrap_or_default()),
+            BTreeSet::new(),
+        );
         while let Some(object) = objects.try_next().await? {
-            all.extend(Stored::parse(cluster, &object.name, object.size_bytes));
+            let (_, file) = object.name.rsplit_once('/').unwrap_or(("", &object.name));
+            let stored = match cluster {
+                Some(cluster) => Stored::parse(cluster, &object.name, object.size_bytes),
+                None => Stored::parse(any, &format!("{}/{file}", folder(any)), object.size_bytes),
+            };
+            all.extend(stored.map(|it| {
+                (
+                    cluster.is_none().then_some(it.time_s),
+                    it,
+                    object.name.clone(),
+                )
+            }));
             if all.len() > LISTED_MAX {
                 all.pop_first();
             }
         }
-        Ok(Vec::from_iter(all.into_iter().rev()))
+        Ok(Vec::from_iter(
+            all.into_iter().rev().map(|(_, it, name)| (it, name)),
+        ))
     };
     tokio::time::timeout(LISTING_TIMEOUT, listing).await?
 }

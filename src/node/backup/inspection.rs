@@ -45,11 +45,16 @@ impl Inspected {
         })
     }
 
+    /// Whether a node can still derive its key after the KMS has rotated its root.
+    pub fn survives_rotation(&self) -> bool {
+        self.header.key_epoch() != synod_agent::KeyEpoch::V0
+    }
+
     /// The body of `POST /restore`.
     pub fn approval(&self) -> serde_json::Value {
         let mut body = serde_json::json!({ "header": hex::encode(self.header.to_bytes()) });
         // Release 0.2.0 rejects this field, and a key of guest API v0 is never an earlier one.
-        if self.header.key_epoch() != synod_agent::KeyEpoch::V0 {
+        if self.survives_rotation() {
             body["sha256"] = hex::encode(self.sha256).into();
         }
         body

@@ -32,6 +32,7 @@ mod scheduled_backups;
 mod signed;
 mod status;
 mod trades;
+mod undo;
 pub(super) mod upgrade;
 mod viewer;
 mod volumes;
@@ -212,6 +213,15 @@ pub(super) fn all() -> Vec<Route> {
             message().body(parts::restore()).errors(&[BAD_BACKUP, BACKUP_REFUSED, NOT_NOW]);
         POST "/restore/file" ApprovedUpload backup::upload => "Upload the approved backup as the raw request body",
             message().errors(&[BAD_BACKUP, BACKUP_REFUSED, NOT_NOW]);
+        GET "/undo" Protected undo::next
+            => "Get the number that the owner signs for the next undo", json::<NextUndo>().errors(&[UPGRADE_NEEDED, NOT_NOW]);
+        POST "/undo" Protected undo::approve => "Begin an undo, with the API token and the contract owner's signature",
+            json::<UndoTicket>().body(parts::undo()).errors(&[BAD_BACKUP, NOT_THE_OWNER, BACKUP_REFUSED, UPGRADE_NEEDED, NOT_NOW]);
+        POST "/undo/{ticket}/file" ApprovedUpload undo::upload
+            => "Upload the backup as the raw request body, use up the signature, and get what differs",
+            json::<UndoPlan>().errors(&[BAD_BACKUP, BACKUP_REFUSED, NOT_NOW, OUTCOME_UNKNOWN]);
+        POST "/undo/{ticket}/write" Protected undo::write => "Write the next keys of an undo",
+            json::<UndoProgress>().errors(&[BACKUP_REFUSED, NOT_NOW, OUTCOME_UNKNOWN]);
         POST "/leave" Protected leave::leave => "Deactivate the node's registration and shut it down",
             message().body(parts::leave()).errors(&[BAD_FAREWELL, NOT_LEFT]);
         GET "/errors" Public reference::error_codes => "List all error codes", json::<Vec<Refusal>>().etag();

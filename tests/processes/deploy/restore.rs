@@ -17,6 +17,11 @@ impl Project {
     }
 
     pub(super) async fn get(&self, path: &str) -> Result<Value> {
+        Ok(self.client()?.get(path).await?)
+    }
+
+    /// A client of the first node, with the API token.
+    pub(super) fn client(&self) -> Result<Client> {
         let endpoints = self.read("deploy/endpoints")?;
         let url = endpoints
             .split(',')
@@ -25,10 +30,7 @@ impl Project {
             .parse()?;
         let roots = synod_chain::Roots::from_pem(&self.read("deploy/ca.pem")?).unwrap();
         let node = Client::with_transport(url, roots.client().unwrap())?;
-        Ok(node
-            .with_token(self.read("deploy/api-token")?.trim())?
-            .get(path)
-            .await?)
+        Ok(node.with_token(self.read("deploy/api-token")?.trim())?)
     }
 
     /// Writes a key, and waits until a backup has it and retention has caught up. Returns `GET /backups`.
@@ -213,11 +215,61 @@ async fn a_backup_that_is_newer_than_every_disk_is_restored_on_new_hosts() -> Re
     ensure!(said.contains("no backup file typo"), "{said}");
     let restore = format!("{DEPLOY} --restore saved");
     let said = project.run(&restore, 1).await?;
-    ensure!(said.contains("empty disks"), "{said}");
+    ensure!(
+        said.contains("empty disks") && !said.contains("\n1/"),
+        "{said}"
+    );
 
     project.replace_all_hosts()?;
     project.run(&restore, 0).await?;
     let found = project.run(&format!("synod kv get colour {KV}"), 0).await?;
     ensure!(found.contains("mauve"), "{found}");
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_broken_bucket_stops_a_deployment_only_if_it_is_new() -> Result<()> {
+    let _turn = turn().await;
+    let project =
+        Project::with_backups("to = \"file/backups\"\ninterval = \"1s\"\nkeep = 2").await?;
+    project.run("touch file", 0).await?;
+    ensure!(project.run(DEPLOY, 1).await?.contains("the bucket"));
+    ensure!(Account::new(project.port, 0).nonce().await? == 0);
+    project.edit("file/backups", "backups")?;
+    project.run(DEPLOY, 0).await?;
+    project.put_and_back_up("mauve").await?;
+    project.edit("\"backups", "\"file/backups")?;
+    ensure!(project.run(DEPLOY, 1).await?.contains("the bucket"));
+    project.edit("file/backups", "backups")?;
+
+    project.run("synod deploy --stop", 0).await?;
+    let listed = project
+        .run(&format!("synod snapshot list --json {KV}"), 0)
+        .await?;
+    let newest = &serde_json::from_str::<Value>(&listed)?[0]["url"];
+    project
+        .run(&format!("synod snapshot fetch {newest} saved"), 0)
+        .await?;
+    let latest = stored(&project)?.pop().context("no backup")?;
+    ensure!(std::fs::read(latest)? == std::fs::read(project.dir.path().join("saved"))?);
+
+    project.run("mv backups moved", 0).await?;
+    project.run("touch backups", 0).await?;
+    ensure!(project.run(DEPLOY, 0).await?.contains("takes no backups"));
+    eventually(SOON, "the check fails", async || {
+        let said = project.run(&format!("synod check {KV}"), 1).await?;
+        ensure!(said.contains("cannot store the backup"), "{said}");
+        Ok(())
+    })
+    .await?;
+
+    project.lose_all_disks().await?;
+    project.run(&format!("{DEPLOY} --restore saved"), 0).await?;
+    ensure!(
+        project
+            .run(&format!("synod kv get colour {KV}"), 0)
+            .await?
+            .contains("mauve")
+    );
     Ok(())
 }

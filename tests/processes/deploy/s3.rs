@@ -74,14 +74,8 @@ async fn a_bucket_keeps_the_backups_and_restores_the_cluster() -> Result<()> {
     let dir = project.dir.path();
     let _server = start_seaweedfs(dir).await?;
     std::fs::write(dir.join("bucket.key"), format!("{KEY_ID}:wrong-{SECRET}\n"))?;
-    project.run(DEPLOY, 0).await?;
-    let schedule = eventually(SOON, "the backup is overdue", async || {
-        let schedule = project.get("/backups").await?;
-        ensure!(schedule["overdue"] == true, "{schedule}");
-        Ok(schedule.to_string())
-    })
-    .await?;
-    ensure!(schedule.contains("403"), "{schedule}");
+    let refusal = project.run(DEPLOY, 1).await?;
+    ensure!(refusal.contains("403"), "{refusal}");
 
     std::fs::write(dir.join("bucket.key"), format!("{KEY_ID}:{SECRET}\n"))?;
     project.run(DEPLOY, 0).await?;
@@ -100,8 +94,16 @@ async fn a_bucket_keeps_the_backups_and_restores_the_cluster() -> Result<()> {
             0,
         )
         .await?;
-    let public = logs + &schedule;
+    let public = logs + &refusal;
     ensure!(!public.contains(KEY_ID) && !public.contains(SECRET));
     project.lose_all_disks().await?;
+    let list = "synod snapshot list https://127.0.0.1:8333/backups --json --backup-ca bucket-ca.pem --backup-credentials file:bucket.key";
+    let listed: serde_json::Value = serde_json::from_str(&project.run(list, 0).await?)?;
+    project
+        .run(
+            &format!("synod snapshot status {} {KV}", listed[0]["url"]),
+            0,
+        )
+        .await?;
     project.restores("mauve").await
 }

@@ -9,7 +9,7 @@ use synod_command::parse::typed_hex;
 use synod_wire::ballot::Domain;
 use synod_wire::key::message_digest;
 
-pub(super) fn options() -> impl Iterator<Item = Arg> {
+pub(in crate::owner) fn options() -> impl Iterator<Item = Arg> {
     let print = switch(
         "print",
         "Print the line for a cold wallet to sign (EIP-191), and send nothing",
@@ -24,7 +24,7 @@ pub(super) fn options() -> impl Iterator<Item = Arg> {
 }
 
 /// The owner's signature of a line, or `None` if `--print` has printed the line.
-pub(super) fn sign(
+pub(in crate::owner) fn sign(
     args: &ArgMatches,
     message: impl FnOnce(Domain) -> String,
 ) -> anyhow::Result<Option<Vec<u8>>> {

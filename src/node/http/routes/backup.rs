@@ -268,21 +268,27 @@ pub(super) async fn authenticate(node: &NodeBackend, header: &Header) -> Result<
         .map_err(bad)
 }
 
+pub(super) fn ensure_level_is_known(node: &NodeBackend, header: &Header) -> Result<(), Problem> {
+    let highest = |log: &Log| log.with_state(synod_log::State::highest_level);
+    let highest = parts(node).map_or(FeatureLevel::LATEST, |it| highest(it.0));
+    match header.level <= highest.get() {
+        true => Ok(()),
+        false => Err(refused(format!(
+            "The backup has feature level {}, but this node supports only level {highest}. Upgrade this node.",
+            header.level
+        ))),
+    }
+}
+
 pub(super) async fn approve(
     node: Result<Node, Problem>,
     body: Bytes,
 ) -> Result<Json<Value>, Problem> {
     let (header, sha256) = read_approval(&body).map_err(bad)?;
     let Node(node) = node?;
-    let (log, backups) = parts(&node)?;
+    let (_, backups) = parts(&node)?;
     authenticate(&node, &header).await?;
-    let highest = log.with_state(synod_log::State::highest_level);
-    if header.level > highest.get() {
-        return Err(refused(format!(
-            "The backup has feature level {}, but this node supports only level {highest}. Upgrade this node.",
-            header.level
-        )));
-    }
+    ensure_level_is_known(&node, &header)?;
     ensure_log_is_lost(&node, &header)?;
     // The thief of an earlier key could upload other content under the same header.
     let current = agent(&node)?
@@ -362,9 +368,29 @@ fn ensure_voters_exist(node: &NodeBackend, sets: &[BTreeSet<Token>]) -> Result<(
 /// An approved file that is arriving.
 pub(super) struct Upload {
     pub approval: Approval,
-    pub key: Key,
+    key: Key,
     /// What follows the header.
-    pub chunks: ChannelReader,
+    chunks: ChannelReader,
+}
+
+impl Upload {
+    /// Gives `read` the plain text. Its result counts only if the whole file is authentic and has the approved hash.
+    pub(super) fn decrypt<T>(
+        self,
+        read: impl FnOnce(&mut dyn Read) -> Result<T, Problem>,
+    ) -> Result<T, Problem> {
+        let Approval { header, sha256, .. } = &self.approval;
+        let mut file = HashingReader(self.chunks, Sha256::new_with_prefix(header.to_bytes()));
+        let mut input = Decryptor::new(&self.key, header, &mut file).map_err(bad)?;
+        let result = read(&mut input);
+        io::copy(&mut input, &mut io::sink()).map_err(bad)?;
+        match sha256.is_none_or(|approved| approved[..] == file.1.finalize()[..]) {
+            true => result,
+            false => Err(bad(
+                "the file does not have the SHA-256 that the owner approved",
+            )),
+        }
+    }
 }
 
 /// Runs `work` on a blocking thread, if the file in `body` is approved for one of these purposes.
@@ -373,7 +399,7 @@ pub(super) async fn receive<T: Send + 'static>(
     body: Body,
     purposes: &[Purpose],
     unapproved: fn() -> Problem,
-    work: fn(&Arc<NodeBackend>, Upload) -> Result<T, Problem>,
+    work: impl FnOnce(&Arc<NodeBackend>, Upload) -> Result<T, Problem> + Send + 'static,
 ) -> Result<T, Problem> {
     let backups = Arc::clone(backups(&node)?);
     if !backups.has_approval(purposes) {
@@ -433,20 +459,11 @@ pub(super) async fn upload(Node(node): Node, body: Body) -> Result<Json<Value>, 
 
 fn restore(node: &Arc<NodeBackend>, upload: Upload) -> Result<Header, Problem> {
     let (log, backups) = parts(node)?;
-    let (key, input) = (&upload.key, upload.chunks);
-    let Approval { header, sha256, .. } = &upload.approval;
-    let mut file = HashingReader(input, Sha256::new_with_prefix(header.to_bytes()));
-    let mut input = Decryptor::new(key, header, &mut file).map_err(bad)?;
-    let restored = log.restore(&backups.log_dir, &mut input);
-    let restored = restored.map_err(|why| restore_failed(&why))?;
-    io::copy(&mut input, &mut io::sink()).map_err(bad)?;
-    drop(input);
-    let found: [u8; 32] = file.1.finalize().into();
-    if sha256.is_some_and(|approved| approved != found) {
-        return Err(bad(
-            "the file does not have the SHA-256 that the owner approved",
-        ));
-    }
+    let header = &upload.approval.header.clone();
+    let restored = upload.decrypt(|input| {
+        log.restore(&backups.log_dir, input)
+            .map_err(|why| restore_failed(&why))
+    })?;
     ensure_voters_exist(node, restored.voters())?;
     ensure_log_is_lost(node, header)?;
     restored.commit().map_err(|why| restore_failed(&why))?;

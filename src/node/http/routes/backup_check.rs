@@ -2,13 +2,14 @@
 //! `POST /backup/check/file` uploads it. There are two requests because a signature cannot cover a streamed body.
 
 use super::backup::{TURN_TIMEOUT, Upload, authenticate, backups, bad, begin, parts, receive};
-use super::backup::{refused, restore_failed};
+use super::backup::{ensure_level_is_known, refused, restore_failed};
 use super::prelude::*;
-use crate::backup::{Decryptor, Header, Purpose, Slot};
+use crate::backup::{Header, Purpose, Slot};
 use crate::sizing;
 use axum::body::Body;
 use std::io::{self, Read};
 use synod_api::types::BackupCheck;
+use synod_log::BackupReader;
 
 /// A full disk would make the node read-only.
 const FREE_DISK_MIN_BYTES: u64 = 256 << 20;
@@ -22,6 +23,7 @@ pub(super) async fn announce(
     let (header, purpose) = read_request(&body).map_err(bad)?;
     let Node(node) = node?;
     authenticate(&node, &header).await?;
+    ensure_level_is_known(&node, &header)?;
     if purpose == Purpose::TrialRestore {
         parts(&node)?;
     }
@@ -53,11 +55,16 @@ pub(super) async fn upload(Node(node): Node, body: Body) -> Result<Json<BackupCh
 fn check(node: &Arc<NodeBackend>, upload: Upload) -> Result<BackupCheck, Problem> {
     let (header, mut checked) = (&upload.approval.header, BackupCheck::default());
     (checked.index, checked.may_be_stale) = (header.index, header.may_be_stale());
-    let mut input = Decryptor::new(&upload.key, header, upload.chunks).map_err(bad)?;
-    if upload.approval.purpose == Purpose::TrialRestore {
+    let purpose = upload.approval.purpose;
+    let voters = upload.decrypt(|input| {
+        if purpose == Purpose::Decrypt {
+            let reader = BackupReader::open(input).map_err(bad)?;
+            checked.raft_term = Some(reader.raft_term());
+            return Ok(reader.voters());
+        }
         let (log, backups) = parts(node)?;
         let mut watched = Watched {
-            input: &mut input,
+            input,
             dir: &node.config.data_dir,
             memory_max: (sizing::memory_bytes() / 8 * 7).max(resident_bytes()),
             unmeasured: MEASURE_EVERY,
@@ -65,13 +72,13 @@ fn check(node: &Arc<NodeBackend>, upload: Upload) -> Result<BackupCheck, Problem
         // The log is removed when it is dropped.
         let restored = log.restore(&backups.log_dir, &mut watched);
         let restored = restored.map_err(|why| restore_failed(&why))?;
-        checked
-            .voters
-            .extend(restored.voters().iter().flatten().map(|it| it.0));
-        checked.voters.sort_unstable();
-        checked.voters.dedup();
-    }
-    io::copy(&mut input, &mut io::sink()).map_err(bad)?;
+        Ok(restored.voters().to_vec())
+    })?;
+    checked.voter_sets =
+        Vec::from_iter(voters.iter().map(|set| set.iter().map(|it| it.0).collect()));
+    checked.voters = checked.voter_sets.concat();
+    checked.voters.sort_unstable();
+    checked.voters.dedup();
     Ok(checked)
 }
 

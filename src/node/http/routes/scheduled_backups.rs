@@ -49,6 +49,8 @@ struct Seen {
     listing_error: Option<String>,
     /// It lasts until a later backup exists.
     saving_error: Option<(String, Option<Stored>)>,
+    /// This node has tried to store the backup that is due, and has failed.
+    has_failed: bool,
 }
 
 struct Schedule {
@@ -94,6 +96,7 @@ impl Schedule {
         loop {
             let began = Instant::now();
             if !self.is_due() {
+                lock(&self.seen).has_failed = false;
                 lock(&self.node.volumes.backup_progress).end_backup();
             }
             let may_save = began >= next_attempt && self.is_due();
@@ -106,6 +109,8 @@ impl Schedule {
                         Some(bucket) => self.save(&bucket).await,
                         None => false,
                     };
+                    let has_failed = !is_stored && self.is_due();
+                    lock(&self.seen).has_failed = has_failed;
                     // This also limits the rate if the bucket does not list what it has stored.
                     (next_attempt, retry_after) = match is_stored {
                         true => (began + interval, RETRY_MIN),
@@ -188,7 +193,10 @@ impl Schedule {
         if let Some(why) = &error {
             tracing::warn!("{why}");
         }
-        self.list().await;
+        // A listing that hangs must not delay the report of a failure.
+        if is_stored {
+            self.list().await;
+        }
         let last = self.last();
         lock(&self.seen).saving_error = error.map(|why| (why, last));
         is_stored
@@ -241,6 +249,7 @@ impl Schedule {
             let mut backup = StoredBackup::default();
             (backup.name, backup.current) = (it.name(node.config.cluster()), history.continues(it));
             (backup.time, backup.index, backup.size_bytes) = (it.time_s, it.index, it.size_bytes);
+            backup.url = self.options.location.url_of(&backup.name);
             backup
         };
         let mut shown = BackupSchedule::default();
@@ -269,11 +278,19 @@ impl Schedule {
         });
         node.status.set_conditions(OVERDUE, overdue);
         let failed = shown.error.is_some().then(|| {
-            let cause = format!(
-                "Node {} cannot list, store or delete backups",
-                node.config.token
-            );
-            Condition::warning(FAILED, cause, REMEDY.replace("the leader's", "its"))
+            let (token, remedy) = (node.config.token, REMEDY.replace("the leader's", "its"));
+            match lock(&self.seen).has_failed {
+                true => Condition::critical(
+                    FAILED,
+                    format!("Node {token} cannot store the backup that is due"),
+                    remedy,
+                ),
+                false => Condition::warning(
+                    FAILED,
+                    format!("Node {token} cannot list, store or delete backups"),
+                    remedy,
+                ),
+            }
         });
         node.status.set_conditions(FAILED, failed);
         node.metrics.show_backups(shown, age_s);

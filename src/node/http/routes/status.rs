@@ -26,6 +26,8 @@ pub(super) struct Body {
     can_elect_without_chain: bool,
     /// Whether the node starts only with variables that hold an operator's secret (`variables-hashes`).
     checks_variables: bool,
+    /// The end of the log on disk when the node started. Unlike `log`, it is known before the node has registered.
+    log_at_start: Option<types::Position>,
     /// Signed answers and compromised nodes. Null until the log is open.
     signing: Option<types::SigningStatus>,
     /// Null until the log is open, and unless this request is from an etcd user or may write.
@@ -62,6 +64,9 @@ pub(super) async fn status(
     let conditions = node.as_ref().map_or_else(Vec::new, |node| {
         node.conditions(&full, signing.as_ref(), &node.member_list().members)
     });
+    let log_at_start = node
+        .as_ref()
+        .and_then(|it| it.backups.get()?.log_at_start.get().copied());
     let mut stable = full.clone();
     if let Some(anchor) = &mut stable.anchor {
         anchor.unanchored_s = 0;
@@ -73,6 +78,7 @@ pub(super) async fn status(
         full,
         can_elect_without_chain,
         checks_variables: node.as_ref().is_some_and(|it| it.status.checks_variables()),
+        log_at_start,
         signing: signing.clone(),
         usage: usage.clone(),
         conditions: conditions.clone(),

@@ -12,6 +12,7 @@ use tokio::time::Instant;
 const ALERTS: &[&str] = &[
     "anchor_conflict",
     "anchor_overdue",
+    "backup_failed",
     "backup_overdue",
     "contradiction",
     "kv_namespace_no_space",
@@ -54,6 +55,7 @@ impl Alerting {
             let topic = Topic::Condition(code, condition.node.map(Token));
             let delay = match code {
                 "anchor_overdue" => anchor_interval.min(OVERDUE_DELAY_MAX),
+                "backup_failed" if !condition.is_critical() => continue,
                 _ => Duration::ZERO,
             };
             let key = (topic, condition.cause.clone());

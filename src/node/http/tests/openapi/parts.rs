@@ -170,6 +170,13 @@ pub(super) fn parameters() -> Value {
             json!(SESSION_EXAMPLE),
         ),
         (
+            "path",
+            "ticket",
+            "A ticket from `POST /undo`",
+            json!({ "type": "string" }),
+            json!("00".repeat(16)),
+        ),
+        (
             "query",
             "allow_stale",
             "Without a quorum, give a backup that is marked as possibly stale",
@@ -568,6 +575,29 @@ pub(crate) fn backup_check() -> Value {
         "type": ["boolean", "null"], "description": "Only authenticate the file. An unregistered node can do that too.",
     });
     body["schema"]["properties"] = json!({ "header": header, "decrypt_only": decrypt_only });
+    body
+}
+
+pub(crate) fn undo() -> Value {
+    let mut body = restore();
+    let hex = |description| json!({ "type": "string", "description": description });
+    for (name, schema, example) in [
+        (
+            "sha256",
+            hex("Of the uploaded file, in hex."),
+            json!("00".repeat(32)),
+        ),
+        ("prefix", hex("In hex."), json!("2f")),
+        ("overwrite", json!({ "type": "boolean" }), json!(false)),
+        (
+            "signature",
+            hex("Of the line from `synod snapshot undo --print`."),
+            json!("01".repeat(65)),
+        ),
+    ] {
+        (body["schema"]["properties"][name], body["example"][name]) = (schema, example);
+    }
+    body["schema"]["required"] = json!(["header", "sha256", "prefix", "overwrite", "signature"]);
     body
 }
 
