@@ -36,6 +36,30 @@ fn config() -> Config {
     }
 }
 
+/// Removes the faults that can lose writes together with a reorganisation, as SECURITY.md lists them.
+fn limit_for_reorganisations(world: &World, restarts: &mut Vec<Fault>) {
+    let Config {
+        nodes,
+        confirmations,
+        ..
+    } = world.config;
+    restarts.retain(|it| match it {
+        Fault::StaleDisk => nodes == 4 || nodes == 5 && confirmations > 0,
+        Fault::ClonedDisk => nodes == 4,
+        _ => true,
+    });
+    let may_forget = restarts
+        .iter()
+        .any(|it| matches!(it, Fault::StaleDisk | Fault::DamagedFile));
+    world
+        .chain
+        .final_after
+        .set((nodes == 5 && confirmations > 0 && may_forget).then_some(confirmations));
+    if restarts.contains(&Fault::StaleDisk) || nodes == 4 {
+        restarts.retain(|it| !matches!(it, Fault::Join | Fault::Removal | Fault::Leave));
+    }
+}
+
 /// The `focus` faults are always among the chosen ones. Each comes first, and is three times as likely as another.
 async fn scenario(world: &World, faults_ms: u64, focus: &[Fault]) {
     every(150, operation);
@@ -64,28 +88,8 @@ async fn scenario(world: &World, faults_ms: u64, focus: &[Fault]) {
     };
     let (disturbances, mut restarts) = (subset(&DISTURBANCES), subset(&RESTARTS));
     let chain_faults = subset(&CHAIN_FAULTS);
-    // SECURITY.md says which clusters can lose writes to a reorganisation and an old disk.
     if chain_faults.contains(&Fault::Reorganisation) {
-        let Config {
-            nodes,
-            confirmations,
-            ..
-        } = world.config;
-        restarts.retain(|it| match it {
-            Fault::StaleDisk => nodes == 4 || nodes == 5 && confirmations > 0,
-            Fault::ClonedDisk => nodes == 4,
-            _ => true,
-        });
-        let may_forget = restarts
-            .iter()
-            .any(|it| matches!(it, Fault::StaleDisk | Fault::DamagedFile));
-        world
-            .chain
-            .final_after
-            .set((nodes == 5 && confirmations > 0 && may_forget).then_some(confirmations));
-        if restarts.contains(&Fault::StaleDisk) || nodes == 4 {
-            restarts.retain(|it| !matches!(it, Fault::Join | Fault::Removal | Fault::Leave));
-        }
+        limit_for_reorganisations(world, &mut restarts);
     }
     let end = now_ms() + faults_ms;
     let inject = async |faults: Vec<Fault>, pause_ms| {
