@@ -61,6 +61,7 @@ fn limit_for_reorganisations(world: &World, restarts: &mut Vec<Fault>) {
 }
 
 /// The `focus` faults are always among the chosen ones. Each comes first, and is three times as likely as another.
+/// Damage on several disks has its own search.
 async fn scenario(world: &World, faults_ms: u64, focus: &[Fault]) {
     every(150, operation);
     spawn(crate::progress::monitor());
@@ -80,7 +81,7 @@ async fn scenario(world: &World, faults_ms: u64, focus: &[Fault]) {
                 if focus.contains(it) {
                     3
                 } else {
-                    chance(40).into()
+                    (*it != Fault::DamagedDisks && chance(40)).into()
                 }
             ]
         };

@@ -213,3 +213,22 @@ fn two_logs_with_alternating_damage_repair_each_other() {
         verify_in_place(world, &[first, second]).await;
     });
 }
+
+/// The values end in zeros, which must not pass for a wiped end.
+#[test]
+#[ignore = ".ci/full soak"]
+fn only_a_wiped_last_entry_makes_a_lost_disk() {
+    for (number, damage, is_lost) in [(18, Wipe, false), (19, Body(0), false), (19, Wipe, true)] {
+        passes(Config::deployed(), async move |world| {
+            // The leader's own first entries must not come last.
+            sleep_ms(5_000).await;
+            let (node, base) = (world.by_role()[1], write_and_rest(world).await);
+            assert_eq!(world.disk(node).entries().last().unwrap().index, base + 20);
+            damage_entries(world, node, base, number..number + 1, damage);
+            power_cycle(world, &[node], 0).await;
+            world.verify().await;
+            let log = &world.replica(node).unwrap().store;
+            assert_eq!(log.repaired_damage().is_some(), is_lost, "{number}");
+        });
+    }
+}

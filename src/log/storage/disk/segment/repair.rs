@@ -145,12 +145,30 @@ impl Segment {
         let is_last_damaged = gaps
             .last()
             .is_some_and(|it| it.end.index == end.index && !it.is_filled());
-        let is_overwritten =
-            recorded.bytes.ends_with(&[0; WIPED_BYTES]) || after.bytes.iter().any(|it| *it != 0);
+        let is_overwritten = after.bytes.iter().any(|it| *it != 0);
         // Other records of the write that begins at the end prove nothing: it would pass for torn, and be cut off.
         let continues =
             |it: &Found| it.header.synced > end.offset || it.after(end.before).is_some();
         Ok(is_last_damaged && is_overwritten && !after.records(Some(salt)).iter().any(continues))
+    }
+
+    /// Whether zeros have replaced the end of the last record, and perhaps later records. An entry may itself end in
+    /// zeros, which shows only once its gap is filled.
+    pub(crate) fn is_end_wiped(&self, gap: &Gap) -> io::Result<bool> {
+        if self.is_closed() || gap.indexes().end != self.indexes().end {
+            return Ok(false);
+        }
+        let last = gap.records.last().filter(|_| gap.is_filled());
+        let own_zeros = last.map_or(0, |it| {
+            it.bytes.iter().rev().take_while(|it| **it == 0).count()
+        });
+        let start = self
+            .bytes()
+            .saturating_sub(WIPED_BYTES.max(own_zeros + 1) as u64);
+        Ok(Span::read(&*self.file, start..self.bytes())?
+            .bytes
+            .iter()
+            .all(|it| *it == 0))
     }
 
     /// Adopts the invalid record after the end as a gap. A later write must have shown that it was synced. Returns

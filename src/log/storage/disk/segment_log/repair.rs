@@ -6,7 +6,7 @@ use crate::storage::damage::{self, OpenError, is_damage};
 use crate::storage::disk::log_dir::LogDir;
 use crate::storage::disk::marker::Entries;
 use crate::storage::disk::meta::Meta;
-use crate::storage::disk::segment::{DamagedSegment, Segment};
+use crate::storage::disk::segment::{DamagedSegment, Gap, Segment};
 use crate::storage::disk::segments::Segments;
 use crate::storage::disk::{FILE, Options, Owner};
 use crate::storage::folder::Folder;
@@ -124,11 +124,28 @@ impl GappedLog {
     }
 
     pub(crate) fn replace(&self, damaged: &DamagedSegment) -> io::Result<()> {
+        self.check_end(damaged.gaps.last().filter(|it| it.is_filled()))?;
         self.with_log(|log| log.replace_segment(damaged))?
+    }
+
+    /// Makes the node a lost disk if the log's end is wiped. Call it before the gap is removed, which hides that.
+    fn check_end(&self, gap: Option<&Gap>) -> io::Result<()> {
+        match self.segments().list.last().zip(gap) {
+            Some((newest, gap)) if newest.is_end_wiped(gap)? => {
+                quarantine::mark_as_lost(&*self.dir.folder)
+            }
+            Some(_) | None => Ok(()),
+        }
     }
 
     /// An intact snapshot must cover the entry.
     pub(crate) fn purge(&self, (upto, hash): (LogId, Hash)) -> io::Result<()> {
+        self.check_end(
+            self.find_damage()?
+                .last()
+                .and_then(|it| it.gaps.last())
+                .filter(|it| it.indexes().start <= upto.index),
+        )?;
         self.with_log(|log| {
             log.purge(upto, hash)?;
             log.store_manifest()
