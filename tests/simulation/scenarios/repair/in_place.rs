@@ -232,3 +232,20 @@ fn only_a_wiped_last_entry_makes_a_lost_disk() {
         });
     }
 }
+
+#[test]
+#[ignore = ".ci/full soak"]
+fn a_deposed_leader_fills_a_gap_before_an_entry_that_the_others_have_replaced() {
+    passes(Config::shipped(), async |world| {
+        let [deposed, other, _] = world.by_role().try_into().unwrap();
+        write_and_rest(world).await;
+        let shared = world.replica(deposed).unwrap().store.status().appended;
+        world.network.isolate(&[deposed]);
+        spawn(async move { drop(Client::at(deposed).put("ahead", 200, 0).await) });
+        world.write_through(other).await;
+        damage_entries(world, deposed, shared - 1, 0..1, Wipe);
+        power_cycle(world, &[deposed], 0).await;
+        world.network.heal();
+        verify_in_place(world, &[deposed]).await;
+    });
+}

@@ -47,6 +47,10 @@ impl Gap {
     pub(crate) fn extend(&mut self, entries: impl IntoIterator<Item = Bytes>) -> bool {
         let count = self.records.len();
         for bytes in entries {
+            // A stored entry comes first. It may be uncommitted, so that the source has another at its index.
+            if self.next_stored().is_some_and(|it| it.bytes != bytes) {
+                break;
+            }
             match self.record(bytes) {
                 Some(record) => self.push(record),
                 None => break,
