@@ -53,7 +53,8 @@ impl fmt::Display for Variables {
                 write!(f, "NOT AUTHENTICATED: the host may set {names}")
             }
             Self::Unknown => f.write_str(
-                "UNKNOWN: code that the audit does not know could use them (docs/variables.md)",
+                "UNKNOWN: other code could use them. The file must pass the audit, pin its KMS, have Synod's init \
+                 script and keep containers out of the guest (docs/variables.md)",
             ),
         }
     }

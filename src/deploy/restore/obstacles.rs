@@ -40,7 +40,8 @@ pub(super) fn check(backup: &BackupCheck, logs: &Logs, members: &BTreeSet<u64>) 
 }
 
 pub(crate) const NO_EMPTY_DISK: &str = "every node has a log, which a restore never replaces. If the backup is newer than \
-    those logs, restore it onto empty disks, because `synod recover` would lose writes. Otherwise recover (docs/backup.md)";
+    those logs, restore it onto empty disks, because `synod recover` would lose writes. Otherwise recover. Compare \
+    `synod snapshot status` with `synod status` (docs/backup.md)";
 
 pub(crate) fn later_log(node: u64) -> String {
     format!(

@@ -247,9 +247,9 @@ async fn a_broken_bucket_stops_a_deployment_only_if_it_is_new() -> Result<()> {
         .run(&format!("synod snapshot list --json {KV}"), 0)
         .await?;
     let newest = &serde_json::from_str::<Value>(&listed)?[0]["url"];
-    project
-        .run(&format!("synod snapshot fetch {newest} saved"), 0)
-        .await?;
+    let fetch = format!("synod snapshot fetch {newest} saved");
+    project.run(&fetch, 0).await?;
+    ensure!(project.run(&fetch, 1).await?.contains("exists"));
     let latest = stored(&project)?.pop().context("no backup")?;
     ensure!(std::fs::read(latest)? == std::fs::read(project.dir.path().join("saved"))?);
 

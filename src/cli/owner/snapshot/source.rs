@@ -113,6 +113,10 @@ pub(super) async fn list(args: &ArgMatches) -> Result<()> {
 
 pub(super) async fn fetch(args: &ArgMatches, path: &Path) -> Result<Inspected> {
     let fetching = async {
+        anyhow::ensure!(
+            !path.exists(),
+            "that file exists, and may be a newer backup. Name another"
+        );
         let mut draft = Draft::create(path)?;
         access(args)?
             .fetch(text(args, "place"), &mut draft.file)

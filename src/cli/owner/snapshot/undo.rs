@@ -118,7 +118,7 @@ fn explain(why: client::Error) -> anyhow::Error {
             "the signature is used up, or is not the owner's for these options"
         }
         Some(it) if it.status == 401 => {
-            "an undo needs the API token. Pass --deployment DIR or --http-token file:PATH"
+            "an undo needs the API token, which is missing or wrong. Pass --deployment DIR or --http-token file:PATH"
         }
         Some(it) if it.status == 404 => {
             "this node's release has no undo. Upgrade the cluster first"
