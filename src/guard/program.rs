@@ -120,10 +120,17 @@ pub(crate) fn is_guard(words: &[OsString]) -> bool {
         && words.get(1).is_some_and(|it| it == "guard")
 }
 
+/// Whether the words start a guard that protects a directory. `guard as` and `guard exec` only run another program.
+fn needs_credentials(words: &[OsString]) -> bool {
+    let protects = |it: &[OsString]| is_guard(it) && it[2] != "as" && it[2] != "exec";
+    is_guard(words) && words.windows(3).any(protects)
+}
+
+/// Prepares a program, without guard's credentials unless it needs them.
 pub(crate) fn command(words: &[OsString]) -> Command {
     let mut command = Command::new(&words[0]);
     command.args(&words[1..]);
-    if !is_guard(words) {
+    if !needs_credentials(words) {
         for name in SECRET_VARIABLES {
             command.env_remove(name);
         }

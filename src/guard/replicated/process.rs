@@ -8,7 +8,7 @@ use crate::program::{self, Signals};
 use crate::{keyboard, processes};
 use anyhow::Context;
 use rustix::fs::{Mode, OFlags};
-use rustix::process::{self, Pid, Signal};
+use rustix::process::{self, DumpableBehavior, Pid, Signal};
 use rustix::thread::{self, CapabilitySet};
 use std::ffi::{OsStr, OsString};
 use std::io::{self, ErrorKind};
@@ -52,6 +52,9 @@ pub fn exec(words: &[OsString]) -> Result<u8, Failure> {
             let timeout_ms = timeout_ms.to_string_lossy().parse::<u64>();
             let stop_timeout = Duration::from_millis(timeout_ms.context("the timeout")?);
             keyboard::block();
+            // The keeper of an inner guard has the credentials, which a program could otherwise read in /proc.
+            process::set_dumpable_behavior(DumpableBehavior::NotDumpable)
+                .map_err(io::Error::from)?;
             let runtime = tokio::runtime::Builder::new_current_thread()
                 .enable_all()
                 .build()?;

@@ -42,21 +42,27 @@ pub(super) async fn only_the_owners_variables_start_a_program(up: &Up) -> Result
         }
     }
     assert_eq!(app.visits(), 0);
-    // Like root in a container, guard lacks the capabilities that open every process.
-    let mut confined = Command::new("setpriv");
-    let is_root = rustix::process::geteuid().is_root();
-    confined
-        .args(is_root.then_some("--bounding-set=-all"))
-        .arg(SYNOD);
-    confined
-        .args(app.command(&program).as_std().get_args())
-        .current_dir(&app.dir);
-    let child = confined
-        .stdin(Stdio::null())
-        .stderr(Stdio::piped())
-        .env(SECRET_VARIABLE, SECRET)
-        .spawn()?;
-    let ran = ended(child).await?.with(0).saying("PATH=");
-    assert!(app.visits() == 1 && !ran.stderr.contains(SECRET));
+    // A generated file starts the program through `guard as` if its service has a user.
+    let user = rustix::process::geteuid().as_raw().to_string();
+    let as_user = [&[SYNOD, "guard", "as", &user, "--"], &program[..]].concat();
+    for words in [&program[..], &as_user] {
+        // Like root in a container, guard lacks the capabilities that open every process.
+        let mut confined = Command::new("setpriv");
+        let is_root = rustix::process::geteuid().is_root();
+        confined
+            .args(is_root.then_some("--bounding-set=-all,+setuid,+setgid"))
+            .arg(SYNOD);
+        confined
+            .args(app.command(words).as_std().get_args())
+            .current_dir(&app.dir);
+        let child = confined
+            .stdin(Stdio::null())
+            .stderr(Stdio::piped())
+            .env(SECRET_VARIABLE, SECRET)
+            .spawn()?;
+        let ran = ended(child).await?.with(0).saying("PATH=");
+        assert!(!ran.stderr.contains(SECRET));
+    }
+    assert_eq!(app.visits(), 2);
     Ok(())
 }
