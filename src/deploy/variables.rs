@@ -37,12 +37,12 @@ async fn refuse_old_image(cluster: &Cluster<'_>, leader: &Client) -> Result<()> 
     let has_new_image = super::changes::describe(cluster)?
         .iter()
         .any(|it| it.starts_with("image"));
-    if cluster.journal.secret_hash.is_none() && !has_new_image {
+    if !has_new_image {
         let status: Value = leader.get("/status").await?;
         ensure!(
             status.get("checks_variables").is_some(),
-            "the nodes' image cannot authenticate variables. Set an `image` newer than 0.4.0, or in a rehearsal run \
-             `synod deploy --stop` first"
+            "the nodes' image cannot authenticate variables. Set an `image` newer than 0.4.0, or set \
+             authenticate-variables = false. In a rehearsal, run `synod deploy --stop` first"
         );
     }
     Ok(())
