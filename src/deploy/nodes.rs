@@ -8,6 +8,7 @@ use synod_api::client::{Client, Url};
 use synod_api::types::{Condition, FullStatus, MemberVersion, Position, Status, TcbState};
 use synod_chain::Roots;
 use synod_node::observe::conditions::restart;
+use synod_node::observe::status::Missing;
 
 /// The CA of the node that was verified last. Clients get it once the whole cluster has passed.
 pub(super) const CA: &str = "work/ca.pem";
@@ -79,10 +80,11 @@ pub(super) async fn await_start(folder: &Folder, journal: &Journal) {
     }
 }
 
-/// Whether the node has registered, and has reported why it cannot join.
+/// Whether the node has registered, and has reported why it cannot join. A log that awaits a repair is not known yet.
 pub(super) fn waits_for_log(status: &Status) -> bool {
     let has_registered = ["joining", "waiting_for_majority"].contains(&status.phase.as_str());
-    has_registered && status.muted && !status.missing.is_empty()
+    let repairs = status.missing.iter().any(|it| it.what == Missing::REPAIR);
+    has_registered && status.muted && !status.missing.is_empty() && !repairs
 }
 
 /// Whether the node runs on an empty disk. A new disk gives a new instance id, which shows before the adoption.
@@ -101,7 +103,7 @@ pub(super) async fn log_end(node: &Client) -> Result<Position> {
         .unwrap_or_default();
     let status: Status = serde_json::from_value(body)?;
     match serde_json::from_value(at_start)? {
-        Some(at_start) if status.log.position.index == 0 => Ok(at_start),
+        Some(at_start) if status.log.position.index == 0 && !waits_for_log(&status) => Ok(at_start),
         None if STARTING.contains(&status.phase.as_str()) => {
             bail!("node {}: {}", status.token_id, status.summary)
         }

@@ -155,12 +155,13 @@ impl Files {
         })
     }
 
-    /// The Raft term and the index of the last entry, or zeros if there is none or the log awaits a repair.
+    /// The Raft term and the index of the last entry, or zeros if there is none. The term is also 0 while the log awaits
+    /// a repair.
     #[doc(hidden)]
     pub fn end(&self) -> (u64, u64) {
         let last = match &self.content {
             Content::Checked(checked, _) => checked.0.last(),
-            Content::Damaged(..) => None,
+            Content::Damaged(repair, _) => return (0, repair.log.segments().end_index()),
         };
         (last.map_or(0, |it| it.term), log_index(last))
     }

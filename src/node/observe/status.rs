@@ -85,7 +85,8 @@ impl Missing {
     pub(crate) const REGISTRATION: &'static str = "a registration";
     pub(crate) const DISK: &'static str = "the disk";
     pub(crate) const LOG: &'static str = "a working log";
-    pub(crate) const REPAIR: &'static str = "a repair of the log";
+    #[doc(hidden)]
+    pub const REPAIR: &'static str = "a repair of the log";
     pub(crate) const ANCHORED_LOG: &'static str = "a log that contains the anchor";
     pub(crate) const RPC: &'static str = "RPC endpoint";
     pub(crate) const BLOCKS: &'static str = "new blocks";

@@ -55,7 +55,7 @@ pub(super) fn commands() -> [Command; 2] {
     let fetch = Command::new("fetch")
         .about("Download a scheduled backup, without a cluster")
         .arg(place.required(true).help("The backup, as synod snapshot list names it"))
-        .arg(Arg::new("file").value_name("FILE").required(true).help("The file to write. It is replaced only by a complete backup"))
+        .arg(Arg::new("file").value_name("FILE").required(true).help("The file to write. It must not exist yet"))
         .after_help("Examples:\n  synod snapshot fetch URL synod.backup --backup-credentials file:bucket.key");
     [list, fetch].map(|it| it.args(bucket_options()))
 }

@@ -56,6 +56,11 @@ impl Segments {
         last.map_or(Ok(None), |index| self.get(index))
     }
 
+    /// The index of the next entry.
+    pub(crate) fn end_index(&self) -> u64 {
+        self.list.last().map_or(self.first, |it| it.indexes().end)
+    }
+
     pub(super) fn newest_mut(&mut self) -> Option<&mut Segment> {
         self.list.last_mut().map(Arc::make_mut)
     }
