@@ -47,6 +47,11 @@ impl Opener {
         let may_be_outdated = pending.as_ref().is_some_and(|it| !it.contains(FILE))
             && !quarantine::has_begun(&*self.folder).map_err(|why| self.failed(why))?;
         let reason = match pending {
+            Some(reason) if reason.contains(FILE) => {
+                // A repair in place may follow, but the vote may be lost.
+                quarantine::mark_as_lost(&*self.folder).map_err(|why| self.failed(why))?;
+                reason
+            }
             Some(reason) => reason,
             None => match self.check() {
                 Err(OpenError::Damaged { path, what }) => format!("{}: {what}", path.display()),

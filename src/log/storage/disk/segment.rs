@@ -34,6 +34,10 @@ const MARK_BYTES: u64 = 256 << 10;
 const SMALL_WRITE_BYTES: u64 = 16 << 10;
 /// Older records leave the page cache. Replication and apply read the newest ones from memory.
 const CACHED_BYTES: u64 = 2 << 20;
+/// A disk writes this many aligned bytes completely or not at all.
+const SECTOR_BYTES: usize = 512;
+/// This many zeros at the end of a record suggest that its end, and any later record, is missing.
+const WIPED_BYTES: usize = 16;
 const ZERO_PAGES: usize = 32;
 static ZERO_PAGE: [u8; 4_096] = [0; 4_096];
 
@@ -273,7 +277,8 @@ impl Segment {
         Ok(committed)
     }
 
-    /// Only the newest write can be torn. The header of a later write proves that the invalid bytes had been synced.
+    /// Whether the invalid record at the end may be from a torn write. Only the newest write can be torn, so the header
+    /// of a later write proves that the record had been synced.
     fn is_torn(&self, epoch: u64) -> io::Result<bool> {
         let (end, salt) = (self.bytes(), self.row.salt);
         let mut rest = vec![0; to_usize(self.size - end)];
@@ -292,7 +297,7 @@ impl Segment {
                 check_epoch(&self.dir, self.number, &header, epoch)?;
             }
         }
-        Ok(true)
+        Ok(lacks_bytes(&rest, end))
     }
 
     fn damaged(&self, what: String) -> io::Error {
@@ -311,6 +316,24 @@ impl Row {
         }
         self.end.advance(header);
     }
+}
+
+/// Whether a part of the record at `offset`, with which `bytes` begin, may never have reached the disk. The file then
+/// ends early, or has zeros in a whole sector or at the record's end. etcd's WAL tells torn writes from damage in the
+/// same way.
+fn lacks_bytes(bytes: &[u8], offset: u64) -> bool {
+    // A header ends in a digest, but an entry may have a few zeros of its own there.
+    let (len, zeros) = Header::parse(bytes, offset).map_or((HEADER_LEN, 1), |it| {
+        (to_usize(it.record_len()), WIPED_BYTES)
+    });
+    let Some(record) = bytes.get(..len) else {
+        return true;
+    };
+    let first_len = SECTOR_BYTES - to_usize(offset % SECTOR_BYTES as u64);
+    let (first, others) = record.split_at(first_len.min(len));
+    let ends = [first, &record[len - zeros..]];
+    let mut parts = ends.into_iter().chain(others.chunks(SECTOR_BYTES));
+    parts.any(|it| ZERO_PAGE.starts_with(it))
 }
 
 /// Checks that a file which the manifest does not list is a leftover, and not newer than the manifest.

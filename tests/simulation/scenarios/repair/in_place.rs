@@ -62,11 +62,31 @@ fn three_logs_with_overlapping_gaps_repair_each_other_at_a_cold_start() {
     });
 }
 
+/// The power fails before the manifests list the entry, and the only good copy starts last.
+#[test]
+fn a_wrong_bit_in_the_last_write_of_two_disks_is_repaired() {
+    passes(Config::shipped(), async |world| {
+        let base = write_and_rest(world).await + 20;
+        write(world, 1).await;
+        sleep_ms(20).await;
+        let [holder, first, second] = world.by_role().try_into().unwrap();
+        for node in [first, second] {
+            damage_entries(world, node, base, 0..1, Body(50));
+        }
+        let disk = world.power_off(holder);
+        power_cycle(world, &[first, second], 0).await;
+        sleep_ms(10_000).await;
+        world.start(holder, disk);
+        verify_in_place(world, &[first, second]).await;
+    });
+}
+
 #[test]
 fn a_leader_of_five_with_two_dead_fetches_the_entry_that_a_follower_needs() {
     passes(
         Config {
             nodes: 5,
+            confirmations: 12,
             ..Config::shipped()
         },
         async |world| {

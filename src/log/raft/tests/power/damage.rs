@@ -97,6 +97,14 @@ async fn damage_before_the_newest_write_is_refused() {
 }
 
 #[tokio::test]
+async fn a_wrong_bit_in_the_newest_write_does_not_pass_for_a_torn_write() {
+    let (before, after, _) = around_a_write(&[&[5], &[5]], &[400, 5, 700]).await;
+    for at in (end(&before) + 1..end(&after)).step_by(41) {
+        assert_damaged(&edited(&after, FIRST, |it| it[at] ^= 1 << (at % 8)), FIRST);
+    }
+}
+
+#[tokio::test]
 async fn damage_to_the_newest_write_is_refused_after_a_rest_or_a_shutdown() {
     for shuts_down in [true, false] {
         let (drive, store, _) = running(&[&[5, 5]]).await;

@@ -4,15 +4,12 @@
 use super::cursor::Position;
 use super::gap::Gap;
 use super::scan::{Found, Span, chained, verified};
-use super::{HEADER_LEN, Header, Row, Segment, check_epoch};
+use super::{HEADER_LEN, Header, Row, Segment, WIPED_BYTES, check_epoch};
 use crate::format::record::Record;
 use crate::storage::space::DiskSpace;
 use crate::util::to_usize;
 use std::io;
 use synod_wire::Hash;
-
-/// This many zeros at the end of a damaged last record suggest that later records were wiped out too.
-const WIPED_BYTES: usize = 16;
 
 /// A segment that has to be written again. It has no gap if its file is damaged only where no entry is needed.
 pub struct DamagedSegment {
@@ -146,7 +143,7 @@ impl Segment {
             .last()
             .is_some_and(|it| it.end.index == end.index && !it.is_filled());
         let is_overwritten = after.bytes.iter().any(|it| *it != 0);
-        // Other records of the write that begins at the end prove nothing: it would pass for torn, and be cut off.
+        // Other records of the write that begins at the end prove nothing: it may pass for torn, and be cut off.
         let continues =
             |it: &Found| it.header.synced > end.offset || it.after(end.before).is_some();
         Ok(is_last_damaged && is_overwritten && !after.records(Some(salt)).iter().any(continues))
@@ -171,8 +168,8 @@ impl Segment {
             .all(|it| *it == 0))
     }
 
-    /// Adopts the invalid record after the end as a gap. A later write must have shown that it was synced. Returns
-    /// false if the records after it cannot be placed.
+    /// Adopts the invalid record after the end as a gap. It must not be from a torn write. Returns false if the
+    /// records after it cannot be placed.
     pub(crate) fn adopt_gap(&mut self, epoch: u64) -> io::Result<bool> {
         let span = Span::read(&*self.file, self.bytes()..self.size)?;
         let found = span.records(Some(self.row.salt));

@@ -160,15 +160,12 @@ async fn a_requested_repair_leaves_an_intact_log_alone() {
 
 #[tokio::test]
 async fn damage_that_reaches_into_an_unlisted_write_makes_a_lost_disk() {
-    let (whole, all) = written(SEGMENTS).await;
+    let (whole, mut all) = written(SEGMENTS).await;
     let (store, name) = (whole.log(ME).unwrap(), whole.segments().pop().unwrap());
     let (manifest, end) = (whole.copy().content(FILE), whole.content(&name).len());
-    append(
-        &store,
-        Vec::from([8, 9].map(|index| normal(id(2, index), 0, large(10)))),
-    )
-    .await
-    .unwrap();
+    let unlisted = [8, 9].map(|index| normal(id(2, index), 0, large(10)));
+    append(&store, unlisted.to_vec()).await.unwrap();
+    all.extend(unlisted);
     let (drive, mut bytes) = (whole.copy(), whole.content(&name));
     bytes[end - 20..end + 20].fill(0);
     drive.replace(&name, &bytes);
