@@ -140,6 +140,7 @@ pub(crate) fn restore(
         writer.flush(volume)?;
     }
     volume.borrow_mut().show_snapshot(number, &*ports.bucket)?;
+    volume.borrow_mut().forget_losses();
     volume.borrow_mut().leave_checkpoint();
     checkpoint(volume, &ports)?;
     writer.complete(Completion::WithRoot(approval));

@@ -10,21 +10,21 @@ use synod_volume::recovery::{Request, Source, Stall};
 use synod_volume::upkeep::{self, Scrub};
 use synod_volume::*;
 
-fn lab() -> Lab {
+pub(crate) fn lab() -> Lab {
     let mut lab = Lab::new(true, 8 * MIB, NO_SNAPSHOTS);
     rewrite(&mut lab);
     lab
 }
 
 /// Replaces the whole file in a checkpoint, and returns that checkpoint's number.
-fn rewrite(lab: &mut Lab) -> u64 {
+pub(crate) fn rewrite(lab: &mut Lab) -> u64 {
     lab.write(0, KIB).unwrap();
     lab.checkpoint();
     lab.volume.borrow().checkpoint_number()
 }
 
 /// Reads the file from the bucket alone.
-fn export(lab: &Lab, number: Option<u64>) -> Result<Vec<u8>, Error> {
+pub(crate) fn export(lab: &Lab, number: Option<u64>) -> Result<Vec<u8>, Error> {
     let ports = lab.platform.ports(1);
     let (volume, _) = recovery::open_bucket(ports.store(), lab.settings, number, drop)?;
     volume.read(FILE, 0, u64::MAX).run(&*ports.bucket)
@@ -120,6 +120,23 @@ fn an_accepted_loss_keeps_a_snapshot_first_and_works_once() {
     lab.restore(Source::Snapshot(number));
     lab.file = file;
     assert_eq!(lab.is_stored(), Ok(true));
+}
+
+#[test]
+fn the_restore_of_a_snapshot_ends_an_accepted_loss() {
+    let mut lab = lab();
+    let pack = upkeep::newest_packs(&lab.volume)[2].0;
+    lab.volume.get_mut().accept_loss(BTreeSet::from([pack]));
+    lab.checkpoint();
+    lab.pass_second();
+    assert!(lab.volume.borrow().is_loss_accepted(pack));
+    let number = lab.volume.borrow().snapshots()[0].number;
+    lab.restore(Source::Snapshot(number));
+    lab.restart();
+    assert!(
+        !lab.volume.borrow().is_loss_accepted(pack),
+        "an approval outlives a restore"
+    );
 }
 
 #[test]

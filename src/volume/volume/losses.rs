@@ -47,6 +47,11 @@ impl Volume {
         }
     }
 
+    /// Ends the approval for all packs. The caller commits the metadata.
+    pub(crate) fn forget_losses(&mut self) {
+        self.metadata.accepted_losses.clear();
+    }
+
     /// Ends the approval for a pack that is whole again or no longer needed.
     pub(crate) fn forget_loss(&mut self, pack: PackId) {
         if self.metadata.accepted_losses.remove(&pack) {
