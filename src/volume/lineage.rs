@@ -1,10 +1,12 @@
 //! The ancestry of a volume's data. It tells without a clock whether one copy has all the writes of another.
 
-use crate::id::{RunId, Version};
+use crate::cipher;
+use crate::id::{RootId, RunId, Version};
+use crate::image::encode;
 use serde::{Deserialize, Serialize};
 
 const RUNS_MAX: usize = 256;
-const GIVEN_UP_MAX: usize = 1_024;
+pub(crate) const GIVEN_UP_MAX: usize = 1_024;
 
 #[derive(Clone, Default, Serialize, Deserialize)]
 pub(crate) struct Lineage {
@@ -12,6 +14,15 @@ pub(crate) struct Lineage {
     runs: Vec<(RunId, u64)>,
     /// What the owner has given up, oldest first. Each entry also stands for the earlier versions of its run.
     given_up: Vec<Version>,
+    /// The hashed names of the unreadable roots that the owner has given up, oldest first. Such a name may be forged,
+    /// so its version must not enter `given_up`, where it would stand for real data.
+    unreadable: Vec<[u8; 8]>,
+}
+
+fn hash_name(root: RootId) -> [u8; 8] {
+    *cipher::hash(&encode(&root))
+        .first_chunk()
+        .expect("8 of 32 bytes")
 }
 
 impl Lineage {
@@ -32,6 +43,12 @@ impl Lineage {
             let excess = self.given_up.len().saturating_sub(GIVEN_UP_MAX);
             self.given_up.drain(..excess);
         }
+    }
+
+    pub(crate) fn give_up_unreadable(&mut self, root: RootId) {
+        self.unreadable.push(hash_name(root));
+        let excess = self.unreadable.len().saturating_sub(GIVEN_UP_MAX);
+        self.unreadable.drain(..excess);
     }
 }
 
@@ -65,6 +82,11 @@ impl Ancestry<'_> {
 
     pub(crate) fn has_given_up(self, version: Version) -> bool {
         self.lineage.given_up.iter().any(|it| it.includes(version))
+    }
+
+    /// Whether the owner has approved a start without this root while it was unreadable.
+    pub(crate) fn has_given_up_unreadable(self, root: RootId) -> bool {
+        self.lineage.unreadable.contains(&hash_name(root))
     }
 
     /// Whether that version is the last one before a restore or a loss, to which the owner may want to return.

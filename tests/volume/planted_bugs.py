@@ -135,6 +135,28 @@ BUGS = [
         "self.cluster.as_ref().is_none_or(|it| it.id.volume == root.id.volume)",
         "false",
     ),
+    Bug("a start passes over unreadable roots", "recovery/plan.rs", "self.survey.has_unreadable_rival()", "false"),
+    Bug(
+        "an unreadable root blocks again",
+        "lineage.rs",
+        "self.unreadable.push(hash_name(root))",
+        "()",
+        "a_refused_root_is_given_up",
+    ),
+    Bug(
+        "a forged name gives up a version",
+        "volume/decisions.rs",
+        "self.metadata.lineage.give_up_unreadable(*root)",
+        "self.metadata.lineage.give_up(root.version)",
+        "a_forged_name",
+    ),
+    Bug(
+        "an accepted loss outlives a restore",
+        "upkeep.rs",
+        "volume.borrow_mut().forget_losses()",
+        "()",
+        "ends_an_accepted_loss",
+    ),
     Bug("damaged data is offered first", "recovery/survey.rs", "!it.is_whole()", "it.is_whole()"),
     Bug(
         "older data is offered first",

@@ -12,8 +12,8 @@ use futures_util::{StreamExt, stream};
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::ops::Range;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 use synod_volume::{Bucket, Error, ObjectId, PackId, RootId, VolumeId};
 
@@ -40,6 +40,8 @@ pub(super) struct Packs {
     /// The same for uploads, which a bucket may refuse although it answers other requests.
     has_stored: Arc<AtomicBool>,
     skips_refused: Arc<AtomicBool>,
+    /// When a refused root has last counted as missing.
+    skipped_root_at: Arc<Mutex<Option<Instant>>>,
     has_refused_delete: Arc<AtomicBool>,
     reads_once: bool,
     pub failures: Arc<AtomicU64>,
@@ -68,6 +70,7 @@ impl Packs {
             has_worked: Arc::default(),
             has_stored: Arc::default(),
             skips_refused: Arc::default(),
+            skipped_root_at: Arc::default(),
             has_refused_delete: Arc::default(),
             reads_once: false,
             failures: Arc::default(),
@@ -134,6 +137,15 @@ impl Packs {
     pub(super) fn outlast_failures(&self) {
         self.has_stored.store(true, Ordering::Relaxed);
         self.has_worked.store(true, Ordering::Relaxed);
+    }
+
+    /// The counter's folders that have a pack or a root.
+    pub(super) fn folders(&self) -> Result<Vec<String>, Error> {
+        let volumes = self.retry(async || self.layout.volumes(&self.bucket).await)?;
+        Ok(volumes
+            .into_iter()
+            .map(|it| self.layout.folder(it))
+            .collect())
     }
 
     /// Returns the number of packs.

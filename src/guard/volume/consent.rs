@@ -64,7 +64,7 @@ impl Context {
             Purpose::Restore(number) => {
                 format!("restore snapshot {number}, and undo all later writes")
             }
-            Purpose::Delete => "delete the directory and its snapshots for good".to_owned(),
+            Purpose::Delete => "delete the directory and its snapshots, except for copies in other folders of a bucket".to_owned(),
             Purpose::Loss => "let reads of lost packs fail".to_owned(),
         };
         Question {

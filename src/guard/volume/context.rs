@@ -16,7 +16,7 @@ use sha2::{Digest, Sha256};
 use std::collections::BTreeSet;
 use std::path::PathBuf;
 use std::sync::{Arc, Mutex};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 use synod_chain::Roots;
 use synod_client::{Address, EtcdMethod};
 use synod_etcd::pb;
@@ -42,8 +42,10 @@ pub(super) struct Context {
     pub original: Option<Original>,
     /// How long a clean stop waits for its checkpoint.
     pub stop_timeout: Duration,
-    /// How much longer a start waits for objects that are listed, but unreadable.
-    pub pauses_left: Mutex<Duration>,
+    /// How long a start waits for objects that are listed, but unreadable.
+    pub retry_timeout: Duration,
+    /// When that wait ends. It is `None` until the current start has met such an object.
+    pub retry_deadline: Mutex<Option<Instant>>,
     pub ports: Ports,
     pub disk: Disk,
 }
@@ -77,7 +79,7 @@ impl Context {
         };
         let bucket = volume.bucket.as_ref().map(open).transpose()?;
         let packs = bucket.map(|it| Arc::new(Packs::new(session, it, cache(), config.timeout)));
-        if let (Some(packs), Some(Task::Export(_))) = (&packs, volume.task) {
+        if let (Some(packs), Some(Task::Export(_) | Task::ListSnapshots)) = (&packs, volume.task) {
             packs.skip_refused_packs();
         }
         let stopped = Arc::clone(session);
@@ -112,7 +114,8 @@ impl Context {
             },
             settings: settings(options, &volume, packs.is_some()),
             original: original.transpose()?,
-            pauses_left: Mutex::new(config.timeout),
+            retry_timeout: config.timeout,
+            retry_deadline: Mutex::default(),
             stop_timeout: STOP_TIMEOUT_MAX.min(options.commit_timeout / 2),
             options: volume,
             nodes,

@@ -104,7 +104,10 @@ impl Format2 {
         self.blocking(move |context, follower| match context.options.task {
             Some(task) => context.run_task(follower, task),
             None if waits && context.options.restore.is_none() => Ok(()),
-            None => recovery::check(context, follower, context.request()),
+            None => {
+                context.begin_start();
+                recovery::check(context, follower, context.request())
+            }
         })
         .await
     }
@@ -205,6 +208,7 @@ impl Engine for Format2 {
         let Context { session, dir, .. } = &*self.context;
         // A standby outlasts a missing pack, which may return.
         let waits = self.has_waited.get() || self.awaits_approval;
+        self.context.begin_start();
         let attempt = self.blocking(move |context, follower| match context.take_over(follower) {
             Err(Setback::Damaged(pack)) if waits => Ok(Err(Error::Damaged(pack).into())),
             other => other.map(Ok),

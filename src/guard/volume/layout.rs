@@ -63,6 +63,18 @@ impl Layout {
             .collect())
     }
 
+    pub(super) async fn volumes(&self, bucket: &Bucket) -> io::Result<Vec<VolumeId>> {
+        let parse = |name: &str| {
+            let of_pack = PackId::parse(name).map(|it| it.volume);
+            of_pack.or_else(|| RootId::parse(name).map(|it| it.volume))
+        };
+        Ok(self
+            .list(bucket, &self.prefix, parse)
+            .await?
+            .into_keys()
+            .collect())
+    }
+
     async fn list<T: Ord>(
         &self,
         bucket: &Bucket,

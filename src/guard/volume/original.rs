@@ -25,7 +25,7 @@ pub(super) struct Original {
     timeout: Duration,
     /// The newest downloads, with their offsets.
     windows: Mutex<VecDeque<(PackId, u64, Bytes)>>,
-    /// The objects that a working bucket has refused for the whole timeout.
+    /// The objects that a working bucket has refused. They count as missing.
     refused: Mutex<BTreeSet<String>>,
     /// Gets the reason before a call returns [`Error::Stopped`].
     stop: Box<dyn Fn(Failure) + Send + Sync>,
@@ -49,18 +49,26 @@ impl Original {
         }
     }
 
-    fn retry<T>(&self, request: impl AsyncFn() -> io::Result<T>) -> io::Result<T> {
+    pub(super) fn forget_refusals(&self) {
+        lock(&self.refused).clear();
+    }
+
+    fn retry<T>(
+        &self,
+        timeout: Duration,
+        request: impl AsyncFn() -> io::Result<T>,
+    ) -> io::Result<T> {
         let started = Instant::now();
         loop {
             match self.runtime.block_on(request()) {
-                Err(_) if started.elapsed() < self.timeout => std::thread::sleep(RETRY_PAUSE),
+                Err(_) if started.elapsed() < timeout => std::thread::sleep(RETRY_PAUSE),
                 result => return result,
             }
         }
     }
 
     fn require<T>(&self, request: impl AsyncFn() -> io::Result<T>) -> Result<T, Error> {
-        self.retry(request).map_err(|why| {
+        self.retry(self.timeout, request).map_err(|why| {
             (self.stop)(Exit::Unavailable.with(format!("the bucket has failed: {why}. Check --from-bucket, and that the credentials may list and read it.")));
             Error::Stopped
         })
@@ -71,11 +79,14 @@ impl Original {
         name: String,
         volume: VolumeId,
         range: Range<u64>,
+        timeout: Duration,
     ) -> Result<Option<Bytes>, Error> {
         if lock(&self.refused).contains(&name) {
             return Ok(None);
         }
-        let result = self.retry(async || self.bucket.read(&name, range.clone()).await);
+        let result = self.retry(timeout, async || {
+            self.bucket.read(&name, range.clone()).await
+        });
         result.or_else(|why| {
             self.list(volume)?;
             say(&format!("warning: the bucket refuses {name}: {why}"));
@@ -105,7 +116,12 @@ impl Bucket for Original {
         range: Range<u64>,
     ) -> Result<Option<Bytes>, Error> {
         let end = (range.start + WINDOW_BYTES).min(pack_bytes).max(range.end);
-        if let Some(bytes) = self.read(self.layout.name(id), id.volume, range.start..end)? {
+        if let Some(bytes) = self.read(
+            self.layout.name(id),
+            id.volume,
+            range.start..end,
+            self.timeout,
+        )? {
             let mut windows = lock(&self.windows);
             windows.push_front((id, range.start, bytes));
             windows.truncate(WINDOWS_MAX);
@@ -116,7 +132,7 @@ impl Bucket for Original {
     fn prefetch(&self, _: &[(PackId, u64)]) {}
 
     fn download(&self, id: PackId, pack_bytes: u64) -> Result<Option<Bytes>, Error> {
-        self.read(self.layout.name(id), id.volume, 0..pack_bytes)
+        self.read(self.layout.name(id), id.volume, 0..pack_bytes, self.timeout)
     }
 
     fn list(&self, volume: VolumeId) -> Result<BTreeMap<PackId, u64>, Error> {
@@ -128,7 +144,14 @@ impl Bucket for Original {
     }
 
     fn read_root(&self, id: RootId) -> Result<Option<Bytes>, Error> {
-        self.read(self.layout.name(id), id.volume, ROOT_RANGE)
+        // The bucket may refuse hundreds of roots, so only the first refusal is repeated.
+        let is_first = lock(&self.refused).is_empty();
+        let timeout = if is_first {
+            self.timeout
+        } else {
+            Duration::ZERO
+        };
+        self.read(self.layout.name(id), id.volume, ROOT_RANGE, timeout)
     }
 
     fn store(&self, _: PackId, _: Bytes) -> Result<(), Error> {

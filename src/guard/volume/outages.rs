@@ -32,7 +32,7 @@ pub(super) struct Outages {
     /// The start and the last error of each open request, oldest first.
     requests: Mutex<BTreeMap<u64, (Instant, Option<String>)>>,
     packs: Mutex<BTreeMap<PackId, Reads>>,
-    /// When checkpoints, the scrub and exports have last given up on each pack.
+    /// When starts, checkpoints, the scrub and exports have last given up on each pack.
     skipped: Mutex<BTreeMap<PackId, Instant>>,
 }
 
@@ -137,6 +137,10 @@ impl Outages {
 
     pub(super) fn skip(&self, pack: PackId) {
         lock(&self.skipped).insert(pack, Instant::now());
+    }
+
+    pub(super) fn forget_skipped(&self) {
+        lock(&self.skipped).clear();
     }
 
     pub(super) fn is_skipped(&self, pack: PackId) -> bool {

@@ -45,7 +45,6 @@ impl Mounted {
         }
         let mut bucket = Arc::clone(&context.ports.bucket);
         if let Some(packs) = &context.packs {
-            packs.skip_refused_packs();
             bucket = Arc::new(packs.for_mount());
         }
         let served = Served::new(volume, bucket, commit_on, say);

@@ -7,7 +7,7 @@ use super::{migration, wording};
 use crate::approval::Purpose;
 use crate::failure::{Exit, say};
 use std::cell::RefCell;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 use synod_mount::served;
 use synod_volume::recovery::{self, Action, Claimed, Host, Notice, Question, Reason, Request};
 use synod_volume::{ApprovalId, Bucket, Follower, Note, Saved, Volume, Writer};
@@ -21,6 +21,17 @@ impl Context {
             from_bucket: self.original.as_ref().map(|it| it as &dyn Bucket),
             imports: self.import.is_some(),
             migrates: self.options.migrates,
+        }
+    }
+
+    /// Forgets what an earlier start of this process has waited for or skipped.
+    pub(super) fn begin_start(&self) {
+        *lock(&self.retry_deadline) = None;
+        if let Some(packs) = &self.packs {
+            packs.retry_refused_packs();
+        }
+        if let Some(original) = &self.original {
+            original.forget_refusals();
         }
     }
 
@@ -83,14 +94,26 @@ impl Host for Context {
     }
 
     fn pause(&self) -> bool {
-        let mut left = lock(&self.pauses_left);
-        let pause = PAUSE.min(*left);
+        let now = Instant::now();
+        let deadline = *lock(&self.retry_deadline).get_or_insert(now + self.retry_timeout);
+        let pause = PAUSE.min(deadline.saturating_duration_since(now));
+        if pause.is_zero() {
+            return false;
+        }
         self.announce(
             "the bucket lists data that cannot be read. Retrying until --timeout".to_owned(),
         );
-        *left -= pause;
         std::thread::sleep(pause);
-        !pause.is_zero()
+        if let Some(packs) = &self.packs {
+            packs.outages.forget_skipped();
+        }
+        true
+    }
+
+    fn skip_refused_packs(&self) {
+        if let Some(packs) = &self.packs {
+            packs.skip_refused_packs();
+        }
     }
 
     fn fill(&self, writer: &mut Writer, volume: &mut RefCell<Volume>) -> Result<(), Setback> {

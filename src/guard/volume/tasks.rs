@@ -99,6 +99,14 @@ impl Context {
                 "deleted the directory, but no packs. If it had a bucket, repeat this with that --bucket",
             ),
         }
+        if let Some(packs) = &self.packs {
+            for folder in packs.folders()? {
+                say(&format!(
+                    "warning: the bucket still has the folder {folder}, from which files can be restored. Delete it \
+                     yourself once no cluster needs it"
+                ));
+            }
+        }
         Ok(())
     }
 }

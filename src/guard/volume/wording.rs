@@ -46,6 +46,7 @@ pub(super) fn reason(question: &Question, has_bucket: bool) -> String {
         Reason::Obstacle(obstacle) => explain(*obstacle, &question.reading),
         Reason::Frozen(obstacle) => frozen(*obstacle, &question.reading),
         Reason::NewerData => "the bucket or this copy's disk has writes to this directory that the cluster lacks.".to_owned(),
+        Reason::UnreadableRoots => "the cluster may lack writes to this directory.".to_owned(),
         Reason::Restore(Source::Bucket) => format!("a bucket can hide newer checkpoints, so check the time. {NO_RESTORE}"),
         Reason::Restore(Source::Snapshot(number)) => format!("the restore of snapshot {number} needs an approval. {NO_RESTORE}"),
         Reason::NoSnapshot(number, all) => {
@@ -58,8 +59,12 @@ let hint = if count == 0 && has_bucket { "On a new cluster, use --restore bucket
         Reason::Deleted => DELETED.to_owned(),
         Reason::Format1 => "another copy has created the directory in format 1. Start guard again.".to_owned(),
     };
-    if question.unreadable_roots > 0 {
-        text += &format!(" The bucket {}.", unreadable(question.unreadable_roots));
+    if let Some(first) = question.unreadable_roots.first() {
+        text += &format!(
+            " The bucket {}, such as {first}. Repair the access to them, or move them out of the bucket if they are \
+             worthless.",
+            unreadable(question.unreadable_roots.len())
+        );
     }
     match (&question.reason, question.choices.is_empty()) {
         (Reason::Obstacle(_), true) => {
@@ -77,7 +82,7 @@ let hint = if count == 0 && has_bucket { "On a new cluster, use --restore bucket
 
 fn unreadable(count: usize) -> String {
     format!(
-        "lists {count} checkpoints that may be newer, but are damaged, forged or under another key"
+        "lists {count} checkpoints that may be newer, but are refused, damaged, forged or under another key"
     )
 }
 
@@ -133,7 +138,7 @@ pub(super) fn notice(notice: Notice) -> String {
              no cluster needs it",
             bytes.div_ceil(1024), hex::encode(from), hex::encode(to)
         ),
-        Notice::NotCopied(pack) => format!("warning: pack {pack} is missing or damaged, so reads of it will wait"),
+        Notice::NotCopied(pack) => format!("warning: pack {pack} is missing, refused or damaged, so the copy lacks it, and reads of it will wait. Keep the first folder if the pack can return"),
     }
 }
 

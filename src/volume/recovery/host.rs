@@ -3,7 +3,7 @@
 use crate::error::Error;
 use crate::fencing::Obstacle;
 use crate::follower::Follower;
-use crate::id::{PackId, VolumeId};
+use crate::id::{PackId, RootId, VolumeId};
 use crate::image::Snapshot;
 use crate::note::{ApprovalId, Note};
 use crate::ports::{Bucket, Reading};
@@ -32,6 +32,9 @@ pub trait Host {
     fn pause(&self) -> bool {
         false
     }
+    /// For the rest of this start, a pack that a working bucket keeps refusing counts as missing. Until then its read
+    /// is repeated, so that a standby with better access can take over.
+    fn skip_refused_packs(&self) {}
 
     /// Gives a new volume its first files, and publishes it.
     fn fill(&self, writer: &mut Writer, volume: &mut RefCell<Volume>) -> Result<(), Self::Failure>;
@@ -63,8 +66,8 @@ pub struct Question {
     pub reason: Reason,
     /// The best one first.
     pub choices: Vec<Choice>,
-    /// Roots that may be newer by their names, but are missing, damaged or forged.
-    pub unreadable_roots: usize,
+    /// Roots that may be newer by their names, but are refused, missing, damaged or forged.
+    pub unreadable_roots: Vec<RootId>,
 }
 
 /// Why a copy cannot go on by itself.
@@ -73,6 +76,8 @@ pub enum Reason {
     Obstacle(Obstacle),
     /// The bucket or the saved copy has writes that the cluster lacks.
     NewerData,
+    /// The bucket lists roots that may have such writes, but does not deliver them.
+    UnreadableRoots,
     /// The obstacle of a copy whose program is running.
     Frozen(Obstacle),
     Restore(Source),
@@ -149,7 +154,7 @@ pub enum Notice {
     Restored(u64),
     /// The saved copy has writes that the cluster lacks, but the owner has approved other data since.
     SavedCopyIgnored,
-    /// The start goes on without these roots.
+    /// An export or a listing goes on without these roots.
     UnreadableRoots(usize),
     Copying {
         from: VolumeId,

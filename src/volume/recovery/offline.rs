@@ -18,7 +18,7 @@ pub fn open_bucket(
 ) -> Result<(Volume, Vec<Facts>), Error> {
     let (mut survey, mut offers) = (Survey::empty(settings), Vec::new());
     survey.find_roots(store)?;
-    if let count @ 1.. = survey.unreadable_roots() {
+    if let count @ 1.. = survey.unreadable_roots().len() {
         notify(Notice::UnreadableRoots(count));
     }
     let open = |data: &Candidate| data.open_as(Contents::Readable, settings, store);

@@ -113,22 +113,19 @@ pub(super) fn plan<H: Host>(
     };
     let has_only_note = saved.is_none();
     let reason = planner.examine(host, saved)?;
-    let unreadable_roots = planner.survey.unreadable_roots();
     let (step, approval) = if let Some(mut reason) = reason {
+        host.skip_refused_packs();
         let (choices, mut steps): (Vec<_>, Vec<_>) =
             planner.choices(&mut reason)?.into_iter().unzip();
         let question = Question {
             reading: planner.reading.clone(),
             reason,
             choices,
-            unreadable_roots,
+            unreadable_roots: planner.survey.unreadable_roots(),
         };
         let (index, approval) = host.ask(&question)?;
         (steps.swap_remove(index), Some((approval, question.reason)))
     } else {
-        if unreadable_roots > 0 {
-            host.notify(Notice::UnreadableRoots(unreadable_roots));
-        }
         (planner.ordinary_step(), None)
     };
     Ok(Plan {
@@ -181,6 +178,24 @@ impl Planner<'_> {
             || self.request.restore.is_some()
     }
 
+    /// Whether the saved copy or the bucket has, or may have, writes that the cluster lacks.
+    fn has_rival(&self) -> bool {
+        self.has_readable_rival() || self.survey.has_unreadable_rival()
+    }
+
+    fn has_readable_rival(&self) -> bool {
+        self.survey.copy.is_some() || self.survey.rivals().next().is_some()
+    }
+
+    /// Whether there are unreadable roots, and the start would have to tell the owner about them.
+    fn awaits_roots(&self) -> bool {
+        let needs_owner = self.request.restore.is_some()
+            || self.obstacle().is_some()
+            || self.is_importing()
+            || self.has_rival();
+        needs_owner && !self.survey.unreadable_roots().is_empty()
+    }
+
     /// Takes the survey, and returns why the owner has to decide.
     fn examine<H: Host>(
         &mut self,
@@ -210,11 +225,11 @@ impl Planner<'_> {
         }
         if self.follower.settings().has_bucket {
             self.survey.find_roots(self.source)?;
-            while self.survey.unreadable_roots() > 0 && host.pause() {
+            while self.awaits_roots() && host.pause() {
                 self.survey.find_roots(self.source)?;
             }
         }
-        let has_rival = self.survey.copy.is_some() || self.survey.rivals().next().is_some();
+        let has_rival = self.has_rival();
         Ok(Some(match (self.request.restore, self.obstacle()) {
             (Some(source), _) => Reason::Restore(source),
             // The cluster may have been restored to the middle of an import.
@@ -224,7 +239,8 @@ impl Planner<'_> {
             (None, None) if has_rival && self.follower.read()?.counter != self.reading.counter => {
                 return Err(Error::Changed.into());
             }
-            (None, None) if has_rival => Reason::NewerData,
+            (None, None) if self.has_readable_rival() => Reason::NewerData,
+            (None, None) if has_rival => Reason::UnreadableRoots,
             (None, None) if self.reading.is_format_1() && !self.request.migrates => Reason::Format1,
             (None, None) => return Ok(None),
         }))
@@ -245,9 +261,10 @@ impl Planner<'_> {
                 self.offer_snapshot(number, reason, &mut offers)?
             }
             Reason::Restore(Source::Bucket) => self.offer_roots(&mut offers).map(|()| None)?,
-            Reason::Obstacle(_) | Reason::NewerData | Reason::Importing => {
-                self.offer_start(&mut offers)?
-            }
+            Reason::Obstacle(_)
+            | Reason::NewerData
+            | Reason::UnreadableRoots
+            | Reason::Importing => self.offer_start(&mut offers)?,
         };
         let choice = |(data, facts): (Candidate, Facts)| {
             let (digest, facts) = (data.id.digest, Some(facts));
@@ -330,8 +347,7 @@ impl Planner<'_> {
                     && !self.is_importing()
             }
         };
-        let has_rival = self.survey.copy.is_some() || !self.survey.roots.is_empty();
-        let relation = if has_rival {
+        let relation = if self.has_rival() || !self.survey.roots.is_empty() {
             Relation::Older
         } else {
             Relation::Newest

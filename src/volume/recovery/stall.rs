@@ -45,7 +45,9 @@ impl Stall {
         survey.preserve(Some(writer.note().digest()), &*writer.ports().bucket)?;
         volume.with(|volume| {
             let given_up = survey.given_up_for(volume.ancestry());
-            if obstacle != Obstacle::ColdStart || !given_up.is_empty() {
+            let unreadable = survey.unreadable_for(volume.ancestry());
+            if obstacle != Obstacle::ColdStart || !given_up.is_empty() || !unreadable.is_empty() {
+                volume.give_up_unreadable(&unreadable);
                 volume.give_up(given_up);
             }
         });

@@ -29,6 +29,7 @@ pub fn take_over<H: Host>(
     };
     plan.survey.preserve(chosen, &*ports.bucket)?;
     let (mut writer, mut volume) = claim(host, follower, request, &plan)?;
+    host.skip_refused_packs();
     volume.get_mut().tick(ports.keys.now_s());
     let mut given_up = plan.survey.given_up_for(volume.get_mut().ancestry());
     if let (Step::Restore(_), Some(cluster)) = (&plan.step, &plan.survey.cluster)
@@ -45,7 +46,11 @@ pub fn take_over<H: Host>(
                 Some((_, Reason::Obstacle(Obstacle::ColdStart)))
             )
     );
-    if !is_routine || !given_up.is_empty() || plan.survey.copy.is_some() {
+    let unreadable = approval.map_or(Vec::new(), |_| {
+        plan.survey.unreadable_for(volume.get_mut().ancestry())
+    });
+    if !is_routine || !given_up.is_empty() || !unreadable.is_empty() || plan.survey.copy.is_some() {
+        volume.get_mut().give_up_unreadable(&unreadable);
         volume.get_mut().give_up(given_up);
     }
     if let (Step::Restore(number), Some((approval, _))) = (&plan.step, approval) {

@@ -5,7 +5,7 @@ use super::host::{Facts, Origin, Relation};
 use crate::error::Error;
 use crate::follower::Follower;
 use crate::id::{PackId, RootId, Version, VolumeId};
-use crate::lineage::Ancestry;
+use crate::lineage::{Ancestry, GIVEN_UP_MAX};
 use crate::note::note_of;
 use crate::ports::{Bucket, Reading, Store};
 use crate::saved::Saved;
@@ -143,18 +143,25 @@ impl Survey {
             .filter(|it| self.concerns_cluster(it) && !self.is_settled(it.id))
     }
 
-    /// How many of the unreadable roots could make a start wait.
-    pub(super) fn unreadable_roots(&self) -> usize {
-        let is_own = |id: &&RootId| {
+    /// The unreadable roots of all folders that may have writes about which the owner has not decided.
+    pub(super) fn unreadable_roots(&self) -> Vec<RootId> {
+        let is_given_up = |id: RootId| {
             self.cluster
                 .as_ref()
-                .is_none_or(|it| it.id.volume == id.volume)
+                .is_some_and(|it| it.ancestry().has_given_up_unreadable(id))
         };
-        self.unreadable
+        let roots = self.unreadable.iter().copied();
+        roots
+            .filter(|id| (id.is_unnumbered() || !self.is_settled(*id)) && !is_given_up(*id))
+            .collect()
+    }
+
+    /// Whether an unreadable root makes a start wait. One in another folder may be a drill's, so it does not.
+    pub(super) fn has_unreadable_rival(&self) -> bool {
+        let own = self.cluster.as_ref().map(|it| it.id.volume);
+        self.unreadable_roots()
             .iter()
-            .filter(is_own)
-            .filter(|it| it.is_unnumbered() || !self.is_settled(**it))
-            .count()
+            .any(|id| own.is_none_or(|it| it == id.volume))
     }
 
     /// The saved copy, if it is from release 0.4.0 and the cluster has as many operations, which may be other ones.
@@ -296,6 +303,18 @@ impl Survey {
             }
         }
         Ok(())
+    }
+
+    /// The unreadable roots that the owner gives up by choosing data with this ancestry.
+    pub(super) fn unreadable_for(&self, chosen: Ancestry) -> Vec<RootId> {
+        let is_new =
+            |id: &RootId| !chosen.covers(id.version) && !chosen.has_given_up_unreadable(*id);
+        self.unreadable
+            .iter()
+            .copied()
+            .filter(is_new)
+            .take(GIVEN_UP_MAX)
+            .collect()
     }
 
     /// What the owner gives up by choosing data with this ancestry.

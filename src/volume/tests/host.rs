@@ -1,7 +1,7 @@
 //! A machine's disk and the volume's owner, as guard's decisions see them.
 
 use crate::files::{inode, mark};
-use std::cell::RefCell;
+use std::cell::{Cell, RefCell};
 use std::rc::Rc;
 use std::sync::Arc;
 use synod_volume::recovery::{Claimed, Host, Notice, Question};
@@ -29,6 +29,7 @@ pub(crate) struct TestHost<'a> {
     owner: RefCell<Owner<'a>>,
     /// Runs while a start waits for an unreadable object. Returns whether it should try again.
     pub pause: Box<dyn Fn() -> bool + 'a>,
+    pub skips_refused_packs: Cell<bool>,
 }
 
 type Owner<'a> = Box<dyn FnMut(&Question) -> Signature + 'a>;
@@ -39,6 +40,7 @@ impl<'a> TestHost<'a> {
             disk: disk.clone(),
             owner: RefCell::new(Box::new(owner)),
             pause: Box::new(|| false),
+            skips_refused_packs: Cell::new(false),
         }
     }
 }
@@ -72,6 +74,10 @@ impl Host for TestHost<'_> {
 
     fn pause(&self) -> bool {
         (self.pause)()
+    }
+
+    fn skip_refused_packs(&self) {
+        self.skips_refused_packs.set(true);
     }
 
     fn fill(&self, writer: &mut Writer, volume: &mut RefCell<Volume>) -> Result<(), Failure> {

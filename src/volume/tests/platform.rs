@@ -142,6 +142,8 @@ pub(crate) struct Platform {
     pub roots: BTreeMap<RootId, Bytes>,
     /// The bucket has these objects, but denies it for now.
     pub hidden: BTreeSet<ObjectId>,
+    /// Listings show these roots even while they are hidden.
+    pub always_listed: BTreeSet<RootId>,
     /// Every object that was ever sent to the bucket.
     pub archive: BTreeMap<ObjectId, Bytes>,
     /// The cluster whose guard first wrote to each folder.
@@ -198,6 +200,20 @@ impl Platform {
 
     pub(crate) fn visible(&self, id: ObjectId) -> Option<&Bytes> {
         self.stored(id).filter(|_| !self.hidden.contains(&id))
+    }
+
+    pub(crate) fn listed_roots(&self) -> impl Iterator<Item = RootId> {
+        let roots = self.roots.keys().copied();
+        roots.filter(|id| {
+            self.always_listed.contains(id) || !self.hidden.contains(&ObjectId::Root(*id))
+        })
+    }
+
+    /// Makes these roots unreadable, but leaves them in listings.
+    pub(crate) fn refuse(&mut self, roots: &[RootId]) {
+        self.hidden
+            .extend(roots.iter().copied().map(ObjectId::Root));
+        self.always_listed.extend(roots);
     }
 
     /// Whether the bucket has the object, and no delete is on its way.
@@ -319,6 +335,7 @@ impl Shared {
             packs: BTreeMap::new(),
             roots: BTreeMap::new(),
             hidden: BTreeSet::new(),
+            always_listed: BTreeSet::new(),
             archive: BTreeMap::new(),
             owners: BTreeMap::new(),
             uncommitted: BTreeMap::new(),

@@ -201,11 +201,8 @@ impl Bucket for Process {
 
     fn roots(&self, volume: Option<VolumeId>) -> Result<BTreeSet<RootId>, Error> {
         let platform = self.platform()?;
-        let is_listed = |id: &RootId| {
-            volume.is_none_or(|it| it == id.volume)
-                && !platform.hidden.contains(&ObjectId::Root(*id))
-        };
-        Ok(platform.roots.keys().copied().filter(is_listed).collect())
+        let is_wanted = |id: &RootId| volume.is_none_or(|it| it == id.volume);
+        Ok(platform.listed_roots().filter(is_wanted).collect())
     }
 
     fn read_root(&self, id: RootId) -> Result<Option<Bytes>, Error> {

@@ -2,7 +2,7 @@
 
 use super::Volume;
 use crate::catalog::Catalog;
-use crate::id::{RunId, Version, VolumeId};
+use crate::id::{RootId, RunId, Version, VolumeId};
 use crate::image::Snapshot;
 use crate::lineage::Ancestry;
 use crate::metadata::Metadata;
@@ -57,6 +57,13 @@ impl Volume {
         // The next checkpoint finds these objects as orphans, and holds them.
         self.checkpoints.deletable.clear();
         self.commit_metadata();
+    }
+
+    /// Records that the owner goes on without these roots. [`Self::give_up`] must follow.
+    pub(crate) fn give_up_unreadable(&mut self, roots: &[RootId]) {
+        for root in roots {
+            self.metadata.lineage.give_up_unreadable(*root);
+        }
     }
 
     /// Keeps the files of the newest checkpoint restorable, before a restore or an accepted loss changes them.

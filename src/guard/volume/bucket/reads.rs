@@ -1,6 +1,8 @@
 //! How long a read of a pack is repeated, and the probe with which a standby tests its bucket.
 
 use super::{PROBE_TIMEOUT, Packs, WINDOW_BYTES};
+use crate::failure::say;
+use crate::volume::cluster::lock;
 use crate::volume::layout::ROOT_RANGE;
 use crate::volume::outages::{Fault, SILENT_MAX, quote};
 use bytes::Bytes;
@@ -14,6 +16,8 @@ use tokio::time::timeout;
 
 /// How long a bucket that otherwise works may refuse a pack before it is skipped.
 const REFUSAL_MAX: Duration = Duration::from_secs(5);
+/// For this long after a skipped root, other refused roots are skipped at once. It outlasts the pause of a start.
+const ROOT_REFUSAL_MEMORY: Duration = Duration::from_secs(10);
 const ACCESS_TIMEOUT: Duration = Duration::from_secs(15);
 
 impl Packs {
@@ -27,9 +31,15 @@ impl Packs {
     }
 
     /// From now on, a pack that a working bucket keeps refusing counts as missing. Otherwise one such pack would stop
-    /// an export, or all checkpoints and with them all writes.
+    /// an export, a restore, or all checkpoints and with them all writes.
     pub(in crate::volume) fn skip_refused_packs(&self) {
         self.skips_refused.store(true, Ordering::Relaxed);
+    }
+
+    /// Undoes [`Self::skip_refused_packs`].
+    pub(in crate::volume) fn retry_refused_packs(&self) {
+        self.skips_refused.store(false, Ordering::Relaxed);
+        self.outages.forget_skipped();
     }
 
     pub(super) fn read_pack(&self, id: PackId, range: Range<u64>) -> Result<Option<Bytes>, Error> {
@@ -62,16 +72,29 @@ impl Packs {
         }
         // The listing may only show that an outage has just ended, so the pack gets one more attempt.
         let last = self.session.wait_for(async { Ok(read().await) })?;
-        Ok(last.inspect_err(|_| self.outages.skip(id)).unwrap_or(None))
+        Ok(last.unwrap_or_else(|why| {
+            say(&format!(
+                "warning: the bucket keeps refusing pack {id}, so it counts as missing: {}",
+                quote(&why)
+            ));
+            self.outages.skip(id);
+            None
+        }))
     }
 
-    /// A root that a working bucket keeps refusing counts as missing, so that it stops neither a start nor checkpoints.
+    /// A root that a working bucket keeps refusing counts as missing, so that its read ends. A start then asks the owner.
     pub(super) fn read_root_or_skip(&self, id: RootId) -> Result<Option<Bytes>, Error> {
         let (name, started) = (self.layout.name(id), Instant::now());
+        let follows_refusal =
+            lock(&self.skipped_root_at).is_some_and(|it| it.elapsed() < ROOT_REFUSAL_MEMORY);
         self.retry(async || {
-            let may_skip = started.elapsed() > REFUSAL_MAX && self.lists(id.volume).await;
+            let may_skip =
+                (follows_refusal || started.elapsed() > REFUSAL_MAX) && self.lists(id.volume).await;
             match self.bucket.read(&name, ROOT_RANGE).await {
-                Err(_) if may_skip => Ok(None),
+                Err(_) if may_skip => {
+                    *lock(&self.skipped_root_at) = Some(Instant::now());
+                    Ok(None)
+                }
                 other => other,
             }
         })

@@ -36,6 +36,7 @@ impl World {
             30..50 if self.settings.has_bucket => self.copy_bucket(site),
             50..57 => self.step_clock(),
             57..67 => {
+                self.platform.get().always_listed.clear();
                 let hidden = std::mem::take(&mut self.platform.get().hidden);
                 if !hidden.is_empty() {
                     self.count("objects return");
@@ -68,7 +69,7 @@ impl World {
         self.count("clock step");
     }
 
-    /// Hides the newest roots of the cluster's folder, or one of the packs that it needs.
+    /// Hides or refuses the newest roots of the cluster's folder, or hides one of the packs that it needs.
     fn hide(&mut self, site: usize) {
         let Some(data) = self.oracle.cluster_data(site) else {
             return;
@@ -88,12 +89,25 @@ impl World {
                 .keys()
                 .rev()
                 .filter(|it| it.volume == data.volume);
-            platform.hidden.extend(
-                roots
-                    .take(self.rng.random_range(1..8))
-                    .copied()
-                    .map(ObjectId::Root),
-            );
+            let count = self.rng.random_range(1..8);
+            let roots = Vec::from_iter(roots.take(count).copied());
+            if count % 2 == 1 {
+                platform.refuse(&roots);
+            } else {
+                platform
+                    .hidden
+                    .extend(roots.into_iter().map(ObjectId::Root));
+            }
+        }
+    }
+
+    /// Sometimes makes all roots unreadable, just when the next start needs them.
+    fn may_refuse_roots(&mut self) {
+        if self.settings.has_bucket && self.rng.random_bool(0.3) {
+            self.count("refused roots");
+            let mut platform = self.platform.get();
+            let roots = Vec::from_iter(platform.listed_roots());
+            platform.refuse(&roots);
         }
     }
 
@@ -136,6 +150,7 @@ impl World {
         drop(platform);
         self.count(event);
         self.log(site, "the cluster is back");
+        self.may_refuse_roots();
         // Old disks can name packs whose retention has ended.
         self.sites[site].may_be_damaged =
             self.settings.has_bucket && self.note(site).head.next > 0 && !self.is_whole(site);
@@ -152,6 +167,7 @@ impl World {
     fn replace_cluster(&mut self) {
         let site = usize::from(self.rng.random_bool(0.75));
         self.log(site, "the cluster is replaced");
+        self.may_refuse_roots();
         if self.rng.random_bool([0.2, 0.8][site]) {
             let follower =
                 Follower::new(self.platform.ports(site), self.rules, self.settings, None);

@@ -25,6 +25,8 @@ pub(super) struct Sight {
     places: Places,
     roots: BTreeSet<RootId>,
     found: Vec<Found>,
+    /// The data of the roots that the bucket lists, but does not deliver.
+    refused: Vec<Rc<Data>>,
     /// The number of the bucket's wrong answers until then.
     lies: u64,
 }
@@ -91,13 +93,17 @@ impl World {
             cluster: platform.clusters[site].disks.view.clone(),
             saved: Vec::from_iter(self.sites[site].disks[machine].borrow().clone()),
         };
-        let roots = platform
-            .roots
-            .keys()
-            .filter(|it| platform.visible(ObjectId::Root(**it)).is_some());
-        let (roots, lies) = (roots.copied().collect(), platform.lies);
+        let (roots, refused): (BTreeSet<_>, BTreeSet<_>) = platform
+            .listed_roots()
+            .partition(|it| platform.visible(ObjectId::Root(*it)).is_some());
+        let lies = platform.lies;
         drop(platform);
         Sight {
+            refused: Vec::from_iter(
+                refused
+                    .into_iter()
+                    .filter_map(|it| self.oracle.versions.of_root(it)),
+            ),
             found: self.oracle.find(&places, &roots),
             places,
             roots,
@@ -326,7 +332,7 @@ impl World {
         self.check_replay(site);
     }
 
-    /// A start that has not asked must have all writes that it could see and that the owner has not decided about.
+    /// A start that has not asked must have all writes that it could see or list, and that the owner has not decided about.
     fn check_unasked(&self, site: usize, sight: &Sight, version: usize) {
         let cluster = &sight.places.cluster;
         let is_new = cluster.note().head.next == 0;
@@ -335,8 +341,14 @@ impl World {
             .as_ref()
             .is_some_and(|it| it.written != cluster.history);
         let decided = self.platform.get().clusters[site].decision.versions;
-        for (origin, data) in &sight.found {
-            let counts = *origin != Origin::Bucket
+        // Only its contents would show which cluster has written a root in another folder.
+        let refused = sight
+            .refused
+            .iter()
+            .filter(|it| is_new || it.volume == cluster.note().volume);
+        let found = sight.found.iter().map(|(origin, data)| (*origin, data));
+        for (origin, data) in found.chain(refused.map(|it| (Origin::Bucket, it))) {
+            let counts = origin != Origin::Bucket
                 || is_new
                 || follows_loss && self.oracle.is_own(site, data.volume);
             assert!(
@@ -360,7 +372,7 @@ impl World {
         }
         let offers_cluster = match question.reason {
             _ if self.platform.get().lies != sight.lies => return,
-            Reason::Obstacle(_) | Reason::NewerData => true,
+            Reason::Obstacle(_) | Reason::NewerData | Reason::UnreadableRoots => true,
             Reason::Restore(Source::Bucket) => false,
             _ => return,
         };
