@@ -37,6 +37,8 @@ class Proxy(ThreadingHTTPServer):
         self.tls.verify_flags &= ~ssl.VERIFY_X509_STRICT
         self.flags = ["--bucket", f"http://127.0.0.1:{self.server_port}/{seaweedfs.NAME}"]
         self.refused_methods: set[str] = set()
+        # Requests whose path has this text are refused.
+        self.refused_text: str | None = None
         self.damage: Damage | None = None
 
 
@@ -55,7 +57,8 @@ class Handler(BaseHTTPRequestHandler):
         length = int(self.headers.get("Content-Length", 0))
         if len(body := self.rfile.read(length)) < length:
             return
-        if self.command in self.server.refused_methods:
+        text = self.server.refused_text
+        if self.command in self.server.refused_methods or (text and text in self.path):
             self.fail("refused")
             return
         port, tls = self.server.bucket.port, self.server.tls

@@ -1,6 +1,7 @@
 """Recovery from a restored backup and from the loss of the cluster, and the upgrade of a volume from release 0.4.0."""
 
 import os
+import shutil
 from copy import copy as shallow_copy
 from pathlib import Path
 from unittest import mock
@@ -66,6 +67,25 @@ def the_bucket_alone_gives_an_export_and_a_copy() -> None:
         assert not it.packs()
 
 
+def unreadable_roots_stop_a_new_cluster_until_the_owner_signs() -> None:
+    with lab() as it:
+        it.start(["sh", "-c", "echo old >file"]).ends(0)
+        (folder,) = it.bucket.glob("*/*/*")
+        for root in folder.glob("roots/*"):
+            root.write_bytes(b"damaged")
+        it.bucket, moved = it.machines.empty("second"), folder.relative_to(it.bucket)
+        # The counter "files" is taken, so this gives its roots to a new one.
+        shutil.copytree(folder, it.bucket / moved.parts[0] / "new" / folder.name)
+
+        def start(program: list[str], *options: object) -> guarded.Copy:
+            return it.machines.start("new", program, "--bucket", it.bucket, "--timeout=3s", *options)
+
+        assert f"{folder.name}/roots/" in start(["true"]).ends(NEEDS_APPROVAL).says("--owner")
+        start(["true"], *approval(start(["true"], *ASKS))).ends(0)
+        deletion = start([], "--delete", *approval(start([], "--delete", "--owner", OWNER))).ends(0)
+        deletion.says(f"new/{folder.name}")
+
+
 def a_restored_backup_and_the_newer_files_both_outlast_the_collector() -> None:
     with (
         tools.scratch("backups-") as backups,
@@ -124,6 +144,7 @@ def guards_of_release_0_4_0_are_replaced_one_after_the_other() -> None:
 
 TESTS = [
     the_bucket_alone_gives_an_export_and_a_copy,
+    unreadable_roots_stop_a_new_cluster_until_the_owner_signs,
     a_restored_backup_and_the_newer_files_both_outlast_the_collector,
     guards_of_release_0_4_0_are_replaced_one_after_the_other,
 ]

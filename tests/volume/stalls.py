@@ -21,7 +21,8 @@ def checkpoint(copy: Copy, name: str, data: bytes) -> None:
     (copy.folder / name).touch()
     with (copy.folder / name).open("r+b") as file:
         file.write(data)
-    until("a checkpoint", lambda: copy.metric("cluster_bytes") < len(data) / 2)
+    # A remainder in the log would share its pack with the next file.
+    until("a checkpoint", lambda: copy.metric("cluster_bytes") < min(len(data) / 2, 25_000))
 
 
 def only_the_owner_lets_a_read_fail() -> None:
@@ -83,6 +84,21 @@ def a_refused_pack_stops_only_its_own_reads() -> None:
         assert killed.wait(tools.WAIT_S) == -signal.SIGTERM
         path.damage = None
         assert all(each.communicate(timeout=tools.WAIT_S) == (large, b"") for each in readers)
+
+
+def refused_objects_end_a_listing_and_a_restore() -> None:
+    with seaweedfs.bucket() as bucket, proxy(bucket) as path, lab() as it:
+        copy = it.machines.mount("files", *path.flags, HEALTH, *EAGER)
+        for number in range(4):
+            checkpoint(copy, "file", contents(str(number), 50_000))
+        copy.stop()
+        restore = [*path.flags, "--restore=bucket", "--owner", OWNER, "--timeout=3s"]
+
+        path.refused_text = "/roots/"
+        it.machines.start("files", ["true"], *restore).ends(MISMATCH).says("no readable checkpoint")
+        path.refused_text = None
+        path.damage = Damage("refused", min_bytes=1)
+        it.machines.start("files", [], "--snapshots", *path.flags).ends(MISMATCH).says("keeps refusing")
 
 
 def a_stuck_holder_hands_over_to_a_standby_with_a_bucket() -> None:
@@ -147,5 +163,6 @@ TESTS = [
     a_copy_that_cannot_read_hands_over,
     only_the_owner_lets_a_read_fail,
     a_refused_pack_stops_only_its_own_reads,
+    refused_objects_end_a_listing_and_a_restore,
     a_stuck_holder_hands_over_to_a_standby_with_a_bucket,
 ]
