@@ -267,8 +267,18 @@ impl Survey {
 
     /// Sorts whole data before damaged data, and descendants before their ancestors. It ignores all clocks.
     pub(super) fn rank(offers: &mut Vec<(Candidate, Facts)>) {
+        // A restore does not offer the cluster's data, which must not push its own last checkpoint behind other branches.
+        let is_outdone = |data: &Candidate| {
+            let mut others = offers.iter().map(|(it, _)| it);
+            others.any(|it| {
+                it.version() != data.version()
+                    && (it.ancestry().contains(data.version()) || it.continues(data.id))
+            })
+        };
+        let outdone = offers.iter().filter(|(data, _)| is_outdone(data));
+        let outdone = Vec::from_iter(outdone.map(|(data, _)| data.id));
         offers.sort_by_key(|(data, it)| {
-            let is_older = it.relation == Relation::Older;
+            let is_older = it.relation == Relation::Older && outdone.contains(&data.id);
             let age = Reverse(data.version().ops);
             (
                 !it.is_whole(),
