@@ -155,6 +155,10 @@ fn sign(args: &ArgMatches) -> anyhow::Result<()> {
     let message = args
         .get_one::<String>("message")
         .map_or("", |text| text.trim());
+    ensure!(
+        message.lines().count() <= 1,
+        "this text has several lines. If guard offers several choices, pass only the line that you choose"
+    );
     let chain_id = synod_guard::approval_chain_id(message)
         .context("this is not a message of synod guard. Copy the whole line from its refusal, in single quotes")?;
     ensure!(

@@ -159,6 +159,9 @@ pub(super) fn describe(
         lines.push(
             "by hand    Review the etcd users, which this command lists at the end.".to_owned(),
         );
+        if is_missing(SECRET)? {
+            lines.push("note       The new secret is stored once you agree. Until then, each plan shows another compose hash.".to_owned());
+        }
         if journal.secret_hash.is_some() && is_missing(SECRET)? {
             lines.push(format!("warning    The file {SECRET} is missing, so this upgrade replaces it. No data is lost."));
         }

@@ -437,7 +437,7 @@ impl Driver {
             listed,
             closed,
         };
-        let damage = repair::condition(now, &self.log, observed.cluster);
+        let damage = repair::condition(now, observed.me, &self.log, observed.cluster);
         self.cx.status.set_conditions(repair::CODE, damage);
         self.publisher.publish(now, &observed, &self.log);
         self.trading.publish(&self.log);

@@ -46,6 +46,8 @@ def the_bucket_alone_gives_an_export_and_a_copy() -> None:
 
         it.cluster.lose_disks()
         assert it.export("--from-bucket", original) == files
+        it.start([], "--export", "--from-bucket", f"{original}-typo").ends(MISMATCH)
+        assert not Path(f"{original}-typo").exists()
         pack.unlink()
         partial = it.start([], "--export", "--from-bucket", original).ends(MISMATCH).folder
         assert (partial / "last").read_bytes() == files["last"] and not (partial / "file").exists()

@@ -5,10 +5,10 @@ use super::cache::Cache;
 use super::cluster::Nodes;
 use super::disk::Disk;
 use super::layout::Layout;
-use super::options::{BucketOptions, Task, VolumeOptions};
+use super::options::{BucketOptions, Location, Task, VolumeOptions};
 use super::original::Original;
 use super::wording;
-use crate::failure::{Exit, Failure};
+use crate::failure::{Exit, Failure, say};
 use crate::options::Options;
 use crate::replicated::Replication;
 use crate::replicated::session::Session;
@@ -167,7 +167,17 @@ pub(super) fn open_original(
     ))
 }
 
+pub(super) fn is_missing_folder(options: &BucketOptions) -> bool {
+    matches!(&options.location, Location::Folder(path) if !path.exists())
+}
+
 fn open(options: &BucketOptions) -> Result<synod_bucket::Bucket, Failure> {
+    if is_missing_folder(options) {
+        say(&format!(
+            "creating the folder {} as a new, empty bucket",
+            options.location
+        ));
+    }
     let roots = options.ca.as_deref().map(Roots::from_pem).transpose();
     let roots = roots.map_err(|why| Exit::Failed.with(format!("--bucket-ca: {why}")))?;
     let credentials = options.credentials.as_ref();

@@ -1,10 +1,10 @@
 //! `--export` and `--snapshots` with `--from-bucket`. They need the application's keys, but no cluster.
 
 use super::cluster::{self, KEY_DOMAIN, lock};
-use super::context::{open_original, settings};
+use super::context::{is_missing_folder, open_original, settings};
 use super::options::{BucketOptions, Task, VolumeOptions};
 use super::{tasks, wording};
-use crate::failure::{Failure, say};
+use crate::failure::{Exit, Failure, say};
 use crate::options::Options;
 use crate::replicated;
 use std::collections::BTreeMap;
@@ -95,6 +95,12 @@ pub(super) fn run(
         known: Mutex::default(),
         failure: Arc::clone(&failure),
     };
+    if is_missing_folder(bucket) {
+        let folder = &bucket.location;
+        return Err(Exit::Mismatch.with(format!(
+            "--from-bucket: there is no folder {folder}. Check its name."
+        )));
+    }
     let bucket = open_original(bucket, options, app, move |why| *lock(&failure) = Some(why))?;
     let work = || {
         let store = Store {

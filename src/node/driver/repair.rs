@@ -3,15 +3,17 @@
 use synod_api::types::Condition;
 use synod_cluster::{Cluster, RepairStep};
 use synod_log::Log;
+use synod_wire::Token;
 
 pub(super) const CODE: &str = "log_damaged";
 /// A finished repair stays listed for this long, because it may take less than a second.
 const LISTED_MS: u64 = 600_000;
 
-pub(super) fn condition(now: u64, log: &Log, cluster: &Cluster) -> Option<Condition> {
+/// It names the node, because `synod check` lists the conditions of all nodes together.
+pub(super) fn condition(now: u64, me: Token, log: &Log, cluster: &Cluster) -> Option<Condition> {
     let (cause, doing) = match log.damage() {
         Some(what) => (
-            format!("The log of this node is damaged: {what}"),
+            format!("The log of node {me} is damaged: {what}"),
             doing(cluster.repair_step(), log),
         ),
         None => {
@@ -30,7 +32,7 @@ pub(super) fn condition(now: u64, log: &Log, cluster: &Cluster) -> Option<Condit
                 }
             };
             (
-                format!("The log of this node was damaged: {what}"),
+                format!("The log of node {me} was damaged: {what}"),
                 doing.to_owned(),
             )
         }
