@@ -94,6 +94,12 @@ impl Ancestry<'_> {
         self.lineage.given_up.contains(&version)
     }
 
+    /// Whether this data contains that version, and no later restore or accepted loss may have undone its writes.
+    pub(crate) fn builds_on(self, version: Version) -> bool {
+        let mut left = self.lineage.given_up.iter();
+        self.contains(version) && !left.any(|it| it.ops >= version.ops && self.contains(*it))
+    }
+
     /// Whether the owner has nothing to decide about that version.
     pub(crate) fn covers(self, version: Version) -> bool {
         self.contains(version) || self.has_given_up(version)

@@ -78,7 +78,7 @@ fn may_forget_saved(plan: &Plan, volume: &RefCell<Volume>, ports: &Ports) -> Res
         return Ok(plan.has_only_note);
     };
     let (settings, is_continued) =
-        volume.with(|it| (it.settings(), it.ancestry().contains(saved.version())));
+        volume.with(|it| (it.settings(), it.ancestry().builds_on(saved.version())));
     Ok(!saved.is_foreign(&settings)
         || is_continued && readable(upkeep::check_packs(volume, ports, None))?.is_some())
 }

@@ -71,6 +71,15 @@ fn faults_and_recoveries_destroy_no_data() {
     );
 }
 
+/// In the first, a stray branch ranks before the volume's own checkpoint. In the second, a new cluster deletes a saved
+/// copy whose writes a restore had undone.
+#[test]
+fn seeds_that_have_failed_destroy_no_data() {
+    for seed in [730_167, 730_579] {
+        search(seed..seed + 1, |_| {});
+    }
+}
+
 #[test]
 #[ignore = ".ci/full volume-simulated"]
 #[allow(clippy::disallowed_methods, reason = "the caller chooses the seeds")]
