@@ -72,10 +72,10 @@ fn faults_and_recoveries_destroy_no_data() {
 }
 
 /// In the first, a stray branch ranks before the volume's own checkpoint. In the second, a new cluster deletes a saved
-/// copy whose writes a restore had undone.
+/// copy whose writes a restore had undone. In the third, a frozen copy has an earlier saved copy on its disk.
 #[test]
 fn seeds_that_have_failed_destroy_no_data() {
-    for seed in [730_167, 730_579] {
+    for seed in [730_167, 730_579, 730_964] {
         search(seed..seed + 1, |_| {});
     }
 }

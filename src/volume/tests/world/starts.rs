@@ -266,11 +266,17 @@ impl World {
     pub(super) fn sign(
         &mut self,
         site: usize,
-        sight: Sight,
+        mut sight: Sight,
         question: &Question,
         index: usize,
     ) -> Approval {
         let choice = &question.choices[index];
+        // A frozen copy asks only about its own data, so the owner decides nothing about an earlier run's saved copy.
+        let is_other_copy =
+            |(origin, it): &Found| *origin == Origin::Copy && it.digest != choice.digest;
+        if matches!(question.reason, Reason::Frozen(_)) && sight.found.iter().any(is_other_copy) {
+            sight.places.saved.clear();
+        }
         let chosen = sight.data(choice).cloned();
         self.log(
             site,
@@ -461,7 +467,10 @@ impl World {
         assert!(
             asked.is_none(),
             "data that was given up blocks again: {:?}",
-            asked.map(|it| it.reason)
+            asked.map(|it| (
+                it.reason,
+                Vec::from_iter(it.choices.iter().filter_map(|it| it.facts))
+            ))
         );
     }
 }
