@@ -17,11 +17,13 @@ const PURE: &[&str] = &[
     "directory",
     "volume",
     "index",
+    "compose",
     "base2histogram",
 ];
 
 /// What a pure crate may use: arithmetic, text, signatures and ciphers, nothing that can reach the world.
 const PURE_DEPENDENCIES: &[&str] = &[
+    "anyhow",
     "base64",
     "bytes",
     "chacha20poly1305",
@@ -36,6 +38,7 @@ const PURE_DEPENDENCIES: &[&str] = &[
     "postcard",
     "secp256k1",
     "serde",
+    "serde-saphyr",
     "serde_json",
     "sha2",
     "sha3",

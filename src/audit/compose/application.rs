@@ -8,15 +8,14 @@ pub mod client;
 mod containers;
 pub mod layout;
 mod review;
-pub mod syntax;
 mod trust;
 mod variables;
-mod yaml;
 
 pub use review::{Review, Severity};
-pub use yaml::Yaml;
+pub use synod_compose::{Yaml, syntax};
 
 use client::{Client, Kind};
+use synod_compose::yaml;
 
 /// A node's file has no entrypoint and no command, so it never counts.
 pub fn is_application(text: &str) -> bool {

@@ -6,10 +6,10 @@
 use super::client::{Client, Kind};
 use super::containers::is_socket;
 use super::review::Review;
-use super::syntax::{self, Mount, Source, variables};
-use super::yaml::Yaml;
 use std::collections::BTreeSet;
 use synod_attest::variables::{HASHES_OPTION, Hashes, SECRET_VARIABLE};
+use synod_compose::Yaml;
+use synod_compose::syntax::{self, Mount, Source, variables};
 
 /// Docker runs these with the container's environment, beside its entrypoint.
 const HOOKS: [&str; 2] = ["post_start", "pre_stop"];

@@ -1,9 +1,9 @@
 //! Finds the services that run `synod guard` or `synod sidecar`, and reads their command lines.
 
-use super::syntax;
-use super::yaml::Yaml;
 use anyhow::{Context, Result, bail, ensure};
 use std::collections::BTreeMap;
+use synod_compose::Yaml;
+use synod_compose::syntax;
 
 /// The options of guard and the sidecar that the audit knows. A test compares them with the real parser.
 pub const SWITCHES: &str =

@@ -3,8 +3,8 @@
 use super::client::{Client, Kind};
 use super::layout::{self, FOLDER, INSTALLED, INSTALLER, SOCKET};
 use super::review::Review;
-use super::syntax::{Mount, Source, clean_path, is_within};
-use super::yaml::Yaml;
+use synod_compose::Yaml;
+use synod_compose::syntax::{Mount, Source, clean_path, is_within};
 
 const REGENERATE: &str = "Write the file again with `synod compose protect`";
 const TOP_KEYS: [&str; 7] = [

@@ -4,7 +4,7 @@
 //! Synod's image copies its binary to a volume first. The init script makes that happen at every boot, so a binary on
 //! an old disk is replaced before it can run.
 
-use super::yaml::Yaml;
+use synod_compose::Yaml;
 
 /// The name of the service that copies the binary, and of its volume.
 pub const INSTALLER: &str = "synod-guard";

@@ -3,9 +3,9 @@
 
 use super::client::{Client, Kind};
 use super::review::Review;
-use super::syntax::{self, variables};
-use super::yaml::Yaml;
 use std::collections::BTreeSet;
+use synod_compose::Yaml;
+use synod_compose::syntax::{self, variables};
 
 /// Synod verifies what it gets from these.
 const VERIFIED: [&str; 10] = [

@@ -221,7 +221,7 @@ impl fmt::Display for Yaml {
 }
 
 /// Parsers disagree on whether some of these end a line.
-pub(super) fn needs_escape(c: char) -> bool {
+pub fn needs_escape(c: char) -> bool {
     c.is_control() || "\u{2028}\u{2029}\u{feff}\u{fffe}\u{ffff}".contains(c)
 }
 
