@@ -20,3 +20,4 @@ pub use fetches::WaitingReads;
 pub use import::{Target, create_root, import, import_tree};
 pub use mount::Mount;
 pub use queue::Served;
+pub use state::FsyncFolders;

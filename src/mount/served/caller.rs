@@ -76,9 +76,13 @@ impl Process {
         );
         let is_file = move |fd| {
             let info = fs::read_to_string(process.join(format!("fdinfo/{fd}")));
-            info.is_ok_and(|it| it.contains(&format!("\nino:\t{}\n", ino.0)))
-                && fs::read_link(process.join(format!("fd/{fd}")))
+            let info = info.unwrap_or_default();
+            let has_path = || {
+                fs::read_link(process.join(format!("fd/{fd}")))
                     .is_ok_and(|it| it.starts_with(&mount))
+            };
+            info.contains(&format!("\nino:\t{}\n", ino.0))
+                && (has_path() || is_on_device(&process, &info, &mount))
         };
         // A process that closes files in `execve` holds a lock that `/proc` may need, and waits for our answer.
         let (sender, receiver) = mpsc::channel();
@@ -86,6 +90,22 @@ impl Process {
         std::thread::Builder::new().spawn(inspect).is_ok()
             && receiver.recv_timeout(INSPECTION_TIMEOUT) == Ok(true)
     }
+}
+
+/// Whether the descriptor with this `fdinfo` is on the device of our mount. In a container, its path is another.
+fn is_on_device(process: &Path, info: &str, mount: &Path) -> bool {
+    // The columns are in proc_pid_mountinfo(5). Of several mounts at one path, the last is on top.
+    let device = |process: &Path, column: usize, wanted: &str| {
+        let table = fs::read(process.join("mountinfo")).ok()?;
+        let table = String::from_utf8_lossy(&table);
+        let row = table
+            .lines()
+            .rfind(|it| it.split(' ').nth(column) == Some(wanted))?;
+        row.split(' ').nth(2).map(str::to_owned)
+    };
+    let id = info.lines().find_map(|it| it.strip_prefix("mnt_id:\t"));
+    let found = id.and_then(|id| device(process, 0, id));
+    found.is_some() && found == device(Path::new("/proc/self"), 4, &mount.to_string_lossy())
 }
 
 impl Caller for Process {

@@ -2,7 +2,7 @@
 //! until its commit, and the request itself while the volume has no room.
 
 use super::fetches::{Fetches, Receiver, WaitingReads, Wanted};
-use super::state::{Failure, Need, Outcome, State};
+use super::state::{Failure, FsyncFolders, Need, Outcome, State};
 use crate::volume::CommitOn;
 use fuser::Errno;
 use std::collections::VecDeque;
@@ -118,6 +118,11 @@ impl Served {
             changed: Condvar::new(),
             gathered: Condvar::new(),
         })
+    }
+
+    /// Call it before the volume is mounted.
+    pub fn set_fsync_folders(&self, folders: Option<FsyncFolders>) {
+        self.lock().state.fsync_folders = folders;
     }
 
     /// Blocks until `is_due` holds, the time is up, or [`Self::stop`] is called. Returns whether it holds.

@@ -1,9 +1,11 @@
 //! A volume with what the kernel holds of it. Each call takes effect at once, and notes the commit that its reply needs.
 
 mod contents;
+mod modes;
 mod names;
 
 pub(super) use contents::{Handle, Write};
+pub use modes::FsyncFolders;
 
 use super::caller::Process;
 use super::convert::{self, now};
@@ -80,6 +82,7 @@ pub(super) struct State {
     pub must_queue: bool,
     pub is_stopped: bool,
     pub notifier: Option<Notifier>,
+    pub fsync_folders: Option<FsyncFolders>,
     bucket: Arc<dyn Bucket>,
     commit_on: CommitOn,
     nodes: BTreeMap<Ino, Node>,
@@ -106,6 +109,7 @@ impl State {
             must_queue: false,
             is_stopped: false,
             notifier: None,
+            fsync_folders: None,
             bucket,
             commit_on,
             nodes: BTreeMap::new(),
@@ -237,7 +241,7 @@ impl State {
     }
 
     fn await_commit(&mut self, Submitted(inodes): Submitted) {
-        if self.commit_on == CommitOn::Write && !inodes.is_empty() {
+        if !inodes.is_empty() && self.mode_of_all(&inodes) == CommitOn::Write {
             self.commit_all();
             for ino in inodes {
                 self.uncommitted.entry(ino).or_default().awaited = self.need.op;

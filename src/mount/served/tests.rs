@@ -77,6 +77,70 @@ fn fsync_mode_waits_only_for_syncs() {
 }
 
 #[test]
+fn only_listed_and_marked_folders_are_in_fsync_mode() {
+    let Some(lab) = Lab::new(CommitOn::Write) else {
+        return;
+    };
+    lab.served.set_fsync_folders(Some(super::FsyncFolders {
+        parent: vec!["all"],
+        names: vec!["listed".to_owned()],
+        marks: vec!["marks"],
+    }));
+    for folder in ["all/listed/deep", "all/marked", "all/plain/listed", "marks"] {
+        fs::create_dir_all(lab.path(folder)).unwrap();
+    }
+    lab.file("marks/marked", b"");
+    let pause = lab.pause();
+    let listed = lab.file("all/listed/deep/file", b"listed");
+    lab.file("all/marked/file", b"marked");
+    fs::rename(lab.path("all/marked/file"), lab.path("all/marked/seed")).unwrap();
+    assert!(lab.has_pending());
+    drop(pause);
+    listed.sync_all().unwrap();
+    assert_eq!(lab.durable("all/listed/deep/file"), b"listed");
+
+    fs::write(lab.path("all/marked/seed"), "last").unwrap();
+    fs::remove_file(lab.path("marks/marked")).unwrap();
+    assert_eq!(lab.durable("all/marked/seed"), b"last");
+    for name in ["all/marked/new", "all/plain/listed/new"] {
+        let _open = lab.file(name, b"strict");
+        assert_eq!(lab.durable(name), b"strict");
+    }
+}
+
+#[test]
+fn a_redirection_is_recognised_under_another_path() {
+    let Some(lab) = Lab::new(CommitOn::Write).filter(|_| rustix::process::geteuid().is_root())
+    else {
+        writeln!(
+            std::io::stderr(),
+            "SKIPPED a_redirection_is_recognised_under_another_path: it needs root"
+        )
+        .unwrap();
+        return;
+    };
+    drop(lab.file("state", b"old"));
+    let elsewhere = tempfile::tempdir().unwrap();
+    let script = "mount --bind \"$0\" \"$1\"; exec 3> \"$1/state\"; exec 4>&3 3>&-; echo; read it; echo new >&4";
+    let mut shell = Command::new("unshare");
+    shell
+        .args(["--mount", "sh", "-ec", script])
+        .args([&lab.path(""), elsewhere.path()]);
+    let mut shell = shell
+        .stdin(Stdio::piped())
+        .stdout(Stdio::piped())
+        .spawn()
+        .unwrap();
+    BufReader::new(shell.stdout.take().unwrap())
+        .read_line(&mut String::new())
+        .unwrap();
+    assert_eq!(lab.durable("state"), b"old");
+    writeln!(shell.stdin.take().unwrap()).unwrap();
+    assert!(shell.wait().unwrap().success());
+    assert_eq!(lab.durable("state"), b"new\n");
+}
+
+#[test]
 fn a_truncation_at_open_is_never_durable_alone() {
     for commit_on in [CommitOn::Write, CommitOn::Fsync] {
         let Some(lab) = Lab::new(commit_on) else {

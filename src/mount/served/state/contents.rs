@@ -116,7 +116,7 @@ impl State {
         let may_write = handle
             .flags()
             .intersects(OFlags::WRONLY | OFlags::RDWR | OFlags::TRUNC);
-        let is_strict = self.commit_on == CommitOn::Write;
+        let is_strict = self.mode(ino) == CommitOn::Write;
         let is_index = || handle.may_be_sqlite() && self.is_sqlite_index(ino);
         let mut flags = FopenFlags::FOPEN_KEEP_CACHE;
         flags.set(FopenFlags::FOPEN_DIRECT_IO, is_strict && !is_index());
@@ -168,7 +168,9 @@ impl State {
                 .map_or(Ok(()), |caller| it.drop_set_id(ino, &caller))
         })?;
         let is_synced = write.flags.intersects(OFlags::SYNC | OFlags::DSYNC);
-        if self.commit_on == CommitOn::Fsync {
+        if self.mode(ino) == CommitOn::Fsync {
+            // The folder may change to write mode while the kernel still has these pages.
+            self.nodes.entry(ino).and_modify(|it| it.is_cached = true);
             // The kernel follows a synchronous write through the page cache with an fsync.
             if is_synced && write.flags.contains(OFlags::DIRECT) {
                 self.commit_all();
@@ -268,7 +270,7 @@ impl State {
 
     pub(crate) fn sync(&mut self, ino: Ino) -> Outcome<()> {
         self.change(&[ino], |_| Ok(()))?;
-        if self.commit_on == CommitOn::Fsync || self.uncommitted.contains_key(&ino) {
+        if self.mode(ino) == CommitOn::Fsync || self.uncommitted.contains_key(&ino) {
             self.commit_all();
         }
         Ok(())

@@ -311,7 +311,8 @@ impl Lab {
     pub(super) fn durable(&self, name: &str) -> Vec<u8> {
         let (mut follower, reading) = follower(&self.memory);
         let volume = follower.load(&reading).unwrap();
-        let ino = volume.tree().lookup(ROOT, name.as_bytes()).unwrap();
+        let step = |ino, name: &str| volume.tree().lookup(ino, name.as_bytes());
+        let ino = name.split('/').try_fold(ROOT, step).unwrap();
         volume.read(ino, 0, u64::MAX).run(&NoBucket).unwrap()
     }
 
