@@ -267,7 +267,7 @@ fn kms_id(typed: &str) -> anyhow::Result<String> {
 /// The exact bytes.
 pub fn app_compose(name: &str, kms: Option<&str>, text: &str) -> anyhow::Result<String> {
     // The log shows which wallet to adopt, and never holds a secret.
-    manifest(name, kms, Logs::Public, &docker::check(text)?, text)
+    Ok(manifest(name, kms, Logs::Public, &docker::check(text)?, text)?.to_string())
 }
 
 /// Whether anybody can read the containers' logs through dstack.
@@ -284,7 +284,16 @@ pub fn application_compose(
     logs: Logs,
     text: &str,
 ) -> anyhow::Result<String> {
-    manifest(name, kms, logs, &application::review(text).variables, text)
+    let review = application::review(text);
+    let mut measured = manifest(name, kms, logs, &review.variables, text)?;
+    if let Some(platforms) = review.platforms {
+        measured["manifest_version"] = "3".into();
+        measured["requirements"] = json!({ "platforms": platforms });
+        // Without the key, Phala Cloud adds a script of its own.
+        measured["pre_launch_script"] = "".into();
+        measured.sort_all_objects();
+    }
+    Ok(measured.to_string())
 }
 
 fn manifest(
@@ -293,7 +302,7 @@ fn manifest(
     logs: Logs,
     variables: &BTreeSet<String>,
     text: &str,
-) -> anyhow::Result<String> {
+) -> anyhow::Result<serde_json::Value> {
     let mut measured = json!({
         "allowed_envs": variables,
         "docker_compose_file": text,
@@ -311,5 +320,5 @@ fn manifest(
     if let Some(id) = kms {
         measured["key_provider_id"] = kms_id(id)?.into();
     }
-    Ok(measured.to_string())
+    Ok(measured)
 }

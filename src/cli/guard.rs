@@ -55,7 +55,7 @@ pub(crate) fn command() -> Command {
         .value_name("PROGRAM")
         .num_args(1..)
         .last(true)
-        .required_unless_present_any(volume::TASKS)
+        .required_unless_present_any(volume::TASKS.into_iter().chain(["compose"]))
         .value_parser(value_parser!(OsString));
     let approve = Command::new("approve")
         .about("Sign the line that a refusal prints, as the application's owner");
@@ -128,6 +128,7 @@ pub(crate) fn run(args: &ArgMatches) -> ExitCode {
         Some(("exec", args)) => replicated::exec(args),
         Some(("health", args)) => replicated::health(args),
         Some(("install", args)) => container::install(args),
+        Some(("application", args)) => container::application(args),
         Some(("as", args)) => container::run_as(args),
         Some((_, args)) => sign(args).map(|()| 0).map_err(Failure::from),
         None => start(args),
@@ -236,7 +237,10 @@ fn read(args: &ArgMatches) -> anyhow::Result<Options> {
         adopt: args.get_flag("adopt"),
         clean_exits: all(args, "clean-exit"),
         commit_timeout: required(args, "commit-timeout")?,
-        program: all(args, "program"),
+        program: match args.contains_id("compose") {
+            true => synod_guard::application::runner(),
+            false => all(args, "program"),
+        },
     })
 }
 

@@ -2,7 +2,7 @@
 
 use crate::args::{all, flag, switch};
 use anyhow::Context;
-use clap::{Arg, ArgMatches, Command};
+use clap::{Arg, ArgGroup, ArgMatches, Command};
 use synod_attest::variables::HASHES_OPTION;
 use synod_audit::compose::Logs;
 use synod_audit::compose::application::client::{Flags, Kind};
@@ -12,7 +12,7 @@ use synod_deploy::protect::{self, Options};
 #[rustfmt::skip]
 const PASSED_ON: [(&str, &str, &str); 8] = [
     ("owner", "ADDRESS", "Who may approve a start after a rollback or a recovery of the cluster"),
-    ("counter", "NAME", "The counter that protects the folder. Another name starts with no data [default: the service]"),
+    ("counter", "NAME", "The counter that protects the data. Another name starts with no data [default: application, or with --dir the service]"),
     ("bucket", "URL", "Keep most of the data in this S3 bucket"),
     ("bucket-ca", "FILE", "Root certificates (PEM) for the bucket, instead of the public ones"),
     ("policy", "FILE", "Another policy than the one in the deployment's guard.flags"),
@@ -23,9 +23,10 @@ const PASSED_ON: [(&str, &str, &str); 8] = [
 
 const EXAMPLES: &str = "\
 It asks `docker image inspect` for what FILE does not say: digests, and the image's entrypoint, command and user.
-See docs/rollback.md.
+See docs/applications.md, and for --dir docs/rollback.md.
 
 Examples:
+  synod compose protect compose.yaml --deployment deploy --owner 0x…
   synod compose protect compose.yaml --service redis --dir /data --deployment deploy --owner 0x…
   synod compose protect compose.yaml --dir /data --deployment deploy --owner 0x… -- --lease 30s
   synod compose protect compose.yaml --service signer --sidecar --deployment deploy";
@@ -47,24 +48,25 @@ fn command() -> Command {
         .last(true);
     let folder = "The folder that synod deploy has written, or the data directory of synod up";
     Command::new("protect")
-        .about("Write an app-compose.json in which an unchanged image runs under guard")
+        .about("Write an app-compose.json in which an unchanged application runs under guard")
         .after_help(EXAMPLES)
         .args([
             file.help("The application's Docker Compose file"),
             rest.help("Further options of synod guard or synod sidecar"),
-            flag("service", "NAME", "The service to protect [default: the only one]"),
-            flag("dir", "PATH", "Its data folder, inside the container").required_unless_present("sidecar"),
+            flag("service", "NAME", "The service for --dir or --sidecar [default: the only one]").requires("single"),
+            flag("dir", "PATH", "Protect only this folder of one service [default: all data of all services]"),
             switch("sidecar", "Add synod sidecar beside the service, instead of guard")
                 .conflicts_with_all(["dir", "owner", "counter", "bucket", "bucket-ca"]),
             // With the id `deployment`, the shared option would add the nodes' policy.
             flag("folder", "DIR", folder).long("deployment").env("SYNOD_DEPLOYMENT").required(true),
             flag("synod-image", "IMAGE", "Synod's image, of this release or later [default: the deployment's]"),
-            flag("name", "NAME", "Name of the app; it is part of the hash [default: the service]"),
+            flag("name", "NAME", "Name of the app; it is part of the hash [default: the file's name, or with --dir the service]"),
             flag("kms-id", "HEX", "Accept keys only from this KMS [default: the one in the deployment's policy.toml]"),
-            flag("variables-secret", "FILE", "Keep the host from setting variables, with the secret in this file. A missing file is created [default: as in the previous output]"),
+            flag("variables-secret", "FILE", "Keep the host from setting variables, with the secret in this file. A missing file is created [default: as in the previous output, or for a whole application variables.secret]"),
             switch("public-logs", "Let anybody read the containers' logs through dstack"),
             flag("out", "PATH", "Where to write. The Docker Compose file goes beside it [default: app-compose.json beside FILE]"),
         ])
+        .group(ArgGroup::new("single").args(["dir", "sidecar"]))
         .next_help_heading("Guard")
         .args(PASSED_ON.map(|(name, value, help)| flag(name, value, help)))
         .mut_arg("owner", |arg| arg.required_unless_present("sidecar"))
@@ -86,6 +88,7 @@ pub(crate) fn run(compose: &ArgMatches) -> anyhow::Result<()> {
         file: text("file").unwrap_or_default(),
         service: text("service"),
         dir: text("dir"),
+        sidecar: args.get_flag("sidecar"),
         deployment: text("folder").unwrap_or_default(),
         synod_image: text("synod-image"),
         name: text("name"),
@@ -104,6 +107,7 @@ pub(crate) fn run(compose: &ArgMatches) -> anyhow::Result<()> {
 #[cfg(feature = "tls")]
 fn parse(kind: Kind, flags: &Flags) -> anyhow::Result<()> {
     let (command, program) = match kind {
+        Kind::Guard if flags.contains_key("compose") => (crate::guard::command(), &[][..]),
         Kind::Guard => (crate::guard::command(), &["--", "program"][..]),
         Kind::Sidecar => (crate::sidecar::command(), &[][..]),
     };

@@ -1,10 +1,25 @@
-//! Reads and edits Docker Compose files.
+//! Reads and edits Docker Compose files, and decides how guard runs a whole application. `docs/design/applications.md`
+//! describes the design.
 //!
 //! This crate is internal to Synod and has no stable API.
 
 #![doc(hidden)]
 
+mod application;
+mod databases;
+mod engine_file;
+pub mod paths;
+mod ports;
+pub mod presets;
+pub mod settings;
 pub mod syntax;
+#[cfg(test)]
+mod tests;
+pub mod variables;
 pub mod yaml;
 
+pub use application::{Application, GuestPath, Volume};
+pub use databases::Database;
+pub use engine_file::engine_file;
+pub use ports::Port;
 pub use yaml::Yaml;

@@ -182,6 +182,30 @@ impl Mount {
         }
     }
 
+    /// The long form of `item`, from which this mount was read.
+    pub fn long_form(&self, item: &Yaml) -> Yaml {
+        let Some(text) = item.text() else {
+            return item.clone();
+        };
+        let mut long = Yaml::map([("type", "volume".into())]);
+        match &self.source {
+            Source::Volume(name) => long.set("source", name.as_str()),
+            Source::Bind(path) => {
+                long.set("type", "bind");
+                long.set("source", path.as_str());
+            }
+            Source::Other => {}
+        }
+        long.set("target", self.target.as_str());
+        if self.is_read_only {
+            long.set("read_only", true);
+        }
+        if text.split([':', ',']).skip(2).any(|it| it == "nocopy") {
+            long.entry("volume").set("nocopy", true);
+        }
+        long
+    }
+
     /// Everything that a service places over its image's files.
     pub fn all(service: &Yaml) -> Vec<Self> {
         let other = |target: &str| Self {

@@ -80,6 +80,13 @@ impl Yaml {
         }
     }
 
+    pub fn entries_mut(&mut self) -> &mut [(String, Self)] {
+        match self {
+            Self::Map(entries) => entries,
+            _ => &mut [],
+        }
+    }
+
     /// Null if the key is absent.
     pub fn get(&self, key: &str) -> &Self {
         let found = self.entries().iter().find(|it| it.0 == key);

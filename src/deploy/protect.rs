@@ -1,6 +1,7 @@
 //! `synod compose protect`: turns an application's Docker Compose file into a measured one that runs guard or the
 //! sidecar. It writes only what passes the audit of `synod compose`.
 
+mod defaults;
 mod flags;
 mod image;
 mod losses;
@@ -8,6 +9,8 @@ mod network;
 mod services;
 #[cfg(test)]
 mod tests;
+mod volumes;
+mod whole;
 
 use crate::Published;
 use anyhow::{Context, Result, bail, ensure};
@@ -15,20 +18,23 @@ use image::Inspect;
 use services::Plan;
 use std::path::Path;
 use synod_audit::compose::application::client::{Client, Flags, Kind};
-use synod_audit::compose::application::{self, Review, Severity, Yaml, syntax};
+use synod_audit::compose::application::{self, Review, Severity, Yaml, outer, syntax};
 use synod_audit::compose::{self, Logs};
 use synod_command::files::{read_option, typed_path};
 use synod_command::output;
 
 const FILE_LEN_MAX: u64 = 1 << 20;
+/// Beside the output. A whole application always authenticates its variables.
+const SECRET_FILE: &str = "variables.secret";
 const HEADER: &str = "# Written by `synod compose protect`. Change its input, and run it again.\n";
 
 /// The options as the user typed them.
 pub struct Options {
     pub file: String,
     pub service: Option<String>,
-    /// `None` adds the sidecar.
+    /// `None` protects the whole application, unless `sidecar` is set.
     pub dir: Option<String>,
+    pub sidecar: bool,
     pub deployment: String,
     pub synod_image: Option<String>,
     pub name: Option<String>,
@@ -107,45 +113,52 @@ fn protect(
     previous: &Yaml,
     inspect: Inspect<'_>,
 ) -> Result<Protected> {
-    let unusual = synod_input::line_with_unusual_space(text);
-    let hint = unusual.map_or(String::new(), |line| {
-        format!(" (line {line} has a no-break or invisible space)")
-    });
-    let place = format!("{}{hint}", options.file);
-    let mut file = Yaml::parse(text).context(place.clone())?;
-    let service = choose(&file, options.service.as_deref()).context(place.clone())?;
+    let (file, place) = parse_input(options, text)?;
+    let is_whole = options.dir.is_none() && !options.sidecar;
+    let service = match is_whole {
+        true => file.get("name").text().unwrap_or(outer::SERVICE).to_owned(),
+        false => choose(&file, options.service.as_deref()).context(place.clone())?,
+    };
     let folder = Published::open(&typed_path(&options.deployment)?).context("--deployment")?;
     let synod_image = options.synod_image.clone().or_else(|| folder.image());
     let synod_image = synod_image.context(
         "the deployment names no image. Pass --synod-image REGISTRY/synod@sha256:DIGEST",
     )?;
-    let dir = options.dir.as_deref().map(data_folder).transpose()?;
-    let (kind, name) = match dir {
-        Some(_) => (Kind::Guard, service.as_str()),
-        None => (Kind::Sidecar, services::SIDECAR),
-    };
-    let earlier = Client::read(kind, previous.get("services").get(name)).ok();
+    let synod_image = image::pin(&synod_image, inspect).context("--synod-image")?;
     let mut warnings = Vec::new();
-    let plan = Plan {
-        synod_image: image::pin(&synod_image, inspect).context("--synod-image")?,
-        flags: flags::choose(&folder, &options.words, earlier.as_ref(), &mut warnings)?,
-        service: &service,
-        inspect,
+    let (file, name) = if is_whole {
+        let plan = whole::Plan {
+            deployment: &folder,
+            folder: &typed_path(&options.file)?.with_file_name(""),
+            synod_image: &synod_image,
+            words: &options.words,
+            secret: &typed_path(options.out.as_ref().unwrap_or(&options.file))?
+                .with_file_name(SECRET_FILE),
+            previous,
+            inspect,
+        };
+        (
+            whole::protect(file, &plan, &mut warnings).context(place.clone())?,
+            outer::SERVICE,
+        )
+    } else {
+        let plan = Plan {
+            synod_image,
+            flags: Flags::new(),
+            service: &service,
+            inspect,
+        };
+        let name = if options.sidecar {
+            services::SIDECAR
+        } else {
+            &service
+        };
+        (
+            protect_service(options, file, plan, &folder, previous, &mut warnings)?,
+            name,
+        )
     };
-    services::prepare(&mut file, inspect, &mut warnings)?;
-    match dir {
-        Some(dir) => services::add_guard(&mut file, plan, &dir, &mut warnings),
-        None => services::add_sidecar(&mut file, plan),
-    }
-    .with_context(|| format!("service {service}"))?;
-    require_still_protected(previous, &file)?;
-    let yaml = format!("{HEADER}{file}");
-    let mut summary = require_passed(application::review(&yaml), &place, &mut warnings)?;
-    let client = Client::read(kind, file.get("services").get(name))?;
-    (options.parse)(kind, &client.flags)?;
-    if let Some(earlier) = &earlier {
-        warnings.extend(flags::changes(&earlier.flags, &client.flags));
-    }
+    let (yaml, mut summary) = audit(options, &file, name, &place, &mut warnings)?;
     let kms_id = options.kms_id.clone().or_else(|| flags::kms_id(&folder));
     if kms_id.is_none() {
         warnings.push("the host could boot the guest under its own KMS, and change the code on its disk. Pass --kms-id".to_owned());
@@ -159,6 +172,75 @@ fn protect(
         summary,
         warnings,
     })
+}
+
+/// Returns the file, and the words with which an error names it.
+fn parse_input(options: &Options, text: &str) -> Result<(Yaml, String)> {
+    let unusual = synod_input::line_with_unusual_space(text);
+    let hint = unusual.map_or(String::new(), |line| {
+        format!(" (line {line} has a no-break or invisible space)")
+    });
+    let place = format!("{}{hint}", options.file);
+    Ok((Yaml::parse(text).context(place.clone())?, place))
+}
+
+/// Adds guard or the sidecar to one service. It chooses the flags of `plan`.
+fn protect_service(
+    options: &Options,
+    mut file: Yaml,
+    mut plan: Plan<'_>,
+    folder: &Published,
+    previous: &Yaml,
+    warnings: &mut Vec<String>,
+) -> Result<Yaml> {
+    let (service, dir) = (
+        plan.service,
+        options.dir.as_deref().map(data_folder).transpose()?,
+    );
+    let (kind, name) = match dir {
+        Some(_) => (Kind::Guard, service),
+        None => (Kind::Sidecar, services::SIDECAR),
+    };
+    let earlier = Client::read(kind, previous.get("services").get(name)).ok();
+    plan.flags = flags::choose(folder, &options.words, earlier.as_ref(), warnings)?;
+    if !file.get(synod_compose::settings::KEY).is_null() {
+        warnings.push("x-synod is ignored, because it is only for a whole application".to_owned());
+    }
+    services::prepare(&mut file, plan.inspect, warnings)?;
+    match dir {
+        Some(dir) => services::add_guard(&mut file, plan, &dir, warnings),
+        None => services::add_sidecar(&mut file, plan),
+    }
+    .with_context(|| format!("service {service}"))?;
+    require_still_protected(previous, &file)?;
+    if let (Some(earlier), Ok(client)) =
+        (earlier, Client::read(kind, file.get("services").get(name)))
+    {
+        warnings.extend(flags::changes(&earlier.flags, &client.flags));
+    }
+    Ok(file)
+}
+
+/// Fails unless the file passes the audit, and Synod in the service `name` would start. Returns its text and the summary.
+fn audit(
+    options: &Options,
+    file: &Yaml,
+    name: &str,
+    place: &str,
+    warnings: &mut Vec<String>,
+) -> Result<(String, Vec<String>)> {
+    let yaml = format!("{HEADER}{file}");
+    let summary = require_passed(application::review(&yaml), place, warnings)?;
+    let kind = if options.sidecar {
+        Kind::Sidecar
+    } else {
+        Kind::Guard
+    };
+    (options.parse)(
+        kind,
+        &Client::read(kind, file.get("services").get(name))?.flags,
+    )?;
+    Ok((yaml, summary))
 }
 
 /// Options are kept by the service's name. Under another name, the program would start with no data.

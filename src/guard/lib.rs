@@ -9,6 +9,7 @@
 #![doc(hidden)]
 
 mod added;
+pub mod application;
 mod approval;
 pub mod container;
 mod digest;

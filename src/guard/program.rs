@@ -127,6 +127,17 @@ fn needs_credentials(words: &[OsString]) -> bool {
 }
 
 /// Prepares a program, without guard's credentials unless it needs them.
+/// The program that runs an application, or with the step `prepare` the one that pulls its images.
+pub(crate) fn application_step(step: &str) -> Vec<OsString> {
+    ["/proc/self/exe", "guard", "application", step]
+        .map(OsString::from)
+        .into()
+}
+
+pub(crate) fn is_runner(words: &[OsString]) -> bool {
+    words == application_step("run")
+}
+
 pub(crate) fn command(words: &[OsString]) -> Command {
     let mut command = Command::new(&words[0]);
     command.args(&words[1..]);

@@ -6,10 +6,13 @@
 mod authentication;
 pub mod client;
 mod containers;
+mod isolation;
 pub mod layout;
+pub mod outer;
 mod review;
 mod trust;
 mod variables;
+mod whole;
 
 pub use review::{Review, Severity};
 pub use synod_compose::{Yaml, syntax};
@@ -54,8 +57,13 @@ pub fn review(text: &str) -> Review {
             "none runs guard or the sidecar, so nothing is protected",
         );
     }
+    let mut whole = None;
     for (name, client) in clients {
         match client {
+            Ok(client) if client.has("compose") => {
+                trust::check(name, &client, &mut review);
+                whole = Some(client);
+            }
             Ok(client) => {
                 trust::check(name, &client, &mut review);
                 containers::check_client(&file, name, &client, &mut review);
@@ -63,11 +71,17 @@ pub fn review(text: &str) -> Review {
             Err(why) => review.error(name, format!("{why:#}")),
         }
     }
-    containers::check_all(&file, &mut review);
+    let reaches_the_guest = match whole {
+        Some(client) => whole::check(&file, &client, &mut review),
+        None => {
+            containers::check_all(&file, &mut review);
+            authentication::reaches_the_guest(&file)
+        }
+    };
     let unchecked = authentication::check(&file, &mut review);
     variables::check(&file, &unchecked, &mut review);
     review.authentication = super::variables::Variables::with_unchecked(unchecked);
-    if authentication::reaches_the_guest(&file) {
+    if reaches_the_guest {
         review.authentication.doubt();
     }
     review

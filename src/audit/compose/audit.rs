@@ -70,7 +70,7 @@ pub(super) fn audit(text: &str, kms_id: Option<&str>) -> anyhow::Result<Report> 
         true => audit.application(),
         false => audit.gateway(),
     }
-    audit.requirements();
+    audit.requirements(is_application);
     audit.format();
     audit.runner();
     audit.scripts();

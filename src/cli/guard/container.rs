@@ -7,7 +7,7 @@ use std::ffi::OsString;
 use std::path::PathBuf;
 use synod_guard::{Failure, container};
 
-pub(super) fn commands() -> [Command; 2] {
+pub(super) fn commands() -> [Command; 3] {
     let path = Arg::new("path")
         .required(true)
         .value_parser(value_parser!(PathBuf));
@@ -19,7 +19,18 @@ pub(super) fn commands() -> [Command; 2] {
         .about("Run a program as USER or USER:GROUP")
         .arg(Arg::new("user").required(true))
         .arg(program.value_parser(value_parser!(OsString)));
-    [install.hide(true), run_as.hide(true)]
+    let application = Command::new("application")
+        .about("Run a step of --compose")
+        .arg(
+            Arg::new("step")
+                .required(true)
+                .value_parser(["prepare", "run"]),
+        );
+    [install, run_as, application].map(|it| it.hide(true))
+}
+
+pub(super) fn application(args: &ArgMatches) -> Result<u8, Failure> {
+    synod_guard::application::step(&required::<String>(args, "step")?)
 }
 
 pub(super) fn install(args: &ArgMatches) -> Result<u8, Failure> {

@@ -20,6 +20,7 @@ pub(super) fn args() -> impl Iterator<Item = Arg> {
     let details = [
         flag("import", "DIR", "At the very first start, copy this plain directory in. It may be --dir").value_parser(value_parser!(PathBuf)),
         switch("export", "Run no program, but write the latest files into the empty --dir").conflicts_with_all(["program", "import"]),
+        flag("compose", "TEXT", "Run this Docker Compose file instead of a program. `synod compose protect` writes this option").conflicts_with_all(["program", "import", "commit-on"]).conflicts_with_all(super::volume::TASKS),
         flag("lease", "DURATION", "How long after this copy's failure a standby starts [default: 5s]").value_parser(lease),
         switch("no-wait", "Fence a running copy at once, instead of waiting as its standby"),
         flag("commit-on", "WHEN", "With fsync, a host can undo every write that the program has not synced [default: write]").value_parser(["write", "fsync"]),
@@ -99,7 +100,11 @@ pub(super) fn run(args: &ArgMatches) -> Result<u8, Failure> {
         replicated::detach_stale(dir)?;
     }
     let (options, volume) = (super::read(args)?, super::volume::read(args)?);
-    synod_guard::volume::run(&options, &read(args), volume)
+    let mut replication = read(args);
+    if let Some(text) = args.get_one::<String>("compose") {
+        replication.application = Some(synod_guard::application::set_up(text, &options.dir)?);
+    }
+    synod_guard::volume::run(&options, &replication, volume)
 }
 
 fn read(args: &ArgMatches) -> Replication {
@@ -113,6 +118,7 @@ fn read(args: &ArgMatches) -> Replication {
         waits: !args.get_flag("no-wait"),
         health: args.get_one("health").copied(),
         publishes: args.get_flag("publish"),
+        application: None,
         ignores_dir: args.get_flag("snapshots") || args.get_flag("delete"),
         commit_on: if is_on_fsync {
             CommitOn::Fsync

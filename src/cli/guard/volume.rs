@@ -111,6 +111,7 @@ pub(super) fn read(args: &ArgMatches) -> anyhow::Result<VolumeOptions> {
     );
     let needs = [
         ("--bucket", bucket.is_some()),
+        ("--compose", args.contains_id("compose")),
         ("--restore", restore.is_some()),
         (
             "--keep-snapshots",

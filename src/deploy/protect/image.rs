@@ -159,6 +159,11 @@ impl Start {
     }
 }
 
+/// The image's VOLUMEs, if Docker has the image.
+pub(super) fn data_folders(image: &str, inspect: Inspect<'_>) -> Option<Vec<String>> {
+    Some(volumes(&inspect(image)?["Config"]))
+}
+
 fn escaped(list: &Value) -> Vec<String> {
     let words = list.as_array().into_iter().flatten();
     Vec::from_iter(words.filter_map(Value::as_str).map(syntax::escape))

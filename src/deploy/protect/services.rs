@@ -5,11 +5,10 @@ use super::image::{self, Inspect, Start};
 use super::network;
 use anyhow::{Context, Result, bail, ensure};
 use std::net::SocketAddr;
-use synod_attest::variables::{HASHES_OPTION, SECRET_VARIABLE};
 use synod_audit::compose::application::Yaml;
-use synod_audit::compose::application::client::{FILES, Flags, Kind};
+use synod_audit::compose::application::client::{Flags, Kind, set_variables, words};
 use synod_audit::compose::application::layout::{self, FOLDER, INSTALLED, INSTALLER, SOCKET};
-use synod_audit::compose::application::syntax::{self, Mount, Source, escape};
+use synod_audit::compose::application::syntax::{self, Mount, Source};
 
 pub(super) const SIDECAR: &str = "synod-sidecar";
 /// Each further guard in the file gets the next port.
@@ -83,9 +82,14 @@ pub(super) fn add_guard(
         "the file has another service {INSTALLER}. Rename it, or pass its image as --synod-image"
     );
     ensure!(
+        !plan.flags.contains_key("compose"),
+        "--compose cannot be combined with --dir. Remove it"
+    );
+    ensure!(
         !plan.flags.contains_key("dir"),
         "--dir is given twice. Keep only one"
     );
+    warn_of_neighbours(services, name, warnings);
     let health = complete(&mut plan.flags, services, name, dir)?;
     let start = Start::of(&service, plan.inspect, warnings)?;
     start.check_volumes(dir, warnings)?;
@@ -134,6 +138,28 @@ pub(super) fn add_guard(
     Ok(())
 }
 
+/// The other services run on a standby too, where the protected one does not.
+fn warn_of_neighbours(services: &Yaml, name: &str, warnings: &mut Vec<String>) {
+    let is_affected = |service: &Yaml| {
+        let needs = service.get("depends_on");
+        let is_dependent = !needs.get(name).is_null() || needs.items().contains(&name.into());
+        is_dependent
+            || !service.get("ports").items().is_empty()
+            || Kind::of(service) == Some(Kind::Guard)
+    };
+    let others = services
+        .entries()
+        .iter()
+        .filter(|it| it.0 != name && is_affected(&it.1));
+    let others = Vec::from_iter(others.map(|it| it.0.as_str())).join(", ");
+    if !others.is_empty() {
+        warnings.push(format!(
+            "{others} would also run on a standby, without {name}, and could take its clients. To move all services \
+             together, leave out --service and --dir"
+        ));
+    }
+}
+
 /// Adds the options that only guard has, and returns the address of its health server.
 fn complete(flags: &mut Flags, services: &Yaml, name: &str, dir: &str) -> Result<SocketAddr> {
     let guards = services
@@ -179,58 +205,6 @@ pub(super) fn add_sidecar(file: &mut Yaml, mut plan: Plan<'_>) -> Result<()> {
     sidecar.set("restart", "always");
     file.entry("services").set(SIDECAR, sidecar);
     Ok(())
-}
-
-/// The long ones come last.
-fn words(flags: &Flags) -> Vec<String> {
-    let mut flags = Vec::from_iter(flags);
-    flags.sort_by_key(|(name, value)| (value.is_some(), FILES.contains(&name.as_str())));
-    let word = |(name, value): (&String, &Option<String>)| match value {
-        Some(value) => format!("--{name}={}", escape(value)),
-        None => format!("--{name}"),
-    };
-    flags.into_iter().map(word).collect()
-}
-
-/// Moves the addresses to variables, so that they can change under the same hash.
-fn set_variables(service: &mut Yaml, prefix: &str, flags: &mut Flags) {
-    let mut wanted = Vec::new();
-    let has_rpc = flags.contains_key("rpc-hosts");
-    for (flag, suffix) in [("node", "NODES")]
-        .into_iter()
-        .chain(has_rpc.then_some(("rpc", "RPC")))
-    {
-        let rule = flags
-            .remove(flag)
-            .flatten()
-            .map(|urls| format!("-{}", escape(&urls)));
-        let rule = rule.unwrap_or_else(|| "?URLs, separated by commas".to_owned());
-        wanted.push((suffix, format!("${{{prefix}_{suffix}:{rule}}}").into()));
-    }
-    // Without a value, a variable stays unset unless dstack has it.
-    if flags.contains_key("replicate") {
-        wanted.extend(["APPROVAL", "RESTORE"].map(|it| (it, Yaml::Null)));
-    }
-    if flags.contains_key("bucket") {
-        wanted
-            .extend(["BUCKET_KEY_ID", "BUCKET_SECRET", "BUCKET_TOKEN"].map(|it| (it, Yaml::Null)));
-    }
-    let wanted = wanted
-        .into_iter()
-        .map(|(suffix, value)| (format!("{prefix}_{suffix}"), value));
-    let secret = flags
-        .contains_key(HASHES_OPTION)
-        .then(|| (SECRET_VARIABLE.to_owned(), Yaml::Null));
-    for (name, value) in wanted.chain(secret) {
-        if syntax::environment(service).iter().any(|it| it.0 == name) {
-            continue;
-        }
-        match (service.entry("environment"), value.text()) {
-            (Yaml::List(items), Some(value)) => items.push(format!("{name}={value}").into()),
-            (Yaml::List(items), None) => items.push(name.into()),
-            (map, _) => map.set(&name, value.clone()),
-        }
-    }
 }
 
 /// Returns the volume that it has added beneath `dir`. One that is there stays, so that guard notices its files.

@@ -2,6 +2,7 @@
 
 mod hazards;
 mod variables;
+mod whole;
 
 use super::*;
 use serde_json::{Value, json};
@@ -21,6 +22,7 @@ fn options(words: &[&str]) -> Options {
         file: "compose.yaml".to_owned(),
         service: None,
         dir: Some("/data".to_owned()),
+        sidecar: false,
         deployment: examples().join("deployment").display().to_string(),
         synod_image: Some(format!("registry.example/synod@sha256:{}", "0".repeat(64))),
         name: None,
@@ -73,7 +75,7 @@ fn the_examples_are_what_the_command_writes() {
     for name in ["guestbook", "redis", "signer"] {
         let (folder, mut options) = (examples().join(name), options(&[]));
         if name == "signer" {
-            options.dir = None;
+            (options.dir, options.sidecar) = (None, true);
             options.words.retain(|it| it != OWNER);
         }
         let text = std::fs::read_to_string(folder.join("compose.yaml")).unwrap();
@@ -303,6 +305,7 @@ fn a_changed_policy_or_binary_changes_the_service() {
     };
     let sidecar = Options {
         dir: None,
+        sidecar: true,
         ..changed()
     };
     for client in [

@@ -84,9 +84,10 @@ async fn respond(status: &Status, request: Request<Incoming>) -> (StatusCode, St
 fn health(status: &Status) -> (StatusCode, String) {
     let state = status.state();
     let mut lines = vec![state.name().to_owned()];
-    if let State::Blocked(reason) | State::Stalled(reason) = &state {
+    if let State::Blocked(reason) | State::Stalled(reason) | State::Unhealthy(reason) = &state {
         lines.push(reason.clone());
     }
+    lines.extend(status.progress().filter(|_| state == State::Starting));
     lines.extend(status.warning());
     let code = match state == State::Serving {
         true => StatusCode::OK,

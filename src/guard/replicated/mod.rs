@@ -30,6 +30,7 @@ use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
+use synod_compose::Application;
 
 /// Entries that may be beneath the mount. Guard keeps its own files in the second.
 const IGNORED: [&str; 2] = ["lost+found", ".synod"];
@@ -45,6 +46,8 @@ pub struct Replication {
     pub health: Option<SocketAddr>,
     /// A standby announces its host name, and the holder collects those.
     pub publishes: bool,
+    /// What `--compose` describes. The program is then its runner.
+    pub application: Option<Application>,
 }
 
 /// Checks the directory, starts the health server, connects, and leaves the rest to `work`.

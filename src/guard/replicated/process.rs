@@ -127,7 +127,16 @@ fn become_program(keeper: &OsStr, dir: &Path, words: &[OsString]) -> Result<u8, 
         std::env::set_current_dir(&inside)
             .with_context(|| format!("cannot enter {}", inside.display()))?;
     }
-    if !(program::is_guard(words) && words.iter().any(|it| it == "--replicate")) {
+    let is_runner = program::is_runner(words);
+    // The program would not find its files, and start as if it had none.
+    if !is_runner && dir.join(synod_compose::paths::ROOT).exists() {
+        return Err(Exit::Mismatch.with(
+            "this counter has the volumes of a whole application. Run `synod compose protect` without --dir, or pass \
+             another --counter.",
+        ));
+    }
+    let is_inner_guard = program::is_guard(words) && words.iter().any(|it| it == "--replicate");
+    if !is_runner && !is_inner_guard {
         drop_mount_capability().context("cannot take CAP_SYS_ADMIN from the program")?;
     }
     let why = program::command(words).exec();

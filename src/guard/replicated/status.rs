@@ -1,6 +1,7 @@
 //! What the supervisor, the engine, the freezer and the health server share. Any thread may call any method, and none
 //! waits for the network or the file system.
 
+use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::fs::File;
 use std::io;
@@ -23,6 +24,14 @@ pub(super) enum Phase {
     Stopping,
 }
 
+/// Whether the services of an application work, or else why not. A single program is always up.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) enum Readiness {
+    Starting(String),
+    Up,
+    Unhealthy(String),
+}
+
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum State {
     Starting,
@@ -30,14 +39,23 @@ pub(super) enum State {
     Serving,
     /// The program runs, but some of its calls wait for the bucket.
     Stalled(String),
+    /// A service of the application has failed.
+    Unhealthy(String),
     Frozen,
     Blocked(String),
     Stopping,
 }
 
 impl State {
-    pub(super) const NAMES: [&str; 7] = [
-        "starting", "standby", "serving", "stalled", "frozen", "blocked", "stopping",
+    pub(super) const NAMES: [&str; 8] = [
+        "starting",
+        "standby",
+        "serving",
+        "stalled",
+        "unhealthy",
+        "frozen",
+        "blocked",
+        "stopping",
     ];
 
     pub(super) fn name(&self) -> &'static str {
@@ -46,6 +64,7 @@ impl State {
             Self::Standby => "standby",
             Self::Serving => "serving",
             Self::Stalled(_) => "stalled",
+            Self::Unhealthy(_) => "unhealthy",
             Self::Frozen => "frozen",
             Self::Blocked(_) => "blocked",
             Self::Stopping => "stopping",
@@ -95,6 +114,9 @@ struct Shared {
     lease: LeaseState,
     blocked: Option<String>,
     stall: Option<Stall>,
+    readiness: Readiness,
+    /// Guard has been asked to stop.
+    is_leaving: bool,
     warning: Option<Warning>,
     approvals: Vec<String>,
     standbys: Vec<String>,
@@ -126,6 +148,8 @@ impl Status {
                 lease: LeaseState::new(lease.as_millis() as u64),
                 blocked: None,
                 stall: None,
+                readiness: Readiness::Up,
+                is_leaving: false,
                 warning: None,
                 approvals: Vec::new(),
                 standbys: Vec::new(),
@@ -152,6 +176,29 @@ impl Status {
     /// While there is a stall, `/health` fails with its reason, but the program runs.
     pub(crate) fn set_stall(&self, stall: Option<Stall>) {
         self.lock().stall = stall;
+    }
+
+    pub(crate) fn set_readiness(&self, readiness: Readiness) {
+        self.lock().readiness = readiness;
+    }
+
+    /// What an application that is starting waits for.
+    pub(super) fn progress(&self) -> Option<String> {
+        match &self.lock().readiness {
+            Readiness::Starting(reason) if !reason.is_empty() => Some(reason.clone()),
+            Readiness::Starting(_) | Readiness::Up | Readiness::Unhealthy(_) => None,
+        }
+    }
+
+    /// Closes an application's ports for good.
+    pub(super) fn leave(&self) {
+        self.lock().is_leaving = true;
+    }
+
+    /// Whether an application's ports may be open.
+    pub(crate) fn takes_clients(&self) -> bool {
+        let (now_ms, shared) = (self.now_ms(), self.lock());
+        shared.phase == Phase::Running && !shared.is_leaving && shared.time_to_run(now_ms).is_some()
     }
 
     pub(super) fn stall(&self) -> Stall {
@@ -280,7 +327,12 @@ impl Status {
             Phase::Starting | Phase::Standby(_) => State::Starting,
             Phase::Running if shared.time_to_run(now_ms).is_some() => match &shared.stall {
                 Some(stall) => State::Stalled(stall.reason.clone()),
-                None => State::Serving,
+                None if shared.is_leaving => State::Stopping,
+                None => match &shared.readiness {
+                    Readiness::Starting(_) => State::Starting,
+                    Readiness::Up => State::Serving,
+                    Readiness::Unhealthy(reason) => State::Unhealthy(reason.clone()),
+                },
             },
             Phase::Running => State::Frozen,
             Phase::Stopping => State::Stopping,

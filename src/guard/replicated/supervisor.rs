@@ -231,11 +231,14 @@ impl Supervisor<'_> {
             let is_frozen = matches!(state, State::Frozen | State::Blocked(_));
             if state == State::Frozen && !was_frozen {
                 say("this copy cannot show that it holds the lease, so its program is frozen");
-            } else if matches!(state, State::Serving | State::Stalled(_)) && was_frozen {
+            } else if !is_frozen && was_frozen && status.phase() == Phase::Running {
                 say("the program runs again");
             }
             was_frozen = is_frozen;
             let is_new = std::mem::replace(&mut count, requests.count()) != count;
+            if is_new && self.replication.application.is_some() {
+                status.leave();
+            }
             if is_new && is_frozen && asked_at.is_none() {
                 say(&format!(
                     "the program is frozen, and gets the signal when it resumes. Guard waits up to {} s, or until a second signal",

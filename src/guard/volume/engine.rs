@@ -13,6 +13,7 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 use synod_client::KeyEpoch;
 use synod_mount::CommitOn;
+use synod_mount::served::FsyncFolders;
 use synod_volume::{Error, Follower, Obstacle, PackId, Reading, recovery};
 
 const FOLLOW_INTERVAL: Duration = Duration::from_secs(1);
@@ -25,6 +26,7 @@ pub(super) struct Format2 {
     pub context: Arc<Context>,
     follower: Arc<Mutex<Follower>>,
     commit_on: CommitOn,
+    fsync_folders: Option<FsyncFolders>,
     has_waited: Cell<bool>,
     /// A start that needs an approval waits for it, because the owner of a CVM can read only the health port.
     awaits_approval: bool,
@@ -40,6 +42,10 @@ impl Format2 {
             context: Arc::new(context),
             follower: Arc::new(Mutex::new(follower)),
             commit_on: replication.commit_on,
+            fsync_folders: replication
+                .application
+                .as_ref()
+                .map(crate::application::fsync_folders),
             has_waited: Cell::new(false),
             awaits_approval: replication.waits && replication.health.is_some(),
             refusal: RefCell::default(),
@@ -223,7 +229,12 @@ impl Engine for Format2 {
         };
         session.status.set_blocked(None);
         let kib = claimed.1.borrow().data_bytes().div_ceil(1024);
-        let mounted = Mounted::start(&self.context, claimed, self.commit_on)?;
+        let mounted = Mounted::start(
+            &self.context,
+            claimed,
+            self.commit_on,
+            self.fsync_folders.clone(),
+        )?;
         let epoch = session.client.key_epoch().unwrap_or(KeyEpoch::V0);
         say(&format!(
             "{} is replicated: {kib} KiB, key epoch {epoch}, format 2",

@@ -60,6 +60,12 @@ pub fn run(
         return offline::run(options, &volume, bucket).map(|()| 0);
     }
     replicated::serve(options, replication, async |session, signals| {
+        if let Some(application) = &replication.application
+            && let ControlFlow::Break(code) =
+                crate::application::prepare(application, session, signals).await?
+        {
+            return Ok(code);
+        }
         let engine = interruptible(
             session,
             signals,

@@ -15,7 +15,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 use synod_client::VolumeSummary;
 use synod_mount::CommitOn;
-use synod_mount::served::{Mount, Served};
+use synod_mount::served::{FsyncFolders, Mount, Served};
 use synod_volume::recovery::Claimed;
 use synod_volume::upkeep::{self, Audit, Scrub};
 use synod_volume::{Access, Error, Volume};
@@ -38,6 +38,7 @@ impl Mounted {
         context: &Arc<Context>,
         claimed: Claimed,
         commit_on: CommitOn,
+        fsync_folders: Option<FsyncFolders>,
     ) -> Result<Self, Failure> {
         let (writer, volume) = (claimed.0, claimed.1.into_inner());
         if let Some(packs) = context.packs.as_ref().filter(|_| volume.bucket_bytes() > 0) {
@@ -48,6 +49,7 @@ impl Mounted {
             bucket = Arc::new(packs.for_mount());
         }
         let served = Served::new(volume, bucket, commit_on, say);
+        served.set_fsync_folders(fsync_folders);
         let mounted = Self {
             _mount: Mount::new(&context.dir, Arc::clone(&served))?,
             context: Arc::clone(context),

@@ -2,14 +2,15 @@
 
 use anyhow::{Context, Result, bail, ensure};
 use std::collections::BTreeMap;
+use synod_attest::variables::{HASHES_OPTION, SECRET_VARIABLE};
 use synod_compose::Yaml;
-use synod_compose::syntax;
+use synod_compose::syntax::{self, escape};
 
 /// The options of guard and the sidecar that the audit knows. A test compares them with the real parser.
 pub const SWITCHES: &str =
     "adopt delete export migrate no-wait publish replicate resume-after-cold-start snapshots";
 pub const VALUED: &str = "accept-recovery api-port-offset approval approval-file bucket bucket-ca cache-size chain-id \
-    clean-exit commit-on commit-timeout contract counter dir dstack-socket from-bucket health import keep-daily \
+    clean-exit commit-on commit-timeout compose contract counter dir dstack-socket from-bucket health import keep-daily \
     keep-garbage keep-snapshots lease listen log-id max-cold-starts min-key-epoch min-signers node owner policy receipts \
     restore rpc rpc-agree rpc-ca rpc-hosts snapshot snapshot-interval timeout tls-ca variables-hashes";
 /// These name a file whose content decides what is trusted.
@@ -139,4 +140,62 @@ pub fn flags(words: &[String]) -> Result<Flags> {
         );
     }
     Ok(flags)
+}
+
+/// The options as words of a Docker Compose file. The long ones come last.
+pub fn words(flags: &Flags) -> Vec<String> {
+    let mut flags = Vec::from_iter(flags);
+    flags.sort_by_key(|(name, value)| {
+        (
+            value.is_some(),
+            *name == "compose",
+            FILES.contains(&name.as_str()),
+        )
+    });
+    let word = |(name, value): (&String, &Option<String>)| match value {
+        Some(value) => format!("--{name}={}", escape(value)),
+        None => format!("--{name}"),
+    };
+    flags.into_iter().map(word).collect()
+}
+
+/// Moves the addresses to variables, so that they can change under the same hash.
+pub fn set_variables(service: &mut Yaml, prefix: &str, flags: &mut Flags) {
+    let mut wanted = Vec::new();
+    let has_rpc = flags.contains_key("rpc-hosts");
+    for (flag, suffix) in [("node", "NODES")]
+        .into_iter()
+        .chain(has_rpc.then_some(("rpc", "RPC")))
+    {
+        let rule = flags
+            .remove(flag)
+            .flatten()
+            .map(|urls| format!("-{}", escape(&urls)));
+        let rule = rule.unwrap_or_else(|| "?URLs, separated by commas".to_owned());
+        wanted.push((suffix, format!("${{{prefix}_{suffix}:{rule}}}").into()));
+    }
+    // Without a value, a variable stays unset unless dstack has it.
+    if flags.contains_key("replicate") {
+        wanted.extend(["APPROVAL", "RESTORE"].map(|it| (it, Yaml::Null)));
+    }
+    if flags.contains_key("bucket") {
+        wanted
+            .extend(["BUCKET_KEY_ID", "BUCKET_SECRET", "BUCKET_TOKEN"].map(|it| (it, Yaml::Null)));
+    }
+    let wanted = wanted
+        .into_iter()
+        .map(|(suffix, value)| (format!("{prefix}_{suffix}"), value));
+    let secret = flags
+        .contains_key(HASHES_OPTION)
+        .then(|| (SECRET_VARIABLE.to_owned(), Yaml::Null));
+    for (name, value) in wanted.chain(secret) {
+        if syntax::environment(service).iter().any(|it| it.0 == name) {
+            continue;
+        }
+        match (service.entry("environment"), value.text()) {
+            (Yaml::List(items), Some(value)) => items.push(format!("{name}={value}").into()),
+            (Yaml::List(items), None) => items.push(name.into()),
+            (map, _) => map.set(&name, value.clone()),
+        }
+    }
 }

@@ -5,6 +5,7 @@
 //! an old disk is replaced before it can run.
 
 use synod_compose::Yaml;
+pub use synod_compose::paths::SOCKET;
 
 /// The name of the service that copies the binary, and of its volume.
 pub const INSTALLER: &str = "synod-guard";
@@ -12,7 +13,6 @@ pub const INSTALLER: &str = "synod-guard";
 pub const FOLDER: &str = "/synod-guard";
 /// The dependency that starts a service only after the copy.
 pub const INSTALLED: &str = "service_completed_successfully";
-pub const SOCKET: &str = "/var/run/dstack.sock";
 /// An option's value that is the file itself. Docker Compose ignores a change of `configs`, but not of a command.
 pub const INLINE: &str = "text:";
 

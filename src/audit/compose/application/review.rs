@@ -21,6 +21,8 @@ pub struct Review {
     pub variables: BTreeSet<String>,
     /// Whether the host can set them, provided that the audit passes.
     pub authentication: Variables,
+    /// The platforms that a whole application names. `None` for any other file.
+    pub platforms: Option<BTreeSet<&'static str>>,
 }
 
 impl Review {

@@ -145,15 +145,19 @@ fn directory(name: &str, client: &Client, review: &mut Review) {
         review.add(unless_development(client), name, why);
     }
     let shown = |flag| client.value(flag).unwrap_or("none");
-    review.say(
-        "protected",
-        format!(
-            "{} of {name}, under the counter {}",
-            shown("dir"),
-            shown("counter")
-        ),
-    );
-    review.say("program", client.own_program().join(" "));
+    let counter = shown("counter");
+    if client.has("compose") {
+        review.say(
+            "protected",
+            format!("the whole application, under the counter {counter}"),
+        );
+    } else {
+        review.say(
+            "protected",
+            format!("{} of {name}, under the counter {counter}", shown("dir")),
+        );
+        review.say("program", client.own_program().join(" "));
+    }
     review.say(
         "stored in",
         bucket.map_or("the cluster".to_owned(), |it| {

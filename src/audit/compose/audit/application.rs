@@ -24,6 +24,9 @@ impl Audit {
                 Severity::FirstStart | Severity::Error => self.error(key, finding),
             }
         }
+        if let Some(platforms) = &review.platforms {
+            self.require_platforms(platforms);
+        }
         self.report.summary = review.summary;
         self.report.variables = review.authentication;
         let key = "allowed_envs";
@@ -56,6 +59,22 @@ impl Audit {
         // The gateway reaches only the application's own ports.
         for key in ["gateway_enabled", "tproxy_enabled", "port_policy"] {
             self.take::<Value>(key);
+        }
+    }
+
+    /// The summary shows the platforms in `x-synod`, but the guest enforces those in `requirements`.
+    fn require_platforms(&mut self, named: &BTreeSet<&str>) {
+        let listed = self
+            .unchecked
+            .get("requirements")
+            .and_then(|it| it["platforms"].as_array());
+        let is_named = |it: &Value| it.as_str().is_some_and(|it| named.contains(it));
+        if !listed.is_some_and(|it| it.iter().all(is_named)) {
+            let why = "a guest on a platform that x-synod does not name could get the keys. Set platforms to";
+            self.error(
+                "requirements",
+                format!("{why} {}", serde_json::json!(named)),
+            );
         }
     }
 }

@@ -5,9 +5,10 @@ use serde_json::Value;
 
 const KEY: &str = "requirements";
 const TDX: [&str; 2] = ["dstack-tdx", "dstack-gcp-tdx"];
+const SEV_SNP: &str = "dstack-amd-sev-snp";
 
 impl Audit {
-    pub(super) fn requirements(&mut self) {
+    pub(super) fn requirements(&mut self, is_application: bool) {
         let Some(requirements) = self.take::<Option<Object>>(KEY).flatten() else {
             return;
         };
@@ -24,6 +25,7 @@ impl Audit {
                 | ("health_check", Value::Bool(_))
                 | ("platforms", Value::Array(_) | Value::Null)
                 | ("gpu_policy" | "launch_token_hash" | "tdx_measure_acpi_tables", _) => {}
+                ("health_status_file", Value::String(_)) if is_application => {}
                 ("ephemeral_data_disk", _) => self.error(
                     KEY,
                     "ephemeral_data_disk erases the node's log and wallet salt at every boot. Remove it",
@@ -39,7 +41,29 @@ impl Audit {
                 _ => self.error(KEY, format!("unknown key {name:?}, so its effect cannot be audited. Remove it")),
             }
         }
-        self.platforms(requirements.get("platforms").and_then(Value::as_array));
+        let listed = requirements.get("platforms").and_then(Value::as_array);
+        match is_application {
+            true => self.application_platforms(listed),
+            false => self.platforms(listed),
+        }
+    }
+
+    /// Guard asks its agent for keys and a certificate, but for no quote, so it also runs on SEV-SNP.
+    fn application_platforms(&mut self, listed: Option<&Vec<Value>>) {
+        let is_known =
+            |platform: &Value| platform == SEV_SNP || TDX.iter().any(|it| platform == it);
+        let advice = format!("Set platforms to [\"{}\"], [\"{SEV_SNP}\"] or both", TDX[0]);
+        match listed {
+            Some(list) if !list.iter().any(is_known) => self.error(
+                KEY,
+                format!("platforms has neither Intel TDX nor AMD SEV-SNP. {advice}"),
+            ),
+            Some(list) if list.iter().all(is_known) => {}
+            _ => self.warn(
+                KEY,
+                format!("a guest on another platform could get the application's keys. {advice}"),
+            ),
+        }
     }
 
     fn platforms(&mut self, listed: Option<&Vec<Value>>) {

@@ -58,7 +58,7 @@ fn a_variable_outside_the_check_is_named() {
 #[test]
 fn a_sidecar_covers_only_its_own_variables() {
     let mut options = checking();
-    options.dir = None;
+    (options.dir, options.sidecar) = (None, true);
     options.words.retain(|it| it != OWNER);
     for (lines, expected) in [
         ("", Variables::Authenticated),

@@ -1,0 +1,183 @@
+//! Audits the outer and the inner file of a whole application.
+
+use super::client::{Client, Flags};
+use super::layout::{self, INSTALLER};
+use super::review::Review;
+use super::{authentication, containers, isolation, outer, variables};
+use anyhow::{Result, ensure};
+use std::collections::BTreeSet;
+use synod_compose::settings::Storage;
+use synod_compose::syntax::{self, Mount, Source};
+use synod_compose::variables::GATEWAY_DOMAIN;
+use synod_compose::{Application, Database, Yaml, paths};
+
+/// Returns whether a service could read the guest's own copy of the variables.
+pub(super) fn check(file: &Yaml, client: &Client, review: &mut Review) -> bool {
+    let application = match Application::parse(client.value("compose").unwrap_or_default()) {
+        Ok(application) => application,
+        Err(why) => {
+            review.error("--compose", format!("{why:#}"));
+            return true;
+        }
+    };
+    if let Err(why) = compare(file, client, &application, review) {
+        review.error(outer::SERVICE, format!("{why:#}"));
+    }
+    let inner = &application.file;
+    // Guard runs the file as this parser has read it, so the bytes of the text do not matter.
+    let mut own = Review::default();
+    containers::check_all(inner, &mut own);
+    isolation::check(inner, &mut own);
+    variables::check(inner, &BTreeSet::new(), &mut own);
+    review.findings.extend(own.findings);
+    for name in application
+        .variables
+        .iter()
+        .filter(|it| it.starts_with("SYNOD_"))
+    {
+        review.error(
+            name,
+            "variables of this name belong to guard. Use another name",
+        );
+    }
+    if application.variables.contains(GATEWAY_DOMAIN) {
+        let why = "guard does not start without it. Give it to each CVM, or set gateway-domain in x-synod";
+        review.warn(GATEWAY_DOMAIN, why);
+    }
+    for warning in &application.warnings {
+        let (place, reason) = warning.split_once(": ").unwrap_or(("file", warning));
+        review.warn(place, reason);
+    }
+    let is_large = |it: &&Database| it.preset.has_fragile_first_start && !client.has("bucket");
+    if let Some(database) = application.databases.iter().find(is_large) {
+        let why = "a new database does not fit in the default quota. Pass --bucket, or have the quota raised to 256 MiB";
+        review.warn(&database.service, why);
+    }
+    summarise(&application, review);
+    review.platforms = Some(application.settings.platforms);
+    authentication::reaches_the_guest(&application.file)
+}
+
+fn compare(
+    file: &Yaml,
+    client: &Client,
+    application: &Application,
+    review: &mut Review,
+) -> Result<()> {
+    let image = |name| {
+        file.get("services")
+            .get(name)
+            .get("image")
+            .text()
+            .unwrap_or_default()
+    };
+    for (label, image) in [
+        ("engine", image(outer::SERVICE)),
+        ("synod", image(INSTALLER)),
+    ] {
+        ensure!(
+            layout::digest(image).is_some(),
+            "image {image:?} is not pinned. Name it by digest: name@sha256:…"
+        );
+        review.say(label, image);
+    }
+    for option in ["commit-on", "import"] {
+        ensure!(
+            !client.has(option),
+            "--{option} is for a single program. Remove it, and see `volumes` and `adopt` in x-synod"
+        );
+    }
+    let flags = with_addresses(
+        file.get("services").get(outer::SERVICE),
+        client.flags.clone(),
+    );
+    ensure!(
+        client.value("dir") == Some(paths::DIR)
+            && *file == outer::file(application, image(INSTALLER), flags)?,
+        "the file is not the one for this application. Write it again with `synod compose protect`"
+    );
+    Ok(())
+}
+
+/// Adds the addresses that the file keeps as the defaults of variables.
+fn with_addresses(service: &Yaml, mut flags: Flags) -> Flags {
+    for (flag, variable) in [("node", "SYNOD_GUARD_NODES"), ("rpc", "SYNOD_GUARD_RPC")] {
+        let text = service
+            .get("environment")
+            .get(variable)
+            .text()
+            .unwrap_or_default();
+        let default = text
+            .strip_prefix(&format!("${{{variable}:-"))
+            .and_then(|it| it.strip_suffix('}'));
+        if let Some(urls) = default.and_then(syntax::literal) {
+            flags.insert(flag.to_owned(), Some(urls));
+        }
+    }
+    flags
+}
+
+fn summarise(application: &Application, review: &mut Review) {
+    for (name, service) in application.file.get("services").entries() {
+        review.say(
+            "service",
+            format!(
+                "{name}: {}",
+                service.get("image").text().unwrap_or_default()
+            ),
+        );
+        let is_agent =
+            |it: &Mount| matches!(&it.source, Source::Bind(path) if containers::is_socket(path));
+        if Mount::all(service).iter().any(is_agent) {
+            review.warn(
+                name,
+                "it has dstack's socket, so it can derive guard's keys and read every volume",
+            );
+        }
+    }
+    for volume in &application.volumes {
+        let name = &volume.name;
+        let database = application.databases.iter().find(|it| it.volume == *name);
+        let preset = database.map_or(String::new(), |it| {
+            format!(", with the preset {} for {}", it.preset.name, it.service)
+        });
+        match volume.storage {
+            Storage::Local => {
+                review.say("volume", format!("{name}: NOT PROTECTED"));
+                review.warn(
+                    name,
+                    "it is local, so the host can roll it back, and a standby has its own",
+                );
+            }
+            mode => review.say(
+                "volume",
+                format!("{name}: commits on {}{preset}", mode.name()),
+            ),
+        }
+        if application.settings.volumes.get(name) == Some(&Storage::Fsync) {
+            review.warn(
+                name,
+                "with fsync, the host can undo every write that a service has not synced",
+            );
+        }
+    }
+    if application.volumes.is_empty() {
+        review.warn("volumes", "no service has one, so each start begins with no data. Mount a volume at each data folder");
+    }
+    if let Some(name) = &application.settings.adopt {
+        review.say(
+            "adopts",
+            format!("the files of a single program, as the volume {name}"),
+        );
+    }
+    for port in &application.ports {
+        review.say(
+            "port",
+            format!("{}: port {} of {}", port.public, port.target, port.service),
+        );
+    }
+    review.say(
+        "platforms",
+        Vec::from_iter(application.settings.platforms.iter().copied()).join(", "),
+    );
+}

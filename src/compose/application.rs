@@ -1,0 +1,179 @@
+//! A whole application, as its Docker Compose file describes it. `synod compose protect`, the audit and guard all read
+//! the file through this module, so they agree on what is protected.
+
+use crate::databases::{self, Database};
+use crate::ports::{self, Port};
+use crate::settings::{self, KEY, Settings, Storage};
+use crate::syntax::{Mount, Source};
+use crate::yaml::Yaml;
+use crate::{paths, variables};
+use anyhow::{Context, Result, bail, ensure};
+use std::collections::BTreeSet;
+
+/// Linux limits one argument to 128 KiB, and guard gets the file as one.
+const FILE_BYTES_MAX: usize = 120 << 10;
+
+pub struct Application {
+    pub file: Yaml,
+    pub settings: Settings,
+    /// The volumes that a service mounts.
+    pub volumes: Vec<Volume>,
+    pub guest_paths: Vec<GuestPath>,
+    pub ports: Vec<Port>,
+    pub databases: Vec<Database>,
+    /// The variables that dstack must pass to guard.
+    pub variables: BTreeSet<String>,
+    pub warnings: Vec<String>,
+}
+
+#[derive(Debug, PartialEq, Eq)]
+pub struct Volume {
+    pub name: String,
+    pub storage: Storage,
+}
+
+/// A file or folder of the guest that guard's container passes on to a service.
+pub struct GuestPath {
+    pub path: String,
+    pub is_read_only: bool,
+}
+
+impl Application {
+    /// Reads a file in which every data folder is a named volume.
+    pub fn parse(text: &str) -> Result<Self> {
+        ensure!(
+            text.len() <= FILE_BYTES_MAX,
+            "the file has more than {FILE_BYTES_MAX} bytes. Move large `configs` into an image"
+        );
+        let file = Yaml::parse(text)?;
+        let (settings, mut warnings) = (Settings::read(&file)?, Vec::new());
+        let services = Vec::from_iter(
+            file.get("services")
+                .entries()
+                .iter()
+                .map(|it| it.0.as_str()),
+        );
+        ensure!(
+            !services.is_empty(),
+            "the file has no services. Pass the application's Docker Compose file"
+        );
+        services.iter().try_for_each(|it| check_name(it))?;
+        let (names, guest_paths) = mounts(&file)?;
+        let known = Vec::from_iter(names.iter().map(String::as_str));
+        require_known("presets", settings.presets.keys(), "service", &services)?;
+        require_known("volumes", settings.volumes.keys(), "mounted volume", &known)?;
+        require_known("adopt", settings.adopt.iter(), "mounted volume", &known)?;
+        if let Some(name) = settings
+            .adopt
+            .as_ref()
+            .filter(|it| settings.volumes.get(*it) == Some(&Storage::Local))
+        {
+            bail!("{KEY}: adopt: the volume {name} is local. Remove it from `volumes`");
+        }
+        let databases = databases::find(&file, &settings, &mut warnings);
+        let volumes = names.into_iter().map(|name| {
+            let is_synced = databases
+                .iter()
+                .any(|it| it.volume == name && it.can_commit_on_fsync);
+            let default = if is_synced {
+                Storage::Fsync
+            } else {
+                Storage::Write
+            };
+            Volume {
+                storage: settings.volumes.get(&name).copied().unwrap_or(default),
+                name,
+            }
+        });
+        Ok(Self {
+            volumes: volumes.collect(),
+            ports: ports::read(&file, &mut warnings)?,
+            variables: variables::from_dstack(&file, settings.gateway_domain.is_some()),
+            file,
+            settings,
+            guest_paths,
+            databases,
+            warnings,
+        })
+    }
+
+    /// The names of the volumes that are stored in this way.
+    pub fn volumes_with(&self, storage: Storage) -> impl Iterator<Item = &str> {
+        self.volumes
+            .iter()
+            .filter(move |it| it.storage == storage)
+            .map(|it| it.name.as_str())
+    }
+}
+
+fn require_known<'a>(
+    key: &str,
+    mut typed: impl Iterator<Item = &'a String>,
+    kind: &str,
+    known: &[&str],
+) -> Result<()> {
+    match typed.find(|it| !known.contains(&it.as_str())) {
+        Some(name) => bail!("{KEY}: {key}: {}", settings::unknown(name, kind, known)),
+        None => Ok(()),
+    }
+}
+
+/// A name becomes a folder, or an argument of Docker Compose.
+fn check_name(name: &str) -> Result<()> {
+    let is_plain = name
+        .chars()
+        .all(|c| c.is_ascii_alphanumeric() || "_.-".contains(c));
+    ensure!(
+        is_plain
+            && name.starts_with(|c: char| c.is_ascii_alphanumeric() || c == '_')
+            && name.len() <= 200,
+        "{name:?} is not a valid name. Start with a letter, and use at most 200 letters, digits, dots, dashes and underscores"
+    );
+    Ok(())
+}
+
+/// The names of the mounted volumes, and the paths of the guest.
+fn mounts(file: &Yaml) -> Result<(BTreeSet<String>, Vec<GuestPath>)> {
+    const REGENERATE: &str = "Write the file again with `synod compose protect`";
+    let (mut names, mut guest_paths) = (BTreeSet::new(), Vec::<GuestPath>::new());
+    for (name, service) in file.get("services").entries() {
+        for item in service.get("volumes").items() {
+            let Mount {
+                source,
+                target,
+                is_read_only,
+                ..
+            } = Mount::of(item);
+            match source {
+                Source::Volume(volume) => {
+                    check_name(&volume).with_context(|| format!("{name}: volumes"))?;
+                    let declared = file
+                        .get("volumes")
+                        .entries()
+                        .iter()
+                        .find(|it| it.0 == volume);
+                    let declared = declared.with_context(|| {
+                        format!("{name}: the volume {volume} is not declared. Add it to the top-level `volumes`")
+                    })?;
+                    ensure!(
+                        declared.1.entries().is_empty(),
+                        "{volume}: guard decides where a volume is stored. Remove its options"
+                    );
+                    names.insert(volume);
+                }
+                Source::Bind(path) if paths::is_agent_socket(&path) => {}
+                Source::Bind(path) if path.starts_with('/') => {
+                    match guest_paths.iter_mut().find(|it| it.path == path) {
+                        Some(known) => known.is_read_only &= is_read_only,
+                        None => guest_paths.push(GuestPath { path, is_read_only }),
+                    }
+                }
+                Source::Other if item.get("type").text() == Some("tmpfs") => {}
+                Source::Bind(_) | Source::Other => {
+                    bail!("{name}: {target} would not be protected. {REGENERATE}")
+                }
+            }
+        }
+    }
+    Ok((names, guest_paths))
+}

@@ -1,0 +1,73 @@
+//! The Docker Compose file that the private engine runs. It differs from the user's only in volumes, ports and pulling.
+
+use crate::application::Application;
+use crate::paths::{self, DIR, LOCAL, ROOT, SOCKET, VOLUMES};
+use crate::settings::{KEY, Storage};
+use crate::syntax::{Mount, Source};
+use crate::yaml::Yaml;
+use std::collections::BTreeSet;
+
+/// Docker copies an image's files into any empty volume. Among the protected ones, only `unfinished` get them, because
+/// only there does guard notice an interrupted copy.
+pub fn engine_file(application: &Application, unfinished: &BTreeSet<String>) -> Yaml {
+    let mut file = application.file.clone();
+    file.remove(KEY);
+    if file.get("name").is_null() {
+        // The name that dstack would give the project.
+        file.set("name", "dstack");
+    }
+    file.remove("volumes");
+    for volume in &application.volumes {
+        let folder = match volume.storage {
+            Storage::Write | Storage::Fsync => format!("{DIR}/{ROOT}/{VOLUMES}/{}", volume.name),
+            Storage::Local => format!("{LOCAL}/{}", volume.name),
+        };
+        let options = Yaml::map([
+            ("type", "none".into()),
+            ("o", "bind".into()),
+            ("device", folder.into()),
+        ]);
+        file.entry("volumes")
+            .set(&volume.name, Yaml::map([("driver_opts", options)]));
+    }
+    for (name, original) in application.file.get("services").entries() {
+        let service = file.entry("services").entry(name);
+        let ports = application.ports.iter().filter(|it| it.service == *name);
+        service.set(
+            "ports",
+            Yaml::list(ports.map(|it| format!("127.0.0.1:{}:{}", it.private, it.target))),
+        );
+        let mounts = original.get("volumes").items().iter();
+        service.set(
+            "volumes",
+            Yaml::list(mounts.map(|it| mount(application, it, unfinished))),
+        );
+        // Guard has pulled each image by its digest, so a failover needs no registry.
+        service.remove("pull_policy");
+    }
+    file
+}
+
+fn mount(application: &Application, item: &Yaml, unfinished: &BTreeSet<String>) -> Yaml {
+    let mount = Mount::of(item);
+    let mut long = mount.long_form(item);
+    match &mount.source {
+        Source::Volume(name) => {
+            let is_local = application
+                .volumes_with(Storage::Local)
+                .any(|it| it == name);
+            if !is_local && !unfinished.contains(name) {
+                long.entry("volume").set("nocopy", true);
+            }
+        }
+        Source::Bind(path) => {
+            let index = application
+                .guest_paths
+                .iter()
+                .position(|it| it.path == *path);
+            long.set("source", index.map_or(SOCKET.to_owned(), paths::guest));
+        }
+        Source::Other => {}
+    }
+    long
+}

@@ -1,0 +1,25 @@
+//! Where an application's files are, inside guard's container. Measured files and stored volumes depend on these paths.
+
+/// The guest agent's socket.
+pub const SOCKET: &str = "/var/run/dstack.sock";
+/// Guard's `--dir`.
+pub const DIR: &str = "/synod/data";
+/// The only entry of an application's replicated directory. A directory without it holds one program's files.
+pub const ROOT: &str = "synod-application";
+/// In [`ROOT`]: one folder for each protected volume.
+pub const VOLUMES: &str = "volumes";
+/// In [`ROOT`]: an empty file for each volume that no client can have seen yet.
+pub const UNFINISHED: &str = "unfinished";
+/// The outer volume for the private engine. Docker's dind image has a VOLUME there.
+pub const ENGINE: &str = "/var/lib/docker";
+/// The volumes that the file declares local.
+pub const LOCAL: &str = "/var/lib/docker/synod/local";
+
+/// Where guard's container has the guest path with this index.
+pub fn guest(index: usize) -> String {
+    format!("/synod/guest/{index}")
+}
+
+pub fn is_agent_socket(path: &str) -> bool {
+    [SOCKET, "/run/dstack.sock"].contains(&path)
+}

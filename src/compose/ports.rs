@@ -1,0 +1,115 @@
+//! The ports that an application publishes. Guard listens on them, and forwards to ports of its own loopback.
+
+use crate::yaml::Yaml;
+use anyhow::{Context, Result, bail, ensure};
+use std::ops::RangeInclusive;
+
+const PORTS_MAX: usize = 256;
+/// Below the range from which Linux takes the ports of outgoing connections.
+const FIRST_PRIVATE: u16 = 20_000;
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Port {
+    pub service: String,
+    /// Where guard listens.
+    pub public: u16,
+    /// Where the private engine publishes it, on guard's loopback.
+    pub private: u16,
+    /// Where the service listens.
+    pub target: u16,
+}
+
+pub(crate) fn read(file: &Yaml, warnings: &mut Vec<String>) -> Result<Vec<Port>> {
+    let mut ports: Vec<Port> = Vec::new();
+    for (name, service) in file.get("services").entries() {
+        for item in service.get("ports").items() {
+            let place = || format!("{name}: port {}", item.scalars().join(" "));
+            let pairs = pairs(item).with_context(place)?;
+            if pairs.is_empty() {
+                warnings.push(format!(
+                    "{} stays private. To publish it, write PUBLISHED:TARGET",
+                    place()
+                ));
+            }
+            for (public, target) in pairs {
+                match ports.iter().find(|it| it.public == public) {
+                    // IPv4 and IPv6 can have an item each.
+                    Some(same) if same.service == *name && same.target == target => continue,
+                    Some(other) => bail!(
+                        "{name}: {} already publishes port {public}. Choose another",
+                        other.service
+                    ),
+                    None => ports.push(Port {
+                        service: name.clone(),
+                        public,
+                        private: 0,
+                        target,
+                    }),
+                }
+                ensure!(
+                    ports.len() <= PORTS_MAX,
+                    "the file publishes more than {PORTS_MAX} ports. Publish fewer"
+                );
+            }
+        }
+    }
+    let taken = Vec::from_iter(ports.iter().map(|it| it.public));
+    let free = (FIRST_PRIVATE..).filter(|it| !taken.contains(it));
+    for (port, private) in ports.iter_mut().zip(free) {
+        port.private = private;
+    }
+    Ok(ports)
+}
+
+/// The published and the target ports of an item, whose short form is `[[IP:]PUBLISHED:]TARGET[/PROTOCOL]`. There are
+/// none if it names a loopback address or leaves the port to chance, because no client of the gateway could use it.
+fn pairs(item: &Yaml) -> Result<Vec<(u16, u16)>> {
+    ensure!(
+        item.scalars().iter().all(|it| !it.contains('$')),
+        "it uses a variable, which the host can set. Write a literal value"
+    );
+    let field = |name| item.get(name).text().unwrap_or_default();
+    let (address, published, target, protocol) = match item.text() {
+        Some(text) => {
+            let (ports, protocol) = text.split_once('/').unwrap_or((text, ""));
+            let mut parts = ports.rsplitn(3, ':');
+            let mut next = || parts.next().unwrap_or_default();
+            let (target, published) = (next(), next());
+            (next(), published, target, protocol)
+        }
+        None => (
+            field("host_ip"),
+            field("published"),
+            field("target"),
+            field("protocol"),
+        ),
+    };
+    ensure!(
+        protocol.is_empty() || protocol.eq_ignore_ascii_case("tcp"),
+        "guard and dstack's gateway forward only TCP. Remove this port"
+    );
+    let (address, targets) = (address.trim_matches(['[', ']']), range(target)?);
+    if ["", "0"].contains(&published) || address.starts_with("127.") || address == "::1" {
+        return Ok(Vec::new());
+    }
+    ensure!(
+        ["", "0.0.0.0", "::"].contains(&address),
+        "guard listens on all addresses. Remove {address}"
+    );
+    let published = range(published)?;
+    ensure!(
+        published.len() == targets.len(),
+        "the two ranges differ in length. Publish one port for each target"
+    );
+    Ok(published.zip(targets).collect())
+}
+
+fn range(text: &str) -> Result<RangeInclusive<u16>> {
+    let (first, last) = text.split_once('-').unwrap_or((text, text));
+    match (first.parse(), last.parse()) {
+        (Ok(first @ 1..), Ok(last)) if first <= last => Ok(first..=last),
+        _ => bail!(
+            "{text:?} is not a port. Write a number from 1 to 65535, or a range such as 8000-8010"
+        ),
+    }
+}

@@ -1,0 +1,112 @@
+//! What guard knows about common databases.
+
+#[derive(Debug, PartialEq, Eq)]
+pub struct Preset {
+    pub name: &'static str,
+    /// The last parts of the images' names.
+    pub images: &'static [&'static str],
+    /// The server's programs.
+    pub servers: &'static [&'static str],
+    /// Where the images keep their data. The first that lies in a volume counts.
+    pub folders: &'static [&'static str],
+    /// The variable that moves the data.
+    pub folder_variable: Option<&'static str>,
+    /// Files that name a process of the previous copy, which guard has fenced.
+    pub lock_files: &'static [&'static str],
+    /// Whether the image's first start cannot go on after an interruption. These images listen on their network only
+    /// once it is complete.
+    pub has_fragile_first_start: bool,
+    /// The options that decide whether the server syncs before it answers.
+    pub syncing: &'static [Syncing],
+    /// What to do if it does not.
+    pub advice: &'static str,
+}
+
+/// An option of the server, with dashes in place of underscores.
+#[derive(Debug, PartialEq, Eq)]
+pub struct Syncing {
+    pub option: &'static str,
+    pub default: &'static str,
+    pub safe: &'static [&'static str],
+}
+
+pub static ALL: [Preset; 3] = [
+    Preset {
+        name: "postgres",
+        images: &[
+            "postgres",
+            "postgresql",
+            "postgis",
+            "pgvector",
+            "timescaledb",
+        ],
+        servers: &["postgres"],
+        folders: &["/var/lib/postgresql/data", "/bitnami/postgresql"],
+        folder_variable: Some("PGDATA"),
+        lock_files: &["postmaster.pid"],
+        has_fragile_first_start: true,
+        syncing: &[
+            Syncing {
+                option: "fsync",
+                default: "on",
+                safe: &["on", "true", "yes", "1"],
+            },
+            Syncing {
+                option: "synchronous-commit",
+                default: "on",
+                safe: &[
+                    "on",
+                    "true",
+                    "yes",
+                    "1",
+                    "local",
+                    "remote_write",
+                    "remote_apply",
+                ],
+            },
+        ],
+        advice: "Leave fsync and synchronous_commit on",
+    },
+    Preset {
+        name: "mysql",
+        images: &["mysql", "mysql-server", "mariadb"],
+        servers: &["mysqld", "mariadbd"],
+        folders: &["/var/lib/mysql", "/bitnami/mysql", "/bitnami/mariadb"],
+        folder_variable: None,
+        lock_files: &["mysql.sock.lock"],
+        has_fragile_first_start: true,
+        syncing: &[Syncing {
+            option: "innodb-flush-log-at-trx-commit",
+            default: "1",
+            safe: &["1", "3"],
+        }],
+        advice: "Leave innodb_flush_log_at_trx_commit at 1",
+    },
+    Preset {
+        name: "redis",
+        images: &["redis", "valkey"],
+        servers: &["redis-server", "valkey-server"],
+        folders: &["/data", "/bitnami/redis/data", "/bitnami/valkey/data"],
+        folder_variable: None,
+        lock_files: &[],
+        has_fragile_first_start: false,
+        syncing: &[
+            Syncing {
+                option: "appendonly",
+                default: "no",
+                safe: &["yes"],
+            },
+            Syncing {
+                option: "appendfsync",
+                default: "everysec",
+                safe: &["always"],
+            },
+        ],
+        advice: "Add `--appendonly yes --appendfsync always` to its command",
+    },
+];
+
+/// Finds a preset by its name, or by the last part of an image's name.
+pub fn named(name: &str) -> Option<&'static Preset> {
+    ALL.iter().find(|it| it.images.contains(&name))
+}

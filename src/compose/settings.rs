@@ -1,0 +1,232 @@
+//! The key `x-synod`, which Docker Compose ignores.
+
+use crate::presets::{self, Preset};
+use crate::yaml::Yaml;
+use anyhow::{Context, Result, bail, ensure};
+use std::collections::{BTreeMap, BTreeSet};
+
+pub const KEY: &str = "x-synod";
+const KEYS: [&str; 6] = [
+    "adopt",
+    "engine",
+    "gateway-domain",
+    "platforms",
+    "presets",
+    "volumes",
+];
+/// Each platform's name here, and in dstack's `requirements`.
+const PLATFORMS: [(&str, &str); 3] = [
+    ("tdx", "dstack-tdx"),
+    ("gcp-tdx", "dstack-gcp-tdx"),
+    ("sev-snp", "dstack-amd-sev-snp"),
+];
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Storage {
+    /// Protected. Each change waits for the cluster.
+    Write,
+    /// Protected. Only a sync waits for the cluster.
+    Fsync,
+    /// On this machine's disk, where the host can roll it back.
+    Local,
+}
+
+impl Storage {
+    pub const ALL: [Self; 3] = [Self::Write, Self::Fsync, Self::Local];
+
+    pub fn name(self) -> &'static str {
+        match self {
+            Self::Write => "write",
+            Self::Fsync => "fsync",
+            Self::Local => "local",
+        }
+    }
+}
+
+#[derive(Debug, Default, PartialEq)]
+pub struct Settings {
+    /// The volume that gets the files of a directory that `--dir` has protected.
+    pub adopt: Option<String>,
+    /// The image of the private engine.
+    pub engine: Option<String>,
+    pub gateway_domain: Option<String>,
+    /// As dstack names them. It is never empty.
+    pub platforms: BTreeSet<&'static str>,
+    /// By service. `None` turns a preset off.
+    pub presets: BTreeMap<String, Option<&'static Preset>>,
+    pub volumes: BTreeMap<String, Storage>,
+}
+
+impl Settings {
+    pub fn read(file: &Yaml) -> Result<Self> {
+        refuse_misplaced(file)?;
+        let (mut settings, mut seen) = (Self::default(), BTreeSet::new());
+        for (typed, value) in map(file.get(KEY), "KEY: VALUE").context(KEY)? {
+            let key = synod_input::key(typed);
+            ensure!(
+                seen.insert(key.clone()),
+                "{KEY} has {key} twice. Keep only one"
+            );
+            settings
+                .set(&key, value)
+                .with_context(|| format!("{KEY}: {typed}"))?;
+        }
+        if settings.platforms.is_empty() {
+            settings.platforms.insert(PLATFORMS[0].1);
+        }
+        Ok(settings)
+    }
+
+    fn set(&mut self, key: &str, value: &Yaml) -> Result<()> {
+        match key {
+            "adopt" => self.adopt = Some(text(value)?.to_owned()),
+            "engine" => self.engine = Some(text(value)?.to_owned()),
+            "gateway-domain" => self.gateway_domain = Some(domain(text(value)?)?),
+            "platforms" => {
+                for item in value.items() {
+                    for name in synod_input::list(text(item)?) {
+                        self.platforms.insert(platform(name)?);
+                    }
+                }
+                ensure!(
+                    !self.platforms.is_empty(),
+                    "it names no platform. Write a list, such as [tdx, sev-snp]"
+                );
+            }
+            "presets" => {
+                for (service, name) in map(value, "SERVICE: PRESET")? {
+                    let preset = text(name)
+                        .and_then(preset)
+                        .with_context(|| service.clone())?;
+                    self.presets.insert(service.clone(), preset);
+                }
+            }
+            "volumes" => {
+                for (volume, name) in map(value, "VOLUME: write, fsync or local")? {
+                    let storage = text(name)
+                        .and_then(storage)
+                        .with_context(|| volume.clone())?;
+                    self.volumes.insert(volume.clone(), storage);
+                }
+            }
+            _ => bail!(unknown(key, "setting", &KEYS)),
+        }
+        Ok(())
+    }
+
+    /// The value of [`KEY`] in one spelling, so that the compose hash does not depend on how it was typed.
+    pub fn to_yaml(&self) -> Yaml {
+        let mut all = Yaml::map([("platforms", Yaml::list(self.platforms.iter().copied()))]);
+        let texts = [
+            ("adopt", &self.adopt),
+            ("engine", &self.engine),
+            ("gateway-domain", &self.gateway_domain),
+        ];
+        for (key, value) in texts {
+            if let Some(value) = value {
+                all.set(key, value.as_str());
+            }
+        }
+        for (service, preset) in &self.presets {
+            all.entry("presets")
+                .set(service, preset.map_or("none", |it| it.name));
+        }
+        for (volume, storage) in &self.volumes {
+            all.entry("volumes").set(volume, storage.name());
+        }
+        all
+    }
+}
+
+/// Docker Compose accepts an extension anywhere, so a setting in the wrong place would have no effect.
+fn refuse_misplaced(file: &Yaml) -> Result<()> {
+    let is_ours = |key: &str| synod_input::key(key).starts_with(KEY);
+    for (section, items) in file.entries() {
+        ensure!(
+            section == KEY || !is_ours(section),
+            "the key {section} would be ignored. Write {KEY}"
+        );
+        for (name, item) in items.entries() {
+            ensure!(
+                !is_ours(name) && !item.entries().iter().any(|it| is_ours(&it.0)),
+                "{section}: {name}: {KEY} has no effect here. Move it to the top level of the file"
+            );
+        }
+    }
+    Ok(())
+}
+
+fn map<'a>(value: &'a Yaml, form: &str) -> Result<&'a [(String, Yaml)]> {
+    ensure!(
+        matches!(value, Yaml::Map(_) | Yaml::Null),
+        "it is not a map. Write indented lines of the form {form}"
+    );
+    Ok(value.entries())
+}
+
+fn text(value: &Yaml) -> Result<&str> {
+    let text = value
+        .text()
+        .map(synod_input::value)
+        .filter(|it| !it.is_empty());
+    let text = text.context("it needs one value. Write one, or remove the key")?;
+    ensure!(
+        !text.contains('$'),
+        "{text} uses a variable, which the host can set. Write a literal value"
+    );
+    Ok(text)
+}
+
+/// The error for a word that is not among `known`.
+pub(crate) fn unknown(typed: &str, kind: &str, known: &[&str]) -> String {
+    match (synod_input::suggest(typed, known.iter().copied()), known) {
+        (Some(name), _) => format!("there is no {kind} {typed}. Did you mean {name}?"),
+        (None, []) => format!("there is no {kind} {typed}. Remove it"),
+        (None, _) => format!(
+            "there is no {kind} {typed}. Write one of these: {}",
+            known.join(", ")
+        ),
+    }
+}
+
+fn domain(typed: &str) -> Result<String> {
+    let domain = typed.to_ascii_lowercase();
+    let domain = domain
+        .strip_prefix("https://")
+        .unwrap_or(&domain)
+        .trim_end_matches(['/', '.']);
+    let (host, port) = domain.split_once(':').unwrap_or((domain, "443"));
+    let is_label =
+        |it: &str| !it.is_empty() && it.chars().all(|c| c.is_ascii_alphanumeric() || c == '-');
+    ensure!(
+        host.split('.').all(is_label) && port.parse::<u16>().is_ok(),
+        "{typed} is not a domain. Write the part that follows the app id in a URL, such as gateway.example.com"
+    );
+    Ok(domain.to_owned())
+}
+
+fn platform(typed: &str) -> Result<&'static str> {
+    let key = synod_input::key(typed);
+    let found = PLATFORMS.iter().find(|it| it.0 == key || it.1 == key);
+    found
+        .map(|it| it.1)
+        .with_context(|| unknown(typed, "platform", &PLATFORMS.map(|it| it.0)))
+}
+
+fn preset(typed: &str) -> Result<Option<&'static Preset>> {
+    let word = synod_input::word(typed);
+    let found = presets::named(&word);
+    let known = Vec::from_iter(presets::ALL.iter().map(|it| it.name).chain(["none"]));
+    ensure!(
+        found.is_some() || word == "none",
+        unknown(typed, "preset", &known)
+    );
+    Ok(found)
+}
+
+fn storage(typed: &str) -> Result<Storage> {
+    let found = Storage::ALL
+        .into_iter()
+        .find(|it| it.name() == synod_input::word(typed));
+    found.with_context(|| unknown(typed, "mode", &Storage::ALL.map(Storage::name)))
+}

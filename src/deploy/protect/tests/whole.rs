@@ -1,0 +1,250 @@
+//! A whole application: what the command writes, and what the audit says about edits of either file.
+
+use super::*;
+use synod_compose::Application;
+
+const HASHES: &str =
+    "--variables-hashes=abababababababababababababababababababababababababababababababab";
+
+/// It has every image. Those of PostgreSQL and Redis have their usual VOLUME.
+fn docker(image: &str) -> Option<Value> {
+    let name = image.split([':', '@']).next()?;
+    let volumes = match name {
+        "postgres" => json!({ "/var/lib/postgresql/data": {} }),
+        "redis" => json!({ "/data": {} }),
+        _ => Value::Null,
+    };
+    Some(
+        json!({ "RepoDigests": [format!("{name}@sha256:{DIGEST}")], "Config": { "Cmd": ["run"], "Volumes": volumes } }),
+    )
+}
+
+fn make_after(previous: &Yaml, text: &str, words: &[&str]) -> Result<Protected> {
+    let options = Options {
+        dir: None,
+        ..options(&[&[HASHES], words].concat())
+    };
+    protect(&options, text, previous, &docker)
+}
+
+fn make(text: &str) -> Result<Protected> {
+    make_after(&Yaml::Null, text, &[])
+}
+
+fn guard(made: &Protected) -> Client {
+    let file = Yaml::parse(&made.yaml).unwrap();
+    Client::read(Kind::Guard, file.get("services").get(outer::SERVICE)).unwrap()
+}
+
+fn inner(made: &Protected) -> Application {
+    Application::parse(guard(made).value("compose").unwrap()).unwrap()
+}
+
+fn shop() -> String {
+    std::fs::read_to_string(examples().join("shop/compose.yaml")).unwrap()
+}
+
+#[test]
+fn the_shop_keeps_its_services_and_gets_the_nodes_protections() {
+    assert!(make(&shop()).unwrap().warnings[0].contains("quota"));
+    let made = make_after(&Yaml::Null, &shop(), &["--bucket=https://s3.example/b"]).unwrap();
+    assert_eq!(made.warnings, [""; 0]);
+    assert_eq!(compose::audited(&made.json, KMS).unwrap(), [""; 0]);
+    assert_eq!(
+        compose::variables_of(&made.json),
+        compose::Variables::Authenticated
+    );
+    let keys: Value = serde_json::from_str(&made.json).unwrap();
+    assert_eq!(keys["requirements"], json!({ "platforms": ["dstack-tdx"] }));
+    assert_eq!(keys["pre_launch_script"], "");
+    let allowed = keys["allowed_envs"]
+        .as_array()
+        .unwrap()
+        .iter()
+        .filter_map(Value::as_str);
+    assert_eq!(
+        Vec::from_iter(allowed.filter(|it| !it.starts_with("SYNOD_"))),
+        ["POSTGRES_PASSWORD"]
+    );
+
+    let (original, inner) = (Yaml::parse(&shop()).unwrap(), inner(&made));
+    assert_eq!(inner.file.get("configs"), original.get("configs"));
+    for (name, service) in original.get("services").entries() {
+        let kept = service
+            .entries()
+            .iter()
+            .filter(|it| it.0 != "image" && it.0 != "build");
+        kept.for_each(|(key, value)| {
+            assert_eq!(inner.file.get("services").get(name).get(key), value)
+        });
+    }
+    let modes = inner
+        .volumes
+        .iter()
+        .map(|it| (it.name.as_str(), it.storage.name()));
+    assert_eq!(
+        Vec::from_iter(modes),
+        [("db", "fsync"), ("queue", "fsync"), ("uploads", "write")]
+    );
+    let previous = Yaml::parse(&made.yaml).unwrap();
+    let again = make_after(&previous, &shop(), &[]).unwrap();
+    assert_eq!((again.json, again.warnings), (made.json, Vec::new()));
+}
+
+#[test]
+fn every_data_folder_becomes_a_volume() {
+    let made = make("
+services:
+  a:
+    image: ${IMAGE:-redis:8}
+    volumes: ['${DATA:-./files}:/files', /cache, '/srv/x:/x', '/etc/localtime:/etc/localtime:ro', 'old:/old', 'fast:/fast']
+  b:
+    image: web
+    volumes: [{type: bind, source: ./files/, target: /files, read_only: true}]
+  debug: {image: web, profiles: [debug]}
+volumes:
+  old: {external: true}
+  fast: {driver_opts: {type: tmpfs, device: tmpfs, o: size=1m}}").unwrap();
+    let inner = inner(&made);
+    let names = Vec::from_iter(inner.volumes.iter().map(|it| it.name.as_str()));
+    assert_eq!(
+        names,
+        ["a-cache", "a-data", "bind-files", "bind-srv-x", "old"]
+    );
+    let services = inner.file.get("services");
+    assert_eq!(
+        services.get("b").get("volumes").scalars(),
+        ["bind-files:/files:ro"]
+    );
+    assert_eq!(services.get("a").get("tmpfs").scalars(), ["/fast:size=1m"]);
+    assert!(services.get("debug").is_null());
+    assert!(made.yaml.contains("- /etc/localtime:/synod/guest/0:ro\n"));
+    assert_eq!(
+        compose::variables_of(&made.json),
+        compose::Variables::Unknown
+    );
+}
+
+#[test]
+fn a_service_that_could_bypass_guard_or_run_the_hosts_code_is_refused() {
+    for (lines, word) in [
+        ("privileged: true", "privileged"),
+        ("cap_add: [cap_sys_admin]", "cap_sys_admin"),
+        ("devices: ['/dev/vdb:/dev/vdb']", "/dev/vdb"),
+        ("network_mode: host", "`ports`"),
+        ("pid: host", "pid"),
+        ("runtime: nvidia", "--dir"),
+        ("volumes: ['/var/run/docker.sock:/s:ro']", "docker.sock"),
+        ("volumes: ['/:/host']", "control the guest"),
+        ("volumes: ['./nginx.conf:/etc/nginx/nginx.conf']", "configs"),
+        ("volumes: ['./site:/site:ro']", "configs"),
+        ("volumes: ['$DATA:/data']", "literal"),
+        ("volumes: ['./a-b:/a', './a/b:/b']", "taken"),
+        (
+            "entrypoint: [/synod, guard, --dir=/data, --, run]",
+            "already runs Synod",
+        ),
+        ("command: [sh, -c, 'run $CODE']", "CODE"),
+        (
+            "environment: [SYNOD_GUARD_BUCKET_SECRET]",
+            "belong to guard",
+        ),
+        (
+            "environment: {A: $SYNOD_VARIABLES_SECRET}",
+            "belong to guard",
+        ),
+        ("environment: {A: $LD_PRELOAD}", "LD_PRELOAD"),
+        ("env_file: .env", "environment"),
+        ("ports: ['9180:80']", "--health"),
+    ] {
+        let found = format!("{:#}", make(&file(lines)).err().expect(lines));
+        assert!(found.contains(word), "{lines}: {found}");
+    }
+}
+
+#[test]
+fn the_audit_notices_an_edit_of_either_file() {
+    let made = make(&(shop() + "  platforms: [sev-snp]\n")).unwrap();
+    compose::audited(&made.json, KMS).unwrap();
+    let pinned = format!("nginx:1.28@sha256:{DIGEST}");
+    for (old, new) in [
+        ("privileged: true", "privileged: true\\n    pid: host"),
+        ("synod-cache:/synod/data", "/tmp:/synod/data"),
+        ("--dir=/synod/data", "--dir=/synod"),
+        ("- --replicate", "- --replicate\\n      - --commit-on=fsync"),
+        ("8000:8000", "8000:20000"),
+        ("POSTGRES_PASSWORD: null", "DOCKER_HOST: null"),
+        ("image: docker:26.1-dind@", "image: other@"),
+        (&pinned, "nginx:1.28"),
+        (
+            "            restart: always",
+            "            privileged: true",
+        ),
+        ("uploads:/uploads:ro", "/var/lib/docker:/uploads:ro"),
+        (
+            "          uploads: null",
+            "          uploads: {driver_opts: {device: /}}",
+        ),
+        (
+            "[\"dstack-amd-sev-snp\"]",
+            "[\"dstack-amd-sev-snp\",\"dstack-tdx\"]",
+        ),
+        (
+            "\"pre_launch_script\":\"\"",
+            "\"pre_launch_script\":\"true\"",
+        ),
+    ] {
+        assert!(made.json.contains(old), "{old}");
+        assert!(
+            compose::audited(&made.json.replacen(old, new, 1), KMS).is_err(),
+            "{new}"
+        );
+    }
+    let with_health = made.json.replace(
+        "\"requirements\":{",
+        "\"requirements\":{\"health_status_file\":\"/run/health\",",
+    );
+    compose::audited(&with_health, KMS).unwrap();
+}
+
+#[test]
+fn a_folder_of_dir_moves_into_its_volume_under_the_same_counter() {
+    let single = Options {
+        service: Some("db".to_owned()),
+        dir: Some("/var/lib/postgresql/data".to_owned()),
+        ..options(&[])
+    };
+    let text = shop().replace("${DSTACK_APP_DOMAIN}", "shop.example");
+    let before = protect(&single, &text, &Yaml::Null, &docker).unwrap();
+    assert!(
+        before
+            .warnings
+            .iter()
+            .any(|it| it.starts_with("proxy, web, worker would also run"))
+    );
+    let mut previous = Yaml::parse(&before.yaml).unwrap();
+
+    let other = make_after(&previous, &text, &["--counter=new"]).unwrap();
+    assert_eq!(inner(&other).settings.adopt, None);
+    for _ in 0..2 {
+        let made = make_after(&previous, &text, &[]).unwrap();
+        assert_eq!(guard(&made).value("counter"), Some("db"));
+        assert_eq!(inner(&made).settings.adopt.as_deref(), Some("db"));
+        previous = Yaml::parse(&made.yaml).unwrap();
+    }
+    assert!(protect(&single, &text, &previous, &docker).is_err());
+    let renamed = make_after(
+        &previous,
+        &text
+            .replace("\"uploads:", "\"files:")
+            .replace("  uploads:", "  files:"),
+        &[],
+    )
+    .unwrap();
+    assert!(
+        renamed
+            .warnings
+            .iter()
+            .any(|it| it.contains("volume uploads"))
+    );
+}

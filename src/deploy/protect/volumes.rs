@@ -1,0 +1,227 @@
+//! Makes every data folder of a whole application a named volume, which is what guard protects.
+//!
+//! A volume's name selects its folder in the replicated directory. So a new name depends only on the path that it
+//! replaces, and never on the rest of the file.
+
+use super::image::{self, Inspect};
+use anyhow::{Context, Result, bail, ensure};
+use std::collections::BTreeMap;
+use std::path::Path;
+use synod_compose::Yaml;
+use synod_compose::syntax::{self, Mount, Source};
+
+/// A path of the guest below one of these is not the application's data.
+const SYSTEM_FOLDERS: [&str; 13] = [
+    "/dev",
+    "/dstack",
+    "/etc",
+    "/lib",
+    "/proc",
+    "/run",
+    "/sys",
+    "/tapp",
+    "/usr",
+    "/var/lib/containerd",
+    "/var/lib/docker",
+    "/var/run",
+    "/var/volatile",
+];
+const FILE_ENDINGS: &str =
+    "cfg cnf conf crt env ini js json key pem py sh sql toml txt xml yaml yml";
+
+struct Editor<'a> {
+    /// The folder of the user's file.
+    folder: &'a Path,
+    /// What each volume stands for. A declared one stands for itself.
+    origins: BTreeMap<String, String>,
+    /// The sources that some service writes to.
+    written: Vec<Source>,
+    /// The options of each declared volume that is a tmpfs.
+    in_memory: BTreeMap<String, String>,
+    warnings: &'a mut Vec<String>,
+}
+
+pub(super) fn name_all(
+    file: &mut Yaml,
+    folder: &Path,
+    inspect: Inspect<'_>,
+    warnings: &mut Vec<String>,
+) -> Result<()> {
+    let mounts = file
+        .get("services")
+        .entries()
+        .iter()
+        .flat_map(|it| Mount::all(&it.1));
+    let mut editor = Editor {
+        folder,
+        origins: BTreeMap::new(),
+        written: mounts
+            .filter(|it| !it.is_read_only)
+            .map(|it| it.source)
+            .collect(),
+        in_memory: BTreeMap::new(),
+        warnings,
+    };
+    editor.read_declared(file.get("volumes"))?;
+    for (name, service) in file.entry("services").entries_mut() {
+        editor
+            .edit(name, service, inspect)
+            .with_context(|| format!("service {name}"))?;
+    }
+    file.remove("volumes");
+    for name in editor.origins.keys() {
+        file.entry("volumes").entry(name);
+    }
+    Ok(())
+}
+
+impl Editor<'_> {
+    fn read_declared(&mut self, volumes: &Yaml) -> Result<()> {
+        let mut docker_names = BTreeMap::new();
+        for (name, volume) in volumes.entries() {
+            let (driver, options) = (volume.get("driver").text(), volume.get("driver_opts"));
+            let kind = options.get("type").text();
+            if kind == Some("tmpfs") {
+                self.in_memory.insert(
+                    name.clone(),
+                    options.get("o").text().unwrap_or_default().to_owned(),
+                );
+                continue;
+            }
+            ensure!(
+                driver.is_none_or(|it| it == "local")
+                    && kind.is_none_or(|it| ["none", "bind", ""].contains(&it)),
+                "volume {name}: guard cannot protect other storage. Remove its driver and driver_opts"
+            );
+            let docker_name = options
+                .get("device")
+                .text()
+                .or(volume.get("name").text())
+                .unwrap_or(name);
+            if let Some(other) = docker_names.insert(docker_name, name) {
+                bail!(
+                    "the volumes {other} and {name} are both {docker_name}. Use one of them everywhere"
+                );
+            }
+            if !options.is_null() || !volume.get("external").is_null() {
+                self.warnings.push(format!(
+                    "{name}: guard now stores this volume, so it starts without the guest's files"
+                ));
+            }
+            self.origins.insert(name.clone(), name.clone());
+        }
+        Ok(())
+    }
+
+    fn edit(&mut self, name: &str, service: &mut Yaml, inspect: Inspect<'_>) -> Result<()> {
+        let (mut items, mounts) = (service.get("volumes").items().to_vec(), Mount::all(service));
+        match image::data_folders(service.get("image").text().unwrap_or_default(), inspect) {
+            Some(paths) => {
+                let missing = paths.into_iter().filter(|path| !mounts.iter().any(|it| it.target == *path));
+                items.extend(missing.map(|it| Yaml::from(syntax::escape(&it))));
+            }
+            None => self.warnings.push(format!(
+                "{name}: Docker does not have its image. If that has a VOLUME without a mount, guard will not start. \
+                 Pull it, and run this again"
+            )),
+        }
+        service.remove("volumes");
+        for item in items {
+            self.add(name, service, item)?;
+        }
+        Ok(())
+    }
+
+    /// Adds an item of `volumes` to the service, in the form that guard runs.
+    fn add(&mut self, name: &str, service: &mut Yaml, item: Yaml) -> Result<()> {
+        if let Some(text) = item
+            .scalars()
+            .into_iter()
+            .find(|it| syntax::literal(it).is_none())
+        {
+            bail!(
+                "the mount {text} uses a variable, which the host can set. Write a literal value"
+            );
+        }
+        let mount = Mount::of(&item);
+        let (target, is_written) = (&mount.target, self.written.contains(&mount.source));
+        let (prefix, origin) = match &mount.source {
+            Source::Volume(volume) if self.in_memory.contains_key(volume) => {
+                let uses = self
+                    .written
+                    .iter()
+                    .filter(|it| **it == mount.source)
+                    .count();
+                ensure!(
+                    uses == 1 && !mount.is_read_only,
+                    "the tmpfs {volume} is shared. Remove its driver_opts"
+                );
+                let line = format!("{target}:{}", self.in_memory[volume]);
+                service.entry("tmpfs").add(line.trim_end_matches(':'));
+                return Ok(());
+            }
+            Source::Bind(path) if !path.starts_with('/') => {
+                ensure!(
+                    is_written && !self.is_file(path),
+                    "dstack gets only the compose file, so it would lack {path}. Put that into `configs` or the image"
+                );
+                ("bind", path)
+            }
+            Source::Bind(path) if is_written && !is_system_path(path) => ("bind", path),
+            Source::Other if item.get("type").text() != Some("tmpfs") => (name, target),
+            Source::Volume(_) | Source::Bind(_) | Source::Other => {
+                service.entry("volumes").add(item);
+                return Ok(());
+            }
+        };
+        let volume = self.name(prefix, origin)?;
+        self.warnings.push(format!("{name}: {target} is now the protected volume {volume}, which starts with the image's files"));
+        let mode = if mount.is_read_only { ":ro" } else { "" };
+        service
+            .entry("volumes")
+            .add(format!("{volume}:{target}{mode}"));
+        Ok(())
+    }
+
+    /// Whether the source of a bind mount is a file here, or else has the name of one.
+    fn is_file(&self, path: &str) -> bool {
+        let ending = Path::new(path).extension().and_then(|it| it.to_str());
+        let found = self.folder.join(path).metadata();
+        found.map_or(
+            ending.is_some_and(|it| FILE_ENDINGS.split(' ').any(|known| known == it)),
+            |it| it.is_file(),
+        )
+    }
+
+    fn name(&mut self, prefix: &str, path: &str) -> Result<String> {
+        let name = slug(prefix, path);
+        let origin = format!("{prefix} {}", path.trim_start_matches("./"));
+        if *self
+            .origins
+            .entry(name.clone())
+            .or_insert_with(|| origin.clone())
+            != origin
+        {
+            bail!(
+                "{path} needs a volume, but the name {name} is taken. Mount a named volume instead"
+            );
+        }
+        Ok(name)
+    }
+}
+
+fn is_system_path(path: &str) -> bool {
+    SYSTEM_FOLDERS
+        .iter()
+        .any(|it| syntax::is_within(path, it) || syntax::is_within(it, path))
+}
+
+fn slug(prefix: &str, path: &str) -> String {
+    let parts = path.split(|c: char| !c.is_ascii_alphanumeric() && c != '_');
+    Vec::from_iter(
+        [prefix]
+            .into_iter()
+            .chain(parts.filter(|it| !it.is_empty())),
+    )
+    .join("-")
+}

@@ -1,0 +1,187 @@
+//! Writes the outer and the inner file of a whole application.
+
+use super::flags::{self, set_default, value};
+use super::image::{self, Inspect};
+use super::{defaults, services, volumes};
+use crate::Published;
+use anyhow::{Context, Result, bail, ensure};
+use std::path::Path;
+use synod_attest::variables::HASHES_OPTION;
+use synod_audit::compose::application::client::{Client, Flags, Kind};
+use synod_audit::compose::application::outer;
+use synod_compose::settings::{KEY, Settings, Storage};
+use synod_compose::syntax::{Mount, Source};
+use synod_compose::{Application, Yaml, paths};
+
+/// dstack's guest has this release of Docker, so its kernel has what the engine needs.
+const ENGINE: &str = "docker:26.1-dind";
+
+pub(super) struct Plan<'a> {
+    pub deployment: &'a Published,
+    /// The folder of the user's file.
+    pub folder: &'a Path,
+    pub synod_image: &'a str,
+    /// The user's options of guard.
+    pub words: &'a [String],
+    /// The file with the secret of the variables, unless the user or the earlier output names one. It need not exist.
+    pub secret: &'a Path,
+    pub previous: &'a Yaml,
+    pub inspect: Inspect<'a>,
+}
+
+/// Guard in the earlier output.
+struct Earlier<'a> {
+    service: &'a str,
+    client: Client,
+    /// `None` if it has protected a single program.
+    application: Option<Application>,
+}
+
+/// Returns the outer file.
+pub(super) fn protect(mut file: Yaml, plan: &Plan<'_>, warnings: &mut Vec<String>) -> Result<Yaml> {
+    let mut settings = Settings::read(&file)?;
+    let earlier = earlier(plan.previous)?;
+    remove_profiles(&mut file, warnings);
+    ensure!(
+        !file.get("services").entries().is_empty(),
+        "the file has no services. Pass the application's Docker Compose file"
+    );
+    defaults::apply(&mut file, warnings);
+    services::prepare(&mut file, plan.inspect, warnings)?;
+    volumes::name_all(&mut file, plan.folder, plan.inspect, warnings)?;
+    let mut flags = choose_flags(plan, earlier.as_ref().map(|it| &it.client), warnings)?;
+    let kept_engine = earlier
+        .as_ref()
+        .and_then(|it| it.application.as_ref()?.settings.engine.as_deref());
+    let engine = settings.engine.as_deref().or(kept_engine).unwrap_or(ENGINE);
+    settings.engine =
+        Some(image::pin(engine, plan.inspect).context("the private engine (`engine` in x-synod)")?);
+    let has_same_data = |it: &&Earlier<'_>| {
+        ["chain-id", "contract", "counter"]
+            .iter()
+            .all(|name| it.client.value(name) == value(&flags, name))
+    };
+    let same_data = earlier.as_ref().filter(has_same_data);
+    if let Some(earlier) = same_data.filter(|_| settings.adopt.is_none()) {
+        settings.adopt = adopted(earlier, &file, warnings)?;
+    }
+    file.set(KEY, settings.to_yaml());
+    let text = format!("\n{file}");
+    let application = Application::parse(&text)?;
+    if let Some(before) = same_data.and_then(|it| it.application.as_ref()) {
+        warnings.extend(abandoned(before, &application));
+    }
+    if !flags.contains_key(HASHES_OPTION) {
+        set_default(
+            &mut flags,
+            HASHES_OPTION,
+            crate::hash_of_secret(plan.secret)?,
+        );
+    }
+    if let Some(mut earlier) = earlier.map(|it| it.client.flags) {
+        earlier.retain(|name, _| name != "compose" && name != "dir");
+        warnings.extend(flags::changes(&earlier, &flags));
+    }
+    set_default(&mut flags, "compose", text);
+    outer::file(&application, plan.synod_image, flags)
+}
+
+fn choose_flags(
+    plan: &Plan<'_>,
+    earlier: Option<&Client>,
+    warnings: &mut Vec<String>,
+) -> Result<Flags> {
+    let mut flags = flags::choose(plan.deployment, plan.words, earlier, warnings)?;
+    for name in ["compose", "dir"] {
+        ensure!(
+            !flags.contains_key(name),
+            "this command sets guard's --{name} itself. Remove it"
+        );
+    }
+    set_default(&mut flags, "dir", paths::DIR);
+    set_default(&mut flags, "counter", outer::SERVICE);
+    set_default(&mut flags, "health", "0.0.0.0:9180");
+    flags.extend(["replicate", "resume-after-cold-start"].map(|it| (it.to_owned(), None)));
+    Ok(flags)
+}
+
+fn earlier(previous: &Yaml) -> Result<Option<Earlier<'_>>> {
+    let services = previous.get("services").entries().iter();
+    let clients = Vec::from_iter(services.filter_map(|(name, it)| Some((name, Kind::of(it)?, it))));
+    match clients[..] {
+        [] => Ok(None),
+        [(service, Kind::Guard, definition)] => {
+            let client = Client::read(Kind::Guard, definition)?;
+            let application = client
+                .value("compose")
+                .map(Application::parse)
+                .transpose()?;
+            Ok(Some(Earlier {
+                service,
+                client,
+                application,
+            }))
+        }
+        _ => bail!(
+            "the earlier output has a sidecar or several guards, but an application has one guard and one counter. Move \
+             that output away. To keep the data of one guard, pass its --counter, --bucket and limits, and set `adopt` \
+             in x-synod"
+        ),
+    }
+}
+
+/// dstack starts no service that has a profile.
+fn remove_profiles(file: &mut Yaml, warnings: &mut Vec<String>) {
+    for (name, service) in file.get("services").entries().to_vec() {
+        if !service.get("profiles").items().is_empty() {
+            file.entry("services").remove(&name);
+            warnings.push(format!(
+                "{name}: it is left out, because it has `profiles`. Remove them to run it"
+            ));
+        }
+    }
+}
+
+/// The volume that takes over the files of `--dir`. It stays in later outputs, because a restore can bring them back.
+fn adopted(
+    earlier: &Earlier<'_>,
+    file: &Yaml,
+    warnings: &mut Vec<String>,
+) -> Result<Option<String>> {
+    if let Some(application) = &earlier.application {
+        let is_mounted =
+            |name: &String| file.get("volumes").entries().iter().any(|it| it.0 == *name);
+        return Ok(application.settings.adopt.clone().filter(is_mounted));
+    }
+    let (service, dir) = (
+        earlier.service,
+        earlier.client.value("dir").unwrap_or_default(),
+    );
+    let mounts = Mount::all(file.get("services").get(service));
+    let Some(Source::Volume(name)) = mounts
+        .into_iter()
+        .find(|it| it.target == dir)
+        .map(|it| it.source)
+    else {
+        bail!(
+            "the earlier output protects {dir} of {service}. Mount a volume there, or name one as `adopt` in x-synod"
+        );
+    };
+    warnings.push(format!(
+        "the first start moves {dir} of {service} into the volume {name}, and the earlier output then no longer runs. \
+         All other volumes start anew"
+    ));
+    Ok(Some(name))
+}
+
+fn abandoned(before: &Application, now: &Application) -> Vec<String> {
+    let protects = |application: &Application, name: &str| {
+        application
+            .volumes
+            .iter()
+            .any(|it| it.name == name && it.storage != Storage::Local)
+    };
+    let names = before.volumes.iter().map(|it| it.name.as_str());
+    let gone = names.filter(|it| protects(before, it) && !protects(now, it));
+    Vec::from_iter(gone.map(|it| format!("the volume {it} of the earlier output is no longer used. Its files are kept, but a volume of another name starts anew")))
+}

@@ -1,0 +1,258 @@
+//! The private Docker engine: its process, its API, and the commands that use it.
+
+use super::watch::{Container, Health, Life};
+use anyhow::{Context, Result, anyhow, bail, ensure};
+use rustix::process::{Pid, Signal, kill_process, kill_process_group};
+use serde_json::Value;
+use std::collections::BTreeSet;
+use std::ffi::OsString;
+use std::process::Stdio;
+use std::time::Duration;
+use synod_compose::variables::{self, GATEWAY_DOMAIN};
+use synod_compose::{Application, engine_file};
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::net::UnixStream;
+use tokio::process::{Child, Command};
+use tokio::time::{sleep, timeout};
+
+pub(super) const DATA: &str = "/var/lib/docker/synod/engine";
+pub(super) const RUN: &str = "/run/synod";
+const SOCKET: &str = "/run/synod/engine.sock";
+const FILE: &str = "/run/synod/compose.yaml";
+const PATH: &str = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";
+const START_POLL: Duration = Duration::from_millis(100);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
+const ANSWER_BYTES_MAX: u64 = 16 << 20;
+
+/// A program of the engine's image. It gets none of guard's variables, which the host may have set.
+fn command(program: &str) -> Command {
+    let mut command = Command::new(program);
+    command.env_clear().envs([("PATH", PATH), ("HOME", RUN)]);
+    command
+        .current_dir(RUN)
+        .stdin(Stdio::null())
+        .process_group(0);
+    command
+}
+
+pub(super) fn docker(words: &[&str]) -> Command {
+    let mut command = command("docker");
+    command
+        .env("DOCKER_HOST", format!("unix://{SOCKET}"))
+        .args(words);
+    command
+}
+
+/// A running command. Dropping it kills its process group, which includes Docker's plugin for Compose.
+pub(super) struct Job(Child);
+
+impl Job {
+    pub(super) fn start(mut command: Command) -> Result<Self> {
+        let program = command.as_std().get_program().display().to_string();
+        let child = command.spawn();
+        child
+            .map(Self)
+            .with_context(|| format!("cannot run {program}. Use Docker's dind image as the engine"))
+    }
+
+    pub(super) async fn succeeds(command: Command) -> Result<bool> {
+        Ok(Self::start(command)?.0.wait().await?.success())
+    }
+
+    /// `None` once it has been reaped.
+    fn pid(&self) -> Option<Pid> {
+        Pid::from_raw(self.0.id()?.cast_signed())
+    }
+}
+
+impl Drop for Job {
+    fn drop(&mut self) {
+        // It may have ended.
+        let _ = self.pid().map(|it| kill_process_group(it, Signal::KILL));
+    }
+}
+
+pub(super) struct Engine(Job);
+
+impl Engine {
+    /// The image's entrypoint prepares cgroups and iptables. Without the word `dockerd`, it would listen on TCP.
+    pub(super) fn start() -> Result<Self> {
+        let mut command = command("dockerd-entrypoint.sh");
+        command.args([
+            "dockerd",
+            "--storage-driver=overlay2",
+            "--log-driver=local",
+            "--log-level=error",
+        ]);
+        command.args([
+            format!("--host=unix://{SOCKET}"),
+            format!("--data-root={DATA}"),
+            format!("--exec-root={RUN}/engine"),
+            format!("--pidfile={RUN}/engine.pid"),
+        ]);
+        Job::start(command).map(Self)
+    }
+
+    /// Runs `work` once the engine answers, and fails as soon as the engine ends.
+    pub(super) async fn during<T>(&mut self, work: impl Future<Output = T>) -> Result<T> {
+        let work = async {
+            while get("/version").await.is_err() {
+                sleep(START_POLL).await;
+            }
+            work.await
+        };
+        tokio::select! {
+            value = work => Ok(value),
+            status = self.0.0.wait() => bail!("the private engine has ended ({})", status?),
+        }
+    }
+
+    pub(super) async fn stop(mut self) -> Result<()> {
+        if let Some(pid) = self.0.pid() {
+            kill_process(pid, Signal::TERM)?;
+        }
+        self.0.0.wait().await?;
+        Ok(())
+    }
+}
+
+/// Runs Docker Compose with the application's own variables.
+pub(super) struct Compose {
+    variables: Vec<(String, OsString)>,
+}
+
+impl Compose {
+    pub(super) fn new(application: &Application, app_id: &str) -> Self {
+        let own = application.variables.iter();
+        let mut all =
+            Vec::from_iter(own.filter_map(|name| Some((name.clone(), std::env::var_os(name)?))));
+        let measured = application.settings.gateway_domain.clone();
+        let domain = measured.or_else(|| synod_command::variable(GATEWAY_DOMAIN));
+        let supplied = variables::supplied(app_id, domain.as_deref());
+        all.extend(
+            supplied
+                .into_iter()
+                .map(|(name, value)| (name.to_owned(), value.into())),
+        );
+        Self { variables: all }
+    }
+
+    pub(super) fn write_file(
+        &self,
+        application: &Application,
+        unfinished: &BTreeSet<String>,
+    ) -> Result<()> {
+        let text = engine_file(application, unfinished).to_string();
+        std::fs::write(FILE, text).with_context(|| format!("cannot write {FILE}"))
+    }
+
+    pub(super) fn command(&self, words: &[&str]) -> Command {
+        let mut command = docker(&["compose", "--file", FILE, "--progress=quiet"]);
+        command.args(words).envs(self.variables.iter().cloned());
+        command
+    }
+
+    pub(super) async fn run(&self, words: &[&str]) -> Result<bool> {
+        Job::succeeds(self.command(words)).await
+    }
+}
+
+/// Asks the engine's API. `None` means that the object does not exist.
+pub(super) async fn get(path: &str) -> Result<Option<Value>> {
+    let exchange = async {
+        let (mut stream, mut answer) = (UnixStream::connect(SOCKET).await?, String::new());
+        stream
+            .write_all(format!("GET {path} HTTP/1.0\r\n\r\n").as_bytes())
+            .await?;
+        stream
+            .take(ANSWER_BYTES_MAX)
+            .read_to_string(&mut answer)
+            .await?;
+        anyhow::Ok(answer)
+    };
+    let answer = timeout(REQUEST_TIMEOUT, exchange).await??;
+    let (head, body) = answer
+        .split_once("\r\n\r\n")
+        .context("the engine's answer is not HTTP")?;
+    match head.split(' ').nth(1) {
+        Some("200") => Ok(Some(serde_json::from_str(body)?)),
+        Some("404") => Ok(None),
+        _ => Err(anyhow!("the engine has refused {path}: {}", body.trim())),
+    }
+}
+
+/// The ids of the objects that `path` lists.
+pub(super) async fn ids(path: &str) -> Result<Vec<String>> {
+    let listed = get(path).await?.unwrap_or_default();
+    let objects = listed.as_array().into_iter().flatten();
+    Ok(objects
+        .filter_map(|it| it["Id"].as_str().map(str::to_owned))
+        .collect())
+}
+
+pub(super) async fn containers() -> Result<Vec<Container>> {
+    let mut containers = Vec::new();
+    for id in ids("/containers/json?all=true").await? {
+        containers.extend(
+            get(&format!("/containers/{id}/json"))
+                .await?
+                .as_ref()
+                .map(container),
+        );
+    }
+    ensure!(!containers.is_empty(), "the engine has no container");
+    Ok(containers)
+}
+
+fn container(about: &Value) -> Container {
+    let state = &about["State"];
+    let table = |name| {
+        std::fs::read_to_string(format!("/proc/{}/net/{name}", state["Pid"])).unwrap_or_default()
+    };
+    let service = &about["Config"]["Labels"]["com.docker.compose.service"];
+    Container {
+        service: service.as_str().unwrap_or_default().to_owned(),
+        life: match (state["Status"].as_str(), state["ExitCode"].as_i64()) {
+            (Some("running"), _) => Life::Running(match state["Health"]["Status"].as_str() {
+                Some("starting") => Health::Starting,
+                Some("unhealthy") => Health::Failing,
+                _ => Health::Passing,
+            }),
+            (Some("exited" | "restarting"), Some(0)) => Life::Completed,
+            (Some("created"), Some(0)) => Life::Created,
+            _ => Life::Down,
+        },
+        has_restarted: about["RestartCount"] != 0,
+        listening: listening(&(table("tcp") + &table("tcp6"))),
+    }
+}
+
+/// The ports on which a container listens for other machines. The columns are in the kernel's `proc_net_tcp.rst`.
+fn listening(table: &str) -> BTreeSet<u16> {
+    const LISTEN: &str = "0A";
+    const IPV6_LOOPBACK: &str = "00000000000000000000000001000000";
+    let port = |line: &str| {
+        let mut columns = line.split_whitespace();
+        let ((address, port), state) = (columns.nth(1)?.split_once(':')?, columns.nth(1)?);
+        // Each word of an address is little-endian. IPv6 may wrap an IPv4 address.
+        let is_loopback = address.ends_with("7F") || address == IPV6_LOOPBACK;
+        u16::from_str_radix(port, 16)
+            .ok()
+            .filter(|_| state == LISTEN && !is_loopback)
+    };
+    table.lines().filter_map(port).collect()
+}
+
+#[test]
+fn only_listeners_for_other_machines_count() {
+    use std::net::{TcpListener, TcpStream};
+
+    let [open, private] = ["0.0.0.0:0", "127.0.0.11:0"].map(|it| TcpListener::bind(it).unwrap());
+    let client = TcpStream::connect(private.local_addr().unwrap()).unwrap();
+    let found = listening(&std::fs::read_to_string("/proc/self/net/tcp").unwrap());
+    let ports = [open.local_addr(), private.local_addr(), client.local_addr()];
+    assert_eq!(
+        ports.map(|it| found.contains(&it.unwrap().port())),
+        [true, false, false]
+    );
+}

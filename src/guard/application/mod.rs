@@ -1,0 +1,122 @@
+//! `synod guard --compose`: runs a whole Docker Compose application on a private engine. `docs/design/applications.md`
+//! describes the design.
+//!
+//! Two processes take part. Guard itself owns the published ports. Its program is the *runner*, which starts the engine
+//! and the services, and so is frozen and killed with them. The runner writes a report, which guard reads.
+
+mod cleaning;
+mod engine;
+mod folders;
+mod ports;
+mod preparation;
+mod report;
+mod runner;
+mod watch;
+
+pub use synod_compose::Application;
+
+use crate::failure::{Exit, Failure};
+use crate::processes;
+use crate::program::{self, Signals};
+use crate::replicated::session::Session;
+use anyhow::Context;
+use std::ffi::OsString;
+use std::fs;
+use std::ops::ControlFlow;
+use std::path::Path;
+use synod_compose::paths::{DIR, ROOT, UNFINISHED, VOLUMES};
+use synod_compose::settings::Storage;
+use synod_compose::variables::GATEWAY_DOMAIN;
+use synod_mount::served::FsyncFolders;
+use tokio::signal::unix::{SignalKind, signal};
+
+const FILE: &str = "/run/synod/application.yaml";
+const APP_ID: &str = "/run/synod/app-id";
+
+/// The program that guard runs for an application.
+pub fn runner() -> Vec<OsString> {
+    program::application_step("run")
+}
+
+/// Checks guard's container, and removes what an earlier run has left in it. Call it before anything is mounted, so that
+/// no deletion can reach a protected file.
+pub fn set_up(text: &str, dir: &Path) -> anyhow::Result<Application> {
+    let application = Application::parse(text).context("--compose")?;
+    // The kernel then ends every service with guard, and no mount of an earlier run is left.
+    anyhow::ensure!(
+        std::process::id() == 1 && dir == Path::new(DIR),
+        "--compose works only as process 1 of the container that `synod compose protect` describes. Run that command"
+    );
+    anyhow::ensure!(
+        !application.variables.contains(GATEWAY_DOMAIN)
+            || synod_command::variable(GATEWAY_DOMAIN).is_some(),
+        "the application needs the gateway's domain. Set the variable {GATEWAY_DOMAIN}, or gateway-domain in x-synod"
+    );
+    cleaning::clean(Path::new(engine::DATA), Path::new(engine::RUN))
+        .context("cannot remove the old containers")?;
+    fs::write(FILE, application.file.to_string())
+        .with_context(|| format!("cannot write {FILE}"))?;
+    Ok(application)
+}
+
+pub(crate) fn fsync_folders(application: &Application) -> FsyncFolders {
+    FsyncFolders {
+        parent: vec![ROOT, VOLUMES],
+        names: application
+            .volumes_with(Storage::Fsync)
+            .map(str::to_owned)
+            .collect(),
+        marks: vec![ROOT, UNFINISHED],
+    }
+}
+
+/// Takes charge of the ports, and pulls the images. It breaks with an exit code if guard must end.
+pub(crate) async fn prepare(
+    application: &Application,
+    session: &Session,
+    signals: &mut Signals,
+) -> Result<ControlFlow<u8>, Failure> {
+    ports::serve(&application.ports, &session.status)?;
+    let app = session
+        .client
+        .app()
+        .context("the guest agent has named no app id")?;
+    fs::write(APP_ID, hex::encode(app.0))?;
+    let pid = program::spawn(&program::application_step("prepare"))?;
+    let (code, stop) = program::wait_for_program(pid, signals).await?;
+    processes::kill_all();
+    program::wait_for_leftovers(None, signals).await?;
+    match (code, stop) {
+        (0, None) => Ok(ControlFlow::Continue(())),
+        _ => Ok(ControlFlow::Break(code)),
+    }
+}
+
+/// `synod guard application prepare|run`, which only guard starts.
+pub fn step(name: &str) -> Result<u8, Failure> {
+    let read =
+        |path| fs::read_to_string(path).context("only `synod guard --compose` can run this step");
+    let (application, app_id) = (Application::parse(&read(FILE)?)?, read(APP_ID)?);
+    let runtime = tokio::runtime::Builder::new_current_thread()
+        .enable_all()
+        .build()?;
+    runtime.block_on(async {
+        let (mut terminate, mut interrupt) = (
+            signal(SignalKind::terminate())?,
+            signal(SignalKind::interrupt())?,
+        );
+        let stop = async {
+            tokio::select! {
+                _ = terminate.recv() => {}
+                _ = interrupt.recv() => {}
+            }
+        };
+        let compose = engine::Compose::new(&application, &app_id);
+        match name {
+            "prepare" => preparation::run(&application, &compose, stop).await?,
+            "run" => runner::run(&application, &compose, stop).await?,
+            _ => return Err(Exit::Failed.with("there is no such step")),
+        }
+        Ok(0)
+    })
+}

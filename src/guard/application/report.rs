@@ -1,0 +1,51 @@
+//! What the runner tells guard. The health port shows the reasons to everybody, so they quote only the measured file.
+
+use crate::failure::say;
+use crate::replicated::status::Readiness;
+use serde::{Deserialize, Serialize};
+use std::collections::BTreeSet;
+use std::{fs, io};
+
+const FILE: &str = "/run/synod/report.json";
+const DRAFT: &str = "/run/synod/report.new";
+
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub(crate) struct Report {
+    pub readiness: Readiness,
+    /// The public ports that may accept connections.
+    pub ports: BTreeSet<u16>,
+}
+
+impl Report {
+    pub(super) fn starting(reason: impl Into<String>) -> Self {
+        Self {
+            readiness: Readiness::Starting(reason.into()),
+            ports: BTreeSet::new(),
+        }
+    }
+
+    pub(crate) fn read() -> Self {
+        let found = fs::read(FILE)
+            .ok()
+            .and_then(|it| serde_json::from_slice(&it).ok());
+        found.unwrap_or_else(|| Self::starting(""))
+    }
+
+    /// Replaces the last report, and logs a change.
+    pub(super) fn publish(&self) -> io::Result<()> {
+        let last = Self::read();
+        if last == *self {
+            return Ok(());
+        }
+        match &self.readiness {
+            same if *same == last.readiness => {}
+            Readiness::Up => say("the application is up"),
+            Readiness::Starting(reason) | Readiness::Unhealthy(reason) if !reason.is_empty() => {
+                say(reason)
+            }
+            Readiness::Starting(_) | Readiness::Unhealthy(_) => {}
+        }
+        fs::write(DRAFT, serde_json::to_vec(self)?)?;
+        fs::rename(DRAFT, FILE)
+    }
+}

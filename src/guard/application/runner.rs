@@ -1,0 +1,161 @@
+//! Guard's program for an application. It starts the engine and the services on the mounted directory, watches them, and
+//! stops them in order.
+
+use super::engine::{self, Compose, Engine, Job};
+use super::folders::Folders;
+use super::report::Report;
+use super::watch::{self, FirstStart, Watch};
+use anyhow::{Result, anyhow, bail, ensure};
+use std::collections::BTreeSet;
+use std::convert::Infallible;
+use std::path::Path;
+use std::pin::pin;
+use std::time::Duration;
+use synod_compose::paths::{DIR, LOCAL};
+use synod_compose::settings::Storage;
+use synod_compose::{Application, Database};
+use tokio::time::sleep;
+
+const POLL: Duration = Duration::from_secs(1);
+const PAUSE_MAX: Duration = Duration::from_secs(60);
+/// With the pauses between them, these take about four minutes.
+const UP_ATTEMPTS_MAX: u32 = 10;
+
+/// Returns once the application has stopped. An error makes guard exit, so that a standby takes over.
+pub(super) async fn run(
+    application: &Application,
+    compose: &Compose,
+    stop: impl Future<Output = ()>,
+) -> Result<()> {
+    let mut stop = pin!(stop);
+    let folders = match Folders::open(Path::new(DIR), application.settings.adopt.as_deref()) {
+        Ok(folders) => folders,
+        // Every copy would refuse, and the owner of a CVM can read only the health port.
+        Err(why) => {
+            Report::starting(format!("{why:#}")).publish()?;
+            stop.await;
+            return Ok(());
+        }
+    };
+    Report::starting("starting the services").publish()?;
+    let mut engine = Engine::start()?;
+    let unfinished = lay_out(application, &folders)?;
+    compose.write_file(application, &unfinished)?;
+    let serve = async {
+        start(application, compose, &folders, unfinished).await?;
+        let _logs = Job::start(compose.command(&["logs", "--follow", "--no-color"]))?;
+        watch(application).await
+    };
+    let result = tokio::select! {
+        ended = engine.during(serve) => ended?.map(|never| match never {}),
+        () = &mut stop => Ok(()),
+    };
+    Report::starting("stopping the services").publish()?;
+    // Docker Compose stops each service before those that it depends on.
+    engine.during(compose.run(&["stop"])).await??;
+    engine.stop().await?;
+    result
+}
+
+/// Returns the volumes that are new.
+fn lay_out(application: &Application, folders: &Folders) -> Result<BTreeSet<String>> {
+    for name in application.volumes_with(Storage::Local) {
+        std::fs::create_dir_all(Path::new(LOCAL).join(name))?;
+    }
+    let protected = [Storage::Write, Storage::Fsync].map(|it| application.volumes_with(it));
+    let unfinished = folders.create(protected.into_iter().flatten())?;
+    for database in &application.databases {
+        folders.remove_lock_files(&database.volume, database.preset.lock_files)?;
+    }
+    Ok(unfinished)
+}
+
+async fn start(
+    application: &Application,
+    compose: &Compose,
+    folders: &Folders,
+    mut unfinished: BTreeSet<String>,
+) -> Result<()> {
+    if !unfinished.is_empty() {
+        // This copies the images' files into the new volumes, and starts nothing.
+        ensure!(
+            compose.run(&["create"]).await?,
+            "Docker Compose cannot create the containers"
+        );
+        let mut alone = Vec::from_iter(application.databases.iter().filter(|it| it.starts_alone));
+        alone.retain(|it| unfinished.remove(&it.volume));
+        // A database's other volumes go first, so that nothing is erased beside a database that is kept.
+        unfinished.iter().try_for_each(|it| folders.finish(it))?;
+        for database in alone {
+            first_start(application, compose, database).await?;
+            folders.finish(&database.volume)?;
+        }
+    }
+    let mut pause = POLL;
+    for _ in 0..UP_ATTEMPTS_MAX {
+        if compose.run(&["up", "--detach", "--no-recreate"]).await? {
+            return Ok(());
+        }
+        compose.run(&["logs", "--no-color", "--tail=20"]).await?;
+        let containers = engine::containers().await.unwrap_or_default();
+        Report::starting(format!("{}. Retrying", watch::obstacle(&containers))).publish()?;
+        sleep(pause).await;
+        pause = PAUSE_MAX.min(2 * pause);
+    }
+    bail!("the services do not start on this copy")
+}
+
+/// Runs a new database until it listens. No port is open and no service that uses it runs, so nobody sees its data.
+async fn first_start(
+    application: &Application,
+    compose: &Compose,
+    database: &Database,
+) -> Result<()> {
+    let service = database.service.as_str();
+    Report::starting(format!("{service} is creating its database")).publish()?;
+    let mut state = match compose
+        .run(&["up", "--detach", "--no-recreate", service])
+        .await?
+    {
+        true => FirstStart::Running,
+        false => FirstStart::Interrupted,
+    };
+    while state == FirstStart::Running {
+        sleep(POLL).await;
+        // A request times out during a freeze.
+        if let Ok(containers) = engine::containers().await {
+            state = watch::first_start(service, &containers);
+        }
+    }
+    if state == FirstStart::Interrupted {
+        compose
+            .run(&["logs", "--no-color", "--tail=20", service])
+            .await?;
+        bail!("the first start of {service} has failed. The next start begins it again");
+    }
+    // Its open files would stay in fsync mode, which applies to every unfinished volume.
+    if application
+        .volumes_with(Storage::Write)
+        .any(|it| it == database.volume)
+    {
+        ensure!(
+            compose.run(&["stop", service]).await?,
+            "Docker Compose cannot stop {service}"
+        );
+    }
+    Ok(())
+}
+
+async fn watch(application: &Application) -> Result<Infallible> {
+    let mut watch = Watch::default();
+    while !watch.gives_up() {
+        let containers = engine::containers().await.ok();
+        watch
+            .observe(&application.ports, containers.as_deref())
+            .publish()?;
+        sleep(POLL).await;
+    }
+    Err(anyhow!(
+        "the application has been unhealthy for minutes, so this copy makes way for a standby"
+    ))
+}
