@@ -120,13 +120,13 @@ pub(crate) fn is_guard(words: &[OsString]) -> bool {
         && words.get(1).is_some_and(|it| it == "guard")
 }
 
-/// Whether the words start a guard that protects a directory. `guard as` and `guard exec` only run another program.
+/// Whether the words start a guard that protects a directory, and not only one of the steps that run other programs.
 fn needs_credentials(words: &[OsString]) -> bool {
-    let protects = |it: &[OsString]| is_guard(it) && it[2] != "as" && it[2] != "exec";
+    const STEPS: [&str; 3] = ["application", "as", "exec"];
+    let protects = |it: &[OsString]| is_guard(it) && !STEPS.iter().any(|step| it[2] == *step);
     is_guard(words) && words.windows(3).any(protects)
 }
 
-/// Prepares a program, without guard's credentials unless it needs them.
 /// The program that runs an application, or with the step `prepare` the one that pulls its images.
 pub(crate) fn application_step(step: &str) -> Vec<OsString> {
     ["/proc/self/exe", "guard", "application", step]
@@ -138,6 +138,7 @@ pub(crate) fn is_runner(words: &[OsString]) -> bool {
     words == application_step("run")
 }
 
+/// Prepares a program, without guard's credentials unless it needs them.
 pub(crate) fn command(words: &[OsString]) -> Command {
     let mut command = Command::new(&words[0]);
     command.args(&words[1..]);

@@ -52,10 +52,13 @@ pub(super) fn name_all(
         .entries()
         .iter()
         .flat_map(|it| Mount::all(&it.1));
+    let mounts = Vec::from_iter(mounts);
+    refuse_nested_binds(&mounts)?;
     let mut editor = Editor {
         folder,
         origins: BTreeMap::new(),
         written: mounts
+            .into_iter()
             .filter(|it| !it.is_read_only)
             .map(|it| it.source)
             .collect(),
@@ -71,6 +74,26 @@ pub(super) fn name_all(
     file.remove("volumes");
     for name in editor.origins.keys() {
         file.entry("volumes").entry(name);
+    }
+    Ok(())
+}
+
+/// A folder that becomes a volume would no longer share its files with a mount inside or around it.
+fn refuse_nested_binds(mounts: &[Mount]) -> Result<()> {
+    let binds = mounts.iter().filter_map(|it| match &it.source {
+        Source::Bind(path) if !is_system_path(path) => Some((path, it.is_read_only)),
+        Source::Bind(_) | Source::Volume(_) | Source::Other => None,
+    });
+    for (outer, is_outer_read_only) in binds.clone() {
+        for (inner, is_inner_read_only) in binds.clone() {
+            let [parent, child] = [outer, inner].map(|it| Path::new(it.trim_start_matches("./")));
+            ensure!(
+                is_outer_read_only && is_inner_read_only
+                    || child == parent
+                    || !child.starts_with(parent),
+                "{inner} is inside {outer}, and as volumes they would share no files. Mount one named volume for both"
+            );
+        }
     }
     Ok(())
 }
@@ -167,7 +190,13 @@ impl Editor<'_> {
                 );
                 ("bind", path)
             }
-            Source::Bind(path) if is_written && !is_system_path(path) => ("bind", path),
+            Source::Bind(path) if is_written && !is_system_path(path) => {
+                ensure!(
+                    !self.is_file(path),
+                    "guard protects only folders, and {path} looks like a file. Put it into `configs` or the image, or add :ro"
+                );
+                ("bind", path)
+            }
             Source::Other if item.get("type").text() != Some("tmpfs") => (name, target),
             Source::Volume(_) | Source::Bind(_) | Source::Other => {
                 service.entry("volumes").add(item);

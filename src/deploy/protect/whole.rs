@@ -182,6 +182,10 @@ fn abandoned(before: &Application, now: &Application) -> Vec<String> {
             .any(|it| it.name == name && it.storage != Storage::Local)
     };
     let names = before.volumes.iter().map(|it| it.name.as_str());
-    let gone = names.filter(|it| protects(before, it) && !protects(now, it));
-    Vec::from_iter(gone.map(|it| format!("the volume {it} of the earlier output is no longer used. Its files are kept, but a volume of another name starts anew")))
+    let changes = names.filter_map(|it| match (protects(before, it), protects(now, it)) {
+        (true, false) => Some(format!("the volume {it} of the earlier output is no longer used. Its files are kept, but a volume of another name starts anew")),
+        (false, true) => Some(format!("the volume {it} was local in the earlier output. Its files stay on each guest's disk, and the protected volume starts without them")),
+        (true, true) | (false, false) => None,
+    });
+    changes.collect()
 }

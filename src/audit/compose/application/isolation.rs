@@ -2,6 +2,7 @@
 //! its own could write beneath the mount, outlive a freeze, or accept clients on a standby.
 
 use super::client::Kind;
+use super::containers;
 use super::review::Review;
 use synod_compose::Yaml;
 use synod_compose::syntax::{Mount, Source, is_within};
@@ -30,20 +31,17 @@ const UNSUPPORTED: [&str; 6] = [
     "runtime",
     "use_api_socket",
 ];
-/// These control the guest or its engine. dstack keeps Docker's folder in the last.
-const GUEST_CONTROLS: [&str; 13] = [
+/// These control the guest or its engine. dstack keeps Docker's folder in `persistent`, and `/tapp` links to `/dstack`.
+const GUEST_CONTROLS: [&str; 10] = [
     "/dev",
     "/proc",
     "/sys",
-    "/run/containerd",
-    "/run/docker",
-    "/run/docker.sock",
+    "/run",
     "/var/lib/containerd",
     "/var/lib/docker",
-    "/var/run/containerd",
-    "/var/run/docker",
-    "/var/run/docker.sock",
+    "/var/run",
     "/dstack/persistent",
+    "/tapp/persistent",
     "/var/volatile/dstack/persistent",
 ];
 
@@ -73,6 +71,12 @@ fn privileges(service: &Yaml) -> Vec<String> {
     let mut found = Vec::new();
     if service.get("privileged").is_true() {
         found.push("`privileged`".to_owned());
+    }
+    for key in ["post_start", "pre_stop"] {
+        let mut hooks = service.get(key).items().iter();
+        if hooks.any(|it| it.get("privileged").is_true()) {
+            found.push(format!("`privileged` in `{key}`"));
+        }
     }
     let is_unsafe =
         |it: &&str| CAPABILITIES.contains(&it.to_ascii_uppercase().trim_start_matches("CAP_"));
@@ -136,10 +140,8 @@ fn mounts(service: &Yaml) -> Vec<String> {
         let Source::Bind(path) = &mount.source else {
             return None;
         };
-        if GUEST_CONTROLS
-            .iter()
-            .any(|it| is_within(path, it) || is_within(it, path))
-        {
+        let overlaps = |it: &&str| is_within(path, it) || is_within(it, path);
+        if GUEST_CONTROLS.iter().any(overlaps) && !containers::is_socket(path) {
             return Some(format!(
                 "{path} would let it control the guest and bypass guard. Remove that mount"
             ));

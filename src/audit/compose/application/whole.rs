@@ -161,6 +161,17 @@ fn summarise(application: &Application, review: &mut Review) {
             );
         }
     }
+    for it in application
+        .guest_paths
+        .iter()
+        .filter(|it| !it.is_read_only && !containers::is_socket(&it.path))
+    {
+        review.say("folder", format!("{}: NOT PROTECTED", it.path));
+        review.warn(
+            &it.path,
+            "it is on the guest, so the host can roll it back, and a standby has its own. Mount a volume, or add :ro",
+        );
+    }
     if application.volumes.is_empty() {
         review.warn("volumes", "no service has one, so each start begins with no data. Mount a volume at each data folder");
     }

@@ -126,6 +126,19 @@ volumes:
 }
 
 #[test]
+fn data_that_is_or_was_unprotected_gets_a_warning() {
+    let has = |made: &Protected, words| made.warnings.iter().any(|it| it.contains(words));
+    let lines = "volumes: ['/usr/local/data:/data', '/var/run/dstack.sock:/var/run/dstack.sock']";
+    assert!(has(
+        &make(&file(lines)).unwrap(),
+        "/usr/local/data: it is on the guest"
+    ));
+    let local = make(&(shop() + "  volumes: {uploads: local}\n")).unwrap();
+    let protected = make_after(&Yaml::parse(&local.yaml).unwrap(), &shop(), &[]).unwrap();
+    assert!(has(&protected, "uploads was local"));
+}
+
+#[test]
 fn a_service_that_could_bypass_guard_or_run_the_hosts_code_is_refused() {
     for (lines, word) in [
         ("privileged: true", "privileged"),
@@ -136,6 +149,12 @@ fn a_service_that_could_bypass_guard_or_run_the_hosts_code_is_refused() {
         ("runtime: nvidia", "--dir"),
         ("volumes: ['/var/run/docker.sock:/s:ro']", "docker.sock"),
         ("volumes: ['/:/host']", "control the guest"),
+        ("volumes: ['/run/systemd:/s:ro']", "control the guest"),
+        ("volumes: ['/tapp:/t']", "control the guest"),
+        ("pre_stop: [{command: [a], privileged: true}]", "pre_stop"),
+        ("volumes: ['/opt/a.conf:/etc/a.conf']", "configs"),
+        ("volumes: ['./a:/a', './a/b:/b']", "share no files"),
+        ("volumes: ['/srv/a:/a', '/srv/a/b:/b:ro']", "share no files"),
         ("volumes: ['./nginx.conf:/etc/nginx/nginx.conf']", "configs"),
         ("volumes: ['./site:/site:ro']", "configs"),
         ("volumes: ['$DATA:/data']", "literal"),
