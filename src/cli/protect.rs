@@ -33,11 +33,31 @@ Examples:
 
 /// Adds the command to `synod compose`.
 pub(crate) fn add_to(compose: Command) -> Command {
+    #[cfg(feature = "demo")]
+    let compose = compose.subcommand(trial_command());
     compose
         .subcommand(command())
         .disable_help_subcommand(true)
         .subcommand_negates_reqs(true)
         .args_conflicts_with_subcommands(true)
+}
+
+#[cfg(feature = "demo")]
+fn trial_command() -> Command {
+    let protect = command();
+    let is_shared =
+        |it: &&Arg| ["file", "rest", "folder", "synod-image"].contains(&it.get_id().as_str());
+    Command::new("try")
+        .about("Run a Docker Compose file under guard on this machine. Run it again for a standby")
+        .after_help(
+            "It needs Docker Engine and a running `synod up --apps 1`. See docs/applications.md.",
+        )
+        .args(protect.get_arguments().filter(is_shared))
+        .mut_arg("rest", |it| it.help("Further options of synod guard"))
+        .mut_arg("folder", |it| it.help("The data directory of synod up"))
+        .mut_arg("synod-image", |it| {
+            it.help("Take guard from this image [default: this binary]")
+        })
 }
 
 fn command() -> Command {
@@ -74,8 +94,17 @@ fn command() -> Command {
 
 /// Takes the arguments of `synod compose`.
 pub(crate) fn run(compose: &ArgMatches) -> anyhow::Result<()> {
-    let args = compose.subcommand_matches("protect").unwrap_or(compose);
-    let text = |name: &str| args.get_one::<String>(name).cloned();
+    match compose.subcommand() {
+        #[cfg(feature = "demo")]
+        Some(("try", args)) => protect::trial::run(&options(args)?),
+        other => protect::run(&options(other.map_or(compose, |it| it.1))?),
+    }
+}
+
+/// `synod compose try` has only some of the options.
+fn options(args: &ArgMatches) -> anyhow::Result<Options> {
+    let text = |name: &str| args.try_get_one::<String>(name).ok().flatten().cloned();
+    let is_set = |name: &str| matches!(args.try_get_one(name), Ok(Some(true)));
     let named = PASSED_ON
         .iter()
         .filter_map(|(name, ..)| Some(format!("--{name}={}", text(name)?)));
@@ -84,16 +113,16 @@ pub(crate) fn run(compose: &ArgMatches) -> anyhow::Result<()> {
         anyhow::Ok(format!("--{HASHES_OPTION}={hash}"))
     });
     let named = named.chain(hashes.transpose().context("--variables-secret")?);
-    protect::run(&Options {
+    Ok(Options {
         file: text("file").unwrap_or_default(),
         service: text("service"),
         dir: text("dir"),
-        sidecar: args.get_flag("sidecar"),
+        sidecar: is_set("sidecar"),
         deployment: text("folder").unwrap_or_default(),
         synod_image: text("synod-image"),
         name: text("name"),
         kms_id: text("kms-id"),
-        logs: if args.get_flag("public-logs") {
+        logs: if is_set("public-logs") {
             Logs::Public
         } else {
             Logs::Private

@@ -9,6 +9,8 @@ mod network;
 mod services;
 #[cfg(test)]
 mod tests;
+#[cfg(feature = "demo")]
+pub mod trial;
 mod volumes;
 mod whole;
 

@@ -45,7 +45,8 @@ pub fn set_up(text: &str, dir: &Path) -> anyhow::Result<Application> {
     // The kernel then ends every service with guard, and no mount of an earlier run is left.
     anyhow::ensure!(
         std::process::id() == 1 && dir == Path::new(DIR),
-        "--compose works only as process 1 of the container that `synod compose protect` describes. Run that command"
+        "--compose works only as process 1 of the container that `synod compose protect` describes. To run it on this \
+         machine, use `synod compose try`"
     );
     anyhow::ensure!(
         !application.variables.contains(GATEWAY_DOMAIN)
