@@ -25,6 +25,36 @@ VOLUME /data
 ENTRYPOINT ["docker-entrypoint.sh"]
 CMD ["redis-server"]
 """
+ENGINE = f"""FROM with-engine
+COPY engine-entrypoint /usr/local/bin/dockerd-entrypoint.sh
+RUN mkdir /etc/docker && echo '{{ "insecure-registries": ["{REGISTRY}"] }}' >/etc/docker/daemon.json
+ENV PATH=/usr/local/bin:/usr/bin:/usr/sbin
+VOLUME /var/lib/docker
+ENTRYPOINT ["dockerd-entrypoint.sh"]
+"""
+# The stock images that examples/shop names. They share one layer, so that the guest unpacks it only once.
+STOCK = {
+    "postgres": """COPY postgres-entrypoint /usr/local/bin/docker-entrypoint.sh
+RUN echo postgres:x:999:999::/:/bin/sh >/etc/passwd && echo postgres:x:999: >/etc/group
+RUN mkdir -p /var/lib/postgresql/data && chown 999:999 /var/lib/postgresql/data
+ENV PGDATA=/var/lib/postgresql/data PATH=/usr/local/bin:/usr/bin:/usr/lib/postgresql/17/bin
+VOLUME /var/lib/postgresql/data
+STOPSIGNAL SIGINT
+ENTRYPOINT ["docker-entrypoint.sh"]
+CMD ["postgres"]
+""",
+    "redis": REDIS.partition("\n")[2]
+    + "RUN sed -i 's| setpriv| /usr/bin/setpriv|' /usr/local/bin/docker-entrypoint.sh\n",
+    "nginx": """RUN echo nobody:x:101:101::/:/bin/sh >/etc/passwd && echo nogroup:x:101: >/etc/group
+RUN mkdir -p /etc/nginx /var/lib/nginx /var/log/nginx
+STOPSIGNAL SIGQUIT
+CMD ["/usr/sbin/nginx", "-g", "daemon off;"]
+""",
+}
+# The base image already has the one package that the example installs.
+PIP = """#!/bin/sh -e
+[ "$1 ${2%==*}" = "install psycopg2-binary" ]
+"""
 
 
 class Images:
@@ -53,6 +83,23 @@ class Images:
         shutil.copy(Path(__file__).with_name("redis-entrypoint"), context)
         (context / "Dockerfile").write_text(REDIS)
         return self._build("redis", context)
+
+    def engine(self, prepared: Path) -> str:
+        """Debian's Docker and Docker Compose, laid out as in Docker's dind image."""
+        self._extend("scratch", prepared / "engine", "/", "with-engine")
+        (self._work / "engine.Dockerfile").write_text(ENGINE)
+        return self._build("engine", Path(__file__).parent, f"--file={self._work}/engine.Dockerfile")
+
+    def shop(self, prepared: Path) -> dict[str, str]:
+        """The images of examples/shop, by the last part of their names."""
+        self._extend("scratch", prepared / "services", "/", "with-services")
+        found = {}
+        for name, steps in STOCK.items():
+            (file := self._work / f"{name}.Dockerfile").write_text(f"FROM with-services\n{steps}")
+            found[name] = self._build(f"shop/{name}", Path(__file__).parent, f"--file={file}")
+        run("install", "/dev/stdin", self._work / "pip", stdin=PIP)
+        self._extend("with-services", self._work / "pip", "/usr/bin/pip", "with-pip")
+        return found | {"shop": self._build("shop/shop", ROOT / "examples/shop", "--from=with-pip")}
 
     def chain(self) -> str:
         anvil = (FOUNDRY / "anvil").resolve()
@@ -84,6 +131,7 @@ class Images:
 
     def _build(self, name: str, context: Path, *flags: str) -> str:
         self._buildah("bud", "--pull-never", f"--tag={name}", *flags, context)
+        (self._work / "registry" / name).mkdir(parents=True, exist_ok=True)
         self._buildah("push", "--disable-compression", name, f"dir:{self._work}/registry/{name}")
         return self._reference(name)
 
@@ -100,11 +148,11 @@ def _serve(folder: Path) -> None:
             match re.split("[/:]", self.path.strip("/")):
                 case ["v2"]:
                     body, kind = b"{}", "application/json"
-                case ["v2", name, "manifests", "sha256", _]:
-                    body = (folder / name / "manifest.json").read_bytes()
+                case ["v2", *name, "manifests", "sha256", _]:
+                    body = folder.joinpath(*name, "manifest.json").read_bytes()
                     kind = json.loads(body)["mediaType"]
-                case ["v2", name, "blobs", "sha256", digest]:
-                    body, kind = (folder / name / digest).read_bytes(), "application/octet-stream"
+                case ["v2", *name, "blobs", "sha256", digest]:
+                    body, kind = folder.joinpath(*name, digest).read_bytes(), "application/octet-stream"
                 case _:
                     return self.send_error(404)
             self.send_response(200)

@@ -105,6 +105,14 @@ class Machine:
         """Offers one of our ports or sockets in the guest, until the next boot."""
         run(*self._ssh, "-Oforward", f"-R{inside}:{outside}")
 
+    def reach(self, port: int, inside: str) -> None:
+        """Offers an address of the guest on one of our ports, until the next boot."""
+        run(*self._ssh, "-Oforward", f"-L127.0.0.1:{port}:{inside}")
+
+    def upload(self, program: Path, path: str) -> None:
+        with program.open("rb") as file:
+            subprocess.run([*self._ssh, f"cat >{path} && chmod +x {path}"], stdin=file, check=True)
+
     def copy_host_names(self) -> None:
         self.write("/etc/hosts", network.HOSTS.read_text())
 

@@ -1,7 +1,7 @@
 #!/usr/bin/env -S python3 -B
 """Runs the compose files under a real Docker engine, in a Debian guest. CONTRIBUTING.md lists the checks.
 
-usage: main.py [laptop] [memory] [deployed] [examples] [redis]
+usage: main.py [laptop] [memory] [deployed] [examples] [redis] [shop] [adoption] [trial]
 """
 
 import contextlib
@@ -18,6 +18,7 @@ import apps
 import deployed
 import laptop
 import programs
+import whole
 from harness import tools
 from images import Images
 from machine import Machine, report
@@ -29,6 +30,9 @@ CHECKS: dict[str, Callable[[Site, Machine, Images], None]] = {
     "deployed": deployed.node,
     "examples": apps.both,
     "redis": apps.redis,
+    "shop": whole.shop,
+    "adoption": whole.adoption,
+    "trial": whole.trial,
 }
 IMAGE = tools.ROOT / "target/image/layers"
 PREPARED = tools.ROOT / "target/docker/prepared"
@@ -59,6 +63,7 @@ def main(names: list[str]) -> None:
         sys.exit(f"{IMAGE} does not exist. Run scripts/image first.")
     programs.install()
     subprocess.run([Path(__file__).with_name("prepare"), PREPARED], check=True)
+    subprocess.run([Path(__file__).with_name("prepare-application"), whole.PREPARED], check=True)
     shutil.rmtree(WORK, ignore_errors=True)
     WORK.mkdir()
     if tools.isolated(WORK, __file__, "inside", *names):
