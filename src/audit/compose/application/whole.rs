@@ -117,7 +117,7 @@ fn with_addresses(service: &Yaml, mut flags: Flags) -> Flags {
     flags
 }
 
-fn summarise(application: &Application, review: &mut Review) {
+fn summarise_services(application: &Application, review: &mut Review) {
     for (name, service) in application.file.get("services").entries() {
         review.say(
             "service",
@@ -135,6 +135,10 @@ fn summarise(application: &Application, review: &mut Review) {
             );
         }
     }
+}
+
+fn summarise(application: &Application, review: &mut Review) {
+    summarise_services(application, review);
     for volume in &application.volumes {
         let name = &volume.name;
         let database = application.databases.iter().find(|it| it.volume == *name);
