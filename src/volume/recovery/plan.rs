@@ -323,6 +323,16 @@ impl Planner<'_> {
             is_whole = facts.is_whole();
             offers.push((cluster, facts));
         }
+        // A saved copy that the cluster's data continues may be the newest whole data.
+        if let Some(copy) = self
+            .saved
+            .clone()
+            .filter(|_| !is_whole && self.survey.copy.is_none())
+        {
+            let opened = copy.open(self.follower.settings(), self.own);
+            let (facts, _) = self.survey.inspect(&copy, opened, self.own.bucket)?;
+            offers.extend(facts.is_whole().then_some((copy, facts)));
+        }
         let is_wanted = |survey: &Survey, root: &Candidate| {
             survey.concerns_cluster(root) && !(is_whole && survey.is_settled(root.id))
         };

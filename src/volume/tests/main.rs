@@ -72,10 +72,11 @@ fn faults_and_recoveries_destroy_no_data() {
 }
 
 /// In the first, a stray branch ranks before the volume's own checkpoint. In the second, a new cluster deletes a saved
-/// copy whose writes a restore had undone. In the third, a frozen copy has an earlier saved copy on its disk.
+/// copy whose writes a restore had undone. In the third, a frozen copy has an earlier saved copy on its disk. In the
+/// fourth, only a saved copy that the cluster continues is whole.
 #[test]
 fn seeds_that_have_failed_destroy_no_data() {
-    for seed in [730_167, 730_579, 730_964] {
+    for seed in [730_167, 730_579, 730_964, 194] {
         search(seed..seed + 1, |_| {});
     }
 }
