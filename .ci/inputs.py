@@ -14,7 +14,8 @@ from functools import cache
 from pathlib import Path
 
 # Variables that change what a stage builds or tests. The seed is left out, because each run has a new one.
-SETTINGS = re.compile(r"SYNOD_(?!TEST_SEED$|NEEDS_ADVISORIES$)|SIMULAT|FOUNDRY_|CARGO_PROFILE_|.*RUSTFLAGS$")
+# So is the gate's file of costs, which grows while a suite runs.
+SETTINGS = re.compile(r"SYNOD_(?!TEST_(SEED|COSTS)$|NEEDS_ADVISORIES$)|SIMULAT|FOUNDRY_|CARGO_PROFILE_|.*RUSTFLAGS$")
 TEST_CODE = re.compile(r"(^|/)tests(/|\.rs$)")
 
 
