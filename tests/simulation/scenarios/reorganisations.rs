@@ -8,6 +8,7 @@ use crate::history::Property::Agreement;
 use crate::scheduler::{now_ms, sleep_ms};
 use crate::workload::every;
 use crate::world::{Config, World};
+use futures_util::future::join_all;
 use std::cell::Cell;
 use std::rc::Rc;
 use std::sync::Arc;
@@ -67,10 +68,15 @@ async fn forget_an_election(world: &World, disk: Arc<Disk>) {
             })
             .await;
         let _ = timeout(Duration::from_secs(4), world.write_through(Token(1))).await;
+        // A rival's transaction that is still pending would repeat the election.
+        sleep_ms(world.config.block_ms).await;
         world.power_off(Token(1));
         world.chain.reorganise();
         world.network.isolate(&[Token(1)]);
         world.start(Token(1), disk);
+        // The successor and its other voters would repeat their election before the old leader is back.
+        let others = majority[1..].iter();
+        join_all(others.map(async |it| world.process(*it).pause(15_000).await)).await;
     };
     tokio::join!(leader.pause(15_000), meanwhile);
     go_on_without(world, &majority[1..], 8_000).await;
