@@ -161,8 +161,8 @@ BUGS = [
     Bug(
         "older data is offered first",
         "recovery/survey.rs",
-        "it.relation == Relation::Older",
-        "it.relation != Relation::Older",
+        "it.relation == Relation::Older && outdone.contains(&data.id)",
+        "!outdone.contains(&data.id)",
     ),
     Bug("what was given up is not recorded", "lineage.rs", "self.given_up.push(version)", "()"),
     Bug(
