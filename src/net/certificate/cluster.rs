@@ -6,15 +6,15 @@
 //! Python requires since 3.13.
 
 mod epochs;
+mod key;
 
 pub use epochs::EpochRoot;
 
 use crate::tls::TlsFault;
-use p256_v13::ecdsa::signature::Signer;
-use p256_v13::ecdsa::{Signature, SigningKey};
+use key::{CaKey, Point};
 use rcgen::{
     BasicConstraints, CertificateParams, DistinguishedName, DnType, ExtendedKeyUsagePurpose, IsCa,
-    Issuer, KeyUsagePurpose, PublicKeyData, SerialNumber, SignatureAlgorithm,
+    Issuer, KeyUsagePurpose, SerialNumber,
 };
 use rustls::pki_types::CertificateDer;
 use sha2::{Digest, Sha256};
@@ -99,48 +99,6 @@ fn common_name(text: &str) -> DistinguishedName {
 
 fn fault(why: rcgen::Error) -> TlsFault {
     TlsFault(why.to_string())
-}
-
-/// A P-256 public key.
-struct Point<'a>(&'a [u8]);
-
-impl PublicKeyData for Point<'_> {
-    fn der_bytes(&self) -> &[u8] {
-        self.0
-    }
-
-    fn algorithm(&self) -> &'static SignatureAlgorithm {
-        &rcgen::PKCS_ECDSA_P256_SHA256
-    }
-}
-
-/// A secret key with its public point. ring cannot compute the point from a secret.
-struct CaKey(SigningKey, Vec<u8>);
-
-impl CaKey {
-    fn new(secret: &[u8; 32]) -> Result<Self, TlsFault> {
-        let key = SigningKey::from_slice(secret);
-        let key = key.map_err(|_| TlsFault("the derived secret is not a P-256 key".to_owned()))?;
-        let point = key.verifying_key().to_encoded_point(false);
-        Ok(Self(key, point.as_bytes().to_vec()))
-    }
-}
-
-impl PublicKeyData for CaKey {
-    fn der_bytes(&self) -> &[u8] {
-        &self.1
-    }
-
-    fn algorithm(&self) -> &'static SignatureAlgorithm {
-        Point(&self.1).algorithm()
-    }
-}
-
-impl rcgen::SigningKey for CaKey {
-    fn sign(&self, message: &[u8]) -> Result<Vec<u8>, rcgen::Error> {
-        let signature: Signature = self.0.sign(message);
-        Ok(signature.to_der().as_bytes().to_vec())
-    }
 }
 
 #[cfg(test)]

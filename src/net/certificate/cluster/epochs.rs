@@ -4,9 +4,10 @@
 //! epochs. After a rotation, that root certifies the new CA, and the roots of earlier epochs certify it in turn. The
 //! chain is linear because OpenSSL does not try a second path.
 
-use super::{CaKey, ClusterCa, Point, ca_params, fault};
+use super::key::{CaKey, Point};
+use super::{ClusterCa, ca_params, fault};
 use crate::tls::TlsFault;
-use rcgen::{BasicConstraints, CertificateParams, Issuer};
+use rcgen::{BasicConstraints, CertificateParams, Issuer, PublicKeyData};
 use synod_wire::ClusterId;
 
 /// The root certificate of one root epoch of the KMS. It has no `Debug`, because it holds the key.
@@ -42,7 +43,7 @@ impl ClusterCa {
             let mut params = subject.0.clone();
             params.use_authority_key_identifier_extension = true;
             let issuer = Issuer::from_params(&root.params, &root.key);
-            let certificate = params.signed_by(&Point(&subject.1.1), &issuer);
+            let certificate = params.signed_by(&Point(subject.1.der_bytes()), &issuer);
             chain.push(certificate.map_err(fault)?.der().clone());
             subject = (&root.params, &root.key);
         }
