@@ -123,6 +123,19 @@ impl Agent {
         certificate::parse(&answer.body)
     }
 
+    /// A new key, with a certificate that only a server can use.
+    #[doc(hidden)]
+    pub async fn server_certificate(
+        &self,
+        subject: &str,
+        names: &[String],
+    ) -> Result<ClientCertificate, AgentError> {
+        let arguments =
+            serde_json::json!({"subject": subject, "alt_names": names, "usage_server_auth": true});
+        let answer = self.transport.call("GetTlsKey", &arguments).await?;
+        certificate::parse(&answer.body)
+    }
+
     /// A quote over exactly these 64 bytes. A quote over any other report data is an error.
     pub async fn quote(&self, report_data: &[u8; 64]) -> Result<Quote, AgentError> {
         let arguments = serde_json::json!({"report_data": hex::encode(report_data)});

@@ -71,6 +71,8 @@ impl Application {
             bail!("{KEY}: adopt: the volume {name} is local. Remove it from `volumes`");
         }
         let databases = databases::find(&file, &settings, &mut warnings);
+        let ports = ports::read(&file, &mut warnings)?;
+        ports::check_tls(&ports, &settings.tls, &databases, &mut warnings)?;
         let volumes = names.into_iter().map(|name| {
             let is_synced = databases
                 .iter()
@@ -87,7 +89,7 @@ impl Application {
         });
         Ok(Self {
             volumes: volumes.collect(),
-            ports: ports::read(&file, &mut warnings)?,
+            ports,
             variables: variables::from_dstack(&file, settings.gateway_domain.is_some()),
             file,
             settings,

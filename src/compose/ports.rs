@@ -1,7 +1,10 @@
 //! The ports that an application publishes. Guard listens on them, and forwards to ports of its own loopback.
 
+use crate::databases::Database;
+use crate::settings::KEY;
 use crate::yaml::Yaml;
 use anyhow::{Context, Result, bail, ensure};
+use std::collections::BTreeSet;
 use std::ops::RangeInclusive;
 
 const PORTS_MAX: usize = 256;
@@ -59,6 +62,42 @@ pub(crate) fn read(file: &Yaml, warnings: &mut Vec<String>) -> Result<Vec<Port>>
         port.private = private;
     }
     Ok(ports)
+}
+
+/// Checks the ports on which guard is to end TLS. A gateway routes only connections that begin with it.
+pub(crate) fn check_tls(
+    ports: &[Port],
+    tls: &BTreeSet<u16>,
+    databases: &[Database],
+    warnings: &mut Vec<String>,
+) -> Result<()> {
+    for port in tls {
+        ensure!(
+            ports.iter().any(|it| it.public == *port),
+            "{KEY}: tls: no service publishes port {port}. Write the number before the colon in `ports`"
+        );
+    }
+    for Port {
+        service, public, ..
+    } in ports.iter().filter(|it| !tls.contains(&it.public))
+    {
+        let is_twin = |it: &Port| {
+            tls.contains(&it.public)
+                && ports.iter().any(|own| {
+                    own.public == *public && own.service == it.service && own.target == it.target
+                })
+        };
+        ensure!(
+            !ports.iter().any(is_twin),
+            "{service}: port {public} would offer the same service without TLS. Remove it, or add it to `tls` in {KEY}"
+        );
+        if databases.iter().any(|it| it.service == *service) {
+            warnings.push(format!(
+                "{service}: unless it has its own TLS, the gateway and the host can read port {public}. Add `tls: [{public}]` to {KEY}"
+            ));
+        }
+    }
+    Ok(())
 }
 
 /// The published and the target ports of an item, whose short form is `[[IP:]PUBLISHED:]TARGET[/PROTOCOL]`. There are

@@ -6,12 +6,13 @@ use anyhow::{Context, Result, bail, ensure};
 use std::collections::{BTreeMap, BTreeSet};
 
 pub const KEY: &str = "x-synod";
-const KEYS: [&str; 6] = [
+const KEYS: [&str; 7] = [
     "adopt",
     "engine",
     "gateway-domain",
     "platforms",
     "presets",
+    "tls",
     "volumes",
 ];
 /// Each platform's name here, and in dstack's `requirements`.
@@ -54,6 +55,8 @@ pub struct Settings {
     pub platforms: BTreeSet<&'static str>,
     /// By service. `None` turns a preset off.
     pub presets: BTreeMap<String, Option<&'static Preset>>,
+    /// The published ports on which guard ends TLS.
+    pub tls: BTreeSet<u16>,
     pub volumes: BTreeMap<String, Storage>,
 }
 
@@ -101,6 +104,22 @@ impl Settings {
                     self.presets.insert(service.clone(), preset);
                 }
             }
+            "tls" => {
+                for item in value.items() {
+                    for port in synod_input::list(text(item)?) {
+                        let advice = || {
+                            format!(
+                                "{port} is not a port. Write the published ports, such as [5432]"
+                            )
+                        };
+                        self.tls.insert(port.parse().with_context(advice)?);
+                    }
+                }
+                ensure!(
+                    !self.tls.is_empty(),
+                    "it names no port. Write a list, such as [5432], or remove the key"
+                );
+            }
             "volumes" => {
                 for (volume, name) in map(value, "VOLUME: write, fsync or local")? {
                     let storage = text(name)
@@ -131,6 +150,9 @@ impl Settings {
             all.entry("presets")
                 .set(service, preset.map_or("none", |it| it.name));
         }
+        if !self.tls.is_empty() {
+            all.set("tls", Yaml::list(self.tls.iter().map(u16::to_string)));
+        }
         for (volume, storage) in &self.volumes {
             all.entry("volumes").set(volume, storage.name());
         }
@@ -143,7 +165,7 @@ fn refuse_misplaced(file: &Yaml) -> Result<()> {
     let is_ours = |key: &str| synod_input::key(key).starts_with(KEY);
     for (section, items) in file.entries() {
         ensure!(
-            section == KEY || !is_ours(section),
+            section == KEY || !is_ours(section) && synod_input::suggest(section, [KEY]).is_none(),
             "the key {section} would be ignored. Write {KEY}"
         );
         for (name, item) in items.entries() {

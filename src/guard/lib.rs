@@ -11,6 +11,7 @@
 mod added;
 pub mod application;
 mod approval;
+pub mod connect;
 pub mod container;
 mod digest;
 mod failure;
@@ -20,6 +21,7 @@ mod notices;
 mod options;
 mod processes;
 mod program;
+mod relay;
 pub mod replicated;
 pub mod sidecar;
 mod start;

@@ -9,6 +9,7 @@ mod cluster;
 mod extensions;
 
 pub use apps::{AppPolicy, NoApp, is_from_dstack};
+pub(crate) use apps::{Usage, identify};
 pub use clients::{BadClientCa, ClientCa};
 pub use cluster::ClusterCa;
 #[doc(hidden)]

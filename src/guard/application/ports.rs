@@ -4,40 +4,36 @@
 //! They have a thread of their own, so a busy guard delays no client and no closing.
 
 use super::report::Report;
+use crate::relay::{self, ACCEPT_PAUSE, CONNECTIONS_MAX, Permit};
 use crate::replicated::status::{Readiness, Status};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
-use synod_compose::Port;
-use tokio::io::{AsyncReadExt, AsyncWriteExt};
-use tokio::net::tcp::{ReadHalf, WriteHalf};
+use synod_compose::{Application, Port};
+use synod_net::application::Certificate;
+use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::Semaphore;
 use tokio::task::JoinSet;
 use tokio::time::sleep;
 
 const POLL: Duration = Duration::from_millis(50);
-const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
-/// For all ports together. Further clients wait in the kernel's queue.
-const CONNECTIONS_MAX: usize = 4096;
-const BUFFER_BYTES: usize = 16 << 10;
-
-/// Whether bytes may pass now. It is asked again for each piece, because guard's machine may have been suspended.
-type Permit = Arc<dyn Fn() -> bool + Send + Sync>;
 
 /// Follows the runner's report and the lease, for as long as guard runs.
-pub(crate) fn serve(ports: &[Port], status: &Arc<Status>) -> io::Result<()> {
-    raise_file_limit();
+pub(crate) fn serve(application: &Application, status: &Arc<Status>) -> io::Result<()> {
+    relay::raise_file_limit();
     status.set_readiness(Report::read().readiness);
     let (status, shared) = (Arc::clone(status), Arc::clone(status));
-    let mut ports = Ports::new(ports, Arc::new(move || shared.takes_clients()));
+    let mut ports = Ports::new(&application.ports, Arc::new(move || shared.takes_clients()));
+    ports.tls.clone_from(&application.settings.tls);
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()
         .build()?;
     let follow = async move {
         loop {
+            ports.certificate = status.control.certificate();
             status.set_readiness(ports.apply(Report::read()).await);
             sleep(POLL).await;
         }
@@ -46,29 +42,23 @@ pub(crate) fn serve(ports: &[Port], status: &Arc<Status>) -> io::Result<()> {
     thread.spawn(move || runtime.block_on(follow)).map(drop)
 }
 
-/// Each connection takes two descriptors, and guard's own work must still get some.
-fn raise_file_limit() {
-    use rustix::process::{Resource, getrlimit, setrlimit};
-    let (mut limit, wanted) = (getrlimit(Resource::Nofile), 4 * CONNECTIONS_MAX as u64);
-    if limit.current.is_some_and(|it| it < wanted) {
-        limit.current = Some(limit.maximum.map_or(wanted, |it| it.min(wanted)));
-        // A value within the hard limit is always accepted.
-        let _ = setrlimit(Resource::Nofile, limit);
-    }
-}
-
 struct Ports {
     all: Vec<Port>,
-    permit: Permit,
+    /// The public ports on which guard ends TLS.
+    tls: BTreeSet<u16>,
+    certificate: Option<Arc<Certificate>>,
+    permit: Arc<Permit>,
     slots: Arc<Semaphore>,
     /// The task of each open port. Dropping it closes the port, and resets its connections.
     open: BTreeMap<u16, JoinSet<()>>,
 }
 
 impl Ports {
-    fn new(ports: &[Port], permit: Permit) -> Self {
+    fn new(ports: &[Port], permit: Arc<Permit>) -> Self {
         Self {
             all: ports.to_vec(),
+            tls: BTreeSet::new(),
+            certificate: None,
             permit,
             slots: Arc::new(Semaphore::new(CONNECTIONS_MAX)),
             open: BTreeMap::new(),
@@ -89,6 +79,12 @@ impl Ports {
             if self.open.contains_key(&port.public) {
                 continue;
             }
+            let is_tls = self.tls.contains(&port.public);
+            if is_tls && self.certificate.is_none() {
+                report.readiness =
+                    Readiness::Starting("waiting for a certificate from the KMS".to_owned());
+                continue;
+            }
             // The first also takes IPv4, but a kernel may lack IPv6.
             let addresses: [SocketAddr; 2] = [
                 (Ipv6Addr::UNSPECIFIED, port.public).into(),
@@ -96,12 +92,12 @@ impl Ports {
             ];
             match TcpListener::bind(&addresses[..]).await {
                 Ok(listener) => {
-                    let task = accept(
-                        listener,
-                        port.private,
-                        Arc::clone(&self.permit),
-                        Arc::clone(&self.slots),
-                    );
+                    let route = Route {
+                        private: port.private,
+                        certificate: self.certificate.clone().filter(|_| is_tls),
+                        permit: Arc::clone(&self.permit),
+                    };
+                    let task = accept(listener, Arc::new(route), Arc::clone(&self.slots));
                     self.open.entry(port.public).or_default().spawn(task);
                 }
                 Err(why) => {
@@ -116,7 +112,15 @@ impl Ports {
     }
 }
 
-async fn accept(listener: TcpListener, private: u16, permit: Permit, slots: Arc<Semaphore>) {
+/// What becomes of the connections to one public port.
+struct Route {
+    private: u16,
+    /// Set if guard ends TLS.
+    certificate: Option<Arc<Certificate>>,
+    permit: Arc<Permit>,
+}
+
+async fn accept(listener: TcpListener, route: Arc<Route>, slots: Arc<Semaphore>) {
     let mut connections = JoinSet::new();
     loop {
         let Ok((client, _)) = listener.accept().await else {
@@ -127,46 +131,34 @@ async fn accept(listener: TcpListener, private: u16, permit: Permit, slots: Arc<
             return;
         };
         while connections.try_join_next().is_some() {}
-        let permit = Arc::clone(&permit);
+        let route = Arc::clone(&route);
         connections.spawn(async move {
             // The client learns of an error by a reset.
-            drop(forward(client, private, &permit).await);
+            drop(forward(client, &route).await);
             drop(slot);
         });
     }
 }
 
-/// Any end but an orderly one resets both sides, so neither takes a part of a message for the whole.
-async fn forward(mut client: TcpStream, private: u16, permit: &Permit) -> io::Result<()> {
-    use rustix::net::sockopt::{set_socket_keepalive, set_socket_linger};
-    set_socket_linger(&client, Some(Duration::ZERO))?;
-    // A client that has vanished must not keep its slot for ever.
-    set_socket_keepalive(&client, true)?;
-    let mut service = TcpStream::connect((Ipv4Addr::LOCALHOST, private)).await?;
-    set_socket_linger(&service, Some(Duration::ZERO))?;
-    client.set_nodelay(true)?;
-    service.set_nodelay(true)?;
-    let ((from_client, to_client), (from_service, to_service)) = (client.split(), service.split());
-    tokio::try_join!(
-        copy(from_client, to_service, permit),
-        copy(from_service, to_client, permit)
-    )?;
-    set_socket_linger(&client, None)?;
-    Ok(set_socket_linger(&service, None)?)
+async fn forward(mut client: TcpStream, route: &Route) -> io::Result<()> {
+    relay::begin(&client)?;
+    match &route.certificate {
+        None => to_service(&mut client, route).await?,
+        Some(_) if !(route.permit)() => return Ok(()),
+        Some(certificate) => {
+            if let Some(stream) = certificate.accept(&mut client).await? {
+                to_service(stream, route).await?;
+            }
+        }
+    }
+    relay::finish(&client)
 }
 
-async fn copy(mut from: ReadHalf<'_>, mut to: WriteHalf<'_>, permit: &Permit) -> io::Result<()> {
-    let mut buffer = vec![0; BUFFER_BYTES];
-    loop {
-        let len = from.read(&mut buffer).await?;
-        if !permit() {
-            return Err(io::ErrorKind::ConnectionAborted.into());
-        }
-        if len == 0 {
-            return to.shutdown().await;
-        }
-        to.write_all(&buffer[..len]).await?;
-    }
+async fn to_service(client: impl AsyncRead + AsyncWrite, route: &Route) -> io::Result<()> {
+    let mut service = TcpStream::connect((Ipv4Addr::LOCALHOST, route.private)).await?;
+    relay::begin(&service)?;
+    relay::both_ways(client, &mut service, &*route.permit).await?;
+    relay::finish(&service)
 }
 
 #[cfg(test)]
@@ -174,6 +166,7 @@ mod tests {
     use super::*;
     use std::io::ErrorKind::{ConnectionRefused, ConnectionReset};
     use std::sync::atomic::{AtomicBool, Ordering};
+    use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
     struct Lab {
         ports: Ports,
@@ -259,6 +252,14 @@ mod tests {
         assert_eq!(service.read(&mut [0]).await.unwrap(), 0);
         tokio::spawn(async move { service.write_all(&vec![7; 8 << 20]).await });
         assert_eq!(client.read_to_end(&mut Vec::new()).await.unwrap(), 8 << 20);
+    }
+
+    #[tokio::test]
+    async fn a_tls_port_stays_closed_without_a_certificate() {
+        let mut lab = Lab::new().await;
+        lab.ports.tls.insert(lab.public);
+        assert!(matches!(lab.apply(true).await, Readiness::Starting(_)));
+        assert_eq!(lab.connect().await.unwrap_err().kind(), ConnectionRefused);
     }
 
     #[tokio::test]

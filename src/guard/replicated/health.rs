@@ -1,6 +1,7 @@
-//! The server behind `--health`, and its client. It needs no authentication: it shows no file names or secrets, and an
-//! approval proves itself.
+//! The server behind `--health`, and its client. It needs no authentication: it shows no file names or secrets, and
+//! whatever changes its state has the owner's signature. It also answers TLS, with the application's certificate.
 
+use super::control;
 use super::status::{Metric, Refusal, State, Status};
 use anyhow::Context;
 use axum::http::{Method, Request, StatusCode};
@@ -14,7 +15,8 @@ use std::convert::Infallible;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use synod_net::application::control::CopyStatus;
+use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::Semaphore;
 use tokio::time::{sleep, timeout};
@@ -25,9 +27,13 @@ const EXCHANGE_TIMEOUT: Duration = Duration::from_secs(5);
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 const HEAD_BYTES_MAX: usize = 16 * 1024;
 const APPROVAL_BYTES_MAX: usize = 1024;
+const REQUEST_BYTES_MAX: usize = 4096;
+/// The first byte of a TLS handshake.
+const TLS_HELLO: u8 = 0x16;
 const ANSWER_BYTES_MAX: u64 = 64 * 1024;
 const SIGNATURE_BYTES: usize = 65;
-const ROUTES: &str = "Guard serves GET /health, /live and /metrics, and POST /approval.";
+const ROUTES: &str =
+    "Guard serves GET /health, /live, /metrics and /status, and POST /approval and /request.";
 
 /// Serves until the runtime ends, and returns the address.
 pub(super) async fn listen(
@@ -50,19 +56,38 @@ async fn accept(listener: TcpListener, status: Arc<Status>) {
             continue;
         };
         let status = Arc::clone(&status);
-        let service = service_fn(move |request| {
-            let status = Arc::clone(&status);
-            async move { Ok::<_, Infallible>(respond(&status, request).await.into_response()) }
-        });
-        let connection = http1::Builder::new()
-            .keep_alive(false)
-            .max_buf_size(HEAD_BYTES_MAX)
-            .serve_connection(TokioIo::new(stream), service);
         tokio::spawn(async move {
-            drop(timeout(EXCHANGE_TIMEOUT, connection).await);
+            drop(timeout(EXCHANGE_TIMEOUT, greet(stream, &status)).await);
             drop(slot);
         });
     }
+}
+
+async fn greet(stream: TcpStream, status: &Status) -> Option<()> {
+    let mut first = [0];
+    stream.peek(&mut first).await.ok()?;
+    match first {
+        [TLS_HELLO] => {
+            exchange(
+                status.control.certificate()?.accept(stream).await.ok()??,
+                status,
+            )
+            .await
+        }
+        _ => exchange(stream, status).await,
+    }
+}
+
+async fn exchange(stream: impl AsyncRead + AsyncWrite + Unpin, status: &Status) -> Option<()> {
+    let service = service_fn(|request| async move {
+        Ok::<_, Infallible>(respond(status, request).await.into_response())
+    });
+    let mut builder = http1::Builder::new();
+    let connection = builder
+        .keep_alive(false)
+        .max_buf_size(HEAD_BYTES_MAX)
+        .serve_connection(TokioIo::new(stream), service);
+    connection.await.ok()
 }
 
 async fn respond(status: &Status, request: Request<Incoming>) -> (StatusCode, String) {
@@ -71,6 +96,8 @@ async fn respond(status: &Status, request: Request<Incoming>) -> (StatusCode, St
         (Method::GET | Method::HEAD, "/health") => health(status),
         (Method::GET | Method::HEAD, "/live") => (StatusCode::OK, "live".to_owned()),
         (Method::GET | Method::HEAD, "/metrics") => (StatusCode::OK, metrics(status)),
+        (Method::GET | Method::HEAD, "/status") => (StatusCode::OK, describe(status)),
+        (Method::POST, "/request") => carry_out(status, body).await,
         (Method::POST, "/approval") => {
             let (code, text) = approve(status, body).await;
             (code, text.to_owned())
@@ -94,6 +121,33 @@ fn health(status: &Status) -> (StatusCode, String) {
         false => StatusCode::SERVICE_UNAVAILABLE,
     };
     (code, lines.join("\n"))
+}
+
+fn describe(status: &Status) -> String {
+    let text = health(status).1;
+    let mut lines = text.lines().map(str::to_owned);
+    let mut copy = CopyStatus {
+        state: lines.next().unwrap_or_default(),
+        details: lines.collect(),
+        ..CopyStatus::default()
+    };
+    status.control.describe(&mut copy);
+    serde_json::json!(copy).to_string()
+}
+
+async fn carry_out(status: &Status, body: Incoming) -> (StatusCode, String) {
+    let body = Limited::new(body, REQUEST_BYTES_MAX).collect().await.ok();
+    let Some(request) = body.and_then(|it| serde_json::from_slice(&it.to_bytes()).ok()) else {
+        return (
+            StatusCode::BAD_REQUEST,
+            "The body is not a request. Use `synod app`.".to_owned(),
+        );
+    };
+    match status.control.accept(&request, status.may_run()) {
+        Ok(text) => (StatusCode::ACCEPTED, text),
+        Err(control::Refusal::NotSigned(why)) => (StatusCode::FORBIDDEN, why.to_owned()),
+        Err(control::Refusal::NotNow(why)) => (StatusCode::CONFLICT, why),
+    }
 }
 
 async fn approve(status: &Status, body: Incoming) -> (StatusCode, &'static str) {

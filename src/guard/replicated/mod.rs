@@ -1,5 +1,6 @@
 //! `synod guard --replicate`: runs a program on a directory that is stored in the cluster. docs/rollback.md is the guide.
 
+mod control;
 pub(crate) mod counter;
 mod cover;
 pub(crate) mod engine;
@@ -27,7 +28,9 @@ use session::Session;
 use status::Status;
 use std::fs::File;
 use std::net::SocketAddr;
+use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
+use std::process::Command;
 use std::sync::Arc;
 use std::time::Duration;
 use synod_compose::Application;
@@ -78,15 +81,17 @@ pub(crate) fn serve(
             cover::place(dir)?;
         }
     }
+    let status = Arc::new(Status::new(replication.lease)?);
     let result = program::serve(Box::pin(async {
         let mut signals = Signals::listen()?;
-        let status = Arc::new(Status::new(replication.lease)?);
         if let Some(address) = replication.health {
             let address = health::listen(address, &status).await?;
             say(&format!("health and metrics are on http://{address}"));
+            let domain = replication.application.as_ref().and_then(gateway_domain);
+            tokio::spawn(Arc::clone(&status.control).identify(options, domain));
         }
         let session = tokio::select! {
-            session = Session::connect(options, status, disk) => Arc::new(session?),
+            session = Session::connect(options, Arc::clone(&status), disk) => Arc::new(session?),
             code = signals.stop() => return Ok(code),
         };
         work(&session, &mut signals).await
@@ -94,7 +99,26 @@ pub(crate) fn serve(
     if imports_in_place && let Err(why) = cover::place(dir) {
         say(&format!("warning: {why}"));
     }
-    result
+    match status.control.is_restarting() {
+        true => Err(restart(replication)),
+        false => result,
+    }
+}
+
+fn gateway_domain(application: &Application) -> Option<String> {
+    let measured = application.settings.gateway_domain.clone();
+    measured.or_else(|| synod_command::variable(synod_compose::variables::GATEWAY_DOMAIN))
+}
+
+/// Replaces this process with a new guard. An application needs a new container, which Docker starts.
+fn restart(replication: &Replication) -> Failure {
+    if replication.application.is_some() {
+        return Exit::Unavailable.with("guard starts again for the owner's request");
+    }
+    let mut words = std::env::args_os();
+    let name = words.next().unwrap_or_default();
+    let why = Command::new("/proc/self/exe").arg0(name).args(words).exec();
+    Exit::Failed.with(format!("cannot start guard again: {why}"))
 }
 
 pub(crate) fn require_empty(dir: &Path, may_import: bool) -> Result<(), Failure> {

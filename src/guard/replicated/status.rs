@@ -1,6 +1,7 @@
 //! What the supervisor, the engine, the freezer and the health server share. Any thread may call any method, and none
 //! waits for the network or the file system.
 
+use super::control::Control;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::fs::File;
@@ -104,6 +105,7 @@ pub(super) enum Refusal {
 }
 
 pub(crate) struct Status {
+    pub control: Arc<Control>,
     shared: Mutex<Shared>,
     changed: Condvar,
     uptime: File,
@@ -143,6 +145,7 @@ impl Status {
             io::Error::other(format!("cannot open /proc/uptime: {why}. Mount /proc"))
         })?;
         Ok(Self {
+            control: Arc::default(),
             shared: Mutex::new(Shared {
                 phase: Phase::Starting,
                 lease: LeaseState::new(lease.as_millis() as u64),
@@ -242,6 +245,11 @@ impl Status {
 
     pub(crate) fn is_blocked(&self) -> bool {
         self.lock().blocked.is_some()
+    }
+
+    /// Whether the program does not run, and no takeover is under way.
+    pub(crate) fn is_waiting(&self) -> bool {
+        self.phase() != Phase::Running && (self.is_blocked() || self.is_standby())
     }
 
     /// Whether this copy has found the lease taken, and has not got it since.

@@ -17,6 +17,7 @@ mod offline;
 mod options;
 mod original;
 mod outages;
+mod requested;
 mod running;
 mod stalls;
 mod start;
@@ -41,7 +42,7 @@ use std::sync::Arc;
 pub fn run(
     options: &Options,
     replication: &Replication,
-    volume: VolumeOptions,
+    mut volume: VolumeOptions,
 ) -> Result<u8, Failure> {
     // The variable may be set for the container in which the task runs.
     if volume.task.is_some() && volume.restore.is_some() {
@@ -66,6 +67,13 @@ pub fn run(
         {
             return Ok(code);
         }
+        if volume.task.is_none() && replication.health.is_some() {
+            volume.restore = session
+                .status
+                .control
+                .take_restore(&session.disk)
+                .or(volume.restore);
+        }
         let engine = interruptible(
             session,
             signals,
@@ -76,9 +84,10 @@ pub fn run(
             ControlFlow::Continue(None) => {
                 format1::run(session, options, replication, signals).await
             }
-            ControlFlow::Continue(Some(engine)) => {
-                run_format_2(&engine, options, replication, signals).await
-            }
+            ControlFlow::Continue(Some(engine)) => tokio::select! {
+                result = Box::pin(run_format_2(&engine, options, replication, signals)) => result,
+                never = Box::pin(requested::end_wait(&engine)) => match never {},
+            },
         }
     })
 }
@@ -92,6 +101,12 @@ async fn run_format_2(
     let session = &engine.context.session;
     let is_task = engine.context.options.task.is_some();
     let restores = engine.context.options.restore.is_some() && !is_task;
+    if !is_task {
+        session
+            .status
+            .control
+            .allow_restores(session.disk.try_clone()?);
+    }
     let begin = async {
         match restores && replication.health.is_some() {
             true => engine.begin_visibly(replication.waits).await,

@@ -56,6 +56,7 @@ impl Mounted {
             served,
             progress: Arc::default(),
         };
+        context.session.status.control.set_served(&mounted.served);
         let (progress, findings) = (Arc::clone(&mounted.progress), Arc::new(Findings::default()));
         metrics::register(context, &mounted.served, &progress, &findings);
         mounted.spawn("commit", |context, served| {

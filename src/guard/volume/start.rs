@@ -37,7 +37,9 @@ impl Context {
 
     pub(super) fn take_over(&self, follower: &mut Follower) -> Result<Claimed, Setback> {
         let (mut writer, volume) = recovery::take_over(self, follower, self.request())?;
-        if self.options.restore.is_some() && !self.has_used_approval(writer.note()) {
+        let is_lasting =
+            self.options.restore.is_some() && !self.session.status.control.is_restoring();
+        if is_lasting && !self.has_used_approval(writer.note()) {
             say(
                 "warning: the next start would wait for another restore. Remove --restore, or put the signature into SYNOD_GUARD_APPROVAL",
             );

@@ -7,6 +7,7 @@
 use super::extensions::app_id;
 use crate::tls::spki_hash;
 use rustls::RootCertStore;
+use rustls::client::verify_server_cert_signed_by_trust_anchor;
 use rustls::pki_types::{CertificateDer, UnixTime};
 use rustls::server::WebPkiClientVerifier;
 use std::collections::{BTreeMap, BTreeSet};
@@ -108,26 +109,63 @@ impl AppPolicy {
         chain: &[CertificateDer<'_>],
         now: UnixTime,
     ) -> Result<Address, NoApp> {
-        let [leaf, app_ca, root] = chain else {
-            return Err(NoApp::Shape);
-        };
-        let root_key = spki_hash(root)?;
-        if !self.kms_roots.contains(&root_key) {
-            return Err(NoApp::UnknownRoot(root_key));
-        }
-        let mut roots = RootCertStore::empty();
-        roots.add(root.clone())?;
-        let provider = Arc::new(rustls::crypto::ring::default_provider());
-        let verifier = WebPkiClientVerifier::builder_with_provider(Arc::new(roots), provider);
-        let verifier = verifier.build().expect("there is a root, and no CRL");
-        // If the root had signed the leaf itself, nothing would verify the certificate between them.
-        if verifier.verify_client_cert(leaf, &[], now).is_ok() {
-            return Err(NoApp::Shape);
-        }
-        verifier.verify_client_cert(leaf, std::slice::from_ref(app_ca), now)?;
-        let app = app_id(app_ca).filter(|app| app_id(leaf) == Some(*app));
-        app.ok_or(NoApp::AppId)
+        identify(&self.kms_roots, chain, Usage::Client, now)
     }
+}
+
+#[derive(Clone, Copy)]
+pub(crate) enum Usage {
+    Client,
+    Server,
+}
+
+/// The app id in a chain under one of these roots. The handshake must have proved that the peer holds the leaf's key.
+pub(crate) fn identify(
+    kms_roots: &BTreeSet<Hash>,
+    chain: &[CertificateDer<'_>],
+    usage: Usage,
+    now: UnixTime,
+) -> Result<Address, NoApp> {
+    let [leaf, app_ca, root] = chain else {
+        return Err(NoApp::Shape);
+    };
+    let root_key = spki_hash(root)?;
+    if !kms_roots.contains(&root_key) {
+        return Err(NoApp::UnknownRoot(root_key));
+    }
+    let mut roots = RootCertStore::empty();
+    roots.add(root.clone())?;
+    let (roots, provider) = (
+        Arc::new(roots),
+        Arc::new(rustls::crypto::ring::default_provider()),
+    );
+    let verify = |between: &[CertificateDer<'_>]| match usage {
+        Usage::Client => {
+            let verifier = WebPkiClientVerifier::builder_with_provider(
+                Arc::clone(&roots),
+                Arc::clone(&provider),
+            );
+            let verifier = verifier.build().expect("there is a root, and no CRL");
+            verifier.verify_client_cert(leaf, between, now).map(drop)
+        }
+        Usage::Server => {
+            let algorithms = provider.signature_verification_algorithms.all;
+            verify_server_cert_signed_by_trust_anchor(
+                &leaf.try_into()?,
+                &roots,
+                between,
+                now,
+                algorithms,
+            )
+        }
+    };
+    // If the root had signed the leaf itself, nothing would verify the certificate between them.
+    if verify(&[]).is_ok() {
+        return Err(NoApp::Shape);
+    }
+    verify(std::slice::from_ref(app_ca))?;
+    let app = app_id(app_ca).filter(|app| app_id(leaf) == Some(*app));
+    app.ok_or(NoApp::AppId)
 }
 
 /// Whether a certificate has one of dstack's extensions. This searches the bytes, so that it also holds for a

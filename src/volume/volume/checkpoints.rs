@@ -141,6 +141,11 @@ impl Volume {
         self.is_in_bucket()
     }
 
+    /// Takes the owner's snapshot, and returns its number. It is `None` if the next checkpoint would delete it again.
+    pub fn take_snapshot(&mut self) -> Option<u64> {
+        (self.settings.retention.recent > 0).then(|| self.request_snapshot())
+    }
+
     /// Makes the next checkpoint a snapshot, and returns its number.
     pub(crate) fn request_snapshot(&mut self) -> u64 {
         self.checkpoints.wants_snapshot = true;
