@@ -13,10 +13,12 @@ use std::ffi::OsString;
 use std::path::PathBuf;
 use synod_command::files::{read_file, typed_path};
 use synod_command::output;
-use synod_deploy::Published;
+use synod_deploy::{AppAddress, Published};
 use synod_receipt::{RECEIPT_MAX, Receipt};
 
 const OPTION: &str = "deployment";
+/// The id of the argument that names an `[app.NAME]`.
+pub(crate) const APPLICATION: &str = "application";
 const VARIABLE: &str = "SYNOD_DEPLOYMENT";
 
 /// The commands that do not call a deployed cluster.
@@ -40,6 +42,19 @@ pub(crate) fn add_option(command: Command) -> Command {
     } else {
         command.arg(option.env(VARIABLE).global(true))
     }
+}
+
+/// The address of the application that a command names.
+pub(crate) fn application(args: &ArgMatches) -> Result<AppAddress> {
+    let text = |id| {
+        args.get_one::<String>(id)
+            .filter(|it| !it.trim().is_empty())
+    };
+    let name = text(APPLICATION).context("name the application")?;
+    AppAddress::named(
+        &typed_path(text(OPTION).map_or("deploy", String::as_str))?,
+        name,
+    )
 }
 
 /// Returns the command line with what its deployment supplies. The parser reports any mistake in it later.
@@ -69,6 +84,10 @@ pub(crate) fn complete(synod: fn() -> Command, mut words: Vec<OsString>) -> Resu
         true => "--deployment",
         false => VARIABLE,
     };
+    // These need only the application's address, which may be all that a client's folder has.
+    if line.arg(APPLICATION).is_some() {
+        return Ok(words);
+    }
     let mut supply = || {
         let folder = Published::open(&typed_path(dir)?)?;
         match GUARDS.contains(&line.command.get_name()) {

@@ -3,6 +3,8 @@
 
 mod api;
 mod args;
+#[cfg(feature = "tls")]
+mod connect;
 #[cfg(feature = "operator")]
 mod connection;
 #[cfg(feature = "operator")]
@@ -50,7 +52,7 @@ const EXIT_USAGE: u8 = 2;
 /// The sections of `synod --help`, by audience.
 const SECTIONS: [(&str, &[&str]); 7] = [
     ("Try it locally", &["up", "devnet"]),
-    ("Store data", &["kv", "guard", "sidecar"]),
+    ("Store data", &["kv", "guard", "sidecar", "connect"]),
     (
         "Run a node",
         &["deploy", "node", "doctor", "compose", "agent"],
@@ -213,7 +215,7 @@ fn command() -> Command {
         .subcommand(compose::hash_command())
         .subcommands(operator_commands());
     #[cfg(feature = "tls")]
-    let synod = synod.subcommands([guard::command(), sidecar::command()]);
+    let synod = synod.subcommands([guard::command(), sidecar::command(), connect::command()]);
     #[cfg(feature = "operator")]
     let synod = synod.mut_subcommands(deployment::add_option);
     let template = help_template(&synod);
@@ -271,6 +273,8 @@ fn run(matches: &ArgMatches, extension: Extension) -> anyhow::Result<()> {
         Some(("explain", args)) => explain::run(args),
         #[cfg(feature = "tls")]
         Some(("sidecar", args)) => sidecar::run(args),
+        #[cfg(feature = "tls")]
+        Some(("connect", args)) => connect::run(args),
         Some(("agent", args)) => agent::run(args),
         Some(("compose-hash", args)) => compose::show_hash(args),
         #[cfg(feature = "operator")]

@@ -1,6 +1,8 @@
 //! Commands that run, prepare and inspect a node.
 
 pub(crate) mod agent;
+#[cfg(feature = "operator")]
+mod applications;
 pub(crate) mod check;
 #[cfg(feature = "operator")]
 pub(crate) mod completions;

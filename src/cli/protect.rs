@@ -134,7 +134,7 @@ fn options(args: &ArgMatches) -> anyhow::Result<Options> {
 }
 
 #[cfg(feature = "tls")]
-fn parse(kind: Kind, flags: &Flags) -> anyhow::Result<()> {
+pub(crate) fn parse(kind: Kind, flags: &Flags) -> anyhow::Result<()> {
     let (command, program) = match kind {
         Kind::Guard if flags.contains_key("compose") => (crate::guard::command(), &[][..]),
         Kind::Guard => (crate::guard::command(), &["--", "program"][..]),
@@ -186,7 +186,7 @@ fn check_snapshots(args: &ArgMatches) -> anyhow::Result<()> {
 }
 
 #[cfg(not(feature = "tls"))]
-fn parse(_: Kind, _: &Flags) -> anyhow::Result<()> {
+pub(crate) fn parse(_: Kind, _: &Flags) -> anyhow::Result<()> {
     anyhow::bail!("this build has no guard. Rebuild with the default feature `tls`")
 }
 

@@ -25,8 +25,12 @@ pub(crate) fn find(file: &Yaml, settings: &Settings, warnings: &mut Vec<String>)
             None => recognise(name, service, &mut warn),
         };
         let Some(preset) = preset else { continue };
-        let Some(volume) = data_volume(service, preset) else {
-            let folder = preset.folders[0];
+        let Some(folders) = data_folders(service, preset) else {
+            warn("its data folder is a variable, so it gets no preset, and may be in no volume. Write a literal path".to_owned());
+            continue;
+        };
+        let Some(volume) = data_volume(service, &folders) else {
+            let folder = &folders[0];
             warn(format!(
                 "no volume holds its data, so each start begins empty. Mount one at {folder}"
             ));
@@ -89,37 +93,66 @@ fn recognise(name: &str, service: &Yaml, warn: &mut impl FnMut(String)) -> Optio
 }
 
 /// The entrypoint and the command, also those of a shell's script, split at spaces and without quotes.
-fn words(service: &Yaml) -> Vec<String> {
+fn exact_words(service: &Yaml) -> Vec<String> {
     let scalars = ["entrypoint", "command"]
         .map(|key| service.get(key).scalars())
         .concat();
     let words = scalars.into_iter().flat_map(str::split_whitespace);
-    Vec::from_iter(words.map(|it| it.replace(['"', '\'', ';'], "").to_ascii_lowercase()))
+    Vec::from_iter(words.map(|it| it.replace(['"', '\'', ';'], "")))
 }
 
-/// Reads `--name value`, `--name=value` and `name=value`. The last one counts.
+fn words(service: &Yaml) -> Vec<String> {
+    Vec::from_iter(
+        exact_words(service)
+            .iter()
+            .map(|it| it.to_ascii_lowercase()),
+    )
+}
+
+/// Each word as a name with its value, for `--name value`, `--name=value` and `name=value`.
+fn options(words: &[String]) -> Vec<(String, String)> {
+    let pairs = words.iter().enumerate().map(|(index, word)| {
+        word.split_once('=')
+            .unwrap_or((word, words.get(index + 1).map_or("", String::as_str)))
+    });
+    pairs
+        .map(|(name, value)| (name.to_owned(), value.to_owned()))
+        .collect()
+}
+
+/// The last value of each option counts. PostgreSQL's `-F` turns fsync off.
 fn syncs(service: &Yaml, preset: &Preset) -> bool {
-    let words = words(service);
-    preset.syncing.iter().all(|rule| {
-        let mut values = words.iter().enumerate().filter_map(|(index, word)| {
-            let next = words.get(index + 1).map_or("", String::as_str);
-            let (name, value) = word.split_once('=').unwrap_or((word, next));
-            (name.trim_start_matches('-').replace('_', "-") == rule.option).then_some(value)
-        });
-        rule.safe
-            .contains(&values.next_back().unwrap_or(rule.default))
-    })
+    let options = options(&words(service));
+    let is_off = preset.name == "postgres" && exact_words(service).iter().any(|it| it == "-F");
+    !is_off
+        && preset.syncing.iter().all(|rule| {
+            let last = options
+                .iter()
+                .rfind(|it| it.0.trim_start_matches('-').replace('_', "-") == rule.option);
+            rule.safe.contains(&last.map_or(rule.default, |it| &it.1))
+        })
 }
 
-fn data_volume(service: &Yaml, preset: &Preset) -> Option<String> {
-    let variables = syntax::environment(service);
-    let moved = variables
-        .iter()
+/// Where the data may be. It is `None` if a variable decides.
+fn data_folders(service: &Yaml, preset: &Preset) -> Option<Vec<String>> {
+    let variable = syntax::environment(service)
+        .into_iter()
         .find(|it| Some(it.0) == preset.folder_variable);
-    let folders = match moved.and_then(|it| syntax::literal(it.1?)) {
-        Some(folder) => vec![syntax::clean_path(&folder)],
-        None => Vec::from_iter(preset.folders.iter().map(|it| (*it).to_owned())),
-    };
+    let option = options(&exact_words(service))
+        .into_iter()
+        .rfind(|it| preset.folder_options.contains(&it.0.as_str()));
+    match option
+        .map(|it| Some(it.1))
+        .or(variable.map(|it| it.1.map(str::to_owned)))
+    {
+        Some(folder) => Some(vec![syntax::clean_path(&syntax::literal(&folder?)?)]),
+        None => Some(Vec::from_iter(
+            preset.folders.iter().map(|it| (*it).to_owned()),
+        )),
+    }
+}
+
+fn data_volume(service: &Yaml, folders: &[String]) -> Option<String> {
     let mounts = Mount::all(service);
     let holder = |folder: &String| {
         let above = mounts

@@ -11,6 +11,8 @@ pub struct Preset {
     pub folders: &'static [&'static str],
     /// The variable that moves the data.
     pub folder_variable: Option<&'static str>,
+    /// The server's options that move it.
+    pub folder_options: &'static [&'static str],
     /// Files that name a process of the previous copy, which guard has fenced.
     pub lock_files: &'static [&'static str],
     /// Whether the image's first start cannot go on after an interruption. These images listen on their network only
@@ -43,6 +45,7 @@ pub static ALL: [Preset; 3] = [
         servers: &["postgres"],
         folders: &["/var/lib/postgresql/data", "/bitnami/postgresql"],
         folder_variable: Some("PGDATA"),
+        folder_options: &["-D", "data_directory", "--data-directory"],
         lock_files: &["postmaster.pid"],
         has_fragile_first_start: true,
         syncing: &[
@@ -73,6 +76,7 @@ pub static ALL: [Preset; 3] = [
         servers: &["mysqld", "mariadbd"],
         folders: &["/var/lib/mysql", "/bitnami/mysql", "/bitnami/mariadb"],
         folder_variable: None,
+        folder_options: &["--datadir"],
         lock_files: &["mysql.sock.lock"],
         has_fragile_first_start: true,
         syncing: &[Syncing {
@@ -88,6 +92,7 @@ pub static ALL: [Preset; 3] = [
         servers: &["redis-server", "valkey-server"],
         folders: &["/data", "/bitnami/redis/data", "/bitnami/valkey/data"],
         folder_variable: None,
+        folder_options: &["--dir"],
         lock_files: &[],
         has_fragile_first_start: false,
         syncing: &[

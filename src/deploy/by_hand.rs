@@ -40,8 +40,14 @@ pub(super) fn tasks(cluster: &Cluster<'_>, facts: &Facts, steps: &[Step]) -> Res
             "No node stays behind {gateway}. Clients that know no other gateway need the new {dir}/client-endpoints."
         ));
     }
+    let own = Vec::from_iter(
+        super::journal::of_applications(cluster.folder)?
+            .into_values()
+            .filter_map(|it| it.contract),
+    );
     for (app, is_admitted) in &cluster.journal.apps {
-        if *is_admitted && !spec.apps.iter().any(|it| it.to_string() == *app) {
+        if *is_admitted && !own.contains(app) && !spec.apps.iter().any(|it| it.to_string() == *app)
+        {
             tasks.push(format!(
                 "Application {app} stays admitted. List it in `apps`, or run: synod app remove {app} --deployment {dir}"
             ));

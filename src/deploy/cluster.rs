@@ -1,6 +1,6 @@
 //! One deployment, and the reads that find out how much of it exists.
 
-use super::file::Spec;
+use super::file::{NODES_MAX, Spec};
 use super::journal::{Cvm, Folder, Journal};
 use super::manifest::{self, Format};
 use super::plan::{Facts, NodeFacts, Root, hardware};
@@ -9,12 +9,11 @@ use super::release::{self, Kms, Release};
 use super::{kms, nodes, quotas};
 use anyhow::{Context, Result, ensure};
 use std::collections::BTreeSet;
-use std::time::Duration;
 use synod_api::types::{Apps, Status};
 use synod_chain::anchor::{AnchorContract, AnchorError};
 use synod_chain::operator::{self, Access};
 use synod_chain::pinned::{Entry, Pinned, created_address};
-use synod_chain::{Chain, ChainError, ChainSettings, Pace, Roots};
+use synod_chain::{Chain, ChainError, Roots};
 use synod_wire::{Address, Token};
 
 pub(super) struct Cluster<'a> {
@@ -72,16 +71,7 @@ impl Cluster<'_> {
     }
 
     pub(super) async fn connect(&self, contract: Address) -> Result<Chain, ChainError> {
-        Chain::connect(&ChainSettings {
-            rpc: release::rpc(self.spec),
-            agree: None,
-            roots: self.roots.clone(),
-            contract,
-            chain_id: self.spec.chain_id,
-            timeout: Duration::from_secs(10),
-            pace: Pace::default(),
-        })
-        .await
+        super::payer::connect(self.spec, &self.roots, contract).await
     }
 
     pub(super) async fn set_release(&mut self, at: &Pinned<'_>, anchor: Address) -> Result<()> {
@@ -264,8 +254,11 @@ impl Cluster<'_> {
             Err(ChainError::NotOurContract { .. }) => return Ok(()),
             chain => chain?,
         };
-        // This deployment mints only after it has recorded the address.
-        if operator::tokens(&chain).await?.is_empty() && chain.owner().await? == self.owner {
+        // This deployment mints only after it has recorded the address. An app contract has room for only one token.
+        let rules = operator::rules(&chain).await?;
+        if operator::tokens(&chain).await?.is_empty()
+            && (rules.owner, rules.max_nodes) == (self.owner, NODES_MAX)
+        {
             (self.journal.contract, self.chain) = (Some(address.to_string()), Some(chain));
         }
         Ok(())

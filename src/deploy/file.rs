@@ -1,32 +1,36 @@
 //! The deployment file, which describes the cluster that the owner wants.
 
+mod apps;
 mod backup;
 mod clients;
 mod fund;
 mod section;
 mod tolerance;
+mod values;
 mod variables;
 
-pub(super) use backup::{Backup, load as load_backup, secret as bucket_secret};
+pub(super) use apps::{App, Size};
+pub(super) use backup::{Backup, file as read_named, load as load_backup, secret as bucket_secret};
 pub(super) use clients::Clients;
 pub(super) use fund::{FUND_DEFAULT_WEI, Fund};
 pub(super) use section::Setting;
 pub(super) use variables::Variables;
 
-use anyhow::{Context, Result, anyhow, bail, ensure};
+use anyhow::{Context, Result, anyhow, bail};
 use section::{Section, Source};
 use serde_json::{Value, json};
-use sha2::{Digest, Sha256};
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use synod_api::client::Url;
 use synod_chain::operator::account as address;
 use synod_command::owner::{positive, seconds};
 use synod_command::parse::hash;
 use synod_wire::{Address, Hash};
+use values::{
+    delay, device, endpoints, gateway, host, https, https_list, image, name, os_image,
+    os_image_hash, within,
+};
 
 pub(super) const DEVELOPMENT_CHAIN: u64 = 31_337;
-/// Earlier images have known holes, and lose their disk when the KMS rotates its keys.
-const OS_VERSION_MIN: [u64; 3] = [0, 6, 5];
 /// The limit on tokens with which a deployment creates its contract.
 pub(super) const NODES_MAX: u64 = 100;
 pub(super) const SIMULATOR_ROOT: &str = "insecure-simulator-root";
@@ -54,7 +58,7 @@ pub(super) struct Spec {
     pub os_image_hash: Hash,
     pub chain_id: u64,
     pub rpc: Vec<Url>,
-    /// `None` on the simulator.
+    /// `None` on the simulator, and under Phala's default KMS.
     pub kms_contract: Option<Address>,
     pub kms_urls: Vec<String>,
     /// Zero for "none". `None` leaves the contract's TCB rule as it is.
@@ -78,7 +82,13 @@ pub(super) struct Spec {
     pub memory_gb: Option<u64>,
     /// Only for Phala.
     pub instance_type: String,
+    /// In the `Spec` of an application, its hosts.
     pub nodes: BTreeMap<u64, Node>,
+    pub applications: Vec<App>,
+    /// The folder with the clients' files of somebody else's cluster. The file then has no nodes.
+    pub cluster: Option<String>,
+    /// The name of the application whose CVMs this describes, in place of the nodes'.
+    pub application: Option<String>,
     pub settings: Vec<Setting>,
     /// Keys that replace those of `app-compose.json`. Null removes one.
     pub compose_keys: BTreeMap<String, Value>,
@@ -109,6 +119,35 @@ pub(super) struct Node {
 }
 
 impl Spec {
+    /// The table that describes a CVM's host.
+    pub(super) fn table_of(&self, node: u64) -> String {
+        match &self.application {
+            Some(name) => format!("host {node} of [app.{name}]"),
+            None => format!("[node.{node}]"),
+        }
+    }
+
+    pub(super) fn set_size(&mut self, size: &Size) {
+        let Size {
+            disk_gb,
+            memory_gb,
+            vcpus,
+            instance_type,
+        } = size;
+        let options = match self.provider {
+            Kind::Simulator => return,
+            Kind::Phala => {
+                self.instance_type.clone_from(instance_type);
+                format!("--instance-type {instance_type} --disk-size {disk_gb}G")
+            }
+            Kind::Dstack => {
+                self.memory_gb = Some(*memory_gb);
+                format!("--vcpu {vcpus} --memory {memory_gb}G --disk {disk_gb}G")
+            }
+        };
+        (self.disk_gb, self.size) = (*disk_gb, options.split(' ').map(str::to_owned).collect());
+    }
+
     /// The text of a key in `[options]` or `[policy]`.
     pub(super) fn setting(&self, name: &str) -> Option<&str> {
         self.settings
@@ -207,9 +246,10 @@ fn read(mut top: Section<'_>, provider: Kind) -> Spec {
     }
     backup::read(&mut top, &mut spec);
     if let Some(nodes) = top.table("node") {
-        spec.nodes = read_nodes(nodes, provider);
+        spec.nodes = read_nodes(nodes, provider, "node");
     }
-    if matches!(spec.nodes.len(), 0 | 2) {
+    apps::read(&mut top, &mut spec);
+    if spec.cluster.is_none() && matches!(spec.nodes.len(), 0 | 2) {
         top.report(
             "node",
             "a cluster needs one node, or three and more. Write [node.1], [node.2] and [node.3]",
@@ -250,8 +290,7 @@ fn read_hardware(top: &mut Section<'_>, spec: &mut Spec) {
         .iter()
         .find(|it| !it.is_policy && it.name == SIMULATOR_ROOT);
     spec.simulator.root = root.and_then(|it| it.value.as_str()).map(str::to_owned);
-    let disk = top.optional("disk", gigabytes).unwrap_or(20);
-    let size = if spec.provider == Kind::Phala {
+    if spec.provider == Kind::Phala {
         if ![0, 1, 8_453, DEVELOPMENT_CHAIN].contains(&spec.chain_id) {
             top.report(
                 "chain-id",
@@ -259,19 +298,10 @@ fn read_hardware(top: &mut Section<'_>, spec: &mut Spec) {
             );
         }
         spec.cleanup_script = top.optional("cleanup-script", hash);
-        spec.instance_type = top
-            .optional("instance-type", word)
-            .unwrap_or("tdx.medium".to_owned());
-        format!("--instance-type {} --disk-size {disk}G", spec.instance_type)
     } else {
         spec.kms_urls = top.required("kms-url", https_list);
-        let vcpus = top.optional("vcpus", positive).unwrap_or(2);
-        let memory = *spec
-            .memory_gb
-            .insert(top.optional("memory", gigabytes).unwrap_or(4));
-        format!("--vcpu {vcpus} --memory {memory}G --disk {disk}G")
-    };
-    (spec.disk_gb, spec.size) = (disk, size.split(' ').map(str::to_owned).collect());
+    }
+    spec.set_size(&Size::read(top, spec.provider));
 }
 
 /// A period becomes two keys of the nodes' policy.
@@ -317,14 +347,18 @@ fn read_tcb_grace(top: &mut Section<'_>, spec: &mut Spec) {
     }
 }
 
-fn read_nodes(mut tables: Section<'_>, provider: Kind) -> BTreeMap<u64, Node> {
-    const SHARED: &str =
-        "another node has the same one, so one fault would hit both. Give each node its own";
+fn read_nodes(mut tables: Section<'_>, provider: Kind, noun: &str) -> BTreeMap<u64, Node> {
+    let shared = format!(
+        "another {noun} has the same one, so one fault would hit both. Give each {noun} its own"
+    );
     let mut nodes = BTreeMap::<u64, Node>::new();
     for key in tables.keys() {
         let id = positive(&key).ok().filter(|id| !nodes.contains_key(id));
         let Some(id) = id else {
-            tables.report(&key, "name each node by its own token id, as in [node.1]");
+            tables.report(
+                &key,
+                format!("give each {noun} its own number, as in [{noun}.1]"),
+            );
             continue;
         };
         let Some(mut table) = tables.table(&key) else {
@@ -332,7 +366,9 @@ fn read_nodes(mut tables: Section<'_>, provider: Kind) -> BTreeMap<u64, Node> {
         };
         let mut node = Node {
             host: table.required("host", |it| host(it, provider)),
-            owner: table.optional("owner", address),
+            owner: (noun == "node")
+                .then(|| table.optional("owner", address))
+                .flatten(),
             ..Node::default()
         };
         if provider != Kind::Simulator {
@@ -351,146 +387,13 @@ fn read_nodes(mut tables: Section<'_>, provider: Kind) -> BTreeMap<u64, Node> {
             }
         }
         if !node.host.is_empty() && nodes.values().any(|it| it.host == node.host) {
-            table.report("host", SHARED);
+            table.report("host", &shared);
         }
         if node.device != Hash::default() && nodes.values().any(|it| it.device == node.device) {
-            table.report("device", SHARED);
+            table.report("device", &shared);
         }
         table.finish();
         nodes.insert(id, node);
     }
     nodes
-}
-
-fn within(text: &str, min: u64, max: u64) -> Result<u64> {
-    let number = synod_input::integer(text)?;
-    ensure!(
-        (min..=max).contains(&number),
-        "write a number from {min} to {max}"
-    );
-    Ok(number)
-}
-
-/// Text that is safe as an argument of a command, and in a file of variables.
-fn word(text: &str) -> Result<String> {
-    let is_plain = |c: char| c.is_ascii_graphic() && !"\"'`$\\#".contains(c);
-    ensure!(
-        !text.is_empty() && !text.starts_with('-') && text.chars().all(is_plain),
-        "write it in ASCII, without spaces, quotes, $, # or a leading dash"
-    );
-    Ok(text.to_owned())
-}
-
-/// Phala requires the name of a CVM to be a DNS label of at least five characters.
-fn name(text: &str) -> Result<String> {
-    let name = synod_input::word(text);
-    let is_part = |part: &str| !part.is_empty() && part.chars().all(|c| c.is_ascii_alphanumeric());
-    ensure!(
-        (3..=40).contains(&name.len())
-            && name.starts_with(char::is_alphabetic)
-            && name.split('-').all(is_part),
-        "write 3 to 40 letters, digits and single dashes, starting with a letter"
-    );
-    Ok(name)
-}
-
-/// Another host means another CVM, so all spellings of one host must give the same text.
-fn host(text: &str, provider: Kind) -> Result<String> {
-    match provider {
-        Kind::Simulator => Ok(within(text, 1, 9)?.to_string()),
-        Kind::Phala => word(&text.to_lowercase()),
-        Kind::Dstack => {
-            let is_vmm = |url: &Url| {
-                ["http", "https", "unix"].contains(&url.scheme()) && url.password().is_none()
-            };
-            let url = Url::parse(text).ok().filter(is_vmm);
-            let url = url.context("write the URL of dstack-vmm without a password, such as https://host1.example:9080")?;
-            word(url.as_str().trim_end_matches('/'))
-        }
-    }
-}
-
-fn device(text: &str) -> Result<Hash> {
-    let id = hash(text).map_err(|why| anyhow!("{why}"))?;
-    ensure!(
-        id.0[..] != Sha256::digest("")[..],
-        "this is the hash of an empty PPID, which the guest agent's Info shows on every host. See \"On hardware\" in docs/deploy.md"
-    );
-    Ok(id)
-}
-
-fn gateway(text: &str) -> Result<String> {
-    let is_domain = !text.contains(['/', ',', '@', '?', '*'])
-        && Url::parse(&format!("https://a.{text}")).is_ok();
-    ensure!(is_domain, "write DOMAIN or DOMAIN:PORT");
-    word(&text.to_lowercase())
-}
-
-fn image(text: &str) -> Result<String> {
-    let pinned = text
-        .split_once("@sha256:")
-        .and_then(|(name, digest)| Some((name, hash(digest).ok()?)));
-    let (name, digest) =
-        pinned.context("name the image by its digest: REGISTRY/synod@sha256:DIGEST")?;
-    Ok(format!("{}@sha256:{}", word(name)?, hex::encode(digest.0)))
-}
-
-fn os_image(text: &str) -> Result<String> {
-    for part in text.split('-') {
-        ensure!(
-            part != "dev",
-            "a development image lets its host log in. Use a production image"
-        );
-        let version: Vec<u64> = part.split('.').map_while(|it| it.parse().ok()).collect();
-        ensure!(
-            version.len() < 3 || version[..] >= OS_VERSION_MIN[..],
-            "this image is too old. Use dstack 0.6.5 or later"
-        );
-    }
-    word(text)
-}
-
-fn os_image_hash(text: &str) -> Result<Hash> {
-    let hash = hash(text).map_err(|why| anyhow!("{why}"))?;
-    synod_audit::images::advisory(&hash.0).map_or(Ok(hash), |flaw| Err(anyhow!(flaw)))
-}
-
-fn https(text: &str) -> Result<Url> {
-    let url = Url::parse(&word(text)?).ok();
-    url.filter(|url| url.scheme() == "https")
-        .context("write an https:// URL")
-}
-
-fn https_list(text: &str) -> Result<Vec<String>> {
-    let urls = synod_input::list(text);
-    ensure!(!urls.is_empty(), "write an https:// URL, or a list of them");
-    urls.into_iter().map(|it| https(it).and(word(it))).collect()
-}
-
-fn endpoints(text: &str, chain_id: u64) -> Result<Vec<Url>> {
-    let urls = synod_input::list(text);
-    if let (DEVELOPMENT_CHAIN, [only]) = (chain_id, &urls[..]) {
-        return Ok(vec![Url::parse(only)?]);
-    }
-    let urls = urls.into_iter().map(https).collect::<Result<Vec<_>>>()?;
-    let hosts = BTreeSet::from_iter(urls.iter().map(Url::host_str));
-    ensure!(
-        hosts.len() == urls.len() && (2..=8).contains(&urls.len()),
-        "list 2 to 8 endpoints on different hosts. With three, one may fail or lie"
-    );
-    Ok(urls)
-}
-
-fn delay(text: &str) -> Result<u32> {
-    let delay_s = u32::try_from(seconds(text)?).ok();
-    delay_s
-        .filter(|it| (1..=30 * DAY_S).contains(it))
-        .context("write a duration from 1s to 30d")
-}
-
-/// A bare number is refused, because providers count memory in different units.
-fn gigabytes(text: &str) -> Result<u64> {
-    let size = synod_input::size(text, synod_input::SizeUnit::GiB).ok();
-    size.filter(|it| (1..1 << 20).contains(it) && synod_input::integer(text).is_err())
-        .context("write whole gigabytes with their unit, such as \"20GB\"")
 }

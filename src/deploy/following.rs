@@ -113,7 +113,7 @@ fn policy(cluster: &Cluster<'_>, contract: Address, following: Following) -> Str
 }
 
 /// A client takes one endpoint on each host.
-fn endpoints(spec: &Spec) -> BTreeMap<&str, &Url> {
+pub(super) fn endpoints(spec: &Spec) -> BTreeMap<&str, &Url> {
     let all = spec.rpc.iter().rev();
     all.filter_map(|url| Some((url.host_str()?, url))).collect()
 }

@@ -12,9 +12,12 @@ use synod_command::draft::Draft;
 use synod_wire::Address;
 
 const JOURNAL: &str = "state.json";
+pub(super) const APPS: &str = "apps";
 
 pub(super) struct Folder {
     pub path: PathBuf,
+    /// The folder of the deployment file.
+    pub base: PathBuf,
     /// The provider's CLI inherits the lock, so a run also waits for a call that a killed run has left behind.
     pub lock: File,
 }
@@ -39,12 +42,22 @@ impl Folder {
             );
             lock.lock()?;
         }
-        let folder = Self { path, lock };
+        let base = path.with_file_name("");
+        let folder = Self { path, base, lock };
         // The directory holds the API token and the RPC keys.
         if folder.read(".gitignore")?.is_none() {
             folder.write(".gitignore", "*\n")?;
         }
         Ok(folder)
+    }
+
+    /// The folder of one application, which has a journal of its own.
+    pub(super) fn of_application(&self, name: &str) -> Result<Self> {
+        let (folder, base) = (
+            Self::open(self.path.join(APPS).join(name))?,
+            self.base.clone(),
+        );
+        Ok(Self { base, ..folder })
     }
 
     pub(super) fn read(&self, name: &str) -> Result<Option<String>> {
@@ -128,6 +141,23 @@ pub(super) struct Journal {
     /// The quotas in bytes, as a leader last showed them.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub quota_bytes: Option<[u64; 3]>,
+    /// Set in the journal of an application, whose app id is `contract`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub application: Option<Application>,
+}
+
+#[derive(Clone, Default, Serialize, Deserialize)]
+pub(super) struct Application {
+    /// A random address in the app contract, by which a later run tells it from other contracts of the owner.
+    pub tag: String,
+    /// The number from which Phala's default KMS has derived the app id.
+    pub phala_nonce: Option<u64>,
+    /// The hash of the bucket's settings, once they have passed their test.
+    pub tested_bucket: Option<String>,
+    /// Whether it has served since its last change.
+    pub has_served: bool,
+    /// Whether its CVMs were stopped because it had left the file.
+    pub is_removed: bool,
 }
 
 #[derive(Clone, Serialize, Deserialize)]
@@ -161,7 +191,7 @@ pub(super) struct Cvm {
     pub name: String,
     pub node: u64,
     pub host: String,
-    /// Set once the provider has listed the CVM with an instance id.
+    /// Set once the provider has listed the CVM with an instance id. For an application, it is that id.
     pub url: Option<String>,
     /// The fingerprint of what it runs. `None` during an update.
     pub runs: Option<String>,
@@ -175,14 +205,18 @@ pub(super) struct Cvm {
 
 impl Journal {
     pub(super) fn load(folder: &Folder) -> Result<Self> {
+        Self::read(folder, JOURNAL)
+    }
+
+    fn read(folder: &Folder, name: &str) -> Result<Self> {
         let journal = folder
-            .read(JOURNAL)?
+            .read(name)?
             .map(|text| serde_json::from_str(&text))
             .transpose();
         let damaged = || {
             format!(
                 "{} is damaged. Restore it from a copy",
-                folder.path.join(JOURNAL).display()
+                folder.path.join(name).display()
             )
         };
         Ok(journal.with_context(damaged)?.unwrap_or_default())
@@ -266,6 +300,22 @@ impl Journal {
             .chain(devices)
             .collect::<Result<_, _>>()?)
     }
+}
+
+/// The journal of each application that has ever been in the file, by name.
+pub(super) fn of_applications(folder: &Folder) -> Result<BTreeMap<String, Journal>> {
+    let mut all = BTreeMap::new();
+    for entry in std::fs::read_dir(folder.path.join(APPS))
+        .into_iter()
+        .flatten()
+    {
+        let name = entry?.file_name().to_string_lossy().into_owned();
+        let path = format!("{APPS}/{name}/{JOURNAL}");
+        if folder.path.join(&path).is_file() {
+            all.insert(name, Journal::read(folder, &path)?);
+        }
+    }
+    Ok(all)
 }
 
 /// An entry of `Journal::apps`. The applications of a further KMS do not belong in the deployment file.

@@ -1,7 +1,7 @@
 //! Opens the key that a run signs with.
 
-use super::cluster::Cluster;
 use super::file::Spec;
+use super::journal::Journal;
 use super::options::Options;
 use super::payer::{Account, Signer};
 use super::summary::Cost;
@@ -46,19 +46,20 @@ pub(super) fn open_owner(
 /// The account that deploys the contracts for a Safe, or `None` once they exist. It gets no rights in them.
 pub(super) async fn open_deployer(
     options: &Options<'_>,
-    cluster: &Cluster<'_>,
+    spec: &Spec,
+    journal: &Journal,
     at: &Pinned<'_>,
     cost: &Cost,
 ) -> Result<Option<Signer>> {
     const NEEDED: &str =
         "a Safe cannot deploy contracts. Pass the --keystore of any account with gas";
-    if cluster.release.is_some() {
+    if cost.deployments_wei == 0 {
         return Ok(None);
     }
     ensure!(!options.unsigned, NEEDED);
-    let wallet = open_wallet(options, cluster.spec).context(NEEDED)?;
+    let wallet = open_wallet(options, spec).context(NEEDED)?;
     let address = wallet.address();
-    if let Some(first) = &cluster.journal.deployer {
+    if let Some(first) = &journal.deployer {
         ensure!(
             *first == address.to_string(),
             "{first} has begun to deploy the contracts, and a transaction of it may be pending. Pass its --keystore"

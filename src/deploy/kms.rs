@@ -5,6 +5,7 @@ use super::plan::{Step, Tcb};
 use super::release::Kms;
 use anyhow::{Context, Result, anyhow, ensure};
 use std::collections::BTreeSet;
+use synod_chain::ChainError;
 use synod_chain::allow_list::AppQuery;
 use synod_chain::operator::Ground;
 use synod_chain::pinned::{Entry, Pinned};
@@ -92,6 +93,40 @@ pub(super) async fn admits(spec: &Spec, kms: &Kms, at: &Pinned<'_>, boot: &AppQu
     at.is_app_allowed(boot)
         .await?
         .map_err(|reason| anyhow!("{}", synod_command::output::plain(&reason)))
+}
+
+/// Fails unless every KMS gives the CVM its keys. One reads the finalized block, or with a light client the newest one.
+/// `admitted_at` keeps the first block that was seen to admit it.
+pub(super) async fn admits_finally(
+    spec: &Spec,
+    kms: &Kms,
+    ground: &Ground,
+    boot: &AppQuery,
+    admitted_at: &mut Option<u64>,
+    name: &str,
+) -> Result<()> {
+    let (newest, refusal) = (
+        Pinned::newest(ground).await?,
+        format!("the KMS would refuse {name}"),
+    );
+    admits(spec, kms, &newest, boot)
+        .await
+        .context(refusal.clone())?;
+    let admitted_at = *admitted_at.get_or_insert(newest.block().number);
+    let finalized = Pinned::finalized(ground).await?;
+    let lag_s = newest.block().time.saturating_sub(finalized.block().time);
+    let block = format!("the finalized block, which is {lag_s} s behind the newest");
+    match admits(spec, kms, &finalized, boot).await {
+        // Most endpoints without an archive have pruned that state.
+        Err(why) if why.is::<ChainError>() => {
+            ensure!(
+                finalized.block().number >= admitted_at,
+                "the KMS reads {block}"
+            );
+            Ok(())
+        }
+        answer => answer.with_context(|| format!("{refusal} at {block}")),
+    }
 }
 
 /// The contract has no getter for its TCB rule, so this asks about a demoted CVM that it otherwise allows. Returns

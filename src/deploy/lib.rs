@@ -4,11 +4,13 @@
 //!
 //! Each run reads what exists (`cluster`), works out the missing steps (`plan`), checks that they can work
 //! (`preflight`), shows their cost (`summary`) and takes them (`apply`). `payer` keeps a transaction from being paid
-//! twice, and `provider` a CVM from being ordered twice.
+//! twice, and `provider` a CVM from being ordered twice. `apps` then does the same for each application.
 
 #![doc(hidden)]
 
+mod address;
 mod apply;
+mod apps;
 pub mod backups;
 mod bucket_test;
 mod by_hand;
@@ -39,6 +41,7 @@ mod release;
 mod restore;
 mod rotation;
 mod secrets;
+mod simulator;
 mod summary;
 #[cfg(test)]
 mod tests;
@@ -46,6 +49,7 @@ mod unverified;
 mod variables;
 mod wait;
 
+pub use address::{AppAddress, CopyAddress};
 pub use file::{Kind, kind};
 pub use options::Options;
 pub use plan::Restarts;
@@ -62,7 +66,6 @@ use journal::{Folder, Journal};
 use keys::{open_deployer, open_owner, open_wallet};
 use payer::Account;
 use plan::{Facts, Root, Step};
-use release::Kms;
 use std::io::Write;
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
@@ -73,8 +76,6 @@ use synod_chain::pinned::Pinned;
 use synod_command::owner::{self, confirmed};
 use synod_command::progress::Progress;
 use synod_command::say;
-#[cfg(feature = "demo")]
-use synod_demo::cloud;
 use synod_wire::Address;
 
 const FILE_LEN_MAX: u64 = 1 << 20;
@@ -114,7 +115,7 @@ pub fn init(path: &Path, kind: Kind) -> Result<()> {
 
 /// Stops the simulator of a deployment file.
 pub fn stop(path: &Path) -> Result<()> {
-    stop_simulator(&state_dir(path)?)?;
+    simulator::stop(&state_dir(path)?)?;
     let shown = path.display();
     say!("The simulator has stopped. Start it again with: synod deploy {shown}");
     Ok(())
@@ -144,9 +145,11 @@ async fn deploy(path: &Path, options: &Options<'_>) -> Result<()> {
         None => open_wallet(options, &spec).map(|it| (it.address(), Some(it)))?,
     };
     let mut journal = open_journal(&folder, &spec, owner)?;
-    check_against_journal(&spec, &mut journal).with_context(|| shown.to_string())?;
+    if spec.cluster.is_none() {
+        check_against_journal(&spec, &mut journal).with_context(|| shown.to_string())?;
+    }
     let simulated = match spec.provider {
-        Kind::Simulator => Some(start_simulator(options, &mut spec, &folder).await?),
+        Kind::Simulator => Some(simulator::start(options, &mut spec, &folder).await?),
         Kind::Dstack | Kind::Phala => None,
     };
     if simulated.is_some() && !options.plan_only {
@@ -163,31 +166,52 @@ async fn deploy(path: &Path, options: &Options<'_>) -> Result<()> {
     let upkeep = Upkeep::new(&spec, &Pinned::newest(&ground).await?.rates().await?);
     spec.fund_wei = funding::adoption_wei(&spec, &upkeep, options.tops_up);
     let api_token = secrets::load(&mut spec.variables, &folder, &journal)?;
+    let kms = match simulated {
+        Some(kms) => kms,
+        None => kms::read(&spec, &Pinned::newest(&ground).await?).await?,
+    };
+    let site = apps::Site {
+        options,
+        spec: &spec,
+        folder: &folder,
+        ground: &ground,
+        roots: &roots,
+        kms: &kms,
+        owner,
+    };
+    if spec.cluster.is_some() {
+        site.join_cluster(&journal)?;
+        return site.converge(wallet).await;
+    }
+    // A mistake in an application must not block the repair of a cluster.
+    let is_new = journal.served.is_none();
+    if is_new {
+        site.check_files().await?;
+    }
     let cluster = Cluster {
-        kms: match simulated {
-            Some(kms) => kms,
-            None => kms::read(&spec, &Pinned::newest(&ground).await?).await?,
-        },
+        kms: kms.clone(),
         provider: provider::Provider::open(&spec, &folder, &journal)?,
         api_token,
         spec: &spec,
         folder: &folder,
         journal,
-        roots,
+        roots: roots.clone(),
         owner,
         chain: None,
         release: None,
     };
-    converge(options, cluster, &ground, wallet, &upkeep).await
+    let wallet = converge(options, cluster, &ground, wallet, &upkeep).await?;
+    site.converge(wallet).await
 }
 
+/// Returns the key, if it has been opened.
 async fn converge<'a>(
     options: &Options<'_>,
     mut cluster: Cluster<'a>,
     ground: &'a Ground,
     wallet: Option<Wallet>,
     upkeep: &Upkeep,
-) -> Result<()> {
+) -> Result<Option<Wallet>> {
     let (spec, folder, owner) = (cluster.spec, cluster.folder, cluster.owner);
     payer::await_interrupted(ground, &cluster.journal, owner).await?;
     let at = Pinned::newest(ground).await?;
@@ -205,13 +229,13 @@ async fn converge<'a>(
     let cost = Cost::of(&cluster, &facts, &steps, at.fee_wei().await?);
     summary::show(&cluster, &facts, &steps, &cost, upkeep, balance_wei)?;
     if options.plan_only {
-        return Ok(());
+        return Ok(wallet);
     }
     bucket_test::run(&cluster, &facts).await?;
     // A Safe pays no gas. The account that executes its transaction does.
     let (signer, owed_wei) = match account.is_safe {
         true => (
-            open_deployer(options, &cluster, &at, &cost).await?,
+            open_deployer(options, spec, &cluster.journal, &at, &cost).await?,
             cost.funds_wei,
         ),
         false => (
@@ -249,7 +273,8 @@ async fn converge<'a>(
     };
     run.apply(&steps).await?;
     variables::review(&mut run.cluster).await?;
-    report(&run.cluster)
+    report(&run.cluster)?;
+    Ok(run.payer.signer.map(|it| it.wallet))
 }
 
 /// Top-ups come first, because a node without gas would hold up the other steps. A restore is checked before them.
@@ -313,7 +338,14 @@ async fn observe(
     cluster: &mut Cluster<'_>,
     at: &Pinned<'_>,
 ) -> Result<Facts> {
-    for name in &options.absent {
+    let applications = journal::of_applications(cluster.folder)?;
+    let is_of_node = |name: &&String| {
+        applications
+            .values()
+            .flat_map(|it| &it.cvms)
+            .all(|it| it.name != **name)
+    };
+    for name in options.absent.iter().filter(is_of_node) {
         cluster.give_up(name)?;
     }
     if options.restore.is_some() {
@@ -369,7 +401,9 @@ fn read(path: &Path) -> Result<Spec> {
     for warning in &spec.warnings {
         synod_command::output::warn(&format!("warning: {}: {warning}", path.display()));
     }
-    release::validate(&spec)?;
+    if spec.cluster.is_none() {
+        release::validate(&spec)?;
+    }
     Ok(spec)
 }
 
@@ -388,47 +422,4 @@ fn check_against_journal(spec: &Spec, journal: &mut Journal) -> Result<()> {
         preflight::check_sizes(spec, journal, memory_gb << 30)?;
     }
     Ok(())
-}
-
-/// Starts the simulator unless it runs, and fills in what a real deployment has in its file.
-#[cfg(feature = "demo")]
-async fn start_simulator(options: &Options<'_>, spec: &mut Spec, folder: &Folder) -> Result<Kms> {
-    use synod_wire::Hash;
-    let settings = cloud::Settings {
-        port: spec.simulator.port.try_into()?,
-        kms_epoch: spec.simulator.kms_epoch.try_into()?,
-        apps: spec.apps.clone(),
-    };
-    let world = match options.plan_only {
-        true => cloud::preview(&folder.path, &settings).await?,
-        false => cloud::start(&folder.path, &settings).await?,
-    };
-    spec.rpc = vec![settings.rpc().parse()?];
-    spec.os_image_hash = Hash(world.os_image_hash());
-    spec.simulator.root = Some(hex::encode(world.root_certificate_sha256()));
-    for node in spec.nodes.values_mut() {
-        node.device = Hash(world.ppid_hash(&cloud::host_seed(node.host.parse()?)));
-    }
-    let id = world
-        .kms_root_public_key_info()
-        .context("the simulator has no KMS")?
-        .to_vec();
-    Ok(Kms {
-        root: Address(world.kms_root_address()),
-        key: None,
-        id,
-    })
-}
-
-#[cfg(feature = "demo")]
-use cloud::stop as stop_simulator;
-
-#[cfg(not(feature = "demo"))]
-async fn start_simulator(_: &Options<'_>, _: &mut Spec, _: &Folder) -> Result<Kms> {
-    anyhow::bail!(synod_command::NO_DEMO)
-}
-
-#[cfg(not(feature = "demo"))]
-fn stop_simulator(_: &Path) -> Result<()> {
-    anyhow::bail!(synod_command::NO_DEMO)
 }

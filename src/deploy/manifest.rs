@@ -74,26 +74,27 @@ pub(super) fn has_os_version(keys: &Keys) -> bool {
 }
 
 /// Runs the audit of `synod compose`, and returns its warnings. It also insists on the protections that this audit
-/// only recommends. `cleanup` is the hash of the init script that the owner has accepted in place of Synod's.
+/// only recommends. `fixed` has the platforms, the Docker Compose file and the variables that it must keep.
+/// `cleanup` is the hash of the init script that the owner has accepted in place of Synod's.
 pub(super) fn audit(
     text: &str,
     kms_id: &str,
-    yaml: &str,
-    variables: &[&str],
+    fixed: &Value,
     cleanup: Option<Hash>,
 ) -> Result<Vec<String>> {
     let mut keys: Keys = serde_json::from_str(text)?;
     let get = |name: &str| keys.get(name).unwrap_or(&Value::Null);
     ensure!(
-        get("requirements")["platforms"] == json!(["dstack-tdx"]),
-        "requirements: platforms must be [\"dstack-tdx\"], or a guest without Intel TDX could get the cluster's keys"
+        get("requirements")["platforms"] == fixed["requirements"]["platforms"],
+        "requirements: platforms must be {}, or a guest on another platform could get the keys",
+        fixed["requirements"]["platforms"]
     );
     ensure!(
-        *get("docker_compose_file") == yaml,
+        *get("docker_compose_file") == fixed["docker_compose_file"],
         "docker_compose_file: it must be the one that `synod deploy` writes"
     );
     ensure!(
-        *get("allowed_envs") == json!(variables),
+        *get("allowed_envs") == fixed["allowed_envs"],
         "allowed_envs: it must be the list that `synod deploy` writes"
     );
     let scripts = Vec::from_iter(init_scripts(&keys).into_iter().map(hash));

@@ -24,9 +24,13 @@ const STARTING: [&str; 4] = [
 const START_TIMEOUT: Duration = Duration::from_secs(10);
 
 pub(super) fn client(folder: &Folder, url: Option<&str>) -> Result<Client> {
-    let url = Url::parse(url.context("the CVM has not booted")?)?;
-    let pem = folder.read(CA)?.context("no node is verified yet")?;
-    let roots = Roots::from_pem(&pem).map_err(|why| anyhow!(why))?;
+    let url = url.context("the CVM has not booted")?;
+    client_with(&folder.read(CA)?.context("no node is verified yet")?, url)
+}
+
+pub(super) fn client_with(ca: &str, url: &str) -> Result<Client> {
+    let url = Url::parse(url)?;
+    let roots = Roots::from_pem(ca).map_err(|why| anyhow!(why))?;
     let transport = roots.client().map_err(|why| anyhow!(why))?;
     Ok(Client::with_transport(url, transport)?.with_timeout(Duration::from_secs(10)))
 }

@@ -2,6 +2,7 @@
 
 use crate::plan::Restarts;
 use std::time::Duration;
+use synod_audit::compose::application::client::{Flags, Kind};
 use synod_command::signer::KeySource;
 
 pub struct Options<'a> {
@@ -25,4 +26,6 @@ pub struct Options<'a> {
     pub timeout: Duration,
     /// The path of a PEM file with root certificates for RPC requests.
     pub rpc_ca: Option<&'a str>,
+    /// Checks an application's options with guard's own parser.
+    pub parse_guard: fn(Kind, &Flags) -> anyhow::Result<()>,
 }

@@ -7,6 +7,7 @@ mod unsigned;
 
 pub(super) use unsigned::{Account, Unsigned};
 
+use super::file::Spec;
 use super::journal::{Folder, Journal};
 use super::wait::until;
 use anyhow::{Result, anyhow, ensure};
@@ -16,7 +17,7 @@ use synod_chain::governance::Action;
 use synod_chain::operator::{DeployParams, Ground};
 use synod_chain::pinned::{Pinned, created_address};
 use synod_chain::transaction::{Prepared, SendError};
-use synod_chain::{Chain, Wallet, in_ether};
+use synod_chain::{Chain, ChainError, ChainSettings, Pace, Roots, Wallet, in_ether};
 use synod_command::owner::{confirmed, report};
 use synod_wire::Address;
 use unsigned::Call;
@@ -171,6 +172,23 @@ impl<'a> Payer<'a> {
         ));
         Ok(created_address(from.address, nonce))
     }
+}
+
+pub(super) async fn connect(
+    spec: &Spec,
+    roots: &Roots,
+    contract: Address,
+) -> Result<Chain, ChainError> {
+    Chain::connect(&ChainSettings {
+        rpc: super::release::rpc(spec),
+        agree: None,
+        roots: roots.clone(),
+        contract,
+        chain_id: spec.chain_id,
+        timeout: Duration::from_secs(10),
+        pace: Pace::default(),
+    })
+    .await
 }
 
 /// Gives the last transaction of an interrupted run time to be mined. If it is stuck, the plan replaces it.

@@ -2,6 +2,7 @@
 //! sidecar. It writes only what passes the audit of `synod compose`.
 
 mod defaults;
+pub(crate) mod deployed;
 mod flags;
 mod image;
 mod losses;
@@ -138,6 +139,7 @@ fn protect(
                 .with_file_name(SECRET_FILE),
             previous,
             inspect,
+            addresses: whole::Addresses::AsDefaults,
         };
         (
             whole::protect(file, &plan, &mut warnings).context(place.clone())?,

@@ -196,12 +196,29 @@ impl<'a> Provider<'a> {
         Ok(is_safe && cvm.url.is_none())
     }
 
-    /// The node's API, or `None` before the CVM's first boot.
-    pub(super) fn url(&self, cvm: &Cvm, vm: &Vm) -> Option<String> {
+    /// See `phala::api::next_app_ids`.
+    pub(super) fn next_app_ids(&self) -> Result<Vec<(String, u64)>> {
+        phala::api::next_app_ids(&self.cli)
+    }
+
+    /// Whether Phala has any CVM of this app.
+    pub(super) fn has_app(&self, app: Address) -> Result<bool> {
+        Ok(phala::api::list(&self.cli)?
+            .iter()
+            .any(|it| it.belongs_to(app)))
+    }
+
+    /// `None` before the CVM's first boot.
+    pub(super) fn instance_id(&self, vm: &Vm) -> Option<Address> {
         let parse = |id: Option<String>| id?.parse::<Address>().ok();
         let must_ask = self.spec.provider == Kind::Phala && !vm.is_stopped();
         let asked = || must_ask.then(|| phala::api::instance_id(&self.cli, vm))?;
-        let instance = parse(vm.instance_id.clone()).or_else(|| parse(asked()))?;
+        parse(vm.instance_id.clone()).or_else(|| parse(asked()))
+    }
+
+    /// The node's API, or `None` before the CVM's first boot.
+    pub(super) fn url(&self, cvm: &Cvm, vm: &Vm) -> Option<String> {
+        let instance = self.instance_id(vm)?;
         Some(match self.spec.provider {
             Kind::Simulator => format!(
                 "https://127.0.0.1:{}",
@@ -242,6 +259,15 @@ impl<'a> Provider<'a> {
         match self.spec.provider {
             Kind::Simulator | Kind::Dstack => dstack::start(&self.on(&cvm.host), &vm),
             Kind::Phala => phala::start(&self.cli, &vm),
+        }
+    }
+
+    /// Shuts the CVM down, and keeps its disk.
+    pub(super) fn stop(&self, cvm: &Cvm, app: Address) -> Result<()> {
+        match (self.find(cvm, Some(app))?, self.spec.provider) {
+            (None, _) => Ok(()),
+            (Some(vm), Kind::Simulator | Kind::Dstack) => dstack::stop(&self.on(&cvm.host), &vm),
+            (Some(vm), Kind::Phala) => phala::stop(&self.cli, &vm),
         }
     }
 

@@ -8,6 +8,7 @@ use super::{FILE_LEN_MAX, nodes, release};
 use anyhow::{Context, Result, ensure};
 use serde::Deserialize;
 use std::path::{Path, PathBuf};
+use synod_api::client::Client;
 use synod_command::owner;
 use synod_wire::ClusterId;
 
@@ -73,7 +74,7 @@ impl Published {
         })
     }
 
-    fn flag(&self, name: &str) -> Option<&str> {
+    pub(crate) fn flag(&self, name: &str) -> Option<&str> {
         let found = self.guard_flags.iter().find(|it| it.0 == name);
         found.map(|(_, value)| value.as_str())
     }
@@ -116,6 +117,16 @@ impl Published {
         let chain = self.state.identity.split_once(" on chain ");
         let recorded = chain.and_then(|(_, rest)| rest.split(',').next());
         recorded.or(self.flag("chain-id"))
+    }
+
+    /// A client for each node that can be verified with the folder's CA.
+    pub(crate) fn clients(&self) -> Result<Vec<Client>> {
+        let pem =
+            read(&self.ca().context("the cluster's folder has no ca.pem")?)?.unwrap_or_default();
+        self.urls()
+            .into_iter()
+            .map(|url| nodes::client_with(&pem, url))
+            .collect()
     }
 
     /// The public development wallet with which `synod deploy` signs on the simulator. `None` for any other provider.

@@ -59,6 +59,8 @@ pub(super) struct Release {
     pub json: String,
     pub hash: Hash,
     pub warnings: Vec<String>,
+    /// See `Application::phala_nonce`.
+    pub phala_nonce: Option<u64>,
 }
 
 impl Release {
@@ -74,7 +76,14 @@ impl Release {
         let json = manifest::write(spec, format, &kms_id, &yaml)?;
         let audited = match format {
             Format::Release030 => compose::audited(&json, &kms_id),
-            Format::Current => manifest::audit(&json, &kms_id, &yaml, &variable_names(spec), None),
+            Format::Current => {
+                let fixed = json!({
+                    "requirements": { "platforms": ["dstack-tdx"] },
+                    "docker_compose_file": yaml,
+                    "allowed_envs": variable_names(spec),
+                });
+                manifest::audit(&json, &kms_id, &fixed, None)
+            }
         };
         Ok(Self {
             warnings: match spec.compose_keys.is_empty() {
@@ -82,6 +91,7 @@ impl Release {
                 false => audited.context("compose-keys")?,
             },
             hash: manifest::hash(&json),
+            phala_nonce: None,
             contract,
             kms_id,
             yaml,
@@ -95,8 +105,7 @@ impl Release {
             warnings: manifest::audit(
                 &json,
                 &self.kms_id,
-                &self.yaml,
-                &variable_names(spec),
+                &serde_json::from_str(&self.json)?,
                 spec.cleanup_script,
             )?,
             hash: manifest::hash(&json),
@@ -107,7 +116,11 @@ impl Release {
 
     /// Changes whenever the node needs a restart.
     pub(super) fn fingerprint(&self, spec: &Spec, node: u64, api_token: &str) -> String {
-        let variables = variables(spec, node, api_token);
+        self.fingerprint_with(spec, &variables(spec, node, api_token))
+    }
+
+    /// Changes whenever a CVM with these variables needs a restart.
+    pub(super) fn fingerprint_with(&self, spec: &Spec, variables: &str) -> String {
         // Moving a KMS that answers to the front restarts no node.
         let kms_urls = Vec::from_iter(BTreeSet::from_iter(
             spec.kms_urls.iter().map(String::as_str),
@@ -129,7 +142,7 @@ fn bucket_secret(spec: &Spec) -> Option<&str> {
 }
 
 /// In the order of `allowed_envs`. With another order, the providers' CLIs rewrite the compose file.
-pub(super) fn variable_names(spec: &Spec) -> Vec<&'static str> {
+fn variable_names(spec: &Spec) -> Vec<&'static str> {
     let bucket = bucket_secret(spec).map(|_| BUCKET_VARIABLE);
     let secret = spec.variables.secret.as_ref().map(|_| SECRET_VARIABLE);
     Vec::from_iter(BTreeSet::from_iter(

@@ -122,6 +122,16 @@ pub fn hash_of_secret(path: &Path) -> Result<String> {
     ))
 }
 
+/// The secret of an application's variables, which is created if there is none.
+pub(super) fn of_application(folder: &Folder) -> Result<String> {
+    if let Some(secret) = read(&folder.path.join(SECRET))? {
+        return Ok(secret);
+    }
+    let secret = generate()?;
+    folder.write(SECRET, &secret)?;
+    Ok(secret)
+}
+
 fn generate() -> Result<String> {
     let mut bytes = [0; 32];
     OsRng.try_fill_bytes(&mut bytes)?;

@@ -16,7 +16,8 @@ def longest_pause_s(workload: Workload, start: float, end: float) -> float:
 
 
 def last_write(workload: Workload, before: float) -> float:
-    return max(it for it in workload.acknowledged_at if it <= before)
+    """An application that was deployed later counts from its first write."""
+    return max((it for it in workload.acknowledged_at if it <= before), default=workload.acknowledged_at[0])
 
 
 class Period:

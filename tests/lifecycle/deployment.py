@@ -74,10 +74,11 @@ class Deployment:
         assert done.returncode == code, f"synod deploy exited with code {done.returncode}:\n{output[-1500:]}"
         return output
 
-    def apply(self, *flags: str) -> str:
+    def apply(self, *flags: str, code: int = 0) -> str:
         """Keeps what the command has shown before its first step, and returns the rest."""
         top_up = ["--top-up"] if self.binary == SYNOD else []
-        self.plan, _, rest = self.deploy("--yes", f"--timeout={TIMEOUT_S}s", *top_up, *flags).partition("\n1/")
+        output = self.deploy("--yes", f"--timeout={TIMEOUT_S}s", *top_up, *flags, code=code)
+        self.plan, _, rest = output.partition("\n1/")
         return rest
 
     def announced(self, word: str) -> None:
@@ -126,7 +127,8 @@ class Deployment:
     def folder(self, node: str) -> Path:
         """The node's VM in the simulator."""
         host = int(self.nodes[node]["host"])
-        (file,) = (it for it in FILES.glob("simulator/vms/*/vm.json") if json.loads(it.read_text())["host"] == host)
+        files = FILES.glob("simulator/vms/synod-[0-9]*/vm.json")
+        (file,) = (it for it in files if json.loads(it.read_text())["host"] == host)
         return file.parent
 
     def pid(self, node: str) -> int:

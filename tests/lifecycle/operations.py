@@ -2,6 +2,7 @@
 
 import json
 import random
+import shutil
 import signal
 import time
 from collections.abc import Callable
@@ -9,7 +10,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from random import Random
 
-from deployment import FILES
+from deployment import FILES, HOSTS
 from harness import clusters
 from harness.tools import run, until
 from workload import Workload
@@ -84,8 +85,12 @@ def remove_host(world: World, rng: Random) -> None:
 
 def rotate_keys(world: World, _: Random) -> None:
     world.deployment.file["kms-epoch"] += 1
-    world.deployment.apply("--restart-all")
+    # The application's copies start again with new keys, so none has survived the cold start.
+    world.deployment.apply("--restart-all", code=3 if world.notes else 0)
     world.deployment.announced("Reboot")
+    if world.notes:
+        world.notes.approve()
+        world.deployment.apply()
     # A rotation is a cold start, which only the running copy can accept.
     world.guestbook.check()
     world.reboot_guests()
@@ -216,6 +221,41 @@ def full_restart(world: World, _: Random) -> None:
     """The chain and the guest agents stop too."""
     world.deployment.deploy("--stop")
     world.deployment.apply()
+    if world.notes:
+        world.notes.approve()
+
+
+def upgrade_application(world: World, rng: Random) -> None:
+    assert world.notes
+    world.notes.upgrade(rng.randrange(2, 10**9))
+
+
+def move_application(world: World, rng: Random) -> None:
+    assert world.notes
+    hosts = world.notes.table["host"].values()
+    rng.choice(list(hosts))["host"] = rng.choice([it for it in HOSTS if {"host": it} not in hosts])
+    world.deployment.apply()
+
+
+def crash_application(world: World, _: Random) -> None:
+    assert world.notes
+    world.notes.crash_serving_copy()
+
+
+def lose_every_disk(world: World) -> None:
+    """Ends a seed, because the other applications go back to the backup. This one has its newest data in its bucket."""
+    assert world.notes
+    deployment = world.deployment
+    deployment.synod("snapshot", "save", "last.backup", f"--deployment={FILES}")
+    world.notes.check()
+    world.stop()
+    for disk in [*FILES.glob("simulator/vms/*/data"), *FILES.glob("simulator/docker/*")]:
+        shutil.rmtree(disk)
+    assert "notes WAITS for an approval" in deployment.apply("--restore=last.backup")
+    assert "app notes" in run(deployment.program, "check", f"--deployment={FILES}", code=1, with_errors=True)
+    world.notes.approve()
+    world.notes.services[0].start()
+    until("the newest notes", lambda: world.notes and (world.notes.verify() or True))
 
 
 def lose_writes(world: World, _: Random) -> None:
@@ -264,6 +304,9 @@ TABLE = [
     Operation(crash_node),
     Operation(crash_leader),
     Operation(crash_guard),
+    Operation(upgrade_application),
+    Operation(move_application),
+    Operation(crash_application),
     Operation(power_cut, interrupts=EVERYONE),
     Operation(damage_disks, interrupts=EVERYONE),
     Operation(blackout, interrupts=EVERYONE),

@@ -6,6 +6,7 @@ import time
 from contextlib import suppress
 from pathlib import Path
 
+import notes
 import operations
 import released
 from availability import Period
@@ -17,6 +18,7 @@ from world import World
 def play(seed: int, order: list[str], released_binary: Path | None) -> None:
     assert os.getpid() == 1, "the test needs namespaces of its own. Start it with tests/lifecycle/run"
     run("ip", "link", "set", "lo", "up")
+    notes.install_docker()
     voters = operations.first_voters(seed, bool(released_binary))
     world = World(Deployment(released_binary or SYNOD, voters), has_bucket=seed % 2 == 1)
     world.check(f"seed {seed}, start")
@@ -28,6 +30,9 @@ def play(seed: int, order: list[str], released_binary: Path | None) -> None:
     for number, operation in steps:
         step = f"seed {seed}, {number}/{len(order)} {operation.run.__name__}"
         try:
+            if number == 1 and any(it.endswith("_application") for it in order):
+                world.deploy_application()
+                began = time.monotonic()
             # The choices within an operation do not depend on how the order was chosen.
             operation.run(world, random.Random(f"{seed} {number}"))
             done = time.monotonic()
@@ -45,6 +50,9 @@ def play(seed: int, order: list[str], released_binary: Path | None) -> None:
         began = period.end
     say(f"totals  seed {seed}: {world.totals()}\n        {Period(world.workloads, started)}")
     assert not outages, f"the operations do not explain these outages:{''.join(outages)}"
+    if world.notes:
+        operations.lose_every_disk(world)
+        say(f"ok      seed {seed}, the loss of every disk, with all {len(world.notes.acknowledged)} notes")
     world.stop()
     # The simulator is an orphan, whose CPU time counts only once it is reaped.
     with suppress(ChildProcessError):

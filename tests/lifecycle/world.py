@@ -7,15 +7,17 @@ from deployment import Deployment
 from guestbook import Guestbook
 from image import Image
 from increments import Increments
+from notes import Notes
 from receipts import Receipts
 from shop import Shop
 from sidecar import Sidecar
 from trades import Trades
+from workload import Workload
 
 # The applications that an operation can interrupt.
 GUESTS = (Guestbook, Sidecar)
 TOKEN_HOLDERS = (Increments, Trades)
-EVERYONE = (Shop, *GUESTS, *TOKEN_HOLDERS)
+EVERYONE = (Shop, Notes, *GUESTS, *TOKEN_HOLDERS)
 
 
 class World:
@@ -24,8 +26,14 @@ class World:
         self.image = image = Image(deployment)
         self.shop, self.guestbook, self.sidecar = Shop(image), Guestbook(image, has_bucket), Sidecar(image)
         self.increments, self.trades = Increments(image), Trades(image, deployment)
-        self.workloads = [self.shop, self.guestbook, self.sidecar, self.increments, self.trades]
+        self.workloads: list[Workload] = [self.shop, self.guestbook, self.sidecar, self.increments, self.trades]
         self.receipts = Receipts(deployment)
+        self.notes: Notes | None = None
+
+    def deploy_application(self) -> None:
+        self.notes = Notes(self.deployment)
+        self.workloads.append(self.notes)
+        self.notes.check()
 
     def reboot_guests(self, meanwhile: Callable[[], None] = lambda: None) -> None:
         """Of the attested applications, which then get new keys."""

@@ -1,6 +1,7 @@
-"""The simulator as a guest agent. All agents share one seed, and so one KMS, one quote root and one OS image."""
+"""The simulator as a guest agent. The agents of one seed share one KMS, one quote root and one OS image."""
 
 import base64
+import functools
 import json
 import subprocess
 import urllib.request
@@ -11,11 +12,13 @@ from pathlib import Path
 from harness.tools import SIMULATOR, run
 from programs import sha256
 
+SEED, PHALA_SEED = "rehearsal", "the default KMS of Phala"
+
 
 class Agent:
-    def __init__(self, hosts: list[int], *flags: str | Path) -> None:
+    def __init__(self, hosts: list[int], *flags: str | Path, seed: str = SEED) -> None:
         seeds = [f"--instance-seed={sha256(f'host {host}')}" for host in hosts]
-        shared = [f"--seed={sha256('rehearsal')}", "--dstack-version=0.6", "--separate-processors"]
+        shared = [f"--seed={sha256(seed)}", "--dstack-version=0.6", "--separate-processors"]
         self._process = subprocess.Popen(
             [SIMULATOR, *shared, *seeds, *flags], stdout=subprocess.PIPE, text=True, start_new_session=True
         )
@@ -43,8 +46,8 @@ class World:
     devices: dict[int, str]
 
 
-def describe(hosts: list[int], scratch: Path) -> World:
-    agent = Agent(hosts, "--dir", scratch, "--http=127.0.0.1:0")
+def describe(hosts: list[int], scratch: Path, seed: str = SEED) -> World:
+    agent = Agent(hosts, "--dir", scratch, "--http=127.0.0.1:0", seed=seed)
     first = {name: values[0] for name, values in agent.printed.items() if values}
     with urllib.request.urlopen(f"{first['http']}/GetTlsKey?subject=probe") as response:
         root = json.load(response)["certificate_chain"][-1]
@@ -53,3 +56,8 @@ def describe(hosts: list[int], scratch: Path) -> World:
     kms_id = base64.b64decode("".join(pem.splitlines()[1:-1])).hex()
     devices = dict(zip(hosts, agent.printed["processor"], strict=True))
     return World(first["quote root hash"], first["os image hash"], first["kms root public"], kms_id, devices)
+
+
+@functools.cache
+def phala_world() -> World:
+    return describe([1], Path("/run/phala-agents"), PHALA_SEED)

@@ -1,14 +1,17 @@
-"""Runs the one service of a Docker Compose file, with the local binary in place of the image."""
+"""Runs the node or the guard of a Docker Compose file, with the local binary in place of the image."""
 
 import os
-import re
 import shlex
+import signal
 import subprocess
 import threading
+from contextlib import suppress
 from pathlib import Path
 
 import yaml  # type: ignore[import-untyped]
-from harness.tools import SYNOD
+from harness import application
+from harness.engine import interpolate
+from harness.tools import SYNOD, children
 
 # The binary is linked dynamically, so it needs more than the image holds.
 ROOT_FILE_SYSTEM = """
@@ -21,25 +24,17 @@ for path in /lib /lib64 /usr /dev /proc /sys /etc/hosts; do [ ! -e $path ] || sh
 """
 
 
-def interpolate(text: str, variables: dict[str, str]) -> str:
-    def expand(match: re.Match[str]) -> str:
-        name, rule, fallback = match.groups()
-        if name is None:
-            return "$"
-        if rule == "?" and not variables.get(name):
-            raise ValueError(f"required variable {name} is missing a value")
-        return variables.get(name) or fallback or ""
-
-    return re.sub(r"\$\$|\$\{(\w+)(?::([-?])([^}]*))?\}", expand, text)
-
-
 class Container:
     def __init__(self, compose: str, variables: dict[str, str], namespace: str, disk: Path, socket: Path) -> None:
-        (service,) = yaml.safe_load(compose)["services"].values()
+        *installer, service = yaml.safe_load(compose)["services"].values()
+        self._restart, self._is_application = service.get("restart", "no"), bool(installer)
+        self._log = disk / "node.log"
+        if self._is_application:
+            command, self._environment = application.container(service, variables, disk, socket)
+            self._command = ["nsenter", f"--net=/run/netns/{namespace}", *command]
+            return
         if service.get("network_mode") != "host":
             raise ValueError("the stand-in has only host networking")
-        self._restart = service.get("restart", "no")
-        self._log = disk / "node.log"
         # SYNOD_DATA_DIR and the entry point are those of the Dockerfile.
         self._environment = {"PATH": os.environ["PATH"], "SYNOD_DATA_DIR": "/data"} | {
             name: interpolate(str(value), variables) for name, value in service["environment"].items()
@@ -69,6 +64,13 @@ class Container:
             self._environment |= {"LD_PRELOAD": str(library), "FAKETIME": f"{clock_offset_s:+}"}
             self._environment["FAKETIME_DONT_FAKE_MONOTONIC"] = "1"
 
+    def _terminate(self, process: "subprocess.Popen[bytes]") -> None:
+        if not self._is_application:
+            return process.terminate()
+        with suppress(OSError):
+            for guard in children(process.pid):
+                os.kill(guard, signal.SIGTERM)
+
     def run(self, shutdown: threading.Event, power_cut: threading.Event) -> None:
         """Follows the restart policy until the guest shuts down."""
         while True:
@@ -84,7 +86,7 @@ class Container:
             while node.poll() is None and not shutdown.wait(0.2):
                 pass
             if not power_cut.is_set():
-                node.terminate()
+                self._terminate(node)
             while node.poll() is None and not power_cut.wait(0.05):
                 pass
             node.kill()

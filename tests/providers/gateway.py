@@ -17,6 +17,10 @@ import chain
 RPC_HOSTS = ["rpc1.test", "rpc2.test", "rpc3.test"]
 RPC_PORT = 8546
 LOG_PORT = 8090
+BUCKET_PORT = 9000
+# The ports of the nodes, of guard and of the applications.
+PORTS = (8081, 6001, 9180, 5432, 7000)
+CONNECT_TIMEOUT_S = 5
 RPC_URLS = [f"https://{host}:{RPC_PORT}" for host in RPC_HOSTS]
 
 Edit = Callable[[bytes], bytes]
@@ -24,22 +28,25 @@ Edit = Callable[[bytes], bytes]
 
 class Gateway:
     def __init__(self, rpc_tls: ssl.SSLContext) -> None:
-        self._guests: dict[tuple[str, str], str] = {}
+        self._guests: dict[tuple[str, str], set[str]] = {}
         self._logs: dict[str, Path] = {}
         # The hash of a block whose state the endpoints do not have.
         self.pruned_block: Callable[[], str] | None = None
+        # Where a bucket listens without TLS. The gateway offers it on BUCKET_PORT of the RPC hosts.
+        self.bucket_port = 0
         network.publish(*RPC_HOSTS)
         loop = asyncio.new_event_loop()
         loop.run_until_complete(asyncio.start_server(self._route, network.ADDRESS, 443))
         loop.run_until_complete(asyncio.start_server(self._to_chain, network.ADDRESS, RPC_PORT, ssl=rpc_tls))
         loop.run_until_complete(asyncio.start_server(self._send_log, "127.0.0.1", LOG_PORT, ssl=rpc_tls))
+        loop.run_until_complete(asyncio.start_server(self._to_bucket, network.ADDRESS, BUCKET_PORT, ssl=rpc_tls))
         threading.Thread(target=loop.run_forever, daemon=True).start()
 
     def register(self, instance: str, app: str, domain: str, address: str) -> None:
-        """The app id reaches the guest that has booted last."""
+        """The app id reaches the first of its guests that accepts a connection."""
         for name in (instance, app):
-            self._guests[name, domain] = address
-            network.publish(*(f"{name}-{port}s.{domain}" for port in (8081, 6001)))
+            self._guests.setdefault((name, domain), set()).add(address)
+            network.publish(*(f"{name}-{port}s.{domain}" for port in PORTS))
 
     def publish_log(self, instance: str, domain: str, log: Path) -> None:
         """The guest agent serves a container's log, and the gateway ends TLS for it."""
@@ -61,17 +68,21 @@ class Gateway:
                 return data.replace(self.pruned_block().encode(), b"0x" + b"f" * 64)
             return data
 
-        await _relay(reader, writer, ("127.0.0.1", chain.PORT), b"", prune)
+        await _relay(reader, writer, [("127.0.0.1", chain.PORT)], b"", prune)
+
+    async def _to_bucket(self, reader: StreamReader, writer: StreamWriter) -> None:
+        with contextlib.closing(writer), contextlib.suppress(OSError):
+            await _relay(reader, writer, [("127.0.0.1", self.bucket_port)], b"")
 
     async def _route(self, reader: StreamReader, writer: StreamWriter) -> None:
         with contextlib.closing(writer), contextlib.suppress(OSError, EOFError):
             header = await reader.readexactly(5)
             hello = await reader.readexactly(int.from_bytes(header[3:]))
             name = re.fullmatch(r"([0-9a-f]{40})-(\d+)s\.(.+)", _server_name(hello))
-            if name and (address := self._guests.get((name[1], name[3]))):
-                await _relay(reader, writer, (address, int(name[2])), header + hello)
+            if name and (addresses := self._guests.get((name[1], name[3]))):
+                await _relay(reader, writer, [(it, int(name[2])) for it in addresses], header + hello)
             elif _server_name(hello) in self._logs:
-                await _relay(reader, writer, ("127.0.0.1", LOG_PORT), header + hello)
+                await _relay(reader, writer, [("127.0.0.1", LOG_PORT)], header + hello)
 
 
 def _server_name(client_hello: bytes) -> str:
@@ -91,10 +102,25 @@ def _server_name(client_hello: bytes) -> str:
     return ""
 
 
+async def _first_to_accept(targets: list[tuple[str, int]]) -> tuple[StreamReader, StreamWriter]:
+    attempts = [asyncio.create_task(asyncio.open_connection(*it)) for it in targets]
+    winner = None
+    for attempt in asyncio.as_completed(attempts, timeout=CONNECT_TIMEOUT_S):
+        with contextlib.suppress(OSError):
+            winner = await attempt
+            break
+    for task in attempts:
+        if not task.cancel() and not task.exception() and task.result() is not winner:
+            task.result()[1].close()
+    if winner is None:
+        raise ConnectionRefusedError
+    return winner
+
+
 async def _relay(
-    reader: StreamReader, writer: StreamWriter, target: tuple[str, int], first: bytes, edit: Edit = bytes
+    reader: StreamReader, writer: StreamWriter, targets: list[tuple[str, int]], first: bytes, edit: Edit = bytes
 ) -> None:
-    far_reader, far_writer = await asyncio.open_connection(*target)
+    far_reader, far_writer = await _first_to_accept(targets)
     far_writer.write(first)
     both = asyncio.gather(_copy(reader, far_writer, edit), _copy(far_reader, writer, bytes))
     _RELAYS.add(both)

@@ -10,10 +10,11 @@ from pathlib import Path
 import network
 from container import Container
 from gateway import Gateway
+from harness.tools import run
 from kms import Kms
 from programs import sha256
 
-from agent import Agent
+from agent import PHALA_SEED, SEED, Agent, phala_world
 
 OS_IMAGE = "dstack-0.6.6"
 # The fields of `Requirements` in dstack-types, which denies all others.
@@ -65,11 +66,14 @@ class Fleet:
         # Host 4 is the spare. It shares a gateway with host 3, because the other nodes must know its domain.
         self.hosts = {n: Host(n, device, f"gateway{min(n, 3)}.test") for n, device in kms.world.devices.items()}
         self.cvms: list[Cvm] = []
-        self.orders: list[int] = []
+        # The host and the app id of each.
+        self.orders: list[tuple[int, str]] = []
+        # The app ids under Phala's default KMS, which has no contract.
+        self.phala_apps: set[str] = set()
         self.refused_boots: list[str] = []
 
     def order(self, name: str, host: Host, config: Config) -> "Cvm":
-        self.orders.append(host.number)
+        self.orders.append((host.number, config.app))
         self.cvms.append(Cvm(self, name, host, config))
         return self.cvms[-1]
 
@@ -83,8 +87,11 @@ class Fleet:
             return 'requirements need manifest_version "3"'
         if "dstack-tdx" not in requirements.get("platforms", ["dstack-tdx"]):
             return "the platform is not among requirements.platforms"
-        if compose.get("key_provider_id") not in (None, "", self.kms.world.kms_id):
+        is_phalas = config.app in self.phala_apps
+        if compose.get("key_provider_id") not in (None, "", (phala_world() if is_phalas else self.kms.world).kms_id):
             return "key_provider_id names another KMS"
+        if is_phalas:
+            return None
         return self.kms.refusal(config.app, sha256(config.compose), host.device, host.tcb_status)
 
 
@@ -105,6 +112,14 @@ class Cvm:
     @property
     def address(self) -> str:
         return self._address
+
+    @property
+    def is_application(self) -> bool:
+        return "SYNOD_GUARD_NODES" in self.config.variables
+
+    def set_link(self, state: str) -> None:
+        """While it is down, the guest sends no reset either."""
+        run("ip", "link", "set", self._namespace, state)
 
     @property
     def status(self) -> str:
@@ -148,7 +163,8 @@ class Cvm:
             shutil.rmtree(self._disk / "volumes", ignore_errors=True)
         try:
             container = Container(compose["docker_compose_file"], variables, self._namespace, self._disk, socket)
-            agent = Agent([self.host.number], "--socket", socket, "--compose", file, "--app-id", config.app)
+            seed = PHALA_SEED if config.app in self._fleet.phala_apps else SEED
+            agent = Agent([self.host.number], "--socket", socket, "--compose", file, "--app-id", config.app, seed=seed)
         except (ValueError, RuntimeError) as why:
             self.boot_error = str(why)
             self._fleet.refused_boots.append(f"{self.name}: {why}")

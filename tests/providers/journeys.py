@@ -100,9 +100,9 @@ class FailEachOnce:
         return self._fault
 
 
-def _with_faults(site: Site, fault: Fault) -> None:
+def with_faults(site: Site, fault: Fault, edits: Iterator[str]) -> None:
     failed = set()
-    for _ in changes(site):
+    for _ in edits:
         site.cli.fault = faults = FailEachOnce(site, fault)
         injected = 0
         while site.run("--yes") != 0:
@@ -114,11 +114,11 @@ def _with_faults(site: Site, fault: Fault) -> None:
 
 
 def lost_requests(site: Site) -> None:
-    _with_faults(site, Fault.REQUEST_LOST)
+    with_faults(site, Fault.REQUEST_LOST, changes(site))
 
 
 def lost_answers(site: Site) -> None:
-    _with_faults(site, Fault.ANSWER_LOST)
+    with_faults(site, Fault.ANSWER_LOST, changes(site))
 
 
 class Miner:

@@ -17,7 +17,9 @@ from pathlib import Path
 
 sys.path.append(str(Path(__file__).resolve().parents[1] / "support"))
 
+import applications
 import boots
+import database
 import hosts
 import journeys
 import phala_quirks
@@ -50,6 +52,13 @@ TABLE: list[tuple[Callable[[Site], None], list[str], dict[str, int]]] = [
     (hosts.replayed_variables, ["dstack"], {}),
     (hosts.another_app_id, ["dstack"], {}),
     (hosts.other_inputs, ["dstack"], {}),
+    (applications.application, BOTH, {}),
+    (applications.application_lost_requests, BOTH, {}),
+    (applications.application_lost_answers, BOTH, {}),
+    (applications.application_mistakes, ["dstack"], {}),
+    (applications.commands, ["dstack"], {}),
+    (applications.team, BOTH, {}),
+    (database.failovers, ["dstack"], {}),
     (phala_quirks.harmless_rewrite, ["phala"], {}),
     (phala_quirks.harmful_rewrite, ["phala"], {}),
     (phala_quirks.platform_scripts_only, ["phala"], {}),

@@ -14,15 +14,25 @@ from cli import Call, Cli, Exit, Fault, parse
 API_KEY = "phak_rehearsal"
 DEPLOY = (
     "--cvm-id= -n|--name= -c|--compose= -t|--instance-type= --disk-size= --image= -e|--env= --kms= --kms-contract= "
-    "--custom-app-id= --no-dev-os --prepare-only --commit --token= --compose-hash= --transaction-hash= --json"
+    "--custom-app-id= --nonce= --no-dev-os --prepare-only --commit --token= --compose-hash= --transaction-hash= --json"
 )
 DEPLOY_SINCE_1_2 = "--app-compose= --node= --init-script+ --no-pre-launch-script"
-CREATE_ONLY = "name node custom_app_id no_dev_os kms kms_contract app_compose"
+CREATE_ONLY = "name node custom_app_id nonce no_dev_os kms kms_contract app_compose"
 
 
 def _forbid(args: Namespace, names: str, reason: str) -> None:
     if flags := ["--" + it.replace("_", "-") for it in names.split() if getattr(args, it)]:
         raise Exit(f"{', '.join(flags)} {reason}")
+
+
+def _variables(call: Call, name: str | None) -> dict[str, str]:
+    """Unlike vmm-cli.py, this CLI removes quotes and comments."""
+
+    def unquoted(text: str) -> str:
+        quoted = re.fullmatch(r"""(['"`])(.*)\1""", text)
+        return quoted[2] if quoted else text.partition("#")[0].strip()
+
+    return {key: unquoted(value) for key, value in call.variables(name).items()}
 
 
 def _machine(args: Namespace) -> Json:
@@ -101,8 +111,9 @@ class Phala(Cli):
             "kms": (args.kms or "phala").upper(),
             "kms_contract": args.kms_contract,
             "app_id": args.custom_app_id,
+            "nonce": args.nonce,
         }
-        variables = call.variables(args.env)
+        variables = _variables(call, args.env)
         call.print(f"Provisioning CVM {args.name}...")
         with self.request("POST /cvms/provision"):
             provision = self.cloud.provision(body)
@@ -124,7 +135,7 @@ class Phala(Cli):
         keys: Json = {"docker_compose_file": call.read(args.compose)}
         if args.no_pre_launch_script:
             keys["pre_launch_script"] = ""
-        if variables := call.variables(args.env):
+        if variables := _variables(call, args.env):
             self.cloud.encryption_key(cvm.config.app)
             keys["allowed_envs"] = list(variables)
         with self.request("PATCH /cvms/ID"):
@@ -135,7 +146,7 @@ class Phala(Cli):
 
     def _add_instance(self, call: Call, args: Namespace) -> Json:
         app = args.app_id.lower().removeprefix("app_").removeprefix("0x")
-        if variables := call.variables(args.env_file):
+        if variables := _variables(call, args.env_file):
             self.cloud.encryption_key(app)
         with self.request("POST /apps/ID/instances"):
             return self.cloud.add_instance(app, args.compose_hash, args.name, args.node, variables)

@@ -51,6 +51,10 @@ def node_name(host: Host) -> str:
     return f"prod{host.number}"
 
 
+def _default_app_id(nonce: int) -> str:
+    return sha256(f"app {nonce}")[:40]
+
+
 class Cloud:
     def __init__(self, fleet: Fleet) -> None:
         self._fleet = fleet
@@ -81,6 +85,9 @@ class Cloud:
                 return {"result": [{"name": "cpu", "items": items, "total": len(items)}]}
             case "GET", ["managed-init-scripts"]:
                 return {"items": [{"name": n, "script": it, "hash": sha256(it)} for n, it in INIT_SCRIPTS.items()]}
+            case "GET", ["kms", "phala", "next_app_id"]:
+                unused = (it for it in range(20) if _default_app_id(it) not in self._fleet.phala_apps)
+                return {"app_ids": [{"app_id": _default_app_id(it), "nonce": it} for it in unused]}
             case "POST", ["cvms", "provision"]:
                 return self.provision(body)
             case "GET", ["cvms", cvm_id]:
@@ -125,10 +132,14 @@ class Cloud:
         """Checks an order, and creates nothing. The answer has the hash of the rewritten file, but not the file."""
         name, host = self._free_name(body.get("name") or ""), self._host(body.get("node"))
         contract = self._fleet.kms.contract
-        if body.get("kms") != "BASE" or (body.get("kms_contract") or contract).lower() != contract:
+        if body.get("kms") not in ("BASE", "PHALA") or (body.get("kms_contract") or contract).lower() != contract:
             raise Refusal(400, "No matching KMS is available")
         compose = json.loads(body["compose_file_raw"]) if "compose_file_raw" in body else body["compose_file"]
         app = (body.get("app_id") or "").lower().removeprefix("0x")
+        if app and body["kms"] == "PHALA":
+            if body.get("nonce") is None or app != _default_app_id(int(body["nonce"])):
+                raise Refusal(400, "The app id does not match the nonce")
+            self._fleet.phala_apps.add(app)
         config = Config(app, self.rewritten(compose, body.get("init_scripts")), {}, host.images[0], 1, 2048, 20)
         config = _resized(host, config, body)
         key, token = self.encryption_key(app) if app else None, secrets.token_hex(16)
@@ -158,13 +169,13 @@ class Cloud:
         return self.describe(cvm)
 
     def patch(self, cvm: Cvm, keys: Json, body: Json, variables: dict[str, str]) -> Json:
-        """Applies the update at once unless it changes the hash."""
+        """Applies the update at once unless it changes a hash that a contract must allow."""
         compose = self.rewritten(NO_SCRIPT | json.loads(cvm.config.compose) | keys, body["init_scripts"])
         config = replace(cvm.config, compose=compose, variables=variables or cvm.config.variables)
         config = _resized(cvm.host, config, body)
         if config.disk_gb < cvm.config.disk_gb:
             raise Refusal(400, "Cannot shrink disk size")
-        if compose == cvm.config.compose:
+        if compose == cvm.config.compose or config.app in self._fleet.phala_apps:
             self._apply(cvm, config)
             return {"prepare_only": False}
         token = secrets.token_urlsafe()
@@ -192,7 +203,7 @@ class Cloud:
     def encryption_key(self, app: str) -> str:
         if self._fleet.kms.is_down:
             raise Refusal(502, "The KMS is unavailable")
-        if not self._fleet.kms.knows(app):
+        if app not in self._fleet.phala_apps and not self._fleet.kms.knows(app):
             raise Refusal(400, "Failed to get the app's encryption key: AppNotRegistered")
         return sha256(app)
 
@@ -229,6 +240,8 @@ class Cloud:
 
     def _is_listed(self, host: Host, config: Config) -> bool:
         """The service reads the app's lists at the newest block, so it sees neither the delay nor finality."""
+        if config.app in self._fleet.phala_apps:
+            return True
         lists = {"allowedComposeHashes": sha256(config.compose), "allowedDeviceIds": host.device}
         call = self._fleet.kms.chain.call
         return all(call("latest", f"0x{config.app}", f"{name}(bytes32)(bool)", it)[0] for name, it in lists.items())

@@ -28,7 +28,7 @@ TIMEOUT_S = 300
 
 
 class Site:
-    """Tests edit `keys`, `options` and `nodes`. Each run first writes them to deploy.toml."""
+    """Tests edit `keys`, `options`, `nodes` and `applications`. Each run first writes them to deploy.toml."""
 
     def __init__(self, provider: str, folder: Path, chain_id: int = LOCAL_CHAIN, lag_blocks: int = 2) -> None:
         self.provider, self.folder, self.programs = provider, folder, folder / "bin"
@@ -64,6 +64,7 @@ class Site:
         else:
             self._use_keystore()
         self.nodes = {number: self.node_on(number) for number in (1, 2, 3)}
+        self.applications: Json = {}
         self._log_in()
 
     def _use_keystore(self) -> None:
@@ -95,6 +96,7 @@ class Site:
 
     def write_file(self) -> None:
         tables = {"options": self.options} | {f"node.{number}": it for number, it in self.nodes.items()}
+        tables |= {f"app.{name}": it for name, it in self.applications.items()}
         (self.folder / "deploy.toml").write_text(toml(self.keys | tables))
 
     def output(self) -> str:
@@ -104,7 +106,7 @@ class Site:
     def run(self, *flags: str, kill_if: Callable[[], bool] = lambda: False) -> int:
         """Returns the exit code."""
         self.write_file()
-        running = [it for it in self.fleet.cvms if it.status == "running"]
+        running = [it for it in self.fleet.cvms if it.status == "running" and not it.is_application]
         command = [str(SYNOD), "deploy", *self._flags, f"--timeout={TIMEOUT_S}s", *flags]
         with (self.folder / "deploy.log").open("w") as log:
             child = subprocess.Popen(
@@ -152,6 +154,7 @@ class Site:
         """Exactly the CVMs of the file exist, they run the published file, and they serve."""
         compose = (self.folder / "deploy/app-compose.json").read_text()
         assert self.keys["image"] in compose
-        found = sorted((it.host.device, it.status, it.config.compose == compose) for it in self.fleet.cvms)
+        cvms = [it for it in self.fleet.cvms if not it.is_application]
+        found = sorted((it.host.device, it.status, it.config.compose == compose) for it in cvms)
         assert found == sorted((it["device"], "running", True) for it in self.nodes.values()), found
         self.client.check()

@@ -28,7 +28,8 @@ const EVERYWHERE: &str = "everywhere";
 const HELP: &str = "\
 Checks that every node responds, that all agree on one leader, that followers reject an increment, and that an
 increment at the leader reaches every node. This adds 1 to the counter. It also shows the conditions that the nodes
-report. Exits with code 1 if a check fails or a condition is critical.
+report, and with --deployment asks each copy of its applications.
+Exits with code 1 if a check fails or a condition is critical.
 
 Examples:
   synod check localhost:8081 localhost:8082 localhost:8083
@@ -84,8 +85,11 @@ pub(crate) fn run(args: &ArgMatches) -> anyhow::Result<()> {
     });
     let nodes: Vec<Client> = nodes.collect::<anyhow::Result<_>>()?;
     let writes = !args.get_flag("read-only");
-    let found =
+    #[cfg_attr(not(feature = "operator"), allow(unused_mut))]
+    let mut found =
         synod_command::runtime::block_on(look(&nodes, writes, crate::args::progress(args)))?;
+    #[cfg(feature = "operator")]
+    found.extend(super::applications::findings(args)?);
     findings::tell(&found, args.get_flag("json"))
 }
 

@@ -1,6 +1,9 @@
-//! `synod app`: the contract's owner admits and removes applications, and sets the quotas.
+//! `synod app`: the contract's owner admits and removes applications, and sets the quotas. `copies` and `requests`
+//! operate the applications of a deployment.
 
+mod copies;
 mod quotas;
+mod requests;
 pub(super) mod signing;
 
 use super::options::{self, text};
@@ -41,10 +44,12 @@ pub(super) fn command() -> Command {
         .help("Any nodes of the cluster")
         .default_value("127.0.0.1:8081");
     Command::new("app")
-        .about("Admit and remove applications, and set the quotas")
+        .about("Operate and admit applications, and set the quotas")
         .subcommand_required(true)
         .arg_required_else_help(true)
         .args([node, api::tls_pin_option(), api::tls_ca_option()].map(|arg| arg.global(true)))
+        .subcommands(copies::commands())
+        .subcommands(requests::commands())
         .subcommands([
             decision(
                 "admit",
@@ -61,7 +66,9 @@ pub(super) fn command() -> Command {
             quotas::command(),
         ])
         .after_help(signer::help(
-            "synod app admit APP_ID --quota 64MiB --contract ADDRESS --keystore owner.json\n\
+            "synod app status shop\n\
+             synod app restore shop 41 --keystore owner.json\n\
+             synod app admit APP_ID --quota 64MiB --contract ADDRESS --keystore owner.json\n\
              synod app quotas --kv-quota 1GiB --contract ADDRESS --keystore owner.json\n\
              synod app list --node https://node1.example --tls-ca ca.pem",
         ))
@@ -78,6 +85,11 @@ pub(super) async fn run(args: &ArgMatches) -> anyhow::Result<()> {
     let (name, args) = args
         .subcommand()
         .context("no command given. See `synod app --help`")?;
+    match name {
+        "status" | "snapshots" => return copies::run(name, args).await,
+        "snapshot" | "restore" | "approve" => return requests::run(name, args).await,
+        _ => {}
+    }
     let node = api::client(args, text(args, "node"))?;
     if name == "quotas" {
         return quotas::run(args, &node).await;

@@ -82,6 +82,7 @@ pub(super) async fn run(args: &ArgMatches) -> Result<()> {
         allow_earlier_root: args.get_flag("allow-earlier-root"),
         timeout: *args.get_one("timeout").context("--timeout")?,
         rpc_ca: args.get_one::<String>("rpc-ca").map(String::as_str),
+        parse_guard: crate::protect::parse,
     };
     match synod_deploy::run(&file, &options).await {
         Ok(()) => Ok(()),

@@ -39,7 +39,16 @@ fn simulated_owner(args: &ArgMatches, chain_id: u64) -> Option<Wallet> {
     if has_key || chain_id != synod_receipt::DEVELOPMENT_CHAIN {
         return None;
     }
-    let dir = args.try_get_one::<String>("deployment").ok()??;
+    // Commands that name an application look in the default folder.
+    let default = args
+        .try_contains_id(crate::deployment::APPLICATION)
+        .is_ok_and(|it| it)
+        .then_some("deploy");
+    let dir = args
+        .try_get_one::<String>("deployment")
+        .ok()?
+        .map(String::as_str)
+        .or(default)?;
     let dir = synod_command::files::typed_path(dir).ok()?;
     synod_deploy::Published::open(&dir).ok()?.simulated_owner()
 }

@@ -1,6 +1,9 @@
-//! The address that a dstack gateway gives to a whole app. Each connection reaches one of the nodes that run.
+//! The address that a dstack gateway gives to a whole app. Each connection reaches one of the nodes that run,
+//! unless its TLS hello names a port of an application.
 
-use super::store;
+use super::application::SOCKETS;
+use super::store::{self, Guest};
+use super::tunnel;
 use std::net::Ipv4Addr;
 use std::time::Duration;
 use tokio::net::{TcpListener, TcpStream};
@@ -19,7 +22,25 @@ pub(super) async fn serve(listener: TcpListener, first_port: u16) {
 }
 
 async fn relay(mut client: TcpStream, first_port: u16, turn: usize) -> anyhow::Result<()> {
-    let vms = store::vms()?;
+    let (applications, vms): (Vec<_>, Vec<_>) = store::vms()?
+        .into_iter()
+        .partition(|it| it.1.is_application());
+    if !applications.is_empty()
+        && let Some((id, port)) = named_port(&client).await
+    {
+        for (dir, vm) in applications {
+            let guest: Guest = store::load(dir.join("guest.json"))?.unwrap_or_default();
+            if (id == hex::encode(vm.app.0) || Some(&id) == guest.instance_id.as_ref())
+                && let Ok(mut server) =
+                    tunnel::connect(&dir.join(SOCKETS).join(tunnel::TO_GUEST), port).await
+            {
+                client.set_nodelay(true)?;
+                tokio::io::copy_bidirectional(&mut client, &mut server).await?;
+                break;
+            }
+        }
+        return Ok(());
+    }
     for (_, vm) in vms
         .iter()
         .cycle()
@@ -35,4 +56,16 @@ async fn relay(mut client: TcpStream, first_port: u16, turn: usize) -> anyhow::R
         }
     }
     Ok(())
+}
+
+/// The id and the port of the name `ID-PORTs.localhost`, if the first packet has one.
+async fn named_port(client: &TcpStream) -> Option<(String, u16)> {
+    let mut hello = [0; 8192];
+    let len = client.peek(&mut hello).await.ok()?;
+    let text = String::from_utf8_lossy(&hello[..len]);
+    let (before, port) = text.split_once("s.localhost")?.0.rsplit_once('-')?;
+    Some((
+        before.get(before.len().checked_sub(40)?..)?.to_owned(),
+        port.parse().ok()?,
+    ))
 }

@@ -1,9 +1,11 @@
 //! Simulated dstack hosts for `synod deploy`. They take the commands of dstack's `vmm-cli.py`, and outlive the command
 //! that started them. Like real hosts, they create a second VM if asked twice.
 
+mod application;
 mod gateway;
 mod server;
 mod store;
+mod tunnel;
 
 pub use store::{Settings, host_seed};
 
@@ -44,6 +46,9 @@ pub async fn run(request: &Request<'_>) -> Result<()> {
     let verb = request.verb;
     match verb {
         "serve" => return server::serve().await,
+        "tunnel" => {
+            return tunnel::serve_guest(text("id", request.id)?, text("file", request.file)?).await;
+        }
         "lsvm" => return list(text("url", request.url)?.parse()?),
         "deploy" => {
             let vm = Vm {

@@ -1,5 +1,7 @@
-//! The background process: the chain, the gateway, the applications' guest agents, and a guest agent and a node for each VM.
+//! The background process: the chain, the gateway, the applications' guest agents, and each VM's agent with its node
+//! or its application.
 
+use super::application::Containers;
 use super::store::{self, APPLIED, DIR, Guest, Settings, Vm, WANTED, host_seed};
 use crate::simulation::log::Log;
 use crate::simulation::variables::Variables;
@@ -26,10 +28,19 @@ const RETRY_INTERVAL: Duration = Duration::from_secs(3);
 struct Booted {
     _agent: Running,
     instance_id: Option<String>,
+    workload: Workload,
+}
+
+enum Workload {
+    Node(Box<Node>),
+    Application(Box<Containers>),
+}
+
+struct Node {
     flags: Said,
     variables: Variables,
     restarts_only_on_failure: bool,
-    node: Option<(Child, Log)>,
+    process: Option<(Child, Log)>,
 }
 
 #[derive(Default)]
@@ -71,20 +82,23 @@ pub(super) async fn serve() -> Result<()> {
         let vms = store::vms()?;
         // A VM ends with its folder. Its node must release the host's ports before a successor starts.
         let is_removed = |dir: &PathBuf, _: &mut Machine| vms.iter().all(|it| it.0 != *dir);
-        for (_, mut machine) in Vec::from_iter(machines.extract_if(.., is_removed)) {
-            child::stop(Vec::from_iter(machine.node())).await;
+        for (_, machine) in Vec::from_iter(machines.extract_if(.., is_removed)) {
+            machine.stop().await;
         }
         for (dir, vm) in vms {
             if vm.is_started {
                 let machine = machines.entry(dir.clone()).or_default();
                 unless_removed(&dir, machine.keep_running(&settings, &dir, &vm).await)?;
-            } else if let Some(mut machine) = machines.remove(&dir) {
-                child::stop(Vec::from_iter(machine.node())).await;
-                drop(machine);
+            } else if let Some(machine) = machines.remove(&dir) {
+                machine.stop().await;
                 unless_removed(&dir, store::save(dir.join("guest.json"), &Guest::default()))?;
             }
         }
         tokio::time::sleep(POLL_INTERVAL).await;
+    }
+    // The applications need the nodes for their last commits.
+    for (_, machine) in Vec::from_iter(machines.extract_if(.., |_, it| it.node().is_none())) {
+        machine.stop().await;
     }
     child::stop(machines.values_mut().filter_map(Machine::node).collect()).await;
     gateway.abort();
@@ -99,17 +113,30 @@ fn unless_removed(dir: &Path, result: Result<()>) -> Result<()> {
 
 impl Machine {
     fn node(&mut self) -> Option<&mut Child> {
-        Some(&mut self.booted.as_mut()?.node.as_mut()?.0)
+        match &mut self.booted.as_mut()?.workload {
+            Workload::Node(node) => Some(&mut node.process.as_mut()?.0),
+            Workload::Application(_) => None,
+        }
     }
 
-    /// Follows the compose file's restart policy.
+    async fn stop(mut self) {
+        child::stop(Vec::from_iter(self.node())).await;
+        if let Some(Booted {
+            workload: Workload::Application(containers),
+            _agent,
+            ..
+        }) = self.booted
+        {
+            containers.stop().await;
+        }
+    }
+
     async fn keep_running(&mut self, settings: &Settings, dir: &Path, vm: &Vm) -> Result<()> {
-        let exit = self.node().map(Child::try_wait).transpose()?;
-        let may_exit = self
-            .booted
-            .as_ref()
-            .is_some_and(|it| it.restarts_only_on_failure);
-        let is_fine = exit.is_some_and(|exit| exit.is_none_or(|it| may_exit && it.success()));
+        let is_fine = match self.booted.as_mut().map(|it| &mut it.workload) {
+            Some(Workload::Node(node)) => node.is_fine()?,
+            Some(Workload::Application(containers)) => containers.is_running(),
+            None => false,
+        };
         if is_fine
             || self
                 .tried_at
@@ -129,27 +156,52 @@ impl Machine {
             }
         }
         if let Some(booted) = &mut self.booted {
-            guest.boot_error = booted
-                .node
-                .as_ref()
-                .filter(|_| exit.flatten().is_some_and(|it| !it.success()))
-                .map(|(_, log)| format!("(the node failed: {})", log.end(1)));
             guest.instance_id.clone_from(&booted.instance_id);
-            // This path stays valid when the program is rebuilt.
-            let (program, log) = (Path::new("/proc/self/exe"), dir.join("node.log"));
-            let program = child::program()
-                .ok()
-                .filter(|it| it.exists())
-                .unwrap_or(program.into());
-            booted.node = Some(child::spawn(
-                &program,
-                &booted.flags,
-                &[],
-                &booted.variables,
-                &log,
-            )?);
+            guest.boot_error = match &mut booted.workload {
+                Workload::Node(node) => node.start(dir)?,
+                Workload::Application(containers) => containers
+                    .start()
+                    .unwrap_or_else(|why| Some(format!("({why:#})"))),
+            };
         }
         store::save(dir.join("guest.json"), &guest)
+    }
+}
+
+impl Node {
+    /// Follows the compose file's restart policy.
+    fn is_fine(&mut self) -> Result<bool> {
+        let exit = self
+            .process
+            .as_mut()
+            .map(|it| it.0.try_wait())
+            .transpose()?;
+        Ok(exit.is_some_and(|exit| {
+            exit.is_none_or(|it| self.restarts_only_on_failure && it.success())
+        }))
+    }
+
+    /// Returns why the last process has failed, if it has.
+    fn start(&mut self, dir: &Path) -> Result<Option<String>> {
+        let mut failure = None;
+        if let Some((process, log)) = &mut self.process
+            && process.try_wait()?.is_some_and(|it| !it.success())
+        {
+            failure = Some(format!("(the node failed: {})", log.end(1)));
+        }
+        // This path stays valid when the program is rebuilt.
+        let program = child::program()
+            .ok()
+            .filter(|it| it.exists())
+            .unwrap_or("/proc/self/exe".into());
+        self.process = Some(child::spawn(
+            &program,
+            &self.flags,
+            &[],
+            &self.variables,
+            &dir.join("node.log"),
+        )?);
+        Ok(failure)
     }
 }
 
@@ -164,7 +216,25 @@ async fn boot(settings: &Settings, dir: &Path, vm: &Vm) -> Result<Booted> {
     authorise(settings, &world, vm).await?;
     let yaml: Value =
         serde_saphyr::from_str(compose["docker_compose_file"].as_str().unwrap_or_default())?;
-    let service = &yaml["services"]["synod"];
+    let workload = match vm.is_application() {
+        true => Workload::Application(Box::new(Containers::new(settings, dir, vm, yaml)?)),
+        false => Workload::Node(Box::new(node(
+            settings,
+            dir,
+            vm,
+            &yaml["services"]["synod"],
+        )?)),
+    };
+    let (socket, seed) = (dir.join("dstack.sock"), host_seed(vm.host));
+    Ok(Booted {
+        instance_id: world.instance_id(&seed).map(hex::encode),
+        _agent: dstack_simulator::serve(Arc::new(world), vec![InstanceConfig::new(socket, seed)])
+            .await?,
+        workload,
+    })
+}
+
+fn node(settings: &Settings, dir: &Path, vm: &Vm, service: &Value) -> Result<Node> {
     let config = service["environment"]["SYNOD_CONFIG"].as_str();
     let config = config.context("no SYNOD_CONFIG")?.replace("$$", "$");
     let mut environment =
@@ -182,19 +252,16 @@ async fn boot(settings: &Settings, dir: &Path, vm: &Vm) -> Result<Booted> {
         ("udp-port", (port + 10).to_string()),
         ("multicast-port", (settings.port + 10).to_string()),
     ];
-    let (flags, seed) = (Said(flags.into()), host_seed(vm.host));
-    Ok(Booted {
+    let flags = Said(flags.into());
+    Ok(Node {
         variables: Variables::read(
             &|name| environment.get(name).map(|it| (*it).to_owned()),
             &flags,
             |_| None,
         ),
         flags,
-        instance_id: world.instance_id(&seed).map(hex::encode),
-        _agent: dstack_simulator::serve(Arc::new(world), vec![InstanceConfig::new(socket, seed)])
-            .await?,
         restarts_only_on_failure: service["restart"] == "on-failure",
-        node: None,
+        process: None,
     })
 }
 

@@ -31,6 +31,11 @@ impl Settings {
         format!("http://127.0.0.1:{}", self.port)
     }
 
+    /// The gateway's `DOMAIN:PORT`.
+    pub fn gateway(&self) -> String {
+        format!("localhost:{}", self.port + 10)
+    }
+
     pub(super) fn world(&self, dir: &Path, app: Address, compose: Option<&str>) -> Result<World> {
         let mut spec = WorldSpec::new(datadir::secret(&dir.join(DIR).join("seed"))?);
         spec.app_id = Some(app.0);
@@ -56,6 +61,15 @@ pub(super) struct Vm {
     pub compose: String,
     pub variables: String,
     pub is_started: bool,
+}
+
+impl Vm {
+    /// Whether it runs an application instead of a node.
+    pub(super) fn is_application(&self) -> bool {
+        self.variables
+            .lines()
+            .any(|it| it.starts_with("SYNOD_GUARD_NODES="))
+    }
 }
 
 /// `guest.json`, which only the server writes.

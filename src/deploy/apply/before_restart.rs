@@ -6,7 +6,7 @@ use crate::{clients, following, kms};
 use anyhow::{Context, Result, ensure};
 use std::time::Duration;
 use synod_chain::pinned::{Entry, Pinned};
-use synod_chain::{ChainError, in_ether, operator};
+use synod_chain::{in_ether, operator};
 use synod_command::owner::confirmed;
 
 /// A node sees a new KMS root within 30 s, and then sends one transaction. The cluster is down meanwhile.
@@ -78,7 +78,6 @@ impl Run<'_> {
         Ok(())
     }
 
-    /// A KMS reads the finalized block, or with a light client the newest one.
     pub(super) async fn await_kms(&mut self, node: u64) -> Result<()> {
         let (spec, release, ground) = (
             self.cluster.spec,
@@ -97,30 +96,9 @@ impl Run<'_> {
             self.tcb,
         );
         let (kms, admitted_at) = (&self.cluster.kms, &mut self.admitted_at);
-        let mut admits = async || {
-            let (newest, refusal) = (
-                Pinned::newest(ground).await?,
-                format!("the KMS would refuse node {node}"),
-            );
-            kms::admits(spec, kms, &newest, &boot)
-                .await
-                .context(refusal.clone())?;
-            let admitted_at = *admitted_at.get_or_insert(newest.block().number);
-            let finalized = Pinned::finalized(ground).await?;
-            let lag_s = newest.block().time.saturating_sub(finalized.block().time);
-            let block = format!("the finalized block, which is {lag_s} s behind the newest");
-            match kms::admits(spec, kms, &finalized, &boot).await {
-                // Most endpoints without an archive have pruned that state.
-                Err(why) if why.is::<ChainError>() => {
-                    ensure!(
-                        finalized.block().number >= admitted_at,
-                        "the KMS reads {block}"
-                    );
-                    Ok(())
-                }
-                answer => answer.with_context(|| format!("{refusal} at {block}")),
-            }
-        };
+        let name = format!("node {node}");
+        let mut admits =
+            async || kms::admits_finally(spec, kms, ground, &boot, admitted_at, &name).await;
         if let Err(why) = admits().await {
             synod_command::output::warn(&format!("waiting: {why:#}"));
             until(self.timeout, admits).await?;

@@ -122,7 +122,7 @@ pub(crate) fn load(spec: &mut Spec, base: &Path) -> Result<()> {
     Ok(())
 }
 
-fn file(path: &str, base: &Path) -> Result<String> {
+pub(crate) fn file(path: &str, base: &Path) -> Result<String> {
     let path = base.join(synod_input::path(path, variable("HOME").as_deref())?);
     let bytes = owner::read(&path, FILE_LEN_MAX).with_context(|| path.display().to_string())?;
     Ok(synod_input::secret(&bytes)?)

@@ -130,6 +130,15 @@ impl<'a> Section<'a> {
         parse(&text).map_err(report).ok()
     }
 
+    /// The items of a list, or the words of a text.
+    pub(super) fn words(&mut self, key: &str) -> Vec<String> {
+        match self.value(key) {
+            Some(Value::Text(text)) => text.split_whitespace().map(str::to_owned).collect(),
+            Some(Value::List(items)) => items,
+            None => Vec::new(),
+        }
+    }
+
     pub(super) fn required<T: Default, E: Display>(
         &mut self,
         key: &str,

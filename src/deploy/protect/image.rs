@@ -164,6 +164,13 @@ pub(super) fn data_folders(image: &str, inspect: Inspect<'_>) -> Option<Vec<Stri
     Some(volumes(&inspect(image)?["Config"]))
 }
 
+/// A variable that the image sets, as text of a Docker Compose file.
+pub(super) fn variable(image: &str, name: &str, inspect: Inspect<'_>) -> Option<String> {
+    let all = escaped(&inspect(image)?["Config"]["Env"]);
+    all.iter()
+        .find_map(|it| Some(it.strip_prefix(name)?.strip_prefix('=')?.to_owned()))
+}
+
 fn escaped(list: &Value) -> Vec<String> {
     let words = list.as_array().into_iter().flatten();
     Vec::from_iter(words.filter_map(Value::as_str).map(syntax::escape))

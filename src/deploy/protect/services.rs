@@ -38,11 +38,22 @@ pub(super) fn prepare(
     }
     for name in keys(file.get("services")) {
         let service = file.entry("services").entry(&name);
+        ensure!(
+            service.get("extends").is_null(),
+            "service {name}: `extends` is not supported. Use a YAML anchor"
+        );
         let image = service
             .get("image")
             .text()
             .context("it names no image. Push one, and add it as `image`");
-        let pinned = image.and_then(|it| image::pin(it, inspect));
+        let pinned = image.and_then(|it| image::pin(it, inspect)).map_err(|why| {
+            match service.get("build").is_null() {
+                true => why,
+                false => anyhow::anyhow!(
+                    "a CVM builds nothing. Build and push its image, and name that as `image`"
+                ),
+            }
+        });
         service.set("image", pinned.with_context(|| format!("service {name}"))?);
         // dstack has no build context, and would try to build.
         service.remove("build");

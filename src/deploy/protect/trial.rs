@@ -72,6 +72,7 @@ pub fn run(options: &Options) -> Result<()> {
         secret: &secret,
         previous: &Yaml::Null,
         inspect: &image::docker,
+        addresses: whole::Addresses::AsDefaults,
     };
     let mut outer = whole::protect(file, &plan, &mut warnings).context(place.clone())?;
     audit(options, &outer, SERVICE, &place, &mut warnings)?;

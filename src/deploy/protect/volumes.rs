@@ -26,8 +26,9 @@ const SYSTEM_FOLDERS: [&str; 13] = [
     "/var/run",
     "/var/volatile",
 ];
-const FILE_ENDINGS: &str =
-    "cfg cnf conf crt env ini js json key pem py sh sql toml txt xml yaml yml";
+/// dstack offers these for data, although they are among those.
+const PERSISTENT_FOLDERS: [&str; 2] = ["/dstack/persistent", "/var/volatile/dstack/persistent"];
+const FILE_ENDINGS: &str = "cfg cnf conf crt db env ini js json key pem py sh sock sql sqlite sqlite3 toml txt xml yaml yml";
 
 struct Editor<'a> {
     /// The folder of the user's file.
@@ -47,6 +48,9 @@ pub(super) fn name_all(
     inspect: Inspect<'_>,
     warnings: &mut Vec<String>,
 ) -> Result<()> {
+    for (name, service) in file.get("services").entries() {
+        check_syntax(service).with_context(|| format!("service {name}"))?;
+    }
     let mounts = file
         .get("services")
         .entries()
@@ -54,6 +58,16 @@ pub(super) fn name_all(
         .flat_map(|it| Mount::all(&it.1));
     let mounts = Vec::from_iter(mounts);
     refuse_nested_binds(&mounts)?;
+    for (name, _) in file.get("volumes").entries() {
+        if mounts
+            .iter()
+            .all(|it| it.source != Source::Volume(name.clone()))
+        {
+            warnings.push(format!(
+                "{name}: no service mounts this volume, so nothing is stored in it"
+            ));
+        }
+    }
     let mut editor = Editor {
         folder,
         origins: BTreeMap::new(),
@@ -78,6 +92,26 @@ pub(super) fn name_all(
     Ok(())
 }
 
+/// Docker Compose would refuse these mistakes, but it never sees the original.
+fn check_syntax(service: &Yaml) -> Result<()> {
+    let list = service.get("volumes");
+    ensure!(
+        matches!(list, Yaml::List(_) | Yaml::Null) && service.get("volume").is_null(),
+        "write its mounts as a list under `volumes`, such as [data:/var/lib/data]"
+    );
+    for item in list.items() {
+        let target = item.text().map_or(item.get("target").text(), |it| {
+            it.split(':').nth(1).or(Some(it))
+        });
+        ensure!(
+            target.is_some_and(|it| it.starts_with('/'))
+                || item.scalars().iter().any(|it| it.contains('$')),
+            "a mount has no absolute target. Write VOLUME:/PATH, without a space"
+        );
+    }
+    Ok(())
+}
+
 /// A folder that becomes a volume would no longer share its files with a mount inside or around it.
 fn refuse_nested_binds(mounts: &[Mount]) -> Result<()> {
     let binds = mounts.iter().filter_map(|it| match &it.source {
@@ -91,7 +125,7 @@ fn refuse_nested_binds(mounts: &[Mount]) -> Result<()> {
                 is_outer_read_only && is_inner_read_only
                     || child == parent
                     || !child.starts_with(parent),
-                "{inner} is inside {outer}, and as volumes they would share no files. Mount one named volume for both"
+                "{inner} is inside {outer}, and as volumes they would share no files. Mount one named volume for both, with `volume.subpath` for the inner one"
             );
         }
     }
@@ -148,6 +182,23 @@ impl Editor<'_> {
                  Pull it, and run this again"
             )),
         }
+        // PostgreSQL 18 has moved its data, and the preset must find it.
+        let moved = image::variable(
+            service.get("image").text().unwrap_or_default(),
+            "PGDATA",
+            inspect,
+        );
+        if let Some(path) = moved.filter(|it| {
+            it != "/var/lib/postgresql/data"
+                && syntax::environment(service)
+                    .iter()
+                    .all(|it| it.0 != "PGDATA")
+        }) {
+            match service.entry("environment") {
+                Yaml::List(items) => items.push(format!("PGDATA={path}").into()),
+                map => map.set("PGDATA", path),
+            }
+        }
         service.remove("volumes");
         for item in items {
             self.add(name, service, item)?;
@@ -188,6 +239,16 @@ impl Editor<'_> {
                     is_written && !self.is_file(path),
                     "dstack gets only the compose file, so it would lack {path}. Put that into `configs` or the image"
                 );
+                if self
+                    .folder
+                    .join(path)
+                    .read_dir()
+                    .is_ok_and(|mut it| it.next().is_some())
+                {
+                    self.warnings.push(format!(
+                        "{name}: the files in {path} are NOT COPIED. If it needs them, put them into `configs` or the image"
+                    ));
+                }
                 ("bind", path)
             }
             Source::Bind(path) if is_written && !is_system_path(path) => {
@@ -217,7 +278,8 @@ impl Editor<'_> {
         let ending = Path::new(path).extension().and_then(|it| it.to_str());
         let found = self.folder.join(path).metadata();
         found.map_or(
-            ending.is_some_and(|it| FILE_ENDINGS.split(' ').any(|known| known == it)),
+            path.ends_with("file") && !path.ends_with("profile")
+                || ending.is_some_and(|it| FILE_ENDINGS.split(' ').any(|known| known == it)),
             |it| it.is_file(),
         )
     }
@@ -240,9 +302,11 @@ impl Editor<'_> {
 }
 
 fn is_system_path(path: &str) -> bool {
-    SYSTEM_FOLDERS
-        .iter()
-        .any(|it| syntax::is_within(path, it) || syntax::is_within(it, path))
+    let is_data = |it: &&str| path != *it && syntax::is_within(path, it);
+    !PERSISTENT_FOLDERS.iter().any(is_data)
+        && SYSTEM_FOLDERS
+            .iter()
+            .any(|it| syntax::is_within(path, it) || syntax::is_within(it, path))
 }
 
 fn slug(prefix: &str, path: &str) -> String {

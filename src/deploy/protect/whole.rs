@@ -16,6 +16,14 @@ use synod_compose::{Application, Yaml, paths};
 /// dstack's guest has this release of Docker, so its kernel has what the engine needs.
 const ENGINE: &str = "docker:26.1-dind";
 
+/// Docker Compose would merge these into the file beside them.
+const OVERRIDES: [&str; 4] = [
+    "compose.override.yaml",
+    "compose.override.yml",
+    "docker-compose.override.yaml",
+    "docker-compose.override.yml",
+];
+
 pub(super) struct Plan<'a> {
     pub deployment: &'a Published,
     /// The folder of the user's file.
@@ -27,6 +35,15 @@ pub(super) struct Plan<'a> {
     pub secret: &'a Path,
     pub previous: &'a Yaml,
     pub inspect: Inspect<'a>,
+    pub addresses: Addresses,
+}
+
+/// Where the addresses of the nodes and the RPC endpoints are.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Addresses {
+    AsDefaults,
+    /// Then a new host of the cluster does not change the compose hash.
+    OnlyInVariables,
 }
 
 /// Guard in the earlier output.
@@ -47,6 +64,15 @@ pub(super) fn protect(mut file: Yaml, plan: &Plan<'_>, warnings: &mut Vec<String
         "the file has no services. Pass the application's Docker Compose file"
     );
     defaults::apply(&mut file, warnings);
+    check_references(&file)?;
+    for name in OVERRIDES
+        .into_iter()
+        .filter(|it| plan.folder.join(it).exists())
+    {
+        warnings.push(format!(
+            "{name} is ignored. Move what the application needs into its main file"
+        ));
+    }
     services::prepare(&mut file, plan.inspect, warnings)?;
     volumes::name_all(&mut file, plan.folder, plan.inspect, warnings)?;
     let mut flags = choose_flags(plan, earlier.as_ref().map(|it| &it.client), warnings)?;
@@ -62,14 +88,14 @@ pub(super) fn protect(mut file: Yaml, plan: &Plan<'_>, warnings: &mut Vec<String
             .all(|name| it.client.value(name) == value(&flags, name))
     };
     let same_data = earlier.as_ref().filter(has_same_data);
-    if let Some(earlier) = same_data.filter(|_| settings.adopt.is_none()) {
-        settings.adopt = adopted(earlier, &file, warnings)?;
+    if let Some(earlier) = same_data {
+        settings.adopt = adopted(earlier, &file, settings.adopt.take(), warnings)?;
     }
     file.set(KEY, settings.to_yaml());
     let text = format!("\n{file}");
     let application = Application::parse(&text)?;
     if let Some(before) = same_data.and_then(|it| it.application.as_ref()) {
-        warnings.extend(abandoned(before, &application));
+        warnings.extend(abandoned(before, &application)?);
     }
     if !flags.contains_key(HASHES_OPTION) {
         set_default(
@@ -81,6 +107,9 @@ pub(super) fn protect(mut file: Yaml, plan: &Plan<'_>, warnings: &mut Vec<String
     if let Some(mut earlier) = earlier.map(|it| it.client.flags) {
         earlier.retain(|name, _| name != "compose" && name != "dir");
         warnings.extend(flags::changes(&earlier, &flags));
+    }
+    if plan.addresses == Addresses::OnlyInVariables {
+        flags.retain(|name, _| name != "node" && name != "rpc");
     }
     set_default(&mut flags, "compose", text);
     outer::file(&application, plan.synod_image, flags)
@@ -142,50 +171,99 @@ fn remove_profiles(file: &mut Yaml, warnings: &mut Vec<String>) {
     }
 }
 
+/// Finds the mistakes that Docker Compose would first report in a CVM.
+fn check_references(file: &Yaml) -> Result<()> {
+    let is_plain = |c: char| c.is_ascii_lowercase() || c.is_ascii_digit() || "-_".contains(c);
+    ensure!(
+        file.get("name")
+            .text()
+            .is_none_or(|it| it.chars().all(is_plain)),
+        "`name` takes only lower-case letters, digits, dashes and underscores"
+    );
+    for (name, service) in file.get("services").entries() {
+        for (key, section) in [("depends_on", "services"), ("networks", "networks")] {
+            let is_required = |it: &&(String, Yaml)| {
+                it.1.get("required").is_null() || it.1.get("required").is_true()
+            };
+            let mapped = service
+                .get(key)
+                .entries()
+                .iter()
+                .filter(is_required)
+                .map(|it| it.0.as_str());
+            for other in mapped.chain(service.get(key).items().iter().filter_map(Yaml::text)) {
+                ensure!(
+                    other == "default"
+                        || file.get(section).entries().iter().any(|it| it.0 == other),
+                    "{name}: `{key}` names {other}, which is not among the `{section}`, or has a profile. Add it, or remove the name"
+                );
+            }
+        }
+    }
+    Ok(())
+}
+
 /// The volume that takes over the files of `--dir`. It stays in later outputs, because a restore can bring them back.
 fn adopted(
     earlier: &Earlier<'_>,
     file: &Yaml,
+    chosen: Option<String>,
     warnings: &mut Vec<String>,
 ) -> Result<Option<String>> {
     if let Some(application) = &earlier.application {
         let is_mounted =
             |name: &String| file.get("volumes").entries().iter().any(|it| it.0 == *name);
-        return Ok(application.settings.adopt.clone().filter(is_mounted));
+        return Ok(chosen.or(application.settings.adopt.clone().filter(is_mounted)));
     }
     let (service, dir) = (
         earlier.service,
         earlier.client.value("dir").unwrap_or_default(),
     );
     let mounts = Mount::all(file.get("services").get(service));
-    let Some(Source::Volume(name)) = mounts
-        .into_iter()
-        .find(|it| it.target == dir)
-        .map(|it| it.source)
-    else {
-        bail!(
+    let name = match (
+        mounts
+            .into_iter()
+            .find(|it| it.target == dir)
+            .map(|it| it.source),
+        chosen,
+    ) {
+        (Some(Source::Volume(name)), Some(chosen)) if name != chosen => bail!(
+            "the earlier output protects {dir} of {service}, which would start empty, because `adopt` names {chosen}. Write {name}"
+        ),
+        (Some(Source::Volume(name)), _) | (_, Some(name)) => name,
+        (_, None) => bail!(
             "the earlier output protects {dir} of {service}. Mount a volume there, or name one as `adopt` in x-synod"
-        );
+        ),
     };
     warnings.push(format!(
         "the first start moves {dir} of {service} into the volume {name}, and the earlier output then no longer runs. \
-         All other volumes start anew"
+         All other volumes start without their data"
     ));
     Ok(Some(name))
 }
 
-fn abandoned(before: &Application, now: &Application) -> Vec<String> {
+fn abandoned(before: &Application, now: &Application) -> Result<Vec<String>> {
     let protects = |application: &Application, name: &str| {
         application
             .volumes
             .iter()
             .any(|it| it.name == name && it.storage != Storage::Local)
     };
+    let only_in = |one: &Application, other: &Application| {
+        let mut names = one.volumes.iter().map(|it| it.name.clone());
+        names.find(|name| protects(one, name) && other.volumes.iter().all(|it| it.name != *name))
+    };
+    if let Some((old, new)) = only_in(before, now).zip(only_in(now, before)) {
+        bail!(
+            "the volume {old} of the earlier output is gone, and {new} would start without its files. To keep them, mount a \
+             volume named {old}. Otherwise remove the one and add the other in separate runs"
+        );
+    }
     let names = before.volumes.iter().map(|it| it.name.as_str());
     let changes = names.filter_map(|it| match (protects(before, it), protects(now, it)) {
-        (true, false) => Some(format!("the volume {it} of the earlier output is no longer used. Its files are kept, but a volume of another name starts anew")),
+        (true, false) => Some(format!("the volume {it} of the earlier output is no longer used. Its files are kept, but a volume of another name starts without them")),
         (false, true) => Some(format!("the volume {it} was local in the earlier output. Its files stay on each guest's disk, and the protected volume starts without them")),
         (true, true) | (false, false) => None,
     });
-    changes.collect()
+    Ok(changes.collect())
 }

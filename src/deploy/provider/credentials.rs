@@ -51,11 +51,11 @@ impl Credentials {
                 .iter()
                 .any(|it| it.host == *host && !it.is_deleted)
         });
-        let is_only_host = spec.nodes.len() == 1 && journal.cvms.is_empty();
-        let base = folder.path.parent().unwrap_or(Path::new(""));
+        let is_only_host =
+            spec.nodes.len() == 1 && journal.cvms.is_empty() && spec.application.is_none();
         for (number, node) in &spec.nodes {
-            let own = read(node, base)
-                .with_context(|| format!("[node.{number}]: cannot read `credential`"))?;
+            let own = read(node, &folder.base)
+                .with_context(|| format!("{}: cannot read `credential`", spec.table_of(*number)))?;
             let credential = match (own, hosts.get(&node.host)) {
                 (Some(own), _) => own,
                 (None, Some(Credential::OfCli)) => Credential::OfCli,

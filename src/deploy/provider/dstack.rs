@@ -139,7 +139,7 @@ pub(super) fn delete(cli: &Cli<'_>, vm: &Vm) -> Result<()> {
     cli.run(&["remove", &vm.id]).map(drop)
 }
 
-fn stop(cli: &Cli<'_>, vm: &Vm) -> Result<()> {
+pub(super) fn stop(cli: &Cli<'_>, vm: &Vm) -> Result<()> {
     if vm.status == "stopped" {
         return Ok(());
     }

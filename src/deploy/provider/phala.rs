@@ -43,7 +43,7 @@ pub(super) fn check_host(
     host: &api::Host,
     size: &api::InstanceType,
 ) -> Result<()> {
-    let (name, device) = (&host.name, spec.nodes[&node].device);
+    let (name, device, table) = (&host.name, spec.nodes[&node].device, spec.table_of(node));
     let listed = host
         .device_ids
         .as_ref()
@@ -56,7 +56,7 @@ pub(super) fn check_host(
     {
         ensure!(
             found == device || listed.contains(&hex::encode(device.0)),
-            "`device` of [node.{node}] is not the processor of {name}: expected {found}, found {device}"
+            "`device` of {table} is not the processor of {name}: expected {found}, found {device}"
         );
     }
     ensure!(
@@ -64,7 +64,7 @@ pub(super) fn check_host(
             && host
                 .remaining_memory
                 .is_none_or(|it| it >= size.memory_mb as f64),
-        "{name} has no room for a {}. Choose another `host` for [node.{node}]",
+        "{name} has no room for a {}. Choose another `host` for {table}",
         size.id
     );
     Ok(())
@@ -117,7 +117,13 @@ fn machine(spec: &Spec) -> Vec<&str> {
 
 pub(super) fn create(cli: &Cli<'_>, spec: &Spec, cvm: &Cvm, release: &Release) -> Result<()> {
     let (app, hash) = (hex::encode(release.contract.0), hex::encode(release.hash.0));
-    let kms_contract = spec.kms_contract.context("no KMS contract")?.to_string();
+    let (kms_option, kms_value) = match release.phala_nonce {
+        Some(nonce) => ("--nonce", nonce.to_string()),
+        None => (
+            "--kms-contract",
+            spec.kms_contract.context("no KMS contract")?.to_string(),
+        ),
+    };
     let mut args = if siblings(cli, release)?.is_empty() {
         let keys = serde_json::from_str(&release.json)?;
         check_hash(rewrite::hash_of_order(cli, spec, &keys)?, release)?;
@@ -131,12 +137,7 @@ pub(super) fn create(cli: &Cli<'_>, spec: &Spec, cvm: &Cvm, release: &Release) -
             &app,
             "--no-dev-os",
         ];
-        args.extend([
-            "--kms",
-            rewrite::kms_name(spec),
-            "--kms-contract",
-            &kms_contract,
-        ]);
+        args.extend(["--kms", rewrite::kms_name(spec), kms_option, &kms_value]);
         args.extend(
             spec.cleanup_script
                 .iter()
@@ -231,6 +232,14 @@ pub(super) fn start(cli: &Cli<'_>, vm: &Vm) -> Result<()> {
     };
     retry(attempt)
         .with_context(|| format!("{} may be stopped, and the next run starts it", vm.name))
+}
+
+pub(super) fn stop(cli: &Cli<'_>, vm: &Vm) -> Result<()> {
+    let began = Instant::now();
+    if !settled(cli, vm, began)?.is_stopped() {
+        cli.run(&["cvms", "stop", id(vm)])?;
+    }
+    settled(cli, vm, began).map(drop)
 }
 
 pub(super) fn delete(cli: &Cli<'_>, vm: &Vm) -> Result<()> {

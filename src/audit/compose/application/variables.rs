@@ -248,7 +248,7 @@ fn config(name: &str, definition: &Yaml, is_run: bool, review: &mut Review) {
             ("file" | "external", _) => {
                 review.error(
                     name,
-                    format!("its {key} is not measured. Put the text in `content`"),
+                    format!("its {key} is not measured. Put public text in a config's `content`. Pass a secret as `environment: VARIABLE`"),
                 );
             }
             _ => forbid(name, value, review),

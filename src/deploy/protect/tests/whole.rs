@@ -174,6 +174,9 @@ fn a_service_that_could_bypass_guard_or_run_the_hosts_code_is_refused() {
         ),
         ("environment: {A: $LD_PRELOAD}", "LD_PRELOAD"),
         ("env_file: .env", "environment"),
+        ("volumes: {data: /data}", "list"),
+        ("volumes: [{data: /data}]", "without a space"),
+        ("depends_on: [missing]", "missing"),
         ("ports: ['9180:80']", "--health"),
     ] {
         let found = format!("{:#}", make(&file(lines)).err().expect(lines));
@@ -252,18 +255,66 @@ fn a_folder_of_dir_moves_into_its_volume_under_the_same_counter() {
         previous = Yaml::parse(&made.yaml).unwrap();
     }
     assert!(protect(&single, &text, &previous, &docker).is_err());
-    let renamed = make_after(
-        &previous,
-        &text
-            .replace("\"uploads:", "\"files:")
-            .replace("  uploads:", "  files:"),
-        &[],
-    )
-    .unwrap();
-    assert!(
-        renamed
-            .warnings
-            .iter()
-            .any(|it| it.contains("volume uploads"))
+    let renamed = text
+        .replace("\"uploads:", "\"files:")
+        .replace("  uploads:", "  files:");
+    let error = make_after(&previous, &renamed, &[]).err().unwrap();
+    assert!(format!("{error:#}").contains("volume uploads"));
+    let wrong = text.clone() + "  adopt: uploads\n";
+    let error = make_after(&Yaml::parse(&before.yaml).unwrap(), &wrong, &[])
+        .err()
+        .unwrap();
+    assert!(format!("{error:#}").contains("would start empty"));
+}
+
+#[test]
+fn a_preset_follows_the_folder_that_the_server_really_uses() {
+    for (lines, volume) in [
+        (
+            "image: redis:8\n    command: redis-server --dir /b",
+            Some("b"),
+        ),
+        ("image: mysql:9\n    command: [--datadir=/b/x]", Some("b")),
+        ("image: mysql:9\n    command: [--datadir=/other]", None),
+        ("image: postgres:17\n    command: postgres -D /b", Some("b")),
+        (
+            "image: postgres:17\n    environment: {PGDATA: $FOLDER}",
+            None,
+        ),
+    ] {
+        let made = make(&format!(
+            "services:\n  db:\n    {lines}\n    volumes: ['b:/b']\nvolumes: {{b: }}"
+        ))
+        .unwrap();
+        assert_eq!(
+            inner(&made).databases.first().map(|it| it.volume.as_str()),
+            volume,
+            "{lines}"
+        );
+        assert_eq!(
+            made.warnings.iter().any(|it| it.contains("no volume")),
+            volume.is_none(),
+            "{lines}"
+        );
+    }
+}
+
+#[test]
+fn guard_ends_tls_only_on_published_ports_without_a_plain_twin() {
+    let with = |ports: &str| {
+        make(&format!(
+            "{}\nx-synod: {{tls: 5432}}",
+            file(&format!("ports: [{ports}]"))
+        ))
+    };
+    assert_eq!(
+        inner(&with("'5432:5432'").unwrap()).settings.tls,
+        [5432].into()
     );
+    for ports in ["'5433:5432'", "'5432:5432', '5433:5432'"] {
+        assert!(
+            format!("{:#}", with(ports).err().unwrap()).contains("tls"),
+            "{ports}"
+        );
+    }
 }

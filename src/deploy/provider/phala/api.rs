@@ -89,6 +89,25 @@ pub(crate) fn instance_type(cli: &Cli<'_>, name: &str) -> Result<InstanceType> {
     })
 }
 
+/// Unused app ids of Phala's default KMS, each with the nonce that its order needs. Asking reserves none.
+pub(crate) fn next_app_ids(cli: &Cli<'_>) -> Result<Vec<(String, u64)>> {
+    #[derive(Deserialize)]
+    struct Next {
+        app_id: String,
+        nonce: u64,
+    }
+    #[derive(Deserialize)]
+    struct Answer {
+        app_ids: Vec<Next>,
+    }
+    let answer: Answer = get(cli, "/kms/phala/next_app_id?counts=20")?;
+    Ok(answer
+        .app_ids
+        .into_iter()
+        .map(|it| (it.app_id, it.nonce))
+        .collect())
+}
+
 /// The text of one of the platform's init scripts.
 pub(crate) fn init_script(cli: &Cli<'_>, name: &str) -> Result<String> {
     #[derive(Deserialize)]

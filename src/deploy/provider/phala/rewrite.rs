@@ -7,7 +7,7 @@ use crate::file::Spec;
 use crate::manifest::{self, Keys};
 use crate::plan::PHALA_CANNOT_ROTATE;
 use crate::provider::cli::{Cli, Vm};
-use crate::release::{Release, variable_names};
+use crate::release::Release;
 use anyhow::{Context, Result, anyhow, ensure};
 use serde::Deserialize;
 use serde_json::{Value, json};
@@ -87,7 +87,9 @@ fn after_update(
     );
     let is_current =
         keys.insert(DOCKER_FILE.to_owned(), json!(draft.yaml)) == Some(json!(draft.yaml));
-    keys.insert("allowed_envs".to_owned(), json!(variable_names(spec)));
+    let own: Value = serde_json::from_str(&draft.json)?;
+    let had_names = keys.insert("allowed_envs".to_owned(), own["allowed_envs"].clone());
+    let is_current = is_current && had_names.as_ref() == Some(&own["allowed_envs"]);
     let hash = match &vm.compose_hash {
         Some(hash) if is_current => hash.clone(),
         _ => {
@@ -139,10 +141,12 @@ pub(crate) fn hash_of_order(cli: &Cli<'_>, spec: &Spec, keys: &Keys) -> Result<H
         "instance_type": spec.instance_type,
         "disk_size": spec.disk_gb,
         "kms": kms_name(spec).to_uppercase(),
-        "kms_contract": spec.kms_contract.context("no KMS contract")?.to_string(),
         "prefer_dev": false,
         "listed": false,
     });
+    if let Some(contract) = spec.kms_contract {
+        order["kms_contract"] = contract.to_string().into();
+    }
     if spec.cleanup_script.is_some() {
         order["init_scripts"] = json!([CLEANUP]);
     }
@@ -152,10 +156,10 @@ pub(crate) fn hash_of_order(cli: &Cli<'_>, spec: &Spec, keys: &Keys) -> Result<H
 }
 
 pub(crate) fn kms_name(spec: &Spec) -> &'static str {
-    if spec.chain_id == 1 {
-        "ethereum"
-    } else {
-        "base"
+    match (spec.kms_contract, spec.chain_id) {
+        (None, _) => "phala",
+        (Some(_), 1) => "ethereum",
+        (Some(_), _) => "base",
     }
 }
 

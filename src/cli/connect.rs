@@ -1,0 +1,151 @@
+//! The command line of `synod connect`.
+
+use crate::args::{all, flag};
+use anyhow::{Context, Result, ensure};
+use clap::{Arg, ArgMatches, Command, value_parser};
+use std::collections::BTreeSet;
+use std::net::{Ipv4Addr, SocketAddr};
+use synod_command::parse::{address_or_warn, hash};
+use synod_guard::connect::Options;
+use synod_net::application::Identity;
+use synod_wire::Address;
+
+const EXAMPLES: &str = "\
+The port must be under `tls` in the application's x-synod. Everybody can reach it, so the service needs its own login.
+See docs/applications.md.
+
+Examples:
+  synod connect shop
+  synod connect shop --deployment production --port 5432 --listen 15432
+  synod connect --app-id 0x… --kms-root 0x… --gateway gateway.example --port 5432 --listen 0.0.0.0:5432";
+
+pub(crate) fn command() -> Command {
+    let by_hand = |arg: Arg| {
+        arg.conflicts_with("application")
+            .required_unless_present("application")
+    };
+    Command::new("connect")
+        .about("Give TCP clients one local address for an application, through failovers")
+        .after_help(EXAMPLES)
+        .args([
+            Arg::new("application")
+                .value_name("NAME")
+                .help("An application of the deployment"),
+            flag(
+                "port",
+                "PORT",
+                "The application's port [default: its only one with TLS]",
+            )
+            .value_parser(value_parser!(u16).range(1..)),
+            flag(
+                "listen",
+                "[IP:]PORT",
+                "Where clients connect, without TLS [default: the same port of 127.0.0.1]",
+            )
+            .value_parser(listen),
+            flag(
+                "timeout",
+                "DURATION",
+                "How long a new connection waits for a serving copy",
+            )
+            .value_parser(synod_input::duration)
+            .default_value("60s"),
+        ])
+        .next_help_heading("Without a deployment")
+        .args(
+            [
+                flag("app-id", "ADDRESS", "The application's id").value_parser(address_or_warn),
+                flag(
+                    "kms-root",
+                    "HASHES",
+                    "SHA-256 of the public key of its KMS's root, or of several",
+                )
+                .value_parser(hash)
+                .value_delimiter(','),
+                flag(
+                    "gateway",
+                    "DOMAINS",
+                    "The gateways of its hosts, each as DOMAIN or DOMAIN:PORT",
+                )
+                .value_delimiter(','),
+            ]
+            .map(by_hand),
+        )
+}
+
+fn listen(text: &str) -> Result<SocketAddr, &'static str> {
+    let text = synod_input::word(text).replace("localhost", "127.0.0.1");
+    let port = text
+        .parse()
+        .map(|port: u16| (Ipv4Addr::LOCALHOST, port).into());
+    port.or(text.parse())
+        .map_err(|_| "not an address. Write PORT or IP:PORT, such as 15432")
+}
+
+/// The application, its gateways, and its ports with TLS if they are known.
+type Target = (Identity, BTreeSet<String>, Option<BTreeSet<u16>>);
+
+#[cfg(feature = "operator")]
+fn named(args: &ArgMatches) -> Result<Target> {
+    let address = crate::deployment::application(args)?;
+    Ok((
+        address.identity()?,
+        address.copies.into_values().map(|it| it.gateway).collect(),
+        Some(address.tls_ports),
+    ))
+}
+
+#[cfg(not(feature = "operator"))]
+fn named(_: &ArgMatches) -> Result<Target> {
+    anyhow::bail!(
+        "this node-only build reads no deployment. Pass --app-id, --kms-root and --gateway from address.json"
+    )
+}
+
+pub(crate) fn run(args: &ArgMatches) -> Result<()> {
+    let (identity, mut gateways, ports) = match args.get_one("app-id") {
+        Some(app) => {
+            let identity = Identity {
+                app: Address(*app),
+                kms_roots: all(args, "kms-root").into_iter().collect(),
+            };
+            (
+                identity,
+                all::<String>(args, "gateway")
+                    .iter()
+                    .map(|it| synod_input::word(it))
+                    .collect(),
+                None,
+            )
+        }
+        None => named(args)?,
+    };
+    gateways.retain(|it| !it.is_empty());
+    ensure!(
+        !gateways.is_empty() && gateways.iter().all(|it| !it.contains('/')),
+        "name each gateway as DOMAIN or DOMAIN:PORT"
+    );
+    let only = ports
+        .as_ref()
+        .filter(|it| it.len() == 1)
+        .and_then(BTreeSet::first);
+    let port = args.get_one::<u16>("port").or(only).copied();
+    if let Some(ports) = ports.filter(|all| port.is_none_or(|it| !all.contains(&it))) {
+        ensure!(
+            !ports.is_empty(),
+            "the application has no port with TLS. Add `tls: [PORT]` to its x-synod, and deploy it"
+        );
+        anyhow::bail!("pass --port with one of the application's ports with TLS: {ports:?}");
+    }
+    let port = port.context("pass the application's --port")?;
+    synod_guard::connect::run(Options {
+        identity,
+        gateways: gateways.into_iter().collect(),
+        port,
+        listen: args
+            .get_one("listen")
+            .copied()
+            .unwrap_or((Ipv4Addr::LOCALHOST, port).into()),
+        timeout: *args.get_one("timeout").context("--timeout")?,
+    })
+}

@@ -1,0 +1,124 @@
+//! `apps/NAME/address.json`, with which `synod connect`, `synod app` and `synod check` find and verify an application.
+//! It holds no secret, so clients can have a copy.
+
+use crate::journal::APPS;
+use anyhow::{Context, Result, ensure};
+use futures_util::future::join_all;
+use serde::{Deserialize, Serialize};
+use std::collections::{BTreeMap, BTreeSet};
+use std::path::Path;
+use synod_net::application::control::{self, CopyStatus};
+use synod_net::application::{Identity, Route};
+
+pub(crate) const FILE: &str = "address.json";
+
+#[derive(Clone, Default, Serialize, Deserialize)]
+pub struct AppAddress {
+    pub app_id: String,
+    /// SHA-256 of the public key of each KMS root. During a rotation there are two.
+    pub kms_roots: BTreeSet<String>,
+    /// Of the cluster's contract.
+    pub chain_id: u64,
+    /// The ports on which guard ends TLS.
+    pub tls_ports: BTreeSet<u16>,
+    /// By the name of the CVM.
+    pub copies: BTreeMap<String, CopyAddress>,
+}
+
+#[derive(Clone, Serialize, Deserialize)]
+pub struct CopyAddress {
+    pub gateway: String,
+    /// `None` before its first boot.
+    pub instance_id: Option<String>,
+}
+
+impl AppAddress {
+    /// The applications of a deployment's folder, by name.
+    pub fn all(dir: &Path) -> Result<BTreeMap<String, Self>> {
+        let mut all = BTreeMap::new();
+        for entry in std::fs::read_dir(dir.join(APPS)).into_iter().flatten() {
+            let entry = entry?;
+            if let Some(found) = Self::read(&entry.path())? {
+                all.insert(entry.file_name().to_string_lossy().into_owned(), found);
+            }
+        }
+        Ok(all)
+    }
+
+    /// `deployment` is the folder, or the deployment file beside it.
+    pub fn named(deployment: &Path, name: &str) -> Result<Self> {
+        let dir = if deployment.is_file() {
+            deployment.with_extension("")
+        } else {
+            deployment.to_owned()
+        };
+        let mut all = Self::all(&dir)?;
+        ensure!(
+            !all.is_empty(),
+            "{} has no application. Pass the folder that synod deploy has written as --deployment",
+            dir.display()
+        );
+        all.remove(&synod_input::key(name)).with_context(|| {
+            let names = Vec::from_iter(all.keys().map(String::as_str)).join(", ");
+            format!(
+                "{} has no application {name}. It has: {names}",
+                dir.display()
+            )
+        })
+    }
+
+    pub(crate) fn read(folder: &Path) -> Result<Option<Self>> {
+        let path = folder.join(FILE);
+        let read = || {
+            let text = synod_input::text(&synod_command::owner::read(&path, 1 << 20)?)?;
+            anyhow::Ok(serde_json::from_str(&text)?)
+        };
+        let found = path.is_file().then(read).transpose();
+        found.with_context(|| {
+            format!(
+                "cannot read {}. Delete it, and run synod deploy",
+                path.display()
+            )
+        })
+    }
+
+    pub fn identity(&self) -> Result<Identity> {
+        let kms_roots = self
+            .kms_roots
+            .iter()
+            .map(|it| it.parse())
+            .collect::<Result<_, _>>()?;
+        Ok(Identity {
+            app: self.app_id.parse()?,
+            kms_roots,
+        })
+    }
+
+    /// The health port of one copy.
+    pub fn route(&self, copy: &str) -> Result<Route<'_>> {
+        let copy = self.copies.get(copy).context("there is no such copy")?;
+        let id = copy
+            .instance_id
+            .as_ref()
+            .context("its CVM has not booted")?
+            .parse()?;
+        Ok(Route {
+            id,
+            port: control::PORT,
+            gateway: &copy.gateway,
+        })
+    }
+
+    /// A copy's verified status, and the DER of the app's CA.
+    pub async fn status(&self, copy: &str) -> Result<(CopyStatus, Vec<u8>)> {
+        Ok(self.identity()?.status(self.route(copy)?).await?)
+    }
+
+    pub async fn statuses(&self) -> BTreeMap<&str, Result<CopyStatus>> {
+        let ask = async |name| (name, self.status(name).await.map(|it| it.0));
+        join_all(self.copies.keys().map(String::as_str).map(ask))
+            .await
+            .into_iter()
+            .collect()
+    }
+}

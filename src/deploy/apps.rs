@@ -1,0 +1,250 @@
+//! Deploys the applications of the file, one after another, once the cluster serves.
+//!
+//! Each is like a small deployment: it has its own folder, journal, app contract and plan, and uses the nodes' payer and
+//! providers. `release` makes what its CVMs run, `observe` reads what exists, `plan` chooses the steps, and `apply` and
+//! `copies` take them.
+
+mod admission;
+mod apply;
+mod copies;
+mod env_file;
+mod observe;
+mod plan;
+mod release;
+mod state;
+mod summary;
+#[cfg(test)]
+mod tests;
+
+pub(crate) use state::Site;
+
+use crate::address::{self, AppAddress};
+use crate::file::App;
+use crate::journal::{self, Journal};
+use crate::keys::{open_deployer, open_owner};
+use crate::payer::{self, Account, Payer, Unsigned};
+use crate::provider::Provider;
+use crate::wait::Paused;
+use crate::{Published, following, kms};
+use anyhow::{Context, Result, ensure};
+use plan::Step;
+use state::Application;
+use synod_chain::Wallet;
+use synod_chain::pinned::Pinned;
+use synod_command::owner::confirmed;
+use synod_command::say;
+
+/// What a team needs of the cluster's folder. The first three are required.
+const CLIENT_FILES: [&str; 5] = [
+    "guard.flags",
+    "policy.toml",
+    "ca.pem",
+    following::POLICY,
+    "rpc-ca.pem",
+];
+
+impl Site<'_> {
+    /// Copies the files of somebody else's cluster into this deployment's folder, so that all commands take that.
+    pub(crate) fn join_cluster(&self, journal: &Journal) -> Result<()> {
+        ensure!(
+            journal.first_nonce.is_none(),
+            "{} holds a cluster of your own. Remove `cluster`, or rename the file",
+            self.folder.path.display()
+        );
+        ensure!(
+            self.options.restore.is_none(),
+            "--restore rebuilds a cluster, and this file has only applications"
+        );
+        let theirs = Published::open(&self.path(self.spec.cluster.as_deref().unwrap_or_default())?)
+            .context("`cluster`")?;
+        ensure!(
+            theirs.chain_id() == Some(&self.spec.chain_id.to_string()),
+            "`cluster` is on chain {}. Set `chain-id` to that",
+            theirs.chain_id().unwrap_or_default()
+        );
+        for (place, name) in CLIENT_FILES.into_iter().enumerate() {
+            let path = theirs.dir.join(name);
+            if place < 3 || path.exists() {
+                let bytes = synod_command::owner::read(&path, crate::FILE_LEN_MAX);
+                let bytes = bytes.with_context(|| {
+                    format!("`cluster` has no {name}. Ask the cluster's owner for it")
+                })?;
+                self.folder.write(name, &synod_input::text(&bytes)?)?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Checks each application against an imaginary cluster, so that a mistake shows before the real one is paid for.
+    pub(crate) async fn check_files(&self) -> Result<()> {
+        for app in &self.spec.applications {
+            let check = async {
+                let (spec, folder) = (app.spec(self.spec), self.folder.of_application(&app.name)?);
+                let cluster = release::imaginary_cluster(self, &folder)?;
+                let mut application = Application::open(self, app, &spec, &folder, &cluster)?;
+                application.check_hosts(spec.nodes.keys().copied())?;
+                application.rewrite()?;
+                application.test_bucket().await
+            };
+            check.await.with_context(|| format!("[app.{}]", app.name))?;
+        }
+        Ok(())
+    }
+
+    /// `wallet` is the key that this run has opened, if any.
+    pub(crate) async fn converge(&self, mut wallet: Option<Wallet>) -> Result<()> {
+        if self.folder.read(CLIENT_FILES[0])?.is_none() {
+            return self
+                .spec
+                .applications
+                .iter()
+                .try_for_each(summary::show_preview);
+        }
+        let cluster = Published::open(&self.folder.path)?;
+        if self.options.restore.is_some() {
+            return self.after_restore(&cluster, wallet).await;
+        }
+        for app in &self.spec.applications {
+            let result = Box::pin(self.converge_one(app, &cluster, wallet)).await;
+            wallet = result.map_err(|why| match why.is::<Paused>() {
+                true => why,
+                false => why.context(format!("[app.{}]", app.name)),
+            })?;
+        }
+        for (name, journal) in journal::of_applications(self.folder)? {
+            let is_gone = journal.application.as_ref().is_none_or(|it| it.is_removed)
+                || journal.contract.is_none();
+            if !is_gone && self.spec.applications.iter().all(|it| it.name != name) {
+                self.remove(&name, journal)
+                    .await
+                    .with_context(|| format!("cannot stop the application {name}"))?;
+            }
+        }
+        Ok(())
+    }
+
+    async fn converge_one(
+        &self,
+        app: &App,
+        cluster: &Published,
+        wallet: Option<Wallet>,
+    ) -> Result<Option<Wallet>> {
+        let (spec, folder, options) = (
+            app.spec(self.spec),
+            self.folder.of_application(&app.name)?,
+            self.options,
+        );
+        let mut application = Application::open(self, app, &spec, &folder, cluster)?;
+        payer::await_interrupted(self.ground, &application.journal, self.owner).await?;
+        let at = Pinned::newest(self.ground).await?;
+        let account = Account::read(&at, self.owner).await?;
+        ensure!(
+            !account.is_safe || app.approver.is_some(),
+            "a Safe cannot sign guard's approvals. Set `approver` to an account with a key"
+        );
+        let facts = application.observe(&at).await?;
+        let steps = plan::plan(&facts);
+        if steps.is_empty() {
+            summary::show_state(&application).await?;
+            return Ok(wallet);
+        }
+        let changed = Vec::from_iter(facts.changed_hosts());
+        if !changed.is_empty() && spec.kms_contract.is_some() {
+            kms::check(&spec, self.kms, &[], self.ground).await?;
+        }
+        application.check_hosts(changed.iter().copied())?;
+        admission::check(&application, facts.admission.as_ref())?;
+        let cost = summary::show(&application, &steps, at.fee_wei().await?)?;
+        if options.plan_only {
+            return Ok(wallet);
+        }
+        application.test_bucket().await?;
+        let signs = cost.total_wei() > 0 || steps.contains(&Step::Admit) && spec.cluster.is_none();
+        let signer = match account.is_safe {
+            true => open_deployer(options, &spec, &application.journal, &at, &cost).await?,
+            false if signs || wallet.is_some() => open_owner(options, &spec, account, wallet)?,
+            false => None,
+        };
+        ensure!(
+            account.is_safe || at.balance_wei(self.owner).await? >= cost.total_wei(),
+            "the owner's balance does not cover the plan. Fund {} first",
+            self.owner
+        );
+        confirmed(
+            "Take these steps?",
+            options.never_asks || steps == [Step::AwaitService],
+        )?;
+        let mut payer = Payer {
+            ground: self.ground,
+            owner: account,
+            signer,
+            budget_wei: cost.total_wei(),
+            never_asks: options.never_asks,
+            unsigned: Unsigned::open(&folder, spec.chain_id, self.owner)?,
+        };
+        application.apply(&mut payer, &steps).await?;
+        summary::show_state(&application).await?;
+        Ok(payer.signer.map(|it| it.wallet))
+    }
+
+    /// Restarts no copy, because one may hold the only newest data. It needs no compose file either.
+    async fn after_restore(&self, cluster: &Published, wallet: Option<Wallet>) -> Result<()> {
+        if self.options.plan_only {
+            return Ok(());
+        }
+        let addresses = AppAddress::all(&self.folder.path)?;
+        let wallet = wallet.filter(|it| it.address() == self.owner);
+        for app in &self.spec.applications {
+            if let Some(address) = addresses.get(&app.name) {
+                // The backup may be older than the admission.
+                let admitted =
+                    admission::ensure(self, app, cluster, address.app_id.parse()?, wallet.as_ref())
+                        .await;
+                if let Err(why) = admitted {
+                    say!("app        {}: {why:#}", app.name);
+                }
+            }
+        }
+        summary::show_waiting(self, &addresses).await
+    }
+
+    /// Stops the CVMs of an application that has left the file. Its keys, its disks and its data stay.
+    async fn remove(&self, name: &str, mut journal: Journal) -> Result<()> {
+        let (spec, folder) = (
+            self.spec.of_application(name),
+            self.folder.of_application(name)?,
+        );
+        let (provider, app) = (
+            Provider::open(&spec, &folder, &journal)?,
+            journal.contract.as_deref().unwrap_or_default().parse()?,
+        );
+        copies::give_up(&provider, &mut journal, &self.options.absent)?;
+        let address = AppAddress::read(&folder.path)?.unwrap_or_default();
+        let statuses = address.statuses().await;
+        let mut cvms = Vec::from_iter(journal.cvms.iter().filter(|it| !it.is_deleted));
+        let status = |name: &str| statuses.get(name).and_then(|it| it.as_ref().ok());
+        cvms.sort_by_key(|it| status(&it.name).is_some_and(|it| it.is_mounted));
+        cvms.iter()
+            .try_for_each(|it| copies::refuse_unsaved(name, &it.name, status(&it.name)))?;
+        let names = Vec::from_iter(cvms.iter().map(|it| it.name.as_str())).join(", ");
+        say!(
+            "\napp        {name} is no longer in the file\nstep 1     stop its CVMs {names}. Their disks and its data stay"
+        );
+        if self.options.plan_only {
+            return Ok(());
+        }
+        confirmed("Stop it?", self.options.never_asks)?;
+        cvms.iter().try_for_each(|it| provider.stop(it, app))?;
+        if folder.read(address::FILE)?.is_some() {
+            std::fs::remove_file(folder.path.join(address::FILE))?;
+        }
+        let record = journal.application.get_or_insert_default();
+        (record.is_removed, record.has_served) = (true, false);
+        journal.save(&folder)?;
+        say!(
+            "{name} has stopped. Its disks may still be billed. To start it again, put [app.{name}] back, and keep {}.",
+            folder.path.display()
+        );
+        Ok(())
+    }
+}

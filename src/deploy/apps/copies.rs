@@ -1,0 +1,286 @@
+//! Creates, updates and deletes the CVMs of an application, and keeps it served meanwhile.
+
+use super::state::Application;
+use crate::journal::Journal;
+use crate::kms;
+use crate::provider::{Provider, VARIABLES};
+use crate::wait::{Paused, until};
+use anyhow::{Context, Result, anyhow, bail, ensure};
+use synod_command::output::plain;
+use synod_net::application::ca_file;
+use synod_net::application::control::CopyStatus;
+
+const CA: &str = "ca.pem";
+/// The KMS root under which `CA` was made.
+const CA_SOURCE: &str = "work/ca-root";
+
+/// `--absent`. A host that is gone cannot be asked.
+pub(super) fn give_up(
+    provider: &Provider<'_>,
+    journal: &mut Journal,
+    names: &[String],
+) -> Result<()> {
+    let app = journal.contract.as_ref().map(|it| it.parse()).transpose()?;
+    for cvm in journal
+        .cvms
+        .iter_mut()
+        .filter(|it| names.contains(&it.name))
+    {
+        let is_listed = matches!(provider.find(cvm, app), Ok(Some(_)));
+        ensure!(
+            !is_listed,
+            "the provider lists {}. Repeat the command without --absent",
+            cvm.name
+        );
+        cvm.is_deleted = true;
+    }
+    Ok(())
+}
+
+/// Fails for a copy that waits for an approval with writes that the cluster has lost.
+pub(super) fn refuse_unsaved(app: &str, cvm: &str, status: Option<&CopyStatus>) -> Result<()> {
+    ensure!(
+        !status.is_some_and(|it| it.is_mounted && it.state == "blocked"),
+        Paused(format!(
+            "{cvm} may have the only newest data, so it must not stop. First run: synod app approve {app}"
+        ))
+    );
+    Ok(())
+}
+
+impl Application<'_> {
+    /// Asks the copy itself. If that fails, the error has what its provider says.
+    async fn status(&mut self, host: u64) -> Result<CopyStatus> {
+        let cvm = self.cvm(host).clone();
+        if let Ok((status, _)) = self.address()?.status(&cvm.name).await {
+            return Ok(status);
+        }
+        let vm = self.provider.get(&cvm, self.release.contract)?;
+        self.cvm(host).url = self
+            .provider
+            .instance_id(&vm)
+            .map(|it| it.to_string())
+            .or(cvm.url);
+        let address = self.address()?;
+        self.write_address(&address)?;
+        let answer = address.status(&cvm.name).await.map(|it| it.0);
+        answer.with_context(|| {
+            let error = vm.boot_error.filter(|it| !it.is_empty());
+            let advice = error.unwrap_or_else(|| {
+                format!(
+                    "If this lasts, check `gateway` in {}",
+                    self.spec.table_of(host)
+                )
+            });
+            plain(&format!(
+                "CVM {} has the status {}. {advice}",
+                cvm.name, vm.status
+            ))
+        })
+    }
+
+    /// Fails unless the copy runs this release, and serves or stands by.
+    async fn ready(&mut self, host: u64) -> Result<CopyStatus> {
+        let (status, name) = (self.status(host).await?, self.cvm(host).name.clone());
+        ensure!(
+            status.compose_hash == self.release.hash.to_string(),
+            "{name} runs the compose hash {}",
+            plain(&status.compose_hash)
+        );
+        match status.state.as_str() {
+            "serving" | "standby" => Ok(status),
+            _ if status.questions().next().is_some() => {
+                let (app, dir) = (&self.app.name, self.site.folder.path.display());
+                bail!(Paused(format!(
+                    "{name} waits for an approval. Run `synod app approve {app} --deployment {dir}`, and repeat this command."
+                )))
+            }
+            state => bail!(plain(&format!(
+                "{name} is {state}. {}",
+                status.details.join(" ")
+            ))),
+        }
+    }
+
+    /// Repeats a check until it passes, or only the owner can help.
+    async fn wait<T>(&mut self, mut check: impl AsyncFnMut(&mut Self) -> Result<T>) -> Result<T> {
+        let timeout = self.site.options.timeout;
+        let attempt = async || match check(self).await {
+            Err(why) if why.is::<Paused>() => Ok(Err(why)),
+            other => other.map(Ok),
+        };
+        until(timeout, attempt).await?
+    }
+
+    /// Waits until the KMS would give keys, writes the variables, and returns the fingerprint of what the CVM will run.
+    async fn before_boot(&mut self, host: u64) -> Result<String> {
+        let (spec, site) = (self.spec, self.site);
+        if spec.kms_contract.is_some() {
+            let boot = kms::boot(
+                self.release.contract,
+                self.release.hash,
+                spec.os_image_hash,
+                spec.nodes[&host].device,
+                self.tcb(),
+            );
+            let mut admitted_at = None;
+            let is_final = async || {
+                kms::admits_finally(
+                    spec,
+                    site.kms,
+                    site.ground,
+                    &boot,
+                    &mut admitted_at,
+                    "the application",
+                )
+                .await
+            };
+            until(site.options.timeout, is_final).await?;
+        }
+        self.folder
+            .write(VARIABLES, &self.draft.env_file(spec, host)?)?;
+        Ok(self.draft.fingerprint(&self.release, spec, host))
+    }
+
+    pub(super) async fn create(&mut self, host: u64) -> Result<()> {
+        self.cvm(host).runs = Some(self.before_boot(host).await?);
+        self.save()?;
+        let (cvm, app) = (self.cvm(host).clone(), self.release.contract);
+        // The plan may be hours old.
+        if self.provider.find(&cvm, Some(app))?.is_none() {
+            self.provider.create(&cvm, &self.release)?;
+        }
+        until(self.site.options.timeout, async || {
+            self.provider.get(&cvm, app)
+        })
+        .await
+        .map(drop)
+    }
+
+    pub(super) async fn start(&mut self, host: u64) -> Result<()> {
+        self.before_boot(host).await?;
+        let cvm = self.cvm(host).clone();
+        self.provider.start(&cvm, self.release.contract)
+    }
+
+    /// Updates the standbys first. The serving copy stops only once another one runs the new version as its standby.
+    pub(super) async fn update(&mut self, mut hosts: Vec<u64>) -> Result<()> {
+        // This can take half an hour, after which the roles may have changed.
+        self.before_boot(hosts[0]).await?;
+        while !hosts.is_empty() {
+            let mut found = Vec::new();
+            for &host in &hosts {
+                found.push((host, self.status(host).await.ok()));
+            }
+            // A copy that does not answer may be the serving one.
+            let next = found
+                .into_iter()
+                .min_by_key(|(_, it)| it.as_ref().map_or(1, |it| 2 * u8::from(it.is_mounted)));
+            let (host, status) = next.expect("there is a host");
+            if status.as_ref().is_some_and(CopyStatus::takes_clients) && self.spec.nodes.len() > 1 {
+                let waited = self.wait(async |it| it.standby_of(host).await).await;
+                waited.context("the serving copy was not updated, because no standby is ready on the new version")?;
+            }
+            self.restart(host).await?;
+            hosts.retain(|it| *it != host);
+        }
+        Ok(())
+    }
+
+    /// Fails unless a copy on another host is ready to take over.
+    async fn standby_of(&mut self, host: u64) -> Result<()> {
+        let mut failure = anyhow!("there is no other host");
+        for &other in self.spec.nodes.keys().filter(|it| **it != host) {
+            match self.ready(other).await {
+                Ok(_) => return Ok(()),
+                Err(why) => failure = why,
+            }
+        }
+        Err(failure)
+    }
+
+    async fn restart(&mut self, host: u64) -> Result<()> {
+        let (fingerprint, before) = (self.before_boot(host).await?, self.status(host).await.ok());
+        let cvm = self.cvm(host).clone();
+        refuse_unsaved(&self.app.name, &cvm.name, before.as_ref())?;
+        self.cvm(host).runs = None;
+        self.save()?;
+        self.provider.update(&cvm, &self.release)?;
+        // Phala restarts a CVM in the background, and new variables do not show in its hash.
+        if let Some(before) = before {
+            let has_stopped = async |it: &mut Self| {
+                let is_same_run = it
+                    .status(host)
+                    .await
+                    .is_ok_and(|now| now.challenge == before.challenge);
+                ensure!(!is_same_run, "{} has not restarted", cvm.name);
+                Ok(())
+            };
+            self.wait(has_stopped).await?;
+        }
+        self.cvm(host).runs = Some(fingerprint);
+        self.save()
+    }
+
+    pub(super) async fn await_service(&mut self) -> Result<()> {
+        let is_served = async |it: &mut Self| {
+            for &host in it.spec.nodes.keys() {
+                it.ready(host).await?;
+            }
+            // The copy on a host that is being replaced may still serve.
+            let address = it.address()?;
+            let statuses = address.statuses().await;
+            let serving = statuses
+                .iter()
+                .find(|(_, it)| it.as_ref().is_ok_and(|it| it.state == "serving"));
+            Ok(address
+                .status(serving.context("no copy serves")?.0)
+                .await?
+                .1)
+        };
+        let app_ca = self.wait(is_served).await?;
+        let has_retired = self.address()?.copies.len() > self.spec.nodes.len();
+        self.record().has_served = !has_retired;
+        let mut address = self.address()?;
+        if has_retired {
+            return self.write_address(&address);
+        }
+        address.kms_roots = [self.site.kms_root(self.app).to_string()].into();
+        self.write_address(&address)?;
+        self.write_ca(&app_ca)
+    }
+
+    /// Each instance of a KMS has its own certificate for the same key, so the file changes only with the root.
+    fn write_ca(&self, app_ca: &[u8]) -> Result<()> {
+        let root = self.site.kms_root(self.app).to_string();
+        if self.folder.read(CA_SOURCE)?.as_ref() != Some(&root) || self.folder.read(CA)?.is_none() {
+            self.folder.write(CA, &ca_file(app_ca)?)?;
+            self.folder.write(CA_SOURCE, &root)?;
+        }
+        Ok(())
+    }
+
+    /// The disk goes only after the copy has stopped cleanly, and another one serves.
+    pub(super) async fn delete(&mut self, name: &str) -> Result<()> {
+        let index = self
+            .journal
+            .cvms
+            .iter()
+            .position(|it| it.name == name)
+            .context("no such CVM")?;
+        let (cvm, app) = (self.journal.cvms[index].clone(), self.release.contract);
+        let advice = || {
+            format!(
+                "{name} may still be billed. If its host is gone for good, pass --absent {name}"
+            )
+        };
+        let status = self.address()?.status(name).await.ok().map(|it| it.0);
+        refuse_unsaved(&self.app.name, name, status.as_ref())?;
+        self.provider.stop(&cvm, app).with_context(advice)?;
+        self.await_service().await?;
+        self.provider.delete(&cvm, app).with_context(advice)?;
+        self.journal.cvms[index].is_deleted = true;
+        self.save()?;
+        self.await_service().await
+    }
+}

@@ -1,0 +1,185 @@
+//! Reads how much of an application exists.
+
+use super::plan::{Copy, Facts};
+use super::state::Application;
+use super::{admission, copies};
+use crate::plan::{Tcb, hardware};
+use crate::{journal, kms, payer};
+use anyhow::{Context, Result, ensure};
+use std::collections::BTreeSet;
+use synod_chain::ChainError;
+use synod_chain::pinned::{Entry, Pinned, created_address};
+
+impl Application<'_> {
+    /// What the app contract has to allow.
+    pub(super) fn entries(&self) -> BTreeSet<Entry> {
+        hardware(self.spec)
+            .into_iter()
+            .chain([Entry::Compose(self.release.hash)])
+            .collect()
+    }
+
+    /// The file's rule for the nodes applies to the applications too.
+    pub(super) fn tcb(&self) -> Tcb {
+        match self.spec.tcb_grace_s {
+            Some(1..) => Tcb::Any,
+            Some(0) | None => Tcb::UpToDate,
+        }
+    }
+
+    pub(super) async fn observe(&mut self, at: &Pinned<'_>) -> Result<Facts> {
+        copies::give_up(&self.provider, &mut self.journal, &self.site.options.absent)?;
+        match self.app.phala_kms_id {
+            Some(_) => self.choose_phala_id()?,
+            None => self.find_contract(at).await?,
+        }
+        self.rewrite()?;
+        let mut facts = Facts::default();
+        if self.app.phala_kms_id.is_none() {
+            self.observe_contract(at, &mut facts).await?;
+        }
+        facts.admission = admission::needed(
+            self.site,
+            self.app,
+            self.cluster,
+            self.id().unwrap_or_default(),
+        )
+        .await?;
+        for &host in self.spec.nodes.keys() {
+            facts.copies.insert(host, self.observe_copy(host)?);
+        }
+        facts.has_served = self.record().has_served;
+        for cvm in self.journal.cvms.iter_mut().filter(|it| !it.is_deleted) {
+            if self
+                .spec
+                .nodes
+                .get(&cvm.node)
+                .is_none_or(|it| it.host != cvm.host)
+            {
+                cvm.is_deleted = !self.provider.was_ordered(cvm)?;
+                facts
+                    .retired
+                    .extend((!cvm.is_deleted).then(|| cvm.name.clone()));
+            }
+        }
+        Ok(facts)
+    }
+
+    /// Phala reserves no app id, so another application may take it until the first order.
+    fn choose_phala_id(&mut self) -> Result<()> {
+        if let Some(id) = self.id() {
+            let ordered = self
+                .journal
+                .cvms
+                .iter()
+                .map(|it| self.provider.was_ordered(it));
+            ensure!(
+                ordered.collect::<Result<Vec<_>>>()?.contains(&true)
+                    || !self.provider.has_app(id)?,
+                "another application in this Phala account has taken the app id {id}. Delete {} for a new one",
+                self.folder.path.display()
+            );
+            return Ok(());
+        }
+        let taken = Vec::from_iter(
+            journal::of_applications(self.site.folder)?
+                .into_values()
+                .filter_map(|it| it.contract),
+        );
+        for (id, nonce) in self.provider.next_app_ids()? {
+            let id = Some(id.parse::<synod_wire::Address>()?.to_string())
+                .filter(|it| !taken.contains(it));
+            if id.is_some() {
+                (self.journal.contract, self.record().phala_nonce) = (id, Some(nonce));
+                break;
+            }
+        }
+        self.id().context("Phala offers no unused app id").map(drop)
+    }
+
+    /// A run may have ended between the deployment and its record. The address follows from the sender's nonce.
+    async fn find_contract(&mut self, at: &Pinned<'_>) -> Result<()> {
+        let sender = self.journal.deployer_or(self.site.owner)?;
+        if let Some(first) = self.journal.first_nonce.filter(|_| self.id().is_none()) {
+            for nonce in first..at.nonce(sender).await? {
+                let address = created_address(sender, nonce);
+                if !at.is_contract(address).await? {
+                    continue;
+                }
+                match payer::connect(self.spec, self.site.roots, address).await {
+                    Err(ChainError::NotOurContract { .. }) => continue,
+                    other => drop(other?),
+                }
+                if at.kms_root(address).await?.to_string() == self.record().tag {
+                    self.journal.contract = Some(address.to_string());
+                    break;
+                }
+            }
+        }
+        if let Some(id) = self.id() {
+            let chain = payer::connect(self.spec, self.site.roots, id).await?;
+            let (found, owner) = (chain.owner().await?, self.site.owner);
+            ensure!(
+                found == owner,
+                "its contract {id} belongs to {found}, but the key is that of {owner}"
+            );
+            self.chain = Some(chain);
+        }
+        Ok(())
+    }
+
+    async fn observe_contract(&mut self, at: &Pinned<'_>, facts: &mut Facts) -> Result<()> {
+        let (needed, mut tcb) = (self.entries(), Some(Tcb::UpToDate));
+        (facts.needs_contract, facts.needs_registration) =
+            (self.id().is_none(), self.spec.kms_contract.is_some());
+        facts.missing.clone_from(&needed);
+        if let Some(id) = self.id() {
+            if let Some(kms) = self.spec.kms_contract {
+                facts.needs_registration = !at.kms_has_app(kms, id).await?;
+            }
+            let known = &needed | &self.journal.entries()?;
+            for &entry in &known {
+                if at.allowed_from(id, entry).await?.is_some() {
+                    // An older copy of the folder may lack an entry, which the next change must still withdraw.
+                    self.journal.remember(entry);
+                    facts
+                        .outdated
+                        .extend((!facts.missing.remove(&entry)).then_some(entry));
+                }
+            }
+            tcb = kms::tcb_rule(at, id, &known)
+                .await?
+                .or(tcb.filter(|_| !self.journal.has_relaxed_tcb));
+        }
+        facts.tcb = Some(self.tcb()).filter(|it| Some(*it) != tcb);
+        Ok(())
+    }
+
+    fn observe_copy(&mut self, host: u64) -> Result<Copy> {
+        let cvm = self.cvm(host).clone();
+        let Some(vm) = self.provider.find(&cvm, self.id())? else {
+            let name = &cvm.name;
+            ensure!(
+                self.provider.may_order(&cvm)?,
+                "CVM {name} was ordered, but the provider does not list it. Check your account. If it does not exist and \
+                 is not being created, pass --absent {name} to order another"
+            );
+            return Ok(Copy::Missing);
+        };
+        // A CVM that has lost its disk has a new instance id.
+        let instance_id = self
+            .provider
+            .instance_id(&vm)
+            .map(|it| it.to_string())
+            .or(cvm.url.clone());
+        self.record().has_served &= instance_id == cvm.url;
+        self.cvm(host).url = instance_id;
+        Ok(
+            match cvm.runs == Some(self.draft.fingerprint(&self.release, self.spec, host)) {
+                false => Copy::Outdated,
+                true if vm.is_stopped() => Copy::Stopped,
+                true => Copy::Current,
+            },
+        )
+    }
+}

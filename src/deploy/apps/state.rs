@@ -1,0 +1,237 @@
+//! One application of the deployment, and the checks that precede its plan.
+
+use super::release::Draft;
+use crate::Published;
+use crate::address::{self, AppAddress, CopyAddress};
+use crate::file::{App, Kind, Spec};
+use crate::journal::{self, Cvm, Folder, Journal};
+use crate::options::Options;
+use crate::provider::Provider;
+use crate::release::{Kms, Release};
+use anyhow::{Context, Result, ensure};
+use rand_core::{OsRng, RngCore};
+use sha2::{Digest, Sha256};
+use std::path::PathBuf;
+use synod_chain::operator::Ground;
+use synod_chain::{Chain, Roots};
+use synod_command::output::warn;
+use synod_wire::{Address, Hash};
+
+/// What all applications of a run share.
+pub(crate) struct Site<'a> {
+    pub options: &'a Options<'a>,
+    pub spec: &'a Spec,
+    pub folder: &'a Folder,
+    pub ground: &'a Ground,
+    pub roots: &'a Roots,
+    /// The KMS of `kms-contract`.
+    pub kms: &'a Kms,
+    pub owner: Address,
+}
+
+impl Site<'_> {
+    /// A path that the deployment file names.
+    pub(super) fn path(&self, text: &str) -> Result<PathBuf> {
+        Ok(self
+            .folder
+            .base
+            .join(synod_command::files::typed_path(text)?))
+    }
+
+    /// The public key of the root CA of an application's KMS.
+    pub(super) fn kms_id<'a>(&'a self, app: &'a App) -> &'a [u8] {
+        app.phala_kms_id.as_ref().unwrap_or(&self.kms.id)
+    }
+
+    pub(super) fn kms_root(&self, app: &App) -> Hash {
+        Hash(Sha256::digest(self.kms_id(app)).into())
+    }
+}
+
+pub(super) struct Application<'a> {
+    pub site: &'a Site<'a>,
+    pub app: &'a App,
+    /// Its hosts take the place of the nodes.
+    pub spec: &'a Spec,
+    pub folder: &'a Folder,
+    pub cluster: &'a Published,
+    pub provider: Provider<'a>,
+    pub journal: Journal,
+    pub draft: Draft,
+    /// With the provider's changes, after [`Self::rewrite`]. Its app id is zero until there is one.
+    pub release: Release,
+    /// `None` until the app contract exists.
+    pub chain: Option<Chain>,
+}
+
+impl<'a> Application<'a> {
+    pub(super) fn open(
+        site: &'a Site<'a>,
+        app: &'a App,
+        spec: &'a Spec,
+        folder: &'a Folder,
+        cluster: &'a Published,
+    ) -> Result<Self> {
+        let mut journal = Journal::load(folder)?;
+        // The keys depend on the KMS, and the data on the keys and the cluster.
+        let kms = spec
+            .kms_contract
+            .map_or("without a contract".to_owned(), |it| it.to_string());
+        let identity = format!(
+            "{} at {:?} under the KMS {kms}, on the cluster {}",
+            spec.name,
+            spec.provider,
+            cluster.contract().unwrap_or_default()
+        );
+        ensure!(
+            journal.contract.is_none() && journal.first_nonce.is_none()
+                || journal.identity == identity,
+            "{} holds another application: expected {}, found {identity}. Undo the change, or choose another name for a \
+             new application with no data",
+            folder.path.display(),
+            journal.identity
+        );
+        journal.identity = identity;
+        let mut tag = Address::default();
+        OsRng.fill_bytes(&mut tag.0);
+        journal
+            .application
+            .get_or_insert_with(|| journal::Application {
+                tag: tag.to_string(),
+                ..Default::default()
+            });
+        // The simulated hosts keep their files in the folder from which they are called.
+        if spec.provider == Kind::Simulator && !folder.path.join("simulator").exists() {
+            std::os::unix::fs::symlink("../../simulator", folder.path.join("simulator"))?;
+        }
+        let draft = Draft::new(site, app, spec, folder, cluster)?;
+        Ok(Self {
+            provider: Provider::open(spec, folder, &journal)?,
+            release: draft.release.clone(),
+            chain: None,
+            site,
+            app,
+            spec,
+            folder,
+            cluster,
+            journal,
+            draft,
+        })
+    }
+
+    pub(super) fn record(&mut self) -> &mut journal::Application {
+        self.journal.application.get_or_insert_default()
+    }
+
+    pub(super) fn id(&self) -> Option<Address> {
+        self.journal.contract.as_ref()?.parse().ok()
+    }
+
+    pub(super) fn save(&self) -> Result<()> {
+        self.journal.save(self.folder)
+    }
+
+    /// The record of the CVM that the file describes for this host.
+    pub(super) fn cvm(&mut self, host: u64) -> &mut Cvm {
+        let index = self
+            .journal
+            .assign(&self.spec.name, host, &self.spec.nodes[&host].host);
+        &mut self.journal.cvms[index]
+    }
+
+    /// Sets `release` to what the provider would run.
+    pub(super) fn rewrite(&mut self) -> Result<()> {
+        let (contract, phala_nonce) = (self.id().unwrap_or_default(), self.record().phala_nonce);
+        self.release = self.provider.rewritten(Release {
+            contract,
+            phala_nonce,
+            ..self.draft.release.clone()
+        })?;
+        Ok(())
+    }
+
+    /// Checks that these hosts can run the CVMs.
+    pub(super) fn check_hosts(&mut self, hosts: impl Iterator<Item = u64>) -> Result<()> {
+        let mut found = Vec::new();
+        for host in hosts {
+            let cvm = self.cvm(host).clone();
+            found.push((host, self.provider.find(&cvm, self.id())?));
+        }
+        if !found.is_empty() {
+            self.provider.check_hosts(&found)?;
+        }
+        match self.id().is_some() && found.iter().any(|it| it.1.is_none()) {
+            true => self.provider.check_order(&self.release),
+            false => Ok(()),
+        }
+    }
+
+    /// Tests only new settings, because an outage of the bucket must not block a repair.
+    pub(super) async fn test_bucket(&mut self) -> Result<()> {
+        let Some(bucket) = &self.draft.bucket else {
+            return Ok(());
+        };
+        let (location, settings) = (bucket.location.clone(), Some(bucket.fingerprint()));
+        if self.site.options.plan_only
+            || self
+                .journal
+                .application
+                .as_ref()
+                .is_some_and(|it| it.tested_bucket == settings)
+        {
+            return Ok(());
+        }
+        let probed = async { anyhow::Ok(bucket.open()?.probe(OsRng.next_u64()).await?) }.await;
+        let refusal = probed.with_context(|| {
+            format!("the bucket {location} does not work, so nothing was changed. Correct `bucket`, or the key's permissions (docs/buckets.md)")
+        })?;
+        if let Some(why) = refusal {
+            warn(&format!(
+                "warning: garbage will pile up in the bucket {location}: {why}"
+            ));
+        }
+        self.record().tested_bucket = settings;
+        Ok(())
+    }
+
+    /// Where its CVMs are. It keeps the roots of the last file, because a copy may still have a certificate of one.
+    pub(super) fn address(&self) -> Result<AppAddress> {
+        let last = AppAddress::read(&self.folder.path)
+            .ok()
+            .flatten()
+            .unwrap_or_default();
+        let mut address = AppAddress {
+            app_id: self.id().context("it has no app id yet")?.to_string(),
+            kms_roots: last.kms_roots,
+            chain_id: self.spec.chain_id,
+            tls_ports: self.draft.application.settings.tls.clone(),
+            copies: Default::default(),
+        };
+        address
+            .kms_roots
+            .insert(self.site.kms_root(self.app).to_string());
+        for cvm in self.journal.cvms.iter().filter(|it| !it.is_deleted) {
+            let wanted = self
+                .spec
+                .nodes
+                .get(&cvm.node)
+                .filter(|it| it.host == cvm.host);
+            let gateway = wanted
+                .map(|it| &it.gateway)
+                .or(last.copies.get(&cvm.name).map(|it| &it.gateway));
+            let copy = gateway.map(|it| CopyAddress {
+                gateway: it.clone(),
+                instance_id: cvm.url.clone(),
+            });
+            address.copies.extend(copy.map(|it| (cvm.name.clone(), it)));
+        }
+        Ok(address)
+    }
+
+    pub(super) fn write_address(&self, address: &AppAddress) -> Result<()> {
+        self.folder.write(
+            address::FILE,
+            &(serde_json::to_string_pretty(address)? + "\n"),
+        )
+    }
+}

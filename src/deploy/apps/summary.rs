@@ -1,0 +1,192 @@
+//! Shows an application's plan and its state.
+
+use super::plan::Step;
+use super::state::{Application, Site};
+use crate::address::AppAddress;
+use crate::file::App;
+use crate::summary::Cost;
+use anyhow::Result;
+use std::collections::BTreeMap;
+use std::time::{Duration, Instant};
+use synod_chain::in_ether;
+use synod_command::output::{plain, warn};
+use synod_command::say;
+use synod_net::application::control::CopyStatus;
+
+/// How long a restore waits for the applications to notice it.
+const SETTLE_TIMEOUT: Duration = Duration::from_secs(90);
+
+/// For `--plan`, while the cluster does not exist.
+pub(super) fn show_preview(app: &App) -> Result<()> {
+    say!(
+        "\napp        {} has passed its checks. Its plan follows once the cluster serves: an app contract, and {} CVMs",
+        app.name,
+        app.hosts.len()
+    );
+    Ok(())
+}
+
+pub(super) fn show(application: &Application<'_>, steps: &[Step], fee_wei: u128) -> Result<Cost> {
+    let Application {
+        app,
+        release,
+        draft,
+        ..
+    } = application;
+    let id = application
+        .id()
+        .map_or("new".to_owned(), |it| it.to_string());
+    say!(
+        "\napp        {} ({id})\ncompose    {}",
+        app.name,
+        release.hash
+    );
+    if steps
+        .iter()
+        .any(|it| matches!(it, Step::Create(_) | Step::Update(_)))
+    {
+        let summary = draft.summary.iter().map(|it| ("", plain(it)));
+        let warnings = draft
+            .release
+            .warnings
+            .iter()
+            .map(|it| ("warning", plain(it)));
+        for (label, line) in summary
+            .chain(warnings)
+            .chain(trust(application).into_iter().map(|it| ("trust", it)))
+        {
+            say!("{label:<11}{line}");
+        }
+        if app.hosts.len() == 1 {
+            say!(
+                "warning    It has no standby, so each fault and each change interrupts it. Add a second host."
+            );
+        }
+        if app.bucket.is_none() {
+            say!(
+                "warning    It has no bucket, so it keeps no snapshots, and only the cluster's backups hold its data."
+            );
+        }
+    }
+    for (number, step) in (1..).zip(steps) {
+        say!("{:<11}{}", format!("step {number}"), step.describe());
+    }
+    let wei = |is_deployment| {
+        let chosen = steps
+            .iter()
+            .filter(|it| (**it == Step::DeployContract) == is_deployment);
+        fee_wei.saturating_mul(chosen.map(Step::gas).sum())
+    };
+    let cost = Cost {
+        deployments_wei: wei(true),
+        calls_wei: wei(false),
+        funds_wei: 0,
+    };
+    say!(
+        "cost       up to {} ether for gas, and the provider's price for {} CVMs",
+        in_ether(cost.total_wei()),
+        app.hosts.len()
+    );
+    Ok(cost)
+}
+
+fn trust(application: &Application<'_>) -> Vec<String> {
+    let Application {
+        site,
+        app,
+        spec,
+        cluster,
+        ..
+    } = application;
+    let mut lines = vec![match app.phala_kms_id {
+        Some(_) => "Phala decides which code gets this application's keys, so it COULD READ ALL DATA. It never withdraws old code.".to_owned(),
+        None => format!("The owner {} and the KMS's owner decide which code gets this application's keys, and so its data.", site.owner),
+    }];
+    if spec.provider == crate::file::Kind::Phala {
+        lines.push("Phala's API chooses the key for which its CLI encrypts the variables, so Phala could read them.".to_owned());
+    }
+    if spec.cluster.is_some() {
+        lines.push(format!(
+            "The owner of the cluster {} can stop this application, and by changing the nodes' code roll its data back. It cannot read the data.",
+            cluster.contract().unwrap_or_default()
+        ));
+    }
+    lines
+}
+
+fn states(statuses: &BTreeMap<&str, Result<CopyStatus>>) -> String {
+    let state = |(name, status): (&&str, &Result<CopyStatus>)| {
+        format!(
+            "{name} is {}",
+            status.as_ref().map_or("unreachable", |it| &it.state)
+        )
+    };
+    plain(&Vec::from_iter(statuses.iter().map(state)).join(", "))
+}
+
+pub(super) async fn show_state(application: &Application<'_>) -> Result<()> {
+    let (address, name) = (application.address()?, &application.app.name);
+    let (statuses, dir) = (
+        address.statuses().await,
+        application.site.folder.path.display(),
+    );
+    say!(
+        "\napp        {name} ({}): {}",
+        address.app_id,
+        states(&statuses)
+    );
+    if !statuses.values().flatten().any(|it| it.state == "serving") {
+        warn(&format!(
+            "warning: {name} does not serve. Run: synod app status {name} --deployment {dir}"
+        ));
+    }
+    for port in application
+        .draft
+        .application
+        .ports
+        .iter()
+        .map(|it| it.public)
+    {
+        let gateway = address.copies.values().next().map_or("", |it| &it.gateway);
+        match address.tls_ports.contains(&port) {
+            true => say!("port {port:<6}synod connect {name} --deployment {dir} --port {port}"),
+            false => say!(
+                "port {port:<6}https://{}-{port}.{gateway}",
+                address.app_id.trim_start_matches("0x")
+            ),
+        }
+    }
+    Ok(())
+}
+
+/// Names the applications that need their owner after a restore of the cluster.
+pub(super) async fn show_waiting(
+    site: &Site<'_>,
+    addresses: &BTreeMap<String, AppAddress>,
+) -> Result<()> {
+    let (began, dir) = (Instant::now(), site.folder.path.display());
+    for (name, address) in addresses {
+        let advice = loop {
+            let statuses = address.statuses().await;
+            if statuses
+                .values()
+                .flatten()
+                .any(|it| it.questions().next().is_some())
+            {
+                break format!(
+                    "WAITS for an approval. Run: synod app approve {name} --deployment {dir}"
+                );
+            } else if statuses.values().flatten().any(|it| it.state == "serving") {
+                break "serves".to_owned();
+            } else if began.elapsed() >= SETTLE_TIMEOUT.min(site.options.timeout) {
+                break format!(
+                    "is DOWN: {}. Run synod deploy to start its CVMs, and then: synod app status {name} --deployment {dir}",
+                    states(&statuses)
+                );
+            }
+            tokio::time::sleep(Duration::from_secs(1)).await;
+        };
+        say!("app        {name} {advice}");
+    }
+    Ok(())
+}

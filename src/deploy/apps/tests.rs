@@ -1,0 +1,120 @@
+use super::env_file::{parse, write};
+use super::plan::{Copy, Facts, Step, plan};
+use crate::file::{self, Kind};
+use synod_chain::pinned::Entry;
+use synod_wire::Hash;
+
+fn parsed(table: &str) -> Result<file::Spec, String> {
+    let text = format!("{}\n{table}", file::template(Kind::Simulator));
+    file::parse(text.as_bytes()).map_err(|why| why.to_string())
+}
+
+#[test]
+fn an_application_runs_on_hosts_of_nodes_or_on_its_own() {
+    let spec = parsed("[app.Shop]\ncompose = 'c.yaml'\nhosts = [2]\nquota = '1 GiB'\nguard = '--lease 9s'\n[app.Shop.host.1]\nhost = 7").unwrap();
+    let (app, own) = (&spec.applications[0], spec.applications[0].spec(&spec));
+    assert_eq!(
+        (own.name.as_str(), app.quota_bytes),
+        ("synod-shop", Some(1 << 30))
+    );
+    assert_eq!(
+        Vec::from_iter(
+            own.nodes
+                .iter()
+                .map(|(number, it)| (*number, it.host.as_str()))
+        ),
+        [(1, "7"), (2, "2")]
+    );
+    assert_eq!(app.guard, ["--lease", "9s"]);
+}
+
+#[test]
+fn each_mistake_in_an_application_is_named() {
+    for (lines, word) in [
+        ("", "hosts"),
+        ("hosts = [4]", "[node.4]"),
+        ("hosts = [1, 1]", "twice"),
+        ("hosts = [1]\n[app.shop.host.5]\nhost = 1", "twice"),
+        ("hosts = 1\nbuckets = 'b'", "bucket?"),
+        (
+            "hosts = 1\nbucket = 'https://s3.example/b'",
+            "bucket-credentials",
+        ),
+        ("hosts = 1\nguard = '--owner=0x1'", "--owner"),
+        ("hosts = 1\nguard = '--unknown'", "--unknown"),
+        ("hosts = 1\nquota = 0", "quota"),
+        ("hosts = 1\n[app.'../up']\ncompose = 'c'", "letters"),
+    ] {
+        let error = parsed(&format!("[app.shop]\ncompose = 'c.yaml'\n{lines}"))
+            .err()
+            .unwrap();
+        assert!(error.contains(word), "{lines}: {error}");
+    }
+}
+
+#[test]
+fn old_hosts_and_hashes_go_only_after_the_new_ones_serve() {
+    let (old, new) = (Entry::Compose(Hash([1; 32])), Entry::Compose(Hash([2; 32])));
+    let mut facts = Facts {
+        copies: [(1, Copy::Current)].into(),
+        has_served: true,
+        ..Facts::default()
+    };
+    assert_eq!(plan(&facts), []);
+    facts.copies = [(1, Copy::Outdated), (3, Copy::Missing)].into();
+    (facts.missing, facts.outdated, facts.retired) =
+        ([new].into(), [old].into(), vec!["two".to_owned()]);
+    facts.admission = Some(Default::default());
+    let expected = [
+        Step::Allow(new),
+        Step::Admit,
+        Step::Create(3),
+        Step::Update(vec![1]),
+        Step::AwaitService,
+        Step::Delete("two".to_owned()),
+        Step::Withdraw(old),
+    ];
+    assert_eq!(plan(&facts), expected);
+    let interrupted = Facts {
+        outdated: [old].into(),
+        ..Facts::default()
+    };
+    assert_eq!(
+        plan(&interrupted),
+        [Step::AwaitService, Step::Withdraw(old)]
+    );
+}
+
+#[test]
+fn variables_keep_their_values_or_are_refused() {
+    let found = parse(
+        "# note\r\nexport A = one two # note\r\nB='$x #\"'\n\nC=\"it's\" # note\nD=\nE=a#b=c",
+    )
+    .unwrap();
+    assert_eq!(
+        Vec::from_iter(found.values()),
+        ["one two", "$x #\"", "it's", "", "a#b=c"]
+    );
+    assert_eq!(
+        write(&found, Kind::Dstack).unwrap(),
+        "A=one two\nB=$x #\"\nC=it's\nD=\nE=a#b=c\n"
+    );
+    assert_eq!(
+        write(&found, Kind::Phala).unwrap(),
+        "A=one two\nB='$x #\"'\nC=`it's`\nD=\nE='a#b=c'\n"
+    );
+    for line in [
+        "secret",
+        "A=$secret",
+        "A=\"secret",
+        "A=\"secret\\n\"",
+        "A='secret'x",
+        "A B=secret",
+    ] {
+        assert!(
+            !format!("{:#}", parse(line).unwrap_err()).contains("secret"),
+            "{line}"
+        );
+    }
+    assert!(write(&parse("A=' b'").unwrap(), Kind::Dstack).is_err());
+}

@@ -1,0 +1,87 @@
+//! Protects the compose file of an `[app.NAME]`, as `synod compose protect` does for a whole application.
+
+use super::{HEADER, flags, image, previous_output, read_text, require_passed, whole};
+use crate::Published;
+use crate::provider::{COMPOSE_JSON, COMPOSE_YAML};
+use anyhow::{Context, Result, ensure};
+use std::path::Path;
+use synod_audit::compose::application::client::{Client, Flags, Kind};
+use synod_audit::compose::application::{self, Yaml, outer};
+use synod_compose::Application;
+
+pub(crate) struct Input<'a> {
+    pub compose: &'a Path,
+    pub cluster: &'a Published,
+    /// It has the last output, if there is one.
+    pub folder: &'a Path,
+    pub synod_image: &'a str,
+    /// Options of guard, which include the hash of the variables' secret.
+    pub words: &'a [String],
+    /// See [`super::Options::parse`].
+    pub parse: fn(Kind, &Flags) -> Result<()>,
+}
+
+pub(crate) struct Output {
+    /// The outer file.
+    pub yaml: String,
+    pub flags: Flags,
+    pub application: Application,
+    pub summary: Vec<String>,
+    pub warnings: Vec<String>,
+}
+
+pub(crate) fn protect(input: &Input<'_>) -> Result<Output> {
+    // It asks the cluster on a runtime of its own, which cannot start on the caller's thread.
+    let result = std::thread::scope(|scope| scope.spawn(|| generate(input)).join());
+    result.unwrap_or_else(|panic| std::panic::resume_unwind(panic))
+}
+
+fn generate(input: &Input<'_>) -> Result<Output> {
+    let (place, folder) = (input.compose.to_string_lossy(), input.folder);
+    let file = Yaml::parse(&read_text("`compose`", &place)?).context(place.to_string())?;
+    let previous = previous_output(
+        input.compose,
+        &folder.join(COMPOSE_JSON),
+        &folder.join(COMPOSE_YAML),
+    )?;
+    let plan = whole::Plan {
+        deployment: input.cluster,
+        folder: &input.compose.with_file_name(""),
+        synod_image: input.synod_image,
+        words: input.words,
+        secret: folder,
+        previous: &previous,
+        inspect: &image::docker,
+        addresses: whole::Addresses::OnlyInVariables,
+    };
+    let mut warnings = Vec::new();
+    let file = whole::protect(file, &plan, &mut warnings).context(place.to_string())?;
+    // These concern options that the user has typed. Here they come from the file and the cluster.
+    warnings.retain(|it| !it.starts_with("--"));
+    let yaml = format!("{HEADER}{file}");
+    let summary = require_passed(application::review(&yaml), &place, &mut warnings)?;
+    let flags = Client::read(Kind::Guard, file.get("services").get(outer::SERVICE))?.flags;
+    ensure!(
+        !flags.contains_key("bucket") || input.words.iter().any(|it| it.starts_with("--bucket=")),
+        "its data is in a bucket. Put `bucket` back"
+    );
+    let mut complete = flags.clone();
+    complete.extend(
+        flags::value(&flags, "rpc-hosts")
+            .map(|_| ("rpc".to_owned(), Some("https://rpc.example".to_owned()))),
+    );
+    (input.parse)(Kind::Guard, &complete)?;
+    let application = Application::parse(flags::value(&flags, "compose").unwrap_or_default())?;
+    Ok(Output {
+        yaml,
+        flags,
+        application,
+        summary,
+        warnings,
+    })
+}
+
+/// The KMS of the cluster's nodes, in hex. It is `None` during a rotation.
+pub(crate) fn kms_id(cluster: &Published) -> Option<String> {
+    flags::kms_id(cluster)
+}

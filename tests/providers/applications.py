@@ -1,0 +1,216 @@
+"""Applications of the deployment file: their journey, their commands, and a team on somebody else's cluster."""
+
+import json
+import re
+import shlex
+import shutil
+from collections.abc import Iterator
+from contextlib import contextmanager
+from pathlib import Path
+
+import gateway
+import journeys
+from guest import Cvm
+from harness.application import NOTES, ask_notes
+from harness.tools import OWNER_KEY, SYNOD, Json, Refused, request, run, running, toml, until
+from programs import FOUNDRY, sha256
+from rehearsal import Site
+
+from agent import phala_world
+from cli import Fault
+
+# No provider's CLI and no Docker Compose may read anything into it.
+GREETING = 'a$b #c "d"'
+# anvil's third account.
+TEAM_KEY = "5de4111afa1a4b94908f83103eb1f1706367c2e68ca870fc3fb9a804cdab365a"
+
+
+def write_notes(site: Site, version: int = 1) -> Json:
+    (site.folder / "notes.yaml").write_text(NOTES.replace('VERSION: "1"', f'VERSION: "{version}"'))
+    (site.folder / ".env").write_text(f"GREETING='{GREETING}'\n")
+    return {"compose": "notes.yaml", "quota": "64MiB", "guard": "--keep-snapshots=5"}
+
+
+def synod(site: Site, *words: str, code: int = 0, key: str = OWNER_KEY) -> str:
+    return run("env", f"PATH={site.environment['PATH']}", f"SYNOD_KEY={key}", SYNOD, *words, code=code, with_errors=True)
+
+
+def address(name: str, folder: str = "deploy") -> Json:
+    return dict(json.loads(Path(f"{folder}/apps/{name}/address.json").read_text()))
+
+
+def copies(site: Site, name: str) -> list[Cvm]:
+    return [it for it in site.fleet.cvms if f"-{name}-" in it.name]
+
+
+def holder(site: Site, name: str) -> Cvm:
+    """Waits until there is a standby too."""
+
+    def serving() -> list[Cvm]:
+        states = {it: own["state"] for it, own in json.loads(synod(site, "app", "status", name, "--json")).items()}
+        return [it for it in copies(site, name) if states[it.name] == "serving" and "standby" in states.values()]
+
+    return until("a serving copy and its standby", serving, every_s=0.5)[0]
+
+
+@contextmanager
+def connected(*words: str) -> Iterator[Path]:
+    """Yields the proxy's log."""
+    with (log := Path("connect.log")).open("w") as file, running([SYNOD, "connect", *words], stdout=file, stderr=file):
+        until("the proxy", lambda: "leads to" in log.read_text())
+        yield log
+
+
+def changes(site: Site) -> Iterator[str]:
+    """Edits the file three times. The caller deploys each edit, and this checks the result."""
+    site.deploy()
+    base, notes = site.paid(), []
+
+    def check(transactions: int, orders: int, hosts: list[int]) -> None:
+        found = site.paid() - base, len(site.fleet.orders) - 3
+        assert found == (transactions, orders), f"expected {transactions} payments and {orders} orders, found {found}"
+        compose = Path("deploy/apps/notes/app-compose.json").read_text()
+        cvms = [(it.host.number, it.status, it.config.compose == compose) for it in copies(site, "notes")]
+        assert cvms == [(it, "running", True) for it in hosts], cvms
+        notes.append(f"note{len(notes)}")
+        with connected("notes"):
+            assert ask_notes(notes[-1]) == {"greeting": GREETING, "notes": notes}
+
+    site.applications["notes"] = write_notes(site) | {"hosts": [1, 2]}
+    yield "creation"
+    # The contract, its registration, two hashes and two devices.
+    check(6, 2, [1, 2])
+    old = copies(site, "notes")[0].config
+    write_notes(site, version=2)
+    site.applications["notes"]["disk"] = "30GB"
+    yield "upgrade"
+    check(8, 2, [1, 2])
+    site.chain.finalize()
+    assert "Compose hash" in (site.fleet.refusal(site.fleet.hosts[1], old) or ""), "the old file still gets keys"
+    site.applications["notes"] |= {"hosts": [3 - holder(site, "notes").host.number], "host": {"4": site.node_on(4)}}
+    yield "replacement"
+    check(10, 3, [*site.applications["notes"]["hosts"], 4])
+
+
+def application(site: Site) -> None:
+    for change in changes(site):
+        if change != "upgrade":
+            site.deploy()
+            continue
+        first, boots = holder(site, "notes"), []
+        site.run("--yes", kill_if=lambda: bool(boots.append([it.boots for it in copies(site, "notes")])))  # noqa: B023
+        early = [2 if it is first else 1 for it in copies(site, "notes")]
+        assert early not in boots and boots[-1] == [2, 2], "the serving copy was not updated last"
+    assert "step" not in site.deploy("--plan").partition("app        notes")[2]
+    table, paid = site.applications.pop("notes"), site.paid()
+    site.deploy()
+    until("both copies to stop", lambda: [it.status for it in copies(site, "notes")] == ["stopped"] * 2)
+    site.applications["notes"] = table
+    site.deploy()
+    with connected("notes"):
+        assert (len(ask_notes()["notes"]), site.paid()) == (3, paid)
+
+
+def application_lost_requests(site: Site) -> None:
+    journeys.with_faults(site, Fault.REQUEST_LOST, changes(site))
+
+
+def application_lost_answers(site: Site) -> None:
+    journeys.with_faults(site, Fault.ANSWER_LOST, changes(site))
+
+
+def application_mistakes(site: Site) -> None:
+    """Each shows before the cluster is paid for."""
+    table = write_notes(site) | {"hosts": [1, 2]}
+    Path("empty.env").touch()
+    Path("bucket.key").write_text("id:secret")
+    Path("privileged.yaml").write_text(NOTES.replace("    ports:", "    privileged: true\n    ports:"))
+    bucket = {"bucket": f"https://rpc1.test:{gateway.BUCKET_PORT}/b", "bucket-credentials": "file:bucket.key"}
+    for word, edit in [
+        ("missing.yaml", {"compose": "missing.yaml"}),
+        ("privileged", {"compose": "privileged.yaml"}),
+        ("GREETING", {"variables": "empty.env"}),
+        ("lease", {"guard": "--lease=1ms"}),
+        ("bucket", bucket),
+    ]:
+        site.applications["notes"] = table | edit
+        site.refuses(word)
+
+
+def commands(site: Site) -> None:
+    """Snapshots, restores and `synod check`, none of which changes the compose hash or restarts a CVM."""
+    site.applications["notes"] = write_notes(site) | {"hosts": [1, 2]}
+    site.deploy()
+    with connected("notes"):
+        ask_notes("kept")
+        assert "owner" in synod(site, "app", "snapshot", "notes", key=TEAM_KEY, code=1)
+        number = synod(site, "app", "snapshot", "notes").split()[-1]
+        assert re.search(rf"(?m)^{number} ", synod(site, "app", "snapshots", "notes"))
+        _check_requests_need_a_fresh_signature(site)
+        ask_notes("mistake")
+        assert "no snapshot" in synod(site, "app", "restore", "notes", "999", "--yes", code=1)
+        _cold_request(site, ["restore", "notes", number], code=3)
+        assert "FAIL  app notes" in synod(site, "check", "--deployment=deploy", code=1)
+        synod(site, "app", "restore", "notes", "--cancel")
+        assert ask_notes()["notes"] == ["kept", "mistake"]
+        holder(site, "notes")
+        synod(site, "app", "restore", "notes", number, "--yes")
+        assert ask_notes("later")["notes"] == ["kept", "later"]
+        # The standby has left the restore by itself, and does not repeat it.
+        holder(site, "notes").power_off()
+        assert ask_notes()["notes"] == ["kept", "later"]
+    assert "WARN  app notes" in synod(site, "check", "--deployment=deploy")
+    assert [it.boots for it in copies(site, "notes")] == [1, 1]
+
+
+def _cold_request(site: Site, words: list[str], code: int = 0) -> tuple[str, str]:
+    line = synod(site, "app", *words, "--print")
+    signature = run(FOUNDRY / "cast", "wallet", "sign", f"--private-key={OWNER_KEY}", line)
+    synod(site, "app", *words, f"--signature={signature}", code=code)
+    return line, signature
+
+
+def _check_requests_need_a_fresh_signature(site: Site) -> None:
+    """Anybody reaches the health port, and may have seen an earlier request."""
+    url, (line, signature) = f"http://{holder(site, 'notes').address}:9180", _cold_request(site, ["snapshot", "notes"])
+    used, current = line.rpartition("=")[2], request(f"{url}/status")["challenge"]
+    for action, challenge in [("snapshot", used), ("snapshot", current), ({"restore": None}, current)]:
+        try:
+            request(f"{url}/request", {"action": action, "challenges": [challenge], "signature": signature})
+        except Refused as why:
+            assert why.status == 403, why
+        else:
+            raise AssertionError(f"guard has accepted {action}")
+
+
+def team(site: Site) -> None:
+    """On Phala, it uses the default KMS. It has only the clients' files of the cluster, and a key of its own."""
+    site.deploy()
+    Path("theirs").mkdir()
+    for name in ("guard.flags", "policy.toml", "follow.toml", "ca.pem", "rpc-ca.pem"):
+        shutil.copy(f"deploy/{name}", "theirs")
+    table = write_notes(site) | {"host": {"1": site.node_on(1), "2": site.node_on(2)}}
+    table |= {"phala-kms": phala_world().kms_id} if site.provider == "phala" else {}
+
+    def deploy(code: int = 0) -> str:
+        Path("team.toml").write_text(toml(site.keys | {"name": "team", "cluster": "theirs", "app.notes": table}))
+        site.environment["SYNOD_KEY"] = TEAM_KEY
+        output = site.deploy("team.toml", code=code)
+        site.environment["SYNOD_KEY"] = OWNER_KEY
+        return output
+
+    output = deploy(code=3)
+    assert not copies(site, "notes") and "roll its data back" in output
+    assert ("COULD READ ALL DATA" in output) == (site.provider == "phala")
+    if roots := re.search(r"app-kms-roots = (.*)", output):
+        site.options["app-kms-roots"] = json.loads(roots[1])
+        site.deploy()
+    synod(site, *shlex.split(output.rpartition(": synod ")[2]), "--deployment=deploy")
+    deploy()
+    with connected("notes", "--deployment=team"):
+        ask_notes("first")
+        write_notes(site, version=2)
+        deploy()
+        assert ask_notes()["notes"] == ["first"]
+    compose = Path("team/apps/notes/app-compose.json").read_text()
+    assert "--publish" not in compose and sha256(compose) in synod(site, "app", "status", "notes", "--deployment=team")
