@@ -66,7 +66,11 @@ pub fn run(options: &Options) -> Result<()> {
     let text = read_text("FILE", &options.file)?;
     let previous = previous_output(&input, &json, &yaml)?;
     let made = protect(options, &text, &previous, &image::docker)?;
-    for (path, text) in [(&yaml, &made.yaml), (&json, &made.json)] {
+    let example = (
+        &json.with_extension("env.example"),
+        &variables_example(&made.json)?,
+    );
+    for (path, text) in [(&yaml, &made.yaml), (&json, &made.json), example] {
         std::fs::write(path, text).with_context(|| format!("cannot write {}", path.display()))?;
     }
     for warning in &made.warnings {
@@ -82,6 +86,18 @@ pub fn run(options: &Options) -> Result<()> {
     Ok(output::write(&String::from_iter(
         lines.iter().map(|it| output::plain(it) + "\n"),
     ))?)
+}
+
+/// The providers' CLIs rewrite `allowed_envs`, and so the compose hash, unless they get exactly those names.
+fn variables_example(json: &str) -> Result<String> {
+    let keys: serde_json::Value = serde_json::from_str(json)?;
+    let names = keys["allowed_envs"]
+        .as_array()
+        .into_iter()
+        .flatten()
+        .filter_map(|it| it.as_str());
+    let header = "# Fill in a copy of this file for --env-file. Keep every line and the order, or the compose hash changes.\n";
+    Ok(names.fold(header.to_owned(), |text, name| format!("{text}{name}=\n")))
 }
 
 fn read_text(option: &str, path: &str) -> Result<String> {

@@ -24,8 +24,8 @@ exec "$@"
 """
 # It stands in for an engine that has pulled the image.
 DOCKER = """#!/bin/sh
-echo '[{"RepoDigests": ["postgres@sha256:%s"], "Config": {}}]'
-""" % ("17" * 32)
+echo '[{"RepoDigests": ["postgres@sha256:%s", "docker@sha256:%s"], "Config": {}}]'
+""" % ("17" * 32, "26" * 32)
 
 
 class Reader:
@@ -127,10 +127,10 @@ def follow(reader: Reader) -> None:
     reader.variables["OWNER"] = OWNER
     reader.run("ln -s $DATA deploy")
     reader.run()
-    reader.run(next(reader.commands).replace(" -- ", f" --synod-image synod@sha256:{'04' * 32} -- "))
+    reader.run(f"{next(reader.commands)} --synod-image synod@sha256:{'04' * 32}")
     reader.run("synod compose examples/postgres/app-compose.json")
     written = json.loads((reader.home / "examples/postgres/app-compose.json").read_text())
-    assert "docker-entrypoint.sh" in written["docker_compose_file"] and "POSTGRES_PASSWORD" in written["allowed_envs"]
+    assert "--compose=" in written["docker_compose_file"] and "POSTGRES_PASSWORD" in written["allowed_envs"]
     assert next(reader.commands, None) is None, "the page has a command that this test does not run"
 
 
