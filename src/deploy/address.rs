@@ -12,7 +12,10 @@ use synod_net::application::{Identity, Route};
 
 pub(crate) const FILE: &str = "address.json";
 
-#[derive(Clone, Default, Serialize, Deserialize)]
+/// By the name of the CVM.
+pub(crate) type Statuses<'a> = BTreeMap<&'a str, Result<CopyStatus>>;
+
+#[derive(Clone, Default, PartialEq, Serialize, Deserialize)]
 pub struct AppAddress {
     pub app_id: String,
     /// SHA-256 of the public key of each KMS root. During a rotation there are two.
@@ -25,7 +28,7 @@ pub struct AppAddress {
     pub copies: BTreeMap<String, CopyAddress>,
 }
 
-#[derive(Clone, Serialize, Deserialize)]
+#[derive(Clone, PartialEq, Serialize, Deserialize)]
 pub struct CopyAddress {
     pub gateway: String,
     /// `None` before its first boot.

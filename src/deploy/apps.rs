@@ -25,12 +25,13 @@ use crate::keys::{open_deployer, open_owner};
 use crate::payer::{self, Account, Payer, Unsigned};
 use crate::provider::Provider;
 use crate::wait::Paused;
-use crate::{Published, following, kms};
+use crate::{Published, following};
 use anyhow::{Context, Result, ensure};
 use plan::Step;
 use state::Application;
 use synod_chain::Wallet;
 use synod_chain::pinned::Pinned;
+use synod_command::output::{told, warn};
 use synod_command::owner::confirmed;
 use synod_command::say;
 
@@ -104,37 +105,56 @@ impl Site<'_> {
         if self.options.restore.is_some() {
             return self.after_restore(&cluster, wallet).await;
         }
+        let mut failures = Vec::new();
         for app in &self.spec.applications {
-            let result = Box::pin(self.converge_one(app, &cluster, wallet)).await;
-            wallet = result.map_err(|why| match why.is::<Paused>() {
-                true => why,
-                false => why.context(format!("[app.{}]", app.name)),
-            })?;
+            let Err(why) = Box::pin(self.converge_one(app, &cluster, &mut wallet)).await else {
+                continue;
+            };
+            // Without a key, the next application's transactions would take the same nonces.
+            if why.is::<Paused>()
+                && self.spec.owner.is_some()
+                && (wallet.is_none() || app.approver.is_some())
+            {
+                return finish(failures.into_iter().chain([why]));
+            }
+            failures.push(if why.is::<Paused>() {
+                why
+            } else {
+                why.context(format!("[app.{}]", app.name))
+            });
         }
-        for (name, journal) in journal::of_applications(self.folder)? {
+        for (name, journal) in journal::of_applications(self.folder) {
             let is_gone = journal.application.as_ref().is_none_or(|it| it.is_removed)
                 || journal.contract.is_none();
             if !is_gone && self.spec.applications.iter().all(|it| it.name != name) {
-                self.remove(&name, journal)
-                    .await
-                    .with_context(|| format!("cannot stop the application {name}"))?;
+                let removed = self.remove(&name, journal).await;
+                failures.extend(
+                    removed
+                        .with_context(|| format!("cannot stop the application {name}"))
+                        .err(),
+                );
             }
         }
-        Ok(())
+        finish(failures)
     }
 
     async fn converge_one(
         &self,
         app: &App,
         cluster: &Published,
-        wallet: Option<Wallet>,
-    ) -> Result<Option<Wallet>> {
+        wallet: &mut Option<Wallet>,
+    ) -> Result<()> {
         let (spec, folder, options) = (
             app.spec(self.spec),
             self.folder.of_application(&app.name)?,
             self.options,
         );
+        ensure!(
+            cluster.flag("rpc-hosts").is_some(),
+            "the cluster's clients are pinned, so each upgrade of it would stop the application. Its file needs clients = \"follow\""
+        );
         let mut application = Application::open(self, app, &spec, &folder, cluster)?;
+        application.journal.share_signed_nonce(self.folder);
         payer::await_interrupted(self.ground, &application.journal, self.owner).await?;
         let at = Pinned::newest(self.ground).await?;
         let account = Account::read(&at, self.owner).await?;
@@ -146,23 +166,21 @@ impl Site<'_> {
         let steps = plan::plan(&facts);
         if steps.is_empty() {
             summary::show_state(&application).await?;
-            return Ok(wallet);
+            return Ok(());
         }
-        let changed = Vec::from_iter(facts.changed_hosts());
-        if !changed.is_empty() && spec.kms_contract.is_some() {
-            kms::check(&spec, self.kms, &[], self.ground).await?;
-        }
-        application.check_hosts(changed.iter().copied())?;
+        application.check_plan(&facts).await?;
         admission::check(&application, facts.admission.as_ref())?;
         let cost = summary::show(&application, &steps, at.fee_wei().await?)?;
         if options.plan_only {
-            return Ok(wallet);
+            return Ok(());
         }
         application.test_bucket().await?;
         let signs = cost.total_wei() > 0 || steps.contains(&Step::Admit) && spec.cluster.is_none();
         let signer = match account.is_safe {
             true => open_deployer(options, &spec, &application.journal, &at, &cost).await?,
-            false if signs || wallet.is_some() => open_owner(options, &spec, account, wallet)?,
+            false if signs || wallet.is_some() => {
+                open_owner(options, &spec, account, wallet.take())?
+            }
             false => None,
         };
         ensure!(
@@ -182,9 +200,10 @@ impl Site<'_> {
             never_asks: options.never_asks,
             unsigned: Unsigned::open(&folder, spec.chain_id, self.owner)?,
         };
-        application.apply(&mut payer, &steps).await?;
-        summary::show_state(&application).await?;
-        Ok(payer.signer.map(|it| it.wallet))
+        let applied = application.apply(&mut payer, &steps).await;
+        *wallet = payer.signer.map(|it| it.wallet);
+        applied?;
+        summary::show_state(&application).await
     }
 
     /// Restarts no copy, because one may hold the only newest data. It needs no compose file either.
@@ -224,8 +243,14 @@ impl Site<'_> {
         let mut cvms = Vec::from_iter(journal.cvms.iter().filter(|it| !it.is_deleted));
         let status = |name: &str| statuses.get(name).and_then(|it| it.as_ref().ok());
         cvms.sort_by_key(|it| status(&it.name).is_some_and(|it| it.is_mounted));
-        cvms.iter()
-            .try_for_each(|it| copies::refuse_unsaved(name, &it.name, status(&it.name)))?;
+        for cvm in &cvms {
+            if provider
+                .find(cvm, Some(app))?
+                .is_some_and(|it| !it.is_stopped())
+            {
+                copies::check_stop(name, &cvm.name, &statuses, self.options.restarts)?;
+            }
+        }
         let names = Vec::from_iter(cvms.iter().map(|it| it.name.as_str())).join(", ");
         say!(
             "\napp        {name} is no longer in the file\nstep 1     stop its CVMs {names}. Their disks and its data stay"
@@ -247,4 +272,13 @@ impl Site<'_> {
         );
         Ok(())
     }
+}
+
+/// Shows each failure, and returns the one that decides the exit code.
+fn finish(failures: impl IntoIterator<Item = anyhow::Error>) -> Result<()> {
+    let mut failures = Vec::from_iter(failures);
+    failures.sort_by_key(|it| !it.is::<Paused>());
+    let last = failures.pop();
+    failures.iter().for_each(|it| warn(&told(it)));
+    last.map_or(Ok(()), Err)
 }

@@ -41,7 +41,7 @@ pub(super) fn tasks(cluster: &Cluster<'_>, facts: &Facts, steps: &[Step]) -> Res
         ));
     }
     let own = Vec::from_iter(
-        super::journal::of_applications(cluster.folder)?
+        super::journal::of_applications(cluster.folder)
             .into_values()
             .filter_map(|it| it.contract),
     );

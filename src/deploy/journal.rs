@@ -156,6 +156,7 @@ pub(super) struct Application {
     pub tested_bucket: Option<String>,
     /// Whether it has served since its last change.
     pub has_served: bool,
+    pub has_ever_served: bool,
     /// Whether its CVMs were stopped because it had left the file.
     pub is_removed: bool,
 }
@@ -231,6 +232,17 @@ impl Journal {
         (self.apps, self.quota_bytes) = Default::default();
     }
 
+    /// The cluster and its applications pay from one account, so each may replace another's stuck transaction.
+    pub(super) fn share_signed_nonce(&mut self, deployment: &Folder) {
+        let all = of_applications(deployment)
+            .into_values()
+            .chain(Self::load(deployment).ok());
+        let own = all
+            .filter(|it| it.deployer == self.deployer)
+            .map(|it| it.signed_nonce);
+        self.signed_nonce = own.fold(self.signed_nonce, Option::max);
+    }
+
     pub(super) fn deployer_or(&self, owner: Address) -> Result<Address> {
         Ok(self.deployer.as_deref().map_or(Ok(owner), str::parse)?)
     }
@@ -302,20 +314,18 @@ impl Journal {
     }
 }
 
-/// The journal of each application that has ever been in the file, by name.
-pub(super) fn of_applications(folder: &Folder) -> Result<BTreeMap<String, Journal>> {
-    let mut all = BTreeMap::new();
-    for entry in std::fs::read_dir(folder.path.join(APPS))
+/// The journal of each application that has ever been in the file, by name. It leaves out a damaged one, which only that
+/// application's own plan may fail for.
+pub(super) fn of_applications(folder: &Folder) -> BTreeMap<String, Journal> {
+    let entries = std::fs::read_dir(folder.path.join(APPS))
         .into_iter()
         .flatten()
-    {
-        let name = entry?.file_name().to_string_lossy().into_owned();
-        let path = format!("{APPS}/{name}/{JOURNAL}");
-        if folder.path.join(&path).is_file() {
-            all.insert(name, Journal::read(folder, &path)?);
-        }
-    }
-    Ok(all)
+        .flatten();
+    let names = entries.map(|it| it.file_name().to_string_lossy().into_owned());
+    let read = |name: &str| Journal::read(folder, &format!("{APPS}/{name}/{JOURNAL}")).ok();
+    names
+        .filter_map(|name| Some((name.clone(), read(&name)?)))
+        .collect()
 }
 
 /// An entry of `Journal::apps`. The applications of a further KMS do not belong in the deployment file.

@@ -213,6 +213,7 @@ async fn converge<'a>(
     upkeep: &Upkeep,
 ) -> Result<Option<Wallet>> {
     let (spec, folder, owner) = (cluster.spec, cluster.folder, cluster.owner);
+    cluster.journal.share_signed_nonce(folder);
     payer::await_interrupted(ground, &cluster.journal, owner).await?;
     let at = Pinned::newest(ground).await?;
     let account = Account::read(&at, owner).await?;
@@ -338,7 +339,7 @@ async fn observe(
     cluster: &mut Cluster<'_>,
     at: &Pinned<'_>,
 ) -> Result<Facts> {
-    let applications = journal::of_applications(cluster.folder)?;
+    let applications = journal::of_applications(cluster.folder);
     let is_of_node = |name: &&String| {
         applications
             .values()

@@ -201,11 +201,13 @@ impl<'a> Provider<'a> {
         phala::api::next_app_ids(&self.cli)
     }
 
-    /// Whether Phala has any CVM of this app.
-    pub(super) fn has_app(&self, app: Address) -> Result<bool> {
-        Ok(phala::api::list(&self.cli)?
-            .iter()
-            .any(|it| it.belongs_to(app)))
+    /// The names of an app's CVMs on Phala.
+    pub(super) fn names_of(&self, app: Address) -> Result<Vec<String>> {
+        let all = phala::api::list(&self.cli)?.into_iter();
+        Ok(all
+            .filter(|it| it.belongs_to(app))
+            .map(|it| it.name)
+            .collect())
     }
 
     /// `None` before the CVM's first boot.

@@ -8,7 +8,7 @@ pub mod control;
 mod server;
 
 pub use authority::ca_file;
-pub use server::Certificate;
+pub use server::{Certificate, Probes};
 
 use crate::certificate::{NoApp, Usage, identify};
 use rustls::ClientConfig;
@@ -81,6 +81,9 @@ impl Identity {
             Usage::Server,
             UnixTime::now(),
         ) {
+            Ok(_) if stream.get_ref().1.alpn_protocol() != protocol => {
+                "guard does not end TLS on this port".to_owned()
+            }
             Ok(app) if app == self.app => return Ok(stream),
             Ok(app) => format!(
                 "it belongs to another application: expected {}, found {app}",

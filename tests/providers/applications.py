@@ -1,9 +1,12 @@
 """Applications of the deployment file: their journey, their commands, and a team on somebody else's cluster."""
 
+import itertools
 import json
 import re
 import shlex
 import shutil
+import socket
+import ssl
 from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
@@ -146,6 +149,7 @@ def commands(site: Site) -> None:
         assert "owner" in synod(site, "app", "snapshot", "notes", key=TEAM_KEY, code=1)
         number = synod(site, "app", "snapshot", "notes").split()[-1]
         assert re.search(rf"(?m)^{number} ", synod(site, "app", "snapshots", "notes"))
+        _check_ports_cannot_be_swapped(site)
         _check_requests_need_a_fresh_signature(site)
         ask_notes("mistake")
         assert "no snapshot" in synod(site, "app", "restore", "notes", "999", "--yes", code=1)
@@ -161,6 +165,20 @@ def commands(site: Site) -> None:
         assert ask_notes()["notes"] == ["kept", "later"]
     assert "WARN  app notes" in synod(site, "check", "--deployment=deploy")
     assert [it.boots for it in copies(site, "notes")] == [1, 1]
+
+
+def _check_ports_cannot_be_swapped(site: Site) -> None:
+    """A gateway can lead a connection to any port of the guest."""
+    tls, guest = ssl.create_default_context(cafile="deploy/apps/notes/ca.pem"), holder(site, "notes").address
+    tls.check_hostname = False
+    for port, named in itertools.product((7000, 9180), repeat=2):
+        with socket.create_connection((guest, port)) as plain:
+            try:
+                tls.wrap_socket(plain, server_hostname=f"id-{named}s.gateway1.test").close()
+            except OSError:
+                assert port != named
+            else:
+                assert port == named
 
 
 def _cold_request(site: Site, words: list[str], code: int = 0) -> tuple[str, str]:

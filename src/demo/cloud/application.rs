@@ -21,8 +21,6 @@ const AGENT: &str = "/var/run/dstack.sock";
 
 pub(super) struct Containers {
     dir: PathBuf,
-    /// Docker Compose's name for this VM.
-    project: String,
     variables: Vec<(String, String)>,
     /// `docker compose up`, which stays attached.
     up: Option<Child>,
@@ -42,26 +40,12 @@ impl Containers {
         let variables = vm.variables.lines().filter_map(|it| it.split_once('='));
         Ok(Self {
             dir: dir.to_owned(),
-            project: dir
-                .file_name()
-                .unwrap_or_default()
-                .to_string_lossy()
-                .into_owned(),
             variables: variables
                 .map(|(name, value)| (name.to_owned(), value.to_owned()))
                 .collect(),
             up: None,
             _tunnel: tasks,
         })
-    }
-
-    fn compose(&self, words: &[&str]) -> Command {
-        let mut command = Command::new("docker");
-        command
-            .args(["compose", "--project-name", &self.project])
-            .args(words)
-            .stdin(Stdio::null());
-        command
     }
 
     pub(super) fn is_running(&mut self) -> bool {
@@ -78,12 +62,15 @@ impl Containers {
             .take()
             .map(|_| format!("(Docker Compose has ended. See {})", path.display()));
         let log = File::options().append(true).create(true).open(path)?;
-        let mut command = self.compose(&[
-            "--file",
-            &self.dir.join(FILE).to_string_lossy(),
-            "up",
-            "--force-recreate",
-        ]);
+        let mut command = compose(
+            &self.dir,
+            &[
+                "--file",
+                &self.dir.join(FILE).to_string_lossy(),
+                "up",
+                "--force-recreate",
+            ],
+        );
         let started = command
             .envs(self.variables.iter().cloned())
             .stdout(log.try_clone()?)
@@ -95,19 +82,29 @@ impl Containers {
         Ok(hint)
     }
 
-    /// Keeps the volume with the images, unless the VM's folder is gone.
+    /// Keeps the volumes, which are the VM's disk.
     pub(super) async fn stop(mut self) {
         if let Some(mut up) = self.up.take() {
-            let words: &[&str] = if self.dir.exists() {
-                &["down"]
-            } else {
-                &["down", "--volumes"]
-            };
             // If Docker is gone, so are the containers.
-            let _ = self.compose(words).output().await;
+            let _ = compose(&self.dir, &["down"]).output().await;
             let _ = up.kill().await;
         }
     }
+}
+
+/// Docker Compose knows a VM by the name of its folder.
+fn compose(dir: &Path, words: &[&str]) -> Command {
+    let mut command = Command::new("docker");
+    command
+        .args(["compose", "--project-name"])
+        .args(dir.file_name());
+    command.args(words).stdin(Stdio::null());
+    command
+}
+
+pub(super) async fn delete_disk(dir: &Path) {
+    // Without Docker, the VM has never had one.
+    let _ = compose(dir, &["down", "--volumes"]).output().await;
 }
 
 fn bind(source: &Path, target: &str) -> Value {

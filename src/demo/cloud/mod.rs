@@ -73,7 +73,12 @@ pub async fn run(request: &Request<'_>) -> Result<()> {
         "update-env" => vm.variables = file("env-file", request.env_file)?,
         // There is only one image, and one KMS.
         "update" => {}
-        "remove" if !vm.is_started => return Ok(fs::remove_dir_all(dir)?),
+        "remove" if !vm.is_started => {
+            if vm.is_application() {
+                application::delete_disk(&dir).await;
+            }
+            return Ok(fs::remove_dir_all(dir)?);
+        }
         _ => bail!("cannot {verb} this VM"),
     }
     store::save(dir.join("vm.json"), &vm)

@@ -1,8 +1,10 @@
 //! Creates, updates and deletes the CVMs of an application, and keeps it served meanwhile.
 
 use super::state::Application;
-use crate::journal::Journal;
+use crate::address::Statuses;
+use crate::journal::{Cvm, Journal};
 use crate::kms;
+use crate::plan::Restarts;
 use crate::provider::{Provider, VARIABLES};
 use crate::wait::{Paused, until};
 use anyhow::{Context, Result, anyhow, bail, ensure};
@@ -10,7 +12,7 @@ use synod_command::output::plain;
 use synod_net::application::ca_file;
 use synod_net::application::control::CopyStatus;
 
-const CA: &str = "ca.pem";
+pub(super) const CA: &str = "ca.pem";
 /// The KMS root under which `CA` was made.
 const CA_SOURCE: &str = "work/ca-root";
 
@@ -37,13 +39,32 @@ pub(super) fn give_up(
     Ok(())
 }
 
-/// Fails for a copy that waits for an approval with writes that the cluster has lost.
-pub(super) fn refuse_unsaved(app: &str, cvm: &str, status: Option<&CopyStatus>) -> Result<()> {
+/// Fails unless a copy can stop without the risk of losing the newest data. `statuses` are those of all copies.
+pub(super) fn check_stop(
+    app: &str,
+    cvm: &str,
+    statuses: &Statuses<'_>,
+    restarts: Restarts,
+) -> Result<()> {
+    let status = statuses.get(cvm).and_then(|it| it.as_ref().ok());
+    let state = status
+        .filter(|it| it.is_mounted)
+        .map(|it| it.state.as_str());
     ensure!(
-        !status.is_some_and(|it| it.is_mounted && it.state == "blocked"),
+        state != Some("blocked"),
         Paused(format!(
             "{cvm} may have the only newest data, so it must not stop. First run: synod app approve {app}"
         ))
+    );
+    let doubt = match status {
+        None => "does not answer",
+        Some(_) if state == Some("frozen") => "is frozen",
+        Some(_) => return Ok(()),
+    };
+    ensure!(
+        restarts == Restarts::AllAtOnce
+            || statuses.values().flatten().any(CopyStatus::takes_clients),
+        "{cvm} {doubt}, and may have the only newest data. To stop it anyway, pass --restart-all"
     );
     Ok(())
 }
@@ -176,7 +197,9 @@ impl Application<'_> {
             let next = found
                 .into_iter()
                 .min_by_key(|(_, it)| it.as_ref().map_or(1, |it| 2 * u8::from(it.is_mounted)));
-            let (host, status) = next.expect("there is a host");
+            let (host, _) = next.expect("there is a host");
+            let cvm = self.cvm(host).clone();
+            let status = self.before_stop(&cvm).await?;
             if status.as_ref().is_some_and(CopyStatus::takes_clients) && self.spec.nodes.len() > 1 {
                 let waited = self.wait(async |it| it.standby_of(host).await).await;
                 waited.context("the serving copy was not updated, because no standby is ready on the new version")?;
@@ -199,24 +222,46 @@ impl Application<'_> {
         Err(failure)
     }
 
+    /// Waits until [`check_stop`] passes, and returns the copy's status.
+    async fn before_stop(&mut self, cvm: &Cvm) -> Result<Option<CopyStatus>> {
+        let may_stop = async |it: &mut Self| {
+            let (address, app) = (it.address()?, it.release.contract);
+            let mut statuses = address.statuses().await;
+            let status = statuses
+                .get(cvm.name.as_str())
+                .and_then(|it| it.as_ref().ok());
+            // A copy has no data before the application has first served, and none in memory while its CVM is down.
+            let is_empty = status.is_none()
+                && (!it.record().has_ever_served
+                    || it
+                        .provider
+                        .find(cvm, Some(app))?
+                        .is_none_or(|it| it.is_stopped()));
+            if !is_empty {
+                check_stop(&it.app.name, &cvm.name, &statuses, it.site.options.restarts)?;
+            }
+            Ok(statuses.remove(cvm.name.as_str()).and_then(Result::ok))
+        };
+        self.wait(may_stop).await
+    }
+
     async fn restart(&mut self, host: u64) -> Result<()> {
-        let (fingerprint, before) = (self.before_boot(host).await?, self.status(host).await.ok());
-        let cvm = self.cvm(host).clone();
-        refuse_unsaved(&self.app.name, &cvm.name, before.as_ref())?;
+        let (fingerprint, cvm) = (self.before_boot(host).await?, self.cvm(host).clone());
+        let before = self.before_stop(&cvm).await?;
         self.cvm(host).runs = None;
         self.save()?;
         self.provider.update(&cvm, &self.release)?;
         // Phala restarts a CVM in the background, and new variables do not show in its hash.
         if let Some(before) = before {
-            let has_stopped = async |it: &mut Self| {
-                let is_same_run = it
-                    .status(host)
-                    .await
-                    .is_ok_and(|now| now.challenge == before.challenge);
-                ensure!(!is_same_run, "{} has not restarted", cvm.name);
+            let is_back = async |it: &mut Self| {
+                ensure!(
+                    it.status(host).await?.challenge != before.challenge,
+                    "{} has not restarted",
+                    cvm.name
+                );
                 Ok(())
             };
-            self.wait(has_stopped).await?;
+            self.wait(is_back).await?;
         }
         self.cvm(host).runs = Some(fingerprint);
         self.save()
@@ -240,7 +285,7 @@ impl Application<'_> {
         };
         let app_ca = self.wait(is_served).await?;
         let has_retired = self.address()?.copies.len() > self.spec.nodes.len();
-        self.record().has_served = !has_retired;
+        (self.record().has_served, self.record().has_ever_served) = (!has_retired, true);
         let mut address = self.address()?;
         if has_retired {
             return self.write_address(&address);
@@ -274,8 +319,7 @@ impl Application<'_> {
                 "{name} may still be billed. If its host is gone for good, pass --absent {name}"
             )
         };
-        let status = self.address()?.status(name).await.ok().map(|it| it.0);
-        refuse_unsaved(&self.app.name, name, status.as_ref())?;
+        self.before_stop(&cvm).await.with_context(advice)?;
         self.provider.stop(&cvm, app).with_context(advice)?;
         self.await_service().await?;
         self.provider.delete(&cvm, app).with_context(advice)?;

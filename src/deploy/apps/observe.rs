@@ -3,6 +3,7 @@
 use super::plan::{Copy, Facts};
 use super::state::Application;
 use super::{admission, copies};
+use crate::address::AppAddress;
 use crate::plan::{Tcb, hardware};
 use crate::{journal, kms, payer};
 use anyhow::{Context, Result, ensure};
@@ -48,7 +49,9 @@ impl Application<'_> {
         for &host in self.spec.nodes.keys() {
             facts.copies.insert(host, self.observe_copy(host)?);
         }
-        facts.has_served = self.record().has_served;
+        if let Ok(address) = self.address() {
+            self.compare_with_copies(&address, &mut facts).await?;
+        }
         for cvm in self.journal.cvms.iter_mut().filter(|it| !it.is_deleted) {
             if self
                 .spec
@@ -65,24 +68,40 @@ impl Application<'_> {
         Ok(facts)
     }
 
+    /// A host may run an earlier file than the journal says, and the clients' files may be missing.
+    async fn compare_with_copies(&mut self, address: &AppAddress, facts: &mut Facts) -> Result<()> {
+        let (statuses, hash) = (address.statuses().await, self.release.hash.to_string());
+        for (host, copy) in facts.copies.iter_mut().filter(|it| *it.1 == Copy::Current) {
+            if statuses
+                .get(self.cvm(*host).name.as_str())
+                .is_some_and(|it| it.as_ref().is_ok_and(|it| it.compose_hash != hash))
+            {
+                *copy = Copy::Outdated;
+            }
+        }
+        let is_published =
+            AppAddress::read(&self.folder.path).is_ok_and(|it| it.as_ref() == Some(address));
+        facts.has_served =
+            self.record().has_served && is_published && self.folder.read(copies::CA)?.is_some();
+        Ok(())
+    }
+
     /// Phala reserves no app id, so another application may take it until the first order.
     fn choose_phala_id(&mut self) -> Result<()> {
         if let Some(id) = self.id() {
-            let ordered = self
-                .journal
-                .cvms
-                .iter()
-                .map(|it| self.provider.was_ordered(it));
+            let names = self.provider.names_of(id)?;
             ensure!(
-                ordered.collect::<Result<Vec<_>>>()?.contains(&true)
-                    || !self.provider.has_app(id)?,
+                names.is_empty()
+                    || names
+                        .iter()
+                        .any(|it| it.starts_with(&format!("{}-", self.spec.name))),
                 "another application in this Phala account has taken the app id {id}. Delete {} for a new one",
                 self.folder.path.display()
             );
             return Ok(());
         }
         let taken = Vec::from_iter(
-            journal::of_applications(self.site.folder)?
+            journal::of_applications(self.site.folder)
                 .into_values()
                 .filter_map(|it| it.contract),
         );

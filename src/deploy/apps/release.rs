@@ -238,17 +238,19 @@ fn own_variables(
         .with_context(|| path.display().to_string())?
         .unwrap_or_default();
     let texts = application.file.scalars();
+    // An unset variable arrives empty, which only these two forms take for unset.
     let has_default = |name: &str| {
-        let forms = [":-", "-", ":+", "+"].map(|it| format!("${{{name}{it}"));
+        let forms = [":-", ":+"].map(|it| format!("${{{name}{it}"));
         let without = |text: &&str| {
             forms
                 .iter()
                 .fold((*text).to_owned(), |text, it| text.replace(it, ""))
         };
-        texts
-            .iter()
-            .map(without)
-            .all(|it| !syntax::variables(&it).contains(&name))
+        texts.iter().any(|it| without(it) != *it)
+            && texts
+                .iter()
+                .map(without)
+                .all(|it| !syntax::variables(&it).contains(&name))
     };
     let names = application.variables.iter().map(String::as_str);
     let missing = Vec::from_iter(
@@ -256,7 +258,7 @@ fn own_variables(
     );
     ensure!(
         missing.is_empty(),
-        "the compose file needs {}. Set each in {}",
+        "the compose file needs {}. Set each in {}, if only to an empty value",
         missing.join(", "),
         path.display()
     );

@@ -1,5 +1,6 @@
 //! One application of the deployment, and the checks that precede its plan.
 
+use super::plan::Facts;
 use super::release::Draft;
 use crate::Published;
 use crate::address::{self, AppAddress, CopyAddress};
@@ -148,6 +149,14 @@ impl<'a> Application<'a> {
             ..self.draft.release.clone()
         })?;
         Ok(())
+    }
+
+    /// Checks that the plan can work, before it pays for anything.
+    pub(super) async fn check_plan(&mut self, facts: &Facts) -> Result<()> {
+        if facts.changed_hosts().next().is_some() && self.spec.kms_contract.is_some() {
+            crate::kms::check(self.spec, self.site.kms, &[], self.site.ground).await?;
+        }
+        self.check_hosts(facts.changed_hosts())
     }
 
     /// Checks that these hosts can run the CVMs.

@@ -86,6 +86,36 @@ fn old_hosts_and_hashes_go_only_after_the_new_ones_serve() {
 }
 
 #[test]
+fn a_copy_that_may_have_the_only_newest_data_does_not_stop() {
+    use crate::plan::Restarts::{AllAtOnce, OneAtATime};
+    use synod_net::application::control::CopyStatus;
+    let status = |state: &str| match state {
+        "silent" => Err(anyhow::anyhow!("no answer")),
+        _ => Ok(CopyStatus {
+            state: state.to_owned(),
+            is_mounted: state != "standby",
+            ..CopyStatus::default()
+        }),
+    };
+    for (own, other, restarts, may_stop) in [
+        ("serving", "standby", OneAtATime, true),
+        ("standby", "frozen", OneAtATime, true),
+        ("silent", "serving", OneAtATime, true),
+        ("silent", "standby", OneAtATime, false),
+        ("frozen", "standby", OneAtATime, false),
+        ("frozen", "standby", AllAtOnce, true),
+        ("blocked", "standby", AllAtOnce, false),
+    ] {
+        let statuses = [("a", status(own)), ("b", status(other))].into();
+        assert_eq!(
+            super::copies::check_stop("shop", "a", &statuses, restarts).is_ok(),
+            may_stop,
+            "{own}, {other}"
+        );
+    }
+}
+
+#[test]
 fn variables_keep_their_values_or_are_refused() {
     let found = parse(
         "# note\r\nexport A = one two # note\r\nB='$x #\"'\n\nC=\"it's\" # note\nD=\nE=a#b=c",

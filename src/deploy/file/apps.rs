@@ -116,6 +116,12 @@ pub(super) fn read(top: &mut Section<'_>, spec: &mut Spec) {
     let Some(mut tables) = top.table("app") else {
         return;
     };
+    if spec.clients == Some(super::Clients::Pinned) {
+        top.report(
+            "clients",
+            "each upgrade of the nodes would stop the applications in [app]. Write \"follow\"",
+        );
+    }
     for name in tables.keys() {
         let is_part =
             |part: &str| !part.is_empty() && part.chars().all(|c| c.is_ascii_alphanumeric());

@@ -4,6 +4,9 @@ use super::{HEADER, flags, image, previous_output, read_text, require_passed, wh
 use crate::Published;
 use crate::provider::{COMPOSE_JSON, COMPOSE_YAML};
 use anyhow::{Context, Result, ensure};
+use serde_json::Value;
+use std::cell::RefCell;
+use std::collections::BTreeMap;
 use std::path::Path;
 use synod_audit::compose::application::client::{Client, Flags, Kind};
 use synod_audit::compose::application::{self, Yaml, outer};
@@ -30,6 +33,49 @@ pub(crate) struct Output {
     pub warnings: Vec<String>,
 }
 
+/// What Docker has last said about each image. The compose hash then stays the same on a machine that lacks one.
+#[derive(Default)]
+struct Images {
+    last: BTreeMap<String, Value>,
+    now: BTreeMap<String, Value>,
+}
+
+impl Images {
+    const FILE: &str = "images.json";
+
+    fn load(folder: &Path) -> Self {
+        let last = std::fs::read(folder.join(Self::FILE))
+            .ok()
+            .and_then(|it| serde_json::from_slice(&it).ok());
+        Self {
+            last: last.unwrap_or_default(),
+            ..Self::default()
+        }
+    }
+
+    fn inspect(&mut self, name: &str) -> Option<Value> {
+        let about = image::docker(name).or_else(|| self.last.get(name).cloned())?;
+        self.now.insert(name.to_owned(), about.clone());
+        Some(about)
+    }
+
+    fn save(&self, folder: &Path, warnings: &mut Vec<String>) -> Result<()> {
+        for (name, about) in &self.now {
+            if self
+                .last
+                .get(name)
+                .is_some_and(|it| it["Id"] != about["Id"])
+            {
+                warnings.push(format!("{name} is another image than in the last run. To keep that one, name its digest"));
+            }
+        }
+        Ok(std::fs::write(
+            folder.join(Self::FILE),
+            serde_json::to_string(&self.now)?,
+        )?)
+    }
+}
+
 pub(crate) fn protect(input: &Input<'_>) -> Result<Output> {
     // It asks the cluster on a runtime of its own, which cannot start on the caller's thread.
     let result = std::thread::scope(|scope| scope.spawn(|| generate(input)).join());
@@ -44,6 +90,7 @@ fn generate(input: &Input<'_>) -> Result<Output> {
         &folder.join(COMPOSE_JSON),
         &folder.join(COMPOSE_YAML),
     )?;
+    let known = RefCell::new(Images::load(folder));
     let plan = whole::Plan {
         deployment: input.cluster,
         folder: &input.compose.with_file_name(""),
@@ -51,7 +98,7 @@ fn generate(input: &Input<'_>) -> Result<Output> {
         words: input.words,
         secret: folder,
         previous: &previous,
-        inspect: &image::docker,
+        inspect: &|image| known.borrow_mut().inspect(image),
         addresses: whole::Addresses::OnlyInVariables,
     };
     let mut warnings = Vec::new();
@@ -65,6 +112,13 @@ fn generate(input: &Input<'_>) -> Result<Output> {
         !flags.contains_key("bucket") || input.words.iter().any(|it| it.starts_with("--bucket=")),
         "its data is in a bucket. Put `bucket` back"
     );
+    if let Ok(earlier) = Client::read(Kind::Guard, previous.get("services").get(outer::SERVICE)) {
+        ensure!(
+            earlier.value("counter") == flags::value(&flags, "counter"),
+            "with another --counter, it would start with no data. Remove that option, or give the application a new name"
+        );
+    }
+    known.borrow().save(folder, &mut warnings)?;
     let mut complete = flags.clone();
     complete.extend(
         flags::value(&flags, "rpc-hosts")

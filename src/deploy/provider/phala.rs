@@ -239,7 +239,15 @@ pub(super) fn stop(cli: &Cli<'_>, vm: &Vm) -> Result<()> {
     if !settled(cli, vm, began)?.is_stopped() {
         cli.run(&["cvms", "stop", id(vm)])?;
     }
-    settled(cli, vm, began).map(drop)
+    while !settled(cli, vm, began)?.is_stopped() {
+        ensure!(
+            began.elapsed() < UPDATE_TIMEOUT,
+            "{} does not stop",
+            vm.name
+        );
+        std::thread::sleep(4 * POLL_INTERVAL);
+    }
+    Ok(())
 }
 
 pub(super) fn delete(cli: &Cli<'_>, vm: &Vm) -> Result<()> {

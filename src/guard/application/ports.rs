@@ -12,7 +12,7 @@ use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
 use synod_compose::{Application, Port};
-use synod_net::application::Certificate;
+use synod_net::application::{Certificate, Probes};
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::Semaphore;
@@ -93,6 +93,7 @@ impl Ports {
             match TcpListener::bind(&addresses[..]).await {
                 Ok(listener) => {
                     let route = Route {
+                        public: port.public,
                         private: port.private,
                         certificate: self.certificate.clone().filter(|_| is_tls),
                         permit: Arc::clone(&self.permit),
@@ -114,6 +115,7 @@ impl Ports {
 
 /// What becomes of the connections to one public port.
 struct Route {
+    public: u16,
     private: u16,
     /// Set if guard ends TLS.
     certificate: Option<Arc<Certificate>>,
@@ -146,7 +148,10 @@ async fn forward(mut client: TcpStream, route: &Route) -> io::Result<()> {
         None => to_service(&mut client, route).await?,
         Some(_) if !(route.permit)() => return Ok(()),
         Some(certificate) => {
-            if let Some(stream) = certificate.accept(&mut client).await? {
+            if let Some(stream) = certificate
+                .accept(&mut client, route.public, Probes::Answer)
+                .await?
+            {
                 to_service(stream, route).await?;
             }
         }

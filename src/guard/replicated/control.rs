@@ -95,6 +95,10 @@ impl Control {
         self.identity.get().map(|it| Arc::clone(&it.certificate))
     }
 
+    pub(super) fn owner(&self) -> Option<Address> {
+        self.identity.get()?.owner
+    }
+
     pub(crate) fn set_served(&self, served: &Arc<Served>) {
         self.served.get_or_init(|| Arc::downgrade(served));
     }

@@ -15,6 +15,7 @@ use std::convert::Infallible;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
+use synod_net::application::Probes;
 use synod_net::application::control::CopyStatus;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
@@ -64,12 +65,17 @@ async fn accept(listener: TcpListener, status: Arc<Status>) {
 }
 
 async fn greet(stream: TcpStream, status: &Status) -> Option<()> {
-    let mut first = [0];
+    let (mut first, port) = ([0], stream.local_addr().ok()?.port());
     stream.peek(&mut first).await.ok()?;
     match first {
         [TLS_HELLO] => {
             exchange(
-                status.control.certificate()?.accept(stream).await.ok()??,
+                status
+                    .control
+                    .certificate()?
+                    .accept(stream, port, Probes::Ignore)
+                    .await
+                    .ok()??,
                 status,
             )
             .await
@@ -150,6 +156,16 @@ async fn carry_out(status: &Status, body: Incoming) -> (StatusCode, String) {
     }
 }
 
+/// Whether the owner has made this signature over one of the lines that this copy shows.
+fn is_signed(status: &Status, signature: &str) -> bool {
+    let (text, owner) = (health(status).1, status.control.owner());
+    let mut lines = text
+        .lines()
+        .map(str::trim)
+        .filter(|it| it.starts_with("Synod guard approval:"));
+    owner.is_some_and(|owner| lines.any(|it| crate::approval::verify(signature, it, owner).is_ok()))
+}
+
 async fn approve(status: &Status, body: Incoming) -> (StatusCode, &'static str) {
     let body = Limited::new(body, APPROVAL_BYTES_MAX).collect().await.ok();
     let signature = body.and_then(|body| {
@@ -157,7 +173,7 @@ async fn approve(status: &Status, body: Incoming) -> (StatusCode, &'static str) 
         let bytes = synod_command::parse::typed_hex(text.trim()).unwrap_or_default();
         (bytes.len() == SIGNATURE_BYTES).then(|| format!("0x{}", hex::encode(bytes)))
     });
-    match signature.map(|it| status.add_approval(it)) {
+    match signature.map(|it| status.add_approval(is_signed(status, &it), it)) {
         None => (
             StatusCode::BAD_REQUEST,
             "The body is not a signature. Send 65 bytes in hex.",

@@ -347,13 +347,14 @@ impl Status {
         }
     }
 
-    pub(super) fn add_approval(&self, signature: String) -> Result<(), Refusal> {
+    /// A signature that is known to be the owner's always gets a place, so that strangers cannot keep it out.
+    pub(super) fn add_approval(&self, is_owners: bool, signature: String) -> Result<(), Refusal> {
         let mut shared = self.lock();
         if shared.blocked.is_none() && !shared.stall.as_ref().is_some_and(|it| it.takes_approval) {
             return Err(Refusal::NotBlocked);
         }
         if !shared.approvals.contains(&signature) {
-            if shared.approvals.len() >= APPROVALS_MAX {
+            if shared.approvals.len() >= APPROVALS_MAX && !is_owners {
                 return Err(Refusal::QueueFull);
             }
             shared.approvals.push(signature);

@@ -15,6 +15,13 @@ const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
 /// The ALPN protocols that guard confirms. libpq insists on its own. A service may not speak HTTP/2.
 const PROTOCOLS: [&[u8]; 3] = [PROBE, b"postgresql", b"http/1.1"];
 
+/// Only a port that is closed on a standby may answer a probe.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum Probes {
+    Answer,
+    Ignore,
+}
+
 /// The application's certificate with its key.
 pub struct Certificate(ServerConfig);
 
@@ -36,9 +43,14 @@ impl Certificate {
     pub async fn accept<S: AsyncRead + AsyncWrite + Unpin>(
         &self,
         socket: S,
+        port: u16,
+        probes: Probes,
     ) -> io::Result<Option<TlsStream<S>>> {
         let handshake = async {
             let start = LazyConfigAcceptor::new(Acceptor::default(), socket).await?;
+            if named_port(start.client_hello().server_name()).is_some_and(|it| it != port) {
+                return Err(io::Error::other("the client has asked for another port"));
+            }
             // With a fixed list, rustls would refuse a client that offers only other protocols.
             let mut config = self.0.clone();
             let offered = start
@@ -46,11 +58,23 @@ impl Certificate {
                 .alpn()
                 .into_iter()
                 .flatten()
-                .find(|it| PROTOCOLS.contains(it));
+                .find(|it| PROTOCOLS.contains(it) && (*it != PROBE || probes == Probes::Answer));
             config.alpn_protocols.extend(offered.map(<[u8]>::to_vec));
             start.into_stream(Arc::new(config)).await
         };
         let stream = tokio::time::timeout(HANDSHAKE_TIMEOUT, handshake).await??;
         Ok((stream.get_ref().1.alpn_protocol() != Some(PROBE)).then_some(stream))
     }
+}
+
+/// The port in a name `ID-PORTs.GATEWAY`. All ports have one certificate, so a gateway could otherwise swap them.
+fn named_port(name: Option<&str>) -> Option<u16> {
+    name?
+        .split('.')
+        .next()?
+        .strip_suffix('s')?
+        .rsplit_once('-')?
+        .1
+        .parse()
+        .ok()
 }

@@ -236,6 +236,10 @@ impl<'a> Owner<'a> {
                 "{name} is frozen, and may have writes that the cluster lacks. Let it resume first, or run `synod app approve`"
             );
         }
+        ensure!(
+            copies.holder().is_ok() || copies.0.iter().all(|it| it.1.state != "standby"),
+            "the copy that has the lease does not answer, so it cannot be stopped. See `synod app status`"
+        );
         self.confirm(&question)?;
         // The holder stops last, so that no standby takes over.
         let mut all = Vec::from_iter(&copies.0);
@@ -322,8 +326,11 @@ impl<'a> Owner<'a> {
             .args
             .get_one::<String>("choice")
             .map(|it| synod_input::word(it));
+        // A host can replay the request for a restore, and a gateway can hide the copy with the newest data.
+        let is_routine = copies.0.len() == self.address.copies.len()
+            && copies.0.iter().all(|it| !it.1.is_restoring);
         let chosen = match (choice, &questions[..]) {
-            (None, [only]) => Some(only),
+            (None, [only]) if is_routine || !self.args.get_flag("yes") => Some(only),
             (choice, all) => all.iter().find(|it| Some(it.id()) == choice),
         };
         let chosen = chosen.with_context(|| {
