@@ -429,6 +429,8 @@ fn requirements_must_select_tdx_with_keys_that_the_guest_knows() {
         ("ephemeral_data_disk", json!(true), (1, 0)),
         ("debug", json!(true), (1, 0)),
         ("os_version", json!(">=0.6.5"), (0, 1)),
+        ("os_version", json!(">=0.6.6"), (1, 0)),
+        ("os_version", Value::Null, (1, 0)),
         ("os_version", json!(6), (1, 0)),
         (
             "platforms",
@@ -446,6 +448,21 @@ fn requirements_must_select_tdx_with_keys_that_the_guest_knows() {
             "{all}"
         );
     }
+}
+
+#[test]
+fn os_version_is_an_error_except_in_a_file_of_release_0_3_0() {
+    let errors = |text: &str| {
+        let report = audit::audit(text, None).expect("JSON");
+        Vec::from_iter(report.errors.into_iter().map(|it| it.key))
+    };
+    let dstack = include_str!("../../../tests/compat/deploy-0.3.0/dstack/app-compose.json");
+    let phala = include_str!("../../../tests/compat/deploy-0.3.0/phala/app-compose.json");
+    let upgraded = |text: &str| text.replace("on-failure", "unless-stopped");
+    for text in [dstack, phala, &upgraded(phala)] {
+        assert_eq!(errors(text), [""; 0]);
+    }
+    assert_eq!(errors(&upgraded(dstack)), ["requirements"]);
 }
 
 #[test]
@@ -525,7 +542,8 @@ fn weaker_settings_are_warnings() {
 
 #[test]
 fn a_duplicate_key_is_an_error_even_if_the_last_value_is_safe() {
-    let file = phala(&json!({ "manifest_version": "3", "requirements": { "os_version": "1" } }));
+    let file =
+        phala(&json!({ "manifest_version": "3", "requirements": { "os_version": ">=0.6.5" } }));
     for (from, to, key) in [
         ("{", r#"{"runner":"bash","#, "runner"),
         ("{", r#"{"\u0072unner":"bash","#, "runner"),

@@ -32,12 +32,16 @@ impl Audit {
                 ),
                 ("health_check", _) => self.error(KEY, "health_check must be true or false"),
                 ("platforms", _) => self.error(KEY, "platforms must be a list, such as [\"dstack-tdx\"]"),
-                ("os_version", Value::String(_) | Value::Null) => self.warn(
+                ("os_version", Value::String(version)) if !is_application && self.is_from_0_3_0(version) => self.warn(
                     KEY,
                     "dstack has removed os_version, and a guest that does not know the key does not boot. Remove it. \
                      The allowed image hash fixes the version",
                 ),
-                ("os_version", _) => self.error(KEY, "dstack has removed os_version. Remove it"),
+                ("os_version", _) => self.error(
+                    KEY,
+                    "dstack has removed os_version, and newer guests do not boot with it. Remove it. The allowed image \
+                     hash fixes the version",
+                ),
                 _ => self.error(KEY, format!("unknown key {name:?}, so its effect cannot be audited. Remove it")),
             }
         }
@@ -46,6 +50,17 @@ impl Audit {
             true => self.application_platforms(listed),
             false => self.platforms(listed),
         }
+    }
+
+    /// Whether `synod deploy` of release 0.3.0 wrote this `os_version`. Only that release wrote `restart: on-failure`.
+    /// Phala Cloud, which adds `features`, keeps a CVM's `os_version` through every upgrade.
+    fn is_from_0_3_0(&self, version: &str) -> bool {
+        let text = self
+            .unchecked
+            .get("docker_compose_file")
+            .and_then(Value::as_str);
+        text.is_some_and(|it| it.contains("\n    restart: on-failure\n"))
+            || version == ">=0.6.5" && self.unchecked.contains_key("features")
     }
 
     /// Guard asks its agent for keys and a certificate, but for no quote, so it also runs on SEV-SNP.
