@@ -35,7 +35,7 @@ pub(super) fn args() -> impl Iterator<Item = Arg> {
         switch("snapshots", "Run no program, but list the snapshots").conflicts_with_all(others),
         flag("snapshot", "NUMBER", "Export this snapshot instead of the latest files").value_parser(integer).requires("export").conflicts_with("program"),
         switch("delete", "Run no program, but delete the directory, once the owner has approved").conflicts_with_all(others).conflicts_with("snapshots"),
-        switch("publish", "Show the holder, the standbys, the size and the last snapshot in the cluster's console"),
+        switch("publish", "Show the state of each copy, the size and the last snapshot to the cluster's operators"),
     ];
     // A variable that is set but empty must not need --replicate.
     let restore = flag(

@@ -10,6 +10,7 @@ mod hand_over;
 mod health;
 mod lease;
 mod process;
+mod reports;
 pub(crate) mod session;
 pub(crate) mod standbys;
 pub(crate) mod status;
@@ -47,7 +48,7 @@ pub struct Replication {
     pub waits: bool,
     pub commit_on: CommitOn,
     pub health: Option<SocketAddr>,
-    /// A standby announces its host name, and the holder collects those.
+    /// Each copy reports its host name and its state to the cluster's operators.
     pub publishes: bool,
     /// What `--compose` describes. The program is then its runner.
     pub application: Option<Application>,
@@ -94,7 +95,11 @@ pub(crate) fn serve(
             session = Session::connect(options, Arc::clone(&status), disk) => Arc::new(session?),
             code = signals.stop() => return Ok(code),
         };
-        work(&session, &mut signals).await
+        let work = Box::pin(work(&session, &mut signals));
+        match replication.publishes && mounts {
+            true => reports::during(&session, work).await,
+            false => work.await,
+        }
     }))?;
     if imports_in_place && let Err(why) = cover::place(dir) {
         say(&format!("warning: {why}"));

@@ -122,6 +122,8 @@ struct Shared {
     warning: Option<Warning>,
     approvals: Vec<String>,
     standbys: Vec<String>,
+    is_checkpoint_overdue: bool,
+    has_failed: bool,
     metrics: Option<Arc<Metrics>>,
     freezes: u64,
     /// The last renewal of the lease that let the program run.
@@ -156,6 +158,8 @@ impl Status {
                 warning: None,
                 approvals: Vec::new(),
                 standbys: Vec::new(),
+                is_checkpoint_overdue: false,
+                has_failed: false,
                 metrics: None,
                 freezes: 0,
                 renewed_at: Instant::now(),
@@ -364,6 +368,23 @@ impl Status {
 
     pub(super) fn set_standbys(&self, names: Vec<String>) {
         self.lock().standbys = names;
+    }
+
+    pub(crate) fn set_checkpoint_overdue(&self, is_overdue: bool) {
+        self.lock().is_checkpoint_overdue = is_overdue;
+    }
+
+    pub(super) fn is_checkpoint_overdue(&self) -> bool {
+        self.lock().is_checkpoint_overdue
+    }
+
+    /// Records that the program has ended with an error, or was killed for a hand-over.
+    pub(super) fn fail(&self) {
+        self.lock().has_failed = true;
+    }
+
+    pub(crate) fn has_failed(&self) -> bool {
+        self.lock().has_failed
     }
 
     pub(super) fn count_freeze(&self) {

@@ -189,6 +189,7 @@ impl Supervisor<'_> {
         };
         // The program cannot stop by itself, because its calls wait.
         processes::kill_all();
+        self.session.status.fail();
         self.successor.set(Some(successor));
         drop(timeout(HAND_OVER_TIMEOUT, running.finish()).await);
         Err(Exit::Forked.with(HANDED_OVER))
@@ -206,6 +207,7 @@ impl Supervisor<'_> {
         let freezer = Freezer::start(status)?;
         let (code, stop) = program::wait_for_program(pid, signals).await?;
         if code != 0 && stop.is_none() {
+            status.fail();
             say(&format!("the program ended with code {code}"));
         }
         processes::kill_all();

@@ -1,7 +1,9 @@
 //! The cluster and the guest agent, as the engine needs them. Requests are repeated until their outcome is known.
 
+use super::options::VolumeOptions;
 use crate::failure::{Exit, Failure, say};
 use crate::replicated::session::Session;
+use crate::replicated::standbys::own_name;
 use bytes::Bytes;
 use rand_core::{OsRng, RngCore};
 use std::collections::BTreeMap;
@@ -40,12 +42,17 @@ fn history(of: synod_client::History) -> History {
 }
 
 impl Nodes {
-    pub(super) fn new(session: &Arc<Session>) -> Self {
+    pub(super) fn new(session: &Arc<Session>, options: &VolumeOptions) -> Self {
+        // A write without a summary removes it, so a copy that fails during its takeover would hide the volume.
+        let summary = (options.publishes && options.task.is_none()).then(|| VolumeSummary {
+            holder: own_name(),
+            ..VolumeSummary::default()
+        });
         Self {
             volume: synod_client::Volume::new(&session.client, &session.counter),
             session: Arc::clone(session),
             history: Mutex::default(),
-            summary: Mutex::default(),
+            summary: Mutex::new(summary),
             secrets: Mutex::default(),
         }
     }
@@ -61,9 +68,10 @@ impl Nodes {
         history
     }
 
-    /// The next commits show this in the console. Returns whether it has changed in more than its size.
+    /// The next commits show this in the console. Returns whether it has changed in more than its size, or has its first size.
     pub(super) fn publish(&self, summary: VolumeSummary) -> bool {
-        let facts = |it: &VolumeSummary| (it.standbys.clone(), it.last_snapshot_s);
+        let facts =
+            |it: &VolumeSummary| (it.standbys.clone(), it.last_snapshot_s, it.size_bytes == 0);
         let new = facts(&summary);
         lock(&self.summary).replace(summary).as_ref().map(facts) != Some(new)
     }

@@ -91,7 +91,10 @@ impl Committer {
         if Audit::default().step(&*self.served, &self.context.ports)? {
             say(REPAIRED);
         }
-        self.context.nodes.unpublish_holder();
+        // A summary without a holder tells the nodes that the volume was stopped on purpose.
+        if !self.context.session.status.has_failed() {
+            self.context.nodes.unpublish_holder();
+        }
         self.persist(|writer, served| writer.finish(served))?;
         self.progress.finished.send_replace(true);
         Ok(())

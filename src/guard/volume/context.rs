@@ -87,7 +87,7 @@ impl Context {
             .from_bucket
             .as_ref()
             .map(|it| open_original(it, options, app, move |why| _ = stopped.stop(why)));
-        let nodes = Arc::new(Nodes::new(session));
+        let nodes = Arc::new(Nodes::new(session, &volume));
         let ports = Ports {
             cluster: nodes.clone(),
             bucket: packs

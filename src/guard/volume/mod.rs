@@ -9,6 +9,7 @@ mod context;
 mod disk;
 mod engine;
 mod filling;
+mod lag;
 mod layout;
 mod losses;
 mod metrics;

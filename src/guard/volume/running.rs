@@ -3,6 +3,7 @@
 use super::cluster::lock;
 use super::committer::{Committer, Progress, REPAIRED};
 use super::context::Context;
+use super::lag::BucketLag;
 use super::metrics::{self, Findings};
 use super::stalls;
 use super::wording;
@@ -12,7 +13,7 @@ use crate::replicated::standbys::own_name;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 use synod_client::VolumeSummary;
 use synod_mount::CommitOn;
 use synod_mount::served::{FsyncFolders, Mount, Served};
@@ -134,6 +135,7 @@ impl Running for Mounted {
 }
 
 fn tick(context: &Context, served: &Served) -> Result<(), Error> {
+    let mut lag = BucketLag::default();
     while !context.session.has_stopped() {
         let (size_bytes, last_snapshot_s) = served.with(|volume| {
             volume.tick(context.ports.keys.now_s());
@@ -143,6 +145,10 @@ fn tick(context: &Context, served: &Served) -> Result<(), Error> {
             )
         });
         if context.options.publishes {
+            let (last, stored) = served.with(|it| (it.last().0, it.operations_in_bucket()));
+            let is_overdue =
+                context.packs.is_some() && lag.is_overdue(last, stored, Instant::now());
+            context.session.status.set_checkpoint_overdue(is_overdue);
             let summary = VolumeSummary {
                 holder: own_name(),
                 standbys: context.session.status.standbys(),

@@ -160,6 +160,11 @@ impl Volume {
             && !(state.is_running || state.is_requested || self.wants_publication())
     }
 
+    /// The number of operations in the newest checkpoint. `None` until that checkpoint's root is in the bucket.
+    pub fn operations_in_bucket(&self) -> Option<u64> {
+        (!self.checkpoints.is_unpublished).then_some(self.image.root.ops)
+    }
+
     pub fn wants_publication(&self) -> bool {
         self.checkpoints.is_unpublished || self.checkpoints.checks_root
     }
