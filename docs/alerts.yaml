@@ -230,3 +230,45 @@ groups:
           summary: "{{ $labels.job }}: the key-value store has used 80% of its quota"
           description: "Delete keys, shorten --kv-retention, or raise the quota with synod app quotas."
           runbook: docs/alerts.md#synodstorenearlyfull
+      - alert: SynodImportAbandoned
+        expr: max by (job) (synod_kv_import_abandoned) == 1
+        for: 1m
+        labels: { severity: critical }
+        annotations:
+          summary: "{{ $labels.job }}: an abandoned import from etcd keeps the shared keyspace closed"
+          description: "Finish it with synod kv import --switch, or discard it with synod kv import --abort."
+          runbook: docs/alerts.md#synodimportabandoned
+  - name: synod-volumes
+    rules:
+      - alert: SynodVolumeNotServed
+        expr: max by (job, app, volume) (synod_volume_condition{code="volume_not_served"}) == 1
+        for: 1m
+        labels: { severity: critical }
+        annotations:
+          summary: "{{ $labels.job }}: volume {{ $labels.volume }} of {{ $labels.app }} is not served"
+          description: "synod check gives its state, and each copy's /health the reason."
+          runbook: docs/alerts.md#synodvolumenotserved
+      - alert: SynodVolumeBucketStuck
+        expr: max by (job, app, volume) (synod_volume_condition{code="volume_bucket_stuck"}) == 1
+        for: 1m
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.job }}: volume {{ $labels.volume }} of {{ $labels.app }} has a stuck bucket"
+          description: "Check the bucket and its credentials. The copy's /health has the error."
+          runbook: docs/alerts.md#synodvolumebucketstuck
+      - alert: SynodVolumeCheckpointOverdue
+        expr: max by (job, app, volume) (synod_volume_condition{code="volume_checkpoint_overdue"}) == 1
+        for: 1m
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.job }}: volume {{ $labels.volume }} of {{ $labels.app }} has writes that its bucket lacks"
+          description: "Check the bucket and the serving copy's bandwidth."
+          runbook: docs/alerts.md#synodvolumecheckpointoverdue
+      - alert: SynodVolumeNoStandby
+        expr: max by (job, app, volume) (synod_volume_condition{code="volume_no_standby"}) == 1
+        for: 15m
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.job }}: volume {{ $labels.volume }} of {{ $labels.app }} has no standby"
+          description: "Start a copy on another host, or read the /health of the one that runs."
+          runbook: docs/alerts.md#synodvolumenostandby

@@ -18,6 +18,8 @@ const POLL_INTERVAL: Duration = Duration::from_millis(500);
 /// A switch needs this long without a write to etcd.
 const QUIET: Duration = Duration::from_secs(3);
 const LEASE_QUERIES_MAX: usize = 32;
+/// The nodes report an import as abandoned after five minutes without a step.
+const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(60);
 
 pub(super) struct Copier<'a> {
     source: &'a Source,
@@ -80,7 +82,13 @@ impl<'a> Copier<'a> {
             !matches!(phase, Some(Phase::None | Phase::Finished)),
             "another command has finished or aborted the import"
         );
-        self.catch_up().await
+        self.catch_up().await?;
+        if self.target.idle_for() >= HEARTBEAT_INTERVAL {
+            self.target
+                .send(Action::Replay, &mut Batch::default(), false)
+                .await?;
+        }
+        Ok(())
     }
 
     /// Brings the copy at least to etcd's current revision.

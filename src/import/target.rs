@@ -7,6 +7,7 @@ use prost::Message as _;
 use rand_core::{OsRng, RngCore as _};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
+use std::time::{Duration, Instant};
 use synod_api::client::Client;
 use synod_command::gateway::{self, Error, Gateway};
 use synod_command::output::escaped;
@@ -23,6 +24,7 @@ pub(super) struct Target {
     gateway: Gateway,
     session: u64,
     number: u64,
+    last_step: Instant,
 }
 
 impl Target {
@@ -37,6 +39,7 @@ impl Target {
             client,
             session: OsRng.next_u64(),
             number: 0,
+            last_step: Instant::now(),
         };
         let request = ImportRequest::default();
         let mut status = target.gateway.write(PATH, &request).await;
@@ -121,8 +124,14 @@ impl Target {
             .kvs)
     }
 
+    /// The time since the last step.
+    pub(crate) fn idle_for(&self) -> Duration {
+        self.last_step.elapsed()
+    }
+
     pub(crate) async fn step(&mut self, action: Action, request: ImportRequest) -> Result<()> {
         self.number += 1;
+        self.last_step = Instant::now();
         self.call(
             action,
             ImportRequest {

@@ -62,6 +62,17 @@ class Lab:
     def snapshots(self) -> list[int]:
         return [int(line.split()[0]) for line in self.start([], "--snapshots").ends(0).lines if line[:1].isdigit()]
 
+    def shows(self, state: str, *codes: str) -> None:
+        """Waits until the only published volume has this state, and /volumes and /status list these conditions."""
+
+        def is_shown() -> bool:
+            leader = self.cluster.leader()
+            volumes = [(it["state"], *it["conditions"]) for it in clusters.request(leader, "/volumes")["volumes"]]
+            listed = [it["code"] for it in clusters.request(leader, "/status")["conditions"]]
+            return volumes == [(state, *codes)] and [it for it in listed if it.startswith("volume_")] == list(codes)
+
+        until(f"a volume that is {state} with {codes}", is_shown)
+
     def packs(self) -> set[Path]:
         return {it for it in self.bucket.glob("*/*/*/*-*") if "#" not in it.name}
 

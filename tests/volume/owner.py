@@ -30,6 +30,7 @@ def a_dropped_table_returns_from_a_snapshot() -> None:
         listing = it.machines.start("snapshots", [], *bucket.flags, "--snapshots").ends(0)
         number = listing.lines[-1].split()[0]
         sql([first.port], "DROP TABLE orders")
+        it.shows("serving")
         standby.copy.kill()
         first.stop()
 
@@ -64,7 +65,7 @@ def a_dropped_table_returns_from_a_snapshot() -> None:
 def a_restore_needs_only_the_health_port() -> None:
     def restoring(number: int) -> tuple[guarded.Copy, str]:
         program = ["sh", "-c", "ls; exec cat"]
-        copy = it.start(program, "--health=127.0.0.1:0", "--owner", OWNER, "--restore", number)
+        copy = it.start(program, "--health=127.0.0.1:0", "--owner", OWNER, "--restore", number, "--publish")
         return copy, until("the reason", lambda: blocked_by(copy))
 
     with lab() as it:
@@ -79,17 +80,20 @@ def a_restore_needs_only_the_health_port() -> None:
         copy, question = restoring(wanted)
         line = next(line for line in question.splitlines() if "Synod guard approval:" in line).strip()
         signature = guarded.sign(line)
+        it.shows("blocked", "volume_not_served")
         copy.approve(signature)
         copy.says("is replicated")
         assert (copy.folder / "file").read_bytes() == contents("file")
+        it.shows("serving", "volume_no_standby")
 
 
 def a_standby_with_the_wrong_bucket_is_blocked() -> None:
     with lab() as it:
-        it.store(it.mount(*EAGER), "file", contents("file"))
+        it.store(it.mount(*EAGER, "--publish"), "file", contents("file"))
         it.bucket = it.machines.empty("other")
-        standby = it.start(["true"], "--health=127.0.0.1:0")
+        standby = it.start(["true"], "--health=127.0.0.1:0", "--publish")
         assert "--bucket" in until("the reason", lambda: blocked_by(standby))
+        it.shows("serving", "volume_no_standby")
 
 
 def blocked_by(copy: guarded.Copy) -> str:
@@ -98,15 +102,19 @@ def blocked_by(copy: guarded.Copy) -> str:
 
 def a_deletion_needs_the_owner_and_keeps_the_counter() -> None:
     with lab() as it:
-        copy = it.mount(*EAGER)
+        it.start(["false"], "--publish").ends(1)
+        it.shows("down", "volume_not_served")
+        copy = it.mount(*EAGER, "--publish")
         it.store(copy, "file", contents("file"))
         it.start([], "--delete", "--owner", OWNER).ends(FENCED)
         copy.stop()
+        it.shows("stopped")
         it.start([], "--delete").ends(NEEDS_APPROVAL).says("--owner")
         refused = it.start([], "--delete", "--owner", OWNER)
         it.start([], "--delete", *approval(refused, OTHER_KEY)).ends(NEEDS_APPROVAL)
         assert it.export() == {"file": contents("file")}
-        it.start([], "--delete", *approval(refused)).ends(0)
+        it.start([], "--delete", "--publish", *approval(refused)).ends(0)
+        assert clusters.request(it.cluster.leader(), "/volumes") == {"volumes": []}
         assert not [path for path in it.bucket.rglob("*") if path.is_file()]
         it.start(["true"], folder=copy.folder).ends(MISMATCH).says("deleted")
         it.start([], "--export").ends(MISMATCH).says("deleted")

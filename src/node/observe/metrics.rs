@@ -12,6 +12,7 @@ mod standard;
 use crate::lock;
 use crate::observe::status::{Gas, StatusSnapshot};
 use crate::observe::trace::Trace;
+use crate::observe::volumes::Published;
 use counters::{FrameCounters, LabelledCounters, Labels};
 use prometheus_client::metrics::{counter::Counter, family::Family, gauge::Gauge};
 use prometheus_client::registry::Registry;
@@ -135,6 +136,8 @@ struct Values {
     writes_stalled: Gauge,
     hashes_pending: Gauge,
     hashes_unreadable: Gauge,
+    import_abandoned: Gauge,
+    volumes: Mutex<Arc<Vec<Published>>>,
     gate_refusals: Mutex<Tally>,
     alarms: Mutex<Tally>,
     shown: Mutex<Shown>,
@@ -264,6 +267,18 @@ impl Metrics {
 
     pub(crate) fn show_kv(&self, kv: synod_etcd::Metrics) {
         *lock(&self.values.kv) = kv;
+    }
+
+    pub(crate) fn show_import_abandoned(&self, is_abandoned: bool) {
+        self.values.import_abandoned.set(is_abandoned.into());
+    }
+
+    pub(crate) fn show_volumes(&self, volumes: Vec<Published>) {
+        *lock(&self.values.volumes) = Arc::new(volumes);
+    }
+
+    pub(crate) fn volumes(&self) -> Arc<Vec<Published>> {
+        Arc::clone(&lock(&self.values.volumes))
     }
 
     pub(crate) fn show_timings(&self, timings: Timings) {

@@ -165,7 +165,8 @@ fn itself(running: Option<&Running>) -> Vec<Finding> {
     let listed = running
         .conditions
         .iter()
-        .filter(|it| !COVERED.contains(&it.code.as_str()));
+        // An application's trouble is not the node's.
+        .filter(|it| !COVERED.contains(&it.code.as_str()) && !it.code.starts_with("volume_"));
     let mut found: Vec<_> = listed.map(conditions::finding).collect();
     let status = &running.full.status;
     match found.first_mut() {

@@ -6,9 +6,12 @@ use crate::identity::boot::place;
 use crate::observe::conditions::alerting::Alerting;
 use crate::observe::conditions::members::{self, Absences};
 use crate::observe::conditions::{Facts, derive};
+use crate::observe::import::{self, ImportWatch};
+use crate::observe::volumes::{self, Audience};
 use crate::observe::{confidence, kv_space};
 use synod_api::types::{Condition, FullStatus, Member, SigningStatus};
 use synod_cluster::RollbackTolerance;
+use synod_kv::{ImportPhase, ImportStatus, Kv};
 use synod_log::Log;
 use synod_log::format::audit::Health;
 
@@ -23,6 +26,7 @@ impl NodeBackend {
         status: &FullStatus,
         signing: Option<&SigningStatus>,
         members: &[Member],
+        audience: Audience,
     ) -> Vec<Condition> {
         let mut all = derive(&Facts {
             status,
@@ -40,6 +44,7 @@ impl NodeBackend {
         all.extend(reported);
         let kv = self.etcd.get().map(synod_etcd::Etcd::metrics);
         all.extend(kv.as_ref().and_then(kv_space::full_namespaces));
+        all.extend(volumes::conditions(&self.metrics.volumes(), audience));
         all.sort_by_key(|it| it.severity);
         all
     }
@@ -47,10 +52,13 @@ impl NodeBackend {
     /// Raises the alerts, and exchanges with the other members what heartbeats do not carry. Runs until it is aborted.
     pub(crate) async fn watch_conditions(self: Arc<Self>, log: Log) {
         let (mut alerting, mut absences) = (Alerting::default(), Absences::default());
+        let mut import = ImportWatch::new();
         loop {
             let (status, members) = (self.full_status(Reader::Own), self.member_list().members);
             log.report_health(self.health(&members));
-            let conditions = self.conditions(&status, Some(&confidence::status(&log)), &members);
+            self.find_import(&log, &mut import);
+            let signing = confidence::status(&log);
+            let conditions = self.conditions(&status, Some(&signing), &members, Audience::Public);
             let anchor_interval = Duration::from_secs(status.anchor.map_or(0, |it| it.interval_s));
             alerting.update(
                 self.config.token,
@@ -61,9 +69,29 @@ impl NodeBackend {
             tokio::join!(
                 self.find_stopped(&log, &members),
                 self.find_lost(&log, &members, &mut absences),
+                self.read_volumes(&log),
                 tokio::time::sleep(INTERVAL)
             );
         }
+    }
+
+    /// A node that sees no commits has outdated reports, so it shows none.
+    async fn read_volumes(&self, log: &Log) {
+        let volumes = match self.status.sees_commits() {
+            true => volumes::read(log).await,
+            false => Vec::new(),
+        };
+        self.metrics.show_volumes(volumes);
+    }
+
+    fn find_import(&self, log: &Log, watch: &mut ImportWatch<ImportStatus>) {
+        let status = log.with_state(|state| state.get::<Kv>().import_status());
+        let step =
+            status.filter(|it| it.phase != ImportPhase::Finished && self.status.sees_commits());
+        let condition = watch.condition(step, tokio::time::Instant::now());
+        let is_abandoned = condition.as_ref().is_some_and(Condition::is_critical);
+        self.metrics.show_import_abandoned(is_abandoned);
+        self.status.set_conditions(import::ABANDONED, condition);
     }
 
     fn health(&self, members: &[Member]) -> Health {

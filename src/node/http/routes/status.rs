@@ -6,6 +6,7 @@ use crate::http::node::leader;
 use crate::http::request::requester::Requester;
 use crate::observe::metrics::string_keys;
 use crate::observe::status::{Missing, Phase, waiting};
+use crate::observe::volumes::Audience;
 use synod_api::types::{AdmissionStatus, Rejection};
 use synod_chain::in_ether;
 use synod_ledger::CausalStats;
@@ -61,8 +62,17 @@ pub(super) async fn status(
             ..types::FullStatus::default()
         },
     };
+    let audience = match reader {
+        Reader::Own => Audience::Operator,
+        Reader::Stranger => Audience::Public,
+    };
     let conditions = node.as_ref().map_or_else(Vec::new, |node| {
-        node.conditions(&full, signing.as_ref(), &node.member_list().members)
+        node.conditions(
+            &full,
+            signing.as_ref(),
+            &node.member_list().members,
+            audience,
+        )
     });
     let log_at_start = node
         .as_ref()

@@ -11,6 +11,7 @@ use super::prelude::*;
 use super::signed::{json_response, skipped_signers, to_json, upgrade_needed, writable};
 use crate::http::node::leader;
 use crate::http::request::requester::Requester;
+use crate::observe::volumes::{self, Published};
 use axum::body::Body;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
@@ -24,7 +25,6 @@ use synod_wire::Address;
 
 const LEVEL: FeatureLevel = FeatureLevel::V4;
 const FEATURE: &str = "Volumes";
-const PUBLISHED_MAX: usize = 1_000;
 
 fn app_of(requester: Requester) -> Result<Address, Problem> {
     requester.app().ok_or_else(|| {
@@ -145,22 +145,9 @@ async fn binary<T: Serialize>(
 
 /// It reads this node's state, which may be behind.
 pub(super) async fn published(Node(node): Node) -> Json<Value> {
-    let look = |all: &Namespaces| {
-        let is_admitted = |app| all.admission(app).is_none_or(|it| it.is_admitted);
-        let shown = all.volumes().filter_map(|(app, name, volume)| {
-            let summary = volume.summary().filter(|_| is_admitted(app))?;
-            Some(json!({
-                "app": app.to_string(),
-                "name": name,
-                "holder": summary.holder,
-                "standbys": summary.standbys,
-                "size_bytes": summary.size_bytes,
-                "last_snapshot": summary.last_snapshot_s,
-            }))
-        });
-        Vec::from_iter(shown.take(PUBLISHED_MAX))
+    let volumes = match node.replica() {
+        Some(log) => volumes::read(log).await,
+        None => Vec::new(),
     };
-    let log = node.replica().map(|log| log.handle::<Namespaces>());
-    let volumes = log.map(|log| log.read_local(|all| look(all)));
-    Json(json!({ "volumes": volumes.unwrap_or_default() }))
+    Json(json!({ "volumes": Vec::from_iter(volumes.iter().map(Published::to_json)) }))
 }

@@ -2,6 +2,7 @@
 
 use crate::observe::alerts::{Notifier, Topic};
 use crate::observe::messages::Severity;
+use crate::observe::volumes::Problem;
 use std::collections::BTreeMap;
 use std::time::Duration;
 use synod_api::types::Condition;
@@ -15,6 +16,7 @@ const ALERTS: &[&str] = &[
     "backup_failed",
     "backup_overdue",
     "contradiction",
+    crate::observe::import::ABANDONED,
     "kv_namespace_no_space",
     "kv_no_space",
     "log_damaged",
@@ -23,10 +25,15 @@ const ALERTS: &[&str] = &[
     "no_confidence",
     "tcb_update",
     super::members::LOST,
+    Problem::NotServed.code(),
+    Problem::BucketStuck.code(),
+    Problem::CheckpointOverdue.code(),
 ];
 const REPEAT_EVERY: Duration = Duration::from_secs(12 * 3_600);
 /// A restarted node dates unanchored entries at the last anchor, so it often sees a short overdue period.
 const OVERDUE_DELAY_MAX: Duration = Duration::from_secs(60);
+/// A failover of an application ends sooner.
+const VOLUME_DELAY: Duration = Duration::from_secs(60);
 
 #[derive(Clone, Copy)]
 struct Schedule {
@@ -56,6 +63,7 @@ impl Alerting {
             let delay = match code {
                 "anchor_overdue" => anchor_interval.min(OVERDUE_DELAY_MAX),
                 "backup_failed" if !condition.is_critical() => continue,
+                _ if code.starts_with("volume_") => VOLUME_DELAY,
                 _ => Duration::ZERO,
             };
             let key = (topic, condition.cause.clone());

@@ -62,7 +62,7 @@ fn exported() -> BTreeSet<String> {
 
 fn rows(text: &str) -> BTreeSet<String> {
     let labels = |name: &str| match name.trim_start_matches("synod_") {
-        // These have no series without a chain, links and the etcd API.
+        // These have no series without a chain, links, volumes and the etcd API.
         "kv_requests" | "kv_requests_failed" => "`method`".to_owned(),
         "rpc_requests" => "`endpoint`, `method`, `outcome`".to_owned(),
         "grpc_server_handling_seconds" => "`grpc_method`, `grpc_service`, `grpc_type`".to_owned(),
@@ -70,6 +70,8 @@ fn rows(text: &str) -> BTreeSet<String> {
             "`grpc_code`, `grpc_method`, `grpc_service`, `grpc_type`".to_owned()
         }
         _ if name.starts_with("etcd_network_peer_") => "`To`".to_owned(),
+        "volume_state" => "`app`, `volume`, `state`".to_owned(),
+        "volume_condition" => "`app`, `volume`, `code`".to_owned(),
         "links_refused" => "`reason`".to_owned(),
         _ => match text.split_once(&format!("\n{name}_total{{")) {
             Some((_, series)) => {
@@ -163,6 +165,27 @@ fn documented_metrics_match_the_exported_ones() {
         missing.is_empty() && stale.is_empty(),
         "docs/metrics.md lacks {missing:#?} and has without reason {stale:#?}"
     );
+}
+
+#[test]
+fn each_condition_of_a_volume_has_an_alert_a_panel_and_bounded_series() {
+    use crate::observe::volumes::Problem;
+    let metrics = Metrics::default();
+    let volume = |number: u8| {
+        let mut volume = Published::default();
+        volume.name = number.to_string();
+        volume
+    };
+    metrics.show_volumes((0..200).map(volume).collect());
+    let text = metrics.render();
+    for code in Problem::ALL.map(Problem::code) {
+        let label = format!("code=\"{code}\"");
+        assert_eq!(text.matches(&label).count(), 100);
+        assert!(
+            ALERTS.contains(&label) && DASHBOARD.contains(code),
+            "{code}"
+        );
+    }
 }
 
 #[test]

@@ -7,16 +7,20 @@ use super::Values;
 use super::counters::Labels;
 use crate::lock;
 use crate::observe::refusals;
+use crate::observe::volumes::Problem;
 use prometheus_client::collector::Collector;
 use prometheus_client::encoding::{DescriptorEncoder, EncodeMetric};
 use prometheus_client::metrics::counter::{ConstCounter, Counter};
-use prometheus_client::metrics::{family::Family, gauge::ConstGauge};
+use prometheus_client::metrics::{family::Family, gauge::ConstGauge, gauge::Gauge};
 use std::fmt;
 use synod_api::types::TcbState;
 use synod_chain::Chain;
 use synod_etcd::MethodCount;
 use synod_net::links::LinkStats;
 use synod_net::udp::Tally;
+
+/// The volumes that get series of their own. Applications choose their names.
+const LABELLED_VOLUMES_MAX: usize = 100;
 
 impl fmt::Debug for Values {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -95,6 +99,7 @@ impl Collector for Values {
 
         self.encode_kv(&mut put)?;
         self.encode_checkpoints(&mut put)?;
+        self.encode_volumes(&mut put)?;
         let optional = self.optional_gauges().into_iter().chain(self.backup_gauges());
         for (name, value, help) in optional.chain(self.anchor_gauges()) {
             value.map_or(Ok(()), |value| put(name, &gauge(value), help))?;
@@ -134,6 +139,7 @@ impl Values {
             "Size of the state that fits in the memory of the smallest member")?;
         put("memory_full", &gauge(kv.full_member.is_some()),
             "1 while a member's memory has no room for a large put")?;
+        put("kv_import_abandoned", &self.import_abandoned, "1 while an unfinished import from etcd makes no progress")?;
         put("kv_namespaces", &gauge(kv.namespaces), "Applications that have a namespace of keys")?;
         put("kv_namespaces_no_space", &gauge(kv.namespaces_no_space), "Namespaces that are full and refuse puts")?;
         put("kv_namespaces_size_bytes", &gauge(kv.namespaces_size_bytes), "Size of all applications' namespaces together")?;
@@ -156,6 +162,26 @@ impl Values {
         put("snapshot_signed_index", &gauge(stats.snapshot_index),
             "Log index of the newest snapshot that this node keeps with the signatures of a majority")?;
         Ok(())
+    }
+
+    /// The volumes with the most severe problems come first, so the limit hides no outage behind a healthy volume.
+    #[rustfmt::skip]
+    fn encode_volumes(&self, put: &mut impl FnMut(&str, &dyn EncodeMetric, &str) -> fmt::Result) -> fmt::Result {
+        let all = lock(&self.volumes).clone();
+        let mut volumes = Vec::from_iter(all.iter());
+        volumes.sort_by_cached_key(|it| it.problems().next().map_or(u8::MAX, |worst| worst as u8));
+        let [states, conditions] = [(); 2].map(|()| Family::<Labels, Gauge>::default());
+        for volume in volumes.into_iter().take(LABELLED_VOLUMES_MAX) {
+            let labels = |label, value: &str| {
+                vec![("app", volume.app.to_string()), ("volume", volume.name.clone()), (label, value.to_owned())]
+            };
+            states.get_or_create(&labels("state", volume.state().name())).set(1);
+            for problem in Problem::ALL {
+                conditions.get_or_create(&labels("code", problem.code())).set(volume.has(problem).into());
+            }
+        }
+        put("volume_state", &states, "1 for the state that a published volume is in")?;
+        put("volume_condition", &conditions, "1 while a published volume has this condition")
     }
 
     /// Absent without a schedule.
