@@ -87,7 +87,12 @@ deployed("users sign in to a deployed cluster, and root sees the users and backu
   await expect(page.locator("#published")).toBeHidden();
   const volume = { app: "0x01", name: "data", holder: MARKUP, standbys: ["b"], size_bytes: 0, last_snapshot: null };
   await page.route("**/volumes", route => route.fulfill({ json: { volumes: [volume] } }));
-  await expect(page.locator("#volumes td")).toHaveText(["dataapp 0x01", MARKUP, "b", /^0/, "none"]);
+  const copies = `${MARKUP} holderb standby`;
+  await expect(page.locator("#volumes td")).toHaveText(["dataapp 0x01", "unknown", copies, /^0/, "none"]);
+  const conditions = ["volume_not_served", "volume_bucket_stuck"];
+  Object.assign(volume, { state: "blocked", copies: [{ name: "a", state: "blocked" }], conditions });
+  await expect(page.locator("#volumes .pill.bad")).toHaveText("blocked");
+  await expect(page.locator("#volumes .pill.warn")).toHaveText("bucket stuck");
   await capture(page, "admin");
   await goTo(page, "Attestation");
   await expect(page.getByRole("region", { name: "Node 1" })).toContainText("It refuses variables");

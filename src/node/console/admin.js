@@ -35,6 +35,9 @@ import { after } from "./tree.js";
  * @property {string[]} standbys
  * @property {number} size_bytes
  * @property {number | null} last_snapshot
+ * @property {string} [state] Absent up to release 0.4.0, like the following.
+ * @property {{ name: string, state: string }[]} [copies]
+ * @property {string[]} [conditions]
  */
 
 const POLL_MS = 2000;
@@ -42,6 +45,12 @@ const TEXT_BYTES_MAX = 120;
 const DATE = new Intl.DateTimeFormat("en-GB", { dateStyle: "medium", timeStyle: "short" });
 /** @type {Record<string, string>} */
 const VERBS = { READ: "read", WRITE: "write", READWRITE: "read and write" };
+/** @type {Record<string, string>} */
+const VOLUME_WARNINGS = {
+  volume_bucket_stuck: "bucket stuck",
+  volume_checkpoint_overdue: "checkpoint overdue",
+  volume_no_standby: "no standby",
+};
 
 let users = /** @type {Users | ApiError | null} */ (null);
 let schedule = /** @type {Schedule | ApiError | null} */ (null);
@@ -165,16 +174,36 @@ function renderBackups() {
 }
 
 /** @param {Volume} volume */
-const volumeRow = ({ app, name, holder, standbys, size_bytes: bytes, last_snapshot: snapshot }) =>
-  html(
+function volumeState({ state: word = "unknown", conditions = [] }) {
+  const pill = (/** @type {string} */ tone, /** @type {string} */ text) =>
+    html("li", {}, html("span", { class: `pill ${tone}` }, text));
+  const tone = conditions.includes("volume_not_served") ? "bad" : word === "serving" ? "ok" : "neutral";
+  const warnings = conditions.filter(it => it !== "volume_not_served");
+  return html("ul", {}, pill(tone, word), ...warnings.map(it => pill("warn", VOLUME_WARNINGS[it] ?? it)));
+}
+
+/** The copies' own reports. Without any, the names in the last holder's summary. @param {Volume} volume */
+function volumeCopies({ state: word = "unknown", holder, standbys, copies = [] }) {
+  const named = [{ name: holder, state: "holder" }, ...standbys.map(name => ({ name, state: "standby" }))];
+  const rows = (word === "unknown" ? named.filter(it => it.name) : copies).map(it =>
+    html("li", {}, code(utf8(it.name)), ` ${it.state}`),
+  );
+  return rows.length ? html("ul", {}, ...rows) : "none";
+}
+
+/** @param {Volume} volume */
+function volumeRow(volume) {
+  const { app, name, size_bytes: bytes, last_snapshot: snapshot } = volume;
+  return html(
     "tr",
     { "data-key": `${app}/${name}` },
     html("td", {}, code(utf8(name)), html("small", { title: app }, `app ${shortHex(app)}`)),
-    html("td", {}, holder ? code(utf8(holder)) : "none"),
-    html("td", {}, standbys.length ? html("ul", {}, ...standbys.map(it => html("li", {}, code(utf8(it))))) : "none"),
+    html("td", {}, volumeState(volume)),
+    html("td", {}, volumeCopies(volume)),
     html("td", {}, size(bytes)),
     html("td", {}, snapshot === null ? "none" : `${age(Date.now() / 1000 - snapshot)} ago`),
   );
+}
 
 function renderVolumes() {
   const volumes = !published || published instanceof ApiError ? [] : published.volumes;

@@ -81,7 +81,7 @@ export function assess(state) {
   }
 }
 
-/** @param {State} state @param {Status} status */
+/** @param {State} state @param {Status} status @returns {Health} */
 function assessServing({ members, lab }, status) {
   /** @param {(member: Member) => boolean} test */
   const those = test => members.filter(test).map(member => member.token_id);
@@ -123,7 +123,12 @@ function assessServing({ members, lab }, status) {
   if (recovering.length) return health("starting", `${are(recovering)} catching up; ${rest}`, margin);
   const all = `${members.length === 1 ? "The only member is" : `All ${members.length} members are`} up, and node ${leader} leads`;
   const [warning] = warnings(status);
-  if (warning) return health("degraded", `${all}, but node ${status.token_id} needs attention.`, warning);
+  const code = status.conditions?.[0]?.code ?? "";
+  if (code === "volume_not_served") {
+    return { ...health("degraded", `${all}, but an application is not served.`, warning), tone: "bad" };
+  }
+  const who = code.startsWith("volume_") ? "an application" : `node ${status.token_id}`;
+  if (warning) return health("degraded", `${all}, but ${who} needs attention.`, warning);
   return health("healthy", `${all}.`, margin);
 }
 
