@@ -21,6 +21,8 @@ const SOCKET: &str = "/run/synod/engine.sock";
 const FILE: &str = "/run/synod/compose.yaml";
 const PATH: &str = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";
 const START_POLL: Duration = Duration::from_millis(100);
+/// A copy whose engine hangs at its start must not keep the lease for ever.
+const START_TIMEOUT: Duration = Duration::from_secs(300);
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
 const ANSWER_BYTES_MAX: u64 = 16 << 20;
 
@@ -95,14 +97,18 @@ impl Engine {
 
     /// Runs `work` once the engine answers, and fails as soon as the engine ends.
     pub(super) async fn during<T>(&mut self, work: impl Future<Output = T>) -> Result<T> {
-        let work = async {
+        let answers = async {
             while get("/version").await.is_err() {
                 sleep(START_POLL).await;
             }
-            work.await
+        };
+        let work = async {
+            let answered = timeout(START_TIMEOUT, answers).await;
+            answered.context("the private engine does not answer")?;
+            Ok(work.await)
         };
         tokio::select! {
-            value = work => Ok(value),
+            result = work => result,
             status = self.0.0.wait() => bail!("the private engine has ended ({})", status?),
         }
     }

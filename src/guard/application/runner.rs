@@ -14,12 +14,17 @@ use std::time::Duration;
 use synod_compose::paths::{DIR, LOCAL};
 use synod_compose::settings::Storage;
 use synod_compose::{Application, Database};
-use tokio::time::sleep;
+use tokio::time::{sleep, timeout};
 
 const POLL: Duration = Duration::from_secs(1);
 const PAUSE_MAX: Duration = Duration::from_secs(60);
 /// With the pauses between them, these take about four minutes.
 const UP_ATTEMPTS_MAX: u32 = 10;
+/// How long the health port shows that a first start has failed. It also spaces the attempts.
+const FAILURE_PAUSE: Duration = Duration::from_secs(30);
+/// How long the services get to stop after a failure. Docker gives a requested stop as long.
+const STOP_TIMEOUT: Duration = Duration::from_secs(80);
+const STARTING: &str = "starting the services";
 
 /// Returns once the application has stopped. An error makes guard exit, so that a standby takes over.
 pub(super) async fn run(
@@ -37,7 +42,7 @@ pub(super) async fn run(
             return Ok(());
         }
     };
-    Report::starting("starting the services").publish()?;
+    Report::starting(STARTING).publish()?;
     let mut engine = Engine::start()?;
     let unfinished = lay_out(application, &folders)?;
     compose.write_file(application, &unfinished)?;
@@ -51,9 +56,26 @@ pub(super) async fn run(
         () = &mut stop => Ok(()),
     };
     Report::starting("stopping the services").publish()?;
-    // Docker Compose stops each service before those that it depends on.
-    engine.during(compose.run(&["stop"])).await??;
-    engine.stop().await?;
+    let stop_all = async {
+        // Docker Compose stops each service before those that it depends on.
+        engine.during(compose.run(&["stop"])).await??;
+        engine.stop().await
+    };
+    wind_down(result, stop_all, STOP_TIMEOUT).await
+}
+
+/// Runs `stop_all`. After a failure it gets only `limit`, or a copy whose engine hangs would keep the lease for ever. A
+/// requested stop has its caller's limit.
+async fn wind_down(
+    result: Result<()>,
+    stop_all: impl Future<Output = Result<()>>,
+    limit: Duration,
+) -> Result<()> {
+    if result.is_ok() {
+        return stop_all.await;
+    }
+    // Guard kills what is left.
+    drop(timeout(limit, stop_all).await);
     result
 }
 
@@ -90,6 +112,7 @@ async fn start(
             first_start(application, compose, database).await?;
             folders.finish(&database.volume)?;
         }
+        Report::starting(STARTING).publish()?;
     }
     let mut pause = POLL;
     for _ in 0..UP_ATTEMPTS_MAX {
@@ -131,6 +154,12 @@ async fn first_start(
         compose
             .run(&["logs", "--no-color", "--tail=20", service])
             .await?;
+        let reason = format!(
+            "{service} has failed to create its database. Check its variables, and that the quota has room"
+        );
+        Report::starting(reason).publish()?;
+        compose.run(&["stop", service]).await?;
+        sleep(FAILURE_PAUSE).await;
         bail!("the first start of {service} has failed. The next start begins it again");
     }
     // Its open files would stay in fsync mode, which applies to every unfinished volume.
@@ -158,4 +187,17 @@ async fn watch(application: &Application) -> Result<Infallible> {
     Err(anyhow!(
         "the application has been unhealthy for minutes, so this copy makes way for a standby"
     ))
+}
+
+#[tokio::test]
+async fn only_a_stop_after_a_failure_has_a_limit() {
+    let limit = Duration::ZERO;
+    let failed = wind_down(Err(anyhow!("unhealthy")), std::future::pending(), limit);
+    assert_eq!(failed.await.unwrap_err().to_string(), "unhealthy");
+    let slow = async {
+        sleep(Duration::from_millis(10)).await;
+        Err(anyhow!("slow"))
+    };
+    let requested = wind_down(Ok(()), slow, limit);
+    assert_eq!(requested.await.unwrap_err().to_string(), "slow");
 }
