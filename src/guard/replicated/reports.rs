@@ -41,6 +41,8 @@ pub(super) async fn during<T>(session: &Session, work: impl Future<Output = T>) 
 
 fn describe(status: &Status, name: &str) -> CopyReport {
     let is_blocked_start = status.is_blocked() && !status.is_standby();
+    // A frozen copy doubts its lease before the cluster ends it.
+    let has_taken_over = matches!(status.phase(), Phase::Running | Phase::Stopping);
     CopyReport {
         name: name.to_owned(),
         state: match status.state() {
@@ -53,7 +55,7 @@ fn describe(status: &Status, name: &str) -> CopyReport {
             State::Blocked(_) => CopyState::Blocked,
             State::Stopping => CopyState::Stopping,
         },
-        claims_lease: is_blocked_start || status.standing() != Standing::Lapsed,
+        claims_lease: has_taken_over || is_blocked_start || status.standing() != Standing::Lapsed,
         bucket_stuck: status.warning().is_some(),
         checkpoint_overdue: status.is_checkpoint_overdue(),
     }
