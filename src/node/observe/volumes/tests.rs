@@ -1,3 +1,5 @@
+//! The states and conditions of published volumes, and the checks of their reports.
+
 use super::*;
 use CopyState::{Blocked, Frozen, Serving, Stalled, Standby, Starting, Unhealthy};
 use Problem::{BucketStuck, CheckpointOverdue, NoStandby, NotServed};
