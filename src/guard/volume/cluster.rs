@@ -7,6 +7,7 @@ use crate::replicated::standbys::own_name;
 use bytes::Bytes;
 use rand_core::{OsRng, RngCore};
 use std::collections::BTreeMap;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 use synod_client::{Hash, KeyEpoch, VolumeBackups, VolumeReading, VolumeSummary, VolumeWrite};
@@ -27,6 +28,8 @@ pub(super) struct Nodes {
     /// That of the newest answer.
     history: Mutex<Option<synod_client::History>>,
     summary: Mutex<Option<VolumeSummary>>,
+    /// This copy is stopping cleanly, so its writes name no holder.
+    is_leaving: AtomicBool,
     secrets: Mutex<BTreeMap<Epoch, Zeroizing<[u8; 32]>>>,
 }
 
@@ -53,6 +56,7 @@ impl Nodes {
             session: Arc::clone(session),
             history: Mutex::default(),
             summary: Mutex::new(summary),
+            is_leaving: AtomicBool::new(false),
             secrets: Mutex::default(),
         }
     }
@@ -68,7 +72,8 @@ impl Nodes {
         history
     }
 
-    /// The next commits show this in the console. Returns whether it has changed in more than its size, or has its first size.
+    /// The next commits show this in the console. Returns whether it has changed in more than its size, or has its
+    /// first size.
     pub(super) fn publish(&self, summary: VolumeSummary) -> bool {
         let facts =
             |it: &VolumeSummary| (it.standbys.clone(), it.last_snapshot_s, it.size_bytes == 0);
@@ -77,9 +82,15 @@ impl Nodes {
     }
 
     pub(super) fn unpublish_holder(&self) {
-        if let Some(summary) = &mut *lock(&self.summary) {
+        self.is_leaving.store(true, Ordering::SeqCst);
+    }
+
+    fn summary(&self) -> Option<VolumeSummary> {
+        let mut summary = lock(&self.summary).clone()?;
+        if self.is_leaving.load(Ordering::SeqCst) {
             (summary.holder, summary.standbys) = Default::default();
         }
+        Some(summary)
     }
 
     fn retry<T>(
@@ -220,7 +231,7 @@ impl Cluster for Nodes {
             puts: write.changes.puts.clone(),
             reserve_bytes: write.changes.reserve_bytes,
             is_full: write.changes.is_full,
-            summary: lock(&self.summary).clone(),
+            summary: self.summary(),
         };
         self.retry(async || {
             let answer = match self.volume.write(&write).await {
