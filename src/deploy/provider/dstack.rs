@@ -110,8 +110,12 @@ pub(super) fn create(cli: &Cli<'_>, spec: &Spec, cvm: &Cvm, app: Address) -> Res
     ];
     let gateways = &spec.nodes[&cvm.node].gateway_urls;
     args.extend(gateways.iter().flat_map(|url| ["--gateway-url", url]));
-    cli.order(&cvm.name, &[args, kms_urls(spec), machine(spec)].concat())
-        .map(drop)
+    match cli.order(&cvm.name, &[args, kms_urls(spec), machine(spec)].concat()) {
+        Err(why) if why.to_string().contains("use_mrconfigid") => {
+            Err(why.context("the host's operator must set use_mrconfigid = true for dstack-vmm"))
+        }
+        other => other.map(drop),
+    }
 }
 
 pub(super) fn update(cli: &Cli<'_>, spec: &Spec, vm: &Vm, app: Address) -> Result<()> {
