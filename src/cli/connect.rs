@@ -6,7 +6,7 @@ use clap::{Arg, ArgMatches, Command, value_parser};
 use std::collections::BTreeSet;
 use std::net::{Ipv4Addr, SocketAddr};
 use synod_command::parse::{address_or_warn, hash};
-use synod_guard::connect::Options;
+use synod_guard::connect::{Options, Target};
 use synod_net::application::Identity;
 use synod_wire::Address;
 
@@ -82,49 +82,49 @@ fn listen(text: &str) -> Result<SocketAddr, &'static str> {
         .map_err(|_| "not an address. Write PORT or IP:PORT, such as 15432")
 }
 
-/// The application, its gateways, and its ports with TLS if they are known.
-type Target = (Identity, BTreeSet<String>, Option<BTreeSet<u16>>);
-
 #[cfg(feature = "operator")]
-fn named(args: &ArgMatches) -> Result<Target> {
+fn named(args: &ArgMatches) -> Result<(Target, BTreeSet<u16>)> {
     let address = crate::deployment::application(args)?;
-    Ok((
+    let (identity, gateways) = (
         address.identity()?,
         address.copies.into_values().map(|it| it.gateway).collect(),
-        Some(address.tls_ports),
-    ))
+    );
+    Ok((Target { identity, gateways }, address.tls_ports))
 }
 
 #[cfg(not(feature = "operator"))]
-fn named(_: &ArgMatches) -> Result<Target> {
+fn named(_: &ArgMatches) -> Result<(Target, BTreeSet<u16>)> {
     anyhow::bail!(
         "this node-only build reads no deployment. Pass --app-id, --kms-root and --gateway from address.json"
     )
 }
 
-pub(crate) fn run(args: &ArgMatches) -> Result<()> {
-    let (identity, mut gateways, ports) = match args.get_one("app-id") {
+/// The target, and its ports with TLS if they are known.
+fn target(args: &ArgMatches) -> Result<(Target, Option<BTreeSet<u16>>)> {
+    let (mut target, ports) = match args.get_one("app-id") {
         Some(app) => {
             let identity = Identity {
                 app: Address(*app),
                 kms_roots: all(args, "kms-root").into_iter().collect(),
             };
-            (
-                identity,
-                all::<String>(args, "gateway")
-                    .iter()
-                    .map(|it| synod_input::word(it))
-                    .collect(),
-                None,
-            )
+            let gateways = all::<String>(args, "gateway")
+                .iter()
+                .map(|it| synod_input::word(it))
+                .collect();
+            (Target { identity, gateways }, None)
         }
-        None => named(args)?,
+        None => named(args).map(|(target, ports)| (target, Some(ports)))?,
     };
-    gateways.retain(|it| !it.is_empty());
+    target.gateways.retain(|it| !it.is_empty());
     ensure!(
-        !gateways.is_empty() && gateways.iter().all(|it| !it.contains('/')),
+        !target.gateways.is_empty() && target.gateways.iter().all(|it| !it.contains('/')),
         "name each gateway as DOMAIN or DOMAIN:PORT"
     );
+    Ok((target, ports))
+}
+
+pub(crate) fn run(args: &ArgMatches) -> Result<()> {
+    let ((first, ports), own) = (target(args)?, args.clone());
     let only = ports
         .as_ref()
         .filter(|it| it.len() == 1)
@@ -139,8 +139,8 @@ pub(crate) fn run(args: &ArgMatches) -> Result<()> {
     }
     let port = port.context("pass the application's --port")?;
     synod_guard::connect::run(Options {
-        identity,
-        gateways: gateways.into_iter().collect(),
+        target: first,
+        reload: Box::new(move || Some(target(&own).ok()?.0)),
         port,
         listen: args
             .get_one("listen")

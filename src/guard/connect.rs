@@ -5,6 +5,7 @@
 use crate::relay::{self, ACCEPT_PAUSE, CONNECTIONS_MAX};
 use anyhow::{Context, Result};
 use futures_util::future::select_all;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
@@ -20,10 +21,17 @@ const RETRY_INTERVAL: Duration = Duration::from_millis(250);
 const PROBE_INTERVAL: Duration = Duration::from_secs(2);
 const WARNING_INTERVAL: Duration = Duration::from_secs(10);
 
-pub struct Options {
+#[derive(Clone, PartialEq, Eq)]
+pub struct Target {
     pub identity: Identity,
     /// It is not empty.
-    pub gateways: Vec<String>,
+    pub gateways: BTreeSet<String>,
+}
+
+pub struct Options {
+    pub target: Target,
+    /// Reads the target again, because a deployment may move to another gateway or KMS root.
+    pub reload: Box<dyn Fn() -> Option<Target> + Send + Sync>,
     pub port: u16,
     pub listen: SocketAddr,
     /// How long a new connection waits for a serving copy.
@@ -33,7 +41,8 @@ pub struct Options {
 /// Where a copy has served.
 #[derive(Clone)]
 struct Sighting {
-    gateway: usize,
+    identity: Identity,
+    gateway: String,
     /// Each run of guard has its own.
     certificate: Vec<u8>,
     asked_at: Instant,
@@ -44,9 +53,9 @@ struct Proxy {
     /// Each open connection subscribes.
     sighting: watch::Sender<Option<Sighting>>,
     /// Held during a search, so that waiting clients share it.
-    searching: tokio::sync::Mutex<()>,
+    target: tokio::sync::Mutex<Target>,
     /// The last failure at each gateway.
-    failures: Mutex<Vec<String>>,
+    failures: Mutex<BTreeMap<String, String>>,
     warned_at: Mutex<Option<Instant>>,
 }
 
@@ -63,15 +72,19 @@ pub fn run(options: Options) -> Result<()> {
         let listener = listener.with_context(|| {
             format!("cannot listen on {address}. Choose another port with --listen")
         })?;
-        let (own, port, app) = (listener.local_addr()?, options.port, options.identity.app);
+        let (own, port, app) = (
+            listener.local_addr()?,
+            options.port,
+            options.target.identity.app,
+        );
         synod_command::output::write(&format!(
             "{own} leads to port {port} of application {app}\n"
         ))?;
         let proxy = Arc::new(Proxy {
-            failures: Mutex::new(vec![String::new(); options.gateways.len()]),
+            failures: Mutex::default(),
+            target: tokio::sync::Mutex::new(options.target.clone()),
             options,
             sighting: watch::Sender::new(None),
-            searching: tokio::sync::Mutex::default(),
             warned_at: Mutex::default(),
         });
         tokio::select! {
@@ -131,9 +144,9 @@ impl Proxy {
             .checked_sub(2 * PROBE_INTERVAL)
             .unwrap_or_else(Instant::now);
         loop {
-            let gateway = self.find(since).await;
+            let found = self.find(since).await;
             since = Instant::now();
-            if let Some(stream) = self.dial(gateway, None).await {
+            if let Some(stream) = self.dial(&found.identity, &found.gateway, None).await {
                 return stream;
             }
             sleep(RETRY_INTERVAL).await;
@@ -149,31 +162,53 @@ impl Proxy {
         }
     }
 
-    /// Returns a gateway behind which a copy has served after `since`.
-    async fn find(&self, since: Instant) -> usize {
-        let _searching = self.searching.lock().await;
+    /// Waits until a copy has served after `since`.
+    async fn find(&self, since: Instant) -> Sighting {
+        let mut target = self.target.lock().await;
         if let Some(known) = self
             .sighting
             .borrow()
             .as_ref()
             .filter(|it| it.asked_at >= since)
         {
-            return known.gateway;
+            return known.clone();
         }
-        let probes = (0..self.options.gateways.len()).map(|it| Box::pin(self.probe(it)));
-        let (found, gateway, _) = select_all(probes).await;
-        self.sighting.send_replace(Some(found));
-        gateway
+        loop {
+            let probes = target
+                .gateways
+                .iter()
+                .map(|it| Box::pin(self.probe(&target.identity, it)));
+            let changed = tokio::select! {
+                (found, ..) = select_all(probes) => {
+                    self.sighting.send_replace(Some(found.clone()));
+                    return found;
+                }
+                changed = self.await_change(&target) => changed,
+            };
+            *target = changed;
+        }
     }
 
-    async fn probe(&self, gateway: usize) -> Sighting {
+    async fn await_change(&self, target: &Target) -> Target {
+        loop {
+            sleep(PROBE_INTERVAL / 2).await;
+            if let Some(new) = (self.options.reload)()
+                .filter(|it| it != target && it.identity.app == target.identity.app)
+            {
+                return new;
+            }
+        }
+    }
+
+    async fn probe(&self, identity: &Identity, gateway: &str) -> Sighting {
         let began = Instant::now();
         loop {
             let asked_at = Instant::now();
-            if let Some(stream) = self.dial(gateway, Some(PROBE)).await {
+            if let Some(stream) = self.dial(identity, gateway, Some(PROBE)).await {
                 let certificate = application::chain(&stream)[0].to_vec();
                 return Sighting {
-                    gateway,
+                    identity: identity.clone(),
+                    gateway: gateway.to_owned(),
                     certificate,
                     asked_at,
                 };
@@ -182,17 +217,16 @@ impl Proxy {
         }
     }
 
-    async fn dial(&self, gateway: usize, protocol: Option<&[u8]>) -> Option<Stream> {
-        let Options {
-            identity,
-            gateways,
-            port,
-            ..
-        } = &self.options;
+    async fn dial(
+        &self,
+        identity: &Identity,
+        gateway: &str,
+        protocol: Option<&[u8]>,
+    ) -> Option<Stream> {
         let route = Route {
             id: identity.app,
-            port: *port,
-            gateway: &gateways[gateway],
+            port: self.options.port,
+            gateway,
         };
         let result = identity.dial(route, protocol).await;
         let failure = result
@@ -200,7 +234,10 @@ impl Proxy {
             .err()
             .map(ToString::to_string)
             .unwrap_or_default();
-        self.failures.lock().unwrap_or_else(PoisonError::into_inner)[gateway] = failure;
+        self.failures
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner)
+            .insert(gateway.to_owned(), failure);
         if let Err(Error::Refused(..)) = result {
             self.warn("a gateway has led to somebody else");
         }
@@ -217,7 +254,7 @@ impl Proxy {
             warn(&format!("warning: {summary}"));
             let failures = self.failures.lock().unwrap_or_else(PoisonError::into_inner);
             failures
-                .iter()
+                .values()
                 .filter(|it| !it.is_empty())
                 .for_each(|it| warn(&plain(&format!("  {it}"))));
         }

@@ -29,7 +29,7 @@ const DIAL_TIMEOUT: Duration = Duration::from_secs(5);
 pub type Stream = tokio_rustls::client::TlsStream<TcpStream>;
 
 /// Whom a client accepts.
-#[derive(Clone)]
+#[derive(Clone, PartialEq, Eq)]
 pub struct Identity {
     pub app: Address,
     /// SHA-256 of the SubjectPublicKeyInfo of each trusted KMS root.

@@ -63,9 +63,7 @@ pub(super) fn show(application: &Application<'_>, steps: &[Step], fee_wei: u128)
             );
         }
         if app.bucket.is_none() {
-            say!(
-                "warning    It has no bucket, so it keeps no snapshots, and only the cluster's backups hold its data."
-            );
+            say!("warning    It has no bucket, so only the cluster's backups hold its data.");
         }
     }
     for (number, step) in (1..).zip(steps) {
