@@ -6,7 +6,8 @@ use rustix::process::{Pid, Signal, kill_process, kill_process_group};
 use serde_json::Value;
 use std::collections::BTreeSet;
 use std::ffi::OsString;
-use std::process::Stdio;
+use std::pin::pin;
+use std::process::{ExitStatus, Stdio};
 use std::time::Duration;
 use synod_compose::variables::{self, GATEWAY_DOMAIN};
 use synod_compose::{Application, engine_file};
@@ -23,6 +24,8 @@ const PATH: &str = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin
 const START_POLL: Duration = Duration::from_millis(100);
 /// A copy whose engine hangs at its start must not keep the lease for ever.
 const START_TIMEOUT: Duration = Duration::from_secs(300);
+/// The engine gives its containerd 15 s to start, and exits if a busy machine takes longer.
+const START_ATTEMPTS_MAX: u32 = 4;
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
 const ANSWER_BYTES_MAX: u64 = 16 << 20;
 
@@ -74,11 +77,22 @@ impl Drop for Job {
     }
 }
 
-pub(super) struct Engine(Job);
+pub(super) struct Engine {
+    job: Job,
+    /// It may have containers since then, so it is never started again.
+    has_answered: bool,
+}
 
 impl Engine {
-    /// The image's entrypoint prepares cgroups and iptables. Without the word `dockerd`, it would listen on TCP.
     pub(super) fn start() -> Result<Self> {
+        Ok(Self {
+            job: Self::spawn()?,
+            has_answered: false,
+        })
+    }
+
+    /// The image's entrypoint prepares cgroups and iptables. Without the word `dockerd`, it would listen on TCP.
+    fn spawn() -> Result<Job> {
         let mut command = command("dockerd-entrypoint.sh");
         command.args([
             "dockerd",
@@ -92,34 +106,57 @@ impl Engine {
             format!("--exec-root={RUN}/engine"),
             format!("--pidfile={RUN}/engine.pid"),
         ]);
-        Job::start(command).map(Self)
+        Job::start(command)
     }
 
     /// Runs `work` once the engine answers, and fails as soon as the engine ends.
     pub(super) async fn during<T>(&mut self, work: impl Future<Output = T>) -> Result<T> {
-        let answers = async {
-            while get("/version").await.is_err() {
-                sleep(START_POLL).await;
-            }
-        };
-        let work = async {
-            let answered = timeout(START_TIMEOUT, answers).await;
-            answered.context("the private engine does not answer")?;
-            Ok(work.await)
-        };
+        if !self.has_answered {
+            let answers = async {
+                while get("/version").await.is_err() {
+                    sleep(START_POLL).await;
+                }
+            };
+            let start = await_start(&mut self.job, Self::spawn, answers);
+            let started = timeout(START_TIMEOUT, start).await;
+            started.context("the private engine does not answer")??;
+            self.has_answered = true;
+        }
         tokio::select! {
-            result = work => result,
-            status = self.0.0.wait() => bail!("the private engine has ended ({})", status?),
+            value = work => Ok(value),
+            status = self.job.0.wait() => bail!(ended(status?)),
         }
     }
 
     pub(super) async fn stop(mut self) -> Result<()> {
-        if let Some(pid) = self.0.pid() {
+        if let Some(pid) = self.job.pid() {
             kill_process(pid, Signal::TERM)?;
         }
-        self.0.0.wait().await?;
+        self.job.0.wait().await?;
         Ok(())
     }
+}
+
+/// Waits until the engine `answers`, and starts it again if it ends before that.
+async fn await_start(
+    job: &mut Job,
+    mut spawn: impl FnMut() -> Result<Job>,
+    answers: impl Future<Output = ()>,
+) -> Result<()> {
+    let (mut answers, mut attempts) = (pin!(answers), 1);
+    loop {
+        let status = tokio::select! {
+            () = &mut answers => return Ok(()),
+            status = job.0.wait() => status?,
+        };
+        ensure!(attempts < START_ATTEMPTS_MAX, ended(status));
+        attempts += 1;
+        *job = spawn()?;
+    }
+}
+
+fn ended(status: ExitStatus) -> String {
+    format!("the private engine has ended ({status})")
 }
 
 /// Runs Docker Compose with the application's own variables.
@@ -261,4 +298,17 @@ fn only_listeners_for_other_machines_count() {
         ports.map(|it| found.contains(&it.unwrap().port())),
         [true, false, false]
     );
+}
+
+#[tokio::test]
+async fn an_engine_that_ends_before_it_answers_gets_a_few_more_starts() {
+    let (failing, mut starts) = (|| Job::start(Command::new("false")), 1);
+    let spawn = || {
+        starts += 1;
+        failing()
+    };
+    let mut job = failing().unwrap();
+    let started = await_start(&mut job, spawn, std::future::pending()).await;
+    assert!(started.is_err());
+    assert_eq!(starts, START_ATTEMPTS_MAX);
 }
