@@ -13,7 +13,7 @@ from typing import Any
 
 from copies import LEASE_S, Copy, Stage
 from harness.tools import ROOT
-from machine import eventually, report
+from machine import TIMEOUT_S, eventually, report
 
 PORT = 8000
 VOLUMES = "/synod/data/synod-application/volumes"
@@ -47,7 +47,8 @@ class Shop:
     def __init__(self, stage: Stage, images: dict[str, str], engine: str) -> None:
         text = (ROOT / "examples/shop/compose.yaml").read_text() + f"  engine: {engine}\n"
         text = re.sub(r"image: (?:\S+/)?(\w+):\S+", lambda it: f"image: {images[it[1]]}", text)
-        self._text, manifest = text, stage.protect("shop", text)
+        # Each run of a health check takes the emulated processor several seconds.
+        manifest = stage.protect("shop", text.replace("start_interval: 2s", "start_interval: 10s"))
         self._stage, self._machine, self._python = stage, stage.machine, images["shop"]
         self.holder, self.standby = (Copy(stage, it, manifest, {"POSTGRES_PASSWORD": PASSWORD}) for it in (1, 2))
         self._acknowledged: list[str] = []
@@ -56,8 +57,8 @@ class Shop:
         self._is_done = threading.Event()
 
     def run(self) -> None:
-        self.holder.up()
-        self._check_first_start(self.holder)
+        self.start_late_and_lose_power()
+        self.start_again()
         self.add_standby_and_customer()
         self.fail_over("a kill of guard", lambda: self._machine.shell(f"kill -9 {self.holder.pid()}"))
         for service in ("db", "queue", "web", "worker", "proxy"):
@@ -67,14 +68,9 @@ class Shop:
         self.freeze_and_resume()
         self.fail_over("a stop", self.stop_and_start)
         self.finish()
-        self.start_late_and_lose_power()
-        for copy in (self.standby, self.holder):
-            copy.project.remove()
 
     def start_late_and_lose_power(self) -> None:
-        """Another counter begins with no data."""
-        manifest = self._stage.protect("shop", self._text, "--counter=second")
-        copy, machine = Copy(self._stage, 1, manifest, {"POSTGRES_PASSWORD": PASSWORD}), self._machine
+        copy, machine = self.holder, self._machine
         with self._stage.cut_off():
             copy.up()
             eventually("guard has waited in vain", lambda: machine.inspect(copy.container)["RestartCount"])
@@ -84,14 +80,18 @@ class Shop:
         assert "db is creating" in copy.health()
         machine.cut_power()
         machine.boot()
-        copy.up()
-        self._check_first_start(copy)
 
-    def _check_first_start(self, copy: Copy) -> None:
+    def start_again(self) -> None:
+        copy = self.holder
+        copy.up()
+        eventually("the first start has begun again", lambda: "db is creating" in copy.health())
+        began = time.monotonic()
+        eventually("the database is complete", lambda: (it := copy.health()) and "db is creating" not in it)
+        commits, seconds = copy.metric("commits_total"), time.monotonic() - began
+        report(f"PostgreSQL's first start took {commits:.0f} commits in {seconds:.0f} s")
+        # Guard also commits once a second in the background, and emulation stretches this start to minutes.
+        assert commits - seconds < FIRST_START_COMMITS_MAX
         copy.awaits("serving")
-        commits = copy.metric("commits_total")
-        report(f"the first start of all services took {commits:.0f} commits")
-        assert commits < FIRST_START_COMMITS_MAX
         assert copy.shell(f"cd {VOLUMES}; test ! -e db/half; stat -c %u uploads uploads/*") == "1000\n1000"
         assert copy.shell("docker exec shop-web-1 sh -c 'echo \"$PGPASSWORD$SYNOD_VARIABLES_SECRET\"'") == PASSWORD
 
@@ -141,6 +141,8 @@ class Shop:
 
     def _change_roles(self, what: str, began: float) -> int:
         """Returns the number of the first connection that only the new holder may accept."""
+        # Guard still has the lease, and its ports, for a moment after its engine has ended.
+        eventually("the holder has given up", lambda: not self.holder.health().startswith(("serving", "unhealthy")))
         since = len(self._accepted) + 1
         self.holder, self.standby = self.standby, self.holder
         self.holder.awaits("serving")
@@ -153,7 +155,8 @@ class Shop:
         self._settle(self._change_roles(what, began))
 
     def stop_and_start(self) -> None:
-        self.holder.project.compose("stop")
+        # Under emulation, the services can take longer to stop than the file allows.
+        self.holder.project.compose(f"stop --timeout={TIMEOUT_S}")
         assert self._machine.inspect(self.holder.container)["State"]["ExitCode"] == 0
         self.holder.up()
 
@@ -189,4 +192,4 @@ class Shop:
         report(f"{len(self._acknowledged)} of {len(self._accepted)} orders were acknowledged, and none is lost")
         self._machine.shell("docker rm --force gateway")
         for copy in (self.standby, self.holder):
-            copy.project.compose("down")
+            copy.project.remove()

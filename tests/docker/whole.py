@@ -1,5 +1,6 @@
 """The checks of whole applications."""
 
+import functools
 from collections.abc import Iterator
 from contextlib import contextmanager
 
@@ -29,10 +30,16 @@ x-synod:
 """
 
 
+@functools.cache
+def _built(images: Images) -> tuple[dict[str, str], str]:
+    """A second build would have other digests, so the guest would pull it again."""
+    return images.shop(PREPARED), images.engine(PREPARED)
+
+
 @contextmanager
 def _stage(name: str, site: Site, machine: Machine, images: Images) -> Iterator[tuple[Stage, dict[str, str], str]]:
     with copies.stage(machine, site.folder / name, images.node()) as stage:
-        yield stage, images.shop(PREPARED), images.engine(PREPARED)
+        yield stage, *_built(images)
 
 
 def shop(site: Site, machine: Machine, images: Images) -> None:
