@@ -7,13 +7,15 @@ import signal
 import subprocess
 import sys
 import time
+from contextlib import suppress
 from pathlib import Path
 
 from harness import application
-from harness.tools import children, until
+from harness.tools import GaveUp, children, until
 
 # In the deployment's folder.
 PROJECTS = Path("simulator/docker")
+STOP_GRACE_S = 80
 
 
 def up(disk: Path, file: Path) -> None:
@@ -36,15 +38,13 @@ def up(disk: Path, file: Path) -> None:
 
 
 def down(disk: Path) -> None:
+    """Like Docker, it kills guard after the file's grace period."""
     (disk / "stop").touch()
-
-    def has_stopped() -> bool:
-        return not (disk / "pid").exists()
-
-    if not has_stopped() and Path(f"/proc/{(pid := int((disk / 'pid').read_text()))}").exists():
-        for guard in children(pid):
-            os.kill(guard, signal.SIGTERM)
-    until("the containers to stop", has_stopped)
+    for how in (signal.SIGTERM, signal.SIGKILL):
+        with suppress(OSError, GaveUp):
+            for guard in children(int((disk / "pid").read_text())):
+                os.kill(guard, how)
+            until("the containers to stop", lambda: not (disk / "pid").exists(), STOP_GRACE_S)
 
 
 def main(words: list[str]) -> int:
