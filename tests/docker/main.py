@@ -1,7 +1,7 @@
 #!/usr/bin/env -S python3 -B
 """Runs the compose files under a real Docker engine, in a Debian guest. CONTRIBUTING.md lists the checks.
 
-usage: main.py [laptop] [memory] [deployed] [examples] [redis] [shop] [adoption] [trial]
+usage: main.py [laptop] [memory] [deployed] [examples] [redis] [shop] [adoption] [trial] [simulated]
 """
 
 import contextlib
@@ -18,6 +18,7 @@ import apps
 import deployed
 import laptop
 import programs
+import simulated
 import whole
 from harness import tools
 from images import Images
@@ -33,6 +34,7 @@ CHECKS: dict[str, Callable[[Site, Machine, Images], None]] = {
     "shop": whole.shop,
     "adoption": whole.adoption,
     "trial": whole.trial,
+    "simulated": simulated.application,
 }
 IMAGE = tools.ROOT / "target/image/layers"
 PREPARED = tools.ROOT / "target/docker/prepared"

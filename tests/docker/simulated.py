@@ -8,7 +8,7 @@ from images import Images
 from machine import TIMEOUT_S, Machine, eventually, report
 from probes import increment
 from rehearsal import Site
-from whole import PREPARED, REDIS
+from whole import REDIS, built
 
 FOLDER = "/srv/simulated"
 
@@ -16,7 +16,8 @@ FOLDER = "/srv/simulated"
 def application(site: Site, machine: Machine, images: Images) -> None:
     run("strip", SYNOD, "-o", site.folder / "stripped")
     machine.upload(site.folder / "stripped", "/srv/synod")
-    deploy(machine, images.shop(PREPARED)["redis"], images.engine(PREPARED))
+    services, engine = built(images)
+    deploy(machine, services["redis"], engine)
 
 
 def deploy(machine: Machine, image: str, engine: str) -> None:

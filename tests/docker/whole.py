@@ -31,7 +31,7 @@ x-synod:
 
 
 @functools.cache
-def _built(images: Images) -> tuple[dict[str, str], str]:
+def built(images: Images) -> tuple[dict[str, str], str]:
     """A second build would have other digests, so the guest would pull it again."""
     return images.shop(PREPARED), images.engine(PREPARED)
 
@@ -39,7 +39,7 @@ def _built(images: Images) -> tuple[dict[str, str], str]:
 @contextmanager
 def _stage(name: str, site: Site, machine: Machine, images: Images) -> Iterator[tuple[Stage, dict[str, str], str]]:
     with copies.stage(machine, site.folder / name, images.node()) as stage:
-        yield stage, *_built(images)
+        yield stage, *built(images)
 
 
 def shop(site: Site, machine: Machine, images: Images) -> None:

@@ -21,7 +21,8 @@ def install_docker() -> None:
     """Call it before the simulator starts."""
     run("mount", "-t", "tmpfs", "none", "/run")
     Path("/run/bin").mkdir()
-    run("install", "/dev/stdin", "/run/bin/docker", stdin=f'#!/bin/sh\nexec {shlex.join([sys.executable, "-B", docker.__file__])} "$@"\n')
+    command = shlex.join([sys.executable, "-B", docker.__file__])
+    run("install", "/dev/stdin", "/run/bin/docker", stdin=f'#!/bin/sh\nexec {command} "$@"\n')
     os.environ["PATH"] = f"/run/bin:{os.environ['PATH']}"
 
 
@@ -30,7 +31,8 @@ class Notes(Workload):
         self._deployment, self._count = deployment, 0
         self.acknowledged: list[str] = []
         Path(".env").write_text("GREETING=hello\n")
-        self.table: Json = {"compose": "notes.yaml", "bucket": "notes-bucket", "host": {"1": {"host": 1}, "2": {"host": 2}}}
+        hosts = {"1": {"host": 1}, "2": {"host": 2}}
+        self.table: Json = {"compose": "notes.yaml", "bucket": "notes-bucket", "host": hosts}
         deployment.file["app"] = {"notes": self.table}
         self.upgrade(1)
         super().__init__(Service("connect", lambda: [str(SYNOD), "connect", "notes"]))

@@ -35,7 +35,8 @@ def write_notes(site: Site, version: int = 1) -> Json:
 
 
 def synod(site: Site, *words: str, code: int = 0, key: str = OWNER_KEY) -> str:
-    return run("env", f"PATH={site.environment['PATH']}", f"SYNOD_KEY={key}", SYNOD, *words, code=code, with_errors=True)
+    variables = [f"PATH={site.environment['PATH']}", f"SYNOD_KEY={key}"]
+    return run("env", *variables, SYNOD, *words, code=code, with_errors=True)
 
 
 def address(name: str, folder: str = "deploy") -> Json:

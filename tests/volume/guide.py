@@ -23,9 +23,9 @@ mount --bind /dev/shm/fuse /dev/fuse
 exec "$@"
 """
 # It stands in for an engine that has pulled the image.
-DOCKER = """#!/bin/sh
-echo '[{"RepoDigests": ["postgres@sha256:%s", "docker@sha256:%s"], "Config": {}}]'
-""" % ("17" * 32, "26" * 32)
+DOCKER = f"""#!/bin/sh
+echo '[{{"RepoDigests": ["postgres@sha256:{"17" * 32}", "docker@sha256:{"26" * 32}"], "Config": {{}}}}]'
+"""
 
 
 class Reader:
