@@ -99,6 +99,19 @@ impl Application {
         })
     }
 
+    /// Fails if the services can write to something that guard's output gate does not cover.
+    pub fn require_held_output(&self) -> Result<()> {
+        const REFUSAL: &str = "--commit-on reply cannot hold what a service writes to";
+        if let Some(name) = self.volumes_with(Storage::Local).next() {
+            bail!("{REFUSAL} the local volume {name}. Protect that volume, or use a tmpfs");
+        }
+        // A socket takes requests even if it is mounted read-only.
+        if let Some(GuestPath { path, .. }) = self.guest_paths.first() {
+            bail!("{REFUSAL} {path}. Remove that mount, or put its files into `configs`");
+        }
+        Ok(())
+    }
+
     /// The names of the volumes that are stored in this way.
     pub fn volumes_with(&self, storage: Storage) -> impl Iterator<Item = &str> {
         self.volumes

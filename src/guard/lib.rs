@@ -15,6 +15,7 @@ pub mod connect;
 pub mod container;
 mod digest;
 mod failure;
+mod gate;
 mod keyboard;
 mod note;
 mod notices;

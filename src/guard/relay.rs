@@ -53,7 +53,8 @@ pub(crate) async fn both_ways(
     .map(drop)
 }
 
-async fn copy(
+/// Copies one direction, and passes its end on.
+pub(crate) async fn copy(
     mut from: impl AsyncRead + Unpin,
     mut to: impl AsyncWrite + Unpin,
     permit: &Permit,

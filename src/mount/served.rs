@@ -19,5 +19,5 @@ pub use export::export;
 pub use fetches::WaitingReads;
 pub use import::{Target, create_root, import, import_tree};
 pub use mount::Mount;
-pub use queue::Served;
+pub use queue::{OutputGate, Served};
 pub use state::FsyncFolders;

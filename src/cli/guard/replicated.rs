@@ -20,10 +20,10 @@ pub(super) fn args() -> impl Iterator<Item = Arg> {
     let details = [
         flag("import", "DIR", "At the very first start, copy this plain directory in. It may be --dir").value_parser(value_parser!(PathBuf)),
         switch("export", "Run no program, but write the latest files into the empty --dir").conflicts_with_all(["program", "import"]),
-        flag("compose", "TEXT", "Run this Docker Compose file instead of a program. `synod compose protect` writes this option").conflicts_with_all(["program", "import", "commit-on"]).conflicts_with_all(super::volume::TASKS),
+        flag("compose", "TEXT", "Run this Docker Compose file instead of a program. `synod compose protect` writes this option").conflicts_with_all(["program", "import"]).conflicts_with_all(super::volume::TASKS),
         flag("lease", "DURATION", "How long after this copy's failure a standby starts [default: 5s]").value_parser(lease),
         switch("no-wait", "Fence a running copy at once, instead of waiting as its standby"),
-        flag("commit-on", "WHEN", "With fsync, a host can undo every write that the program has not synced [default: write]").value_parser(["write", "fsync"]),
+        flag("commit-on", "WHEN", "With fsync, a host can undo every write that the program has not synced. With reply, the program's output waits for the cluster, and its writes do not [default: write]").value_parser(["write", "fsync", "reply"]),
         flag("health", "ADDRESS", "Serve /health, /live, /metrics and /approval on this IP:PORT, such as 127.0.0.1:9090").value_parser(value_parser!(SocketAddr)),
     ];
     let replicate =
@@ -102,15 +102,18 @@ pub(super) fn run(args: &ArgMatches) -> Result<u8, Failure> {
     let (options, volume) = (super::read(args)?, super::volume::read(args)?);
     let mut replication = read(args);
     if let Some(text) = args.get_one::<String>("compose") {
+        if replication.commit_on == CommitOn::Fsync {
+            return Err(anyhow::anyhow!(
+                "--commit-on fsync is for a single program. See `volumes` in x-synod"
+            )
+            .into());
+        }
         replication.application = Some(synod_guard::application::set_up(text, &options.dir)?);
     }
     synod_guard::volume::run(&options, &replication, volume)
 }
 
 fn read(args: &ArgMatches) -> Replication {
-    let is_on_fsync = args
-        .get_one::<String>("commit-on")
-        .is_some_and(|it| it == "fsync");
     Replication {
         import: args.get_one("import").cloned(),
         exports: args.get_flag("export"),
@@ -119,8 +122,9 @@ fn read(args: &ArgMatches) -> Replication {
         health: args.get_one("health").copied(),
         publishes: args.get_flag("publish"),
         application: None,
+        holds_output: super::volume::commits_on(args, "reply"),
         ignores_dir: args.get_flag("snapshots") || args.get_flag("delete"),
-        commit_on: if is_on_fsync {
+        commit_on: if super::volume::commits_on(args, "fsync") {
             CommitOn::Fsync
         } else {
             CommitOn::Write

@@ -111,6 +111,7 @@ pub(super) fn read(args: &ArgMatches) -> anyhow::Result<VolumeOptions> {
     );
     let needs = [
         ("--bucket", bucket.is_some()),
+        ("--commit-on reply", commits_on(args, "reply")),
         ("--compose", args.contains_id("compose")),
         ("--restore", restore.is_some()),
         (
@@ -175,4 +176,9 @@ fn bucket(args: &ArgMatches, option: &str) -> anyhow::Result<Option<BucketOption
 fn the_cache_size_is_in_bytes() {
     let sizes = ["512", "1GiB"].map(|text| size_bytes(text).ok());
     assert_eq!(sizes, [Some(512 << 20), Some(1 << 30)]);
+}
+
+pub(super) fn commits_on(args: &ArgMatches, mode: &str) -> bool {
+    args.get_one::<String>("commit-on")
+        .is_some_and(|it| it == mode)
 }

@@ -128,6 +128,16 @@ pub(super) fn add_guard(
     }
     let new_volume = set_mounts(&mut service, name, dir, warnings)?;
     set_privileges(&mut service, name, start.user.is_some(), warnings);
+    if plan
+        .flags
+        .get("commit-on")
+        .is_some_and(|it| it.as_deref() == Some("reply"))
+    {
+        // The output gate creates a network, and reads its packets.
+        for capability in ["NET_ADMIN", "NET_RAW"] {
+            service.entry("cap_add").add(capability);
+        }
+    }
     set_health(&mut service, &binary, health, &as_user)?;
     network::publish(&mut service, name, health, warnings)?;
     depend(&mut service, INSTALLER, INSTALLED);

@@ -77,7 +77,7 @@ pub(crate) async fn prepare(
     session: &Session,
     signals: &mut Signals,
 ) -> Result<ControlFlow<u8>, Failure> {
-    ports::serve(application, &session.status)?;
+    ports::serve(application, &session.status, session.gate.clone())?;
     let app = session
         .client
         .app()

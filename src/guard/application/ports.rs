@@ -4,6 +4,7 @@
 //! They have a thread of their own, so a busy guard delays no client and no closing.
 
 use super::report::Report;
+use crate::gate::{Gate, Mark};
 use crate::relay::{self, ACCEPT_PAUSE, CONNECTIONS_MAX, Permit};
 use crate::replicated::status::{Readiness, Status};
 use std::collections::{BTreeMap, BTreeSet};
@@ -22,24 +23,53 @@ use tokio::time::sleep;
 const POLL: Duration = Duration::from_millis(50);
 
 /// Follows the runner's report and the lease, for as long as guard runs.
-pub(crate) fn serve(application: &Application, status: &Arc<Status>) -> io::Result<()> {
+pub(crate) fn serve(
+    application: &Application,
+    status: &Arc<Status>,
+    gate: Option<Arc<Gate>>,
+) -> io::Result<()> {
     relay::raise_file_limit();
     status.set_readiness(Report::read().readiness);
     let (status, shared) = (Arc::clone(status), Arc::clone(status));
     let mut ports = Ports::new(&application.ports, Arc::new(move || shared.takes_clients()));
     ports.tls.clone_from(&application.settings.tls);
+    ports.gate.clone_from(&gate);
+    let mut reports = Reports {
+        shown: Report::read(),
+        held: None,
+    };
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()
         .build()?;
     let follow = async move {
         loop {
             ports.certificate = status.control.certificate();
-            status.set_readiness(ports.apply(Report::read()).await);
+            status.set_readiness(ports.apply(reports.next(gate.as_deref())).await);
             sleep(POLL).await;
         }
     };
     let thread = std::thread::Builder::new().name("ports".to_owned());
     thread.spawn(move || runtime.block_on(follow)).map(drop)
+}
+
+/// A report can open or close a port, so behind a gate it is held like other output.
+struct Reports {
+    shown: Report,
+    held: Option<(Report, Mark)>,
+}
+
+impl Reports {
+    fn next(&mut self, gate: Option<&Gate>) -> Report {
+        let Some(Gate { barrier, .. }) = gate else {
+            return Report::read();
+        };
+        self.held
+            .get_or_insert_with(|| (Report::read(), barrier.mark()));
+        if let Some((report, _)) = self.held.take_if(|it| barrier.is_committed(it.1)) {
+            self.shown = report;
+        }
+        self.shown.clone()
+    }
 }
 
 struct Ports {
@@ -48,6 +78,7 @@ struct Ports {
     tls: BTreeSet<u16>,
     certificate: Option<Arc<Certificate>>,
     permit: Arc<Permit>,
+    gate: Option<Arc<Gate>>,
     slots: Arc<Semaphore>,
     /// The task of each open port. Dropping it closes the port, and resets its connections.
     open: BTreeMap<u16, JoinSet<()>>,
@@ -60,6 +91,7 @@ impl Ports {
             tls: BTreeSet::new(),
             certificate: None,
             permit,
+            gate: None,
             slots: Arc::new(Semaphore::new(CONNECTIONS_MAX)),
             open: BTreeMap::new(),
         }
@@ -97,6 +129,7 @@ impl Ports {
                         private: port.private,
                         certificate: self.certificate.clone().filter(|_| is_tls),
                         permit: Arc::clone(&self.permit),
+                        gate: self.gate.clone(),
                     };
                     let task = accept(listener, Arc::new(route), Arc::clone(&self.slots));
                     self.open.entry(port.public).or_default().spawn(task);
@@ -120,6 +153,7 @@ struct Route {
     /// Set if guard ends TLS.
     certificate: Option<Arc<Certificate>>,
     permit: Arc<Permit>,
+    gate: Option<Arc<Gate>>,
 }
 
 async fn accept(listener: TcpListener, route: Arc<Route>, slots: Arc<Semaphore>) {
@@ -160,9 +194,20 @@ async fn forward(mut client: TcpStream, route: &Route) -> io::Result<()> {
 }
 
 async fn to_service(client: impl AsyncRead + AsyncWrite, route: &Route) -> io::Result<()> {
-    let mut service = TcpStream::connect((Ipv4Addr::LOCALHOST, route.private)).await?;
+    let address = SocketAddr::from((Ipv4Addr::LOCALHOST, route.private));
+    let mut service = match &route.gate {
+        Some(gate) => gate.connect(address).await?,
+        None => TcpStream::connect(address).await?,
+    };
     relay::begin(&service)?;
-    relay::both_ways(client, &mut service, &*route.permit).await?;
+    match &route.gate {
+        Some(gate) => {
+            gate.barrier
+                .both_ways(client, &mut service, &*route.permit)
+                .await?
+        }
+        None => relay::both_ways(client, &mut service, &*route.permit).await?,
+    }
     relay::finish(&service)
 }
 

@@ -22,6 +22,7 @@ pub use process::exec;
 pub use synod_mount::{CommitOn, detach_stale};
 
 use super::failure::{Exit, Failure, say};
+use super::gate::{Gate, Publisher};
 use super::options::Options;
 use super::processes;
 use super::program::{self, Signals};
@@ -47,6 +48,8 @@ pub struct Replication {
     pub lease: Duration,
     pub waits: bool,
     pub commit_on: CommitOn,
+    /// `--commit-on reply`: the program's output waits for the commits, and its calls do not.
+    pub holds_output: bool,
     pub health: Option<SocketAddr>,
     /// Each copy reports its host name and its state to the cluster's operators.
     pub publishes: bool,
@@ -85,6 +88,10 @@ pub(crate) fn serve(
     let status = Arc::new(Status::new(replication.lease)?);
     let result = program::serve(Box::pin(async {
         let mut signals = Signals::listen()?;
+        let holds_output = replication.holds_output && mounts;
+        let gate = holds_output
+            .then(|| open_gate(replication, &status))
+            .transpose()?;
         if let Some(address) = replication.health {
             let address = health::listen(address, &status).await?;
             say(&format!("health and metrics are on http://{address}"));
@@ -92,7 +99,7 @@ pub(crate) fn serve(
             tokio::spawn(Arc::clone(&status.control).identify(options, domain));
         }
         let session = tokio::select! {
-            session = Session::connect(options, Arc::clone(&status), disk) => Arc::new(session?),
+            session = Session::connect(options, Arc::clone(&status), disk, gate) => Arc::new(session?),
             code = signals.stop() => return Ok(code),
         };
         let work = Box::pin(work(&session, &mut signals));
@@ -108,6 +115,17 @@ pub(crate) fn serve(
         true => Err(restart(replication)),
         false => result,
     }
+}
+
+fn open_gate(replication: &Replication, status: &Arc<Status>) -> anyhow::Result<Arc<Gate>> {
+    let publisher = match &replication.application {
+        Some(application) => application
+            .require_held_output()
+            .map(|()| Publisher::Caller)?,
+        None => Publisher::Gate,
+    };
+    let status = Arc::clone(status);
+    Gate::new(Box::new(move || status.may_run()), publisher).map(Arc::new)
 }
 
 fn gateway_domain(application: &Application) -> Option<String> {

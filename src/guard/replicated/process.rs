@@ -4,6 +4,8 @@
 //! between guard and the program. It forwards signals, adopts orphans, and kills all of its descendants if guard dies.
 
 use crate::failure::{Exit, Failure};
+use crate::gate::{self, Gate};
+use crate::options::Options;
 use crate::program::{self, Signals};
 use crate::{keyboard, processes};
 use anyhow::Context;
@@ -29,20 +31,22 @@ const GUARD_ENDED: &str = "guard has ended, so the program does not start";
 /// remaining processes. After another code, it waits for `stop_timeout` if the program was asked to stop.
 ///
 /// It must be called on the main thread, since the death signal follows the parent's thread.
-pub(crate) fn spawn_keeper(
-    dir: &Path,
-    words: &[OsString],
-    stop_timeout: Duration,
-) -> io::Result<Pid> {
-    spawn_step(&[KEEP, &stop_timeout.as_millis().to_string()], dir, words)
+pub(crate) fn spawn_keeper(options: &Options, gate: Option<&Gate>) -> io::Result<Pid> {
+    let timeout_ms = options.commit_timeout.as_millis().to_string();
+    let words = step_words(&[KEEP, &timeout_ms], &options.dir, &options.program);
+    let Some(gate) = gate else {
+        return program::spawn(&words);
+    };
+    let child = keyboard::unblocked(|| gate.spawn(program::command(&words), &options.socket))?;
+    Ok(Pid::from_child(&child))
 }
 
-/// Starts [`exec`] in a child, because safe Rust can run no code between fork and exec.
-fn spawn_step(step: &[&str], dir: &Path, words: &[OsString]) -> io::Result<Pid> {
+/// The command that runs [`exec`] in a child, because safe Rust can run no code between fork and exec.
+fn step_words(step: &[&str], dir: &Path, words: &[OsString]) -> Vec<OsString> {
     let mut all = Vec::from_iter(EXEC.iter().chain(step).map(OsString::from));
     all.extend([OsString::from(std::process::id().to_string()), dir.into()]);
     all.extend_from_slice(words);
-    program::spawn(&all)
+    all
 }
 
 /// `synod guard exec -- [keep STOP_TIMEOUT_MS] PARENT_PID DIR PROGRAM…`
@@ -82,7 +86,7 @@ async fn keep(
     if !is_parent(guard) {
         return Err(Exit::Failed.with(GUARD_ENDED));
     }
-    let pid = spawn_step(&[], dir, words)?;
+    let pid = program::spawn(&step_words(&[], dir, words))?;
     let program_ended = async {
         let (code, stop) = program::wait_for_program(pid, &mut signals).await?;
         let leftovers = program::wait_for_leftovers(stop, &mut signals);
@@ -119,6 +123,9 @@ fn become_program(keeper: &OsStr, dir: &Path, words: &[OsString]) -> Result<u8, 
     }
     // The program's descendants inherit this. While one outlives guard, no other guard can replace the mount.
     let _busy = rustix::fs::open(dir, OFlags::PATH, Mode::empty()).map_err(io::Error::from)?;
+    let mut command = program::command(words);
+    gate::apply_covers(&mut command)
+        .context("cannot put the guest agent behind the output gate")?;
     // A working directory from before the mount is on the disk beneath it.
     if let Some(inside) = std::env::current_dir()
         .ok()
@@ -139,7 +146,7 @@ fn become_program(keeper: &OsStr, dir: &Path, words: &[OsString]) -> Result<u8, 
     if !is_runner && !is_inner_guard {
         drop_mount_capability().context("cannot take CAP_SYS_ADMIN from the program")?;
     }
-    let why = program::command(words).exec();
+    let why = command.exec();
     let exit = if why.kind() == ErrorKind::NotFound {
         Exit::NotFound
     } else {

@@ -2,6 +2,7 @@
 
 use super::status::Status;
 use crate::failure::{Exit, Failure, say};
+use crate::gate::Gate;
 use crate::options::Options;
 use crate::processes;
 use bytes::Bytes;
@@ -31,6 +32,8 @@ pub(crate) struct Session {
     pub status: Arc<Status>,
     /// The directory beneath all of guard's mounts. Its path may lead to a read-only cover, even before the takeover.
     pub disk: File,
+    /// Set with `--commit-on reply`.
+    pub gate: Option<Arc<Gate>>,
     runtime: Handle,
     /// Refusals are unsigned, so they do not end a program that runs.
     outlasts_refusals: AtomicBool,
@@ -42,6 +45,7 @@ impl Session {
         options: &Options,
         status: Arc<Status>,
         disk: File,
+        gate: Option<Arc<Gate>>,
     ) -> Result<Self, Error> {
         Agent::wait(&options.socket, options.config.timeout, say).await?;
         let mut config = options.config.clone();
@@ -61,6 +65,7 @@ impl Session {
             nodes: options.config.nodes.len(),
             status,
             disk,
+            gate,
             runtime: Handle::current(),
             outlasts_refusals: AtomicBool::new(false),
             failure: watch::Sender::new(None),

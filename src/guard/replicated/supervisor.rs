@@ -26,6 +26,10 @@ const SUPERSEDED_INTERVAL: Duration = Duration::from_secs(1);
 const OUTAGE_MIN: Duration = Duration::from_secs(2);
 /// How long a holder that hands over tries to commit what its program has not synced.
 const HAND_OVER_TIMEOUT: Duration = Duration::from_secs(5);
+/// How long slow readers get for the last output that the gate has released.
+const DRAIN_TIMEOUT: Duration = Duration::from_secs(5);
+const UNANSWERED: &str =
+    "guard stopped before the cluster answered its last check. Committed writes are kept.";
 const HANDED_OVER: &str = "this copy's bucket is stuck, so it hands over to a standby that can use it. Committed writes \
     and the cache are kept. Check --bucket and its credentials, and start this copy again to make it a standby.";
 
@@ -70,6 +74,9 @@ pub(crate) async fn supervise(
             // No process may outlive the mount, because it would write to the disk beneath.
             session.stop(Exit::Failed.with("guard has ended"));
             drop(running);
+            if let Some(gate) = &session.gate {
+                gate.clean_up();
+            }
             result
         }
         Ok(ControlFlow::Break(code)) => Ok(code),
@@ -202,24 +209,33 @@ impl Supervisor<'_> {
                 return Ok(code);
             }
         }
-        let pid = process::spawn_keeper(&options.dir, &options.program, options.commit_timeout)?;
+        let pid = process::spawn_keeper(options, self.session.gate.as_deref())?;
         // It starts after the spawn, which would wait for ever for a child that is stopped before its `exec`.
         let freezer = Freezer::start(status)?;
         let (code, stop) = program::wait_for_program(pid, signals).await?;
-        if code != 0 && stop.is_none() {
-            status.fail();
-            say(&format!("the program ended with code {code}"));
-        }
         processes::kill_all();
-        drop(freezer);
+        let barrier = self.session.gate.as_ref().map(|it| &it.barrier);
+        let finish = async {
+            // The program's end and its code are output too.
+            if let Some(barrier) = barrier {
+                barrier.settle().await?;
+            }
+            if code != 0 && stop.is_none() {
+                status.fail();
+                say(&format!("the program ended with code {code}"));
+            }
+            drop(freezer);
+            running.finish().await
+        };
         tokio::select! {
-            finished = running.finish() => return finished.map(|()| code),
-            () = sleep(options.commit_timeout) => {}
-            _ = signals.stop() => {}
+            finished = finish => finished?,
+            () = sleep(options.commit_timeout) => return Err(Exit::NotCommitted.with(UNANSWERED)),
+            _ = signals.stop() => return Err(Exit::NotCommitted.with(UNANSWERED)),
         }
-        Err(Exit::NotCommitted.with(
-            "guard stopped before the cluster answered its last check. Committed writes are kept.",
-        ))
+        if let Some(barrier) = barrier {
+            drop(timeout(DRAIN_TIMEOUT, barrier.drain()).await);
+        }
+        Ok(code)
     }
 
     /// Reports each freeze, and ends a run that cannot follow a request to stop. A program that can work gets all the

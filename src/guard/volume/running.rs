@@ -51,6 +51,9 @@ impl Mounted {
         }
         let served = Served::new(volume, bucket, commit_on, say);
         served.set_fsync_folders(fsync_folders);
+        if let Some(gate) = &context.session.gate {
+            served.set_output_gate(gate.barrier.clone());
+        }
         let mounted = Self {
             _mount: Mount::new(&context.dir, Arc::clone(&served))?,
             context: Arc::clone(context),

@@ -17,6 +17,17 @@ type Answer = Box<dyn FnOnce(Result<(), Errno>) + Send>;
 /// Returns `None` if it has to wait for room.
 type Call = Box<dyn FnMut(&mut State) -> Option<Answer> + Send>;
 
+/// Holds the program's output, so that its calls need not wait for their commits. Its methods run under the volume's
+/// lock, and must not block.
+pub trait OutputGate: Send + Sync {
+    /// A call is about to return early. Later output must wait for this operation.
+    fn hold_until(&self, op: Op);
+    /// This operation and all earlier ones are committed.
+    fn release_up_to(&self, op: Op);
+    /// The volume has stopped, so no more output may leave.
+    fn close(&self);
+}
+
 /// A volume that can be mounted.
 pub struct Served {
     queue: Mutex<Queue>,
@@ -39,6 +50,7 @@ struct Queue {
     expected: usize,
     /// Whether the volume wanted a commit and a checkpoint when it was last unlocked.
     wanted: [bool; 2],
+    gate: Option<Arc<dyn OutputGate>>,
 }
 
 impl Queue {
@@ -50,7 +62,13 @@ impl Queue {
             Some(answer) if self.state.need.op <= self.state.volume.committed() => {
                 ready.push(answer)
             }
-            Some(answer) => self.waiting.push((self.state.need, answer)),
+            Some(answer) => match &self.gate {
+                Some(gate) => {
+                    gate.hold_until(self.state.need.op);
+                    ready.push(answer);
+                }
+                None => self.waiting.push((self.state.need, answer)),
+            },
         }
         true
     }
@@ -61,6 +79,9 @@ impl Queue {
         if std::mem::replace(&mut self.released, committed) != committed {
             self.expected = self.writers();
             self.state.forget_committed();
+            if let Some(gate) = &self.gate {
+                gate.release_up_to(committed);
+            }
             let due = self
                 .waiting
                 .extract_if(.., |(need, _)| need.op <= committed);
@@ -111,6 +132,7 @@ impl Served {
             fetching: Fetches::default(),
             expected: 0,
             wanted: [false; 2],
+            gate: None,
         };
         Arc::new(Self {
             queue: Mutex::new(queue),
@@ -123,6 +145,11 @@ impl Served {
     /// Call it before the volume is mounted.
     pub fn set_fsync_folders(&self, folders: Option<FsyncFolders>) {
         self.lock().state.fsync_folders = folders;
+    }
+
+    /// Call it before the volume is mounted.
+    pub fn set_output_gate(&self, gate: Arc<dyn OutputGate>) {
+        self.lock().gate = Some(gate);
     }
 
     /// Blocks until `is_due` holds, the time is up, or [`Self::stop`] is called. Returns whether it holds.
@@ -150,6 +177,9 @@ impl Served {
     pub fn stop(&self) {
         let mut queue = self.lock();
         queue.state.is_stopped = true;
+        if let Some(gate) = &queue.gate {
+            gate.close();
+        }
         let ready = queue.advance();
         let waiting = std::mem::take(&mut queue.waiting);
         let fetching = std::mem::take(&mut queue.fetching);

@@ -86,6 +86,10 @@ impl Client {
         self.flags.contains_key(name)
     }
 
+    pub fn holds_output(&self) -> bool {
+        self.value("commit-on") == Some("reply")
+    }
+
     pub fn value(&self, name: &str) -> Option<&str> {
         self.flags.get(name)?.as_deref()
     }

@@ -126,6 +126,9 @@ pub(super) fn check_client(file: &Yaml, name: &str, client: &Client, review: &mu
             binary(file, name, client, review);
             data(file, name, client, review);
             runtime(name, service, review);
+            if client.holds_output() {
+                held_output(name, service, client, review);
+            }
         }
         Kind::Sidecar if client.binary != "/synod" || mounts.len() > 1 => {
             review.error(
@@ -269,5 +272,49 @@ fn runtime(name: &str, service: &Yaml, review: &mut Review) {
         Some("always" | "unless-stopped")
     ) {
         review.warn(name, "guard exits after a takeover or a long outage, and may stay down. Set `restart: always`");
+    }
+}
+
+/// With `--commit-on reply`, the program must have no way out but guard's output gate.
+fn held_output(name: &str, service: &Yaml, client: &Client, review: &mut Review) {
+    let dir = clean_path(client.value("dir").unwrap_or_default());
+    let mut refuse = |what: &str| {
+        let why = format!(
+            "--commit-on reply cannot hold output through {what}. Remove it, or that option"
+        );
+        review.error(name, why);
+    };
+    for mount in Mount::all(service) {
+        let is_guards = [SOCKET, FOLDER, &dir].contains(&mount.target.as_str());
+        if !is_guards && mount.source != Source::Other {
+            refuse(&format!("the mount at {}", mount.target));
+        }
+    }
+    for key in ["ipc", "pid"]
+        .into_iter()
+        .filter(|it| !service.get(it).is_null())
+    {
+        refuse(&format!("`{key}`"));
+    }
+    if service.get("devices").items().len() > 1 {
+        refuse("a device other than /dev/fuse");
+    }
+    if service
+        .get("ports")
+        .scalars()
+        .iter()
+        .any(|it| it.ends_with("udp"))
+    {
+        refuse("a published UDP port");
+    }
+    let capabilities = service.get("cap_add").scalars();
+    let can_route = capabilities
+        .iter()
+        .any(|it| it.to_ascii_uppercase().contains("NET_ADMIN"));
+    if !can_route && !service.get("privileged").is_true() {
+        review.error(
+            name,
+            format!("--commit-on reply needs the capability NET_ADMIN. {REGENERATE}"),
+        );
     }
 }

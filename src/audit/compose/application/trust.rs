@@ -126,11 +126,16 @@ fn directory(name: &str, client: &Client, review: &mut Review) {
     if !client.has("replicate") {
         review.error(name, "--replicate is missing, so the host can roll the data back while the program runs. Add it");
     }
-    if client.value("commit-on").is_some_and(|it| it != "write") {
-        review.warn(
+    match client.value("commit-on") {
+        None | Some("write") => {}
+        Some("reply") => review.warn(
+            name,
+            "with --commit-on reply, the host sees the program's use of processor and disk before its writes commit",
+        ),
+        Some(_) => review.warn(
             name,
             "with --commit-on fsync, the host can undo every write that the program has not synced",
-        );
+        ),
     }
     if client.has("publish") {
         review.warn(

@@ -81,9 +81,12 @@ fn compare(
         );
         review.say(label, image);
     }
+    if client.holds_output() {
+        application.require_held_output()?;
+    }
     for option in ["commit-on", "import"] {
         ensure!(
-            !client.has(option),
+            !client.has(option) || option == "commit-on" && client.holds_output(),
             "--{option} is for a single program. Remove it, and see `volumes` and `adopt` in x-synod"
         );
     }

@@ -252,3 +252,20 @@ fn an_error_of_several_lines_gives_a_warning_without_escapes() {
         "{shown}"
     );
 }
+
+#[test]
+fn held_output_is_refused_beside_another_way_out() {
+    let options = options(&["--commit-on=reply"]);
+    let made = made_with(&options, &file("tmpfs: [/tmp]")).unwrap();
+    assert!(app(&made).get("cap_add").scalars().contains(&"NET_ADMIN"));
+    for (lines, cause) in [
+        (
+            "volumes: ['/run/other.sock:/other.sock:ro']",
+            "the mount at /other.sock",
+        ),
+        ("ipc: host", "`ipc`"),
+        ("devices: [/dev/ttyS0]", "a device"),
+    ] {
+        assert!(refusal(&options, &file(lines)).contains(cause), "{lines}");
+    }
+}

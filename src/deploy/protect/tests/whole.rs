@@ -318,3 +318,13 @@ fn guard_ends_tls_only_on_published_ports_without_a_plain_twin() {
         );
     }
 }
+
+#[test]
+fn held_output_is_refused_beside_a_local_volume() {
+    let make = |text: &str| make_after(&Yaml::Null, text, &["--commit-on=reply"]);
+    assert!(guard(&make(&shop()).unwrap()).holds_output());
+    let refused = make(&(shop() + "  volumes: {uploads: local}\n"))
+        .err()
+        .unwrap();
+    assert!(format!("{refused:#}").contains("the local volume uploads"));
+}

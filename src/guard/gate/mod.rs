@@ -1,0 +1,142 @@
+//! `--commit-on reply`: the *output gate*. The program's file operations return at once, and guard holds what the
+//! program sends until the earlier ones are committed. `docs/design/output-gate.md` describes the design.
+//!
+//! The program's network namespace has no link to any other, so nothing leaves it once guard is gone.
+
+mod barrier;
+mod connections;
+mod covers;
+mod datagrams;
+mod link;
+mod listeners;
+mod namespace;
+mod netlink;
+mod packet;
+mod streams;
+
+pub(crate) use barrier::{Barrier, Mark};
+pub(crate) use covers::apply as apply_covers;
+
+use crate::relay::{self, Permit};
+use anyhow::{Context, Result};
+use connections::Connections;
+use covers::Covers;
+use datagrams::Datagrams;
+use link::Link;
+use namespace::Namespace;
+use packet::{Packet, Protocol};
+use std::io;
+use std::net::SocketAddr;
+use std::path::Path;
+use std::process::{Child, Command};
+use std::sync::Arc;
+use tokio::net::TcpStream;
+use tokio::runtime::Handle;
+
+const REFUSAL: &str = "--commit-on reply cannot hold the program's output";
+
+pub(crate) struct Gate {
+    pub barrier: Arc<Barrier>,
+    namespace: Arc<Namespace>,
+    covers: Covers,
+    /// The gate has a thread of its own, so a busy guard delays no reply.
+    runtime: Handle,
+}
+
+/// Who opens the ports through which clients reach the program.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Publisher {
+    /// The gate opens each port on which the program listens.
+    Gate,
+    Caller,
+}
+
+impl Gate {
+    /// Creates the program's network. It fails if some output would get past the gate.
+    pub(crate) fn new(has_lease: Box<Permit>, publisher: Publisher) -> Result<Self> {
+        streams::refuse_inherited().context(REFUSAL)?;
+        let advice = "Run guard as root, with the capabilities SYS_ADMIN, NET_ADMIN and NET_RAW";
+        let failed =
+            |why| anyhow::anyhow!("{REFUSAL}, because it cannot create a network: {why}. {advice}");
+        let namespace = Arc::new(Namespace::create().map_err(failed)?);
+        let covers = Covers::new();
+        let runtime = tokio::runtime::Builder::new_current_thread()
+            .enable_all()
+            .build()?;
+        let handle = runtime.handle().clone();
+        let run = move || runtime.block_on(std::future::pending::<()>());
+        std::thread::Builder::new()
+            .name("gate".to_owned())
+            .spawn(run)?;
+        let link = {
+            let _context = handle.enter();
+            namespace
+                .within(|| Link::create(covers.name_server))
+                .map_err(failed)?
+        };
+        relay::raise_file_limit();
+        let barrier = Arc::new(Barrier::new(has_lease));
+        handle.spawn(route(
+            Arc::new(link),
+            Arc::clone(&namespace),
+            Arc::clone(&barrier),
+        ));
+        if publisher == Publisher::Gate {
+            let tables = namespace.within(listeners::Tables::open)?;
+            handle.spawn(listeners::mirror(
+                tables,
+                Arc::clone(&namespace),
+                Arc::clone(&barrier),
+            ));
+        }
+        Ok(Self {
+            barrier,
+            namespace,
+            covers,
+            runtime: handle,
+        })
+    }
+
+    /// Starts a command behind the gate. It must call [`apply_covers`] before it runs the program.
+    pub(crate) fn spawn(&self, mut command: Command, agent: &Path) -> io::Result<Child> {
+        let _context = self.runtime.enter();
+        let prepared = self.covers.prepare(&mut command, agent, &self.barrier);
+        prepared.map_err(|why| {
+            io::Error::other(format!(
+                "{REFUSAL}: cannot create its files in /dev/shm: {why}"
+            ))
+        })?;
+        streams::hold(&mut command, &self.barrier)?;
+        self.namespace.within(|| command.spawn())
+    }
+
+    /// Removes the files of [`Self::spawn`], after the program has ended.
+    pub(crate) fn clean_up(&self) {
+        self.covers.remove();
+    }
+
+    /// Connects to an address in the program's network.
+    pub(crate) async fn connect(&self, address: SocketAddr) -> io::Result<TcpStream> {
+        listeners::connect(&self.namespace, &self.barrier, address).await
+    }
+}
+
+/// Passes each packet that the program sends to the outside on to its connection or its flow of datagrams.
+async fn route(link: Arc<Link>, namespace: Arc<Namespace>, barrier: Arc<Barrier>) {
+    let connections = Connections::new(&link, namespace, &barrier);
+    let mut datagrams = Datagrams::new(&link, &barrier);
+    let mut buffer = vec![0; link::FRAME_BYTES_MAX];
+    loop {
+        let Ok(bytes) = link.receive(&mut buffer).await else {
+            tokio::time::sleep(relay::ACCEPT_PAUSE).await;
+            continue;
+        };
+        match Packet::parse(bytes) {
+            Some(packet) if packet.protocol == Protocol::Tcp => connections.route(&packet),
+            Some(packet) => datagrams.route(&packet),
+            None => {}
+        }
+        // A flood of packets must not starve the connections.
+        tokio::task::consume_budget().await;
+    }
+}

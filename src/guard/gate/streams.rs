@@ -1,0 +1,55 @@
+//! The descriptors that the program inherits. Its standard output and errors pass through the gate.
+
+use super::barrier::Barrier;
+use anyhow::{Result, bail, ensure};
+use rustix::fs::{FileType, OFlags, fstat};
+use std::fs::{self, File};
+use std::io;
+use std::os::fd::{AsFd, BorrowedFd};
+use std::process::Command;
+use std::sync::Arc;
+use tokio::net::unix::pipe::Receiver;
+
+/// Fails if the program would inherit a way out, such as the socket of a service manager.
+pub(super) fn refuse_inherited() -> Result<()> {
+    ensure!(
+        FileType::from_raw_mode(fstat(io::stdin())?.st_mode) != FileType::Socket,
+        "standard input is a socket. Redirect it from /dev/null"
+    );
+    for entry in fs::read_dir("/proc/self/fdinfo")? {
+        let entry = entry?;
+        let info = fs::read_to_string(entry.path()).unwrap_or_default();
+        let flags = info.lines().find_map(|it| it.strip_prefix("flags:"));
+        let flags = flags.and_then(|it| u32::from_str_radix(it.trim(), 8).ok());
+        let is_way_out = |it: OFlags| {
+            !it.contains(OFlags::CLOEXEC) && it.intersects(OFlags::WRONLY | OFlags::RDWR)
+        };
+        let number = entry.file_name().to_string_lossy().parse::<u32>()?;
+        if number > 2 && flags.map(OFlags::from_bits_retain).is_some_and(is_way_out) {
+            bail!(
+                "the program would inherit the writable descriptor {number}. Start guard without it"
+            );
+        }
+    }
+    Ok(())
+}
+
+/// Gives the command pipes for its standard output and errors. If both go to one place, one pipe keeps their order.
+pub(super) fn hold(command: &mut Command, barrier: &Arc<Barrier>) -> io::Result<()> {
+    let (output, errors) = (fstat(io::stdout())?, fstat(io::stderr())?);
+    let pipe = held_pipe(io::stdout().as_fd(), barrier)?;
+    match (output.st_dev, output.st_ino) == (errors.st_dev, errors.st_ino) {
+        true => command.stderr(pipe.try_clone()?),
+        false => command.stderr(held_pipe(io::stderr().as_fd(), barrier)?),
+    };
+    command.stdout(pipe);
+    Ok(())
+}
+
+fn held_pipe(to: BorrowedFd<'_>, barrier: &Arc<Barrier>) -> io::Result<io::PipeWriter> {
+    let ((reader, writer), barrier) = (io::pipe()?, Arc::clone(barrier));
+    let from = Receiver::from_owned_fd(reader.into())?;
+    let to = tokio::fs::File::from_std(File::from(to.try_clone_to_owned()?));
+    tokio::spawn(async move { barrier.copy(from, to).await });
+    Ok(writer)
+}
