@@ -47,6 +47,10 @@ impl Link {
     /// Sets up the current namespace, which must be new.
     ///
     /// Without ARP, a device addresses its frames to itself. So the far end takes them for another host's.
+    #[expect(
+        deprecated,
+        reason = "the socket owns its descriptor, and the replacement is `unsafe`"
+    )]
     pub(super) fn create(name_server: Option<Ipv4Addr>) -> io::Result<Self> {
         netlink::add_pair(&NEAR, &FAR, MTU as u32)?;
         [LOOPBACK_INDEX, FAR.index, NEAR.index]
