@@ -77,7 +77,8 @@ def _check_stock_psql(site: Site) -> None:
     url = f"postgresql://postgres:{PASSWORD}@{host}:443/postgres?sslnegotiation=direct&sslmode=verify-ca"
     assert run(PSQL_17, "-XAtc", "select count(*) from rows", f"{url}&sslrootcert=deploy/apps/db/ca.pem") == "0"
     refusal = run(PSQL_17, "-Xc", "select", f"{url}&sslrootcert=deploy/apps/notes/ca.pem", code=2, with_errors=True)
-    assert "certificate verify failed" in refusal, refusal
+    # The rest of the text depends on the release of OpenSSL.
+    assert "SSL error" in refusal, refusal
 
 
 def _check_other_application_is_refused(site: Site) -> None:
