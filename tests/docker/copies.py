@@ -3,7 +3,7 @@
 import contextlib
 import json
 import re
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from http.client import HTTPConnection, HTTPException
 from pathlib import Path
 
@@ -25,12 +25,12 @@ class Stage:
     def __init__(self, machine: Machine, cluster: clusters.Cluster, folder: Path, synod_image: str) -> None:
         self.machine, self.cluster, self._folder, self._synod_image = machine, cluster, folder, synod_image
 
-    def protect(self, name: str, text: str, *flags: str) -> Json:
+    def protect(self, name: str, text: str, *flags: str, guard: Sequence[str] = ()) -> Json:
         folder = self._folder / name
         folder.mkdir(exist_ok=True)
         (folder / "compose.yaml").write_text(text)
         options = [f"--deployment={self.cluster.data}", f"--owner={OWNER}", f"--synod-image={self._synod_image}"]
-        options += [f"--variables-secret={self._folder}/secret", *flags, "--", f"--lease={LEASE_S}s"]
+        options += [f"--variables-secret={self._folder}/secret", *flags, "--", f"--lease={LEASE_S}s", *guard]
         run(SYNOD, "compose", "protect", folder / "compose.yaml", *options)
         run(SYNOD, "compose", folder / "app-compose.json")
         return dict(json.loads((folder / "app-compose.json").read_text()))

@@ -1,7 +1,7 @@
 #!/usr/bin/env -S python3 -B
 """Runs the compose files under a real Docker engine, in a Debian guest. CONTRIBUTING.md lists the checks.
 
-usage: main.py [laptop] [memory] [deployed] [examples] [redis] [shop] [adoption] [trial] [simulated]
+usage: main.py [laptop] [memory] [deployed] [examples] [redis] [shop] [adoption] [trial] [held] [simulated]
 """
 
 import contextlib
@@ -34,6 +34,7 @@ CHECKS: dict[str, Callable[[Site, Machine, Images], None]] = {
     "shop": whole.shop,
     "adoption": whole.adoption,
     "trial": whole.trial,
+    "held": whole.held,
     "simulated": simulated.application,
 }
 IMAGE = tools.ROOT / "target/image/layers"

@@ -1,6 +1,7 @@
 """The checks of whole applications."""
 
 import functools
+import socket
 from collections.abc import Iterator
 from contextlib import contextmanager
 
@@ -8,7 +9,7 @@ import copies
 from copies import Copy, Stage
 from harness.tools import ROOT, SYNOD, run
 from images import Images
-from machine import Machine, eventually
+from machine import TIMEOUT_S, Machine, eventually
 from probes import increment
 from rehearsal import Site
 from shop import Shop
@@ -55,6 +56,34 @@ def adoption(site: Site, machine: Machine, images: Images) -> None:
 def trial(site: Site, machine: Machine, images: Images) -> None:
     with _stage("trial", site, machine, images) as parts:
         try_two_copies(*parts)
+
+
+def held(site: Site, machine: Machine, images: Images) -> None:
+    with _stage("held", site, machine, images) as parts:
+        hold_output(*parts)
+
+
+def hold_output(stage: Stage, images: dict[str, str], engine: str) -> None:
+    """With `--commit-on reply`, a service reaches the outside, and its reply waits for the cluster."""
+    text = REDIS.format(image=images["redis"], engine=engine)
+    copy = Copy(stage, 4, stage.protect("held", text, guard=["--commit-on=reply"]), {})
+    copy.up()
+    stage.machine.reach(16380, f"{copy.address}:6379")
+    assert eventually("Redis answers", lambda: increment(16380)) == 1
+    inside = "docker exec counter-redis-1"
+    # This leaves through the gate, and returns through the published port.
+    assert copy.shell(f"{inside} redis-cli -h {copy.address} incr other") == "1"
+    assert copy.shell(f"{inside} sh -c 'seq 100000 | redis-cli -h {copy.address} -x echo | grep -c .'") == "100000"
+    with socket.create_connection(("127.0.0.1", 16380), TIMEOUT_S) as client:
+        client.sendall(b"incr other\r\n")
+        assert client.recv(100) == b":2\r\n"
+        with stage.cut_off(copy):
+            client.sendall(b"incr other\r\n")
+            # The freeze resets the connection.
+            assert client.recv(100) == b""
+    copy.awaits("serving")
+    assert copy.shell(f"{inside} redis-cli get other") == "3"
+    copy.project.remove()
 
 
 def adopt(stage: Stage, images: dict[str, str], engine: str) -> None:
