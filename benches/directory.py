@@ -78,15 +78,15 @@ def read_ms(folder: Path, scale: float) -> list[float]:
     return [statistics.median(times_ms), statistics.quantiles(times_ms, n=100, method="inclusive")[-1]]
 
 
-def delayed_port(port: int) -> int:
+def delayed_port(port: int, one_way_ms: int = ONE_WAY_MS) -> int:
     """Starts a proxy that delays each direction, for the rest of this process."""
     loop = asyncio.new_event_loop()
 
     async def pump(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         with contextlib.suppress(OSError):
             while data := await reader.read(MB):
-                loop.call_later(ONE_WAY_MS / 1000, writer.write, data)
-        loop.call_later(ONE_WAY_MS / 1000, writer.close)
+                loop.call_later(one_way_ms / 1000, writer.write, data)
+        loop.call_later(one_way_ms / 1000, writer.close)
 
     async def connect(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         from_node, to_node = await asyncio.open_connection("127.0.0.1", port)

@@ -58,9 +58,9 @@ def peak_mib(pid: int) -> float:
     return clusters.memory_mb(pid, "VmHWM") * 1e6 / MIB
 
 
-def load(port: int, clients: int, seconds: float) -> list[str]:
+def load(port: int, clients: int, seconds: float, *more: str) -> list[str]:
     options = ["--client", clients, "--jobs", 2, "--time", max(1, round(seconds)), "--protocol", "prepared"]
-    return client("pgbench", [port], *options, "--no-vacuum")
+    return client("pgbench", [port], *options, *more, "--no-vacuum")
 
 
 def fail_over(database: Database, holder: Machine, scale: float) -> tuple[Machine, str]:
@@ -136,6 +136,26 @@ def plain(machines: Machines, template: Path | None, port: int, *settings: str) 
         Machine("plain", port, copy).stop()
 
 
+def pgbench_template(machines: Machines, port: int, branches: int, *statements: str) -> Path:
+    """The folder of a stopped database with pgbench's tables."""
+    with plain(machines, None, port, "--wal_level=minimal", "--max_wal_senders=0", "--max_wal_size=64MB") as template:
+        run(*client("pgbench", [port], "--initialize", "--scale", branches))
+        for it in statements:
+            sql([port], it)
+    # A standby cannot begin at a checkpoint of the minimal level.
+    restart = machines.spawn([*MACHINE, "plain", ENTRYPOINT, template, "-p", port], template)
+    Machine("plain", port, restart).ready().stop()
+    return template
+
+
+@contextlib.contextmanager
+def synchronous_pair(machines: Machines, template: Path, port: int, port_for_standby: int) -> Iterator[None]:
+    follows = f"--primary_conninfo=host=127.0.0.1 port={port_for_standby} user=postgres"
+    with plain(machines, template, port, "--synchronous_standby_names=*"), plain(machines, template, port + 1, follows):
+        clusters.until("the standby", lambda: sql([port], "SELECT sync_state FROM pg_stat_replication") == "sync")
+        yield
+
+
 def speed(cluster: Cluster, machines: Machines, bucket: seaweedfs.Bucket, scale: float) -> None:
     rates: list[float] = []
 
@@ -148,11 +168,7 @@ def speed(cluster: Cluster, machines: Machines, bucket: seaweedfs.Bucket, scale:
 
     database, branches = Database(machines, "speed", bucket.flags), max(1, round(BRANCHES * scale))
     port, far = FIRST_PORT - 2, f"{2 * ONE_WAY_MS} ms round trip"
-    with plain(machines, None, port, "--wal_level=minimal", "--max_wal_senders=0", "--max_wal_size=64MB") as template:
-        run(*client("pgbench", [port], "--initialize", "--scale", branches))
-    # A standby cannot begin at a checkpoint of the minimal level.
-    restart = machines.spawn([*MACHINE, "plain", ENTRYPOINT, template, "-p", port], template)
-    Machine("plain", port, restart).ready().stop()
+    template = pgbench_template(machines, port, branches)
 
     say(f"{postgres.version()}, pgbench at scale {branches} with {CLIENTS} clients.\n")
     say("| storage | transactions per second | of the local disk's | average latency |")
@@ -160,12 +176,7 @@ def speed(cluster: Cluster, machines: Machines, bucket: seaweedfs.Bucket, scale:
     with plain(machines, template, port):
         row("local disk", port)
     for place, primary in (("loopback", port), (far, delayed_port(port))):
-        follows = f"--primary_conninfo=host=127.0.0.1 port={primary} user=postgres"
-        with (
-            plain(machines, template, port, "--synchronous_standby_names=*"),
-            plain(machines, template, port + 1, follows),
-        ):
-            clusters.until("the standby", lambda: sql([port], "SELECT sync_state FROM pg_stat_replication") == "sync")
+        with synchronous_pair(machines, template, port, primary):
             row(f"synchronous standby, {place}", port)
 
     holder = database.start("--import", template).ready()

@@ -74,10 +74,10 @@ class Database:
         # For the user postgres.
         machines.root.chmod(0o755)
 
-    def start(self, *options: object, folder: Path | None = None) -> Machine:
+    def start(self, *options: object, folder: Path | None = None, commit_on: str = "fsync") -> Machine:
         folder, number = folder or self.machines.empty(self.name), next(NUMBERS)
         name, port = f"machine-{number}", FIRST_PORT + number
-        guard = [*self.machines.command(self.name, folder), "--commit-on=fsync", "--health=127.0.0.1:0"]
+        guard = [*self.machines.command(self.name, folder), f"--commit-on={commit_on}", "--health=127.0.0.1:0"]
         program = [ENTRYPOINT, folder, "-p", port, *self.settings]
         command = [*MACHINE, name, *guard, *self.options, *options, "--", *program]
         return Machine(name, port, self.machines.spawn(command, folder))
