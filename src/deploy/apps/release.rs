@@ -301,7 +301,8 @@ pub(super) fn imaginary_cluster(site: &Site<'_>, folder: &Folder) -> Result<Publ
     folder.write(
         "work/policy.toml",
         &format!(
-            "{policy}signer_quorum = 2\nkms_root = \"{}\"\n",
+            "{policy}signer_quorum = {}\nkms_root = \"{}\"\n",
+            spec.nodes.len() / 2 + 1,
             site.kms.root
         ),
     )?;
