@@ -142,7 +142,7 @@ fn bucket_secret(spec: &Spec) -> Option<&str> {
 }
 
 /// In the order of `allowed_envs`. With another order, the providers' CLIs rewrite the compose file.
-fn variable_names(spec: &Spec) -> Vec<&'static str> {
+pub(super) fn variable_names(spec: &Spec) -> Vec<&'static str> {
     let bucket = bucket_secret(spec).map(|_| BUCKET_VARIABLE);
     let secret = spec.variables.secret.as_ref().map(|_| SECRET_VARIABLE);
     Vec::from_iter(BTreeSet::from_iter(

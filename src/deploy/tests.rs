@@ -1,7 +1,7 @@
 //! Deployment files, and the compose files that they give.
 
 use super::manifest::Format;
-use super::release::Release;
+use super::release::{Kms, Release};
 use super::*;
 
 fn filled(kind: Kind) -> String {
