@@ -68,6 +68,17 @@ pub(crate) fn generations() -> Vec<Vec<Process>> {
     }
 }
 
+/// Whether this thread belongs to one of guard's descendants.
+pub(crate) fn is_descendant(thread: u32) -> bool {
+    const DEPTH_MAX: usize = 256;
+    let parent_of = |id: u32| {
+        let process = Process::read(Path::new(&format!("/proc/{id}")))?;
+        Some(process.parent?.as_raw_nonzero().get().cast_unsigned())
+    };
+    let ancestors = std::iter::successors(parent_of(thread), |it| parent_of(*it));
+    are_visible() && ancestors.take(DEPTH_MAX).any(|it| it == std::process::id())
+}
+
 pub(crate) fn children() -> Vec<Pid> {
     let first = generations().into_iter().take(1).flatten();
     first.map(|it| it.pid).collect()

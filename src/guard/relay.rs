@@ -15,10 +15,10 @@ const BUFFER_BYTES: usize = 16 << 10;
 /// Whether bytes may pass now. It is asked again for each piece, because the machine may have been suspended.
 pub(crate) type Permit = dyn Fn() -> bool + Send + Sync;
 
-/// Each connection takes two descriptors, and the process's own work must still get some.
+/// Each connection takes two descriptors, an output gate has as many again, and the process's own work must get some.
 pub(crate) fn raise_file_limit() {
     use rustix::process::{Resource, getrlimit, setrlimit};
-    let (mut limit, wanted) = (getrlimit(Resource::Nofile), 4 * CONNECTIONS_MAX as u64);
+    let (mut limit, wanted) = (getrlimit(Resource::Nofile), 8 * CONNECTIONS_MAX as u64);
     if limit.current.is_some_and(|it| it < wanted) {
         limit.current = Some(limit.maximum.map_or(wanted, |it| it.min(wanted)));
         // A value within the hard limit is always accepted.

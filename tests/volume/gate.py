@@ -244,6 +244,19 @@ def the_agent_and_the_exit_code_wait_for_the_commit() -> None:
         assert "last words" in copy.ends(3).lines
 
 
+def a_process_outside_the_gate_waits_for_its_commit() -> None:
+    with clusters.synod("--apps", 1) as cluster, guarded.machines(cluster) as machines:
+        route = Route(cluster.ports)
+        copy = machines.through(route.ports).mount("outside", REPLY, "--lease=60s")
+        route.is_open.clear()
+        writer = background((copy.folder / "file").write_text, "new")
+        writer.join(1)
+        assert writer.is_alive()
+        route.is_open.set()
+        writer.join()
+        assert (copy.folder / "file").read_text() == "new"
+
+
 def guard_refuses_where_it_cannot_hold_the_output() -> None:
     with clusters.synod("--apps", 1) as cluster, guarded.machines(cluster) as machines:
         for launcher, cause in [
@@ -257,6 +270,7 @@ def guard_refuses_where_it_cannot_hold_the_output() -> None:
 TESTS = [
     a_program_behind_the_gate_has_a_working_network,
     the_agent_and_the_exit_code_wait_for_the_commit,
+    a_process_outside_the_gate_waits_for_its_commit,
     guard_refuses_where_it_cannot_hold_the_output,
     the_observer_notices_a_missing_gate,
 ]

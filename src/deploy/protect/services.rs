@@ -128,16 +128,7 @@ pub(super) fn add_guard(
     }
     let new_volume = set_mounts(&mut service, name, dir, warnings)?;
     set_privileges(&mut service, name, start.user.is_some(), warnings);
-    if plan
-        .flags
-        .get("commit-on")
-        .is_some_and(|it| it.as_deref() == Some("reply"))
-    {
-        // The output gate creates a network, and reads its packets.
-        for capability in ["NET_ADMIN", "NET_RAW"] {
-            service.entry("cap_add").add(capability);
-        }
-    }
+    allow_output_gate(&mut service, &plan.flags);
     set_health(&mut service, &binary, health, &as_user)?;
     network::publish(&mut service, name, health, warnings)?;
     depend(&mut service, INSTALLER, INSTALLED);
@@ -281,6 +272,15 @@ fn set_mounts(
     }
     service.set("volumes", Yaml::List(items));
     Ok(volume)
+}
+
+/// The output gate of `--commit-on reply` creates a network, and reads its packets.
+fn allow_output_gate(service: &mut Yaml, flags: &Flags) {
+    if flags.get("commit-on").and_then(Option::as_deref) == Some("reply") {
+        for capability in ["NET_ADMIN", "NET_RAW"] {
+            service.entry("cap_add").add(capability);
+        }
+    }
 }
 
 fn set_privileges(service: &mut Yaml, name: &str, changes_user: bool, warnings: &mut Vec<String>) {

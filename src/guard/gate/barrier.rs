@@ -1,9 +1,13 @@
 //! Decides when a piece of output may leave, and holds streams until then.
 
+use crate::processes;
 use crate::relay::{self, Permit};
+use rustix::net::sockopt::{set_tcp_keepidle, set_tcp_keepintvl};
+use std::collections::BTreeMap;
 use std::io::{self, ErrorKind};
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::time::Duration;
+use std::sync::{Mutex, PoisonError};
+use std::time::{Duration, Instant};
 use synod_mount::served::OutputGate;
 use synod_volume::Op;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, split};
@@ -15,6 +19,11 @@ const PIECES_PER_STREAM_MAX: usize = 64;
 /// For all streams together. Each may also hold one piece of its own, so clients that do not read block no others.
 const SHARED_PIECES_MAX: usize = 4096;
 const LEASE_POLL: Duration = Duration::from_millis(20);
+/// How long a thread's place is remembered. The kernel takes far longer to use an id again.
+const CALLERS_LIFETIME: Duration = Duration::from_secs(1);
+/// Guard answers the program's own keepalive probes, so it must notice a dead peer itself.
+const KEEPALIVE_IDLE: Duration = Duration::from_secs(30);
+const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(10);
 
 /// The last operation on which a piece of output may depend.
 #[derive(Clone, Copy)]
@@ -29,9 +38,22 @@ pub(crate) struct Barrier {
     shared_pieces: Semaphore,
     /// Each open stream has a receiver.
     streams: watch::Sender<()>,
+    /// Whether each recent caller of the mount is behind the gate, and when that list was begun.
+    callers: Mutex<(BTreeMap<u32, bool>, Instant)>,
 }
 
 impl OutputGate for Barrier {
+    fn holds_output_of(&self, thread: u32) -> bool {
+        let mut callers = self.callers.lock().unwrap_or_else(PoisonError::into_inner);
+        if callers.1.elapsed() > CALLERS_LIFETIME {
+            *callers = (BTreeMap::new(), Instant::now());
+        }
+        *callers
+            .0
+            .entry(thread)
+            .or_insert_with(|| processes::is_descendant(thread))
+    }
+
     fn hold_until(&self, op: Op) {
         self.awaited.fetch_max(op.0, Ordering::SeqCst);
     }
@@ -53,6 +75,7 @@ impl Barrier {
             has_lease,
             shared_pieces: Semaphore::new(SHARED_PIECES_MAX),
             streams: watch::Sender::new(()),
+            callers: Mutex::new((BTreeMap::new(), Instant::now())),
         }
     }
 
@@ -84,7 +107,7 @@ impl Barrier {
     }
 
     /// Waits until every stream has ended, which happens soon after the program's end.
-    pub(crate) async fn drain(&self) {
+    pub(super) async fn drain(&self) {
         self.streams.closed().await;
     }
 
@@ -138,29 +161,42 @@ impl Barrier {
         permit: &Permit,
     ) -> io::Result<()> {
         let ((from_peer, to_peer), (from_program, to_program)) = (split(peer), split(program));
-        let receive = async {
-            let result = relay::copy(from_peer, to_program, permit).await;
-            if result.is_err() {
-                // The program may have reset the connection. What it had sent before goes first.
-                self.settle().await?;
-                tokio::task::yield_now().await;
-            }
-            result
-        };
-        tokio::try_join!(self.copy(from_program, to_peer), receive).map(drop)
+        tokio::try_join!(
+            self.copy(from_program, to_peer),
+            self.receive(from_peer, to_program, permit)
+        )
+        .map(drop)
     }
 
-    /// Joins two TCP connections. An error resets both. If guard ends, they close as the program's own would.
+    /// Joins two TCP connections. The peer gets a reset, unless all of the program's output has been sent.
     pub(super) async fn join(&self, mut peer: TcpStream, mut program: TcpStream) -> io::Result<()> {
-        for socket in [&peer, &program] {
-            relay::begin(socket).and_then(|()| relay::finish(socket))?;
+        relay::begin(&peer)?;
+        relay::begin(&program)?;
+        set_tcp_keepidle(&peer, KEEPALIVE_IDLE)?;
+        set_tcp_keepintvl(&peer, KEEPALIVE_INTERVAL)?;
+        let ((from_peer, mut to_peer), (from_program, to_program)) =
+            (peer.split(), program.split());
+        let send = async {
+            self.copy(from_program, &mut to_peer).await?;
+            relay::finish(to_peer.as_ref())
+        };
+        tokio::try_join!(send, self.receive(from_peer, to_program, &|| true))?;
+        relay::finish(&program)
+    }
+
+    async fn receive(
+        &self,
+        from_peer: impl AsyncRead + Unpin,
+        to_program: impl AsyncWrite + Unpin,
+        permit: &Permit,
+    ) -> io::Result<()> {
+        let result = relay::copy(from_peer, to_program, permit).await;
+        if result.is_err() {
+            // The program may have reset the connection. What it had sent before goes first.
+            self.settle().await?;
+            tokio::task::yield_now().await;
         }
-        match self.both_ways(&mut peer, &mut program, &|| true).await {
-            Ok(()) => Ok(()),
-            Err(why) => relay::begin(&peer)
-                .and(relay::begin(&program))
-                .and(Err(why)),
-        }
+        result
     }
 }
 

@@ -17,6 +17,8 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::Semaphore;
 use tokio::time::timeout;
 
+/// This frees the slot if the destination is silent. A program that still waits sends its first packet again.
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 /// The program may have given up while its first packet was held.
 const ACCEPT_TIMEOUT: Duration = Duration::from_secs(10);
 
@@ -96,7 +98,11 @@ impl Connections {
 
     async fn open(&self, flow: Flow, held: Entry, first: &[u8], mark: Mark) -> io::Result<()> {
         self.barrier.pass(mark).await?;
-        let peer = TcpStream::connect(self.link.outside(flow.to)).await;
+        let peer = timeout(
+            CONNECT_TIMEOUT,
+            TcpStream::connect(self.link.outside(flow.to)),
+        )
+        .await?;
         let listener = self
             .namespace
             .within(|| std::net::TcpListener::bind((PROGRAM, 0)))?;

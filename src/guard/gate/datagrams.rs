@@ -111,8 +111,10 @@ async fn relay(
             Some(passed) = async { Some(barrier.pass(mark?).await) } => {
                 passed?;
                 if let Some((payload, ..)) = next.take() {
-                    // An error only says that an earlier datagram was refused.
-                    drop(socket.send(&payload).await);
+                    // The first attempt may only report that an earlier datagram was refused.
+                    if socket.send(&payload).await.is_err() {
+                        drop(socket.send(&payload).await);
+                    }
                 }
             }
             ready = socket.ready(Interest::READABLE) => {

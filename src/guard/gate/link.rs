@@ -20,7 +20,7 @@ pub(super) const NAME_SERVER: Ipv4Addr = Ipv4Addr::new(192, 0, 0, 3);
 pub(super) const TRANSLATOR: Ipv4Addr = Ipv4Addr::new(192, 0, 0, 4);
 const PREFIX_BITS: u8 = 29;
 
-/// No datagram needs fragments.
+/// A single program's datagrams then need no fragments, which the gate drops.
 const MTU: usize = u16::MAX as usize;
 const ETHERNET_BYTES: usize = 14;
 pub(super) const FRAME_BYTES_MAX: usize = ETHERNET_BYTES + MTU;

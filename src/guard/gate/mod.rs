@@ -17,6 +17,7 @@ mod streams;
 pub(crate) use barrier::{Barrier, Mark};
 pub(crate) use covers::apply as apply_covers;
 
+use crate::failure::say;
 use crate::relay::{self, Permit};
 use anyhow::{Context, Result};
 use connections::Connections;
@@ -30,15 +31,22 @@ use std::net::SocketAddr;
 use std::path::Path;
 use std::process::{Child, Command};
 use std::sync::Arc;
+use std::time::Duration;
 use tokio::net::TcpStream;
 use tokio::runtime::Handle;
+use tokio::sync::watch;
+use tokio::time::timeout;
 
+/// How long slow clients get for the last output, once the program has ended.
+const DRAIN_TIMEOUT: Duration = Duration::from_secs(5);
 const REFUSAL: &str = "--commit-on reply cannot hold the program's output";
 
 pub(crate) struct Gate {
     pub barrier: Arc<Barrier>,
     namespace: Arc<Namespace>,
     covers: Covers,
+    /// Each pipe for standard output or errors has a receiver.
+    pipes: watch::Sender<()>,
     /// The gate has a thread of its own, so a busy guard delays no reply.
     runtime: Handle,
 }
@@ -93,6 +101,7 @@ impl Gate {
             barrier,
             namespace,
             covers,
+            pipes: watch::Sender::new(()),
             runtime: handle,
         })
     }
@@ -106,8 +115,19 @@ impl Gate {
                 "{REFUSAL}: cannot create its files in /dev/shm: {why}"
             ))
         })?;
-        streams::hold(&mut command, &self.barrier)?;
+        streams::hold(&mut command, &self.barrier, &self.pipes)?;
         self.namespace.within(|| command.spawn())
+    }
+
+    /// Delivers the last output of a program that has ended. Without a gate it would have waited for the reader of its
+    /// standard output, so that has no limit.
+    pub(crate) async fn drain(&self) {
+        self.pipes.closed().await;
+        if timeout(DRAIN_TIMEOUT, self.barrier.drain()).await.is_err() {
+            say(
+                "warning: some clients have not read the program's last output, so their connections are reset",
+            );
+        }
     }
 
     /// Removes the files of [`Self::spawn`], after the program has ended.

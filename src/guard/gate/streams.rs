@@ -4,11 +4,15 @@ use super::barrier::Barrier;
 use anyhow::{Result, bail, ensure};
 use rustix::fs::{FileType, OFlags, fstat};
 use std::fs::{self, File};
-use std::io;
+use std::io::{self, ErrorKind};
 use std::os::fd::{AsFd, BorrowedFd};
+use std::pin::Pin;
 use std::process::Command;
 use std::sync::Arc;
+use std::task::{Context, Poll};
+use tokio::io::AsyncWrite;
 use tokio::net::unix::pipe::Receiver;
+use tokio::sync::watch;
 
 /// Fails if the program would inherit a way out, such as the socket of a service manager.
 pub(super) fn refuse_inherited() -> Result<()> {
@@ -35,21 +39,65 @@ pub(super) fn refuse_inherited() -> Result<()> {
 }
 
 /// Gives the command pipes for its standard output and errors. If both go to one place, one pipe keeps their order.
-pub(super) fn hold(command: &mut Command, barrier: &Arc<Barrier>) -> io::Result<()> {
+/// Each has a receiver of `open` until it has ended.
+pub(super) fn hold(
+    command: &mut Command,
+    barrier: &Arc<Barrier>,
+    open: &watch::Sender<()>,
+) -> io::Result<()> {
     let (output, errors) = (fstat(io::stdout())?, fstat(io::stderr())?);
-    let pipe = held_pipe(io::stdout().as_fd(), barrier)?;
+    let pipe = held_pipe(io::stdout().as_fd(), barrier, open.subscribe())?;
     match (output.st_dev, output.st_ino) == (errors.st_dev, errors.st_ino) {
         true => command.stderr(pipe.try_clone()?),
-        false => command.stderr(held_pipe(io::stderr().as_fd(), barrier)?),
+        false => command.stderr(held_pipe(io::stderr().as_fd(), barrier, open.subscribe())?),
     };
     command.stdout(pipe);
     Ok(())
 }
 
-fn held_pipe(to: BorrowedFd<'_>, barrier: &Arc<Barrier>) -> io::Result<io::PipeWriter> {
+fn held_pipe(
+    to: BorrowedFd<'_>,
+    barrier: &Arc<Barrier>,
+    open: watch::Receiver<()>,
+) -> io::Result<io::PipeWriter> {
     let ((reader, writer), barrier) = (io::pipe()?, Arc::clone(barrier));
     let from = Receiver::from_owned_fd(reader.into())?;
     let to = tokio::fs::File::from_std(File::from(to.try_clone_to_owned()?));
-    tokio::spawn(async move { barrier.copy(from, to).await });
+    tokio::spawn(async move {
+        drop(barrier.copy(from, Log(to)).await);
+        drop(open);
+    });
     Ok(writer)
+}
+
+/// Guard's own standard output or errors. A full disk costs some lines, but must not end the program with SIGPIPE.
+struct Log(tokio::fs::File);
+
+fn unless_closed<T>(result: io::Result<T>, otherwise: T) -> io::Result<T> {
+    match result {
+        Err(why) if why.kind() != ErrorKind::BrokenPipe => Ok(otherwise),
+        result => result,
+    }
+}
+
+impl AsyncWrite for Log {
+    fn poll_write(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        bytes: &[u8],
+    ) -> Poll<io::Result<usize>> {
+        Pin::new(&mut self.0)
+            .poll_write(cx, bytes)
+            .map(|it| unless_closed(it, bytes.len()))
+    }
+
+    fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.0)
+            .poll_flush(cx)
+            .map(|it| unless_closed(it, ()))
+    }
+
+    fn poll_shutdown(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        self.poll_flush(cx)
+    }
 }

@@ -26,8 +26,6 @@ const SUPERSEDED_INTERVAL: Duration = Duration::from_secs(1);
 const OUTAGE_MIN: Duration = Duration::from_secs(2);
 /// How long a holder that hands over tries to commit what its program has not synced.
 const HAND_OVER_TIMEOUT: Duration = Duration::from_secs(5);
-/// How long slow readers get for the last output that the gate has released.
-const DRAIN_TIMEOUT: Duration = Duration::from_secs(5);
 const UNANSWERED: &str =
     "guard stopped before the cluster answered its last check. Committed writes are kept.";
 const HANDED_OVER: &str = "this copy's bucket is stuck, so it hands over to a standby that can use it. Committed writes \
@@ -209,16 +207,16 @@ impl Supervisor<'_> {
                 return Ok(code);
             }
         }
-        let pid = process::spawn_keeper(options, self.session.gate.as_deref())?;
+        let gate = self.session.gate.as_deref();
+        let pid = process::spawn_keeper(options, gate)?;
         // It starts after the spawn, which would wait for ever for a child that is stopped before its `exec`.
         let freezer = Freezer::start(status)?;
         let (code, stop) = program::wait_for_program(pid, signals).await?;
         processes::kill_all();
-        let barrier = self.session.gate.as_ref().map(|it| &it.barrier);
         let finish = async {
             // The program's end and its code are output too.
-            if let Some(barrier) = barrier {
-                barrier.settle().await?;
+            if let Some(gate) = gate {
+                gate.barrier.settle().await?;
             }
             if code != 0 && stop.is_none() {
                 status.fail();
@@ -232,10 +230,13 @@ impl Supervisor<'_> {
             () = sleep(options.commit_timeout) => return Err(Exit::NotCommitted.with(UNANSWERED)),
             _ = signals.stop() => return Err(Exit::NotCommitted.with(UNANSWERED)),
         }
-        if let Some(barrier) = barrier {
-            drop(timeout(DRAIN_TIMEOUT, barrier.drain()).await);
+        let Some(gate) = gate else {
+            return Ok(code);
+        };
+        tokio::select! {
+            () = gate.drain() => Ok(code),
+            interrupted = signals.stop() => Ok(interrupted),
         }
-        Ok(code)
     }
 
     /// Reports each freeze, and ends a run that cannot follow a request to stop. A program that can work gets all the

@@ -30,6 +30,11 @@ impl Process {
         }
     }
 
+    /// The id of the calling thread, or 0 if it is outside this pid namespace.
+    pub(super) fn thread(self) -> u32 {
+        self.pid
+    }
+
     pub(super) fn is_root(self) -> bool {
         self.uid == Some(0)
     }

@@ -3,18 +3,18 @@
 use super::caller::Process;
 use super::convert;
 use super::fetches::Wanted;
-use super::queue::Served;
+use super::queue::{Call, Served};
 use super::reads::Reads;
-use super::replies::{TTL, answer};
+use super::replies::answer;
 use super::state::{Handle, SPARE_BYTES, State, Write};
 use super::writes::Writes;
 use crate::attributes::permissions;
 use bytes::Bytes;
 use fuser::{
-    BsdFileFlags, Errno, FileHandle, FopenFlags, Generation, INodeNo, InitFlags, KernelConfig,
-    LockOwner, OpenFlags, Owner, RenameFlags, ReplyAttr, ReplyCreate, ReplyData, ReplyDirectory,
-    ReplyEmpty, ReplyEntry, ReplyLseek, ReplyOpen, ReplyStatfs, ReplyWrite, ReplyXattr, Request,
-    TimeOrNow, WriteFlags,
+    BsdFileFlags, Errno, FileHandle, FopenFlags, INodeNo, InitFlags, KernelConfig, LockOwner,
+    OpenFlags, Owner, RenameFlags, ReplyAttr, ReplyCreate, ReplyData, ReplyDirectory, ReplyEmpty,
+    ReplyEntry, ReplyLseek, ReplyOpen, ReplyStatfs, ReplyWrite, ReplyXattr, Request, TimeOrNow,
+    WriteFlags,
 };
 use rustix::fs::OFlags;
 use std::ffi::OsStr;
@@ -48,26 +48,8 @@ pub(super) struct Filesystem {
 }
 
 impl Filesystem {
-    fn make(&self, reply: ReplyEntry, parent: INodeNo, name: &OsStr, new: New, target: Bytes) {
-        let name = bytes(name);
-        self.served
-            .entry(reply, move |it| it.make(Ino(parent.0), &name, new, &target));
-    }
-
-    fn created(
-        &self,
-        reply: ReplyCreate,
-        parent: INodeNo,
-        name: Option<Bytes>,
-        new: New,
-        flags: i32,
-    ) {
-        self.served.run(
-            move |it| it.create(Ino(parent.0), name.as_ref(), new, flags),
-            answer!(reply, (found, (Handle(handle), caching)) => {
-                reply.created(&TTL, &found, Generation(0), FileHandle(handle), caching);
-            }),
-        );
+    fn call(&self, request: &Request) -> Call<'_> {
+        self.served.call(Process::of(request))
     }
 }
 
@@ -98,19 +80,20 @@ impl fuser::Filesystem for Filesystem {
             .ok_or(io::Error::other("cannot configure FUSE"))
     }
 
-    fn lookup(&self, _: &Request, parent: INodeNo, name: &OsStr, reply: ReplyEntry) {
+    fn lookup(&self, request: &Request, parent: INodeNo, name: &OsStr, reply: ReplyEntry) {
         let name = bytes(name);
-        self.served
+        self.call(request)
             .entry(reply, move |it| it.lookup(Ino(parent.0), &name));
     }
 
-    fn forget(&self, _: &Request, ino: INodeNo, lookups: u64) {
-        self.served
+    fn forget(&self, request: &Request, ino: INodeNo, lookups: u64) {
+        self.call(request)
             .run(move |it| it.forget(Ino(ino.0), lookups), drop);
     }
 
-    fn getattr(&self, _: &Request, ino: INodeNo, _: Option<FileHandle>, reply: ReplyAttr) {
-        self.served.attr(reply, move |it| it.stat(Ino(ino.0)));
+    fn getattr(&self, request: &Request, ino: INodeNo, _: Option<FileHandle>, reply: ReplyAttr) {
+        self.call(request)
+            .attr(reply, move |it| it.stat(Ino(ino.0)));
     }
 
     fn setattr(
@@ -142,12 +125,12 @@ impl fuser::Filesystem for Filesystem {
         };
         // `chown(-1, -1)` arrives as an empty request.
         let caller = (drops_set_id || update == Update::default()).then(|| Process::of(request));
-        self.served
+        self.call(request)
             .attr(reply, move |it| it.update(Ino(ino.0), update, caller));
     }
 
-    fn readlink(&self, _: &Request, ino: INodeNo, reply: ReplyData) {
-        self.served.run(
+    fn readlink(&self, request: &Request, ino: INodeNo, reply: ReplyData) {
+        self.call(request).run(
             move |it| Ok(files::symlink_target(it.volume.tree(), Ino(ino.0))?),
             answer!(reply, target => reply.data(&target)),
         );
@@ -155,7 +138,7 @@ impl fuser::Filesystem for Filesystem {
 
     fn mknod(
         &self,
-        _: &Request,
+        request: &Request,
         parent: INodeNo,
         name: &OsStr,
         mode: u32,
@@ -168,12 +151,13 @@ impl fuser::Filesystem for Filesystem {
             return reply.error(Errno::EPERM);
         };
         let new = new(kind, mode, umask, owner);
-        self.make(reply, parent, name, new, Bytes::new());
+        self.call(request)
+            .make(reply, parent, bytes(name), new, Bytes::new());
     }
 
     fn mkdir(
         &self,
-        _: &Request,
+        request: &Request,
         parent: INodeNo,
         name: &OsStr,
         mode: u32,
@@ -182,12 +166,13 @@ impl fuser::Filesystem for Filesystem {
         reply: ReplyEntry,
     ) {
         let new = new(Kind::Directory, mode, umask, owner);
-        self.make(reply, parent, name, new, Bytes::new());
+        self.call(request)
+            .make(reply, parent, bytes(name), new, Bytes::new());
     }
 
     fn symlink(
         &self,
-        _: &Request,
+        request: &Request,
         parent: INodeNo,
         name: &OsStr,
         target: &Path,
@@ -195,26 +180,27 @@ impl fuser::Filesystem for Filesystem {
         reply: ReplyEntry,
     ) {
         let new = new(Kind::Symlink, 0o777, 0, owner);
-        self.make(reply, parent, name, new, bytes(target.as_os_str()));
+        self.call(request)
+            .make(reply, parent, bytes(name), new, bytes(target.as_os_str()));
     }
 
-    fn unlink(&self, _: &Request, parent: INodeNo, name: &OsStr, reply: ReplyEmpty) {
+    fn unlink(&self, request: &Request, parent: INodeNo, name: &OsStr, reply: ReplyEmpty) {
         let (parent, name) = (Ino(parent.0), bytes(name));
-        self.served.done(reply, move |it| {
+        self.call(request).done(reply, move |it| {
             it.change(&[], |it| it.unlink(parent, &name))
         });
     }
 
-    fn rmdir(&self, _: &Request, parent: INodeNo, name: &OsStr, reply: ReplyEmpty) {
+    fn rmdir(&self, request: &Request, parent: INodeNo, name: &OsStr, reply: ReplyEmpty) {
         let (parent, name) = (Ino(parent.0), bytes(name));
-        self.served.done(reply, move |it| {
+        self.call(request).done(reply, move |it| {
             it.change(&[], |it| it.remove_directory(parent, &name))
         });
     }
 
     fn rename(
         &self,
-        _: &Request,
+        request: &Request,
         parent: INodeNo,
         name: &OsStr,
         new_parent: INodeNo,
@@ -225,14 +211,21 @@ impl fuser::Filesystem for Filesystem {
     ) {
         let from = (Ino(parent.0), bytes(name));
         let to = (Ino(new_parent.0), bytes(new_name));
-        self.served.done(reply, move |it| {
+        self.call(request).done(reply, move |it| {
             it.rename(&from, &to, convert::rename(flags)?)
         });
     }
 
-    fn link(&self, _: &Request, ino: INodeNo, parent: INodeNo, name: &OsStr, reply: ReplyEntry) {
+    fn link(
+        &self,
+        request: &Request,
+        ino: INodeNo,
+        parent: INodeNo,
+        name: &OsStr,
+        reply: ReplyEntry,
+    ) {
         let name = bytes(name);
-        self.served
+        self.call(request)
             .entry(reply, move |it| it.link(Ino(ino.0), Ino(parent.0), &name));
     }
 
@@ -245,7 +238,7 @@ impl fuser::Filesystem for Filesystem {
         reply: ReplyOpen,
     ) {
         let caller = Process::of(request);
-        self.served.run(
+        self.call(request).run(
             move |it| it.open(Ino(ino.0), flags.0, caller, drops_set_id),
             answer!(reply, (Handle(handle), caching) => reply.opened(FileHandle(handle), caching)),
         );
@@ -253,7 +246,7 @@ impl fuser::Filesystem for Filesystem {
 
     fn create(
         &self,
-        _: &Request,
+        request: &Request,
         parent: INodeNo,
         name: &OsStr,
         mode: u32,
@@ -264,12 +257,13 @@ impl fuser::Filesystem for Filesystem {
         reply: ReplyCreate,
     ) {
         let new = new(Kind::File, mode, umask, owner);
-        self.created(reply, parent, Some(bytes(name)), new, flags);
+        self.call(request)
+            .created(reply, parent, Some(bytes(name)), new, flags);
     }
 
     fn tmpfile(
         &self,
-        _: &Request,
+        request: &Request,
         parent: INodeNo,
         mode: u32,
         umask: u32,
@@ -279,7 +273,7 @@ impl fuser::Filesystem for Filesystem {
         reply: ReplyCreate,
     ) {
         let new = new(Kind::File, mode, umask, owner);
-        self.created(reply, parent, None, new, flags);
+        self.call(request).created(reply, parent, None, new, flags);
     }
 
     fn read(
@@ -327,7 +321,7 @@ impl fuser::Filesystem for Filesystem {
             is_mapped: how.contains(WriteFlags::FUSE_WRITE_CACHE),
             unprivileged: drops_set_id.then(|| Process::of(request)),
         };
-        self.writes.write(write, reply);
+        self.writes.write(Process::of(request), write, reply);
     }
 
     fn flush(
@@ -343,12 +337,13 @@ impl fuser::Filesystem for Filesystem {
         if opener.is_some_and(|it| it.keeps_open(Process::of(request), &self.dir, ino)) {
             return reply.ok();
         }
-        self.served.done(reply, move |it| it.flush(ino, handle));
+        self.call(request)
+            .done(reply, move |it| it.flush(ino, handle));
     }
 
     fn release(
         &self,
-        _: &Request,
+        request: &Request,
         ino: INodeNo,
         handle: FileHandle,
         _: OpenFlags,
@@ -356,16 +351,18 @@ impl fuser::Filesystem for Filesystem {
         _: bool,
         reply: ReplyEmpty,
     ) {
-        self.served
+        self.call(request)
             .done(reply, move |it| it.release(Ino(ino.0), Handle(handle.0)));
     }
 
-    fn fsync(&self, _: &Request, ino: INodeNo, _: FileHandle, _: bool, reply: ReplyEmpty) {
-        self.served.done(reply, move |it| it.sync(Ino(ino.0)));
+    fn fsync(&self, request: &Request, ino: INodeNo, _: FileHandle, _: bool, reply: ReplyEmpty) {
+        self.call(request)
+            .done(reply, move |it| it.sync(Ino(ino.0)));
     }
 
-    fn fsyncdir(&self, _: &Request, ino: INodeNo, _: FileHandle, _: bool, reply: ReplyEmpty) {
-        self.served.done(reply, move |it| it.sync(Ino(ino.0)));
+    fn fsyncdir(&self, request: &Request, ino: INodeNo, _: FileHandle, _: bool, reply: ReplyEmpty) {
+        self.call(request)
+            .done(reply, move |it| it.sync(Ino(ino.0)));
     }
 
     fn opendir(&self, _: &Request, _: INodeNo, _: OpenFlags, reply: ReplyOpen) {
@@ -375,13 +372,13 @@ impl fuser::Filesystem for Filesystem {
 
     fn readdir(
         &self,
-        _: &Request,
+        request: &Request,
         ino: INodeNo,
         handle: FileHandle,
         offset: u64,
         mut reply: ReplyDirectory,
     ) {
-        self.served.run(
+        self.call(request).run(
             move |it| Ok(it.listing(Ino(ino.0), handle.0, offset)),
             answer!(reply, listing => {
                 for (at, (name, ino, kind)) in listing.iter().enumerate().skip(offset as usize) {
@@ -428,16 +425,23 @@ impl fuser::Filesystem for Filesystem {
     ) {
         let (ino, name, value) = (Ino(ino.0), bytes(name), value.to_vec());
         let (condition, caller) = (convert::condition(flags), Process::of(request));
-        self.served.done(reply, move |it| {
+        self.call(request).done(reply, move |it| {
             it.change(&[], |it| {
                 it.set_attribute(ino, (&name, &value), condition, &caller)
             })
         });
     }
 
-    fn getxattr(&self, _: &Request, ino: INodeNo, name: &OsStr, room: u32, reply: ReplyXattr) {
+    fn getxattr(
+        &self,
+        request: &Request,
+        ino: INodeNo,
+        name: &OsStr,
+        room: u32,
+        reply: ReplyXattr,
+    ) {
         let (ino, name) = (Ino(ino.0), bytes(name));
-        self.served.xattr(reply, room, move |it| {
+        self.call(request).xattr(reply, room, move |it| {
             it.observe(ino);
             Ok(files::attribute(it.volume.tree(), ino, &name)?)
         });
@@ -445,7 +449,7 @@ impl fuser::Filesystem for Filesystem {
 
     fn listxattr(&self, request: &Request, ino: INodeNo, room: u32, reply: ReplyXattr) {
         let (ino, is_root) = (Ino(ino.0), Process::of(request).is_root());
-        self.served.xattr(reply, room, move |it| {
+        self.call(request).xattr(reply, room, move |it| {
             it.observe(ino);
             let names = files::attribute_names(it.volume.tree(), ino);
             let names = names.filter(|it| is_root || !it.starts_with(b"trusted."));
@@ -453,9 +457,9 @@ impl fuser::Filesystem for Filesystem {
         });
     }
 
-    fn removexattr(&self, _: &Request, ino: INodeNo, name: &OsStr, reply: ReplyEmpty) {
+    fn removexattr(&self, request: &Request, ino: INodeNo, name: &OsStr, reply: ReplyEmpty) {
         let (ino, name) = (Ino(ino.0), bytes(name));
-        self.served.done(reply, move |it| {
+        self.call(request).done(reply, move |it| {
             it.change(&[], |it| it.remove_attribute(ino, &name))
         });
     }
@@ -471,21 +475,21 @@ impl fuser::Filesystem for Filesystem {
         reply: ReplyEmpty,
     ) {
         let (ino, caller) = (Ino(ino.0), Process::of(request));
-        self.served.done(reply, move |it| {
+        self.call(request).done(reply, move |it| {
             it.allocate(ino, (offset, len), convert::allocation(mode)?, caller)
         });
     }
 
     fn lseek(
         &self,
-        _: &Request,
+        request: &Request,
         ino: INodeNo,
         _: FileHandle,
         offset: i64,
         whence: i32,
         reply: ReplyLseek,
     ) {
-        self.served.run(
+        self.call(request).run(
             move |it| it.seek(Ino(ino.0), offset, whence),
             answer!(reply, found => reply.offset(u64::cast_signed(found))),
         );

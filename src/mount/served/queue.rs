@@ -1,6 +1,7 @@
 //! Shares a volume between the kernel's requests and guard's threads. No request blocks a thread: its reply is queued
 //! until its commit, and the request itself while the volume has no room.
 
+use super::caller::Process;
 use super::fetches::{Fetches, Receiver, WaitingReads, Wanted};
 use super::state::{Failure, FsyncFolders, Need, Outcome, State};
 use crate::volume::CommitOn;
@@ -15,11 +16,13 @@ const POISONED: &str = "a thread has panicked while it changed the volume";
 /// Sends a reply, or else this error.
 type Answer = Box<dyn FnOnce(Result<(), Errno>) + Send>;
 /// Returns `None` if it has to wait for room.
-type Call = Box<dyn FnMut(&mut State) -> Option<Answer> + Send>;
+type Attempt = Box<dyn FnMut(&mut State) -> Option<Answer> + Send>;
 
 /// Holds the program's output, so that its calls need not wait for their commits. Its methods run under the volume's
 /// lock, and must not block.
 pub trait OutputGate: Send + Sync {
+    /// Whether this thread is behind the gate. Any other waits for its commits.
+    fn holds_output_of(&self, thread: u32) -> bool;
     /// A call is about to return early. Later output must wait for this operation.
     fn hold_until(&self, op: Op);
     /// This operation and all earlier ones are committed.
@@ -41,7 +44,7 @@ pub struct Served {
 /// The kernel bounds these collections: each entry is one of its requests.
 struct Queue {
     state: State,
-    blocked: VecDeque<Call>,
+    blocked: VecDeque<(Process, Attempt)>,
     waiting: Vec<(Need, Answer)>,
     fetching: Fetches,
     /// Replies up to this operation have been released.
@@ -55,14 +58,22 @@ struct Queue {
 
 impl Queue {
     /// Returns whether the call has run. A reply that is due goes into `ready`.
-    fn attempt(&mut self, call: &mut Call, ready: &mut Vec<Answer>) -> bool {
+    fn attempt(
+        &mut self,
+        (caller, call): &mut (Process, Attempt),
+        ready: &mut Vec<Answer>,
+    ) -> bool {
         self.state.need = Need::default();
         match call(&mut self.state) {
             None => return false,
             Some(answer) if self.state.need.op <= self.state.volume.committed() => {
                 ready.push(answer)
             }
-            Some(answer) => match &self.gate {
+            Some(answer) => match self
+                .gate
+                .as_ref()
+                .filter(|it| it.holds_output_of(caller.thread()))
+            {
                 Some(gate) => {
                     gate.hold_until(self.state.need.op);
                     ready.push(answer);
@@ -195,41 +206,11 @@ impl Served {
             .for_each(|receiver| receiver(Err(Errno::EIO)));
     }
 
-    /// Runs `work` under the lock, again if it has to wait for room. `send` runs without the lock, after the commit that
-    /// the work needs, and on any thread.
-    pub(super) fn run<T: Send + 'static>(
-        &self,
-        mut work: impl FnMut(&mut State) -> Outcome<T> + Send + 'static,
-        send: impl FnOnce(Result<T, Errno>) + Send + 'static,
-    ) {
-        let mut send = Some(send);
-        let mut call: Call = Box::new(move |state| {
-            let result = match (!state.is_stopped).then(|| work(state)) {
-                None => Err(Errno::EIO),
-                Some(Ok(value)) => Ok(value),
-                Some(Err(Failure::Errno(why))) => Err(why),
-                Some(Err(Failure::Wait)) => return None,
-            };
-            let send = send.take().expect("a call ends once");
-            Some(Box::new(move |committed: Result<(), Errno>| {
-                send(committed.and(result))
-            }))
-        });
-        let (mut queue, mut ready) = (self.lock(), Vec::new());
-        queue.state.must_queue = !queue.blocked.is_empty();
-        if !queue.attempt(&mut call, &mut ready) {
-            queue.blocked.push_back(call);
+    pub(super) fn call(&self, caller: Process) -> Call<'_> {
+        Call {
+            served: self,
+            caller,
         }
-        let is_complete = queue.state.need.is_writer && queue.writers() == queue.expected;
-        let has_new_work = queue.has_new_work();
-        drop(queue);
-        if has_new_work {
-            self.changed.notify_all();
-        }
-        if is_complete {
-            self.gathered.notify_all();
-        }
-        ready.into_iter().for_each(|answer| answer(Ok(())));
     }
 
     /// For work that submits nothing, and needs no commit.
@@ -276,6 +257,52 @@ impl Served {
 
     fn lock(&self) -> MutexGuard<'_, Queue> {
         self.queue.lock().expect(POISONED)
+    }
+}
+
+/// One request of the kernel.
+pub(super) struct Call<'a> {
+    served: &'a Served,
+    caller: Process,
+}
+
+impl Call<'_> {
+    /// Runs `work` under the lock, again if it has to wait for room. `send` runs without the lock, after the commit that
+    /// the work needs, and on any thread.
+    pub(super) fn run<T: Send + 'static>(
+        &self,
+        mut work: impl FnMut(&mut State) -> Outcome<T> + Send + 'static,
+        send: impl FnOnce(Result<T, Errno>) + Send + 'static,
+    ) {
+        let mut send = Some(send);
+        let attempt: Attempt = Box::new(move |state| {
+            let result = match (!state.is_stopped).then(|| work(state)) {
+                None => Err(Errno::EIO),
+                Some(Ok(value)) => Ok(value),
+                Some(Err(Failure::Errno(why))) => Err(why),
+                Some(Err(Failure::Wait)) => return None,
+            };
+            let send = send.take().expect("a call ends once");
+            Some(Box::new(move |committed: Result<(), Errno>| {
+                send(committed.and(result))
+            }))
+        });
+        let (served, mut call) = (self.served, (self.caller, attempt));
+        let (mut queue, mut ready) = (served.lock(), Vec::new());
+        queue.state.must_queue = !queue.blocked.is_empty();
+        if !queue.attempt(&mut call, &mut ready) {
+            queue.blocked.push_back(call);
+        }
+        let is_complete = queue.state.need.is_writer && queue.writers() == queue.expected;
+        let has_new_work = queue.has_new_work();
+        drop(queue);
+        if has_new_work {
+            served.changed.notify_all();
+        }
+        if is_complete {
+            served.gathered.notify_all();
+        }
+        ready.into_iter().for_each(|answer| answer(Ok(())));
     }
 }
 

@@ -86,7 +86,7 @@ impl Reads {
         then: impl FnOnce(&Arc<Self>, Result<Read, Errno>) + Send + 'static,
     ) {
         let this = Arc::clone(self);
-        self.served.run(
+        self.served.call(wanted.caller).run(
             move |it| Ok(it.read(wanted.ino, wanted.offset, wanted.len, wanted.is_for_cache)),
             move |planned| then(&this, planned),
         );

@@ -1,13 +1,18 @@
 //! Runs a call, and sends its result as one of the kernel's kinds of reply.
 
-use super::queue::Served;
-use super::state::{Outcome, State};
+use super::queue::Call;
+use super::state::{Handle, Outcome, State};
 use bytes::Bytes;
-use fuser::{Errno, FileAttr, Generation, ReplyAttr, ReplyEmpty, ReplyEntry, ReplyXattr};
+use fuser::{
+    Errno, FileAttr, FileHandle, Generation, INodeNo, ReplyAttr, ReplyCreate, ReplyEmpty,
+    ReplyEntry, ReplyXattr,
+};
 use std::time::Duration;
+use synod_volume::Ino;
+use synod_volume::files::New;
 
 /// How long the kernel may cache names and attributes. Every change passes through it.
-pub(super) const TTL: Duration = Duration::from_secs(3_600);
+const TTL: Duration = Duration::from_secs(3_600);
 
 /// A closure that sends a result.
 macro_rules! answer {
@@ -23,7 +28,34 @@ pub(super) use answer;
 pub(super) trait Work<T>: FnMut(&mut State) -> Outcome<T> + Send + 'static {}
 impl<T, F: FnMut(&mut State) -> Outcome<T> + Send + 'static> Work<T> for F {}
 
-impl Served {
+impl Call<'_> {
+    pub(super) fn make(
+        &self,
+        reply: ReplyEntry,
+        parent: INodeNo,
+        name: Bytes,
+        new: New,
+        target: Bytes,
+    ) {
+        self.entry(reply, move |it| it.make(Ino(parent.0), &name, new, &target));
+    }
+
+    pub(super) fn created(
+        &self,
+        reply: ReplyCreate,
+        parent: INodeNo,
+        name: Option<Bytes>,
+        new: New,
+        flags: i32,
+    ) {
+        self.run(
+            move |it| it.create(Ino(parent.0), name.as_ref(), new, flags),
+            answer!(reply, (found, (Handle(handle), caching)) => {
+                reply.created(&TTL, &found, Generation(0), FileHandle(handle), caching);
+            }),
+        );
+    }
+
     pub(super) fn done(&self, reply: ReplyEmpty, work: impl Work<()>) {
         self.run(work, answer!(reply, () => reply.ok()));
     }

@@ -1,5 +1,6 @@
 //! Serves writes. Dropping their cached pages can block, and so runs on other threads.
 
+use super::caller::Process;
 use super::queue::Served;
 use super::state::Write;
 use fuser::{Errno, INodeNo, ReplyWrite};
@@ -34,10 +35,10 @@ impl Writes {
 
     /// Older kernels drop the cached pages only before a direct write. A mapping can read the old bytes back in before the
     /// write arrives here, and would keep them for ever. So the pages are dropped again before the write returns.
-    pub(super) fn write(&self, write: Write, reply: ReplyWrite) {
+    pub(super) fn write(&self, caller: Process, write: Write, reply: ReplyWrite) {
         let (ino, offset, len) = (INodeNo(write.ino.0), write.offset, write.data.len() as u32);
         let fallback = self.fallback.clone();
-        self.served.run(
+        self.served.call(caller).run(
             move |it| it.write(&write),
             move |result| match result {
                 Ok(None) => reply.written(len),

@@ -296,6 +296,9 @@ fn held_output(name: &str, service: &Yaml, client: &Client, review: &mut Review)
     {
         refuse(&format!("`{key}`"));
     }
+    if service.get("tty").is_true() {
+        refuse("`tty`");
+    }
     if service.get("devices").items().len() > 1 {
         refuse("a device other than /dev/fuse");
     }
