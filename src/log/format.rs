@@ -9,6 +9,7 @@ pub mod repair;
 pub(crate) mod round;
 pub mod rpc;
 pub mod salt;
+pub(crate) mod sha256;
 pub mod shared;
 pub mod snapshot;
 pub mod stream;

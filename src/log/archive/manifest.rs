@@ -1,8 +1,8 @@
 //! The replicated part of the archive: where each block lies in the file, and its hash.
 
+use crate::format::sha256::Sha256;
 use crate::util::to_usize;
 use serde::{Deserialize, Serialize};
-use sha2::{Digest as _, Sha256};
 use synod_wire::Hash;
 
 /// The archive's table of contents.
@@ -25,7 +25,7 @@ pub(crate) struct Block {
 }
 
 fn hash(bytes: &[u8]) -> Hash {
-    Hash(Sha256::digest(bytes).into())
+    Sha256::of(&[bytes])
 }
 
 impl Block {

@@ -6,11 +6,11 @@
 //! are rejected.
 
 use super::level::{FeatureLevel, LOG_TAG, RaiseLevel};
+use super::sha256::Sha256;
 use super::values::{Body, Digests, VALUE_LEN_MIN, read_table};
 use super::{encoded_len, encodes_as, extend, shared};
 use bytes::Bytes;
 use serde::{Deserialize, Deserializer, Serialize, Serializer, de::Error as _};
-use sha2::{Digest, Sha256};
 use std::fmt;
 use std::sync::{Arc, OnceLock};
 use synod_wire::{Anchor, BlockRef, ClusterId, Hash, Incarnation, SessionPublic, Term, Token, Wh};
@@ -278,9 +278,7 @@ impl Entry {
     pub fn hash_of(&self, value: &[u8]) -> Hash {
         let known =
             (value.len() >= VALUE_LEN_MIN).then(|| self.digests()?.find(self.body(), value));
-        known
-            .flatten()
-            .unwrap_or_else(|| Hash(Sha256::digest(value).into()))
+        known.flatten().unwrap_or_else(|| Sha256::of(&[value]))
     }
 
     /// The canonical encoding.
@@ -320,7 +318,7 @@ impl Entry {
 
     /// SHA-256 of the canonical encoding.
     pub fn hash(&self) -> Hash {
-        Hash(Sha256::digest(self.as_bytes()).into())
+        Sha256::of(&[self.as_bytes()])
     }
 }
 

@@ -5,11 +5,11 @@
 //! read is checked against this hash.
 
 use super::entry::digests_of;
+use super::sha256::Sha256;
 use super::shared;
 use super::types::{LogEntry, LogId, Payload, log_index};
 use super::values::Digests;
 use bytes::Bytes;
-use sha2::{Digest, Sha256};
 use std::sync::Arc;
 use synod_wire::Hash;
 
@@ -81,15 +81,13 @@ fn chain(before: Hash, bytes: &[u8]) -> (Hash, Option<Arc<Digests>>) {
         Ok(((_, NORMAL, entry), [])) => digests_of(entry).map(|it| (entry.len(), it)),
         Ok(_) | Err(_) => None,
     };
-    let digest = match &with_values {
-        Some((entry_len, digests)) => Sha256::new_with_prefix(b"synod/entry/v2\0")
-            .chain_update(before.0)
-            .chain_update(&bytes[..bytes.len() - entry_len])
-            .chain_update(digests.entry.0),
-        None => Sha256::new_with_prefix(b"synod/entry/v1\0")
-            .chain_update(before.0)
-            .chain_update(bytes),
+    let hash = match &with_values {
+        Some((entry_len, digests)) => {
+            let head = &bytes[..bytes.len() - entry_len];
+            Sha256::of(&[b"synod/entry/v2\0", &before.0, head, &digests.entry.0])
+        }
+        None => Sha256::of(&[b"synod/entry/v1\0", &before.0, bytes]),
     };
     let digests = with_values.map(|(_, digests)| digests);
-    (Hash(digest.finalize().into()), digests)
+    (hash, digests)
 }

@@ -1,8 +1,9 @@
 //! The secret behind the salts in a log's Merkle leaves. A proof shows the hashes of neighbouring operations and
 //! entries, and without salts its holder could test guesses about them.
 
+use super::sha256::Sha256;
 use serde::{Deserialize, Serialize};
-use sha2::{Digest, Sha256};
+use sha2::Digest as _;
 use std::fmt;
 use synod_wire::Hash;
 
@@ -18,22 +19,20 @@ impl SaltSecret {
         Self(crate::runtime::random_bytes())
     }
 
-    fn hash(&self, domain: u8, parts: &[&[u8]]) -> Hash {
-        let mut digest = Sha256::new_with_prefix(self.0).chain_update([domain]);
-        parts.iter().for_each(|part| digest.update(part));
-        Hash(digest.finalize().into())
-    }
-
     /// The salted hash of an entry's index, kind and bytes.
     pub(crate) fn entry_hash(&self, index: u64, kind: u8, bytes: &[u8]) -> Hash {
-        self.hash(ENTRY, &[&index.to_be_bytes(), &[kind], bytes])
+        Sha256::of(&[&self.0, &[ENTRY], &index.to_be_bytes(), &[kind], bytes])
     }
 
     /// The salt of an operation. It depends on the entry's hash and not only on its index, because a recovery uses
     /// indexes again, and old receipts show their salts. Half of the hash keeps the input within one SHA-256 block.
     pub(crate) fn operation_salt(&self, entry_hash: &Hash, position: u64) -> Hash {
         let position = u32::try_from(position).expect("an entry has far fewer operations");
-        self.hash(OPERATION, &[&entry_hash.0[..16], &position.to_be_bytes()])
+        let digest = sha2::Sha256::new_with_prefix(self.0)
+            .chain_update([OPERATION])
+            .chain_update(&entry_hash.0[..16])
+            .chain_update(position.to_be_bytes());
+        Hash(digest.finalize().into())
     }
 }
 

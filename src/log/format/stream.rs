@@ -1,9 +1,9 @@
 //! Postcard over a stream, with a SHA-256 of all its bytes. Memory is bounded by a buffer and the largest single value.
 
+use super::sha256::{Sha256, StreamHasher};
 use postcard::{de_flavors, ser_flavors};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
-use sha2::{Digest, Sha256};
 use std::cell::OnceCell;
 use std::io::{self, Read, Write};
 use synod_wire::Hash;
@@ -43,7 +43,7 @@ impl<'a> Encoder<'a> {
     pub(crate) fn finish(mut self) -> io::Result<(u64, Hash)> {
         self.drain()?;
         self.output.flush()?;
-        Ok((self.len, Hash(self.digest.finalize().into())))
+        Ok((self.len, self.digest.finish()))
     }
 
     fn drain(&mut self) -> io::Result<()> {
@@ -96,7 +96,8 @@ pub struct Decoder<'a> {
     buffer: Vec<u8>,
     /// The first byte in `buffer` that has not been decoded.
     at: usize,
-    digest: Sha256,
+    /// Hashes the bytes that were read into `buffer`, because the host can change a file between two reads.
+    digest: StreamHasher,
     len: u64,
     error: Option<io::Error>,
 }
@@ -115,7 +116,7 @@ impl<'a> Decoder<'a> {
             input,
             buffer: Vec::new(),
             at: 0,
-            digest: Sha256::new(),
+            digest: StreamHasher::new(),
             len: 0,
             error: None,
         }
@@ -148,7 +149,7 @@ impl<'a> Decoder<'a> {
             Some(why) => Err(why),
             None => Ok(End {
                 len: self.len,
-                hash: Hash(self.digest.finalize().into()),
+                hash: self.digest.finish(),
                 trailing: self.len - decoded,
             }),
         }
@@ -241,10 +242,12 @@ mod tests {
     use super::*;
     use crate::format::entry::Entry;
     use crate::format::extend;
+    use sha2::Digest as _;
 
     type Sample = (u64, String, Vec<Entry>, Vec<u8>);
 
-    /// A string and a sequence that exceed the buffer, and many values that borrow their bytes.
+    /// A string and a sequence that exceed the buffer, and many values that borrow their bytes. It is long enough for
+    /// the decoder to hash it on a second thread.
     fn sample() -> Sample {
         let entries = (0..50_000).map(|time_ms| Entry::new(time_ms, &[200, 1]));
         let (text, bytes) = ("x".repeat(3 << 19), vec![7; BUFFER_LEN + 1]);
@@ -259,7 +262,7 @@ mod tests {
         assert!(encoder.buffer.capacity() <= 2 * BUFFER_LEN);
         let (len, hash) = encoder.finish().unwrap();
         assert!(written == extend(Vec::new(), &sample));
-        assert_eq!(hash, Hash(Sha256::digest(&written).into()));
+        assert_eq!(hash, Hash(sha2::Sha256::digest(&written).into()));
 
         let mut input = &written[..];
         let mut decoder = Decoder::new(&mut input);

@@ -6,8 +6,8 @@
 //! as it is, so no two entries give the same input, whichever ranges a leader lists.
 
 use super::extend;
+use super::sha256::Sha256;
 use postcard::ser_flavors::Flavor;
-use sha2::{Digest, Sha256};
 use std::ops::Range;
 use synod_wire::Hash;
 
@@ -99,16 +99,18 @@ impl Digests {
         let mut values = Vec::new();
         let visit = |place| values.push((place, Hash::ZERO));
         let body = read_table(entry.get(table_start..)?, visit)?;
-        let mut digest = Sha256::new_with_prefix(b"synod/values/v1\0");
+        let mut digest = Sha256::new();
+        digest.update(b"synod/values/v1\0");
         digest.update(&entry[..entry.len() - body.len()]);
         let mut end = 0;
         for (place, hash) in &mut values {
-            *hash = Hash(Sha256::digest(&body[place.clone()]).into());
+            *hash = Sha256::of(&[&body[place.clone()]]);
             digest.update(&body[end..place.start]);
-            digest.update(hash.0);
+            digest.update(&hash.0);
             end = place.end;
         }
-        let entry = Hash(digest.chain_update(&body[end..]).finalize().into());
+        digest.update(&body[end..]);
+        let entry = digest.finish();
         Some(Self { entry, values })
     }
 

@@ -4,12 +4,12 @@
 //! reported to [`super::repair`].
 
 use super::{Inner, Log};
+use crate::format::sha256::Sha256;
 use crate::format::types::log_index;
 use crate::merkle::leaves::PIECE_LEN;
 use crate::runtime::spawn_blocking;
 use crate::storage::quarantine;
 use crate::storage::{damaged, is_damage};
-use sha2::{Digest as _, Sha256};
 use std::io;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Weak};
@@ -137,12 +137,15 @@ async fn check_snapshot(weak: &Weak<Inner>) -> io::Result<()> {
         let (mut hasher, opened) = (Sha256::new(), Arc::clone(&file));
         for offset in (0..file.id.len).step_by(STEP_BYTES) {
             let file = Arc::clone(&file);
-            let read = move |_: &Inner| Ok(hasher.chain_update(file.chunk(offset, STEP_BYTES)?));
+            let read = move |_: &Inner| {
+                hasher.update(&file.chunk(offset, STEP_BYTES)?);
+                Ok(hasher)
+            };
             hasher = step(weak, read).await?;
         }
         let is_stored =
             move |log: &Inner| Ok(opened.has_prefix()? && log.out.snapshots.is_stored());
-        io::Result::Ok(hasher.finalize()[..] == file.id.hash.0 && step(weak, is_stored).await?)
+        io::Result::Ok(hasher.finish() == file.id.hash && step(weak, is_stored).await?)
     };
     let what = match matches.await {
         Ok(true) => return Ok(()),

@@ -6,6 +6,7 @@ use crate::format::record::Record;
 use crate::format::types::{LogEntry, LogId, Payload};
 use crate::format::{encoded, shared};
 use bytes::Bytes;
+use sha2::Digest as _;
 
 const TAG: u8 = 200;
 
@@ -23,7 +24,7 @@ fn record(entry: Entry) -> Record {
 }
 
 fn sha256(parts: &[&[u8]]) -> [u8; 32] {
-    Sha256::digest(parts.concat()).into()
+    sha2::Sha256::digest(parts.concat()).into()
 }
 
 #[test]
