@@ -100,6 +100,7 @@ impl Files {
         // Short runs must reach the end of a segment too.
         let options = Options {
             segment_bytes: 32 << 10,
+            verified_bytes: 32 << 10,
             ..Options::DEFAULT
         };
         let owner = owner(settings.cluster, settings.token, &application);
@@ -189,6 +190,7 @@ impl Files {
     }
 
     /// Restores the snapshot, applies the entries up to the saved commit index, and starts Raft as a follower.
+    /// It returns [`OpenError::Damaged`] if one of those entries is damaged.
     pub fn start(
         self,
         settings: Settings,
@@ -204,11 +206,13 @@ impl Files {
             };
             let (store, snapshots, restored) = *checked;
             let storage = (store.clone(), Arc::clone(&snapshots), restored);
+            let path = settings.dir.clone();
             let started = Log::start(storage, state, batchers, settings, fence, transport).await;
             // Raft has read an older entry than the checks have. The next start must not get this far again.
-            if let Some(reason) = store.damage().filter(|_| started.is_err()) {
-                let requested = quarantine::request(snapshots.folder(), &reason);
+            if let Some(what) = store.damage().filter(|_| started.is_err()) {
+                let requested = quarantine::request(snapshots.folder(), &what);
                 requested.map_err(|why| told(&snapshots.path(), why.into()))?;
+                return Err(OpenError::Damaged { path, what });
             }
             let log = started?;
             if let Some(repaired) = repaired {

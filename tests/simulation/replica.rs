@@ -130,8 +130,8 @@ pub async fn run(token: Token, process: Rc<Process>, disk: Arc<Disk>) {
     }
     let log = match files.start(settings, fence.clone(), links.clone()).await {
         Ok(log) => log,
-        // Raft has read damage that the checks had not. The node exits, and its next start repairs the log.
-        Err(_) if disk.marks.lock().unwrap().was_damaged => {
+        // Raft has read damage that the checks had not. The node starts again, and then repairs the log.
+        Err(synod_log::OpenError::Damaged { .. }) if disk.marks.lock().unwrap().was_damaged => {
             world.start(token, disk.image());
             return process.kill();
         }

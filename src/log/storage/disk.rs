@@ -76,12 +76,16 @@ pub(crate) struct Options {
     pub segments_from: FeatureLevel,
     /// A segment of this size takes no further write.
     pub segment_bytes: u64,
+    /// A start verifies the newest segments until it has read this much. Replay verifies the older entries after the
+    /// snapshot, and the scrub verifies the rest.
+    pub verified_bytes: u64,
 }
 
 impl Options {
     pub(crate) const DEFAULT: Self = Self {
         segments_from: FeatureLevel::V3,
         segment_bytes: 32 << 20,
+        verified_bytes: 32 << 20,
     };
 
     /// A migration or an erasure copies about this much at a time.

@@ -27,7 +27,7 @@ use std::time::Duration;
 use synod_chain::Chain;
 use synod_counter::Replica;
 use synod_log::storage::folder::Directory;
-use synod_log::{Fence, Files, Log};
+use synod_log::{Fence, Files, Log, OpenError};
 use synod_net::links::{LinkListener, LinkSettings, Links};
 use synod_net::send_queue::SendQueues;
 use synod_net::udp::{Datagram, Udp};
@@ -267,9 +267,13 @@ impl<'a> Member<'a> {
             heartbeat: Duration::from_millis(config.timing.engine_heartbeat_ms()),
             lease: Duration::from_millis(config.timing.lease_ms()),
         };
-        let log = files
-            .start(settings, gate.clone(), transport.clone())
-            .await?;
+        let log = match files.start(settings, gate.clone(), transport.clone()).await {
+            // Replay has found damage that the checks of the files had not. The next start repairs it.
+            Err(OpenError::Damaged { what, .. }) => {
+                return Err(NodeError::Anew(format!("the log needs a repair: {what}")));
+            }
+            started => started?,
+        };
         log.keep_proofs_in(Arc::new(Directory(config.data_dir.clone())))
             .await;
         if self.node.strict_signing {

@@ -32,6 +32,7 @@ use synod_wire::Token;
 const SEGMENTS: Options = Options {
     segments_from: FeatureLevel::V1,
     segment_bytes: 4_096,
+    verified_bytes: 32 << 10,
 };
 /// The table, and short segments from level 3 on.
 const TABLE: Options = Options {

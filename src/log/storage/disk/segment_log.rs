@@ -32,8 +32,6 @@ use tokio::time::Instant;
 const SEGMENTS: TableDefinition<u64, &[u8]> = TableDefinition::new("segments");
 /// A busy log records its length in the manifest this often. Up to that length, damage never passes for a torn write.
 const MANIFEST_INTERVAL: Duration = Duration::from_secs(1);
-/// A start verifies the bytes of this many full segments. Older entries are verified when they are read.
-const VERIFIED_SEGMENTS: u64 = 8;
 /// A segment that holds purged entries ends at this size, so that the files of a short log stay small.
 const PURGED_SEGMENT_BYTES: u64 = 256 << 10;
 
@@ -81,7 +79,7 @@ impl SegmentLog {
         let mut meta = Meta::read(&db)?;
         let (list, first) = (open_listed(&dir, &db)?, meta.first());
         let mut segments = Segments { list, first };
-        segments.verify(VERIFIED_SEGMENTS * dir.options.segment_bytes)?;
+        segments.verify(dir.options.verified_bytes)?;
         if let Some(newest) = segments.newest_mut() {
             meta.committed = meta.committed.max(newest.recover(meta.epoch)?);
         }

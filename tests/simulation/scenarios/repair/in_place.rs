@@ -62,6 +62,26 @@ fn three_logs_with_overlapping_gaps_repair_each_other_at_a_cold_start() {
     });
 }
 
+/// Only replay reads the entry, because a start verifies just the newest segments.
+#[test]
+fn damage_that_replay_finds_is_repaired_by_the_next_start() {
+    passes(Config::shipped(), async |world| {
+        let (base, node) = (write_and_rest(world).await, Token(1));
+        for _ in 0..6 {
+            drop(Client::at(world.leader()).put("large", 20_000, 0).await);
+        }
+        sleep_ms(500).await;
+        damage_entries(world, node, base, 4..5, Body(50));
+        let before = incarnation(world, node);
+        power_cycle(world, &[node], 0).await;
+        let has_started_twice = async || incarnation(world, node).0 == before.0 + 2;
+        world
+            .until("the node starts again", has_started_twice)
+            .await;
+        verify_in_place(world, &[node]).await;
+    });
+}
+
 /// The power fails before the manifests list the entry, and the only good copy starts last.
 #[test]
 fn a_wrong_bit_in_the_last_write_of_two_disks_is_repaired() {
