@@ -375,7 +375,7 @@ impl Log {
             if let Err(why) = self.0.raft.shutdown().await {
                 tracing::warn!(%why, "Raft did not shut down cleanly");
             }
-            drop(self.0.incoming.lock().await);
+            self.0.stop_receiving().await;
             self.0.out.snapshots.queue.clear();
             self.0.out.snapshots.idle().await;
             lock(&self.0.out.snapshots.signatures).release();

@@ -92,6 +92,20 @@ pub(crate) fn spawn_background(
     thread.spawn(run).map(drop)
 }
 
+/// Starts a thread for work that waits for other tasks. Returns `None` if the system has no thread to spare, and in the
+/// simulation, which could not schedule it.
+pub(crate) fn try_spawn_thread<T: Send + 'static>(
+    name: &str,
+    work: impl FnOnce() -> T + Send + 'static,
+) -> Option<std::thread::JoinHandle<T>> {
+    #[cfg(all(feature = "simulation", debug_assertions))]
+    if simulated::host().is_some() {
+        return None;
+    }
+    let thread = std::thread::Builder::new().name(name.to_owned());
+    thread.spawn(work).ok()
+}
+
 /// The system clock in Unix milliseconds. The machine's host can set it to anything.
 pub(crate) fn system_ms() -> u64 {
     #[cfg(all(feature = "simulation", debug_assertions))]

@@ -3,6 +3,7 @@
 
 pub(crate) mod file;
 pub(crate) mod queue;
+pub(crate) mod receiving;
 pub mod schedule;
 pub(crate) mod signatures;
 

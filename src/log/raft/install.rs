@@ -14,7 +14,7 @@ use crate::format::types::{Vote, log_index};
 use crate::runtime;
 use crate::runtime::spawn_blocking;
 use crate::snapshot::Snapshots;
-use crate::snapshot::file::Partial;
+use crate::snapshot::receiving::Receiving;
 use crate::util::lock;
 use futures_util::future::FutureExt as _;
 use futures_util::stream::{FuturesUnordered, StreamExt};
@@ -35,21 +35,21 @@ const EXPIRY_INTERVAL: Duration = Duration::from_secs(60);
 /// The transfer to this node. Its lock also guards the partial file.
 pub(super) struct Incoming {
     /// A snapshot that the members have confirmed.
-    partial: Option<Partial>,
+    receiving: Option<Receiving>,
     /// The time of the last chunk or of the start. `None` if there is no file.
     active: Option<Instant>,
 }
 
 impl Default for Incoming {
     fn default() -> Self {
-        let (partial, active) = (None, Some(Instant::now()));
-        Self { partial, active }
+        let (receiving, active) = (None, Some(Instant::now()));
+        Self { receiving, active }
     }
 }
 
 impl Incoming {
     fn discard(&mut self, snapshots: &Snapshots) {
-        (self.partial, self.active) = (None, None);
+        (self.receiving, self.active) = (None, None);
         snapshots.remove_partial();
     }
 }
@@ -99,6 +99,11 @@ impl Inner {
         serving.await.map_err(refuse_stopped)?
     }
 
+    /// Waits for the chunk that is being served, and stops the decoder. The partial file stays for the next start.
+    pub(super) async fn stop_receiving(&self) {
+        self.incoming.lock().await.receiving = None;
+    }
+
     /// Removes the partial file if its transfer has been idle for too long, or is no longer needed.
     pub(crate) async fn expire_partial(&self, now: Instant) -> Result<(), Refusal> {
         let mut incoming = self.incoming.lock().await;
@@ -106,10 +111,10 @@ impl Inner {
             return Err(refuse_stopped("the log is closed"));
         }
         let applied = *self.out.applied.index.borrow();
-        let is_obsolete = |partial: &Partial| partial.id.index <= applied;
+        let is_obsolete = |it: &Receiving| it.partial.id.index <= applied;
         let is_idle = |active| now.duration_since(active) >= IDLE_MAX;
         if incoming.active.is_some_and(is_idle)
-            || incoming.partial.as_ref().is_some_and(is_obsolete)
+            || incoming.receiving.as_ref().is_some_and(is_obsolete)
         {
             self.on_incoming(&mut incoming, Incoming::discard).await?;
         }
@@ -146,17 +151,19 @@ impl Inner {
             let data = SnapshotData { file, state: None };
             return self.hand_to_raft(announcement.vote, data).await;
         }
-        match incoming.partial.as_ref().filter(|it| it.id == about) {
+        let partial = incoming.receiving.as_ref().map(|it| &it.partial);
+        match partial.filter(|it| it.id == about) {
             Some(partial) if resumes => return Ok(Response::Resume(partial.offset())),
             Some(_) | None => self.confirm_snapshot(from, log_id, about).await?,
         }
+        let applied = Arc::clone(&self.out.applied);
         let opening = self.on_incoming(incoming, move |incoming, snapshots| {
             if !resumes {
                 incoming.discard(snapshots);
             }
-            (incoming.partial, incoming.active) = (None, Some(Instant::now()));
-            let partial = snapshots.receive(about)?;
-            Ok(incoming.partial.insert(partial).offset())
+            (incoming.receiving, incoming.active) = (None, Some(Instant::now()));
+            let receiving = Receiving::start(snapshots.receive(about)?, &applied.schema);
+            Ok(incoming.receiving.insert(receiving).partial.offset())
         });
         let offset = opening.await?.map_err(|why| cannot_store(about, &why))?;
         tracing::info!(index = about.index, bytes = about.len, offset, %from, "receiving a snapshot");
@@ -173,15 +180,15 @@ impl Inner {
         chunk: Chunk,
     ) -> Result<Response, Refusal> {
         let (vote, about, offset) = (chunk.vote, chunk.about, chunk.offset);
-        let Some(mut partial) = incoming.partial.take_if(|partial| partial.id == about) else {
+        let Some(mut receiving) = incoming.receiving.take_if(|it| it.partial.id == about) else {
             return Err(malformed("a chunk of a snapshot that was not announced"));
         };
         let (held, end) = (
-            partial.offset(),
+            receiving.partial.offset(),
             offset.saturating_add(chunk.bytes.len() as u64),
         );
         if offset != held || end > about.len {
-            incoming.partial = Some(partial);
+            incoming.receiving = Some(receiving);
             return Err(malformed(format!(
                 "expected a snapshot chunk from byte {held} up to byte {}, found bytes {offset} to {end}",
                 about.len
@@ -189,17 +196,17 @@ impl Inner {
         }
         let writing = self.on_incoming(incoming, move |incoming, snapshots| {
             incoming.active = Some(Instant::now());
-            let appended = partial.append(&chunk.bytes);
+            let appended = receiving.partial.append(&chunk.bytes);
             appended
-                .map(|()| partial)
+                .map(|()| receiving)
                 .inspect_err(|_| incoming.discard(snapshots))
         });
-        let partial = writing.await?.map_err(|why| cannot_store(about, &why))?;
+        let receiving = writing.await?.map_err(|why| cannot_store(about, &why))?;
         if end < about.len {
-            incoming.partial = Some(partial);
+            incoming.receiving = Some(receiving);
             return Ok(Response::Chunk);
         }
-        let installed = self.install(from, vote, partial).await;
+        let installed = self.install(from, vote, receiving).await;
         // A newer leader can use the file, and so can this node after a restart.
         let is_useful = match &installed {
             Ok(Response::Installed(own)) => own.term > vote.term,
@@ -215,11 +222,11 @@ impl Inner {
         &self,
         from: Token,
         vote: Vote,
-        partial: Partial,
+        mut receiving: Receiving,
     ) -> Result<Response, Refusal> {
-        let (about, applied) = (partial.id, Arc::clone(&self.out.applied));
+        let (about, applied) = (receiving.partial.id, Arc::clone(&self.out.applied));
         let decoding = spawn_blocking(move || {
-            let decoded = applied.schema.decode(&mut partial.reader(), about.hash)?;
+            let decoded = receiving.decode(&applied.schema)?;
             decoded.check()?;
             if decoded.id != about
                 || decoded
@@ -231,7 +238,7 @@ impl Inner {
                     .to_owned()
                     .into());
             }
-            let file = Arc::new(partial.finish(decoded.header)?);
+            let file = Arc::new(receiving.partial.finish(decoded.header)?);
             let (level, state) = (decoded.state.log.level, Some(decoded.state));
             Ok((level, SnapshotData { file, state }))
         });

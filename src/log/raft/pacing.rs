@@ -31,6 +31,15 @@ impl Pacer {
         self.window_len(now).min(CHUNK_LEN_MAX)
     }
 
+    /// The size of the next chunk of a stream that has `used` bytes in flight, or `None` while it has to wait. Short
+    /// chunks keep the window full, because at a long distance it grows only slowly from the bytes in flight.
+    pub(super) fn next_len(&self, used: usize, now: Instant) -> Option<usize> {
+        let window = self.window_len(now);
+        let len = (window / 4).clamp(CHUNK_LEN_MIN, CHUNK_LEN_MAX);
+        let len = len.min(window.saturating_sub(used));
+        (len >= window / 32).then_some(len)
+    }
+
     /// The bytes that may be in flight.
     pub(super) fn window_len(&self, now: Instant) -> usize {
         let fresh = |(_, at): &(usize, Instant)| now.duration_since(*at) < STALE_AFTER;
@@ -106,6 +115,39 @@ mod tests {
             let (len, product) = (pacer.window_len(now), latency_ms * bytes_per_ms);
             let expected = product.min(WINDOW_LEN_MAX)..=product + 110 * bytes_per_ms;
             assert!(expected.contains(&len), "{len} is not in {expected:?}");
+        }
+    }
+
+    /// Streams for a minute. Returns the bytes in flight at the end, and the longest time that the link was busy ahead.
+    fn stream(latency_ms: u64, bytes_per_ms: usize) -> (usize, Duration) {
+        let (mut pacer, mut now) = (Pacer::default(), Instant::now());
+        let (end, mut free_at, mut queued) = (now + Duration::from_secs(60), now, Duration::ZERO);
+        let (mut in_flight, mut used) = (std::collections::VecDeque::new(), 0);
+        loop {
+            while let Some(len) = pacer.next_len(used, now) {
+                let transit = Duration::from_micros((1_000 * len / bytes_per_ms) as u64);
+                (used, free_at) = (used + len, free_at.max(now) + transit);
+                queued = queued.max(free_at - now);
+                in_flight.push_back((len, used, now, free_at + Duration::from_millis(latency_ms)));
+            }
+            if now >= end {
+                return (used, queued);
+            }
+            let (len, window_len, sent, answered) = in_flight.pop_front().unwrap();
+            (used, now) = (used - len, answered);
+            pacer.delivered(window_len, sent, now);
+        }
+    }
+
+    #[test]
+    fn a_stream_fills_a_fast_link_and_delays_heartbeats_only_briefly_on_a_slow_one() {
+        for latency_ms in [1, 20, 200, 800] {
+            let (used, _) = stream(latency_ms, 125_000);
+            assert!(used > WINDOW_LEN_MAX * 3 / 4, "{latency_ms} ms: {used}");
+            for bytes_per_ms in [125, 1_250] {
+                let (_, queued) = stream(latency_ms, bytes_per_ms);
+                assert!(queued.as_millis() <= 300, "{latency_ms} ms: {queued:?}");
+            }
         }
     }
 

@@ -6,6 +6,7 @@ use crate::util::to_usize;
 use std::io::{self, Read, Write};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::mpsc::{self, TryRecvError};
 use synod_wire::Hash;
 
 const HASH_LEN: u64 = 32;
@@ -161,13 +162,20 @@ impl Write for Draft {
 pub(crate) struct Partial {
     pub id: SnapshotId,
     file: Appender,
+    /// Tells a [`Follower`] each new length.
+    follower: Option<mpsc::Sender<u64>>,
 }
 
 impl Partial {
+    fn new(id: SnapshotId, file: Appender) -> Self {
+        let follower = None;
+        Self { id, file, follower }
+    }
+
     pub(super) fn empty(page: Box<dyn Page>, id: SnapshotId) -> io::Result<Self> {
         let file = Appender::empty(page)?;
         file.page.put(0, &id.hash.0)?;
-        Ok(Self { id, file })
+        Ok(Self::new(id, file))
     }
 
     /// Keeps the synced part of an earlier transfer of the same snapshot. A power failure may have torn the rest.
@@ -176,8 +184,7 @@ impl Partial {
             Ok((hash, len)) if hash == id.hash && len <= id.len => {
                 let len = len.saturating_sub(1) / SYNC_BYTES * SYNC_BYTES;
                 let page = page.into();
-                let file = Appender { page, len };
-                Ok(Self { id, file })
+                Ok(Self::new(id, Appender { page, len }))
             }
             Ok(_) | Err(_) => Self::empty(page, id),
         }
@@ -189,7 +196,21 @@ impl Partial {
     }
 
     pub(crate) fn append(&mut self, bytes: &[u8]) -> io::Result<()> {
-        self.file.append(bytes)
+        self.file.append(bytes)?;
+        // A follower that has stopped needs no more lengths.
+        self.follower.take_if(|it| it.send(self.file.len).is_err());
+        Ok(())
+    }
+
+    /// Returns a reader of the whole snapshot, including the bytes that have not arrived yet.
+    pub(crate) fn follow(&mut self) -> Follower {
+        let (sender, lens) = mpsc::channel();
+        self.follower = Some(sender);
+        Follower {
+            reader: self.reader(),
+            len: self.id.len,
+            lens,
+        }
     }
 
     /// As [`SnapshotFile::reader`].
@@ -201,5 +222,33 @@ impl Partial {
     pub(crate) fn finish(self, header: SnapshotHeader) -> io::Result<SnapshotFile> {
         self.file.page.sync()?;
         Ok(SnapshotFile::new(self.file.page, self.id, header))
+    }
+}
+
+/// Reads a [`Partial`] while it grows. A read blocks until there are new bytes, and fails once the partial is dropped.
+pub(crate) struct Follower {
+    /// Its length is the number of bytes that have arrived.
+    reader: Reader,
+    /// The length of the complete snapshot.
+    len: u64,
+    lens: mpsc::Receiver<u64>,
+}
+
+impl Read for Follower {
+    fn read(&mut self, bytes: &mut [u8]) -> io::Result<usize> {
+        loop {
+            let Reader { at, len, .. } = self.reader;
+            let received = match at == len && len < self.len {
+                true => self.lens.recv().map_err(TryRecvError::from),
+                false => self.lens.try_recv(),
+            };
+            match received {
+                Ok(len) => self.reader.len = len,
+                Err(TryRecvError::Empty) => return self.reader.read(bytes),
+                Err(TryRecvError::Disconnected) => {
+                    return Err(io::Error::other("the transfer was abandoned"));
+                }
+            }
+        }
     }
 }

@@ -137,6 +137,26 @@ fn a_transfer_is_limited_only_by_the_free_space() {
 }
 
 #[test]
+fn a_follower_reads_what_has_arrived_and_ends_with_its_transfer() {
+    let dir = TempDir::new().unwrap();
+    let snapshots = Snapshots::open(dir.path());
+    let mut partial = snapshots.receive(header(1).id(6, Hash::ZERO)).unwrap();
+    partial.append(b"ab").unwrap();
+    let (mut follower, mut bytes) = (partial.follow(), [0; 6]);
+    assert_eq!(follower.read(&mut bytes).unwrap(), 2);
+    let reading = std::thread::spawn(move || io::read_to_string(follower));
+    partial.append(b"cd").unwrap();
+    partial.append(b"ef").unwrap();
+    assert_eq!(reading.join().unwrap().unwrap(), "cdef");
+
+    let mut partial = snapshots.receive(header(1).id(7, Hash::ZERO)).unwrap();
+    let follower = partial.follow();
+    let reading = std::thread::spawn(move || io::read_to_string(follower));
+    drop(partial);
+    assert!(reading.join().unwrap().is_err());
+}
+
+#[test]
 fn a_missing_section_is_the_default_state_and_an_unknown_one_is_refused() {
     let mut tally = State::default().with::<Tally>();
     tally.get_mut::<Tally>().value = 5;

@@ -1,15 +1,22 @@
 //! Sends a snapshot to one peer in paced chunks, straight from the open file. After any failure the sender announces the
 //! same snapshot again, and continues at the offset that the receiver reports. If the receiver keeps refusing the newest
 //! snapshot, the sender changes to an older one that enough voters have signed.
+//!
+//! From feature level 5 on, a chunk does not wait for the replies to earlier ones. The bytes in flight stay within the
+//! pacer's window, so a heartbeat waits only briefly behind them.
 
 use super::{CallError, Connection};
+use crate::format::level::FeatureLevel;
 use crate::format::rpc::{Chunk, RESUME, Response, Rpc};
 use crate::format::stream::Decoder;
 use crate::format::types::Vote;
+use crate::raft::in_order::InOrder;
 use crate::runtime::spawn_blocking;
 use crate::snapshot::file::SnapshotFile;
-use crate::util::lock;
+use crate::util::{lock, to_usize};
+use futures_util::future::{BoxFuture, OptionFuture};
 use std::io;
+use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
 use synod_wire::Token;
@@ -26,6 +33,19 @@ const STALLED_MAX: Duration = Duration::from_secs(60);
 
 /// How long the newest snapshot is refused before a signed, older one is offered. Live voters confirm it by then.
 const FALLBACK_AFTER: Duration = Duration::from_secs(1);
+
+/// Chunks that wait for their reply. A link carries 256 requests.
+const CHUNKS_MAX: usize = 32;
+
+type Reply = Result<Response, CallError>;
+
+/// A chunk that waits for its reply.
+struct Sent {
+    at: Instant,
+    len: usize,
+    /// Its bytes, and those that were in flight when it left.
+    window_len: usize,
+}
 
 /// Why a transfer ended.
 pub(super) enum Failure {
@@ -139,7 +159,8 @@ impl Connection {
     async fn send_chunks(&mut self, transfer: &mut Transfer) -> Result<Vote, Failure> {
         let len = transfer.file.id.len;
         transfer.is_wanted = false;
-        let mut offset = match self.send_chunk(transfer, RESUME, Vec::new()).await? {
+        let reply = self.send(transfer, RESUME, Vec::new(), ANSWER_WITHIN).await;
+        let offset = match self.replied(transfer, reply)? {
             Response::Installed(vote) => return Ok(vote),
             Response::Resume(offset) if offset < len => offset,
             // Release 0.1.0 always starts again.
@@ -147,52 +168,98 @@ impl Connection {
             _ => return Err(self.unexpected()),
         };
         transfer.is_wanted = true;
-        loop {
-            let len_max = self.pacer.chunk_len(Instant::now());
-            let bytes = blocking(&transfer.file, move |file| file.chunk(offset, len_max)).await?;
-            let (chunk_len, sent) = (bytes.len(), Instant::now());
-            let response = self.send_chunk(transfer, offset, bytes).await?;
-            offset += chunk_len as u64;
-            match response {
-                Response::Installed(vote) => return Ok(vote),
-                Response::Chunk if offset < len => {}
-                _ => return Err(self.unexpected()),
-            }
-            transfer.progressed = Instant::now();
-            transfer.spent += transfer.progressed - sent;
-            self.pacer.delivered(chunk_len, sent, transfer.progressed);
-            self.retries.pause = RETRY_MIN;
+        // The last chunk travels alone, so that a refusal of it is about the snapshot and not about the order.
+        let last = self.stream(transfer, offset).await?;
+        let bytes = read(&transfer.file, last.clone()).await?;
+        let reply = self.send(transfer, last.start, bytes, ANSWER_WITHIN).await;
+        transfer.is_rejected = matches!(reply, Err(CallError::Refused(_)));
+        match self.replied(transfer, reply)? {
+            Response::Installed(vote) => Ok(vote),
+            _ => Err(self.unexpected()),
         }
     }
 
-    async fn send_chunk(
+    /// Delivers all chunks from `offset` on except the last, and returns the range of that one.
+    async fn stream(
         &mut self,
         transfer: &mut Transfer,
+        mut offset: u64,
+    ) -> Result<Range<u64>, Failure> {
+        let (len, mut window) = (transfer.file.id.len, InOrder::<Sent, Reply>::new());
+        let (mut used, mut reading, mut busy_since) = (0, None, Instant::now());
+        loop {
+            if reading.is_none()
+                && window.len() < CHUNKS_MAX
+                && let Some(chunk_len) = self.next_len(used)
+            {
+                match offset + chunk_len as u64 {
+                    end if end < len => reading = Some(read(&transfer.file, offset..end)),
+                    _ if window.is_empty() => return Ok(offset..len),
+                    _ => {}
+                }
+            }
+            tokio::select! {
+                biased;
+                (sent, reply) = window.next() => {
+                    let Response::Chunk = self.replied(transfer, reply)? else {
+                        return Err(self.unexpected());
+                    };
+                    let now = Instant::now();
+                    transfer.spent += now - std::mem::replace(&mut busy_since, now);
+                    (transfer.progressed, self.retries.pause) = (now, RETRY_MIN);
+                    self.pacer.delivered(sent.window_len, sent.at, now);
+                    used -= sent.len;
+                }
+                Some(bytes) = OptionFuture::from(reading.as_mut()) => {
+                    let bytes = bytes?;
+                    (reading, used) = (None, used + bytes.len());
+                    let sent = Sent { at: Instant::now(), len: bytes.len(), window_len: used };
+                    let reply = self.send(transfer, offset, bytes, self.out.chunk_timeout(self.to, used));
+                    offset += sent.len as u64;
+                    window.push(sent, reply);
+                }
+            }
+        }
+    }
+
+    /// The size of the next chunk while `used` bytes are in flight, or `None` if it has to wait. A receiver refuses a
+    /// chunk that overtakes another, and older releases do not all serve a link's requests in order.
+    fn next_len(&self, used: usize) -> Option<usize> {
+        match self.out.level() >= FeatureLevel::V5 {
+            true => self.pacer.next_len(used, Instant::now()),
+            false => (used == 0).then(|| self.pacer.chunk_len(Instant::now())),
+        }
+    }
+
+    /// The chunk leaves when the future is first polled.
+    fn send(
+        &self,
+        transfer: &Transfer,
         offset: u64,
         bytes: Vec<u8>,
-    ) -> Result<Response, Failure> {
-        let (vote, about) = (transfer.vote, transfer.file.id);
-        let is_last = !bytes.is_empty() && offset + bytes.len() as u64 == about.len;
-        let timeout = match bytes.is_empty() || is_last {
-            true => ANSWER_WITHIN,
-            false => self.out.chunk_timeout(self.to, bytes.len()),
-        };
+        timeout: Duration,
+    ) -> BoxFuture<'static, Reply> {
+        let (out, to) = (Arc::clone(&self.out), self.to);
         let chunk = Rpc::Snapshot(Chunk {
-            vote,
-            about,
+            vote: transfer.vote,
+            about: transfer.file.id,
             offset,
             bytes,
         });
-        let response = self.out.send(self.to, chunk, timeout).await;
-        transfer.is_refused = matches!(response, Err(CallError::Refused(_)));
-        match &response {
+        Box::pin(async move { out.send(to, chunk, timeout).await })
+    }
+
+    /// Records what a reply shows about the receiver and the link.
+    fn replied(&mut self, transfer: &mut Transfer, reply: Reply) -> Result<Response, Failure> {
+        transfer.is_refused = matches!(reply, Err(CallError::Refused(_)));
+        match &reply {
             Ok(_) | Err(CallError::Refused(_)) => {
-                transfer.is_rejected = is_last && response.is_err();
-                self.out.pins.renew(self.to.0, about.index, transfer.count);
+                let index = transfer.file.id.index;
+                self.out.pins.renew(self.to.0, index, transfer.count);
             }
             Err(CallError::Lost(_) | CallError::Unsent(_)) => self.pacer.lost(),
         }
-        response.map_err(|why| Failure::Peer(why.into_reason()))
+        reply.map_err(|why| Failure::Peer(why.into_reason()))
     }
 
     fn unexpected(&self) -> Failure {
@@ -203,14 +270,26 @@ impl Connection {
     }
 }
 
-async fn blocking<T: Send + 'static>(
+fn read(
+    file: &Arc<SnapshotFile>,
+    range: Range<u64>,
+) -> BoxFuture<'static, Result<Vec<u8>, Failure>> {
+    let len = to_usize(range.end - range.start);
+    blocking(file, move |file| file.chunk(range.start, len))
+}
+
+/// Starts to read the file on a blocking thread.
+fn blocking<T: Send + 'static>(
     file: &Arc<SnapshotFile>,
     read: impl FnOnce(&SnapshotFile) -> io::Result<T> + Send + 'static,
-) -> Result<T, Failure> {
+) -> BoxFuture<'static, Result<T, Failure>> {
     let file = Arc::clone(file);
-    let done = spawn_blocking(move || read(&file)).await;
-    done.map_err(|why| Failure::Peer(why.to_string()))?
-        .map_err(Failure::Disk)
+    let reading = spawn_blocking(move || read(&file));
+    Box::pin(async move {
+        let done = reading.await;
+        done.map_err(|why| Failure::Peer(why.to_string()))?
+            .map_err(Failure::Disk)
+    })
 }
 
 /// The receiver checks the hash of what it gets. After a rejection, this finds out whether the fault is on this disk.

@@ -26,13 +26,15 @@ const NOTES: u64 = 80;
 struct Link {
     /// The snapshot's index, and the start and end of each chunk.
     chunks: Vec<(u64, u64, u64)>,
-    /// Once a chunk ends after this offset, every answer about the snapshot is lost.
+    /// No chunk that starts after this offset arrives. Once one ends after it, every answer about the snapshot is lost.
     breaks_at: Option<u64>,
+    /// Whether a chunk has left before the previous one was answered.
+    is_pipelined: bool,
 }
 
 impl Link {
     fn end(&self) -> u64 {
-        self.chunks.last().map_or(0, |chunk| chunk.2)
+        self.chunks.iter().map(|chunk| chunk.2).max().unwrap_or(0)
     }
 
     fn is_broken(&self) -> bool {
@@ -63,19 +65,27 @@ async fn write_notes(world: &World, count: u64) {
 async fn begin(world: &mut World, breaks_at: Option<u64>) -> Arc<Mutex<Link>> {
     world.snapshot_after = 1 << 20;
     world.bear().await;
-    world.raise().await;
+    if world.initial_level == FeatureLevel::V1 {
+        world.raise().await;
+    }
     write_notes(world, NOTES).await;
-    let chunks = Vec::new();
-    let link = Arc::new(Mutex::new(Link { chunks, breaks_at }));
+    let link = Arc::new(Mutex::new(Link {
+        breaks_at,
+        ..Link::default()
+    }));
     let tapped = Arc::clone(&link);
     world.tap(move |_, to, request, answer| {
-        if to != NEW || answer.is_none() {
+        if to != NEW {
             return true;
         }
         let Rpc::Snapshot(chunk) = decode::<Request>(request).unwrap().rpc else {
             return true;
         };
         let (mut link, len) = (lock(&tapped), chunk.bytes.len() as u64);
+        if answer.is_none() {
+            link.is_pipelined |= len > 0 && chunk.offset > link.end();
+            return len == 0 || link.breaks_at.is_none_or(|at| chunk.offset <= at);
+        }
         if len > 0 {
             let (index, start) = (chunk.about.index, chunk.offset);
             link.chunks.push((index, start, start + len));
@@ -135,6 +145,17 @@ async fn finish(world: World) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn chunks_wait_for_each_other_only_while_the_receiver_may_be_an_older_release() {
+    for (level, is_pipelined) in [(FeatureLevel::V4, false), (FeatureLevel::V5, true)] {
+        let mut world = World::new_at(level).await;
+        let link = begin(&mut world, None).await;
+        world.agree_among_first(NEW).await;
+        assert_eq!(lock(&link).is_pipelined, is_pipelined, "{level}");
+        world.end().await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_transfer_continues_after_a_lost_link() {
     let (world, link) = interrupted().await;
     let reached = lock(&link).repair();
@@ -163,8 +184,11 @@ async fn a_restarted_receiver_continues_after_its_synced_bytes() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_partial_file_that_the_host_changed_is_received_again() {
-    let (world, link) = interrupted().await;
-    flip_a_byte(&partial(&world));
+    let (mut world, link) = interrupted().await;
+    let path = partial(&world);
+    let dir = world.stop(NEW).await;
+    flip_a_byte(&path);
+    world.restart(NEW, dir).await;
     lock(&link).repair();
     finish(world).await;
     assert!(lock(&link).chunks.iter().any(|chunk| chunk.1 == 0));
