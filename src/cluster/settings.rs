@@ -76,12 +76,12 @@ impl Settings {
         }
     }
 
-    /// Time between two Raft heartbeats: half of the node's interval, from 50 to 500 ms.
+    /// The interval of Raft's own heartbeat timer: half of the node's interval, from 50 to 500 ms.
     pub fn engine_heartbeat_ms(&self) -> u64 {
         (self.heartbeat_ms / 2).clamp(50, 500)
     }
 
-    /// How long a leader may write, and its followers refuse votes: four Raft heartbeats, plus 100 ms for load.
+    /// How long a leader may write, and its followers refuse votes: four of those intervals, plus 100 ms for load.
     pub fn lease_ms(&self) -> u64 {
         4 * self.engine_heartbeat_ms() + 100
     }

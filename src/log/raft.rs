@@ -139,8 +139,7 @@ pub(crate) struct Inner {
     last_append: Mutex<Option<Instant>>,
     /// As [`Status::asked_age_ms`].
     last_asked: Mutex<Option<Instant>>,
-    /// When the last append of the current Raft leader arrived.
-    lease_renewed: Mutex<Option<Instant>>,
+    lease: lease::Lease,
     /// Appends with entries are checked one at a time, in the order of their arrival.
     append_order: tokio::sync::Mutex<Option<inbound::Appending>>,
     /// Held while entries are handed to Raft, so that log order is time order.
@@ -217,7 +216,7 @@ impl Log {
             out,
             last_append: Mutex::default(),
             last_asked: Mutex::default(),
-            lease_renewed: Mutex::default(),
+            lease: lease::Lease::default(),
             append_order: tokio::sync::Mutex::default(),
             stamp: tokio::sync::Mutex::default(),
             batchers: batcher::start_all(batchers, weak, settings.wallet),
@@ -447,7 +446,8 @@ impl Inner {
     fn spawn_tasks(self: &Arc<Self>) {
         let weak = || Arc::downgrade(self);
         runtime::spawn(compaction::run(weak()));
-        runtime::spawn(lease::send_heartbeats(weak(), self.out.heartbeat));
+        let ticks = self.lease.ticks.subscribe();
+        runtime::spawn(lease::send_heartbeats(weak(), self.out.heartbeat, ticks));
         runtime::spawn(install::expire_partials(weak()));
         runtime::spawn(backfill::serve(weak()));
         runtime::spawn(reads::confirm_all(

@@ -21,6 +21,8 @@ use tokio::sync::{mpsc, watch};
 use tokio::time::{Instant, sleep_until};
 
 const LEAVE_COPIES_MAX: u32 = 3;
+/// Raft's heartbeat leaves with the node's if that has such an interval. Raft's own stays between 50 and 500 ms.
+const SHARED_HEARTBEAT_MS: std::ops::RangeInclusive<u64> = 50..=400;
 
 /// The elections, fencing, voter changes and anchors of one replica.
 ///
@@ -36,6 +38,7 @@ pub struct Controller {
     token: Token,
     confirmations: u64,
     leave_copies: u32,
+    shares_heartbeat: bool,
     parts: Parts,
     changes: Changes,
     cluster: Cluster,
@@ -72,6 +75,7 @@ impl Controller {
             Arc::clone(&parts.contracts),
         );
         let leave_copies = settings.timing.join_copies.min(LEAVE_COPIES_MAX);
+        let shares_heartbeat = SHARED_HEARTBEAT_MS.contains(&settings.timing.heartbeat_ms);
         let mut cluster = Cluster::new(settings.timing, me, elapsed_ms(parts.epoch));
         cluster.set_rollback_tolerance(settings.rollback_tolerance);
         cluster.set_confirmations(settings.confirmations);
@@ -82,6 +86,7 @@ impl Controller {
             token,
             confirmations: settings.confirmations,
             leave_copies,
+            shares_heartbeat,
             changes: log.subscribe(),
             cluster,
             lifecycle: Lifecycle::default(),
@@ -403,6 +408,9 @@ impl Controller {
                     if let Message::Heartbeat(beat) = &mut message {
                         let (index, root) = log.root();
                         beat.applied = Anchor { index, root };
+                        if self.shares_heartbeat {
+                            log.send_heartbeat();
+                        }
                     }
                     return Some(Output::Send(to, message));
                 }

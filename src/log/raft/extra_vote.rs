@@ -70,7 +70,7 @@ impl Log {
         self.0.out.votes.lacks_extra()
     }
 
-    /// Stops all requests for the present Raft term at once. A leader resigns within one heartbeat interval.
+    /// Stops all requests for the present Raft term at once, and makes a leader resign.
     pub fn abandon_raft_term(&self) {
         // A vote is stored before its requests leave.
         let next = self
@@ -80,6 +80,8 @@ impl Log {
             .vote()
             .map_or(0, |it| it.term.saturating_add(1));
         self.0.out.votes.raft_term_min.store(next, Ordering::SeqCst);
+        // The task that sends the heartbeats resigns instead.
+        self.send_heartbeat();
     }
 }
 

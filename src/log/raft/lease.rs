@@ -14,8 +14,9 @@ use openraft::ServerState;
 use openraft::async_runtime::watch::WatchReceiver as _;
 use openraft::errors::Fatal;
 use openraft::raft::{TransferLeaderRequest, VoteRequest, VoteResponse};
-use std::sync::Weak;
+use std::sync::{Mutex, Weak};
 use std::time::Duration;
+use tokio::sync::watch;
 use tokio::time::Instant;
 
 /// A node id that no token has.
@@ -23,10 +24,36 @@ const NOBODY: u64 = u64::MAX;
 
 type Voted = Result<VoteResponse<Types>, Refusal>;
 
+#[derive(Default)]
+pub(super) struct Lease {
+    /// When the last append of the current Raft leader arrived.
+    renewed: Mutex<Option<Instant>>,
+    /// The calls of [`Log::send_heartbeat`].
+    pub ticks: watch::Sender<()>,
+}
+
+impl Log {
+    /// Sends Raft's heartbeat now if this node leads, so that it shares a wake-up with the caller's own. Calls at up to
+    /// twice the configured interval replace the log's timer. The timer takes over again when one is late.
+    #[doc(hidden)]
+    pub fn send_heartbeat(&self) {
+        self.0.lease.ticks.send_replace(());
+    }
+}
+
 /// Sends heartbeats while this node leads, until the log is closed or dropped.
-pub(super) async fn send_heartbeats(log: Weak<Inner>, interval: Duration) {
+pub(super) async fn send_heartbeats(
+    log: Weak<Inner>,
+    interval: Duration,
+    mut ticks: watch::Receiver<()>,
+) {
+    let mut pause = interval;
     loop {
-        tokio::time::sleep(interval).await;
+        pause = match tokio::time::timeout(pause, ticks.changed()).await {
+            Ok(Ok(())) => interval * 5 / 2,
+            Ok(Err(_)) => return,
+            Err(_) => interval,
+        };
         let Some(log) = log.upgrade().filter(|log| !*log.closed.borrow()) else {
             return;
         };
@@ -69,7 +96,7 @@ impl Inner {
     /// An append with this vote arrived.
     pub(crate) fn renew_lease(&self, vote: Vote) {
         if vote.term >= self.raft.metrics().borrow_watched().current_term {
-            *lock(&self.lease_renewed) = Some(Instant::now());
+            *lock(&self.lease.renewed) = Some(Instant::now());
         }
     }
 
@@ -82,7 +109,7 @@ impl Inner {
         {
             return false;
         }
-        let renewed = *lock(&self.lease_renewed);
+        let renewed = *lock(&self.lease.renewed);
         renewed.is_some_and(|at| at.elapsed() < self.out.lease) || self.holds_lease()
     }
 

@@ -6,6 +6,7 @@ use super::passes;
 use super::recovery::{needs_owners, restarts};
 use crate::client::Client;
 use crate::damage::Damage::{Cut, Delete, Flip};
+use crate::damage::EntryDamage;
 use crate::damage::LogFile::{Leaves, Manifest, NewestSegment, Segment, Snapshot};
 use crate::faults::power_cycle;
 use crate::scheduler::{now_ms, sleep_ms, spawn};
@@ -58,7 +59,9 @@ async fn damage_what_a_follower_needs(world: &World) -> [Token; 3] {
     world.shut_down(away).await;
     write(world, 30).await;
     world.replica(leader).unwrap().store.evict_tail();
-    assert!(world.damage(leader, Segment(1), Flip(30)));
+    // A damaged header would be repaired without a peer.
+    let (disk, entries) = (world.disk(leader), world.disk(leader).entries());
+    disk.damage_entry(&entries[entries.len() - 23], EntryDamage::Body(50));
     nodes
 }
 
@@ -262,7 +265,12 @@ fn the_scrub_runs_unasked_and_fetches_bad_leaves_without_a_restart() {
 #[test]
 #[ignore = ".ci/full soak"]
 fn a_damaged_node_keeps_voting_until_the_others_have_a_quorum_and_it_can_register() {
-    passes(Config::shipped(), async |world| {
+    // A hand-over that waits long for its block makes the node save its state, and then purge the damage.
+    let config = Config {
+        block_ms: 250,
+        ..Config::shipped()
+    };
+    passes(config, async |world| {
         run_older_release(world);
         let [damaged, away, other] = damage_what_a_follower_needs(world).await;
         let replica = world.replica(damaged).unwrap();

@@ -8,6 +8,21 @@ use crate::world::{Config, World, simulate};
 use synod_wire::Token;
 
 #[test]
+fn an_idle_leader_sends_one_raft_heartbeat_with_each_of_its_own() {
+    passes(Config::shipped(), async |world| {
+        sleep_ms(1_000).await;
+        let follower = world.replica(world.by_role()[1]).unwrap();
+        let mut ages = Vec::new();
+        for _ in 0..100 {
+            ages.push(follower.store.status().append_age_ms.unwrap());
+            sleep_ms(10).await;
+        }
+        let heartbeats = ages.windows(2).filter(|it| it[1] < it[0]).count();
+        assert!((9..=11).contains(&heartbeats), "{ages:?}");
+    });
+}
+
+#[test]
 #[ignore = ".ci/full soak"]
 fn three_of_five_commit_after_the_leader_and_a_follower_fail() {
     passes(

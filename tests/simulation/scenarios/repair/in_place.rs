@@ -87,7 +87,8 @@ fn damage_that_replay_finds_is_repaired_by_the_next_start() {
 fn a_wrong_bit_in_the_last_write_of_two_disks_is_repaired() {
     passes(Config::shipped(), async |world| {
         let base = write_and_rest(world).await + 20;
-        write(world, 1).await;
+        // A longer value ends in zeros, which pass for a torn write.
+        drop(Client::at(world.leader()).put("key", 8, 0).await);
         sleep_ms(20).await;
         let [holder, first, second] = world.by_role().try_into().unwrap();
         for node in [first, second] {
