@@ -165,7 +165,7 @@ impl Driver {
                 found = self.history.next() => self.trading.resolve(self.clock.now_ms(), &self.log, found),
             }
             if wake == Wake::Log {
-                self.tick_trading(self.log.status().applied);
+                self.tick_trading(self.log.applied_index());
             }
             // Trades go first, because a client or a peer is waiting.
             self.perform_trading().await;
@@ -324,7 +324,7 @@ impl Driver {
     }
 
     fn tick(&mut self, wake: Wake) {
-        let (now, applied) = (self.clock.now_ms(), self.log.status().applied);
+        let (now, applied) = (self.clock.now_ms(), self.log.applied_index());
         self.controller.tick(wake);
         if self.ended.is_none()
             && self.controller.ended().is_none()

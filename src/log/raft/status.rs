@@ -101,6 +101,12 @@ impl Log {
         }
     }
 
+    /// [`Status::applied`] alone, without the allocations of a whole status.
+    #[doc(hidden)]
+    pub fn applied_index(&self) -> u64 {
+        *self.0.out.applied.index.borrow()
+    }
+
     /// [`Status::fault`] alone, which is cheap enough to check for each request.
     pub fn stop_reason(&self) -> Option<String> {
         self.fault().or_else(|| {
