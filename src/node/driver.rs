@@ -139,10 +139,13 @@ impl Driver {
                 .into_iter()
                 .flatten()
                 .fold(self.trading.deadline(), u64::min);
-            let mut wake = Wake::Event;
+            let (mut wake, mut is_routine) = (Wake::Event, false);
             tokio::select! {
-                reason = self.controller.wait(deadline, self.trading.awaits_log(), &mut from.stop) => wake = reason,
+                reason = self.controller.wait(deadline, self.trading.awaits_log(), &mut from.stop) => {
+                    (wake, is_routine) = (reason, reason == Wake::Deadline);
+                }
                 1.. = from.datagrams.recv_many(&mut datagrams, DATAGRAMS_AT_ONCE) => {
+                    is_routine = true;
                     for datagram in datagrams.drain(..) {
                         self.on_frame(&datagram.bytes, datagram.via.into(), Origin::Udp(datagram.from));
                     }
@@ -153,6 +156,7 @@ impl Driver {
                     }
                 }
                 1.. = from.frames.recv_many(&mut link_frames, DATAGRAMS_AT_ONCE) => {
+                    is_routine = true;
                     for waiting in link_frames.drain(..) {
                         self.on_frame(&waiting.frame, PeerPath::Link, Origin::Link(waiting.peer));
                     }
@@ -172,10 +176,7 @@ impl Driver {
             self.offer_orders().await;
             self.tick(wake);
             self.perform().await;
-            if self.publisher.is_due(self.clock.now_ms()) {
-                self.trading.save_reported(self.clock.now_ms());
-                self.publish();
-            }
+            self.update_status(is_routine);
         };
         let mut shutdown = self.controller.shut_down(&ended).await;
         for message in std::mem::take(&mut shutdown.announcements) {
@@ -192,6 +193,9 @@ impl Driver {
             return;
         };
         let (author, message) = (frame.from(), frame.value());
+        if !matches!(message, Message::Heartbeat(_)) {
+            self.publisher.invalidate();
+        }
         self.outbound.heard(now, author, path, message);
         from.udp()
             .inspect(|address| self.directory.learn(now, author, *address));
@@ -399,6 +403,7 @@ impl Driver {
                 hearsay.hear_leader(self.clock.now_ms(), leader, clock);
             }
             Output::Notice(notice) => {
+                self.publisher.invalidate();
                 // A client that sees this notice may read right away.
                 if matches!(notice, Notice::Unmuted(_)) {
                     self.publish();
@@ -421,6 +426,19 @@ impl Driver {
             _ => {}
         }
         self.outbound.send(now, to, &message).await;
+    }
+
+    /// Ends a turn. A routine one has handled only frames or a deadline, which seldom change the status.
+    fn update_status(&mut self, is_routine: bool) {
+        let now = self.clock.now_ms();
+        let is_current = is_routine
+            && self.trading.is_published()
+            && !self.controller.writes_paused(now)
+            && self.publisher.confirm(now, self.controller.cluster());
+        if !is_current && self.publisher.is_due(now) {
+            self.trading.save_reported(now);
+            self.publish();
+        }
     }
 
     fn publish(&mut self) {

@@ -10,12 +10,15 @@ use crate::driver::quorum::Majority;
 use crate::driver::stalls::{self, Stalls};
 use crate::observe::alerts::Alert;
 use crate::observe::messages::{self, Severity};
-use crate::observe::status::{Missing, PeerStatus, Phase};
+use crate::observe::status::{Missing, PeerStatus, Phase, StatusSnapshot};
 use std::sync::Arc;
 use synod_cluster::{Cluster, Health, Loss, Stall};
 use synod_wire::{ChainView, Token};
 
+/// The shortest time between two publications.
 const PUBLISH_EVERY_MS: u64 = 50;
+/// A status that seems unchanged is published again this long after that.
+const CONFIRMED_MAX_MS: u64 = 1_000;
 
 pub(super) struct Observed<'a> {
     pub me: Token,
@@ -66,6 +69,30 @@ impl Publisher {
             self.next_at = now + PUBLISH_EVERY_MS;
         }
         !self.postponed
+    }
+
+    /// Makes [`Self::confirm`] fail until the next publication.
+    pub(super) fn invalidate(&mut self) {
+        self.postponed = true;
+    }
+
+    /// Returns true if the status shows a healthy cluster, and the core still agrees with it. Only the peers' ages are
+    /// then updated, which allocates nothing. In any other state a timer may change the status.
+    pub(super) fn confirm(&self, now: u64, cluster: &Cluster) -> bool {
+        let status = &self.cx.status;
+        let is_current = !self.postponed
+            && now < self.next_at + CONFIRMED_MAX_MS
+            && status.sees_commits()
+            && cluster.stall().is_none()
+            && cluster.mute().may_speak()
+            && self.cx.gate.paused().is_none()
+            && status.can_elect_without_chain() == cluster.can_elect_without_chain()
+            && status.update(|snapshot| update_ages(snapshot, cluster));
+        if is_current {
+            // The watchdog counts these as signs of life.
+            status.count_publication();
+        }
+        is_current
     }
 
     pub(super) fn deadline(&self) -> Option<u64> {
@@ -121,10 +148,7 @@ impl Publisher {
             status.pen_down = node.writes_paused;
             status.muted = muted;
             status.peers = peers.collect();
-            let silent_ms = || status.peers.get(&status.leader?)?.age_ms;
-            if let Some(age_ms) = status.in_office.then_some(0).or_else(silent_ms) {
-                status.leader_heard_at = Some(wall_seconds() - age_ms as f64 / 1_000.0);
-            }
+            update_leader_heard_at(status);
         });
         status.remember_api_addresses();
     }
@@ -225,6 +249,32 @@ impl Publisher {
     }
 }
 
+/// Returns false unless the snapshot shows a serving node with live peers, and only their ages have changed.
+fn update_ages(snapshot: &mut StatusSnapshot, cluster: &Cluster) -> bool {
+    let is_same = snapshot.phase == Phase::Serving
+        && !snapshot.pen_down
+        && (snapshot.leader, snapshot.in_office) == (cluster.leader(), cluster.in_office())
+        && snapshot.peers.len() == cluster.peers().count();
+    let update = |(token, health, age, beat)| {
+        snapshot.peers.get_mut(&token).is_some_and(|peer| {
+            peer.age_ms = (age != u64::MAX).then_some(age);
+            [health, peer.health] == [Health::Alive; 2] && peer.beat.as_ref() == beat
+        })
+    };
+    let is_same = is_same && cluster.peers().all(update);
+    if is_same {
+        update_leader_heard_at(snapshot);
+    }
+    is_same
+}
+
+fn update_leader_heard_at(snapshot: &mut StatusSnapshot) {
+    let silent_ms = || snapshot.peers.get(&snapshot.leader?)?.age_ms;
+    if let Some(age_ms) = snapshot.in_office.then_some(0).or_else(silent_ms) {
+        snapshot.leader_heard_at = Some(wall_seconds() - age_ms as f64 / 1_000.0);
+    }
+}
+
 impl Observed<'_> {
     /// Empty at the leader, which has a quorum by definition, and at a node that waits for its seat.
     fn failed_peers(&self) -> Vec<Token> {
@@ -304,8 +354,67 @@ impl Observed<'_> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::driver::testing::empty_state;
-    use crate::driver::testing::{Fixture, ME, view};
+    use crate::driver::testing::{Everybody, Fixture, ME, ONE, THREE};
+    use crate::driver::testing::{empty_state, heartbeat, key, led_by, view};
+    use synod_cluster::{EngineFacts, Event};
+    use synod_wire::seal::{Opener, Sealer, Windows};
+    use synod_wire::{Incarnation, Message, Term};
+
+    /// Both peers send a heartbeat with this commit index, and the core ticks.
+    fn hear_peers(node: &Fixture, cluster: &mut Cluster, now: u64, committed: u64) {
+        let (id, mut message) = (node.cx.config.cluster(), heartbeat());
+        if let Message::Heartbeat(beat) = &mut message {
+            beat.committed = committed;
+        }
+        for peer in [ONE, THREE] {
+            let bytes = Sealer::new(id, peer, Incarnation(1)).seal(&key(), None, &message);
+            let opener = Opener {
+                cluster: id,
+                me: ME,
+            };
+            let frame = opener.open(&bytes, &Everybody, &mut Windows::default());
+            cluster.handle(now, Event::Frame(frame.unwrap()));
+        }
+        let facts = EngineFacts {
+            born: true,
+            append_age_ms: Some(0),
+            log_term: Some((Term(1), ONE)),
+            ..EngineFacts::default()
+        };
+        cluster.handle(now + 7, Event::Tick(facts));
+    }
+
+    #[test]
+    fn a_healthy_status_is_kept_for_a_second_unless_something_changes() {
+        let (node, view) = (Fixture::new(), led_by(ONE));
+        let (mut cluster, mut publisher) = (node.cluster(&view), Publisher::new(node.cx()));
+        hear_peers(&node, &mut cluster, 0, 0);
+        assert!(!publisher.confirm(10, &cluster) && publisher.is_due(10));
+        let observed = Observed {
+            me: ME,
+            cluster: &cluster,
+            view: &view,
+            outgoing: false,
+            writes_paused: false,
+            disk_full: None,
+            fault: None,
+            listed: true,
+            closed: false,
+        };
+        publisher.publish(10, &observed, &empty_state());
+        node.cx.status.update(|it| it.leader_heard_at = None);
+        hear_peers(&node, &mut cluster, 100, 0);
+        assert!(publisher.confirm(110, &cluster));
+        assert!(node.cx.status.read().leader_heard_at.is_some());
+        assert_eq!(node.cx.status.publications(), 2);
+        assert!(!publisher.confirm(1_100, &cluster));
+        hear_peers(&node, &mut cluster, 200, 1);
+        assert!(!publisher.confirm(210, &cluster), "a peer has advanced");
+        hear_peers(&node, &mut cluster, 300, 0);
+        assert!(publisher.confirm(310, &cluster));
+        publisher.invalidate();
+        assert!(!publisher.confirm(310, &cluster));
+    }
 
     #[test]
     fn a_postponed_publication_has_a_deadline_and_an_idle_publisher_has_none() {

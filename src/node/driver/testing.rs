@@ -12,9 +12,10 @@ use synod_counter::{Counter, CounterState};
 use synod_log::{Fence, State};
 use synod_wire::ballot::Domain;
 use synod_wire::message::{Heartbeat, Join, Role};
+use synod_wire::seal::Sessions;
 use synod_wire::{
     Anchor, ChainView, ClusterId, GroupKey, Hash, Incarnation, LogPosition, Message, SessionKey,
-    Term, Token,
+    SessionPublic, Term, Token,
 };
 use tokio::sync::mpsc;
 
@@ -142,6 +143,15 @@ impl Network for Recorder {
 
 pub(super) fn key() -> SessionKey {
     SessionKey::from_bytes(&[7; 32]).unwrap()
+}
+
+/// Every member has the same key.
+pub(super) struct Everybody;
+
+impl Sessions for Everybody {
+    fn session(&self, _: Token) -> Option<(Incarnation, SessionPublic)> {
+        Some((Incarnation(1), key().public()))
+    }
 }
 
 pub(super) fn group() -> GroupKey {

@@ -338,6 +338,11 @@ impl Trading {
         self.published = true;
     }
 
+    /// Whether [`Self::publish`] and [`Self::save_reported`] have seen the ledger's last step.
+    pub(super) fn is_published(&self) -> bool {
+        self.published && self.reported.is_none()
+    }
+
     /// Records how far trades were reported. After a crash before this, they are reported again.
     pub(super) fn save_reported(&mut self, now: u64) {
         self.logger.advance(now);

@@ -302,7 +302,7 @@ pub struct SharedStatus {
     checks_variables: Mutex<bool>,
     gas_budget_wei: Mutex<Option<u128>>,
     gas_reserve_wei: Mutex<u128>,
-    /// How often the driver has published the status.
+    /// How often the driver has published the status, or has found it unchanged.
     publications: AtomicU64,
     sees_commits: AtomicBool,
     can_elect_without_chain: AtomicBool,

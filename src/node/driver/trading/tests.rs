@@ -4,16 +4,16 @@ use super::*;
 use crate::datadir::Unsynced;
 use crate::driver::commands::{Ask, Progress};
 use crate::driver::testing::empty_state;
-use crate::driver::testing::{Fixture, ME, Recorder, Sent, THREE, join, key, led_by};
+use crate::driver::testing::{Everybody, Fixture, ME, Recorder, Sent, THREE, join, key, led_by};
 use synod_api::types::{ClockEntry, TraceEvent};
 use synod_cluster::Cluster;
 use synod_counter::Counter;
 use synod_ledger::{Session, Settlement, Wish};
 use synod_log::State;
 use synod_wire::message::TradeRequest;
-use synod_wire::seal::{Opener, Sealer, Sessions, Windows};
+use synod_wire::seal::{Opener, Sealer, Windows};
 use synod_wire::trade::{Answer, Reply, Side};
-use synod_wire::{Clock, Incarnation, Message, Offer, SessionPublic, Terms, Tick, Wh};
+use synod_wire::{Clock, Incarnation, Message, Offer, Terms, Tick, Wh};
 use tokio::sync::mpsc;
 
 const FOLLOWER: Role = Role {
@@ -219,14 +219,6 @@ async fn the_trace_says_what_a_held_message_waits_for_and_when_it_is_delivered()
     };
     assert_eq!(records[0].waits_for, Some(vec![first_of(THREE)]));
     assert_eq!(records[0].delivered, Some(vec![first_of(ME)]));
-}
-
-struct Everybody;
-
-impl Sessions for Everybody {
-    fn session(&self, _: Token) -> Option<(Incarnation, SessionPublic)> {
-        Some((Incarnation(1), key().public()))
-    }
 }
 
 #[tokio::test(flavor = "multi_thread")]
