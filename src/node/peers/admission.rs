@@ -15,12 +15,15 @@ use std::sync::Mutex;
 use synod_attest::contract::Software;
 use synod_attest::{Check, Verdict};
 use synod_wire::{ChainView, Hash, Incarnation, Member, Token};
+use tokio::sync::Notify;
 
 /// First delay after a failed appraisal. It doubles up to [`PAUSE_MAX_MS`].
 const PAUSE_MIN_MS: u64 = 50;
 const PAUSE_MAX_MS: u64 = 2_000;
 /// Rejected evidence is appraised again after this time, because the collateral may have been renewed.
 const REFUSED_RETRY_MS: u64 = 60_000;
+/// A verdict stops being settled this long before its renewal.
+const SETTLED_MARGIN_S: u64 = 2;
 
 /// A member's admission state.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -200,6 +203,10 @@ pub struct Admissions {
     /// The policy has `contract_delay_s`.
     follows_contract: bool,
     inner: Mutex<Inner>,
+    /// Wakes the appraiser after a new view or ruling.
+    changed: Notify,
+    /// Wakes the monitor for a new candidate.
+    questioned: Notify,
 }
 
 #[derive(Default)]
@@ -217,6 +224,8 @@ impl Admissions {
             admit_all: insecure_unattested_peers,
             follows_contract: false,
             inner: Mutex::default(),
+            changed: Notify::new(),
+            questioned: Notify::new(),
         }
     }
 
@@ -240,6 +249,7 @@ impl Admissions {
         for (token, entry) in entries.iter_mut() {
             entry.ended = view.member(*token).is_none();
         }
+        self.changed.notify_one();
     }
 
     /// Whether this incarnation of the member is admitted.
@@ -267,6 +277,12 @@ impl Admissions {
                 challenge: entry.needs_challenge(now_s),
             })
             .collect()
+    }
+
+    /// Whether every member has a verdict on its current evidence that is not due soon.
+    fn is_settled(&self, now_s: u64) -> bool {
+        let is_settled = |entry: &Entry| !entry.is_due(u64::MAX, now_s + SETTLED_MARGIN_S);
+        lock(&self.inner).entries.values().all(is_settled)
     }
 
     /// Makes every member's evidence due. The verdicts hold until they are replaced.

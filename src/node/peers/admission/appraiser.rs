@@ -23,7 +23,10 @@ use synod_wire::{Address, Hash, Token};
 use tokio::sync::mpsc;
 use tokio::task::{Id, JoinSet};
 
+/// The pause while some member's evidence is due, or will be soon.
 const POLL_INTERVAL: Duration = Duration::from_millis(40);
+/// The pause while every verdict is settled. A new view or ruling ends it, and new collateral waits for it.
+const IDLE_INTERVAL: Duration = Duration::from_secs(1);
 const IN_FLIGHT_MAX: usize = 4;
 
 /// What an appraisal needs.
@@ -65,9 +68,14 @@ pub async fn keep(
             }
         }
         let mut pending = admissions.lapsed(now_s);
+        let pause = match pending.is_empty() && admissions.is_settled(now_s) {
+            true => IDLE_INTERVAL,
+            false => POLL_INTERVAL,
+        };
         let mut verdicts = Vec::new();
         tokio::select! {
-            () = tokio::time::sleep(POLL_INTERVAL) => {}
+            () = tokio::time::sleep(pause) => {}
+            () = admissions.changed.notified() => {}
             Some((due, outcome)) = in_flight.next() => {
                 let (now_ms, now_s) = (clock.now_ms(), appraiser.attester.now_s());
                 let token = due.member.token;

@@ -65,6 +65,7 @@ impl Admissions {
             unanswered,
             unapplied: true,
         });
+        self.questioned.notify_one();
         None
     }
 
@@ -90,6 +91,7 @@ impl Admissions {
             case.unapplied |= case.ruling.as_ref() != Some(ruling);
             case.ruling = Some(ruling.clone());
         }
+        self.changed.notify_one();
     }
 
     /// Refuses the candidates that have no ruling, because the contract cannot be read.
@@ -99,6 +101,7 @@ impl Admissions {
         for case in cases.filter(|case| case.ruling.is_none()) {
             case.ruling = Some(Ruling::unread(case.candidate.boot_info().software, why));
         }
+        self.changed.notify_one();
     }
 
     /// Records and returns the verdicts that follow from new evidence or new rulings.

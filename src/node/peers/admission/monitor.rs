@@ -19,8 +19,10 @@ use synod_chain::{Chain, ChainError};
 use synod_wire::{BlockRef, Token};
 use tokio::time::{Instant, sleep};
 
-/// Between two looks at local state, which take no request.
-const TICK: Duration = Duration::from_millis(100);
+/// The pause between two looks at the newest known block, which take no request. A new candidate ends it.
+const TICK: Duration = Duration::from_secs(1);
+/// The same on a development chain, which the watcher polls this often.
+const DEVELOPMENT_TICK: Duration = Duration::from_millis(250);
 /// Shortest interval between checks for new events where requests are scarce. It is below the idle poll interval.
 const CHECK_INTERVAL_MIN: Duration = Duration::from_secs(15);
 /// Longest interval between full reads. They also find what a deep reorganisation has changed.
@@ -89,10 +91,14 @@ impl Monitor {
             reported: BTreeSet::new(),
         };
         let (mut pause, mut failures) = (RETRY_MIN, 0_u32);
+        let tick = if self.frugal { TICK } else { DEVELOPMENT_TICK };
         loop {
             let Err(why) = self.step(&mut progress).await else {
                 (pause, failures) = (RETRY_MIN, 0);
-                sleep(TICK).await;
+                tokio::select! {
+                    () = sleep(tick) => {}
+                    () = self.admissions.questioned.notified() => {}
+                }
                 continue;
             };
             failures = failures.saturating_add(1);

@@ -46,6 +46,18 @@ fn fresh() -> Admissions {
 }
 
 #[test]
+fn the_appraiser_rests_only_until_a_renewal_is_near_or_a_view_arrives() {
+    use futures_util::FutureExt as _;
+    let a = fresh();
+    assert!(!a.is_settled(0));
+    judge(&a, Some(100), "ok", 0);
+    assert!(a.is_settled(87) && !a.is_settled(88));
+    a.changed.notified().now_or_never();
+    a.follow(&view(vec![member(ME, 1, 1), member(PEER, 2, 3)]), &[]);
+    assert!(a.changed.notified().now_or_never().is_some() && !a.is_settled(0));
+}
+
+#[test]
 fn peer_is_admitted_only_after_a_verdict_for_its_incarnation() {
     let a = fresh();
     assert!(a.admits(ME, Incarnation(1), 5), "ourselves");
