@@ -20,6 +20,7 @@ sys.path.append(str(Path(__file__).resolve().parents[1] / "support"))
 import applications
 import boots
 import database
+import guide
 import hosts
 import journeys
 import phala_quirks
@@ -59,6 +60,7 @@ TABLE: list[tuple[Callable[[Site], None], list[str], dict[str, int]]] = [
     (applications.commands, ["dstack"], {}),
     (applications.team, BOTH, {}),
     (database.failovers, ["dstack"], {}),
+    (guide.production_guide, ["dstack"], {}),
     (phala_quirks.harmless_rewrite, ["phala"], {}),
     (phala_quirks.harmful_rewrite, ["phala"], {}),
     (phala_quirks.platform_scripts_only, ["phala"], {}),

@@ -62,12 +62,12 @@ class Site:
         if chain_id == LOCAL_CHAIN:
             self.options |= {"insecure-simulator-root": world.quote_root, "collateral": "agent"}
         else:
-            self._use_keystore()
+            self.use_keystore()
         self.nodes = {number: self.node_on(number) for number in (1, 2, 3)}
         self.applications: Json = {}
         self._log_in()
 
-    def _use_keystore(self) -> None:
+    def use_keystore(self) -> None:
         """Only the local chain takes a key from the environment."""
         flags = [f"--keystore-dir={self.folder}", f"--private-key={OWNER_KEY}", "--unsafe-password=rehearsal"]
         run(FOUNDRY / "cast", "wallet", "import", "owner.json", *flags)
