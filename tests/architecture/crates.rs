@@ -86,7 +86,7 @@ fn crate_dependencies_follow_the_layer_order() {
         }
     }
     none(
-        "remove the dependency, or add its arrow to ARCHITECTURE.md and its reason to docs/decisions.md",
+        "remove the dependency, or add its arrow to ARCHITECTURE.md and its reason to docs/design/decisions.md",
         &faults,
     );
 }
@@ -234,16 +234,16 @@ fn documented_dependencies_match_the_manifest() {
     let used: BTreeSet<String> = lines
         .filter_map(|l| Some(l.split_once('=')?.0.trim().to_owned()))
         .collect();
-    let told: BTreeSet<String> = rows(&read("docs/decisions.md"), "## Dependencies")
+    let told: BTreeSet<String> = rows(&read("docs/design/decisions.md"), "## Dependencies")
         .iter()
         .map(|row| row[0].trim_matches('`').to_owned())
         .collect();
     none(
-        "each crate of [workspace.dependencies] has a line in docs/decisions.md",
+        "each crate of [workspace.dependencies] has a line in docs/design/decisions.md",
         &used.difference(&told).cloned().collect::<Vec<_>>(),
     );
     none(
-        "no line in docs/decisions.md speaks of a crate that left",
+        "no line in docs/design/decisions.md speaks of a crate that left",
         &told.difference(&used).cloned().collect::<Vec<_>>(),
     );
 }

@@ -71,9 +71,9 @@ fn relative_links_and_anchors_resolve() {
 
 #[test]
 fn broken_links_are_detected() {
-    let page = "docs/decisions.md";
+    let page = "docs/design/decisions.md";
     assert_eq!(fault(page, "#dependencies"), None);
-    assert_eq!(fault(page, "../ARCHITECTURE.md#crates"), None);
+    assert_eq!(fault(page, "../../ARCHITECTURE.md#crates"), None);
     assert_eq!(fault(page, "ARCHITECTURE.md"), Some("no such file"));
     assert_eq!(fault(page, "#crates"), Some("no such heading"));
 }
