@@ -72,6 +72,7 @@ class Reader:
             stdout=subprocess.PIPE,
             stderr=subprocess.STDOUT,
             text=True,
+            timeout=2 * TIMEOUT_S,
             check=False,
         )
         os.close(keyboard)
@@ -88,7 +89,7 @@ class Reader:
         assert not self.site.fleet.refused_boots, self.site.fleet.refused_boots
         assert not self.site.cli.violations, self.site.cli.violations
         if command.startswith("export "):
-            names = re.findall(r" ([A-Z_]+)=", command.replace("^POSTGRES", ""))
+            names = re.findall(r" ([A-Z_]+)=", command)
             self.environment |= {it: self.type(f"{command}\nprintf %s ${it}")[1] for it in names}
         return output
 
@@ -107,10 +108,10 @@ class Reader:
 @contextmanager
 def proxy(reader: Reader, command: str) -> Iterator[None]:
     words = [SYNOD, *shlex.split(command)[1:]]
-    with (log := reader.site.folder / "connect.log").open("w") as file:
-        with running(words, env=reader.environment, stdout=file, stderr=file):
-            until("the proxy", lambda: "leads to" in log.read_text())
-            yield
+    log = reader.site.folder / "connect.log"
+    with log.open("w") as file, running(words, env=reader.environment, stdout=file, stderr=file):
+        until("the proxy", lambda: "leads to" in log.read_text())
+        yield
 
 
 def destroy(site: Site, cvms: list[Cvm]) -> None:
@@ -146,6 +147,7 @@ def describe(reader: Reader) -> None:
 def fail_over(reader: Reader) -> None:
     cvm = until("a standby", lambda: holder(reader.site, "db"))
     cvm.power_off()
+    reader.run("until pg_isready -q; do sleep 1; done")
     assert reader.run("psql -Atc 'SELECT item FROM orders'") == "tea\n"
     reader.run("synod deploy --keystore owner.json")
 
