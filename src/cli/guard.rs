@@ -46,6 +46,18 @@ Exit codes (any other is the program's, or 128 plus the number of a signal):
   126  The program cannot be run
   127  The program was not found";
 
+/// The options that `-h` shows. `--help` shows all.
+const COMMON: [&str; 8] = [
+    "program",
+    "dir",
+    "counter",
+    "replicate",
+    "bucket",
+    "commit-on",
+    "health",
+    "owner",
+];
+
 fn path(name: &'static str, value_name: &'static str, help: &'static str) -> Arg {
     flag(name, value_name, help).value_parser(value_parser!(PathBuf))
 }
@@ -80,8 +92,9 @@ pub(crate) fn command() -> Command {
             flag(
                 "counter",
                 "NAME",
-                "The counter that protects it, in this application's namespace",
+                "The name of its volume or counter, in this application's namespace",
             )
+            .visible_alias("volume")
             .required(true),
             switch(
                 "adopt",
@@ -95,7 +108,7 @@ pub(crate) fn command() -> Command {
                 .default_value("/var/run/dstack.sock"),
             variables::option(),
         ])
-        .next_help_heading("Replicated directory")
+        .next_help_heading("Volume")
         .args(replicated::args())
         .args(volume::args())
         .group(volume::buckets())
@@ -121,6 +134,10 @@ pub(crate) fn command() -> Command {
                 "Save the receipt of each approved start here",
             ),
         ])
+        .mut_args(|arg| {
+            let is_common = COMMON.contains(&arg.get_id().as_str());
+            arg.hide_short_help(!is_common)
+        })
 }
 
 pub(crate) fn run(args: &ArgMatches) -> ExitCode {

@@ -7,6 +7,17 @@ use synod_command::output;
 use synod_node::config::{self, OPTION_GROUPS, OptionSpec, option_specs};
 use synod_node::{Config, Faults, Said};
 
+/// The options that `-h` shows. `--help` shows all.
+const COMMON: [&str; 7] = [
+    "config",
+    "data-dir",
+    "contract",
+    "rpc",
+    "http-port",
+    "http-token",
+    "log-level",
+];
+
 /// Adds every node option to a command.
 pub(crate) fn settings(command: Command) -> Command {
     OPTION_GROUPS
@@ -28,6 +39,7 @@ fn argument(heading: &'static str, spec: &OptionSpec) -> Arg {
         return arg.index(1);
     }
     let arg = arg.long(spec.name).help_heading(heading);
+    let arg = arg.hide_short_help(!COMMON.contains(&spec.name));
     match spec.value_name {
         "BOOL" => arg
             .num_args(0..=1)

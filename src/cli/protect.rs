@@ -12,7 +12,7 @@ use synod_deploy::protect::{self, Options};
 #[rustfmt::skip]
 const PASSED_ON: [(&str, &str, &str); 8] = [
     ("owner", "ADDRESS", "Who may approve a start after a rollback or a recovery of the cluster"),
-    ("counter", "NAME", "The counter that protects the data. Another name starts with no data [default: application, or with --dir the service]"),
+    ("counter", "NAME", "The volume's name. Another name starts with no data [default: application, or with --dir the service]"),
     ("bucket", "URL", "Keep most of the data in this S3 bucket"),
     ("bucket-ca", "FILE", "Root certificates (PEM) for the bucket, instead of the public ones"),
     ("policy", "FILE", "Another policy than the one in the deployment's guard.flags"),
@@ -89,6 +89,7 @@ fn command() -> Command {
         .group(ArgGroup::new("single").args(["dir", "sidecar"]))
         .next_help_heading("Guard")
         .args(PASSED_ON.map(|(name, value, help)| flag(name, value, help)))
+        .mut_arg("counter", |arg| arg.visible_alias("volume"))
         .mut_arg("owner", |arg| arg.required_unless_present("sidecar"))
 }
 

@@ -16,7 +16,7 @@ const LEASE_MIN: Duration = Duration::from_secs(2);
 const LEASE_MAX: Duration = Duration::from_secs(3600);
 
 pub(super) fn args() -> impl Iterator<Item = Arg> {
-    let replicate = "Mount a directory at --dir that is stored in the cluster, and survives crashes. See docs/rollback.md";
+    let replicate = "Mount a volume at --dir: a directory that is stored in the cluster, and survives crashes. See docs/directory.md";
     let details = [
         flag("import", "DIR", "At the very first start, copy this plain directory in. It may be --dir").value_parser(value_parser!(PathBuf)),
         switch("export", "Run no program, but write the latest files into the empty --dir").conflicts_with_all(["program", "import"]),
