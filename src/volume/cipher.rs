@@ -1,12 +1,14 @@
 //! ChaCha20-Poly1305 and SHA-256. A key and a nonce are used together only once.
 
 use chacha20poly1305::{AeadInOut, ChaCha20Poly1305, KeyInit, Nonce, Tag};
-use sha2::{Digest, Sha256};
+use ring::digest::{SHA256, digest};
 
 pub(crate) const TAG_BYTES: usize = 16;
 
+/// SHA-256. On processors without SHA instructions, ring is twice as fast as `sha2`.
 pub(crate) fn hash(bytes: &[u8]) -> [u8; 32] {
-    Sha256::digest(bytes).into()
+    let hash = digest(&SHA256, bytes);
+    hash.as_ref().try_into().expect("SHA-256 has 32 bytes")
 }
 
 /// Encrypts `buffer[start..]` in place, and appends the tag.

@@ -36,6 +36,7 @@ const PURE_DEPENDENCIES: &[&str] = &[
     "minicbor",
     "pem-rfc7468",
     "postcard",
+    "ring",
     "secp256k1",
     "serde",
     "serde-saphyr",
@@ -96,6 +97,7 @@ fn pure_crates_do_no_io() {
     // the words escape the lint: a unit struct by its full path, randomness re-exported by k256
     let words = [
         "OsRng",
+        "SystemRandom",
         "getrandom",
         "thread_rng",
         "std::net::Tcp",

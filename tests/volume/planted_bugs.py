@@ -27,6 +27,7 @@ synod-volume = { opt-level = 2 }
 chacha20 = { opt-level = 3 }
 keccak = { opt-level = 3 }
 poly1305 = { opt-level = 3 }
+ring = { opt-level = 1 }
 sha2 = { opt-level = 3 }
 """
 SWITCH = """
