@@ -8,11 +8,13 @@ mod filesystem;
 mod import;
 mod mount;
 mod queue;
+mod read_ahead;
 mod reads;
 mod replies;
 mod state;
 #[cfg(test)]
 mod tests;
+mod workers;
 mod writes;
 
 pub use export::export;

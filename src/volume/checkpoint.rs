@@ -1,14 +1,16 @@
 //! Writes a frozen tree into packs. It runs beside further operations, and changes nothing until its root is committed.
 
+use crate::cipher::TAG_BYTES;
 use crate::cleaning::{self, Live};
 use crate::collector::{self, Collector, Garbage};
+use crate::counts::Counts;
 use crate::error::Error;
 use crate::id::{PackId, VolumeId};
 use crate::image::{Image, Leaf, Root, Snapshot, encode, in_bucket};
 use crate::item::{Block, Item, Key, Pointer};
 use crate::metadata::Metadata;
 use crate::objects::Objects;
-use crate::pack::{Packer, Place};
+use crate::pack::{Packer, Place, extents};
 use crate::ports::Ports;
 use crate::read::Part;
 use crate::saved::Saved;
@@ -16,6 +18,7 @@ use crate::settings::Settings;
 use crate::tree::Items;
 use bytes::Bytes;
 use std::collections::BTreeSet;
+use std::sync::OnceLock;
 
 /// Random overwrites rewrite one leaf for each block, so leaves are small.
 const LEAF_BYTES: u64 = 6 << 10;
@@ -38,6 +41,7 @@ pub(crate) struct Job {
     pub approvals: u64,
     pub items: Items,
     pub changed: Vec<Key>,
+    pub counts: Counts,
     pub data_bytes: u64,
     pub image: Image,
     pub objects: Objects,
@@ -67,6 +71,13 @@ pub(crate) struct Checkpoint {
     pub needs_cleaning: bool,
 }
 
+/// The result of writing the blocks of one pack.
+struct Packed<'a> {
+    packer: Packer<'a>,
+    stored: Vec<(Key, Block, Block)>,
+    damaged: BTreeSet<PackId>,
+}
+
 impl Job {
     pub(crate) fn run(mut self, ports: &Ports) -> Result<Checkpoint, Error> {
         // The last tick can be old, if the machine has been paused.
@@ -94,19 +105,21 @@ impl Job {
             written: Vec::new(),
             resident: Vec::new(),
         };
-        let live = self.live(|block| block.patch.is_none());
+        let patched = self.patched();
+        let mut kept = self.counts.clone();
+        patched.iter().for_each(|(_, block)| kept.remove(block));
+        let live = self.with_leaves(kept.live());
         let victims = cleaning::victims(self.candidates(&live, ports), &live, self.cleaning_bytes);
-        let stored = self.store_blocks(&victims, &mut packer)?;
-        // Leaves get packs of their own, which a start downloads as a whole.
-        packer.close()?;
+        let stored = self.store_blocks(patched, &victims, &mut packer)?;
         self.changed
             .extend(stored.iter().map(|(key, ..)| key.clone()));
+        // Leaves get packs of their own, which a start downloads as a whole.
         self.store_leaves(&victims, &mut packer)?;
         self.image.manifest.leaves = packer.add_parts(&encode(&self.image.leaves))?;
         packer.close()?;
         self.image.manifest.packs.extend(packer.written.drain(..));
 
-        let mut live = self.live(|_| true);
+        let mut live = self.with_leaves(self.live_blocks());
         add(&mut live, self.image.manifest.leaves.iter());
         collector.retire(&mut self.image, &live);
         self.update_snapshots();
@@ -158,12 +171,42 @@ impl Job {
         Ok(())
     }
 
-    /// Counts from the tree itself each time. A count that is kept up to date could drift, and free a pack in use.
-    fn live(&self, counts: impl Fn(&Block) -> bool) -> Live {
-        let blocks = self.items.iter().filter_map(|(_, item)| item.block());
-        let stored = blocks.filter(|it| counts(it)).flat_map(|it| &it.stored);
-        let mut live = Live::new();
-        add(&mut live, stored);
+    /// Scans the whole index.
+    fn blocks(&self) -> impl Iterator<Item = (&Key, &Block)> {
+        let items = self.items.iter();
+        items.filter_map(|(key, item)| Some((key, item.block()?)))
+    }
+
+    /// The blocks that have a patch, in the order of their keys.
+    fn patched(&self) -> Vec<(Key, Block)> {
+        let if_patched = |(key, block): (&Key, &Block)| {
+            block.patch.as_ref().map(|_| (key.clone(), block.clone()))
+        };
+        let changed = self.changed.iter();
+        let changed = changed.filter_map(|key| Some((key, self.items.get(key)?.block()?)));
+        let patched = Vec::from_iter(changed.filter_map(if_patched));
+        // A block whose chunk was unreadable has kept its patch from an earlier checkpoint.
+        match patched.len() == self.counts.patched {
+            true => patched,
+            false => self.blocks().filter_map(if_patched).collect(),
+        }
+    }
+
+    /// The bytes that the blocks need of each pack. Only a count of all blocks may leave a pack out.
+    fn live_blocks(&self) -> Live {
+        let count_all = || {
+            let mut live = Live::new();
+            add(&mut live, self.blocks().flat_map(|(_, it)| &it.stored));
+            live
+        };
+        debug_assert_eq!(self.counts.live(), count_all());
+        match self.counts.has_empty_pack() {
+            true => count_all(),
+            false => self.counts.packs.clone(),
+        }
+    }
+
+    fn with_leaves(&self, mut live: Live) -> Live {
         add(&mut live, self.image.leaves.iter().map(|it| &it.pointer));
         live
     }
@@ -173,34 +216,64 @@ impl Job {
         cleaning::candidates(manifest, live, &self.settings, epoch, &self.damaged)
     }
 
+    /// Writes the patched blocks and those of the victims. It returns only after every upload has succeeded.
     fn store_blocks(
         &mut self,
+        patched: Vec<(Key, Block)>,
         victims: &BTreeSet<u64>,
         packer: &mut Packer,
     ) -> Result<Vec<(Key, Block, Block)>, Error> {
         let bucket = &*packer.ports.bucket;
         bucket.prefetch(&in_bucket(victims.iter().map(|it| self.image.pack(*it))));
-        let (mut stored, mut moved, mut patched) = (Vec::new(), Vec::new(), Vec::new());
-        for (key, block) in self
-            .items
-            .iter()
-            .filter_map(|(key, it)| Some((key, it.block()?)))
-        {
-            if block.patch.is_some() {
-                patched.push((key.clone(), block.clone()));
-            } else if block.stored.is_some_and(|it| victims.contains(&it.pack)) {
-                moved.push((key.clone(), block.clone()));
-            }
-        }
         // Blocks that have outlived their pack tend to live on, so they stay together.
-        for (key, old) in moved.into_iter().chain(patched) {
+        let mut blocks = Vec::new();
+        if victims.iter().any(|it| self.counts.packs.contains_key(it)) {
+            let moved = self.blocks().filter(|(_, block)| {
+                block.patch.is_none() && block.stored.is_some_and(|it| victims.contains(&it.pack))
+            });
+            blocks.extend(moved.map(|(key, block)| (key.clone(), block.clone())));
+        }
+        blocks.extend(patched);
+        let groups = split_into_packs(&blocks, self.settings.pack_bytes);
+        let results = Vec::from_iter(groups.iter().map(|_| OnceLock::new()));
+        bucket.run_uploads(groups.len(), &|index| {
+            let packed = self.pack_blocks(groups[index], packer.fork(index))?;
+            results[index].get_or_init(|| packed);
+            Ok(())
+        })?;
+        let mut stored = Vec::new();
+        for result in results {
+            let packed = result.into_inner().expect("every upload has ended");
+            packer.join(packed.packer);
+            self.damaged.extend(packed.damaged);
+            stored.extend(packed.stored);
+        }
+        for (key, old, new) in &stored {
+            self.counts.remove(old);
+            self.counts.add(new);
+            self.items.insert(key.clone(), Item::Block(new.clone()));
+        }
+        Ok(stored)
+    }
+
+    /// Completes, encrypts and stores the blocks of one pack.
+    fn pack_blocks<'a>(
+        &self,
+        blocks: &[(Key, Block)],
+        mut packer: Packer<'a>,
+    ) -> Result<Packed<'a>, Error> {
+        let bucket = &*packer.ports.bucket;
+        let whole = |it: &Block| Part::new(it, 0..it.len as usize, &self.image, &self.objects);
+        let parts = Vec::from_iter(blocks.iter().map(|(_, block)| whole(block)));
+        bucket.load(&extents(parts.iter().filter_map(|it| it.chunk.as_ref())));
+        let (mut stored, mut damaged) = (Vec::new(), BTreeSet::new());
+        for ((key, old), part) in blocks.iter().zip(parts) {
             let mut text = vec![0; old.len as usize];
-            let part = Part::new(&old, 0..text.len(), &self.image, &self.objects);
             match part.fill(&mut text, |chunk| chunk.read(bucket)) {
                 Ok(()) => {}
                 // The block stays as it is, so one lost pack does not stop all writes.
                 Err(Error::Damaged(id)) => {
-                    self.damaged.insert(id);
+                    damaged.insert(id);
                     continue;
                 }
                 Err(why) => return Err(why),
@@ -211,10 +284,14 @@ impl Job {
                 stored: (!is_hole).then(|| packer.add(&text)).transpose()?,
                 patch: None,
             };
-            self.items.insert(key.clone(), Item::Block(new.clone()));
-            stored.push((key, old, new));
+            stored.push((key.clone(), old.clone(), new));
         }
-        Ok(stored)
+        packer.close()?;
+        Ok(Packed {
+            packer,
+            stored,
+            damaged,
+        })
     }
 
     fn store_leaves(&mut self, victims: &BTreeSet<u64>, packer: &mut Packer) -> Result<(), Error> {
@@ -273,6 +350,19 @@ fn add<'a>(live: &mut Live, pointers: impl Iterator<Item = &'a Pointer>) {
     for pointer in pointers {
         *live.entry(pointer.pack).or_default() += u64::from(pointer.len);
     }
+}
+
+/// Ends each group with the block at which a [`Packer`] would end its pack.
+fn split_into_packs(blocks: &[(Key, Block)], pack_bytes: u64) -> Vec<&[(Key, Block)]> {
+    let (mut groups, mut start, mut bytes) = (Vec::new(), 0, 0);
+    for (index, (_, block)) in blocks.iter().enumerate() {
+        bytes += u64::from(block.len) + TAG_BYTES as u64;
+        if bytes >= pack_bytes || index + 1 == blocks.len() {
+            groups.push(&blocks[start..=index]);
+            (start, bytes) = (index + 1, 0);
+        }
+    }
+    groups
 }
 
 /// Divides items evenly, so that one more item does not leave a nearly empty leaf.

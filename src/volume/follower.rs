@@ -108,7 +108,8 @@ impl Follower {
         self.seen.map(|it| Saved::new(it, &Objects::default()))
     }
 
-    /// Downloads the new records, and the index of a new checkpoint. Returns a reading if anything has changed.
+    /// Downloads the new records and the index of a new checkpoint, and starts to download its packs. Returns a reading
+    /// if anything has changed.
     pub fn follow(&mut self) -> Result<Option<Reading>, Error> {
         if !self.download()? {
             return Ok(None);
@@ -137,8 +138,13 @@ impl Follower {
         let root = Summary::of(volume, &chain, &*self.ports.keys)?.root;
         self.searched = head.next;
         let bucket = &*self.ports.bucket;
-        let image = Image::load(root, &self.objects, bucket)?.with_leaves(&self.objects, bucket);
-        image.map(|it| it.prefetch_leaves(bucket))
+        if root.manifest.is_empty() {
+            return Ok(());
+        }
+        let image = Image::load(root, &self.objects, bucket)?.with_leaves(&self.objects, bucket)?;
+        image.prefetch_leaves(bucket);
+        bucket.warm(&image.newest_packs());
+        Ok(())
     }
 
     /// Returns whether the objects have changed.

@@ -185,6 +185,11 @@ impl Image {
         self.manifest.packs.values().chain(self.root.packs.values())
     }
 
+    /// The names and sizes of this checkpoint's packs in the bucket, newest first.
+    pub(crate) fn newest_packs(&self) -> Vec<(PackId, u64)> {
+        in_bucket(self.packs().rev().filter(|it| it.retired.is_none()))
+    }
+
     /// The packs of this checkpoint and of the snapshots.
     pub(crate) fn needed_packs(&self) -> impl DoubleEndedIterator<Item = &Pack> {
         self.packs().filter(|pack| self.needs(pack))

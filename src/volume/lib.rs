@@ -11,6 +11,7 @@ mod checkpoint;
 mod cipher;
 mod cleaning;
 mod collector;
+mod counts;
 mod error;
 mod fencing;
 pub mod files;
@@ -52,9 +53,10 @@ pub use item::{BLOCK_BYTES, Change, Ino, Inode, Kind, ROOT, Time, WRITE_BYTES_MA
 pub use lease::{LeaseState, Standing};
 pub use log::Op;
 pub use note::{ApprovalId, Head, Note, State};
+pub use pack::CHUNK_BYTES;
 pub use ports::{
-    Answer, Backups, Bucket, Cluster, Entry, Epoch, History, Keys, NoBucket, ObjectChanges, Ports,
-    Position, Reading, Room, Store, Write,
+    Answer, Backups, Bucket, Cluster, Entry, Epoch, Extent, History, Keys, NoBucket, ObjectChanges,
+    Ports, Position, Reading, Room, Store, Upload, Write,
 };
 pub use read::Read;
 pub use salvage::IndexGaps;

@@ -4,11 +4,17 @@
 use crate::cipher;
 use crate::error::Error;
 use crate::id::{PackId, VolumeId};
-use crate::item::Pointer;
-use crate::ports::{Bucket, Epoch, Ports, random};
+use crate::item::{BLOCK_BYTES, Pointer};
+use crate::ports::{Bucket, Epoch, Extent, Ports, random};
 use crate::settings::Settings;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
+use std::collections::BTreeMap;
+
+/// The size of a whole block in a pack.
+pub const CHUNK_BYTES: u64 = BLOCK_BYTES + cipher::TAG_BYTES as u64;
+/// An extent spans unneeded chunks up to this size, which cost less than another request.
+const GAP_BYTES_MAX: u64 = 2 * CHUNK_BYTES;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum Place {
@@ -122,6 +128,32 @@ impl Chunk {
     }
 }
 
+/// Returns the ranges of the bucket that hold these chunks, in the order of their first chunks.
+pub(crate) fn extents<'a>(chunks: impl Iterator<Item = &'a Chunk>) -> Vec<Extent> {
+    let mut extents = Vec::<Extent>::new();
+    // The index of each pack's newest extent. A checkpoint stores the blocks of a file in their order.
+    let mut newest = BTreeMap::<PackId, usize>::new();
+    for chunk in chunks.filter(|it| it.resident.is_none()) {
+        let range = chunk.pointer.range();
+        let continued = newest.get(&chunk.id).copied().filter(|index| {
+            let open = &extents[*index].range;
+            (open.end..=open.end + GAP_BYTES_MAX).contains(&range.start)
+                && range.end - open.start <= Extent::BYTES_MAX
+        });
+        if let Some(index) = continued {
+            extents[index].range.end = range.end;
+        } else {
+            newest.insert(chunk.id, extents.len());
+            extents.push(Extent {
+                pack: chunk.id,
+                pack_bytes: chunk.pack_bytes,
+                range,
+            });
+        }
+    }
+    extents
+}
+
 /// The packs that one checkpoint writes.
 pub(crate) struct Packer<'a> {
     pub ports: &'a Ports,
@@ -142,10 +174,34 @@ pub(crate) struct Open {
 }
 
 impl Packer<'_> {
+    /// Returns a packer for the single pack that is `index` places after this packer's next one.
+    pub(crate) fn fork(&self, index: usize) -> Self {
+        assert!(self.open.is_none());
+        Self {
+            next_number: self.next_number + index as u64,
+            open: None,
+            written: Vec::new(),
+            resident: Vec::new(),
+            ..*self
+        }
+    }
+
+    /// Takes the pack of a fork, if it has written one. Forks must be joined in their order.
+    pub(crate) fn join(&mut self, fork: Self) {
+        assert!(fork.open.is_none(), "a pack has not been stored");
+        assert!(
+            fork.written.iter().all(|it| it.0 == self.next_number),
+            "two packs have the same number"
+        );
+        self.written.extend(fork.written);
+        self.resident.extend(fork.resident);
+        self.next_number += 1;
+    }
+
     pub(crate) fn add(&mut self, text: &[u8]) -> Result<Pointer, Error> {
         let Open { key, buffer } = self.open.get_or_insert_with(|| Open {
             key: self.ports.keys.random(),
-            buffer: Vec::new(),
+            buffer: Vec::with_capacity((self.settings.pack_bytes + CHUNK_BYTES) as usize),
         });
         let start = buffer.len();
         buffer.extend_from_slice(text);

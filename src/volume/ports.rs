@@ -156,6 +156,22 @@ pub trait Cluster: Send + Sync {
     fn next_node(&self);
 }
 
+/// A range of a pack in the bucket.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Extent {
+    pub pack: PackId,
+    pub pack_bytes: u64,
+    pub range: Range<u64>,
+}
+
+impl Extent {
+    /// Longer ranges are split, so that their downloads run concurrently and need little memory.
+    pub const BYTES_MAX: u64 = 1 << 20;
+}
+
+/// Builds and stores the pack with this index.
+pub type Upload<'a> = dyn Fn(usize) -> Result<(), Error> + Sync + 'a;
+
 /// A store of packs with a local cache. The caller verifies every byte that either returns.
 pub trait Bucket: Send + Sync {
     /// What the cache has for this range. It does not use the network.
@@ -165,10 +181,24 @@ pub trait Bucket: Send + Sync {
     -> Result<Option<Bytes>, Error>;
     /// Tries to bring these packs, which have these sizes, into the cache.
     fn prefetch(&self, packs: &[(PackId, u64)]);
+    /// Like [`Self::prefetch`], but in the background. The first packs are the most useful. It replaces the last call.
+    fn warm(&self, _: &[(PackId, u64)]) {}
+    /// Tries to bring these extents into the cache, concurrently. It waits for downloads that are already under way.
+    fn load(&self, _: &[Extent]) {}
+    /// Like [`Self::load`], but in the background.
+    fn read_ahead(&self, _: Vec<Extent>) {}
+    /// How much the cache can hold ahead of its readers.
+    fn read_ahead_bytes(&self) -> u64 {
+        0
+    }
     /// Gets up to `pack_bytes` of a pack from the bucket, and leaves the cache alone.
     fn download(&self, id: PackId, pack_bytes: u64) -> Result<Option<Bytes>, Error>;
     /// Stores a pack in the bucket and in the cache.
     fn store(&self, id: PackId, pack: Bytes) -> Result<(), Error>;
+    /// Runs `upload` for each index below `count`, in any order and perhaps concurrently. An error skips the rest.
+    fn run_uploads(&self, count: usize, upload: &Upload) -> Result<(), Error> {
+        (0..count).try_for_each(upload)
+    }
     /// The names and sizes of a volume's packs.
     fn list(&self, volume: VolumeId) -> Result<BTreeMap<PackId, u64>, Error>;
     /// The roots of one volume, or of all volumes that have had this counter's name.

@@ -4,9 +4,9 @@ use crate::error::Error;
 use crate::image::Image;
 use crate::item::{BLOCK_BYTES, Block, Ino, span};
 use crate::objects::Objects;
-use crate::pack::Chunk;
+use crate::pack::{Chunk, extents};
 use crate::patch::Patch;
-use crate::ports::Bucket;
+use crate::ports::{Bucket, Extent};
 use crate::tree::Tree;
 use std::ops::Range;
 
@@ -20,7 +20,7 @@ pub struct Read {
 /// A range of one block.
 pub(crate) struct Part {
     within: Range<usize>,
-    chunk: Option<Chunk>,
+    pub chunk: Option<Chunk>,
     patch: Option<Patch>,
 }
 
@@ -78,6 +78,16 @@ impl Read {
             parts: parts.collect(),
             len: (range.end - range.start) as usize,
         }
+    }
+
+    /// Whether it has to verify and decrypt anything.
+    pub fn needs_packs(&self) -> bool {
+        self.parts.iter().any(|(_, part)| part.chunk.is_some())
+    }
+
+    /// What it needs from the bucket or its cache, in the file's order.
+    pub fn extents(&self) -> Vec<Extent> {
+        extents(self.parts.iter().filter_map(|(_, it)| it.chunk.as_ref()))
     }
 
     /// It may wait for the bucket.

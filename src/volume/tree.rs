@@ -1,6 +1,7 @@
 //! The items of a volume. All of them are in memory, and only the blocks' contents are in packs, so no operation but a
 //! read waits for the bucket.
 
+use crate::counts::Counts;
 use crate::item::{
     BLOCK_BYTES, Block, Change, Ino, Inode, Item, Key, ROOT, index_bytes, span, spans,
 };
@@ -27,6 +28,7 @@ pub(crate) struct Size {
 pub struct Tree {
     items: Items,
     size: Size,
+    counts: Counts,
     last_ino: u64,
     /// The keys that have changed since the last checkpoint began, with the data that the next one will write for each.
     changed: BTreeMap<Key, u32>,
@@ -264,6 +266,7 @@ impl Tree {
         if let Some(old) = old {
             self.size.data_bytes -= old.block().map_or(0, |it| u64::from(it.len));
             self.size.index_bytes -= old.index_bytes(&key);
+            old.block().inspect(|it| self.counts.remove(it));
         }
         self.dirty_bytes += u64::from(dirty);
         self.dirty_bytes -= u64::from(self.changed.insert(key, dirty).unwrap_or(0));
@@ -272,6 +275,7 @@ impl Tree {
     fn count(&mut self, key: &Key, item: &Item) {
         self.size.data_bytes += item.block().map_or(0, |it| u64::from(it.len));
         self.size.index_bytes += item.index_bytes(key);
+        item.block().inspect(|it| self.counts.add(it));
     }
 }
 
@@ -303,6 +307,16 @@ impl Tree {
         (self.items.clone(), changed.collect())
     }
 
+    pub(crate) fn counts(&self) -> &Counts {
+        &self.counts
+    }
+
+    /// Forgets the empty packs that a checkpoint has retired.
+    pub(crate) fn forget_packs(&mut self, is_retired: impl Fn(u64) -> bool) {
+        let packs = &mut self.counts.packs;
+        packs.retain(|number, bytes| *bytes > 0 || !is_retired(*number));
+    }
+
     /// A checkpoint has stored the contents of `old` as `new`. The block may have changed since.
     pub(crate) fn rebase(&mut self, key: &Key, old: &Block, new: &Block) {
         let Some(Item::Block(block)) = self.items.get_mut(key) else {
@@ -313,11 +327,13 @@ impl Tree {
             (Some(patch), Some(old)) => patch.is_same(old),
             _ => false,
         };
+        self.counts.remove(block);
         if is_unchanged {
             (block.stored, block.patch) = (new.stored, None);
         } else if block.stored.is_some() {
             assert_eq!(block.stored, old.stored, "only a checkpoint sets a chunk");
             block.stored = new.stored;
         }
+        self.counts.add(block);
     }
 }

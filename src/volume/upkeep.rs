@@ -166,7 +166,7 @@ pub fn check_packs(
 
 /// The packs of the current files with their sizes, newest first.
 pub fn newest_packs(volume: &impl Access) -> Vec<(PackId, u64)> {
-    volume.with(|it| in_bucket(it.image().packs().rev().filter(|it| it.retired.is_none())))
+    volume.with(|it| it.image().newest_packs())
 }
 
 /// Compares the cluster's objects with those in memory.

@@ -1,8 +1,10 @@
 //! A volume's packs and roots in the bucket. All requests but deletes are repeated until they succeed.
 
 mod reads;
+mod transfers;
 
 use super::cache::Cache;
+use super::downloads::{Downloads, Queue};
 use super::layout::Layout;
 use super::outages::Outages;
 use crate::failure::{Exit, say};
@@ -15,9 +17,9 @@ use std::ops::Range;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
-use synod_volume::{Bucket, Error, ObjectId, PackId, RootId, VolumeId};
+use synod_volume::{Bucket, Error, Extent, ObjectId, PackId, RootId, Upload, VolumeId};
 
-/// A miss fetches this much, because the neighbours of a block were written with it.
+/// A miss that no load has preceded, as in an export, fetches this much. The neighbours of a block were written with it.
 const WINDOW_BYTES: u64 = 512 << 10;
 const PREFETCHES_MAX: usize = 4;
 /// A start with a warm cache waits no longer for a bucket that is down.
@@ -43,6 +45,9 @@ pub(super) struct Packs {
     /// When a refused root has last counted as missing.
     skipped_root_at: Arc<Mutex<Option<Instant>>>,
     has_refused_delete: Arc<AtomicBool>,
+    has_slow_uploads: Arc<AtomicBool>,
+    downloads: Arc<Downloads>,
+    queue: Arc<Mutex<Queue>>,
     reads_once: bool,
     pub failures: Arc<AtomicU64>,
     pub outages: Arc<Outages>,
@@ -72,6 +77,9 @@ impl Packs {
             skips_refused: Arc::default(),
             skipped_root_at: Arc::default(),
             has_refused_delete: Arc::default(),
+            has_slow_uploads: Arc::default(),
+            downloads: Arc::default(),
+            queue: Arc::default(),
             reads_once: false,
             failures: Arc::default(),
             outages,
@@ -212,6 +220,23 @@ impl Bucket for Packs {
         });
     }
 
+    fn warm(&self, packs: &[(PackId, u64)]) {
+        self.queue_warming(packs);
+    }
+
+    fn load(&self, extents: &[Extent]) {
+        self.load_extents(extents);
+    }
+
+    fn read_ahead(&self, extents: Vec<Extent>) {
+        self.queue_read_ahead(extents);
+    }
+
+    /// Less than half of the cache, which evicts whole packs and must keep the one that is being read.
+    fn read_ahead_bytes(&self) -> u64 {
+        self.cache.limit_bytes() / 16 * 7
+    }
+
     fn download(&self, id: PackId, pack_bytes: u64) -> Result<Option<Bytes>, Error> {
         self.read_pack(id, 0..pack_bytes)
     }
@@ -219,7 +244,14 @@ impl Bucket for Packs {
     fn store(&self, id: PackId, pack: Bytes) -> Result<(), Error> {
         let name = self.layout.name(id);
         self.cache.write(id, 0, &pack);
-        self.put(&name, &pack)
+        let started = Instant::now();
+        self.put(&name, &pack)?;
+        self.record_upload(pack.len(), started.elapsed());
+        Ok(())
+    }
+
+    fn run_uploads(&self, count: usize, upload: &Upload) -> Result<(), Error> {
+        self.upload_concurrently(count, upload)
     }
 
     fn list(&self, volume: VolumeId) -> Result<BTreeMap<PackId, u64>, Error> {

@@ -195,6 +195,15 @@ impl Cache {
             .is_some_and(|it| it.extents.iter().any(covers))
     }
 
+    /// The parts of a pack that the cache has, in no order. Their bytes may still be wrong.
+    pub(super) fn ranges(&self, id: PackId) -> Vec<Range<u64>> {
+        let contents = self.contents();
+        let on_disk = contents.files.get(&id).map_or(&[][..], |it| &it.extents);
+        let in_memory = contents.in_memory.iter().filter(|it| it.0 == id);
+        let in_memory = in_memory.map(|(_, offset, bytes)| *offset..offset + bytes.len() as u64);
+        on_disk.iter().cloned().chain(in_memory).collect()
+    }
+
     pub(super) fn read(&self, id: PackId, range: Range<u64>) -> Option<Bytes> {
         {
             let contents = &mut *self.contents();

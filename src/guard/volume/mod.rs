@@ -7,6 +7,7 @@ mod committer;
 mod consent;
 mod context;
 mod disk;
+mod downloads;
 mod engine;
 mod filling;
 mod lag;

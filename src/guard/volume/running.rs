@@ -19,13 +19,11 @@ use synod_mount::CommitOn;
 use synod_mount::served::{FsyncFolders, Mount, Served};
 use synod_volume::recovery::Claimed;
 use synod_volume::upkeep::{self, Audit, Scrub};
-use synod_volume::{Access, Error, Volume};
+use synod_volume::{Access, Bucket, Error, Volume};
 
 const TICK: Duration = Duration::from_secs(1);
 const CHECK_INTERVAL: Duration = Duration::from_secs(60);
 const DELETE_PAUSE_MAX: Duration = Duration::from_secs(60);
-/// The newest packs hold what a program's recovery reads first.
-const WARM_BYTES_MAX: u64 = 512 << 20;
 
 pub(crate) struct Mounted {
     context: Arc<Context>,
@@ -207,13 +205,11 @@ fn check(context: &Context, served: &Served, findings: &Findings) -> Result<(), 
     if served.with(|it| it.has_accepted_losses()) {
         scrub.step(served, &context.ports)?;
     }
-    let mut warm_bytes = 0;
-    let mut newest = upkeep::newest_packs(served);
-    newest.retain(|(_, bytes)| {
-        warm_bytes += bytes;
-        warm_bytes <= WARM_BYTES_MAX
-    });
-    context.ports.bucket.prefetch(&newest);
+    if let Some(packs) = &context.packs {
+        // This ends a standby's warming, which takes a request for each megabyte.
+        packs.warm(&[]);
+        packs.prefetch(packs.warm_packs(&upkeep::newest_packs(served)));
+    }
     loop {
         std::thread::sleep(CHECK_INTERVAL);
         if context.session.has_stopped() {

@@ -3,9 +3,11 @@
 
 use super::fetches::Wanted;
 use super::queue::Served;
+use super::read_ahead::ReadAhead;
+use super::workers::Workers;
 use fuser::{Errno, ReplyData};
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::sync::{Arc, Weak};
+use std::sync::{Arc, Mutex, PoisonError, Weak};
 use std::time::Duration;
 use std::{io, thread};
 use synod_volume::{Error, Read};
@@ -24,6 +26,9 @@ enum Attempt {
 pub(super) struct Reads {
     served: Arc<Served>,
     running: AtomicUsize,
+    /// They read the cache, and verify and decrypt its chunks.
+    workers: Workers,
+    read_ahead: Mutex<ReadAhead>,
 }
 
 impl Reads {
@@ -32,6 +37,8 @@ impl Reads {
         let reads = Arc::new(Self {
             served,
             running: AtomicUsize::new(0),
+            workers: Workers::start("read")?,
+            read_ahead: Mutex::default(),
         });
         let weak = Arc::downgrade(&reads);
         thread::Builder::new().name("retry".into()).spawn(move || {
@@ -54,12 +61,35 @@ impl Reads {
                 Ok(read) => read,
                 Err(why) => return send(Err(why)),
             };
-            if let Some(data) = read.run_cached(&*this.served.bucket) {
-                return send(Ok(data));
+            let (needs_packs, reads) = (read.needs_packs(), Arc::clone(this));
+            let serve = move || {
+                if let Some(data) = read.run_cached(&*reads.served.bucket) {
+                    return send(Ok(data));
+                }
+                reads.served.begin_fetch(wanted, Box::new(send));
+                reads.spawn(wanted, read, Attempt::First);
+            };
+            match needs_packs {
+                true => this.workers.run(serve),
+                false => serve(),
             }
-            this.served.begin_fetch(wanted, Box::new(send));
-            this.spawn(wanted, read, Attempt::First);
         });
+        self.read_ahead(wanted);
+    }
+
+    /// Starts to download what a sequential reader needs next. It follows the file, whose blocks can be in any packs.
+    fn read_ahead(&self, wanted: Wanted) {
+        let (bucket, Wanted { ino, offset, .. }) = (&self.served.bucket, wanted);
+        let read = offset..offset.saturating_add(wanted.len.into());
+        let streams = self.read_ahead.lock();
+        let mut streams = streams.unwrap_or_else(PoisonError::into_inner);
+        if let Some(range) = streams.record(ino, read, bucket.read_ahead_bytes()) {
+            let len = range.end - range.start;
+            let planned = self
+                .served
+                .state(|it| it.volume.read(ino, range.start, len));
+            bucket.read_ahead(planned.extents());
+        }
     }
 
     /// Releases killed callers, and repeats the reads that are due.
@@ -103,6 +133,9 @@ impl Reads {
     fn spawn(self: &Arc<Self>, wanted: Wanted, read: Read, attempt: Attempt) {
         let this = Arc::clone(self);
         let run = move || {
+            if attempt == Attempt::First {
+                this.served.bucket.load(&read.extents());
+            }
             let result = read.run(&*this.served.bucket);
             this.running.fetch_sub(1, Ordering::Relaxed);
             match result {

@@ -12,6 +12,7 @@ mod process;
 mod readonly;
 mod recoveries;
 mod scenarios;
+mod transfers;
 mod unreadable;
 mod versions;
 mod world;

@@ -156,6 +156,9 @@ pub(crate) struct Platform {
     pub min_epoch: u8,
     pub sent_bytes: u64,
     pub downloads: Vec<PackId>,
+    /// The argument of each call of [`Bucket::load`], and of the last call of [`Bucket::warm`].
+    pub loads: Vec<Vec<Extent>>,
+    pub warmed: Vec<(PackId, u64)>,
     /// How many wrong answers the bucket has given.
     pub lies: u64,
 }
@@ -345,6 +348,8 @@ impl Shared {
             min_epoch: 0,
             sent_bytes: 0,
             downloads: Vec::new(),
+            loads: Vec::new(),
+            warmed: Vec::new(),
             lies: 0,
         })))
     }

@@ -180,6 +180,19 @@ impl Bucket for Process {
 
     fn prefetch(&self, _: &[(PackId, u64)]) {}
 
+    fn warm(&self, packs: &[(PackId, u64)]) {
+        self.platform.get().warmed = packs.to_vec();
+    }
+
+    fn load(&self, extents: &[Extent]) {
+        self.platform.get().loads.push(extents.to_vec());
+    }
+
+    /// Concurrent uploads end in any order.
+    fn run_uploads(&self, count: usize, upload: &Upload) -> Result<(), Error> {
+        (0..count).rev().try_for_each(upload)
+    }
+
     fn download(&self, id: PackId, _: u64) -> Result<Option<Bytes>, Error> {
         let honest = self.platform()?.visible(ObjectId::Pack(id)).cloned();
         self.platform.get().downloads.push(id);

@@ -243,6 +243,7 @@ impl Volume {
             approvals: state.approvals,
             items,
             changed,
+            counts: self.tree.counts().clone(),
             data_bytes: space.size.data_bytes,
             image,
             objects: self.objects.clone(),
@@ -271,6 +272,9 @@ impl Volume {
         for (key, old, new) in &checkpoint.stored {
             self.tree.rebase(key, old, new);
         }
+        let packs = &checkpoint.image.manifest.packs;
+        self.tree
+            .forget_packs(|number| packs.get(&number).is_none_or(|it| it.retired.is_some()));
         // Roots go first, so that the bucket keeps none without its packs.
         let mut deletable =
             Vec::from_iter(checkpoint.garbage.roots.into_iter().map(ObjectId::Root));

@@ -100,7 +100,7 @@ impl Packs {
         })
     }
 
-    async fn read_once(&self, id: PackId, range: Range<u64>) -> Option<Bytes> {
+    pub(super) async fn read_once(&self, id: PackId, range: Range<u64>) -> Option<Bytes> {
         if !self.outages.begin_read(id) {
             return None;
         }
