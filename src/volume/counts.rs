@@ -3,13 +3,13 @@
 //! A running total could drift, so it never frees a pack. A pack whose total falls to 0 stays listed, and that makes the
 //! next checkpoint count all blocks.
 
-use crate::cleaning::Live;
 use crate::item::Block;
+use std::collections::BTreeMap;
 
 #[derive(Clone, Default)]
 pub(crate) struct Counts {
-    /// The bytes that the blocks need of each pack.
-    pub packs: Live,
+    /// The bytes that the blocks need of each pack, by number.
+    pub packs: BTreeMap<u64, u64>,
     /// The number of blocks with a patch.
     pub patched: usize,
 }
@@ -36,7 +36,7 @@ impl Counts {
     }
 
     /// The packs that still have blocks.
-    pub(crate) fn live(&self) -> Live {
+    pub(crate) fn live(&self) -> BTreeMap<u64, u64> {
         let mut live = self.packs.clone();
         live.retain(|_, bytes| *bytes > 0);
         live
