@@ -319,6 +319,9 @@ impl Tree {
 
     /// A checkpoint has stored the contents of `old` as `new`. The block may have changed since.
     pub(crate) fn rebase(&mut self, key: &Key, old: &Block, new: &Block) {
+        // The new pack must be listed even if it has no block left, so that only a full count retires it.
+        self.counts.add(new);
+        self.counts.remove(new);
         let Some(Item::Block(block)) = self.items.get_mut(key) else {
             return;
         };

@@ -7,10 +7,12 @@ use std::ops::Range;
 use std::sync::{Condvar, Mutex, PoisonError};
 use std::time::Duration;
 use synod_volume::{CHUNK_BYTES, Extent, PackId};
+use tokio::sync::Semaphore;
 
 /// What a random read downloads: 64 KiB of a file.
 const WINDOW_BYTES_MIN: u64 = 4 * CHUNK_BYTES;
 const WINDOW_BYTES_MAX: u64 = 32 * CHUNK_BYTES;
+const DOWNLOADS_MAX: usize = 64;
 const READ_AHEAD_THREADS_MAX: usize = 16;
 const WARMING_THREADS_MAX: usize = 4;
 /// The oldest extents are dropped beyond this number. Their readers have probably passed them.
@@ -25,10 +27,21 @@ pub(super) enum Span {
     WithNeighbours,
 }
 
-#[derive(Default)]
 pub(super) struct Downloads {
     open: Mutex<Vec<(PackId, Range<u64>)>>,
     ended: Condvar,
+    /// Each download takes one, which bounds their memory and their sockets.
+    pub slots: Semaphore,
+}
+
+impl Default for Downloads {
+    fn default() -> Self {
+        Self {
+            open: Mutex::default(),
+            ended: Condvar::new(),
+            slots: Semaphore::new(DOWNLOADS_MAX),
+        }
+    }
 }
 
 /// A download that is under way until it is dropped. Its bytes must be in the cache by then.
@@ -129,7 +142,8 @@ impl Default for Queue {
             read_ahead: VecDeque::new(),
             warming: VecDeque::new(),
             threads: 0,
-            threads_max: READ_AHEAD_THREADS_MAX,
+            // Each fast download adds one.
+            threads_max: WARMING_THREADS_MAX,
         }
     }
 }
@@ -252,6 +266,8 @@ mod tests {
         queue.set_warming(vec![chunks(0..1); 100]);
         assert_eq!(queue.add_threads(), 4);
         queue.add_read_ahead(vec![chunks(1..2); 100]);
+        assert_eq!(queue.add_threads(), 0);
+        (0..20).for_each(|_| queue.record(Duration::ZERO));
         assert_eq!(queue.add_threads(), 12);
         (0..4).for_each(|_| queue.record(2 * SLOW_AFTER));
         let taken = Vec::from_iter((0..16).filter_map(|_| queue.take()));

@@ -15,6 +15,7 @@ use synod_volume::{Error, Extent, PackId, Upload};
 
 /// The concurrent downloads of one read, or for one pack of a checkpoint.
 const LOADS_MAX: usize = 16;
+const PAGE_BYTES: u64 = 4096;
 /// Each upload holds its pack in memory.
 const UPLOADS_MAX: usize = 4;
 /// After an upload that took this long, packs go one at a time. On a slow link, four would seem stuck.
@@ -37,13 +38,22 @@ impl Packs {
         if self.outages.fault(pack).is_some() || self.outages.is_skipped(pack) {
             return Outcome::Skipped;
         }
+        // Without a slot, the read makes its own request. So downloads that hang delay no other read.
+        let Ok(_slot) = self.downloads.slots.try_acquire() else {
+            return Outcome::Skipped;
+        };
         let Some(download) = self.downloads.begin(&self.cache, extent, span) else {
             return Outcome::Skipped;
         };
-        let Some(bytes) = self.read_once(pack, download.range.clone()).await else {
+        // After a restart, the cache takes every page that is not a hole for data.
+        let start = download.range.start / PAGE_BYTES * PAGE_BYTES;
+        let end = extent
+            .pack_bytes
+            .min(download.range.end.next_multiple_of(PAGE_BYTES));
+        let Some(bytes) = self.read_once(pack, start..end).await else {
             return Outcome::Failed;
         };
-        self.cache.write(pack, download.range.start, &bytes);
+        self.cache.write(pack, start, &bytes);
         Outcome::Cached
     }
 
