@@ -2,6 +2,7 @@
 
 import itertools
 import json
+import os
 import re
 import shlex
 import shutil
@@ -14,8 +15,9 @@ from pathlib import Path
 import gateway
 import journeys
 from guest import Cvm
+from harness import seaweedfs
 from harness.application import NOTES, ask_notes
-from harness.tools import OWNER_KEY, SYNOD, Json, Refused, request, run, running, toml, until
+from harness.tools import OWNER_KEY, ROOT, SYNOD, Json, Refused, request, run, running, toml, until
 from programs import FOUNDRY, sha256
 from rehearsal import Site
 
@@ -139,6 +141,28 @@ def application_mistakes(site: Site) -> None:
     ]:
         site.applications["notes"] = table | edit
         site.refuses(word)
+
+
+def wrong_bucket(site: Site) -> None:
+    """A mistyped prefix passes the bucket's test. The serving copy must not stop for a standby that has it."""
+    os.environ["PATH"] += f":{ROOT}/target/seaweedfs/bin"
+    Path("bucket.key").write_text(f"{seaweedfs.KEY_ID}:{seaweedfs.SECRET}")
+    url = f"https://rpc1.test:{gateway.BUCKET_PORT}/{seaweedfs.NAME}/notes"
+    bucket = {"bucket": url, "bucket-credentials": "file:bucket.key", "bucket-ca": "rpc-ca.pem"}
+    site.applications["notes"] = write_notes(site) | bucket | {"hosts": [1, 2]}
+    with seaweedfs.bucket(has_tls=False) as server:
+        site.fleet.gateway.bucket_port = server.port
+        site.deploy()
+        with connected("notes"):
+            ask_notes("kept")
+            synod(site, "app", "snapshot", "notes")
+            serving = holder(site, "notes")
+            site.applications["notes"]["bucket"] += "x"
+            assert "no standby is ready" in site.deploy("--timeout=30s", code=1)
+            assert (serving.boots, ask_notes()["notes"]) == (1, ["kept"])
+            site.applications["notes"]["bucket"] = url
+            site.deploy()
+            assert ask_notes()["notes"] == ["kept"]
 
 
 def commands(site: Site) -> None:

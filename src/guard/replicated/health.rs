@@ -129,8 +129,12 @@ fn health(status: &Status) -> (StatusCode, String) {
     (code, lines.join("\n"))
 }
 
+/// `synod deploy` stops the serving copy once another is a standby, so that must mean that it could take over.
 fn describe(status: &Status) -> String {
-    let text = health(status).1;
+    let (is_unchecked, mut text) = (status.is_unchecked(), health(status).1);
+    if is_unchecked && let Some(details) = text.strip_prefix("standby") {
+        text = format!("starting\nchecking its bucket{details}");
+    }
     let mut lines = text.lines().map(str::to_owned);
     let mut copy = CopyStatus {
         state: lines.next().unwrap_or_default(),

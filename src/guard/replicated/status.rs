@@ -124,6 +124,8 @@ struct Shared {
     standbys: Vec<String>,
     is_checkpoint_overdue: bool,
     has_failed: bool,
+    /// The engine has not yet followed the holder, which would show a wrong bucket.
+    is_unchecked: bool,
     metrics: Option<Arc<Metrics>>,
     freezes: u64,
     /// The last renewal of the lease that let the program run.
@@ -160,6 +162,7 @@ impl Status {
                 standbys: Vec::new(),
                 is_checkpoint_overdue: false,
                 has_failed: false,
+                is_unchecked: false,
                 metrics: None,
                 freezes: 0,
                 renewed_at: Instant::now(),
@@ -385,6 +388,14 @@ impl Status {
 
     pub(crate) fn has_failed(&self) -> bool {
         self.lock().has_failed
+    }
+
+    pub(crate) fn set_unchecked(&self, is_unchecked: bool) {
+        self.lock().is_unchecked = is_unchecked;
+    }
+
+    pub(super) fn is_unchecked(&self) -> bool {
+        self.lock().is_unchecked
     }
 
     pub(super) fn count_freeze(&self) {

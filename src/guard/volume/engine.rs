@@ -37,6 +37,7 @@ pub(super) struct Format2 {
 impl Format2 {
     pub(super) fn new(context: Context, replication: &Replication) -> Result<Self, Failure> {
         let (ports, saved) = (context.ports.clone(), context.disk.saved()?);
+        context.session.status.set_unchecked(true);
         let follower = Follower::new(ports, context.rules, context.settings, saved.as_ref());
         Ok(Self {
             context: Arc::new(context),
@@ -183,6 +184,9 @@ impl Engine for Format2 {
             });
             if let Err(why) = followed.await {
                 return why;
+            }
+            if is_standby {
+                session.status.set_unchecked(false);
             }
         }
     }
