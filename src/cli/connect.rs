@@ -135,7 +135,8 @@ pub(crate) fn run(args: &ArgMatches) -> Result<()> {
             !ports.is_empty(),
             "the application has no port with TLS. Add `tls: [PORT]` to its x-synod, and deploy it"
         );
-        anyhow::bail!("pass --port with one of the application's ports with TLS: {ports:?}");
+        let ports = Vec::from_iter(ports.iter().map(u16::to_string)).join(", ");
+        anyhow::bail!("pass --port with one of the application's ports with TLS: {ports}");
     }
     let port = port.context("pass the application's --port")?;
     synod_guard::connect::run(Options {
