@@ -103,14 +103,15 @@ mod tests {
     /// Some of these signatures have an integer with leading zeros, which DER leaves out.
     #[test]
     fn signatures_equal_those_of_p256() {
-        let lengths = (0..400u32).map(|number| {
+        let lengths = (0..800u32).map(|number| {
             let message = number.to_be_bytes();
             let secret: [u8; 32] = Sha256::digest(message).into();
             let expected: Signature = SigningKey::from_slice(&secret).unwrap().sign(&message);
             let found = CaKey::new(&secret).unwrap().signature(&message).unwrap();
             assert_eq!(found, expected.to_der().as_bytes());
-            found.len()
+            let (r_len, total) = (usize::from(found[3]), found.len());
+            r_len.min(total - 6 - r_len)
         });
-        assert!(lengths.min().unwrap() < 70);
+        assert!(lengths.min().unwrap() < 32);
     }
 }
