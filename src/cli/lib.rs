@@ -282,7 +282,7 @@ fn run(matches: &ArgMatches, extension: Extension) -> anyhow::Result<()> {
             name @ ("app" | "contract" | "leave" | "recover" | "request" | "snapshot" | "statement"
             | "upgrade" | "deploy"),
             args,
-        )) => owner::run(name, args),
+        )) => owner::run(name, args, protect::parse),
         #[cfg(feature = "operator")]
         Some(("console", args)) => console::run(args),
         #[cfg(feature = "operator")]

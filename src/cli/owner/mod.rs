@@ -159,11 +159,15 @@ fn vote_command() -> Command {
         ))
 }
 
-pub(crate) fn run(name: &str, args: &ArgMatches) -> anyhow::Result<()> {
+pub(crate) fn run(
+    name: &str,
+    args: &ArgMatches,
+    parse_guard: rollout::ParseGuard,
+) -> anyhow::Result<()> {
     synod_command::runtime::block_on(waiting_out_outages(warn, async {
         match name {
             "app" => app::run(args).await,
-            "deploy" => rollout::run(args).await,
+            "deploy" => rollout::run(args, parse_guard).await,
             "leave" => node::leave(args).await,
             "recover" => node::recover(args).await,
             "request" => request::run(args).await,

@@ -7,6 +7,7 @@ use crate::demo::cloud;
 use anyhow::{Context, Result};
 use clap::parser::ValueSource;
 use clap::{Arg, ArgAction, ArgMatches, Command};
+use synod_audit::compose::application::client;
 use synod_deploy::{Error, Kind, Options, Restarts};
 
 pub(crate) const EXIT_PAUSED: u8 = 3;
@@ -47,7 +48,10 @@ pub(super) fn command() -> Command {
     command
 }
 
-pub(super) async fn run(args: &ArgMatches) -> Result<()> {
+/// Checks options with guard's own parser.
+pub(crate) type ParseGuard = fn(client::Kind, &client::Flags) -> Result<()>;
+
+pub(super) async fn run(args: &ArgMatches, parse_guard: ParseGuard) -> Result<()> {
     #[cfg(feature = "demo")]
     if let Some((_, args)) = args.subcommand() {
         return cloud::run(args).await;
@@ -82,7 +86,7 @@ pub(super) async fn run(args: &ArgMatches) -> Result<()> {
         allow_earlier_root: args.get_flag("allow-earlier-root"),
         timeout: *args.get_one("timeout").context("--timeout")?,
         rpc_ca: args.get_one::<String>("rpc-ca").map(String::as_str),
-        parse_guard: crate::protect::parse,
+        parse_guard,
     };
     match synod_deploy::run(&file, &options).await {
         Ok(()) => Ok(()),

@@ -1,3 +1,5 @@
+//! The tables of applications, their plans, and their files of variables.
+
 use super::env_file::{parse, write};
 use super::plan::{Copy, Facts, Step, plan};
 use crate::file::{self, Kind};
