@@ -58,11 +58,25 @@ const COMMON: [&str; 8] = [
     "owner",
 ];
 
+fn counter() -> Arg {
+    let help = "The name of its volume or counter, in this application's namespace";
+    flag("counter", "NAME", help)
+        .visible_alias("volume")
+        .required(true)
+}
+
 fn path(name: &'static str, value_name: &'static str, help: &'static str) -> Arg {
     flag(name, value_name, help).value_parser(value_parser!(PathBuf))
 }
 
 pub(crate) fn command() -> Command {
+    with_all_options().mut_args(|arg| {
+        let is_common = COMMON.contains(&arg.get_id().as_str());
+        arg.hide_short_help(!is_common)
+    })
+}
+
+fn with_all_options() -> Command {
     let program = Arg::new("program")
         .value_name("PROGRAM")
         .num_args(1..)
@@ -89,13 +103,7 @@ pub(crate) fn command() -> Command {
             program.help("The program and its arguments"),
             path("dir", "DIR", "The program's data directory")
                 .required_unless_present_any(["snapshots", "delete"]),
-            flag(
-                "counter",
-                "NAME",
-                "The name of its volume or counter, in this application's namespace",
-            )
-            .visible_alias("volume")
-            .required(true),
+            counter(),
             switch(
                 "adopt",
                 "If the counter does not exist, accept a directory that has data",
@@ -134,10 +142,6 @@ pub(crate) fn command() -> Command {
                 "Save the receipt of each approved start here",
             ),
         ])
-        .mut_args(|arg| {
-            let is_common = COMMON.contains(&arg.get_id().as_str());
-            arg.hide_short_help(!is_common)
-        })
 }
 
 pub(crate) fn run(args: &ArgMatches) -> ExitCode {
