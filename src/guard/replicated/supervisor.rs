@@ -215,8 +215,10 @@ impl Supervisor<'_> {
         processes::kill_all();
         let finish = async {
             // The program's end and its code are output too.
-            if let Some(gate) = gate {
-                gate.barrier.settle().await?;
+            if let Some(gate) = gate
+                && gate.barrier.settle().await.is_err()
+            {
+                return Err(self.session.stopped().await);
             }
             if code != 0 && stop.is_none() {
                 status.fail();
