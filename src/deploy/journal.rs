@@ -154,6 +154,8 @@ pub(super) struct Application {
     pub phala_nonce: Option<u64>,
     /// The hash of the bucket's settings, once they have passed their test.
     pub tested_bucket: Option<String>,
+    /// The address of that bucket.
+    pub bucket_url: Option<String>,
     /// Whether it has served since its last change.
     pub has_served: bool,
     pub has_ever_served: bool,

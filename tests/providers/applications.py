@@ -144,7 +144,7 @@ def application_mistakes(site: Site) -> None:
 
 
 def wrong_bucket(site: Site) -> None:
-    """A mistyped prefix passes the bucket's test. The serving copy must not stop for a standby that has it."""
+    """A bucket with a mistyped prefix works, but lacks the data."""
     os.environ["PATH"] += f":{ROOT}/target/seaweedfs/bin"
     Path("bucket.key").write_text(f"{seaweedfs.KEY_ID}:{seaweedfs.SECRET}")
     url = f"https://rpc1.test:{gateway.BUCKET_PORT}/{seaweedfs.NAME}/notes"
@@ -156,10 +156,10 @@ def wrong_bucket(site: Site) -> None:
         with connected("notes"):
             ask_notes("kept")
             synod(site, "app", "snapshot", "notes")
-            serving = holder(site, "notes")
+            paid = site.paid()
             site.applications["notes"]["bucket"] += "x"
-            assert "no standby is ready" in site.deploy("--timeout=30s", code=1)
-            assert (serving.boots, ask_notes()["notes"]) == (1, ["kept"])
+            assert "has none of the application's data" in site.deploy(code=1)
+            assert (site.paid(), [it.boots for it in copies(site, "notes")]) == (paid, [1, 1])
             site.applications["notes"]["bucket"] = url
             site.deploy()
             assert ask_notes()["notes"] == ["kept"]

@@ -107,8 +107,7 @@ class Site:
         """Returns the exit code."""
         self.write_file()
         running = [it for it in self.fleet.cvms if it.status == "running" and not it.is_application]
-        timeout = [] if any(it.startswith("--timeout") for it in flags) else [f"--timeout={TIMEOUT_S}s"]
-        command = [str(SYNOD), "deploy", *self._flags, *timeout, *flags]
+        command = [str(SYNOD), "deploy", *self._flags, f"--timeout={TIMEOUT_S}s", *flags]
         with (self.folder / "deploy.log").open("w") as log:
             child = subprocess.Popen(
                 command, cwd=self.folder, env=self.environment, stdin=subprocess.DEVNULL, stdout=log, stderr=log

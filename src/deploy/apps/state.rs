@@ -10,6 +10,7 @@ use crate::options::Options;
 use crate::provider::Provider;
 use crate::release::{Kms, Release};
 use anyhow::{Context, Result, ensure};
+use futures_util::TryStreamExt as _;
 use rand_core::{OsRng, RngCore};
 use sha2::{Digest, Sha256};
 use std::path::PathBuf;
@@ -199,7 +200,30 @@ impl<'a> Application<'a> {
                 "warning: garbage will pile up in the bucket {location}: {why}"
             ));
         }
-        self.record().tested_bucket = settings;
+        let url = location.to_string();
+        let record = self
+            .journal
+            .application
+            .as_ref()
+            .filter(|it| it.has_ever_served);
+        let earlier = record
+            .and_then(|it| it.bucket_url.as_ref())
+            .filter(|it| **it != url);
+        let copies = self
+            .app
+            .guard
+            .iter()
+            .any(|it| it.starts_with("--from-bucket"));
+        if let Some(earlier) = earlier.filter(|_| !copies) {
+            let (store, folder) = (bucket.open()?, hex::encode(self.release.contract.0));
+            ensure!(
+                store.list(&folder).try_next().await?.is_some(),
+                "the bucket {location} has none of the application's data, so no copy could start, and nothing was \
+                 changed. Correct `bucket`, or first copy the folder {folder} from {earlier}"
+            );
+        }
+        let record = self.record();
+        (record.tested_bucket, record.bucket_url) = (settings, Some(url));
         Ok(())
     }
 
