@@ -215,7 +215,7 @@ impl<'a> Application<'a> {
             .iter()
             .any(|it| it.starts_with("--from-bucket"));
         if let Some(earlier) = earlier.filter(|_| !copies) {
-            let (store, folder) = (bucket.open()?, hex::encode(self.release.contract.0));
+            let (store, folder) = (bucket.open()?, hex::encode(self.id().unwrap_or_default().0));
             ensure!(
                 store.list(&folder).try_next().await?.is_some(),
                 "the bucket {location} has none of the application's data, so no copy could start, and nothing was \
