@@ -3,7 +3,6 @@
 
 pub(crate) mod file;
 pub(crate) mod queue;
-pub(crate) mod receiving;
 pub mod schedule;
 pub(crate) mod signatures;
 

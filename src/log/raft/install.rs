@@ -4,6 +4,8 @@
 //!
 //! A transfer is identified by the snapshot's hash, so any leader can continue it, also after this node has restarted.
 
+mod receiving;
+
 use super::Inner;
 use super::apply::{SnapshotData, meta};
 use super::error::refuse_stopped;
@@ -14,11 +16,11 @@ use crate::format::types::{Vote, log_index};
 use crate::runtime;
 use crate::runtime::spawn_blocking;
 use crate::snapshot::Snapshots;
-use crate::snapshot::receiving::Receiving;
 use crate::util::lock;
 use futures_util::future::FutureExt as _;
 use futures_util::stream::{FuturesUnordered, StreamExt};
 use openraft::Snapshot;
+use receiving::Receiving;
 use std::collections::BTreeSet;
 use std::io;
 use std::sync::{Arc, Weak};

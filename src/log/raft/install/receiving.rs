@@ -1,10 +1,10 @@
 //! Decodes a snapshot while it arrives. A thread reads the partial file behind its writer, so a slow decoder never
 //! delays a chunk, and a transfer that continues after a restart is decoded from its first byte.
 
-use super::file::Partial;
 use crate::format::snapshot::{Decoded, SnapshotError};
 use crate::machines::State;
 use crate::runtime;
+use crate::snapshot::file::Partial;
 use std::io;
 use std::thread::JoinHandle;
 
@@ -14,14 +14,14 @@ const STREAMED_LEN_MIN: u64 = 1 << 20;
 type Decoding = Result<Decoded<State>, SnapshotError>;
 
 /// A partial file and its decoder. Dropping it ends the decoder and frees what it has decoded.
-pub(crate) struct Receiving {
+pub(super) struct Receiving {
     pub partial: Partial,
     /// `None` for a short snapshot, and if no thread could start.
     decoder: Option<JoinHandle<Decoding>>,
 }
 
 impl Receiving {
-    pub(crate) fn start(mut partial: Partial, schema: &State) -> Self {
+    pub(super) fn start(mut partial: Partial, schema: &State) -> Self {
         let id = partial.id;
         let spawn = || {
             let (mut input, schema) = (partial.follow(), schema.empty());
@@ -33,7 +33,7 @@ impl Receiving {
     }
 
     /// Returns the state if the decoded bytes had the announced hash. It blocks, and the file must be complete.
-    pub(crate) fn decode(&mut self, schema: &State) -> Decoding {
+    pub(super) fn decode(&mut self, schema: &State) -> Decoding {
         let id = self.partial.id;
         assert_eq!(self.partial.offset(), id.len, "the decoder would wait");
         match self.decoder.take() {
