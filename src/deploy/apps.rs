@@ -11,12 +11,13 @@ mod env_file;
 mod observe;
 mod plan;
 mod release;
+mod site;
 mod state;
 mod summary;
 #[cfg(test)]
 mod tests;
 
-pub(crate) use state::Site;
+pub(crate) use site::Site;
 
 use crate::address::{self, AppAddress};
 use crate::file::App;

@@ -1,6 +1,7 @@
 //! Admits an application to the cluster, or tells the cluster's owner how.
 
-use super::state::{Application, Site};
+use super::site::Site;
+use super::state::Application;
 use crate::Published;
 use crate::file::App;
 use crate::protect::deployed;

@@ -1,7 +1,7 @@
 //! What an application's CVMs run: the protected compose file and its variables.
 
 use super::env_file::{self, Variables};
-use super::state::Site;
+use super::site::Site;
 use crate::file::{self, App, Spec};
 use crate::journal::Folder;
 use crate::manifest::{self, Keys};

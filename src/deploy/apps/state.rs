@@ -2,53 +2,19 @@
 
 use super::plan::Facts;
 use super::release::Draft;
+use super::site::Site;
 use crate::Published;
 use crate::address::{self, AppAddress, CopyAddress};
 use crate::file::{App, Kind, Spec};
 use crate::journal::{self, Cvm, Folder, Journal};
-use crate::options::Options;
 use crate::provider::Provider;
-use crate::release::{Kms, Release};
+use crate::release::Release;
 use anyhow::{Context, Result, ensure};
 use futures_util::TryStreamExt as _;
 use rand_core::{OsRng, RngCore};
-use sha2::{Digest, Sha256};
-use std::path::PathBuf;
-use synod_chain::operator::Ground;
-use synod_chain::{Chain, Roots};
+use synod_chain::Chain;
 use synod_command::output::warn;
-use synod_wire::{Address, Hash};
-
-/// What all applications of a run share.
-pub(crate) struct Site<'a> {
-    pub options: &'a Options<'a>,
-    pub spec: &'a Spec,
-    pub folder: &'a Folder,
-    pub ground: &'a Ground,
-    pub roots: &'a Roots,
-    /// The KMS of `kms-contract`.
-    pub kms: &'a Kms,
-    pub owner: Address,
-}
-
-impl Site<'_> {
-    /// A path that the deployment file names.
-    pub(super) fn path(&self, text: &str) -> Result<PathBuf> {
-        Ok(self
-            .folder
-            .base
-            .join(synod_command::files::typed_path(text)?))
-    }
-
-    /// The public key of the root CA of an application's KMS.
-    pub(super) fn kms_id<'a>(&'a self, app: &'a App) -> &'a [u8] {
-        app.phala_kms_id.as_ref().unwrap_or(&self.kms.id)
-    }
-
-    pub(super) fn kms_root(&self, app: &App) -> Hash {
-        Hash(Sha256::digest(self.kms_id(app)).into())
-    }
-}
+use synod_wire::Address;
 
 pub(super) struct Application<'a> {
     pub site: &'a Site<'a>,

@@ -1,7 +1,8 @@
 //! Shows an application's plan and its state.
 
 use super::plan::Step;
-use super::state::{Application, Site};
+use super::site::Site;
+use super::state::Application;
 use crate::address::AppAddress;
 use crate::file::App;
 use crate::summary::Cost;
