@@ -398,8 +398,10 @@ impl<A: App> World<A> {
             eventually(
                 &format!("node {token} has the state of node {}", self.leader),
                 || {
+                    // The leader may append an entry of its own meanwhile.
+                    let log = state_of(self.handle(self.leader)).0;
                     node.handle()
-                        .read_local(|s| *s.log == leader.0 && **s == leader.1)
+                        .read_local(|s| *s.log == log && **s == leader.1)
                 },
             )
             .await;
