@@ -103,7 +103,7 @@ pub fn run(options: &Options<'_>) -> anyhow::Result<()> {
     Ok(synod_command::output::write(&format!(
         "written       {}\n\
          compose hash  {hash}\n\
-         allow it      synod contract allow-compose {hash}   (by the contract's owner)\n\
+         allow it      synod contract allow-compose {hash}   (by the contract owner)\n\
          in a policy   {policy}{:14}os_image_hashes = []   # add digest.txt of the dstack image\n",
         path.display(),
         ""

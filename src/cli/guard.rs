@@ -37,8 +37,8 @@ Examples:
 
 const EXIT_CODES: &str = "\
 Exit codes (any other is the program's, or 128 plus the number of a signal):
-  120  The directory is not the latest copy, is damaged, or has no counter
-  121  The start needs the owner's approval
+  120  The volume or local directory is not the latest copy, is damaged, or has no counter
+  121  The start needs the application owner's approval
   122  Another copy has advanced the counter
   123  The cluster or the guest agent is unavailable; try again
   124  The program ended, but its last state was not committed, or an outage kept it from stopping
@@ -84,13 +84,13 @@ fn with_all_options() -> Command {
         .required_unless_present_any(volume::TASKS.into_iter().chain(["compose"]))
         .value_parser(value_parser!(OsString));
     let approve = Command::new("approve")
-        .about("Sign the line that a refusal prints, as the application's owner");
+        .about("Sign the line that a refusal prints, as the application owner");
     let approve = approve.arg(Arg::new("message").value_name("LINE").required(true));
     #[cfg(feature = "operator")]
     let approve = approve.args(crate::owner::key_options());
     let clean = "Exit codes of a clean stop. Death by a signal counts as 128 plus its number";
     Command::new("guard")
-        .about("Run a program only on the latest copy of its data directory")
+        .about("Run a program only on the latest copy of its data")
         .after_help(format!("{EXAMPLES}\n\n{EXIT_CODES}"))
         .subcommand(approve)
         .subcommand(replicated::health_command())
@@ -106,7 +106,7 @@ fn with_all_options() -> Command {
             counter(),
             switch(
                 "adopt",
-                "If the counter does not exist, accept a directory that has data",
+                "If the counter does not exist, accept a local directory that has data",
             ),
             flag("clean-exit", "CODES", clean)
                 .value_delimiter(',')
@@ -130,7 +130,8 @@ fn with_all_options() -> Command {
                 "Who may approve a start after an unclean stop or a recovery",
             )
             .value_parser(address_or_warn),
-            flag("approval", "SIGNATURE", "The owner's signature").env("SYNOD_GUARD_APPROVAL"),
+            flag("approval", "SIGNATURE", "The application owner's signature")
+                .env("SYNOD_GUARD_APPROVAL"),
             path(
                 "approval-file",
                 "FILE",

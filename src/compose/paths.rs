@@ -4,7 +4,7 @@
 pub const SOCKET: &str = "/var/run/dstack.sock";
 /// Guard's `--dir`.
 pub const DIR: &str = "/synod/data";
-/// The only entry of an application's replicated directory. A directory without it holds one program's files.
+/// The only entry of an application's volume. A volume without it holds one program's files.
 pub const ROOT: &str = "synod-application";
 /// In [`ROOT`]: one folder for each protected volume.
 pub const VOLUMES: &str = "volumes";

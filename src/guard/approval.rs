@@ -99,7 +99,7 @@ pub(crate) fn verify(signature: &str, message: &str, owner: Address) -> Result<V
     match synod_wire::key::signer(&digest, &signature) {
         Some(signer) if signer == owner => Ok(signature),
         Some(signer) => Err(format!(
-            "For this start, the given approval recovers to {signer}, not to the owner. It is used up, is for another \
+            "For this start, the given approval recovers to {signer}, not to the application owner. It is used up, is for another \
              start, or was signed with another key."
         )),
         None => Err("The given approval is not a signature, which is 65 bytes in hex.".to_owned()),

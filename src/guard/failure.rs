@@ -68,17 +68,17 @@ pub(crate) fn not_started(why: Error) -> Failure {
             let Failure { exit, message } = why.into();
             exit.with(format!(
                 "{message}. The program was not started. If the write reached the cluster, the next start needs the \
-                 owner's approval."
+                 application owner's approval."
             ))
         }
     }
 }
 
 pub(crate) fn not_committed(why: &str, digest: Option<Hash>) -> Failure {
-    let digest =
-        digest.map(|digest| format!(" The owner should approve only this digest: {digest}"));
+    let digest = digest
+        .map(|digest| format!(" The application owner should approve only this digest: {digest}"));
     Exit::NotCommitted.with(format!(
-        "{why}. The stop is not recorded as clean, so expect the next start to need the owner's approval.{}",
+        "{why}. The stop is not recorded as clean, so expect the next start to need the application owner's approval.{}",
         digest.unwrap_or_default()
     ))
 }

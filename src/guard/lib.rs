@@ -188,7 +188,7 @@ impl<'a> Guard<'a> {
         ));
         if let Some(message) = &start.approved {
             say(&format!(
-                "counter {name} records the owner's approval at value {}:\n  {message}",
+                "counter {name} records the application owner's approval at value {}:\n  {message}",
                 running.value
             ));
             if let Err(why) = self.save_receipt(&running).await {
@@ -235,7 +235,7 @@ impl<'a> Guard<'a> {
             }
             let left = left.as_secs();
             say(&format!(
-                "{why}. Retrying for {left} s. If guard is killed now, the next start needs the owner's approval."
+                "{why}. Retrying for {left} s. If guard is killed now, the next start needs the application owner's approval."
             ));
             tokio::time::sleep(COMMIT_PAUSE).await;
         }

@@ -10,7 +10,7 @@ pub(crate) fn of(config: &Config) -> impl Iterator<Item = &'static str> {
             .insecure_simulator_root
             .map(|_| "warning: the policy accepts a SIMULATED cluster, which protects nothing"),
         follow.is_some_and(FollowContract::follows_voters).then_some(
-            "the policy follows the membership contract, so it trusts the contract's owner with future code and hosts",
+            "the policy follows the membership contract, so it trusts the contract owner with future code and hosts",
         ),
     ];
     notices.into_iter().flatten()

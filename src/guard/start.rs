@@ -195,7 +195,7 @@ pub(super) fn find_approval(
 ) -> Result<Vec<u8>, Failure> {
     let Some(owner) = options.owner else {
         return Err(Exit::NeedsApproval.with(format!(
-            "{reason} Only the application's owner can approve this start. Add --owner ADDRESS to guard's command line."
+            "{reason} Only the application owner can approve this start. Add --owner ADDRESS to guard's command line."
         )));
     };
     let mut given = String::new();

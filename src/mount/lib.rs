@@ -1,4 +1,4 @@
-//! Connects a replicated directory to the operating system: a FUSE mount, and copies from and to plain directories.
+//! Connects a volume to the operating system: a FUSE mount, and copies from and to plain directories.
 
 mod attributes;
 mod copy;

@@ -5,36 +5,36 @@ use crate::id::{PackId, VolumeId};
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Error {
     /// A port has given up. The last write may have been committed.
-    #[error("this copy of the directory has stopped")]
+    #[error("this copy of the volume has stopped")]
     Stopped,
     /// Nothing was written, and the call can be repeated.
     #[error(
-        "the application's quota is full, with its keys and what its other directories have reserved. Ask the cluster's owner to raise it"
+        "the application's quota is full, with its keys and what its other volumes have reserved. Ask the contract owner to raise it"
     )]
     Full,
-    #[error("another copy has taken over the directory")]
+    #[error("another copy has taken over the volume")]
     Superseded,
     /// Nothing was written. The commit can be repeated, and succeeds after [`crate::recovery::Stall::resolve`].
-    #[error("the cluster may have lost writes to the directory")]
+    #[error("the cluster may have lost writes to the volume")]
     Behind,
     /// The counter has changed since the reading that a start was decided on.
     #[error("the counter has changed during the start")]
     Changed,
-    #[error("record {0} of the directory is missing or damaged on every node that answered")]
+    #[error("record {0} of the volume is missing or damaged on every node that answered")]
     Missing(u64),
     /// The bytes are authentic, but have another format or key.
-    #[error("cannot decrypt the directory. Use the release and the KMS that wrote it")]
+    #[error("cannot decrypt the volume. Use the release and the KMS that wrote it")]
     Unreadable,
-    #[error("pack {0} of the directory is missing or damaged")]
+    #[error("pack {0} of the volume is missing or damaged")]
     Damaged(PackId),
-    #[error("the directory is stored in a bucket. Pass the --bucket that it was written with")]
+    #[error("the volume is stored in a bucket. Pass the --bucket that it was written with")]
     NeedsBucket,
-    #[error("the bucket has nothing of this directory. Pass the --bucket that it was written with")]
+    #[error("the bucket has nothing of this volume. Pass the --bucket that it was written with")]
     OtherBucket(VolumeId),
-    #[error("the directory has no snapshot {0}. List them with --snapshots")]
+    #[error("the volume has no snapshot {0}. List them with --snapshots")]
     NoSnapshot(u64),
     #[error(
-        "the bucket has no readable checkpoint of this directory. Check the bucket's address, --counter, the app id and the KMS"
+        "the bucket has no readable checkpoint of this volume. Check the bucket's address, --counter, the app id and the KMS"
     )]
     NoRoot,
     #[error("the counter was not written by this version of --replicate. Pass another --counter")]

@@ -18,7 +18,7 @@ from proxy import Proxy
 
 FILL = """mkdir -p a/b; head -c 300000 /dev/urandom >a/b/random; ln a/b/random hard; ln -s a/b soft; touch empty
     truncate -s 100000 sparse; echo end >>sparse; chmod 741 a/b; chmod 400 empty; touch -d 2020-02-02 sparse"""
-MIGRATING = "migrating the directory"
+MIGRATING = "migrating the volume"
 OTHER_FORMAT = "was not written by this version"
 FENCED, FAILED = 122, 125
 

@@ -23,25 +23,25 @@ pub(super) fn args() -> impl Iterator<Item = Arg> {
     let others = ["program", "import", "export", "migrate"];
     let args = [
         switch("resume-after-cold-start", "Let a running copy that finds its last write go on after any cold start. A takeover then waits for an anchor").requires("max-cold-starts"),
-        switch("migrate", "Convert a directory of release 0.3.0. Guards of that release can then no longer open it").conflicts_with("export"),
+        switch("migrate", "Convert a volume of release 0.3.0. Guards of that release can then no longer open it").conflicts_with("export"),
         flag("bucket", "URL", "Keep the data at https://HOST/BUCKET[/PREFIX], at https://BUCKET.HOST[/PREFIX]?style=host or in a folder. The key is in SYNOD_GUARD_BUCKET_KEY_ID and SYNOD_GUARD_BUCKET_SECRET, and any session token in SYNOD_GUARD_BUCKET_TOKEN"),
         flag("from-bucket", "URL", "The bucket that --restore copies from, without changing it. --export and --snapshots read it without the cluster").conflicts_with("delete"),
         path("bucket-ca", "FILE", "Root certificates (PEM) for the bucket, instead of the public ones").requires("buckets"),
         flag("cache-size", "SIZE", "How much of the bucket the disk beneath --dir keeps, in MiB or with a unit [default: half of its free space]").value_parser(size_bytes).requires("bucket"),
-        time("snapshot-interval", "The time between snapshots [default: as last set, or 1h]"),
-        count("keep-snapshots", "How many of the newest snapshots are kept [default: as last set, or 24 with a bucket, else 0]"),
-        count("keep-daily", "For how many days the first snapshot is kept [default: as last set, or 7 with a bucket, else 0]"),
+        time("snapshot-interval", "The time between volume snapshots [default: as last set, or 1h]"),
+        count("keep-snapshots", "How many of the newest volume snapshots are kept [default: as last set, or 24 with a bucket, else 0]"),
+        count("keep-daily", "For how many days the first volume snapshot is kept [default: as last set, or 7 with a bucket, else 0]"),
         time("keep-garbage", "How long a pack stays in the bucket after its last use [default: as last set, or 15m]").requires("bucket"),
-        switch("snapshots", "Run no program, but list the snapshots").conflicts_with_all(others),
-        flag("snapshot", "NUMBER", "Export this snapshot instead of the latest files").value_parser(integer).requires("export").conflicts_with("program"),
-        switch("delete", "Run no program, but delete the directory, once the owner has approved").conflicts_with_all(others).conflicts_with("snapshots"),
-        switch("publish", "Show the state of each copy, the size and the last snapshot to the cluster's operators"),
+        switch("snapshots", "Run no program, but list the volume snapshots").conflicts_with_all(others),
+        flag("snapshot", "NUMBER", "Export this volume snapshot instead of the latest files").value_parser(integer).requires("export").conflicts_with("program"),
+        switch("delete", "Run no program, but delete the volume, once the application owner has approved").conflicts_with_all(others).conflicts_with("snapshots"),
+        switch("publish", "Show the state of each copy, the size and the last volume snapshot to the cluster's operators"),
     ];
     // A variable that is set but empty must not need --replicate.
     let restore = flag(
         "restore",
         "SNAPSHOT",
-        "Go back to this snapshot, or with `bucket` to a checkpoint in the bucket, once the owner has approved",
+        "Go back to this volume snapshot, or with `bucket` to a volume checkpoint in the bucket, once the application owner has approved",
     );
     let args = args.into_iter().map(|arg| arg.requires("replicate"));
     args.chain([restore.env("SYNOD_GUARD_RESTORE")])
@@ -73,7 +73,7 @@ pub(super) fn restore(args: &ArgMatches) -> anyhow::Result<Option<Source>> {
         "" => None,
         "bucket" => Some(Source::Bucket),
         number => Some(Source::Snapshot(integer(number).map_err(|_| {
-            anyhow!("--restore takes the number of a snapshot, or `bucket`. List the snapshots with --snapshots")
+            anyhow!("--restore takes the number of a volume snapshot, or `bucket`. List the snapshots with --snapshots")
         })?)),
     })
 }

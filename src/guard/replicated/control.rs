@@ -180,15 +180,18 @@ impl Control {
             .owner
             .ok_or(Refusal::NotSigned("This guard has no --owner."))?;
         let line = request.line(Address(identity.info.app_id), &identity.counter);
-        approval::verify(&request.signature, &line, owner)
-            .map_err(|_| Refusal::NotSigned("The owner has not signed this request."))?;
+        approval::verify(&request.signature, &line, owner).map_err(|_| {
+            Refusal::NotSigned("The application owner has not signed this request.")
+        })?;
         let is_named = |it: &mut String| request.challenges.contains(it);
         if self.challenge().take_if(is_named).is_none() {
             return Err(Refusal::NotSigned(
                 "This request has been used, or is for another run of guard. Sign a new one.",
             ));
         }
-        say(&format!("the owner has requested this:\n  {line}"));
+        say(&format!(
+            "the application owner has requested this:\n  {line}"
+        ));
         self.carry_out(request.action, may_run)
             .map_err(Refusal::NotNow)
     }

@@ -37,12 +37,10 @@ pub(crate) async fn check(session: &Session, options: &Options) -> Result<Head, 
         "may lack its latest writes"
     };
     let message = request.message();
-    find_approval(
-        options,
-        &format!("{found}. The replicated directory {state}."),
-        &message,
-    )?;
-    say(&format!("the owner has approved this start:\n  {message}"));
+    find_approval(options, &format!("{found}. The volume {state}."), &message)?;
+    say(&format!(
+        "the application owner has approved this start:\n  {message}"
+    ));
     session.client.accept(found.history);
     Ok(head)
 }
@@ -67,7 +65,7 @@ fn head_of(counter: Option<&Counter>) -> Result<Head, Failure> {
     parse().ok_or_else(|| {
         if counter.note.starts_with(b"directory/2 ") {
             return Exit::Unavailable
-                .with("the directory has been migrated to format 2. Start guard again.");
+                .with("the volume has been migrated to format 2. Start guard again.");
         }
         Exit::Failed.with(format!(
             "counter {} was not written by this version of --replicate. Pass another --counter.",
@@ -223,7 +221,7 @@ impl HeadCounter {
     fn fenced(&self, found: Option<&Counter>) -> synod_directory::Error {
         let is_newer = found.map(|it| it.value) > self.written.as_ref().map(|it| it.value);
         self.session.stop(match is_newer {
-            true => Exit::Forked.with("another copy has taken over the directory. Start this one again to make it a standby."),
+            true => Exit::Forked.with("another copy has taken over the volume. Start this one again to make it a standby."),
             false => Exit::Mismatch.with(
                 "the cluster was ROLLED BACK, and may have lost writes that the program has acknowledged. Check it before \
                  the next start.",

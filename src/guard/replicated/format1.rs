@@ -55,7 +55,7 @@ async fn export(session: &Arc<Session>, options: &Options) -> Result<(), Failure
     if counter::check(session, options).await?.next == 0 {
         let name = &options.counter;
         return Err(Exit::Mismatch.with(format!(
-            "this application has no replicated directory {name}. Check --counter."
+            "this application has no volume {name}. Check --counter."
         )));
     }
     let storage = Box::new(Namespace::new(session, Arc::default()));
@@ -76,7 +76,7 @@ async fn initial_tree(
     let is_new = counter::check(session, options).await?.next == 0;
     match &replication.import {
         Some(plain) if is_new => return Ok(synod_mount::import(plain)?),
-        Some(_) => say("--import is ignored, because the cluster already has this directory"),
+        Some(_) => say("--import is ignored, because the cluster already has this volume"),
         None => {}
     }
     Ok(synod_mount::empty_like(&options.dir)?)
@@ -119,7 +119,7 @@ impl Engine for Format1<'_> {
         session.status.set_metrics(Box::new(move || {
             vec![Metric {
                 name: "synod_guard_used_bytes",
-                help: "Space that the directory's files need",
+                help: "Space that the volume's files need",
                 value: used_bytes.load(Ordering::Relaxed) as f64,
             }]
         }));

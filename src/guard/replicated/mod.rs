@@ -136,7 +136,7 @@ fn gateway_domain(application: &Application) -> Option<String> {
 /// Replaces this process with a new guard. An application needs a new container, which Docker starts.
 fn restart(replication: &Replication) -> Failure {
     if replication.application.is_some() {
-        return Exit::Unavailable.with("guard starts again for the owner's request");
+        return Exit::Unavailable.with("guard starts again for the application owner's request");
     }
     let mut words = std::env::args_os();
     let name = words.next().unwrap_or_default();

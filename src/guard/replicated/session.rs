@@ -55,7 +55,7 @@ impl Session {
         let client = Client::connect(config, Credentials::Agent(options.socket.clone())).await?;
         if client.key_epoch() == Some(KeyEpoch::V0) {
             say(
-                "warning: this guest agent serves no earlier keys. Export the directory before the KMS rotates its keys",
+                "warning: this guest agent serves no earlier keys. Export the volume before the KMS rotates its keys",
             );
         }
         Ok(Self {
@@ -153,7 +153,7 @@ impl Session {
         {
             return Err(self.stop(Exit::Failed.with(why)));
         }
-        say(&format!("{why}. Retrying; the directory waits"));
+        say(&format!("{why}. Retrying; the volume waits"));
         tokio::time::sleep(PAUSE_MAX.min(PAUSE_MIN * 2_u32.saturating_pow(*failures))).await;
         Ok(())
     }

@@ -278,7 +278,7 @@ impl Storage for Namespace {
             return Ok(secret.clone());
         }
         let session = &self.session;
-        let unknown = "the directory has a key of a newer release. Use that release.";
+        let unknown = "the volume has a key of a newer release. Use that release.";
         let named =
             KeyEpoch::from_bytes(epoch).ok_or_else(|| session.stop(Exit::Failed.with(unknown)))?;
         let key = session.block_on(async {

@@ -270,7 +270,7 @@ impl Supervisor<'_> {
                 && status.stalled_for() >= limit.max(OUTAGE_MIN);
             if is_overdue || (is_new && is_frozen && count > 1) {
                 return Exit::NotCommitted.with(
-                    "the program could not stop, because its directory is unavailable, so guard has killed it. \
+                    "the program could not stop, because its volume is unavailable, so guard has killed it. \
                      Committed writes are kept.",
                 );
             }

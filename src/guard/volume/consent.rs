@@ -56,7 +56,7 @@ impl Context {
         };
         let is_empty = note(reading).is_none_or(|it| it.head.next == 0);
         let action = match purpose {
-            Purpose::Start if is_empty => "start with an EMPTY directory".to_owned(),
+            Purpose::Start if is_empty => "start with an EMPTY volume".to_owned(),
             Purpose::Start => {
                 "start from what the cluster has, which may lack the latest writes".to_owned()
             }
@@ -64,7 +64,7 @@ impl Context {
             Purpose::Restore(number) => {
                 format!("restore snapshot {number}, and undo all later writes")
             }
-            Purpose::Delete => "delete the directory and its snapshots, except for copies in other folders of a bucket".to_owned(),
+            Purpose::Delete => "delete the volume and its snapshots, except for copies in other folders of a bucket".to_owned(),
             Purpose::Loss => "let reads of lost packs fail".to_owned(),
         };
         Question {
@@ -125,7 +125,7 @@ impl Context {
     ) -> Result<(usize, ApprovalId), Failure> {
         let Some(owner) = self.signer.owner else {
             return Err(Exit::NeedsApproval.with(format!(
-                "{reason} Only the application's owner can approve what follows. Add --owner ADDRESS to guard's \
+                "{reason} Only the application owner can approve what follows. Add --owner ADDRESS to guard's \
                  command line."
             )));
         };
@@ -136,7 +136,9 @@ impl Context {
                 match approval::verify(&signature, line, owner) {
                     Ok(bytes) => {
                         *lock(&self.signer.accepted) = Some(signature);
-                        self.announce(format!("the owner has approved this:\n  {line}"));
+                        self.announce(format!(
+                            "the application owner has approved this:\n  {line}"
+                        ));
                         return Ok((index, self.id(&bytes)));
                     }
                     Err(why) => refusal = why,

@@ -207,12 +207,12 @@ impl From<Error> for Failure {
                  from the bucket's versions, use --restore bucket, or restore the cluster's backup."
             )),
             Error::OtherBucket(volume) => Exit::Mismatch.with(format!(
-                "{why}. If the cluster has a wrong or empty directory, replace it with --restore bucket. If the bucket has \
+                "{why}. If the cluster has a wrong or empty volume, replace it with --restore bucket. If the bucket has \
                  really lost everything, create any object in its folder APP/COUNTER/{}, where APP is \
                  the app id without 0x, and COUNTER is --counter. Guard then starts, and stores what its cache has.",
                 hex::encode(volume)
             )),
-            Error::Full => Exit::Failed.with(format!("{why}. Without --bucket, a directory needs 2.5 times its size, plus 2 MiB.")),
+            Error::Full => Exit::Failed.with(format!("{why}. Without --bucket, a volume needs 2.5 times its size, plus 2 MiB.")),
             Error::NoSnapshot(_) | Error::NoRoot => Exit::Mismatch.with(format!("{why}.")),
             Error::Changed | Error::Behind => Exit::Unavailable.with(format!("{why}. Start guard again.")),
             Error::Stopped | Error::Unreadable | Error::NeedsBucket | Error::Foreign => {

@@ -20,7 +20,7 @@ const FOLLOW_INTERVAL: Duration = Duration::from_secs(1);
 const RESTORE_INTERVAL: Duration = Duration::from_secs(3);
 /// How often a start is decided again because the counter has changed under it.
 const ATTEMPTS_MAX: usize = 10;
-const OTHER_BUCKET: &str = "this standby cannot take over, because its bucket has nothing of the directory. Pass the holder's --bucket.";
+const OTHER_BUCKET: &str = "this standby cannot take over, because its bucket has nothing of the volume. Pass the holder's --bucket.";
 
 pub(super) struct Format2 {
     pub context: Arc<Context>,

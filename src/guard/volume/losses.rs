@@ -14,7 +14,7 @@ const REPAIR: &str = "Repair the bucket, or get the packs back from its versions
 const EXPORT: &str = "If the packs are lost for good, save what is readable with --export, and --import that under a \
     new --counter. Without --owner, nobody can allow these reads to fail.";
 const APPROVED: &str =
-    "The owner has accepted the loss. The reads fail once a snapshot has been kept.";
+    "The application owner has accepted the loss. The reads fail once a snapshot has been kept.";
 
 /// A line that guard has shown.
 struct Offer {
@@ -87,7 +87,9 @@ impl<'a> Losses<'a> {
             let is_signed = |it: &Offer| approval::verify(&signature, &it.line, owner).is_ok();
             let index = self.offers.iter().position(is_signed);
             if let Some(Offer { packs, line, .. }) = index.and_then(|it| self.offers.remove(it)) {
-                say(&format!("the owner has approved this:\n  {line}"));
+                say(&format!(
+                    "the application owner has approved this:\n  {line}"
+                ));
                 self.approved.extend(&packs);
                 return self.served.with(|it| it.accept_loss(packs));
             }

@@ -30,7 +30,7 @@ fn of_volume(volume: &Volume) -> Vec<Metric> {
     vec![
         metric(
             "synod_guard_used_bytes",
-            "Space that the directory's files need",
+            "Space that the volume's files need",
             usage.used_bytes,
         ),
         metric(

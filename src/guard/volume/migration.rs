@@ -23,12 +23,12 @@ pub(super) fn migrate(context: &Context, follower: &mut Follower) -> Result<Clai
     let claimed = follower.read()?;
     // So the reading is this copy's claim, and not that of another which has written since.
     old.confirm().map_err(failed)?;
-    say("migrating the directory to format 2");
+    say("migrating the volume to format 2");
     let (mut writer, mut volume) = follower.migrate(&claimed)?;
     volume.borrow_mut().tick(context.ports.keys.now_s());
     let tree = old.tree().map_err(failed)?;
     fill(&mut writer, &mut volume, |it| served::import_tree(tree, it))?;
-    say("the directory has format 2. Guards of release 0.3.0 can no longer open it");
+    say("the volume has format 2. Guards of release 0.3.0 can no longer open it");
     Ok((writer, volume))
 }
 

@@ -49,7 +49,7 @@ pub fn run(
     // The variable may be set for the container in which the task runs.
     if volume.task.is_some() && volume.restore.is_some() {
         say(
-            "warning: --restore is ignored without a program. To export a snapshot, pass --snapshot NUMBER",
+            "warning: --restore is ignored without a program. To export a volume snapshot, pass --snapshot NUMBER",
         );
     }
     if volume.from_bucket.is_some() && volume.task.is_none() && volume.restore.is_none() {
@@ -166,14 +166,14 @@ async fn choose(
             "--migrate needs a cluster at feature level 4. Upgrade it as docs/upgrade.md describes.",
         ));
     } else {
-        "Upgrade the cluster to feature level 4, and pass --migrate if the directory exists"
+        "Upgrade the cluster to feature level 4, and pass --migrate if the volume exists"
     };
     if let Some(option) = wanted.needs_format_2 {
-        return Err(Exit::Failed.with(format!("{option} needs a directory of format 2. {advice}.")));
+        return Err(Exit::Failed.with(format!("{option} needs a volume of format 2. {advice}.")));
     }
     if wanted.resumes {
         say(&format!(
-            "warning: --resume-after-cold-start has no effect on a directory of format 1. {advice}"
+            "warning: --resume-after-cold-start has no effect on a volume of format 1. {advice}"
         ));
     }
     Ok(None)

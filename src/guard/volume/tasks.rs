@@ -57,7 +57,7 @@ impl Context {
     fn unknown(&self) -> Failure {
         let name = &self.session.counter;
         Exit::Mismatch.with(format!(
-            "this application has no replicated directory {name}. Check --counter."
+            "this application has no volume {name}. Check --counter."
         ))
     }
 
@@ -69,7 +69,7 @@ impl Context {
             _ => {
                 if self.is_held()? {
                     return Err(Exit::Forked
-                        .with("a copy is running on this directory. Stop all copies first.")
+                        .with("a copy is running on this volume. Stop all copies first.")
                         .into());
                 }
                 let digest = reading
@@ -93,10 +93,10 @@ impl Context {
             .transpose()?
         {
             Some(count @ 1..) => say(&format!(
-                "deleted the directory, and {count} packs in the bucket"
+                "deleted the volume, and {count} packs in the bucket"
             )),
             _ => say(
-                "deleted the directory, but no packs. If it had a bucket, repeat this with that --bucket",
+                "deleted the volume, but no packs. If it had a bucket, repeat this with that --bucket",
             ),
         }
         if let Some(packs) = &self.packs {
@@ -128,9 +128,9 @@ pub(super) fn list_snapshots(volume: &Volume) -> Result<(), Failure> {
 
 pub(super) fn export(volume: &Volume, bucket: &dyn Bucket, dir: &Path) -> Result<(), Failure> {
     synod_mount::served::export(volume, bucket, dir).map_err(|why| match why.kind() {
-        ErrorKind::InvalidData => {
-            Exit::Mismatch.with(format!("{why}. Check --bucket, or export a snapshot."))
-        }
+        ErrorKind::InvalidData => Exit::Mismatch.with(format!(
+            "{why}. Check --bucket, or export a volume snapshot."
+        )),
         _ => Exit::Failed.with(format!("{why}. Empty it and try again.")),
     })?;
     say(&format!(

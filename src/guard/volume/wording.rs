@@ -5,7 +5,7 @@ use synod_volume::recovery::{Facts, Notice, Origin, Question, Reason, Relation, 
 use synod_volume::{HOLD_S, Obstacle, Reading};
 
 pub(super) const DELETED: &str =
-    "the owner has deleted this directory. Pass another --counter for a new one.";
+    "the application owner has deleted this volume. Pass another --counter for a new one.";
 const NO_RESTORE: &str = "If you want no restore, remove --restore or SYNOD_GUARD_RESTORE.";
 const HOLD_DAYS: u64 = HOLD_S / 86_400;
 
@@ -29,7 +29,7 @@ pub(super) fn explain(obstacle: Obstacle, reading: &Reading) -> String {
             "the last write to the counter is not this application's, so a node may be compromised."
                 .to_owned()
         }
-        Obstacle::Unfinished => "a restore of the directory was interrupted.".to_owned(),
+        Obstacle::Unfinished => "a restore of the volume was interrupted.".to_owned(),
     }
 }
 
@@ -45,19 +45,19 @@ pub(super) fn reason(question: &Question, has_bucket: bool) -> String {
     let mut text = match &question.reason {
         Reason::Obstacle(obstacle) => explain(*obstacle, &question.reading),
         Reason::Frozen(obstacle) => frozen(*obstacle, &question.reading),
-        Reason::NewerData => "the bucket or this copy's disk has writes to this directory that the cluster lacks.".to_owned(),
-        Reason::UnreadableRoots => "the cluster may lack writes to this directory.".to_owned(),
+        Reason::NewerData => "the bucket or this copy's disk has writes to this volume that the cluster lacks.".to_owned(),
+        Reason::UnreadableRoots => "the cluster may lack writes to this volume.".to_owned(),
         Reason::Restore(Source::Bucket) => format!("a bucket can hide newer checkpoints, so check the time. {NO_RESTORE}"),
         Reason::Restore(Source::Snapshot(number)) => format!("the restore of snapshot {number} needs an approval. {NO_RESTORE}"),
         Reason::NoSnapshot(number, all) => {
             let rows = all.iter().map(|it| format!("\n  {} from {}", it.number, utc(it.time_s)));
             let (count, rows) = (all.len(), String::from_iter(rows));
 let hint = if count == 0 && has_bucket { "On a new cluster, use --restore bucket first. " } else { "" };
-            return format!("the directory has no snapshot {number}. {hint}{NO_RESTORE} The cluster lists {count}:{rows}");
+            return format!("the volume has no snapshot {number}. {hint}{NO_RESTORE} The cluster lists {count}:{rows}");
         }
-        Reason::Importing => "an import into this directory has not finished. Repeat it with --import, or pass another --counter.".to_owned(),
+        Reason::Importing => "an import into this volume has not finished. Repeat it with --import, or pass another --counter.".to_owned(),
         Reason::Deleted => DELETED.to_owned(),
-        Reason::Format1 => "another copy has created the directory in format 1. Start guard again.".to_owned(),
+        Reason::Format1 => "another copy has created the volume in format 1. Start guard again.".to_owned(),
     };
     if let Some(first) = question.unreadable_roots.first() {
         text += &format!(
@@ -129,8 +129,8 @@ pub(super) fn facts(facts: &Facts) -> String {
 pub(super) fn notice(notice: Notice) -> String {
     match notice {
         Notice::RestoreIgnored => "--restore is ignored, because it has been done. To repeat it, remove the old signature".to_owned(),
-        Notice::ImportIgnored => "--import is ignored, because the cluster already has this directory. To import again, pass a new --counter".to_owned(),
-        Notice::SavedCopyIgnored => "warning: .synod in --dir has writes that the cluster lacks, but the owner has approved other data since. With a bucket, --restore bucket offers them".to_owned(),
+        Notice::ImportIgnored => "--import is ignored, because the cluster already has this volume. To import again, pass a new --counter".to_owned(),
+        Notice::SavedCopyIgnored => "warning: .synod in --dir has writes that the cluster lacks, but the application owner has approved other data since. With a bucket, --restore bucket offers them".to_owned(),
         Notice::Restored(number) => format!("restored snapshot {number}"),
         Notice::UnreadableRoots(count) => format!("warning: the bucket {}", unreadable(count)),
         Notice::Copying { from, to, bytes } => format!(
@@ -144,7 +144,7 @@ pub(super) fn notice(notice: Notice) -> String {
 
 pub(super) fn rival() -> String {
     format!(
-        "warning: the bucket has a checkpoint with writes that this directory lacks. For {HOLD_DAYS} days, --restore bucket \
+        "warning: the bucket has a checkpoint with writes that this volume lacks. For {HOLD_DAYS} days, --restore bucket \
          offers it"
     )
 }

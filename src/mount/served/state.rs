@@ -17,7 +17,7 @@ use std::sync::Arc;
 use synod_volume::files::{self, Operation, SET_GROUP_ID, SET_USER_ID, Update};
 use synod_volume::{Bucket, Change, Ino, Inode, Kind, Op, Refusal, Time, Volume};
 
-const FULL: &str = "the directory is full, so writes fail with ENOSPC. Delete files, or have the application's quota raised";
+const FULL: &str = "the volume is full, so writes fail with ENOSPC. Delete files, or have the application's quota raised";
 
 /// Only SQLite's small journals may use the last free bytes. Without one, it can neither open a database nor delete rows.
 pub(super) const SPARE_BYTES: u64 = 128 << 10;

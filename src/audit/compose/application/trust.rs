@@ -140,7 +140,7 @@ fn directory(name: &str, client: &Client, review: &mut Review) {
     if client.has("publish") {
         review.warn(
             name,
-            "--publish shows this directory's state to the cluster's operators",
+            "--publish shows this volume's state to the cluster's operators",
         );
     }
     let bucket = client.value("bucket");
@@ -216,11 +216,11 @@ fn policy(name: &str, client: &Client, review: &mut Review) {
     }
     let accepts = match (contract, from_block) {
         (Some(rule), Some(_)) => format!(
-            "trusts the contract's owner after {} s, as {hosts} report",
+            "trusts the contract owner after {} s, as {hosts} report",
             rule.delay_s
         ),
         (Some(rule), None) => format!(
-            "trusts the contract's owner with code after {} s, as {hosts} report",
+            "trusts the contract owner with code after {} s, as {hosts} report",
             rule.delay_s
         ),
         (None, _) => format!(

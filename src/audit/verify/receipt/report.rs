@@ -169,7 +169,7 @@ impl Report<'_> {
                 "A fresh answer must come from a current release. For an earlier one, add --nonce-time UNIX.".to_owned(),
             ),
             "release" | "release's dates" => {
-                Some("If the policy is older than the receipt, ask the cluster's owner for the current one.".to_owned())
+                Some("If the policy is older than the receipt, ask the contract owner for the current one.".to_owned())
             }
             "membership" if self.has_history => {
                 Some("If the list of members is older than the receipt, save it again.".to_owned())

@@ -113,7 +113,7 @@ async fn allowed(config: &Config, chain: &Chain, app: Option<Address>) -> Findin
         Ok(false) => {
             let detail = format!("contract {} does not allow app {app}", config.contract);
             let allow = format!("synod contract allow-app {app} {}", place(config));
-            let remedy = format!("Ask the contract's owner to run: {allow}");
+            let remedy = format!("Ask the contract owner to run: {allow}");
             Finding::bad(APP, detail, remedy)
         }
         Err(why) => Finding::bad(APP, why, RETRY),

@@ -138,7 +138,7 @@ impl Packs {
         let check = async {
             // This comes first, because a write would make a wrong bucket look like the right one.
             let first = self.bucket.list(&folder).try_next().await?;
-            let first = first.ok_or(io::Error::other("it has nothing of the directory"))?;
+            let first = first.ok_or(io::Error::other("it has nothing of the volume"))?;
             self.bucket.read(&first.name, 0..1).await?;
             for id in awaited {
                 let bytes = self
