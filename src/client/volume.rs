@@ -20,7 +20,7 @@ use link::Link;
 use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
-use synod_proof::volume::{Anchor, BODY_BYTES_MAX, Commit, Committed, Get};
+use synod_proof::volume::{Anchor, BODY_BYTES_MAX, Commit, Committed, Get, Stage};
 use synod_proof::{CounterAction, CounterOutcome, CounterRequest, ProvenOperation};
 use synod_wire::{Hash, Term};
 
@@ -156,12 +156,15 @@ impl Volume {
             volume: self.name.to_string(),
             names: Vec::new(),
         });
+        self.is_accepted("/volumes/get", body).await
+    }
+
+    /// Sends a request, and returns `false` if the cluster lacks its feature level.
+    async fn is_accepted(&self, path: &str, body: Bytes) -> Result<bool, Error> {
         let attempt = |session: Arc<Session>| {
             let body = body.clone();
             async move {
-                let asked = self
-                    .commits
-                    .send(&session, Method::POST, "/volumes/get", body);
+                let asked = self.commits.send(&session, Method::POST, path, body);
                 match asked.await? {
                     (StatusCode::OK, _) => Ok(true),
                     // No cluster reaches the level while a voter lacks the route. Others check it after a read barrier.
@@ -170,7 +173,7 @@ impl Volume {
                 }
             }
         };
-        self.commits.retry(Duration::ZERO, attempt).await
+        self.commits.retry(transfer_time(body.len()), attempt).await
     }
 
     /// A signed read of the counter.
@@ -192,8 +195,37 @@ impl Volume {
 
     /// Writes the counter and changes the objects. It may have taken effect after any error.
     pub async fn write(&self, write: &VolumeWrite) -> Result<VolumeAnswer, Error> {
+        self.write_staged(write, &[]).await
+    }
+
+    /// Asks the cluster to store objects ahead of a write, if the counter has the value and digest `last`. Returns
+    /// whether the cluster supports that. Only [`Self::write_staged`] shows whether they were stored.
+    ///
+    /// Ask without objects first, because an earlier release drops the connection of a large request.
+    #[doc(hidden)]
+    pub async fn stage(&self, last: (u64, Hash), puts: &[(Bytes, Bytes)]) -> Result<bool, Error> {
+        let stage = Stage {
+            volume: self.name.to_string(),
+            last,
+            puts: puts.to_vec(),
+        };
+        stage.check().map_err(invalid)?;
+        self.is_accepted("/volumes/stage", encode(&stage)).await
+    }
+
+    /// Like [`Self::write`], but the answer is [full](VolumeAnswer::is_full) unless all of these objects exist.
+    #[doc(hidden)]
+    pub async fn write_staged(
+        &self,
+        write: &VolumeWrite,
+        staged: &[Bytes],
+    ) -> Result<VolumeAnswer, Error> {
         let commit = self.commit(write).await?;
-        let (request, body) = (&commit.request, &encode(&commit));
+        let request = &commit.request;
+        let body = &match staged.is_empty() {
+            true => encode(&commit),
+            false => encode(&(&commit, staged)),
+        };
         // Every attempt has the same nonce, so the write takes effect once.
         let attempt = |session: Arc<Session>| async move {
             let path = "/volumes/commit";

@@ -17,6 +17,7 @@ use crate::response::Response;
 use crate::signed_read;
 use crate::snapshot::Snapshot;
 use crate::txn;
+use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use std::fmt;
 use std::ops::Range;
@@ -24,7 +25,7 @@ use std::sync::Arc;
 use synod_index::Index;
 use synod_log::{Context, Event, FeatureLevel, StateMachine};
 use synod_proof::Series;
-use synod_proof::volume::Commit;
+use synod_proof::volume::{Commit, Stage, check_names};
 use synod_wire::Address;
 
 /// The quota of one namespace until a leader sets another one.
@@ -75,6 +76,26 @@ pub enum NamespaceCommand {
     /// As `RequestAnchor`, from this application's share, at feature level 5.
     #[doc(hidden)]
     RequestAnchorFor(Address, u64),
+    /// Stores objects ahead of their commit, at feature level 5: `Done`, with revision 0, even if it stores nothing.
+    #[doc(hidden)]
+    Stage {
+        /// The application that has sent it.
+        app: Address,
+        /// The application's request.
+        stage: Box<Stage>,
+        /// As in `Commit`.
+        capacity_bytes: u64,
+    },
+    /// As `Commit`, at feature level 5. If a staged object is missing, it is refused as if its objects did not fit.
+    #[doc(hidden)]
+    CommitStaged {
+        /// The application's request.
+        commit: Box<Commit>,
+        /// The names of the staged objects.
+        staged: Vec<Bytes>,
+        /// As in `Commit`.
+        capacity_bytes: u64,
+    },
 }
 
 /// Operators read the log output, so this shows neither the app id nor the command.
@@ -87,7 +108,8 @@ impl fmt::Debug for NamespaceCommand {
             Self::KeepHistory(_) => "KeepHistory",
             Self::Decide(..) | Self::DecideWithKms(..) => "Decide",
             Self::DecideQuotas(_) => "DecideQuotas",
-            Self::Commit { .. } => "Commit",
+            Self::Commit { .. } | Self::CommitStaged { .. } => "Commit",
+            Self::Stage { .. } => "Stage",
             Self::RequestAnchor(_) | Self::RequestAnchorFor(..) => "RequestAnchor",
         })
     }
@@ -149,19 +171,31 @@ impl StateMachine for Namespaces {
     type Snapshot = NamespacesSnapshot;
 
     fn apply(&mut self, context: &mut Context, command: NamespaceCommand) -> Self::Response {
-        if let NamespaceCommand::App(app, Command::SignedRead(read)) = &command {
-            return signed_read::apply(&self.get(*app).0.keyspace, context, Some(*app), read);
+        match command {
+            NamespaceCommand::App(app, Command::SignedRead(read)) => {
+                signed_read::apply(&self.get(app).0.keyspace, context, Some(app), &read)
+            }
+            NamespaceCommand::Commit {
+                commit,
+                capacity_bytes,
+            } => Ok(self.commit(context, &commit, &[], capacity_bytes)),
+            NamespaceCommand::CommitStaged {
+                commit,
+                staged,
+                capacity_bytes,
+            } => Ok(self.commit(context, &commit, &staged, capacity_bytes)),
+            NamespaceCommand::Stage {
+                app,
+                stage,
+                capacity_bytes,
+            } => {
+                self.stage(context, app, &stage, capacity_bytes);
+                Ok(Response::Done { revision: 0 })
+            }
+            other => self.execute(Moment::of(context), other, |kv, app, command| {
+                kv.apply_as(context, Some(app), command)
+            }),
         }
-        if let NamespaceCommand::Commit {
-            commit,
-            capacity_bytes,
-        } = &command
-        {
-            return Ok(self.commit(context, commit, *capacity_bytes));
-        }
-        self.execute(Moment::of(context), command, |kv, app, command| {
-            kv.apply_as(context, Some(app), command)
-        })
     }
 
     fn snapshot(&self) -> NamespacesSnapshot {
@@ -220,6 +254,10 @@ impl StateMachine for Namespaces {
             }
             NamespaceCommand::App(_, command) => Kv::validate(command),
             NamespaceCommand::Commit { commit, .. } => commit.check(),
+            NamespaceCommand::CommitStaged { commit, staged, .. } => {
+                commit.check().and(check_names(staged.iter()))
+            }
+            NamespaceCommand::Stage { stage, .. } => stage.check(),
             NamespaceCommand::DecideWithKms(.., kms) if kms.len() > Admission::KMS_LEN_MAX => {
                 Err("the name of the KMS is too long")
             }
@@ -254,9 +292,10 @@ impl StateMachine for Namespaces {
             NamespaceCommand::DecideQuotas(_)
             | NamespaceCommand::Commit { .. }
             | NamespaceCommand::RequestAnchor(_) => FeatureLevel::V4,
-            NamespaceCommand::DecideWithKms(..) | NamespaceCommand::RequestAnchorFor(..) => {
-                FeatureLevel::V5
-            }
+            NamespaceCommand::DecideWithKms(..)
+            | NamespaceCommand::RequestAnchorFor(..)
+            | NamespaceCommand::Stage { .. }
+            | NamespaceCommand::CommitStaged { .. } => FeatureLevel::V5,
             NamespaceCommand::RenewLeases | NamespaceCommand::SetQuotas { .. } => Self::LEVEL,
         }
     }
@@ -314,7 +353,9 @@ impl Namespaces {
             NamespaceCommand::DecideWithKms(app, it, kms) => self.decide(app, it, Some(kms))?,
             NamespaceCommand::RequestAnchor(index) => self.request_anchor(None, index, at),
             NamespaceCommand::RequestAnchorFor(app, it) => self.request_anchor(Some(app), it, at),
-            NamespaceCommand::Commit { .. } => unreachable!("`apply` has run it"),
+            NamespaceCommand::Commit { .. }
+            | NamespaceCommand::CommitStaged { .. }
+            | NamespaceCommand::Stage { .. } => unreachable!("`apply` has run it"),
         }
         Ok(Response::Done { revision: 0 })
     }

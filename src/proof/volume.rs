@@ -42,17 +42,15 @@ impl Commit {
     /// Checks the limits.
     pub fn check(&self) -> Result<(), &'static str> {
         self.request.check()?;
-        let is_name = |name: &Bytes| (1..=NAME_LEN_MAX).contains(&name.len());
+        check_puts(&self.puts)?;
         // The range that holds one name ends with that name and a zero byte.
         let is_range = |it: &Range<Bytes>| it.start.len().max(it.end.len()) <= NAME_LEN_MAX + 1;
         if self.request.app.is_none() || self.request.action == CounterAction::Read {
             Err("only an application's create or advance can change objects")
-        } else if self.puts.len().max(self.deletes.len()) > OBJECTS_MAX {
-            Err("a commit has at most 1,024 puts and 1,024 ranges")
-        } else if !self.puts.iter().all(|it| is_name(&it.0)) || !self.deletes.iter().all(is_range) {
+        } else if self.deletes.len() > OBJECTS_MAX {
+            Err("a commit has at most 1,024 ranges")
+        } else if !self.deletes.iter().all(is_range) {
             Err("an object's name has 1 to 64 bytes")
-        } else if self.puts.iter().map(|it| it.1.len()).sum::<usize>() > VALUES_BYTES_MAX {
-            Err("the values of a commit have at most 1.5 MiB")
         } else if self
             .summary
             .as_ref()
@@ -62,6 +60,48 @@ impl Commit {
         } else {
             Ok(())
         }
+    }
+}
+
+/// Objects that are stored ahead of the commit that needs them, from feature level 5 on. The counter does not change.
+///
+/// The commit's request then continues with the list of their names, and takes effect only if all of them exist.
+#[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Stage {
+    /// The counter's name.
+    pub volume: String,
+    /// Nothing is stored unless the counter has this value and digest.
+    pub last: (u64, Hash),
+    /// Names and values.
+    pub puts: Vec<(Bytes, Bytes)>,
+}
+
+impl Stage {
+    /// Checks the limits.
+    pub fn check(&self) -> Result<(), &'static str> {
+        CounterRequest::read(None, &self.volume, Hash::ZERO).check()?;
+        check_puts(&self.puts)
+    }
+}
+
+/// Checks the limits of a list of names.
+pub fn check_names<'a>(
+    mut names: impl ExactSizeIterator<Item = &'a Bytes>,
+) -> Result<(), &'static str> {
+    if names.len() > OBJECTS_MAX {
+        Err("a request names at most 1,024 objects")
+    } else if !names.all(|it| (1..=NAME_LEN_MAX).contains(&it.len())) {
+        Err("an object's name has 1 to 64 bytes")
+    } else {
+        Ok(())
+    }
+}
+
+fn check_puts(puts: &[(Bytes, Bytes)]) -> Result<(), &'static str> {
+    check_names(puts.iter().map(|(name, _)| name))?;
+    match puts.iter().map(|(_, value)| value.len()).sum::<usize>() > VALUES_BYTES_MAX {
+        true => Err("the values of a request have at most 1.5 MiB"),
+        false => Ok(()),
     }
 }
 

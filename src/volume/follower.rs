@@ -5,7 +5,7 @@ use crate::fencing::{Obstacle, Rules};
 use crate::id::VolumeId;
 use crate::image::Image;
 use crate::note::{ApprovalId, Head, Note, State, note_of};
-use crate::objects::{Objects, everything};
+use crate::objects::{Objects, everything, records_from};
 use crate::ports::{Answer, ObjectChanges, Ports, Reading, random};
 use crate::record::{Record, Summary};
 use crate::saved::Saved;
@@ -316,10 +316,11 @@ impl Follower {
                 ..self.successor(&reading, permission)
             };
             let mut changes = ObjectChanges::default();
-            // They are from an import that was interrupted.
-            changes
-                .deletes
-                .extend((note.head.next == 0).then(everything));
+            // An interrupted import or commit has left these objects, and they take reserved space.
+            changes.deletes.push(match note.head.next {
+                0 => everything(),
+                next => records_from(next),
+            });
             let last = reading.counter.as_ref();
             let (written, answer) =
                 attempt(&self.ports, last, reading.history, &text(&note), &changes)?;

@@ -27,6 +27,10 @@ pub(crate) fn records_below(number: u64) -> Range<Bytes> {
     Bytes::from_static(b"r")..[b"r", &number.to_be_bytes()[..]].concat().into()
 }
 
+pub(crate) fn records_from(number: u64) -> Range<Bytes> {
+    records_below(number).end..Bytes::from_static(b"s")
+}
+
 pub(crate) fn pack_name(id: PackId) -> Bytes {
     [b"p", &id.random[..]].concat().into()
 }

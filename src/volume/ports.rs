@@ -105,6 +105,8 @@ pub struct ObjectChanges {
     /// Ranges of names. They are deleted before the puts.
     pub deletes: Vec<Range<Bytes>>,
     pub puts: Vec<(Bytes, Bytes)>,
+    /// The names of objects that were [staged](Cluster::stage). If one is missing, the answer is [full](Answer::is_full).
+    pub staged: Vec<Bytes>,
     /// The part of the quota to set aside. `None` keeps it as it is.
     pub reserve_bytes: Option<u64>,
     /// The program has been refused space.
@@ -141,6 +143,11 @@ pub struct Answer {
 pub trait Cluster: Send + Sync {
     fn read(&self) -> Result<Reading, Error>;
     fn write(&self, write: &Write) -> Result<Answer, Error>;
+    /// Stores objects ahead of a write, several at once, if the counter is still at `last` and they fit. Returns whether
+    /// the cluster supports that. Only the write shows whether they were stored.
+    fn stage(&self, _last: &Entry, _: &[(Bytes, Bytes)]) -> Result<bool, Error> {
+        Ok(false)
+    }
     /// Waits until the chain has an anchor that covers this log index, or until the cluster's history is no longer
     /// `history`. It returns at once if the cluster has no anchors.
     fn anchor(&self, index: u64, history: History) -> Result<(), Error>;

@@ -1,5 +1,6 @@
 //! Where a volume keeps its packs, and for how long.
 
+use crate::objects::REQUEST_BYTES_MAX;
 use serde::{Deserialize, Serialize};
 
 const KIB: u64 = 1 << 10;
@@ -16,6 +17,8 @@ pub struct Settings {
     /// The defaults. A start replaces them with `options`, and with the options that the volume remembers.
     pub retention: Retention,
     pub options: RetentionOptions,
+    /// A record ends before it is larger than this, unless it has only one operation.
+    pub record_bytes: u64,
     /// A pack ends once it is this large.
     pub pack_bytes: u64,
     /// A checkpoint starts when the log is this large, or earlier if the quota is small.
@@ -29,6 +32,7 @@ impl Settings {
             retention,
             cluster: ClusterId::default(),
             options: RetentionOptions::default(),
+            record_bytes: REQUEST_BYTES_MAX,
             pack_bytes: if has_bucket { 8 * MIB } else { 128 * KIB },
             checkpoint_bytes: 32 * MIB,
         }

@@ -143,26 +143,64 @@ impl Writer {
             (note.state, note.restored) = (State::Ready, approval);
             note.approvals = note.approvals.saturating_add(1);
         }
-        let room = self.write(&note, &commit.changes)?;
+        let room = loop {
+            // A cold start can undo the staging and leave the counter as it is, so each attempt stages again.
+            self.store_backlog(commit)?;
+            if let Some(room) = self.try_write(&note, &commit.changes)? {
+                break room;
+            }
+        };
         self.note = note;
         self.completion.take_if(|_| commit.completes.is_some());
         Ok(room)
     }
 
+    /// Stores the records that do not fit in the commit's request.
+    ///
+    /// Several commits in flight would be simpler. But a node would then hold valid MACs for future values of the
+    /// counter, and could replace a successor's commits with them.
+    fn store_backlog(&mut self, commit: &mut Commit) -> Result<(), Error> {
+        let rest = &commit.backlog[commit.backlog_stored..];
+        commit.changes.staged.clear();
+        if let Some(own) = self.own.as_ref().filter(|_| !rest.is_empty())
+            && self.ports.cluster.stage(own, rest)?
+        {
+            commit.changes.staged = Vec::from_iter(rest.iter().map(|(name, _)| name.clone()));
+            return Ok(());
+        }
+        for record in rest {
+            let changes = ObjectChanges {
+                puts: vec![record.clone()],
+                ..ObjectChanges::default()
+            };
+            self.write(&self.note.clone(), &changes)?;
+            commit.backlog_stored += 1;
+        }
+        Ok(())
+    }
+
     fn write(&mut self, note: &Note, changes: &ObjectChanges) -> Result<Room, Error> {
-        let text = self.hidden_behind.clone().unwrap_or_else(|| text(note));
         loop {
-            let (written, answer) =
-                attempt(&self.ports, self.own.as_ref(), self.history, &text, changes)?;
-            (self.latest, self.obstacle) = (answer.reading, None);
-            if written.is_some() {
-                self.own = written;
-                return Ok(answer.room);
+            if let Some(room) = self.try_write(note, changes)? {
+                return Ok(room);
             }
-            self.check_fencing()?;
-            if answer.is_full {
-                return Err(Error::Full);
-            }
+        }
+    }
+
+    /// Returns `None` if the write was refused because of an event that this copy has now accepted.
+    fn try_write(&mut self, note: &Note, changes: &ObjectChanges) -> Result<Option<Room>, Error> {
+        let text = self.hidden_behind.clone().unwrap_or_else(|| text(note));
+        let (written, answer) =
+            attempt(&self.ports, self.own.as_ref(), self.history, &text, changes)?;
+        (self.latest, self.obstacle) = (answer.reading, None);
+        if written.is_some() {
+            self.own = written;
+            return Ok(Some(answer.room));
+        }
+        self.check_fencing()?;
+        match answer.is_full {
+            true => Err(Error::Full),
+            false => Ok(None),
         }
     }
 
@@ -310,7 +348,7 @@ impl Writer {
         self.obstacle = None;
         self.completion = Some(Completion::Next(self.note.restored));
         if let Some(commit) = &mut self.in_flight {
-            commit.completes = None;
+            (commit.completes, commit.backlog_stored) = (None, 0);
         }
     }
 

@@ -48,6 +48,19 @@ class Bug(NamedTuple):
 
 
 BUGS = [
+    Bug(
+        "a commit does not name its staged records",
+        "writer.rs",
+        "Vec::from_iter(rest.iter().map(|(name, _)| name.clone()))",
+        "Vec::new()",
+        "a_commit_is_refused_while",
+    ),
+    Bug(
+        "a takeover deletes the newest record",
+        "follower.rs",
+        "records_from(next)",
+        "records_from(next - 1)",
+    ),
     Bug("the collector ignores snapshots", "image.rs", "pack.first_use <= self.number", "false"),
     Bug(
         "the collector misses a snapshot's last packs",

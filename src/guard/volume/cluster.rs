@@ -5,8 +5,11 @@ use crate::failure::{Exit, Failure, say};
 use crate::replicated::session::Session;
 use crate::replicated::standbys::own_name;
 use bytes::Bytes;
+use futures_util::stream::{self, StreamExt};
 use rand_core::{OsRng, RngCore};
 use std::collections::BTreeMap;
+use std::future::ready;
+use std::slice;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
@@ -21,6 +24,8 @@ const ANCHOR_PAUSE: Duration = Duration::from_millis(200);
 const ANCHOR_REPORT_INTERVAL: Duration = Duration::from_secs(15);
 /// A checkpoint does not wait longer for the list of backups. It then deletes nothing.
 const BACKUPS_TIMEOUT: Duration = Duration::from_secs(3);
+/// A node holds this many records of one application in memory.
+const STAGES_AT_ONCE: usize = 4;
 
 pub(super) struct Nodes {
     session: Arc<Session>,
@@ -30,6 +35,8 @@ pub(super) struct Nodes {
     summary: Mutex<Option<VolumeSummary>>,
     /// This copy is stopping cleanly, so its writes name no holder.
     is_leaving: AtomicBool,
+    /// The last objects were staged, so the next ones need not ask whether the cluster supports that.
+    can_stage: AtomicBool,
     secrets: Mutex<BTreeMap<Epoch, Zeroizing<[u8; 32]>>>,
 }
 
@@ -57,6 +64,7 @@ impl Nodes {
             history: Mutex::default(),
             summary: Mutex::new(summary),
             is_leaving: AtomicBool::new(false),
+            can_stage: AtomicBool::new(false),
             secrets: Mutex::default(),
         }
     }
@@ -119,17 +127,18 @@ impl Nodes {
     }
 
     /// A cluster that has been restored to before feature level 4 refuses every write, but still shows its counter.
+    /// Before level 5 it refuses a write with staged objects.
     async fn after_refusal(
         &self,
-        write: &VolumeWrite,
+        write: &Write<'_>,
     ) -> Result<Option<Answer>, synod_client::Error> {
         let reading = self.check(self.volume.read().await?)?;
-        let found = reading
-            .counter
-            .as_ref()
-            .map(|it| (it.value, Hash(it.digest)));
-        let is_expected = found == write.last || found.is_some_and(|(_, it)| it == write.digest);
-        Ok((!is_expected).then(|| Answer {
+        let identity = |it: &Entry| (it.value, it.digest);
+        let found = reading.counter.as_ref().map(identity);
+        let is_expected =
+            found == write.last.map(identity) || found.is_some_and(|(_, it)| it == write.digest);
+        let may_lack_level = !write.changes.staged.is_empty() && reading.history != write.history;
+        Ok((!is_expected || may_lack_level).then(|| Answer {
             reading,
             is_full: false,
             room: Room::default(),
@@ -170,7 +179,7 @@ impl Nodes {
             return Ok(Ok(secret.clone()));
         }
         let Some(named) = KeyEpoch::from_bytes(epoch) else {
-            let why = "the directory has a key of a newer release. Use that release.";
+            let why = "the volume has a key of a newer release. Use that release.";
             return Ok(Err(Exit::Failed.with(why)));
         };
         let key = self
@@ -221,7 +230,7 @@ impl Cluster for Nodes {
     }
 
     fn write(&self, write: &Write) -> Result<Answer, Error> {
-        let write = VolumeWrite {
+        let request = VolumeWrite {
             last: write.last.map(|it| (it.value, Hash(it.digest))),
             recovery_term: write.history.recovery_term,
             cold_starts: write.history.cold_starts,
@@ -234,10 +243,14 @@ impl Cluster for Nodes {
             summary: self.summary(),
         };
         self.retry(async || {
-            let answer = match self.volume.write(&write).await {
+            let answer = match self
+                .volume
+                .write_staged(&request, &write.changes.staged)
+                .await
+            {
                 Ok(answer) => answer,
                 Err(why) if why.is_transient() => return Err(why),
-                Err(why) => return self.after_refusal(&write).await?.ok_or(why),
+                Err(why) => return self.after_refusal(write).await?.ok_or(why),
             };
             Ok(Answer {
                 reading: self.check(answer.reading)?,
@@ -248,6 +261,32 @@ impl Cluster for Nodes {
                 },
             })
         })
+    }
+
+    fn stage(&self, last: &Entry, objects: &[(Bytes, Bytes)]) -> Result<bool, Error> {
+        let stage = |puts| self.volume.stage((last.value, Hash(last.digest)), puts);
+        if !self.can_stage.swap(false, Ordering::Relaxed)
+            && !self.retry(async || stage(&[]).await)?
+        {
+            return Ok(false);
+        }
+        let results = stream::iter(objects.chunks(1))
+            .map(stage)
+            .buffered(STAGES_AT_ONCE);
+        let staged = results
+            .take_while(|it| ready(matches!(it, Ok(true))))
+            .count();
+        let staged = self.session.wait_for(async { Ok(staged.await) })?;
+        // The link may be too slow for several requests at once.
+        for object in &objects[staged..] {
+            if !self
+                .retry(async || Ok(stage(&[]).await? && stage(slice::from_ref(object)).await?))?
+            {
+                return Ok(false);
+            }
+        }
+        self.can_stage.store(true, Ordering::Relaxed);
+        Ok(true)
     }
 
     fn anchor(&self, index: u64, known: History) -> Result<(), Error> {

@@ -4,17 +4,19 @@
 use super::Namespaces;
 use crate::response::Response;
 use crate::volume::Volume;
+use bytes::Bytes;
 use synod_log::Context;
 use synod_monotonic::NamedCounters;
-use synod_proof::Operation;
-use synod_proof::volume::{Commit, Room, VOLUME_BYTES_MAX};
-use synod_wire::Address;
+use synod_proof::volume::{Commit, Room, Stage, VOLUME_BYTES_MAX};
+use synod_proof::{CounterOutcome, CounterRequest, Operation};
+use synod_wire::{Address, Hash};
 
 impl Namespaces {
     pub(super) fn commit(
         &mut self,
         context: &mut Context,
         commit: &Commit,
+        staged: &[Bytes],
         capacity_bytes: u64,
     ) -> Response {
         let name = &commit.request.name;
@@ -28,7 +30,8 @@ impl Namespaces {
         };
         let (log, counters) = context.machine::<NamedCounters>();
         let operation = counters.execute_if(log, commit.request.clone(), || {
-            match changed(&before, commit, available_bytes) {
+            let is_complete = |after: &Volume| staged.iter().all(|it| after.get(it).is_some());
+            match changed(&before, commit, available_bytes).filter(is_complete) {
                 Some(after) => {
                     room.reserved_bytes = after.header.reserved_bytes;
                     self.store(app, name, after);
@@ -39,6 +42,29 @@ impl Namespaces {
         });
         let id = context.record(&Operation::Counter(operation));
         Response::Volume { id, room }
+    }
+
+    /// Stores the objects if they fit, and if no other copy has written the counter.
+    pub(super) fn stage(
+        &mut self,
+        context: &mut Context,
+        app: Address,
+        stage: &Stage,
+        capacity_bytes: u64,
+    ) {
+        let (log, counters) = context.machine::<NamedCounters>();
+        let read = CounterRequest::read(Some(app), &stage.volume, Hash::ZERO);
+        let found = counters.execute_if(log, read, || false);
+        if found.outcome != CounterOutcome::Ok
+            || (found.state.value, found.state.digest) != stage.last
+        {
+            return;
+        }
+        let before = self.volume(app, &stage.volume);
+        let available_bytes = self.available_bytes(app, &before, capacity_bytes);
+        if let Some(after) = with_puts(&before, before.clone(), &stage.puts, available_bytes) {
+            self.store(app, &stage.volume, after);
+        }
     }
 
     /// What the volume's charge could be raised to. History that may be dropped counts as free.
@@ -109,7 +135,17 @@ fn changed(before: &Volume, commit: &Commit, available_bytes: u64) -> Option<Vol
     for range in &commit.deletes {
         after.delete(range);
     }
-    for (name, value) in &commit.puts {
+    with_puts(before, after, &commit.puts, available_bytes)
+}
+
+/// Adds the puts to `after`. `None` if they do not fit.
+fn with_puts(
+    before: &Volume,
+    mut after: Volume,
+    puts: &[(Bytes, Bytes)],
+    available_bytes: u64,
+) -> Option<Volume> {
+    for (name, value) in puts {
         after.put(name.clone(), value.clone());
     }
     let limit = available_bytes

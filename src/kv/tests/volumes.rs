@@ -4,7 +4,7 @@ use super::*;
 use crate::volume::OBJECT_OVERHEAD_BYTES;
 use synod_log::{Control, FeatureLevel, Outcome, Proposal, State};
 use synod_monotonic::NamedCounters;
-use synod_proof::volume::{Commit, OBJECTS_MAX, Room, Summary, VALUES_BYTES_MAX};
+use synod_proof::volume::{Commit, OBJECTS_MAX, Room, Stage, Summary, VALUES_BYTES_MAX};
 use synod_proof::{CounterAction, CounterOutcome, CounterRequest};
 use synod_wire::{Address, BlockRef, ClusterId, Hash, Token, Wh};
 
@@ -339,5 +339,48 @@ fn the_largest_commit_fits_in_an_entry_and_no_larger_one_is_valid() {
         let mut commit = largest.clone();
         change(&mut commit);
         assert!(Namespaces::validate(&command(&commit, 0)).is_err());
+    }
+}
+
+#[test]
+fn objects_are_staged_only_at_level_5_by_the_last_writer_and_within_the_quota() {
+    let stage = |app, last, name: &str, len: usize| NamespaceCommand::Stage {
+        app,
+        stage: Box::new(Stage {
+            volume: NAME.to_owned(),
+            last,
+            puts: vec![(bytes(name), vec![7; len].into())],
+        }),
+        capacity_bytes: u64::MAX,
+    };
+    let own = (0, Hash::ZERO);
+    assert_eq!(Namespaces::level(&stage(A, own, "a", 1)), FeatureLevel::V5);
+    assert!(Namespaces::validate(&stage(A, own, "", 1)).is_err());
+    let mut cluster = Cluster::at(FeatureLevel::V5);
+    cluster.set_quotas(10_000, u64::MAX);
+    cluster.write(A, &[], None);
+    for command in [
+        stage(B, own, "a", 1),
+        stage(A, (1, Hash::ZERO), "b", 1),
+        stage(A, (0, Hash([9; 32])), "c", 1),
+        stage(A, own, "d", 10_000),
+        stage(A, own, "e", 1),
+    ] {
+        cluster.apply(command).unwrap().unwrap();
+    }
+    assert_eq!(
+        (&*cluster.names(A), &*cluster.names(B), cluster.value(A)),
+        ("e", "", Some(0))
+    );
+
+    for (staged, value, names) in [(["d", "e"], 0, "e"), (["e", "e"], 1, "ef")] {
+        let command = NamespaceCommand::CommitStaged {
+            commit: Box::new(cluster.next(A, &[("f", 200)], None)),
+            staged: staged.map(bytes).to_vec(),
+            capacity_bytes: u64::MAX,
+        };
+        assert_eq!(Namespaces::level(&command), FeatureLevel::V5);
+        cluster.apply(command).unwrap().unwrap();
+        assert_eq!((cluster.value(A), &*cluster.names(A)), (Some(value), names));
     }
 }

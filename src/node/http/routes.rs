@@ -147,6 +147,8 @@ pub(super) fn all() -> Vec<Route> {
             => "List the volumes that applications have published", object();
         POST "/volumes/commit" App volumes::commit
             => "Write a named counter and its objects atomically (apps only, binary body)", object().errors(VOLUME);
+        POST "/volumes/stage" App volumes::stage
+            => "Store objects ahead of their commit (apps only, binary body)", object().errors(VOLUME);
         POST "/volumes/list" App volumes::list
             => "List a counter's objects (apps only, binary body)", text("application/octet-stream").errors(VOLUME);
         POST "/volumes/get" App volumes::get

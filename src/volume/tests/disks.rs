@@ -6,7 +6,7 @@ use std::sync::Arc;
 use synod_kv::{NamespaceCommand, Namespaces, Response};
 use synod_log::{Control, FeatureLevel, Outcome, Proposal, State, StateMachine, TermRecord};
 use synod_monotonic::NamedCounters;
-use synod_proof::volume::{Commit, Room};
+use synod_proof::volume::{Commit, Room, Stage};
 use synod_proof::{CounterAction, CounterOutcome, CounterRequest};
 use synod_volume::{Entry, History, Note, ObjectChanges, Write};
 use synod_wire::{Address, Anchor, BlockRef, ClusterId, Hash, Incarnation, Term, Token, Wh};
@@ -91,7 +91,7 @@ impl Disks {
             snapshot_after_bytes: 1 << 30,
         };
         let mut state = empty_state();
-        for (index, proposal) in [(1, genesis.into()), (2, Proposal::raise(FeatureLevel::V4))] {
+        for (index, proposal) in [(1, genesis.into()), (2, Proposal::raise(FeatureLevel::V5))] {
             state
                 .apply(index, &proposal.stamp::<Namespaces>(0).unwrap())
                 .unwrap();
@@ -150,14 +150,42 @@ impl Disks {
         Arc::make_mut(&mut self.view).history = history;
     }
 
-    pub(crate) fn commit(&mut self, commit: Commit) -> Room {
-        let command = NamespaceCommand::Commit {
-            commit: Box::new(commit),
-            capacity_bytes: u64::MAX,
+    pub(crate) fn commit(&mut self, commit: Commit, staged: Vec<Bytes>) -> Room {
+        let (commit, capacity_bytes) = (Box::new(commit), u64::MAX);
+        let command = match staged.is_empty() {
+            true => NamespaceCommand::Commit {
+                commit,
+                capacity_bytes,
+            },
+            false => NamespaceCommand::CommitStaged {
+                commit,
+                staged,
+                capacity_bytes,
+            },
         };
         let Response::Volume { room, .. } = self.apply(command) else {
             panic!("a commit has got another response");
         };
+        self.update_view();
+        self.reserved_bytes = room.reserved_bytes;
+        room
+    }
+
+    pub(crate) fn stage(&mut self, last: &Entry, object: (Bytes, Bytes)) {
+        let stage = Stage {
+            volume: NAME.to_owned(),
+            last: (last.value, Hash(last.digest)),
+            puts: vec![object],
+        };
+        self.apply(NamespaceCommand::Stage {
+            app: APP,
+            stage: Box::new(stage),
+            capacity_bytes: u64::MAX,
+        });
+        self.update_view();
+    }
+
+    fn update_view(&mut self) {
         let read = CounterRequest::read(Some(APP), NAME, Hash::ZERO);
         let found = self.counters().execute_if(&self.state.log, read, || false);
         let volume = self.state.get::<Namespaces>().volume(APP, NAME);
@@ -178,8 +206,6 @@ impl Disks {
                 .collect(),
             history: self.view.history,
         });
-        self.reserved_bytes = room.reserved_bytes;
-        room
     }
 
     /// Changes objects without the counter, as a compromised node could.
@@ -192,7 +218,7 @@ impl Disks {
             note: &[],
             changes,
         };
-        self.commit(request(&write, [0; 32]));
+        self.commit(request(&write, [0; 32]), Vec::new());
         *self.state.get_mut() = counters;
         Arc::make_mut(&mut self.view)
             .counter

@@ -2,6 +2,7 @@
 
 #![allow(clippy::unwrap_used)]
 
+mod backlogs;
 mod disks;
 mod files;
 mod host;
@@ -25,12 +26,12 @@ const STEPS: usize = 1_000;
 const SHORT_SEEDS: Range<u64> = 0..12;
 const LONG_SEEDS: u64 = 500;
 
-fn search(seeds: Range<u64>, prepare: fn(&World)) -> Events {
+fn search(seeds: Range<u64>, prepare: fn(&mut World, u64)) -> Events {
     let mut events = Events::new();
     for seed in seeds {
         println!("seed {seed}");
         let mut world = World::new(seed);
-        prepare(&world);
+        prepare(&mut world, seed);
         (0..STEPS).for_each(|_| world.step());
         for (event, count) in world.finish() {
             *events.entry(event).or_default() += count;
@@ -48,7 +49,7 @@ fn assert_happened(events: &Events, expected: &[&str]) {
 
 #[test]
 fn faults_and_recoveries_destroy_no_data() {
-    let events = search(SHORT_SEEDS, |_| {});
+    let events = search(SHORT_SEEDS, |_, _| {});
     assert_happened(
         &events,
         &[
@@ -72,13 +73,19 @@ fn faults_and_recoveries_destroy_no_data() {
     );
 }
 
+#[test]
+fn faults_during_backlogs_destroy_no_data() {
+    let events = search(0..4, |world, seed| world.split_records(seed != 3));
+    assert_happened(&events, &["staged", "takeover", "crash"]);
+}
+
 /// In the first, a stray branch ranks before the volume's own checkpoint. In the second, a new cluster deletes a saved
 /// copy whose writes a restore had undone. In the third, a frozen copy has an earlier saved copy on its disk. In the
 /// fourth, only a saved copy that the cluster continues is whole.
 #[test]
 fn seeds_that_have_failed_destroy_no_data() {
     for seed in [730_167, 730_579, 730_964, 194] {
-        search(seed..seed + 1, |_| {});
+        search(seed..seed + 1, |_, _| {});
     }
 }
 
@@ -91,7 +98,11 @@ fn many_seeds_destroy_no_data() {
     });
     let seeds = first..first + LONG_SEEDS;
     writeln!(std::io::stderr(), "simulated volumes: seeds {seeds:?}").unwrap();
-    let events = search(seeds, |_| {});
+    let events = search(seeds, |world, seed| {
+        if seed % 3 != 0 {
+            world.split_records(seed % 5 != 0);
+        }
+    });
     assert_happened(
         &events,
         &[
@@ -117,5 +128,5 @@ fn many_seeds_destroy_no_data() {
 #[ignore = ".ci/full volume-simulated"]
 #[should_panic = "an acknowledged write is lost"]
 fn takeovers_without_anchors_lose_writes() {
-    search(0..600, |world| world.platform.get().anchors_work = false);
+    search(0..600, |world, _| world.platform.get().anchors_work = false);
 }

@@ -116,8 +116,10 @@ pub(crate) struct Faults {
 
 #[derive(Clone)]
 pub(crate) enum Message {
-    /// With the id of the process that has sent it.
-    Commit(ClusterId, u64, Box<Commit>),
+    /// With the id of the process that has sent it, and the names of the staged objects.
+    Commit(ClusterId, u64, Box<Commit>, Vec<Bytes>),
+    /// With the counter that it expects.
+    Stage(ClusterId, Entry, (Bytes, Bytes)),
     Store(ObjectId, Bytes),
     Delete(ObjectId),
 }
@@ -130,6 +132,8 @@ pub(crate) struct Journal {
     pub roots: Vec<(RootId, BTreeSet<PackId>)>,
 }
 
+type Interruption = Box<dyn FnOnce(&Shared) + Send>;
+
 pub(crate) struct Platform {
     pub rng: StdRng,
     pub faults: Faults,
@@ -138,6 +142,12 @@ pub(crate) struct Platform {
     pub elapsed: Clocks,
     pub clusters: [Nodes; 2],
     pub anchors_work: bool,
+    /// The clusters are at feature level 5.
+    pub can_stage: bool,
+    /// How many objects guards have staged.
+    pub staged: u32,
+    /// Runs once, between the staging of a backlog and its commit.
+    pub after_staging: Option<Interruption>,
     pub packs: BTreeMap<PackId, Bytes>,
     pub roots: BTreeMap<RootId, Bytes>,
     /// The bucket has these objects, but denies it for now.
@@ -256,8 +266,14 @@ impl Platform {
     /// Returns the answer if the message is a commit.
     pub(crate) fn apply(&mut self, message: Message) -> Option<Answer> {
         match message {
-            Message::Commit(cluster, process, commit) => {
-                return self.commit(cluster, process, *commit);
+            Message::Commit(cluster, process, commit, staged) => {
+                return self.commit(cluster, process, *commit, staged);
+            }
+            Message::Stage(cluster, last, object) => {
+                let nodes = self.clusters.iter_mut().find(|it| it.id == cluster)?;
+                nodes.disks.stage(&last, object);
+                self.staged += 1;
+                return None;
             }
             Message::Store(id, bytes) => {
                 self.hidden.remove(&id);
@@ -272,7 +288,13 @@ impl Platform {
         None
     }
 
-    fn commit(&mut self, cluster: ClusterId, process: u64, commit: Commit) -> Option<Answer> {
+    fn commit(
+        &mut self,
+        cluster: ClusterId,
+        process: u64,
+        commit: Commit,
+        staged: Vec<Bytes>,
+    ) -> Option<Answer> {
         let site = self.clusters.iter().position(|it| it.id == cluster)?;
         self.sent_bytes += commit
             .puts
@@ -280,7 +302,7 @@ impl Platform {
             .map(|(_, it)| it.len() as u64)
             .sum::<u64>();
         let disks = &mut self.clusters[site].disks;
-        let (head, room) = (disks.view.note().head, disks.commit(commit));
+        let (head, room) = (disks.view.note().head, disks.commit(commit, staged));
         if disks.view.note().head != head {
             self.uncommitted.retain(|_, it| *it != process);
         }
@@ -335,6 +357,9 @@ impl Shared {
             elapsed: Clocks::default(),
             clusters: [0, 1].map(|it| Nodes::new([it; 8], quota_bytes)),
             anchors_work: true,
+            can_stage: true,
+            staged: 0,
+            after_staging: None,
             packs: BTreeMap::new(),
             roots: BTreeMap::new(),
             hidden: BTreeSet::new(),

@@ -4,6 +4,7 @@ use crate::disks;
 use crate::platform::{Message, Platform, Shared};
 use bytes::Bytes;
 use rand::RngExt;
+use rand::seq::SliceRandom;
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 use std::sync::{Arc, Mutex, MutexGuard};
@@ -61,7 +62,7 @@ impl Process {
         self.platform().map(|_| answer)
     }
 
-    /// Returns whether the bucket has left a first attempt unanswered.
+    /// Returns whether a first attempt has been left unanswered.
     fn times_out(&self, message: &Message) -> bool {
         let mut platform = self.platform.get();
         let is_silent = platform.happens(|it| it.silence);
@@ -95,8 +96,30 @@ impl Cluster for Process {
 
     fn write(&self, write: &Write) -> Result<Answer, Error> {
         let commit = Box::new(disks::request(write, self.random()));
-        self.send(Message::Commit(self.cluster, self.id, commit))
+        let staged = write.changes.staged.clone();
+        let history = self.platform.get().reading(self.site).history;
+        // Below level 5 a node refuses the request, and guard goes on only if it then reads another history.
+        assert!(staged.is_empty() || self.platform.get().can_stage || history != write.history);
+        self.send(Message::Commit(self.cluster, self.id, commit, staged))
             .map(Option::unwrap)
+    }
+
+    fn stage(&self, last: &Entry, objects: &[(Bytes, Bytes)]) -> Result<bool, Error> {
+        if !self.platform()?.can_stage {
+            return Ok(false);
+        }
+        let mut objects = objects.to_vec();
+        objects.shuffle(&mut self.platform.get().rng);
+        for object in objects {
+            let message = Message::Stage(self.cluster, last.clone(), object);
+            self.times_out(&message);
+            self.send(message)?;
+        }
+        let interruption = self.platform.get().after_staging.take();
+        if let Some(interrupt) = interruption {
+            interrupt(&self.platform);
+        }
+        Ok(true)
     }
 
     fn anchor(&self, _: u64, _: History) -> Result<(), Error> {

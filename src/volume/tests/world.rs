@@ -128,6 +128,12 @@ impl World {
         }
     }
 
+    /// Gives each operation a record of its own, so that most commits have a backlog.
+    pub(crate) fn split_records(&mut self, can_stage: bool) {
+        self.settings.record_bytes = 1;
+        self.platform.get().can_stage = can_stage;
+    }
+
     fn count(&mut self, event: &'static str) {
         *self.events.entry(event).or_default() += 1;
         self.trace.push(format!("  {event}"));
@@ -238,6 +244,7 @@ impl World {
                 "garbage stays"
             );
         }
+        self.events.insert("staged", self.platform.get().staged);
         self.events.insert("expired", self.oracle.expired);
         std::mem::take(&mut self.events)
     }

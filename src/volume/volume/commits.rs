@@ -1,4 +1,5 @@
 //! What the next commit holds. One is in flight at a time, and it takes every operation that has queued up meanwhile.
+//! What does not fit in its request becomes further records, which are stored ahead of it.
 
 use super::Volume;
 use crate::cipher;
@@ -11,6 +12,7 @@ use crate::objects::{
 use crate::ports::{Keys, ObjectChanges, Room};
 use crate::record::{Body, Trailer};
 use bytes::Bytes;
+use std::collections::VecDeque;
 
 /// Packs that share a commit with the program's operations, and so delay them.
 const PACKS_BYTES_MAX: u64 = 384 << 10;
@@ -18,6 +20,8 @@ const PACKS_BYTES_MAX: u64 = 384 << 10;
 const BULK_BYTES: u64 = 4 << 20;
 /// After that, a bulk load goes through the cluster after all.
 const BULK_TICKS_MAX: u32 = 10;
+/// The records of one commit. Its first operation waits for all of them.
+const RECORDS_MAX: usize = 16;
 /// With this much free, a volume is no longer reported as full.
 const FREE_BYTES_MIN: u64 = 1 << 20;
 
@@ -27,24 +31,36 @@ pub(crate) struct Commit {
     pub has_root: bool,
     /// The approval whose change this commit completes.
     pub completes: Option<ApprovalId>,
-    /// Until it is encrypted.
-    body: Option<Body>,
-    /// The last operation of the record, if there is one.
-    last: Option<Op>,
+    /// The records after the first, which do not fit in the request.
+    pub backlog: Vec<(Bytes, Bytes)>,
+    /// How many of them ordinary writes have stored, because the cluster cannot stage objects.
+    pub backlog_stored: usize,
+    /// The records, until they are encrypted.
+    bodies: VecDeque<Body>,
+    /// The last operation of each record.
+    lasts: Vec<Op>,
     /// How many objects it takes from the outbox.
     sent: usize,
 }
 
 impl Commit {
-    /// Encrypts the commit's record. This is a separate step so that it runs without the volume's lock.
+    fn push(&mut self, body: Body) {
+        self.lasts.push(Op(body.ops_before + body.ops.len() as u64));
+        self.bodies.push_back(body);
+    }
+
+    /// Encrypts the commit's records. This is a separate step so that it runs without the volume's lock.
     pub(crate) fn encrypt(&mut self, keys: &dyn Keys) -> Result<(), Error> {
-        if let Some(body) = &self.body {
+        while let Some(body) = self.bodies.front() {
             let record = body.encrypt(&self.head.hash, keys)?;
             self.head.hash = cipher::hash(&record);
             let name = record_name(self.head.next, &self.head.hash);
-            self.changes.puts.push((name, record));
+            match self.bodies.len() == self.lasts.len() {
+                true => self.changes.puts.push((name, record)),
+                false => self.backlog.push((name, record)),
+            }
             self.head.next += 1;
-            self.body = None;
+            self.bodies.pop_front();
         }
         Ok(())
     }
@@ -126,8 +142,10 @@ impl Volume {
             },
             has_root: false,
             completes: None,
-            body: None,
-            last: None,
+            backlog: Vec::new(),
+            backlog_stored: 0,
+            bodies: VecDeque::new(),
+            lasts: Vec::new(),
             sent: 0,
         };
         let mut bytes = 0;
@@ -139,7 +157,12 @@ impl Volume {
             commit.changes.puts.push((name.clone(), value.clone()));
             commit.sent += 1;
         }
-        self.add_record(&mut commit, REQUEST_BYTES_MAX.saturating_sub(bytes));
+        let budget_bytes = REQUEST_BYTES_MAX.saturating_sub(bytes);
+        self.add_record(&mut commit, budget_bytes.min(self.settings.record_bytes));
+        // A root frees space, so it must not wait for records that need more.
+        if !commit.has_root {
+            self.add_backlog(&mut commit);
+        }
         self.add_deletes(&mut commit);
         commit
     }
@@ -166,7 +189,7 @@ impl Volume {
                 .deletes
                 .push(records_below(commit.head.first));
         }
-        (commit.has_root, commit.last) = (root.is_some(), Some(Op(before.0 + ops.len() as u64)));
+        commit.has_root = root.is_some();
         let has_metadata = std::mem::take(&mut self.is_metadata_changed) || root.is_some();
         let trailer = Trailer {
             time_s: self.now_s,
@@ -174,12 +197,29 @@ impl Volume {
             metadata: has_metadata.then(|| self.metadata.clone()),
             published: finished.and_then(|it| it.image.published.clone()),
         };
-        commit.body = Some(Body {
+        commit.push(Body {
             ops_before: before.0,
             ops,
             root,
             trailer,
         });
+    }
+
+    fn add_backlog(&self, commit: &mut Commit) {
+        while let Some(&before) = commit.lasts.last()
+            && self.requested > before
+            && commit.lasts.len() < RECORDS_MAX
+        {
+            commit.push(Body {
+                ops_before: before.0,
+                ops: self.log.take(before, self.settings.record_bytes),
+                root: None,
+                trailer: Trailer {
+                    time_s: self.now_s,
+                    ..Trailer::default()
+                },
+            });
+        }
     }
 
     fn add_deletes(&mut self, commit: &mut Commit) {
@@ -199,8 +239,11 @@ impl Volume {
             self.outbox_bytes -= cost_bytes(&value);
         }
         self.objects.apply(&commit.changes);
-        if let Some(last) = commit.last {
-            self.log.appended(commit.head, last);
+        for (name, record) in &commit.backlog {
+            self.objects.insert(name.clone(), record.clone());
+        }
+        for last in &commit.lasts {
+            self.log.appended(commit.head, *last);
             self.bulk_ticks = 0;
         }
         if commit.has_root {

@@ -15,15 +15,22 @@ use std::sync::{Mutex, PoisonError};
 use tokio::time::timeout;
 
 const WINDOW_BYTES: usize = 64 << 10;
+const IDLE_MAX: usize = 4;
 
-/// The connection of the last upload. Concurrent uploads open their own.
+/// The connections of the last uploads. Each concurrent upload needs its own.
 #[derive(Default)]
-pub(super) struct Idle(Mutex<Option<SendRequest<Body>>>);
+pub(super) struct Idle(Mutex<Vec<SendRequest<Body>>>);
 
 impl Idle {
-    fn replace(&self, sender: Option<SendRequest<Body>>) -> Option<SendRequest<Body>> {
+    fn take(&self) -> Option<SendRequest<Body>> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner).pop()
+    }
+
+    fn keep(&self, sender: SendRequest<Body>) {
         let mut idle = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        std::mem::replace(&mut idle, sender)
+        if idle.len() < IDLE_MAX {
+            idle.push(sender);
+        }
     }
 }
 
@@ -50,15 +57,15 @@ impl Channel {
             why: cause(url, &why),
         });
         let answer = collect(url, response, len_max).await?;
-        self.idle.replace(Some(sender));
+        self.idle.keep(sender);
         Ok(answer)
     }
 
     async fn uploader(&self) -> Result<SendRequest<Body>, BoxError> {
-        if let Some(mut sender) = self.idle.replace(None)
-            && sender.ready().await.is_ok()
-        {
-            return Ok(sender);
+        while let Some(mut sender) = self.idle.take() {
+            if sender.ready().await.is_ok() {
+                return Ok(sender);
+            }
         }
         let (stream, _) = connect(self.url(), &self.dialer.tls, b"http/1.1").await?;
         if key_hash(&stream) != Some(self.link.tls_spki) {

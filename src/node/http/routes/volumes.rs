@@ -19,12 +19,14 @@ use synod_api::errors::{APP_FORBIDDEN, OUTCOME_UNKNOWN};
 use synod_kv::{NamespaceCommand, Namespaces};
 use synod_log::{FeatureLevel, Handle};
 use synod_proof::volume::{
-    Commit, Committed, Get, List, OBJECTS_MAX, PAGE_LEN_MAX, VALUES_BYTES_MAX,
+    Commit, Committed, Get, List, OBJECTS_MAX, PAGE_LEN_MAX, Stage, VALUES_BYTES_MAX, check_names,
 };
 use synod_wire::Address;
 
 const LEVEL: FeatureLevel = FeatureLevel::V4;
 const FEATURE: &str = "Volumes";
+const STAGING_LEVEL: FeatureLevel = FeatureLevel::V5;
+const STAGING: &str = "Staged objects";
 
 fn app_of(requester: Requester) -> Result<Address, Problem> {
     requester.app().ok_or_else(|| {
@@ -37,8 +39,21 @@ fn app_of(requester: Requester) -> Result<Address, Problem> {
 fn parse<T: DeserializeOwned>(body: &[u8]) -> Result<T, Problem> {
     match postcard::take_from_bytes(body) {
         Ok((message, [])) => Ok(message),
-        Ok(_) | Err(_) => Err(bad("The body is not this route's message".to_owned())),
+        Ok(_) | Err(_) => Err(malformed()),
     }
+}
+
+fn malformed() -> Problem {
+    bad("The body is not this route's message".to_owned())
+}
+
+fn invalid(why: &str) -> Problem {
+    bad(format!("The request is invalid: {why}"))
+}
+
+fn capacity_bytes(node: &NodeBackend) -> Result<u64, Problem> {
+    let bytes = node.etcd.get().and_then(|it| it.apps_capacity_bytes());
+    bytes.ok_or_else(|| not_now("this node is starting", RETRY_AFTER_S))
 }
 
 /// The namespaces, with every commit that was acknowledged so far.
@@ -58,21 +73,34 @@ pub(super) async fn commit(
 ) -> Result<Response, Problem> {
     let app = app_of(requester)?;
     let (body, _share) = node.volumes.requests.read(app, body).await?;
-    let commit: Box<Commit> = parse(&body)?;
+    let (commit, staged): (Box<Commit>, Vec<Bytes>) = match postcard::take_from_bytes(&body) {
+        Ok((commit, [])) => (commit, Vec::new()),
+        Ok((commit, names)) => (commit, parse(names)?),
+        Err(_) => return Err(malformed()),
+    };
     drop(body);
     let checked = match commit.request.app == Some(app) {
-        true => commit.check(),
+        true => commit.check().and(check_names(staged.iter())),
         false => Err("it names another app id than the client certificate"),
     };
-    checked.map_err(|why| bad(format!("The request is invalid: {why}")))?;
+    checked.map_err(invalid)?;
     let skipped = skipped_signers(&headers).map_err(bad)?;
-    let log = writable(&node, LEVEL, FEATURE).await?;
+    let log = match staged.is_empty() {
+        true => writable(&node, LEVEL, FEATURE).await?,
+        false => writable(&node, STAGING_LEVEL, STAGING).await?,
+    };
     let asked = (Some(app), commit.request.nonce);
-    let capacity_bytes = node.etcd.get().and_then(|it| it.apps_capacity_bytes());
-    let command = NamespaceCommand::Commit {
-        commit,
-        capacity_bytes: capacity_bytes
-            .ok_or_else(|| not_now("this node is starting", RETRY_AFTER_S))?,
+    let capacity_bytes = capacity_bytes(&node)?;
+    let command = match staged.is_empty() {
+        true => NamespaceCommand::Commit {
+            commit,
+            capacity_bytes,
+        },
+        false => NamespaceCommand::CommitStaged {
+            commit,
+            staged,
+            capacity_bytes,
+        },
     };
     let response = log.handle::<Namespaces>().submit(command).await;
     let Ok(synod_kv::Response::Volume { id, room }) = response.map_err(failure)? else {
@@ -90,6 +118,34 @@ pub(super) async fn commit(
         json_response(to_json(&answer, 0).into())
     })
     .await
+}
+
+/// The answer says only that the request has been applied. The commit shows whether the objects were stored.
+pub(super) async fn stage(
+    Node(node): Node,
+    requester: Requester,
+    body: Body,
+) -> Result<Json<Value>, Problem> {
+    let app = app_of(requester)?;
+    let (body, _share) = node.volumes.requests.read(app, body).await?;
+    let stage: Box<Stage> = parse(&body)?;
+    drop(body);
+    stage.check().map_err(invalid)?;
+    let log = writable(&node, STAGING_LEVEL, STAGING).await?;
+    // A request without objects asks whether the cluster supports staging.
+    if !stage.puts.is_empty() {
+        let command = NamespaceCommand::Stage {
+            app,
+            stage,
+            capacity_bytes: capacity_bytes(&node)?,
+        };
+        _ = log
+            .handle::<Namespaces>()
+            .submit(command)
+            .await
+            .map_err(failure)?;
+    }
+    Ok(Json(json!({})))
 }
 
 pub(super) async fn list(

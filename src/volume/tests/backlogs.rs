@@ -1,0 +1,96 @@
+//! Commits whose records do not fit in one request, and what can happen before the last request.
+
+use crate::files::{inode, noise};
+use crate::lab::{FILE, KIB, Lab, MIB, NO_SNAPSHOTS, follower};
+use crate::platform::Shared;
+use synod_volume::*;
+
+/// A sync waits for five records.
+fn backlog() -> Lab {
+    let mut lab = Lab::new(true, 32 * MIB, NO_SNAPSHOTS);
+    lab.settings.record_bytes = 100 * KIB;
+    lab.restart();
+    for _ in 0..5 {
+        let data = noise(&mut lab.platform.get().rng, 64 << 10);
+        let offset = lab.file.len() as u64;
+        lab.file.extend_from_slice(&data);
+        let size = Change::Inode(FILE, inode(lab.file.len() as u64));
+        let mut volume = lab.volume.borrow_mut();
+        let op = volume.submit(vec![size, Change::Write(FILE, offset, data)]);
+        volume.request(op.unwrap());
+    }
+    lab
+}
+
+fn counter(platform: &Shared) -> u64 {
+    platform.get().reading(0).counter.unwrap().value
+}
+
+fn objects(platform: &Shared) -> usize {
+    platform.get().clusters[0].disks.view.objects.len()
+}
+
+fn assert_committed(lab: &Lab) {
+    let volume = lab.volume.borrow();
+    assert_eq!(volume.committed(), volume.last());
+    assert_eq!(lab.is_stored(), Ok(true));
+}
+
+#[test]
+fn a_backlog_advances_the_counter_once_if_the_cluster_can_stage() {
+    for (can_stage, writes) in [(true, 1), (false, 5)] {
+        let mut lab = backlog();
+        lab.platform.get().can_stage = can_stage;
+        let before = counter(&lab.platform);
+        lab.writer.commit(&lab.volume).unwrap();
+        assert_eq!(counter(&lab.platform) - before, writes);
+        assert_committed(&lab);
+    }
+}
+
+#[test]
+fn a_takeover_refuses_the_commit_and_removes_the_staged_records() {
+    let mut lab = backlog();
+    let (before, settings) = (objects(&lab.platform), lab.settings);
+    let old = lab.platform.get().reading(0).counter.unwrap();
+    lab.platform.get().after_staging = Some(Box::new(move |platform| {
+        assert_eq!(objects(platform), before + 4);
+        let (mut successor, reading) = follower(platform, settings);
+        successor.claim(&reading, Permission::Ordinary).unwrap();
+    }));
+    assert_eq!(lab.writer.commit(&lab.volume), Err(Error::Superseded));
+    let late = [("r late".into(), "record".into())];
+    assert_eq!(lab.writer.ports().cluster.stage(&old, &late), Ok(true));
+    assert_eq!(objects(&lab.platform), before);
+}
+
+#[test]
+fn a_cold_start_that_loses_staged_records_makes_the_copy_store_them_again() {
+    for can_stage in [true, false] {
+        let mut lab = backlog();
+        let disks = lab.platform.get().clusters[0].backup(0);
+        lab.platform.get().after_staging = Some(Box::new(move |platform| {
+            platform.get().clusters[0].cold_start(disks);
+            // The disks may be from before feature level 5.
+            platform.get().can_stage = can_stage;
+        }));
+        lab.writer.commit(&lab.volume).unwrap();
+        assert_committed(&lab);
+    }
+}
+
+#[test]
+fn a_commit_is_refused_while_a_staged_record_is_missing() {
+    let mut lab = backlog();
+    let (before, disks) = (
+        counter(&lab.platform),
+        lab.platform.get().clusters[0].disks.clone(),
+    );
+    lab.platform.get().after_staging = Some(Box::new(|platform| {
+        platform.get().clusters[0].disks = disks
+    }));
+    assert_eq!(lab.writer.commit(&lab.volume), Err(Error::Full));
+    assert_eq!(counter(&lab.platform), before);
+    lab.writer.commit(&lab.volume).unwrap();
+    assert_committed(&lab);
+}
