@@ -1,5 +1,5 @@
 #!/usr/bin/env python3
-"""Measures the replicated directory: commits and reads beside the local disk, a standby's start, and growth."""
+"""Measures a volume: commits and reads beside the local disk, a standby's start, and growth."""
 
 import argparse
 import asyncio

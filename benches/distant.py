@@ -4,7 +4,6 @@
 It needs root, PostgreSQL, SeaweedFS's `weed` and `rclone`.
 """
 
-import argparse
 import contextlib
 import os
 import re
@@ -15,15 +14,14 @@ from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
-import clusters
 from clusters import Cluster, say
-from harness import guarded, seaweedfs
+from harness import seaweedfs
 from harness.guarded import Machines
 from harness.postgres import FIRST_PORT, Database, sql
-from harness.tools import enter_own_network, run, running, until
+from harness.tools import run, running, until
 
 from directory import ONE_WAY_MS, delayed_port
-from volume import CLIENTS, MIB, SECONDS, WARM_UP_SECONDS, load, pgbench_template, synchronous_pair
+from volume import CLIENTS, MIB, SECONDS, WARM_UP_SECONDS, load, main, pgbench_template, synchronous_pair
 
 BUCKET_ONE_WAY_MS = 15
 FILE_MIB = 256
@@ -148,25 +146,5 @@ def replies(cluster: Cluster, machines: Machines, bucket: seaweedfs.Bucket, scal
         say(f"| {name} | {waiting:,.0f} | {held:,.0f} | {held / waiting:.1f} | {against} |")
 
 
-def main() -> None:
-    parts = {"files": files, "replies": replies}
-    parser = argparse.ArgumentParser(description=__doc__)
-    parser.add_argument("--scale", type=float, default=100.0, help="percent of the full durations and sizes")
-    parser.add_argument("--only", choices=parts, help="run one part")
-    arguments = parser.parse_args()
-    enter_own_network()
-    os.environ["SYNOD_KV_APP_QUOTA"] = "256"
-    say(re.findall(r"model name\s*: (.*)", Path("/proc/cpuinfo").read_text())[0] + "\n")
-    for name, part in parts.items():
-        if arguments.only in (None, name):
-            with (
-                seaweedfs.bucket(has_tls=False) as bucket,
-                clusters.settled_synod("--apps", 1) as cluster,
-                guarded.machines(cluster) as machines,
-            ):
-                part(cluster, machines, bucket, arguments.scale / 100)
-            say("")
-
-
 if __name__ == "__main__":
-    main()
+    main(__doc__, {"files": files, "replies": replies})

@@ -1,5 +1,5 @@
 #!/usr/bin/env python3
-"""Measures PostgreSQL in a replicated directory with a bucket: its size limits, the bucket's growth, and pgbench.
+"""Measures PostgreSQL in a volume with a bucket: its size limits, the bucket's growth, and pgbench.
 
 It needs root, PostgreSQL, SeaweedFS's `weed`, and 15 GB of disk space.
 """
@@ -13,7 +13,7 @@ import shutil
 import subprocess
 import threading
 import time
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from pathlib import Path
 
 import clusters
@@ -189,19 +189,20 @@ def speed(cluster: Cluster, machines: Machines, bucket: seaweedfs.Bucket, scale:
             holder = database.start(folder=holder.copy.folder).ready()
         os.sync()
         before = [holder.metric(it) for it in ("commit_seconds_total", "commits_total")]
-        row(f"replicated directory, {place}", holder.port)
+        row(f"volume, {place}", holder.port)
         seconds, commits = holder.metric("commit_seconds_total") - before[0], holder.metric("commits_total") - before[1]
         say(f"| one of guard's commits, {place} | | | {1000 * seconds / commits:.0f} ms |")
 
 
-def main() -> None:
-    parts = {"size": size, "growth": growth, "speed": speed}
-    parser = argparse.ArgumentParser(description=__doc__)
+def main(description: str, parts: dict[str, Callable[[Cluster, Machines, seaweedfs.Bucket, float], None]]) -> None:
+    """Runs each part with a new cluster and bucket."""
+    parser = argparse.ArgumentParser(description=description)
     parser.add_argument("--scale", type=float, default=100.0, help="percent of the full durations and sizes")
     parser.add_argument("--only", choices=parts, help="run one part")
     arguments = parser.parse_args()
     enter_own_network()
     os.environ["SYNOD_KV_APP_QUOTA"] = "256"
+    say(re.findall(r"model name\s*: (.*)", Path("/proc/cpuinfo").read_text())[0] + "\n")
     for name, part in parts.items():
         if arguments.only in (None, name):
             with (
@@ -214,4 +215,4 @@ def main() -> None:
 
 
 if __name__ == "__main__":
-    main()
+    main(__doc__, {"size": size, "growth": growth, "speed": speed})

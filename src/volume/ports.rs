@@ -143,6 +143,10 @@ pub struct Answer {
 pub trait Cluster: Send + Sync {
     fn read(&self) -> Result<Reading, Error>;
     fn write(&self, write: &Write) -> Result<Answer, Error>;
+    /// Whether [`Self::stage`] is likely to be faster than further commits. It does not block.
+    fn should_stage(&self) -> bool {
+        false
+    }
     /// Stores objects ahead of a write, several at once, if the counter is still at `last` and they fit. Returns whether
     /// the cluster supports that. Only the write shows whether they were stored.
     fn stage(&self, _last: &Entry, _: &[(Bytes, Bytes)]) -> Result<bool, Error> {

@@ -125,7 +125,7 @@ impl Writer {
     }
 
     fn begin_commit(&self, volume: &impl Access) -> Commit {
-        let mut commit = volume.with(|it| it.begin_commit());
+        let mut commit = volume.with(|it| it.begin_commit(&*self.ports.cluster));
         commit.completes = self.completion.and_then(|it| match it {
             Completion::Next(approval) => Some(approval),
             Completion::WithRoot(approval) => commit.has_root.then_some(approval),
@@ -143,16 +143,28 @@ impl Writer {
             (note.state, note.restored) = (State::Ready, approval);
             note.approvals = note.approvals.saturating_add(1);
         }
-        let room = loop {
-            // A cold start can undo the staging and leave the counter as it is, so each attempt stages again.
-            self.store_backlog(commit)?;
-            if let Some(room) = self.try_write(&note, &commit.changes)? {
-                break room;
-            }
-        };
+        let room = self.write_with_backlog(&note, commit)?;
         self.note = note;
         self.completion.take_if(|_| commit.completes.is_some());
         Ok(room)
+    }
+
+    fn write_with_backlog(&mut self, note: &Note, commit: &mut Commit) -> Result<Room, Error> {
+        // A copy that waits for its owner retries every second, and must not send its whole backlog each time.
+        if self.obstacle.is_some() && !commit.changes.staged.is_empty() {
+            match self.try_write(note, &commit.changes) {
+                Ok(Some(room)) => return Ok(room),
+                Ok(None) | Err(Error::Full) => {}
+                Err(why) => return Err(why),
+            }
+        }
+        loop {
+            // A cold start can undo the staging and leave the counter as it is, so each attempt stages again.
+            self.store_backlog(commit)?;
+            if let Some(room) = self.try_write(note, &commit.changes)? {
+                return Ok(room);
+            }
+        }
     }
 
     /// Stores the records that do not fit in the commit's request.
@@ -171,6 +183,7 @@ impl Writer {
         for record in rest {
             let changes = ObjectChanges {
                 puts: vec![record.clone()],
+                is_full: commit.changes.is_full,
                 ..ObjectChanges::default()
             };
             self.write(&self.note.clone(), &changes)?;
@@ -348,13 +361,16 @@ impl Writer {
         self.obstacle = None;
         self.completion = Some(Completion::Next(self.note.restored));
         if let Some(commit) = &mut self.in_flight {
-            (commit.completes, commit.backlog_stored) = (None, 0);
+            commit.completes = None;
         }
     }
 
     /// The cluster's own objects stay until the next audit, unless there is no room for both.
     fn store_again(&mut self, note: Note, volume: &impl Access) -> Result<(), Error> {
-        let (objects, wanted) = volume.with(|it| (it.objects().clone(), it.wanted_bytes()));
+        let (mut objects, wanted) = volume.with(|it| (it.objects().clone(), it.wanted_bytes()));
+        for (name, record) in self.in_flight.iter().flat_map(|it| &it.backlog) {
+            objects.insert(name.clone(), record.clone());
+        }
         let mut rest = objects.iter().peekable();
         loop {
             let (mut changes, mut bytes) = (ObjectChanges::default(), 0);
@@ -383,6 +399,9 @@ impl Writer {
         }
         if note.needs_anchor {
             self.anchor(&note)?;
+        }
+        if let Some(commit) = &mut self.in_flight {
+            commit.backlog_stored = commit.backlog.len();
         }
         self.storing_again = None;
         Ok(())

@@ -1,4 +1,4 @@
-"""The tests of a replicated directory with a bucket. `tests/volume/run` runs this file."""
+"""The tests of a volume with a bucket. `tests/volume/run` runs this file."""
 
 import argparse
 import re

@@ -1,6 +1,6 @@
 //! Makes every data folder of a whole application a named volume, which is what guard protects.
 //!
-//! A volume's name selects its folder in the replicated directory. So a new name depends only on the path that it
+//! A Docker volume's name selects its folder in guard's volume. So a new name depends only on the path that it
 //! replaces, and never on the rest of the file.
 
 use super::image::{self, Inspect};

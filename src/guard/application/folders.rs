@@ -1,4 +1,4 @@
-//! The volumes' folders in the replicated directory.
+//! The folders of the Docker volumes in guard's volume.
 //!
 //! A new folder has a *mark* from before it exists until it is ready, and no client can reach it meanwhile. Only a marked
 //! folder is ever emptied. So data that came by an import, an adoption or a restore is safe without any record of its own.

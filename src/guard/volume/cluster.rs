@@ -9,7 +9,6 @@ use futures_util::stream::{self, StreamExt};
 use rand_core::{OsRng, RngCore};
 use std::collections::BTreeMap;
 use std::future::ready;
-use std::slice;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
@@ -17,6 +16,7 @@ use synod_client::{Hash, KeyEpoch, VolumeBackups, VolumeReading, VolumeSummary, 
 use synod_volume::{
     Answer, Backups, Cluster, Entry, Epoch, Error, History, Keys, Position, Reading, Room, Write,
 };
+use tokio::time::timeout;
 use zeroize::Zeroizing;
 
 pub(super) const KEY_DOMAIN: &str = "synod/directory/v2";
@@ -26,6 +26,20 @@ const ANCHOR_REPORT_INTERVAL: Duration = Duration::from_secs(15);
 const BACKUPS_TIMEOUT: Duration = Duration::from_secs(3);
 /// A node holds this many records of one application in memory.
 const STAGES_AT_ONCE: usize = 4;
+/// It ends a concurrent request before the client gives up on the node.
+const STAGE_TIMEOUT: Duration = Duration::from_secs(3);
+/// How long commits have only one record after staging has failed.
+const STAGING_PAUSE: Duration = Duration::from_secs(60);
+const REFUSAL_PAUSE: Duration = Duration::from_millis(500);
+
+/// What became of the last objects that guard has tried to stage.
+#[derive(Clone, Copy)]
+enum Staging {
+    Unknown,
+    Works,
+    /// The cluster lacks feature level 5, or was too slow.
+    Failed(Instant),
+}
 
 pub(super) struct Nodes {
     session: Arc<Session>,
@@ -35,8 +49,7 @@ pub(super) struct Nodes {
     summary: Mutex<Option<VolumeSummary>>,
     /// This copy is stopping cleanly, so its writes name no holder.
     is_leaving: AtomicBool,
-    /// The last objects were staged, so the next ones need not ask whether the cluster supports that.
-    can_stage: AtomicBool,
+    staging: Mutex<Staging>,
     secrets: Mutex<BTreeMap<Epoch, Zeroizing<[u8; 32]>>>,
 }
 
@@ -64,7 +77,7 @@ impl Nodes {
             history: Mutex::default(),
             summary: Mutex::new(summary),
             is_leaving: AtomicBool::new(false),
-            can_stage: AtomicBool::new(false),
+            staging: Mutex::new(Staging::Unknown),
             secrets: Mutex::default(),
         }
     }
@@ -137,7 +150,12 @@ impl Nodes {
         let found = reading.counter.as_ref().map(identity);
         let is_expected =
             found == write.last.map(identity) || found.is_some_and(|(_, it)| it == write.digest);
-        let may_lack_level = !write.changes.staged.is_empty() && reading.history != write.history;
+        // One node may have claimed falsely that the cluster can stage. The writer then has to ask again.
+        let may_lack_level = !write.changes.staged.is_empty() && found == write.last.map(identity);
+        if may_lack_level {
+            *lock(&self.staging) = Staging::Unknown;
+            tokio::time::sleep(REFUSAL_PAUSE).await;
+        }
         Ok((!is_expected || may_lack_level).then(|| Answer {
             reading,
             is_full: false,
@@ -263,29 +281,33 @@ impl Cluster for Nodes {
         })
     }
 
+    fn should_stage(&self) -> bool {
+        match *lock(&self.staging) {
+            Staging::Unknown | Staging::Works => true,
+            Staging::Failed(at) => at.elapsed() > STAGING_PAUSE,
+        }
+    }
+
     fn stage(&self, last: &Entry, objects: &[(Bytes, Bytes)]) -> Result<bool, Error> {
         let stage = |puts| self.volume.stage((last.value, Hash(last.digest)), puts);
-        if !self.can_stage.swap(false, Ordering::Relaxed)
-            && !self.retry(async || stage(&[]).await)?
-        {
+        let known = std::mem::replace(&mut *lock(&self.staging), Staging::Failed(Instant::now()));
+        if !matches!(known, Staging::Works) && !self.retry(async || stage(&[]).await)? {
             return Ok(false);
         }
-        let results = stream::iter(objects.chunks(1))
-            .map(stage)
-            .buffered(STAGES_AT_ONCE);
-        let staged = results
-            .take_while(|it| ready(matches!(it, Ok(true))))
-            .count();
-        let staged = self.session.wait_for(async { Ok(staged.await) })?;
+        let requests = stream::iter(objects.chunks(1)).map(|it| timeout(STAGE_TIMEOUT, stage(it)));
+        let staged = requests
+            .buffered(STAGES_AT_ONCE)
+            .take_while(|it| ready(matches!(it, Ok(Ok(true)))));
+        let staged = self.session.wait_for(async { Ok(staged.count().await) })?;
+        if staged == objects.len() {
+            *lock(&self.staging) = Staging::Works;
+        }
         // The link may be too slow for several requests at once.
-        for object in &objects[staged..] {
-            if !self
-                .retry(async || Ok(stage(&[]).await? && stage(slice::from_ref(object)).await?))?
-            {
+        for object in objects[staged..].chunks(1) {
+            if !self.retry(async || Ok(stage(&[]).await? && stage(object).await?))? {
                 return Ok(false);
             }
         }
-        self.can_stage.store(true, Ordering::Relaxed);
         Ok(true)
     }
 
@@ -312,7 +334,7 @@ impl Cluster for Nodes {
 
     fn backups(&self) -> Result<Backups, Error> {
         self.session.wait_for(async {
-            let backups = tokio::time::timeout(BACKUPS_TIMEOUT, self.ask_for_backups()).await;
+            let backups = timeout(BACKUPS_TIMEOUT, self.ask_for_backups()).await;
             Ok(backups
                 .ok()
                 .and_then(Result::ok)

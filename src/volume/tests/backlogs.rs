@@ -94,3 +94,14 @@ fn a_commit_is_refused_while_a_staged_record_is_missing() {
     lab.writer.commit(&lab.volume).unwrap();
     assert_committed(&lab);
 }
+
+#[test]
+fn a_copy_that_waits_for_its_owner_does_not_stage_again() {
+    let mut lab = backlog();
+    let disks = lab.platform.get().clusters[0].backup(0);
+    lab.platform.get().clusters[0].restore(disks);
+    for _ in 0..3 {
+        assert_eq!(lab.writer.commit(&lab.volume), Err(Error::Behind));
+        assert_eq!(lab.platform.get().staged, 4);
+    }
+}

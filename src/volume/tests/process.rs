@@ -97,11 +97,20 @@ impl Cluster for Process {
     fn write(&self, write: &Write) -> Result<Answer, Error> {
         let commit = Box::new(disks::request(write, self.random()));
         let staged = write.changes.staged.clone();
-        let history = self.platform.get().reading(self.site).history;
-        // Below level 5 a node refuses the request, and guard goes on only if it then reads another history.
-        assert!(staged.is_empty() || self.platform.get().can_stage || history != write.history);
+        if !staged.is_empty() && !self.platform.get().can_stage {
+            // A node refuses the request, and guard reads the counter instead.
+            return Ok(Answer {
+                reading: self.read()?,
+                is_full: false,
+                room: Room::default(),
+            });
+        }
         self.send(Message::Commit(self.cluster, self.id, commit, staged))
             .map(Option::unwrap)
+    }
+
+    fn should_stage(&self) -> bool {
+        true
     }
 
     fn stage(&self, last: &Entry, objects: &[(Bytes, Bytes)]) -> Result<bool, Error> {

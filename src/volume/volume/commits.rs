@@ -9,7 +9,7 @@ use crate::note::{ApprovalId, Head};
 use crate::objects::{
     REQUEST_BYTES_MAX, REQUEST_OBJECTS_MAX, cost_bytes, only, pack_name, record_name, records_below,
 };
-use crate::ports::{Keys, ObjectChanges, Room};
+use crate::ports::{Cluster, Keys, ObjectChanges, Room};
 use crate::record::{Body, Trailer};
 use bytes::Bytes;
 use std::collections::VecDeque;
@@ -33,7 +33,7 @@ pub(crate) struct Commit {
     pub completes: Option<ApprovalId>,
     /// The records after the first, which do not fit in the request.
     pub backlog: Vec<(Bytes, Bytes)>,
-    /// How many of them ordinary writes have stored, because the cluster cannot stage objects.
+    /// How many of them ordinary writes have stored, so that they need no staging.
     pub backlog_stored: usize,
     /// The records, until they are encrypted.
     bodies: VecDeque<Body>,
@@ -128,11 +128,11 @@ impl Volume {
         self.trash.insert(name);
     }
 
-    pub(crate) fn begin_commit(&mut self) -> Commit {
+    pub(crate) fn begin_commit(&mut self, cluster: &dyn Cluster) -> Commit {
         let reserve_bytes = self.wanted_bytes();
         // Operations that are accepted from now on must not count on what this commit gives back.
         self.room.reserved_bytes = self.room.reserved_bytes.min(reserve_bytes);
-        self.needs_refresh = false;
+        let is_refresh = std::mem::take(&mut self.needs_refresh);
         let mut commit = Commit {
             head: self.log.head(),
             changes: ObjectChanges {
@@ -159,11 +159,12 @@ impl Volume {
         }
         let budget_bytes = REQUEST_BYTES_MAX.saturating_sub(bytes);
         self.add_record(&mut commit, budget_bytes.min(self.settings.record_bytes));
-        // A root frees space, so it must not wait for records that need more.
-        if !commit.has_root {
+        self.add_deletes(&mut commit);
+        // A backlog would delay whoever waits for a refresh or a checkpoint, and cannot use what the deletes free.
+        let is_plain = !is_refresh && commit.sent == 0 && commit.changes.deletes.is_empty();
+        if is_plain && cluster.should_stage() {
             self.add_backlog(&mut commit);
         }
-        self.add_deletes(&mut commit);
         commit
     }
 
