@@ -176,7 +176,11 @@ async fn first_start(
 }
 
 async fn watch(application: &Application) -> Result<Infallible> {
-    let mut watch = Watch::default();
+    let checked = application
+        .databases
+        .iter()
+        .filter(|it| it.health_check.is_some());
+    let mut watch = Watch::new(checked.map(|it| it.service.clone()).collect());
     while !watch.gives_up() {
         let containers = engine::containers().await.ok();
         watch

@@ -56,6 +56,9 @@ pub(super) fn first_start(service: &str, containers: &[Container]) -> FirstStart
 /// Follows an application after `compose up` has succeeded.
 #[derive(Default)]
 pub(super) struct Watch {
+    /// The services whose health check comes from a preset. It only delays the opening of the ports, because a database
+    /// also fails it during a later crash recovery, which a failover would only repeat.
+    preset_checks: BTreeSet<String>,
     /// Every health check has had its first result.
     has_started: bool,
     was_up: bool,
@@ -65,6 +68,13 @@ pub(super) struct Watch {
 }
 
 impl Watch {
+    pub(super) fn new(preset_checks: BTreeSet<String>) -> Self {
+        Self {
+            preset_checks,
+            ..Self::default()
+        }
+    }
+
     /// `containers` is `None` if the engine has not answered. The services may still work, so their ports stay open.
     pub(super) fn observe(&mut self, ports: &[Port], containers: Option<&[Container]>) -> Report {
         let is_starting = |it: &&Container| it.life == Life::Running(Health::Starting);
@@ -91,8 +101,12 @@ impl Watch {
                 };
                 let open = BTreeSet::from_iter(ports.iter().filter(listens).map(|it| it.public));
                 self.expected.extend(&open);
+                let is_exempt = |it: &Container| {
+                    matches!(it.life, Life::Running(_)) && self.preset_checks.contains(&it.service)
+                };
                 let fault = containers
                     .iter()
+                    .filter(|it| !is_exempt(it))
                     .find_map(fault)
                     .or_else(|| self.silent_port(ports, &open));
                 (open, fault)
@@ -225,6 +239,24 @@ mod tests {
             assert!(!gives_up_after(FAILURES_MAX - 1, Life::Down));
         }
         assert!(gives_up_after(1, Life::Down));
+    }
+
+    #[test]
+    fn a_presets_check_delays_the_ports_and_never_makes_a_copy_give_up() {
+        let mut watch = Watch::new(["web".to_owned()].into());
+        let [starting, failing] = [Health::Starting, Health::Failing].map(Life::Running);
+        for (web, expected) in [
+            (starting, ("starting", vec![])),
+            (PASSING, ("up", vec![8080])),
+            (starting, ("up", vec![8080])),
+            (failing, ("up", vec![8080])),
+        ] {
+            for _ in 0..2 * FAILURES_MAX {
+                assert_eq!(observe(&mut watch, &[80], web), expected);
+                assert!(!watch.gives_up());
+            }
+        }
+        assert_eq!(observe(&mut watch, &[80], Life::Down).0, "unhealthy");
     }
 
     #[test]
