@@ -129,7 +129,7 @@ impl Format2 {
                 match work(&context, &mut lock(&follower)) {
                     Ok(value) => return Ok(value),
                     Err(Setback::Failed(why)) => return Err(why),
-                    Err(Setback::Damaged(pack)) => return Err(Error::Damaged(pack).into()),
+                    Err(Setback::Damaged(pack)) => return Err(unreadable(&context, pack)),
                     Err(Setback::Changed) => {}
                 }
             }
@@ -141,6 +141,15 @@ impl Format2 {
             return Err(self.context.session.stopped().await);
         }
         result.map_err(anyhow::Error::from)?
+    }
+}
+
+/// Why a start cannot read this pack. A bucket that has nothing of the volume is more likely wrong than damaged.
+fn unreadable(context: &Context, pack: PackId) -> Failure {
+    // With `--from-bucket`, the pack may be one of that bucket.
+    match context.original.is_none() && context.ports.bucket.lacks(pack.volume) {
+        true => Error::OtherBucket(pack.volume).into(),
+        false => Error::Damaged(pack).into(),
     }
 }
 
@@ -220,7 +229,7 @@ impl Engine for Format2 {
         let waits = self.has_waited.get() || self.awaits_approval;
         self.context.begin_start();
         let attempt = self.blocking(move |context, follower| match context.take_over(follower) {
-            Err(Setback::Damaged(pack)) if waits => Ok(Err(Error::Damaged(pack).into())),
+            Err(Setback::Damaged(pack)) if waits => Ok(Err(unreadable(context, pack))),
             other => other.map(Ok),
         });
         let claimed = match attempt.await {
