@@ -21,6 +21,8 @@ pub struct KeySource<'a> {
     pub keystore: Option<&'a str>,
     /// If it is empty, the password is read from the terminal.
     pub password_file: &'a str,
+    /// The name of the command's switch for a cold wallet, if it has one.
+    pub cold_flag: Option<&'static str>,
 }
 
 /// Opens the key. The caller checks whose it is.
@@ -29,9 +31,12 @@ pub fn open(source: KeySource<'_>, chain_id: u64) -> anyhow::Result<Wallet> {
         return unlock(&keystore, source.password_file);
     }
     let Some(raw) = crate::variable(RAW).map(Zeroizing::new) else {
+        let cold = source
+            .cold_flag
+            .map(|it| format!(". For a cold wallet, pass --{it}"));
         bail!(
-            "no signing key. Pass --keystore FILE, or set {RAW} on the development chain (id {DEVELOPMENT_CHAIN}). For \
-             a cold wallet, use --unsigned with `synod contract`, or --print with adopt, leave and recover"
+            "no signing key. Pass --keystore FILE, or set {RAW} on the development chain (id {DEVELOPMENT_CHAIN}){}",
+            cold.unwrap_or_default()
         );
     };
     ensure!(

@@ -21,6 +21,10 @@ pub(super) fn source(args: &ArgMatches) -> KeySource<'_> {
     KeySource {
         keystore: args.get_one::<String>("keystore").map(String::as_str),
         password_file: text(args, "password-file"),
+        // A switch always has a value, so this finds those that the command has.
+        cold_flag: ["print", "unsigned"]
+            .into_iter()
+            .find(|id| args.try_contains_id(id).is_ok_and(|it| it)),
     }
 }
 
