@@ -1,14 +1,15 @@
 //! `apps/NAME/address.json`, with which `synod connect`, `synod app` and `synod check` find and verify an application.
 //! It holds no secret, so clients can have a copy.
 
-use crate::journal::APPS;
-use anyhow::{Context, Result, ensure};
+use crate::journal::{self, APPS};
+use anyhow::{Context, Result, bail, ensure};
 use futures_util::future::join_all;
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
+use std::io::ErrorKind;
 use std::path::Path;
 use synod_net::application::control::{self, CopyStatus};
-use synod_net::application::{Identity, Route};
+use synod_net::application::{Error, Identity, Route};
 
 pub(crate) const FILE: &str = "address.json";
 
@@ -55,13 +56,18 @@ impl AppAddress {
         } else {
             deployment.to_owned()
         };
-        let mut all = Self::all(&dir)?;
+        let (mut all, key) = (Self::all(&dir)?, synod_input::key(name));
+        ensure!(
+            all.contains_key(&key) || !journal::is_removed(&dir, &key),
+            "{key} was removed from the deployment file, and its CVMs are stopped. To start it again, put [app.{key}] \
+             back, and run synod deploy"
+        );
         ensure!(
             !all.is_empty(),
             "{} has no application. Pass the folder that synod deploy has written as --deployment",
             dir.display()
         );
-        all.remove(&synod_input::key(name)).with_context(|| {
+        all.remove(&key).with_context(|| {
             let names = Vec::from_iter(all.keys().map(String::as_str)).join(", ");
             format!(
                 "{} has no application {name}. It has: {names}",
@@ -114,7 +120,15 @@ impl AppAddress {
 
     /// A copy's verified status, and the DER of the app's CA.
     pub async fn status(&self, copy: &str) -> Result<(CopyStatus, Vec<u8>)> {
-        Ok(self.identity()?.status(self.route(copy)?).await?)
+        match self.identity()?.status(self.route(copy)?).await {
+            // A gateway closes the connection if it cannot reach the guest.
+            Err(Error::Unreachable(gateway, why)) if why.kind() == ErrorKind::UnexpectedEof => {
+                bail!(
+                    "no answer through {gateway}. If its CVM has stopped, `synod deploy` starts it"
+                )
+            }
+            other => Ok(other?),
+        }
     }
 
     pub async fn statuses(&self) -> BTreeMap<&str, Result<CopyStatus>> {

@@ -19,9 +19,10 @@ mod tests;
 
 pub(crate) use site::Site;
 
+use crate::absent::{self, Group, Presence};
 use crate::address::{self, AppAddress};
 use crate::file::App;
-use crate::journal::{self, Journal};
+use crate::journal::{self, Cvm, Journal};
 use crate::keys::{open_deployer, open_owner};
 use crate::payer::{self, Account, Payer, Unsigned};
 use crate::provider::Provider;
@@ -103,11 +104,12 @@ impl Site<'_> {
                 .try_for_each(summary::show_preview);
         }
         let cluster = Published::open(&self.folder.path)?;
-        if self.options.restore.is_some() {
-            return self.after_restore(&cluster, wallet).await;
-        }
+        let apps = match self.options.restore {
+            Some(_) => self.after_restore(&cluster, wallet.as_ref()).await?,
+            None => Vec::from_iter(&self.spec.applications),
+        };
         let mut failures = Vec::new();
-        for app in &self.spec.applications {
+        for app in apps {
             let Err(why) = Box::pin(self.converge_one(app, &cluster, &mut wallet)).await else {
                 continue;
             };
@@ -123,6 +125,9 @@ impl Site<'_> {
             } else {
                 why.context(format!("[app.{}]", app.name))
             });
+        }
+        if self.options.restore.is_some() {
+            return finish(failures);
         }
         for (name, journal) in journal::of_applications(self.folder) {
             let is_gone = journal.application.as_ref().is_none_or(|it| it.is_removed)
@@ -165,13 +170,20 @@ impl Site<'_> {
         );
         let facts = application.observe(&at).await?;
         let steps = plan::plan(&facts);
+        let stops_copy = |it: &Step| matches!(it, Step::Update(_) | Step::Delete(_));
+        ensure!(
+            options.restore.is_none() || !steps.iter().any(stops_copy),
+            "a copy has returned, and may have the only newest data. Run: synod app status {}",
+            app.name
+        );
         if steps.is_empty() {
             summary::show_state(&application).await?;
             return Ok(());
         }
         application.check_plan(&facts).await?;
         admission::check(&application, facts.admission.as_ref())?;
-        let cost = summary::show(&application, &steps, at.fee_wei().await?)?;
+        let quota = admission::describe_quota(cluster, facts.admission.as_ref()).await?;
+        let cost = summary::show(&application, &steps, &quota, at.fee_wei().await?)?;
         if options.plan_only {
             return Ok(());
         }
@@ -190,7 +202,7 @@ impl Site<'_> {
             self.owner
         );
         confirmed(
-            "Take these steps?",
+            "Continue?",
             options.never_asks || steps == [Step::AwaitService],
         )?;
         let mut payer = Payer {
@@ -207,25 +219,67 @@ impl Site<'_> {
         summary::show_state(&application).await
     }
 
-    /// Restarts no copy, because one may hold the only newest data. It needs no compose file either.
-    async fn after_restore(&self, cluster: &Published, wallet: Option<Wallet>) -> Result<()> {
+    /// Returns the applications that have lost every CVM, and so get new ones in this run. The others are left alone,
+    /// because a copy may hold the only newest data. They need no compose file either.
+    async fn after_restore(
+        &self,
+        cluster: &Published,
+        wallet: Option<&Wallet>,
+    ) -> Result<Vec<&App>> {
+        let mut lost = Vec::new();
         if self.options.plan_only {
-            return Ok(());
+            return Ok(lost);
         }
-        let addresses = AppAddress::all(&self.folder.path)?;
-        let wallet = wallet.filter(|it| it.address() == self.owner);
+        let (mut remaining, journals) = (Vec::new(), journal::of_applications(self.folder));
+        let (addresses, wallet) = (
+            AppAddress::all(&self.folder.path)?,
+            wallet.filter(|it| it.address() == self.owner),
+        );
         for app in &self.spec.applications {
-            if let Some(address) = addresses.get(&app.name) {
-                // The backup may be older than the admission.
-                let admitted =
-                    admission::ensure(self, app, cluster, address.app_id.parse()?, wallet.as_ref())
-                        .await;
-                if let Err(why) = admitted {
-                    say!("app        {}: {why:#}", app.name);
+            let Some(address) = addresses.get(&app.name) else {
+                continue;
+            };
+            let mut found = None;
+            if let Some(journal) = journals.get(&app.name) {
+                found = self.survey(&app.name, journal).await.ok();
+                if found
+                    .as_ref()
+                    .is_some_and(|it| absent::gives_up_all(&self.options.absent, journal, it))
+                {
+                    lost.push(app);
+                    continue;
                 }
             }
+            // The backup may be older than the admission.
+            let id = address.app_id.parse()?;
+            if let Err(why) = admission::ensure(self, app, cluster, id, wallet).await {
+                say!("app        {}: {why:#}", app.name);
+            }
+            match found.filter(|all| all.iter().all(|it| it.1 != Presence::Running)) {
+                Some(found) => summary::show_down(&app.name, &found)?,
+                None => remaining.push((app.name.as_str(), address)),
+            }
         }
-        summary::show_waiting(self, &addresses).await
+        summary::show_waiting(self, &remaining).await?;
+        Ok(lost)
+    }
+
+    /// Asks about each CVM of an application, which may have left the file.
+    pub(crate) async fn survey(
+        &self,
+        name: &str,
+        journal: &Journal,
+    ) -> Result<Vec<(Cvm, Presence)>> {
+        let app = self.spec.applications.iter().find(|it| it.name == name);
+        let spec = &app.map_or_else(|| self.spec.of_application(name), |it| it.spec(self.spec));
+        let folder = &self.folder.of_application(name)?;
+        let provider = &Provider::open(spec, folder, journal)?;
+        let group = Group {
+            spec,
+            folder,
+            provider,
+        };
+        group.survey(journal).await
     }
 
     /// Stops the CVMs of an application that has left the file. Its keys, its disks and its data stay.
@@ -238,7 +292,12 @@ impl Site<'_> {
             Provider::open(&spec, &folder, &journal)?,
             journal.contract.as_deref().unwrap_or_default().parse()?,
         );
-        copies::give_up(&provider, &mut journal, &self.options.absent)?;
+        let group = Group {
+            spec: &spec,
+            folder: &folder,
+            provider: &provider,
+        };
+        group.give_up(&mut journal, &self.options.absent).await?;
         let address = AppAddress::read(&folder.path)?.unwrap_or_default();
         let statuses = address.statuses().await;
         let mut cvms = Vec::from_iter(journal.cvms.iter().filter(|it| !it.is_deleted));
@@ -254,12 +313,12 @@ impl Site<'_> {
         }
         let names = Vec::from_iter(cvms.iter().map(|it| it.name.as_str())).join(", ");
         say!(
-            "\napp        {name} is no longer in the file\nstep 1     stop its CVMs {names}. Their disks and its data stay"
+            "\napp        {name} is no longer in the file\n   1. stop its CVMs {names}. Their disks and its data stay"
         );
         if self.options.plan_only {
             return Ok(());
         }
-        confirmed("Stop it?", self.options.never_asks)?;
+        confirmed("Continue?", self.options.never_asks)?;
         cvms.iter().try_for_each(|it| provider.stop(it, app))?;
         if folder.read(address::FILE)?.is_some() {
             std::fs::remove_file(folder.path.join(address::FILE))?;

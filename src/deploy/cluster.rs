@@ -4,7 +4,7 @@ use super::file::{NODES_MAX, Spec};
 use super::journal::{Cvm, Folder, Journal};
 use super::manifest::{self, Format};
 use super::plan::{Facts, NodeFacts, Root, hardware};
-use super::provider::{COMPOSE_JSON, COMPOSE_YAML, Provider};
+use super::provider::{COMPOSE_JSON, COMPOSE_YAML, Provider, Unreachable};
 use super::release::{self, Kms, Release};
 use super::{kms, nodes, quotas};
 use anyhow::{Context, Result, ensure};
@@ -332,8 +332,7 @@ impl Cluster<'_> {
         let (vm, name) = (self.provider.find(&cvm, self.app())?, &cvm.name);
         ensure!(
             vm.is_some() || self.provider.may_order(&cvm)?,
-            "CVM {name} was ordered, but the provider does not list it. Check your account. If it does not exist and \
-             is not being created, pass --absent {name} to order another"
+            Unreachable::unlisted(&cvm)
         );
         let has_run = token.is_some_and(|it| it.incarnation.0 > 0);
         let has_sibling = self
@@ -446,25 +445,5 @@ impl Cluster<'_> {
             names.extend(is_retired.then(|| cvm.name.clone()));
         }
         Ok(names)
-    }
-
-    /// `--absent`. A host that is gone cannot be asked.
-    pub(super) fn give_up(&mut self, name: &str) -> Result<()> {
-        let app = self
-            .journal
-            .contract
-            .as_ref()
-            .map(|it| it.parse())
-            .transpose()?;
-        let cvm = self.journal.cvms.iter_mut().find(|it| it.name == name);
-        let cvm =
-            cvm.with_context(|| format!("--absent: this deployment has no CVM named {name}"))?;
-        let is_listed = matches!(self.provider.find(cvm, app), Ok(Some(_)));
-        ensure!(
-            !is_listed,
-            "the provider lists {name}. Repeat the command without --absent"
-        );
-        cvm.is_deleted = true;
-        Ok(())
     }
 }

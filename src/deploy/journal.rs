@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{DirBuilder, File};
 use std::io::{ErrorKind, Write};
 use std::os::unix::fs::DirBuilderExt;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use synod_chain::pinned::Entry;
 use synod_command::draft::Draft;
 use synod_wire::Address;
@@ -328,6 +328,13 @@ pub(super) fn of_applications(folder: &Folder) -> BTreeMap<String, Journal> {
     names
         .filter_map(|name| Some((name.clone(), read(&name)?)))
         .collect()
+}
+
+/// Whether this application of the deployment in `dir` was stopped because it had left the file.
+pub(super) fn is_removed(dir: &Path, name: &str) -> bool {
+    let bytes = std::fs::read(dir.join(APPS).join(name).join(JOURNAL)).unwrap_or_default();
+    let journal = serde_json::from_slice::<Journal>(&bytes);
+    journal.is_ok_and(|it| it.application.is_some_and(|it| it.is_removed))
 }
 
 /// An entry of `Journal::apps`. The applications of a further KMS do not belong in the deployment file.

@@ -8,6 +8,7 @@
 
 #![doc(hidden)]
 
+mod absent;
 mod address;
 mod apply;
 mod apps;
@@ -109,7 +110,12 @@ pub fn init(path: &Path, kind: Kind) -> Result<()> {
         .open(path)
         .and_then(|mut new| new.write_all(file::template(kind).as_bytes()));
     new.with_context(|| format!("cannot create {shown}"))?;
-    say!("Wrote {shown}. Look it over, then run: synod deploy {shown}");
+    match kind {
+        Kind::Simulator => say!("Wrote {shown}. Look it over, then run: synod deploy {shown}"),
+        Kind::Dstack | Kind::Phala => {
+            say!("Wrote {shown}. Fill it in, then run: synod deploy {shown} --keystore FILE")
+        }
+    }
     Ok(())
 }
 
@@ -142,12 +148,22 @@ async fn deploy(path: &Path, options: &Options<'_>) -> Result<()> {
     // A named owner may be a Safe, so its key is opened after the chain has been read.
     let (owner, wallet) = match spec.owner {
         Some(owner) => (owner, None),
-        None => open_wallet(options, &spec).map(|it| (it.address(), Some(it)))?,
+        None => match open_wallet(options, &spec) {
+            Ok(wallet) => (wallet.address(), Some(wallet)),
+            // A plan signs nothing.
+            Err(why) if options.plan_only && options.key.keystore.is_none() => {
+                (recorded_owner(&Journal::load(&folder)?).ok_or(why)?, None)
+            }
+            Err(why) => return Err(why),
+        },
     };
     let mut journal = open_journal(&folder, &spec, owner)?;
     if spec.cluster.is_none() {
         check_against_journal(&spec, &mut journal).with_context(|| shown.to_string())?;
     }
+    let applications = journal::of_applications(&folder);
+    let journals = Vec::from_iter([&journal].into_iter().chain(applications.values()));
+    absent::check_names(&options.absent, &journals)?;
     let simulated = match spec.provider {
         Kind::Simulator => Some(simulator::start(options, &mut spec, &folder).await?),
         Kind::Dstack | Kind::Phala => None,
@@ -179,29 +195,35 @@ async fn deploy(path: &Path, options: &Options<'_>) -> Result<()> {
         kms: &kms,
         owner,
     };
-    if spec.cluster.is_some() {
-        site.join_cluster(&journal)?;
-        return site.converge(wallet).await;
-    }
-    // A mistake in an application must not block the repair of a cluster.
-    let is_new = journal.served.is_none();
-    if is_new {
-        site.check_files().await?;
-    }
-    let cluster = Cluster {
-        kms: kms.clone(),
-        provider: provider::Provider::open(&spec, &folder, &journal)?,
-        api_token,
-        spec: &spec,
-        folder: &folder,
-        journal,
-        roots: roots.clone(),
-        owner,
-        chain: None,
-        release: None,
+    let converged = async {
+        if spec.cluster.is_some() {
+            site.join_cluster(&journal)?;
+            return site.converge(wallet).await;
+        }
+        // A mistake in an application must not block the repair of a cluster.
+        let is_new = journal.served.is_none();
+        if is_new {
+            site.check_files().await?;
+        }
+        let cluster = Cluster {
+            kms: kms.clone(),
+            provider: provider::Provider::open(&spec, &folder, &journal)?,
+            api_token,
+            spec: &spec,
+            folder: &folder,
+            journal,
+            roots: roots.clone(),
+            owner,
+            chain: None,
+            release: None,
+        };
+        let wallet = converge(options, cluster, &ground, wallet, &upkeep).await?;
+        site.converge(wallet).await
     };
-    let wallet = converge(options, cluster, &ground, wallet, &upkeep).await?;
-    site.converge(wallet).await
+    match Box::pin(converged).await {
+        Err(why) if why.is::<provider::Unreachable>() => Err(absent::explain(&site, why).await),
+        other => other,
+    }
 }
 
 /// Returns the key, if it has been opened.
@@ -339,16 +361,12 @@ async fn observe(
     cluster: &mut Cluster<'_>,
     at: &Pinned<'_>,
 ) -> Result<Facts> {
-    let applications = journal::of_applications(cluster.folder);
-    let is_of_node = |name: &&String| {
-        applications
-            .values()
-            .flat_map(|it| &it.cvms)
-            .all(|it| it.name != **name)
+    let nodes = absent::Group {
+        spec: cluster.spec,
+        folder: cluster.folder,
+        provider: &cluster.provider,
     };
-    for name in options.absent.iter().filter(is_of_node) {
-        cluster.give_up(name)?;
-    }
+    nodes.give_up(&mut cluster.journal, &options.absent).await?;
     if options.restore.is_some() {
         cluster.journal.forget_decisions();
     }
@@ -373,6 +391,11 @@ async fn observe(
         }
     }
     Ok(facts)
+}
+
+/// The owner that [`open_journal`] has recorded in an earlier run.
+fn recorded_owner(journal: &Journal) -> Option<Address> {
+    journal.identity.rsplit_once(", owned by ")?.1.parse().ok()
 }
 
 fn open_journal(folder: &Folder, spec: &Spec, owner: Address) -> Result<Journal> {

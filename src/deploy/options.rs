@@ -17,7 +17,7 @@ pub struct Options<'a> {
     pub restarts: Restarts,
     /// The backup to restore: a file, a name in the bucket, or empty for the latest there.
     pub restore: Option<&'a str>,
-    /// The names of CVMs that the user confirms do not exist.
+    /// The names of CVMs that the user confirms are lost, or `all`.
     pub absent: Vec<String>,
     /// Nodes whose CVM is adopted again after it left or was deactivated.
     pub readopt: Vec<u64>,

@@ -18,6 +18,20 @@ use std::collections::BTreeSet;
 use std::path::PathBuf;
 use synod_wire::{Address, Hash};
 
+/// A CVM's host does not answer, or does not list it.
+#[derive(Debug, thiserror::Error)]
+#[error("{0}")]
+pub(super) struct Unreachable(pub String);
+
+impl Unreachable {
+    pub(super) fn unlisted(cvm: &Cvm) -> Self {
+        Self(format!(
+            "CVM {} was ordered, but the provider does not list it",
+            cvm.name
+        ))
+    }
+}
+
 pub(super) struct Provider<'a> {
     spec: &'a Spec,
     cli: Cli<'a>,
@@ -153,7 +167,7 @@ impl<'a> Provider<'a> {
         let mut found = match self.spec.provider {
             Kind::Simulator => dstack::list(&self.on(host))?,
             Kind::Dstack => dstack::list(&self.on(host)).with_context(|| {
-                format!("cannot list the CVMs on {host}. Check that it runs, and its `credential` in the file")
+                Unreachable(format!("cannot list the CVMs on {host}. Check that it runs, and its `credential` in the file"))
             })?,
             Kind::Phala => phala::api::list(&self.cli)?,
         };

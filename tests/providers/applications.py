@@ -11,6 +11,7 @@ import ssl
 from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
+from unittest.mock import patch
 
 import gateway
 import journeys
@@ -107,7 +108,7 @@ def application(site: Site) -> None:
         site.run("--yes", kill_if=lambda: bool(boots.append([it.boots for it in copies(site, "notes")])))  # noqa: B023
         early = [2 if it is first else 1 for it in copies(site, "notes")]
         assert early not in boots and boots[-1] == [2, 2], "the serving copy was not updated last"
-    assert "step" not in site.deploy("--plan").partition("app        notes")[2]
+    assert "   1. " not in site.deploy("--plan").partition("app        notes")[2]
     table, paid = site.applications.pop("notes"), site.paid()
     site.deploy()
     until("both copies to stop", lambda: [it.status for it in copies(site, "notes")] == ["stopped"] * 2)
@@ -163,6 +164,32 @@ def wrong_bucket(site: Site) -> None:
             site.applications["notes"]["bucket"] = url
             site.deploy()
             assert ask_notes()["notes"] == ["kept"]
+
+
+def absent_cvms(site: Site) -> None:
+    """`--absent` gives up only a CVM that is gone."""
+    site.applications["notes"] = write_notes(site) | {"hosts": [1, 2]}
+    assert "--publish" not in site.deploy()
+    serving = holder(site, "notes")
+    assert "synod-notes-2" in site.refuses("notes-1", "--absent=synod-1,notes-1")
+    for cvm in (site.fleet.cvms[0], serving):
+        # The host hides a CVM that still answers.
+        with patch.object(site.fleet, "cvms", [it for it in site.fleet.cvms if it is not cvm]):
+            site.refuses("is not lost", f"--absent={cvm.name}")
+            site.refuses(cvm.name, "--absent=all")
+    for cvm in copies(site, "notes"):
+        cvm.power_off()
+    assert "`synod deploy` starts" in synod(site, "app", "status", "notes", code=1)
+    site.refuses("is not lost", f"--absent={serving.name}")
+    site.fleet.cvms.remove(serving)
+    site.refuses(f"--absent {serving.name}")
+    # Its host gets a second order on purpose.
+    site.fleet.orders.clear()
+    site.deploy("--absent=all")
+    assert sorted(it.boots for it in copies(site, "notes")) == [1, 2], "the stopped copy has lost its disk"
+    del site.applications["notes"]
+    site.deploy()
+    assert "was removed" in synod(site, "app", "status", "notes", code=1)
 
 
 def commands(site: Site) -> None:

@@ -48,7 +48,10 @@ fn finding(name: &str, statuses: &BTreeMap<&str, Result<CopyStatus>>) -> Finding
             .filter(|it| it.state == state)
             .count()
     };
-    let remedy = format!("Run `synod app status {name}`.");
+    let remedy = match statuses.values().any(Result::is_err) {
+        true => "Run `synod deploy`, which starts stopped CVMs and names lost ones.".to_owned(),
+        false => format!("Run `synod app status {name}`."),
+    };
     if count("serving") == 0 {
         Finding::bad(&title, detail, remedy)
     } else if count("standby") == 0 {
@@ -82,4 +85,10 @@ fn an_application_passes_only_with_a_serving_copy_and_warns_of_anything_else() {
         );
         assert_eq!((found.ok, found.remedy.is_some()), expected, "{states:?}");
     }
+}
+
+#[test]
+fn an_unreachable_copy_leads_to_the_command_that_starts_it() {
+    let found = finding("shop", &[("a", Err(anyhow::anyhow!("no answer")))].into());
+    assert!(found.remedy.unwrap().contains("synod deploy"));
 }

@@ -69,6 +69,42 @@ pub(super) async fn needed(
     Ok(Some(decision))
 }
 
+/// The plan's lines about the quota that `decision` sets.
+pub(super) async fn describe_quota(
+    cluster: &Published,
+    decision: Option<&AppDecision>,
+) -> Result<Vec<String>> {
+    match decision {
+        Some(decision) => Ok(quota_lines(&ask(cluster).await?.1, decision)),
+        None => Ok(Vec::new()),
+    }
+}
+
+pub(super) fn quota_lines(apps: &Apps, decision: &AppDecision) -> Vec<String> {
+    let quota_mib = |it: &AppDecision| it.quota_bytes.unwrap_or(apps.default_quota_bytes) >> 20;
+    let last = apps.apps.iter().find(|it| it.app == decision.app);
+    let (old, new, total) = (
+        last.map(quota_mib),
+        quota_mib(decision),
+        apps.total_quota_bytes >> 20,
+    );
+    let mut lines = vec![match old {
+        Some(old) => format!("quota      {new} MiB in place of {old} MiB"),
+        None => format!("quota      {new} MiB"),
+    }];
+    if old.is_some_and(|it| it > new) {
+        lines.push(format!(
+            "warning    The quota shrinks. The application cannot write while it has more than {new} MiB in the cluster."
+        ));
+    }
+    if new > total {
+        lines.push(format!(
+            "warning    All applications together get only {total} MiB. Raise `kv-all-apps-quota` in the cluster's [options]."
+        ));
+    }
+    lines
+}
+
 fn root_line(site: &Site<'_>, app: &App, kms: &str) -> String {
     format!(
         "app-kms-roots = [\"{kms}={}\"]",

@@ -2,42 +2,22 @@
 
 use super::state::Application;
 use crate::address::Statuses;
-use crate::journal::{Cvm, Journal};
+use crate::journal::Cvm;
 use crate::kms;
 use crate::plan::Restarts;
-use crate::provider::{Provider, VARIABLES};
+use crate::provider::VARIABLES;
 use crate::wait::{Paused, until};
 use anyhow::{Context, Result, anyhow, bail, ensure};
-use synod_command::output::plain;
+use std::time::Duration;
+use synod_command::output::{plain, told, warn};
 use synod_net::application::ca_file;
 use synod_net::application::control::CopyStatus;
 
 pub(super) const CA: &str = "ca.pem";
 /// The KMS root under which `CA` was made.
 const CA_SOURCE: &str = "work/ca-root";
-
-/// `--absent`. A host that is gone cannot be asked.
-pub(super) fn give_up(
-    provider: &Provider<'_>,
-    journal: &mut Journal,
-    names: &[String],
-) -> Result<()> {
-    let app = journal.contract.as_ref().map(|it| it.parse()).transpose()?;
-    for cvm in journal
-        .cvms
-        .iter_mut()
-        .filter(|it| names.contains(&it.name))
-    {
-        let is_listed = matches!(provider.find(cvm, app), Ok(Some(_)));
-        ensure!(
-            !is_listed,
-            "the provider lists {}. Repeat the command without --absent",
-            cvm.name
-        );
-        cvm.is_deleted = true;
-    }
-    Ok(())
-}
+/// How long a pause for an approval waits for the other copies to answer.
+const BOOT_TIMEOUT: Duration = Duration::from_secs(300);
 
 /// Fails unless a copy can stop without the risk of losing the newest data. `statuses` are those of all copies.
 pub(super) fn check_stop(
@@ -69,6 +49,23 @@ pub(super) fn check_stop(
     Ok(())
 }
 
+/// Says why a copy is not ready. `starts` is the number of runs of its guard that have been seen in that condition.
+pub(super) fn why_not_ready(name: &str, status: &CopyStatus, starts: usize) -> String {
+    let mut parts = vec![format!("{name} is {}", status.state)];
+    parts.extend(match (status.details.join(" "), status.state.as_str()) {
+        (details, _) if !details.is_empty() => Some(details),
+        (_, "starting") => {
+            Some("It is connecting to the cluster, or loading its volume".to_owned())
+        }
+        _ => None,
+    });
+    // One restart is normal, for example after an update.
+    parts.extend(
+        (starts > 2).then(|| format!("Its guard keeps exiting, and has started {starts} times")),
+    );
+    plain(&parts.join(". "))
+}
+
 impl Application<'_> {
     /// Asks the copy itself. If that fails, the error has what its provider says.
     async fn status(&mut self, host: u64) -> Result<CopyStatus> {
@@ -83,6 +80,7 @@ impl Application<'_> {
             .map(|it| it.to_string())
             .or(cvm.url);
         let address = self.address()?;
+        self.save()?;
         self.write_address(&address)?;
         let answer = address.status(&cvm.name).await.map(|it| it.0);
         answer.with_context(|| {
@@ -112,15 +110,35 @@ impl Application<'_> {
             "serving" | "standby" => Ok(status),
             _ if status.questions().next().is_some() => {
                 let (app, dir) = (&self.app.name, self.site.folder.path.display());
+                let next = match self.site.options.restore {
+                    Some(_) => {
+                        "The cluster is restored, so the next `synod deploy` needs no --restore."
+                    }
+                    None => "Then repeat this command.",
+                };
                 bail!(Paused(format!(
-                    "{name} waits for an approval. Run `synod app approve {app} --deployment {dir}`, and repeat this command."
+                    "{name} waits for an approval. Run `synod app approve {app} --deployment {dir}`. {next}"
                 )))
             }
-            state => bail!(plain(&format!(
-                "{name} is {state}. {}",
-                status.details.join(" ")
-            ))),
+            _ => {
+                let seen = self.challenges.entry(host).or_default();
+                seen.insert(status.challenge.clone());
+                bail!(why_not_ready(&name, &status, seen.len()))
+            }
         }
+    }
+
+    /// Waits until every copy answers. That records its instance id, without which `synod app` cannot ask it.
+    async fn await_answers(&mut self) -> Result<()> {
+        let timeout = BOOT_TIMEOUT.min(self.site.options.timeout);
+        let all_answer = async || {
+            let mut result = Ok(());
+            for &host in self.spec.nodes.keys() {
+                result = result.and(self.status(host).await.map(drop));
+            }
+            result
+        };
+        until(timeout, all_answer).await
     }
 
     /// Repeats a check until it passes, or only the owner can help.
@@ -283,7 +301,14 @@ impl Application<'_> {
                 .await?
                 .1)
         };
-        let app_ca = self.wait(is_served).await?;
+        let served = self.wait(is_served).await;
+        // The owner must see what every copy offers before choosing.
+        if served.as_ref().is_err_and(|why| why.is::<Paused>())
+            && let Err(why) = self.await_answers().await
+        {
+            warn(&format!("warning: {}", told(&why)));
+        }
+        let app_ca = served?;
         let has_retired = self.address()?.copies.len() > self.spec.nodes.len();
         (self.record().has_served, self.record().has_ever_served) = (!has_retired, true);
         let mut address = self.address()?;

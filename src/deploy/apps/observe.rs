@@ -3,8 +3,10 @@
 use super::plan::{Copy, Facts};
 use super::state::Application;
 use super::{admission, copies};
+use crate::absent::Group;
 use crate::address::AppAddress;
 use crate::plan::{Tcb, hardware};
+use crate::provider::Unreachable;
 use crate::{journal, kms, payer};
 use anyhow::{Context, Result, ensure};
 use std::collections::BTreeSet;
@@ -29,7 +31,14 @@ impl Application<'_> {
     }
 
     pub(super) async fn observe(&mut self, at: &Pinned<'_>) -> Result<Facts> {
-        copies::give_up(&self.provider, &mut self.journal, &self.site.options.absent)?;
+        let group = Group {
+            spec: self.spec,
+            folder: self.folder,
+            provider: &self.provider,
+        };
+        group
+            .give_up(&mut self.journal, &self.site.options.absent)
+            .await?;
         match self.app.phala_kms_id {
             Some(_) => self.choose_phala_id()?,
             None => self.find_contract(at).await?,
@@ -177,12 +186,7 @@ impl Application<'_> {
     fn observe_copy(&mut self, host: u64) -> Result<Copy> {
         let cvm = self.cvm(host).clone();
         let Some(vm) = self.provider.find(&cvm, self.id())? else {
-            let name = &cvm.name;
-            ensure!(
-                self.provider.may_order(&cvm)?,
-                "CVM {name} was ordered, but the provider does not list it. Check your account. If it does not exist and \
-                 is not being created, pass --absent {name} to order another"
-            );
+            ensure!(self.provider.may_order(&cvm)?, Unreachable::unlisted(&cvm));
             return Ok(Copy::Missing);
         };
         // A CVM that has lost its disk has a new instance id.

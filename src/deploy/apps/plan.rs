@@ -116,7 +116,7 @@ impl Step {
             Self::SetTcbRule(Tcb::UpToDate) => {
                 "let the KMS give keys only to hosts that are up to date".to_owned()
             }
-            Self::Admit => "admit it to the cluster".to_owned(),
+            Self::Admit => "admit it to the cluster with that quota".to_owned(),
             Self::Create(host) => format!("create the copy on host {host}"),
             Self::Start(host) => format!("start the copy on host {host}"),
             Self::Update(hosts) => {

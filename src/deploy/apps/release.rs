@@ -127,6 +127,8 @@ impl Draft {
         let (kms_id, mut warnings) = (hex::encode(site.kms_id(app)), made.warnings);
         // This command gives each CVM the domain of its gateway.
         warnings.retain(|it| !it.starts_with(GATEWAY_DOMAIN));
+        // The owner of the cluster needs no warning about its operators.
+        warnings.retain(|it| site.spec.cluster.is_some() || !it.contains("--publish "));
         let own =
             compose::application_compose(&spec.name, Some(&kms_id), Logs::Private, &made.yaml)?;
         let (fixed, mut keys): (Value, Keys) =

@@ -12,6 +12,7 @@ use crate::release::Release;
 use anyhow::{Context, Result, ensure};
 use futures_util::TryStreamExt as _;
 use rand_core::{OsRng, RngCore};
+use std::collections::{BTreeMap, BTreeSet};
 use synod_chain::Chain;
 use synod_command::output::warn;
 use synod_wire::Address;
@@ -30,6 +31,8 @@ pub(super) struct Application<'a> {
     pub release: Release,
     /// `None` until the app contract exists.
     pub chain: Option<Chain>,
+    /// By host, the challenges that its copy has shown while it was not ready. Each start of guard has a new one.
+    pub challenges: BTreeMap<u64, BTreeSet<String>>,
 }
 
 impl<'a> Application<'a> {
@@ -77,6 +80,7 @@ impl<'a> Application<'a> {
             provider: Provider::open(spec, folder, &journal)?,
             release: draft.release.clone(),
             chain: None,
+            challenges: BTreeMap::new(),
             site,
             app,
             spec,

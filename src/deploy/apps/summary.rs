@@ -3,8 +3,10 @@
 use super::plan::Step;
 use super::site::Site;
 use super::state::Application;
+use crate::absent::{self, Presence};
 use crate::address::AppAddress;
 use crate::file::App;
+use crate::journal::Cvm;
 use crate::summary::Cost;
 use anyhow::Result;
 use std::collections::BTreeMap;
@@ -27,7 +29,12 @@ pub(super) fn show_preview(app: &App) -> Result<()> {
     Ok(())
 }
 
-pub(super) fn show(application: &Application<'_>, steps: &[Step], fee_wei: u128) -> Result<Cost> {
+pub(super) fn show(
+    application: &Application<'_>,
+    steps: &[Step],
+    quota: &[String],
+    fee_wei: u128,
+) -> Result<Cost> {
     let Application {
         app,
         release,
@@ -67,8 +74,11 @@ pub(super) fn show(application: &Application<'_>, steps: &[Step], fee_wei: u128)
             say!("warning    It has no bucket, so only the cluster's backups hold its data.");
         }
     }
+    for line in quota {
+        say!("{line}");
+    }
     for (number, step) in (1..).zip(steps) {
-        say!("{:<11}{}", format!("step {number}"), step.describe());
+        say!("{number:>4}. {}", step.describe());
     }
     let wei = |is_deployment| {
         let chosen = steps
@@ -158,11 +168,19 @@ pub(super) async fn show_state(application: &Application<'_>) -> Result<()> {
     Ok(())
 }
 
+/// For an application of which no CVM runs after a restore of the cluster.
+pub(super) fn show_down(name: &str, found: &[(Cvm, Presence)]) -> Result<()> {
+    say!(
+        "app        {name} is DOWN, because none of its CVMs runs. Run synod deploy without --restore."
+    );
+    if let Some(advice) = absent::advice(found) {
+        say!("{advice}");
+    }
+    Ok(())
+}
+
 /// Names the applications that need their owner after a restore of the cluster.
-pub(super) async fn show_waiting(
-    site: &Site<'_>,
-    addresses: &BTreeMap<String, AppAddress>,
-) -> Result<()> {
+pub(super) async fn show_waiting(site: &Site<'_>, addresses: &[(&str, &AppAddress)]) -> Result<()> {
     let (began, dir) = (Instant::now(), site.folder.path.display());
     for (name, address) in addresses {
         let advice = loop {
@@ -179,7 +197,7 @@ pub(super) async fn show_waiting(
                 break "serves".to_owned();
             } else if began.elapsed() >= SETTLE_TIMEOUT.min(site.options.timeout) {
                 break format!(
-                    "is DOWN: {}. Run synod deploy to start its CVMs, and then: synod app status {name} --deployment {dir}",
+                    "is DOWN: {}. Run: synod app status {name} --deployment {dir}",
                     states(&statuses)
                 );
             }

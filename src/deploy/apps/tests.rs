@@ -150,3 +150,38 @@ fn variables_keep_their_values_or_are_refused() {
     }
     assert!(write(&parse("A=' b'").unwrap(), Kind::Dstack).is_err());
 }
+
+#[test]
+fn a_table_named_apps_points_to_the_right_name() {
+    let text = "name = 'synod'\nprovider = 'simulator'\n[node.1]\nhost = 1\n[apps.db]\nhosts = 1";
+    let error = file::parse(text.as_bytes()).err().unwrap().to_string();
+    assert!(error.contains("[app.NAME]"), "{error}");
+}
+
+#[test]
+fn a_plan_shows_both_quotas_and_warns_of_a_smaller_or_an_unreachable_one() {
+    use synod_api::types::{AppDecision, Apps};
+    let decision = |mib: u64| {
+        let mut it = AppDecision::default();
+        it.quota_bytes = Some(mib << 20);
+        it
+    };
+    let mut apps = Apps::default();
+    (apps.total_quota_bytes, apps.apps) = (256 << 20, vec![decision(64)]);
+    for (mib, warnings) in [(1, 1), (256, 0), (1024, 1)] {
+        let lines = super::admission::quota_lines(&apps, &decision(mib));
+        assert!(lines[0].contains(&format!(" {mib} MiB")) && lines[0].contains(" 64 MiB"));
+        assert_eq!(lines.len(), 1 + warnings, "{lines:?}");
+    }
+}
+
+#[test]
+fn a_starting_copy_always_has_a_reason_and_shows_a_restart_loop() {
+    let status = synod_net::application::control::CopyStatus {
+        state: "starting".to_owned(),
+        ..Default::default()
+    };
+    let text = |starts| super::copies::why_not_ready("a", &status, starts);
+    assert!(text(1).contains("volume") && !text(2).contains("times"));
+    assert!(text(3).contains("3 times"));
+}

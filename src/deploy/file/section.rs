@@ -102,7 +102,11 @@ impl<'a> Section<'a> {
         self.known.push(key.to_owned());
         let value = self.source.value(self.entries.get(key)?.1);
         if value.is_none() {
-            self.report(key, "a table is not allowed here. Write a value or a list");
+            let advice = match key {
+                "apps" => "Write [app.NAME] for an application, or a list of app ids",
+                _ => "Write a value or a list",
+            };
+            self.report(key, format!("a table is not allowed here. {advice}"));
         }
         if let Some(Value::Text(text)) = &value
             && let Some(why) = synod_input::missing_unit(key, text)

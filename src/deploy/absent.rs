@@ -1,0 +1,277 @@
+//! `--absent`: finds the CVMs that are lost, and gives up those that the owner names. A host that is gone cannot confirm
+//! that it has deleted its CVM.
+
+use crate::address::AppAddress;
+use crate::apps::Site;
+use crate::file::Spec;
+use crate::journal::{self, Cvm, Folder, Journal};
+use crate::nodes;
+use crate::provider::{Provider, Unreachable};
+use anyhow::{Result, anyhow, bail, ensure};
+use synod_command::say;
+
+const ALL: &str = "all";
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Presence {
+    /// It answers, or its host lists it as running.
+    Running,
+    Stopped,
+    /// Its host answers, and does not list it.
+    Unlisted,
+    /// Its host does not answer, and has left the file.
+    HostGone,
+    /// Its host does not answer, and is still in the file. If such a CVM were given up, the plan would delete it as soon
+    /// as the host answers again.
+    HostSilent,
+}
+
+impl Presence {
+    fn describe(self) -> &'static str {
+        match self {
+            Self::Running => "it is running",
+            Self::Stopped => "its host lists it as stopped",
+            Self::Unlisted => "its host does not list it",
+            Self::HostGone => "its former host does not answer",
+            Self::HostSilent => {
+                "its host does not answer. If that host is gone for good, put its successor into the file"
+            }
+        }
+    }
+
+    fn is_lost(self) -> bool {
+        matches!(self, Self::Unlisted | Self::HostGone)
+    }
+}
+
+/// How `--absent` names a CVM.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Naming {
+    Exact,
+    /// By its first name, as `synod-3` names `synod-3-r1`.
+    FirstName,
+    All,
+}
+
+/// The CVMs of the nodes, or those of one application.
+pub(super) struct Group<'a> {
+    pub spec: &'a Spec,
+    pub folder: &'a Folder,
+    pub provider: &'a Provider<'a>,
+}
+
+impl Group<'_> {
+    /// Asks about each CVM that may exist.
+    pub(super) async fn survey(&self, journal: &Journal) -> Result<Vec<(Cvm, Presence)>> {
+        let mut found = Vec::new();
+        for cvm in journal.cvms.iter().filter(|it| !it.is_deleted) {
+            if self.provider.was_ordered(cvm)? {
+                found.push((cvm.clone(), self.presence(journal, cvm).await?));
+            }
+        }
+        Ok(found)
+    }
+
+    async fn presence(&self, journal: &Journal, cvm: &Cvm) -> Result<Presence> {
+        let app = journal.contract.as_ref().map(|it| it.parse()).transpose()?;
+        let wanted = self.spec.nodes.get(&cvm.node);
+        let by_host = match self.provider.find(cvm, app) {
+            Ok(Some(vm)) if vm.is_stopped() => return Ok(Presence::Stopped),
+            Ok(Some(_)) => return Ok(Presence::Running),
+            Ok(None) => Presence::Unlisted,
+            Err(why) if !why.is::<Unreachable>() => return Err(why),
+            Err(_) if wanted.is_some_and(|it| it.host == cvm.host) => Presence::HostSilent,
+            Err(_) => Presence::HostGone,
+        };
+        let answers = match self.spec.application {
+            Some(_) => {
+                let address = AppAddress::read(&self.folder.path)?.unwrap_or_default();
+                address.status(&cvm.name).await.is_ok()
+            }
+            None => nodes::status(self.folder, cvm.url.as_deref()).await.is_ok(),
+        };
+        Ok(if answers { Presence::Running } else { by_host })
+    }
+
+    /// Marks the lost CVMs that `words` name as deleted. The journal is saved only once the owner has agreed to the plan.
+    pub(super) async fn give_up(&self, journal: &mut Journal, words: &[String]) -> Result<()> {
+        for index in 0..journal.cvms.len() {
+            let cvm = &journal.cvms[index];
+            let Some(naming) = naming(words, journal, cvm) else {
+                continue;
+            };
+            let presence = self.presence(journal, cvm).await?;
+            let (name, why) = (&cvm.name, presence.describe());
+            if gives_up(naming, cvm, presence)? {
+                say!("absent     {name}: {why}");
+                journal.cvms[index].is_deleted = true;
+            } else if naming == Naming::FirstName {
+                say!("absent     {name} is not given up: {why}");
+            }
+        }
+        Ok(())
+    }
+}
+
+/// A CVM's name without the suffix that [`Journal::assign`] gives a successor.
+fn first_name(name: &str) -> &str {
+    let parts = name.rsplit_once("-r");
+    let parts = parts.filter(|(_, number)| number.parse::<u64>().is_ok());
+    parts.map_or(name, |(first, _)| first)
+}
+
+fn naming(words: &[String], journal: &Journal, cvm: &Cvm) -> Option<Naming> {
+    let is_named = |name: &str| words.iter().any(|it| it.eq_ignore_ascii_case(name));
+    let first = first_name(&cvm.name);
+    let mut remaining = journal.cvms.iter().filter(|it| !it.is_deleted);
+    if cvm.is_deleted {
+        None
+    } else if is_named(&cvm.name) {
+        Some(Naming::Exact)
+    } else if is_named(first) && remaining.all(|it| it.name != first) {
+        Some(Naming::FirstName)
+    } else {
+        is_named(ALL).then_some(Naming::All)
+    }
+}
+
+fn gives_up(naming: Naming, cvm: &Cvm, presence: Presence) -> Result<bool> {
+    let (name, why) = (&cvm.name, presence.describe());
+    match naming {
+        Naming::Exact if presence.is_lost() => Ok(true),
+        Naming::Exact if presence == Presence::HostSilent => {
+            bail!(Unreachable(format!("--absent cannot give up {name} yet")))
+        }
+        Naming::Exact => bail!("{name} is not lost: {why}. Remove it from --absent"),
+        // An order that was never listed may still arrive, so a repeated command must not give it up.
+        Naming::FirstName | Naming::All => Ok(presence.is_lost() && cvm.url.is_some()),
+    }
+}
+
+/// Whether `words` give up all of these CVMs.
+pub(super) fn gives_up_all(words: &[String], journal: &Journal, found: &[(Cvm, Presence)]) -> bool {
+    found.iter().all(|(cvm, presence)| {
+        naming(words, journal, cvm).is_some_and(|it| gives_up(it, cvm, *presence).unwrap_or(false))
+    })
+}
+
+/// Fails unless each word is `all`, or a name that one of the journals has used.
+pub(super) fn check_names(words: &[String], journals: &[&Journal]) -> Result<()> {
+    let cvms = || journals.iter().flat_map(|it| &it.cvms);
+    let names = Vec::from_iter(cvms().filter(|it| !it.is_deleted).map(|it| &*it.name));
+    for word in words.iter().filter(|it| !it.eq_ignore_ascii_case(ALL)) {
+        ensure!(
+            cvms().any(|it| it.name.eq_ignore_ascii_case(word)),
+            "--absent: this deployment has no CVM named {word}. Its CVMs are: {}",
+            if names.is_empty() {
+                "none".to_owned()
+            } else {
+                names.join(", ")
+            }
+        );
+    }
+    Ok(())
+}
+
+/// Adds every CVM that cannot be reached to an error about the first one.
+pub(super) async fn explain(site: &Site<'_>, why: anyhow::Error) -> anyhow::Error {
+    let (spec, folder) = (site.spec, site.folder);
+    let of_nodes = async {
+        let journal = Journal::load(folder)?;
+        let provider = &Provider::open(spec, folder, &journal)?;
+        let group = Group {
+            spec,
+            folder,
+            provider,
+        };
+        group.survey(&journal).await
+    };
+    let mut found = of_nodes.await.unwrap_or_default();
+    for (name, journal) in journal::of_applications(folder) {
+        found.extend(site.survey(&name, &journal).await.unwrap_or_default());
+    }
+    match advice(&found) {
+        Some(advice) => anyhow!("{why:#}\n{advice}"),
+        None => why,
+    }
+}
+
+/// Lists the CVMs that cannot be reached, and the option that gives them up. It is `None` if there are none.
+pub(super) fn advice(found: &[(Cvm, Presence)]) -> Option<String> {
+    let exists = |it: Presence| matches!(it, Presence::Running | Presence::Stopped);
+    let missing = Vec::from_iter(found.iter().filter(|it| !exists(it.1)));
+    let value = match missing[..] {
+        [] => return None,
+        [_, _, ..] if missing.iter().all(|it| it.0.url.is_some()) => ALL.to_owned(),
+        _ => Vec::from_iter(missing.iter().map(|it| &*it.0.name)).join(","),
+    };
+    let line =
+        |(cvm, presence): &&(Cvm, Presence)| format!("  {}: {}\n", cvm.name, presence.describe());
+    Some(format!(
+        "These CVMs cannot be reached:\n{}If they are lost for good, and none is still being created, pass --absent {value}",
+        String::from_iter(missing.iter().map(line))
+    ))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::Presence::{HostGone, HostSilent, Running, Stopped, Unlisted};
+    use super::*;
+
+    /// `synod-1`, and `synod-3-r1` in place of `synod-3`.
+    fn journal() -> Journal {
+        let mut journal = Journal::default();
+        for (node, host) in [(1, "a"), (3, "b"), (3, "c")] {
+            let index = journal.assign("synod", node, host);
+            journal.cvms[index].url = Some(host.to_owned());
+        }
+        journal.cvms[1].is_deleted = true;
+        journal
+    }
+
+    fn given_up(journal: &Journal, word: &str, presence: Presence) -> Vec<String> {
+        let is_chosen =
+            |cvm: &&Cvm| gives_up_all(&[word.to_owned()], journal, &[((*cvm).clone(), presence)]);
+        let chosen = journal.cvms.iter().filter(is_chosen);
+        chosen.map(|it| it.name.clone()).collect()
+    }
+
+    #[test]
+    fn only_a_lost_cvm_is_given_up() {
+        let journal = journal();
+        for (word, names) in [
+            ("all", &["synod-1", "synod-3-r1"][..]),
+            ("Synod-1", &["synod-1"]),
+            ("synod-3", &["synod-3-r1"]),
+            ("synod-3-r1", &["synod-3-r1"]),
+        ] {
+            for presence in [Unlisted, HostGone] {
+                assert_eq!(given_up(&journal, word, presence), names);
+            }
+            for presence in [Running, Stopped, HostSilent] {
+                assert!(given_up(&journal, word, presence).is_empty());
+                assert!(gives_up(Naming::Exact, &journal.cvms[0], presence).is_err());
+            }
+        }
+    }
+
+    #[test]
+    fn a_successor_needs_its_own_name_beside_its_predecessor_or_before_its_first_boot() {
+        let mut both = journal();
+        both.cvms[1].is_deleted = false;
+        assert_eq!(given_up(&both, "synod-3", Unlisted), ["synod-3"]);
+        let mut ordered = journal();
+        ordered.cvms[2].url = None;
+        assert!(given_up(&ordered, "synod-3", Unlisted).is_empty());
+        assert_eq!(given_up(&ordered, "all", Unlisted), ["synod-1"]);
+        assert_eq!(given_up(&ordered, "synod-3-r1", Unlisted), ["synod-3-r1"]);
+    }
+
+    #[test]
+    fn an_unknown_name_is_refused_with_the_real_ones() {
+        let check = |word: &str| check_names(&[word.to_owned()], &[&journal()]);
+        assert!(check("all").is_ok() && check("synod-3").is_ok());
+        let refusal = check("db-1").unwrap_err().to_string();
+        assert!(refusal.ends_with("synod-1, synod-3-r1"), "{refusal}");
+    }
+}
