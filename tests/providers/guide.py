@@ -130,7 +130,7 @@ def describe(reader: Reader) -> None:
         Path(path.name).write_bytes(path.read_bytes())
     compose = page_file("compose.yaml").replace("postgres:17", f"postgres:17@sha256:{'c' * 64}")
     Path("compose.yaml").write_text(f"{compose}  engine: {ENGINE}\n")
-    reader.follow("--init")
+    assert "--keystore" in reader.follow("--init")
     Path("bucket.key").touch(0o600)
     Path("bucket.key").write_text(f"{seaweedfs.KEY_ID}:{seaweedfs.SECRET}\n")
     file = tomllib.loads(page_file("deploy.toml")) | site.keys
@@ -147,7 +147,6 @@ def describe(reader: Reader) -> None:
 def fail_over(reader: Reader) -> None:
     cvm = until("a standby", lambda: holder(reader.site, "db"))
     cvm.power_off()
-    reader.run("until pg_isready -q; do sleep 1; done")
     assert reader.run("psql -Atc 'SELECT item FROM orders'") == "tea\n"
     reader.run("synod deploy --keystore owner.json")
 
@@ -159,6 +158,8 @@ def monitor(reader: Reader) -> None:
     reader.run(f"{scrape} -o metrics $(cut -d, -f1 deploy/endpoints)/metrics && grep -q ^synod_ metrics")
     reader.follow("contract gas")
     reader.follow("--top-up")
+    reader.run("synod deploy --plan --rpc-ca=rpc-ca.pem")
+    assert "--print" in reader.run("synod app snapshot db  # exits with 1")
 
 
 def replace_host(reader: Reader) -> None:
@@ -169,7 +170,7 @@ def replace_host(reader: Reader) -> None:
     until("the removal", lambda: "synod-3" not in reader.run("synod members"), every_s=2)
     reader.file["node"]["3"] = site.node_on(4)
     reader.save_file()
-    reader.follow("--absent synod-3")
+    reader.follow("--absent all")
 
 
 def upgrade(reader: Reader) -> str:
@@ -203,9 +204,13 @@ def lose_everything(reader: Reader) -> None:
 
 def recover(reader: Reader) -> None:
     reader.follow("tar -xzf")
+    refusal = reader.run("synod deploy --restore --keystore owner.json  # exits with 1")
+    names = ["synod-1", "synod-2", "synod-3-r1", "synod-db-1", "synod-db-2"]
+    assert re.findall(r"(?m)^  (\S+): ", refusal) == names and "--absent all" in refusal, refusal
     reader.follow("--restore")
-    reader.follow("--absent synod-db-1")
-    reader.environment["CHOICE"] = re.findall(r"(?m)^  (\w{8})  on ", reader.follow("app status"))[0]
+    status = reader.follow("app status")
+    assert "unreachable" not in status, status
+    reader.environment["CHOICE"] = re.findall(r"(?m)^  (\w{8})  on ", status)[0]
     reader.follow("app approve")
 
 
@@ -234,4 +239,5 @@ def production_guide(site: Site) -> None:
         with proxy(reader, connect):
             reader.follow("synod check")
             reader.run("psql -c 'TABLE later'")
+            reader.run("synod deploy --keystore owner.json")
     assert next(reader.examples, None) is None, "the page has a command that this test does not run"
