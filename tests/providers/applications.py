@@ -184,7 +184,7 @@ def absent_cvms(site: Site) -> None:
     site.fleet.cvms.remove(serving)
     site.refuses(f"--absent {serving.name}")
     # Its host gets a second order on purpose.
-    site.fleet.orders.clear()
+    site.fleet.orders[:] = [(host, f"earlier {app}") for host, app in site.fleet.orders]
     site.deploy("--absent=all")
     assert sorted(it.boots for it in copies(site, "notes")) == [1, 2], "the stopped copy has lost its disk"
     del site.applications["notes"]
