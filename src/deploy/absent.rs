@@ -1,5 +1,5 @@
-//! `--absent`: finds the CVMs that are lost, and gives up those that the owner names. A host that is gone cannot confirm
-//! that it has deleted its CVM.
+//! `--absent`: finds the CVMs that are lost, and gives up those that the owner names. A host that is gone cannot
+//! confirm that it has deleted its CVM.
 
 use crate::address::AppAddress;
 use crate::apps::Site;
@@ -21,8 +21,8 @@ pub(super) enum Presence {
     Unlisted,
     /// Its host does not answer, and has left the file.
     HostGone,
-    /// Its host does not answer, and is still in the file. If such a CVM were given up, the plan would delete it as soon
-    /// as the host answers again.
+    /// Its host does not answer, and is still in the file. If such a CVM were given up, the plan would delete it as
+    /// soon as the host answers again.
     HostSilent,
 }
 
@@ -93,7 +93,7 @@ impl Group<'_> {
         Ok(if answers { Presence::Running } else { by_host })
     }
 
-    /// Marks the lost CVMs that `words` name as deleted. The journal is saved only once the owner has agreed to the plan.
+    /// Marks the lost CVMs that `words` name as deleted. The caller saves the journal once the owner agrees.
     pub(super) async fn give_up(&self, journal: &mut Journal, words: &[String]) -> Result<()> {
         for index in 0..journal.cvms.len() {
             let cvm = &journal.cvms[index];

@@ -195,35 +195,44 @@ async fn deploy(path: &Path, options: &Options<'_>) -> Result<()> {
         kms: &kms,
         owner,
     };
-    let converged = async {
-        if spec.cluster.is_some() {
-            site.join_cluster(&journal)?;
-            return site.converge(wallet).await;
-        }
-        // A mistake in an application must not block the repair of a cluster.
-        let is_new = journal.served.is_none();
-        if is_new {
-            site.check_files().await?;
-        }
-        let cluster = Cluster {
-            kms: kms.clone(),
-            provider: provider::Provider::open(&spec, &folder, &journal)?,
-            api_token,
-            spec: &spec,
-            folder: &folder,
-            journal,
-            roots: roots.clone(),
-            owner,
-            chain: None,
-            release: None,
-        };
-        let wallet = converge(options, cluster, &ground, wallet, &upkeep).await?;
-        site.converge(wallet).await
-    };
-    match Box::pin(converged).await {
+    match Box::pin(converge_all(&site, journal, api_token, wallet, &upkeep)).await {
         Err(why) if why.is::<provider::Unreachable>() => Err(absent::explain(&site, why).await),
         other => other,
     }
+}
+
+/// Deploys the cluster, unless it is somebody else's, and then the applications.
+async fn converge_all(
+    site: &apps::Site<'_>,
+    journal: Journal,
+    api_token: String,
+    wallet: Option<Wallet>,
+    upkeep: &Upkeep,
+) -> Result<()> {
+    let (spec, folder) = (site.spec, site.folder);
+    if spec.cluster.is_some() {
+        site.join_cluster(&journal)?;
+        return site.converge(wallet).await;
+    }
+    // A mistake in an application must not block the repair of a cluster.
+    let is_new = journal.served.is_none();
+    if is_new {
+        site.check_files().await?;
+    }
+    let cluster = Cluster {
+        kms: site.kms.clone(),
+        provider: provider::Provider::open(spec, folder, &journal)?,
+        api_token,
+        spec,
+        folder,
+        journal,
+        roots: site.roots.clone(),
+        owner: site.owner,
+        chain: None,
+        release: None,
+    };
+    let wallet = converge(site.options, cluster, site.ground, wallet, upkeep).await?;
+    site.converge(wallet).await
 }
 
 /// Returns the key, if it has been opened.

@@ -1,8 +1,8 @@
 """Stands in for the private Docker engine of a whole application, and runs each service as a plain program.
 
 `engine.py serve` takes the place of `dockerd-entrypoint.sh`, and any other call that of `docker`. Each service has its
-own network, but reaches no other service. There are no dependencies or restarts. A health check runs only if it is a shell
-command, and only until its first success.
+own network, but reaches no other service. There are no dependencies or restarts. A health check runs only if it is a
+shell command, and only until its first success.
 """
 
 import contextlib
