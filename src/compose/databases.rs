@@ -14,8 +14,6 @@ pub struct Database {
     pub(crate) can_commit_on_fsync: bool,
     /// Whether its first start runs before all other services, and begins again after an interruption.
     pub starts_alone: bool,
-    /// The shell command of the health check that guard adds, if the service has none.
-    pub health_check: Option<String>,
 }
 
 pub(crate) fn find(file: &Yaml, settings: &Settings, warnings: &mut Vec<String>) -> Vec<Database> {
@@ -62,7 +60,6 @@ pub(crate) fn find(file: &Yaml, settings: &Settings, warnings: &mut Vec<String>)
             preset,
             can_commit_on_fsync: syncs && writers(file, &volume) == 1,
             starts_alone: preset.has_fragile_first_start && is_independent,
-            health_check: health_check(service, preset),
             volume,
         });
     }
@@ -134,27 +131,6 @@ fn syncs(service: &Yaml, preset: &Preset) -> bool {
                 .rfind(|it| it.0.trim_start_matches('-').replace('_', "-") == rule.option);
             rule.safe.contains(&last.map_or(rule.default, |it| &it.1))
         })
-}
-
-/// PostgreSQL listens during its crash recovery, but refuses every login. The check passes in an image that lacks
-/// `pg_isready`. It is `None` if a variable in the command decides the port.
-fn health_check(service: &Yaml, preset: &Preset) -> Option<String> {
-    if preset.name != "postgres" || !service.get("healthcheck").is_null() {
-        return None;
-    }
-    let option = options(&exact_words(service))
-        .into_iter()
-        .rfind(|it| ["-p", "port", "--port"].contains(&it.0.as_str()));
-    // Without an option, the server and `pg_isready` both read PGPORT.
-    let port = match option {
-        Some((_, port)) => format!(" --port={}", port.parse::<u16>().ok()?),
-        None => String::new(),
-    };
-    // The server logs an error for each check with an unknown user or database.
-    Some(format!(
-        "! command -v pg_isready || pg_isready --host=127.0.0.1{port} --dbname=postgres \
-         --username=\"$${{POSTGRES_USER:-postgres}}\""
-    ))
 }
 
 /// Where the data may be. It is `None` if a variable decides.

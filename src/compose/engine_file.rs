@@ -1,5 +1,4 @@
-//! The Docker Compose file that the private engine runs. It differs from the user's only in volumes, ports, pulling
-//! and the presets' health checks.
+//! The Docker Compose file that the private engine runs. It differs from the user's only in volumes, ports and pulling.
 
 use crate::application::Application;
 use crate::paths::{self, DIR, LOCAL, ROOT, SOCKET, VOLUMES};
@@ -46,24 +45,7 @@ pub fn engine_file(application: &Application, unfinished: &BTreeSet<String>) -> 
         // Guard has pulled each image by its digest, so a failover needs no registry.
         service.remove("pull_policy");
     }
-    for database in &application.databases {
-        if let Some(command) = &database.health_check {
-            let service = file.entry("services").entry(&database.service);
-            service.set("healthcheck", health_check(command));
-        }
-    }
     file
-}
-
-/// Docker runs the command every second until it succeeds. After `start_period` a failure is a result too, so a check
-/// that can never succeed does not keep the ports closed for ever.
-fn health_check(command: &str) -> Yaml {
-    Yaml::map([
-        ("test", Yaml::list(["CMD-SHELL", command])),
-        ("start_period", "10m".into()),
-        ("start_interval", "1s".into()),
-        ("interval", "30s".into()),
-    ])
 }
 
 fn mount(application: &Application, item: &Yaml, unfinished: &BTreeSet<String>) -> Yaml {

@@ -187,34 +187,3 @@ fn dstack_passes_only_the_variables_that_guard_cannot_supply() {
             .contains(&(variables::APP_DOMAIN, "ab.gw.example".to_owned()))
     );
 }
-
-#[test]
-fn postgres_gets_a_health_check_unless_it_has_its_own() {
-    let check = |keys: &str| {
-        let it = parse(
-            &format!("{keys}, volumes: ['data:/var/lib', 'data:/data']"),
-            "",
-        )
-        .unwrap();
-        let file = engine_file(&it, &BTreeSet::new());
-        let test = file
-            .get("services")
-            .get("app")
-            .get("healthcheck")
-            .get("test");
-        test.scalars().join(" ")
-    };
-    assert!(check("image: postgres").contains("pg_isready --host=127.0.0.1 --dbname"));
-    assert!(check("image: postgres, command: -c port=5433").contains("--port=5433"));
-    assert_eq!(
-        check("image: postgres, healthcheck: {test: [CMD, own]}"),
-        "CMD own"
-    );
-    for keys in [
-        "image: postgres, healthcheck: {disable: true}",
-        "image: postgres, command: -p $PORT",
-        "image: redis",
-    ] {
-        assert_eq!(check(keys), "", "{keys}");
-    }
-}

@@ -9,14 +9,16 @@ use rustix::fs::{CWD, RenameFlags, renameat_with};
 use std::collections::BTreeSet;
 use std::ffi::OsString;
 use std::fs::{self, File};
-use std::io::{self, ErrorKind};
+use std::io::{self, ErrorKind, Read};
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use synod_compose::paths::{ROOT, UNFINISHED, VOLUMES};
 
 /// How far below a volume a database's own folder can be, as in `18/docker`.
 const LOCK_DEPTH_MAX: usize = 2;
+const LOCK_BYTES_MAX: u64 = 8192;
 
+#[derive(Clone)]
 pub(super) struct Folders {
     volumes: PathBuf,
     marks: PathBuf,
@@ -90,6 +92,11 @@ impl Folders {
             _ => remove_below(&self.volumes.join(name), files, LOCK_DEPTH_MAX),
         }
     }
+
+    /// Returns the text of a lock file, or `None` if it is missing or unreadable.
+    pub(super) fn read_lock_file(&self, name: &str, file: &str) -> Option<String> {
+        read_below(&self.volumes.join(name), file, LOCK_DEPTH_MAX)
+    }
 }
 
 fn sync(folder: &Path) -> io::Result<()> {
@@ -113,6 +120,21 @@ fn remove_below(folder: &Path, files: &[&str], depth: usize) -> io::Result<()> {
         }
     }
     Ok(())
+}
+
+/// Searches the same folders as [`remove_below`].
+fn read_below(folder: &Path, file: &str, depth: usize) -> Option<String> {
+    let path = folder.join(file);
+    if path.symlink_metadata().is_ok_and(|it| it.is_file()) {
+        let mut file = File::open(path).ok()?.take(LOCK_BYTES_MAX);
+        let mut text = String::new();
+        return file.read_to_string(&mut text).is_ok().then_some(text);
+    }
+    let depth = depth.checked_sub(1)?;
+    let entries = fs::read_dir(folder).ok()?.map_while(Result::ok);
+    entries
+        .filter(|it| it.file_type().is_ok_and(|it| it.is_dir()))
+        .find_map(|it| read_below(&it.path(), file, depth))
 }
 
 #[cfg(test)]
@@ -177,6 +199,9 @@ mod tests {
         locks.iter().for_each(|it| fs::write(it, "").unwrap());
         std::os::unix::fs::symlink("../other", folders.volumes.join("db/link")).unwrap();
         folders.remove_lock_files("db", &["lock"]).unwrap();
-        assert_eq!(locks.map(|it| it.exists()), [false, false, true]);
+        assert_eq!(locks.each_ref().map(|it| it.exists()), [false, false, true]);
+        assert_eq!(folders.read_lock_file("db", "lock"), None);
+        fs::write(&locks[0], "new").unwrap();
+        assert_eq!(folders.read_lock_file("db", "lock").unwrap(), "new");
     }
 }

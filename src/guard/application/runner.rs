@@ -4,7 +4,7 @@
 use super::engine::{self, Compose, Engine, Job};
 use super::folders::Folders;
 use super::report::Report;
-use super::watch::{self, FirstStart, Watch};
+use super::watch::{self, FirstStart, Postmaster, Postmasters, Watch};
 use anyhow::{Result, anyhow, bail, ensure};
 use std::collections::BTreeSet;
 use std::convert::Infallible;
@@ -14,6 +14,7 @@ use std::time::Duration;
 use synod_compose::paths::{DIR, LOCAL};
 use synod_compose::settings::Storage;
 use synod_compose::{Application, Database};
+use tokio::sync::oneshot;
 use tokio::time::{sleep, timeout};
 
 const POLL: Duration = Duration::from_secs(1);
@@ -24,6 +25,8 @@ const UP_ATTEMPTS_MAX: u32 = 10;
 const FAILURE_PAUSE: Duration = Duration::from_secs(30);
 /// How long the services get to stop after a failure. Docker gives a requested stop as long.
 const STOP_TIMEOUT: Duration = Duration::from_secs(80);
+/// A lock file that takes longer to read counts as unreadable.
+const READ_TIMEOUT: Duration = Duration::from_secs(5);
 const STARTING: &str = "starting the services";
 
 /// Returns once the application has stopped. An error makes guard exit, so that a standby takes over.
@@ -49,7 +52,7 @@ pub(super) async fn run(
     let serve = async {
         start(application, compose, &folders, unfinished).await?;
         let _logs = Job::start(compose.command(&["logs", "--follow", "--no-color"]))?;
-        watch(application).await
+        watch(application, &folders).await
     };
     let result = tokio::select! {
         ended = engine.during(serve) => ended?.map(|never| match never {}),
@@ -175,16 +178,39 @@ async fn first_start(
     Ok(())
 }
 
-async fn watch(application: &Application) -> Result<Infallible> {
-    let checked = application
-        .databases
-        .iter()
-        .filter(|it| it.health_check.is_some());
-    let mut watch = Watch::new(checked.map(|it| it.service.clone()).collect());
+/// Reads the lock file of each PostgreSQL service. A read of the volume can wait for the bucket, so a thread does it.
+/// The runtime would wait for a blocking task at its end.
+fn read_postmasters(
+    application: &Application,
+    folders: &Folders,
+) -> oneshot::Receiver<Postmasters> {
+    let databases = application.databases.iter();
+    let servers = databases.filter(|it| it.preset.lock_files.contains(&Postmaster::FILE));
+    let servers = Vec::from_iter(servers.map(|it| (it.service.clone(), it.volume.clone())));
+    let (folders, (sender, receiver)) = (folders.clone(), oneshot::channel());
+    let read = move |(service, volume): (String, String)| {
+        let text = folders.read_lock_file(&volume, Postmaster::FILE);
+        (service, Postmaster::of(text.as_deref()))
+    };
+    let read_all = move || drop(sender.send(Postmasters::from_iter(servers.into_iter().map(read))));
+    // A failure closes the channel.
+    drop(std::thread::Builder::new().spawn(read_all));
+    receiver
+}
+
+async fn watch(application: &Application, folders: &Folders) -> Result<Infallible> {
+    let (mut watch, mut late_read) = (Watch::default(), None);
     while !watch.gives_up() {
         let containers = engine::containers().await.ok();
+        // PostgreSQL writes its file before it listens, so this order finds the file of each server that listens.
+        let mut read = late_read
+            .take()
+            .unwrap_or_else(|| read_postmasters(application, folders));
+        let answer = timeout(READ_TIMEOUT, &mut read).await;
+        late_read = answer.is_err().then_some(read);
+        let postmasters = answer.ok().and_then(Result::ok).unwrap_or_default();
         watch
-            .observe(&application.ports, containers.as_deref())
+            .observe(&application.ports, containers.as_deref(), &postmasters)
             .publish()?;
         sleep(POLL).await;
     }

@@ -3,11 +3,13 @@
 
 use super::report::Report;
 use crate::replicated::status::Readiness;
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use synod_compose::Port;
 
 /// After this many bad observations in a row, a standby gets its chance. They are a second apart.
 const FAILURES_MAX: u32 = 180;
+/// For this many observations after the start, PostgreSQL may not have written its status yet.
+const EARLY_OBSERVATIONS: u32 = 30;
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Health {
@@ -34,6 +36,34 @@ pub(super) struct Container {
     pub listening: BTreeSet<u16>,
 }
 
+/// What PostgreSQL's lock file says. The server listens during its crash recovery, but refuses every login.
+#[derive(Clone, Copy)]
+pub(super) enum Postmaster {
+    /// The file is missing or unreadable.
+    NoFile,
+    /// The server adds the status just after it begins to listen. Versions before 10 never do.
+    NoStatus,
+    Starting,
+    Started,
+}
+
+/// By service.
+pub(super) type Postmasters = BTreeMap<String, Postmaster>;
+
+impl Postmaster {
+    pub(super) const FILE: &str = "postmaster.pid";
+
+    /// The status is the eighth line (`LOCK_FILE_LINE_PM_STATUS` in PostgreSQL's `pidfile.h`).
+    pub(super) fn of(text: Option<&str>) -> Self {
+        match text.map(|it| it.lines().nth(7)) {
+            None => Self::NoFile,
+            Some(None) => Self::NoStatus,
+            Some(Some("starting")) => Self::Starting,
+            Some(Some(_)) => Self::Started,
+        }
+    }
+}
+
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum FirstStart {
     Running,
@@ -56,10 +86,8 @@ pub(super) fn first_start(service: &str, containers: &[Container]) -> FirstStart
 /// Follows an application after `compose up` has succeeded.
 #[derive(Default)]
 pub(super) struct Watch {
-    /// The services whose health check comes from a preset. It only delays the opening of the ports, because a database
-    /// also fails it during a later crash recovery, which a failover would only repeat.
-    preset_checks: BTreeSet<String>,
-    /// Every health check has had its first result.
+    observations: u32,
+    /// Every health check has had its first result, and no database was starting then.
     has_started: bool,
     was_up: bool,
     /// The public ports that have been open. A file may also publish ports that its service never uses.
@@ -68,15 +96,26 @@ pub(super) struct Watch {
 }
 
 impl Watch {
-    pub(super) fn new(preset_checks: BTreeSet<String>) -> Self {
-        Self {
-            preset_checks,
-            ..Self::default()
-        }
+    /// Whether this container runs a PostgreSQL server that takes no logins yet.
+    fn is_recovering(&self, container: &Container, postmasters: &Postmasters) -> bool {
+        let is_early = !self.has_started && self.observations <= EARLY_OBSERVATIONS;
+        matches!(container.life, Life::Running(_))
+            && match postmasters.get(&container.service) {
+                Some(Postmaster::NoFile) => is_early && container.listening.is_empty(),
+                Some(Postmaster::NoStatus) => is_early,
+                Some(Postmaster::Starting) => true,
+                Some(Postmaster::Started) | None => false,
+            }
     }
 
     /// `containers` is `None` if the engine has not answered. The services may still work, so their ports stay open.
-    pub(super) fn observe(&mut self, ports: &[Port], containers: Option<&[Container]>) -> Report {
+    pub(super) fn observe(
+        &mut self,
+        ports: &[Port],
+        containers: Option<&[Container]>,
+        postmasters: &Postmasters,
+    ) -> Report {
+        self.observations = self.observations.saturating_add(1);
         let is_starting = |it: &&Container| it.life == Life::Running(Health::Starting);
         let (open, fault) = match containers {
             None => (
@@ -94,19 +133,26 @@ impl Watch {
                         it.service
                     ));
                 }
-                self.has_started = true;
+                let (recovering, others): (Vec<&Container>, Vec<&Container>) = containers
+                    .iter()
+                    .partition(|it| self.is_recovering(it, postmasters));
+                self.has_started |= recovering.is_empty();
                 let listens = |port: &&Port| {
-                    let mut own = containers.iter().filter(|it| it.service == port.service);
-                    own.any(|it| it.listening.contains(&port.target))
+                    let mut own = others.iter().filter(|it| it.service == port.service);
+                    self.has_started && own.any(|it| it.listening.contains(&port.target))
                 };
                 let open = BTreeSet::from_iter(ports.iter().filter(listens).map(|it| it.public));
                 self.expected.extend(&open);
-                let is_exempt = |it: &Container| {
-                    matches!(it.life, Life::Running(_)) && self.preset_checks.contains(&it.service)
-                };
+                // Nothing counts as a failure meanwhile, because a standby would only repeat the recovery.
+                if let Some(it) = recovering.first() {
+                    let reason = format!("waiting until {} accepts logins", it.service);
+                    return Report {
+                        ports: open,
+                        ..Report::starting(reason)
+                    };
+                }
                 let fault = containers
                     .iter()
-                    .filter(|it| !is_exempt(it))
                     .find_map(fault)
                     .or_else(|| self.silent_port(ports, &open));
                 (open, fault)
@@ -193,7 +239,10 @@ mod tests {
             container("web", web, &[443]),
             container("job", Life::Completed, &[]),
         ];
-        let report = watch.observe(&ports, Some(&containers));
+        summary(watch.observe(&ports, Some(&containers), &Postmasters::new()))
+    }
+
+    fn summary(report: Report) -> (&'static str, Vec<u16>) {
         let state = match report.readiness {
             Readiness::Up => "up",
             Readiness::Starting(_) => "starting",
@@ -218,7 +267,7 @@ mod tests {
             assert_eq!(observe(&mut watch, proxy, web), (state, open.to_vec()));
         }
         assert!(matches!(
-            watch.observe(&[], None).readiness,
+            watch.observe(&[], None, &Postmasters::new()).readiness,
             Readiness::Unhealthy(_)
         ));
     }
@@ -241,22 +290,67 @@ mod tests {
         assert!(gives_up_after(1, Life::Down));
     }
 
+    /// `web` listens on 80, and both services publish their port. `last_lines` follow the lock file's seventh line.
+    fn observe_database(
+        watch: &mut Watch,
+        db: &Container,
+        last_lines: Option<&str>,
+    ) -> (&'static str, Vec<u16>) {
+        let ports = [("web", 80), ("db", 5432)].map(|(service, target)| Port {
+            service: service.to_owned(),
+            public: target,
+            private: 0,
+            target,
+        });
+        let text =
+            last_lines.map(|it| format!("1\n/data\n1700000000\n5432\n/run\n*\n  7  0\n{it}"));
+        let postmasters = [("db".to_owned(), Postmaster::of(text.as_deref()))].into();
+        let containers = [container("web", PASSING, &[80]), db.clone()];
+        summary(watch.observe(&ports, Some(&containers), &postmasters))
+    }
+
     #[test]
-    fn a_presets_check_delays_the_ports_and_never_makes_a_copy_give_up() {
-        let mut watch = Watch::new(["web".to_owned()].into());
-        let [starting, failing] = [Health::Starting, Health::Failing].map(Life::Running);
-        for (web, expected) in [
-            (starting, ("starting", vec![])),
-            (PASSING, ("up", vec![8080])),
-            (starting, ("up", vec![8080])),
-            (failing, ("up", vec![8080])),
+    fn a_recovery_delays_the_ports_and_is_neither_healthy_nor_a_failure() {
+        let (mut watch, long) = (Watch::default(), 2 * FAILURES_MAX);
+        let (silent, listening) = (
+            container("db", PASSING, &[]),
+            container("db", PASSING, &[5432]),
+        );
+        let down = container("db", Life::Down, &[]);
+        for (count, db, status, state, open) in [
+            (1, &silent, None, "starting", &[][..]),
+            (1, &listening, Some(""), "starting", &[]),
+            (long, &listening, Some("starting\n"), "starting", &[]),
+            (1, &listening, Some("ready   \n"), "up", &[80, 5432]),
+            (long, &listening, Some("starting\n"), "starting", &[80]),
+            (1, &down, Some("starting\n"), "unhealthy", &[80]),
         ] {
-            for _ in 0..2 * FAILURES_MAX {
-                assert_eq!(observe(&mut watch, &[80], web), expected);
+            for _ in 0..count {
+                assert_eq!(
+                    observe_database(&mut watch, db, status),
+                    (state, open.to_vec())
+                );
                 assert!(!watch.gives_up());
             }
         }
-        assert_eq!(observe(&mut watch, &[80], Life::Down).0, "unhealthy");
+    }
+
+    #[test]
+    fn a_server_without_a_status_is_not_held_up() {
+        let (silent, listening) = (
+            container("db", PASSING, &[]),
+            container("db", PASSING, &[5432]),
+        );
+        for (db, status, expected) in [
+            (&listening, None, 0),
+            (&listening, Some(""), EARLY_OBSERVATIONS),
+            (&silent, None, EARLY_OBSERVATIONS),
+        ] {
+            let mut watch = Watch::default();
+            let first_up =
+                (0..FAILURES_MAX).find(|_| observe_database(&mut watch, db, status).0 == "up");
+            assert_eq!(first_up, Some(expected));
+        }
     }
 
     #[test]

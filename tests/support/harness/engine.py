@@ -1,8 +1,7 @@
 """Stands in for the private Docker engine of a whole application, and runs each service as a plain program.
 
 `engine.py serve` takes the place of `dockerd-entrypoint.sh`, and any other call that of `docker`. Each service has its
-own network, but reaches no other service. There are no dependencies or restarts. A health check runs only if it is a
-shell command, and only until its first success.
+own network, but reaches no other service. There are no health checks, dependencies or restarts.
 """
 
 import contextlib
@@ -74,8 +73,6 @@ def _publish(server: socket.socket, pid: int, port: int) -> None:
 
 class Engine(socketserver.StreamRequestHandler):
     services: dict[str, tuple["subprocess.Popen[bytes]", int]] = {}  # noqa: RUF012 (one engine runs in each process)
-    # The command of each service's health check, until it has succeeded.
-    checks: dict[str, tuple[list[str], dict[str, str]]] = {}  # noqa: RUF012
 
     def handle(self) -> None:
         line = self.rfile.readline().decode()
@@ -91,21 +88,11 @@ class Engine(socketserver.StreamRequestHandler):
             case ["containers", name, "json"]:
                 process = self.services[name][0]
                 code = process.poll()
-                state: dict[str, object] = {"ExitCode": code or 0, "Pid": process.pid}
-                state["Status"] = "running" if code is None else "exited"
-                if code is None and self._is_starting(name):
-                    state["Health"] = {"Status": "starting"}
+                state = {"Status": "running" if code is None else "exited", "ExitCode": code or 0, "Pid": process.pid}
                 return {"State": state, "RestartCount": 0, "Config": {"Labels": {"com.docker.compose.service": name}}}
             case ["containers", _]:
                 return [{"Id": it} for it in self.services]
         return {}
-
-    def _is_starting(self, name: str) -> bool:
-        if name in self.checks:
-            command, variables = self.checks[name]
-            if subprocess.run(command, env=variables, capture_output=True, check=False).returncode == 0:
-                del self.checks[name]
-        return name in self.checks
 
     def _compose(self, words: list[str], variables: dict[str, str]) -> None:
         import yaml  # type: ignore[import-untyped]
@@ -133,10 +120,6 @@ class Engine(socketserver.StreamRequestHandler):
         alone = ["unshare", "--net", "sh", "-ec", 'ip link set lo up; exec "$@"', "sh"]
         process = subprocess.Popen([*alone, *entrypoint, *service.get("command", command)], env=own, cwd="/")
         self.services[name] = process, stop_signal
-        match service.get("healthcheck"):
-            case {"test": ["CMD-SHELL", check]}:
-                inside = ["nsenter", f"--net=/proc/{process.pid}/ns/net"]
-                self.checks[name] = [*inside, "sh", "-c", interpolate(check, {})], own
         for port in service["ports"]:
             address, private, target = port.split(":")
             server = socket.create_server((address, int(private)))
