@@ -8,6 +8,7 @@ use crate::journal::{self, Cvm, Folder, Journal};
 use crate::nodes;
 use crate::provider::{Provider, Unreachable};
 use anyhow::{Result, anyhow, bail, ensure};
+use synod_command::output::{warn, warn_once};
 use synod_command::say;
 
 const ALL: &str = "all";
@@ -21,9 +22,11 @@ pub(super) enum Presence {
     Unlisted,
     /// Its host does not answer, and has left the file.
     HostGone,
-    /// Its host does not answer, and is still in the file. If such a CVM were given up, the plan would delete it as
-    /// soon as the host answers again.
+    /// Its host does not answer, and the file still puts the CVM there, so no successor could be ordered.
     HostSilent,
+    /// The file no longer puts it on its host, which does not show it, but it may exist: its node answers, the host's
+    /// answer is unusable, or the silent host is still in the file for other CVMs. Only its exact name gives it up.
+    Doubtful,
 }
 
 impl Presence {
@@ -36,6 +39,7 @@ impl Presence {
             Self::HostSilent => {
                 "its host does not answer. If that host is gone for good, put its successor into the file"
             }
+            Self::Doubtful => "its former host does not show it, but it may still run",
         }
     }
 
@@ -55,6 +59,8 @@ enum Naming {
 
 /// The CVMs of the nodes, or those of one application.
 pub(super) struct Group<'a> {
+    /// The whole file. `spec` has only this group's hosts.
+    pub deployment: &'a Spec,
     pub spec: &'a Spec,
     pub folder: &'a Folder,
     pub provider: &'a Provider<'a>,
@@ -74,14 +80,18 @@ impl Group<'_> {
 
     async fn presence(&self, journal: &Journal, cvm: &Cvm) -> Result<Presence> {
         let app = journal.contract.as_ref().map(|it| it.parse()).transpose()?;
-        let wanted = self.spec.nodes.get(&cvm.node);
+        let is_wanted = self
+            .spec
+            .nodes
+            .get(&cvm.node)
+            .is_some_and(|it| it.host == cvm.host);
         let by_host = match self.provider.find(cvm, app) {
             Ok(Some(vm)) if vm.is_stopped() => return Ok(Presence::Stopped),
             Ok(Some(_)) => return Ok(Presence::Running),
             Ok(None) => Presence::Unlisted,
-            Err(why) if !why.is::<Unreachable>() => return Err(why),
-            Err(_) if wanted.is_some_and(|it| it.host == cvm.host) => Presence::HostSilent,
-            Err(_) => Presence::HostGone,
+            Err(why) if is_wanted && why.is::<Unreachable>() => Presence::HostSilent,
+            Err(why) if is_wanted => return Err(why),
+            Err(why) => on_former_host(self.deployment, &cvm.host, &why),
         };
         let answers = match self.spec.application {
             Some(_) => {
@@ -90,7 +100,12 @@ impl Group<'_> {
             }
             None => nodes::status(self.folder, cvm.url.as_deref()).await.is_ok(),
         };
-        Ok(if answers { Presence::Running } else { by_host })
+        Ok(match answers {
+            false => by_host,
+            // The other nodes have a node's data, but a copy may have the only newest.
+            true if !is_wanted && self.spec.application.is_none() => Presence::Doubtful,
+            true => Presence::Running,
+        })
     }
 
     /// Marks the lost CVMs that `words` name as deleted. The caller saves the journal once the owner agrees.
@@ -103,7 +118,7 @@ impl Group<'_> {
             let presence = self.presence(journal, cvm).await?;
             let (name, why) = (&cvm.name, presence.describe());
             if gives_up(naming, cvm, presence)? {
-                say!("absent     {name}: {why}");
+                show(cvm, presence)?;
                 journal.cvms[index].is_deleted = true;
             } else if naming == Naming::FirstName {
                 say!("absent     {name} is not given up: {why}");
@@ -111,6 +126,41 @@ impl Group<'_> {
         }
         Ok(())
     }
+}
+
+/// The presence of a CVM that the file no longer puts on `host`, if asking that host has failed with `why`.
+fn on_former_host(deployment: &Spec, host: &str, why: &anyhow::Error) -> Presence {
+    let of_applications = deployment
+        .applications
+        .iter()
+        .flat_map(|it| it.hosts.values());
+    let mut tables = deployment.nodes.values().chain(of_applications);
+    match why.is::<Unreachable>() && tables.all(|it| it.host != host) {
+        true => Presence::HostGone,
+        false => Presence::Doubtful,
+    }
+}
+
+/// Shows a CVM that the plan gives up.
+pub(super) fn show(cvm: &Cvm, presence: Presence) -> Result<()> {
+    let (name, host) = (&cvm.name, &cvm.host);
+    say!("absent     {name}: {}", presence.describe());
+    if presence == Presence::Doubtful {
+        warn(&format!(
+            "warning: {name} may still run, and be billed. Ask the operator of {host} to remove it"
+        ));
+    }
+    Ok(())
+}
+
+/// Warns of a CVM that was given up, and that its host lists again.
+pub(super) fn warn_of_return(cvm: &Cvm) {
+    warn_once(format!(
+        "warning: {} was given up, but its host lists it again. Its disk may have writes that exist nowhere else, so it \
+         stays, and may be billed. If you do not need them, remove the CVM with your provider's tool, such as \
+         `vmm-cli.py stop ID` and `vmm-cli.py remove ID`",
+        cvm.name
+    ));
 }
 
 /// A CVM's name without the suffix that [`Journal::assign`] gives a successor.
@@ -138,7 +188,7 @@ fn naming(words: &[String], journal: &Journal, cvm: &Cvm) -> Option<Naming> {
 fn gives_up(naming: Naming, cvm: &Cvm, presence: Presence) -> Result<bool> {
     let (name, why) = (&cvm.name, presence.describe());
     match naming {
-        Naming::Exact if presence.is_lost() => Ok(true),
+        Naming::Exact if presence.is_lost() || presence == Presence::Doubtful => Ok(true),
         Naming::Exact if presence == Presence::HostSilent => {
             bail!(Unreachable(format!("--absent cannot give up {name} yet")))
         }
@@ -180,6 +230,7 @@ pub(super) async fn explain(site: &Site<'_>, why: anyhow::Error) -> anyhow::Erro
         let journal = Journal::load(folder)?;
         let provider = &Provider::open(spec, folder, &journal)?;
         let group = Group {
+            deployment: spec,
             spec,
             folder,
             provider,
@@ -202,7 +253,13 @@ pub(super) fn advice(found: &[(Cvm, Presence)]) -> Option<String> {
     let missing = Vec::from_iter(found.iter().filter(|it| !exists(it.1)));
     let value = match missing[..] {
         [] => return None,
-        [_, _, ..] if missing.iter().all(|it| it.0.url.is_some()) => ALL.to_owned(),
+        [_, _, ..]
+            if missing
+                .iter()
+                .all(|it| it.0.url.is_some() && it.1 != Presence::Doubtful) =>
+        {
+            ALL.to_owned()
+        }
         _ => Vec::from_iter(missing.iter().map(|it| &*it.0.name)).join(","),
     };
     let line =
@@ -215,7 +272,7 @@ pub(super) fn advice(found: &[(Cvm, Presence)]) -> Option<String> {
 
 #[cfg(test)]
 mod tests {
-    use super::Presence::{HostGone, HostSilent, Running, Stopped, Unlisted};
+    use super::Presence::{Doubtful, HostGone, HostSilent, Running, Stopped, Unlisted};
     use super::*;
 
     /// `synod-1`, and `synod-3-r1` in place of `synod-3`.
@@ -265,6 +322,30 @@ mod tests {
         assert!(given_up(&ordered, "synod-3", Unlisted).is_empty());
         assert_eq!(given_up(&ordered, "all", Unlisted), ["synod-1"]);
         assert_eq!(given_up(&ordered, "synod-3-r1", Unlisted), ["synod-3-r1"]);
+    }
+
+    #[test]
+    fn a_cvm_that_may_still_run_needs_its_exact_name() {
+        let journal = journal();
+        assert!(given_up(&journal, "all", Doubtful).is_empty());
+        assert!(given_up(&journal, "synod-3", Doubtful).is_empty());
+        assert_eq!(given_up(&journal, "synod-3-r1", Doubtful), ["synod-3-r1"]);
+    }
+
+    #[test]
+    fn a_host_is_gone_only_if_it_is_silent_and_in_no_table() {
+        let file = crate::file::template(crate::Kind::Simulator);
+        let spec = crate::file::parse(file.as_bytes()).unwrap();
+        let silence = anyhow!(Unreachable(String::new()));
+        assert_eq!(on_former_host(&spec, "9", &silence), HostGone);
+        assert_eq!(
+            on_former_host(&spec, &spec.nodes[&1].host, &silence),
+            Doubtful
+        );
+        assert_eq!(
+            on_former_host(&spec, "9", &anyhow!("several CVMs")),
+            Doubtful
+        );
     }
 
     #[test]

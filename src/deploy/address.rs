@@ -8,10 +8,13 @@ use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::ErrorKind;
 use std::path::Path;
+use std::time::Duration;
 use synod_net::application::control::{self, CopyStatus};
 use synod_net::application::{Error, Identity, Route};
 
 pub(crate) const FILE: &str = "address.json";
+/// How long a copy that was given up gets to answer. Most never do.
+const RECALL_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// By the name of the CVM.
 pub(crate) type Statuses<'a> = BTreeMap<&'a str, Result<CopyStatus>>;
@@ -27,6 +30,9 @@ pub struct AppAddress {
     pub tls_ports: BTreeSet<u16>,
     /// By the name of the CVM.
     pub copies: BTreeMap<String, CopyAddress>,
+    /// The copies that were given up since `synod deploy` last saw the application serve.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub given_up: BTreeMap<String, CopyAddress>,
 }
 
 #[derive(Clone, PartialEq, Serialize, Deserialize)]
@@ -129,6 +135,30 @@ impl AppAddress {
             }
             other => Ok(other?),
         }
+    }
+
+    /// Adds to `copies` the given-up ones that answer again, unless another copy serves. Returns their names.
+    pub async fn recall(&mut self) -> Vec<String> {
+        let mut former = Self {
+            copies: self.given_up.clone(),
+            ..self.clone()
+        };
+        // A simulated successor has the address of the copy that it replaces.
+        let is_reused = |copy: &CopyAddress| self.copies.values().any(|it| it == copy);
+        former.copies.retain(|_, it| !is_reused(it));
+        let ask = async |name: &String| {
+            let answer = tokio::time::timeout(RECALL_TIMEOUT, former.status(name)).await;
+            matches!(answer, Ok(Ok(_))).then(|| name.clone())
+        };
+        let answers = join_all(former.copies.keys().map(ask)).await;
+        let names = Vec::from_iter(answers.into_iter().flatten());
+        let serves = |it: &CopyStatus| it.state == "serving";
+        if names.is_empty() || self.statuses().await.values().flatten().any(serves) {
+            return Vec::new();
+        }
+        let returned = former.copies.into_iter().filter(|it| names.contains(&it.0));
+        self.copies.extend(returned);
+        names
     }
 
     pub async fn statuses(&self) -> BTreeMap<&str, Result<CopyStatus>> {

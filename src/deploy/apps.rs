@@ -198,7 +198,7 @@ impl Site<'_> {
         };
         ensure!(
             account.is_safe || at.balance_wei(self.owner).await? >= cost.total_wei(),
-            "the owner's balance does not cover the plan. Fund {} first",
+            "the contract owner's balance does not cover the plan. Fund {} first",
             self.owner
         );
         confirmed(
@@ -227,9 +227,6 @@ impl Site<'_> {
         wallet: Option<&Wallet>,
     ) -> Result<Vec<&App>> {
         let mut lost = Vec::new();
-        if self.options.plan_only {
-            return Ok(lost);
-        }
         let (mut remaining, journals) = (Vec::new(), journal::of_applications(self.folder));
         let (addresses, wallet) = (
             AppAddress::all(&self.folder.path)?,
@@ -242,13 +239,22 @@ impl Site<'_> {
             let mut found = None;
             if let Some(journal) = journals.get(&app.name) {
                 found = self.survey(&app.name, journal).await.ok();
-                if found
-                    .as_ref()
-                    .is_some_and(|it| absent::gives_up_all(&self.options.absent, journal, it))
+                if let Some(found) = &found
+                    && absent::gives_up_all(&self.options.absent, journal, found)
                 {
-                    lost.push(app);
+                    match self.options.plan_only {
+                        true => summary::show_lost(&app.name, found)?,
+                        false => lost.push(app),
+                    }
                     continue;
                 }
+            }
+            if self.options.plan_only {
+                say!(
+                    "\napp        {} is left as it is, because --absent does not give up all its CVMs",
+                    app.name
+                );
+                continue;
             }
             // The backup may be older than the admission.
             let id = address.app_id.parse()?;
@@ -275,6 +281,7 @@ impl Site<'_> {
         let folder = &self.folder.of_application(name)?;
         let provider = &Provider::open(spec, folder, journal)?;
         let group = Group {
+            deployment: self.spec,
             spec,
             folder,
             provider,
@@ -293,6 +300,7 @@ impl Site<'_> {
             journal.contract.as_deref().unwrap_or_default().parse()?,
         );
         let group = Group {
+            deployment: self.spec,
             spec: &spec,
             folder: &folder,
             provider: &provider,

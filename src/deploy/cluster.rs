@@ -6,7 +6,7 @@ use super::manifest::{self, Format};
 use super::plan::{Facts, NodeFacts, Root, hardware};
 use super::provider::{COMPOSE_JSON, COMPOSE_YAML, Provider, Unreachable};
 use super::release::{self, Kms, Release};
-use super::{kms, nodes, quotas};
+use super::{absent, kms, nodes, quotas};
 use anyhow::{Context, Result, ensure};
 use std::collections::BTreeSet;
 use synod_api::types::{Apps, Status};
@@ -438,8 +438,13 @@ impl Cluster<'_> {
             );
             let is_retired = match (cvm.is_deleted, wanted.is_some_and(|it| it.host == cvm.host)) {
                 (false, false) => self.provider.was_ordered(cvm)?,
-                // An order that the owner gave up may have been carried out after all.
-                (true, true) => self.provider.find(cvm, self.app())?.is_some(),
+                (true, true) if self.provider.find(cvm, self.app())?.is_none() => false,
+                // An order that the owner gave up was carried out after all. It was never adopted, so it has no data.
+                (true, true) if cvm.url.is_none() => true,
+                (true, true) => {
+                    absent::warn_of_return(cvm);
+                    false
+                }
                 (false, true) | (true, false) => false,
             };
             names.extend(is_retired.then(|| cvm.name.clone()));

@@ -371,6 +371,7 @@ async fn observe(
     at: &Pinned<'_>,
 ) -> Result<Facts> {
     let nodes = absent::Group {
+        deployment: cluster.spec,
         spec: cluster.spec,
         folder: cluster.folder,
         provider: &cluster.provider,

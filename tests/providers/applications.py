@@ -177,9 +177,16 @@ def absent_cvms(site: Site) -> None:
         with patch.object(site.fleet, "cvms", [it for it in site.fleet.cvms if it is not cvm]):
             site.refuses("is not lost", f"--absent={cvm.name}")
             site.refuses(cvm.name, "--absent=all")
+    file, changed = Path("deploy/apps/notes/address.json"), address("notes")
+    original, changed["given_up"] = file.read_text(), {serving.name: changed["copies"].pop(serving.name)}
+    file.write_text(json.dumps(changed))
+    assert f"{serving.name} was given up" in synod(site, "app", "status", "notes")
+    assert f"{serving.name} was given up" in synod(site, "app", "approve", "notes", "--yes", code=1)
     for cvm in copies(site, "notes"):
         cvm.power_off()
-    assert "`synod deploy` starts" in synod(site, "app", "status", "notes", code=1)
+    status = synod(site, "app", "status", "notes", code=1)
+    assert "`synod deploy` starts" in status and serving.name not in status
+    file.write_text(original)
     site.refuses("is not lost", f"--absent={serving.name}")
     site.fleet.cvms.remove(serving)
     site.refuses(f"--absent {serving.name}")
@@ -187,6 +194,9 @@ def absent_cvms(site: Site) -> None:
     site.fleet.orders[:] = [(host, f"earlier {app}") for host, app in site.fleet.orders]
     site.deploy("--absent=all")
     assert sorted(it.boots for it in copies(site, "notes")) == [1, 2], "the stopped copy has lost its disk"
+    assert "given_up" not in address("notes")
+    site.fleet.cvms.append(serving)
+    assert f"{serving.name} was given up" in site.deploy("--plan")
     del site.applications["notes"]
     site.deploy()
     assert "was removed" in synod(site, "app", "status", "notes", code=1)

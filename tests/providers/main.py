@@ -45,6 +45,7 @@ TABLE: list[tuple[Callable[[Site], None], list[str], dict[str, int]]] = [
     (refusals.refused_changes, BOTH, {}),
     (refusals.damaged_directory, ["dstack"], {}),
     (refusals.wrong_gateway, ["dstack"], {}),
+    (refusals.given_up_nodes, ["dstack"], {}),
     (refusals.uncertain_orders, ["dstack"], {}),
     (boots.tcb_grace, ["dstack"], {}),
     (boots.departed_node, ["dstack"], {}),

@@ -137,6 +137,23 @@ def wrong_gateway(site: Site) -> None:
     site.check_cluster()
 
 
+def given_up_nodes(site: Site) -> None:
+    """A node that returns keeps its disk. One that runs on a silent former host can be given up."""
+    site.deploy()
+    hidden = site.fleet.cvms.pop(1)
+    hidden.power_off()
+    # Its host gets a second order on purpose.
+    site.fleet.orders[:] = [(host, f"earlier {app}") for host, app in site.fleet.orders]
+    site.deploy("--absent=all")
+    site.fleet.cvms.append(hidden)
+    assert f"{hidden.name} was given up" in site.deploy()
+    assert hidden in site.fleet.cvms
+    site.fleet.hosts[3].is_down = True
+    site.nodes[3] = site.node_on(4)
+    assert "absent     synod-3" not in site.deploy("--absent=all", "--plan")
+    assert "warning: synod-3 may still run" in site.deploy("--absent=synod-3")
+
+
 def uncertain_orders(site: Site) -> None:
     """One order times out and never arrives. The next one arrives after the command was killed."""
     order_sent, repeat_began = threading.Event(), threading.Event()

@@ -61,7 +61,7 @@ pub(super) fn command() -> Command {
                 "Lock an application out, and keep its data (contract owner)",
             ),
             Command::new("list")
-                .about("List the owner's decisions")
+                .about("List the contract owner's decisions")
                 .arg(json_flag()),
             quotas::command(),
         ])
@@ -112,7 +112,9 @@ pub(super) async fn run(args: &ArgMatches) -> anyhow::Result<()> {
     let last = apps.apps.iter().find(|it| it.app == decision.app);
     decision.number = last.map_or(0, |it| it.number).saturating_add(1);
     if name == "remove" && last.is_none() {
-        output::warn("warning: the owner has never admitted this application. Check its id.");
+        output::warn(
+            "warning: the contract owner has never admitted this application. Check its id.",
+        );
     }
     let previous = last.and_then(|it| it.min_key_epoch.as_deref());
     decision.min_key_epoch = previous.map(key_epoch).transpose()?;

@@ -181,7 +181,7 @@ fn instructions(site: &Site<'_>, app: &App, decision: &AppDecision) -> String {
     let name = &app.name;
     if site.spec.cluster.is_none() {
         return format!(
-            "The owner has yet to admit {name}. Sign with this, and then repeat the command:\n{command} --deployment {} --print",
+            "The contract owner has yet to admit {name}. Sign with this, and then repeat the command:\n{command} --deployment {} --print",
             site.folder.path.display()
         );
     }

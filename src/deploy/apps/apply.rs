@@ -33,7 +33,8 @@ impl Application<'_> {
                 .map_err(|why| match why.is::<Paused>() {
                     true => why,
                     false => why.context(format!(
-                        "step {number} failed. It is safe to repeat the command"
+                        "step {number} failed. {}",
+                        self.site.next_run("It is safe to repeat the command")
                     )),
                 })?;
             self.save()?;

@@ -110,14 +110,9 @@ impl Application<'_> {
             "serving" | "standby" => Ok(status),
             _ if status.questions().next().is_some() => {
                 let (app, dir) = (&self.app.name, self.site.folder.path.display());
-                let next = match self.site.options.restore {
-                    Some(_) => {
-                        "The cluster is restored, so the next `synod deploy` needs no --restore."
-                    }
-                    None => "Then repeat this command.",
-                };
+                let next = self.site.next_run("Then repeat this command");
                 bail!(Paused(format!(
-                    "{name} waits for an approval. Run `synod app approve {app} --deployment {dir}`. {next}"
+                    "{name} waits for an approval. Run `synod app approve {app} --deployment {dir}`. {next}."
                 )))
             }
             _ => {
@@ -312,6 +307,7 @@ impl Application<'_> {
         let has_retired = self.address()?.copies.len() > self.spec.nodes.len();
         (self.record().has_served, self.record().has_ever_served) = (!has_retired, true);
         let mut address = self.address()?;
+        address.given_up.clear();
         if has_retired {
             return self.write_address(&address);
         }

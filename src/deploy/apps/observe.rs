@@ -3,7 +3,7 @@
 use super::plan::{Copy, Facts};
 use super::state::Application;
 use super::{admission, copies};
-use crate::absent::Group;
+use crate::absent::{self, Group};
 use crate::address::AppAddress;
 use crate::plan::{Tcb, hardware};
 use crate::provider::Unreachable;
@@ -32,6 +32,7 @@ impl Application<'_> {
 
     pub(super) async fn observe(&mut self, at: &Pinned<'_>) -> Result<Facts> {
         let group = Group {
+            deployment: self.site.spec,
             spec: self.spec,
             folder: self.folder,
             provider: &self.provider,
@@ -60,6 +61,17 @@ impl Application<'_> {
         }
         if let Ok(address) = self.address() {
             self.compare_with_copies(&address, &mut facts).await?;
+        }
+        for cvm in self.journal.cvms.iter().filter(|it| it.is_deleted) {
+            let is_asked = self.spec.nodes.values().any(|it| it.host == cvm.host);
+            if is_asked
+                && self
+                    .provider
+                    .find(cvm, self.id())
+                    .is_ok_and(|it| it.is_some())
+            {
+                absent::warn_of_return(cvm);
+            }
         }
         for cvm in self.journal.cvms.iter_mut().filter(|it| !it.is_deleted) {
             if self

@@ -32,6 +32,14 @@ impl Site<'_> {
             .join(synod_command::files::typed_path(text)?))
     }
 
+    /// What to do after an application's step has failed or paused. That is `usually`, unless this run has restored.
+    pub(super) fn next_run(&self, usually: &'static str) -> &'static str {
+        match self.options.restore {
+            Some(_) => "The cluster is restored, so the next `synod deploy` needs no --restore",
+            None => usually,
+        }
+    }
+
     /// The public key of the root CA of an application's KMS.
     pub(super) fn kms_id<'a>(&'a self, app: &'a App) -> &'a [u8] {
         app.phala_kms_id.as_ref().unwrap_or(&self.kms.id)

@@ -209,6 +209,7 @@ impl<'a> Application<'a> {
             chain_id: self.spec.chain_id,
             tls_ports: self.draft.application.settings.tls.clone(),
             copies: Default::default(),
+            given_up: last.given_up,
         };
         address
             .kms_roots
@@ -227,6 +228,15 @@ impl<'a> Application<'a> {
                 instance_id: cvm.url.clone(),
             });
             address.copies.extend(copy.map(|it| (cvm.name.clone(), it)));
+        }
+        for cvm in self.journal.cvms.iter().filter(|it| it.is_deleted) {
+            let booted = last
+                .copies
+                .get(&cvm.name)
+                .filter(|it| it.instance_id.is_some());
+            address
+                .given_up
+                .extend(booted.map(|it| (cvm.name.clone(), it.clone())));
         }
         Ok(address)
     }

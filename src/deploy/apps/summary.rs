@@ -109,7 +109,7 @@ fn trust(application: &Application<'_>) -> Vec<String> {
     } = application;
     let mut lines = vec![match app.phala_kms_id {
         Some(_) => "Phala decides which code gets this application's keys, so it COULD READ ALL DATA. It never withdraws old code.".to_owned(),
-        None => format!("The owner {} and the KMS's owner decide which code gets this application's keys, and so its data.", site.owner),
+        None => format!("The contract owner {} and the KMS's owner decide which code gets this application's keys, and so its data.", site.owner),
     }];
     if spec.provider == crate::file::Kind::Phala {
         lines.push("Phala's API chooses the key for which its CLI encrypts the variables, so Phala could read them.".to_owned());
@@ -166,6 +166,14 @@ pub(super) async fn show_state(application: &Application<'_>) -> Result<()> {
         }
     }
     Ok(())
+}
+
+/// For `--plan`, if a restore would give up all CVMs of an application.
+pub(super) fn show_lost(name: &str, found: &[(Cvm, Presence)]) -> Result<()> {
+    say!("\napp        {name} gets new copies. Its plan follows once the cluster is restored");
+    found
+        .iter()
+        .try_for_each(|(cvm, presence)| absent::show(cvm, *presence))
 }
 
 /// For an application of which no CVM runs after a restore of the cluster.

@@ -25,7 +25,7 @@ pub(super) fn commands() -> [Command; 2] {
             "status",
             "Show each copy's state. It fails unless one serves",
         ),
-        named("snapshots", "List an application's snapshots"),
+        named("snapshots", "List an application's volume snapshots"),
     ]
     .map(|it| it.arg(json_flag()))
 }
@@ -87,6 +87,18 @@ impl<'a> Copies<'a> {
     }
 }
 
+/// Includes the given-up copies that answer again, and warns of each. Returns whether there is one.
+pub(super) async fn recall(address: &mut AppAddress) -> bool {
+    let names = address.recall().await;
+    for name in &names {
+        output::warn(&plain(&format!(
+            "warning: {name} was given up, but answers again, and may have the newest data. If it comes to serve, \
+             stop its CVM with your provider's tool, so that a new copy takes over"
+        )));
+    }
+    !names.is_empty()
+}
+
 /// What a copy says about its state, without the advice for guard's own command line.
 pub(super) fn reasons(status: &CopyStatus) -> impl Iterator<Item = String> {
     let is_advice = |line: &str| {
@@ -121,8 +133,9 @@ pub(super) fn choices(questions: &[Question<'_>]) -> String {
 }
 
 pub(super) async fn run(name: &str, args: &ArgMatches) -> Result<()> {
-    let (address, as_json) = (deployment::application(args)?, args.get_flag("json"));
+    let (mut address, as_json) = (deployment::application(args)?, args.get_flag("json"));
     if name == "status" {
+        recall(&mut address).await;
         return status(&address, as_json).await;
     }
     let copies = Copies::ask(&address).await?;

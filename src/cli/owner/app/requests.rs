@@ -27,21 +27,21 @@ pub(super) fn commands() -> [Command; 3] {
         .value_parser(source);
     let restore = named(
         "restore",
-        "Stop an application, and go back to a snapshot (its owner)",
+        "Stop an application, and go back to a volume snapshot (application owner)",
     )
     .args([
-        source.help("Its number, or `bucket` to choose among the checkpoints there"),
+        source.help("Its number, or `bucket` to choose among the volume checkpoints there"),
         switch("cancel", "Start the copies again without the restore").conflicts_with("source"),
         options::yes_flag(),
     ]);
     let choice = flag("choice", "ID", "Which of several choices to sign");
     let approve = named(
         "approve",
-        "Show what an application waits for, and sign it (its owner)",
+        "Show what an application waits for, and sign it (application owner)",
     )
     .args([choice, options::yes_flag()]);
     [
-        named("snapshot", "Take a snapshot of an application (its owner)"),
+        named("snapshot", "Take a volume snapshot (application owner)"),
         restore,
         approve,
     ]
@@ -71,11 +71,14 @@ fn source(text: &str) -> Result<Action, &'static str> {
 }
 
 pub(super) async fn run(name: &str, args: &ArgMatches) -> Result<()> {
-    let address = &deployment::application(args)?;
+    let mut address = deployment::application(args)?;
+    let has_returned_copy = name == "approve" && copies::recall(&mut address).await;
+    let address = &address;
     let (owner, copies) = (
         Owner {
             args,
             address,
+            has_returned_copy,
             wallet: OnceCell::new(),
         },
         Copies::ask(address).await?,
@@ -93,6 +96,8 @@ pub(super) async fn run(name: &str, args: &ArgMatches) -> Result<()> {
 struct Owner<'a> {
     args: &'a ArgMatches,
     address: &'a AppAddress,
+    /// Whether `address` includes a copy that was given up.
+    has_returned_copy: bool,
     wallet: OnceCell<Wallet>,
 }
 
@@ -211,7 +216,7 @@ impl<'a> Owner<'a> {
 
     async fn restore(&self, copies: &Copies<'_>, number: Option<u64>) -> Result<()> {
         let mut question =
-            "Stop the application, to choose a checkpoint from its bucket?".to_owned();
+            "Stop the application, to choose a volume checkpoint from its bucket?".to_owned();
         if let Some(number) = number {
             let known = copies
                 .holder()
@@ -224,8 +229,9 @@ impl<'a> Owner<'a> {
             let time = known.flatten().map_or(String::new(), |it| {
                 format!(" of {}", synod_attest::date::utc(it.time_s))
             });
-            question =
-                format!("Stop the application, and undo all writes after snapshot {number}{time}?");
+            question = format!(
+                "Stop the application, and undo all writes after volume snapshot {number}{time}?"
+            );
         }
         if let Some((name, _)) = copies
             .0
@@ -327,7 +333,8 @@ impl<'a> Owner<'a> {
             .get_one::<String>("choice")
             .map(|it| synod_input::word(it));
         // A host can replay the request for a restore, and a gateway can hide the copy with the newest data.
-        let is_routine = copies.0.len() == self.address.copies.len()
+        let is_routine = !self.has_returned_copy
+            && copies.0.len() == self.address.copies.len()
             && copies.0.iter().all(|it| !it.1.is_restoring);
         let chosen = match (choice, &questions[..]) {
             (None, [only]) if is_routine || !self.args.get_flag("yes") => Some(only),
