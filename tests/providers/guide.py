@@ -11,7 +11,7 @@ from contextlib import contextmanager
 from pathlib import Path
 
 import gateway
-from applications import copies, holder
+from applications import address, copies, holder
 from guest import Cvm
 from harness import seaweedfs
 from harness.application import ENGINE
@@ -207,11 +207,15 @@ def recover(reader: Reader) -> None:
     refusal = reader.run("synod deploy --restore --keystore owner.json  # exits with 1")
     names = ["synod-1", "synod-2", "synod-3-r1", "synod-db-1", "synod-db-2"]
     assert re.findall(r"(?m)^  (\S+): ", refusal) == names and "--absent all" in refusal, refusal
-    reader.follow("--restore")
+    plan = reader.run("synod deploy --plan --restore --absent all --keystore owner.json")
+    assert re.findall(r"(?m)^absent +(\S+): ", plan) == names, plan
+    assert "needs no --restore" in reader.follow("--restore")
+    assert list(address("db")["given_up"]) == names[3:]
     status = reader.follow("app status")
     assert "unreachable" not in status, status
     reader.environment["CHOICE"] = re.findall(r"(?m)^  (\w{8})  on ", status)[0]
-    reader.follow("app approve")
+    assert "serves" in reader.follow("synod deploy")
+    assert "given_up" not in address("db")
 
 
 def production_guide(site: Site) -> None:
@@ -239,5 +243,4 @@ def production_guide(site: Site) -> None:
         with proxy(reader, connect):
             reader.follow("synod check")
             reader.run("psql -c 'TABLE later'")
-            reader.run("synod deploy --keystore owner.json")
     assert next(reader.examples, None) is None, "the page has a command that this test does not run"
