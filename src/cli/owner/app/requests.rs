@@ -229,9 +229,8 @@ impl<'a> Owner<'a> {
             let time = known.flatten().map_or(String::new(), |it| {
                 format!(" of {}", synod_attest::date::utc(it.time_s))
             });
-            question = format!(
-                "Stop the application, and undo all writes after volume snapshot {number}{time}?"
-            );
+            question =
+                format!("Stop the application, and undo all writes after snapshot {number}{time}?");
         }
         if let Some((name, _)) = copies
             .0
