@@ -173,7 +173,10 @@ impl Volume {
                 }
             }
         };
-        self.commits.retry(transfer_time(body.len()), attempt).await
+        // Several large requests share the link.
+        self.commits
+            .retry(8 * transfer_time(body.len()), attempt)
+            .await
     }
 
     /// A signed read of the counter.

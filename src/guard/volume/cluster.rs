@@ -24,12 +24,12 @@ const ANCHOR_PAUSE: Duration = Duration::from_millis(200);
 const ANCHOR_REPORT_INTERVAL: Duration = Duration::from_secs(15);
 /// A checkpoint does not wait longer for the list of backups. It then deletes nothing.
 const BACKUPS_TIMEOUT: Duration = Duration::from_secs(3);
-/// A node holds this many records of one application in memory.
-const STAGES_AT_ONCE: usize = 4;
+/// A node replicates four records of one application at a time. The next four are on their way to it meanwhile.
+const STAGES_AT_ONCE: usize = 8;
 /// It ends a concurrent request before the client gives up on the node.
-const STAGE_TIMEOUT: Duration = Duration::from_secs(3);
+const STAGE_TIMEOUT: Duration = Duration::from_secs(8);
 /// How long commits have only one record after staging has failed.
-const STAGING_PAUSE: Duration = Duration::from_secs(60);
+const STAGING_PAUSE: Duration = Duration::from_secs(600);
 const REFUSAL_PAUSE: Duration = Duration::from_millis(500);
 
 /// What became of the last objects that guard has tried to stage.

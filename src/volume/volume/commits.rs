@@ -31,7 +31,7 @@ pub(crate) struct Commit {
     pub has_root: bool,
     /// The approval whose change this commit completes.
     pub completes: Option<ApprovalId>,
-    /// The records after the first, which do not fit in the request.
+    /// The records before the last, which do not fit in the request.
     pub backlog: Vec<(Bytes, Bytes)>,
     /// How many of them ordinary writes have stored, so that they need no staging.
     pub backlog_stored: usize,
@@ -55,7 +55,8 @@ impl Commit {
             let record = body.encrypt(&self.head.hash, keys)?;
             self.head.hash = cipher::hash(&record);
             let name = record_name(self.head.next, &self.head.hash);
-            match self.bodies.len() == self.lasts.len() {
+            // The last record is usually the smallest. It is in the request, because standbys watch for new objects.
+            match self.bodies.len() == 1 {
                 true => self.changes.puts.push((name, record)),
                 false => self.backlog.push((name, record)),
             }

@@ -15,7 +15,7 @@ use std::sync::{Mutex, PoisonError};
 use tokio::time::timeout;
 
 const WINDOW_BYTES: usize = 64 << 10;
-const IDLE_MAX: usize = 4;
+const IDLE_MAX: usize = 8;
 
 /// The connections of the last uploads. Each concurrent upload needs its own.
 #[derive(Default)]
