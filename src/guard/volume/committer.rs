@@ -68,7 +68,7 @@ impl Committer {
             if self.progress.is_finishing.load(Ordering::SeqCst) {
                 return self.finish();
             }
-            if !self.served.wait(IDLE_WAIT, Volume::wants_commit) {
+            if !self.served.wait(IDLE_WAIT, Volume::wants_commit_now) {
                 continue;
             }
             self.served.gather(GATHER_MAX.min(took / GATHER_DIVISOR));

@@ -118,7 +118,7 @@ impl Queue {
     /// Whether the volume has begun to want a commit or a checkpoint.
     fn has_new_work(&mut self) -> bool {
         let volume = &self.state.volume;
-        let wanted = [volume.wants_commit(), volume.wants_checkpoint()];
+        let wanted = [volume.wants_commit_now(), volume.wants_checkpoint()];
         let before = std::mem::replace(&mut self.wanted, wanted);
         wanted
             .iter()

@@ -7,8 +7,12 @@ use synod_volume::*;
 
 /// A sync waits for five records.
 fn backlog() -> Lab {
+    backlog_for_checkpoints_of(32 * MIB)
+}
+
+fn backlog_for_checkpoints_of(checkpoint_bytes: u64) -> Lab {
     let mut lab = Lab::new(true, 32 * MIB, NO_SNAPSHOTS);
-    lab.settings.record_bytes = 100 * KIB;
+    (lab.settings.record_bytes, lab.settings.checkpoint_bytes) = (100 * KIB, checkpoint_bytes);
     lab.restart();
     for _ in 0..5 {
         let data = noise(&mut lab.platform.get().rng, 64 << 10);
@@ -104,4 +108,24 @@ fn a_copy_that_waits_for_its_owner_does_not_stage_again() {
         assert_eq!(lab.writer.commit(&lab.volume), Err(Error::Behind));
         assert_eq!(lab.platform.get().staged, 4);
     }
+}
+
+#[test]
+fn a_large_backlog_waits_for_a_checkpoint_only_while_the_bucket_keeps_up() {
+    let mut lab = backlog_for_checkpoints_of(400 * KIB);
+    assert!(lab.volume.borrow().wants_checkpoint() && !lab.volume.borrow().wants_commit_now());
+    upkeep::checkpoint(&lab.volume, lab.writer.ports()).unwrap();
+    assert!(lab.volume.borrow().wants_commit_now());
+    lab.writer.commit(&lab.volume).unwrap();
+    assert_committed(&lab);
+    assert_eq!(lab.platform.get().staged, 0);
+
+    let lab = backlog_for_checkpoints_of(400 * KIB);
+    let now_s = lab.platform.get().now.guard_s;
+    (0..4).for_each(|_| lab.volume.borrow_mut().tick(now_s));
+    assert!(lab.volume.borrow().wants_commit_now());
+
+    let mut lab = backlog_for_checkpoints_of(400 * KIB);
+    lab.writer.flush(&lab.volume).unwrap();
+    assert_committed(&lab);
 }

@@ -15,6 +15,8 @@ use std::collections::{BTreeSet, VecDeque};
 
 /// Bounds the log that a start has to replay when there are few writes.
 const INTERVAL_TICKS: u64 = 60;
+/// A sync waits for the bucket only while checkpoints take less than this.
+const FAST_TICKS: u64 = 4;
 const ORPHANS_INTERVAL_TICKS: u64 = 3_600;
 /// Cleaning can leave a little garbage in the leaves, which a further checkpoint then cleans.
 const FRUITLESS_MAX: u32 = 8;
@@ -54,7 +56,9 @@ pub(super) struct Checkpoints {
     is_awaited: bool,
     /// The checkpoints since the last operation.
     fruitless: u32,
+    /// Since the last checkpoint began.
     ticks: u64,
+    was_slow: bool,
     orphans_in_ticks: u64,
     waiting_bytes: u64,
     damaged: BTreeSet<PackId>,
@@ -87,8 +91,17 @@ impl Volume {
             || state.wants_snapshot
             || !state.lost.is_empty()
             || state.is_awaited
-            || has_news && (self.bulk_ticks > 0 || is_long())
+            || has_news && (self.bulk_ticks > 0 || self.leaves_backlog_to_bucket() || is_long())
             || state.ticks > 0 && (state.needs_cleaning || has_garbage || self.is_snapshot_due())
+    }
+
+    /// Whether a checkpoint will probably commit the pending operations sooner than records would. It has to upload them
+    /// in any case.
+    pub(super) fn leaves_backlog_to_bucket(&self) -> bool {
+        self.settings.has_bucket
+            && self.log.pending_bytes() >= self.settings.checkpoint_bytes / 2
+            && self.checkpoints.ticks < FAST_TICKS
+            && !self.checkpoints.was_slow
     }
 
     /// Whether a record needs a key of an earlier epoch, until the next checkpoint.
@@ -261,6 +274,7 @@ impl Volume {
         for (id, pack) in std::mem::take(&mut checkpoint.resident) {
             self.put_later(pack_name(id), pack);
         }
+        self.checkpoints.was_slow = self.checkpoints.ticks >= FAST_TICKS;
         self.checkpoints.promised_bytes = 0;
         self.checkpoints.finished = Some(Box::new(checkpoint));
     }

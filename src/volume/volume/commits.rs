@@ -87,8 +87,17 @@ impl Volume {
     }
 
     pub fn wants_commit(&self) -> bool {
-        self.requested > self.log.committed()
-            || self.needs_refresh
+        self.requested > self.log.committed() || self.wants_upkeep()
+    }
+
+    /// Like [`Self::wants_commit`], but it leaves a large backlog to a checkpoint while the bucket is fast.
+    pub fn wants_commit_now(&self) -> bool {
+        self.wants_upkeep() || self.wants_commit() && !self.leaves_backlog_to_bucket()
+    }
+
+    /// Whether a commit is due even without operations.
+    fn wants_upkeep(&self) -> bool {
+        self.needs_refresh
             || !self.outbox.is_empty()
             || !self.trash.is_empty()
             || self.checkpoints.finished.is_some()
