@@ -173,6 +173,19 @@ pub(crate) struct Open {
     buffer: Vec<u8>,
 }
 
+/// The capacity of a pack's buffer, of which only the used pages take memory.
+///
+/// glibc returns a freed buffer to the system only if it has over 32 MiB. It would keep a smaller one in the arena of
+/// each thread that has ever built a pack.
+fn capacity_bytes(pack_bytes: u64) -> usize {
+    let needed = (pack_bytes + CHUNK_BYTES) as usize;
+    if needed > 4 << 20 {
+        needed.max(33 << 20)
+    } else {
+        needed
+    }
+}
+
 impl Packer<'_> {
     /// Returns a packer for the single pack that is `index` places after this packer's next one.
     pub(crate) fn fork(&self, index: usize) -> Self {
@@ -201,7 +214,7 @@ impl Packer<'_> {
     pub(crate) fn add(&mut self, text: &[u8]) -> Result<Pointer, Error> {
         let Open { key, buffer } = self.open.get_or_insert_with(|| Open {
             key: self.ports.keys.random(),
-            buffer: Vec::with_capacity((self.settings.pack_bytes + CHUNK_BYTES) as usize),
+            buffer: Vec::with_capacity(capacity_bytes(self.settings.pack_bytes)),
         });
         let start = buffer.len();
         buffer.extend_from_slice(text);
