@@ -9,10 +9,14 @@ use crate::plan::Tcb;
 use crate::provider::{COMPOSE_JSON, COMPOSE_YAML};
 use crate::wait::Paused;
 use anyhow::{Context, Result};
+use std::time::Duration;
 use synod_chain::governance::{Action, Decision};
 use synod_chain::operator::DeployParams;
 use synod_chain::pinned::Entry;
 use synod_command::owner::report;
+
+/// The nodes show a copy's new state within this time. Until then, `synod check` would fail after a deployment.
+const REPORT_DELAY: Duration = Duration::from_secs(3);
 
 impl Application<'_> {
     pub(super) async fn apply(&mut self, payer: &mut Payer<'_>, steps: &[Step]) -> Result<()> {
@@ -74,7 +78,11 @@ impl Application<'_> {
             Step::Create(host) => return self.create(host).await,
             Step::Start(host) => return self.start(host).await,
             Step::Update(ref hosts) => return self.update(hosts.clone()).await,
-            Step::AwaitService => return self.await_service().await,
+            Step::AwaitService => {
+                self.await_service().await?;
+                tokio::time::sleep(REPORT_DELAY).await;
+                return Ok(());
+            }
             Step::Delete(ref name) => return self.delete(name).await,
             Step::Register => {
                 Action::RegisterWithKms(self.spec.kms_contract.context("no KMS contract")?)
