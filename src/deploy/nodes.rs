@@ -57,7 +57,13 @@ pub(super) fn left_at_adoption(status: &Status) -> Option<u64> {
 }
 
 pub(super) async fn leader(folder: &Folder, journal: &Journal) -> Result<Client> {
-    for cvm in journal.cvms.iter().filter(|it| !it.is_deleted) {
+    let current = || journal.cvms.iter().filter(|it| !it.is_deleted);
+    // A CVM that the owner has given up may lead until its successor is adopted.
+    let given_up = journal
+        .cvms
+        .iter()
+        .filter(|cvm| cvm.is_deleted && !current().any(|it| it.node == cvm.node && it.is_adopted));
+    for cvm in Vec::from_iter(current().chain(given_up)) {
         let url = cvm.url.as_deref();
         if status(folder, url)
             .await
