@@ -2,9 +2,8 @@
 //! confirm that it has deleted its CVM.
 
 use crate::address::AppAddress;
-use crate::apps::Site;
 use crate::file::Spec;
-use crate::journal::{self, Cvm, Folder, Journal};
+use crate::journal::{Cvm, Folder, Journal};
 use crate::nodes;
 use crate::provider::{Provider, Unreachable};
 use anyhow::{Result, anyhow, bail, ensure};
@@ -221,30 +220,6 @@ pub(super) fn check_names(words: &[String], journals: &[&Journal]) -> Result<()>
         );
     }
     Ok(())
-}
-
-/// Adds every CVM that cannot be reached to an error about the first one.
-pub(super) async fn explain(site: &Site<'_>, why: anyhow::Error) -> anyhow::Error {
-    let (spec, folder) = (site.spec, site.folder);
-    let of_nodes = async {
-        let journal = Journal::load(folder)?;
-        let provider = &Provider::open(spec, folder, &journal)?;
-        let group = Group {
-            deployment: spec,
-            spec,
-            folder,
-            provider,
-        };
-        group.survey(&journal).await
-    };
-    let mut found = of_nodes.await.unwrap_or_default();
-    for (name, journal) in journal::of_applications(folder) {
-        found.extend(site.survey(&name, &journal).await.unwrap_or_default());
-    }
-    match advice(&found) {
-        Some(advice) => anyhow!("{why:#}\n{advice}"),
-        None => why,
-    }
 }
 
 /// Lists the CVMs that cannot be reached, and the option that gives them up. It is `None` if there are none.

@@ -350,3 +350,27 @@ fn finish(failures: impl IntoIterator<Item = anyhow::Error>) -> Result<()> {
     failures.iter().for_each(|it| warn(&told(it)));
     last.map_or(Ok(()), Err)
 }
+
+/// Adds every CVM that cannot be reached to an error about the first one.
+pub(crate) async fn explain_unreachable(site: &Site<'_>, why: anyhow::Error) -> anyhow::Error {
+    let (spec, folder) = (site.spec, site.folder);
+    let of_nodes = async {
+        let journal = Journal::load(folder)?;
+        let provider = &Provider::open(spec, folder, &journal)?;
+        let group = Group {
+            deployment: spec,
+            spec,
+            folder,
+            provider,
+        };
+        group.survey(&journal).await
+    };
+    let mut found = of_nodes.await.unwrap_or_default();
+    for (name, journal) in journal::of_applications(folder) {
+        found.extend(site.survey(&name, &journal).await.unwrap_or_default());
+    }
+    match absent::advice(&found) {
+        Some(advice) => anyhow::anyhow!("{why:#}\n{advice}"),
+        None => why,
+    }
+}

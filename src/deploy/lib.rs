@@ -196,7 +196,9 @@ async fn deploy(path: &Path, options: &Options<'_>) -> Result<()> {
         owner,
     };
     match Box::pin(converge_all(&site, journal, api_token, wallet, &upkeep)).await {
-        Err(why) if why.is::<provider::Unreachable>() => Err(absent::explain(&site, why).await),
+        Err(why) if why.is::<provider::Unreachable>() => {
+            Err(apps::explain_unreachable(&site, why).await)
+        }
         other => other,
     }
 }
