@@ -6,7 +6,7 @@ use crate::file::Spec;
 use crate::journal::{Cvm, Folder, Journal};
 use crate::nodes;
 use crate::provider::{Provider, Unreachable};
-use anyhow::{Result, anyhow, bail, ensure};
+use anyhow::{Result, bail, ensure};
 use synod_command::output::{warn, warn_once};
 use synod_command::say;
 
