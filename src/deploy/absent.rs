@@ -311,14 +311,14 @@ mod tests {
     fn a_host_is_gone_only_if_it_is_silent_and_in_no_table() {
         let file = crate::file::template(crate::Kind::Simulator);
         let spec = crate::file::parse(file.as_bytes()).unwrap();
-        let silence = anyhow!(Unreachable(String::new()));
+        let silence = anyhow::anyhow!(Unreachable(String::new()));
         assert_eq!(on_former_host(&spec, "9", &silence), HostGone);
         assert_eq!(
             on_former_host(&spec, &spec.nodes[&1].host, &silence),
             Doubtful
         );
         assert_eq!(
-            on_former_host(&spec, "9", &anyhow!("several CVMs")),
+            on_former_host(&spec, "9", &anyhow::anyhow!("several CVMs")),
             Doubtful
         );
     }

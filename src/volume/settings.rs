@@ -1,6 +1,5 @@
 //! Where a volume keeps its packs, and for how long.
 
-use crate::objects::REQUEST_BYTES_MAX;
 use serde::{Deserialize, Serialize};
 
 const KIB: u64 = 1 << 10;
@@ -17,7 +16,7 @@ pub struct Settings {
     /// The defaults. A start replaces them with `options`, and with the options that the volume remembers.
     pub retention: Retention,
     pub options: RetentionOptions,
-    /// A record ends before it is larger than this, unless it has only one operation.
+    /// A record ends before it is larger than this, unless it has only one operation. It must fit in one request.
     pub record_bytes: u64,
     /// A pack ends once it is this large.
     pub pack_bytes: u64,
@@ -32,7 +31,7 @@ impl Settings {
             retention,
             cluster: ClusterId::default(),
             options: RetentionOptions::default(),
-            record_bytes: REQUEST_BYTES_MAX,
+            record_bytes: MIB,
             pack_bytes: if has_bucket { 8 * MIB } else { 128 * KIB },
             checkpoint_bytes: 32 * MIB,
         }
