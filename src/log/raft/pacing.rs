@@ -40,6 +40,13 @@ impl Pacer {
         (len >= window / 32).then_some(len)
     }
 
+    /// Whether `len` bytes may follow the `used` ones that are in flight. On a fast link they may overrun the window. It
+    /// grows only from the bytes in flight, so it would otherwise never get room for a second large entry.
+    pub(super) fn has_room(&self, used: usize, len: usize, now: Instant) -> bool {
+        let window = self.window_len(now);
+        used + len <= window || used < window && window >= CHUNK_LEN_MAX
+    }
+
     /// The bytes that may be in flight.
     pub(super) fn window_len(&self, now: Instant) -> usize {
         let fresh = |(_, at): &(usize, Instant)| now.duration_since(*at) < STALE_AFTER;
@@ -63,7 +70,7 @@ impl Pacer {
         let fits = len as u128 * (latency + DELAY_TARGET).as_micros() / took.as_micros().max(1);
         let fits = usize::try_from(fits)
             .unwrap_or(usize::MAX)
-            .min(2 * allowed)
+            .min(2 * allowed.max(len))
             .min(4 * len);
         self.measured = Some((fits.clamp(CHUNK_LEN_MIN, WINDOW_LEN_MAX), now));
     }
@@ -148,6 +155,25 @@ mod tests {
                 let (_, queued) = stream(latency_ms, bytes_per_ms);
                 assert!(queued.as_millis() <= 300, "{latency_ms} ms: {queued:?}");
             }
+        }
+    }
+
+    #[test]
+    fn entries_of_a_megabyte_share_a_round_trip_only_on_a_fast_link() {
+        const LEN: usize = CHUNK_LEN_MAX + 100;
+        for (bytes_per_ms, expected) in [(1_250, [1, 1, 1, 1]), (125_000, [1, 2, 3, 4])] {
+            let (mut pacer, mut now) = (Pacer::default(), Instant::now());
+            pacer.set_latency(Some(Duration::from_millis(100)));
+            let counts = expected.map(|_| {
+                let count = (1..)
+                    .find(|it| !pacer.has_room(it * LEN, LEN, now))
+                    .unwrap();
+                let sent = now;
+                now += Duration::from_millis((120 + count * LEN / bytes_per_ms) as u64);
+                pacer.delivered(count * LEN, sent, now);
+                count
+            });
+            assert_eq!(counts, expected);
         }
     }
 

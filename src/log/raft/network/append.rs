@@ -195,7 +195,7 @@ impl<'a> Pipeline<'a> {
         let (used, chunk_len) = (self.window_len(), self.pacer.chunk_len(Instant::now()));
         let (count, len) = prefix(&request.entries, chunk_len);
         let is_partial = count < request.entries.len();
-        if used > 0 && (is_partial || used + len > self.pacer.window_len(Instant::now())) {
+        if used > 0 && (is_partial || !self.pacer.has_room(used, len, Instant::now())) {
             self.blocked = Some(request);
             return Ok(());
         }
