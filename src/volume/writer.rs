@@ -5,10 +5,13 @@ use crate::cipher;
 use crate::error::Error;
 use crate::fencing::{Obstacle, Rules, Verdict};
 use crate::note::{ApprovalId, Note, State};
-use crate::objects::{REQUEST_BYTES_MAX, REQUEST_OBJECTS_MAX, cost_bytes, everything, only};
+use crate::objects::{
+    Objects, REQUEST_BYTES_MAX, REQUEST_OBJECTS_MAX, cost_bytes, everything, only,
+};
 use crate::ports::{Answer, Entry, History, ObjectChanges, Ports, Reading, Room, Write, random};
 use crate::saved::Saved;
 use crate::volume::{Access, Commit};
+use bytes::Bytes;
 
 /// A counter's digest and note.
 pub(crate) type Text = ([u8; 32], Vec<u8>);
@@ -365,7 +368,7 @@ impl Writer {
         }
     }
 
-    /// The cluster's own objects stay until the next audit, unless there is no room for both.
+    /// The cluster's own objects stay until the counter names this copy's head, unless there is no room for both.
     fn store_again(&mut self, note: Note, volume: &impl Access) -> Result<(), Error> {
         let (mut objects, wanted) = volume.with(|it| (it.objects().clone(), it.wanted_bytes()));
         for (name, record) in self.in_flight.iter().flat_map(|it| &it.backlog) {
@@ -386,8 +389,7 @@ impl Writer {
                 if why != Error::Full || !changes.deletes.is_empty() {
                     return Err(why);
                 }
-                let listed = self.ports.cluster.list()?.into_keys();
-                let others = listed.filter(|it| objects.get(it).is_none());
+                let others = self.list_except(&objects)?;
                 changes.deletes = others.take(REQUEST_OBJECTS_MAX).map(only).collect();
                 if changes.deletes.is_empty() {
                     return Err(why);
@@ -400,10 +402,27 @@ impl Writer {
         if note.needs_anchor {
             self.anchor(&note)?;
         }
+        let others = Vec::from_iter(self.list_except(&objects)?.map(only));
         if let Some(commit) = &mut self.in_flight {
             commit.backlog_stored = commit.backlog.len();
         }
         self.storing_again = None;
+        // A commit that is refused for lack of room is repeated unchanged, so no later one could delete these.
+        for deletes in others.chunks(REQUEST_OBJECTS_MAX) {
+            let changes = ObjectChanges {
+                deletes: deletes.to_vec(),
+                ..ObjectChanges::default()
+            };
+            self.write(&self.note.clone(), &changes)?;
+        }
         Ok(())
+    }
+
+    fn list_except<'a>(
+        &self,
+        own: &'a Objects,
+    ) -> Result<impl Iterator<Item = Bytes> + use<'a>, Error> {
+        let listed = self.ports.cluster.list()?.into_keys();
+        Ok(listed.filter(|it| own.get(it).is_none()))
     }
 }

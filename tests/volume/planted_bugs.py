@@ -203,6 +203,13 @@ BUGS = [
         "a_requested_checkpoint",
     ),
     Bug("a replaced copy asks the owner", "recovery/stall.rs", "found.run != own.run", "false", "a_frozen_copy_exits"),
+    Bug(
+        "a restored cluster's objects stay",
+        "writer.rs",
+        "others.chunks(REQUEST_OBJECTS_MAX)",
+        "others[..0].chunks(1)",
+        "the_objects_of_a_restored_cluster",
+    ),
 ]
 
 

@@ -1,6 +1,7 @@
 //! Commits whose records do not fit in one request, and what can happen before the last request.
 
 use crate::files::{inode, noise};
+use crate::host::TestHost;
 use crate::lab::{FILE, KIB, Lab, MIB, NO_SNAPSHOTS, follower};
 use crate::platform::Shared;
 use synod_volume::*;
@@ -108,6 +109,23 @@ fn a_copy_that_waits_for_its_owner_does_not_stage_again() {
         assert_eq!(lab.writer.commit(&lab.volume), Err(Error::Behind));
         assert_eq!(lab.platform.get().staged, 4);
     }
+}
+
+#[test]
+fn an_approved_commit_keeps_the_records_that_an_audit_took_for_strays() {
+    let mut lab = backlog();
+    lab.platform.get().after_staging = Some(Box::new(|platform| {
+        let disks = platform.get().clusters[0].backup(0);
+        platform.get().clusters[0].restore(disks);
+    }));
+    assert_eq!(lab.writer.commit(&lab.volume), Err(Error::Behind));
+    let audit = upkeep::Audit::default().step(&lab.volume, lab.writer.ports());
+    assert_eq!(audit, Ok(false));
+    let host = TestHost::new(&lab.disk, |_| Some((0, [1; 8])));
+    let approved = recovery::Stall::default().resolve(&host, &mut lab.writer, &lab.volume);
+    assert_eq!(approved, Ok(()));
+    lab.writer.flush(&lab.volume).unwrap();
+    assert_committed(&lab);
 }
 
 #[test]

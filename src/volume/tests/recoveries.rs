@@ -225,6 +225,25 @@ fn a_frozen_copy_exits_if_a_later_run_has_all_its_writes() {
 }
 
 #[test]
+fn the_objects_of_a_restored_cluster_make_room_for_the_approved_commit() {
+    let mut lab = lab();
+    lab.append(MIB);
+    lab.writer.flush(&lab.volume).unwrap();
+    let mut backup = lab.platform.get().clusters[0].backup(0);
+    // The backup's records fit beside the copy's, but not together with the next commit.
+    backup.disks.set_quota(MIB + 384 * KIB);
+    lab.checkpoint();
+    lab.append(512 * KIB);
+    lab.platform.get().clusters[0].restore(backup);
+    assert_eq!(lab.writer.flush(&lab.volume), Err(Error::Behind));
+    let host = TestHost::new(&lab.disk, |_| Some((0, [1; 8])));
+    let approved = Stall::default().resolve(&host, &mut lab.writer, &lab.volume);
+    assert_eq!(approved, Ok(()));
+    assert_eq!(lab.writer.flush(&lab.volume), Ok(()));
+    assert_eq!(lab.is_stored(), Ok(true));
+}
+
+#[test]
 fn nothing_is_deleted_before_its_commit_or_after_a_rollback() {
     let mut lab = lab();
     let (old, file) = (lab.platform.get().clusters[0].backup(0), lab.file.clone());
