@@ -4,6 +4,7 @@ import argparse
 import re
 import time
 
+import backlogs
 import damage
 import faults
 import gate
@@ -31,7 +32,7 @@ def held_output_survives_faults() -> None:
 
 
 tests = [*guide.TESTS, *damage.TESTS, *stalls.TESTS, *owner.TESTS, *recoveries.TESTS, *gate.TESTS]
-tests += [held_output_survives_faults, pgbench_survives_faults]
+tests += [*backlogs.TESTS, held_output_survives_faults, pgbench_survives_faults]
 tests = [test for test in tests if re.search(arguments.only, test.__name__)]
 if not tests:
     parser.error("no test has that name")

@@ -7,8 +7,7 @@ use crate::replicated::standbys::own_name;
 use bytes::Bytes;
 use futures_util::stream::{self, StreamExt};
 use rand_core::{OsRng, RngCore};
-use std::collections::BTreeMap;
-use std::future::ready;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
@@ -294,16 +293,21 @@ impl Cluster for Nodes {
         if !matches!(known, Staging::Works) && !self.retry(async || stage(&[]).await)? {
             return Ok(false);
         }
-        let requests = stream::iter(objects.chunks(1)).map(|it| timeout(STAGE_TIMEOUT, stage(it)));
-        let staged = requests
-            .buffered(STAGES_AT_ONCE)
-            .take_while(|it| ready(matches!(it, Ok(Ok(true)))));
-        let staged = self.session.wait_for(async { Ok(staged.count().await) })?;
-        if staged == objects.len() {
+        let mut missing = BTreeSet::from_iter(0..objects.len());
+        let request = async |at| (at, timeout(STAGE_TIMEOUT, stage(&objects[at..=at])).await);
+        self.session.wait_for(async {
+            let requests = stream::iter(0..objects.len()).map(request);
+            let mut answers = requests.buffer_unordered(STAGES_AT_ONCE);
+            while let Some((at, Ok(Ok(true)))) = answers.next().await {
+                missing.remove(&at);
+            }
+            Ok(())
+        })?;
+        if missing.is_empty() {
             *lock(&self.staging) = Staging::Works;
         }
         // The link may be too slow for several requests at once.
-        for object in objects[staged..].chunks(1) {
+        for object in missing.into_iter().map(|at| &objects[at..=at]) {
             if !self.retry(async || Ok(stage(&[]).await? && stage(object).await?))? {
                 return Ok(false);
             }
