@@ -23,8 +23,9 @@ pub(super) enum Presence {
     HostGone,
     /// Its host does not answer, and the file still puts the CVM there, so no successor could be ordered.
     HostSilent,
-    /// The file no longer puts it on its host, which does not show it, but it may exist: its node answers, the host's
-    /// answer is unusable, or the silent host is still in the file for other CVMs. Only its exact name gives it up.
+    /// The file no longer puts it on its host, which does not show it, but it may exist: its node or standby answers,
+    /// the host's answer is unusable, or the silent host is still in the file for other CVMs. Only its exact name gives
+    /// it up.
     Doubtful,
 }
 
@@ -92,18 +93,19 @@ impl Group<'_> {
             Err(why) if is_wanted => return Err(why),
             Err(why) => on_former_host(self.deployment, &cvm.host, &why),
         };
-        let answers = match self.spec.application {
+        // The other nodes have a node's data, but any copy except a standby may have the only newest.
+        let has_own_data = match self.spec.application {
             Some(_) => {
                 let address = AppAddress::read(&self.folder.path)?.unwrap_or_default();
-                address.status(&cvm.name).await.is_ok()
+                let status = address.status(&cvm.name).await.ok();
+                status.map(|(it, _)| it.is_mounted || it.state != "standby")
             }
-            None => nodes::status(self.folder, cvm.url.as_deref()).await.is_ok(),
+            None => (nodes::status(self.folder, cvm.url.as_deref()).await.is_ok()).then_some(false),
         };
-        Ok(match answers {
-            false => by_host,
-            // The other nodes have a node's data, but a copy may have the only newest.
-            true if !is_wanted && self.spec.application.is_none() => Presence::Doubtful,
-            true => Presence::Running,
+        Ok(match has_own_data {
+            None => by_host,
+            Some(false) if !is_wanted => Presence::Doubtful,
+            Some(_) => Presence::Running,
         })
     }
 

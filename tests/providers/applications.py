@@ -177,6 +177,15 @@ def absent_cvms(site: Site) -> None:
         with patch.object(site.fleet, "cvms", [it for it in site.fleet.cvms if it is not cvm]):
             site.refuses("is not lost", f"--absent={cvm.name}")
             site.refuses(cvm.name, "--absent=all")
+    for cvm in copies(site, "notes"):
+        # The same, on a host that the application has left.
+        moved = site.applications["notes"] | {"hosts": [3 - cvm.host.number, 3]}
+        others = [it for it in site.fleet.cvms if it is not cvm]
+        with patch.object(site.fleet, "cvms", others), patch.dict(site.applications, notes=moved):
+            if cvm is serving:
+                site.refuses("is not lost", f"--absent={cvm.name}")
+            else:
+                assert f"warning: {cvm.name} may still run" in site.deploy(f"--absent={cvm.name}", "--plan")
     file, changed = Path("deploy/apps/notes/address.json"), address("notes")
     original, changed["given_up"] = file.read_text(), {serving.name: changed["copies"].pop(serving.name)}
     file.write_text(json.dumps(changed))
