@@ -55,6 +55,8 @@ pub struct Bucket {
     needs_checksums: AtomicBool,
     location: Location,
     credentials: Option<Credentials>,
+    /// After [`Self::stop_if_emptied`]: whether the folder has had an entry.
+    was_used: Option<AtomicBool>,
 }
 
 impl Bucket {
@@ -66,6 +68,9 @@ impl Bucket {
     ) -> io::Result<Self> {
         let [store, checksummed]: [Arc<dyn ObjectStore>; 2] = match (location, credentials) {
             (Location::Folder(path), _) => {
+                if path.is_file() {
+                    return Err(io::Error::other(format!("{location} is not a folder")));
+                }
                 std::fs::create_dir_all(path)?;
                 let folder = LocalFileSystem::new_with_prefix(path).map_err(io::Error::other)?;
                 let folder = Arc::new(folder.with_fsync(true));
@@ -111,7 +116,35 @@ impl Bucket {
             needs_checksums: AtomicBool::new(is_amazon),
             location: location.clone(),
             credentials: credentials.cloned(),
+            was_used: None,
         })
+    }
+
+    /// Makes [`Self::put`] fail while a folder that had entries is missing or empty, as it is when its file system is not
+    /// mounted. New objects would otherwise go into another folder, and vanish when the real one returns.
+    pub fn stop_if_emptied(mut self) -> Self {
+        if let Location::Folder(path) = &self.location {
+            let has_entries = std::fs::read_dir(path).is_ok_and(|mut it| it.next().is_some());
+            self.was_used = Some(has_entries.into());
+        }
+        self
+    }
+
+    async fn check_not_emptied(&self) -> io::Result<()> {
+        let (Location::Folder(path), Some(was_used)) = (&self.location, &self.was_used) else {
+            return Ok(());
+        };
+        let was_used = was_used.load(Ordering::Relaxed);
+        let first = async { tokio::fs::read_dir(path).await?.next_entry().await };
+        let problem = match first.await {
+            Ok(None) if was_used => "is empty".to_owned(),
+            Ok(_) => return Ok(()),
+            Err(why) => format!("cannot be read: {why}"),
+        };
+        Err(io::Error::other(format!(
+            "the folder {} {problem}. Mount it again. If its contents are lost, create it with any file in it",
+            self.location
+        )))
     }
 
     /// The objects below `folder`, in any order.
@@ -160,7 +193,12 @@ impl Bucket {
             let (path, bytes) = (&path, bytes.clone());
             async move { store.put(path, bytes.into()).await }
         };
-        self.negotiate_checksums(put).await.map(drop)
+        self.check_not_emptied().await?;
+        self.negotiate_checksums(put).await?;
+        if let Some(was_used) = &self.was_used {
+            was_used.store(true, Ordering::Relaxed);
+        }
+        Ok(())
     }
 
     /// Runs `upload`, and repeats it with checksums if the service asks for them. Later uploads then have them at once.

@@ -50,6 +50,23 @@ async fn a_failed_upload_leaves_no_object() {
 }
 
 #[tokio::test]
+async fn a_folder_that_has_gone_or_been_emptied_takes_no_object() {
+    let dir = tempfile::tempdir().unwrap();
+    let (path, away) = (dir.path().join("bucket"), dir.path().join("away"));
+    let open = || Bucket::open(&Location::Folder(path.clone()), None, &Roots::default()).unwrap();
+    let first = open().stop_if_emptied();
+    first.put("a/b", "x".into()).await.unwrap();
+    for bucket in [first, open().stop_if_emptied()] {
+        std::fs::rename(&path, &away).unwrap();
+        assert!(bucket.put("a/c", "x".into()).await.is_err());
+        std::fs::create_dir(&path).unwrap();
+        assert!(bucket.put("a/c", "x".into()).await.is_err());
+        std::fs::rename(&away, &path).unwrap();
+        bucket.put("a/c", "x".into()).await.unwrap();
+    }
+}
+
+#[tokio::test]
 async fn only_old_drafts_are_removed() {
     let dir = tempfile::tempdir().unwrap();
     let names = ["old#1", "new#1", "old", "old#x"];

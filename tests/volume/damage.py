@@ -160,7 +160,24 @@ def a_killed_import_must_be_repeated() -> None:
         assert it.export() == files
 
 
+def a_bucket_folder_is_neither_inside_the_volume_nor_created_twice() -> None:
+    with lab() as it:
+        folder = it.machines.empty("files")
+        refused = it.machines.start("files", ["true"], "--bucket", folder / "bucket", folder=folder)
+        refused.ends(125).says("inside --dir")
+        copy = it.mount(*EAGER)
+        it.store(copy, "before", contents("before"))
+        away = it.bucket.rename(it.machines.root / "away")
+        (copy.folder / "during").write_bytes(contents("during"))
+        copy.says("Mount it again")
+        assert not it.bucket.exists()
+        away.rename(it.bucket)
+        copy.stop()
+        assert it.export() == {name: contents(name) for name in ("before", "during")}
+
+
 TESTS = [
+    a_bucket_folder_is_neither_inside_the_volume_nor_created_twice,
     altered_swapped_old_and_missing_packs_make_reads_wait,
     an_export_outlives_a_lost_pack_of_the_index,
     the_scrub_repairs_packs_from_the_cache,

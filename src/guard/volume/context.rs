@@ -14,6 +14,7 @@ use crate::replicated::Replication;
 use crate::replicated::session::Session;
 use sha2::{Digest, Sha256};
 use std::collections::BTreeSet;
+use std::path::Path;
 use std::path::PathBuf;
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
@@ -77,6 +78,9 @@ impl Context {
             Some(Task::Export(_) | Task::ListSnapshots) => Cache::temporary(TEMPORARY_CACHE_BYTES),
             Some(Task::Delete) => Cache::none(),
         };
+        if let (Some(bucket), None) = (&volume.bucket, volume.task) {
+            check_outside(bucket, &options.dir)?;
+        }
         let bucket = volume.bucket.as_ref().map(open).transpose()?;
         let packs = bucket.map(|it| Arc::new(Packs::new(session, it, cache(), config.timeout)));
         if let (Some(packs), Some(Task::Export(_) | Task::ListSnapshots)) = (&packs, volume.task) {
@@ -171,6 +175,20 @@ pub(super) fn is_missing_folder(options: &BucketOptions) -> bool {
     matches!(&options.location, Location::Folder(path) if !path.exists())
 }
 
+/// The mount would cover a bucket inside `dir`, so the volume would store its packs in itself.
+fn check_outside(options: &BucketOptions, dir: &Path) -> Result<(), Failure> {
+    let Location::Folder(path) = &options.location else {
+        return Ok(());
+    };
+    let path = std::path::absolute(path)?;
+    let existing = path.ancestors().find_map(|it| it.canonicalize().ok());
+    let dir = dir.canonicalize()?;
+    match existing.is_some_and(|it| it.starts_with(dir)) {
+        true => Err(Exit::Failed.with("--bucket is inside --dir. Choose a folder outside it.")),
+        false => Ok(()),
+    }
+}
+
 fn open(options: &BucketOptions) -> Result<synod_bucket::Bucket, Failure> {
     if is_missing_folder(options) {
         say(&format!(
@@ -182,6 +200,7 @@ fn open(options: &BucketOptions) -> Result<synod_bucket::Bucket, Failure> {
     let roots = roots.map_err(|why| Exit::Failed.with(format!("--bucket-ca: {why}")))?;
     let credentials = options.credentials.as_ref();
     synod_bucket::Bucket::open(&options.location, credentials, &roots.unwrap_or_default())
+        .map(synod_bucket::Bucket::stop_if_emptied)
         .map_err(|why| Exit::Failed.with(format!("cannot open the bucket: {why}")))
 }
 
@@ -212,7 +231,7 @@ impl From<Error> for Failure {
                  the app id without 0x, and COUNTER is --counter. Guard then starts, and stores what its cache has.",
                 hex::encode(volume)
             )),
-            Error::Full => Exit::Failed.with(format!("{why}. Without --bucket, a volume needs 2.5 times its size, plus 2 MiB.")),
+            Error::Full => Exit::Failed.with(format!("{why}. A volume needs 2.5 times its size plus 2 MiB, or 256 MiB with --bucket.")),
             Error::NoSnapshot(_) | Error::NoRoot => Exit::Mismatch.with(format!("{why}.")),
             Error::Changed | Error::Behind => Exit::Unavailable.with(format!("{why}. Start guard again.")),
             Error::Stopped | Error::Unreadable | Error::NeedsBucket | Error::Foreign => {
