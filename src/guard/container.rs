@@ -63,7 +63,7 @@ pub fn run_as(user: &str, words: &[OsString]) -> Result<u8, Failure> {
         _ => Exit::NotExecutable,
     };
     Err(exit.with(format!(
-        "cannot run {}: {why}. Check its path.",
+        "cannot run {}: {why}. Check its path and mode.",
         program.display()
     )))
 }

@@ -77,7 +77,9 @@ async fn guard(options: &Options) -> Result<u8, Failure> {
                 _ => Exit::NotExecutable,
             };
             let program = options.program[0].display();
-            return Err(exit.with(format!("cannot run {program}: {why}. Check its path.")));
+            return Err(exit.with(format!(
+                "cannot run {program}: {why}. Check its path and mode."
+            )));
         }
     };
     let ended = program::wait(pid, &mut signals, &options.clean_exits).await?;

@@ -6,6 +6,7 @@
 use super::barrier::Barrier;
 use super::link::NAME_SERVER;
 use super::namespace::unshare;
+use crate::failure::say;
 use crate::relay::{ACCEPT_PAUSE, CONNECTIONS_MAX};
 use nix::mount::{MsFlags, mount};
 use rand_core::{OsRng, RngCore};
@@ -39,6 +40,11 @@ impl Covers {
     pub(super) fn new() -> Self {
         let (resolver, name_server) =
             resolver(&fs::read_to_string(RESOLV_CONF).unwrap_or_default());
+        if has_only_ipv6_servers(&resolver) {
+            say(
+                "warning: the program cannot resolve names, because /etc/resolv.conf has no IPv4 name server",
+            );
+        }
         Self {
             // Every container has it, even one whose image is empty or read-only.
             folder: PathBuf::from(format!("/dev/shm/synod-gate-{:016x}", OsRng.next_u64())),
@@ -103,6 +109,12 @@ fn resolver(text: &str) -> (String, Option<Ipv4Addr>) {
     (replaced, found)
 }
 
+fn has_only_ipv6_servers(text: &str) -> bool {
+    let lines = text.lines().filter_map(|it| it.strip_prefix("nameserver"));
+    let servers = Vec::from_iter(lines.filter_map(|it| it.split_whitespace().next()));
+    !servers.is_empty() && servers.iter().all(|it| it.contains(':'))
+}
+
 async fn serve_agent(listener: UnixListener, agent: PathBuf, barrier: Arc<Barrier>) {
     let slots = Arc::new(Semaphore::new(CONNECTIONS_MAX));
     while let Ok(slot) = Arc::clone(&slots).acquire_owned().await {
@@ -151,4 +163,6 @@ fn only_the_first_name_server_on_loopback_is_replaced() {
     let expected = (text("192.0.0.3"), Some(Ipv4Addr::new(127, 0, 0, 11)));
     assert_eq!(resolver(&text("\t127.0.0.11 # Docker\r")), expected);
     assert_eq!(resolver("nameserver 10.0.0.1\n").1, None);
+    assert!(has_only_ipv6_servers("nameserver ::1\n"));
+    assert!(!has_only_ipv6_servers(&text("::1")) && !has_only_ipv6_servers(""));
 }

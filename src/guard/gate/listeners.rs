@@ -10,7 +10,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fs::File;
 use std::io::{self, BufRead, BufReader, Seek};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
-use std::sync::Arc;
+use std::sync::{Arc, Once};
 use std::time::Duration;
 use tokio::net::{TcpListener, TcpSocket, TcpStream};
 use tokio::sync::Semaphore;
@@ -134,6 +134,9 @@ async fn accept(
     barrier: Arc<Barrier>,
     slots: Arc<Semaphore>,
 ) {
+    // The kernel's list does not show IPV6_V6ONLY, so only a refusal reveals it.
+    let is_ipv6 = (listener.local_addr()).is_ok_and(|it| it.ip() == Ipv6Addr::UNSPECIFIED);
+    let warning = Arc::new(Once::new());
     loop {
         let Ok((client, address)) = listener.accept().await else {
             sleep(ACCEPT_PAUSE).await;
@@ -147,13 +150,25 @@ async fn accept(
             false => inside,
         };
         let (namespace, barrier) = (Arc::clone(&namespace), Arc::clone(&barrier));
+        let warning = Arc::clone(&warning);
         tokio::spawn(async move {
-            if let Ok(program) = connect(&namespace, &barrier, inside).await {
-                drop(barrier.join(client, program).await);
+            match connect(&namespace, &barrier, inside).await {
+                Ok(program) => drop(barrier.join(client, program).await),
+                Err(why) if is_ipv6 && why.kind() == io::ErrorKind::ConnectionRefused => {
+                    warning.call_once(|| warn_of_ipv6(inside.port()));
+                }
+                Err(_) => {}
             }
             drop(slot);
         });
     }
+}
+
+fn warn_of_ipv6(port: u16) {
+    say(&format!(
+        "warning: the program refuses IPv4 on port {port}, and guard passes clients on only over IPv4. Let it listen on \
+         0.0.0.0 too"
+    ));
 }
 
 /// Connects to the program. A refusal is output too, so it is held.

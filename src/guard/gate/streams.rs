@@ -30,8 +30,10 @@ pub(super) fn refuse_inherited() -> Result<()> {
         };
         let number = entry.file_name().to_string_lossy().parse::<u32>()?;
         if number > 2 && flags.map(OFlags::from_bits_retain).is_some_and(is_way_out) {
+            let target = fs::read_link(format!("/proc/self/fd/{number}"))?;
             bail!(
-                "the program would inherit the writable descriptor {number}. Start guard without it"
+                "the program would inherit the writable descriptor {number}, which is {target:?}. Close it for guard, \
+                 as with {number}>&- in bash"
             );
         }
     }

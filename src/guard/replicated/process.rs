@@ -153,7 +153,7 @@ fn become_program(keeper: &OsStr, dir: &Path, words: &[OsString]) -> Result<u8, 
         Exit::NotExecutable
     };
     Err(exit.with(format!(
-        "cannot run {}: {why}. Check its path.",
+        "cannot run {}: {why}. Check its path and mode.",
         words[0].display()
     )))
 }
