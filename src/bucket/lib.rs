@@ -120,8 +120,8 @@ impl Bucket {
         })
     }
 
-    /// Makes [`Self::put`] fail while a folder that had entries is missing or empty, as it is when its file system is not
-    /// mounted. New objects would otherwise go into another folder, and vanish when the real one returns.
+    /// Makes [`Self::put`] fail while a folder that had entries is missing or empty, as it is when its file system is
+    /// not mounted. New objects would otherwise go into another folder, and vanish when the real one returns.
     pub fn stop_if_emptied(mut self) -> Self {
         if let Location::Folder(path) = &self.location {
             let has_entries = std::fs::read_dir(path).is_ok_and(|mut it| it.next().is_some());

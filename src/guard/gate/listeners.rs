@@ -166,8 +166,8 @@ async fn accept(
 
 fn warn_of_ipv6(port: u16) {
     say(&format!(
-        "warning: the program refuses IPv4 on port {port}, and guard passes clients on only over IPv4. Let it listen on \
-         0.0.0.0 too"
+        "warning: the program refuses IPv4 on port {port}, and guard passes clients on only over IPv4. Let it listen \
+         on 0.0.0.0 too"
     ));
 }
 

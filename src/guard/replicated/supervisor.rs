@@ -26,8 +26,8 @@ const SUPERSEDED_INTERVAL: Duration = Duration::from_secs(1);
 const OUTAGE_MIN: Duration = Duration::from_secs(2);
 /// How long a holder that hands over tries to commit what its program has not synced.
 const HAND_OVER_TIMEOUT: Duration = Duration::from_secs(5);
-const UNANSWERED: &str = "guard stopped before the cluster answered its last check. Committed writes are kept, but later \
-    ones may be lost, with any output that waited for them.";
+const UNANSWERED: &str = "guard stopped before the cluster answered its last check. Committed writes are kept, \
+    but later ones may be lost, with any output that waited for them.";
 const HANDED_OVER: &str = "this copy's bucket is stuck, so it hands over to a standby that can use it. Committed writes \
     and the cache are kept. Check --bucket and its credentials, and start this copy again to make it a standby.";
 

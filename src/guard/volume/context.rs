@@ -231,7 +231,9 @@ impl From<Error> for Failure {
                  the app id without 0x, and COUNTER is --counter. Guard then starts, and stores what its cache has.",
                 hex::encode(volume)
             )),
-            Error::Full => Exit::Failed.with(format!("{why}. A volume needs 2.5 times its size plus 2 MiB, or 256 MiB with --bucket.")),
+            Error::Full => Exit::Failed.with(format!(
+                "{why}. A volume needs 2.5 times its size plus 2 MiB, or 256 MiB with --bucket."
+            )),
             Error::NoSnapshot(_) | Error::NoRoot => Exit::Mismatch.with(format!("{why}.")),
             Error::Changed | Error::Behind => Exit::Unavailable.with(format!("{why}. Start guard again.")),
             Error::Stopped | Error::Unreadable | Error::NeedsBucket | Error::Foreign => {

@@ -40,8 +40,8 @@ impl Pacer {
         (len >= window / 32).then_some(len)
     }
 
-    /// Whether `len` bytes may follow the `used` ones that are in flight. On a fast link they may overrun the window. It
-    /// grows only from the bytes in flight, so it would otherwise never get room for a second large entry.
+    /// Whether `len` bytes may follow the `used` ones that are in flight. On a fast link they may overrun the window.
+    /// It grows only from the bytes in flight, so it would otherwise never get room for a second large entry.
     pub(super) fn has_room(&self, used: usize, len: usize, now: Instant) -> bool {
         let window = self.window_len(now);
         used + len <= window || used < window && window >= CHUNK_LEN_MAX
