@@ -402,12 +402,16 @@ impl Writer {
         if note.needs_anchor {
             self.anchor(&note)?;
         }
-        let others = Vec::from_iter(self.list_except(&objects)?.map(only));
-        if let Some(commit) = &mut self.in_flight {
-            commit.backlog_stored = commit.backlog.len();
-        }
+        let others = self.list_except(&objects)?;
         self.storing_again = None;
+        let Some(commit) = &mut self.in_flight else {
+            // The counter must not name a copied volume's head before the commit that has its new root.
+            volume.with(|volume| others.for_each(|it| volume.delete_later(it)));
+            return Ok(());
+        };
+        commit.backlog_stored = commit.backlog.len();
         // A commit that is refused for lack of room is repeated unchanged, so no later one could delete these.
+        let others = Vec::from_iter(others.map(only));
         for deletes in others.chunks(REQUEST_OBJECTS_MAX) {
             let changes = ObjectChanges {
                 deletes: deletes.to_vec(),

@@ -87,6 +87,8 @@ fn seeds_that_have_failed_destroy_no_data() {
     for seed in [730_167, 730_579, 730_964, 194] {
         search(seed..seed + 1, |_, _| {});
     }
+    // A copy from another cluster's folder crashes before its first commit.
+    search(107..108, |world, _| world.split_records(true));
 }
 
 #[test]
