@@ -227,13 +227,15 @@ fn a_frozen_copy_exits_if_a_later_run_has_all_its_writes() {
 #[test]
 fn the_objects_of_a_restored_cluster_make_room_for_the_approved_commit() {
     let mut lab = lab();
-    lab.append(MIB);
-    lab.writer.flush(&lab.volume).unwrap();
-    let mut backup = lab.platform.get().clusters[0].backup(0);
-    // The backup's records fit beside the copy's, but not together with the next commit.
-    backup.disks.set_quota(MIB + 384 * KIB);
-    lab.checkpoint();
-    lab.append(512 * KIB);
+    lab.append(768 * KIB);
+    // The backup's further records fit beside the copy's, but not together with the next commit.
+    let counter = lab.platform.get().reading(0).counter.unwrap();
+    for number in 0..8 {
+        let record = (format!("r{number}").into(), vec![1; 960 << 10].into());
+        let staged = lab.writer.ports().cluster.stage(&counter, &[record]);
+        assert_eq!(staged, Ok(true));
+    }
+    let backup = lab.platform.get().clusters[0].backup(0);
     lab.platform.get().clusters[0].restore(backup);
     assert_eq!(lab.writer.flush(&lab.volume), Err(Error::Behind));
     let host = TestHost::new(&lab.disk, |_| Some((0, [1; 8])));
