@@ -14,7 +14,7 @@ use crate::platform::{DAY_S, Faults, Shared};
 use crate::versions::Versions;
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use synod_volume::*;
 
@@ -52,8 +52,6 @@ pub(crate) struct World {
     sites: [Site; 2],
     /// How many versions existed at the owner's last signature.
     signed_versions: usize,
-    /// The versions of the snapshots that the owner has restored.
-    restored: BTreeSet<usize>,
     /// The site and machine whose guard waits within a step, while others go on.
     waiting: Option<(usize, usize)>,
     events: Events,
@@ -124,7 +122,6 @@ impl World {
             rng,
             sites,
             signed_versions: 0,
-            restored: BTreeSet::new(),
             waiting: None,
             events: Events::new(),
             trace: Vec::new(),

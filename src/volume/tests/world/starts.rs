@@ -293,9 +293,6 @@ impl World {
             (Action::Replace, Some(it)) if it.origin == Origin::Copy => "approved copy",
             (Action::Replace, _) => "approved root",
         });
-        if let (Action::Restore(_), Some(snapshot)) = (choice.action, &chosen) {
-            self.restored.insert(snapshot.version);
-        }
         self.signed_versions = self.oracle.versions.all.len();
         self.platform.get().clusters[site].decision = Decision {
             versions: self.signed_versions,
@@ -386,7 +383,6 @@ impl World {
             _ => return,
         };
         let first = sight.data(&question.choices[0]);
-        let is_unknown_restore = self.is_unknown_restore(site, sight, &question.choices[0]);
         for (origin, data) in &sight.found {
             // Once a new cluster has data, that comes before a saved copy from the cluster that it has replaced.
             let is_own = match self.settings.has_bucket {
@@ -412,7 +408,6 @@ impl World {
             let is_best = |it: &Rc<Data>| {
                 self.looks_whole(it)
                     && (it.version == data.version
-                        || is_unknown_restore
                         || !self.oracle.versions.contains(data.version, it.version))
             };
             assert!(
@@ -421,18 +416,6 @@ impl World {
                 data.version
             );
         }
-    }
-
-    /// Whether this is a snapshot's restore whose root was hidden at the owner's last decision. For the engine a restore
-    /// is a write that other branches lack, even if they continue the same snapshot.
-    fn is_unknown_restore(&self, site: usize, sight: &Sight, choice: &Choice) -> bool {
-        let platform = self.platform.get();
-        let mut seen = platform.clusters[site].decision.roots.iter();
-        let is_restored = |it: &Rc<Data>| self.restored.contains(&it.version);
-        sight.data(choice).is_some_and(is_restored)
-            && choice.facts.map(|it| (it.origin, it.relation))
-                == Some((Origin::Bucket, recovery::Relation::Diverged))
-            && seen.all(|it| it.digest != choice.digest)
     }
 
     /// Returns what a guard that accepts every cold start would ask about this cluster, bucket and saved copy.
