@@ -213,6 +213,7 @@ impl Cluster {
         if beats {
             let cx = Context::new(view, &self.leadership, recovery);
             unseated_voters::request_votes(cx, &mut self.election.winner, out);
+            self.election.winner.forget_cold_requests(cx);
         }
         recovery.on_tick(view, &self.leadership, out);
         if now >= out.act_due {

@@ -72,7 +72,7 @@ impl Tally {
         let (view, cold) = (cx.view, self.cold);
         self.request_due = view.now + RETRY_MS;
         if cold != Cold::No {
-            winner.candidacy(self.ballot.term).is_cold = true;
+            winner.on_cold_request(&self.ballot);
         }
         if !pre_vote::reaches_majority(view) {
             return false;

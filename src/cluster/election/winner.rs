@@ -5,16 +5,16 @@ use crate::events::{Effect, Notice, Outbox};
 use crate::recovery::{Context, rollback_tolerance::Votes};
 use crate::view::View;
 use std::collections::{BTreeMap, BTreeSet};
-use synod_wire::{Message, Term, Token, message::Voice};
+use synod_wire::{Ballot, Message, Term, Token, message::Voice};
 
 /// A winner stands for the next term while it still tries to start its own, and a reorganisation can bring back an
 /// earlier one.
 const CANDIDACIES_MAX: usize = 16;
 
 #[derive(Default)]
-pub(super) struct Candidacy {
-    /// Ballots were requested as a cold start at least once.
-    pub is_cold: bool,
+struct Candidacy {
+    /// The latest deadline, in block time, of the ballots that were requested as a cold start.
+    cold_deadline: Option<u64>,
     /// The Raft votes that the last certificate needs in that case.
     required_votes: BTreeSet<Token>,
     has_certificate: bool,
@@ -84,7 +84,31 @@ impl Winner {
     }
 
     pub(crate) fn asked_cold(&self, term: Term) -> bool {
-        self.candidacies.get(&term).is_some_and(|it| it.is_cold)
+        let candidacy = self.candidacies.get(&term);
+        candidacy.is_some_and(|it| it.cold_deadline.is_some())
+    }
+
+    pub(super) fn on_cold_request(&mut self, ballot: &Ballot) {
+        let candidacy = self.candidacy(ballot.term);
+        candidacy.cold_deadline = candidacy.cold_deadline.max(Some(ballot.deadline));
+    }
+
+    /// Forgets the cold starts that the cluster has survived without an election. A later election or recording has
+    /// the same term, and would otherwise wait for the Raft vote of a dead leader.
+    ///
+    /// No recovering node can still vote for them: each session that signed has caught up or has been replaced, and a
+    /// session that registers from now on refuses the expired ballots.
+    pub(crate) fn forget_cold_requests(&mut self, cx: Context) {
+        let (view, time) = (cx.view, cx.view.block_time());
+        for (term, it) in &mut self.candidacies {
+            if it.cold_deadline.is_some()
+                && it.cold_deadline < time
+                && *term > view.seen_term()
+                && (view.all_voters().into_iter()).all(|it| cx.forecast.is_ready(it))
+            {
+                (it.cold_deadline, it.has_certificate) = (None, false);
+            }
+        }
     }
 
     pub(crate) fn has_consent(&self) -> bool {
@@ -114,7 +138,7 @@ impl Winner {
         }
     }
 
-    pub(super) fn candidacy(&mut self, term: Term) -> &mut Candidacy {
+    fn candidacy(&mut self, term: Term) -> &mut Candidacy {
         if self.candidacies.len() >= CANDIDACIES_MAX && !self.candidacies.contains_key(&term) {
             self.candidacies.pop_first();
         }
