@@ -4,8 +4,10 @@ use crate::cipher;
 use crate::id::{RootId, RunId, Version};
 use crate::image::encode;
 use serde::{Deserialize, Serialize};
+use std::collections::BTreeMap;
 
 const RUNS_MAX: usize = 256;
+const SAME_FILES_MAX: usize = 256;
 pub(crate) const GIVEN_UP_MAX: usize = 1_024;
 
 #[derive(Clone, Default, Serialize, Deserialize)]
@@ -17,6 +19,8 @@ pub(crate) struct Lineage {
     /// The hashed names of the unreadable roots that the owner has given up, oldest first. Such a name may be forged,
     /// so its version must not enter `given_up`, where it would stand for real data.
     unreadable: Vec<[u8; 8]>,
+    /// The newest operations that have written nothing, such as a restore. Each maps to the last write in its files.
+    same_files: BTreeMap<u64, u64>,
 }
 
 fn hash_name(root: RootId) -> [u8; 8] {
@@ -29,12 +33,21 @@ impl Lineage {
     /// Starts a run after `ops` operations, and drops the runs that have contributed none of them.
     pub(crate) fn begin_run(&mut self, run: RunId, ops: u64) {
         self.runs.retain(|(_, before)| *before < ops);
+        self.same_files.retain(|op, _| *op <= ops);
         self.runs.push((run, ops));
         self.runs.drain(..self.runs.len().saturating_sub(RUNS_MAX));
     }
 
     pub(crate) fn at(&self, ops: u64) -> Ancestry<'_> {
         Ancestry { lineage: self, ops }
+    }
+
+    /// Records that the files after operation `op` are those after the operation `earlier`.
+    pub(crate) fn note_same_files(&mut self, op: u64, earlier: u64) {
+        self.same_files.insert(op, self.at(earlier).last_write());
+        if self.same_files.len() > SAME_FILES_MAX {
+            self.same_files.pop_first();
+        }
     }
 
     pub(crate) fn give_up(&mut self, version: Version) {
@@ -73,6 +86,11 @@ impl Ancestry<'_> {
 
     pub(crate) fn version(self) -> Version {
         self.ends().next().unwrap_or_default()
+    }
+
+    /// The number of the last operation that has written to these files. After a restore, it is the snapshot's.
+    pub(crate) fn last_write(self) -> u64 {
+        *self.lineage.same_files.get(&self.ops).unwrap_or(&self.ops)
     }
 
     /// Whether this data has every write of that version.

@@ -139,9 +139,11 @@ pub(crate) fn restore(
         checkpoint(volume, &ports)?;
         writer.flush(volume)?;
     }
+    let snapshot_ops = volume.borrow().image().snapshot(number)?.ops;
     volume.borrow_mut().show_snapshot(number, &*ports.bucket)?;
     volume.borrow_mut().forget_losses();
     volume.borrow_mut().leave_checkpoint();
+    volume.borrow_mut().note_files_of(snapshot_ops);
     checkpoint(volume, &ports)?;
     writer.complete(Completion::WithRoot(approval));
     writer.flush(volume)

@@ -265,21 +265,22 @@ impl Survey {
         }
     }
 
-    /// Sorts whole data before damaged data, and descendants before their ancestors. It ignores all clocks.
+    /// Sorts whole data before damaged data, descendants before their ancestors, and other branches by their number of
+    /// writes. It ignores all clocks.
     pub(super) fn rank(offers: &mut Vec<(Candidate, Facts)>) {
-        // A restore does not offer the cluster's data, which must not push its own last checkpoint behind other branches.
-        let is_outdone = |data: &Candidate| {
-            let mut others = offers.iter().map(|(it, _)| it);
-            others.any(|it| {
+        // A descendant that is damaged, or not on offer, must not push its last whole checkpoint behind other branches.
+        let is_outdone = |(data, facts): &&(Candidate, Facts)| {
+            offers.iter().any(|(it, theirs)| {
                 it.version() != data.version()
+                    && theirs.is_whole() == facts.is_whole()
                     && (it.ancestry().contains(data.version()) || it.continues(data.id))
             })
         };
-        let outdone = offers.iter().filter(|(data, _)| is_outdone(data));
-        let outdone = Vec::from_iter(outdone.map(|(data, _)| data.id));
+        let outdone = Vec::from_iter(offers.iter().filter(is_outdone).map(|(data, _)| data.id));
         offers.sort_by_key(|(data, it)| {
             let is_older = it.relation == Relation::Older && outdone.contains(&data.id);
-            let age = Reverse(data.version().ops);
+            // A restore counts as its snapshot, so that it follows a branch that has gone on from there.
+            let age = Reverse((data.ancestry().last_write(), data.version().ops));
             (
                 !it.is_whole(),
                 it.is_foreign,

@@ -46,6 +46,13 @@ impl Volume {
     pub(crate) fn commit_metadata(&mut self) {
         self.is_metadata_changed = true;
         self.requested = self.log.push(Vec::new());
+        self.note_files_of(self.requested.0 - 1);
+    }
+
+    /// Records that the last operation has left the files as they were after `ops` operations.
+    pub(crate) fn note_files_of(&mut self, ops: u64) {
+        let last = self.log.last().0;
+        self.metadata.lineage.note_same_files(last, ops);
     }
 
     /// Records a decision of the owner, which may also give up data that this copy has not seen.
