@@ -181,7 +181,7 @@ fn check_snapshots(args: &ArgMatches) -> anyhow::Result<()> {
     let restore = synod_input::word(args.get_one::<String>("restore").map_or("", String::as_str));
     anyhow::ensure!(
         matches!(restore.as_str(), "" | "bucket") || synod_input::integer(&restore).is_ok(),
-        "the service would not start: --restore takes the number of a snapshot, or `bucket`"
+        "the service would not start: --restore takes the number of a volume snapshot, or `bucket`"
     );
     Ok(())
 }
@@ -195,7 +195,7 @@ pub(crate) fn parse(_: Kind, _: &Flags) -> anyhow::Result<()> {
 mod tests {
     use super::*;
     use std::collections::BTreeSet;
-    use synod_audit::compose::application::client::{Client, SWITCHES, VALUED};
+    use synod_audit::compose::application::client::{self, Client, SWITCHES, VALUED};
     use synod_audit::compose::application::{Yaml, layout};
 
     #[test]
@@ -210,6 +210,12 @@ mod tests {
             .map(|it| (it, false))
             .chain(valued.map(|it| (it, true)));
         assert_eq!(real, BTreeSet::from_iter(known));
+        for arg in commands.iter().flat_map(Command::get_arguments) {
+            for alias in arg.get_all_aliases().unwrap_or_default() {
+                let read = client::flags(&[format!("--{alias}=db")]).unwrap();
+                assert_eq!(Vec::from_iter(read.keys()), [arg.get_long().unwrap()]);
+            }
+        }
     }
 
     #[test]

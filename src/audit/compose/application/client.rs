@@ -120,6 +120,10 @@ pub fn flags(words: &[String]) -> Result<Flags> {
         let (name, value) = word
             .split_once('=')
             .map_or((word.as_str(), None), |(name, value)| (name, Some(value)));
+        let name = match name {
+            "--volume" => "--counter",
+            other => other,
+        };
         let is_in = |list: &str| {
             list.split(' ')
                 .any(|it| name.strip_prefix("--") == Some(it))
