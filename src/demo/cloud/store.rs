@@ -83,7 +83,12 @@ pub(super) struct Guest {
 /// Each VM with its directory.
 pub(super) fn vms() -> Result<Vec<(PathBuf, Vm)>> {
     let mut all = Vec::new();
-    for entry in std::fs::read_dir(VMS)? {
+    // Deleting the whole folder rehearses the loss of every VM.
+    let entries = match std::fs::read_dir(VMS) {
+        Err(why) if why.kind() == ErrorKind::NotFound => return Ok(all),
+        entries => entries?,
+    };
+    for entry in entries {
         let dir = entry?.path();
         all.extend(load(dir.join("vm.json"))?.map(|vm| (dir, vm)));
     }
