@@ -31,6 +31,7 @@ const EXAMPLES: &str = "\
 Without --replicate, guard cannot detect a rollback while the program runs. See docs/rollback.md.
 
 Examples:
+  synod guard --deployment deploy --replicate --volume db --dir /data --owner 0x… -- /usr/bin/server --data /data
   synod guard --dir /data --counter db --node https://node1.example:8081 --chain-id 8453 --contract 0x… \\
       --policy /etc/policy.toml --owner 0x… -- /usr/bin/server --data /data
   synod guard approve 'Synod guard approval: …' --keystore owner.json";

@@ -91,7 +91,7 @@ Exit codes:
   0  Success, or stopped on request
   1  Failure, or a check found a problem; the reason is on stderr
   2  Invalid command line
-synod verify, synod kv, synod deploy and synod guard have more exit codes; see their --help.";
+The commands verify, kv, deploy, app and guard have more exit codes; see their --help.";
 
 #[cfg(not(all(feature = "demo", feature = "operator")))]
 const NOT_BUILT: &str = "Not available in this node-only build";

@@ -58,13 +58,14 @@ impl<'a> Provider<'a> {
                 ];
             }
             Kind::Dstack => {
-                let program = find_program("vmm-cli.py")?;
+                let program = find_program("vmm-cli.py", "step 1 of docs/production.md")?;
                 dstack::check_version(&program)?;
                 provider.cli.program = vec![program.into()];
                 provider.credentials = Credentials::load(spec, folder, journal)?;
             }
             Kind::Phala => {
-                provider.cli.program = vec![find_program("phala")?.into()];
+                provider.cli.program =
+                    vec![find_program("phala", "\"Phala Cloud\" in docs/deploy.md")?.into()];
                 phala::check_version(&provider.cli)?;
             }
         }
@@ -296,14 +297,13 @@ impl<'a> Provider<'a> {
     }
 }
 
-fn find_program(name: &str) -> Result<PathBuf> {
+fn find_program(name: &str, page: &str) -> Result<PathBuf> {
     let folders = std::env::var_os("PATH").unwrap_or_default();
     let found = std::env::split_paths(&folders)
         .map(|it| it.join(name))
         .find(|it| it.is_file());
-    let found = found.with_context(|| {
-        format!("{name} is not on the PATH. Install it (\"On hardware\" in docs/deploy.md)")
-    })?;
+    let found =
+        found.with_context(|| format!("{name} is not on the PATH. To install it, see {page}"))?;
     Ok(std::path::absolute(found)?)
 }
 

@@ -86,7 +86,10 @@ pub(super) async fn show(chain: &Chain, args: &ArgMatches) -> anyhow::Result<()>
         return Ok(());
     }
     let Some(anchored) = anchored else {
-        say!("No checkpoint is anchored as of block {}.", head.number);
+        say!(
+            "No signed checkpoint is anchored as of block {}.",
+            head.number
+        );
         return Ok(());
     };
     let age_s = head.time.saturating_sub(anchored.block_time);

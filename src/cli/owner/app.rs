@@ -65,13 +65,15 @@ pub(super) fn command() -> Command {
                 .arg(json_flag()),
             quotas::command(),
         ])
-        .after_help(signer::help(
-            "synod app status shop\n\
+        .after_help(
+            signer::help(
+                "synod app status shop\n\
              synod app restore shop 41 --keystore owner.json\n\
              synod app admit APP_ID --quota 64MiB --contract ADDRESS --keystore owner.json\n\
              synod app quotas --kv-quota 1GiB --contract ADDRESS --keystore owner.json\n\
              synod app list --node https://node1.example --tls-ca ca.pem",
-        ))
+            ) + "\n\nExit code 3 means that a restore waits for `synod app approve`.",
+        )
 }
 
 fn key_epoch(text: &str) -> anyhow::Result<String> {

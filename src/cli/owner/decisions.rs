@@ -76,7 +76,7 @@ const ALL: [(&str, &str, &str, Word); 9] = [
     ),
     (
         "revoke",
-        "Burn a token and end all its rights",
+        "Burn a membership token and end all its rights",
         "contract owner",
         Word::Token(Decision::Revoke),
     ),

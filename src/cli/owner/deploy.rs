@@ -29,7 +29,7 @@ pub(super) fn command() -> Command {
     let max_nodes = value("max-nodes", "NUMBER")
         .default_value("100")
         .value_parser(positive)
-        .help("Maximum number of tokens, up to 2000");
+        .help("Maximum number of membership tokens, up to 2000");
     let lifetime = value("lifetime", "DURATION")
         .default_value("86400")
         .value_parser(|text: &str| seconds("lifetime", text))

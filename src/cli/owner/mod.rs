@@ -105,7 +105,7 @@ fn mint_command() -> Command {
         .about("Mint a membership token (contract owner, or anyone while minting is open)")
         .arg(
             to.value_parser(address)
-                .help("Owner of the new token, ideally a cold wallet"),
+                .help("Owner of the new membership token, ideally a cold wallet"),
         )
         .arg(name.help("Name of the node, 1 to 64 characters"))
         .after_help(signer::help(
@@ -148,7 +148,7 @@ fn vote_command() -> Command {
     let back = switch("for", "Withdraw your vote of no confidence");
     Command::new("vote")
         .about("Vote against the leader; a majority of voters' tokens removes it (token owner)")
-        .arg(token().help("A token that you own"))
+        .arg(token().help("A membership token that you own"))
         .arg(switch(
             "against",
             "Cast a vote of no confidence in the leader",

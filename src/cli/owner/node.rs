@@ -115,7 +115,7 @@ pub(super) fn recover_command() -> Command {
 
 pub(super) fn leave_command() -> Command {
     signed_place(Command::new("leave"))
-        .about("Deregister a node and stop it; its token and credits remain")
+        .about("Deregister a node and stop it; its membership token and credits remain")
         .arg(switch(
             "refund",
             "Send the node's remaining ether to the account that owned the token at registration [default: keep it]",

@@ -40,7 +40,7 @@ pub(super) fn command() -> Command {
             "synod deploy --init simulator\n\
              synod deploy\n\
              synod deploy production.toml --keystore owner.json",
-        ) + "\n\nExit code 3 means that the plan waits for signatures or for the upgrade delay.");
+        ) + "\n\nExit code 3 means that the plan waits for signatures, an approval or the upgrade delay.");
     #[cfg(feature = "demo")]
     let command = command
         .subcommand(cloud::command())

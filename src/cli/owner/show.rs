@@ -25,7 +25,7 @@ const BOOKMARK_LEN_MAX: u64 = 64 * 1024;
 
 pub(super) fn members_command() -> Command {
     Command::new("members")
-        .about("List all tokens with their owners and registrations")
+        .about("List all membership tokens with their owners and registrations")
         .arg(switch("json", "Print a JSON array"))
         .args(past_voters::options())
         .after_help("Examples:\n  synod contract members --contract ADDRESS")

@@ -340,8 +340,16 @@ impl Application<'_> {
                 "{name} may still be billed. If its host is gone for good, pass --absent {name}"
             )
         };
-        self.before_stop(&cvm).await.with_context(advice)?;
-        self.provider.stop(&cvm, app).with_context(advice)?;
+        let status = self.before_stop(&cvm).await.with_context(advice)?;
+        let stopped = self.provider.stop(&cvm, app);
+        // `--absent` refuses a copy that has the volume mounted.
+        stopped.with_context(|| match status.is_some_and(|it| it.is_mounted) {
+            true => format!(
+                "{name} is still in use, and its host has not stopped it. Ask the host's operator to stop it, and \
+                 then pass --absent {name}"
+            ),
+            false => advice(),
+        })?;
         self.await_service().await?;
         self.provider.delete(&cvm, app).with_context(advice)?;
         self.journal.cvms[index].is_deleted = true;

@@ -224,13 +224,14 @@ impl<'a> Owner<'a> {
                 .map(|it| it.1.snapshots.iter().find(|it| it.number == number));
             ensure!(
                 known.is_none_or(|it| it.is_some()),
-                "there is no snapshot {number}. See `synod app snapshots`"
+                "there is no volume snapshot {number}. See `synod app snapshots`"
             );
             let time = known.flatten().map_or(String::new(), |it| {
                 format!(" of {}", synod_attest::date::utc(it.time_s))
             });
-            question =
-                format!("Stop the application, and undo all writes after snapshot {number}{time}?");
+            question = format!(
+                "Stop the application, and undo all writes after volume snapshot {number}{time}?"
+            );
         }
         if let Some((name, _)) = copies
             .0

@@ -115,7 +115,7 @@ pub(super) async fn run(args: &ArgMatches) -> Result<()> {
 fn explain(why: client::Error) -> anyhow::Error {
     let advice = match why.problem() {
         Some(it) if it.code == NOT_THE_OWNER.code => {
-            "the signature is used up, or is not the owner's for these options"
+            "the signature is used up, or is not the contract owner's for these options"
         }
         Some(it) if it.status == 401 => {
             "an undo needs the API token, which is missing or wrong. Pass --deployment DIR or --http-token file:PATH"

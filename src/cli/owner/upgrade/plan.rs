@@ -212,7 +212,8 @@ impl fmt::Display for Step {
             ),
             Self::Raise { level } => write!(
                 f,
-                "Run `synod upgrade --raise {level}` once you are sure that you will not go back."
+                "Once you are sure that you will not go back, run `synod upgrade --raise {level}`. With --node or \
+                 --deployment, add a voter's --token and its owner's --keystore."
             ),
             Self::None => f.write_str(
                 "Nothing. A higher feature level needs a higher MAX LEVEL on every voter: a newer release, without \
