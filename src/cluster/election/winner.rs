@@ -15,6 +15,8 @@ const CANDIDACIES_MAX: usize = 16;
 struct Candidacy {
     /// The latest deadline, in block time, of the ballots that were requested as a cold start.
     cold_deadline: Option<u64>,
+    /// The block in which this node first saw that deadline pass.
+    expired_in: Option<u64>,
     /// The Raft votes that the last certificate needs in that case.
     required_votes: BTreeSet<Token>,
     has_certificate: bool,
@@ -91,20 +93,28 @@ impl Winner {
     pub(super) fn on_cold_request(&mut self, ballot: &Ballot) {
         let candidacy = self.candidacy(ballot.term);
         candidacy.cold_deadline = candidacy.cold_deadline.max(Some(ballot.deadline));
+        candidacy.expired_in = None;
     }
 
     /// Forgets the cold starts that the cluster has survived without an election. A later election or recording has
     /// the same term, and would otherwise wait for the Raft vote of a dead leader.
     ///
     /// No recovering node can still vote for them: each session that signed has caught up or has been replaced, and a
-    /// session that registers from now on refuses the expired ballots.
+    /// session that registers from now on refuses the expired ballots. The block that shows this needs its
+    /// confirmations. At tolerance 0 an unseated voter ignores the deadline, but then the winner waits for nobody.
     pub(crate) fn forget_cold_requests(&mut self, cx: Context) {
-        let (view, time) = (cx.view, cx.view.block_time());
+        let (view, forecast) = (cx.view, cx.forecast);
+        let Some(block) = view.chain.as_ref().map(|it| it.block) else {
+            return;
+        };
         for (term, it) in &mut self.candidacies {
-            if it.cold_deadline.is_some()
-                && it.cold_deadline < time
+            if it.cold_deadline.is_none_or(|it| it >= block.time) || block.number == 0 {
+                it.expired_in = None;
+            } else if block.number
+                >= *it.expired_in.get_or_insert(block.number) + view.confirmations.needed
                 && *term > view.seen_term()
-                && (view.all_voters().into_iter()).all(|it| cx.forecast.is_ready(it))
+                && !forecast.trusts_every_disk()
+                && view.all_voters().iter().all(|it| forecast.is_ready(*it))
             {
                 (it.cold_deadline, it.has_certificate) = (None, false);
             }

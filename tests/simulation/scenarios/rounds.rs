@@ -76,12 +76,16 @@ fn both_followers_can_restart_together() {
 /// Node 2 asks for a cold start's ballots, and the leader then resumes. Its recording has the same term.
 #[test]
 fn an_abandoned_cold_start_does_not_stall_a_later_recording() {
-    passes(Config::shipped(), async |world| {
+    let config = Config {
+        confirmations: 6,
+        ..Config::shipped()
+    };
+    passes(config, async |world| {
         world.until_window_opens().await;
         let (term, leader) = (world.chain.view().term, world.process(Token(3)));
         tokio::join!(leader.pause(8_000), power_cycle(world, &[Token(1)], 100));
         world.until_window_opens().await;
-        sleep_ms(20_000).await;
+        sleep_ms(32_000).await;
         assert_eq!(world.chain.view().term, term);
         world.power_off(Token(3));
         takeover_ms(world, 2).await;
