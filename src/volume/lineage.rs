@@ -44,7 +44,7 @@ impl Lineage {
 
     /// Records that the files after operation `op` are those after the operation `earlier`.
     pub(crate) fn note_same_files(&mut self, op: u64, earlier: u64) {
-        self.same_files.insert(op, self.at(earlier).last_write());
+        self.same_files.insert(op, self.at(earlier).files().ops);
         if self.same_files.len() > SAME_FILES_MAX {
             self.same_files.pop_first();
         }
@@ -88,9 +88,10 @@ impl Ancestry<'_> {
         self.ends().next().unwrap_or_default()
     }
 
-    /// The number of the last operation that has written to these files. After a restore, it is the snapshot's.
-    pub(crate) fn last_write(self) -> u64 {
-        *self.lineage.same_files.get(&self.ops).unwrap_or(&self.ops)
+    /// The version of the last write to these files. After a restore, it is the snapshot's.
+    pub(crate) fn files(self) -> Version {
+        let ops = self.lineage.same_files.get(&self.ops).unwrap_or(&self.ops);
+        self.lineage.at(*ops).version()
     }
 
     /// Whether this data has every write of that version.

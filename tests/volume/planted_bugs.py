@@ -171,12 +171,23 @@ BUGS = [
         "()",
         "ends_an_accepted_loss",
     ),
-    Bug("damaged data is offered first", "recovery/survey.rs", "!it.is_whole()", "it.is_whole()"),
+    Bug("damaged data is offered first", "recovery/survey.rs", "!is_usable(it)", "is_usable(it)"),
     Bug(
-        "older data is offered first",
+        "older data is offered first", "recovery/survey.rs", "outdone.contains(&data.id)", "!outdone.contains(&data.id)"
+    ),
+    Bug(
+        "a restore counts as a write",
+        "lineage.rs",
+        "self.same_files.insert(op, self.at(earlier).files().ops)",
+        "self.same_files.insert(op, op.max(earlier))",
+        "a_restore_ranks",
+    ),
+    Bug(
+        "a start brings back files that were given up",
         "recovery/survey.rs",
-        "it.relation == Relation::Older && outdone.contains(&data.id)",
-        "!outdone.contains(&data.id)",
+        "theirs.covers(files)",
+        "false",
+        "a_restore_ranks",
     ),
     Bug("what was given up is not recorded", "lineage.rs", "self.given_up.push(version)", "()"),
     Bug(

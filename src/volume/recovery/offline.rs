@@ -29,14 +29,7 @@ pub fn open_bucket(
             offers.extend(facts.data_bytes.map(|_| (root, facts)));
         }
     }
-    Survey::rank(&mut offers);
-    offers.sort_by_key(|(data, it)| {
-        (
-            it.is_foreign,
-            it.is_given_up,
-            std::cmp::Reverse(data.version().ops),
-        )
-    });
+    Survey::rank_by(&mut offers, |_| true);
     let alternatives = Vec::from_iter(offers.iter().map(|(_, facts)| *facts));
     let Some(number) = number else {
         let (newest, _) = offers.first().ok_or(Error::NoRoot)?;

@@ -265,27 +265,44 @@ impl Survey {
         }
     }
 
-    /// Sorts whole data before damaged data, descendants before their ancestors, and other branches by their number of
-    /// writes. It ignores all clocks.
+    /// Sorts whole data before damaged data, and each kind as [`Self::rank_by`] does.
     pub(super) fn rank(offers: &mut Vec<(Candidate, Facts)>) {
+        Self::rank_by(offers, Facts::is_whole);
+    }
+
+    /// Sorts usable data first, descendants before their ancestors, and other branches by their number of writes. It
+    /// ignores all clocks.
+    pub(super) fn rank_by(offers: &mut Vec<(Candidate, Facts)>, is_usable: fn(&Facts) -> bool) {
         // A descendant that is damaged, or not on offer, must not push its last whole checkpoint behind other branches.
         let is_outdone = |(data, facts): &&(Candidate, Facts)| {
-            offers.iter().any(|(it, theirs)| {
-                it.version() != data.version()
-                    && theirs.is_whole() == facts.is_whole()
-                    && (it.ancestry().contains(data.version()) || it.continues(data.id))
+            let (own, files) = (data.ancestry(), data.ancestry().files());
+            let mut others = offers
+                .iter()
+                .filter(|it| is_usable(&it.1) == is_usable(facts));
+            others.any(|(it, _)| {
+                let theirs = it.ancestry();
+                match facts.relation {
+                    Relation::Newest => false,
+                    Relation::Older => {
+                        it.version() != data.version()
+                            && (theirs.contains(data.version()) || it.continues(data.id))
+                    }
+                    // A start that writes nothing does not bring back files that another branch has left behind.
+                    Relation::Diverged => {
+                        own.builds_on(files) && theirs.covers(files) && theirs.files() != files
+                    }
+                }
             })
         };
         let outdone = Vec::from_iter(offers.iter().filter(is_outdone).map(|(data, _)| data.id));
         offers.sort_by_key(|(data, it)| {
-            let is_older = it.relation == Relation::Older && outdone.contains(&data.id);
             // A restore counts as its snapshot, so that it follows a branch that has gone on from there.
-            let age = Reverse((data.ancestry().last_write(), data.version().ops));
+            let age = Reverse((data.ancestry().files().ops, data.version().ops));
             (
-                !it.is_whole(),
+                !is_usable(it),
                 it.is_foreign,
                 it.is_given_up,
-                is_older,
+                outdone.contains(&data.id),
                 age,
                 it.origin,
                 data.id,

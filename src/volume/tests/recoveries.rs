@@ -54,6 +54,41 @@ fn what_the_owner_gives_up_stays_for_30_days_by_both_clocks() {
     assert_eq!(export(&lab, Some(number)), Err(Error::NoSnapshot(number)));
 }
 
+/// The cluster returns to a state before a snapshot's restore, and goes on while the bucket hides that restore.
+#[test]
+fn a_restore_ranks_after_new_writes_and_before_the_files_that_it_gave_up() {
+    for writes_again in [false, true] {
+        let retention = Retention {
+            recent: 4,
+            ..NO_SNAPSHOTS
+        };
+        let mut lab = Lab::new(true, 8 * MIB, retention);
+        lab.write(0, KIB).unwrap();
+        let snapshot = lab.volume.borrow_mut().take_snapshot().unwrap();
+        lab.checkpoint();
+        let mut expected = lab.file.clone();
+        let last = rewrite(&mut lab);
+        let backup = lab.platform.get().clusters[0].backup(0);
+        (0..10).for_each(|_| _ = rewrite(&mut lab));
+        lab.restore(Source::Snapshot(snapshot));
+        lab.checkpoint();
+        {
+            let mut platform = lab.platform.get();
+            let later = platform.listed_roots().filter(|it| it.checkpoint > last);
+            platform.hidden = later.map(ObjectId::Root).collect();
+            platform.clusters[0].restore(backup);
+        }
+        lab.start(Request::default(), |_| Some(0)).unwrap();
+        if writes_again {
+            lab.write(0, KIB).unwrap();
+            expected = lab.file.clone();
+        }
+        lab.checkpoint();
+        lab.platform.get().hidden.clear();
+        assert!(export(&lab, None) == Ok(expected), "{writes_again}");
+    }
+}
+
 #[test]
 fn a_copy_of_the_bucket_that_was_made_during_writes_restores_with_read_access() {
     let mut lab = lab();
