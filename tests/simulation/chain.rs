@@ -23,6 +23,8 @@ pub struct Chain {
     /// Random reorganisations remove no election with this many confirmations.
     pub final_after: Cell<Option<u64>>,
     pub reorganisations: Cell<u64>,
+    /// When [`Self::reorganise`] last removed an election.
+    pub election_removed_ms: Cell<u64>,
     /// No RPC endpoint answers.
     pub is_unreachable: Cell<bool>,
     /// The endpoints answer everything but requests for events.
@@ -44,6 +46,7 @@ impl Chain {
             is_halted: false.into(),
             withheld: RefCell::default(),
             reorganisations: 0.into(),
+            election_removed_ms: 0.into(),
             final_after: None.into(),
             revertible: None.into(),
             is_unreachable: false.into(),
@@ -119,6 +122,7 @@ impl Chain {
     pub fn reorganise(&self) {
         if self.revertible.take() == Some(self.view().term) {
             self.contract.borrow_mut().take_back_election(now_ms());
+            self.election_removed_ms.set(now_ms());
         }
         self.reorganisations.update(|count| count + 1);
     }

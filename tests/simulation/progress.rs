@@ -102,7 +102,8 @@ fn could_elect(world: &World, faults: &Faults) -> bool {
 
 /// Runs until the simulation ends. While the faults stay the same, it requires two things:
 ///
-/// - A majority that could elect a leader commits in time.
+/// - A majority that could elect a leader commits in time. The time starts again when a reorganisation removes an
+///   election, because no leader can serve while the chain keeps doing that.
 /// - With fast elections, a cluster that has committed keeps committing, whether or not it reaches the chain. A
 ///   reorganisation can give a term two winners, and so cost an election.
 pub async fn monitor() {
@@ -128,6 +129,7 @@ pub async fn monitor() {
         if known_since == now || !could_elect(&world, &known) {
             electable_since = now;
         }
+        electable_since = electable_since.max(world.chain.election_removed_ms.get());
         let waited_ms = now - electable_since.max(last_commit);
         // Three of five voters wait for confirmations, which a reorganisation makes them count again.
         let is_waiting = |it: &Rc<Replica>| it.status().stall == Some(Stall::Confirmations);
