@@ -215,24 +215,7 @@ impl<'a> Owner<'a> {
     }
 
     async fn restore(&self, copies: &Copies<'_>, number: Option<u64>) -> Result<()> {
-        let mut question =
-            "Stop the application, to choose a volume checkpoint from its bucket?".to_owned();
-        if let Some(number) = number {
-            let known = copies
-                .holder()
-                .ok()
-                .map(|it| it.1.snapshots.iter().find(|it| it.number == number));
-            ensure!(
-                known.is_none_or(|it| it.is_some()),
-                "there is no volume snapshot {number}. See `synod app snapshots`"
-            );
-            let time = known.flatten().map_or(String::new(), |it| {
-                format!(" of {}", synod_attest::date::utc(it.time_s))
-            });
-            question = format!(
-                "Stop the application, and undo all writes after volume snapshot {number}{time}?"
-            );
-        }
+        let question = restore_question(copies, number)?;
         if let Some((name, _)) = copies
             .0
             .iter()
@@ -389,4 +372,27 @@ impl<'a> Owner<'a> {
         say!("{} serves", plain(question.copy));
         Ok(())
     }
+}
+
+/// The question that the owner confirms before a restore. Fails if the serving copy has no such volume snapshot.
+fn restore_question(copies: &Copies<'_>, number: Option<u64>) -> Result<String> {
+    let Some(number) = number else {
+        return Ok(
+            "Stop the application, to choose a volume checkpoint from its bucket?".to_owned(),
+        );
+    };
+    let known = copies
+        .holder()
+        .ok()
+        .map(|it| it.1.snapshots.iter().find(|it| it.number == number));
+    ensure!(
+        known.is_none_or(|it| it.is_some()),
+        "there is no volume snapshot {number}. See `synod app snapshots`"
+    );
+    let time = known.flatten().map_or(String::new(), |it| {
+        format!(" of {}", synod_attest::date::utc(it.time_s))
+    });
+    Ok(format!(
+        "Stop the application, and undo all writes after volume snapshot {number}{time}?"
+    ))
 }
