@@ -89,6 +89,8 @@ fn seeds_that_have_failed_destroy_no_data() {
     }
     // A copy from another cluster's folder crashes before its first commit.
     search(107..108, |world, _| world.split_records(true));
+    // Damaged files are copied into a new folder, and a whole snapshot is restored there.
+    search(86..87, |world, _| world.split_records(true));
     // Two branches restore the same snapshot, and only one of them writes afterwards.
     search(824_688_098..824_688_099, |world, _| {
         world.split_records(true)

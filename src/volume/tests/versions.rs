@@ -40,6 +40,8 @@ pub(crate) struct Versions {
     /// Each with its parent.
     pub all: Vec<(usize, Files)>,
     opened: BTreeMap<(VolumeId, [u8; 32]), Rc<Data>>,
+    /// The folders into which damaged files were copied, and which therefore never had one of their packs.
+    incomplete: BTreeSet<VolumeId>,
 }
 
 impl Versions {
@@ -50,6 +52,7 @@ impl Versions {
             keys: platform.ports(0).keys,
             all: vec![(0, first)],
             opened: BTreeMap::new(),
+            incomplete: BTreeSet::new(),
         }
     }
 
@@ -95,14 +98,23 @@ impl Versions {
         };
         let mut follower = Follower::new(ports, Rules::default(), self.settings, None);
         let volume = RefCell::new(follower.load(&view.read().unwrap()).ok()?);
-        let mut data = self.read(note.digest(), &volume.borrow(), &archive)?;
+        let Some(mut data) = self.read(note.digest(), &volume.borrow(), &archive) else {
+            self.incomplete.insert(note.volume);
+            return None;
+        };
         // Guard also counts a pack as missing if later writes have replaced all of its blocks.
         data.packs
             .extend(upkeep::newest_packs(&volume).into_iter().map(|(id, _)| id));
         let mut volume = volume.into_inner();
         for snapshot in volume.snapshots().to_vec() {
-            data.snapshots
-                .push(self.of_snapshot(&mut volume, &snapshot, &archive)?);
+            match self.of_snapshot(&mut volume, &snapshot, &archive) {
+                Some(snapshot) => data.snapshots.push(snapshot),
+                // A snapshot of the damaged files stays after they have been replaced with whole ones.
+                None if self.settings.has_bucket && self.incomplete.contains(&note.volume) => {
+                    archive.take_fetched();
+                }
+                None => return None,
+            }
         }
         Some(self.remember(data))
     }
