@@ -117,7 +117,8 @@ async fn compose_accepts_windows_files_and_writes_nothing_for_an_invalid_configu
     let utf16: Vec<u8> = windows.encode_utf16().flat_map(u16::to_le_bytes).collect();
     std::fs::write(&yaml, utf16)?;
     let (code, _, err) = synod(&["compose", &yaml]).await?;
-    ensure!(code == Some(0) && err.lines().count() == 3, "{err}");
+    let warnings = err.lines().filter(|it| it.starts_with("warning:"));
+    ensure!(code == Some(0) && warnings.count() == 3, "{err}");
     ensure!(
         err.contains("anchor-contract") && err.contains("trades"),
         "{err}"
