@@ -11,7 +11,7 @@ from pathlib import Path
 import yaml  # type: ignore[import-untyped]
 from harness import application
 from harness.engine import interpolate
-from harness.tools import SYNOD, children
+from harness.tools import ROOT, SYNOD, children
 
 # The binary is linked dynamically, so it needs more than the image holds.
 ROOT_FILE_SYSTEM = """
@@ -60,6 +60,8 @@ class Container:
         if names:
             self._command[-1] = shlex.join(["mount", "--bind", str(names), "/etc/hosts"]) + self._command[-1]
         if clock_offset_s:
+            # The archive's static program would ignore LD_PRELOAD.
+            self._command[-1] = self._command[-1].replace(str(SYNOD), str(ROOT / "target/debug/synod"))
             (library,) = Path("/usr/lib").glob("*/faketime/libfaketimeMT.so.1")
             self._environment |= {"LD_PRELOAD": str(library), "FAKETIME": f"{clock_offset_s:+}"}
             self._environment["FAKETIME_DONT_FAKE_MONOTONIC"] = "1"
