@@ -223,7 +223,7 @@ def commands(site: Site) -> None:
         _check_ports_cannot_be_swapped(site)
         _check_requests_need_a_fresh_signature(site)
         ask_notes("mistake")
-        assert "no snapshot" in synod(site, "app", "restore", "notes", "999", "--yes", code=1)
+        assert "snapshot 999" in synod(site, "app", "restore", "notes", "999", "--yes", code=1)
         _cold_request(site, ["restore", "notes", number], code=3)
         assert "FAIL  app notes" in synod(site, "check", "--deployment=deploy", code=1)
         synod(site, "app", "restore", "notes", "--cancel")
