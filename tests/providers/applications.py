@@ -234,7 +234,8 @@ def commands(site: Site) -> None:
         # The standby has left the restore by itself, and does not repeat it.
         holder(site, "notes").power_off()
         assert ask_notes()["notes"] == ["kept", "later"]
-    assert "WARN  app notes" in synod(site, "check", "--deployment=deploy")
+    # A copy reports its new state up to a second after its ports have opened.
+    until("the new holder's report", lambda: "WARN  app notes" in synod(site, "check", "--deployment=deploy"), 10)
     assert [it.boots for it in copies(site, "notes")] == [1, 1]
 
 
