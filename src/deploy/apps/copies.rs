@@ -109,6 +109,10 @@ impl Application<'_> {
         match status.state.as_str() {
             "serving" | "standby" => Ok(status),
             _ if status.questions().next().is_some() => {
+                ensure!(
+                    !status.is_overtaken_by(self.address()?.statuses().await.values().flatten()),
+                    "{name} has not noticed yet that another copy serves"
+                );
                 let (app, dir) = (&self.app.name, self.site.folder.path.display());
                 let next = self.site.next_run("Then repeat this command");
                 bail!(Paused(format!(

@@ -55,6 +55,12 @@ impl CopyStatus {
             .map(|it| (it[0].as_str(), it[1].trim()));
         pairs.filter(|(_, line)| line.starts_with("Synod guard approval: "))
     }
+
+    /// Whether this copy's questions are obsolete, because one of `copies` serves. A copy without the volume notices
+    /// that only when it next tries to take the lease.
+    pub fn is_overtaken_by<'a>(&self, mut copies: impl Iterator<Item = &'a Self>) -> bool {
+        !self.is_mounted && !self.is_restoring && copies.any(Self::takes_clients)
+    }
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]

@@ -76,7 +76,11 @@ impl<'a> Copies<'a> {
             .iter()
             .any(|(_, it)| it.is_mounted && it.questions().next().is_some());
         let mut all = Vec::<Question<'_>>::new();
-        for (copy, status) in self.0.iter().filter(|it| it.1.is_mounted || !has_holder) {
+        let copies = self.0.iter().filter(|(_, status)| {
+            (status.is_mounted || !has_holder)
+                && !status.is_overtaken_by(self.0.iter().map(|it| &it.1))
+        });
+        for (copy, status) in copies {
             for (action, line) in status.questions() {
                 if all.iter().all(|it| it.line != line) {
                     all.push(Question { copy, action, line });
@@ -184,4 +188,37 @@ async fn status(address: &AppAddress, as_json: bool) -> Result<()> {
         "no copy serves"
     );
     Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn copy(state: &str, is_mounted: bool, is_restoring: bool) -> CopyStatus {
+        let question = ["To start:", "Synod guard approval: start"];
+        CopyStatus {
+            state: state.to_owned(),
+            details: match state {
+                "blocked" => question.map(str::to_owned).into(),
+                _ => Vec::new(),
+            },
+            is_mounted,
+            is_restoring,
+            ..CopyStatus::default()
+        }
+    }
+
+    #[test]
+    fn a_question_is_not_offered_once_another_copy_serves_in_its_place() {
+        for (asking, other, count) in [
+            (copy("blocked", false, false), "standby", 1),
+            (copy("blocked", false, false), "serving", 0),
+            (copy("blocked", true, false), "serving", 1),
+            (copy("blocked", false, true), "serving", 1),
+        ] {
+            let other = copy(other, other == "serving", false);
+            let copies = Copies(vec![("a", asking), ("b", other)]);
+            assert_eq!(copies.questions().len(), count);
+        }
+    }
 }
