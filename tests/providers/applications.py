@@ -223,7 +223,7 @@ def commands(site: Site) -> None:
         _check_ports_cannot_be_swapped(site)
         _check_requests_need_a_fresh_signature(site)
         ask_notes("mistake")
-        assert "snapshot 999" in synod(site, "app", "restore", "notes", "999", "--yes", code=1)
+        assert "no volume snapshot" in synod(site, "app", "restore", "notes", "999", "--yes", code=1)
         _cold_request(site, ["restore", "notes", number], code=3)
         assert "FAIL  app notes" in synod(site, "check", "--deployment=deploy", code=1)
         synod(site, "app", "restore", "notes", "--cancel")
@@ -234,7 +234,7 @@ def commands(site: Site) -> None:
         # The standby has left the restore by itself, and does not repeat it.
         holder(site, "notes").power_off()
         assert ask_notes()["notes"] == ["kept", "later"]
-    # A copy reports its new state up to a second after its ports have opened.
+    # A copy reports its new state shortly after its ports have opened.
     until("the new holder's report", lambda: "WARN  app notes" in synod(site, "check", "--deployment=deploy"), 10)
     assert [it.boots for it in copies(site, "notes")] == [1, 1]
 

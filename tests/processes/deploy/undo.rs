@@ -10,7 +10,7 @@ use synod_wire::key::message_digest;
 
 const SOON: Duration = Duration::from_secs(60);
 const UNDO: &str = "snapshot undo saved --prefix /orders/";
-const UNSIGNED: &str = "/undo with 403";
+const UNSIGNED: &str = "used up, or is not the contract owner's";
 
 impl Project {
     async fn admin(&self, line: &str, code: i32) -> Result<String> {

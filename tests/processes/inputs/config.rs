@@ -119,6 +119,7 @@ async fn compose_accepts_windows_files_and_writes_nothing_for_an_invalid_configu
     let (code, _, err) = synod(&["compose", &yaml]).await?;
     let warnings = err.lines().filter(|it| it.starts_with("warning:"));
     ensure!(code == Some(0) && warnings.count() == 3, "{err}");
+    ensure!(err.lines().count() == 4, "{err}");
     ensure!(
         err.contains("anchor-contract") && err.contains("trades"),
         "{err}"
