@@ -146,7 +146,12 @@ pub(crate) fn restore(
     volume.borrow_mut().note_files_of(snapshot_ops);
     checkpoint(volume, &ports)?;
     writer.complete(Completion::WithRoot(approval));
-    writer.flush(volume)
+    // The restore's operation must arrive with its root. Before it, it would misname the files that a crash leaves.
+    volume.borrow_mut().withdraw_requests();
+    while volume.borrow().wants_commit() {
+        writer.commit(volume)?;
+    }
+    Ok(())
 }
 
 /// Fails unless the bucket lists every pack of a snapshot, or of the current files.

@@ -313,6 +313,11 @@ impl Volume {
         self.requested = self.requested.max(op);
     }
 
+    /// Keeps the uncommitted operations out of the next commits, so that only a checkpoint commits them.
+    pub(crate) fn withdraw_requests(&mut self) {
+        self.requested = self.log.committed();
+    }
+
     pub fn last(&self) -> Op {
         self.log.last()
     }

@@ -2,7 +2,7 @@
 
 use crate::files::inode;
 use crate::host::{Failure, TestHost};
-use crate::lab::{FILE, KIB, Lab, MIB, NO_SNAPSHOTS};
+use crate::lab::{FILE, KIB, Lab, MIB, NO_SNAPSHOTS, follower};
 use crate::platform::DAY_S;
 use crate::readonly::Archive;
 use std::collections::BTreeSet;
@@ -87,6 +87,55 @@ fn a_restore_ranks_after_new_writes_and_before_the_files_that_it_gave_up() {
         lab.platform.get().hidden.clear();
         assert!(export(&lab, None) == Ok(expected), "{writes_again}");
     }
+}
+
+/// Without a bucket, the packs of a restore can take several commits. Its version must not precede them, or the files
+/// that a crash leaves would rank as those of the snapshot.
+#[test]
+fn a_restore_that_crashes_gives_the_old_files_no_new_version() {
+    let retention = Retention {
+        recent: 4,
+        ..NO_SNAPSHOTS
+    };
+    let mut lab = Lab::new(false, 32 * MIB, retention);
+    lab.write(0, KIB).unwrap();
+    // Half of each pack dies, so that the restore has packs to clean.
+    let (files, data) = ((3..131).map(Ino), bytes::Bytes::from(vec![1; 32 << 10]));
+    for ino in files.clone() {
+        let changes = [
+            Change::Inode(ino, inode(32 * KIB)),
+            Change::Write(ino, 0, data.clone()),
+        ];
+        upkeep::fill(&mut lab.writer, &lab.volume, &changes).unwrap();
+    }
+    lab.checkpoint();
+    for ino in files.step_by(2) {
+        upkeep::fill(&mut lab.writer, &lab.volume, &[Change::Inode(ino, None)]).unwrap();
+    }
+    let snapshot = lab.volume.borrow_mut().take_snapshot().unwrap();
+    lab.checkpoint();
+    lab.write(0, KIB).unwrap();
+    lab.writer.flush(&lab.volume).unwrap();
+    let stored_ops = |lab: &Lab| {
+        let (mut follower, reading) = follower(&lab.platform, lab.settings);
+        follower.load(&reading).unwrap().last().0
+    };
+    let mut decided = 0;
+    while lab.is_stored() == Ok(true) {
+        let request = Request {
+            restore: Some(Source::Snapshot(snapshot)),
+            ..Request::default()
+        };
+        let before = stored_ops(&lab);
+        lab.platform.get().faults.crashes = 0.15;
+        let _ = lab.start(request, |_| Some(0));
+        lab.platform.get().faults.crashes = 0.0;
+        // The owner's decision is one operation, and the restore is another.
+        let ops = stored_ops(&lab) - before;
+        assert_eq!(lab.is_stored(), Ok(ops < 2));
+        decided += u32::from(ops == 1);
+    }
+    assert!(decided > 0, "no crash has followed the decision");
 }
 
 #[test]

@@ -40,8 +40,6 @@ pub(crate) struct Versions {
     /// Each with its parent.
     pub all: Vec<(usize, Files)>,
     opened: BTreeMap<(VolumeId, [u8; 32]), Rc<Data>>,
-    /// The folders into which damaged files were copied, and which therefore never had one of their packs.
-    incomplete: BTreeSet<VolumeId>,
 }
 
 impl Versions {
@@ -52,7 +50,6 @@ impl Versions {
             keys: platform.ports(0).keys,
             all: vec![(0, first)],
             opened: BTreeMap::new(),
-            incomplete: BTreeSet::new(),
         }
     }
 
@@ -98,10 +95,7 @@ impl Versions {
         };
         let mut follower = Follower::new(ports, Rules::default(), self.settings, None);
         let volume = RefCell::new(follower.load(&view.read().unwrap()).ok()?);
-        let Some(mut data) = self.read(note.digest(), &volume.borrow(), &archive) else {
-            self.incomplete.insert(note.volume);
-            return None;
-        };
+        let mut data = self.read(note.digest(), &volume.borrow(), &archive)?;
         // Guard also counts a pack as missing if later writes have replaced all of its blocks.
         data.packs
             .extend(upkeep::newest_packs(&volume).into_iter().map(|(id, _)| id));
@@ -110,13 +104,21 @@ impl Versions {
             match self.of_snapshot(&mut volume, &snapshot, &archive) {
                 Some(snapshot) => data.snapshots.push(snapshot),
                 // A snapshot of the damaged files stays after they have been replaced with whole ones.
-                None if self.settings.has_bucket && self.incomplete.contains(&note.volume) => {
-                    archive.take_fetched();
-                }
+                None if self.any_was_left_behind(&archive.take_fetched()) => {}
                 None => return None,
             }
         }
         Some(self.remember(data))
+    }
+
+    /// Whether one of these packs never reached its folder, because damaged files were copied there from another.
+    fn any_was_left_behind(&self, packs: &BTreeSet<PackId>) -> bool {
+        let platform = self.platform.get();
+        let was_stored = |id| platform.archive.contains_key(&ObjectId::Pack(id));
+        packs.iter().filter(|it| !was_stored(**it)).any(|pack| {
+            let mut folders = platform.owners.keys().copied();
+            folders.any(|volume| was_stored(PackId { volume, ..*pack }))
+        })
     }
 
     fn of_snapshot(
