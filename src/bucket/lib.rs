@@ -4,6 +4,7 @@
 //! or from an instance metadata service, because a host controls all of them.
 #![doc(hidden)]
 
+mod folder;
 mod hedge;
 mod location;
 mod probe;
@@ -14,6 +15,7 @@ mod transport;
 pub use bytes::Bytes;
 pub use location::{Credentials, Location, S3Location};
 
+use folder::OpenFolder;
 use futures_util::stream::BoxStream;
 use futures_util::{StreamExt as _, TryStreamExt as _};
 use object_store::aws::{AmazonS3Builder, Checksum};
@@ -23,6 +25,7 @@ use object_store::prefix::PrefixStore;
 use object_store::{GetOptions, MultipartUpload, ObjectStore, ObjectStoreExt as _, RetryConfig};
 use std::io;
 use std::ops::Range;
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
@@ -55,8 +58,8 @@ pub struct Bucket {
     needs_checksums: AtomicBool,
     location: Location,
     credentials: Option<Credentials>,
-    /// After [`Self::stop_if_emptied`]: whether the folder has had an entry.
-    was_used: Option<AtomicBool>,
+    /// After [`Self::stop_if_emptied`]: the folder's path without links, and whether it has had an entry.
+    checked_folder: Option<(PathBuf, AtomicBool)>,
 }
 
 impl Bucket {
@@ -116,35 +119,21 @@ impl Bucket {
             needs_checksums: AtomicBool::new(is_amazon),
             location: location.clone(),
             credentials: credentials.cloned(),
-            was_used: None,
+            checked_folder: None,
         })
     }
 
     /// Makes [`Self::put`] fail while a folder that had entries is missing or empty, as it is when its file system is
     /// not mounted. New objects would otherwise go into another folder, and vanish when the real one returns.
+    /// It needs Linux.
     pub fn stop_if_emptied(mut self) -> Self {
         if let Location::Folder(path) = &self.location {
             let has_entries = std::fs::read_dir(path).is_ok_and(|mut it| it.next().is_some());
-            self.was_used = Some(has_entries.into());
+            // The store reads from where the links led when it was opened.
+            let path = path.canonicalize().unwrap_or_else(|_| path.clone());
+            self.checked_folder = Some((path, has_entries.into()));
         }
         self
-    }
-
-    async fn check_not_emptied(&self) -> io::Result<()> {
-        let (Location::Folder(path), Some(was_used)) = (&self.location, &self.was_used) else {
-            return Ok(());
-        };
-        let was_used = was_used.load(Ordering::Relaxed);
-        let first = async { tokio::fs::read_dir(path).await?.next_entry().await };
-        let problem = match first.await {
-            Ok(None) if was_used => "is empty".to_owned(),
-            Ok(_) => return Ok(()),
-            Err(why) => format!("cannot be read: {why}"),
-        };
-        Err(io::Error::other(format!(
-            "the folder {} {problem}. Mount it again. If its contents are lost, create it with any file in it",
-            self.location
-        )))
     }
 
     /// The objects below `folder`, in any order.
@@ -189,16 +178,18 @@ impl Bucket {
     /// Stores an object with one request.
     pub async fn put(&self, name: &str, bytes: Bytes) -> io::Result<()> {
         let path = Path::from(name);
+        if let Some((folder, was_used)) = &self.checked_folder {
+            let (folder, must_have_entries) = (folder.clone(), was_used.load(Ordering::Relaxed));
+            let put = move || OpenFolder::new(&folder, must_have_entries)?.put(&path, bytes);
+            tokio::task::spawn_blocking(put).await??;
+            was_used.store(true, Ordering::Relaxed);
+            return Ok(());
+        }
         let put = |store: Arc<dyn ObjectStore>| {
             let (path, bytes) = (&path, bytes.clone());
             async move { store.put(path, bytes.into()).await }
         };
-        self.check_not_emptied().await?;
-        self.negotiate_checksums(put).await?;
-        if let Some(was_used) = &self.was_used {
-            was_used.store(true, Ordering::Relaxed);
-        }
-        Ok(())
+        self.negotiate_checksums(put).await.map(drop)
     }
 
     /// Runs `upload`, and repeats it with checksums if the service asks for them. Later uploads then have them at once.

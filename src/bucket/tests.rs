@@ -49,6 +49,26 @@ async fn a_failed_upload_leaves_no_object() {
     }
 }
 
+#[cfg(target_os = "linux")]
+#[tokio::test]
+async fn a_folder_that_goes_after_its_check_is_not_created_again() {
+    let race = || {
+        let dir = tempfile::tempdir().unwrap();
+        let (path, away) = (dir.path().join("bucket"), dir.path().join("away"));
+        std::fs::create_dir(&path).unwrap();
+        let (folder, name) = (OpenFolder::new(&path, false).unwrap(), Path::from("a/b"));
+        std::fs::rename(&path, &away).unwrap();
+        folder.put(&name, "x".into()).unwrap();
+        assert_eq!(std::fs::read(away.join("a/b")).unwrap(), b"x");
+        std::fs::remove_dir_all(&away).unwrap();
+        let why = folder.put(&name, "x".into()).unwrap_err().to_string();
+        assert!(why.contains(path.to_str().unwrap()), "{why}");
+        assert_eq!(std::fs::read_dir(&dir).unwrap().count(), 0);
+    };
+    tokio::task::spawn_blocking(race).await.unwrap();
+}
+
+#[cfg(target_os = "linux")]
 #[tokio::test]
 async fn a_folder_that_has_gone_or_been_emptied_takes_no_object() {
     let dir = tempfile::tempdir().unwrap();
@@ -62,7 +82,8 @@ async fn a_folder_that_has_gone_or_been_emptied_takes_no_object() {
         std::fs::create_dir(&path).unwrap();
         assert!(bucket.put("a/c", "x".into()).await.is_err());
         std::fs::rename(&away, &path).unwrap();
-        bucket.put("a/c", "x".into()).await.unwrap();
+        bucket.put("a/~c", "x".into()).await.unwrap();
+        assert_eq!(bucket.read("a/~c", 0..1).await.unwrap().unwrap(), "x");
     }
 }
 
