@@ -189,6 +189,13 @@ BUGS = [
         "false",
         "a_restore_ranks",
     ),
+    Bug(
+        "a restore's operation precedes its root",
+        "upkeep.rs",
+        "volume.borrow_mut().withdraw_requests()",
+        "()",
+        "a_restore_that_crashes",
+    ),
     Bug("what was given up is not recorded", "lineage.rs", "self.given_up.push(version)", "()"),
     Bug(
         "the retention is forgotten",
