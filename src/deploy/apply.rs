@@ -310,12 +310,12 @@ impl Run<'_> {
                 ),
             };
             plain(&match spec.provider {
-                Kind::Simulator => format!(
-                    "CVM {} is {} {}",
-                    cvm.name,
-                    vm.status,
-                    vm.boot_error.as_deref().unwrap_or_default()
-                ),
+                Kind::Simulator => {
+                    let error = vm.boot_error.as_deref().unwrap_or_default();
+                    format!("CVM {} is {} {error}", cvm.name, vm.status)
+                        .trim_end()
+                        .to_owned()
+                }
                 Kind::Dstack | Kind::Phala => format!(
                     "CVM {} has the status {}, and {advice}",
                     cvm.name, vm.status

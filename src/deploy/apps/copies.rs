@@ -2,13 +2,14 @@
 
 use super::state::Application;
 use crate::address::Statuses;
+use crate::file::Kind;
 use crate::journal::Cvm;
 use crate::kms;
 use crate::plan::Restarts;
 use crate::provider::VARIABLES;
 use crate::wait::{Paused, until};
 use anyhow::{Context, Result, anyhow, bail, ensure};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 use synod_command::output::{plain, told, warn};
 use synod_net::application::ca_file;
 use synod_net::application::control::CopyStatus;
@@ -18,6 +19,8 @@ pub(super) const CA: &str = "ca.pem";
 const CA_SOURCE: &str = "work/ca-root";
 /// How long a pause for an approval waits for the other copies to answer.
 const BOOT_TIMEOUT: Duration = Duration::from_secs(300);
+/// How long a copy may take to notice a restore of the cluster, or that another copy serves.
+pub(super) const SETTLE_TIMEOUT: Duration = Duration::from_secs(90);
 
 /// Fails unless a copy can stop without the risk of losing the newest data. `statuses` are those of all copies.
 pub(super) fn check_stop(
@@ -66,6 +69,22 @@ pub(super) fn why_not_ready(name: &str, status: &CopyStatus, starts: usize) -> S
     plain(&parts.join(". "))
 }
 
+/// The error for a copy that asks for an approval. `overtaken_for` is how long another copy has served meanwhile.
+fn asks_for_approval(name: &str, overtaken_for: Option<Duration>, advice: &str) -> anyhow::Error {
+    match overtaken_for {
+        None => anyhow!(Paused(format!(
+            "{name} waits for an approval. Run {advice}"
+        ))),
+        Some(time) if time < SETTLE_TIMEOUT => {
+            anyhow!("{name} still asks for an approval, although another copy serves")
+        }
+        Some(_) => anyhow!(Paused(format!(
+            "{name} cannot take over, because its disk may have writes that the serving copy lacks. To choose between \
+             them, stop the other copies' CVMs with your provider's tool, and run {advice}"
+        ))),
+    }
+}
+
 impl Application<'_> {
     /// Asks the copy itself. If that fails, the error has what its provider says.
     async fn status(&mut self, host: u64) -> Result<CopyStatus> {
@@ -85,11 +104,15 @@ impl Application<'_> {
         let answer = address.status(&cvm.name).await.map(|it| it.0);
         answer.with_context(|| {
             let error = vm.boot_error.filter(|it| !it.is_empty());
-            let advice = error.unwrap_or_else(|| {
-                format!(
-                    "If this lasts, check `gateway` in {}",
+            let advice = error.unwrap_or_else(|| match self.spec.provider {
+                Kind::Simulator => format!(
+                    "If this lasts, read its application.log in {}/simulator/vms",
+                    self.site.folder.path.display()
+                ),
+                Kind::Dstack | Kind::Phala => format!(
+                    "If this lasts, check the gateway of {}",
                     self.spec.table_of(host)
-                )
+                ),
             });
             plain(&format!(
                 "CVM {} has the status {}. {advice}",
@@ -109,15 +132,18 @@ impl Application<'_> {
         match status.state.as_str() {
             "serving" | "standby" => Ok(status),
             _ if status.questions().next().is_some() => {
-                ensure!(
-                    !status.is_overtaken_by(self.address()?.statuses().await.values().flatten()),
-                    "{name} has not noticed yet that another copy serves"
-                );
+                let is_overtaken =
+                    status.is_overtaken_by(self.address()?.statuses().await.values().flatten());
+                let overtaken_for = is_overtaken.then(|| {
+                    self.overtaken_at
+                        .entry(host)
+                        .or_insert_with(Instant::now)
+                        .elapsed()
+                });
                 let (app, dir) = (&self.app.name, self.site.folder.path.display());
                 let next = self.site.next_run("Then repeat this command");
-                bail!(Paused(format!(
-                    "{name} waits for an approval. Run `synod app approve {app} --deployment {dir}`. {next}."
-                )))
+                let advice = format!("`synod app approve {app} --deployment {dir}`. {next}.");
+                Err(asks_for_approval(&name, overtaken_for, &advice))
             }
             _ => {
                 let seen = self.challenges.entry(host).or_default();
@@ -359,5 +385,17 @@ impl Application<'_> {
         self.journal.cvms[index].is_deleted = true;
         self.save()?;
         self.await_service().await
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_question_beside_a_serving_copy_pauses_only_if_it_lasts() {
+        let pauses = |overtaken_for| asks_for_approval("a", overtaken_for, "").is::<Paused>();
+        let times = [None, Some(Duration::from_secs(5)), Some(SETTLE_TIMEOUT)];
+        assert_eq!(times.map(pauses), [true, false, true]);
     }
 }

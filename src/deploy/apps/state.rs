@@ -13,6 +13,7 @@ use anyhow::{Context, Result, ensure};
 use futures_util::TryStreamExt as _;
 use rand_core::{OsRng, RngCore};
 use std::collections::{BTreeMap, BTreeSet};
+use std::time::Instant;
 use synod_chain::Chain;
 use synod_command::output::warn;
 use synod_wire::Address;
@@ -33,6 +34,8 @@ pub(super) struct Application<'a> {
     pub chain: Option<Chain>,
     /// By host, the challenges that its copy has shown while it was not ready. Each start of guard has a new one.
     pub challenges: BTreeMap<u64, BTreeSet<String>>,
+    /// By host, when its copy was first seen to ask for an approval while another one served.
+    pub overtaken_at: BTreeMap<u64, Instant>,
 }
 
 impl<'a> Application<'a> {
@@ -81,6 +84,7 @@ impl<'a> Application<'a> {
             release: draft.release.clone(),
             chain: None,
             challenges: BTreeMap::new(),
+            overtaken_at: BTreeMap::new(),
             site,
             app,
             spec,

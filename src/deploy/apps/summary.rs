@@ -1,5 +1,6 @@
 //! Shows an application's plan and its state.
 
+use super::copies::SETTLE_TIMEOUT;
 use super::plan::Step;
 use super::site::Site;
 use super::state::Application;
@@ -15,9 +16,6 @@ use synod_chain::in_ether;
 use synod_command::output::{plain, warn};
 use synod_command::say;
 use synod_net::application::control::CopyStatus;
-
-/// How long a restore waits for the applications to notice it.
-const SETTLE_TIMEOUT: Duration = Duration::from_secs(90);
 
 /// For `--plan`, while the cluster does not exist.
 pub(super) fn show_preview(app: &App) -> Result<()> {
@@ -193,19 +191,23 @@ pub(super) async fn show_waiting(site: &Site<'_>, addresses: &[(&str, &AppAddres
     for (name, address) in addresses {
         let advice = loop {
             let statuses = address.statuses().await;
-            if statuses
-                .values()
-                .flatten()
-                .any(|it| it.questions().next().is_some())
-            {
+            let copies = || statuses.values().flatten();
+            let asking = || copies().filter(|it| it.questions().next().is_some());
+            let serves = copies().any(|it| it.state == "serving");
+            if asking().any(|it| !it.is_overtaken_by(copies())) {
                 break format!(
                     "WAITS for an approval. Run: synod app approve {name} --deployment {dir}"
                 );
-            } else if statuses.values().flatten().any(|it| it.state == "serving") {
+            } else if serves && asking().next().is_none() {
                 break "serves".to_owned();
             } else if began.elapsed() >= SETTLE_TIMEOUT.min(site.options.timeout) {
+                let verdict = if serves {
+                    "has a BLOCKED standby"
+                } else {
+                    "is DOWN"
+                };
                 break format!(
-                    "is DOWN: {}. Run: synod app status {name} --deployment {dir}",
+                    "{verdict}: {}. Run: synod app status {name} --deployment {dir}",
                     states(&statuses)
                 );
             }

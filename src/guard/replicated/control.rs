@@ -33,6 +33,7 @@ pub(crate) struct Control {
     disk: OnceLock<File>,
     served: OnceLock<Weak<Served>>,
     challenge: Mutex<Option<String>>,
+    began_with_restore: AtomicBool,
     is_restoring: AtomicBool,
     is_restarting: AtomicBool,
 }
@@ -104,8 +105,10 @@ impl Control {
     }
 
     /// Lets the owner request restores. `disk` is the directory beneath the mount.
-    pub(crate) fn allow_restores(&self, disk: File) {
+    pub(crate) fn allow_restores(&self, disk: File, begins_with_one: bool) {
         self.disk.get_or_init(|| disk);
+        self.began_with_restore
+            .store(begins_with_one, Ordering::SeqCst);
     }
 
     /// Returns the restore that the last run was asked for. The next run is an ordinary one again.
@@ -149,6 +152,7 @@ impl Control {
         status.challenge = self.challenge().get_or_insert_with(random).clone();
         (status.is_mounted, status.is_restoring) =
             (self.served.get().is_some(), self.is_restoring());
+        status.began_with_restore = self.began_with_restore.load(Ordering::SeqCst);
         if let Some(Identity {
             info,
             counter,

@@ -107,7 +107,7 @@ async fn run_format_2(
         session
             .status
             .control
-            .allow_restores(session.disk.try_clone()?);
+            .allow_restores(session.disk.try_clone()?, restores);
     }
     let begin = async {
         match restores && replication.health.is_some() {

@@ -24,6 +24,8 @@ pub struct CopyStatus {
     pub is_mounted: bool,
     /// Whether it has stopped for a restore that the owner has requested.
     pub is_restoring: bool,
+    /// Whether this run began with a restore, whose approval it asks for even while another copy serves.
+    pub began_with_restore: bool,
     pub instance_id: Option<String>,
     pub compose_hash: String,
     pub counter: String,
@@ -56,10 +58,10 @@ impl CopyStatus {
         pairs.filter(|(_, line)| line.starts_with("Synod guard approval: "))
     }
 
-    /// Whether this copy's questions are obsolete, because one of `copies` serves. A copy without the volume notices
-    /// that only when it next tries to take the lease.
+    /// Whether an approval would not reach this copy, because it needs the lease for that and one of `copies` serves.
+    /// It drops its questions within a lease, unless its disk has writes that the cluster lacks.
     pub fn is_overtaken_by<'a>(&self, mut copies: impl Iterator<Item = &'a Self>) -> bool {
-        !self.is_mounted && !self.is_restoring && copies.any(Self::takes_clients)
+        !self.is_mounted && !self.began_with_restore && copies.any(Self::takes_clients)
     }
 }
 

@@ -194,7 +194,7 @@ async fn status(address: &AppAddress, as_json: bool) -> Result<()> {
 mod tests {
     use super::*;
 
-    fn copy(state: &str, is_mounted: bool, is_restoring: bool) -> CopyStatus {
+    fn copy(state: &str, is_mounted: bool, began_with_restore: bool) -> CopyStatus {
         let question = ["To start:", "Synod guard approval: start"];
         CopyStatus {
             state: state.to_owned(),
@@ -203,7 +203,7 @@ mod tests {
                 _ => Vec::new(),
             },
             is_mounted,
-            is_restoring,
+            began_with_restore,
             ..CopyStatus::default()
         }
     }
