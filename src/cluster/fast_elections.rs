@@ -133,6 +133,8 @@ impl Cluster {
             }
         }
         view.is_restricted = window.is_restricted();
+        let mut excluded = window.excluded().into_iter().flat_map(|(_, it)| it);
+        view.excludes_present_voter = excluded.any(|it| view.is_present(it));
     }
 
     fn choose_round(&mut self) {
@@ -147,7 +149,7 @@ impl Cluster {
             window,
             reports,
         };
-        let (has_just_gone, is_promising) = (choice.observe(cx), choice.is_promising(facts));
+        let (has_just_gone, is_promising) = (choice.observe(facts), choice.is_promising(facts));
         if let Some(term) = cx
             .view
             .next_term()

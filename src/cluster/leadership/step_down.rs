@@ -63,7 +63,8 @@ impl Progress {
 
     pub(crate) fn must_step_down(&self, view: &View) -> bool {
         self.node_is_stuck(view)
-            || view.raft.leading && self.commit.is_stuck(view) && others_could_lead(view)
+            || view.raft.leading && self.commit.is_stuck(view)
+                && (others_could_lead(view) || needs_unlisted_voter(view))
             // `TermStart` names the election's transaction, so a winner that has lost the chain too early cannot write it.
             || view.chain_silent && view.won().is_some() && view.unstarted_term() > view.known_election
             // The leader's ballot for a successor keeps it from writing until the ballot expires, even if that election
@@ -110,6 +111,12 @@ fn leaders_log(view: &View) -> Option<(u64, u64)> {
 fn others_could_lead(view: &View) -> bool {
     let votes = |it| it != view.me.token && view.is_present(it) && view.peers.is_up_to_date(it);
     view.raft_majority(|it| votes(it) && view.position_of(it).index >= view.raft.committed)
+}
+
+/// Whether an election on chain would give this leader another voter. Its listed followers may need a Raft snapshot
+/// that too few can confirm, and a recording lifts its restriction only with a commit.
+fn needs_unlisted_voter(view: &View) -> bool {
+    view.excludes_present_voter && !view.chain_silent
 }
 
 fn resigned_term(view: &View) -> Option<u64> {

@@ -59,13 +59,16 @@ pub(crate) struct Choice {
 
 impl Choice {
     /// Returns whether the leader has just gone.
-    pub(crate) fn observe(&mut self, cx: Context) -> bool {
+    pub(crate) fn observe(&mut self, facts: Facts) -> bool {
+        let cx = facts.cx;
         let (view, is_gone, was_gone) = (cx.view, cx.leader_gone(), self.gone_since.is_some());
         self.gone_since = is_gone.then_some(self.gone_since.unwrap_or(view.now));
         if is_gone {
             self.gone_at = Some(view.now);
         } else if cx.leadership.role(view) == TermRole::Leader
             || view.leader().is_some_and(|it| view.claims_quorum(it))
+                // A leader with Raft's votes may still be unable to commit.
+                && facts.reports.of_leader(view).is_none_or(|it| it.leads)
         {
             self.failed_rounds = 0;
         }

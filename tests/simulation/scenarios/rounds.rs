@@ -62,6 +62,35 @@ fn one_dead_node_and_a_later_crash_of_a_follower_need_no_owner() {
     }
 }
 
+/// The next round has a majority, but two of its voters need a Raft snapshot that only two others can confirm.
+#[test]
+#[ignore = ".ci/full soak"]
+fn a_round_that_cannot_commit_without_a_restarted_voter_gives_way_to_the_chain() {
+    let config = Config {
+        nodes: 5,
+        snapshot_after_bytes: 1 << 10,
+        ..Config::shipped()
+    };
+    passes(config, async |world| {
+        world.until_window_opens().await;
+        world.network.isolate(&[Token(4), Token(5)]);
+        takeover_ms(world, 3).await;
+        for _ in 0..30 {
+            Client::at(Token(3)).put("key", 1_000, 0).await.unwrap();
+            sleep_ms(20).await;
+        }
+        world.network.heal();
+        // Both follow the round by then, but have not caught up.
+        sleep_ms(400).await;
+        let disk = world.power_off(Token(3));
+        world.start(Token(3), disk);
+        let began = now_ms();
+        world.write_through(Token(1)).await;
+        assert!(now_ms() - began < 30_000, "{} ms", now_ms() - began);
+        world.verify().await;
+    });
+}
+
 #[test]
 #[ignore = ".ci/full soak"]
 fn both_followers_can_restart_together() {
