@@ -79,8 +79,9 @@ fn asks_for_approval(name: &str, overtaken_for: Option<Duration>, advice: &str) 
             anyhow!("{name} still asks for an approval, although another copy serves")
         }
         Some(_) => anyhow!(Paused(format!(
-            "{name} cannot take over, because its disk may have writes that the serving copy lacks. To choose between \
-             them, stop the other copies' CVMs with your provider's tool, and run {advice}"
+            "{name} cannot take over, because it may have writes that the serving copy lacks. Choosing between them \
+             interrupts the application, and gives up the other's writes. To choose, stop the other copies' CVMs with \
+             your provider's tool, and run {advice}"
         ))),
     }
 }

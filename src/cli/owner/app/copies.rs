@@ -62,9 +62,20 @@ impl<'a> Copies<'a> {
         }
     }
 
+    pub(super) fn serving(&self) -> Option<&(&'a str, CopyStatus)> {
+        self.0.iter().find(|it| it.1.takes_clients())
+    }
+
+    /// Whether `--yes` may sign the only question of `count` copies. A host can replay the request for a restore, a
+    /// gateway can hide the copy with the newest data, and a serving copy would lose its writes.
+    pub(super) fn are_routine(&self, count: usize) -> bool {
+        self.0.len() == count
+            && self.serving().is_none()
+            && self.0.iter().all(|it| !it.1.is_restoring)
+    }
+
     pub(super) fn holder(&self) -> Result<&(&'a str, CopyStatus)> {
-        let serving = self.0.iter().find(|it| it.1.takes_clients());
-        serving
+        self.serving()
             .or(self.0.iter().find(|it| it.1.is_mounted))
             .context("no copy has the volume. See `synod app status`")
     }
@@ -205,6 +216,19 @@ mod tests {
             is_mounted,
             began_with_restore,
             ..CopyStatus::default()
+        }
+    }
+
+    #[test]
+    fn a_frozen_copy_needs_an_explicit_choice_beside_a_serving_or_silent_one() {
+        for (other, count, is_routine) in [
+            ("standby", 2, true),
+            ("standby", 3, false),
+            ("serving", 2, false),
+        ] {
+            let other = copy(other, other == "serving", false);
+            let copies = Copies(vec![("a", copy("blocked", true, false)), ("b", other)]);
+            assert_eq!(copies.are_routine(count), is_routine);
         }
     }
 

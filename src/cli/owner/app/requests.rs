@@ -315,10 +315,12 @@ impl<'a> Owner<'a> {
             .args
             .get_one::<String>("choice")
             .map(|it| synod_input::word(it));
-        // A host can replay the request for a restore, and a gateway can hide the copy with the newest data.
-        let is_routine = !self.has_returned_copy
-            && copies.0.len() == self.address.copies.len()
-            && copies.0.iter().all(|it| !it.1.is_restoring);
+        if let Some((name, _)) = copies.serving() {
+            output::warn(&plain(&format!(
+                "warning: {name} serves, and an approval gives up the writes that only it has"
+            )));
+        }
+        let is_routine = !self.has_returned_copy && copies.are_routine(self.address.copies.len());
         let chosen = match (choice, &questions[..]) {
             (None, [only]) if is_routine || !self.args.get_flag("yes") => Some(only),
             (choice, all) => all.iter().find(|it| Some(it.id()) == choice),
