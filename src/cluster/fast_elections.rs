@@ -27,6 +27,12 @@ impl Cluster {
         self.rounds.steady_voters = voters;
     }
 
+    /// Call this before each tick. It says whether the log still excludes voters, and sends no snapshot to another.
+    #[doc(hidden)]
+    pub fn set_misses_excluded_voters(&mut self, misses: bool) {
+        self.rounds.misses_excluded_voters = misses;
+    }
+
     /// This node's report. `None` unless fast elections are enabled.
     pub fn round_report(&self) -> Option<&RoundReport> {
         self.rounds.own.as_ref()
@@ -106,6 +112,13 @@ impl Cluster {
             .all(&self.view)
             .any(|(_, it)| it.seen_term > report.seen_term);
         self.out.read_chain_if(beats && is_behind);
+        let excluded = self.rounds.window.excluded().unwrap_or_default().1;
+        self.view.could_gain_voter = self.rounds.misses_excluded_voters
+            && match self.view.chain_silent {
+                // It cannot see a restart. A peer that has seen a later term can.
+                true => is_behind,
+                false => excluded.iter().any(|it| self.view.is_present(*it)),
+            };
         if let Some(own) = self.rounds.own.as_mut().filter(|own| **own != report) {
             *own = RoundReport {
                 sequence: own.sequence + 1,
@@ -133,8 +146,6 @@ impl Cluster {
             }
         }
         view.is_restricted = window.is_restricted();
-        let mut excluded = window.excluded().into_iter().flat_map(|(_, it)| it);
-        view.excludes_present_voter = excluded.any(|it| view.is_present(it));
     }
 
     fn choose_round(&mut self) {

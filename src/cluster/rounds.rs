@@ -32,4 +32,6 @@ pub(crate) struct Rounds {
     pub own: Option<report::RoundReport>,
     /// Raft's voters, if the cluster has the feature level and no change of voters is due.
     pub steady_voters: Option<BTreeSet<Token>>,
+    /// See [`crate::Cluster::set_misses_excluded_voters`].
+    pub misses_excluded_voters: bool,
 }

@@ -51,8 +51,8 @@ pub(crate) struct View {
     pub prefers_rounds: bool,
     /// This node has led in a window that is not known to be closed.
     pub is_restricted: bool,
-    /// That restriction keeps this node from serving a voter that is present.
-    pub excludes_present_voter: bool,
+    /// An election on chain could admit a restarted voter that this leader does not count.
+    pub could_gain_voter: bool,
     pub log_changed_at: u64,
     /// When this node first saw the contract's term, or entered its round.
     pub term_since: u64,
@@ -89,7 +89,7 @@ impl View {
             round_starts_after: None,
             prefers_rounds: false,
             is_restricted: false,
-            excludes_present_voter: false,
+            could_gain_voter: false,
             log_changed_at: 0,
             term_since: now,
             block_ms: None,

@@ -197,6 +197,7 @@ impl Log {
             barrier: barrier::Barrier::default(),
             votes: extra_vote::Votes::default(),
             restriction: restriction::Restriction::default(),
+            accepted_transfers: Arc::default(),
             peers: peers::Peers::default(),
             heartbeat: settings.heartbeat.max(Duration::from_millis(1)),
             lease: settings.lease,

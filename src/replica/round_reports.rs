@@ -25,6 +25,7 @@ pub(crate) fn receive(cluster: &mut Cluster, log: &Log) {
     let reports = log.take_reports();
     if cluster.round_report().is_some() {
         cluster.set_steady_voters(log.steady_voters());
+        cluster.set_misses_excluded_voters(log.misses_excluded_voters());
         for (from, report) in reports {
             cluster.on_round_report(from.token, from.incarnation, report);
         }

@@ -24,6 +24,8 @@ pub struct Network {
     pub loss_percent: Cell<u64>,
     /// Each message is late by up to this much more, so datagrams overtake each other.
     pub jitter_ms: Cell<u64>,
+    /// The bandwidth of each link, for requests. `None` is unlimited.
+    pub bytes_per_ms: Cell<Option<u64>>,
     /// Pairs of sender and receiver between which nothing passes.
     pub cuts: RefCell<BTreeSet<(Token, Token)>>,
     /// These nodes reject the requests of a repair as malformed, as release 0.4.0 does.
@@ -69,12 +71,14 @@ impl Network {
     }
 
     /// Ends when a message that is sent now arrives, or never.
-    fn carry(&self, from: Token, to: Token) -> impl Future<Output = ()> + use<> {
+    fn carry(&self, from: Token, to: Token, len: usize) -> impl Future<Output = ()> + use<> {
+        let sending_ms = self.bytes_per_ms.get().map_or(0, |it| len as u64 / it);
         let ms = self.delay(from, to).map(|ms| {
             let mut arrivals = self.arrivals.borrow_mut();
             let last = arrivals.entry((from, to)).or_default();
             *last = (*last)
                 .max(now_ms() + ms + RETRANSMIT_MS * u64::from(chance(self.loss_percent.get())));
+            *last += sending_ms;
             *last - now_ms()
         });
         async move {
@@ -107,8 +111,10 @@ impl Transport for Links {
         let target = incarnation.and_then(|it| world().incarnation(to, it));
         let repairing =
             incarnation.and_then(|it| world().repairing.borrow().get(&(to, it)).cloned());
-        let (arrival, (reply, response)) =
-            (world().network.carry(from.token, to), oneshot::channel());
+        let (arrival, (reply, response)) = (
+            world().network.carry(from.token, to, request.len()),
+            oneshot::channel(),
+        );
         let exchange = async move {
             arrival.await;
             let liar = world().liar.borrow().clone();
@@ -131,7 +137,7 @@ impl Transport for Links {
                 return Err(TransportError::unsent("connection refused"));
             }
             let served = served.await;
-            world().network.carry(to, from.token).await;
+            world().network.carry(to, from.token, 0).await;
             served.map_err(|_| TransportError::new("connection reset"))
         };
         spawn(async move {

@@ -36,6 +36,8 @@ pub(crate) struct Progress {
     pub disk: Timer,
     pub apply: Timer,
     pub commit: Timer,
+    /// How long this leader has made no progress without a voter that it must not count.
+    restricted: Timer,
     /// How long this leader has paused writes for a successor.
     paused: Timer,
     /// How long the leader's heartbeats have said that it has stepped down.
@@ -53,6 +55,8 @@ impl Progress {
         self.disk.observe(unsynced, elapsed_ms);
         self.apply.observe(unapplied, elapsed_ms);
         self.commit.observe(pending_commit(view), elapsed_ms);
+        self.restricted
+            .observe(restricted_progress(view), elapsed_ms);
         self.resigned.observe(resigned_term(view), elapsed_ms);
         self.paused.observe(paused, elapsed_ms);
     }
@@ -63,8 +67,10 @@ impl Progress {
 
     pub(crate) fn must_step_down(&self, view: &View) -> bool {
         self.node_is_stuck(view)
-            || view.raft.leading && self.commit.is_stuck(view)
-                && (others_could_lead(view) || needs_unlisted_voter(view))
+            || view.raft.leading && self.commit.is_stuck(view) && others_could_lead(view)
+            // Its listed followers may need a Raft snapshot that too few can confirm, and a recording lifts its
+            // restriction only with a commit.
+            || view.raft.leading && self.restricted.is_stuck(view)
             // `TermStart` names the election's transaction, so a winner that has lost the chain too early cannot write it.
             || view.chain_silent && view.won().is_some() && view.unstarted_term() > view.known_election
             // The leader's ballot for a successor keeps it from writing until the ballot expires, even if that election
@@ -113,10 +119,13 @@ fn others_could_lead(view: &View) -> bool {
     view.raft_majority(|it| votes(it) && view.position_of(it).index >= view.raft.committed)
 }
 
-/// Whether an election on chain would give this leader another voter. Its listed followers may need a Raft snapshot
-/// that too few can confirm, and a recording lifts its restriction only with a commit.
-fn needs_unlisted_voter(view: &View) -> bool {
-    view.excludes_present_voter && !view.chain_silent
+/// A number that changes while any follower catches up, if a restricted leader waits for a commit.
+fn restricted_progress(view: &View) -> Option<u64> {
+    let committed = pending_commit(view).filter(|_| view.could_gain_voter)?;
+    let voters = view.all_voters().into_iter();
+    let indexes = voters.map(|it| view.position_of(it).index);
+    let lagging = indexes.filter(|it| *it < committed);
+    Some(lagging.fold(committed, u64::wrapping_add))
 }
 
 fn resigned_term(view: &View) -> Option<u64> {

@@ -67,7 +67,7 @@ impl Choice {
             self.gone_at = Some(view.now);
         } else if cx.leadership.role(view) == TermRole::Leader
             || view.leader().is_some_and(|it| view.claims_quorum(it))
-                // A leader with Raft's votes may still be unable to commit.
+                // Its last heartbeat may be older than its report.
                 && facts.reports.of_leader(view).is_none_or(|it| it.leads)
         {
             self.failed_rounds = 0;

@@ -105,6 +105,8 @@ pub(super) struct Outbound {
     pub barrier: Barrier,
     pub votes: Votes,
     pub restriction: Restriction,
+    /// Each snapshot transfer holds a clone while its receiver accepts it.
+    pub accepted_transfers: Arc<()>,
     pub peers: Peers,
     /// As in [`crate::Settings`].
     pub heartbeat: Duration,

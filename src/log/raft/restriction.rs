@@ -69,6 +69,12 @@ impl Restriction {
         matches!(&lock(&self.0).excluded, Some((term, voters)) if origin <= *term && voters.contains(&peer))
     }
 
+    /// Whether this node's latest Raft leadership is one that must not count some voter.
+    pub(super) fn binds_leader(&self) -> bool {
+        let state = lock(&self.0);
+        matches!(&state.excluded, Some((term, _)) if state.leadership.1 <= *term)
+    }
+
     /// Asks for the window to be closed. Returns whether it is.
     pub(super) fn request_voter_change(&self) -> bool {
         let mut state = lock(&self.0);

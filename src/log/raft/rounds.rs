@@ -12,6 +12,7 @@ use futures_util::future::BoxFuture;
 use openraft::async_runtime::watch::WatchReceiver as _;
 use serde::{Serialize, de::DeserializeOwned};
 use std::collections::BTreeSet;
+use std::sync::Arc;
 use std::time::Duration;
 use synod_wire::{Incarnation, Term, Token};
 
@@ -43,6 +44,12 @@ impl Log {
     /// Sets the voters that do not count for a Raft leadership which was sought in this term or earlier.
     pub fn exclude_voters(&self, excluded: Option<(Term, BTreeSet<Token>)>) {
         self.0.out.restriction.set(excluded);
+    }
+
+    /// Whether the excluded voters would count after a new Raft vote, and no follower is receiving a snapshot instead.
+    pub fn misses_excluded_voters(&self) -> bool {
+        let out = &self.0.out;
+        out.restriction.binds_leader() && Arc::strong_count(&out.accepted_transfers) == 1
     }
 
     /// Raft's voters, unless they are about to change or the feature level is below 3.

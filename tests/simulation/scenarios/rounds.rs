@@ -62,33 +62,87 @@ fn one_dead_node_and_a_later_crash_of_a_follower_need_no_owner() {
     }
 }
 
+fn five_voters_with_short_logs() -> Config {
+    Config {
+        nodes: 5,
+        snapshot_after_bytes: 1 << 10,
+        ..Config::shipped()
+    }
+}
+
+/// Node 3 leads, and writes so much that nodes 4 and 5 will need a Raft snapshot.
+async fn leave_two_voters_behind(world: &World, key_count: usize, value_len: usize) {
+    world.until_window_opens().await;
+    world.network.isolate(&[Token(4), Token(5)]);
+    takeover_ms(world, 3).await;
+    for number in 0..30 {
+        let key = format!("key{}", number % key_count);
+        Client::at(Token(3)).put(&key, value_len, 0).await.unwrap();
+        sleep_ms(20).await;
+    }
+}
+
+fn restart_at_once(world: &World, token: Token) {
+    let disk = world.power_off(token);
+    world.start(token, disk);
+}
+
 /// The next round has a majority, but two of its voters need a Raft snapshot that only two others can confirm.
 #[test]
 #[ignore = ".ci/full soak"]
 fn a_round_that_cannot_commit_without_a_restarted_voter_gives_way_to_the_chain() {
-    let config = Config {
-        nodes: 5,
-        snapshot_after_bytes: 1 << 10,
-        ..Config::shipped()
-    };
-    passes(config, async |world| {
-        world.until_window_opens().await;
-        world.network.isolate(&[Token(4), Token(5)]);
-        takeover_ms(world, 3).await;
-        for _ in 0..30 {
-            Client::at(Token(3)).put("key", 1_000, 0).await.unwrap();
-            sleep_ms(20).await;
-        }
-        world.network.heal();
-        // Both follow the round by then, but have not caught up.
-        sleep_ms(400).await;
-        let disk = world.power_off(Token(3));
-        world.start(Token(3), disk);
-        let began = now_ms();
-        world.write_through(Token(1)).await;
-        assert!(now_ms() - began < 30_000, "{} ms", now_ms() - began);
-        world.verify().await;
-    });
+    for blind in [None, Some(Token(2))] {
+        passes(five_voters_with_short_logs(), async move |world| {
+            leave_two_voters_behind(world, 1, 1_000).await;
+            world.network.heal();
+            // Both follow the round by then, but have not caught up.
+            sleep_ms(400).await;
+            restart_at_once(world, Token(3));
+            let blind = blind.and_then(|it| world.replica(it));
+            blind.iter().for_each(|it| it.set_blind(true));
+            let began = now_ms();
+            world.write_through(Token(1)).await;
+            let limit_ms = if blind.is_some() { 60_000 } else { 30_000 };
+            assert!(now_ms() - began < limit_ms, "{} ms", now_ms() - began);
+            blind.iter().for_each(|it| it.set_blind(false));
+            world.verify().await;
+        });
+    }
+}
+
+/// They catch up over a slow link, once from the log and once from a Raft snapshot that they have begun to receive.
+#[test]
+#[ignore = ".ci/full soak"]
+fn a_restricted_leader_waits_for_followers_that_are_catching_up() {
+    for needs_snapshot in [false, true] {
+        let config = Config {
+            quota_bytes: 4 << 20,
+            snapshot_after_bytes: if needs_snapshot { 1 << 10 } else { 4 << 20 },
+            ..five_voters_with_short_logs()
+        };
+        passes(config, async move |world| {
+            leave_two_voters_behind(world, 30, 20_000).await;
+            sleep_ms(5_000).await;
+            world.network.bytes_per_ms.set(Some(30));
+            world.network.heal();
+            let receives = |it| world.disk(Token(it)).has("snapshot.part");
+            let has_begun = async || !needs_snapshot || receives(4) && receives(5);
+            world.until("both are catching up", has_begun).await;
+            sleep_ms(1_000).await;
+            restart_at_once(world, Token(3));
+            let (began, mut last_round) = (now_ms(), 0);
+            let nodes = [1, 2].map(|it| world.replica(Token(it)).unwrap());
+            let has_leader = async || {
+                last_round = last_round.max(nodes[0].status().round);
+                nodes.iter().any(|it| it.leads())
+            };
+            world.until("a node leads", has_leader).await;
+            assert!(now_ms() - began > 8_000, "they caught up too quickly");
+            assert_eq!(last_round, 1);
+            world.network.bytes_per_ms.set(None);
+            world.verify().await;
+        });
+    }
 }
 
 #[test]

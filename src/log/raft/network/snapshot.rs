@@ -168,6 +168,7 @@ impl Connection {
             _ => return Err(self.unexpected()),
         };
         transfer.is_wanted = true;
+        let _accepted = Arc::clone(&self.out.accepted_transfers);
         // The last chunk travels alone, so that a refusal of it is about the snapshot and not about the order.
         let last = self.stream(transfer, offset).await?;
         let bytes = read(&transfer.file, last.clone()).await?;
