@@ -13,9 +13,11 @@ use synod_wire::{ChainView, Incarnation, Term, Token};
 pub(crate) struct Window {
     /// The last elected term that this node has acted in. It never falls, so a reorganisation revives no window.
     term: Term,
+    /// The first winner of that term that the contract has shown to this node.
+    winner: Option<Token>,
     list: SessionList,
     is_open: bool,
-    /// It has followed a round in this term, so it neither confirms a close nor joins a later window.
+    /// It has followed a round or a second winner in this term, so it neither confirms a close nor joins a later window.
     has_followed: bool,
     restriction: Option<(Term, SessionList)>,
     closing_since: u64,
@@ -103,7 +105,19 @@ impl Window {
                 ..Self::default()
             };
         }
+        self.leave_if_winner_changed(view);
         has_ended
+    }
+
+    /// A reorganisation can give the term to a second winner, which no window restricts. A node that may have voted for
+    /// one of the two must not help the other's window to outvote it.
+    fn leave_if_winner_changed(&mut self, view: &View) {
+        let chain = view.chain.as_ref().filter(|it| it.term == self.term);
+        if let Some(winner) = chain.and_then(|it| it.leader)
+            && *self.winner.get_or_insert(winner) != winner
+        {
+            (self.is_open, self.has_followed) = (false, true);
+        }
     }
 
     /// Joins and closes the windows of the contract's leader.
@@ -111,7 +125,9 @@ impl Window {
         if report.term != self.term || report.round.is_some() || view.round.is_some() {
             return;
         }
-        if report.list.number > self.list.number && !self.has_followed {
+        // The log may name a winner that this node has never seen on the chain.
+        let is_only_winner = self.winner.is_none_or(|it| view.leader() == Some(it));
+        if report.list.number > self.list.number && !self.has_followed && is_only_winner {
             (self.list, self.is_open) = (report.list.clone(), true);
         }
         self.is_open &= report.is_open && self.is_same(report);

@@ -34,8 +34,8 @@ pub(super) struct Votes {
     state: watch::Sender<State>,
     /// This node does not lead in a Raft term below this one.
     raft_term_min: AtomicU64,
-    /// The last unconfirmed term in which this node has taken part in a Raft vote.
-    voted_in: AtomicU64,
+    /// The last unconfirmed term in which this node has taken part in a Raft vote, or has taken entries.
+    bound_to: AtomicU64,
 }
 
 #[derive(Default)]
@@ -108,15 +108,21 @@ impl Votes {
     /// Call this before this node asks for a vote or gives one. A leader that a reorganisation has restored must not
     /// outvote its successor, whose election may be mined again.
     pub(super) fn take_part(&self, phase: Phase, term: Term) -> Result<(), String> {
-        let binds = matches!(phase, Phase::Vote) && self.state.borrow().needed.is_some();
-        match self
-            .voted_in
-            .fetch_max(if binds { term.0 } else { 0 }, Ordering::SeqCst)
-        {
+        if matches!(phase, Phase::Vote) {
+            self.bind_to(term);
+        }
+        match self.bound_to.load(Ordering::SeqCst) {
             later if later > term.0 => {
-                Err(format!("this node has voted in the later term {later}"))
+                Err(format!("this node has acted in the later term {later}"))
             }
             _ => Ok(()),
+        }
+    }
+
+    /// Call this before this node takes entries. A round's leader starts its recorded term without a Raft vote.
+    pub(super) fn bind_to(&self, term: Term) {
+        if self.state.borrow().needed.is_some() {
+            self.bound_to.fetch_max(term.0, Ordering::SeqCst);
         }
     }
 

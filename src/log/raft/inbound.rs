@@ -122,6 +122,9 @@ async fn admit<'a>(
         return Err(Refusal::Stopped(why));
     }
     let votes = &log.out.votes;
+    if bare_head.brings_entries {
+        votes.bind_to(request.term);
+    }
     let may_vote = match request.rpc {
         Rpc::PreVote(_) => votes.take_part(Phase::PreVote, request.term),
         Rpc::Vote(_) => votes.take_part(Phase::Vote, request.term),

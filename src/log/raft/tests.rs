@@ -2,6 +2,7 @@
 
 mod background;
 mod power;
+mod reorganisations;
 mod signed;
 mod suite;
 mod transfer;

@@ -87,6 +87,18 @@ fn loses_a_write(bounds: Bounds) -> bool {
     steps.is_some()
 }
 
+/// Checks that these steps lose a write without the rules, and are impossible with them.
+fn needs(rules: &'static [Rule], bounds: Bounds, steps: &[Step]) {
+    let run = |without| {
+        let bounds = Bounds { without, ..bounds };
+        steps
+            .iter()
+            .try_fold(State::new(), |state, step| state.after(&bounds, *step))
+    };
+    assert!(run(rules).is_some_and(|it| it.has_lost_a_write));
+    assert_eq!(run(&[]), None);
+}
+
 #[test]
 fn five_voters_lose_nothing() {
     assert!(!loses_a_write(FIVE));
@@ -145,22 +157,76 @@ fn keeping_the_raft_term_of_a_removed_election_loses_a_write() {
         Forget,
         Commit(1, 0b10110),
     ];
-    let run = |without| {
-        let bounds = Bounds {
-            elections: 3,
-            without,
-            ..FIVE
-        };
-        steps
-            .iter()
-            .try_fold(State::new(), |state, step| state.after(&bounds, *step))
+    let bounds = Bounds {
+        elections: 3,
+        ..FIVE
     };
-    assert!(run(&[Rule::AbandonRaftTerm]).is_some_and(|it| it.has_lost_a_write));
-    assert_eq!(run(&[]), None);
+    needs(&[Rule::AbandonRaftTerm], bounds, &steps);
+}
+
+/// A successor's voter sees the old term return, and helps the old leader to win a round in it.
+#[test]
+fn joining_a_window_of_an_earlier_term_loses_a_write() {
+    use Step::{Campaign, Commit, Elect, Forget, Open, Read, Reorganise, Round, Write};
+    let steps = [
+        Elect(1),
+        Reorganise(1),
+        Elect(1),
+        Read(1, 3),
+        Campaign(1, 0b01110),
+        Open(0),
+        Round(0, 0b10101),
+        Write(0, 0b11001),
+        Forget,
+        Commit(1, 0b10110),
+    ];
+    needs(&[Rule::NoWindowInEarlierTerm], FAST, &steps);
+}
+
+/// The chain gives the window's term to another node, which no window restricts.
+#[test]
+fn following_a_round_after_another_winner_of_its_term_loses_a_write() {
+    use Step::{Campaign, Commit, Elect, Forget, Open, Read, Reorganise, Round, Write};
+    let steps = [
+        Elect(0),
+        Reorganise(1),
+        Read(0, 1),
+        Commit(0, 0b00111),
+        Open(0),
+        Elect(1),
+        Read(1, 3),
+        Campaign(1, 0b10110),
+        Round(0, 0b10101),
+        Write(0, 0b10101),
+        Forget,
+        Commit(1, 0b11010),
+    ];
+    needs(&[Rule::NoWindowAfterAnotherWinner], FAST, &steps);
+}
+
+/// A round's leader starts its recorded term, and never sees the fork in which the old leader wins a Raft vote.
+#[test]
+fn voting_after_entries_of_a_later_term_loses_a_write() {
+    use Step::{Campaign, Commit, Elect, Forget, Open, Read, Reorganise, Round, Write};
+    let steps = [
+        Open(0),
+        Elect(1),
+        Reorganise(1),
+        Elect(1),
+        Round(1, 0b00111),
+        Read(1, 3),
+        Commit(1, 0b00111),
+        Read(0, 2),
+        Campaign(0, 0b11001),
+        Write(0, 0b11001),
+        Forget,
+        Commit(1, 0b10110),
+    ];
+    needs(&[Rule::NoVoteAfterLaterEntries], FAST, &steps);
 }
 
 #[test]
-#[ignore = ".ci/full soak"]
+#[ignore = ".ci/full model"]
 fn seven_voters_lose_nothing() {
     assert!(!loses_a_write(Bounds {
         voters: 7,
@@ -170,7 +236,7 @@ fn seven_voters_lose_nothing() {
 }
 
 #[test]
-#[ignore = ".ci/full soak"]
+#[ignore = ".ci/full model"]
 fn a_window_beside_two_elections_loses_nothing() {
     assert!(!loses_a_write(FAST));
 }

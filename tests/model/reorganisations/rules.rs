@@ -21,8 +21,14 @@ pub enum Rule {
     AbandonRaftTerm,
     /// A node that has given a Raft vote in a term gives none in an earlier one.
     NoVoteInEarlierTerm,
+    /// Neither does a node that has taken entries in that term. The recording of a round needs no Raft vote.
+    NoVoteAfterLaterEntries,
     /// A window does not list a new session that has the incarnation of a listed one.
     SessionKeys,
+    /// A node that has acted in a term joins no window of an earlier one, even one that opens after a reorganisation.
+    NoWindowInEarlierTerm,
+    /// A node that has seen another winner of a window's term takes no part in that window.
+    NoWindowAfterAnotherWinner,
     /// A node that knows its disk to be lost acknowledges nothing before its JOIN is answered.
     SilentLostDisk,
 }
@@ -64,13 +70,15 @@ pub enum Step {
 
 /// A term and its winner.
 type Election = (u8, u8);
+/// Stands for the winner of a term in which a node has seen two.
+const SEVERAL: u8 = u8::MAX;
 
 #[derive(Clone, Copy, Debug, Default, Hash, PartialEq, Eq, PartialOrd, Ord)]
 struct Node {
     /// Its place in the chain's history.
     view: u8,
     raft_term: u8,
-    /// The last term in which it has given a Raft vote.
+    /// The last term in which it has given a Raft vote or taken entries.
     voted_in: u8,
     /// The Raft term of its last entry, and whether it has the write.
     log: (u8, bool),
@@ -80,12 +88,14 @@ struct Node {
     is_recovering: bool,
     is_restricted: bool,
     leads_round: bool,
-    has_left_window: bool,
+    /// The election of the highest term that it has read. Only a model with a window keeps it.
+    highest: Election,
 }
 
 #[derive(Clone, Copy, Debug, Default, Hash, PartialEq, Eq)]
 struct Window {
     term: u8,
+    opener: u8,
     is_open: bool,
     has_round: bool,
     lists_all: bool,
@@ -139,6 +149,8 @@ impl State {
             raft_term: 1,
             log: (1, false),
             started: (1, 0),
+            voted_in: 1,
+            highest: (1, 0),
             ..Node::default()
         };
         let mut state = Self {
@@ -215,21 +227,10 @@ impl State {
                     ..Node::default()
                 };
             }
-            Step::Open(at) => {
-                ensure(bounds.has_window && self.window.term == 0)?;
-                ensure(self.has_started(at) && self.nodes[at].leads_raft)?;
-                let lists_all = !self.nodes[last].is_recovering;
-                self.window = Window {
-                    term: self.won(at)?,
-                    is_open: true,
-                    has_round: false,
-                    lists_all,
-                };
-                self.nodes[at].is_restricted = true;
-            }
+            Step::Open(at) => self.open_window(bounds, at)?,
             Step::Close(at) => {
                 ensure(self.nodes[at].is_restricted && !self.window.has_round)?;
-                ensure(!self.nodes[at].has_left_window)?;
+                ensure(!self.has_left_window(bounds, at))?;
                 (self.window.is_open, self.nodes[at].is_restricted) = (false, false);
             }
             Step::Round(at, set) => {
@@ -275,8 +276,13 @@ impl State {
             || me.leads_round
             || bounds.voters < 5
             || !bounds.has(Rule::AbandonRaftTerm);
-        me.has_left_window |= self.window.is_open && term > self.window.term;
-        me.leads_round &= !me.has_left_window;
+        if bounds.has_window && (self.window.is_open || bounds.has(Rule::NoWindowInEarlierTerm)) {
+            me.highest = match term == me.highest.0 && new != me.highest {
+                true => (term, SEVERAL),
+                false => me.highest.max(new),
+            };
+        }
+        me.leads_round &= me.highest.0 <= self.window.term;
         if new != old && usize::from(winner) == at {
             me.leads_raft &= me.is_restricted || me.started.1 == winner && term <= me.started.0 + 1;
         }
@@ -295,14 +301,34 @@ impl State {
         self.read(bounds, at, view)
     }
 
+    fn open_window(&mut self, bounds: &Bounds, at: usize) -> Option<()> {
+        ensure(bounds.has_window && self.window.term == 0)?;
+        ensure(self.has_started(at) && self.nodes[at].leads_raft)?;
+        self.window = Window {
+            term: self.won(at)?,
+            opener: at as u8,
+            is_open: true,
+            has_round: false,
+            lists_all: !self.nodes[bounds.voters - 1].is_recovering,
+        };
+        self.nodes[at].is_restricted = true;
+        ensure(!self.has_left_window(bounds, at))
+    }
+
+    fn has_left_window(&self, bounds: &Bounds, at: usize) -> bool {
+        let (term, winner) = self.nodes[at].highest;
+        let has_other_winner = term == self.window.term && winner != self.window.opener;
+        term > self.window.term || has_other_winner && bounds.has(Rule::NoWindowAfterAnotherWinner)
+    }
+
     /// A reorganisation does not end a window.
     fn join_window(&mut self, bounds: &Bounds, at: usize) -> Option<()> {
         let term = self.window.term;
-        ensure(!self.nodes[at].has_left_window)?;
         let may_have_joined = (0..self.nodes[at].view).any(|it| self.election(it).0 == term);
         self.read_until(bounds, at, |it| {
             it.0 == term || it.0 < term && may_have_joined
-        })
+        })?;
+        ensure(!self.has_left_window(bounds, at))
     }
 
     /// A Raft request finds a link, and passes the sender's list and the receiver's fence.
@@ -369,6 +395,9 @@ impl State {
     fn append(&mut self, bounds: &Bounds, at: usize, other: usize) -> Option<()> {
         self.heartbeat(bounds, at, other)?;
         self.nodes[other].log = self.nodes[at].log;
+        if other != at && bounds.voters >= 5 && bounds.has(Rule::NoVoteAfterLaterEntries) {
+            self.nodes[other].voted_in = self.nodes[other].voted_in.max(self.won(at)?);
+        }
         Some(())
     }
 

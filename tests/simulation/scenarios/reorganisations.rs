@@ -193,6 +193,55 @@ fn a_window_does_not_count_a_new_session_with_a_listed_incarnation() {
     });
 }
 
+/// The chain briefly names node 1, which is dead, as the winner of a term. No round is possible until the next election.
+fn a_removed_winner_ends_all_windows(terms_ahead: u64, is_open: bool) {
+    passes(voters(5), async move |world| {
+        world.until_window_opens().await;
+        world.power_off(Token(1));
+        if !is_open {
+            // A bare majority opens no window in its new term.
+            world.network.isolate(&[Token(2)]);
+            sleep_ms(2_000).await;
+            world.replica(Token(5)).unwrap().move_leader(Token(4));
+        }
+        sleep_ms(6_000).await;
+        world.chain.without_gas.replace(world.tokens());
+        let (before, mut fork) = (world.chain.view(), world.chain.view());
+        (fork.term.0, fork.leader) = (before.term.0 + terms_ahead, Some(Token(1)));
+        world.chain.reorganise_to(fork);
+        sleep_ms(1_000).await;
+        world.chain.reorganise_to(before);
+        world.network.heal();
+        sleep_ms(2_000).await;
+        for _ in 0..100 {
+            sleep_ms(100).await;
+            for replica in world.replicas() {
+                assert!(
+                    !replica.status().can_elect_without_chain,
+                    "{:?}",
+                    replica.peer
+                );
+            }
+        }
+        world.chain.without_gas.take();
+        world.until_window_opens().await;
+        world.verify().await;
+    });
+}
+
+#[test]
+#[ignore = ".ci/full soak"]
+fn no_window_opens_in_a_term_that_a_reorganisation_has_brought_back() {
+    // After any window in this term, the nodes would defer the later term.
+    a_removed_winner_ends_all_windows(1, false);
+}
+
+#[test]
+#[ignore = ".ci/full soak"]
+fn a_second_winner_of_a_term_ends_its_window() {
+    a_removed_winner_ends_all_windows(0, true);
+}
+
 #[test]
 #[ignore = ".ci/full soak"]
 fn only_a_reorganisation_that_moves_the_election_costs_a_new_raft_vote() {
