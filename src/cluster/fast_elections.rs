@@ -242,7 +242,7 @@ impl Cluster {
             return follows && view.is_unrecorded() && !self.recording_can_wait();
         }
         let has_stray = rounds.reports.all(view).any(|(token, it)| {
-            rounds.window.voters().contains(&token)
+            view.raft_voters().contains(&token)
                 && it.has_followed
                 && it.term == rounds.window.term()
         });

@@ -27,7 +27,8 @@ pub enum Rule {
     SessionKeys,
     /// A node that has acted in a term joins no window of an earlier one, even one that opens after a reorganisation.
     NoWindowInEarlierTerm,
-    /// A node that has seen another winner of a window's term takes no part in that window.
+    /// A node that has seen another winner of a window's term takes no part in that window. The code lets it stay in
+    /// its present round, where it rejects that winner. That equals reading the chain late.
     NoWindowAfterAnotherWinner,
     /// A node that knows its disk to be lost acknowledges nothing before its JOIN is answered.
     SilentLostDisk,

@@ -193,24 +193,32 @@ fn a_window_does_not_count_a_new_session_with_a_listed_incarnation() {
     });
 }
 
-/// The chain briefly names node 1, which is dead, as the winner of a term. No round is possible until the next election.
+/// With node 1 dead and node 2 cut off, a bare majority elects node 4.
+async fn begin_a_term_without_a_window(world: &World) {
+    world.network.isolate(&[Token(2)]);
+    sleep_ms(2_000).await;
+    world.replica(Token(5)).unwrap().move_leader(Token(4));
+}
+
+async fn name_node_1_briefly(world: &World, terms_ahead: u64) {
+    let (before, mut fork) = (world.chain.view(), world.chain.view());
+    (fork.term.0, fork.leader) = (before.term.0 + terms_ahead, Some(Token(1)));
+    world.chain.reorganise_to(fork);
+    sleep_ms(1_000).await;
+    world.chain.reorganise_to(before);
+}
+
+/// After the chain has named a dead node as the winner of a term, no round is possible until the next election.
 fn a_removed_winner_ends_all_windows(terms_ahead: u64, is_open: bool) {
     passes(voters(5), async move |world| {
         world.until_window_opens().await;
         world.power_off(Token(1));
         if !is_open {
-            // A bare majority opens no window in its new term.
-            world.network.isolate(&[Token(2)]);
-            sleep_ms(2_000).await;
-            world.replica(Token(5)).unwrap().move_leader(Token(4));
+            begin_a_term_without_a_window(world).await;
         }
         sleep_ms(6_000).await;
         world.chain.without_gas.replace(world.tokens());
-        let (before, mut fork) = (world.chain.view(), world.chain.view());
-        (fork.term.0, fork.leader) = (before.term.0 + terms_ahead, Some(Token(1)));
-        world.chain.reorganise_to(fork);
-        sleep_ms(1_000).await;
-        world.chain.reorganise_to(before);
+        name_node_1_briefly(world, terms_ahead).await;
         world.network.heal();
         sleep_ms(2_000).await;
         for _ in 0..100 {
@@ -240,6 +248,25 @@ fn no_window_opens_in_a_term_that_a_reorganisation_has_brought_back() {
 #[ignore = ".ci/full soak"]
 fn a_second_winner_of_a_term_ends_its_window() {
     a_removed_winner_ends_all_windows(0, true);
+}
+
+#[test]
+#[ignore = ".ci/full soak"]
+fn a_follower_that_alone_saw_two_winners_gets_a_new_term() {
+    passes(voters(5), async |world| {
+        world.power_off(Token(1));
+        begin_a_term_without_a_window(world).await;
+        sleep_ms(6_000).await;
+        let others = [2, 4, 5].map(|it| world.replica(Token(it)).unwrap());
+        others.iter().for_each(|it| it.set_blind(true));
+        name_node_1_briefly(world, 0).await;
+        others.iter().for_each(|it| it.set_blind(false));
+        world.network.heal();
+        let term = world.chain.view().term;
+        sleep_ms(600_000).await;
+        world.until_window_opens().await;
+        assert_eq!(world.chain.view().term.0, term.0 + 1);
+    });
 }
 
 #[test]
