@@ -208,7 +208,9 @@ impl World {
 
     fn watch_majority(&mut self, token: Token) {
         let is_muted = |c: &synod_cluster::Cluster| !c.mute().may_speak();
-        if !self.nodes[&token].cluster.as_ref().is_some_and(is_muted) {
+        let has_cuts = !self.network.links_cut.is_empty() || !self.network.one_way.is_empty();
+        // A node that starts after a cut has healed may still be asked by a candidate whose last probe has failed.
+        if !(self.nodes[&token].cluster.as_ref()).map_or(has_cuts, is_muted) {
             return;
         }
         let unmuted = |other: &Token| {
@@ -225,7 +227,6 @@ impl World {
         let few = seated.iter().filter(|t| unmuted(t)).count() * 2 <= seated.len();
         if few || !self.can_elect_without_cold_start() || self.offices_in_vain() >= 4 {
             // A failed probe counts until the next one has ended.
-            let has_cuts = !self.network.links_cut.is_empty() || !self.network.one_way.is_empty();
             let until = self.now + u64::from(has_cuts) * PROBE_DEADLINE_MS;
             let lacked = self.judge.lacked.entry(token).or_default();
             *lacked = until.max(*lacked);
