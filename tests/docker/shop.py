@@ -60,7 +60,7 @@ class Shop:
         self.start_late_and_lose_power()
         self.start_again()
         self.add_standby_and_customer()
-        self.fail_over("a kill of guard", lambda: self._machine.shell(f"kill -9 {self.holder.pid()}"))
+        self.kill_guard()
         for service in ("db", "queue", "web", "worker", "proxy"):
             self.kill_service(service)
         self.freeze_and_fail_over()
@@ -153,6 +153,14 @@ class Shop:
         began = time.monotonic()
         fault()
         self._settle(self._change_roles(what, began))
+
+    def kill_guard(self) -> None:
+        began = time.monotonic()
+        self._machine.shell(f"kill -9 {self.holder.pid()}")
+        # Docker restarts this copy before its lease ends, and either copy could then take the next one.
+        with self._stage.cut_off(self.holder):
+            since = self._change_roles("a kill of guard", began)
+        self._settle(since)
 
     def stop_and_start(self) -> None:
         # Under emulation, the services can take longer to stop than the file allows.
