@@ -28,6 +28,8 @@ struct Node {
     token: Token,
     /// `None` unless it has registered, runs and is not stopping.
     incarnation: Option<Incarnation>,
+    /// A stopping node still acknowledges entries, so the end of its stop is a new fault.
+    is_stopping: bool,
     is_paused: bool,
     is_slow: bool,
     has_wrong_clock: bool,
@@ -50,6 +52,7 @@ fn faults(world: &World) -> Faults {
                 .replica(token)
                 .filter(|it| !it.is_stopping())
                 .map(|it| it.peer.incarnation),
+            is_stopping: world.replica(token).is_some_and(|it| it.is_stopping()),
             is_paused: process.is_paused(),
             is_slow: process.disk_latency_ms.get() > HEALTHY_DISK_MS,
             has_wrong_clock: process.clock_offset_ms.get() != 0,
