@@ -200,12 +200,26 @@ async fn begin_a_term_without_a_window(world: &World) {
     world.replica(Token(5)).unwrap().move_leader(Token(4));
 }
 
-async fn name_node_1_briefly(world: &World, terms_ahead: u64) {
+async fn name_briefly(world: &World, winner: Token, terms_ahead: u64) {
     let (before, mut fork) = (world.chain.view(), world.chain.view());
-    (fork.term.0, fork.leader) = (before.term.0 + terms_ahead, Some(Token(1)));
+    (fork.term.0, fork.leader) = (before.term.0 + terms_ahead, Some(winner));
     world.chain.reorganise_to(fork);
     sleep_ms(1_000).await;
     world.chain.reorganise_to(before);
+}
+
+async fn assert_no_window_opens(world: &World) {
+    sleep_ms(2_000).await;
+    for _ in 0..100 {
+        sleep_ms(100).await;
+        for replica in world.replicas() {
+            assert!(
+                !replica.status().can_elect_without_chain,
+                "{:?}",
+                replica.peer
+            );
+        }
+    }
 }
 
 /// After the chain has named a dead node as the winner of a term, no round is possible until the next election.
@@ -218,19 +232,9 @@ fn a_removed_winner_ends_all_windows(terms_ahead: u64, is_open: bool) {
         }
         sleep_ms(6_000).await;
         world.chain.without_gas.replace(world.tokens());
-        name_node_1_briefly(world, terms_ahead).await;
+        name_briefly(world, Token(1), terms_ahead).await;
         world.network.heal();
-        sleep_ms(2_000).await;
-        for _ in 0..100 {
-            sleep_ms(100).await;
-            for replica in world.replicas() {
-                assert!(
-                    !replica.status().can_elect_without_chain,
-                    "{:?}",
-                    replica.peer
-                );
-            }
-        }
+        assert_no_window_opens(world).await;
         world.chain.without_gas.take();
         world.until_window_opens().await;
         world.verify().await;
@@ -242,6 +246,18 @@ fn a_removed_winner_ends_all_windows(terms_ahead: u64, is_open: bool) {
 fn no_window_opens_in_a_term_that_a_reorganisation_has_brought_back() {
     // After any window in this term, the nodes would defer the later term.
     a_removed_winner_ends_all_windows(1, false);
+    // Above, the leader also loses its Raft term. Here it goes on, so only the window's term keeps the window shut.
+    passes(without_rules(voters(5)), async |world| {
+        world.power_off(Token(1));
+        begin_a_term_without_a_window(world).await;
+        sleep_ms(6_000).await;
+        world.chain.without_gas.replace(world.tokens());
+        name_briefly(world, Token(4), 1).await;
+        world.network.heal();
+        assert_no_window_opens(world).await;
+        world.chain.without_gas.take();
+        world.verify().await;
+    });
 }
 
 #[test]
@@ -259,7 +275,7 @@ fn a_follower_that_alone_saw_two_winners_gets_a_new_term() {
         sleep_ms(6_000).await;
         let others = [2, 4, 5].map(|it| world.replica(Token(it)).unwrap());
         others.iter().for_each(|it| it.set_blind(true));
-        name_node_1_briefly(world, 0).await;
+        name_briefly(world, Token(1), 0).await;
         others.iter().for_each(|it| it.set_blind(false));
         world.network.heal();
         let term = world.chain.view().term;
