@@ -152,6 +152,12 @@ fn random_faults_violate_no_property() {
 
 #[test]
 #[ignore = ".ci/full soak"]
+fn a_voter_that_needs_a_snapshot_does_not_hasten_a_membership() {
+    assert_eq!(run(752_135_224, FAULTS_MS, &[]).violation, None);
+}
+
+#[test]
+#[ignore = ".ci/full soak"]
 fn random_damage_on_several_disks_violates_no_property() {
     search(&[Fault::DamagedDisks, Fault::Reorganisation]);
 }

@@ -1,12 +1,15 @@
 //! A follower rejects a `Members` entry until it has seen that membership on the chain, and with it every later entry.
 //! So the leader first asks who could check it. A follower without the chain then delays only that entry.
 
+use super::membership::matched;
 use super::{Inner, Log};
 use crate::fencing::{FenceState, Refusal, RosterAt};
 use crate::format::rpc::{Response, Rest, Rpc, decode};
+use crate::format::types::log_index;
 use crate::util::lock;
 use futures_util::future::BoxFuture;
 use futures_util::stream::{FuturesUnordered, StreamExt as _};
+use openraft::async_runtime::watch::WatchReceiver as _;
 use std::collections::BTreeSet;
 use std::time::Duration;
 use synod_wire::{Hash, Token};
@@ -16,12 +19,13 @@ const ASK_AGAIN: Duration = Duration::from_millis(50);
 
 #[doc(hidden)]
 impl Log {
-    /// Whether a majority of the voters that this leader counts has read the chain up to this membership, in time.
+    /// Whether a majority of the voters that this leader counts has caught up and has read the chain up to this
+    /// membership, in time.
     pub fn majority_can_check(&self, named: RosterAt, deadline: Duration) -> BoxFuture<'_, bool> {
         let ask_all = async move {
             let (log, status) = (&*self.0, self.status());
             let others = status.needed.iter().filter(|it| **it != log.token);
-            let asks = others.map(|it| log.until_it_can_check(*it, named));
+            let asks = others.map(|it| log.until_it_can_check(*it, named, status.committed));
             let (mut answers, mut ready) = (
                 FuturesUnordered::from_iter(asks),
                 BTreeSet::from([log.token]),
@@ -44,8 +48,10 @@ impl Log {
 }
 
 impl Inner {
-    async fn until_it_can_check(&self, peer: Token, named: RosterAt) -> Token {
-        while self.can_check(peer, named).await != Some(true) {
+    /// A voter that lacks committed entries may need a snapshot first, so it could not help to commit this one soon.
+    async fn until_it_can_check(&self, peer: Token, named: RosterAt, committed: u64) -> Token {
+        let stored = || log_index(matched(&self.raft.metrics().borrow_watched(), peer.0));
+        while self.can_check(peer, named).await != Some(true) || stored() < committed {
             sleep(ASK_AGAIN).await;
         }
         peer
