@@ -241,10 +241,16 @@ impl Cluster {
             let follows = self.won().is_none() && !self.leader_gone();
             return follows && view.is_unrecorded() && !self.recording_can_wait();
         }
+        let term = rounds.window.term();
         let has_stray = rounds.reports.all(view).any(|(token, it)| {
+            // A reorganisation has removed a later term that this follower had acted in.
+            let has_returned = it.term > term
+                && view
+                    .peers
+                    .heartbeat(token)
+                    .is_some_and(|it| it.term == term);
             view.raft_voters().contains(&token)
-                && it.has_followed
-                && it.term == rounds.window.term()
+                && (it.has_followed && it.term == term || has_returned)
         });
         let is_due = (rounds.window.needs_new_term(view) || view.is_unrecorded())
             && !self.recording_can_wait()

@@ -212,9 +212,10 @@ impl Window {
         }
     }
 
-    /// Whether only a new term can end this leader's restriction.
+    /// Whether only a new term can end this leader's restriction, or let it open a window after a reorganisation.
     pub(crate) fn needs_new_term(&self, view: &View) -> bool {
         self.has_followed
+            || view.won().is_some_and(|term| term < self.term)
             || matches!(self.restriction, Some((term, _)) if term < self.term)
             || self.is_closing() && view.now - self.closing_since >= view.settings.grace_ms()
     }

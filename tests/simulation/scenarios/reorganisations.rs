@@ -256,6 +256,7 @@ fn no_window_opens_in_a_term_that_a_reorganisation_has_brought_back() {
         world.network.heal();
         assert_no_window_opens(world).await;
         world.chain.without_gas.take();
+        world.until_window_opens().await;
         world.verify().await;
     });
 }
@@ -266,16 +267,14 @@ fn a_second_winner_of_a_term_ends_its_window() {
     a_removed_winner_ends_all_windows(0, true);
 }
 
-#[test]
-#[ignore = ".ci/full soak"]
-fn a_follower_that_alone_saw_two_winners_gets_a_new_term() {
-    passes(voters(5), async |world| {
+fn a_follower_that_alone_saw_a_removed_winner_gets_a_new_term(winner: Token, terms_ahead: u64) {
+    passes(voters(5), async move |world| {
         world.power_off(Token(1));
         begin_a_term_without_a_window(world).await;
         sleep_ms(6_000).await;
         let others = [2, 4, 5].map(|it| world.replica(Token(it)).unwrap());
         others.iter().for_each(|it| it.set_blind(true));
-        name_briefly(world, Token(1), 0).await;
+        name_briefly(world, winner, terms_ahead).await;
         others.iter().for_each(|it| it.set_blind(false));
         world.network.heal();
         let term = world.chain.view().term;
@@ -283,6 +282,18 @@ fn a_follower_that_alone_saw_two_winners_gets_a_new_term() {
         world.until_window_opens().await;
         assert_eq!(world.chain.view().term.0, term.0 + 1);
     });
+}
+
+#[test]
+#[ignore = ".ci/full soak"]
+fn a_follower_that_alone_saw_two_winners_gets_a_new_term() {
+    a_follower_that_alone_saw_a_removed_winner_gets_a_new_term(Token(1), 0);
+}
+
+#[test]
+#[ignore = ".ci/full soak"]
+fn a_follower_that_alone_saw_a_later_term_gets_a_new_term() {
+    a_follower_that_alone_saw_a_removed_winner_gets_a_new_term(Token(4), 1);
 }
 
 #[test]
