@@ -12,6 +12,7 @@ mod muted_winner;
 mod old_signer;
 mod slow_disk;
 mod suspect;
+mod two_winners;
 mod unseated;
 
 use std::sync::Arc;
