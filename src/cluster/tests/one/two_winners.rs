@@ -30,7 +30,7 @@ fn joined_if_the_first_saw(winner: Token) -> [bool; 3] {
                     _ => Role::Follower,
                 };
                 cluster.handle(now, Event::Frame(heartbeat(peer, role)));
-                cluster.on_round_report(peer, Incarnation(1), report.clone().unwrap());
+                cluster.on_round_report(peer, Incarnation(1), report.clone().expect("a report"));
             }
             let facts = EngineFacts {
                 born: true,
