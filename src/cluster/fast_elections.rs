@@ -4,6 +4,7 @@ use crate::leadership::TermRole;
 use crate::recovery::Context;
 use crate::rounds::choice::{Choice, Facts};
 use crate::rounds::report::RoundReport;
+use crate::rounds::window::can_reach;
 use crate::view::{Round, elected_term};
 use crate::{Cluster, Effect, Notice};
 use std::collections::BTreeSet;
@@ -244,7 +245,7 @@ impl Cluster {
         let term = rounds.window.term();
         let has_stray = rounds.reports.all(view).any(|(token, it)| {
             // A reorganisation has removed a later term that this follower had acted in.
-            let has_returned = it.term > term
+            let has_returned = can_reach(term, it.term)
                 && view
                     .peers
                     .heartbeat(token)

@@ -9,6 +9,14 @@ use crate::view::{View, majority};
 use std::collections::{BTreeMap, BTreeSet};
 use synod_wire::{ChainView, Incarnation, Term, Token};
 
+/// Each term costs gas to record, and a faulty endpoint may have shown a node any term.
+const REMOVED_TERMS_MAX: u64 = 4;
+
+/// Whether a few recordings lead from this term to a later one that a reorganisation has removed.
+pub(crate) fn can_reach(term: Term, removed: Term) -> bool {
+    (1..=REMOVED_TERMS_MAX).contains(&removed.0.saturating_sub(term.0))
+}
+
 #[derive(Default)]
 pub(crate) struct Window {
     /// The last elected term that this node has acted in. It never falls, so a reorganisation revives no window.
@@ -215,7 +223,7 @@ impl Window {
     /// Whether only a new term can end this leader's restriction, or let it open a window after a reorganisation.
     pub(crate) fn needs_new_term(&self, view: &View) -> bool {
         self.has_followed
-            || view.won().is_some_and(|term| term < self.term)
+            || view.won().is_some_and(|term| can_reach(term, self.term))
             || matches!(self.restriction, Some((term, _)) if term < self.term)
             || self.is_closing() && view.now - self.closing_since >= view.settings.grace_ms()
     }

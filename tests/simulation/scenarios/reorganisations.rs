@@ -263,6 +263,21 @@ fn no_window_opens_in_a_term_that_a_reorganisation_has_brought_back() {
 
 #[test]
 #[ignore = ".ci/full soak"]
+fn a_false_term_far_ahead_causes_no_recording() {
+    passes(without_rules(voters(5)), async |world| {
+        world.power_off(Token(1));
+        begin_a_term_without_a_window(world).await;
+        sleep_ms(6_000).await;
+        let term = world.chain.view().term;
+        name_briefly(world, Token(4), 1_000).await;
+        world.network.heal();
+        sleep_ms(30_000).await;
+        assert_eq!(world.chain.view().term, term);
+    });
+}
+
+#[test]
+#[ignore = ".ci/full soak"]
 fn a_second_winner_of_a_term_ends_its_window() {
     a_removed_winner_ends_all_windows(0, true);
 }
