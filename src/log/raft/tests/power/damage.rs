@@ -9,6 +9,7 @@ use crate::storage::folder::Folder;
 const FIRST: &str = "segment.00000001";
 const SECOND: &str = "segment.00000002";
 const SECTOR_LEN: usize = 512;
+const HEADER_LEN: usize = 88;
 
 /// A copy of what is synced, with a change to one file.
 fn edited(drive: &Drive, name: &str, edit: impl FnOnce(&mut Vec<u8>)) -> Drive {
@@ -96,9 +97,23 @@ async fn damage_before_the_newest_write_is_refused() {
     );
 }
 
+/// Whether a header ends in a zero, or would after one wrong bit. Damage to it cannot be told from a torn write.
+fn has_ambiguous_header(drive: &Drive) -> bool {
+    let bytes = drive.content(FIRST);
+    // Each header begins with the segment's salt, and ends in a digest.
+    let is_header = |it: &&[u8]| it.starts_with(&bytes[..8]);
+    let mut headers = bytes.windows(HEADER_LEN).filter(is_header);
+    headers.any(|it| it[HEADER_LEN - 1].count_ones() <= 1)
+}
+
 #[tokio::test]
 async fn a_wrong_bit_in_the_newest_write_does_not_pass_for_a_torn_write() {
-    let (before, after, _) = around_a_write(&[&[5], &[5]], &[400, 5, 700]).await;
+    let (before, after) = loop {
+        let (before, after, _) = around_a_write(&[&[5], &[5]], &[400, 5, 700]).await;
+        if !has_ambiguous_header(&after) {
+            break (before, after);
+        }
+    };
     for at in (end(&before) + 1..end(&after)).step_by(41) {
         assert_damaged(&edited(&after, FIRST, |it| it[at] ^= 1 << (at % 8)), FIRST);
     }
