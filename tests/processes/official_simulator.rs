@@ -113,7 +113,6 @@ async fn three_nodes_share_the_official_simulator_and_say_that_nothing_is_attest
 
     let mut wallets = BTreeSet::new();
     let mut instances = BTreeSet::new();
-    let mut leader = None;
     for port in up.apis() {
         let status = get(port, "/status").await?;
         let shown = status["attestation"].as_str().context("a verdict")?;
@@ -123,15 +122,21 @@ async fn three_nodes_share_the_official_simulator_and_say_that_nothing_is_attest
         );
         wallets.insert(status["wallet_address"].to_string());
         instances.insert(status["instance_id"].to_string());
-        if status["is_leader"] == true {
-            leader = Some(port);
-        }
     }
     ensure!(
         wallets.len() == 3 && instances.len() == 3,
         "{wallets:?} {instances:?}"
     );
-    let leader = leader.context("no leader")?;
+    // On a busy machine, the leader can change while the nodes are asked.
+    let leader = eventually(SOON, "a leader", async || {
+        for port in up.apis() {
+            if get(port, "/status").await?["is_leader"] == true {
+                return Ok(port);
+            }
+        }
+        anyhow::bail!("no node leads")
+    })
+    .await?;
     let (status, body) = ask("POST", leader, "/increment", None).await?;
     ensure!(status == 200, "{status} {body}");
     let trade = json!({"type": "sell", "with": 2, "amount": 30});

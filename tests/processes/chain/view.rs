@@ -463,7 +463,9 @@ async fn slow_event_queries_do_not_block_chain_polling() -> Result<()> {
     seen(&mut sights, |view| view.block.number > gone).await?;
     // its question still waits: one that was given up would find nothing
     tell.send_replace(true);
+    let told_at = Instant::now();
     loop {
+        ensure!(told_at.elapsed() < SOON, "the transaction was not reported");
         match news(&mut sights).await? {
             Sight::Ended(who, ending) => {
                 let tx = ending.context("a transaction")?.tx;
