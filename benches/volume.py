@@ -59,7 +59,9 @@ def peak_mib(pid: int) -> float:
 
 
 def load(port: int, clients: int, seconds: float, *more: str) -> list[str]:
-    options = ["--client", clients, "--jobs", 2, "--time", max(1, round(seconds)), "--protocol", "prepared"]
+    # Connecting can use up a short time, and pgbench then reports no rate.
+    limit = ["--time", round(seconds)] if seconds >= 1 else ["--transactions", 2]
+    options = ["--client", clients, "--jobs", 2, *limit, "--protocol", "prepared"]
     return client("pgbench", [port], *options, *more, "--no-vacuum")
 
 
