@@ -318,22 +318,24 @@ impl Row {
     }
 }
 
-/// Whether a part of the record at `offset`, with which `bytes` begin, may never have reached the disk. The file then
-/// ends early, or has zeros in a whole sector or at the record's end. etcd's WAL tells torn writes from damage in the
-/// same way.
+/// Whether a part of the record at `offset` may never have reached the disk. `bytes` are the file from there on. They
+/// then end early, or are zeros in a whole sector of the record, or from the record's end on. etcd's WAL also looks
+/// for a sector of zeros.
 fn lacks_bytes(bytes: &[u8], offset: u64) -> bool {
-    // A header ends in a digest, but an entry may have a few zeros of its own there.
+    // An entry may end in a few zeros of its own. So may a header, but then its entry follows.
     let (len, zeros) = Header::parse(bytes, offset).map_or((HEADER_LEN, 1), |it| {
         (to_usize(it.record_len()), WIPED_BYTES)
     });
-    let Some(record) = bytes.get(..len) else {
+    if bytes.len() < len {
         return true;
-    };
+    }
+    let is_zero = |part: &[u8]| ZERO_PAGE.starts_with(part);
     let first_len = SECTOR_BYTES - to_usize(offset % SECTOR_BYTES as u64);
-    let (first, others) = record.split_at(first_len.min(len));
-    let ends = [first, &record[len - zeros..]];
-    let mut parts = ends.into_iter().chain(others.chunks(SECTOR_BYTES));
-    parts.any(|it| ZERO_PAGE.starts_with(it))
+    let (first, others) = bytes.split_at(first_len.min(bytes.len()));
+    let count = len.saturating_sub(first_len).div_ceil(SECTOR_BYTES);
+    is_zero(first)
+        || others.chunks(SECTOR_BYTES).take(count).any(is_zero)
+        || bytes[len - zeros..].chunks(ZERO_PAGE.len()).all(is_zero)
 }
 
 /// Checks that a file which the manifest does not list is a leftover, and not newer than the manifest.

@@ -97,26 +97,52 @@ async fn damage_before_the_newest_write_is_refused() {
     );
 }
 
-/// Whether a header ends in a zero, or would after one wrong bit. Damage to it cannot be told from a torn write.
-fn has_ambiguous_header(drive: &Drive) -> bool {
-    let bytes = drive.content(FIRST);
-    // Each header begins with the segment's salt, and ends in a digest.
-    let is_header = |it: &&[u8]| it.starts_with(&bytes[..8]);
-    let mut headers = bytes.windows(HEADER_LEN).filter(is_header);
-    headers.any(|it| it[HEADER_LEN - 1].count_ones() <= 1)
-}
-
 #[tokio::test]
 async fn a_wrong_bit_in_the_newest_write_does_not_pass_for_a_torn_write() {
-    let (before, after) = loop {
-        let (before, after, _) = around_a_write(&[&[5], &[5]], &[400, 5, 700]).await;
-        if !has_ambiguous_header(&after) {
-            break (before, after);
-        }
-    };
+    let (before, after, _) = around_a_write(&[&[5], &[5]], &[400, 5, 700]).await;
     for at in (end(&before) + 1..end(&after)).step_by(41) {
         assert_damaged(&edited(&after, FIRST, |it| it[at] ^= 1 << (at % 8)), FIRST);
     }
+}
+
+/// The offsets of the first segment's headers. Each begins with the segment's salt.
+fn headers(drive: &Drive) -> Vec<usize> {
+    let bytes = drive.content(FIRST);
+    let offsets = 0..end(drive);
+    Vec::from_iter(offsets.filter(|at| bytes[*at..].starts_with(&bytes[..8])))
+}
+
+#[tokio::test]
+async fn a_header_that_ends_in_a_zero_is_torn_only_if_zeros_follow() {
+    let last_byte = |drive: &Drive, index: usize| headers(drive)[index] + HEADER_LEN - 1;
+    // The second header of the write has only its last byte in the next sector.
+    let (_, trial, _) = around_a_write(&[&[5], &[5]], &[200, 5]).await;
+    let len = 200 + SECTOR_LEN - last_byte(&trial, 3) % SECTOR_LEN;
+    let (_, after, _) = around_a_write(&[&[5], &[5]], &[len, 5]).await;
+    assert_eq!(last_byte(&after, 3) % SECTOR_LEN, 0);
+    for index in [2, 3] {
+        let last = last_byte(&after, index);
+        let damaged = edited(&after, FIRST, |it| {
+            it[last - 1] ^= 1;
+            it[last] = 0;
+        });
+        assert_damaged(&damaged, FIRST);
+        let torn = edited(&damaged, FIRST, |it| it[last..].fill(0));
+        let cut = edited(&damaged, FIRST, |it| it.truncate(last + 1));
+        for drive in [torn, cut] {
+            assert_eq!(next(&drive.log(ME).unwrap()), index as u64);
+        }
+    }
+}
+
+#[tokio::test]
+async fn zeros_at_the_end_of_a_record_are_damage_if_the_next_record_follows() {
+    let (_, after, _) = around_a_write(&[&[5], &[5]], &[40, 5]).await;
+    let end = headers(&after)[3];
+    assert_damaged(
+        &edited(&after, FIRST, |it| it[end - 20..end].fill(0)),
+        FIRST,
+    );
 }
 
 #[tokio::test]
