@@ -92,8 +92,8 @@ impl Segment {
             before,
         };
         let row = Row {
-            // No header begins with a zero byte, so recovery can skip pages of zeros.
-            salt: u64::from_be_bytes(random_bytes().as_chunks().0[0]) | 1 << 63,
+            // No header begins with a zero byte, even after one wrong bit. Recovery takes zeros for unwritten space.
+            salt: u64::from_be_bytes(random_bytes().as_chunks().0[0]) | 3 << 62,
             start,
             marks: Vec::new(),
             end: start,
