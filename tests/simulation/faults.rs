@@ -108,10 +108,7 @@ impl Fault {
                 network.heal();
             }
             UnreachableChain => set_for(&world.chain.is_unreachable, true, ms).await,
-            MoveLeader => world
-                .replica(world.leader())
-                .iter()
-                .for_each(|it| it.move_leader(any())),
+            MoveLeader => move_leader(world),
             CleanRestart => world.restart(victim).await,
             CleanBlackout => {
                 for (token, disk) in world.shut_down_all().await {
@@ -180,6 +177,14 @@ impl Fault {
         let is_stuck = || lacks_snapshot_witnesses(world) || lacks_stale_vote(world, victim);
         owner::attend(world, victim, healing, is_stuck).await;
         world.bad_disks.borrow_mut().remove(&victim);
+    }
+}
+
+fn move_leader(world: &World) {
+    if let Some(leader) = world.replica(world.leader()) {
+        let needs_chain = u64::from(!leader.status().can_elect_without_chain);
+        world.chain.forced_elections.update(|it| it + needs_chain);
+        leader.move_leader(pick(&world.tokens()));
     }
 }
 

@@ -21,6 +21,8 @@ struct Faults {
     /// The loss, the delay and the jitter.
     network: [u64; 3],
     nodes: Vec<Node>,
+    /// A leader that is moved through the contract pauses writes until a block holds the election.
+    forced_elections: u64,
 }
 
 #[derive(PartialEq, Eq)]
@@ -64,6 +66,7 @@ fn faults(world: &World) -> Faults {
         cuts: network.cuts.borrow().clone(),
         network: [&network.loss_percent, &network.delay_ms, &network.jitter_ms].map(|it| it.get()),
         nodes: world.tokens().into_iter().map(node).collect(),
+        forced_elections: world.chain.forced_elections.get(),
     }
 }
 
