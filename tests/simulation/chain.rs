@@ -25,8 +25,8 @@ pub struct Chain {
     pub reorganisations: Cell<u64>,
     /// When [`Self::reorganise`] last removed an election.
     pub election_removed_ms: Cell<u64>,
-    /// How often a random fault has moved a leader that had no open window, and so needed the chain.
-    pub forced_elections: Cell<u64>,
+    /// When a random fault last moved a leader that had no open window, and so needed the chain.
+    pub election_forced_ms: Cell<u64>,
     /// No RPC endpoint answers.
     pub is_unreachable: Cell<bool>,
     /// The endpoints answer everything but requests for events.
@@ -49,7 +49,7 @@ impl Chain {
             withheld: RefCell::default(),
             reorganisations: 0.into(),
             election_removed_ms: 0.into(),
-            forced_elections: 0.into(),
+            election_forced_ms: 0.into(),
             final_after: None.into(),
             revertible: None.into(),
             is_unreachable: false.into(),

@@ -3,7 +3,7 @@
 
 use crate::damage::{Damage, LogFile, damage_several_disks};
 use crate::owner::{self, lacks_snapshot_witnesses, lacks_stale_vote};
-use crate::scheduler::{Process, chance, pick, random, sleep_ms};
+use crate::scheduler::{Process, chance, now_ms, pick, random, sleep_ms};
 use crate::world::World;
 use futures_util::future::join_all;
 use synod_wire::Token;
@@ -182,8 +182,9 @@ impl Fault {
 
 fn move_leader(world: &World) {
     if let Some(leader) = world.replica(world.leader()) {
-        let needs_chain = u64::from(!leader.status().can_elect_without_chain);
-        world.chain.forced_elections.update(|it| it + needs_chain);
+        if !leader.status().can_elect_without_chain {
+            world.chain.election_forced_ms.set(now_ms());
+        }
         leader.move_leader(pick(&world.tokens()));
     }
 }

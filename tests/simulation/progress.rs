@@ -21,8 +21,6 @@ struct Faults {
     /// The loss, the delay and the jitter.
     network: [u64; 3],
     nodes: Vec<Node>,
-    /// A leader that is moved through the contract pauses writes until a block holds the election.
-    forced_elections: u64,
 }
 
 #[derive(PartialEq, Eq)]
@@ -66,7 +64,6 @@ fn faults(world: &World) -> Faults {
         cuts: network.cuts.borrow().clone(),
         network: [&network.loss_percent, &network.delay_ms, &network.jitter_ms].map(|it| it.get()),
         nodes: world.tokens().into_iter().map(node).collect(),
-        forced_elections: world.chain.forced_elections.get(),
     }
 }
 
@@ -111,7 +108,8 @@ fn could_elect(world: &World, faults: &Faults) -> bool {
 /// - A majority that could elect a leader commits in time. The time starts again when a reorganisation removes an
 ///   election, because no leader can serve while the chain keeps doing that.
 /// - With fast elections, a cluster that has committed keeps committing, whether or not it reaches the chain. A
-///   reorganisation can give a term two winners, and so cost an election.
+///   reorganisation can give a term two winners, and so cost an election. So does a leader's move through the
+///   contract, which pauses writes until a block holds the election.
 pub async fn monitor() {
     let world = world();
     let (history, config) = (&world.history, &world.config);
@@ -152,6 +150,7 @@ pub async fn monitor() {
         if last_commit > previous_commit + config.timing.fail_ms {
             working_since = last_commit;
         }
+        working_since = working_since.max(world.chain.election_forced_ms.get());
         previous_commit = last_commit;
         // A write that was in flight when the faults changed proves nothing, nor does one that slips into an election.
         let settled = known_since.max(working_since) + config.timing.fail_ms;
