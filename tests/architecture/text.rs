@@ -8,9 +8,6 @@ const LONG_FILES: &[(&str, &str)] = &[(
     "one deployed contract with pinned bytecode; its key chain is already a library",
 )];
 
-/// Generated code that names every released item, and is never run.
-const GENERATED: &str = "tests/compat/api/";
-
 const LINES_MAX: usize = 500;
 /// A suite is a list of sentences over one world; cut by length it would need that world twice.
 const SUITE_LINES_MAX: usize = 700;
@@ -59,8 +56,7 @@ fn only_tests_declare_a_root_as_hardware() {
             "src/attest/platform/trust_root.rs",
             "tests/architecture/text.rs",
         ]
-        .contains(&file.as_str())
-            || file.starts_with(GENERATED);
+        .contains(&file.as_str());
         names.iter().any(|name| text.contains(name))
             && !defined
             && !file.contains("/tests/")
@@ -168,7 +164,6 @@ fn files_stay_within_the_line_limit() {
     let roots = ["src/", "simulator/", "tests/", "contracts/src/"];
     let is_code = |file: &str| {
         roots.iter().any(|r| file.starts_with(r))
-            && !file.starts_with(GENERATED)
             && [".rs", ".sol"].iter().any(|e| file.ends_with(e))
     };
     let mut faults = Vec::new();

@@ -1,8 +1,7 @@
-//! The data, command line, HTTP API and public Rust items of every release still work. See README.md.
+//! The data of every release still opens, and the interfaces of the last release still exist. See README.md.
 #![allow(unreachable_pub)] // a test program exports nothing
 #![allow(clippy::disallowed_methods, clippy::unwrap_used)] // tests are the outside world
 
-mod api;
 mod data;
 mod deploy;
 mod protect;

@@ -29,8 +29,10 @@ impl FeatureLevel {
     /// The entries and rules of release 0.5.0.
     #[doc(hidden)]
     pub const V5: Self = Self(NonZeroU8::MIN.saturating_add(4));
+    /// Three voters wait for an election's confirmations, and revisions jump at a cold start.
+    pub const V6: Self = Self(NonZeroU8::MIN.saturating_add(5));
     /// The highest level that this build supports.
-    pub const LATEST: Self = Self::V5;
+    pub const LATEST: Self = Self::V6;
 
     /// `None` for 0.
     pub fn new(number: u8) -> Option<Self> {
