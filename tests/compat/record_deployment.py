@@ -17,6 +17,28 @@ ROOT = HERE.parents[1]
 SIMULATED = f'name = "synod"\nprovider = "simulator"\ndelay = "2s"\nport = 9730\napps = ["{APP}"]\n' + "".join(
     f'\n[node.{number}]\nhost = "{number}"\n' for number in (1, 2, 3)
 )
+DIGEST = "@sha256:" + "0" * 64
+WHOLE = f"""name: whole
+services:
+  web:
+    image: registry.example/web{DIGEST}
+    ports: ["8000:80"]
+    volumes: ["uploads:/uploads"]
+  db:
+    image: postgres:17{DIGEST}
+    environment:
+      POSTGRES_PASSWORD: ${{POSTGRES_PASSWORD:?}}
+    volumes: ["db:/var/lib/postgresql/data"]
+  queue:
+    image: redis:8{DIGEST}
+    volumes: ["queue:/data"]
+volumes:
+  uploads:
+  db:
+  queue:
+x-synod:
+  engine: docker:dind{DIGEST}
+"""
 
 
 def simulator(program: Path, target: Path) -> None:
@@ -44,15 +66,19 @@ def provider(program: Path, target: Path, name: str) -> None:
 
 
 def protect(program: Path, target: Path) -> None:
-    """Protects one example with guard and one with the sidecar. The file `command` holds the arguments."""
+    """Protects one service with guard, one with the sidecar, and a whole application. `command` holds the arguments."""
     shutil.copytree(ROOT / "examples/deployment", target / "protect/deployment", dirs_exist_ok=True)
-    for example, flags in [("redis", f"--dir /data --owner {OWNER}"), ("signer", "--sidecar")]:
-        folder = target / "protect" / example
+    for name, text, flags in [
+        ("redis", (ROOT / "examples/redis/compose.yaml").read_text(), f"--dir /data --owner {OWNER}"),
+        ("signer", (ROOT / "examples/signer/compose.yaml").read_text(), "--sidecar"),
+        ("whole", WHOLE, f"--owner {OWNER}"),
+    ]:
+        folder = target / "protect" / name
         folder.mkdir(exist_ok=True)
-        shutil.copy(ROOT / "examples" / example / "compose.yaml", folder)
+        (folder / "compose.yaml").write_text(text)
         command = (
             f"compose protect compose.yaml {flags} --deployment ../deployment --max-cold-starts 0 --kms-id 3059 "
-            f"--synod-image registry.example/synod@sha256:{'0' * 64}\n"
+            f"--synod-image registry.example/synod{DIGEST}\n"
         )
         (folder / "command").write_text(command)
         run(folder, program, *command.split())

@@ -1,5 +1,6 @@
 #!/usr/bin/env -S python3 -B
-"""Records a small data directory of a release in tests/compat/samples, with volumes and a scheduled backup.
+"""Records a small data directory of a release in tests/compat/samples, with volumes, a local directory and a
+scheduled backup.
 
 usage: record_sample.py PROGRAM VERSION
 It needs root, /dev/fuse and the default ports of `synod up`.
@@ -71,16 +72,34 @@ def cluster(program: Path, data: Path, **variables: str) -> Iterator[None]:
             up.send_signal(signal.SIGINT)
 
 
+def guard_command(program: Path, data: Path, name: str, folder: Path) -> list[str]:
+    return [
+        *(str(program), "guard", f"--counter={name}", f"--dir={folder}", f"--owner={OWNER}"),
+        *(f"--dstack-socket={data}/agents/app1.sock", *(data / "guard.flags").read_text().split()),
+    ]
+
+
+def fill_local_directory(program: Path, data: Path) -> str:
+    """Returns the description of its files."""
+    (data / "local").mkdir()
+    guard = [*guard_command(program, data, "local", data / "local"), "--local"]
+    return run(data, *guard, "--", "sh", "-c", f"cd local && {FILL} && {DESCRIBE}")
+
+
+def fill_format_1(program: Path, data: Path) -> str:
+    """A volume that is created below feature level 4 has format 1. Returns the description of its files."""
+    with cluster(program, data, SYNOD_MAX_FEATURE_LEVEL="3"):
+        volume = Volume(program, data, "format1")
+        return run(data, *volume.command(f"{FILL} && {EDIT} && {DESCRIBE}"))
+
+
 class Volume:
-    """A replicated directory. It is mounted beside the cluster's folder, so a rollback of that folder spares it."""
+    """A volume of the first application. It is mounted beside the cluster's folder, so a rollback of that folder spares it."""
 
     def __init__(self, program: Path, data: Path, name: str, *flags: str) -> None:
         self.data, self.dir = data, data.with_name(name)
         self.dir.mkdir()
-        self.guard = [
-            *(str(program), "guard", "--replicate", f"--counter={name}", f"--dir={self.dir}", f"--owner={OWNER}"),
-            *(f"--dstack-socket={data}/agents/app1.sock", *(data / "guard.flags").read_text().split(), *flags),
-        ]
+        self.guard = [*guard_command(program, data, name, self.dir), *flags]
 
     def command(self, script: str, *flags: str) -> list[str]:
         return [*self.guard, *flags, "--", "sh", "-c", f"cd {self.dir} && {script}"]
@@ -131,15 +150,19 @@ def main(program: Path, version: str) -> None:
     with tempfile.TemporaryDirectory() as folder:
         data, backups = Path(folder, "data"), Path(folder, "data/backups")
         backups.mkdir(parents=True)
+        format_1 = fill_format_1(program, data)
         with cluster(program, data):
+            request("upgrade", {"level": request("upgrade")["supported_level"]})
             expected = write(version)
+            local = fill_local_directory(program, data)
             resident = Volume(program, data, "resident", "--keep-snapshots=4")
             packed = Volume(program, data, "packed", f"--bucket={data}/bucket")
             volumes = {it.dir.name: it.fill() | it.edit() for it in (resident, packed)}
-        expected["volumes"] = volumes | {"command": DESCRIBE, "saved": save_copy(program, data, resident)}
+        saved = save_copy(program, data, resident)
+        expected["volumes"] = volumes | {"command": DESCRIBE, "saved": saved, "local": local, "format_1": format_1}
         with cluster(program, data, SYNOD_BACKUP_TO=str(backups)):
             wait_for("a scheduled backup", last_backup)
-            expected["scheduled_backup"] = last_backup()
+            expected["scheduled_backup"] = {name: value for name, value in last_backup().items() if name != "url"}
         (data / "expected.json").write_text(json.dumps(expected, indent=1))
         # `synod up` writes the options and flags again at each start.
         archive(data, HERE / f"samples/{version}.tar.gz", (".log", ".toml", ".flags"))

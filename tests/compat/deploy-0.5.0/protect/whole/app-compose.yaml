@@ -1,0 +1,102 @@
+# Written by `synod compose protect`. Change its input, and run it again.
+services:
+  synod-guard:
+    image: registry.example/synod@sha256:0000000000000000000000000000000000000000000000000000000000000000
+    entrypoint:
+      - /synod
+      - guard
+      - install
+      - /synod-guard/synod-0000000000000000
+    volumes:
+      - synod-guard:/synod-guard
+    user: "0:0"
+    network_mode: none
+    read_only: true
+    cap_drop:
+      - ALL
+    healthcheck:
+      disable: true
+  application:
+    image: docker:dind@sha256:0000000000000000000000000000000000000000000000000000000000000000
+    environment:
+      POSTGRES_PASSWORD: null
+      SYNOD_GUARD_NODES: "${SYNOD_GUARD_NODES:-https://node1.example:443,https://node2.example:443,https://node3.example:443}"
+      SYNOD_GUARD_RPC: "${SYNOD_GUARD_RPC:?URLs, separated by commas}"
+      SYNOD_GUARD_APPROVAL: null
+      SYNOD_GUARD_RESTORE: null
+      SYNOD_VARIABLES_SECRET: null
+    ports:
+      - "8000:8000"
+      - "9180:9180"
+    volumes:
+      - synod-guard:/synod-guard:ro
+      - /var/run/dstack.sock:/var/run/dstack.sock
+      - synod-cache:/synod/data
+      - synod-engine:/var/lib/docker
+    privileged: true
+    user: "0:0"
+    healthcheck:
+      test:
+        - CMD
+        - /synod-guard/synod-0000000000000000
+        - guard
+        - health
+        - "127.0.0.1:9180"
+    depends_on:
+      synod-guard:
+        condition: service_completed_successfully
+    restart: always
+    stop_grace_period: "80s"
+    entrypoint:
+      - /synod-guard/synod-0000000000000000
+      - guard
+      - --replicate
+      - --resume-after-cold-start
+      - --chain-id=8453
+      - --contract=0x1111111111111111111111111111111111111111
+      - --counter=application
+      - --dir=/synod/data
+      - --health=0.0.0.0:9180
+      - --max-cold-starts=0
+      - --min-key-epoch=v0
+      - --owner=0xf39Fd6e51aad88F6F4ce6aB8827279cffFb92266
+      - --rpc-hosts=rpc1.example,rpc2.example,rpc3.example
+      - --variables-hashes=a161305988e78f6f803d66535be5f4098a0e217b54c43454d35af45ca52ff4ec
+      - |
+        --policy=text:
+        # The policy of an imaginary cluster. `synod deploy` writes yours.
+        contract_delay_s = 86400
+        follow_from_block = 1000
+        app_ids = ["0x1111111111111111111111111111111111111111"]
+      - |
+        --compose=
+        name: whole
+        services:
+          web:
+            image: registry.example/web@sha256:0000000000000000000000000000000000000000000000000000000000000000
+            ports:
+              - "8000:80"
+            volumes:
+              - uploads:/uploads
+          db:
+            image: postgres:17@sha256:0000000000000000000000000000000000000000000000000000000000000000
+            environment:
+              POSTGRES_PASSWORD: "$${POSTGRES_PASSWORD:?}"
+            volumes:
+              - db:/var/lib/postgresql/data
+          queue:
+            image: redis:8@sha256:0000000000000000000000000000000000000000000000000000000000000000
+            volumes:
+              - queue:/data
+        volumes:
+          db: null
+          queue: null
+          uploads: null
+        x-synod:
+          platforms:
+            - dstack-tdx
+          engine: docker:dind@sha256:0000000000000000000000000000000000000000000000000000000000000000
+volumes:
+  synod-guard: null
+  synod-cache: null
+  synod-engine: null
