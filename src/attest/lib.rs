@@ -21,6 +21,7 @@ pub use compat::*;
 pub use parse::compose::measured_switch;
 pub use parse::document::{self, Document, DocumentRefused};
 pub use parse::endorsements::{self, Endorsements, EndorsementsRefused, PckCa, PlatformId};
+pub use parse::image::is_development_image;
 pub use parse::{Evidence, KeyChain, Statement, event_log, keychain, quote, report_data};
 pub use platform::{INTEL_ROOT, Platform, RootClass, TrustRoot, TrustRoots};
 pub use policy::{ClientPolicy, Expected, Measured, NodePolicy, Own, Policy, PolicyRefused};

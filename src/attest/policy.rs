@@ -28,6 +28,8 @@ use serde::{Deserialize, Deserializer, de::Error};
 pub struct Policy {
     /// SHA-256 of a simulator's root certificate (hex). Evidence under it becomes SIMULATED instead of refused.
     pub insecure_simulator_root: Option<[u8; 32]>,
+    /// Accepts an OS image that is known to be a development image, although its host can log in.
+    pub insecure_development_image: bool,
     /// Only in a node: allow what this node itself is (compose text, app, key provider, firmware and image), besides the
     /// lists. A policy cannot name the hash of the compose text that it is part of.
     pub same_as_own: bool,
@@ -171,6 +173,7 @@ impl Default for Policy {
     fn default() -> Self {
         Self {
             insecure_simulator_root: None,
+            insecure_development_image: false,
             same_as_own: false,
             compose_hashes: Vec::new(),
             measurements: Vec::new(),

@@ -1,5 +1,7 @@
 //! dstack OS images with known flaws that a host can exploit.
 
+pub(crate) const DEVELOPMENT: &str =
+    "This is a development image, which lets its host log in. Use a production image.";
 const PARTITIONS: &str = "acts on disk partitions that the host adds (GHSA-c79w-3x5w-gmm5)";
 const VARIABLES: &str =
     "can reveal a container's variables, such as the API token, through its log viewer";
@@ -15,10 +17,21 @@ const UNSAFE: [(&str, &str, &str); 4] = [
 
 /// A warning, if the image is known to be unsafe.
 pub fn advisory(image_hash: &[u8; 32]) -> Option<String> {
+    if synod_attest::is_development_image(image_hash) {
+        return Some(DEVELOPMENT.to_owned());
+    }
     let (_, version, flaw) = UNSAFE
         .iter()
         .find(|(hash, ..)| *hash == hex::encode(image_hash))?;
     Some(format!(
         "This image is dstack {version}, which {flaw}. Use 0.6.5 or later."
     ))
+}
+
+/// The comment above a suggested policy that allows an image. Synod has no list of safe images.
+pub(crate) fn caveat(claimed_hash: Option<[u8; 32]>) -> String {
+    let unknown = "Synod does not know this OS image. It may be a development image, which lets its host log in.\n\
+        # Compare it with a production release of dstack before you allow it.";
+    let known = claimed_hash.as_ref().and_then(advisory);
+    format!("# {}\n", known.as_deref().unwrap_or(unknown))
 }

@@ -43,7 +43,29 @@ impl Measured {
     }
 }
 
+/// The hashes of dstack's development images, as far as they are known: that of 0.5.9.
+const DEVELOPMENT_IMAGES: [&str; 1] =
+    ["de9c74f0c85d0820ce075cb4a99f8e39f7b681be632907c5bf8bdc95ea72feb9"];
+
+/// Whether this is the hash of a known development image, whose host can log in.
+pub fn is_development_image(hash: &[u8; 32]) -> bool {
+    DEVELOPMENT_IMAGES.contains(&hex::encode(hash).as_str())
+}
+
 impl Evidence<'_> {
+    /// The name or hash by which `vm_config` shows a development image. A host can leave both out, so `None` does not
+    /// prove a production image.
+    pub fn development_image(&self) -> Option<String> {
+        let config = config(self)?;
+        let is_known = |text: &String| {
+            hex::FromHex::from_hex(text).is_ok_and(|hash| is_development_image(&hash))
+        };
+        let name = config.image.as_ref().and_then(serde_json::Value::as_str);
+        let name = name.filter(|it| it.split('-').any(|part| part == "dev"));
+        name.map(printable)
+            .or(config.os_image_hash.filter(is_known))
+    }
+
     /// Whether `vm_config` claims Google Cloud. Google supplies the firmware there, so no image hash covers it.
     pub fn claims_google_cloud(&self) -> bool {
         config(self).is_some_and(|config| {
@@ -59,6 +81,7 @@ fn config(evidence: &Evidence<'_>) -> Option<VmConfig> {
 #[derive(Deserialize)]
 struct VmConfig {
     gcp_measurement: Option<serde::de::IgnoredAny>,
+    image: Option<serde_json::Value>,
     os_image_hash: Option<String>,
     tdx_measurement: Option<Proof>,
 }

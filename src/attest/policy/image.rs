@@ -25,6 +25,12 @@ pub(crate) fn verify(
     evidence: &Evidence<'_>,
     policy: &Policy,
 ) -> Pinned {
+    if let Some(image) = evidence.development_image() {
+        let expected = "a production image, unless insecure_development_image is set";
+        let found = format!("{image}, whose host can log in");
+        let line = Line::new(PART, "development image", expected, found);
+        checks.record(trust, line, policy.insecure_development_image);
+    }
     let by_measurement = policy
         .measurements
         .iter()
@@ -122,9 +128,8 @@ mod tests {
         key_chain: None,
     };
 
-    #[test]
-    fn measurement_must_match_in_full_and_empty_lists_allow_nothing() {
-        let td = Report {
+    fn report() -> Report {
+        Report {
             mr_signer_seam: [0; 48],
             td_attributes: [0; 8],
             xfam: [0; 8],
@@ -132,7 +137,45 @@ mod tests {
             mr_config_id: [0; 48],
             rtmr: [[2; 48], [3; 48], [4; 48], [5; 48]],
             report_data: [0; 64],
-        };
+        }
+    }
+
+    #[test]
+    fn a_listed_development_image_is_refused_unless_the_policy_opts_in() {
+        let known = "de9c74f0c85d0820ce075cb4a99f8e39f7b681be632907c5bf8bdc95ea72feb9";
+        for (vm_config, is_development) in [
+            (r#"{"image":"dstack-0.6.6"}"#, false),
+            (r#"{"image":7}"#, false),
+            (r#"{"image":"dstack-dev-0.6.6"}"#, true),
+            (r#"{"image":"dstack-nvidia-dev-0.6.6-0a1b2c3d"}"#, true),
+            (&format!(r#"{{"os_image_hash":"{known}"}}"#), true),
+        ] {
+            for opts_in in [false, true] {
+                let policy = Policy {
+                    insecure_development_image: opts_in,
+                    measurements: vec![Measured {
+                        mrtd: [1; 48],
+                        rtmr0: None,
+                        rtmr1: [3; 48],
+                        rtmr2: [4; 48],
+                    }],
+                    ..Policy::default()
+                };
+                let evidence = Evidence {
+                    vm_config: Some(vm_config),
+                    ..EMPTY
+                };
+                let mut checks = Checklist::default();
+                verify(&mut checks, Trust::Proven, &report(), &evidence, &policy);
+                let is_refused = is_development && !opts_in;
+                assert_eq!(checks.reason.is_some(), is_refused, "{vm_config}");
+            }
+        }
+    }
+
+    #[test]
+    fn measurement_must_match_in_full_and_empty_lists_allow_nothing() {
+        let td = report();
         let judged = |change: fn(&mut Measured), pinned: bool| {
             let mut measured = Measured {
                 mrtd: [1; 48],

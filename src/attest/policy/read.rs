@@ -14,8 +14,9 @@ const HEADER: &str = "policy";
 type Setter = fn(&mut Policy, &Value) -> Result<(), String>;
 
 #[rustfmt::skip]
-const FIELDS: [(&str, Setter); 16] = [
+const FIELDS: [(&str, Setter); 17] = [
     ("insecure_simulator_root", |p, v| bytes(v).map(|v| p.insecure_simulator_root = Some(v))),
+    ("insecure_development_image", |p, v| boolean(v).map(|v| p.insecure_development_image = v)),
     ("same_as_own", |p, v| boolean(v).map(|v| p.same_as_own = v)),
     ("compose_hashes", |p, v| hashes(v).map(|v| p.compose_hashes = v)),
     ("measurements", |p, v| measurements(v).map(|v| p.measurements = v)),

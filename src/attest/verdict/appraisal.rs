@@ -5,7 +5,7 @@
 //! | `quote` | framing, published quote, root certificate |
 //! | `platform` | collateral (only if it is missing or too long), signatures, root key, TCB status, advisories, evaluation number, PPID, flags of the PCK certificate, XFAM, TD attributes, signer of the TDX module |
 //! | `binding` | report data, report data that were asked for, chain id, contract, token, instance id of the statement, wallet, session key, TLS key, nonce, freshness, registration |
-//! | `image` | firmware and image |
+//! | `image` | development image (only if it is one), firmware and image |
 //! | `guest` | RTMR3, RTMR0, RTMR1, RTMR2, event log, compose text, compose hash, MRCONFIGID, app id, instance id, key provider |
 //! | `keys` | key purpose, wallet's key, key chain |
 //!

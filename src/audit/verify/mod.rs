@@ -64,6 +64,9 @@ struct Case<'a> {
 
 impl Case<'_> {
     fn image_warning(&self, verdict: &Verdict) -> Option<String> {
+        if self.evidence.development_image().is_some() {
+            return Some(crate::images::DEVELOPMENT.to_owned());
+        }
         let verified = BootInfo::of(&self.evidence, verdict).and_then(|it| it.software.image_hash);
         crate::images::advisory(&verified.or_else(|| advice::claimed_image(self))?)
     }
@@ -75,15 +78,14 @@ impl Case<'_> {
         Some(hex::encode(Own::of(&self.evidence).ok()?.measured.hash()))
     }
 
-    fn variables(&self, verdict: &Verdict) -> Option<crate::compose::Variables> {
+    /// The compose file, if the evidence has passed with it.
+    fn measured_compose(&self, verdict: &Verdict) -> Option<&str> {
         let mut checks = verdict.checks().iter();
         let is_measured =
             checks.any(|it| it.name == "compose text" && it.outcome == Outcome::Passed);
-        let compose = self
-            .evidence
+        self.evidence
             .compose
-            .filter(|_| is_measured && verdict.is_admissible());
-        compose.map(crate::compose::variables_of)
+            .filter(|_| is_measured && verdict.is_admissible())
     }
 
     fn judge(&self) -> Verdict {
@@ -122,6 +124,8 @@ struct Report<'a> {
     measurement_hash: Option<String>,
     /// Whether the host can set the variables. `None` unless the evidence has passed with its compose file.
     variables: Option<crate::compose::Variables>,
+    /// What the audit of that compose file has found.
+    weaknesses: Vec<String>,
     /// SHA-256 of its bytes: what the contract keeps of a registered document.
     evidence_hash: [u8; 32],
     /// Where the collateral is from, in words.
@@ -216,6 +220,7 @@ async fn judged(
         image_warning: None,
         measurement_hash: None,
         variables: None,
+        weaknesses: Vec::new(),
         evidence_hash,
         collateral: collateral.to_owned(),
         at: now,
@@ -257,14 +262,27 @@ async fn judged(
     progress.step(2, PARTS, "verifying certificates, image and keys");
     let verdict = case.judge();
     let advice = advice::upon(&case, &verdict);
-    let whom = case.evidence.statement.copied();
+    let (whom, compose) = (
+        case.evidence.statement.copied(),
+        case.measured_compose(&verdict),
+    );
     Ok(Report {
         format: Some(case.format),
         ignored: subject.ignored(),
         image_warning: case.image_warning(&verdict),
         measurement_hash: case.measurement_hash(&verdict),
-        variables: case.variables(&verdict),
+        variables: compose.map(crate::compose::variables_of),
+        weaknesses: compose.map(weaknesses).unwrap_or_default(),
         ..report(collateral, whom, verdict, advice)
+    })
+}
+
+/// The unsafe choices in a measured compose file, or why it fails the audit.
+fn weaknesses(compose: &str) -> Vec<String> {
+    let keys: serde_json::Value = serde_json::from_str(compose).unwrap_or_default();
+    let kms_id = keys["key_provider_id"].as_str().unwrap_or_default();
+    crate::compose::audited(compose, kms_id).unwrap_or_else(|_| {
+        vec!["the compose file fails the audit. Run synod compose on it".to_owned()]
     })
 }
 

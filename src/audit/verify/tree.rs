@@ -72,6 +72,13 @@ pub(super) fn text(report: &Report<'_>) -> String {
             &synod_command::output::plain(&variables.to_string()),
         );
     }
+    for weakness in &report.weaknesses {
+        fact(
+            &mut out,
+            "weakness",
+            &synod_command::output::plain(weakness),
+        );
+    }
     if let Some(warning) = &report.image_warning {
         fact(&mut out, "WARNING", warning);
     }

@@ -31,6 +31,7 @@ pub(super) fn json(report: &Report<'_>) -> String {
         "image_warning": report.image_warning,
         "measurement_hash": report.measurement_hash,
         "variables": report.variables.as_ref().map(crate::compose::Variables::code),
+        "weaknesses": report.weaknesses,
         "checks": verdict.checks(),
         "not_checked": report.not_checked(),
         "advice": {

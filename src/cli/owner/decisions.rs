@@ -84,6 +84,7 @@ const ALL: [(&str, &str, &str, Word); 9] = [
 
 const DEVICE: &str = "SHA-256 of the processor's PPID, as `synod verify` prints it";
 const WORD: &str = "word";
+const INSECURE: &str = "insecure-image";
 const REPEAT_WARNING: &str = "Warning: on this contract, allowing a hash again restarts its delay. Nodes of other \
                               versions then drop the members that run it. See `synod contract history`.";
 
@@ -105,6 +106,12 @@ pub(super) fn commands() -> impl Iterator<Item = Command> {
         Command::new(name)
             .about(format!("{about} ({sender})"))
             .arg(arg.value_name(value_name))
+            .args((name == "allow-image").then(|| {
+                crate::args::switch(
+                    INSECURE,
+                    "Allow a development image, or one with a known flaw",
+                )
+            }))
             .after_help(signer::help(&example))
     })
 }
@@ -134,8 +141,9 @@ pub(super) async fn take(
         let (decision, shown) = decision.context("the argument is missing")?;
         if let Action::Decision(Decision::AllowImage(hash)) = &decision
             && let Some(advisory) = synod_audit::images::advisory(&hash.0)
+            && !args.get_flag(INSECURE)
         {
-            super::warn(&format!("Warning: {advisory}"));
+            anyhow::bail!("{advisory} To let it have the cluster's keys anyway, pass --{INSECURE}");
         }
         let what = format!("{name} {shown}: {about}");
         if let Action::Decision(Decision::AllowCompose(_) | Decision::AllowImage(_)) = decision {
