@@ -28,7 +28,7 @@ Examples:
   synod receipt trade 1-1-3 --node localhost:8082 > receipt.json
   synod receipt revision 12 --node https://node1.example --tls-ca ca.pem --http-token file:token.txt -o put.json
   synod receipt revision 12 --node https://node1.example --tls-ca ca.pem --dstack-socket /var/run/dstack.sock
-  synod verify receipt.json --policy policy.toml";
+  synod verify receipt.json --policy policy.toml --members members.json";
 
 pub(crate) fn command() -> Command {
     let argument = |name, help| Arg::new(name).required(true).help(help);

@@ -33,7 +33,7 @@ Examples:
   synod verify https://node.example:8081 --policy policy.toml --save-ca ca.pem
   synod verify evidence.json --policy policy.toml --any-age
   synod verify receipt.json --policy receipts.toml --contract ADDRESS --members members.json
-  synod verify receipt.json --policy policy.toml --app APP_ID --key /orders/17 --value value.txt";
+  synod verify receipt.json --policy policy.toml --members members.json --app APP_ID --key /orders/17 --value value.txt";
 const EXIT_VERIFIED: u8 = 0;
 const EXIT_SIMULATED: u8 = 3;
 const EXIT_REFUSED: u8 = 4;
@@ -83,7 +83,7 @@ pub(crate) fn command() -> Command {
         .arg(typed("nonce-time", "UNIX", time.into()).help(
             "When you sent --nonce or --report-data, in Unix seconds",
         ))
-        .arg(switch("any-age", "Accept evidence of unknown age (with a file or --stored)"))
+        .arg(switch("any-age", "Accept evidence of unknown age (with a file or --stored), or a signed read without --nonce"))
         .arg(typed("at", "UNIX", time.into()).help("Verify as of this time, in Unix seconds [default: now]"))
         .next_help_heading(None)
         .arg(switch("contradiction", "Check a proof that a node has signed two histories"))

@@ -14,8 +14,8 @@ use std::collections::BTreeMap;
 use std::fmt::Display;
 use synod_attest::date::utc;
 use synod_attest::{Check, Endorsements, Outcome, PlatformId, Policy, quote};
-use synod_proof::{Operation, Voter};
-use synod_wire::{Address, ClusterId, Token};
+use synod_proof::{CounterAction, Operation, Voter};
+use synod_wire::{Address, ClusterId, Hash, Token};
 
 const MEMBERSHIP: &str = "membership";
 /// A receipt names its own voters, so one compromised node could name only itself.
@@ -35,10 +35,18 @@ pub struct Verifier {
     pub chain_id: Option<u64>,
     /// The cluster's membership contract.
     pub contract: Option<Address>,
+    /// The application in whose namespace the operation must be. `None` requires the shared keyspace.
+    pub app: Option<Address>,
+    /// The nonce that the verifier chose for this request. A read is [`Class::Verified`] only with it, or with `any_age`.
+    pub nonce: Option<Hash>,
+    /// Accepts a read without `nonce`. Its result may be of any age.
+    pub any_age: bool,
     /// The contract's seated voters, as the verifier has read them from the chain. A majority of them must have signed.
-    /// Without them, attested nodes on a private fork of the chain pass too. Such a fork can have the same log id.
-    /// At least two nodes must then have signed, so a cluster with one voter needs this list.
+    /// A receipt is [`Class::Verified`] only with them, or with `any_members`.
     pub members: Option<Vec<Voter>>,
+    /// Accepts a receipt without `members`. Attested nodes on a private fork of the chain then pass too, and such a fork
+    /// can have the same log id. At least two nodes must have signed, so a cluster with one voter needs the list.
+    pub any_members: bool,
     /// Every period in which a node was a voter, from the same source as `members`. A majority of the voters at the
     /// checkpoint's time then passes too.
     pub voter_history: Vec<VoterPeriod>,
@@ -131,7 +139,7 @@ impl Verdict {
 }
 
 impl Verifier {
-    /// Accepts any cluster whose signers meet the policy.
+    /// Expects an operation in the shared keyspace, with signers that meet the policy. Set `members` next.
     pub fn new(policy: Policy) -> Self {
         Self {
             policy,
@@ -139,7 +147,11 @@ impl Verifier {
             signer_quorum: None,
             chain_id: None,
             contract: None,
+            app: None,
+            nonce: None,
+            any_age: false,
             members: None,
+            any_members: false,
             voter_history: Vec::new(),
             at: None,
             collateral: BTreeMap::new(),
@@ -166,6 +178,7 @@ impl Verifier {
         };
         self.check_cluster(receipt, &mut verdict);
         check_proof(receipt, &mut verdict);
+        self.check_operation(&receipt.proof.operation, &mut verdict);
         let signed = &receipt.proof.signed;
         let voters = signed.signatures.iter();
         let voters = voters.filter_map(|signature| voter_of(&signed.voters, signature));
@@ -189,8 +202,54 @@ impl Verifier {
                 count.has_quorum,
             );
         }
+        // A simulated receipt proves nothing in any case.
+        if verdict.class() == Class::Verified {
+            for name in self.omissions(&receipt.proof.operation) {
+                verdict.check(name, "one from the verifier", "none", false);
+            }
+        }
         verdict.signer_count = (verdict.class() != Class::Refused).then_some(count);
         verdict
+    }
+
+    /// Names the checks that fail for a receipt from hardware, because their input is neither given nor waived.
+    #[doc(hidden)]
+    pub fn omissions(&self, operation: &Operation) -> Vec<&'static str> {
+        let is_read = match operation {
+            Operation::Counter(it) => it.action == CounterAction::Read,
+            other => matches!(other, Operation::Read(_)),
+        };
+        let lacks_members = self.members.is_none() && !self.any_members;
+        let lacks_nonce = is_read && self.nonce.is_none() && !self.any_age;
+        let members = lacks_members.then_some("list of members");
+        Vec::from_iter(
+            members
+                .into_iter()
+                .chain(lacks_nonce.then_some("read's nonce")),
+        )
+    }
+
+    fn check_operation(&self, operation: &Operation, verdict: &mut Verdict) {
+        let namespace =
+            |app: Option<Address>| app.map_or("shared".to_owned(), |app| format!("app {app}"));
+        verdict.pinned(
+            "application",
+            Some(namespace(self.app)),
+            namespace(operation.app()),
+        );
+        let nonce = match operation {
+            // A fresh read of an old revision must not pass for the current state.
+            Operation::Read(it) if it.request.revision != 0 => Err("a read of an earlier revision"),
+            Operation::Read(it) => Ok(it.request.nonce),
+            Operation::Counter(it) => Ok(it.nonce),
+            _ => Err("an operation without a nonce"),
+        };
+        let found = nonce.map_or_else(str::to_owned, |nonce| nonce.to_string());
+        if let Some(expected) = self.nonce {
+            verdict.check("request's nonce", expected, found, nonce == Ok(expected));
+        } else if nonce.is_ok() {
+            verdict.check("request's nonce", "nothing", found, None);
+        }
     }
 
     fn check_cluster(&self, receipt: &Receipt, verdict: &mut Verdict) {

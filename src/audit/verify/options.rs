@@ -46,6 +46,7 @@ pub struct ReceiptOptions {
     pub max_cold_starts: Option<u64>,
     /// The path of a file with the contract's members.
     pub members: Option<String>,
+    pub any_members: bool,
     pub details: bool,
 }
 

@@ -10,10 +10,11 @@ use super::{Conclusion, ask};
 use anyhow::{anyhow, bail, ensure};
 use requirements::Requirements;
 use synod_attest::quote;
+use synod_attest::report_data::Nonce;
 use synod_command::output::plain;
 use synod_proof::{ProvenOperation, SignedRead};
 use synod_receipt::{Class, RECEIPT_MAX, Receipt, Verifier};
-use synod_wire::Address;
+use synod_wire::{Address, Hash};
 
 /// Only this much of an oversized file is decoded.
 const SNIFF_LEN: usize = 4_096;
@@ -36,6 +37,7 @@ pub(super) fn reject_options(options: &ReceiptOptions) -> anyhow::Result<()> {
         ("value", options.value.is_some()),
         ("max-cold-starts", options.max_cold_starts.is_some()),
         ("members", options.members.is_some()),
+        ("any-members", options.any_members),
     ];
     match given.iter().find(|(_, is_given)| *is_given) {
         Some((name, _)) => bail!(
@@ -77,6 +79,12 @@ pub(super) fn run(
     verifier.signer_quorum = options.signer_quorum;
     verifier.chain_id = options.expected.chain_id;
     verifier.contract = options.expected.contract.map(Address);
+    verifier.app = options.receipt.app.and_then(|it| it.0);
+    if let Some(Nonce::Challenge(nonce)) = options.expected.nonce {
+        verifier.nonce = Some(Hash(nonce));
+    }
+    verifier.any_age = options.policy.any_age;
+    verifier.any_members = options.receipt.any_members;
     if let Some(path) = &options.receipt.members {
         members::read(path, &mut verifier)?;
     }
@@ -97,6 +105,7 @@ pub(super) fn run(
         receipt: &receipt,
         verdict: &verdict,
         details: options.receipt.details,
+        omissions: &verifier.omissions(&receipt.proof.operation),
         has_history: !verifier.voter_history.is_empty(),
     };
     let conclusion = match verdict.class() {

@@ -8,7 +8,7 @@ use synod_audit::verify::{Namespace, ReceiptOptions};
 use synod_command::parse::address_or_warn;
 use synod_wire::Address;
 
-pub(super) fn options() -> [Arg; 8] {
+pub(super) fn options() -> [Arg; 9] {
     let app = |text: &str| match synod_input::word(text).as_str() {
         "shared" => Ok(Namespace(None)),
         _ => address_or_warn(text).map(|id| Namespace(Some(Address(id)))),
@@ -17,7 +17,7 @@ pub(super) fn options() -> [Arg; 8] {
         flag(
             "app",
             "APP_ID|shared",
-            "Require this application's namespace, or the shared one",
+            "Require this application's namespace [default: shared]",
         )
         .value_parser(app),
         flag(
@@ -53,6 +53,11 @@ pub(super) fn options() -> [Arg; 8] {
             "Require signatures of a majority of the voters in this output of synod contract members --json",
         ),
         switch(
+            "any-members",
+            "Accept a receipt without --members, although nodes on a private fork of the chain could have signed it",
+        )
+        .conflicts_with("members"),
+        switch(
             "details",
             "List every check, also those of each signer's evidence",
         ),
@@ -68,6 +73,7 @@ pub(super) fn read(args: &ArgMatches) -> ReceiptOptions {
         is_prefix: args.get_flag("prefix"),
         max_cold_starts: args.get_one("max-cold-starts").copied(),
         members: args.get_one("members").cloned(),
+        any_members: args.get_flag("any-members"),
         details: args.get_flag("details"),
     }
 }

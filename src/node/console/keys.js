@@ -135,7 +135,7 @@ async function saveReceipt({ key, mod_revision: written }) {
       return report("key-result", "warn", "No receipt: the key has just changed. Check its value, and try again.");
     }
     saveFile("receipt.json", new Blob([text], { type: "application/json" }));
-    report("key-result", "ok", "Downloaded. Check it with “synod verify receipt.json --policy FILE”.");
+    report("key-result", "ok", "Downloaded. Check it with “synod verify receipt.json --policy FILE --members FILE”.");
   } catch (error) {
     if (!(error instanceof ApiError)) throw error;
     report("key-result", "bad", `No receipt: ${error.message}`);

@@ -5,6 +5,7 @@ mod history;
 mod live;
 mod processors;
 mod releases;
+mod requirements;
 
 use crate::signer::Rules;
 use crate::*;
@@ -81,7 +82,8 @@ fn the_class_is_the_weakest_signers() {
         trust_root(&other, RootClass::Simulator),
     ];
     let class = |cluster: &Cluster| {
-        let verifier = cluster.verifier();
+        let mut verifier = cluster.verifier();
+        verifier.any_members = true;
         let mut rules = Rules::new(cluster.chain_id, CONTRACT, &verifier.policy);
         rules.trust_roots = TrustRoots::for_tests(trust_roots.clone());
         verifier.verify_by(&rules, &cluster.receipt()).class()

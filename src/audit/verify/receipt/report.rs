@@ -14,11 +14,10 @@ use synod_receipt::{Class, Format, Receipt, Signer, Verdict};
 const SHORT_LINES: usize = 5;
 const SHORT_LINE_LEN: usize = 140;
 /// The checks that only an option turns on.
-const OPTIONAL: [(&str, &str); 7] = [
+const OPTIONAL: [(&str, &str); 6] = [
     ("chain id", "--chain-id"),
     ("contract", "--contract"),
     ("membership", "--members"),
-    ("application", "--app"),
     ("key", "--key"),
     ("value", "--value"),
     ("request's nonce", "--nonce"),
@@ -41,6 +40,8 @@ pub(super) struct Report<'a> {
     pub receipt: &'a Receipt,
     pub verdict: &'a Verdict,
     pub details: bool,
+    /// See `Verifier::omissions`.
+    pub omissions: &'a [&'static str],
     /// Whether `--members` has the earlier voters.
     pub has_history: bool,
 }
@@ -75,11 +76,9 @@ impl Report<'_> {
             true => "",
             false => ", membership not checked",
         };
-        let subject = match (self.is_open("application"), self.is_open("key")) {
-            (true, true) => ", application and key not checked",
-            (true, false) => ", application not checked",
-            (false, true) => ", key not checked",
-            (false, false) => "",
+        let subject = match self.is_open("key") {
+            true => ", key not checked",
+            false => "",
         };
         let (receipt, signed) = (self.receipt, &self.receipt.proof.signed);
         format!(
@@ -151,6 +150,12 @@ impl Report<'_> {
             0 | 1 => String::new(),
             _ => format!(", or with --at {}", signed.checkpoint.time_ms / 1_000),
         };
+        let omitted = Vec::from_iter(self.omissions.iter().map(|it| remedy(it))).join(" ");
+        if self.verdict.class() == Class::Simulated && !omitted.is_empty() {
+            return Some(format!(
+                "A receipt from hardware would be refused. {omitted}"
+            ));
+        }
         let Some(failed) = self.verdict.failed() else {
             let is_unlisted = |it: &Signer| {
                 let name = it.verdict.decided_by().map(|check| check.name);
@@ -162,6 +167,10 @@ impl Report<'_> {
             });
         };
         match failed.name {
+            name if self.omissions.contains(&name) => Some(omitted),
+            "application" if self.options.receipt.app.is_none() => Some(
+                "The operation is in an application's own namespace. If you expect that, pass --app with its id.".to_owned(),
+            ),
             "struck out" => Some(
                 "The policy strikes this out as broken, so its receipts prove nothing, whatever their date.".to_owned(),
             ),
@@ -259,6 +268,18 @@ impl Report<'_> {
     }
 }
 
+/// What to do about a check that has no input.
+fn remedy(omission: &str) -> &'static str {
+    match omission {
+        "list of members" => {
+            "Pass the output of synod contract members --json as --members FILE, or waive that with --any-members."
+        }
+        _ => {
+            "Pass the --nonce that you chose for this read, or accept an old result with --any-age."
+        }
+    }
+}
+
 /// The heading stays whole, because it ends with the result.
 fn shorten(lines: &mut Vec<String>) {
     if lines.len() > SHORT_LINES {
@@ -275,7 +296,6 @@ fn shorten(lines: &mut Vec<String>) {
 fn hint(check: &str) -> &'static str {
     match check {
         "membership" => "to check it, pass --members FILE",
-        "application" => "to check it, pass --app APP_ID",
         "key" => "to check it, pass --key KEY",
         "request's nonce" => "to check that the answer is fresh, pass --nonce HEX",
         "value" => "to check it, pass --value FILE",

@@ -1,11 +1,11 @@
-//! What the user requires a receipt to be about: its application, key, value and nonce.
+//! What the user requires a receipt to be about: its key, value and time. The [`synod_receipt::Verifier`] checks its
+//! namespace and nonce.
 
-use super::describe::{namespace, quoted, summary};
-use crate::verify::options::{Namespace, Options};
+use super::describe::{quoted, summary};
+use crate::verify::options::Options;
 use crate::verify::subject;
 use anyhow::ensure;
 use synod_attest::date::utc;
-use synod_attest::report_data::Nonce;
 use synod_command::files::read_option;
 use synod_command::keys::Keys;
 use synod_proof::{KvChange, Operation, ProvenOperation, ReadEntry};
@@ -16,11 +16,9 @@ use synod_wire::Hash;
 const VALUE_LEN_MAX: u64 = 3 << 19;
 
 pub(super) struct Requirements {
-    app: Option<Namespace>,
     keys: Option<Keys>,
     is_absent: bool,
     value_hash: Option<Hash>,
-    nonce: Option<Hash>,
     nonce_time: Option<u64>,
     max_cold_starts: Option<u64>,
 }
@@ -36,14 +34,9 @@ impl Requirements {
             "--key is empty. Name a key, or add --prefix for all keys"
         );
         Ok(Self {
-            app: receipt.app,
             keys: key.map(|key| Keys { key, is_prefix }),
             is_absent: receipt.is_absent,
             value_hash: value.transpose()?.map(|it| Hash(subject::hash(&it))),
-            nonce: match options.expected.nonce {
-                Some(Nonce::Challenge(nonce)) => Some(Hash(nonce)),
-                _ => None,
-            },
             max_cold_starts: receipt.max_cold_starts,
             nonce_time: options.expected.nonce_time,
         })
@@ -53,12 +46,6 @@ impl Requirements {
     pub(super) fn check(&self, proof: &ProvenOperation, kvs: &[ReadEntry], verdict: &mut Verdict) {
         let operation = &proof.operation;
         let has_keys = matches!(operation, Operation::Kv(_) | Operation::Read(_));
-        let found = namespace(operation.app());
-        if let Some(Namespace(app)) = self.app {
-            verdict.check("application", namespace(app), found, app == operation.app());
-        } else if has_keys || matches!(operation, Operation::Counter(_)) {
-            verdict.check("application", "nothing", found, None);
-        }
         let found = summary(operation);
         if let Some(keys) = &self.keys {
             let expected = match (keys.is_prefix, self.is_absent) {
@@ -82,7 +69,7 @@ impl Requirements {
             verdict.check("key", "nothing", found, None);
         }
         self.check_value(operation, kvs, verdict);
-        self.check_nonce(proof, verdict);
+        self.check_time(proof, verdict);
         if let Some(max) = self.max_cold_starts {
             let found = proof.signed.checkpoint.cold_starts;
             verdict.check(
@@ -117,20 +104,7 @@ impl Requirements {
         }
     }
 
-    fn check_nonce(&self, proof: &ProvenOperation, verdict: &mut Verdict) {
-        let nonce = match &proof.operation {
-            // A fresh read of an old revision must not pass for the current state.
-            Operation::Read(it) if it.request.revision != 0 => Err("a read of an earlier revision"),
-            Operation::Read(it) => Ok(it.request.nonce),
-            Operation::Counter(it) => Ok(it.nonce),
-            _ => Err("an operation without a nonce"),
-        };
-        let found = nonce.map_or_else(str::to_owned, |nonce| nonce.to_string());
-        if let Some(expected) = self.nonce {
-            verdict.check("request's nonce", expected, found, nonce == Ok(expected));
-        } else if nonce.is_ok() {
-            verdict.check("request's nonce", "nothing", found, None);
-        }
+    fn check_time(&self, proof: &ProvenOperation, verdict: &mut Verdict) {
         // The checkpoint's time selects the voters, so this keeps former voters from answering a new nonce.
         if let Some(earliest) = self.nonce_time.map(|it| it.saturating_sub(CLOCK_SKEW_S)) {
             let time_s = proof.signed.checkpoint.time_ms / 1_000;
