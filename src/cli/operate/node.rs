@@ -190,11 +190,19 @@ async fn typed(node: u64, socket: PathBuf) {
 #[cfg(not(feature = "demo"))]
 async fn typed(_: u64, _: PathBuf) {}
 
+/// The log filter for a level. Only Synod's own crates log below `info`, because libraries then log URLs, frames and
+/// entries, which carry credentials and values.
+fn directives(level: &str) -> String {
+    let libraries = match level {
+        "debug" | "trace" => "info",
+        level => level,
+    };
+    format!("{libraries},openraft=error,h2=error,synod={level}")
+}
+
 /// Logs to stderr. With `quiet`, everything goes to `node.log` in `dir`, and only errors go to stderr.
 fn log(level: &str, json: bool, quiet: bool, dir: &Path) -> anyhow::Result<()> {
-    // the engine talks to its own authors below "error"
-    // h2 logs every frame at its lower levels, and frames carry credentials and values.
-    let filter = |level: &str| EnvFilter::try_new(format!("openraft=error,h2=error,{level}"));
+    let filter = |level: &str| EnvFilter::try_new(directives(level));
     let path = dir.join("node.log");
     let open = || {
         let file = LogFile::open(&path).and_then(log_queue::file);
@@ -263,4 +271,20 @@ fn die_with(pid: &str) -> anyhow::Result<()> {
         "The supervisor process {pid} has exited, so this node does not start."
     );
     Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use tracing::Level;
+    use tracing_subscriber::filter::Targets;
+
+    #[test]
+    fn no_log_level_turns_on_the_details_of_a_library() {
+        let filter: Targets = directives("trace").parse().unwrap();
+        assert!(filter.would_enable("synod_node::driver", &Level::TRACE));
+        for library in ["alloy_transport_http", "h2", "openraft", "reqwest", "tonic"] {
+            assert!(!filter.would_enable(library, &Level::DEBUG), "{library}");
+        }
+    }
 }

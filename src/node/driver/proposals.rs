@@ -67,7 +67,7 @@ pub(super) async fn write_in_order(log: Replica, mut queue: mpsc::Receiver<Comma
         for (names, outcome) in names.iter().zip(written) {
             for name in names {
                 match &outcome {
-                    Ok(at) => tracing::debug!("entry {name} at {}: {:?}", at.index, at.outcome),
+                    Ok(at) => tracing::debug!("entry {name} at {}", at.index),
                     Err(why) => tracing::debug!("entry {name} failed: {why}"),
                 }
             }
@@ -117,7 +117,8 @@ fn names(command: &Command) -> Vec<String> {
         Command::SettleBatches(batches) => {
             batches.iter().flat_map(Batch::ids).map(settle).collect()
         }
-        other => vec![format!("{other:?}")],
+        Command::Close { token, .. } => vec![format!("Close {token}")],
+        _ => Vec::new(),
     }
 }
 

@@ -137,18 +137,17 @@ impl Default for Notifier {
 impl Notifier {
     /// Logs a message of node `me`, and publishes it unless it is for debugging.
     pub(crate) fn report(&self, me: Token, severity: Severity, text: &str) {
-        self.report_with(me, severity, text, "");
+        self.report_apart(me, severity, text, text);
     }
 
-    /// Like [`Self::report`], with a suffix that only subscribers see, because the host and others can read the log.
-    pub(crate) fn report_with(&self, me: Token, severity: Severity, text: &str, private: &str) {
-        let line = format!("Node {me}: {text}");
+    /// Like [`Self::report`], with another text for the log, which the host and others can read.
+    pub(crate) fn report_apart(&self, me: Token, severity: Severity, logged: &str, private: &str) {
         match severity {
-            Severity::Warn => tracing::warn!("{line}"),
-            Severity::Info => tracing::info!("{line}"),
-            Severity::Debug => return tracing::debug!("{line}"),
+            Severity::Warn => tracing::warn!("Node {me}: {logged}"),
+            Severity::Info => tracing::info!("Node {me}: {logged}"),
+            Severity::Debug => return tracing::debug!("Node {me}: {logged}"),
         }
-        self.say(line + private);
+        self.say(format!("Node {me}: {private}"));
     }
 
     /// Publishes a message that already has its `Node N:` prefix.

@@ -4,10 +4,8 @@ use super::{SYNC_AFTER_MS, SYNC_LATE_MS, Trading};
 use crate::datadir::{Outbox, Unsynced};
 use crate::driver::context::Applied;
 use crate::driver::outbound::{Network, Outbound, Route};
-use crate::observe::messages;
 use synod_cluster::{Cluster, Health};
 use synod_ledger::{Effect, News, Output};
-use synod_log::wall_ms;
 use synod_wire::message::Kind;
 use synod_wire::{Message, Offer};
 
@@ -182,9 +180,7 @@ impl Trading {
     fn warn_if_unreachable(&mut self, now: u64, cluster: &Cluster, offer: &Offer) {
         let mut peers = cluster.peers();
         if !peers.any(|(token, health, ..)| token == offer.with && health != Health::Failed) {
-            let me = self.cx.config.token;
-            self.logger
-                .routine(now, || Some(messages::waits(me, offer, wall_ms())));
+            self.logger.waits(now, offer);
         }
     }
 }

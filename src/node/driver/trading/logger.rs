@@ -1,13 +1,17 @@
 //! Logs the ledger's notifications. A line costs more than a batched trade does, so a busy node logs most of its trades
 //! only at the debug level, and says how many lines that were.
+//!
+//! The host reads the log, and dstack may publish it. So the log gets only a trade's id, and the details go to the
+//! prompt and the event stream, which need a credential.
 
+use crate::config::DEVELOPMENT_CHAIN;
 use crate::contract::removals::Removals;
 use crate::driver::context::Context;
 use crate::observe::messages::{self, Severity};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use synod_ledger::News;
-use synod_wire::Token;
+use synod_wire::{Offer, Token};
 
 /// Between two log lines about the same fault of one member.
 const REFUSAL_AGAIN_MS: u64 = 10_000;
@@ -16,6 +20,8 @@ const LINES_PER_S: u32 = 500;
 
 pub(super) struct Logger {
     cx: Arc<Context>,
+    /// Set in a demonstration, whose API shows the trades to everybody too.
+    logs_details: bool,
     /// When each fault of each member may be logged again.
     refusals: BTreeMap<(Token, &'static str), u64>,
     second: u64,
@@ -23,9 +29,59 @@ pub(super) struct Logger {
     lines: u32,
 }
 
+struct Line {
+    severity: Severity,
+    /// Without amounts, prices, notes, balances or outcomes.
+    public: String,
+    details: String,
+    /// What even a demonstration does not log.
+    suffix: String,
+}
+
+impl Line {
+    fn of(me: Token, news: &News, removals: &Removals) -> Option<Self> {
+        let (severity, mut details) = messages::of_ledger(me, news)?;
+        if let Some(why) = removals.why(me, news) {
+            details += &format!("; {why}");
+        }
+        let suffix = match news {
+            News::Decided { record, .. } => messages::settled_terms(record),
+            _ => String::new(),
+        };
+        Some(Self {
+            severity,
+            public: public_text(news),
+            details,
+            suffix,
+        })
+    }
+}
+
+fn public_text(news: &News) -> String {
+    let (id, event) = match news {
+        News::Offered { offer, .. }
+        | News::AskedBefore { offer, .. }
+        | News::OfferedAnew { offer, .. }
+        | News::Asks(offer)
+        | News::Heard(offer) => (offer.id, "offered"),
+        News::Answered(offer, _) => (offer.id, "answered"),
+        News::Decided { record, .. } => (record.offer.id, "closed"),
+        News::Void(offer) | News::Outdone { offer, .. } => (offer.id, "closed"),
+        News::Declined { .. } => return "a trade request was declined".to_owned(),
+        News::HeldBack { from, sequence } => {
+            return format!("Buffering message for causal delivery ({from}:{sequence})");
+        }
+        News::Refused { from, why } => {
+            return format!("rejected a message from node {from}: {}", why.label());
+        }
+    };
+    format!("trade {id} is {event}")
+}
+
 impl Logger {
     pub(super) fn new(cx: Arc<Context>) -> Self {
         Self {
+            logs_details: cx.config.chain_id == DEVELOPMENT_CHAIN && cx.config.http_token.is_none(),
             cx,
             refusals: BTreeMap::new(),
             second: 0,
@@ -34,52 +90,47 @@ impl Logger {
     }
 
     pub(super) fn news(&mut self, now: u64, news: &News, removals: &Removals) {
-        let me = self.cx.config.token;
-        let line = || {
-            let (severity, text) = messages::of_ledger(me, news)?;
-            Some(match removals.why(me, news) {
-                Some(why) => (severity, format!("{text}; {why}")),
-                None => (severity, text),
-            })
-        };
-        match news {
+        let is_prominent = match news {
             News::Offered { .. }
             | News::Declined { .. }
             | News::AskedBefore { .. }
             | News::Heard(_)
-            | News::Answered(..) => self.debug(line),
-            News::Decided { record, .. } => {
-                if !self.count_line(now) {
-                    self.debug(line);
-                } else if let Some((severity, text)) = line() {
-                    let terms = messages::settled_terms(record);
-                    self.cx
-                        .commands
-                        .notifier
-                        .report_with(me, severity, &text, &terms);
-                }
-            }
-            News::HeldBack { .. } => self.routine(now, line),
+            | News::Answered(..) => false,
+            News::Decided { .. } | News::HeldBack { .. } => self.count_line(now),
             News::Refused { from, why } => {
                 // The ledger counts them all.
                 let due = self.refusals.entry((*from, why.label())).or_default();
-                if now >= *due {
-                    *due = now + REFUSAL_AGAIN_MS;
-                    self.say(line);
+                if now < *due {
+                    return;
                 }
+                *due = now + REFUSAL_AGAIN_MS;
+                true
             }
-            News::Asks(_) | News::OfferedAnew { .. } | News::Void(_) | News::Outdone { .. } => {
-                self.say(line)
+            News::Asks(_) | News::OfferedAnew { .. } | News::Void(_) | News::Outdone { .. } => true,
+        };
+        self.write(is_prominent, || {
+            let mut line = Line::of(self.cx.config.token, news, removals)?;
+            // The level would show whether a trade has settled.
+            if !self.logs_details && matches!(news, News::Decided { .. }) {
+                line.severity = Severity::Info;
             }
-        }
+            Some(line)
+        });
     }
 
-    /// Logs a line that any trade may cause.
-    pub(super) fn routine(&mut self, now: u64, line: impl FnOnce() -> Option<(Severity, String)>) {
-        match self.count_line(now) {
-            true => self.say(line),
-            false => self.debug(line),
-        }
+    /// Logs that an offer waits for a member that is not responding.
+    pub(super) fn waits(&mut self, now: u64, offer: &Offer) {
+        let is_prominent = self.count_line(now);
+        self.write(is_prominent, || {
+            let (severity, details) =
+                messages::waits(self.cx.config.token, offer, synod_log::wall_ms());
+            Some(Line {
+                severity,
+                public: format!("trade {} is pending", offer.id),
+                details,
+                suffix: String::new(),
+            })
+        });
     }
 
     /// Counts a routine line, and returns whether it is within the limit.
@@ -105,16 +156,25 @@ impl Logger {
         }
     }
 
-    fn say(&self, line: impl FnOnce() -> Option<(Severity, String)>) {
-        if let Some((severity, text)) = line() {
-            self.cx.say(severity, &text);
+    /// A line that is not prominent goes to the debug level.
+    fn write(&self, is_prominent: bool, line: impl FnOnce() -> Option<Line>) {
+        if !is_prominent && !tracing::enabled!(tracing::Level::DEBUG) {
+            return;
         }
-    }
-
-    fn debug(&self, line: impl FnOnce() -> Option<(Severity, String)>) {
-        if tracing::enabled!(tracing::Level::DEBUG) {
-            self.say(|| line().map(|(_, text)| (Severity::Debug, text)));
-        }
+        let Some(line) = line() else {
+            return;
+        };
+        let severity = match is_prominent {
+            true => line.severity,
+            false => Severity::Debug,
+        };
+        let logged = match self.logs_details {
+            true => &line.details,
+            false => &line.public,
+        };
+        let private = format!("{}{}", line.details, line.suffix);
+        let notifier = &self.cx.commands.notifier;
+        notifier.report_apart(self.cx.config.token, severity, logged, &private);
     }
 }
 
@@ -127,20 +187,36 @@ mod tests {
     fn lines_over_the_limit_are_counted_in_one_summary() {
         let node = Fixture::new();
         let mut logger = Logger::new(node.cx());
-        for number in 1..=LINES_PER_S + 7 {
-            logger.routine(999, || Some((Severity::Info, format!("line {number}."))));
-        }
-        logger.routine(1_000, || Some((Severity::Info, "next second".to_owned())));
+        let mut hold_back = |now, sequence| {
+            let from = Token(1);
+            logger.news(
+                now,
+                &News::HeldBack { from, sequence },
+                &Removals::default(),
+            );
+        };
+        let limit = u64::from(LINES_PER_S);
+        (1..=limit + 7).for_each(|sequence| hold_back(999, sequence));
+        hold_back(1_000, 0);
         logger.advance(2_000);
-        let [last, dropped] =
-            [LINES_PER_S, LINES_PER_S + 1].map(|number| format!("line {number}."));
-        let counts = [
-            &*last,
-            &*dropped,
-            ": 7 more lines",
-            "more lines",
-            "next second",
-        ];
+        let [last, dropped] = [limit, limit + 1].map(|sequence| format!("(1:{sequence})"));
+        let counts = [&*last, &*dropped, ": 7 more lines", "more lines", "(1:0)"];
         assert_eq!(counts.map(|text| node.lines_with(text)), [1, 0, 1, 1, 1]);
+    }
+
+    #[test]
+    fn only_an_open_demonstration_logs_details() {
+        let node = Fixture::new();
+        let token = crate::config::TokenHash::of(&"t".repeat(32));
+        for (chain_id, http_token, expected) in [
+            (DEVELOPMENT_CHAIN, None, true),
+            (DEVELOPMENT_CHAIN, token, false),
+            (8_453, None, false),
+        ] {
+            let mut cx = Context::clone(&node.cx());
+            let config = Arc::make_mut(&mut cx.config);
+            (config.chain_id, config.http_token) = (chain_id, http_token);
+            assert_eq!(Logger::new(cx.into()).logs_details, expected);
+        }
     }
 }

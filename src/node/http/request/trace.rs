@@ -25,10 +25,11 @@ pub(crate) fn follow(
     let traced = context(request.headers()).map(|context| {
         let (trace_id, parent_id) = (context.trace(), context.parent());
         let method = truncate(request.method().as_str(), 20);
-        // Operators read the log, and an app's path may hold the name of a counter.
+        // Hosts read the log, and the rest of a path may hold the name of a counter.
+        let route = request.uri().path().split('/').nth(1).unwrap_or_default();
         let line = match request.extensions().get::<Client>().and_then(|it| it.app) {
             Some(_) => format!("{method} of an app"),
-            None => format!("{method} {}", truncate(request.uri().path(), 80)),
+            None => format!("{method} /{}", truncate(route, 80)),
         };
         // The span has the highest level, so that no log filter removes the ids.
         (tracing::error_span!("request", trace_id, parent_id), line)
