@@ -32,6 +32,15 @@ pub struct Anchored {
     pub term: Term,
 }
 
+/// How much of the daily gas budget an anchor may use.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Urgency {
+    /// It leaves half of the budget to elections and renewals.
+    Routine,
+    /// It may use all of it, because writes are about to pause.
+    Late,
+}
+
 /// Why the anchor contract cannot be used, or why an anchor was not recorded.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
@@ -65,8 +74,8 @@ pub enum AnchorError {
     },
     /// The anchor would leave less than half of the daily gas budget.
     #[error(
-        "wallet {wallet} keeps the last half of its daily gas budget for elections and renewals, so it cannot pay for \
-         an anchor. Wait for the budget to refill, raise --gas-budget, or anchor less often"
+        "wallet {wallet} keeps the last half of its daily gas budget for elections and renewals, so this anchor waits \
+         until it is nearly overdue. Raise --gas-budget, or anchor less often"
     )]
     BudgetReserved {
         /// The node's wallet.
@@ -164,6 +173,7 @@ impl AnchorContract {
         wallet: &Wallet,
         checkpoint: &Checkpoint,
         signatures: &[Signature],
+        urgency: Urgency,
     ) -> Result<Sent, AnchorError> {
         let call = abi::anchorCall {
             checkpoint: encode(checkpoint),
@@ -175,9 +185,15 @@ impl AnchorContract {
         let ballots = 2 * signatures.len() as u64;
         self.check_balance(wallet.address(), &request, ballots)
             .await?;
-        let sending = wallet.send_with(self.chain.network(), &request, Policy::Optional, &|_| {});
+        let policy = match urgency {
+            Urgency::Routine => Policy::Optional,
+            Urgency::Late => Policy::Late,
+        };
+        let sending = wallet.send_with(self.chain.network(), &request, policy, &|_| {});
         let receipt = sending.await.map_err(|why| match why {
-            ChainError::OverBudget { wallet, .. } => AnchorError::BudgetReserved { wallet },
+            ChainError::OverBudget { wallet, .. } if urgency == Urgency::Routine => {
+                AnchorError::BudgetReserved { wallet }
+            }
             other => other.into(),
         })?;
         let logs = receipt.logs.iter().filter(|log| log.address == to);

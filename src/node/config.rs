@@ -290,7 +290,7 @@ impl Resolver<'_> {
         let backup = self.backup();
         let log_level = self.log_level();
         let log_json = self.choice("log-format", [("json", true), ("text", false)]);
-        let trades = self.trades();
+        let trades = self.trades(chain_id);
         let initial_credit = self.initial_credit();
         let snapshot_after_bytes = self.snapshot_after_bytes();
         let peers = self.peers(base);

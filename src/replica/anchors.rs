@@ -321,7 +321,9 @@ impl Anchors {
         conflict: bool,
     ) -> AnchorState {
         let overdue = self.schedule.is_overdue(now);
-        let pause = (overdue && self.options.pause).then_some(OVERDUE);
+        // Level 1 has no anchors, so a pause would never end.
+        let can_anchor = self.sender.log.feature_level() >= FeatureLevel::V2;
+        let pause = (overdue && self.options.pause && can_anchor).then_some(OVERDUE);
         let pause = conflict.then_some(CONFLICT).or(pause);
         self.fence.pause_writes(pause);
         self.fence.set_anchor_conflict(conflict);

@@ -602,7 +602,15 @@ async fn an_anchor_contract_is_deployed_and_shown() -> Result<()> {
     let said = done(&world, Some(1), &["contract", "deploy-anchor", "--yes"]).await?;
     let address = said.lines().find_map(|line| line.strip_prefix("anchor "));
     let address = address.with_context(|| said.clone())?.trim();
-    let shown = done(&world, None, &["contract", "anchor", address, "--json"]).await?;
+    refused(
+        &world,
+        None,
+        &["contract", "anchor", address],
+        &["nothing is anchored"],
+    )
+    .await?;
+    let any_age = ["contract", "anchor", address, "--json", "--max-age", "any"];
+    let shown = done(&world, None, &any_age).await?;
     ensure!(
         printed(&shown)?.get("anchor") == Some(&Value::Null),
         "{shown}"

@@ -43,7 +43,8 @@ impl Resolver<'_> {
         let is_absent = contract.is_none() && self.faults.len() == faults;
         let interval_ms =
             self.milliseconds_in("anchor-interval", INTERVAL_MIN_MS..=INTERVAL_MAX_MS);
-        let pause = self.flag("anchor-pause").is_some();
+        let given_pause = self.choice("anchor-pause", [("true", true), ("false", false)]);
+        let pause = given_pause == Some(true);
         let reserve = self.flag("anchor-reserve").is_some();
         for (origin, is_set) in [
             ("--anchor-interval", interval_ms.is_some()),
@@ -63,6 +64,9 @@ impl Resolver<'_> {
             let problem = "with --anchor-pause it would stop writes while the wallet can still pay for anchors";
             self.reject("--anchor-reserve", problem, "remove one of the two");
         }
+        let pauses_by_default = !is_absent && !reserve && chain_id != Some(DEVELOPMENT_CHAIN);
+        self.list_default("anchor-pause", &pauses_by_default.to_string());
+        let pause = given_pause.unwrap_or(pauses_by_default);
         let interval_ms = interval_ms.unwrap_or(INTERVAL_DEFAULT_MS);
         let (delay_ms, request_interval_ms) = match chain_id {
             Some(DEVELOPMENT_CHAIN) if self.is_given("gas-budget") => (0, REQUEST_INTERVAL_MS),
@@ -102,7 +106,7 @@ mod tests {
         let default = resolve(&[CONTRACT, ("chain-id", "1")]).unwrap().unwrap();
         assert_eq!(
             (default.interval_ms, default.overdue_ms, default.pause),
-            (3_600_000, 7_380_000, false)
+            (3_600_000, 7_380_000, true)
         );
         let set = resolve(&[
             CONTRACT,
@@ -115,6 +119,25 @@ mod tests {
             (default.request_interval_ms, set.request_interval_ms),
             (900_000, 1_000)
         );
+    }
+
+    #[test]
+    fn a_real_chain_pauses_writes_and_asks_before_trades_unless_an_option_says_otherwise() {
+        let real = ("chain-id", "8453");
+        for (pairs, pauses, asks) in [
+            (&[CONTRACT][..], false, false),
+            (&[CONTRACT, real], true, true),
+            (&[CONTRACT, real, ("anchor-pause", "no")], false, true),
+            (&[CONTRACT, real, ("anchor-reserve", "true")], false, true),
+            (&[CONTRACT, real, ("trades", "auto")], true, false),
+        ] {
+            let options = Options::resolve(&said(pairs), &none).unwrap();
+            let found = (
+                options.anchor.unwrap().pause,
+                options.config.trades.owner_decides,
+            );
+            assert_eq!(found, (pauses, asks), "{pairs:?}");
+        }
     }
 
     #[test]

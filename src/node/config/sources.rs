@@ -153,6 +153,14 @@ impl Resolver<'_> {
         self.value(name).filter(|value| !value.text.is_empty())
     }
 
+    /// Lists a default that depends on other options, for `--print-config` and the audit.
+    pub(super) fn list_default(&mut self, name: &str, text: &str) {
+        if self.origins.iter().all(|it| it.0 != name) && !self.is_left_to_host(name) {
+            self.origins
+                .push((name.to_owned(), text.to_owned(), "default".to_owned()));
+        }
+    }
+
     /// Whether the option has a value from the user. Its errors are reported when it is read.
     pub(super) fn is_given(&self, name: &str) -> bool {
         self.args.0.contains_key(name)

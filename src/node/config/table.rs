@@ -36,7 +36,8 @@ pub const OPTION_GROUPS: &[(&str, &[OptionSpec])] = &[
         option("rpc-ca", "SYNOD_RPC_CA", PathOrContent, "PATH", "PEM root certificates for the endpoints")
             .described_default("built-in roots"),
         option("confirmations", "SYNOD_CONFIRMATIONS", Integer, "BLOCKS",
-            "Blocks before a membership change, or an election by three of five voters, takes effect").described_default("12 (chain 31337: 0)"),
+            "Blocks before a membership change takes effect, or an election by three of five voters, or from level 6 by two of three")
+            .described_default("12 (chain 31337: 0)"),
         option("stale-after", "SYNOD_STALE_AFTER", Duration, "SECONDS",
             "Send no transactions while the newest block is older").described_default("300 (chain 31337: never)"),
         option("gas-budget", "SYNOD_GAS_BUDGET", Text, "ETHER", "Most that transactions may cost per day; refills gradually")
@@ -46,7 +47,7 @@ pub const OPTION_GROUPS: &[(&str, &[OptionSpec])] = &[
         option("anchor-interval", "SYNOD_ANCHOR_INTERVAL", Duration, "SECONDS",
             "Time between anchors while the log grows").described_default("1h"),
         option("anchor-pause", "SYNOD_ANCHOR_PAUSE", Boolean, "BOOL", "Refuse writes while an anchor is overdue")
-            .default("false"),
+            .described_default("true (chain 31337, or with --anchor-reserve: false)"),
         option("anchor-reserve", "SYNOD_ANCHOR_RESERVE", Boolean, "BOOL", "Hold back routine anchors while gas is low")
             .default("false"),
     ]),
@@ -138,7 +139,8 @@ pub const OPTION_GROUPS: &[(&str, &[OptionSpec])] = &[
             "Copies of each JOIN and COORDINATOR message").described_default("3"),
     ]),
     ("Trades and the log", &[
-        option("trades", "SYNOD_TRADES", Word, "MODE", "auto accepts offers; ask waits for the owner").default("auto"),
+        option("trades", "SYNOD_TRADES", Word, "MODE", "auto accepts offers; ask waits for the owner")
+            .described_default("ask (chain 31337: auto)"),
         option("offer-ttl", "SYNOD_OFFER_TTL", Duration, "SECONDS", "Lifetime of this node's offers, at most 600")
             .described_default("30"),
         option("message-retry-count", "DS_MESSAGE_RETRY_COUNT", Integer, "COUNT",

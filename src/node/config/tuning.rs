@@ -1,6 +1,7 @@
 //! Options that tune failure detection, elections, trades and the replicated log.
 
 use super::Fault;
+use super::development::DEVELOPMENT_CHAIN;
 use super::resolver::Resolver;
 use synod_cluster::Settings as Timing;
 use synod_ledger::{OFFER_TTL_MAX_MS, Settings as TradeSettings};
@@ -38,7 +39,7 @@ impl Resolver<'_> {
         timing
     }
 
-    pub(super) fn trades(&mut self) -> TradeSettings {
+    pub(super) fn trades(&mut self, chain_id: Option<u64>) -> TradeSettings {
         let mut trades = TradeSettings::default();
         if let Some(delay) = self.milliseconds("message-retry-delay") {
             trades.resend_ms = delay;
@@ -49,9 +50,11 @@ impl Resolver<'_> {
         if let Some(ttl) = self.milliseconds_in("offer-ttl", 1_000..=OFFER_TTL_MAX_MS) {
             trades.offer_ttl_ms = ttl;
         }
-        if let Some(asks) = self.choice("trades", [("auto", false), ("ask", true)]) {
-            trades.owner_decides = asks;
-        }
+        // With `auto`, any member can buy all of this node's credits.
+        let asks_by_default = chain_id != Some(DEVELOPMENT_CHAIN);
+        let asks = self.choice("trades", [("auto", false), ("ask", true)]);
+        self.list_default("trades", if asks_by_default { "ask" } else { "auto" });
+        trades.owner_decides = asks.unwrap_or(asks_by_default);
         trades
     }
 

@@ -7,8 +7,8 @@ use futures_util::future::BoxFuture;
 use std::io;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use synod_api::types::TraceEvent;
-use synod_chain::anchor::AnchorContract;
+use synod_api::types::{AnchorStatus, TraceEvent};
+use synod_chain::anchor::{AnchorContract, Urgency};
 use synod_chain::{Chain, ChainError, Sent, Wallet, urgent};
 use synod_proof::{Checkpoint, Signature};
 use synod_replica::{Contracts, ElectError, Genesis, Transaction};
@@ -63,6 +63,15 @@ pub(crate) struct OnChain {
     pub wallet: Arc<Wallet>,
     pub anchors: Option<AnchorContract>,
     pub metrics: Arc<Metrics>,
+}
+
+/// An anchor is due after one interval, and overdue after two. It counts as late halfway between them, so that it is
+/// mined before writes pause.
+fn urgency(anchor: &AnchorStatus) -> Urgency {
+    match anchor.unanchored_s.saturating_mul(2) >= anchor.interval_s.saturating_mul(3) {
+        true => Urgency::Late,
+        false => Urgency::Routine,
+    }
 }
 
 impl Contracts for OnChain {
@@ -125,7 +134,13 @@ impl Contracts for OnChain {
     ) -> BoxFuture<'a, Result<(), String>> {
         Box::pin(async move {
             let contract = self.anchors.as_ref().ok_or("no anchor contract is set")?;
-            let sent = contract.send(&self.wallet, checkpoint, signatures).await;
+            let urgency = self
+                .metrics
+                .anchor()
+                .map_or(Urgency::Routine, |it| urgency(&it));
+            let sent = contract
+                .send(&self.wallet, checkpoint, signatures, urgency)
+                .await;
             let (sent, size) = (sent.map_err(|why| why.to_string())?, checkpoint.size);
             tracing::info!(tx = %sent.tx, block = sent.block, gas = sent.gas_used, "anchored the first {size} log entries");
             Ok(())

@@ -3,6 +3,7 @@
 use crate::common::{Kms, Node, certificate, deploy, dev, devchain, registered, session, url};
 use crate::released::deploy_released;
 use std::collections::BTreeMap;
+use synod_chain::anchor::Urgency;
 use synod_chain::anchor::{self, AnchorContract, AnchorError};
 use synod_chain::governance::{Decision, decide};
 use synod_chain::{Budget, Chain, ChainError, Wallet};
@@ -53,7 +54,7 @@ async fn the_released_membership_contract_gets_anchors_that_can_be_read_at_any_b
     let mut blocks = Vec::new();
     for size in [10, 11] {
         let (checkpoint, signatures) = signed(&chain, size, &nodes[1..]);
-        let sent = contract.send(&nodes[0].wallet, &checkpoint, &signatures);
+        let sent = contract.send(&nodes[0].wallet, &checkpoint, &signatures, Urgency::Routine);
         let block = chain.block(sent.await.unwrap().block).await.unwrap();
         blocks.push((block.unwrap(), checkpoint));
     }
@@ -76,7 +77,9 @@ async fn a_rejected_anchor_names_its_reason_and_costs_nothing() {
     let wallet = dev(4);
     let send = async |size, signers: &[Node]| {
         let (checkpoint, signatures) = signed(&chain, size, signers);
-        contract.send(&wallet, &checkpoint, &signatures).await
+        contract
+            .send(&wallet, &checkpoint, &signatures, Urgency::Routine)
+            .await
     };
     send(10, &nodes).await.unwrap();
     let balance = chain.balance_wei(wallet.address()).await.unwrap();
@@ -116,7 +119,7 @@ async fn only_the_anchor_contract_of_this_cluster_is_accepted() {
 }
 
 #[tokio::test]
-async fn anchors_stop_at_half_of_the_budget_and_an_election_still_succeeds() {
+async fn only_late_anchors_and_elections_use_the_last_half_of_the_budget() {
     let running = devchain(None).await;
     let chain = deploy(&url(&running), &Kms::new()).await;
     let (nodes, contract) = cluster(&chain).await;
@@ -129,7 +132,10 @@ async fn anchors_stop_at_half_of_the_budget_and_an_election_still_succeeds() {
     let mut refused = None;
     for size in 1..100 {
         let (checkpoint, signatures) = signed(&chain, size, &nodes[..2]);
-        if let Err(why) = contract.send(wallet, &checkpoint, &signatures).await {
+        if let Err(why) = contract
+            .send(wallet, &checkpoint, &signatures, Urgency::Routine)
+            .await
+        {
             refused = Some((size, why));
             break;
         }
@@ -141,6 +147,20 @@ async fn anchors_stop_at_half_of_the_budget_and_an_election_still_succeeds() {
     assert!(wallet.left_today().unwrap() >= wei_a_day / 2);
     let elected = certificate(&chain, 2, Token(2), &[&nodes[0], &nodes[1]]).await;
     chain.elect(wallet, &elected, &[]).await.unwrap();
+    let mut late = 0;
+    let why = loop {
+        let (checkpoint, signatures) = signed(&chain, 100 + late, &nodes[..2]);
+        match contract
+            .send(wallet, &checkpoint, &signatures, Urgency::Late)
+            .await
+        {
+            Ok(_) => late += 1,
+            Err(why) => break why,
+        }
+        assert!(late < 100, "the budget has no limit");
+    };
+    let is_spent = matches!(why, AnchorError::Chain(ChainError::OverBudget { .. }));
+    assert!(late > 0 && is_spent, "{late} anchors, then {why}");
 }
 
 #[tokio::test]
@@ -156,13 +176,17 @@ async fn an_anchor_leaves_enough_ether_for_a_registration_and_an_election() {
     let (checkpoint, signatures) = signed(&chain, 1, &nodes[..2]);
 
     decide(&chain, &dev(0), &payment).await.unwrap();
-    let refused = contract.send(&wallet, &checkpoint, &signatures).await;
+    let refused = contract
+        .send(&wallet, &checkpoint, &signatures, Urgency::Routine)
+        .await;
     assert!(
         matches!(refused, Err(AnchorError::BalanceReserved { .. })),
         "{refused:?}"
     );
     decide(&chain, &dev(0), &payment).await.unwrap();
-    let sent = contract.send(&wallet, &checkpoint, &signatures).await;
+    let sent = contract
+        .send(&wallet, &checkpoint, &signatures, Urgency::Routine)
+        .await;
     sent.unwrap();
 }
 

@@ -241,7 +241,12 @@ async fn a_contract_on_the_development_chain_checks_receipts_against_the_anchor(
 
     let receipts = receipts();
     let (wallet, signed) = (dev(0), &receipts[0].signed);
-    let sent = anchors.send(&wallet, &signed.checkpoint, &signed.signatures);
+    let sent = anchors.send(
+        &wallet,
+        &signed.checkpoint,
+        &signed.signatures,
+        Urgency::Routine,
+    );
     sent.await.unwrap();
     for mut receipt in receipts {
         let accepted = check(&receipt).await;

@@ -55,6 +55,8 @@ pub(crate) enum Policy {
     Election,
     /// Like `Routine`, but it must leave half of the daily budget to the others, and its fee stays near the market's.
     Optional,
+    /// Like `Optional`, but it may use the whole budget.
+    Late,
     /// A person approved these terms. Exactly one transaction is signed.
     #[cfg_attr(not(feature = "operator"), expect(dead_code))]
     Approved { quote: Quote, nonce: u64 },
@@ -64,7 +66,8 @@ impl Policy {
     /// Whether a replacement may offer these fees. Without a cap, a host that drops optional transactions could drive
     /// their fee up until the budget refuses them all, and then release the dearest.
     fn may_raise_to(self, fees: Fees, market: Fees) -> bool {
-        self != Self::Optional || fees.max <= market.max.saturating_mul(OPTIONAL_FEE_FACTOR_MAX)
+        !matches!(self, Self::Optional | Self::Late)
+            || fees.max <= market.max.saturating_mul(OPTIONAL_FEE_FACTOR_MAX)
     }
 }
 
@@ -129,7 +132,10 @@ impl<'a> Sender<'a> {
                     let likely = previous == Some(Refusal::NonceUsed)
                         && matches!(
                             self.policy,
-                            Policy::Routine | Policy::Registration | Policy::Optional
+                            Policy::Routine
+                                | Policy::Registration
+                                | Policy::Optional
+                                | Policy::Late
                         );
                     let timeout = if likely {
                         self.network.pace.give_up
@@ -279,6 +285,7 @@ impl<'a> Sender<'a> {
                 Policy::Routine
                 | Policy::Registration
                 | Policy::Election
+                | Policy::Late
                 | Policy::Approved { .. } => state.budget.reserve(unix_s(), nonce, most_wei),
             };
             reserved.map_err(|(needed, left)| ChainError::OverBudget {
@@ -395,9 +402,11 @@ impl<'a> Sender<'a> {
                 return PAUSE.min(REGISTRATION_PAUSE + REGISTRATION_PAUSE_STEP * steps);
             }
             Policy::Election => ELECTION_PAUSE,
-            Policy::Routine | Policy::Registration | Policy::Optional | Policy::Approved { .. } => {
-                PAUSE
-            }
+            Policy::Routine
+            | Policy::Registration
+            | Policy::Optional
+            | Policy::Late
+            | Policy::Approved { .. } => PAUSE,
         };
         FIRST_PAUSES.get(round).copied().unwrap_or(steady)
     }
