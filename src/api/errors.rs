@@ -81,6 +81,9 @@ faults! {
     BAD_UPGRADE "bad-upgrade" 400 "Bad upgrade":
         "The body of POST /upgrade does not name a feature level.",
         "Send {\"level\": 2}. `supported_level` in GET /upgrade is the highest level that the voters support.";
+    BAD_RECOVERY "bad-recovery" 400 "Bad recovery":
+        "The body of POST /recovery is not valid.",
+        "Send no body, or {\"discard_newer_writes\": true}.";
     BAD_BACKUP "bad-backup" 400 "Bad backup":
         "The backup is damaged, was changed, or belongs to another cluster or app. Nothing was restored.",
         "Restore an unchanged file that synod snapshot save wrote for this cluster.";
@@ -166,6 +169,9 @@ faults! {
     NOTHING_TO_ACCEPT "nothing-to-accept" 409 "Nothing to accept":
         "This node is not waiting for its owner to accept data loss.",
         "No action is needed. GET /status shows what the node is waiting for.";
+    NEWER_BACKUP "newer-backup" 409 "A backup may be newer":
+        "A scheduled backup has writes that the remaining logs lack, or the backups cannot be listed. Nothing was changed.",
+        "Restore the backup instead. To discard its writes, send {\"discard_newer_writes\": true}.";
     APP_DECISION_REFUSED "app-decision-refused" 409 "Decision about an application refused":
         "The decision does not have the next number, or the cluster has no room for it. Nothing was changed.",
         "Check GET /apps, and sign a new decision.";

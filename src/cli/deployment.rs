@@ -241,6 +241,12 @@ fn is_receipt(path: &str) -> bool {
 fn supply_chain(line: &mut Line<'_>, folder: &Published) -> Result<()> {
     line.add("contract", folder.contract());
     line.add("anchor-contract", folder.anchor_contract());
+    if line.lacks("max-age") {
+        line.add(
+            "max-age",
+            folder.anchor_age_max_s().map(|it| format!("{it}s")),
+        );
+    }
     line.add("chain-id", folder.chain_id());
     // A nonce asks for a fresh answer, which a retired release must not give.
     let is_for_receipt = !line.is_given("nonce") && line.text("what").is_some_and(is_receipt);

@@ -2,6 +2,7 @@
 
 mod adoption;
 mod before_restart;
+mod level;
 mod quota_request;
 mod restoring;
 
@@ -94,6 +95,7 @@ impl Run<'_> {
             Step::AwaitDelay => return self.await_delay().await,
             Step::AwaitClients => return self.await_clients().await,
             Step::AwaitKms => return self.await_kms_for_all().await,
+            Step::RaiseLevel(level) => return self.raise_level(level).await,
             Step::AwaitRefunds => return self.await_refunds().await,
             Step::Create(node) => return self.create(node).await,
             Step::Start(node) => return self.start(node).await,

@@ -1,14 +1,16 @@
 //! Names the settings that an upgrade changes. They are all in the compose file, so none is a secret.
 
 use super::cluster::Cluster;
+use super::journal::{Folder, Journal};
 use super::provider::COMPOSE_JSON;
 use anyhow::Result;
-use serde_json::Value;
+use serde_json::{Value, json};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// The compose file when all nodes last served. The other copy changes as soon as an upgrade begins.
 const SERVED: &str = "work/served-compose.json";
 const DOCKER_FILE: &str = "docker_compose_file";
+const CONTAINER: &str = "the container's settings";
 /// A longer value, such as a certificate or a script, is not shown.
 const VALUE_LEN_MAX: usize = 120;
 
@@ -25,11 +27,26 @@ pub(super) fn record_served(cluster: &Cluster<'_>) -> Result<()> {
     json.map_or(Ok(()), |it| cluster.folder.write(SERVED, &it))
 }
 
+/// The compose file with which all nodes last served, if they ever have.
+pub(super) fn served(folder: &Folder, journal: &Journal) -> Result<Option<String>> {
+    let json = folder.read(SERVED)?.or(folder.read(COMPOSE_JSON)?);
+    Ok(json.filter(|_| journal.served.is_some()))
+}
+
+/// Whether two compose files have the same image, options and policy. A provider may rewrite the rest.
+pub(super) fn has_same_options(one: &str, other: &str) -> bool {
+    let [one, other] = [one, other].map(|json| {
+        let keys: Value = serde_json::from_str(json).unwrap_or_default();
+        let mut all = settings(&json!({ DOCKER_FILE: keys[DOCKER_FILE] }).to_string());
+        all.remove(CONTAINER);
+        all
+    });
+    one == other
+}
+
 /// One line for each difference between what the nodes last served and what they will run.
 pub(super) fn describe(cluster: &Cluster<'_>) -> Result<Vec<String>> {
-    let (folder, new) = (cluster.folder, cluster.release.as_ref());
-    let old = folder.read(SERVED)?.or(folder.read(COMPOSE_JSON)?);
-    let both = old.zip(new).filter(|_| cluster.journal.served.is_some());
+    let both = served(cluster.folder, &cluster.journal)?.zip(cluster.release.as_ref());
     Ok(both.map_or_else(Vec::new, |(old, new)| differences(&old, &new.json)))
 }
 
@@ -62,7 +79,7 @@ fn settings(json: &str) -> BTreeMap<String, String> {
         } else if let Some((name, value)) = line.split_once(" = ") {
             all.insert(format!("{table}{name}"), value.to_owned());
         } else {
-            let rest = all.entry("the container's settings".to_owned());
+            let rest = all.entry(CONTAINER.to_owned());
             rest.or_default().extend([line, "\n"]);
         }
     }

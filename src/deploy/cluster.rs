@@ -179,6 +179,7 @@ impl Cluster<'_> {
             served_gateways: served.map(|it| it.gateways.clone()).unwrap_or_default(),
             quota_changes: quotas::changes(self.spec, &self.journal, self.journal.quota_bytes),
             has_leader: leader.is_some(),
+            levels: nodes::levels(leader.as_ref()).await,
             ..Facts::default()
         };
         let mut tokens = Vec::new();

@@ -90,11 +90,16 @@ pub(super) struct Spec {
     /// The name of the application whose CVMs this describes, in place of the nodes'.
     pub application: Option<String>,
     pub settings: Vec<Setting>,
+    /// The file has `anchor-reserve`, but `settings` has `anchor-pause` in its place.
+    pub replaces_reserve: bool,
     /// Keys that replace those of `app-compose.json`. Null removes one.
     pub compose_keys: BTreeMap<String, Value>,
     pub simulator: Simulator,
     /// About values that are valid, but probably not what was meant.
     pub warnings: Vec<String>,
+    /// Unsafe choices that the file does not name. Only `synod deploy` refuses them, so that other commands can still
+    /// read the file of an earlier release.
+    pub omissions: Vec<String>,
 }
 
 #[derive(Clone, Default)]
@@ -157,6 +162,12 @@ impl Spec {
             .as_str()
     }
 
+    /// A duration in `[options]`, `[policy]` or `[backup]`.
+    pub(super) fn seconds(&self, name: &str) -> Option<u64> {
+        let duration = synod_input::duration(self.setting(name)?);
+        duration.ok().map(|it| it.as_secs())
+    }
+
     /// Whether the nodes' policy admits any TCB status that the contract refuses by default.
     pub(super) fn admits_outdated_hosts(&self) -> bool {
         let mut statuses = self
@@ -196,6 +207,7 @@ pub(super) fn parse(bytes: &[u8]) -> Result<Spec> {
         text: &text,
         mistakes: Default::default(),
         warnings: Default::default(),
+        omissions: Default::default(),
     };
     let table = toml::de::DeTable::parse(&text).map_err(|why| {
         let line = source.line(why.span().map_or(0, |span| span.start));
@@ -207,7 +219,12 @@ pub(super) fn parse(bytes: &[u8]) -> Result<Spec> {
     let spec = provider.map(|provider| read(top, provider));
     let mut warnings = source.warnings.take();
     warnings.extend(spec.as_ref().and_then(tolerance::warning));
-    let spec = spec.map(|spec| Spec { warnings, ..spec });
+    let omissions = source.omissions.take();
+    let spec = spec.map(|spec| Spec {
+        warnings,
+        omissions,
+        ..spec
+    });
     let mut mistakes = source.mistakes.take();
     mistakes.sort();
     let lines = mistakes
@@ -285,6 +302,10 @@ fn read_hardware(top: &mut Section<'_>, spec: &mut Spec) {
         .optional("compose-keys", |it| serde_json::from_str(it))
         .unwrap_or_default();
     read_tcb_grace(top, spec);
+    // `delay = 24` would give new code the keys after 24 seconds.
+    if let Some(why) = top.lacks_unit("delay") {
+        top.omit("delay", &why);
+    }
     let root = spec
         .settings
         .iter()

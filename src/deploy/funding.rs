@@ -2,16 +2,19 @@
 //!
 //! The leader pays for all anchors, and any node can lead for months. So each wallet is measured as the leader's.
 
-use super::file::{FUND_DEFAULT_WEI, Fund, LIFETIME_S, Spec};
-use super::plan::{Facts, Step};
+use super::file::{DEVELOPMENT_CHAIN, FUND_DEFAULT_WEI, Fund, LIFETIME_S, Spec};
+use super::plan::{Facts, NodeFacts, Step};
 use anyhow::{Result, ensure};
 use synod_chain::{Rates, in_ether};
 use synod_wire::Address;
 
 /// What `--top-up` pays for.
 pub(super) const TOP_UP_DAYS: u64 = 90;
-/// `anchor-reserve` in a cluster with less than this would soon stop its anchors.
-const RESERVE_DAYS_MIN: u64 = 30;
+/// With `anchor-pause`, an empty wallet stops writes. So each must last this long when the option is turned on.
+const PAUSE_DAYS_MIN: u64 = 30;
+const PAUSE_DAYS_MIN_IN_DEVELOPMENT: u64 = 1;
+/// The nodes' default for `gas-budget`: 0.1 ether.
+const BUDGET_DEFAULT_WEI: u128 = 10_u128.pow(17);
 /// `--yes` confirms at most 1 ether for a node if the endpoints' fees decide the amount.
 const UNATTENDED_WEI_MAX: u128 = 10_u128.pow(18);
 const ANCHOR_INTERVAL_DEFAULT_S: u64 = 3_600;
@@ -26,10 +29,7 @@ pub(super) struct Upkeep {
 
 impl Upkeep {
     pub(super) fn new(spec: &Spec, rates: &Rates) -> Self {
-        let seconds = |name| {
-            let duration = synod_input::duration(spec.setting(name)?);
-            duration.ok().map(|it| it.as_secs())
-        };
+        let seconds = |name| spec.seconds(name);
         let interval_s = seconds("anchor-interval").unwrap_or(ANCHOR_INTERVAL_DEFAULT_S);
         let lifetime_s = seconds("max-age-s").map_or(LIFETIME_S, |it| it.min(LIFETIME_S));
         let renewals_wei = rates.renewals_wei(1, lifetime_s);
@@ -98,18 +98,58 @@ pub(super) fn top_ups(
     payments.collect()
 }
 
-/// A new cluster holds back anchors only if it is funded for that.
-pub(super) fn check_reserve(spec: &Spec, facts: &Facts, upkeep: &Upkeep) -> Result<()> {
-    let keeps_reserve = spec.setting("anchor-reserve").map(synod_input::boolean);
-    // Once a node has its funds, a rise of the fees must not block the rest of the deployment.
-    let is_new = !facts.has_data && facts.nodes.values().all(|it| it.wallet.is_none());
+/// Fails if `anchor-pause` would soon stop writes, because a leader's budget or wallet cannot pay for the anchors.
+pub(super) fn check_pause(
+    spec: &Spec,
+    facts: &Facts,
+    steps: &[Step],
+    upkeep: &Upkeep,
+) -> Result<()> {
+    // Once a node has the option, a rise of the fees must not block the rest of the deployment.
+    if facts
+        .nodes
+        .values()
+        .any(|it| it.is_current && it.wallet.is_some())
+    {
+        return Ok(());
+    }
+    let budget_wei = spec.setting("gas-budget").and_then(synod_chain::ether);
+    let needed_wei = upkeep.leader_day_wei.saturating_mul(2);
     ensure!(
-        !(is_new && matches!(keeps_reserve, Some(Ok(true))))
-            || upkeep.lasts(spec.fund_wei, RESERVE_DAYS_MIN),
-        "`fund` lasts less than {RESERVE_DAYS_MIN} days at today's fees, so anchor-reserve would soon stop the anchors. \
-         Write fund = \"{TOP_UP_DAYS}d\", or remove anchor-reserve"
+        budget_wei.unwrap_or(BUDGET_DEFAULT_WEI) >= needed_wei,
+        "at today's fees the anchors need more than their half of `gas-budget`, and writes stop without anchors. Raise \
+         gas-budget in [options] to more than {} ether, or set a longer anchor-interval",
+        in_ether(needed_wei)
     );
+    let days = match spec.chain_id {
+        DEVELOPMENT_CHAIN => PAUSE_DAYS_MIN_IN_DEVELOPMENT,
+        _ => PAUSE_DAYS_MIN,
+    };
+    for (&node, it) in &facts.nodes {
+        let advice = match spec.nodes[&node].owner {
+            _ if steps.contains(&Step::Adopt(node)) => format!("Write fund = \"{TOP_UP_DAYS}d\""),
+            None => "Pass --top-up".to_owned(),
+            Some(_) => format!("Send it ether with `synod contract fund {node}`"),
+        };
+        ensure!(
+            balance_after(spec, steps, node, it).is_none_or(|wei| upkeep.lasts(wei, days)),
+            "at today's fees node {node} could pay for the anchors of less than {days} days, and writes stop without \
+             anchors. {advice}"
+        );
+    }
     Ok(())
+}
+
+/// What the node's wallet holds once the steps are taken. `None` if the node does not show its wallet.
+fn balance_after(spec: &Spec, steps: &[Step], node: u64, facts: &NodeFacts) -> Option<u128> {
+    if steps.contains(&Step::Adopt(node)) && !facts.is_funded {
+        return Some(spec.fund_wei);
+    }
+    let added_wei = steps.iter().find_map(|step| match *step {
+        Step::TopUp { node: to, wei, .. } if to == node => Some(wei),
+        _ => None,
+    });
+    Some(facts.wallet?.1.saturating_add(added_wei.unwrap_or(0)))
 }
 
 /// Refuses a large amount that neither the file states nor a person has seen.
@@ -134,19 +174,11 @@ pub(super) fn check_unattended(spec: &Spec, steps: &[Step]) -> Result<()> {
 pub(super) fn describe(spec: &Spec, facts: &Facts, steps: &[Step], upkeep: &Upkeep) -> Vec<String> {
     let (mut lines, mut lacking_wei) = (Vec::new(), 0_u128);
     for (&node, it) in &facts.nodes {
-        let added_wei = steps.iter().find_map(|step| match *step {
-            Step::TopUp { node: to, wei, .. } if to == node => Some(wei),
-            _ => None,
-        });
-        let balance_wei = match it.wallet {
-            _ if steps.contains(&Step::Adopt(node)) && !it.is_funded => spec.fund_wei,
-            Some((_, held_wei)) => held_wei.saturating_add(added_wei.unwrap_or(0)),
-            None => {
-                lines.push(format!(
-                    "node {node}: unknown, so it gets no top-up. It must answer, and be adopted"
-                ));
-                continue;
-            }
+        let Some(balance_wei) = balance_after(spec, steps, node, it) else {
+            lines.push(format!(
+                "node {node}: unknown, so it gets no top-up. It must answer, and be adopted"
+            ));
+            continue;
         };
         let (ether, days) = (in_ether(balance_wei), upkeep.describe(balance_wei));
         lines.push(format!("node {node}: {ether} ether, {days}"));

@@ -3,9 +3,9 @@
 use anyhow::{Context, Result};
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
-use std::fs::{DirBuilder, File};
+use std::fs::{DirBuilder, File, Permissions, set_permissions};
 use std::io::{ErrorKind, Write};
-use std::os::unix::fs::DirBuilderExt;
+use std::os::unix::fs::{DirBuilderExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 use synod_chain::pinned::Entry;
 use synod_command::draft::Draft;
@@ -35,6 +35,10 @@ impl Folder {
                     .create(true)
                     .open(path.join("work/lock"))
             });
+        // The user may have created the directory, or copied it without its mode.
+        let make_private =
+            |lock| set_permissions(&path, Permissions::from_mode(0o700)).map(|()| lock);
+        let lock = lock.and_then(make_private);
         let lock = lock.with_context(|| format!("cannot use directory {}", path.display()))?;
         if lock.try_lock().is_err() {
             synod_command::output::warn(

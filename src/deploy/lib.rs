@@ -18,6 +18,7 @@ mod by_hand;
 mod changes;
 mod clients;
 mod cluster;
+mod defaults;
 mod endpoints;
 mod evaluation;
 mod file;
@@ -55,12 +56,14 @@ pub use file::{Kind, kind};
 pub use options::Options;
 pub use plan::Restarts;
 pub use published::Published;
+pub use restore::newer::{Mark, check_anchor};
 pub use rotation::refuse_earlier_root;
 pub use secrets::hash_of_secret;
 pub use wait::Paused;
 
 use anyhow::{Context, Result, ensure};
 use cluster::Cluster;
+use defaults::with_defaults;
 use file::Spec;
 use funding::Upkeep;
 use journal::{Folder, Journal};
@@ -181,11 +184,11 @@ async fn deploy(path: &Path, options: &Options<'_>) -> Result<()> {
     );
     let upkeep = Upkeep::new(&spec, &Pinned::newest(&ground).await?.rates().await?);
     spec.fund_wei = funding::adoption_wei(&spec, &upkeep, options.tops_up);
-    let api_token = secrets::load(&mut spec.variables, &folder, &journal)?;
     let kms = match simulated {
         Some(kms) => kms,
         None => kms::read(&spec, &Pinned::newest(&ground).await?).await?,
     };
+    let api_token = defaults::apply(&mut spec, &folder, &journal, &kms)?;
     let site = apps::Site {
         options,
         spec: &spec,
@@ -308,6 +311,7 @@ async fn converge<'a>(
     run.apply(&steps).await?;
     variables::review(&mut run.cluster).await?;
     report(&run.cluster)?;
+    run.offer_level().await?;
     Ok(run.payer.signer.map(|it| it.wallet))
 }
 
@@ -320,12 +324,14 @@ fn funded_plan(
 ) -> Result<Vec<Step>> {
     let spec = cluster.spec;
     let mut steps = plan::plan(spec, facts, options.restarts)?;
-    funding::check_reserve(spec, facts, upkeep)?;
     if options.tops_up {
         let top_ups = funding::top_ups(spec, facts, &steps, upkeep, cluster.owner);
         let checked = steps.iter().position(|it| *it == Step::CheckBackup);
         let at = checked.map_or(0, |it| it + 1);
         steps.splice(at..at, top_ups);
+    }
+    if defaults::begins_pausing(cluster)? {
+        funding::check_pause(spec, facts, &steps, upkeep)?;
     }
     if options.never_asks && !options.plan_only {
         funding::check_unattended(spec, &steps)?;
@@ -433,12 +439,17 @@ fn open_journal(folder: &Folder, spec: &Spec, owner: Address) -> Result<Journal>
 
 fn read(path: &Path) -> Result<Spec> {
     let mut spec = file::parse(&owner::read(path, FILE_LEN_MAX)?)?;
+    ensure!(
+        spec.omissions.is_empty(),
+        "{}",
+        spec.omissions.join("\n       ")
+    );
     file::load_backup(&mut spec, path.parent().unwrap_or(Path::new("")))?;
     for warning in &spec.warnings {
         synod_command::output::warn(&format!("warning: {}: {warning}", path.display()));
     }
     if spec.cluster.is_none() {
-        release::validate(&spec)?;
+        release::validate(&with_defaults(&spec))?;
     }
     Ok(spec)
 }
@@ -446,7 +457,7 @@ fn read(path: &Path) -> Result<Spec> {
 /// The checks of the file that are only warnings for some running clusters.
 fn check_against_journal(spec: &Spec, journal: &mut Journal) -> Result<()> {
     // A running cluster of release 0.3.0 may have keys that a new file cannot have. It keeps them until an upgrade.
-    let warnings = match release::check_compose_keys(spec) {
+    let warnings = match release::check_compose_keys(&with_defaults(spec)) {
         Err(why) if journal.served.is_some() => vec![format!("{why:#}")],
         checked => checked?,
     };

@@ -121,6 +121,12 @@ pub(super) async fn log_end(node: &Client) -> Result<Position> {
     }
 }
 
+/// The cluster's feature level, and the highest that all voters support.
+pub(super) async fn levels(leader: Option<&Client>) -> Option<(u8, u8)> {
+    let status = leader?.upgrade_status().await.ok()?;
+    Some((status.feature_level, status.supported_level?))
+}
+
 /// The voters, as the leader sees them.
 pub(super) async fn voters(folder: &Folder, journal: &Journal) -> Result<Vec<MemberVersion>> {
     let members = leader(folder, journal)

@@ -17,6 +17,8 @@ pub struct Options<'a> {
     pub restarts: Restarts,
     /// The backup to restore: a file, a name in the bucket, or empty for the latest there.
     pub restore: Option<&'a str>,
+    /// Restore it although a newer backup exists or may be hidden.
+    pub discards_newer_writes: bool,
     /// The names of CVMs that the user confirms are lost, or `all`.
     pub absent: Vec<String>,
     /// Nodes whose CVM is adopted again after it left or was deactivated.

@@ -14,6 +14,9 @@ use synod_chain::in_ether;
 use synod_chain::pinned::Entry;
 use synod_wire::Address;
 
+/// From this feature level on, five voters keep their writes through a reorganisation while one of them restarts.
+const RESTART_LEVEL: u8 = 5;
+
 /// What the chain, the provider and the nodes show. The default is a cluster that does not exist.
 #[derive(Default)]
 pub(super) struct Facts {
@@ -25,6 +28,8 @@ pub(super) struct Facts {
     /// The cluster has had a leader.
     pub has_data: bool,
     pub has_leader: bool,
+    /// The cluster's feature level, and the highest that all voters support. `None` unless all of them answer.
+    pub levels: Option<(u8, u8)>,
     /// `--restore`: every disk is lost.
     pub restores: bool,
     pub delay_s: u64,
@@ -117,6 +122,7 @@ pub(super) enum Step {
     AwaitDelay,
     AwaitClients,
     AwaitKms,
+    RaiseLevel(u8),
     ProposeRoot,
     AcceptRoot,
     AwaitRefunds,
@@ -164,6 +170,7 @@ pub(super) fn plan(spec: &Spec, facts: &Facts, restarts: Restarts) -> Result<Vec
         .values()
         .any(|it| !it.is_current || it.is_stopped);
     steps.extend((boots && spec.kms_contract.is_some()).then_some(Step::AwaitKms));
+    steps.extend(raises_level(spec, facts).then_some(Step::RaiseLevel(RESTART_LEVEL)));
     steps.extend((facts.root == Root::Unknown).then_some(Step::ProposeRoot));
     steps.extend((facts.root != Root::Accepted).then_some(Step::AcceptRoot));
     steps.extend(rotates.then_some(Step::AwaitRefunds));
@@ -189,6 +196,16 @@ pub(super) fn plan(spec: &Spec, facts: &Facts, restarts: Restarts) -> Result<Vec
     );
     steps.extend(facts.retired.iter().cloned().map(Step::Delete));
     Ok(steps)
+}
+
+/// Whether the cluster rises to [`RESTART_LEVEL`] before its nodes restart. An image that authenticates its variables
+/// supports that level. Any other may be an earlier release, to which the owner is going back.
+fn raises_level(spec: &Spec, facts: &Facts) -> bool {
+    let restarts = facts.nodes.values().any(|it| it.exists && !it.is_current);
+    let stays_supported =
+        spec.variables.secret.is_some() && spec.setting("max-feature-level").is_none();
+    let can_rise = |(level, supported)| level < RESTART_LEVEL && RESTART_LEVEL <= supported;
+    restarts && stays_supported && facts.levels.is_some_and(can_rise)
 }
 
 /// A following client does not count a new processor until its delay ends. A node on it would take the place of one that
@@ -343,6 +360,7 @@ impl Step {
             | Self::Update(_)
             | Self::Delete(_)
             | Self::SetQuotas(_)
+            | Self::RaiseLevel(_)
             | Self::Admit(_) => 0,
             Self::AwaitDelay
             | Self::AwaitClients
@@ -385,6 +403,9 @@ impl Step {
                 "wait until the KMS, which reads the finalized block, would admit the CVMs"
                     .to_owned()
             }
+            Self::RaiseLevel(level) => format!(
+                "raise the cluster to feature level {level}: NO NODE CAN GO BACK to a release without it"
+            ),
             Self::ProposeRoot => "propose the KMS's new root".to_owned(),
             Self::AcceptRoot => "accept that root: ALL NODES STOP".to_owned(),
             Self::Create(node) => format!(

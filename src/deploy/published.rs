@@ -13,6 +13,8 @@ use synod_command::owner;
 use synod_wire::ClusterId;
 
 const STATE: &str = "state.json";
+/// The time for a chain to mine an anchor.
+const ANCHOR_DELAY_S: u64 = 180;
 const GUARD_FLAGS: &str = "guard.flags";
 
 /// A deployment, as its folder describes it.
@@ -111,6 +113,16 @@ impl Published {
 
     pub fn anchor_contract(&self) -> Option<&str> {
         self.state.anchor.as_deref()
+    }
+
+    /// The age at which the nodes count an anchor as overdue. Only the deployment file has their interval.
+    pub fn anchor_age_max_s(&self) -> Option<u64> {
+        let spec = file::parse(&owner::read(&self.file, FILE_LEN_MAX).ok()?).ok()?;
+        Some(
+            spec.seconds("anchor-interval")?
+                .saturating_mul(2)
+                .saturating_add(ANCHOR_DELAY_S),
+        )
     }
 
     pub fn chain_id(&self) -> Option<&str> {

@@ -17,7 +17,7 @@ const RESERVED: &str = "chain-id contract anchor-contract rpc-hosts data-dir dst
 
 /// Keys of the deployment file that land in its last table if somebody appends them.
 const TOP_KEYS: &str = "image os-image delay clients fund apps vcpus memory disk instance-type tcb-grace compose-keys \
-    authenticate-variables operator-hashes";
+    authenticate-variables operator-hashes backup";
 
 /// The variables that every cluster has.
 const VARIABLES: [&str; 5] = [

@@ -1,5 +1,6 @@
 //! Chooses, checks and shows the backup for `--restore`, before anything is changed or paid.
 
+pub mod newer;
 pub(super) mod obstacles;
 
 use super::backups::{Access, CREDENTIALS_VARIABLE, is_url};
@@ -8,6 +9,7 @@ use super::nodes;
 use super::options::Options;
 use super::plan::{Facts, Root};
 use anyhow::{Context, Result, bail, ensure};
+use newer::{Mark, span};
 use obstacles::Logs;
 use std::fs::File;
 use std::path::{Path, PathBuf};
@@ -70,7 +72,7 @@ pub(super) async fn prepare(
     };
     let refused = || match others.first() {
         Some(next) => format!(
-            "nothing was changed. For the next older one, pass --restore {}. {name} cannot be restored",
+            "nothing was changed. For the next older one, pass --restore {} --discard-newer-writes. {name} cannot be restored",
             next.name(id)
         ),
         None => format!("{name} cannot be restored, and nothing was changed"),
@@ -103,22 +105,54 @@ pub(super) async fn prepare(
     chosen
         .checked
         .take_if(|_| facts.nodes.values().any(|it| !it.is_current));
+    let (header, anchor) = (&chosen.inspected.header, anchor(cluster).await?);
     say!("backup     {name}");
-    for line in describe(
-        &chosen.inspected.header,
-        anchor(cluster).await?,
-        unix_seconds(),
-    ) {
+    for line in describe(header, anchor, unix_seconds()) {
         say!("{line}");
     }
-    let log = catalog::short_id(chosen.inspected.header.log_id);
-    if let Some(other) = others.iter().find(|it| it.log != log) {
-        say!(
-            "warning    The cluster has had another log. Its last backup is {}",
-            other.name(id)
-        );
+    if !options.discards_newer_writes {
+        check_newer(cluster, id, header, anchor)
+            .await
+            .context("nothing was changed")?;
     }
     Ok(Some(chosen))
+}
+
+async fn check_newer(
+    cluster: &Cluster<'_>,
+    id: ClusterId,
+    header: &Header,
+    anchor: Option<Anchored>,
+) -> Result<()> {
+    let (spec, backup) = (cluster.spec, Mark::of(header));
+    // The bucket may be lost too. The anchor then still shows whether it had a newer backup.
+    if let Some(table) = &spec.backup
+        && let Ok(bucket) = access().open(&table.location, Some(table))
+        && let Ok([newest, ..]) = catalog::list(&bucket, id).await.as_deref()
+    {
+        newer::check_newest(backup, newest, &newest.name(id))?;
+    }
+    let Some(anchor) = anchor else {
+        return Ok(());
+    };
+    let anchor = Mark {
+        log: Some(catalog::short_id(anchor.log_id)),
+        index: anchor.size,
+        time_s: anchor.block_time,
+    };
+    newer::check_anchor(
+        backup,
+        anchor,
+        spec.seconds("backup-interval"),
+        spec.chain_id,
+    )
+}
+
+fn access() -> Access {
+    Access {
+        credentials: synod_command::variable(CREDENTIALS_VARIABLE).filter(|it| !it.is_empty()),
+        ..Access::default()
+    }
 }
 
 /// Lets a running node authenticate the backup, and reads the ends of the logs that will stay. The plan has a step for
@@ -199,10 +233,7 @@ async fn download(
     id: ClusterId,
     wanted: &str,
 ) -> Result<(PathBuf, String, Vec<Stored>)> {
-    let access = Access {
-        credentials: synod_command::variable(CREDENTIALS_VARIABLE).filter(|it| !it.is_empty()),
-        ..Access::default()
-    };
+    let access = access();
     if is_url(wanted) {
         return Ok((
             copy(cluster, &access, wanted).await?,
@@ -263,7 +294,7 @@ async fn anchor(cluster: &Cluster<'_>) -> Result<Option<Anchored>> {
     Ok(contract.at(chain.head().await?).await?)
 }
 
-/// The anchor is on the chain, so it shows writes that the backup lacks even if the bucket hides newer backups.
+/// The plan's lines about the backup's age and the anchor's.
 fn describe(header: &Header, anchor: Option<Anchored>, now_s: u64) -> Vec<String> {
     let (index, time_s) = (header.index, header.time_ms / 1_000);
     let when = |time_s| {
@@ -282,35 +313,17 @@ fn describe(header: &Header, anchor: Option<Anchored>, now_s: u64) -> Vec<String
         ),
         None => "anchor     none, so nothing shows whether this backup is the latest".to_owned(),
     });
-    let warning = anchor.and_then(|it| match it.size.checked_sub(index) {
-        _ if it.log_id != header.log_id => Some("The anchor belongs to another log than this backup.".to_owned()),
-        Some(lost @ 1..) => Some(format!(
-            "The backup lacks at least {lost} log entries, and is {} older than the anchor. If that is more than the \
-             schedule explains, a newer backup may be hidden.",
-            span(it.block_time.saturating_sub(time_s))
-        )),
-        _ if it.block_time > time_s && it.recovery_term.0 > 0 && it.size < index => {
-            Some("The cluster has had a recovery, so its log may differ from this backup.".to_owned())
-        }
-        _ => None,
-    });
-    let stale = header
-        .may_be_stale()
-        .then(|| Inspected::STALE_WARNING.to_owned());
+    let lost = anchor.filter(|it| it.log_id == header.log_id && it.size > index);
+    lines.extend(lost.map(|it| {
+        format!(
+            "loss       The backup lacks at least {} log entries.",
+            it.size - index
+        )
+    }));
     lines.extend(
-        warning
-            .into_iter()
-            .chain(stale)
-            .map(|it| format!("warning    {it}")),
+        header
+            .may_be_stale()
+            .then(|| format!("warning    {}", Inspected::STALE_WARNING)),
     );
     lines
-}
-
-fn span(seconds: u64) -> String {
-    match seconds {
-        ..120 => format!("{seconds} s"),
-        120..7_200 => format!("{} minutes", seconds / 60),
-        7_200..172_800 => format!("{} hours", seconds / 3_600),
-        _ => format!("{} days", seconds / 86_400),
-    }
 }

@@ -27,11 +27,7 @@ pub(super) fn load(
 ) -> Result<String> {
     let read = |name| read(&folder.path.join(name));
     let stored = read(SECRET)?;
-    let is_new_cluster = journal.first_nonce.is_none() && journal.contract.is_none();
-    // A cluster that has served without a secret keeps none that its owner withdraws before a node has got it.
-    let is_unfinished = stored.is_some() && journal.served.is_none();
-    let default = is_new_cluster || is_unfinished || journal.secret_hash.is_some();
-    if variables.is_wanted.unwrap_or(default) {
+    if variables.is_wanted.unwrap_or(true) {
         variables.secret = Some(stored.clone().map_or_else(generate, Ok)?);
     }
     ensure!(
@@ -219,29 +215,15 @@ mod tests {
     }
 
     #[test]
-    fn an_existing_cluster_opts_in_and_keeps_its_token_through_the_delay() {
+    fn a_cluster_that_gets_its_first_secret_keeps_its_token_through_the_delay() {
         let mut site = Site::new();
         let old = site.deploy(Some(false));
-        assert!(old.0.is_none() && site.deploy(None) == old);
+        assert!(old.0.is_none() && site.deploy(Some(false)) == old);
         let (variables, next) = site.agree(Some(true));
         assert!(next != old.1 && site.token() == old.1);
         assert_eq!(site.deploy(Some(true)), (variables.secret, next));
         assert!(site.journal.needs_review);
         assert_eq!(site.folder.read(OLD_TOKEN).unwrap(), Some(old.1));
-    }
-
-    #[test]
-    fn undoing_the_edit_during_the_delay_withdraws_the_secret() {
-        let mut site = Site::new();
-        let old = site.deploy(Some(false));
-        site.journal.served = Some(crate::journal::Served {
-            kms_id: String::new(),
-            delay_s: 0,
-            tcb_grace_s: None,
-            gateways: [].into(),
-        });
-        assert!(site.agree(Some(true)).0.secret.is_some());
-        assert_eq!(site.deploy(None), old);
     }
 
     #[test]

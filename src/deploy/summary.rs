@@ -106,7 +106,8 @@ pub(super) fn show(
     for task in super::by_hand::tasks(cluster, facts, steps)? {
         say!("by hand    {task}");
     }
-    for line in super::variables::describe(cluster, facts, steps)? {
+    let anchors = super::defaults::describe(cluster)?.into_iter();
+    for line in anchors.chain(super::variables::describe(cluster, facts, steps)?) {
         say!("{line}");
     }
     if spec.provider == Kind::Simulator {

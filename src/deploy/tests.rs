@@ -21,12 +21,22 @@ fn filled(kind: Kind) -> String {
     fill("kms-contract", format!("0x{:040}", 9));
     fill("kms-url", "https://kms.example".to_owned());
     fill("tcb-grace", "none".to_owned());
+    fill("to", "https://s3.example/backups".to_owned());
     for node in 1..=5 {
         fill("host", format!("https://host{node}.example"));
         fill("device", format!("{node:064}"));
         fill("gateway", format!("gateway{node}.example"));
     }
     text
+}
+
+fn without_backups(kind: Kind) -> String {
+    let text = filled(kind);
+    let (start, end) = (
+        text.find("\n[backup]").unwrap(),
+        text.find("\n# An application").unwrap(),
+    );
+    [&text[..start], &text[end..]].concat()
 }
 
 fn load(bytes: &[u8]) -> Result<(Spec, Release)> {
@@ -59,7 +69,7 @@ fn the_defaults_pass_the_audit_without_a_warning_or_a_secret() {
         let variables = release::variables(&spec, 2, "token");
         assert!(
             variables
-                .starts_with("SYNOD_GATEWAY=gateway2.example,gateway1.example,gateway3.example,")
+                .contains("\nSYNOD_GATEWAY=gateway2.example,gateway1.example,gateway3.example,")
         );
         let names = Vec::from_iter(variables.lines().filter_map(|it| it.split('=').next()));
         let manifest: serde_json::Value = serde_json::from_str(&release.json).unwrap();
@@ -94,7 +104,7 @@ fn the_secret_is_a_variable_and_each_operators_hash_is_measured() {
 
 #[test]
 fn a_buckets_credentials_are_a_variable_and_its_address_is_measured() {
-    let with = |table: &str| format!("{}\n[backup]\n{table}\n", filled(Kind::Dstack));
+    let with = |table: &str| format!("{}\n[backup]\n{table}\n", without_backups(Kind::Dstack));
     let bucket = "to = 'https://s3.example/bucket'\ncredentials = 'file:hidden'";
     let (spec, release) = load(with(bucket).as_bytes()).unwrap();
     assert!(release.json.contains("s3.example/bucket") && !release.json.contains("hidden"));
@@ -108,6 +118,49 @@ fn a_buckets_credentials_are_a_variable_and_its_address_is_measured() {
         &format!("{bucket}\ninterval = 24"),
     ] {
         assert!(load(with(table).as_bytes()).is_err(), "{table}");
+    }
+}
+
+#[test]
+fn a_file_for_hardware_must_name_each_unsafe_choice() {
+    let omissions = |text: &str| file::parse(text.as_bytes()).unwrap().omissions;
+    let app = "[app.db]\ncompose = 'db.yaml'\nhosts = [1, 2]\nquota = '64MiB'\n";
+    for kind in [Kind::Dstack, Kind::Phala] {
+        let (complete, lacking) = (filled(kind), without_backups(kind));
+        for (text, expected) in [
+            (complete.clone(), None),
+            (format!("backup = 'None'\n{lacking}"), None),
+            (lacking, Some("backup")),
+            (format!("{complete}{app}bucket = 'none'"), None),
+            (format!("{complete}{app}"), Some("bucket")),
+            (format!("delay = 24\n{complete}"), Some("delay")),
+        ] {
+            let found = omissions(&text);
+            let keys = Vec::from_iter(found.iter().filter_map(|it| it.split(": ").nth(1)));
+            assert_eq!(keys, Vec::from_iter(expected), "{found:?}");
+        }
+    }
+    let rehearsal = format!("{}{app}", file::template(Kind::Simulator));
+    assert_eq!(omissions(&rehearsal), [""; 0]);
+}
+
+#[test]
+fn anchor_pause_replaces_the_reserve_unless_the_file_turns_it_off() {
+    for (options, pause, reserve) in [
+        ("", "true", None),
+        ("anchor-reserve = true", "true", None),
+        ("anchor-pause = true\nanchor-reserve = true", "true", None),
+        (
+            "anchor-pause = false\nanchor-reserve = true",
+            "false",
+            Some("true"),
+        ),
+    ] {
+        let spec = file::parse((filled(Kind::Dstack) + options).as_bytes()).unwrap();
+        let spec = with_defaults(&spec);
+        release::validate(&spec).unwrap();
+        let found = ["anchor-pause", "anchor-reserve"].map(|name| spec.setting(name));
+        assert_eq!(found, [Some(pause), reserve], "{options}");
     }
 }
 

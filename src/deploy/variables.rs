@@ -113,8 +113,9 @@ async fn last_error(vm: &Vm, url: Option<&str>) -> Option<String> {
 fn conclusion(cluster: &Cluster<'_>) -> String {
     let (variables, journal) = (&cluster.spec.variables, &cluster.journal);
     if variables.secret.is_none() {
-        return "NOT AUTHENTICATED: each host can set its own API token, and read the shared keyspace. To prevent that, \
-            set authenticate-variables = true, with an image newer than 0.4.0 (docs/variables.md)."
+        return "NOT AUTHENTICATED: each host can set its own API token, and read the shared keyspace. The next upgrade \
+            prevents that, unless the file says authenticate-variables = false. To start it now, set \
+            authenticate-variables = true, with an image newer than 0.4.0 (docs/variables.md)."
             .to_owned();
     }
     let Some(release) = &cluster.release else {

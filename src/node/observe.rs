@@ -8,6 +8,7 @@ pub(crate) mod confidence;
 pub mod events;
 pub(crate) mod import;
 pub(crate) mod kv_space;
+pub mod levels;
 pub mod messages;
 pub mod metrics;
 pub(crate) mod refusals;

@@ -38,16 +38,8 @@ impl Deployment {
     /// What clients rely on across upgrades.
     fn identity(&self) -> Result<Value> {
         let state = self.json("deploy/state.json")?;
-        let (token, endpoints) = (
-            self.read("deploy/api-token")?,
-            self.read("deploy/endpoints")?,
-        );
-        Ok(json!([
-            state["contract"],
-            state["anchor"],
-            token,
-            endpoints
-        ]))
+        let endpoints = self.read("deploy/endpoints")?;
+        Ok(json!([state["contract"], state["anchor"], endpoints]))
     }
 
     /// The compose file and the variables of each VM, as its host has them.
@@ -59,6 +51,12 @@ impl Deployment {
             vms.insert(path, (vm["compose"].clone(), vm["variables"].clone()));
         }
         Ok(vms.into_values().collect())
+    }
+
+    fn feature_level(&self) -> Result<u64> {
+        let status: Value =
+            serde_json::from_str(&self.synod("status --json --deployment deploy")?)?;
+        status["feature_level"].as_u64().context("no feature level")
     }
 
     fn serves_its_data(&self) -> Result<()> {
@@ -112,6 +110,12 @@ async fn deployment_of_040_upgrades_when_an_option_changes() -> Result<()> {
     upgrade(&open_unchanged("0.4.0").await?, "kv-retention", "'5m'").await
 }
 
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn deployment_of_050_gets_the_safe_defaults_with_its_next_upgrade() -> Result<()> {
+    let _turn = (turn().await, lock_ports()?);
+    upgrade(&open_unchanged("0.5.0").await?, "kv-retention", "'5m'").await
+}
+
 /// Waits until no other test, in any clone, uses the recorded ports.
 fn lock_ports() -> Result<File> {
     let lock = File::create(std::env::temp_dir().join(format!("synod-port-{PORT}.lock")))?;
@@ -127,13 +131,14 @@ async fn open_unchanged(version: &str) -> Result<Deployment> {
     fs::copy(dir.join("deploy/ca.pem"), dir.join("released-ca.pem"))?;
     let compose = || site.read("deploy/app-compose.json");
     let (identity, vms, released) = (site.identity()?, site.vms()?, compose()?);
+    let token = site.read("deploy/api-token")?;
 
     let steps = site.synod(DEPLOY)?;
     ensure!(compose()? == released, "the compose file changed:\n{steps}");
     ensure!(owner_nonce().await? == TRANSACTIONS, "it paid:\n{steps}");
     let is_updated = site.vms()? != vms || steps.contains("restart node");
     ensure!(!is_updated, "it updated a node:\n{steps}");
-    ensure!(site.identity()? == identity);
+    ensure!(site.identity()? == identity && site.read("deploy/api-token")? == token);
     let (ca, released_ca) = (site.read("deploy/ca.pem")?, site.read("released-ca.pem")?);
     ensure!(ca.starts_with(&released_ca), "the CA changed");
     // Without --yes, a plan that changes anything fails.
@@ -142,14 +147,32 @@ async fn open_unchanged(version: &str) -> Result<Deployment> {
     Ok(site)
 }
 
-/// Sets an option, and checks that every node moves to the new compose file.
+/// Sets an option, and checks that every node moves to the new compose file, which has today's defaults.
 async fn upgrade(site: &Deployment, option: &str, value: &str) -> Result<()> {
     let (identity, vms) = (site.identity()?, site.vms()?);
+    let (token, level) = (site.read("deploy/api-token")?, site.feature_level()?);
+    let had_secret = site.read("deploy/variables-secret").is_ok();
     let changed = site.read("deploy.toml")? + &format!("\n[options]\n{option} = {value}\n");
     fs::write(site.0.path().join("deploy.toml"), changed)?;
     let steps = site.synod(DEPLOY)?;
     let (upgraded, running) = (site.read("deploy/app-compose.json")?, site.vms()?);
-    ensure!(upgraded.contains(option), "{upgraded}");
+    let secret = (!had_secret).then_some("variables-hashes");
+    for name in [option, "anchor-pause"].into_iter().chain(secret) {
+        ensure!(upgraded.contains(name), "{name} is not in {upgraded}");
+        let is_named = steps.contains(&format!("changes    {name}"));
+        ensure!(is_named, "the plan does not name {name}:\n{steps}");
+    }
+    let has_new_token = site.read("deploy/api-token")? != token;
+    ensure!(
+        has_new_token != had_secret && has_new_token == steps.contains("api-token.next"),
+        "{steps}"
+    );
+    let first_restart = steps.find("restart node");
+    let raise = steps.find("raise the cluster to feature level 5");
+    ensure!(
+        raise.is_some() == (level < 5) && raise < first_restart,
+        "{steps}"
+    );
     ensure!(
         running.len() == vms.len() && running.iter().all(|vm| vm.0 == upgraded),
         "{steps}"
@@ -161,5 +184,19 @@ async fn upgrade(site: &Deployment, option: &str, value: &str) -> Result<()> {
     // It allows the new hash and removes the old one.
     ensure!(owner_nonce().await? == TRANSACTIONS + 2, "{steps}");
     ensure!(site.identity()? == identity);
-    site.serves_its_data()
+    site.serves_its_data()?;
+
+    // `--yes` leaves the way back to the last release open.
+    ensure!(site.feature_level()? == 5, "{steps}");
+    let check = site.synod("check --read-only --deployment deploy")?;
+    ensure!(check.contains("below level 6"), "{check}");
+    let offer = steps
+        .split_once("run: synod upgrade --raise 6")
+        .context(steps.clone())?
+        .1;
+    let flags = offer.lines().next().unwrap_or_default();
+    site.synod(&format!("upgrade --yes --raise 6 {flags}"))?;
+    site.serves_its_data()?;
+    ensure!(site.feature_level()? == 6);
+    Ok(())
 }

@@ -11,7 +11,7 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Any
 
-from harness.clusters import ROLLBACK_TOLERANCE, check_tolerance
+from harness.clusters import check_tolerance
 from harness.tools import OWNER_KEY, SYNOD, Json, request, run, toml, until
 
 FILES = Path("deploy")
@@ -20,10 +20,6 @@ TIMEOUT_S = 180
 PORT = 8180
 HOSTS = range(1, 10)
 SCHEDULE = {"to": "backups", "interval": "15s"}
-
-
-def is_release_030(binary: Path) -> bool:
-    return run(binary, "--version").endswith(" 0.3.0")
 
 
 class Deployment:
@@ -35,10 +31,10 @@ class Deployment:
         self.install(binary)
         self.synod("deploy", "--init", "simulator")
         self.file: Json = tomllib.loads(Path("deploy.toml").read_text())
-        if not is_release_030(binary):
-            self.file["backup"] = SCHEDULE
+        self.file["backup"] = SCHEDULE
         if binary != SYNOD:
-            self.file["options"] = {"rollback-tolerance": ROLLBACK_TOLERANCE}
+            # As in that release's files for real providers.
+            self.file["options"] = {"anchor-reserve": True}
         if voters == 5:
             # This is how `synod deploy --init` sets up a cluster at a real provider.
             self.synod("deploy", "--init", "dstack", "real.toml")
@@ -76,8 +72,7 @@ class Deployment:
 
     def apply(self, *flags: str, code: int = 0) -> str:
         """Keeps what the command has shown before its first step, and returns the rest."""
-        top_up = ["--top-up"] if self.binary == SYNOD else []
-        output = self.deploy("--yes", f"--timeout={TIMEOUT_S}s", *top_up, *flags, code=code)
+        output = self.deploy("--yes", f"--timeout={TIMEOUT_S}s", "--top-up", *flags, code=code)
         self.plan, _, rest = output.partition("\n1/")
         return rest
 

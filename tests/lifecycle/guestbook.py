@@ -1,4 +1,4 @@
-"""examples/guestbook, which uses SQLite, under `synod guard --replicate` and with a standby."""
+"""examples/guestbook, which uses SQLite, under `synod guard` and with a standby."""
 
 import itertools
 import sqlite3
@@ -10,7 +10,6 @@ from datetime import datetime
 from pathlib import Path
 from typing import Any
 
-from deployment import is_release_030
 from harness.guarded import FENCED, NEEDS_APPROVAL, UNAVAILABLE
 from harness.tools import OWNER, ROOT, request, run, until
 from image import Image
@@ -32,20 +31,14 @@ class Guestbook(Workload):
         self._first_snapshot: tuple[str, float] | None = None
         self._active, self._has_bucket = 0, has_bucket
         # Guard's own options, which change only with the image.
-        self._options: list[str] = []
-        self._migrate: list[str] = []
-        if not is_release_030(image.binary):
-            self._use_format_2()
-        super().__init__(*(self._copy(port) for port in PORTS))
-
-    def _use_format_2(self) -> None:
-        """With the options of a generated file."""
         APPROVAL.touch()
+        # The options of a file that release 0.5.0 has generated.
         self._options = [f"--max-cold-starts={self._image.cold_starts}", "--resume-after-cold-start"]
         self._options += [f"--owner={OWNER}", f"--approval-file={APPROVAL}"]
         if self._has_bucket:
             (bucket := Path("bucket").absolute()).mkdir()
             self._options += [f"--bucket={bucket}", *SNAPSHOTS]
+        super().__init__(*(self._copy(port) for port in PORTS))
 
     def _guard(self, folder: Path | str, *words: str) -> list[str]:
         own = ["--replicate", "--counter=guestbook", f"--dir={folder}", *self._options]
@@ -54,12 +47,7 @@ class Guestbook(Workload):
     def _copy(self, port: int) -> Service:
         (folder := Path(f"mount-{port}").absolute()).mkdir()
         program = [sys.executable, f"{ROOT}/examples/guestbook/guestbook.py", f"{folder}/db", f"--port={port}"]
-        return Service(f"guard-{port}", lambda: self._guard(folder, *self._migrate, "--", *program), RESTART_AFTER)
-
-    def migrate(self) -> None:
-        """With the next start."""
-        self._use_format_2()
-        self._migrate = ["--migrate"]
+        return Service(f"guard-{port}", lambda: self._guard(folder, "--", *program), RESTART_AFTER)
 
     def approve_start(self) -> None:
         """After a cold start that no running copy has survived."""
@@ -91,7 +79,7 @@ class Guestbook(Workload):
     def verify(self) -> None:
         """The export also shows that guard can still start with the image's files."""
         self._check_export(self._acknowledged.copy())
-        if self._has_bucket and self._options and not self._first_snapshot:
+        if self._has_bucket and not self._first_snapshot:
             self._first_snapshot = self._snapshots(since=0)[0]
 
     def _snapshots(self, since: float) -> list[tuple[str, float]]:

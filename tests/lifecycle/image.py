@@ -8,7 +8,7 @@ from pathlib import Path
 from typing import Any
 
 from deployment import FILES, Deployment
-from harness.tools import SYNOD, request
+from harness.tools import request
 
 FOLDER = Path("image").absolute()
 SECRET = "the-secret-of-the-applications-variables"
@@ -29,13 +29,10 @@ class Image:
         for place, word in enumerate(flags):
             if word.startswith(f"{FILES}/") and Path(word).is_file():
                 flags[place] = str(shutil.copy(word, FOLDER))
-        if self.binary == SYNOD:
-            os.environ["SYNOD_VARIABLES_SECRET"] = SECRET
-            flags.append("--variables-hashes=" + hashlib.sha256(f"synod-variables-v1:{SECRET}".encode()).hexdigest())
+        os.environ["SYNOD_VARIABLES_SECRET"] = SECRET
+        flags.append("--variables-hashes=" + hashlib.sha256(f"synod-variables-v1:{SECRET}".encode()).hexdigest())
         (FOLDER / "guard.flags").write_text(" ".join(flags))
-        # Release 0.3.0 writes only the nodes' own addresses.
-        endpoints = next(it for it in (FILES / "client-endpoints", FILES / "endpoints") if it.exists())
-        shutil.copy(endpoints, FOLDER / "endpoints")
+        shutil.copy(FILES / "client-endpoints", FOLDER / "endpoints")
         for name in ("ca.pem", "api-token"):
             shutil.copy(FILES / name, FOLDER)
         self._tls = ssl.create_default_context(cafile=FOLDER / "ca.pem")

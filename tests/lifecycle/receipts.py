@@ -29,7 +29,5 @@ class Receipts:
     def check(self) -> None:
         synod = self._deployment.synod
         MEMBERS.write_text(synod("contract", "members", "--history", "--json"))
-        # Release 0.3.0 has only one policy.
-        policy = next(it for it in (FILES / "receipts.toml", FILES / "policy.toml") if it.exists())
         for file in self.files:
-            synod("verify", file, f"--policy={policy}", f"--members={MEMBERS}", code=SIMULATED)
+            synod("verify", file, f"--policy={FILES}/receipts.toml", f"--members={MEMBERS}", code=SIMULATED)

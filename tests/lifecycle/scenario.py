@@ -24,7 +24,7 @@ def play(seed: int, order: list[str], released_binary: Path | None) -> None:
     world.check(f"seed {seed}, start")
     say(f"ok      seed {seed}, start with {voters} voters")
     started = began = time.monotonic()
-    steps = [(0, it) for it in released.steps(released_binary)] if released_binary else []
+    steps = [(0, it) for it in released.STEPS] if released_binary else []
     steps += enumerate((operations.ALL[it] for it in order), 1)
     outages = []
     for number, operation in steps:

@@ -34,7 +34,7 @@ TEAM_KEY = "5de4111afa1a4b94908f83103eb1f1706367c2e68ca870fc3fb9a804cdab365a"
 def write_notes(site: Site, version: int = 1) -> Json:
     (site.folder / "notes.yaml").write_text(NOTES.replace('VERSION: "1"', f'VERSION: "{version}"'))
     (site.folder / ".env").write_text(f"GREETING='{GREETING}'\n")
-    return {"compose": "notes.yaml", "quota": "64MiB", "guard": "--keep-snapshots=5"}
+    return {"compose": "notes.yaml", "quota": "64MiB", "bucket": "none", "guard": "--keep-snapshots=5"}
 
 
 def synod(site: Site, *words: str, code: int = 0, key: str = OWNER_KEY) -> str:
@@ -142,6 +142,8 @@ def application_mistakes(site: Site) -> None:
     ]:
         site.applications["notes"] = table | edit
         site.refuses(word)
+    site.applications["notes"] = {key: it for key, it in table.items() if key != "bucket"}
+    site.refuses('bucket = "none"')
 
 
 def wrong_bucket(site: Site) -> None:

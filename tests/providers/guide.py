@@ -133,7 +133,7 @@ def describe(reader: Reader) -> None:
     assert "--keystore" in reader.follow("--init")
     Path("bucket.key").touch(0o600)
     Path("bucket.key").write_text(f"{seaweedfs.KEY_ID}:{seaweedfs.SECRET}\n")
-    file = tomllib.loads(page_file("deploy.toml")) | site.keys
+    file = tomllib.loads(page_file("deploy.toml")) | {name: it for name, it in site.keys.items() if name != "backup"}
     url = f"https://rpc1.test:{gateway.BUCKET_PORT}/{seaweedfs.NAME}"
     file["webhook"] = "https://rpc1.test:1/"
     file["backup"] |= {"to": f"{url}/cluster", "ca": "rpc-ca.pem", "interval": "1m"}
@@ -227,6 +227,7 @@ def production_guide(site: Site) -> None:
         reader.follow("synod deploy")
         reader.follow("synod verify")
         reader.follow("tar -czf")
+        assert Path("../synod-folder.tar.gz").stat().st_mode & 0o777 == 0o600, "other users can read the secrets"
         (connect,), _ = next(reader.examples)
         with proxy(reader, connect):
             reader.follow("CREATE TABLE")

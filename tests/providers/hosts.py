@@ -115,7 +115,7 @@ def replaced_variables(site: Site) -> None:
 
 
 def added_later(site: Site) -> None:
-    """A cluster without the check gets it by an upgrade, which locks out a host that was already in."""
+    """A cluster without the check gets it with its next upgrade, which locks out a host that was already in."""
     site.keys["authenticate-variables"] = False
     cvm = deploy_with_value(site)
     del site.keys["authenticate-variables"]
@@ -128,7 +128,7 @@ def added_later(site: Site) -> None:
     user = {"name": "planted", "options": {"no_password": True}}
     until("a serving node", lambda: call(cvm, "/status")["phase"] == "serving")
     call(cvm, "/v3/auth/user/add", user, OWN_TOKEN)
-    site.keys["authenticate-variables"] = True
+    site.options["no-preempt"] = True
     assert 'etcd user "planted"' in site.deploy()
     assert variables_of(site) == "authenticated"
     check_gives_nothing(site, cvm, old_token)

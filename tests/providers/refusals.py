@@ -34,9 +34,14 @@ def early_faults(site: Site) -> None:
         ("os-image-hash", "5" * 64),
         ("kms-contract", site.kms.deploy_contract("", "")),
         ("disk", "1GB"),
+        ("delay", "24"),
+        ("fund", "0.000001"),
     ]:
         with patch.dict(site.keys, {key: value}):
             site.refuses(key)
+    with patch.dict(site.keys):
+        del site.keys["backup"]
+        site.refuses('backup = "none"')
     with patch.dict(site.keys, {"kms-contract": site.kms.deploy_contract(OTHER_KEY, world.kms_id)}):
         site.refuses("KMS")
     for key in ("requirements", "init_script"):

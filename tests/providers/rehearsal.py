@@ -56,12 +56,14 @@ class Site:
             "kms-contract": self.kms.contract,
             "delay": "2s",
             "tcb-grace": "none",
+            "backup": "none",
         }
         self.options: Json = {"rpc-ca": (folder / "rpc-ca.pem").read_text(), "rollback-tolerance": ROLLBACK_TOLERANCE}
         self._flags = ["--rpc-ca=rpc-ca.pem"]
         if chain_id == LOCAL_CHAIN:
             self.options |= {"insecure-simulator-root": world.quote_root, "collateral": "agent"}
         else:
+            self.keys["fund"] = "90d"
             self.use_keystore()
         self.nodes = {number: self.node_on(number) for number in (1, 2, 3)}
         self.applications: Json = {}

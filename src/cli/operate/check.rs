@@ -15,12 +15,14 @@ use std::time::Instant;
 use synod_api::client::{Client, Error, Method};
 use synod_api::types::{Condition, Status};
 use synod_command::progress::Progress;
+use synod_node::observe::levels;
 
 /// More nodes than a cluster has that trades.
 const NODES_MAX: usize = 100;
 
 const NODES: &str = "nodes";
 const LEADER: &str = "leader";
+const LEVEL: &str = "feature level";
 const FOLLOWERS: &str = "followers";
 const INCREMENT: &str = "increment";
 const EVERYWHERE: &str = "everywhere";
@@ -108,11 +110,14 @@ async fn look(nodes: &[Client], writes: bool, progress: Progress) -> Vec<Finding
     let asked = nodes.len() as u64;
     let all = if writes { asked + 2 } else { asked };
     let (mut seen, mut silent, mut listed, mut first) = (Vec::new(), Vec::new(), Vec::new(), None);
+    let mut level = None;
     for (done, api) in (0..).zip(nodes) {
         progress.step(done, all, &format!("asking {}", api.address()));
         match Page::fetch(api).await {
             Ok(page) => {
                 let status = page.full.status.clone();
+                // A node that is catching up may still show an earlier level.
+                level = level.max(page.full.feature_level);
                 seen.push(Seen { api, status });
                 listed.extend(page.conditions(api).await);
                 first.get_or_insert((api, page.full));
@@ -126,6 +131,7 @@ async fn look(nodes: &[Client], writes: bool, progress: Progress) -> Vec<Finding
     if let Some((api, status)) = &first {
         conditions::add_passed(&mut found, api, status).await;
     }
+    found.extend(level.map(feature_level));
     let leader = match leader {
         Ok(leader) if writes => leader,
         hidden => {
@@ -143,6 +149,20 @@ async fn look(nodes: &[Client], writes: bool, progress: Progress) -> Vec<Finding
     );
     found.extend(counted_everywhere(&seen, leader).await);
     found
+}
+
+/// A lower level is only a warning, because an upgrade stays there until the owner trusts the new release.
+fn feature_level(level: u8) -> Finding {
+    let Some(lacking) = levels::shortcomings(level) else {
+        return Finding::good(LEVEL, level);
+    };
+    let remedy =
+        "Upgrade all nodes, and then raise the level. `synod upgrade` shows the next step.";
+    Finding::warning(
+        LEVEL,
+        format!("{level} of {}: {lacking}", levels::latest()),
+        remedy,
+    )
 }
 
 fn tokens(seen: &[&Seen<'_>]) -> String {
@@ -364,6 +384,13 @@ mod tests {
         let members = [down(3, "FAILED"), down(2, "FAILED"), down(3, "SUSPECTED")];
         assert_eq!(distinct(members.into()).len(), 2);
         assert_eq!(distinct(vec![gas("1"), gas("2"), gas("1")]).len(), 2);
+    }
+
+    #[test]
+    fn a_lower_feature_level_gets_a_warning_with_what_it_lacks() {
+        let (lower, latest) = (feature_level(5), feature_level(levels::latest()));
+        assert!(lower.ok == Some(true) && lower.remedy.is_some() && latest.remedy.is_none());
+        assert!(lower.detail.contains("fencing tokens"), "{}", lower.detail);
     }
 
     #[test]

@@ -104,9 +104,9 @@ pub(super) fn recover_command() -> Command {
             "Resume a cluster after a majority of its disks is lost.\n\n\
              The node is allowed to vote for the longest remaining log, which may lack committed entries.\n\
              The owners of a majority of the nodes must do the same, unless a leader is elected sooner.\n\
-             The log records the recovery permanently.",
+             It refuses if a scheduled backup is newer than that log. The log records the recovery permanently.",
         )
-        .arg(yes_flag())
+        .args([yes_flag(), options::discard_flag()])
         .after_help(signer::help(
             "synod recover --data-dir DIR\n\
              synod recover --node https://node1.example --token 1 --contract ADDRESS --keystore owner.json",
@@ -160,7 +160,11 @@ pub(super) async fn leave(args: &ArgMatches) -> anyhow::Result<()> {
 pub(super) async fn recover(args: &ArgMatches) -> anyhow::Result<()> {
     let what = "Log entries that exist only on the lost disks are discarded permanently";
     agreed(args, what, "Are those disks lost for good?")?;
-    if let Some(answer) = post(args, "/recovery", "").await? {
+    let body = match args.get_flag(options::DISCARD_NEWER) {
+        true => json!({ "discard_newer_writes": true }).to_string(),
+        false => String::new(),
+    };
+    if let Some(answer) = post(args, "/recovery", &body).await? {
         say!("{}", plain(&answer.message));
         // Some of the node's answers already say so.
         if !answer.message.contains("majority") {

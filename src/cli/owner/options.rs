@@ -42,6 +42,16 @@ pub(super) fn arguments(command: Command) -> Command {
         .args(signing.map(|arg| arg.global(true).help_heading("Signing")))
 }
 
+pub(super) const DISCARD_NEWER: &str = "discard-newer-writes";
+
+/// For the commands that refuse to discard writes which may still exist.
+pub(super) fn discard_flag() -> Arg {
+    switch(
+        DISCARD_NEWER,
+        "Go on although a newer backup exists or may be hidden, and lose its writes",
+    )
+}
+
 /// `--contract` and `--chain-id`.
 pub(super) fn contract_options() -> [Arg; 2] {
     [

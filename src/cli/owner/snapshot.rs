@@ -16,11 +16,12 @@ use std::path::Path;
 use std::time::{Duration, Instant};
 use synod_agent::KeyEpoch;
 use synod_api::client::{Client, Method};
-use synod_api::types::{Acknowledgement, BackupCheck};
+use synod_api::types::{Acknowledgement, BackupCheck, FullStatus};
 use synod_chain::Wallet;
 use synod_command::draft::Draft;
 use synod_command::output::plain;
 use synod_command::say;
+use synod_deploy::{Mark, check_anchor};
 use synod_node::backup::{BUSY, Inspected};
 
 /// A scheduled backup can keep the node busy for this long.
@@ -39,7 +40,7 @@ pub(super) fn command() -> Command {
         .help("API token, instead of a signature. Prefer file:PATH, since other users can see a command line");
     let save = node::place(Command::new("save"))
         .about("Save an encrypted backup of the cluster's state from any node")
-        .arg(file().help("The file to write. It is replaced only by a complete backup"))
+        .arg(file().help("The file to write. It is replaced only by a complete backup that continues it"))
         .arg(switch(
             "allow-stale",
             "Without a quorum, save what this node has. The backup is marked as possibly stale",
@@ -66,7 +67,7 @@ pub(super) fn command() -> Command {
     let restore = node::signed_place(Command::new("restore"))
         .about("Upload a backup to one node after all disks are lost")
         .args(source::arguments())
-        .arg(yes_flag())
+        .args([yes_flag(), options::discard_flag()])
         .after_help(signer::help(
             "synod snapshot restore synod.backup --data-dir DIR\n\
              synod snapshot restore synod.backup --node https://node1.example --token 1 --contract ADDRESS --keystore owner.json",
@@ -175,9 +176,24 @@ async fn save(args: &ArgMatches, path: &Path) -> anyhow::Result<()> {
         waiting(args, "downloading the backup", saving).await
     });
     let backup = saved.await.with_context(unchanged)?;
+    keep_longer(path, &backup).with_context(unchanged)?;
     let len = draft.commit(path).with_context(unchanged)?;
     say!("saved      {} ({len} bytes)", path.display());
     describe(&backup)
+}
+
+/// After a rollback or a restore, the file may be the only copy of later writes.
+fn keep_longer(path: &Path, new: &Inspected) -> anyhow::Result<()> {
+    let old = File::open(path).ok();
+    let Some(old) = old.and_then(|mut file| Inspected::read(&mut file).ok()) else {
+        return Ok(());
+    };
+    let (old, new) = (old.header, &new.header);
+    anyhow::ensure!(
+        old.cluster == new.cluster && old.log_id == new.log_id && old.index <= new.index,
+        "that file is a backup with entries that this node's log lacks. Move it away, or name another file"
+    );
+    Ok(())
 }
 
 async fn download(client: &Client, route: &str, file: &mut File) -> anyhow::Result<Inspected> {
@@ -265,9 +281,23 @@ async fn verify(args: &ArgMatches) -> anyhow::Result<()> {
     Ok(())
 }
 
+/// Fails if the anchor, as the node has read it, shows that a newer backup should exist.
+async fn compare_with_anchor(node: &Client, backup: &Inspected) -> anyhow::Result<()> {
+    let full: FullStatus = node.get("/status").await?;
+    let Some((index, time_s)) = full.anchor.and_then(|it| Some((it.size, it.block_time?))) else {
+        return Ok(());
+    };
+    let (log, chain_id) = (None, full.status.chain.chain_id);
+    let anchor = Mark { log, index, time_s };
+    check_anchor(Mark::of(&backup.header), anchor, None, chain_id)
+}
+
 async fn restore(args: &ArgMatches) -> anyhow::Result<()> {
     let (file, backup) = source::open(args).await?;
     describe(&backup)?;
+    if !args.get_flag(options::DISCARD_NEWER) {
+        compare_with_anchor(&node::unsigned(args)?, &backup).await?;
+    }
     let what =
         "The cluster goes back to this backup, and all later writes are discarded permanently";
     node::agreed(args, what, "Are all newer disks lost for good?")?;

@@ -21,12 +21,14 @@ use synod_wire::{Incarnation, Request, Token};
 
 pub(super) const ALL_LOST: &str = "every node has lost its disk. To restore a backup, run `synod deploy --restore`. To \
     start with an empty log instead, run `synod recover` (docs/backup.md)";
+/// The plan has compared the backup with the bucket and the anchor already, and the nodes may have no access to the bucket.
+const DISCARD: &str = r#"{"discard_newer_writes":true}"#;
 const SIGNATURE_LIFETIME_S: u64 = 120;
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(40);
 
 type Statuses = BTreeMap<u64, Status>;
 
-fn client(cluster: &Cluster<'_>, node: u64) -> Result<Client> {
+pub(super) fn client(cluster: &Cluster<'_>, node: u64) -> Result<Client> {
     let index = cluster.journal.find(node, &cluster.spec.nodes[&node].host);
     let url = index.and_then(|it| cluster.journal.cvms[it].url.as_deref());
     nodes::client(cluster.folder, url)
@@ -143,7 +145,7 @@ impl Run<'_> {
     }
 
     /// The nodes for which this run can sign.
-    async fn owned_nodes(&self) -> Result<BTreeSet<u64>> {
+    pub(super) async fn owned_nodes(&self) -> Result<BTreeSet<u64>> {
         let signer = self.payer.owner_wallet().map(|it| it.address());
         let tokens = operator::tokens(&self.cluster.chain()?).await?;
         let owned = tokens.iter().filter(|it| Some(it.owner) == signer);
@@ -159,7 +161,7 @@ impl Run<'_> {
         let first = empty.first().context(NO_EMPTY_DISK)?;
         let mut failure = anyhow::Error::from(Paused(format!(
             "The owner of a node must approve the restore. Sign this, and then repeat the command:\n\
-             synod snapshot restore {} {}",
+             synod snapshot restore {} --discard-newer-writes {}",
             backup.path.display(),
             self.signing_flags(first.token_id)?
         )));
@@ -204,7 +206,7 @@ impl Run<'_> {
                 if status.muted && !consents.contains(&boot) {
                     self.ensure_sees_backup(status.token_id, &all[&holder])
                         .await?;
-                    self.post_signed(status, "/recovery", "").await??;
+                    self.post_signed(status, "/recovery", DISCARD).await??;
                     consents.insert(boot);
                 }
             }
@@ -214,9 +216,12 @@ impl Run<'_> {
         .await?;
         let mut others = Vec::from_iter(nodes.keys().filter(|it| !owned.contains(it)));
         others.sort_by_key(|it| **it != holder);
-        let commands = others
-            .into_iter()
-            .map(|it| Ok(format!("synod recover {}", self.signing_flags(*it)?)));
+        let commands = others.into_iter().map(|it| {
+            Ok(format!(
+                "synod recover --discard-newer-writes {}",
+                self.signing_flags(*it)?
+            ))
+        });
         ensure!(
             has_leader,
             Paused(format!(
@@ -245,7 +250,7 @@ impl Run<'_> {
     }
 
     /// The inner error is the node's.
-    async fn post_signed(
+    pub(super) async fn post_signed(
         &self,
         node: &Status,
         path: &str,

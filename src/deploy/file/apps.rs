@@ -154,7 +154,7 @@ fn read_one(table: &mut Section<'_>, name: String, spec: &Spec) -> App {
         variables: table.optional("variables", text),
         hosts: hosts(table, &name, spec),
         size: Size::read(table, spec.provider),
-        bucket: table.optional("bucket", |it| it.parse::<Location>().map(|_| it.to_owned())),
+        bucket: bucket(table, spec.provider),
         bucket_credentials: table.optional("bucket-credentials", text),
         bucket_ca: table.optional("bucket-ca", text),
         quota_bytes: table.optional("quota", quota),
@@ -190,6 +190,20 @@ fn read_one(table: &mut Section<'_>, name: String, spec: &Spec) -> App {
     };
     table.report("bucket", mistake);
     app
+}
+
+fn bucket(table: &mut Section<'_>, provider: Kind) -> Option<String> {
+    if table.is_none("bucket") {
+        return None;
+    }
+    if !table.has("bucket") && provider != Kind::Simulator {
+        table.omit(
+            "bucket",
+            "without a bucket, the application has no snapshots, and only the cluster holds its data. Add `bucket` and \
+             `bucket-credentials` (docs/buckets.md), or write bucket = \"none\"",
+        );
+    }
+    table.optional("bucket", |it| it.parse::<Location>().map(|_| it.to_owned()))
 }
 
 fn check_options(words: &[String]) -> Result<()> {

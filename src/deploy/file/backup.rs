@@ -52,6 +52,16 @@ pub(super) fn read(top: &mut Section<'_>, spec: &mut Spec) {
             );
         }
     }
+    if top.is_none("backup") {
+        return;
+    }
+    if !top.has("backup") && !top.has("cluster") && spec.provider != Kind::Simulator {
+        top.omit(
+            "backup",
+            "without backups, the loss of all disks loses all data. Add the table [backup] (docs/backup.md), or write \
+             backup = \"none\" above the first table",
+        );
+    }
     let Some(mut table) = top.table("backup") else {
         return;
     };

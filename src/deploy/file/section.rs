@@ -10,6 +10,7 @@ pub(super) struct Source<'a> {
     pub text: &'a str,
     pub mistakes: RefCell<Vec<(usize, String)>>,
     pub warnings: RefCell<Vec<String>>,
+    pub omissions: RefCell<Vec<String>>,
 }
 
 impl Source<'_> {
@@ -98,6 +99,32 @@ impl<'a> Section<'a> {
             .report(self.line_of(key), format!("{key}: {mistake}"));
     }
 
+    /// See `Spec::omissions`.
+    pub(super) fn omit(&self, key: &str, advice: &str) {
+        let omission = format!("line {}: {key}: {advice}", self.line_of(key));
+        self.source.omissions.borrow_mut().push(omission);
+    }
+
+    /// Says why the value looks like a duration without its unit, if it does.
+    pub(super) fn lacks_unit(&self, key: &str) -> Option<String> {
+        match self.source.value(self.entries.get(key)?.1)? {
+            Value::Text(text) => synod_input::missing_unit(key, &text),
+            Value::List(_) => None,
+        }
+    }
+
+    pub(super) fn has(&self, key: &str) -> bool {
+        self.entries.contains_key(key)
+    }
+
+    /// Whether the key has the value "none". It then counts as read.
+    pub(super) fn is_none(&mut self, key: &str) -> bool {
+        let text = self.entries.get(key).and_then(|it| it.1.get_ref().as_str());
+        let is_none = text.is_some_and(|it| synod_input::word(it) == "none");
+        self.known.extend(is_none.then(|| key.to_owned()));
+        is_none
+    }
+
     fn value(&mut self, key: &str) -> Option<Value> {
         self.known.push(key.to_owned());
         let value = self.source.value(self.entries.get(key)?.1);
@@ -108,9 +135,7 @@ impl<'a> Section<'a> {
             };
             self.report(key, format!("a table is not allowed here. {advice}"));
         }
-        if let Some(Value::Text(text)) = &value
-            && let Some(why) = synod_input::missing_unit(key, text)
-        {
+        if let Some(why) = self.lacks_unit(key) {
             let warning = format!("line {}: {key}: {why}", self.line_of(key));
             self.source.warnings.borrow_mut().push(warning);
         }

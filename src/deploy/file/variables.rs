@@ -5,7 +5,7 @@ use synod_attest::variables::{self, Hashes};
 
 #[derive(Clone, Default)]
 pub(crate) struct Variables {
-    /// `None` turns the check on for a new cluster, and leaves an existing one as it is.
+    /// `None` turns the check on for a new cluster, and for an existing one at its next upgrade.
     pub is_wanted: Option<bool>,
     /// The hashes of the secrets of operators who start their own nodes.
     pub operator_hashes: Vec<String>,

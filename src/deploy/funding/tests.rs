@@ -89,13 +89,33 @@ fn a_top_up_pays_a_node_whose_adoption_is_mined_unless_the_keys_change() {
 }
 
 #[test]
-fn only_a_funded_new_cluster_may_hold_back_anchors() {
-    let (mut spec, upkeep) = at_fee(GWEI, "", "[options]\nanchor-reserve = true");
-    spec.fund_wei = adoption_wei(&spec, &upkeep, false);
-    assert!(check_reserve(&spec, &holding([None; 3]), &upkeep).is_err());
-    check_reserve(&spec, &holding([Some(1), None, None]), &upkeep).unwrap();
-    spec.fund_wei = upkeep.wei_for(RESERVE_DAYS_MIN);
-    check_reserve(&spec, &holding([None; 3]), &upkeep).unwrap();
+fn writes_depend_on_anchors_only_once_each_wallet_can_pay_for_a_month() {
+    let (mut spec, upkeep) = at_fee(GWEI, "", "");
+    (spec.chain_id, spec.fund_wei) = (8_453, adoption_wei(&spec, &upkeep, false));
+    let (new, adoptions) = (holding([None; 3]), [1, 2, 3].map(Step::Adopt));
+    assert!(check_pause(&spec, &new, &adoptions, &upkeep).is_err());
+    spec.fund_wei = upkeep.wei_for(PAUSE_DAYS_MIN);
+    check_pause(&spec, &new, &adoptions, &upkeep).unwrap();
+
+    let mut running = holding([Some(spec.fund_wei), Some(MILLIETHER), None]);
+    assert!(check_pause(&spec, &running, &[], &upkeep).is_err());
+    let steps = top_ups(&spec, &running, &[], &upkeep, OWNER);
+    check_pause(&spec, &running, &steps, &upkeep).unwrap();
+    running.nodes.get_mut(&1).unwrap().is_current = true;
+    check_pause(&spec, &running, &[], &upkeep).unwrap();
+}
+
+#[test]
+fn the_anchors_must_fit_into_half_of_the_budget() {
+    for (options, passes) in [
+        ("", false),
+        ("gas-budget = 0.2", true),
+        ("anchor-interval = '2h'", true),
+    ] {
+        let (spec, upkeep) = at_fee(20 * GWEI, "", &format!("[options]\n{options}"));
+        let checked = check_pause(&spec, &holding([Some(u128::MAX); 3]), &[], &upkeep);
+        assert_eq!(checked.is_ok(), passes, "{options}");
+    }
 }
 
 #[test]

@@ -308,3 +308,23 @@ fn following_clients_are_awaited_unless_every_new_node_succeeds_a_lost_one() {
     facts.lost_hosts = 0;
     assert!(!awaits(&facts));
 }
+
+#[test]
+fn level_5_comes_before_the_first_restart_unless_a_node_could_lack_it() {
+    let (mut spec, mut facts) = upgrading();
+    facts.levels = Some((4, 5));
+    assert!(!rolling(&spec, &facts).contains(&RaiseLevel(5)));
+    spec.variables.secret = Some("secret".to_owned());
+    let first = [AllowCompose, AwaitDelay, RaiseLevel(5), AwaitQuorum(2)];
+    assert_eq!(rolling(&spec, &facts)[..4], first);
+    for levels in [None, Some((4, 4)), Some((5, 6))] {
+        facts.levels = levels;
+        assert!(
+            !rolling(&spec, &facts).contains(&RaiseLevel(5)),
+            "{levels:?}"
+        );
+    }
+    let (_, mut unchanged) = deployed();
+    unchanged.levels = Some((4, 6));
+    assert_eq!(rolling(&spec, &unchanged), [Publish]);
+}

@@ -27,6 +27,7 @@ mod probes;
 pub(super) mod quotas;
 mod reads;
 pub(super) mod receipts;
+mod recovery;
 pub(super) mod reference;
 mod scheduled_backups;
 mod signed;
@@ -195,8 +196,9 @@ pub(super) fn all() -> Vec<Route> {
         POST "/adoption" SelfSigned membership::adopt => "Submit the owner's adoption signature",
             message().body(parts::adoption()).errors(&[BAD_ADOPTION, NOT_THE_OWNER, NO_ADOPTION_AWAITED, NOT_NOW]);
         POST "/election" Protected membership::election => "Call an election", message().errors(&[NO_ELECTION]);
-        POST "/recovery" Owner membership::recover
-            => "Accept data loss after a cold start (owner only)", message().errors(&[NOTHING_TO_ACCEPT]);
+        POST "/recovery" Owner recovery::recover
+            => "Accept data loss after a cold start (owner only)",
+            message().body(parts::recovery()).errors(&[BAD_RECOVERY, NOTHING_TO_ACCEPT, NEWER_BACKUP]);
         GET "/upgrade" Public upgrade::show
             => "Get the cluster's feature level and each member's version", json::<UpgradeStatus>().errors(&[NOT_NOW]);
         POST "/upgrade" Owner upgrade::raise => "Raise the cluster's feature level (owner only)",

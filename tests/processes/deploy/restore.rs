@@ -228,6 +228,29 @@ async fn a_backup_that_is_newer_than_every_disk_is_restored_on_new_hosts() -> Re
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn writes_in_a_newer_backup_are_given_up_only_by_name() -> Result<()> {
+    let _turn = turn().await;
+    let project = Project::with_backups("to = \"backups\"\ninterval = \"1s\"\nkeep = 2").await?;
+    project.run(DEPLOY, 0).await?;
+    project
+        .run(&format!("synod snapshot save older {KV}"), 0)
+        .await?;
+    project.put_and_back_up("mauve").await?;
+    project.lose_all_disks().await?;
+    let said = project.run(&format!("{DEPLOY} --restore older"), 1).await?;
+    ensure!(
+        said.contains("newer backup") && !said.contains("\n1/"),
+        "{said}"
+    );
+    project.has_paid_for(FIRST_TRANSACTIONS, 3).await?;
+
+    let discard = format!("{DEPLOY} --restore older --discard-newer-writes");
+    project.run(&discard, 0).await?;
+    project.run(&format!("synod kv get colour {KV}"), 3).await?;
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_broken_bucket_stops_a_deployment_only_if_it_is_new() -> Result<()> {
     let _turn = turn().await;
     let project =

@@ -1,4 +1,4 @@
-//! Changes of membership and leadership: `POST /adoption`, `/election` and `/recovery`.
+//! Changes of membership and leadership: `POST /adoption` and `/election`.
 //!
 //! Anybody may submit an adoption, because it counts only with the owner's EIP-712 signature.
 
@@ -6,9 +6,7 @@ use super::prelude::*;
 use crate::http::backend::AdoptionRefused;
 use crate::identity::adoption::signed;
 use crate::observe::status::Phase;
-use synod_api::errors::{
-    BAD_ADOPTION, NO_ADOPTION_AWAITED, NO_ELECTION, NOT_THE_OWNER, NOTHING_TO_ACCEPT,
-};
+use synod_api::errors::{BAD_ADOPTION, NO_ADOPTION_AWAITED, NO_ELECTION, NOT_THE_OWNER};
 
 /// After a wrong signature, the next one waits this long.
 const WRONG_SIGNATURE_DELAY: Duration = Duration::from_millis(500);
@@ -62,13 +60,6 @@ pub(super) async fn election(State(backend): State<Shared>) -> Result<Json<Value
                 why.trim_start_matches("No election: ")
             ))
             .with("success", json!(false))),
-    }
-}
-
-pub(super) async fn recover(State(backend): State<Shared>) -> Result<Json<Value>, Problem> {
-    match backend.recover().await {
-        Ok(message) => Ok(success(&message)),
-        Err(why) => Err(Problem::of(&NOTHING_TO_ACCEPT).detail(why)),
     }
 }
 

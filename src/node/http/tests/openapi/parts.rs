@@ -601,6 +601,14 @@ pub(crate) fn undo() -> Value {
     body
 }
 
+pub(crate) fn recovery() -> Value {
+    let discard = json!({ "type": "boolean", "description": "Recover even if a scheduled backup is newer than the remaining logs." });
+    let schema = json!({
+        "type": "object", "additionalProperties": false, "properties": { "discard_newer_writes": discard },
+    });
+    json!({ "schema": schema, "example": { "discard_newer_writes": false } })
+}
+
 pub(crate) fn upgrade() -> Value {
     let level = json!({ "type": "integer", "minimum": 1, "maximum": u8::MAX, "description": "The new feature level." });
     let schema = json!({
