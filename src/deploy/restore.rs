@@ -1,6 +1,6 @@
 //! Chooses, checks and shows the backup for `--restore`, before anything is changed or paid.
 
-pub mod newer;
+pub(super) mod newer;
 pub(super) mod obstacles;
 
 use super::backups::{Access, CREDENTIALS_VARIABLE, is_url};

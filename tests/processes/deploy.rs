@@ -1,6 +1,7 @@
 //! `synod deploy` on the simulator, including the commands of docs/deploy.md.
 
 mod following;
+mod logs;
 mod policies;
 mod quotas;
 mod receipts;

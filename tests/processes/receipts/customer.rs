@@ -95,8 +95,21 @@ async fn the_customer_states_requirements(dir: &Path, app: &App, nonce: Hash) ->
     fs::write(dir.join("paid"), "paid")?;
     fs::write(dir.join("empty"), "")?;
     let (app, other) = (app.id, Hash::ZERO);
-    let unchecked = "application and key not checked";
-    let text = verify(dir, "put", SIMULATED).await?;
+    let unchecked = "key not checked";
+    let text = verify(dir, "put --key o/1 --value paid", REFUSED).await?;
+    ensure!(
+        text.starts_with("REFUSED: application:") && text.contains("--app"),
+        "{text}"
+    );
+    // The other receipts are from the application's namespace.
+    let verify = async |rest: &str, code| match rest.contains("--app")
+        || rest.starts_with("shared")
+        || rest.starts_with("0.json")
+    {
+        true => verify(dir, rest, code).await,
+        false => verify(dir, &format!("{rest} --app {app}"), code).await,
+    };
+    let text = verify("put", SIMULATED).await?;
     ensure!(
         text.contains(unchecked) && text.contains("tolerates no"),
         "{text}"
@@ -111,7 +124,7 @@ async fn the_customer_states_requirements(dir: &Path, app: &App, nonce: Hash) ->
         "old --key o/2 --absent",
         "cut --key o/0 --absent",
     ] {
-        ensure!(!verify(dir, rest, SIMULATED).await?.contains(unchecked));
+        ensure!(!verify(rest, SIMULATED).await?.contains(unchecked));
     }
     for (rest, check) in [
         ("put --app shared", "application"),
@@ -133,7 +146,7 @@ async fn the_customer_states_requirements(dir: &Path, app: &App, nonce: Hash) ->
             "checkpoint's time",
         ),
     ] {
-        let text = verify(dir, rest, REFUSED).await?;
+        let text = verify(rest, REFUSED).await?;
         ensure!(text.starts_with(&format!("REFUSED: {check}:")), "{text}");
     }
     Ok(())
@@ -142,6 +155,9 @@ async fn the_customer_states_requirements(dir: &Path, app: &App, nonce: Hash) ->
 pub(super) async fn a_restart_keeps_receipts_valid(world: &mut World) -> Result<()> {
     let dir = &world.dir.path().to_owned();
     let receipt: Value = serde_json::from_slice(&fs::read(dir.join("one"))?)?;
+    let app = receipt["proof"]["operation"]["read"]["app"]
+        .as_str()
+        .context("an app")?;
     let time_ms = receipt["proof"]["signed"]["checkpoint"]["time_ms"].as_u64();
     let time_s = time_ms.context("a time")? / 1_000;
     // Block times are whole seconds.
@@ -163,7 +179,7 @@ pub(super) async fn a_restart_keeps_receipts_valid(world: &mut World) -> Result<
             dir.join("later.json"),
             synod(dir, &format!("{members}{option}"), 0).await?,
         )?;
-        verify(dir, "one --members later.json", code).await
+        verify(dir, &format!("one --members later.json --app {app}"), code).await
     };
     let refusal = eventually(SOON, "new session keys", async || {
         with(" --at 9000000000", REFUSED).await

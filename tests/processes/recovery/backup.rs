@@ -252,6 +252,46 @@ async fn a_lone_survivor_gives_a_marked_backup_only_on_request() -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn neither_a_recovery_nor_a_later_save_discards_a_newer_backup_unasked() -> Result<()> {
+    let (_turn, folder) = (turn().await, tempfile::tempdir()?);
+    let to = folder.path().display().to_string();
+    let mut world = World::led_with(&["--backup-to", &to, "--backup-interval", "1s"]).await?;
+    let file = world.dir.path().join("saved").display().to_string();
+    let leader = world.leader(SOON).await?;
+    count(&world, leader, 3).await?;
+    eventually(SOON, "there are backups", async || {
+        let (works, said) = snapshot(&world, leader, &["save", &file]).await?;
+        ensure!(
+            works && world.get(leader, "/backups").await?["last"].is_object(),
+            "{said}"
+        );
+        Ok(())
+    })
+    .await?;
+    let saved = std::fs::read(&file)?;
+    lose_all_disks(&mut world).await?;
+    waits_for_its_owner(&world, 1, "lost its log").await?;
+    let (works, said) = recover(&world, 1).await?;
+    ensure!(!works && said.contains("--discard-newer-writes"), "{said}");
+
+    eventually(SOON, "an empty log starts", async || {
+        for id in 1..=3 {
+            let mut command = Command::new(build());
+            command.args(["recover", "--yes", "--discard-newer-writes", "--data-dir"]);
+            command.arg(home_of(&world, id)).output().await?;
+        }
+        let (works, said) = snapshot(&world, 1, &["save", &format!("{file}.new")]).await?;
+        ensure!(works, "{said}");
+        Ok(())
+    })
+    .await?;
+    let (works, said) = snapshot(&world, 1, &["save", &file]).await?;
+    ensure!(!works && said.contains("Move it away"), "{said}");
+    ensure!(std::fs::read(&file)? == saved);
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_new_leader_continues_the_schedule_and_every_node_notices_when_it_stops() -> Result<()> {
     let (_turn, root) = (turn().await, tempfile::tempdir()?);
     let to = root.path().join("backups");

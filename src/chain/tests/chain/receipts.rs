@@ -245,7 +245,7 @@ async fn a_contract_on_the_development_chain_checks_receipts_against_the_anchor(
         &wallet,
         &signed.checkpoint,
         &signed.signatures,
-        Urgency::Routine,
+        synod_chain::anchor::Urgency::Routine,
     );
     sent.await.unwrap();
     for mut receipt in receipts {
