@@ -395,6 +395,74 @@ fn assert_reproduced(folder: &str, format: Format) {
     }
 }
 
+/// Copies a recorded deployment. The recording lacks its secret, so another one takes that place.
+fn recorded_folder(release: &str, provider: &str, dir: &Path) -> (String, Folder) {
+    let recorded = Path::new(env!("CARGO_MANIFEST_DIR"))
+        .join(format!("../../tests/compat/deploy-{release}/{provider}"));
+    let read = |name| std::fs::read_to_string(recorded.join(name)).unwrap();
+    let folder = Folder::open(dir.join("deploy")).unwrap();
+    let secret = "s".repeat(32);
+    let old_hash = serde_json::from_str::<Journal>(&read("state.json"))
+        .unwrap()
+        .secret_hash;
+    for name in ["app-compose.json", "state.json", "api-token"] {
+        let mut text = read(name);
+        if let Some(old_hash) = &old_hash {
+            text = text.replace(old_hash, &synod_attest::variables::hash(&secret));
+            folder.write(secrets::SECRET, &secret).unwrap();
+        }
+        folder.write(name, &text).unwrap();
+    }
+    (read("deploy.toml"), folder)
+}
+
+#[test]
+fn a_released_cluster_gets_the_safe_defaults_with_its_next_upgrade_and_no_sooner() {
+    for (release, provider) in [
+        ("0.4.0", "dstack"),
+        ("0.4.0", "phala"),
+        ("0.5.0", "dstack"),
+        ("0.5.0", "phala"),
+    ] {
+        let dir = tempfile::tempdir().unwrap();
+        let (file, folder) = recorded_folder(release, provider, dir.path());
+        let (journal, token) = (
+            Journal::load(&folder).unwrap(),
+            folder.read("api-token").unwrap().unwrap(),
+        );
+        let keys: serde_json::Value =
+            serde_json::from_str(&folder.read("app-compose.json").unwrap().unwrap()).unwrap();
+        let kms = Kms {
+            root: Address([1; 20]),
+            key: None,
+            id: hex::decode(keys["key_provider_id"].as_str().unwrap()).unwrap(),
+        };
+        // Whether the nodes pause writes, authenticate variables, and keep their API token.
+        let effect = |text: &str| {
+            let mut spec = file::parse(format!("backup = 'none'\n{text}").as_bytes()).unwrap();
+            assert_eq!(spec.omissions, [""; 0]);
+            let next = defaults::apply(&mut spec, &folder, &journal, &kms).unwrap();
+            (
+                spec.setting("anchor-pause").is_some(),
+                spec.variables.secret.is_some(),
+                next == token.trim(),
+            )
+        };
+        let had_secret = release == "0.5.0";
+        assert_eq!(
+            effect(&file),
+            (false, had_secret, true),
+            "{release} {provider}"
+        );
+        let upgraded = file.replace("sha256:a", "sha256:b");
+        assert_eq!(
+            effect(&upgraded),
+            (true, true, had_secret),
+            "{release} {provider}"
+        );
+    }
+}
+
 #[test]
 fn a_cluster_that_never_fitted_its_cvms_can_still_be_changed() {
     let (spec, _) = load(filled(Kind::Dstack).as_bytes()).unwrap();

@@ -65,8 +65,8 @@ fn a_verified_read_needs_its_nonce_or_a_waiver() {
             nonce: NONCE,
             outcome: CounterOutcome::Ok,
             state: CounterState::default(),
-            request: Hash::ZERO,
-            name: Vec::new(),
+            request_hash: Hash::ZERO,
+            name: String::new(),
         }))
     };
     let (read, write) = (counter(CounterAction::Read), counter(CounterAction::Create));

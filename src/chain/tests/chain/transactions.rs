@@ -492,7 +492,12 @@ async fn dropped_anchors_offer_at_most_twice_the_market_fee() {
     let send = async |size: u64| {
         let (checkpoint, signatures) = crate::anchor::signed(&stage.truth, size, &nodes[..2]);
         contract
-            .send(&nodes[0].wallet, &checkpoint, &signatures, synod_chain::anchor::Urgency::Routine)
+            .send(
+                &nodes[0].wallet,
+                &checkpoint,
+                &signatures,
+                synod_chain::anchor::Urgency::Routine,
+            )
             .await
     };
     stage.provider.script(|method, params| match method {
