@@ -97,6 +97,10 @@ pub(super) fn audit(
         *get("allowed_envs") == fixed["allowed_envs"],
         "allowed_envs: it must be the list that `synod deploy` writes"
     );
+    ensure!(
+        fixed["public_logs"] != false || *get("public_logs") == false,
+        "public_logs: it must be false, or anybody could read the containers' output"
+    );
     let scripts = Vec::from_iter(init_scripts(&keys).into_iter().map(hash));
     ensure!(
         scripts == [cleanup.unwrap_or(hash(compose::INIT))],

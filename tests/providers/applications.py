@@ -144,6 +144,9 @@ def application_mistakes(site: Site) -> None:
         site.refuses(word)
     site.applications["notes"] = {key: it for key, it in table.items() if key != "bucket"}
     site.refuses('bucket = "none"')
+    site.applications["notes"] = table
+    site.keys["compose-keys"] = '{"public_logs": true}'
+    site.refuses("public_logs")
 
 
 def wrong_bucket(site: Site) -> None:

@@ -27,7 +27,7 @@ mod probes;
 pub(super) mod quotas;
 mod reads;
 pub(super) mod receipts;
-mod recovery;
+pub(super) mod recovery;
 pub(super) mod reference;
 mod scheduled_backups;
 mod signed;

@@ -59,7 +59,8 @@ fn no_part_of_a_signed_read_can_be_changed() {
         Operation::decode(&cluster.operation.encode()).unwrap(),
         cluster.operation
     );
-    let (mut receipt, verifier) = (cluster.receipt(), cluster.verifier());
+    let (mut receipt, mut verifier) = (cluster.receipt(), cluster.verifier());
+    verifier.app = app;
     assert_eq!(refusal(&verifier.verify(&receipt)), Some("result"));
     (receipt.kvs, receipt.format) = (Some(entries.map(Into::into).to_vec()), Format::V2);
     let json: Value = serde_json::from_str(&receipt.to_json()).unwrap();

@@ -25,16 +25,18 @@ pub(super) async fn recover(
             .detail(format!(r#"{why}. Send no body, or {{"{DISCARD}": true}}."#))
     })?;
     if let (Ok(Node(node)), false) = (node, discards) {
-        check_backups(&node).await.map_err(|why| {
-            Problem::of(&NEWER_BACKUP).detail(format!(
-                "{why}. To recover anyway, pass --discard-newer-writes."
-            ))
-        })?;
+        check_backups(&node).await.map_err(|why| refused(&why))?;
     }
     match backend.recover().await {
         Ok(message) => Ok(success(&message)),
         Err(why) => Err(Problem::of(&NOTHING_TO_ACCEPT).detail(why)),
     }
+}
+
+pub(in crate::http) fn refused(why: &str) -> Problem {
+    Problem::of(&NEWER_BACKUP).detail(format!(
+        "{why}. To recover anyway, pass --discard-newer-writes."
+    ))
 }
 
 fn read_discard(body: &[u8]) -> Result<bool, String> {

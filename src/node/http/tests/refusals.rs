@@ -47,6 +47,8 @@ async fn every_catalogued_error_can_be_triggered() {
     codes.heard(&raw(api.address, &posting("/apps", "7")).await);
     codes.heard(&read(routes::quotas::refused("Node 3 is too small.").into_response()).await);
     codes.heard(&raw(api.address, &posting("/quotas", "7")).await);
+    codes.heard(&raw(api.address, &posting("/recovery", "7")).await);
+    codes.heard(&read(routes::recovery::refused("A backup is newer").into_response()).await);
     codes.heard(&slow.await.unwrap());
     let known = synod_api::errors::ALL
         .iter()
