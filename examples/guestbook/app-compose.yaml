@@ -16,6 +16,7 @@ services:
       - --min-key-epoch=v0
       - --owner=0x2222222222222222222222222222222222222222
       - --rpc-hosts=rpc1.example,rpc2.example,rpc3.example
+      - --variables-hashes=0000000000000000000000000000000000000000000000000000000000000000
       - |
         --policy=text:
         # The policy of an imaginary cluster. `synod deploy` writes yours.
@@ -37,11 +38,13 @@ services:
     ports:
       - "8000:8000"
       - "9180:9180"
+    hostname: guestbook
     environment:
       SYNOD_GUARD_NODES: "${SYNOD_GUARD_NODES:-https://node1.example:443,https://node2.example:443,https://node3.example:443}"
       SYNOD_GUARD_RPC: "${SYNOD_GUARD_RPC:?URLs, separated by commas}"
       SYNOD_GUARD_APPROVAL: null
       SYNOD_GUARD_RESTORE: null
+      SYNOD_VARIABLES_SECRET: null
     volumes:
       - guestbook-guarded:/data
       - synod-guard:/synod-guard:ro

@@ -16,6 +16,7 @@ services:
       - --min-key-epoch=v0
       - --owner=0x2222222222222222222222222222222222222222
       - --rpc-hosts=rpc1.example,rpc2.example,rpc3.example
+      - --variables-hashes=0000000000000000000000000000000000000000000000000000000000000000
       - |
         --policy=text:
         # The policy of an imaginary cluster. `synod deploy` writes yours.
@@ -29,11 +30,13 @@ services:
       - data:/data
       - synod-guard:/synod-guard:ro
       - /var/run/dstack.sock:/var/run/dstack.sock
+    hostname: redis
     environment:
       SYNOD_GUARD_NODES: "${SYNOD_GUARD_NODES:-https://node1.example:443,https://node2.example:443,https://node3.example:443}"
       SYNOD_GUARD_RPC: "${SYNOD_GUARD_RPC:?URLs, separated by commas}"
       SYNOD_GUARD_APPROVAL: null
       SYNOD_GUARD_RESTORE: null
+      SYNOD_VARIABLES_SECRET: null
     command: "redis-server --appendonly yes --appendfsync always --save \"\""
     cap_add:
       - SYS_ADMIN

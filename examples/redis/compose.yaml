@@ -7,7 +7,7 @@ services:
     # As in the image, so that the command needs no Docker. The script starts as root, and changes to the user redis.
     entrypoint: [docker-entrypoint.sh]
     user: root
-    # Redis must write before it answers.
+    # The log holds every write, so Redis needs no dumps.
     command: redis-server --appendonly yes --appendfsync always --save ""
     volumes: ["data:/data"]
 volumes:

@@ -15,6 +15,7 @@ services:
     environment:
       SYNOD_SIDECAR_NODES: "${SYNOD_SIDECAR_NODES:-https://node1.example:443,https://node2.example:443,https://node3.example:443}"
       SYNOD_SIDECAR_RPC: "${SYNOD_SIDECAR_RPC:?URLs, separated by commas}"
+      SYNOD_VARIABLES_SECRET: null
     entrypoint:
       - /synod
       - sidecar
@@ -23,6 +24,7 @@ services:
       - --max-cold-starts=0
       - --min-key-epoch=v0
       - --rpc-hosts=rpc1.example,rpc2.example,rpc3.example
+      - --variables-hashes=0000000000000000000000000000000000000000000000000000000000000000
       - |
         --policy=text:
         # The policy of an imaginary cluster. `synod deploy` writes yours.

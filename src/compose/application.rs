@@ -1,7 +1,7 @@
 //! A whole application, as its Docker Compose file describes it. `synod compose protect`, the audit and guard all read
 //! the file through this module, so they agree on what is protected.
 
-use crate::databases::{self, Database};
+use crate::databases::{self, Database, Findings};
 use crate::ports::{self, Port};
 use crate::settings::{self, KEY, Settings, Storage};
 use crate::syntax::{Mount, Source};
@@ -23,7 +23,7 @@ pub struct Application {
     pub databases: Vec<Database>,
     /// The variables that dstack must pass to guard.
     pub variables: BTreeSet<String>,
-    pub warnings: Vec<String>,
+    pub findings: Findings,
 }
 
 #[derive(Debug, PartialEq, Eq)]
@@ -46,7 +46,7 @@ impl Application {
             "the file has more than {FILE_BYTES_MAX} bytes. Move large `configs` into an image"
         );
         let file = Yaml::parse(text)?;
-        let (settings, mut warnings) = (Settings::read(&file)?, Vec::new());
+        let (settings, mut findings) = (Settings::read(&file)?, Findings::default());
         let services = Vec::from_iter(
             file.get("services")
                 .entries()
@@ -61,6 +61,7 @@ impl Application {
         let (names, guest_paths) = mounts(&file)?;
         let known = Vec::from_iter(names.iter().map(String::as_str));
         require_known("presets", settings.presets.keys(), "service", &services)?;
+        require_known("caches", settings.caches.iter(), "service", &services)?;
         require_known("volumes", settings.volumes.keys(), "mounted volume", &known)?;
         require_known("adopt", settings.adopt.iter(), "mounted volume", &known)?;
         if let Some(name) = settings
@@ -70,9 +71,15 @@ impl Application {
         {
             bail!("{KEY}: adopt: the volume {name} is local. Remove it from `volumes`");
         }
-        let databases = databases::find(&file, &settings, &mut warnings);
-        let ports = ports::read(&file, &mut warnings)?;
-        ports::check_tls(&ports, &settings.tls, &databases, &mut warnings)?;
+        let databases = databases::find(&file, &settings, &mut findings);
+        let ports = ports::read(&file, &mut findings.warnings)?;
+        ports::check_tls(&ports, &settings)?;
+        for (service, port) in ports::without_tls(&file, &settings) {
+            findings.faults.push(format!(
+                "{service}: the gateway and the host could read port {port}. Add `tls: [{port}]` to {KEY}, or \
+                 `own-tls: [{port}]` if the service ends TLS itself"
+            ));
+        }
         let volumes = names.into_iter().map(|name| {
             let is_synced = databases
                 .iter()
@@ -95,7 +102,7 @@ impl Application {
             settings,
             guest_paths,
             databases,
-            warnings,
+            findings,
         })
     }
 

@@ -1,6 +1,7 @@
-//! Finds the services that have a preset, and decides what each needs.
+//! Decides what each database of an application needs, and finds those that could lose acknowledged writes.
 
-use crate::presets::{self, Preset};
+use crate::presets::{Preset, REDIS};
+use crate::servers::Server;
 use crate::settings::{KEY, Settings, Storage};
 use crate::syntax::{self, Mount, Source};
 use crate::yaml::Yaml;
@@ -10,163 +11,122 @@ pub struct Database {
     pub preset: &'static Preset,
     /// The protected volume with its data.
     pub volume: String,
-    /// Whether it syncs before it answers, and is the volume's only writer.
+    /// Its data folder in the container.
+    pub folder: String,
+    /// Whether it is known to sync before it answers, and is the volume's only writer.
     pub(crate) can_commit_on_fsync: bool,
     /// Whether its first start runs before all other services, and begins again after an interruption.
     pub starts_alone: bool,
 }
 
-pub(crate) fn find(file: &Yaml, settings: &Settings, warnings: &mut Vec<String>) -> Vec<Database> {
+/// What the audit reports about a file, each as `place: reason`. Guard runs the file regardless, because it is measured.
+#[derive(Debug, Default)]
+pub struct Findings {
+    /// These can cost data or a secret, so they fail the audit.
+    pub faults: Vec<String>,
+    pub warnings: Vec<String>,
+}
+
+pub(crate) fn find(file: &Yaml, settings: &Settings, findings: &mut Findings) -> Vec<Database> {
     let mut found = Vec::new();
-    for (name, service) in file.get("services").entries() {
-        let mut warn = |text: String| warnings.push(format!("{name}: {text}"));
-        let preset = match settings.presets.get(name) {
-            Some(chosen) => *chosen,
-            None => recognise(name, service, &mut warn),
-        };
-        let Some(preset) = preset else { continue };
-        let Some(folders) = data_folders(service, preset) else {
-            warn("its data folder is a variable, so it gets no preset, and may be in no volume. Write a literal path".to_owned());
-            continue;
-        };
-        let Some(volume) = data_volume(service, &folders) else {
-            let folder = &folders[0];
-            warn(format!(
-                "no volume holds its data, so each start begins empty. Mount one at {folder}"
-            ));
-            continue;
+    for server in Server::all(file, settings) {
+        let (name, preset, service) = (server.name, server.preset, server.service());
+        let (folder, volume) = match place_of_data(&server) {
+            Ok(place) => place,
+            Err(_) if settings.caches.contains(name) => continue,
+            Err(why) => {
+                findings.faults.push(fault(name, &why));
+                continue;
+            }
         };
         if settings.volumes.get(&volume) == Some(&Storage::Local) {
             continue;
         }
-        let syncs = syncs(service, preset);
-        if !syncs {
-            let advice = preset.advice;
-            warn(format!(
-                "it answers before it has synced, so a failover can lose acknowledged writes. {advice}"
-            ));
-        }
+        findings.faults.extend(unsynced(&server, settings));
         // A service that it waits for would run during its first start, and could show a client its data.
         let is_independent = ["depends_on", "links", "network_mode"].iter().all(|key| {
             let value = service.get(key);
             value.items().is_empty() && value.entries().is_empty()
         });
         if preset.has_fragile_first_start && !is_independent {
-            warn("guard cannot repeat an interrupted first start of a database that needs other services. Remove its \
-                  depends_on, links and network_mode if you can".to_owned());
+            findings.warnings.push(format!(
+                "{name}: guard cannot repeat an interrupted first start of a database that needs other services. Remove \
+                 its depends_on, links and network_mode if you can"
+            ));
         }
         found.push(Database {
-            service: name.clone(),
+            service: name.to_owned(),
             preset,
-            can_commit_on_fsync: syncs && writers(file, &volume) == 1,
+            can_commit_on_fsync: preset.may_commit_on_fsync
+                && server.syncs()
+                && !server.has_config_file()
+                && writers(file, &volume) == 1,
             starts_alone: preset.has_fragile_first_start && is_independent,
             volume,
+            folder,
         });
+    }
+    for (name, _) in file.get("services").entries() {
+        check_own_command(file, name, settings, findings);
     }
     found
 }
 
-/// A database's image also runs its clients, as in a job that makes backups.
-fn recognise(name: &str, service: &Yaml, warn: &mut impl FnMut(String)) -> Option<&'static Preset> {
-    let image = service.get("image").text()?.split('@').next()?;
-    let preset = presets::named(image.rsplit('/').next()?.split(':').next()?)?;
-    let words = words(service);
-    let is_server = |word: &String| {
-        word.rsplit('/')
-            .next()
-            .is_some_and(|it| preset.servers.contains(&it))
+fn fault(name: &str, reason: &str) -> String {
+    format!("{name}: {reason}. If its data may be lost, add `caches: [{name}]` to {KEY}")
+}
+
+/// The fault of a server that answers before it has synced, unless it is a cache.
+pub fn unsynced(server: &Server<'_>, settings: &Settings) -> Option<String> {
+    let why = "it answers before it has synced, so a failover would lose acknowledged writes";
+    (!server.syncs() && !settings.caches.contains(server.name))
+        .then(|| fault(server.name, &format!("{why}. {}", server.preset.advice)))
+}
+
+/// Reports a database's image whose command may or may not start the server. Only Redis loses writes without its preset.
+pub fn check_own_command(file: &Yaml, name: &str, settings: &Settings, findings: &mut Findings) {
+    let is_decided = settings.presets.contains_key(name) || settings.caches.contains(name);
+    let Some(server) = Server::by_image(file, name)
+        .filter(|it| !is_decided && !it.is_in_command() && !it.is_tool())
+    else {
+        return;
     };
-    let is_default =
-        service.get("entrypoint").is_null() && words.first().is_none_or(|it| it.starts_with('-'));
-    // `postgres` is also the usual name of the user, the host and the database.
-    let is_named = match preset.servers.contains(&preset.name) {
-        true => words.first().is_some_and(is_server),
-        false => words.iter().any(is_server),
+    let list = match *server.preset == REDIS {
+        true => &mut findings.faults,
+        false => &mut findings.warnings,
     };
-    if !is_default && !is_named {
-        warn(format!(
-            "it has a command of its own, so it gets no preset. Add `{name}: {}` or `{name}: none` to `presets` in {KEY}",
-            preset.name
-        ));
-    }
-    (is_default || is_named).then_some(preset)
+    list.push(format!(
+        "{name}: it has a command of its own, so Synod cannot tell whether it syncs. Add `{name}: {}` or `{name}: none` \
+         to `presets` in {KEY}",
+        server.preset.name
+    ));
 }
 
-/// The entrypoint and the command, also those of a shell's script, split at spaces and without quotes.
-fn exact_words(service: &Yaml) -> Vec<String> {
-    let scalars = ["entrypoint", "command"]
-        .map(|key| service.get(key).scalars())
-        .concat();
-    let words = scalars.into_iter().flat_map(str::split_whitespace);
-    Vec::from_iter(words.map(|it| it.replace(['"', '\'', ';'], "")))
-}
-
-fn words(service: &Yaml) -> Vec<String> {
-    Vec::from_iter(
-        exact_words(service)
-            .iter()
-            .map(|it| it.to_ascii_lowercase()),
-    )
-}
-
-/// Each word as a name with its value, for `--name value`, `--name=value` and `name=value`.
-fn options(words: &[String]) -> Vec<(String, String)> {
-    let pairs = words.iter().enumerate().map(|(index, word)| {
-        word.split_once('=')
-            .unwrap_or((word, words.get(index + 1).map_or("", String::as_str)))
-    });
-    pairs
-        .map(|(name, value)| (name.to_owned(), value.to_owned()))
-        .collect()
-}
-
-/// The last value of each option counts. PostgreSQL's `-F` turns fsync off.
-fn syncs(service: &Yaml, preset: &Preset) -> bool {
-    let options = options(&words(service));
-    let is_off = preset.name == "postgres" && exact_words(service).iter().any(|it| it == "-F");
-    !is_off
-        && preset.syncing.iter().all(|rule| {
-            let last = options
-                .iter()
-                .rfind(|it| it.0.trim_start_matches('-').replace('_', "-") == rule.option);
-            rule.safe.contains(&last.map_or(rule.default, |it| &it.1))
-        })
-}
-
-/// Where the data may be. It is `None` if a variable decides.
-fn data_folders(service: &Yaml, preset: &Preset) -> Option<Vec<String>> {
-    let variable = syntax::environment(service)
-        .into_iter()
-        .find(|it| Some(it.0) == preset.folder_variable);
-    let option = options(&exact_words(service))
-        .into_iter()
-        .rfind(|it| preset.folder_options.contains(&it.0.as_str()));
-    match option
-        .map(|it| Some(it.1))
-        .or(variable.map(|it| it.1.map(str::to_owned)))
-    {
-        Some(folder) => Some(vec![syntax::clean_path(&syntax::literal(&folder?)?)]),
-        None => Some(Vec::from_iter(
-            preset.folders.iter().map(|it| (*it).to_owned()),
-        )),
-    }
-}
-
-fn data_volume(service: &Yaml, folders: &[String]) -> Option<String> {
-    let mounts = Mount::all(service);
+/// Returns the data folder and its volume, or why there is none.
+fn place_of_data(server: &Server<'_>) -> Result<(String, String), String> {
+    let folders = server.data_folders();
+    let folders = folders
+        .ok_or("its data folder is a variable, and may be in no volume. Write a literal path")?;
+    let mounts = Mount::all(server.service());
     let holder = |folder: &String| {
         let above = mounts
             .iter()
             .filter(|it| syntax::is_within(folder, &it.target));
-        above.max_by_key(|it| it.target.len())
+        Some((folder.clone(), above.max_by_key(|it| it.target.len())?))
     };
-    match folders.iter().find_map(holder)? {
-        Mount {
-            source: Source::Volume(name),
-            is_read_only: false,
-            ..
-        } => Some(name.clone()),
-        _ => None,
+    match folders.iter().find_map(holder) {
+        Some((
+            folder,
+            Mount {
+                source: Source::Volume(name),
+                is_read_only: false,
+                ..
+            },
+        )) => Ok((folder, name.clone())),
+        _ => Err(format!(
+            "no volume holds its data, so each start would begin empty. Mount one at {}",
+            folders[0]
+        )),
     }
 }
 

@@ -6,11 +6,13 @@
 #![doc(hidden)]
 
 mod application;
-mod databases;
+pub mod databases;
 mod engine_file;
 pub mod paths;
-mod ports;
+pub mod ports;
 pub mod presets;
+mod risks;
+mod servers;
 pub mod settings;
 pub mod syntax;
 #[cfg(test)]
@@ -22,4 +24,6 @@ pub use application::{Application, GuestPath, Volume};
 pub use databases::Database;
 pub use engine_file::engine_file;
 pub use ports::Port;
+pub use risks::Risk;
+pub use servers::Server;
 pub use yaml::Yaml;

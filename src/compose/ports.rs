@@ -1,10 +1,9 @@
 //! The ports that an application publishes. Guard listens on them, and forwards to ports of its own loopback.
 
-use crate::databases::Database;
-use crate::settings::KEY;
+use crate::servers::Server;
+use crate::settings::{KEY, Settings};
 use crate::yaml::Yaml;
 use anyhow::{Context, Result, bail, ensure};
-use std::collections::BTreeSet;
 use std::ops::RangeInclusive;
 
 const PORTS_MAX: usize = 256;
@@ -65,17 +64,20 @@ pub(crate) fn read(file: &Yaml, warnings: &mut Vec<String>) -> Result<Vec<Port>>
 }
 
 /// Checks the ports on which guard is to end TLS. A gateway routes only connections that begin with it.
-pub(crate) fn check_tls(
-    ports: &[Port],
-    tls: &BTreeSet<u16>,
-    databases: &[Database],
-    warnings: &mut Vec<String>,
-) -> Result<()> {
-    for port in tls {
-        ensure!(
-            ports.iter().any(|it| it.public == *port),
-            "{KEY}: tls: no service publishes port {port}. Write the number before the colon in `ports`"
-        );
+pub(crate) fn check_tls(ports: &[Port], settings: &Settings) -> Result<()> {
+    let (tls, own) = (&settings.tls, &settings.own_tls);
+    for (key, listed) in [("tls", tls), ("own-tls", own)] {
+        if let Some(port) = listed
+            .iter()
+            .find(|port| ports.iter().all(|it| it.public != **port))
+        {
+            bail!(
+                "{KEY}: {key}: no service publishes port {port}. Write the number before the colon in `ports`"
+            );
+        }
+    }
+    if let Some(port) = tls.intersection(own).next() {
+        bail!("{KEY}: port {port} is in both `tls` and `own-tls`. Remove it from one");
     }
     for Port {
         service, public, ..
@@ -91,13 +93,24 @@ pub(crate) fn check_tls(
             !ports.iter().any(is_twin),
             "{service}: port {public} would offer the same service without TLS. Remove it, or add it to `tls` in {KEY}"
         );
-        if databases.iter().any(|it| it.service == *service) {
-            warnings.push(format!(
-                "{service}: unless it has its own TLS, the gateway and the host can read port {public}. Add `tls: [{public}]` to {KEY}"
-            ));
-        }
     }
     Ok(())
+}
+
+/// The published ports of databases that are in neither `tls` nor `own-tls`, each with its service.
+pub fn without_tls(file: &Yaml, settings: &Settings) -> Vec<(String, u16)> {
+    let mut found = Vec::new();
+    for server in Server::all(file, settings) {
+        let items = server.service().get("ports").items().iter();
+        let published = items
+            .flat_map(|it| pairs(it).unwrap_or_default())
+            .map(|it| it.0);
+        let plain =
+            published.filter(|it| !settings.tls.contains(it) && !settings.own_tls.contains(it));
+        found.extend(plain.map(|it| (server.name.to_owned(), it)));
+    }
+    found.dedup();
+    found
 }
 
 /// The published and the target ports of an item, whose short form is `[[IP:]PUBLISHED:]TARGET[/PROTOCOL]`. There are

@@ -1,18 +1,22 @@
 //! The key `x-synod`, which Docker Compose ignores.
 
 use crate::presets::{self, Preset};
+use crate::risks::Risk;
 use crate::yaml::Yaml;
 use anyhow::{Context, Result, bail, ensure};
 use std::collections::{BTreeMap, BTreeSet};
 
 pub const KEY: &str = "x-synod";
-const KEYS: [&str; 7] = [
+const KEYS: [&str; 10] = [
     "adopt",
+    "caches",
     "engine",
     "gateway-domain",
+    "own-tls",
     "platforms",
     "presets",
     "tls",
+    "unsafe",
     "volumes",
 ];
 /// Each platform's name here, and in dstack's `requirements`.
@@ -44,17 +48,23 @@ impl Storage {
     }
 }
 
-#[derive(Debug, Default, PartialEq)]
+#[derive(Clone, Debug, Default, PartialEq)]
 pub struct Settings {
     /// The volume that gets the files of a directory that `--dir` has protected.
     pub adopt: Option<String>,
+    /// The services whose data may be lost.
+    pub caches: BTreeSet<String>,
     /// The image of the private engine.
     pub engine: Option<String>,
     pub gateway_domain: Option<String>,
+    /// The published ports of databases that end TLS themselves.
+    pub own_tls: BTreeSet<u16>,
     /// As dstack names them. It is never empty.
     pub platforms: BTreeSet<&'static str>,
     /// By service. `None` turns a preset off.
     pub presets: BTreeMap<String, Option<&'static Preset>>,
+    /// The unsafe choices that the owner has accepted.
+    pub risks: BTreeSet<Risk>,
     /// The published ports on which guard ends TLS.
     pub tls: BTreeSet<u16>,
     pub volumes: BTreeMap<String, Storage>,
@@ -83,19 +93,11 @@ impl Settings {
     fn set(&mut self, key: &str, value: &Yaml) -> Result<()> {
         match key {
             "adopt" => self.adopt = Some(text(value)?.to_owned()),
+            "caches" => self.caches = list(value, "[cache]", |it| Ok(it.to_owned()))?,
             "engine" => self.engine = Some(text(value)?.to_owned()),
             "gateway-domain" => self.gateway_domain = Some(domain(text(value)?)?),
-            "platforms" => {
-                for item in value.items() {
-                    for name in synod_input::list(text(item)?) {
-                        self.platforms.insert(platform(name)?);
-                    }
-                }
-                ensure!(
-                    !self.platforms.is_empty(),
-                    "it names no platform. Write a list, such as [tdx, sev-snp]"
-                );
-            }
+            "own-tls" => self.own_tls = list(value, "[5432]", port)?,
+            "platforms" => self.platforms = list(value, "[tdx, sev-snp]", platform)?,
             "presets" => {
                 for (service, name) in map(value, "SERVICE: PRESET")? {
                     let preset = text(name)
@@ -104,22 +106,8 @@ impl Settings {
                     self.presets.insert(service.clone(), preset);
                 }
             }
-            "tls" => {
-                for item in value.items() {
-                    for port in synod_input::list(text(item)?) {
-                        let advice = || {
-                            format!(
-                                "{port} is not a port. Write the published ports, such as [5432]"
-                            )
-                        };
-                        self.tls.insert(port.parse().with_context(advice)?);
-                    }
-                }
-                ensure!(
-                    !self.tls.is_empty(),
-                    "it names no port. Write a list, such as [5432], or remove the key"
-                );
-            }
+            "tls" => self.tls = list(value, "[5432]", port)?,
+            "unsafe" => self.risks = list(value, "[no-volumes]", risk)?,
             "volumes" => {
                 for (volume, name) in map(value, "VOLUME: write, fsync or local")? {
                     let storage = text(name)
@@ -150,8 +138,17 @@ impl Settings {
             all.entry("presets")
                 .set(service, preset.map_or("none", |it| it.name));
         }
-        if !self.tls.is_empty() {
-            all.set("tls", Yaml::list(self.tls.iter().map(u16::to_string)));
+        let lists = [
+            ("tls", Yaml::list(self.tls.iter().map(u16::to_string))),
+            (
+                "own-tls",
+                Yaml::list(self.own_tls.iter().map(u16::to_string)),
+            ),
+            ("caches", Yaml::list(self.caches.iter().cloned())),
+            ("unsafe", Yaml::list(self.risks.iter().map(|it| it.name()))),
+        ];
+        for (key, list) in lists.into_iter().filter(|it| !it.1.items().is_empty()) {
+            all.set(key, list);
         }
         for (volume, storage) in &self.volumes {
             all.entry("volumes").set(volume, storage.name());
@@ -197,6 +194,33 @@ fn text(value: &Yaml) -> Result<&str> {
         "{text} uses a variable, which the host can set. Write a literal value"
     );
     Ok(text)
+}
+
+/// Reads a list, whose items may also be separated by commas.
+fn list<T: Ord>(value: &Yaml, example: &str, read: fn(&str) -> Result<T>) -> Result<BTreeSet<T>> {
+    let mut all = BTreeSet::new();
+    for item in value.items() {
+        for word in synod_input::list(text(item)?) {
+            all.insert(read(word)?);
+        }
+    }
+    ensure!(
+        !all.is_empty(),
+        "it names nothing. Write a list, such as {example}, or remove the key"
+    );
+    Ok(all)
+}
+
+fn port(typed: &str) -> Result<u16> {
+    let advice = || format!("{typed} is not a port. Write the published ports, such as [5432]");
+    typed.parse().with_context(advice)
+}
+
+fn risk(typed: &str) -> Result<Risk> {
+    let found = Risk::ALL
+        .into_iter()
+        .find(|it| it.name() == synod_input::key(typed));
+    found.with_context(|| unknown(typed, "unsafe choice", &Risk::ALL.map(Risk::name)))
 }
 
 /// The error for a word that is not among `known`.

@@ -19,36 +19,76 @@ fn refusal(keys: &str, rest: &str) -> String {
 fn a_database_commits_on_fsync_only_if_it_syncs_before_it_answers() {
     use Storage::{Fsync, Write};
     let (postgres, mysql) = ("/var/lib/postgresql/data", "/var/lib/mysql");
-    // The keys, the folder, the mode, whether it starts alone, and the number of warnings.
+    // The keys, the folder, the mode, whether it starts alone, and the numbers of faults and warnings.
     #[rustfmt::skip]
     let cases = [
-        ("image: postgres:17", postgres, Fsync, Some(true), 0),
-        ("image: 'r.example:5000/pgvector/pgvector:pg18'", "/var/lib/postgresql", Fsync, Some(true), 0),
-        ("image: postgres, environment: {PGDATA: /db/17}", "/db", Fsync, Some(true), 0),
-        ("image: postgres, environment: {PGDATA: /db}", postgres, Write, None, 1),
-        ("image: postgres, command: -c synchronous_commit=off", postgres, Write, Some(true), 1),
-        ("image: postgres, command: psql -U postgres", postgres, Write, None, 1),
-        ("image: postgres, depends_on: [other]", postgres, Fsync, Some(false), 1),
-        ("image: mariadb", mysql, Fsync, Some(true), 0),
-        ("image: mysql, command: --innodb_flush_log_at_trx_commit=2", mysql, Write, Some(true), 1),
-        ("image: redis", "/data", Write, Some(false), 1),
-        ("image: redis, command: redis-server --appendonly yes", "/data", Write, Some(false), 1),
-        ("image: valkey/valkey, command: [sh, -c, 'valkey-server --appendonly \"yes\" --appendfsync always']", "/data", Fsync, Some(false), 0),
-        ("image: redis-insight", "/data", Write, None, 0),
+        ("image: postgres:17", postgres, Fsync, Some(true), (0, 0)),
+        ("image: 'r.example:5000/pgvector/pgvector:pg18'", "/var/lib/postgresql", Fsync, Some(true), (0, 0)),
+        ("image: postgres, environment: {PGDATA: /db/17}", "/db", Fsync, Some(true), (0, 0)),
+        ("image: postgres, environment: {PGDATA: /db}", postgres, Write, None, (1, 0)),
+        ("image: postgres, environment: {PGDATA: $FOLDER}", postgres, Write, None, (1, 0)),
+        ("image: postgres, command: -c synchronous_commit=off", postgres, Write, Some(true), (1, 0)),
+        ("image: postgres, command: postgres -F", postgres, Write, Some(true), (1, 0)),
+        ("image: postgres, environment: {POSTGRES_INITDB_ARGS: -c fsync=off}", postgres, Write, Some(true), (1, 0)),
+        ("image: postgres, command: -c config_file=/etc/own", postgres, Write, Some(true), (0, 0)),
+        ("image: postgres, command: psql -U postgres", postgres, Write, None, (0, 1)),
+        ("image: postgres, depends_on: [other]", postgres, Fsync, Some(false), (0, 1)),
+        ("image: mariadb", mysql, Write, Some(true), (0, 0)),
+        ("image: mysql, command: --innodb_flush_log_at_trx_commit=2", mysql, Write, Some(true), (1, 0)),
+        ("image: redis", "/data", Write, Some(false), (1, 0)),
+        ("image: redis, command: redis-server --appendonly yes", "/data", Write, Some(false), (1, 0)),
+        ("image: redis, command: --appendonly yes --appendfsync always --no-appendfsync-on-rewrite yes", "/data", Write, Some(false), (1, 0)),
+        ("image: redis, command: redis-server /own --appendonly yes --appendfsync always", "/data", Write, Some(false), (0, 0)),
+        ("image: redis, working_dir: /other, command: --appendonly yes --appendfsync always", "/data", Write, None, (1, 0)),
+        ("image: redis, command: /run.sh --appendonly yes --appendfsync always", "/data", Write, None, (1, 0)),
+        ("image: redis, command: redis-cli -h queue ping", "/data", Write, None, (0, 0)),
+        ("image: valkey/valkey, command: [sh, -c, 'valkey-server --appendonly \"yes\" --appendfsync always']", "/data", Fsync, Some(false), (0, 0)),
+        ("image: redis-insight", "/data", Write, None, (0, 0)),
     ];
-    for (keys, folder, storage, alone, warnings) in cases {
-        let it = parse(&format!("{keys}, volumes: ['data:{folder}']"), "").unwrap();
+    for (keys, folder, storage, alone, findings) in cases {
+        let keys = format!("{keys}, volumes: ['data:{folder}']");
+        let it = parse(&keys, "").unwrap();
         let found = (
             it.volumes[0].storage,
             it.databases.first().map(|it| it.starts_alone),
-            it.warnings.len(),
+            (it.findings.faults.len(), it.findings.warnings.len()),
         );
         assert_eq!(
             found,
-            (storage, alone, warnings),
+            (storage, alone, findings),
             "{keys}: {:?}",
-            it.warnings
+            it.findings
         );
+        let cache = parse(&keys, "x-synod: {caches: [app]}").unwrap();
+        assert_eq!(cache.findings.faults, [""; 0], "{keys}");
+    }
+}
+
+#[test]
+fn a_configuration_file_keeps_commits_on_write_and_its_options_count() {
+    let synced = "appendonly yes\\nappendfsync always\\ndir ./";
+    for (keys, content, faults) in [
+        ("image: postgres", "# fsync = off\\nwork_mem = 8MB", 0),
+        ("image: postgres", "synchronous_commit = 'off' # faster", 1),
+        ("image: postgres, command: -c fsync=on", "fsync=off", 0),
+        (
+            "image: mysql",
+            "[mysqld]\\ninnodb-flush-log-at-trx-commit=0",
+            1,
+        ),
+        ("image: redis, command: redis-server /etc/own", synced, 0),
+        ("image: redis", synced, 1),
+    ] {
+        let mounts =
+            "volumes: ['data:/var/lib', 'data:/data'], configs: [{source: own, target: /etc/own}]";
+        let configs = format!("configs: {{own: {{content: \"{content}\"}}}}");
+        let it = parse(&format!("{keys}, {mounts}"), &configs).unwrap();
+        let found = (
+            it.databases.len(),
+            it.volumes[0].storage,
+            it.findings.faults.len(),
+        );
+        assert_eq!(found, (1, Storage::Write, faults), "{keys}: {content}");
     }
 }
 
@@ -85,7 +125,7 @@ fn ports_are_read_in_every_form() {
             (443, 20005, 8443)
         ]
     );
-    assert_eq!(it.warnings.len(), 2);
+    assert_eq!(it.findings.warnings.len(), 2);
     for (items, word) in [
         ("'53:53/udp'", "TCP"),
         ("'$PORT:80'", "literal"),
@@ -123,6 +163,10 @@ fn no_setting_and_no_data_folder_is_ignored() {
         (mounted, "x-synod: {volumes: {data: fast}}", "fsync"),
         (mounted, "x-synod: {presets: {db: none}}", "app"),
         (mounted, "x-synod: {platforms: []}", "tdx"),
+        (mounted, "x-synod: {caches: [apps]}", "app?"),
+        (mounted, "x-synod: {unsafe: [no-volume]}", "no-volumes?"),
+        (mounted, "x-synod: {own-tls: [1]}", "publishes"),
+        ("ports: ['1:1']", "x-synod: {tls: 1, own-tls: 1}", "both"),
         (mounted, "x-synod: {gateway-domain: $DOMAIN}", "literal"),
         (mounted, "x-synod: {gateway-domain: a/b}", "domain"),
         (mounted, "x-synod: {adopt: data, Adopt: data}", "twice"),

@@ -1,12 +1,14 @@
 //! `synod compose protect`: turns an application's Docker Compose file into a measured one that runs guard or the
 //! sidecar. It writes only what passes the audit of `synod compose`.
 
+mod changes;
 mod defaults;
 pub(crate) mod deployed;
 mod flags;
 mod image;
 mod losses;
 mod network;
+mod redis;
 mod services;
 #[cfg(test)]
 mod tests;
@@ -19,16 +21,26 @@ use crate::Published;
 use anyhow::{Context, Result, bail, ensure};
 use image::Inspect;
 use services::Plan;
-use std::path::Path;
+use std::io::Write;
+use std::path::{Path, PathBuf};
+use synod_attest::variables::HASHES_OPTION;
 use synod_audit::compose::application::client::{Client, Flags, Kind};
 use synod_audit::compose::application::{self, Review, Severity, Yaml, outer, syntax};
 use synod_audit::compose::{self, Logs};
 use synod_command::files::{read_option, typed_path};
-use synod_command::output;
+use synod_command::{draft::Draft, output};
+use synod_compose::Server;
+use synod_compose::presets::REDIS;
+use synod_compose::settings::{KEY, Settings};
 
 const FILE_LEN_MAX: u64 = 1 << 20;
-/// Beside the output. A whole application always authenticates its variables.
+/// The secret that authenticates the variables. It is beside the output.
 const SECRET_FILE: &str = "variables.secret";
+/// The outputs in `examples/` have this hash, for which nobody has a secret.
+const EXAMPLE_HASH: &str =
+    "--variables-hashes=0000000000000000000000000000000000000000000000000000000000000000";
+/// The keys of `x-synod` that also apply to a single service.
+const SINGLE_KEYS: [&str; 4] = ["caches", "own-tls", "presets", "unsafe"];
 const HEADER: &str = "# Written by `synod compose protect`. Change its input, and run it again.\n";
 
 /// The options as the user typed them.
@@ -66,13 +78,12 @@ pub fn run(options: &Options) -> Result<()> {
     let text = read_text("FILE", &options.file)?;
     let previous = previous_output(&input, &json, &yaml)?;
     let made = protect(options, &text, &previous, &image::docker)?;
-    let example = (
-        &json.with_extension("env.example"),
-        &variables_example(&made.json)?,
-    );
-    for (path, text) in [(&yaml, &made.yaml), (&json, &made.json), example] {
+    for (path, text) in [(&yaml, &made.yaml), (&json, &made.json)] {
         std::fs::write(path, text).with_context(|| format!("cannot write {}", path.display()))?;
     }
+    let example = json.with_extension("env.example");
+    write_variables_example(&example, &made.json)
+        .with_context(|| format!("cannot write {}", example.display()))?;
     for warning in &made.warnings {
         output::warn(&output::plain(&format!("warning: {warning}")));
     }
@@ -88,8 +99,9 @@ pub fn run(options: &Options) -> Result<()> {
     ))?)
 }
 
-/// The providers' CLIs rewrite `allowed_envs`, and so the compose hash, unless they get exactly those names.
-fn variables_example(json: &str) -> Result<String> {
+/// The providers' CLIs rewrite `allowed_envs`, and so the compose hash, unless they get exactly those names. The file
+/// is private, because a copy gets its mode and then holds secrets.
+fn write_variables_example(path: &Path, json: &str) -> Result<()> {
     let keys: serde_json::Value = serde_json::from_str(json)?;
     let names = keys["allowed_envs"]
         .as_array()
@@ -97,7 +109,10 @@ fn variables_example(json: &str) -> Result<String> {
         .flatten()
         .filter_map(|it| it.as_str());
     let header = "# Fill in a copy of this file for --env-file. Keep every line and the order, or the compose hash changes.\n";
-    Ok(names.fold(header.to_owned(), |text, name| format!("{text}{name}=\n")))
+    let text = names.fold(header.to_owned(), |text, name| format!("{text}{name}=\n"));
+    let mut draft = Draft::create(path)?;
+    draft.file.write_all(text.as_bytes())?;
+    draft.commit(path).map(drop)
 }
 
 fn read_text(option: &str, path: &str) -> Result<String> {
@@ -121,6 +136,7 @@ fn previous_output(input: &Path, json: &Path, yaml: &Path) -> Result<Yaml> {
             "{} would be overwritten. Move it, or choose another --out",
             path.display()
         );
+        let text = text.replace(&format!("      - {EXAMPLE_HASH}\n"), "");
         previous = Yaml::parse(&text).with_context(|| path.display().to_string())?;
     }
     Ok(previous)
@@ -151,11 +167,11 @@ fn protect(
             folder: &typed_path(&options.file)?.with_file_name(""),
             synod_image: &synod_image,
             words: &options.words,
-            secret: &typed_path(options.out.as_ref().unwrap_or(&options.file))?
-                .with_file_name(SECRET_FILE),
+            secret: &secret_file(options)?,
             previous,
             inspect,
             addresses: whole::Addresses::AsDefaults,
+            clients: whole::Clients::Remote,
         };
         (
             whole::protect(file, &plan, &mut warnings).context(place.clone())?,
@@ -165,6 +181,7 @@ fn protect(
         let plan = Plan {
             synod_image,
             flags: Flags::new(),
+            settings: &Settings::read(&file).context(place.clone())?,
             service: &service,
             inspect,
         };
@@ -181,7 +198,9 @@ fn protect(
     let (yaml, mut summary) = audit(options, &file, name, &place, &mut warnings)?;
     let kms_id = options.kms_id.clone().or_else(|| flags::kms_id(&folder));
     if kms_id.is_none() {
-        warnings.push("the host could boot the guest under its own KMS, and change the code on its disk. Pass --kms-id".to_owned());
+        let why = "the host could boot the guest under its own KMS, and change the code on its disk. Pass --kms-id";
+        ensure!(application::review(&yaml).is_development, why);
+        warnings.push(why.to_owned());
     }
     let name = options.name.as_deref().unwrap_or(&service);
     let json = compose::application_compose(name, kms_id.as_deref(), options.logs, &yaml)?;
@@ -192,6 +211,10 @@ fn protect(
         summary,
         warnings,
     })
+}
+
+fn secret_file(options: &Options) -> Result<PathBuf> {
+    Ok(typed_path(options.out.as_ref().unwrap_or(&options.file))?.with_file_name(SECRET_FILE))
 }
 
 /// Returns the file, and the words with which an error names it.
@@ -223,22 +246,88 @@ fn protect_service(
     };
     let earlier = Client::read(kind, previous.get("services").get(name)).ok();
     plan.flags = flags::choose(folder, &options.words, earlier.as_ref(), warnings)?;
-    if !file.get(synod_compose::settings::KEY).is_null() {
-        warnings.push("x-synod is ignored, because it is only for a whole application".to_owned());
-    }
+    authenticate(options, &file, &mut plan.flags)?;
+    volumes::refuse_local_files(&file, &typed_path(&options.file)?.with_file_name(""))?;
+    let settings = plan.settings;
+    let kept = single_settings(&file, settings, warnings)?;
     services::prepare(&mut file, plan.inspect, warnings)?;
+    if let Some(data) = dir
+        .as_ref()
+        .and_then(|dir| redis_folder(&file, service, dir, settings))
+    {
+        redis::turn_on_log(
+            &mut file,
+            service,
+            &data,
+            &application::programs(previous),
+            plan.inspect,
+        )
+        .with_context(|| format!("service {service}"))?;
+    }
     match dir {
         Some(dir) => services::add_guard(&mut file, plan, &dir, warnings),
         None => services::add_sidecar(&mut file, plan),
     }
     .with_context(|| format!("service {service}"))?;
+    if !kept.entries().is_empty() {
+        file.set(KEY, kept);
+    }
     require_still_protected(previous, &file)?;
+    warnings.extend(changes::between(previous, &file));
     if let (Some(earlier), Ok(client)) =
         (earlier, Client::read(kind, file.get("services").get(name)))
     {
         warnings.extend(flags::changes(&earlier.flags, &client.flags));
     }
     Ok(file)
+}
+
+/// Adds the hash of the variables' secret, unless `flags` has one. A CVM has one secret, so the hash of a service that is
+/// already protected comes first.
+fn authenticate(options: &Options, file: &Yaml, flags: &mut Flags) -> Result<()> {
+    if flags.contains_key(HASHES_OPTION) {
+        return Ok(());
+    }
+    let services = file.get("services").entries().iter();
+    let mut clients = services.filter_map(|(_, it)| Client::read(Kind::of(it)?, it).ok());
+    let hash = match clients.find_map(|it| it.value(HASHES_OPTION).map(str::to_owned)) {
+        Some(hash) => hash,
+        None => crate::hash_of_secret(&secret_file(options)?)?,
+    };
+    flags::set_default(flags, HASHES_OPTION, hash);
+    Ok(())
+}
+
+/// The part of `x-synod` that the measured file of a single service keeps.
+fn single_settings(file: &Yaml, settings: &Settings, warnings: &mut Vec<String>) -> Result<Yaml> {
+    ensure!(
+        settings.tls.is_empty(),
+        "{KEY}: tls: guard ends TLS only for a whole application. Leave out --service, --dir and --sidecar"
+    );
+    let keys = file
+        .get(KEY)
+        .entries()
+        .iter()
+        .map(|it| synod_input::key(&it.0));
+    for key in keys.filter(|it| !SINGLE_KEYS.contains(&it.as_str())) {
+        warnings.push(format!(
+            "{KEY}: {key} is ignored, because it is only for a whole application"
+        ));
+    }
+    let mut kept = settings.to_yaml().entries().to_vec();
+    kept.retain(|it| SINGLE_KEYS.contains(&it.0.as_str()));
+    Ok(Yaml::Map(kept))
+}
+
+/// The data folder of the service `name`, if that is a Redis whose data `dir` protects.
+fn redis_folder(file: &Yaml, name: &str, dir: &str, settings: &Settings) -> Option<String> {
+    let is_durable =
+        |it: &Server<'_>| it.name == name && *it.preset == REDIS && !settings.caches.contains(name);
+    let folders = Server::all(file, settings)
+        .into_iter()
+        .find(is_durable)?
+        .data_folders()?;
+    folders.into_iter().find(|it| syntax::is_within(it, dir))
 }
 
 /// Fails unless the file passes the audit, and Synod in the service `name` would start. Returns its text and the summary.

@@ -42,6 +42,7 @@ def _protected(site: Site, machine: Machine, name: str, image: str, *flags: str)
     manifest = json.loads((folder / "app-compose.json").read_text())
     machine.write("/etc/init-script", manifest["init_script"])
     variables = {it: ",".join(gateway.RPC_URLS) for it in manifest["allowed_envs"] if it.endswith("_RPC")}
+    variables["SYNOD_VARIABLES_SECRET"] = (folder / "variables.secret").read_text().strip()
     return Project(machine, name, manifest["docker_compose_file"], variables)
 
 

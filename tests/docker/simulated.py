@@ -24,7 +24,7 @@ def deploy(machine: Machine, image: str, engine: str) -> None:
     table = {"compose": "compose.yaml", "hosts": [1], "bucket": "bucket", "guard": f"--lease={copies.LEASE_S}s"}
     file = {"name": "synod", "provider": "simulator", "delay": "5s", "node.1": {"host": "1"}, "app.counter": table}
     machine.write(f"{FOLDER}/deploy.toml", toml(file))
-    machine.write(f"{FOLDER}/compose.yaml", REDIS.format(image=image, engine=engine) + "  tls: [6379]\n")
+    machine.write(f"{FOLDER}/compose.yaml", REDIS.format(image=image, engine=engine).replace("own-tls", "tls"))
 
     def synod(words: str) -> str:
         return machine.shell(f"cd {FOLDER}; /srv/synod {words}")

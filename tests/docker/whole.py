@@ -28,6 +28,7 @@ volumes:
   data:
 x-synod:
   engine: {engine}
+  own-tls: [6379]
 """
 
 

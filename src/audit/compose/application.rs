@@ -6,6 +6,7 @@
 mod authentication;
 pub mod client;
 mod containers;
+mod databases;
 mod isolation;
 pub mod layout;
 pub mod outer;
@@ -14,11 +15,15 @@ mod trust;
 mod variables;
 mod whole;
 
+pub use databases::programs;
 pub use review::{Review, Severity};
 pub use synod_compose::{Yaml, syntax};
 
 use client::{Client, Kind};
+use synod_compose::settings::Settings;
 use synod_compose::yaml;
+
+pub(super) const DEVELOPMENT_CHAIN: u64 = 31_337;
 
 /// A node's file has no entrypoint and no command, so it never counts.
 pub fn is_application(text: &str) -> bool {
@@ -57,6 +62,15 @@ pub fn review(text: &str) -> Review {
             "none runs guard or the sidecar, so nothing is protected",
         );
     }
+    let chain = |it: &anyhow::Result<Client>| it.as_ref().ok()?.number("chain-id");
+    review.is_development = clients
+        .iter()
+        .all(|it| chain(&it.1) == Some(DEVELOPMENT_CHAIN));
+    let settings = Settings::read(&programs(&file)).unwrap_or_else(|why| {
+        review.error("file", format!("{why:#}"));
+        Settings::default()
+    });
+    review.accept(&settings);
     let mut whole = None;
     for (name, client) in clients {
         match client {
@@ -75,6 +89,7 @@ pub fn review(text: &str) -> Review {
         Some(client) => whole::check(&file, &client, &mut review),
         None => {
             containers::check_all(&file, &mut review);
+            databases::check(&file, &settings, &mut review);
             authentication::reaches_the_guest(&file)
         }
     };

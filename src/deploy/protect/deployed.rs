@@ -100,6 +100,7 @@ fn generate(input: &Input<'_>) -> Result<Output> {
         previous: &previous,
         inspect: &|image| known.borrow_mut().inspect(image),
         addresses: whole::Addresses::OnlyInVariables,
+        clients: whole::Clients::Remote,
     };
     let mut warnings = Vec::new();
     let file = whole::protect(file, &plan, &mut warnings).context(place.to_string())?;

@@ -4,6 +4,8 @@ use anyhow::{Context, Result, bail, ensure};
 use serde_json::Value;
 use std::process::{Command, Stdio};
 use synod_audit::compose::application::{Yaml, layout, syntax};
+use synod_compose::Risk;
+use synod_compose::settings::Settings;
 
 /// Describes an image as `docker image inspect` does, if the local engine has it.
 pub(super) type Inspect<'a> = &'a dyn Fn(&str) -> Option<Value>;
@@ -142,21 +144,46 @@ impl Start {
     }
 
     /// Docker mounts an anonymous volume at each VOLUME, and so creates a folder in any volume above it.
-    pub(super) fn check_volumes(&self, dir: &str, warnings: &mut Vec<String>) -> Result<()> {
+    pub(super) fn check_volumes(&self, dir: &str, settings: &Settings) -> Result<()> {
         let is_below = |path: &&String| path.as_str() != dir && syntax::is_within(path, dir);
         if let Some(path) = self.volumes.iter().find(is_below) {
             bail!(
                 "its image has a VOLUME at {path}, so {dir} would not be empty and guard would not start. Pass --dir {path}"
             );
         }
-        if !self.volumes.is_empty() && !self.volumes.iter().any(|it| syntax::is_within(dir, it)) {
-            warnings.push(format!(
-                "the image keeps data in {}, but only {dir} is protected. Check --dir",
-                self.volumes.join(", ")
-            ));
-        }
+        ensure!(
+            self.volumes.is_empty()
+                || self.volumes.iter().any(|it| syntax::is_within(dir, it))
+                || settings.risks.contains(&Risk::UnprotectedData),
+            "its image keeps data in {}, but only {dir} would be protected. Check --dir. {}",
+            self.volumes.join(", "),
+            Risk::UnprotectedData.advice()
+        );
         Ok(())
     }
+}
+
+/// The ENTRYPOINT and the CMD of a service that runs Redis. Those of the stock images are known without Docker.
+pub(super) fn redis_program(
+    service: &Yaml,
+    inspect: Inspect<'_>,
+) -> Result<(Vec<String>, Vec<String>)> {
+    let image = service.get("image").text().unwrap_or_default();
+    if let Some(about) = inspect(image) {
+        let config = &about["Config"];
+        return Ok((escaped(&config["Entrypoint"]), escaped(&config["Cmd"])));
+    }
+    let server = match repository(image) {
+        "redis" => "redis-server",
+        "valkey/valkey" => "valkey-server",
+        _ => bail!(
+            "Docker does not have its image. Run `docker pull {image}`, or copy its ENTRYPOINT to `entrypoint`"
+        ),
+    };
+    Ok((
+        vec!["docker-entrypoint.sh".to_owned()],
+        vec![server.to_owned()],
+    ))
 }
 
 /// The image's VOLUMEs, if Docker has the image.

@@ -9,21 +9,25 @@ use synod_audit::compose::application::Yaml;
 use synod_audit::compose::application::client::{Flags, Kind, set_variables, words};
 use synod_audit::compose::application::layout::{self, FOLDER, INSTALLED, INSTALLER, SOCKET};
 use synod_audit::compose::application::syntax::{self, Mount, Source};
+use synod_compose::settings::Settings;
 
 pub(super) const SIDECAR: &str = "synod-sidecar";
 /// Each further guard in the file gets the next port.
 const HEALTH_PORT: usize = 9_180;
 /// Covers the program's own shutdown, and a failover during the last commit.
 const STOP_GRACE_PERIOD: &str = "60s";
+/// The longest label of a domain name (RFC 1035).
+const HOSTNAME_LEN_MAX: usize = 63;
 
 pub(super) struct Plan<'a> {
     pub service: &'a str,
     pub synod_image: String,
     pub flags: Flags,
+    pub settings: &'a Settings,
     pub inspect: Inspect<'a>,
 }
 
-/// Pins every image, and removes what a measured file does not need.
+/// Pins every image and host name, and removes what a measured file does not need.
 pub(super) fn prepare(
     file: &mut Yaml,
     inspect: Inspect<'_>,
@@ -57,6 +61,7 @@ pub(super) fn prepare(
         service.set("image", pinned.with_context(|| format!("service {name}"))?);
         // dstack has no build context, and would try to build.
         service.remove("build");
+        pin_hostname(&name, service);
         for key in ["entrypoint", "command"] {
             if service
                 .get(key)
@@ -73,6 +78,30 @@ pub(super) fn prepare(
         }
     }
     Ok(())
+}
+
+/// Each start creates new containers, and Docker names each one's host at random. Programs such as RabbitMQ find their
+/// data by that name.
+fn pin_hostname(name: &str, service: &mut Yaml) {
+    let is_shared = |key| {
+        service
+            .get(key)
+            .text()
+            .is_some_and(|it| it == "host" || it.contains(':'))
+    };
+    // Replicas would take each other's data.
+    let has_replicas = [service.get("scale"), service.get("deploy").get("replicas")]
+        .iter()
+        .any(|it| it.text().is_some_and(|it| it != "1"));
+    let is_named =
+        !service.get("hostname").is_null() || is_shared("network_mode") || is_shared("uts");
+    if !is_named && !has_replicas && name != INSTALLER {
+        let label = name.chars().take(HOSTNAME_LEN_MAX);
+        service.set(
+            "hostname",
+            String::from_iter(label.map(|c| if c.is_ascii_alphanumeric() { c } else { '-' })),
+        );
+    }
 }
 
 pub(super) fn add_guard(
@@ -103,7 +132,7 @@ pub(super) fn add_guard(
     warn_of_neighbours(services, name, warnings);
     let health = complete(&mut plan.flags, services, name, dir)?;
     let start = Start::of(&service, plan.inspect, warnings)?;
-    start.check_volumes(dir, warnings)?;
+    start.check_volumes(dir, plan.settings)?;
     network::check(file, name, health)?;
     inherit_check(&mut service, name, &start, services, warnings);
     let binary = layout::binary(&plan.synod_image);

@@ -1,5 +1,6 @@
 //! What `synod compose protect` writes, and what `synod compose` says about each edit of it.
 
+mod databases;
 mod hazards;
 mod variables;
 mod whole;
@@ -9,6 +10,8 @@ use serde_json::{Value, json};
 use std::path::PathBuf;
 
 const OWNER: &str = "--owner=0x2222222222222222222222222222222222222222";
+const HASHES: &str =
+    "--variables-hashes=abababababababababababababababababababababababababababababababab";
 const KMS: &str = "3059";
 const DIGEST: &str = "abababababababababababababababababababababababababababababababab";
 
@@ -17,7 +20,7 @@ fn examples() -> PathBuf {
 }
 
 fn options(words: &[&str]) -> Options {
-    let words = [&[OWNER, "--max-cold-starts=0"], words].concat();
+    let words = [&[OWNER, HASHES, "--max-cold-starts=0"], words].concat();
     Options {
         file: "compose.yaml".to_owned(),
         service: None,
@@ -36,10 +39,10 @@ fn options(words: &[&str]) -> Options {
 
 fn docker(image: &str) -> Option<Value> {
     let about = json!({
-        "RepoDigests": [format!("mirror.example/redis@sha256:{}", "1".repeat(64)), format!("redis@sha256:{DIGEST}")],
+        "RepoDigests": [format!("mirror.example/store@sha256:{}", "1".repeat(64)), format!("store@sha256:{DIGEST}")],
         "Config": { "Entrypoint": ["start.sh"], "Cmd": ["redis-server", "$HOME"], "User": "" },
     });
-    image.contains("redis").then_some(about)
+    image.contains("store").then_some(about)
 }
 
 fn made_with(options: &Options, text: &str) -> Result<Protected> {
@@ -49,7 +52,7 @@ fn made_with(options: &Options, text: &str) -> Result<Protected> {
 /// The service `app`, with these lines.
 fn file(lines: &str) -> String {
     let lines = String::from_iter(lines.lines().map(|it| format!("    {it}\n")));
-    format!("services:\n  app:\n    image: redis:8\n{lines}")
+    format!("services:\n  app:\n    image: store:8\n{lines}")
 }
 
 fn service(lines: &str) -> Yaml {
@@ -73,7 +76,8 @@ fn refusal(options: &Options, text: &str) -> String {
 #[test]
 fn the_examples_are_what_the_command_writes() {
     for name in ["guestbook", "redis", "signer"] {
-        let (folder, mut options) = (examples().join(name), options(&[]));
+        let (folder, mut options) = (examples().join(name), options(&[EXAMPLE_HASH]));
+        options.words.retain(|it| it != HASHES);
         if name == "signer" {
             (options.dir, options.sidecar) = (None, true);
             options.words.retain(|it| it != OWNER);
@@ -124,7 +128,7 @@ fn the_program_is_the_one_that_docker_would_start() {
     }
     assert_eq!(
         service("").get("image").text(),
-        Some(format!("redis:8@sha256:{DIGEST}").as_str())
+        Some(format!("store:8@sha256:{DIGEST}").as_str())
     );
 }
 
@@ -161,8 +165,9 @@ fn guard_is_root_and_the_program_and_its_check_keep_their_user() {
 #[test]
 fn values_keep_their_text_and_anchors_are_expanded() {
     let text = r#"version: "3.8"
+x-synod: { unsafe: open-variables }
 x-base: &base
-  image: docker.io/library/redis
+  image: docker.io/library/store
   restart: "no"
   environment: &env { A: 010, B: "010", C: no, D: "no", E: 1.10, F: "a: b #c", G: "$$x\t\u2028é", H: ~ }
 services:
@@ -208,9 +213,10 @@ services:
     );
     let allowed = serde_json::from_str::<Value>(&made.json).unwrap()["allowed_envs"].take();
     let ours = ["APPROVAL", "NODES", "RESTORE", "RPC"].map(|it| format!("SYNOD_GUARD_{it}"));
+    let own = ["H", "J", "K", "L"].map(str::to_owned);
     assert_eq!(
         allowed,
-        json!([["H", "J", "K", "L"].map(str::to_owned), ours].concat())
+        json!([&own[..], &ours, &["SYNOD_VARIABLES_SECRET".to_owned()]].concat())
     );
 }
 
@@ -258,9 +264,9 @@ fn a_file_that_cannot_be_protected_is_refused_with_its_cause() {
         let why = refusal(&options(&[]), &file(lines));
         assert!(why.contains(cause), "{lines}: {why}");
     }
-    let unknown = file("").replace("redis:8", "other");
+    let unknown = file("").replace("store:8", "other");
     assert!(refusal(&options(&[]), &unknown).contains("docker pull other"));
-    let pinned = file("command: a").replace("redis:8", &format!("other@sha256:{DIGEST}"));
+    let pinned = file("command: a").replace("store:8", &format!("other@sha256:{DIGEST}"));
     assert!(refusal(&options(&[]), &pinned).contains("entrypoint: ["));
     for word in [
         "--adopt",
@@ -421,7 +427,7 @@ fn the_audit_fails_after_an_unsafe_change_of_the_options() {
 fn the_audit_fails_after_an_unsafe_change_of_the_containers() {
     #[rustfmt::skip]
     let edits = [
-        ("redis:8@sha256:", "redis:8-", "not pinned"),
+        ("store:8@sha256:", "store:8-", "not pinned"),
         ("synod@sha256:", "synod:", "not pinned"),
         ("service_completed_successfully", "service_started", "old disk"),
         ("successfully\n", "successfully\n        required: false\n", "old disk"),
@@ -466,4 +472,20 @@ fn the_audit_fails_after_an_unsafe_change_of_dstacks_keys() {
     ] {
         assert!(audit(key, value).starts_with(key), "{key}");
     }
+}
+
+#[test]
+fn a_file_without_a_kms_is_refused_and_public_logs_are_shown() {
+    let options = Options {
+        kms_id: None,
+        logs: Logs::Public,
+        ..options(&[])
+    };
+    assert!(refusal(&options, &file("")).contains("--kms-id"));
+    let options = Options {
+        kms_id: Some(KMS.to_owned()),
+        ..options
+    };
+    let warnings = compose::audited(&made_with(&options, &file("")).unwrap().json, KMS).unwrap();
+    assert!(matches!(&warnings[..], [one] if one.starts_with("public_logs")));
 }

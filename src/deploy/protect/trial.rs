@@ -73,6 +73,7 @@ pub fn run(options: &Options) -> Result<()> {
         previous: &Yaml::Null,
         inspect: &image::docker,
         addresses: whole::Addresses::AsDefaults,
+        clients: whole::Clients::Local,
     };
     let mut outer = whole::protect(file, &plan, &mut warnings).context(place.clone())?;
     audit(options, &outer, SERVICE, &place, &mut warnings)?;

@@ -6,7 +6,9 @@
 use super::image::{self, Inspect};
 use anyhow::{Context, Result, bail, ensure};
 use std::collections::BTreeMap;
+use std::io::ErrorKind;
 use std::path::Path;
+use synod_command::files::typed_path;
 use synod_compose::Yaml;
 use synod_compose::syntax::{self, Mount, Source};
 
@@ -28,6 +30,8 @@ const SYSTEM_FOLDERS: [&str; 13] = [
 ];
 /// dstack offers these for data, although they are among those.
 const PERSISTENT_FOLDERS: [&str; 2] = ["/dstack/persistent", "/var/volatile/dstack/persistent"];
+/// These only keep an empty folder in Git.
+const PLACEHOLDERS: [&str; 3] = [".gitignore", ".gitkeep", ".keep"];
 const FILE_ENDINGS: &str = "cfg cnf conf crt db env ini js json key pem py sh sock sql sqlite sqlite3 toml txt xml yaml yml";
 
 struct Editor<'a> {
@@ -58,15 +62,20 @@ pub(super) fn name_all(
         .flat_map(|it| Mount::all(&it.1));
     let mounts = Vec::from_iter(mounts);
     refuse_nested_binds(&mounts)?;
-    for (name, _) in file.get("volumes").entries() {
-        if mounts
+    let is_mounted = |name: &String| {
+        mounts
             .iter()
-            .all(|it| it.source != Source::Volume(name.clone()))
-        {
-            warnings.push(format!(
-                "{name}: no service mounts this volume, so nothing is stored in it"
-            ));
-        }
+            .any(|it| it.source == Source::Volume(name.clone()))
+    };
+    if let Some((name, _)) = file
+        .get("volumes")
+        .entries()
+        .iter()
+        .find(|it| !is_mounted(&it.0))
+    {
+        bail!(
+            "no service mounts the volume {name}, so nothing would be stored in it. Mount it, or remove it"
+        );
     }
     let mut editor = Editor {
         folder,
@@ -160,11 +169,17 @@ impl Editor<'_> {
                     "the volumes {other} and {name} are both {docker_name}. Use one of them everywhere"
                 );
             }
-            if !options.is_null() || !volume.get("external").is_null() {
-                self.warnings.push(format!(
-                    "{name}: guard now stores this volume, so it starts without the guest's files"
-                ));
-            }
+            let external = volume.get("external");
+            let is_external = external.is_true() || !external.entries().is_empty();
+            ensure!(
+                !is_external
+                    && !options
+                        .get("device")
+                        .text()
+                        .is_some_and(|it| has_files(self.folder, it)),
+                "volume {name}: guard would store it without the files that it has now. Put them into `configs` or the \
+                 image. To start without them, remove its `external` and `driver_opts`"
+            );
             self.origins.insert(name.clone(), name.clone());
         }
         Ok(())
@@ -239,16 +254,6 @@ impl Editor<'_> {
                     is_written && !self.is_file(path),
                     "dstack gets only the compose file, so it would lack {path}. Put that into `configs` or the image"
                 );
-                if self
-                    .folder
-                    .join(path)
-                    .read_dir()
-                    .is_ok_and(|mut it| it.next().is_some())
-                {
-                    self.warnings.push(format!(
-                        "{name}: the files in {path} are NOT COPIED. If it needs them, put them into `configs` or the image"
-                    ));
-                }
                 ("bind", path)
             }
             Source::Bind(path) if is_written && !is_system_path(path) => {
@@ -265,6 +270,11 @@ impl Editor<'_> {
             }
         };
         let volume = self.name(prefix, origin)?;
+        ensure!(
+            !matches!(&mount.source, Source::Bind(path) if has_files(self.folder, path)),
+            "the files in {origin} would not be copied. Put them into `configs` or the image. To start without them, mount \
+             `{volume}:{target}` instead, and add {volume} to the top-level `volumes`"
+        );
         self.warnings.push(format!("{name}: {target} is now the protected volume {volume}, which starts with the image's files"));
         let mode = if mount.is_read_only { ":ro" } else { "" };
         service
@@ -298,6 +308,33 @@ impl Editor<'_> {
             );
         }
         Ok(name)
+    }
+}
+
+/// Fails if a service mounts files from beside the compose file. dstack gets only the compose file, so it would lack them.
+pub(super) fn refuse_local_files(file: &Yaml, folder: &Path) -> Result<()> {
+    for (name, service) in file.get("services").entries() {
+        for Mount { source, .. } in Mount::all(service) {
+            if let Source::Bind(path) = source {
+                ensure!(
+                    path.starts_with('/') || !has_files(folder, &path),
+                    "service {name}: {path} would not be copied. Put it into `configs` or the image. To start without its \
+                     files, mount a named volume instead"
+                );
+            }
+        }
+    }
+    Ok(())
+}
+
+/// Whether the source of a mount has any content on this machine. A database's folder is often closed to the user, so
+/// one that cannot be read counts too.
+fn has_files(folder: &Path, source: &str) -> bool {
+    let path = folder.join(typed_path(source).unwrap_or_else(|_| source.into()));
+    match path.read_dir() {
+        Ok(mut entries) => entries
+            .any(|it| !it.is_ok_and(|it| PLACEHOLDERS.iter().any(|name| it.file_name() == *name))),
+        Err(why) => why.kind() != ErrorKind::NotFound,
     }
 }
 

@@ -2,16 +2,18 @@
 
 use super::flags::{self, set_default, value};
 use super::image::{self, Inspect};
-use super::{defaults, services, volumes};
+use super::{changes, defaults, redis, services, volumes};
 use crate::Published;
 use anyhow::{Context, Result, bail, ensure};
+use std::collections::BTreeSet;
 use std::path::Path;
 use synod_attest::variables::HASHES_OPTION;
 use synod_audit::compose::application::client::{Client, Flags, Kind};
-use synod_audit::compose::application::outer;
+use synod_audit::compose::application::{outer, programs};
+use synod_compose::presets::REDIS;
 use synod_compose::settings::{KEY, Settings, Storage};
 use synod_compose::syntax::{Mount, Source};
-use synod_compose::{Application, Yaml, paths};
+use synod_compose::{Application, Risk, Yaml, paths, ports};
 
 /// dstack's guest has this release of Docker, so its kernel has what the engine needs.
 const ENGINE: &str = "docker:26.1-dind";
@@ -36,6 +38,15 @@ pub(super) struct Plan<'a> {
     pub previous: &'a Yaml,
     pub inspect: Inspect<'a>,
     pub addresses: Addresses,
+    pub clients: Clients,
+}
+
+/// Who can reach the published ports.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Clients {
+    Remote,
+    /// Only this machine, so a database needs no TLS.
+    Local,
 }
 
 /// Where the addresses of the nodes and the RPC endpoints are.
@@ -90,8 +101,9 @@ pub(super) fn protect(mut file: Yaml, plan: &Plan<'_>, warnings: &mut Vec<String
     let same_data = earlier.as_ref().filter(has_same_data);
     if let Some(earlier) = same_data {
         settings.adopt = adopted(earlier, &file, settings.adopt.take(), warnings)?;
+        refuse_emptied(earlier, plan.previous, &file, &settings)?;
     }
-    file.set(KEY, settings.to_yaml());
+    secure_databases(&mut file, settings, plan)?;
     let text = format!("\n{file}");
     let application = Application::parse(&text)?;
     if let Some(before) = same_data.and_then(|it| it.application.as_ref()) {
@@ -112,7 +124,80 @@ pub(super) fn protect(mut file: Yaml, plan: &Plan<'_>, warnings: &mut Vec<String
         flags.retain(|name, _| name != "node" && name != "rpc");
     }
     set_default(&mut flags, "compose", text);
-    outer::file(&application, plan.synod_image, flags)
+    let outer = outer::file(&application, plan.synod_image, flags)?;
+    warnings.extend(changes::between(plan.previous, &outer));
+    Ok(outer)
+}
+
+/// Applies the databases' safe defaults, and writes `settings` to the file. They are then measured, and do not depend on
+/// guard's release.
+fn secure_databases(file: &mut Yaml, mut settings: Settings, plan: &Plan<'_>) -> Result<()> {
+    let plain = ports::without_tls(file, &settings)
+        .into_iter()
+        .map(|it| it.1);
+    match plan.clients {
+        Clients::Remote => settings.tls.extend(plain),
+        Clients::Local => settings.own_tls.extend(plain),
+    }
+    file.set(KEY, settings.to_yaml());
+    let earlier = programs(plan.previous);
+    let durable = |file: &Yaml, caches: &BTreeSet<String>| {
+        let mut application = Application::parse(&file.to_string())?;
+        application
+            .databases
+            .retain(|it| !caches.contains(&it.service));
+        anyhow::Ok(application)
+    };
+    for it in durable(file, &settings.caches)?
+        .databases
+        .iter()
+        .filter(|it| *it.preset == REDIS)
+    {
+        redis::turn_on_log(file, &it.service, &it.folder, &earlier, plan.inspect)
+            .with_context(|| format!("service {}", it.service))?;
+    }
+    let application = durable(file, &settings.caches)?;
+    for name in application.volumes_with(Storage::Write) {
+        if application.databases.iter().any(|it| it.volume == name) {
+            settings.volumes.insert(name.to_owned(), Storage::Write);
+        }
+    }
+    file.set(KEY, settings.to_yaml());
+    Ok(())
+}
+
+/// Fails if a volume that was on the guest's disk becomes protected, because it then starts without its files.
+fn refuse_emptied(
+    earlier: &Earlier<'_>,
+    previous: &Yaml,
+    file: &Yaml,
+    settings: &Settings,
+) -> Result<()> {
+    let was_on_disk = |name: &str| match &earlier.application {
+        Some(application) => application
+            .volumes_with(Storage::Local)
+            .any(|it| it == name),
+        None => {
+            previous
+                .get("volumes")
+                .entries()
+                .iter()
+                .any(|it| it.0 == name)
+                && settings.adopt.as_deref() != Some(name)
+        }
+    };
+    // A whole application keeps even its local volumes in another place than a single service does.
+    let stays = |name: &str| {
+        earlier.application.is_some() && settings.volumes.get(name) == Some(&Storage::Local)
+    };
+    let names = file.get("volumes").entries().iter().map(|it| it.0.as_str());
+    let emptied = Vec::from_iter(names.filter(|it| was_on_disk(it) && !stays(it))).join(", ");
+    ensure!(
+        emptied.is_empty() || settings.risks.contains(&Risk::EmptyVolumes),
+        "these volumes were not protected, and would start without their files: {emptied}. {}",
+        Risk::EmptyVolumes.advice()
+    );
+    Ok(())
 }
 
 fn choose_flags(
@@ -159,11 +244,20 @@ fn earlier(previous: &Yaml) -> Result<Option<Earlier<'_>>> {
     }
 }
 
-/// dstack starts no service that has a profile.
+/// Removes the services that have a profile, which dstack does not start, and the volumes that only they use.
 fn remove_profiles(file: &mut Yaml, warnings: &mut Vec<String>) {
     for (name, service) in file.get("services").entries().to_vec() {
         if !service.get("profiles").items().is_empty() {
             file.entry("services").remove(&name);
+            for Mount { source, .. } in Mount::all(&service) {
+                let others = file.get("services").entries().iter();
+                let is_shared = others
+                    .flat_map(|it| Mount::all(&it.1))
+                    .any(|it| it.source == source);
+                if let (Source::Volume(volume), false) = (source, is_shared) {
+                    file.entry("volumes").remove(&volume);
+                }
+            }
             warnings.push(format!(
                 "{name}: it is left out, because it has `profiles`. Remove them to run it"
             ));
@@ -236,8 +330,7 @@ fn adopted(
         ),
     };
     warnings.push(format!(
-        "the first start moves {dir} of {service} into the volume {name}, and the earlier output then no longer runs. \
-         All other volumes start without their data"
+        "the first start moves {dir} of {service} into the volume {name}, and the earlier output then no longer runs"
     ));
     Ok(Some(name))
 }
@@ -260,10 +353,8 @@ fn abandoned(before: &Application, now: &Application) -> Result<Vec<String>> {
         );
     }
     let names = before.volumes.iter().map(|it| it.name.as_str());
-    let changes = names.filter_map(|it| match (protects(before, it), protects(now, it)) {
-        (true, false) => Some(format!("the volume {it} of the earlier output is no longer used. Its files are kept, but a volume of another name starts without them")),
-        (false, true) => Some(format!("the volume {it} was local in the earlier output. Its files stay on each guest's disk, and the protected volume starts without them")),
-        (true, true) | (false, false) => None,
-    });
-    Ok(changes.collect())
+    let unused = names.filter(|it| protects(before, it) && !protects(now, it));
+    Ok(Vec::from_iter(unused.map(|it| format!(
+        "the volume {it} of the earlier output is no longer used. Its files are kept, but a volume of another name starts without them"
+    ))))
 }

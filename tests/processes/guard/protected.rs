@@ -79,6 +79,10 @@ async fn start(up: &Up, site: &Path, services: &Yaml) -> Result<super::Ended> {
         .args(&words[2..]);
     guard
         .current_dir(site)
+        .env(
+            "SYNOD_VARIABLES_SECRET",
+            std::fs::read_to_string(site.join("variables.secret"))?,
+        )
         .env("SYNOD_GUARD_NODES", nodes.trim_end_matches('}'));
     ended(
         guard

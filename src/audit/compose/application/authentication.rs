@@ -16,12 +16,11 @@ const HOOKS: [&str; 2] = ["post_start", "pre_stop"];
 
 /// Returns the variables that no check covers.
 pub(super) fn check(file: &Yaml, review: &mut Review) -> BTreeSet<String> {
-    let (mut unchecked, mut has_check) = (Vec::new(), false);
+    let mut unchecked = Vec::new();
     for (name, service) in file.get("services").entries() {
         let client = Kind::of(service).and_then(|kind| Client::read(kind, service).ok());
         let client = client.filter(|it| it.has(HASHES_OPTION));
         check_secret(name, service, client.as_ref(), review);
-        has_check |= client.is_some();
         let is_covered = client.is_some_and(|it| runs_first(service, &it));
         for (key, value) in service.entries() {
             let used = match key.as_str() {
@@ -33,7 +32,7 @@ pub(super) fn check(file: &Yaml, review: &mut Review) -> BTreeSet<String> {
                 ["environment", "entrypoint", "command", "healthcheck"].contains(&key.as_str());
             forbid_secret(name, &used, review);
             if !(is_covered && is_inside) {
-                unchecked.extend(used.into_iter().map(|it| (format!("{name}: {key}"), it)));
+                unchecked.extend(used);
             }
         }
     }
@@ -44,13 +43,9 @@ pub(super) fn check(file: &Yaml, review: &mut Review) -> BTreeSet<String> {
         let mut used = used_in(item);
         used.extend(item.get("environment").text());
         forbid_secret(name, &used, review);
-        unchecked.extend(used.into_iter().map(|it| (name.clone(), it)));
+        unchecked.extend(used);
     }
-    for (place, variable) in unchecked.iter().filter(|_| has_check) {
-        let why = "takes effect outside the check of the variables, so the host can still set it (docs/variables.md)";
-        review.warn(place, format!("{variable} {why}"));
-    }
-    unchecked.into_iter().map(|it| it.1.to_owned()).collect()
+    unchecked.into_iter().map(str::to_owned).collect()
 }
 
 /// Whether a container could read the guest's own copy of the variables, or another container's.

@@ -3,8 +3,8 @@
 use super::client::{Client, Kind};
 use super::layout::{self, FOLDER, INSTALLED, INSTALLER, SOCKET};
 use super::review::Review;
-use synod_compose::Yaml;
 use synod_compose::syntax::{Mount, Source, clean_path, is_within};
+use synod_compose::{Risk, Yaml};
 
 const REGENERATE: &str = "Write the file again with `synod compose protect`";
 const TOP_KEYS: [&str; 7] = [
@@ -196,10 +196,11 @@ fn data(file: &Yaml, name: &str, client: &Client, review: &mut Review) {
                 name,
                 format!("guard would hide the mount at {target}. Move it out of {dir}"),
             );
-        } else if !is_beneath && !mount.is_read_only && matches!(mount.source, Source::Volume(_)) {
-            review.warn(
+        } else if !is_beneath && !mount.is_read_only && is_on_disk(&mount.source) {
+            review.risk(
+                Risk::UnprotectedData,
                 name,
-                format!("the host can roll back {target}, which is outside {dir}"),
+                format!("the host can roll back {target}, which is outside {dir}. Protect the whole application, or add :ro"),
             );
         }
     }
@@ -221,6 +222,14 @@ fn data(file: &Yaml, name: &str, client: &Client, review: &mut Review) {
         if uses > usize::from(other == name) {
             review.error(other, format!("it mounts the disk beneath {dir} of {name}, which does not have the protected files. Remove that mount"));
         }
+    }
+}
+
+fn is_on_disk(source: &Source) -> bool {
+    match source {
+        Source::Volume(_) => true,
+        Source::Bind(path) => !is_socket(path),
+        Source::Other => false,
     }
 }
 

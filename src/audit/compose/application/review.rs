@@ -3,6 +3,9 @@
 use crate::compose::variables::Variables;
 use std::collections::BTreeSet;
 use std::fmt::Display;
+use synod_compose::Risk;
+use synod_compose::databases::Findings;
+use synod_compose::settings::Settings;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Severity {
@@ -23,6 +26,10 @@ pub struct Review {
     pub authentication: Variables,
     /// The platforms that a whole application names. `None` for any other file.
     pub platforms: Option<BTreeSet<&'static str>>,
+    /// Whether the cluster is on the development chain, where nothing is secret.
+    pub is_development: bool,
+    /// The unsafe choices that the file names.
+    pub(super) accepted: BTreeSet<Risk>,
 }
 
 impl Review {
@@ -40,6 +47,46 @@ impl Review {
 
     pub(super) fn warn(&mut self, place: &str, reason: impl Display) {
         self.add(Severity::Warning, place, reason);
+    }
+
+    /// Adds an error, or a warning if the file names this choice. `reason` ends with the safe alternative.
+    pub(super) fn risk(&mut self, risk: Risk, place: &str, reason: impl Display) {
+        match self.accepted.contains(&risk) {
+            true => self.warn(place, reason),
+            false => self.error(place, format!("{reason}. {}", risk.advice())),
+        }
+    }
+
+    /// Accepts and shows the unsafe choices in `x-synod`.
+    pub(super) fn accept(&mut self, settings: &Settings) {
+        self.accepted.clone_from(&settings.risks);
+        for risk in &settings.risks {
+            self.say("UNSAFE", risk.name());
+        }
+        for name in &settings.caches {
+            self.say(
+                "UNSAFE",
+                format!("{name} is a cache, so a failover can lose its data"),
+            );
+        }
+        for port in &settings.own_tls {
+            self.say(
+                "UNSAFE",
+                format!("port {port} is private only if its service demands TLS"),
+            );
+        }
+    }
+
+    pub(super) fn extend(&mut self, findings: &Findings) {
+        let faults = findings
+            .faults
+            .iter()
+            .map(|it| (Severity::Error, it.clone()));
+        let warnings = findings
+            .warnings
+            .iter()
+            .map(|it| (Severity::Warning, it.clone()));
+        self.findings.extend(faults.chain(warnings));
     }
 
     pub(super) fn say(&mut self, label: &str, text: impl Display) {

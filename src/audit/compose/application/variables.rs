@@ -4,8 +4,8 @@
 use super::client::{Client, Kind};
 use super::review::Review;
 use std::collections::BTreeSet;
-use synod_compose::Yaml;
 use synod_compose::syntax::{self, variables};
+use synod_compose::{Risk, Yaml};
 
 /// Synod verifies what it gets from these.
 const VERIFIED: [&str; 10] = [
@@ -21,6 +21,9 @@ const VERIFIED: [&str; 10] = [
     "SYNOD_SIDECAR_RPC",
 ];
 const SECRETS: [&str; 2] = ["SYNOD_GUARD_BUCKET_SECRET", "SYNOD_GUARD_BUCKET_TOKEN"];
+/// A variable whose name ends in one of these holds a secret.
+const SECRET_ENDINGS: &str =
+    "_ACCESS_KEY _API_KEY _AUTH_TOKEN _PASS _PRIVATE_KEY _SECRET_KEY PASSWD PASSWORD SECRET";
 /// Shells, loaders, interpreters, Docker and dstack's boot script choose code by these. `*` matches any ending.
 const SELECT_CODE: &str = "APP_COMPOSE_FILE BASH* BUILDKIT_* BUILDX_* CDPATH CLASSPATH COMPOSE_* DOCKER_* ENV GCONV_PATH \
     GLIBC_TUNABLES HOME IFS JAVA_TOOL_OPTIONS LD_* NERDCTL_* NODE_OPTIONS NODE_PATH PATH PERL5* PS4 PYTHONHOME \
@@ -55,8 +58,9 @@ pub(super) fn check(file: &Yaml, unchecked: &BTreeSet<String>, review: &mut Revi
     }
     values.retain(|it| unchecked.contains(it));
     if !values.is_empty() {
-        let why = "the host can choose the value. Check that none can open the program to the host, or move its data";
-        review.warn(&values.join(", "), why);
+        let why = "the host can set this, because no check of the variables covers it. Protect the whole application, or use \
+                   it only in the environment or the command of a guard with --variables-hashes (docs/variables.md)";
+        review.risk(Risk::OpenVariables, &values.join(", "), why);
     }
 }
 
@@ -227,7 +231,25 @@ fn environment(place: &str, service: &Yaml, review: &mut Review) {
         } else {
             review.variables.extend(used.into_iter().map(str::to_owned));
         }
+        if !review.is_development && value.is_some_and(|it| reveals_secret(name, it)) {
+            let why = format!(
+                "this file is public, and so is the value of {name}. Write ${{{name}:?}}, and send the value as a variable"
+            );
+            review.risk(Risk::PublicSecrets, place, why);
+        }
     }
+}
+
+/// Whether the text is a secret, or has one as its default. A switch such as `ALLOW_EMPTY_PASSWORD=yes` is none.
+fn reveals_secret(name: &str, text: &str) -> bool {
+    let default = text
+        .strip_prefix("${")
+        .and_then(|it| it.strip_suffix('}')?.split_once(":-"));
+    let value = syntax::literal(default.map_or(text, |it| it.1)).unwrap_or_default();
+    let name = format!("_{}", name.to_ascii_uppercase());
+    SECRET_ENDINGS.split(' ').any(|it| name.ends_with(it))
+        && !value.is_empty()
+        && synod_input::boolean(&value).is_err()
 }
 
 fn config(name: &str, definition: &Yaml, is_run: bool, review: &mut Review) {

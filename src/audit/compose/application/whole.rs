@@ -9,7 +9,7 @@ use std::collections::BTreeSet;
 use synod_compose::settings::Storage;
 use synod_compose::syntax::{self, Mount, Source};
 use synod_compose::variables::GATEWAY_DOMAIN;
-use synod_compose::{Application, Database, Yaml, paths};
+use synod_compose::{Application, Database, Risk, Yaml, paths};
 
 /// Returns whether a service could read the guest's own copy of the variables.
 pub(super) fn check(file: &Yaml, client: &Client, review: &mut Review) -> bool {
@@ -25,7 +25,11 @@ pub(super) fn check(file: &Yaml, client: &Client, review: &mut Review) -> bool {
     }
     let inner = &application.file;
     // Guard runs the file as this parser has read it, so the bytes of the text do not matter.
-    let mut own = Review::default();
+    let mut own = Review {
+        is_development: review.is_development,
+        accepted: review.accepted.clone(),
+        ..Review::default()
+    };
     containers::check_all(inner, &mut own);
     isolation::check(inner, &mut own);
     variables::check(inner, &BTreeSet::new(), &mut own);
@@ -44,10 +48,7 @@ pub(super) fn check(file: &Yaml, client: &Client, review: &mut Review) -> bool {
         let why = "guard does not start without it. Give it to each CVM, or set gateway-domain in x-synod";
         review.warn(GATEWAY_DOMAIN, why);
     }
-    for warning in &application.warnings {
-        let (place, reason) = warning.split_once(": ").unwrap_or(("file", warning));
-        review.warn(place, reason);
-    }
+    review.extend(&application.findings);
     let is_large = |it: &&Database| it.preset.has_fragile_first_start && !client.has("bucket");
     if let Some(database) = application.databases.iter().find(is_large) {
         let why = "a new database does not fit in the default quota. Pass --bucket, or have the quota raised to 256 MiB";
@@ -174,13 +175,14 @@ fn summarise(application: &Application, review: &mut Review) {
         .filter(|it| !it.is_read_only && !containers::is_socket(&it.path))
     {
         review.say("folder", format!("{}: NOT PROTECTED", it.path));
-        review.warn(
+        review.risk(
+            Risk::UnprotectedData,
             &it.path,
             "it is on the guest, so the host can roll it back, and a standby has its own. Mount a volume, or add :ro",
         );
     }
     if application.volumes.is_empty() {
-        review.warn("volumes", "no service has one, so each start begins with no data. Mount a volume at each data folder");
+        review.risk(Risk::NoVolumes, "volumes", "no service has one, so each start begins with no data. Mount a volume at each data folder");
     }
     if let Some(name) = &application.settings.adopt {
         review.say(
@@ -189,9 +191,16 @@ fn summarise(application: &Application, review: &mut Review) {
         );
     }
     for port in &application.ports {
+        let tls = match application.settings.tls.contains(&port.public) {
+            true => ", behind guard's TLS",
+            false => "",
+        };
         review.say(
             "port",
-            format!("{}: port {} of {}", port.public, port.target, port.service),
+            format!(
+                "{}: port {} of {}{tls}",
+                port.public, port.target, port.service
+            ),
         );
     }
     review.say(

@@ -47,7 +47,20 @@ impl Audit {
             .is_none_or(|it| it == "")
         {
             let why = "the host could boot the guest under its own KMS, and change the code on its disk. Pass --kms-id";
-            self.warn("key_provider_id", why);
+            match review.is_development {
+                true => self.warn("key_provider_id", why),
+                false => self.error("key_provider_id", why),
+            }
+        }
+        if self
+            .unchecked
+            .get("public_logs")
+            .is_some_and(|it| it == true)
+        {
+            self.warn(
+                "public_logs",
+                "anybody can read all that the services print",
+            );
         }
         let requirements = self
             .unchecked

@@ -11,7 +11,7 @@ fn of_app(words: &[&str]) -> Options {
 
 /// The service `app`, and `other` with this line.
 fn with_other(line: &str) -> String {
-    format!("{}  other:\n    image: redis:8\n    {line}\n", file(""))
+    format!("{}  other:\n    image: store:8\n    {line}\n", file(""))
 }
 
 /// Protects `app`, whose image has this key in its configuration.
@@ -76,7 +76,7 @@ fn an_audit_of_the_yaml_file_keeps_the_json_file() {
         compose::run(&compose::Options {
             file: path,
             name: None,
-            kms_id: None,
+            kms_id: Some(KMS),
             out: None,
         })
         .unwrap();
@@ -105,7 +105,7 @@ fn a_variable_can_be_a_value_but_no_program_or_script() {
         r#"command: [sh, -c, "a $$1", sh, "${X}"]"#,
         "user: redis\nhealthcheck: { test: [CMD, a, \"${X}\"] }",
     ] {
-        assert!(warns(&made_with(&options(&[]), &file(lines)).unwrap(), "X"));
+        made_with(&options(&[]), &file(lines)).unwrap();
     }
 }
 
@@ -120,7 +120,8 @@ fn a_config_that_may_run_has_no_variable() {
         ("[a]", "/etc/a.conf", r#"content: "a $X""#, true),
     ] {
         let lines = format!("command: {command}\nconfigs: [{{ source: mine, target: {target} }}]");
-        let text = format!("{}configs:\n  mine:\n    {definition}\n", file(&lines));
+        let text = format!("{}configs:\n  mine:\n    {definition}\n", file(&lines))
+            + "x-synod: {unsafe: open-variables}";
         match is_safe {
             true => assert!(made_with(&options(&[]), &text).is_ok(), "{text}"),
             false => assert!(refusal(&options(&[]), &text).contains("mine: "), "{text}"),
@@ -170,10 +171,8 @@ fn the_images_volumes_are_compared_with_the_folder() {
     let made = |volumes: Value| with_image("Volumes", &volumes, "entrypoint: a\nuser: root");
     let why = made(json!({ "/data/db/": {} })).err().unwrap();
     assert!(format!("{why:#}").contains("--dir /data/db"));
-    assert!(warns(
-        &made(json!({ "/database": {} })).unwrap(),
-        "/database"
-    ));
+    let why = made(json!({ "/database": {} })).err().unwrap();
+    assert!(format!("{why:#}").contains("keeps data in /database"));
     assert!(
         made(json!({ "/data": {}, "/logs": {} }))
             .unwrap()
@@ -217,7 +216,7 @@ fn the_images_health_check_stays() {
             "depends_on: {{ app: {{ condition: {condition} }} }}"
         ));
         let image = format!("a@sha256:{DIGEST}\n    entrypoint: a\n    user: root");
-        let made = made_with(&of_app(&[]), &text.replace("redis:8", &image)).unwrap();
+        let made = made_with(&of_app(&[]), &text.replace("store:8", &image)).unwrap();
         assert_eq!(warns(&made, "healthcheck"), is_warned);
     }
 }
@@ -267,5 +266,47 @@ fn held_output_is_refused_beside_another_way_out() {
         ("devices: [/dev/ttyS0]", "a device"),
     ] {
         assert!(refusal(&options, &file(lines)).contains(cause), "{lines}");
+    }
+}
+
+#[test]
+fn a_second_folder_of_the_guarded_service_must_be_named_as_unsafe() {
+    let text = file("volumes: ['logs:/logs']") + "volumes: {logs: }\n";
+    assert!(refusal(&options(&[]), &text).contains("unprotected-data"));
+    let made = made_with(
+        &options(&[]),
+        &(text + "x-synod: {unsafe: [unprotected-data]}"),
+    )
+    .unwrap();
+    assert!(warns(&made, "/logs"));
+    let summary = application::review(&made.yaml).summary;
+    assert!(
+        summary
+            .iter()
+            .any(|it| it.starts_with("UNSAFE") && it.ends_with("unprotected-data"))
+    );
+}
+
+#[test]
+fn a_service_keeps_its_host_name_unless_it_shares_one_or_has_replicas() {
+    for (line, expected) in [
+        ("", Some("my-queue")),
+        ("hostname: own", Some("own")),
+        ("network_mode: 'service:app'", None),
+        ("network_mode: host", None),
+        ("deploy: {replicas: 2}", None),
+    ] {
+        let made = made_with(
+            &of_app(&[]),
+            &with_other(line).replace("other:", "my_queue:"),
+        )
+        .unwrap();
+        let file = Yaml::parse(&made.yaml).unwrap();
+        assert_eq!(
+            file.get("services").get("my_queue").get("hostname").text(),
+            expected,
+            "{line}"
+        );
+        assert_eq!(app(&made).get("hostname").text(), Some("app"));
     }
 }

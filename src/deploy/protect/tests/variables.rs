@@ -6,16 +6,18 @@ use synod_audit::compose::Variables;
 fn checking() -> Options {
     Options {
         service: Some("app".to_owned()),
-        ..options(&[&format!("--variables-hashes={DIGEST}")])
+        ..options(&[])
     }
 }
+
+const ACCEPT: &str = "x-synod: {unsafe: [open-variables]}\n";
 
 fn open(name: &str) -> Variables {
     Variables::Open([name.to_owned()].into())
 }
 
 fn other_service(lines: &str) -> String {
-    format!("{}  web:\n    image: redis:8\n    {lines}\n", file(""))
+    format!("{}  web:\n    image: store:8\n    {lines}\n", file(""))
 }
 
 #[test]
@@ -27,20 +29,114 @@ fn a_check_covers_its_own_container() {
     assert_eq!(made.warnings, [""; 0]);
     assert_eq!(compose::variables_of(&made.json), Variables::Authenticated);
     let again = protect(
-        &options(&[]),
+        &without_hash(Path::new("/absent")),
         &text,
         &Yaml::parse(&made.yaml).unwrap(),
         &docker,
     );
     assert_eq!(again.unwrap().json, made.json);
-    let plain = made_with(&options(&[]), &text).unwrap();
+    let open = made
+        .yaml
+        .replace(HASHES, "--lease=9s")
+        .replace("SYNOD_VARIABLES_SECRET", "B");
+    let findings = application::review(&open).findings;
     assert!(
-        matches!(compose::variables_of(&plain.json), Variables::Open(it) if it.contains("PASSWORD"))
+        matches!(&findings[..], [(Severity::Error, why)] if why.contains("PASSWORD")),
+        "{findings:?}"
+    );
+}
+
+/// The options for a compose file in `folder`, with no word about the variables.
+fn without_hash(folder: &Path) -> Options {
+    let mut options = checking();
+    options.file = folder.join("compose.yaml").display().to_string();
+    options.words.retain(|it| it != HASHES);
+    options
+}
+
+#[test]
+fn a_single_service_gets_a_private_secret_and_never_that_of_an_example() {
+    use std::os::unix::fs::PermissionsExt;
+
+    for (example, sidecar) in [("guestbook", false), ("signer", true)] {
+        let folder = tempfile::tempdir().unwrap();
+        for name in ["compose.yaml", "app-compose.json"] {
+            std::fs::copy(
+                examples().join(example).join(name),
+                folder.path().join(name),
+            )
+            .unwrap();
+        }
+        let mut options = Options {
+            service: None,
+            sidecar,
+            ..without_hash(folder.path())
+        };
+        options.dir.take_if(|_| sidecar);
+        options.words.retain(|it| !sidecar || it != OWNER);
+        run(&options).unwrap();
+        let read = |name| std::fs::read_to_string(folder.path().join(name)).unwrap();
+        assert!(
+            read("app-compose.json").contains(&synod_attest::variables::hash(&read(SECRET_FILE)))
+        );
+        assert_eq!(
+            compose::variables_of(&read("app-compose.json")),
+            Variables::Authenticated
+        );
+        for name in [SECRET_FILE, "app-compose.env.example"] {
+            let mode = folder
+                .path()
+                .join(name)
+                .metadata()
+                .unwrap()
+                .permissions()
+                .mode();
+            assert_eq!(mode & 0o077, 0, "{name}");
+        }
+    }
+}
+
+#[test]
+fn a_second_service_shares_the_secret_of_the_first() {
+    let first = made_with(&checking(), &other_service("")).unwrap();
+    let second = Options {
+        service: Some("web".to_owned()),
+        ..without_hash(Path::new("/absent"))
+    };
+    assert_eq!(
+        made_with(&second, &first.yaml)
+            .unwrap()
+            .yaml
+            .matches(HASHES)
+            .count(),
+        2
     );
 }
 
 #[test]
-fn a_variable_outside_the_check_is_named() {
+fn a_password_in_the_public_file_is_refused() {
+    for entry in [
+        "POSTGRES_PASSWORD=tulip",
+        "API_KEY=tulip",
+        "JWT_SECRET=${JWT:-tulip}",
+    ] {
+        let text = file(&format!("environment: ['{entry}']"));
+        let why = refusal(&checking(), &text);
+        assert!(
+            why.contains("public-secrets") && !why.contains("tulip"),
+            "{why}"
+        );
+        made_with(&checking(), &(text + "x-synod: {unsafe: public-secrets}")).unwrap();
+    }
+    let harmless = "environment: ['ALLOW_EMPTY_PASSWORD=yes', 'PASSWORD_FILE=/a', 'BYPASS=a', 'PASSWORD=${A:-}']";
+    assert_eq!(
+        made_with(&checking(), &file(harmless)).unwrap().warnings,
+        [""; 0]
+    );
+}
+
+#[test]
+fn a_variable_outside_the_check_is_refused_unless_the_file_accepts_it() {
     for text in [
         file("ports: ['${A}:80']"),
         file("labels: {a: $A}"),
@@ -49,9 +145,10 @@ fn a_variable_outside_the_check_is_named() {
         other_service("environment: [A]\n    depends_on: {app: {condition: service_healthy}}"),
         other_service("command: [a, $A]"),
     ] {
-        let made = made_with(&checking(), &text).unwrap();
+        assert!(refusal(&checking(), &text).contains("A: "), "{text}");
+        let made = made_with(&checking(), &(text.clone() + ACCEPT)).unwrap();
         assert_eq!(compose::variables_of(&made.json), open("A"), "{text}");
-        assert!(made.warnings.concat().contains("A takes effect outside"));
+        assert!(made.warnings.iter().any(|it| it.starts_with("A: ")));
     }
 }
 
@@ -64,7 +161,10 @@ fn a_sidecar_covers_only_its_own_variables() {
         ("", Variables::Authenticated),
         ("environment: [A]", open("A")),
     ] {
-        let made = made_with(&options, &file(&format!("network_mode: host\n{lines}")));
+        let made = made_with(
+            &options,
+            &(file(&format!("network_mode: host\n{lines}")) + ACCEPT),
+        );
         assert_eq!(compose::variables_of(&made.unwrap().json), expected);
     }
 }

@@ -3,31 +3,28 @@
 use super::*;
 use synod_compose::Application;
 
-const HASHES: &str =
-    "--variables-hashes=abababababababababababababababababababababababababababababababab";
-
-/// It has every image. Those of PostgreSQL and Redis have their usual VOLUME.
-fn docker(image: &str) -> Option<Value> {
+/// It has every image. Those of the databases have their usual VOLUME.
+pub(super) fn docker(image: &str) -> Option<Value> {
     let name = image.split([':', '@']).next()?;
     let volumes = match name {
         "postgres" => json!({ "/var/lib/postgresql/data": {} }),
-        "redis" => json!({ "/data": {} }),
+        "redis" | "store" => json!({ "/data": {} }),
         _ => Value::Null,
     };
     Some(
-        json!({ "RepoDigests": [format!("{name}@sha256:{DIGEST}")], "Config": { "Cmd": ["run"], "Volumes": volumes } }),
+        json!({ "RepoDigests": [format!("{name}@sha256:{DIGEST}")], "Config": { "Cmd": [format!("{name}-server")], "Volumes": volumes } }),
     )
 }
 
-fn make_after(previous: &Yaml, text: &str, words: &[&str]) -> Result<Protected> {
+pub(super) fn make_after(previous: &Yaml, text: &str, words: &[&str]) -> Result<Protected> {
     let options = Options {
         dir: None,
-        ..options(&[&[HASHES], words].concat())
+        ..options(words)
     };
     protect(&options, text, previous, &docker)
 }
 
-fn make(text: &str) -> Result<Protected> {
+pub(super) fn make(text: &str) -> Result<Protected> {
     make_after(&Yaml::Null, text, &[])
 }
 
@@ -36,7 +33,7 @@ fn guard(made: &Protected) -> Client {
     Client::read(Kind::Guard, file.get("services").get(outer::SERVICE)).unwrap()
 }
 
-fn inner(made: &Protected) -> Application {
+pub(super) fn inner(made: &Protected) -> Application {
     Application::parse(guard(made).value("compose").unwrap()).unwrap()
 }
 
@@ -96,14 +93,15 @@ fn every_data_folder_becomes_a_volume() {
     let made = make("
 services:
   a:
-    image: ${IMAGE:-redis:8}
+    image: ${IMAGE:-store:8}
     volumes: ['${DATA:-./files}:/files', /cache, '/srv/x:/x', '/etc/localtime:/etc/localtime:ro', 'old:/old', 'fast:/fast']
   b:
     image: web
     volumes: [{type: bind, source: ./files/, target: /files, read_only: true}]
-  debug: {image: web, profiles: [debug]}
+  debug: {image: web, profiles: [debug], volumes: ['traces:/traces']}
 volumes:
-  old: {external: true}
+  traces:
+  old: {name: older}
   fast: {driver_opts: {type: tmpfs, device: tmpfs, o: size=1m}}").unwrap();
     let inner = inner(&made);
     let names = Vec::from_iter(inner.volumes.iter().map(|it| it.name.as_str()));
@@ -126,16 +124,76 @@ volumes:
 }
 
 #[test]
-fn data_that_is_or_was_unprotected_gets_a_warning() {
-    let has = |made: &Protected, words| made.warnings.iter().any(|it| it.contains(words));
-    let lines = "volumes: ['/usr/local/data:/data', '/var/run/dstack.sock:/var/run/dstack.sock']";
-    assert!(has(
-        &make(&file(lines)).unwrap(),
-        "/usr/local/data: it is on the guest"
-    ));
+fn data_that_would_be_lost_is_refused_unless_the_file_accepts_that() {
     let local = make(&(shop() + "  volumes: {uploads: local}\n")).unwrap();
-    let protected = make_after(&Yaml::parse(&local.yaml).unwrap(), &shop(), &[]).unwrap();
-    assert!(has(&protected, "uploads was local"));
+    let on_guest = file("volumes: ['/usr/local/data:/other']") + "x-synod:\n";
+    for (previous, text, risk) in [
+        ("", on_guest, "unprotected-data"),
+        (
+            "",
+            file("").replace("store", "web") + "x-synod:\n",
+            "no-volumes",
+        ),
+        (&local.yaml, shop(), "empty-volumes"),
+    ] {
+        let previous = Yaml::parse(previous).unwrap();
+        let why = make_after(&previous, &text, &[]).err().expect(risk);
+        assert!(
+            format!("{why:#}").contains(&format!("unsafe: [{risk}]")),
+            "{why:#}"
+        );
+        let made = make_after(&previous, &format!("{text}  unsafe: [{risk}]\n"), &[]).unwrap();
+        assert!(
+            made.summary
+                .iter()
+                .any(|it| it.starts_with("UNSAFE") && it.ends_with(risk))
+        );
+    }
+    for (text, cause) in [
+        (file("") + "volumes: {forgotten: }", "forgotten"),
+        (
+            file("volumes: ['old:/old']") + "volumes: {old: {external: true}}",
+            "external",
+        ),
+    ] {
+        assert!(format!("{:#}", make(&text).err().expect(cause)).contains(cause));
+    }
+}
+
+#[test]
+fn a_folder_whose_files_would_be_dropped_is_refused() {
+    let folder = tempfile::tempdir().unwrap();
+    let site = folder.path().join("site");
+    let device = "volumes: {own: {driver_opts: {type: none, o: bind, device: ./site}}}";
+    let cases = [
+        (None, file("volumes: ['./site:/site']")),
+        (
+            None,
+            file(&format!("volumes: ['{}:/site']", site.display())),
+        ),
+        (None, file("volumes: ['own:/site']") + device),
+        (Some("/data"), file("volumes: ['./site:/data']")),
+    ];
+    std::fs::create_dir(&site).unwrap();
+    for (name, is_refused) in [(".gitkeep", false), ("index.html", true)] {
+        std::fs::write(site.join(name), "").unwrap();
+        for (dir, text) in &cases {
+            let file = folder.path().join("compose.yaml").display().to_string();
+            let options = Options {
+                file,
+                dir: dir.map(str::to_owned),
+                ..options(&[])
+            };
+            let why = protect(&options, text, &Yaml::Null, &docker)
+                .err()
+                .map(|it| format!("{it:#}"));
+            assert_eq!(
+                why.as_ref().map(|it| it.contains("To start without")),
+                is_refused.then_some(true),
+                "{text}: {why:?}"
+            );
+        }
+    }
 }
 
 #[test]
@@ -174,6 +232,7 @@ fn a_service_that_could_bypass_guard_or_run_the_hosts_code_is_refused() {
         ),
         ("environment: {A: $LD_PRELOAD}", "LD_PRELOAD"),
         ("env_file: .env", "environment"),
+        ("environment: {DB_PASSWORD: tulip}", "public-secrets"),
         ("volumes: {data: /data}", "list"),
         ("volumes: [{data: /data}]", "without a space"),
         ("depends_on: [missing]", "missing"),
@@ -236,7 +295,8 @@ fn a_folder_of_dir_moves_into_its_volume_under_the_same_counter() {
         dir: Some("/var/lib/postgresql/data".to_owned()),
         ..options(&[])
     };
-    let text = shop().replace("${DSTACK_APP_DOMAIN}", "shop.example");
+    let text = shop().replace("${DSTACK_APP_DOMAIN}", "shop.example")
+        + "  unsafe: [open-variables, empty-volumes]\n";
     let before = protect(&single, &text, &Yaml::Null, &docker).unwrap();
     assert!(
         before
@@ -248,6 +308,8 @@ fn a_folder_of_dir_moves_into_its_volume_under_the_same_counter() {
 
     let other = make_after(&previous, &text, &["--counter=new"]).unwrap();
     assert_eq!(inner(&other).settings.adopt, None);
+    let error = make_after(&previous, &shop(), &[]).err().unwrap();
+    assert!(format!("{error:#}").contains("without their files: queue, uploads."));
     for _ in 0..2 {
         let made = make_after(&previous, &text, &[]).unwrap();
         assert_eq!(guard(&made).value("counter"), Some("db"));
@@ -284,18 +346,11 @@ fn a_preset_follows_the_folder_that_the_server_really_uses() {
     ] {
         let made = make(&format!(
             "services:\n  db:\n    {lines}\n    volumes: ['b:/b']\nvolumes: {{b: }}"
-        ))
-        .unwrap();
-        assert_eq!(
-            inner(&made).databases.first().map(|it| it.volume.as_str()),
-            volume,
-            "{lines}"
-        );
-        assert_eq!(
-            made.warnings.iter().any(|it| it.contains("no volume")),
-            volume.is_none(),
-            "{lines}"
-        );
+        ));
+        match volume {
+            Some(name) => assert_eq!(inner(&made.unwrap()).databases[0].volume, name),
+            None => assert!(format!("{:#}", made.err().expect(lines)).contains("no volume")),
+        }
     }
 }
 
