@@ -21,8 +21,8 @@ services:
       SYNOD_RPC: "${SYNOD_RPC:?https:// RPC endpoints of the chain, separated by commas}"
       SYNOD_GATEWAY: "${SYNOD_GATEWAY:?the domain of the dstack gateway in front of this node}"
       SYNOD_HTTP_TOKEN: "${SYNOD_HTTP_TOKEN:?a secret of at least 32 characters that is the API token and the etcd password}"
-      # Uncomment this and variables-hashes, or the host can set its own API token (docs/variables.md).
-      # SYNOD_VARIABLES_SECRET: "${SYNOD_VARIABLES_SECRET:-}"
+      # The node starts only with a secret that variables-hashes lists, so the host cannot set its own API token.
+      SYNOD_VARIABLES_SECRET: "${SYNOD_VARIABLES_SECRET:-}"
       # Optional https:// URL that receives alerts.
       SYNOD_WEBHOOK: "${SYNOD_WEBHOOK:-}"
       # Uncomment to open the shared keyspace to client certificates under the operator's CA, as kube-apiserver needs.
@@ -34,7 +34,8 @@ services:
         rpc-hosts = "REPLACE-WITH-THE-HOSTS-OF-YOUR-ENDPOINTS"
         rpc-agree = "REPLACE-WITH-THEIR-MAJORITY"
         collateral = "https://api.trustedservices.intel.com"
-        # variables-hashes = ["<the hash of each operator's secret>"]
+        # One hash for each operator. docs/variables.md shows how to create a secret and its hash.
+        variables-hashes = ["REPLACE-WITH-THE-HASH-OF-YOUR-SECRET"]
 
         data-dir = "/data"
         dstack-socket = "/var/run/dstack.sock"
@@ -59,11 +60,11 @@ services:
         rollback-tolerance = 1
         # Records checkpoints on chain, so that a rollback of all disks undoes only what came after the last one. Run
         # `synod contract deploy-anchor` for the address, and read docs/anchors.md.
-        # anchor-contract = "0x..."
-        # anchor-interval = "1h"
-        # anchor-pause = false
-        # Uncomment so that no other member can buy this node's credits without its consent.
-        # trades = "ask"
+        anchor-contract = "REPLACE-WITH-THE-ANCHOR-ADDRESS"
+        # Refuse writes after two hours without an anchor, so that a host cannot extend what a rollback undoes.
+        anchor-pause = true
+        # No other member can buy this node's credits without its consent.
+        trades = "ask"
 
         # Admit peers that run this same compose file and guest image on up-to-date hardware.
         [policy]

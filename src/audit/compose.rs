@@ -82,7 +82,13 @@ pub fn run(options: &Options<'_>) -> anyhow::Result<()> {
     for warning in docker::check_startup(&text).with_context(shown)? {
         writeln!(std::io::stderr(), "warning: docker_compose_file: {warning}")?;
     }
-    warn_of_weaknesses(&measured)?;
+    let omissions = warn_of_weaknesses(&measured)?;
+    ensure!(
+        omissions.is_empty(),
+        "{} is not safe to deploy:\n  {}",
+        shown(),
+        omissions.join("\n  ")
+    );
     writeln!(std::io::stderr(), "{}", variables_of(&measured).line())?;
     std::fs::write(&path, &measured).with_context(|| format!("cannot write {}", path.display()))?;
     let hash = hash(&measured);
@@ -140,9 +146,12 @@ fn measured_in(path: &Path, yaml: &str) -> Option<String> {
 
 /// Standard output gets only the hash, also for a file that fails. Findings go to standard error.
 fn check_json(text: &str, kms_id: Option<&str>) -> anyhow::Result<()> {
-    let report = audit::audit(text, kms_id)?;
+    let mut report = audit::audit(text, kms_id)?;
     writeln!(std::io::stdout(), "{}", hash(text))?;
-    warn_of_weaknesses(text)?;
+    let omissions = warn_of_weaknesses(text)?.into_iter();
+    report
+        .errors
+        .extend(omissions.map(|it| audit::Finding::new("docker_compose_file", it)));
     for line in report.summary.iter().chain([&report.variables.line()]) {
         writeln!(std::io::stderr(), "{}", synod_command::output::plain(line))?;
     }
@@ -158,28 +167,42 @@ fn check_json(text: &str, kms_id: Option<&str>) -> anyhow::Result<()> {
     Ok(writeln!(std::io::stderr(), "The audit passed.")?)
 }
 
-fn warn_of_weaknesses(measured: &str) -> anyhow::Result<()> {
+/// Prints the weaknesses of a node's file, except those that fail the audit, which it returns.
+fn warn_of_weaknesses(measured: &str) -> anyhow::Result<Vec<&'static str>> {
     let key = "docker_compose_file";
     let file = audit::parse(measured)?;
     let text = file.get(key).and_then(|it| it.as_str()).unwrap_or_default();
     if application::is_application(text) {
-        return Ok(());
+        return Ok(Vec::new());
     }
     if file.get("requirements").is_none_or(|it| it.is_null()) {
         let warning = "if the contract allows any device, a guest without TDX may get keys. `synod deploy` requires TDX";
         writeln!(std::io::stderr(), "warning: requirements: {warning}")?;
     }
-    for warning in weaknesses(text) {
+    let (warnings, errors) = match guarantees::is_development(text) {
+        true => (weaknesses(text), Vec::new()),
+        false => {
+            let omissions = guarantees::open_variables(text)
+                .into_iter()
+                .chain(guarantees::omissions(text));
+            (guarantees::warnings(text), omissions.collect())
+        }
+    };
+    for warning in warnings {
         writeln!(std::io::stderr(), "warning: {key}: {warning}")?;
     }
-    Ok(())
+    Ok(errors)
 }
 
 fn weaknesses(yaml: &str) -> Vec<&'static str> {
-    [docker::unpinned_sources(yaml), guarantees::warnings(yaml)].concat()
+    match application::is_application(yaml) {
+        true => Vec::new(),
+        false => [guarantees::omissions(yaml), guarantees::warnings(yaml)].concat(),
+    }
 }
 
-/// Fails unless this `app-compose.json` passes the audit. Returns the warnings.
+/// Fails unless this `app-compose.json` passes the audit. Returns the warnings. These include the protections that a
+/// node's file omits, because `synod deploy` and `synod verify` also describe clusters that run an older file.
 pub fn audited(text: &str, kms_id: &str) -> anyhow::Result<Vec<String>> {
     let report = audit::audit(text, Some(kms_id))?;
     let errors = Vec::from_iter(report.errors.iter().map(ToString::to_string));

@@ -121,6 +121,8 @@ async fn compose_prints_the_hash_of_the_file_that_it_writes() -> Result<()> {
                 "a.example,b.example",
             )
             .replace("REPLACE-WITH-THEIR-MAJORITY", "2")
+            .replace("REPLACE-WITH-THE-HASH-OF-YOUR-SECRET", &"1".repeat(64))
+            .replace("REPLACE-WITH-THE-ANCHOR-ADDRESS", &"2".repeat(40))
             .replace("REPLACE-WITH-", "filled-"),
     )?;
     let (code, said) = synod(&["compose", &shown(&text)]).await?;

@@ -15,6 +15,7 @@ use std::net::SocketAddr;
 use std::process::{Command, Output};
 use std::sync::Arc;
 use std::time::Duration;
+use synod_attest::variables;
 use synod_chain::{Wallet, operator};
 use synod_devchain::DEV_KEYS;
 use synod_wire::Token;
@@ -22,6 +23,7 @@ use tokio::net::{TcpListener, TcpStream};
 
 const TIMEOUT: Duration = Duration::from_secs(60);
 const HTTP_TOKEN: &str = "0123456789abcdef0123456789abcdef";
+const SECRET: &str = "fedcba9876543210fedcba9876543210fedcba9876543210fedcba9876543210";
 const GATEWAY_HOST: u8 = 4;
 /// The development chain answers only to loopback names.
 const RPC_HOST: &str = "localhost";
@@ -60,7 +62,7 @@ fn serve_rpc(lan: &Lan, world: &World) -> Result<String> {
 
 /// Fills in the shipped file, and returns what `synod compose` makes of it. Apart from the placeholders, it changes
 /// only the two paths and what has to be simulated: the RPC endpoint's CA, the quote root and its collateral.
-fn measured_compose(world: &World, rpc_root: &str) -> Result<String> {
+async fn measured_compose(world: &World, rpc_root: &str) -> Result<String> {
     let simulated = format!(
         "collateral = \"agent\"\n        insecure-simulator-root = \"{}\"\n        rpc-ca = {}",
         world.simulator_root,
@@ -77,6 +79,14 @@ fn measured_compose(world: &World, rpc_root: &str) -> Result<String> {
         ),
         ("REPLACE-WITH-THE-HOSTS-OF-YOUR-ENDPOINTS", RPC_HOST),
         ("REPLACE-WITH-THEIR-MAJORITY", "1"),
+        (
+            "REPLACE-WITH-THE-HASH-OF-YOUR-SECRET",
+            &variables::hash(SECRET),
+        ),
+        (
+            "REPLACE-WITH-THE-ANCHOR-ADDRESS",
+            &world.deploy_anchor().await?.to_string(),
+        ),
         (
             "collateral = \"https://api.trustedservices.intel.com\"",
             &simulated,
@@ -154,6 +164,7 @@ impl Deployment {
             .env("SYNOD_RPC", format!("https://{RPC_HOST}:8545"))
             .env("SYNOD_GATEWAY", DOMAIN)
             .env("SYNOD_HTTP_TOKEN", HTTP_TOKEN)
+            .env(variables::SECRET_VARIABLE, SECRET)
             .env("SYNOD_WEBHOOK", "")
             .env("SYNOD_CONFIG", config);
         self.world.start_as(host.into(), command)
@@ -274,10 +285,18 @@ impl Deployment {
     /// Nodes 1 and 3 have different MRTDs.
     async fn trade(&self) -> Result<()> {
         let url = format!("{}/trades", self.urls[&1]);
-        let sale = json!({"type": "sell", "with": 3, "amount": 30, "key": "sale"});
-        eventually(TIMEOUT, "the trade is settled", async || {
+        let sale = json!({"type": "sell", "with": 3, "amount": 30, "key": "sale", "wait": false});
+        let id = eventually(TIMEOUT, "the offer is made", async || {
             let (code, body) = self.request("POST", &url, Some(&sale)).await?;
-            ensure!(code == 200 && body["success"] == true, "{code} {body}");
+            ensure!(code == 202, "{code} {body}");
+            Ok(body["trade"]["id"].as_str().context("no id")?.to_owned())
+        })
+        .await?;
+        let url = format!("{}/trades/{id}/accept", self.urls[&3]);
+        eventually(TIMEOUT, "the buyer's owner accepts it", async || {
+            let (code, body) = self.request("POST", &url, Some(&json!({}))).await?;
+            // 202 means that it has not settled yet.
+            ensure!([200, 202].contains(&code), "{code} {body}");
             Ok(())
         })
         .await?;
@@ -294,7 +313,7 @@ impl Deployment {
     }
 
     async fn run(&mut self) -> Result<()> {
-        let compose = measured_compose(&self.world, &serve_rpc(&self.lan, &self.world)?)?;
+        let compose = measured_compose(&self.world, &serve_rpc(&self.lan, &self.world)?).await?;
         let config = measured_config(&compose)?;
         let _agents = self.boot_guests(compose).await?;
         for host in 1..=3 {

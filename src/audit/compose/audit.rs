@@ -29,6 +29,13 @@ pub(super) struct Finding {
     reason: String,
 }
 
+impl Finding {
+    pub(super) fn new(key: &str, reason: impl Into<String>) -> Self {
+        let (key, reason) = (key.to_owned(), reason.into());
+        Self { key, reason }
+    }
+}
+
 impl fmt::Display for Finding {
     /// Escapes control characters: both parts may quote a file that someone else wrote.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -106,13 +113,11 @@ struct Audit {
 
 impl Audit {
     fn error(&mut self, key: &str, reason: impl Into<String>) {
-        let (key, reason) = (key.to_owned(), reason.into());
-        self.report.errors.push(Finding { key, reason });
+        self.report.errors.push(Finding::new(key, reason));
     }
 
     fn warn(&mut self, key: &str, reason: impl Into<String>) {
-        let (key, reason) = (key.to_owned(), reason.into());
-        self.report.warnings.push(Finding { key, reason });
+        self.report.warnings.push(Finding::new(key, reason));
     }
 
     /// `None` if the key is absent, or has the wrong type, which is reported.

@@ -156,7 +156,14 @@ pub(super) fn options(text: &str) -> anyhow::Result<BTreeMap<String, String>> {
     Ok(all.filter(|(_, value)| !value.is_empty()).collect())
 }
 
-/// Warnings for sources of trust that a valid file leaves to the host.
+pub(super) fn one_endpoint_decides_delay(text: &str) -> bool {
+    let config = parse(text)
+        .ok()
+        .and_then(|mut it| it.0.environment.remove("SYNOD_CONFIG"));
+    config.is_some_and(|it| synod_node::config::one_endpoint_decides_delay(&it))
+}
+
+/// The sources of trust that a valid file leaves to the host.
 pub(super) fn unpinned_sources(text: &str) -> Vec<&'static str> {
     let Ok((Service { environment, .. }, _)) = parse(text) else {
         return Vec::new();
@@ -173,11 +180,6 @@ pub(super) fn unpinned_sources(text: &str) -> Vec<&'static str> {
     if !is_fixed("rpc", "SYNOD_RPC") && !is_fixed("rpc-hosts", "SYNOD_RPC_HOSTS") {
         warnings.push(
             "the host can choose the RPC endpoint, and with it the node's view of members and time. Set rpc-hosts in SYNOD_CONFIG",
-        );
-    }
-    if config.is_some_and(|text| synod_node::config::one_endpoint_decides_delay(text)) {
-        warnings.push(
-            "one RPC endpoint could hide an event and so skip contract_delay_s. Set rpc-agree to at least 2 in SYNOD_CONFIG",
         );
     }
     if !is_fixed("collateral", "SYNOD_COLLATERAL") {

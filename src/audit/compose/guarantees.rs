@@ -1,7 +1,10 @@
-//! Warns of valid settings that weaken a guarantee, and reads the values that a client's policy needs.
+//! Finds the settings of a node that weaken a guarantee, and reads the values that a client's policy needs.
 
+use super::application::DEVELOPMENT_CHAIN;
+use super::docker;
 use serde_json::Value;
 use std::collections::{BTreeMap, BTreeSet};
+use synod_attest::variables::HASHES_OPTION;
 
 /// The options that a Docker Compose file fixes, in lower case. Empty for an invalid file, which other checks report.
 pub(super) fn options(yaml: &str) -> BTreeMap<String, String> {
@@ -31,6 +34,44 @@ pub(super) fn options(yaml: &str) -> BTreeMap<String, String> {
     values.filter(|(_, value)| !value.is_empty()).collect()
 }
 
+pub(super) fn is_development(yaml: &str) -> bool {
+    let chain = options(yaml).remove("chain-id");
+    chain.is_some_and(|it| synod_input::integer(&it).is_ok_and(|it| it == DEVELOPMENT_CHAIN))
+}
+
+/// The protections that a file lacks only because it does not mention them. Each can cost data or a secret.
+pub(super) fn omissions(yaml: &str) -> Vec<&'static str> {
+    let options = options(yaml);
+    let lacks = |name: &str| !options.is_empty() && !options.contains_key(name);
+    let rules = [
+        (
+            lacks("anchor-contract"),
+            "a rollback of all disks can undo any write. Set anchor-contract (docs/anchors.md)",
+        ),
+        (
+            lacks("http-tls") && lacks("http-tls-cert"),
+            "the gateway can read the API token and every value. Set http-tls = \"cluster\"",
+        ),
+    ];
+    let broken = rules
+        .into_iter()
+        .filter_map(|(applies, why)| applies.then_some(why));
+    docker::unpinned_sources(yaml)
+        .into_iter()
+        .chain(broken)
+        .collect()
+}
+
+/// The omission of `variables-hashes`. It is apart from the others, because [`super::Variables`] reports it too.
+pub(super) fn open_variables(yaml: &str) -> Option<&'static str> {
+    let options = options(yaml);
+    let has_variables = docker::check(yaml).is_ok_and(|it| !it.is_empty());
+    (has_variables && !options.is_empty() && !options.contains_key(HASHES_OPTION)).then_some(
+        "a host can set the variables, and with its own API token read the store. Set variables-hashes (docs/variables.md)",
+    )
+}
+
+/// The weaker choices that a file makes.
 pub(super) fn warnings(yaml: &str) -> Vec<&'static str> {
     let options = options(yaml);
     let get = |name: &str| options.get(name).map(String::as_str);
@@ -47,10 +88,6 @@ pub(super) fn warnings(yaml: &str) -> Vec<&'static str> {
             "any app of the KMS can use up the namespaces for good. Set app-ids = \"none\", and admit yours with `synod app admit`",
         ),
         (
-            get("anchor-contract").is_none(),
-            "a rollback of all disks can undo any write. Set anchor-contract (docs/anchors.md)",
-        ),
-        (
             get("rollback-tolerance")
                 .is_some_and(|it| synod_input::integer(it).is_ok_and(|it| it == 0)),
             "one old disk can undo acknowledged writes. Set rollback-tolerance = 1, unless the cluster has one node",
@@ -64,8 +101,8 @@ pub(super) fn warnings(yaml: &str) -> Vec<&'static str> {
             "a failover needs the chain and gas. Set fast-elections = true",
         ),
         (
-            get("http-tls").is_none(),
-            "clients cannot tell that their connection ends in the attested node. Set http-tls = \"cluster\"",
+            docker::one_endpoint_decides_delay(yaml),
+            "one RPC endpoint could hide an event and so skip contract_delay_s. Set rpc-agree to at least 2 in SYNOD_CONFIG",
         ),
     ];
     let broken = rules

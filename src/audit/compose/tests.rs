@@ -193,13 +193,15 @@ fn filled() -> String {
             "a.example,b.example,c.example",
         )
         .replace("REPLACE-WITH-THEIR-MAJORITY", "2")
+        .replace("REPLACE-WITH-THE-HASH-OF-YOUR-SECRET", &"1".repeat(64))
+        .replace("REPLACE-WITH-THE-ANCHOR-ADDRESS", &"2".repeat(40))
 }
 
 #[test]
 fn invalid_node_configuration_is_rejected() {
     for (from, to, named) in [
         (CONTRACT, &CONTRACT[..41], "contract"),
-        ("contract = ", "# contract = ", "No contract address"),
+        (" contract = ", " # contract = ", "No contract address"),
         (
             "heartbeat-timeout = 0.4",
             "heartbeat-timeout = 0.1",

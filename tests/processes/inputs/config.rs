@@ -98,6 +98,8 @@ async fn compose_accepts_windows_files_and_writes_nothing_for_an_invalid_configu
             "a.example,b.example",
         )
         .replace("REPLACE-WITH-THEIR-MAJORITY", "2")
+        .replace("REPLACE-WITH-THE-HASH-OF-YOUR-SECRET", &"1".repeat(64))
+        .replace("REPLACE-WITH-THE-ANCHOR-ADDRESS", &"2".repeat(40))
         .replace("REPLACE-WITH-", "filled-");
     let dir = tempfile::tempdir()?;
     let [yaml, json] =
@@ -118,15 +120,32 @@ async fn compose_accepts_windows_files_and_writes_nothing_for_an_invalid_configu
     std::fs::write(&yaml, utf16)?;
     let (code, _, err) = synod(&["compose", &yaml]).await?;
     let warnings = err.lines().filter(|it| it.starts_with("warning:"));
-    ensure!(code == Some(0) && warnings.count() == 3, "{err}");
-    ensure!(err.lines().count() == 4, "{err}");
-    ensure!(
-        err.contains("anchor-contract") && err.contains("trades"),
-        "{err}"
-    );
+    ensure!(code == Some(0) && warnings.count() == 1, "{err}");
+    ensure!(err.lines().count() == 2, "{err}");
     let (code, audited, err) = synod(&["compose", &json]).await?;
     ensure!(code == Some(0) && audited == hash, "{audited} {hash} {err}");
     ensure!(err.contains("passed"), "{err}");
+
+    let measured = std::fs::read_to_string(&json)?;
+    for option in [
+        "variables-hashes",
+        "anchor-contract",
+        "http-tls",
+        "collateral",
+    ] {
+        let without = |text: &str| {
+            let text = text.replace(&format!("  {option} ="), &format!("  # {option} ="));
+            text.replace("anchor-pause =", "# anchor-pause =")
+        };
+        for (file, text) in [(&yaml, &text), (&json, &measured)] {
+            std::fs::write(file, without(text))?;
+            let (code, _, err) = synod(&["compose", file]).await?;
+            ensure!(
+                code == Some(1) && err.contains(&format!("Set {option}")),
+                "{err}"
+            );
+        }
+    }
 
     let any_app = format!("app-kms-roots = \"{:064}\" #", 1);
     std::fs::write(&yaml, text.replace("# app-kms-roots", &any_app))?;
