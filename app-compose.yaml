@@ -2,8 +2,9 @@
 # literal here. SYNOD_CONFIG fixes each option that it names: the node exits if a variable contradicts it. The host sets only the
 # variables listed under `environment`.
 #
-# Fill in each REPLACE placeholder, then run `synod compose app-compose.yaml` to write app-compose.json and print its hash.
-# Any edit changes the hash, even in a comment. `synod deploy` writes such a file by itself: see docs/deploy.md.
+# Fill in each REPLACE placeholder, then run `synod compose app-compose.yaml --kms-id HEX` to write app-compose.json and print
+# its hash. HEX is the caPubkey that kmsInfo() returns on the KMS's contract. Any edit changes the hash, even in a comment.
+# `synod deploy` writes such a file by itself: see docs/deploy.md.
 services:
   synod:
     image: "REPLACE-WITH-THE-REGISTRY/synod@sha256:REPLACE-WITH-THE-DIGEST"

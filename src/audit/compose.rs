@@ -28,6 +28,8 @@ pub const NAME: &str = "synod";
 /// Docker keeps containers on the data disk and restarts them before dstack applies the compose file. A container of an earlier
 /// compose file could then run under this file's hash. dstack runs this script before Docker starts. Named volumes are kept.
 pub const INIT: &str = "rm -rf /var/lib/docker/containers";
+/// Why a file must name its KMS, except on the development chain.
+pub const UNPINNED_KMS: &str = "the host could boot the guest under its own KMS, and change the code on its disk. Pass --kms-id";
 /// dstack's own limit is larger.
 const FILE_BYTES_MAX: u64 = 1 << 20;
 
@@ -39,17 +41,19 @@ pub struct Options<'a> {
     pub out: Option<&'a str>,
 }
 
-/// The compose hash of an `app-compose.json` or a Docker Compose file.
+/// The compose hash of an `app-compose.json`. For a Docker Compose file, it is that of the output beside it, if any.
 pub fn hash_of(file: &str) -> anyhow::Result<String> {
     let file = path(file)?;
     let shown = || file.display().to_string();
     let measured = match read(&file).with_context(shown)? {
         Input::Json(text) => audit::parse(&text).map(|_| text),
-        Input::Yaml(text) if application::is_application(&text) => {
-            measured_in(&file.with_file_name("app-compose.json"), &text)
-                .map_or_else(|| application_compose(NAME, None, Logs::Private, &text), Ok)
-        }
-        Input::Yaml(text) => app_compose(NAME, None, &text),
+        Input::Yaml(text) => match measured_in(&file.with_file_name("app-compose.json"), &text) {
+            Some(measured) => Ok(measured),
+            None if application::is_application(&text) => {
+                application_compose(NAME, None, Logs::Private, &text)
+            }
+            None => app_compose(NAME, None, &text),
+        },
     };
     Ok(hash(&measured.with_context(shown)?))
 }
@@ -82,7 +86,10 @@ pub fn run(options: &Options<'_>) -> anyhow::Result<()> {
     for warning in docker::check_startup(&text).with_context(shown)? {
         writeln!(std::io::stderr(), "warning: docker_compose_file: {warning}")?;
     }
-    let omissions = warn_of_weaknesses(&measured)?;
+    let mut omissions = warn_of_weaknesses(&measured)?;
+    if kms.is_none() && !guarantees::is_development(&text) {
+        omissions.push(UNPINNED_KMS);
+    }
     ensure!(
         omissions.is_empty(),
         "{} is not safe to deploy:\n  {}",
@@ -201,8 +208,9 @@ fn weaknesses(yaml: &str) -> Vec<&'static str> {
     }
 }
 
-/// Fails unless this `app-compose.json` passes the audit. Returns the warnings. These include the protections that a
-/// node's file omits, because `synod deploy` and `synod verify` also describe clusters that run an older file.
+/// Fails unless this `app-compose.json` passes the audit. Returns its unsafe choices and the warnings. These include
+/// the protections that a node's file omits, because `synod deploy` and `synod verify` also describe clusters that run an
+/// older file.
 pub fn audited(text: &str, kms_id: &str) -> anyhow::Result<Vec<String>> {
     let report = audit::audit(text, Some(kms_id))?;
     let errors = Vec::from_iter(report.errors.iter().map(ToString::to_string));
@@ -213,12 +221,12 @@ pub fn audited(text: &str, kms_id: &str) -> anyhow::Result<Vec<String>> {
     let weak = weaknesses(yaml.as_str().unwrap_or_default())
         .into_iter()
         .map(str::to_owned);
-    Ok(report
-        .warnings
-        .iter()
-        .map(ToString::to_string)
-        .chain(weak)
-        .collect())
+    let choices = report.summary.iter().filter_map(|it| {
+        let choice = it.strip_prefix(application::UNSAFE)?.trim_start();
+        Some(synod_command::output::plain(&format!("x-synod: {choice}")))
+    });
+    let warnings = report.warnings.iter().map(ToString::to_string);
+    Ok(choices.chain(warnings).chain(weak).collect())
 }
 
 /// Whether a host can set the variables of this `app-compose.json`.

@@ -198,7 +198,7 @@ fn protect(
     let (yaml, mut summary) = audit(options, &file, name, &place, &mut warnings)?;
     let kms_id = options.kms_id.clone().or_else(|| flags::kms_id(&folder));
     if kms_id.is_none() {
-        let why = "the host could boot the guest under its own KMS, and change the code on its disk. Pass --kms-id";
+        let why = compose::UNPINNED_KMS;
         ensure!(application::review(&yaml).is_development, why);
         warnings.push(why.to_owned());
     }

@@ -126,6 +126,11 @@ async fn compose_prints_the_hash_of_the_file_that_it_writes() -> Result<()> {
             .replace("REPLACE-WITH-", "filled-"),
     )?;
     let (code, said) = synod(&["compose", &shown(&text)]).await?;
+    ensure!(
+        code == Some(1) && said.contains("--kms-id") && !made.exists(),
+        "{said}"
+    );
+    let (code, said) = synod(&["compose", &shown(&text), "--kms-id", "3059"]).await?;
     ensure!(code == Some(0), "{said}");
     let hash = said
         .lines()

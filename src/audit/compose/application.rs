@@ -16,6 +16,7 @@ mod variables;
 mod whole;
 
 pub use databases::programs;
+pub(super) use review::UNSAFE;
 pub use review::{Review, Severity};
 pub use synod_compose::{Yaml, syntax};
 

@@ -26,8 +26,8 @@ pub(crate) fn command() -> Command {
             "Where to write [default: app-compose.json beside FILE]",
         ))
         .after_help(
-            "Examples:\n  synod compose app-compose.yaml    Validate the file and write app-compose.json\n  \
-             synod compose app-compose.json    Audit an existing file, of a node or of a protected application",
+            "Examples:\n  synod compose app-compose.yaml --kms-id HEX    Validate the file and write app-compose.json\n  \
+             synod compose app-compose.json                 Audit an existing file, of a node or of a protected application",
         )
 }
 

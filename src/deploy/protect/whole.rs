@@ -76,14 +76,7 @@ pub(super) fn protect(mut file: Yaml, plan: &Plan<'_>, warnings: &mut Vec<String
     );
     defaults::apply(&mut file, warnings);
     check_references(&file)?;
-    for name in OVERRIDES
-        .into_iter()
-        .filter(|it| plan.folder.join(it).exists())
-    {
-        warnings.push(format!(
-            "{name} is ignored. Move what the application needs into its main file"
-        ));
-    }
+    check_overrides(&file, plan.folder, warnings)?;
     services::prepare(&mut file, plan.inspect, warnings)?;
     volumes::name_all(&mut file, plan.folder, plan.inspect, warnings)?;
     let mut flags = choose_flags(plan, earlier.as_ref().map(|it| &it.client), warnings)?;
@@ -127,6 +120,35 @@ pub(super) fn protect(mut file: Yaml, plan: &Plan<'_>, warnings: &mut Vec<String
     let outer = outer::file(&application, plan.synod_image, flags)?;
     warnings.extend(changes::between(plan.previous, &outer));
     Ok(outer)
+}
+
+/// Docker Compose merges an override file into the main one, but only the main one is measured. Fails if the application
+/// would so lose a volume.
+fn check_overrides(file: &Yaml, folder: &Path, warnings: &mut Vec<String>) -> Result<()> {
+    for name in OVERRIDES {
+        let Ok(text) = std::fs::read_to_string(folder.join(name)) else {
+            continue;
+        };
+        let merged = Yaml::parse(&text).unwrap_or_default();
+        for (service, extra) in merged.get("services").entries() {
+            let main = file.get("services").get(service);
+            let is_lost = |it: &Mount| {
+                matches!(it.source, Source::Volume(_))
+                    && Mount::all(main).iter().all(|own| own.target != it.target)
+            };
+            if let Some(Mount { target, .. }) = Mount::all(extra).into_iter().find(is_lost) {
+                ensure!(
+                    main.is_null(),
+                    "service {service}: only {name} mounts a volume at {target}, so each start would begin without its \
+                     data. Move that mount into the main file, or rename {name}"
+                );
+            }
+        }
+        warnings.push(format!(
+            "{name} is ignored. Move what the application needs into its main file"
+        ));
+    }
+    Ok(())
 }
 
 /// Applies the databases' safe defaults, and writes `settings` to the file. They are then measured, and do not depend on

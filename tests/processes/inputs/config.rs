@@ -114,11 +114,13 @@ async fn compose_accepts_windows_files_and_writes_nothing_for_an_invalid_configu
     ensure!(!std::fs::exists(&json)?);
 
     std::fs::write(&yaml, &text)?;
+    let convert = ["compose", &yaml, "--kms-id", "3059"];
+    synod(&convert).await?;
     let (_, hash, _) = synod(&["compose-hash", &yaml]).await?;
     let windows = format!("\u{feff}{}", text.replace('\n', "\r\n"));
     let utf16: Vec<u8> = windows.encode_utf16().flat_map(u16::to_le_bytes).collect();
     std::fs::write(&yaml, utf16)?;
-    let (code, _, err) = synod(&["compose", &yaml]).await?;
+    let (code, _, err) = synod(&convert).await?;
     let warnings = err.lines().filter(|it| it.starts_with("warning:"));
     ensure!(code == Some(0) && warnings.count() == 1, "{err}");
     ensure!(err.lines().count() == 2, "{err}");

@@ -7,6 +7,9 @@ use synod_compose::Risk;
 use synod_compose::databases::Findings;
 use synod_compose::settings::Settings;
 
+/// The label of an unsafe choice in the summary.
+pub(crate) const UNSAFE: &str = "UNSAFE";
+
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Severity {
     Warning,
@@ -61,17 +64,17 @@ impl Review {
     pub(super) fn accept(&mut self, settings: &Settings) {
         self.accepted.clone_from(&settings.risks);
         for risk in &settings.risks {
-            self.say("UNSAFE", risk.name());
+            self.say(UNSAFE, risk.name());
         }
         for name in &settings.caches {
             self.say(
-                "UNSAFE",
+                UNSAFE,
                 format!("{name} is a cache, so a failover can lose its data"),
             );
         }
         for port in &settings.own_tls {
             self.say(
-                "UNSAFE",
+                UNSAFE,
                 format!("port {port} is private only if its service demands TLS"),
             );
         }

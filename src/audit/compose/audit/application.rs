@@ -1,6 +1,7 @@
 //! Audits the keys in which an application's `app-compose.json` differs from a node's.
 
 use super::Audit;
+use crate::compose::UNPINNED_KMS;
 use crate::compose::application::{self, Severity};
 use serde_json::Value;
 use std::collections::BTreeSet;
@@ -46,10 +47,9 @@ impl Audit {
             .get("key_provider_id")
             .is_none_or(|it| it == "")
         {
-            let why = "the host could boot the guest under its own KMS, and change the code on its disk. Pass --kms-id";
             match review.is_development {
-                true => self.warn("key_provider_id", why),
-                false => self.error("key_provider_id", why),
+                true => self.warn("key_provider_id", UNPINNED_KMS),
+                false => self.error("key_provider_id", UNPINNED_KMS),
             }
         }
         if self

@@ -148,6 +148,9 @@ fn data_that_would_be_lost_is_refused_unless_the_file_accepts_that() {
                 .iter()
                 .any(|it| it.starts_with("UNSAFE") && it.ends_with(risk))
         );
+        // `synod verify` prints these lines.
+        let shown = compose::audited(&made.json, KMS).unwrap();
+        assert_eq!(shown[0], format!("x-synod: {risk}"));
     }
     for (text, cause) in [
         (file("") + "volumes: {forgotten: }", "forgotten"),
@@ -157,6 +160,29 @@ fn data_that_would_be_lost_is_refused_unless_the_file_accepts_that() {
         ),
     ] {
         assert!(format!("{:#}", make(&text).err().expect(cause)).contains(cause));
+    }
+}
+
+#[test]
+fn a_volume_that_only_an_override_file_mounts_is_refused() {
+    let folder = tempfile::tempdir().unwrap();
+    let options = Options {
+        file: folder.path().join("compose.yaml").display().to_string(),
+        dir: None,
+        ..options(&[])
+    };
+    let text = file("volumes: ['data:/data']") + "volumes: {data: }";
+    for (service, mount, is_refused) in [
+        ("app", "uploads:/uploads", true),
+        ("app", "other:/data", false),
+        ("app", "./src:/src", false),
+        ("debugger", "traces:/traces", false),
+    ] {
+        let extra = format!("services: {{{service}: {{volumes: ['{mount}']}}}}");
+        std::fs::write(folder.path().join("compose.override.yaml"), extra).unwrap();
+        let why = protect(&options, &text, &Yaml::Null, &docker).err();
+        let names_file = why.map(|it| format!("{it:#}").contains("compose.override.yaml"));
+        assert_eq!(names_file, is_refused.then_some(true), "{mount}");
     }
 }
 
