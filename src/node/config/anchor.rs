@@ -137,6 +137,13 @@ mod tests {
                 options.config.trades.owner_decides,
             );
             assert_eq!(found, (pauses, asks), "{pairs:?}");
+            let (origins, _) = crate::config::Config::explain(&said(pairs), &none);
+            let listed = |name| &origins.iter().find(|it| it.0 == name).unwrap().1;
+            assert_eq!(
+                synod_input::boolean(listed("anchor-pause")).unwrap(),
+                pauses
+            );
+            assert_eq!(listed("trades") == "ask", asks, "{pairs:?}");
         }
     }
 

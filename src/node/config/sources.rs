@@ -153,11 +153,12 @@ impl Resolver<'_> {
         self.value(name).filter(|value| !value.text.is_empty())
     }
 
-    /// Lists a default that depends on other options, for `--print-config` and the audit.
+    /// Replaces the description of a default that depends on other options with its value, for `--print-config` and the
+    /// audit. Call it after the option is read.
     pub(super) fn list_default(&mut self, name: &str, text: &str) {
-        if self.origins.iter().all(|it| it.0 != name) && !self.is_left_to_host(name) {
-            self.origins
-                .push((name.to_owned(), text.to_owned(), "default".to_owned()));
+        let mut origins = self.origins.iter_mut();
+        if let Some(origin) = origins.find(|it| it.0 == name && it.2 == "default") {
+            text.clone_into(&mut origin.1);
         }
     }
 
