@@ -165,6 +165,25 @@ fn anchor_pause_replaces_the_reserve_unless_the_file_turns_it_off() {
 }
 
 #[test]
+fn the_audit_shows_each_option_that_turns_a_protection_off() {
+    let warnings = |options: &str| {
+        let spec = file::parse((filled(Kind::Dstack) + options).as_bytes()).unwrap();
+        release::check_compose_keys(&with_defaults(&spec)).unwrap()
+    };
+    for (options, name) in [
+        ("anchor-pause = false", "anchor-pause"),
+        (
+            "anchor-pause = false\nanchor-reserve = true",
+            "anchor-pause",
+        ),
+        ("confirmations = 0", "confirmations"),
+    ] {
+        let names = |options| warnings(options).iter().any(|it| it.contains(name));
+        assert!(names(options) && !names(""), "{options}");
+    }
+}
+
+#[test]
 fn a_rollback_tolerance_that_five_nodes_cannot_meet_gets_a_warning() {
     for (value, count) in [("2", 0), ("3", 1), ("'3'", 1), ("'all'", 0)] {
         let text = format!("{}rollback-tolerance = {value}", filled(Kind::Dstack));

@@ -76,6 +76,8 @@ pub(super) fn warnings(yaml: &str) -> Vec<&'static str> {
     let options = options(yaml);
     let get = |name: &str| options.get(name).map(String::as_str);
     let is_on = |name| get(name).is_some_and(|it| synod_input::boolean(it).unwrap_or(false));
+    let is_real_chain =
+        get("chain-id").is_some_and(|it| synod_input::integer(it).is_ok_and(|id| id != 31_337));
     let roots = synod_input::list(get("app-kms-roots").unwrap_or_default());
     let rules = [
         (
@@ -91,6 +93,17 @@ pub(super) fn warnings(yaml: &str) -> Vec<&'static str> {
             get("rollback-tolerance")
                 .is_some_and(|it| synod_input::integer(it).is_ok_and(|it| it == 0)),
             "one old disk can undo acknowledged writes. Set rollback-tolerance = 1, unless the cluster has one node",
+        ),
+        (
+            is_real_chain && get("anchor-contract").is_some() && !is_on("anchor-pause"),
+            "writes go on while a host blocks the anchors, so a rollback of all disks can undo any number of them. Set \
+             anchor-pause = true, and remove anchor-reserve",
+        ),
+        (
+            is_real_chain
+                && get("confirmations")
+                    .is_some_and(|it| synod_input::integer(it).is_ok_and(|it| it == 0)),
+            "a reorganisation and one old disk can undo acknowledged writes. Remove confirmations = 0",
         ),
         (
             get("trades") != Some("ask"),
