@@ -23,7 +23,7 @@ use synod_receipt::Releases;
 const EXIT_CODES: &str = "\
 Exit codes:
   0  VERIFIED   the evidence is from TDX hardware and meets the policy
-  2  no verdict (bad option, unreachable node, or a file that does not parse)
+  2  no verdict (bad option, unreachable node, a file that does not parse, or an OS image with a known flaw)
   3  SIMULATED  the evidence meets the policy, but a simulator made it
   4  REFUSED    a check failed";
 const EXAMPLES: &str = "\
@@ -64,6 +64,7 @@ pub(crate) fn command() -> Command {
         .arg(value("save-ca", "FILE").help(
             "If an https:// node with --http-tls cluster passes, write its cluster's CA certificate to this file",
         ))
+        .arg(switch("insecure-image", "Accept a node whose OS image has a known flaw, if the policy lists that image"))
         .arg(switch("json", "Print JSON, with every value at full length"))
         .next_help_heading("Expected values")
         .arg(typed("chain-id", "NUMBER", integer.into()).help("Require this chain id"))
@@ -151,6 +152,7 @@ fn read(args: &ArgMatches) -> anyhow::Result<Options> {
     let compose = text("compose").map(compose);
     Ok(Options {
         save_ca: save_ca(text("save-ca"), &target)?,
+        accepts_flawed_image: args.get_flag("insecure-image"),
         target,
         stored,
         json: args.get_flag("json"),

@@ -186,8 +186,15 @@ pub fn run(options: &Options, progress: Progress) -> anyhow::Result<(String, Con
     // Only a receipt may be larger.
     seen.bytes.truncate(DOCUMENT_MAX + 1);
     let report = synod_command::runtime::block_on(judged(options, seen, now, progress))??;
+    let is_refused = matches!(report.verdict.class(), Class::Refused(_));
+    // The policy may be older than the discovery of the flaw. It decides only about development images.
+    if let Some(flaw) = report.image_warning.as_deref() {
+        ensure!(
+            is_refused || options.accepts_flawed_image || flaw == crate::images::DEVELOPMENT,
+            "{flaw} To accept it anyway, pass --insecure-image"
+        );
+    }
     if let (Some(path), Target::Node(url)) = (&options.save_ca, &options.target) {
-        let is_refused = matches!(report.verdict.class(), Class::Refused(_));
         match report.whom.filter(|_| !is_refused) {
             Some(whom) => {
                 synod_command::runtime::block_on(ca::save(url, whom.binding.tls_spki, path))??

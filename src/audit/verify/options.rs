@@ -32,6 +32,8 @@ pub struct Options {
     pub evidence_hash: Option<[u8; 32]>,
     /// Where to write the cluster's CA if the node passes.
     pub save_ca: Option<PathBuf>,
+    /// Lets evidence pass although its OS image has a known flaw.
+    pub accepts_flawed_image: bool,
     pub receipt: ReceiptOptions,
 }
 

@@ -1,7 +1,7 @@
 //! Evidence recorded from real dstack deployments, in each format that `synod verify` reads.
 
 use super::formats::{appraised, encodings, outcome};
-use super::{REFUSED, VERIFIED, text, verify};
+use super::{NO_VERDICT, REFUSED, VERIFIED, text, verify};
 use crate::vectors;
 use serde_json::{Value, json};
 use std::path::Path;
@@ -19,6 +19,7 @@ fn files<const N: usize>(test: &str, names: [&str; N]) -> Option<[String; N]> {
 
 fn phala_options(collateral: &str) -> Vec<&str> {
     vec![
+        "--insecure-image",
         "--any-age",
         "--at",
         "1795305600",
@@ -68,6 +69,12 @@ async fn dstack_0_6_is_verified_by_both_policies_and_by_the_suggested_one() {
             .await
             .with(VERIFIED);
         assert!(ended.first().starts_with("VERIFIED"), "{}", ended.all());
+        let mut unwaived = [&args[..], &["--policy", policy]].concat();
+        unwaived.retain(|it| *it != "--insecure-image");
+        verify(&unwaived)
+            .await
+            .with(NO_VERDICT)
+            .says(&["GHSA-c79w-3x5w-gmm5", "--insecure-image"]);
     }
 
     // a hash that the host claims without a valid proof is not suggested
