@@ -8,7 +8,7 @@ use super::cluster::Cluster;
 use super::nodes;
 use super::options::Options;
 use super::plan::{Facts, Root};
-use anyhow::{Context, Result, bail, ensure};
+use anyhow::{Context, Result, anyhow, bail, ensure};
 use newer::{Mark, span};
 use obstacles::Logs;
 use std::fs::File;
@@ -125,12 +125,21 @@ async fn check_newer(
     anchor: Option<Anchored>,
 ) -> Result<()> {
     let (spec, backup) = (cluster.spec, Mark::of(header));
-    // The bucket may be lost too. The anchor then still shows whether it had a newer backup.
-    if let Some(table) = &spec.backup
-        && let Ok(bucket) = access().open(&table.location, Some(table))
-        && let Ok([newest, ..]) = catalog::list(&bucket, id).await.as_deref()
-    {
-        newer::check_newest(backup, newest, &newest.name(id))?;
+    if let Some(table) = &spec.backup {
+        let listing = async {
+            let bucket = access().open(&table.location, Some(table))?;
+            anyhow::Ok(catalog::list(&bucket, id).await?)
+        };
+        let stored = listing.await.map_err(|why| {
+            anyhow!(
+                "the backups in {} cannot be listed ({why:#}), and one may have newer writes. Repair the bucket. {}",
+                table.location,
+                newer::OVERRIDE
+            )
+        })?;
+        if let Some(newest) = stored.first() {
+            newer::check_newest(backup, newest, &newest.name(id))?;
+        }
     }
     let Some(anchor) = anchor else {
         return Ok(());

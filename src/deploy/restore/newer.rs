@@ -9,7 +9,8 @@ const INTERVAL_DEFAULT_S: u64 = 3_600;
 /// The time that the upload of a backup may take.
 const UPLOAD_S: u64 = 600;
 const UPLOAD_IN_DEVELOPMENT_S: u64 = 20;
-const OVERRIDE: &str = "If those writes are lost for good or unwanted, pass --discard-newer-writes";
+pub(super) const OVERRIDE: &str =
+    "If those writes are lost for good or unwanted, pass --discard-newer-writes";
 
 /// A backup's or an anchor's place in the cluster's history.
 #[derive(Clone, Copy)]

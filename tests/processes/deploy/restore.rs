@@ -287,7 +287,15 @@ async fn a_broken_bucket_stops_a_deployment_only_if_it_is_new() -> Result<()> {
     .await?;
 
     project.lose_all_disks().await?;
-    project.run(&format!("{DEPLOY} --restore saved"), 0).await?;
+    let restore = format!("{DEPLOY} --restore saved");
+    let said = project.run(&restore, 1).await?;
+    ensure!(
+        said.contains("cannot be listed") && !said.contains("\n1/"),
+        "{said}"
+    );
+    project
+        .run(&format!("{restore} --discard-newer-writes"), 0)
+        .await?;
     ensure!(
         project
             .run(&format!("synod kv get colour {KV}"), 0)
