@@ -29,7 +29,9 @@ const ANSWER_TIMEOUT: Duration = Duration::from_secs(40);
 type Statuses = BTreeMap<u64, Status>;
 
 pub(super) fn client(cluster: &Cluster<'_>, node: u64) -> Result<Client> {
-    let index = cluster.journal.find(node, &cluster.spec.nodes[&node].host);
+    // A node that has left the file can still be a voter.
+    let wanted = cluster.spec.nodes.get(&node);
+    let index = wanted.and_then(|it| cluster.journal.find(node, &it.host));
     let url = index.and_then(|it| cluster.journal.cvms[it].url.as_deref());
     nodes::client(cluster.folder, url)
 }
