@@ -6,8 +6,9 @@ use synod_wire::{ChainView, Term, Token};
 #[doc(hidden)]
 #[derive(Clone, Copy, Debug, Default)]
 pub struct QuorumFacts {
-    /// Every voter knows that a winner may wait for confirmations. Older releases would elect again meanwhile.
-    pub all_can_wait: bool,
+    /// The size of the smallest voter set whose winner may wait for confirmations. It depends on the feature level,
+    /// because a voter that does not expect the wait would start another election.
+    pub waits_from_voters: Option<usize>,
     /// A majority would vote for this node, and only the extra vote is missing.
     pub lacks_extra_vote: bool,
     /// When this leader sent the newest request that a quorum has acknowledged.

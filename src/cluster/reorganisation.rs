@@ -20,12 +20,13 @@ impl View {
         }
     }
 
-    /// The voter sets in which two majorities can share a single voter, and which can spare a vote beside a dead leader's.
+    /// The voter sets in which two majorities can share a single voter.
     fn odd_voter_sets(&self) -> impl Iterator<Item = &BTreeSet<Token>> {
         let Confirmations { needed, facts, .. } = self.confirmations;
         let leads_round = self.round.is_some_and(|it| it.leader == self.me.token);
-        let applies = needed > 0 && facts.all_can_wait && !leads_round;
-        (self.raft.voters.iter()).filter(move |set| applies && set.len() >= 5 && set.len() % 2 == 1)
+        let smallest = (facts.waits_from_voters).filter(|_| needed > 0 && !leads_round);
+        (self.raft.voters.iter())
+            .filter(move |set| smallest.is_some_and(|it| set.len() >= it) && set.len() % 2 == 1)
     }
 
     /// Whether a winner that sends no appends may be waiting for confirmations. One that gives up reports itself as a

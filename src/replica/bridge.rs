@@ -35,8 +35,13 @@ pub(crate) fn raft_facts(
 
 /// `now` must have been read before this call.
 pub(crate) fn quorum_facts(now: u64, log: &Log) -> QuorumFacts {
+    let waits_from_voters = match log.feature_level() {
+        level if level >= FeatureLevel::V6 => Some(3),
+        FeatureLevel::V5 => Some(5),
+        _ => None,
+    };
     QuorumFacts {
-        all_can_wait: log.feature_level() >= FeatureLevel::V5,
+        waits_from_voters,
         lacks_extra_vote: log.lacks_extra_vote(),
         confirmed_at: log.confirmed_age_ms().and_then(|age| now.checked_sub(age)),
     }

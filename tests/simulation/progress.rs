@@ -135,7 +135,7 @@ pub async fn monitor() {
         }
         electable_since = electable_since.max(world.chain.election_removed_ms.get());
         let waited_ms = now - electable_since.max(last_commit);
-        // Three of five voters wait for confirmations, which a reorganisation makes them count again.
+        // A bare majority waits for confirmations, which a reorganisation makes it count again.
         let is_waiting = |it: &Rc<Replica>| it.status().stall == Some(Stall::Confirmations);
         if world.replicas().iter().any(is_waiting) {
             confirming_ms = (confirming_ms + SAMPLE_MS).min(confirming_max_ms);

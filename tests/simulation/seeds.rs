@@ -44,7 +44,7 @@ fn limit_for_reorganisations(world: &World, restarts: &mut Vec<Fault>) {
         ..
     } = world.config;
     restarts.retain(|it| match it {
-        Fault::StaleDisk => nodes == 4 || nodes == 5 && confirmations > 0,
+        Fault::StaleDisk => nodes == 4 || confirmations > 0,
         Fault::ClonedDisk => nodes == 4,
         _ => true,
     });
@@ -54,7 +54,7 @@ fn limit_for_reorganisations(world: &World, restarts: &mut Vec<Fault>) {
     world
         .chain
         .final_after
-        .set((nodes == 5 && confirmations > 0 && may_forget).then_some(confirmations));
+        .set((nodes != 4 && confirmations > 0 && may_forget).then_some(confirmations));
     if restarts.contains(&Fault::StaleDisk) || nodes == 4 {
         restarts.retain(|it| !matches!(it, Fault::Join | Fault::Removal | Fault::Leave));
     }

@@ -23,10 +23,10 @@ const FAST: Bounds = Bounds {
     has_window: true,
     ..FIVE
 };
-const THREE: Bounds = Bounds {
-    voters: 3,
+const THREE: Bounds = Bounds { voters: 3, ..FAST };
+const LOST_DISK: Bounds = Bounds {
     knows_loss: true,
-    ..FAST
+    ..THREE
 };
 
 impl Model for Bounds {
@@ -109,10 +109,12 @@ fn five_voters_lose_nothing() {
 }
 
 #[test]
-fn three_voters_survive_a_lost_disk_but_not_a_stale_one() {
+fn three_voters_lose_nothing() {
     assert!(!loses_a_write(THREE));
-    assert!(loses_a_write(Bounds {
-        knows_loss: false,
+    assert!(!loses_a_write(LOST_DISK));
+    assert!(!loses_a_write(Bounds {
+        elections: 3,
+        has_window: false,
         ..THREE
     }));
 }
@@ -120,7 +122,7 @@ fn three_voters_survive_a_lost_disk_but_not_a_stale_one() {
 #[test]
 fn removing_any_rule_loses_a_write() {
     for (bounds, without) in [
-        (FIVE, &[Rule::ExtraVote]),
+        (FIVE, &[Rule::ExtraVote][..]),
         (FIVE, &[Rule::ExtraVoteToResume]),
         (FIVE, &[Rule::QuorumBeforeJoin]),
         (FIVE, &[Rule::NoVoteInEarlierTerm]),
@@ -131,8 +133,11 @@ fn removing_any_rule_loses_a_write() {
             },
             &[Rule::SessionKeys],
         ),
-        (THREE, &[Rule::SilentLostDisk]),
-        (THREE, &[Rule::QuorumBeforeJoin]),
+        (THREE, &[Rule::ExtraVote]),
+        (THREE, &[Rule::ExtraVoteToResume]),
+        // Below feature level 6, three voters need no extra vote.
+        (LOST_DISK, &[Rule::ExtraVote, Rule::SilentLostDisk]),
+        (LOST_DISK, &[Rule::ExtraVote, Rule::QuorumBeforeJoin]),
     ] {
         assert!(loses_a_write(Bounds { without, ..bounds }), "{without:?}");
     }

@@ -273,10 +273,7 @@ impl State {
         ensure(me.view <= view)?;
         let (old, new @ (term, winner)) = (self.election(me.view), self.election(view));
         let was_removed = (me.view..=view).any(|it| self.election(it).0 < old.0);
-        me.leads_raft &= !was_removed
-            || me.leads_round
-            || bounds.voters < 5
-            || !bounds.has(Rule::AbandonRaftTerm);
+        me.leads_raft &= !was_removed || me.leads_round || !bounds.has(Rule::AbandonRaftTerm);
         if bounds.has_window && (self.window.is_open || bounds.has(Rule::NoWindowInEarlierTerm)) {
             me.highest = match term == me.highest.0 && new != me.highest {
                 true => (term, SEVERAL),
@@ -357,14 +354,11 @@ impl State {
         }
         let has_predecessor =
             self.has_started(at) || me.started.0 + 1 == term && set >> me.started.1 & 1 == 1;
-        let is_exempt = bounds.voters < 5 || !bounds.has(Rule::ExtraVote);
-        if !(has_extra || has_predecessor || is_exempt) {
+        if !has_extra && !has_predecessor && bounds.has(Rule::ExtraVote) {
             ensure((me.view..=self.head).all(|it| self.election(it).0 >= term))?;
             self.confirmed_term = self.confirmed_term.max(term);
         }
-        for voter in
-            members(set).filter(|_| bounds.voters >= 5 && bounds.has(Rule::NoVoteInEarlierTerm))
-        {
+        for voter in members(set).filter(|_| bounds.has(Rule::NoVoteInEarlierTerm)) {
             ensure(std::mem::replace(&mut self.nodes[voter].voted_in, term) <= term)?;
         }
         // A window does not restrict a Raft term that is sought in a later term.
@@ -396,7 +390,7 @@ impl State {
     fn append(&mut self, bounds: &Bounds, at: usize, other: usize) -> Option<()> {
         self.heartbeat(bounds, at, other)?;
         self.nodes[other].log = self.nodes[at].log;
-        if other != at && bounds.voters >= 5 && bounds.has(Rule::NoVoteAfterLaterEntries) {
+        if other != at && bounds.has(Rule::NoVoteAfterLaterEntries) {
             self.nodes[other].voted_in = self.nodes[other].voted_in.max(self.won(at)?);
         }
         Some(())

@@ -128,20 +128,17 @@ async fn reorganisation_and_stale_disk(world: &World) {
 }
 
 #[test]
-fn a_reorganisation_and_one_stale_disk_lose_a_write() {
-    violates(Agreement, voters(3), reorganisation_and_stale_disk);
-}
-
-#[test]
 #[ignore = ".ci/full soak"]
-fn four_and_six_voters_survive_a_deep_reorganisation_and_one_stale_disk_and_five_do_not() {
+fn only_an_even_number_of_voters_survives_a_deep_reorganisation_and_one_stale_disk() {
     passes(voters(6), reorganisation_and_stale_disk);
     passes(voters(4), reorganisation_and_stale_disk);
-    let five = Config {
-        confirmations: 3,
-        ..voters(5)
-    };
-    violates(Agreement, five, reorganisation_and_stale_disk);
+    for nodes in [3, 5] {
+        let config = Config {
+            confirmations: 3,
+            ..voters(nodes)
+        };
+        violates(Agreement, config, reorganisation_and_stale_disk);
+    }
 }
 
 /// Two followers need a snapshot: one was cut off, and one has an old disk.

@@ -101,8 +101,17 @@ fn five_and_seven_voters_survive_a_forgotten_election_from_level_5_on() {
 }
 
 #[test]
+fn three_voters_survive_a_forgotten_election_from_level_6_on() {
+    passes(voters(3), with_a_stale_disk);
+    let level = FeatureLevel::V5;
+    violates(Agreement, Config { level, ..voters(3) }, with_a_stale_disk);
+}
+
+#[test]
 #[ignore = ".ci/full soak"]
 fn a_lost_disk_does_not_revive_the_old_leader_of_three() {
+    let level = FeatureLevel::V5;
+    passes(Config { level, ..voters(3) }, with_a_lost_disk);
     passes(voters(3), with_a_lost_disk);
     violates(Agreement, without_rules(voters(3)), with_a_lost_disk);
 }
@@ -372,18 +381,20 @@ fn failover_ms(config: Config, others: &'static [Token]) -> u64 {
 
 #[test]
 #[ignore = ".ci/full soak"]
-fn only_an_election_on_chain_by_three_of_five_is_slower() {
+fn only_an_election_on_chain_by_a_bare_majority_is_slower() {
     for (config, others, extra_ms) in [
-        (voters(5), &[][..], 0),
+        (voters(3), &[][..], 0),
+        (on_chain(3), &[], 12_500),
+        (voters(5), &[], 0),
         (voters(5), &[Token(1)], 0),
         (on_chain(5), &[], 0),
         (on_chain(5), &[Token(1)], 12_500),
     ] {
-        let is_fast = config.fast_elections;
+        let (nodes, is_fast) = (config.nodes, config.fast_elections);
         let [before, after] =
             [without_rules(config.clone()), config].map(|it| failover_ms(it, others));
         println!(
-            "fast elections: {is_fast}, also dead: {others:?}: {before} ms without the rules, {after} ms with them"
+            "{nodes} voters, fast elections: {is_fast}, also dead: {others:?}: {before} ms without the rules, {after} ms with them"
         );
         // The failure detector's phase differs by up to one heartbeat.
         assert!(after <= before + extra_ms + 100);
