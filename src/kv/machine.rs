@@ -145,7 +145,7 @@ impl Kv {
         match transition {
             // No client could renew a lease while there was no leader. Deadlines in memory allow for that by themselves.
             Transition::NewTerm => self.0.leases.renew_all(Moment { index: 0, ..at }),
-            Transition::Recovery => {
+            Transition::PossibleLoss => {
                 self.0.leases.renew_all(at);
                 self.0.keyspace.skip_revisions(at.term);
                 self.0.timeline = Timeline::default();

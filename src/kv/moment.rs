@@ -48,18 +48,22 @@ impl From<u64> for Moment {
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Transition {
     NewTerm,
-    /// A term that follows a restore, or owners' consent to a loss. Only from feature level 3 on.
-    Recovery,
+    /// A term before which the cluster may have lost writes. It follows a restore or a recovery (from feature level 3
+    /// on), or any cold start (from level 6 on), because all disks may then be stale.
+    PossibleLoss,
     Level3,
 }
 
 impl Transition {
     pub(crate) fn of(context: &Context, event: Event) -> Option<Self> {
-        let (index, term) = (Moment::of(context).index, context.log().term.as_ref());
+        let (index, log) = (Moment::of(context).index, context.log());
         // A leader may repeat its `TermStart`, and only the first counts.
-        let recovers = term.is_some_and(|it| it.index == index && !it.recovered.is_empty());
+        let started = log.term.as_ref().filter(|it| it.index == index);
+        let may_have_lost = started.is_some_and(|it| {
+            !it.recovered.is_empty() || log.level >= FeatureLevel::V6 && !it.voted_muted.is_empty()
+        });
         match event {
-            Event::Control(Control::TermStart { .. }) if recovers => Some(Self::Recovery),
+            Event::Control(Control::TermStart { .. }) if may_have_lost => Some(Self::PossibleLoss),
             Event::Control(Control::TermStart { .. }) => Some(Self::NewTerm),
             Event::LevelRaised(FeatureLevel::V3) => Some(Self::Level3),
             _ => None,

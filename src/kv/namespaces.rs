@@ -337,7 +337,7 @@ impl Namespaces {
         match transition {
             Transition::NewTerm => self.change_leased(|kv| kv.pass(at, transition)),
             // The lost writes may have created namespaces, so new ones skip revisions too.
-            Transition::Recovery => self.change_all(|kv| kv.pass(at, transition)),
+            Transition::PossibleLoss => self.change_all(|kv| kv.pass(at, transition)),
             Transition::Level3 => {
                 let has_history = self.history_bytes > 0;
                 self.change_all(|kv| {

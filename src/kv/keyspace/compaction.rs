@@ -13,7 +13,7 @@ const SWEEP_KEYS: usize = 2_048;
 /// What the quota charges for a tombstone on top of its key.
 const TOMBSTONE_OVERHEAD_BYTES: u64 = 128;
 
-/// After a recovery in term T, revisions continue from T times this. No cluster makes as many revisions for each term.
+/// After a cold start or a recovery in term T, revisions continue from T times this. No cluster makes as many revisions for each term.
 pub(super) const REVISIONS_PER_TERM: i64 = 1 << 40;
 /// Keeps revisions far from an overflow.
 const TERM_MAX: u64 = 1 << 21;

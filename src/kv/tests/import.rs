@@ -133,7 +133,7 @@ fn an_import_replaces_no_key_no_lease_and_no_revision() {
     let source = Kv::of("a=1 b=2 c=3");
     kv.load_from(&source);
     let mut recovered = kv.clone();
-    recovered.pass(AT, Transition::Recovery);
+    recovered.pass(AT, Transition::PossibleLoss);
     assert_eq!(recovered.refused_step(Finish), Error::ImportBehind);
     kv.switch_from(&source);
     kv.step(Abort);

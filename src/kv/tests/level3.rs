@@ -3,7 +3,8 @@
 use super::*;
 use crate::moment::{Moment, Transition};
 use crate::timeline::Timeline;
-use synod_wire::Address;
+use synod_log::{Control, FeatureLevel, Proposal, State};
+use synod_wire::{Address, BlockRef, ClusterId, Hash, Incarnation, Term, Token, Wh};
 
 const TERM: u64 = 5;
 
@@ -107,7 +108,7 @@ fn a_recovery_keeps_the_keys_and_skips_revisions() {
     kv.ok(Command::Delete(delete(one("c"))));
     kv.ok(Command::Compact { revision: 6 });
     for epoch in [5, 6] {
-        kv.pass(at(9), Transition::Recovery);
+        kv.pass(at(9), Transition::PossibleLoss);
         kv = reloaded(&kv);
         let revision = epoch << 40;
         assert_eq!(
@@ -130,9 +131,45 @@ fn a_recovery_keeps_the_keys_and_skips_revisions() {
 }
 
 #[test]
+fn a_cold_start_skips_revisions_once_and_only_from_level_6_on() {
+    let genesis = Control::Genesis {
+        cluster: ClusterId(Hash([1; 32])),
+        block: BlockRef::default(),
+        members: vec![Token(1)],
+        initial_credit: Wh(0),
+        snapshot_after_bytes: 1 << 20,
+    };
+    let term_start = |term, voted_muted: &[Token]| Control::TermStart {
+        term: Term(term),
+        leader: Token(1),
+        incarnation: Incarnation(1),
+        tx: Hash([7; 32]),
+        block: term,
+        voted_muted: voted_muted.to_vec(),
+        recovery: None,
+    };
+    let (mut state, mut index) = (State::default().with::<Kv>(), 0);
+    let mut apply = |proposal: Proposal<Command>| {
+        index += 1;
+        state
+            .apply(index, &proposal.stamp::<Kv>(0).unwrap())
+            .unwrap();
+        state.get::<Kv>().revision()
+    };
+    apply(genesis.into());
+    apply(Proposal::raise(FeatureLevel::V5));
+    assert_eq!(apply(term_start(2, &[Token(1)]).into()), 1);
+    apply(Proposal::raise(FeatureLevel::V6));
+    assert_eq!(apply(term_start(3, &[]).into()), 1);
+    for _ in 0..2 {
+        assert_eq!(apply(term_start(4, &[Token(1)]).into()), 4 << 40);
+    }
+}
+
+#[test]
 fn a_namespace_that_a_recovery_has_lost_skips_revisions_too() {
     let mut all = Namespaces::default();
-    all.pass(at(1), Transition::Recovery);
+    all.pass(at(1), Transition::PossibleLoss);
     let bytes = postcard::to_stdvec(&all.snapshot()).unwrap();
     let mut all = Namespaces::restore(postcard::from_bytes(&bytes).unwrap()).unwrap();
     in_app(&mut all, 1, Command::Delete(delete(one("a")))).unwrap();
