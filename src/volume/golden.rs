@@ -1,21 +1,38 @@
-//! The bytes of every stored type, compared with those of release 0.4.0. Postcard stores no names, so the fields of each
-//! sample have different values, and swapping any two changes the bytes. `tests/compat` opens whole encrypted volumes.
+//! The bytes of every stored type, compared with those of the release that added it. Postcard stores no names, so the
+//! fields of each sample have different values, and swapping any two changes the bytes. `tests/compat` opens whole
+//! encrypted volumes.
 
-use crate::id::PackId;
-use crate::image::{Leaf, Manifest, Root, Snapshot};
+use crate::catalog::{Catalog, Clock, Lifetime, Moment, ScrubProgress};
+use crate::id::{PackId, RootId, Version};
+use crate::image::{Leaf, Manifest, Published, Root, Snapshot};
 use crate::item::{Block, Change, Ino, Inode, Item, Key, Kind, Pointer, Time};
+use crate::lineage::Lineage;
+use crate::metadata::Metadata;
 use crate::note::{Head, Note, State};
 use crate::pack::{Pack, Place, Retired};
-use crate::record::Body;
+use crate::record::{Body, Trailer};
+use crate::{History, Position, RetentionOptions};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-const GOLDEN: &str = include_str!("../../tests/compat/bytes-0.4.0.txt");
+const GOLDEN: &str = concat!(
+    include_str!("../../tests/compat/bytes-0.4.0.txt"),
+    include_str!("../../tests/compat/bytes-0.5.0.txt")
+);
 const POINTER: Pointer = Pointer {
     pack: 1,
     offset: 2,
     len: 3,
     hash: [4; 32],
+};
+const ROOT_ID: RootId = RootId {
+    volume: [1; 8],
+    version: Version {
+        ops: 2,
+        run: [3; 8],
+    },
+    checkpoint: 4,
+    digest: [5; 32],
 };
 
 fn assert_golden<T: Serialize + DeserializeOwned>(name: &str, value: &T) {
@@ -155,4 +172,64 @@ fn a_note_keeps_its_bytes() {
     };
     let states = [Empty, Ready, Restoring, Deleted, Importing];
     assert_golden("note", &(note, note.digest(), states));
+}
+
+#[test]
+fn a_records_trailer_keeps_its_bytes() {
+    let metadata = Metadata {
+        cluster: Some([6; 8]),
+        lineage: Lineage::sample(),
+        retention: RetentionOptions {
+            interval_s: Some(7),
+            recent: Some(8),
+            daily: Some(9),
+            garbage_s: Some(10),
+        },
+        decisions: 11,
+        accepted_losses: [pack(Place::Bucket).id].into(),
+    };
+    let trailer = Trailer {
+        time_s: 12,
+        checkpoint: 13,
+        metadata: Some(metadata),
+        published: Some(Published {
+            id: ROOT_ID,
+            bytes: "root".into(),
+        }),
+    };
+    assert_golden("trailer", &trailer);
+}
+
+#[test]
+fn a_catalog_keeps_its_bytes() {
+    let moment = |time_s| Moment {
+        position: Position { term: 6, index: 7 },
+        time_s,
+    };
+    let lifetime = Lifetime {
+        from: moment(8),
+        released: Some((moment(9), 10)),
+        held_until_s: 11,
+    };
+    let mut clock = Clock::default();
+    clock.advance(20, 30);
+    clock.advance(22, 33);
+    let catalog = Catalog {
+        clock,
+        history: Some(History {
+            recovery_term: 12,
+            cold_starts: 13,
+        }),
+        decisions: 14,
+        began: moment(15),
+        packs: [(16, lifetime)].into(),
+        roots: [(ROOT_ID, lifetime)].into(),
+        scrub: ScrubProgress {
+            began_s: Some(17),
+            next: 18,
+            end: 19,
+            lost: [21].into(),
+        },
+    };
+    assert_golden("catalog", &catalog);
 }

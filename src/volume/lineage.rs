@@ -30,6 +30,20 @@ fn hash_name(root: RootId) -> [u8; 8] {
 }
 
 impl Lineage {
+    /// Has a different value in each field.
+    #[cfg(test)]
+    pub(crate) fn sample() -> Self {
+        Self {
+            runs: vec![([1; 8], 2)],
+            given_up: vec![Version {
+                ops: 3,
+                run: [4; 8],
+            }],
+            unreadable: vec![[5; 8]],
+            same_files: [(7, 6)].into(),
+        }
+    }
+
     /// Starts a run after `ops` operations, and drops the runs that have contributed none of them.
     pub(crate) fn begin_run(&mut self, run: RunId, ops: u64) {
         self.runs.retain(|(_, before)| *before < ops);

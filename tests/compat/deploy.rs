@@ -66,7 +66,9 @@ impl Deployment {
             ensure!(value.contains("mauve"), "{value}");
         }
         let (flags, dir) = (self.read("deploy/guard.flags")?, "deploy/simulator/app1");
-        let guard = format!("guard {flags} --dir {dir} --counter db -- /bin/cat {dir}/file");
+        let guard = format!(
+            "guard {flags} --local --max-cold-starts any --dir {dir} --counter db -- /bin/cat {dir}/file"
+        );
         let output = self.synod(&guard)?;
         ensure!(output.contains("hello"), "{output}");
         Ok(())

@@ -49,7 +49,7 @@ def simulator(program: Path, target: Path) -> None:
         try:
             run(site, program, "deploy", "--yes")
             run(site, program, "kv", "put", "colour", "mauve", "--deployment=deploy")
-            flags = [*(site / "deploy/guard.flags").read_text().split(), f"--dir={app}", "--counter=db"]
+            flags = [*(site / "deploy/guard.flags").read_text().split(), "--local", f"--dir={app}", "--counter=db"]
             run(site, program, "guard", *flags, "--", "sh", "-c", f"echo hello >{app}/file")
         finally:
             run(site, program, "deploy", "--stop")

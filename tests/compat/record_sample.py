@@ -117,7 +117,7 @@ class Volume:
 
 def save_copy(program: Path, data: Path, volume: Volume) -> str:
     """Rolls the cluster back under a running guard, which then saves its data. Returns the description of that data."""
-    older, report = shutil.copytree(data, data.with_name("older")), data.with_name("report")
+    older, report = shutil.copytree(data, data.with_name("older"), symlinks=True), data.with_name("report")
     script = f"echo three >version && ({DESCRIBE}) >{report}.new && mv {report}.new {report} && exec sleep infinity"
     # The mount hides the saved file, except from a descriptor that was opened before it.
     beneath = Path(f"/proc/self/fd/{os.open(volume.dir, os.O_RDONLY)}/.synod")

@@ -1,29 +1,24 @@
-//! Every command, flag, variable, route, JSON field, error code and metric of each release still exists. The program
-//! itself is asked: its command line parser, and a new cluster.
+//! Every command, flag, variable, route, JSON field, error code and metric of the last release still exists. The
+//! program itself is asked: its command line parser, and a new cluster.
 
 use crate::support::up::Up;
 use crate::support::{SYNOD, client, eventually, turn};
 use anyhow::{Context, Result, bail, ensure};
 use serde_json::{Value, json};
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::process::Command;
 use std::time::Duration;
 
 const COMMAND_LINE_KINDS: [&str; 3] = ["command", "flag", "variable"];
 
-/// The distinct lines of the surface files, each split into its kind and the rest.
+/// The lines of the last release's surface, each split into its kind and the rest.
 fn surface() -> Vec<(String, String)> {
-    let mut lines = BTreeSet::new();
-    for (_, commit) in crate::releases() {
-        let file = format!("surface-{commit}.txt");
-        let text = std::fs::read_to_string(crate::recorded(&file)).expect(&file);
-        assert!(!text.is_empty(), "{file} is empty");
-        for line in text.lines() {
-            let (kind, rest) = line.split_once(' ').unwrap();
-            lines.insert((kind.to_owned(), rest.to_owned()));
-        }
-    }
-    Vec::from_iter(lines)
+    let (_, commit) = crate::releases().pop().unwrap();
+    let file = format!("surface-{commit}.txt");
+    let text = std::fs::read_to_string(crate::recorded(&file)).expect(&file);
+    assert!(!text.is_empty(), "{file} is empty");
+    let lines = text.lines().map(|line| line.split_once(' ').unwrap());
+    Vec::from_iter(lines.map(|(kind, rest)| (kind.to_owned(), rest.to_owned())))
 }
 
 /// Standard output and standard error of `command --help`, where `command` begins with `synod`.

@@ -141,11 +141,22 @@ async fn released_data_opens_and_upgrades_to_the_latest_level() -> Result<()> {
         &format!("upgrade --raise {latest} --yes --data-dir node1"),
     )
     .await?;
-    let up = restart(up, &expected).await?;
     for node in 1..=NODES {
         status_shows(&up, node, |status| status["feature_level"] == latest).await?;
     }
-    holds_and_accepts_writes(&up, expected.clone()).await?;
+    all_show(&up, &expected).await?;
+
+    // The restart is a cold start, which skips revisions and compacts the history.
+    let up = restart(up, &expected).await?;
+    let mut restarted = expected.clone();
+    let revision = eventually(SOON, "the revisions jump", async || {
+        let found = kv(&up, 1).await?;
+        ensure!(recovery_term(&json!({ "kv": found }))? > 0, "{found}");
+        Ok(found["revision"].clone())
+    });
+    restarted["kv"]["revision"] = revision.await?;
+    restarted["kv"]["kvs_at_400"] = Value::Null;
+    holds_and_accepts_writes(&up, restarted).await?;
     counter_and_lease_still_work(&up, &expected).await
 }
 

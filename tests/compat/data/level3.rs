@@ -24,7 +24,7 @@ async fn directory_has_its_files(up: &Up, expected: &Value) -> Result<()> {
     let flags = fs::read_to_string(dir.join("guard.flags"))?;
     fs::create_dir(dir.join("export"))?;
     let words = format!(
-        "guard --replicate --export --dir export --counter {counter} --dstack-socket agents/app{app}.sock \
+        "guard --export --dir export --counter {counter} --dstack-socket agents/app{app}.sock \
          --accept-recovery {term} {flags}"
     );
     succeeds(up, &words).await?;

@@ -1,5 +1,5 @@
 //! What release 0.4.0 added to a data directory: volumes with their buckets, snapshots and saved copies, and scheduled
-//! backups.
+//! backups. The directories of release 0.5.0 have the same contents in its formats.
 
 use super::level2::{recovery_term, succeeds, synod};
 use super::level3::{
@@ -11,11 +11,11 @@ use crate::support::{SYNOD, eventually, skipped};
 use anyhow::{Context, Result, ensure};
 use serde_json::Value;
 use std::fs;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use synod_chain::Wallet;
 use tokio::process::Command;
 
-const ARCHIVE: &str = "data-7e883dd.tar.gz";
+const ARCHIVES: [&str; 2] = ["data-7e883dd.tar.gz", "data-7a88980.tar.gz"];
 /// Guard's exit code when it has printed a line for the owner to sign.
 const NEEDS_APPROVAL: i32 = 121;
 
@@ -47,9 +47,7 @@ impl<'a> Volume<'a> {
     fn new(up: &'a Up, flags: &str) -> Result<Self> {
         let cluster = fs::read_to_string(up.dir.path().join("guard.flags"))?;
         let owner = Wallet::from_secret(&synod_devchain::DEV_KEYS[0])?.address();
-        let flags = format!(
-            "--replicate --dstack-socket agents/app1.sock --owner {owner} {flags} {cluster}"
-        );
+        let flags = format!("--dstack-socket agents/app1.sock --owner {owner} {flags} {cluster}");
         Ok(Self { up, flags })
     }
 
@@ -127,6 +125,15 @@ pub async fn sample_volumes_open(up: &Up, expected: &Value) -> Result<()> {
                 .with_context(|| format!("{name}, {state}"))?;
         }
     }
+    if let Some(files) = expected.get("format_1") {
+        let found = Volume::new(up, "--counter format1")?
+            .in_export("", script)
+            .await?;
+        contains(&found.into(), files).context("the volume of format 1")?;
+    }
+    if let Some(files) = expected.get("local") {
+        local_directory_opens(up, script, files).await?;
+    }
     if can_mount("the sample's saved copy and bucket root") {
         let found = resident.after_approval("saved", "", script).await?;
         contains(&found.into(), &expected["saved"]).context("the saved copy")?;
@@ -134,6 +141,18 @@ pub async fn sample_volumes_open(up: &Up, expected: &Value) -> Result<()> {
             .after_approval("mount", "--restore bucket", script)
             .await?;
         contains(&found.into(), &expected["packed"]["in_snapshot"]).context("the bucket's root")?;
+    }
+    Ok(())
+}
+
+/// The directory opens with `--local`, and converts into a volume.
+async fn local_directory_opens(up: &Up, script: &str, files: &Value) -> Result<()> {
+    let local = Volume::new(up, "--counter local")?;
+    let found = stdout(&mut local.mounted("local", "--local", script)?).await?;
+    contains(&found.into(), files).context("the local directory")?;
+    if can_mount("the conversion of the sample's local directory") {
+        let found = stdout(&mut local.mounted("converted", "--import local", script)?).await?;
+        contains(&found.into(), files).context("the converted directory")?;
     }
     Ok(())
 }
@@ -186,33 +205,37 @@ async fn bucket_directory_opens(up: &Up, expected: &Value) -> Result<()> {
     Ok(())
 }
 
+fn archives(test: &str) -> impl Iterator<Item = PathBuf> {
+    (ARCHIVES.into_iter()).filter_map(move |it| crate::released(test, it))
+}
+
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn released_data_opens_whole_and_accepts_writes() -> Result<()> {
-    let Some(archive) = crate::released("level4_data", ARCHIVE) else {
-        return Ok(());
-    };
-    let _turn = turn().await;
-    let (up, expected) = open(&archive).await?;
-    everything_still_works(&up, &expected).await?;
-    bucket_directory_opens(&up, &expected).await
+    for archive in archives("level4_data") {
+        let _turn = turn().await;
+        let (up, expected) = open(&archive).await?;
+        everything_still_works(&up, &expected).await?;
+        bucket_directory_opens(&up, &expected).await?;
+    }
+    Ok(())
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = ".ci/full soak"]
 async fn released_backup_restores() -> Result<()> {
-    let Some(archive) = crate::released("level4_backup", ARCHIVE) else {
-        return Ok(());
-    };
-    let _turn = turn().await;
-    let (up, expected) = restore_with_new_revisions(&archive).await?;
-    everything_still_works(&up, &expected).await?;
-    bucket_directory_opens(&up, &expected).await
+    for archive in archives("level4_backup") {
+        let _turn = turn().await;
+        let (up, expected) = restore_with_new_revisions(&archive).await?;
+        everything_still_works(&up, &expected).await?;
+        bucket_directory_opens(&up, &expected).await?;
+    }
+    Ok(())
 }
 
 #[tokio::test]
 async fn released_receipts_and_signed_read_verify() -> Result<()> {
-    let Some(archive) = crate::released("level4_receipts", ARCHIVE) else {
-        return Ok(());
-    };
-    receipts_and_signed_read_verify(&archive).await
+    for archive in archives("level4_receipts") {
+        receipts_and_signed_read_verify(&archive).await?;
+    }
+    Ok(())
 }
