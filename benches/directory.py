@@ -111,7 +111,7 @@ def speed(cluster: Cluster, machines: Machines, scale: float) -> None:
     def replicated(name: str, place: str, ports: Iterable[int]) -> None:
         guards = {"replicated": machines}
         if "SYNOD_RELEASED" in os.environ:
-            guards["released guard"] = machines.running(os.path.abspath(os.environ["SYNOD_RELEASED"]))
+            guards["released guard"] = machines.released(os.path.abspath(os.environ["SYNOD_RELEASED"]))
         for number, (guard, its_machines) in enumerate(guards.items()):
             copy = its_machines.through(ports).mount(f"{name}{number}")
             measure(f"{guard}, {place}", copy.folder)

@@ -28,10 +28,10 @@ use synod_guard::{Failure, Options, say};
 const FILE_LEN_MAX: u64 = 64 * 1024;
 
 const EXAMPLES: &str = "\
-Without --replicate, guard cannot detect a rollback while the program runs. See docs/rollback.md.
+Guard mounts a volume at --dir: a directory that is stored in the cluster, and survives crashes. See docs/directory.md.
 
 Examples:
-  synod guard --deployment deploy --replicate --volume db --dir /data --owner 0x… -- /usr/bin/server --data /data
+  synod guard --deployment deploy --volume db --dir /data --owner 0x… -- /usr/bin/server --data /data
   synod guard --dir /data --counter db --node https://node1.example:8081 --chain-id 8453 --contract 0x… \\
       --policy /etc/policy.toml --owner 0x… -- /usr/bin/server --data /data
   synod guard approve 'Synod guard approval: …' --keystore owner.json";
@@ -48,11 +48,10 @@ Exit codes (any other is the program's, or 128 plus the number of a signal):
   127  The program was not found";
 
 /// The options that `-h` shows. `--help` shows all.
-const COMMON: [&str; 8] = [
+const COMMON: [&str; 7] = [
     "program",
     "dir",
     "counter",
-    "replicate",
     "bucket",
     "commit-on",
     "health",
@@ -89,7 +88,6 @@ fn with_all_options() -> Command {
     let approve = approve.arg(Arg::new("message").value_name("LINE").required(true));
     #[cfg(feature = "operator")]
     let approve = approve.args(crate::owner::key_options());
-    let clean = "Exit codes of a clean stop. Death by a signal counts as 128 plus its number";
     Command::new("guard")
         .about("Run a program only on the latest copy of its data")
         .after_help(format!("{EXAMPLES}\n\n{EXIT_CODES}"))
@@ -105,14 +103,6 @@ fn with_all_options() -> Command {
             path("dir", "DIR", "The program's data directory")
                 .required_unless_present_any(["snapshots", "delete"]),
             counter(),
-            switch(
-                "adopt",
-                "If the counter does not exist, accept a local directory that has data",
-            ),
-            flag("clean-exit", "CODES", clean)
-                .value_delimiter(',')
-                .value_parser(value_parser!(u8))
-                .default_value("0"),
             path("dstack-socket", "PATH", "The guest agent's socket")
                 .default_value("/var/run/dstack.sock"),
             variables::option(),
@@ -121,6 +111,8 @@ fn with_all_options() -> Command {
         .args(replicated::args())
         .args(volume::args())
         .group(volume::buckets())
+        .next_help_heading("Local directory")
+        .args(local_args())
         .next_help_heading("Cluster")
         .args(cluster::options())
         .next_help_heading("Approval")
@@ -138,12 +130,34 @@ fn with_all_options() -> Command {
                 "FILE",
                 "A file with the signature. It need not exist",
             ),
-            path(
-                "receipts",
-                "DIR",
-                "Save the receipt of each approved start here",
-            ),
         ])
+}
+
+fn local_args() -> [Arg; 4] {
+    let clean = "Exit codes of a clean stop. Death by a signal counts as 128 plus its number";
+    [
+        switch(
+            "local",
+            "Keep the files on the disk, and check them only at each start. The host can roll them back while the \
+                 program runs",
+        ),
+        switch(
+            "adopt",
+            "If the counter does not exist, accept a directory that has data",
+        )
+        .requires("local"),
+        flag("clean-exit", "CODES", clean)
+            .value_delimiter(',')
+            .value_parser(value_parser!(u8))
+            .default_value("0")
+            .requires("local"),
+        path(
+            "receipts",
+            "DIR",
+            "Save the receipt of each approved start here",
+        )
+        .requires("local"),
+    ]
 }
 
 pub(crate) fn run(args: &ArgMatches) -> ExitCode {
@@ -164,11 +178,14 @@ pub(crate) fn run(args: &ArgMatches) -> ExitCode {
 
 fn start(args: &ArgMatches) -> Result<u8, Failure> {
     variables::authenticate(args)?;
-    if args.get_flag("replicate") {
+    if !args.get_flag("local") {
         return replicated::run(args);
     }
     if volume::restore(args).is_ok_and(|it| it.is_some()) {
-        return Err(anyhow::anyhow!("--restore needs --replicate").into());
+        return Err(anyhow::anyhow!(
+            "a local directory has no snapshots. Remove --restore or --local"
+        )
+        .into());
     }
     synod_guard::run(&read(args)?)
 }
@@ -307,6 +324,21 @@ fn required<T: Clone + Send + Sync + 'static>(args: &ArgMatches, name: &str) -> 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn no_cold_start_is_accepted_by_default_and_the_lowest_limit_counts() {
+        let limit = |options: &str| {
+            let line = format!(
+                "guard --dir . --counter c --node n --chain-id 1 --contract 0x{} --policy text: {options} -- true",
+                "11".repeat(20)
+            );
+            let args = command().get_matches_from(line.split_whitespace());
+            cluster::max_cold_starts(&args)
+        };
+        assert_eq!(limit(""), Some(0));
+        assert_eq!(limit("--max-cold-starts any"), None);
+        assert_eq!(limit("--max-cold-starts 2 --max-cold-starts any"), Some(2));
+    }
 
     #[test]
     fn no_option_that_decides_trust_has_a_variable() {

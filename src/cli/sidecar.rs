@@ -38,7 +38,7 @@ pub(crate) fn command() -> Command {
             arg.help("Accept what the recovery of this term may have lost")
         })
         .mut_arg("max-cold-starts", |arg| {
-            arg.help("Treat a cold start beyond this many like a recovery")
+            arg.help("Treat a cold start beyond this many like a recovery. `any` believes a cluster whose disks were all rolled back")
         })
 }
 

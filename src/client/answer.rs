@@ -149,9 +149,9 @@ impl Trust {
         }
     }
 
-    /// Like [`Self::judge`], for a signed read. A key stores no history, so every loss counts until it is accepted.
-    pub(crate) fn judge_read(&self, answer: &ProvenOperation) -> Result<(), Error> {
-        let history = History::of(&answer.signed.checkpoint);
+    /// Refuses the keys of a cluster with this history. A key stores no history, so every loss counts until it is
+    /// accepted.
+    pub(crate) fn check_keys(&self, history: History) -> Result<(), Error> {
         let Losses {
             is_recovery,
             is_cold_start,
@@ -163,6 +163,12 @@ impl Trust {
                 counter: None,
             })));
         }
+        Ok(())
+    }
+
+    /// Like [`Self::judge`], for a signed read.
+    pub(crate) fn judge_read(&self, answer: &ProvenOperation) -> Result<(), Error> {
+        self.check_keys(History::of(&answer.signed.checkpoint))?;
         match self.went_back(answer) {
             true => untrusted("it does not follow the answers that this client has seen"),
             false => Ok(()),

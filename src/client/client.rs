@@ -220,7 +220,7 @@ impl Client {
         (&self.0.config, &self.0.transport, &self.0.signers)
     }
 
-    fn trust(&self) -> MutexGuard<'_, Trust> {
+    pub(crate) fn trust(&self) -> MutexGuard<'_, Trust> {
         self.0.trust.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

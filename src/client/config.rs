@@ -33,12 +33,14 @@ pub struct Config {
     pub signer_quorum: Option<usize>,
     /// Refuses counters that were last written in an earlier epoch, or without a MAC. Never lower or remove it.
     pub min_key_epoch: Option<KeyEpoch>,
-    /// Whether an application adds a MAC to its writes, and checks it. [`Self::with_policy`] turns it on. Without
-    /// it, a single compromised node can roll the application back. Every client of a counter needs the same setting.
+    /// Whether an application adds a MAC to its writes, and checks it. It is on by default. Without it, a single
+    /// compromised node can roll the application back. Every client of a counter needs the same setting.
     pub authenticate_writes: bool,
     /// A recovery whose loss is accepted, by its term. The default of 0 accepts none.
     pub accepted_recovery: Term,
-    /// If set, a cold start beyond this many is treated like a recovery.
+    /// How many cold starts of the cluster are accepted. A further one is treated like a recovery, unless the counter
+    /// has been written since. The default is 0. `None` accepts all, and so believes a cluster whose disks were all
+    /// rolled back.
     pub max_cold_starts: Option<u64>,
     /// PEM certificates that the nodes' TLS certificates must chain to. Answers are verified without it, but whoever
     /// intercepts the connection can then read names, digests and notes. A token needs it for `https://`.
@@ -48,7 +50,7 @@ pub struct Config {
 }
 
 impl Config {
-    /// Like [`Self::new`], with authenticated writes and a policy that may count signers by processor.
+    /// Like [`Self::new`], with a policy that may count signers by processor.
     pub fn with_policy(
         nodes: Vec<String>,
         chain_id: u64,
@@ -57,7 +59,6 @@ impl Config {
     ) -> Self {
         Self {
             signer_quorum: policy.signer_quorum,
-            authenticate_writes: true,
             ..Self::new(nodes, chain_id, contract, policy.policy)
         }
     }
@@ -75,9 +76,9 @@ impl Config {
             min_signers: 2,
             signer_quorum: None,
             min_key_epoch: None,
-            authenticate_writes: false,
+            authenticate_writes: true,
             accepted_recovery: Term(0),
-            max_cold_starts: None,
+            max_cold_starts: Some(0),
             tls_ca: None,
             timeout: Duration::from_secs(60),
         }

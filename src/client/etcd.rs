@@ -16,7 +16,7 @@ use hyper::header::{CONTENT_TYPE, TE};
 use hyper::{HeaderMap, Request, Response};
 use method::Repeat;
 use reply::Reply;
-use session::Sessions;
+use session::{Session, Sessions};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::{Instant, sleep, timeout};
@@ -68,13 +68,31 @@ impl EtcdError {
 
 /// The etcd API in a [`Client`]'s namespace. It fails over, and never repeats a write whose outcome is unknown. Clones
 /// share one connection.
+///
+/// After a recovery or a cold start that the client has not accepted, every request fails with [`Error::Interrupted`],
+/// because the keys may have been rolled back.
 #[derive(Clone)]
-pub struct Etcd(Arc<Sessions>);
+pub struct Etcd {
+    sessions: Arc<Sessions>,
+    checks_history: bool,
+}
 
 impl Etcd {
     /// The first request connects.
     pub fn new(client: &Client) -> Self {
-        Self(Arc::new(Sessions::new(client.clone())))
+        Self {
+            sessions: Arc::new(Sessions::new(client.clone())),
+            checks_history: true,
+        }
+    }
+
+    /// Like [`Self::new`], but it also serves keys that may have been rolled back. Use it only for keys that decide
+    /// nothing, or that you check against a counter.
+    pub fn accepting_rollbacks(client: &Client) -> Self {
+        Self {
+            checks_history: false,
+            ..Self::new(client)
+        }
     }
 
     /// Calls a method with etcd's protobuf messages, such as those in `synod_etcd::pb`.
@@ -97,7 +115,7 @@ impl Etcd {
 
     /// Makes the next request try the other nodes first, for a caller that has found a response to be wrong.
     pub fn next_node(&self) {
-        if let Some(session) = self.0.latest() {
+        if let Some(session) = self.sessions.latest() {
             session.suspect();
         }
     }
@@ -106,7 +124,7 @@ impl Etcd {
     /// meanwhile, so unlike after [`Self::next_node`], a silent node holds none of them up.
     #[doc(hidden)]
     pub async fn switch_node(&self, delay: Duration) {
-        Box::pin(self.0.switch(delay)).await;
+        Box::pin(self.sessions.switch(delay)).await;
     }
 
     /// Relays a gRPC or JSON request that has one response. Returns that response and its trailers.
@@ -128,20 +146,35 @@ impl Etcd {
         &self,
         request: Request<Incoming>,
     ) -> Result<(Response<Incoming>, impl Future<Output = ()> + Send + use<>), EtcdError> {
-        let session = self.0.current().await?;
+        let session = self.current().await?;
         let request = request.map(reqwest::Body::wrap);
         tokio::select! {
             response = session.channel.send(request) => {
-                Ok((response.map_err(|lost| EtcdError::Unknown(lost.why))?, self.0.left(&session)))
+                Ok((response.map_err(|lost| EtcdError::Unknown(lost.why))?, self.sessions.left(&session)))
             }
-            () = self.0.left(&session) => Err(EtcdError::Unknown("the node stopped serving".to_owned())),
+            () = self.sessions.left(&session) => Err(EtcdError::Unknown("the node stopped serving".to_owned())),
         }
     }
 
     /// Connects, and leaves a node that no longer sees the cluster commit. Returns the URL of the node in use. A caller
     /// with streams calls this regularly, because nothing else reveals that their node is cut off.
     pub async fn check(&self) -> Result<String, Error> {
-        Ok(self.0.check().await?.channel.url().to_owned())
+        Ok(self
+            .accepted(self.sessions.check().await?)?
+            .channel
+            .url()
+            .to_owned())
+    }
+
+    async fn current(&self) -> Result<Arc<Session>, Error> {
+        self.accepted(self.sessions.current().await?)
+    }
+
+    fn accepted(&self, session: Arc<Session>) -> Result<Arc<Session>, Error> {
+        if self.checks_history {
+            self.sessions.client().trust().check_keys(session.history)?;
+        }
+        Ok(session)
     }
 
     async fn grpc<R: prost::Message + Default>(
@@ -176,9 +209,9 @@ impl Etcd {
     }
 
     async fn exchange(&self, request: Request<Bytes>, repeat: Repeat) -> Result<Reply, EtcdError> {
-        let (started, limit, mut pause) = (Instant::now(), self.0.timeout(), PAUSE_MIN);
+        let (started, limit, mut pause) = (Instant::now(), self.sessions.timeout(), PAUSE_MIN);
         loop {
-            let session = self.0.current().await?;
+            let session = self.current().await?;
             let lost = match timeout(limit, Reply::fetch(&session.channel, request.clone())).await {
                 Ok(Ok(reply)) => return Ok(reply),
                 Ok(Err(lost)) => lost,

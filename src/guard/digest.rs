@@ -90,12 +90,12 @@ impl Tree {
     }
 }
 
-fn keyed(key: &[u8; 32], listing: [u8; 32]) -> Hash {
+pub(crate) fn keyed(key: &[u8; 32], listing: [u8; 32]) -> Hash {
     let digest = Sha256::new_with_prefix("synod/guard/v1").chain_update(key);
     Hash(digest.chain_update(listing).finalize().into())
 }
 
-fn record(listing: &mut Sha256, name: &[u8], mode: u32, contents: [u8; 32]) {
+pub(crate) fn record(listing: &mut Sha256, name: &[u8], mode: u32, contents: [u8; 32]) {
     listing.update((name.len() as u64).to_be_bytes());
     listing.update(name);
     listing.update(mode.to_be_bytes());
@@ -197,7 +197,7 @@ fn sorted_names(dir: &File) -> anyhow::Result<Vec<CString>> {
     Ok(names)
 }
 
-fn hash(bytes: &[u8]) -> [u8; 32] {
+pub(crate) fn hash(bytes: &[u8]) -> [u8; 32] {
     Sha256::digest(bytes).into()
 }
 

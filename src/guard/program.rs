@@ -114,17 +114,26 @@ pub(crate) struct Ended {
 }
 
 /// Whether the program is a guard too, as when one program has two directories.
-pub(crate) fn is_guard(words: &[OsString]) -> bool {
+fn is_guard(words: &[OsString]) -> bool {
     let program = Path::new(&words[0]);
     (program.ends_with("synod") || program == Path::new("/proc/self/exe"))
         && words.get(1).is_some_and(|it| it == "guard")
 }
 
-/// Whether the words start a guard that protects a directory, and not only one of the steps that run other programs.
-fn needs_credentials(words: &[OsString]) -> bool {
+/// The command lines of the guards that these words start, each up to its program. Steps that only run other programs
+/// are left out.
+fn inner_guards(words: &[OsString]) -> impl Iterator<Item = &[OsString]> {
     const STEPS: [&str; 3] = ["application", "as", "exec"];
-    let protects = |it: &[OsString]| is_guard(it) && !STEPS.iter().any(|step| it[2] == *step);
-    is_guard(words) && words.windows(3).any(protects)
+    let starts = (0..words.len().saturating_sub(2)).filter(|_| is_guard(words));
+    starts
+        .map(|start| &words[start..])
+        .filter(|it| is_guard(it) && !STEPS.iter().any(|step| it[2] == *step))
+        .filter_map(|it| it.split(|word| word == "--").next())
+}
+
+/// Whether the words start a guard that mounts a volume.
+pub(crate) fn mounts_volume(words: &[OsString]) -> bool {
+    inner_guards(words).any(|options| options.iter().all(|it| it != "--local"))
 }
 
 /// The program that runs an application, or with the step `prepare` the one that pulls its images.
@@ -142,7 +151,7 @@ pub(crate) fn is_runner(words: &[OsString]) -> bool {
 pub(crate) fn command(words: &[OsString]) -> Command {
     let mut command = Command::new(&words[0]);
     command.args(&words[1..]);
-    if !needs_credentials(words) {
+    if inner_guards(words).next().is_none() {
         for name in SECRET_VARIABLES {
             command.env_remove(name);
         }

@@ -10,8 +10,8 @@ use synod_client::{
     Address, Counter, Hash, History, Interruption, KeyEpoch, SecretKey, Unauthenticated,
 };
 
-const REPLICATE: &str =
-    "With --replicate, a program restarts without an approval (docs/rollback.md).";
+const USE_A_VOLUME: &str =
+    "On a volume, without --local, a program restarts without an approval (docs/rollback.md).";
 const UNCHECKED: &str =
     "Guard CANNOT CHECK the directory, so approve only a disk that you know to be the latest.";
 const KEY_LOST: &str = "the counter's digest has a key of guest API v0, which a key rotation replaces for good, and this \
@@ -82,9 +82,10 @@ pub(crate) fn decide(
     let mut last = found.trusted();
     let note = last.map_or(Some(Note::default()), |last| Note::parse(&last.note));
     let mut note = note.ok_or_else(|| {
-        Exit::Failed.with(format!(
-            "counter {name} was not written by this version of guard. Pass another --counter."
-        ))
+        Exit::Failed.with(match last.is_some_and(|it| it.note.starts_with(b"directory/")) {
+            true => format!("counter {name} belongs to a volume. Remove --local."),
+            false => format!("counter {name} was not written by this version of guard. Pass another --counter."),
+        })
     })?;
     let state = compare(disk, found, &note);
     let doubt: Option<(String, History)> = match found {
@@ -94,10 +95,20 @@ pub(crate) fn decide(
             last = Some(&found.counter);
             Some((format!("{found}. {state}"), found.counter.history))
         }
-        Found::Interrupted(found) if found.is_recovery && last.is_none() => {
+        Found::Interrupted(found) if last.is_none() => {
+            let History {
+                recovery_term,
+                cold_starts,
+                ..
+            } = found.history;
+            let options = match found.is_recovery {
+                true => {
+                    format!("--accept-recovery {recovery_term} --max-cold-starts {cold_starts}")
+                }
+                false => format!("--max-cold-starts {cold_starts}"),
+            };
             let reason = format!(
-                "{found}. {state} If the application has never used this counter, pass --accept-recovery {} instead.",
-                found.history.recovery_term
+                "{found}. {state} If the application has never used this counter, pass {options} instead."
             );
             Some((reason, found.history))
         }
@@ -107,7 +118,7 @@ pub(crate) fn decide(
         }
         Found::Intact(Some(last)) if note.is_running => {
             let reason = "the last run did not stop cleanly, or another copy is still running";
-            Some((format!("{reason}. {state} {REPLICATE}"), last.history))
+            Some((format!("{reason}. {state} {USE_A_VOLUME}"), last.history))
         }
         Found::Intact(Some(last)) if last.digest != disk.digest_as_last() => {
             return Err(Exit::Mismatch.with(mismatch(options, disk, last)));

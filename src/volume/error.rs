@@ -37,6 +37,8 @@ pub enum Error {
         "the bucket has no readable checkpoint of this volume. Check the bucket's address, --counter, the app id and the KMS"
     )]
     NoRoot,
-    #[error("the counter was not written by this version of --replicate. Pass another --counter")]
+    #[error(
+        "the counter is not that of a volume, or a newer guard has written it. Pass another --counter"
+    )]
     Foreign,
 }

@@ -10,8 +10,6 @@ pub struct Rules {
     pub max_cold_starts: Option<u64>,
     /// The term of a recovery, or 0.
     pub accepted_recovery: u64,
-    /// A running copy that finds its own last write accepts further cold starts, if takeovers are anchored.
-    pub resumes: bool,
 }
 
 /// Why the owner has to decide.
@@ -40,6 +38,12 @@ pub(crate) enum Verdict {
 }
 
 impl Rules {
+    /// Whether this copy's successor must anchor its takeover. A running copy relies on that after a cold start, unless
+    /// it accepts every cold start anyway.
+    pub(crate) fn needs_anchor(&self) -> bool {
+        self.max_cold_starts.is_some()
+    }
+
     /// `seen` is the newest note that this copy has read.
     pub(crate) fn obstacle(&self, found: &Reading, seen: Option<&Note>) -> Option<Obstacle> {
         let note = found.counter.as_ref().and_then(Note::of);
@@ -68,7 +72,7 @@ impl Rules {
         if found.counter.as_ref().map(identity) == own.map(identity) {
             return match self.loss(Some(history), found.history) {
                 None => Verdict::Continue,
-                Some(Obstacle::ColdStart) if self.resumes => Verdict::ContinueIfAnchored,
+                Some(Obstacle::ColdStart) => Verdict::ContinueIfAnchored,
                 Some(obstacle) => Verdict::Blocked(obstacle),
             };
         }

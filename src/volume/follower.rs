@@ -361,7 +361,7 @@ impl Follower {
                 _ => State::Ready,
             },
             from: (found.run, value.unwrap_or(0)),
-            needs_anchor: found.needs_anchor || self.rules.resumes,
+            needs_anchor: found.needs_anchor || self.rules.needs_anchor(),
             ..found
         };
         match permission {
@@ -406,7 +406,7 @@ impl Follower {
             // So a further attempt finds the packs of this one, and collects them.
             volume: *entry.digest.first_chunk().expect("8 of 32 bytes"),
             run: random(&*self.ports.keys),
-            needs_anchor: self.rules.resumes,
+            needs_anchor: self.rules.needs_anchor(),
             ..Note::default()
         };
         let (old, mut changes) = ((entry.digest, entry.note.clone()), ObjectChanges::default());

@@ -66,9 +66,21 @@ pub struct Reading {
 impl Reading {
     /// Whether the counter claims to be that of a directory of release 0.3.0.
     pub fn is_format_1(&self) -> bool {
-        self.counter
-            .as_ref()
-            .is_some_and(|it| it.note.starts_with(b"directory/1 "))
+        self.note_starts_with(b"directory/1 ")
+    }
+
+    /// Whether the counter claims to be that of a local directory.
+    pub fn is_local(&self) -> bool {
+        self.note_starts_with(b"guard/1 ")
+    }
+
+    /// Whether the counter names data that a migration can turn into a volume.
+    pub(crate) fn has_other_format(&self) -> bool {
+        self.is_format_1() || self.is_local()
+    }
+
+    fn note_starts_with(&self, prefix: &[u8]) -> bool {
+        (self.counter.as_ref()).is_some_and(|it| it.note.starts_with(prefix))
     }
 }
 

@@ -253,7 +253,7 @@ impl Writer {
     }
 
     pub(crate) fn anchored(&mut self) {
-        self.note.needs_anchor = self.rules.resumes;
+        self.note.needs_anchor = self.rules.needs_anchor();
     }
 
     /// Commits every operation, gives back the spare reservation, and tells the next copy that this one is gone.
@@ -350,14 +350,14 @@ impl Writer {
             from: (other.run, found.map_or(0, |it| it.value)),
             approvals: self.note.approvals.max(other.approvals),
             state: State::Restoring,
-            needs_anchor: self.rules.resumes,
+            needs_anchor: self.rules.needs_anchor(),
             ..self.note
         };
         self.storing_again = Some(Note {
             volume: other.volume,
             head: other.head,
             approvals: other.approvals,
-            needs_anchor: other.needs_anchor || self.rules.resumes,
+            needs_anchor: other.needs_anchor || self.rules.needs_anchor(),
             ..self.note
         });
         (self.own, self.history) = (found.cloned(), self.latest.history);

@@ -1,4 +1,4 @@
-"""The tests of `synod guard --replicate` with real processes. `tests/directory/run` runs this file."""
+"""The tests of `synod guard` with real processes. `tests/directory/run` runs this file."""
 
 import argparse
 import os

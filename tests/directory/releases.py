@@ -24,7 +24,7 @@ FENCED, FAILED = 122, 125
 
 
 def released(machines: Machines) -> Machines:
-    return machines.running(os.environ["SYNOD_RELEASED"])
+    return machines.released(os.environ["SYNOD_RELEASED"])
 
 
 def contents(path: Path) -> object:

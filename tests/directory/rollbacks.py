@@ -15,12 +15,8 @@ NEWER = "written after the older state"
 
 
 def strict(cluster: Cluster) -> list[object]:
+    """Overrides the `any` in the flags of `synod up`."""
     return ["--owner", OWNER, "--max-cold-starts", cluster.status()["cold_starts"], *HEALTH]
-
-
-def resuming(cluster: Cluster) -> list[object]:
-    """The options of a generated file."""
-    return [*strict(cluster), "--resume-after-cold-start"]
 
 
 def append(machines: Machines, copy: Copy, text: str) -> Copy:
@@ -50,13 +46,12 @@ def refused(machines: Machines, name: str, *options: object, folder: Path | None
 
 
 def a_full_restart_needs_no_owner_if_a_copy_resumes(cluster: Cluster, machines: Machines) -> None:
-    options, strict_options = resuming(cluster), strict(cluster)
-    holder, waiting = machines.mount("resumes", *options), machines.mount("strict", *strict_options)
+    options = strict(cluster)
+    holder = machines.mount("resumes", *options)
     standby = machines.start("resumes", ["sh", "-c", "echo mounted; exec cat"], *options)
     becomes(standby, "standby")
     machines.start("stopped", ["sh", "-c", "echo before >log"], *options).ends(0)
-    for copy in (holder, waiting):
-        append(machines, copy, "before").ends(0)
+    append(machines, holder, "before").ends(0)
     cluster.order("kill")
     cluster.order("start")
 
@@ -66,14 +61,6 @@ def a_full_restart_needs_no_owner_if_a_copy_resumes(cluster: Cluster, machines: 
     holder.kill()
     standby.says("mounted")
     assert log(standby.folder) == ["before", "after"]
-
-    # Without the option, the copy waits for its owner.
-    writer = append(machines, waiting, "after")
-    is_blocked(waiting)
-    assert writer.process.poll() is None
-    waiting.approve(approval(waiting, REPLACE))
-    writer.ends(0)
-    assert log(machines.export("strict", *strict_options[:-2])) == ["before", "after"]
 
     # No copy can tell that this one has lost nothing.
     signature = approval(refused(machines, "stopped", *options), START)
@@ -86,7 +73,7 @@ def a_full_restart_needs_no_owner_if_a_copy_resumes(cluster: Cluster, machines: 
 
 def a_running_copy_stores_what_a_restored_backup_lacks(cluster: Cluster, machines: Machines) -> None:
     (file := machines.root / "approval").touch()
-    options = [*resuming(cluster), "--approval-file", file]
+    options = [*strict(cluster), "--approval-file", file]
     copy = machines.mount("restored", *options)
     append(machines, copy, "before").ends(0)
     tools.run(
@@ -111,7 +98,7 @@ def a_running_copy_stores_what_a_restored_backup_lacks(cluster: Cluster, machine
 
 
 def a_restart_of_guard_keeps_its_data_and_its_refusal(cluster: Cluster, machines: Machines) -> None:
-    # Without --max-cold-starts or a recovery, only this copy can notice the rollback.
+    # With --max-cold-starts any and no recovery, only this copy can notice the rollback.
     options = ["--owner", OWNER, *HEALTH]
     copy = machines.mount("behind", *options)
     append(machines, copy, "before").ends(0)
@@ -136,7 +123,7 @@ def a_restart_of_guard_keeps_its_data_and_its_refusal(cluster: Cluster, machines
 
 
 def a_paused_copy_does_not_resume_once_its_successor_is_rolled_back(cluster: Cluster, machines: Machines) -> None:
-    options = resuming(cluster)
+    options = strict(cluster)
     paused = machines.mount("paused", *options)
     append(machines, paused, "before").ends(0)
     paused.process.send_signal(signal.SIGSTOP)

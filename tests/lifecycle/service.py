@@ -43,6 +43,9 @@ class Service:
                 self._exit_code = code
                 return
 
+    def terminate(self) -> None:
+        self._process.terminate()
+
     def kill(self) -> None:
         """With its children, like a power cut."""
         self._stopping.set()

@@ -1,6 +1,7 @@
 """A client of `synod sidecar`, which writes keys and advances a named counter."""
 
 import itertools
+import re
 from typing import Any
 
 from harness.kv_client import b64, prefix
@@ -19,7 +20,8 @@ class Sidecar(Workload):
         self._acknowledged: dict[Any, Any] = {}
         self._height = 0
         self._is_in_doubt = True
-        super().__init__(Service("sidecar", lambda: image.synod("sidecar")))
+        self._cold_starts = image.cold_starts
+        super().__init__(Service("sidecar", lambda: image.synod("sidecar", f"--max-cold-starts={self._cold_starts}"), [0]))
 
     def _read_height(self) -> int:
         least, found = self._height, request(COUNTER)["value"]
@@ -27,6 +29,17 @@ class Sidecar(Workload):
         return int(found)
 
     def write(self) -> None:
+        try:
+            self._write()
+        except OSError as why:
+            # The application's owner accepts each cold start, and restarts the sidecar.
+            found = re.search(r"cold start number (\d+)", str(why))
+            if found and int(found[1]) > self._cold_starts:
+                self._cold_starts = int(found[1])
+                self.services[0].terminate()
+            raise
+
+    def _write(self) -> None:
         if self._is_in_doubt:
             try:
                 self._height = self._read_height()

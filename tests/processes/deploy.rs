@@ -21,7 +21,7 @@ use wallet::Account;
 
 const DEPLOY: &str = "synod deploy --yes --timeout 90";
 const GUARD: &str =
-    "synod guard $(cat deploy/guard.flags) --dir deploy/simulator/app1 --counter db --";
+    "synod guard $(cat deploy/guard.flags) --local --dir deploy/simulator/app1 --counter db --";
 const KV: &str = "--deployment deploy";
 /// Two contracts, a compose file, an image and the delay; and a token, a processor and an adoption for each node.
 const FIRST_TRANSACTIONS: u64 = 5 + 3 * 3;

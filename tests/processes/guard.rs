@@ -2,6 +2,7 @@
 
 mod authentication;
 pub mod client;
+mod conversion;
 mod keeper;
 mod protected;
 mod rotation;
@@ -49,7 +50,7 @@ impl Instance {
         let cluster = std::fs::read_to_string(up.dir.path().join("guard.flags"))?;
         let (socket, owner) = (socket(up, app), Address(DEV_ADDRESSES[OWNER]));
         let flags = format!(
-            "{cluster} --counter {counter} --owner {owner} --dstack-socket {}",
+            "{cluster} --local --counter {counter} --owner {owner} --dstack-socket {}",
             socket.display()
         );
         let flags = flags.split_whitespace().map(str::to_owned).collect();
@@ -60,6 +61,13 @@ impl Instance {
         let mut copy = self.clone();
         copy.flags
             .extend(flags.iter().map(|flag| (*flag).to_owned()));
+        copy
+    }
+
+    /// The same application without `--local`.
+    fn on_a_volume(&self) -> Self {
+        let mut copy = self.clone();
+        copy.flags.retain(|flag| flag != "--local");
         copy
     }
 
@@ -382,7 +390,7 @@ async fn the_commit_outlasts_an_outage_and_cold_starts_can_be_refused(up: &Up) -
         matches!(refused, Err(synod_client::Error::Interrupted(_))),
         "{refused:?}"
     );
-    ensure!(writer.advance(&before, before.digest, &[]).await?.value == 1);
+    client::refuses_a_cold_start_until_it_is_accepted(&writer, &before).await?;
 
     let approval = strict
         .run(APPEND)
@@ -453,6 +461,7 @@ async fn applications_run_only_on_their_latest_state() -> Result<()> {
         a_leftover_process_that_fails_makes_the_stop_unclean(&up),
         a_program_that_fails_takes_its_processes_with_it(&up),
         terminal::each_interrupt_reaches_the_program_once(&up),
+        Box::pin(conversion::only_the_latest_copy_becomes_a_volume(&up)),
     )?;
     tokio::try_join!(
         client::namespaces_are_separate(&up),

@@ -123,7 +123,7 @@ def guards_of_release_0_4_0_are_replaced_one_after_the_other() -> None:
         return
     with lab() as it:
         old = shallow_copy(it)
-        old.machines = it.machines.running(os.environ["SYNOD_RELEASED"])
+        old.machines = it.machines.released(os.environ["SYNOD_RELEASED"])
         holder = old.mount(*EAGER)
         old.store(holder, "old", contents("old"))
         root, number = until("the root", lambda: list(it.bucket.glob("*/*/*/root")))[0], old.snapshots()[-1]

@@ -38,10 +38,15 @@ pub(crate) fn options() -> impl Iterator<Item = Arg> {
             "accept-recovery",
             "Need no approval for the recovery of this term, such as one before the first start",
         ),
-        number(
+        flag(
             "max-cold-starts",
-            "Need an approval after each cold start of the cluster beyond this many",
-        ),
+            "NUMBER",
+            "Need an approval after each cold start of the cluster beyond this many. `any` believes a cluster whose \
+             disks were all rolled back. If the option is repeated, the lowest value counts",
+        )
+        .value_parser(cold_starts)
+        .action(ArgAction::Append)
+        .default_value("0"),
         flag(
             "min-key-epoch",
             "ROOT.APP",
@@ -62,6 +67,16 @@ pub(crate) fn options() -> impl Iterator<Item = Arg> {
     ]
     .into_iter()
     .chain(chain_options())
+}
+
+/// Returns `None` for `any`.
+fn cold_starts(text: &str) -> Result<Option<u64>, &'static str> {
+    match synod_input::word(text).as_str() {
+        "any" => Ok(None),
+        number => integer(number)
+            .map(Some)
+            .map_err(|_| "write a whole number, or `any`"),
+    }
 }
 
 /// For a policy with `contract_delay_s`.
@@ -119,13 +134,18 @@ pub(crate) fn config(args: &ArgMatches) -> anyhow::Result<Config> {
     config.log_id = args.get_one("log-id").copied().map(Hash);
     config.min_signers = required::<u64>(args, "min-signers")?.try_into()?;
     config.accepted_recovery = Term(args.get_one("accept-recovery").copied().unwrap_or(0));
-    config.max_cold_starts = args.get_one("max-cold-starts").copied();
+    config.max_cold_starts = max_cold_starts(args);
     config.min_key_epoch = args.get_one("min-key-epoch").copied();
     let ca = args.get_one::<PathBuf>("tls-ca").map(|file| text(file));
     config.tls_ca = ca.transpose().context("--tls-ca")?;
     config.timeout = required(args, "timeout")?;
     ensure!(!config.timeout.is_zero(), "--timeout must be longer than 0");
     Ok(config)
+}
+
+pub(super) fn max_cold_starts(args: &ArgMatches) -> Option<u64> {
+    let limits: Vec<Option<u64>> = all(args, "max-cold-starts");
+    limits.into_iter().flatten().min()
 }
 
 fn follow_contract(

@@ -1,4 +1,4 @@
-//! The options of `synod guard --replicate`.
+//! The options with which `synod guard` runs a program on a volume.
 
 use crate::args::{all, flag, switch};
 use clap::{Arg, ArgMatches, Command, value_parser};
@@ -16,9 +16,8 @@ const LEASE_MIN: Duration = Duration::from_secs(2);
 const LEASE_MAX: Duration = Duration::from_secs(3600);
 
 pub(super) fn args() -> impl Iterator<Item = Arg> {
-    let replicate = "Mount a volume at --dir: a directory that is stored in the cluster, and survives crashes. See docs/directory.md";
     let details = [
-        flag("import", "DIR", "At the very first start, copy this plain directory in. It may be --dir").value_parser(value_parser!(PathBuf)),
+        flag("import", "DIR", "At the very first start, copy this plain directory in. It may be --dir. With the counter of a local directory, it must be the latest copy").value_parser(value_parser!(PathBuf)),
         switch("export", "Run no program, but write the latest files into the empty --dir").conflicts_with_all(["program", "import"]),
         flag("compose", "TEXT", "Run this Docker Compose file instead of a program. `synod compose protect` writes this option").conflicts_with_all(["program", "import"]).conflicts_with_all(super::volume::TASKS),
         flag("lease", "DURATION", "How long after this copy's failure a standby starts [default: 5s]").value_parser(lease),
@@ -26,18 +25,16 @@ pub(super) fn args() -> impl Iterator<Item = Arg> {
         flag("commit-on", "WHEN", "With fsync, a host can undo every write that the program has not synced. With reply, the program's output waits for the cluster, and its writes do not [default: write]").value_parser(["write", "fsync", "reply"]),
         flag("health", "ADDRESS", "Serve /health, /live, /metrics and /approval on this IP:PORT, such as 127.0.0.1:9090").value_parser(value_parser!(SocketAddr)),
     ];
-    let replicate =
-        switch("replicate", replicate).conflicts_with_all(["adopt", "clean-exit", "receipts"]);
-    [replicate]
-        .into_iter()
-        .chain(details.map(|arg| arg.requires("replicate")))
+    // Measured files have this option, because it selects a volume in the image of any release.
+    let replicate = switch("replicate", "Mount a volume, which is the default").hide(true);
+    (details.into_iter().chain([replicate])).map(|arg| arg.conflicts_with("local"))
 }
 
 /// The step between guard and its program. It takes guard's pid, the directory and the program.
 pub(super) fn exec_command() -> Command {
     let words = Arg::new("words").num_args(3..).last(true).required(true);
     Command::new("exec")
-        .about("Start the program of --replicate")
+        .about("Start the program on its volume")
         .hide(true)
         .arg(words.value_parser(value_parser!(OsString)))
 }

@@ -1,8 +1,9 @@
-//! The options of `synod guard --replicate` that need a directory of format 2.
+//! The options of `synod guard` that need a volume of format 2.
 
 use super::{path, text};
 use crate::args::{flag, switch};
 use anyhow::{Context, anyhow, ensure};
+use clap::parser::ValueSource;
 use clap::{Arg, ArgGroup, ArgMatches};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -22,7 +23,7 @@ pub(super) fn args() -> impl Iterator<Item = Arg> {
     let count = |name, help| flag(name, "NUMBER", help).value_parser(count);
     let others = ["program", "import", "export", "migrate"];
     let args = [
-        switch("resume-after-cold-start", "Let a running copy that finds its last write go on after any cold start. A takeover then waits for an anchor").requires("max-cold-starts"),
+        switch("resume-after-cold-start", "Let a running copy that finds its last write go on after a cold start, which is the default").hide(true),
         switch("migrate", "Convert a volume of release 0.3.0. Guards of that release can then no longer open it").conflicts_with("export"),
         flag("bucket", "URL", "Keep the data at https://HOST/BUCKET[/PREFIX], at https://BUCKET.HOST[/PREFIX]?style=host or in a folder. The key is in SYNOD_GUARD_BUCKET_KEY_ID and SYNOD_GUARD_BUCKET_SECRET, and any session token in SYNOD_GUARD_BUCKET_TOKEN"),
         flag("from-bucket", "URL", "The bucket that --restore copies from, without changing it. --export and --snapshots read it without the cluster").conflicts_with("delete"),
@@ -37,13 +38,13 @@ pub(super) fn args() -> impl Iterator<Item = Arg> {
         switch("delete", "Run no program, but delete the volume, once the application owner has approved").conflicts_with_all(others).conflicts_with("snapshots"),
         switch("publish", "Show the state of each copy, the size and the last volume snapshot to the cluster's operators"),
     ];
-    // A variable that is set but empty must not need --replicate.
+    // A variable that is set but empty must not conflict with --local.
     let restore = flag(
         "restore",
         "SNAPSHOT",
         "Go back to this volume snapshot, or with `bucket` to a volume checkpoint in the bucket, once the application owner has approved",
     );
-    let args = args.into_iter().map(|arg| arg.requires("replicate"));
+    let args = args.into_iter().map(|arg| arg.conflicts_with("local"));
     args.chain([restore.env("SYNOD_GUARD_RESTORE")])
 }
 
@@ -105,6 +106,12 @@ pub(super) fn read(args: &ArgMatches) -> anyhow::Result<VolumeOptions> {
         [_, _, true] => Some(Task::Delete),
         _ => None,
     };
+    // The variable may be set for the container in which the task runs, so only the flag is an error.
+    ensure!(
+        task.is_none() || args.value_source("restore") != Some(ValueSource::CommandLine),
+        "--restore needs a program. To export a volume snapshot, pass --snapshot NUMBER"
+    );
+    let restore = restore.filter(|_| task.is_none());
     ensure!(
         bucket.is_some() || from_bucket.is_none() || task.is_some(),
         "--from-bucket needs a place for the copy. Pass --bucket too"
@@ -131,7 +138,6 @@ pub(super) fn read(args: &ArgMatches) -> anyhow::Result<VolumeOptions> {
         from_bucket,
         cache_bytes: args.get_one("cache-size").copied(),
         retention,
-        resumes: args.get_flag("resume-after-cold-start"),
         migrates: args.get_flag("migrate"),
         publishes: args.get_flag("publish"),
         approval_file: args.get_one("approval-file").cloned(),

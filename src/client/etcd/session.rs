@@ -6,6 +6,7 @@
 
 use crate::answer;
 use crate::client::{Client, random};
+use crate::counter::History;
 use crate::error::Error;
 use crate::transport::{ANSWER_MAX, Channel, Node, problem};
 use futures_util::StreamExt;
@@ -32,6 +33,8 @@ const SWITCH_TIMEOUT: Duration = Duration::from_secs(15);
 pub(crate) struct Session {
     pub channel: Arc<Channel>,
     pub node: Arc<Node>,
+    /// The cluster's history in the node's proof.
+    pub history: History,
     proved_at: Instant,
     is_suspect: AtomicBool,
 }
@@ -60,6 +63,10 @@ impl Sessions {
             latest: watch::Sender::new(None),
             choosing: Mutex::default(),
         }
+    }
+
+    pub(crate) fn client(&self) -> &Client {
+        &self.client
     }
 
     pub(crate) fn timeout(&self) -> Duration {
@@ -194,6 +201,7 @@ impl Sessions {
         Ok(Session {
             channel,
             node,
+            history: History::of(&answer.signed.checkpoint),
             proved_at: Instant::now(),
             is_suspect: AtomicBool::new(false),
         })

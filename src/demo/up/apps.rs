@@ -66,8 +66,9 @@ pub(super) fn announce(plan: &Plan, dir: &Path, contract: Address) -> anyhow::Re
     } else {
         ""
     };
+    // Each restart of `synod up` is a cold start, and a simulated cluster protects nothing anyway.
     let flags = format!(
-        "--node {urls} --chain-id {chain_id} --contract {contract} --policy {}{alone}\n",
+        "--node {urls} --chain-id {chain_id} --contract {contract} --policy {} --max-cold-starts any{alone}\n",
         policy.display()
     );
     std::fs::write(&file, flags).context("cannot write guard.flags")?;

@@ -23,6 +23,9 @@ const KEPT: [&str; 10] = [
     "log-id",
 ];
 
+/// The options in the `guard.flags` of a simulated cluster that do not belong in a measured file.
+const LOCAL_ONLY: [&str; 2] = ["dstack-socket", "max-cold-starts"];
+
 pub(super) fn choose(
     folder: &Published,
     words: &[String],
@@ -36,7 +39,7 @@ pub(super) fn choose(
     let published = folder
         .guard_flags
         .iter()
-        .filter(|it| it.0 != "dstack-socket");
+        .filter(|it| !LOCAL_ONLY.contains(&it.0.as_str()));
     let published =
         Vec::from_iter(published.map(|(name, value)| format!("--{name}={}", value.trim())));
     let (mut flags, given) = (

@@ -67,8 +67,11 @@ fn head_of(counter: Option<&Counter>) -> Result<Head, Failure> {
             return Exit::Unavailable
                 .with("the volume has been migrated to format 2. Start guard again.");
         }
+        if crate::note::Note::parse(&counter.note).is_some() {
+            return Exit::Mismatch.with("this counter belongs to a local directory. Pass --local.");
+        }
         Exit::Failed.with(format!(
-            "counter {} was not written by this version of --replicate. Pass another --counter.",
+            "counter {} is not that of a volume, or a newer guard has written it. Pass another --counter.",
             counter.name
         ))
     })

@@ -1,4 +1,4 @@
-//! `synod guard --replicate`: runs a program on a directory that is stored in the cluster. docs/rollback.md is the guide.
+//! Runs a program on a volume, which is a directory that is stored in the cluster. docs/rollback.md is the guide.
 
 mod control;
 pub(crate) mod counter;
@@ -68,9 +68,10 @@ pub(crate) fn serve(
     if mounts {
         synod_mount::probe(dir)?;
         if !processes::are_visible() {
-            say(
-                "warning: /proc belongs to another pid namespace, so guard cannot freeze or kill its program. Mount a new /proc",
-            );
+            return Err(Exit::Failed.with(
+                "/proc belongs to another pid namespace, so guard could not stop its program after a failover. Mount a \
+                 new /proc.",
+            ));
         }
     }
     let import = replication.import.as_ref();
@@ -153,7 +154,8 @@ pub(crate) fn require_empty(dir: &Path, may_import: bool) -> Result<(), Failure>
             if may_import {
                 text += &format!(
                     " If these files were imported before, the cluster has newer ones, so move them away. To import \
-                     them for the first time, pass --import {dir}."
+                     them for the first time, pass --import {dir}. If guard has protected them as a local directory, either \
+                     pass --local to keep it one, or convert it with --import {dir} and the same --counter."
                 );
             }
             return Err(Exit::Mismatch.with(text));

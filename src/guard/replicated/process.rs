@@ -142,8 +142,7 @@ fn become_program(keeper: &OsStr, dir: &Path, words: &[OsString]) -> Result<u8, 
              another --counter.",
         ));
     }
-    let is_inner_guard = program::is_guard(words) && words.iter().any(|it| it == "--replicate");
-    if !is_runner && !is_inner_guard {
+    if !is_runner && !program::mounts_volume(words) {
         drop_mount_capability().context("cannot take CAP_SYS_ADMIN from the program")?;
     }
     let why = command.exec();

@@ -59,7 +59,8 @@ impl Session {
             );
         }
         Ok(Self {
-            etcd: Etcd::new(&client),
+            // The counter protects the volume, and a copy needs its lease to ask for an approval.
+            etcd: Etcd::accepting_rollbacks(&client),
             client,
             counter: options.counter.clone(),
             nodes: options.config.nodes.len(),

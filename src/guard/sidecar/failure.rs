@@ -31,6 +31,7 @@ impl Failure {
         match self.status {
             StatusCode::BAD_REQUEST => Code::InvalidArgument,
             StatusCode::FORBIDDEN => Code::PermissionDenied,
+            StatusCode::PRECONDITION_FAILED => Code::FailedPrecondition,
             // etcd's clients repeat no write after this code.
             _ => Code::Unavailable,
         }

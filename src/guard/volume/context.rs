@@ -114,7 +114,6 @@ impl Context {
             rules: Rules {
                 max_cold_starts: config.max_cold_starts,
                 accepted_recovery: config.accepted_recovery.0,
-                resumes: volume.resumes,
             },
             settings: settings(options, &volume, packs.is_some()),
             original: original.transpose()?,

@@ -47,6 +47,11 @@ impl Disk {
         })
     }
 
+    /// Removes guard's folder if it is empty.
+    pub(super) fn tidy(&self) {
+        let _ = fs::remove_dir(self.folder());
+    }
+
     /// A file that cannot be read may stand for a rollback, so it is an error.
     pub(super) fn saved(&self) -> io::Result<Option<Saved>> {
         let why = match fs::read(self.folder().join(&self.saved_name)) {

@@ -1,4 +1,4 @@
-//! `synod guard --replicate` on format 2. `docs/design/volume.md` describes the design.
+//! `synod guard` on a volume of format 2. `docs/design/volume.md` describes the design.
 
 mod bucket;
 mod cache;
@@ -6,6 +6,7 @@ mod cluster;
 mod committer;
 mod consent;
 mod context;
+mod conversion;
 mod disk;
 mod downloads;
 mod engine;
@@ -46,12 +47,6 @@ pub fn run(
     replication: &Replication,
     mut volume: VolumeOptions,
 ) -> Result<u8, Failure> {
-    // The variable may be set for the container in which the task runs.
-    if volume.task.is_some() && volume.restore.is_some() {
-        say(
-            "warning: --restore is ignored without a program. To export a volume snapshot, pass --snapshot NUMBER",
-        );
-    }
     if volume.from_bucket.is_some() && volume.task.is_none() && volume.restore.is_none() {
         say("warning: --from-bucket is ignored without --restore, --export or --snapshots");
     }
@@ -146,6 +141,12 @@ async fn choose(
         if is_rolled_back || reading.counter.as_ref().is_none_or(has_format_2) {
             return Ok(Some(engine));
         }
+        if reading.is_local() {
+            return match replication.import {
+                Some(_) => Ok(Some(engine)),
+                None => Err(engine.context.refuse_local(conversion::LOCAL_COUNTER)),
+            };
+        }
         if converts && reading.is_format_1() {
             if wanted.migrates {
                 replicated::counter::check(session, options).await?;
@@ -170,11 +171,6 @@ async fn choose(
     };
     if let Some(option) = wanted.needs_format_2 {
         return Err(Exit::Failed.with(format!("{option} needs a volume of format 2. {advice}.")));
-    }
-    if wanted.resumes {
-        say(&format!(
-            "warning: --resume-after-cold-start has no effect on a volume of format 1. {advice}"
-        ));
     }
     Ok(None)
 }

@@ -12,7 +12,6 @@ pub struct VolumeOptions {
     pub from_bucket: Option<BucketOptions>,
     pub cache_bytes: Option<u64>,
     pub retention: RetentionOptions,
-    pub resumes: bool,
     pub migrates: bool,
     pub publishes: bool,
     /// A running copy reads it again while it waits for an approval.

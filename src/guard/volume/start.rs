@@ -3,7 +3,7 @@
 use super::cluster::lock;
 use super::context::Context;
 use super::filling::{Setback, fill};
-use super::{migration, wording};
+use super::{conversion, migration, wording};
 use crate::approval::Purpose;
 use crate::failure::{Exit, say};
 use std::cell::RefCell;
@@ -67,7 +67,7 @@ impl Host for Context {
     fn ask(&self, question: &Question) -> Result<(usize, ApprovalId), Setback> {
         let reason = wording::reason(question, self.settings.has_bucket);
         if question.choices.is_empty() {
-            let is_race = matches!(question.reason, Reason::Format1);
+            let is_race = matches!(question.reason, Reason::OtherFormat);
             let exit = if is_race {
                 Exit::Unavailable
             } else {
@@ -130,6 +130,11 @@ impl Host for Context {
     }
 
     fn migrate(&self, follower: &mut Follower) -> Result<Claimed, Setback> {
-        migration::migrate(self, follower)
+        match (&self.import, follower.read()?) {
+            (Some(plain), reading) if reading.is_local() => {
+                conversion::convert(self, follower, &reading, plain)
+            }
+            _ => migration::migrate(self, follower),
+        }
     }
 }

@@ -57,8 +57,16 @@ let hint = if count == 0 && has_bucket { "On a new cluster, use --restore bucket
         }
         Reason::Importing => "an import into this volume has not finished. Repeat it with --import, or pass another --counter.".to_owned(),
         Reason::Deleted => DELETED.to_owned(),
-        Reason::Format1 => "another copy has created the volume in format 1. Start guard again.".to_owned(),
+        Reason::OtherFormat => "another guard has created this counter for a local directory, or for a volume of format 1. Start guard again.".to_owned(),
     };
+    if matches!(question.reason, Reason::Obstacle(Obstacle::ColdStart))
+        && question.reading.counter.is_none()
+    {
+        text += &format!(
+            " If the application has never used this counter, pass --max-cold-starts {} instead of an approval.",
+            question.reading.history.cold_starts
+        );
+    }
     if let Some(first) = question.unreadable_roots.first() {
         text += &format!(
             " The bucket {}, such as {first}. Repair the access to them, or move them out of the bucket if they are \

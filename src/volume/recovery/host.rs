@@ -85,8 +85,8 @@ pub enum Reason {
     NoSnapshot(u64, Vec<Snapshot>),
     Importing,
     Deleted,
-    /// Another copy has just created the directory in format 1.
-    Format1,
+    /// Another guard has just created the counter for a local directory, or for a volume of format 1.
+    OtherFormat,
 }
 
 #[derive(Clone, Copy, Debug)]

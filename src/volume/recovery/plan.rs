@@ -151,18 +151,25 @@ struct Planner<'a> {
 
 impl Planner<'_> {
     fn ordinary_step(&self) -> Step {
-        if self.reading.is_format_1() {
+        if self.reading.has_other_format() {
             Step::Migrate
         } else {
             Step::Claim
         }
     }
 
+    fn may_migrate(&self) -> bool {
+        match self.reading.is_local() {
+            true => self.request.imports,
+            false => self.request.migrates,
+        }
+    }
+
     fn obstacle(&self) -> Option<Obstacle> {
-        // Format 1 asks for its own approvals.
+        // The other formats ask for their own approvals.
         self.follower
             .obstacle(&self.reading)
-            .filter(|it| !self.reading.is_format_1() || *it == Obstacle::Rollback)
+            .filter(|it| !self.reading.has_other_format() || *it == Obstacle::Rollback)
     }
 
     fn is_importing(&self) -> bool {
@@ -241,7 +248,9 @@ impl Planner<'_> {
             }
             (None, None) if self.has_readable_rival() => Reason::NewerData,
             (None, None) if has_rival => Reason::UnreadableRoots,
-            (None, None) if self.reading.is_format_1() && !self.request.migrates => Reason::Format1,
+            (None, None) if self.reading.has_other_format() && !self.may_migrate() => {
+                Reason::OtherFormat
+            }
             (None, None) => return Ok(None),
         }))
     }
@@ -254,7 +263,7 @@ impl Planner<'_> {
             offers.push((copy, facts));
         }
         let last = match *reason {
-            Reason::Deleted | Reason::Format1 | Reason::Frozen(_) | Reason::NoSnapshot(..) => {
+            Reason::Deleted | Reason::OtherFormat | Reason::Frozen(_) | Reason::NoSnapshot(..) => {
                 return Ok(Vec::new());
             }
             Reason::Restore(Source::Snapshot(number)) => {
@@ -347,8 +356,8 @@ impl Planner<'_> {
             }
         }
         Survey::rank(offers);
-        let can_start = match self.reading.is_format_1() {
-            true => self.request.migrates && self.obstacle().is_none(),
+        let can_start = match self.reading.has_other_format() {
+            true => self.may_migrate() && self.obstacle().is_none(),
             false => {
                 self.reading
                     .counter

@@ -58,7 +58,7 @@ pub fn take_over<H: Host>(
         host.notify(Notice::Restored(*number));
     } else if writer.is_hidden() {
         host.fill(&mut writer, &mut volume)?;
-    } else if request.imports {
+    } else if request.imports && !plan.reading.is_local() {
         host.notify(Notice::ImportIgnored);
     }
     // The records of a root can name packs that this volume does not have, so the first commit replaces them.

@@ -113,7 +113,6 @@ impl World {
             rules: Rules {
                 max_cold_starts: rng.random_bool(0.65).then_some(0),
                 accepted_recovery: 0,
-                resumes: rng.random_bool(0.6),
             },
             disasters: [0.2, 0.6, 1.0][rng.random_range(0..3)],
             platform,

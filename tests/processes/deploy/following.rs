@@ -81,7 +81,7 @@ impl Site {
 
     async fn guard(&self, code: i32) -> Result<String> {
         let dir = "--dir deploy/simulator/app1 --counter db";
-        let line = format!("synod guard {} {dir} -- true", self.flags);
+        let line = format!("synod guard {} --local {dir} -- true", self.flags);
         self.project.run(&line, code).await
     }
 

@@ -3,14 +3,16 @@
 use super::socket;
 use crate::support::client;
 use crate::support::up::Up;
-use anyhow::{Context, Result};
+use anyhow::{Context, Result, ensure};
 use axum::body::Bytes;
 use axum::http::{Method, StatusCode, Uri};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
 use synod_client::{
-    Address, Client, ClientPolicy, Config, Credentials, Error, Hash, History, Store,
+    Address, Client, ClientPolicy, Config, Counter, Credentials, Error, Etcd, EtcdError,
+    EtcdMethod, Hash, History, Store,
 };
+use synod_etcd::pb;
 
 pub fn config(up: &Up) -> Result<Config> {
     let read = |name| std::fs::read_to_string(up.dir.path().join(name));
@@ -150,5 +152,35 @@ pub async fn replayed_answers_are_rejected_and_lost_ones_are_retried(up: &Up) ->
         Some(1)
     );
     server.abort();
+    Ok(())
+}
+
+/// `client` has the default settings, and wrote `before` ahead of a cold start.
+pub async fn refuses_a_cold_start_until_it_is_accepted(
+    client: &Client,
+    before: &Counter,
+) -> Result<()> {
+    let (etcd, request) = (
+        Etcd::new(client),
+        pb::RangeRequest {
+            key: "key".into(),
+            ..Default::default()
+        },
+    );
+    let read = async || {
+        etcd.call::<pb::RangeResponse>(EtcdMethod::Range, &request)
+            .await
+    };
+    let refused = read().await;
+    ensure!(
+        matches!(refused, Err(EtcdError::Failed(Error::Interrupted(_)))),
+        "{refused:?}"
+    );
+    let Err(Error::Interrupted(found)) = client.advance(before, before.digest, &[]).await else {
+        anyhow::bail!("the client has believed the cluster");
+    };
+    client.accept(found.history);
+    read().await?;
+    ensure!(client.advance(before, before.digest, &[]).await?.value == 1);
     Ok(())
 }

@@ -1,4 +1,4 @@
-//! The process between `synod guard --replicate` and its program. A shell stands in for guard.
+//! The process between `synod guard` and its program. A shell stands in for guard.
 
 use crate::support::SYNOD;
 use anyhow::{Context, Result, ensure};

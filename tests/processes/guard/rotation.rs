@@ -125,7 +125,7 @@ impl Cluster {
         let dir = self.path(counter).join("data");
         std::fs::create_dir_all(&dir)?;
         let flags = format!(
-            "--node {} --chain-id 31337 --contract {} --counter {counter} --policy {} --dstack-socket {}.sock",
+            "--local --max-cold-starts any --node {} --chain-id 31337 --contract {} --counter {counter} --policy {} --dstack-socket {}.sock",
             [1, 2, 3].map(|id| self.url(id)).join(","),
             self.world.contract,
             self.path("policy.toml").display(),
@@ -294,9 +294,7 @@ async fn the_log_a_backup_and_guarded_directories_survive_a_new_root() -> Result
         .run(APPEND)
         .await?
         .with(0);
-    let replicated = cluster
-        .guarded("replicated", "app-0")?
-        .with(&["--replicate"]);
+    let replicated = cluster.guarded("replicated", "app-0")?.on_a_volume();
     replicated.run("echo kept >../data/file").await?.with(0);
     assert!(!replicated.dir.join("file").exists());
     assert_eq!(cluster.world.add(1).await?, 1);
@@ -327,9 +325,7 @@ async fn the_log_a_backup_and_guarded_directories_survive_a_new_root() -> Result
     stale.run(APPEND).await?.with(MISMATCH);
     plain.run(APPEND).await?.with(0).saying("key epoch 1.0");
     assert_eq!(plain.visits(), 4);
-    let replicated = cluster
-        .guarded("replicated", "app-1")?
-        .with(&["--replicate"]);
+    let replicated = cluster.guarded("replicated", "app-1")?.on_a_volume();
     for min in ["0.0", "1.0"] {
         replicated
             .with(&["--min-key-epoch", min])

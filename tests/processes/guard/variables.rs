@@ -28,7 +28,7 @@ pub(super) async fn only_the_owners_variables_start_a_program(up: &Up) -> Result
             .args(cluster.split_whitespace())
             .stderr(Stdio::piped())
             .kill_on_drop(true);
-        let replicated = app.with(&["--replicate"]).command(&program);
+        let replicated = app.on_a_volume().command(&program);
         for (mut command, code) in [
             (app.command(&program), 125),
             (replicated, 125),

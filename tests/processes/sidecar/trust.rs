@@ -75,7 +75,7 @@ pub async fn a_hash_counts_from_its_delay_until_its_removal(up: &Up) -> Result<(
         tempfile::tempdir()?,
     );
     let line = format!(
-        "guard {flags} --dstack-socket agents/app1.sock --counter c --rpc {rpc} --rpc-hosts 127.0.0.1 --dir"
+        "guard {flags} --local --dstack-socket agents/app1.sock --counter c --rpc {rpc} --rpc-hosts 127.0.0.1 --dir"
     );
     let mut guard = Command::new(SYNOD);
     guard

@@ -1,4 +1,4 @@
-"""Runs programs under `synod guard --replicate`, for its benchmark and its tests."""
+"""Runs programs under `synod guard`, for its benchmark and its tests."""
 
 import contextlib
 import os
@@ -109,6 +109,13 @@ class Machines:
         other.launcher = launcher
         return other
 
+    def released(self, binary: object) -> "Machines":
+        """The same machines with an earlier release, which needs `--replicate` and does not know `any`."""
+        other = self.running(binary)
+        at = self.flags.index("--max-cold-starts")
+        other.flags = [*self.flags[:at], *self.flags[at + 2 :], "--replicate"]
+        return other
+
     def through(self, ports: Iterable[int]) -> "Machines":
         """The same machines, which reach the nodes at these ports."""
         other = shallow_copy(self)
@@ -121,7 +128,7 @@ class Machines:
 
     def command(self, name: str, folder: Path, app: int = 1) -> list[object]:
         own = ["--dir", folder, "--counter", name, "--dstack-socket", self.data / f"agents/app{app}.sock"]
-        return [*self.launcher, "guard", "--replicate", *own, *self.flags]
+        return [*self.launcher, "guard", *own, *self.flags]
 
     def spawn(self, command: Sequence[object], folder: Path) -> Copy:
         copy = Copy(command, folder)

@@ -8,7 +8,7 @@ use synod_compose::syntax::{self, escape};
 
 /// The options of guard and the sidecar that the audit knows. A test compares them with the real parser.
 pub const SWITCHES: &str =
-    "adopt delete export migrate no-wait publish replicate resume-after-cold-start snapshots";
+    "adopt delete export local migrate no-wait publish replicate resume-after-cold-start snapshots";
 pub const VALUED: &str = "accept-recovery api-port-offset approval approval-file bucket bucket-ca cache-size chain-id \
     clean-exit commit-on commit-timeout compose contract counter dir dstack-socket from-bucket health import keep-daily \
     keep-garbage keep-snapshots lease listen log-id max-cold-starts min-key-epoch min-signers node owner policy receipts \

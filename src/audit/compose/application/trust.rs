@@ -10,7 +10,8 @@ const DEVELOPMENT_CHAIN: u64 = 31_337;
 const RUNS_NO_PROGRAM: &str = "runs no program, and can reveal or destroy the data. Remove it";
 
 #[rustfmt::skip]
-const UNSAFE: [(&str, Severity, &str); 8] = [
+const UNSAFE: [(&str, Severity, &str); 9] = [
+    ("local", Severity::Error, "lets the host roll the data back while the program runs. Remove it"),
     ("adopt", Severity::Error, "lets the host choose the data, if the cluster has no counter. Remove it"),
     ("import", Severity::FirstStart, "lets the host choose the data, if the cluster has no counter. Remove it after the first start, and withdraw this hash"),
     ("export", Severity::Error, RUNS_NO_PROGRAM),
@@ -26,7 +27,7 @@ const REQUIRED: [(&str, &str); 5] = [
     ("chain-id", "Add the value from guard.flags"),
     ("contract", "Add the value from guard.flags"),
     ("policy", "Add the cluster's policy"),
-    ("max-cold-starts", "A rollback of the cluster's own disks would go unnoticed. Set it to cold_starts in /status"),
+    ("max-cold-starts", "Guard of release 0.5.0 then believes a cluster that was rolled back. Set it to cold_starts in /status"),
     ("min-key-epoch", "A compromised node could create the counter first. Set it to v0, or to the current epoch"),
 ];
 
@@ -91,13 +92,17 @@ pub(super) fn check(name: &str, client: &Client, review: &mut Review) {
 }
 
 fn values(name: &str, client: &Client, review: &mut Review) {
-    for flag in [
-        "chain-id",
-        "max-cold-starts",
-        "accept-recovery",
-        "min-signers",
-        "rpc-agree",
-    ] {
+    match client.value("max-cold-starts").map(synod_input::word) {
+        Some(any) if any == "any" => review.warn(
+            name,
+            "with --max-cold-starts any, hosts that roll back all disks of the cluster roll back this application too",
+        ),
+        Some(number) if synod_input::integer(&number).is_err() => {
+            review.error(name, "--max-cold-starts takes a whole number, or `any`");
+        }
+        Some(_) | None => {}
+    }
+    for flag in ["chain-id", "accept-recovery", "min-signers", "rpc-agree"] {
         if let Some(Err(why)) = client.value(flag).map(synod_input::integer) {
             review.error(name, format!("--{flag}: {why}"));
         }
@@ -123,8 +128,9 @@ fn directory(name: &str, client: &Client, review: &mut Review) {
     {
         review.error(name, format!("--{flag} is missing. Add it"));
     }
-    if !client.has("replicate") {
-        review.error(name, "--replicate is missing, so the host can roll the data back while the program runs. Add it");
+    // The audit cannot tell which release the image has.
+    if !client.has("replicate") && !client.has("local") {
+        review.error(name, "--replicate is missing. Guard of release 0.5.0 then lets the host roll the data back while the program runs. Add it");
     }
     match client.value("commit-on") {
         None | Some("write") => {}
