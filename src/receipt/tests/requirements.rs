@@ -10,9 +10,10 @@ const APP: Address = Address([7; 20]);
 const NONCE: Hash = Hash([5; 32]);
 
 fn proving(operation: Operation) -> Cluster {
-    let mut cluster = Cluster::default();
-    cluster.operation = operation;
-    cluster
+    Cluster {
+        operation,
+        ..Cluster::default()
+    }
 }
 
 /// The failed check, if the simulator's root counts as Intel's.
