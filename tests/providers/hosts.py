@@ -117,6 +117,8 @@ def replaced_variables(site: Site) -> None:
 def added_later(site: Site) -> None:
     """A cluster without the check gets it with its next upgrade, which locks out a host that was already in."""
     site.keys["authenticate-variables"] = False
+    # As in an earlier release, the compose file gets no option that the deployment file lacks.
+    site.options["anchor-pause"] = True
     cvm = deploy_with_value(site)
     del site.keys["authenticate-variables"]
     plan = site.deploy("--plan")
