@@ -273,7 +273,8 @@ impl Editor<'_> {
         ensure!(
             !matches!(&mount.source, Source::Bind(path) if has_files(self.folder, path)),
             "the files in {origin} would not be copied. Put them into `configs` or the image. To start without them, mount \
-             `{volume}:{target}` instead, and add {volume} to the top-level `volumes`"
+             `{volume}:{target}` instead, and add {volume} to the top-level `volumes`. A deployed application keeps what it \
+             has stored there"
         );
         self.warnings.push(format!("{name}: {target} is now the protected volume {volume}, which starts with the image's files"));
         let mode = if mount.is_read_only { ":ro" } else { "" };
