@@ -11,5 +11,3 @@ services:
     restart: always
 volumes:
   data:
-x-synod:
-  tls: [5432]

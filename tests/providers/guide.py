@@ -129,7 +129,7 @@ def describe(reader: Reader) -> None:
         Path(path.name).touch(0o600)
         Path(path.name).write_bytes(path.read_bytes())
     compose = page_file("compose.yaml").replace("postgres:17", f"postgres:17@sha256:{'c' * 64}")
-    Path("compose.yaml").write_text(f"{compose}  engine: {ENGINE}\n")
+    Path("compose.yaml").write_text(f"{compose}x-synod:\n  engine: {ENGINE}\n")
     assert "--keystore" in reader.follow("--init")
     Path("bucket.key").touch(0o600)
     Path("bucket.key").write_text(f"{seaweedfs.KEY_ID}:{seaweedfs.SECRET}\n")

@@ -214,6 +214,7 @@ fn complete(flags: &mut Flags, services: &Yaml, name: &str, dir: &str) -> Result
     );
     set_default(flags, "dir", dir);
     set_default(flags, "counter", name);
+    // These are the defaults, except in an image of release 0.5.0.
     flags.extend(["replicate", "resume-after-cold-start"].map(|it| (it.to_owned(), None)));
     let health = value(flags, "health").and_then(|it| it.parse::<SocketAddr>().ok());
     health.context("--health is not an address. Write IP:PORT, such as 0.0.0.0:9180")

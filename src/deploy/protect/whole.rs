@@ -237,6 +237,7 @@ fn choose_flags(
     set_default(&mut flags, "dir", paths::DIR);
     set_default(&mut flags, "counter", outer::SERVICE);
     set_default(&mut flags, "health", "0.0.0.0:9180");
+    // These are the defaults, except in an image of release 0.5.0.
     flags.extend(["replicate", "resume-after-cold-start"].map(|it| (it.to_owned(), None)));
     Ok(flags)
 }
