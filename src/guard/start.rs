@@ -72,6 +72,18 @@ impl Disk {
     }
 }
 
+/// The options with which a new counter starts on a cluster that has this history.
+fn accepting_options(found: &Interruption) -> String {
+    let cold_starts = format!("--max-cold-starts {}", found.history.cold_starts);
+    match found.is_recovery {
+        true => format!(
+            "--accept-recovery {} {cold_starts}",
+            found.history.recovery_term
+        ),
+        false => cold_starts,
+    }
+}
+
 pub(crate) fn decide(
     options: &Options,
     app: Address,
@@ -96,17 +108,7 @@ pub(crate) fn decide(
             Some((format!("{found}. {state}"), found.counter.history))
         }
         Found::Interrupted(found) if last.is_none() => {
-            let History {
-                recovery_term,
-                cold_starts,
-                ..
-            } = found.history;
-            let options = match found.is_recovery {
-                true => {
-                    format!("--accept-recovery {recovery_term} --max-cold-starts {cold_starts}")
-                }
-                false => format!("--max-cold-starts {cold_starts}"),
-            };
+            let options = accepting_options(found);
             let reason = format!(
                 "{found}. {state} If the application has never used this counter, pass {options} instead."
             );

@@ -38,7 +38,9 @@ OBJECT_BYTES = 4096
 WRITERS = 16
 OBJECTS = "/api/v1/namespaces/default/configmaps"
 # `synod up` supplies the chain, the guest agents, the directories and the addresses.
-LOCAL_OPTIONS = re.compile("chain-id|contract|rpc-.*|collateral|data-dir|dstack-socket|.*host|.*-port|anchor-.*|variables-.*")
+LOCAL_OPTIONS = re.compile(
+    "chain-id|contract|rpc-.*|collateral|data-dir|dstack-socket|.*host|.*-port|anchor-.*|variables-.*"
+)
 
 
 def deployed_settings() -> dict[str, str]:

@@ -94,7 +94,7 @@ def fill_format_1(program: Path, data: Path) -> str:
 
 
 class Volume:
-    """A volume of the first application. It is mounted beside the cluster's folder, so a rollback of that folder spares it."""
+    """A volume of the first application. It is mounted outside the cluster's folder, which gets rolled back."""
 
     def __init__(self, program: Path, data: Path, name: str, *flags: str) -> None:
         self.data, self.dir = data, data.with_name(name)

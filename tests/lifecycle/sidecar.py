@@ -21,7 +21,8 @@ class Sidecar(Workload):
         self._height = 0
         self._is_in_doubt = True
         self._cold_starts = image.cold_starts
-        super().__init__(Service("sidecar", lambda: image.synod("sidecar", f"--max-cold-starts={self._cold_starts}"), [0]))
+        sidecar = Service("sidecar", lambda: image.synod("sidecar", f"--max-cold-starts={self._cold_starts}"), [0])
+        super().__init__(sidecar)
 
     def _read_height(self) -> int:
         least, found = self._height, request(COUNTER)["value"]

@@ -199,9 +199,17 @@ fn a_write_after_a_recovery_satisfies_a_new_client_but_not_one_that_ran_across_i
     assert!(matches!(older, Err(Error::Untrusted(_))));
 }
 
+fn accepting_cold_starts() -> Trust {
+    let mut config = config();
+    config.max_cold_starts = None;
+    Trust::new(&config)
+}
+
 #[test]
-fn cold_starts_are_refused_only_on_request() {
-    assert!(read(&mut Trust::new(&config()), 1, Some((0, 1)), (0, 2)).is_ok());
+fn cold_starts_are_refused_unless_they_are_accepted() {
+    let by_default = read(&mut Trust::new(&config()), 1, Some((0, 0)), (0, 1));
+    assert!(!interruption(by_default).is_recovery);
+    assert!(read(&mut accepting_cold_starts(), 1, Some((0, 1)), (0, 2)).is_ok());
 
     let mut strict = config();
     strict.max_cold_starts = Some(1);
@@ -224,7 +232,7 @@ fn cold_starts_are_refused_only_on_request() {
 
 #[test]
 fn a_log_that_has_become_shorter_is_a_fork() {
-    let mut trust = Trust::new(&config());
+    let mut trust = accepting_cold_starts();
     read(&mut trust, 10, Some((0, 0)), (0, 0)).unwrap();
     let shorter = read(&mut trust, 10, Some((0, 0)), (0, 1));
     assert!(matches!(shorter, Err(Error::Forked(_))));

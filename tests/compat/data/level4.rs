@@ -140,7 +140,9 @@ pub async fn sample_volumes_open(up: &Up, expected: &Value) -> Result<()> {
         let found = packed
             .after_approval("mount", "--restore bucket", script)
             .await?;
-        contains(&found.into(), &expected["packed"]["in_snapshot"]).context("the bucket's root")?;
+        // From release 0.5.0 on, whose sample has a local directory, a clean stop makes a checkpoint.
+        let state = expected.get("local").map_or("in_snapshot", |_| "latest");
+        contains(&found.into(), &expected["packed"][state]).context("the bucket's root")?;
     }
     Ok(())
 }
