@@ -21,6 +21,8 @@ EVENTS = Path("watch.out")
 WATCH_CANCELLED = 5
 # If the outage has not ended by then, etcdctl cannot log in. `verify` fails if the watch never catches up.
 CANNOT_CONNECT = 2
+# A cold start moves the store to this multiple of its term.
+REVISIONS_PER_TERM = 1 << 40
 
 
 def decoded(pairs: list[Json]) -> dict[Any, Any]:
@@ -64,13 +66,24 @@ class Shop(Workload):
     def as_root(self, *words: str, stdin: str = "") -> None:
         run(*self.etcdctl(f"root:{self._image.read('api-token')}", *words), stdin=stdin)
 
+    def _responses(self) -> list[Json]:
+        return [json.loads(line) for line in EVENTS.read_text().split("\n")[:-1]] if EVENTS.exists() else []
+
     def _events(self) -> list[Json]:
-        lines = EVENTS.read_text().split("\n")[:-1] if EVENTS.exists() else []
-        return [event["kv"] for line in lines for event in json.loads(line)["Events"] or []]
+        return [event["kv"] for response in self._responses() for event in response["Events"] or []]
+
+    def _gaps(self) -> tuple[list[range], int]:
+        """Returns the revisions that cold starts have compacted before the watch saw them, and its position."""
+        gaps, position = [], 0
+        for response in self._responses():
+            if (compacted := response["CompactRevision"]) > position:
+                assert compacted % REVISIONS_PER_TERM == 0, f"revision {compacted} was compacted without a cold start"
+                gaps.append(range(position + 1, compacted + 1))
+            position = max(position, compacted, *(it["kv"]["mod_revision"] for it in response["Events"] or []))
+        return gaps, position
 
     def _watch_command(self) -> list[str]:
-        last = max(decoded(self._events()), default=0)
-        return self.etcdctl(USER, "watch", "--prefix", PREFIX, f"--rev={last + 1}")
+        return self.etcdctl(USER, "watch", "--prefix", PREFIX, f"--rev={self._gaps()[1] + 1}")
 
     def write(self) -> None:
         number = next(self._numbers)
@@ -85,8 +98,10 @@ class Shop(Workload):
         stored = decoded(pairs)
         check_contains(stored, acknowledged)
         assert [it["lease"] for it in pairs if "lease" in it] == [self._lease], "the lease has expired"
-        until("the watch", lambda: max(decoded(self._events()), default=0) >= max(stored))
+        until("the watch", lambda: self._gaps()[1] >= max(stored))
         events = self._events()
         revisions = [it["mod_revision"] for it in events]
         assert revisions == sorted(set(revisions)), "the watch has repeated or reordered events"
-        check_contains(decoded(events), stored)
+        gaps, _ = self._gaps()
+        watched = {revision: pair for revision, pair in stored.items() if not any(revision in gap for gap in gaps)}
+        check_contains(decoded(events), watched)

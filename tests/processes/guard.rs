@@ -270,7 +270,8 @@ async fn an_unclean_stop_needs_an_approval_that_works_once(up: &Up) -> Result<()
     let note = format!("guard/1 running approvals=1 signature={approval}");
     assert!(std::fs::read_to_string(&receipt)?.contains(&hex::encode(note)));
     let mut verify = Command::new(SYNOD);
-    verify.arg("verify").arg(receipt).arg("--policy");
+    verify.arg("verify").arg(receipt);
+    verify.args(["--app", &"01".repeat(20), "--policy"]);
     let verified = verify
         .arg(up.dir.path().join("policy.toml"))
         .output()

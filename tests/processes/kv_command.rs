@@ -88,5 +88,14 @@ async fn keys_are_written_read_and_watched_across_a_restart() -> Result<()> {
         kv(port, "del app/07 --prefix", b"", 0).await
     })
     .await?;
-    expect(["DELETE", "app/07", ""]).await
+    // The only node has restarted, so the watch cannot know that it has missed nothing.
+    let ended = tokio::time::timeout(TIMEOUT, watch.wait_with_output()).await??;
+    let error = String::from_utf8(ended.stderr)?;
+    ensure!(
+        ended.status.code() == Some(1) && error.contains("compacted"),
+        "{error}"
+    );
+    let rest = listing.replace("app/07\n-1\n", "");
+    ensure!(kv(port, "get app/ --prefix", b"", 0).await?.stdout == rest.as_bytes());
+    Ok(())
 }

@@ -118,7 +118,7 @@ async fn three_terminals_form_a_cluster_that_survives_ctrl_c_in_each() -> Result
     ask(
         &mut terminals[0],
         "status",
-        &["Keys: 2 at revision 5", "Gas: "],
+        &["Keys: 2 at revision ", "Gas: "],
     )?;
     terminals.iter_mut().try_for_each(ctrl_c)
 }

@@ -133,8 +133,12 @@ async fn what_was_kept_is_ready_when_it_takes_writes(up: &mut Up) -> Result<()> 
         .post(format!("http://127.0.0.1:{}/v3/kv/put", up.http))
         .body(r#"{"key": "YQ=="}"#);
     let answer: Value = put.send().await?.json().await?;
+    // It is the first write after the cold start, which has moved the store to a multiple of 2^40.
+    let revision = answer["header"]["revision"].as_str().unwrap_or_default();
     ensure!(
-        answer["header"]["revision"] == "2",
+        revision
+            .parse()
+            .is_ok_and(|it: u64| it > 1 << 40 && it % (1 << 40) == 1),
         "{answer}: {}",
         up.out()
     );
