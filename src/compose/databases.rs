@@ -83,7 +83,8 @@ pub fn unsynced(server: &Server<'_>, settings: &Settings) -> Option<String> {
         .then(|| fault(server.name, &format!("{why}. {}", server.preset.advice)))
 }
 
-/// Reports a database's image whose command may or may not start the server. Only Redis loses writes without its preset.
+/// Reports a database's image whose command may or may not start the server. Without its preset, Redis loses
+/// writes. Another server gets no TLS, and its data may be in no volume.
 pub fn check_own_command(file: &Yaml, name: &str, settings: &Settings, findings: &mut Findings) {
     let is_decided = settings.presets.contains_key(name) || settings.caches.contains(name);
     let Some(server) = Server::by_image(file, name)
@@ -91,7 +92,7 @@ pub fn check_own_command(file: &Yaml, name: &str, settings: &Settings, findings:
     else {
         return;
     };
-    let list = match *server.preset == REDIS {
+    let list = match *server.preset == REDIS || server.seems_to_serve() {
         true => &mut findings.faults,
         false => &mut findings.warnings,
     };

@@ -8,6 +8,11 @@ use std::path::Path;
 
 /// The stock images start these before the server.
 const LAUNCHERS: [&str; 3] = ["tini", "--", "docker-entrypoint.sh"];
+/// Bitnami's image sets these options of PostgreSQL from variables.
+const OPTION_VARIABLES: [(&str, &str); 2] = [
+    ("POSTGRESQL_FSYNC", "fsync"),
+    ("POSTGRESQL_SYNCHRONOUS_COMMIT_MODE", "synchronous-commit"),
+];
 /// A word or a mount that contains one of these configures the server through a file.
 const CONFIG_MARKS: [&str; 7] = [
     ".conf",
@@ -95,6 +100,16 @@ impl<'a> Server<'a> {
         !self.has_word(&["--sentinel"]) && (self.arguments().is_some() || is_in_script)
     }
 
+    /// Whether a service with a script of its own looks like a server. A client, such as a job that makes backups,
+    /// publishes no port.
+    pub(crate) fn seems_to_serve(&self) -> bool {
+        let starts = |pair: &[String]| {
+            ["exec", "docker-entrypoint.sh"].contains(&base_name(&pair[0]))
+                && self.is_server(&pair[1])
+        };
+        !self.service().get("ports").items().is_empty() || self.words().windows(2).any(starts)
+    }
+
     /// Whether the command runs one of Redis's other programs, which keep no data.
     pub(crate) fn is_tool(&self) -> bool {
         self.has_word(&["-cli", "-benchmark", "-sentinel"])
@@ -138,8 +153,13 @@ impl<'a> Server<'a> {
             .configs()
             .filter(|it| !is_redis || words.contains(&it.0));
         let mut options = Vec::from_iter(files.flat_map(|it| it.1.lines()).filter_map(file_option));
-        let variables = syntax::environment(self.service()).into_iter();
-        for (_, value) in variables.filter(|it| !is_redis && it.0.ends_with("_ARGS")) {
+        let variables = syntax::environment(self.service());
+        for (variable, option) in OPTION_VARIABLES {
+            let value = variables.iter().find(|it| it.0 == variable);
+            options.extend(value.map(|it| (option.to_owned(), unquoted(it.1.unwrap_or_default()))));
+        }
+        let has_options = |name: &str| name.ends_with("_ARGS") || name.ends_with("_EXTRA_FLAGS");
+        for &(_, value) in variables.iter().filter(|it| !is_redis && has_options(it.0)) {
             let words = value.unwrap_or_default().split_whitespace().map(unquoted);
             options.extend(command_options(&Vec::from_iter(words)));
         }
@@ -150,7 +170,9 @@ impl<'a> Server<'a> {
     /// The last value of an option, whose name has dashes in place of underscores.
     pub fn option(&self, name: &str) -> Option<String> {
         let is_named = |it: &(String, String)| {
-            let typed = it.0.trim_start_matches('-').replace('_', "-");
+            // PostgreSQL reads `-cname=value` as `-c name=value`.
+            let typed = it.0.strip_prefix("-c").unwrap_or(&it.0);
+            let typed = typed.trim_start_matches('-').replace('_', "-");
             typed.eq_ignore_ascii_case(name)
         };
         self.options().into_iter().rfind(is_named).map(|it| it.1)
