@@ -67,7 +67,7 @@ pub(crate) fn find(file: &Yaml, settings: &Settings, findings: &mut Findings) ->
         });
     }
     for (name, _) in file.get("services").entries() {
-        check_own_command(file, name, settings, findings);
+        check_without_preset(file, name, settings, findings);
     }
     found
 }
@@ -83,9 +83,28 @@ pub fn unsynced(server: &Server<'_>, settings: &Settings) -> Option<String> {
         .then(|| fault(server.name, &format!("{why}. {}", server.preset.advice)))
 }
 
+/// Reports a service that may run a database, although it has no preset.
+pub fn check_without_preset(file: &Yaml, name: &str, settings: &Settings, findings: &mut Findings) {
+    if Server::all(file, settings).iter().any(|it| it.name == name) {
+        return;
+    }
+    match Server::any_redis(file, name) {
+        Some(server) if server.syncs() || settings.caches.contains(name) => {}
+        // The preset keeps the dump, which Redis would ignore if the owner only turned the log on.
+        Some(_) => findings.faults.push(fault(
+            name,
+            &format!(
+                "this Redis answers before it has synced, so a failover would lose acknowledged writes. Add \
+                 `{name}: redis` to `presets` in {KEY}"
+            ),
+        )),
+        None => check_own_command(file, name, settings, findings),
+    }
+}
+
 /// Reports a database's image whose command may or may not start the server. Without its preset, Redis loses
 /// writes. Another server gets no TLS, and its data may be in no volume.
-pub fn check_own_command(file: &Yaml, name: &str, settings: &Settings, findings: &mut Findings) {
+fn check_own_command(file: &Yaml, name: &str, settings: &Settings, findings: &mut Findings) {
     let is_decided = settings.presets.contains_key(name) || settings.caches.contains(name);
     let Some(server) = Server::by_image(file, name)
         .filter(|it| !is_decided && !it.is_in_command() && !it.is_tool())

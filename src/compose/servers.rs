@@ -13,6 +13,8 @@ const OPTION_VARIABLES: [(&str, &str); 2] = [
     ("POSTGRESQL_FSYNC", "fsync"),
     ("POSTGRESQL_SYNCHRONOUS_COMMIT_MODE", "synchronous-commit"),
 ];
+/// These images run Redis through a script that takes no options, so they have no preset.
+const REDIS_STACK: [&str; 2] = ["redis-stack", "redis-stack-server"];
 /// A word or a mount that contains one of these configures the server through a file.
 const CONFIG_MARKS: [&str; 7] = [
     ".conf",
@@ -48,13 +50,20 @@ impl<'a> Server<'a> {
 
     /// The server that the service's image has. Such an image also runs clients, as in a job that makes backups.
     pub(crate) fn by_image(file: &'a Yaml, name: &'a str) -> Option<Self> {
-        let image = file.get("services").get(name).get("image").text()?;
-        let last = image.split('@').next()?.rsplit('/').next()?;
-        Some(Self::new(
-            file,
-            name,
-            presets::named(last.split(':').next()?)?,
-        ))
+        let preset = presets::named(image_name(file.get("services").get(name))?)?;
+        Some(Self::new(file, name, preset))
+    }
+
+    /// The Redis server that the service starts, whatever its preset is. The image may be one's own, or Redis Stack.
+    pub(crate) fn any_redis(file: &'a Yaml, name: &'a str) -> Option<Self> {
+        let server = Self::new(file, name, &REDIS);
+        let (image, words) = (image_name(server.service())?, server.words());
+        let is_stock = REDIS.images.contains(&image) || REDIS_STACK.contains(&image);
+        let is_named = words
+            .iter()
+            .any(|it| server.is_server(it) || base_name(it) == "redis-stack-server");
+        let is_started = is_named || is_stock && server.arguments().is_some();
+        (is_started && !server.has_word(&["--sentinel"])).then_some(server)
     }
 
     pub(crate) fn service(&self) -> &'a Yaml {
@@ -224,6 +233,12 @@ impl<'a> Server<'a> {
         let path = Path::new(working_dir.unwrap_or(preset.folders[0])).join(folder);
         Some(vec![syntax::clean_path(&syntax::literal(path.to_str()?)?)])
     }
+}
+
+/// The last part of the image's name, without its tag and its digest.
+fn image_name(service: &Yaml) -> Option<&str> {
+    let image = service.get("image").text()?;
+    base_name(image.split('@').next()?).split(':').next()
 }
 
 fn base_name(path: &str) -> &str {

@@ -34,7 +34,7 @@ pub(super) fn check(file: &Yaml, settings: &Settings, review: &mut Review) {
     for (name, client) in guards(file) {
         let health = client.value("health").and_then(|it| it.rsplit(':').next());
         health_ports.extend(health.and_then(|it| it.parse::<u16>().ok()));
-        databases::check_own_command(&programs, name, settings, &mut findings);
+        databases::check_without_preset(&programs, name, settings, &mut findings);
         let Some(server) = servers.iter().find(|it| it.name == name) else {
             continue;
         };

@@ -72,6 +72,12 @@ impl Review {
                 format!("{name} is a cache, so a failover can lose its data"),
             );
         }
+        for (name, _) in settings.presets.iter().filter(|it| it.1.is_none()) {
+            self.say(
+                UNSAFE,
+                format!("{name} has no preset, so it may not sync, and its ports get no TLS"),
+            );
+        }
         for port in &settings.own_tls {
             self.say(
                 UNSAFE,

@@ -92,6 +92,26 @@ fn a_server_that_does_not_sync_is_refused_unless_it_is_a_cache() {
 }
 
 #[test]
+fn a_redis_without_the_preset_must_sync_too() {
+    let image =
+        |name: &str, lines| redis(lines).replace("redis:8", &format!("{name}@sha256:{DIGEST}"));
+    let synced = format!("command: redis-server {SYNC}");
+    for (name, lines, settings) in [
+        ("redis", "", "presets: {app: none},"),
+        ("me/queue", "command: redis-server", ""),
+        ("redis/redis-stack-server", "", ""),
+    ] {
+        let text = |lines, more| format!("{}x-synod: {{{settings} {more}}}", image(name, lines));
+        let why = make(&text(lines, "")).err().expect(name);
+        assert!(format!("{why:#}").contains("`app: redis`"), "{why:#}");
+        make(&text(lines, "caches: [app]")).unwrap();
+        let summary = make(&text(&synced, "")).unwrap().summary;
+        let is_shown = summary.iter().any(|it| it.starts_with("UNSAFE"));
+        assert_eq!(is_shown, !settings.is_empty(), "{name}");
+    }
+}
+
+#[test]
 fn the_dump_is_also_kept_if_the_owner_turns_the_log_on() {
     let without_log = make(&(redis("") + "x-synod: {caches: [app]}")).unwrap();
     let (mut previous, text) = (without_log, redis(&format!("command: redis-server {SYNC}")));
