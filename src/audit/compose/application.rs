@@ -90,6 +90,7 @@ pub fn review(text: &str) -> Review {
         Some(client) => whole::check(&file, &client, &mut review),
         None => {
             containers::check_all(&file, &mut review);
+            containers::check_neighbours(&file, &settings, &mut review);
             databases::check(&file, &settings, &mut review);
             authentication::reaches_the_guest(&file)
         }

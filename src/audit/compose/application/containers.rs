@@ -3,6 +3,7 @@
 use super::client::{Client, Kind};
 use super::layout::{self, FOLDER, INSTALLED, INSTALLER, SOCKET};
 use super::review::Review;
+use synod_compose::settings::Settings;
 use synod_compose::syntax::{Mount, Source, clean_path, is_within};
 use synod_compose::{Risk, Yaml};
 
@@ -221,6 +222,31 @@ fn data(file: &Yaml, name: &str, client: &Client, review: &mut Review) {
             .count();
         if uses > usize::from(other == name) {
             review.error(other, format!("it mounts the disk beneath {dir} of {name}, which does not have the protected files. Remove that mount"));
+        }
+    }
+}
+
+/// Reports the folders that the services beside a guard write to. A service that uses the sidecar checks its own data.
+pub(super) fn check_neighbours(file: &Yaml, settings: &Settings, review: &mut Review) {
+    let services = file.get("services");
+    let runs = |name: &str, kind| Kind::of(services.get(name)) == Some(kind);
+    if !services.entries().iter().any(|it| runs(&it.0, Kind::Guard)) {
+        return;
+    }
+    for (name, service) in services.entries() {
+        let needs = service.get("depends_on").entries();
+        let uses_sidecar = needs.iter().any(|it| runs(&it.0, Kind::Sidecar));
+        let is_own = name == INSTALLER || Kind::of(service).is_some();
+        if is_own || uses_sidecar || settings.caches.contains(name) {
+            continue;
+        }
+        let mounts = Mount::all(service).into_iter();
+        for Mount { target, .. } in mounts.filter(|it| !it.is_read_only && is_on_disk(&it.source)) {
+            review.risk(
+                Risk::UnprotectedData,
+                name,
+                format!("no guard protects {target}, so the host can roll it back. Protect the whole application, or add :ro"),
+            );
         }
     }
 }

@@ -288,6 +288,17 @@ fn a_second_folder_of_the_guarded_service_must_be_named_as_unsafe() {
 }
 
 #[test]
+fn a_folder_of_another_service_must_be_named_as_unsafe() {
+    let text = |mount| with_other(&format!("volumes: ['{mount}']")) + "volumes: {db: }\n";
+    assert!(refusal(&of_app(&[]), &text("db:/db")).contains("unprotected-data"));
+    made_with(&of_app(&[]), &text("db:/db:ro")).unwrap();
+    for setting in ["unsafe: [unprotected-data]", "caches: [other]"] {
+        let named = format!("{}x-synod: {{{setting}}}", text("db:/db"));
+        made_with(&of_app(&[]), &named).unwrap();
+    }
+}
+
+#[test]
 fn a_service_keeps_its_host_name_unless_it_shares_one_or_has_replicas() {
     for (line, expected) in [
         ("", Some("my-queue")),
