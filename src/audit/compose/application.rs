@@ -72,6 +72,7 @@ pub fn review(text: &str) -> Review {
         Settings::default()
     });
     review.accept(&settings);
+    databases::check_passwords(&file, &settings, &mut review);
     let mut whole = None;
     for (name, client) in clients {
         match client {

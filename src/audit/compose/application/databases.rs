@@ -28,6 +28,23 @@ fn guards(file: &Yaml) -> impl Iterator<Item = (&str, Client)> {
         .filter_map(|(name, it)| Some((name.as_str(), Client::read(Kind::Guard, it).ok()?)))
 }
 
+/// Reports a password in a server's options. Redis has no variable for it.
+pub(super) fn check_passwords(file: &Yaml, settings: &Settings, review: &mut Review) {
+    let programs = programs(file);
+    let is_literal =
+        |it: String| !it.is_empty() && !it.starts_with("--") && !it.contains(['$', '`']);
+    for server in Server::all(&programs, settings) {
+        for option in ["requirepass", "masterauth"] {
+            if !review.is_development && server.option(option).is_some_and(is_literal) {
+                let why = format!(
+                    "this file is public, and so is the value of {option}. Write ${{PASSWORD:?}}, and send the value as a variable"
+                );
+                review.risk(Risk::PublicSecrets, server.name, why);
+            }
+        }
+    }
+}
+
 pub(super) fn check(file: &Yaml, settings: &Settings, review: &mut Review) {
     let (programs, mut findings) = (programs(file), Findings::default());
     let (servers, mut health_ports) = (Server::all(&programs, settings), Vec::new());

@@ -244,12 +244,21 @@ fn environment(place: &str, service: &Yaml, review: &mut Review) {
 fn reveals_secret(name: &str, text: &str) -> bool {
     let default = text
         .strip_prefix("${")
-        .and_then(|it| it.strip_suffix('}')?.split_once(":-"));
+        .and_then(|it| it.strip_suffix('}')?.split_once('-'))
+        .filter(|it| !it.0.contains(['?', '+', '}']));
     let value = syntax::literal(default.map_or(text, |it| it.1)).unwrap_or_default();
     let name = format!("_{}", name.to_ascii_uppercase());
-    SECRET_ENDINGS.split(' ').any(|it| name.ends_with(it))
-        && !value.is_empty()
-        && synod_input::boolean(&value).is_err()
+    let is_named = SECRET_ENDINGS.split(' ').any(|it| name.ends_with(it));
+    is_named && !value.is_empty() && synod_input::boolean(&value).is_err() || has_url_password(text)
+}
+
+/// Whether the text has a URL with a literal password, such as `postgres://user:password@host`.
+fn has_url_password(text: &str) -> bool {
+    let authorities = text.split("://").skip(1);
+    authorities
+        .filter_map(|it| it.split(['/', '?', ' ', ',']).next()?.rsplit_once('@'))
+        .filter_map(|it| it.0.rsplit_once(':').filter(|_| !it.0.ends_with('}')))
+        .any(|(_, password)| !password.is_empty() && !password.contains(['$', '{', '%', '<']))
 }
 
 fn config(name: &str, definition: &Yaml, is_run: bool, review: &mut Review) {

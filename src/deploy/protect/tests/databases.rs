@@ -112,6 +112,17 @@ fn a_redis_without_the_preset_must_sync_too() {
 }
 
 #[test]
+fn a_password_in_the_command_of_redis_is_refused() {
+    let text = redis("command: redis-server --requirepass tulip");
+    let why = format!("{:#}", make(&text).err().unwrap());
+    assert!(
+        why.contains("public-secrets") && !why.contains("tulip"),
+        "{why}"
+    );
+    make(&(text + "x-synod: {unsafe: [public-secrets]}")).unwrap();
+}
+
+#[test]
 fn the_dump_is_also_kept_if_the_owner_turns_the_log_on() {
     let without_log = make(&(redis("") + "x-synod: {caches: [app]}")).unwrap();
     let (mut previous, text) = (without_log, redis(&format!("command: redis-server {SYNC}")));

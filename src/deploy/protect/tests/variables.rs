@@ -119,6 +119,8 @@ fn a_password_in_the_public_file_is_refused() {
         "POSTGRES_PASSWORD=tulip",
         "API_KEY=tulip",
         "JWT_SECRET=${JWT:-tulip}",
+        "JWT_SECRET=${JWT-tulip}",
+        "DATABASE_URL=postgres://app:tulip@db/app",
     ] {
         let text = file(&format!("environment: ['{entry}']"));
         let why = refusal(&checking(), &text);
@@ -128,7 +130,8 @@ fn a_password_in_the_public_file_is_refused() {
         );
         made_with(&checking(), &(text + "x-synod: {unsafe: public-secrets}")).unwrap();
     }
-    let harmless = "environment: ['ALLOW_EMPTY_PASSWORD=yes', 'PASSWORD_FILE=/a', 'BYPASS=a', 'PASSWORD=${A:-}']";
+    let harmless = "environment: ['ALLOW_EMPTY_PASSWORD=yes', 'PASSWORD_FILE=/a', 'BYPASS=a', 'PASSWORD=${A:-}', \
+        'DB_PASS=${B:?a-b}', 'A=pg://app:${C:?}@db', 'B=pg://${D:-app}@db', 'C=http://web:80/a@b']";
     assert_eq!(
         made_with(&checking(), &file(harmless)).unwrap().warnings,
         [""; 0]
