@@ -159,6 +159,11 @@ fn check_json(text: &str, kms_id: Option<&str>) -> anyhow::Result<()> {
     report
         .errors
         .extend(omissions.map(|it| audit::Finding::new("docker_compose_file", it)));
+    if is_unpinned_node(text)? {
+        report
+            .errors
+            .push(audit::Finding::new("key_provider_id", UNPINNED_KMS));
+    }
     for line in report.summary.iter().chain([&report.variables.line()]) {
         writeln!(std::io::stderr(), "{}", synod_command::output::plain(line))?;
     }
@@ -172,6 +177,16 @@ fn check_json(text: &str, kms_id: Option<&str>) -> anyhow::Result<()> {
         "the audit failed. Fix the errors above, and do not allow this hash"
     );
     Ok(writeln!(std::io::stderr(), "The audit passed.")?)
+}
+
+/// Whether this is a node's file that names no KMS, outside the development chain.
+fn is_unpinned_node(measured: &str) -> anyhow::Result<bool> {
+    let file = audit::parse(measured)?;
+    let text = |key| file.get(key).and_then(|it| it.as_str()).unwrap_or_default();
+    let yaml = text("docker_compose_file");
+    Ok(text("key_provider_id").is_empty()
+        && !application::is_application(yaml)
+        && !guarantees::is_development(yaml))
 }
 
 /// Prints the weaknesses of a node's file, except those that fail the audit, which it returns.

@@ -153,6 +153,13 @@ async fn compose_prints_the_hash_of_the_file_that_it_writes() -> Result<()> {
     );
     ensure!(other.trim().len() == 64 && other.trim() != hash, "{other}");
 
+    std::fs::write(&made, written.replace("\"3059\"", "\"\""))?;
+    let (code, _, why) = inspection::synod(&["compose", &shown(&made)]).await?;
+    ensure!(
+        code == Some(1) && why.contains("error: key_provider_id:"),
+        "{why}"
+    );
+
     // a file that fails the audit still gets its hash, alone on standard output
     std::fs::write(&made, written.replace("\"docker-compose\"", "\"bash\""))?;
     let (code, failed, why) = inspection::synod(&["compose", &shown(&made)]).await?;
