@@ -40,7 +40,7 @@ fn options(words: &[&str]) -> Options {
 fn docker(image: &str) -> Option<Value> {
     let about = json!({
         "RepoDigests": [format!("mirror.example/store@sha256:{}", "1".repeat(64)), format!("store@sha256:{DIGEST}")],
-        "Config": { "Entrypoint": ["start.sh"], "Cmd": ["redis-server", "$HOME"], "User": "" },
+        "Config": { "Entrypoint": ["start.sh"], "Cmd": ["store-server", "$HOME"], "User": "" },
     });
     image.contains("store").then_some(about)
 }
@@ -109,8 +109,8 @@ fn the_examples_are_what_the_command_writes() {
 #[test]
 fn the_program_is_the_one_that_docker_would_start() {
     for (lines, expected) in [
-        ("", &["start.sh", "redis-server", "$$HOME"][..]),
-        ("command: []", &["start.sh", "redis-server", "$$HOME"]),
+        ("", &["start.sh", "store-server", "$$HOME"][..]),
+        ("command: []", &["start.sh", "store-server", "$$HOME"]),
         (
             "command: a 'b c' \"\" d\\ e",
             &["start.sh", "a", "b c", "", "d e"],
