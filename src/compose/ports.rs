@@ -9,6 +9,8 @@ use std::ops::RangeInclusive;
 const PORTS_MAX: usize = 256;
 /// Below the range from which Linux takes the ports of outgoing connections.
 const FIRST_PRIVATE: u16 = 20_000;
+/// The usual ports of MySQL, PostgreSQL, Redis and MongoDB.
+const DATABASE_PORTS: [u16; 4] = [3306, 5432, 6379, 27017];
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Port {
@@ -98,16 +100,19 @@ pub(crate) fn check_tls(ports: &[Port], settings: &Settings) -> Result<()> {
 }
 
 /// The published ports of databases that are in neither `tls` nor `own-tls`, each with its service.
+/// A service without a preset counts as a database on each of the usual ports that it listens on.
 pub fn without_tls(file: &Yaml, settings: &Settings) -> Vec<(String, u16)> {
-    let mut found = Vec::new();
-    for server in Server::all(file, settings) {
-        let items = server.service().get("ports").items().iter();
+    let (servers, mut found) = (Server::all(file, settings), Vec::new());
+    for (name, service) in file.get("services").entries() {
+        let has_preset = servers.iter().any(|it| it.name == name);
+        let items = service.get("ports").items().iter();
         let published = items
             .flat_map(|it| pairs(it).unwrap_or_default())
-            .map(|it| it.0);
+            .filter(|(_, target)| has_preset || DATABASE_PORTS.contains(target))
+            .map(|(public, _)| public);
         let plain =
             published.filter(|it| !settings.tls.contains(it) && !settings.own_tls.contains(it));
-        found.extend(plain.map(|it| (server.name.to_owned(), it)));
+        found.extend(plain.map(|it| (name.clone(), it)));
     }
     found.dedup();
     found

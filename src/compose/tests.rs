@@ -36,7 +36,7 @@ fn a_database_commits_on_fsync_only_if_it_syncs_before_it_answers() {
         ("image: postgres, command: -c config_file=/etc/own", postgres, Write, Some(true), (0, 0)),
         ("image: postgres, command: psql -U postgres", postgres, Write, None, (0, 1)),
         ("image: postgres, command: [sh, -c, 'exec docker-entrypoint.sh postgres']", "/other", Write, None, (1, 0)),
-        ("image: postgres, command: /start.sh, ports: ['5432:5432']", postgres, Write, None, (1, 0)),
+        ("image: postgres, command: /start.sh, ports: ['5000:5000']", postgres, Write, None, (1, 0)),
         ("image: postgres, depends_on: [other]", postgres, Fsync, Some(false), (0, 1)),
         ("image: mariadb", mysql, Write, Some(true), (0, 0)),
         ("image: mysql, command: --innodb_flush_log_at_trx_commit=2", mysql, Write, Some(true), (1, 0)),

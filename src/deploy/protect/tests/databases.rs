@@ -189,3 +189,26 @@ fn a_databases_port_gets_tls_unless_it_has_its_own() {
         assert_eq!(why, (!is_accepted).then_some(true), "{setting}");
     }
 }
+
+#[test]
+fn a_database_without_a_preset_is_known_by_its_port() {
+    let single = Options {
+        service: Some("app".to_owned()),
+        ..options(&[])
+    };
+    let protect_single = |text: &str| protect(&single, text, &Yaml::Null, &super::whole::docker);
+    for target in [3306, 5432, 6379, 27017] {
+        let text = format!(
+            "services:\n  app: {{image: store, volumes: ['data:/data'], ports: ['7000:{target}', '80:80']}}\n\
+             volumes: {{data: }}\n"
+        );
+        let tls = |text: &str| Vec::from_iter(inner(&make(text).unwrap()).settings.tls);
+        assert_eq!(tls(&text), [7000]);
+        let error = format!("{:#}", protect_single(&text).err().unwrap());
+        assert!(error.contains("own-tls: [7000]"), "{error}");
+
+        let named = text + "x-synod: {own-tls: [7000]}";
+        assert_eq!(tls(&named), [0; 0]);
+        protect_single(&named).unwrap();
+    }
+}

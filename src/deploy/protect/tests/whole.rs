@@ -389,10 +389,10 @@ fn guard_ends_tls_only_on_published_ports_without_a_plain_twin() {
         ))
     };
     assert_eq!(
-        inner(&with("'5432:5432'").unwrap()).settings.tls,
+        inner(&with("'5432:80'").unwrap()).settings.tls,
         [5432].into()
     );
-    for ports in ["'5433:5432'", "'5432:5432', '5433:5432'"] {
+    for ports in ["'5433:80'", "'5432:80', '5433:80'"] {
         assert!(
             format!("{:#}", with(ports).err().unwrap()).contains("tls"),
             "{ports}"
