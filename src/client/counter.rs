@@ -110,6 +110,6 @@ impl fmt::Display for Interruption {
                 self.history.cold_starts
             )?,
         }
-        f.write_str(", and may have lost writes to the counter")
+        f.write_str(", and may have lost writes")
     }
 }

@@ -4,7 +4,7 @@ use axum::Json;
 use axum::http::StatusCode;
 use axum::response::{IntoResponse, Response};
 use serde_json::json;
-use synod_client::{Error, EtcdError};
+use synod_client::{Error, EtcdError, Interruption};
 use tonic::{Code, Status};
 
 pub(crate) struct Failure {
@@ -25,6 +25,17 @@ impl Failure {
 
     pub(crate) fn bad(detail: impl ToString) -> Self {
         Self::new(StatusCode::BAD_REQUEST, "bad-request", detail)
+    }
+
+    fn interrupted(found: &Interruption) -> Self {
+        let option = match found.is_recovery {
+            true => format!("--accept-recovery {}", found.history.recovery_term),
+            false => format!("--max-cold-starts {}", found.history.cold_starts),
+        };
+        let detail = format!(
+            "{found}. Check the application's keys and counters, and then restart the sidecar with {option}"
+        );
+        Self::new(StatusCode::PRECONDITION_FAILED, "interrupted", detail)
     }
 
     fn grpc_code(&self) -> Code {
@@ -65,7 +76,7 @@ impl From<Error> for Failure {
             Error::Invalid(_) => return Self::bad(why),
             Error::Refused(_) => (StatusCode::FORBIDDEN, "refused"),
             Error::Forked(_) => (StatusCode::CONFLICT, "conflict"),
-            Error::Interrupted(_) => (StatusCode::PRECONDITION_FAILED, "interrupted"),
+            Error::Interrupted(found) => return Self::interrupted(found),
             _ => (StatusCode::BAD_GATEWAY, "untrusted"),
         };
         Self::new(status, code, why)
