@@ -323,7 +323,9 @@ fn a_folder_of_dir_moves_into_its_volume_under_the_same_counter() {
     };
     let text = shop().replace("${DSTACK_APP_DOMAIN}", "shop.example")
         + "  unsafe: [open-variables, empty-volumes]\n";
-    let before = protect(&single, &text, &Yaml::Null, &docker).unwrap();
+    let partly =
+        text.replace("unsafe: [", "unsafe: [unprotected-data, ") + "  presets: {db: postgres}\n";
+    let before = protect(&single, &partly, &Yaml::Null, &docker).unwrap();
     assert!(
         before
             .warnings
@@ -342,7 +344,7 @@ fn a_folder_of_dir_moves_into_its_volume_under_the_same_counter() {
         assert_eq!(inner(&made).settings.adopt.as_deref(), Some("db"));
         previous = Yaml::parse(&made.yaml).unwrap();
     }
-    assert!(protect(&single, &text, &previous, &docker).is_err());
+    assert!(protect(&single, &partly, &previous, &docker).is_err());
     let renamed = text
         .replace("\"uploads:", "\"files:")
         .replace("  uploads:", "  files:");
