@@ -1,13 +1,9 @@
 //! Connects a volume to the operating system: a FUSE mount, and copies from and to plain directories.
 
-mod attributes;
-mod copy;
-mod filesystem;
-mod mount;
-#[doc(hidden)]
-pub mod served;
-mod volume;
+#![doc(hidden)]
 
-pub use copy::{empty_like, export, import};
-pub use mount::{Mount, detach_stale, probe};
-pub use volume::{CommitOn, Volume};
+mod mount;
+pub mod served;
+
+pub use mount::{detach_stale, probe};
+pub use served::CommitOn;

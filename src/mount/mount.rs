@@ -1,14 +1,11 @@
 //! Mounting and unmounting.
 
-use crate::filesystem::Filesystem;
-use crate::volume::Volume;
 use fuser::{BackgroundSession, Config, MountOption, SessionACL};
 use rustix::io::Errno;
 use std::io;
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 use std::process::Command;
-use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 const FUSE_SUPER_MAGIC: rustix::fs::FsWord = 0x6573_5546;
@@ -21,20 +18,6 @@ In a container, run guard as root, and add these lines to its service in the com
     security_opt: [\"apparmor:unconfined\"]
 Elsewhere, install the package fuse3, and run guard as root or as a user who may open /dev/fuse.
 A local directory needs no FUSE: pass --local, and see docs/rollback.md for its limits.";
-
-/// A mounted volume. Dropping it unmounts.
-pub struct Mount {
-    _session: BackgroundSession,
-}
-
-impl Mount {
-    /// Serves the volume from a new thread.
-    pub fn new(dir: &Path, volume: Arc<Mutex<Volume>>) -> io::Result<Self> {
-        Ok(Self {
-            _session: mount(dir, Filesystem(volume))?,
-        })
-    }
-}
 
 pub(crate) fn mount(
     dir: &Path,

@@ -1,6 +1,7 @@
-//! Serves a volume of format 2 through FUSE, and copies files into and out of one.
+//! Serves a volume through FUSE, and copies files into and out of one.
 
 mod caller;
+mod commit_on;
 mod convert;
 mod export;
 mod fetches;
@@ -11,15 +12,17 @@ mod queue;
 mod read_ahead;
 mod reads;
 mod replies;
+mod sqlite;
 mod state;
 #[cfg(test)]
 mod tests;
 mod workers;
 mod writes;
 
+pub use commit_on::CommitOn;
 pub use export::export;
 pub use fetches::WaitingReads;
-pub use import::{Target, create_root, import, import_tree};
+pub use import::{Target, add_name, add_root, create_root, import};
 pub use mount::Mount;
 pub use queue::{OutputGate, Served};
 pub use state::FsyncFolders;

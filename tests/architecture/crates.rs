@@ -14,7 +14,6 @@ const PURE: &[&str] = &[
     "monotonic",
     "proof",
     "receipt",
-    "directory",
     "volume",
     "index",
     "compose",

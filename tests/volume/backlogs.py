@@ -1,4 +1,4 @@
-"""A sync of more than one request can carry, on clusters that cannot stage its records or stop while they do."""
+"""A sync of more than one request can carry, on a cluster that stops while it stages the records."""
 
 import os
 from concurrent.futures import ThreadPoolExecutor
@@ -36,16 +36,4 @@ def a_backlog_is_committed_after_its_staging_has_timed_out() -> None:
         check_after_kill(it, copy, "before", "during", "after")
 
 
-def nodes_of_release_0_4_0_take_a_backlog() -> None:
-    if "SYNOD_RELEASED" not in os.environ:
-        tools.say("SKIPPED a backlog on old nodes: set SYNOD_RELEASED to the program of release 0.4.0")
-        return
-    with clusters.synod("--apps", 1, binary=os.environ["SYNOD_RELEASED"]) as old, guarded.machines(old) as machines:
-        it = Lab(old, machines)
-        copy = it.mount(*OPTIONS)
-        sync(copy, "first")
-        sync(copy, "second")
-        check_after_kill(it, copy, "first", "second")
-
-
-TESTS = [a_backlog_is_committed_after_its_staging_has_timed_out, nodes_of_release_0_4_0_take_a_backlog]
+TESTS = [a_backlog_is_committed_after_its_staging_has_timed_out]

@@ -117,36 +117,29 @@ def a_restored_backup_and_the_newer_files_both_outlast_the_collector() -> None:
         assert (copy.folder / "file").read_bytes() == contents("later")
 
 
-def guards_of_release_0_4_0_are_replaced_one_after_the_other() -> None:
+def guards_of_the_last_release_share_a_volume_and_replace_each_other() -> None:
     if "SYNOD_RELEASED" not in os.environ:
-        tools.say("SKIPPED the upgrade of guards: set SYNOD_RELEASED to the program of release 0.4.0")
+        tools.say("SKIPPED the upgrade of guards: set SYNOD_RELEASED to the program of the last release")
         return
-    with lab() as it:
-        old = shallow_copy(it)
-        old.machines = it.machines.released(os.environ["SYNOD_RELEASED"])
+    with lab() as new:
+        old = shallow_copy(new)
+        old.machines = new.machines.released(os.environ["SYNOD_RELEASED"])
         holder = old.mount(*EAGER)
         old.store(holder, "old", contents("old"))
-        root, number = until("the root", lambda: list(it.bucket.glob("*/*/*/root")))[0], old.snapshots()[-1]
-        standby = it.start(["sh", "-c", "echo mounted; exec cat"], "--health=127.0.0.1:0", *EAGER)
-        standby.says("standby")
+        for name, it in (("new", new), ("back", old)):
+            standby = it.start(["sh", "-c", "echo mounted; exec cat"], "--health=127.0.0.1:0", *EAGER)
+            standby.says("standby")
+            holder.stop()
+            standby.says("mounted")
+            it.store(standby, name, contents(name))
+            holder = standby
         holder.stop()
-        standby.says("mounted")
-        it.store(standby, "new", contents("new"))
-        until("the old root to be renamed", lambda: not root.exists())
-        old.start(["true"]).ends(125)
-        standby.stop()
-
-        before = objects(it.bucket)
-        old.start(["true"], "--no-wait").ends(125)
-        old.start(["true"], *ASKS, "--restore=bucket").ends(MISMATCH)
-        assert objects(it.bucket) == before
-        assert it.export() == {name: contents(name) for name in ("old", "new")}
-        assert it.export("--snapshot", number) == {"old": contents("old")}
+        assert new.export() == {name: contents(name) for name in ("old", "new", "back")}
 
 
 TESTS = [
     the_bucket_alone_gives_an_export_and_a_copy,
     unreadable_roots_stop_a_new_cluster_until_the_owner_signs,
     a_restored_backup_and_the_newer_files_both_outlast_the_collector,
-    guards_of_release_0_4_0_are_replaced_one_after_the_other,
+    guards_of_the_last_release_share_a_volume_and_replace_each_other,
 ]

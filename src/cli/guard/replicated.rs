@@ -8,7 +8,8 @@ use std::os::unix::process::CommandExt;
 use std::path::PathBuf;
 use std::time::Duration;
 use synod_command::output;
-use synod_guard::replicated::{self, CommitOn, Replication};
+use synod_guard::copy::{self, CommitOn, Replication};
+use synod_guard::failover;
 use synod_guard::{Failure, say};
 
 const LEASE_DEFAULT: Duration = Duration::from_secs(5);
@@ -58,7 +59,7 @@ pub(super) fn health_command() -> Command {
 pub(super) fn health(args: &ArgMatches) -> Result<u8, Failure> {
     let address = args.get_one::<String>("address").map_or("", String::as_str);
     let check: Vec<OsString> = all(args, "words");
-    match replicated::check_health(address) {
+    match copy::check_health(address) {
         Ok((text, _)) if text == "serving" && !check.is_empty() => {
             let why = std::process::Command::new(&check[0])
                 .args(&check[1..])
@@ -89,12 +90,12 @@ fn lease(text: &str) -> Result<Duration, String> {
 }
 
 pub(super) fn exec(args: &ArgMatches) -> Result<u8, Failure> {
-    replicated::exec(&all(args, "words"))
+    failover::exec(&all(args, "words"))
 }
 
 pub(super) fn run(args: &ArgMatches) -> Result<u8, Failure> {
     if let Some(dir) = args.get_one::<PathBuf>("dir") {
-        replicated::detach_stale(dir)?;
+        copy::detach_stale(dir)?;
     }
     let (options, volume) = (super::read(args)?, super::volume::read(args)?);
     let mut replication = read(args);
@@ -107,7 +108,7 @@ pub(super) fn run(args: &ArgMatches) -> Result<u8, Failure> {
         }
         replication.application = Some(synod_guard::application::set_up(text, &options.dir)?);
     }
-    synod_guard::volume::run(&options, &replication, volume)
+    failover::run(&options, &replication, volume)
 }
 
 fn read(args: &ArgMatches) -> Replication {

@@ -1,4 +1,4 @@
-//! The options of `synod guard` that need a volume of format 2.
+//! The options of `synod guard` for buckets, volume snapshots and tasks.
 
 use super::{path, text};
 use crate::args::{flag, switch};
@@ -21,10 +21,10 @@ pub(super) const TASKS: [&str; 3] = ["export", "snapshots", "delete"];
 pub(super) fn args() -> impl Iterator<Item = Arg> {
     let time = |name, help| flag(name, "DURATION", help).value_parser(duration);
     let count = |name, help| flag(name, "NUMBER", help).value_parser(count);
-    let others = ["program", "import", "export", "migrate"];
+    let others = ["program", "import", "export"];
     let args = [
         switch("resume-after-cold-start", "Let a running copy that finds its last write go on after a cold start, which is the default").hide(true),
-        switch("migrate", "Convert a volume of release 0.3.0. Guards of that release can then no longer open it").conflicts_with("export"),
+        switch("migrate", "Convert a volume of release 0.3.0, which is the default").hide(true),
         flag("bucket", "URL", "Keep the data at https://HOST/BUCKET[/PREFIX], at https://BUCKET.HOST[/PREFIX]?style=host or in a folder. The key is in SYNOD_GUARD_BUCKET_KEY_ID and SYNOD_GUARD_BUCKET_SECRET, and any session token in SYNOD_GUARD_BUCKET_TOKEN"),
         flag("from-bucket", "URL", "The bucket that --restore copies from, without changing it. --export and --snapshots read it without the cluster").conflicts_with("delete"),
         path("bucket-ca", "FILE", "Root certificates (PEM) for the bucket, instead of the public ones").requires("buckets"),
@@ -116,29 +116,11 @@ pub(super) fn read(args: &ArgMatches) -> anyhow::Result<VolumeOptions> {
         bucket.is_some() || from_bucket.is_none() || task.is_some(),
         "--from-bucket needs a place for the copy. Pass --bucket too"
     );
-    let needs = [
-        ("--bucket", bucket.is_some()),
-        ("--commit-on reply", commits_on(args, "reply")),
-        ("--compose", args.contains_id("compose")),
-        ("--restore", restore.is_some()),
-        (
-            "--keep-snapshots",
-            retention.recent.max(retention.daily) > Some(0),
-        ),
-        ("--snapshot", args.contains_id("snapshot")),
-        ("--snapshots", task == Some(Task::ListSnapshots)),
-        ("--delete", task == Some(Task::Delete)),
-    ];
     Ok(VolumeOptions {
-        needs_format_2: needs
-            .into_iter()
-            .find(|(_, is_given)| *is_given)
-            .map(|(name, _)| name),
         bucket,
         from_bucket,
         cache_bytes: args.get_one("cache-size").copied(),
         retention,
-        migrates: args.get_flag("migrate"),
         publishes: args.get_flag("publish"),
         approval_file: args.get_one("approval-file").cloned(),
         restore,

@@ -15,10 +15,10 @@ mod watch;
 
 pub use synod_compose::Application;
 
+use crate::copy::session::Session;
 use crate::failure::{Exit, Failure};
 use crate::processes;
 use crate::program::{self, Signals};
-use crate::replicated::session::Session;
 use anyhow::Context;
 use std::ffi::OsString;
 use std::fs;

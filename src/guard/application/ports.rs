@@ -4,9 +4,9 @@
 //! They have a thread of their own, so a busy guard delays no client and no closing.
 
 use super::report::Report;
+use crate::copy::status::{Readiness, Status};
 use crate::gate::{Gate, Mark};
 use crate::relay::{self, ACCEPT_PAUSE, CONNECTIONS_MAX, Permit};
-use crate::replicated::status::{Readiness, Status};
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};

@@ -1,7 +1,7 @@
 //! What the runner tells guard. The health port shows the reasons to everybody, so they quote only the measured file.
 
+use crate::copy::status::Readiness;
 use crate::failure::say;
-use crate::replicated::status::Readiness;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
 use std::{fs, io};

@@ -2,7 +2,7 @@
 //! gives up. It counts observations instead of time, so a freeze counts for nothing.
 
 use super::report::Report;
-use crate::replicated::status::Readiness;
+use crate::copy::status::Readiness;
 use std::collections::{BTreeMap, BTreeSet};
 use synod_compose::Port;
 

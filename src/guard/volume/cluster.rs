@@ -1,9 +1,9 @@
 //! The cluster and the guest agent, as the engine needs them. Requests are repeated until their outcome is known.
 
 use super::options::VolumeOptions;
+use crate::copy::own_name;
+use crate::copy::session::Session;
 use crate::failure::{Exit, Failure, say};
-use crate::replicated::session::Session;
-use crate::replicated::standbys::own_name;
 use bytes::Bytes;
 use futures_util::stream::{self, StreamExt};
 use rand_core::{OsRng, RngCore};
@@ -125,15 +125,16 @@ impl Nodes {
                     Err(synod_client::Error::Invalid(why))
                         if failures == 0 && lock(&self.history).is_none() =>
                     {
-                        self.session
-                            .stop(Exit::Failed.with(format!("--counter: {why}")));
-                        return Err(Error::Stopped);
+                        return Err(self
+                            .session
+                            .stop(Exit::Failed.with(format!("--counter: {why}"))));
                     }
                     Err(why) => why,
                 };
                 let (text, is_transient) = (why.to_string(), why.is_transient());
-                let paused = self.session.pause(&mut failures, text, is_transient).await;
-                paused.map_err(|_| Error::Stopped)?;
+                self.session
+                    .pause(&mut failures, text, is_transient)
+                    .await?;
             }
         })
     }
@@ -206,11 +207,6 @@ impl Nodes {
             .map(|it| Zeroizing::new(*it.expose()))
             .map_err(Failure::from);
         Ok(secret.inspect(|it| _ = lock(&self.secrets).insert(epoch, it.clone())))
-    }
-
-    fn stop(&self, why: Failure) -> Error {
-        self.session.stop(why);
-        Error::Stopped
     }
 
     /// Only a recovery gives a cluster another log.
@@ -373,12 +369,12 @@ impl Keys for Nodes {
     }
 
     fn secret(&self, epoch: Epoch) -> Result<Zeroizing<[u8; 32]>, Error> {
-        self.derive(epoch)?.map_err(|why| self.stop(why))
+        self.derive(epoch)?.map_err(|why| self.session.stop(why))
     }
 
     fn has_secret(&self, epoch: Epoch) -> Result<bool, Error> {
         match self.derive(epoch)? {
-            Err(why) if why.exit == Exit::Unavailable => Err(self.stop(why)),
+            Err(why) if why.exit == Exit::Unavailable => Err(self.session.stop(why)),
             other => Ok(other.is_ok()),
         }
     }

@@ -178,10 +178,8 @@ impl Committer {
             }
             Err(Setback::Changed | Setback::Damaged(_)) => reason,
             Err(Setback::Failed(why)) if why.exit == Exit::NeedsApproval => why.message,
-            Err(Setback::Failed(why)) => {
-                context.session.stop(why);
-                return Err(Error::Stopped);
-            }
+            Err(Setback::Full) => return Err(context.session.stop(Error::Full.into())),
+            Err(Setback::Failed(why)) => return Err(context.session.stop(why)),
         };
         context.session.status.set_blocked(Some(message.clone()));
         self.report(message);

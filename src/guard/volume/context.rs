@@ -1,4 +1,4 @@
-//! What all of format 2's threads share.
+//! What all threads of a volume share.
 
 use super::bucket::Packs;
 use super::cache::Cache;
@@ -8,10 +8,10 @@ use super::layout::Layout;
 use super::options::{BucketOptions, Location, Task, VolumeOptions};
 use super::original::Original;
 use super::wording;
+use crate::copy::Replication;
+use crate::copy::session::Session;
 use crate::failure::{Exit, Failure, say};
 use crate::options::Options;
-use crate::replicated::Replication;
-use crate::replicated::session::Session;
 use sha2::{Digest, Sha256};
 use std::collections::BTreeSet;
 use std::path::Path;
@@ -134,10 +134,8 @@ impl Context {
             key: self.session.key("holder"),
             ..Default::default()
         };
-        let found = self
-            .session
-            .block_on(self.session.call(EtcdMethod::Range, &request));
-        let found: pb::RangeResponse = found.map_err(|_| Error::Stopped)?;
+        let call = self.session.call(EtcdMethod::Range, &request);
+        let found: pb::RangeResponse = self.session.wait_for(call)?;
         Ok(!found.kvs.is_empty())
     }
 }

@@ -3,18 +3,16 @@
 use super::cluster::lock;
 use super::context::{Context, note};
 use super::filling::Setback;
-use super::migration;
 use super::running::Mounted;
+use crate::copy::Replication;
 use crate::failure::{Exit, Failure, say};
-use crate::replicated::Replication;
-use crate::replicated::engine::{Engine, Takeover};
 use std::cell::{Cell, RefCell};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 use synod_client::KeyEpoch;
 use synod_mount::CommitOn;
 use synod_mount::served::FsyncFolders;
-use synod_volume::{Error, Follower, Obstacle, PackId, Reading, recovery};
+use synod_volume::{Error, Follower, Obstacle, PackId, Reading, VolumeId, recovery};
 
 const FOLLOW_INTERVAL: Duration = Duration::from_secs(1);
 const RESTORE_INTERVAL: Duration = Duration::from_secs(3);
@@ -22,8 +20,9 @@ const RESTORE_INTERVAL: Duration = Duration::from_secs(3);
 const ATTEMPTS_MAX: usize = 10;
 const OTHER_BUCKET: &str = "this standby cannot take over, because its bucket has nothing of the volume. Pass the holder's --bucket.";
 
-pub(super) struct Format2 {
-    pub context: Arc<Context>,
+/// A volume that this copy does not hold yet. All its futures run on the main task, so none may block its thread.
+pub(crate) struct Engine {
+    pub(super) context: Arc<Context>,
     follower: Arc<Mutex<Follower>>,
     commit_on: CommitOn,
     fsync_folders: Option<FsyncFolders>,
@@ -34,7 +33,7 @@ pub(super) struct Format2 {
     refusal: RefCell<String>,
 }
 
-impl Format2 {
+impl Engine {
     pub(super) fn new(context: Context, replication: &Replication) -> Result<Self, Failure> {
         let (ports, saved) = (context.ports.clone(), context.disk.saved()?);
         context.session.status.set_unchecked(true);
@@ -59,16 +58,6 @@ impl Format2 {
             let reading = follower.read()?;
             let is_rolled_back = follower.obstacle(&reading) == Some(Obstacle::Rollback);
             Ok((reading, is_rolled_back))
-        })
-        .await
-    }
-
-    pub(super) async fn abandon_migration(&self, checked: Reading) -> Result<(), Failure> {
-        self.blocking(move |context, follower| {
-            match migration::abandon(context, follower, &checked) {
-                Err(Setback::Changed) => Ok(()),
-                other => other,
-            }
         })
         .await
     }
@@ -130,6 +119,7 @@ impl Format2 {
                     Ok(value) => return Ok(value),
                     Err(Setback::Failed(why)) => return Err(why),
                     Err(Setback::Damaged(pack)) => return Err(unreadable(&context, pack)),
+                    Err(Setback::Full) => return Err(Error::Full.into()),
                     Err(Setback::Changed) => {}
                 }
             }
@@ -153,10 +143,9 @@ fn unreadable(context: &Context, pack: PackId) -> Failure {
     }
 }
 
-impl Engine for Format2 {
-    type Running = Mounted;
-
-    async fn follow(&self) -> Failure {
+impl Engine {
+    /// Runs while this copy waits for the lease.
+    pub(crate) async fn follow(&self) -> Failure {
         let (session, mut was_standby) = (&self.context.session, false);
         loop {
             tokio::time::sleep(FOLLOW_INTERVAL).await;
@@ -200,7 +189,8 @@ impl Engine for Format2 {
         }
     }
 
-    async fn check_readiness(&self, awaited: &[PackId]) -> Result<(), Failure> {
+    /// Checks that this standby could serve in place of a holder whose bucket is stuck, and can read these packs.
+    pub(crate) async fn check_readiness(&self, awaited: &[PackId]) -> Result<(), Failure> {
         let volume = self.blocking(|context, follower| {
             let reading = follower.read()?;
             let obstacle = recovery::obstacle(context, follower, &reading)?;
@@ -210,11 +200,7 @@ impl Engine for Format2 {
         let volume = volume
             .await?
             .ok_or(Exit::NeedsApproval.with("it needs an approval"))?;
-        let packs = self.context.packs.as_ref().ok_or(Error::NeedsBucket)?;
-        let checked = packs.check_access(volume, awaited, self.context.settings.pack_bytes);
-        checked
-            .await
-            .map_err(|why| Exit::Unavailable.with(format!("its bucket has failed: {why}")))?;
+        self.check_bucket(volume, awaited).await?;
         // Only the holder could write a lost part of the index again.
         self.blocking(|_, follower| {
             let reading = follower.read()?;
@@ -223,7 +209,21 @@ impl Engine for Format2 {
         .await
     }
 
-    async fn take_over(&self) -> Result<Takeover<Mounted>, Failure> {
+    /// Checks that the bucket takes writes, and has these packs.
+    pub(crate) async fn check_bucket(
+        &self,
+        volume: VolumeId,
+        awaited: &[PackId],
+    ) -> Result<(), Failure> {
+        let packs = self.context.packs.as_ref().ok_or(Error::NeedsBucket)?;
+        let checked = packs.check_access(volume, awaited, self.context.settings.pack_bytes);
+        checked
+            .await
+            .map_err(|why| Exit::Unavailable.with(format!("its bucket has failed: {why}")))
+    }
+
+    /// Fences the other copies, loads the volume and mounts it. Returns `None` if this copy may not start now.
+    pub(crate) async fn take_over(&self) -> Result<Option<Mounted>, Failure> {
         let Context { session, dir, .. } = &*self.context;
         // A standby outlasts a missing pack, which may return.
         let waits = self.has_waited.get() || self.awaits_approval;
@@ -237,7 +237,7 @@ impl Engine for Format2 {
             Err(why) if !self.outlasts(&why) => return Err(why),
             Err(why) | Ok(Err(why)) => {
                 self.block(why);
-                return Ok(Takeover::Later);
+                return Ok(None);
             }
         };
         session.status.set_blocked(None);
@@ -253,6 +253,6 @@ impl Engine for Format2 {
             "{} is replicated: {kib} KiB, key epoch {epoch}, format 2",
             dir.display()
         ));
-        Ok(Takeover::Mounted(mounted))
+        Ok(Some(mounted))
     }
 }

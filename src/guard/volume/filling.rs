@@ -12,6 +12,8 @@ pub(super) enum Setback {
     Changed,
     /// The bucket lacks a part of the index, perhaps only for a moment.
     Damaged(PackId),
+    /// The application's quota is full.
+    Full,
     Failed(Failure),
 }
 
@@ -35,6 +37,7 @@ impl From<Error> for Setback {
         match why {
             Error::Changed | Error::Behind => Self::Changed,
             Error::Damaged(pack) => Self::Damaged(pack),
+            Error::Full => Self::Full,
             other => Self::Failed(other.into()),
         }
     }

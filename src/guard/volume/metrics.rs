@@ -2,7 +2,7 @@
 
 use super::committer::Progress;
 use super::context::Context;
-use crate::replicated::status::Metric;
+use crate::copy::status::Metric;
 use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};

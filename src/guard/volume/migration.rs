@@ -1,48 +1,59 @@
-//! Converts a directory of format 1. The counter names the old records until one write makes it name the complete new
-//! volume, so a kill at any step leaves one of the two whole. A guard of release 0.3.0 cannot parse the new note, and
+//! Converts a volume of format 1. The counter names the old records until one write makes it name the complete new
+//! volume, so a kill at any step leaves one of the two whole. A guard that serves format 1 cannot parse the new note, and
 //! ends before it writes anything.
 
 use super::context::Context;
 use super::filling::{Setback, fill};
-use crate::failure::say;
-use crate::replicated::format1::failure as failed;
-use crate::replicated::storage::Namespace;
+use crate::failure::{Exit, say};
+use crate::migrate::{self, Head};
 use bytes::Bytes;
 use synod_client::{EtcdError, EtcdMethod};
-use synod_directory::Directory;
 use synod_etcd::pb;
 use synod_mount::served;
 use synod_volume::recovery::Claimed;
 use synod_volume::{Error, Follower, Reading};
 
-/// The caller has checked format 1's approvals.
-pub(super) fn migrate(context: &Context, follower: &mut Follower) -> Result<Claimed, Setback> {
-    let storage = Box::new(Namespace::new(&context.session, Default::default()));
-    let empty = synod_mount::empty_like(&context.dir)?;
-    let mut old = Directory::claim(storage, empty).map_err(failed)?;
-    let claimed = follower.read()?;
-    // So the reading is this copy's claim, and not that of another which has written since.
-    old.confirm().map_err(failed)?;
-    say("migrating the volume to format 2");
-    let (mut writer, mut volume) = follower.migrate(&claimed)?;
-    volume.borrow_mut().tick(context.ports.keys.now_s());
-    let tree = old.tree().map_err(failed)?;
-    fill(&mut writer, &mut volume, |it| served::import_tree(tree, it))?;
-    say("the volume has format 2. Guards of release 0.3.0 can no longer open it");
-    Ok((writer, volume))
-}
-
-/// Gives back the space that a killed migration has taken, unless a copy is running. Call it only after format 1 has
-/// checked the start, because the write counts as accepting the cluster's history.
-pub(super) fn abandon(
+/// Converts the volume that the counter in `reading` names. The download comes before the first write, because a copy
+/// that cannot start must leave the volume as it is.
+pub(super) fn migrate(
     context: &Context,
     follower: &Follower,
-    checked: &Reading,
-) -> Result<(), Setback> {
-    if checked.is_format_1() && !context.ports.cluster.list()?.is_empty() && !context.is_held()? {
-        follower.migrate(checked)?.0.abandon()?;
+    reading: &Reading,
+) -> Result<Claimed, Setback> {
+    let session = &context.session;
+    let counter = reading.counter.as_ref();
+    let head = counter.and_then(|it| Head::parse(&it.note, it.digest));
+    let head = head.ok_or(Setback::Changed)?;
+    // This read follows `reading`, so it fails for every loss in that history which the owner has not approved.
+    let approved = session.wait_for(async { Ok(session.client.read(&session.counter).await) })?;
+    if let Err(synod_client::Error::Interrupted(found)) = approved {
+        let why = format!("{found}. Start guard again to get the message to approve.");
+        return Err(Exit::Unavailable.with(why).into());
     }
-    Ok(())
+    approved.map_err(crate::failure::Failure::from)?;
+    let tree = session.wait_for(async { Ok(migrate::download(session, head).await) })?;
+    let tree = tree?.ok_or(Setback::Changed)?;
+    say("migrating the volume to format 2");
+    let (mut writer, mut volume) = follower.migrate(reading)?;
+    volume.borrow_mut().tick(context.ports.keys.now_s());
+    let filled = fill(&mut writer, &mut volume, |target| {
+        match (head.next, &context.import) {
+            (0, Some(plain)) => served::import(plain, target),
+            (0, None) => served::create_root(&context.dir, target),
+            _ => tree.copy_to(target),
+        }
+    });
+    if let Err(Setback::Full) = filled {
+        let mib = (4 * tree.bytes()).div_ceil(1 << 20) + 5;
+        let why = format!(
+            "the quota has no room to convert this volume of format 1, so its files stay as they are. Have the quota \
+             raised until the volume has {mib} MiB, or pass --bucket."
+        );
+        return Err(Exit::Failed.with(why).into());
+    }
+    filled?;
+    say("the volume has format 2. Guards of release 0.3.0 can no longer open it");
+    Ok((writer, volume))
 }
 
 fn call<R: prost::Message + Default>(

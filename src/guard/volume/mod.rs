@@ -1,4 +1,5 @@
-//! `synod guard` on a volume of format 2. `docs/design/volume.md` describes the design.
+//! Connects the storage engine to the cluster, the bucket, the disk and the mount. `docs/design/volume.md` describes the
+//! design.
 
 mod bucket;
 mod cache;
@@ -16,11 +17,11 @@ mod layout;
 mod losses;
 mod metrics;
 mod migration;
-mod offline;
+pub(crate) mod offline;
 mod options;
 mod original;
 mod outages;
-mod requested;
+pub(crate) mod requested;
 mod running;
 mod stalls;
 mod start;
@@ -29,148 +30,94 @@ mod wording;
 
 pub use options::{BucketOptions, Location, RetentionOptions, Source, Task, VolumeOptions};
 
+pub(crate) use engine::Engine;
+pub(crate) use running::Mounted;
+
+use crate::copy::Replication;
+use crate::copy::session::Session;
 use crate::failure::{Exit, Failure, say};
+use crate::migrate;
 use crate::options::Options;
-use crate::program::Signals;
-use crate::replicated::session::Session;
-use crate::replicated::supervisor::{interruptible, supervise};
-use crate::replicated::{self, Replication, format1};
 use context::{Context, has_format_2};
-use engine::Format2;
-use std::ops::ControlFlow;
 use std::sync::Arc;
 
-/// Runs the program or the task in the directory's format, and returns the exit code. Call
-/// [`replicated::detach_stale`] before anything opens the directory.
-pub fn run(
-    options: &Options,
-    replication: &Replication,
-    mut volume: VolumeOptions,
-) -> Result<u8, Failure> {
-    if volume.from_bucket.is_some() && volume.task.is_none() && volume.restore.is_none() {
-        say("warning: --from-bucket is ignored without --restore, --export or --snapshots");
-    }
-    if let Some(bucket) = volume
-        .from_bucket
-        .as_ref()
-        .filter(|_| volume.task.is_some())
-    {
-        return offline::run(options, &volume, bucket).map(|()| 0);
-    }
-    replicated::serve(options, replication, async |session, signals| {
-        if let Some(application) = &replication.application
-            && let ControlFlow::Break(code) =
-                crate::application::prepare(application, session, signals).await?
-        {
-            return Ok(code);
-        }
-        if volume.task.is_none() && replication.health.is_some() {
-            volume.restore = session
-                .status
-                .control
-                .take_restore(&session.disk)
-                .or(volume.restore);
-        }
-        let engine = interruptible(
-            session,
-            signals,
-            choose(session, options, replication, volume),
-        );
-        match engine.await? {
-            ControlFlow::Break(code) => Ok(code),
-            ControlFlow::Continue(None) => {
-                format1::run(session, options, replication, signals).await
-            }
-            ControlFlow::Continue(Some(engine)) => tokio::select! {
-                result = Box::pin(run_format_2(&engine, options, replication, signals)) => result,
-                never = Box::pin(requested::end_wait(&engine)) => match never {},
-            },
-        }
-    })
-}
-
-async fn run_format_2(
-    engine: &Format2,
-    options: &Options,
-    replication: &Replication,
-    signals: &mut Signals,
-) -> Result<u8, Failure> {
-    let session = &engine.context.session;
-    let is_task = engine.context.options.task.is_some();
-    let restores = engine.context.options.restore.is_some() && !is_task;
-    if !is_task {
-        session
-            .status
-            .control
-            .allow_restores(session.disk.try_clone()?, restores);
-    }
-    let begin = async {
-        match restores && replication.health.is_some() {
-            true => engine.begin_visibly(replication.waits).await,
-            false => engine.begin(replication.waits).await,
-        }
-    };
-    let begun = interruptible(session, signals, begin).await;
-    if let Some(packs) = engine.context.packs.as_ref().filter(|_| is_task) {
-        packs.cache.discard();
-    }
-    match begun? {
-        ControlFlow::Break(code) => Ok(code),
-        ControlFlow::Continue(()) if is_task => Ok(0),
-        ControlFlow::Continue(()) => {
-            supervise(engine, session, options, replication, signals).await
-        }
-    }
-}
-
-/// `None` stands for format 1.
-async fn choose(
+/// Checks the format of the volume. Returns `None` after the export of a volume of format 1, which needs no engine.
+pub(crate) async fn open(
     session: &Arc<Session>,
     options: &Options,
     replication: &Replication,
     volume: VolumeOptions,
-) -> Result<Option<Format2>, Failure> {
-    let engine = Format2::new(
-        Context::new(session, options, replication, volume)?,
-        replication,
-    )?;
-    let wanted = &engine.context.options;
-    let advice = if engine.context.nodes.is_supported().await? {
-        let (reading, is_rolled_back) = engine.look().await?;
-        let converts = wanted.migrates || wanted.task == Some(Task::Delete);
-        if is_rolled_back || reading.counter.as_ref().is_none_or(has_format_2) {
-            return Ok(Some(engine));
-        }
-        if reading.is_local() {
-            return match replication.import {
-                Some(_) => Ok(Some(engine)),
-                None => Err(engine.context.refuse_local(conversion::LOCAL_COUNTER)),
-            };
-        }
-        if converts && reading.is_format_1() {
-            if wanted.migrates {
-                replicated::counter::check(session, options).await?;
-            }
-            return Ok(Some(engine));
-        }
-        if wanted.task.is_none() && wanted.needs_format_2.is_none() {
-            replicated::counter::check(session, options).await?;
-            engine.abandon_migration(reading).await?;
-        }
-        "Stop all guards of release 0.3.0, and start this one with --migrate"
-    } else if engine.context.disk.saved()?.is_some() {
-        return Err(Exit::Mismatch.with(
-            "the cluster was ROLLED BACK to before feature level 4. Upgrade it again, so that this copy can store its data.",
+) -> Result<Option<Engine>, Failure> {
+    let context = Context::new(session, options, replication, volume)?;
+    let engine = Engine::new(context, replication)?;
+    if !engine.context.nodes.is_supported().await? {
+        return Err(Exit::Unavailable.with(
+            "the cluster is below feature level 4, which volumes need. Upgrade its nodes. If it had that level, it was \
+             rolled back or restored.",
         ));
-    } else if wanted.migrates {
-        return Err(Exit::Failed.with(
-            "--migrate needs a cluster at feature level 4. Upgrade it as docs/upgrade.md describes.",
-        ));
-    } else {
-        "Upgrade the cluster to feature level 4, and pass --migrate if the volume exists"
-    };
-    if let Some(option) = wanted.needs_format_2 {
-        return Err(Exit::Failed.with(format!("{option} needs a volume of format 2. {advice}.")));
     }
-    Ok(None)
+    let (reading, is_rolled_back) = engine.look().await?;
+    if is_rolled_back || reading.counter.as_ref().is_none_or(has_format_2) {
+        return Ok(Some(engine));
+    }
+    if reading.is_local() {
+        return match replication.import {
+            Some(_) => Ok(Some(engine)),
+            None => Err(engine.context.refuse_local(conversion::LOCAL_COUNTER)),
+        };
+    }
+    if !reading.is_format_1() {
+        return Err(Exit::Failed.with(format!(
+            "counter {} is not that of a volume, or a newer guard has written it. Check --counter and guard's release.",
+            options.counter
+        )));
+    }
+    match engine.context.options.task {
+        Some(Task::Delete) => {}
+        Some(Task::Export(None)) => return export_format_1(session, options).await.map(|()| None),
+        Some(Task::Export(Some(_)) | Task::ListSnapshots) => {
+            return Err(Exit::Failed.with("this volume has format 1, and so no snapshots."));
+        }
+        None => drop(migrate::check(session, options).await?),
+    }
+    Ok(Some(engine))
+}
+
+async fn export_format_1(session: &Session, options: &Options) -> Result<(), Failure> {
+    let head = migrate::check(session, options).await?;
+    if head.next == 0 {
+        return Err(tasks::unknown(&options.counter));
+    }
+    let tree = migrate::download(session, head).await?;
+    migrate::export(&tree.ok_or(synod_volume::Error::Changed)?, &options.dir)?;
+    say(&format!(
+        "exported the files to {}, unencrypted",
+        options.dir.display()
+    ));
+    Ok(())
+}
+
+impl Engine {
+    /// Carries out the task, or checks a start before it waits for the lease. Returns whether a program is to run.
+    pub(crate) async fn prepare(&self, replication: &Replication) -> Result<bool, Failure> {
+        let (session, options) = (&self.context.session, &self.context.options);
+        if options.task.is_some() {
+            return self.begin(replication.waits).await.map(|()| false);
+        }
+        let restores = options.restore.is_some();
+        let control = &session.status.control;
+        control.allow_restores(session.disk.try_clone()?, restores);
+        match restores && replication.health.is_some() {
+            true => self.begin_visibly(replication.waits).await?,
+            false => self.begin(replication.waits).await?,
+        }
+        Ok(true)
+    }
+
+    /// Removes the temporary cache of a task.
+    pub(crate) fn clean_up(&self) {
+        if let (Some(packs), Some(_)) = (&self.context.packs, self.context.options.task) {
+            packs.cache.discard();
+        }
+    }
 }

@@ -4,9 +4,9 @@ use super::cluster::{self, KEY_DOMAIN, lock};
 use super::context::{is_missing_folder, open_original, settings};
 use super::options::{BucketOptions, Task, VolumeOptions};
 use super::{tasks, wording};
+use crate::copy;
 use crate::failure::{Exit, Failure, say};
 use crate::options::Options;
-use crate::replicated;
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
 use synod_agent::Agent;
@@ -71,7 +71,7 @@ impl Keys for AgentKeys {
     }
 }
 
-pub(super) fn run(
+pub(crate) fn run(
     options: &Options,
     volume: &VolumeOptions,
     bucket: &BucketOptions,
@@ -81,7 +81,7 @@ pub(super) fn run(
         Some(Task::ListSnapshots | Task::Delete) | None => None,
     };
     if export.is_some() {
-        replicated::require_empty(&options.dir, false)?;
+        copy::require_empty(&options.dir, false)?;
     }
     let runtime = tokio::runtime::Runtime::new()?;
     let _entered = runtime.enter();

@@ -1,4 +1,4 @@
-//! The options of format 2.
+//! The options of a volume.
 
 use std::path::PathBuf;
 use synod_bucket::Credentials;
@@ -12,15 +12,12 @@ pub struct VolumeOptions {
     pub from_bucket: Option<BucketOptions>,
     pub cache_bytes: Option<u64>,
     pub retention: RetentionOptions,
-    pub migrates: bool,
     pub publishes: bool,
     /// A running copy reads it again while it waits for an approval.
     pub approval_file: Option<PathBuf>,
     pub restore: Option<Source>,
     /// What to do instead of running a program.
     pub task: Option<Task>,
-    /// An option that was given, and that format 1 cannot serve.
-    pub needs_format_2: Option<&'static str>,
 }
 
 pub struct BucketOptions {

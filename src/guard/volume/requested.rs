@@ -1,7 +1,7 @@
 //! Ends the wait of a copy that has stopped for a requested restore.
 
 use super::context::note;
-use super::engine::Format2;
+use super::engine::Engine;
 use crate::failure::say;
 use std::convert::Infallible;
 use std::time::{Duration, Instant};
@@ -11,7 +11,7 @@ const POLL: Duration = Duration::from_secs(1);
 const WAIT_MAX: Duration = Duration::from_secs(15 * 60);
 
 /// Starts guard again without the restore, once another copy has carried it out, or nobody has approved it.
-pub(super) async fn end_wait(engine: &Format2) -> Infallible {
+pub(crate) async fn end_wait(engine: &Engine) -> Infallible {
     let (status, began, mut first) = (&engine.context.session.status, Instant::now(), None);
     while status.control.is_restoring() {
         if status.is_waiting()

@@ -7,9 +7,8 @@ use super::lag::BucketLag;
 use super::metrics::{self, Findings};
 use super::stalls;
 use super::wording;
+use crate::copy::own_name;
 use crate::failure::{Exit, Failure, say};
-use crate::replicated::engine::Running;
-use crate::replicated::standbys::own_name;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -19,7 +18,7 @@ use synod_mount::CommitOn;
 use synod_mount::served::{FsyncFolders, Mount, Served};
 use synod_volume::recovery::Claimed;
 use synod_volume::upkeep::{self, Audit, Scrub};
-use synod_volume::{Access, Bucket, Error, Volume};
+use synod_volume::{Access, Bucket, Error, Volume, VolumeId};
 
 const TICK: Duration = Duration::from_secs(1);
 const CHECK_INTERVAL: Duration = Duration::from_secs(60);
@@ -106,32 +105,34 @@ impl Drop for Mounted {
     }
 }
 
-impl Running for Mounted {
-    async fn confirm(&self) -> Result<(), Failure> {
-        let mut confirmed = self.progress.confirmed.subscribe();
-        let number = self.progress.asked.fetch_add(1, Ordering::SeqCst) + 1;
+impl Mounted {
+    /// Commits, and returns once that has succeeded. The committer ends the run if it finds a successor instead.
+    pub(crate) fn confirm(&self) -> impl Future<Output = ()> + use<> {
+        let progress = Arc::clone(&self.progress);
+        let number = progress.asked.fetch_add(1, Ordering::SeqCst) + 1;
+        self.probe();
+        async move {
+            // The sender is in `progress`.
+            let mut confirmed = progress.confirmed.subscribe();
+            let _ = confirmed.wait_for(|it| *it >= number).await;
+        }
+    }
+
+    pub(crate) fn volume_id(&self) -> VolumeId {
+        self.served.with(|it| it.id())
+    }
+
+    /// Like [`Self::confirm`], but it does not wait.
+    pub(crate) fn probe(&self) {
         self.served.with(Volume::refresh);
-        // The sender is in `self`.
-        let _ = confirmed.wait_for(|it| *it >= number).await;
-        Ok(())
     }
 
-    /// The committer ends the run if its write finds a successor.
-    async fn is_superseded(&self) -> Result<(), Failure> {
-        self.served.with(Volume::refresh);
-        Ok(())
-    }
-
-    async fn maintain(&self) -> Failure {
-        self.context.session.stopped().await
-    }
-
-    async fn finish(&self) -> Result<(), Failure> {
+    /// Commits everything, after the program has ended.
+    pub(crate) async fn finish(&self) {
         let mut finished = self.progress.finished.subscribe();
         self.progress.is_finishing.store(true, Ordering::SeqCst);
         self.served.with(Volume::refresh);
         let _ = finished.wait_for(|it| *it).await;
-        Ok(())
     }
 }
 

@@ -20,7 +20,6 @@ impl Context {
             restore: self.options.restore,
             from_bucket: self.original.as_ref().map(|it| it as &dyn Bucket),
             imports: self.import.is_some(),
-            migrates: self.options.migrates,
         }
     }
 
@@ -134,7 +133,7 @@ impl Host for Context {
             (Some(plain), reading) if reading.is_local() => {
                 conversion::convert(self, follower, &reading, plain)
             }
-            _ => migration::migrate(self, follower),
+            (_, reading) => migration::migrate(self, follower, &reading),
         }
     }
 }

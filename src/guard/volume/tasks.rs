@@ -50,22 +50,15 @@ impl Context {
         match note(reading) {
             Some(found) if found.state == State::Deleted => Err(deleted().into()),
             Some(found) if found.head.next > 0 => Ok(reading),
-            _ => Err(self.unknown().into()),
+            _ => Err(unknown(&self.session.counter).into()),
         }
-    }
-
-    fn unknown(&self) -> Failure {
-        let name = &self.session.counter;
-        Exit::Mismatch.with(format!(
-            "this application has no volume {name}. Check --counter."
-        ))
     }
 
     /// A further run completes one that was interrupted.
     fn delete(&self, follower: &mut Follower, reading: &Reading) -> Result<(), Setback> {
         let volume = match note(reading) {
             Some(found) if found.state == State::Deleted => found.volume,
-            None if !reading.is_format_1() => return Err(self.unknown().into()),
+            None if !reading.is_format_1() => return Err(unknown(&self.session.counter).into()),
             _ => {
                 if self.is_held()? {
                     return Err(Exit::Forked
@@ -109,6 +102,12 @@ impl Context {
         }
         Ok(())
     }
+}
+
+pub(super) fn unknown(name: &str) -> Failure {
+    Exit::Mismatch.with(format!(
+        "this application has no volume {name}. Check --counter."
+    ))
 }
 
 pub(super) fn list_snapshots(volume: &Volume) -> Result<(), Failure> {

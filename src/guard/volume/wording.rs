@@ -57,7 +57,7 @@ let hint = if count == 0 && has_bucket { "On a new cluster, use --restore bucket
         }
         Reason::Importing => "an import into this volume has not finished. Repeat it with --import, or pass another --counter.".to_owned(),
         Reason::Deleted => DELETED.to_owned(),
-        Reason::OtherFormat => "another guard has created this counter for a local directory, or for a volume of format 1. Start guard again.".to_owned(),
+        Reason::OtherFormat => "another guard has created this counter for a local directory. Start guard again.".to_owned(),
     };
     if matches!(question.reason, Reason::Obstacle(Obstacle::ColdStart))
         && question.reading.counter.is_none()

@@ -8,6 +8,10 @@ use synod_volume::{BLOCK_BYTES, Ino, Inode, Kind, Time};
 
 const SECOND_NS: i128 = 1_000_000_000;
 
+pub(super) fn permissions(mode: u32) -> u16 {
+    (mode & 0o7777) as u16
+}
+
 pub(super) fn now() -> Time {
     time(TimeOrNow::Now)
 }

@@ -2,13 +2,13 @@
 
 use super::caller::Process;
 use super::convert;
+use super::convert::permissions;
 use super::fetches::Wanted;
 use super::queue::{Call, Served};
 use super::reads::Reads;
 use super::replies::answer;
 use super::state::{Handle, SPARE_BYTES, State, Write};
 use super::writes::Writes;
-use crate::attributes::permissions;
 use bytes::Bytes;
 use fuser::{
     BsdFileFlags, Errno, FileHandle, FopenFlags, INodeNo, InitFlags, KernelConfig, LockOwner,

@@ -1,7 +1,7 @@
-//! Fills an empty volume from a plain directory, or from a directory of format 1. Contents pass through in small pieces.
+//! Fills an empty volume from a plain directory. Contents pass through in small pieces.
 
 use super::convert;
-use crate::attributes::permissions;
+use super::convert::permissions;
 use bytes::Bytes;
 use rustix::fs::SeekFrom;
 use rustix::io::Errno;
@@ -11,7 +11,6 @@ use std::io;
 use std::os::unix::ffi::OsStrExt;
 use std::os::unix::fs::{FileExt, MetadataExt};
 use std::path::{Path, PathBuf};
-use synod_directory as old;
 use synod_volume::{Change, Ino, Inode, Kind, ROOT, Time, Tree, WRITE_BYTES_MAX, files};
 
 /// They belong to the disk and to guard.
@@ -155,64 +154,13 @@ fn copy_attributes(path: &Path, ino: Ino, target: &mut dyn Target) -> io::Result
     Ok(())
 }
 
-/// Copies every file of a directory of format 1.
-pub fn import_tree(tree: &old::Tree, target: &mut dyn Target) -> io::Result<()> {
-    add_root(target, old_inode(tree, old::ROOT)?)?;
-    let (mut copied, mut unread) = (BTreeMap::new(), vec![(old::ROOT, ROOT)]);
-    while let Some((old_parent, parent)) = unread.pop() {
-        for (name, old) in tree.entries(old_parent) {
-            let inode = old_inode(tree, old)?;
-            let ino = add_name(target, (parent, name), copied.get(&old).copied(), inode)?;
-            match inode.kind {
-                _ if copied.insert(old, ino).is_some() => {}
-                Kind::Directory => unread.push((old, ino)),
-                Kind::Symlink => {
-                    let text = tree.read(old, 0, inode.size).map_err(io::Error::other)?;
-                    target.submit(vec![files::symlink_change(ino, &text)])?;
-                }
-                Kind::File | Kind::Socket | Kind::Pipe => {
-                    let writes = tree
-                        .extents(old)
-                        .map(|(at, data)| Change::Write(ino, at, data.clone()));
-                    for piece in
-                        Vec::from_iter(writes).chunks((PIECE_BYTES / old::BLOCK_BYTES) as usize)
-                    {
-                        target.submit(piece.to_vec())?;
-                    }
-                }
-            }
-        }
-    }
-    Ok(())
-}
-
-fn old_inode(tree: &old::Tree, ino: old::Ino) -> io::Result<Inode> {
-    let inode = tree.inode(ino).map_err(io::Error::other)?;
-    let time = convert::from_nanoseconds(inode.attributes.modified_ns.into());
-    Ok(Inode {
-        kind: match inode.kind {
-            old::Kind::File => Kind::File,
-            old::Kind::Directory => Kind::Directory,
-            old::Kind::Symlink => Kind::Symlink,
-        },
-        mode: inode.attributes.mode,
-        uid: inode.attributes.uid,
-        gid: inode.attributes.gid,
-        links: 0,
-        size: inode.size,
-        allocated_bytes: 0,
-        accessed: time,
-        modified: time,
-        changed: time,
-    })
-}
-
-fn add_root(target: &mut dyn Target, inode: Inode) -> io::Result<()> {
+/// Creates the top directory.
+pub fn add_root(target: &mut dyn Target, inode: Inode) -> io::Result<()> {
     target.submit(vec![Change::Inode(ROOT, Some(Inode { links: 2, ..inode }))])
 }
 
 /// Names the inode that is `known`, or else a new one. Unlike a file operation, it leaves all times alone.
-fn add_name(
+pub fn add_name(
     target: &mut dyn Target,
     (parent, name): (Ino, &[u8]),
     known: Option<Ino>,

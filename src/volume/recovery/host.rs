@@ -49,7 +49,6 @@ pub struct Request<'a> {
     /// The bucket that `restore` reads, if it is not the volume's own.
     pub from_bucket: Option<&'a dyn Bucket>,
     pub imports: bool,
-    pub migrates: bool,
 }
 
 /// What `--restore` names.
@@ -85,7 +84,7 @@ pub enum Reason {
     NoSnapshot(u64, Vec<Snapshot>),
     Importing,
     Deleted,
-    /// Another guard has just created the counter for a local directory, or for a volume of format 1.
+    /// Another guard has just created the counter for a local directory.
     OtherFormat,
 }
 

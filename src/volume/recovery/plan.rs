@@ -159,10 +159,7 @@ impl Planner<'_> {
     }
 
     fn may_migrate(&self) -> bool {
-        match self.reading.is_local() {
-            true => self.request.imports,
-            false => self.request.migrates,
-        }
+        self.request.imports || !self.reading.is_local()
     }
 
     fn obstacle(&self) -> Option<Obstacle> {

@@ -4,6 +4,7 @@
 
 mod backlogs;
 mod disks;
+mod failover;
 mod files;
 mod host;
 mod lab;
@@ -39,6 +40,15 @@ fn search(seeds: Range<u64>, prepare: fn(&mut World, u64)) -> Events {
     }
     println!("{events:?}");
     events
+}
+
+#[allow(clippy::disallowed_methods, reason = "the caller chooses the seeds")]
+fn first_long_seed(default: u64) -> u64 {
+    let first = std::env::var("SYNOD_TEST_SEED").map_or(default, |it| {
+        it.parse().expect("SYNOD_TEST_SEED must be a number")
+    });
+    writeln!(std::io::stderr(), "simulated volumes: seeds from {first}").unwrap();
+    first
 }
 
 fn assert_happened(events: &Events, expected: &[&str]) {
@@ -99,13 +109,9 @@ fn seeds_that_have_failed_destroy_no_data() {
 
 #[test]
 #[ignore = ".ci/full volume-simulated"]
-#[allow(clippy::disallowed_methods, reason = "the caller chooses the seeds")]
 fn many_seeds_destroy_no_data() {
-    let first = std::env::var("SYNOD_TEST_SEED").map_or(SHORT_SEEDS.end, |it| {
-        it.parse().expect("SYNOD_TEST_SEED must be a number")
-    });
+    let first = first_long_seed(SHORT_SEEDS.end);
     let seeds = first..first + LONG_SEEDS;
-    writeln!(std::io::stderr(), "simulated volumes: seeds {seeds:?}").unwrap();
     let events = search(seeds, |world, seed| {
         if seed % 3 != 0 {
             world.split_records(seed % 5 != 0);

@@ -255,25 +255,6 @@ fn a_restart_remembers_a_rollback_until_the_owner_approves() {
 }
 
 #[test]
-fn a_lease_that_returns_counts_only_after_the_counter_is_confirmed() {
-    let mut lease = LeaseState::new(5_000);
-    assert_eq!(lease.standing(0), Standing::Lapsed);
-    lease.taken(100);
-    let Standing::Unconfirmed(first) = lease.standing(200) else {
-        panic!()
-    };
-    lease.confirmed(first);
-    assert_eq!(lease.standing(5_099), Standing::Valid(5_100));
-    assert_eq!(lease.standing(5_100), Standing::Lapsed);
-    lease.renewed(6_000);
-    assert_eq!(lease.standing(6_001), Standing::Valid(11_000));
-    lease.lost();
-    lease.taken(7_000);
-    lease.confirmed(first);
-    assert!(matches!(lease.standing(7_001), Standing::Unconfirmed(_)));
-}
-
-#[test]
 fn snapshots_in_the_cluster_give_way_to_growth() {
     let retention = Retention {
         interval_s: 1,

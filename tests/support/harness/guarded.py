@@ -110,7 +110,7 @@ class Machines:
         return other
 
     def released(self, binary: object) -> "Machines":
-        """The same machines with an earlier release, which needs `--replicate` and does not know `any`."""
+        """The same machines with release 0.5.0, which needs `--replicate` and does not know `any`."""
         other = self.running(binary)
         at = self.flags.index("--max-cold-starts")
         other.flags = [*self.flags[:at], *self.flags[at + 2 :], "--replicate"]

@@ -2,12 +2,12 @@
 
 use super::{Outcome, SPARE_BYTES, State, Submitted, Truncation};
 use crate::served::caller::Process;
+use crate::served::commit_on::CommitOn;
 use crate::served::convert::now;
-use crate::volume::CommitOn;
+use crate::served::sqlite;
 use bytes::Bytes;
 use fuser::{FileAttr, FopenFlags, Notifier};
 use rustix::fs::OFlags;
-use synod_directory::sqlite;
 use synod_volume::files::{self, Allocation, New, Update};
 use synod_volume::{Ino, Inode, Read};
 

@@ -1,9 +1,9 @@
 //! The calls that find, add and move names.
 
 use super::{Listing, Node, Outcome, State};
+use crate::served::sqlite;
 use bytes::Bytes;
 use fuser::{FileAttr, INodeNo};
-use synod_directory::sqlite;
 use synod_volume::files::{self, New, Rename};
 use synod_volume::{Change, Ino, Kind, ROOT};
 

@@ -1,0 +1,156 @@
+//! What one running copy of a volume has besides its storage: its session with the cluster, its status, and the servers
+//! and reports that show this status.
+
+mod control;
+mod cover;
+mod health;
+mod reports;
+pub(crate) mod session;
+pub(crate) mod status;
+
+pub use health::check as check_health;
+pub(crate) use reports::{own_name, plain_name};
+pub use synod_mount::{CommitOn, detach_stale};
+
+use super::failure::{Exit, Failure, say};
+use super::gate::{Gate, Publisher};
+use super::options::Options;
+use super::processes;
+use super::program::{self, Signals};
+use session::Session;
+use status::Status;
+use std::fs::File;
+use std::net::SocketAddr;
+use std::os::unix::process::CommandExt;
+use std::path::{Path, PathBuf};
+use std::process::Command;
+use std::sync::Arc;
+use std::time::Duration;
+use synod_compose::Application;
+
+/// Entries that may be beneath the mount. Guard keeps its own files in the second.
+const IGNORED: [&str; 2] = ["lost+found", ".synod"];
+
+pub struct Replication {
+    pub import: Option<PathBuf>,
+    pub exports: bool,
+    /// No program runs, and `--dir` is not used.
+    pub ignores_dir: bool,
+    pub lease: Duration,
+    pub waits: bool,
+    pub commit_on: CommitOn,
+    /// `--commit-on reply`: the program's output waits for the commits, and its calls do not.
+    pub holds_output: bool,
+    pub health: Option<SocketAddr>,
+    /// Each copy reports its host name and its state to the cluster's operators.
+    pub publishes: bool,
+    /// What `--compose` describes. The program is then its runner.
+    pub application: Option<Application>,
+}
+
+/// Checks the directory, starts the health server, connects, and leaves the rest to `work`.
+pub(crate) fn serve(
+    options: &Options,
+    replication: &Replication,
+    work: impl AsyncFnOnce(&Arc<Session>, &mut Signals) -> Result<u8, Failure>,
+) -> Result<u8, Failure> {
+    let dir = &options.dir;
+    let mounts = !replication.exports && !replication.ignores_dir;
+    if mounts {
+        synod_mount::probe(dir)?;
+        if !processes::are_visible() {
+            return Err(Exit::Failed.with(
+                "/proc belongs to another pid namespace, so guard could not stop its program after a failover. Mount a \
+                 new /proc.",
+            ));
+        }
+    }
+    let import = replication.import.as_ref();
+    let imports_in_place = import.and_then(|it| it.canonicalize().ok()).as_ref() == Some(dir);
+    if !replication.ignores_dir {
+        cover::remove(dir)?;
+    }
+    let disk = File::open(dir)?;
+    if !imports_in_place && !replication.ignores_dir {
+        require_empty(dir, mounts)?;
+        if mounts {
+            cover::place(dir)?;
+        }
+    }
+    let status = Arc::new(Status::new()?);
+    let result = program::serve(Box::pin(async {
+        let mut signals = Signals::listen()?;
+        let holds_output = replication.holds_output && mounts;
+        let gate = holds_output
+            .then(|| open_gate(replication, &status))
+            .transpose()?;
+        if let Some(address) = replication.health {
+            let address = health::listen(address, &status).await?;
+            say(&format!("health and metrics are on http://{address}"));
+            let domain = replication.application.as_ref().and_then(gateway_domain);
+            tokio::spawn(Arc::clone(&status.control).identify(options, domain));
+        }
+        let session = tokio::select! {
+            session = Session::connect(options, Arc::clone(&status), disk, gate) => Arc::new(session?),
+            code = signals.stop() => return Ok(code),
+        };
+        let work = Box::pin(work(&session, &mut signals));
+        match replication.publishes && mounts {
+            true => reports::during(&session, work).await,
+            false => work.await,
+        }
+    }))?;
+    if imports_in_place && let Err(why) = cover::place(dir) {
+        say(&format!("warning: {why}"));
+    }
+    match status.control.is_restarting() {
+        true => Err(restart(replication)),
+        false => result,
+    }
+}
+
+fn open_gate(replication: &Replication, status: &Arc<Status>) -> anyhow::Result<Arc<Gate>> {
+    let publisher = match &replication.application {
+        Some(application) => application
+            .require_held_output()
+            .map(|()| Publisher::Caller)?,
+        None => Publisher::Gate,
+    };
+    let status = Arc::clone(status);
+    Gate::new(Box::new(move || status.may_run()), publisher).map(Arc::new)
+}
+
+fn gateway_domain(application: &Application) -> Option<String> {
+    let measured = application.settings.gateway_domain.clone();
+    measured.or_else(|| synod_command::variable(synod_compose::variables::GATEWAY_DOMAIN))
+}
+
+/// Replaces this process with a new guard. An application needs a new container, which Docker starts.
+fn restart(replication: &Replication) -> Failure {
+    if replication.application.is_some() {
+        return Exit::Unavailable.with("guard starts again for the application owner's request");
+    }
+    let mut words = std::env::args_os();
+    let name = words.next().unwrap_or_default();
+    let why = Command::new("/proc/self/exe").arg0(name).args(words).exec();
+    Exit::Failed.with(format!("cannot start guard again: {why}"))
+}
+
+pub(crate) fn require_empty(dir: &Path, may_import: bool) -> Result<(), Failure> {
+    for entry in dir.read_dir()? {
+        let name = entry?.file_name();
+        if !IGNORED.iter().any(|ignored| name == *ignored) {
+            let dir = dir.display();
+            let mut text = format!("{dir} is not empty. Use an empty directory.");
+            if may_import {
+                text += &format!(
+                    " If these files were imported before, the cluster has newer ones, so move them away. To import \
+                     them for the first time, pass --import {dir}. If guard has protected them as a local directory, either \
+                     pass --local to keep it one, or convert it with --import {dir} and the same --counter."
+                );
+            }
+            return Err(Exit::Mismatch.with(text));
+        }
+    }
+    Ok(())
+}

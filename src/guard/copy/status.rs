@@ -1,0 +1,418 @@
+//! What the supervisor, the engine, the freezer and the health server share. Any thread may call any method, and none
+//! waits for the network or the file system.
+
+use super::control::Control;
+use serde::{Deserialize, Serialize};
+use std::collections::BTreeMap;
+use std::fs::File;
+use std::io;
+use std::os::unix::fs::FileExt;
+use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
+use std::time::{Duration, Instant};
+use synod_volume::PackId;
+use synod_volume::failover::{Health, STANDBY_LIFETIME_MS};
+
+const APPROVALS_MAX: usize = 16;
+const STANDBY_LIFETIME: Duration = Duration::from_millis(STANDBY_LIFETIME_MS);
+
+/// How far the supervisor is.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Phase {
+    Starting,
+    /// Another copy held the lease at this time.
+    Standby(Instant),
+    Running,
+    Stopping,
+}
+
+/// Whether the services of an application work, or else why not. A single program is always up.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) enum Readiness {
+    Starting(String),
+    Up,
+    Unhealthy(String),
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) enum State {
+    Starting,
+    Standby,
+    Serving,
+    /// The program runs, but some of its calls wait for the bucket.
+    Stalled(String),
+    /// A service of the application has failed.
+    Unhealthy(String),
+    Frozen,
+    Blocked(String),
+    Stopping,
+}
+
+impl State {
+    pub(super) const NAMES: [&str; 8] = [
+        "starting",
+        "standby",
+        "serving",
+        "stalled",
+        "unhealthy",
+        "frozen",
+        "blocked",
+        "stopping",
+    ];
+
+    pub(super) fn name(&self) -> &'static str {
+        match self {
+            Self::Starting => "starting",
+            Self::Standby => "standby",
+            Self::Serving => "serving",
+            Self::Stalled(_) => "stalled",
+            Self::Unhealthy(_) => "unhealthy",
+            Self::Frozen => "frozen",
+            Self::Blocked(_) => "blocked",
+            Self::Stopping => "stopping",
+        }
+    }
+}
+
+/// A series without labels. It is a counter if its name ends in `_total`, and otherwise a gauge.
+pub(crate) struct Metric {
+    pub name: &'static str,
+    pub help: &'static str,
+    pub value: f64,
+}
+
+/// It runs for each scrape, and must not wait for the network or for a lock that a commit holds.
+pub(crate) type Metrics = Box<dyn Fn() -> Vec<Metric> + Send + Sync>;
+
+/// Returns a line while the bucket is stuck, which `/health` adds in any state. It must not wait.
+pub(crate) type Warning = Arc<dyn Fn() -> Option<String> + Send + Sync>;
+
+/// The calls of a running program that wait for the bucket.
+#[derive(Clone, Default)]
+pub(crate) struct Stall {
+    pub reason: String,
+    pub reads: usize,
+    pub writes: usize,
+    /// The packs that reads wait for, each with one word for its fault.
+    pub packs: Vec<(PackId, &'static str)>,
+    pub takes_approval: bool,
+    /// Set if a standby should take over, with the packs that it must be able to read.
+    pub hand_over: Option<Vec<PackId>>,
+}
+
+pub(super) enum Refusal {
+    NotBlocked,
+    QueueFull,
+}
+
+pub(crate) struct Status {
+    pub control: Arc<Control>,
+    shared: Mutex<Shared>,
+    changed: Condvar,
+    uptime: File,
+}
+
+struct Shared {
+    phase: Phase,
+    /// When the lease ends, on the clock of [`Status::now_ms`].
+    lease_until_ms: u64,
+    /// When the program must be frozen.
+    runs_until_ms: u64,
+    blocked: Option<String>,
+    stall: Option<Stall>,
+    readiness: Readiness,
+    /// Guard has been asked to stop.
+    is_leaving: bool,
+    warning: Option<Warning>,
+    approvals: Vec<String>,
+    standbys: Vec<String>,
+    is_checkpoint_overdue: bool,
+    has_failed: bool,
+    /// The engine has not yet followed the holder, which would show a wrong bucket.
+    is_unchecked: bool,
+    metrics: Option<Arc<Metrics>>,
+    freezes: u64,
+    /// The last renewal of the lease that let the program run.
+    renewed_at: Instant,
+    /// When each of the engine's open requests began, oldest first.
+    requests: BTreeMap<u64, Instant>,
+}
+
+/// Counts as an open request until it is dropped.
+pub(crate) struct Waiting<'a>(&'a Status, u64);
+
+impl Drop for Waiting<'_> {
+    fn drop(&mut self) {
+        self.0.lock().requests.remove(&self.1);
+    }
+}
+
+impl Status {
+    pub(super) fn new() -> io::Result<Self> {
+        let uptime = File::open("/proc/uptime").map_err(|why| {
+            io::Error::other(format!("cannot open /proc/uptime: {why}. Mount /proc"))
+        })?;
+        Ok(Self {
+            control: Arc::default(),
+            shared: Mutex::new(Shared {
+                phase: Phase::Starting,
+                lease_until_ms: 0,
+                runs_until_ms: 0,
+                blocked: None,
+                stall: None,
+                readiness: Readiness::Up,
+                is_leaving: false,
+                warning: None,
+                approvals: Vec::new(),
+                standbys: Vec::new(),
+                is_checkpoint_overdue: false,
+                has_failed: false,
+                is_unchecked: false,
+                metrics: None,
+                freezes: 0,
+                renewed_at: Instant::now(),
+                requests: BTreeMap::new(),
+            }),
+            changed: Condvar::new(),
+            uptime,
+        })
+    }
+
+    fn lock(&self) -> MutexGuard<'_, Shared> {
+        self.shared.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// While there is a reason, the program is frozen, `/health` fails with that text, and the lease is kept.
+    pub(crate) fn set_blocked(&self, reason: Option<String>) {
+        self.lock().blocked = reason;
+        self.changed.notify_all();
+    }
+
+    /// While there is a stall, `/health` fails with its reason, but the program runs.
+    pub(crate) fn set_stall(&self, stall: Option<Stall>) {
+        self.lock().stall = stall;
+    }
+
+    pub(crate) fn set_readiness(&self, readiness: Readiness) {
+        self.lock().readiness = readiness;
+    }
+
+    /// What an application that is starting waits for.
+    pub(super) fn progress(&self) -> Option<String> {
+        match &self.lock().readiness {
+            Readiness::Starting(reason) if !reason.is_empty() => Some(reason.clone()),
+            Readiness::Starting(_) | Readiness::Up | Readiness::Unhealthy(_) => None,
+        }
+    }
+
+    /// Closes an application's ports for good.
+    pub(crate) fn leave(&self) {
+        self.lock().is_leaving = true;
+    }
+
+    /// Whether an application's ports may be open.
+    pub(crate) fn takes_clients(&self) -> bool {
+        let (now_ms, shared) = (self.now_ms(), self.lock());
+        shared.phase == Phase::Running && !shared.is_leaving && shared.time_to_run(now_ms).is_some()
+    }
+
+    pub(super) fn stall(&self) -> Stall {
+        self.lock().stall.clone().unwrap_or_default()
+    }
+
+    pub(crate) fn health(&self) -> Health {
+        let runs = self.phase() == Phase::Running;
+        Health {
+            is_blocked: self.is_blocked(),
+            is_bucket_stuck: self.warning().is_some(),
+            stalled_on: self.stall().hand_over.filter(|_| runs),
+        }
+    }
+
+    pub(crate) fn set_warning(&self, warning: Warning) {
+        self.lock().warning = Some(warning);
+    }
+
+    pub(super) fn warning(&self) -> Option<String> {
+        let read = self.lock().warning.clone()?;
+        read()
+    }
+
+    /// The unverified signatures that `POST /approval` has received since the last call. It takes them only while this
+    /// copy is blocked, or its reads wait for a pack.
+    pub(crate) fn take_approvals(&self) -> Vec<String> {
+        std::mem::take(&mut self.lock().approvals)
+    }
+
+    /// The names of the standbys that publish themselves. It is empty unless this copy publishes too.
+    pub(crate) fn standbys(&self) -> Vec<String> {
+        self.lock().standbys.clone()
+    }
+
+    pub(crate) fn is_blocked(&self) -> bool {
+        self.lock().blocked.is_some()
+    }
+
+    /// Whether the program does not run, and no takeover is under way.
+    pub(crate) fn is_waiting(&self) -> bool {
+        self.phase() != Phase::Running && (self.is_blocked() || self.is_standby())
+    }
+
+    /// Whether this copy has found the lease taken, and has not got it since.
+    pub(crate) fn is_standby(&self) -> bool {
+        matches!(self.phase(), Phase::Standby(_))
+    }
+
+    pub(crate) fn set_metrics(&self, metrics: Metrics) {
+        self.lock().metrics = Some(Arc::new(metrics));
+    }
+
+    /// Marks a wait for the cluster or the bucket. After a request to stop, one that lasts `--commit-timeout` ends guard.
+    pub(crate) fn waiting(&self) -> Waiting<'_> {
+        let requests = &mut self.lock().requests;
+        let id = requests.last_key_value().map_or(0, |(last, _)| last + 1);
+        requests.insert(id, Instant::now());
+        Waiting(self, id)
+    }
+
+    /// How long the lease has not been renewed, the program has been frozen, or a request has been open.
+    pub(crate) fn stalled_for(&self) -> Duration {
+        let shared = self.lock();
+        let oldest = shared.requests.values().next().map(Instant::elapsed);
+        shared.renewed_at.elapsed().max(oldest.unwrap_or_default())
+    }
+
+    /// `CLOCK_BOOTTIME`, which also counts the time for which the machine was suspended, in steps of 10 ms.
+    pub(crate) fn now_ms(&self) -> u64 {
+        let mut text = [0; 64];
+        let seconds = self.uptime.read_at(&mut text, 0).ok().and_then(|len| {
+            let (first, _) = str::from_utf8(&text[..len]).ok()?.split_once(' ')?;
+            first.parse::<f64>().ok()
+        });
+        (seconds.expect("/proc/uptime begins with a number") * 1000.0) as u64
+    }
+
+    pub(super) fn has_lease(&self) -> bool {
+        self.now_ms() < self.lock().lease_until_ms
+    }
+
+    pub(crate) fn set_lease(&self, lease_until_ms: u64, runs_until_ms: u64) {
+        let (now_ms, mut shared) = (self.now_ms(), self.lock());
+        shared.lease_until_ms = lease_until_ms;
+        if std::mem::replace(&mut shared.runs_until_ms, runs_until_ms) != runs_until_ms {
+            if shared.time_to_run(now_ms).is_some() {
+                shared.renewed_at = Instant::now();
+            }
+            self.changed.notify_all();
+        }
+    }
+
+    pub(crate) fn may_run(&self) -> bool {
+        let now_ms = self.now_ms();
+        self.lock().time_to_run(now_ms).is_some()
+    }
+
+    /// Blocks while [`Self::may_run`] stays as given, for `limit` at most.
+    pub(crate) fn wait_while(&self, may_run: bool, limit: Duration) {
+        let (now_ms, shared) = (self.now_ms(), self.lock());
+        let left = shared.time_to_run(now_ms);
+        if left.is_some() == may_run {
+            let limit = limit.min(left.unwrap_or(limit));
+            drop(self.changed.wait_timeout(shared, limit));
+        }
+    }
+
+    pub(crate) fn set_phase(&self, phase: Phase) {
+        self.lock().phase = phase;
+        self.changed.notify_all();
+    }
+
+    pub(crate) fn phase(&self) -> Phase {
+        self.lock().phase
+    }
+
+    pub(crate) fn state(&self) -> State {
+        let (now_ms, shared) = (self.now_ms(), self.lock());
+        if let Some(reason) = &shared.blocked {
+            return State::Blocked(reason.clone());
+        }
+        match shared.phase {
+            Phase::Standby(at) if at.elapsed() < STANDBY_LIFETIME => State::Standby,
+            Phase::Starting | Phase::Standby(_) => State::Starting,
+            Phase::Running if shared.time_to_run(now_ms).is_some() => match &shared.stall {
+                Some(stall) => State::Stalled(stall.reason.clone()),
+                None if shared.is_leaving => State::Stopping,
+                None => match &shared.readiness {
+                    Readiness::Starting(_) => State::Starting,
+                    Readiness::Up => State::Serving,
+                    Readiness::Unhealthy(reason) => State::Unhealthy(reason.clone()),
+                },
+            },
+            Phase::Running => State::Frozen,
+            Phase::Stopping => State::Stopping,
+        }
+    }
+
+    /// A signature that is known to be the owner's always gets a place, so that strangers cannot keep it out.
+    pub(super) fn add_approval(&self, is_owners: bool, signature: String) -> Result<(), Refusal> {
+        let mut shared = self.lock();
+        if shared.blocked.is_none() && !shared.stall.as_ref().is_some_and(|it| it.takes_approval) {
+            return Err(Refusal::NotBlocked);
+        }
+        if !shared.approvals.contains(&signature) {
+            if shared.approvals.len() >= APPROVALS_MAX && !is_owners {
+                return Err(Refusal::QueueFull);
+            }
+            shared.approvals.push(signature);
+        }
+        Ok(())
+    }
+
+    pub(crate) fn set_standbys(&self, names: Vec<String>) {
+        self.lock().standbys = names;
+    }
+
+    pub(crate) fn set_checkpoint_overdue(&self, is_overdue: bool) {
+        self.lock().is_checkpoint_overdue = is_overdue;
+    }
+
+    pub(super) fn is_checkpoint_overdue(&self) -> bool {
+        self.lock().is_checkpoint_overdue
+    }
+
+    /// Records that the program has ended with an error, or was killed for a hand-over.
+    pub(crate) fn fail(&self) {
+        self.lock().has_failed = true;
+    }
+
+    pub(crate) fn has_failed(&self) -> bool {
+        self.lock().has_failed
+    }
+
+    pub(crate) fn set_unchecked(&self, is_unchecked: bool) {
+        self.lock().is_unchecked = is_unchecked;
+    }
+
+    pub(super) fn is_unchecked(&self) -> bool {
+        self.lock().is_unchecked
+    }
+
+    pub(crate) fn count_freeze(&self) {
+        self.lock().freezes += 1;
+    }
+
+    pub(super) fn freezes(&self) -> u64 {
+        self.lock().freezes
+    }
+
+    pub(super) fn engine_metrics(&self) -> Vec<Metric> {
+        let metrics = self.lock().metrics.clone();
+        metrics.map_or(Vec::new(), |read| read())
+    }
+}
+
+impl Shared {
+    fn time_to_run(&self, now_ms: u64) -> Option<Duration> {
+        let runs = now_ms < self.runs_until_ms && self.blocked.is_none();
+        runs.then(|| Duration::from_millis(self.runs_until_ms - now_ms))
+    }
+}
