@@ -7,6 +7,7 @@ use crate::journal::{Cvm, Folder, Journal};
 use crate::nodes;
 use crate::provider::{Provider, Unreachable};
 use anyhow::{Result, bail, ensure};
+use synod_api::types::CopyState;
 use synod_command::output::{warn, warn_once};
 use synod_command::say;
 
@@ -98,7 +99,7 @@ impl Group<'_> {
             Some(_) => {
                 let address = AppAddress::read(&self.folder.path)?.unwrap_or_default();
                 let status = address.status(&cvm.name).await.ok();
-                status.map(|(it, _)| it.is_mounted || it.state != "standby")
+                status.map(|(it, _)| it.is_mounted || it.state != CopyState::Standby)
             }
             None => (nodes::status(self.folder, cvm.url.as_deref()).await.is_ok()).then_some(false),
         };

@@ -9,7 +9,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::io::ErrorKind;
 use std::path::Path;
 use std::time::Duration;
-use synod_net::application::control::{self, CopyStatus};
+use synod_api::types::{CopyState, CopyStatus};
+use synod_net::application::control;
 use synod_net::application::{Error, Identity, Route};
 
 pub(crate) const FILE: &str = "address.json";
@@ -126,7 +127,19 @@ impl AppAddress {
 
     /// A copy's verified status, and the DER of the app's CA.
     pub async fn status(&self, copy: &str) -> Result<(CopyStatus, Vec<u8>)> {
-        match self.identity()?.status(self.route(copy)?).await {
+        let route = self.route(copy)?;
+        let (gateway, id) = (route.gateway, route.id.to_string());
+        let answer = self.identity()?.call(route, "GET /status", "").await;
+        let status = answer.and_then(|answer| {
+            let refused = |why: &str| Error::Refused(gateway.to_owned(), why.to_owned());
+            let status: CopyStatus = serde_json::from_str(&answer.body)
+                .map_err(|_| refused("its server is not guard"))?;
+            match status.instance_id == Some(id) {
+                true => Ok((status, answer.app_ca)),
+                false => Err(refused("it belongs to another copy of the application")),
+            }
+        });
+        match status {
             // A gateway closes the connection if it cannot reach the guest.
             Err(Error::Unreachable(gateway, why)) if why.kind() == ErrorKind::UnexpectedEof => {
                 bail!(
@@ -152,7 +165,7 @@ impl AppAddress {
         };
         let answers = join_all(former.copies.keys().map(ask)).await;
         let names = Vec::from_iter(answers.into_iter().flatten());
-        let serves = |it: &CopyStatus| it.state == "serving";
+        let serves = |it: &CopyStatus| it.state == CopyState::Serving;
         if names.is_empty() || self.statuses().await.values().flatten().any(serves) {
             return Vec::new();
         }

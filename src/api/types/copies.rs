@@ -1,9 +1,12 @@
-//! The report that each copy of a published volume keeps in its application's namespace.
+//! What a copy of a volume says about itself, on its health port and in its application's namespace.
+
+#![allow(missing_docs, reason = "these types are internal to Synod")]
 
 use serde::{Deserialize, Serialize};
+use std::fmt;
 
 /// The state of one copy, as on the first line of guard's `/health`.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 #[doc(hidden)]
 pub enum CopyState {
@@ -16,8 +19,109 @@ pub enum CopyState {
     Blocked,
     Stopping,
     /// A state of a later release.
+    #[default]
     #[serde(other)]
     Unknown,
+}
+
+impl CopyState {
+    /// The states that this release reports.
+    pub const ALL: [Self; 8] = [
+        Self::Starting,
+        Self::Standby,
+        Self::Serving,
+        Self::Stalled,
+        Self::Unhealthy,
+        Self::Frozen,
+        Self::Blocked,
+        Self::Stopping,
+    ];
+
+    /// Reads the first line of guard's `/health`.
+    pub fn parse(health: &str) -> Self {
+        let name = health.lines().next().unwrap_or_default();
+        serde_json::from_value(name.into()).unwrap_or_default()
+    }
+
+    /// Whether the copy serves or stands by.
+    pub fn is_ready(self) -> bool {
+        use CopyState::*;
+        match self {
+            Serving | Standby => true,
+            Starting | Stalled | Unhealthy | Frozen | Blocked | Stopping | Unknown => false,
+        }
+    }
+}
+
+impl fmt::Display for CopyState {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.serialize(f)
+    }
+}
+
+/// The answer to `GET /status` on guard's health port.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct CopyStatus {
+    pub state: CopyState,
+    /// The other lines of `GET /health`, which include any that the owner can sign.
+    pub details: Vec<String>,
+    /// Whether this copy has mounted the volume. It may then have writes that the cluster has lost.
+    pub is_mounted: bool,
+    /// Whether it has stopped for a restore that the owner has requested.
+    pub is_restoring: bool,
+    /// Whether this run began with a restore, whose approval it asks for even while another copy serves.
+    pub began_with_restore: bool,
+    pub instance_id: Option<String>,
+    pub compose_hash: String,
+    pub counter: String,
+    pub owner: Option<String>,
+    /// Random. It changes with each start of guard and each request that it accepts.
+    pub challenge: String,
+    /// Oldest first. Only a mounted copy knows them.
+    pub snapshots: Vec<VolumeSnapshot>,
+}
+
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct VolumeSnapshot {
+    pub number: u64,
+    pub time_s: u64,
+    pub size_bytes: u64,
+}
+
+impl CopyStatus {
+    /// Whether its ports may be open.
+    pub fn takes_clients(&self) -> bool {
+        use CopyState::*;
+        match self.state {
+            Serving | Stalled | Unhealthy => true,
+            Starting | Standby | Frozen | Blocked | Stopping | Unknown => false,
+        }
+    }
+
+    /// Whether its program is stopped, with writes that the cluster may lack.
+    pub fn may_have_newest_data(&self) -> bool {
+        use CopyState::*;
+        match self.state {
+            Frozen | Blocked | Unknown => self.is_mounted,
+            Starting | Standby | Serving | Stalled | Unhealthy | Stopping => false,
+        }
+    }
+
+    /// The lines that the owner can sign, each after the sentence that says what it does.
+    pub fn questions(&self) -> impl Iterator<Item = (&str, &str)> {
+        let pairs = self
+            .details
+            .windows(2)
+            .map(|it| (it[0].as_str(), it[1].trim()));
+        pairs.filter(|(_, line)| line.starts_with("Synod guard approval: "))
+    }
+
+    /// Whether an approval would not reach this copy, because it needs the lease for that and one of `copies` serves.
+    /// It drops its questions within a lease, unless its disk has writes that the cluster lacks.
+    pub fn is_overtaken_by<'a>(&self, mut copies: impl Iterator<Item = &'a Self>) -> bool {
+        !self.is_mounted && !self.began_with_restore && copies.any(Self::takes_clients)
+    }
 }
 
 /// What one copy reports about itself. It has no free text, so it cannot show an operator a line to sign.

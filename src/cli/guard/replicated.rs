@@ -7,6 +7,7 @@ use std::net::SocketAddr;
 use std::os::unix::process::CommandExt;
 use std::path::PathBuf;
 use std::time::Duration;
+use synod_api::types::CopyState;
 use synod_command::output;
 use synod_guard::copy::{self, CommitOn, Replication};
 use synod_guard::failover;
@@ -60,7 +61,7 @@ pub(super) fn health(args: &ArgMatches) -> Result<u8, Failure> {
     let address = args.get_one::<String>("address").map_or("", String::as_str);
     let check: Vec<OsString> = all(args, "words");
     match copy::check_health(address) {
-        Ok((text, _)) if text == "serving" && !check.is_empty() => {
+        Ok((text, _)) if text == CopyState::Serving.to_string() && !check.is_empty() => {
             let why = std::process::Command::new(&check[0])
                 .args(&check[1..])
                 .env_remove(synod_attest::variables::SECRET_VARIABLE)

@@ -5,9 +5,9 @@ use super::findings::Finding;
 use anyhow::Result;
 use clap::ArgMatches;
 use std::collections::BTreeMap;
+use synod_api::types::{CopyState, CopyStatus};
 use synod_command::files::typed_path;
 use synod_deploy::{AppAddress, Published};
-use synod_net::application::control::CopyStatus;
 
 pub(super) fn findings(args: &ArgMatches) -> Result<Vec<Finding>> {
     let Some(dir) = args
@@ -41,7 +41,7 @@ fn finding(name: &str, statuses: &BTreeMap<&str, Result<CopyStatus>>) -> Finding
         format!("app {name}"),
         Vec::from_iter(statuses.iter().map(describe)).join("; "),
     );
-    let count = |state: &str| {
+    let count = |state: CopyState| {
         statuses
             .values()
             .flatten()
@@ -52,11 +52,11 @@ fn finding(name: &str, statuses: &BTreeMap<&str, Result<CopyStatus>>) -> Finding
         true => "Run `synod deploy`, which starts stopped CVMs and names lost ones.".to_owned(),
         false => format!("Run `synod app status {name}`."),
     };
-    if count("serving") == 0 {
+    if count(CopyState::Serving) == 0 {
         Finding::bad(&title, detail, remedy)
-    } else if count("standby") == 0 {
+    } else if count(CopyState::Standby) == 0 {
         Finding::warning(&title, detail + "; it has no standby", &remedy)
-    } else if count("standby") + 1 < statuses.len()
+    } else if count(CopyState::Standby) + 1 < statuses.len()
         || statuses.values().flatten().any(|it| !it.details.is_empty())
     {
         Finding::warning(&title, detail, &remedy)
@@ -75,7 +75,7 @@ fn an_application_passes_only_with_a_serving_copy_and_warns_of_anything_else() {
     ] {
         let status = |state: &str| {
             Ok(CopyStatus {
-                state: state.to_owned(),
+                state: CopyState::parse(state),
                 ..CopyStatus::default()
             })
         };

@@ -10,9 +10,9 @@ use crate::provider::VARIABLES;
 use crate::wait::{Paused, until};
 use anyhow::{Context, Result, anyhow, bail, ensure};
 use std::time::{Duration, Instant};
+use synod_api::types::{CopyState, CopyStatus};
 use synod_command::output::{plain, told, warn};
 use synod_net::application::ca_file;
-use synod_net::application::control::CopyStatus;
 
 pub(super) const CA: &str = "ca.pem";
 /// The KMS root under which `CA` was made.
@@ -29,20 +29,17 @@ pub(super) fn check_stop(
     statuses: &Statuses<'_>,
     restarts: Restarts,
 ) -> Result<()> {
+    use CopyState::*;
     let status = statuses.get(cvm).and_then(|it| it.as_ref().ok());
-    let state = status
-        .filter(|it| it.is_mounted)
-        .map(|it| it.state.as_str());
-    ensure!(
-        state != Some("blocked"),
-        Paused(format!(
-            "{cvm} may have the only newest data, so it must not stop. First run: synod app approve {app}"
-        ))
-    );
-    let doubt = match status {
+    let doubt = match status.map(|it| (it.state, it.is_mounted)) {
         None => "does not answer",
-        Some(_) if state == Some("frozen") => "is frozen",
-        Some(_) => return Ok(()),
+        Some((Blocked, true)) => bail!(Paused(format!(
+            "{cvm} may have the only newest data, so it must not stop. First run: synod app approve {app}"
+        ))),
+        Some((Frozen, true)) => "is frozen",
+        Some((Unknown, true)) => "is in a state of a later release",
+        Some((Blocked | Frozen | Unknown, false))
+        | Some((Starting | Standby | Serving | Stalled | Unhealthy | Stopping, _)) => return Ok(()),
     };
     ensure!(
         restarts == Restarts::AllAtOnce
@@ -55,9 +52,9 @@ pub(super) fn check_stop(
 /// Says why a copy is not ready. `starts` is the number of runs of its guard that have been seen in that condition.
 pub(super) fn why_not_ready(name: &str, status: &CopyStatus, starts: usize) -> String {
     let mut parts = vec![format!("{name} is {}", status.state)];
-    parts.extend(match (status.details.join(" "), status.state.as_str()) {
+    parts.extend(match (status.details.join(" "), status.state) {
         (details, _) if !details.is_empty() => Some(details),
-        (_, "starting") => {
+        (_, CopyState::Starting) => {
             Some("It is connecting to the cluster, or loading its volume".to_owned())
         }
         _ => None,
@@ -130,8 +127,8 @@ impl Application<'_> {
             "{name} runs the compose hash {}",
             plain(&status.compose_hash)
         );
-        match status.state.as_str() {
-            "serving" | "standby" => Ok(status),
+        match status.state {
+            state if state.is_ready() => Ok(status),
             _ if status.questions().next().is_some() => {
                 let is_overtaken =
                     status.is_overtaken_by(self.address()?.statuses().await.values().flatten());
@@ -321,7 +318,7 @@ impl Application<'_> {
             let statuses = address.statuses().await;
             let serving = statuses
                 .iter()
-                .find(|(_, it)| it.as_ref().is_ok_and(|it| it.state == "serving"));
+                .find(|(_, it)| it.as_ref().is_ok_and(|it| it.state == CopyState::Serving));
             Ok(address
                 .status(serving.context("no copy serves")?.0)
                 .await?

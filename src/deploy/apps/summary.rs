@@ -12,10 +12,10 @@ use crate::summary::Cost;
 use anyhow::Result;
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
+use synod_api::types::{CopyState, CopyStatus};
 use synod_chain::in_ether;
 use synod_command::output::{plain, warn};
 use synod_command::say;
-use synod_net::application::control::CopyStatus;
 
 /// For `--plan`, while the cluster does not exist.
 pub(super) fn show_preview(app: &App) -> Result<()> {
@@ -125,7 +125,9 @@ fn states(statuses: &BTreeMap<&str, Result<CopyStatus>>) -> String {
     let state = |(name, status): (&&str, &Result<CopyStatus>)| {
         format!(
             "{name} is {}",
-            status.as_ref().map_or("unreachable", |it| &it.state)
+            status
+                .as_ref()
+                .map_or("unreachable".to_owned(), |it| it.state.to_string())
         )
     };
     plain(&Vec::from_iter(statuses.iter().map(state)).join(", "))
@@ -142,7 +144,11 @@ pub(super) async fn show_state(application: &Application<'_>) -> Result<()> {
         address.app_id,
         states(&statuses)
     );
-    if !statuses.values().flatten().any(|it| it.state == "serving") {
+    if !statuses
+        .values()
+        .flatten()
+        .any(|it| it.state == CopyState::Serving)
+    {
         warn(&format!(
             "warning: {name} does not serve. Run: synod app status {name} --deployment {dir}"
         ));
@@ -193,7 +199,7 @@ pub(super) async fn show_waiting(site: &Site<'_>, addresses: &[(&str, &AppAddres
             let statuses = address.statuses().await;
             let copies = || statuses.values().flatten();
             let asking = || copies().filter(|it| it.questions().next().is_some());
-            let serves = copies().any(|it| it.state == "serving");
+            let serves = copies().any(|it| it.state == CopyState::Serving);
             if asking().any(|it| !it.is_overtaken_by(copies())) {
                 break format!(
                     "WAITS for an approval. Run: synod app approve {name} --deployment {dir}"

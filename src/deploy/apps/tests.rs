@@ -90,11 +90,11 @@ fn old_hosts_and_hashes_go_only_after_the_new_ones_serve() {
 #[test]
 fn a_copy_that_may_have_the_only_newest_data_does_not_stop() {
     use crate::plan::Restarts::{AllAtOnce, OneAtATime};
-    use synod_net::application::control::CopyStatus;
+    use synod_api::types::{CopyState, CopyStatus};
     let status = |state: &str| match state {
         "silent" => Err(anyhow::anyhow!("no answer")),
         _ => Ok(CopyStatus {
-            state: state.to_owned(),
+            state: CopyState::parse(state),
             is_mounted: state != "standby",
             ..CopyStatus::default()
         }),
@@ -107,6 +107,7 @@ fn a_copy_that_may_have_the_only_newest_data_does_not_stop() {
         ("frozen", "standby", OneAtATime, false),
         ("frozen", "standby", AllAtOnce, true),
         ("blocked", "standby", AllAtOnce, false),
+        ("later", "standby", OneAtATime, false),
     ] {
         let statuses = [("a", status(own)), ("b", status(other))].into();
         assert_eq!(
@@ -177,8 +178,8 @@ fn a_plan_shows_both_quotas_and_warns_of_a_smaller_or_an_unreachable_one() {
 
 #[test]
 fn a_starting_copy_always_has_a_reason_and_shows_a_restart_loop() {
-    let status = synod_net::application::control::CopyStatus {
-        state: "starting".to_owned(),
+    let status = synod_api::types::CopyStatus {
+        state: synod_api::types::CopyState::Starting,
         ..Default::default()
     };
     let text = |starts| super::copies::why_not_ready("a", &status, starts);

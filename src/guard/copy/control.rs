@@ -15,10 +15,11 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError, Weak};
 use std::time::Duration;
 use synod_agent::{Agent, Info};
+use synod_api::types::{CopyStatus, VolumeSnapshot};
 use synod_client::{Address, Hash};
 use synod_mount::served::Served;
 use synod_net::application::Certificate;
-use synod_net::application::control::{Action, CopyStatus, Request, Snapshot};
+use synod_net::application::control::{Action, Request};
 use synod_volume::recovery::Source;
 use synod_volume::{Access, Volume};
 
@@ -164,7 +165,7 @@ impl Control {
             status.compose_hash = Hash(info.compose_hash).to_string();
             (status.counter, status.owner) = (counter.clone(), owner.map(|it| it.to_string()));
         }
-        let shown = |it: &synod_volume::Snapshot| Snapshot {
+        let shown = |it: &synod_volume::Snapshot| VolumeSnapshot {
             number: it.number,
             time_s: it.time_s,
             size_bytes: it.data_bytes,

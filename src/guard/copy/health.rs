@@ -2,7 +2,7 @@
 //! whatever changes its state has the owner's signature. It also answers TLS, with the application's certificate.
 
 use super::control;
-use super::status::{Metric, Refusal, State, Status};
+use super::status::{Metric, Refusal, Status};
 use anyhow::Context;
 use axum::http::{Method, Request, StatusCode};
 use axum::response::IntoResponse;
@@ -15,8 +15,8 @@ use std::convert::Infallible;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
+use synod_api::types::{CopyState, CopyStatus};
 use synod_net::application::Probes;
-use synod_net::application::control::CopyStatus;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::Semaphore;
@@ -115,14 +115,10 @@ async fn respond(status: &Status, request: Request<Incoming>) -> (StatusCode, St
 
 /// The state's name on the first line, then its reason and any warning.
 fn health(status: &Status) -> (StatusCode, String) {
-    let state = status.state();
-    let mut lines = vec![state.name().to_owned()];
-    if let State::Blocked(reason) | State::Stalled(reason) | State::Unhealthy(reason) = &state {
-        lines.push(reason.clone());
-    }
-    lines.extend(status.progress().filter(|_| state == State::Starting));
-    lines.extend(status.warning());
-    let code = match state == State::Serving {
+    let (state, reason) = status.explain();
+    let lines = [Some(state.to_string()), reason, status.warning()];
+    let lines = Vec::from_iter(lines.into_iter().flatten());
+    let code = match state == CopyState::Serving {
         true => StatusCode::OK,
         false => StatusCode::SERVICE_UNAVAILABLE,
     };
@@ -131,14 +127,16 @@ fn health(status: &Status) -> (StatusCode, String) {
 
 /// `synod deploy` stops the serving copy once another is a standby, so that must mean that it could take over.
 fn describe(status: &Status) -> String {
-    let (is_unchecked, mut text) = (status.is_unchecked(), health(status).1);
-    if is_unchecked && let Some(details) = text.strip_prefix("standby") {
-        text = format!("starting\nchecking its bucket{details}");
-    }
-    let mut lines = text.lines().map(str::to_owned);
+    let (state, reason) = match (status.is_unchecked(), status.explain()) {
+        (true, (CopyState::Standby, _)) => {
+            (CopyState::Starting, Some("checking its bucket".to_owned()))
+        }
+        (_, explained) => explained,
+    };
+    let details = Vec::from_iter(reason.into_iter().chain(status.warning())).join("\n");
     let mut copy = CopyStatus {
-        state: lines.next().unwrap_or_default(),
-        details: lines.collect(),
+        state,
+        details: details.lines().map(str::to_owned).collect(),
         ..CopyStatus::default()
     };
     status.control.describe(&mut copy);
@@ -205,10 +203,10 @@ fn metrics(status: &Status) -> String {
         };
         format!("# HELP {name} {help}\n# TYPE {name} {kind}")
     };
-    let (name, state) = ("synod_guard_state", status.state().name());
+    let (name, state) = ("synod_guard_state", status.state());
     let mut lines = vec![heading(name, "1 for the state that this copy is in")];
-    let series = |it: &str| format!("{name}{{state=\"{it}\"}} {}", u8::from(it == state));
-    lines.extend(State::NAMES.map(series));
+    let series = |it: CopyState| format!("{name}{{state=\"{it}\"}} {}", u8::from(it == state));
+    lines.extend(CopyState::ALL.map(series));
     let (name, stall) = ("synod_guard_unreadable_pack", status.stall());
     lines.push(heading(name, "1 for each pack that a read waits for"));
     for (pack, reason) in &stall.packs {
@@ -252,9 +250,7 @@ pub fn check(address: &str) -> anyhow::Result<(String, bool)> {
     let text = answer.with_context(|| {
         format!("guard does not answer on {address}. Check that it runs with --health")
     })?;
-    let is_healthy = [State::Serving, State::Standby]
-        .iter()
-        .any(|it| Some(it.name()) == text.lines().next());
+    let is_healthy = CopyState::parse(&text).is_ready();
     Ok((text, is_healthy))
 }
 

@@ -2,12 +2,12 @@
 //! copy. It does not touch the volume's counter, so a frozen or blocked copy can write it, and it changes no approval.
 
 use super::session::Session;
-use super::status::{Phase, State, Status};
+use super::status::{Phase, Status};
 use bytes::Bytes;
 use rand_core::{OsRng, RngCore};
 use std::convert::Infallible;
 use std::time::{Duration, Instant};
-use synod_api::types::{CopyReport, CopyState};
+use synod_api::types::CopyReport;
 use synod_client::{EtcdError, EtcdMethod};
 use synod_etcd::pb;
 use tokio::time::{sleep, timeout};
@@ -54,16 +54,7 @@ fn describe(status: &Status, name: &str) -> CopyReport {
     let has_taken_over = matches!(status.phase(), Phase::Running | Phase::Stopping);
     CopyReport {
         name: name.to_owned(),
-        state: match status.state() {
-            State::Starting => CopyState::Starting,
-            State::Standby => CopyState::Standby,
-            State::Serving => CopyState::Serving,
-            State::Stalled(_) => CopyState::Stalled,
-            State::Unhealthy(_) => CopyState::Unhealthy,
-            State::Frozen => CopyState::Frozen,
-            State::Blocked(_) => CopyState::Blocked,
-            State::Stopping => CopyState::Stopping,
-        },
+        state: status.state(),
         claims_lease: has_taken_over || is_blocked_start || status.has_lease(),
         bucket_stuck: status.warning().is_some(),
         checkpoint_overdue: status.is_checkpoint_overdue(),

@@ -9,6 +9,7 @@ use std::io;
 use std::os::unix::fs::FileExt;
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
+use synod_api::types::CopyState;
 use synod_volume::PackId;
 use synod_volume::failover::{Health, STANDBY_LIFETIME_MS};
 
@@ -31,46 +32,6 @@ pub(crate) enum Readiness {
     Starting(String),
     Up,
     Unhealthy(String),
-}
-
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum State {
-    Starting,
-    Standby,
-    Serving,
-    /// The program runs, but some of its calls wait for the bucket.
-    Stalled(String),
-    /// A service of the application has failed.
-    Unhealthy(String),
-    Frozen,
-    Blocked(String),
-    Stopping,
-}
-
-impl State {
-    pub(super) const NAMES: [&str; 8] = [
-        "starting",
-        "standby",
-        "serving",
-        "stalled",
-        "unhealthy",
-        "frozen",
-        "blocked",
-        "stopping",
-    ];
-
-    pub(super) fn name(&self) -> &'static str {
-        match self {
-            Self::Starting => "starting",
-            Self::Standby => "standby",
-            Self::Serving => "serving",
-            Self::Stalled(_) => "stalled",
-            Self::Unhealthy(_) => "unhealthy",
-            Self::Frozen => "frozen",
-            Self::Blocked(_) => "blocked",
-            Self::Stopping => "stopping",
-        }
-    }
 }
 
 /// A series without labels. It is a counter if its name ends in `_total`, and otherwise a gauge.
@@ -194,14 +155,6 @@ impl Status {
 
     pub(crate) fn set_readiness(&self, readiness: Readiness) {
         self.lock().readiness = readiness;
-    }
-
-    /// What an application that is starting waits for.
-    pub(super) fn progress(&self) -> Option<String> {
-        match &self.lock().readiness {
-            Readiness::Starting(reason) if !reason.is_empty() => Some(reason.clone()),
-            Readiness::Starting(_) | Readiness::Up | Readiness::Unhealthy(_) => None,
-        }
     }
 
     /// Closes an application's ports for good.
@@ -330,25 +283,36 @@ impl Status {
         self.lock().phase
     }
 
-    pub(crate) fn state(&self) -> State {
+    pub(crate) fn state(&self) -> CopyState {
+        self.explain().0
+    }
+
+    /// The state, and its reason if it has one.
+    pub(super) fn explain(&self) -> (CopyState, Option<String>) {
         let (now_ms, shared) = (self.now_ms(), self.lock());
-        if let Some(reason) = &shared.blocked {
-            return State::Blocked(reason.clone());
+        if shared.blocked.is_some() {
+            return (CopyState::Blocked, shared.blocked.clone());
         }
+        let progress = match &shared.readiness {
+            Readiness::Starting(reason) => Some(reason.clone()).filter(|it| !it.is_empty()),
+            Readiness::Up | Readiness::Unhealthy(_) => None,
+        };
         match shared.phase {
-            Phase::Standby(at) if at.elapsed() < STANDBY_LIFETIME => State::Standby,
-            Phase::Starting | Phase::Standby(_) => State::Starting,
-            Phase::Running if shared.time_to_run(now_ms).is_some() => match &shared.stall {
-                Some(stall) => State::Stalled(stall.reason.clone()),
-                None if shared.is_leaving => State::Stopping,
-                None => match &shared.readiness {
-                    Readiness::Starting(_) => State::Starting,
-                    Readiness::Up => State::Serving,
-                    Readiness::Unhealthy(reason) => State::Unhealthy(reason.clone()),
-                },
-            },
-            Phase::Running => State::Frozen,
-            Phase::Stopping => State::Stopping,
+            Phase::Standby(at) if at.elapsed() < STANDBY_LIFETIME => (CopyState::Standby, None),
+            Phase::Starting | Phase::Standby(_) => (CopyState::Starting, progress),
+            Phase::Running if shared.time_to_run(now_ms).is_some() => {
+                match (&shared.stall, &shared.readiness) {
+                    (Some(stall), _) => (CopyState::Stalled, Some(stall.reason.clone())),
+                    (None, _) if shared.is_leaving => (CopyState::Stopping, None),
+                    (None, Readiness::Starting(_)) => (CopyState::Starting, progress),
+                    (None, Readiness::Up) => (CopyState::Serving, None),
+                    (None, Readiness::Unhealthy(reason)) => {
+                        (CopyState::Unhealthy, Some(reason.clone()))
+                    }
+                }
+            }
+            Phase::Running => (CopyState::Frozen, None),
+            Phase::Stopping => (CopyState::Stopping, None),
         }
     }
 

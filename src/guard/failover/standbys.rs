@@ -2,11 +2,11 @@
 //! every failure is ignored.
 
 use crate::copy::session::Session;
-use crate::copy::status::State;
 use crate::copy::{own_name, plain_name};
 use std::cell::Cell;
 use std::convert::Infallible;
 use std::time::Duration;
+use synod_api::types::CopyState;
 use synod_client::{EtcdError, EtcdMethod};
 use synod_etcd::pb;
 use tokio::time::{sleep, timeout};
@@ -33,7 +33,7 @@ impl<'a> Standbys<'a> {
     /// Announces this copy while it is a standby.
     pub(super) async fn announce(&self) -> Infallible {
         loop {
-            if self.publishes && self.session.status.state() == State::Standby {
+            if self.publishes && self.session.status.state() == CopyState::Standby {
                 let _ = timeout(TTL, self.renew()).await;
             }
             sleep(INTERVAL).await;

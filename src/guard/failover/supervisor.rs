@@ -7,7 +7,7 @@ use super::requests::Requests;
 use super::standbys::Standbys;
 use crate::copy::Replication;
 use crate::copy::session::Session;
-use crate::copy::status::{Phase, State};
+use crate::copy::status::Phase;
 use crate::failure::{Exit, Failure, say};
 use crate::options::Options;
 use crate::processes;
@@ -15,6 +15,7 @@ use crate::program::{self, Signals, StopRequests};
 use crate::volume::{Engine, Mounted};
 use std::ops::ControlFlow;
 use std::time::{Duration, Instant};
+use synod_api::types::CopyState;
 use synod_volume::failover::Event;
 use tokio::time::{sleep, timeout};
 
@@ -209,8 +210,8 @@ impl Supervisor<'_> {
         loop {
             sleep(POLL).await;
             let state = status.state();
-            let is_frozen = matches!(state, State::Frozen | State::Blocked(_));
-            if state == State::Frozen && !was_frozen {
+            let is_frozen = matches!(state, CopyState::Frozen | CopyState::Blocked);
+            if state == CopyState::Frozen && !was_frozen {
                 say("this copy cannot show that it holds the lease, so its program is frozen");
             } else if !is_frozen && was_frozen && status.phase() == Phase::Running {
                 say("the program runs again");

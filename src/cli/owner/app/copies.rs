@@ -7,10 +7,10 @@ use anyhow::{Context, Result, ensure};
 use clap::{Arg, ArgMatches, Command};
 use serde_json::json;
 use sha2::{Digest, Sha256};
+use synod_api::types::{CopyState, CopyStatus};
 use synod_attest::date::utc;
 use synod_command::output::{self, plain};
 use synod_deploy::AppAddress;
-use synod_net::application::control::CopyStatus;
 
 pub(super) fn named(name: &'static str, about: &'static str) -> Command {
     let application = Arg::new(APPLICATION).value_name("NAME").required(true);
@@ -174,7 +174,7 @@ async fn status(address: &AppAddress, as_json: bool) -> Result<()> {
     for (name, status) in address.statuses().await {
         match status {
             Ok(status) => {
-                rows.push([name, &status.state, &status.compose_hash].map(plain));
+                rows.push([name, &status.state.to_string(), &status.compose_hash].map(plain));
                 notes.extend(reasons(&status).map(|it| format!("{}: {it}\n", plain(name))));
                 all[name] = json!(status);
                 copies.0.push((name, status));
@@ -195,7 +195,7 @@ async fn status(address: &AppAddress, as_json: bool) -> Result<()> {
         false => output::table(["COPY", "STATE", "COMPOSE HASH"], &rows) + &notes,
     })?;
     ensure!(
-        copies.0.iter().any(|it| it.1.state == "serving"),
+        copies.0.iter().any(|it| it.1.state == CopyState::Serving),
         "no copy serves"
     );
     Ok(())
@@ -208,7 +208,7 @@ mod tests {
     fn copy(state: &str, is_mounted: bool, began_with_restore: bool) -> CopyStatus {
         let question = ["To start:", "Synod guard approval: start"];
         CopyStatus {
-            state: state.to_owned(),
+            state: CopyState::parse(state),
             details: match state {
                 "blocked" => question.map(str::to_owned).into(),
                 _ => Vec::new(),

@@ -8,6 +8,7 @@ use anyhow::{Context, Result, bail, ensure};
 use clap::{Arg, ArgMatches, Command};
 use std::cell::OnceCell;
 use std::time::{Duration, Instant};
+use synod_api::types::{CopyState, CopyStatus};
 use synod_chain::Wallet;
 use synod_command::output::{self, plain};
 use synod_command::owner::confirmed;
@@ -15,7 +16,7 @@ use synod_command::parse::typed_hex;
 use synod_command::say;
 use synod_deploy::AppAddress;
 use synod_net::application::Error;
-use synod_net::application::control::{Action, CopyStatus, Request};
+use synod_net::application::control::{Action, Request};
 use synod_wire::key::{message_digest, signer as recover};
 
 const POLL: Duration = Duration::from_millis(500);
@@ -216,17 +217,13 @@ impl<'a> Owner<'a> {
 
     async fn restore(&self, copies: &Copies<'_>, number: Option<u64>) -> Result<()> {
         let question = restore_question(copies, number)?;
-        if let Some((name, _)) = copies
-            .0
-            .iter()
-            .find(|it| it.1.is_mounted && ["frozen", "blocked"].contains(&it.1.state.as_str()))
-        {
+        if let Some((name, _)) = copies.0.iter().find(|it| it.1.may_have_newest_data()) {
             bail!(
                 "{name} is frozen, and may have writes that the cluster lacks. Let it resume first, or run `synod app approve`"
             );
         }
         ensure!(
-            copies.holder().is_ok() || copies.0.iter().all(|it| it.1.state != "standby"),
+            copies.holder().is_ok() || copies.0.iter().all(|it| it.1.state != CopyState::Standby),
             "the copy that has the lease does not answer, so it cannot be stopped. See `synod app status`"
         );
         self.confirm(&question)?;
@@ -242,7 +239,9 @@ impl<'a> Owner<'a> {
         }
         let waits = |now: &Copies<'_>, (name, before): &&(&str, CopyStatus)| {
             let is_new = |it: &CopyStatus| {
-                it.is_restoring && it.state == "blocked" && it.challenge != before.challenge
+                it.is_restoring
+                    && it.state == CopyState::Blocked
+                    && it.challenge != before.challenge
             };
             now.0.iter().any(|it| it.0 == *name && is_new(&it.1))
         };
@@ -368,7 +367,7 @@ impl<'a> Owner<'a> {
         let serves = |now: &Copies<'_>| {
             now.0
                 .iter()
-                .any(|it| it.0 == question.copy && it.1.state == "serving")
+                .any(|it| it.0 == question.copy && it.1.state == CopyState::Serving)
         };
         self.wait("the approved copy serves", serves).await?;
         say!("{} serves", plain(question.copy));
