@@ -6,11 +6,12 @@
 
 pub(crate) mod cluster;
 mod container;
+pub(crate) mod options;
 mod replicated;
 pub(crate) mod variables;
 mod volume;
 
-use crate::args::{all, flag, switch};
+use crate::args::all;
 use anyhow::{Context, ensure};
 use clap::{Arg, ArgMatches, Command, value_parser};
 use rustix::fs::{Access, access};
@@ -21,7 +22,7 @@ use std::process::ExitCode;
 use synod_audit::compose::application::layout::INLINE;
 use synod_client::Address;
 use synod_command::files::read_file;
-use synod_command::parse::address_or_warn;
+use synod_compose::options::trusted_files;
 use synod_guard::{Failure, Options, say};
 
 /// Bytes of the policy, the CA and the approval file.
@@ -47,36 +48,7 @@ Exit codes (any other is the program's, or 128 plus the number of a signal):
   126  The program cannot be run
   127  The program was not found";
 
-/// The options that `-h` shows. `--help` shows all.
-const COMMON: [&str; 7] = [
-    "program",
-    "dir",
-    "counter",
-    "bucket",
-    "commit-on",
-    "health",
-    "owner",
-];
-
-fn counter() -> Arg {
-    let help = "The name of its volume or counter, in this application's namespace";
-    flag("counter", "NAME", help)
-        .visible_alias("volume")
-        .required(true)
-}
-
-fn path(name: &'static str, value_name: &'static str, help: &'static str) -> Arg {
-    flag(name, value_name, help).value_parser(value_parser!(PathBuf))
-}
-
 pub(crate) fn command() -> Command {
-    with_all_options().mut_args(|arg| {
-        let is_common = COMMON.contains(&arg.get_id().as_str());
-        arg.hide_short_help(!is_common)
-    })
-}
-
-fn with_all_options() -> Command {
     let program = Arg::new("program")
         .value_name("PROGRAM")
         .num_args(1..)
@@ -98,66 +70,9 @@ fn with_all_options() -> Command {
         .disable_help_subcommand(true)
         .subcommand_negates_reqs(true)
         .args_conflicts_with_subcommands(true)
-        .args([
-            program.help("The program and its arguments"),
-            path("dir", "DIR", "The program's data directory")
-                .required_unless_present_any(["snapshots", "delete"]),
-            counter(),
-            path("dstack-socket", "PATH", "The guest agent's socket")
-                .default_value("/var/run/dstack.sock"),
-            variables::option(),
-        ])
-        .next_help_heading("Volume")
-        .args(replicated::args())
-        .args(volume::args())
+        .arg(program.help("The program and its arguments"))
+        .args(options::of_guard())
         .group(volume::buckets())
-        .next_help_heading("Local directory")
-        .args(local_args())
-        .next_help_heading("Cluster")
-        .args(cluster::options())
-        .next_help_heading("Approval")
-        .args([
-            flag(
-                "owner",
-                "ADDRESS",
-                "Who may approve a start after an unclean stop or a recovery",
-            )
-            .value_parser(address_or_warn),
-            flag("approval", "SIGNATURE", "The application owner's signature")
-                .env("SYNOD_GUARD_APPROVAL"),
-            path(
-                "approval-file",
-                "FILE",
-                "A file with the signature. It need not exist",
-            ),
-        ])
-}
-
-fn local_args() -> [Arg; 4] {
-    let clean = "Exit codes of a clean stop. Death by a signal counts as 128 plus its number";
-    [
-        switch(
-            "local",
-            "Keep the files on the disk, and check them only at each start. The host can roll them back while the \
-                 program runs",
-        ),
-        switch(
-            "adopt",
-            "If the counter does not exist, accept a directory that has data",
-        )
-        .requires("local"),
-        flag("clean-exit", "CODES", clean)
-            .value_delimiter(',')
-            .value_parser(value_parser!(u8))
-            .default_value("0")
-            .requires("local"),
-        path(
-            "receipts",
-            "DIR",
-            "Save the receipt of each approved start here",
-        )
-        .requires("local"),
-    ]
 }
 
 pub(crate) fn run(args: &ArgMatches) -> ExitCode {
@@ -237,14 +152,7 @@ fn read(args: &ArgMatches) -> anyhow::Result<Options> {
             given.display()
         )
     })?;
-    for name in [
-        "policy",
-        "tls-ca",
-        "rpc-ca",
-        "bucket-ca",
-        "approval-file",
-        "receipts",
-    ] {
+    for name in trusted_files().chain(["approval-file", "receipts"]) {
         let file = path(name).filter(|it| inline(it).is_none());
         let existing = file.and_then(|it| {
             let absolute = std::path::absolute(it).ok()?;

@@ -194,29 +194,8 @@ pub(crate) fn parse(_: Kind, _: &Flags) -> anyhow::Result<()> {
 #[cfg(all(test, feature = "tls"))]
 mod tests {
     use super::*;
-    use std::collections::BTreeSet;
-    use synod_audit::compose::application::client::{self, Client, SWITCHES, VALUED};
+    use synod_audit::compose::application::client::Client;
     use synod_audit::compose::application::{Yaml, layout};
-
-    #[test]
-    fn the_audit_knows_exactly_the_options_of_guard_and_the_sidecar() {
-        let commands = [crate::guard::command(), crate::sidecar::command()];
-        let args = commands.iter().flat_map(Command::get_arguments);
-        let real = BTreeSet::from_iter(
-            args.filter_map(|it| Some((it.get_long()?, it.get_action().takes_values()))),
-        );
-        let (switches, valued) = (SWITCHES.split(' '), VALUED.split(' '));
-        let known = switches
-            .map(|it| (it, false))
-            .chain(valued.map(|it| (it, true)));
-        assert_eq!(real, BTreeSet::from_iter(known));
-        for arg in commands.iter().flat_map(Command::get_arguments) {
-            for alias in arg.get_all_aliases().unwrap_or_default() {
-                let read = client::flags(&[format!("--{alias}=db")]).unwrap();
-                assert_eq!(Vec::from_iter(read.keys()), [arg.get_long().unwrap()]);
-            }
-        }
-    }
 
     #[test]
     fn every_command_line_of_the_examples_parses() {

@@ -8,6 +8,7 @@
 mod application;
 pub mod databases;
 mod engine_file;
+pub mod options;
 pub mod paths;
 pub mod ports;
 pub mod presets;

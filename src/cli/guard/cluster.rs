@@ -1,122 +1,13 @@
-//! The options with which `synod guard` and `synod sidecar` find and verify a cluster.
+//! Reads the options with which `synod guard` and `synod sidecar` find and verify a cluster.
 
-use super::{path, required, text};
-use crate::args::{all, flag};
+use super::{required, text};
+use crate::args::all;
 use anyhow::{Context, anyhow, ensure};
-use clap::{Arg, ArgAction, ArgMatches};
+use clap::ArgMatches;
 use std::path::PathBuf;
 use synod_attest::policy::follow;
-use synod_client::{Address, Config, ContractRule, FollowContract, Hash, KeyEpoch, Term};
-use synod_command::parse::{address_or_warn, fixed, warn_of_checksums, with_scheme};
-use synod_input::{duration, integer};
-
-pub(crate) fn options() -> impl Iterator<Item = Arg> {
-    let number = |name, help| flag(name, "NUMBER", help).value_parser(integer);
-    let time = |name, help| flag(name, "DURATION", help).value_parser(duration);
-    [
-        flag(
-            "node",
-            "URLS",
-            "The nodes' https:// URLs, separated by commas",
-        )
-        .env("SYNOD_GUARD_NODES")
-        .action(ArgAction::Append)
-        .required(true),
-        number("chain-id", "Chain id of the membership contract").required(true),
-        flag("contract", "ADDRESS", "The membership contract")
-            .value_parser(address_or_warn)
-            .required(true),
-        path(
-            "policy",
-            "FILE",
-            "What the nodes' evidence must meet, as in docs/policy.toml. text:CONTENT needs no file",
-        )
-        .required(true),
-        flag("log-id", "HEX", "Accept only the log with this id").value_parser(fixed::<32>),
-        number("min-signers", "The fewest nodes that must sign an answer").default_value("2"),
-        number(
-            "accept-recovery",
-            "Need no approval for the recovery of this term, such as one before the first start",
-        ),
-        flag(
-            "max-cold-starts",
-            "NUMBER",
-            "Need an approval after each cold start of the cluster beyond this many. `any` believes a cluster whose \
-             disks were all rolled back. If the option is repeated, the lowest value counts",
-        )
-        .value_parser(cold_starts)
-        .action(ArgAction::Append)
-        .default_value("0"),
-        flag(
-            "min-key-epoch",
-            "ROOT.APP",
-            "Refuse a counter that was last written with older keys, or without a MAC",
-        )
-        .value_parser(|text: &str| synod_input::word(text).parse::<KeyEpoch>()),
-        path(
-            "tls-ca",
-            "FILE",
-            "Connect only to nodes with a certificate of this CA, to hide the counter's name",
-        ),
-        time("timeout", "How long to retry each request before the start").default_value("60s"),
-        time(
-            "commit-timeout",
-            "How long to wait for the cluster after the program has ended, or was asked to stop",
-        )
-        .default_value("10m"),
-    ]
-    .into_iter()
-    .chain(chain_options())
-}
-
-/// Returns `None` for `any`.
-fn cold_starts(text: &str) -> Result<Option<u64>, &'static str> {
-    match synod_input::word(text).as_str() {
-        "any" => Ok(None),
-        number => integer(number)
-            .map(Some)
-            .map_err(|_| "write a whole number, or `any`"),
-    }
-}
-
-/// For a policy with `contract_delay_s`.
-fn chain_options() -> [Arg; 5] {
-    [
-        flag(
-            "rpc",
-            "URLS",
-            "RPC endpoints, for a policy with contract_delay_s",
-        )
-        .env("SYNOD_GUARD_RPC")
-        .hide_env_values(true),
-        flag(
-            "rpc-hosts",
-            "HOSTS",
-            "The only hosts that --rpc may name, each once",
-        ),
-        flag(
-            "rpc-agree",
-            "NUMBER",
-            "How many endpoints must agree [default: a majority of --rpc-hosts]",
-        )
-        .value_parser(integer)
-        .requires("rpc-hosts"),
-        path(
-            "rpc-ca",
-            "FILE",
-            "Root certificates (PEM) for the RPC endpoints, instead of the public ones",
-        )
-        .requires("rpc-hosts"),
-        flag(
-            "api-port-offset",
-            "NUMBER",
-            "With follow_from_block in the policy, how far a node's API port is above its link port",
-        )
-        .value_parser(clap::value_parser!(i32).range(-65_535..=65_535))
-        .allow_negative_numbers(true)
-        .default_value("2080"),
-    ]
-}
+use synod_client::{Address, Config, ContractRule, FollowContract, Hash, Term};
+use synod_command::parse::{warn_of_checksums, with_scheme};
 
 pub(crate) fn config(args: &ArgMatches) -> anyhow::Result<Config> {
     let lists: Vec<String> = all(args, "node");

@@ -1,9 +1,8 @@
 //! The options with which `synod guard` runs a program on a volume.
 
-use crate::args::{all, flag, switch};
+use crate::args::all;
 use clap::{Arg, ArgMatches, Command, value_parser};
 use std::ffi::OsString;
-use std::net::SocketAddr;
 use std::os::unix::process::CommandExt;
 use std::path::PathBuf;
 use std::time::Duration;
@@ -14,23 +13,6 @@ use synod_guard::failover;
 use synod_guard::{Failure, say};
 
 const LEASE_DEFAULT: Duration = Duration::from_secs(5);
-const LEASE_MIN: Duration = Duration::from_secs(2);
-const LEASE_MAX: Duration = Duration::from_secs(3600);
-
-pub(super) fn args() -> impl Iterator<Item = Arg> {
-    let details = [
-        flag("import", "DIR", "At the very first start, copy this plain directory in. It may be --dir. With the counter of a local directory, it must be the latest copy").value_parser(value_parser!(PathBuf)),
-        switch("export", "Run no program, but write the latest files into the empty --dir").conflicts_with_all(["program", "import"]),
-        flag("compose", "TEXT", "Run this Docker Compose file instead of a program. `synod compose protect` writes this option").conflicts_with_all(["program", "import"]).conflicts_with_all(super::volume::TASKS),
-        flag("lease", "DURATION", "How long after this copy's failure a standby starts [default: 5s]").value_parser(lease),
-        switch("no-wait", "Fence a running copy at once, instead of waiting as its standby"),
-        flag("commit-on", "WHEN", "With fsync, a host can undo every write that the program has not synced. With reply, the program's output waits for the cluster, and its writes do not [default: write]").value_parser(["write", "fsync", "reply"]),
-        flag("health", "ADDRESS", "Serve /health, /live, /metrics and /approval on this IP:PORT, such as 127.0.0.1:9090").value_parser(value_parser!(SocketAddr)),
-    ];
-    // Measured files have this option, because it selects a volume in the image of any release.
-    let replicate = switch("replicate", "Mount a volume, which is the default").hide(true);
-    (details.into_iter().chain([replicate])).map(|arg| arg.conflicts_with("local"))
-}
 
 /// The step between guard and its program. It takes guard's pid, the directory and the program.
 pub(super) fn exec_command() -> Command {
@@ -80,14 +62,6 @@ pub(super) fn health(args: &ArgMatches) -> Result<u8, Failure> {
             Ok(1)
         }
     }
-}
-
-fn lease(text: &str) -> Result<Duration, String> {
-    let lease = synod_input::duration(text).map_err(|why| why.to_string())?;
-    (LEASE_MIN..=LEASE_MAX)
-        .contains(&lease)
-        .then_some(lease)
-        .ok_or_else(|| "a lease lasts from 2s to 1h".to_owned())
 }
 
 pub(super) fn exec(args: &ArgMatches) -> Result<u8, Failure> {

@@ -1,16 +1,9 @@
-//! The option with which `synod guard` and `synod sidecar` authenticate their variables.
+//! Authenticates the variables of `synod guard` and `synod sidecar`.
 
-use crate::args::flag;
 use anyhow::anyhow;
-use clap::{Arg, ArgMatches};
+use clap::ArgMatches;
 use rustix::process::{DumpableBehavior, set_dumpable_behavior};
 use synod_attest::variables::{HASHES_OPTION, Hashes, REMEDY, SECRET_VARIABLE};
-
-pub(crate) fn option() -> Arg {
-    let help =
-        "Start only if SYNOD_VARIABLES_SECRET has one of these hashes. See docs/variables.md";
-    flag(HASHES_OPTION, "HASHES", help).value_parser(str::parse::<Hashes>)
-}
 
 /// Checks the secret, if the command line asks for that. Call it before anything uses a variable.
 pub(crate) fn authenticate(args: &ArgMatches) -> anyhow::Result<()> {

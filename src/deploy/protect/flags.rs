@@ -6,22 +6,9 @@ use crate::Published;
 use anyhow::{Context, Result, anyhow, ensure};
 use synod_attest::policy::follow::read_policy;
 use synod_attest::variables::HASHES_OPTION;
-use synod_audit::compose::application::client::{self, Client, FILES, Flags};
+use synod_audit::compose::application::client::{self, Client, Flags};
 use synod_audit::compose::application::layout::INLINE;
-
-/// A later run must not accept a loss that has happened meanwhile, leave the data behind, or delete snapshots.
-const KEPT: [&str; 10] = [
-    "max-cold-starts",
-    "accept-recovery",
-    "min-key-epoch",
-    "counter",
-    "bucket",
-    "keep-snapshots",
-    "keep-daily",
-    "snapshot-interval",
-    "keep-garbage",
-    "log-id",
-];
+use synod_compose::options::{OPTIONS, Rule, trusted_files};
 
 /// The options in the `guard.flags` of a simulated cluster that do not belong in a measured file.
 const LOCAL_ONLY: [&str; 2] = ["dstack-socket", "max-cold-starts"];
@@ -48,7 +35,7 @@ pub(super) fn choose(
     );
     let has_own_policy = given.contains_key("policy");
     flags.extend(given);
-    for name in FILES {
+    for name in trusted_files() {
         if let Some(Some(value)) = flags.get_mut(name) {
             *value = format!(
                 "{INLINE}\n{}\n",
@@ -78,8 +65,8 @@ pub(super) fn choose(
             .all(|name| it.value(name) == value(&flags, name))
     };
     if let Some(earlier) = earlier.filter(is_same) {
-        let kept = KEPT
-            .into_iter()
+        let kept = (OPTIONS.iter().filter(|it| it.has(Rule::Kept)))
+            .map(|it| it.name)
             .chain(earlier.has("bucket").then_some("bucket-ca"));
         for (name, value) in kept.filter_map(|name| earlier.flags.get_key_value(name)) {
             flags.entry(name.clone()).or_insert_with(|| value.clone());
@@ -117,7 +104,7 @@ pub(super) fn changes(earlier: &Flags, flags: &Flags) -> Vec<String> {
     let mut warnings = Vec::new();
     for (name, old) in earlier {
         let shown = match old {
-            Some(value) if !FILES.contains(&name.as_str()) => format!("--{name}={value}"),
+            Some(value) if trusted_files().all(|it| it != name) => format!("--{name}={value}"),
             _ => format!("--{name}"),
         };
         let change = match flags.get(name) {

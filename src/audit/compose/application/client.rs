@@ -4,17 +4,8 @@ use anyhow::{Context, Result, bail, ensure};
 use std::collections::BTreeMap;
 use synod_attest::variables::{HASHES_OPTION, SECRET_VARIABLE};
 use synod_compose::Yaml;
+use synod_compose::options::{Row, Value, trusted_files};
 use synod_compose::syntax::{self, escape};
-
-/// The options of guard and the sidecar that the audit knows. A test compares them with the real parser.
-pub const SWITCHES: &str =
-    "adopt delete export local migrate no-wait publish replicate resume-after-cold-start snapshots";
-pub const VALUED: &str = "accept-recovery api-port-offset approval approval-file bucket bucket-ca cache-size chain-id \
-    clean-exit commit-on commit-timeout compose contract counter dir dstack-socket from-bucket health import keep-daily \
-    keep-garbage keep-snapshots lease listen log-id max-cold-starts min-key-epoch min-signers node owner policy receipts \
-    restore rpc rpc-agree rpc-ca rpc-hosts snapshot snapshot-interval timeout tls-ca variables-hashes";
-/// These name a file whose content decides what is trusted.
-pub const FILES: [&str; 4] = ["policy", "tls-ca", "rpc-ca", "bucket-ca"];
 
 /// Options by name. A switch has no value.
 pub type Flags = BTreeMap<String, Option<String>>;
@@ -120,18 +111,16 @@ pub fn flags(words: &[String]) -> Result<Flags> {
         let (name, value) = word
             .split_once('=')
             .map_or((word.as_str(), None), |(name, value)| (name, Some(value)));
-        let name = match name {
-            "--volume" => "--counter",
-            other => other,
-        };
-        let is_in = |list: &str| {
-            list.split(' ')
-                .any(|it| name.strip_prefix("--") == Some(it))
-        };
-        let value = match value {
-            None if is_in(SWITCHES) => None,
-            Some(value) if is_in(VALUED) => Some(value.to_owned()),
-            None if is_in(VALUED) => {
+        let row = name.strip_prefix("--").and_then(Row::find);
+        let row = row.with_context(|| {
+            format!("{name} is not a known option, so its effect cannot be audited. Remove it")
+        })?;
+        let name = format!("--{}", row.name);
+        let value = match (row.value, value) {
+            (Value::Switch, None) => None,
+            (Value::Switch, Some(_)) => bail!("{name} takes no value"),
+            (_, Some(value)) => Some(value.to_owned()),
+            (_, None) => {
                 let value = words.next().filter(|it| !it.starts_with("--"));
                 Some(
                     value
@@ -139,11 +128,9 @@ pub fn flags(words: &[String]) -> Result<Flags> {
                         .clone(),
                 )
             }
-            Some(_) if is_in(SWITCHES) => bail!("{name} takes no value"),
-            _ => bail!("{name} is not a known option, so its effect cannot be audited. Remove it"),
         };
         ensure!(
-            flags.insert(name[2..].to_owned(), value).is_none(),
+            flags.insert(row.name.to_owned(), value).is_none(),
             "{name} is given twice. Keep only one"
         );
     }
@@ -157,7 +144,7 @@ pub fn words(flags: &Flags) -> Vec<String> {
         (
             value.is_some(),
             *name == "compose",
-            FILES.contains(&name.as_str()),
+            trusted_files().any(|it| it == *name),
         )
     });
     let word = |(name, value): (&String, &Option<String>)| match value {

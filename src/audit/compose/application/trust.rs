@@ -1,44 +1,31 @@
 //! Audits the options of guard or the sidecar, and says whom they trust.
 
-use super::client::{Client, FILES, Kind};
+use super::client::{Client, Kind};
 use super::layout::{INLINE, SOCKET};
 use super::review::{Review, Severity};
 use sha2::{Digest, Sha256};
 use synod_attest::policy::follow::read_policy;
+use synod_compose::options::{OPTIONS, Rule, trusted_files};
 
 const DEVELOPMENT_CHAIN: u64 = 31_337;
-const RUNS_NO_PROGRAM: &str = "runs no program, and can reveal or destroy the data. Remove it";
-
-#[rustfmt::skip]
-const UNSAFE: [(&str, Severity, &str); 9] = [
-    ("local", Severity::Error, "lets the host roll the data back while the program runs. Remove it"),
-    ("adopt", Severity::Error, "lets the host choose the data, if the cluster has no counter. Remove it"),
-    ("import", Severity::FirstStart, "lets the host choose the data, if the cluster has no counter. Remove it after the first start, and withdraw this hash"),
-    ("export", Severity::Error, RUNS_NO_PROGRAM),
-    ("delete", Severity::Error, RUNS_NO_PROGRAM),
-    ("snapshots", Severity::Error, "runs no program. Remove it"),
-    ("restore", Severity::Warning, "asks for an older state at every start. Use SYNOD_GUARD_RESTORE instead"),
-    ("migrate", Severity::Warning, "locks out the standbys of release 0.3.0. Remove it after the migration"),
-    ("no-wait", Severity::Warning, "makes each start stop the running copy. Remove it, so that a second copy is a standby"),
-];
-
-#[rustfmt::skip]
-const REQUIRED: [(&str, &str); 5] = [
-    ("chain-id", "Add the value from guard.flags"),
-    ("contract", "Add the value from guard.flags"),
-    ("policy", "Add the cluster's policy"),
-    ("max-cold-starts", "Guard of release 0.5.0 then believes a cluster that was rolled back. Set it to cold_starts in /status"),
-    ("min-key-epoch", "A compromised node could create the counter first. Set it to v0, or to the current epoch"),
-];
 
 pub(super) fn check(name: &str, client: &Client, review: &mut Review) {
-    for (flag, severity, reason) in UNSAFE.into_iter().filter(|it| client.has(it.0)) {
-        review.add(severity, name, format!("--{flag} {reason}"));
+    for row in OPTIONS {
+        let (flag, is_given) = (row.name, client.has(row.name));
+        for rule in row.rules {
+            let (severity, text) = match (rule, is_given) {
+                (Rule::Refused(why), true) => (Severity::Error, format!("--{flag} {why}")),
+                (Rule::FirstStart(why), true) => (Severity::FirstStart, format!("--{flag} {why}")),
+                (Rule::Risky(why), true) => (Severity::Warning, format!("--{flag} {why}")),
+                (Rule::Needed(advice), false) => {
+                    (Severity::Error, format!("--{flag} is missing. {advice}"))
+                }
+                _ => continue,
+            };
+            review.add(severity, name, text);
+        }
     }
-    for (flag, advice) in REQUIRED.into_iter().filter(|it| !client.has(it.0)) {
-        review.error(name, format!("--{flag} is missing. {advice}"));
-    }
-    for flag in FILES {
+    for flag in trusted_files() {
         if client.value(flag).is_some_and(|it| !it.starts_with(INLINE)) {
             let why =
                 "names a file that is not in the measured command line. Write its content after";
@@ -142,12 +129,6 @@ fn directory(name: &str, client: &Client, review: &mut Review) {
             name,
             "with --commit-on fsync, the host can undo every write that the program has not synced",
         ),
-    }
-    if client.has("publish") {
-        review.warn(
-            name,
-            "--publish shows this volume's state to the cluster's operators",
-        );
     }
     let bucket = client.value("bucket");
     if bucket.is_some_and(|it| !it.starts_with("https://")) {
