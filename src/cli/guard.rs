@@ -6,6 +6,7 @@
 
 pub(crate) mod cluster;
 mod container;
+mod log;
 pub(crate) mod options;
 mod replicated;
 pub(crate) mod variables;
@@ -23,7 +24,7 @@ use synod_audit::compose::application::layout::INLINE;
 use synod_client::Address;
 use synod_command::files::read_file;
 use synod_compose::options::trusted_files;
-use synod_guard::{Failure, Options, say};
+use synod_guard::{Failure, Options};
 
 /// Bytes of the policy, the CA and the approval file.
 const FILE_LEN_MAX: u64 = 64 * 1024;
@@ -76,6 +77,7 @@ pub(crate) fn command() -> Command {
 }
 
 pub(crate) fn run(args: &ArgMatches) -> ExitCode {
+    log::start();
     let result = match args.subcommand() {
         Some(("exec", args)) => replicated::exec(args),
         Some(("health", args)) => replicated::health(args),
@@ -86,7 +88,7 @@ pub(crate) fn run(args: &ArgMatches) -> ExitCode {
         None => start(args),
     };
     ExitCode::from(result.unwrap_or_else(|failure| {
-        say(&failure.message);
+        tracing::info!("{}", failure.message);
         failure.exit as u8
     }))
 }
@@ -200,7 +202,7 @@ fn approval_file(file: &Path) -> Option<String> {
     match text(file) {
         Ok(text) => return Some(text),
         Err(why) if is_missing(&why) => {}
-        Err(why) => say(&format!("warning: --approval-file is ignored: {why:#}")),
+        Err(why) => tracing::warn!("--approval-file is ignored: {why:#}"),
     }
     None
 }

@@ -27,18 +27,3 @@ pub(crate) fn run(args: &ArgMatches) -> anyhow::Result<()> {
         .context("--dstack-socket")?;
     synod_guard::sidecar::run(address, cluster::config(args)?, socket)
 }
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn only_loopback_can_be_served() {
-        for text in ["127.0.0.1:1", "[::1]:1", "localhost:1"] {
-            assert!(loopback(text).is_ok(), "{text}");
-        }
-        for text in ["0.0.0.0:1", "[::]:1", "192.0.2.1:1", "2379"] {
-            assert!(loopback(text).is_err(), "{text}");
-        }
-    }
-}

@@ -1,7 +1,6 @@
 //! Guard's own exit codes, and its messages.
 
 use synod_client::{Error, Hash};
-use synod_command::output;
 
 /// Programs rarely use these codes. The last three mean the same in `env` and `docker run`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -88,10 +87,4 @@ pub(crate) fn replaced() -> Failure {
         "the counter changed while the program ran, so this directory was not committed. Another copy was approved, or \
          the cluster was rolled back. Keep this directory until you know which copy is the right one.",
     )
-}
-
-/// Writes to stderr. File names and the cluster's texts may hold control characters, so they are escaped.
-pub fn say(text: &str) {
-    let lines: Vec<_> = text.lines().map(output::plain).collect();
-    output::warn(&format!("synod guard: {}", lines.join("\n")));
 }

@@ -32,7 +32,7 @@ pub mod volume;
 
 #[cfg(feature = "operator")]
 pub use approval::chain_id as approval_chain_id;
-pub use failure::{Exit, Failure, say};
+pub use failure::{Exit, Failure};
 pub use options::Options;
 
 use digest::Tree;
@@ -94,7 +94,7 @@ async fn guard(options: &Options) -> Result<u8, Failure> {
             "the program ended with code {}, which --clean-exit does not list",
             ended.code
         );
-        say(&failure::not_committed(&why, Some(digest)).message);
+        tracing::info!("{}", failure::not_committed(&why, Some(digest)).message);
         return Ok(ended.code);
     }
     if let Some(code) = ended.leftovers.into_iter().find(|code| unclean(*code)) {
@@ -115,13 +115,16 @@ struct Guard<'a> {
 
 impl<'a> Guard<'a> {
     async fn connect(options: &'a Options) -> Result<Self, Failure> {
-        let agent = Agent::wait(&options.socket, options.config.timeout, say).await;
+        let agent = Agent::wait(&options.socket, options.config.timeout, |line| {
+            tracing::info!("{line}")
+        })
+        .await;
         agent.map_err(Error::from)?;
         let credentials = Credentials::Agent(options.socket.clone());
         let client = Client::connect(options.config.clone(), credentials).await?;
         let epoch = client.key_epoch().unwrap_or(KeyEpoch::V0);
         let key = client.key(KEY_DOMAIN, epoch).await?;
-        notices::of(&options.config).for_each(say);
+        notices::of(&options.config).for_each(|line| tracing::info!("{line}"));
         Ok(Self {
             options,
             client,
@@ -187,18 +190,16 @@ impl<'a> Guard<'a> {
         let running = written.map_err(failure::not_started)?;
         let (value, tolerated) = (running.value, running.tolerated);
         let epoch = running.key_epoch.unwrap_or(KeyEpoch::V0);
-        say(&format!(
+        tracing::info!(
             "counter {name} is at value {value}, in key epoch {epoch}. Compromised nodes tolerated: {tolerated}"
-        ));
+        );
         if let Some(message) = &start.approved {
-            say(&format!(
+            tracing::info!(
                 "counter {name} records the application owner's approval at value {}:\n  {message}",
                 running.value
-            ));
+            );
             if let Err(why) = self.save_receipt(&running).await {
-                say(&format!(
-                    "warning: the approval's receipt was not saved: {why}"
-                ));
+                tracing::warn!("the approval's receipt was not saved: {why}");
             }
         }
         Ok(running)
@@ -238,9 +239,9 @@ impl<'a> Guard<'a> {
                 return Err(failure::not_committed(&why.to_string(), Some(digest)));
             }
             let left = left.as_secs();
-            say(&format!(
+            tracing::info!(
                 "{why}. Retrying for {left} s. If guard is killed now, the next start needs the application owner's approval."
-            ));
+            );
             tokio::time::sleep(COMMIT_PAUSE).await;
         }
     }

@@ -3,7 +3,6 @@
 //! Guard is a subreaper, so it inherits orphans as PID 1 does. Only this module reaps, so a pid that it has not reaped
 //! cannot belong to another process.
 
-use super::failure::say;
 use super::keyboard::{self, Keyboard, Sender};
 use super::processes::{children, kill_all};
 use rustix::io::Errno;
@@ -252,7 +251,9 @@ pub(crate) async fn wait_for_leftovers(
             Ok(_) => continue,
             Err(_) => {
                 if !std::mem::replace(&mut has_said, true) {
-                    say("the program has ended. Waiting for the processes that it left behind");
+                    tracing::info!(
+                        "the program has ended. Waiting for the processes that it left behind"
+                    );
                 }
                 children()
                     .into_iter()

@@ -144,3 +144,24 @@ fn loopback(text: &str) -> Result<SocketAddr, &'static str> {
          `network_mode: host`",
     )
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_loopback_can_be_served() {
+        for text in ["127.0.0.1:1", "[::1]:1", "localhost:1"] {
+            assert!(loopback(text).is_ok(), "{text}");
+        }
+        for text in ["0.0.0.0:1", "[::]:1", "192.0.2.1:1", "2379"] {
+            assert!(loopback(text).is_err(), "{text}");
+        }
+    }
+
+    #[test]
+    fn the_cache_size_is_in_bytes() {
+        let sizes = ["512", "1GiB"].map(|text| size_bytes(text).ok());
+        assert_eq!(sizes, [Some(512 << 20), Some(1 << 30)]);
+    }
+}

@@ -8,9 +8,9 @@ use std::path::PathBuf;
 use std::time::Duration;
 use synod_api::types::CopyState;
 use synod_command::output;
+use synod_guard::Failure;
 use synod_guard::copy::{self, CommitOn, Replication};
 use synod_guard::failover;
-use synod_guard::{Failure, say};
 
 const LEASE_DEFAULT: Duration = Duration::from_secs(5);
 
@@ -48,7 +48,7 @@ pub(super) fn health(args: &ArgMatches) -> Result<u8, Failure> {
                 .args(&check[1..])
                 .env_remove(synod_attest::variables::SECRET_VARIABLE)
                 .exec();
-            say(&format!("cannot run {}: {why}", check[0].display()));
+            tracing::info!("cannot run {}: {why}", check[0].display());
             Ok(1)
         }
         Ok((text, is_healthy)) => {
@@ -58,7 +58,7 @@ pub(super) fn health(args: &ArgMatches) -> Result<u8, Failure> {
             Ok(u8::from(!is_healthy))
         }
         Err(why) => {
-            say(&format!("{why:#}"));
+            tracing::info!("{why:#}");
             Ok(1)
         }
     }

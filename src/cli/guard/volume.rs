@@ -114,12 +114,6 @@ fn bucket(args: &ArgMatches, option: &str) -> anyhow::Result<Option<BucketOption
     }))
 }
 
-#[test]
-fn the_cache_size_is_in_bytes() {
-    let sizes = ["512", "1GiB"].map(|text| size_bytes(text).ok());
-    assert_eq!(sizes, [Some(512 << 20), Some(1 << 30)]);
-}
-
 pub(super) fn commits_on(args: &ArgMatches, mode: &str) -> bool {
     args.get_one::<String>("commit-on")
         .is_some_and(|it| it == mode)

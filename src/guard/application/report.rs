@@ -1,7 +1,6 @@
 //! What the runner tells guard. The health port shows the reasons to everybody, so they quote only the measured file.
 
 use crate::copy::status::Readiness;
-use crate::failure::say;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
 use std::{fs, io};
@@ -39,9 +38,9 @@ impl Report {
         }
         match &self.readiness {
             same if *same == last.readiness => {}
-            Readiness::Up => say("the application is up"),
+            Readiness::Up => tracing::info!("the application is up"),
             Readiness::Starting(reason) | Readiness::Unhealthy(reason) if !reason.is_empty() => {
-                say(reason)
+                tracing::info!("{reason}")
             }
             Readiness::Starting(_) | Readiness::Unhealthy(_) => {}
         }

@@ -4,7 +4,6 @@
 //! approval of the counter's current value. So the request can wait in a file that the host may replay.
 
 use crate::approval;
-use crate::failure::say;
 use crate::options::Options;
 use rand_core::{OsRng, RngCore};
 use rustix::process::{Signal, getpid, kill_process};
@@ -194,9 +193,7 @@ impl Control {
                 "This request has been used, or is for another run of guard. Sign a new one.",
             ));
         }
-        say(&format!(
-            "the application owner has requested this:\n  {line}"
-        ));
+        tracing::info!("the application owner has requested this:\n  {line}");
         self.carry_out(request.action, may_run)
             .map_err(Refusal::NotNow)
     }

@@ -12,7 +12,7 @@ pub use health::check as check_health;
 pub(crate) use reports::{own_name, plain_name};
 pub use synod_mount::{CommitOn, detach_stale};
 
-use super::failure::{Exit, Failure, say};
+use super::failure::{Exit, Failure};
 use super::gate::{Gate, Publisher};
 use super::options::Options;
 use super::processes;
@@ -86,7 +86,7 @@ pub(crate) fn serve(
             .transpose()?;
         if let Some(address) = replication.health {
             let address = health::listen(address, &status).await?;
-            say(&format!("health and metrics are on http://{address}"));
+            tracing::info!("health and metrics are on http://{address}");
             let domain = replication.application.as_ref().and_then(gateway_domain);
             tokio::spawn(Arc::clone(&status.control).identify(options, domain));
         }
@@ -101,7 +101,7 @@ pub(crate) fn serve(
         }
     }))?;
     if imports_in_place && let Err(why) = cover::place(dir) {
-        say(&format!("warning: {why}"));
+        tracing::warn!("{why}");
     }
     match status.control.is_restarting() {
         true => Err(restart(replication)),

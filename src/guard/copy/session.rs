@@ -1,7 +1,7 @@
 //! One run's connection to the cluster. Its requests are repeated until their outcome is known, or the run stops.
 
 use super::status::Status;
-use crate::failure::{Exit, Failure, say};
+use crate::failure::{Exit, Failure};
 use crate::gate::Gate;
 use crate::options::Options;
 use crate::processes;
@@ -48,15 +48,18 @@ impl Session {
         disk: File,
         gate: Option<Arc<Gate>>,
     ) -> Result<Self, Error> {
-        Agent::wait(&options.socket, options.config.timeout, say).await?;
+        Agent::wait(&options.socket, options.config.timeout, |line| {
+            tracing::info!("{line}")
+        })
+        .await?;
         let mut config = options.config.clone();
         // This mode has never written a note without a MAC.
         config.min_key_epoch.get_or_insert(KeyEpoch::V0);
-        crate::notices::of(&config).for_each(say);
+        crate::notices::of(&config).for_each(|line| tracing::info!("{line}"));
         let client = Client::connect(config, Credentials::Agent(options.socket.clone())).await?;
         if client.key_epoch() == Some(KeyEpoch::V0) {
-            say(
-                "warning: this guest agent serves no earlier keys. Export the volume before the KMS rotates its keys",
+            tracing::warn!(
+                "this guest agent serves no earlier keys. Export the volume before the KMS rotates its keys"
             );
         }
         Ok(Self {
@@ -138,7 +141,7 @@ impl Session {
         {
             return Err(self.stop(Exit::Failed.with(why)));
         }
-        say(&format!("{why}. Retrying; the volume waits"));
+        tracing::info!("{why}. Retrying; the volume waits");
         tokio::time::sleep(PAUSE_MAX.min(PAUSE_MIN * 2_u32.saturating_pow(*failures))).await;
         Ok(())
     }

@@ -3,7 +3,7 @@
 use super::requests::{CHALLENGE, RESPONSE, Requests};
 use crate::copy::Replication;
 use crate::copy::status::{Phase, Status};
-use crate::failure::{Exit, Failure, say};
+use crate::failure::{Exit, Failure};
 use crate::volume::{Engine, Mounted};
 use futures_util::future::{FutureExt, LocalBoxFuture};
 use futures_util::stream::{FuturesUnordered, StreamExt};
@@ -162,15 +162,15 @@ impl<'a> Driver<'a> {
             Notice::Standby { is_first } => {
                 self.status.set_phase(Phase::Standby(Instant::now()));
                 if is_first {
-                    say("another copy holds the lease. Waiting as its standby");
+                    tracing::info!("another copy holds the lease. Waiting as its standby");
                 }
             }
-            Notice::NoRoom => say("the quota has no room for a lease. Retrying"),
-            Notice::Retrying(why) => say(&format!("{why}. Retrying")),
-            Notice::NotRenewed(why) => say(&format!("cannot renew the lease: {why}. Retrying")),
-            Notice::Unfit(why) => say(&format!(
-                "the holder is stuck, but this standby cannot take over: {why}"
-            )),
+            Notice::NoRoom => tracing::info!("the quota has no room for a lease. Retrying"),
+            Notice::Retrying(why) => tracing::info!("{why}. Retrying"),
+            Notice::NotRenewed(why) => tracing::info!("cannot renew the lease: {why}. Retrying"),
+            Notice::Unfit(why) => {
+                tracing::info!("the holder is stuck, but this standby cannot take over: {why}")
+            }
         }
     }
 }

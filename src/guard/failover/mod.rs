@@ -11,7 +11,7 @@ mod supervisor;
 pub use process::exec;
 
 use crate::copy::{self, Replication};
-use crate::failure::{Failure, say};
+use crate::failure::Failure;
 use crate::options::Options;
 use crate::volume::{self, VolumeOptions, offline, requested};
 use std::ops::ControlFlow::{Break, Continue};
@@ -27,7 +27,7 @@ pub fn run(
     match (&volume.from_bucket, volume.task, volume.restore) {
         (Some(bucket), Some(_), _) => return offline::run(options, &volume, bucket).map(|()| 0),
         (Some(_), None, None) => {
-            say("warning: --from-bucket is ignored without --restore, --export or --snapshots");
+            tracing::warn!("--from-bucket is ignored without --restore, --export or --snapshots");
         }
         _ => {}
     }

@@ -8,7 +8,7 @@ use super::standbys::Standbys;
 use crate::copy::Replication;
 use crate::copy::session::Session;
 use crate::copy::status::Phase;
-use crate::failure::{Exit, Failure, say};
+use crate::failure::{Exit, Failure};
 use crate::options::Options;
 use crate::processes;
 use crate::program::{self, Signals, StopRequests};
@@ -182,7 +182,7 @@ impl Supervisor<'_> {
             }
             if code != 0 && stop.is_none() {
                 status.fail();
-                say(&format!("the program ended with code {code}"));
+                tracing::info!("the program ended with code {code}");
             }
             drop(freezer);
             mounted.finish().await;
@@ -212,9 +212,11 @@ impl Supervisor<'_> {
             let state = status.state();
             let is_frozen = matches!(state, CopyState::Frozen | CopyState::Blocked);
             if state == CopyState::Frozen && !was_frozen {
-                say("this copy cannot show that it holds the lease, so its program is frozen");
+                tracing::info!(
+                    "this copy cannot show that it holds the lease, so its program is frozen"
+                );
             } else if !is_frozen && was_frozen && status.phase() == Phase::Running {
-                say("the program runs again");
+                tracing::info!("the program runs again");
             }
             was_frozen = is_frozen;
             let is_new = std::mem::replace(&mut count, requests.count()) != count;
@@ -222,10 +224,10 @@ impl Supervisor<'_> {
                 status.leave();
             }
             if is_new && is_frozen && asked_at.is_none() {
-                say(&format!(
+                tracing::info!(
                     "the program is frozen, and gets the signal when it resumes. Guard waits up to {} s, or until a second signal",
                     limit.as_secs()
-                ));
+                );
             }
             let is_overdue = asked_at.is_some_and(|at: Instant| at.elapsed() >= limit)
                 && status.stalled_for() >= limit.max(OUTAGE_MIN);

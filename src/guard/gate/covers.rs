@@ -6,7 +6,6 @@
 use super::barrier::Barrier;
 use super::link::NAME_SERVER;
 use super::namespace::unshare;
-use crate::failure::say;
 use crate::relay::{ACCEPT_PAUSE, CONNECTIONS_MAX};
 use nix::mount::{MsFlags, mount};
 use rand_core::{OsRng, RngCore};
@@ -41,8 +40,8 @@ impl Covers {
         let (resolver, name_server) =
             resolver(&fs::read_to_string(RESOLV_CONF).unwrap_or_default());
         if has_only_ipv6_servers(&resolver) {
-            say(
-                "warning: the program cannot resolve names, because /etc/resolv.conf has no IPv4 name server",
+            tracing::warn!(
+                "the program cannot resolve names, because /etc/resolv.conf has no IPv4 name server"
             );
         }
         Self {

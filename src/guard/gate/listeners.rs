@@ -3,7 +3,6 @@
 use super::barrier::Barrier;
 use super::link::PROGRAM;
 use super::namespace::Namespace;
-use crate::failure::say;
 use crate::relay::{ACCEPT_PAUSE, CONNECTIONS_MAX};
 use rustix::net::{self, AddressFamily, SocketFlags, SocketType, sockopt};
 use std::collections::{BTreeMap, BTreeSet};
@@ -94,9 +93,9 @@ pub(super) async fn mirror(tables: Tables, namespace: Arc<Namespace>, barrier: A
                     );
                     open.entry(address).or_default().spawn(task);
                 }
-                Err(why) if failed.insert(address) => say(&format!(
-                    "warning: the program listens on {address}, but guard cannot: {why}. Retrying"
-                )),
+                Err(why) if failed.insert(address) => tracing::warn!(
+                    "the program listens on {address}, but guard cannot: {why}. Retrying"
+                ),
                 Err(_) => {}
             }
         }
@@ -165,10 +164,10 @@ async fn accept(
 }
 
 fn warn_of_ipv6(port: u16) {
-    say(&format!(
-        "warning: the program refuses IPv4 on port {port}, and guard passes clients on only over IPv4. Let it listen \
+    tracing::warn!(
+        "the program refuses IPv4 on port {port}, and guard passes clients on only over IPv4. Let it listen \
          on 0.0.0.0 too"
-    ));
+    );
 }
 
 /// Connects to the program. A refusal is output too, so it is held.

@@ -17,7 +17,6 @@ mod streams;
 pub(crate) use barrier::{Barrier, Mark};
 pub(crate) use covers::apply as apply_covers;
 
-use crate::failure::say;
 use crate::relay::{self, Permit};
 use anyhow::{Context, Result};
 use connections::Connections;
@@ -124,8 +123,8 @@ impl Gate {
     pub(crate) async fn drain(&self) {
         self.pipes.closed().await;
         if timeout(DRAIN_TIMEOUT, self.barrier.drain()).await.is_err() {
-            say(
-                "warning: some clients have not read the program's last output, so their connections are reset",
+            tracing::warn!(
+                "some clients have not read the program's last output, so their connections are reset"
             );
         }
     }

@@ -4,7 +4,7 @@ use super::record::{self, Head, Header};
 use super::tree::Tree;
 use crate::approval::Request;
 use crate::copy::session::Session;
-use crate::failure::{Exit, Failure, say};
+use crate::failure::{Exit, Failure};
 use crate::options::Options;
 use crate::start::find_approval;
 use bytes::Bytes;
@@ -40,9 +40,7 @@ pub(crate) async fn check(session: &Session, options: &Options) -> Result<Head, 
     };
     let message = request.message();
     find_approval(options, &format!("{found}. The volume {state}."), &message)?;
-    say(&format!(
-        "the application owner has approved this start:\n  {message}"
-    ));
+    tracing::info!("the application owner has approved this start:\n  {message}");
     session.client.accept(found.history);
     Ok(head)
 }

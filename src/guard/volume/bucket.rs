@@ -8,7 +8,7 @@ use super::downloads::{Downloads, Queue};
 use super::layout::Layout;
 use super::outages::Outages;
 use crate::copy::session::Session;
-use crate::failure::{Exit, say};
+use crate::failure::Exit;
 use bytes::Bytes;
 use futures_util::{StreamExt, stream};
 use std::collections::{BTreeMap, BTreeSet};
@@ -132,7 +132,7 @@ impl Packs {
                     return Err(Error::Stopped);
                 }
                 if reported.is_none_or(|it| it.elapsed() > REPORT_INTERVAL) {
-                    say(&format!("{why}. Retrying"));
+                    tracing::info!("{why}. Retrying");
                     reported = Some(Instant::now());
                 }
                 tokio::time::sleep(pause).await;
@@ -292,9 +292,9 @@ impl Bucket for Packs {
         };
         self.failures.fetch_add(1, Ordering::Relaxed);
         if !self.has_refused_delete.swap(true, Ordering::Relaxed) {
-            say(&format!(
-                "warning: the bucket has refused a delete: {why}. Garbage stays there until a later attempt succeeds"
-            ));
+            tracing::warn!(
+                "the bucket has refused a delete: {why}. Garbage stays there until a later attempt succeeds"
+            );
         }
         Ok(false)
     }

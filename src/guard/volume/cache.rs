@@ -4,7 +4,6 @@
 //! The cache counts the ranges that it writes, because ZFS reports a file's blocks only seconds later. What the disk
 //! refuses stays in memory for a while. Otherwise each chunk of a downloaded range would download that range again.
 
-use crate::failure::say;
 use bytes::Bytes;
 use rand_core::{OsRng, RngCore};
 use rustix::fs::{SeekFrom, seek};
@@ -254,11 +253,8 @@ impl Cache {
         self.evict(target_bytes);
         if let Err(why) = written {
             let remedy = "More reads go to the bucket. Free some space on the disk beneath --dir";
-            self.warning.call_once(|| {
-                say(&format!(
-                    "warning: cannot write to the cache: {why}. {remedy}"
-                ))
-            });
+            self.warning
+                .call_once(|| tracing::warn!("cannot write to the cache: {why}. {remedy}"));
         }
     }
 

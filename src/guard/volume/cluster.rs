@@ -3,7 +3,7 @@
 use super::options::VolumeOptions;
 use crate::copy::own_name;
 use crate::copy::session::Session;
-use crate::failure::{Exit, Failure, say};
+use crate::failure::{Exit, Failure};
 use bytes::Bytes;
 use futures_util::stream::{self, StreamExt};
 use rand_core::{OsRng, RngCore};
@@ -321,7 +321,9 @@ impl Cluster for Nodes {
                 _ => std::thread::sleep(ANCHOR_PAUSE),
             }
             if reported.elapsed() > ANCHOR_REPORT_INTERVAL {
-                say("waiting until the takeover is anchored. Check the chain and the leader's gas");
+                tracing::info!(
+                    "waiting until the takeover is anchored. Check the chain and the leader's gas"
+                );
                 reported = Instant::now();
             }
         }

@@ -3,7 +3,7 @@
 use super::context::Context;
 use super::filling::Setback;
 use super::wording;
-use crate::failure::{Exit, say};
+use crate::failure::Exit;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
@@ -89,7 +89,7 @@ impl Committer {
         self.checkpoint()?;
         // This is the last chance to repair objects from memory.
         if Audit::default().step(&*self.served, &self.context.ports)? {
-            say(REPAIRED);
+            tracing::info!("{REPAIRED}");
         }
         // A summary without a holder tells the nodes that the volume was stopped on purpose.
         if !self.context.session.status.has_failed() {
@@ -111,8 +111,8 @@ impl Committer {
                 || packs.outages.is_failing()
                 || self.context.session.has_stopped()
             {
-                say(
-                    "warning: the last checkpoint has not reached the bucket, so only the cluster may have the latest writes",
+                tracing::warn!(
+                    "the last checkpoint has not reached the bucket, so only the cluster may have the latest writes"
                 );
                 return Ok(());
             }
@@ -188,14 +188,14 @@ impl Committer {
 
     fn report(&mut self, message: String) {
         if self.reported.as_ref() != Some(&message) {
-            say(&message);
+            tracing::info!("{message}");
             self.reported = Some(message);
         }
     }
 
     fn resume(&mut self) {
         if self.reported.take().is_some() {
-            say("the cluster has all of this copy's writes");
+            tracing::info!("the cluster has all of this copy's writes");
             self.stall.end(&*self.context);
             self.context.session.status.set_blocked(None);
         }

@@ -5,7 +5,7 @@ use super::context::{Context, note};
 use super::options::Source;
 use super::wording;
 use crate::approval::{self, Purpose, Request};
-use crate::failure::{Exit, Failure, say};
+use crate::failure::{Exit, Failure};
 use sha2::{Digest, Sha256};
 use synod_client::Hash;
 use synod_command::files::read_file;
@@ -76,7 +76,7 @@ impl Context {
     /// A start is planned more than once, and says each thing once.
     pub(super) fn announce(&self, text: String) {
         if lock(&self.signer.announced).insert(text.clone()) {
-            say(&text);
+            tracing::info!("{text}");
         }
     }
 

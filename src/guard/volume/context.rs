@@ -10,7 +10,7 @@ use super::original::Original;
 use super::wording;
 use crate::copy::Replication;
 use crate::copy::session::Session;
-use crate::failure::{Exit, Failure, say};
+use crate::failure::{Exit, Failure};
 use crate::options::Options;
 use sha2::{Digest, Sha256};
 use std::collections::BTreeSet;
@@ -188,10 +188,10 @@ fn check_outside(options: &BucketOptions, dir: &Path) -> Result<(), Failure> {
 
 fn open(options: &BucketOptions) -> Result<synod_bucket::Bucket, Failure> {
     if is_missing_folder(options) {
-        say(&format!(
+        tracing::info!(
             "creating the folder {} as a new, empty bucket",
             options.location
-        ));
+        );
     }
     let roots = options.ca.as_deref().map(Roots::from_pem).transpose();
     let roots = roots.map_err(|why| Exit::Failed.with(format!("--bucket-ca: {why}")))?;

@@ -3,7 +3,7 @@
 
 use super::context::Context;
 use super::filling::{Setback, fill};
-use crate::failure::{Exit, Failure, say};
+use crate::failure::{Exit, Failure};
 use crate::note::Note;
 use crate::{KEY_DOMAIN, digest};
 use rustix::fs::FileType;
@@ -35,7 +35,7 @@ pub(super) fn convert(
     if reading.counter.as_ref().map(|it| (it.value, it.digest)) != checked {
         return Err(Setback::Changed);
     }
-    say(&format!("converting {} into a volume", plain.display()));
+    tracing::info!("converting {} into a volume", plain.display());
     let (mut writer, mut volume) = follower.migrate(reading)?;
     volume.borrow_mut().tick(context.ports.keys.now_s());
     let mut is_other_copy = false;
@@ -55,7 +55,7 @@ pub(super) fn convert(
         return Err(context.refuse_local(&why).into());
     }
     filled?;
-    say("the import is complete");
+    tracing::info!("the import is complete");
     Ok((writer, volume))
 }
 

@@ -1,7 +1,6 @@
 //! What guard keeps on the disk beneath the mount: the cache, and its data while the cluster is behind.
 
 use super::cache::Cache;
-use crate::failure::say;
 use crate::options::Options;
 use sha2::{Digest, Sha256};
 use std::fs::{self, File};
@@ -40,9 +39,9 @@ impl Disk {
 
     pub(super) fn cache(&self, limit_bytes: Option<u64>) -> Cache {
         Cache::open(&self.folder().join("cache"), limit_bytes).unwrap_or_else(|why| {
-            say(&format!(
-                "warning: cannot keep a cache beneath --dir: {why}. Every read goes to the bucket"
-            ));
+            tracing::warn!(
+                "cannot keep a cache beneath --dir: {why}. Every read goes to the bucket"
+            );
             Cache::none()
         })
     }
@@ -85,9 +84,7 @@ impl Disk {
             self.dir.sync_all()
         };
         let failed = |why: &io::Error| {
-            say(&format!(
-                "warning: cannot save this copy's state beneath --dir: {why}. Do not stop guard"
-            ));
+            tracing::warn!("cannot save this copy's state beneath --dir: {why}. Do not stop guard");
         };
         write().inspect_err(failed).is_ok()
     }

@@ -5,7 +5,7 @@ use super::context::{Context, note};
 use super::filling::Setback;
 use super::running::Mounted;
 use crate::copy::Replication;
-use crate::failure::{Exit, Failure, say};
+use crate::failure::{Exit, Failure};
 use std::cell::{Cell, RefCell};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -89,7 +89,7 @@ impl Engine {
 
     fn block(&self, why: Failure) {
         if self.refusal.replace(why.message.clone()) != why.message {
-            say(&why.message);
+            tracing::info!("{}", why.message);
         }
         self.context.session.status.set_blocked(Some(why.message));
     }
@@ -165,7 +165,7 @@ impl Engine {
                     match follower.obstacle(&reading) {
                         None if follower.has_other_bucket() => {
                             if !was_reported {
-                                say(OTHER_BUCKET);
+                                tracing::info!("{OTHER_BUCKET}");
                             }
                             context
                                 .session
@@ -249,10 +249,10 @@ impl Engine {
             self.fsync_folders.clone(),
         )?;
         let epoch = session.client.key_epoch().unwrap_or(KeyEpoch::V0);
-        say(&format!(
+        tracing::info!(
             "{} is replicated: {kib} KiB, key epoch {epoch}, format 2",
             dir.display()
-        ));
+        );
         Ok(Some(mounted))
     }
 }

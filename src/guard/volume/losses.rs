@@ -2,7 +2,6 @@
 
 use super::context::Context;
 use crate::approval::{self, LOST_PACKS_MAX, Request};
-use crate::failure::say;
 use std::collections::{BTreeSet, VecDeque};
 use synod_client::{Address, Hash};
 use synod_mount::served::Served;
@@ -87,9 +86,7 @@ impl<'a> Losses<'a> {
             let is_signed = |it: &Offer| approval::verify(&signature, &it.line, owner).is_ok();
             let index = self.offers.iter().position(is_signed);
             if let Some(Offer { packs, line, .. }) = index.and_then(|it| self.offers.remove(it)) {
-                say(&format!(
-                    "the application owner has approved this:\n  {line}"
-                ));
+                tracing::info!("the application owner has approved this:\n  {line}");
                 self.approved.extend(&packs);
                 return self.served.with(|it| it.accept_loss(packs));
             }

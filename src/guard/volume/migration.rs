@@ -4,7 +4,7 @@
 
 use super::context::Context;
 use super::filling::{Setback, fill};
-use crate::failure::{Exit, say};
+use crate::failure::Exit;
 use crate::migrate::{self, Head};
 use bytes::Bytes;
 use synod_client::{EtcdError, EtcdMethod};
@@ -33,7 +33,7 @@ pub(super) fn migrate(
     approved.map_err(crate::failure::Failure::from)?;
     let tree = session.wait_for(async { Ok(migrate::download(session, head).await) })?;
     let tree = tree?.ok_or(Setback::Changed)?;
-    say("migrating the volume to format 2");
+    tracing::info!("migrating the volume to format 2");
     let (mut writer, mut volume) = follower.migrate(reading)?;
     volume.borrow_mut().tick(context.ports.keys.now_s());
     let filled = fill(&mut writer, &mut volume, |target| {
@@ -52,7 +52,7 @@ pub(super) fn migrate(
         return Err(Exit::Failed.with(why).into());
     }
     filled?;
-    say("the volume has format 2. Guards of release 0.3.0 can no longer open it");
+    tracing::info!("the volume has format 2. Guards of release 0.3.0 can no longer open it");
     Ok((writer, volume))
 }
 
@@ -114,9 +114,9 @@ pub(super) fn delete_records(
         result = call::<pb::TxnResponse>(context, EtcdMethod::Txn, &txn)?.map(drop);
     }
     if let Err(why) = result {
-        say(&format!(
-            "warning: the records of format 1 still take space: {why}. The next start tries again"
-        ));
+        tracing::warn!(
+            "the records of format 1 still take space: {why}. The next start tries again"
+        );
     }
     Ok(())
 }

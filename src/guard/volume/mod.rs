@@ -35,7 +35,7 @@ pub(crate) use running::Mounted;
 
 use crate::copy::Replication;
 use crate::copy::session::Session;
-use crate::failure::{Exit, Failure, say};
+use crate::failure::{Exit, Failure};
 use crate::migrate;
 use crate::options::Options;
 use context::{Context, has_format_2};
@@ -90,10 +90,10 @@ async fn export_format_1(session: &Session, options: &Options) -> Result<(), Fai
     }
     let tree = migrate::download(session, head).await?;
     migrate::export(&tree.ok_or(synod_volume::Error::Changed)?, &options.dir)?;
-    say(&format!(
+    tracing::info!(
         "exported the files to {}, unencrypted",
         options.dir.display()
-    ));
+    );
     Ok(())
 }
 

@@ -5,7 +5,7 @@ use super::context::{is_missing_folder, open_original, settings};
 use super::options::{BucketOptions, Task, VolumeOptions};
 use super::{tasks, wording};
 use crate::copy;
-use crate::failure::{Exit, Failure, say};
+use crate::failure::{Exit, Failure};
 use crate::options::Options;
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
@@ -111,23 +111,25 @@ pub(crate) fn run(
             store,
             settings(options, volume, true),
             export.flatten(),
-            |it| say(&wording::notice(it)),
+            |it| tracing::info!("{}", wording::notice(it)),
         )?;
-        say("without the cluster, nothing shows that this data is the newest, so check its time");
+        tracing::info!(
+            "without the cluster, nothing shows that this data is the newest, so check its time"
+        );
         for (index, facts) in found.iter().enumerate() {
             let verb = if index == 0 {
                 "reading"
             } else {
                 "the bucket also has"
             };
-            say(&format!(
+            tracing::info!(
                 "{verb} checkpoint {}{}",
                 facts.checkpoint,
                 wording::facts(facts)
-            ));
+            );
         }
         if found.len() > 1 && export == Some(None) {
-            say("to export another checkpoint, pass its number as --snapshot");
+            tracing::info!("to export another checkpoint, pass its number as --snapshot");
         }
         match export {
             Some(_) => tasks::export(&files, &bucket, &options.dir),
@@ -138,7 +140,10 @@ pub(crate) fn run(
 }
 
 async fn connect(options: &Options) -> Result<(Agent, Address, KeyEpoch), synod_client::Error> {
-    Agent::wait(&options.socket, options.config.timeout, say).await?;
+    Agent::wait(&options.socket, options.config.timeout, |line| {
+        tracing::info!("{line}")
+    })
+    .await?;
     let agent = Agent::new(&options.socket)?;
     let app = Address(agent.info().await?.app_id);
     let epoch = agent.key_epoch().await?;

@@ -2,7 +2,7 @@
 
 use super::cluster::lock;
 use super::layout::{Layout, ROOT_RANGE};
-use crate::failure::{Exit, Failure, say};
+use crate::failure::{Exit, Failure};
 use bytes::Bytes;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::io;
@@ -89,7 +89,7 @@ impl Original {
         });
         result.or_else(|why| {
             self.list(volume)?;
-            say(&format!("warning: the bucket refuses {name}: {why}"));
+            tracing::warn!("the bucket refuses {name}: {why}");
             lock(&self.refused).insert(name);
             Ok(None)
         })

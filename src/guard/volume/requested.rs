@@ -2,7 +2,6 @@
 
 use super::context::note;
 use super::engine::Engine;
-use crate::failure::say;
 use std::convert::Infallible;
 use std::time::{Duration, Instant};
 
@@ -20,7 +19,7 @@ pub(crate) async fn end_wait(engine: &Engine) -> Infallible {
             let last = note(&reading).map(|it| it.restored);
             let is_over = *first.get_or_insert(last) != last || began.elapsed() >= WAIT_MAX;
             if is_over && status.is_waiting() {
-                say("this copy no longer waits for the restore");
+                tracing::info!("this copy no longer waits for the restore");
                 status.control.restart();
                 break;
             }

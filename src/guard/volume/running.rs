@@ -8,7 +8,7 @@ use super::metrics::{self, Findings};
 use super::stalls;
 use super::wording;
 use crate::copy::own_name;
-use crate::failure::{Exit, Failure, say};
+use crate::failure::{Exit, Failure};
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -46,7 +46,7 @@ impl Mounted {
         if let Some(packs) = &context.packs {
             bucket = Arc::new(packs.for_mount());
         }
-        let served = Served::new(volume, bucket, commit_on, say);
+        let served = Served::new(volume, bucket, commit_on, |line| tracing::info!("{line}"));
         served.set_fsync_folders(fsync_folders);
         if let Some(gate) = &context.session.gate {
             served.set_output_gate(gate.barrier.clone());
@@ -218,7 +218,7 @@ fn check(context: &Context, served: &Served, findings: &Findings) -> Result<(), 
         }
         // A cluster that is behind lacks objects for a known reason.
         if !context.session.status.is_blocked() && audit.step(served, &context.ports)? {
-            say(REPAIRED);
+            tracing::info!("{REPAIRED}");
         }
         if context.packs.is_some() {
             scrub.step(served, &context.ports)?;
@@ -230,18 +230,18 @@ fn check(context: &Context, served: &Served, findings: &Findings) -> Result<(), 
 fn report(scrub: &Scrub, findings: &Findings) {
     let repaired = scrub.repaired - findings.repaired.swap(scrub.repaired, Ordering::Relaxed);
     if repaired > 0 {
-        say(&format!(
-            "warning: the bucket had lost or changed {repaired} packs. They were stored again from the cache"
-        ));
+        tracing::warn!(
+            "the bucket had lost or changed {repaired} packs. They were stored again from the cache"
+        );
     }
     lock(&findings.lost_packs).clone_from(scrub.lost());
     let lost = scrub.lost().len() as u64;
     if findings.lost.swap(lost, Ordering::Relaxed) != lost
         && let Some(first) = scrub.lost().first()
     {
-        say(&format!(
-            "warning: the bucket has lost or changed {lost} packs, such as {first}. Reads of them wait. Get them back \
+        tracing::warn!(
+            "the bucket has lost or changed {lost} packs, such as {first}. Reads of them wait. Get them back \
              from the bucket's own versions or backup, or restore a snapshot"
-        ));
+        );
     }
 }

@@ -7,7 +7,6 @@ use super::metrics::Findings;
 use super::outages::{Fault, Outages, SILENT_MAX};
 use crate::approval::LOST_PACKS_MAX;
 use crate::copy::status::Stall;
-use crate::failure::say;
 use std::time::{Duration, Instant};
 use synod_mount::served::{Served, WaitingReads};
 use synod_volume::{Error, PackId};
@@ -56,9 +55,12 @@ pub(super) fn watch(context: &Context, served: &Served, findings: &Findings) -> 
             .as_ref()
             .map(|it| (it.packs.clone(), writes > 0, advice));
         if reported != facts {
-            say(stall
-                .as_ref()
-                .map_or("nothing waits for the bucket any more", |it| &it.reason));
+            tracing::info!(
+                "{}",
+                stall
+                    .as_ref()
+                    .map_or("nothing waits for the bucket any more", |it| &it.reason)
+            );
             reported = facts;
         }
         // This lets a request to stop end a program that cannot follow it.

@@ -5,7 +5,7 @@ use super::context::Context;
 use super::filling::{Setback, fill};
 use super::{conversion, migration, wording};
 use crate::approval::Purpose;
-use crate::failure::{Exit, say};
+use crate::failure::Exit;
 use std::cell::RefCell;
 use std::time::{Duration, Instant};
 use synod_mount::served;
@@ -39,8 +39,8 @@ impl Context {
         let is_lasting =
             self.options.restore.is_some() && !self.session.status.control.is_restoring();
         if is_lasting && !self.has_used_approval(writer.note()) {
-            say(
-                "warning: the next start would wait for another restore. Remove --restore, or put the signature into SYNOD_GUARD_APPROVAL",
+            tracing::warn!(
+                "the next start would wait for another restore. Remove --restore, or put the signature into SYNOD_GUARD_APPROVAL"
             );
         }
         migration::delete_records(self, || writer.commit(&volume))?;
@@ -121,10 +121,10 @@ impl Host for Context {
         let Some(plain) = &self.import else {
             return fill(writer, volume, |it| served::create_root(&self.dir, it));
         };
-        say(&format!("importing {}", plain.display()));
+        tracing::info!("importing {}", plain.display());
         writer.begin_import()?;
         fill(writer, volume, |it| served::import(plain, it))?;
-        say("the import is complete");
+        tracing::info!("the import is complete");
         Ok(())
     }
 

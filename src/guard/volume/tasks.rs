@@ -6,7 +6,7 @@ use super::migration;
 use super::options::Task;
 use super::wording::explain;
 use crate::approval::Purpose;
-use crate::failure::{Exit, Failure, say};
+use crate::failure::{Exit, Failure};
 use std::io::ErrorKind;
 use std::path::Path;
 use synod_attest::date::utc;
@@ -85,19 +85,19 @@ impl Context {
             .map(|it| it.delete_volume(volume))
             .transpose()?
         {
-            Some(count @ 1..) => say(&format!(
-                "deleted the volume, and {count} packs in the bucket"
-            )),
-            _ => say(
-                "deleted the volume, but no packs. If it had a bucket, repeat this with that --bucket",
+            Some(count @ 1..) => {
+                tracing::info!("deleted the volume, and {count} packs in the bucket")
+            }
+            _ => tracing::info!(
+                "deleted the volume, but no packs. If it had a bucket, repeat this with that --bucket"
             ),
         }
         if let Some(packs) = &self.packs {
             for folder in packs.folders()? {
-                say(&format!(
-                    "warning: the bucket still has the folder {folder}, from which files can be restored. Delete it \
+                tracing::warn!(
+                    "the bucket still has the folder {folder}, from which files can be restored. Delete it \
                      yourself once no cluster needs it"
-                ));
+                );
             }
         }
         Ok(())
@@ -116,7 +116,9 @@ pub(super) fn list_snapshots(volume: &Volume) -> Result<(), Failure> {
         [it.number.to_string(), utc(it.time_s), size]
     };
     if volume.snapshots().is_empty() {
-        say("there are no snapshots. A running copy takes them with --bucket or --keep-snapshots");
+        tracing::info!(
+            "there are no snapshots. A running copy takes them with --bucket or --keep-snapshots"
+        );
     }
     let rows = Vec::from_iter(volume.snapshots().iter().map(row));
     Ok(output::write(&output::table(
@@ -132,9 +134,6 @@ pub(super) fn export(volume: &Volume, bucket: &dyn Bucket, dir: &Path) -> Result
         )),
         _ => Exit::Failed.with(format!("{why}. Empty it and try again.")),
     })?;
-    say(&format!(
-        "exported the files to {}, unencrypted",
-        dir.display()
-    ));
+    tracing::info!("exported the files to {}, unencrypted", dir.display());
     Ok(())
 }

@@ -1,7 +1,6 @@
 //! How long a read of a pack is repeated, and the probe with which a standby tests its bucket.
 
 use super::{PROBE_TIMEOUT, Packs, WINDOW_BYTES};
-use crate::failure::say;
 use crate::volume::cluster::lock;
 use crate::volume::layout::ROOT_RANGE;
 use crate::volume::outages::{Fault, SILENT_MAX, quote};
@@ -73,10 +72,10 @@ impl Packs {
         // The listing may only show that an outage has just ended, so the pack gets one more attempt.
         let last = self.session.wait_for(async { Ok(read().await) })?;
         Ok(last.unwrap_or_else(|why| {
-            say(&format!(
-                "warning: the bucket keeps refusing pack {id}, so it counts as missing: {}",
+            tracing::warn!(
+                "the bucket keeps refusing pack {id}, so it counts as missing: {}",
                 quote(&why)
-            ));
+            );
             self.outages.skip(id);
             None
         }))
