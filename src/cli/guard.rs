@@ -104,7 +104,7 @@ fn start(args: &ArgMatches) -> Result<u8, Failure> {
         )
         .into());
     }
-    synod_guard::run(&read(args)?)
+    synod_guard::local::run(&read(args)?)
 }
 
 /// `synod guard approve`.

@@ -3,6 +3,8 @@
 //! The text names the counter's value. The approved start advances the counter, so a signature works once. The
 //! approval of a loss is for a copy that keeps writing, so it names no value. Its digest changes once it is used.
 
+use crate::failure::{Exit, Failure};
+use crate::options::Options;
 use std::collections::BTreeSet;
 use synod_client::{Address, Hash, History};
 use synod_volume::PackId;
@@ -161,4 +163,32 @@ mod tests {
             assert_eq!(chain_id(&other), None, "{other}");
         }
     }
+}
+
+/// Returns the signature of `message` that guard was given. Otherwise the error asks for one, after `reason`.
+pub(crate) fn find_approval(
+    options: &Options,
+    reason: &str,
+    message: &str,
+) -> Result<Vec<u8>, Failure> {
+    let Some(owner) = options.owner else {
+        return Err(Exit::NeedsApproval.with(format!(
+            "{reason} Only the application owner can approve this start. Add --owner ADDRESS to guard's command line."
+        )));
+    };
+    let mut given = String::new();
+    for signature in &options.approvals {
+        match verify(signature, message, owner) {
+            Ok(signature) => return Ok(signature),
+            Err(why) => given = format!("{given} {why}"),
+        }
+    }
+    if let Some(file) = &options.missing_approval {
+        given = format!("{given} The approval file {} is missing.", file.display());
+    }
+    Err(Exit::NeedsApproval.with(format!(
+        "{reason}{given}\nMake sure that no other copy is running. To start from this directory, the owner {owner} \
+         signs this line:\n  {message}\nSign it with synod guard approve 'LINE' --keystore FILE, or with any wallet \
+         (EIP-191). Then start guard with the signature in SYNOD_GUARD_APPROVAL or --approval-file."
+    )))
 }

@@ -1,9 +1,33 @@
-//! Connects a volume to the operating system: a FUSE mount, and copies from and to plain directories.
+//! Serves a volume through FUSE, and copies files into and out of one. It touches the kernel and local files, but not the
+//! network.
 
 #![doc(hidden)]
 
+mod caller;
+mod commit_on;
+mod convert;
+mod export;
+mod fetches;
+mod filesystem;
+mod import;
 mod mount;
-pub mod served;
+mod mounted;
+mod queue;
+mod read_ahead;
+mod reads;
+mod replies;
+mod sqlite;
+mod state;
+#[cfg(test)]
+mod tests;
+mod workers;
+mod writes;
 
+pub use commit_on::CommitOn;
+pub use export::export;
+pub use fetches::WaitingReads;
+pub use import::{Target, add_name, add_root, create_root, import};
 pub use mount::{detach_stale, probe};
-pub use served::CommitOn;
+pub use mounted::Mount;
+pub use queue::{OutputGate, Served};
+pub use state::FsyncFolders;

@@ -27,7 +27,7 @@ use std::path::Path;
 use synod_compose::paths::{DIR, ROOT, UNFINISHED, VOLUMES};
 use synod_compose::settings::Storage;
 use synod_compose::variables::GATEWAY_DOMAIN;
-use synod_mount::served::FsyncFolders;
+use synod_mount::FsyncFolders;
 use tokio::signal::unix::{SignalKind, signal};
 
 const FILE: &str = "/run/synod/application.yaml";

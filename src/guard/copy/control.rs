@@ -16,7 +16,7 @@ use std::time::Duration;
 use synod_agent::{Agent, Info};
 use synod_api::types::{CopyStatus, VolumeSnapshot};
 use synod_client::{Address, Hash};
-use synod_mount::served::Served;
+use synod_mount::Served;
 use synod_net::application::Certificate;
 use synod_net::application::control::{Action, Request};
 use synod_volume::recovery::Source;

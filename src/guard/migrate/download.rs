@@ -2,11 +2,10 @@
 
 use super::record::{self, Head, Header};
 use super::tree::Tree;
-use crate::approval::Request;
+use crate::approval::{Request, find_approval};
 use crate::copy::session::Session;
 use crate::failure::{Exit, Failure};
 use crate::options::Options;
-use crate::start::find_approval;
 use bytes::Bytes;
 use sha2::{Digest, Sha256};
 use std::collections::BTreeMap;

@@ -5,7 +5,7 @@ use bytes::Bytes;
 use serde::Deserialize;
 use std::collections::BTreeMap;
 use std::io;
-use synod_mount::served::{Target, add_name, add_root};
+use synod_mount::{Target, add_name, add_root};
 use synod_volume::{self as new, Time, WRITE_BYTES_MAX, files};
 
 const BLOCK_BYTES: u64 = 4096;

@@ -7,7 +7,7 @@ use crate::failure::Exit;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
-use synod_mount::served::Served;
+use synod_mount::Served;
 use synod_volume::recovery::Stall;
 use synod_volume::upkeep::Audit;
 use synod_volume::{Access, Error, Volume, Writer};

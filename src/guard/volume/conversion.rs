@@ -4,15 +4,15 @@
 use super::context::Context;
 use super::filling::{Setback, fill};
 use crate::failure::{Exit, Failure};
-use crate::note::Note;
-use crate::{KEY_DOMAIN, digest};
+use crate::local::note::Note;
+use crate::local::{KEY_DOMAIN, digest};
 use rustix::fs::FileType;
 use sha2::{Digest, Sha256};
 use std::collections::BTreeMap;
 use std::io::{self, Read};
 use std::path::Path;
 use synod_client::{Counter, Error, Hash, SecretKey};
-use synod_mount::served::{self, Target};
+use synod_mount::Target;
 use synod_volume::recovery::Claimed;
 use synod_volume::{Change, Follower, Ino, Kind, ROOT, Reading, Tree};
 
@@ -91,7 +91,7 @@ fn import(plain: &Path, target: &mut dyn Target, key: &[u8; 32]) -> io::Result<H
         target,
         files: BTreeMap::new(),
     };
-    served::import(plain, &mut hashing)?;
+    synod_mount::import(plain, &mut hashing)?;
     let listing = listing(hashing.target.tree(), &hashing.files, ROOT)?;
     Ok(digest::keyed(key, listing))
 }

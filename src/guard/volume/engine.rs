@@ -11,7 +11,7 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 use synod_client::KeyEpoch;
 use synod_mount::CommitOn;
-use synod_mount::served::FsyncFolders;
+use synod_mount::FsyncFolders;
 use synod_volume::{Error, Follower, Obstacle, PackId, Reading, VolumeId, recovery};
 
 const FOLLOW_INTERVAL: Duration = Duration::from_secs(1);

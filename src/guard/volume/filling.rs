@@ -3,7 +3,7 @@
 use crate::failure::Failure;
 use std::cell::RefCell;
 use std::io;
-use synod_mount::served::Target;
+use synod_mount::Target;
 use synod_volume::{Change, Error, PackId, Tree, Volume, Writer, upkeep};
 
 /// Why a start has not happened.

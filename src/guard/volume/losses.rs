@@ -4,7 +4,7 @@ use super::context::Context;
 use crate::approval::{self, LOST_PACKS_MAX, Request};
 use std::collections::{BTreeSet, VecDeque};
 use synod_client::{Address, Hash};
-use synod_mount::served::Served;
+use synod_mount::Served;
 use synod_volume::{Access, Error, PackId};
 
 /// How many earlier lines stay valid. Reads may find further packs while the owner signs.

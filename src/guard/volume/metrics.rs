@@ -6,7 +6,7 @@ use crate::copy::status::Metric;
 use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
-use synod_mount::served::Served;
+use synod_mount::Served;
 use synod_volume::{Access, PackId, Volume};
 
 /// What the scrub has found.

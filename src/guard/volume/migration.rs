@@ -9,7 +9,7 @@ use crate::migrate::{self, Head};
 use bytes::Bytes;
 use synod_client::{EtcdError, EtcdMethod};
 use synod_etcd::pb;
-use synod_mount::served;
+
 use synod_volume::recovery::Claimed;
 use synod_volume::{Error, Follower, Reading};
 
@@ -38,8 +38,8 @@ pub(super) fn migrate(
     volume.borrow_mut().tick(context.ports.keys.now_s());
     let filled = fill(&mut writer, &mut volume, |target| {
         match (head.next, &context.import) {
-            (0, Some(plain)) => served::import(plain, target),
-            (0, None) => served::create_root(&context.dir, target),
+            (0, Some(plain)) => synod_mount::import(plain, target),
+            (0, None) => synod_mount::create_root(&context.dir, target),
             _ => tree.copy_to(target),
         }
     });

@@ -15,7 +15,7 @@ use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 use synod_client::VolumeSummary;
 use synod_mount::CommitOn;
-use synod_mount::served::{FsyncFolders, Mount, Served};
+use synod_mount::{FsyncFolders, Mount, Served};
 use synod_volume::recovery::Claimed;
 use synod_volume::upkeep::{self, Audit, Scrub};
 use synod_volume::{Access, Bucket, Error, Volume, VolumeId};

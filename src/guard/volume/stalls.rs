@@ -8,7 +8,7 @@ use super::outages::{Fault, Outages, SILENT_MAX};
 use crate::approval::LOST_PACKS_MAX;
 use crate::copy::status::Stall;
 use std::time::{Duration, Instant};
-use synod_mount::served::{Served, WaitingReads};
+use synod_mount::{Served, WaitingReads};
 use synod_volume::{Error, PackId};
 
 const INTERVAL: Duration = Duration::from_millis(500);

@@ -8,7 +8,7 @@ use crate::approval::Purpose;
 use crate::failure::Exit;
 use std::cell::RefCell;
 use std::time::{Duration, Instant};
-use synod_mount::served;
+
 use synod_volume::recovery::{self, Action, Claimed, Host, Notice, Question, Reason, Request};
 use synod_volume::{ApprovalId, Bucket, Follower, Note, Saved, Volume, Writer};
 
@@ -119,11 +119,11 @@ impl Host for Context {
 
     fn fill(&self, writer: &mut Writer, volume: &mut RefCell<Volume>) -> Result<(), Setback> {
         let Some(plain) = &self.import else {
-            return fill(writer, volume, |it| served::create_root(&self.dir, it));
+            return fill(writer, volume, |it| synod_mount::create_root(&self.dir, it));
         };
         tracing::info!("importing {}", plain.display());
         writer.begin_import()?;
-        fill(writer, volume, |it| served::import(plain, it))?;
+        fill(writer, volume, |it| synod_mount::import(plain, it))?;
         tracing::info!("the import is complete");
         Ok(())
     }

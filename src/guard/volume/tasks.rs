@@ -128,7 +128,7 @@ pub(super) fn list_snapshots(volume: &Volume) -> Result<(), Failure> {
 }
 
 pub(super) fn export(volume: &Volume, bucket: &dyn Bucket, dir: &Path) -> Result<(), Failure> {
-    synod_mount::served::export(volume, bucket, dir).map_err(|why| match why.kind() {
+    synod_mount::export(volume, bucket, dir).map_err(|why| match why.kind() {
         ErrorKind::InvalidData => Exit::Mismatch.with(format!(
             "{why}. Check --bucket, or export a volume snapshot."
         )),

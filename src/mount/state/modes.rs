@@ -3,7 +3,7 @@
 //! All folders share one log, so a commit for any of them also covers the earlier operations of the others.
 
 use super::State;
-use crate::served::commit_on::CommitOn;
+use crate::commit_on::CommitOn;
 use synod_volume::{Ino, ROOT};
 
 /// Bounds the walk to the root. A deeper inode gets the mount's own mode.

@@ -1,11 +1,11 @@
 //! Decides whether the program may start from a directory, and words the refusal if not.
 
 use super::added;
-use super::approval::{self, Request};
 use super::digest::Tree;
-use super::failure::{Exit, Failure};
 use super::note::Note;
-use super::options::Options;
+use crate::approval::{Request, find_approval};
+use crate::failure::{Exit, Failure};
+use crate::options::Options;
 use synod_client::{
     Address, Counter, Hash, History, Interruption, KeyEpoch, SecretKey, Unauthenticated,
 };
@@ -199,31 +199,4 @@ fn compare(disk: &Disk, found: &Found, note: &Note) -> &'static str {
         }
         (None, _) => "The directory has data, but the counter does not exist.",
     }
-}
-
-pub(super) fn find_approval(
-    options: &Options,
-    reason: &str,
-    message: &str,
-) -> Result<Vec<u8>, Failure> {
-    let Some(owner) = options.owner else {
-        return Err(Exit::NeedsApproval.with(format!(
-            "{reason} Only the application owner can approve this start. Add --owner ADDRESS to guard's command line."
-        )));
-    };
-    let mut given = String::new();
-    for signature in &options.approvals {
-        match approval::verify(signature, message, owner) {
-            Ok(signature) => return Ok(signature),
-            Err(why) => given = format!("{given} {why}"),
-        }
-    }
-    if let Some(file) = &options.missing_approval {
-        given = format!("{given} The approval file {} is missing.", file.display());
-    }
-    Err(Exit::NeedsApproval.with(format!(
-        "{reason}{given}\nMake sure that no other copy is running. To start from this directory, the owner {owner} \
-         signs this line:\n  {message}\nSign it with synod guard approve 'LINE' --keystore FILE, or with any wallet \
-         (EIP-191). Then start guard with the signature in SYNOD_GUARD_APPROVAL or --approval-file."
-    )))
 }

@@ -1,10 +1,10 @@
 //! The calls on open files, and when each of them is committed.
 
 use super::{Outcome, SPARE_BYTES, State, Submitted, Truncation};
-use crate::served::caller::Process;
-use crate::served::commit_on::CommitOn;
-use crate::served::convert::now;
-use crate::served::sqlite;
+use crate::caller::Process;
+use crate::commit_on::CommitOn;
+use crate::convert::now;
+use crate::sqlite;
 use bytes::Bytes;
 use fuser::{FileAttr, FopenFlags, Notifier};
 use rustix::fs::OFlags;

@@ -1,7 +1,7 @@
 //! The calls that find, add and move names.
 
 use super::{Listing, Node, Outcome, State};
-use crate::served::sqlite;
+use crate::sqlite;
 use bytes::Bytes;
 use fuser::{FileAttr, INodeNo};
 use synod_volume::files::{self, New, Rename};

@@ -3,7 +3,7 @@
 mod lab;
 mod losses;
 
-use crate::served::commit_on::CommitOn;
+use crate::commit_on::CommitOn;
 use lab::{Lab, until};
 use rustix::fs::OFlags;
 use rustix::io::Errno;

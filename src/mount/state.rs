@@ -9,7 +9,7 @@ pub use modes::FsyncFolders;
 
 use super::caller::Process;
 use super::convert::{self, now};
-use crate::served::commit_on::CommitOn;
+use crate::commit_on::CommitOn;
 use bytes::Bytes;
 use fuser::{Errno, FileAttr, INodeNo, Notifier};
 use std::collections::{BTreeMap, BTreeSet};

@@ -1,8 +1,8 @@
 //! Reads and exports while a pack is unreadable.
 
 use super::lab::{Lab, until};
-use crate::served::commit_on::CommitOn;
-use crate::served::export;
+use crate::commit_on::CommitOn;
+use crate::export;
 use rustix::io::Errno;
 use std::fs::{self, File};
 use std::io::ErrorKind;

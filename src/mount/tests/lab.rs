@@ -1,7 +1,7 @@
 //! A mounted volume with guard's threads, on a cluster in memory.
 
-use crate::served::commit_on::CommitOn;
-use crate::served::{Mount, Served, Target, create_root};
+use crate::commit_on::CommitOn;
+use crate::{Mount, Served, Target, create_root};
 use bytes::Bytes;
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};

@@ -4,7 +4,7 @@
 use super::caller::Process;
 use super::fetches::{Fetches, Receiver, WaitingReads, Wanted};
 use super::state::{Failure, FsyncFolders, Need, Outcome, State};
-use crate::served::commit_on::CommitOn;
+use crate::commit_on::CommitOn;
 use fuser::Errno;
 use std::collections::VecDeque;
 use std::sync::{Arc, Condvar, Mutex, MutexGuard};
