@@ -68,6 +68,8 @@ pub fn collect(volume: &impl Access, ports: &Ports) -> Result<bool, Error> {
             volume.with(|it| it.deletable().clear());
             break;
         }
+        // The queue is from an earlier checkpoint, and a start reads the packs of the newest one.
+        assert!(!volume.with(|it| it.needs(id)), "a needed pack is deleted");
         let is_deleted = ports.bucket.delete(id)?;
         volume.with(|volume| {
             let queue = volume.deletable();

@@ -138,6 +138,10 @@ impl Writer {
 
     fn send(&mut self, commit: &mut Commit) -> Result<Room, Error> {
         commit.encrypt(&*self.ports.keys)?;
+        // A start loads only the records that the counter names, so a commit must continue the acknowledged ones.
+        let (old, new) = (self.note.head, commit.head);
+        assert!(old.next <= new.next, "a commit drops acknowledged records");
+        assert!(old.first <= new.first, "a commit needs deleted records");
         let mut note = Note {
             head: commit.head,
             ..self.note

@@ -9,9 +9,9 @@ pub(crate) mod note;
 mod start;
 
 use crate::failure::{self, Exit, Failure};
+use crate::notices;
 use crate::options::Options;
 use crate::program::{self, Signals};
-use crate::notices;
 use digest::Tree;
 use note::Note;
 use start::{Disk, Found, Start};

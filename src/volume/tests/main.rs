@@ -47,7 +47,8 @@ fn first_long_seed(default: u64) -> u64 {
     let first = std::env::var("SYNOD_TEST_SEED").map_or(default, |it| {
         it.parse().expect("SYNOD_TEST_SEED must be a number")
     });
-    writeln!(std::io::stderr(), "simulated volumes: seeds from {first}").unwrap();
+    // The test harness would hide the output of `eprintln!`.
+    let _ = writeln!(std::io::stderr(), "simulated volumes: seeds from {first}");
     first
 }
 

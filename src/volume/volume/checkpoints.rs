@@ -331,6 +331,11 @@ impl Volume {
             && (note.state, note.approvals) == (State::Ready, self.checkpoints.approvals)
     }
 
+    /// Whether the newest checkpoint or one of its snapshots is stored in this object.
+    pub(crate) fn needs(&self, id: ObjectId) -> bool {
+        (self.image.packs()).any(|it| ObjectId::Pack(it.id) == id && self.image.needs(it))
+    }
+
     pub(crate) fn deletable(&mut self) -> &mut VecDeque<ObjectId> {
         &mut self.checkpoints.deletable
     }

@@ -279,7 +279,8 @@ impl World {
                 self.send(at, guard, event)?;
             }
             Some(Effect::Confirm | Effect::Probe) => {
-                if self.commit(at, guard)? && guard.work.pop_front() == Some(Effect::Confirm) {
+                let is_committed = self.commit(at, guard)?;
+                if guard.work.pop_front_if(|_| is_committed) == Some(Effect::Confirm) {
                     self.events.push("confirmed");
                     self.send(at, guard, Event::Confirmed)?;
                 }
