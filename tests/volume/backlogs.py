@@ -3,7 +3,7 @@
 import os
 from concurrent.futures import ThreadPoolExecutor
 
-from harness import clusters, guarded, tools
+from harness import clusters, tools
 from harness.guarded import Copy
 from lab import Lab, contents, lab
 

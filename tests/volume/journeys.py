@@ -2,7 +2,6 @@
 
 import contextlib
 import errno
-import mmap
 import os
 import re
 import signal
@@ -13,9 +12,8 @@ from collections.abc import Callable, Iterator
 
 from harness import clusters, tools
 from harness.clusters import Cluster
-from harness.guarded import Machines, sign
+from harness.guarded import Machines
 from harness.kv_client import Gateway, b64
-from harness.tools import OWNER
 
 QUOTA_MIB = 8
 

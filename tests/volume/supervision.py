@@ -3,15 +3,13 @@
 import contextlib
 import os
 import re
-import signal
 import subprocess
 import sys
 import time
 from collections.abc import Iterator
 from pathlib import Path
-from unittest.mock import patch
 
-from harness import clusters, tools
+from harness import tools
 from harness.clusters import Cluster
 from harness.guarded import Copy, Machines
 from harness.kv_client import Gateway, b64
