@@ -15,12 +15,12 @@ from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 from clusters import Cluster, say
+from directory import ONE_WAY_MS, delayed_port
 from harness import seaweedfs
 from harness.guarded import Machines
 from harness.postgres import FIRST_PORT, Database, sql
 from harness.tools import run, running, until
 
-from directory import ONE_WAY_MS, delayed_port
 from volume import CLIENTS, MIB, SECONDS, WARM_UP_SECONDS, load, main, pgbench_template, synchronous_pair
 
 BUCKET_ONE_WAY_MS = 15

@@ -19,13 +19,12 @@ from pathlib import Path
 import clusters
 import postgres
 from clusters import Cluster, say
+from directory import ONE_WAY_MS, delayed_port
 from harness import guarded, seaweedfs
 from harness.guarded import Machines
 from harness.kv_client import Gateway
 from harness.postgres import ENTRYPOINT, FIRST_PORT, MACHINE, READY, Database, Machine, client, sql
 from harness.tools import enter_own_network, run
-
-from directory import ONE_WAY_MS, delayed_port
 
 GB, MIB, PAGE_BYTES = 10**9, 1 << 20, 8_192
 CLIENTS = 64

@@ -45,7 +45,10 @@ pub(crate) async fn check(session: &Session, options: &Options) -> Result<Head, 
 }
 
 fn head_of(counter: Option<&Counter>) -> Result<Head, Failure> {
-    let head = counter.and_then(|it| Head::parse(&it.note, it.digest.0));
+    let counter = counter.ok_or_else(|| {
+        Exit::Mismatch.with("this application has no such volume. Check --counter.")
+    })?;
+    let head = Head::parse(&counter.note, counter.digest.0);
     head.ok_or_else(|| {
         Exit::Unavailable.with("the volume has changed its format. Start guard again.")
     })

@@ -51,6 +51,9 @@ pub(crate) async fn open(
     let context = Context::new(session, options, replication, volume)?;
     let engine = Engine::new(context, replication)?;
     if !engine.context.nodes.is_supported().await? {
+        if engine.context.options.task == Some(Task::Export(None)) {
+            return export_format_1(session, options).await.map(|()| None);
+        }
         return Err(Exit::Unavailable.with(
             "the cluster is below feature level 4, which volumes need. Upgrade its nodes. If it had that level, it was \
              rolled back or restored.",
