@@ -2,7 +2,7 @@
 
 use sha2::{Digest, Sha256};
 use std::sync::LazyLock;
-use synod_counter::{Add, ClientId, Command, Counter, Request, WriteKey, application};
+use synod_counter::{Add, ClientId, Command, Counter, Request, WriteKey};
 use synod_kv::{self as kv, Kv, NamespaceCommand, Namespaces};
 use synod_ledger::Settlement;
 use synod_log::format::snapshot::SnapshotHeader;
@@ -238,4 +238,12 @@ fn kv_commands() -> [kv::Command; 6] {
         kv::Command::Compact { revision: 2 },
         kv::Command::Expire,
     ]
+}
+
+/// The node's built-in state machines.
+pub fn application() -> synod_log::Application {
+synod_counter::register(synod_log::Application::default())
+        .with::<synod_kv::Kv>()
+        .with::<synod_monotonic::NamedCounters>()
+        .with::<synod_kv::Namespaces>()
 }

@@ -9,7 +9,6 @@ mod certificate;
 mod epoch;
 mod error;
 mod find;
-#[doc(hidden)]
 pub mod fuzz;
 mod key;
 mod known;
@@ -124,7 +123,6 @@ impl Agent {
     }
 
     /// A new key, with a certificate that only a server can use.
-    #[doc(hidden)]
     pub async fn server_certificate(
         &self,
         subject: &str,

@@ -74,7 +74,6 @@ faults! {
     BAD_APP_DECISION "bad-app-decision" 400 "Bad decision about an application":
         "The body of POST /apps is invalid. Nothing was changed.",
         "Correct what `detail` names, or use synod app.";
-    #[doc(hidden)]
     BAD_QUOTAS "bad-quotas" 400 "Bad quotas":
         "The body of POST /quotas is invalid. Nothing was changed.",
         "Correct what `detail` names, or use synod app quotas.";
@@ -113,7 +112,6 @@ faults! {
     APP_FORBIDDEN "app-forbidden" 403 "Forbidden for this app":
         "The client certificate is invalid or names an app that the node does not allow, or the route is for operators.",
         "Renew the certificate, or have the app admitted with synod app admit. For an operator's route, connect without the client certificate.";
-    #[doc(hidden)]
     PERMISSION_DENIED "permission-denied" 403 "Permission denied":
         "The etcd user's roles do not allow this request.",
         "`detail` names the permission. Grant it with etcdctl role grant-permission, or use another user.";
@@ -175,7 +173,6 @@ faults! {
     APP_DECISION_REFUSED "app-decision-refused" 409 "Decision about an application refused":
         "The decision does not have the next number, or the cluster has no room for it. Nothing was changed.",
         "Check GET /apps, and sign a new decision.";
-    #[doc(hidden)]
     QUOTAS_REFUSED "quotas-refused" 409 "Quotas refused":
         "The request does not have the next number, or a voter's memory or disk is too small. Nothing was changed.",
         "Check GET /quotas and sign a new request, with smaller quotas or after the voter in `detail` has grown.";

@@ -36,7 +36,6 @@ pub fn utc(unix: u64) -> String {
 }
 
 /// Parses Intel's `2025-05-14T00:00:00Z`.
-#[doc(hidden)]
 pub fn parse(text: &str) -> Option<u64> {
     let mut numbers = text.strip_suffix('Z')?.split(['-', 'T', ':']);
     let mut next = || numbers.next()?.parse::<u16>().ok().map(u64::from);

@@ -5,19 +5,15 @@
 //! [`contract`] builds on it. `Simulated` and `Verified` share one code path; only the trust root's class differs.
 
 mod checks;
-mod compat;
 pub mod date;
 mod parse;
 mod platform;
 pub mod policy;
 mod text;
-#[doc(hidden)]
 pub mod variables;
 pub mod verdict;
 
 pub use checks::{Check, Outcome, PlatformFault, Reason};
-#[doc(hidden)]
-pub use compat::*;
 pub use parse::compose::measured_switch;
 pub use parse::document::{self, Document, DocumentRefused};
 pub use parse::endorsements::{self, Endorsements, EndorsementsRefused, PckCa, PlatformId};

@@ -5,7 +5,6 @@
 pub(crate) mod binding;
 mod config_id;
 pub(crate) mod delay;
-#[doc(hidden)]
 pub mod follow;
 pub(crate) mod guest;
 pub(crate) mod image;

@@ -51,7 +51,6 @@ pub struct Header {
 
 impl Header {
     /// [`Encryptor::new`] adds the salt and the tag.
-    #[doc(hidden)]
     pub fn new(level: u8, cluster: ClusterId, log_id: Hash, index: u64, time_ms: u64) -> Self {
         Self {
             level,
@@ -66,13 +65,11 @@ impl Header {
     }
 
     /// Marks a backup that no quorum has confirmed.
-    #[doc(hidden)]
     pub fn mark_stale(&mut self) {
         self.version = STALE_VERSION;
     }
 
     /// Whether it may lack writes that were acknowledged before it was saved.
-    #[doc(hidden)]
     pub fn may_be_stale(&self) -> bool {
         self.version == STALE_VERSION
     }

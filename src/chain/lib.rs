@@ -35,6 +35,5 @@ pub use rpc::{Pace, RequestCount, shown, urgent, waiting_out_outages};
 pub use tls::{ClientIdentity, Roots, SCHEMES, pinned_client};
 pub use write::budget::{Budget, Spent};
 pub use write::membership::{Prices, Registered, Registration};
-#[doc(hidden)]
 pub use write::rates::Rates;
 pub use write::{Sent, Wallet, price::Cost};

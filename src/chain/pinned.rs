@@ -48,7 +48,6 @@ impl<'a> Pinned<'a> {
     }
 
     /// Pins the newest block that a quorum of endpoints reports as finalized.
-    #[doc(hidden)] // internal to `synod deploy`
     pub async fn finalized(ground: &'a Ground) -> Result<Self, ChainError> {
         Self::tagged(ground, "finalized").await
     }
@@ -83,7 +82,6 @@ impl<'a> Pinned<'a> {
     }
 
     /// Today's fees.
-    #[doc(hidden)] // internal to `synod deploy`
     pub async fn rates(&self) -> Result<Rates, ChainError> {
         Rates::read(self.network).await
     }
@@ -136,20 +134,17 @@ impl<'a> Pinned<'a> {
     }
 
     /// Calls the app contract's `isAppAllowed`. The inner error is its reason for a refusal.
-    #[doc(hidden)] // internal to `synod deploy`
     pub async fn is_app_allowed(&self, query: &AppQuery) -> Result<Result<(), String>, ChainError> {
         let answer = self.call(query.app_id, query.call()).await?;
         Ok(answer.isAllowed.then_some(()).ok_or(answer.reason))
     }
 
     /// Whether `isAppAllowed` skips the list of processors.
-    #[doc(hidden)] // internal to `synod deploy`
     pub async fn allows_any_device(&self, contract: Address) -> Result<bool, ChainError> {
         self.call(contract, abi::allowAnyDeviceCall {}).await
     }
 
     /// The nonce of a Safe's next transaction, or `None` if the account is no Safe.
-    #[doc(hidden)] // internal to `synod deploy`
     pub async fn safe_nonce(&self, account: Address) -> Result<Option<u64>, ChainError> {
         if !self.is_contract(account).await? {
             return Ok(None);
@@ -159,7 +154,6 @@ impl<'a> Pinned<'a> {
     }
 
     /// A number that rises with each adoption and deactivation of the token.
-    #[doc(hidden)] // internal to `synod deploy`
     pub async fn adoption_number(
         &self,
         contract: Address,

@@ -46,11 +46,6 @@ fn node_url(address: &str, default_scheme: &str) -> anyhow::Result<Url> {
     )
 }
 
-/// `--node`, which also has the name that `etcdctl` gives it.
-pub(crate) fn node_option() -> Arg {
-    value("node", "URLS").alias("endpoints")
-}
-
 /// Whether `address`, reached over TLS unless it names a scheme, is the node at `url`.
 #[cfg(feature = "operator")]
 pub(crate) fn is_same_node(url: &str, address: &str) -> bool {

@@ -20,7 +20,7 @@ use zeroize::Zeroizing;
 /// The options that [`client`] reads.
 pub(crate) fn options() -> impl Iterator<Item = Arg> {
     let remote = [
-        api::node_option().help(
+        crate::args::value("node", "URLS").help(
             "Any nodes, as HOST:PORT or URLs with commas between [default: as for synod status]",
         ),
         api::tls_pin_option(),

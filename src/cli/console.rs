@@ -41,7 +41,8 @@ pub(crate) fn command() -> Command {
         .about("Serve a cluster's web console on this machine")
         .after_help(HELP)
         .args([
-            api::node_option().help("Any nodes of the cluster [default: as for synod status]"),
+            crate::args::value("node", "URLS")
+                .help("Any nodes of the cluster [default: as for synod status]"),
             api::tls_pin_option(),
             api::tls_ca_option(),
             flag(

@@ -85,15 +85,15 @@ pub(crate) fn print(said: &Said) -> anyhow::Result<()> {
     if !faults.0.is_empty() {
         return Err(faults.into());
     }
-    if let Ok(options) = config::Options::resolve(said, &synod_command::variable) {
-        warn(&options);
+    if let Ok(config) = config::Config::resolve(said, &synod_command::variable) {
+        warn(&config);
     }
     Ok(())
 }
 
 /// Prints the warnings about a valid configuration.
-pub(crate) fn warn(options: &config::Options) {
-    for warning in options.warnings() {
+pub(crate) fn warn(config: &config::Config) {
+    for warning in config.warnings() {
         crate::log_queue::warn(&format!("warning: {}", output::plain(warning)));
     }
 }

@@ -3,7 +3,6 @@
 use synod_wire::{ChainView, Term, Token};
 
 /// What the rules need to know from the log.
-#[doc(hidden)]
 #[derive(Clone, Copy, Debug, Default)]
 pub struct QuorumFacts {
     /// The size of the smallest voter set whose winner may wait for confirmations. It depends on the feature level,

@@ -17,7 +17,6 @@ const HAND_OVER_EVERY_MS: u64 = 600_000;
 
 impl Cluster {
     /// The deferred term that this node has won. It needs that election's transaction before it changes its term.
-    #[doc(hidden)]
     pub fn deferred_win(&self) -> Option<Term> {
         let (chain, me) = (self.view.deferred.as_ref()?, &self.view.me);
         let is_mine = chain.leader == Some(me.token) && chain.leader_incarnation == me.incarnation;
@@ -25,7 +24,6 @@ impl Cluster {
     }
 
     /// Names the term whose `TermStart` this node could write without the chain.
-    #[doc(hidden)]
     pub fn set_known_election(&mut self, term: Option<Term>) {
         self.view.known_election = term;
     }

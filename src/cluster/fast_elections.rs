@@ -29,7 +29,6 @@ impl Cluster {
     }
 
     /// Call this before each tick. It says whether the log still excludes voters, and sends no snapshot to another.
-    #[doc(hidden)]
     pub fn set_misses_excluded_voters(&mut self, misses: bool) {
         self.rounds.misses_excluded_voters = misses;
     }

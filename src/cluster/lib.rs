@@ -18,7 +18,6 @@
 //! | `repair` | When does a node with a damaged log hand over and restart? |
 //! | `membership` | Who becomes a voter, and when does a removed node exit? The driver calls this part directly. |
 
-mod compat;
 mod confirmations;
 mod deferral;
 mod election;
@@ -41,7 +40,6 @@ mod settings;
 mod stall;
 mod view;
 
-#[doc(hidden)]
 pub use confirmations::QuorumFacts;
 pub use events::{CallRefusal, Effect, EngineFacts, Event, Identity, Loss, Notice, Promise};
 pub use failure_detection::Link;
@@ -52,7 +50,6 @@ pub use membership::{RosterChange, leader_confirmations, roster_change, seats_du
 pub use recovery::anchor::AnchorCheck;
 pub use recovery::rollback_tolerance::RollbackTolerance;
 pub use recovery::voting_after_restart::Mute;
-#[doc(hidden)]
 pub use repair::{Damage, RepairStep};
 pub use reregistration::must_reregister;
 pub use rounds::report::RoundReport;
@@ -253,7 +250,6 @@ impl Cluster {
 
     /// Call this before each tick, with the log's last term, the incarnation in which its leader began it, and the
     /// block of its election.
-    #[doc(hidden)]
     pub fn set_started_by(&mut self, start: Option<(Term, Incarnation, u64)>) {
         self.view.started_by = start;
     }

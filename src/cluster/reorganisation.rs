@@ -48,7 +48,6 @@ impl View {
     }
 }
 
-#[doc(hidden)]
 impl Cluster {
     /// Sets the number of blocks after which an election is taken to stay. Call it after
     /// [`Self::set_rollback_tolerance`], and before the first event.

@@ -18,7 +18,6 @@ const TURN_NOTICES: u64 = 3;
 const BLOCKING_MAX_MS: u64 = 30_000;
 
 /// What the core needs to know about a damaged log.
-#[doc(hidden)]
 #[derive(Clone, Debug)]
 pub struct Damage {
     /// The peers that know of no damage to their own logs.
@@ -32,7 +31,6 @@ pub struct Damage {
 }
 
 /// What a node with a damaged log is doing about it.
-#[doc(hidden)]
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum RepairStep {
     /// It leads, and hands over to a voter that keeps up.
@@ -83,7 +81,6 @@ impl Progress {
 
 impl Cluster {
     /// Call this after each tick.
-    #[doc(hidden)]
     pub fn set_damage(&mut self, damage: Option<Damage>) {
         let (Some(damage), repair) = (damage, self.repair.take()) else {
             return;
@@ -126,14 +123,12 @@ impl Cluster {
     }
 
     /// `None` unless the log has damage that no peer supplies.
-    #[doc(hidden)]
     pub fn repair_step(&self) -> Option<RepairStep> {
         self.repair.as_ref().map(|it| it.step)
     }
 
     /// Whether to write a snapshot from memory. Either no intact voter that is present has what was committed when the
     /// damage was found, or this node has won and cannot commit until it has purged the damage.
-    #[doc(hidden)]
     pub fn should_save_state(&self) -> bool {
         let view = &self.view;
         let is_stuck = self.won().is_some() && !self.in_office();

@@ -43,10 +43,8 @@ pub enum Stall {
     /// An election is due or in progress.
     NoLeader,
     /// This peer leads a majority, but in a term or a round that this node cannot follow.
-    #[doc(hidden)]
     OtherTerm(Token),
     /// The winner has a bare majority, and waits for one more vote or for the confirmations of its election.
-    #[doc(hidden)]
     Confirmations,
 }
 

@@ -184,13 +184,11 @@ impl Cache {
     }
 
     /// How often the source's answer has differed from a saved copy. When it rises, verdicts may be outdated.
-    #[doc(hidden)]
     pub fn updates(&self) -> u64 {
         self.background.updates()
     }
 
     /// Waits for the fetch for which a saved copy stands in, if there is one.
-    #[doc(hidden)]
     pub async fn await_source(&self, platform: PlatformId) {
         self.background.finished(platform).await;
     }

@@ -1,6 +1,6 @@
 //! Credits that come from nowhere (faulty memory, a bug) stop the node before it responds to anybody.
 
-use crate::{Add, Command, Counter, application};
+use crate::{Add, Command, Counter, register};
 use futures_util::future::BoxFuture;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -81,7 +81,13 @@ async fn lead_alone(dir: &std::path::Path) -> Log {
         heartbeat: Duration::from_millis(50),
         lease: Duration::from_millis(300),
     };
-    let files = Files::open(dir.into(), CLUSTER, ME, application().with::<Faulty>()).await;
+    let files = Files::open(
+        dir.into(),
+        CLUSTER,
+        ME,
+        register(Application::default()).with::<Faulty>(),
+    )
+    .await;
     let log = files
         .unwrap()
         .start(settings, fence, Arc::new(Nobody))

@@ -1,5 +1,6 @@
 //! The bytes of log records, snapshots and Raft RPCs, compared with those that release 0.1.0 produced.
 
+mod entries;
 mod level2;
 mod level3;
 mod level4;

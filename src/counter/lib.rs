@@ -2,8 +2,6 @@
 //! [`Counter`] is its state machine, and [`Replica`] gives access to it in a running log.
 
 mod alarm;
-#[doc(hidden)]
-mod compat;
 mod history;
 mod increment;
 mod keys;
@@ -21,8 +19,6 @@ mod golden;
 mod tests;
 
 pub use alarm::{Alarm, AlarmKind};
-#[doc(hidden)]
-pub use compat::*;
 pub use increment::{Add, Added, COUNT_MAX, Operation, WriteKey, Written};
 pub use keys::KEYS_LEN_MAX;
 pub use quota::ClientId;

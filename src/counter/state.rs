@@ -1,6 +1,6 @@
 //! The built-in state machine. An invalid command changes nothing and raises an alarm.
 //!
-//! To add an operation, append a `#[doc(hidden)]` variant to [`Command`] and to [`Response`], and handle it in
+//! To add an operation, append a variant to [`Command`] and to [`Response`], and handle it in
 //! `validate`, `level` and `apply`.
 
 pub(crate) mod archive;

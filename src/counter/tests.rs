@@ -1,9 +1,12 @@
-//! Sequences of entries, and what applying each of them does. They use the released `State`, which applies an entry to
-//! both the log's state and the counter.
+//! Sequences of entries, and what applying each of them does to the log's state and the counter.
 
 use crate::state::ALARMS_LEN_MAX;
 use crate::*;
+use std::ops::Deref;
 use synod_ledger::{Settlement, WrongTrade};
+use synod_log::{
+    BATCH_LEN_MAX, Control, Entry, MemberKey, Outcome, Payload, Proposal, Recovery, State,
+};
 use synod_wire::trade::{Answer, Reply, Side, TradeRefusal};
 use synod_wire::{
     Address, Anchor, BlockRef, ClusterId, Hash, Incarnation, Offer, SessionKey, Term, Token,
@@ -12,22 +15,57 @@ use synod_wire::{
 
 const CLUSTER: ClusterId = ClusterId(Hash([9; 32]));
 
-fn genesis() -> Body {
+/// The state, and a copy of its counter after the last entry.
+struct Machine(State, Counter);
+
+impl Machine {
+    fn new() -> Self {
+        Self(State::default().with::<Counter>(), Counter::default())
+    }
+
+    fn apply(&mut self, index: u64, time_ms: u64, body: Proposal<Command>) -> Outcome<Response> {
+        let payload = body.stamp::<Counter>(time_ms).unwrap();
+        let (outcome, _) = self.0.apply(index, &payload).unwrap();
+        self.1 = Counter::clone(&self.0.get());
+        outcome.map(|responses| responses.of::<Counter>().remove(0))
+    }
+}
+
+impl Deref for Machine {
+    type Target = Counter;
+
+    fn deref(&self) -> &Counter {
+        &self.1
+    }
+}
+
+pub(crate) fn entry(time_ms: u64, body: Proposal<Command>) -> Entry {
+    match body.stamp::<Counter>(time_ms).unwrap() {
+        Payload::Normal(entry) => entry,
+        other => panic!("{other:?}"),
+    }
+}
+
+fn settle(settlement: Settlement) -> Proposal<Command> {
+    Proposal::Command(Command::Settle(settlement))
+}
+
+fn genesis() -> Proposal<Command> {
     let block = BlockRef {
         number: 1,
         ..BlockRef::default()
     };
-    Body::Genesis {
+    Proposal::Control(Control::Genesis {
         cluster: CLUSTER,
         block,
         members: vec![Token(1)],
         initial_credit: Wh(100_000),
         snapshot_after_bytes: 8 << 20,
-    }
+    })
 }
 
-fn start(term: u64, leader: u64, muted: &[u64]) -> Body {
-    Body::TermStart {
+fn start(term: u64, leader: u64, muted: &[u64]) -> Proposal<Command> {
+    Proposal::Control(Control::TermStart {
         term: Term(term),
         leader: Token(leader),
         incarnation: Incarnation(1),
@@ -35,7 +73,7 @@ fn start(term: u64, leader: u64, muted: &[u64]) -> Body {
         block: term,
         voted_muted: muted.iter().map(|t| Token(*t)).collect(),
         recovery: None,
-    }
+    })
 }
 
 /// A session's key, the same in each run.
@@ -48,13 +86,13 @@ fn key(token: u64, incarnation: u64) -> SessionKey {
     SessionKey::from_bytes(&secret).unwrap()
 }
 
-fn members(number: u64, tokens: &[u64]) -> Body {
+fn members(number: u64, tokens: &[u64]) -> Proposal<Command> {
     let first: Vec<(u64, u64)> = tokens.iter().map(|t| (*t, 1)).collect();
     sessions(number, &first)
 }
 
 /// A membership of these tokens and incarnations.
-fn sessions(number: u64, listed: &[(u64, u64)]) -> Body {
+fn sessions(number: u64, listed: &[(u64, u64)]) -> Proposal<Command> {
     let member = |(token, incarnation): &(u64, u64)| MemberKey {
         token: Token(*token),
         incarnation: Incarnation(*incarnation),
@@ -62,21 +100,21 @@ fn sessions(number: u64, listed: &[(u64, u64)]) -> Body {
         session: key(*token, *incarnation).public(),
     };
     let members: Vec<MemberKey> = listed.iter().map(member).collect();
-    Body::Members {
+    Proposal::Control(Control::Members {
         block: BlockRef {
             number,
             ..BlockRef::default()
         },
         roster_hash: MemberKey::roster_hash(&members),
         members,
-    }
+    })
 }
 
-fn up(author: u8) -> Body {
-    Body::Increment {
+fn up(author: u8) -> Proposal<Command> {
+    Proposal::Command(Command::Increment {
         leader: Address([author; 20]),
         adds: vec![Add::ONE],
-    }
+    })
 }
 
 /// Token 1 sells token 2 thirty credits; both of incarnation 1.
@@ -113,52 +151,47 @@ fn agreed(sequence: u64) -> Settlement {
     signed(offer(sequence), Some(Reply::Accepted))
 }
 
-fn close(token: u64, incarnation: u64) -> Body {
-    Body::Close {
+fn close(token: u64, incarnation: u64) -> Proposal<Command> {
+    Proposal::Command(Command::Close {
         token: Token(token),
         incarnation: Incarnation(incarnation),
         last: 5,
-    }
+    })
 }
 
-fn balances(state: &State) -> Vec<(u64, u64)> {
+fn balances(state: &Machine) -> Vec<(u64, u64)> {
     let accounts = state.accounts.balances();
     accounts.map(|(token, wh)| (token.0, wh.0)).collect()
 }
 
-fn refused(outcome: Outcome) -> AlarmKind {
+fn refused(outcome: Outcome<Response>) -> AlarmKind {
     match outcome {
-        Outcome::Refused(alarm) => alarm.kind,
+        Outcome::Applied(Response::Refused(alarm)) => alarm.kind,
+        Outcome::Rejected(violation, _) => AlarmKind::of(violation).unwrap(),
         other => panic!("expected a refusal, found {other:?}"),
     }
 }
 
 /// Applies the entries, and returns the outcome of the last.
-fn last(bodies: Vec<Body>) -> (Outcome, State) {
-    let mut state = State::default();
-    let mut outcome = Outcome::Engine;
+fn last(bodies: Vec<Proposal<Command>>) -> (Outcome<Response>, Machine) {
+    let mut state = Machine::new();
+    let mut outcome = Outcome::Raft;
     for (index, body) in (1..).zip(bodies) {
-        outcome = state.apply(
-            index,
-            &Entry {
-                time_ms: index,
-                body,
-            },
-        );
+        outcome = state.apply(index, index, body);
     }
     (outcome, state)
 }
 
 #[test]
 fn invalid_entries_are_no_ops_with_an_alarm() {
-    let table: Vec<(Vec<Body>, AlarmKind)> = vec![
+    let table: Vec<(Vec<Proposal<Command>>, AlarmKind)> = vec![
         (vec![up(1)], AlarmKind::BeforeGenesis),
         (vec![start(1, 1, &[])], AlarmKind::BeforeGenesis),
         (vec![members(1, &[1])], AlarmKind::BeforeGenesis),
-        (vec![Body::Settle(agreed(1))], AlarmKind::BeforeGenesis),
+        (vec![settle(agreed(1))], AlarmKind::BeforeGenesis),
         (vec![close(1, 1)], AlarmKind::BeforeGenesis),
         (
-            vec![genesis(), Body::Settle(agreed(1))],
+            vec![genesis(), settle(agreed(1))],
             AlarmKind::WrongTrade(WrongTrade::Party),
         ),
         (vec![genesis(), close(1, 1)], AlarmKind::ForeignClose),
@@ -192,7 +225,7 @@ fn invalid_entries_are_no_ops_with_an_alarm() {
             state.alarms.back().map(|a| (a.index, a.kind)),
             Some((steps, kind))
         );
-        assert_eq!(state.applied_index, steps, "a no-op is applied too");
+        assert_eq!(state.0.log.applied_index, steps, "a no-op is applied too");
     }
 }
 
@@ -200,7 +233,7 @@ fn invalid_entries_are_no_ops_with_an_alarm() {
 fn the_first_term_start_of_a_term_fixes_its_leader_for_ever() {
     let (outcome, state) = last(vec![genesis(), start(5, 3, &[]), start(5, 2, &[])]);
     assert_eq!(outcome, Outcome::TermStarted(false));
-    assert_eq!(state.term.as_ref().map(|t| t.leader), Some(Token(3)));
+    assert_eq!(state.0.log.term.as_ref().map(|t| t.leader), Some(Token(3)));
     assert_eq!(
         state.alarms.back().map(|a| a.kind),
         Some(AlarmKind::SecondLeader)
@@ -214,11 +247,11 @@ fn the_first_term_start_of_a_term_fixes_its_leader_for_ever() {
     ]);
     assert_eq!(outcome, Outcome::TermStarted(true));
     assert_eq!(
-        state.terms.iter().map(|t| t.term).collect::<Vec<_>>(),
+        state.0.log.terms.iter().map(|t| t.term).collect::<Vec<_>>(),
         [Term(5)]
     );
-    assert_eq!(state.term.as_ref().map(|t| t.leader), Some(Token(2)));
-    assert_eq!(state.cold_starts, 1);
+    assert_eq!(state.0.log.term.as_ref().map(|t| t.leader), Some(Token(2)));
+    assert_eq!(state.0.log.cold_starts, 1);
     assert!(
         state.alarms.is_empty(),
         "the leader itself may repeat its TermStart"
@@ -232,7 +265,7 @@ fn a_loss_that_owners_accepted_stays_visible() {
         root: Hash([5; 32]),
     };
     let mut recovered = start(6, 2, &[1, 2]);
-    if let Body::TermStart { recovery, .. } = &mut recovered {
+    if let Proposal::Control(Control::TermStart { recovery, .. }) = &mut recovered {
         let by = vec![Token(2)];
         *recovery = Some(Recovery { by, let_go });
     }
@@ -242,21 +275,30 @@ fn a_loss_that_owners_accepted_stays_visible() {
         recovered,
         start(7, 3, &[]),
     ]);
-    assert_eq!((state.recoveries, state.let_go), (1, Some(let_go)));
-    assert_eq!(state.terms[1].recovered, [Token(2)]);
+    assert_eq!(
+        (state.0.log.recoveries, state.0.log.let_go),
+        (1, Some(let_go))
+    );
+    assert_eq!(state.0.log.terms[1].recovered, [Token(2)]);
     // The contract accepts only higher marks, so this shorter log counts on from the lost one.
-    let places: Vec<u64> = state.terms.iter().map(|term| term.anchor.index).collect();
+    let places: Vec<u64> = state
+        .0
+        .log
+        .terms
+        .iter()
+        .map(|term| term.anchor.index)
+        .collect();
     assert_eq!(places, [2, 73]);
-    let newest = state.term.as_ref().unwrap().anchor;
-    assert!(newest.index == 74 && state.has_anchor(newest) && state.has_anchor(let_go));
+    let newest = state.0.log.term.as_ref().unwrap().anchor;
+    assert!(newest.index == 74 && state.0.log.has_anchor(newest) && state.0.log.has_anchor(let_go));
     let root = Hash([6; 32]);
-    assert!(!state.has_anchor(Anchor { root, ..newest }));
+    assert!(!state.0.log.has_anchor(Anchor { root, ..newest }));
 }
 
 #[test]
-fn membership_and_term_entries_keep_the_bytes_of_their_leaves() {
+fn membership_entries_keep_the_bytes_of_their_leaves() {
     let mut recovered = start(6, 2, &[1, 2]);
-    if let Body::TermStart { recovery, .. } = &mut recovered {
+    if let Proposal::Control(Control::TermStart { recovery, .. }) = &mut recovered {
         let (by, let_go) = (vec![Token(2)], Anchor::default());
         *recovery = Some(Recovery { by, let_go });
     }
@@ -272,28 +314,26 @@ fn membership_and_term_entries_keep_the_bytes_of_their_leaves() {
         start(7, 1, &[]),
     ];
     let (_, state) = last(bodies.clone());
-    let kept = state.charter.entries();
+    let kept = state.0.log.history.entries();
     let kept = kept.map(|(index, bytes)| (index, bytes.to_vec()));
-    let terms = state.terms.iter().chain(&state.term);
-    let terms = terms.map(|term| (term.index, term.entry().encode()));
-    let expected = [1, 3, 6, 2, 8, 9].map(|index: u64| {
+    let expected = [1, 3, 6].map(|index: u64| {
         let body = bodies[usize::try_from(index).unwrap() - 1].clone();
         let time_ms = index;
-        (index, Entry { time_ms, body }.encode())
+        (index, entry(time_ms, body).as_bytes().to_vec())
     });
-    assert_eq!(kept.chain(terms).collect::<Vec<_>>(), expected);
+    assert_eq!(kept.collect::<Vec<_>>(), expected);
 }
 
 #[test]
 fn increments_count_and_log_time_never_goes_back() {
-    let mut state = State::default();
+    let mut state = Machine::new();
     for (index, time_ms, body) in [
         (1, 100, genesis()),
         (2, 90, start(1, 1, &[])),
         (3, 120, up(1)),
         (4, 80, up(1)),
     ] {
-        state.apply(index, &Entry { time_ms, body });
+        state.apply(index, time_ms, body);
     }
     assert_eq!(state.value, 2);
     assert_eq!(
@@ -304,40 +344,22 @@ fn increments_count_and_log_time_never_goes_back() {
             .collect::<Vec<_>>(),
         [120, 120]
     );
+    assert_eq!(state.0.log.log_id, Some(entry(100, genesis()).hash()));
+    state.0.get_mut::<Counter>().value = u64::MAX;
+    let outcome = state.apply(5, 1, up(1));
     assert_eq!(
-        state.log_id,
-        Some(
-            Entry {
-                time_ms: 100,
-                body: genesis()
-            }
-            .hash()
-        )
+        outcome,
+        Outcome::Applied(Response::Incremented(vec![Added::Full]))
     );
-    state.value = u64::MAX;
-    let outcome = state.apply(
-        5,
-        &Entry {
-            time_ms: 1,
-            body: up(1),
-        },
-    );
-    assert_eq!(outcome, Outcome::Incremented(vec![Added::Full]));
     let alarm = state.alarms.back().unwrap();
     assert_eq!(alarm.kind, AlarmKind::CounterFull);
 }
 
 #[test]
 fn alarms_are_bounded() {
-    let mut state = State::default();
+    let mut state = Machine::new();
     for index in 1..=1_000 {
-        state.apply(
-            index,
-            &Entry {
-                time_ms: 0,
-                body: up(1),
-            },
-        );
+        state.apply(index, 0, up(1));
     }
     assert_eq!(state.alarms.len(), ALARMS_LEN_MAX);
     assert_eq!(state.alarms.back().map(|a| a.index), Some(1_000));
@@ -381,11 +403,7 @@ fn an_invented_or_altered_trade_moves_nothing_and_raises_an_alarm() {
     for (row, (why, change)) in table.iter().enumerate() {
         let mut settlement = agreed(1);
         change(&mut settlement);
-        let (outcome, state) = last(vec![
-            genesis(),
-            members(1, &[1, 2]),
-            Body::Settle(settlement),
-        ]);
+        let (outcome, state) = last(vec![genesis(), members(1, &[1, 2]), settle(settlement)]);
         assert_eq!(
             refused(outcome),
             AlarmKind::WrongTrade(*why),
@@ -396,18 +414,16 @@ fn an_invented_or_altered_trade_moves_nothing_and_raises_an_alarm() {
         assert_eq!(state.alarms.back().map(|a| a.index), Some(3));
         // The genuine trade still settles.
         let mut state = state;
-        let entry = Entry {
-            time_ms: 9,
-            body: Body::Settle(agreed(1)),
-        };
-        assert_eq!(state.apply(4, &entry), Outcome::Settled(Decided::Settled));
+        assert_eq!(
+            state.apply(4, 9, settle(agreed(1))),
+            Outcome::Applied(Response::Settled(Decided::Settled))
+        );
         assert_eq!(balances(&state), [(1, 70_000), (2, 130_000)], "row {row}");
     }
 }
 
 #[test]
 fn a_trade_is_decided_by_the_first_entry_that_names_it_and_a_repetition_is_no_fault() {
-    let settle = |s| Body::Settle(s);
     let no = signed(offer(1), Some(Reply::Refused(TradeRefusal::Busy)));
     let (outcome, state) = last(vec![
         genesis(),
@@ -416,7 +432,10 @@ fn a_trade_is_decided_by_the_first_entry_that_names_it_and_a_repetition_is_no_fa
         settle(no),
         settle(agreed(1)),
     ]);
-    assert_eq!(outcome, Outcome::Settled(Decided::Settled));
+    assert_eq!(
+        outcome,
+        Outcome::Applied(Response::Settled(Decided::Settled))
+    );
     assert_eq!(balances(&state), [(1, 70_000), (2, 130_000)]);
     assert_eq!(state.accounts.trades().len(), 1);
     let record = state.accounts.trades().first().unwrap();
@@ -432,7 +451,7 @@ fn a_trade_is_decided_by_the_first_entry_that_names_it_and_a_repetition_is_no_fa
         settle(agreed(4)),
     ]);
     let why = Decided::Refused(TradeRefusal::InsufficientCredits);
-    assert_eq!(outcome, Outcome::Settled(why));
+    assert_eq!(outcome, Outcome::Applied(Response::Settled(why)));
     assert_eq!(balances(&state), [(1, 10_000), (2, 190_000)]);
     assert!(state.alarms.is_empty(), "a refusal is no fault");
 }
@@ -440,28 +459,27 @@ fn a_trade_is_decided_by_the_first_entry_that_names_it_and_a_repetition_is_no_fa
 /// A statement shows this root beside each trade, and the entry can be proven against it.
 #[test]
 fn each_trade_has_the_root_that_the_log_had_at_its_entry() {
-    let settle = |sequence| Body::Settle(agreed(sequence));
+    let settle = |sequence| settle(agreed(sequence));
     let first = vec![genesis(), members(1, &[1, 2]), settle(1)];
     // A repeated settlement leaves the record at its first index.
     let more = [first.clone(), vec![settle(1), settle(2)]].concat();
-    let (root, state) = (last(first).1.tree.root(), last(more).1);
+    let (root, state) = (last(first).1.0.log.tree.root(), last(more).1);
     let roots: Vec<Hash> = state.accounts.trades().iter().map(|t| t.root).collect();
-    assert_eq!(roots, [root, state.tree.root()]);
+    assert_eq!(roots, [root, state.0.log.tree.root()]);
 }
 
 #[test]
 fn a_trade_ends_by_log_time_whatever_its_own_entry_says() {
-    let mut state = State::default();
+    let mut state = Machine::new();
     let bodies = [genesis(), members(1, &[1, 2]), start(1, 1, &[])];
     for (index, body) in (1..).zip(bodies) {
         let time_ms = 1_000 + index;
-        state.apply(index, &Entry { time_ms, body });
+        state.apply(index, time_ms, body);
     }
-    let late = Entry {
-        time_ms: 1,
-        body: Body::Settle(signed(offer(1), None)),
-    };
-    assert_eq!(state.apply(4, &late), Outcome::Settled(Decided::Expired));
+    assert_eq!(
+        state.apply(4, 1, settle(signed(offer(1), None))),
+        Outcome::Applied(Response::Settled(Decided::Expired))
+    );
     assert_eq!(balances(&state), [(1, 100_000), (2, 100_000)]);
 }
 
@@ -471,9 +489,9 @@ fn a_signature_of_an_ended_incarnation_decides_nothing_and_is_no_fault() {
         genesis(),
         members(1, &[1, 2]),
         sessions(2, &[(1, 2), (2, 1)]),
-        Body::Settle(agreed(1)),
+        settle(agreed(1)),
     ]);
-    assert_eq!(outcome, Outcome::Void);
+    assert_eq!(outcome, Outcome::Applied(Response::Void));
     assert!(state.alarms.is_empty() && state.accounts.trades().is_empty());
 }
 
@@ -482,7 +500,7 @@ fn a_member_is_credited_once_and_keeps_its_balance_after_leaving() {
     let (_, state) = last(vec![
         genesis(),
         members(1, &[1, 2]),
-        Body::Settle(agreed(1)),
+        settle(agreed(1)),
         members(2, &[2, 3]),
         members(3, &[1, 2, 3]),
     ]);
@@ -493,22 +511,22 @@ fn a_member_is_credited_once_and_keeps_its_balance_after_leaving() {
     let (_, state) = last(vec![genesis(), members(5, &[1]), members(4, &[1, 2])]);
     assert_eq!(balances(&state), [(1, 100_000)]);
     // Nor does one whose credits would overflow. It takes effect, and raises an alarm.
-    let Body::Genesis {
+    let Proposal::Control(Control::Genesis {
         cluster,
         block,
         members: first,
         ..
-    } = genesis()
+    }) = genesis()
     else {
         panic!("genesis");
     };
-    let rich = Body::Genesis {
+    let rich = Proposal::Control(Control::Genesis {
         cluster,
         block,
         members: first,
         initial_credit: Wh(u64::MAX),
         snapshot_after_bytes: 8 << 20,
-    };
+    });
     let (outcome, state) = last(vec![rich, members(1, &[1, 2])]);
     assert_eq!(outcome, Outcome::Members);
     assert_eq!(balances(&state), [(1, u64::MAX)]);
@@ -520,9 +538,14 @@ fn a_member_is_credited_once_and_keeps_its_balance_after_leaving() {
 #[test]
 fn close_ends_a_current_session_skips_an_ended_one_and_alarms_on_an_unknown_one() {
     let rows = [
-        ("in force", 1, 3, Some(Outcome::Closed)),
-        ("registered anew", 1, 2, Some(Outcome::Void)),
-        ("has left", 2, 1, Some(Outcome::Void)),
+        ("in force", 1, 3, Some(Outcome::Applied(Response::Closed))),
+        (
+            "registered anew",
+            1,
+            2,
+            Some(Outcome::Applied(Response::Void)),
+        ),
+        ("has left", 2, 1, Some(Outcome::Applied(Response::Void))),
         ("left before it", 2, 2, None),
         ("not known yet", 1, 4, None),
         ("never a member", 9, 1, None),
@@ -536,7 +559,7 @@ fn close_ends_a_current_session_skips_an_ended_one_and_alarms_on_an_unknown_one(
         ]);
         let accounts = &state.accounts;
         let closed = accounts.closed(Token(token), Incarnation(incarnation));
-        let closes = expected == Some(Outcome::Closed);
+        let closes = expected == Some(Outcome::Applied(Response::Closed));
         assert_eq!(closed, closes.then_some(5), "{name}");
         assert_eq!(state.alarms.is_empty(), expected.is_some(), "{name}");
         match expected {
@@ -556,21 +579,21 @@ fn keyed(count: u32, key: &str) -> Add {
 #[test]
 fn a_key_counts_once_within_a_day_of_log_time() {
     const DAY: u64 = 24 * 60 * 60 * 1_000;
-    let mut state = State::default();
+    let mut state = Machine::new();
     let mut index = 0;
-    let mut apply = |time_ms: u64, body: Body| {
+    let mut apply = |time_ms: u64, body: Proposal<Command>| {
         index += 1;
-        state.apply(index, &Entry { time_ms, body })
+        state.apply(index, time_ms, body)
     };
     apply(1, genesis());
     apply(1, start(1, 1, &[]));
     let mut add = |time_ms, adds: &[Add]| {
-        let body = Body::Increment {
+        let body = Proposal::Command(Command::Increment {
             leader: Address([1; 20]),
             adds: adds.to_vec(),
-        };
+        });
         match apply(time_ms, body) {
-            Outcome::Incremented(added) => added,
+            Outcome::Applied(Response::Incremented(added)) => added,
             other => panic!("{other:?}"),
         }
     };
@@ -604,39 +627,25 @@ fn a_key_counts_once_within_a_day_of_log_time() {
 
 #[test]
 fn a_full_key_table_refuses_the_increment_and_evicts_nothing() {
-    let mut state = State::default();
-    state.apply(
-        1,
-        &Entry {
-            time_ms: 1,
-            body: genesis(),
-        },
-    );
-    state.apply(
-        2,
-        &Entry {
-            time_ms: 1,
-            body: start(1, 1, &[]),
-        },
-    );
+    let mut state = Machine::new();
+    state.apply(1, 1, genesis());
+    state.apply(2, 1, start(1, 1, &[]));
     let of = |n: usize| Add {
         count: 1,
         key: Some(WriteKey((n as u128).to_be_bytes())),
     };
     let mut index = 2;
-    let mut add = |state: &mut State, adds: Vec<Add>| {
+    let mut add = |state: &mut Machine, adds: Vec<Add>| {
         index += 1;
         let leader = Address([1; 20]);
         state.apply(
             index,
-            &Entry {
-                time_ms: 5,
-                body: Body::Increment { leader, adds },
-            },
+            5,
+            Proposal::Command(Command::Increment { leader, adds }),
         )
     };
-    for from in (0..KEYS_LEN_MAX).step_by(ADDS_LEN_MAX) {
-        add(&mut state, (from..from + ADDS_LEN_MAX).map(of).collect());
+    for from in (0..KEYS_LEN_MAX).step_by(BATCH_LEN_MAX) {
+        add(&mut state, (from..from + BATCH_LEN_MAX).map(of).collect());
     }
     assert_eq!(
         (state.keys.len(), state.value),
@@ -645,10 +654,18 @@ fn a_full_key_table_refuses_the_increment_and_evicts_nothing() {
     assert_eq!(state.operations.len(), OPERATIONS_LEN_MAX);
     // The write is refused without an entry, unless an entry would expire a key.
     let newcomer = of(KEYS_LEN_MAX);
-    assert_eq!(state.answer(&newcomer, 5), Some(Added::NoRoom));
-    assert_eq!(state.answer(&newcomer, 5 + 24 * 60 * 60 * 1_000), None);
+    assert_eq!(
+        state.keys.recall(ClientId::UNNAMED, &newcomer, 5),
+        Some(Added::NoRoom)
+    );
+    assert_eq!(
+        state
+            .keys
+            .recall(ClientId::UNNAMED, &newcomer, 5 + 24 * 60 * 60 * 1_000),
+        None
+    );
     let outcome = add(&mut state, vec![of(KEYS_LEN_MAX), of(0), Add::ONE]);
-    let Outcome::Incremented(added) = outcome else {
+    let Outcome::Applied(Response::Incremented(added)) = outcome else {
         panic!("{outcome:?}");
     };
     assert!(
@@ -659,33 +676,21 @@ fn a_full_key_table_refuses_the_increment_and_evicts_nothing() {
 
 #[test]
 fn a_zero_oversized_or_empty_increment_is_a_no_op_with_an_alarm() {
-    let mut state = State::default();
-    state.apply(
-        1,
-        &Entry {
-            time_ms: 1,
-            body: genesis(),
-        },
-    );
-    state.apply(
-        2,
-        &Entry {
-            time_ms: 1,
-            body: start(1, 1, &[]),
-        },
-    );
+    let mut state = Machine::new();
+    state.apply(1, 1, genesis());
+    state.apply(2, 1, start(1, 1, &[]));
     let add = |count| Add { count, key: None };
     for adds in [
         vec![],
         vec![add(0)],
         vec![add(1), add(COUNT_MAX + 1)],
-        vec![Add::ONE; ADDS_LEN_MAX + 1],
+        vec![Add::ONE; BATCH_LEN_MAX + 1],
     ] {
-        let body = Body::Increment {
+        let body = Proposal::Command(Command::Increment {
             leader: Address([1; 20]),
             adds,
-        };
-        let outcome = state.apply(3, &Entry { time_ms: 1, body });
+        });
+        let outcome = state.apply(3, 1, body);
         assert_eq!(refused(outcome), AlarmKind::BadIncrement);
     }
     assert_eq!(state.value, 0);

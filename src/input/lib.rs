@@ -15,9 +15,7 @@ pub use checksum::{WrongChecksum, checksum, wrong_checksums};
 pub use encoding::{secret, text};
 pub use number::{duration, integer, without_exponent};
 pub use size::{SizeUnit, size};
-#[doc(hidden)]
 pub use spaces::{line_with_unusual_space, toml_spaces};
-#[doc(hidden)]
 pub use units::missing_unit;
 pub use words::{boolean, key, list, path, suggest, value, word};
 

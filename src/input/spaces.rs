@@ -9,7 +9,6 @@ fn is_unusual(letter: char) -> bool {
 }
 
 /// The first line with such a space outside a comment line, counted from 1.
-#[doc(hidden)]
 pub fn line_with_unusual_space(text: &str) -> Option<usize> {
     let has_one =
         |line: &str| !line.trim_start_matches(' ').starts_with('#') && line.contains(is_unusual);
@@ -17,7 +16,6 @@ pub fn line_with_unusual_space(text: &str) -> Option<usize> {
 }
 
 /// Replaces such spaces outside TOML's strings and comments. TOML forbids them there, so a valid file does not change.
-#[doc(hidden)]
 pub fn toml_spaces(text: &str) -> String {
     let (mut plain, mut rest) = (String::with_capacity(text.len()), text);
     while let Some(letter) = rest.chars().next() {

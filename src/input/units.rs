@@ -21,7 +21,6 @@ const SUSPECTS: [(&[&str], Range<f64>, &str); 3] = [
 ];
 
 /// A warning if `text` has no unit, and is an unlikely number of seconds for this option.
-#[doc(hidden)]
 pub fn missing_unit(option: &str, text: &str) -> Option<String> {
     let (_, unlikely, unit) = SUSPECTS.iter().find(|it| it.0.contains(&option))?;
     let seconds = duration(text).ok()?.as_secs_f64();

@@ -5,7 +5,6 @@
 //! reordered. Only the log moves credits, and it decides each trade once.
 
 mod broadcast;
-mod compat;
 mod machine;
 mod negotiation;
 mod proof;
@@ -13,8 +12,6 @@ mod refusal;
 mod settlement;
 
 pub use broadcast::{Heard, Hearsay};
-#[doc(hidden)]
-pub use compat::accounts;
 pub use machine::Ledger;
 pub use negotiation::{Intent, NoWord, Wish, Word};
 pub use proof::{Contradiction, Twice};
@@ -149,7 +146,7 @@ pub enum Event {
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[expect(
     clippy::large_enum_variant,
-    reason = "released variants cannot be boxed"
+    reason = "a box would cost an allocation for each trade"
 )]
 pub enum Effect {
     /// Replace the outbox and sync it before any later effect.
@@ -226,7 +223,7 @@ pub enum Output {
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[expect(
     clippy::large_enum_variant,
-    reason = "released variants cannot be boxed"
+    reason = "a box would cost an allocation for each trade"
 )]
 pub enum News {
     /// A request was sent as an offer.

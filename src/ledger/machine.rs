@@ -275,12 +275,6 @@ impl Ledger {
         groups.map(|group| group.totals.open).sum()
     }
 
-    /// One of the [`Self::open`] trades.
-    pub fn open_trade(&self, id: TradeId) -> Option<OpenTrade> {
-        let (_, offer, trade) = self.negotiation.trades.get(&id)?;
-        Some(trade.view(offer))
-    }
-
     /// Whether an offer of this session is open.
     pub fn has_open_offers(&self) -> bool {
         self.negotiation.trades.ours().next().is_some()

@@ -157,7 +157,6 @@ impl NamedCounters {
 
     /// Runs a request, whose operation the caller must record. `write` is called if and only if the counter is about to
     /// change. If it returns `false`, the counter stays, and the outcome is `QuotaExceeded`.
-    #[doc(hidden)]
     pub fn execute_if(
         &mut self,
         log: &LogState,

@@ -12,7 +12,6 @@ pub use apps::{AppPolicy, NoApp, is_from_dstack};
 pub(crate) use apps::{Usage, identify};
 pub use clients::{BadClientCa, ClientCa};
 pub use cluster::ClusterCa;
-#[doc(hidden)]
 pub use cluster::EpochRoot;
 pub use extensions::{NoRaTls, RaTls};
 
@@ -81,7 +80,6 @@ pub enum Rejected {
     #[error("{0}. Use a current client certificate under the node's --http-client-ca, or none")]
     Client(rustls::Error),
     /// It is older than X.509 version 3.
-    #[doc(hidden)]
     #[error("{}", OLD_VERSION)]
     OldVersion,
 }
@@ -171,7 +169,6 @@ impl Certificates {
     }
 
     /// The policy and the KMS root under which [`Self::holder`] has accepted a certificate as an app's.
-    #[doc(hidden)]
     pub fn app_root(&self, session: &ServerConnection) -> Option<(Arc<AppPolicy>, Hash)> {
         let root = spki_hash(session.peer_certificates()?.last()?).ok()?;
         Some((self.apps.clone()?, root))

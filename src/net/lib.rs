@@ -5,9 +5,7 @@
 pub mod application;
 pub mod certificate;
 pub mod client_name;
-#[doc(hidden)]
 pub mod client_verifier;
-mod compat;
 pub mod endpoint;
 #[cfg(feature = "demo")]
 pub mod faults;

@@ -1,6 +1,5 @@
 //! Encrypted backups. This file has the state that the routes share, and `synod-backup` has the file format.
 
-#[doc(hidden)]
 pub mod catalog;
 pub(crate) mod channel;
 mod inspection;
@@ -10,7 +9,6 @@ pub(crate) mod store;
 mod trailer;
 pub(crate) mod undo;
 
-#[doc(hidden)]
 pub use inspection::Inspected;
 pub(crate) use synod_backup::{Decryptor, Encryptor, Key};
 #[doc(inline)]
@@ -30,7 +28,6 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 /// An upload must begin this soon after the owner's approval.
 const APPROVAL_LIFETIME: Duration = Duration::from_secs(60);
 /// The `detail` of `not-now` while a slot is taken. `synod snapshot` recognises it, also from earlier releases.
-#[doc(hidden)]
 pub const BUSY: &str = "another backup or restore is in progress";
 
 /// Each slot has one transfer at a time. A user's slow download must not hold back the schedule or an operator.

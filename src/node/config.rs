@@ -28,18 +28,14 @@ mod tuning;
 mod unknown;
 mod variables;
 
-#[doc(hidden)]
-pub use crate::compat::SOURCES;
 pub(crate) use anchor::AnchorOptions;
 pub(crate) use backup::BackupOptions;
 pub(crate) use development::{DEVELOPMENT_CHAIN, instance_id};
 pub use fault::{Fault, Faults};
 pub(crate) use kv::{KvOptions, QUOTA_MIB_MAX};
-pub use options::Options;
 pub use sources::from_environment;
 pub use table::{OPTION_GROUPS, OptionSpec, option_specs};
 pub use token::TokenHash;
-#[doc(hidden)]
 pub use unknown::unknown_variable;
 
 use development::NodeName;
@@ -50,11 +46,15 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::{Ipv4Addr, SocketAddr, SocketAddrV4};
 use std::path::PathBuf;
 use std::time::Duration;
+use synod_attest::contract::ContractRule;
 use synod_attest::{NodePolicy, Policy};
 use synod_chain::Roots;
+use synod_cluster::RollbackTolerance;
 use synod_cluster::Settings as Timing;
 use synod_ledger::Settings as TradeSettings;
+use synod_log::FeatureLevel;
 use synod_net::certificate::Certificate;
+use synod_net::certificate::{AppPolicy, ClientCa};
 use synod_net::endpoint::Gateways;
 use synod_net::paths::Transport;
 use synod_wire::{Address, ClusterId, Token, Wh};
@@ -148,9 +148,65 @@ pub struct Config {
     pub log_level: String,
     /// One JSON object a line, or text; none = text for a terminal and JSON for whatever collects logs.
     pub log_json: Option<bool>,
+    /// How many restarted voters may have stale disks without any acknowledged write being lost.
+    pub rollback_tolerance: RollbackTolerance,
+    /// The highest feature level that this node supports.
+    pub max_feature_level: FeatureLevel,
+    pub(crate) fast_elections: bool,
+    pub(crate) strict_signing: bool,
+    /// Whether a supervisor starts the node again after every exit, even a clean one.
+    pub(crate) auto_restart: bool,
+    /// Whether the variables have passed the check of `variables-hashes`.
+    pub(crate) checks_variables: bool,
+    /// See [`Self::prune_early`].
+    pub(crate) leaf_window: Option<u64>,
+    pub(crate) kv: KvOptions,
+    pub(crate) anchor: Option<AnchorOptions>,
+    pub(crate) backup: Option<BackupOptions>,
+    /// Whether the cluster's CA certifies the node's own TLS key (`--http-tls cluster`).
+    pub(crate) cluster_ca: bool,
+    pub(crate) apps: Option<AppPolicy>,
+    pub(crate) client_ca: Option<ClientCa>,
+    /// The policy's `contract_delay_s`.
+    pub contract_rule: Option<ContractRule>,
+    pub(crate) warnings: Vec<String>,
 }
 
 impl Config {
+    /// `args` win over `env`, and neither may contradict the `config` file. `env` is asked only for each option's
+    /// [`OptionSpec::variables`], and for `HOME` if a path starts with `~`.
+    pub fn resolve(args: &Said, env: &dyn Fn(&str) -> Option<String>) -> Result<Self, Faults> {
+        let mut resolver = Resolver::new(args, env);
+        let options = resolver.config().filter(|_| resolver.faults.is_empty());
+        options.ok_or(Faults(resolver.faults))
+    }
+
+    /// Likely mistakes that do not stop the node, such as an address with a wrong checksum.
+    pub fn warnings(&self) -> &[String] {
+        &self.warnings
+    }
+
+    /// Keeps only the Merkle leaves of so many entries, and takes an anchor as final after a second. No option of the
+    /// table leads here, only a flag of development builds.
+    pub fn prune_early(&mut self, entries: u64) -> Result<(), &'static str> {
+        if self.chain_id != DEVELOPMENT_CHAIN {
+            return Err("it works only on the development chain. Remove it");
+        }
+        self.leaf_window = Some(entries);
+        if let Some(anchor) = &mut self.anchor {
+            anchor.final_after_s = 1;
+        }
+        Ok(())
+    }
+
+    /// The longest time by which a hand-over and a last anchor delay a clean shutdown.
+    pub fn shutdown_delay(&self) -> Duration {
+        Duration::from_millis(synod_cluster::HAND_OVER_MAX_MS)
+            + self
+                .anchor
+                .map_or(Duration::ZERO, |_| synod_replica::LAST_ANCHOR_TIMEOUT)
+    }
+
     /// Which cluster this configuration belongs to.
     pub fn cluster(&self) -> ClusterId {
         ClusterId::of(self.chain_id, self.contract)
@@ -171,7 +227,7 @@ impl Config {
     pub fn explain(args: &Said, env: &dyn Fn(&str) -> Option<String>) -> (Vec<Origin>, Faults) {
         let mut r = Resolver::new(args, env);
         // only what was read on the way is wanted
-        let _ = r.options();
+        let _ = r.config();
         (r.origins, Faults(r.faults))
     }
 }
@@ -200,7 +256,7 @@ pub fn one_endpoint_decides_delay(text: &str) -> bool {
     measured.policy.is_some_and(|it| it.contract.is_some()) && agree.is_none_or(|agree| agree < 2)
 }
 
-/// Validates a container's environment as [`Options::resolve`] would, before it is deployed. It skips the variables in
+/// Validates a container's environment as [`Config::resolve`] would, before it is deployed. It skips the variables in
 /// `passed_on`, whose values are not known yet, and opens no files. Returns the values that are known.
 pub fn check_deployment(
     literals: &BTreeMap<String, String>,
@@ -210,7 +266,7 @@ pub fn check_deployment(
     let mut resolver = Resolver::new(&args, &env);
     resolver.passed_on = Some(passed_on);
     // The result is incomplete without the host's values.
-    let _ = resolver.options();
+    let _ = resolver.config();
     match resolver.faults.is_empty() {
         true => Ok(resolver.origins),
         false => Err(Faults(resolver.faults)),
@@ -226,7 +282,7 @@ impl Resolver<'_> {
         clippy::too_many_lines,
         reason = "one line to read each option, and one to store it"
     )]
-    fn options(&mut self) -> Option<Options> {
+    fn config(&mut self) -> Option<Config> {
         self.read_measured();
         let checks_variables = self.authenticate_variables()?;
         let token: Option<u64> = self.number("token", 1..=TOKEN_MAX);
@@ -268,7 +324,7 @@ impl Resolver<'_> {
         let link_port = self.port("link-port", udp_port.map(u64::from));
         let timing = self.timing();
         let fast_elections = self.flag("fast-elections").is_some();
-        let rollback_tolerance = self.rollback_tolerance();
+        let rollback_tolerance = self.rollback_tolerance(chain_id);
         let max_feature_level = self.max_feature_level();
         let auto_restart = self.flag("auto-restart").is_some();
         let strict_signing = self.flag("strict-signing").is_some();
@@ -300,7 +356,7 @@ impl Resolver<'_> {
         notices.extend(self.insecure_notices(insecure_unattested_peers, &policy));
         let host = host?;
         notices.extend(network::loopback_notice(http_host?, host, &gateways));
-        let config = Config {
+        Some(Config {
             token: Token(token?),
             chain_id: chain_id?,
             rpc: rpc?,
@@ -340,8 +396,6 @@ impl Resolver<'_> {
             notices,
             log_level: log_level?,
             log_json,
-        };
-        Some(Options {
             fast_elections,
             max_feature_level,
             strict_signing,
@@ -355,7 +409,8 @@ impl Resolver<'_> {
             client_ca,
             contract_rule,
             warnings: std::mem::take(&mut self.warnings),
-            ..Options::new(config, rollback_tolerance)
+            rollback_tolerance,
+            leaf_window: None,
         })
     }
 }

@@ -2,7 +2,7 @@
 //!
 //! Each module depends only on those before it:
 //!
-//! - `backend`: the [`Backend`] trait, through which handlers read and change a node.
+//! - `backend`: the `Backend` trait, through which handlers read and change a node.
 //! - `request`: parsing of queries, bodies and headers.
 //! - `volumes`: the memory and the caches that the routes of volumes share.
 //! - `node`: [`NodeBackend`], which holds the parts of a running node.
@@ -23,20 +23,14 @@ mod server;
 mod table;
 mod volumes;
 
-#[doc(hidden)]
-pub use crate::compat::http::*;
 pub use crate::observe::events::Reader;
-pub use backend::{
-    AdoptionRefused, Backend, Boot, Increment, IncrementRefused, LeaderHint, TRADE_WAIT_MAX,
-    TradeRefused, Wanted,
-};
 pub use node::NodeBackend;
 pub use replicated::Replicated;
 pub use server::access::{Access, Callers};
+pub use server::control;
 #[cfg(feature = "demo")]
 pub use server::local::serve_local;
 pub(crate) use server::serve_node;
-pub use server::{control, serve, serve_with};
 pub use table::Route;
 
 #[cfg(test)]

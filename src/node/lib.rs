@@ -1,12 +1,11 @@
 //! A Synod node. It connects the pure protocol cores (`synod-cluster`, `synod-ledger`) and the replicated log to
-//! sockets, files, the guest agent and the membership contract. [`run()`] starts one.
+//! sockets, files, the guest agent and the membership contract. [`run_extended`] starts one.
 //!
 //! Each module depends only on those that come before it: `backup`, `clock`, `config`, `sizing`, `console`, `datadir`,
 //! `observe`, `contract`, `identity`, `peers`, `driver`, `http`, `run`.
 
 pub mod backup;
 pub mod clock;
-mod compat;
 pub mod config;
 pub mod console;
 pub mod contract;
@@ -19,13 +18,10 @@ pub mod peers;
 pub mod run;
 #[cfg(test)]
 mod sample;
-#[doc(hidden)]
 pub mod sizing;
 
-#[doc(hidden)]
-pub use compat::*;
-pub use config::{Config, Fault, Faults, Options, Origin, Said, check_measured};
-pub use run::{Extension, NodeError, run, run_extended, run_with};
+pub use config::{Config, Fault, Faults, Origin, Said, check_measured};
+pub use run::{Extension, NodeError, run_extended};
 
 use std::sync::{Mutex, MutexGuard, PoisonError};
 

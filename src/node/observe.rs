@@ -2,7 +2,6 @@
 //! on any of it.
 
 pub mod alerts;
-#[doc(hidden)]
 pub mod conditions;
 pub(crate) mod confidence;
 pub mod events;

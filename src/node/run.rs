@@ -8,12 +8,10 @@ mod member;
 mod node;
 mod tasks;
 
-#[doc(hidden)]
-pub use crate::compat::{Inside, run_around};
-pub use extension::Extension;
+pub use extension::{Extension, built_in};
 
 use crate::backup::Backups;
-use crate::config::{Config, Faults, Options};
+use crate::config::{Config, Faults};
 use crate::datadir::Outbox;
 use crate::driver::Ended;
 use crate::identity::boot::{BootError, Identity, restarts};
@@ -58,35 +56,25 @@ pub enum NodeError {
     Control(#[from] crate::http::control::ControlError),
 }
 
-/// Run one node until `stop` turns true.
-pub async fn run(config: Config, stop: watch::Receiver<bool>) -> Result<(), NodeError> {
-    run_with(config.into(), stop).await
-}
-
-/// The same with all options.
-pub async fn run_with(options: Options, stop: watch::Receiver<bool>) -> Result<(), NodeError> {
-    run_extended(options, Extension::default(), stop).await
-}
-
-/// The same with a program's own state machines and routes.
+/// Runs a node, with a program's own state machines and routes, until `stop` turns true.
 pub async fn run_extended(
-    options: Options,
+    config: Config,
     extension: Extension,
     stop: watch::Receiver<bool>,
 ) -> Result<(), NodeError> {
-    serve(options, extension, stop, |_, _| {}).await
+    serve(config, extension, stop, |_, _| {}).await
 }
 
-/// `opened` is called once, as soon as the log is open.
-pub(crate) async fn serve(
-    options: Options,
+/// Like [`run_extended`], and calls `opened` once, as soon as the log is open.
+pub async fn serve(
+    config: Config,
     extension: Extension,
     stop: watch::Receiver<bool>,
     opened: impl FnOnce(Replica, Arc<Identity>),
 ) -> Result<(), NodeError> {
-    let application = extension.application.max_level(options.max_feature_level);
-    let auto_restart = options.auto_restart;
-    let (node, listeners, asks) = Node::open(options, stop).await?;
+    let application = extension.application.max_level(config.max_feature_level);
+    let auto_restart = config.auto_restart;
+    let (node, listeners, asks) = Node::open(config, stop).await?;
     let backups = || Arc::new(Backups::new(node.disk.log_dir()));
     let backups = node.backend.backups.get_or_init(backups);
     let mut tasks = node.serve_api(listeners.http, extension.routes).await?;

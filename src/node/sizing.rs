@@ -5,7 +5,7 @@ mod machine;
 
 pub use machine::{disk_bytes, memory_bytes};
 
-use crate::config::{KvOptions, Options};
+use crate::config::{Config, KvOptions};
 use std::fmt;
 
 const MIB: u64 = 1 << 20;
@@ -88,8 +88,8 @@ impl Quotas {
     }
 
     /// The quotas of a node with these options.
-    pub fn of(options: &Options) -> Self {
-        Self::new(&options.kv, options.apps.is_some())
+    pub fn of(config: &Config) -> Self {
+        Self::new(&config.kv, config.apps.is_some())
     }
 
     /// The quotas of the same node once the owner has set these.

@@ -44,7 +44,6 @@ impl KeyVerifier {
 
     /// Also accepts a TLS 1.3 client whose certificate webpki cannot read, if `raw_key` returns its
     /// SubjectPublicKeyInfo. Such a client proves only that it holds that key, and skips `check`.
-    #[doc(hidden)]
     #[must_use]
     pub fn with_raw_keys(mut self, raw_key: RawKey) -> Self {
         self.raw_key = raw_key;

@@ -1,6 +1,6 @@
-//! Imports between the modules of a crate: no cycles, and no use of the released paths that `compat` keeps alive.
+//! Imports between the modules of a crate have no cycles.
 //!
-//! The sources are read as rustfmt lays them out. Test code and `compat` itself are left out.
+//! The sources are read as rustfmt lays them out. Test code is left out.
 
 use super::tree::{none, packages, root, rust_files};
 use std::collections::{BTreeMap, BTreeSet};
@@ -25,7 +25,7 @@ impl Imports {
         while let Some((module, text)) = pending.pop() {
             let code = production_code(text);
             let children: Vec<_> = items(&code, "mod ").collect();
-            for child in children.iter().filter(|child| **child != "compat") {
+            for child in &children {
                 let path = [&module[..], &[(*child).to_owned()]].concat();
                 let names = ["{}.rs", "{}/mod.rs"].map(|name| name.replace("{}", &path.join("/")));
                 let file = names.iter().find_map(|name| files.get(name));
@@ -260,38 +260,4 @@ fn driver_modules_do_not_share_its_fields() {
         parts.filter(|(_, text)| text.contains("impl Driver ") || text.contains("&mut Driver"));
     let faults: Vec<_> = sharing.map(|(file, _)| file).collect();
     none("only src/node/driver.rs implements Driver", &faults);
-}
-
-#[test]
-fn our_code_does_not_use_the_released_paths_of_the_node() {
-    let compat = &sources("src/node")["compat.rs"];
-    let declared = compat
-        .lines()
-        .filter_map(|line| line.strip_prefix("pub mod "));
-    let modules: Vec<_> = declared
-        .map(|rest| rest.trim_end_matches([' ', '{', ';']))
-        .collect();
-    assert!(modules.contains(&"desk"), "{modules:?}");
-    let mut faults = Vec::new();
-    let is_product = |file: &str| !file.starts_with("tests/") && !file.contains("compat");
-    for (file, text) in rust_files()
-        .into_iter()
-        .filter(|(file, _)| is_product(file))
-    {
-        let root = if file.starts_with("src/node/") {
-            "crate"
-        } else {
-            "synod_node"
-        };
-        let paths = modules.iter().map(|module| format!("{root}::{module}::"));
-        faults.extend(
-            paths
-                .filter(|path| text.contains(path))
-                .map(|path| format!("{file}: {path}")),
-        );
-    }
-    none(
-        "compat is only for programs written against the release",
-        &faults,
-    );
 }

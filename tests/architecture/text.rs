@@ -50,14 +50,13 @@ fn no_unfinished_code_or_unscheduled_ignored_tests() {
 #[test]
 fn only_tests_declare_a_root_as_hardware() {
     // `TrustRoots::for_tests` makes a root count as hardware: for the test that swaps the root and nothing else
-    let names = ["TrustRoots::for_tests", "Anchors::for_tests"];
     let callers = rust_files().into_iter().filter(|(file, text)| {
         let defined = [
             "src/attest/platform/trust_root.rs",
             "tests/architecture/text.rs",
         ]
         .contains(&file.as_str());
-        names.iter().any(|name| text.contains(name))
+        text.contains("TrustRoots::for_tests")
             && !defined
             && !file.contains("/tests/")
             && !file.starts_with("fuzz/")

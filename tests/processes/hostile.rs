@@ -7,7 +7,7 @@ use anyhow::{Context, Result, ensure};
 use serde_json::Value;
 use std::net::{Ipv4Addr, SocketAddrV4};
 use std::time::Duration;
-use synod_node::udp::{Udp, UdpSettings};
+use synod_net::udp::{Udp, UdpSettings};
 use synod_wire::message::{Heartbeat, Role, Voice};
 use synod_wire::seal::{Opener, Sealer, Windows};
 use synod_wire::{
@@ -358,16 +358,16 @@ async fn votes_and_appends_of_a_node_that_the_contract_did_not_elect_are_refused
     let before = [world.status(1).await?, world.status(2).await?];
     // over a genuine link, with a genuine session, naming the true term
     liar.usurp(term);
-    liar.engine.birth(&[Token(1), Token(2), Token(3)]).await?;
+    liar.log.bootstrap(&[Token(1), Token(2), Token(3)]).await?;
     eventually(SOON, "both gates refused and counted it", async || {
-        liar.engine.seek().await?;
+        liar.log.campaign().await?;
         refused_more(world, &before, "not_elected").await
     })
     .await?;
     // and one that names a later term than there is
     liar.usurp(Term(term.0 + 7));
     eventually(SOON, "a term that nobody was elected for", async || {
-        liar.engine.seek().await?;
+        liar.log.campaign().await?;
         refused_more(world, &before, "behind").await
     })
     .await?;

@@ -6,7 +6,7 @@ use crate::verify_command::node::serving;
 use anyhow::{Result, ensure};
 use serde_json::{Value, json};
 use std::time::Duration;
-use synod_node::http::types::{Counter, Status};
+use synod_api::types::{Counter, Status};
 use tokio::process::Command;
 
 const SOON: Duration = Duration::from_secs(20);

@@ -21,7 +21,7 @@ use std::path::{Path, PathBuf};
 use std::pin::pin;
 use std::process::Stdio;
 use std::time::Duration;
-use synod_node::udp::{Udp, UdpSettings};
+use synod_net::udp::{Udp, UdpSettings};
 use tokio::process::{Child, Command};
 
 const SOON: Duration = Duration::from_secs(60);

@@ -15,7 +15,6 @@ pub struct Apps {
     /// The latest decision about each application.
     pub apps: Vec<AppDecision>,
     /// How many of this node's KMS roots belong to the KMS `default`.
-    #[doc(hidden)]
     #[serde(default)]
     pub default_kms_roots: u64,
 }
@@ -36,7 +35,6 @@ pub struct AppDecision {
     /// Certificates from before this key epoch (`ROOT.APP`) are refused. Null accepts all.
     pub min_key_epoch: Option<String>,
     /// The name of the only KMS that may certify the application. If it is absent, that is `default`.
-    #[doc(hidden)]
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub kms: Option<String>,
     /// The owner's signature (EIP-191), in hex.

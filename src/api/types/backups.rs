@@ -6,7 +6,6 @@ use serde::{Deserialize, Serialize};
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[non_exhaustive]
-#[doc(hidden)]
 pub struct BackupSchedule {
     /// The bucket's URL, or the folder. Null if no backups are scheduled.
     pub destination: Option<String>,
@@ -28,7 +27,6 @@ pub struct BackupSchedule {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[non_exhaustive]
-#[doc(hidden)]
 pub struct StoredBackup {
     /// Its path below the destination.
     pub name: String,
@@ -50,7 +48,6 @@ pub struct StoredBackup {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[non_exhaustive]
-#[doc(hidden)]
 pub struct BackupCheck {
     /// The last log entry that it includes.
     pub index: u64,

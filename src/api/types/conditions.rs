@@ -6,7 +6,6 @@ use serde::{Deserialize, Serialize};
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[non_exhaustive]
-#[doc(hidden)]
 pub struct Condition {
     /// Stable machine-readable code. If the condition raises an alert, the alert has this name.
     pub code: String,
@@ -24,7 +23,6 @@ pub struct Condition {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[serde(rename_all = "lowercase")]
-#[doc(hidden)]
 pub enum Urgency {
     /// Something does not work, or cannot be trusted.
     Critical,
@@ -76,7 +74,6 @@ impl std::fmt::Display for Condition {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[non_exhaustive]
-#[doc(hidden)]
 pub struct Restart {
     /// True if none of the conditions is critical.
     pub safe: bool,

@@ -5,7 +5,6 @@ use serde_json::{Value, json};
 use synod_wire::ballot::Domain;
 
 /// The cluster's quotas.
-#[doc(hidden)]
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct Quotas {

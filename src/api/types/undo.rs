@@ -6,7 +6,6 @@ use synod_wire::Hash;
 use synod_wire::ballot::Domain;
 
 /// What makes the owner's signature of the next undo work once.
-#[doc(hidden)]
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct NextUndo {
@@ -42,7 +41,6 @@ impl NextUndo {
 }
 
 /// An undo that a node has approved.
-#[doc(hidden)]
 #[derive(Clone, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct UndoTicket {
@@ -51,7 +49,6 @@ pub struct UndoTicket {
 }
 
 /// How a prefix differs between a backup and the store.
-#[doc(hidden)]
 #[derive(Clone, Default, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct UndoPlan {
@@ -64,7 +61,6 @@ pub struct UndoPlan {
 }
 
 /// Keys, of which only the first 1,000 are listed.
-#[doc(hidden)]
 #[derive(Clone, Default, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct UndoKeys {
@@ -75,7 +71,6 @@ pub struct UndoKeys {
 }
 
 /// A key of the shared keyspace.
-#[doc(hidden)]
 #[derive(Clone, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct UndoKey {
@@ -86,7 +81,6 @@ pub struct UndoKey {
 }
 
 /// How far the writes of an undo have come.
-#[doc(hidden)]
 #[derive(Clone, Default, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct UndoProgress {

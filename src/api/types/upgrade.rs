@@ -37,7 +37,6 @@ pub struct MemberVersion {
     /// True if it is reachable, is not recovering from a restart, and lacks at most 1,024 committed entries.
     pub caught_up: bool,
     /// Whether it can restart now. Releases up to 0.3.0 do not say.
-    #[doc(hidden)]
     #[serde(default)]
     pub restart: Option<super::Restart>,
 }

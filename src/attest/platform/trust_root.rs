@@ -66,7 +66,6 @@ impl TrustRoots {
     }
 
     /// Arbitrary roots, for tests that change only the root. A policy cannot reach this.
-    #[doc(hidden)]
     pub fn for_tests(roots: Vec<TrustRoot>) -> Self {
         Self(roots)
     }

@@ -43,7 +43,6 @@ impl std::fmt::Display for ListedHash {
 
 /// An entry of any of the contract's lists. Only a client that follows the cluster delays devices.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-#[doc(hidden)]
 pub enum Listed {
     /// A compose file or an image.
     Hash(ListedHash),
@@ -125,7 +124,6 @@ impl HashHistory {
     }
 
     /// What is known about this entry.
-    #[doc(hidden)]
     pub fn age_of(&self, entry: Listed) -> HashAge {
         match (self.latest.get(&entry), self.unread_until) {
             (Some(&Some((added_at, effective_at))), _) if effective_at <= self.block_time => {

@@ -9,7 +9,6 @@ use synod_wire::{BlockRef, Hash};
 
 impl AllowList {
     /// The age of each hash and device under a client's rule.
-    #[doc(hidden)]
     pub fn followed(&self, rule: FollowRule) -> HashHistory {
         let changes = self.events.iter().filter_map(|event| {
             let (entry, is_addition) = match event.change {
@@ -34,7 +33,6 @@ impl AllowList {
 
 impl Chain {
     /// Whether the device is on the contract's list at a recent block, whatever `allowAnyDevice` says.
-    #[doc(hidden)]
     pub async fn lists_device(&self, device: Hash, at: BlockRef) -> Result<bool, ChainError> {
         let call = abi::allowedDeviceIdsCall {
             deviceId: device.0.into(),

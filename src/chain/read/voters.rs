@@ -115,7 +115,6 @@ impl Chain {
     }
 
     /// The block time at which the number of voters last fell to `voters`, if that was recent, or `since_s` if later.
-    #[doc(hidden)]
     pub async fn shrank_at(&self, voters: u64, since_s: u64) -> Result<Option<u64>, ChainError> {
         let topics = json!([[abi::Unseated::SIGNATURE_HASH]]);
         let mut last = self.head().await?.number;

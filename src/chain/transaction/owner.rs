@@ -249,7 +249,6 @@ impl<'a> Prepared<'a> {
 
 impl Ground {
     /// The lowest nonce of the account's transactions that are not mined yet, if it has any.
-    #[doc(hidden)] // internal to `synod deploy`
     pub async fn pending_nonce(&self, account: Address) -> Result<Option<u64>, SendError> {
         match slot(self.network(), account, None).await {
             Err(SendError::Pending { nonce, .. }) => Ok(Some(nonce)),

@@ -149,7 +149,6 @@ impl Chain {
     }
 
     /// Today's fees.
-    #[doc(hidden)]
     pub async fn rates(&self) -> Result<Rates, ChainError> {
         Rates::read(self.network()).await
     }

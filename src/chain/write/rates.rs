@@ -21,7 +21,6 @@ const RESERVE_DAYS: u64 = 30;
 const RESERVE_RESTARTS: u128 = 10;
 
 /// The current fees.
-#[doc(hidden)]
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Rates {
     /// What a transaction pays for each gas: the base fee and the tip.

@@ -47,7 +47,7 @@ pub(crate) fn commands() -> [Command; 2] {
         .after_help(MEMBERS_HELP);
     let arguments = [
         url,
-        api::node_option()
+        crate::args::value("node", "URLS")
             .conflicts_with("url")
             .help("The same as URL"),
         api::tls_pin_option(),

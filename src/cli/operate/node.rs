@@ -16,7 +16,7 @@ use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 use synod_node::datadir::CONTROL;
-use synod_node::{Extension, NodeError, Options};
+use synod_node::{Config, Extension, NodeError};
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::watch;
 use tracing_subscriber::layer::SubscriberExt;
@@ -81,12 +81,12 @@ pub(crate) fn command() -> Command {
 }
 
 #[cfg(feature = "demo")]
-fn with_early_pruning(mut options: Options, args: &ArgMatches) -> anyhow::Result<Options> {
+fn with_early_pruning(mut config: Config, args: &ArgMatches) -> anyhow::Result<Config> {
     if let Some(entries) = args.get_one("prune-after") {
-        let set = options.prune_early(*entries);
+        let set = config.prune_early(*entries);
         set.map_err(|why| anyhow::anyhow!("--prune-after: {why}"))?;
     }
-    Ok(options)
+    Ok(config)
 }
 
 pub(crate) fn run(args: &ArgMatches, extension: Extension) -> anyhow::Result<()> {
@@ -109,11 +109,9 @@ pub(crate) fn run(args: &ArgMatches, extension: Extension) -> anyhow::Result<()>
     if args.get_flag("print-config") {
         return print(&said);
     }
-    let options =
-        Options::resolve(&said, &synod_command::variable).inspect(crate::options::warn)?;
+    let config = Config::resolve(&said, &synod_command::variable).inspect(crate::options::warn)?;
     #[cfg(feature = "demo")]
-    let options = with_early_pruning(options, args)?;
-    let config = &options.config;
+    let config = with_early_pruning(config, args)?;
     keep_memory_inside()?;
     allow_more_files();
     #[cfg(feature = "demo")]
@@ -133,13 +131,13 @@ pub(crate) fn run(args: &ArgMatches, extension: Extension) -> anyhow::Result<()>
     log(level, json, quiet, &config.data_dir)?;
     let (token, socket) = (config.token.0, config.data_dir.join(CONTROL));
     let (stop, stopped) = watch::channel(false);
-    let (asked, stop_within) = (stopped.clone(), STOP_WITHIN + options.shutdown_delay());
+    let (asked, stop_within) = (stopped.clone(), STOP_WITHIN + config.shutdown_delay());
     let ended = synod_command::runtime::serve(async {
         tokio::spawn(signals(stop, stop_within));
         if !supervised {
             tokio::spawn(typed(token, socket));
         }
-        synod_node::run_extended(options, extension, stopped).await
+        synod_node::run_extended(config, extension, stopped).await
     })?;
     match ended {
         Err(NodeError::Anew(_)) if *asked.borrow() => Ok(()),

@@ -40,7 +40,7 @@ pub(super) fn command() -> Command {
     let epoch = flag("min-key-epoch", "ROOT.APP", help).value_parser(key_epoch);
     let help = "Its KMS, as the nodes' app-kms-roots names it. Once set, it must be repeated [default: the roots without a name]";
     let kms = flag("kms", "NAME", help);
-    let node = api::node_option()
+    let node = crate::args::value("node", "URLS")
         .help("Any nodes of the cluster")
         .default_value("127.0.0.1:8081");
     Command::new("app")

@@ -75,7 +75,7 @@ pub(super) fn keys(command: Command) -> Command {
 /// Adds the options that select a node, and those that sign for it.
 pub(super) fn place(command: Command) -> Command {
     let dir = value("data-dir", "DIR");
-    let node = api::node_option().conflicts_with("data-dir");
+    let node = value("node", "URLS").conflicts_with("data-dir");
     keys(command)
         .arg(dir.help("Data directory of a node on this machine. Needs no signature"))
         .arg(

@@ -19,7 +19,7 @@ pub(super) fn command() -> Command {
         .about("Send an API request signed by the token's owner, without an API token")
         .arg(method.help("GET or POST"))
         .arg(url.help("Node and path, such as localhost:8081/increment, or only the path"))
-        .arg(api::node_option().help("The node, if URL is only a path"))
+        .arg(crate::args::value("node", "URLS").help("The node, if URL is only a path"))
         .arg(body.help("Body of a POST request, signed (EIP-712) and sent exactly as given"))
         .args([tls_pin_option(), tls_ca_option()])
         .after_help(signer::help(

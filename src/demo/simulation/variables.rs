@@ -5,7 +5,7 @@
 
 use std::collections::BTreeMap;
 use std::io::Write;
-use synod_node::{Config, Faults, Options, Said};
+use synod_node::{Config, Faults, Said};
 
 pub(crate) type Environment<'a> = &'a dyn Fn(&str) -> Option<String>;
 
@@ -73,11 +73,10 @@ impl Variables {
 
     /// The configuration of a node that gets these flags and this environment.
     pub(crate) fn resolve(&self, flags: &Said) -> Result<Config, Faults> {
-        let options = Options::resolve(flags, &|wanted| {
+        Config::resolve(flags, &|wanted| {
             let found = self.environment().find(|(name, _)| *name == wanted);
             found.map(|(_, value)| value.to_owned())
-        });
-        options.map(|options| options.config)
+        })
     }
 
     /// Runs the node's own validation before anything starts, with placeholders for what the supervisor creates later.

@@ -29,7 +29,6 @@ pub struct AppPolicy {
     /// The limit for each app, in requests per second.
     pub rate: u32,
     /// The same roots by the name of their KMS, which outlasts a rotation. If it is empty, all are the default KMS's.
-    #[doc(hidden)]
     pub named_roots: BTreeMap<String, BTreeSet<Hash>>,
 }
 
@@ -76,7 +75,6 @@ impl NoApp {
 
 impl AppPolicy {
     /// The KMS of the roots that have no name, and of the apps whose admission names no other.
-    #[doc(hidden)]
     pub const DEFAULT_KMS: &str = "default";
 
     /// Allows every app of these KMSs.
@@ -90,7 +88,6 @@ impl AppPolicy {
     }
 
     /// The roots of the KMS with this name.
-    #[doc(hidden)]
     pub fn roots_of(&self, kms: &str) -> Option<&BTreeSet<Hash>> {
         match self.named_roots.is_empty() {
             true => (kms == Self::DEFAULT_KMS).then_some(&self.kms_roots),

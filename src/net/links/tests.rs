@@ -137,7 +137,7 @@ fn start(
     at: SocketAddr,
 ) -> Node {
     let listener = Links::bind(at).unwrap();
-    let address = listener.address().unwrap();
+    let address = listener.0.local_addr().unwrap();
     lock(&peers.endpoints).insert(token, address.into());
     let settings = LinkSettings {
         cluster: CLUSTER,

@@ -6,6 +6,10 @@ use tokio::time::timeout;
 
 const SOON: Duration = Duration::from_secs(5);
 
+fn address(udp: &Udp) -> SocketAddr {
+    udp.sockets.as_ref().unwrap().unicast.local_addr().unwrap()
+}
+
 /// Each test has its own multicast port, so that tests do not receive each other's datagrams.
 fn settings(group_port: u16) -> UdpSettings {
     UdpSettings {
@@ -29,7 +33,7 @@ async fn multicast_reaches_all_and_replies_reach_the_unicast_port() {
     let heard = timeout(SOON, at_b.recv()).await.unwrap().unwrap();
     let expected = Datagram {
         bytes: b"to all".to_vec(),
-        from: a.unicast().unwrap(),
+        from: address(&a),
         via: Via::Multicast,
     };
     assert_eq!(heard, expected);
@@ -44,7 +48,7 @@ async fn multicast_reaches_all_and_replies_reach_the_unicast_port() {
         answer,
         Datagram {
             bytes: b"to you".to_vec(),
-            from: b.unicast().unwrap(),
+            from: address(&b),
             via: Via::Unicast
         }
     );
@@ -72,7 +76,7 @@ async fn ignore_own_drops_only_own_datagrams() {
 async fn second_bind_reports_that_the_port_is_taken() {
     let mut shared = settings(free_port());
     let first = Udp::bind(shared).unwrap();
-    let SocketAddr::V4(taken) = first.unicast().unwrap() else {
+    let SocketAddr::V4(taken) = address(&first) else {
         panic!("IPv4")
     };
     shared.unicast = taken;
@@ -87,7 +91,7 @@ async fn second_bind_reports_that_the_port_is_taken() {
 async fn oversized_datagram_is_truncated_to_one_byte_over_the_limit() {
     let a = Udp::bind(settings(free_port())).unwrap();
     let mut at_a = a.receive();
-    a.send_to(a.unicast().unwrap(), &[7; 9_000]).await;
+    a.send_to(address(&a), &[7; 9_000]).await;
     assert_eq!(
         timeout(SOON, at_a.recv())
             .await
@@ -103,7 +107,7 @@ async fn oversized_datagram_is_truncated_to_one_byte_over_the_limit() {
 async fn a_full_queue_drops_and_counts_and_the_loop_goes_on() {
     let a = Udp::bind(settings(free_port())).unwrap();
     let mut at_a = a.receive();
-    let me = a.unicast().unwrap();
+    let me = address(&a);
     let until = tokio::time::Instant::now() + SOON;
     while a.stats().dropped == 0 {
         assert!(tokio::time::Instant::now() < until, "{:?}", a.stats());
@@ -123,7 +127,7 @@ async fn a_full_queue_drops_and_counts_and_the_loop_goes_on() {
 #[tokio::test]
 async fn failed_send_is_counted() {
     let a = Udp::bind(settings(free_port())).unwrap();
-    a.send_to(a.unicast().unwrap(), &vec![0; 70_000]).await;
+    a.send_to(address(&a), &vec![0; 70_000]).await;
     assert_eq!(a.stats().send_errors, 1);
     assert_eq!(a.stats().sent, 0);
 }
@@ -143,8 +147,8 @@ async fn receive_error_is_counted_and_receiving_continues() {
         assert!(tokio::time::Instant::now() < until, "{:?}", a.stats());
         tokio::task::yield_now().await;
     }
-    socket.connect(b.unicast().unwrap()).unwrap();
-    b.send_to(a.unicast().unwrap(), b"still there?").await;
+    socket.connect(address(&b)).unwrap();
+    b.send_to(address(&a), b"still there?").await;
     let heard = timeout(SOON, at_a.recv()).await.unwrap().unwrap();
     assert_eq!(heard.bytes, b"still there?");
 }
@@ -172,7 +176,7 @@ async fn filtered_datagrams_are_counted_and_not_delivered() {
     let a = Udp::bind(settings(free_port())).unwrap();
     let (tallies, mut told) = mpsc::unbounded_channel();
     let mut at_a = a.receive_what(Arc::new(Picky(tallies)));
-    let me = a.unicast().unwrap();
+    let me = address(&a);
     for datagram in [&b"x"[..], b"own", b"y", b"z", b"good"] {
         a.send_to(me, datagram).await;
     }
@@ -192,7 +196,7 @@ async fn filtered_datagrams_are_counted_and_not_delivered() {
 #[tokio::test]
 async fn port_is_released_when_its_reader_is_dropped() {
     let a = Udp::bind(settings(free_port())).unwrap();
-    let (taken, at_a) = (a.unicast().unwrap(), a.receive());
+    let (taken, at_a) = (address(&a), a.receive());
     drop((a, at_a));
     let until = tokio::time::Instant::now() + SOON;
     while std::net::UdpSocket::bind(taken).is_err() {

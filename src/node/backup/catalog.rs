@@ -18,12 +18,15 @@ const LISTING_TIMEOUT: Duration = Duration::from_secs(120);
 /// A scheduled backup. Terms rise through all logs of a cluster, so the order needs no clock.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Stored {
+    /// The term of its last entry.
     pub term: u64,
+    /// The index of its last entry.
     pub index: u64,
     /// Unix seconds.
     pub time_s: u64,
     /// See [`short_id`].
     pub log: u64,
+    /// The size of its file.
     pub size_bytes: u64,
 }
 

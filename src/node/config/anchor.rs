@@ -89,7 +89,7 @@ impl Resolver<'_> {
 mod tests {
     use super::*;
     use crate::config::tests::{none, said};
-    use crate::config::{Config, Faults, Options};
+    use crate::config::{Config, Faults};
 
     const CONTRACT: (&str, &str) = (
         "anchor-contract",
@@ -97,7 +97,7 @@ mod tests {
     );
 
     fn resolve(pairs: &[(&'static str, &str)]) -> Result<Option<AnchorOptions>, Faults> {
-        Options::resolve(&said(pairs), &none).map(|options| options.anchor)
+        Config::resolve(&said(pairs), &none).map(|config| config.anchor)
     }
 
     #[test]
@@ -131,11 +131,8 @@ mod tests {
             (&[CONTRACT, real, ("anchor-reserve", "true")], false, true),
             (&[CONTRACT, real, ("trades", "auto")], true, false),
         ] {
-            let options = Options::resolve(&said(pairs), &none).unwrap();
-            let found = (
-                options.anchor.unwrap().pause,
-                options.config.trades.owner_decides,
-            );
+            let options = Config::resolve(&said(pairs), &none).unwrap();
+            let found = (options.anchor.unwrap().pause, options.trades.owner_decides);
             assert_eq!(found, (pauses, asks), "{pairs:?}");
             let (origins, _) = crate::config::Config::explain(&said(pairs), &none);
             let listed = |name| &origins.iter().find(|it| it.0 == name).unwrap().1;
@@ -168,6 +165,5 @@ mod tests {
                 [pairs[0].0]
             );
         }
-        assert!(Config::resolve(&said(&[CONTRACT]), &none).is_err());
     }
 }

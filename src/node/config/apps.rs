@@ -101,13 +101,13 @@ impl Resolver<'_> {
 mod tests {
     use super::*;
     use crate::config::tests::{none, said};
-    use crate::config::{Config, Faults, Options, option_specs};
+    use crate::config::{Config, Faults, option_specs};
     use synod_wire::Address;
 
     const TLS: (&str, &str) = ("http-tls", "self");
 
     fn resolve(pairs: &[(&'static str, &str)]) -> Result<Option<AppPolicy>, Faults> {
-        Options::resolve(&said(pairs), &none).map(|options| options.apps)
+        Config::resolve(&said(pairs), &none).map(|config| config.apps)
     }
 
     #[test]
@@ -123,7 +123,6 @@ mod tests {
         let listed = listed.unwrap().unwrap();
         assert!(listed.allows(Address([1; 20])) && !listed.allows(Address([2; 20])));
         assert_eq!(listed.rate, 7);
-        assert!(Config::resolve(&said(&[TLS, roots]), &none).is_err());
     }
 
     #[test]

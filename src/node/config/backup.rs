@@ -96,8 +96,8 @@ impl Resolver<'_> {
 
 #[cfg(test)]
 mod tests {
+    use crate::config::Config;
     use crate::config::tests::{none, said};
-    use crate::config::{Config, Options};
 
     const BUCKET: (&str, &str) = ("backup-to", "https://s3.example/bucket");
 
@@ -113,7 +113,7 @@ mod tests {
             &[("backup-keep", "3")],
             &[("backup-keep", "0"), ("backup-to", "folder")],
         ] {
-            let faults = Options::resolve(&said(pairs), &none).expect_err(pairs[0].0);
+            let faults = Config::resolve(&said(pairs), &none).expect_err(pairs[0].0);
             assert_eq!(
                 Vec::from_iter(faults.0.iter().map(|it| &it.origin[2..])),
                 [pairs[0].0]
@@ -121,8 +121,7 @@ mod tests {
             assert!(!faults.to_string().contains("hidden"), "{faults}");
         }
         let args = said(&[BUCKET, ("backup-credentials", "id:hidden")]);
-        let options = Options::resolve(&args, &none).unwrap().backup;
+        let options = Config::resolve(&args, &none).unwrap().backup;
         assert!(options.is_some() && !format!("{options:?}").contains("hidden"));
-        assert!(Config::resolve(&args, &none).is_err());
     }
 }

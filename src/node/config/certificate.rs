@@ -91,7 +91,7 @@ impl Resolver<'_> {
 #[cfg(test)]
 mod tests {
     use crate::config::tests::{none, said};
-    use crate::config::{Config, Faults, Options};
+    use crate::config::{Config, Faults};
     use synod_net::certificate::Certificate;
 
     #[test]
@@ -110,12 +110,11 @@ mod tests {
             pem.trim().repeat(2),
         ] {
             assert!(
-                Options::resolve(&args(&text), &none)
+                Config::resolve(&args(&text), &none)
                     .unwrap()
                     .client_ca
                     .is_some()
             );
-            assert!(Config::resolve(&args(&text), &none).is_err());
         }
         for wrong in [
             args("/nowhere"),
@@ -123,7 +122,7 @@ mod tests {
             args(&format!("{pem}{}", &pem[..99])),
             said(&[("http-client-ca", &pem)]),
         ] {
-            let Faults(faults) = Options::resolve(&wrong, &none).unwrap_err();
+            let Faults(faults) = Config::resolve(&wrong, &none).unwrap_err();
             assert_eq!(faults[0].origin, "--http-client-ca");
         }
     }
@@ -131,7 +130,7 @@ mod tests {
     #[test]
     fn certificate_is_self_signed_or_a_matching_pair_of_files() {
         let config = Config::resolve(&said(&[]), &none).expect("complete");
-        assert!(config.http_tls.is_none() && config.api() == "127.0.0.1:8082");
+        assert!(config.http_tls.is_none() && config.api_url() == "http://127.0.0.1:8082");
         let own = [("http-tls", "self")];
         let config = Config::resolve(&said(&own), &none).expect("complete");
         assert!(matches!(config.http_tls, Some(Certificate::Own)));
@@ -141,7 +140,7 @@ mod tests {
             ("chain-id", "1"),
         ];
         let config = Config::resolve(&said(&elsewhere), &none).expect("complete");
-        assert_eq!(config.api(), "https://10.0.0.7:8082");
+        assert_eq!(config.api_url(), "https://10.0.0.7:8082");
 
         let cert = ("http-tls-cert", "/nowhere/cert.pem");
         let key = ("http-tls-key", "/nowhere/key.pem");

@@ -267,13 +267,11 @@ fn a_no_break_space_in_the_file_is_a_space() {
 fn a_time_in_etcds_milliseconds_gets_a_warning_and_stays_seconds() {
     let resolve = |text| {
         let variables = [("SYNOD_ELECTION_TIMEOUT", text)];
-        super::Options::resolve(&said(&[]), &env(&variables)).unwrap()
+        super::Config::resolve(&said(&[]), &env(&variables)).unwrap()
     };
     let (bare, seconds) = (resolve("1000"), resolve("1000s"));
     assert!(bare.warnings().iter().any(|it| it.contains("1000ms")));
     assert!(seconds.warnings().iter().all(|it| !it.contains("1000ms")));
-    assert_eq!(
-        format!("{:?}", bare.config),
-        format!("{:?}", seconds.config)
-    );
+    let [bare, seconds] = [bare, seconds].map(|it| format!("{:?}", it.timing));
+    assert_eq!(bare, seconds);
 }

@@ -91,10 +91,10 @@ fn retention(text: &str) -> Option<Retention> {
 mod tests {
     use super::*;
     use crate::config::tests::{none, said};
-    use crate::config::{Config, Faults, Options};
+    use crate::config::{Config, Faults};
 
     fn resolve(pairs: &[(&'static str, &str)]) -> Result<KvOptions, Faults> {
-        Options::resolve(&said(pairs), &none).map(|options| options.kv)
+        Config::resolve(&said(pairs), &none).map(|config| config.kv)
     }
 
     #[test]
@@ -131,6 +131,5 @@ mod tests {
         for text in ["0", "9GiB", "1KiB", "8193", "536870912"] {
             assert!(resolve(&[("kv-quota", text)]).is_err(), "{text}");
         }
-        assert!(Config::resolve(&said(&[("kv-quota", "2")]), &none).is_err());
     }
 }

@@ -226,10 +226,3 @@ fn ds_variable_keeps_its_unit_and_the_command_line_wins() {
     let config = Config::resolve(&said(&[("heartbeat-timeout", "0.5")]), &env).expect("complete");
     assert_eq!(config.timing.suspect_ms, 500);
 }
-
-#[test]
-fn the_released_sources_constant_lists_the_whole_table() {
-    let rows = option_specs().map(|spec| (spec.name, spec.variable, spec.default));
-    assert_eq!(SOURCES, rows.collect::<Vec<_>>());
-    assert!(SOURCES.contains(&("host", "DS_HOST", Some("127.0.0.1"))));
-}

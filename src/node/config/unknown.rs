@@ -12,7 +12,6 @@ const OTHER_VARIABLES: &str = "KEY APP_ID BINARY CI COMPAT COST_SECONDS DEATHS F
     DEPLOYMENT GUARD_APPROVAL GUARD_NODES GUARD_RPC SIDECAR_NODES SIDECAR_RPC TLS_CA VECTORS USER PASSWORD";
 
 /// A warning for a variable that looks like one of Synod's but that nothing reads.
-#[doc(hidden)]
 pub fn unknown_variable(name: &str) -> Option<String> {
     let (prefix, rest) = name.split_once('_')?;
     let prefix = prefix.to_ascii_uppercase();

@@ -60,7 +60,7 @@ impl Resolver<'_> {
 mod tests {
     use super::*;
     use crate::config::tests::said;
-    use crate::config::{Config, Faults, Options};
+    use crate::config::{Config, Faults};
     use std::cell::RefCell;
     use synod_attest::variables::{REFUSAL, hash};
 
@@ -68,9 +68,9 @@ mod tests {
     /// `printf synod-variables-v1:%s SECRET | sha256sum`
     const HASH: &str = "9a2cb40d97336f953d957b13e8f45f0a95c8b6a5304fe2e96e4db821dbf839f1";
 
-    fn resolve(hashes: &str, secret: &str) -> Result<Options, Faults> {
+    fn resolve(hashes: &str, secret: &str) -> Result<Config, Faults> {
         let args = said(&[("config", &format!("variables-hashes = {hashes}\n"))]);
-        Options::resolve(&args, &|name| {
+        Config::resolve(&args, &|name| {
             (name == SECRET_VARIABLE).then(|| secret.to_owned())
         })
     }
@@ -96,7 +96,7 @@ mod tests {
                     .filter(|_| name == SECRET_VARIABLE)
                     .map(str::to_owned)
             };
-            let why = Options::resolve(&args, &env).unwrap_err().to_string();
+            let why = Config::resolve(&args, &env).unwrap_err().to_string();
             assert!(why.starts_with(REFUSAL) && !why.contains("0123"), "{why}");
             assert!(
                 read.take()
@@ -125,7 +125,7 @@ mod tests {
         };
         let measured = format!("variables-hashes = '{}'\n", hash("another"));
         for args in [said(&[]), said(&[("config", &measured)])] {
-            assert!(Options::resolve(&args, &env).is_err());
+            assert!(Config::resolve(&args, &env).is_err());
             assert!(!format!("{:?}", Config::explain(&args, &env)).contains(SECRET));
         }
     }

@@ -180,6 +180,11 @@ fn block_ms(before: BlockRef, now: BlockRef) -> Option<u64> {
 }
 
 impl Watcher {
+    /// Polls at the default rate and without a registration of its own, until the receiver is dropped.
+    pub async fn follow(self, sights: mpsc::Sender<Sight>) {
+        self.follow_from(None, Arc::default(), sights).await;
+    }
+
     /// Polls at the rate that `control` sets, until the receiver is dropped.
     pub(crate) async fn follow_from(
         self,

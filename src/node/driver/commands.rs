@@ -62,13 +62,7 @@ pub struct CommandQueue {
     /// The next leader that an operator has asked for.
     pub(crate) successor: Mutex<Option<synod_wire::Token>>,
     next: AtomicU64,
-    pub(crate) waiting: Mutex<BTreeMap<u64, Waiting>>,
-}
-
-pub(crate) struct Waiting {
-    client: Client,
-    /// Used only by `compat`.
-    pub trade: Option<TradeId>,
+    waiting: Mutex<BTreeMap<u64, Client>>,
 }
 
 enum Client {
@@ -149,9 +143,7 @@ impl CommandQueue {
     fn enqueue(&self, orders: impl ExactSizeIterator<Item = (Wish, Client)>) -> Option<Range<u64>> {
         let (count, mut waiting) = (orders.len(), lock(&self.waiting));
         if waiting.len() + count > TICKETS_MAX {
-            waiting.retain(
-                |_, it| !matches!(&it.client, Client::Channel(sender) if sender.is_closed()),
-            );
+            waiting.retain(|_, it| !matches!(it, Client::Channel(sender) if sender.is_closed()));
         }
         if waiting.len() + count > TICKETS_MAX {
             return None;
@@ -159,13 +151,7 @@ impl CommandQueue {
         let permits = self.asks.try_reserve_many(count).ok()?;
         let first = self.next.fetch_add(count as u64, Ordering::Relaxed);
         for ((ticket, permit), (wish, client)) in (first..).zip(permits).zip(orders) {
-            waiting.insert(
-                ticket,
-                Waiting {
-                    client,
-                    trade: None,
-                },
-            );
+            waiting.insert(ticket, client);
             permit.send(Ask::Trade { ticket, wish });
         }
         Some(first..first + count as u64)
@@ -211,7 +197,7 @@ impl CommandQueue {
         let waiting = lock(&self.waiting);
         waiting
             .get(&ticket)
-            .is_some_and(|it| matches!(it.client, Client::List { waits: true, .. }))
+            .is_some_and(|it| matches!(it, Client::List { waits: true, .. }))
     }
 
     /// Like [`Self::tell`], but returns a list that is now complete instead of waking its client.
@@ -230,9 +216,9 @@ impl CommandQueue {
             _ => return None,
         };
         let mut waiting = lock(&self.waiting);
-        let ticket_holder = waiting.get(&ticket)?;
-        let is_final = last || matches!(ticket_holder.client, Client::List { waits: false, .. });
-        let complete = ticket_holder.client.receive(progress, is_final);
+        let client = waiting.get(&ticket)?;
+        let is_final = last || matches!(client, Client::List { waits: false, .. });
+        let complete = client.receive(progress, is_final);
         if is_final {
             waiting.remove(&ticket);
         }
@@ -290,16 +276,6 @@ impl Client {
                 let is_complete = orders.record(*position, progress, is_final);
                 is_complete.then(|| Arc::clone(orders))
             }
-        }
-    }
-}
-
-impl Waiting {
-    /// Used only by `compat`.
-    pub(crate) fn send(&self, progress: Progress) {
-        let is_final = !matches!(progress, Progress::Offered(_));
-        if let Some(orders) = self.client.receive(progress, is_final) {
-            orders.wake();
         }
     }
 }

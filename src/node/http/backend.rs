@@ -1,6 +1,5 @@
-//! The interface between the released routes and a node, with its arguments and errors.
-//!
-//! Programs implement [`Backend`] themselves, so it gains no methods. A new route uses the `Node` extractor instead.
+//! The interface between the basic routes and a node, with its arguments and errors. The HTTP tests implement it too.
+//! Other routes use the `Node` extractor.
 
 use crate::identity::attester::ChallengeRefused;
 use crate::observe::events::{Events, Reader};
@@ -14,7 +13,7 @@ use synod_ledger::Word;
 use synod_wire::{Address, Incarnation, Token, TraceContext, TradeId, Wh};
 use tokio::sync::broadcast;
 
-/// The operations behind the released routes. A method that returns no future answers from local state.
+/// The operations behind the basic routes. A method that returns no future answers from local state.
 pub trait Backend: Any + Send + Sync {
     /// The whole state, as far as this reader may know it.
     fn status(&self, reader: Reader) -> types::Status;
@@ -84,7 +83,7 @@ pub trait Backend: Any + Send + Sync {
 }
 
 /// A trade that is undecided by then is answered as it is. Shorter than the guard's limit for any answer.
-pub const TRADE_WAIT_MAX: Duration = Duration::from_secs(25);
+pub(super) const TRADE_WAIT_MAX: Duration = Duration::from_secs(25);
 
 pub(super) type Shared = Arc<dyn Backend>;
 pub(super) type Pending<T, E> = BoxFuture<'static, Result<T, E>>;
@@ -137,7 +136,6 @@ pub struct LeaderHint {
 
 /// Why nothing was added.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[expect(missing_docs, reason = "the variants describe their fields")]
 pub enum IncrementRefused {
     /// We are not the leader in office.
     NotLeader { leader: Option<LeaderHint> },
@@ -151,7 +149,6 @@ pub enum IncrementRefused {
 
 /// Why a wish did not become a trade.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[expect(missing_docs, reason = "the variants describe their fields")]
 pub enum TradeRefused {
     /// With oneself.
     SelfTrade,

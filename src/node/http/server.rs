@@ -38,39 +38,8 @@ const REQUESTS_MAX: u32 = 192;
 /// The same at the highest rate.
 const REQUESTS_MOST: u32 = 8_192;
 
-/// Serves the API until `shutdown` completes, then finishes the responses in progress.
-pub async fn serve(
-    listener: TcpListener,
-    certificate: Option<Certificates>,
-    backend: Arc<dyn Backend>,
-    access: Access,
-    shutdown: impl Future<Output = ()>,
-) -> io::Result<()> {
-    serve_with(listener, certificate, backend, Vec::new(), access, shutdown).await
-}
-
-/// Like [`serve`], with `extra` routes added to the built-in ones.
-pub async fn serve_with(
-    listener: TcpListener,
-    certificate: Option<Certificates>,
-    backend: Arc<dyn Backend>,
-    extra: Vec<Route>,
-    access: Access,
-    shutdown: impl Future<Output = ()>,
-) -> io::Result<()> {
-    serve_node(
-        listener,
-        certificate,
-        backend,
-        extra,
-        None,
-        access,
-        shutdown,
-    )
-    .await
-}
-
-/// Like [`serve_with`], and with the etcd API. Its streams are ended at shutdown, and when this future is dropped.
+/// Serves the API with the `extra` routes until `shutdown` completes, then finishes the responses in progress. The etcd
+/// API's streams are ended at shutdown, and when this future is dropped.
 pub(crate) async fn serve_node(
     listener: TcpListener,
     certificate: Option<Certificates>,

@@ -21,8 +21,10 @@ mod shapes;
 mod signatures;
 mod trades;
 
+use super::backend::*;
 use super::server::guard::{self, BODY_LEN_MAX};
 use super::*;
+use crate::config::TokenHash;
 use crate::identity::attester::ChallengeRefused;
 use crate::observe::events::Events;
 use futures_util::future::BoxFuture;
@@ -37,6 +39,7 @@ use synod_api::errors;
 use synod_api::problem::Problem;
 use synod_api::types::*;
 use synod_ledger::Word;
+use synod_net::certificate::{Certificate, CertificateFiles, Certificates};
 use synod_wire::ballot::Domain;
 use synod_wire::{Address, Incarnation, Token, TradeId};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
@@ -508,10 +511,12 @@ async fn api_with(certificates: Option<Certificates>, access: Access) -> Api {
     let memory = Memory::new();
     let (stop, stopped) = oneshot::channel();
     let shutdown = async move { drop(stopped.await) };
-    let serving = tokio::spawn(serve(
+    let serving = tokio::spawn(serve_node(
         listener,
         certificates,
         memory.clone(),
+        Vec::new(),
+        None,
         access,
         shutdown,
     ));

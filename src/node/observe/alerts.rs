@@ -114,14 +114,11 @@ impl Topic {
     }
 }
 
-/// Queues an alert for the subscriber. Returns false if the queue is full.
-type AlertSink = Box<dyn Fn(Topic, &str) -> bool + Send>;
-
 /// Delivers messages and alerts to their subscribers.
 pub struct Notifier {
     lines: broadcast::Sender<String>,
     history: Mutex<VecDeque<String>>,
-    alerts: Mutex<Option<AlertSink>>,
+    alerts: Mutex<Option<mpsc::Sender<(Topic, String)>>>,
 }
 
 impl Default for Notifier {
@@ -170,18 +167,8 @@ impl Notifier {
 
     /// Subscribes to all alerts, and replaces the previous subscriber.
     pub(crate) fn topics(&self) -> mpsc::Receiver<(Topic, String)> {
-        self.subscribe(Some)
-    }
-
-    /// Like [`Self::topics`], for the topics that `select` accepts.
-    pub(crate) fn subscribe<T: Send + 'static>(
-        &self,
-        select: fn(Topic) -> Option<T>,
-    ) -> mpsc::Receiver<(T, String)> {
         let (sender, receiver) = mpsc::channel(ALERTS_MAX);
-        *lock(&self.alerts) = Some(Box::new(move |topic, text| {
-            select(topic).is_none_or(|topic| sender.try_send((topic, text.to_owned())).is_ok())
-        }));
+        *lock(&self.alerts) = Some(sender);
         receiver
     }
 
@@ -193,7 +180,7 @@ impl Notifier {
     pub(crate) fn raise(&self, topic: Topic, text: &str) {
         if lock(&self.alerts)
             .as_ref()
-            .is_some_and(|send| !send(topic, text))
+            .is_some_and(|sender| sender.try_send((topic, text.to_owned())).is_err())
         {
             tracing::warn!(
                 alert = topic.name(),

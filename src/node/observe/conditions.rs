@@ -32,9 +32,13 @@ pub(crate) const ANCHORED_LOG_REMEDY: &str = "Start the members that still have 
 
 /// One node's responses to `/status`, `/members` and `/admission`.
 pub struct Facts<'a> {
+    /// The response to `/status`.
     pub status: &'a FullStatus,
+    /// The state of signing, if the node reports it.
     pub signing: Option<&'a SigningStatus>,
+    /// The response to `/members`.
     pub members: &'a [Member],
+    /// The response to `/admission`.
     pub admission: &'a Admission,
 }
 

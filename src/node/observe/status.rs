@@ -85,7 +85,7 @@ impl Missing {
     pub(crate) const REGISTRATION: &'static str = "a registration";
     pub(crate) const DISK: &'static str = "the disk";
     pub(crate) const LOG: &'static str = "a working log";
-    #[doc(hidden)]
+    /// The node waits for its peers to repair its log.
     pub const REPAIR: &'static str = "a repair of the log";
     pub(crate) const ANCHORED_LOG: &'static str = "a log that contains the anchor";
     pub(crate) const RPC: &'static str = "RPC endpoint";

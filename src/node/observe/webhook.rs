@@ -45,18 +45,8 @@ pub struct Webhook {
 /// A registration and its session key.
 pub(crate) type Signer = (Incarnation, Arc<SessionKey>);
 
-/// Delivers alerts until `ends` fires or all senders are dropped.
+/// Delivers alerts until `ends` fires or all senders are dropped. `signer` changes when the node registers again.
 pub(crate) async fn deliver(
-    webhook: Webhook,
-    alerts: mpsc::Receiver<(impl Into<Topic>, String)>,
-    ends: oneshot::Receiver<()>,
-) {
-    let (_, signer) = watch::channel((webhook.incarnation, webhook.session.clone()));
-    deliver_as(webhook, signer, alerts, ends).await;
-}
-
-/// Like [`deliver`], for a node that may register again.
-pub(crate) async fn deliver_as(
     webhook: Webhook,
     signer: watch::Receiver<Signer>,
     mut alerts: mpsc::Receiver<(impl Into<Topic>, String)>,
@@ -268,6 +258,16 @@ mod tests {
             pause: Duration::from_millis(1),
         };
         (webhook, heard)
+    }
+
+    /// Delivers under the registration that the webhook started with.
+    async fn deliver(
+        webhook: Webhook,
+        alerts: mpsc::Receiver<(impl Into<Topic>, String)>,
+        ends: oneshot::Receiver<()>,
+    ) {
+        let (_, signer) = watch::channel((webhook.incarnation, webhook.session.clone()));
+        super::deliver(webhook, signer, alerts, ends).await;
     }
 
     /// What is said of these alerts.

@@ -148,12 +148,6 @@ impl PeerDirectory {
         self.write().hints = hints.collect();
     }
 
-    /// Whether the directory depends on `replicas`, which is the case after a removal from the contract.
-    pub fn heeds(&self, view: &ChainView, replicas: &[Token]) -> bool {
-        view.former.iter().any(|m| replicas.contains(&m.token))
-            || self.read().members.values().any(|entry| entry.ended)
-    }
-
     /// Updates the directory after a change of the contract or of the log's replicas.
     pub fn follow(&self, view: &ChainView, replicas: &[Token]) {
         self.attester.observe_block(view.block);

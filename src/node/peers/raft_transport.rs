@@ -175,14 +175,6 @@ impl PeerService {
     }
 }
 
-pub(crate) fn serve(log: Log, from: LinkPeer, request: Vec<u8>) -> BoxFuture<'static, Vec<u8>> {
-    let peer = Peer {
-        token: from.token,
-        incarnation: from.incarnation,
-    };
-    async move { log.serve_owned(peer, request).await }.boxed()
-}
-
 impl LinkService for PeerService {
     fn answer(&self, from: LinkPeer, request: Vec<u8>) -> BoxFuture<'static, Vec<u8>> {
         let peer = Peer {
@@ -190,7 +182,10 @@ impl LinkService for PeerService {
             incarnation: from.incarnation,
         };
         match (self.repair.upgrade(), self.log.get()) {
-            (_, Some(log)) => serve(log.clone(), from, request),
+            (_, Some(log)) => {
+                let log = log.clone();
+                async move { log.serve_owned(peer, request).await }.boxed()
+            }
             (Some(repair), None) => repair.serve(peer, request),
             // The start has failed, and the links are about to close.
             (None, None) => std::future::ready(Vec::new()).boxed(),

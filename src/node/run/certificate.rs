@@ -111,7 +111,7 @@ fn names(config: &Config, instance: Option<Address>) -> Vec<String> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::config::{Options, Said};
+    use crate::config::{Config, Said};
 
     #[test]
     fn the_certificate_names_the_gateway_the_advertised_host_and_loopback() {
@@ -127,12 +127,12 @@ mod tests {
             ("advertise-url", "https://[2001:db8::7]:81"),
         ];
         let said = Said(said.map(|(name, text)| (name, text.to_owned())).into());
-        let options = Options::resolve(&said, &|_| None).unwrap();
+        let options = Config::resolve(&said, &|_| None).unwrap();
         assert!(options.cluster_ca);
         let passthrough = format!("{}-8081s.gw.example", "ab".repeat(20));
         let of_app = "5fbdb2315678afecb367f032d93f642f64180aa3-8081s.gw.example";
         assert_eq!(
-            names(&options.config, Some(Address([0xab; 20]))).join(" "),
+            names(&options, Some(Address([0xab; 20]))).join(" "),
             format!("127.0.0.1 2001:db8::7 {of_app} ::1 {passthrough} etcd.example localhost")
         );
     }

@@ -10,7 +10,7 @@ pub struct Extension {
 }
 
 /// Every built-in state machine. A log must run them all to open a node's snapshots.
-fn built_in() -> Application {
+pub fn built_in() -> Application {
     synod_counter::register(Application::default())
         .with::<synod_kv::Kv>()
         .with::<synod_monotonic::NamedCounters>()

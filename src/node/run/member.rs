@@ -65,7 +65,7 @@ impl<'a> Member<'a> {
         node.backend.follow(&chain);
         node.metrics.follow_chain(&chain);
         let mut anchors = None;
-        if let Some(options) = node.anchor {
+        if let Some(options) = node.config.anchor {
             let connected = boot::connect_anchors(config, status, &chain, options.contract).await;
             let misconfigured = |why| NodeError::Contradicted(format!("--anchor-contract: {why}"));
             anchors = Some(connected.map_err(misconfigured)?);
@@ -136,9 +136,9 @@ impl<'a> Member<'a> {
             filter: reception.filter.clone(),
             trade_frames,
             heartbeats,
-            fast_elections: node.fast_elections,
-            rollback_tolerance: node.rollback_tolerance,
-            anchor: node.anchor,
+            fast_elections: node.config.fast_elections,
+            rollback_tolerance: node.config.rollback_tolerance,
+            anchor: node.config.anchor,
         };
         let sources = Sources {
             datagrams,
@@ -276,10 +276,10 @@ impl<'a> Member<'a> {
         };
         log.keep_proofs_in(Arc::new(Directory(config.data_dir.clone())))
             .await;
-        if self.node.strict_signing {
+        if self.node.config.strict_signing {
             log.sign_strictly(self.membership.term);
         }
-        if let Some(entries) = self.node.leaf_window {
+        if let Some(entries) = self.node.config.leaf_window {
             log.set_leaf_window(entries);
         }
         registrar::sign_log_with(&log, self.identity.session.clone());

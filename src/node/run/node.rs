@@ -5,7 +5,7 @@ use super::certificate;
 use super::listeners::Listeners;
 use super::tasks::Tasks;
 use crate::clock::Clock;
-use crate::config::{AnchorOptions, BackupOptions, Config, DEVELOPMENT_CHAIN, Options};
+use crate::config::{Config, DEVELOPMENT_CHAIN};
 use crate::datadir::DataDir;
 use crate::driver::commands::{Ask, CommandQueue};
 use crate::http::{self, Access, Callers, NodeBackend, Route, control};
@@ -17,10 +17,9 @@ use crate::observe::status::SharedStatus;
 use crate::peers::admission::monitor::AllowedHashes;
 use crate::sizing::Quotas;
 use std::sync::{Arc, Mutex};
-use synod_cluster::RollbackTolerance;
 use synod_etcd::Etcd;
 use synod_log::runtime;
-use synod_net::certificate::{AppPolicy, Certificates, ClientCa, Issuer};
+use synod_net::certificate::{Certificates, Issuer};
 use synod_net::tls::{TlsFault, TlsIdentity};
 use synod_wire::ballot::Domain;
 use tokio::net::TcpListener;
@@ -28,12 +27,6 @@ use tokio::sync::{mpsc, watch};
 
 pub(super) struct Node {
     pub config: Arc<Config>,
-    pub fast_elections: bool,
-    pub rollback_tolerance: RollbackTolerance,
-    pub strict_signing: bool,
-    pub leaf_window: Option<u64>,
-    pub anchor: Option<AnchorOptions>,
-    pub backup: Option<BackupOptions>,
     pub clock: Clock,
     pub disk: Arc<DataDir>,
     pub adoption: Arc<Adoption>,
@@ -43,9 +36,6 @@ pub(super) struct Node {
     pub backend: Arc<NodeBackend>,
     pub etcd: Etcd,
     pub tls: TlsIdentity,
-    cluster_ca: bool,
-    apps: Option<AppPolicy>,
-    client_ca: Option<ClientCa>,
     /// Turns true when the caller or the prompt stops the node.
     pub stop: watch::Receiver<bool>,
 }
@@ -53,26 +43,25 @@ pub(super) struct Node {
 impl Node {
     /// Locks the data directory and binds the ports. Also returns the receiving end of the command queue.
     pub(super) async fn open(
-        options: Options,
+        mut config: Config,
         stop: watch::Receiver<bool>,
     ) -> Result<(Self, Listeners, mpsc::Receiver<Ask>), NodeError> {
-        let quotas = Quotas::of(&options);
-        let (mut config, rollback_tolerance) = (options.config, options.rollback_tolerance);
+        let quotas = Quotas::of(&config);
         let (commands, asks) = CommandQueue::new();
         let stop = either(stop, commands.quitting());
         let clock = Clock::start();
         let disk = DataDir::open(&config.data_dir, config.cluster(), config.token);
         let disk = Arc::new(disk.map_err(BootError::from)?);
         let mut adoption = Adoption::open(disk.clone()).map_err(BootError::from)?;
-        if options.auto_restart {
+        if config.auto_restart {
             adoption.absence = Absence::open(disk.clone()).map_err(BootError::from)?;
         }
         let adoption = Arc::new(adoption);
         let listeners = Listeners::bind(&mut config).await?;
         let (config, commands) = (Arc::new(config), Arc::new(commands));
         let (status, metrics) = (Arc::<SharedStatus>::default(), Arc::<Metrics>::default());
-        status.show_rollback_tolerance(rollback_tolerance);
-        status.show_variables_check(options.checks_variables);
+        status.show_rollback_tolerance(config.rollback_tolerance);
+        status.show_variables_check(config.checks_variables);
         let backend = Arc::new(NodeBackend::new(
             config.clone(),
             status.clone(),
@@ -80,33 +69,24 @@ impl Node {
             commands.clone(),
             adoption.clone(),
         ));
-        backend.app_policy.get_or_init(|| options.apps.clone());
-        if let Some(rule) = options.contract_rule {
+        backend.app_policy.get_or_init(|| config.apps.clone());
+        if let Some(rule) = config.contract_rule {
             let published = Mutex::default();
             let allowed = || Arc::new(AllowedHashes { rule, published });
             backend.allowed_hashes.get_or_init(allowed);
         }
         let node = Self {
-            config,
-            fast_elections: options.fast_elections,
-            rollback_tolerance,
-            strict_signing: options.strict_signing,
-            leaf_window: options.leaf_window,
-            anchor: options.anchor,
-            backup: options.backup,
             clock,
             disk,
             adoption,
             status,
             metrics,
             commands,
-            etcd: backend.open_etcd(&options.kv, quotas),
+            etcd: backend.open_etcd(&config.kv, quotas),
             backend,
-            cluster_ca: options.cluster_ca,
-            apps: options.apps,
-            client_ca: options.client_ca,
             tls: TlsIdentity::generate().map_err(BootError::keys)?,
             stop,
+            config,
         };
         Ok((node, listeners, asks))
     }
@@ -120,8 +100,8 @@ impl Node {
         let (mut tasks, backend) = (Tasks::default(), || self.backend.clone());
         let certificates = self.certificates(&mut tasks).map_err(BootError::keys)?;
         let certificates = certificates.map(|it| {
-            it.with_apps(self.apps.clone())
-                .with_client_ca(self.client_ca.clone())
+            it.with_apps(self.config.apps.clone())
+                .with_client_ca(self.config.client_ca.clone())
         });
         let (socket, etcd) = (self.disk.control_socket(), || Some(self.etcd.clone()));
         let control =
@@ -130,7 +110,7 @@ impl Node {
         tasks.spawn(backend().tell());
         let (mut access, stopped) = (access(&self.config), self.stopped());
         // Like a token, a CA closes the API of a development chain.
-        access.open &= self.client_ca.is_none();
+        access.open &= self.config.client_ca.is_none();
         tasks.spawn(http::serve_node(
             listener,
             certificates,
@@ -144,7 +124,7 @@ impl Node {
     }
 
     fn certificates(&self, tasks: &mut Tasks) -> Result<Option<Certificates>, TlsFault> {
-        if !self.cluster_ca {
+        if !self.config.cluster_ca {
             let certificate = self.config.http_tls.as_ref();
             return certificate.map(|it| it.show(&self.tls)).transpose();
         }

@@ -10,9 +10,9 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 use synod_chain::{Wallet, operator};
-use synod_counter::Gate;
 use synod_devchain::DEV_KEYS;
-use synod_node::watcher::{SHORT_MAX, Sight, Watcher};
+use synod_log::Fence;
+use synod_node::contract::watcher::{SHORT_MAX, Sight, Watcher};
 use synod_wire::{Address, Token};
 use tokio::net::TcpListener;
 
@@ -382,7 +382,7 @@ async fn the_watcher_reports_a_reorganisation_between_any_two_calls() -> Result<
         let watcher = Watcher {
             chain: world.contract_at(endpoint.await?).await?,
             wallet: Arc::new(Wallet::from_secret(&DEV_KEYS[0])?),
-            gate: Arc::new(Gate::new(Token(1))),
+            gate: Arc::new(Fence::new(Token(1))),
             driver: Arc::default(),
             confirmations: 0,
             short_max: SHORT_MAX,

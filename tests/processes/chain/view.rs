@@ -13,9 +13,9 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 use synod_chain::{Wallet, operator};
-use synod_counter::Gate;
 use synod_devchain::DEV_KEYS;
-use synod_node::watcher::{SHORT_MAX, Sight, Watcher};
+use synod_log::Fence;
+use synod_node::contract::watcher::{SHORT_MAX, Sight, Watcher};
 use synod_wire::{Address, ChainView, Hash, Term, Token};
 use tokio::io::AsyncWriteExt as _;
 use tokio::net::TcpListener;
@@ -364,7 +364,7 @@ async fn watched(world: &World, rpc: String, short_max: Duration) -> Result<mpsc
     let watcher = Watcher {
         chain: world.contract_at(rpc).await?,
         wallet: Arc::new(Wallet::from_secret(&DEV_KEYS[0])?),
-        gate: Arc::new(Gate::new(Token(1))),
+        gate: Arc::new(Fence::new(Token(1))),
         driver: Arc::default(),
         confirmations: 0,
         short_max,

@@ -10,8 +10,9 @@ use serde_json::json;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
-use synod_counter::{Courier, CourierError, Engine, Gate, Settings, State};
+use synod_counter::{Counter, Replica};
 use synod_devchain::DEV_CHAIN_ID;
+use synod_log::{Fence, Files, LogState, Settings, Transport, TransportError};
 use synod_wire::{Address, ClusterId, Token};
 
 const READERS: usize = 2;
@@ -190,15 +191,15 @@ async fn one_state(world: &mut World) -> Result<()> {
         ensure!(
             state == *expected,
             "node {id} has applied {} entries to another state than node 1 its {}",
-            state.applied_index,
-            expected.applied_index
+            state.0.applied_index,
+            expected.0.applied_index
         );
     }
     Ok(())
 }
 
 /// Of a node that does not run.
-async fn state_on(world: &World, id: u64) -> Result<State> {
+async fn state_on(world: &World, id: u64) -> Result<(LogState, Counter)> {
     let settings = Settings {
         token: Token(id),
         cluster: ClusterId::of(DEV_CHAIN_ID, world.contract),
@@ -207,22 +208,24 @@ async fn state_on(world: &World, id: u64) -> Result<State> {
         heartbeat: Duration::from_millis(50),
         lease: Duration::from_millis(300),
     };
-    let gate = Arc::new(Gate::new(Token(id)));
-    let engine = Engine::open(settings, gate, Arc::new(Nobody)).await?;
-    let state = engine.with_state(State::clone);
-    engine.close().await;
+    let (dir, application) = (settings.dir.clone(), synod_node::run::built_in());
+    let files = Files::open(dir, settings.cluster, settings.token, application).await?;
+    let fence = Arc::new(Fence::new(Token(id)));
+    let log = files.start(settings, fence, Arc::new(Nobody)).await?;
+    let state = Replica::new(&log).read_local(|it| (it.log.clone(), Counter::clone(it)));
+    log.close().await;
     Ok(state)
 }
 
 struct Nobody;
 
-impl Courier for Nobody {
+impl Transport for Nobody {
     fn call(
         &self,
         _: Token,
         _: Vec<u8>,
         _: Duration,
-    ) -> BoxFuture<'static, Result<Vec<u8>, CourierError>> {
-        Box::pin(ready(Err(CourierError::new("nobody is there"))))
+    ) -> BoxFuture<'static, Result<Vec<u8>, TransportError>> {
+        Box::pin(ready(Err(TransportError::new("nobody is there"))))
     }
 }

@@ -13,27 +13,27 @@ use std::thread::JoinHandle;
 use std::time::Duration;
 use synod_chain::Wallet;
 use synod_chain::operator;
-use synod_counter::{Engine, Gate, Settings};
+use synod_counter::Replica;
 use synod_devchain::DEV_KEYS;
-use synod_node::admission::Admissions;
-use synod_node::adoption::Adoption;
-use synod_node::book::Book;
-use synod_node::boot::{self, Identity};
-use synod_node::clock::Clock;
-use synod_node::courier::{Inbox, LinkCourier, Service};
-use synod_node::disk::Disk;
-use synod_node::endpoint::Gateways;
-use synod_node::facts::Board;
-use synod_node::links::{LinkPeer, LinkService, LinkSettings, Links};
-use synod_node::tls::TlsIdentity;
-use synod_node::{Config, Inside, Said};
+use synod_log::{Fence, Files, Log, Peer, Settings};
+use synod_net::endpoint::Gateways;
+use synod_net::links::{LinkPeer, LinkService, LinkSettings, Links};
+use synod_net::tls::TlsIdentity;
+use synod_node::datadir::DataDir;
+use synod_node::identity::adoption::Adoption;
+use synod_node::identity::boot::{self, Identity};
+use synod_node::observe::status::SharedStatus;
+use synod_node::peers::admission::Admissions;
+use synod_node::peers::directory::PeerDirectory;
+use synod_node::peers::raft_transport::LinkTransport;
+use synod_node::{Config, Extension, Said};
 use synod_wire::seal::{Sealer, Sessions};
 use synod_wire::{Message, Term, Token};
 use tokio::sync::{oneshot, watch};
 
 /// A member's door that keeps what comes in: the leader's own requests, ready to be sent on as if they were ours.
 pub struct Door {
-    service: Service,
+    log: Log,
     pub heard: Mutex<Vec<Vec<u8>>>,
 }
 
@@ -46,16 +46,19 @@ impl LinkService for Door {
         if heard.len() < 100 {
             heard.push(request.clone());
         }
-        self.service.answer(from, request)
+        let (token, incarnation, log) = (from.token, from.incarnation, self.log.clone());
+        Box::pin(async move { log.serve(Peer { token, incarnation }, &request).await })
     }
 
-    fn frame(&self, from: LinkPeer, bytes: Vec<u8>) {
-        self.service.frame(from, bytes);
-    }
+    fn frame(&self, _: LinkPeer, _: Vec<u8>) {}
 
-    fn refused(&self, peer: LinkPeer) {
-        self.service.refused(peer);
-    }
+    fn refused(&self, _: LinkPeer) {}
+}
+
+/// The parts of a running node that a test misuses.
+pub struct Inside {
+    pub replica: Replica,
+    pub identity: Arc<Identity>,
 }
 
 /// What this node would have run with.
@@ -94,8 +97,13 @@ impl Turncoat {
                 .build();
             let runtime = runtime.map_err(|why| why.to_string())?;
             // a test that has failed takes nothing any more
-            let inside = |inside| drop(hand.send(inside));
-            let ended = runtime.block_on(synod_node::run_around(own, stopped, inside));
+            let inside = |replica, identity| drop(hand.send(Inside { replica, identity }));
+            let ended = runtime.block_on(synod_node::run::serve(
+                own,
+                Extension::default(),
+                stopped,
+                inside,
+            ));
             runtime.shutdown_timeout(Duration::from_millis(500));
             ended.map_err(|why| why.to_string())
         });
@@ -129,12 +137,12 @@ pub struct Liar {
     pub identity: Identity,
     pub sealer: Sealer,
     pub socket: UdpSocket,
-    pub book: Arc<Book>,
-    pub gate: Arc<Gate>,
-    pub engine: Engine,
+    pub book: Arc<PeerDirectory>,
+    pub gate: Arc<Fence>,
+    pub log: Log,
     pub links: Links,
     pub door: Arc<Door>,
-    _disk: Arc<Disk>,
+    _disk: Arc<DataDir>,
 }
 
 impl Liar {
@@ -145,13 +153,13 @@ impl Liar {
     )]
     pub async fn register(world: &World, id: u64) -> Result<Self> {
         let config = Arc::new(config_of(world, id)?);
-        let disk = Arc::new(Disk::open(
+        let disk = Arc::new(DataDir::open(
             &config.data_dir,
             config.cluster(),
             config.token,
         )?);
         let adoption = Adoption::open(Arc::clone(&disk))?;
-        let board = Board::default();
+        let board = SharedStatus::default();
         let chain = boot::connect(&config, &board).await?;
         let tls = TlsIdentity::generate()?;
         let identity = boot::identify(&config, &disk, &chain, &board, tls).await?;
@@ -171,14 +179,14 @@ impl Liar {
             boot::register(&config, &identity, &chain, &disk, &board, &adoption).await?;
         // it believes everybody; whether it is believed is the others' business
         let admissions = Arc::new(Admissions::new(config.token, true));
-        let book = Arc::new(Book::new(
+        let book = Arc::new(PeerDirectory::new(
             admissions,
             Arc::clone(&identity.attester),
             Gateways::default(),
         ));
         book.follow(&membership.view, &[]);
-        let gate = Arc::new(Gate::new(config.token));
-        let courier = Arc::new(LinkCourier::default());
+        let gate = Arc::new(Fence::new(config.token));
+        let transport = Arc::new(LinkTransport::default());
         let settings = Settings {
             token: config.token,
             cluster: config.cluster(),
@@ -187,16 +195,14 @@ impl Liar {
             heartbeat: Duration::from_millis(50),
             lease: Duration::from_millis(300),
         };
-        let engine = Engine::open(settings, Arc::clone(&gate), courier.clone()).await?;
-        let (frames, _) = Inbox::new(Clock::start(), Arc::default());
-        let (refused, _) = tokio::sync::mpsc::channel(16);
-        let service = Service {
-            engine: engine.clone(),
-            frames,
-            refused,
-        };
+        let application = synod_node::run::built_in();
+        let files =
+            Files::open(disk.log_dir(), config.cluster(), config.token, application).await?;
+        let log = files
+            .start(settings, Arc::clone(&gate), transport.clone())
+            .await?;
         let door = Arc::new(Door {
-            service,
+            log: log.clone(),
             heard: Mutex::default(),
         });
         let me = LinkSettings {
@@ -213,7 +219,7 @@ impl Liar {
             book.clone(),
             door.clone(),
         )?;
-        courier.connect(links.clone());
+        transport.connect(links.clone());
         let sealer = Sealer::new(config.cluster(), config.token, membership.incarnation);
         let socket = UdpSocket::bind("127.0.0.1:0")?;
         Ok(Self {
@@ -223,7 +229,7 @@ impl Liar {
             socket,
             book,
             gate,
-            engine,
+            log,
             links,
             door,
             _disk: disk,
@@ -260,10 +266,10 @@ impl Liar {
     pub fn usurp(&self, term: Term) {
         let me = self.config.token;
         self.gate.update(|standing| {
-            standing.mute = synod_counter::Mute::Unmuted;
+            standing.mute = synod_log::Mute::Unmuted;
             standing.term = term;
             standing.leader = Some(me);
         });
-        self.engine.claim(Some((term, 1)));
+        self.log.claim(Some((term, 1)));
     }
 }

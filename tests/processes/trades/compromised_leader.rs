@@ -1,18 +1,17 @@
 //! A compromised leader logs trades that nobody has agreed to. Each node validates an entry when it applies it, so no
 //! credits move, and the followers keep the evidence.
 
-use crate::support::liar::Turncoat;
+use crate::support::liar::{Inside, Turncoat};
 use crate::support::{World, client, client_for, eventually, turn};
 use anyhow::{Context, Result, ensure};
 use futures_util::future::try_join_all;
 use serde_json::{Value, json};
 use std::net::{Ipv4Addr, SocketAddrV4};
 use std::time::Duration;
-use synod_counter::{Alarm, Command, Replica, Response};
+use synod_counter::{Alarm, Command, Response};
 use synod_ledger::Settlement;
 use synod_log::{Outcome, Proposal};
-use synod_node::Inside;
-use synod_node::udp::{Datagram, Udp, UdpSettings};
+use synod_net::udp::{Datagram, Udp, UdpSettings};
 use synod_wire::batch::{Batch, is_batch};
 use synod_wire::seal::{Opener, Sessions, Windows};
 use synod_wire::trade::{Answer, Reply};
@@ -201,7 +200,7 @@ async fn forged_trades_of_a_leader_move_nothing_and_followers_keep_the_proof() -
     have(&world, [90_000, 110_000, 100_000]).await?;
     let genuine = overheard(&mut heard, &turncoat, &inside, &listed).await?;
     let mut proofs = Vec::new();
-    let log = Replica::from(inside.engine.clone());
+    let log = inside.replica.clone();
     for (lie, entry) in [
         (Command::SettleBatches(vec![altered(&genuine)?]), "Batch"),
         (

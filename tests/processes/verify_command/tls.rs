@@ -5,7 +5,7 @@ use super::node::{Member, json, request_target, respond};
 use super::{REFUSED, SIMULATED, challenge, policy_for, text, verify};
 use std::sync::Arc;
 use synod_attest::report_data::Nonce;
-use synod_node::tls::TlsIdentity;
+use synod_net::tls::TlsIdentity;
 use tokio::net::TcpListener;
 use tokio_rustls::TlsAcceptor;
 

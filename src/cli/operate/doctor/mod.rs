@@ -80,11 +80,11 @@ pub(crate) fn run(args: &ArgMatches) -> anyhow::Result<()> {
 }
 
 async fn diagnose(flags: &Said, args: &ArgMatches) -> Vec<Finding> {
-    match synod_node::Options::resolve(flags, &synod_command::variable).inspect(options::warn) {
+    match synod_node::Config::resolve(flags, &synod_command::variable).inspect(options::warn) {
         Err(Faults(faults)) => faults.iter().map(misconfigured).collect(),
-        Ok(options) => {
+        Ok(config) => {
             let progress = crate::args::progress(args);
-            examine(&options.config, Quotas::of(&options), progress).await
+            examine(&config, Quotas::of(&config), progress).await
         }
     }
 }

@@ -29,7 +29,7 @@ pub(super) fn command() -> Command {
         "PREFIX",
         "The keys to bring back. '' selects the whole shared keyspace",
     );
-    let node = api::node_option()
+    let node = crate::args::value("node", "URLS")
         .help("Any nodes of the cluster")
         .default_value("127.0.0.1:8081");
     Command::new("undo")

@@ -2,7 +2,7 @@
 //! nodes from it, so it never votes on the basis of its own view alone.
 
 use crate::{elected, identity, said};
-use synod_cluster::{Cluster, Effect, EngineFacts, Event, Mute, Settings};
+use synod_cluster::{Cluster, Effect, EngineFacts, Event, Lifecycle, Mute, Settings};
 use synod_wire::ballot::Ballot;
 use synod_wire::message::{Cold, Heartbeat, Role};
 use synod_wire::{Anchor, ChainView, Incarnation, LogPosition, Message, Term, Token};
@@ -161,7 +161,7 @@ fn the_next_leader_needs_entries_of_removed_voters_if_too_few_others_remain() {
             ..facts()
         };
         cluster.handle(20, Event::Tick(facts));
-        cluster.needs_the_ended()
+        Lifecycle::default().inherits(&cluster)
     };
     let (one, two, three) = ([(1, 1)], [(1, 1), (2, 1)], [(1, 1), (2, 1), (3, 1)]);
     assert!(needs(None, before, &one));

@@ -13,7 +13,6 @@ mod levels;
 mod membership;
 mod operations;
 mod proofs;
-mod released;
 mod sessions;
 mod slow_links;
 mod snapshots;

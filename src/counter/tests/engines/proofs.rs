@@ -59,14 +59,8 @@ async fn proves(world: &World, token: u64, first: Hash) {
         let log = state.log;
         let rosters = log.history.entries();
         leaves.extend(rosters.map(|(index, bytes)| (index, leaf(log, index, bytes))));
-        for term in log.terms.iter().chain(&log.term) {
-            let bytes = synod_counter::TermRecord::from(term.clone())
-                .entry()
-                .encode();
-            leaves.push((term.index, leaf(log, term.index, &bytes)));
-        }
     });
-    assert_eq!(leaves.len(), 5, "Genesis, two rosters, one term");
+    assert_eq!(leaves.len(), 4, "Genesis twice, and two memberships");
     let (size, root) = engine.root();
     for (index, leaf) in leaves {
         let proof = engine.prove(index).await.unwrap();

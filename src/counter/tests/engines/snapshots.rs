@@ -4,7 +4,7 @@ use crate::levels::{at_both_levels, snapshot_name};
 use crate::virtual_time::{in_virtual_time, on_real_threads};
 use crate::world::*;
 use std::path::Path;
-use synod_counter::{Replica, application};
+use synod_counter::Replica;
 use synod_log::{FeatureLevel, Fence, Files, MembersStep, Mute, OpenError};
 use synod_wire::Token;
 use tempfile::TempDir;
@@ -252,7 +252,7 @@ fn a_snapshot_beside_the_log_of_another_history_is_refused() {
         }
         let (ours, other, name) = (dirs[0].path(), dirs[1].path(), snapshot_name(level));
         std::fs::copy(other.join(name), ours.join(name)).unwrap();
-        let opened = Files::open(ours.to_owned(), CLUSTER, Token(3), application()).await;
+        let opened = Files::open(ours.to_owned(), CLUSTER, Token(3), BuiltIn::application()).await;
         let why = opened.err().expect("they were opened").to_string();
         assert!(why.contains("different disks"), "{why}");
     });

@@ -23,7 +23,10 @@ impl App for BuiltIn {
     type Replica = Replica;
 
     fn application() -> Application {
-        synod_counter::application()
+        synod_counter::register(synod_log::Application::default())
+            .with::<synod_kv::Kv>()
+            .with::<synod_monotonic::NamedCounters>()
+            .with::<synod_kv::Namespaces>()
     }
 
     fn replica(log: &Log) -> Self::Replica {

@@ -11,7 +11,6 @@ use rcgen::{BasicConstraints, CertificateParams, Issuer, PublicKeyData};
 use synod_wire::ClusterId;
 
 /// The root certificate of one root epoch of the KMS. It has no `Debug`, because it holds the key.
-#[doc(hidden)]
 pub struct EpochRoot {
     params: CertificateParams,
     key: CaKey,
@@ -33,7 +32,6 @@ impl EpochRoot {
 
 impl ClusterCa {
     /// Sets the roots of the current epoch and of the earlier ones, newest first.
-    #[doc(hidden)]
     pub fn set_roots(&mut self, roots: &[EpochRoot]) -> Result<(), TlsFault> {
         let Some((current, earlier)) = roots.split_first() else {
             return Ok(());

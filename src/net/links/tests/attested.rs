@@ -94,6 +94,6 @@ async fn a_rejected_node_keeps_the_notice_until_it_is_admitted_or_the_sender_res
 
     a.links.notify_rejected(B, &notice).await.unwrap();
     peers.register(A, 99);
-    b.links.prune();
+    b.links.0.prune();
     assert_eq!(b.links.rejected_by(), []);
 }

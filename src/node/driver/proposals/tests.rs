@@ -2,17 +2,13 @@
 
 use super::*;
 use crate::clock::wall_seconds;
-use crate::compat::errands::{ended, write_and_notify};
-use crate::driver::commands::{Ask, CommandQueue, Progress};
 use crate::driver::tasks::{INITIAL_CREDIT, SNAPSHOT_AFTER};
 use futures_util::future::BoxFuture;
 use std::path::Path;
 use std::sync::Arc;
 use std::time::Instant;
-use synod_ledger::{News, OFFER_TTL_MAX_MS, Wish};
-use synod_log::{
-    Control, Fence, Files, MemberKey, Mute, ProposeError, Settings, Transport, TransportError,
-};
+use synod_ledger::OFFER_TTL_MAX_MS;
+use synod_log::{Control, Fence, Files, MemberKey, Mute, Settings, Transport, TransportError};
 use synod_wire::trade::{Answer, Reply, Side};
 use synod_wire::{Address, BlockRef, ClusterId, Hash, Offer, SessionKey, Term, Terms, TradeId, Wh};
 
@@ -55,7 +51,7 @@ pub(in crate::driver) async fn born(dir: &Path) -> Replica {
         heartbeat: Duration::from_millis(50),
         lease: Duration::from_millis(300),
     };
-    let files = Files::open(dir.into(), CLUSTER, ME, synod_counter::application()).await;
+    let files = Files::open(dir.into(), CLUSTER, ME, crate::run::built_in()).await;
     let log = files.unwrap().start(settings, gate, Arc::new(Nobody)).await;
     let log = Replica::new(&log.unwrap());
     log.claim(Some((Term(1), 1)));
@@ -121,64 +117,6 @@ fn queue_of(body: Command) -> mpsc::Receiver<Command> {
     let (entries, queue) = mpsc::channel(1);
     entries.try_send(body).unwrap();
     queue
-}
-
-/// The released `Errands` notifies clients itself.
-#[tokio::test(flavor = "multi_thread")]
-async fn leader_delivers_a_trade_result_once_without_the_driver() {
-    let dir = tempfile::tempdir().unwrap();
-    let log = born(dir.path()).await;
-    let (desk, mut asks) = CommandQueue::new();
-    let (desk, expired) = (Arc::new(desk), unanswered(1));
-    let offer = expired.offer;
-    let mut told = [offer.with, Token(3)].map(|with| {
-        let wish = Wish {
-            side: offer.side,
-            with,
-            amount: offer.amount,
-            terms: offer.terms,
-        };
-        desk.trade(wish).unwrap()
-    });
-    let Some(Ask::Trade { ticket, .. }) = asks.recv().await else {
-        panic!("a wish was handed in");
-    };
-    let ticket = Some(ticket);
-    let offered = News::Offered { ticket, offer };
-    desk.follow(&offered);
-    let queue = queue_of(Command::Settle(expired));
-    write_and_notify(log.clone(), Arc::clone(&desk), queue).await;
-    let record = log.read_local(|state| state.accounts.decision(&offer.id).copied());
-    let record = record.unwrap();
-    desk.tell(&offered);
-    desk.tell(&News::Decided { ticket, record });
-    let [his, anothers] = &mut told;
-    assert_eq!(his.recv().await, Some(Progress::Offered(offer)));
-    assert_eq!(his.recv().await, Some(Progress::Decided(record)));
-    assert_eq!(his.recv().await, None, "that was all");
-    assert!(anothers.try_recv().is_err(), "his wish is not on its way");
-    log.close().await;
-}
-
-/// What broke the state has changed it before the engine stopped.
-#[tokio::test(flavor = "multi_thread")]
-async fn no_result_is_delivered_without_a_response_from_raft() {
-    let dir = tempfile::tempdir().unwrap();
-    let log = born(dir.path()).await;
-    let expired = unanswered(1);
-    let committed = log
-        .propose(Proposal::Command(Command::Settle(expired)), SOON)
-        .await
-        .unwrap();
-    let stopped = ProposeError::Unknown {
-        why: "the engine stopped".to_owned(),
-    };
-    let trades = [Some(expired.offer.id)];
-    for (answer, count) in [(Ok(committed), 1), (Err(stopped), 0)] {
-        let told = log.read_local(|state| ended(&trades, &[answer], &state.accounts));
-        assert_eq!(told.len(), count);
-    }
-    log.close().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -62,25 +62,6 @@ pub enum ControlError {
 
 /// Serves until `until` completes or the task is aborted. The socket exists when this returns, has mode 0600 from the
 /// start, and is removed at the end.
-pub async fn serve(
-    path: &Path,
-    backend: Arc<dyn Backend>,
-    until: impl Future<Output = ()> + Send + 'static,
-) -> Result<JoinHandle<()>, ControlError> {
-    serve_with(path, backend, Vec::new(), until).await
-}
-
-/// Like [`serve`], with `extra` routes added to the built-in ones.
-pub async fn serve_with(
-    path: &Path,
-    backend: Arc<dyn Backend>,
-    extra: Vec<Route>,
-    until: impl Future<Output = ()> + Send + 'static,
-) -> Result<JoinHandle<()>, ControlError> {
-    serve_node(path, backend, extra, None, until).await
-}
-
-/// Like [`serve_with`], and with etcd's JSON gateway.
 pub(crate) async fn serve_node(
     path: &Path,
     backend: Arc<dyn Backend>,

@@ -64,7 +64,13 @@ async fn every_caller_gets_the_recorded_status() {
     }
     let dir = tempfile::tempdir().unwrap();
     let socket = dir.path().join("control.sock");
-    let control = crate::http::control::serve(&socket, Memory::new(), std::future::pending());
+    let control = crate::http::control::serve_node(
+        &socket,
+        Memory::new(),
+        Vec::new(),
+        None,
+        std::future::pending(),
+    );
     let control = control.await.unwrap();
     let mut matrix = LEGEND.to_owned();
     let paths = PATHS.split_whitespace();

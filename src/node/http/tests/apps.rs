@@ -110,11 +110,12 @@ async fn serve_apps(policy: Option<AppPolicy>, access: Access) -> SocketAddr {
     let mut route = Route::new(Method::GET, "/whoami", whoami, ());
     route.permission = Permission::Namespaced;
     let (routes, for_ever) = (vec![route], std::future::pending());
-    let serving = serve_with(
+    let serving = serve_node(
         listener,
         certificates,
         Memory::new(),
         routes,
+        None,
         access,
         for_ever,
     );

@@ -55,7 +55,8 @@ async fn served(
 ) -> Result<(oneshot::Sender<()>, JoinHandle<()>), ControlError> {
     let (stop, stopped) = oneshot::channel::<()>();
     let until = async move { drop(stopped.await) };
-    let serving = control::serve(&scratch.socket(), memory.clone(), until).await?;
+    let serving =
+        control::serve_node(&scratch.socket(), memory.clone(), Vec::new(), None, until).await?;
     Ok((stop, serving))
 }
 
@@ -333,10 +334,24 @@ async fn foreign_file_is_kept_and_an_overlong_path_is_reported() {
     assert_eq!(std::fs::read_to_string(scratch.socket()).unwrap(), "mine");
 
     let long = scratch.0.join("x".repeat(120));
-    let refused = control::serve(&long, Memory::new(), std::future::pending()).await;
+    let refused = control::serve_node(
+        &long,
+        Memory::new(),
+        Vec::new(),
+        None,
+        std::future::pending(),
+    )
+    .await;
     assert!(matches!(refused, Err(ControlError::TooLong { .. })));
     let nowhere = scratch.0.join("none/control.sock");
-    let refused = control::serve(&nowhere, Memory::new(), std::future::pending()).await;
+    let refused = control::serve_node(
+        &nowhere,
+        Memory::new(),
+        Vec::new(),
+        None,
+        std::future::pending(),
+    )
+    .await;
     assert!(matches!(refused, Err(ControlError::Io { .. })));
 }
 

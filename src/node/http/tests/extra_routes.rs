@@ -31,7 +31,7 @@ async fn extra_routes_need_credentials_and_check_their_parameters() {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let (address, memory) = (listener.local_addr().unwrap(), Memory::new());
     let (access, never) = (with_token(&token), std::future::pending());
-    let serving = serve_with(listener, None, memory.clone(), extra(), access, never);
+    let serving = serve_node(listener, None, memory.clone(), extra(), None, access, never);
     let api = Api {
         memory,
         address,
@@ -57,7 +57,7 @@ async fn extra_routes_need_credentials_and_check_their_parameters() {
 async fn the_control_socket_serves_extra_routes() {
     let dir = tempfile::tempdir().unwrap();
     let (socket, never) = (dir.path().join("control.sock"), std::future::pending());
-    let serving = server::control::serve_with(&socket, Memory::new(), extra(), never);
+    let serving = server::control::serve_node(&socket, Memory::new(), extra(), None, never);
     let serving = serving.await.unwrap();
     let request = b"GET /members/1/note HTTP/1.1\r\nConnection: close\r\n\r\n";
     let answer = speak(UnixStream::connect(&socket).await.unwrap(), request).await;

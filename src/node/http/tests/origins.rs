@@ -139,7 +139,15 @@ async fn open_api_is_not_served_on_a_public_address() {
     let listener = TcpListener::bind("0.0.0.0:0").await.unwrap();
     let memory = Memory::new();
     let for_ever = std::future::pending();
-    let served = serve(listener, None, memory, open_here(&[]), for_ever);
+    let served = serve_node(
+        listener,
+        None,
+        memory,
+        Vec::new(),
+        None,
+        open_here(&[]),
+        for_ever,
+    );
     served.await.unwrap();
 }
 

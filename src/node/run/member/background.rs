@@ -52,7 +52,7 @@ impl<'a> Background<'a> {
             let (alerts, (end, ends)) = (node.commands.notifier.topics(), oneshot::channel());
             (
                 end,
-                runtime::spawn(webhook::deliver_as(webhook, signers, alerts, ends)),
+                runtime::spawn(webhook::deliver(webhook, signers, alerts, ends)),
             )
         });
         Self {
@@ -178,8 +178,8 @@ impl<'a> Background<'a> {
     pub(super) fn schedule_backups(&mut self, log: &Log) {
         let node = self.member.node;
         let volumes = &node.backend.volumes;
-        volumes.configure(node.anchor.is_some(), node.backup.clone());
-        if let Some(options) = node.backup.clone() {
+        volumes.configure(node.config.anchor.is_some(), node.config.backup.clone());
+        if let Some(options) = node.config.backup.clone() {
             let backend = node.backend.clone();
             self.tasks
                 .spawn(backend.run_backup_schedule(log.clone(), options));
