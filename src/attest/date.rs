@@ -1,53 +1,32 @@
-//! Unix seconds as dates, for people; the one calendar of verdicts and of whoever shows them.
-//!
-//! Rule: a time that no date of four digits has is shown as the number that it is.
+//! Converts between Unix seconds and dates. A time after the year 9999 is shown as a number.
+
+use std::time::{Duration, UNIX_EPOCH};
 
 /// 9999-12-31, 23:59:59 UTC.
 pub const LAST: u64 = 253_402_300_799;
 
 /// `2025-05-14`.
 pub fn day(unix: u64) -> String {
-    if unix > LAST {
-        return number(unix);
-    }
-    // Howard Hinnant, "chrono-compatible low-level date algorithms": years begin in March, eras have 400 of them
-    let days = unix / 86_400 + 719_468;
-    let (era, of_era) = (days / 146_097, days % 146_097);
-    let year_of_era = (of_era - of_era / 1_460 + of_era / 36_524 - of_era / 146_096) / 365;
-    let of_year = of_era - (365 * year_of_era + year_of_era / 4 - year_of_era / 100);
-    let from_march = (5 * of_year + 2) / 153;
-    let day = of_year - (153 * from_march + 2) / 5 + 1;
-    let month = if from_march < 10 {
-        from_march + 3
-    } else {
-        from_march - 9
-    };
-    let year = year_of_era + era * 400 + u64::from(month <= 2);
-    format!("{year:04}-{month:02}-{day:02}")
+    rfc3339(unix).map_or_else(|| number(unix), |text| text[..10].to_owned())
 }
 
 /// `2025-05-14 11:20:00 UTC`.
 pub fn utc(unix: u64) -> String {
-    if unix > LAST {
-        return number(unix);
-    }
-    let (date, hour, minute) = (day(unix), unix / 3_600 % 24, unix / 60 % 60);
-    format!("{date} {hour:02}:{minute:02}:{:02} UTC", unix % 60)
+    rfc3339(unix).map_or_else(
+        || number(unix),
+        |text| text.replace('T', " ").replace('Z', " UTC"),
+    )
 }
 
 /// Parses Intel's `2025-05-14T00:00:00Z`.
 pub fn parse(text: &str) -> Option<u64> {
-    let mut numbers = text.strip_suffix('Z')?.split(['-', 'T', ':']);
-    let mut next = || numbers.next()?.parse::<u16>().ok().map(u64::from);
-    let (year, month, day) = (next()?, next()?, next()?);
-    let seconds = next()? * 3_600 + next()? * 60 + next()?;
-    // the inverse of `day`
-    let year = year.checked_sub(u64::from(month <= 2))?;
-    let of_year = (153 * ((month + 9) % 12) + 2) / 5 + day;
-    let days = (year * 365 + year / 4 - year / 100 + year / 400 + of_year).checked_sub(719_469)?;
-    let unix = days * 86_400 + seconds;
-    // Formatting the result again rejects dates that do not exist.
-    (utc(unix) == text.replace('T', " ").replace('Z', " UTC")).then_some(unix)
+    let time = humantime::parse_rfc3339(text).ok()?;
+    Some(time.duration_since(UNIX_EPOCH).ok()?.as_secs())
+}
+
+fn rfc3339(unix: u64) -> Option<String> {
+    let format = || humantime::format_rfc3339_seconds(UNIX_EPOCH + Duration::from_secs(unix));
+    (unix <= LAST).then(|| format().to_string())
 }
 
 fn number(unix: u64) -> String {

@@ -1,6 +1,6 @@
 //! Builders and parsers for command-line options that several commands share.
 
-use anyhow::{Context, bail, ensure};
+use anyhow::{Context, ensure};
 use clap::{Arg, ArgAction, ArgMatches};
 use synod_command::files::read_file;
 use synod_command::progress::Progress;
@@ -62,11 +62,7 @@ pub(crate) fn secret(text: &str) -> anyhow::Result<String> {
             bytes.len() as u64 <= TOKEN_LEN_MAX,
             "the file is larger than {TOKEN_LEN_MAX} bytes"
         );
-        let token = synod_input::secret(&bytes)?.trim().to_owned();
-        if let Some(line) = synod_input::line_with_unusual_space(&token) {
-            bail!("line {line} contains a no-break or invisible space. Copy the token again");
-        }
-        Ok(token)
+        Ok(synod_input::secret(&bytes)?.trim().to_owned())
     };
     read().with_context(|| format!("cannot read --http-token file:{path}"))
 }

@@ -5,32 +5,18 @@
 //! path from substituting useless responses.
 
 use crate::{CollateralError, Server, facts::printable};
-use http_body_util::{BodyExt, Empty, Limited};
-use hyper::{
-    Request, StatusCode,
-    body::Bytes,
-    client::conn::http1,
-    header::{CONNECTION, CONTENT_ENCODING, HOST, HeaderMap, USER_AGENT},
-};
-use hyper_util::rt::TokioIo;
-use rustls::{ClientConfig, RootCertStore, pki_types::ServerName};
+use reqwest::header::{CONTENT_ENCODING, HeaderMap};
+use reqwest::{Client, Response, StatusCode, redirect};
+use rustls::{ClientConfig, RootCertStore};
 use std::{
     error::Error,
     path::{Path, PathBuf},
     sync::Arc,
     time::Duration,
 };
-use tokio::{
-    io::{AsyncRead, AsyncWrite},
-    net::{TcpStream, UnixStream},
-    task::JoinSet,
-};
-use tokio_rustls::TlsConnector;
 
 /// The size limit of a response body. Real ones have at most about 10 KB.
 pub(crate) const ANSWER_MAX: usize = 256 * 1024;
-/// The size limit of the response headers, which carry the certificate chain.
-const HEAD_MAX: usize = 64 * 1024;
 /// Time limit of one GET, from connecting to the last byte.
 const GET_MAX: Duration = Duration::from_secs(10);
 
@@ -38,44 +24,35 @@ const GET_MAX: Duration = Duration::from_secs(10);
 #[derive(Debug)]
 pub(crate) struct Answer {
     pub headers: HeaderMap,
-    pub body: Bytes,
+    pub body: Vec<u8>,
 }
 
 enum Way {
     Unix(PathBuf),
-    Tcp(Server),
-    Tls(Server, Arc<ClientConfig>),
+    Http(Server),
 }
 
 pub(crate) struct Transport {
     way: Way,
+    tls: ClientConfig,
     limit: Duration,
 }
 
-trait Stream: AsyncRead + AsyncWrite + Unpin + Send {}
-impl<S: AsyncRead + AsyncWrite + Unpin + Send> Stream for S {}
-
 impl Transport {
     pub(crate) fn unix(path: &Path) -> Self {
-        Self {
-            way: Way::Unix(path.to_owned()),
-            limit: GET_MAX,
-        }
+        Self::new(Way::Unix(path.to_owned()), RootCertStore::empty())
     }
 
     /// For HTTPS, the server's certificate must chain to a public root.
     pub(crate) fn to(server: &Server) -> Self {
-        let public = || RootCertStore::from_iter(webpki_roots::TLS_SERVER_ROOTS.iter().cloned());
-        Self::trusting(server, public)
+        let public = RootCertStore::from_iter(webpki_roots::TLS_SERVER_ROOTS.iter().cloned());
+        Self::new(Way::Http(server.clone()), public)
     }
 
-    fn trusting(server: &Server, roots: impl FnOnce() -> RootCertStore) -> Self {
-        let way = match server.tls {
-            true => Way::Tls(server.clone(), Arc::new(tls(roots()))),
-            false => Way::Tcp(server.clone()),
-        };
+    fn new(way: Way, roots: RootCertStore) -> Self {
         Self {
             way,
+            tls: tls(roots),
             limit: GET_MAX,
         }
     }
@@ -89,7 +66,7 @@ impl Transport {
     pub(crate) fn host(&self) -> Option<&str> {
         match &self.way {
             Way::Unix(_) => None,
-            Way::Tcp(server) | Way::Tls(server, _) => Some(&server.host),
+            Way::Http(server) => Some(&server.host),
         }
     }
 
@@ -97,7 +74,7 @@ impl Transport {
     pub(crate) fn name(&self) -> String {
         match &self.way {
             Way::Unix(path) => format!("unix:{}", path.display()),
-            Way::Tcp(server) | Way::Tls(server, _) => server.to_string(),
+            Way::Http(server) => server.to_string(),
         }
     }
 
@@ -114,36 +91,11 @@ impl Transport {
 
     async fn exchange(&self, path: &str) -> Result<Answer, CollateralError> {
         let from = || format!("{}{path}", self.name());
-        let unreachable = |error: &dyn Error| CollateralError::Unreachable {
+        let unreachable = |error: reqwest::Error| CollateralError::Unreachable {
             from: from(),
-            cause: chain(error),
+            cause: chain(&error.without_url()),
         };
-        let stream = self.connect().await.map_err(|why| unreachable(&why))?;
-        let (mut sender, connection) = http1::Builder::new()
-            .max_buf_size(HEAD_MAX)
-            .handshake::<_, Empty<Bytes>>(TokioIo::new(stream))
-            .await
-            .map_err(|why| unreachable(&why))?;
-        // Dropping the set aborts the connection's task when this call ends.
-        let mut tasks = JoinSet::new();
-        tasks.spawn(connection);
-        let (prefix, host) = match &self.way {
-            Way::Unix(_) => ("", "localhost".to_owned()),
-            Way::Tcp(server) | Way::Tls(server, _) => (&*server.prefix, server.authority()),
-        };
-        let request = Request::get(format!("{prefix}{path}"))
-            .header(HOST, host)
-            .header(USER_AGENT, concat!("synod/", env!("CARGO_PKG_VERSION")))
-            .header(CONNECTION, "close")
-            .body(Empty::new())
-            .map_err(|why| unreachable(&why))?;
-        let response = match sender.send_request(request).await {
-            Ok(response) => response,
-            Err(why) if why.is_parse() || why.is_parse_too_large() => {
-                return Err(malformed(&from(), "HTTP/1.1", &chain(&why)));
-            }
-            Err(why) => return Err(unreachable(&why)),
-        };
+        let mut response = self.send(path).await.map_err(unreachable)?;
         if response.status() != StatusCode::OK {
             return Err(status(&from(), response.status()));
         }
@@ -155,38 +107,34 @@ impl Transport {
                 &found,
             ));
         }
-        let (head, body) = response.into_parts();
-        let body = Limited::new(body, ANSWER_MAX).collect().await;
-        let body = body.map_err(|why| match why.downcast::<hyper::Error>() {
-            Ok(why) => unreachable(&*why),
-            Err(_) => CollateralError::TooLarge {
-                from: from(),
-                limit: ANSWER_MAX,
-            },
-        })?;
-        Ok(Answer {
-            headers: head.headers,
-            body: body.to_bytes(),
-        })
-    }
-
-    async fn connect(&self) -> std::io::Result<Box<dyn Stream>> {
-        match &self.way {
-            Way::Unix(path) => Ok(Box::new(UnixStream::connect(path).await?)),
-            Way::Tcp(server) => Ok(Box::new(tcp(server).await?)),
-            Way::Tls(server, config) => {
-                let name = ServerName::try_from(server.host.clone())
-                    .map_err(|why| std::io::Error::new(std::io::ErrorKind::InvalidInput, why))?;
-                let stream = tcp(server).await?;
-                let connector = TlsConnector::from(config.clone());
-                Ok(Box::new(connector.connect(name, stream).await?))
+        let (headers, mut body) = (response.headers().clone(), Vec::new());
+        while let Some(chunk) = response.chunk().await.map_err(unreachable)? {
+            if body.len() + chunk.len() > ANSWER_MAX {
+                return Err(CollateralError::TooLarge {
+                    from: from(),
+                    limit: ANSWER_MAX,
+                });
             }
+            body.extend_from_slice(&chunk);
         }
+        Ok(Answer { headers, body })
     }
-}
 
-async fn tcp(server: &Server) -> std::io::Result<TcpStream> {
-    TcpStream::connect((server.host.as_str(), server.port)).await
+    async fn send(&self, path: &str) -> reqwest::Result<Response> {
+        let client = Client::builder()
+            .no_proxy()
+            .redirect(redirect::Policy::none())
+            .user_agent(concat!("synod/", env!("CARGO_PKG_VERSION")))
+            .tls_backend_preconfigured(self.tls.clone());
+        let (client, url) = match &self.way {
+            Way::Unix(socket) => (
+                client.unix_socket(socket.clone()),
+                format!("http://localhost{path}"),
+            ),
+            Way::Http(server) => (client, format!("{server}{path}")),
+        };
+        client.build()?.get(url).send().await
+    }
 }
 
 fn tls(roots: RootCertStore) -> ClientConfig {

@@ -45,7 +45,8 @@ pub fn positive(text: &str) -> anyhow::Result<u64> {
 pub fn seconds(text: &str) -> anyhow::Result<u64> {
     let duration = match synod_input::integer(text) {
         Ok(seconds) => return Ok(seconds),
-        Err(why @ synod_input::Error::Separator) => return Err(why.into()),
+        // Without a unit, `1.000` could mean a thousand.
+        Err(why) if !text.contains(char::is_alphabetic) => return Err(why.into()),
         Err(_) => synod_input::duration(text)?,
     };
     ensure!(

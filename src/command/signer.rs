@@ -58,31 +58,24 @@ fn unlock(file: &Path, password_file: &str) -> anyhow::Result<Wallet> {
     let name = file.display().to_string();
     let failed = |why: String| anyhow::anyhow!("--keystore {name}: {why}");
     let keystore = Keystore::read(file).map_err(failed)?;
-    let passwords = match path("password-file", password_file)? {
+    let password = match path("password-file", password_file)? {
         Some(file) => read(&file, PASSWORD_LEN_MAX)
-            .and_then(|bytes| passwords(&bytes))
+            .and_then(|bytes| first_line(&bytes))
             .with_context(|| format!("--password-file {}", file.display()))?,
-        None => vec![ask_password(&name)?],
+        None => ask_password(&name)?,
     };
-    for password in &passwords {
-        if let Some(wallet) = keystore.unlock(password).map_err(failed)? {
-            return Ok(wallet);
-        }
+    if let Some(wallet) = keystore.unlock(&password).map_err(failed)? {
+        return Ok(wallet);
     }
     bail!("--keystore {name}: the password is wrong. Spaces, quotes and letter case are part of it")
 }
 
-/// The passwords that a file may mean: its first line decoded, then its first line byte for byte. A tool that encrypted
-/// the key with the same file may have taken a byte order mark as part of the password.
-fn passwords(bytes: &[u8]) -> anyhow::Result<Vec<Password>> {
-    let first_line = |text: &str| Password::new(text.lines().next().unwrap_or_default().to_owned());
-    let decoded = synod_input::secret(bytes).map(|text| first_line(&Password::new(text)));
-    let verbatim = str::from_utf8(bytes).ok().map(first_line);
-    Ok(match (decoded, verbatim) {
-        (Ok(decoded), Some(verbatim)) if decoded != verbatim => vec![decoded, verbatim],
-        (Ok(only), _) | (Err(_), Some(only)) => vec![only],
-        (Err(why), None) => return Err(why.into()),
-    })
+/// The password in a file, without a byte order mark and the line ending.
+fn first_line(bytes: &[u8]) -> anyhow::Result<Password> {
+    let text = Password::new(synod_input::secret(bytes)?);
+    Ok(Password::new(
+        text.lines().next().unwrap_or_default().to_owned(),
+    ))
 }
 
 /// Reads the password of a keystore or a user from the terminal.
@@ -121,26 +114,13 @@ fn without_echo<T>(typing: impl FnOnce() -> std::io::Result<T>) -> anyhow::Resul
 mod tests {
     use super::*;
 
-    fn candidates(bytes: &[u8]) -> Vec<String> {
-        let passwords = passwords(bytes).unwrap();
-        passwords
-            .iter()
-            .map(|text| text.as_str().to_owned())
-            .collect()
-    }
-
     #[test]
     fn a_password_keeps_its_spaces_quotes_and_case() {
-        assert_eq!(candidates(b" \"Pw\" \r\nsecond line\r\n"), [" \"Pw\" "]);
-        assert_eq!(candidates(b"\xff\xfeP\0w\0 \0\r\0\n\0"), ["Pw "]);
-        assert_eq!(candidates(b""), [""]);
-        assert!(passwords(b"Gr\xfc\xdfe").is_err());
-    }
-
-    #[test]
-    fn the_verbatim_first_line_is_tried_too() {
-        assert_eq!(candidates(b"\xef\xbb\xbfPw\n"), ["Pw", "\u{feff}Pw"]);
-        assert_eq!(candidates(b"Pw\r"), ["Pw", "Pw\r"]);
-        assert_eq!(candidates(b"P\0w\0x"), ["P\0w\0x"]);
+        let password = |bytes: &[u8]| first_line(bytes).unwrap().as_str().to_owned();
+        assert_eq!(password(b" \"Pw\" \r\nsecond line\r\n"), " \"Pw\" ");
+        assert_eq!(password(b"\xff\xfeP\0w\0 \0\r\0\n\0"), "Pw ");
+        assert_eq!(password(b"\xef\xbb\xbfPw\n"), "Pw");
+        assert_eq!(password(b""), "");
+        assert!(first_line(b"Gr\xfc\xdfe").is_err());
     }
 }

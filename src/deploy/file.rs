@@ -202,7 +202,7 @@ pub(super) fn template(kind: Kind) -> &'static str {
 }
 
 pub(super) fn parse(bytes: &[u8]) -> Result<Spec> {
-    let text = synod_input::toml_spaces(&synod_input::text(bytes)?);
+    let text = synod_input::text(bytes)?;
     let source = Source {
         text: &text,
         mistakes: Default::default(),

@@ -148,7 +148,8 @@ fn protect(
     previous: &Yaml,
     inspect: Inspect<'_>,
 ) -> Result<Protected> {
-    let (file, place) = parse_input(options, text)?;
+    let place = options.file.to_string();
+    let file = Yaml::parse(text).context(place.clone())?;
     let is_whole = options.dir.is_none() && !options.sidecar;
     let service = match is_whole {
         true => file.get("name").text().unwrap_or(outer::SERVICE).to_owned(),
@@ -215,16 +216,6 @@ fn protect(
 
 fn secret_file(options: &Options) -> Result<PathBuf> {
     Ok(typed_path(options.out.as_ref().unwrap_or(&options.file))?.with_file_name(SECRET_FILE))
-}
-
-/// Returns the file, and the words with which an error names it.
-fn parse_input(options: &Options, text: &str) -> Result<(Yaml, String)> {
-    let unusual = synod_input::line_with_unusual_space(text);
-    let hint = unusual.map_or(String::new(), |line| {
-        format!(" (line {line} has a no-break or invisible space)")
-    });
-    let place = format!("{}{hint}", options.file);
-    Ok((Yaml::parse(text).context(place.clone())?, place))
 }
 
 /// Adds guard or the sidecar to one service. It chooses the flags of `plan`.

@@ -201,7 +201,6 @@ fn with_release(text: Option<&str>, rules: &str, from: u64) -> Result<Option<Str
 
 fn with_others_retired(text: &str, rules: &str, now_s: u64) -> Result<String> {
     let (current, known) = (release_of(rules)?, Releases::from_toml(text)?);
-    let text = &synod_input::toml_spaces(text);
     let top = DeTable::parse(text)?;
     let tables = top
         .get_ref()

@@ -499,9 +499,9 @@ fn a_cluster_that_never_fitted_its_cvms_can_still_be_changed() {
 }
 
 #[test]
-fn no_break_spaces_are_accepted_and_a_bare_delay_gets_a_warning() {
+fn a_bare_delay_gets_a_warning() {
     let text = file::template(Kind::Simulator).replace("\"5s\"", "24");
-    let spec = file::parse(text.replace(' ', "\u{a0}").as_bytes()).unwrap();
+    let spec = file::parse(text.as_bytes()).unwrap();
     assert_eq!(spec.delay_s, 24);
     assert!(spec.warnings.concat().contains("24h"));
 }

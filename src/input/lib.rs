@@ -7,7 +7,6 @@ mod checksum;
 mod encoding;
 mod number;
 mod size;
-mod spaces;
 mod units;
 mod words;
 
@@ -15,7 +14,6 @@ pub use checksum::{WrongChecksum, checksum, wrong_checksums};
 pub use encoding::{secret, text};
 pub use number::{duration, integer, without_exponent};
 pub use size::{SizeUnit, size};
-pub use spaces::{line_with_unusual_space, toml_spaces};
 pub use units::missing_unit;
 pub use words::{boolean, key, list, path, suggest, value, word};
 
@@ -29,21 +27,13 @@ pub enum Error {
         /// The first line that cannot be decoded, counted from 1.
         line: usize,
     },
-    /// The bytes start as UTF-16 but are truncated or damaged.
-    #[error("the text looks like UTF-16 but is damaged; save the file as UTF-8")]
-    Utf16,
     /// Not one of the words for true or false.
     #[error("not a boolean; write true or false")]
     Boolean,
     /// Not a whole number, or negative.
     #[error("not a whole number; write digits, such as 30")]
     Integer,
-    /// `1,000` and `1.000` mean one in some countries and a thousand in others.
-    #[error(
-        "the separator could mark decimals or thousands; write 1000 without a separator, and 2.5 with a point"
-    )]
-    Separator,
-    /// The number does not fit in 64 bits.
+    /// The number is above the limit of its type.
     #[error("the number is too large")]
     TooLarge,
     /// Not a duration, or negative.

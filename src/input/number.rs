@@ -1,25 +1,17 @@
 //! Reads whole numbers and durations.
 
 use crate::{Error, word};
+use std::num::{IntErrorKind, ParseIntError};
 use std::time::Duration;
 
-/// Reads a whole number: `30`, `"30"`, `+30`, `30.0`, `1_000` or `0x1e`.
+/// Reads a whole number in decimal digits, such as `30` or `"30"`.
 pub fn integer(text: &str) -> Result<u64, Error> {
-    let text = word(text).replace('_', "");
-    let text = text.strip_prefix('+').unwrap_or(&text);
-    if text.starts_with(|c: char| c.is_ascii_digit()) && text.contains(',') {
-        return Err(Error::Separator);
-    }
-    let (digits, radix) = match (text.strip_prefix("0x"), text.split_once('.')) {
-        (Some(hex), _) => (hex, 16),
-        (None, Some((_, "000"))) => return Err(Error::Separator),
-        (None, Some((whole, fraction))) if fraction.bytes().all(|b| b == b'0') => (whole, 10),
-        (None, _) => (text, 10),
-    };
-    if digits.is_empty() || !digits.chars().all(|c| c.is_digit(radix)) {
-        return Err(Error::Integer);
-    }
-    u64::from_str_radix(digits, radix).map_err(|_| Error::TooLarge)
+    word(text)
+        .parse()
+        .map_err(|why: ParseIntError| match why.kind() {
+            IntErrorKind::PosOverflow => Error::TooLarge,
+            _ => Error::Integer,
+        })
 }
 
 /// Rewrites a JSON number such as `2.5e-1` as `0.25`, digit by digit. `None` if the text is no such number, is negative,
@@ -45,41 +37,11 @@ pub fn without_exponent(text: &str) -> Option<String> {
 
 /// Reads a duration: seconds such as `2.5`, or numbers with units such as `250ms`, `10 s` or `1h30m`.
 pub fn duration(text: &str) -> Result<Duration, Error> {
-    let text = word(text).replace('_', "");
-    if !text.starts_with(|c: char| c.is_ascii_digit() || c == '.' || c == '+') {
-        return Err(Error::Duration);
+    let text = word(text);
+    match text.parse() {
+        Ok(seconds) => Duration::try_from_secs_f64(seconds).map_err(|_| Error::Duration),
+        Err(_) => humantime::parse_duration(&text).map_err(|_| Error::Duration),
     }
-    if text.contains(',') {
-        return Err(Error::Separator);
-    }
-    let seconds = text.parse().or_else(|_| seconds_with_units(&text))?;
-    if f64::is_nan(seconds) {
-        return Err(Error::Duration);
-    }
-    Duration::try_from_secs_f64(seconds).map_err(|_| Error::TooLarge)
-}
-
-fn seconds_with_units(mut rest: &str) -> Result<f64, Error> {
-    let mut seconds = 0.0;
-    while !rest.is_empty() {
-        let (number, after) = split_while(rest, |c| c.is_ascii_digit() || c == '.');
-        let (unit, after) = split_while(after.trim_start(), |c| c.is_ascii_alphabetic());
-        let number: f64 = number.parse().map_err(|_| Error::Duration)?;
-        seconds += match unit {
-            "ms" | "msec" | "millisecond" | "milliseconds" => number / 1_000.0,
-            "s" | "sec" | "secs" | "second" | "seconds" => number,
-            "m" | "min" | "mins" | "minute" | "minutes" => number * 60.0,
-            "h" | "hr" | "hrs" | "hour" | "hours" => number * 3_600.0,
-            "d" | "day" | "days" => number * 86_400.0,
-            _ => return Err(Error::Duration),
-        };
-        rest = after.trim_start();
-    }
-    Ok(seconds)
-}
-
-fn split_while(text: &str, matches: impl Fn(char) -> bool) -> (&str, &str) {
-    text.split_at(text.find(|c| !matches(c)).unwrap_or(text.len()))
 }
 
 #[cfg(test)]
@@ -88,9 +50,7 @@ mod tests {
 
     #[test]
     fn integers_are_read_in_common_forms() {
-        for text in [
-            "1000", " '1000' ", "+1000", "1_000", "1000.0", "0x3E8", "01000",
-        ] {
+        for text in ["1000", " '1000' ", "+1000", "01000"] {
             assert_eq!(integer(text), Ok(1_000), "{text}");
         }
         assert_eq!(integer("18446744073709551615"), Ok(u64::MAX));
@@ -99,12 +59,10 @@ mod tests {
     #[test]
     fn other_integers_are_rejected_with_the_cause() {
         for text in [
-            "", "-1", "1.5", "ten", "0x", "0x+1", "++1", "1 000", ".0", "1e3",
+            "", "-1", "1.5", "ten", "0x", "0x+1", "++1", "1 000", ".0", "1e3", "1,000", "1.000",
+            "0x1e",
         ] {
             assert_eq!(integer(text), Err(Error::Integer), "{text}");
-        }
-        for text in ["1,000", "1.000", "2,5"] {
-            assert_eq!(integer(text), Err(Error::Separator), "{text}");
         }
         assert_eq!(integer("18446744073709551616"), Err(Error::TooLarge));
     }
@@ -128,12 +86,10 @@ mod tests {
     #[test]
     fn other_durations_are_rejected_with_the_cause() {
         for text in [
-            "", "-1", "s", "nan", "+nan", "inf", "1m30", "1 month", "1..2s", "5é",
+            "", "-1", "s", "nan", "+nan", "inf", "1m30", "2,5", "1e300", "1..2s", "5é",
         ] {
             assert_eq!(duration(text), Err(Error::Duration), "{text}");
         }
-        assert_eq!(duration("2,5"), Err(Error::Separator));
-        assert_eq!(duration("1e300"), Err(Error::TooLarge));
     }
 
     #[test]

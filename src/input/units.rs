@@ -40,7 +40,7 @@ mod tests {
     fn only_an_unlikely_bare_number_gets_a_warning() {
         for (option, text, meant) in [
             ("delay", "24", "24h"),
-            ("election-timeout", " '1_000' ", "1000ms"),
+            ("election-timeout", " '1000' ", "1000ms"),
             ("heartbeat-interval", "100", "100ms"),
         ] {
             assert!(missing_unit(option, text).unwrap().contains(meant));

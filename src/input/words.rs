@@ -67,32 +67,12 @@ pub fn suggest<'a>(typed: &str, known: impl IntoIterator<Item = &'a str>) -> Opt
     let edits_max = if typed.len() < 6 { 1 } else { 2 };
     let scored = known.into_iter().filter_map(|name| {
         let known = key(name);
-        let edits = edit_distance(typed.as_bytes(), known.as_bytes());
+        let edits = strsim::osa_distance(&typed, &known);
         let shares_start = typed.len().min(known.len()) >= 3
             && (typed.starts_with(&known) || known.starts_with(&typed));
         (edits <= edits_max || shares_start).then_some((edits, name))
     });
     scored.min_by_key(|(edits, _)| *edits).map(|(_, name)| name)
-}
-
-/// The optimal string alignment distance: an insertion, deletion, replacement or swap of neighbours is one edit.
-fn edit_distance(a: &[u8], b: &[u8]) -> usize {
-    let mut table = vec![vec![0; b.len() + 1]; a.len() + 1];
-    for i in 0..=a.len() {
-        for j in 0..=b.len() {
-            if i == 0 || j == 0 {
-                table[i][j] = i + j;
-                continue;
-            }
-            let replaced = table[i - 1][j - 1] + usize::from(a[i - 1] != b[j - 1]);
-            let mut edits = replaced.min(table[i - 1][j] + 1).min(table[i][j - 1] + 1);
-            if i > 1 && j > 1 && a[i - 1] == b[j - 2] && a[i - 2] == b[j - 1] {
-                edits = edits.min(table[i - 2][j - 2] + 1);
-            }
-            table[i][j] = edits;
-        }
-    }
-    table[a.len()][b.len()]
 }
 
 #[cfg(test)]

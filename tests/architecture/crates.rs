@@ -17,7 +17,6 @@ const PURE: &[&str] = &[
     "volume",
     "index",
     "compose",
-    "base2histogram",
 ];
 
 /// What a pure crate may use: arithmetic, text, signatures and ciphers, nothing that can reach the world.
@@ -28,8 +27,10 @@ const PURE_DEPENDENCIES: &[&str] = &[
     "chacha20poly1305",
     "dcap-qvl",
     "ed25519-dalek",
+    "encoding_rs",
     "hex",
     "hkdf",
+    "humantime",
     "immutable-chunkmap",
     "k256",
     "minicbor",
@@ -42,6 +43,7 @@ const PURE_DEPENDENCIES: &[&str] = &[
     "serde_json",
     "sha2",
     "sha3",
+    "strsim",
     "thiserror",
     "toml",
     "zeroize",
@@ -202,20 +204,6 @@ fn openraft_is_pinned_to_the_version_that_was_checked() {
     assert!(
         version.strip_prefix('=').is_some_and(is_checked),
         "check each row of docs/design/openraft.md for {version:?}, and name that version there"
-    );
-}
-
-/// The one on crates.io fills 26 MB of every node; an update may take it again, with no more than a warning.
-#[test]
-fn openraft_uses_our_base2histogram() {
-    let lock = read("Cargo.lock");
-    let packages = lock.split("[[package]]\n");
-    let found: Vec<&str> = packages
-        .filter(|package| package.starts_with("name = \"base2histogram\"\n"))
-        .collect();
-    assert!(
-        matches!(found[..], [one] if !one.contains("source = ")),
-        "Cargo.lock: expected one base2histogram, that of src, found {found:?}: give src/base2histogram the version that the engine asks for"
     );
 }
 

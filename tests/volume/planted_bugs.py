@@ -233,7 +233,7 @@ BUGS = [
 
 def copy_crates(workspace: Path) -> None:
     """Makes a workspace of the engine and of what its tests need."""
-    for crate in ("volume", "index", "kv", "log", "monotonic", "proof", "wire", "base2histogram"):
+    for crate in ("volume", "index", "kv", "log", "monotonic", "proof", "wire"):
         shutil.copytree(ROOT / "src" / crate, workspace / "src" / crate, dirs_exist_ok=True)
     shutil.copy(ROOT / "Cargo.lock", workspace)
     shutil.copy(ROOT / "rust-toolchain.toml", workspace)

@@ -79,7 +79,7 @@ fn read_bytes(path: &Path) -> anyhow::Result<Vec<u8>> {
 
 /// Relative paths start at `base`.
 fn parse(bytes: &[u8], base: &Path) -> anyhow::Result<Written> {
-    let text = synod_input::toml_spaces(&synod_input::text(bytes)?);
+    let text = synod_input::text(bytes)?;
     // The parser's full message quotes the line, which may hold a key.
     let document = DeTable::parse(&text).map_err(|error| {
         let line = line_at(&text, error.span().map_or(0, |span| span.start));

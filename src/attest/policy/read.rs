@@ -92,7 +92,6 @@ pub(super) fn node_file(text: &str) -> Result<NodePolicy, PolicyRefused> {
 pub(super) fn any_file(text: &str) -> Result<Parsed, PolicyRefused> {
     let text = synod_input::text(text.as_bytes());
     let text = text.map_err(|why| PolicyRefused::Toml(why.to_string()))?;
-    let text = synod_input::toml_spaces(&text);
     let top: Table = text.parse().map_err(|why| syntax(&text, &why))?;
     let entries = top.iter().flat_map(|(key, value)| match value {
         Value::Table(inner) if synod_input::key(key) == HEADER => inner.iter().collect(),
@@ -427,7 +426,6 @@ mod tests {
             ("min_evaluation_number = 1.000", "float"),
             ("max_age_s = -1", "not a duration"),
             ("max_age_s = '1.5s'", "whole number of seconds"),
-            ("max_age_s = '1.000'", "separator"),
             ("app_ids = [\n  '00',\n]", "app_ids: \"00\" is not 20 bytes"),
             ("[[measurements]]", "mrtd is missing"),
             (below.as_str(), "move it above"),

@@ -91,18 +91,8 @@ pub(super) fn per_node() -> Vec<String> {
 
 /// Returns the variables that the file passes on to the node.
 pub(super) fn check(text: &str) -> anyhow::Result<BTreeSet<String>> {
-    let checked = parse(text).and_then(|(service, volumes)| service.check(&volumes));
-    checked.map_err(|why| with_unusual_space(text, why))
-}
-
-/// The file is measured, so its spaces cannot be replaced. One of them is the likely cause of any error.
-fn with_unusual_space(text: &str, why: anyhow::Error) -> anyhow::Error {
-    match synod_input::line_with_unusual_space(text) {
-        Some(line) => anyhow::anyhow!(
-            "line {line} contains a no-break or invisible space, so replace it with an ordinary one: {why:#}"
-        ),
-        None => why,
-    }
+    let (service, volumes) = parse(text)?;
+    service.check(&volumes)
 }
 
 /// Runs the node's own validation on the environment that the file gives it, and returns warnings.

@@ -629,14 +629,12 @@ fn the_content_decides_the_format_before_the_file_name() {
 }
 
 #[test]
-fn a_tab_or_a_no_break_space_is_named_with_its_line() {
+fn a_tab_is_named_with_its_line() {
     let text = filled();
     let line = 1 + text.lines().position(|it| it == "  synod:").unwrap();
-    for indent in ["\t", "\u{a0}\u{a0}"] {
-        let typed = text.replace("\n  synod:", &format!("\n{indent}synod:"));
-        let why = docker::check_startup(&typed).unwrap_err().to_string();
-        assert!(why.starts_with(&format!("line {line} ")), "{why}");
-    }
+    let typed = text.replace("\n  synod:", "\n\tsynod:");
+    let why = docker::check_startup(&typed).unwrap_err().to_string();
+    assert!(why.starts_with(&format!("line {line} ")), "{why}");
 }
 
 #[test]

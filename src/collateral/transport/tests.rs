@@ -9,6 +9,7 @@ use rcgen::{BasicConstraints, CertificateParams, IsCa, Issuer, KeyPair};
 use rustls::pki_types::{CertificateDer, PrivatePkcs8KeyDer};
 use std::sync::Mutex;
 use tokio::net::{TcpListener, UnixListener};
+use tokio::task::JoinSet;
 
 fn server(place: Place) -> Server {
     match place {
@@ -115,8 +116,8 @@ async fn the_longest_answer_is_read_and_one_byte_more_is_not() {
 #[tokio::test]
 async fn oversized_headers_are_refused() {
     // hyper checks its limit only between reads, so the header must be far larger.
-    let why = lied_to(ok(&[("X", &"y".repeat(8 * HEAD_MAX))], b"")).await;
-    assert!(matches!(why, CollateralError::Malformed { .. }), "{why}");
+    let why = lied_to(ok(&[("X", &"y".repeat(2 << 20))], b"")).await;
+    assert!(matches!(why, CollateralError::Unreachable { .. }), "{why}");
 }
 
 #[tokio::test]
@@ -139,7 +140,7 @@ async fn truncated_or_invalid_http_is_an_error() {
     ] {
         let why = lied_to(Reply::Bytes(other.into())).await;
         assert!(
-            matches!(why, CollateralError::Malformed { .. }),
+            matches!(why, CollateralError::Unreachable { .. }),
             "{other:?}: {why}"
         );
     }
@@ -259,11 +260,9 @@ impl Tls {
     }
 
     fn trusting(&self) -> Transport {
-        Transport::trusting(&self.server(), || {
-            let mut roots = RootCertStore::empty();
-            roots.add(self.root.clone()).unwrap();
-            roots
-        })
+        let mut roots = RootCertStore::empty();
+        roots.add(self.root.clone()).unwrap();
+        Transport::new(Way::Http(self.server()), roots)
     }
 }
 

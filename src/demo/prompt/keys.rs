@@ -9,14 +9,12 @@ use rustyline::config::Configurer;
 use rustyline::error::ReadlineError;
 use rustyline::history::MemHistory;
 use rustyline::{Config, Editor, ExternalPrinter};
-use std::io::{self, BufRead, Cursor, IsTerminal, Read, Write};
+use std::io::{self, BufRead, IsTerminal, Read, Write};
 use std::sync::mpsc::{Receiver as Asked, SyncSender, sync_channel};
 use tokio::sync::mpsc;
 
 /// Lines that arrow-up brings back.
 const HISTORY_LEN_MAX: usize = 500;
-/// Longest UTF-16 script, in bytes. It is read whole before it is decoded.
-const SCRIPT_LEN_MAX: u64 = 1 << 20;
 
 /// What came.
 #[derive(Debug, PartialEq, Eq)]
@@ -145,20 +143,7 @@ fn edit(mut editor: LineEditor, asked: &Asked<String>, typed_to: &mpsc::Sender<T
 }
 
 fn follow(shown: bool, asked: &Asked<String>, typed_to: &mpsc::Sender<Typed>) {
-    let stdin = std::io::stdin().lock();
-    // Detecting the encoding waits for input, and a terminal must show the prompt first.
-    let input = match stdin.is_terminal() {
-        true => Ok(Box::new(stdin) as Box<dyn BufRead>),
-        false => as_utf8(stdin),
-    };
-    let mut stdin = match input {
-        Ok(input) => input,
-        Err(why) => {
-            // The receiver is gone only if the prompt has ended.
-            let _ = typed_to.blocking_send(Typed::Broken(why.to_string()));
-            return;
-        }
-    };
+    let mut stdin = std::io::stdin().lock();
     while let Ok(prompt) = asked.recv() {
         if shown {
             let mut out = std::io::stdout().lock();
@@ -171,22 +156,6 @@ fn follow(shown: bool, asked: &Asked<String>, typed_to: &mpsc::Sender<Typed>) {
             return;
         }
     }
-}
-
-/// Decodes input that starts with a UTF-16 byte order mark, as Windows PowerShell writes it. Other input is streamed.
-fn as_utf8<'a>(mut input: impl BufRead + 'a) -> io::Result<Box<dyn BufRead + 'a>> {
-    // A read error is left for `line`, which retries or reports it.
-    if !matches!(input.fill_buf(), Ok([0xff, 0xfe, ..] | [0xfe, 0xff, ..])) {
-        return Ok(Box::new(input));
-    }
-    let mut bytes = Vec::new();
-    if input.take(SCRIPT_LEN_MAX + 1).read_to_end(&mut bytes)? as u64 > SCRIPT_LEN_MAX {
-        return Err(io::Error::other(format!(
-            "UTF-16 input is limited to {SCRIPT_LEN_MAX} bytes; save the file as UTF-8"
-        )));
-    }
-    let text = synod_input::text(&bytes).map_err(io::Error::other)?;
-    Ok(Box::new(Cursor::new(text)))
 }
 
 /// One line, of which no more is kept than a command may have and one byte, so that too much shows.
@@ -212,7 +181,7 @@ mod tests {
 
     fn all(text: &[u8]) -> Vec<Typed> {
         // a buffer smaller than any line: every line comes in pieces
-        let mut input = as_utf8(BufReader::with_capacity(3, text)).unwrap();
+        let mut input = BufReader::with_capacity(3, text);
         let mut typed = Vec::new();
         while typed.last() != Some(&Typed::End) {
             typed.push(line(&mut input));
@@ -230,13 +199,6 @@ mod tests {
         );
         assert_eq!(all(b"help\r\n"), [one("help\r"), Typed::End]);
         assert_eq!(all(b"\xff\n"), [one("\u{fffd}"), Typed::End]);
-    }
-
-    #[test]
-    fn a_utf16_script_yields_the_same_lines() {
-        let units = "\u{feff}status\r\nsell 2 1 for Grüße\r\n".encode_utf16();
-        let bytes: Vec<u8> = units.flat_map(u16::to_le_bytes).collect();
-        assert_eq!(all(&bytes), all("status\nsell 2 1 for Grüße\n".as_bytes()));
     }
 
     #[test]

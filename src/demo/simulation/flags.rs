@@ -12,7 +12,6 @@ pub(crate) const NEXT_FAULT: &str = "\n       ";
 pub fn up_to(max: u64, text: &str) -> Result<u64, String> {
     match synod_input::integer(text) {
         Ok(number) if (1..=max).contains(&number) => Ok(number),
-        Err(why @ synod_input::Error::Separator) => Err(why.to_string()),
         _ => Err(format!("must be a whole number from 1 to {max}")),
     }
 }

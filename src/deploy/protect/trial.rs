@@ -3,7 +3,7 @@
 //! It runs the file that `protect` would write, with this machine's sockets and ports. The nodes listen only on
 //! loopback, so it relays their ports to the copy's own Docker network.
 
-use super::{Options, audit, image, parse_input, read_text, whole};
+use super::{Options, audit, image, read_text, whole};
 use crate::Published;
 use anyhow::{Context, Result, ensure};
 use std::fs::{self, File};
@@ -40,7 +40,8 @@ pub fn run(options: &Options) -> Result<()> {
         agent.display()
     );
     fs::create_dir_all(&work)?;
-    let (file, place) = parse_input(options, &read_text("FILE", &options.file)?)?;
+    let place = options.file.to_string();
+    let file = Yaml::parse(&read_text("FILE", &options.file)?).context(place.clone())?;
     let folder = input.with_file_name("");
     let name = file
         .get("name")

@@ -137,7 +137,6 @@ fn table(source: &str, inline: bool) -> Result<Table, Problem> {
         let remedy = "pass --config the path of a TOML file, or TOML text with a line break";
         (format!("cannot read the file: {why}"), remedy.to_owned())
     })?;
-    let text = synod_input::toml_spaces(&text);
     text.parse().map_err(|why| syntax(&text, &why))
 }
 

@@ -19,7 +19,6 @@ pub(super) fn has_own_key(text: &str) -> bool {
 
 pub(super) fn file(text: &str) -> Result<Releases, String> {
     let text = synod_input::text(text.as_bytes()).map_err(|why| why.to_string())?;
-    let text = synod_input::toml_spaces(&text);
     let top: Table = text.parse().map_err(|why: toml::de::Error| {
         let before = why.span().and_then(|span| text.get(..span.start));
         let line = before.unwrap_or_default().matches('\n').count() + 1;

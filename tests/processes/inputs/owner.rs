@@ -91,9 +91,9 @@ async fn keystores_and_password_files_open_in_every_encoding() -> Result<()> {
         expect(&world, &pay, 0, ACCOUNT).await?;
     }
 
-    // the byte order mark was part of the password when this key was encrypted
+    // This key's password starts with a byte order mark. Only the first mark of a file is removed.
     let with_bom = keystore(ENCRYPTED_WITH_BOM).to_string();
-    save(home, with_bom, format!("\u{feff}{PASSWORD}\n"))?;
+    save(home, with_bom, format!("\u{feff}\u{feff}{PASSWORD}\n"))?;
     expect(&world, &pay, 0, ACCOUNT).await?;
 
     for wrong in [

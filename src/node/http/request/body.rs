@@ -88,7 +88,10 @@ impl<'a> Field<'a> {
     }
 
     pub(crate) fn integer(self) -> Result<u64, String> {
-        synod_input::integer(&self.text()).map_err(|why| self.invalid(why))
+        // JSON does not tell 2.0 from 2.
+        let plain = synod_input::without_exponent(&format!("{}e0", self.raw.get()));
+        synod_input::integer(&plain.map_or_else(|| self.text(), Cow::Owned))
+            .map_err(|why| self.invalid(why))
     }
 
     pub(crate) fn boolean(self) -> Result<bool, String> {

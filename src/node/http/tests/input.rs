@@ -107,7 +107,7 @@ async fn misspelt_or_ambiguous_input_is_rejected_with_its_cause() {
         ),
         ("/increment", r#"{"cuont":1}"#, r#"did you mean "count""#),
         ("/increment", r#"{"count":1,"Count":2}"#, "more than once"),
-        ("/increment", r#"{"count":"1,000"}"#, "separator"),
+        ("/increment", r#"{"count":"1,000"}"#, "whole number"),
         ("/increment", r#"{"count":null}"#, "whole number"),
         ("/increment?forwrad=1", "", r#"did you mean "forward""#),
         ("/leave", r#"{"refunds":true}"#, r#"did you mean "refund""#),
