@@ -155,7 +155,7 @@ impl Cluster {
     }
 
     async fn at_level_1(configure: impl Fn(&mut Settings)) -> Self {
-        let world = World::born().await;
+        let world = World::born_at(synod_log::FeatureLevel::V1).await;
         let start = |token: u64| {
             let mut settings = Settings::new(CLUSTER, Token(token));
             (settings.request_timeout, settings.stall_timeout) = (PATIENCE, PATIENCE);

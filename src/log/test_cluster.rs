@@ -124,7 +124,7 @@ impl<A: App> World<A> {
 
     /// Three nodes that are members and know of no election.
     pub async fn new() -> Self {
-        Self::new_at(FeatureLevel::V1).await
+        Self::new_at(FeatureLevel::LATEST).await
     }
 
     /// As [`Self::new`], for a cluster that will bootstrap at this feature level.
@@ -153,13 +153,13 @@ impl<A: App> World<A> {
             seated: (1..=3).map(Token).collect(),
             block: 1,
             snapshot_after: SNAPSHOT_AFTER,
-            initial_level: FeatureLevel::V1,
+            initial_level: FeatureLevel::LATEST,
         }
     }
 
     /// A bootstrapped log with Genesis, TermStart and Members, led by node 1.
     pub async fn born() -> Self {
-        Self::born_at(FeatureLevel::V1).await
+        Self::born_at(FeatureLevel::LATEST).await
     }
 
     /// As [`Self::born`], at this feature level.

@@ -164,7 +164,6 @@ mod tests {
     #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
     async fn an_unapplied_entry_gives_the_leaders_root_and_changes_no_state() {
         let mut world = World::born().await;
-        world.raise().await;
         world.count(2).await;
         world.agree(2).await;
         let before = world.engine(3).root();
@@ -191,7 +190,6 @@ mod tests {
     #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
     async fn a_root_before_the_snapshot_is_proved_and_edited_leaves_give_none() {
         let mut world = World::born().await;
-        world.raise().await;
         world.count(1).await;
         let (size, root) = world.engine(1).root();
         world.grow(600).await;

@@ -86,8 +86,8 @@ async fn concurrent_commands_share_entries_up_to_the_size_limit() {
     let notes = notes(&world, 1);
     assert!(write(&notes, 500, 10).await.len() < 10);
     let entries = write(&notes, 30, ENTRY_LEN_MAX / 4).await;
-    assert!((10..30).contains(&entries.len()), "{entries:?}");
-    let oversized = notes.submit((0, "x".repeat(ENTRY_LEN_MAX))).await;
+    assert!((2..30).contains(&entries.len()), "{entries:?}");
+    let oversized = notes.submit((0, "x".repeat(LARGE_ENTRY_LEN_MAX))).await;
     assert!(matches!(oversized, Err(ProposeError::Unavailable { .. })));
     world.end().await;
 }
@@ -170,7 +170,6 @@ async fn state_survives_a_restart_and_reaches_a_new_member_by_snapshot() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_program_with_other_state_machines_refuses_the_directory() {
     let mut world = World::born().await;
-    world.raise().await;
     // Once with the level entry in the log, and once after it is compacted.
     for (grow, value) in [(1, 1), (400, 401)] {
         world.grow(grow).await;

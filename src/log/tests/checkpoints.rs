@@ -18,7 +18,6 @@ async fn raised() -> World {
     let mut world = World::new().await;
     world.snapshot_after = 8 << 20;
     world.bear().await;
-    world.raise().await;
     world
 }
 
@@ -75,7 +74,7 @@ async fn a_skipped_signer_is_made_up_for_by_another_voter() {
 
 #[tokio::test]
 async fn every_node_collects_the_same_checkpoint_from_level_2_on() {
-    let world = World::born().await;
+    let world = World::born_at(crate::FeatureLevel::V1).await;
     let early = world.engine(1).checkpoint(0, PATIENCE).await;
     assert_eq!(early, Err(CheckpointError::Level));
     assert!(!signs(world.engine(1), world.engine(1).root().0).await);
@@ -128,7 +127,6 @@ async fn a_single_write_is_signed_without_a_heartbeat() {
         world.enter(token, Node { dir, fence, engine });
     }
     world.bear().await;
-    world.raise().await;
     for at in 1..=3 {
         world.count(1).await;
         assert_eq!(signers(&*newest(&world, at).await).len(), 2);

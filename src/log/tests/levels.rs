@@ -92,6 +92,7 @@ async fn join(world: &mut World, program: Application) {
 /// Nodes with these highest levels, before any election.
 async fn founders(highest: [FeatureLevel; 3]) -> World {
     let mut world = World::asleep();
+    world.initial_level = V1;
     for (token, highest) in (1..).zip(highest) {
         start(&mut world, token, TempDir::new().unwrap(), program(highest)).await;
     }

@@ -80,19 +80,9 @@ fn watch_window(world: &World) -> Arc<AtomicUsize> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_distant_follower_gets_concurrent_appends_only_from_level_2_on() {
+async fn a_distant_follower_gets_concurrent_appends() {
     let world = distant().await;
     let most = watch_window(&world);
-    let proposals = (0..10).map(|turn| {
-        let world = &world;
-        async move {
-            tokio::time::sleep(Duration::from_millis(10) * turn).await;
-            world.count(1).await;
-        }
-    });
-    join_all(proposals).await;
-    assert_eq!(most.load(SeqCst), 1);
-    world.raise().await;
     let writes = submit_until(world.engine(1).handle(), |_| most.load(SeqCst) >= 4).await;
     check(&world, &join_all(writes).await).await;
     world.end().await;
@@ -101,7 +91,6 @@ async fn a_distant_follower_gets_concurrent_appends_only_from_level_2_on() {
 #[tokio::test(flavor = "multi_thread")]
 async fn writes_keep_their_order_when_appends_overtake_each_other_and_replies_are_lost() {
     let world = distant().await;
-    world.raise().await;
     let per_byte = Duration::from_micros(50);
     *world.links.narrow.lock().unwrap() = [(2, per_byte), (3, per_byte)].into();
     let (conflicts, replies) = (Arc::new(AtomicUsize::new(0)), Arc::new(AtomicUsize::new(0)));
@@ -126,7 +115,6 @@ async fn writes_keep_their_order_when_appends_overtake_each_other_and_replies_ar
 #[tokio::test(flavor = "multi_thread")]
 async fn writes_in_flight_get_truthful_answers_when_the_leader_changes() {
     let mut world = distant().await;
-    world.raise().await;
     let (leader, before) = (world.engine(1).clone(), world.engine(1).root().0);
     let is_enough = |_| {
         let status = leader.status();
@@ -152,7 +140,6 @@ async fn writes_in_flight_get_truthful_answers_when_the_leader_changes() {
 #[tokio::test(flavor = "multi_thread")]
 async fn replies_to_appends_in_flight_confirm_no_read_on_a_leader_that_is_cut_off() {
     let world = distant().await;
-    world.raise().await;
     let most = watch_window(&world);
     let writes = submit_until(world.engine(1).handle(), |_| most.load(SeqCst) >= 4).await;
     // The replies to earlier appends still arrive, and commit their entries.
@@ -166,7 +153,6 @@ async fn replies_to_appends_in_flight_confirm_no_read_on_a_leader_that_is_cut_of
 #[tokio::test(flavor = "multi_thread")]
 async fn a_distant_followers_reads_overlap_and_see_every_earlier_write() {
     let world = distant().await;
-    world.raise().await;
     let (most, in_flight) = (Arc::new(AtomicUsize::new(0)), AtomicUsize::new(0));
     let seen = Arc::clone(&most);
     world.tap(move |_, _, request, answer| {
@@ -202,7 +188,6 @@ async fn a_distant_followers_reads_overlap_and_see_every_earlier_write() {
 #[tokio::test(flavor = "multi_thread")]
 async fn no_append_in_flight_commits_before_every_voter_of_a_cold_start_has_answered() {
     let mut world = distant().await;
-    world.raise().await;
     let dir = world.stop(3).await;
     let (leader, before) = (world.engine(1).clone(), world.engine(1).status().appended);
     // A reply of node 3 that is still under way must not count.
@@ -221,7 +206,6 @@ async fn no_append_in_flight_commits_before_every_voter_of_a_cold_start_has_answ
 #[tokio::test(flavor = "multi_thread")]
 async fn a_follower_that_loses_its_disk_while_appends_are_in_flight_is_repaired() {
     let mut world = distant().await;
-    world.raise().await;
     let most = watch_window(&world);
     let writes = submit_until(world.engine(1).handle(), |_| most.load(SeqCst) >= 4).await;
     world.stop(2).await;

@@ -48,7 +48,7 @@ async fn settle(log: &Replica, batches: Vec<Batch>) -> Option<Response> {
 #[test]
 fn an_entry_of_batches_needs_level_2_settles_once_and_proves_each_trade() {
     in_virtual_time(async {
-        let world = World::born().await;
+        let world = World::born_at(synod_log::FeatureLevel::V1).await;
         let leader = world.engine(1).clone();
         let entry = vec![agreed(1..4, 1), agreed(4..9, 1)];
         assert_eq!(settle(&leader, entry.clone()).await, None);

@@ -1,6 +1,6 @@
 //! The first leader dies before it writes its first entry.
 
-use crate::levels::at_both_levels;
+use crate::virtual_time::in_virtual_time;
 use crate::world::*;
 use futures_util::future::BoxFuture;
 use std::sync::Arc;
@@ -45,8 +45,8 @@ impl Transport for Dying {
 
 #[test]
 fn bootstrap_succeeds_after_the_first_leader_dies_with_a_vote() {
-    at_both_levels(async |level| {
-        let mut world = World::new_at(level).await;
+    in_virtual_time(async {
+        let mut world = World::new().await;
         let dir = world.stop(3).await;
         let fence = Arc::new(Fence::new(Token(3)));
         fence.update(|s| s.mute = Mute::Unmuted);

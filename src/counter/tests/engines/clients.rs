@@ -1,6 +1,6 @@
 //! Concurrent clients share log entries, each gets its own value, and a retry counts once.
 
-use crate::levels::at_both_levels;
+use crate::virtual_time::in_virtual_time;
 use crate::world::*;
 use futures_util::future::join_all;
 use std::collections::BTreeSet;
@@ -25,8 +25,8 @@ fn now(added: Result<Added, ProposeError>) -> Written {
 
 #[test]
 fn concurrent_clients_share_entries_and_get_distinct_values() {
-    at_both_levels(async |level| {
-        let world = World::born_at(level).await;
+    in_virtual_time(async {
+        let world = World::born().await;
         let engine = world.engine(1);
         let (before, flushes) = (engine.read_local(|s| s.log.applied_index), engine.flushes());
         let all = (0..2_000).map(|_| engine.increments().submit_as_leader(Add::ONE, PATIENCE));
@@ -47,8 +47,8 @@ fn concurrent_clients_share_entries_and_get_distinct_values() {
 
 #[test]
 fn an_increment_retried_across_a_failover_counts_once() {
-    at_both_levels(async |level| {
-        let mut world = World::born_at(level).await;
+    in_virtual_time(async {
+        let mut world = World::born().await;
         let first = now(world
             .engine(1)
             .increments()
@@ -118,8 +118,8 @@ fn an_increment_retried_across_a_failover_counts_once() {
 
 #[test]
 fn a_full_queue_refuses_at_once_and_counts_nothing_that_it_refused() {
-    at_both_levels(async |level| {
-        let world = World::born_at(level).await;
+    in_virtual_time(async {
+        let world = World::born().await;
         let engine = world.engine(1);
         world.links.cut.lock().unwrap().extend([2, 3]);
         // The batcher may still take writes from a full queue, so only a refusal shows that it was full.
@@ -146,8 +146,8 @@ fn a_full_queue_refuses_at_once_and_counts_nothing_that_it_refused() {
 
 #[test]
 fn a_compromised_member_cannot_invalidate_a_shared_entry() {
-    at_both_levels(async |level| {
-        let world = World::born_at(level).await;
+    in_virtual_time(async {
+        let world = World::born().await;
         let nothing = Add {
             count: 0,
             key: None,
@@ -179,8 +179,8 @@ fn a_compromised_member_cannot_invalidate_a_shared_entry() {
 
 #[test]
 fn a_leader_that_has_paused_writes_refuses_all_increments() {
-    at_both_levels(async |level| {
-        let world = World::born_at(level).await;
+    in_virtual_time(async {
+        let world = World::born().await;
         let pen = |down| world.nodes[&1].fence.update(|s| s.pen_down = down);
         pen(true);
         for engine in [world.engine(1), world.engine(2)] {
@@ -203,8 +203,8 @@ fn a_leader_that_has_paused_writes_refuses_all_increments() {
 
 #[test]
 fn reads_at_any_member_are_linearizable() {
-    at_both_levels(async |level| {
-        let world = World::born_at(level).await;
+    in_virtual_time(async {
+        let world = World::born().await;
         for value in 1..=100 {
             let at = 1 + value % 3;
             let written = now(world

@@ -1,6 +1,6 @@
 //! What the log does so that a stale disk's forgotten Raft vote does no harm.
 
-use crate::levels::at_both_levels;
+use crate::virtual_time::in_virtual_time;
 use crate::world::*;
 use std::time::Duration;
 use synod_log::{Outcome, Role};
@@ -17,8 +17,8 @@ fn win_without_a_required_voter(world: &mut World) {
 
 #[test]
 fn a_majority_does_not_elect_while_a_required_vote_is_missing() {
-    at_both_levels(async |level| {
-        let mut world = World::born_at(level).await;
+    in_virtual_time(async {
+        let mut world = World::born().await;
         let led = world.engine(1).status().raft_term;
         world.engine(1).resign().await.unwrap();
         let follows = || world.engine(1).status().role == Role::Follower;
@@ -41,8 +41,8 @@ fn a_majority_does_not_elect_while_a_required_vote_is_missing() {
 
 #[test]
 fn a_sitting_raft_leader_commits_nothing_while_a_required_voter_is_missing() {
-    at_both_levels(async |level| {
-        let mut world = World::born_at(level).await;
+    in_virtual_time(async {
+        let mut world = World::born().await;
         let committed = world.engine(1).status().committed;
         win_without_a_required_voter(&mut world);
         let start = start_of(world.term, 1);

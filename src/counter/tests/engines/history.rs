@@ -68,7 +68,7 @@ async fn history(log: &Replica) -> Vec<TradeRecord> {
 #[test]
 fn the_history_survives_the_migration_and_reaches_a_new_member() {
     in_virtual_time(async {
-        let mut world = World::new().await;
+        let mut world = World::new_at(synod_log::FeatureLevel::V1).await;
         world.snapshot_after = 256 << 10;
         world.bear().await;
         let leader = world.engine(1).clone();

@@ -9,7 +9,6 @@ mod changes;
 mod clients;
 mod cold_start;
 mod history;
-mod levels;
 mod membership;
 mod operations;
 mod proofs;
@@ -20,3 +19,6 @@ mod three_engines;
 mod trades;
 mod virtual_time;
 mod world;
+
+/// The name of the snapshot in a log directory.
+const SNAPSHOT_FILE: &str = "snapshot.v3";

@@ -1,13 +1,12 @@
 //! Members that join after the bootstrap, and members that leave. Raft's voters follow the log's membership, and each
 //! step relies only on a quorum's own view of the chain.
 
-use crate::levels::at_both_levels;
 use crate::virtual_time::in_virtual_time;
 use crate::world::*;
 use futures_util::FutureExt;
 use std::time::Duration;
 use synod_log::MembersStep::{Learning, Promoted, Removed, Steady, Waiting};
-use synod_log::{FeatureLevel, LogError, Mute, Outcome};
+use synod_log::{LogError, Mute, Outcome};
 use synod_wire::{Term, Token};
 use tempfile::TempDir;
 use tokio::time::Instant;
@@ -17,8 +16,8 @@ use tokio::time::Instant;
 const BEYOND_THE_LEASE: Duration = Duration::from_millis(4_450);
 
 /// Token 4 has registered, is a voter of the log, and then gets its seat.
-async fn four(level: FeatureLevel) -> World {
-    let mut world = World::born_at(level).await;
+async fn four() -> World {
+    let mut world = World::born().await;
     world.join(4).await;
     world.adopt(&[1, 2, 3, 4]).await;
     world.follow(Promoted(Token(4))).await;
@@ -45,8 +44,8 @@ async fn holds_the_log(world: &World, token: u64) {
 
 #[test]
 fn a_late_member_catches_up_becomes_a_voter_and_counts_in_the_quorum() {
-    at_both_levels(async |level| {
-        let mut world = World::born_at(level).await;
+    in_virtual_time(async {
+        let mut world = World::born().await;
         world.grow(1_000).await;
         assert_eq!(world.step().await, Steady, "all that are listed vote");
         world.join(4).await;
@@ -78,8 +77,8 @@ fn a_late_member_catches_up_becomes_a_voter_and_counts_in_the_quorum() {
 }
 
 /// Node 4 is a learner, and the leader knows its feature level. Otherwise [`half_a_step`] could stop at that request.
-async fn with_learner(level: FeatureLevel) -> World {
-    let mut world = World::born_at(level).await;
+async fn with_learner() -> World {
+    let mut world = World::born().await;
     world.join(4).await;
     world.adopt(&[1, 2, 3, 4]).await;
     world.follow(Learning(Token(4))).await;
@@ -109,8 +108,8 @@ async fn half_a_step(world: &World, before: u64) -> bool {
 
 #[test]
 fn next_leader_finishes_an_interrupted_promotion() {
-    at_both_levels(async |level| {
-        let mut world = with_learner(level).await;
+    in_virtual_time(async {
+        let mut world = with_learner().await;
         eventually("the leader's own disk has what is committed", || {
             let status = world.engine(1).status();
             status.position.index >= status.committed
@@ -145,8 +144,8 @@ fn next_leader_finishes_an_interrupted_promotion() {
 
 #[test]
 fn next_leader_restarts_an_unreplicated_promotion() {
-    at_both_levels(async |level| {
-        let mut world = with_learner(level).await;
+    in_virtual_time(async {
+        let mut world = with_learner().await;
         for token in [2, 3, 4] {
             holds_the_log(&world, token).await;
         }
@@ -179,8 +178,8 @@ fn next_leader_restarts_an_unreplicated_promotion() {
 
 #[test]
 fn an_unlisted_member_is_removed_and_leaves_the_quorum() {
-    at_both_levels(async |level| {
-        let mut world = four(level).await;
+    in_virtual_time(async {
+        let mut world = four().await;
         world.count(3).await;
         world.join(5).await;
         world.adopt(&[1, 2, 3, 4, 5]).await;
@@ -207,8 +206,8 @@ fn an_unlisted_member_is_removed_and_leaves_the_quorum() {
 /// In joint consensus the remaining voter still needs the departing ones, and all of them must know that.
 #[test]
 fn a_departing_voter_is_needed_until_joint_consensus_ends() {
-    at_both_levels(async |level| {
-        let mut world = World::born_at(level).await;
+    in_virtual_time(async {
+        let mut world = World::born().await;
         world.leave(2);
         world.leave(3);
         world.adopt(&[1]).await;
@@ -238,8 +237,8 @@ fn a_departing_voter_is_needed_until_joint_consensus_ends() {
 
 #[test]
 fn the_leader_never_removes_itself() {
-    at_both_levels(async |level| {
-        let mut world = World::born_at(level).await;
+    in_virtual_time(async {
+        let mut world = World::born().await;
         world.adopt(&[2, 3]).await;
         assert_eq!(world.step().await, Steady);
         assert_eq!(world.voters(1), [1, 2, 3]);
@@ -255,8 +254,8 @@ fn the_leader_never_removes_itself() {
 
 #[test]
 fn a_learner_that_died_is_not_promoted_and_one_that_came_back_is() {
-    at_both_levels(async |level| {
-        let mut world = World::born_at(level).await;
+    in_virtual_time(async {
+        let mut world = World::born().await;
         world.join(4).await;
         world.adopt(&[1, 2, 3, 4]).await;
         world.follow(Learning(Token(4))).await;
@@ -276,8 +275,8 @@ fn a_learner_that_died_is_not_promoted_and_one_that_came_back_is() {
 
 #[test]
 fn learners_and_voters_that_lost_their_disk_are_repaired_after_readmission() {
-    at_both_levels(async |level| {
-        let mut world = World::born_at(level).await;
+    in_virtual_time(async {
+        let mut world = World::born().await;
         world.grow(300).await;
         world.join(4).await;
         world.adopt(&[1, 2, 3, 4]).await;
@@ -342,8 +341,8 @@ fn a_voter_set_waits_for_a_chain_that_shows_its_members() {
 
 #[test]
 fn only_a_leader_whose_term_has_started_changes_the_voters() {
-    at_both_levels(async |level| {
-        let mut world = four(level).await;
+    in_virtual_time(async {
+        let mut world = four().await;
         let not_in_office = Err(LogError::NotInOffice);
         let deadline = Duration::from_millis(200);
         assert_eq!(

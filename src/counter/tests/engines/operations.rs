@@ -74,7 +74,6 @@ async fn mixed_batch(world: &World) -> [Operation; 3] {
 fn every_node_proves_each_increment_of_a_batch_and_shows_no_neighbour() {
     in_virtual_time(async {
         let world = World::born().await;
-        world.raise().await;
         let expected = mixed_batch(&world).await;
         world.agree(7).await;
         for log in [1, 2, 3].map(|token| world.engine(token).clone()) {
@@ -119,7 +118,7 @@ fn every_node_proves_each_increment_of_a_batch_and_shows_no_neighbour() {
 #[test]
 fn a_trade_and_a_put_are_recorded_once_and_a_trade_keeps_the_root_of_its_entry() {
     in_virtual_time(async {
-        let world = World::born().await;
+        let world = World::born_at(FeatureLevel::V1).await;
         world.propose(1, settlement(trade(1))).await.unwrap();
         world.raise().await;
         let (log, settle) = (world.engine(1).clone(), settlement(trade(2)));
@@ -170,7 +169,6 @@ fn a_trade_and_a_put_are_recorded_once_and_a_trade_keeps_the_root_of_its_entry()
 fn large_values_have_their_sha256_in_receipts_before_and_after_a_restart() {
     in_virtual_time(async {
         let mut world = World::born().await;
-        world.raise().await;
         let values = [127, 128, 70_000].map(|len| "v".repeat(len));
         let store = world.engine(2).handle::<Kv>();
         for value in values.clone() {
@@ -205,7 +203,7 @@ fn large_values_have_their_sha256_in_receipts_before_and_after_a_restart() {
 #[test]
 fn level_1_stores_no_operations() {
     in_virtual_time(async {
-        let mut world = crate::snapshots::compacted(FeatureLevel::V1).await;
+        let mut world = crate::snapshots::compacted_at(FeatureLevel::V1).await;
         assert!(!has_operation_files(world.stop(3).await.path()));
         world.end().await;
     });
@@ -231,7 +229,6 @@ async fn stored(world: &World, token: u64, value: u64) -> Result<Operation, Oper
 fn old_operations_survive_a_restart_but_not_an_edit_or_a_snapshot_transfer() {
     in_virtual_time(async {
         let mut world = World::born().await;
-        world.raise().await;
         world.grow(OLD).await;
         world.agree(OLD).await;
         let plain = |value| increment(value, 1, IncrementRequest::Anonymous);

@@ -1,7 +1,7 @@
 //! Every node keeps what a receipt needs after compaction: the leaf of each entry, and the membership history.
 
-use crate::levels::at_both_levels;
 use crate::snapshots::{MANY, compacted};
+use crate::virtual_time::in_virtual_time;
 use crate::world::*;
 use std::fs::OpenOptions;
 use std::os::unix::fs::FileExt;
@@ -71,8 +71,8 @@ async fn proves(world: &World, token: u64, first: Hash) {
 
 #[test]
 fn a_member_that_joined_by_snapshot_proves_the_first_entry_and_every_membership() {
-    at_both_levels(async |level| {
-        let mut world = compacted(level).await;
+    in_virtual_time(async {
+        let mut world = compacted().await;
         let first = first_leaf(&world, 1).unwrap();
         world.join(4).await;
         world.adopt(&[1, 2, 3, 4]).await;
@@ -105,8 +105,8 @@ fn a_member_that_joined_by_snapshot_proves_the_first_entry_and_every_membership(
 
 #[test]
 fn wrong_leaves_are_refused_and_backfill_resumes_after_a_restart() {
-    at_both_levels(async |level| {
-        let mut world = compacted(level).await;
+    in_virtual_time(async {
+        let mut world = compacted().await;
         let first = first_leaf(&world, 1).unwrap();
         [1, 2, 3].iter().for_each(|liar| flip(&world, *liar));
         world.join(4).await;

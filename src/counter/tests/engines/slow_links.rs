@@ -1,6 +1,7 @@
 //! Distant members and narrow links, with the default heartbeat and lease.
 
-use crate::levels::{at_both_levels, snapshot_name};
+use crate::SNAPSHOT_FILE;
+use crate::virtual_time::in_virtual_time;
 use crate::world::*;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
@@ -18,8 +19,8 @@ const PER_BYTE: Duration = Duration::from_micros(8);
 
 #[test]
 fn distant_members_bootstrap_write_read_grow_and_fail_over() {
-    at_both_levels(async |level| {
-        let mut world = World::new_at(level).await;
+    in_virtual_time(async {
+        let mut world = World::new().await;
         *world.links.far.lock().unwrap() = ROUND_TRIP;
         world.bear().await;
         world.count(2).await;
@@ -47,8 +48,8 @@ fn distant_members_bootstrap_write_read_grow_and_fail_over() {
 
 #[test]
 fn a_distant_leader_that_is_cut_off_confirms_no_read_while_its_lease_runs() {
-    at_both_levels(async |level| {
-        let world = World::born_at(level).await;
+    in_virtual_time(async {
+        let world = World::born().await;
         *world.links.far.lock().unwrap() = ROUND_TRIP;
         world.count(2).await;
         // Replies to earlier heartbeats are still in flight, and they do arrive.
@@ -60,8 +61,8 @@ fn a_distant_leader_that_is_cut_off_confirms_no_read_while_its_lease_runs() {
 
 #[test]
 fn a_backlog_crosses_a_narrow_link_in_small_requests() {
-    at_both_levels(async |level| {
-        let mut world = World::new_at(level).await;
+    in_virtual_time(async {
+        let mut world = World::new().await;
         world.snapshot_after = 1 << 30;
         world.bear().await;
         let dir = world.stop(3).await;
@@ -85,8 +86,8 @@ fn a_backlog_crosses_a_narrow_link_in_small_requests() {
 
 #[test]
 fn a_snapshot_crosses_a_narrow_link_in_small_chunks_and_resumes_after_a_lost_reply() {
-    at_both_levels(async |level| {
-        let mut world = World::new_at(level).await;
+    in_virtual_time(async {
+        let mut world = World::new().await;
         world.snapshot_after = 1 << 30;
         world.bear().await;
         world.grow(INCREMENTS).await;
@@ -105,7 +106,7 @@ fn a_snapshot_crosses_a_narrow_link_in_small_chunks_and_resumes_after_a_lost_rep
         world.adopt(&[1, 2, 3, 4]).await;
         world.follow(MembersStep::Promoted(Token(4))).await;
         world.agree(INCREMENTS).await;
-        let file = world.nodes[&4].dir.path().join(snapshot_name(level));
+        let file = world.nodes[&4].dir.path().join(SNAPSHOT_FILE);
         let len = usize::try_from(std::fs::metadata(file).unwrap().len()).unwrap();
         let (largest, sent) = (largest.load(Ordering::SeqCst), sent.load(Ordering::SeqCst));
         assert!(len > 150_000, "the snapshot has only {len} bytes");

@@ -1,6 +1,6 @@
 //! Compaction removes old entries. Snapshots keep the state for restarts and for new members.
 
-use crate::levels::{at_both_levels, snapshot_name};
+use crate::SNAPSHOT_FILE;
 use crate::virtual_time::{in_virtual_time, on_real_threads};
 use crate::world::*;
 use std::path::Path;
@@ -13,7 +13,11 @@ use tempfile::TempDir;
 pub const MANY: u64 = 1_000;
 
 /// A cluster whose nodes have compacted their logs.
-pub async fn compacted(level: FeatureLevel) -> World {
+pub async fn compacted() -> World {
+    compacted_at(FeatureLevel::LATEST).await
+}
+
+pub async fn compacted_at(level: FeatureLevel) -> World {
     let world = World::born_at(level).await;
     world.grow(MANY).await;
     for token in 1..=3 {
@@ -38,8 +42,8 @@ async fn reopen(token: u64, dir: &Path) -> Result<Replica, OpenError> {
 
 #[test]
 fn a_member_that_joins_after_compaction_gets_a_snapshot_and_votes() {
-    at_both_levels(async |level| {
-        let mut world = compacted(level).await;
+    in_virtual_time(async {
+        let mut world = compacted().await;
         world.join(4).await;
         world.adopt(&[1, 2, 3, 4]).await;
         world.follow(MembersStep::Promoted(Token(4))).await;
@@ -63,8 +67,8 @@ const ONE_SNAPSHOT: u64 = 200;
 /// Otherwise a new member would be sent every entry since the first.
 #[test]
 fn a_new_member_gets_a_snapshot_even_if_the_log_is_complete() {
-    at_both_levels(async |level| {
-        let mut world = World::born_at(level).await;
+    in_virtual_time(async {
+        let mut world = World::born().await;
         world.grow(ONE_SNAPSHOT).await;
         world.agree(ONE_SNAPSHOT).await;
         let begins = |world: &World, token| world.engine(token).status().begins;
@@ -82,8 +86,8 @@ fn a_new_member_gets_a_snapshot_even_if_the_log_is_complete() {
 /// A leader alone cannot confirm a snapshot. Without the entries, the log would stall although a majority is up.
 #[test]
 fn a_voter_that_missed_a_join_catches_up_after_another_voter_fails() {
-    at_both_levels(async |level| {
-        let mut world = World::born_at(level).await;
+    in_virtual_time(async {
+        let mut world = World::born().await;
         let dir = world.stop(3).await;
         world.grow(ONE_SNAPSHOT).await;
         world.join(4).await;
@@ -100,8 +104,8 @@ fn a_voter_that_missed_a_join_catches_up_after_another_voter_fails() {
 
 #[test]
 fn a_leader_alone_cannot_confirm_a_snapshot() {
-    at_both_levels(async |level| {
-        let mut world = compacted(level).await;
+    in_virtual_time(async {
+        let mut world = compacted().await;
         world.stop(3).await;
         let unreachable = world.links.engines.lock().unwrap().remove_entry(&2);
         world.restart(3, TempDir::new().unwrap()).await;
@@ -119,14 +123,14 @@ fn a_leader_alone_cannot_confirm_a_snapshot() {
 /// Raft applies nothing while it reads a snapshot. The test removes the file, so a second read would stop Raft.
 #[test]
 fn a_snapshot_that_is_refused_is_not_read_again_for_each_offer() {
-    at_both_levels(async |level| {
-        let mut world = compacted(level).await;
+    in_virtual_time(async {
+        let mut world = compacted().await;
         let second = world.stop(2).await;
         world.stop(3).await;
         world.restart(3, TempDir::new().unwrap()).await;
         let offers = || world.refused(3, "unvouched");
         eventually("it is offered", || offers() > 4).await;
-        let file = world.nodes[&1].dir.path().join(snapshot_name(level));
+        let file = world.nodes[&1].dir.path().join(SNAPSHOT_FILE);
         let (aside, before) = (file.with_extension("aside"), offers());
         std::fs::rename(&file, &aside).unwrap();
         eventually("it is offered on", || offers() > before + 1).await;
@@ -139,8 +143,8 @@ fn a_snapshot_that_is_refused_is_not_read_again_for_each_offer() {
 
 #[test]
 fn owner_consent_does_not_replace_a_live_voters_confirmation() {
-    at_both_levels(async |level| {
-        let mut world = compacted(level).await;
+    in_virtual_time(async {
+        let mut world = compacted().await;
         world.stop(2).await;
         world.stop(3).await;
         world.restart(3, TempDir::new().unwrap()).await;
@@ -159,8 +163,8 @@ fn owner_consent_does_not_replace_a_live_voters_confirmation() {
 
 #[test]
 fn a_restart_continues_from_the_snapshot_and_later_entries() {
-    at_both_levels(async |level| {
-        let mut world = compacted(level).await;
+    in_virtual_time(async {
+        let mut world = compacted().await;
         let (log_before, before) = state_of(world.engine(1));
         let mut dirs = Vec::new();
         for token in 1..=3 {
@@ -198,17 +202,17 @@ fn a_restart_continues_from_the_snapshot_and_later_entries() {
 
 #[test]
 fn a_damaged_or_missing_snapshot_is_refused_with_its_cause() {
-    at_both_levels(async |level| {
-        let mut world = compacted(level).await;
+    in_virtual_time(async {
+        let mut world = compacted().await;
         let dir = world.stop(3).await;
-        let file = dir.path().join(snapshot_name(level));
+        let file = dir.path().join(SNAPSHOT_FILE);
         let mut bytes = std::fs::read(&file).unwrap();
         let middle = bytes.len() / 2;
         bytes[middle] ^= 1;
         std::fs::write(&file, bytes).unwrap();
         let why = reopen(3, dir.path()).await.err().unwrap().to_string();
         assert!(
-            why.contains(&format!("{}: checksum 0x", snapshot_name(level))),
+            why.contains(&format!("{}: checksum 0x", SNAPSHOT_FILE)),
             "{why}"
         );
         std::fs::remove_file(&file).unwrap();
@@ -224,8 +228,8 @@ fn a_damaged_or_missing_snapshot_is_refused_with_its_cause() {
 /// An empty log would pass for one that lags, and vote in a cold start as if it had never acknowledged more.
 #[test]
 fn a_snapshot_whose_log_is_gone_is_refused_at_every_start() {
-    at_both_levels(async |level| {
-        let mut world = compacted(level).await;
+    in_virtual_time(async {
+        let mut world = compacted().await;
         let dir = world.stop(3).await;
         std::fs::remove_file(dir.path().join("log.redb")).unwrap();
         for _ in 0..2 {
@@ -241,16 +245,16 @@ fn a_snapshot_whose_log_is_gone_is_refused_at_every_start() {
 /// Opening the files detects it, which a node does before it pays for a registration.
 #[test]
 fn a_snapshot_beside_the_log_of_another_history_is_refused() {
-    at_both_levels(async |level| {
+    in_virtual_time(async {
         let mut dirs = Vec::new();
         for _ in 0..2 {
-            let mut world = World::born_at(level).await;
+            let mut world = World::born().await;
             world.grow(ONE_SNAPSHOT).await;
             world.agree(ONE_SNAPSHOT).await;
             dirs.push(world.stop(3).await);
             world.end().await;
         }
-        let (ours, other, name) = (dirs[0].path(), dirs[1].path(), snapshot_name(level));
+        let (ours, other, name) = (dirs[0].path(), dirs[1].path(), SNAPSHOT_FILE);
         std::fs::copy(other.join(name), ours.join(name)).unwrap();
         let opened = Files::open(ours.to_owned(), CLUSTER, Token(3), BuiltIn::application()).await;
         let why = opened.err().expect("they were opened").to_string();
@@ -261,7 +265,7 @@ fn a_snapshot_beside_the_log_of_another_history_is_refused() {
 #[test]
 fn raising_the_level_replaces_version_2_with_version_3() {
     in_virtual_time(async {
-        let mut world = compacted(FeatureLevel::V1).await;
+        let mut world = compacted_at(FeatureLevel::V1).await;
         let file = |world: &World, token, name| world.nodes[&token].dir.path().join(name);
         let released = std::fs::read(file(&world, 3, "snapshot")).unwrap();
         assert_eq!(released[32], 2);

@@ -1,6 +1,6 @@
 //! A cluster of three: bootstrap, writes, crashes, restarts, and nodes that disagree with the contract.
 
-use crate::levels::at_both_levels;
+use crate::virtual_time::in_virtual_time;
 use crate::world::*;
 use std::time::Duration;
 use synod_counter::AlarmKind;
@@ -10,8 +10,8 @@ use tokio::time::Instant;
 
 #[test]
 fn three_nodes_bootstrap_and_agree_on_a_hundred_increments() {
-    at_both_levels(async |level| {
-        let world = World::born_at(level).await;
+    in_virtual_time(async {
+        let world = World::born().await;
         world.count(100).await;
         world.agree(100).await;
         let (log, state) = state_of(world.engine(2));
@@ -51,8 +51,8 @@ fn three_nodes_bootstrap_and_agree_on_a_hundred_increments() {
 
 #[test]
 fn a_crashed_leader_replays_its_log_and_returns_as_a_follower() {
-    at_both_levels(async |level| {
-        let mut world = World::born_at(level).await;
+    in_virtual_time(async {
+        let mut world = World::born().await;
         world.count(50).await;
         world.agree(50).await; // A node with a shorter log cannot win.
         let dir = world.stop(1).await;
@@ -74,8 +74,8 @@ fn a_crashed_leader_replays_its_log_and_returns_as_a_follower() {
 
 #[test]
 fn a_leader_that_restarts_at_once_leads_again_only_by_a_new_term() {
-    at_both_levels(async |level| {
-        let mut world = World::born_at(level).await;
+    in_virtual_time(async {
+        let mut world = World::born().await;
         world.count(5).await;
         let dir = world.stop(1).await;
         world.restart(1, dir).await;
@@ -94,8 +94,8 @@ fn a_leader_that_restarts_at_once_leads_again_only_by_a_new_term() {
 
 #[test]
 fn a_recovering_node_accepts_appends_and_does_not_vote() {
-    at_both_levels(async |level| {
-        let mut world = World::born_at(level).await;
+    in_virtual_time(async {
+        let mut world = World::born().await;
         let dir = world.stop(2).await;
         world.count(10).await;
         world.restart(2, dir).await;
@@ -127,8 +127,8 @@ fn a_recovering_node_accepts_appends_and_does_not_vote() {
 
 #[test]
 fn requests_from_an_unelected_node_are_refused_and_counted() {
-    at_both_levels(async |level| {
-        let world = World::born_at(level).await;
+    in_virtual_time(async {
+        let world = World::born().await;
         world.count(3).await;
         world.agree(3).await;
         let raft_term = world.engine(2).status().raft_term;
@@ -161,8 +161,8 @@ fn requests_from_an_unelected_node_are_refused_and_counted() {
 
 #[test]
 fn a_deposed_leader_that_cannot_see_the_chain_loses_its_lease() {
-    at_both_levels(async |level| {
-        let mut world = World::born_at(level).await;
+    in_virtual_time(async {
+        let mut world = World::born().await;
         world.count(3).await;
         world.agree(3).await; // with a shorter log nobody wins
         let behind = world.nodes[&1].fence.behind();
@@ -210,8 +210,8 @@ fn a_deposed_leader_that_cannot_see_the_chain_loses_its_lease() {
 
 #[test]
 fn an_older_disk_is_repaired_after_readmission() {
-    at_both_levels(async |level| {
-        let mut world = World::born_at(level).await;
+    in_virtual_time(async {
+        let mut world = World::born().await;
         world.count(40).await;
         world.agree(40).await;
         let dir = world.stop(2).await;
@@ -230,8 +230,8 @@ fn an_older_disk_is_repaired_after_readmission() {
 
 #[test]
 fn a_membership_commits_only_once_a_follower_sees_it_on_the_chain() {
-    at_both_levels(async |level| {
-        let world = World::born_at(level).await;
+    in_virtual_time(async {
+        let world = World::born().await;
         world.agree(0).await; // Or the true membership is refused with the false one.
         let (body, lie) = roster(66);
         let refused = world.engine(1).propose(body, Duration::from_secs(1)).await;
@@ -262,8 +262,8 @@ fn a_membership_commits_only_once_a_follower_sees_it_on_the_chain() {
 
 #[test]
 fn a_second_term_start_of_a_term_is_a_no_op_on_every_node() {
-    at_both_levels(async |level| {
-        let world = World::born_at(level).await;
+    in_virtual_time(async {
+        let world = World::born().await;
         assert_eq!(
             world.propose(1, start_of(1, 2)).await.unwrap().outcome,
             Outcome::TermStarted(false)
@@ -288,8 +288,8 @@ fn a_second_term_start_of_a_term_is_a_no_op_on_every_node() {
 /// Its disk, memory or program is faulty, so nothing that it sends can be trusted.
 #[test]
 fn a_node_whose_root_differs_from_the_majority_stops() {
-    at_both_levels(async |level| {
-        let mut world = World::born_at(level).await;
+    in_virtual_time(async {
+        let mut world = World::born().await;
         world.count(3).await;
         world.agree(3).await;
         let engine = world.engine(1);
@@ -322,8 +322,8 @@ fn a_node_whose_root_differs_from_the_majority_stops() {
 
 #[test]
 fn a_partitioned_leader_never_acknowledges_a_write() {
-    at_both_levels(async |level| {
-        let mut world = World::born_at(level).await;
+    in_virtual_time(async {
+        let mut world = World::born().await;
         world.count(3).await;
         world.agree(3).await; // with a shorter log nobody wins
         world.links.cut.lock().unwrap().insert(1);
@@ -355,8 +355,8 @@ fn a_partitioned_leader_never_acknowledges_a_write() {
 
 #[test]
 fn entries_that_take_longer_than_a_heartbeat_still_reach_a_follower() {
-    at_both_levels(async |level| {
-        let mut world = World::born_at(level).await;
+    in_virtual_time(async {
+        let mut world = World::born().await;
         let dir = world.stop(3).await;
         world.grow(100).await;
         // A heartbeat arrives well within its 37 ms, but the missed entries do not.

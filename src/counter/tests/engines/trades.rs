@@ -1,14 +1,14 @@
 //! Trades in a cluster of three: an agreed trade moves credits once, a forged one moves none, and entries that are
 //! proposed together keep their order.
 
-use crate::levels::at_both_levels;
+use crate::virtual_time::in_virtual_time;
 use crate::world::*;
 use std::time::Duration;
 use synod_counter::{AlarmKind, Command, Counter, Decided, Response};
 use synod_ledger::{Settlement, WrongTrade};
 use synod_log::{
-    Control, ENTRY_LEN_MAX, Entry, FeatureLevel, Mute, Outcome, PROPOSE_LEN_MAX, Payload, Proposal,
-    ProposeError, wall_ms,
+    Control, ENTRY_LEN_MAX, Entry, Mute, Outcome, PROPOSE_LEN_MAX, Payload, Proposal, ProposeError,
+    wall_ms,
 };
 use synod_wire::trade::{Answer, Reply, Side};
 use synod_wire::{Incarnation, Offer, Token, TradeId, Wh};
@@ -50,8 +50,8 @@ fn balances(state: &Counter) -> Vec<(u64, u64)> {
 
 #[test]
 fn an_agreed_trade_moves_credits_once_and_an_invented_one_moves_none_on_any_node() {
-    at_both_levels(async |level| {
-        let world = World::born_at(level).await;
+    in_virtual_time(async {
+        let world = World::born().await;
         let settle = |s| world.propose(1, settlement(s));
         for _ in 0..2 {
             let done = settle(trade(1)).await.unwrap();
@@ -98,8 +98,8 @@ fn an_agreed_trade_moves_credits_once_and_an_invented_one_moves_none_on_any_node
 
 #[test]
 fn accounts_are_the_same_after_a_restart() {
-    at_both_levels(async |level| {
-        let mut world = World::born_at(level).await;
+    in_virtual_time(async {
+        let mut world = World::born().await;
         world.propose(1, settlement(trade(1))).await.unwrap();
         world.agree(0).await;
         let before = world.engine(3).read_local(|s| s.accounts.clone());
@@ -126,11 +126,11 @@ enum Appended {
 /// The entry's fate is unknown. The next leader's ledger holds both signatures too, and writes it again.
 #[test]
 fn a_trade_whose_leader_dies_between_append_and_commit_settles_once_whoever_leads_next() {
-    at_both_levels(async |level| {
+    in_virtual_time(async {
         use Appended::{Alone, Everywhere};
         for (appended, next) in [(Alone, 2), (Alone, 1), (Everywhere, 2)] {
             let settle = settlement(trade(1));
-            let (mut world, dead) = dead_between_append_and_commit(level, appended, &settle).await;
+            let (mut world, dead) = dead_between_append_and_commit(appended, &settle).await;
             if next == 1 {
                 world.restart(1, dead).await;
                 world.nodes[&1].fence.update(|s| s.mute = Mute::Unmuted);
@@ -158,11 +158,10 @@ fn a_trade_whose_leader_dies_between_append_and_commit_settles_once_whoever_lead
 
 /// Nodes 2 and 3 run. Node 1's disk is as a power cut left it, with one uncommitted settlement.
 async fn dead_between_append_and_commit(
-    level: FeatureLevel,
     appended: Appended,
     settle: &Proposal<Command>,
 ) -> (World, TempDir) {
-    let mut world = World::born_at(level).await;
+    let mut world = World::born().await;
     world.agree(0).await;
     let last = world.engine(1).read_local(|s| s.log.applied_index);
     let holds = |world: &World, token, index| world.engine(token).status().position.index == index;
@@ -193,8 +192,8 @@ async fn dead_between_append_and_commit(
 
 #[test]
 fn entries_proposed_together_keep_their_order_and_share_syncs() {
-    at_both_levels(async |level| {
-        let world = World::born_at(level).await;
+    in_virtual_time(async {
+        let world = World::born().await;
         let trades = |from: u64| (from..from + 50).map(|n| settlement(trade(n)));
         let flushes = || world.engine(1).flushes();
         let (begun, before) = (Instant::now(), flushes());
@@ -224,8 +223,8 @@ fn entries_proposed_together_keep_their_order_and_share_syncs() {
 
 #[test]
 fn each_entry_of_a_batch_has_its_own_result() {
-    at_both_levels(async |level| {
-        let world = World::born_at(level).await;
+    in_virtual_time(async {
+        let world = World::born().await;
         let refused = world
             .engine(2)
             .propose_in_order(vec![up(2); 3], PATIENCE)

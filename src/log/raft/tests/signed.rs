@@ -31,7 +31,6 @@ fn show_keys(world: &World, numbers: [u64; 3]) {
 
 async fn cluster() -> World {
     let world = World::born().await;
-    world.raise().await;
     show_keys(&world, [1, 2, 3]);
     world
 }
@@ -315,7 +314,7 @@ async fn a_snapshot_with_a_true_root_and_altered_state_is_refused() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn level_1_sends_no_request_for_signatures_in_the_background() {
-    let world = World::born().await;
+    let world = World::born_at(crate::FeatureLevel::V1).await;
     show_keys(&world, [1, 2, 3]);
     let asked = Arc::new(Mutex::new(0));
     let counter = Arc::clone(&asked);

@@ -65,9 +65,6 @@ async fn write_notes(world: &World, count: u64) {
 async fn begin(world: &mut World, breaks_at: Option<u64>) -> Arc<Mutex<Link>> {
     world.snapshot_after = 1 << 20;
     world.bear().await;
-    if world.initial_level == FeatureLevel::V1 {
-        world.raise().await;
-    }
     write_notes(world, NOTES).await;
     let link = Arc::new(Mutex::new(Link {
         breaks_at,

@@ -204,7 +204,6 @@ async fn an_empty_disk_that_responds_before_its_readmission_is_repaired() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_reply_to_an_append_that_left_before_a_read_does_not_confirm_it() {
     let world = World::born().await;
-    world.raise().await;
     world.agree(0).await;
     let delays = [(2, 300), (3, 600)].map(|(to, us)| (to, Duration::from_micros(us)));
     *world.links.narrow.lock().unwrap() = delays.into();

@@ -7,13 +7,6 @@ use futures_util::{FutureExt as _, stream};
 
 const FOLLOWER: Token = Token(2);
 
-async fn at_level_2() -> World {
-    let world = World::born().await;
-    world.raise().await;
-    *world.links.far.lock().unwrap() = Duration::from_millis(50);
-    world
-}
-
 fn request(out: &Outbound, prev_log_id: Option<LogId>, entries: Vec<LogEntry>) -> AppendRequest {
     AppendRequest {
         vote: out.store.vote().unwrap(),
@@ -33,7 +26,7 @@ async fn repeat_last(out: &Outbound) -> AppendRequest {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_delayed_commit_index_is_sent_only_if_no_entry_follows() {
-    let world = at_level_2().await;
+    let world = World::born().await;
     let out = &*world.engine(1).0.out;
     for (is_delayed, is_followed, expected) in [(false, true, 3), (true, true, 2), (true, false, 2)]
     {
@@ -57,7 +50,7 @@ async fn a_delayed_commit_index_is_sent_only_if_no_entry_follows() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn appends_and_bytes_in_flight_are_bounded() {
-    let world = at_level_2().await;
+    let world = World::born().await;
     let out = &*world.engine(1).0.out;
     world.links.cut.lock().unwrap().insert(FOLLOWER.0);
     // A new pacer allows 8 KiB.
