@@ -101,7 +101,6 @@ impl Files {
         let options = Options {
             segment_bytes: 32 << 10,
             verified_bytes: 32 << 10,
-            ..Options::DEFAULT
         };
         let owner = owner(settings.cluster, settings.token, &application);
         Self::within(&folder, &settings.dir, &owner, options, application)

@@ -18,11 +18,11 @@ pub(crate) mod values;
 
 use serde::Serialize;
 
-/// The version of the log's database file at feature level 1.
+/// The version of the log's database file in release 0.1.0. It is only read.
 pub const LOG_FORMAT: u8 = 4;
-/// Its version from level 2 on. The level and the program's own state machines follow it.
+/// Its version in release 0.2.0, which is only read too. The level and the program's own state machines follow it.
 pub const LOG_FORMAT_WITH_LEVEL: u8 = 5;
-/// Its version once the entries are in segments, from level 3 on. The same fields follow it.
+/// Its current version, whose entries are in segments. The same fields follow it.
 pub const LOG_FORMAT_WITH_SEGMENTS: u8 = 6;
 
 /// Appends the encoding of `value` to `out`.

@@ -38,10 +38,6 @@ use tokio::sync::{Semaphore, watch};
 /// Bytes of entries in one answer to the replication task.
 const CHUNK_BYTES_MAX: usize = 1024 * 1024;
 
-/// The most entries that one step of compaction deletes, and roughly their most bytes.
-const PURGE_LEN_MAX: u64 = 2_048;
-const PURGE_BYTES_MAX: usize = 2 << 20;
-
 /// Disk reads in progress. A hung disk must not use up tokio's blocking threads.
 const READS_MAX: usize = 4;
 
@@ -392,18 +388,6 @@ impl LogStore {
             (s.last, s.last_hash) = (last, hash.unwrap_or(Hash::ZERO));
         }
         self.0.disk.write(WriteOp::Truncate(last)).await
-    }
-
-    /// The end of the first part of `indexes` that one short transaction can delete.
-    pub async fn purge_step(&self, indexes: Range<u64>) -> io::Result<u64> {
-        if self.0.disk.has_segments() {
-            return Ok(indexes.end);
-        }
-        let end = indexes.end.min(indexes.start.saturating_add(PURGE_LEN_MAX));
-        let records = self.fetch(indexes.start, end, PURGE_BYTES_MAX).await?;
-        Ok(fitting(records, PURGE_BYTES_MAX)
-            .last()
-            .map_or(end, |last| last.id.index + 1))
     }
 
     pub async fn purge(&self, upto: LogId) -> io::Result<()> {

@@ -1,5 +1,5 @@
 //! Compacts the log up to the second-newest snapshot, so that a member that lags only a little receives entries instead
-//! of a snapshot. Raft appends nothing during a purge, so below feature level 3 a long one is split into steps.
+//! of a snapshot.
 //!
 //! An erasure compacts up to the newest snapshot, and then rewrites the segments that still hold old entries.
 
@@ -116,8 +116,8 @@ impl Inner {
         let from = purged.max(requested.upto);
         if !is_pending && from < allowed && allowed <= known {
             let snapshot = written.last;
-            match self.purge_step(from, allowed).await {
-                Ok(upto) => (requested.upto, requested.snapshot) = (upto, snapshot),
+            match self.purge(allowed).await {
+                Ok(()) => (requested.upto, requested.snapshot) = (allowed, snapshot),
                 Err(why) => tracing::debug!(%why, "cannot compact the log"),
             }
         }
@@ -147,10 +147,8 @@ impl Inner {
         }
     }
 
-    /// Asks Raft to purge some entries after `from`, at most up to `upto`. Returns the last of them.
-    pub(super) async fn purge_step(&self, from: u64, upto: u64) -> Result<u64, String> {
-        let end = self.out.store.purge_step(from..upto).await;
-        let end = end.map_err(|why| why.to_string())?;
+    /// Asks Raft to purge the entries below `end`.
+    pub(super) async fn purge(&self, end: u64) -> Result<(), String> {
         // The purge needs this entry's chain hash, and damage would stop Raft there.
         let store = self.out.store.clone();
         match self
@@ -166,7 +164,7 @@ impl Inner {
             }
         }
         let purging = self.raft.trigger().purge_log(end - 1).await;
-        purging.map(|()| end).map_err(|why| why.to_string())
+        purging.map_err(|why| why.to_string())
     }
 
     /// Prepares the leader for a new member. If the log is still complete, its first entries are purged, so that the
@@ -199,7 +197,7 @@ impl Inner {
         let waiting = self.raft.wait(Some(deadline));
         let what = "compacting up to the newest snapshot that all voters have reached";
         let purged = match waiting.metrics(may_purge, what).await {
-            Ok(_) => self.purge_step(0, log_index(Some(last))).await,
+            Ok(_) => self.purge(log_index(Some(last))).await,
             Err(why) => Err(why.to_string()),
         };
         if let Err(why) = purged {

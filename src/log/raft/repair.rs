@@ -144,7 +144,7 @@ impl Log {
                 }))
             })
             .await
-            && let Err(why) = self.0.purge_step(0, upto.index + 1).await
+            && let Err(why) = self.0.purge(upto.index + 1).await
         {
             tracing::debug!(%why, "cannot purge the damaged entries");
         }

@@ -1,5 +1,5 @@
 //! The log's files. One writer thread stores all queued appends with one sync (group commit). The entries are in
-//! segments, or below feature level 3 in a table of the database. See `docs/design/log.md`.
+//! segments, and a database is their manifest. See `docs/design/log.md`.
 
 mod kept;
 mod log_dir;
@@ -25,12 +25,12 @@ use crate::histogram::Timings;
 use crate::util::{lock, to_usize};
 use log_dir::LogDir;
 use redb::TableDefinition;
+use segments::Segments;
 use std::io;
 use std::path::Path;
 use std::sync::mpsc::{SyncSender, TrySendError, sync_channel};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
-use store::{Reader, Store};
 use synod_wire::{ClusterId, Hash, Token};
 use tokio::sync::oneshot;
 use writer::{Thread, Writer};
@@ -41,10 +41,13 @@ pub(crate) use salvage::Salvage;
 pub(crate) use segment::{DamagedSegment, Gap, purge_point};
 pub(crate) use segment_log::{GappedLog, Replacement};
 #[cfg(test)]
-pub(crate) use table::journal::tests::written as released_journal;
+pub(crate) use table::fixture::rewrite_as_table;
 
+/// The entries in log formats 4 and 5. It is empty in a manifest.
 const LOG: TableDefinition<u64, &[u8]> = TableDefinition::new("log");
 const META: TableDefinition<&str, &[u8]> = TableDefinition::new("meta");
+/// The rows of the segments, by number.
+const SEGMENTS: TableDefinition<u64, &[u8]> = TableDefinition::new("segments");
 /// The database. Every release looks for this name, and refuses a format that it does not know.
 pub const FILE: &str = "log.redb";
 /// The most queued operations. Beyond that, Raft's task waits for the disk.
@@ -69,11 +72,9 @@ impl Owner {
     }
 }
 
-/// Tests change these to reach segments, and their ends, with few entries.
+/// Tests change these to reach the end of a segment with few entries.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Options {
-    /// The entries move into segments once this level is committed.
-    pub segments_from: FeatureLevel,
     /// A segment of this size takes no further write.
     pub segment_bytes: u64,
     /// A start verifies the newest segments until it has read this much. Replay verifies the older entries after the
@@ -83,7 +84,6 @@ pub(crate) struct Options {
 
 impl Options {
     pub(crate) const DEFAULT: Self = Self {
-        segments_from: FeatureLevel::V3,
         segment_bytes: 32 << 20,
         verified_bytes: 32 << 20,
     };
@@ -130,7 +130,8 @@ pub struct Disk {
     pub space: Arc<DiskSpace>,
     pub timings: Arc<Mutex<Timings>>,
     dir: Arc<LogDir>,
-    reader: Arc<Reader>,
+    /// What the writer has made durable.
+    segments: Arc<Mutex<Segments>>,
     orders: SyncSender<(WriteOp, Flushed)>,
     /// The commit index, shared with the writer.
     committed: Arc<Mutex<Option<LogId>>>,
@@ -160,12 +161,18 @@ impl Disk {
     ) -> Result<(Self, Recovered), OpenError> {
         let path = dir.join(FILE);
         let dir = Arc::new(LogDir::new(folder, dir, owner, options));
-        let (store, found) = damage::named(&path, || Store::open(&dir))?;
+        let log = damage::named(&path, || store::open(&dir))?;
+        let found = Recovered {
+            vote: log.meta.vote,
+            committed: log.meta.committed,
+            purged: log.meta.purged,
+            newest: log.newest,
+        };
         let (orders, queue) = sync_channel(QUEUE_LEN_MAX);
         let committed = Arc::new(Mutex::new(found.committed));
-        let reader = Arc::clone(&store.reader);
+        let segments = Arc::clone(&log.published);
         let writer = Writer {
-            store,
+            log,
             timings: Arc::clone(&dir.timings),
             committed: Arc::clone(&committed),
             durable: Box::new(durable),
@@ -178,7 +185,7 @@ impl Disk {
             timings: Arc::clone(&dir.timings),
             space: Arc::clone(&dir.space),
             dir,
-            reader,
+            segments,
             orders,
             committed,
             _writer: writer,
@@ -220,27 +227,28 @@ impl Disk {
 
     /// Reads the stored records in `start..end`. It stops after more than `bytes_max`.
     pub fn read(&self, start: u64, end: u64, bytes_max: usize) -> io::Result<Vec<Record>> {
-        self.reader.read(start..end, bytes_max)
+        let segments = lock(&self.segments).holding(&(start..end));
+        segments.read(start..end, bytes_max)
     }
 
     pub(super) fn check_files(&self) -> io::Result<()> {
-        scrub::check_files(&self.dir, &self.reader)
+        scrub::check_files(&self.dir, &self.segments)
     }
 
     pub(super) fn read_past_damage(&self, next: (u64, Hash)) -> io::Result<Vec<Record>> {
-        self.reader.segments().read_past_damage(next)
+        self.segments().read_past_damage(next)
     }
 
     pub(super) fn find_damage(
         &self,
         purged: Option<(LogId, Hash)>,
     ) -> io::Result<Vec<DamagedSegment>> {
-        self.reader.segments().find_damage(&self.dir, purged)
+        self.segments().find_damage(&self.dir, purged)
     }
 
-    /// Whether the entries are in segments, where a purge takes the same short time for any number of them.
-    pub fn has_segments(&self) -> bool {
-        self.reader.has_segments()
+    /// Returns a clone, so that a slow read holds no lock.
+    fn segments(&self) -> Segments {
+        lock(&self.segments).clone()
     }
 
     /// Flushes the log, stops the writer and releases the files.

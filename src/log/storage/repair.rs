@@ -58,7 +58,6 @@ impl LogStore {
         let known = &self.0.damage;
         let overlaps = |gap: &Range<u64>| gap.start < indexes.end && indexes.start < gap.end;
         is_damage(why)
-            && self.0.disk.has_segments()
             && !known.what.is_closed()
             && !lock(&known.beyond_repair).iter().any(overlaps)
     }
@@ -94,12 +93,8 @@ impl LogStore {
         self.0.disk.check_files()
     }
 
-    /// Reads all entries. Damage to a table is an error. It blocks.
+    /// Reads all entries. It blocks.
     pub(crate) fn find_damage(&self) -> io::Result<Vec<DamagedSegment>> {
-        let mut next = Some(0).filter(|_| !self.0.disk.has_segments());
-        while let Some(start) = next {
-            next = self.check_entries(start..u64::MAX, super::CHUNK_BYTES_MAX)?;
-        }
         let purged = lock(&self.0.shared).purged;
         self.0.disk.find_damage(purged)
     }

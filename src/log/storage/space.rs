@@ -1,15 +1,13 @@
 //! Handles a full disk. A write that finds no space is retried until it succeeds, so nothing is acknowledged or lost.
 //! Meanwhile the node is read-only and does not lead. Other write errors are not retried.
 
-use super::folder::Page;
 use super::io_errors::{reading, writing};
-use crate::util::lock;
 use redb::{BackendError, Database, StorageBackend};
 use rustix::io::Errno;
 use std::io::{self, ErrorKind};
 use std::ops::Bound;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex};
 use std::time::Duration;
 use tokio::sync::watch;
 
@@ -28,7 +26,6 @@ pub struct DiskSpace {
     full: watch::Sender<Option<String>>,
     /// Whether writes wait for space. While the log opens or closes, they fail instead.
     patient: AtomicBool,
-    expendable: Mutex<Vec<Arc<dyn Page>>>,
 }
 
 impl std::fmt::Debug for DiskSpace {
@@ -38,28 +35,6 @@ impl std::fmt::Debug for DiskSpace {
 }
 
 impl DiskSpace {
-    /// A write that finds the disk full during `work` empties these files before it waits. Also returns whether they
-    /// are intact.
-    pub(super) fn with_expendable<T>(
-        &self,
-        files: Vec<Arc<dyn Page>>,
-        work: impl FnOnce() -> T,
-    ) -> (T, bool) {
-        let count = files.len();
-        *lock(&self.expendable) = files;
-        let result = work();
-        (
-            result,
-            std::mem::take(&mut *lock(&self.expendable)).len() == count,
-        )
-    }
-
-    /// Returns whether there was a file left to empty.
-    fn expend(&self) -> bool {
-        let mut files = lock(&self.expendable);
-        files.pop().map(|file| file.clear()).is_some()
-    }
-
     /// Opens or creates a database whose writes wait for space.
     pub(crate) fn database(
         self: &Arc<Self>,
@@ -104,7 +79,6 @@ impl DiskSpace {
         loop {
             let done = write();
             match &done {
-                Err(why) if is_full(why) && self.expend() => continue,
                 Err(why) if is_full(why) && self.patient.load(Ordering::Acquire) => {
                     self.say(Some(why.to_string()));
                     std::thread::sleep(AGAIN);

@@ -14,7 +14,6 @@ mod pruning;
 mod repair;
 mod whole;
 
-use crate::FeatureLevel;
 use crate::files::Files;
 use crate::snapshot::Snapshots;
 use crate::storage::disk::{Disk, FILE, Options};
@@ -28,16 +27,9 @@ use std::path::Path;
 use std::sync::{Arc, Mutex};
 use synod_wire::Token;
 
-/// Short segments at every level.
-const SEGMENTS: Options = Options {
-    segments_from: FeatureLevel::V1,
+const SHORT_SEGMENTS: Options = Options {
     segment_bytes: 4_096,
     verified_bytes: 32 << 10,
-};
-/// The table, and short segments from level 3 on.
-const TABLE: Options = Options {
-    segments_from: FeatureLevel::V3,
-    ..SEGMENTS
 };
 
 /// One file's bytes.
@@ -170,32 +162,25 @@ struct Platter {
 
 /// All files of one node. Clones are one disk.
 #[derive(Clone, Debug)]
-pub(super) struct Drive(Arc<Mutex<Platter>>, Options);
+pub(super) struct Drive(Arc<Mutex<Platter>>);
 
 impl Default for Drive {
     fn default() -> Self {
-        Self::new(SEGMENTS)
+        Self::of(Vec::new(), Names::new())
     }
 }
 
 impl Drive {
-    fn new(options: Options) -> Self {
-        Self::of(Vec::new(), Names::new(), options)
-    }
-
-    fn of(files: Vec<Bytes>, names: Names, options: Options) -> Self {
-        Self(
-            Arc::new(Mutex::new(Platter {
-                files,
-                flushed: names.clone(),
-                seen: names,
-                cached: Vec::new(),
-                left: None,
-                steps: 0,
-                error_in: None,
-            })),
-            options,
-        )
+    fn of(files: Vec<Bytes>, names: Names) -> Self {
+        Self(Arc::new(Mutex::new(Platter {
+            files,
+            flushed: names.clone(),
+            seen: names,
+            cached: Vec::new(),
+            left: None,
+            steps: 0,
+            error_in: None,
+        })))
     }
 
     /// The power fails after this many writes and syncs.
@@ -228,7 +213,7 @@ impl Drive {
                 naming.apply(&mut names);
             }
         }
-        Self::of(files, names, self.1)
+        Self::of(files, names)
     }
 
     /// The host's copy of a running machine's disk, which has only what is synced.
@@ -236,7 +221,7 @@ impl Drive {
         let platter = lock(&self.0);
         let flushed = platter.files.iter();
         let flushed = flushed.map(|bytes| Bytes::of(bytes.flushed.clone()));
-        Self::of(flushed.collect(), platter.flushed.clone(), self.1)
+        Self::of(flushed.collect(), platter.flushed.clone())
     }
 
     /// The same, with the log of an earlier copy.
@@ -271,7 +256,7 @@ impl Drive {
 
     pub(super) fn log(&self, token: Token) -> Result<LogStore, OpenError> {
         let (folder, dir) = (Arc::new(self.clone()), Path::new("a drive"));
-        LogStore::with(|durable| Disk::within(folder, dir, &owner(token), self.1, durable))
+        LogStore::with(|durable| Disk::within(folder, dir, &owner(token), SHORT_SEGMENTS, durable))
     }
 
     /// Opens the files that a log needs.

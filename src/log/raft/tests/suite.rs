@@ -3,17 +3,17 @@
 mod read_ahead;
 mod transfer;
 
+use crate::OpenError;
 use crate::format::types::LogEntry;
 use crate::raft::apply::Applier;
 use crate::raft::log_store::RaftStore;
 use crate::raft::types::Types;
 use crate::snapshot::Snapshots;
 use crate::storage::LogStore;
-use crate::storage::disk::{Disk, Options, Owner};
+use crate::storage::disk::{Disk, Owner, rewrite_as_table};
 use crate::storage::folder::Directory;
 use crate::tests::world::CLUSTER;
-use crate::tests::{app, append, id, large, normal, open_store as open_table, owner, vote};
-use crate::{FeatureLevel, OpenError};
+use crate::tests::{app, append, id, large, normal, open_store as open, owner, vote};
 use openraft::StorageError;
 use openraft::testing::log::{StoreBuilder, Suite};
 use std::path::Path;
@@ -21,24 +21,12 @@ use std::sync::Arc;
 use synod_wire::{ClusterId, Hash, Token};
 use tempfile::TempDir;
 
-/// A log on segments.
-fn open(dir: &Path) -> LogStore {
-    let options = Options {
-        segments_from: FeatureLevel::V1,
-        ..Options::DEFAULT
-    };
-    let folder = Arc::new(Directory(dir.to_owned()));
-    LogStore::with(|durable| Disk::within(folder, dir, &owner(Token(1)), options, durable)).unwrap()
-}
-
-type Open = fn(&Path) -> LogStore;
-
-struct Fresh(Open);
+struct Fresh;
 
 impl StoreBuilder<Types, RaftStore, Applier, TempDir> for Fresh {
     async fn build(&self) -> Result<(TempDir, RaftStore, Applier), StorageError<Types>> {
         let dir = TempDir::new().unwrap();
-        let store = self.0(dir.path());
+        let store = open(dir.path());
         let snapshots = Arc::new(Snapshots::open(dir.path()));
         let machine = Applier::new(app::application().state, store.clone(), snapshots);
         Ok((dir, RaftStore(store), machine))
@@ -51,10 +39,8 @@ macro_rules! suite {
     ($($name:ident),* $(,)?) => { $(
         #[tokio::test(flavor = "multi_thread")]
         async fn $name() {
-            for open in [open, open_table] {
-                let (_dir, store, machine) = Fresh(open).build().await.unwrap();
-                Theirs::$name(store, machine).await.unwrap();
-            }
+            let (_dir, store, machine) = Fresh.build().await.unwrap();
+            Theirs::$name(store, machine).await.unwrap();
         }
     )* };
 }
@@ -250,11 +236,15 @@ async fn purging_bounds_the_size_of_the_files() {
 /// After a clean close, redb does not verify its own checksums.
 #[tokio::test]
 async fn a_flipped_bit_in_an_entry_is_reported_with_file_offset_and_index() {
-    refuses_one_other_bit(open, "segment.00000001").await;
-    refuses_one_other_bit(open_table, "log.redb").await;
+    refuses_one_other_bit(|_| {}, "segment.00000001").await;
+    refuses_one_other_bit(as_table, "log.redb").await;
 }
 
-async fn refuses_one_other_bit(open: Open, file: &str) {
+fn as_table(dir: &Path) {
+    rewrite_as_table(Arc::new(Directory(dir.to_owned())), 0);
+}
+
+async fn refuses_one_other_bit(convert: fn(&Path), file: &str) {
     let dir = TempDir::new().unwrap();
     let store = open(dir.path());
     let author = |i| if i == 7 { 0xa7 } else { 1 };
@@ -263,6 +253,7 @@ async fn refuses_one_other_bit(open: Open, file: &str) {
         .unwrap();
     store.close().await;
     drop(store);
+    convert(dir.path());
     let path = dir.path().join(file);
     let mut bytes = std::fs::read(&path).unwrap();
     let marks = bytes.windows(20).enumerate();
@@ -287,11 +278,11 @@ async fn refuses_one_other_bit(open: Open, file: &str) {
 /// No chain hash covers the vote, or the first byte of a page, which gives the page's type.
 #[tokio::test]
 async fn a_flipped_bit_in_the_vote_or_a_page_header_is_detected() {
-    believes_no_other_bit(open).await;
-    believes_no_other_bit(open_table).await;
+    believes_no_other_bit(|_| {}).await;
+    believes_no_other_bit(as_table).await;
 }
 
-async fn believes_no_other_bit(open: Open) {
+async fn believes_no_other_bit(convert: fn(&Path)) {
     const PAGE_LEN: usize = 4_096;
     let dir = TempDir::new().unwrap();
     let store = open(dir.path());
@@ -305,6 +296,7 @@ async fn believes_no_other_bit(open: Open) {
     let entries = store.entries(0..u64::MAX).await.unwrap();
     store.close().await;
     drop(store);
+    convert(dir.path());
     let path = dir.path().join("log.redb");
     let whole = std::fs::read(&path).unwrap();
     let marks = whole.windows(8).enumerate();
@@ -439,19 +431,6 @@ async fn an_older_log_format_is_refused_with_its_number() {
     assert!(why.to_string().contains("expected log format 4"), "{why}");
 }
 
-#[tokio::test]
-async fn a_step_of_compaction_is_bounded_in_entries_and_in_bytes() {
-    let dir = TempDir::new().unwrap();
-    let store = open_table(dir.path());
-    let small = (0..3_000).map(|index| up(1, index, 1));
-    let big = (3_000..3_100).map(|index| normal(id(1, index), index, large(60_000)));
-    append(&store, small.chain(big).collect()).await.unwrap();
-    assert_eq!(store.purge_step(0..3_100).await.unwrap(), 2_048);
-    assert_eq!(store.purge_step(10..20).await.unwrap(), 20);
-    let end = store.purge_step(3_000..3_100).await.unwrap();
-    assert!((3_001..3_050).contains(&end), "{end}");
-}
-
 /// The write also has more buffers than one system call takes.
 #[tokio::test]
 async fn segments_are_compacted_in_one_step() {
@@ -462,7 +441,6 @@ async fn segments_are_compacted_in_one_step() {
         .unwrap();
     store.close().await;
     let store = open(dir.path());
-    assert_eq!(store.purge_step(0..3_000).await.unwrap(), 3_000);
     store.purge(id(1, 2_999)).await.unwrap();
     assert_eq!(std::fs::read_dir(dir.path()).unwrap().count(), 1);
 }

@@ -1,7 +1,7 @@
 //! The names of a log's files, and how they are created and removed.
 
-use super::{FILE, LOG, META, Options, Owner, marker};
-use crate::format::LOG_FORMAT;
+use super::marker::{self, StoredLevels};
+use super::{FILE, LOG, META, Options, Owner, SEGMENTS};
 use crate::histogram::Timings;
 use crate::runtime::spawn_background;
 use crate::storage::damage::{self, OpenError};
@@ -175,9 +175,11 @@ impl LogDir {
             let format = meta.get("format")?.map(|v| v.value().to_vec());
             let old = meta.get("owner")?.map(|v| v.value().to_vec());
             if format.is_none() && old.is_none() {
-                meta.insert("format", [LOG_FORMAT].as_slice())?;
+                let format = StoredLevels::default().marker(&self.owner.layout);
+                txn.open_table(SEGMENTS)?;
+                meta.insert("format", format.as_slice())?;
                 meta.insert("owner", self.owner.id().as_slice())?;
-                (vec![LOG_FORMAT], self.owner.id())
+                (format, self.owner.id())
             } else {
                 (format.unwrap_or_default(), old.unwrap_or_default())
             }

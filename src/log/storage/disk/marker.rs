@@ -1,8 +1,9 @@
-//! The format marker of the log file. At feature level 1 it is the one of release 0.1.0. The transaction that stores
-//! a level entry changes it, so an older program refuses the file. Truncating that entry changes it back.
+//! The format marker of the log file: its format, its feature level and the program's own state machines. The level
+//! is recorded before its entry is stored, so a program that does not support it refuses the file. Truncating an entry
+//! that was never committed lowers the level again.
 
 use crate::format::level::FeatureLevel;
-use crate::format::types::{LogId, log_index};
+use crate::format::types::LogId;
 use crate::format::{LOG_FORMAT, LOG_FORMAT_WITH_LEVEL, LOG_FORMAT_WITH_SEGMENTS};
 use crate::storage::damage::OpenError;
 use serde::{Deserialize, Serialize};
@@ -29,12 +30,6 @@ impl StoredLevels {
     pub(super) fn level(&self) -> FeatureLevel {
         let levels = self.entries.values().copied();
         levels.fold(self.floor, Ord::max)
-    }
-
-    /// The level that no truncation can undo.
-    pub(super) fn committed(&self, upto: Option<LogId>) -> FeatureLevel {
-        let entries = self.entries.range(..log_index(upto));
-        entries.map(|(_, level)| *level).fold(self.floor, Ord::max)
     }
 
     pub(super) fn has_entry_up_to(&self, index: u64) -> bool {
@@ -66,14 +61,9 @@ impl StoredLevels {
         self.floor = self.floor.max(level);
     }
 
-    /// `layout` is recorded from level 2 on, where a program's own state machines begin.
-    pub(super) fn marker(&self, entries: Entries, layout: &str) -> Vec<u8> {
-        let format = match entries {
-            Entries::InTable if self.level() == FeatureLevel::V1 => return vec![LOG_FORMAT],
-            Entries::InTable => LOG_FORMAT_WITH_LEVEL,
-            Entries::InSegments => LOG_FORMAT_WITH_SEGMENTS,
-        };
-        [&[format, self.level().get()], layout.as_bytes()].concat()
+    pub(super) fn marker(&self, layout: &str) -> Vec<u8> {
+        let head = [LOG_FORMAT_WITH_SEGMENTS, self.level().get()];
+        [&head, layout.as_bytes()].concat()
     }
 }
 
@@ -103,7 +93,8 @@ pub(super) fn check(
         let why = level.too_high_for(highest);
         return Err(OpenError::Disk { path, why });
     }
-    if recorded == layout.as_bytes() {
+    // A program's own state machines begin at level 2.
+    if level == FeatureLevel::V1 || recorded == layout.as_bytes() {
         return Ok(entries);
     }
     let describe = |layout: &str| match layout {

@@ -1,7 +1,7 @@
 //! What the database holds besides entries and segments, in every format.
 
 use super::META;
-use super::marker::{Entries, StoredLevels};
+use super::marker::StoredLevels;
 use crate::format::extend;
 use crate::format::level::FeatureLevel;
 use crate::format::types::{LogId, Vote, log_index};
@@ -21,7 +21,7 @@ pub(super) struct Meta {
     pub committed: Option<LogId>,
     pub purged: Option<(LogId, Hash)>,
     pub levels: StoredLevels,
-    /// Counts transactions from feature level 2 on.
+    /// Counts transactions. It is 0 in log format 4.
     pub epoch: u64,
 }
 
@@ -37,16 +37,11 @@ impl Meta {
         })
     }
 
-    pub(super) fn write(
-        &self,
-        txn: &WriteTransaction,
-        entries: Entries,
-        layout: &str,
-    ) -> Result<(), redb::Error> {
+    pub(super) fn write(&self, txn: &WriteTransaction, layout: &str) -> Result<(), redb::Error> {
         let has_levels = self.levels.level() > FeatureLevel::V1;
         let mut table = txn.open_table(META)?;
         for (key, value) in [
-            ("format", Some(self.levels.marker(entries, layout))),
+            ("format", Some(self.levels.marker(layout))),
             ("purged", self.purged.map(encode)),
             ("committed", self.committed.map(encode)),
             ("vote", self.vote.map(encode)),

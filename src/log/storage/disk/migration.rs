@@ -1,158 +1,81 @@
-//! Copies a table's entries into segments, in steps between the log's writes. The table stays the log until one rename
-//! replaces its file by the manifest. A crash before that leaves only unlisted files, and the next start begins again.
+//! Copies a table's entries into segments. The table stays the log, unchanged, until one rename replaces its file by
+//! the manifest. A crash before that leaves only unlisted files, and the next start begins again.
 
-use super::WriteOp;
-use super::log_dir::{self, LogDir};
+use super::log_dir::LogDir;
 use super::segment::{HEADER_LEN, Segment, Stamp};
 use super::segment_log::SegmentLog;
 use super::segments::Segments;
-use super::table::{self, TableLog};
-use crate::format::types::{LogId, log_index};
-use crate::storage::folder::Page;
-use crate::storage::space::DiskSpace;
+use super::table::TableLog;
+use crate::format::types::log_index;
 use redb::Error::Corrupted;
 use std::io;
 use std::sync::Arc;
-use std::time::Duration;
-use tokio::time::Instant;
 
-const RETRY: Duration = Duration::from_secs(30);
-const HEADROOM_BYTES_MIN: u64 = 1 << 20;
-const HEADROOM_BYTES_MAX: u64 = 128 << 20;
+/// The epoch of copied records. No manifest has it, so it marks a segment as a copy of the table.
+const COPY_EPOCH: u64 = 0;
+/// Disk space for the manifest, and for the zeros after a small write.
+const HEADROOM_BYTES: u64 = 1 << 20;
 
-pub(super) struct Migration {
-    dir: Arc<LogDir>,
-    /// Their records have epoch 0, which marks them as copies of the table.
-    copied: Segments,
-    failed_at: Option<Instant>,
+/// Returns the new log once it has replaced the table durably.
+pub(super) fn run(dir: &Arc<LogDir>, table: &TableLog) -> Result<SegmentLog, redb::Error> {
+    // This fails if a segment has entries that were appended after a migration. The table is then out of date.
+    let remove_copies = || Segments::default().remove_unlisted(dir, COPY_EPOCH);
+    remove_copies()?;
+    let log = draft(dir, table).inspect_err(|_| {
+        // This gives the disk space back. The next start removes what is left.
+        let _ = remove_copies().and(dir.remove_draft());
+    })?;
+    // The rename deletes the table, which has the only other copy of the entries and of the vote.
+    assert!(
+        log.newest == table.newest,
+        "the copy ends with another entry"
+    );
+    assert!(log.meta.vote == table.meta.vote && log.meta.purged == table.meta.purged);
+    dir.publish_draft()?;
+    tracing::info!("the log has moved into segments");
+    Ok(log)
 }
 
-impl Migration {
-    pub(super) fn new(dir: Arc<LogDir>) -> Self {
-        Self {
-            dir,
-            copied: Segments::default(),
-            failed_at: None,
+/// Writes the segments, and their manifest under the name of a draft.
+fn draft(dir: &Arc<LogDir>, table: &TableLog) -> Result<SegmentLog, redb::Error> {
+    let (first, end) = (
+        table.meta.first(),
+        log_index(table.newest.map(|(id, _)| id)),
+    );
+    let headers = end.saturating_sub(first) * HEADER_LEN as u64;
+    dir.check_space(table.bytes + headers + HEADROOM_BYTES)
+        .map_err(|why| {
+            io::Error::other(format!(
+                "cannot move the log into segments: {why}. Free some space, and start the node again"
+            ))
+        })?;
+    let mut copied = Segments {
+        list: Vec::new(),
+        first,
+    };
+    let mut next = (first, table.meta.first_hash());
+    while next.0 < end {
+        let records = table.read(next.0, dir.options.copy_bytes())?;
+        let head = records.first().filter(|it| it.id.index == next.0);
+        let head = head.ok_or_else(|| Corrupted(format!("entry {} is missing", next.0)))?;
+        head.check(next.1).map_err(Corrupted)?;
+        if !copied.list.last().is_some_and(|it| it.accepts(next)) {
+            let number = copied.list.len() as u64 + 1;
+            let segment = Segment::create(dir, number, next, &dir.space)?;
+            copied.list.push(Arc::new(segment));
         }
-    }
-
-    /// It waits until the level is committed, because truncating the level entry lets the node go back again.
-    pub(super) fn is_due(&self, table: &TableLog) -> bool {
-        table.meta.levels.committed(table.meta.committed) >= self.dir.options.segments_from
-            && self.failed_at.is_none_or(|at| at.elapsed() >= RETRY)
-    }
-
-    /// Call it after every batch of the table. The last step returns the new log, whose manifest is still a draft.
-    pub(super) fn step(&mut self, table: &TableLog, batch: &[WriteOp]) -> Option<SegmentLog> {
-        if !self.is_due(table) {
-            return None;
-        }
-        self.try_step(table, batch).unwrap_or_else(|why| {
-            self.abandon(&why);
-            None
-        })
-    }
-
-    /// As [`TableLog::write`]. It gives up the copy rather than wait for the space that the copy takes.
-    pub(super) fn write(
-        &mut self,
-        table: &mut TableLog,
-        batch: &[WriteOp],
-        committed: Option<LogId>,
-    ) -> Result<bool, redb::Error> {
-        let write = || table.write(batch, committed);
-        let (written, is_intact) = self.dir.space.with_expendable(self.files(), write);
-        if !is_intact {
-            self.abandon(&disk_full());
-        }
-        written
-    }
-
-    fn files(&self) -> Vec<Arc<dyn Page>> {
-        Vec::from_iter(self.copied.list.iter().map(|it| Arc::clone(&it.file)))
-    }
-
-    fn abandon(&mut self, why: &redb::Error) {
-        tracing::warn!(%why, "cannot move the log into segments; writes are slower until a later attempt succeeds");
-        let files = self.files();
-        (self.copied, self.failed_at) = (Segments::default(), Some(Instant::now()));
-        // The next attempt or start removes what is left.
-        if self.copied.remove_unlisted(&self.dir, 0).is_ok() {
-            log_dir::free(files);
-        }
-        let _ = self.dir.remove_draft();
-    }
-
-    fn try_step(
-        &mut self,
-        table: &TableLog,
-        batch: &[WriteOp],
-    ) -> Result<Option<SegmentLog>, redb::Error> {
-        // Each step copies more than the batch has added, so the migration ends under any load.
-        let mut bytes_max = self.dir.options.copy_bytes();
-        for operation in batch {
-            if let WriteOp::Append(records, _) = operation {
-                bytes_max += records.iter().map(|it| it.bytes.len()).sum::<usize>();
-            } else if let WriteOp::Truncate(after) = operation {
-                self.copied.truncate(log_index(*after))?;
-            }
-        }
-        self.copied.purge(table.meta.first());
-        self.copied.remove_unlisted(&self.dir, 0)?;
-        self.check_space(table)?;
-        if !self.copy(table, bytes_max)? {
-            return Ok(None);
-        }
-        // New entries begin a new segment, whose epoch shows that an older `log.redb` is out of date.
-        if let Some(newest) = self.copied.newest_mut() {
-            newest.close_at(newest.indexes().end)?;
-        }
-        let (files, segments) = (self.files(), std::mem::take(&mut self.copied));
-        let (log, is_intact) = self.dir.space.with_expendable(files, || {
-            let (db, _) = self.dir.create_draft()?;
-            SegmentLog::new(Arc::clone(&self.dir), db, table.meta.clone(), segments)
-        });
-        if !is_intact {
-            return Err(disk_full());
-        }
-        let log = log?;
-        if log.newest != table.newest()? {
-            return Err(Corrupted("the copy ends with another entry".to_owned()));
-        }
-        Ok(Some(log))
-    }
-
-    /// The rest of the copy must leave room for new entries, for the rename, and for a start after a crash.
-    fn check_space(&self, table: &TableLog) -> io::Result<()> {
-        let count = log_index(table.last).saturating_sub(table.meta.first());
-        let copied = self.copied.list.iter().map(|it| it.bytes()).sum();
-        let rest = (table.bytes + count * HEADER_LEN as u64).saturating_sub(copied);
-        self.dir
-            .check_space(rest + table.bytes.clamp(HEADROOM_BYTES_MIN, HEADROOM_BYTES_MAX))
-    }
-
-    /// Returns whether the copy is complete.
-    fn copy(&mut self, table: &TableLog, bytes_max: usize) -> Result<bool, redb::Error> {
-        let (list, no_wait) = (&mut self.copied.list, DiskSpace::default());
-        let start = (table.meta.first(), table.meta.first_hash());
-        let next = list.last().map_or(start, |it| it.end());
-        let records = table::read(&table.db, next.0..u64::MAX, bytes_max)?;
-        let Some(first) = records.first() else {
-            return Ok(true);
+        let stamp = Stamp {
+            epoch: COPY_EPOCH,
+            committed: None,
         };
-        first.check(next.1).map_err(Corrupted)?;
-        if !list.last().is_some_and(|it| it.accepts(next)) {
-            let number = list.last().map_or(1, |it| it.number + 1);
-            list.push(Arc::new(Segment::create(
-                &self.dir, number, next, &no_wait,
-            )?));
-        }
-        let segment = self.copied.newest_mut().expect("there is one by now");
-        segment.append(&Vec::from_iter(&records), Stamp::default(), &no_wait)?;
-        Ok(segment.indexes().end == log_index(table.last))
+        let segment = copied.newest_mut().expect("there is one by now");
+        segment.append(&Vec::from_iter(&records), stamp, &dir.space)?;
+        next = segment.end();
     }
-}
-
-fn disk_full() -> redb::Error {
-    io::Error::from(io::ErrorKind::StorageFull).into()
+    // New entries begin a new segment, whose epoch shows that an older `log.redb` is out of date.
+    if let Some(newest) = copied.newest_mut() {
+        newest.close_at(end)?;
+    }
+    let (db, _) = dir.create_draft()?;
+    SegmentLog::new(Arc::clone(dir), db, table.meta.clone(), copied)
 }

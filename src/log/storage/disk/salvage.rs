@@ -6,8 +6,8 @@
 use super::log_dir::{LogDir, is_segment};
 use super::meta::Meta;
 use super::segment::{HEADER_LEN, Span};
-use super::store::Store;
-use super::{FILE, LOG, Options, Owner, WriteOp};
+use super::segment_log::SegmentLog;
+use super::{FILE, LOG, Options, Owner, WriteOp, store};
 use crate::format::level::FeatureLevel;
 use crate::format::record::Record;
 use crate::format::types::{LogEntry, LogId, Payload, Vote, log_index};
@@ -43,7 +43,7 @@ struct Place {
 /// The new log.
 struct Copy {
     dir: Arc<LogDir>,
-    store: Store,
+    log: SegmentLog,
     newest: Option<(LogId, Hash)>,
     batch: Vec<Record>,
     batch_bytes: usize,
@@ -62,7 +62,7 @@ impl Salvage {
     ) -> Result<u64, OpenError> {
         let dir = Arc::new(LogDir::new(folder, path, owner, options));
         let mut copy = Copy {
-            store: Store::open(&dir)?.0,
+            log: store::open(&dir)?,
             dir,
             newest: self.base,
             batch: Vec::new(),
@@ -139,15 +139,11 @@ impl Copy {
     }
 
     fn write(&mut self, operation: WriteOp) -> Result<(), redb::Error> {
-        self.store.write(&[operation], None)?;
-        while self.store.is_migrating() {
-            self.store.maintain(&[], None)?;
-        }
-        Ok(())
+        self.log.write(&[operation], None).map(drop)
     }
 }
 
-/// Reads the vote from the database, and below feature level 3 also the entries.
+/// Reads the vote from the database, and in log formats 4 and 5 also the entries.
 fn copy_table(copy: &mut Copy, name: &str) -> Result<(), redb::Error> {
     let (file, space) = (copy.dir.folder.backend(name)?, Arc::clone(&copy.dir.space));
     let mut written = Ok(());

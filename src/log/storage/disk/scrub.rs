@@ -3,18 +3,20 @@
 use super::FILE;
 use super::log_dir::{LogDir, segment_name};
 use super::meta::Meta;
-use super::store::Reader;
+use super::segments::Segments;
 use crate::storage::damage::{self, damaged};
 use crate::util::lock;
 use redb::backends::InMemoryBackend;
 use redb::{Database, StorageBackend as _};
 use std::io::{self, Read as _};
 use std::panic::catch_unwind;
+use std::sync::Mutex;
 
-pub(super) fn check_files(dir: &LogDir, reader: &Reader) -> io::Result<()> {
+pub(super) fn check_files(dir: &LogDir, segments: &Mutex<Segments>) -> io::Result<()> {
+    let numbers = || Vec::from_iter(lock(segments).list.iter().map(|it| it.number));
     // Only a segment that is listed both before and after must exist in between.
-    let (before, names) = (reader.segment_numbers(), dir.folder.names()?);
-    let mut listed = reader.segment_numbers();
+    let (before, names) = (numbers(), dir.folder.names()?);
+    let mut listed = numbers();
     listed.retain(|number| before.contains(number));
     let mut needed = listed
         .into_iter()
@@ -26,10 +28,7 @@ pub(super) fn check_files(dir: &LogDir, reader: &Reader) -> io::Result<()> {
             "the file is missing".to_owned(),
         ));
     }
-    match reader.has_segments() {
-        true => check_manifest(dir),
-        false => Ok(()),
-    }
+    check_manifest(dir)
 }
 
 /// Opens a copy in memory, because redb caches the pages of the open file, and may change a file that it checks.

@@ -8,19 +8,18 @@ mod repair;
 
 pub(crate) use repair::{GappedLog, Replacement};
 
-use super::WriteOp;
 use super::log_dir::{self, LogDir, segment_name};
-use super::marker::Entries;
 use super::meta::{Meta, unreadable};
 use super::segment::{Row, Segment, Stamp};
 use super::segments::Segments;
+use super::{SEGMENTS, WriteOp};
 use crate::format::extend;
 use crate::format::record::Record;
 use crate::format::types::{LogId, log_index};
 use crate::storage::damage::{self, damaged};
 use crate::storage::space::DiskSpace;
 use crate::util::lock;
-use redb::{Database, ReadableDatabase, ReadableTable, TableDefinition};
+use redb::{Database, ReadableDatabase, ReadableTable};
 use std::collections::BTreeMap;
 use std::io;
 use std::sync::{Arc, Mutex};
@@ -28,8 +27,6 @@ use std::time::Duration;
 use synod_wire::Hash;
 use tokio::time::Instant;
 
-/// The rows of the segments, by number.
-const SEGMENTS: TableDefinition<u64, &[u8]> = TableDefinition::new("segments");
 /// A busy log records its length in the manifest this often. Up to that length, damage never passes for a torn write.
 const MANIFEST_INTERVAL: Duration = Duration::from_secs(1);
 /// A segment that holds purged entries ends at this size, so that the files of a short log stay small.
@@ -295,7 +292,7 @@ impl SegmentLog {
             for number in dropped.keys() {
                 rows.remove(number)?;
             }
-            self.meta.write(txn, Entries::InSegments, &dir.owner.layout)
+            self.meta.write(txn, &dir.owner.layout)
         })?;
         *epoch = self.meta.epoch;
         drop(epoch);

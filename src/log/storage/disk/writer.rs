@@ -1,6 +1,6 @@
 //! The writer thread. It drains its queue, stores the batch, and then completes every operation.
 
-use super::store::Store;
+use super::segment_log::SegmentLog;
 use super::{Flushed, WriteOp};
 use crate::format::types::LogId;
 use crate::histogram::Timings;
@@ -19,7 +19,7 @@ const IDLE: Duration = Duration::from_millis(200);
 
 /// The writer's state. It stops when its queue is dropped.
 pub(super) struct Writer {
-    pub store: Store,
+    pub log: SegmentLog,
     pub timings: Arc<Mutex<Timings>>,
     /// Raft's commit index.
     pub committed: Arc<Mutex<Option<LogId>>>,
@@ -64,8 +64,7 @@ impl Writer {
 
     fn run(mut self, queue: &Receiver<Order>) -> Option<()> {
         loop {
-            let has_work = self.broken.is_none() && self.store.is_migrating();
-            let first = match queue.recv_timeout(if has_work { Duration::ZERO } else { IDLE }) {
+            let first = match queue.recv_timeout(IDLE) {
                 Ok(order) => Some(order),
                 Err(RecvTimeoutError::Timeout) => None,
                 Err(RecvTimeoutError::Disconnected) => return None,
@@ -110,10 +109,10 @@ impl Writer {
             }
         }
         let (committed, began) = (*lock(&self.committed), Instant::now());
-        let written = self.attempt(|store| store.write(&batch, committed));
+        let written = self.attempt(|log| log.write(&batch, committed));
         if written == Ok(true) {
             lock(&self.timings).syncs.record(began.elapsed());
-            (self.durable)(self.store.last());
+            (self.durable)(self.log.last());
         }
         // Durable appends do not wait for an erasure or a repair.
         let mut completions = Vec::from_iter(batch.iter().zip(waiting));
@@ -122,32 +121,34 @@ impl Writer {
         });
         for (operation, done) in completions {
             let result = match operation {
-                WriteOp::Rewrite => self.attempt(|it| it.rewrite(|log| log.erase())),
-                WriteOp::Replace(file) => self.attempt(|it| it.rewrite(|log| log.replace(file))),
+                WriteOp::Rewrite => self.attempt(SegmentLog::erase),
+                WriteOp::Replace(file) => self.attempt(|log| log.replace(file)),
                 _ => written.clone().map(|_| Ok(())),
             };
             done(result.unwrap_or_else(|why| Err(io::Error::other(why))));
         }
         if let Some(done) = closing {
             // After a shutdown, damage to the last write does not pass for a torn write.
-            let stored = self.attempt(|store| store.write(&[], committed));
+            let stored = self.attempt(|log| log.write(&[], committed));
             drop(self);
             done(stored.map(drop).map_err(io::Error::other));
             return None;
         }
-        // The next operation reports a failure.
-        let _ = self.attempt(|store| store.maintain(&batch, committed));
+        if self.log.is_manifest_due() {
+            // The next operation reports a failure.
+            let _ = self.attempt(|log| log.write(&[], committed));
+        }
         Some(self)
     }
 
     fn attempt<T>(
         &mut self,
-        write: impl FnOnce(&mut Store) -> Result<T, redb::Error>,
+        write: impl FnOnce(&mut SegmentLog) -> Result<T, redb::Error>,
     ) -> Result<T, String> {
         if let Some(why) = &self.broken {
             return Err(why.clone());
         }
-        write(&mut self.store).map_err(|why| {
+        write(&mut self.log).map_err(|why| {
             tracing::error!(%why, "cannot write the log; this node has stopped replicating. Restart it with a working disk");
             self.broken.insert(why.to_string()).clone()
         })

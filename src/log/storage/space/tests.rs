@@ -1,13 +1,14 @@
 //! A disk that the test can make full or slow.
 
 use super::*;
-use crate::FeatureLevel;
 use crate::format::types::Vote;
 use crate::storage::LogStore;
-use crate::storage::disk::{Disk, Options, WriteOp};
+use crate::storage::disk::{Disk, Options, WriteOp, rewrite_as_table};
 use crate::storage::folder::{Directory, Folder, Page};
 use crate::tests::alone::{ME, SOON};
 use crate::tests::{app::up, append, id, normal, open_store, owner};
+use crate::util::lock;
+use std::sync::Mutex;
 use std::time::Instant;
 use tempfile::TempDir;
 use tokio::sync::oneshot;
@@ -26,8 +27,8 @@ struct Moods {
     no_inodes: AtomicBool,
     /// The disk is full while this file has more than so many bytes.
     hog: Mutex<Option<(std::path::PathBuf, u64)>>,
-    /// The disk reports no free space, a single time, when this file exists. Writes still succeed.
-    last_file: Mutex<Option<std::path::PathBuf>>,
+    /// The disk reports no free space. Writes still succeed.
+    reports_full: AtomicBool,
     /// Reads wait.
     slow: AtomicBool,
 }
@@ -52,9 +53,7 @@ impl Folder for Moody<Directory> {
     }
 
     fn free_bytes(&self) -> Option<u64> {
-        lock(&self.1.last_file)
-            .take_if(|file| file.exists())
-            .map(|_| 0)
+        self.1.reports_full.load(Ordering::Acquire).then_some(0)
     }
 
     fn rename(&self, from: &str, to: &str) -> io::Result<()> {
@@ -109,12 +108,9 @@ fn moody() -> (TempDir, Arc<dyn Folder>, Arc<Moods>) {
 }
 
 /// A log that waits for disk space, and the controls of its disk.
-fn log(segments_from: FeatureLevel) -> (TempDir, LogStore, Arc<Moods>) {
+fn log() -> (TempDir, LogStore, Arc<Moods>) {
     let (dir, folder, moods) = moody();
-    let options = Options {
-        segments_from,
-        ..Options::DEFAULT
-    };
+    let options = Options::DEFAULT;
     let store = LogStore::with(|it| Disk::within(folder, dir.path(), &owner(ME), options, it));
     let store = store.unwrap();
     store.space().be_patient();
@@ -131,7 +127,7 @@ fn vote() -> Vote {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn overwriting_the_header_also_waits_for_space() {
-    let (_dir, store, moods) = log(FeatureLevel::V1);
+    let (_dir, store, moods) = log();
     moods.full.store(true, Ordering::Release);
     let voter = store.clone();
     let voting = tokio::spawn(async move { voter.save_vote(vote()).await });
@@ -166,7 +162,7 @@ async fn dropping_a_log_that_waits_for_space_releases_its_file() {
 /// The test has one thread, because Raft may have only one free.
 #[tokio::test]
 async fn a_read_from_a_slow_disk_blocks_no_other_task() {
-    let (_dir, store, moods) = log(FeatureLevel::V1);
+    let (_dir, store, moods) = log();
     // More entries than stay in memory.
     let entries = (0..1_100).map(|index| normal(id(1, index), 1, up(1)));
     append(&store, entries.collect()).await.unwrap();
@@ -228,7 +224,7 @@ fn errors_that_waiting_cannot_fix_are_returned_at_once() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_new_segment_and_an_append_wait_for_space_and_a_shutdown_does_not() {
-    let (dir, store, moods) = log(FeatureLevel::V1);
+    let (dir, store, moods) = log();
     for (index, lack) in [(0, &moods.no_inodes), (1, &moods.full)] {
         let before = store.last();
         lack.store(true, Ordering::Release);
@@ -247,84 +243,45 @@ async fn a_new_segment_and_an_append_wait_for_space_and_a_shutdown_does_not() {
 }
 
 #[tokio::test]
-async fn the_log_goes_on_if_an_erasure_or_the_migration_finds_no_space() {
-    for segments_from in [FeatureLevel::V1, FeatureLevel::V3] {
-        let (dir, store, moods) = log(segments_from);
-        append_at(store.clone(), 0).await.unwrap();
-        append_at(store.clone(), 1).await.unwrap();
-        moods.no_inodes.store(true, Ordering::Release);
-        store.record_level(FeatureLevel::V3).await.unwrap();
-        store.purge(id(1, 0)).await.unwrap();
-        assert!(store.rewrite().await.is_err());
-        append_at(store.clone(), 2).await.unwrap();
-        store.close().await;
-        let store = open_store(dir.path());
-        store.rewrite().await.unwrap();
-        assert_eq!(store.entries(0..9).await.unwrap().len(), 2);
-    }
-}
-
-#[tokio::test]
-async fn a_migration_that_fills_the_disk_gives_its_space_back() {
-    // The copy of one entry ends at once, so the manifest finds no space. With more, a write of the table does.
-    for count in [1, 9] {
-        let (dir, folder, moods) = moody();
-        let options = Options {
-            segment_bytes: 16,
-            ..Options::DEFAULT
-        };
-        let store = LogStore::with(|it| Disk::within(folder, dir.path(), &owner(ME), options, it));
-        let (store, copy) = (store.unwrap(), dir.path().join("segment.00000001"));
-        store.space().be_patient();
-        *lock(&moods.hog) = Some((copy.clone(), 0));
-        let entries = (0..count).map(|index| normal(id(1, index), 0, up(1)));
-        append(&store, entries.collect()).await.unwrap();
-        // The writer finds a new commit index to store right after the first step of the migration.
-        let committer = store.clone();
-        let (done, raised) = oneshot::channel();
-        let commit = Box::new(move |result: io::Result<()>| {
-            committer.save_committed(Some(id(1, 0)));
-            drop(committer);
-            drop(done.send(result));
-        });
-        store
-            .0
-            .disk
-            .order(WriteOp::Level(FeatureLevel::V3), commit)
-            .await
-            .unwrap();
-        raised.await.unwrap().unwrap();
-        timeout(SOON, append_at(store.clone(), count))
-            .await
-            .unwrap()
-            .unwrap();
-        assert!(!copy.exists() && !store.0.disk.has_segments());
-        store.close().await;
-        let found = open_store(dir.path()).entries(0..99).await.unwrap();
-        assert_eq!(found.len() as u64, count + 1);
-    }
-}
-
-#[tokio::test]
-async fn a_migration_stops_if_its_headroom_disappears_after_the_first_step() {
-    let (dir, folder, moods) = moody();
-    let options = Options {
-        segment_bytes: 16,
-        ..Options::DEFAULT
-    };
-    let store = LogStore::with(|it| Disk::within(folder, dir.path(), &owner(ME), options, it));
-    let (store, copy) = (store.unwrap(), dir.path().join("segment.00000001"));
-    *lock(&moods.last_file) = Some(copy.clone());
-    let entries = (0..9).map(|index| normal(id(1, index), 0, up(1)));
-    append(&store, entries.collect()).await.unwrap();
-    store.record_level(FeatureLevel::V3).await.unwrap();
-    // A step follows each append, so these would complete the copy.
-    for index in 9..30 {
-        append_at(store.clone(), index).await.unwrap();
-    }
-    assert!(lock(&moods.last_file).is_none());
-    assert!(!copy.exists() && !store.0.disk.has_segments());
+async fn the_log_goes_on_if_an_erasure_finds_no_space() {
+    let (dir, store, moods) = log();
+    append_at(store.clone(), 0).await.unwrap();
+    append_at(store.clone(), 1).await.unwrap();
+    moods.no_inodes.store(true, Ordering::Release);
+    store.purge(id(1, 0)).await.unwrap();
+    assert!(store.rewrite().await.is_err());
+    append_at(store.clone(), 2).await.unwrap();
     store.close().await;
-    let found = open_store(dir.path()).entries(0..99).await.unwrap();
-    assert_eq!(found.len(), 30);
+    let store = open_store(dir.path());
+    store.rewrite().await.unwrap();
+    assert_eq!(store.entries(0..9).await.unwrap().len(), 2);
+}
+
+#[tokio::test]
+async fn a_migration_without_space_leaves_only_the_table() {
+    for is_reported in [true, false] {
+        let (dir, store, moods) = log();
+        let entries = Vec::from_iter((0..9).map(|index| normal(id(1, index), 0, up(1))));
+        append(&store, entries.clone()).await.unwrap();
+        store.close().await;
+        let folder = Arc::new(Moody(Directory(dir.path().to_owned()), Arc::clone(&moods)));
+        rewrite_as_table(folder.clone(), 0);
+        moods.reports_full.store(is_reported, Ordering::Release);
+        *lock(&moods.hog) = Some((dir.path().join("segment.00000001"), 0));
+        let opened = Disk::within(
+            folder.clone(),
+            dir.path(),
+            &owner(ME),
+            Options::DEFAULT,
+            |_| {},
+        );
+        let why = opened.err().unwrap();
+        assert!(matches!(why, crate::OpenError::Disk { .. }), "{why}");
+        assert_eq!(why.to_string().contains("Free some space"), is_reported);
+        assert_eq!(folder.names().unwrap(), ["log.redb"]);
+        assert_eq!(
+            open_store(dir.path()).entries(0..99).await.unwrap(),
+            entries
+        );
+    }
 }

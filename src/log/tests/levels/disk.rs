@@ -1,4 +1,4 @@
-//! The format marker, by which release 0.1.0 decides whether it can open a log file.
+//! The format marker, by which an older release decides whether it can open a log file.
 
 use super::V2;
 use crate::format::types::LogEntry;
@@ -11,8 +11,8 @@ use redb::{Database, ReadableDatabase, TableDefinition};
 use synod_wire::Hash;
 use tempfile::TempDir;
 
-const RELEASED: [u8; 1] = [4];
-const LEVEL_2: [u8; 2] = [5, 2];
+const LEVEL_1: [u8; 2] = [6, 1];
+const LEVEL_2: [u8; 2] = [6, 2];
 
 fn entries() -> Vec<LogEntry> {
     let proposals = [up(1), Proposal::raise(V2), up(1)];
@@ -44,10 +44,10 @@ async fn the_marker_changes_with_the_level_entry_and_returns_when_that_is_trunca
     let keep = async |last| {
         marker_after(&dir, async |it| it.truncate_after(Some(id(1, last))).await).await
     };
-    assert_eq!(add(0..1).await, RELEASED);
+    assert_eq!(add(0..1).await, LEVEL_1);
     assert_eq!(add(1..3).await, LEVEL_2);
     assert_eq!(keep(1).await, LEVEL_2);
-    assert_eq!(keep(0).await, RELEASED);
+    assert_eq!(keep(0).await, LEVEL_1);
     assert_eq!(add(1..3).await, LEVEL_2);
     let compacted = marker_after(&dir, async |it| it.purge(id(1, 1)).await).await;
     assert_eq!(compacted, LEVEL_2);
@@ -56,7 +56,7 @@ async fn the_marker_changes_with_the_level_entry_and_returns_when_that_is_trunca
 
 #[tokio::test]
 async fn a_received_snapshot_brings_its_own_level() {
-    for (level, expected) in [(FeatureLevel::V1, &RELEASED[..]), (V2, &LEVEL_2[..])] {
+    for (level, expected) in [(FeatureLevel::V1, &LEVEL_1[..]), (V2, &LEVEL_2[..])] {
         let install = async |store: &LogStore| {
             // The level entry was never committed: the snapshot comes from a later term.
             append(store, entries()).await?;

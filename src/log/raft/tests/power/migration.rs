@@ -35,7 +35,7 @@ async fn note(log: &Handle<Notes>, number: u64) -> Result<(), Failure> {
 
 /// A disk at level 1.
 async fn before() -> Drive {
-    let drive = Drive::new(super::TABLE);
+    let drive = Drive::default();
     let log = boot(&drive).await.unwrap();
     log.bootstrap(&[ME]).await.unwrap();
     leads(&log).await.unwrap();
@@ -46,6 +46,7 @@ async fn before() -> Drive {
         note(&log, number).await.unwrap();
     }
     log.close().await;
+    crate::storage::disk::rewrite_as_table(Arc::new(drive.clone()), 0);
     drive
 }
 

@@ -1,7 +1,7 @@
-//! The power fails at each write and each sync of a log in either format, and again during the recovery. A model says
+//! The power fails at each write and each sync of a log, and again during the recovery. A model says
 //! which entries a restart must find, and which it may.
 
-use super::{Drive, SEGMENTS, TABLE};
+use super::Drive;
 use crate::format::types::{LogEntry, Vote};
 use crate::storage::LogStore;
 use crate::tests::{append, id, large, normal, vote};
@@ -193,12 +193,10 @@ mod slow {
     #[tokio::test]
     #[ignore = ".ci/run"]
     async fn acknowledged_entries_survive_and_truncated_ones_stay_away_at_any_step() {
-        for options in [SEGMENTS, TABLE] {
-            let empty = Drive::new(options);
-            empty.log(ME).unwrap().close().await;
-            let (step, _) = fail_at_each_step((&empty, &Model::default()), work).await;
-            assert!(step > 50, "{step} writes and syncs");
-        }
+        let empty = Drive::default();
+        empty.log(ME).unwrap().close().await;
+        let (step, _) = fail_at_each_step((&empty, &Model::default()), work).await;
+        assert!(step > 50, "{step} writes and syncs");
     }
 }
 

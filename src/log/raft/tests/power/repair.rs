@@ -3,9 +3,9 @@
 mod in_place;
 
 use super::model::{ME, next, running};
-use super::{Drive, SEGMENTS, TABLE};
+use super::{Drive, SHORT_SEGMENTS};
 use crate::format::types::LogEntry;
-use crate::storage::disk::{FILE, Options};
+use crate::storage::disk::{FILE, rewrite_as_table};
 use crate::storage::folder::Folder;
 use crate::tests::{app::application, append, id, large, normal, owner, vote};
 use crate::util::lock;
@@ -16,8 +16,8 @@ use std::sync::Arc;
 const SECOND: &str = "segment.00000002";
 
 /// Eight entries. The last two have replaced three of an earlier term, which are still in a segment.
-async fn written(options: Options) -> (Drive, Vec<LogEntry>) {
-    let drive = Drive::new(options);
+async fn written() -> (Drive, Vec<LogEntry>) {
+    let drive = Drive::default();
     let store = drive.log(ME).unwrap();
     let add = async |term, count| {
         for _ in 0..count {
@@ -36,7 +36,7 @@ async fn written(options: Options) -> (Drive, Vec<LogEntry>) {
 
 fn open(drive: &Drive) -> Result<Files, OpenError> {
     let (folder, dir): (Arc<dyn Folder>, _) = (Arc::new(drive.clone()), Path::new("a drive"));
-    Files::within(&folder, dir, &owner(ME), drive.1, application())
+    Files::within(&folder, dir, &owner(ME), SHORT_SEGMENTS, application())
 }
 
 fn start(drive: &Drive) -> Result<(), OpenError> {
@@ -61,7 +61,7 @@ fn flip(drive: &Drive, name: &str, at: usize) -> Vec<u8> {
 
 #[tokio::test]
 async fn the_entries_before_the_damage_are_kept_and_replaced_ones_stay_away() {
-    let (whole, all) = written(SEGMENTS).await;
+    let (whole, all) = written().await;
     start(&whole).unwrap();
     assert!(!has(&whole, RESTORED_MARKER));
     for (name, at, kept) in [(FILE, 0, 8), (SECOND, 2_000, 4)] {
@@ -91,8 +91,9 @@ async fn a_running_log_reads_and_truncates_behind_a_damaged_header() {
 
 #[tokio::test]
 async fn the_rows_before_the_damage_are_kept_from_a_table() {
-    let (drive, all) = written(TABLE).await;
+    let (drive, all) = written().await;
     let hash = drive.log(ME).unwrap().at(4).unwrap().unwrap().1;
+    rewrite_as_table(Arc::new(drive.clone()), 0);
     let content = drive.content(FILE);
     for (at, _) in content
         .windows(32)
@@ -107,7 +108,7 @@ async fn the_rows_before_the_damage_are_kept_from_a_table() {
 
 #[tokio::test]
 async fn the_files_of_earlier_repairs_neither_stop_a_start_nor_are_deleted_by_it() {
-    let (drive, _) = written(SEGMENTS).await;
+    let (drive, _) = written().await;
     let mut damaged = Vec::new();
     for _ in 0..10 {
         damaged.push(flip(&drive, FILE, 0));
@@ -133,7 +134,7 @@ fn after_each_passing_error(whole: &Drive) -> impl Iterator<Item = Drive> {
 #[tokio::test]
 #[ignore = ".ci/full soak"]
 async fn a_passing_io_error_costs_neither_the_vote_nor_an_entry() {
-    let (whole, all) = written(SEGMENTS).await;
+    let (whole, all) = written().await;
     assert!(after_each_passing_error(&whole).all(|it| !has(&it, RESTORED_MARKER)));
     flip(&whole, SECOND, 2_000);
     for drive in after_each_passing_error(&whole) {
@@ -144,7 +145,7 @@ async fn a_passing_io_error_costs_neither_the_vote_nor_an_entry() {
 #[tokio::test]
 #[ignore = ".ci/full soak"]
 async fn a_repair_survives_a_power_failure_at_any_step() {
-    let (whole, all) = written(SEGMENTS).await;
+    let (whole, all) = written().await;
     let damaged = flip(&whole, SECOND, 2_000);
     for step in 0.. {
         let failing = whole.copy();

@@ -30,18 +30,16 @@ async fn fill(store: &LogStore) {
 
 #[tokio::test]
 async fn purged_differing_cached_missing_and_unordered_entries_get_the_same_answers() {
-    for open in [open, open_table] {
-        let dir = TempDir::new().unwrap();
-        let store = open(dir.path());
-        fill(&store).await;
-        append(&store, (30..33).map(entry).collect()).await.unwrap();
-        store.purge(id(1, 2)).await.unwrap();
-        let mut entries = Vec::from_iter((0..36).map(entry));
-        (entries[9], entries[28]) = (up(1, 9, 1), up(2, 28, 1));
-        assert_eq!(assert_same_answers(&store, &entries).await, 0);
-        let unordered = [7, 7, 5, u64::MAX, 20].map(entry);
-        assert_eq!(assert_same_answers(&store, &unordered).await, 0);
-    }
+    let dir = TempDir::new().unwrap();
+    let store = open(dir.path());
+    fill(&store).await;
+    append(&store, (30..33).map(entry).collect()).await.unwrap();
+    store.purge(id(1, 2)).await.unwrap();
+    let mut entries = Vec::from_iter((0..36).map(entry));
+    (entries[9], entries[28]) = (up(1, 9, 1), up(2, 28, 1));
+    assert_eq!(assert_same_answers(&store, &entries).await, 0);
+    let unordered = [7, 7, 5, u64::MAX, 20].map(entry);
+    assert_eq!(assert_same_answers(&store, &unordered).await, 0);
 }
 
 #[tokio::test]

@@ -1,12 +1,13 @@
-//! Random batches and restarts before, during and after a migration, compared with a list in memory.
+//! Random batches and restarts, also from the released table, compared with a list in memory.
 
 use super::*;
-use crate::FeatureLevel;
 use crate::format::extend;
-use crate::format::types::log_index;
-use crate::storage::disk::Options;
+use crate::format::record::Record;
+use crate::format::types::{LogId, log_index};
+use crate::storage::disk::{Options, WriteOp, rewrite_as_table};
 use crate::storage::folder::Directory;
 use crate::tests::{id, owner, vote};
+use crate::util::lock;
 use sha2::{Digest, Sha256};
 use synod_wire::{Hash, Token};
 
@@ -69,37 +70,32 @@ fn run(seed: u64) {
         space: Arc::default(),
         timings: Arc::default(),
     });
-    let (mut store, mut model) = (Store::open(&dir).unwrap().0, Model::default());
-    let mut batch = vec![model.append(0, 20), WriteOp::Level(FeatureLevel::V3)];
+    let (mut store, mut model) = (open(&dir).unwrap(), Model::default());
+    let mut batch = vec![model.append(0, 20)];
     for term in 1..30 {
         let (dice, when) = (
             Sha256::digest(extend(Vec::new(), &(seed, term))),
             (seed, term),
         );
         store.write(&batch, None).unwrap();
-        store.maintain(&batch, None).unwrap();
-        assert_ne!(
-            store.is_migrating(),
-            store.reader.has_segments(),
-            "{when:?}"
-        );
         if dice[31] < 40 {
-            assert_eq!(
-                store.rewrite(|log| log.erase()).unwrap().is_ok(),
-                store.reader.has_segments()
-            );
+            store.erase().unwrap().unwrap();
         }
-        if dice[30] < 30 {
+        if dice[30] < 60 {
             drop(store);
-            let found;
-            (store, found) = Store::open(&dir).unwrap();
+            if dice[30] < 30 {
+                rewrite_as_table(Arc::clone(&dir.folder), 0);
+            }
+            store = open(&dir).unwrap();
             assert_eq!(
-                (found.newest, found.purged),
+                (store.newest, store.meta.purged),
                 (model.newest(), model.purged),
                 "{when:?}"
             );
         }
-        let found = store.reader.read(0..u64::MAX, usize::MAX).unwrap();
+        let found = lock(&store.published)
+            .read(0..u64::MAX, usize::MAX)
+            .unwrap();
         assert_eq!(
             Vec::from_iter(found.iter().map(|it| (it.id, it.hash))),
             model.entries,
@@ -113,7 +109,6 @@ fn run(seed: u64) {
             .take(usize::from(dice[29] % 4));
         batch = rolls.map(|roll| model.operation(term, *roll)).collect();
     }
-    assert!(store.reader.has_segments(), "seed {seed}");
 }
 
 #[test]

@@ -21,7 +21,7 @@ use std::ops::Range;
 use synod_wire::Hash;
 
 /// The journal's bytes in the file.
-const PADDING: Range<u64> = 480..4_096;
+pub(super) const PADDING: Range<u64> = 480..4_096;
 /// The head has this much room. It shares a sector with redb's header, so a lost sector cannot take both the head and
 /// records without redb noticing.
 const HEAD_ROOM: usize = 32;
@@ -37,13 +37,7 @@ pub(crate) fn read(
 ) -> Result<Vec<Record>, redb::Error> {
     let mut bytes = vec![0; room()];
     file.read(PADDING.start, &mut bytes)?;
-    let records = parse(&bytes, epoch, before).map_err(Corrupted)?;
-    // Once the records are in the table, an invalid head would count as damage.
-    if !records.is_empty() && parse_head(&bytes).is_none() {
-        file.write(PADDING.start, &[0; HEAD_ROOM])?;
-        file.sync_data()?;
-    }
-    Ok(records)
+    parse(&bytes, epoch, before).map_err(Corrupted)
 }
 
 fn room() -> usize {

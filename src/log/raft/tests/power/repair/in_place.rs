@@ -113,7 +113,7 @@ pub(super) fn start_among(drive: &Drive, sources: &[Arc<Source>]) -> Result<(), 
 
 /// As [`written`], with a snapshot of the first two entries, which are purged.
 async fn compacted() -> (Drive, Vec<LogEntry>) {
-    let (drive, mut all) = written(SEGMENTS).await;
+    let (drive, mut all) = written().await;
     let (store, snapshots) = (drive.log(ME).unwrap(), snapshots(&drive));
     let (last, chain) = store.at(1).unwrap().unwrap();
     let (header, mut draft) = (
@@ -144,7 +144,7 @@ async fn assert_whole(drive: &Drive, all: &[LogEntry], is_lost: bool, case: &str
 
 #[tokio::test]
 async fn a_damaged_header_needs_no_peer() {
-    let (drive, all) = written(SEGMENTS).await;
+    let (drive, all) = written().await;
     flip(&drive, SECOND, 3);
     start(&drive).unwrap();
     assert_whole(&drive, &all, false, "").await;
@@ -152,7 +152,7 @@ async fn a_damaged_header_needs_no_peer() {
 
 #[tokio::test]
 async fn a_requested_repair_leaves_an_intact_log_alone() {
-    let (drive, all) = written(SEGMENTS).await;
+    let (drive, all) = written().await;
     crate::storage::quarantine::request(&drive, SECOND).unwrap();
     start(&drive).unwrap();
     assert_whole(&drive, &all, false, "").await;
@@ -160,7 +160,7 @@ async fn a_requested_repair_leaves_an_intact_log_alone() {
 
 #[tokio::test]
 async fn damage_that_reaches_into_an_unlisted_write_makes_a_lost_disk() {
-    let (whole, mut all) = written(SEGMENTS).await;
+    let (whole, mut all) = written().await;
     let (store, name) = (whole.log(ME).unwrap(), whole.segments().pop().unwrap());
     let (manifest, end) = (whole.copy().content(FILE), whole.content(&name).len());
     let unlisted = [8, 9].map(|index| normal(id(2, index), 0, large(10)));
@@ -260,7 +260,7 @@ async fn a_repair_in_place_survives_a_power_failure_at_any_step() {
 #[tokio::test]
 #[ignore = ".ci/full soak"]
 async fn a_running_log_replaces_its_files_and_appends_whenever_the_power_fails() {
-    let (whole, mut all) = written(SEGMENTS).await;
+    let (whole, mut all) = written().await;
     all.push(normal(id(2, 8), 0, large(10)));
     for step in 0.. {
         let failing = whole.copy();
