@@ -185,9 +185,6 @@ faults! {
     NO_ADOPTION_AWAITED "no-adoption-awaited" 409 "No adoption is awaited":
         "This node is not waiting to be adopted.",
         "GET /status shows what the node is waiting for.";
-    UPGRADE_NEEDED "upgrade-needed" 409 "Upgrade needed":
-        "The request needs a higher feature level than the cluster has. Nothing was done.",
-        "Run synod upgrade to see the next step.";
     SEQUENCE_TOO_OLD "sequence-too-old" 409 "Sequence number too old":
         "The sequence number has left the session's window. This request added nothing, but an earlier attempt may \
          have.",

@@ -9,7 +9,7 @@ mod samples;
 
 use crate::state::Command;
 use crate::{Alarm, Counter};
-use redb::{Database, ReadableDatabase as _, ReadableTable as _, TableDefinition};
+use redb::{Database, TableDefinition};
 use samples::{CLUSTER, id};
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -96,29 +96,6 @@ fn open(dir: &Path) -> LogStore {
         },
     )
     .unwrap()
-}
-
-#[tokio::test]
-async fn the_log_store_writes_the_released_rows() {
-    let dir = TempDir::new().unwrap();
-    let (store, entries) = (open(dir.path()), samples::entries());
-    store.append(entries, Box::new(drop)).await.unwrap();
-    store.save_committed(Some(id(4)));
-    store.save_vote(samples::leader_vote()).await.unwrap();
-    store.purge(id(0)).await.unwrap();
-    store.close().await;
-    drop(store);
-
-    let file = Database::open(dir.path().join(FILE)).unwrap();
-    let tables = file.begin_read().unwrap();
-    let (log, meta) = (tables.open_table(LOG), tables.open_table(META));
-    let (log, meta) = (log.unwrap(), meta.unwrap());
-    let records = log.iter().unwrap().map(Result::unwrap);
-    let records = records.map(|(index, row)| (format!("{:02}", index.value()), row.value().into()));
-    assert_golden("record", &records.collect());
-    let notes = meta.iter().unwrap().map(Result::unwrap);
-    let notes = notes.map(|(key, row)| (key.value().to_owned(), row.value().into()));
-    assert_golden("meta", &notes.collect());
 }
 
 #[tokio::test]

@@ -5,9 +5,7 @@ mod permissions;
 pub(crate) use permissions::permitted;
 
 use crate::admission::{Class, Ticket};
-use crate::error::{
-    Error, INTERNAL, NEEDS_UPGRADE, NO_LEADER, NOT_READY, Result, STOPPED, TIMED_OUT,
-};
+use crate::error::{Error, INTERNAL, NO_LEADER, NOT_READY, Result, STOPPED, TIMED_OUT};
 use crate::node::Access;
 use crate::pb::ResponseHeader;
 use crate::scope::Scope;
@@ -21,8 +19,8 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 use synod_kv::{Command, Kv, Response};
+use synod_log::ProposeError;
 use synod_log::runtime;
-use synod_log::{ProposeError, StateMachine as _};
 use tokio::time::{Instant, sleep, timeout_at};
 
 /// The pause between attempts doubles from the first of these to the second.
@@ -158,46 +156,37 @@ impl Call {
         has_none.then_some(NO_LEADER)
     }
 
-    /// The caller's store, once this node has caught up and the cluster has the feature level.
+    /// The caller's store, once this node has caught up.
     pub(crate) async fn log(&self) -> Result<Store<'_>> {
         match self.readable_store() {
-            Some(log) if log.feature_level() >= Kv::LEVEL => Ok(log),
+            Some(log) => Ok(log),
             // The box keeps the future of an ordinary call small.
-            _ => Box::pin(self.wait_for_log()).await,
+            None => Box::pin(self.wait_for_log()).await,
         }
     }
 
     async fn wait_for_log(&self) -> Result<Store<'_>> {
         let mut retries = Retries::within(CATCH_UP_TIMEOUT);
-        let log = loop {
+        loop {
             match self.readable_store() {
-                Some(log) => break log,
+                Some(log) => return Ok(log),
                 None if retries.pause().await => {}
                 None => return Err(NOT_READY),
             }
-        };
-        if log.feature_level() < Kv::LEVEL {
-            // This node may not have applied the upgrade yet.
-            self.barrier(log).await?;
-        }
-        match log.feature_level() >= Kv::LEVEL {
-            true => Ok(log),
-            false => Err(NEEDS_UPGRADE),
         }
     }
 
-    /// Replicates a command. It is sent again only if it was certainly not written, or is a keep-alive.
+    /// Replicates a command. It is sent again only if it was certainly not written.
     pub(crate) async fn write(&self, command: Command) -> Result<Response> {
         command.check()?;
         let log = self.log().await?;
-        let is_idempotent = matches!(command, Command::KeepAlive { .. });
         let command = self.attribute(log, command).await?;
         let mut retries = Retries::within(self.shared.settings.request_timeout);
         loop {
             // The clone shares the keys and values.
             match log.submit(command.clone()).await {
                 Ok(response) => return Ok(self.acknowledge(response?)),
-                Err(ProposeError::Unknown { why }) if !is_idempotent => {
+                Err(ProposeError::Unknown { why }) => {
                     tracing::debug!(why, "the outcome of an etcd write is unknown");
                     self.shared.proposals_failed.add(1);
                     return Err(TIMED_OUT);

@@ -8,7 +8,7 @@ use crate::settings::{Retention, Settings};
 use crate::shared::{Shared, TICK, now_ms};
 use std::time::Duration;
 use synod_kv::{Command, Kv, Namespaces};
-use synod_log::{FeatureLevel, Handle, Log, LogState, StateMachine as _, StateRef};
+use synod_log::{FeatureLevel, Handle, Log, StateRef};
 use tokio::time::Instant;
 
 /// The time between two compactions, unless the quota is near.
@@ -26,7 +26,8 @@ pub(crate) async fn run(shared: &Shared, log: &Handle<Kv>) {
 }
 
 fn is_leading(shared: &Shared, log: &Log) -> bool {
-    shared.node.leader() == Some(shared.settings.token) && log.feature_level() >= Kv::LEVEL
+    shared.node.leader() == Some(shared.settings.token)
+        && log.feature_level() >= FeatureLevel::REQUIRED
 }
 
 fn is_older(at: Option<Instant>, age: Duration) -> bool {
@@ -59,9 +60,9 @@ async fn step(shared: &Shared, log: &Handle<Kv>, compacted: &mut Option<Instant>
     matches!(response, Ok(Ok(_)))
 }
 
-/// Whether writes must not drop history. The stores have that setting from feature level 3 on.
-fn keeps_history(log: &LogState, settings: &Settings) -> bool {
-    log.level >= FeatureLevel::V3 && settings.retention == Retention::Off
+/// Whether writes must not drop history.
+fn keeps_history(settings: &Settings) -> bool {
+    settings.retention == Retention::Off
 }
 
 fn next_command(
@@ -71,7 +72,7 @@ fn next_command(
     compacted: Option<Instant>,
     history_bytes_max: u64,
 ) -> Option<Command> {
-    if kv.keeps_history() != keeps_history(kv.log, settings) {
+    if kv.keeps_history() != keeps_history(settings) {
         return Some(Command::KeepHistory(!kv.keeps_history()));
     }
     if kv.quota_bytes() != quota_bytes {

@@ -27,10 +27,6 @@ pub(crate) const NOT_READY: Error = Error::new(
     Code::Unavailable,
     "synod: this node has not caught up with the cluster; try another node",
 );
-pub(crate) const NEEDS_UPGRADE: Error = Error::new(
-    Code::FailedPrecondition,
-    "synod: the key-value store needs feature level 2; update every node, then run `synod upgrade`",
-);
 /// A response that does not belong to its command, or a task that panicked.
 pub(crate) const INTERNAL: Error =
     Error::new(Code::Internal, "synod: internal error; see the node's log");

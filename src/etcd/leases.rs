@@ -1,4 +1,4 @@
-//! Keeps the deadlines of leases in the voters' memory, from feature level 3 on. The log has only grants and expiries.
+//! Keeps the deadlines of leases in the voters' memory. The log has only grants and expiries.
 //!
 //! One invariant makes that safe: for each acknowledged keep-alive, a quorum of the voters either has a deadline that
 //! is late enough, or knows that it may have missed one. `docs/design/leases.md` gives the argument.
@@ -103,14 +103,15 @@ impl Lessor {
         &self.stores.shared
     }
 
-    /// Below feature level 3 only the clock runs.
-    pub(crate) fn is_active(&self) -> bool {
-        self.log().feature_level() >= FeatureLevel::V3
+    /// False while the feature level is too low for nodes to serve clients.
+    fn is_active(&self) -> bool {
+        self.log().feature_level() >= FeatureLevel::REQUIRED
     }
 
     /// The table, brought up to date with the time and the applied state.
     fn table(&self) -> MutexGuard<'_, Table> {
-        let leader = self.node.leader();
+        // No client can renew a lease until the level has risen, so that time counts as an outage.
+        let leader = self.node.leader().filter(|_| self.is_active());
         let mut table = self.table.lock().unwrap_or_else(PoisonError::into_inner);
         let raft = self.log().status();
         let contact_age_ms = leader.and_then(|it| {
@@ -126,11 +127,6 @@ impl Lessor {
         self.log()
             .with_state(|state| table.follow(state, raft.electorate));
         table
-    }
-
-    /// The total time for which this node has seen the cluster stand still.
-    pub(crate) fn downtime(&self) -> Duration {
-        self.table().clock.stopped
     }
 
     /// The current term, if this node leads it. Here each leader has its own, numbered by the index of its first entry.

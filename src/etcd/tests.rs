@@ -149,13 +149,7 @@ impl Cluster {
     }
 
     async fn with(configure: impl Fn(&mut Settings)) -> Self {
-        let cluster = Self::at_level_1(configure).await;
-        cluster.world.raise().await;
-        cluster
-    }
-
-    async fn at_level_1(configure: impl Fn(&mut Settings)) -> Self {
-        let world = World::born_at(synod_log::FeatureLevel::V1).await;
+        let world = World::born().await;
         let start = |token: u64| {
             let mut settings = Settings::new(CLUSTER, Token(token));
             (settings.request_timeout, settings.stall_timeout) = (PATIENCE, PATIENCE);
@@ -180,7 +174,13 @@ impl Cluster {
                 },
             )
         };
-        let clients = (1..=3).map(start).collect();
+        let clients: BTreeMap<_, _> = (1..=3).map(start).collect();
+        for node in clients.values() {
+            let has_level = || node.log.feature_level() == synod_log::FeatureLevel::LATEST;
+            let checked = || node.etcd.check_session(&synod_kv::Identity::Anonymous);
+            let is_serving = || has_level() && !matches!(checked(), Err(crate::Denied::NotReady));
+            synod_log::test_cluster::eventually("the node serves", is_serving).await;
+        }
         Self { world, clients }
     }
 

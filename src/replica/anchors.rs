@@ -17,7 +17,7 @@ use sender::Sender;
 use std::sync::Arc;
 use std::time::Duration;
 use synod_cluster::{AnchorCheck, Cluster};
-use synod_log::{FeatureLevel, Fence, Log, Status, runtime};
+use synod_log::{Fence, Log, Status, runtime};
 use synod_wire::{ChainView, Hash, Token};
 use tokio::task::{JoinHandle, coop};
 use tokio::time::{Instant, sleep_until, timeout, timeout_at};
@@ -28,7 +28,6 @@ const SIGN_TIMEOUT: Duration = Duration::from_secs(5);
 const LAST_SIGN_TIMEOUT: Duration = Duration::from_secs(2);
 /// The longest time by which the last anchor delays a shutdown.
 pub const LAST_ANCHOR_TIMEOUT: Duration = Duration::from_secs(5);
-const NEEDS_UPGRADE: &str = "anchors need feature level 2. Run `synod upgrade`";
 const SAVES_GAS: &str =
     "the leader keeps its last ether for renewals and restarts (--anchor-reserve). Fund its wallet";
 const REQUEST_WAITS: &str = "an application waits for an anchor, but requested anchors are too frequent, or gas is low. \
@@ -273,19 +272,14 @@ impl Anchors {
         }
         if !leads || applied <= anchored {
             self.error = None;
-        } else if self.sender.log.feature_level() < FeatureLevel::V2 {
-            self.error = Some(NEEDS_UPGRADE.to_owned());
         } else if !self.schedule.is_urgent() && host.saves_gas() {
             self.error = Some(SAVES_GAS.to_owned());
         } else if may_replace(check) && self.sending.is_none() {
             if self.schedule.is_due(now) {
                 self.send(view, None);
             } else if is_wanted && self.schedule.is_ready(now) {
-                // Below level 5, a request names no application, so there are no shares.
-                let has_shares = self.sender.log.feature_level() >= FeatureLevel::V5;
-                let requests = has_shares.then(|| host.anchor_requests());
                 let demand = Demand::new(
-                    &requests.unwrap_or_default(),
+                    &host.anchor_requests(),
                     anchored.size,
                     host.request_gas_percent(),
                 );
@@ -321,9 +315,7 @@ impl Anchors {
         conflict: bool,
     ) -> AnchorState {
         let overdue = self.schedule.is_overdue(now);
-        // Level 1 has no anchors, so a pause would never end.
-        let can_anchor = self.sender.log.feature_level() >= FeatureLevel::V2;
-        let pause = (overdue && self.options.pause && can_anchor).then_some(OVERDUE);
+        let pause = (overdue && self.options.pause).then_some(OVERDUE);
         let pause = conflict.then_some(CONFLICT).or(pause);
         self.fence.pause_writes(pause);
         self.fence.set_anchor_conflict(conflict);
@@ -359,7 +351,7 @@ impl Anchors {
         };
         let is_seated = view.member(self.token).is_some_and(|me| me.seated);
         let votes = is_seated && cluster.mute().may_speak();
-        if !votes || last <= facts.anchored || sender.log.feature_level() < FeatureLevel::V2 {
+        if !votes || last <= facts.anchored {
             return stopping;
         }
         stopping.signs_until = (!cluster.in_office()).then_some(began + LAST_SIGN_TIMEOUT);

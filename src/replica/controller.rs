@@ -449,10 +449,12 @@ impl Controller {
         }
     }
 
-    /// The leader keeps the log's members, Raft's voters and the contract's seats in step.
+    /// The leader keeps the log's members, Raft's voters and the contract's seats in step. It also raises a
+    /// feature level that is too low.
     pub fn manage_members(&self) {
         let (now, view, tasks) = (self.now(), &self.contract.view, &self.tasks);
         if self.accepts_writes(now) {
+            tasks.raise_level();
             let blocks = synod_cluster::leader_confirmations(self.confirmations);
             tasks.adopt_roster(view, &|roster| {
                 self.parts.fence.read(|s| s.rosters.confirm(roster, blocks))

@@ -17,7 +17,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 use synod_cluster::seats_due;
-use synod_log::{Control, Log, MembersStep, Recovery, RosterAt, runtime};
+use synod_log::{Control, FeatureLevel, Log, MembersStep, Recovery, RosterAt, runtime};
 use synod_wire::{ChainView, Incarnation, Term, Token};
 use tokio::sync::mpsc;
 use tokio::time::Instant;
@@ -60,6 +60,7 @@ pub struct Tasks {
     bootstrapping: Arc<AtomicBool>,
     campaigning: Arc<AtomicBool>,
     starting: Arc<AtomicBool>,
+    raising: Arc<AtomicBool>,
     adopting: Arc<AtomicBool>,
     following: Arc<AtomicBool>,
     /// The voters matched the roster, and the log has not changed since.
@@ -78,6 +79,8 @@ const SEAT_AGAIN: Duration = Duration::from_secs(1);
 const SEAT_AGAIN_MAX: Duration = Duration::from_secs(120);
 /// Between two steps of a change of voters.
 const FOLLOW_EVERY: Duration = Duration::from_millis(50);
+/// The pause after the level could not be raised.
+const RAISE_AGAIN: Duration = Duration::from_secs(1);
 
 impl Tasks {
     /// Returns the tasks and the channel of their results.
@@ -99,6 +102,7 @@ impl Tasks {
             bootstrapping: Arc::default(),
             campaigning: Arc::default(),
             starting: Arc::default(),
+            raising: Arc::default(),
             adopting: Arc::default(),
             following: Arc::default(),
             voters_steady: Arc::default(),
@@ -206,6 +210,24 @@ impl Tasks {
                     tracing::info!(index, "TermStart({term}) is committed")
                 }
                 Err(why) => tracing::warn!("cannot commit TermStart({term}): {why}"),
+            }
+            Report::Done
+        });
+    }
+
+    /// Raises a cluster of an earlier release to the feature level at which nodes serve clients.
+    pub(crate) fn raise_level(&self) {
+        if self.log.feature_level() >= FeatureLevel::REQUIRED {
+            return;
+        }
+        let log = self.log.clone();
+        self.run(&self.raising, async move {
+            match log.raise_to_required(PROPOSE_DEADLINE).await {
+                Ok(()) => tracing::info!("the cluster is at feature level {}", log.feature_level()),
+                Err(why) => {
+                    tracing::debug!("cannot raise the feature level: {why}");
+                    tokio::time::sleep(RAISE_AGAIN).await;
+                }
             }
             Report::Done
         });

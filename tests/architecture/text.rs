@@ -27,6 +27,7 @@ fn no_unfinished_code_or_unscheduled_ignored_tests() {
         let stage = match file.as_str() {
             "tests/processes/image.rs" => "image",
             "tests/processes/deploy/s3.rs" => "s3",
+            "tests/processes/upgrade.rs" | "tests/compat/data/migration.rs" => "upgrade",
             "src/volume/tests/main.rs" | "src/volume/tests/failover.rs" => "volume-simulated",
             _ => "soak",
         };

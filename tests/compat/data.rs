@@ -10,6 +10,7 @@ use crate::support::up::Up;
 use anyhow::{Context, Result, ensure};
 use serde_json::{Value, json};
 use std::path::Path;
+use std::process::Command;
 use std::time::Duration;
 use tempfile::TempDir;
 use tokio::sync::{Semaphore, SemaphorePermit};
@@ -71,8 +72,12 @@ async fn open(archive: &Path) -> Result<(Up, Value)> {
     Ok((up, expected))
 }
 
-/// The default retention would compact the released history of the keys.
 fn start(dir: TempDir, expected: &Value) -> Result<Up> {
+    start_through(Command::new(crate::support::build()), dir, expected)
+}
+
+/// The default retention would compact the released history of the keys.
+fn start_through(command: Command, dir: TempDir, expected: &Value) -> Result<Up> {
     let app = expected["replicated_directory"]["app"].as_u64();
     let app = app.or(expected.get("volumes").map(|_| 1));
     let flags = Vec::from_iter(app.map(|app| format!("--apps={app}")));
@@ -81,7 +86,7 @@ fn start(dir: TempDir, expected: &Value) -> Result<Up> {
     if expected.get("scheduled_backup").is_some() {
         variables.push(("SYNOD_BACKUP_TO", &backups));
     }
-    Up::on(NODES, dir, &variables, flags)
+    Up::through(command, NODES, dir, &variables, flags)
 }
 
 fn unpack(archive: &Path) -> Result<(TempDir, Value)> {

@@ -95,7 +95,7 @@ async fn owner_nonce() -> Result<u64> {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn deployment_of_030_stays_unchanged_until_an_option_changes() -> Result<()> {
     let _turn = (turn().await, lock_ports()?);
-    upgrade(&open_unchanged("0.3.0").await?, "kv-quota", "128").await
+    upgrade(&open_unchanged("0.3.0").await?, "kv-retention", "'5m'").await
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -104,7 +104,6 @@ async fn deployment_of_040_stays_unchanged() -> Result<()> {
     open_unchanged("0.4.0").await.map(drop)
 }
 
-/// At feature level 4, a change of the quota is no upgrade, so this test changes another option.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = ".ci/full soak"]
 async fn deployment_of_040_upgrades_when_an_option_changes() -> Result<()> {
@@ -152,7 +151,7 @@ async fn open_unchanged(version: &str) -> Result<Deployment> {
 /// Sets an option, and checks that every node moves to the new compose file, which has today's defaults.
 async fn upgrade(site: &Deployment, option: &str, value: &str) -> Result<()> {
     let (identity, vms) = (site.identity()?, site.vms()?);
-    let (token, level) = (site.read("deploy/api-token")?, site.feature_level()?);
+    let token = site.read("deploy/api-token")?;
     let had_secret = site.read("deploy/variables-secret").is_ok();
     let changed = site.read("deploy.toml")? + &format!("\n[options]\n{option} = {value}\n");
     fs::write(site.0.path().join("deploy.toml"), changed)?;
@@ -167,12 +166,6 @@ async fn upgrade(site: &Deployment, option: &str, value: &str) -> Result<()> {
     let has_new_token = site.read("deploy/api-token")? != token;
     ensure!(
         has_new_token != had_secret && has_new_token == steps.contains("api-token.next"),
-        "{steps}"
-    );
-    let first_restart = steps.find("restart node");
-    let raise = steps.find("raise the cluster to feature level 5");
-    ensure!(
-        raise.is_some() == (level < 5) && raise < first_restart,
         "{steps}"
     );
     ensure!(

@@ -6,13 +6,13 @@ use serde_json::{Value, json};
 use std::time::Duration;
 
 const WITHIN: Duration = Duration::from_secs(60);
-pub const OLD: &str = "--max-feature-level=1";
+pub const OLD: &str = "--max-feature-level=5";
 
-/// Asks for level 2 until the response has this status and text.
+/// Asks for level 6 until the response has this status and text.
 pub async fn raise(world: &World, id: u64, status: u16, text: &str) -> Result<()> {
     let url = format!("http://127.0.0.1:{}/upgrade", world.node(id).http);
     eventually(WITHIN, text, async || {
-        let request = client().post(&url).json(&json!({ "level": 2 }));
+        let request = client().post(&url).json(&json!({ "level": 6 }));
         let response = request.send().await?;
         let (found, body) = (response.status(), response.text().await?);
         ensure!(found == status && body.contains(text), "{found} {body}");
@@ -47,7 +47,7 @@ async fn old_node_stops(world: &mut World, id: u64) -> Result<()> {
     let exit = eventually(WITHIN, "the old node stops", ended).await?;
     let said = std::fs::read_to_string(&log)?.split_off(before);
     ensure!(exit.code() == Some(1), "{exit}: {said}");
-    ensure!(said.contains("supports only feature level 1"), "{said}");
+    ensure!(said.contains("supports only feature level 5"), "{said}");
     world.kill(id)
 }
 
@@ -63,18 +63,18 @@ async fn the_level_rises_after_the_last_voter_is_upgraded_and_an_old_node_then_s
     world.run().await?;
     assert_eq!(world.add(2).await?, 1);
     upgrade(&mut world, 2).await?;
-    assert_eq!(world.status(2).await?["feature_level"], 1);
-    raise(&world, 2, 409, "node 1 supports only feature level 1").await?;
+    assert_eq!(world.status(2).await?["feature_level"], 5);
+    raise(&world, 2, 409, "node 1 supports only feature level 5").await?;
 
     let status = upgrade(&mut world, 1).await?;
     assert_eq!(
         (&status["feature_level"], &status["supported_level"]),
-        (&json!(1), &json!(synod_log::FeatureLevel::LATEST))
+        (&json!(5), &json!(synod_log::FeatureLevel::LATEST))
     );
-    raise(&world, 1, 200, "feature level 2").await?;
+    raise(&world, 1, 200, "feature level 6").await?;
     assert_eq!(world.add(1).await?, 2);
     world.all_count(2, WITHIN).await?;
-    assert_eq!(world.status(1).await?["feature_level"], 2);
+    assert_eq!(world.status(1).await?["feature_level"], 6);
 
     // First it finds the level on its disk, and then, without a log, gets it from the leader.
     world.stop(1, WITHIN).await?;

@@ -16,7 +16,7 @@ use tokio::task::JoinHandle;
 const WITHIN: Duration = Duration::from_secs(90);
 /// A node cannot start while the chain is more than a minute ahead of its clock.
 const DELAY_S: u64 = 50;
-const OLD: &str = "--max-feature-level=1";
+const OLD: &str = "--max-feature-level=5";
 
 /// A client that increments without pause, and retries each key at the next node until it is acknowledged.
 struct Load {
@@ -124,7 +124,7 @@ async fn take_down(world: &mut World, load: &Load, id: u64) -> Result<()> {
     load.progresses(world).await
 }
 
-/// `.ci/full upgrade` names each release's binary in `SYNOD_RELEASED`. Otherwise this build imitates an old one.
+/// `.ci/full upgrade` names the binary of release 0.5.0 in `SYNOD_RELEASED`. Otherwise this build imitates an old one.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn three_nodes_roll_forward_under_load() -> Result<()> {
     let _turn = turn().await;
@@ -260,10 +260,6 @@ async fn roll_from_release(released: String) -> Result<()> {
     world.all_speak(WITHIN).await?;
     let load = Load::start(&world);
     let first = trade(&world, 1, "first").await?;
-    // Release 0.1.0 has neither feature levels nor keys.
-    let level = world.status(1).await?["feature_level"].as_u64();
-    let has_keys = level >= Some(2);
-    let migrates = level < Some(FeatureLevel::LATEST.get().into());
 
     // Node 3 leads whenever it runs. It goes forward and back, and snapshots cross the releases in both directions.
     let rolls = [
@@ -279,27 +275,20 @@ async fn roll_from_release(released: String) -> Result<()> {
         if id == 1 {
             std::fs::remove_dir_all(crate::recovery::log_of(&world, id))?;
         }
-        // Releases repair their logs from 0.4.0 on. Each program starts damaged beside peers of the other release.
-        let is_damaged = id != 1 && level >= Some(4);
-        start_damaged_if(is_damaged, &mut world, id, program).await?;
+        // Each program starts damaged beside peers of the other release.
+        start_damaged_if(id != 1, &mut world, id, program).await?;
         trade(&world, id, &format!("step {step}")).await?;
-        if has_keys {
-            add_key(&world, id, step).await?;
-        }
-        if id == 2 && migrates {
+        add_key(&world, id, step).await?;
+        if id == 2 {
             ensure!(next(&world, 2, &["restart"]).await?["node"] == 3);
         }
     }
-    if migrates {
-        raise(&world, 1).await?;
-    }
+    raise(&world, 1).await?;
     ensure!(trade(&world, 1, "first").await? == first);
     ensure!(world.get(1, "/trades").await?["total_trades"] == rolls.len() + 1);
-    add_key(&world, 1, if has_keys { rolls.len() } else { 0 }).await?;
-    if migrates {
-        take_down(&mut world, &load, 2).await?;
-        refuses_the_migrated_directory(&mut world, &released).await?;
-    }
+    add_key(&world, 1, rolls.len()).await?;
+    take_down(&mut world, &load, 2).await?;
+    refuses_the_migrated_directory(&mut world, &released).await?;
     load.finish(&world).await
 }
 
@@ -315,10 +304,64 @@ async fn refuses_the_migrated_directory(world: &mut World, released: &str) -> Re
     let log = std::fs::read_to_string(&world.node(2).log)?;
     let last = log.lines().last().unwrap_or_default();
     ensure!(
-        (last.contains("format") || last.contains("feature level")) && !last.contains("damaged"),
+        last.contains("feature level") && !last.contains("damaged"),
         "{last}"
     );
     world.kill(2)?;
     world.start(2)?;
     world.all_speak(WITHIN).await
+}
+
+/// With `--max-feature-level`, the release reports what release 0.4.0 would.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = ".ci/full upgrade"]
+async fn an_older_voter_is_named_and_the_level_rises_once_it_is_gone() -> Result<()> {
+    let (_turn, released) = (turn().await, std::env::var("SYNOD_RELEASED")?);
+    let mut world = World::new(3).await?;
+    for id in 1..=3 {
+        world.nodes[id as usize - 1]
+            .args
+            .push("--max-feature-level=4".to_owned());
+        start_program(&mut world, id, &released)?;
+        world.adopt(id).await?;
+    }
+    world.all_speak(WITHIN).await?;
+    ensure!(world.add(1).await? == 1);
+
+    // First the leader is an older node, and then node 3 takes over.
+    for id in [2, 3] {
+        world.stop(id, WITHIN).await?;
+        world.nodes[id as usize - 1].args.pop();
+        start_program(&mut world, id, SYNOD)?;
+        world.all_speak(WITHIN).await?;
+        let named = eventually(WITHIN, "the older voter is named", async || {
+            let status = world.status(id).await?;
+            let named = status["conditions"]
+                .to_string()
+                .contains("node 1 cannot follow");
+            ensure!(
+                named && (id == 2 || status["is_leader"] == true),
+                "{status}"
+            );
+            ensure!(status["feature_level"] == 4, "{status}");
+            Ok(())
+        });
+        named.await.with_context(|| world.logs())?;
+        let url = |route| format!("http://127.0.0.1:{}/{route}", world.node(id).http);
+        for request in [
+            client().get(url("readyz")),
+            client().get(url("counter")),
+            client().post(url("increment?forward=true")),
+            client().post(url("v3/kv/put")).body(r#"{"key":"YQ=="}"#),
+        ] {
+            let response = request.send().await?;
+            ensure!(response.status() == 503, "{response:?}");
+        }
+    }
+
+    world.kill(1)?;
+    world.all_count(1, WITHIN).await?;
+    ensure!(world.status(3).await?["feature_level"] == 5);
+    ensure!(world.add(2).await? == 2);
+    Ok(())
 }

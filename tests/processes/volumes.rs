@@ -9,8 +9,7 @@ use serde_json::json;
 use std::io::Write as _;
 use std::time::Duration;
 use synod_client::{
-    Client, Credentials, Error, Hash, Volume, VolumeAnswer, VolumeBackups, VolumeSummary,
-    VolumeWrite,
+    Client, Credentials, Hash, Volume, VolumeAnswer, VolumeBackups, VolumeSummary, VolumeWrite,
 };
 
 const WITHIN: Duration = Duration::from_secs(60);
@@ -177,18 +176,15 @@ async fn a_crash_loop_does_not_delay_the_anchor_of_another_application() -> Resu
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn level_3_is_unsupported_and_an_outage_is_an_error() -> Result<()> {
+async fn an_outage_is_an_error() -> Result<()> {
     let _turn = turn().await;
-    let env = [("SYNOD_MAX_FEATURE_LEVEL", "3")];
-    let mut up = Up::launch(build().into(), 3, &env, &["--apps", "1"])?;
+    let mut up = Up::with_flags(3, &["--apps", "1"])?;
     up.ready().await?;
     let mut config = config(&up)?;
     config.timeout = Duration::from_secs(10);
     let agent = Credentials::Agent(up.dir.path().join("agents/app1.sock"));
     let volume = Volume::new(&Client::connect(config, agent).await?, "data");
-    ensure!(!volume.is_supported().await?);
-    let refused = volume.write(&VolumeWrite::default()).await;
-    ensure!(matches!(refused, Err(Error::Refused(_))), "{refused:?}");
+    ensure!(volume.is_supported().await?);
     prompt(&mut up, "kill 1\nkill 2\nkill 3")?;
     eventually(WITHIN, "the nodes' end", async || {
         ensure!(up.children().is_empty());

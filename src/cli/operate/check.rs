@@ -119,7 +119,7 @@ async fn look(nodes: &[Client], writes: bool, progress: Progress) -> Vec<Finding
                 // A node that is catching up may still show an earlier level.
                 level = level.max(page.full.feature_level);
                 seen.push(Seen { api, status });
-                listed.extend(page.conditions(api).await);
+                listed.extend(page.conditions.clone());
                 first.get_or_insert((api, page.full));
             }
             Err(why) => silent.push(why.to_string()),

@@ -4,8 +4,7 @@ use super::findings::Finding;
 use serde::Deserialize;
 use synod_api::Client;
 use synod_api::client::Error;
-use synod_api::types::{Condition, FullStatus, SigningStatus};
-use synod_node::observe::conditions::{Facts, derive};
+use synod_api::types::{Condition, FullStatus};
 
 const ANCHOR: &str = "anchor";
 const HASHES: &str = "allowed hashes";
@@ -15,28 +14,13 @@ const HASHES: &str = "allowed hashes";
 pub(super) struct Page {
     #[serde(flatten)]
     pub full: FullStatus,
-    signing: Option<SigningStatus>,
-    /// Releases up to 0.3.0 have none.
-    conditions: Option<Vec<Condition>>,
+    #[serde(default)]
+    pub conditions: Vec<Condition>,
 }
 
 impl Page {
     pub(super) async fn fetch(node: &Client) -> Result<Self, Error> {
         node.get("/status").await
-    }
-
-    /// The node's own list. For an older release, the node's rules run here.
-    pub(super) async fn conditions(&self, node: &Client) -> Vec<Condition> {
-        if let Some(listed) = &self.conditions {
-            return listed.clone();
-        }
-        // Release 0.1.0 lacks `/admission`.
-        derive(&Facts {
-            status: &self.full,
-            signing: self.signing.as_ref(),
-            members: &node.members().await.unwrap_or_default().members,
-            admission: &node.admission().await.unwrap_or_default(),
-        })
     }
 }
 
@@ -45,7 +29,7 @@ fn name(code: &str) -> &str {
     match code {
         "kv_no_space" => "quota",
         "memory_full" => "memory",
-        "anchor_conflict" | "anchor_overdue" | "anchor_unsupported" => ANCHOR,
+        "anchor_conflict" | "anchor_overdue" => ANCHOR,
         "hashes_unreadable" | "upgrade_pending" | "hash_not_allowed" => HASHES,
         code => code,
     }

@@ -90,7 +90,7 @@ async fn show(name: &str, node: &Client, args: &ArgMatches) -> anyhow::Result<()
 /// The node's conditions, and for `synod status` whether it can restart. `page` is what the command has fetched.
 async fn advice(name: &str, node: &Client, page: &Value) -> anyhow::Result<String> {
     if name == "members" {
-        let listed = Page::fetch(node).await?.conditions(node).await;
+        let listed = Page::fetch(node).await?.conditions;
         let listed: Vec<_> = listed.into_iter().filter(|it| it.node.is_some()).collect();
         let gap = if listed.is_empty() { "" } else { "\n" };
         return Ok(format!("{gap}{}", conditions(&listed)));
@@ -111,7 +111,7 @@ async fn advice(name: &str, node: &Client, page: &Value) -> anyhow::Result<Strin
             &format!("{verdict}{separator}{reasons}"),
         );
     }
-    Ok(text + &conditions(&page.conditions(node).await))
+    Ok(text + &conditions(&page.conditions))
 }
 
 fn conditions(listed: &[Condition]) -> String {

@@ -268,12 +268,12 @@ pub(super) fn requests() -> Vec<(&'static str, Request)> {
         ("snapshot", Rpc::Snapshot(piece)),
         ("transfer", Rpc::Transfer),
         ("read", Rpc::Read),
-        ("add", Rpc::LegacyWrite(rest(&keyed_add()))),
+        ("add", Rpc::UntaggedWrite(rest(&keyed_add()))),
         ("snapshot-at", Rpc::SnapshotAt(900)),
         ("leaves", Rpc::Leaves(129)),
         (
             "add-traced",
-            Rpc::LegacyWriteTraced(rest(&(Add::ONE, trace))),
+            Rpc::UntaggedWriteTraced(rest(&(Add::ONE, trace))),
         ),
         ("read-traced", Rpc::ReadTraced(vec![trace])),
     ];

@@ -4,7 +4,7 @@
 use super::endpoint::Endpoint;
 use crate::class::ClassCode;
 use crate::devnet::route_to;
-use crate::simulation::variables::{Environment, NO_GOSSIP, Variables};
+use crate::simulation::variables::{Environment, Variables};
 use crate::simulation::{OWNERS, discovery, flags};
 use anyhow::{Context, anyhow, bail, ensure};
 use std::net::UdpSocket;
@@ -75,11 +75,9 @@ impl Plan {
         if options.debug {
             flags.0.insert("log-level", "debug".to_owned());
         }
-        let variables = Variables::read(env, &flags, |option| match option {
-            "gossip-interval" => Some(NO_GOSSIP),
-            _ => OWN
-                .contains(&option)
-                .then_some("the devnet supplies the chain, contract and guest agent"),
+        let variables = Variables::read(env, &flags, |option| {
+            OWN.contains(&option)
+                .then_some("the devnet supplies the chain, contract and guest agent")
         });
         if devnet.is_none() {
             check_not_deployed(&flags, env)?;

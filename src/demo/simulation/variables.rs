@@ -9,9 +9,6 @@ use synod_node::{Config, Faults, Said};
 
 pub(crate) type Environment<'a> = &'a dyn Fn(&str) -> Option<String>;
 
-/// The reason why no command applies `gossip-interval`.
-pub(crate) const NO_GOSSIP: &str = "Synod replicates through Raft and has no gossip";
-
 #[derive(Clone, Default)]
 pub(crate) struct Variables {
     applied: Vec<Variable>,

@@ -151,12 +151,26 @@ fn say_ready(plan: &Plan, console: &str, started: Instant) {
 async fn are_well(found: &[Status], clients: &[Client]) -> bool {
     for (id, client) in (1..).zip(clients) {
         if let Some(node) = found.iter().find(|node| node.token_id == id)
-            && (node.phase != "serving" || members_heard(client).await < found.len())
+            && (node.phase != "serving"
+                || !serves_reads(client).await
+                || members_heard(client).await < found.len())
         {
             return false;
         }
     }
     true
+}
+
+/// False while a cluster of an earlier release is still raising its feature level.
+async fn serves_reads(client: &Client) -> bool {
+    let answer = client
+        .send(
+            synod_api::client::Method::GET,
+            "/readyz/serializable_read",
+            "",
+        )
+        .await;
+    answer.is_ok_and(|it| it.status().is_success())
 }
 
 /// Includes the node itself. Unlike `/peers`, `/members` needs no API token.

@@ -2,7 +2,7 @@
 
 use crate::simulation::OWNERS;
 use crate::simulation::flags::{self, NEXT_FAULT};
-use crate::simulation::variables::{Environment, NO_GOSSIP, Variables};
+use crate::simulation::variables::{Environment, Variables};
 use std::net::Ipv4Addr;
 use std::path::PathBuf;
 use std::time::Duration;
@@ -47,7 +47,6 @@ fn unusable(option: &str) -> Option<&'static str> {
             "each node needs its own ports. Pass --base-http-port or --udp-port-base"
         }
         "http-host" | "advertise-url" | "gateway" => "synod up serves the API on 127.0.0.1 only",
-        "gossip-interval" => NO_GOSSIP,
         _ => return None,
     })
 }

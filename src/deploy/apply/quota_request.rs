@@ -7,7 +7,7 @@ use crate::wait::until;
 use anyhow::Result;
 use std::time::Duration;
 use synod_api::client::Method;
-use synod_api::errors::{QUOTAS_REFUSED, UPGRADE_NEEDED};
+use synod_api::errors::QUOTAS_REFUSED;
 use synod_api::types::Quotas;
 use synod_chain::{Wallet, operator};
 use synod_wire::key::message_digest;
@@ -53,7 +53,7 @@ async fn request(cluster: &Cluster<'_>, wallet: Option<&Wallet>) -> Result<Resul
     }));
     let signature = operator::sign(wallet, message_digest(new.message(domain).as_bytes()));
     let body = new.request(&hex::encode(signature)).to_string();
-    let is_final = |code: &str| [QUOTAS_REFUSED.code, UPGRADE_NEEDED.code].contains(&code);
+    let is_final = |code: &str| code == QUOTAS_REFUSED.code;
     match leader.call::<Quotas>(Method::POST, "/quotas", &body).await {
         Ok(_) => Ok(Ok(None)),
         Err(why) if why.problem().is_some_and(|it| is_final(&it.code)) => Ok(Err(why.into())),

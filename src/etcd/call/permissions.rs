@@ -5,7 +5,6 @@ use crate::error::Result;
 use crate::node::Access;
 use crate::store::Store;
 use synod_kv::{Action, Command, Identity, Kv};
-use synod_log::FeatureLevel;
 
 /// Returns the store if it permits the action. Read from the returned one: a later state may hold keys that were
 /// written after the permission was revoked.
@@ -40,19 +39,11 @@ impl Call {
 
     /// Adds the caller to a command, so that every replica checks the permissions at the command's place in the log.
     pub(super) async fn attribute(&self, log: Store<'_>, command: Command) -> Result<Command> {
-        if matches!(self.access.identity(), Some(Identity::Certificate(_)))
-            && log.feature_level() < FeatureLevel::V3
-        {
-            // This node may have missed both the upgrade and `auth enable`.
-            Box::pin(self.barrier(log)).await?;
-        }
         match self.access.identity() {
             None => {}
             // Only a development node admits such a caller.
             Some(Identity::Anonymous) if self.check(log, Action::AsRoot).is_ok() => {}
             Some(Identity::Anonymous) => Box::pin(self.require_now(Action::AsRoot)).await?,
-            // There are no users yet.
-            Some(Identity::Certificate(_)) if log.feature_level() < FeatureLevel::V3 => {}
             Some(caller) => return Ok(Command::As(Box::new((caller.clone(), command)))),
         }
         Ok(command)

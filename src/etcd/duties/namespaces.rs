@@ -68,7 +68,7 @@ impl Duties {
         memory_bytes: u64,
     ) -> Vec<NamespaceCommand> {
         let (app_bytes, all_apps_bytes) = (settings.app_quota_bytes, settings.all_apps_quota_bytes);
-        if all.keeps_history() != keeps_history(all.log, settings) {
+        if all.keeps_history() != keeps_history(settings) {
             vec![NamespaceCommand::KeepHistory(!all.keeps_history())]
         } else if all.quota_decision().is_none()
             && (all.app_quota_bytes(), all.quota_bytes()) != (app_bytes, all_apps_bytes)

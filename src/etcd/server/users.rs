@@ -5,7 +5,7 @@ use crate::node::Denied;
 use crate::passwords;
 use std::time::Duration;
 use synod_kv::{Action, AuthError, Identity, Kv};
-use synod_log::{FeatureLevel, Handle};
+use synod_log::Handle;
 
 /// After this, the client is better off with another node.
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(3);
@@ -36,16 +36,8 @@ impl Etcd {
 
     /// Who a user's session token claims to be. `None` for any other text.
     pub fn claim(token: &str) -> Option<Identity> {
-        passwords::claim(token)
-    }
-
-    /// Like [`Self::claim`]. From feature level 4, the user has its roles also before `auth enable`.
-    #[doc(hidden)]
-    pub fn claim_at_level(&self, token: &str) -> Option<Identity> {
-        let log = self.0.shared.log.get();
-        let has_level = log.is_some_and(|log| log.shared.feature_level() >= FeatureLevel::V4);
         Some(match passwords::claim(token)? {
-            Identity::Session { name, verifier } if has_level => Identity::Login { name, verifier },
+            Identity::Session { name, verifier } => Identity::Login { name, verifier },
             claim => claim,
         })
     }
@@ -76,7 +68,7 @@ impl Etcd {
     pub fn is_known(&self, credential: &Credential) -> bool {
         let user = match credential {
             Credential::Password { .. } => None,
-            Credential::Session(token) => self.claim_at_level(token),
+            Credential::Session(token) => Self::claim(token),
             Credential::Certificate(user) => Some(user.clone()),
         };
         user.zip(self.0.shared.log.get())
@@ -122,7 +114,7 @@ impl Etcd {
                 return Err(Denied::NotReady);
             }
             Credential::Certificate(user) => Some(user.clone()),
-            Credential::Session(token) => self.claim_at_level(token),
+            Credential::Session(token) => Self::claim(token),
             Credential::Password { name, password } => {
                 let stored = log.read_local(|kv| kv.auth().stored_password(name).copied());
                 let stored = stored.ok_or(Denied::BadPassword)?;
@@ -132,7 +124,7 @@ impl Etcd {
                     .ok()
                     .and_then(Result::ok)
                     .ok_or(Denied::TooManyRequests)?;
-                self.claim_at_level(&token.ok_or(Denied::BadPassword)?)
+                Self::claim(&token.ok_or(Denied::BadPassword)?)
             }
         };
         let user = user.ok_or(Denied::InvalidToken)?;

@@ -94,7 +94,7 @@ fn alarmed_members(call: &Call, log: Store<'_>) -> BTreeSet<u64> {
     members.chain([call.shared.settings.token.0]).collect()
 }
 
-/// Member 0 stands for all. So does any other in a namespace, and below feature level 3.
+/// Member 0 stands for all. So does any other in a namespace.
 pub(crate) async fn alarm(call: &Call, request: pb::AlarmRequest) -> Result<pb::AlarmResponse> {
     let action = AlarmAction::from_number(request.action);
     let kind = AlarmType::from_number(request.alarm);
@@ -105,10 +105,7 @@ pub(crate) async fn alarm(call: &Call, request: pb::AlarmRequest) -> Result<pb::
     let members = match (action, kind) {
         (AlarmAction::Activate | AlarmAction::Deactivate, AlarmType::NoSpace) => {
             let (member, active) = (request.member_id, action == AlarmAction::Activate);
-            let command = match member != 0
-                && log.is_shared()
-                && log.feature_level() >= synod_log::FeatureLevel::V3
-            {
+            let command = match member != 0 && log.is_shared() {
                 true => Command::SetMemberAlarm { member, active },
                 false => Command::SetAlarm { active },
             };
@@ -163,7 +160,7 @@ pub(crate) async fn hash_kv(call: &Call, request: pb::HashKvRequest) -> Result<H
 /// Enough to write a snapshot of a large store. Clients usually have a shorter deadline of their own.
 const ERASURE_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(300);
 
-/// Frees the space of earlier compactions. From feature level 3 on, every node erases that data from its files, and
+/// Frees the space of earlier compactions. Every node erases that data from its files, and
 /// the call waits for this node. An application cannot cause that much work.
 pub(crate) async fn defragment(
     call: &Call,
@@ -174,7 +171,7 @@ pub(crate) async fn defragment(
         !kv.is_sweeping()
     })
     .await?;
-    if log.is_shared() && log.feature_level() >= synod_log::FeatureLevel::V3 {
+    if log.is_shared() {
         let (applied, _) = log.root();
         call.write(Command::Defragment).await?;
         if !log.wait_erased(applied + 1, ERASURE_TIMEOUT).await {

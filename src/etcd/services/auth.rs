@@ -8,13 +8,8 @@ use synod_kv::{
     Auth, AuthCommand, AuthError, Command, Identity, KeyRange, Kv, PasswordHash, Permission,
     Response,
 };
-use synod_log::FeatureLevel;
 use tonic::Code;
 
-const NEEDS_UPGRADE: Error = Error::new(
-    Code::FailedPrecondition,
-    "synod: users and roles need feature level 3; update every node, then run `synod upgrade`",
-);
 const PERMISSIONS: [(PermissionType, Permission); 3] = [
     (PermissionType::Read, Permission::Read),
     (PermissionType::Write, Permission::Write),
@@ -55,13 +50,8 @@ async fn log_in(
         call.access.identity(),
         Some(Identity::Anonymous | Identity::Certificate(_))
     );
-    match call.shared.readable_log() {
-        Some(log) if log.shared.feature_level() >= FeatureLevel::V3 => {}
-        // Clients give up after a wrong password, so a node that cannot tell must not claim that.
-        None => return Err(NOT_READY),
-        Some(_) if needs_login => return Err(refusal.into()),
-        Some(_) => return Err(Denied::AuthNotEnabled.into()),
-    }
+    // Clients give up after a wrong password, so a node that cannot tell must not claim that.
+    call.shared.readable_log().ok_or(NOT_READY)?;
     // Above the rate limit, a client must not cause messages to the leader.
     let consistency = match refusal {
         Denied::TooManyRequests => Consistency::Serializable,
@@ -78,7 +68,7 @@ async fn log_in(
     if !is_enabled && !needs_login {
         return Err(Denied::AuthNotEnabled.into());
     }
-    if let Some(stored) = stored.filter(|_| is_enabled || log.feature_level() >= FeatureLevel::V4) {
+    if let Some(stored) = stored {
         let checking = call
             .shared
             .passwords
@@ -114,10 +104,7 @@ async fn current(call: &Call) -> Result<Kv> {
         return Err(AuthError::PermissionDenied.into());
     }
     let log = call.read(Consistency::Linearizable).await?;
-    match log.feature_level() >= FeatureLevel::V3 {
-        true => Ok(log.read_local(Kv::clone)),
-        false => Err(NEEDS_UPGRADE),
-    }
+    Ok(log.read_local(Kv::clone))
 }
 
 /// Like [`current`], for root, and for a user about whom the request is.

@@ -7,23 +7,13 @@ use crate::pb;
 use crate::pb::import::{Action, ImportRequest, ImportResponse, Phase};
 use sha2::{Digest as _, Sha256};
 use synod_kv::{Command, ImportPhase, ImportStep, KeyRange, KeyValue, Kv};
-use synod_log::FeatureLevel;
-use tonic::Code;
 
 /// A page ends with the key at which it reaches either limit. The bytes include the values that are hashed.
 const PAGE_KEYS: usize = 2_000;
 const PAGE_BYTES: usize = 8 << 20;
 
-const NEEDS_UPGRADE: Error = Error::new(
-    Code::FailedPrecondition,
-    "synod: an import needs feature level 3; update every node, then run `synod upgrade`",
-);
-
 pub(crate) async fn import(call: &Call, request: ImportRequest) -> Result<ImportResponse> {
     let log = call.read(Consistency::Linearizable).await?;
-    if log.feature_level() < FeatureLevel::V3 {
-        return Err(NEEDS_UPGRADE);
-    }
     let ImportRequest {
         session,
         number,

@@ -1,4 +1,4 @@
-//! The Lease service. Keep-alives go to the [`Lessor`], or through the log at feature level 2.
+//! The Lease service. Keep-alives go to the [`Lessor`].
 
 use crate::call::{Call, Consistency, permitted};
 use crate::error::{INTERNAL, Result, STOPPED, TIMED_OUT};
@@ -64,20 +64,8 @@ async fn renew(
     let (id, lessor) = (request.id, lessor(call).await?);
     call.require(Action::Command(&Command::KeepAlive { id }))
         .await?;
-    let Status { revision, ttl } = loop {
-        if lessor.is_active() {
-            break ask(call, lessor, Query::KeepAlive((call.scope().app, id))).await?;
-        }
-        match lessor
-            .under_one_leader(call.write(Command::KeepAlive { id }))
-            .await
-            .transpose()?
-        {
-            Some(Response::Lease { revision, ttl, .. }) => break Status { revision, ttl },
-            Some(_) => return Err(INTERNAL),
-            None => {}
-        }
-    };
+    let Status { revision, ttl } =
+        ask(call, lessor, Query::KeepAlive((call.scope().app, id))).await?;
     let header = call.header(revision);
     Ok(pb::LeaseKeepAliveResponse { header, id, ttl })
 }
@@ -102,14 +90,7 @@ pub(crate) async fn time_to_live(
     let log = call.read(Consistency::Linearizable).await?;
     let now_ms = log.read_with_log(|_, log| now_ms(log));
     let (pb::LeaseTimeToLiveRequest { id, keys }, lessor) = (request, lessor(call).await?);
-    let left = match lessor.is_active() {
-        true => Some(
-            ask(call, lessor, Query::TimeToLive((call.scope().app, id)))
-                .await?
-                .ttl,
-        ),
-        false => None,
-    };
+    let left = ask(call, lessor, Query::TimeToLive((call.scope().app, id))).await?;
     let (access, action) = (
         Arc::clone(&call.access),
         if keys {
@@ -126,9 +107,7 @@ pub(crate) async fn time_to_live(
         false => log.read_local(read)?,
     };
     let missing = (-1, 0, Vec::new());
-    let (ttl, granted_ttl, keys) = lease.map_or(missing, |it| {
-        (left.unwrap_or(it.ttl), it.granted_ttl, it.keys)
-    });
+    let (ttl, granted_ttl, keys) = lease.map_or(missing, |it| (left.ttl, it.granted_ttl, it.keys));
     Ok(pb::LeaseTimeToLiveResponse {
         header: call.header(revision),
         id,

@@ -11,20 +11,6 @@ fn get(serializable: bool) -> pb::RangeRequest {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn below_level_2_clients_are_told_to_upgrade() {
-    let cluster = Cluster::at_level_1(|_| {}).await;
-    let node = cluster.node(2);
-    let write = node.try_put("a", "", 0).await.unwrap_err();
-    for refused in [write, node.range(get(true)).await.unwrap_err()] {
-        assert_eq!(refused.code(), Code::FailedPrecondition);
-        assert!(refused.message().contains("synod upgrade"));
-    }
-    cluster.world.raise().await;
-    assert_eq!(node.put("a", "").await, 2);
-    cluster.end().await;
-}
-
-#[tokio::test(flavor = "multi_thread")]
 async fn a_node_that_has_not_caught_up_serves_no_state() {
     let cluster = Cluster::start().await;
     let node = cluster.node(2);

@@ -39,27 +39,6 @@ async fn a_lease_expires_under_a_new_leader_and_then_nothing_is_written() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn at_level_2_leases_are_renewed_after_an_outage_within_a_term() {
-    let cluster = Cluster::at_level_1(|_| {}).await;
-    let raise = synod_log::Proposal::raise(synod_log::FeatureLevel::V2);
-    cluster.world.propose(1, raise).await.unwrap();
-    let node = cluster.node(1);
-    cluster.announce(0);
-    node.grant(7, 2).await;
-    let expiry_ms = || node.log.read_local(|kv| kv.next_expiry_ms());
-    let due_ms = expiry_ms().unwrap();
-    eventually("the lease is due", || synod_log::wall_ms() > due_ms).await;
-    cluster.announce(1);
-    node.until("the lease expires", |it| it.leases == 0).await;
-    let expired_ms = node.log.read_local(|kv| kv.log.log_time_ms);
-    assert!(
-        expired_ms >= due_ms + 2_000,
-        "the lease got a new time to live"
-    );
-    cluster.end().await;
-}
-
-#[tokio::test(flavor = "multi_thread")]
 async fn the_leader_compacts_before_the_quota_is_reached() {
     const QUOTA_BYTES: u64 = 1 << 20;
     let cluster = Cluster::with(|it| it.quota_bytes = QUOTA_BYTES * it.token.0).await;

@@ -44,8 +44,8 @@ impl Request {
             | Rpc::Writes { .. }
             | Rpc::MoreResults(_)
             | Rpc::Roster(..)
-            | Rpc::LegacyWrite(_)
-            | Rpc::LegacyWriteTraced(_)
+            | Rpc::UntaggedWrite(_)
+            | Rpc::UntaggedWriteTraced(_)
             | Rpc::Message(_)
             | Rpc::Features
             | Rpc::RaiseLevel(_)

@@ -30,8 +30,8 @@ impl Request {
             | Rpc::Writes { .. }
             | Rpc::MoreResults(_)
             | Rpc::Roster(..)
-            | Rpc::LegacyWrite(_)
-            | Rpc::LegacyWriteTraced(_) => Ok(()),
+            | Rpc::UntaggedWrite(_)
+            | Rpc::UntaggedWriteTraced(_) => Ok(()),
             Rpc::Features | Rpc::RaiseLevel(_) | Rpc::Sign { .. } => Ok(()),
             Rpc::SnapshotSignatures(_) | Rpc::Audit(_) => Ok(()),
             Rpc::Message(_) => Ok(()),

@@ -31,6 +31,8 @@ impl FeatureLevel {
     pub const V5: Self = Self(NonZeroU8::MIN.saturating_add(4));
     /// Three voters wait for an election's confirmations, and revisions jump at a cold start.
     pub const V6: Self = Self(NonZeroU8::MIN.saturating_add(5));
+    /// The lowest level at which a node serves clients. A cluster below it raises itself.
+    pub const REQUIRED: Self = Self::V5;
     /// The highest level that this build supports.
     pub const LATEST: Self = Self::V6;
 
@@ -74,7 +76,7 @@ impl fmt::Display for FeatureLevel {
 pub struct RaiseLevel {
     /// The level from the next entry on.
     pub level: FeatureLevel,
-    /// The member whose owner confirmed it. `None` at bootstrap.
+    /// The member whose owner confirmed it. `None` if the leader has raised the level by itself.
     pub confirmed_by: Option<Token>,
     /// It becomes the log's secret if this entry ends level 1.
     pub(crate) salt_secret: SaltSecret,

@@ -16,7 +16,7 @@ pub const REQUEST_LEN_MAX: usize = 4 * 1024 * 1024;
 /// Trace contexts in one [`Rpc::ReadTraced`]. Further readers are served, but not logged by the leader.
 pub const TRACED_MAX: usize = 64;
 
-/// The offset in the announcement of a sender that understands [`Response::Resume`]. Older nodes ignore it.
+/// The offset in the announcement of a sender that understands [`Response::Resume`].
 pub const RESUME: u64 = u64::MAX;
 
 const VERSION: u8 = 3;
@@ -45,28 +45,28 @@ pub enum Rpc {
     /// Asks the leader for a read index.
     Read,
     /// As `Write`, for the one kind of write that has no tag.
-    LegacyWrite(Rest),
+    UntaggedWrite(Rest),
     /// Asks which snapshot the peer computed at this index.
     SnapshotAt(u64),
-    /// Asks for Merkle leaves from this index on.
+    /// Asks for Merkle leaves from this index on. Release 0.5.0 sends it after a refusal of `LeavesUpTo`.
     Leaves(u64),
-    /// As `LegacyWrite`, with a trace context after the write.
-    LegacyWriteTraced(Rest),
+    /// As `UntaggedWrite`, with a trace context after the write.
+    UntaggedWriteTraced(Rest),
     /// As `Read`, with the trace contexts of the clients that wait for it.
     ReadTraced(Vec<TraceContext>),
-    /// As `Leaves`, with a limit that suits a slow link. Older nodes reject it as malformed.
+    /// As `Leaves`, with a limit that suits a slow link.
     LeavesUpTo {
         first: u64,
         count: u64,
     },
-    /// Forwards a client's write to the leader. Older nodes reject it as malformed.
+    /// Forwards a client's write to the leader.
     Write {
         tag: u8,
         /// A trace context follows the write.
         is_traced: bool,
         body: Rest,
     },
-    /// Asks what the peer's program supports. Older nodes reject it as malformed.
+    /// Asks what the peer's program supports.
     Features,
     /// Tells the leader that the sender's owner has confirmed this level.
     RaiseLevel(FeatureLevel),
@@ -82,13 +82,12 @@ pub enum Rpc {
         /// The Ed25519 signature is wanted too.
         as_note: bool,
     },
-    /// Asks for the signatures of the peer's snapshot at this index. Older nodes reject it as malformed.
+    /// Asks for the signatures of the peer's snapshot at this index.
     SnapshotSignatures(u64),
     /// A message of the application that is not logged, at feature level 3. The response is `Written`.
     Message(Rest),
     /// A node's state in fast elections, at feature level 3. The response is `Written`.
     Report(Vec<u8>),
-    /// Older nodes reject it as malformed.
     Audit(Audit),
     /// Forwards a list of writes of one kind, at feature level 3. The response is `Written`, with their results.
     Writes {
@@ -98,7 +97,7 @@ pub enum Rpc {
     /// Asks for the results that did not fit into the previous response.
     MoreResults(u64),
     /// Asks whether the peer could check a `Members` entry with the fields of this [`crate::RosterAt`]. The response is
-    /// `Written`. Older nodes reject it as malformed.
+    /// `Written`.
     Roster(Hash, u64, Option<Hash>),
 }
 
@@ -245,8 +244,8 @@ impl Framed for Request {
         match &self.rpc {
             Rpc::Write { body, .. }
             | Rpc::Writes { body, .. }
-            | Rpc::LegacyWrite(body)
-            | Rpc::LegacyWriteTraced(body)
+            | Rpc::UntaggedWrite(body)
+            | Rpc::UntaggedWriteTraced(body)
             | Rpc::Message(body) => Some(body),
             _ => None,
         }
@@ -256,8 +255,8 @@ impl Framed for Request {
         match &mut self.rpc {
             Rpc::Write { body, .. }
             | Rpc::Writes { body, .. }
-            | Rpc::LegacyWrite(body)
-            | Rpc::LegacyWriteTraced(body)
+            | Rpc::UntaggedWrite(body)
+            | Rpc::UntaggedWriteTraced(body)
             | Rpc::Message(body) => Some(body),
             _ => None,
         }

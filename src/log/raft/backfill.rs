@@ -4,11 +4,9 @@
 //! The same task prunes the leaves while none are missing, so the two never overlap.
 
 use super::Inner;
-use super::network::CallError;
 use super::pacing::Pacer;
 use crate::fencing::{Mute, Refusal};
 use crate::format::audit::{Audit, Finding};
-use crate::format::level::FeatureLevel;
 use crate::format::rpc::{Response, Rpc};
 use crate::merkle::leaves::{Leaves, PIECE_LEN};
 use crate::merkle::tree::Tree;
@@ -110,12 +108,6 @@ impl Inner {
 
     /// The members that can supply leaves, with the unverified trees over those that they have pruned.
     async fn bases(&self, members: Vec<Token>) -> Vec<(Token, Tree)> {
-        if self.out.level() < FeatureLevel::V3 {
-            return members
-                .into_iter()
-                .map(|it| (it, Tree::default()))
-                .collect();
-        }
         let mut bases = Vec::new();
         for (from, finding) in self.audit(members, &Audit::Base).await {
             if let Finding::Base(size, edge) = finding {
@@ -174,9 +166,7 @@ impl Inner {
             target.clone()
         };
         let count = size - base.size();
-        if self.out.level() >= FeatureLevel::V3
-            && !self.on_disk(move |file| Ok(file.has_room(count))).await?
-        {
+        if !self.on_disk(move |file| Ok(file.has_room(count))).await? {
             return Err(format!(
                 "its {count} leaves would take more than half of the free disk space"
             ));
@@ -226,13 +216,7 @@ impl Inner {
     async fn ask_piece(&self, from: Token, first: u64, count: u64) -> Result<Vec<Hash>, String> {
         let office = self.out.fence.read(|s| (s.term, s.block));
         let rpc = Rpc::LeavesUpTo { first, count };
-        let mut asked = self.out.call(from, office, None, rpc, PIECE_WITHIN).await;
-        if matches!(asked, Err(CallError::Refused(_))) {
-            // An older node knows only the request without a limit.
-            let rpc = Rpc::Leaves(first);
-            asked = self.out.call(from, office, None, rpc, PIECE_WITHIN).await;
-        }
-        match asked {
+        match self.out.call(from, office, None, rpc, PIECE_WITHIN).await {
             Ok(Response::Leaves(leaves)) => Ok(leaves),
             Ok(_) => Err("the peer sent something else".to_owned()),
             Err(why) => Err(why.into_reason()),
@@ -270,7 +254,7 @@ mod tests {
     use std::sync::atomic::{AtomicU64, Ordering};
     use synod_wire::{Incarnation, Term};
 
-    /// An older node that gives one leaf at a time.
+    /// A peer that gives one leaf at a time.
     #[derive(Default)]
     struct Crumbs {
         begun: AtomicU64,
@@ -285,15 +269,14 @@ mod tests {
             _: Duration,
         ) -> BoxFuture<'static, Result<Vec<u8>, TransportError>> {
             let answer = match decode::<Request>(&request).unwrap().rpc {
-                Rpc::Leaves(first) => {
+                Rpc::LeavesUpTo { first, .. } => {
                     self.begun
                         .fetch_add(u64::from(first == 1), Ordering::SeqCst);
                     self.farthest.fetch_max(first, Ordering::SeqCst);
                     Ok(encode(&Response::Leaves(vec![Hash::ZERO])))
                 }
-                Rpc::LeavesUpTo { .. } => {
-                    let unknown = Refusal::Malformed("unknown request".to_owned());
-                    Ok(encode(&Response::from(&unknown)))
+                Rpc::Audit(Audit::Base) => {
+                    Ok(encode(&Response::Audit(Finding::Base(0, Vec::new()))))
                 }
                 _ => Err(TransportError::new("nobody there")),
             };

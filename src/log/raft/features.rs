@@ -125,7 +125,8 @@ impl Inner {
         let response = out.transport.call(token, request, deadline).await.ok()?;
         let support = match decode(&response).ok()? {
             Response::Features(features) => self.compare_features(&features),
-            // Release 0.1.0 cannot decode the request. Any other refusal says nothing about the member.
+            // Release 0.1.0 cannot decode the request, and must not pass for unreachable. Any
+            // other refusal says nothing about the member.
             Response::Refused { reason, .. } if reason == "malformed" => Support {
                 version: None,
                 highest: FeatureLevel::V1,

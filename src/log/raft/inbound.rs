@@ -206,8 +206,8 @@ async fn dispatch(
         } => write(Some(tag), is_traced, body).await,
         Rpc::Writes { tag, body } => handle.serve_writes(from.token, tag, body).await,
         Rpc::MoreResults(id) => log.unsent_results.resume(from.token, id),
-        Rpc::LegacyWrite(body) => write(None, false, body).await,
-        Rpc::LegacyWriteTraced(body) => write(None, true, body).await,
+        Rpc::UntaggedWrite(body) => write(None, false, body).await,
+        Rpc::UntaggedWriteTraced(body) => write(None, true, body).await,
         Rpc::Snapshot(chunk) => {
             (handle.0)
                 .receive_chunk(from.token, request.log_id, chunk)

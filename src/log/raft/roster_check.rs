@@ -66,10 +66,7 @@ impl Inner {
             .transport
             .call(peer, request, out.peers.timeout(peer.0))
             .await;
-        Some(match decode(&bytes.ok()?).ok()? {
-            Response::Refused { reason, .. } => reason == "malformed",
-            response => matches!(response, Response::Written(_)),
-        })
+        Some(matches!(decode(&bytes.ok()?).ok()?, Response::Written(_)))
     }
 
     /// A node that has read this block and has not seen the membership agrees too. It has either missed that block,

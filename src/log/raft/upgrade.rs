@@ -1,7 +1,9 @@
-//! Raises the cluster's feature level: at bootstrap, or when an owner has confirmed it and every voter supports it.
+//! Raises the cluster's feature level. The leader does so by itself at bootstrap, and up to the required level. Any
+//! further level needs an owner's confirmation, and the support of every voter.
 
 use super::batcher::FORWARDED_WITHIN;
 use super::error::{ProposeError, unavailable, unknown};
+use super::features::Support;
 use super::network::CallError;
 use super::{Inner, Log};
 use crate::fencing::Refusal;
@@ -15,7 +17,10 @@ use tokio::time::{Instant, sleep, timeout};
 
 /// How long a new cluster waits for a founder that has not reported its level.
 const FOUNDERS_WITHIN: Duration = Duration::from_secs(2);
-const FOUNDERS_RETRY: Duration = Duration::from_millis(25);
+/// How long a voter must fail to respond before the level rises without it. An older voter stops at that entry, so a
+/// short interruption must not count.
+const UNREACHABLE_AFTER: Duration = Duration::from_secs(5);
+const ASK_AGAIN: Duration = Duration::from_millis(25);
 
 /// The feature level was not raised, or the outcome is unknown.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -41,10 +46,6 @@ impl Log {
         Box::pin(async move {
             if log.ensure_elected().is_ok() {
                 return self.raise_as_leader(level, log.token, deadline).await;
-            }
-            // A leader of release 0.1.0 could not say why it refuses.
-            if !self.check_raise(level, log.token).await? {
-                return Ok(false);
             }
             match log.out.call_leader(Rpc::RaiseLevel(level), deadline).await {
                 Ok(Response::LevelRaised(result)) => result.map_err(RaiseError::Refused),
@@ -123,14 +124,49 @@ impl Log {
         }
     }
 
+    /// For the leader, after its TermStart. Raises the level to [`FeatureLevel::REQUIRED`], unless a voter reports that
+    /// it does not support that. An unreachable voter is left out, or one dead machine would stop the cluster.
+    pub fn raise_to_required(&self, deadline: Duration) -> BoxFuture<'_, Result<(), RaiseError>> {
+        let (log, level) = (&self.0, FeatureLevel::REQUIRED);
+        Box::pin(async move {
+            log.ensure_elected().map_err(|_| log.not_leader())?;
+            let proposed = timeout(deadline, log.levels.proposed.lock()).await;
+            let mut proposed = proposed.map_err(|_| unavailable("the voters are changing"))?;
+            if self.feature_level() >= level {
+                return Ok(());
+            }
+            let ask =
+                |token| async move { (token, log.await_support(token, UNREACHABLE_AFTER).await) };
+            let reports = join_all(self.status().needed.into_iter().map(ask)).await;
+            let obstacles = reports.iter().filter_map(|(token, support)| {
+                Some(format!(
+                    "node {token} {}",
+                    support.as_ref()?.obstacle(level)?
+                ))
+            });
+            let obstacles = Vec::from_iter(obstacles);
+            if !obstacles.is_empty() {
+                return Err(RaiseError::Refused(obstacles.join(", and ")));
+            }
+            // The entry could not commit now, and would stop the older voters when they return.
+            if 2 * reports.iter().filter(|(_, it)| it.is_some()).count() <= reports.len() {
+                return Err(unavailable("no majority of the voters has reported its level").into());
+            }
+            log.accepts_writes()?;
+            *proposed = level.max(*proposed);
+            self.write_level(level, None, deadline).await?;
+            Ok(())
+        })
+    }
+
     /// For the leader, between Genesis and its TermStart. If the log has never had a term, it raises the level to the
-    /// highest that all responding founders support. On any other log it does nothing.
+    /// highest that all responding founders support. It does nothing if that is below [`FeatureLevel::REQUIRED`].
     pub fn set_initial_level(&self, deadline: Duration) -> BoxFuture<'_, Result<(), ProposeError>> {
         let log = &self.0;
         let is_new =
             || log.log_state(|state| state.term.is_none() && state.level == FeatureLevel::V1);
         Box::pin(async move {
-            if !is_new() || self.highest_level() == FeatureLevel::V1 {
+            if !is_new() {
                 return Ok(());
             }
             // An old log looks new until this node has applied it.
@@ -141,7 +177,7 @@ impl Log {
             let founders = self.status().needed.into_iter();
             let levels = join_all(founders.map(|token| log.founder_level(token))).await;
             let level = levels.into_iter().flatten().min().unwrap_or_default();
-            if level > FeatureLevel::V1 {
+            if level >= FeatureLevel::REQUIRED {
                 self.write_level(level, None, deadline).await?;
             }
             Ok(())
@@ -165,14 +201,22 @@ impl Log {
 
 impl Inner {
     async fn founder_level(&self, token: Token) -> Option<FeatureLevel> {
-        let until = Instant::now() + FOUNDERS_WITHIN;
-        while let Some(left) = until.checked_duration_since(Instant::now()) {
-            if let Some(support) = self.support(token, left).await {
-                return Some(support.shared_level());
-            }
-            sleep(FOUNDERS_RETRY).await;
+        let support = self.await_support(token, FOUNDERS_WITHIN).await;
+        if support.is_none() {
+            tracing::warn!(%token, "a founder did not report its feature level; it cannot join if it is older than the others");
         }
-        tracing::warn!(%token, "a founder did not report its feature level; it cannot join if it is older than the others");
+        support.map(|it| it.shared_level())
+    }
+
+    /// Asks a member until it reports, or the time is over. Earlier reports do not count.
+    async fn await_support(&self, token: Token, within: Duration) -> Option<Support> {
+        let until = Instant::now() + within;
+        while let Some(left) = until.checked_duration_since(Instant::now()) {
+            if let Some(support) = self.ask_support(token, left).await {
+                return Some(support);
+            }
+            sleep(ASK_AGAIN).await;
+        }
         None
     }
 }

@@ -19,6 +19,9 @@ use tempfile::TempDir;
 
 const V1: FeatureLevel = FeatureLevel::V1;
 const V2: FeatureLevel = FeatureLevel::V2;
+const V4: FeatureLevel = FeatureLevel::V4;
+const V5: FeatureLevel = FeatureLevel::V5;
+const V6: FeatureLevel = FeatureLevel::V6;
 
 /// A state machine of level 2.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -321,8 +324,13 @@ async fn only_a_malformed_refusal_counts_as_level_1() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_new_cluster_starts_at_the_lowest_level_that_a_founder_reports() {
-    for (third, is_running, expected) in [(V2, true, V2), (V1, true, V1), (V1, false, V2)] {
-        let mut world = founders([V2, V2, third]).await;
+    for (third, is_running, expected) in [
+        (V6, true, V6),
+        (V5, true, V5),
+        (V4, true, V1),
+        (V4, false, V6),
+    ] {
+        let mut world = founders([V6, V6, third]).await;
         if !is_running {
             world.stop(3).await;
         }
@@ -339,12 +347,39 @@ async fn a_new_cluster_starts_at_the_lowest_level_that_a_founder_reports() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn an_existing_log_never_rises_by_itself() {
-    let mut world = cluster([V2; 3]).await;
+async fn an_existing_log_rises_by_itself_only_to_the_required_level() {
+    let mut world = cluster([V6; 3]).await;
     world.name(2);
     world.win().await;
     world.engine(2).set_initial_level(PATIENCE).await.unwrap();
     assert_eq!(world.engine(2).feature_level(), V1);
+    world.term_start().await;
+    for _ in 0..2 {
+        world.engine(2).raise_to_required(PATIENCE).await.unwrap();
+        assert_eq!(world.engine(2).feature_level(), V5);
+    }
+    world.end().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_older_voter_blocks_the_required_level_only_while_it_responds() {
+    let mut world = cluster([V6, V6, V4]).await;
+    let appended = world.engine(1).status().appended;
+    let refused = world.engine(1).raise_to_required(PATIENCE).await;
+    let named = "node 3 supports only feature level 4".to_owned();
+    assert_eq!(refused, Err(RaiseError::Refused(named)));
+
+    let (_old, dir) = (world.stop(3).await, world.stop(2).await);
+    let alone = world.engine(1).raise_to_required(PATIENCE).await;
+    assert!(matches!(
+        alone,
+        Err(RaiseError::Failed(ProposeError::Unavailable { .. }))
+    ));
+    assert_eq!(world.engine(1).status().appended, appended);
+
+    start(&mut world, 2, dir, program(V6)).await;
+    world.engine(1).raise_to_required(PATIENCE).await.unwrap();
+    assert_eq!(world.engine(1).feature_level(), V5);
     world.end().await;
 }
 

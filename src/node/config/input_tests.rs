@@ -77,7 +77,7 @@ fn an_unreadable_value_is_one_fault_that_names_the_cause() {
     for (name, text, cause) in [
         ("heartbeat-timeout", "2,5", "not a duration"),
         ("heartbeat-timeout", "2 laps", "not a duration"),
-        ("gossip-interval", "often", "not a duration"),
+        ("gossip-interval", "5", "Remove it"),
         ("agent-wait", "", "seconds"),
         ("offer-ttl", "11m", "600"),
         ("http-port", "80a", "whole number"),

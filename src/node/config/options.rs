@@ -11,7 +11,8 @@ const STALE_DISKS_MAX: u32 = 1_000;
 
 impl Resolver<'_> {
     pub(super) fn max_feature_level(&mut self) -> FeatureLevel {
-        let number = self.number("max-feature-level", 1..=FeatureLevel::LATEST.get().into());
+        let levels = FeatureLevel::REQUIRED.get().into()..=FeatureLevel::LATEST.get().into();
+        let number = self.number("max-feature-level", levels);
         let level = number.and_then(FeatureLevel::new);
         level.unwrap_or(FeatureLevel::LATEST)
     }
@@ -64,8 +65,8 @@ mod tests {
         let said = |text| said(&[("max-feature-level", text)]);
         let level = |text| Config::resolve(&said(text), &none).map(|it| it.max_feature_level);
         assert_eq!(level("").unwrap(), FeatureLevel::LATEST);
-        assert_eq!(level("1").unwrap(), FeatureLevel::V1);
-        assert!(level("0").is_err() && level("200").is_err());
+        assert_eq!(level("5").unwrap(), FeatureLevel::V5);
+        assert!(level("4").is_err() && level("200").is_err());
     }
 
     #[test]

@@ -152,8 +152,8 @@ pub const OPTION_GROUPS: &[(&str, &[OptionSpec])] = &[
         option("snapshot-after", "SYNOD_SNAPSHOT_AFTER", Size(KiB), "KIB",
             "Log growth between snapshots (KiB, or a unit); fixed at bootstrap").described_default("8192"),
         option("max-feature-level", "SYNOD_MAX_FEATURE_LEVEL", Integer, "LEVEL",
-            "Behave like an older node that supports only this feature level").described_default("the highest"),
-        option("gossip-interval", "DS_GOSSIP_INTERVAL", Duration, "SECONDS", "No effect; accepted for compatibility"),
+            "Support no feature level above this one (5 or more)").described_default("the highest"),
+        option("gossip-interval", "DS_GOSSIP_INTERVAL", Duration, "SECONDS", "Refused, because it never had an effect"),
     ]),
     ("Key-value store", &[
         option("kv-quota", "SYNOD_KV_QUOTA", Size(MiB), "MIB",

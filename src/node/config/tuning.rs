@@ -68,14 +68,11 @@ impl Resolver<'_> {
         Some(kibibytes << 10)
     }
 
-    /// The prototype had this option, so it is still accepted.
+    /// The option stays in the table, so that setting it is an error and not silently ignored.
     pub(super) fn gossip_interval(&mut self) {
-        if self.milliseconds("gossip-interval").is_some()
-            && let Some((_, _, origin)) = self.origins.last()
-        {
-            self.notices.push(format!(
-                "{origin} has no effect: Synod replicates a Raft log and does not gossip."
-            ));
+        if let Some(value) = self.optional("gossip-interval") {
+            let problem = "Synod does not gossip, so this option never had an effect";
+            self.reject(&value.origin, problem, "remove it");
         }
     }
 }

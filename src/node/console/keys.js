@@ -1,6 +1,6 @@
 // The Keys view: a tree of the shared keyspace, and the selected key. It polls etcd's JSON gateway while it is visible.
 
-import { ApiError, at, ignoreFailure, noResponse, post, repeat, request, send } from "./api.js";
+import { ApiError, at, ignoreFailure, noResponse, post, repeat, send } from "./api.js";
 import { keyText, preview, toHex, utf8 } from "./bytes.js";
 import { byId, field, html, onClick, report, saveFile, show } from "./dom.js";
 import { initEditor, openEditor } from "./editor.js";
@@ -125,10 +125,7 @@ async function saveReceipt({ key, mod_revision: written }) {
   const read = { key: `0x${toHex(atob(key), "")}`, nonce: `0x${toHex(nonce, "")}`, revision: selection.revision };
   report("key-result", "neutral", "Waiting for a majority to sign…");
   try {
-    const response = await send(at(state.home, "/receipts/reads"), read).catch(error => {
-      if (error.code !== "upgrade-needed") throw error;
-      return request(at(state.home, `/receipts/revisions/${written}`), {});
-    });
+    const response = await send(at(state.home, "/receipts/reads"), read);
     const text = await response.text().catch(noResponse);
     const { kvs } = JSON.parse(text);
     if (kvs && String(kvs[0]?.mod_revision) !== written) {

@@ -20,9 +20,9 @@ use synod_wire::TradeId;
 
 /// The last file that was unreadable.
 const DAMAGED: &str = "outbox.damaged";
-/// Enough for about a thousand trades, or seven thousand in the compact form.
+/// Enough for about seven thousand trades.
 const FILE_LEN: usize = 512 << 10;
-/// At level 2 a new file has room for three times its first list, up to this many bytes.
+/// A new file has room for three times its first list, up to this many bytes.
 const ROOM_MAX: usize = 4 << 20;
 /// A longer list puts off removals until they are a quarter of it, because each one moves the whole list.
 const SHORT_LIST_MAX: usize = 256;
@@ -39,7 +39,6 @@ pub struct Outbox {
     intents: Vec<Intent>,
     /// Decided requests that are still in the list.
     decided: Vec<TradeId>,
-    is_compact: bool,
     /// The latest version.
     written: u64,
     /// The latest version that added a request. Removals need no sync, because the log has them.
@@ -77,7 +76,6 @@ impl Outbox {
             file_len: FILE_LEN,
             intents: Vec::new(),
             decided: Vec::new(),
-            is_compact: false,
             written: 0,
             awaited: 0,
             synced: 0,
@@ -131,34 +129,20 @@ impl Outbox {
         &self.intents
     }
 
-    /// Allows the compact form. Call it only at feature level 2.
-    pub(crate) fn use_compact_form(&mut self) {
-        self.is_compact = true;
-    }
-
     /// Durably replaces the requests with a new file, which takes three flushes.
     pub fn keep(&mut self, intents: &[Intent]) -> Result<(), DataDirError> {
         self.intents = intents.to_vec();
         self.decided.clear();
-        self.create(false)
+        self.rewrite()
     }
 
     /// Durably writes the current requests to a new file.
     pub(crate) fn rewrite(&mut self) -> Result<(), DataDirError> {
-        self.create(self.is_compact)
-    }
-
-    fn create(&mut self, is_compact: bool) -> Result<(), DataDirError> {
         self.invalidate();
-        let mut bytes = format::list(&self.intents, is_compact)
-            .map_err(|why| self.disk.io(OUTBOX, why.into()))?;
+        let mut bytes =
+            format::list(&self.intents).map_err(|why| self.disk.io(OUTBOX, why.into()))?;
         let end = bytes.len();
-        let room = if self.is_compact {
-            ROOM_MAX.min(3 * end)
-        } else {
-            0
-        };
-        self.file_len = FILE_LEN.max(end + room);
+        self.file_len = FILE_LEN.max(end + ROOM_MAX.min(3 * end));
         bytes.resize(self.file_len, 0);
         let file = tokio::task::block_in_place(|| self.disk.put(OUTBOX, &bytes))?;
         self.file = Some((Arc::new(file), end));
@@ -224,9 +208,7 @@ impl Outbox {
             return Ok(());
         }
         // A new file also takes the place of a line that cannot be encoded, and reports the error.
-        let (Some((file, start)), Ok(line)) =
-            (self.file.take(), format::change(gone, new, self.is_compact))
-        else {
+        let (Some((file, start)), Ok(line)) = (self.file.take(), format::change(gone, new)) else {
             return self.rewrite();
         };
         let end = start + line.len();

@@ -23,7 +23,6 @@ use std::io;
 use std::sync::Arc;
 use synod_cluster::{Cluster, Ended};
 use synod_ledger::{Accounts, Event, Facts, Identity, Ledger, Query, Search, Wish, Word};
-use synod_log::FeatureLevel;
 use synod_log::wall_ms;
 use synod_wire::message::Join;
 use synod_wire::{Token, TradeId};
@@ -34,8 +33,6 @@ const SAVE_AGAIN_MS: u64 = 250;
 const SYNC_AFTER_MS: u64 = 10;
 /// The same while every client waits for the log's decision, and so gains nothing from the sync.
 const SYNC_LATE_MS: u64 = 250;
-/// At level 1, a follower reacts to each applied entry only up to this many open trades, because a tick scans them all.
-const AWAITED_MAX: usize = 16;
 /// While a batch is undecided, new orders gather for up to this long after it. A lone order never waits.
 const GATHER_MS: u64 = 10;
 
@@ -64,8 +61,6 @@ pub(super) struct Trading {
     sync_at: Option<u64>,
     /// A client may be waiting for the sync itself until then.
     sync_awaited_until: u64,
-    /// The log is at level 2.
-    is_batching: bool,
     gather_until: u64,
     logger: Logger,
     /// Requests whose clients are woken at the end of [`Self::perform`].
@@ -101,7 +96,6 @@ impl Trading {
             save_at: None,
             sync_at: None,
             sync_awaited_until: 0,
-            is_batching: false,
             gather_until: 0,
             logger: Logger::new(Arc::clone(&cx)),
             complete: Vec::new(),
@@ -141,15 +135,12 @@ impl Trading {
 
     /// Whether a client of this node may be waiting for the next applied entry.
     pub(super) fn awaits_log(&self) -> bool {
-        let is_cheap = self.is_batching
-            || self.ticked.1.accepts_writes
-            || self.ledger.open_count() <= AWAITED_MAX;
-        is_cheap && self.ledger.has_open_offers()
+        self.ledger.has_open_offers()
     }
 
     /// Until when new orders should stay in their queue, to share a batch.
     pub(super) fn gathers_until(&self, now: u64) -> Option<u64> {
-        let gathers = self.is_batching && now < self.gather_until && self.ledger.has_open_offers();
+        let gathers = now < self.gather_until && self.ledger.has_open_offers();
         gathers.then_some(self.gather_until)
     }
 
@@ -188,13 +179,7 @@ impl Trading {
     ) -> R {
         self.published = false;
         self.ledger.set_wall_clock(now, wall_ms());
-        log.read_local(|state| {
-            self.is_batching = state.log.level >= FeatureLevel::V2;
-            if self.is_batching {
-                self.outbox.use_compact_form();
-            }
-            step(&mut self.ledger, &state.accounts)
-        })
+        log.read_local(|state| step(&mut self.ledger, &state.accounts))
     }
 
     pub(super) fn handle(&mut self, now: u64, log: &impl Applied, event: Event) {

@@ -3,6 +3,7 @@
 use crate::http::backend::{Backend, Shared};
 use crate::http::node::{Node, NodeBackend, RETRY_AFTER_S, read_failure};
 use crate::http::request::not_now;
+use crate::observe::levels::check_required;
 use axum::extract::FromRequestParts;
 use axum::http::request::Parts;
 use std::sync::Arc;
@@ -30,6 +31,7 @@ impl<M: StateMachine> FromRequestParts<Shared> for Replicated<M> {
 impl<M: StateMachine> Replicated<M> {
     /// Replicates a command from any node. The error is 503 if nothing was written, and 504 if the outcome is unknown.
     pub async fn submit(&self, command: M::Command) -> Result<M::Response, Problem> {
+        check_required(self.handle.feature_level()).map_err(|why| not_now(why, RETRY_AFTER_S))?;
         self.handle.submit(command).await.map_err(|why| match why {
             ProposeError::Unknown { .. } => Problem::of(&OUTCOME_UNKNOWN).detail(why.to_string()),
             ProposeError::NotLeader { .. } | ProposeError::Unavailable { .. } => {

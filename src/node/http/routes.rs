@@ -83,7 +83,7 @@ pub(super) fn all() -> Vec<Route> {
         POST "/increment" Protected counter::increment, &["forward"]
             => "Increment the counter (leader only, unless forwarded)",
             json::<Incremented>().body(parts::increment()).idempotent().sequenced().errors(&[
-                BAD_INCREMENT, BAD_KEY, BAD_SESSION, NOT_LEADER, UPGRADE_NEEDED, SEQUENCE_TOO_OLD, NO_SESSION,
+                BAD_INCREMENT, BAD_KEY, BAD_SESSION, NOT_LEADER, SEQUENCE_TOO_OLD, NO_SESSION,
                 KEY_USED, SEQUENCE_USED, NOT_NOW, OUTCOME_UNKNOWN,
             ]);
         GET "/members" Public members::list
@@ -103,17 +103,17 @@ pub(super) fn all() -> Vec<Route> {
             => "List the contract owner's decisions about applications", json::<Apps>().errors(&[NOT_NOW]);
         POST "/apps" SelfSigned apps::decide => "Admit or remove an application, with the contract owner's signature",
             json::<AppDecision>().body(parts::app_decision()).errors(&[
-                BAD_APP_DECISION, NOT_THE_OWNER, APP_DECISION_REFUSED, UPGRADE_NEEDED, NOT_NOW, OUTCOME_UNKNOWN,
+                BAD_APP_DECISION, NOT_THE_OWNER, APP_DECISION_REFUSED, NOT_NOW, OUTCOME_UNKNOWN,
             ]);
         GET "/quotas" Public quotas::show
             => "Get the quotas of the key-value store", json::<Quotas>().errors(&[NOT_NOW]);
         POST "/quotas" SelfSigned quotas::decide => "Change the quotas, with the contract owner's signature",
             json::<Quotas>().body(parts::quotas()).errors(&[
-                BAD_QUOTAS, NOT_THE_OWNER, QUOTAS_REFUSED, UPGRADE_NEEDED, NOT_NOW, OUTCOME_UNKNOWN,
+                BAD_QUOTAS, NOT_THE_OWNER, QUOTAS_REFUSED, NOT_NOW, OUTCOME_UNKNOWN,
             ]);
         GET "/checkpoint" Public checkpoint::show
             => "Get a checkpoint that a majority has signed: a C2SP note, or JSON with Accept: application/json",
-            text_or_object().errors(&[UPGRADE_NEEDED, NOT_NOW]);
+            text_or_object().errors(&[NOT_NOW]);
         GET "/log" Protected counter::log, PAGED_READ
             => "List applied increments, oldest first", replicated::<LogPage>();
         GET "/balances" Protected ledger::balances, READ => "List all members' balances", replicated::<Balances>();
@@ -123,9 +123,9 @@ pub(super) fn all() -> Vec<Route> {
         POST "/trades/{id}/{word}" | "/trades/{id}/accept|reject|cancel" Protected trades::decide
             => "Accept, reject or cancel a pending trade", message().errors(&[NO_ROUTE, NOTHING_SAID]);
         POST "/sessions" Protected counter::sessions::open => "Open a client session",
-            json::<Session>().errors(&[BAD_SESSION, UPGRADE_NEEDED, TOO_MANY_SESSIONS, NOT_NOW, OUTCOME_UNKNOWN]);
+            json::<Session>().errors(&[BAD_SESSION, TOO_MANY_SESSIONS, NOT_NOW, OUTCOME_UNKNOWN]);
         DELETE "/sessions/{session}" Protected counter::sessions::close => "Close a client session, if it is open",
-            message().errors(&[BAD_SESSION, UPGRADE_NEEDED, NOT_NOW, OUTCOME_UNKNOWN]);
+            message().errors(&[BAD_SESSION, NOT_NOW, OUTCOME_UNKNOWN]);
         GET "/receipts/increments/{value}" ProtectedOrApp + Root receipts::increment, RECEIPT
             => "Get the receipt for an increment", receipt();
         GET "/receipts/trades/{id}" ProtectedOrApp + Root receipts::trade, RECEIPT
@@ -218,9 +218,9 @@ pub(super) fn all() -> Vec<Route> {
         POST "/restore/file" ApprovedUpload backup::upload => "Upload the approved backup as the raw request body",
             message().errors(&[BAD_BACKUP, BACKUP_REFUSED, NOT_NOW]);
         GET "/undo" Protected undo::next
-            => "Get the number that the owner signs for the next undo", json::<NextUndo>().errors(&[UPGRADE_NEEDED, NOT_NOW]);
+            => "Get the number that the owner signs for the next undo", json::<NextUndo>().errors(&[NOT_NOW]);
         POST "/undo" Protected undo::approve => "Begin an undo, with the API token and the contract owner's signature",
-            json::<UndoTicket>().body(parts::undo()).errors(&[BAD_BACKUP, NOT_THE_OWNER, BACKUP_REFUSED, UPGRADE_NEEDED, NOT_NOW]);
+            json::<UndoTicket>().body(parts::undo()).errors(&[BAD_BACKUP, NOT_THE_OWNER, BACKUP_REFUSED, NOT_NOW]);
         POST "/undo/{ticket}/file" ApprovedUpload undo::upload
             => "Upload the backup as the raw request body, use up the signature, and get what differs",
             json::<UndoPlan>().errors(&[BAD_BACKUP, BACKUP_REFUSED, NOT_NOW, OUTCOME_UNKNOWN]);

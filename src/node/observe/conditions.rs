@@ -1,7 +1,7 @@
 //! The one list of what is wrong. `/status`, the commands, the console and the alerts all show it.
 //!
-//! Most conditions follow from the released fields of the API, so the commands can also [`derive()`] them for a node of an
-//! older release. A task that knows more calls `SharedStatus::set_conditions`. A new code needs a row in
+//! Most conditions are [`derive`](derive())d from the fields of the API.
+//! A task that knows more calls `SharedStatus::set_conditions`. A new code needs a row in
 //! `docs/operate.md`, and an entry in `alerting::ALERTS` if it should reach the webhook.
 
 pub(crate) mod alerting;
@@ -162,13 +162,6 @@ fn anchor(full: &FullStatus) -> Option<Condition> {
             false => ANCHOR_CONFLICT_REMEDY,
         };
         return Some(Condition::critical("anchor_conflict", cause, action));
-    }
-    if full.feature_level == Some(1) && !anchor.writes_paused {
-        let cause = "Nothing is anchored at feature level 1";
-        let action = "Update every node, then run `synod upgrade`.";
-        // A log that is being fetched begins at level 1.
-        let condition = Condition::warning("anchor_unsupported", cause, action);
-        return (!full.status.muted).then_some(condition);
     }
     let cause = "The anchor is overdue, so a rollback of all disks could undo recent writes";
     let action = match &anchor.error {

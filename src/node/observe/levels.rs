@@ -7,6 +7,18 @@ pub fn latest() -> u8 {
     FeatureLevel::LATEST.get()
 }
 
+/// Fails while the applied level is too low to serve clients. This is the only check of the level that routes need.
+pub(crate) fn check_required(level: FeatureLevel) -> Result<(), String> {
+    match level >= FeatureLevel::REQUIRED {
+        true => Ok(()),
+        false => Err(format!(
+            "this node serves clients from feature level {} on, and its log is at level {level}. The level rises by \
+             itself once every voter runs this release. Run synod upgrade to see their versions",
+            FeatureLevel::REQUIRED
+        )),
+    }
+}
+
 /// The protections that each level adds.
 const PROTECTIONS: [(u8, &str); 5] = [
     (2, "there are no anchors and no backups"),

@@ -1,4 +1,5 @@
-//! On the leader, reports members that cannot run at the cluster's feature level. The log keeps them from voting.
+//! Reports the members that cannot run at the cluster's feature level, or that keep it from rising to the required one.
+//! The leader does this. Below the required level every node does, because the leader may be the older one.
 
 use crate::observe::alerts::{Notifier, Topic};
 use crate::observe::messages::Severity;
@@ -32,9 +33,11 @@ impl Monitor {
         let mut reported: BTreeMap<Token, Incarnation> = BTreeMap::new();
         for round in 0_u64.. {
             tokio::time::sleep(ROUND).await;
-            let level = self.log.feature_level();
+            let applied = self.log.feature_level();
+            let level = applied.max(FeatureLevel::REQUIRED);
             let (leader, members) = self.fence.read(|it| (it.leader, it.incarnations.clone()));
-            if leader != Some(self.token) || level == FeatureLevel::V1 {
+            let leads = leader == Some(self.token);
+            if !leads && applied == level {
                 self.status.set_conditions(CODE, []);
                 continue;
             }
@@ -53,9 +56,7 @@ impl Monitor {
                     self.notifier.raise(Topic::Incompatible(token), &text);
                 }
                 conditions.push(condition);
-                // Release 0.1.0 reports no version, and cannot read a notice.
-                let reads_notices = support.is_some_and(|it| it.version.is_some());
-                if reads_notices && (is_new || round % NOTICE_EVERY_ROUNDS == 0) {
+                if leads && (is_new || round % NOTICE_EVERY_ROUNDS == 0) {
                     self.notify(token, level, &obstacle).await;
                 }
             }
@@ -74,8 +75,8 @@ impl Monitor {
 
 fn incompatible(token: Token, level: FeatureLevel, obstacle: &str) -> Condition {
     let cause = format!(
-        "node {token} cannot follow the log: the cluster is at feature level {level}, but that node {obstacle}"
+        "node {token} cannot follow the log: the cluster needs feature level {level}, but that node {obstacle}"
     );
-    let action = "Restart it with the program that the other nodes run.";
+    let action = "Restart it on its disk, with the program that this node runs.";
     Condition::warning(CODE, cause, action).about(token.0)
 }

@@ -131,8 +131,8 @@ async fn released_data_opens_and_upgrades_to_the_latest_level() -> Result<()> {
     let (up, expected) = open(&archive).await?;
     all_show(&up, &expected).await?;
     ensure!(
-        up.status(1).await?["feature_level"] == 2,
-        "the level rose without an owner"
+        up.status(1).await?["feature_level"] == FeatureLevel::REQUIRED.get(),
+        "only an owner raises the level further"
     );
 
     let latest = FeatureLevel::LATEST.get();

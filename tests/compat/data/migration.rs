@@ -1,152 +1,241 @@
-//! The data directory of each release migrates to the latest feature level, even if every node is killed on the way.
-//! strace kills each node at a given call that changes its disk.
+//! The first start on each release's data converts it, even if the nodes are killed on the way or a voter is dead.
+//! strace kills a node at a given call that changes its log.
 
-use super::{NODES, SOON, all_show, holds_and_accepts_writes, open, turn};
+use super::{
+    NODES, SOON, contains, holds_and_accepts_writes, start, start_through, state, turn, unpack,
+};
 use crate::support::up::Up;
-use crate::support::{client, eventually, skipped};
+use crate::support::{build, eventually, skipped};
 use anyhow::{Context, Result, ensure};
 use rustix::process::{Pid, Signal, kill_process};
-use serde_json::json;
-use std::fs::File;
+use serde_json::{Value, json};
 use std::io::Write as _;
-use std::os::unix::fs::MetadataExt as _;
-use std::path::{Path, PathBuf};
-use std::process::{Child, Command, Stdio};
+use std::ops::RangeInclusive;
+use std::process::Command;
 use synod_log::FeatureLevel;
 
 const CALLS: [&str; 7] = [
-    "pwritev",
-    "pwrite64",
-    "fdatasync",
-    "fsync",
-    "ftruncate",
     "rename",
     "unlink",
+    "fsync",
+    "fdatasync",
+    "ftruncate",
+    "pwritev",
+    "pwrite64",
 ];
 const CALLS_MAX: u32 = 200;
+/// strace counts each thread's calls separately, so the start's calls would hide those of the later snapshot.
+const FILES: [&[&str]; 2] = [LOG, SNAPSHOTS];
+/// The empty name is the directory.
+const LOG: &[&str] = &[
+    "",
+    "log.redb",
+    "log.redb.new",
+    "segment.00000001",
+    "segment.00000002",
+];
+const SNAPSHOTS: &[&str] = &[
+    "snapshot",
+    "snapshot.new",
+    "snapshot.v3",
+    "leaves",
+    "archive",
+];
+/// strace's output, in the cluster's directory.
+const TRACE: &str = "trace";
 
-/// strace counts each thread's calls separately.
-async fn kill_at(pid: u32, call: &str, count: u32) -> Result<Child> {
-    let mut strace = Command::new("strace");
-    strace.args(["-f", "-p", &pid.to_string(), &format!("--trace={call}")]);
-    strace.arg(format!("--inject={call}:signal=KILL:when={count}"));
-    let mut strace = strace.stderr(Stdio::null()).spawn()?;
-    eventually(SOON, "strace is attached", async || {
-        // It can kill the node and exit before this check sees it attached.
-        if strace.try_wait()?.is_some_and(|it| it.success()) {
-            return Ok(());
+/// Signals each of the nodes when it makes the call on these files of its log for the `count`th time.
+struct Kill {
+    nodes: RangeInclusive<u16>,
+    files: &'static [&'static str],
+    call: &'static str,
+    count: u32,
+    signal: &'static str,
+}
+
+impl Kill {
+    /// Starts a cluster on the sample of a release, and returns it with the contents of expected.json.
+    fn start(&self, version: &str) -> Result<(Up, Value)> {
+        let (dir, expected) = unpack(&crate::recorded(&format!("samples/{version}.tar.gz")))?;
+        let (mut strace, call, count) = (Command::new("strace"), self.call, self.count);
+        // With `-D`, the started process is `synod up` itself.
+        strace.args(["-D", "-f", "-o"]).arg(dir.path().join(TRACE));
+        for node in self.nodes.clone() {
+            for file in self.files {
+                let path = format!("{}/node{node}/log/{file}", dir.path().display());
+                strace.args(["-P", path.trim_end_matches('/')]);
+            }
         }
-        for thread in std::fs::read_dir(format!("/proc/{pid}/task"))? {
-            let status = std::fs::read_to_string(thread?.path().join("status"))?;
-            ensure!(!status.contains("TracerPid:\t0\n"));
-        }
-        Ok(())
-    })
-    .await?;
-    Ok(strace)
-}
-
-fn log_dir(up: &Up, node: u16) -> PathBuf {
-    up.dir.path().join(format!("node{node}/log"))
-}
-
-/// Asks for the latest level, and says whether every node has migrated its files. Segments appear long before the
-/// migration ends, so the old databases must have been replaced too.
-async fn migrate(up: &Up, old_databases: &[File]) -> bool {
-    let request = client().post(up.url(1, "upgrade"));
-    // The request fails if a node dies meanwhile.
-    let _ = request
-        .json(&json!({ "level": FeatureLevel::LATEST }))
-        .send()
-        .await;
-    (1..=NODES).zip(old_databases).all(|(node, old)| {
-        let log = log_dir(up, node);
-        let files = std::fs::read_dir(&log).into_iter().flatten().flatten();
-        let mut names = files.map(|it| it.file_name().to_string_lossy().into_owned());
-        names.any(|it| it.starts_with("segment."))
-            && old.metadata().is_ok_and(|it| it.nlink() == 0)
-            && log.join("snapshot.v3").exists()
-            && !log.join("snapshot").exists()
-    })
-}
-
-/// Returns whether a node was killed before the migration ended.
-async fn survives(archive: &Path, call: &str, count: u32) -> Result<bool> {
-    let (mut up, expected) = open(archive).await?;
-    all_show(&up, &expected).await?;
-    let databases = (1..=NODES).map(|node| File::open(log_dir(&up, node).join("log.redb")));
-    let databases = databases.collect::<Result<Vec<_>, _>>()?;
-    let (nodes, mut tracers) = (up.children(), Vec::new());
-    for pid in &nodes {
-        tracers.push(kill_at(*pid, call, count).await?);
+        strace.arg(format!("--trace={call}"));
+        strace
+            .arg(format!(
+                "--inject={call}:signal={}:when={count}",
+                self.signal
+            ))
+            .arg(build());
+        Ok((start_through(strace, dir, &expected)?, expected))
     }
-    let was_killed = eventually(SOON, "a node dies, or the migration ends", async || {
-        let has_ended = migrate(&up, &databases).await;
-        let was_killed = tracers
-            .iter_mut()
-            .any(|it| matches!(it.try_wait(), Ok(Some(_))));
-        ensure!(was_killed || has_ended);
-        Ok(was_killed)
-    });
-    let was_killed = was_killed.await.with_context(|| up.out())?;
-    for pid in up.children() {
+}
+
+fn is_traced(up: &Up, event: &str) -> bool {
+    let trace = std::fs::read_to_string(up.dir.path().join(TRACE));
+    trace.is_ok_and(|it| it.contains(event))
+}
+
+/// Fails until the node is at the required level, and has replaced a snapshot of level 1.
+async fn is_converted(up: &Up, node: u16) -> Result<()> {
+    let status = up.status(node).await?;
+    ensure!(
+        status["feature_level"] == FeatureLevel::REQUIRED.get(),
+        "{status}"
+    );
+    let log = up.dir.path().join(format!("node{node}/log"));
+    ensure!(
+        !log.join("snapshot").exists(),
+        "the old snapshot is still there"
+    );
+    Ok(())
+}
+
+async fn all_are_converted(up: &Up) -> Result<()> {
+    for node in 1..=NODES {
+        is_converted(up, node).await?;
+    }
+    Ok(())
+}
+
+/// Kills what still runs, starts all nodes again, and checks their data.
+async fn restarts_whole(mut up: Up, expected: Value) -> Result<()> {
+    let nodes = up.children();
+    up.child.kill()?;
+    up.child.wait()?;
+    for pid in nodes {
         // It may have died just now.
         let _ = kill_process(Pid::from_raw(pid.try_into()?).context("pid")?, Signal::KILL);
     }
-    up.child.kill()?;
-    up.child.wait()?;
-    for mut tracer in tracers {
-        tracer.wait()?;
-    }
-
-    up.again(NODES)?;
+    let dir = std::mem::replace(&mut up.dir, tempfile::tempdir()?);
+    drop(up);
+    let mut up = start(dir, &expected)?;
     up.ready().await?;
-    all_show(&up, &expected).await?;
-    let migrated = async || {
-        migrate(&up, &databases)
-            .await
-            .then_some(())
-            .context("not yet")
-    };
-    let migrated = eventually(SOON, "the migration ends", migrated).await;
-    migrated.with_context(|| up.out())?;
-    holds_and_accepts_writes(&up, expected).await?;
+    let converted = eventually(SOON, "the data is converted", async || {
+        all_are_converted(&up).await
+    });
+    converted.await.with_context(|| up.out())?;
+    for pair in expected["keys"].as_array().into_iter().flatten() {
+        let key = json!({ "key": pair["key"] });
+        contains(
+            &up.post(3, "v3/kv/range", "read", &key).await?["kvs"][0],
+            pair,
+        )?;
+    }
+    holds_and_accepts_writes(&up, expected).await
+}
+
+/// Returns whether a node was killed before the conversion ended.
+async fn survives(
+    version: &str,
+    files: &'static [&'static str],
+    call: &'static str,
+    count: u32,
+) -> Result<bool> {
+    let (nodes, signal) = (1..=NODES, "KILL");
+    let (up, expected) = Kill {
+        nodes,
+        files,
+        call,
+        count,
+        signal,
+    }
+    .start(version)?;
+    let ended = eventually(
+        SOON,
+        "a node dies, or the conversion ends",
+        async || match is_traced(&up, "killed by SIGKILL") {
+            true => Ok(true),
+            false => all_are_converted(&up).await.map(|()| false),
+        },
+    );
+    let was_killed = ended.await.with_context(|| up.out())?;
+    let restarted = restarts_whole(up, expected).await;
+    restarted.with_context(|| format!("{version}: {call} {count} on {files:?}"))?;
     Ok(was_killed)
 }
 
-/// The nodes die as they rename their first new file. `.ci/full upgrade` sets `SYNOD_EVERY_CALL`, which takes minutes.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn released_data_migrates_after_a_kill() -> Result<()> {
-    migrates_after_kills("data-9bb57b5.tar.gz").await
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = ".ci/full soak"]
-async fn released_data_migrates_after_a_kill_at_level_2() -> Result<()> {
-    migrates_after_kills("data-47a92c3.tar.gz").await
-}
-
-async fn migrates_after_kills(archive: &str) -> Result<()> {
-    let Some(archive) = crate::released("migration", archive) else {
-        return Ok(());
-    };
+fn has_strace(test: &str) -> bool {
     let has_strace = Command::new("strace").arg("-V").output().is_ok();
-    if !has_strace || !rustix::process::geteuid().is_root() {
-        skipped("migration", "strace, and root to attach it");
-        return Ok(());
+    if !has_strace {
+        skipped(test, "strace");
     }
-    let _turn = turn().await;
-    if std::env::var_os("SYNOD_EVERY_CALL").is_none() {
-        ensure!(survives(&archive, "rename", 1).await?, "no node was killed");
-        return Ok(());
-    }
-    for call in CALLS {
-        let mut count = 1;
-        while (survives(&archive, call, count).await).with_context(|| format!("{call} {count}"))? {
-            count += 1;
-            ensure!(count <= CALLS_MAX, "the migration does not end");
+    has_strace
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_oldest_sample_is_converted_after_a_kill() -> Result<()> {
+    if has_strace("a kill during the conversion") {
+        let _turn = turn().await;
+        for files in FILES {
+            ensure!(
+                survives("0.1.0", files, "rename", 1).await?,
+                "no node was killed"
+            );
         }
-        writeln!(std::io::stderr(), "{call}: survived {} kills", count - 1)?;
+    }
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = ".ci/full upgrade"]
+async fn each_sample_is_converted_after_a_kill_at_any_step() -> Result<()> {
+    let _turn = turn().await;
+    for call in CALLS {
+        for (version, _) in crate::releases() {
+            for files in FILES {
+                let mut count = 1;
+                while survives(version, files, call, count).await? {
+                    count += 1;
+                    ensure!(count <= CALLS_MAX, "the conversion does not end");
+                }
+                writeln!(
+                    std::io::stderr(),
+                    "{version}, {call}: survived {} kills",
+                    count - 1
+                )?;
+            }
+        }
+    }
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = ".ci/full upgrade"]
+async fn each_sample_is_served_while_a_voter_is_dead() -> Result<()> {
+    let _turn = turn().await;
+    for (version, _) in crate::releases() {
+        // The node freezes before it has opened its log. `synod up` would end if it exited.
+        let (nodes, files, call, count, signal) = (NODES..=NODES, LOG, "pwrite64", 1, "STOP");
+        let (up, expected) = Kill {
+            nodes,
+            files,
+            call,
+            count,
+            signal,
+        }
+        .start(version)?;
+        let served = eventually(2 * SOON, "two nodes serve the data", async || {
+            ensure!(is_traced(&up, "stopped by SIGSTOP"), "the voter runs");
+            for node in 1..NODES {
+                is_converted(&up, node).await?;
+                let found = state(&up, node).await?;
+                for field in ["counter", "balances_wh", "trades", "operations"] {
+                    contains(&found[field], &expected[field]).context(field)?;
+                }
+            }
+            Ok(())
+        });
+        served
+            .await
+            .with_context(|| format!("{version}: {}", up.out()))?;
+        restarts_whole(up, expected).await.context(version)?;
     }
     Ok(())
 }

@@ -125,12 +125,7 @@ async fn a_leader_with_a_hung_disk_is_replaced() -> Result<()> {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_leader_whose_only_follower_needs_a_snapshot_reports_the_stall() -> Result<()> {
     let _turn = turn().await;
-    // From feature level 2 on, the dead member's signature of the snapshot would prevent the stall.
-    let options = [
-        "--snapshot-after=4",
-        "--no-preempt",
-        "--max-feature-level=1",
-    ];
+    let options = ["--snapshot-after=4", "--no-preempt"];
     let (mut world, receiver) = with_webhook(3, &options).await?;
     let leader = world.leader(SOON).await?;
     let (behind, dead) = (leader % 3 + 1, (leader + 1) % 3 + 1);
@@ -142,6 +137,16 @@ async fn a_leader_whose_only_follower_needs_a_snapshot_reports_the_stall() -> Re
         let log = &world.status(leader).await?["log"];
         ensure!(log["begins"].as_u64() > Some(needed), "{log}");
         Ok(value)
+    })
+    .await?;
+    // The dead member's signature of the snapshot would prevent the stall, but it ends with that member's session.
+    let incarnation = world.status(dead).await?["incarnation"].as_u64();
+    world.kill(dead)?;
+    std::fs::remove_dir_all(crate::recovery::log_of(&world, dead))?;
+    world.start(dead)?;
+    eventually(SOON, "the member has a new session", async || {
+        ensure!(world.status(dead).await?["incarnation"].as_u64() > incarnation);
+        Ok(())
     })
     .await?;
     world.kill(dead)?;

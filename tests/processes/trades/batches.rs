@@ -58,7 +58,7 @@ async fn all_show(sold: [u64; 3], get: impl AsyncFn(u64, &str) -> Result<Value>)
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn lists_settle_once_while_the_level_rises_and_then_share_frames() -> Result<()> {
+async fn lists_settle_once_while_the_level_rises_and_share_frames() -> Result<()> {
     let _turn = turn().await;
     let mut world = World::new(3).await?;
     for node in &mut world.nodes[..2] {
@@ -89,7 +89,7 @@ async fn lists_settle_once_while_the_level_rises_and_then_share_frames() -> Resu
     };
     let rise = async {
         let sold = sell_at(3, 0, 8).await?;
-        raise(world, 1, 200, "feature level 2").await?;
+        raise(world, 1, 200, "feature level 6").await?;
         is_raised.set(true);
         anyhow::Ok(sold)
     };

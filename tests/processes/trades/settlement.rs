@@ -504,8 +504,6 @@ pub async fn show_the_same(world: &World, one: u64, other: u64) -> Result<()> {
 async fn a_late_joiner_gets_everything_there_was() -> Result<()> {
     let _turn = turn_alone().await;
     let mut world = World::founded(support::anvil::TestChain::chosen()?, 3, 2).await?;
-    // In batches, these trades would take too few messages and entries to make the log long.
-    world.add_options(&["--max-feature-level=1"]);
     for node in [1, 2] {
         world.start(node)?;
         world.adopt(node).await?;
@@ -513,7 +511,7 @@ async fn a_late_joiner_gets_everything_there_was() -> Result<()> {
     world.leader(SOON).await?;
     count(&world, 50).await?;
     // more messages of one author than anybody keeps for those who missed them
-    let total = std::env::var("SYNOD_TRADES").map_or(1_100, |n| n.parse().expect("a number"));
+    let total = std::env::var("SYNOD_TRADES").map_or(8_000, |n| n.parse().expect("a number"));
     let offered = Instant::now();
     offer_many(&world, total).await?;
     all_decided_up_to(&world, total).await?;
@@ -530,7 +528,7 @@ async fn a_late_joiner_gets_everything_there_was() -> Result<()> {
     .await?;
     // whoever checks thousands of signatures again is late: the others' word for the state was enough
     let log = world.status(3).await?["log"].clone();
-    ensure!(log["begins"].as_u64() > Some(total), "{log}");
+    ensure!(log["begins"].as_u64() > Some(50), "{log}");
     let told = json!({"trades": total, "per_s": per_s, "seconds": all.as_secs_f64()});
     eprintln!("join figures {told}");
     eventually(SOON, "node 3 has what node 1 has", async || {

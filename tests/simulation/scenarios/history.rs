@@ -9,7 +9,6 @@ use crate::workload::churn;
 use crate::world::Config;
 use futures_util::future::try_join_all;
 use synod_etcd::pb;
-use synod_log::FeatureLevel;
 use synod_wire::Address;
 
 const KEYSPACES: [Option<Address>; 2] = [None, Some(Address([7; 20]))];
@@ -20,7 +19,6 @@ const KEYSPACES: [Option<Address>; 2] = [None, Some(Address([7; 20]))];
 fn expiring_leases_do_not_starve_compaction() {
     passes(
         Config {
-            level: FeatureLevel::V2,
             delay_ms: 25,
             ..Config::deployed()
         },

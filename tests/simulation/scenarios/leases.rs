@@ -11,8 +11,6 @@ use synod_etcd::pb;
 use synod_log::FeatureLevel;
 use synod_wire::Address;
 
-const LEVELS: [FeatureLevel; 2] = [FeatureLevel::V2, FeatureLevel::LATEST];
-
 async fn left_s(world: &World, id: i64) -> i64 {
     Client::at(world.leader()).time_to_live(id).await.unwrap()
 }
@@ -41,33 +39,25 @@ fn an_abandoned_lease_ends_although_the_leader_keeps_pausing() {
 #[test]
 #[ignore = ".ci/full soak"]
 fn a_clock_step_affects_neither_leases_nor_writes() {
-    for level in LEVELS {
-        passes(
-            Config {
-                level,
-                ..Config::deployed()
-            },
-            async |world| {
-                let (term, client) = (world.chain.view().term, Client::anywhere());
-                let id = client.grant(0, 100).await.unwrap();
-                for (step_ms, stepped) in CLOCK_STEPS_MS
-                    .into_iter()
-                    .flat_map(|it| [(it, 0..1), (it, 1..3)])
-                {
-                    for (role, token) in world.by_role().into_iter().enumerate() {
-                        world
-                            .process(token)
-                            .clock_offset_ms
-                            .set(if stepped.contains(&role) { step_ms } else { 0 });
-                    }
-                    sleep_ms(5_000).await;
-                    client.put("key", 8, id).await.unwrap();
-                }
-                assert!((59..=60).contains(&left_s(world, id).await));
-                assert_eq!(world.chain.view().term, term);
-            },
-        );
-    }
+    passes(Config::deployed(), async |world| {
+        let (term, client) = (world.chain.view().term, Client::anywhere());
+        let id = client.grant(0, 100).await.unwrap();
+        for (step_ms, stepped) in CLOCK_STEPS_MS
+            .into_iter()
+            .flat_map(|it| [(it, 0..1), (it, 1..3)])
+        {
+            for (role, token) in world.by_role().into_iter().enumerate() {
+                world
+                    .process(token)
+                    .clock_offset_ms
+                    .set(if stepped.contains(&role) { step_ms } else { 0 });
+            }
+            sleep_ms(5_000).await;
+            client.put("key", 8, id).await.unwrap();
+        }
+        assert!((59..=60).contains(&left_s(world, id).await));
+        assert_eq!(world.chain.view().term, term);
+    });
 }
 
 #[test]
@@ -117,23 +107,15 @@ fn a_lease_keeps_its_age_through_a_rolling_restart_but_not_through_a_blackout() 
 
 #[test]
 fn a_keep_alive_follows_a_new_leader_at_once() {
-    for level in LEVELS {
-        passes(
-            Config {
-                level,
-                ..Config::local()
-            },
-            async |world| {
-                let (leader, follower) = (world.leader(), world.by_role()[1]);
-                sleep_ms(3_000).await;
-                let id = Client::at(follower).grant(0, 3).await.unwrap();
-                world.network.isolate(&[leader]);
-                let began = now_ms();
-                assert!(Client::at(follower).keep_alive(id).await.unwrap());
-                assert!(now_ms() - began < 2_200, "{}", now_ms() - began);
-            },
-        );
-    }
+    passes(Config::local(), async |world| {
+        let (leader, follower) = (world.leader(), world.by_role()[1]);
+        sleep_ms(3_000).await;
+        let id = Client::at(follower).grant(0, 3).await.unwrap();
+        world.network.isolate(&[leader]);
+        let began = now_ms();
+        assert!(Client::at(follower).keep_alive(id).await.unwrap());
+        assert!(now_ms() - began < 2_200, "{}", now_ms() - began);
+    });
 }
 
 #[test]
@@ -181,7 +163,7 @@ fn a_reused_id_starts_a_new_lease() {
 fn leases_are_held_and_end_across_an_upgrade() {
     passes(
         Config {
-            level: FeatureLevel::V2,
+            level: FeatureLevel::V5,
             ..Config::deployed()
         },
         async |world| {

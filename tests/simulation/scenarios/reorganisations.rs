@@ -92,12 +92,11 @@ async fn with_a_lost_disk(world: &World) {
 
 #[test]
 #[ignore = ".ci/full soak"]
-fn five_and_seven_voters_survive_a_forgotten_election_from_level_5_on() {
+fn five_and_seven_voters_survive_a_forgotten_election() {
     passes(voters(5), with_a_stale_disk);
     passes(voters(5), with_a_lost_disk);
     passes(voters(7), with_a_stale_disk);
-    let level = FeatureLevel::V4;
-    violates(Agreement, Config { level, ..voters(5) }, with_a_stale_disk);
+    violates(Agreement, without_rules(voters(5)), with_a_stale_disk);
 }
 
 #[test]

@@ -5,7 +5,6 @@ use crate::client::Client;
 use crate::faults::power_cycle;
 use crate::scheduler::{now_ms, sleep_ms};
 use crate::world::{Config, World};
-use synod_log::FeatureLevel;
 use synod_wire::Token;
 
 /// Returns the time until `successor` has committed a write as the leader.
@@ -227,27 +226,6 @@ fn packet_loss_and_distance_cause_no_election() {
                 assert!(world.replicas().iter().all(|it| it.status().round == 0));
             }
             assert_eq!(world.chain.view().term, term);
-        },
-    );
-}
-
-#[test]
-fn no_window_opens_below_feature_level_3() {
-    passes(
-        Config {
-            level: FeatureLevel::V2,
-            ..Config::shipped()
-        },
-        async |world| {
-            sleep_ms(1_000).await;
-            assert!(
-                !world
-                    .replicas()
-                    .iter()
-                    .any(|it| it.status().can_elect_without_chain)
-            );
-            world.power_off(Token(3));
-            until_recorded(world, 2).await;
         },
     );
 }

@@ -57,7 +57,7 @@ impl Up {
             &dir.path().join("chain.out"),
         )?;
         other.extend(flags.iter().map(|flag| (*flag).to_owned()));
-        let child = Self::spawn(&program, nodes, http, dir.path(), &other, env)?;
+        let child = Self::spawn(Command::new(&program), nodes, http, dir.path(), &other, env)?;
         let chain = (other, chain);
         Ok(Self {
             child,
@@ -75,9 +75,20 @@ impl Up {
         env: &[(&str, &str)],
         flags: Vec<String>,
     ) -> Result<Self> {
+        Self::through(Command::new(build()), nodes, dir, env, flags)
+    }
+
+    /// As [`Self::on`], with a command that runs `synod` with the further arguments, such as a tracer.
+    pub fn through(
+        command: Command,
+        nodes: u16,
+        dir: tempfile::TempDir,
+        env: &[(&str, &str)],
+        flags: Vec<String>,
+    ) -> Result<Self> {
         let (http, program) = (api_ports(nodes), PathBuf::from(build()));
         Ok(Self {
-            child: Self::spawn(&program, nodes, http, dir.path(), &flags, env)?,
+            child: Self::spawn(command, nodes, http, dir.path(), &flags, env)?,
             program,
             http,
             dir,
@@ -88,7 +99,7 @@ impl Up {
     /// On what this one has left, after its end.
     pub fn again(&mut self, nodes: u16) -> Result<()> {
         self.child = Self::spawn(
-            &self.program,
+            Command::new(&self.program),
             nodes,
             self.http,
             self.dir.path(),
@@ -100,7 +111,7 @@ impl Up {
 
     /// What it is told comes through a pipe that is open: nobody types.
     fn spawn(
-        program: &Path,
+        mut command: Command,
         nodes: u16,
         http: u16,
         dir: &Path,
@@ -119,7 +130,7 @@ impl Up {
             .into_iter()
             .filter(|(option, _)| !base_is_set || *option != "--udp-port-base")
             .flat_map(|(option, port)| [option.to_owned(), port.to_string()]);
-        let child = Command::new(program)
+        let child = command
             .args(["up", "--nodes", &nodes.to_string(), "--data-dir"])
             .arg(dir)
             .args(chain)

@@ -146,7 +146,7 @@ impl Running {
     async fn find(config: &Config) -> Option<Self> {
         let node = Client::unix(&config.data_dir.join(CONTROL)).ok()?;
         let page = Page::fetch(&node).await.ok()?;
-        let (members, conditions) = (node.members().await.ok()?, page.conditions(&node).await);
+        let (members, conditions) = (node.members().await.ok()?, page.conditions.clone());
         (page.full.status.token_id == config.token.0).then_some(Self {
             node,
             full: page.full,

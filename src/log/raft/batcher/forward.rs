@@ -1,4 +1,4 @@
-//! A follower's side of forwarding. From feature level 3 on, the small writes that arrive together share a request.
+//! A follower's side of forwarding. The small writes that arrive together share a request.
 //! No write waits for a timer or for an earlier request.
 
 use super::queue::full_of_bytes;
@@ -71,7 +71,7 @@ impl<W: Batchable> Forwarder<W> {
             .map_err(|_| full_of_bytes())?;
         let (level, timeout) = (log.feature_level(), timeout.min(DEADLINE_MAX));
         let is_owed = len <= OWED_LEN_MAX && write.level() <= level && write.validate().is_ok();
-        if is_owed && level >= FeatureLevel::V3 && traced.is_none() {
+        if is_owed && traced.is_none() {
             let (reply, response) = oneshot::channel();
             let queued = self.queue.send(Waiting {
                 write,
@@ -90,8 +90,8 @@ impl<W: Batchable> Forwarder<W> {
                 is_traced,
                 body,
             },
-            (None, false) => Rpc::LegacyWrite(body),
-            (None, true) => Rpc::LegacyWriteTraced(body),
+            (None, false) => Rpc::UntaggedWrite(body),
+            (None, true) => Rpc::UntaggedWriteTraced(body),
         };
         let log = Arc::clone(&log.0);
         Ok(Pending::Running(Box::pin(async move {

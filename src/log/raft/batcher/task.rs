@@ -7,7 +7,6 @@
 use super::Batchable;
 use super::linger::Linger;
 use super::queue::{Client, WriteQueue};
-use crate::format::level::FeatureLevel;
 use crate::machines::encode_commands;
 use crate::raft::error::{ProposeError, unavailable, unknown};
 use crate::raft::in_order::InOrder;
@@ -172,12 +171,10 @@ impl<W: Batchable> Batcher<W> {
         self.flights.labels().map(|flight| flight.len).sum()
     }
 
-    /// Below level 2, an append waits for the previous one anyway.
     fn has_room(&self, log: &Inner, now: Instant) -> bool {
         self.flights.is_empty()
             || self.flights.len() < self.flights_max
                 && self.window_len() < self.pacer.window_len(now).max(BATCH_BYTES_MAX)
-                && log.out.level() >= FeatureLevel::V2
                 && log.holds_lease()
     }
 
@@ -225,11 +222,10 @@ impl<W: Batchable> Batcher<W> {
     }
 }
 
-/// The time between entries, if several may be in flight. Below level 2, an append waits for the previous one anyway.
+/// The time between entries, if several may be in flight.
 fn interval(log: &Inner) -> Option<Duration> {
     let round_trip = log.quorum_round_trip().filter(|it| *it >= DISTANT)?;
-    let interval = INTERVAL_MIN.max(round_trip / ENTRIES_PER_ROUND_TRIP);
-    (log.out.level() >= FeatureLevel::V2).then_some(interval)
+    Some(INTERVAL_MIN.max(round_trip / ENTRIES_PER_ROUND_TRIP))
 }
 
 async fn write_batch<W: Batchable>(

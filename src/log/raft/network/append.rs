@@ -1,4 +1,4 @@
-//! Sends heartbeats and entries to one peer. From feature level 2 on, an append does not wait for the replies to
+//! Sends heartbeats and entries to one peer. An append does not wait for the replies to
 //! earlier ones. Replies are reported to openraft in the order of their requests.
 //!
 //! The bytes in flight together stay within the pacer's window, so a heartbeat waits only briefly behind them.
@@ -8,7 +8,6 @@ mod tests;
 
 use super::{CallError, Outbound};
 use crate::format::encoded_len;
-use crate::format::level::FeatureLevel;
 use crate::format::rpc::{AppendRequest, AppendResponse, Response, Rpc};
 use crate::format::types::{LogEntry, LogId, Payload, Vote, log_index};
 use crate::raft::in_order::InOrder;
@@ -100,7 +99,7 @@ impl<'a> Pipeline<'a> {
                 return None;
             }
             let has_room = self.window.len() < APPENDS_MAX;
-            let takes_more = has_room && self.blocked.is_none() && self.may_pipeline();
+            let takes_more = has_room && self.blocked.is_none();
             let input = self.input.as_mut().filter(|_| takes_more);
             tokio::select! {
                 biased;
@@ -126,11 +125,6 @@ impl<'a> Pipeline<'a> {
                 }
             }
         }
-    }
-
-    /// Release 0.1.0 checks concurrent appends in any order, so it could miss a differing chain hash.
-    fn may_pipeline(&self) -> bool {
-        self.window_len() == 0 || self.out.level() >= FeatureLevel::V2
     }
 
     fn window_len(&self) -> usize {

@@ -6,7 +6,6 @@
 //! pacer's window, so a heartbeat waits only briefly behind them.
 
 use super::{CallError, Connection};
-use crate::format::level::FeatureLevel;
 use crate::format::rpc::{Chunk, RESUME, Response, Rpc};
 use crate::format::stream::Decoder;
 use crate::format::types::Vote;
@@ -163,8 +162,6 @@ impl Connection {
         let offset = match self.replied(transfer, reply)? {
             Response::Installed(vote) => return Ok(vote),
             Response::Resume(offset) if offset < len => offset,
-            // Release 0.1.0 always starts again.
-            Response::Chunk => 0,
             _ => return Err(self.unexpected()),
         };
         transfer.is_wanted = true;
@@ -191,7 +188,7 @@ impl Connection {
         loop {
             if reading.is_none()
                 && window.len() < CHUNKS_MAX
-                && let Some(chunk_len) = self.next_len(used)
+                && let Some(chunk_len) = self.pacer.next_len(used, Instant::now())
             {
                 match offset + chunk_len as u64 {
                     end if end < len => reading = Some(read(&transfer.file, offset..end)),
@@ -220,15 +217,6 @@ impl Connection {
                     window.push(sent, reply);
                 }
             }
-        }
-    }
-
-    /// The size of the next chunk while `used` bytes are in flight, or `None` if it has to wait. A receiver refuses a
-    /// chunk that overtakes another, and older releases do not all serve a link's requests in order.
-    fn next_len(&self, used: usize) -> Option<usize> {
-        match self.out.level() >= FeatureLevel::V5 {
-            true => self.pacer.next_len(used, Instant::now()),
-            false => (used == 0).then(|| self.pacer.chunk_len(Instant::now())),
         }
     }
 

@@ -1,20 +1,18 @@
 //! Snapshot transfers that are interrupted, damaged or overtaken by newer snapshots.
 
-use crate::format::rpc::{RESUME, Request, Rpc, decode, encode};
+use crate::format::rpc::{Request, Rpc, decode};
 use crate::raft::install::IDLE_MAX;
 use crate::snapshot::file::SYNC_BYTES;
 use crate::tests::Notes;
 use crate::tests::app::application;
-use crate::tests::world::{Node, PATIENCE, Post, World, eventually, settings, state_of};
+use crate::tests::world::{PATIENCE, World, eventually, state_of};
 use crate::util::lock;
-use crate::{FeatureLevel, MembersStep, Mute, ProposeError, Role, Transport, TransportError};
-use futures_util::future::BoxFuture;
+use crate::{FeatureLevel, MembersStep, ProposeError, Role};
 use std::os::unix::fs::FileExt as _;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 use synod_wire::Token;
-use tempfile::TempDir;
 use tokio::time::Instant;
 
 const NEW: u64 = 4;
@@ -142,14 +140,12 @@ async fn finish(world: World) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn chunks_wait_for_each_other_only_while_the_receiver_may_be_an_older_release() {
-    for (level, is_pipelined) in [(FeatureLevel::V4, false), (FeatureLevel::V5, true)] {
-        let mut world = World::new_at(level).await;
-        let link = begin(&mut world, None).await;
-        world.agree_among_first(NEW).await;
-        assert_eq!(lock(&link).is_pipelined, is_pipelined, "{level}");
-        world.end().await;
-    }
+async fn chunks_do_not_wait_for_each_other() {
+    let mut world = World::new().await;
+    let link = begin(&mut world, None).await;
+    world.agree_among_first(NEW).await;
+    assert!(lock(&link).is_pipelined);
+    world.end().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -235,42 +231,6 @@ async fn one_transfer_suffices_although_the_leader_writes_newer_snapshots() {
     .await;
     finish(world).await;
     assert!(lock(&link).chunks.iter().all(|chunk| chunk.0 == index));
-}
-
-/// Announces snapshots as release 0.1.0 does, so that the receiver also answers as that release does.
-struct WithoutResume(Arc<Post>);
-
-impl Transport for WithoutResume {
-    fn call(
-        &self,
-        to: Token,
-        request: Vec<u8>,
-        deadline: Duration,
-    ) -> BoxFuture<'static, Result<Vec<u8>, TransportError>> {
-        let mut request: Request = decode(&request).unwrap();
-        if let Rpc::Snapshot(chunk) = &mut request.rpc
-            && chunk.offset == RESUME
-        {
-            chunk.offset = 0;
-        }
-        self.0.call(to, encode(&request), deadline)
-    }
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn a_transfer_in_the_released_protocol_starts_again() {
-    let mut world = World::new().await;
-    world.stop(1).await;
-    let (dir, (fence, post)) = (TempDir::new().unwrap(), world.door(1, Mute::Unmuted));
-    let transport = Arc::new(WithoutResume(post));
-    let engine = World::open(settings(1, dir.path()), Arc::clone(&fence), transport);
-    let engine = engine.await.unwrap();
-    world.enter(1, Node { dir, fence, engine });
-    let link = begin(&mut world, Some(SYNC_BYTES)).await;
-    eventually("the link breaks", || lock(&link).is_broken()).await;
-    lock(&link).repair();
-    finish(world).await;
-    assert_eq!(lock(&link).chunks[0].1, 0);
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -1,6 +1,6 @@
 //! Batches of forwarded writes, and the pages of their results.
 
-use super::{V2, cluster, sink};
+use super::{cluster, sink};
 use crate::format::rpc::{REQUEST_LEN_MAX, Request, Rpc, decode};
 use crate::tests::world::World;
 use crate::{FeatureLevel, ProposeError};
@@ -27,23 +27,24 @@ async fn forward(world: &World, lens: &[usize]) -> Vec<Result<usize, ProposeErro
 }
 
 #[tokio::test]
-async fn concurrent_writes_share_a_request_only_from_level_3_on() {
-    for (level, expected) in [(V2, 20), (FeatureLevel::V3, 1)] {
-        let (world, requests) = (at_level(level).await, Arc::new(AtomicUsize::new(0)));
-        let counted = Arc::clone(&requests);
-        world.tap(move |_, _, request, response| {
-            let is_write = matches!(
-                decode::<Request>(request).unwrap().rpc,
-                Rpc::Write { .. } | Rpc::Writes { .. }
-            );
-            counted.fetch_add(usize::from(is_write && response.is_none()), SeqCst);
-            true
-        });
-        let results = forward(&world, &Vec::from_iter(0..20)).await;
-        assert_eq!(results, Vec::from_iter((0..20).map(Ok)));
-        assert_eq!(requests.load(SeqCst), expected);
-        world.end().await;
-    }
+async fn concurrent_writes_share_a_request() {
+    let (world, requests) = (
+        at_level(FeatureLevel::V3).await,
+        Arc::new(AtomicUsize::new(0)),
+    );
+    let counted = Arc::clone(&requests);
+    world.tap(move |_, _, request, response| {
+        let is_write = matches!(
+            decode::<Request>(request).unwrap().rpc,
+            Rpc::Write { .. } | Rpc::Writes { .. }
+        );
+        counted.fetch_add(usize::from(is_write && response.is_none()), SeqCst);
+        true
+    });
+    let results = forward(&world, &Vec::from_iter(0..20)).await;
+    assert_eq!(results, Vec::from_iter((0..20).map(Ok)));
+    assert_eq!(requests.load(SeqCst), 1);
+    world.end().await;
 }
 
 #[tokio::test]

@@ -15,7 +15,7 @@ use synod_wire::{Incarnation, Offer, Terms, Token, TradeId, Wh};
 #[derive(Deserialize)]
 struct Change(Vec<usize>, Vec<Intent>, #[serde(default)] Vec<Row>);
 
-/// An offered request in a fifth of the bytes. Release 0.1.0 stops reading at such a line, so it needs level 2.
+/// An offered request in a fifth of the bytes.
 #[derive(Serialize, Deserialize)]
 struct Row(
     (Token, Incarnation, u64),
@@ -109,25 +109,18 @@ fn parse_line<T: DeserializeOwned>(line: &[u8]) -> serde_json::Result<T> {
 }
 
 /// The start of a file.
-pub(super) fn list(intents: &[Intent], is_compact: bool) -> serde_json::Result<Vec<u8>> {
-    match is_compact {
-        true => Ok([line(&[(); 0])?, change(&[], intents, true)?].concat()),
-        false => line(&intents),
-    }
+pub(super) fn list(intents: &[Intent]) -> serde_json::Result<Vec<u8>> {
+    Ok([line(&[(); 0])?, change(&[], intents)?].concat())
 }
 
-pub(super) fn change(
-    gone: &[usize],
-    new: &[Intent],
-    is_compact: bool,
-) -> serde_json::Result<Vec<u8>> {
+pub(super) fn change(gone: &[usize], new: &[Intent]) -> serde_json::Result<Vec<u8>> {
     let has_row = |intent: &Intent| {
         intent
             .offered
             .as_ref()
             .is_some_and(|offer| intent.wish.is_of(offer))
     };
-    match is_compact && new.iter().all(has_row) {
+    match new.iter().all(has_row) {
         true => line(&(gone, [(); 0], Rows(new))),
         false => line(&(gone, new)),
     }

@@ -131,7 +131,9 @@ fn a_bad_line_before_a_good_one_is_damage_unless_it_is_torn() {
         scratch.outbox.note(&intents(list)).expect("room");
     }
     let mut bytes = scratch.bytes();
-    let second = bytes.iter().position(|it| *it == b'\n').expect("a line") + 1;
+    // A new file has an empty list, and a change that adds the requests.
+    let mut ends = (1..).zip(&bytes).filter(|(_, it)| **it == b'\n');
+    let (second, _) = ends.nth(1).expect("two lines");
     bytes[second] = 0;
     assert_eq!(parse(&bytes).expect("torn"), intents(&[1]));
     bytes[second] = b'{';
@@ -144,7 +146,6 @@ fn a_bad_line_before_a_good_one_is_damage_unless_it_is_torn() {
 fn a_flipped_bit_never_changes_a_request() {
     let mut scratch = scratch("flipped");
     scratch.outbox.note(&intents(&[1])).expect("room");
-    scratch.outbox.use_compact_form();
     scratch.outbox.add(&intents(&[2])).expect("room");
     let mut whole = scratch.bytes();
     whole.retain(|byte| *byte != 0);
@@ -315,7 +316,6 @@ fn deltas_survive_a_restart_in_both_forms_and_across_new_files() {
     let second = bytes.split(|byte| *byte == b'\n').nth(1).expect("a line");
     serde_json::from_slice::<(Vec<usize>, Vec<Intent>)>(second).expect("the released form");
 
-    scratch.outbox.use_compact_form();
     scratch.outbox.add(&[rich]).expect("room");
     scratch.outbox.remove(&[self::offer(3).id]).expect("room");
     assert_eq!(scratch.found(), [never_offered, rich]);

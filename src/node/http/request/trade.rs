@@ -42,21 +42,7 @@ pub(crate) enum TradeRequests {
     Many(Vec<TradeWish>),
 }
 
-impl TradeRequests {
-    /// The first error that `check` finds in a request's terms, with its position if it is in an array.
-    pub(crate) fn first_error<E>(
-        &self,
-        check: impl Fn(&Terms) -> Option<E>,
-    ) -> Option<(E, Option<usize>)> {
-        let error = |wish: &TradeWish| check(&wish.terms);
-        match self {
-            Self::One(wish) => Some((error(wish)?, None)),
-            Self::Many(wishes) => (1..)
-                .zip(wishes)
-                .find_map(|(position, wish)| Some((error(wish)?, Some(position)))),
-        }
-    }
-}
+impl TradeRequests {}
 
 /// One invalid request rejects the whole array. Each request has its own key, so that it can be retried alone.
 pub(crate) fn read(body: &[u8], headers: &HeaderMap) -> Result<TradeRequests, Problem> {

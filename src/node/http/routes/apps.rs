@@ -7,11 +7,11 @@ use super::prelude::*;
 use crate::http::node::read_failure;
 use crate::lock;
 use synod_agent::KeyEpoch;
-use synod_api::errors::{APP_DECISION_REFUSED, BAD_APP_DECISION, NOT_THE_OWNER, UPGRADE_NEEDED};
+use synod_api::errors::{APP_DECISION_REFUSED, BAD_APP_DECISION, NOT_THE_OWNER};
 use synod_api::types::{AppDecision, Apps};
 use synod_chain::ChainError;
 use synod_kv::{Admission, NamespaceCommand, Namespaces};
-use synod_log::{FeatureLevel, Handle};
+use synod_log::Handle;
 use synod_net::certificate::AppPolicy;
 use synod_wire::Address;
 use synod_wire::ballot::Domain;
@@ -77,10 +77,6 @@ pub(super) async fn decide(
     })?;
     let Node(node) = node?;
     let log = current(&node).await?;
-    if log.feature_level() < FeatureLevel::V3 {
-        let why = "Decisions about applications need feature level 3. Run synod upgrade to see the next step.";
-        return Err(Problem::of(&UPGRADE_NEEDED).detail(why));
-    }
     let (last, total_bytes) =
         log.read_local(|all| (all.admission(app).cloned(), all.quota_bytes()));
     if !admission.is_admitted {
@@ -97,7 +93,7 @@ pub(super) async fn decide(
             "This application has a minimum key epoch. Pass --min-key-epoch to keep or change it.",
         ));
     }
-    check_kms(&node, log.feature_level(), &admission, last.as_ref())?;
+    check_kms(&node, &admission, last.as_ref())?;
     if !admission.follows(last.as_ref()) {
         return Err(refused(synod_kv::Error::DecisionOutOfOrder.message()));
     }
@@ -128,16 +124,11 @@ pub(super) async fn decide(
 /// Refuses an admission that would lock the application out, or give its data to another KMS by omission.
 fn check_kms(
     node: &NodeBackend,
-    level: FeatureLevel,
     admission: &Admission,
     last: Option<&Admission>,
 ) -> Result<(), Problem> {
     if !admission.is_admitted {
         return Ok(());
-    }
-    if admission.kms.is_some() && level < FeatureLevel::V5 {
-        let why = "An admission with --kms needs feature level 5. Run synod upgrade to see the next step.";
-        return Err(Problem::of(&UPGRADE_NEEDED).detail(why));
     }
     if admission.kms.is_none() && last.is_some_and(|it| it.kms.is_some()) {
         return Err(refused(

@@ -91,13 +91,9 @@ async fn derive(node: &NodeBackend, agent: &Agent, epoch: KeyEpoch) -> Result<Ke
     ))
 }
 
-/// Below feature level 3, a node of release 0.2.0 must be able to restore the backup. It knows only guest API v0.
-async fn current_key(node: &NodeBackend, level: FeatureLevel) -> Result<Key, Problem> {
+async fn current_key(node: &NodeBackend) -> Result<Key, Problem> {
     let agent = agent(node)?;
-    let epoch = match level < FeatureLevel::V3 {
-        true => KeyEpoch::V0,
-        false => agent.key_epoch().await.map_err(|why| no_key(&why))?,
-    };
+    let epoch = agent.key_epoch().await.map_err(|why| no_key(&why))?;
     derive(node, &agent, epoch)
         .await
         .map_err(|why| no_key(&why))
@@ -159,7 +155,7 @@ pub(super) async fn capture(
     }
     if backup.level() < FeatureLevel::V2 {
         return Err(refused(
-            "Backups need feature level 2. Run synod upgrade first.",
+            "A log at feature level 1 has no backups. Retry once the level has risen.",
         ));
     }
     if log.archive_status().missing > 0 {
@@ -172,7 +168,7 @@ pub(super) async fn capture(
         let why = "this node lacks Merkle leaves that the anchor needs. Wait, or use another node";
         return Err(later(why.to_owned()));
     }
-    let key = current_key(node, backup.level()).await?;
+    let key = current_key(node).await?;
     let (level, cluster) = (backup.level().get(), node.config.cluster());
     let now_ms = synod_log::wall_ms();
     let mut header = Header::new(level, cluster, backup.log_id(), backup.index(), now_ms);

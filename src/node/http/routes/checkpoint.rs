@@ -1,24 +1,23 @@
 //! `GET /checkpoint`: this node's newest checkpoint as a C2SP signed note, or as JSON.
 
 use super::prelude::*;
-use synod_api::errors::UPGRADE_NEEDED;
-use synod_log::CheckpointError;
 use synod_proof::{NoteSignature, SignedNote};
 
 const DEADLINE: Duration = Duration::from_secs(5);
 
 pub(super) async fn show(Node(node): Node, headers: HeaderMap) -> Result<Response, Problem> {
     let starting = || not_now("this node is starting", RETRY_AFTER_S);
-    // A node that is catching up would show an old state, or mistake the cluster's level.
+    // A node that is catching up would show an old state.
     let log = node.replica().ok_or_else(starting)?;
     let readable = node.readable();
     readable.map_err(|_| not_now("this node is not ready; see /status", RETRY_AFTER_S))?;
-    let note = log.checkpoint_note(DEADLINE).await.map_err(|why| match why {
-        CheckpointError::Level => Problem::of(&UPGRADE_NEEDED).detail(
-            "Checkpoints need feature level 2, and this cluster is at level 1. Run synod upgrade to see the next step.",
-        ),
-        // The reason may name peers' addresses, and the route is public.
-        _ => not_now("no majority of the voters has signed a checkpoint", RETRY_AFTER_S),
+    let note = log.checkpoint_note(DEADLINE).await;
+    // The reason may name peers' addresses, and the route is public.
+    let note = note.map_err(|_| {
+        not_now(
+            "no majority of the voters has signed a checkpoint",
+            RETRY_AFTER_S,
+        )
     })?;
     let vary = [(header::VARY, "Accept")];
     Ok(match wants_json(&headers) {

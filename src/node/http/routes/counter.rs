@@ -12,12 +12,13 @@ use crate::http::node::{heard_leader, peer_url};
 use crate::http::request::requester::Requester;
 use crate::http::request::session::{self, Sequenced};
 use crate::http::request::trace;
+use crate::observe::levels::check_required;
 use synod_api::errors::{BAD_INCREMENT, KEY_USED, NOT_LEADER, OUTCOME_UNKNOWN};
 use synod_api::types::Consistency;
 use synod_counter::{
     Add, Added, COUNT_MAX, ClientId, Operation, Replica, Reply, Request, WriteKey, Written,
 };
-use synod_log::{Batchable, FeatureLevel, ProposeError, Writer};
+use synod_log::{Batchable, ProposeError, Writer};
 
 /// An increment that is not applied by then is answered with "unknown".
 const INCREMENT_DEADLINE: Duration = Duration::from_secs(5);
@@ -174,7 +175,7 @@ impl NodeBackend {
         })
     }
 
-    /// From feature level 2 on, a new key counts against the quota of `client`.
+    /// A new key counts against the quota of `client`.
     pub(super) fn propose_increment(
         &self,
         request: Increment,
@@ -185,7 +186,6 @@ impl NodeBackend {
             Err(refused) => return ready(Err(refused)).boxed(),
         };
         let (count, key) = (request.count, request.key.as_deref().map(WriteKey::of));
-        let client = client.filter(|_| log.feature_level() >= FeatureLevel::V2);
         let Some((client, key)) = client.zip(key) else {
             let add = Add { count, key };
             return async move { outcome(submit(log.increments(), add, &request).await) }.boxed();
@@ -202,6 +202,9 @@ impl NodeBackend {
     }
 
     pub(super) fn replica_for(&self, forward: bool) -> Result<Replica, IncrementRefused> {
+        let level = self
+            .replica()
+            .map_or(Ok(()), |log| check_required(log.feature_level()));
         self.status.look(|snapshot| {
             let Some(registered) = self.registered.get() else {
                 return Err(unavailable(&snapshot.summary));
@@ -220,6 +223,7 @@ impl NodeBackend {
                 });
                 return Err(IncrementRefused::NotLeader { leader });
             }
+            level.map_err(|why| unavailable(&why))?;
             if forward && !unwritable && snapshot.full.is_none() {
                 return Ok(registered.log.clone());
             }

@@ -4,6 +4,7 @@
 use super::prelude::*;
 use crate::http::node::heard_leader;
 use crate::observe::conditions::{FULL_DISK_REMEDY, STOPPED_LOG_REMEDY};
+use crate::observe::levels::check_required;
 use crate::observe::messages;
 use crate::observe::status::{Missing, Phase};
 use synod_api::errors::NOT_READY;
@@ -60,6 +61,13 @@ impl NodeBackend {
         let fault = self.replica().and_then(|log| log.status().fault);
         let snapshot = self.snapshot_for(reader);
         let mut parts = parts(&snapshot, fault.as_deref());
+        if let Some(Err(why)) = self
+            .replica()
+            .map(|log| check_required(log.feature_level()))
+            && let Some(part) = parts.iter_mut().find(|it| it.name == "log" && it.ok)
+        {
+            (part.ok, part.detail) = (false, why);
+        }
         if let Some((gas, wallet)) = snapshot.gas.zip(snapshot.wallet)
             && self.status.is_gas_low(&gas)
             && let Some(part) = parts.iter_mut().find(|it| it.name == "gas" && it.ok)

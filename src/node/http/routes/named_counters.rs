@@ -10,7 +10,7 @@ use super::signed::{
 use crate::http::request::requester::Requester;
 use rand_core::{OsRng, RngCore};
 use synod_api::errors::{BAD_COUNTER, OUTCOME_UNKNOWN};
-use synod_log::{FeatureLevel, Log, OperationId};
+use synod_log::{Log, OperationId};
 use synod_monotonic::NamedCounters;
 use synod_proof::{CounterAction, CounterOutcome, CounterRequest, Operation};
 use synod_wire::{Address, Hash, Term};
@@ -128,7 +128,7 @@ async fn answer(
     headers: &HeaderMap,
 ) -> Result<Response, Problem> {
     let skipped = skipped_signers(headers).map_err(bad)?;
-    let log = writable(node, FeatureLevel::V2, "Named counters").await?;
+    let log = writable(node)?;
     let log = log.handle::<NamedCounters>();
     let asked = (request.app, request.nonce);
     let id = log.submit(request).await.map_err(failure)?;

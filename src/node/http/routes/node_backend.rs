@@ -9,6 +9,7 @@ use crate::http::backend::{
 use crate::http::node::{peer_url, read_failure};
 use crate::identity::attester::{Asker, ChallengeRefused};
 use crate::observe::events::Events;
+use crate::observe::levels::check_required;
 use std::net::IpAddr;
 use synod_api::types::Consistency;
 use synod_ledger::Word;
@@ -45,7 +46,10 @@ impl Backend for NodeBackend {
         match refused {
             Some(why) if why.is_empty() => Err("this node is starting".to_owned()),
             Some(why) => Err(why),
-            None => log.and_then(|it| it.stop_reason()).map_or(Ok(()), Err),
+            None => log.map_or(Ok(()), |log| match log.stop_reason() {
+                Some(why) => Err(why),
+                None => check_required(log.feature_level()),
+            }),
         }
     }
 

@@ -6,11 +6,11 @@ use super::apps::{check_signature, current, parse_signature};
 use super::counter::sessions::failure;
 use super::prelude::*;
 use crate::config::QUOTA_MIB_MAX;
-use synod_api::errors::{BAD_QUOTAS, QUOTAS_REFUSED, UPGRADE_NEEDED};
+use synod_api::errors::{BAD_QUOTAS, QUOTAS_REFUSED};
 use synod_api::types::Quotas;
 use synod_etcd::QuotaObstacle;
 use synod_kv::{Kv, NamespaceCommand, Namespaces, QuotaDecision};
-use synod_log::{FeatureLevel, Log};
+use synod_log::Log;
 use tokio::time::{sleep, timeout};
 
 const MIB: u64 = 1 << 20;
@@ -53,10 +53,6 @@ pub(super) async fn decide(
         .map_err(|why| Problem::of(&BAD_QUOTAS).detail(format!("{why}. Nothing was changed.")))?;
     let Node(node) = node?;
     let log = current(&node).await?;
-    if log.feature_level() < FeatureLevel::V4 {
-        let why = "Changing quotas by request needs feature level 4. Run synod upgrade to see the next step.";
-        return Err(Problem::of(&UPGRADE_NEEDED).detail(why));
-    }
     let (old, last) = read(&log);
     if last.as_ref() == Some(&decision) {
         return Ok(Json(old));

@@ -8,7 +8,7 @@ use super::viewer::{KEYS_NEED, Viewer};
 use serde::Serialize;
 use synod_api::errors::{BAD_READ, PERMISSION_DENIED, TOKEN_MISSING};
 use synod_kv::{Command, Kv, NamespaceCommand, Namespaces, SignedRange};
-use synod_log::{FeatureLevel, Log, OperationId};
+use synod_log::{Log, OperationId};
 use synod_proof::{
     Inclusion, Operation, ProvenOperation, ReadEntry, ReadRequest, SignedCheckpoint,
 };
@@ -108,7 +108,7 @@ async fn serve(
     }
     let request = parse(body).map_err(bad)?;
     let Node(node) = Node::of(backend)?;
-    let log = signed::writable(&node, FeatureLevel::V3, "Signed reads").await?;
+    let log = signed::writable(&node)?;
     let may_read = || viewer.may_read(&shared_store(&log), &request);
     if !may_read() {
         // Another node may just have granted the permission.

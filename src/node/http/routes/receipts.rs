@@ -9,10 +9,10 @@ use crate::http::request::truncate;
 use axum::extract::FromRequestParts;
 use axum::http::request::Parts;
 use std::str::FromStr;
-use synod_api::errors::{BAD_QUERY, NO_OPERATION, NOT_APPLIED, NOT_KEPT, UPGRADE_NEEDED};
+use synod_api::errors::{BAD_QUERY, NO_OPERATION, NOT_APPLIED, NOT_KEPT};
 use synod_counter::Replica;
 use synod_kv::{ImportPhase, Kv, Namespaces};
-use synod_log::{CheckpointError, FeatureLevel, OperationError, OperationId};
+use synod_log::{CheckpointError, OperationError, OperationId};
 use synod_proof::{Operation, ProvenOperation, Series};
 use synod_receipt::{Format, Receipt};
 use synod_wire::TradeId;
@@ -49,11 +49,6 @@ impl FromRequestParts<Shared> for Request {
         let log = log.ok_or_else(|| retry("this node is starting".to_owned()))?;
         let barrier = log.read_barrier(None, DEADLINE).await;
         barrier.map_err(|why| retry(read_failure(why)))?;
-        if log.feature_level() < FeatureLevel::V2 {
-            return Err(Problem::of(&UPGRADE_NEEDED).detail(
-                "Receipts need feature level 2, and this cluster is at level 1. Run synod upgrade to see the next step.",
-            ));
-        }
         Ok(Self {
             node,
             log,

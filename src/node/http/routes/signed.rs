@@ -1,13 +1,11 @@
 //! What the routes with signed answers share: named counters and signed reads.
 
 use super::prelude::*;
-use crate::http::node::read_failure;
 use crate::lock;
 use axum::http::HeaderValue;
 use serde::Serialize;
 use serde_json::value::{RawValue, to_raw_value};
-use synod_api::errors::UPGRADE_NEEDED;
-use synod_log::{FeatureLevel, Log, OperationId};
+use synod_log::{Log, OperationId};
 use synod_proof::{Inclusion, Operation, SignedCheckpoint, VOTERS_MAX};
 use synod_wire::Hash;
 
@@ -36,12 +34,8 @@ pub(super) fn hex_field<T>(
     body.non_null(name).map(parse).transpose()
 }
 
-/// The log, if this node can take or forward a write and the cluster has reached `level`.
-pub(super) async fn writable(
-    node: &NodeBackend,
-    level: FeatureLevel,
-    feature: &str,
-) -> Result<Log, Problem> {
+/// The log, if this node can take or forward a write.
+pub(super) fn writable(node: &NodeBackend) -> Result<Log, Problem> {
     // The refusal itself may quote the chain's endpoints, which only operators may see.
     let log = node.replica_for(true).map_err(|_| {
         not_now(
@@ -49,22 +43,7 @@ pub(super) async fn writable(
             RETRY_AFTER_S,
         )
     })?;
-    if log.feature_level() < level {
-        // This node may only be behind.
-        let current = log.read_barrier(None, SIGN_DEADLINE).await;
-        current.map_err(|why| not_now(read_failure(why), RETRY_AFTER_S))?;
-    }
-    if log.feature_level() < level {
-        return Err(upgrade_needed(&log, level, feature));
-    }
     Ok(Log::clone(&log))
-}
-
-pub(super) fn upgrade_needed(log: &Log, level: FeatureLevel, feature: &str) -> Problem {
-    Problem::of(&UPGRADE_NEEDED).detail(format!(
-        "{feature} need feature level {level}, and this cluster is at level {}. Run synod upgrade to see the next step.",
-        log.feature_level()
-    ))
 }
 
 /// The voters whose signatures the caller does not count.

@@ -3,7 +3,6 @@
 //! The replicated log decides a trade. The response has that decision, or the trade's state when the wait ended.
 
 mod orders;
-mod terms;
 
 use super::prelude::*;
 use crate::http::backend::TradeRefused;
@@ -29,7 +28,6 @@ pub(super) async fn offer(
     body: Bytes,
 ) -> Result<Response, Problem> {
     let requests = trade::read(&body, &headers)?;
-    terms::check_level(&backend, &requests).await?;
     match requests {
         TradeRequests::One(wish) => {
             let (end, before) = backend.trade(wish).await?;

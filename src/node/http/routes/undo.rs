@@ -19,11 +19,11 @@ use crate::lock;
 use axum::body::Body;
 use rand_core::{OsRng, RngCore};
 use sha2::{Digest as _, Sha256};
-use synod_api::errors::{BACKUP_REFUSED, TOKEN_MISSING, UPGRADE_NEEDED};
+use synod_api::errors::{BACKUP_REFUSED, TOKEN_MISSING};
 use synod_api::types::{NextUndo, UndoKey, UndoKeys, UndoPlan, UndoProgress, UndoTicket};
 use synod_kv::undo::{Difference, Plan, PlanError, Scope};
 use synod_kv::{Command, KeyRange, Kv, RangeRequest, UndoStep};
-use synod_log::{BackupReader, FeatureLevel, Handle};
+use synod_log::{BackupReader, Handle};
 use tokio::time::Instant;
 
 const LISTED_MAX: usize = 1_000;
@@ -58,12 +58,7 @@ fn require_token(requester: Requester) -> Result<(), Problem> {
 
 /// The store, with every write that was acknowledged so far.
 async fn store(node: &NodeBackend) -> Result<Handle<Kv>, Problem> {
-    let log = current(node).await?;
-    if log.feature_level() < FeatureLevel::V5 {
-        let why = "An undo needs feature level 5. Run synod upgrade to see the next step.";
-        return Err(Problem::of(&UPGRADE_NEEDED).detail(why));
-    }
-    Ok(log.handle())
+    Ok(current(node).await?.handle())
 }
 
 pub(super) async fn next(Node(node): Node) -> Result<Json<NextUndo>, Problem> {

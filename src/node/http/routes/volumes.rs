@@ -8,7 +8,7 @@ use super::apps::current;
 use super::counter::sessions::failure;
 use super::named_counters::{bad, signed_answer};
 use super::prelude::*;
-use super::signed::{json_response, skipped_signers, to_json, upgrade_needed, writable};
+use super::signed::{json_response, skipped_signers, to_json, writable};
 use crate::http::node::leader;
 use crate::http::request::requester::Requester;
 use crate::observe::volumes::{self, Published};
@@ -17,16 +17,10 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 use synod_api::errors::{APP_FORBIDDEN, OUTCOME_UNKNOWN};
 use synod_kv::{NamespaceCommand, Namespaces};
-use synod_log::{FeatureLevel, Handle};
 use synod_proof::volume::{
     Commit, Committed, Get, List, OBJECTS_MAX, PAGE_LEN_MAX, Stage, VALUES_BYTES_MAX, check_names,
 };
 use synod_wire::Address;
-
-const LEVEL: FeatureLevel = FeatureLevel::V4;
-const FEATURE: &str = "Volumes";
-const STAGING_LEVEL: FeatureLevel = FeatureLevel::V5;
-const STAGING: &str = "Staged objects";
 
 fn app_of(requester: Requester) -> Result<Address, Problem> {
     requester.app().ok_or_else(|| {
@@ -56,15 +50,6 @@ fn capacity_bytes(node: &NodeBackend) -> Result<u64, Problem> {
     bytes.ok_or_else(|| not_now("this node is starting", RETRY_AFTER_S))
 }
 
-/// The namespaces, with every commit that was acknowledged so far.
-async fn readable(node: &NodeBackend) -> Result<Handle<Namespaces>, Problem> {
-    let log = current(node).await?;
-    match log.feature_level() >= LEVEL {
-        true => Ok(log),
-        false => Err(upgrade_needed(&log, LEVEL, FEATURE)),
-    }
-}
-
 pub(super) async fn commit(
     Node(node): Node,
     requester: Requester,
@@ -85,10 +70,7 @@ pub(super) async fn commit(
     };
     checked.map_err(invalid)?;
     let skipped = skipped_signers(&headers).map_err(bad)?;
-    let log = match staged.is_empty() {
-        true => writable(&node, LEVEL, FEATURE).await?,
-        false => writable(&node, STAGING_LEVEL, STAGING).await?,
-    };
+    let log = writable(&node)?;
     let asked = (Some(app), commit.request.nonce);
     let capacity_bytes = capacity_bytes(&node)?;
     let command = match staged.is_empty() {
@@ -131,7 +113,7 @@ pub(super) async fn stage(
     let stage: Box<Stage> = parse(&body)?;
     drop(body);
     stage.check().map_err(invalid)?;
-    let log = writable(&node, STAGING_LEVEL, STAGING).await?;
+    let log = writable(&node)?;
     // A request without objects asks whether the cluster supports staging.
     if !stage.puts.is_empty() {
         let command = NamespaceCommand::Stage {
@@ -155,7 +137,7 @@ pub(super) async fn list(
 ) -> Result<Response, Problem> {
     let app = app_of(requester)?;
     let List { volume, after } = parse(&node.volumes.requests.read(app, body).await?.0)?;
-    let log = readable(&node).await?;
+    let log = current(&node).await?;
     let volume = || log.read_local(|all| all.volume(app, &volume));
     binary(&node, app, || {
         let volume = volume();
@@ -176,7 +158,7 @@ pub(super) async fn get(
     if names.len() > OBJECTS_MAX {
         return Err(bad(format!("A get has at most {OBJECTS_MAX} names")));
     }
-    let log = readable(&node).await?;
+    let log = current(&node).await?;
     binary(&node, app, || {
         let (volume, mut bytes) = (log.read_local(|all| all.volume(app, &volume)), 0);
         let values = names.iter().map(|name| volume.get(name).cloned());

@@ -138,7 +138,7 @@ impl EtcdGuard {
         // Before `auth enable`, a session must not take away what a caller has without it.
         let claim = token.and_then(|token| match without_token {
             Some(_) => Etcd::claim(token),
-            None => self.etcd.claim_at_level(token),
+            None => Etcd::claim(token),
         });
         if let Some(claim) = claim {
             match self.etcd.check_session(&claim) {

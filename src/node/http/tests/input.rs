@@ -68,10 +68,11 @@ async fn notes_and_idempotency_keys_are_not_normalised() {
 #[tokio::test]
 async fn a_long_note_is_measured_in_characters_and_bytes() {
     let api = api().await;
-    let body = r#"{"type":"sell","with":2,"amount":1,"note":"Электричество за январь"}"#;
-    let answer = post(&api, "/trades", body).await;
-    assert_detail(&answer, "23 characters");
-    assert_detail(&answer, "44 bytes");
+    let note = "Электричество за январь".repeat(6);
+    let body = format!(r#"{{"type":"sell","with":2,"amount":1,"note":"{note}"}}"#);
+    let answer = post(&api, "/trades", &body).await;
+    assert_detail(&answer, "138 characters");
+    assert_detail(&answer, "264 bytes");
 }
 
 #[tokio::test]
@@ -79,11 +80,7 @@ async fn a_refused_note_names_its_fault_and_rejects_the_whole_array() {
     let api = api().await;
     let sell = |note: &str| format!(r#"{{"type":"sell","with":2,"amount":1,"note":"{note}"}}"#);
     for (note, phrase) in [
-        ("=HYPERLINK(1)", "Level 2 allows"),
-        (r#"say \"hi\""#, "Level 2 allows"),
-        // The longest request that a JSON encoder makes of a valid note is read to its end.
-        (&r"\u003c".repeat(256), "Level 2 allows"),
-        (&"x".repeat(257), "limit is 256 bytes"),
+        ("x".repeat(257).as_str(), "limit is 256 bytes"),
         (r"a\nb", "character 2 of the note is a line break"),
         (r"\u001b[2J", "U+001B"),
     ] {
@@ -94,6 +91,9 @@ async fn a_refused_note_names_its_fault_and_rejects_the_whole_array() {
         assert_eq!(problem["wish"], 2);
     }
     assert_eq!(api.memory.wishes(), []);
+    // The longest request that a JSON encoder makes of a valid note is read to its end.
+    post(&api, "/trades", &sell(&r"\u003c".repeat(256))).await;
+    assert_eq!(api.memory.wishes().len(), 1);
 }
 
 #[tokio::test]

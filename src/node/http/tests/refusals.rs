@@ -112,10 +112,9 @@ async fn of_receipts(codes: &mut Codes) {
 }
 
 async fn of_sessions(api: &Api, codes: &mut Codes) {
-    use routes::counter::sessions::{refusal, upgrade_needed};
+    use routes::counter::sessions::refusal;
     use synod_counter::{Added, Reply};
     codes.heard(&ask(api, "POST /increment", &["Synod-Sequence: 1"]).await);
-    codes.heard(&read(upgrade_needed().into_response()).await);
     for reply in [
         Reply::Added(Added::OtherCount(2)),
         Reply::TooOld { lowest: 2 },

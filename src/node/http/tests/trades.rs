@@ -382,13 +382,3 @@ async fn order_carries_terms_and_idempotency_key_and_a_repeat_is_marked() {
     let refused = trade(&api, SELL).await.problem(422);
     assert!(refused["detail"].as_str().unwrap().contains("1-1-3"));
 }
-
-#[tokio::test]
-async fn a_precise_price_is_refused_below_level_3_and_never_rounded() {
-    let api = api().await;
-    let body = format!(r#"[{SELL},{{"type":"sell","with":2,"amount":1,"price":0.0275}}]"#);
-    let problem = trade(&api, &body).await.problem(400);
-    assert_eq!(problem["wish"], 2);
-    assert!(problem["detail"].as_str().unwrap().contains("level 3"));
-    assert_eq!(api.memory.wishes(), []);
-}

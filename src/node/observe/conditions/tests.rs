@@ -69,17 +69,15 @@ fn a_liar_and_a_full_store_are_critical_and_name_the_member() {
 }
 
 #[test]
-fn an_overdue_or_conflicting_anchor_is_critical_and_level_1_only_warns() {
-    for (level, overdue, conflict, expected) in [
-        (2, false, false, ""),
-        (2, true, false, "anchor_overdue!"),
-        (1, false, true, "anchor_conflict!"),
-        (1, true, false, "anchor_unsupported"),
+fn an_overdue_or_conflicting_anchor_is_critical() {
+    for (overdue, conflict, expected) in [
+        (false, false, ""),
+        (true, false, "anchor_overdue!"),
+        (false, true, "anchor_conflict!"),
     ] {
         let mut anchor = AnchorStatus::default();
         (anchor.overdue, anchor.conflict) = (overdue, conflict);
-        let found =
-            serving_except(|it, _| (it.anchor, it.feature_level) = (Some(anchor), Some(level)));
+        let found = serving_except(|it, _| it.anchor = Some(anchor));
         assert_eq!(codes(&found), expected);
     }
 }

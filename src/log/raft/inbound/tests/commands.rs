@@ -58,7 +58,7 @@ async fn a_forwarded_write_is_decoded_and_validated_before_it_is_queued() {
         ("malformed", write(3, false, up(&[0]))),
         ("malformed", write(3, false, up(&[1, 1, 0]))),
         ("malformed", write(3, true, up(&[1, 1]))),
-        ("malformed", Rpc::LegacyWrite(up(&[1, 1]))),
+        ("malformed", Rpc::UntaggedWrite(up(&[1, 1]))),
         // It is valid, but this node does not lead.
         ("not_done", write(3, false, up(&[1, 1]))),
     ] {

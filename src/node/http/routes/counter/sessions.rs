@@ -3,17 +3,15 @@
 
 use super::{INCREMENT_DEADLINE, outcome, submit, unexpected};
 use crate::http::backend::Increment;
-use crate::http::node::read_failure;
 use crate::http::request::requester::Requester;
 use crate::http::request::session::{self, Sequenced};
 use crate::http::routes::prelude::*;
 use rand_core::{OsRng, RngCore};
 use synod_api::errors::{
     BAD_SESSION, NO_SESSION, OUTCOME_UNKNOWN, SEQUENCE_TOO_OLD, SEQUENCE_USED, TOO_MANY_SESSIONS,
-    UPGRADE_NEEDED,
 };
-use synod_counter::{Added, Replica, Reply, Request, SESSION_TTL_MS, SESSION_WINDOW};
-use synod_log::{FeatureLevel, ProposeError};
+use synod_counter::{Added, Reply, Request, SESSION_TTL_MS, SESSION_WINDOW};
+use synod_log::ProposeError;
 
 /// Expired sessions are dropped about once a minute.
 const NO_ROOM_RETRY_AFTER_S: u64 = 60;
@@ -50,7 +48,7 @@ pub(in crate::http::routes) async fn close(
 
 /// Submits a request that is safe to repeat.
 async fn manage(node: &NodeBackend, request: Request) -> Result<Reply, Problem> {
-    let log = writable(node, true).await?;
+    let log = node.replica_for(true)?;
     let reply = log.requests().submit(request, None, INCREMENT_DEADLINE);
     reply.await.map_err(failure)
 }
@@ -61,7 +59,7 @@ pub(super) async fn increment(
     increment: Increment,
     Sequenced { session, sequence }: Sequenced,
 ) -> Result<(types::Incremented, bool), Problem> {
-    let log = writable(node, increment.forward).await?;
+    let log = node.replica_for(increment.forward)?;
     let request = Request::Sequenced {
         session,
         sequence,
@@ -75,27 +73,6 @@ pub(super) async fn increment(
         Err(why @ ProposeError::NotLeader { .. }) => Ok(outcome(Err(why))?),
         Err(why) => Err(failure(why)),
     }
-}
-
-/// The log, if this node can take the write and the cluster has sessions.
-async fn writable(node: &NodeBackend, forward: bool) -> Result<Replica, Problem> {
-    let log = node.replica_for(forward)?;
-    if log.feature_level() < FeatureLevel::V2 {
-        // This node may only be behind.
-        let current = log.read_barrier(None, INCREMENT_DEADLINE).await;
-        current.map_err(|why| not_now(read_failure(why), RETRY_AFTER_S))?;
-    }
-    match log.feature_level() < FeatureLevel::V2 {
-        true => Err(upgrade_needed()),
-        false => Ok(log),
-    }
-}
-
-pub(crate) fn upgrade_needed() -> Problem {
-    Problem::of(&UPGRADE_NEEDED).detail(
-        "Sessions need feature level 2, and this cluster is at level 1. Run synod upgrade to see the next step, or \
-         use an Idempotency-Key.",
-    )
 }
 
 pub(in crate::http::routes) fn failure(why: ProposeError) -> Problem {

@@ -9,7 +9,7 @@ use synod_api::types::{TradeEnd, TradeWish};
 use synod_cluster::Health;
 use synod_counter::Replica;
 use synod_ledger::{Declined, Query, Search, TradeRecord, Wish};
-use synod_log::{FeatureLevel, ProposeError};
+use synod_log::ProposeError;
 use synod_wire::Offer;
 use tokio::time::{Instant, timeout_at};
 
@@ -18,18 +18,8 @@ const OFFERED_WITHIN: Duration = Duration::from_secs(5);
 const KEY_UNCHECKED: &str = "this node cannot check the Idempotency-Key yet, because it is catching up or rebuilding \
     its trade history. Nothing was offered; retry with the same key";
 
-/// At feature level 1 the snapshot holds every trade, and release 0.1.0 refuses one of more than 1 GiB. This leaves
-/// 200 bytes for each trade, beside a full table of keys.
-const LEVEL_1_TRADES_MAX: usize = 5_000_000;
-
 /// The trade, and whether its key had been used before.
 pub(super) type Outcome = Result<(TradeEnd, bool), TradeRefused>;
-
-fn history_limit(level: FeatureLevel, trades: usize) -> Option<TradeRefused> {
-    (level == FeatureLevel::V1 && trades >= LEVEL_1_TRADES_MAX).then(|| TradeRefused::Barred {
-        why: format!("feature level 1 holds at most {LEVEL_1_TRADES_MAX} trades; run synod upgrade to see the next step"),
-    })
-}
 
 /// The checked orders of one request.
 struct Request {
@@ -72,8 +62,6 @@ impl NodeBackend {
         if let Some(reason) = registered.gate.paused() {
             return Err(ProposeError::paused(reason).to_string());
         }
-        let full =
-            self.with_state(|state| history_limit(state.log.level, state.accounts.trades().len()));
         let mut admitted = None;
         let check = |wish: TradeWish| {
             let mut barred = None;
@@ -81,7 +69,6 @@ impl NodeBackend {
                 barred = self.unadmitted_counterparty(registered, Token(wish.with));
                 admitted = barred.is_none().then_some(wish.with);
             }
-            let barred = barred.or_else(|| full.clone());
             let barred = barred.filter(|_| !self.is_open(&wish));
             (wish, barred)
         };
@@ -269,17 +256,5 @@ fn unavailable(why: &str) -> TradeRefused {
     TradeRefused::Unavailable {
         why: why.to_owned(),
         retry_after_s: RETRY_AFTER_S,
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn only_level_1_limits_the_number_of_trades() {
-        assert!(history_limit(FeatureLevel::V1, LEVEL_1_TRADES_MAX - 1).is_none());
-        assert!(history_limit(FeatureLevel::V1, LEVEL_1_TRADES_MAX).is_some());
-        assert!(history_limit(FeatureLevel::V2, usize::MAX).is_none());
     }
 }

@@ -1,7 +1,8 @@
 //! `POST /volumes/anchor`: how much of the log is anchored, and anchors on request.
 
-use super::{app_of, readable};
+use super::app_of;
 use crate::http::request::requester::Requester;
+use crate::http::routes::apps;
 use crate::http::routes::counter::sessions::failure;
 use crate::http::routes::prelude::*;
 use synod_kv::Namespaces;
@@ -20,7 +21,7 @@ pub(in crate::http::routes) async fn cover(
 ) -> Result<Json<Option<Anchor>>, Problem> {
     let app = app_of(requester)?;
     let index = Parameters::of(&uri)?.single("index", str::parse::<u64>)?;
-    let (index, log) = (index.unwrap_or(0), readable(&node).await?);
+    let (index, log) = (index.unwrap_or(0), apps::current(&node).await?);
     let has_anchors = node.volumes.has_anchors.get().copied();
     if !has_anchors.ok_or_else(|| not_now("this node is starting", RETRY_AFTER_S))? {
         return Ok(Json(None));

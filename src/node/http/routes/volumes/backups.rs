@@ -1,11 +1,12 @@
 //! The log positions and ages of the retained backups. An application keeps whatever a restore would need.
 
-use super::{app_of, readable};
+use super::app_of;
 use crate::backup::catalog::{self, LISTED_MAX};
 use crate::backup::progress::{Applied, Position};
 use crate::backup::retention::History;
 use crate::config::BackupOptions;
 use crate::http::request::requester::Requester;
+use crate::http::routes::apps::current;
 use crate::http::routes::prelude::*;
 use crate::http::volumes::Listing;
 use crate::lock;
@@ -31,7 +32,7 @@ pub(in crate::http::routes) async fn positions(
     requester: Requester,
 ) -> Result<Json<Option<Positions>>, Problem> {
     app_of(requester)?;
-    let log = readable(&node).await?;
+    let log = current(&node).await?;
     let applied = || log.with_state(|state| Applied::of(&state.log, node.config.token));
     let options = match node.volumes.backup_options.get() {
         None => return Ok(Json(None)),
@@ -64,7 +65,7 @@ pub(in crate::http::routes) async fn ages(
     requester: Requester,
 ) -> Result<Json<Option<Vec<u64>>>, Problem> {
     app_of(requester)?;
-    let log = readable(&node).await?;
+    let log = current(&node).await?;
     let options = match node.volumes.backup_options.get() {
         None => return Ok(Json(None)),
         Some(None) => return Ok(Json(Some(Vec::new()))),

@@ -27,13 +27,7 @@ pub(super) const EVERYWHERE: &[Fault] = &[
 pub(super) const NOWHERE: &[Fault] = &[WRONG_METHOD, DROPPED, TLS_EXPECTED, APP_FORBIDDEN];
 
 /// What the routes of volumes refuse.
-pub(crate) const VOLUME: &[Fault] = &[
-    BAD_COUNTER,
-    APP_FORBIDDEN,
-    UPGRADE_NEEDED,
-    NOT_NOW,
-    OUTCOME_UNKNOWN,
-];
+pub(crate) const VOLUME: &[Fault] = &[BAD_COUNTER, APP_FORBIDDEN, NOT_NOW, OUTCOME_UNKNOWN];
 
 /// The OpenAPI description of a route, without what its row already says.
 #[derive(Default)]
@@ -234,13 +228,13 @@ pub(crate) fn evidence() -> Operation {
 }
 
 pub(crate) fn receipt() -> Operation {
-    object().errors(&[NO_OPERATION, NOT_APPLIED, UPGRADE_NEEDED, NOT_KEPT, NOT_NOW])
+    object().errors(&[NO_OPERATION, NOT_APPLIED, NOT_KEPT, NOT_NOW])
 }
 
 pub(crate) fn signed_read() -> Operation {
     object()
         .body(parts::signed_read())
-        .errors(&[BAD_READ, UPGRADE_NEEDED, NOT_NOW])
+        .errors(&[BAD_READ, NOT_NOW])
 }
 
 pub(crate) fn readiness() -> Operation {
@@ -259,7 +253,7 @@ pub(crate) fn signed_answer(refusals: &[u16]) -> Operation {
         operation = operation.or(status, "application/problem+json", parts::problem_ref());
     }
     operation.nonce_optional = true;
-    operation.errors(&[BAD_COUNTER, UPGRADE_NEEDED, NOT_NOW, OUTCOME_UNKNOWN])
+    operation.errors(&[BAD_COUNTER, NOT_NOW, OUTCOME_UNKNOWN])
 }
 
 pub(crate) fn trade_offer() -> Operation {
