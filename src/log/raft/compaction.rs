@@ -149,6 +149,12 @@ impl Inner {
 
     /// Asks Raft to purge the entries below `end`.
     pub(super) async fn purge(&self, end: u64) -> Result<(), String> {
+        // A start refuses a log that begins after its snapshot, because nothing else has the purged entries.
+        let covered = log_index(self.out.snapshots.last().map(|(last, _)| last));
+        assert!(
+            end <= covered,
+            "a purge up to {end}, but the snapshot ends at {covered}"
+        );
         // The purge needs this entry's chain hash, and damage would stop Raft there.
         let store = self.out.store.clone();
         match self

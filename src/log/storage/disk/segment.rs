@@ -159,6 +159,8 @@ impl Segment {
         stamp: Stamp,
         space: &DiskSpace,
     ) -> io::Result<()> {
+        // A start ignores whatever follows the end of a closed segment.
+        assert!(!self.is_closed(), "an append to a closed segment");
         let (synced, mut row) = (self.bytes(), self.row.clone());
         let mut headers = Vec::with_capacity(records.len());
         for record in records {

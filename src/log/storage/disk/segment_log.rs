@@ -22,6 +22,7 @@ use crate::util::lock;
 use redb::{Database, ReadableDatabase, ReadableTable};
 use std::collections::BTreeMap;
 use std::io;
+use std::ops::Range;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 use synod_wire::Hash;
@@ -181,6 +182,16 @@ impl SegmentLog {
             }
             let epoch = self.meta.epoch;
             let segment = self.segments.newest_mut().expect("there is one by now");
+            // A start deletes an unlisted segment, and finds further records only in the newest listed one.
+            let listed = self
+                .stored
+                .segments
+                .values()
+                .max_by_key(|it| it.indexes().start);
+            assert!(
+                listed.is_some_and(|it| it.number == segment.number && !it.is_closed()),
+                "the manifest does not end with the segment of an append"
+            );
             segment.append(run, Stamp { epoch, committed }, &self.dir.space)?;
             self.newest = run.last().map(|it| (it.id, it.hash));
             lock(&self.published).clone_from(&self.segments);
@@ -238,8 +249,19 @@ impl SegmentLog {
             self.segments = erased;
             self.store_manifest()?;
         }
-        let removed = self.segments.remove_unlisted(&self.dir, self.meta.epoch);
+        let removed = self.remove_unlisted();
         Ok(copied.and(removed).and_then(|()| self.dir.folder.sync()))
+    }
+
+    /// Removes the files of an erasure or a repair that are not needed.
+    fn remove_unlisted(&self) -> io::Result<()> {
+        // The list in memory decides what stays, but a start needs every segment that the manifest lists.
+        let is_kept = |number: &u64| self.segments.list.iter().any(|it| it.number == *number);
+        assert!(
+            self.stored.segments.keys().all(is_kept),
+            "a listed segment would be removed"
+        );
+        self.segments.remove_unlisted(&self.dir, self.meta.epoch)
     }
 
     fn copy(&mut self, old: &Segment) -> io::Result<Segment> {
@@ -276,7 +298,36 @@ impl SegmentLog {
         Ok(!is_current)
     }
 
+    /// Panics before a transaction from which a start could not recover the log, or that deletes live entries.
+    fn assert_recoverable(&self) {
+        let (old, new, list) = (&self.stored.meta, &self.meta, &self.segments.list);
+        // A node that forgets a term could vote twice in it.
+        let term = |meta: &Meta| meta.vote.map(|it| it.term);
+        assert!(term(old) <= term(new), "the vote goes back");
+        // The files of purged entries are gone, and a start reads from the recorded index on.
+        assert!(old.first() <= new.first(), "the purge index goes back");
+        assert_eq!(self.segments.first, new.first());
+        // A start orders the segments by their first index, and expects each entry in only one.
+        let is_ordered = list.is_sorted_by(|a, b| a.indexes().end <= b.indexes().start);
+        assert!(is_ordered, "two segments overlap");
+        // The file of a segment that is no longer listed is deleted, so each of its live entries must have a copy.
+        let live = new.first()..self.segments.end_index();
+        for segment in self.stored.segments.values() {
+            if list.iter().any(|it| it.number == segment.number) {
+                continue;
+            }
+            let held = segment.indexes();
+            let needed = held.start.max(live.start)..held.end.min(live.end);
+            let covers = |it: Range<u64>| it.start <= needed.start && needed.end <= it.end;
+            assert!(
+                needed.is_empty() || list.iter().any(|it| covers(it.indexes())),
+                "entries {needed:?} would be deleted with their segment"
+            );
+        }
+    }
+
     fn store_manifest(&mut self) -> Result<(), redb::Error> {
+        self.assert_recoverable();
         self.meta.epoch += 1;
         let mut old = std::mem::replace(&mut self.stored, Stored::new(&self.meta, &self.segments));
         let changed = Vec::from_iter(self.segments.list.iter().filter(|it| !old.has(it)));

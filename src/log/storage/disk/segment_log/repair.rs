@@ -50,10 +50,7 @@ impl SegmentLog {
         match old.repaired(self.last_number, &damaged.gaps, first, epoch) {
             Ok(copy) => *old = Arc::new(copy),
             Err(why) => {
-                return Ok(self
-                    .segments
-                    .remove_unlisted(&self.dir, epoch)
-                    .and(Err(why)));
+                return Ok(self.remove_unlisted().and(Err(why)));
             }
         }
         self.store_manifest().map(Ok)
