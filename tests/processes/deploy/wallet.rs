@@ -31,9 +31,8 @@ impl Account {
 
     pub async fn nonce(&self) -> Result<u64> {
         let params = json!([self.wallet.address().to_string(), "latest"]);
-        Ok(synod_input::integer(
-            &self.call("eth_getTransactionCount", params).await?,
-        )?)
+        let count = self.call("eth_getTransactionCount", params).await?;
+        Ok(u64::from_str_radix(count.trim_start_matches("0x"), 16)?)
     }
 
     /// Sends it as an EIP-1559 transaction.
