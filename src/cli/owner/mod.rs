@@ -312,7 +312,6 @@ async fn vote(owner: &Owner<'_>, args: &ArgMatches) -> anyhow::Result<()> {
 
 /// A wallet, or that of a registered node.
 async fn wallet_of(chain: &synod_chain::Chain, text: &str) -> anyhow::Result<Address> {
-    // not `synod_input::integer`, which would read an address such as 0x00…aa as a token id
     let Ok(token) = synod_input::value(text).parse::<u64>() else {
         return address(text).map_err(|why| {
             anyhow::anyhow!("{text:?} is neither a token id nor a valid address: {why}")
