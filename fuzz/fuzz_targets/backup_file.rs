@@ -6,7 +6,7 @@
 use libfuzzer_sys::fuzz_target;
 use std::io::{self, ErrorKind, Read, Write};
 use synod_agent::KeyEpoch;
-use synod_backup::{Decryptor, Encryptor, Header, Key, check_framing};
+use synod_node::backup::{Decryptor, Encryptor, Header, Key, check_framing};
 use synod_fuzz::{memory::bounded, sample::CLUSTER, seed};
 use synod_wire::Hash;
 

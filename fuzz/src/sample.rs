@@ -10,7 +10,7 @@ use synod_log::format::types::{LogId, Membership};
 use synod_log::{
     Control, FeatureLevel, MemberKey, Outcome, Payload, Proposal, State, StateMachine,
 };
-use synod_monotonic::NamedCounters;
+use synod_kv::monotonic::NamedCounters;
 use synod_proof::{CounterAction, CounterRequest};
 use synod_wire::seal::Sealer;
 use synod_wire::trade::{Answer, Reply, Side};
@@ -244,6 +244,6 @@ fn kv_commands() -> [kv::Command; 6] {
 pub fn application() -> synod_log::Application {
 synod_counter::register(synod_log::Application::default())
         .with::<synod_kv::Kv>()
-        .with::<synod_monotonic::NamedCounters>()
+        .with::<synod_kv::monotonic::NamedCounters>()
         .with::<synod_kv::Namespaces>()
 }

@@ -1,7 +1,8 @@
-//! Encrypted backups. This file has the state that the routes share, and `synod-backup` has the file format.
+//! Encrypted backups. This file has the state that the routes share, and `file` has the file format.
 
 pub mod catalog;
 pub(crate) mod channel;
+mod file;
 mod inspection;
 pub(crate) mod progress;
 pub(crate) mod retention;
@@ -9,10 +10,8 @@ pub(crate) mod store;
 mod trailer;
 pub(crate) mod undo;
 
+pub use file::{Decryptor, Encryptor, Header, Key, check_framing};
 pub use inspection::Inspected;
-pub(crate) use synod_backup::{Decryptor, Encryptor, Key};
-#[doc(inline)]
-pub use synod_backup::{Header, check_framing};
 pub use trailer::len_before_trailer;
 pub(crate) use trailer::{WithTrailer, copy_with_trailer};
 

@@ -49,8 +49,8 @@ use std::time::Duration;
 use synod_attest::contract::ContractRule;
 use synod_attest::{NodePolicy, Policy};
 use synod_chain::Roots;
-use synod_cluster::RollbackTolerance;
-use synod_cluster::Settings as Timing;
+use synod_election::RollbackTolerance;
+use synod_election::Settings as Timing;
 use synod_ledger::Settings as TradeSettings;
 use synod_log::FeatureLevel;
 use synod_net::certificate::Certificate;
@@ -201,7 +201,7 @@ impl Config {
 
     /// The longest time by which a hand-over and a last anchor delay a clean shutdown.
     pub fn shutdown_delay(&self) -> Duration {
-        Duration::from_millis(synod_cluster::HAND_OVER_MAX_MS)
+        Duration::from_millis(synod_election::HAND_OVER_MAX_MS)
             + self
                 .anchor
                 .map_or(Duration::ZERO, |_| synod_replica::LAST_ANCHOR_TIMEOUT)

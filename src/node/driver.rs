@@ -32,7 +32,7 @@ pub(crate) use context::Context;
 pub(crate) use outbound::Sockets;
 pub(crate) use sources::Setup;
 pub use sources::Sources;
-pub use synod_cluster::Ended;
+pub use synod_election::Ended;
 
 use crate::clock::Clock;
 use crate::contract::watcher::Sight;
@@ -51,8 +51,8 @@ use publish::{Observed, Publisher};
 use rand_core::{OsRng, RngCore};
 use std::sync::Arc;
 use synod_chain::Wallet;
-use synod_cluster::{Event, Notice};
 use synod_counter::Replica;
+use synod_election::{Event, Notice};
 use synod_net::paths::PeerPath;
 use synod_replica::{Controller, Output, Wake};
 use synod_wire::{ChainView, GroupKey, Message, Token};
@@ -90,7 +90,7 @@ impl Driver {
         setup: Setup,
         identity: &Identity,
         membership: &Membership,
-        me: synod_cluster::Identity,
+        me: synod_election::Identity,
     ) -> Self {
         let (cx, view) = (Arc::new(cx), &membership.view);
         let join = baseline::first_join(&me);
@@ -349,7 +349,7 @@ impl Driver {
         let (lifecycle, cluster) = (self.controller.lifecycle(), self.controller.cluster());
         let restarts = !self.cx.commands.is_leaving()
             && lifecycle.should_restart(now, cluster, closed)
-            && synod_cluster::affords_restart(gas.election_wei, gas.balance_wei, budget_wei);
+            && synod_election::affords_restart(gas.election_wei, gas.balance_wei, budget_wei);
         restarts.then(|| {
             let why = "the cluster closed this node's trading session because the node was unreachable for too long";
             self.cx.say(Severity::Warn, &format!("restarting: {why}"));

@@ -1,4 +1,4 @@
-//! A Synod node. It connects the pure protocol cores (`synod-cluster`, `synod-ledger`) and the replicated log to
+//! A Synod node. It connects the pure protocol cores (`synod-election`, `synod-ledger`) and the replicated log to
 //! sockets, files, the guest agent and the membership contract. [`run_extended`] starts one.
 //!
 //! Each module depends only on those that come before it: `backup`, `clock`, `config`, `sizing`, `console`, `datadir`,

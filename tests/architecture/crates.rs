@@ -1,21 +1,13 @@
 //! Checks the dependencies between crates and on third-party crates, and which crates may do I/O.
 
-use super::tree::{block, dependencies, folder, none, packages, read, rows, rust_files, short};
+use super::tree::{
+    block, dependencies, folder, none, packages, read, root, rows, rust_files, short,
+};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// The crates without I/O.
 const PURE: &[&str] = &[
-    "input",
-    "wire",
-    "attest",
-    "cluster",
-    "ledger",
-    "kv",
-    "monotonic",
-    "proof",
-    "receipt",
-    "volume",
-    "index",
+    "input", "wire", "attest", "election", "ledger", "kv", "proof", "receipt", "volume", "index",
     "compose",
 ];
 
@@ -115,7 +107,7 @@ fn pure_crates_do_no_io() {
         }
         if folder(&package).join("clippy.toml").exists() {
             faults.push(format!(
-                "src/{name}/clippy.toml: a pure crate lives under the root's rules"
+                "{name}: remove its clippy.toml, because the root's rules apply to a pure crate"
             ));
         }
         for (dependency, ours) in dependencies(&package, false) {
@@ -125,9 +117,9 @@ fn pure_crates_do_no_io() {
                 ));
             }
         }
-        let sources = rust_files()
-            .into_iter()
-            .filter(|(f, _)| f.starts_with(&format!("src/{name}/")) && !f.contains("/tests/"));
+        let sources = rust_files().into_iter().filter(|(f, _)| {
+            root().join(f).starts_with(folder(&package)) && !f.contains("/tests/")
+        });
         for (file, text) in sources {
             let code = text.split("#[cfg(test)]").next().unwrap_or_default();
             let found = words.iter().filter(|word| code.contains(**word));

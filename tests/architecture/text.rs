@@ -28,7 +28,9 @@ fn no_unfinished_code_or_unscheduled_ignored_tests() {
             "tests/processes/image.rs" => "image",
             "tests/processes/deploy/s3.rs" => "s3",
             "tests/processes/upgrade.rs" | "tests/compat/data/migration.rs" => "upgrade",
-            "src/volume/tests/main.rs" | "src/volume/tests/failover.rs" => "volume-simulated",
+            "src/apps/volume/tests/main.rs" | "src/apps/volume/tests/failover.rs" => {
+                "volume-simulated"
+            }
             _ => "soak",
         };
         let deferred = format!("{} = \".ci/full {stage}\"]", needles[0]);

@@ -70,7 +70,7 @@ pub fn lacks_stale_vote(world: &World, victim: Token) -> bool {
         .replicas()
         .iter()
         .any(|replica| match &replica.status().stall {
-            Some(synod_cluster::Stall::ColdStart {
+            Some(synod_election::Stall::ColdStart {
                 stale, restarted, ..
             }) => *stale == [victim] && 2 * restarted.len() > world.tokens().len(),
             _ => false,

@@ -7,7 +7,7 @@ use crate::scheduler::{now_ms, sleep_ms};
 use crate::world::{World, world};
 use std::collections::BTreeSet;
 use std::rc::Rc;
-use synod_cluster::Stall;
+use synod_election::Stall;
 use synod_wire::{Incarnation, Token};
 
 const SAMPLE_MS: u64 = 100;

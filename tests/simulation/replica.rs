@@ -14,7 +14,7 @@ use crate::world::world;
 use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
-use synod_cluster::{Ended, Identity};
+use synod_election::{Ended, Identity};
 use synod_etcd::Etcd;
 use synod_kv::{Kv, Namespaces};
 use synod_log::runtime::simulated::Host as _;

@@ -13,7 +13,7 @@ use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 use std::sync::Arc;
-use synod_cluster::{Ended, RollbackTolerance, Settings};
+use synod_election::{Ended, RollbackTolerance, Settings};
 use synod_etcd::Retention;
 use synod_kv::{Kv, Namespaces};
 use synod_log::{FeatureLevel, PendingRepair, SigningRule, StateMachine as _};

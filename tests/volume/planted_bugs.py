@@ -14,8 +14,8 @@ from typing import NamedTuple
 ROOT = Path(__file__).resolve().parents[2]
 MANIFEST = """
 [workspace]
-members = ["src/volume"]
-default-members = ["src/volume"]
+members = ["src/apps/volume"]
+default-members = ["src/apps/volume"]
 resolver = "3"
 [profile.dev]
 debug = false
@@ -233,7 +233,7 @@ BUGS = [
 
 def copy_crates(workspace: Path) -> None:
     """Makes a workspace of the engine and of what its tests need."""
-    for crate in ("volume", "index", "kv", "log", "monotonic", "proof", "wire"):
+    for crate in ("apps/volume", "store/index", "store/kv", "log", "proof", "support/wire"):
         shutil.copytree(ROOT / "src" / crate, workspace / "src" / crate, dirs_exist_ok=True)
     shutil.copy(ROOT / "Cargo.lock", workspace)
     shutil.copy(ROOT / "rust-toolchain.toml", workspace)
@@ -288,7 +288,7 @@ def main() -> int:
     with tempfile.TemporaryDirectory() as folder:
         workspace = Path(folder)
         copy_crates(workspace)
-        plant(workspace / "src/volume")
+        plant(workspace / "src/apps/volume")
         program = build(workspace)
         if found := failure([program, "--include-ignored", "--skip", "without_anchors"], None):
             sys.exit(f"The tests fail without a planted bug ({found}).")

@@ -7,12 +7,12 @@ mod messages;
 use super::{Samples, assert_golden, assert_messages, golden, samples};
 use crate::Counter;
 use sha2::{Digest as _, Sha256};
+use synod_kv::monotonic::NamedCounters;
 use synod_kv::{Command, Kv, Namespaces};
 use synod_log::format::snapshot::SnapshotHeader;
 use synod_log::{
     Control, Entry, Outcome, Payload, Proposal, Recovery, Responses, State, StateMachine,
 };
-use synod_monotonic::NamedCounters;
 use synod_wire::{Hash, Term, Token};
 
 /// A replica that records its entries and their results.

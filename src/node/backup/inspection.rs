@@ -1,10 +1,10 @@
 //! What can be checked of a backup file without its key.
 
+use super::file::{Header, check_framing};
 use super::trailer::{has_valid_checksum, len_before_trailer};
 use sha2::{Digest as _, Sha256};
 use std::fs::File;
 use std::io::{self, BufReader, Read as _, Seek as _};
-use synod_backup::{Header, check_framing};
 
 /// A complete backup file. Only a node can tell whether it is authentic.
 pub struct Inspected {

@@ -5,9 +5,9 @@
 //! backup   zeros   length of the backup(8) "SYNODEND"   SHA-256 of all that(32)
 //! ```
 
+use super::file::check_framing;
 use sha2::{Digest as _, Sha256};
 use std::io::{self, Read, Seek, SeekFrom, Write};
-use synod_backup::check_framing;
 
 const MAGIC: [u8; 8] = *b"SYNODEND";
 const SECTOR_LEN: u64 = 512;

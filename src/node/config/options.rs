@@ -2,7 +2,7 @@
 
 use super::development::DEVELOPMENT_CHAIN;
 use super::resolver::Resolver;
-use synod_cluster::RollbackTolerance;
+use synod_election::RollbackTolerance;
 use synod_log::FeatureLevel;
 
 const ROLLBACK_TOLERANCE: &str = "rollback-tolerance";

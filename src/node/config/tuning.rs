@@ -3,7 +3,7 @@
 use super::Fault;
 use super::development::DEVELOPMENT_CHAIN;
 use super::resolver::Resolver;
-use synod_cluster::Settings as Timing;
+use synod_election::Settings as Timing;
 use synod_ledger::{OFFER_TTL_MAX_MS, Settings as TradeSettings};
 use synod_wire::Wh;
 

@@ -6,13 +6,13 @@ use crate::observe::conditions::{
 };
 use crate::observe::messages::Severity;
 use crate::observe::status::Missing;
-use synod_cluster::AnchorCheck;
+use synod_election::AnchorCheck;
 use synod_replica::CONFLICT;
 
 /// A node that has installed a snapshot needs some time to fetch the Merkle leaves.
 const UNPROVEN_WARNING_EVERY_MS: u64 = 600_000;
 
-/// What a cold start waits for, given [`synod_cluster::Cluster::missing_anchor`].
+/// What a cold start waits for, given [`synod_election::Cluster::missing_anchor`].
 pub(super) fn missing_log(check: AnchorCheck) -> Option<Missing> {
     let (size, found) = match check {
         AnchorCheck::Short(size) => (

@@ -4,7 +4,7 @@
 
 use crate::driver::outbound::{Network, Outbound};
 use std::collections::BTreeMap;
-use synod_cluster::{Cluster, Identity};
+use synod_election::{Cluster, Identity};
 use synod_ledger::{Heard, Hearsay};
 use synod_wire::message::{Join, JoinResponse};
 use synod_wire::{Clock, LogPosition, Message, Term, Token};

@@ -13,7 +13,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use synod_api::types::AnchorStatus;
 use synod_chain::Wallet;
-use synod_cluster::{AnchorCheck, Identity};
+use synod_election::{AnchorCheck, Identity};
 use synod_kv::Namespaces;
 use synod_log::Log;
 use synod_replica::{

@@ -1,7 +1,7 @@
 //! Chooses the advice for a node that waits for its owner after a loss of data.
 
 use crate::observe::messages;
-use synod_cluster::{Cluster, Health, Loss};
+use synod_election::{Cluster, Health, Loss};
 
 /// `holds_backup` says whether this node has started on a restored log.
 pub(super) fn advice(loss: Loss, cluster: &Cluster, holds_backup: bool) -> String {

@@ -5,7 +5,7 @@ use crate::driver::context::Context;
 use crate::driver::loss;
 use crate::observe::alerts::Alert;
 use crate::observe::messages;
-use synod_cluster::{Cluster, Notice};
+use synod_election::{Cluster, Notice};
 
 #[derive(Default)]
 pub(super) struct Notices {

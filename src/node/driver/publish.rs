@@ -12,7 +12,7 @@ use crate::observe::alerts::Alert;
 use crate::observe::messages::{self, Severity};
 use crate::observe::status::{Missing, PeerStatus, Phase, StatusSnapshot};
 use std::sync::Arc;
-use synod_cluster::{Cluster, Health, Loss, Stall};
+use synod_election::{Cluster, Health, Loss, Stall};
 use synod_wire::{ChainView, Token};
 
 /// The shortest time between two publications.
@@ -356,7 +356,7 @@ mod tests {
     use super::*;
     use crate::driver::testing::{Everybody, Fixture, ME, ONE, THREE};
     use crate::driver::testing::{empty_state, heartbeat, key, led_by, view};
-    use synod_cluster::{EngineFacts, Event};
+    use synod_election::{EngineFacts, Event};
     use synod_wire::seal::{Opener, Sealer, Windows};
     use synod_wire::{Incarnation, Message, Term};
 

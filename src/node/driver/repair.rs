@@ -1,7 +1,7 @@
 //! Says that this node's log is damaged, and what the node is doing about it.
 
 use synod_api::types::Condition;
-use synod_cluster::{Cluster, RepairStep};
+use synod_election::{Cluster, RepairStep};
 use synod_log::Log;
 use synod_wire::Token;
 

@@ -5,7 +5,7 @@
 use crate::observe::conditions::{STOPPED_LOG_REMEDY, members};
 use crate::observe::status::{Missing, Phase};
 use synod_api::types::Condition;
-use synod_cluster::Stall;
+use synod_election::Stall;
 use synod_wire::Token;
 
 /// Holds back a stall until it has lasted, because an ordinary election needs nobody's attention.

@@ -7,8 +7,8 @@ use crate::driver::context::{Applied, Context};
 use crate::driver::outbound::{Network, Outbound};
 use crate::sample;
 use std::sync::Arc;
-use synod_cluster::{Cluster, Event};
 use synod_counter::{Counter, CounterState};
+use synod_election::{Cluster, Event};
 use synod_log::{Fence, State};
 use synod_wire::ballot::Domain;
 use synod_wire::message::{Heartbeat, Join, Role};
@@ -38,7 +38,7 @@ impl Fixture {
         ];
         let options = Said(options.map(|(name, text)| (name, text.to_owned())).into());
         let mut config = Config::resolve(&options, &|_| None).unwrap();
-        config.timing = synod_cluster::Settings::lan();
+        config.timing = synod_election::Settings::lan();
         let (dir, (commands, asks)) = (tempfile::tempdir().unwrap(), CommandQueue::new());
         let disk = DataDir::open(&dir.path().join("data"), config.cluster(), ME).unwrap();
         let cx = Arc::new(Context {
@@ -70,7 +70,7 @@ impl Fixture {
 
     pub(super) fn cluster(&self, view: &ChainView) -> Cluster {
         let Join { nonce, http, held } = join();
-        let me = synod_cluster::Identity {
+        let me = synod_election::Identity {
             token: ME,
             incarnation: Incarnation(1),
             registered_term: Term(0),

@@ -21,7 +21,7 @@ use logger::Logger;
 use rand_core::{OsRng, RngCore};
 use std::io;
 use std::sync::Arc;
-use synod_cluster::{Cluster, Ended};
+use synod_election::{Cluster, Ended};
 use synod_ledger::{Accounts, Event, Facts, Identity, Ledger, Query, Search, Wish, Word};
 use synod_log::wall_ms;
 use synod_wire::message::Join;

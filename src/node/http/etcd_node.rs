@@ -208,7 +208,7 @@ mod tests {
             http: "https://two.example".to_owned(),
             unheard: Vec::new(),
         });
-        let (status, health) = (SharedStatus::default(), synod_cluster::Health::Failed);
+        let (status, health) = (SharedStatus::default(), synod_election::Health::Failed);
         status.update(|it| it.view = Some(crate::sample::view(all.collect())));
         for beat in [beat, None] {
             status.update(|it| {

@@ -1,7 +1,7 @@
 //! The text of messages for the operator. Callers add the `Node N: ` prefix. Messages that the prototype also has begin
 //! with its exact words, because users search for them.
 
-use synod_cluster::{CallRefusal, Loss, Notice};
+use synod_election::{CallRefusal, Loss, Notice};
 use synod_ledger::{Decision, News, OFFER_TTL_MAX_MS, TradeRecord, Word};
 use synod_wire::trade::{Reply, Side};
 use synod_wire::{Offer, Token, TradeId, Wh};

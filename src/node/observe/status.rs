@@ -8,7 +8,7 @@ use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use synod_api::types::Condition;
 use synod_chain::ChainError;
-use synod_cluster::{Health, RollbackTolerance};
+use synod_election::{Health, RollbackTolerance};
 use synod_ledger::{CausalStats, Contradiction, OpenTrade};
 use synod_wire::message::Heartbeat;
 use synod_wire::{Address, ChainView, Clock, Incarnation, Token, TradeId, Wh};

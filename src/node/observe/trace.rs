@@ -10,7 +10,7 @@ use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 use synod_api::types::{ClockEntry, TraceEvent, TracePage, TraceRecord};
-use synod_cluster::Notice;
+use synod_election::Notice;
 use synod_wire::message::Kind;
 use synod_wire::seal::Heading;
 use synod_wire::{Clock, Message, Term, Tick, Token, TradeId};

@@ -11,7 +11,7 @@ use crate::lock;
 use interval::Interval;
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
-use synod_cluster::Event;
+use synod_election::Event;
 use synod_net::links::LinkPeer;
 use synod_wire::message::Kind;
 use synod_wire::{Authentic, Incarnation, Message, Token};

@@ -13,7 +13,7 @@ pub struct Extension {
 pub fn built_in() -> Application {
     synod_counter::register(Application::default())
         .with::<synod_kv::Kv>()
-        .with::<synod_monotonic::NamedCounters>()
+        .with::<synod_kv::monotonic::NamedCounters>()
         .with::<synod_kv::Namespaces>()
 }
 

@@ -345,7 +345,7 @@ impl<'a> Member<'a> {
         udp.receive_what(reception)
     }
 
-    fn cluster_identity(&self, held: LogPosition) -> Result<synod_cluster::Identity, BootError> {
+    fn cluster_identity(&self, held: LogPosition) -> Result<synod_election::Identity, BootError> {
         let (config, disk, membership) = (&self.node.config, &self.node.disk, &self.membership);
         // A node that was registered before had a log, unless the cluster had none yet.
         let first = membership.incarnation.0 == 1 || membership.founder || !membership.restarted;
@@ -355,7 +355,7 @@ impl<'a> Member<'a> {
         let mut nonce = [0; 16];
         OsRng.fill_bytes(&mut nonce);
         let api = advertised::own(config, Some(self.identity.instance_id));
-        Ok(synod_cluster::Identity {
+        Ok(synod_election::Identity {
             token: config.token,
             incarnation: membership.incarnation,
             registered_term: membership.term,
@@ -370,7 +370,7 @@ impl<'a> Member<'a> {
         })
     }
 
-    fn driver(&self, setup: Setup, me: synod_cluster::Identity, gate: Arc<Fence>) -> Driver {
+    fn driver(&self, setup: Setup, me: synod_election::Identity, gate: Arc<Fence>) -> Driver {
         let node = self.node;
         let context = Context {
             config: node.config.clone(),

@@ -28,7 +28,7 @@ impl State {
             && node.leads
     }
 
-    /// `src/net/links.rs`: both ends know each other's newest registration.
+    /// `src/support/net/links.rs`: both ends know each other's newest registration.
     fn linked(&self, a: Id, b: Id) -> bool {
         let knows = |a: Id, b: Id| self.nodes[a].view.boots[b] == self.nodes[b].boot;
         a != b && knows(a, b) && knows(b, a)

@@ -1,7 +1,7 @@
 //! When a change of membership counts, and what waits while the RPC endpoint is silent, halted or behind.
 //!
 //! Outages last seconds here, or `SYNOD_OUTAGE_S`. A longer one differs only in two timeouts. The watcher's wait for a
-//! shorter chain is tested below, and the end of a registration in `attested.rs`. `src/cluster/testdata/rpc_down.txt`
+//! shorter chain is tested below, and the end of a registration in `attested.rs`. `src/election/testdata/rpc_down.txt`
 //! simulates a minute of silence.
 
 use crate::lying_rpc::{self, Liar, lags};

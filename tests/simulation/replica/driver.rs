@@ -7,7 +7,7 @@ use crate::scheduler::{now_ms, sleep_ms, spawn};
 use crate::world::{World, world};
 use std::rc::Rc;
 use std::sync::Arc;
-use synod_cluster::{Ended, Event, Health, must_reregister};
+use synod_election::{Ended, Event, Health, must_reregister};
 use synod_log::runtime::simulated::Host as _;
 use synod_log::{Fence, Peer};
 use synod_replica::{Controller, Output, Wake};

@@ -9,7 +9,7 @@ use futures_util::FutureExt as _;
 use futures_util::future::{BoxFuture, ready};
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard};
-use synod_cluster::{Ended, Notice, RepairStep, Stall};
+use synod_election::{Ended, Notice, RepairStep, Stall};
 use synod_log::RESTORED_MARKER;
 use synod_log::storage::folder::Folder as _;
 use synod_proof::{Checkpoint, Signature};

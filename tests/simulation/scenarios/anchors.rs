@@ -5,7 +5,7 @@ use super::recovery::{needs_owners, restarts};
 use crate::client::Client;
 use crate::scheduler::{now_ms, sleep_ms};
 use crate::world::{Config, World};
-use synod_cluster::AnchorCheck;
+use synod_election::AnchorCheck;
 use synod_wire::Address;
 
 /// Only the first anchor, a recovery and a shutdown do not wait for the interval.

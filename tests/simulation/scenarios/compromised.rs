@@ -11,7 +11,7 @@ use std::ops::Range;
 use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
-use synod_cluster::Ended;
+use synod_election::Ended;
 use synod_log::format::audit::Audit;
 use synod_log::{Distrust, Log, SigningRule};
 use synod_proof::Contradiction;

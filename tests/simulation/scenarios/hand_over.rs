@@ -6,7 +6,7 @@ use crate::replica::Input;
 use crate::scheduler::{now_ms, sleep_ms};
 use crate::world::Config;
 use std::cell::Cell;
-use synod_cluster::Settings;
+use synod_election::Settings;
 use synod_wire::Token;
 
 /// Writes and reads through a node during `step`. Each request must succeed, without a pause that users would notice.

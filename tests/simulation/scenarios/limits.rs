@@ -11,7 +11,7 @@ use crate::replica::Input;
 use crate::scheduler::sleep_ms;
 use crate::workload::every;
 use crate::world::{Config, World, world};
-use synod_cluster::RollbackTolerance;
+use synod_election::RollbackTolerance;
 use synod_wire::Token;
 
 /// Only two nodes have a write. One of them dies, and the other restarts from an older disk.

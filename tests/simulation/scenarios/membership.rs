@@ -5,7 +5,7 @@ use crate::client::Client;
 use crate::scheduler::{now_ms, sleep_ms};
 use crate::workload::{every, operation};
 use crate::world::{Config, World};
-use synod_cluster::{Ended, RollbackTolerance, Stall};
+use synod_election::{Ended, RollbackTolerance, Stall};
 use synod_replica::Warning;
 use synod_wire::Token;
 

@@ -7,7 +7,7 @@ use crate::faults::power_cycle;
 use crate::scheduler::{now_ms, sleep_ms};
 use crate::workload::{every, operation};
 use crate::world::{Config, World};
-use synod_cluster::{Notice, Stall};
+use synod_election::{Notice, Stall};
 use synod_wire::Token;
 
 fn voters(nodes: u64) -> Config {

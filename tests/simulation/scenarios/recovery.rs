@@ -8,7 +8,7 @@ use crate::replica::Input;
 use crate::scheduler::sleep_ms;
 use crate::world::{Config, World};
 use std::sync::Arc;
-use synod_cluster::{Loss, Notice, RollbackTolerance, Stall};
+use synod_election::{Loss, Notice, RollbackTolerance, Stall};
 use synod_wire::Token;
 
 /// Longer than a cold start takes.

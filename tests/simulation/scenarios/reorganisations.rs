@@ -13,7 +13,7 @@ use std::cell::Cell;
 use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
-use synod_cluster::Stall;
+use synod_election::Stall;
 use synod_log::FeatureLevel;
 use synod_wire::Token;
 use tokio::time::timeout;

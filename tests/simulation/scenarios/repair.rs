@@ -11,7 +11,7 @@ use crate::damage::LogFile::{Leaves, Manifest, NewestSegment, Segment, Snapshot}
 use crate::faults::power_cycle;
 use crate::scheduler::{now_ms, sleep_ms, spawn};
 use crate::world::{Config, World};
-use synod_cluster::RepairStep;
+use synod_election::RepairStep;
 use synod_wire::{Incarnation, Token};
 
 const KEPT_MANIFEST: &str = "damaged.1.log.redb";

@@ -25,7 +25,7 @@ impl App for BuiltIn {
     fn application() -> Application {
         synod_counter::register(synod_log::Application::default())
             .with::<synod_kv::Kv>()
-            .with::<synod_monotonic::NamedCounters>()
+            .with::<synod_kv::monotonic::NamedCounters>()
             .with::<synod_kv::Namespaces>()
     }
 

@@ -4,7 +4,7 @@ use super::{SYNC_AFTER_MS, SYNC_LATE_MS, Trading};
 use crate::datadir::{Outbox, Unsynced};
 use crate::driver::context::Applied;
 use crate::driver::outbound::{Network, Outbound, Route};
-use synod_cluster::{Cluster, Health};
+use synod_election::{Cluster, Health};
 use synod_ledger::{Effect, News, Output};
 use synod_wire::message::Kind;
 use synod_wire::{Message, Offer};

@@ -15,7 +15,7 @@ use std::io::{self, Read, Write};
 use synod_agent::{Agent, AgentError, Family, KeyEpoch};
 use synod_api::errors::{BACKUP_REFUSED, BAD_BACKUP};
 use synod_bucket::Chunks;
-use synod_cluster::Health;
+use synod_election::Health;
 use synod_log::{Backup, FeatureLevel, Log, runtime};
 use tokio::sync::{OwnedSemaphorePermit as Turn, mpsc};
 use tokio::time::timeout;

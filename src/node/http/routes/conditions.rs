@@ -10,7 +10,7 @@ use crate::observe::import::{self, ImportWatch};
 use crate::observe::volumes::{self, Audience};
 use crate::observe::{confidence, kv_space};
 use synod_api::types::{Condition, FullStatus, Member, SigningStatus};
-use synod_cluster::RollbackTolerance;
+use synod_election::RollbackTolerance;
 use synod_kv::{ImportPhase, ImportStatus, Kv};
 use synod_log::Log;
 use synod_log::format::audit::Health;

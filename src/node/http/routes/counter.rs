@@ -335,7 +335,7 @@ mod tests {
     use crate::http::node::leader;
     use crate::observe::status::PeerStatus;
     use crate::sample::{member, view};
-    use synod_cluster::Health;
+    use synod_election::Health;
 
     /// It would take a million keys to see it from outside.
     #[test]

@@ -7,7 +7,7 @@ use crate::http::request::truncate;
 use crate::observe::status::PeerStatus;
 use synod_api::errors::NO_MEMBER;
 use synod_attest::{Check, Outcome};
-use synod_cluster::Health;
+use synod_election::Health;
 use synod_wire::Member;
 use synod_wire::message::Role;
 

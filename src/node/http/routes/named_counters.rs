@@ -10,8 +10,8 @@ use super::signed::{
 use crate::http::request::requester::Requester;
 use rand_core::{OsRng, RngCore};
 use synod_api::errors::{BAD_COUNTER, OUTCOME_UNKNOWN};
+use synod_kv::monotonic::NamedCounters;
 use synod_log::{Log, OperationId};
-use synod_monotonic::NamedCounters;
 use synod_proof::{CounterAction, CounterOutcome, CounterRequest, Operation};
 use synod_wire::{Address, Hash, Term};
 

@@ -8,7 +8,7 @@ use crate::config::BackupOptions;
 use std::io;
 use synod_api::errors::{BAD_RECOVERY, NEWER_BACKUP, NOTHING_TO_ACCEPT};
 use synod_bucket::Bucket;
-use synod_cluster::Health;
+use synod_election::Health;
 use synod_log::runtime;
 use synod_wire::LogPosition;
 

@@ -6,7 +6,7 @@ use crate::observe::conditions::restart::Reports;
 use std::collections::BTreeSet;
 use synod_api::errors::{BAD_UPGRADE, OUTCOME_UNKNOWN, UPGRADE_REFUSED};
 use synod_api::types::{MemberVersion, UpgradeStatus};
-use synod_cluster::Health;
+use synod_election::Health;
 use synod_log::{FeatureLevel, Log, ProposeError, RaiseError, Status, Support};
 
 /// A member that does not report within this time is shown without a version.

@@ -20,7 +20,7 @@ use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
 use synod_chain::Chain;
-use synod_cluster::must_reregister;
+use synod_election::must_reregister;
 use synod_log::Log;
 use synod_net::links::Links;
 use synod_replica::Backoff;

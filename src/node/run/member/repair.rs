@@ -12,7 +12,7 @@ use crate::observe::messages::Severity;
 use crate::observe::status::{Missing, Phase, waiting};
 use std::sync::Arc;
 use std::time::Duration;
-use synod_cluster::must_reregister;
+use synod_election::must_reregister;
 use synod_log::{Fence, PendingRepair, RepairObstacle};
 use synod_net::links::Links;
 use synod_wire::ChainView;

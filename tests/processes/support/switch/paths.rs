@@ -312,7 +312,7 @@ impl Paths {
     }
 }
 
-/// Kind and number of the message in a node's datagram, which anybody can read (`src/wire/seal.rs`).
+/// Kind and number of the message in a node's datagram, which anybody can read (`src/support/wire/seal.rs`).
 fn message(frame: &[u8]) -> Option<(u8, u64)> {
     let packet = frame.get(ETHERNET..)?;
     let header = usize::from(packet.first()? & 15) * 4;
