@@ -228,7 +228,7 @@ async fn main() -> Result<()> {
     let scale = percent / 100.0;
     let batches = (STATE_BYTES * scale / (BATCH_LEN as f64 * VALUE_LEN as f64)).ceil() as u64;
 
-    let mut world = World::born().await;
+    let mut world = World::bootstrapped().await;
     world.raise().await;
     overwrite(&world, batches, 1, Duration::ZERO).await?;
     let mut samples = [Vec::new(), Vec::new()];

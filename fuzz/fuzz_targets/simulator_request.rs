@@ -9,7 +9,7 @@ use libfuzzer_sys::{Corpus, fuzz_target};
 use synod_fuzz::{End, answers, converse};
 
 fuzz_target!(|input: &[u8]| -> Corpus {
-    let Some((first, said)) = input.split_first() else {
+    let Some((first, reported)) = input.split_first() else {
         return Corpus::Reject;
     };
     let (surface, end) = match first {
@@ -19,8 +19,8 @@ fuzz_target!(|input: &[u8]| -> Corpus {
         b't' => (Surface::Tappd, End::Open),
         _ => return Corpus::Reject,
     };
-    let heard = converse(surface, said, end);
-    let may_omit_bodies = said.windows(4).any(|word| word == b"HEAD");
+    let heard = converse(surface, reported, end);
+    let may_omit_bodies = reported.windows(4).any(|word| word == b"HEAD");
     for answer in answers(&heard, may_omit_bodies) {
         if answer.kind.starts_with("application/json")
             && !(may_omit_bodies && answer.body.is_empty())

@@ -57,12 +57,12 @@ thread_local! {
 }
 
 /// Says these bytes to the guest and gives what it answered until it closed.
-pub fn converse(surface: Surface, said: &[u8], end: End) -> Vec<u8> {
+pub fn converse(surface: Surface, reported: &[u8], end: End) -> Vec<u8> {
     let (ours, theirs) = duplex(PIPE);
     RUNTIME.with(|runtime| {
         runtime.block_on(async {
             let both =
-                async { tokio::join!(GUEST.converse(theirs, surface), client(ours, said, end)).1 };
+                async { tokio::join!(GUEST.converse(theirs, surface), client(ours, reported, end)).1 };
             timeout(ENDS_WITHIN, both).await.unwrap_or_else(|_| {
                 panic!("expected the end of the conversation within {ENDS_WITHIN:?}, {end:?}")
             })
@@ -70,11 +70,11 @@ pub fn converse(surface: Surface, said: &[u8], end: End) -> Vec<u8> {
     })
 }
 
-async fn client(io: DuplexStream, said: &[u8], end: End) -> Vec<u8> {
+async fn client(io: DuplexStream, reported: &[u8], end: End) -> Vec<u8> {
     let (mut from, mut to) = split(io);
     let speak = async {
         // an error here means that the simulator has closed already; it may
-        if to.write_all(said).await.is_ok() && end == End::HalfClose {
+        if to.write_all(reported).await.is_ok() && end == End::HalfClose {
             let _ = to.shutdown().await;
         }
     };

@@ -12,7 +12,7 @@ use synod_log::{
 };
 use synod_kv::monotonic::NamedCounters;
 use synod_proof::{CounterAction, CounterRequest};
-use synod_wire::seal::Sealer;
+use synod_wire::signed::FrameSigner;
 use synod_wire::trade::{Answer, Reply, Side};
 use synod_wire::{
     Address, BlockRef, Clock, ClusterId, Hash, Incarnation, Offer, SessionKey, Term, Terms, Token,
@@ -125,7 +125,7 @@ fn bootstrap() -> [Control; 3] {
         },
         Control::Members {
             block,
-            roster_hash: MemberKey::roster_hash(&members),
+            member_list_hash: MemberKey::member_list_hash(&members),
             members: members.into(),
         },
     ]
@@ -186,7 +186,7 @@ fn later_counter_commands() -> [Command; 3] {
         },
     ];
     let offered =
-        Sealer::new(CLUSTER, LEADER, FIRST).seal_offers(&key(1), Clock::default(), &[offer(2)]);
+        FrameSigner::new(CLUSTER, LEADER, FIRST).sign_offers(&key(1), Clock::default(), &[offer(2)]);
     let batch = offered.expect("the offer is valid").batch().clone();
     [
         Command::Requests {
@@ -203,7 +203,7 @@ fn later_counter_commands() -> [Command; 3] {
 }
 
 fn accepted(offers: &synod_wire::batch::Batch) -> synod_wire::batch::Batch {
-    let answered = Sealer::new(CLUSTER, Token(2), FIRST).seal_answers(
+    let answered = FrameSigner::new(CLUSTER, Token(2), FIRST).sign_answers(
         &key(2),
         Clock::default(),
         offers,

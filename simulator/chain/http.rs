@@ -28,12 +28,12 @@ const CONNECTIONS_MAX: usize = 256;
 /// Limit on requests that wait for the chain. Further ones get status 503.
 const PENDING_MAX: usize = 128;
 /// Timeout for reading a request body.
-const BODY_PATIENCE: Duration = Duration::from_secs(10);
+const BODY_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Maximum size of an upstream chain's response, in bytes.
 const ANSWER_LEN_MAX: usize = 16 << 20;
 /// Timeout for an upstream chain's response.
-const ANSWER_PATIENCE: Duration = Duration::from_secs(30);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The backend that handles JSON-RPC.
 pub(crate) enum Behind {
@@ -192,7 +192,7 @@ async fn chain(request: Request<Incoming>, shared: Arc<Shared>) -> Response<Full
         );
     };
     let body = match timeout(
-        BODY_PATIENCE,
+        BODY_TIMEOUT,
         Limited::new(request.into_body(), BODY_LEN_MAX).collect(),
     )
     .await
@@ -213,7 +213,7 @@ async fn chain(request: Request<Incoming>, shared: Arc<Shared>) -> Response<Full
         Ok(Ok(body)) => body.to_bytes(),
     };
     if let Behind::Another(address) = shared.behind {
-        return match timeout(ANSWER_PATIENCE, pass_on(address, body)).await {
+        return match timeout(RESPONSE_TIMEOUT, pass_on(address, body)).await {
             Ok(Ok(answer)) => json(StatusCode::OK, answer),
             Ok(Err(why)) => {
                 tracing::warn!("request to the development chain at {address} failed: {why}");

@@ -8,9 +8,9 @@ use crate::{
     http::{self, Surface},
     instance::Instance,
     keys,
-    patience::Patience,
     spec::Traits,
     world::World,
+    write_timeout::WriteTimeout,
 };
 use hyper::{Request, server::conn::http1, service::service_fn};
 use hyper_util::rt::{TokioIo, TokioTimer};
@@ -92,7 +92,7 @@ impl Guest {
             .timer(TokioTimer::new())
             .header_read_timeout(IDLE_TIMEOUT)
             .half_close(true)
-            .serve_connection(TokioIo::new(Patience::new(io, IDLE_TIMEOUT)), service)
+            .serve_connection(TokioIo::new(WriteTimeout::new(io, IDLE_TIMEOUT)), service)
             .await;
     }
 }

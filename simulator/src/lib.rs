@@ -21,7 +21,6 @@ mod http;
 mod image;
 mod instance;
 mod keys;
-mod patience;
 mod pcs;
 mod pki;
 mod server;
@@ -29,6 +28,7 @@ mod shared;
 mod spec;
 mod tcb_updates;
 mod world;
+mod write_timeout;
 
 pub use authority::{AppCa, AuthorityError};
 pub use compose::DEVELOPMENT_COMPOSE;

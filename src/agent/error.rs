@@ -157,7 +157,7 @@ impl AgentError {
     }
 
     /// A code and a fixed message, for unauthenticated clients. The full error may quote text from the socket's server.
-    pub fn aloud(&self) -> &'static str {
+    pub fn public_text(&self) -> &'static str {
         match self {
             Self::NoSocket { .. } | Self::NotAPath { .. } | Self::BadSocket { .. } => {
                 "agent_socket: no guest agent socket was found"

@@ -121,8 +121,8 @@ mod tests {
             ] {
                 let error = result.unwrap_err();
                 let text = error.to_string();
-                let said = [origin, value, why].iter().all(|it| text.contains(it));
-                assert!(said, "{text}");
+                let reported = [origin, value, why].iter().all(|it| text.contains(it));
+                assert!(reported, "{text}");
                 assert_eq!(error.family(), crate::Family::Misconfigured);
             }
         }

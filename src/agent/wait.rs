@@ -25,7 +25,7 @@ impl Agent {
         let agent = Self::new(socket)?;
         let started = Instant::now();
         let mut pause = FIRST_PAUSE;
-        let mut said = Said::default();
+        let mut last_message = LastMessage::default();
         loop {
             let left = deadline.saturating_sub(started.elapsed());
             let error = match probe(socket, left.clamp(SHORTEST_PROBE, PROBE_TIMEOUT)).await {
@@ -40,7 +40,7 @@ impl Agent {
                 });
             }
             let message = format!("waiting for the guest agent: {error}");
-            if said.is_due(&message, Instant::now()) {
+            if last_message.is_due(&message, Instant::now()) {
                 on_wait(&message);
             }
             tokio::time::sleep(pause.min(left)).await;
@@ -51,9 +51,9 @@ impl Agent {
 
 /// The last message, so that a new reason is logged at once and an unchanged one every few seconds.
 #[derive(Default)]
-struct Said(Option<(String, Instant)>);
+struct LastMessage(Option<(String, Instant)>);
 
-impl Said {
+impl LastMessage {
     fn is_due(&mut self, message: &str, now: Instant) -> bool {
         let fresh = |(last, when): &(String, Instant)| {
             last == message && now.saturating_duration_since(*when) < SAY_AGAIN
@@ -122,13 +122,13 @@ mod tests {
     #[test]
     fn reason_is_reported_when_it_changes_and_every_five_seconds() {
         let start = Instant::now();
-        let mut said = Said::default();
+        let mut last_message = LastMessage::default();
         let mut heard = Vec::new();
         // Poll every 100 ms for 16 s. The reason changes once, after 7 s.
         for tick in 0..160_u64 {
             let now = start + Duration::from_millis(100 * tick);
             let reason = if tick < 70 { "no socket" } else { "silence" };
-            if said.is_due(reason, now) {
+            if last_message.is_due(reason, now) {
                 heard.push((tick, reason));
             }
         }

@@ -22,5 +22,5 @@ pub use parse::{Evidence, KeyChain, Statement, event_log, keychain, quote, repor
 pub use platform::{INTEL_ROOT, Platform, RootClass, TrustRoot, TrustRoots};
 pub use policy::{ClientPolicy, Expected, Measured, NodePolicy, Own, Policy, PolicyRefused};
 pub use verdict::appraisal::{self, appraise};
-pub use verdict::tcb::{self, PlatformJudged, judge_platform};
+pub use verdict::tcb::{self, PlatformVerdict, verify_platform};
 pub use verdict::{Age, Class, Verdict, bare_quote, contract};

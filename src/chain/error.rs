@@ -193,7 +193,7 @@ pub enum ChainError {
 
 impl ChainError {
     /// A code and a fixed message for unauthenticated clients. The full error may quote text from the endpoint.
-    pub fn aloud(&self) -> &'static str {
+    pub fn public_text(&self) -> &'static str {
         match self {
             Self::RpcAddress { .. } => "rpc_address: the RPC URL is invalid",
             Self::Unavailable { .. } => "rpc_unavailable: the RPC endpoint is unavailable",

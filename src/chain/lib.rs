@@ -26,7 +26,7 @@ pub use error::ChainError;
 pub use ether::{ether, in_ether};
 pub use read::endings::{Ending, Fate};
 #[cfg(feature = "operator")]
-pub use read::events::{Bookmark, Event, News};
+pub use read::events::{Bookmark, ContractChanges, Event};
 #[cfg(feature = "operator")]
 pub use read::voters::Tenure;
 pub use read::{Chain, ChainSettings, allow_list, follow, probe};

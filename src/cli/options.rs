@@ -5,7 +5,7 @@ use clap::{Arg, ArgMatches, Command};
 use std::io::Write;
 use synod_command::output;
 use synod_node::config::{self, OPTION_GROUPS, OptionSpec, option_specs};
-use synod_node::{Config, Faults, Said};
+use synod_node::{Config, Faults, RawOptions};
 
 /// The options that `-h` shows. `--help` shows all.
 const COMMON: [&str; 7] = [
@@ -50,9 +50,9 @@ fn argument(heading: &'static str, spec: &OptionSpec) -> Arg {
 }
 
 /// The options of [`settings`] that the command line gives.
-pub(crate) fn said(args: &ArgMatches) -> Said {
+pub(crate) fn raw_options(args: &ArgMatches) -> RawOptions {
     let value = |spec: &OptionSpec| Some((spec.name, args.get_one::<String>(spec.name)?.clone()));
-    Said(option_specs().filter_map(value).collect())
+    RawOptions(option_specs().filter_map(value).collect())
 }
 
 /// Rejects variables that are unreadable or that disagree, unless a flag overrides them.
@@ -72,8 +72,8 @@ pub(crate) fn check_environment(args: &ArgMatches) -> Result<(), Faults> {
 }
 
 /// Prints each option with its value and origin, then fails if the configuration has errors.
-pub(crate) fn print(said: &Said) -> anyhow::Result<()> {
-    let (origins, faults) = Config::explain(said, &synod_command::variable);
+pub(crate) fn print(raw_options: &RawOptions) -> anyhow::Result<()> {
+    let (origins, faults) = Config::explain(raw_options, &synod_command::variable);
     let mut out = std::io::stdout().lock();
     for (name, value, origin) in &origins {
         // An empty default is derived from other options. The table says how.
@@ -85,7 +85,7 @@ pub(crate) fn print(said: &Said) -> anyhow::Result<()> {
     if !faults.0.is_empty() {
         return Err(faults.into());
     }
-    if let Ok(config) = config::Config::resolve(said, &synod_command::variable) {
+    if let Ok(config) = config::Config::resolve(raw_options, &synod_command::variable) {
         warn(&config);
     }
     Ok(())
@@ -146,12 +146,13 @@ mod tests {
                 ("data-dir", "d"),
                 ("contract", &contract),
             ];
-            let said = required.iter().chain(option);
-            let said = Said(
-                said.map(|(name, text)| (*name, (*text).to_owned()))
+            let raw_options = required.iter().chain(option);
+            let raw_options = RawOptions(
+                raw_options
+                    .map(|(name, text)| (*name, (*text).to_owned()))
                     .collect(),
             );
-            format!("{:?}", Config::resolve(&said, &|_| None).unwrap())
+            format!("{:?}", Config::resolve(&raw_options, &|_| None).unwrap())
         };
         for name in [
             "confirmations",

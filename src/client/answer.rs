@@ -167,7 +167,7 @@ impl Trust {
     }
 
     /// Like [`Self::judge`], for a signed read.
-    pub(crate) fn judge_read(&self, answer: &ProvenOperation) -> Result<(), Error> {
+    pub(crate) fn check_read(&self, answer: &ProvenOperation) -> Result<(), Error> {
         self.check_keys(History::of(&answer.signed.checkpoint))?;
         match self.went_back(answer) {
             true => untrusted("it does not follow the answers that this client has seen"),

@@ -33,9 +33,9 @@ pub enum AlarmKind {
     /// An entry has no increments or too many, or one of them adds zero or too much.
     BadIncrement,
     /// A membership is from an older block than the current one.
-    RosterWentBack,
+    MemberListWentBack,
     /// A membership is empty, is not sorted, or does not match its hash.
-    BadRoster,
+    BadMemberList,
     /// The counter is at its highest value.
     CounterFull,
     /// A settlement that no honest leader writes: invented, altered, or too early.
@@ -54,8 +54,8 @@ impl AlarmKind {
             Violation::SecondGenesis => Some(Self::SecondGenesis),
             Violation::TermWentBack => Some(Self::TermWentBack),
             Violation::SecondLeader => Some(Self::SecondLeader),
-            Violation::RosterWentBack => Some(Self::RosterWentBack),
-            Violation::BadRoster => Some(Self::BadRoster),
+            Violation::MemberListWentBack => Some(Self::MemberListWentBack),
+            Violation::BadMemberList => Some(Self::BadMemberList),
             _ => None,
         }
     }
@@ -70,8 +70,8 @@ impl AlarmKind {
             Self::NoTerm => "no_term",
             Self::ForeignAuthor => "foreign_author",
             Self::BadIncrement => "bad_increment",
-            Self::RosterWentBack => "roster_went_back",
-            Self::BadRoster => "bad_roster",
+            Self::MemberListWentBack => "roster_went_back",
+            Self::BadMemberList => "bad_roster",
             Self::CounterFull => "counter_full",
             Self::WrongTrade(_) => "wrong_trade",
             Self::ForeignClose => "foreign_close",

@@ -121,11 +121,11 @@ async fn unconserved_credits_stop_the_node_before_it_responds() {
         seated: true,
         session,
     }];
-    let roster_hash = MemberKey::roster_hash(&members);
+    let member_list_hash = MemberKey::member_list_hash(&members);
     log.propose(
         Control::Members {
             block,
-            roster_hash,
+            member_list_hash,
             members,
         },
         SOON,

@@ -105,7 +105,7 @@ fn sessions(number: u64, listed: &[(u64, u64)]) -> Proposal<Command> {
             number,
             ..BlockRef::default()
         },
-        roster_hash: MemberKey::roster_hash(&members),
+        member_list_hash: MemberKey::member_list_hash(&members),
         members,
     })
 }
@@ -207,15 +207,21 @@ fn invalid_entries_are_no_ops_with_an_alarm() {
         ),
         (
             vec![genesis(), members(5, &[1]), members(4, &[1])],
-            AlarmKind::RosterWentBack,
+            AlarmKind::MemberListWentBack,
         ),
         (
             vec![genesis(), sessions(5, &[(1, 2)]), sessions(6, &[(1, 1)])],
-            AlarmKind::RosterWentBack,
+            AlarmKind::MemberListWentBack,
         ),
-        (vec![genesis(), members(5, &[])], AlarmKind::BadRoster),
-        (vec![genesis(), members(5, &[2, 1])], AlarmKind::BadRoster),
-        (vec![genesis(), members(5, &[1, 1])], AlarmKind::BadRoster),
+        (vec![genesis(), members(5, &[])], AlarmKind::BadMemberList),
+        (
+            vec![genesis(), members(5, &[2, 1])],
+            AlarmKind::BadMemberList,
+        ),
+        (
+            vec![genesis(), members(5, &[1, 1])],
+            AlarmKind::BadMemberList,
+        ),
     ];
     for (bodies, kind) in table {
         let steps = u64::try_from(bodies.len()).unwrap();

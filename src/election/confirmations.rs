@@ -4,7 +4,7 @@ use synod_wire::{ChainView, Term, Token};
 
 /// What the rules need to know from the log.
 #[derive(Clone, Copy, Debug, Default)]
-pub struct QuorumFacts {
+pub struct QuorumStatus {
     /// The size of the smallest voter set whose winner may wait for confirmations. It depends on the feature level,
     /// because a voter that does not expect the wait would start another election.
     pub waits_from_voters: Option<usize>,
@@ -25,7 +25,7 @@ pub(crate) struct Confirmations {
     /// The chain has been reorganised since the last view.
     pub has_turned: bool,
     pub was_removed: bool,
-    pub facts: QuorumFacts,
+    pub facts: QuorumStatus,
     /// When this node last saw a new session of any member.
     pub session_seen_at: u64,
     /// A winner's time to become leader starts no earlier than this.

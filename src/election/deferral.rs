@@ -103,7 +103,7 @@ impl Cluster {
             has_seen(it.seen_term) && self.leadership.transfer.keeps_up(view, *token)
         });
         let successor = successor.map(|(token, _)| token);
-        let is_behind = successor.is_some() && view.prefers_rounds && self.in_office();
+        let is_behind = successor.is_some() && view.prefers_rounds && self.is_leading();
         let behind = &mut self.rounds.behind;
         behind.since = is_behind.then_some(behind.since.unwrap_or(view.now));
         let is_due = behind
@@ -146,7 +146,7 @@ impl Cluster {
                     .all(|it| has_seen(*it) || !view.is_present(*it)))
             && view.known_election == Some(term)
             && !self.recovery.anchor.is_unread()
-            && self.in_office()
+            && self.is_leading()
             && !self.pen_down()
     }
 }

@@ -49,7 +49,7 @@ impl Identity {
 
 /// The status of this node's Raft log.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct EngineFacts {
+pub struct RaftStatus {
     /// Last durable log id.
     pub position: LogPosition,
     /// The index of the last entry. Other nodes may have it even if it is not durable here.
@@ -59,7 +59,7 @@ pub struct EngineFacts {
     /// Applied index.
     pub applied: u64,
     /// The log has been initialised here.
-    pub born: bool,
+    pub bootstrapped: bool,
     /// This node is Raft's leader, and a quorum has acknowledged it within the fail time.
     pub leading: bool,
     /// This node is Raft's leader, but no quorum has acknowledged it within the fail time. Its links may be stalled.
@@ -81,7 +81,7 @@ pub struct EngineFacts {
 /// An input of the state machine.
 pub enum Event {
     /// Time has passed. The driver sends this at least once per heartbeat interval.
-    Tick(EngineFacts),
+    Tick(RaftStatus),
     /// A recent message from a peer, which shows that the peer is alive.
     Frame(Authentic<Message>),
     /// A message that the network may have delayed. It is handled, but does not show that its sender is alive.
@@ -125,7 +125,7 @@ pub enum Effect {
     /// Send this certificate to the contract.
     Elect(Certificate),
     /// This node has won the first election. Bootstrap the log with these members.
-    Birth(Vec<Token>),
+    Bootstrap(Vec<Token>),
     /// Campaign in Raft. This is repeated until the node is Raft's leader.
     Seek,
     /// This node is Raft's leader. Write `TermStart`.

@@ -128,7 +128,7 @@ impl Cluster {
     }
 
     fn maintain_window(&mut self) {
-        let leads = self.in_office();
+        let leads = self.is_leading();
         let (view, window, reports) = (
             &mut self.view,
             &mut self.rounds.window,
@@ -237,7 +237,7 @@ impl Cluster {
 
     fn wants_recording(&self) -> bool {
         let (view, rounds) = (&self.view, &self.rounds);
-        if !self.in_office() {
+        if !self.is_leading() {
             let follows = self.won().is_none() && !self.leader_gone();
             return follows && view.is_unrecorded() && !self.recording_can_wait();
         }
@@ -286,7 +286,7 @@ impl Cluster {
                 .as_ref()
                 .map_or(rounds.window.term(), elected_term),
             round: view.round,
-            leads: self.in_office(),
+            leads: self.is_leading(),
             wants_recording,
             is_up_to_date: self.context().forecast.is_up_to_date(view.me.token),
             is_departing: self.departure.is_departing(),
@@ -309,6 +309,6 @@ impl Cluster {
             .context()
             .successor()
             .filter(|it| *it != view.me.token)?;
-        (is_drained && view.prefers_rounds && self.in_office()).then_some((to, raft.position))
+        (is_drained && view.prefers_rounds && self.is_leading()).then_some((to, raft.position))
     }
 }

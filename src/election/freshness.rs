@@ -27,7 +27,7 @@ impl Cluster {
             return false;
         };
         if leader == self.view.me.token {
-            return !self.in_office();
+            return !self.is_leading();
         }
         let mut peers = self.peers();
         peers.any(|(token, _, silent_ms, _)| token == leader && silent_ms >= self.late_ms())
@@ -41,7 +41,7 @@ impl Cluster {
             let own = view.member(self.view.me.token);
             own.is_none_or(|m| m.incarnation != self.view.me.incarnation)
                 || view.members.iter().any(|m| m.active && !m.seated)
-                || logged.is_some_and(|roster| roster != view.roster_hash())
+                || logged.is_some_and(|member_list| member_list != view.member_list_hash())
         })
     }
 

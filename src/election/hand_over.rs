@@ -140,7 +140,7 @@ impl Cluster {
             self.departure.requested.map(|(to, _)| to),
         );
         if !departs && requested.is_none()
-            || !self.in_office()
+            || !self.is_leading()
             || self.pen_down()
             || self.rounds.recording.is_imminent(view)
         {

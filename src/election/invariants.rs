@@ -25,7 +25,7 @@ impl Cluster {
 
     fn check_effect(&self, effect: &Effect) {
         match effect {
-            Effect::Birth(_) | Effect::Seek | Effect::StartTerm { .. } => {
+            Effect::Bootstrap(_) | Effect::Seek | Effect::StartTerm { .. } => {
                 let has_won = self.won().is_some();
                 assert!(has_won, "only the contract's leader acts in Raft");
                 let may_vote = self.mute().may_vote();
@@ -33,8 +33,8 @@ impl Cluster {
                 let is_read = self.round() > 0 || !self.recovery.anchor.is_unread();
                 assert!(is_read, "no term starts before the anchor is read");
                 assert_eq!(
-                    matches!(effect, Effect::Birth(_)),
-                    !self.view.raft.born,
+                    matches!(effect, Effect::Bootstrap(_)),
+                    !self.view.raft.bootstrapped,
                     "a log is created once, before its first term"
                 );
             }

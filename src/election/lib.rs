@@ -40,13 +40,13 @@ mod settings;
 mod stall;
 mod view;
 
-pub use confirmations::QuorumFacts;
-pub use events::{CallRefusal, Effect, EngineFacts, Event, Identity, Loss, Notice, Promise};
+pub use confirmations::QuorumStatus;
+pub use events::{CallRefusal, Effect, Event, Identity, Loss, Notice, Promise, RaftStatus};
 pub use failure_detection::Link;
 pub use failure_detection::detector::{Detector, Health};
 pub use hand_over::HAND_OVER_MAX_MS;
 pub use membership::lifecycle::{Ended, Lifecycle, affords_restart, removal_timeout};
-pub use membership::{RosterChange, leader_confirmations, roster_change, seats_due};
+pub use membership::{MemberListChange, leader_confirmations, member_list_change, seats_due};
 pub use recovery::anchor::AnchorCheck;
 pub use recovery::rollback_tolerance::RollbackTolerance;
 pub use recovery::voting_after_restart::Mute;
@@ -182,7 +182,7 @@ impl Cluster {
         is_allowed
     }
 
-    fn on_tick(&mut self, raft: EngineFacts) {
+    fn on_tick(&mut self, raft: RaftStatus) {
         if raft.position != self.view.raft.position {
             self.view.log_changed_at = self.view.now;
         }
@@ -302,7 +302,7 @@ impl Cluster {
             }
             Message::Join(join) => {
                 self.recovery.disks.on_join(view, from, join.held, out);
-                if self.in_office()
+                if self.is_leading()
                     && view.may_answer_join()
                     && self
                         .excluded_voters()

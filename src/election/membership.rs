@@ -14,28 +14,31 @@ const SEAT_VISIBLE_WITHIN_MS: u64 = 15_000;
 /// A membership that the log should adopt.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
-pub struct RosterChange {
+pub struct MemberListChange {
     /// Its hash.
-    pub roster: Hash,
+    pub member_list: Hash,
     /// The hash of its tokens, if a token came or went. Only such a change waits for confirmations.
     pub tokens: Option<Hash>,
 }
 
 /// Compares the contract's membership with the log's, which is given by its hash, block and tokens.
-pub fn roster_change(
+pub fn member_list_change(
     view: &ChainView,
     logged: Option<(Hash, u64, impl Iterator<Item = Token>)>,
-) -> Option<RosterChange> {
-    let (roster, mut tokens) = (view.roster_hash(), None);
+) -> Option<MemberListChange> {
+    let (member_list, mut tokens) = (view.member_list_hash(), None);
     if let Some((hash, block, listed)) = logged {
-        if hash == roster || block > view.block.number {
+        if hash == member_list || block > view.block.number {
             return None;
         }
         let active = view.members.iter().filter(|m| m.active);
         let active: BTreeSet<Token> = active.map(|m| m.token).collect();
         tokens = (active != listed.collect()).then(|| view.tokens_hash());
     }
-    Some(RosterChange { roster, tokens })
+    Some(MemberListChange {
+        member_list,
+        tokens,
+    })
 }
 
 /// The confirmations that the leader waits for, if its followers demand `confirmations`.

@@ -48,7 +48,7 @@ impl Cluster {
     }
 
     /// Whether this node is the leader: it has won, its `TermStart` is committed, and a quorum follows it.
-    pub fn in_office(&self) -> bool {
+    pub fn is_leading(&self) -> bool {
         self.term_role() == TermRole::Leader
     }
 

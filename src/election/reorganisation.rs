@@ -1,7 +1,7 @@
 //! Keeps a reorganisation and one stale disk from reviving a replaced leader. docs/design/reorganisations.md explains the
 //! rules, and `tests/model/reorganisations` checks them.
 
-use crate::confirmations::{Confirmations, QuorumFacts, election};
+use crate::confirmations::{Confirmations, QuorumStatus, election};
 use crate::view::View;
 use crate::{Cluster, RollbackTolerance};
 use std::collections::BTreeSet;
@@ -57,7 +57,7 @@ impl Cluster {
     }
 
     /// Call this before each tick.
-    pub fn set_quorum_facts(&mut self, now: u64, facts: QuorumFacts) {
+    pub fn set_quorum_status(&mut self, now: u64, facts: QuorumStatus) {
         self.view.confirmations.facts = facts;
         if facts.lacks_extra_vote && !self.view.chain_silent && !self.is_resuming() {
             self.view.confirmations.waited_at = now;

@@ -131,7 +131,7 @@ impl Cluster {
     /// damage was found, or this node has won and cannot commit until it has purged the damage.
     pub fn should_save_state(&self) -> bool {
         let view = &self.view;
-        let is_stuck = self.won().is_some() && !self.in_office();
+        let is_stuck = self.won().is_some() && !self.is_leading();
         self.repair.as_ref().is_some_and(|repair| {
             let holds =
                 |it: &Token| repair.intact_peers.contains(it) && repair.found.is_held_by(view, *it);
@@ -149,7 +149,7 @@ impl Cluster {
                 && self.leadership.transfer.keeps_up(view, it)
         };
         let successor = view.seats().into_iter().rfind(fits);
-        let Some(to) = successor.filter(|_| self.in_office()) else {
+        let Some(to) = successor.filter(|_| self.is_leading()) else {
             return false;
         };
         if now >= repair.hand_over_due {

@@ -18,7 +18,7 @@ pub struct Settings {
     /// How long a candidate waits for its `elect` transaction.
     pub submit_ms: u64,
     /// The time that a winner has from its election to its first append. At least five leases are allowed.
-    pub office_grace_ms: u64,
+    pub leadership_grace_ms: u64,
     /// A cold start begins after this long without an up-to-date majority.
     pub cold_start_wait_ms: u64,
     /// The least time between two elections that operators force. At least twice the wait for OK and ballots applies.
@@ -46,7 +46,7 @@ impl Settings {
             ok_wait_ms: 200,
             gather_ms: 1_000,
             submit_ms: 5_000,
-            office_grace_ms: 2_500,
+            leadership_grace_ms: 2_500,
             cold_start_wait_ms: 2_000,
             call_interval_ms: 5_000,
             preempt_after_ms: Some(30_000),
@@ -67,7 +67,7 @@ impl Settings {
             ok_wait_ms: 5_000,
             gather_ms: 10_000,
             submit_ms: 30_000,
-            office_grace_ms: 30_000,
+            leadership_grace_ms: 30_000,
             cold_start_wait_ms: 30_000,
             call_interval_ms: 30_000,
             join_ms: 3_000,
@@ -77,19 +77,19 @@ impl Settings {
     }
 
     /// The interval of Raft's own heartbeat timer: half of the node's interval, from 50 to 500 ms.
-    pub fn engine_heartbeat_ms(&self) -> u64 {
+    pub fn raft_heartbeat_ms(&self) -> u64 {
         (self.heartbeat_ms / 2).clamp(50, 500)
     }
 
     /// How long a leader may write, and its followers refuse votes: four of those intervals, plus 100 ms for load.
     pub fn lease_ms(&self) -> u64 {
-        4 * self.engine_heartbeat_ms() + 100
+        4 * self.raft_heartbeat_ms() + 100
     }
 
     /// The time that a winner has to become leader. The previous leader's lease must expire within it, which takes two
     /// periods of two leases if that leader was removed and keeps writing (`src/log/fencing/ended.rs`).
     pub(crate) fn grace_ms(&self) -> u64 {
-        self.office_grace_ms.max(5 * self.lease_ms())
+        self.leadership_grace_ms.max(5 * self.lease_ms())
     }
 
     /// Every rule that these settings break.
@@ -155,7 +155,7 @@ mod tests {
                 heartbeat_ms,
                 ..Settings::lan()
             };
-            (it.engine_heartbeat_ms(), it.lease_ms(), it.grace_ms())
+            (it.raft_heartbeat_ms(), it.lease_ms(), it.grace_ms())
         };
         assert_eq!([of(10), of(100)], [(50, 300, 2_500); 2]);
         assert_eq!(of(400), (200, 900, 4_500));

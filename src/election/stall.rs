@@ -62,7 +62,7 @@ impl Cluster {
             let (behind, absent) = (lagging_voters(view), self.absent_voters());
             return Some(Stall::NoCommit { behind, absent });
         }
-        if self.in_office() {
+        if self.is_leading() {
             return None;
         }
         if self.leader_gone() {

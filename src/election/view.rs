@@ -1,7 +1,7 @@
 //! What this node has observed: the time, the contract, its own Raft log and its peers. The view decides nothing.
 
 use crate::confirmations::Confirmations;
-use crate::events::{EngineFacts, Identity};
+use crate::events::{Identity, RaftStatus};
 use crate::failure_detection::{Link, Peers};
 use crate::settings::Settings;
 use std::collections::BTreeSet;
@@ -29,7 +29,7 @@ pub(crate) struct View {
     pub me: Identity,
     pub now: u64,
     pub last_tick: u64,
-    pub raft: EngineFacts,
+    pub raft: RaftStatus,
     /// The log's last term, the incarnation in which its leader began it, and the block of its election.
     pub started_by: Option<(Term, Incarnation, u64)>,
     pub peers: Peers,
@@ -77,7 +77,7 @@ impl View {
             me,
             now,
             last_tick: now,
-            raft: EngineFacts::default(),
+            raft: RaftStatus::default(),
             started_by: None,
             chain: None,
             deferred: None,

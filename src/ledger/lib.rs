@@ -13,7 +13,7 @@ mod settlement;
 
 pub use broadcast::{Heard, Hearsay};
 pub use machine::Ledger;
-pub use negotiation::{Intent, NoWord, Wish, Word};
+pub use negotiation::{DecisionError, Intent, Order, TradeDecision};
 pub use proof::{Contradiction, Twice};
 pub use refusal::{CausalStats, Refusal};
 pub use settlement::{
@@ -101,11 +101,11 @@ pub struct Facts {
     /// The leader of the highest known term.
     pub leader: Option<Token>,
     /// Whether this node is the working leader.
-    pub in_office: bool,
+    pub is_leading: bool,
     /// Whether this node is up to date, and so may trade.
     pub may_speak: bool,
     /// A random seed for the delays of retransmission requests.
-    pub dice: u64,
+    pub rng: u64,
 }
 
 /// An input of the ledger.
@@ -120,24 +120,24 @@ pub enum Event {
         /// The frame as it arrived, for retransmission.
         bytes: Vec<u8>,
     },
-    /// A client's trade request. `ticket` comes back in [`News`].
-    Wish {
+    /// A client's trade request. `ticket` comes back in [`Notification`].
+    Order {
         /// Chosen by the caller, and unique in this boot.
         ticket: u64,
         /// The request.
-        wish: Wish,
+        order: Order,
     },
     /// An owner's decision about an open trade. See [`Ledger::may_say`].
-    Say {
+    Decide {
         /// The trade.
         id: TradeId,
         /// The decision.
-        word: Word,
+        decision: TradeDecision,
     },
     /// What the durable outbox held at this boot.
     Restore(Vec<Intent>),
     /// The last log index that an earlier boot reported to clients.
-    Told(u64),
+    PhaseSummary(u64),
     /// The answer to JOIN or [`Effect::AskClocks`]. Messages up to this clock are skipped. See [`Hearsay`].
     Baseline(Clock),
 }
@@ -152,7 +152,7 @@ pub enum Effect {
     /// Replace the outbox and sync it before any later effect.
     Keep(Vec<Intent>),
     /// Replace the outbox before any later effect, without waiting for the sync. Only clients wait for that: they get
-    /// no [`News::Offered`] or [`News::AskedBefore`] until then, unless the log has decided the trade.
+    /// no [`Notification::Offered`] or [`Notification::AskedBefore`] until then, unless the log has decided the trade.
     /// `Negotiation::offer` says why that is safe.
     Note(Vec<Intent>),
     /// Broadcast a new or repeated causal frame of this node.
@@ -199,9 +199,9 @@ pub enum Effect {
         last: u64,
     },
     /// Outcomes up to this log index have been reported. Store the index, without waiting for the disk.
-    Told(u64),
+    PhaseSummary(u64),
     /// Notify clients.
-    News(News),
+    Notification(Notification),
 }
 
 /// An action for the caller of a ledger [with batches](Ledger::with_batches). Outputs must be carried out in order.
@@ -225,7 +225,7 @@ pub enum Output {
     clippy::large_enum_variant,
     reason = "a box would cost an allocation for each trade"
 )]
-pub enum News {
+pub enum Notification {
     /// A request was sent as an offer.
     Offered {
         /// The request's ticket, or `None` after a restart.

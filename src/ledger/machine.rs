@@ -1,7 +1,9 @@
 //! The ledger's interface: it passes events to the broadcast and the negotiation, and queues their outputs.
 
 use crate::broadcast::Broadcast;
-use crate::negotiation::{Context, Found, Local, Negotiation, NoWord, TradeMessage, Wish, Word};
+use crate::negotiation::{
+    Context, DecisionError, Found, Local, Negotiation, Order, TradeDecision, TradeMessage,
+};
 use crate::settlement::{Accounts, Query, Search};
 use crate::{
     CausalStats, Contradiction, Effect, Event, Facts, Identity, OpenTrade, Output, Settings,
@@ -60,16 +62,16 @@ impl Ledger {
         self.step(now, accounts, |negotiation, cx| match event {
             Event::Tick(facts) => {
                 (cx.local.facts, cx.local.ticked_at) = (facts, Some(now));
-                cx.broadcast.repair.reseed(facts.dice);
+                cx.broadcast.repair.reseed(facts.rng);
                 negotiation.tick(cx);
             }
             Event::Frame { message, bytes } => negotiation.on_frame(cx, message, bytes),
-            Event::Wish { ticket, wish } => {
-                negotiation.offer(cx, [(ticket, wish, Search::default())]);
+            Event::Order { ticket, order } => {
+                negotiation.offer(cx, [(ticket, order, Search::default())]);
             }
-            Event::Say { id, word } => negotiation.decide(cx, id, word),
+            Event::Decide { id, decision } => negotiation.decide(cx, id, decision),
             Event::Restore(intents) => negotiation.outbox.restore(intents),
-            Event::Told(index) => negotiation.cursor.reported = Some(index),
+            Event::PhaseSummary(index) => negotiation.cursor.reported = Some(index),
             Event::Baseline(clock) => {
                 cx.broadcast.baseline = Some(clock);
                 negotiation.adopt_baseline(cx);
@@ -120,17 +122,17 @@ impl Ledger {
         }
     }
 
-    /// [`crate::Event::Wish`] with the result of [`Query::by_key`]. A request with a key is declined unless the search
+    /// [`crate::Event::Order`] with the result of [`Query::by_key`]. A request with a key is declined unless the search
     /// and the accounts together prove that the key is new.
     pub fn request(
         &mut self,
         now: u64,
         accounts: &Accounts,
         ticket: u64,
-        wish: Wish,
+        order: Order,
         search: &Search,
     ) {
-        self.request_all(now, accounts, [(ticket, wish, *search)]);
+        self.request_all(now, accounts, [(ticket, order, *search)]);
     }
 
     /// [`Self::request`] for many tickets, in order. At feature level 2 the offers to one member share a signature.
@@ -138,14 +140,20 @@ impl Ledger {
         &mut self,
         now: u64,
         accounts: &Accounts,
-        orders: impl IntoIterator<Item = (u64, Wish, Search)>,
+        orders: impl IntoIterator<Item = (u64, Order, Search)>,
     ) {
         self.step(now, accounts, |it, cx| it.offer(cx, orders));
     }
 
-    /// Whether [`crate::Event::Say`] would do something.
-    pub fn may_say(&self, accounts: &Accounts, id: TradeId, word: Word) -> Result<(), NoWord> {
-        self.negotiation.may_decide(&self.local, accounts, id, word)
+    /// Whether [`crate::Event::Decide`] would do something.
+    pub fn may_say(
+        &self,
+        accounts: &Accounts,
+        id: TradeId,
+        decision: TradeDecision,
+    ) -> Result<(), DecisionError> {
+        self.negotiation
+            .may_decide(&self.local, accounts, id, decision)
     }
 
     /// This node's requests whose outcome only the archive can tell: those in the outbox of an earlier incarnation, and
@@ -242,7 +250,7 @@ impl Ledger {
         self.broadcast.queue.buffered()
     }
 
-    /// The message that [`crate::News::HeldBack`] names, if it still waits, and the messages that it waits for.
+    /// The message that [`crate::Notification::HeldBack`] names, if it still waits, and the messages that it waits for.
     pub fn held_back(
         &self,
         accounts: &Accounts,

@@ -12,10 +12,10 @@ mod signer;
 mod submit;
 mod trades;
 
-pub use answer::{NoWord, Word};
+pub use answer::{DecisionError, TradeDecision};
 pub(crate) use context::{Context, Local};
 pub(crate) use outbox::Found;
-pub use outbox::{Intent, Wish};
+pub use outbox::{Intent, Order};
 pub(crate) use payload::TradeMessage;
 
 use crate::{Accounts, Query};

@@ -35,5 +35,5 @@ pub struct Contradiction {
     /// The kind of the statements.
     pub what: Twice,
     /// The two statements.
-    pub said: [Vec<u8>; 2],
+    pub statements: [Vec<u8>; 2],
 }

@@ -7,18 +7,18 @@ mod commits;
 mod dispute;
 mod ended;
 mod inspect;
+mod member_lists;
 mod promise;
 mod refusal;
-mod rosters;
 #[cfg(test)]
 mod tests;
 mod validate;
 mod voters;
 
 pub(crate) use dispute::is_about_entries;
+pub(crate) use member_lists::Rosters;
 pub use promise::Promise;
 pub use refusal::Refusal;
-pub(crate) use rosters::Rosters;
 pub(crate) use validate::{VOTERS_MAX, check_voters};
 pub use voters::{Before, VoterSets};
 
@@ -81,16 +81,16 @@ pub struct FenceState {
     /// The commit index reported by each other member that is reachable and may vote.
     pub committed: BTreeMap<Token, u64>,
     /// The memberships that this node has seen on the chain.
-    pub rosters: Rosters,
+    pub member_lists: Rosters,
     /// The number of blocks that must follow a join or a removal before it counts.
     pub confirmations: u64,
 }
 
 impl FenceState {
     /// Whether this node's own view of the chain confirms the membership.
-    pub fn confirms(&self, named: &RosterAt) -> bool {
+    pub fn confirms(&self, named: &MemberListAt) -> bool {
         // A membership from a future block would make every later one look older.
-        named.block <= self.block && self.rosters.confirm(named, self.confirmations)
+        named.block <= self.block && self.member_lists.confirm(named, self.confirmations)
     }
 }
 
@@ -138,16 +138,16 @@ pub struct RequestHead {
     /// log time count.
     pub newest_time_ms: Option<u64>,
     /// The memberships of its `Members` entries that are neither committed nor stored here.
-    pub rosters: Vec<RosterAt>,
+    pub member_lists: Vec<MemberListAt>,
     /// Its changes of Raft's voter set that are neither committed nor stored here.
     pub voter_sets: Vec<VoterSets>,
 }
 
 /// The contract's membership according to a `Members` entry.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct RosterAt {
+pub struct MemberListAt {
     /// The hash of the membership.
-    pub roster: Hash,
+    pub member_list: Hash,
     /// Number of the block at which the contract had it.
     pub block: u64,
     /// The hash of its tokens, if they differ from the previous ones. `None` if only sessions or seats changed.
@@ -226,7 +226,11 @@ pub fn check_request(
 }
 
 fn check_entries(standing: &FenceState, now: Now, head: &RequestHead) -> Result<(), Refusal> {
-    if let Some(&named) = head.rosters.iter().find(|named| !standing.confirms(named)) {
+    if let Some(&named) = head
+        .member_lists
+        .iter()
+        .find(|named| !standing.confirms(named))
+    {
         return Err(Refusal::Unconfirmed(named));
     }
     for change in &head.voter_sets {
@@ -345,7 +349,7 @@ impl Fence {
     }
 
     /// The current term, if this node is its leader.
-    pub(crate) fn office(&self) -> Option<Term> {
+    pub(crate) fn leadership(&self) -> Option<Term> {
         self.read(|s| (s.leader == Some(self.token)).then_some(s.term))
     }
 

@@ -29,6 +29,7 @@ mod install;
 mod invariants;
 mod lease;
 mod log_store;
+mod member_list_check;
 mod membership;
 mod messages;
 mod network;
@@ -44,7 +45,6 @@ mod pruning;
 mod reads;
 pub(crate) mod repair;
 mod restriction;
-mod roster_check;
 mod rounds;
 mod scrub;
 mod signer;
@@ -188,7 +188,7 @@ impl Log {
             store: store.clone(),
             snapshots,
             applied: Arc::clone(&applier.shared),
-            office: Mutex::default(),
+            leadership: Mutex::default(),
             fault: Mutex::default(),
             confidence: Mutex::default(),
             asked_until: Mutex::default(),
@@ -472,20 +472,20 @@ impl Inner {
 
     /// Succeeds if the contract has elected this node, and it has claimed that term and is able to lead.
     fn ensure_elected(&self) -> Result<(), LogError> {
-        let claimed = lock(&self.out.office).map(|(term, _)| term);
+        let claimed = lock(&self.out.leadership).map(|(term, _)| term);
         // Raft grants its own vote without passing the fence, so a recovering node must not even ask.
         let may_vote = self.out.fence.read(|state| state.mute != Mute::Muted);
         let has_space = self.out.store.space().full().is_none();
-        if may_vote && has_space && claimed.is_some() && claimed == self.out.fence.office() {
+        if may_vote && has_space && claimed.is_some() && claimed == self.out.fence.leadership() {
             Ok(())
         } else {
-            Err(LogError::NotInOffice)
+            Err(LogError::NotLeading)
         }
     }
 
     fn stop_taking_part(&self, why: String) {
         lock(&self.out.fault).get_or_insert(why);
-        *lock(&self.out.office) = None;
+        *lock(&self.out.leadership) = None;
         self.out.applied.events.send_replace(());
     }
 

@@ -127,10 +127,10 @@ impl LogState {
             Some(Control::TermStart { .. }) => Outcome::TermStarted(self.start_term(entry)?),
             Some(Control::Members {
                 block,
-                roster_hash,
+                member_list_hash,
                 members,
             }) => {
-                self.adopt(entry, *block, *roster_hash, members)?;
+                self.adopt(entry, *block, *member_list_hash, members)?;
                 Outcome::Members
             }
             None if let Some(CountColdStart(before)) = CountColdStart::decode(entry.body()) => {
@@ -173,13 +173,16 @@ impl LogState {
         &mut self,
         entry: &Entry,
         block: BlockRef,
-        roster_hash: Hash,
+        member_list_hash: Hash,
         members: &[MemberKey],
     ) -> Result<(), Violation> {
         let is_sorted = members.is_sorted_by(|a, b| a.token < b.token);
         // The fence compared only the hash with the chain, so the list has to match the hash.
-        if members.is_empty() || !is_sorted || MemberKey::roster_hash(members) != roster_hash {
-            return Err(Violation::BadRoster);
+        if members.is_empty()
+            || !is_sorted
+            || MemberKey::member_list_hash(members) != member_list_hash
+        {
+            return Err(Violation::BadMemberList);
         }
         let current = self.members.as_ref();
         // A replaced session never signs again, whichever block the entry names.
@@ -190,10 +193,10 @@ impl LogState {
         if current.is_some_and(|current| block.number < current.block.number)
             || members.iter().any(is_replaced)
         {
-            return Err(Violation::RosterWentBack);
+            return Err(Violation::MemberListWentBack);
         }
         let index = self.applied_index;
-        if current.is_none_or(|current| current.roster_hash != roster_hash) {
+        if current.is_none_or(|current| current.member_list_hash != member_list_hash) {
             self.history.adopt(index, entry);
         }
         let keeps_snapshot =
@@ -207,7 +210,7 @@ impl LogState {
         let members = members.to_vec();
         self.members = Some(MembersRecord {
             block,
-            roster_hash,
+            member_list_hash,
             members,
             index,
         });

@@ -9,7 +9,7 @@ mod entries;
 mod files;
 mod links;
 
-pub use entries::{key, roster, roster_of, start_of};
+pub use entries::{key, member_list, member_list_of, start_of};
 pub use files::copy;
 pub use links::{Links, Post, Tap};
 
@@ -44,7 +44,7 @@ type Response<A> = <<A as App>::Machine as StateMachine>::Response;
 pub const CLUSTER: ClusterId = ClusterId(Hash([1; 32]));
 /// A snapshot is due after at most 200 increments, so every longer test has some.
 pub const SNAPSHOT_AFTER: u64 = 16 << 10;
-pub const PATIENCE: Duration = Duration::from_secs(15);
+pub const TIMEOUT: Duration = Duration::from_secs(15);
 
 pub struct Node<A: App> {
     pub dir: TempDir,
@@ -91,9 +91,9 @@ pub fn state_of<M: StateMachine + Clone>(replica: &Handle<M>) -> (LogState, M) {
 
 /// Waits for a condition.
 pub async fn eventually(what: &str, mut holds: impl FnMut() -> bool) {
-    let deadline = Instant::now() + PATIENCE;
+    let deadline = Instant::now() + TIMEOUT;
     while !holds() {
-        assert!(Instant::now() < deadline, "not within {PATIENCE:?}: {what}");
+        assert!(Instant::now() < deadline, "not within {TIMEOUT:?}: {what}");
         tokio::time::sleep(Duration::from_millis(5)).await;
     }
 }
@@ -158,19 +158,19 @@ impl<A: App> World<A> {
     }
 
     /// A bootstrapped log with Genesis, TermStart and Members, led by node 1.
-    pub async fn born() -> Self {
-        Self::born_at(FeatureLevel::LATEST).await
+    pub async fn bootstrapped() -> Self {
+        Self::bootstrapped_at(FeatureLevel::LATEST).await
     }
 
-    /// As [`Self::born`], at this feature level.
-    pub async fn born_at(level: FeatureLevel) -> Self {
+    /// As [`Self::bootstrapped`], at this feature level.
+    pub async fn bootstrapped_at(level: FeatureLevel) -> Self {
         let mut world = Self::new_at(level).await;
-        world.bear().await;
+        world.bootstrap().await;
         world
     }
 
     /// Node 1 bootstraps the log.
-    pub async fn bear(&mut self) {
+    pub async fn bootstrap(&mut self) {
         self.name(1);
         let members = [Token(1), Token(2), Token(3)];
         self.handle(1).bootstrap(&members).await.unwrap();
@@ -178,10 +178,10 @@ impl<A: App> World<A> {
         self.begin(&members).await;
         for node in self.nodes.values() {
             node.fence
-                .update(|s| s.rosters.see(roster(1).1, Hash::ZERO, 0));
+                .update(|s| s.member_lists.see(member_list(1).1, Hash::ZERO, 0));
         }
         assert_eq!(
-            self.propose(1, roster(1).0).await.unwrap().outcome,
+            self.propose(1, member_list(1).0).await.unwrap().outcome,
             Outcome::Members
         );
     }
@@ -308,14 +308,14 @@ impl<A: App> World<A> {
 
     /// The elected node campaigns until it is Raft's leader.
     pub async fn win(&self) {
-        let deadline = Instant::now() + PATIENCE;
+        let deadline = Instant::now() + TIMEOUT;
         let mut first = true;
         while self.handle(self.leader).status().role != Role::Leader {
             assert!(
                 Instant::now() < deadline,
                 "{} never won: {:#?}",
                 self.leader,
-                self.said()
+                self.reported()
             );
             if !std::mem::take(&mut first) {
                 self.handle(self.leader).campaign().await.unwrap();
@@ -327,12 +327,12 @@ impl<A: App> World<A> {
     pub async fn term_start(&self) -> Outcome<Response<A>> {
         let body = start_of(self.term, self.leader);
         let done = self.propose(self.leader, body).await;
-        done.unwrap_or_else(|why| panic!("{why}: {:#?}", self.said()))
+        done.unwrap_or_else(|why| panic!("{why}: {:#?}", self.reported()))
             .outcome
     }
 
     /// Every node's refusals and Raft status.
-    fn said(&self) -> Vec<(u64, BTreeMap<&'static str, u64>, Status)> {
+    fn reported(&self) -> Vec<(u64, BTreeMap<&'static str, u64>, Status)> {
         let all = self.nodes.iter();
         all.map(|(token, node)| (*token, node.fence.refusals(), node.handle().status()))
             .collect()
@@ -349,7 +349,7 @@ impl<A: App> World<A> {
         at: u64,
         body: impl Into<Body<A>>,
     ) -> Result<Committed<Response<A>>, ProposeError> {
-        self.handle(at).propose(body, PATIENCE).await
+        self.handle(at).propose(body, TIMEOUT).await
     }
 
     /// The leader raises the cluster to the highest feature level, and every running node applies that.
@@ -373,18 +373,18 @@ impl<A: App> World<A> {
 
     /// Grows the log quickly with batches of increments. Those that a busy machine leaves unwritten are retried.
     pub async fn grow(&self, by: u64) {
-        let (mut left, deadline) = (usize::try_from(by).unwrap(), Instant::now() + PATIENCE);
+        let (mut left, deadline) = (usize::try_from(by).unwrap(), Instant::now() + TIMEOUT);
         while left > 0 {
             let bodies = vec![A::up(self.leader); left.min(PROPOSE_LEN_MAX)];
             let engine = self.handle(self.leader);
-            for done in engine.propose_in_order(bodies, PATIENCE).await {
+            for done in engine.propose_in_order(bodies, TIMEOUT).await {
                 match done {
                     Ok(done) => {
                         assert!(A::is_counted(&done.outcome));
                         left -= 1;
                     }
                     Err(ProposeError::Unavailable { .. }) if Instant::now() < deadline => {}
-                    Err(why) => panic!("{why}: {:#?}", self.said()),
+                    Err(why) => panic!("{why}: {:#?}", self.reported()),
                 }
             }
         }
@@ -425,9 +425,10 @@ impl<A: App> World<A> {
     /// Commits a membership that the chain shows to all nodes.
     pub async fn adopt(&mut self, tokens: &[u64]) {
         self.block += 1;
-        let (body, hash) = roster_of(self.block, tokens, 1);
+        let (body, hash) = member_list_of(self.block, tokens, 1);
         for node in self.nodes.values() {
-            node.fence.update(|s| s.rosters.see(hash, Hash::ZERO, 0));
+            node.fence
+                .update(|s| s.member_lists.see(hash, Hash::ZERO, 0));
         }
         let done = self.propose(self.leader, body).await.unwrap();
         assert_eq!(done.outcome, Outcome::Members);
@@ -435,7 +436,7 @@ impl<A: App> World<A> {
 
     /// Runs the membership loop until it takes this step. Returns all steps except waits, which depend on timing.
     pub async fn follow(&self, until: MembersStep) -> Vec<MembersStep> {
-        let deadline = Instant::now() + PATIENCE;
+        let deadline = Instant::now() + TIMEOUT;
         let mut steps = Vec::new();
         while steps.last() != Some(&until) {
             let step = self.step().await;

@@ -64,7 +64,7 @@ const TOKEN_MAX: u64 = (1 << 53) - 1;
 
 /// What was said, by option name (`token`, `rpc`, …); nothing is believed yet.
 #[derive(Clone, Debug, Default)]
-pub struct Said(pub BTreeMap<&'static str, String>);
+pub struct RawOptions(pub BTreeMap<&'static str, String>);
 
 /// A checked configuration.
 #[derive(Clone, Debug)]
@@ -175,7 +175,10 @@ pub struct Config {
 impl Config {
     /// `args` win over `env`, and neither may contradict the `config` file. `env` is asked only for each option's
     /// [`OptionSpec::variables`], and for `HOME` if a path starts with `~`.
-    pub fn resolve(args: &Said, env: &dyn Fn(&str) -> Option<String>) -> Result<Self, Faults> {
+    pub fn resolve(
+        args: &RawOptions,
+        env: &dyn Fn(&str) -> Option<String>,
+    ) -> Result<Self, Faults> {
         let mut resolver = Resolver::new(args, env);
         let options = resolver.config().filter(|_| resolver.faults.is_empty());
         options.ok_or(Faults(resolver.faults))
@@ -224,7 +227,10 @@ impl Config {
     }
 
     /// For `--print-config`: each value with its origin, also when some are missing or wrong; the second says which.
-    pub fn explain(args: &Said, env: &dyn Fn(&str) -> Option<String>) -> (Vec<Origin>, Faults) {
+    pub fn explain(
+        args: &RawOptions,
+        env: &dyn Fn(&str) -> Option<String>,
+    ) -> (Vec<Origin>, Faults) {
         let mut r = Resolver::new(args, env);
         // only what was read on the way is wanted
         let _ = r.config();
@@ -262,7 +268,9 @@ pub fn check_deployment(
     literals: &BTreeMap<String, String>,
     passed_on: &BTreeSet<String>,
 ) -> Result<Vec<Origin>, Faults> {
-    let (args, env) = (Said::default(), |name: &str| literals.get(name).cloned());
+    let (args, env) = (RawOptions::default(), |name: &str| {
+        literals.get(name).cloned()
+    });
     let mut resolver = Resolver::new(&args, &env);
     resolver.passed_on = Some(passed_on);
     // The result is incomplete without the host's values.

@@ -144,7 +144,7 @@ impl DataDir {
     }
 
     /// Sets [`Self::told`] without a sync. A power failure only causes repeated notifications.
-    pub fn keep_told(&self, index: u64) {
+    pub fn save_notified(&self, index: u64) {
         let (path, text) = (self.dir.join(TOLD), index.to_string());
         // Overwrite in place, which is atomic for one sector. A rename would force a flush and delay trades.
         let in_place = || -> io::Result<()> {
@@ -423,7 +423,7 @@ mod tests {
         std::fs::write(dir.join(TOLD), "7").expect("written");
         assert_eq!(disk.told(), Some(7));
         for index in [8, 10, u64::MAX, 9] {
-            disk.keep_told(index);
+            disk.save_notified(index);
             assert_eq!(disk.told(), Some(index));
         }
     }

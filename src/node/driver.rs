@@ -215,7 +215,7 @@ impl Driver {
     fn on_sight(&mut self, sight: Sight) {
         match sight {
             Sight::View(view) => self.on_view(*view),
-            Sight::Past(view) => self.controller.confirm_roster(&view),
+            Sight::Past(view) => self.controller.confirm_member_list(&view),
             Sight::Ended(token, ending) => {
                 if let Some(text) = self.trading.removals.learn(token, ending) {
                     self.cx.say(Severity::Info, &text);
@@ -290,13 +290,17 @@ impl Driver {
         self.cx.commands.drain(queue, &mut asks);
         for ask in asks {
             match ask {
-                Ask::Trade { ticket, wish } => self.history.order(ticket, wish),
-                Ask::Say { id, word, reply } => {
+                Ask::Trade { ticket, order } => self.history.order(ticket, order),
+                Ask::Decide {
+                    id,
+                    decision,
+                    reply,
+                } => {
                     let decided = self
                         .trading
-                        .decide(self.clock.now_ms(), &self.log, id, word);
+                        .decide(self.clock.now_ms(), &self.log, id, decision);
                     self.perform_trading().await;
-                    drop(reply.send(decided.and_then(|()| self.trading.confirm(id, word))));
+                    drop(reply.send(decided.and_then(|()| self.trading.confirm(id, decision))));
                 }
                 Ask::CallElection { reply } => {
                     if self.notices.await_election(reply) {
@@ -400,7 +404,7 @@ impl Driver {
             Output::Send(to, message) => self.send(to, message).await,
             Output::Baseline(leader, clock) => {
                 let hearsay = &mut self.trading.baseline.hearsay;
-                hearsay.hear_leader(self.clock.now_ms(), leader, clock);
+                hearsay.receive_from_leader(self.clock.now_ms(), leader, clock);
             }
             Output::Notice(notice) => {
                 self.publisher.invalidate();

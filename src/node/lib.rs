@@ -20,7 +20,7 @@ pub mod run;
 mod sample;
 pub mod sizing;
 
-pub use config::{Config, Fault, Faults, Origin, Said, check_measured};
+pub use config::{Config, Fault, Faults, Origin, RawOptions, check_measured};
 pub use run::{Extension, NodeError, run_extended};
 
 use std::sync::{Mutex, MutexGuard, PoisonError};

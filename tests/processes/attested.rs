@@ -36,8 +36,8 @@ async fn kept_out(world: &World, asked: u64, member: u64, hashes: [&String; 2]) 
         Ok((refused, line.to_owned()))
     })
     .await?;
-    let said = refused["verdict"].as_str().context("a verdict")?;
-    for text in [said, &line] {
+    let reported = refused["verdict"].as_str().context("a verdict")?;
+    for text in [reported, &line] {
         let both = hashes.iter().all(|hash| text.contains(*hash));
         ensure!(
             both && text.contains("compose hash"),

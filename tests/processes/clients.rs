@@ -15,7 +15,7 @@ use tokio::task::JoinSet;
 const SOON: Duration = Duration::from_secs(20);
 /// On one connection, before any of them is answered.
 const PIPELINED: u64 = 200;
-const WISHES: u64 = 80;
+const ORDERS: u64 = 80;
 const OPERATOR: &str = "the-operators-word-has-32-letters-or-more";
 /// From the answer to whoever did something until all others have heard of it.
 const HEARD_WITHIN: Duration = Duration::from_millis(500);
@@ -30,14 +30,14 @@ struct Answer {
 }
 
 /// All that comes back on one connection, in its order. An address has a limited number of them, so one may come `from` another.
-async fn talk(from: u8, port: u16, said: &str) -> Result<Vec<Answer>> {
+async fn talk(from: u8, port: u16, reported: &str) -> Result<Vec<Answer>> {
     let socket = TcpSocket::new_v4()?;
     socket.bind(([127, 0, 0, from], 0).into())?;
     let mut stream = socket.connect(([127, 0, 0, 1], port).into()).await?;
     let (mut reading, mut writing) = stream.split();
     let mut heard = Vec::new();
-    let said = writing.write_all(said.as_bytes());
-    let (written, read) = tokio::join!(said, reading.read_to_end(&mut heard));
+    let reported = writing.write_all(reported.as_bytes());
+    let (written, read) = tokio::join!(reported, reading.read_to_end(&mut heard));
     written?;
     read?;
     let (mut answers, mut rest) = (Vec::new(), std::str::from_utf8(&heard)?);
@@ -84,7 +84,7 @@ async fn a_pipeline_is_answered_in_its_order(world: &World, leader: u64) -> Resu
     Ok(())
 }
 
-/// One key for two wishes, and an entry that nobody writes so soon: that read waits, but not for ever.
+/// One key for two orders, and an entry that nobody writes so soon: that read waits, but not for ever.
 async fn what_cannot_be_is_refused(port: u16, key: &str) -> Result<()> {
     let url = format!("http://127.0.0.1:{port}");
     let other = client().post(format!("{url}/increment?forward=true"));
@@ -114,7 +114,7 @@ async fn increment_retried_at_two_followers_applies_once_and_every_node_reads_it
         ensure!(answer.headers().contains_key("idempotency-hit") == again);
         let body: Value = answer.json().await?;
         ensure!(body["new_value"] == 5, "node {follower}: {body}");
-        // whoever knows where his wish stands waits for just that
+        // whoever knows where his order stands waits for just that
         let from = format!("/counter?min_index={}", body["index"]);
         let read = world.get(*follower, &from).await?;
         ensure!(read["value"] == 5, "node {follower}: {read} at {from}");
@@ -224,12 +224,12 @@ async fn what_is_done_elsewhere_is_heard(
     Ok(())
 }
 
-/// A wish under its own name, passed on to whoever leads.
+/// An order under its own name, passed on to whoever leads.
 async fn wish(port: u16, name: u64) -> Result<(u64, Answer)> {
-    let said = format!(
+    let reported = format!(
         "POST /increment?forward=true HTTP/1.1\r\nhost: localhost\r\nauthorization: Bearer {OPERATOR}\r\nidempotency-key: {name}\r\nconnection: close\r\n\r\n"
     );
-    let answer = talk(1 + (name % 2) as u8, port, &said).await?.pop();
+    let answer = talk(1 + (name % 2) as u8, port, &reported).await?.pop();
     Ok((name, answer.context("an answer")?))
 }
 
@@ -243,7 +243,7 @@ async fn concurrent_writes_wait_during_an_outage_and_each_counts_once() -> Resul
     // nothing is committed, so everybody waits whom the node lets in
     followers().try_for_each(|id| world.freeze(id))?;
     let mut asked = JoinSet::new();
-    for name in 0..WISHES {
+    for name in 0..ORDERS {
         asked.spawn(wish(port, name));
     }
     let mut told = BTreeMap::new();
@@ -275,7 +275,7 @@ async fn concurrent_writes_wait_during_an_outage_and_each_counts_once() -> Resul
     // by now another may lead, and this one hears of the last of them a moment later
     eventually(SOON, "each counts once", async || {
         let status = world.status(leader).await?;
-        ensure!(status["counter_value"] == WISHES, "{status}");
+        ensure!(status["counter_value"] == ORDERS, "{status}");
         Ok(())
     })
     .await

@@ -70,10 +70,10 @@ async fn a_node_with_a_token_is_verified_by_strangers_and_written_to_by_its_owne
     let written = client().post(format!("{url}/increment")).bearer_auth(token);
     let written = written.send().await?.status();
     ensure!(written.is_success(), "{written}");
-    let (code, said) = synod(&["verify", &url]).await?;
+    let (code, reported) = synod(&["verify", &url]).await?;
     ensure!(
-        said.contains("SIMULATED") || said.contains("REFUSED"),
-        "{code:?} {said}"
+        reported.contains("SIMULATED") || reported.contains("REFUSED"),
+        "{code:?} {reported}"
     );
     let log = std::fs::read_to_string(&world.node(1).log)?;
     ensure!(!log.contains(token), "the token is in the log");
@@ -82,16 +82,16 @@ async fn a_node_with_a_token_is_verified_by_strangers_and_written_to_by_its_owne
 
 async fn a_health_check_says_whether_a_node_answers(world: &mut World) -> Result<()> {
     let url = format!("http://127.0.0.1:{}", world.node(1).http);
-    let (code, said) = synod(&["health", &url]).await?;
+    let (code, reported) = synod(&["health", &url]).await?;
     ensure!(
-        code == Some(0) && said.starts_with("node 1: leads term 1"),
-        "{code:?} {said}"
+        code == Some(0) && reported.starts_with("node 1: leads term 1"),
+        "{code:?} {reported}"
     );
     world.kill(1)?;
-    let (code, said) = synod(&["health", &url]).await?;
+    let (code, reported) = synod(&["health", &url]).await?;
     ensure!(
-        code == Some(1) && said.contains("cannot connect"),
-        "{code:?} {said}"
+        code == Some(1) && reported.contains("cannot connect"),
+        "{code:?} {reported}"
     );
     Ok(())
 }
@@ -106,10 +106,10 @@ async fn compose_prints_the_hash_of_the_file_that_it_writes() -> Result<()> {
     let shown = |path: &std::path::Path| path.display().to_string();
     let ours = include_str!("../../app-compose.yaml");
     std::fs::write(&text, ours)?;
-    let (code, said) = synod(&["compose", &shown(&text)]).await?;
+    let (code, reported) = synod(&["compose", &shown(&text)]).await?;
     ensure!(
-        code == Some(1) && said.contains("REPLACE") && !made.exists(),
-        "{code:?} {said}"
+        code == Some(1) && reported.contains("REPLACE") && !made.exists(),
+        "{code:?} {reported}"
     );
     std::fs::write(
         &text,
@@ -125,20 +125,20 @@ async fn compose_prints_the_hash_of_the_file_that_it_writes() -> Result<()> {
             .replace("REPLACE-WITH-THE-ANCHOR-ADDRESS", &"2".repeat(40))
             .replace("REPLACE-WITH-", "filled-"),
     )?;
-    let (code, said) = synod(&["compose", &shown(&text)]).await?;
+    let (code, reported) = synod(&["compose", &shown(&text)]).await?;
     ensure!(
-        code == Some(1) && said.contains("--kms-id") && !made.exists(),
-        "{said}"
+        code == Some(1) && reported.contains("--kms-id") && !made.exists(),
+        "{reported}"
     );
-    let (code, said) = synod(&["compose", &shown(&text), "--kms-id", "3059"]).await?;
-    ensure!(code == Some(0), "{said}");
-    let hash = said
+    let (code, reported) = synod(&["compose", &shown(&text), "--kms-id", "3059"]).await?;
+    ensure!(code == Some(0), "{reported}");
+    let hash = reported
         .lines()
         .find_map(|line| line.strip_prefix("compose hash  "))
         .context("a hash")?;
     ensure!(
-        said.contains(&format!("allow-compose {hash}")),
-        "the contract's line: {said}"
+        reported.contains(&format!("allow-compose {hash}")),
+        "the contract's line: {reported}"
     );
     let (code, again, _) = inspection::synod(&["compose", &shown(&made)]).await?;
     ensure!(code == Some(0) && again.trim() == hash, "{again} {hash}");
@@ -184,10 +184,10 @@ async fn health_allows_losing_a_disk_only_if_a_majority_has_the_log_without_it()
     let words = ["health", "--without", &without, &url];
     // a majority has the entry, and the others a moment later
     eventually(Duration::from_secs(20), "all have it", async || {
-        let (code, said) = synod(&words).await?;
+        let (code, reported) = synod(&words).await?;
         ensure!(
-            code == Some(0) && said.contains("may lose its disk"),
-            "{said}"
+            code == Some(0) && reported.contains("may lose its disk"),
+            "{reported}"
         );
         Ok(())
     })
@@ -195,15 +195,15 @@ async fn health_allows_losing_a_disk_only_if_a_majority_has_the_log_without_it()
     world.kill(other)?;
     let (code, body) = world.increment(leader).await?;
     ensure!(code == 200, "{body}");
-    let (code, said) = synod(&words).await?;
+    let (code, reported) = synod(&words).await?;
     ensure!(
-        code == Some(1) && said.contains("must keep its disk"),
-        "{said}"
+        code == Some(1) && reported.contains("must keep its disk"),
+        "{reported}"
     );
-    let (code, said) = synod(&["health", "--without", "9", &url]).await?;
+    let (code, reported) = synod(&["health", "--without", "9", &url]).await?;
     ensure!(
-        code == Some(1) && said.contains("9 is not a member"),
-        "{said}"
+        code == Some(1) && reported.contains("9 is not a member"),
+        "{reported}"
     );
     // it has the entry, and hears a moment later that it counts
     world.all_count(2, Duration::from_secs(20)).await?;
@@ -240,10 +240,10 @@ async fn the_last_of_three_says_who_is_gone_and_what_to_do(
     let counter = world.get(last, "/counter").await?;
     ensure!(counter["value"] == 2, "reads are local: {counter}");
     let url = format!("http://127.0.0.1:{}", world.node(last).http);
-    let (code, said) = synod(&["health", &url]).await?;
+    let (code, reported) = synod(&["health", &url]).await?;
     ensure!(
-        code == Some(0) && said.contains("Start node"),
-        "{code:?} {said}"
+        code == Some(0) && reported.contains("Start node"),
+        "{code:?} {reported}"
     );
     Ok(())
 }

@@ -71,8 +71,8 @@ impl Process {
     async fn ended(&mut self) -> Result<Option<i32>> {
         let out = self.out.clone();
         let status = eventually(WITHIN, "the process ends", async || {
-            let said = || std::fs::read_to_string(&out).unwrap_or_default();
-            self.child.try_wait()?.with_context(said)
+            let reported = || std::fs::read_to_string(&out).unwrap_or_default();
+            self.child.try_wait()?.with_context(reported)
         });
         Ok(status.await?.code())
     }
@@ -127,8 +127,10 @@ impl Class {
         words.extend(options.iter().map(|word| (*word).to_owned()));
         let mut devnet = Process::start(&words, scratch.path(), "devnet")?;
         devnet.says("--class").await?;
-        let said = devnet.out();
-        let line = said.lines().find_map(|line| line.strip_prefix("synod "));
+        let reported = devnet.out();
+        let line = reported
+            .lines()
+            .find_map(|line| line.strip_prefix("synod "));
         let line = line.context("the line for other machines")?;
         Ok(Self {
             line: line.split(' ').map(str::to_owned).collect(),
@@ -239,15 +241,15 @@ async fn post(address: &str, path: &str) -> Result<(u16, Value)> {
 async fn devnet_prints_the_join_command_and_requires_the_class_code() -> Result<()> {
     let _turn = support::turn().await;
     let mut class = Class::start(&["--lan", "--host", PLAY_LAN, "--founders", "2"]).await?;
-    let (said, lan) = (class.devnet.out(), format!("{PLAY_LAN}:{}", class.port));
+    let (reported, lan) = (class.devnet.out(), format!("{PLAY_LAN}:{}", class.port));
     assert_eq!(
         class.line[..5],
         ["node", "2", "--join", &lan, "--class"],
-        "{said}"
+        "{reported}"
     );
     assert!(
-        said.contains("SIMULATED") && said.contains("no consensus"),
-        "{said}"
+        reported.contains("SIMULATED") && reported.contains("no consensus"),
+        "{reported}"
     );
 
     let (status, answer) = post(&lan, "/").await?;
@@ -274,8 +276,8 @@ async fn devnet_prints_the_join_command_and_requires_the_class_code() -> Result<
     );
     for name in ["contract", "kms_root"] {
         assert!(
-            said.contains(&text(&world[name])),
-            "{name} of {world} in {said}"
+            reported.contains(&text(&world[name])),
+            "{name} of {world} in {reported}"
         );
     }
     let view = class.chain().await?;
@@ -297,43 +299,49 @@ async fn failed_join_reports_the_cause_and_the_remedy() -> Result<()> {
     let local = format!("127.0.0.1:{}", class.port);
     let other = "lusab-babad-gutih-tugad-bisog";
     for target in [&lan, &local] {
-        let said = class
+        let reported = class
             .refused(&["node", "2", "--join", target, "--class", other])
             .await?;
         assert!(
-            said.contains("access denied") && said.contains("class code"),
-            "{said}"
+            reported.contains("access denied") && reported.contains("class code"),
+            "{reported}"
         );
     }
-    let said = class.refused(&["node", "2", "--join", &lan]).await?;
-    assert!(said.contains(&lan) && said.contains("--class"), "{said}");
-    let said = class
+    let reported = class.refused(&["node", "2", "--join", &lan]).await?;
+    assert!(
+        reported.contains(&lan) && reported.contains("--class"),
+        "{reported}"
+    );
+    let reported = class
         .refused(&["node", "2", "--join", &lan, "--class", "lusab-babad"])
         .await?;
     assert!(
-        said.contains("five words") && said.contains("has 2"),
-        "{said}"
+        reported.contains("five words") && reported.contains("has 2"),
+        "{reported}"
     );
     let nobody = format!("127.0.0.1:{}", free_port());
-    let said = class
+    let reported = class
         .refused(&["node", "2", "--join", &nobody, "--class", other])
         .await?;
     assert!(
-        said.contains(&nobody) && said.contains("synod devnet --lan"),
-        "{said}"
+        reported.contains(&nobody) && reported.contains("synod devnet --lan"),
+        "{reported}"
     );
     let words = class.words();
-    let said = class
+    let reported = class
         .refused(&["node", "12", "--join", &lan, "--class", words])
         .await?;
-    assert!(said.contains("1 to 9") && said.contains("12"), "{said}");
+    assert!(
+        reported.contains("1 to 9") && reported.contains("12"),
+        "{reported}"
+    );
     let fixed = ["--rpc", "http://127.0.0.1:1"];
-    let said = class
+    let reported = class
         .refused(&[
             "node", "2", "--join", &lan, "--class", words, fixed[0], fixed[1],
         ])
         .await?;
-    assert!(said.contains("Leave out --rpc"), "{said}");
+    assert!(reported.contains("Leave out --rpc"), "{reported}");
     assert!(
         !class.scratch.path().join("home").exists(),
         "nothing is kept of it"
@@ -386,8 +394,8 @@ async fn nodes_join_one_after_another_and_exit_cleanly() -> Result<()> {
     // the same directory twice at a time is refused before the chain hears of it
     let (line, _) = class.line_for(3, None);
     let line: Vec<&str> = line.iter().map(String::as_str).collect();
-    let said = class.refused(&line).await?;
-    assert!(said.contains("in use by another process"), "{said}");
+    let reported = class.refused(&line).await?;
+    assert!(reported.contains("in use by another process"), "{reported}");
 
     nodes[2].0 = again;
     for (process, _) in &mut nodes {
@@ -430,22 +438,22 @@ async fn data_directory_preserves_contract_chain_and_class_code() -> Result<()> 
     let dir = class.scratch.path().join("devnet").display().to_string();
     let port = free_port().to_string();
     let second = ["devnet", "--data-dir", &dir, "--rpc-port", &port];
-    let said = class.refused(&second).await?;
-    assert!(said.contains("in use by another process"), "{said}");
+    let reported = class.refused(&second).await?;
+    assert!(reported.contains("in use by another process"), "{reported}");
     class.devnet.ctrl_c().await?;
 
     let other = "mudof-sakat-haguz-biram-mabiv";
-    let said = class
+    let reported = class
         .refused(&[&second[..], &["--class", other]].concat())
         .await?;
     assert!(
-        said.contains("different class code") && !said.contains(class.words()),
-        "{said}"
+        reported.contains("different class code") && !reported.contains(class.words()),
+        "{reported}"
     );
-    let said = class
+    let reported = class
         .refused(&[&second[..], &["--founders", "3"]].concat())
         .await?;
-    assert!(said.contains("--founders 3"), "{said}");
+    assert!(reported.contains("--founders 3"), "{reported}");
 
     let again = Class::start_in(class.scratch, &[]).await?;
     assert_eq!(again.line[5], line[5]);
@@ -514,9 +522,9 @@ async fn a_node_does_not_choose_between_devnets_or_join_a_dead_one() -> Result<(
     let mut second = Process::with(&words, class.scratch.path(), "second", &env)?;
     second.says("--class").await?;
     second.says("ignoring DS_HEARTBEAT_TIMEOUT").await?;
-    let said = class.refused(&["node", "1"]).await?;
+    let reported = class.refused(&["node", "1"]).await?;
     for part in ["--join", &port, &class.port.to_string()] {
-        assert!(said.contains(part), "{part} is missing in: {said}");
+        assert!(reported.contains(part), "{part} is missing in: {reported}");
     }
 
     second.ctrl_c().await?;
@@ -524,9 +532,9 @@ async fn a_node_does_not_choose_between_devnets_or_join_a_dead_one() -> Result<(
     assert_eq!(std::fs::read_dir(&files)?.count(), 1);
     class.devnet.child.kill()?;
     class.devnet.ended().await?;
-    let said = class.refused(&["node", "1", "--data-dir", "d"]).await?;
+    let reported = class.refused(&["node", "1", "--data-dir", "d"]).await?;
     for part in ["synod devnet", "synod up", "--contract"] {
-        assert!(said.contains(part), "{part} is missing in: {said}");
+        assert!(reported.contains(part), "{part} is missing in: {reported}");
     }
     assert_eq!(
         std::fs::read_dir(&files)?.count(),

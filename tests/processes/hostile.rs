@@ -9,7 +9,7 @@ use std::net::{Ipv4Addr, SocketAddrV4};
 use std::time::Duration;
 use synod_net::udp::{Udp, UdpSettings};
 use synod_wire::message::{Heartbeat, Role, Voice};
-use synod_wire::seal::{Opener, Sealer, Windows};
+use synod_wire::signed::{FrameSigner, Opener, Windows};
 use synod_wire::{
     Anchor, Ballot, ClusterId, GroupKey, Hash, Incarnation, LogPosition, Message, SessionKey, Term,
     Token,
@@ -136,22 +136,22 @@ async fn frames_of_strangers_and_replayed_ballots_have_no_effect(
     let cluster = ClusterId::of(31_337, world.contract);
     let stranger = SessionKey::from_bytes(&[9; 32])?;
 
-    let mut posing = Sealer::new(cluster, Token(1), Incarnation(1));
+    let mut posing = FrameSigner::new(cluster, Token(1), Incarnation(1));
     // beyond every number that node 1 has used, or the cheaper check for replays would refuse first
     for _ in 0..3_000 {
-        posing.seal(&stranger, None, &beat(0));
+        posing.sign(&stranger, None, &beat(0));
     }
     liar.send(
         world,
         leader,
-        &posing.seal(&stranger, None, &beat(term.0 + 5)),
+        &posing.sign(&stranger, None, &beat(term.0 + 5)),
     )?;
     counted(world, leader, "frames/refused", "signature", 0).await?;
-    let mut nobody = Sealer::new(cluster, Token(77), Incarnation(1));
+    let mut nobody = FrameSigner::new(cluster, Token(77), Incarnation(1));
     liar.send(
         world,
         leader,
-        &nobody.seal(&stranger, None, &beat(term.0 + 5)),
+        &nobody.sign(&stranger, None, &beat(term.0 + 5)),
     )?;
     counted(world, leader, "frames/refused", "unknown sender", 0).await?;
     liar.throw(
@@ -165,7 +165,7 @@ async fn frames_of_strangers_and_replayed_ballots_have_no_effect(
     liar.throw(world, leader, &open)?;
     counted(world, leader, "frames/refused", "readable", 0).await?;
     let elsewhere = GroupKey::new(cluster, &[9; 32]).of(Token(3), &liar.identity.session.public());
-    liar.throw(world, leader, &elsewhere.seal(&open))?;
+    liar.throw(world, leader, &elsewhere.encrypt(&open))?;
     counted(world, leader, "frames/refused", "seal", 0).await?;
 
     // a genuine ballot of a registered member, and its recording
@@ -215,11 +215,11 @@ async fn whoever_listens_to_the_network_reads_headers_and_members_read_the_rest(
     })?;
     let mut heard = network.receive();
     // every heartbeat says where its sender's API is
-    let said = format!("127.0.0.1:{}", world.node(leader).http);
+    let reported = format!("127.0.0.1:{}", world.node(leader).http);
     let says = |bytes: &[u8]| {
         bytes
-            .windows(said.len())
-            .any(|part| part == said.as_bytes())
+            .windows(reported.len())
+            .any(|part| part == reported.as_bytes())
     };
     let member = Opener {
         cluster: liar.config.cluster(),
@@ -231,7 +231,7 @@ async fn whoever_listens_to_the_network_reads_headers_and_members_read_the_rest(
         ensure!(bytes.starts_with(b"SYND\x01\x01"), "not sealed: {bytes:?}");
         ensure!(!says(&bytes), "everybody can read {bytes:?}");
         let (group, windows) = (&liar.identity.group, Windows::default());
-        let frame = member.unseal(&bytes, group, liar.book.as_ref(), &windows)?;
+        let frame = member.decrypt(&bytes, group, liar.book.as_ref(), &windows)?;
         if says(&frame) {
             return Ok(());
         }
@@ -248,14 +248,14 @@ async fn a_member_whose_log_is_another_one_is_named_and_the_others_go_on(
     let term = world.chain.view().await?.term;
     eventually(SOON, "the leader has seen it", async || {
         let log = world.status(leader).await?["log"].clone();
-        let Message::Heartbeat(mut said) = beat(term.0) else {
+        let Message::Heartbeat(mut reported) = beat(term.0) else {
             anyhow::bail!("a heartbeat");
         };
-        said.applied = Anchor {
+        reported.applied = Anchor {
             index: log["applied"].as_u64().context("applied")?,
             root: Hash([9; 32]),
         };
-        let frame = liar.frame(None, &Message::Heartbeat(said));
+        let frame = liar.frame(None, &Message::Heartbeat(reported));
         liar.send(world, leader, &frame)?;
         let told = std::fs::read_to_string(&world.node(leader).log)?;
         ensure!(told.contains("the log of node 3 differs"));
@@ -290,11 +290,11 @@ async fn a_forged_or_repeated_frame_moves_no_address(world: &World, liar: &mut L
     // in the name of node 1, from here: signed by a stranger, and its own words said again
     let cluster = ClusterId::of(31_337, world.contract);
     let stranger = SessionKey::from_bytes(&[9; 32])?;
-    let mut posing = Sealer::new(cluster, Token(1), Incarnation(1));
+    let mut posing = FrameSigner::new(cluster, Token(1), Incarnation(1));
     for _ in 0..3_000 {
-        posing.seal(&stranger, None, &beat(0));
+        posing.sign(&stranger, None, &beat(0));
     }
-    let forged = posing.seal(&stranger, None, &beat(term.0));
+    let forged = posing.sign(&stranger, None, &beat(term.0));
     let network = Udp::bind(UdpSettings {
         group: liar.config.group,
         interface: liar.config.interface,
@@ -304,14 +304,14 @@ async fn a_forged_or_repeated_frame_moves_no_address(world: &World, liar: &mut L
     let before = world.status(leader).await?;
     for _ in 0..20 {
         liar.send(world, leader, &forged)?;
-        let said = loop {
+        let reported = loop {
             let datagram = tokio::time::timeout(SOON, heard.recv()).await?;
             let bytes = datagram.context("the socket is open")?.bytes;
             if bytes.get(40..48) == Some(&1_u64.to_be_bytes()[..]) {
                 break bytes;
             }
         };
-        liar.throw(world, leader, &said)?;
+        liar.throw(world, leader, &reported)?;
     }
     let refused = |reason| at(&before, "frames/refused", reason);
     let (signed, replayed) = (refused("signature"), refused("replayed"));
@@ -398,8 +398,11 @@ async fn the_leaders_own_appends_are_refused_from_anybody_else(
         let newest = liar.door.heard.lock().expect("not poisoned").pop();
         let request = newest.context("nothing heard yet")?;
         let answer = liar.links.call(Token(1), request, SOON).await?;
-        let said = String::from_utf8_lossy(&answer).into_owned();
-        ensure!(said.contains("not_elected"), "the answer is: {said}");
+        let reported = String::from_utf8_lossy(&answer).into_owned();
+        ensure!(
+            reported.contains("not_elected"),
+            "the answer is: {reported}"
+        );
         Ok(())
     })
     .await?;

@@ -45,9 +45,12 @@ async fn old_node_stops(world: &mut World, id: u64) -> Result<()> {
     world.start(id)?;
     let ended = async || world.ended(id)?.context("it is still running");
     let exit = eventually(WITHIN, "the old node stops", ended).await?;
-    let said = std::fs::read_to_string(&log)?.split_off(before);
-    ensure!(exit.code() == Some(1), "{exit}: {said}");
-    ensure!(said.contains("supports only feature level 5"), "{said}");
+    let reported = std::fs::read_to_string(&log)?.split_off(before);
+    ensure!(exit.code() == Some(1), "{exit}: {reported}");
+    ensure!(
+        reported.contains("supports only feature level 5"),
+        "{reported}"
+    );
     world.kill(id)
 }
 

@@ -325,7 +325,7 @@ async fn a_node_that_is_told_to_stop_says_leave_once_and_ends_with_0(
     Ok(())
 }
 
-/// The contract has a roster for a moment only, and the only other voter sleeps through it: whoever read the chain since
+/// The contract has a member list for a moment only, and the only other voter sleeps through it: whoever read the chain since
 /// could never bear it out, and the log would stand still for ever.
 #[tokio::test]
 async fn a_follower_verifies_a_missed_membership_at_its_block() -> Result<()> {

@@ -26,28 +26,28 @@ async fn synod(world: &World, key: Option<usize>, args: &[&str]) -> Result<(bool
         command.env("SYNOD_KEY", hex::encode(DEV_KEYS[account]));
     }
     let output = command.output().await?;
-    let said = [output.stdout, output.stderr].concat();
-    Ok((output.status.success(), String::from_utf8(said)?))
+    let seen = [output.stdout, output.stderr].concat();
+    Ok((output.status.success(), String::from_utf8(seen)?))
 }
 
 async fn done(world: &World, key: Option<usize>, args: &[&str]) -> Result<String> {
-    let (done, said) = synod(world, key, args).await?;
-    ensure!(done, "{args:?}: {said}");
-    Ok(said)
+    let (done, seen) = synod(world, key, args).await?;
+    ensure!(done, "{args:?}: {seen}");
+    Ok(seen)
 }
 
 /// The line of JSON that a cold wallet needs.
-fn printed(said: &str) -> Result<Value> {
-    let line = said.lines().find(|line| line.starts_with('{'));
+fn printed(seen: &str) -> Result<Value> {
+    let line = seen.lines().find(|line| line.starts_with('{'));
     Ok(serde_json::from_str(
-        line.with_context(|| said.to_owned())?,
+        line.with_context(|| seen.to_owned())?,
     )?)
 }
 
 async fn refused(world: &World, key: Option<usize>, args: &[&str], words: &[&str]) -> Result<()> {
-    let (done, said) = synod(world, key, args).await?;
-    let named = words.iter().all(|word| said.contains(word));
-    ensure!(!done && named, "{args:?}: expected {words:?} in {said}");
+    let (done, seen) = synod(world, key, args).await?;
+    let named = words.iter().all(|word| seen.contains(word));
+    ensure!(!done && named, "{args:?}: expected {words:?} in {seen}");
     Ok(())
 }
 
@@ -88,14 +88,14 @@ fn hashed(message: &Value, name: &str, value: &Value) -> Result<[u8; 32]> {
     let mut words = keccak(format!("{name}({})", listed.join(",")).as_bytes()).to_vec();
     for field in fields {
         let found = &value[text(field, "name")];
-        let said = found.as_str().map_or(found.to_string(), str::to_owned);
+        let seen = found.as_str().map_or(found.to_string(), str::to_owned);
         let mut word = [0; 32];
         match text(field, "type").as_str() {
-            "string" => word = keccak(said.as_bytes()),
-            "bytes" => word = keccak(&hex::decode(said.trim_start_matches("0x"))?),
-            "bytes32" => hex::decode_to_slice(said.trim_start_matches("0x"), &mut word)?,
-            "address" => word[12..].copy_from_slice(&said.parse::<Address>()?.0),
-            "uint256" | "uint64" => word[24..].copy_from_slice(&said.parse::<u64>()?.to_be_bytes()),
+            "string" => word = keccak(seen.as_bytes()),
+            "bytes" => word = keccak(&hex::decode(seen.trim_start_matches("0x"))?),
+            "bytes32" => hex::decode_to_slice(seen.trim_start_matches("0x"), &mut word)?,
+            "address" => word[12..].copy_from_slice(&seen.parse::<Address>()?.0),
+            "uint256" | "uint64" => word[24..].copy_from_slice(&seen.parse::<u64>()?.to_be_bytes()),
             other => anyhow::bail!("no wallet is taught {other} here"),
         }
         words.extend(word);
@@ -109,14 +109,14 @@ pub async fn by_cold_wallet(
     account: usize,
     command: &[&str],
 ) -> Result<(bool, String)> {
-    let said = done(world, None, &[command, &["--print"]].concat()).await?;
-    let asked = said
+    let seen = done(world, None, &[command, &["--print"]].concat()).await?;
+    let asked = seen
         .split("--asked ")
         .nth(1)
         .context("the message's name")?;
     let asked = asked.split(' ').next().unwrap_or_default();
     let wallet = Wallet::from_secret(&DEV_KEYS[account])?;
-    let signature = hex::encode(operator::sign(&wallet, digest(&printed(&said)?)?));
+    let signature = hex::encode(operator::sign(&wallet, digest(&printed(&seen)?)?));
     let signed = ["--print", "--asked", asked, "--signature", &signature];
     synod(world, None, &[command, &signed].concat()).await
 }
@@ -157,13 +157,13 @@ async fn a_first_boot_without_gas_is_adopted_by_a_cold_wallet_through_the_printe
     let status = phase(&world, 1, "waiting_for_adoption").await?;
     let url = format!("http://127.0.0.1:{}", world.node(1).http);
     let print = ["contract", "adopt", "1", "--node", &url, "--print"];
-    let said = done(&world, None, &print).await?;
-    let message = printed(&said)?;
+    let seen = done(&world, None, &print).await?;
+    let message = printed(&seen)?;
     ensure!(
         message["message"]["wallet"] == status["wallet_address"],
         "{message}"
     );
-    ensure!(!said.contains('█'), "a picture for no terminal: {said}");
+    ensure!(!seen.contains('█'), "a picture for no terminal: {seen}");
 
     // somebody else's signature, and the owner's under something else
     let sign = |account: usize, digest| -> Result<String> {
@@ -194,8 +194,8 @@ async fn a_first_boot_without_gas_is_adopted_by_a_cold_wallet_through_the_printe
         .to_owned();
     let fund = ["contract", "fund", &wallet, "--value", "0.5"];
     refused(&world, Some(5), &fund, &["cost ", "--yes"]).await?;
-    let said = done(&world, Some(5), &[&fund[..], &["--yes"]].concat()).await?;
-    ensure!(said.contains("0.5 ether"), "{said}");
+    let seen = done(&world, Some(5), &[&fund[..], &["--yes"]].concat()).await?;
+    ensure!(seen.contains("0.5 ether"), "{seen}");
     world.leader(SOON).await?;
     eventually(SOON, "the gas is shown", async || {
         let gas = world.status(1).await?["chain"]["gas"].clone();
@@ -233,27 +233,27 @@ async fn owner_manages_a_cluster_with_commands_alone() -> Result<()> {
     // through several endpoints, as everything else
     let several = format!("{},{}", world.rpc.url(), world.direct_rpc);
     let yes = ["--yes", "--rpc", &several];
-    let said = done(&world, Some(0), &[&deploy[..], &yes].concat()).await?;
-    ensure!(said.contains("contract   0x"), "{said}");
+    let seen = done(&world, Some(0), &[&deploy[..], &yes].concat()).await?;
+    ensure!(seen.contains("contract   0x"), "{seen}");
     let root = "0x7e5f4552091a69125d5dfcb7b8c2659029395bdf";
-    ensure!(said.contains(root), "{said}");
+    ensure!(seen.contains(root), "{seen}");
     // or by a wallet that is nowhere here: whatever key is at hand stays unused
     let holder = Address(DEV_ADDRESSES[4]).to_string();
     let cold = ["--yes", "--unsigned", "--owner", &holder];
     let account = json!([Address(DEV_ADDRESSES[0]).to_string(), "latest"]);
     let sent = || world.chain_call("eth_getTransactionCount", account.clone());
     let before = sent().await?;
-    let said = done(&world, Some(0), &[&deploy[..], &cold].concat()).await?;
-    let order = printed(&said)?;
+    let seen = done(&world, Some(0), &[&deploy[..], &cold].concat()).await?;
+    let order = printed(&seen)?;
     let code = order["data"].as_str().context("data")?;
     let made = code.len() > 10_000 && code.contains(&holder.to_lowercase()[2..]);
     ensure!(made && order["to"].is_null(), "{order}");
-    ensure!(sent().await? == before, "{said}");
+    ensure!(sent().await? == before, "{seen}");
 
     let mint = ["contract", "mint", &holder, "fifth", "--yes"];
     refused(&world, Some(4), &mint, &["only the contract's owner"]).await?;
-    let said = done(&world, Some(0), &mint).await?;
-    ensure!(said.contains("token 2"), "{said}");
+    let seen = done(&world, Some(0), &mint).await?;
+    ensure!(seen.contains("token 2"), "{seen}");
     refused(&world, None, &mint, &["SYNOD_KEY", "--keystore"]).await?;
 
     world.start(1)?;
@@ -346,8 +346,8 @@ async fn votes_and_history(world: &World) -> Result<()> {
 
     // a wallet that is nowhere here sends what is printed
     let fund = ["contract", "fund", "1", "--value", "0.25", "--unsigned"];
-    let said = done(world, None, &fund).await?;
-    let order = printed(&said)?;
+    let seen = done(world, None, &fund).await?;
+    let order = printed(&seen)?;
     ensure!(order["value"] == "250000000000000000", "{order}");
     Ok(())
 }
@@ -391,22 +391,22 @@ async fn leave_with_refund_returns_the_gas_to_the_owner_and_exits() -> Result<()
     .await?;
     let increment = format!("{url}/increment");
     let request = ["request", "--token", "1", "POST", &increment];
-    let said = done(&world, Some(0), &request).await?;
-    ensure!(said.contains("\"new_value\": 1"), "{said}");
+    let seen = done(&world, Some(0), &request).await?;
+    ensure!(seen.contains("\"new_value\": 1"), "{seen}");
     // a cold wallet does the same, and a key that is at hand is not needed
     let recover = ["recover", "--node", &url, "--token", "1"];
-    let (_, said) = by_cold_wallet(&world, 0, &recover).await?;
-    ensure!(said.contains("no recovery is pending"), "{said}");
+    let (_, seen) = by_cold_wallet(&world, 0, &recover).await?;
+    ensure!(seen.contains("no recovery is pending"), "{seen}");
     let leave = [&leave[..], &["1"]].concat();
-    let (left, said) = by_cold_wallet(&world, 1, &leave).await?;
-    ensure!(!left && said.contains("must be signed by"), "{said}");
-    let (left, said) = by_cold_wallet(&world, 0, &leave).await?;
-    ensure!(left, "{said}");
+    let (left, seen) = by_cold_wallet(&world, 1, &leave).await?;
+    ensure!(!left && seen.contains("must be signed by"), "{seen}");
+    let (left, seen) = by_cold_wallet(&world, 0, &leave).await?;
+    ensure!(left, "{seen}");
     let told = [
         format!("ether went to {}, who owned the token", member.owner),
         format!("stayed in the node's wallet {}", member.wallet),
     ];
-    ensure!(told.iter().all(|part| said.contains(part)), "{said}");
+    ensure!(told.iter().all(|part| seen.contains(part)), "{seen}");
     let back = holds(member.owner).await? - before;
     ensure!(
         back > gas / 10 * 9,
@@ -484,8 +484,8 @@ async fn keystore_needs_its_password_and_compose_hash_prints_sha256() -> Result<
 /// The next word that node 2 is suspected, answered so; whatever else a slow machine makes a node tell is taken.
 async fn suspicion(listener: &TcpListener, answer: &'static str) -> Result<(String, String)> {
     let is_it = |body: &str| {
-        let said = serde_json::from_str::<Value>(body);
-        said.is_ok_and(|said| said["event"] == "suspected" && said["about"] == 2)
+        let seen = serde_json::from_str::<Value>(body);
+        seen.is_ok_and(|seen| seen["event"] == "suspected" && seen["about"] == 2)
     };
     let told = async {
         loop {
@@ -515,10 +515,10 @@ async fn webhook_gets_a_signed_alert_for_a_suspected_member() -> Result<()> {
     let (_, first) = suspicion(&listener, "500 Not now").await?;
     let (head, body) = suspicion(&listener, "204 Thanks").await?;
     ensure!(first == body, "{first} {body}");
-    let said: Value = serde_json::from_str(&body)?;
+    let seen: Value = serde_json::from_str(&body)?;
     ensure!(
-        said["event"] == "suspected" && said["about"] == 2 && said["token_id"] == 1,
-        "{said}"
+        seen["event"] == "suspected" && seen["about"] == 2 && seen["token_id"] == 1,
+        "{seen}"
     );
     let signature = head
         .lines()
@@ -543,12 +543,12 @@ async fn deposed_leader_notifies_its_webhook() -> Result<()> {
     world.adopt(1).await?;
     world.leader(SOON).await?;
     let against = ["contract", "vote", "1", "--against", "--yes"];
-    let said = done(&world, Some(0), &against).await?;
-    ensure!(said.contains("owners have no confidence"), "{said}");
+    let seen = done(&world, Some(0), &against).await?;
+    ensure!(seen.contains("owners have no confidence"), "{seen}");
     let told = asked(&listener, |_| async { ("204 Thanks", String::new()) });
     let (_, body) = tokio::time::timeout(SOON, told).await??;
-    let said: Value = serde_json::from_str(&body)?;
-    ensure!(said["event"] == "deposed" && said["about"] == 1, "{said}");
+    let seen: Value = serde_json::from_str(&body)?;
+    ensure!(seen["event"] == "deposed" && seen["about"] == 1, "{seen}");
     Ok(())
 }
 
@@ -575,8 +575,8 @@ async fn documented_owner_commands_work() -> Result<()> {
     let folder = std::path::Path::new(SYNOD).parent().context("a folder")?;
     shell.env("PATH", format!("{}:/usr/bin:/bin", folder.display()));
     let output = shell.args(["-euc", &lines]).output().await?;
-    let said = String::from_utf8([output.stdout, output.stderr].concat())?;
-    ensure!(output.status.success(), "{said}");
+    let seen = String::from_utf8([output.stdout, output.stderr].concat())?;
+    ensure!(output.status.success(), "{seen}");
     for word in [
         "node1",
         "elections",
@@ -585,7 +585,7 @@ async fn documented_owner_commands_work() -> Result<()> {
         "LeaderElected",
         "trade",
     ] {
-        ensure!(said.contains(word), "{word} is missing: {said}");
+        ensure!(seen.contains(word), "{word} is missing: {seen}");
     }
     Ok(())
 }
@@ -599,9 +599,9 @@ async fn an_anchor_contract_is_deployed_and_shown() -> Result<()> {
     ensure!(unsigned["to"].is_null() && data.ends_with(&membership));
     refused(&world, Some(1), &["contract", "deploy-anchor"], &["--yes"]).await?;
 
-    let said = done(&world, Some(1), &["contract", "deploy-anchor", "--yes"]).await?;
-    let address = said.lines().find_map(|line| line.strip_prefix("anchor "));
-    let address = address.with_context(|| said.clone())?.trim();
+    let seen = done(&world, Some(1), &["contract", "deploy-anchor", "--yes"]).await?;
+    let address = seen.lines().find_map(|line| line.strip_prefix("anchor "));
+    let address = address.with_context(|| seen.clone())?.trim();
     refused(
         &world,
         None,

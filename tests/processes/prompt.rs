@@ -141,7 +141,7 @@ async fn prompt_runs_every_command_and_prints_every_event() -> Result<()> {
     ask(&mut pty, "balance", &["Balance: 130 credits"])?;
     ask(&mut pty, "use 1", &["Node 1> "])?;
 
-    // an election by a person's wish: the highest id leads again, in a later term
+    // an election by a person's order: the highest id leads again, in a later term
     // The first election may have been only a moment ago, and a node then refuses to call another.
     until(&mut pty, "election", "COORDINATOR for term")?;
 

@@ -71,9 +71,9 @@ async fn recover(world: &World, id: u64) -> Result<(bool, String)> {
     let mut command = Command::new(build());
     command.args(["recover", "--yes", "--data-dir"]).arg(dir);
     let run = command.output().await?;
-    let said = [run.stdout, run.stderr].concat();
-    let said = String::from_utf8_lossy(&said).into_owned();
-    Ok((run.status.success(), said))
+    let reported = [run.stdout, run.stderr].concat();
+    let reported = String::from_utf8_lossy(&reported).into_owned();
+    Ok((run.status.success(), reported))
 }
 
 async fn waits_for_its_owner(world: &World, id: u64, why: &str) -> Result<()> {
@@ -102,8 +102,11 @@ async fn owner_recovers_a_cluster_that_lost_two_of_three_disks() -> Result<()> {
     let mut world = World::led(3).await?;
     let leader = world.leader(SOON).await?;
     count(&world, leader, 5).await?;
-    let (works, said) = recover(&world, 1).await?;
-    ensure!(!works && said.contains("no recovery is pending"), "{said}");
+    let (works, reported) = recover(&world, 1).await?;
+    ensure!(
+        !works && reported.contains("no recovery is pending"),
+        "{reported}"
+    );
     let term = world.chain.view().await?.term;
     restart_all(&mut world, |world| {
         for id in [2, 3] {
@@ -118,11 +121,17 @@ async fn owner_recovers_a_cluster_that_lost_two_of_three_disks() -> Result<()> {
     // from afar, signed: by another token's owner, then by its own
     let url = format!("http://127.0.0.1:{}", world.node(2).http);
     let words = ["recover", "--node", &url, "--token", "2"];
-    let (works, said) = by_cold_wallet(&world, 0, &words).await?;
-    ensure!(!works && said.contains("must be signed by"), "{said}");
+    let (works, reported) = by_cold_wallet(&world, 0, &words).await?;
+    ensure!(
+        !works && reported.contains("must be signed by"),
+        "{reported}"
+    );
     waits_for_its_owner(&world, 2, "lost its log").await?;
-    let (works, said) = by_cold_wallet(&world, 1, &words).await?;
-    ensure!(works && said.contains("possible data loss"), "{said}");
+    let (works, reported) = by_cold_wallet(&world, 1, &words).await?;
+    ensure!(
+        works && reported.contains("possible data loss"),
+        "{reported}"
+    );
     let leader = world.leader_after(term, SOON).await?;
     world.all_speak(SOON).await?;
     assert_eq!(count(&world, leader, 1).await?, 6);
@@ -156,7 +165,7 @@ async fn everybody_tells_of_it(world: &World) -> Result<()> {
     Ok(())
 }
 
-/// The same key for the same wish, however often it is asked for.
+/// The same key for the same order, however often it is asked for.
 async fn sell(world: &World, from: u64, with: u64, credits: u64) -> Result<(u16, Value)> {
     let url = format!("http://127.0.0.1:{}/trades", world.node(from).http);
     let wish = json!({ "type": "sell", "with": with, "amount": credits });
@@ -184,7 +193,7 @@ async fn says_meanwhile(
     id: u64,
     over: impl Future<Output = Result<()>>,
 ) -> Result<BTreeSet<u64>> {
-    let (port, mut said) = (world.node(id).http, BTreeSet::new());
+    let (port, mut reported) = (world.node(id).http, BTreeSet::new());
     let mut over = pin!(over);
     loop {
         let look = async {
@@ -194,8 +203,8 @@ async fn says_meanwhile(
             told.await.unwrap_or_default()
         };
         tokio::select! {
-            done = &mut over => return done.map(|()| said),
-            told = look => said.extend(told["balances"][id as usize - 1]["balance_wh"].as_u64()),
+            done = &mut over => return done.map(|()| reported),
+            told = look => reported.extend(told["balances"][id as usize - 1]["balance_wh"].as_u64()),
         }
     }
 }
@@ -237,9 +246,9 @@ async fn retry_after_a_disk_rollback_does_not_double_spend() -> Result<()> {
     std::fs::remove_dir_all(&home)?;
     copy(&old, &home)?;
     world.start(payer)?;
-    let said = says_meanwhile(&world, payer, world.all_speak(SOON)).await?;
-    let is_old = said.iter().any(|wh| *wh != 50_000);
-    ensure!(!is_old, "it answers from yesterday's disk: {said:?}");
+    let reported = says_meanwhile(&world, payer, world.all_speak(SOON)).await?;
+    let is_old = reported.iter().any(|wh| *wh != 50_000);
+    ensure!(!is_old, "it answers from yesterday's disk: {reported:?}");
     let told = receiver.hears(&world, leader, "older_disk").await?;
     ensure!(told["about"] == payer, "{told}");
     all_have_sold(&world, payer, payee, 2, 50_000).await?;
@@ -321,11 +330,11 @@ async fn overheard(world: &World, id: u64) -> Result<Vec<u8>> {
 }
 
 /// What the older one said arrives late: the newer one tells its people that there was, or is, another.
-async fn reports_the_older_one(world: &World, id: u64, udp: u16, said: &[u8]) -> Result<()> {
+async fn reports_the_older_one(world: &World, id: u64, udp: u16, reported: &[u8]) -> Result<()> {
     let socket = UdpSocket::bind("127.0.0.1:0")?;
     let told = format!("an older process of node {id} (incarnation 1)");
     eventually(SOON, "the newer one reports the older one", async || {
-        socket.send_to(said, ("127.0.0.1", udp))?;
+        socket.send_to(reported, ("127.0.0.1", udp))?;
         let log = std::fs::read_to_string(world.dir.path().join("twin.log"))?;
         ensure!(log.contains(&told), "{log}");
         Ok(())
@@ -351,9 +360,9 @@ async fn cloned_node_fences_the_older_incarnation() -> Result<()> {
     let stopped = stops.await;
     let stopped = stopped.with_context(|| world.logs())?;
     ensure!(stopped.success(), "a supervisor starts it again: {stopped}");
-    let said = std::fs::read_to_string(&world.node(leader).log)?;
+    let reported = std::fs::read_to_string(&world.node(leader).log)?;
     let why = "only one process may run per token";
-    ensure!(said.contains(why), "{said}");
+    ensure!(reported.contains(why), "{reported}");
     world.kill(leader)?; // it has ended: nobody asks it any more
     world.leader_after(term, SOON).await?;
     let other = leader % 3 + 1;

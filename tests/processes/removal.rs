@@ -82,13 +82,13 @@ async fn a_sold_node_that_leaves_refunds_the_seller_and_exits_cleanly() -> Resul
     let before = world.chain.balance_wei(seller.address()).await?;
     let url = format!("http://127.0.0.1:{}/leave", world.node(sold).http);
     let answer = client().post(url).body("{\"refund\":true}").send().await?;
-    let (code, said) = (answer.status().as_u16(), answer.text().await?);
+    let (code, reported) = (answer.status().as_u16(), answer.text().await?);
     ensure!(
-        code == 200 && said.contains("had already ended"),
-        "{code}: {said}"
+        code == 200 && reported.contains("had already ended"),
+        "{code}: {reported}"
     );
     let back = world.chain.balance_wei(seller.address()).await? - before;
-    ensure!(back > MOST_OF_IT_WEI, "{back} wei came back: {said}");
+    ensure!(back > MOST_OF_IT_WEI, "{back} wei came back: {reported}");
     world.thaw(stays)?;
     counts(&world, stays).await?;
     let ended = ends(&mut world, sold).await?;

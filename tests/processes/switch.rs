@@ -2,7 +2,7 @@
 
 use crate::support::lan::Lan;
 use crate::support::skipped;
-use crate::support::switch::{Paths, Tally, Weather};
+use crate::support::switch::{NetworkFaults, Paths, Tally};
 use anyhow::{Context, Result, ensure};
 use std::collections::BTreeMap;
 use std::io::{BufRead, BufReader, Write};
@@ -95,21 +95,21 @@ fn hosts(number: u8) -> Result<Option<(Lan, Vec<Host>)>> {
 }
 
 /// What became of 500 datagrams from host 1 to host 2, one a millisecond.
-struct Story {
+struct Outcomes {
     /// In the order of their arrival: which one, and how long it took.
     arrived: Vec<(usize, Duration)>,
     tally: Tally,
 }
 
-impl Story {
-    fn of(weather: &Weather) -> Result<Option<Self>> {
+impl Outcomes {
+    fn of(network_faults: &NetworkFaults) -> Result<Option<Self>> {
         let Some((lan, mut hosts)) = hosts(2)? else {
             return Ok(None);
         };
         // the first one asks for the address, which is nobody's delay
         hosts[0].say(2, "hello")?;
         ensure!(hosts[1].hears(SOON) == "hello", "good weather");
-        lan.weather(7, weather)?;
+        lan.network_faults(7, network_faults)?;
         let mut sent = Vec::new();
         for number in 0..DATAGRAMS {
             sent.push(hosts[0].say(2, &number.to_string())?);
@@ -124,7 +124,7 @@ impl Story {
             }
             ensure!(started.elapsed() < SOON, "frames are missing: {tally:?}");
         };
-        lan.weather(7, &Weather::default())?;
+        lan.network_faults(7, &NetworkFaults::default())?;
         hosts[0].say(2, "end")?;
         let mut arrived = Vec::new();
         loop {
@@ -153,12 +153,12 @@ impl Story {
 
 #[test]
 fn delay_with_jitter_preserves_order_and_loses_nothing() -> Result<()> {
-    let weather = Weather {
+    let network_faults = NetworkFaults {
         delay_ms: 100,
         jitter_ms: 50,
-        ..Weather::default()
+        ..NetworkFaults::default()
     };
-    let Some(story) = Story::of(&weather)? else {
+    let Some(story) = Outcomes::of(&network_faults)? else {
         return Ok(());
     };
     let order: Vec<usize> = story.arrived.iter().map(|(number, _)| *number).collect();
@@ -173,14 +173,14 @@ fn delay_with_jitter_preserves_order_and_loses_nothing() -> Result<()> {
 
 #[test]
 fn loss_duplication_and_reordering_match_the_configured_rates() -> Result<()> {
-    let weather = Weather {
+    let network_faults = NetworkFaults {
         delay_ms: 20,
         jitter_ms: 10,
         loss: 20,
         duplicate: 10,
         late: 10,
     };
-    let Some(story) = Story::of(&weather)? else {
+    let Some(story) = Outcomes::of(&network_faults)? else {
         return Ok(());
     };
     let mut copies: BTreeMap<usize, usize> = BTreeMap::new();

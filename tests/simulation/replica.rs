@@ -295,7 +295,7 @@ fn log_settings(token: Token) -> Settings {
         cluster: cluster_id(),
         wallet: Address::ZERO,
         dir: "log".into(),
-        heartbeat: Duration::from_millis(world.config.timing.engine_heartbeat_ms()),
+        heartbeat: Duration::from_millis(world.config.timing.raft_heartbeat_ms()),
         lease: Duration::from_millis(world.config.timing.lease_ms()),
     }
 }

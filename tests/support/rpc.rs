@@ -11,9 +11,9 @@ use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::{TcpListener, TcpStream};
 
 /// What it says instead of the truth, given the call and the true answer; none = the truth.
-pub type Lie = fn(&Value, &Value) -> Option<Said>;
+pub type Lie = fn(&Value, &Value) -> Option<FalseResponse>;
 
-pub enum Said {
+pub enum FalseResponse {
     Json(Value),
     /// These bytes, whatever they are.
     Bytes(String),
@@ -34,8 +34,8 @@ pub struct Liar {
 }
 
 /// Another JSON-RPC result.
-fn result(value: Value) -> Option<Said> {
-    Some(Said::Json(
+fn result(value: Value) -> Option<FalseResponse> {
+    Some(FalseResponse::Json(
         json!({ "jsonrpc": "2.0", "id": 1, "result": value }),
     ))
 }
@@ -45,7 +45,7 @@ fn is(call: &Value, method: &str) -> bool {
 }
 
 /// One of several machines at an address: it has not got so far as the one that said what the newest block is.
-pub fn lags(call: &Value, _: &Value) -> Option<Said> {
+pub fn lags(call: &Value, _: &Value) -> Option<FalseResponse> {
     let by_number = is(call, "eth_getBlockByNumber") && call["params"][0] != "latest";
     by_number.then(|| result(Value::Null)).flatten()
 }
@@ -74,18 +74,20 @@ impl Liar {
                     let call: Value = serde_json::from_str(&body(&mut stream).await).unwrap();
                     let lies = on.load(Ordering::SeqCst);
                     let kept = lies.then(|| lie(&call, &Value::Null)).flatten();
-                    if let Some(Said::Kept(value)) = kept {
+                    if let Some(FalseResponse::Kept(value)) = kept {
                         drop(stream.write_all(&http(&value.to_string()).unwrap()).await);
                         return;
                     }
                     let answer = ask(&to, call.to_string()).await;
                     let honest: Value = serde_json::from_str(&answer).unwrap();
-                    let said = lies.then(|| lie(&call, &honest)).flatten();
-                    let text = match said {
+                    let reported = lies.then(|| lie(&call, &honest)).flatten();
+                    let text = match reported {
                         None => answer,
-                        Some(Said::Json(value) | Said::Kept(value)) => value.to_string(),
-                        Some(Said::Bytes(text)) => text,
-                        Some(Said::Drip) => {
+                        Some(FalseResponse::Json(value) | FalseResponse::Kept(value)) => {
+                            value.to_string()
+                        }
+                        Some(FalseResponse::Bytes(text)) => text,
+                        Some(FalseResponse::Drip) => {
                             drop(
                                 stream
                                     .write_all(b"HTTP/1.1 200 OK\r\nContent-Length: 9999\r\n\r\n")
@@ -130,26 +132,26 @@ pub const LIES: [(&str, bool, Lie); 17] = [
         let mut answer = honest.clone();
         let logs = answer.pointer_mut("/result/logs")?;
         is(call, "eth_getTransactionReceipt").then(|| *logs = json!([]))?;
-        Some(Said::Json(answer))
+        Some(FalseResponse::Json(answer))
     }),
     ("a head that stands still", true, |call, honest| {
         let mut answer = honest.clone();
         let time = answer.pointer_mut("/result/timestamp")?;
         is(call, "eth_getBlockByNumber").then(|| *time = json!("0x5f5e100"))?;
-        Some(Said::Json(answer))
+        Some(FalseResponse::Json(answer))
     }),
     ("another hash of the newest block", false, |call, honest| {
         let mut answer = honest.clone();
         let hash = answer.pointer_mut("/result/hash")?;
         is(call, "eth_getBlockByNumber")
             .then(|| *hash = json!(format!("0x{}", "ab".repeat(32))))?;
-        Some(Said::Json(answer))
+        Some(FalseResponse::Json(answer))
     }),
     ("a receipt that says reverted", true, |call, honest| {
         let mut answer = honest.clone();
         let status = answer.pointer_mut("/result/status")?;
         is(call, "eth_getTransactionReceipt").then(|| *status = json!("0x0"))?;
-        Some(Said::Json(answer))
+        Some(FalseResponse::Json(answer))
     }),
     ("no receipt, ever", true, |call, _| {
         is(call, "eth_getTransactionReceipt")
@@ -158,15 +160,17 @@ pub const LIES: [(&str, bool, Lie); 17] = [
     }),
     ("half of a JSON text", true, |_, honest| {
         let text = honest.to_string();
-        Some(Said::Bytes(text[..text.len() / 2].to_owned()))
+        Some(FalseResponse::Bytes(text[..text.len() / 2].to_owned()))
     }),
     ("ten megabytes", true, |_, _| {
-        Some(Said::Bytes(format!(
+        Some(FalseResponse::Bytes(format!(
             "{{\"result\":\"0x{}\"}}",
             "00".repeat(5 << 20)
         )))
     }),
-    ("a byte now and then", true, |_, _| Some(Said::Drip)),
+    ("a byte now and then", true, |_, _| {
+        Some(FalseResponse::Drip)
+    }),
     ("a nonce that is too low", false, |call, _| {
         is(call, "eth_getTransactionCount")
             .then(|| result(json!("0x0")))
@@ -182,7 +186,7 @@ pub const LIES: [(&str, bool, Lie); 17] = [
         let raw = call["params"][0].as_str()?;
         is(call, "eth_sendRawTransaction").then_some(())?;
         let hash = keccak(&hex::decode(&raw[2..]).unwrap());
-        Some(Said::Kept(
+        Some(FalseResponse::Kept(
             json!({ "jsonrpc": "2.0", "id": 1, "result": hash }),
         ))
     }),
@@ -199,7 +203,7 @@ pub const LIES: [(&str, bool, Lie); 17] = [
     ("a call that reverted", true, |call, _| {
         is(call, "eth_estimateGas").then_some(())?;
         let error = json!({ "code": 3, "message": "execution reverted", "data": "0x" });
-        Some(Said::Json(
+        Some(FalseResponse::Json(
             json!({ "jsonrpc": "2.0", "id": 1, "error": error }),
         ))
     }),
@@ -207,7 +211,7 @@ pub const LIES: [(&str, bool, Lie); 17] = [
         is(call, "eth_call").then(|| result(json!("0x"))).flatten()
     }),
     ("a fault for everything", true, |_, _| {
-        Some(Said::Json(
+        Some(FalseResponse::Json(
             json!({ "jsonrpc": "2.0", "id": 1, "error": { "code": -32_000, "message": "daily quota" } }),
         ))
     }),

@@ -171,7 +171,7 @@ pub struct ClockEntry {
 
 /// What `POST /trades` asks for, checked: the amount is positive.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct TradeWish {
+pub struct TradeOrder {
     /// Which way.
     pub side: Side,
     /// Token id of the counterparty.

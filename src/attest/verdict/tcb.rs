@@ -9,7 +9,7 @@ use crate::policy::tcb::check_platform;
 /// What a quote and collateral prove about the platform, but not about the member or its software. Only
 /// [`crate::appraise`] turns that into a [`crate::Verdict`].
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct PlatformJudged {
+pub struct PlatformVerdict {
     /// The first failure, or `None` if the platform passed.
     pub reason: Option<Reason>,
     /// All comparisons.
@@ -21,18 +21,18 @@ pub struct PlatformJudged {
 }
 
 /// The step of [`crate::appraise`] that needs no event log.
-pub fn judge_platform(
+pub fn verify_platform(
     quote: &[u8],
     endorsements: Option<&Endorsements>,
     policy: &Policy,
     roots: &TrustRoots,
     now: u64,
-) -> PlatformJudged {
+) -> PlatformVerdict {
     let mut checks = Checklist::default();
     let result = Verifier::parse(&mut checks, quote)
         .map(|parsed| check_platform(&mut checks, &parsed, endorsements, policy, roots, now));
     let (platform, class) = result.map_or((None, None), |s| (s.platform, s.class));
-    PlatformJudged {
+    PlatformVerdict {
         reason: checks.reason,
         checks: checks.list,
         platform,

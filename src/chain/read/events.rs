@@ -52,7 +52,7 @@ pub struct Event {
 
 /// What is new since a bookmark.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum News {
+pub enum ContractChanges {
     /// Read up to the newest block.
     Nothing,
     /// The next events. More may follow, so call again.
@@ -94,7 +94,11 @@ impl Bookmark {
 
 impl Chain {
     /// The next events after the bookmark, which moves on. `depth` blocks at the end are left for later.
-    pub async fn news(&self, mark: &mut Bookmark, depth: u64) -> Result<News, ChainError> {
+    pub async fn news(
+        &self,
+        mark: &mut Bookmark,
+        depth: u64,
+    ) -> Result<ContractChanges, ChainError> {
         if let Some(news) = self.rewind(mark).await? {
             return Ok(news);
         }
@@ -102,7 +106,7 @@ impl Chain {
         let head = self.head().await?.number;
         let newest = head.saturating_sub(depth);
         if first > newest {
-            return Ok(News::Nothing);
+            return Ok(ContractChanges::Nothing);
         }
         let last = newest.min(first + PAGE_LEN - 1);
         let end = self.block(last).await?;
@@ -119,11 +123,11 @@ impl Chain {
         match (end, self.block(last).await?) {
             (Some(before), Some(after)) if before == after => mark.push(after),
             // The chain was reorganised during the read.
-            _ => return Ok(News::Events(Vec::new())),
+            _ => return Ok(ContractChanges::Events(Vec::new())),
         }
         let events = found.iter().map(event).collect::<Result<_, _>>();
         events
-            .map(News::Events)
+            .map(ContractChanges::Events)
             .map_err(|why: String| self.nonsense(GET_LOGS, why))
     }
 
@@ -140,7 +144,7 @@ impl Chain {
     }
 
     /// Removes reverted blocks from the bookmark. `None` if there are none and reading can continue.
-    async fn rewind(&self, mark: &mut Bookmark) -> Result<Option<News>, ChainError> {
+    async fn rewind(&self, mark: &mut Bookmark) -> Result<Option<ContractChanges>, ChainError> {
         let mut reorganised = false;
         // The bookmark changes only at the end, so that a caller that retries after an error still gets the news.
         let mut kept = mark.blocks.as_slice();
@@ -152,14 +156,14 @@ impl Chain {
             match self.block(last.number).await? {
                 Some(now) if now.hash == last.hash => break,
                 // The endpoint may lag, or its chain may still grow, so a missing block reverts nothing yet.
-                None if !reorganised => return Ok(Some(News::Nothing)),
+                None if !reorganised => return Ok(Some(ContractChanges::Nothing)),
                 Some(_) | None => reorganised = true,
             }
             kept = earlier;
         }
         let len = kept.len();
         mark.blocks.truncate(len);
-        Ok(reorganised.then(|| News::TakenBack(mark.read_up_to())))
+        Ok(reorganised.then(|| ContractChanges::TakenBack(mark.read_up_to())))
     }
 }
 

@@ -1,7 +1,7 @@
 //! Decides whether `synod node` runs a simulated node, and reads its options.
 
 use super::text;
-use crate::options::said;
+use crate::options::raw_options;
 use clap::ArgMatches;
 use synod_demo::join::{Options, is_deployed};
 
@@ -10,7 +10,7 @@ pub(crate) fn options<'a>(
     args: &'a ArgMatches,
     env: &dyn Fn(&str) -> Option<String>,
 ) -> Option<Options<'a>> {
-    let (flags, join) = (said(args), text(args, "join"));
+    let (flags, join) = (raw_options(args), text(args, "join"));
     let is_plain = !is_deployed(&flags, env)
         && !args.contains_id("supervised-by")
         && !args.get_flag("print-config");

@@ -6,7 +6,7 @@ use clap::parser::ValueSource;
 use clap::{ArgMatches, Command};
 use synod_demo::up::{self, Options};
 use synod_demo::up_to;
-use synod_node::Said;
+use synod_node::RawOptions;
 
 /// Flags of `up` that every node gets unchanged. Their defaults are the node's own.
 const NODE_FLAGS: [&str; 6] = [
@@ -120,7 +120,7 @@ pub(crate) fn run(args: &ArgMatches) -> anyhow::Result<()> {
         base_http_port: text(args, "base-http-port").unwrap_or_default(),
         data_dir: text(args, "data-dir"),
         dstack_socket: text(args, "dstack-socket"),
-        node_flags: Said(typed.collect()),
+        node_flags: RawOptions(typed.collect()),
         strict_signing: args.get_flag("strict-signing"),
         no_prompt: args.get_flag("no-prompt"),
         no_nodes: args.get_flag("no-nodes"),

@@ -233,16 +233,18 @@ fn one_leader<'s, 'a>(seen: &'s [Seen<'a>]) -> (Result<&'s Seen<'a>, &'static st
             )
         })
         .collect();
-    let said = |node: &Seen<'_>| (node.status.leader_token, node.status.term);
-    let agreed = seen.windows(2).all(|two| said(&two[0]) == said(&two[1]));
+    let reported = |node: &Seen<'_>| (node.status.leader_token, node.status.term);
+    let agreed = seen
+        .windows(2)
+        .all(|two| reported(&two[0]) == reported(&two[1]));
     let takes_writes = |node: &&Seen<'a>| node.status.takes_writes;
-    let in_office: Vec<&Seen<'a>> = seen.iter().filter(takes_writes).collect();
-    let first = seen.first().map(said);
-    let (Some((Some(token), term)), true) = (first, agreed && in_office.len() <= 1) else {
+    let is_leading: Vec<&Seen<'a>> = seen.iter().filter(takes_writes).collect();
+    let first = seen.first().map(reported);
+    let (Some((Some(token), term)), true) = (first, agreed && is_leading.len() <= 1) else {
         let detail = format!(
             "the nodes do not agree on one leader: {}. Nodes that accept writes: {}",
             named.join("; "),
-            in_office.len()
+            is_leading.len()
         );
         return (
             Err("skipped: there is no agreed leader"),
@@ -250,7 +252,7 @@ fn one_leader<'s, 'a>(seen: &'s [Seen<'a>]) -> (Result<&'s Seen<'a>, &'static st
         );
     };
     let agreement = format!("all agree on node {token} in term {term}");
-    if let Some(leader) = in_office.into_iter().find(|node| node.token() == token) {
+    if let Some(leader) = is_leading.into_iter().find(|node| node.token() == token) {
         return (Ok(leader), Finding::good(LEADER, agreement));
     }
     if seen.iter().any(|node| node.token() == token) {

@@ -14,7 +14,7 @@ use synod_api::types::Member;
 use synod_command::output;
 use synod_command::progress::Progress;
 use synod_command::status::{STATUS_TIMEOUT, line, recoveries};
-use synod_node::{Config, Said};
+use synod_node::{Config, RawOptions};
 
 /// The API's port without `--http-port`: this and the token id.
 const PORT_BASE: u64 = 8_080;
@@ -52,7 +52,7 @@ pub(crate) fn run(args: &ArgMatches) -> anyhow::Result<()> {
         Some(url) => url.clone(),
         None => own(&synod_command::variable)?,
     };
-    let said = synod_command::runtime::block_on(async {
+    let raw = synod_command::runtime::block_on(async {
         let node = api::client(args, &url)?.with_timeout(STATUS_TIMEOUT);
         match args.get_one::<u64>("without") {
             Some(token) => held_without(&node, *token, crate::args::progress(args)).await,
@@ -60,17 +60,17 @@ pub(crate) fn run(args: &ArgMatches) -> anyhow::Result<()> {
         }
     })?;
     if !args.get_flag("json") {
-        output::write(&format!("{}\n", output::plain(&said?)))?;
+        output::write(&format!("{}\n", output::plain(&raw?)))?;
         return Ok(());
     }
     // a program finds the reason where it finds the answer
-    let summary = match &said {
+    let summary = match &raw {
         Ok(line) => line.clone(),
         Err(why) => format!("{why:#}"),
     };
-    let report = json!({ "ok": said.is_ok(), "summary": summary });
+    let report = json!({ "ok": raw.is_ok(), "summary": summary });
     output::write(&output::json(&report)?)?;
-    said.map(drop)
+    raw.map(drop)
 }
 
 /// One sentence, and all of what the node waits for.
@@ -141,9 +141,9 @@ async fn held_without(node: &Client, token: u64, progress: Progress) -> anyhow::
 /// Where the node of this container answers, by the variables and the file that it was started with.
 pub(crate) fn own(variable: &dyn Fn(&str) -> Option<String>) -> anyhow::Result<String> {
     // faults are the node's to tell: here one of two values is enough
-    let (said, _) = Config::explain(&Said::default(), variable);
+    let (raw, _) = Config::explain(&RawOptions::default(), variable);
     let number = |wanted: &str| {
-        let (_, value, _) = said.iter().find(|(name, ..)| name == wanted)?;
+        let (_, value, _) = raw.iter().find(|(name, ..)| name == wanted)?;
         synod_input::integer(value).ok()
     };
     let by_token = || Some(number("token")?.saturating_add(PORT_BASE));

@@ -4,7 +4,7 @@
 use crate::args::{switch, value};
 use crate::log_file::{self, LogFile};
 use crate::log_queue;
-use crate::options::{print, said, settings};
+use crate::options::{print, raw_options, settings};
 use anyhow::Context;
 use clap::{ArgMatches, Command};
 use rustix::process::{
@@ -105,11 +105,12 @@ pub(crate) fn run(args: &ArgMatches, extension: Extension) -> anyhow::Result<()>
     if let Some(pid) = supervisor {
         die_with(pid)?;
     }
-    let said = said(args);
+    let raw_options = raw_options(args);
     if args.get_flag("print-config") {
-        return print(&said);
+        return print(&raw_options);
     }
-    let config = Config::resolve(&said, &synod_command::variable).inspect(crate::options::warn)?;
+    let config =
+        Config::resolve(&raw_options, &synod_command::variable).inspect(crate::options::warn)?;
     #[cfg(feature = "demo")]
     let config = with_early_pruning(config, args)?;
     keep_memory_inside()?;

@@ -113,8 +113,8 @@ async fn whom(
     args: &ArgMatches,
     token: Token,
 ) -> anyhow::Result<(Address, Address)> {
-    let said = |name| args.get_one::<Address>(name).copied();
-    let (wallet, instance) = (said("wallet"), said("instance"));
+    let reported = |name| args.get_one::<Address>(name).copied();
+    let (wallet, instance) = (reported("wallet"), reported("instance"));
     let url = text(args, "node");
     if url.is_empty() {
         let both = wallet.zip(instance);
@@ -136,11 +136,11 @@ async fn whom(
         plain(&status.chain.contract),
         status.chain.chain_id
     );
-    let found = |name: &str, text: &str, said: Option<Address>| {
+    let found = |name: &str, text: &str, reported: Option<Address>| {
         let found: Address = text.parse().with_context(|| {
             format!("the node at {url} has not reported its {name} yet; wait until it has finished starting")
         })?;
-        let fits = said.is_none_or(|said| said == found);
+        let fits = reported.is_none_or(|reported| reported == found);
         ensure!(
             fits,
             "--{name} does not match the node at {url}, which reports {found}"

@@ -11,7 +11,7 @@ use synod_wire::{Address, Hash, Token};
 
 /// What the word is.
 #[derive(Clone, Copy)]
-enum Word {
+enum Argument {
     App(fn(Address) -> Decision),
     /// With the argument's help text.
     Hash(fn(Hash) -> Action, &'static str),
@@ -19,18 +19,18 @@ enum Word {
 }
 
 /// Each command's name, its summary, the account that may send it, and its argument.
-const ALL: [(&str, &str, &str, Word); 9] = [
+const ALL: [(&str, &str, &str, Argument); 9] = [
     (
         "allow-app",
         "Let the nodes of another dstack app register",
         "contract owner",
-        Word::App(Decision::AllowApp),
+        Argument::App(Decision::AllowApp),
     ),
     (
         "allow-compose",
         "Allow a compose file to get keys and join",
         "contract owner",
-        Word::Hash(
+        Argument::Hash(
             |hash| Action::Decision(Decision::AllowCompose(hash)),
             "Hash from `synod compose-hash`",
         ),
@@ -39,7 +39,7 @@ const ALL: [(&str, &str, &str, Word); 9] = [
         "allow-image",
         "Allow a dstack OS image to get keys and join",
         "contract owner",
-        Word::Hash(
+        Argument::Hash(
             |hash| Action::Decision(Decision::AllowImage(hash)),
             "Hash from the image's digest.txt",
         ),
@@ -48,37 +48,37 @@ const ALL: [(&str, &str, &str, Word); 9] = [
         "remove-compose",
         "Stop allowing a compose file; nodes of other versions drop those that run it",
         "contract owner",
-        Word::Hash(Action::RemoveCompose, "Hash from `synod compose-hash`"),
+        Argument::Hash(Action::RemoveCompose, "Hash from `synod compose-hash`"),
     ),
     (
         "remove-image",
         "Stop allowing a dstack OS image; nodes of other versions drop those that run it",
         "contract owner",
-        Word::Hash(Action::RemoveImage, "Hash from the image's digest.txt"),
+        Argument::Hash(Action::RemoveImage, "Hash from the image's digest.txt"),
     ),
     (
         "allow-device",
         "Allow a processor to get keys and join",
         "contract owner",
-        Word::Hash(Action::AllowDevice, DEVICE),
+        Argument::Hash(Action::AllowDevice, DEVICE),
     ),
     (
         "remove-device",
         "Stop allowing a processor; it keeps the keys that it has",
         "contract owner",
-        Word::Hash(Action::RemoveDevice, DEVICE),
+        Argument::Hash(Action::RemoveDevice, DEVICE),
     ),
     (
         "deactivate",
         "End a node's registration and adoption",
         "token owner or contract owner",
-        Word::Token(Decision::Deactivate),
+        Argument::Token(Decision::Deactivate),
     ),
     (
         "revoke",
         "Burn a membership token and end all its rights",
         "contract owner",
-        Word::Token(Decision::Revoke),
+        Argument::Token(Decision::Revoke),
     ),
 ];
 
@@ -89,15 +89,15 @@ const REPEAT_WARNING: &str = "Warning: on this contract, allowing a hash again r
                               versions then drop the members that run it. See `synod contract history`.";
 
 pub(super) fn commands() -> impl Iterator<Item = Command> {
-    ALL.into_iter().map(|(name, about, sender, word)| {
+    ALL.into_iter().map(|(name, about, sender, argument_kind)| {
         let arg = Arg::new(WORD).required(true);
-        let (value_name, arg) = match word {
-            Word::App(_) => (
+        let (value_name, arg) = match argument_kind {
+            Argument::App(_) => (
                 "APP_ID",
                 arg.value_parser(address).help("App id, 40 hex digits"),
             ),
-            Word::Hash(_, help) => ("HASH", arg.value_parser(hash).help(help)),
-            Word::Token(_) => (
+            Argument::Hash(_, help) => ("HASH", arg.value_parser(hash).help(help)),
+            Argument::Token(_) => (
                 "TOKEN_ID",
                 arg.value_parser(synod_input::integer).help("Token id"),
             ),
@@ -122,17 +122,17 @@ pub(super) async fn take(
     owner: &Owner<'_>,
     args: &ArgMatches,
 ) -> Option<anyhow::Result<()>> {
-    let (_, about, _, word) = ALL.into_iter().find(|(known, ..)| *known == name)?;
-    let decision = match word {
-        Word::App(decision) => args
+    let (_, about, _, argument_kind) = ALL.into_iter().find(|(known, ..)| *known == name)?;
+    let decision = match argument_kind {
+        Argument::App(decision) => args
             .get_one(WORD)
             .copied()
             .map(|app| (Action::Decision(decision(app)), app.to_string())),
-        Word::Hash(decision, _) => args
+        Argument::Hash(decision, _) => args
             .get_one(WORD)
             .copied()
             .map(|hash| (decision(hash), hash.to_string())),
-        Word::Token(decision) => {
+        Argument::Token(decision) => {
             let token = args.get_one::<u64>(WORD).copied().map(Token);
             token.map(|token| (Action::Decision(decision(token)), token.to_string()))
         }

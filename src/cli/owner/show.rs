@@ -10,7 +10,7 @@ use serde_json::{Value, json};
 use std::path::Path;
 use std::time::Duration;
 use synod_chain::operator::{self, Access};
-use synod_chain::{Bookmark, Chain, ChainError, Event, News, in_ether};
+use synod_chain::{Bookmark, Chain, ChainError, ContractChanges, Event, in_ether};
 use synod_command::output::{self, plain};
 use synod_command::owner::read;
 use synod_command::progress::above;
@@ -234,18 +234,18 @@ pub(super) async fn history(chain: &Chain, args: &ArgMatches) -> anyhow::Result<
             news => news?,
         };
         let text = match news {
-            News::Nothing if follows => {
+            ContractChanges::Nothing if follows => {
                 tokio::time::sleep(FOLLOW_EVERY).await;
                 continue;
             }
-            News::Nothing => return Ok(()),
-            News::TakenBack(block) if as_json => {
+            ContractChanges::Nothing => return Ok(()),
+            ContractChanges::TakenBack(block) if as_json => {
                 format!("{}\n", json!({ "taken_back_above": block }))
             }
-            News::TakenBack(block) => {
+            ContractChanges::TakenBack(block) => {
                 format!("reorganisation: discard the events after block {block}\n")
             }
-            News::Events(events) => {
+            ContractChanges::Events(events) => {
                 told += events.len() as u64;
                 let lines = events.iter().map(|event| line(event, as_json));
                 lines.collect::<Result<String, _>>()?

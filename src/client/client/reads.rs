@@ -32,7 +32,7 @@ impl Client {
             Ok(answer)
         };
         let answer = Box::pin(transport.retry(attempt)).await?;
-        before.judge_read(&answer.proof)?;
+        before.check_read(&answer.proof)?;
         self.trust().record(&answer.proof);
         Ok(answer)
     }

@@ -76,7 +76,7 @@ fn all() -> Vec<Entry> {
         }),
         Proposal::Control(Control::Members {
             block,
-            roster_hash: Hash([4; 32]),
+            member_list_hash: Hash([4; 32]),
             members: vec![MemberKey {
                 token: Token(1),
                 incarnation: Incarnation(2),

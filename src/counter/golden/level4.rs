@@ -136,7 +136,10 @@ fn requests_keep_their_bytes() {
     let rpcs = [
         ("health", Rpc::Audit(Audit::Health)),
         ("testify", Rpc::Audit(Audit::Testify(proof, 499))),
-        ("roster", Rpc::Roster(Hash([1; 32]), 2, Some(Hash([3; 32])))),
+        (
+            "roster",
+            Rpc::MemberList(Hash([1; 32]), 2, Some(Hash([3; 32]))),
+        ),
     ];
     assert_messages(
         "level4-request",

@@ -9,7 +9,7 @@ use synod_log::format::rpc::{
 use synod_log::format::snapshot::SnapshotId;
 use synod_log::format::types::{LogEntry, LogId, Membership, Vote};
 use synod_log::{Control, Entry, MemberKey, Payload, Proposal, Recovery, StateMachine as _};
-use synod_wire::terms::WishName;
+use synod_wire::terms::OrderKey;
 use synod_wire::trade::{self, Reply, Side, TradeRefusal};
 use synod_wire::{
     Address, Anchor, BlockRef, ClusterId, Hash, Incarnation, Offer, SessionKey, Term, Terms, Token,
@@ -94,7 +94,7 @@ fn trades() -> Vec<Body> {
         terms: Terms {
             price: Some("0.12".parse().unwrap()),
             note: "Zähler 7".parse().unwrap(),
-            name: Some(WishName::of("an idempotency key")),
+            name: Some(OrderKey::of("an idempotency key")),
         },
         ..offer(2)
     };
@@ -156,7 +156,7 @@ pub(super) fn bodies() -> Vec<Body> {
         term_start(6, Vec::new(), None),
         Proposal::Control(Control::Members {
             block: BLOCK,
-            roster_hash: MemberKey::roster_hash(&members),
+            member_list_hash: MemberKey::member_list_hash(&members),
             members: members.to_vec(),
         }),
         term_start(7, vec![Token(1)], Some(recovery)),
@@ -228,8 +228,8 @@ pub(super) fn alarm_kinds() -> impl Iterator<Item = AlarmKind> {
         AlarmKind::NoTerm,
         AlarmKind::ForeignAuthor,
         AlarmKind::BadIncrement,
-        AlarmKind::RosterWentBack,
-        AlarmKind::BadRoster,
+        AlarmKind::MemberListWentBack,
+        AlarmKind::BadMemberList,
         AlarmKind::CounterFull,
         AlarmKind::ForeignClose,
         AlarmKind::CreditFull,

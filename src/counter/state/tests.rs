@@ -329,7 +329,7 @@ fn invalid_batches_are_not_written_and_a_foreign_author_changes_nothing() {
 
 #[test]
 fn batches_of_trades_cannot_share_an_entry_and_end_its_receipts() {
-    use synod_wire::{Clock, Incarnation, Offer, SessionKey, Terms, TradeId, seal, trade};
+    use synod_wire::{Clock, Incarnation, Offer, SessionKey, Terms, TradeId, signed, trade};
     let (proposer, incarnation) = (Token(1), Incarnation(1));
     let offer = Offer {
         id: TradeId {
@@ -344,10 +344,10 @@ fn batches_of_trades_cannot_share_an_entry_and_end_its_receipts() {
         first: None,
         terms: Terms::default(),
     };
-    let sealer = seal::Sealer::new(ClusterId(Hash([9; 32])), proposer, incarnation);
+    let frame_signer = signed::FrameSigner::new(ClusterId(Hash([9; 32])), proposer, incarnation);
     let key = SessionKey::from_bytes(&[7; 32]).unwrap();
-    let frame = sealer
-        .seal_offers(&key, Clock::default(), &[offer])
+    let frame = frame_signer
+        .sign_offers(&key, Clock::default(), &[offer])
         .unwrap();
     let command = Command::SettleBatches(vec![frame.batch().clone()]);
     // Alone, the command gets as far as the check of its parties.

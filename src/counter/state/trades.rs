@@ -39,7 +39,7 @@ pub(super) fn decode_batches<'de, D: Deserializer<'de>>(
 }
 
 pub(super) fn operation(position: u64, record: &TradeRecord) -> Operation {
-    let (offer, first) = (&record.offer, record.offer.wish());
+    let (offer, first) = (&record.offer, record.offer.order());
     let trade = TradeOperation {
         position,
         proposer: offer.id.proposer,

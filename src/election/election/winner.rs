@@ -40,9 +40,9 @@ impl Winner {
         if !cx.recovery.anchor.allows(is_waived) {
             return;
         }
-        if !cx.view.raft.born {
+        if !cx.view.raft.bootstrapped {
             if bootstrap::may_create_log(cx.view, self.has_consent()) {
-                out.push(Effect::Birth(cx.view.seats().into_iter().collect()));
+                out.push(Effect::Bootstrap(cx.view.seats().into_iter().collect()));
             } else if self.reported_no_log.replace(term) != Some(term) {
                 out.notify(Notice::NoLog(term));
             }
@@ -81,7 +81,7 @@ impl Winner {
     }
 
     pub(crate) fn starts_term_cold(&self, cx: Context, term: Term) -> bool {
-        let is_cold = self.asked_cold(term) || cx.is_recovering() || !cx.view.raft.born;
+        let is_cold = self.asked_cold(term) || cx.is_recovering() || !cx.view.raft.bootstrapped;
         is_cold && self.announced != Some(term)
     }
 

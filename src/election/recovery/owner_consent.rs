@@ -50,5 +50,5 @@ pub(crate) fn loss(cx: Context) -> Option<Loss> {
 /// An absent member might still have the log, so it must return or lose its seat before a new log is created.
 pub(crate) fn every_log_is_lost(view: &View) -> bool {
     let all_present = view.seated_peers().count() + 1 == view.seats().len();
-    !view.raft.born && all_present && view.is_longest(LogPosition::default())
+    !view.raft.bootstrapped && all_present && view.is_longest(LogPosition::default())
 }

@@ -192,7 +192,7 @@ pub(crate) fn may_stand(cx: Context) -> Option<Cold> {
         (true, true) => {}
     }
     // A node that has lost its log stands only to create a new one where none is left.
-    if !view.raft.born && view.me.lost && !owner_consent::every_log_is_lost(view) {
+    if !view.raft.bootstrapped && view.me.lost && !owner_consent::every_log_is_lost(view) {
         return None;
     }
     if !view.me.lost && term_mark::is_in_log(view) && anchor == AnchorCheck::Passed {

@@ -33,7 +33,7 @@ pub enum Heard {
 
 impl Hearsay {
     /// Records the leader's response.
-    pub fn hear_leader(&mut self, now: u64, leader: Token, clock: Clock) {
+    pub fn receive_from_leader(&mut self, now: u64, leader: Token, clock: Clock) {
         let since = self.leader.map_or(now, |(_, since)| since);
         self.leader = Some((leader, since));
         self.hear(leader, clock);
@@ -119,7 +119,7 @@ mod tests {
     #[test]
     fn a_lying_leader_cannot_inflate_a_joiners_clock() {
         let mut hearsay = Hearsay::default();
-        hearsay.hear_leader(0, THREE, clock(&[(ONE, 7), (TWO, 1_500), (Token(9), 1)]));
+        hearsay.receive_from_leader(0, THREE, clock(&[(ONE, 7), (TWO, 1_500), (Token(9), 1)]));
         hearsay.hear(TWO, clock(&[(ONE, 6), (TWO, 5)]));
         let corroborated = Heard::Baseline(clock(&[(ONE, 6), (TWO, 5)]));
         assert_eq!(hearsay.look(1, 3), corroborated);
@@ -135,7 +135,7 @@ mod tests {
     fn a_baseline_stays_open_until_a_second_member_confirms_it() {
         let mut hearsay = Hearsay::default();
         assert!(!hearsay.is_open(), "it never had to ask");
-        hearsay.hear_leader(0, THREE, clock(&[(ONE, 7)]));
+        hearsay.receive_from_leader(0, THREE, clock(&[(ONE, 7)]));
         assert_eq!(hearsay.look(0, 3), Heard::TooFew(BTreeSet::from([THREE])));
         assert!(hearsay.is_open());
         hearsay.hear(TWO, clock(&[(ONE, 7)]));
@@ -149,7 +149,7 @@ mod tests {
         hearsay.hear(TWO, clocks.clone());
         assert_eq!(hearsay.look(0, 2), Heard::Nothing, "it does not lead");
         let mut hearsay = Hearsay::default();
-        hearsay.hear_leader(10, THREE, clocks.clone());
+        hearsay.receive_from_leader(10, THREE, clocks.clone());
         let asked = (10..10 + TIMEOUT_MS).filter(|now| match hearsay.look(*now, 2) {
             Heard::TooFew(spoken) => spoken == BTreeSet::from([THREE]),
             Heard::Nothing => false,
@@ -159,7 +159,7 @@ mod tests {
         let word = Heard::Baseline(clocks.clone());
         assert_eq!(hearsay.look(10 + TIMEOUT_MS, 2), word);
         let mut hearsay = Hearsay::default();
-        hearsay.hear_leader(10, THREE, clocks);
+        hearsay.receive_from_leader(10, THREE, clocks);
         assert_eq!(hearsay.look(10, 1), word, "there is nobody else");
     }
 }

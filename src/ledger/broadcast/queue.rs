@@ -431,12 +431,12 @@ impl<P: Payload> Queue<P> {
         let held = author.held.get(&sequence).map(|held| &held.bytes);
         let (first, waits) = (kept.or(held), held.is_some());
         if let Some(first) = first.filter(|first| signed(first) != signed(bytes)) {
-            let said = [first.clone(), bytes.to_vec()];
+            let statements = [first.clone(), bytes.to_vec()];
             self.contradictions.entry(from).or_insert(Contradiction {
                 incarnation,
                 sequence,
                 what: Twice::Frames,
-                said,
+                statements,
             });
             author.equivocated = true;
             return Err(Refusal::Equivocation(sequence));

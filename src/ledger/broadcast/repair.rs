@@ -99,7 +99,7 @@ impl Repair {
             if gap.waiting.is_empty() && gap.evidence != Evidence::OwnFrame || !rested {
                 continue;
             }
-            let closing = close(gap, log, queue).filter(|_| facts.in_office);
+            let closing = close(gap, log, queue).filter(|_| facts.is_leading);
             if let Some(effect) = closing.filter(|_| age >= settings.gap_ttl_ms) {
                 request.acted_at = Some(now);
                 emit(effect);

@@ -1,14 +1,14 @@
 //! This node's answers. All the replies that it can give to one request go into one message, and none ever changes.
 
 use super::{Context, Local, Negotiation, signer::Replies};
-use crate::{Accounts, News};
+use crate::{Accounts, Notification};
 use synod_wire::message::Kind;
 use synod_wire::trade::{Reply, TradeRefusal};
 use synod_wire::{TradeId, Wh};
 
 /// An owner's decision about an open trade. It is signed like any answer, and the first to reach the leader counts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Word {
+pub enum TradeDecision {
     /// Accepts an offer to this node.
     Accept,
     /// Rejects an offer to this node.
@@ -19,7 +19,7 @@ pub enum Word {
 
 /// Why an owner's decision cannot be applied.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum NoWord {
+pub enum DecisionError {
     /// The trade is decided, expired or unknown.
     #[error("this node has no pending trade {0}; GET /trades lists the trades")]
     Unknown(TradeId),
@@ -31,7 +31,7 @@ pub enum NoWord {
     NotOurs(TradeId),
     /// This node has replied, and a reply never changes.
     #[error("this node has already responded to trade {0}; wait for the outcome")]
-    Said(TradeId),
+    AlreadyAnswered(TradeId),
     /// This node is recovering, or its session is unlisted or closed.
     #[error("this node cannot sign trades now; retry when it is ready")]
     Mute,
@@ -40,43 +40,46 @@ pub enum NoWord {
 const CANCELLED: Reply = Reply::Refused(TradeRefusal::Cancelled);
 
 impl Negotiation {
-    /// Whether [`crate::Event::Say`] would do something.
+    /// Whether [`crate::Event::Decide`] would do something.
     pub(crate) fn may_decide(
         &self,
         local: &Local,
         accounts: &Accounts,
         id: TradeId,
-        word: Word,
-    ) -> Result<(), NoWord> {
+        decision: TradeDecision,
+    ) -> Result<(), DecisionError> {
         let trade = self.trades.get(&id);
         let trade = trade.filter(|_| !accounts.is_decided(&id));
-        let (_, offer, trade) = trade.ok_or(NoWord::Unknown(id))?;
+        let (_, offer, trade) = trade.ok_or(DecisionError::Unknown(id))?;
         let me = local.me.token;
-        match word {
-            Word::Cancel if id.proposer != me => return Err(NoWord::NotOurs(id)),
-            Word::Accept | Word::Reject if offer.with != me => {
-                return Err(NoWord::NotToUs(id));
+        match decision {
+            TradeDecision::Cancel if id.proposer != me => return Err(DecisionError::NotOurs(id)),
+            TradeDecision::Accept | TradeDecision::Reject if offer.with != me => {
+                return Err(DecisionError::NotToUs(id));
             }
-            Word::Cancel | Word::Accept | Word::Reject => {}
+            TradeDecision::Cancel | TradeDecision::Accept | TradeDecision::Reject => {}
         }
         if trade.own_reply.is_some() || trade.approved.is_some() {
-            return Err(NoWord::Said(id));
+            return Err(DecisionError::AlreadyAnswered(id));
         }
-        local.check_state(accounts).map_err(|_| NoWord::Mute)
+        local.check_state(accounts).map_err(|_| DecisionError::Mute)
     }
 
-    pub(crate) fn decide(&mut self, cx: &mut Context, id: TradeId, word: Word) {
-        if self.may_decide(cx.local, cx.accounts, id, word).is_err() {
+    pub(crate) fn decide(&mut self, cx: &mut Context, id: TradeId, decision: TradeDecision) {
+        if self
+            .may_decide(cx.local, cx.accounts, id, decision)
+            .is_err()
+        {
             return;
         }
         let Some((group, place)) = self.trades.find_mut(&id) else {
             return;
         };
         let first = group.offered.first().id;
-        if word == Word::Cancel {
+        if decision == TradeDecision::Cancel {
             return self.confirm(cx, first, &[(place, CANCELLED)]);
         }
-        group.trades[place].approved = Some(word == Word::Accept);
+        group.trades[place].approved = Some(decision == TradeDecision::Accept);
         self.answer(cx, &[first]);
     }
 
@@ -145,7 +148,7 @@ impl Negotiation {
             }
             let Some(reply) = reply else {
                 trade.asked = true;
-                cx.notify(News::Asks(*offer));
+                cx.notify(Notification::Asks(*offer));
                 continue;
             };
             if let Some(left) = left.filter(|_| pays && reply == Reply::Accepted) {

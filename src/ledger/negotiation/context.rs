@@ -3,7 +3,9 @@
 use super::payload::TradeMessage;
 use crate::broadcast::Broadcast;
 use crate::settlement::{Accounts, Signed};
-use crate::{Contradiction, Declined, Effect, Facts, Identity, News, Output, Refusal, Settings};
+use crate::{
+    Contradiction, Declined, Effect, Facts, Identity, Notification, Output, Refusal, Settings,
+};
 use std::collections::VecDeque;
 use synod_wire::{Token, message::Kind};
 
@@ -72,14 +74,14 @@ impl Context<'_> {
         self.outputs.push_back(Output::Effect(effect));
     }
 
-    pub(crate) fn notify(&mut self, news: News) {
-        self.effect(Effect::News(news));
+    pub(crate) fn notify(&mut self, notification: Notification) {
+        self.effect(Effect::Notification(notification));
     }
 
     pub(crate) fn refuse(&mut self, from: Token, why: Refusal) {
         let refused = &mut self.broadcast.queue.stats.refused;
         *refused.entry(why.label()).or_default() += 1;
-        self.notify(News::Refused { from, why });
+        self.notify(Notification::Refused { from, why });
     }
 
     /// Keeps the first proof that a member has equivocated.
@@ -96,10 +98,12 @@ impl Context<'_> {
     pub(crate) fn announce(&mut self, signed: &Signed) {
         let offers = signed.offers();
         if signed.answerer().is_none() {
-            offers.iter().for_each(|it| self.notify(News::Heard(*it)));
+            offers
+                .iter()
+                .for_each(|it| self.notify(Notification::Heard(*it)));
         }
         for (place, reply) in signed.replies() {
-            self.notify(News::Answered(offers[place], reply));
+            self.notify(Notification::Answered(offers[place], reply));
         }
     }
 }

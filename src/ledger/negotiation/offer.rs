@@ -3,8 +3,8 @@
 
 mod plan;
 
-use super::{Context, Intent, Negotiation, Wish};
-use crate::{Declined, News, Output, Query, Search};
+use super::{Context, Intent, Negotiation, Order};
+use crate::{Declined, Notification, Output, Query, Search};
 use plan::{Draft, Plan, unnumbered};
 use std::collections::BTreeSet;
 use synod_wire::clock::SEQUENCE_MAX;
@@ -17,28 +17,28 @@ impl Negotiation {
     pub(crate) fn offer(
         &mut self,
         cx: &mut Context,
-        orders: impl IntoIterator<Item = (u64, Wish, Search)>,
+        orders: impl IntoIterator<Item = (u64, Order, Search)>,
     ) {
         let (me, mut plan) = (cx.me, Plan::new(cx));
         let (mut open, mut available) = (self.trades.usage(me), self.available(cx));
         let state = cx.local.check_state(cx.accounts);
         let has_clock = cx.broadcast.queue.next_clock().is_some();
         let (mut names, mut repeats) = (BTreeSet::new(), Vec::new());
-        for (ticket, wish, search) in orders {
-            let name = wish.terms.name;
+        for (ticket, order, search) in orders {
+            let name = order.terms.name;
             let outcome = name.map_or(Some(None), |key| {
                 cx.accounts.outcome(&Query::by_key(me, key), &search)
             });
             let decided = outcome.flatten().map(|record| record.offer);
-            if let Some(offer) = self.earlier_offer(cx, &wish, decided) {
-                cx.notify(News::AskedBefore { ticket, offer });
+            if let Some(offer) = self.earlier_offer(cx, &order, decided) {
+                cx.notify(Notification::AskedBefore { ticket, offer });
                 continue;
             }
             if let Some(name) = name.filter(|name| names.contains(name)) {
                 repeats.push((ticket, name));
                 continue;
             }
-            let offer = unnumbered(cx, &wish, None);
+            let offer = unnumbered(cx, &order, None);
             let mut place = plan.place(&offer, open, self.outbox.restored.len());
             if place.is_err() && self.cursor.scanned != cx.accounts.history.total() {
                 // A client may learn an outcome, and offer the next trade, before this ledger has read it.
@@ -46,9 +46,9 @@ impl Negotiation {
                 open = self.trades.usage(me);
                 place = plan.place(&offer, open, self.outbox.restored.len());
             }
-            let checked = check(cx, &wish, outcome.is_some(), state);
+            let checked = check(cx, &order, outcome.is_some(), state);
             let place = checked.and(place).and_then(|place| {
-                let left = pay(&wish, available)?;
+                let left = pay(&order, available)?;
                 available = has_clock.then_some(left).ok_or(Declined::NoRoom)?;
                 Ok(place)
             });
@@ -57,7 +57,7 @@ impl Negotiation {
                     names.extend(name);
                     plan.add(place, offer, Some(ticket), None);
                 }
-                Err(why) => cx.notify(News::Declined { ticket, why }),
+                Err(why) => cx.notify(Notification::Declined { ticket, why }),
             }
         }
         // The offers leave while the disk still syncs. A power failure then loses requests that no client was told of,
@@ -72,7 +72,7 @@ impl Negotiation {
         send(cx, frames, plan.drafts);
         for (ticket, name) in repeats {
             if let Some(offer) = self.trades.named(name).copied() {
-                cx.notify(News::AskedBefore { ticket, offer });
+                cx.notify(Notification::AskedBefore { ticket, offer });
             }
         }
     }
@@ -89,16 +89,16 @@ impl Negotiation {
         let mut ended = Vec::new();
         let mut restored = std::mem::take(&mut self.outbox.restored);
         restored.retain(|intent| {
-            let (wish, earlier) = (&intent.wish, intent.offered.as_ref());
+            let (order, earlier) = (&intent.order, intent.offered.as_ref());
             let is_numbered = |id: TradeId| (1..=SEQUENCE_MAX).contains(&id.sequence);
-            let is_sane = wish.with != me
-                && wish.amount > Wh(0)
-                && earlier.is_none_or(|it| it.check().is_ok() && is_numbered(it.wish()));
+            let is_sane = order.with != me
+                && order.amount > Wh(0)
+                && earlier.is_none_or(|it| it.check().is_ok() && is_numbered(it.order()));
             // The counterparty, or the feature level that the terms need, may be those of a log that was lost.
             let lives = is_sane
                 && !intent.cancelled
-                && cx.accounts.balance(wish.with).is_some()
-                && can_carry(cx, wish);
+                && cx.accounts.balance(order.with).is_some()
+                && can_carry(cx, order);
             if self.outbox.needs_search(cx.accounts, me, intent) {
                 return true;
             }
@@ -110,7 +110,7 @@ impl Negotiation {
                 ended.extend(intent.offered);
                 return false;
             }
-            let offer = unnumbered(cx, wish, earlier);
+            let offer = unnumbered(cx, order, earlier);
             let place = plan.place(&offer, open, 0).ok().filter(|_| has_clock);
             if let Some(place) = place {
                 plan.add(place, offer, None, earlier.map(|void| void.id));
@@ -131,14 +131,14 @@ impl Negotiation {
             self.outbox.sync(cx, &self.trades);
         }
         for offer in ended {
-            cx.notify(News::Void(offer));
+            cx.notify(Notification::Void(offer));
         }
         send(cx, frames, plan.drafts);
     }
 
     /// The first offer with this request's idempotency key, decided or not.
-    fn earlier_offer(&self, cx: &Context, wish: &Wish, decided: Option<Offer>) -> Option<Offer> {
-        let name = wish.terms.name.filter(|_| cx.local.facts.may_speak)?;
+    fn earlier_offer(&self, cx: &Context, order: &Order, decided: Option<Offer>) -> Option<Offer> {
+        let name = order.terms.name.filter(|_| cx.local.facts.may_speak)?;
         let mut restored = self.outbox.restored.iter().flat_map(|it| &it.offered);
         let pending = || restored.find(|offer| offer.terms.name == Some(name));
         decided.or_else(|| self.trades.named(name).or_else(pending).copied())
@@ -163,16 +163,16 @@ impl Negotiation {
 }
 
 /// Whether the format of new offers can hold this request's note and price.
-fn can_carry(cx: &Context, wish: &Wish) -> bool {
+fn can_carry(cx: &Context, order: &Order) -> bool {
     match cx.sends_batches() {
-        true => cx.accounts.takes_precise_prices || wish.terms.fits_level_2(),
-        false => wish.terms.fits_level_1(),
+        true => cx.accounts.takes_precise_prices || order.terms.fits_level_2(),
+        false => order.terms.fits_level_1(),
     }
 }
 
 fn check(
     cx: &Context,
-    wish: &Wish,
+    order: &Order,
     is_searched: bool,
     state: Result<(), Declined>,
 ) -> Result<(), Declined> {
@@ -180,17 +180,17 @@ fn check(
     if !is_searched {
         return Err(Declined::Muted);
     }
-    if wish.with == cx.me {
+    if order.with == cx.me {
         return Err(Declined::SelfTrade);
     }
-    if wish.amount == Wh(0) {
+    if order.amount == Wh(0) {
         return Err(Declined::Zero);
     }
     state?;
-    if cx.accounts.session(wish.with).is_none() {
-        return Err(Declined::Unknown(wish.with));
+    if cx.accounts.session(order.with).is_none() {
+        return Err(Declined::Unknown(order.with));
     }
-    if !can_carry(cx, wish) {
+    if !can_carry(cx, order) {
         return Err(Declined::Muted);
     }
     Ok(())
@@ -202,17 +202,17 @@ fn send(cx: &mut Context, frames: Vec<Vec<u8>>, drafts: Vec<Draft>) {
         let origins = draft.tickets.into_iter().zip(draft.replaced);
         for (offer, (ticket, replaced)) in draft.offers.into_iter().zip(origins) {
             cx.notify(match replaced {
-                Some(void) => News::OfferedAnew { void, offer },
-                None => News::Offered { ticket, offer },
+                Some(void) => Notification::OfferedAnew { void, offer },
+                None => Notification::Offered { ticket, offer },
             });
         }
     }
 }
 
 /// What is available after this request has reserved its payment.
-fn pay(wish: &Wish, available: Wh) -> Result<Wh, Declined> {
-    let amount = wish.amount;
-    let left = match wish.side {
+fn pay(order: &Order, available: Wh) -> Result<Wh, Declined> {
+    let amount = order.amount;
+    let left = match order.side {
         Side::Sell => available.checked_sub(amount),
         Side::Buy => Some(available),
     };

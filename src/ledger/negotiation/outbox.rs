@@ -1,7 +1,7 @@
 //! The trade requests that are kept on disk until the log has decided them.
 
 use super::{Context, trades::Trades};
-use crate::{Accounts, Effect, News, Output, Query, TradeRecord};
+use crate::{Accounts, Effect, Notification, Output, Query, TradeRecord};
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 use synod_wire::trade::Side;
@@ -12,7 +12,7 @@ pub(crate) type Found = BTreeMap<Query, Option<TradeRecord>>;
 
 /// A client's trade request. It becomes an offer when it gets an id and a signature.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Wish {
+pub struct Order {
     /// Whether this node buys or sells.
     pub side: Side,
     /// The counterparty.
@@ -23,10 +23,10 @@ pub struct Wish {
     pub terms: Terms,
 }
 
-impl Wish {
+impl Order {
     /// Whether the offer has this request's content.
     pub fn is_of(&self, offer: &Offer) -> bool {
-        Intent::of(offer, false).wish == *self
+        Intent::of(offer, false).order == *self
     }
 }
 
@@ -34,7 +34,7 @@ impl Wish {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Intent {
     /// The request.
-    pub wish: Wish,
+    pub order: Order,
     /// Its last offer, or `None` if it was never offered.
     pub offered: Option<Offer>,
     /// A cancelled request is not offered again, but its outcome is still reported.
@@ -45,7 +45,7 @@ pub struct Intent {
 impl Intent {
     pub(super) fn of(offer: &Offer, cancelled: bool) -> Self {
         Self {
-            wish: Wish {
+            order: Order {
                 side: offer.side,
                 with: offer.with,
                 amount: offer.amount,
@@ -59,8 +59,8 @@ impl Intent {
     pub(super) fn query(&self, proposer: Token) -> Query {
         Query {
             proposer,
-            first_id: self.offered.map(|offer| offer.wish()),
-            key: self.wish.terms.name,
+            first_id: self.offered.map(|offer| offer.order()),
+            key: self.order.terms.name,
         }
     }
 }
@@ -122,9 +122,9 @@ impl Outbox {
     pub(crate) fn restored_payments(&self, accounts: &Accounts) -> Wh {
         let undecided = self.restored.iter().filter(|intent| {
             let decided = intent.offered.as_ref().and_then(|o| accounts.ending(o));
-            intent.wish.side == Side::Sell && decided.is_none()
+            intent.order.side == Side::Sell && decided.is_none()
         });
-        Wh(undecided.fold(0, |sum, intent| sum.saturating_add(intent.wish.amount.0)))
+        Wh(undecided.fold(0, |sum, intent| sum.saturating_add(intent.order.amount.0)))
     }
 
     /// Whether a request of an earlier incarnation may have a record that is not in memory.
@@ -151,7 +151,7 @@ impl Outbox {
         decided.sort_unstable_by_key(|(position, _)| *position);
         for (_, record) in decided {
             let (ticket, record) = (None, *record);
-            cx.notify(News::Decided { ticket, record });
+            cx.notify(Notification::Decided { ticket, record });
         }
         ended
     }
@@ -164,7 +164,7 @@ impl Outbox {
             match outcomes.get(&query) {
                 Some(Some(record)) => {
                     let (ticket, record) = (None, *record);
-                    cx.notify(News::Decided { ticket, record });
+                    cx.notify(Notification::Decided { ticket, record });
                     ended.push(intent.offered.map(|offer| offer.id));
                     return false;
                 }

@@ -3,7 +3,7 @@
 use super::Context;
 use super::outbox::{Found, Outbox};
 use super::trades::{Group, Trades};
-use crate::{Accounts, Effect, News, Query, TradeRecord};
+use crate::{Accounts, Effect, Notification, Query, TradeRecord};
 use synod_wire::{Offer, TradeId};
 
 /// After a restart, at most this many earlier trades are reported.
@@ -42,7 +42,7 @@ impl Cursor {
             self.scanned = first + self.reported.map_or(records.len(), after).max(late);
             // Later trades are reported even after a restart.
             let newest = records.last().map_or(0, |record| record.index);
-            cx.effect(Effect::Told(newest));
+            cx.effect(Effect::PhaseSummary(newest));
         }
         let evicted = match cx.local.batching {
             true => accounts.history.unread.take(self.scanned, total),
@@ -61,7 +61,7 @@ impl Cursor {
         trades.tidy();
         self.scanned = total;
         if let Some(index) = reported {
-            cx.effect(Effect::Told(index));
+            cx.effect(Effect::PhaseSummary(index));
         }
         outbox.remove(cx, trades, ended);
     }
@@ -73,7 +73,8 @@ impl Cursor {
         self.lagged = self.lagged && missed(cx.accounts, trades).next().is_some();
         // One of the unread records may have settled such an offer.
         if !std::mem::take(&mut self.skipped) {
-            void.into_iter().for_each(|it| cx.notify(News::Void(it)));
+            void.into_iter()
+                .for_each(|it| cx.notify(Notification::Void(it)));
         }
     }
 
@@ -117,13 +118,13 @@ fn report(
     let twin = twin.copied();
     if let Some(offer) = twin {
         let by = record.offer;
-        cx.notify(News::Outdone { offer, by });
+        cx.notify(Notification::Outdone { offer, by });
     }
     let ticket = trades.finish(&id);
     ended.extend(ticket.map(|_| id));
     if id.proposer == me {
         outbox.restored.retain(|intent| {
-            let is_same = |offer: &&Offer| offer.is_wish_of(&record.offer);
+            let is_same = |offer: &&Offer| offer.is_order_of(&record.offer);
             let same = intent.offered.as_ref().filter(is_same);
             ended.extend(same.map(|offer| offer.id));
             same.is_none()
@@ -132,7 +133,7 @@ fn report(
     let is_party = id.proposer == me || record.offer.with == me;
     if is_party {
         let (ticket, record) = (ticket.flatten(), *record);
-        cx.notify(News::Decided { ticket, record });
+        cx.notify(Notification::Decided { ticket, record });
     }
     is_party || twin.is_some()
 }
@@ -159,7 +160,7 @@ pub(super) fn resolve_missed(
     for (offer, record) in found.collect::<Vec<_>>() {
         let ticket = trades.finish(&offer.id).flatten();
         if let Some(record) = *record {
-            cx.notify(News::Decided { ticket, record });
+            cx.notify(Notification::Decided { ticket, record });
             ended.push(offer.id);
         } else {
             void.push(offer);
@@ -172,6 +173,6 @@ pub(super) fn resolve_missed(
     // They expired so long ago that the log records nothing about them. A restart must not offer them again.
     outbox.sync(cx, trades);
     for offer in void {
-        cx.notify(News::Void(offer));
+        cx.notify(Notification::Void(offer));
     }
 }

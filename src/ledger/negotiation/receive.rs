@@ -4,7 +4,7 @@ use super::payload::{TradeMessage, baseline_bound};
 use super::{Context, Negotiation, trades::TRADES_PER_REQUEST};
 use crate::broadcast::{Arrival, Broadcast, Envelope};
 use crate::settlement::Signed;
-use crate::{Effect, News, Output, Refusal};
+use crate::{Effect, Notification, Output, Refusal};
 use synod_wire::batch::{BatchFrame, fits_datagram};
 use synod_wire::{Authentic, Message, Tick};
 
@@ -85,7 +85,7 @@ impl Negotiation {
             Ok(Arrival::Held) => {
                 self.drain(cx);
                 if cx.broadcast.queue.report_held(from, sequence) {
-                    cx.notify(News::HeldBack { from, sequence });
+                    cx.notify(Notification::HeldBack { from, sequence });
                 }
             }
             Ok(Arrival::Closed) if is_answer => {}

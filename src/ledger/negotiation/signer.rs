@@ -4,7 +4,7 @@ use super::{BACKOFF_FACTOR, Context, trades::Sent};
 use crate::settlement::{Settlement, Signed};
 use crate::{OFFER_TTL_MAX_MS, broadcast::Envelope};
 use synod_wire::trade::{Answer, Reply};
-use synod_wire::{Clock, Offer, seal::Sealer};
+use synod_wire::{Clock, Offer, signed::FrameSigner};
 
 #[derive(Default)]
 pub(super) struct Signer {
@@ -27,7 +27,7 @@ impl Signer {
             (offer.id.sequence, offer.expires_ms) = (sequence, expires_ms);
         }
         let (signed, frame) = if batches {
-            let sealed = sealer(cx).seal_offers(key, clock.clone(), offers);
+            let sealed = frame_signer(cx).sign_offers(key, clock.clone(), offers);
             let sealed = sealed.expect("a draft holds valid offers, within the limits of a batch");
             (sealed.batch().clone().into(), sealed.bytes().to_vec())
         } else {
@@ -36,7 +36,7 @@ impl Signer {
                 offered: offers[0].sign(cluster, key),
                 answer: None,
             };
-            let frame = sealer(cx).seal(key, None, &single.message(clock.clone()));
+            let frame = frame_signer(cx).sign(key, None, &single.message(clock.clone()));
             (Signed::from(single), frame)
         };
         let statement = signed.offer_signature(cluster);
@@ -61,7 +61,7 @@ impl Signer {
                 let answer = Answer::sign(cluster, key, &single.offer, incarnation, reply);
                 let answer = Some(answer);
                 let single = Settlement { answer, ..**single };
-                let frame = sealer(cx).seal(key, None, &single.message(clock.clone()));
+                let frame = frame_signer(cx).sign(key, None, &single.message(clock.clone()));
                 (Signed::from(single), frame)
             }
             Signed::Batch(batch) => {
@@ -69,7 +69,7 @@ impl Signer {
                 for (place, reply) in replies {
                     all[*place] = Some(*reply);
                 }
-                let sealed = sealer(cx).seal_answers(key, clock.clone(), batch, all);
+                let sealed = frame_signer(cx).sign_answers(key, clock.clone(), batch, all);
                 let sealed = sealed.expect("there is a reply, and all are this node's");
                 (sealed.batch().clone().into(), sealed.bytes().to_vec())
             }
@@ -87,8 +87,8 @@ pub(super) type Replies = [(usize, Reply)];
 type Outgoing = (Envelope<Signed>, Sent);
 
 /// A causal message is numbered by its clock, so the sealer needs no state.
-fn sealer(cx: &Context) -> Sealer {
-    Sealer::new(cx.local.me.cluster, cx.me, cx.local.me.incarnation)
+fn frame_signer(cx: &Context) -> FrameSigner {
+    FrameSigner::new(cx.local.me.cluster, cx.me, cx.local.me.incarnation)
 }
 
 /// Records a new message of this node as delivered, and schedules its first copy.

@@ -20,7 +20,7 @@ impl Submitter {
 
     pub(crate) fn submit(&mut self, cx: &mut Context, trades: &mut Trades) {
         self.full_until = self.full_until.filter(|until| cx.now < *until);
-        if !cx.local.facts.in_office || self.full_until.is_some() {
+        if !cx.local.facts.is_leading || self.full_until.is_some() {
             return;
         }
         let due = trades.settle(cx);
@@ -31,7 +31,7 @@ impl Submitter {
     /// the entry is dropped, the next copy of the request submits it again.
     pub(crate) fn expire_overlong(&self, cx: &mut Context, trades: &Trades, request: Signed) {
         let log_now = cx.log_now();
-        let leads = cx.local.facts.in_office && self.full_until.is_none();
+        let leads = cx.local.facts.is_leading && self.full_until.is_none();
         // Another offer with one of these ids may be answered already.
         let is_known = trades.overlapping(&request).is_some();
         if leads

@@ -11,7 +11,7 @@ use crate::{Accounts, Contradiction, OFFER_TTL_MAX_MS, OpenTrade, Refusal};
 use crate::{broadcast::Envelope, settlement::Signed};
 use group::Answered;
 use std::collections::BTreeMap;
-use synod_wire::terms::WishName;
+use synod_wire::terms::OrderKey;
 use synod_wire::{Incarnation, Offer, Token, TradeId, Wh};
 
 /// The most settlements in one round. Each costs two signature checks.
@@ -36,7 +36,7 @@ pub(crate) struct Trades {
     /// By the id of the first offer. No two groups share an id.
     pub groups: BTreeMap<TradeId, Group>,
     /// This node's open offers by idempotency key.
-    names: BTreeMap<WishName, TradeId>,
+    names: BTreeMap<OrderKey, TradeId>,
     /// The number of answers that were delivered.
     answers: u64,
 }
@@ -68,7 +68,7 @@ impl Trades {
     }
 
     /// This node's open offer with this idempotency key.
-    pub(crate) fn named(&self, name: WishName) -> Option<&Offer> {
+    pub(crate) fn named(&self, name: OrderKey) -> Option<&Offer> {
         let (_, offer, _) = self.get(self.names.get(&name)?)?;
         Some(offer)
     }

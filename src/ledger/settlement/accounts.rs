@@ -10,7 +10,7 @@ use super::signatures::SignatureCache;
 use super::{Decision, Judgement, Session, Settlement, TradeRecord};
 use std::collections::BTreeMap;
 use synod_wire::batch::Batch;
-use synod_wire::terms::WishName;
+use synod_wire::terms::OrderKey;
 use synod_wire::trade::{Offer, TradeRefusal};
 use synod_wire::{ClusterId, Hash, Incarnation, Token, TradeId, Wh};
 
@@ -166,12 +166,12 @@ impl Accounts {
     /// How this offer's request ended, under any id, if its record is in memory.
     pub fn ending(&self, offer: &Offer) -> Option<&TradeRecord> {
         let ended = self.decision(&offer.id);
-        let ended = ended.or_else(|| self.history.by_request(&offer.wish()));
+        let ended = ended.or_else(|| self.history.by_request(&offer.order()));
         ended.or_else(|| self.named(offer.id.proposer, offer.terms.name?))
     }
 
     /// How the request with this idempotency key ended, if its record is in memory.
-    pub fn named(&self, proposer: Token, name: WishName) -> Option<&TradeRecord> {
+    pub fn named(&self, proposer: Token, name: OrderKey) -> Option<&TradeRecord> {
         self.history.by_key(proposer, name)
     }
 

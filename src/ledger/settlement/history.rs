@@ -12,7 +12,7 @@ use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::num::NonZeroUsize;
 use std::ops::Range;
-use synod_wire::terms::WishName;
+use synod_wire::terms::OrderKey;
 use synod_wire::{Hash, Incarnation, Token, TradeId};
 use unread::Unread;
 
@@ -50,7 +50,7 @@ pub(crate) struct History {
     /// By the first id of each request.
     requests: BTreeMap<TradeId, usize>,
     /// By proposer and idempotency key.
-    keys: BTreeMap<(Token, WishName), usize>,
+    keys: BTreeMap<(Token, OrderKey), usize>,
     records: Vec<TradeRecord>,
     /// `None` until archiving starts. `Accounts` stores it.
     #[serde(skip)]
@@ -141,7 +141,7 @@ impl History {
         self.at(self.requests.get(first_id))
     }
 
-    pub(crate) fn by_key(&self, proposer: Token, key: WishName) -> Option<&TradeRecord> {
+    pub(crate) fn by_key(&self, proposer: Token, key: OrderKey) -> Option<&TradeRecord> {
         self.at(self.keys.get(&(proposer, key)))
     }
 
@@ -188,7 +188,7 @@ impl History {
     pub(crate) fn push(&mut self, record: TradeRecord) {
         let (position, offer) = (self.total(), &record.offer);
         self.decided.insert(offer.id, position);
-        self.requests.entry(offer.wish()).or_insert(position);
+        self.requests.entry(offer.order()).or_insert(position);
         if let Some(name) = offer.terms.name {
             let key = (offer.id.proposer, name);
             self.keys.entry(key).or_insert(position);

@@ -6,7 +6,7 @@
 //! log lists its session by then, so its earlier incarnations cannot settle, and it knows its own open offers.
 
 use super::{Accounts, TradeRecord};
-use synod_wire::terms::WishName;
+use synod_wire::terms::OrderKey;
 use synod_wire::{Offer, Token, TradeId};
 
 /// Asks for the first decided trade of a request.
@@ -18,12 +18,12 @@ pub struct Query {
     /// The id under which it was offered first.
     pub first_id: Option<TradeId>,
     /// Its idempotency key.
-    pub key: Option<WishName>,
+    pub key: Option<OrderKey>,
 }
 
 impl Query {
     /// Asks for the trade that has this idempotency key.
-    pub fn by_key(proposer: Token, key: WishName) -> Self {
+    pub fn by_key(proposer: Token, key: OrderKey) -> Self {
         Self {
             proposer,
             first_id: None,
@@ -35,7 +35,7 @@ impl Query {
     pub fn of(offer: &Offer) -> Self {
         Self {
             proposer: offer.id.proposer,
-            first_id: Some(offer.wish()),
+            first_id: Some(offer.order()),
             key: offer.terms.name,
         }
     }
@@ -43,7 +43,7 @@ impl Query {
     /// Whether a record of this offer answers the query.
     pub fn matches(&self, offer: &Offer) -> bool {
         let has_key = self.key.is_some() && self.key == offer.terms.name;
-        offer.id.proposer == self.proposer && (has_key || self.first_id == Some(offer.wish()))
+        offer.id.proposer == self.proposer && (has_key || self.first_id == Some(offer.order()))
     }
 }
 

@@ -193,7 +193,7 @@ impl Contradiction {
             incarnation: id.incarnation,
             sequence: id.sequence,
             what: Twice::Offers,
-            said: [one, other].map(|signed| signed.evidence(id)),
+            statements: [one, other].map(|signed| signed.evidence(id)),
         })
     }
 
@@ -202,7 +202,7 @@ impl Contradiction {
             incarnation,
             sequence: id.sequence,
             what: Twice::Answers,
-            said: both.map(|signed| signed.evidence(id)),
+            statements: both.map(|signed| signed.evidence(id)),
         }
     }
 }

@@ -18,7 +18,7 @@ impl FenceState {
         let can_have = |token: &Token| match self.committed.get(token) {
             _ if *token == leader => u64::MAX,
             _ if *token == own.0 && self.mute == Mute::Unmuted => own.1,
-            Some(said) => *said,
+            Some(reported) => *reported,
             None => u64::MAX,
         };
         let most = |set: &BTreeSet<Token>| {

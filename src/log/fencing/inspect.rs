@@ -2,13 +2,13 @@
 
 use super::validate::check_voters;
 use super::voters::{Before, VOTER_SETS_MAX, VoterSets};
-use super::{Refusal, RequestHead, RequestKind, RosterAt};
+use super::{MemberListAt, Refusal, RequestHead, RequestKind};
 use crate::format::entry::{Control, Entry, MemberKey};
 use crate::format::rpc::{Request, Rpc};
 use crate::format::types::{LogEntry, Payload, log_index, tokens};
 use std::collections::BTreeSet;
 use synod_wire::Token;
-use synod_wire::roster::tokens_hash;
+use synod_wire::member_list::tokens_hash;
 
 impl Request {
     /// Empty unless this is an append.
@@ -43,7 +43,7 @@ impl Request {
             | Rpc::Write { .. }
             | Rpc::Writes { .. }
             | Rpc::MoreResults(_)
-            | Rpc::Roster(..)
+            | Rpc::MemberList(..)
             | Rpc::UntaggedWrite(_)
             | Rpc::UntaggedWriteTraced(_)
             | Rpc::Message(_)
@@ -64,7 +64,7 @@ impl Request {
             block: self.block,
             log_id: self.log_id,
             newest_time_ms: None,
-            rosters: Vec::new(),
+            member_lists: Vec::new(),
             voter_sets: Vec::new(),
         }
     }
@@ -93,16 +93,16 @@ impl Request {
         committed: u64,
         log_time_ms: u64,
     ) -> Option<u64> {
-        let (mut said, mut newest) = (log_time_ms, None);
+        let (mut reported, mut newest) = (log_time_ms, None);
         for entry in self.entries() {
             let time_ms = normal(entry).map(Entry::time_ms);
             if is_new(entry, committed, &held) {
                 newest = newest.max(time_ms);
             } else {
-                said = said.max(time_ms.unwrap_or(0));
+                reported = reported.max(time_ms.unwrap_or(0));
             }
         }
-        newest.filter(|newest| *newest > said)
+        newest.filter(|newest| *newest > reported)
     }
 }
 
@@ -131,7 +131,7 @@ fn walk(
             Payload::Normal(normal) => {
                 let Some(Control::Members {
                     block,
-                    roster_hash,
+                    member_list_hash,
                     members,
                 }) = normal.control()
                 else {
@@ -142,8 +142,8 @@ fn walk(
                     // The first membership after Genesis has no predecessor to compare with.
                     let known = before.listed.as_ref();
                     let others = known.is_some_and(|(_, known)| *known != tokens);
-                    head.rosters.push(RosterAt {
-                        roster: *roster_hash,
+                    head.member_lists.push(MemberListAt {
+                        member_list: *member_list_hash,
                         block: block.number,
                         others: others.then(|| tokens_hash(tokens.iter().copied())),
                     });
@@ -153,7 +153,7 @@ fn walk(
                     .as_ref()
                     .is_none_or(|(known, _)| block.number >= *known);
                 // Ignore a list that does not match its hash, or is older than the newest one.
-                if newer && MemberKey::roster_hash(members) == *roster_hash {
+                if newer && MemberKey::member_list_hash(members) == *member_list_hash {
                     before.listed = Some((block.number, tokens));
                 }
             }

@@ -1,6 +1,6 @@
 //! The reasons for refusing a request from a peer.
 
-use super::{CLOCK_AHEAD_MAX_MS, Peer, RequestKind, RosterAt};
+use super::{CLOCK_AHEAD_MAX_MS, MemberListAt, Peer, RequestKind};
 use crate::format::rpc::Response;
 use synod_wire::{Hash, Incarnation, Term, Token};
 
@@ -79,8 +79,8 @@ pub enum Refusal {
     #[error("this node is recovering after a restart; it accepts entries but cannot vote yet")]
     Muted,
     /// This node has not seen the membership on the chain.
-    #[error("this node cannot confirm membership {} at block {}; it is reading the chain, so retry", .0.roster, .0.block)]
-    Unconfirmed(RosterAt),
+    #[error("this node cannot confirm membership {} at block {}; it is reading the chain, so retry", .0.member_list, .0.block)]
+    Unconfirmed(MemberListAt),
     /// This node's view of the chain does not confirm a Raft voter set.
     #[error("the voter set in entry {index} {} token {token}, {}; this node is reading the chain, so retry",
         if *.named { "names" } else { "leaves out" },

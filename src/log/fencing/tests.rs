@@ -1,6 +1,6 @@
 //! One case for each reason to refuse a request.
 
-use super::rosters::ROSTERS_MAX;
+use super::member_lists::ROSTERS_MAX;
 use super::*;
 
 const NOW: Now = Now {
@@ -22,7 +22,7 @@ fn standing() -> FenceState {
         promise: None,
         committed: BTreeMap::new(),
         ended: BTreeMap::new(),
-        rosters: seen(&[1]),
+        member_lists: seen(&[1]),
         confirmations: 0,
     }
 }
@@ -35,7 +35,7 @@ fn head(kind: RequestKind, term: u64) -> RequestHead {
         block: 49,
         log_id: None,
         newest_time_ms: None,
-        rosters: vec![],
+        member_lists: vec![],
         voter_sets: vec![],
     }
 }
@@ -134,11 +134,11 @@ fn each_invalid_request_is_refused_with_its_reason() {
             })
         }),
         ("unconfirmed", |_, h, _| {
-            h.rosters = vec![at(1, 0), at(2, 0)]
+            h.member_lists = vec![at(1, 0), at(2, 0)]
         }),
-        ("unconfirmed", |_, h, _| h.rosters = vec![at(1, 51)]),
-        ("passes", |_, h, _| h.rosters = vec![at(1, 50)]),
-        ("passes", |_, h, _| h.rosters = vec![at(1, 0)]),
+        ("unconfirmed", |_, h, _| h.member_lists = vec![at(1, 51)]),
+        ("passes", |_, h, _| h.member_lists = vec![at(1, 50)]),
+        ("passes", |_, h, _| h.member_lists = vec![at(1, 0)]),
         ("passes", |_, h, _| h.newest_time_ms = Some(5_060_000)),
         ("clock_ahead", |_, h, _| h.newest_time_ms = Some(5_060_001)),
         ("unsupported", |_, h, _| h.kind = RequestKind::Transfer),
@@ -238,22 +238,22 @@ fn a_new_fence_refuses_everything() {
     ] {
         assert!(fence.check(0, peer(1, 1), &head(kind, 0), None).is_err());
     }
-    assert_eq!(fence.office(), None);
+    assert_eq!(fence.leadership(), None);
 }
 
 fn seen(all: &[u8]) -> Rosters {
-    let mut rosters = Rosters::default();
-    for roster in all {
-        rosters.see(Hash([*roster; 32]), Hash::ZERO, 0);
+    let mut member_lists = Rosters::default();
+    for member_list in all {
+        member_lists.see(Hash([*member_list; 32]), Hash::ZERO, 0);
     }
-    rosters
+    member_lists
 }
 
-fn at(roster: u8, block: u64) -> RosterAt {
-    let roster = Hash([roster; 32]);
+fn at(member_list: u8, block: u64) -> MemberListAt {
+    let member_list = Hash([member_list; 32]);
     let others = None;
-    RosterAt {
-        roster,
+    MemberListAt {
+        member_list,
         block,
         others,
     }
@@ -265,77 +265,81 @@ fn an_unseen_membership_is_refused_until_its_block_is_read() {
     let fence = Fence::new(Token(2));
     fence.update(|s| *s = standing());
     let mut named = head(RequestKind::Append, 5);
-    named.rosters = vec![at(2, 49)];
+    named.member_lists = vec![at(2, 49)];
     assert_eq!(fence.passed_by(), None);
     let refused = fence.check(1_000, peer(1, 3), &named, None);
     assert_eq!(refused, Err(Refusal::Unconfirmed(at(2, 49))));
     assert_eq!(fence.passed_by(), Some(49), "that is where to look");
     assert_eq!(fence.passed_by(), None, "once");
-    fence.update(|s| s.rosters.see(Hash([2; 32]), Hash::ZERO, 0));
+    fence.update(|s| s.member_lists.see(Hash([2; 32]), Hash::ZERO, 0));
     assert_eq!(fence.check(1_000, peer(1, 3), &named, None), Ok(()));
 }
 
 #[test]
 fn confirmed_memberships_are_bounded() {
-    let mut rosters = Rosters::default();
-    (0..200).for_each(|i| rosters.see(Hash([i; 32]), Hash([i; 32]), 0));
-    assert!(rosters.confirm(&at(199, 0), 0));
-    assert!(!rosters.confirm(&at(199 - ROSTERS_MAX as u8, 0), 0));
+    let mut member_lists = Rosters::default();
+    (0..200).for_each(|i| member_lists.see(Hash([i; 32]), Hash([i; 32]), 0));
+    assert!(member_lists.confirm(&at(199, 0), 0));
+    assert!(!member_lists.confirm(&at(199 - ROSTERS_MAX as u8, 0), 0));
 }
 
 #[test]
 fn a_join_or_removal_needs_confirmations() {
     let (one, two) = (Hash([0xa1; 32]), Hash([0xa2; 32]));
-    let mut rosters = Rosters::default();
-    let others = |roster, tokens| RosterAt {
+    let mut member_lists = Rosters::default();
+    let others = |member_list, tokens| MemberListAt {
         others: Some(tokens),
-        ..at(roster, 0)
+        ..at(member_list, 0)
     };
-    rosters.see(Hash([1; 32]), one, 50);
-    rosters.see(Hash([2; 32]), two, 95);
+    member_lists.see(Hash([1; 32]), one, 50);
+    member_lists.see(Hash([2; 32]), two, 95);
     assert!(
-        rosters.confirm(&at(2, 0), 12),
+        member_lists.confirm(&at(2, 0), 12),
         "a new session of somebody known is no new token"
     );
-    assert!(!rosters.confirm(&others(2, two), 12), "seen at one block");
+    assert!(
+        !member_lists.confirm(&others(2, two), 12),
+        "seen at one block"
+    );
     // A member restarts meanwhile, which leaves the tokens unchanged.
-    rosters.see(Hash([3; 32]), two, 106);
-    assert!(!rosters.confirm(&others(3, two), 12));
-    rosters.see(Hash([3; 32]), two, 107);
-    assert!(rosters.confirm(&others(3, two), 12));
+    member_lists.see(Hash([3; 32]), two, 106);
+    assert!(!member_lists.confirm(&others(3, two), 12));
+    member_lists.see(Hash([3; 32]), two, 107);
+    assert!(member_lists.confirm(&others(3, two), 12));
     // A node that starts late reads past blocks instead of waiting.
     let mut late = Rosters::default();
     late.see(Hash([3; 32]), two, 107);
     late.see(Hash([2; 32]), two, 95);
     assert!(late.confirm(&others(3, two), 12));
-    rosters.forget();
-    assert!(!rosters.confirm(&at(3, 0), 0), "of another fork");
+    member_lists.forget();
+    assert!(!member_lists.confirm(&at(3, 0), 0), "of another fork");
 }
 
 /// A one-block fork without token 4 has the same tokens as the long period before it joined.
 #[test]
 fn confirmations_restart_when_an_earlier_token_set_returns() {
     let (three, four) = (Hash([3; 32]), Hash([4; 32]));
-    let mut rosters = Rosters::default();
-    let named = RosterAt {
+    let mut member_lists = Rosters::default();
+    let named = MemberListAt {
         others: Some(three),
         ..at(3, 0)
     };
-    let blocks = |rosters: &mut Rosters, tokens: Hash, blocks: std::ops::RangeInclusive<u64>| {
-        blocks.for_each(|block| rosters.see(tokens, tokens, block));
-    };
-    blocks(&mut rosters, three, 50..=94);
-    assert!(rosters.confirm(&named, 12));
-    blocks(&mut rosters, four, 95..=199);
-    blocks(&mut rosters, three, 200..=211);
-    assert!(!rosters.confirm(&named, 12), "eleven blocks");
-    blocks(&mut rosters, three, 212..=212);
-    assert!(rosters.confirm(&named, 12));
+    let blocks =
+        |member_lists: &mut Rosters, tokens: Hash, blocks: std::ops::RangeInclusive<u64>| {
+            blocks.for_each(|block| member_lists.see(tokens, tokens, block));
+        };
+    blocks(&mut member_lists, three, 50..=94);
+    assert!(member_lists.confirm(&named, 12));
+    blocks(&mut member_lists, four, 95..=199);
+    blocks(&mut member_lists, three, 200..=211);
+    assert!(!member_lists.confirm(&named, 12), "eleven blocks");
+    blocks(&mut member_lists, three, 212..=212);
+    assert!(member_lists.confirm(&named, 12));
     // A past block may show that the tokens were different in between.
-    rosters.see(four, four, 205);
-    assert!(!rosters.confirm(&named, 12));
-    blocks(&mut rosters, three, 213..=224);
-    assert!(rosters.confirm(&named, 12));
+    member_lists.see(four, four, 205);
+    assert!(!member_lists.confirm(&named, 12));
+    blocks(&mut member_lists, three, 213..=224);
+    assert!(member_lists.confirm(&named, 12));
 }
 
 /// Otherwise a compromised leader could skip the checks by calling its new entry committed.
@@ -423,7 +427,7 @@ fn only_entries_pass_from_a_removed_leader() {
         }),
         ("unconfirmed", |s, h, p| {
             ended(s, h, p);
-            h.rosters = vec![at(2, 0)];
+            h.member_lists = vec![at(2, 0)];
         }),
         // This log must not get ahead of the candidate that it signed for.
         ("resting", |s, h, p| {

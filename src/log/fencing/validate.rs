@@ -29,7 +29,7 @@ impl Request {
             Rpc::Write { .. }
             | Rpc::Writes { .. }
             | Rpc::MoreResults(_)
-            | Rpc::Roster(..)
+            | Rpc::MemberList(..)
             | Rpc::UntaggedWrite(_)
             | Rpc::UntaggedWriteTraced(_) => Ok(()),
             Rpc::Features | Rpc::RaiseLevel(_) | Rpc::Sign { .. } => Ok(()),

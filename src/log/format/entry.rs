@@ -52,9 +52,9 @@ pub struct MemberKey {
 
 impl MemberKey {
     /// The hash that a `Members` entry with these members must have. A view of the chain computes the same one.
-    pub fn roster_hash(members: &[Self]) -> Hash {
+    pub fn member_list_hash(members: &[Self]) -> Hash {
         let fields = |m: &Self| (m.token, m.incarnation, m.seated, m.session);
-        synod_wire::roster::roster_hash(members.iter().map(fields))
+        synod_wire::member_list::member_list_hash(members.iter().map(fields))
     }
 }
 
@@ -105,8 +105,8 @@ pub enum Control {
     Members {
         /// The block at which the membership was read.
         block: BlockRef,
-        /// `ChainView::roster_hash` at that block.
-        roster_hash: Hash,
+        /// `ChainView::member_list_hash` at that block.
+        member_list_hash: Hash,
         /// Ascending by token.
         members: Vec<MemberKey>,
     },

@@ -96,9 +96,9 @@ pub enum Rpc {
     },
     /// Asks for the results that did not fit into the previous response.
     MoreResults(u64),
-    /// Asks whether the peer could check a `Members` entry with the fields of this [`crate::RosterAt`]. The response is
+    /// Asks whether the peer could check a `Members` entry with the fields of this [`crate::MemberListAt`]. The response is
     /// `Written`.
-    Roster(Hash, u64, Option<Hash>),
+    MemberList(Hash, u64, Option<Hash>),
 }
 
 #[derive(Serialize, Deserialize)]

@@ -89,12 +89,12 @@ mod tests {
 
     /// Every position in every small tree, and random positions in larger trees.
     fn places() -> Vec<(usize, usize)> {
-        let mut dice = 0x9e37_79b9_7f4a_7c15_u64;
+        let mut rng = 0x9e37_79b9_7f4a_7c15_u64;
         let mut roll = |below: usize| {
-            dice ^= dice << 13;
-            dice ^= dice >> 7;
-            dice ^= dice << 17;
-            usize::try_from(dice % below as u64).unwrap()
+            rng ^= rng << 13;
+            rng ^= rng >> 7;
+            rng ^= rng << 17;
+            usize::try_from(rng % below as u64).unwrap()
         };
         let small = (1..=40).flat_map(|size| (0..size).map(move |place| (place, size)));
         let mut places: Vec<_> = small.collect();

@@ -80,14 +80,18 @@ impl Roots {
 
     /// The member's newest root at an index that this node has applied. Under load the others are always ahead, so one
     /// root of each is kept until this node reaches it.
-    fn reached(&mut self, from: Token, said: (u64, Hash)) -> Option<(u64, Hash)> {
+    fn reached(&mut self, from: Token, reported: (u64, Hash)) -> Option<(u64, Hash)> {
         let (applied, _) = *self.recent.back()?;
-        let earlier = self.ahead.remove(&from).unwrap_or(said);
-        if said.0 <= applied {
-            return Some(said);
+        let earlier = self.ahead.remove(&from).unwrap_or(reported);
+        if reported.0 <= applied {
+            return Some(reported);
         }
         let is_reached = earlier.0 <= applied;
-        let waits = if is_reached { said } else { earlier.min(said) };
+        let waits = if is_reached {
+            reported
+        } else {
+            earlier.min(reported)
+        };
         self.ahead.insert(from, waits);
         is_reached.then_some(earlier)
     }

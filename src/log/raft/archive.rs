@@ -242,8 +242,12 @@ impl Source {
                 offset,
                 len,
             };
-            let office = log.out.fence.read(|s| (s.term, s.block));
-            match log.out.call(member, office, None, rpc, CHUNK_WITHIN).await {
+            let leadership = log.out.fence.read(|s| (s.term, s.block));
+            match log
+                .out
+                .call(member, leadership, None, rpc, CHUNK_WITHIN)
+                .await
+            {
                 Ok(Response::Block(chunk)) if chunk.len() == wanted => bytes.extend(chunk),
                 Ok(_) => return Err("it sent something else".to_owned()),
                 Err(why) => return Err(why.into_reason()),

@@ -44,7 +44,7 @@ impl Log {
                 log.find_contradictions(*checkpoint, &signatures).await
             }
             Audit::Accuse(proof) => log.convict(*proof)?,
-            Audit::Testify(proof, block) => log.hear_testimony(peer.token, *proof, block)?,
+            Audit::Testify(proof, block) => log.receive_testimony(peer.token, *proof, block)?,
             Audit::Complain(term, leader) => {
                 lock(&out.confidence).complain(peer.token, (term, leader), Instant::now())
             }

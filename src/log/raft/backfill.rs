@@ -214,9 +214,13 @@ impl Inner {
 
     /// Empty if the peer lacks the first leaf.
     async fn ask_piece(&self, from: Token, first: u64, count: u64) -> Result<Vec<Hash>, String> {
-        let office = self.out.fence.read(|s| (s.term, s.block));
+        let leadership = self.out.fence.read(|s| (s.term, s.block));
         let rpc = Rpc::LeavesUpTo { first, count };
-        match self.out.call(from, office, None, rpc, PIECE_WITHIN).await {
+        match self
+            .out
+            .call(from, leadership, None, rpc, PIECE_WITHIN)
+            .await
+        {
             Ok(Response::Leaves(leaves)) => Ok(leaves),
             Ok(_) => Err("the peer sent something else".to_owned()),
             Err(why) => Err(why.into_reason()),

@@ -56,7 +56,7 @@ impl Inner {
     }
 
     /// The witness only says which block to read. It repeats a refused request, which succeeds after that read.
-    pub(super) fn hear_testimony(
+    pub(super) fn receive_testimony(
         &self,
         witness: Token,
         proof: Contradiction,

@@ -21,7 +21,7 @@ const NOBODY: u64 = 0;
 impl Log {
     /// Sets the term and newest block that this node's Raft requests name. With `None` it sends none.
     pub fn claim(&self, leadership: Option<(Term, u64)>) {
-        *lock(&self.0.out.office) = leadership;
+        *lock(&self.0.out.leadership) = leadership;
     }
 
     /// Creates the log with these voters, and asks for their votes. Only the winner of the first election calls it.
@@ -88,7 +88,7 @@ impl Inner {
             Ok(()) => Ok(()),
             Err(RaftError::APIError(InitializeError::NotAllowed(why))) => match why.last_log_id {
                 None => self.bootstrap_after_vote(why.vote.into(), voters).await,
-                Some(_) => Err(LogError::AlreadyBorn(why.to_string())),
+                Some(_) => Err(LogError::AlreadyBootstrapped(why.to_string())),
             },
             Err(RaftError::APIError(InitializeError::NotInMembers(_))) => Err(LogError::NotAMember),
             Err(RaftError::APIError(InitializeError::InvalidMembership(why))) => Err(stopped(why)),
@@ -117,7 +117,7 @@ impl Inner {
         let response = self.raft.append_entries(append.into()).await;
         match response.map_err(stopped)? {
             Ok(_) => Ok(()),
-            Err(why) => Err(LogError::AlreadyBorn(why.to_string())),
+            Err(why) => Err(LogError::AlreadyBootstrapped(why.to_string())),
         }
     }
 }

@@ -8,10 +8,10 @@ use synod_wire::Token;
 pub enum LogError {
     /// Only the leader of the highest known term may do this, after it has claimed that term.
     #[error("this node is not the elected leader, so it cannot bootstrap a log or request votes")]
-    NotInOffice,
+    NotLeading,
     /// The log already has entries.
     #[error("the log is already bootstrapped: {0}")]
-    AlreadyBorn(String),
+    AlreadyBootstrapped(String),
     /// The first voter set does not include this node.
     #[error("the first voter set must contain this node")]
     NotAMember,

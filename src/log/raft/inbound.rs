@@ -196,7 +196,9 @@ async fn dispatch(
             Ok(Response::Append(answer))
         }
         Rpc::Report(report) => log.receive_report(from, report),
-        Rpc::Roster(roster, block, others) => log.serve_roster(roster, block, others),
+        Rpc::MemberList(member_list, block, others) => {
+            log.serve_member_list(member_list, block, others)
+        }
         Rpc::Read => read_for(log, from, &[]).await,
         Rpc::ReadTraced(of) => read_for(log, from, &of).await,
         Rpc::Write {
@@ -262,9 +264,9 @@ async fn read_for(log: &Inner, from: Peer, traced: &[TraceContext]) -> Result<Re
 /// The sender's commit index, limited by those that the other voters report (`fencing/commits.rs`).
 fn believed(log: &Inner, from: Token, rpc: &Rpc) -> u64 {
     let Rpc::Append(append) = rpc else { return 0 };
-    let said = log_index(append.leader_commit);
+    let reported = log_index(append.leader_commit);
     if append.entries.is_empty() {
-        return said;
+        return reported;
     }
     let metrics = log.raft.metrics();
     let newest = Arc::clone(&metrics.borrow_watched().membership_config);
@@ -273,7 +275,7 @@ fn believed(log: &Inner, from: Token, rpc: &Rpc) -> u64 {
     let fence = &log.out.fence;
     let most = fence.read(|standing| standing.committed_at_most(&voters, from, own));
     // A new leader probes with old entries, which this node may have compacted.
-    said.min(most).max(own.1)
+    reported.min(most).max(own.1)
 }
 
 /// The local log's voters and members, as far as they are needed to check the request.

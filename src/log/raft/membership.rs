@@ -131,7 +131,7 @@ impl Log {
     async fn step_membership(&self, deadline: Duration) -> Result<MembersStep, LogError> {
         let log = &self.0;
         log.ensure_elected()?;
-        let leader = log.raft.as_leader().map_err(|_| LogError::NotInOffice)?;
+        let leader = log.raft.as_leader().map_err(|_| LogError::NotLeading)?;
         let Some(listed) = log.listed() else {
             return Ok(MembersStep::Waiting(log.token));
         };
@@ -244,11 +244,11 @@ impl Inner {
 
     /// The current members, once this leader's `TermStart` is applied. An older membership would undo changes.
     fn listed(&self) -> Option<BTreeSet<u64>> {
-        let office = lock(&self.out.office).map(|(term, _)| term);
+        let leadership = lock(&self.out.leadership).map(|(term, _)| term);
         self.log_state(|state| {
             let started = state.term.as_ref().filter(|term| term.leader == self.token);
             let members = &state.members.as_ref()?.members;
-            (started?.term == office?).then(|| members.iter().map(|m| m.token.0).collect())
+            (started?.term == leadership?).then(|| members.iter().map(|m| m.token.0).collect())
         })
     }
 

@@ -94,7 +94,7 @@ pub(super) struct Outbound {
     pub snapshots: Arc<Snapshots>,
     pub applied: Arc<Applied>,
     /// The term and block that this node's Raft requests name.
-    pub office: Mutex<Option<(Term, u64)>>,
+    pub leadership: Mutex<Option<(Term, u64)>>,
     /// Why this node has stopped taking part.
     pub fault: Mutex<Option<String>>,
     pub confidence: Mutex<Confidence>,
@@ -196,14 +196,14 @@ impl Outbound {
         if let Some(why) = stopped.or_else(|| self.store.space().full()) {
             return Err(CallError::Refused(why));
         }
-        let Some(office) = *lock(&self.office) else {
+        let Some(leadership) = *lock(&self.leadership) else {
             let why = "this node is not the leader, so it sends no Raft requests";
             return Err(CallError::Refused(why.to_owned()));
         };
         let writes = matches!(&rpc, Rpc::Append(append) if !append.entries.is_empty());
         let is_small = !writes && !matches!(&rpc, Rpc::Snapshot(_));
         let (raft_term, sent) = (Barrier::raft_term_of(&rpc), Instant::now());
-        let origin = self.restriction.origin(&rpc, office.0);
+        let origin = self.restriction.origin(&rpc, leadership.0);
         let counts = || match self.restriction.excludes(to, origin) {
             true => Err(CallError::Refused(format!(
                 "token {to} is not listed in the window"
@@ -214,7 +214,7 @@ impl Outbound {
             false => Ok(()),
         };
         counts()?;
-        let answer = self.call(to, office, prev_hash, rpc, ttl).await?;
+        let answer = self.call(to, leadership, prev_hash, rpc, ttl).await?;
         // The link may have reached a new session meanwhile.
         counts()?;
         // A conflict may only mean that the peer has refused the append before this one.
@@ -231,7 +231,7 @@ impl Outbound {
                 .record(sent.elapsed());
         }
         if let Some(raft_term) = raft_term.filter(|_| Barrier::is_acceptance(&answer))
-            && !self.barrier.pass(to, office.0, raft_term, ttl).await
+            && !self.barrier.pass(to, leadership.0, raft_term, ttl).await
         {
             let why = "a voter that this cold start needs has not answered";
             return Err(CallError::Refused(why.to_owned()));
@@ -254,12 +254,12 @@ impl Outbound {
     pub(super) async fn call(
         &self,
         to: Token,
-        office: (Term, u64),
+        leadership: (Term, u64),
         prev_hash: Option<Hash>,
         rpc: Rpc,
         ttl: Duration,
     ) -> Result<Response, CallError> {
-        let request = self.request(office, prev_hash, rpc);
+        let request = self.request(leadership, prev_hash, rpc);
         let sent = self.transport.call(to, request, ttl).await;
         if sent.is_err() {
             *self.store.timings().failures.entry(to).or_default() += 1;
@@ -282,10 +282,10 @@ impl Outbound {
             if is_about_entries(reason) {
                 self.fence.dispute(to, true);
             }
-            let said = format!("token {to} refused ({reason}): {why}");
+            let reported = format!("token {to} refused ({reason}): {why}");
             return Err(match reason.as_str() {
-                "unknown" => CallError::Lost(said),
-                _ => CallError::Refused(said),
+                "unknown" => CallError::Lost(reported),
+                _ => CallError::Refused(reported),
             });
         }
         Ok(answer)
@@ -311,8 +311,8 @@ impl Log {
     /// Whether the peer responds over its link in time. A refusal is a response too.
     pub async fn reaches(&self, peer: Token, deadline: Duration) -> bool {
         let out = &self.0.out;
-        let office = out.fence.read(|state| (state.term, state.block));
-        let request = out.request(office, None, Rpc::SnapshotAt(0));
+        let leadership = out.fence.read(|state| (state.term, state.block));
+        let request = out.request(leadership, None, Rpc::SnapshotAt(0));
         out.transport.call(peer, request, deadline).await.is_ok()
     }
 }

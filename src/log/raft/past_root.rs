@@ -138,7 +138,7 @@ mod tests {
     use super::*;
     use crate::Mute;
     use crate::merkle::tree::Tree;
-    use crate::tests::world::{PATIENCE, World, eventually, up};
+    use crate::tests::world::{TIMEOUT, World, eventually, up};
     use std::convert::Infallible;
     use std::ops::Range;
 
@@ -163,7 +163,7 @@ mod tests {
 
     #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
     async fn an_unapplied_entry_gives_the_leaders_root_and_changes_no_state() {
-        let mut world = World::born().await;
+        let mut world = World::bootstrapped().await;
         world.count(2).await;
         world.agree(2).await;
         let before = world.engine(3).root();
@@ -173,7 +173,7 @@ mod tests {
             let has_entry = log_index(follower.0.out.store.last()) > before.0;
             to == 1 || to == 3 && (answer.is_some() || !has_entry)
         });
-        world.engine(1).propose(up(1), PATIENCE).await.unwrap();
+        world.engine(1).propose(up(1), TIMEOUT).await.unwrap();
         let (size, root) = world.engine(1).root();
         world.tap(|_, _, _, _| false);
         let dir = world.stop(3).await;
@@ -189,7 +189,7 @@ mod tests {
 
     #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
     async fn a_root_before_the_snapshot_is_proved_and_edited_leaves_give_none() {
-        let mut world = World::born().await;
+        let mut world = World::bootstrapped().await;
         world.count(1).await;
         let (size, root) = world.engine(1).root();
         world.grow(600).await;

@@ -52,15 +52,15 @@ type Pending = openraft::alias::OneshotReceiverOf<Types, ClientWriteResult<Types
 /// which was wrong earlier has no effect beyond the entries that reached the log.
 #[derive(Debug, Default)]
 pub(super) struct Stamp {
-    office: Option<Term>,
+    leadership: Option<Term>,
     newest_ms: u64,
 }
 
 impl Stamp {
     /// The earliest time for the next entry, so that times never decrease along the log.
-    fn earliest(&mut self, office: Option<Term>, log_time_ms: u64) -> u64 {
-        if self.office != office {
-            (self.office, self.newest_ms) = (office, 0);
+    fn earliest(&mut self, leadership: Option<Term>, log_time_ms: u64) -> u64 {
+        if self.leadership != leadership {
+            (self.leadership, self.newest_ms) = (leadership, 0);
         }
         self.newest_ms.max(log_time_ms)
     }
@@ -179,8 +179,8 @@ impl Inner {
         self.ensure_elected().map_err(|_| self.not_leader())?;
         let leader = self.raft.as_leader();
         let leader = leader.map_err(|to| not_leader(to.leader_id))?;
-        let office = lock(&self.out.office).map(|(term, _)| term);
-        let earliest = stamp.earliest(office, self.log_state(|state| state.log_time_ms));
+        let leadership = lock(&self.out.leadership).map(|(term, _)| term);
+        let earliest = stamp.earliest(leadership, self.log_state(|state| state.log_time_ms));
         let body = body.as_ref().map_err(unavailable)?;
         let (time_ms, level) = (wall_ms().max(earliest), self.out.level());
         let entry = match level >= FeatureLevel::V4 {
@@ -196,19 +196,19 @@ impl Inner {
             return Err(Unwritten::Lease);
         }
         stamp.newest_ms = entry.time_ms();
-        let office = leader.to_committed_leader_id();
-        Ok(self.write_in(office, entry, until).await?)
+        let leadership = leader.to_committed_leader_id();
+        Ok(self.write_in(leadership, entry, until).await?)
     }
 
     /// Writes only under this Raft leadership. If it was lost and won again meanwhile, the log may have changed.
     async fn write_in(
         &self,
-        office: CommittedLeaderIdOf<Types>,
+        leadership: CommittedLeaderIdOf<Types>,
         entry: Entry,
         until: Instant,
     ) -> Result<Pending, ProposeError> {
         let (responder, answer) = ProgressResponder::complete_only();
-        let write = self.raft.write(entry).with_leader(office);
+        let write = self.raft.write(entry).with_leader(leadership);
         match timeout_at(until, write.responder(responder)).await {
             Ok(Ok(())) => Ok(answer),
             Ok(Err(why)) => Err(unavailable(why.to_string())),

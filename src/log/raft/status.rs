@@ -49,11 +49,11 @@ pub struct Status {
     /// Raft's own term.
     pub raft_term: u64,
     /// The leader that Raft follows.
-    pub engine_leader: Option<Token>,
+    pub raft_leader: Option<Token>,
     /// On a leader, the time since a quorum acknowledged it.
     pub quorum_ack_age_ms: Option<u64>,
     /// Whether the log has any entry.
-    pub born: bool,
+    pub bootstrapped: bool,
     /// The time since the fence admitted an append.
     pub append_age_ms: Option<u64>,
     /// The time since a leader or a candidate last sent this node a Raft request.
@@ -169,11 +169,11 @@ impl Log {
             committed: log_index(metrics.local_committed),
             role,
             raft_term: metrics.current_term,
-            engine_leader: metrics.current_leader.map(Token),
+            raft_leader: metrics.current_leader.map(Token),
             quorum_ack_age_ms: (alone && role == Role::Leader)
                 .then_some(0)
                 .or(acknowledged),
-            born: last.is_some(),
+            bootstrapped: last.is_some(),
             append_age_ms: age_ms(&self.0.last_append),
             asked_age_ms: age_ms(&self.0.last_asked),
             voters,

@@ -14,15 +14,15 @@ const HISTORY_LEN_MAX: usize = 2 << 20;
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct MembershipHistory {
     genesis: Option<(u64, Vec<u8>)>,
-    rosters: VecDeque<(u64, Vec<u8>)>,
-    /// The total bytes in `rosters`.
+    member_lists: VecDeque<(u64, Vec<u8>)>,
+    /// The total bytes in `member_lists`.
     len: usize,
 }
 
 impl MembershipHistory {
     /// The index and bytes of each entry in log order, starting with Genesis.
     pub fn entries(&self) -> impl Iterator<Item = (u64, &[u8])> {
-        let entries = self.genesis.iter().chain(&self.rosters);
+        let entries = self.genesis.iter().chain(&self.member_lists);
         entries.map(|(index, bytes)| (*index, &bytes[..]))
     }
 
@@ -34,10 +34,10 @@ impl MembershipHistory {
     pub(super) fn adopt(&mut self, index: u64, members: &Entry) {
         let bytes = members.as_bytes().to_vec();
         self.len += bytes.len();
-        self.rosters.push_back((index, bytes));
+        self.member_lists.push_back((index, bytes));
         // The newest entry always stays, because no entry exceeds the limit.
         while self.len > HISTORY_LEN_MAX {
-            let Some((_, oldest)) = self.rosters.pop_front() else {
+            let Some((_, oldest)) = self.member_lists.pop_front() else {
                 return;
             };
             self.len -= oldest.len();
@@ -51,7 +51,7 @@ mod tests {
     use crate::format::entry::{Control, ENTRY_LEN_MAX, MemberKey};
     use synod_wire::{BlockRef, Hash, Incarnation, SessionPublic, Token};
 
-    fn roster(members: u64) -> Entry {
+    fn member_list(members: u64) -> Entry {
         let member = |token| MemberKey {
             token: Token(token),
             incarnation: Incarnation(1),
@@ -60,7 +60,7 @@ mod tests {
         };
         let body = Control::Members {
             block: BlockRef::default(),
-            roster_hash: Hash::ZERO,
+            member_list_hash: Hash::ZERO,
             members: (0..members).map(member).collect(),
         };
         crate::tests::entry(1, body.into())
@@ -68,7 +68,7 @@ mod tests {
 
     #[test]
     fn a_full_history_drops_the_oldest_memberships_and_keeps_genesis() {
-        let (small, large) = (roster(3), roster(1_500));
+        let (small, large) = (member_list(3), member_list(1_500));
         assert!((50_000..ENTRY_LEN_MAX).contains(&large.as_bytes().len()));
         let len = small.as_bytes().len();
         let fit = HISTORY_LEN_MAX / len;

@@ -39,7 +39,7 @@ pub struct MembersRecord {
     /// The block at which the membership was read.
     pub block: BlockRef,
     /// The hash of the membership.
-    pub roster_hash: Hash,
+    pub member_list_hash: Hash,
     /// Ascending by token.
     pub members: Vec<MemberKey>,
     /// The index of the entry.
@@ -59,9 +59,9 @@ pub enum Violation {
     /// A TermStart names another leader than the first one of its term.
     SecondLeader,
     /// A membership is older than the current one, or restores a replaced session.
-    RosterWentBack,
+    MemberListWentBack,
     /// A membership is empty, is not sorted, or does not match its hash.
-    BadRoster,
+    BadMemberList,
     /// An entry needs a higher feature level than the cluster has.
     AboveLevel,
 }

@@ -21,12 +21,12 @@ pub fn key(token: u64) -> SessionKey {
 }
 
 /// A membership of tokens 1 to 3 in this incarnation, and its hash.
-pub fn roster(incarnation: u64) -> (Control, Hash) {
-    roster_of(1, &[1, 2, 3], incarnation)
+pub fn member_list(incarnation: u64) -> (Control, Hash) {
+    member_list_of(1, &[1, 2, 3], incarnation)
 }
 
 /// These tokens, as a block shows them.
-pub fn roster_of(block: u64, tokens: &[u64], incarnation: u64) -> (Control, Hash) {
+pub fn member_list_of(block: u64, tokens: &[u64], incarnation: u64) -> (Control, Hash) {
     let member = |t: &u64| MemberKey {
         token: Token(*t),
         incarnation: Incarnation(incarnation),
@@ -34,14 +34,14 @@ pub fn roster_of(block: u64, tokens: &[u64], incarnation: u64) -> (Control, Hash
         session: key(*t).public(),
     };
     let members: Vec<MemberKey> = tokens.iter().map(member).collect();
-    let roster_hash = MemberKey::roster_hash(&members);
+    let member_list_hash = MemberKey::member_list_hash(&members);
     let body = Control::Members {
         block: BlockRef {
             number: block,
             ..BlockRef::default()
         },
-        roster_hash,
+        member_list_hash,
         members,
     };
-    (body, roster_hash)
+    (body, member_list_hash)
 }

@@ -75,7 +75,7 @@ pub(crate) fn members(number: u64) -> Control {
             number,
             ..BlockRef::default()
         },
-        roster_hash: MemberKey::roster_hash(&members),
+        member_list_hash: MemberKey::member_list_hash(&members),
         members,
     }
 }

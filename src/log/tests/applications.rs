@@ -1,6 +1,6 @@
 //! What a state machine gets from the log: batching, forwarding, linearizable reads and snapshots.
 
-use super::world::{CLUSTER, PATIENCE, World, eventually};
+use super::world::{CLUSTER, TIMEOUT, World, eventually};
 use super::{Notes, Tally, Up};
 use crate::format::rpc::{Request, Rpc, decode};
 use crate::*;
@@ -25,7 +25,7 @@ async fn write(notes: &Handle<Notes>, count: u64, len: usize) -> BTreeSet<u64> {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn followers_forward_writes_and_read_them_linearizably() {
-    let world = World::born().await;
+    let world = World::bootstrapped().await;
     let mut previous = None;
     for round in 0..12 {
         let text = format!("version {round}");
@@ -45,7 +45,7 @@ async fn followers_forward_writes_and_read_them_linearizably() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_pause_refuses_local_and_forwarded_writes_but_not_the_leaders_own_entries() {
-    let world = World::born().await;
+    let world = World::bootstrapped().await;
     world.nodes[&1].fence.pause_writes(Some("of a test"));
     for token in [1, 2] {
         let refused = notes(&world, token).submit((7, String::new())).await;
@@ -60,7 +60,7 @@ async fn a_pause_refuses_local_and_forwarded_writes_but_not_the_leaders_own_entr
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_node_without_a_quorum_serves_no_linearizable_read() {
-    let world = World::born().await;
+    let world = World::bootstrapped().await;
     world.agree(0).await;
     world.links.cut.lock().unwrap().insert(3);
     write(&notes(&world, 1), 1, 1).await;
@@ -73,16 +73,16 @@ async fn a_node_without_a_quorum_serves_no_linearizable_read() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn waiting_for_an_index_ends_when_raft_stops() {
-    let world = World::born().await;
+    let world = World::bootstrapped().await;
     let log = notes(&world, 3);
-    let (waited, ()) = tokio::join!(log.wait_applied(u64::MAX, PATIENCE), world.end());
+    let (waited, ()) = tokio::join!(log.wait_applied(u64::MAX, TIMEOUT), world.end());
     let why = "Raft has stopped".to_owned();
     assert_eq!(waited, Err(ProposeError::Unavailable { why }));
 }
 
 #[tokio::test]
 async fn concurrent_commands_share_entries_up_to_the_size_limit() {
-    let world = World::born().await;
+    let world = World::bootstrapped().await;
     let notes = notes(&world, 1);
     assert!(write(&notes, 500, 10).await.len() < 10);
     let entries = write(&notes, 30, ENTRY_LEN_MAX / 4).await;
@@ -94,7 +94,7 @@ async fn concurrent_commands_share_entries_up_to_the_size_limit() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn an_invalid_command_is_never_written() {
-    let world = World::born().await;
+    let world = World::bootstrapped().await;
     let (author, counts) = ([1; 20], Vec::new());
     let (invalid, before) = (Up { author, counts }, world.engine(1).root());
     let proposed = world.propose(1, Proposal::Command(invalid.clone())).await;
@@ -115,7 +115,7 @@ async fn an_invalid_command_is_never_written() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_forwarded_write_whose_response_is_lost_has_an_unknown_outcome() {
-    let world = World::born().await;
+    let world = World::bootstrapped().await;
     world.tap(|_, _, request, response| {
         response.is_none()
             || !matches!(
@@ -131,7 +131,7 @@ async fn a_forwarded_write_whose_response_is_lost_has_an_unknown_outcome() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn state_survives_a_restart_and_reaches_a_new_member_by_snapshot() {
-    let mut world = World::born().await;
+    let mut world = World::bootstrapped().await;
     world.count(3).await;
     write(&notes(&world, 2), 20, 1_000).await;
     world.grow(600).await;
@@ -169,7 +169,7 @@ async fn state_survives_a_restart_and_reaches_a_new_member_by_snapshot() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_program_with_other_state_machines_refuses_the_directory() {
-    let mut world = World::born().await;
+    let mut world = World::bootstrapped().await;
     // Once with the level entry in the log, and once after it is compacted.
     for (grow, value) in [(1, 1), (400, 401)] {
         world.grow(grow).await;
@@ -182,7 +182,7 @@ async fn a_program_with_other_state_machines_refuses_the_directory() {
         let why = opened.err().unwrap().to_string();
         assert!(why.contains("[notes (tag 200)]"), "{why}");
         world.restart(3, dir).await;
-        world.engine(3).read_barrier(None, PATIENCE).await.unwrap();
+        world.engine(3).read_barrier(None, TIMEOUT).await.unwrap();
     }
     world.end().await;
 }

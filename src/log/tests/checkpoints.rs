@@ -17,14 +17,14 @@ const BRIEFLY: Duration = Duration::from_millis(300);
 async fn raised() -> World {
     let mut world = World::new().await;
     world.snapshot_after = 8 << 20;
-    world.bear().await;
+    world.bootstrap().await;
     world
 }
 
 /// A checkpoint of everything that the leader has applied.
 async fn newest(world: &World, at: u64) -> Arc<SignedCheckpoint> {
     let size = world.engine(world.leader).root().0;
-    world.engine(at).checkpoint(size, PATIENCE).await.unwrap()
+    world.engine(at).checkpoint(size, TIMEOUT).await.unwrap()
 }
 
 fn signers(signed: &SignedCheckpoint) -> Vec<u64> {
@@ -74,8 +74,8 @@ async fn a_skipped_signer_is_made_up_for_by_another_voter() {
 
 #[tokio::test]
 async fn every_node_collects_the_same_checkpoint_from_level_2_on() {
-    let world = World::born_at(crate::FeatureLevel::V1).await;
-    let early = world.engine(1).checkpoint(0, PATIENCE).await;
+    let world = World::bootstrapped_at(crate::FeatureLevel::V1).await;
+    let early = world.engine(1).checkpoint(0, TIMEOUT).await;
     assert_eq!(early, Err(CheckpointError::Level));
     assert!(!signs(world.engine(1), world.engine(1).root().0).await);
     world.raise().await;
@@ -101,7 +101,7 @@ async fn concurrent_callers_share_a_round_and_later_ones_reuse_it() {
     world.agree(1).await;
     let all = join_all((0..200).map(|_| newest(&world, 1))).await;
     assert!(all.iter().all(|signed| Arc::ptr_eq(signed, &all[0])));
-    let later = world.engine(1).checkpoint(0, PATIENCE).await.unwrap();
+    let later = world.engine(1).checkpoint(0, TIMEOUT).await.unwrap();
     assert!(Arc::ptr_eq(&later, &all[0]));
     let stats = world.engine(1).checkpoint_stats();
     assert_eq!(stats.rounds - stats.failures, 1);
@@ -115,7 +115,7 @@ async fn a_single_write_is_signed_without_a_heartbeat() {
     for token in 1..=3 {
         let dir = tempfile::TempDir::new().unwrap();
         let (fence, post) = world.door(token, Mute::Unmuted);
-        let (heartbeat, lease) = (100 * PATIENCE, 200 * PATIENCE);
+        let (heartbeat, lease) = (100 * TIMEOUT, 200 * TIMEOUT);
         let settings = Settings {
             heartbeat,
             lease,
@@ -126,7 +126,7 @@ async fn a_single_write_is_signed_without_a_heartbeat() {
             .unwrap();
         world.enter(token, Node { dir, fence, engine });
     }
-    world.bear().await;
+    world.bootstrap().await;
     for at in 1..=3 {
         world.count(1).await;
         assert_eq!(signers(&*newest(&world, at).await).len(), 2);
@@ -173,7 +173,7 @@ async fn a_node_far_behind_gets_a_checkpoint_once_it_catches_up() {
     world.grow(RECENT_MAX as u64 + 1).await;
     world
         .engine(2)
-        .wait_applied(world.engine(1).root().0, PATIENCE)
+        .wait_applied(world.engine(1).root().0, TIMEOUT)
         .await
         .unwrap();
     let behind = world.engine(3);
@@ -181,7 +181,7 @@ async fn a_node_far_behind_gets_a_checkpoint_once_it_catches_up() {
         eventually("a round fails", || behind.checkpoint_stats().failures > 0).await;
         world.tap(|_, _, _, _| true);
     };
-    let (signed, ()) = tokio::join!(behind.checkpoint(0, PATIENCE), heal);
+    let (signed, ()) = tokio::join!(behind.checkpoint(0, TIMEOUT), heal);
     assert_eq!(signers(&signed.unwrap()).len(), 2);
     world.end().await;
 }
@@ -197,7 +197,7 @@ async fn a_session_that_the_log_does_not_list_neither_signs_nor_counts() {
     engine.sign_with(Arc::new(key(9)), &[9; 32]);
     world.enter(2, Node { dir, fence, engine });
     let size = world.engine(1).root().0;
-    world.engine(2).wait_applied(size, PATIENCE).await.unwrap();
+    world.engine(2).wait_applied(size, TIMEOUT).await.unwrap();
     assert!(!signs(world.engine(2), size).await);
     let refused = world.engine(1).checkpoint(size, BRIEFLY).await;
     assert!(matches!(refused, Err(CheckpointError::Unavailable(_))));
@@ -268,13 +268,13 @@ async fn a_recovery_or_new_voters_end_the_reuse_of_a_checkpoint() {
         *recovery = Some(Recovery { by, let_go });
     }
     world.propose(1, start).await.unwrap();
-    let after = world.engine(1).checkpoint(0, PATIENCE).await.unwrap();
+    let after = world.engine(1).checkpoint(0, TIMEOUT).await.unwrap();
     let after = after.checkpoint;
     assert_eq!((before.recoveries, before.recovery_term), (0, Term(0)));
     assert_eq!((after.recoveries, after.recovery_term), (1, Term(2)));
     assert_ne!(before.origin(), after.origin());
     world.adopt(&[1, 3]).await;
-    let signed = world.engine(1).checkpoint(0, PATIENCE).await.unwrap();
+    let signed = world.engine(1).checkpoint(0, TIMEOUT).await.unwrap();
     assert_eq!((signed.voters.len(), signers(&signed)), (2, vec![1, 3]));
     world.end().await;
 }
@@ -285,7 +285,7 @@ async fn callers_cannot_force_more_than_one_note_a_second() {
     let (log, began) = (world.engine(2), std::time::Instant::now());
     for _ in 0..30 {
         world.count(1).await;
-        let note = log.checkpoint_note(PATIENCE).await.unwrap();
+        let note = log.checkpoint_note(TIMEOUT).await.unwrap();
         let signers = note.signed.verify().unwrap();
         assert_eq!(signers.len(), note.signatures.len());
         for (voter, (token, signature)) in signers.iter().zip(&note.signatures) {
@@ -308,7 +308,7 @@ async fn a_node_signs_nothing_while_its_log_contradicts_the_anchor() {
     assert!(!signs(world.engine(2), size).await);
     let refused = world.engine(1).checkpoint(size, BRIEFLY).await;
     assert!(matches!(refused, Err(CheckpointError::Unavailable(_))));
-    assert!(world.engine(1).checkpoint_note(PATIENCE).await.is_err());
+    assert!(world.engine(1).checkpoint_note(TIMEOUT).await.is_err());
     world.nodes[&2].fence.set_anchor_conflict(false);
     assert_eq!(signers(&*newest(&world, 1).await), [2, 3]);
     world.end().await;

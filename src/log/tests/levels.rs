@@ -5,7 +5,7 @@ mod forwarding;
 mod large;
 
 use super::app::application;
-use super::world::{CLUSTER, Node, PATIENCE, Post, World, eventually, settings};
+use super::world::{CLUSTER, Node, Post, TIMEOUT, World, eventually, settings};
 use super::{Notes, Tally, genesis};
 use crate::format::rpc::{Request, Response, Rest, Rpc, decode, encode};
 use crate::*;
@@ -105,7 +105,7 @@ async fn founders(highest: [FeatureLevel; 3]) -> World {
 /// A cluster at level 1 that node 1 leads.
 async fn cluster(highest: [FeatureLevel; 3]) -> World {
     let mut world = founders(highest).await;
-    world.bear().await;
+    world.bootstrap().await;
     world.agree(0).await;
     world
 }
@@ -113,7 +113,7 @@ async fn cluster(highest: [FeatureLevel; 3]) -> World {
 /// Retries while a busy machine lets the leader's lease lapse.
 async fn raise(world: &World, at: u64, level: FeatureLevel) -> Result<bool, String> {
     for _ in 0..100 {
-        match world.engine(at).raise_level(level, PATIENCE).await {
+        match world.engine(at).raise_level(level, TIMEOUT).await {
             Ok(rose) => return Ok(rose),
             Err(RaiseError::Refused(why)) => return Err(why),
             Err(RaiseError::Failed(_)) => tokio::time::sleep(Duration::from_millis(50)).await,
@@ -196,7 +196,7 @@ async fn the_level_rises_once_every_voter_supports_it_and_never_falls() {
         );
     }
     let proposed = sink(&world, 1)
-        .propose(Proposal::Command(write()), PATIENCE)
+        .propose(Proposal::Command(write()), TIMEOUT)
         .await;
     assert!(matches!(proposed, Err(ProposeError::Unavailable { .. })));
 
@@ -339,7 +339,7 @@ async fn a_new_cluster_starts_at_the_lowest_level_that_a_founder_reports() {
         leader.bootstrap(&[1, 2, 3].map(Token)).await.unwrap();
         world.win().await;
         world.propose(1, genesis(1 << 20)).await.unwrap();
-        leader.set_initial_level(PATIENCE).await.unwrap();
+        leader.set_initial_level(TIMEOUT).await.unwrap();
         assert_eq!(leader.feature_level(), expected);
         assert!(!leader.with_state(|state| state.log.schedule.is_due()));
         world.end().await;
@@ -351,11 +351,11 @@ async fn an_existing_log_rises_by_itself_only_to_the_required_level() {
     let mut world = cluster([V6; 3]).await;
     world.name(2);
     world.win().await;
-    world.engine(2).set_initial_level(PATIENCE).await.unwrap();
+    world.engine(2).set_initial_level(TIMEOUT).await.unwrap();
     assert_eq!(world.engine(2).feature_level(), V1);
     world.term_start().await;
     for _ in 0..2 {
-        world.engine(2).raise_to_required(PATIENCE).await.unwrap();
+        world.engine(2).raise_to_required(TIMEOUT).await.unwrap();
         assert_eq!(world.engine(2).feature_level(), V5);
     }
     world.end().await;
@@ -365,12 +365,12 @@ async fn an_existing_log_rises_by_itself_only_to_the_required_level() {
 async fn an_older_voter_blocks_the_required_level_only_while_it_responds() {
     let mut world = cluster([V6, V6, V4]).await;
     let appended = world.engine(1).status().appended;
-    let refused = world.engine(1).raise_to_required(PATIENCE).await;
+    let refused = world.engine(1).raise_to_required(TIMEOUT).await;
     let named = "node 3 supports only feature level 4".to_owned();
     assert_eq!(refused, Err(RaiseError::Refused(named)));
 
     let (_old, dir) = (world.stop(3).await, world.stop(2).await);
-    let alone = world.engine(1).raise_to_required(PATIENCE).await;
+    let alone = world.engine(1).raise_to_required(TIMEOUT).await;
     assert!(matches!(
         alone,
         Err(RaiseError::Failed(ProposeError::Unavailable { .. }))
@@ -378,7 +378,7 @@ async fn an_older_voter_blocks_the_required_level_only_while_it_responds() {
     assert_eq!(world.engine(1).status().appended, appended);
 
     start(&mut world, 2, dir, program(V6)).await;
-    world.engine(1).raise_to_required(PATIENCE).await.unwrap();
+    world.engine(1).raise_to_required(TIMEOUT).await.unwrap();
     assert_eq!(world.engine(1).feature_level(), V5);
     world.end().await;
 }

@@ -1,7 +1,7 @@
 //! Several entries in flight, over links that delay, reorder and lose messages.
 
 use super::Notes;
-use super::world::{PATIENCE, World, eventually};
+use super::world::{TIMEOUT, World, eventually};
 use crate::format::rpc::{AppendResponse, Request, Response, Rpc, decode};
 use crate::{Handle, ProposeError};
 use futures_util::FutureExt as _;
@@ -20,7 +20,7 @@ async fn distant() -> World {
     let mut world = World::new().await;
     *world.links.far.lock().unwrap() = Duration::from_millis(50);
     world.snapshot_after = 1 << 30;
-    world.bear().await;
+    world.bootstrap().await;
     world
 }
 
@@ -31,7 +31,7 @@ async fn submit_until(
 ) -> Vec<BoxFuture<'static, Written>> {
     let (mut writes, began) = (Vec::new(), Instant::now());
     while !is_enough(writes.len()) {
-        assert!(began.elapsed() < PATIENCE, "after {} writes", writes.len());
+        assert!(began.elapsed() < TIMEOUT, "after {} writes", writes.len());
         // A narrow link lets a short append overtake a long one.
         let text = "w".repeat(if writes.len() % 8 == 0 { 400 } else { 1 });
         let (notes, key) = (notes.clone(), writes.len() as u64);
@@ -49,7 +49,7 @@ async fn check(world: &World, written: &[Written]) {
     let last = world.engine(world.leader).root().0;
     for node in world.nodes.values() {
         let notes: Handle<Notes> = node.engine.handle();
-        notes.wait_applied(last, PATIENCE).await.unwrap();
+        notes.wait_applied(last, TIMEOUT).await.unwrap();
         for (key, answer) in (0..).zip(written) {
             let is_stored = notes.read_local(|state| state.notes.contains_key(&key));
             let is_unknown = matches!(answer, Err(ProposeError::Unknown { .. }));
@@ -144,7 +144,7 @@ async fn replies_to_appends_in_flight_confirm_no_read_on_a_leader_that_is_cut_of
     let writes = submit_until(world.engine(1).handle(), |_| most.load(SeqCst) >= 4).await;
     // The replies to earlier appends still arrive, and commit their entries.
     world.links.cut.lock().unwrap().insert(1);
-    assert!(world.engine(1).read_barrier(None, PATIENCE).await.is_err());
+    assert!(world.engine(1).read_barrier(None, TIMEOUT).await.is_err());
     world.links.cut.lock().unwrap().clear();
     check(&world, &join_all(writes).await).await;
     world.end().await;
@@ -168,10 +168,10 @@ async fn a_distant_followers_reads_overlap_and_see_every_earlier_write() {
     let reads = async {
         let (mut reads, began) = (Vec::new(), Instant::now());
         while reads.len() < 60 || most.load(SeqCst) < 4 {
-            assert!(began.elapsed() < PATIENCE, "the reads do not overlap");
+            assert!(began.elapsed() < TIMEOUT, "the reads do not overlap");
             let (applied, follower) = (world.engine(1).root().0, world.engine(2).clone());
             reads.push(tokio::spawn(async move {
-                (applied, follower.read_barrier(None, PATIENCE).await)
+                (applied, follower.read_barrier(None, TIMEOUT).await)
             }));
             tokio::time::sleep(Duration::from_millis(3)).await;
         }

@@ -25,7 +25,7 @@ async fn grow_until_pruned(world: &World, tokens: &[u64], size: u64) {
         .iter()
         .any(|it| world.engine(*it).pruned_leaves() <= size)
     {
-        assert!(began.elapsed() < PATIENCE, "the leaves are not pruned");
+        assert!(began.elapsed() < TIMEOUT, "the leaves are not pruned");
         world.grow(20).await;
     }
 }
@@ -38,7 +38,7 @@ async fn proves_only_kept_entries(log: &Log) {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn pruning_begins_at_level_3_and_a_new_member_fetches_only_the_rest() {
-    let mut world = World::born_at(FeatureLevel::V2).await;
+    let mut world = World::bootstrapped_at(FeatureLevel::V2).await;
     allow(&world, &[1, 2, 3]);
     world.grow(600).await;
     eventually("compaction", || world.engine(1).status().begins > 200).await;
@@ -60,7 +60,7 @@ async fn pruning_begins_at_level_3_and_a_new_member_fetches_only_the_rest() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_base_beyond_the_anchor_suits_neither_a_new_member_nor_a_backup() {
-    let mut world = World::born_at(FeatureLevel::V3).await;
+    let mut world = World::bootstrapped_at(FeatureLevel::V3).await;
     for token in [1, 3] {
         world.engine(token).set_leaf_window(16);
         world.engine(token).allow_pruning(400);
@@ -81,10 +81,7 @@ async fn a_base_beyond_the_anchor_suits_neither_a_new_member_nor_a_backup() {
     world.follow(MembersStep::Promoted(Token(4))).await;
     let began = Instant::now();
     while world.engine(4).prove(11).await.is_err() {
-        assert!(
-            began.elapsed() < PATIENCE,
-            "the anchor's leaves are missing"
-        );
+        assert!(began.elapsed() < TIMEOUT, "the anchor's leaves are missing");
         tokio::time::sleep(Duration::from_millis(5)).await;
     }
     world.end().await;
@@ -92,7 +89,7 @@ async fn a_base_beyond_the_anchor_suits_neither_a_new_member_nor_a_backup() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_pruned_backup_is_restored_with_its_proofs_and_a_damaged_one_is_refused() {
-    let world = World::born_at(FeatureLevel::V3).await;
+    let world = World::bootstrapped_at(FeatureLevel::V3).await;
     allow(&world, &[1]);
     grow_until_pruned(&world, &[1], 100).await;
     let (log, mut bytes) = (Log::clone(world.engine(1)), Vec::new());
@@ -146,7 +143,7 @@ impl Transport for Forger {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_pruned_root_is_proved_by_a_peer_and_a_forged_proof_gives_none() {
-    let mut world = World::born_at(FeatureLevel::V3).await;
+    let mut world = World::bootstrapped_at(FeatureLevel::V3).await;
     let (size, root) = world.engine(1).root();
     allow(&world, &[1, 3]);
     grow_until_pruned(&world, &[1, 3], 100).await;

@@ -98,13 +98,13 @@ fn direct(address: SocketAddr, tls: bool) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::config::{Faults, Said};
+    use crate::config::{Faults, RawOptions};
     use synod_net::endpoint::BadUrl;
 
     const INSTANCE: Address = Address([0xab; 20]);
     type Options<'a> = &'a [(&'static str, &'a str)];
 
-    fn said(options: Options<'_>) -> Said {
+    fn raw(options: Options<'_>) -> RawOptions {
         let least = [
             ("token", "1"),
             ("contract", "0x5fbdb2315678afecb367f032d93f642f64180aa3"),
@@ -113,11 +113,11 @@ mod tests {
             ("http-host", "0.0.0.0"),
         ];
         let all = least.iter().chain(options);
-        Said(all.map(|(name, text)| (*name, (*text).into())).collect())
+        RawOptions(all.map(|(name, text)| (*name, (*text).into())).collect())
     }
 
     fn resolve(options: Options<'_>) -> Result<Config, Faults> {
-        Config::resolve(&said(options), &|_| None)
+        Config::resolve(&raw(options), &|_| None)
     }
 
     #[test]
@@ -194,7 +194,7 @@ mod tests {
             ("http://one.example:0", BadUrl::Unreachable),
             (&long, BadUrl::TooLong),
         ] {
-            let options = said(&[("advertise-url", text)]);
+            let options = raw(&[("advertise-url", text)]);
             let (origins, Faults(faults)) = Config::explain(&options, &|_| None);
             assert_eq!(faults.len(), 1, "{text}");
             assert_eq!(faults[0].origin, "--advertise-url");

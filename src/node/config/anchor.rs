@@ -88,7 +88,7 @@ impl Resolver<'_> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::config::tests::{none, said};
+    use crate::config::tests::{none, raw};
     use crate::config::{Config, Faults};
 
     const CONTRACT: (&str, &str) = (
@@ -97,7 +97,7 @@ mod tests {
     );
 
     fn resolve(pairs: &[(&'static str, &str)]) -> Result<Option<AnchorOptions>, Faults> {
-        Config::resolve(&said(pairs), &none).map(|config| config.anchor)
+        Config::resolve(&raw(pairs), &none).map(|config| config.anchor)
     }
 
     #[test]
@@ -131,10 +131,10 @@ mod tests {
             (&[CONTRACT, real, ("anchor-reserve", "true")], false, true),
             (&[CONTRACT, real, ("trades", "auto")], true, false),
         ] {
-            let options = Config::resolve(&said(pairs), &none).unwrap();
+            let options = Config::resolve(&raw(pairs), &none).unwrap();
             let found = (options.anchor.unwrap().pause, options.trades.owner_decides);
             assert_eq!(found, (pauses, asks), "{pairs:?}");
-            let (origins, _) = crate::config::Config::explain(&said(pairs), &none);
+            let (origins, _) = crate::config::Config::explain(&raw(pairs), &none);
             let listed = |name| &origins.iter().find(|it| it.0 == name).unwrap().1;
             assert_eq!(
                 synod_input::boolean(listed("anchor-pause")).unwrap(),

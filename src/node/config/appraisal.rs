@@ -51,32 +51,32 @@ impl Resolver<'_> {
 
     /// A simulator has the collateral of its own root.
     pub(super) fn collateral(&mut self, policy: &Policy) -> Option<String> {
-        let said = self.optional("collateral");
-        if let Some(value) = &said
+        let raw = self.optional("collateral");
+        if let Some(value) = &raw
             && value.text != "agent"
             && let Err(why) = value.text.parse::<Place>()
         {
             let remedy = "pass the URL of a PCCS or Intel's PCS, a file, unix:PATH or agent";
             self.fault(value, why.expected, remedy);
         }
-        let said = said.map(|value| value.text);
-        said.or_else(|| policy.insecure_simulator_root.map(|_| "agent".to_owned()))
+        let raw = raw.map(|value| value.text);
+        raw.or_else(|| policy.insecure_simulator_root.map(|_| "agent".to_owned()))
     }
 
     /// What an operator should know who let in what proves nothing, and where it was said.
     pub(super) fn insecure_notices(&self, unattested_peers: bool, policy: &Policy) -> Vec<String> {
-        let said = |name: &str| {
+        let raw = |name: &str| {
             let mut origins = self.origins.iter();
             origins.find(|(known, text, _)| known == name && !text.is_empty())
         };
         let mut notices = Vec::new();
-        if unattested_peers && let Some((_, _, origin)) = said("insecure-unattested-peers") {
+        if unattested_peers && let Some((_, _, origin)) = raw("insecure-unattested-peers") {
             notices.push(format!(
                 "{origin}: this cluster is UNATTESTED. It admits nodes without verifying their attestation."
             ));
         }
         if policy.insecure_simulator_root.is_some() {
-            let origin = match (said("insecure-simulator-root"), said("policy")) {
+            let origin = match (raw("insecure-simulator-root"), raw("policy")) {
                 (Some((_, _, option)), _) => option.clone(),
                 (None, file) => {
                     let file = file.map_or(self.measured.path.as_str(), |(_, file, _)| file);

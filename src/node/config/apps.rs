@@ -100,14 +100,14 @@ impl Resolver<'_> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::config::tests::{none, said};
+    use crate::config::tests::{none, raw};
     use crate::config::{Config, Faults, option_specs};
     use synod_wire::Address;
 
     const TLS: (&str, &str) = ("http-tls", "self");
 
     fn resolve(pairs: &[(&'static str, &str)]) -> Result<Option<AppPolicy>, Faults> {
-        Config::resolve(&said(pairs), &none).map(|config| config.apps)
+        Config::resolve(&raw(pairs), &none).map(|config| config.apps)
     }
 
     #[test]

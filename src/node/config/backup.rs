@@ -97,7 +97,7 @@ impl Resolver<'_> {
 #[cfg(test)]
 mod tests {
     use crate::config::Config;
-    use crate::config::tests::{none, said};
+    use crate::config::tests::{none, raw};
 
     const BUCKET: (&str, &str) = ("backup-to", "https://s3.example/bucket");
 
@@ -113,14 +113,14 @@ mod tests {
             &[("backup-keep", "3")],
             &[("backup-keep", "0"), ("backup-to", "folder")],
         ] {
-            let faults = Config::resolve(&said(pairs), &none).expect_err(pairs[0].0);
+            let faults = Config::resolve(&raw(pairs), &none).expect_err(pairs[0].0);
             assert_eq!(
                 Vec::from_iter(faults.0.iter().map(|it| &it.origin[2..])),
                 [pairs[0].0]
             );
             assert!(!faults.to_string().contains("hidden"), "{faults}");
         }
-        let args = said(&[BUCKET, ("backup-credentials", "id:hidden")]);
+        let args = raw(&[BUCKET, ("backup-credentials", "id:hidden")]);
         let options = Config::resolve(&args, &none).unwrap().backup;
         assert!(options.is_some() && !format!("{options:?}").contains("hidden"));
     }

@@ -90,7 +90,7 @@ impl Resolver<'_> {
 
 #[cfg(test)]
 mod tests {
-    use crate::config::tests::{none, said};
+    use crate::config::tests::{none, raw};
     use crate::config::{Config, Faults};
     use synod_net::certificate::Certificate;
 
@@ -102,7 +102,7 @@ mod tests {
         let pem = params.self_signed(&key).unwrap().pem();
         let file = tempfile::NamedTempFile::new().unwrap();
         std::fs::write(&file, [b"M\xfcller\r\n", pem.as_bytes()].concat()).unwrap();
-        let args = |text: &str| said(&[("http-tls", "self"), ("http-client-ca", text)]);
+        let args = |text: &str| raw(&[("http-tls", "self"), ("http-client-ca", text)]);
         for text in [
             file.path().display().to_string(),
             pem.replace('\n', "\\n"),
@@ -120,7 +120,7 @@ mod tests {
             args("/nowhere"),
             args(&key.serialize_pem()),
             args(&format!("{pem}{}", &pem[..99])),
-            said(&[("http-client-ca", &pem)]),
+            raw(&[("http-client-ca", &pem)]),
         ] {
             let Faults(faults) = Config::resolve(&wrong, &none).unwrap_err();
             assert_eq!(faults[0].origin, "--http-client-ca");
@@ -129,17 +129,17 @@ mod tests {
 
     #[test]
     fn certificate_is_self_signed_or_a_matching_pair_of_files() {
-        let config = Config::resolve(&said(&[]), &none).expect("complete");
+        let config = Config::resolve(&raw(&[]), &none).expect("complete");
         assert!(config.http_tls.is_none() && config.api_url() == "http://127.0.0.1:8082");
         let own = [("http-tls", "self")];
-        let config = Config::resolve(&said(&own), &none).expect("complete");
+        let config = Config::resolve(&raw(&own), &none).expect("complete");
         assert!(matches!(config.http_tls, Some(Certificate::Own)));
         let elsewhere = [
             ("http-tls", "self"),
             ("http-host", "10.0.0.7"),
             ("chain-id", "1"),
         ];
-        let config = Config::resolve(&said(&elsewhere), &none).expect("complete");
+        let config = Config::resolve(&raw(&elsewhere), &none).expect("complete");
         assert_eq!(config.api_url(), "https://10.0.0.7:8082");
 
         let cert = ("http-tls-cert", "/nowhere/cert.pem");
@@ -153,7 +153,7 @@ mod tests {
             (&[cert, key], "--http-tls-cert and --http-tls-key"),
         ];
         for (wrong, origin) in cases {
-            let Faults(faults) = Config::resolve(&said(wrong), &none).expect_err("one fault");
+            let Faults(faults) = Config::resolve(&raw(wrong), &none).expect_err("one fault");
             let origins: Vec<&str> = faults.iter().map(|fault| fault.origin.as_str()).collect();
             assert_eq!(origins, [origin], "{faults:?}");
         }

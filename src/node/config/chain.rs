@@ -19,8 +19,8 @@ impl Resolver<'_> {
     /// A development chain makes blocks when somebody sends something, and may rest for days.
     pub(super) fn stale_after(&mut self, chain_id: Option<u64>) -> Option<Duration> {
         let default = (chain_id != Some(DEVELOPMENT_CHAIN)).then_some(STALE_AFTER);
-        let said = self.milliseconds("stale-after").map(Duration::from_millis);
-        said.or(default)
+        let raw = self.milliseconds("stale-after").map(Duration::from_millis);
+        raw.or(default)
     }
 
     pub(super) fn confirmations(&mut self, chain_id: Option<u64>) -> u64 {
@@ -70,13 +70,13 @@ impl Resolver<'_> {
 
 #[cfg(test)]
 mod tests {
-    use crate::config::tests::{none, said};
+    use crate::config::tests::{none, raw};
     use crate::config::{Config, Faults};
 
     #[test]
     fn webhook_needs_https_except_on_loopback_in_development() {
         let told = |url: &str, chain| {
-            let config = Config::resolve(&said(&[("webhook", url), ("chain-id", chain)]), &none);
+            let config = Config::resolve(&raw(&[("webhook", url), ("chain-id", chain)]), &none);
             config.map(|config| config.webhook.is_some())
         };
         assert!(matches!(told("https://a.example/x", "1"), Ok(true)));

@@ -51,11 +51,11 @@ impl Resolver<'_> {
     }
 
     pub(super) fn insecure(&mut self, chain_id: Option<u64>) -> bool {
-        let said = self.flag("insecure-unattested-peers");
-        if let Some(value) = &said {
+        let raw = self.flag("insecure-unattested-peers");
+        if let Some(value) = &raw {
             self.development_only(value, chain_id);
         }
-        said.is_some()
+        raw.is_some()
     }
 
     /// The value and its origin, if it is true.

@@ -1,7 +1,7 @@
 //! Tests of the forms in which options may be written, and of checking a deployment before it starts.
 
-use super::tests::{none, said};
-use super::{Config, Fault, Faults, Said, check_deployment, measured_options, option_specs};
+use super::tests::{none, raw};
+use super::{Config, Fault, Faults, RawOptions, check_deployment, measured_options, option_specs};
 use std::path::Path;
 
 const CONTRACT: &str = "0x5fbdb2315678afecb367f032d93f642f64180aa3";
@@ -15,12 +15,12 @@ fn env<'a>(pairs: &'a [(&'a str, &'a str)]) -> impl Fn(&str) -> Option<String> +
 
 /// `Config` has no `PartialEq`.
 fn resolved(args: &[(&'static str, &str)], variables: &[(&str, &str)]) -> String {
-    let config = Config::resolve(&said(args), &env(variables));
+    let config = Config::resolve(&raw(args), &env(variables));
     format!("{:?}", config.unwrap())
 }
 
 fn only_fault(args: &[(&'static str, &str)], variables: &[(&str, &str)]) -> Fault {
-    let Faults(mut faults) = Config::resolve(&said(args), &env(variables)).unwrap_err();
+    let Faults(mut faults) = Config::resolve(&raw(args), &env(variables)).unwrap_err();
     assert_eq!(faults.len(), 1, "{faults:?}");
     faults.remove(0)
 }
@@ -33,7 +33,7 @@ fn from_file(bytes: &[u8], variables: &[(&str, &str)]) -> Result<Config, Faults>
         ("contract", CONTRACT.to_owned()),
         ("config", file.path().display().to_string()),
     ];
-    Config::resolve(&Said(args.into()), &env(variables))
+    Config::resolve(&RawOptions(args.into()), &env(variables))
 }
 
 #[test]
@@ -97,7 +97,7 @@ fn every_option_is_read_from_each_of_its_variables() {
         assert!(names[0].starts_with("SYNOD_") && names.iter().any(|it| it == listed));
         for variable in &names {
             let pairs = [(variable.as_str(), "1")];
-            let (origins, _) = Config::explain(&Said::default(), &env(&pairs));
+            let (origins, _) = Config::explain(&RawOptions::default(), &env(&pairs));
             let row = origins.iter().find(|(known, ..)| known == name).unwrap();
             assert_eq!(&row.2, variable);
         }
@@ -207,7 +207,7 @@ fn rpc_hosts_limit_the_endpoints() {
     let args = |hosts, rpc| [("rpc-hosts", hosts), ("rpc", rpc)];
     let other = only_fault(&args("[a.example]", "http://a.example"), &[]);
     assert_eq!(other.origin, "--rpc");
-    let is_valid = |hosts, rpc| Config::resolve(&said(&args(hosts, rpc)), &none).is_ok();
+    let is_valid = |hosts, rpc| Config::resolve(&raw(&args(hosts, rpc)), &none).is_ok();
     assert!(!is_valid("https://a.example", "https://a.example"));
     assert!(!is_valid("a.example", "https://b.example"));
     if synod_chain::SCHEMES.contains(&"https") {
@@ -260,7 +260,7 @@ fn option_names_and_variables_are_unique() {
 fn a_time_in_etcds_milliseconds_gets_a_warning_and_stays_seconds() {
     let resolve = |text| {
         let variables = [("SYNOD_ELECTION_TIMEOUT", text)];
-        super::Config::resolve(&said(&[]), &env(&variables)).unwrap()
+        super::Config::resolve(&raw(&[]), &env(&variables)).unwrap()
     };
     let (bare, seconds) = (resolve("1000"), resolve("1000s"));
     assert!(bare.warnings().iter().any(|it| it.contains("1000ms")));

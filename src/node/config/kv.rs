@@ -1,6 +1,6 @@
 //! Reads the options of the key-value store.
 
-use super::Said;
+use super::RawOptions;
 use super::measured::Measured;
 use super::resolver::Resolver;
 use std::time::Duration;
@@ -36,7 +36,7 @@ impl Default for KvOptions {
 impl KvOptions {
     /// The options in this `--config` text, and whether it provides for applications. Invalid values are ignored.
     pub(crate) fn measured(text: &str) -> (Self, bool) {
-        let (args, env) = (Said::default(), |_: &str| None::<String>);
+        let (args, env) = (RawOptions::default(), |_: &str| None::<String>);
         let mut resolver = Resolver::new(&args, &env);
         resolver.measured = Measured::read(&format!("{text}\n")).0;
         let serves_apps = resolver.optional("app-kms-roots").is_some()
@@ -90,11 +90,11 @@ fn retention(text: &str) -> Option<Retention> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::config::tests::{none, said};
+    use crate::config::tests::{none, raw};
     use crate::config::{Config, Faults};
 
     fn resolve(pairs: &[(&'static str, &str)]) -> Result<KvOptions, Faults> {
-        Config::resolve(&said(pairs), &none).map(|config| config.kv)
+        Config::resolve(&raw(pairs), &none).map(|config| config.kv)
     }
 
     #[test]

@@ -221,7 +221,7 @@ pub(super) fn file(
 
 #[cfg(test)]
 mod tests {
-    use crate::config::tests::{none, said};
+    use crate::config::tests::{none, raw};
     use crate::config::{Config, Faults};
 
     fn file(text: &str) -> tempfile::NamedTempFile {
@@ -238,7 +238,7 @@ mod tests {
         let file = file(text);
         let path = file.path().display().to_string();
         Config::resolve(
-            &said(&[&[("config", path.as_str())][..], more].concat()),
+            &raw(&[&[("config", path.as_str())][..], more].concat()),
             env,
         )
     }
@@ -282,7 +282,7 @@ mod tests {
         for text in ["chain-id", "= 1"] {
             assert!(resolve(text, &[], &none).is_err(), "{text}");
         }
-        let none_there = said(&[("config", "/nowhere/node.toml")]);
+        let none_there = raw(&[("config", "/nowhere/node.toml")]);
         assert!(Config::resolve(&none_there, &none).is_err());
     }
 
@@ -301,10 +301,10 @@ mod tests {
 
     #[test]
     fn inline_config_works_like_a_file() {
-        let args = said(&[("config", TEXT)]);
+        let args = raw(&[("config", TEXT)]);
         let config = Config::resolve(&args, &none).expect("complete");
         assert_eq!((config.chain_id, config.policy.max_age_s), (1, 7));
-        let forged = said(&[("config", TEXT), ("chain-id", "2")]);
+        let forged = raw(&[("config", TEXT), ("chain-id", "2")]);
         let why = Config::resolve(&forged, &none).expect_err("another chain");
         assert!(
             why.to_string().contains("the measured configuration"),

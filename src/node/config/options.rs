@@ -37,11 +37,11 @@ impl Resolver<'_> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::config::tests::{none, said};
+    use crate::config::tests::{none, raw};
     use crate::config::{Config, Faults};
 
     fn tolerance(pairs: &[(&'static str, &str)]) -> Result<RollbackTolerance, Faults> {
-        Config::resolve(&said(pairs), &none).map(|config| config.rollback_tolerance)
+        Config::resolve(&raw(pairs), &none).map(|config| config.rollback_tolerance)
     }
 
     #[test]
@@ -62,8 +62,8 @@ mod tests {
 
     #[test]
     fn the_highest_feature_level_can_only_be_lowered() {
-        let said = |text| said(&[("max-feature-level", text)]);
-        let level = |text| Config::resolve(&said(text), &none).map(|it| it.max_feature_level);
+        let raw = |text| raw(&[("max-feature-level", text)]);
+        let level = |text| Config::resolve(&raw(text), &none).map(|it| it.max_feature_level);
         assert_eq!(level("").unwrap(), FeatureLevel::LATEST);
         assert_eq!(level("5").unwrap(), FeatureLevel::V5);
         assert!(level("4").is_err() && level("200").is_err());
@@ -78,7 +78,7 @@ mod tests {
     #[test]
     fn the_contract_delay_comes_from_the_policy() {
         const TEXT: &str = "[policy]\nsame_as_own = true\ncontract_delay_s = '1h'\n";
-        let args = said(&[("config", TEXT)]);
+        let args = raw(&[("config", TEXT)]);
         let rule = Config::resolve(&args, &none).unwrap().contract_rule;
         assert_eq!(rule.map(|rule| rule.delay_s), Some(3_600));
         let warns = crate::config::one_endpoint_decides_delay;

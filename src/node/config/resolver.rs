@@ -4,7 +4,7 @@
 use super::forms::Form;
 use super::measured::Measured;
 use super::table::spec;
-use super::{Fault, Origin, Said};
+use super::{Fault, Origin, RawOptions};
 use std::collections::BTreeSet;
 use std::ops::RangeInclusive;
 use std::str::FromStr;
@@ -13,7 +13,7 @@ use std::time::Duration;
 const DAY_MS: u64 = 86_400_000;
 
 pub(super) struct Resolver<'a> {
-    pub(super) args: &'a Said,
+    pub(super) args: &'a RawOptions,
     pub(super) env: &'a dyn Fn(&str) -> Option<String>,
     /// Set while a compose file is checked: the variables whose values are known only in the CVM.
     pub(super) passed_on: Option<&'a BTreeSet<String>>,
@@ -31,7 +31,7 @@ pub(super) struct Value {
 }
 
 impl<'a> Resolver<'a> {
-    pub(super) fn new(args: &'a Said, env: &'a dyn Fn(&str) -> Option<String>) -> Self {
+    pub(super) fn new(args: &'a RawOptions, env: &'a dyn Fn(&str) -> Option<String>) -> Self {
         Self {
             args,
             env,
@@ -189,7 +189,7 @@ impl<'a> Resolver<'a> {
 
 #[cfg(test)]
 mod tests {
-    use crate::config::{Config, Said};
+    use crate::config::{Config, RawOptions};
 
     fn notices(options: &[(&'static str, &str)], env: &[(&str, &str)]) -> Vec<String> {
         let least = [
@@ -197,13 +197,13 @@ mod tests {
             ("contract", "0x5fbdb2315678afecb367f032d93f642f64180aa3"),
             ("data-dir", "."),
         ];
-        let said = least.iter().chain(options);
-        let said = said.map(|(name, text)| (*name, (*text).to_owned()));
+        let raw = least.iter().chain(options);
+        let raw = raw.map(|(name, text)| (*name, (*text).to_owned()));
         let env = |name: &str| {
             let found = env.iter().find(|(known, _)| *known == name);
             found.map(|(_, text)| (*text).to_owned())
         };
-        let config = Config::resolve(&Said(said.collect()), &env).unwrap();
+        let config = Config::resolve(&RawOptions(raw.collect()), &env).unwrap();
         config.notices
     }
 
@@ -239,8 +239,8 @@ mod tests {
     #[test]
     fn kms_root_given_as_simulator_root_is_explained() {
         let kms_root = "0xd5e2b3fb7bf096bab88ba15dea21e439febbc53c";
-        let said = [("insecure-simulator-root", kms_root.to_owned())];
-        let text = Config::resolve(&Said(said.into()), &|_| None)
+        let raw = [("insecure-simulator-root", kms_root.to_owned())];
+        let text = Config::resolve(&RawOptions(raw.into()), &|_| None)
             .expect_err("no root of quotes")
             .to_string();
         for part in [kms_root, "64 hex digits", "\"quote root\"", "KMS root"] {

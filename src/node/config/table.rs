@@ -16,8 +16,8 @@ pub const OPTION_GROUPS: &[(&str, &[OptionSpec])] = &[
         option("auto-restart", "SYNOD_AUTO_RESTART", Boolean, "BOOL",
             "Set under a supervisor that always restarts: stay out after leaving, and pause after crashes")
             .default("false"),
-        option("log-level", "DS_LOG_LEVEL", Word, "LEVEL", "error, warn, info, debug or trace").default("info"),
-        option("log-format", "SYNOD_LOG_FORMAT", Word, "FORMAT", "text or json")
+        option("log-level", "DS_LOG_LEVEL", TradeDecision, "LEVEL", "error, warn, info, debug or trace").default("info"),
+        option("log-format", "SYNOD_LOG_FORMAT", TradeDecision, "FORMAT", "text or json")
             .described_default("text on a terminal, else json"),
         option("webhook", "SYNOD_WEBHOOK", Text, "URL", "https:// URL that receives alerts")
             .host_may_set().secret(Secret::UrlPath),
@@ -63,7 +63,7 @@ pub const OPTION_GROUPS: &[(&str, &[OptionSpec])] = &[
             "Requests per second per IP or key; requests with a credential wait").default("500"),
         option("http-names", "SYNOD_HTTP_NAMES", Words, "HOSTS",
             "More names for the Host header and for the certificate of --http-tls cluster"),
-        option("http-tls", "SYNOD_HTTP_TLS", Word, "MODE",
+        option("http-tls", "SYNOD_HTTP_TLS", TradeDecision, "MODE",
             "Serve HTTPS with the attested key: cluster (signed by the cluster's CA) or self (self-signed)"),
         option("http-tls-cert", "SYNOD_HTTP_TLS_CERT", Path, "PATH",
             "PEM certificate chain for HTTPS; reloaded within a minute"),
@@ -83,7 +83,7 @@ pub const OPTION_GROUPS: &[(&str, &[OptionSpec])] = &[
     ("Peer network", &[
         option("host", "DS_HOST", Ip, "IP", "IPv4 address at which peers reach this node")
             .default("127.0.0.1").host_may_set(),
-        option("transport", "SYNOD_TRANSPORT", Word, "MODE", "auto, udp, or link (TLS over TCP only, for gateways)")
+        option("transport", "SYNOD_TRANSPORT", TradeDecision, "MODE", "auto, udp, or link (TLS over TCP only, for gateways)")
             .default("auto"),
         option("gateway", "SYNOD_GATEWAY", Words, "DOMAINS",
             "dstack gateways as DOMAIN[:PORT]; the first serves this node").host_may_set(),
@@ -117,7 +117,7 @@ pub const OPTION_GROUPS: &[(&str, &[OptionSpec])] = &[
             "Shows that the host did not write the variables").host_may_set().secret(Secret::Value),
     ]),
     ("Failure detection and elections", &[
-        option("profile", "SYNOD_PROFILE", Word, "NAME",
+        option("profile", "SYNOD_PROFILE", TradeDecision, "NAME",
             "Timing defaults: lan (sub-second failover), or seed (slow enough to watch)").default("lan"),
         option("heartbeat-interval", "DS_HEARTBEAT_INTERVAL", Duration, "SECONDS",
             "Time between heartbeats; the same on all nodes").described_default("0.1 (seed: 2)"),
@@ -131,7 +131,7 @@ pub const OPTION_GROUPS: &[(&str, &[OptionSpec])] = &[
             "Healthy time before a higher id takes over as leader").default("30"),
         option("no-preempt", "SYNOD_NO_PREEMPT", Boolean, "BOOL",
             "Keep a healthy leader unless an election is requested").default("false"),
-        option("rollback-tolerance", "SYNOD_ROLLBACK_TOLERANCE", Word, "N|all",
+        option("rollback-tolerance", "SYNOD_ROLLBACK_TOLERANCE", TradeDecision, "N|all",
             "Stale disks that a cold start survives").described_default("1 (single voter, chain 31337: 0)"),
         option("strict-signing", "SYNOD_STRICT_SIGNING", Boolean, "BOOL",
             "Let signed answers survive one compromised voter of four or six").default("false"),
@@ -139,7 +139,7 @@ pub const OPTION_GROUPS: &[(&str, &[OptionSpec])] = &[
             "Copies of each JOIN and COORDINATOR message").described_default("3"),
     ]),
     ("Trades and the log", &[
-        option("trades", "SYNOD_TRADES", Word, "MODE", "auto accepts offers; ask waits for the owner")
+        option("trades", "SYNOD_TRADES", TradeDecision, "MODE", "auto accepts offers; ask waits for the owner")
             .described_default("ask (chain 31337: auto)"),
         option("offer-ttl", "SYNOD_OFFER_TTL", Duration, "SECONDS", "Lifetime of this node's offers, at most 600")
             .described_default("30"),
@@ -162,7 +162,7 @@ pub const OPTION_GROUPS: &[(&str, &[OptionSpec])] = &[
             "The same for the namespace of each attested application").described_default("16"),
         option("kv-all-apps-quota", "SYNOD_KV_ALL_APPS_QUOTA", Size(MiB), "MIB",
             "Size in MiB at which all applications' namespaces together refuse puts").described_default("256"),
-        option("kv-retention", "SYNOD_KV_RETENTION", Word, "HISTORY",
+        option("kv-retention", "SYNOD_KV_RETENTION", TradeDecision, "HISTORY",
             "History that automatic compaction keeps: space (all that fits), an age, a count such as 10000rev, or off")
             .described_default("space"),
     ]),
@@ -183,7 +183,7 @@ pub const OPTION_GROUPS: &[(&str, &[OptionSpec])] = &[
             "Accept quotes under this simulator root, as SIMULATED"),
         option("insecure-unattested-peers", "SYNOD_INSECURE_UNATTESTED_PEERS", Boolean, "BOOL",
             "Admit UNATTESTED nodes, for dstack's own simulator").default("false"),
-        option("node-name", "SYNOD_NODE_NAME", Word, "NAME", "Distinguishes nodes that share one guest agent"),
+        option("node-name", "SYNOD_NODE_NAME", TradeDecision, "NAME", "Distinguishes nodes that share one guest agent"),
     ]),
 ];
 

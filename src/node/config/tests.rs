@@ -2,13 +2,13 @@
 
 use super::*;
 
-pub(super) fn said(pairs: &[(&'static str, &str)]) -> Said {
+pub(super) fn raw(pairs: &[(&'static str, &str)]) -> RawOptions {
     let least = [
         ("token", "2"),
         ("contract", "0x5fbdb2315678afecb367f032d93f642f64180aa3"),
         ("data-dir", "d"),
     ];
-    Said(
+    RawOptions(
         least
             .iter()
             .chain(pairs)
@@ -24,21 +24,21 @@ pub(super) fn none(_: &str) -> Option<String> {
 #[test]
 fn no_preempt_disables_preemption() {
     let after = |more: &[(&'static str, &str)]| {
-        let config = Config::resolve(&said(more), &none).expect("complete");
+        let config = Config::resolve(&raw(more), &none).expect("complete");
         config.timing.preempt_after_ms
     };
     assert_eq!(after(&[]), Some(30_000));
     assert_eq!(after(&[("preempt-after", "1.5")]), Some(1_500));
     assert_eq!(after(&[("no-preempt", "true")]), None);
     // what has no effect is read all the same
-    let wrong = said(&[("preempt-after", ""), ("no-preempt", "maybe")]);
+    let wrong = raw(&[("preempt-after", ""), ("no-preempt", "maybe")]);
     let Faults(faults) = Config::resolve(&wrong, &none).expect_err("no such word");
     assert_eq!(faults.len(), 1, "{faults:?}");
 }
 
 #[test]
 fn default_ports_follow_the_token() {
-    let config = Config::resolve(&said(&[]), &none).expect("complete");
+    let config = Config::resolve(&raw(&[]), &none).expect("complete");
     assert_eq!(config.http.to_string(), "127.0.0.1:8082");
     assert_eq!(config.udp.to_string(), "127.0.0.1:6002");
     assert_eq!(config.link.to_string(), "127.0.0.1:6002");
@@ -52,7 +52,7 @@ fn all_errors_are_reported_at_once_with_value_and_origin() {
         "DS_INITIAL_CREDITS" => Some("1e3".to_owned()),
         _ => None,
     };
-    let args = said(&[
+    let args = raw(&[
         ("contract", "0x12"),
         ("rpc", "ftp://x"),
         ("http-port", "70000"),
@@ -80,7 +80,7 @@ fn all_errors_are_reported_at_once_with_value_and_origin() {
 #[test]
 fn invalid_list_entry_is_quoted_alone_with_its_position() {
     let list = "1:192.168.1.10,two:192.168.1.11,3:192.168.1.12:6003,1:192.168.1.13,4:nowhere";
-    let args = said(&[("peers", list), ("nodes", "1, 2,x")]);
+    let args = raw(&[("peers", list), ("nodes", "1, 2,x")]);
     let Faults(faults) = Config::resolve(&args, &none).expect_err("four wrong entries");
     let told: Vec<(&str, &str)> = faults
         .iter()
@@ -94,7 +94,7 @@ fn invalid_list_entry_is_quoted_alone_with_its_position() {
     ];
     assert_eq!(told, expected);
     let many: Vec<String> = (1..=65).map(|id| format!("{id}:10.0.0.1")).collect();
-    let text = Config::resolve(&said(&[("peers", &many.join(","))]), &none)
+    let text = Config::resolve(&raw(&[("peers", &many.join(","))]), &none)
         .expect_err("too many")
         .to_string();
     assert!(text.contains("at most 64") && text.contains("65"), "{text}");
@@ -102,7 +102,7 @@ fn invalid_list_entry_is_quoted_alone_with_its_position() {
 
 #[test]
 fn resolved_options_are_shown_beside_missing_ones() {
-    let args = Said([("token", "2".to_owned())].into());
+    let args = RawOptions([("token", "2".to_owned())].into());
     let (origins, Faults(faults)) = Config::explain(&args, &none);
     let row = |name: &str| origins.iter().find(|(n, ..)| n == name).cloned();
     let (_, value, origin) = row("token").expect("known");
@@ -124,7 +124,7 @@ fn resolved_options_are_shown_beside_missing_ones() {
 
 #[test]
 fn a_timeout_below_twice_the_interval_is_refused_with_both_values() {
-    let args = said(&[("heartbeat-interval", "1"), ("heartbeat-timeout", "1.5")]);
+    let args = raw(&[("heartbeat-interval", "1"), ("heartbeat-timeout", "1.5")]);
     let text = Config::resolve(&args, &none)
         .expect_err("contradiction")
         .to_string();
@@ -140,12 +140,12 @@ fn insecure_options_need_a_development_chain() {
         ("node-name", "node2"),
         ("insecure-unattested-peers", "true"),
     ];
-    let config = Config::resolve(&said(&both), &none).expect("31337 is the default");
+    let config = Config::resolve(&raw(&both), &none).expect("31337 is the default");
     assert!(config.insecure_unattested_peers && config.node_name.is_some());
     assert_eq!(config.notices.len(), 1, "{:?}", config.notices);
 
     let elsewhere = [&both[..], &[("chain-id", "1")]].concat();
-    let Faults(faults) = Config::resolve(&said(&elsewhere), &none).expect_err("mainnet");
+    let Faults(faults) = Config::resolve(&raw(&elsewhere), &none).expect_err("mainnet");
     let origins: Vec<&str> = faults.iter().map(|fault| fault.origin.as_str()).collect();
     assert_eq!(origins, ["--node-name", "--insecure-unattested-peers"]);
 
@@ -153,18 +153,18 @@ fn insecure_options_need_a_development_chain() {
         ("node-name", "Node 2"),
         ("insecure-unattested-peers", "maybe"),
     ];
-    let Faults(faults) = Config::resolve(&said(&wrong), &none).expect_err("both malformed");
+    let Faults(faults) = Config::resolve(&raw(&wrong), &none).expect_err("both malformed");
     assert_eq!(faults.len(), 2, "{faults:?}");
 }
 
 #[test]
 fn simulator_root_needs_a_development_chain_and_policy_errors_are_collected() {
     let root = "ab".repeat(32);
-    let config = Config::resolve(&said(&[("insecure-simulator-root", &root)]), &none);
+    let config = Config::resolve(&raw(&[("insecure-simulator-root", &root)]), &none);
     let config = config.expect("31337 is the default");
     assert_eq!(config.policy.insecure_simulator_root, Some([0xab; 32]));
     let prefixed = format!("0x{root}");
-    let prefixed = Config::resolve(&said(&[("insecure-simulator-root", &prefixed)]), &none);
+    let prefixed = Config::resolve(&raw(&[("insecure-simulator-root", &prefixed)]), &none);
     let prefixed = prefixed.expect("with the prefix it is the same");
     assert_eq!(prefixed.policy, config.policy);
     assert!(config.policy.same_as_own && config.policy.compose_hashes.is_empty());
@@ -174,7 +174,7 @@ fn simulator_root_needs_a_development_chain_and_policy_errors_are_collected() {
         "{:?}",
         config.notices
     );
-    let production = Config::resolve(&said(&[]), &none).expect("complete");
+    let production = Config::resolve(&raw(&[]), &none).expect("complete");
     assert_eq!(production.policy.insecure_simulator_root, None);
     assert_eq!(production.collateral, None);
 
@@ -184,7 +184,7 @@ fn simulator_root_needs_a_development_chain_and_policy_errors_are_collected() {
         ("collateral", "ftp://x"),
         ("chain-id", "1"),
     ];
-    let Faults(faults) = Config::resolve(&said(&wrong), &none).expect_err("four");
+    let Faults(faults) = Config::resolve(&raw(&wrong), &none).expect_err("four");
     let origins: Vec<&str> = faults.iter().map(|fault| fault.origin.as_str()).collect();
     let (option, policy, collateral) = ("--insecure-simulator-root", "--policy", "--collateral");
     assert_eq!(origins, [policy, option, option, collateral]);
@@ -196,17 +196,17 @@ fn simulator_root_needs_a_development_chain_and_policy_errors_are_collected() {
         ("policy", file.to_str().expect("a path")),
         ("chain-id", "1"),
     ];
-    let Faults(faults) = Config::resolve(&said(&named), &none).expect_err("a production chain");
+    let Faults(faults) = Config::resolve(&raw(&named), &none).expect_err("a production chain");
     assert!(
         faults.len() == 1 && faults[0].origin == policy,
         "{faults:?}"
     );
-    Config::resolve(&said(&named[..1]), &none).expect("a development chain");
+    Config::resolve(&raw(&named[..1]), &none).expect("a development chain");
 }
 
 #[test]
 fn the_api_stays_on_loopback() {
-    let text = Config::resolve(&said(&[("http-host", "0.0.0.0")]), &none)
+    let text = Config::resolve(&raw(&[("http-host", "0.0.0.0")]), &none)
         .expect_err("public")
         .to_string();
     assert!(
@@ -218,11 +218,11 @@ fn the_api_stays_on_loopback() {
 #[test]
 fn ds_variable_keeps_its_unit_and_the_command_line_wins() {
     let env = |name: &str| (name == "DS_HEARTBEAT_TIMEOUT").then(|| "0.6".to_owned());
-    let config = Config::resolve(&said(&[]), &env).expect("complete");
+    let config = Config::resolve(&raw(&[]), &env).expect("complete");
     assert_eq!(
         (config.timing.suspect_ms, config.timing.fail_ms),
         (600, 1_200)
     );
-    let config = Config::resolve(&said(&[("heartbeat-timeout", "0.5")]), &env).expect("complete");
+    let config = Config::resolve(&raw(&[("heartbeat-timeout", "0.5")]), &env).expect("complete");
     assert_eq!(config.timing.suspect_ms, 500);
 }

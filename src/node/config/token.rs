@@ -37,8 +37,8 @@ impl TokenHash {
     }
 
     /// Is it this one? The hashes are compared, so the time that it takes says nothing about the token.
-    pub fn shown(&self, said: Option<(&str, &str)>) -> bool {
-        said.is_some_and(|(scheme, token)| {
+    pub fn shown(&self, raw: Option<(&str, &str)>) -> bool {
+        raw.is_some_and(|(scheme, token)| {
             scheme.eq_ignore_ascii_case("bearer") && Self::digest(token) == *self
         })
     }
@@ -107,13 +107,13 @@ fn is_path(text: &str) -> bool {
 #[cfg(test)]
 mod tests {
     use crate::config::TokenHash;
-    use crate::config::tests::{none, said};
+    use crate::config::tests::{none, raw};
     use crate::config::{Config, Faults};
 
     const TOKEN: &str = "0123456789ABCDEF0123456789abcdef";
 
     fn resolve(token: &str) -> Result<Config, Faults> {
-        let args = said(&[("http-token", token), ("http-host", "0.0.0.0")]);
+        let args = raw(&[("http-token", token), ("http-host", "0.0.0.0")]);
         Config::resolve(&args, &none)
     }
 

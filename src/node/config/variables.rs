@@ -59,7 +59,7 @@ impl Resolver<'_> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::config::tests::said;
+    use crate::config::tests::raw;
     use crate::config::{Config, Faults};
     use std::cell::RefCell;
     use synod_attest::variables::{REFUSAL, hash};
@@ -69,7 +69,7 @@ mod tests {
     const HASH: &str = "9a2cb40d97336f953d957b13e8f45f0a95c8b6a5304fe2e96e4db821dbf839f1";
 
     fn resolve(hashes: &str, secret: &str) -> Result<Config, Faults> {
-        let args = said(&[("config", &format!("variables-hashes = {hashes}\n"))]);
+        let args = raw(&[("config", &format!("variables-hashes = {hashes}\n"))]);
         Config::resolve(&args, &|name| {
             (name == SECRET_VARIABLE).then(|| secret.to_owned())
         })
@@ -87,7 +87,7 @@ mod tests {
 
     #[test]
     fn no_other_variable_is_read_without_the_secret() {
-        let args = said(&[("config", &format!("variables-hashes = '{HASH}'\n"))]);
+        let args = raw(&[("config", &format!("variables-hashes = '{HASH}'\n"))]);
         for secret in [None, Some(""), Some(HASH), Some(&SECRET.to_uppercase())] {
             let read = RefCell::new(Vec::new());
             let env = |name: &str| {
@@ -124,7 +124,7 @@ mod tests {
             _ => None,
         };
         let measured = format!("variables-hashes = '{}'\n", hash("another"));
-        for args in [said(&[]), said(&[("config", &measured)])] {
+        for args in [raw(&[]), raw(&[("config", &measured)])] {
             assert!(Config::resolve(&args, &env).is_err());
             assert!(!format!("{:?}", Config::explain(&args, &env)).contains(SECRET));
         }

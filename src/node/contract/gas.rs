@@ -55,7 +55,7 @@ pub(crate) struct GasMonitor {
     pub token: Token,
     pub chain: Chain,
     pub wallet: Arc<Wallet>,
-    pub board: Arc<SharedStatus>,
+    pub shared_status: Arc<SharedStatus>,
     pub notifier: Arc<Notifier>,
     pub metrics: Arc<Metrics>,
     /// The policy's limit on a registration's lifetime.
@@ -77,9 +77,11 @@ pub(crate) async fn keep_every(monitor: GasMonitor, interval: Duration) {
         let gas = read
             .inspect_err(|why| tracing::debug!("cannot read the wallet's balance: {why}"))
             .ok();
-        monitor.board.update(|status| status.gas = gas);
-        monitor.board.show_gas_budget(monitor.wallet.left_today());
-        let is_low = gas.is_some_and(|gas| monitor.board.is_gas_low(&gas));
+        monitor.shared_status.update(|status| status.gas = gas);
+        monitor
+            .shared_status
+            .show_gas_budget(monitor.wallet.left_today());
+        let is_low = gas.is_some_and(|gas| monitor.shared_status.is_gas_low(&gas));
         if let Some(gas) = &gas
             && let Some(low) = alarm.update(is_low)
         {
@@ -122,8 +124,11 @@ impl GasMonitor {
         let mut due = Instant::now() + pause;
         loop {
             tokio::time::sleep(TICK).await;
-            if self.board.look(|status| status.chain_trouble.is_some()) {
-                self.board.update(|status| status.gas = None);
+            if self
+                .shared_status
+                .look(|status| status.chain_trouble.is_some())
+            {
+                self.shared_status.update(|status| status.gas = None);
                 due = due.min(Instant::now() + TICK);
             } else if Instant::now() >= due || self.wallet.attempts() != attempts {
                 return;
@@ -140,18 +145,18 @@ impl GasMonitor {
 
     async fn read(&self) -> Result<Gas, ChainError> {
         let ballots = self
-            .board
+            .shared_status
             .look(|status| status.view.as_ref().map(|view| view.seated_count));
         let (rates, ballots) = (self.chain.rates().await?, ballots.unwrap_or(1));
         let lifetime_s = self
             .max_lifetime_s
             .get_or_try_init(|| self.chain.max_lifetime_s());
         let lifetime_s = self.max_age_s.min(*lifetime_s.await?);
-        self.board
+        self.shared_status
             .show_gas_reserve(reserve_wei(&rates, lifetime_s, ballots));
         let prices = rates.prices(ballots);
         if self.lacks_budget(prices.election_wei)
-            && let Some(instance) = self.board.look(|status| status.instance_id)
+            && let Some(instance) = self.shared_status.look(|status| status.instance_id)
         {
             let state = self
                 .chain
@@ -176,7 +181,7 @@ impl GasMonitor {
         let text = format!(
             "gas is low: wallet {wallet} holds {holds} ether, and a month of renewals and ten restarts take {}. Add \
              funds: synod deploy --top-up, or synod contract fund {}",
-            in_ether(self.board.gas_reserve_wei()),
+            in_ether(self.shared_status.gas_reserve_wei()),
             self.token
         );
         self.notifier.report(self.token, Severity::Warn, &text);

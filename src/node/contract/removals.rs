@@ -3,7 +3,7 @@
 
 use std::collections::BTreeMap;
 use synod_chain::{Ending, Fate};
-use synod_ledger::{Decision, News};
+use synod_ledger::{Decision, Notification};
 use synod_wire::{ChainView, Token};
 
 /// Further removals are not reported.
@@ -38,10 +38,12 @@ impl Removals {
     }
 
     /// The explanation for a void or expired trade whose counterparty was removed.
-    pub(crate) fn why(&self, me: Token, news: &News) -> Option<String> {
+    pub(crate) fn why(&self, me: Token, news: &Notification) -> Option<String> {
         let offer = match news {
-            News::Void(offer) => offer,
-            News::Decided { record, .. } if record.decision == Decision::Expired => &record.offer,
+            Notification::Void(offer) => offer,
+            Notification::Decided { record, .. } if record.decision == Decision::Expired => {
+                &record.offer
+            }
             _ => return None,
         };
         let proposer = offer.id.proposer;
@@ -104,7 +106,7 @@ mod tests {
         }
     }
 
-    fn decided(offer: Offer, decision: Decision) -> News {
+    fn decided(offer: Offer, decision: Decision) -> Notification {
         let record = TradeRecord {
             offer,
             decision,
@@ -114,7 +116,7 @@ mod tests {
             payer_after: Wh(0),
             payee_after: Wh(0),
         };
-        News::Decided {
+        Notification::Decided {
             ticket: None,
             record,
         }
@@ -126,7 +128,7 @@ mod tests {
         let mut fewer = view(vec![member(ME, 1), member(Token(3), 1)]);
         fewer.block.number = 12;
         let mut removals = Removals::default();
-        let theirs = News::Void(offer(SOLD, ME));
+        let theirs = Notification::Void(offer(SOLD, ME));
         let ours = decided(offer(ME, SOLD), Decision::Expired);
         assert_eq!(removals.why(ME, &theirs), None, "it is there");
         removals.follow(&everybody, &fewer);
@@ -149,7 +151,7 @@ mod tests {
             assert_eq!(removals.why(ME, news).as_ref(), Some(&told));
         }
         for other in [
-            News::Void(offer(Token(3), ME)),
+            Notification::Void(offer(Token(3), ME)),
             decided(offer(ME, SOLD), Decision::Settled),
         ] {
             assert_eq!(removals.why(ME, &other), None, "{other:?}");

@@ -229,8 +229,8 @@ impl Watcher {
                     .resent
                     .filter(|_| own.is_some_and(|own| own.is_orphaned(&view)));
                 if let Some(before) = at.listed.replace(view.clone()) {
-                    progress =
-                        (before.term, before.roster_hash()) != (view.term, view.roster_hash());
+                    progress = (before.term, before.member_list_hash())
+                        != (view.term, view.member_list_hash());
                     if let Some((schedule, ms)) =
                         schedule.as_mut().zip(block_ms(before.block, view.block))
                     {

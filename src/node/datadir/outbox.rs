@@ -14,7 +14,7 @@ use std::fs::File;
 use std::io;
 use std::os::unix::fs::FileExt;
 use std::sync::Arc;
-use synod_ledger::{Intent, News};
+use synod_ledger::{Intent, Notification};
 use synod_log::storage::is_damage;
 use synod_wire::TradeId;
 
@@ -48,7 +48,7 @@ pub struct Outbox {
     /// The first version in the current file.
     since: u64,
     /// Notifications by their number, each with the version that it waits for and its trade.
-    held: BTreeMap<u64, (u64, TradeId, Box<News>)>,
+    held: BTreeMap<u64, (u64, TradeId, Box<Notification>)>,
     /// The numbers of each trade's notifications.
     held_by_trade: BTreeSet<(TradeId, u64)>,
 }
@@ -125,7 +125,7 @@ impl Outbox {
     }
 
     /// The current requests.
-    pub fn said(&self) -> &[Intent] {
+    pub fn signed_intents(&self) -> &[Intent] {
         &self.intents
     }
 
@@ -258,40 +258,45 @@ impl Outbox {
     }
 
     /// Returns the notification, unless it reports an offer whose request is not on disk yet.
-    pub fn hold(&mut self, news: News) -> Option<News> {
-        let id = match &news {
-            News::Offered { offer, .. } | News::AskedBefore { offer, .. }
+    pub fn hold(&mut self, notification: Notification) -> Option<Notification> {
+        let id = match &notification {
+            Notification::Offered { offer, .. } | Notification::AskedBefore { offer, .. }
                 if self.synced < self.awaited =>
             {
                 offer.id
             }
-            _ => return Some(news),
+            _ => return Some(notification),
         };
         if self.held.len() < HELD_MAX {
             let number = self.held.last_key_value().map_or(0, |(last, _)| last + 1);
-            self.held.insert(number, (self.awaited, id, Box::new(news)));
+            self.held
+                .insert(number, (self.awaited, id, Box::new(notification)));
             self.held_by_trade.insert((id, number));
         }
         None
     }
 
     /// The next held notification whose request is on disk now.
-    pub fn next_told(&mut self) -> Option<News> {
+    pub fn next_notification(&mut self) -> Option<Notification> {
         let first = self
             .held
             .first_entry()
             .filter(|first| first.get().0 <= self.synced)?;
-        let (number, (_, id, news)) = first.remove_entry();
+        let (number, (_, id, notification)) = first.remove_entry();
         self.held_by_trade.remove(&(id, number));
-        Some(*news)
+        Some(*notification)
     }
 
     /// Releases the held notifications about a trade that the log has decided.
-    pub fn decided(&mut self, id: &TradeId) -> Vec<News> {
+    pub fn decided(&mut self, id: &TradeId) -> Vec<Notification> {
         let mut released = Vec::new();
         while let Some(&key) = self.held_by_trade.range((*id, 0)..=(*id, u64::MAX)).next() {
             self.held_by_trade.remove(&key);
-            released.extend(self.held.remove(&key.1).map(|(.., news)| *news));
+            released.extend(
+                self.held
+                    .remove(&key.1)
+                    .map(|(.., notification)| *notification),
+            );
         }
         released
     }

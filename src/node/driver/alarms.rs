@@ -17,8 +17,8 @@ impl Alarms {
     pub(crate) fn look(&mut self, state: &CounterState) -> Option<(Option<Token>, String)> {
         let newest = state.alarms.back();
         let before = self.known.unwrap_or_default();
-        let news = state.alarms.iter().rev();
-        for alarm in news.take_while(|alarm| alarm.index > before) {
+        let notification = state.alarms.iter().rev();
+        for alarm in notification.take_while(|alarm| alarm.index > before) {
             *self.counted.entry(alarm.kind.name()).or_default() += 1;
         }
         let known = self.known.replace(newest.map_or(0, |alarm| alarm.index))?;

@@ -54,7 +54,9 @@ impl Baseline {
             Message::JoinResponse(answer) if answer.nonce == self.join.nonce => {
                 // While this node leads, any member's answer counts as the leader's.
                 match leader == Some(from) || leader == Some(self.me) {
-                    true => self.hearsay.hear_leader(now, from, answer.clock.clone()),
+                    true => self
+                        .hearsay
+                        .receive_from_leader(now, from, answer.clock.clone()),
                     false => self.hearsay.hear(from, answer.clock.clone()),
                 }
             }

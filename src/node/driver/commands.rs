@@ -12,7 +12,7 @@ use std::collections::BTreeMap;
 use std::ops::Range;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
-use synod_ledger::{News, Wish, Word};
+use synod_ledger::{Notification, Order, TradeDecision};
 use synod_wire::TradeId;
 use tokio::sync::{mpsc, oneshot, watch};
 
@@ -37,12 +37,12 @@ pub enum Ask {
     Trade {
         /// From [`CommandQueue::trade`].
         ticket: u64,
-        wish: Wish,
+        order: Order,
     },
     /// Accepts, refuses or cancels an open trade.
-    Say {
+    Decide {
         id: TradeId,
-        word: Word,
+        decision: TradeDecision,
         reply: Reply,
     },
     /// An election, now.
@@ -113,26 +113,29 @@ impl CommandQueue {
     }
 
     /// Submits a trade order. Returns `None` if the driver is overloaded or has stopped.
-    pub fn trade(&self, wish: Wish) -> Option<mpsc::Receiver<Progress>> {
+    pub fn trade(&self, order: Order) -> Option<mpsc::Receiver<Progress>> {
         let (sender, progress) = mpsc::channel(NEWS_MAX);
-        self.enqueue([(wish, Client::Channel(sender))].into_iter())?;
+        self.enqueue([(order, Client::Channel(sender))].into_iter())?;
         Some(progress)
     }
 
     /// Submits all of these orders or none. Each comes with whether its client waits for the log's decision.
-    pub(crate) fn submit(&self, wishes: &[(Wish, bool)]) -> Option<Submitted<'_>> {
-        let orders = Arc::new(Orders::new(wishes.len()));
-        let clients = wishes.iter().enumerate().map(|(position, &(wish, waits))| {
-            let orders = Arc::clone(&orders);
-            (
-                wish,
-                Client::List {
-                    orders,
-                    position,
-                    waits,
-                },
-            )
-        });
+    pub(crate) fn submit(&self, requests: &[(Order, bool)]) -> Option<Submitted<'_>> {
+        let orders = Arc::new(Orders::new(requests.len()));
+        let clients = requests
+            .iter()
+            .enumerate()
+            .map(|(position, &(order, waits))| {
+                let orders = Arc::clone(&orders);
+                (
+                    order,
+                    Client::List {
+                        orders,
+                        position,
+                        waits,
+                    },
+                )
+            });
         Some(Submitted {
             tickets: self.enqueue(clients)?,
             queue: self,
@@ -140,7 +143,10 @@ impl CommandQueue {
         })
     }
 
-    fn enqueue(&self, orders: impl ExactSizeIterator<Item = (Wish, Client)>) -> Option<Range<u64>> {
+    fn enqueue(
+        &self,
+        orders: impl ExactSizeIterator<Item = (Order, Client)>,
+    ) -> Option<Range<u64>> {
         let (count, mut waiting) = (orders.len(), lock(&self.waiting));
         if waiting.len() + count > TICKETS_MAX {
             waiting.retain(|_, it| !matches!(it, Client::Channel(sender) if sender.is_closed()));
@@ -150,9 +156,9 @@ impl CommandQueue {
         }
         let permits = self.asks.try_reserve_many(count).ok()?;
         let first = self.next.fetch_add(count as u64, Ordering::Relaxed);
-        for ((ticket, permit), (wish, client)) in (first..).zip(permits).zip(orders) {
+        for ((ticket, permit), (order, client)) in (first..).zip(permits).zip(orders) {
             waiting.insert(ticket, client);
-            permit.send(Ask::Trade { ticket, wish });
+            permit.send(Ask::Trade { ticket, order });
         }
         Some(first..first + count as u64)
     }
@@ -169,8 +175,13 @@ impl CommandQueue {
     }
 
     /// Accepts, refuses or cancels a trade, and says whether that was sent.
-    pub async fn say_of(&self, id: TradeId, word: Word) -> Result<String, String> {
-        self.ask(|reply| Ask::Say { id, word, reply }).await
+    pub async fn decide(&self, id: TradeId, decision: TradeDecision) -> Result<String, String> {
+        self.ask(|reply| Ask::Decide {
+            id,
+            decision,
+            reply,
+        })
+        .await
     }
 
     /// Tells the driver that the owner accepts a loss, and says what it is.
@@ -186,8 +197,8 @@ impl CommandQueue {
     }
 
     /// Passes an order's progress to its client.
-    pub fn tell(&self, news: &News) {
-        if let Some(orders) = self.record(news) {
+    pub fn tell(&self, notification: &Notification) {
+        if let Some(orders) = self.record(notification) {
             orders.wake();
         }
     }
@@ -201,15 +212,17 @@ impl CommandQueue {
     }
 
     /// Like [`Self::tell`], but returns a list that is now complete instead of waking its client.
-    pub(super) fn record(&self, news: &News) -> Option<Arc<Orders>> {
-        let (ticket, progress, last) = match news {
-            News::Offered {
+    pub(super) fn record(&self, notification: &Notification) -> Option<Arc<Orders>> {
+        let (ticket, progress, last) = match notification {
+            Notification::Offered {
                 ticket: Some(ticket),
                 offer,
             } => (*ticket, Progress::Offered(*offer), false),
-            News::AskedBefore { ticket, offer } => (*ticket, Progress::AskedBefore(*offer), true),
-            News::Declined { ticket, why } => (*ticket, Progress::Declined(*why), true),
-            News::Decided {
+            Notification::AskedBefore { ticket, offer } => {
+                (*ticket, Progress::AskedBefore(*offer), true)
+            }
+            Notification::Declined { ticket, why } => (*ticket, Progress::Declined(*why), true),
+            Notification::Decided {
                 ticket: Some(ticket),
                 record,
             } => (*ticket, Progress::Decided(*record), true),

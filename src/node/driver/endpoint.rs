@@ -10,7 +10,7 @@ pub(super) fn answered(cx: &Context, known: u64, found: u64) {
         // An endpoint that was unreachable and now lags has not recovered.
         let lags = status.chain_trouble.is_some() && found < known;
         status.chain_trouble = lags.then(|| Trouble {
-            aloud: "rpc_lags: the RPC endpoint shows an earlier block than before",
+            public_text: "rpc_lags: the RPC endpoint shows an earlier block than before",
             whole: format!(
                 "RPC {} is behind: expected block {known} or later, found block {found}. The node ignores it until it \
                  catches up",
@@ -48,12 +48,12 @@ mod tests {
     #[test]
     fn an_outage_is_reported_once_and_lasts_until_the_endpoint_has_caught_up() {
         let node = Fixture::new();
-        let trouble = || node.cx.status.read().chain_trouble.map(|t| t.aloud);
+        let trouble = || node.cx.status.read().chain_trouble.map(|t| t.public_text);
         answered(&node.cx, 10, 9);
         assert_eq!(trouble(), None);
         for _ in 0..2 {
-            let (aloud, whole) = ("timeout", String::new());
-            unreachable(&node.cx, Trouble { aloud, whole });
+            let (public_text, whole) = ("timeout", String::new());
+            unreachable(&node.cx, Trouble { public_text, whole });
         }
         assert_eq!(node.lines_with("unreachable"), 1);
         answered(&node.cx, 10, 9);

@@ -11,7 +11,7 @@ use std::sync::Arc;
 use std::time::Duration;
 use synod_api::types::Condition;
 use synod_counter::Replica;
-use synod_ledger::{Accounts, Declined, Ledger, News, Query, Search, Wish};
+use synod_ledger::{Accounts, Declined, Ledger, Notification, Order, Query, Search};
 use synod_wire::batch::BATCH_LEN_MAX;
 use tokio::task::JoinHandle;
 use tokio::time::Instant;
@@ -27,9 +27,9 @@ const ORDER_WITHIN: Duration = Duration::from_secs(3);
 /// The interval between looks for work that no client waits for.
 const POLL_MS: u64 = 100;
 
-struct Order {
+struct WaitingOrder {
     ticket: u64,
-    wish: Wish,
+    order: Order,
     since: Instant,
     /// The result of the current search, once it is there.
     search: Option<Search>,
@@ -46,7 +46,7 @@ struct Running {
 pub(super) struct History {
     cx: Arc<Context>,
     log: Replica,
-    orders: VecDeque<Order>,
+    orders: VecDeque<WaitingOrder>,
     running: Option<Running>,
     /// The position below which the index is complete, and whether the last search has moved it.
     indexed: (u64, bool),
@@ -69,14 +69,17 @@ impl History {
     }
 
     /// Queues an order for [`Self::release`].
-    pub(super) fn order(&mut self, ticket: u64, wish: Wish) {
+    pub(super) fn order(&mut self, ticket: u64, order: Order) {
         if self.orders.len() >= ORDERS_MAX {
             let why = Declined::Busy(ORDERS_MAX);
-            return self.cx.commands.tell(&News::Declined { ticket, why });
+            return self
+                .cx
+                .commands
+                .tell(&Notification::Declined { ticket, why });
         }
-        self.orders.push_back(Order {
+        self.orders.push_back(WaitingOrder {
             ticket,
-            wish,
+            order,
             since: Instant::now(),
             search: None,
             is_retry: false,
@@ -99,12 +102,12 @@ impl History {
                 .is_none_or(|running| running.orders == 0)
     }
 
-    fn query(&self, wish: &Wish) -> Option<Query> {
-        Some(Query::by_key(self.cx.config.token, wish.terms.name?))
+    fn query(&self, order: &Order) -> Option<Query> {
+        Some(Query::by_key(self.cx.config.token, order.terms.name?))
     }
 
-    fn suffices(&self, accounts: &Accounts, wish: &Wish, search: &Search) -> bool {
-        let query = self.query(wish);
+    fn suffices(&self, accounts: &Accounts, order: &Order, search: &Search) -> bool {
+        let query = self.query(order);
         query.is_none_or(|query| accounts.outcome(&query, search).is_some())
     }
 
@@ -129,7 +132,7 @@ impl History {
             return;
         }
         let keys = self.orders.range(..orders);
-        let keys = keys.filter_map(|order| self.query(&order.wish));
+        let keys = keys.filter_map(|order| self.query(&order.order));
         let (log, all) = (self.log.clone(), keys.chain(queries.clone()).collect());
         self.running = Some(Running {
             task: tokio::spawn(async move { log.search(me, all).await }),
@@ -150,7 +153,7 @@ impl History {
         self.indexed = (indexed, indexed > self.indexed.0);
         let mut searches = searches.into_iter();
         for order in self.orders.range_mut(..orders) {
-            let search = order.wish.terms.name.and_then(|_| searches.next());
+            let search = order.order.terms.name.and_then(|_| searches.next());
             order.search = Some(search.unwrap_or_default());
         }
         queries.into_iter().zip(searches).collect()
@@ -158,7 +161,7 @@ impl History {
 
     /// Returns up to one batch of orders that no search can help any more, and refuses those that are too old. The
     /// ledger must get them with the same `accounts`, because the next entry can outdate a search.
-    pub(super) fn release(&mut self, accounts: &Accounts) -> Vec<(u64, Wish, Search)> {
+    pub(super) fn release(&mut self, accounts: &Accounts) -> Vec<(u64, Order, Search)> {
         let (mut released, now) = (
             Vec::with_capacity(self.orders.len().min(BATCH_LEN_MAX)),
             Instant::now(),
@@ -175,16 +178,18 @@ impl History {
             let may_retry = (self.indexed.1 || !first.is_retry) && age < INDEX_WITHIN;
             if age >= ORDER_WITHIN {
                 let why = Declined::Busy(self.orders.len());
-                self.cx.commands.tell(&News::Declined { ticket, why });
+                self.cx
+                    .commands
+                    .tell(&Notification::Declined { ticket, why });
             } else if (first.search.is_none() || may_retry)
-                && !self.suffices(accounts, &first.wish, &search)
+                && !self.suffices(accounts, &first.order, &search)
             {
                 for order in self.orders.iter_mut().take(BATCH_MAX) {
                     order.is_retry |= order.search.take().is_some();
                 }
                 break;
             } else {
-                released.push((ticket, first.wish, search));
+                released.push((ticket, first.order, search));
             }
             self.orders.pop_front();
         }

@@ -13,7 +13,7 @@ use std::sync::Arc;
 use synod_api::types::TraceEvent;
 use synod_log::{Difference, Log};
 use synod_net::paths::PeerPath;
-use synod_wire::seal::{Opener, Refused, Windows};
+use synod_wire::signed::{Opener, Refused, Windows};
 use synod_wire::{Authentic, Incarnation, Message, SessionPublic, Token};
 
 /// Who handed a frame over. For a relayed frame this is not its author.
@@ -210,7 +210,7 @@ impl Inbound {
 mod tests {
     use super::*;
     use crate::driver::testing::{Fixture, ME, ONE, group, heartbeat, key};
-    use synod_wire::seal::{Sealer, Sessions};
+    use synod_wire::signed::{FrameSigner, Sessions};
 
     /// Every token is in its second incarnation.
     struct Restarted;
@@ -243,8 +243,9 @@ mod tests {
     fn replayed_damaged_and_overtaken_heartbeats_are_dropped() {
         let node = Fixture::new();
         let mut accepts = receiver(&node);
-        let mut sealer = Sealer::new(node.cx.config.cluster(), ONE, Incarnation(2));
-        let [first, second, mut third] = [(); 3].map(|()| sealer.seal(&key(), None, &heartbeat()));
+        let mut frame_signer = FrameSigner::new(node.cx.config.cluster(), ONE, Incarnation(2));
+        let [first, second, mut third] =
+            [(); 3].map(|()| frame_signer.sign(&key(), None, &heartbeat()));
         *third.last_mut().unwrap() ^= 1;
         assert!(accepts(&second));
         assert!(!accepts(&second) && !accepts(&first) && !accepts(&third));
@@ -256,9 +257,9 @@ mod tests {
     fn the_replaced_process_is_reported_once() {
         let node = Fixture::new();
         let mut accepts = receiver(&node);
-        let mut sealer = Sealer::new(node.cx.config.cluster(), ME, Incarnation(1));
+        let mut frame_signer = FrameSigner::new(node.cx.config.cluster(), ME, Incarnation(1));
         for _ in 0..2 {
-            assert!(!accepts(&sealer.seal(&key(), None, &heartbeat())));
+            assert!(!accepts(&frame_signer.sign(&key(), None, &heartbeat())));
         }
         assert_eq!(node.lines_with("an older process"), 1);
     }

@@ -11,7 +11,7 @@ use synod_net::udp::Udp;
 use synod_wire::batch::fits_datagram;
 use synod_wire::group::FrameKey;
 use synod_wire::message::Kind;
-use synod_wire::seal::Sealer;
+use synod_wire::signed::FrameSigner;
 use synod_wire::{ChainView, GroupKey, Message, Token};
 
 /// A path is open for this many heartbeats after its last frame, so another is tried before a peer is suspected.
@@ -67,7 +67,7 @@ pub(super) struct Outbound<N> {
     cx: Arc<Context>,
     pub network: N,
     paths: PathSelector,
-    sealer: Sealer,
+    frame_signer: FrameSigner,
     key: FrameKey,
     /// The other active members.
     peers: Vec<Token>,
@@ -82,7 +82,7 @@ impl<N: Network> Outbound<N> {
         let mut outbound = Self {
             network,
             paths: PathSelector::new(config.transport, open_ms),
-            sealer: Sealer::new(config.cluster(), config.token, cx.incarnation),
+            frame_signer: FrameSigner::new(config.cluster(), config.token, cx.incarnation),
             key: group.of(config.token, &cx.session.public()),
             peers: Vec::new(),
             outgoing: false,
@@ -93,7 +93,7 @@ impl<N: Network> Outbound<N> {
     }
 
     pub(super) fn change_session(&mut self, cx: Arc<Context>, group: &GroupKey) {
-        self.sealer = Sealer::new(cx.config.cluster(), cx.config.token, cx.incarnation);
+        self.frame_signer = FrameSigner::new(cx.config.cluster(), cx.config.token, cx.incarnation);
         self.key = group.of(cx.config.token, &cx.session.public());
         self.cx = cx;
     }
@@ -137,7 +137,7 @@ impl<N: Network> Outbound<N> {
     /// Signs a message and sends it to one member or to all.
     pub(super) async fn send(&mut self, now: u64, to: Option<Token>, message: &Message) {
         let (frame, kind) = (
-            self.sealer.seal(&self.cx.session, to, message),
+            self.frame_signer.sign(&self.cx.session, to, message),
             message.kind(),
         );
         let route = to.map_or(Route::All(kind), |token| Route::One(kind, token));
@@ -166,7 +166,7 @@ impl<N: Network> Outbound<N> {
             }
             return;
         }
-        let datagram = self.key.seal(frame);
+        let datagram = self.key.encrypt(frame);
         if to.is_none() {
             self.network.multicast(&datagram).await;
         }

@@ -144,7 +144,7 @@ impl Publisher {
             status.incarnation = self.cx.incarnation;
             status.view = Some(node.view.clone());
             status.leader = cluster.leader();
-            status.in_office = cluster.in_office();
+            status.is_leading = cluster.is_leading();
             status.pen_down = node.writes_paused;
             status.muted = muted;
             status.peers = peers.collect();
@@ -253,7 +253,7 @@ impl Publisher {
 fn update_ages(snapshot: &mut StatusSnapshot, cluster: &Cluster) -> bool {
     let is_same = snapshot.phase == Phase::Serving
         && !snapshot.pen_down
-        && (snapshot.leader, snapshot.in_office) == (cluster.leader(), cluster.in_office())
+        && (snapshot.leader, snapshot.is_leading) == (cluster.leader(), cluster.is_leading())
         && snapshot.peers.len() == cluster.peers().count();
     let update = |(token, health, age, beat)| {
         snapshot.peers.get_mut(&token).is_some_and(|peer| {
@@ -270,7 +270,7 @@ fn update_ages(snapshot: &mut StatusSnapshot, cluster: &Cluster) -> bool {
 
 fn update_leader_heard_at(snapshot: &mut StatusSnapshot) {
     let silent_ms = || snapshot.peers.get(&snapshot.leader?)?.age_ms;
-    if let Some(age_ms) = snapshot.in_office.then_some(0).or_else(silent_ms) {
+    if let Some(age_ms) = snapshot.is_leading.then_some(0).or_else(silent_ms) {
         snapshot.leader_heard_at = Some(wall_seconds() - age_ms as f64 / 1_000.0);
     }
 }
@@ -279,7 +279,7 @@ impl Observed<'_> {
     /// Empty at the leader, which has a quorum by definition, and at a node that waits for its seat.
     fn failed_peers(&self) -> Vec<Token> {
         let votes = !self.outgoing && self.view.member(self.me).is_some_and(|m| m.seated);
-        let counts = votes && !self.cluster.in_office();
+        let counts = votes && !self.cluster.is_leading();
         let peers = self.cluster.peers();
         let failed = peers.filter(|(_, health, ..)| counts && *health == Health::Failed);
         failed.map(|(token, ..)| token).collect()
@@ -302,14 +302,14 @@ impl Observed<'_> {
             return (Phase::Fenced, text.to_owned());
         }
         let term = self.cluster.highest_term();
-        let born = self.view.elected_block != 0;
+        let bootstrapped = self.view.elected_block != 0;
         if self.view.member(self.me).is_some_and(|m| !m.seated) {
             let text = "joining a running cluster: waiting for the leader to add this node to the log and make it \
                 a voter";
             return (Phase::Joining, text.to_owned());
         }
         // Before the bootstrap, the log lists no session.
-        let phase = if muted || (born && !self.listed) {
+        let phase = if muted || (bootstrapped && !self.listed) {
             Phase::Joining
         } else {
             Phase::Serving
@@ -325,7 +325,7 @@ impl Observed<'_> {
             return (phase, text.to_owned());
         }
         let text = match self.cluster.leader() {
-            _ if self.cluster.in_office() => format!("leads term {term}"),
+            _ if self.cluster.is_leading() => format!("leads term {term}"),
             Some(leader) if leader == self.me => {
                 format!("elected for term {term}, becoming leader")
             }
@@ -356,8 +356,8 @@ mod tests {
     use super::*;
     use crate::driver::testing::{Everybody, Fixture, ME, ONE, THREE};
     use crate::driver::testing::{empty_state, heartbeat, key, led_by, view};
-    use synod_election::{EngineFacts, Event};
-    use synod_wire::seal::{Opener, Sealer, Windows};
+    use synod_election::{Event, RaftStatus};
+    use synod_wire::signed::{FrameSigner, Opener, Windows};
     use synod_wire::{Incarnation, Message, Term};
 
     /// Both peers send a heartbeat with this commit index, and the core ticks.
@@ -367,7 +367,7 @@ mod tests {
             beat.committed = committed;
         }
         for peer in [ONE, THREE] {
-            let bytes = Sealer::new(id, peer, Incarnation(1)).seal(&key(), None, &message);
+            let bytes = FrameSigner::new(id, peer, Incarnation(1)).sign(&key(), None, &message);
             let opener = Opener {
                 cluster: id,
                 me: ME,
@@ -375,11 +375,11 @@ mod tests {
             let frame = opener.open(&bytes, &Everybody, &mut Windows::default());
             cluster.handle(now, Event::Frame(frame.unwrap()));
         }
-        let facts = EngineFacts {
-            born: true,
+        let facts = RaftStatus {
+            bootstrapped: true,
             append_age_ms: Some(0),
             log_term: Some((Term(1), ONE)),
-            ..EngineFacts::default()
+            ..RaftStatus::default()
         };
         cluster.handle(now + 7, Event::Tick(facts));
     }

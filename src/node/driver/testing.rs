@@ -1,6 +1,6 @@
 //! Fixtures for the driver's unit tests. The node under test is token 2 of three.
 
-use crate::config::{Config, Said};
+use crate::config::{Config, RawOptions};
 use crate::datadir::DataDir;
 use crate::driver::commands::{Ask, CommandQueue};
 use crate::driver::context::{Applied, Context};
@@ -12,7 +12,7 @@ use synod_election::{Cluster, Event};
 use synod_log::{Fence, State};
 use synod_wire::ballot::Domain;
 use synod_wire::message::{Heartbeat, Join, Role};
-use synod_wire::seal::Sessions;
+use synod_wire::signed::Sessions;
 use synod_wire::{
     Anchor, ChainView, ClusterId, GroupKey, Hash, Incarnation, LogPosition, Message, SessionKey,
     SessionPublic, Term, Token,
@@ -36,7 +36,7 @@ impl Fixture {
             ("contract", "0x5fbdb2315678afecb367f032d93f642f64180aa3"),
             ("data-dir", "."),
         ];
-        let options = Said(options.map(|(name, text)| (name, text.to_owned())).into());
+        let options = RawOptions(options.map(|(name, text)| (name, text.to_owned())).into());
         let mut config = Config::resolve(&options, &|_| None).unwrap();
         config.timing = synod_election::Settings::lan();
         let (dir, (commands, asks)) = (tempfile::tempdir().unwrap(), CommandQueue::new());

@@ -22,7 +22,7 @@ use rand_core::{OsRng, RngCore};
 use std::io;
 use std::sync::Arc;
 use synod_election::{Cluster, Ended};
-use synod_ledger::{Accounts, Event, Facts, Identity, Ledger, Query, Search, Wish, Word};
+use synod_ledger::{Accounts, Event, Facts, Identity, Ledger, Order, Query, Search, TradeDecision};
 use synod_log::wall_ms;
 use synod_wire::message::Join;
 use synod_wire::{Token, TradeId};
@@ -162,7 +162,7 @@ impl Trading {
     /// Restores the orders of an earlier incarnation.
     pub(super) fn restore(&mut self, now: u64, log: &impl Applied) {
         if let Some(index) = self.cx.disk.told() {
-            self.handle(now, log, Event::Told(index));
+            self.handle(now, log, Event::PhaseSummary(index));
         }
         match self.outbox.current() {
             Ok(intents) if intents.is_empty() => {}
@@ -204,7 +204,7 @@ impl Trading {
         &mut self,
         now: u64,
         log: &impl Applied,
-        release: impl FnOnce(&Accounts) -> Vec<(u64, Wish, Search)>,
+        release: impl FnOnce(&Accounts) -> Vec<(u64, Order, Search)>,
     ) -> bool {
         let has_offered = self.step(now, log, |ledger, accounts| {
             let orders = release(accounts);
@@ -239,9 +239,9 @@ impl Trading {
             wall_ms: wall_ms(),
             log_time_ms: log.read_local(|state| state.log.log_time_ms),
             leader: role.leader,
-            in_office: role.accepts_writes,
+            is_leading: role.accepts_writes,
             may_speak: role.may_trade,
-            dice: OsRng.next_u64(),
+            rng: OsRng.next_u64(),
         };
         self.handle(now, log, Event::Tick(facts));
         self.check_genesis(log);
@@ -254,12 +254,12 @@ impl Trading {
         now: u64,
         log: &impl Applied,
         id: TradeId,
-        word: Word,
+        decision: TradeDecision,
     ) -> Result<(), String> {
         let check =
-            |ledger: &Ledger| log.read_local(|state| ledger.may_say(&state.accounts, id, word));
+            |ledger: &Ledger| log.read_local(|state| ledger.may_say(&state.accounts, id, decision));
         check(&self.ledger).map_err(|why| why.to_string())?;
-        self.handle(now, log, Event::Say { id, word });
+        self.handle(now, log, Event::Decide { id, decision });
         // Only a full vector clock leaves the decision unsent.
         match check(&self.ledger) {
             Ok(()) => Err(messages::NO_ROOM_TO_SAY.to_owned()),
@@ -268,10 +268,10 @@ impl Trading {
     }
 
     /// The reply to a decision.
-    pub(super) fn confirm(&self, id: TradeId, word: Word) -> Result<String, String> {
-        match word == Word::Cancel && self.save_at.is_some() {
+    pub(super) fn confirm(&self, id: TradeId, decision: TradeDecision) -> Result<String, String> {
+        match decision == TradeDecision::Cancel && self.save_at.is_some() {
             true => Err(messages::CANCELLED_IN_MEMORY.to_owned()),
-            false => Ok(messages::said(id, word)),
+            false => Ok(messages::decision_recorded(id, decision)),
         }
     }
 
@@ -335,7 +335,7 @@ impl Trading {
             self.save(now, Outbox::drop_decided);
         }
         if let Some(index) = self.reported.take() {
-            self.cx.disk.keep_told(index);
+            self.cx.disk.save_notified(index);
         }
     }
 

@@ -26,7 +26,7 @@ pub(crate) async fn run(status: Arc<SharedStatus>, notifier: Arc<Notifier>) {
             0
         };
         if blocked_rounds == BLOCKED_AFTER_ROUNDS {
-            status.update(|snapshot| snapshot.in_office = false);
+            status.update(|snapshot| snapshot.is_leading = false);
             status.show_commits(false);
             status.wait(Phase::ReadOnly, stuck_disk("a blocked event loop"));
         }
@@ -58,7 +58,7 @@ mod tests {
         let mut topics = notifier.topics();
         let publish = || {
             status.enter(Phase::Serving, "leads term 1");
-            status.update(|snapshot| snapshot.in_office = true);
+            status.update(|snapshot| snapshot.is_leading = true);
             status.count_publication();
         };
         tokio::spawn(run(Arc::clone(&status), notifier));

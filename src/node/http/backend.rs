@@ -9,7 +9,7 @@ use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 use synod_api::types::{self, Consistency};
-use synod_ledger::Word;
+use synod_ledger::TradeDecision;
 use synod_wire::{Address, Incarnation, Token, TraceContext, TradeId, Wh};
 use tokio::sync::broadcast;
 
@@ -32,7 +32,7 @@ pub trait Backend: Any + Send + Sync {
     /// Ends when a read may be answered as it is wanted, or says why not.
     fn refresh(&self, wanted: Wanted) -> Pending<(), String>;
     /// Add; the future ends when the entry is applied, or is refused. True: it had been added before, under the same key.
-    fn increment(&self, wish: Increment) -> Pending<(types::Incremented, bool), IncrementRefused>;
+    fn increment(&self, order: Increment) -> Pending<(types::Incremented, bool), IncrementRefused>;
     /// Everybody's credits, as applied here.
     fn balances(&self) -> types::Balances;
     /// Decided trades from position `from` on (as in [`Backend::log`]); undecided ones are in every page.
@@ -40,10 +40,10 @@ pub trait Backend: Any + Send + Sync {
     /// Causal messages delivered here.
     fn clock(&self) -> types::ClockView;
     /// Offer a trade. With `wait` the future ends when the log has decided or after [`TRADE_WAIT_MAX`], without it
-    /// when the offer is on its way. True: a wish of this name was offered before, and this is what became of it.
-    fn trade(&self, wish: types::TradeWish) -> Pending<(types::TradeEnd, bool), TradeRefused>;
+    /// when the offer is on its way. True: an order of this name was offered before, and this is what became of it.
+    fn trade(&self, order: types::TradeOrder) -> Pending<(types::TradeEnd, bool), TradeRefused>;
     /// The owner's word about an undecided trade; what became of it, in words.
-    fn say_of_trade(&self, id: TradeId, word: Word) -> Pending<String, String>;
+    fn decide_trade(&self, id: TradeId, decision: TradeDecision) -> Pending<String, String>;
     /// What shows others that somebody was wrong: alarms from the entry `from` on, `limit` at most.
     fn proofs(&self, from: u64, limit: u32) -> types::Proofs;
     /// The prototype's `/peers`.
@@ -147,7 +147,7 @@ pub enum IncrementRefused {
     Unknown { why: String },
 }
 
-/// Why a wish did not become a trade.
+/// Why an order did not become a trade.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum TradeRefused {
     /// With oneself.
@@ -162,8 +162,8 @@ pub enum TradeRefused {
     Unavailable { why: String, retry_after_s: u64 },
     /// Not by this boot of this node; the reason says what helps.
     Barred { why: String },
-    /// Its key was used for another wish.
-    OtherWish {
+    /// Its key was used for another order.
+    OtherOrder {
         /// What that one became.
         id: TradeId,
     },

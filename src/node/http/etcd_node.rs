@@ -56,7 +56,7 @@ impl synod_etcd::Node for EtcdNode {
     fn leader(&self) -> Option<Token> {
         let node = self.backend.upgrade()?;
         node.status.look(|snapshot| {
-            leader(snapshot).filter(|leader| *leader != node.config.token || snapshot.in_office)
+            leader(snapshot).filter(|leader| *leader != node.config.token || snapshot.is_leading)
         })
     }
 
@@ -174,7 +174,7 @@ fn is_loopback(url: &str) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::config::Said;
+    use crate::config::RawOptions;
     use crate::observe::status::PeerStatus;
     use synod_wire::message::{Heartbeat, Role};
     use synod_wire::{Address, Anchor, LogPosition, Term};
@@ -186,9 +186,9 @@ mod tests {
             ("data-dir", "d"),
             ("chain-id", "1"),
         ];
-        let said = least.iter().chain(options);
-        let said = Said(said.map(|(name, text)| (*name, (*text).into())).collect());
-        Config::resolve(&said, &|_| None).unwrap()
+        let raw = least.iter().chain(options);
+        let raw = RawOptions(raw.map(|(name, text)| (*name, (*text).into())).collect());
+        Config::resolve(&raw, &|_| None).unwrap()
     }
 
     #[test]

@@ -38,7 +38,7 @@ use std::time::Duration;
 use synod_api::errors;
 use synod_api::problem::Problem;
 use synod_api::types::*;
-use synod_ledger::Word;
+use synod_ledger::TradeDecision;
 use synod_net::certificate::{Certificate, CertificateFiles, Certificates};
 use synod_wire::ballot::Domain;
 use synod_wire::{Address, Incarnation, Token, TradeId};
@@ -57,10 +57,10 @@ struct Memory {
     wanted: Mutex<Vec<Wanted>>,
     refuses: Mutex<Option<IncrementRefused>>,
     muted: Mutex<bool>,
-    wishes: Mutex<Vec<TradeWish>>,
+    orders: Mutex<Vec<TradeOrder>>,
     trade: Mutex<Result<Trade, TradeRefused>>,
     election: Mutex<Result<String, String>>,
-    said: broadcast::Sender<String>,
+    lines: broadcast::Sender<String>,
     quit: Mutex<bool>,
     challenge: Mutex<Option<ChallengeRefused>>,
     document: Mutex<Option<EvidenceDocument>>,
@@ -93,10 +93,10 @@ impl Memory {
             wanted: Mutex::default(),
             refuses: Mutex::new(None),
             muted: Mutex::new(false),
-            wishes: Mutex::default(),
+            orders: Mutex::default(),
             trade: Mutex::new(Ok(trade)),
             election: Mutex::new(Ok("node 3 leads term 4".into())),
-            said: broadcast::channel(SAID_MAX).0,
+            lines: broadcast::channel(SAID_MAX).0,
             quit: Mutex::new(false),
             challenge: Mutex::default(),
             document: Mutex::default(),
@@ -117,8 +117,8 @@ impl Memory {
         *self.trade.lock().unwrap() = Err(refused);
     }
 
-    fn wishes(&self) -> Vec<TradeWish> {
-        self.wishes.lock().unwrap().clone()
+    fn orders(&self) -> Vec<TradeOrder> {
+        self.orders.lock().unwrap().clone()
     }
 }
 
@@ -247,10 +247,10 @@ impl Backend for Memory {
 
     fn increment(
         &self,
-        wish: Increment,
+        order: Increment,
     ) -> BoxFuture<'static, Result<(Incremented, bool), IncrementRefused>> {
-        let again = wish.key.as_deref() == Some("again");
-        self.increments.lock().unwrap().push(wish);
+        let again = order.key.as_deref() == Some("again");
+        self.increments.lock().unwrap().push(order);
         let outcome = match self.refuses.lock().unwrap().clone() {
             Some(refused) => Err(refused),
             None => {
@@ -328,11 +328,14 @@ impl Backend for Memory {
         }
     }
 
-    fn trade(&self, wish: TradeWish) -> BoxFuture<'static, Result<(TradeEnd, bool), TradeRefused>> {
-        let mut wishes = self.wishes.lock().unwrap();
-        let named = |before: &TradeWish| wish.terms.name.is_some() && *before == wish;
-        let again = wishes.iter().any(named);
-        wishes.push(wish);
+    fn trade(
+        &self,
+        order: TradeOrder,
+    ) -> BoxFuture<'static, Result<(TradeEnd, bool), TradeRefused>> {
+        let mut orders = self.orders.lock().unwrap();
+        let named = |before: &TradeOrder| order.terms.name.is_some() && *before == order;
+        let again = orders.iter().any(named);
+        orders.push(order);
         let outcome = self.trade.lock().unwrap().clone();
         Box::pin(async move { outcome.map(|trade| (trade.into(), again)) })
     }
@@ -382,10 +385,14 @@ impl Backend for Memory {
         Box::pin(async move { outcome })
     }
 
-    fn say_of_trade(&self, id: TradeId, word: Word) -> BoxFuture<'static, Result<String, String>> {
+    fn decide_trade(
+        &self,
+        id: TradeId,
+        decision: TradeDecision,
+    ) -> BoxFuture<'static, Result<String, String>> {
         let known = id.sequence == 3;
         let answer = if known {
-            Ok(format!("{word:?} {id}"))
+            Ok(format!("{decision:?} {id}"))
         } else {
             Err("no undecided trade".into())
         };
@@ -399,7 +406,7 @@ impl Backend for Memory {
     }
 
     fn lines(&self) -> (Vec<String>, broadcast::Receiver<String>) {
-        (vec!["earlier".to_owned()], self.said.subscribe())
+        (vec!["earlier".to_owned()], self.lines.subscribe())
     }
 
     fn quit(&self) {

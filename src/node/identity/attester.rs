@@ -173,7 +173,7 @@ impl Attester {
     }
 
     /// Verifies one of this node's own documents. Also returns why collateral could not be fetched.
-    pub(crate) async fn judge_by(
+    pub(crate) async fn verify_by(
         &self,
         policy: &Policy,
         document: &Document,
@@ -445,7 +445,7 @@ impl Attester {
         policy: &Policy,
         now: u64,
     ) -> Result<Verdict, AttestError> {
-        let (verdict, trouble) = self.judge_by(policy, document, now).await;
+        let (verdict, trouble) = self.verify_by(policy, document, now).await;
         let Some((found, remedy)) = self_check::objection(&verdict, &self.config) else {
             return Ok(verdict);
         };

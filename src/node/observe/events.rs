@@ -150,7 +150,7 @@ impl Events {
     }
 
     /// Publishes an event with a separate body for unauthenticated clients.
-    pub fn tell_apart<T: Serialize>(
+    pub fn publish_by_reader<T: Serialize>(
         &self,
         incarnation: u64,
         subject: Subject,
@@ -453,7 +453,7 @@ mod tests {
     async fn unauthenticated_listeners_get_no_lines_and_a_redacted_state() {
         let events = events();
         let mut early = events.listen(Reader::Stranger, false, None).unwrap();
-        events.tell_apart(7, Subject::State, &"theirs", &"ours");
+        events.publish_by_reader(7, Subject::State, &"theirs", &"ours");
         events.tell(7, Subject::Line, &"theirs");
         count(&events, 1..=1);
         let counted = "id: 7-3\nevent: counter\ndata: {\"value\":1}\n\n";

@@ -2,7 +2,7 @@
 //! with its exact words, because users search for them.
 
 use synod_election::{CallRefusal, Loss, Notice};
-use synod_ledger::{Decision, News, OFFER_TTL_MAX_MS, TradeRecord, Word};
+use synod_ledger::{Decision, Notification, OFFER_TTL_MAX_MS, TradeDecision, TradeRecord};
 use synod_wire::trade::{Reply, Side};
 use synod_wire::{Offer, Token, TradeId, Wh};
 
@@ -170,42 +170,42 @@ fn refusal(why: CallRefusal) -> &'static str {
 }
 
 /// The message for a ledger notification, if it has one.
-pub fn of_ledger(me: Token, news: &News) -> Option<(Severity, String)> {
+pub fn of_ledger(me: Token, notification: &Notification) -> Option<(Severity, String)> {
     let warn = |text: String| (Severity::Warn, text);
     let info = |text: String| (Severity::Info, text);
     let debug = |text: String| (Severity::Debug, text);
-    Some(match news {
-        News::Offered { offer, .. } => debug(format!(
+    Some(match notification {
+        Notification::Offered { offer, .. } => debug(format!(
             "TRADE_REQUEST {}: {} {}, node {}",
             offer.id,
             offer.side.name(),
             offer.amount.with_unit(),
             offer.with
         )),
-        News::Declined { why, .. } => debug(format!("trade request declined: {why}")),
-        News::AskedBefore { offer, .. } => {
+        Notification::Declined { why, .. } => debug(format!("trade request declined: {why}")),
+        Notification::AskedBefore { offer, .. } => {
             debug(format!("trade request is a retry of trade {}", offer.id))
         }
-        News::Asks(offer) => info(asks(offer)),
-        News::Heard(offer) => debug(format!("TRADE_REQUEST {} delivered", offer.id)),
-        News::Answered(offer, Reply::Accepted) => {
+        Notification::Asks(offer) => info(asks(offer)),
+        Notification::Heard(offer) => debug(format!("TRADE_REQUEST {} delivered", offer.id)),
+        Notification::Answered(offer, Reply::Accepted) => {
             debug(format!("TRADE_CONFIRM {} delivered: accepted", offer.id))
         }
-        News::Answered(offer, Reply::Refused(why)) => debug(format!(
+        Notification::Answered(offer, Reply::Refused(why)) => debug(format!(
             "TRADE_CONFIRM {} delivered: {}",
             offer.id,
             why.reason()
         )),
-        News::Decided { record, .. } => decided(me, record),
-        News::OfferedAnew { void, offer } => info(format!(
+        Notification::Decided { record, .. } => decided(me, record),
+        Notification::OfferedAnew { void, offer } => info(format!(
             "trade {void} was dropped when its session ended; offered again as {}",
             offer.id
         )),
-        News::Void(offer) => info(format!(
+        Notification::Void(offer) => info(format!(
             "trade {} is void: the session that offered it has ended",
             describe(me, offer)
         )),
-        News::Outdone { offer, by } => warn(format!(
+        Notification::Outdone { offer, by } => warn(format!(
             "trade {} refused: Node {} signed two offers with this id, and the other one ({} with Node \
              {}) was committed",
             describe(me, offer),
@@ -213,10 +213,12 @@ pub fn of_ledger(me: Token, news: &News) -> Option<(Severity, String)> {
             by.amount.with_unit(),
             by.with
         )),
-        News::HeldBack { from, sequence } => info(format!(
+        Notification::HeldBack { from, sequence } => info(format!(
             "Buffering message for causal delivery ({from}:{sequence})"
         )),
-        News::Refused { from, why } => warn(format!("rejected a message from node {from}: {why}")),
+        Notification::Refused { from, why } => {
+            warn(format!("rejected a message from node {from}: {why}"))
+        }
     })
 }
 
@@ -309,11 +311,11 @@ pub const NO_ROOM_TO_SAY: &str =
     "the trade was not updated: the vector clock has no room for another trading member";
 
 /// The message for a decision that was sent.
-pub fn said(id: TradeId, word: Word) -> String {
-    let what = match word {
-        Word::Accept => "accepted",
-        Word::Reject => "rejected",
-        Word::Cancel => "cancelled",
+pub fn decision_recorded(id: TradeId, decision: TradeDecision) -> String {
+    let what = match decision {
+        TradeDecision::Accept => "accepted",
+        TradeDecision::Reject => "rejected",
+        TradeDecision::Cancel => "cancelled",
     };
     format!("trade {id} is {what}; waiting for the outcome to be committed")
 }

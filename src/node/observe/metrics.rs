@@ -209,7 +209,7 @@ impl Metrics {
         });
     }
 
-    /// Counts a rejected frame. Most reasons come from [`synod_wire::seal::Refused::label`].
+    /// Counts a rejected frame. Most reasons come from [`synod_wire::signed::Refused::label`].
     pub fn frame_refused(&self, reason: &'static str) {
         self.values.refused.inc_by("reason", reason, 1);
     }

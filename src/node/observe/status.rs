@@ -111,7 +111,7 @@ impl fmt::Display for Missing {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Trouble {
     /// For unauthenticated clients: a code and a fixed text.
-    pub aloud: &'static str,
+    pub public_text: &'static str,
     /// For the operator: includes the service's own message.
     pub whole: String,
 }
@@ -119,17 +119,17 @@ pub struct Trouble {
 impl From<&ChainError> for Trouble {
     fn from(why: &ChainError) -> Self {
         Self {
-            aloud: why.aloud(),
+            public_text: why.public_text(),
             whole: why.to_string(),
         }
     }
 }
 
 /// A phase's summary, and the condition that it waits for.
-pub type Told = (String, Option<Missing>);
+pub type PhaseSummary = (String, Option<Missing>);
 
 /// The summary of a phase that waits for `missing`.
-pub fn waiting(missing: Missing) -> Told {
+pub fn waiting(missing: Missing) -> PhaseSummary {
     let summary = format!("{missing}. {}", missing.remedy);
     (summary, Some(missing))
 }
@@ -207,7 +207,7 @@ pub struct StatusSnapshot {
     /// The condition that the node is waiting for.
     pub missing: Option<Missing>,
     /// `summary` and `missing` for unauthenticated clients, if the originals quote an external service.
-    pub aloud: Option<Told>,
+    pub public_text: Option<PhaseSummary>,
     /// dstack instance id.
     pub instance_id: Option<Address>,
     /// The wallet's address.
@@ -231,7 +231,7 @@ pub struct StatusSnapshot {
     /// The leader of the highest known term.
     pub leader: Option<Token>,
     /// This node is the leader.
-    pub in_office: bool,
+    pub is_leading: bool,
     /// Writes are paused for a leadership transfer.
     pub pen_down: bool,
     /// This node is recovering, and cannot vote, sign or serve reads.
@@ -273,16 +273,16 @@ impl StatusSnapshot {
     }
 
     pub(crate) fn takes_writes(&self) -> bool {
-        self.in_office && !self.pen_down && !self.is_stalled()
+        self.is_leading && !self.pen_down && !self.is_stalled()
     }
 
     /// Removes all text that came from an external service, for unauthenticated clients.
-    pub fn for_strangers(mut self) -> Self {
-        if let Some(told) = self.aloud.take() {
+    pub fn for_unauthenticated(mut self) -> Self {
+        if let Some(told) = self.public_text.take() {
             (self.summary, self.missing) = told;
         }
         if let Some(trouble) = &mut self.chain_trouble {
-            trouble.whole = trouble.aloud.to_owned();
+            trouble.whole = trouble.public_text.to_owned();
         }
         self
     }
@@ -339,8 +339,8 @@ impl SharedStatus {
     }
 
     /// Enters a phase that a failing service blocks. `told` builds the summary from each of the failure's two texts.
-    pub fn held_up(&self, phase: Phase, trouble: &Trouble, told: impl Fn(&str) -> Told) {
-        self.show(phase, told(&trouble.whole), Some(told(trouble.aloud)));
+    pub fn held_up(&self, phase: Phase, trouble: &Trouble, told: impl Fn(&str) -> PhaseSummary) {
+        self.show(phase, told(&trouble.whole), Some(told(trouble.public_text)));
     }
 
     /// Replaces the reported conditions of this code.
@@ -443,7 +443,12 @@ impl SharedStatus {
     }
 
     /// Sets the phase and its reason atomically.
-    fn show(&self, phase: Phase, (summary, missing): Told, aloud: Option<Told>) {
+    fn show(
+        &self,
+        phase: Phase,
+        (summary, missing): PhaseSummary,
+        public_text: Option<PhaseSummary>,
+    ) {
         self.update(|snapshot| {
             if snapshot.phase != phase || snapshot.summary != summary {
                 tracing::info!(phase = phase.name(), "{summary}");
@@ -451,7 +456,7 @@ impl SharedStatus {
             snapshot.phase = phase;
             snapshot.summary = summary;
             snapshot.missing = missing;
-            snapshot.aloud = aloud;
+            snapshot.public_text = public_text;
         });
     }
 }
@@ -480,7 +485,7 @@ mod tests {
             waiting(missing(why))
         });
         status.update(|snapshot| snapshot.chain_trouble = Some(trouble.clone()));
-        let (own, others) = (status.read(), status.read().for_strangers());
+        let (own, others) = (status.read(), status.read().for_unauthenticated());
         assert!(own.summary.contains(EVIL) && own.sentence().contains(EVIL));
         assert_eq!(own.chain_trouble.as_ref(), Some(&trouble));
         assert!(!format!("{others:?}").contains(EVIL), "{others:?}");
@@ -489,6 +494,6 @@ mod tests {
         }
         // what comes after it is ours again
         status.enter(Phase::Registering, "registering");
-        assert_eq!(status.read().for_strangers().summary, "registering");
+        assert_eq!(status.read().for_unauthenticated().summary, "registering");
     }
 }

@@ -12,7 +12,7 @@ use std::time::Duration;
 use synod_api::types::{ClockEntry, TraceEvent, TracePage, TraceRecord};
 use synod_election::Notice;
 use synod_wire::message::Kind;
-use synod_wire::seal::Heading;
+use synod_wire::signed::Heading;
 use synod_wire::{Clock, Message, Term, Tick, Token, TradeId};
 use tokio::time::Instant;
 
@@ -208,7 +208,7 @@ fn entries(ticks: impl IntoIterator<Item = (Token, Tick)>) -> Vec<ClockEntry> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use synod_wire::seal::Sealer;
+    use synod_wire::signed::FrameSigner;
     use synod_wire::{ClusterId, Hash, Incarnation, SessionKey};
 
     fn terms(page: &TracePage) -> Vec<u64> {
@@ -256,9 +256,9 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn a_send_and_its_receive_share_an_id() {
         let (trace, key) = (Trace::default(), SessionKey::from_bytes(&[7; 32]).unwrap());
-        let mut sealer = Sealer::new(ClusterId(Hash::ZERO), Token(2), Incarnation(5));
+        let mut frame_signer = FrameSigner::new(ClusterId(Hash::ZERO), Token(2), Incarnation(5));
         let call = Message::CallElection { term: Term(9) };
-        let [first, second] = [(); 2].map(|()| sealer.seal(&key, None, &call));
+        let [first, second] = [(); 2].map(|()| frame_signer.sign(&key, None, &call));
         trace.read(None);
         trace.frame(TraceEvent::Send, None, &first, |_| Some(1));
         trace.frame(TraceEvent::Receive, None, &first, |_| Some(1));

@@ -271,7 +271,7 @@ mod tests {
     }
 
     /// What is said of these alerts.
-    async fn said(alerts: &[Alert], refused: usize) -> Vec<Value> {
+    async fn reported(alerts: &[Alert], refused: usize) -> Vec<Value> {
         let (webhook, heard) = server(refused).await;
         let (sender, queue) = mpsc::channel(alerts.len());
         for alert in alerts {
@@ -286,14 +286,17 @@ mod tests {
 
     #[tokio::test]
     async fn delivery_is_abandoned_after_seven_tries_and_the_next_alert_is_sent() {
-        let heard = said(&[Alert::GasLow, Alert::Deposed], 7).await;
+        let heard = reported(&[Alert::GasLow, Alert::Deposed], 7).await;
         let (given_up, delivered) = heard.split_at(7);
         assert!(
-            given_up.iter().all(|said| *said == given_up[0]),
+            given_up.iter().all(|reported| *reported == given_up[0]),
             "{heard:?}"
         );
         assert_eq!(given_up[0]["event"], "gas_low");
-        let delivered: Vec<_> = delivered.iter().map(|said| &said["event"]).collect();
+        let delivered: Vec<_> = delivered
+            .iter()
+            .map(|reported| &reported["event"])
+            .collect();
         assert_eq!(delivered, ["deposed"]);
     }
 
@@ -311,7 +314,7 @@ mod tests {
         drop(notifier);
         keeping.await.unwrap();
         let heard = heard.lock().unwrap();
-        let last = heard.last().map(|said| &said["event"]);
+        let last = heard.last().map(|reported| &reported["event"]);
         assert_eq!(last, Some(&json!("gas_low")), "{heard:?}");
         assert_eq!(heard.len(), 8, "{heard:?}");
     }
@@ -319,10 +322,14 @@ mod tests {
     #[tokio::test]
     async fn alerts_are_deduplicated_per_member() {
         let (two, three) = (Alert::OlderDisk(Token(2)), Alert::OlderDisk(Token(3)));
-        let heard = said(&[two, two, three, two, Alert::AttestationExpires], 0).await;
-        let told = heard
-            .iter()
-            .map(|said| (&said["event"], &said["about"], &said["sequence"]));
+        let heard = reported(&[two, two, three, two, Alert::AttestationExpires], 0).await;
+        let told = heard.iter().map(|reported| {
+            (
+                &reported["event"],
+                &reported["about"],
+                &reported["sequence"],
+            )
+        });
         let told: Vec<_> = told
             .map(|(event, about, number)| json!([event, about, number]))
             .collect();
@@ -352,7 +359,7 @@ mod tests {
         let heard = heard.lock().unwrap();
         let (first, last) = heard.split_first().unwrap();
         assert!(last.contains(first), "the same, not another one: {heard:?}");
-        let deposed = last.iter().any(|said| said["event"] == "deposed");
+        let deposed = last.iter().any(|reported| reported["event"] == "deposed");
         assert!(deposed && last.len() == 2, "{heard:?}");
     }
 

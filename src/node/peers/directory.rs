@@ -12,7 +12,7 @@ use std::net::{SocketAddr, SocketAddrV4};
 use std::sync::{Arc, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
 use synod_net::endpoint::{Endpoint, Gateways};
 use synod_net::links::{LinkPeer, PeerResolver, Wanted};
-use synod_wire::seal::Sessions;
+use synod_wire::signed::Sessions;
 use synod_wire::{ChainView, Hash, Incarnation, Member, SessionPublic, Token};
 
 #[derive(Default)]

@@ -145,7 +145,7 @@ impl Heartbeats {
 mod tests {
     use super::*;
     use synod_wire::message::{Heartbeat, Role};
-    use synod_wire::seal::{Opener, Sealer, Sessions, Windows};
+    use synod_wire::signed::{FrameSigner, Opener, Sessions, Windows};
     use synod_wire::{Anchor, ClusterId, Hash, LogPosition, SessionKey, SessionPublic, Term};
 
     const CLUSTER: ClusterId = ClusterId(Hash([1; 32]));
@@ -168,8 +168,8 @@ mod tests {
         }
     }
 
-    fn said(message: &Message) -> Authentic<Message> {
-        let frame = Sealer::new(CLUSTER, PEER.token, BOOT).seal(&key(), None, message);
+    fn reported(message: &Message) -> Authentic<Message> {
+        let frame = FrameSigner::new(CLUSTER, PEER.token, BOOT).sign(&key(), None, message);
         let opener = Opener {
             cluster: CLUSTER,
             me: Token(1),
@@ -179,7 +179,7 @@ mod tests {
     }
 
     fn heartbeat() -> Authentic<Message> {
-        said(&Message::Heartbeat(Heartbeat {
+        reported(&Message::Heartbeat(Heartbeat {
             role: Role::Leader,
             muted: false,
             term: Term(1),
@@ -202,7 +202,7 @@ mod tests {
         let mut beats = Heartbeats::default();
         assert!(lives(&mut beats, 0, &heartbeat(), 0));
         let (term, block) = (Term(1), 9);
-        let coordinator = said(&Message::Coordinator { term, block });
+        let coordinator = reported(&Message::Coordinator { term, block });
         assert!(matches!(beats.event(0, coordinator), Event::Undated(_)));
     }
 

@@ -14,7 +14,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 use synod_net::paths::PeerPath;
 use synod_wire::group::Claim;
-use synod_wire::seal::{Opener, Refused, Sessions, Windows};
+use synod_wire::signed::{Opener, Refused, Sessions, Windows};
 use synod_wire::{GroupKey, Incarnation, SessionPublic, Token};
 
 /// Shortest interval between the chain polls that unverified frames may cause.
@@ -94,7 +94,7 @@ impl PacketFilter {
                 (former.ok_or_else(|| weigh(why))?, Topic::Former)
             }
         };
-        let frame = claim.unseal(&self.group).map_err(weigh)?;
+        let frame = claim.decrypt(&self.group).map_err(weigh)?;
         // A datagram that decrypts may still be a replay, or come from a compromised node.
         let mut state = lock(&self.state);
         let allowed = state

@@ -16,7 +16,7 @@ use synod_net::paths::PeerPath;
 use synod_net::quota::{Permit, Quota};
 use synod_wire::Token;
 use synod_wire::message::Kind;
-use synod_wire::seal::{FRAME_LEN_MAX, Heading};
+use synod_wire::signed::{FRAME_LEN_MAX, Heading};
 use tokio::sync::mpsc;
 
 /// Capacity of the queue to the driver.
@@ -215,7 +215,7 @@ impl LinkService for PeerService {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use synod_wire::seal::Sealer;
+    use synod_wire::signed::FrameSigner;
     use synod_wire::{ClusterId, Hash, Incarnation, Message, SessionKey};
 
     const BOOT: Incarnation = Incarnation(1);
@@ -238,8 +238,8 @@ mod tests {
     fn headed(author: Token, kind: Kind) -> Vec<u8> {
         const KIND_AT: usize = 6;
         let key = SessionKey::from_bytes(&[3; 32]).unwrap();
-        let mut sealer = Sealer::new(ClusterId(Hash([1; 32])), author, BOOT);
-        let mut frame = sealer.seal(&key, None, &Message::Leave);
+        let mut frame_signer = FrameSigner::new(ClusterId(Hash([1; 32])), author, BOOT);
+        let mut frame = frame_signer.sign(&key, None, &Message::Leave);
         frame[KIND_AT] = kind as u8;
         frame
     }

@@ -13,7 +13,7 @@ use synod_net::paths::PeerPath;
 use synod_net::quota::{Permit, Quota};
 use synod_net::udp::{FirstLook, Look, Tally, Via};
 use synod_wire::batch::{BatchFrame, is_batch};
-use synod_wire::seal::{Heading, Refused, Windows};
+use synod_wire::signed::{Heading, Refused, Windows};
 use synod_wire::{Authentic, Message, Token};
 use tokio::sync::{Notify, mpsc};
 
@@ -164,7 +164,7 @@ impl FirstLook for Reception {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::peers::packet_filter::tests::{ALICE, FIRST, filter, said, trade};
+    use crate::peers::packet_filter::tests::{ALICE, FIRST, filter, reported, trade};
 
     #[test]
     fn a_forged_trade_is_counted_and_a_flooding_peer_fills_only_its_own_share() {
@@ -180,7 +180,7 @@ mod tests {
         let receive = |frame: &[u8], peer| {
             reception.verify(&members, frame.to_vec(), PeerPath::Link, Some(peer))
         };
-        let [[genuine, _], [forged, _]] = [2, 5].map(|key| said(ALICE, FIRST, key, &trade()));
+        let [[genuine, _], [forged, _]] = [2, 5].map(|key| reported(ALICE, FIRST, key, &trade()));
         assert!(reception.is_trade(&genuine));
         receive(&forged, ALICE);
         assert!(driver.is_empty());

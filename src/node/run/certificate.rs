@@ -111,11 +111,11 @@ fn names(config: &Config, instance: Option<Address>) -> Vec<String> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::config::{Config, Said};
+    use crate::config::{Config, RawOptions};
 
     #[test]
     fn the_certificate_names_the_gateway_the_advertised_host_and_loopback() {
-        let said = [
+        let raw = [
             ("token", "1"),
             ("contract", "0x5fbdb2315678afecb367f032d93f642f64180aa3"),
             ("data-dir", "d"),
@@ -126,8 +126,8 @@ mod tests {
             ("gateway", "gw.example:8443"),
             ("advertise-url", "https://[2001:db8::7]:81"),
         ];
-        let said = Said(said.map(|(name, text)| (name, text.to_owned())).into());
-        let options = Config::resolve(&said, &|_| None).unwrap();
+        let raw = RawOptions(raw.map(|(name, text)| (name, text.to_owned())).into());
+        let options = Config::resolve(&raw, &|_| None).unwrap();
         assert!(options.cluster_ca);
         let passthrough = format!("{}-8081s.gw.example", "ab".repeat(20));
         let of_app = "5fbdb2315678afecb367f032d93f642f64180aa3-8081s.gw.example";

@@ -32,7 +32,7 @@ use synod_net::links::{LinkListener, LinkSettings, Links};
 use synod_net::send_queue::SendQueues;
 use synod_net::udp::{Datagram, Udp};
 use synod_wire::LogPosition;
-use synod_wire::seal::Opener;
+use synod_wire::signed::Opener;
 use tokio::sync::mpsc;
 
 /// Capacity of the channel that reports peers' closed ports to the driver.
@@ -264,7 +264,7 @@ impl<'a> Member<'a> {
             cluster: config.cluster(),
             wallet: self.identity.wallet.address(),
             dir: self.node.disk.log_dir(),
-            heartbeat: Duration::from_millis(config.timing.engine_heartbeat_ms()),
+            heartbeat: Duration::from_millis(config.timing.raft_heartbeat_ms()),
             lease: Duration::from_millis(config.timing.lease_ms()),
         };
         let log = match files.start(settings, gate.clone(), transport.clone()).await {

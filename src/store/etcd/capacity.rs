@@ -100,7 +100,7 @@ impl Capacity {
             self.wanted_bytes.store(0, Ordering::Relaxed);
             let is_small = log.with_state(size_at_quotas) > self.own.bytes;
             peers.retain(|peer| {
-                is_small || status.engine_leader.is_some() && attempts_left.get(peer) != Some(&0)
+                is_small || status.raft_leader.is_some() && attempts_left.get(peer) != Some(&0)
             });
             let answers = join_all(peers.iter().map(|to| announce(*to, self.own.bytes))).await;
             for (peer, answer) in peers.into_iter().zip(answers) {

@@ -29,7 +29,7 @@ use std::task::{Context, Poll};
 use std::time::Duration;
 use synod_kv::Kv;
 use synod_log::Handle;
-use synod_log::test_cluster::{self, CLUSTER, PATIENCE, eventually};
+use synod_log::test_cluster::{self, CLUSTER, TIMEOUT, eventually};
 use synod_wire::Token;
 use tokio::sync::mpsc;
 use tonic::{Code, Status, Streaming};
@@ -149,10 +149,10 @@ impl Cluster {
     }
 
     async fn with(configure: impl Fn(&mut Settings)) -> Self {
-        let world = World::born().await;
+        let world = World::bootstrapped().await;
         let start = |token: u64| {
             let mut settings = Settings::new(CLUSTER, Token(token));
-            (settings.request_timeout, settings.stall_timeout) = (PATIENCE, PATIENCE);
+            (settings.request_timeout, settings.stall_timeout) = (TIMEOUT, TIMEOUT);
             configure(&mut settings);
             let (leader, is_readable) = (1.into(), true.into());
             let view = Arc::new(View {
@@ -209,7 +209,7 @@ impl Cluster {
         let appended = self.node(old).log.status().appended;
         self.node(leader)
             .log
-            .wait_applied(appended, PATIENCE)
+            .wait_applied(appended, TIMEOUT)
             .await
             .unwrap();
         *self.world.links.cut.lock().unwrap() = [old].into();
@@ -392,7 +392,7 @@ impl Watch {
 }
 
 async fn within<T>(work: impl Future<Output = T>) -> T {
-    tokio::time::timeout(2 * PATIENCE, work).await.unwrap()
+    tokio::time::timeout(2 * TIMEOUT, work).await.unwrap()
 }
 
 async fn parse(response: Response<Body>) -> (StatusCode, Value) {

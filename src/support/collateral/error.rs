@@ -128,7 +128,7 @@ pub enum CollateralError {
 
 impl CollateralError {
     /// A code and a fixed message, for unauthenticated clients. The full error may quote text from the source.
-    pub fn aloud(&self) -> &'static str {
+    pub fn public_text(&self) -> &'static str {
         match self {
             Self::Unreachable { .. } | Self::TimedOut { .. } => {
                 "collateral_unavailable: the collateral source does not respond"

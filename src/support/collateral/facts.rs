@@ -74,9 +74,9 @@ impl Facts {
         let (tcb_from, tcb_until) = window("TCB info", &tcb)?;
         let (qe_from, qe_until) = window("QE identity", &qe)?;
         let mut fmspc = [0; 6];
-        let said = tcb.fmspc.unwrap_or_default();
-        hex::decode_to_slice(&said, &mut fmspc)
-            .map_err(|_| unreadable("TCB info with fmspc, 12 hex digits", &said))?;
+        let reported = tcb.fmspc.unwrap_or_default();
+        hex::decode_to_slice(&reported, &mut fmspc)
+            .map_err(|_| unreadable("TCB info with fmspc, 12 hex digits", &reported))?;
         Ok(Self {
             fmspc,
             from: tcb_from.max(qe_from).max(root.from).max(pck.from),

@@ -172,10 +172,10 @@ fn chain(error: &dyn Error) -> String {
     let mut text = error.to_string();
     let mut source = error.source();
     while let Some(cause) = source {
-        let said = cause.to_string();
-        if !text.contains(&said) {
+        let reported = cause.to_string();
+        if !text.contains(&reported) {
             text.push_str(": ");
-            text.push_str(&said);
+            text.push_str(&reported);
         }
         source = cause.source();
     }

@@ -94,7 +94,7 @@ pub struct LinkPeer {
 }
 
 /// The peer directory, as the links need it.
-pub trait PeerResolver: synod_wire::seal::Sessions + Send + Sync + 'static {
+pub trait PeerResolver: synod_wire::signed::Sessions + Send + Sync + 'static {
     /// Where this member's link listens.
     fn endpoint(&self, token: Token) -> Option<Endpoint>;
     /// Hash of the log's first entry, once known.

@@ -18,7 +18,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 use std::{io, thread};
-use synod_wire::seal::FRAME_LEN_MAX;
+use synod_wire::signed::FRAME_LEN_MAX;
 use tokio::sync::mpsc;
 use tokio::sync::mpsc::error::TrySendError;
 

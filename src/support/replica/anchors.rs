@@ -114,7 +114,7 @@ impl Anchors {
         cluster: &mut Cluster,
         host: &mut dyn Host,
     ) {
-        if !cluster.in_office() {
+        if !cluster.is_leading() {
             // This aborts the attempt, whose nonce an election may need.
             self.sending = None;
         }
@@ -136,10 +136,10 @@ impl Anchors {
         let conflict = match check {
             AnchorCheck::Forked(_) => true,
             // Any other node may only lag.
-            AnchorCheck::Short(_) => cluster.in_office() || cluster.missing_anchor().is_some(),
+            AnchorCheck::Short(_) => cluster.is_leading() || cluster.missing_anchor().is_some(),
             _ => false,
         };
-        self.send_if_due(now, view, cluster.in_office(), check, host);
+        self.send_if_due(now, view, cluster.is_leading(), check, host);
         host.show_anchor(now, self.publish(now, anchor, check, conflict));
     }
 
@@ -354,7 +354,7 @@ impl Anchors {
         if !votes || last <= facts.anchored {
             return stopping;
         }
-        stopping.signs_until = (!cluster.in_office()).then_some(began + LAST_SIGN_TIMEOUT);
+        stopping.signs_until = (!cluster.is_leading()).then_some(began + LAST_SIGN_TIMEOUT);
         if !has_led {
             return stopping;
         }

@@ -1,27 +1,27 @@
 //! Translates between the election core, the contract's view and the log.
 
-use synod_election::{Cluster, Ended, EngineFacts, Health, Mute, QuorumFacts, roster_change};
+use synod_election::{Cluster, Ended, Health, Mute, QuorumStatus, RaftStatus, member_list_change};
 use synod_log::{
-    Control, ExtraVote, FeatureLevel, Fence, FenceState, Log, LogState, MemberKey, Promise, Role,
-    RosterAt, Status,
+    Control, ExtraVote, FeatureLevel, Fence, FenceState, Log, LogState, MemberKey, MemberListAt,
+    Promise, Role, Status,
 };
 use synod_wire::{ChainView, Member, Token};
 
 /// Raft's state, as the election core needs it.
-pub(crate) fn raft_facts(
+pub(crate) fn raft_status(
     raft: &Status,
     log: &LogState,
     view: &ChainView,
     fail_ms: u64,
-) -> EngineFacts {
+) -> RaftStatus {
     let leads = raft.role == Role::Leader;
     let acknowledged = raft.quorum_ack_age_ms.is_some_and(|age| age < fail_ms);
-    EngineFacts {
+    RaftStatus {
         position: raft.position,
         appended: raft.appended,
         committed: raft.committed,
         applied: raft.applied,
-        born: raft.born,
+        bootstrapped: raft.bootstrapped,
         leading: leads && acknowledged,
         stalled: leads && !acknowledged,
         stopped: raft.role == Role::Stopped,
@@ -34,13 +34,13 @@ pub(crate) fn raft_facts(
 }
 
 /// `now` must have been read before this call.
-pub(crate) fn quorum_facts(now: u64, log: &Log) -> QuorumFacts {
+pub(crate) fn quorum_status(now: u64, log: &Log) -> QuorumStatus {
     let waits_from_voters = match log.feature_level() {
         level if level >= FeatureLevel::V6 => Some(3),
         FeatureLevel::V5 => Some(5),
         _ => None,
     };
-    QuorumFacts {
+    QuorumStatus {
         waits_from_voters,
         lacks_extra_vote: log.lacks_extra_vote(),
         confirmed_at: log.confirmed_age_ms().and_then(|age| now.checked_sub(age)),
@@ -106,14 +106,14 @@ pub(crate) fn update_confidence(cluster: &mut Cluster, log: &Log) {
 }
 
 /// The contract's membership, if it differs from the log's.
-pub(crate) fn membership_change(log: &LogState, view: &ChainView) -> Option<RosterAt> {
+pub(crate) fn membership_change(log: &LogState, view: &ChainView) -> Option<MemberListAt> {
     let logged = log.members.as_ref().map(|logged| {
         let tokens = logged.members.iter().map(|m| m.token);
-        (logged.roster_hash, logged.block.number, tokens)
+        (logged.member_list_hash, logged.block.number, tokens)
     });
-    let change = roster_change(view, logged)?;
-    Some(RosterAt {
-        roster: change.roster,
+    let change = member_list_change(view, logged)?;
+    Some(MemberListAt {
+        member_list: change.member_list,
         block: view.block.number,
         others: change.tokens,
     })
@@ -129,7 +129,7 @@ pub fn members_entry(view: &ChainView) -> Control {
     };
     Control::Members {
         block: view.block,
-        roster_hash: view.roster_hash(),
+        member_list_hash: view.member_list_hash(),
         members: view.members.iter().filter(|m| m.active).map(key).collect(),
     }
 }

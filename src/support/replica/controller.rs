@@ -142,7 +142,7 @@ impl Controller {
 
     /// Whether this node leads and may append entries.
     pub fn accepts_writes(&self, now: u64) -> bool {
-        self.cluster.in_office() && !self.writes_paused(now)
+        self.cluster.is_leading() && !self.writes_paused(now)
     }
 
     /// Sleeps until the next turn is due, and at most `until` that time. With `awaits_log`, every change of the log
@@ -167,7 +167,7 @@ impl Controller {
             biased;
             changed = stop.changed(), if !self.is_stopping => {
                 if changed.is_err() || *stop.borrow() {
-                    (self.is_stopping, self.stops_as_leader) = (true, self.cluster.in_office());
+                    (self.is_stopping, self.stops_as_leader) = (true, self.cluster.is_leading());
                     self.cluster.begin_shutdown(self.now());
                 }
             }
@@ -243,7 +243,7 @@ impl Controller {
             self.parts.log.readmit(token);
         }
         let raft = self.parts.log.status();
-        self.confirm_roster(&view);
+        self.confirm_member_list(&view);
         self.parts.log.follow_registrations(&view);
         self.handle(Event::Chain(view));
         if self.cluster.take_removed_election() {
@@ -256,17 +256,21 @@ impl Controller {
         self.update_log(&raft);
     }
 
-    /// Lets fencing accept the roster of this view, which may be of a past block.
-    pub fn confirm_roster(&self, view: &ChainView) {
-        let (roster, tokens, block) = (view.roster_hash(), view.tokens_hash(), view.block.number);
+    /// Lets fencing accept the member list of this view, which may be of a past block.
+    pub fn confirm_member_list(&self, view: &ChainView) {
+        let (member_list, tokens, block) = (
+            view.member_list_hash(),
+            view.tokens_hash(),
+            view.block.number,
+        );
         let fence = &self.parts.fence;
-        fence.update(|state| state.rosters.see(roster, tokens, block));
+        fence.update(|state| state.member_lists.see(member_list, tokens, block));
         self.parts.log.see_registrations(view);
     }
 
-    /// The last block that was read is no longer on the chain, so every roster has to be seen again.
+    /// The last block that was read is no longer on the chain, so every member list has to be seen again.
     pub fn on_reorganisation(&mut self) {
-        self.parts.fence.update(|state| state.rosters.forget());
+        self.parts.fence.update(|state| state.member_lists.forget());
         self.contract.reorganised();
         self.tasks.forget_election();
         self.lifecycle.reorganised(self.now());
@@ -299,7 +303,7 @@ impl Controller {
     fn tick_core(&mut self, now: u64, raft: &Status) {
         let (leaving, cluster, view) = (self.is_leaving(), &mut self.cluster, &self.contract.view);
         let Parts { log, host, .. } = &mut self.parts;
-        let logged = log.with_state(|state| state.log.members.as_ref().map(|m| m.roster_hash));
+        let logged = log.with_state(|state| state.log.members.as_ref().map(|m| m.member_list_hash));
         host.set_concern(if cluster.expects_election() {
             Some(Concern::Election)
         } else if cluster.doubts_leader() {
@@ -317,12 +321,12 @@ impl Controller {
             self.tasks.look_up_election(view, term);
         }
         cluster.set_known_election(self.tasks.known_election(view));
-        cluster.set_quorum_facts(now, bridge::quorum_facts(now, log));
+        cluster.set_quorum_status(now, bridge::quorum_status(now, log));
         let fail_ms = cluster.fail_ms();
         let facts = log.with_state(|state| {
             let start = state.log.term.as_ref();
             cluster.set_started_by(start.map(|it| (it.term, it.incarnation, it.block)));
-            bridge::raft_facts(raft, &state.log, view, fail_ms)
+            bridge::raft_status(raft, &state.log, view, fail_ms)
         });
         cluster.handle(now, Event::Tick(facts));
         self.needs_tick = false;
@@ -366,17 +370,17 @@ impl Controller {
     fn review(&mut self, now: u64, raft: &Status) -> Option<Ended> {
         let (leaving, cluster, host) = (self.is_leaving(), &self.cluster, &mut self.parts.host);
         if self.is_stopping {
-            self.stops_as_leader |= cluster.in_office();
+            self.stops_as_leader |= cluster.is_leading();
             return cluster.may_exit().then_some(Ended::Stopped);
         }
         // From its first entry on, a missing log is a lost log.
-        if self.founding && raft.born {
+        if self.founding && raft.bootstrapped {
             match host.end_founding() {
                 Ok(()) => self.founding = false,
                 Err(why) => tracing::warn!("{why}"),
             }
         }
-        if self.repaired_early && raft.born {
+        if self.repaired_early && raft.bootstrapped {
             match host.end_refilling() {
                 Ok(()) => self.repaired_early = false,
                 Err(why) => tracing::warn!("{why}"),
@@ -415,7 +419,7 @@ impl Controller {
                     return Some(Output::Send(to, message));
                 }
                 Effect::Elect(certificate) => tasks.elect(view, certificate),
-                Effect::Birth(members) => tasks.bootstrap(members),
+                Effect::Bootstrap(members) => tasks.bootstrap(members),
                 Effect::Seek if self.cluster.has_outdated_raft_leadership() => tasks.resign(),
                 Effect::Seek => tasks.campaign(),
                 Effect::StartTerm { term, .. } if self.cluster.round() > 0 => {
@@ -456,8 +460,10 @@ impl Controller {
         if self.accepts_writes(now) {
             tasks.raise_level();
             let blocks = synod_election::leader_confirmations(self.confirmations);
-            tasks.adopt_roster(view, &|roster| {
-                self.parts.fence.read(|s| s.rosters.confirm(roster, blocks))
+            tasks.adopt_member_list(view, &|member_list| {
+                self.parts
+                    .fence
+                    .read(|s| s.member_lists.confirm(member_list, blocks))
             });
             tasks.change_voters();
         }

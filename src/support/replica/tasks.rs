@@ -17,7 +17,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 use synod_election::seats_due;
-use synod_log::{Control, FeatureLevel, Log, MembersStep, Recovery, RosterAt, runtime};
+use synod_log::{Control, FeatureLevel, Log, MemberListAt, MembersStep, Recovery, runtime};
 use synod_wire::{ChainView, Incarnation, Term, Token};
 use tokio::sync::mpsc;
 use tokio::time::Instant;
@@ -63,7 +63,7 @@ pub struct Tasks {
     raising: Arc<AtomicBool>,
     adopting: Arc<AtomicBool>,
     following: Arc<AtomicBool>,
-    /// The voters matched the roster, and the log has not changed since.
+    /// The voters matched the member list, and the log has not changed since.
     voters_steady: Arc<AtomicBool>,
     seating: Arc<AtomicBool>,
     /// The block of the last `seat` transaction, and when its receipt came.
@@ -233,35 +233,44 @@ impl Tasks {
         });
     }
 
-    /// Writes the contract's roster to the log, if it has changed and is confirmed.
-    pub fn adopt_roster(&self, view: &ChainView, is_confirmed: &dyn Fn(&RosterAt) -> bool) {
+    /// Writes the contract's member list to the log, if it has changed and is confirmed.
+    pub fn adopt_member_list(
+        &self,
+        view: &ChainView,
+        is_confirmed: &dyn Fn(&MemberListAt) -> bool,
+    ) {
         let change = self
             .log
             .with_state(|state| bridge::membership_change(&state.log, view));
         let Some(named) = change.filter(is_confirmed) else {
             return;
         };
-        let (log, entry, roster_hash) =
-            (self.log.clone(), bridge::members_entry(view), named.roster);
+        let (log, entry, member_list_hash) = (
+            self.log.clone(),
+            bridge::members_entry(view),
+            named.member_list,
+        );
         self.run(&self.adopting, async move {
             // Followers reject a membership that they have not seen, and with it every later entry.
             if !log.majority_can_check(named, PROPOSE_DEADLINE).await {
                 return Report::Done;
             }
             match log.propose_control(entry, PROPOSE_DEADLINE).await {
-                Ok(index) => tracing::info!(index, "committed membership {roster_hash} to the log"),
+                Ok(index) => {
+                    tracing::info!(index, "committed membership {member_list_hash} to the log")
+                }
                 Err(why) => tracing::debug!("cannot commit the membership change: {why}"),
             }
             Report::Done
         });
     }
 
-    /// Makes [`Self::change_voters`] compare the voters with the roster again.
+    /// Makes [`Self::change_voters`] compare the voters with the member list again.
     pub fn log_changed(&self) {
         self.voters_steady.store(false, Ordering::Release);
     }
 
-    /// Takes one step that brings Raft's voters closer to the log's roster.
+    /// Takes one step that brings Raft's voters closer to the log's member list.
     pub fn change_voters(&self) {
         if self.voters_steady.load(Ordering::Acquire) {
             return;

@@ -215,9 +215,10 @@ fn read_ballot(r: &mut Reader<'_>) -> Result<Ballot, BadBytes> {
 
 /// Writes at most `SIGNATURES_MAX` signatures. The caller sends the rest in further messages.
 fn signed(w: Writer, signatures: &[SignedBallot]) -> Writer {
-    let said = &signatures[..signatures.len().min(SIGNATURES_MAX)];
-    let w = w.u8(u8::try_from(said.len()).unwrap_or(u8::MAX));
-    said.iter()
+    let reported = &signatures[..signatures.len().min(SIGNATURES_MAX)];
+    let w = w.u8(u8::try_from(reported.len()).unwrap_or(u8::MAX));
+    reported
+        .iter()
         .fold(w, |w, one| w.u64(one.token.0).fixed(&one.signature))
 }
 

@@ -5,7 +5,7 @@
 use crate::bytes::{Reader, Writer};
 use crate::ids::{ClusterId, Hash, Incarnation, Token};
 use crate::key::SessionKey;
-use crate::seal::{Authentic, Sessions};
+use crate::signed::{Authentic, Sessions};
 use sha2::{Digest, Sha256};
 
 /// Encoded length: 1 + 32 + 1 + 32 + 8 + 8 + 32 + 8 + 32 + 64.
@@ -82,13 +82,13 @@ pub enum HelloRefused {
 
 impl Hello {
     /// Encodes and signs the hello. The result has [`HELLO_LEN`] bytes.
-    pub fn seal(&self, key: &SessionKey) -> Vec<u8> {
-        let said = self.said();
-        let signature = key.sign(&digest(&said));
-        [said.as_slice(), &signature].concat()
+    pub fn sign(&self, key: &SessionKey) -> Vec<u8> {
+        let signed_bytes = self.signed_bytes();
+        let signature = key.sign(&digest(&signed_bytes));
+        [signed_bytes.as_slice(), &signature].concat()
     }
 
-    fn said(&self) -> Vec<u8> {
+    fn signed_bytes(&self) -> Vec<u8> {
         Writer::new()
             .u8(VERSION)
             .fixed(&self.cluster.0.0)
@@ -108,24 +108,24 @@ impl Hello {
         expected: &Expected,
         sessions: &dyn Sessions,
     ) -> Result<Authentic<Self>, HelloRefused> {
-        let (said, signature) = bytes
+        let (signed_bytes, signature) = bytes
             .split_at_checked(HELLO_LEN - 64)
             .ok_or(HelloRefused::NotAHello)?;
         let signature: [u8; 64] = signature.try_into().map_err(|_| HelloRefused::NotAHello)?;
-        let hello = Self::read(said).ok_or(HelloRefused::NotAHello)?;
+        let hello = Self::read(signed_bytes).ok_or(HelloRefused::NotAHello)?;
         let token = hello.token;
         let (incarnation, key) = sessions
             .session(token)
             .ok_or(HelloRefused::UnknownSender { token })?;
         hello.compare(expected, incarnation)?;
-        if !key.verify(&digest(said), &signature) {
+        if !key.verify(&digest(signed_bytes), &signature) {
             return Err(HelloRefused::Signature { token });
         }
         Ok(Authentic::vouch(token, incarnation, 0, hello))
     }
 
-    fn read(said: &[u8]) -> Option<Self> {
-        let mut r = Reader::new(said);
+    fn read(signed_bytes: &[u8]) -> Option<Self> {
+        let mut r = Reader::new(signed_bytes);
         (r.u8("version").ok()? == VERSION).then_some(())?;
         let cluster = ClusterId(r.hash("cluster").ok()?);
         let known = r.flag("log id known").ok()?;
@@ -187,10 +187,10 @@ impl Hello {
     }
 }
 
-fn digest(said: &[u8]) -> [u8; 32] {
+fn digest(signed_bytes: &[u8]) -> [u8; 32] {
     Sha256::new()
         .chain_update(b"synod/hello/v1\0")
-        .chain_update(said)
+        .chain_update(signed_bytes)
         .finalize()
         .into()
 }

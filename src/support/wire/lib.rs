@@ -1,7 +1,7 @@
 //! The wire format: ids, membership, canonical encoding, signed frames and ballots.
 //!
-//! The crate uses no clock, socket, environment or randomness. A received frame becomes a [`seal::Authentic`] or a
-//! [`batch::BatchFrame`] only through a [`seal::Opener`], which verifies its author.
+//! The crate uses no clock, socket, environment or randomness. A received frame becomes a [`signed::Authentic`] or a
+//! [`batch::BatchFrame`] only through a [`signed::Opener`], which verifies its author.
 
 pub mod amount;
 pub mod ballot;
@@ -12,11 +12,11 @@ mod codec;
 pub mod hello;
 pub mod ids;
 pub mod key;
+pub mod member_list;
 pub mod merkle;
 pub mod message;
 pub mod request;
-pub mod roster;
-pub mod seal;
+pub mod signed;
 pub mod terms;
 pub mod trace_context;
 pub mod trade;
@@ -26,10 +26,10 @@ pub use ballot::{Anchor, Ballot, Certificate, SignedBallot};
 pub use clock::{Clock, Tick};
 pub use ids::{Address, ClusterId, Hash, Incarnation, LogPosition, Term, Token};
 pub use key::{SessionKey, SessionPublic};
+pub use member_list::{BlockRef, ChainView, Member};
 pub use message::Message;
 pub use request::Request;
-pub use roster::{BlockRef, ChainView, Member};
-pub use seal::{Authentic, group, group::GroupKey};
+pub use signed::{Authentic, group, group::GroupKey};
 pub use terms::Terms;
 pub use trace_context::TraceContext;
 pub use trade::{Offer, TradeId, Wh};

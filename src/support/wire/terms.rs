@@ -23,7 +23,7 @@ pub struct Terms {
     /// Free text.
     pub note: Note,
     /// The hashed idempotency key.
-    pub name: Option<WishName>,
+    pub name: Option<OrderKey>,
 }
 
 impl Terms {
@@ -53,7 +53,7 @@ impl Terms {
         let (price, name) = (r.u64("price")?, r.u64("name of the wish")?);
         Ok(Self {
             price: Price::new(price, 0),
-            name: NonZeroU64::new(name).map(WishName),
+            name: NonZeroU64::new(name).map(OrderKey),
             note: Note::read(r)?,
         })
     }
@@ -62,9 +62,9 @@ impl Terms {
 /// The hashed idempotency key of a trade request: the first eight bytes of SHA-256("synod/wish/v1" ‖ 0 ‖ key). Keys are
 /// scoped to the proposer, so only one node's keys can collide.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-pub struct WishName(NonZeroU64);
+pub struct OrderKey(NonZeroU64);
 
-impl WishName {
+impl OrderKey {
     /// Hashes the value of an `Idempotency-Key` header.
     pub fn of(text: &str) -> Self {
         let digest = Sha256::new()
@@ -82,8 +82,8 @@ mod tests {
 
     #[test]
     fn idempotency_key_hash_is_deterministic_and_distinct() {
-        assert_eq!(WishName::of("a"), WishName::of("a"));
-        assert_ne!(WishName::of("a"), WishName::of("b"));
+        assert_eq!(OrderKey::of("a"), OrderKey::of("a"));
+        assert_ne!(OrderKey::of("a"), OrderKey::of("b"));
     }
 
     #[test]

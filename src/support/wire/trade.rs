@@ -167,7 +167,7 @@ impl Offer {
     }
 
     /// The id under which this trade request was first offered.
-    pub fn wish(&self) -> TradeId {
+    pub fn order(&self) -> TradeId {
         self.first
             .map_or(self.id, |(incarnation, sequence)| TradeId {
                 incarnation,
@@ -177,9 +177,9 @@ impl Offer {
     }
 
     /// Whether both offers come from the same trade request: they share a proposer, and a first id or idempotency key.
-    pub fn is_wish_of(&self, other: &Self) -> bool {
+    pub fn is_order_of(&self, other: &Self) -> bool {
         let named = self.terms.name.is_some() && self.terms.name == other.terms.name;
-        self.id.proposer == other.id.proposer && (named || self.wish() == other.wish())
+        self.id.proposer == other.id.proposer && (named || self.order() == other.order())
     }
 
     /// Signs the offer with the proposer's session key.

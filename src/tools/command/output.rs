@@ -104,8 +104,8 @@ pub fn is_coloured(there: &impl IsTerminal) -> bool {
 }
 
 fn may_colour(terminal: bool, variable: &dyn Fn(&str) -> Option<String>) -> bool {
-    let said = variable("NO_COLOR").is_some_and(|text| !text.is_empty());
-    terminal && !said && !is_dumb(variable)
+    let reported = variable("NO_COLOR").is_some_and(|text| !text.is_empty());
+    terminal && !reported && !is_dumb(variable)
 }
 
 /// A terminal that shows escape sequences instead of following them.

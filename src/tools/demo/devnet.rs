@@ -16,7 +16,7 @@ use std::net::{Ipv4Addr, SocketAddr, SocketAddrV4, UdpSocket};
 use std::path::Path;
 use synod_command::progress::Progress;
 use synod_devchain::{DEV_CHAIN_ID, Door};
-use synod_node::Said;
+use synod_node::RawOptions;
 use tempfile::NamedTempFile;
 
 /// The default multicast group. Only its route is looked up, and nothing is sent.
@@ -51,7 +51,7 @@ impl Plan {
         let mut faults = Vec::new();
         let rpc_port = flags::port_number("rpc-port", options.rpc_port, &mut faults);
         let founders = flags::number("founders", options.founders, OWNERS, &mut faults);
-        let variables = Variables::read(env, &Said::default(), |option| match option {
+        let variables = Variables::read(env, &RawOptions::default(), |option| match option {
             "host" if options.lan => None,
             _ => Some("synod devnet runs no node. Set node variables for synod node"),
         });

@@ -1,6 +1,6 @@
 //! Keeps a key rotation from returning to a KMS root that the contract has left.
 
-use synod_chain::{Bookmark, Chain, News, operator};
+use synod_chain::{Bookmark, Chain, ContractChanges, operator};
 use synod_command::progress::Progress;
 use synod_wire::Address;
 
@@ -31,9 +31,9 @@ async fn precedes(
     let mut mark = Bookmark::before(chain.deployment_block(deploy_block).await?);
     loop {
         let events = match chain.news(&mut mark, 0).await? {
-            News::Events(events) => events,
-            News::TakenBack(_) => continue,
-            News::Nothing => anyhow::bail!(
+            ContractChanges::Events(events) => events,
+            ContractChanges::TakenBack(_) => continue,
+            ContractChanges::Nothing => anyhow::bail!(
                 "the RPC endpoint lacks the contract's events. Use another, or pass --allow-earlier-root"
             ),
         };

@@ -86,7 +86,7 @@ impl Synod {
                 "a node becomes leader after every node has restarted",
                 |synod, s| {
                     let all_back = ids(synod.founders).all(|id| s.nodes[id].is_back());
-                    all_back && ids(synod.founders).any(|id| s.in_office(id))
+                    all_back && ids(synod.founders).any(|id| s.is_leading(id))
                 },
             ),
             (

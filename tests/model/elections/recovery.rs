@@ -67,7 +67,7 @@ impl Synod {
         let (mut s, present) = (*s, self.members & !away);
         let disks_ever_vote = self.broken != Some(Broken::EmptyOfficesChangeNothing);
         for in_vain in 0..ELECTIONS_MAX {
-            if self.takes_office(&mut s, present) {
+            if self.becomes_leader(&mut s, present) {
                 return true;
             }
             let disks_vote = (self.tolerance > 0 || in_vain >= EMPTY_OFFICES) && disks_ever_vote;
@@ -75,11 +75,11 @@ impl Synod {
                 return false;
             }
         }
-        self.takes_office(&mut s, present)
+        self.becomes_leader(&mut s, present)
     }
 
     /// Lets every node read the chain and all ballots expire. The winner then starts its term.
-    fn takes_office(&self, s: &mut State, present: Set) -> bool {
+    fn becomes_leader(&self, s: &mut State, present: Set) -> bool {
         for id in ids(self.members) {
             self.attempt(s, |s| self.expire(s, id));
         }
@@ -92,7 +92,7 @@ impl Synod {
         let voters = s.as_far_as(leader, present) & !bit(leader);
         let willing = ids(voters).filter(|v| self.may_vote(&s.nodes[*v]));
         let willing = willing.fold(0, |set, v| set | bit(v));
-        if !s.in_office(leader) {
+        if !s.is_leading(leader) {
             self.attempt(s, |s| self.start(s, leader));
             self.attempt(s, |s| self.seek(s, leader, willing));
         }
@@ -105,7 +105,7 @@ impl Synod {
         let log = s.nodes[leader].log;
         let followers = ids(present).filter(|id| s.nodes[*id].log == log);
         let followers = followers.fold(0, |set, id| set | bit(id));
-        s.in_office(leader) && self.decide(&log, followers)
+        s.is_leading(leader) && self.decide(&log, followers)
     }
 
     /// Bully: the highest rank stands first, and every present node signs if it may.

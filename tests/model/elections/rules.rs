@@ -21,7 +21,7 @@ impl State {
     }
 
     /// `role` in `leadership.rs`. The lease is left out, so a node may consider itself leader for ever.
-    pub fn in_office(&self, id: Id) -> bool {
+    pub fn is_leading(&self, id: Id) -> bool {
         let node = &self.nodes[id];
         self.won(id)
             .is_some_and(|term| node.log_term() == (term, bit(id)))
@@ -70,7 +70,7 @@ impl State {
             if !node.is_muted() {
                 node.signed = Signed::default();
             }
-            if self.in_office(id) {
+            if self.is_leading(id) {
                 let officer = &mut self.officers[usize::from(highest)];
                 if *officer != 0 && *officer != bit(id) {
                     self.fault = Some(Fault::TwoLeadersOfOneTerm);
@@ -299,7 +299,7 @@ impl Synod {
             return None;
         };
         let term = s.nodes[leader].highest_term();
-        need(s.linked(leader, id) && s.in_office(leader) && term >= registered)?;
+        need(s.linked(leader, id) && s.is_leading(leader) && term >= registered)?;
         need(s.nodes[id].leader() == bit(leader) && s.nodes[id].highest_term() == term)?;
         let index = s.nodes[leader].log.len();
         s.nodes[id].mute = Mute::Target {
@@ -371,7 +371,7 @@ impl Synod {
 
     /// A client's write, or a change of the voters. A leader that is bound by its ballot writes nothing (`pen_down`).
     pub fn propose(&self, s: &mut State, id: Id, body: Body) -> Option<()> {
-        need(s.in_office(id) && s.nodes[id].promise == 0)?;
+        need(s.is_leading(id) && s.nodes[id].promise == 0)?;
         Self::write(s, id, body);
         s.settle(self);
         Some(())
@@ -438,7 +438,7 @@ impl Synod {
         let node = &s.nodes[id];
         let committed = node.log.first(node.committed);
         let grown = committed.entries().iter().any(|e| e.body == Body::Grown);
-        need(s.in_office(id) && s.chain.leader == bit(id) && grown)?;
+        need(s.is_leading(id) && s.chain.leader == bit(id) && grown)?;
         need(s.chain.seated != self.members)?;
         s.chain.seated = self.members;
         if !self.strict {

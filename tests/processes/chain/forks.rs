@@ -110,7 +110,7 @@ async fn leader_with_a_lying_rpc_endpoint_cannot_remove_the_other_members() -> R
     own.aim(fork.address());
     mine(&fork, 5).await?;
 
-    // it believes its endpoint, and can do nothing with that: the log takes no roster that the others' views do not bear out
+    // it believes its endpoint, and can do nothing with that: the log takes no member list that the others' views do not bear out
     eventually(SOON, "the lie is believed", async || {
         let status = world.status(leader).await?;
         ensure!(
@@ -134,7 +134,10 @@ async fn leader_with_a_lying_rpc_endpoint_cannot_remove_the_other_members() -> R
     ensure!(view.members == before.members, "{:?}", view.members);
     // it was tried, and no log has it
     let log = std::fs::read_to_string(&world.node(leader).log)?;
-    let taken = log.contains(&format!("committed membership {}", shown.roster_hash()));
+    let taken = log.contains(&format!(
+        "committed membership {}",
+        shown.member_list_hash()
+    ));
     ensure!(!taken, "the log took the lie");
     for id in &others {
         goes_on_without(&world, *id, leader).await?;
@@ -481,7 +484,7 @@ async fn writes_resume_after_a_reorganisation_orphans_an_uncommitted_voter() -> 
     let mut world = World::shaped(TestChain::Instant, &shape).await?;
     let no_transactions: lying_rpc::Lie = |call, _| {
         let estimates = call["method"] == "eth_estimateGas";
-        estimates.then(|| lying_rpc::Said::Bytes(String::new()))
+        estimates.then(|| lying_rpc::FalseResponse::Bytes(String::new()))
     };
     let mut endpoints = BTreeMap::new();
     for id in 1..=2 {
@@ -537,12 +540,12 @@ async fn liar(honest: String) -> Result<String> {
             let lie = async |call: String| {
                 let answer =
                     |result: &str| format!("{{\"jsonrpc\":\"2.0\",\"id\":1,\"result\":{result}}}");
-                let said = |method: &str| call.contains(&format!("\"{method}\""));
-                if said("eth_maxPriorityFeePerGas") {
+                let reported = |method: &str| call.contains(&format!("\"{method}\""));
+                if reported("eth_maxPriorityFeePerGas") {
                     return ("200 OK", answer("\"0xffffffffffffffff\""));
-                } else if said("eth_call") {
+                } else if reported("eth_call") {
                     return ("200 OK", answer("\"0x\""));
-                } else if said("eth_getTransactionReceipt") {
+                } else if reported("eth_getTransactionReceipt") {
                     return ("200 OK", answer("null"));
                 }
                 let asked = crate::support::client()

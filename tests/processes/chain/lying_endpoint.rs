@@ -1,7 +1,7 @@
 //! A node's only RPC endpoint lies in each way that `lying_rpc` knows, at start-up and later. The node reports the
 //! fault, believes nothing, and continues once the endpoint tells the truth.
 
-use crate::lying_rpc::{LIES, Liar, Lie, Said};
+use crate::lying_rpc::{FalseResponse, LIES, Liar, Lie};
 use crate::support::{World, eventually, turn};
 use anyhow::{Context, Result, ensure};
 use serde_json::Value;
@@ -15,7 +15,7 @@ const DECEIVED: u64 = 1;
 
 /// So many questions are enough to be taken in by the answers. One that never ends is given up after five seconds, which the next question shows.
 fn questions(lie: Lie) -> u64 {
-    let never_ends = matches!(lie(&Value::Null, &Value::Null), Some(Said::Drip));
+    let never_ends = matches!(lie(&Value::Null, &Value::Null), Some(FalseResponse::Drip));
     if never_ends { 2 } else { 4 }
 }
 

@@ -71,10 +71,10 @@ async fn count(world: &World, leader: u64) -> Result<u64> {
     answer["new_value"].as_u64().context("new_value")
 }
 
-/// Blocks come, each when all have read the one before, until the log has taken a roster that it did not have before; the newest block that its leader had
+/// Blocks come, each when all have read the one before, until the log has taken a member list that it did not have before; the newest block that its leader had
 /// read by then.
-async fn taken(world: &World, leader: u64, roster: Hash) -> Result<u64> {
-    let words = format!("committed membership {roster}");
+async fn taken(world: &World, leader: u64, member_list: Hash) -> Result<u64> {
+    let words = format!("committed membership {member_list}");
     eventually(SOON, "the log takes the roster", async || {
         if std::fs::read_to_string(&world.node(leader).log)?.contains(&words) {
             let status = world.status(leader).await?;
@@ -113,7 +113,7 @@ async fn a_membership_change_counts_after_its_confirmations() -> Result<()> {
     .await?;
     ensure!(count(&world, leader).await? == 1);
     let left = world.chain.view_at(sale.block).await?.context("the sale")?;
-    let block = taken(&world, leader, left.roster_hash()).await?;
+    let block = taken(&world, leader, left.member_list_hash()).await?;
     ensure!(block >= sale.block + BLOCKS, "{block}, {}", sale.block);
     eventually(SOON, "the seller's node ends", async || {
         world.ended(sold)?.context("it runs")
@@ -124,13 +124,13 @@ async fn a_membership_change_counts_after_its_confirmations() -> Result<()> {
     // it came
     world.start(4)?;
     world.adopt(4).await?;
-    let (came, roster) = eventually(SOON, "node 4 is registered", async || {
+    let (came, member_list) = eventually(SOON, "node 4 is registered", async || {
         let view = world.chain.view().await?;
         let member = view.member(Token(4)).context("not yet")?;
-        Ok((member.registered_block, view.roster_hash()))
+        Ok((member.registered_block, view.member_list_hash()))
     })
     .await?;
-    let block = taken(&world, leader, roster).await?;
+    let block = taken(&world, leader, member_list).await?;
     ensure!(block >= came + BLOCKS, "{block}, {came}");
     world.all_speak(SOON).await?;
     // a seat follows a vote in the log, and the chain remembers both
@@ -172,8 +172,8 @@ async fn all_complain(world: &World, why: &str) -> Result<()> {
         for node in world.running() {
             let status = world.status(node.id).await?;
             let chain = &status["chain"];
-            let said = chain["why"].as_str().unwrap_or_default();
-            let says = chain["reachable"] == false && said.contains(why);
+            let reported = chain["why"].as_str().unwrap_or_default();
+            let says = chain["reachable"] == false && reported.contains(why);
             ensure!(says, "node {}: {chain}", node.id);
         }
         Ok(())

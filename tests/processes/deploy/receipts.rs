@@ -88,7 +88,7 @@ async fn a_smaller_quorum_counts_from_the_time_at_which_the_node_left() -> Resul
     let leave = format!("env SYNOD_KEY={key} synod leave --token 4 --yes {KV}");
     project.run(&leave, 0).await?;
     project.edit(fourth, "[node.1]")?;
-    let said = project.run(DEPLOY, 0).await?;
+    let reported = project.run(DEPLOY, 0).await?;
     let releases = synod_receipt::Releases::from_toml(&project.read(POLICY)?)?;
     let [four, three] = releases.all() else {
         anyhow::bail!("{releases:?}");
@@ -97,6 +97,6 @@ async fn a_smaller_quorum_counts_from_the_time_at_which_the_node_left() -> Resul
         four.from < before_s && before_s <= three.from,
         "{releases:?}"
     );
-    ensure!(!said.contains("when the cluster shrank"), "{said}");
+    ensure!(!reported.contains("when the cluster shrank"), "{reported}");
     Ok(())
 }

@@ -68,11 +68,11 @@ impl Project {
     }
 
     pub(super) async fn restores(&self, value: &str) -> Result<()> {
-        let said = self.run(&format!("{DEPLOY} --restore"), 0).await?;
-        let (before_steps, _) = said.split_once("\n1/").context("no step")?;
+        let reported = self.run(&format!("{DEPLOY} --restore"), 0).await?;
+        let (before_steps, _) = reported.split_once("\n1/").context("no step")?;
         ensure!(
             before_steps.contains(" old (") && before_steps.contains("\nanchor "),
-            "{said}"
+            "{reported}"
         );
         let found = self.run(&format!("synod kv get colour {KV}"), 0).await?;
         ensure!(found.contains(value), "{found}");
@@ -112,10 +112,10 @@ async fn one_command_restores_the_latest_scheduled_backup() -> Result<()> {
     for (bytes, offline) in [(&whole[..whole.len() / 2], 1), (&damaged, 1), (forged, 0)] {
         std::fs::write(latest, bytes)?;
         project.run(&status, offline).await?;
-        let said = project.run(&format!("{DEPLOY} --restore"), 1).await?;
+        let reported = project.run(&format!("{DEPLOY} --restore"), 1).await?;
         ensure!(
-            said.contains("truncated") || said.contains("changed or damaged"),
-            "{said}"
+            reported.contains("truncated") || reported.contains("changed or damaged"),
+            "{reported}"
         );
         project.has_paid_for(FIRST_TRANSACTIONS, 3).await?;
     }
@@ -128,8 +128,8 @@ async fn one_command_restores_the_latest_scheduled_backup() -> Result<()> {
     ] {
         eventually(SOON, line, async || {
             let output = project.command(&format!("synod {line}")).output().await?;
-            let said = String::from_utf8(output.stdout)?;
-            ensure!(said.contains("deploy --restore"), "{said}");
+            let reported = String::from_utf8(output.stdout)?;
+            ensure!(reported.contains("deploy --restore"), "{reported}");
             Ok(())
         })
         .await?;
@@ -165,18 +165,18 @@ async fn a_killed_restore_from_a_file_continues_on_new_hosts() -> Result<()> {
         .run(&format!("synod snapshot save saved {KV}"), 0)
         .await?;
     project.lose_all_disks().await?;
-    let said = project.run(DEPLOY, 1).await?;
+    let reported = project.run(DEPLOY, 1).await?;
     ensure!(
-        said.contains("--restore") && !said.contains("gave up"),
-        "{said}"
+        reported.contains("--restore") && !reported.contains("gave up"),
+        "{reported}"
     );
     project.replace_all_hosts()?;
     let restore = format!("{DEPLOY} --restore saved");
     let mut child = project.command(&restore).stdout(Stdio::piped()).spawn()?;
     let mut lines = BufReader::new(child.stdout.take().context("no output")?).lines();
-    let mut said = String::new();
-    while !said.contains("has the backup") {
-        said += &format!("{}\n", lines.next_line().await?.context(said.clone())?);
+    let mut reported = String::new();
+    while !reported.contains("has the backup") {
+        reported += &format!("{}\n", lines.next_line().await?.context(reported.clone())?);
     }
     child.kill().await?;
     project.run(&restore, 0).await?;
@@ -211,13 +211,13 @@ async fn a_backup_that_is_newer_than_every_disk_is_restored_on_new_hosts() -> Re
             vms.join(old.file_name()).join("data"),
         )?;
     }
-    let said = project.run(&format!("{DEPLOY} --restore typo"), 1).await?;
-    ensure!(said.contains("no backup file typo"), "{said}");
+    let reported = project.run(&format!("{DEPLOY} --restore typo"), 1).await?;
+    ensure!(reported.contains("no backup file typo"), "{reported}");
     let restore = format!("{DEPLOY} --restore saved");
-    let said = project.run(&restore, 1).await?;
+    let reported = project.run(&restore, 1).await?;
     ensure!(
-        said.contains("empty disks") && !said.contains("\n1/"),
-        "{said}"
+        reported.contains("empty disks") && !reported.contains("\n1/"),
+        "{reported}"
     );
 
     project.replace_all_hosts()?;
@@ -237,10 +237,10 @@ async fn writes_in_a_newer_backup_are_given_up_only_by_name() -> Result<()> {
         .await?;
     project.put_and_back_up("mauve").await?;
     project.lose_all_disks().await?;
-    let said = project.run(&format!("{DEPLOY} --restore older"), 1).await?;
+    let reported = project.run(&format!("{DEPLOY} --restore older"), 1).await?;
     ensure!(
-        said.contains("newer backup") && !said.contains("\n1/"),
-        "{said}"
+        reported.contains("newer backup") && !reported.contains("\n1/"),
+        "{reported}"
     );
     project.has_paid_for(FIRST_TRANSACTIONS, 3).await?;
 
@@ -280,18 +280,18 @@ async fn a_broken_bucket_stops_a_deployment_only_if_it_is_new() -> Result<()> {
     project.run("touch backups", 0).await?;
     ensure!(project.run(DEPLOY, 0).await?.contains("takes no backups"));
     eventually(SOON, "the check fails", async || {
-        let said = project.run(&format!("synod check {KV}"), 1).await?;
-        ensure!(said.contains("cannot store the backup"), "{said}");
+        let reported = project.run(&format!("synod check {KV}"), 1).await?;
+        ensure!(reported.contains("cannot store the backup"), "{reported}");
         Ok(())
     })
     .await?;
 
     project.lose_all_disks().await?;
     let restore = format!("{DEPLOY} --restore saved");
-    let said = project.run(&restore, 1).await?;
+    let reported = project.run(&restore, 1).await?;
     ensure!(
-        said.contains("cannot be listed") && !said.contains("\n1/"),
-        "{said}"
+        reported.contains("cannot be listed") && !reported.contains("\n1/"),
+        "{reported}"
     );
     project
         .run(&format!("{restore} --discard-newer-writes"), 0)

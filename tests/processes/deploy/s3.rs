@@ -53,13 +53,13 @@ async fn start_seaweedfs(dir: &Path) -> Result<Child> {
     eventually(SOON, "the bucket exists", async || {
         tokio::net::TcpStream::connect("127.0.0.1:8333").await?;
         let commands = std::fs::File::open(dir.join("commands"))?;
-        let said = weed("shell -master=127.0.0.1:9333")
+        let reported = weed("shell -master=127.0.0.1:9333")
             .stdin(commands)
             .output()
             .await?;
         ensure!(
-            String::from_utf8_lossy(&said.stdout).contains("created"),
-            "{said:?}"
+            String::from_utf8_lossy(&reported.stdout).contains("created"),
+            "{reported:?}"
         );
         Ok(())
     })

@@ -32,8 +32,8 @@ impl Project {
     }
 
     async fn refuses(&self, line: &str, reason: &str) -> Result<()> {
-        let said = self.admin(line, 1).await?;
-        ensure!(said.contains(reason), "{line}: {said}");
+        let reported = self.admin(line, 1).await?;
+        ensure!(reported.contains(reason), "{line}: {reported}");
         Ok(())
     }
 

@@ -5,7 +5,7 @@ use super::client::{self, Endpoint, Method, PROTOCOLS, Protocol, base64, list, n
 use super::linearizability::{self, Action, Call, Event, Outcome, State, Verdict};
 use crate::faults::{cluster_on_switch, cut};
 use crate::support::class::Class;
-use crate::support::switch::Dice;
+use crate::support::switch::TestRng;
 use crate::support::{eventually, turn_alone};
 use ::base64::Engine as _;
 use anyhow::{Context, Result, bail, ensure};
@@ -293,21 +293,21 @@ impl Run {
     }
 
     async fn client(self: Arc<Self>, node: u64, seed: u64, only_reads: bool) -> Result<()> {
-        let (mut dice, mut known) = (Dice::new(seed), BTreeMap::<u64, State>::new());
+        let (mut rng, mut known) = (TestRng::new(seed), BTreeMap::<u64, State>::new());
         let mut key = 0;
         while !self.is_stopping.load(SeqCst) {
             // Staying with a key gives swaps a chance.
-            if dice.below(2) == 0 {
-                key = dice.below(KEYS).into();
+            if rng.below(2) == 0 {
+                key = rng.below(KEYS).into();
             }
             let (expected, new) = (known.get(&key).copied().flatten(), self.new_value());
-            let action = match dice.below(if only_reads { 1 } else { 10 }) {
+            let action = match rng.below(if only_reads { 1 } else { 10 }) {
                 0 | 1 => Action::Get,
                 2 => Action::Delete,
                 3..6 => Action::Put(new),
                 _ => Action::Swap { expected, new },
             };
-            let protocol = PROTOCOLS[dice.below(2) as usize];
+            let protocol = PROTOCOLS[rng.below(2) as usize];
             match self.perform(node, protocol, key, action).await? {
                 Some(outcome) => _ = known.insert(key, action.apply(outcome.found)),
                 None => sleep(BACKOFF).await,

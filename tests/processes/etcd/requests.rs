@@ -1,7 +1,7 @@
 //! Random requests for the differential test. Few keys, values and leases make them meet each other often.
 
 use super::client::{self, Method, base64};
-use crate::support::switch::Dice;
+use crate::support::switch::TestRng;
 use serde_json::{Value, json};
 
 /// At most 12: etcd's sort is stable only up to that length.
@@ -30,7 +30,7 @@ const LEASES: [(i64, i64); 4] = [
 const NESTING_MAX: u32 = 3;
 
 pub struct Generator {
-    dice: Dice,
+    rng: TestRng,
     pub revision: i64,
     pub compacted: i64,
     invalid_count: usize,
@@ -42,7 +42,7 @@ pub struct Generator {
 impl Generator {
     pub fn new(seed: u64) -> Self {
         Self {
-            dice: Dice::new(seed),
+            rng: TestRng::new(seed),
             revision: 1,
             compacted: 0,
             invalid_count: 0,
@@ -51,17 +51,17 @@ impl Generator {
     }
 
     pub fn pick<T: Clone>(&mut self, choices: &[T]) -> T {
-        choices[self.dice.below(choices.len() as u32) as usize].clone()
+        choices[self.rng.below(choices.len() as u32) as usize].clone()
     }
 
     fn one_in(&mut self, n: u32) -> bool {
-        self.dice.below(n) == 0
+        self.rng.below(n) == 0
     }
 
     pub fn request(&mut self) -> (Method, Value) {
         self.may_delete_to_end = self.one_in(3);
         let (id, ttl) = self.pick(&LEASES);
-        match self.dice.below(100) {
+        match self.rng.below(100) {
             0..20 => (client::PUT, self.put()),
             20..44 => (client::RANGE, self.range()),
             44..48 => (client::DELETE, self.delete()),
@@ -101,17 +101,17 @@ impl Generator {
     /// Mostly recent, and often at or beside the two ends of the history.
     fn some_revision(&mut self) -> i64 {
         let beside = self.pick(&[-1, 0, 0, 1]);
-        match self.dice.below(8) {
+        match self.rng.below(8) {
             0 | 1 => self.compacted + beside,
             2 => self.revision + beside,
             3 => self.revision + 2,
-            _ => (self.revision - i64::from(self.dice.below(30))).max(1),
+            _ => (self.revision - i64::from(self.rng.below(30))).max(1),
         }
     }
 
     /// One key, all keys, a prefix, all from a key on, or two keys in either order.
     fn key_range(&mut self) -> Value {
-        let (key, end) = match self.dice.below(8) {
+        let (key, end) = match self.rng.below(8) {
             0..3 => return json!({"key": self.key()}),
             3 | 4 => (base64([0]), base64([0])),
             5 => (base64("a"), base64("b")),
@@ -185,7 +185,7 @@ impl Generator {
             self.some_revision()
         };
         let operands = [
-            ("VERSION", "version", json!(self.dice.below(4))),
+            ("VERSION", "version", json!(self.rng.below(4))),
             ("CREATE", "create_revision", json!(revision)),
             ("MOD", "mod_revision", json!(revision)),
             ("VALUE", "value", json!(self.value())),
@@ -209,8 +209,8 @@ impl Generator {
     }
 
     fn ops(&mut self, depth: u32) -> Vec<Value> {
-        let count = self.dice.below(4);
-        let op = |_| match self.dice.below(if depth < NESTING_MAX { 10 } else { 8 }) {
+        let count = self.rng.below(4);
+        let op = |_| match self.rng.below(if depth < NESTING_MAX { 10 } else { 8 }) {
             0..3 => json!({"request_range": self.range()}),
             3..7 => json!({"request_put": self.put()}),
             7 => json!({"request_delete_range": self.delete()}),

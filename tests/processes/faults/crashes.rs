@@ -1,7 +1,7 @@
 //! Kills random nodes under reads and writes, also while another is recovering. Every acknowledged write must count once
 //! and in order, and all disks must agree. `SYNOD_DEATHS` sets the number of kills.
 
-use crate::faults::load::{Load, SOON, Seen, one_story};
+use crate::faults::load::{Load, SOON, Seen, run_transcript};
 use crate::support::{World, eventually, turn_alone};
 use anyhow::{Context, Result, bail, ensure};
 use futures_util::future::{BoxFuture, ready};
@@ -22,9 +22,9 @@ const LONGEST_MS: u64 = 400;
 const MANY: u64 = 100;
 
 /// Other moments in each run. Processes keep their own time, so a seed would repeat nothing.
-struct Dice(u64);
+struct TestRng(u64);
 
-impl Dice {
+impl TestRng {
     fn below(&mut self, end: u64) -> u64 {
         self.0 ^= self.0 << 13;
         self.0 ^= self.0 >> 7;
@@ -86,25 +86,25 @@ fn on_the_way(deaths: &[Death], seen: &Seen) -> BTreeMap<&'static str, u64> {
 }
 
 /// Leaders die more often: more of them can be lost.
-async fn somebody(world: &World, dice: &mut Dice) -> Result<u64> {
+async fn somebody(world: &World, rng: &mut TestRng) -> Result<u64> {
     let leader = world.chain.view().await?.leader;
-    Ok(match (dice.below(2), leader) {
+    Ok(match (rng.below(2), leader) {
         (0, Some(leader)) => leader.0,
-        _ => 1 + dice.below(3),
+        _ => 1 + rng.below(3),
     })
 }
 
 /// And is started again.
 async fn dies(
     world: &mut World,
-    dice: &mut Dice,
+    rng: &mut TestRng,
     victim: u64,
     muted: Option<u64>,
 ) -> Result<Death> {
     let leader = world.chain.view().await?.leader;
     let at = Instant::now();
     world.kill(victim)?;
-    dice.sleep().await;
+    rng.sleep().await;
     world.start(victim)?;
     Ok(Death {
         at,
@@ -135,23 +135,23 @@ async fn acknowledged_writes_survive_random_crashes() -> Result<()> {
     let _turn = turn_alone().await;
     let times = std::env::var("SYNOD_DEATHS").map_or(5, |n| n.parse().expect("a number"));
     let since = SystemTime::now().duration_since(UNIX_EPOCH)?;
-    let mut dice = Dice(u64::from(since.subsec_nanos()) | 1);
+    let mut rng = TestRng(u64::from(since.subsec_nanos()) | 1);
     // Even a slow machine writes snapshots at this interval, so that crashes and the final comparison include them.
     let mut world = World::led_with(&["--http-rate", "100000", "--snapshot-after", "8"]).await?;
     let (load, mut deaths) = (Load::start(&world, READERS), Vec::new());
     while (deaths.len() as u64) < times {
-        dice.sleep().await;
+        rng.sleep().await;
         let before = deaths.len();
-        let victim = somebody(&world, &mut dice).await?;
-        deaths.push(dies(&mut world, &mut dice, victim, None).await?);
+        let victim = somebody(&world, &mut rng).await?;
+        deaths.push(dies(&mut world, &mut rng, victim, None).await?);
         // whoever comes back is spared nothing, and neither are those whom it comes back to
-        let again = before == 0 || dice.below(4) == 0;
+        let again = before == 0 || rng.below(4) == 0;
         if again && is_caught_muted(&world, victim).await? {
-            let next = match dice.below(2) {
+            let next = match rng.below(2) {
                 0 => victim,
-                _ => somebody(&world, &mut dice).await?,
+                _ => somebody(&world, &mut rng).await?,
             };
-            deaths.push(dies(&mut world, &mut dice, next, Some(victim)).await?);
+            deaths.push(dies(&mut world, &mut rng, next, Some(victim)).await?);
         }
         world.leader(SOON).await?;
         world.all_speak(SOON).await?;
@@ -162,7 +162,7 @@ async fn acknowledged_writes_survive_random_crashes() -> Result<()> {
     }
     let seen = load.end().await?;
     ensure!(!seen.reads.is_empty(), "no fresh read was answered");
-    let counted = one_story(&world, &seen).await?;
+    let counted = run_transcript(&world, &seen).await?;
     one_state(&mut world).await?;
     let led = deaths.iter().filter(|death| death.led).count();
     let on_the_way = on_the_way(&deaths, &seen);

@@ -1,7 +1,7 @@
 //! A node with a full disk serves reads, says why it takes no writes, and continues once there is space. The others
 //! commit without it, and every acknowledged write counts once.
 
-use crate::faults::load::{Load, SOON, one_story};
+use crate::faults::load::{Load, SOON, run_transcript};
 use crate::support::volume::{Volume, may_mount};
 use crate::support::{World, build, client, eventually, turn};
 use anyhow::{Context, Result, ensure};
@@ -138,10 +138,10 @@ async fn a_node_with_a_full_disk_is_read_only_until_there_is_space() -> Result<(
     ensure!(code == 503, "{code} {refused}");
     for id in offered {
         let path = format!("/trades/{id}/cancel");
-        let (code, said) = post(&world, leader, &path, json!({})).await?;
+        let (code, seen) = post(&world, leader, &path, json!({})).await?;
         // it is taken back in memory; nobody is told that a restart cannot change that
-        let detail = said["detail"].as_str().unwrap_or_default();
-        ensure!(code == 409 && detail.contains("to disk"), "{code} {said}");
+        let detail = seen["detail"].as_str().unwrap_or_default();
+        ensure!(code == 409 && detail.contains("to disk"), "{code} {seen}");
     }
 
     volume(leader).make_room()?;
@@ -158,6 +158,6 @@ async fn a_node_with_a_full_disk_is_read_only_until_there_is_space() -> Result<(
     .await
     .with_context(|| world.logs())?;
     let seen = load.end().await?;
-    one_story(&world, &seen).await?;
+    run_transcript(&world, &seen).await?;
     Ok(())
 }

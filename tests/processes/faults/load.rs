@@ -13,7 +13,7 @@ const WRITERS: usize = 4;
 /// Between two tries of a client that nobody serves.
 const RETRY: Duration = Duration::from_millis(5);
 
-/// One wish and its end: it was asked for under one key until somebody answered.
+/// One order and its end: it was asked for under one key until somebody answered.
 #[derive(Clone, Copy)]
 pub struct Write {
     /// For the first time.
@@ -167,8 +167,8 @@ fn in_order(seen: &Seen) -> Result<()> {
     Ok(())
 }
 
-/// One leader a term, the same terms everywhere, and every wish once in one log, in an order that fits what the clients saw.
-pub async fn one_story(world: &World, seen: &Seen) -> Result<u64> {
+/// One leader a term, the same terms everywhere, and every order once in one log, in an order that fits what the clients saw.
+pub async fn run_transcript(world: &World, seen: &Seen) -> Result<u64> {
     let values: BTreeSet<u64> = seen.writes.iter().map(|one| one.value).collect();
     let highest = seen.writes.len() as u64;
     ensure!(
@@ -210,8 +210,8 @@ fn one_officer_a_term(world: &World) -> Result<()> {
     let mut officers = BTreeMap::new();
     for node in world.running() {
         let log = std::fs::read_to_string(&node.log)?;
-        let said = log.split("COORDINATOR for term ").skip(1);
-        for term in said.filter_map(|rest| rest.split_whitespace().next()) {
+        let reported = log.split("COORDINATOR for term ").skip(1);
+        for term in reported.filter_map(|rest| rest.split_whitespace().next()) {
             let first = *officers.entry(term.to_owned()).or_insert(node.id);
             ensure!(
                 first == node.id,

@@ -69,8 +69,8 @@ async fn a_stale_disk_and_a_lagging_node_wait_for_the_node_that_has_the_writes()
     for node in 2..=4 {
         let status = class.get(node, "/status").await?;
         ensure!(status["recoveries"] == 0, "{status}");
-        let said = std::fs::read_to_string(class.log(&format!("node{node}")))?;
-        ensure!(!said.to_lowercase().contains("delete"), "{said}");
+        let reported = std::fs::read_to_string(class.log(&format!("node{node}")))?;
+        ensure!(!reported.to_lowercase().contains("delete"), "{reported}");
     }
     Ok(())
 }

@@ -9,7 +9,7 @@ use anyhow::{Context, Result, ensure};
 use serde_json::{Value, json};
 use std::time::{Duration, Instant};
 use synod_wire::message::Join;
-use synod_wire::seal::Sealer;
+use synod_wire::signed::FrameSigner;
 use synod_wire::{ClusterId, Incarnation, LogPosition, Message, SessionKey, Term, Token};
 
 const SOON: Duration = Duration::from_secs(25);
@@ -40,7 +40,7 @@ impl Hostile {
         }
     }
 
-    fn dice(&mut self) -> u64 {
+    fn rng(&mut self) -> u64 {
         // xorshift64: the same flood each time
         self.state ^= self.state << 13;
         self.state ^= self.state >> 7;
@@ -50,24 +50,24 @@ impl Hostile {
 
     fn next(&mut self) -> Vec<u8> {
         self.sent += 1;
-        let dice = self.dice();
+        let rng = self.rng();
         match self.sent % 5 {
             0 => {
                 self.random
                     .iter_mut()
-                    .zip(dice.to_le_bytes().iter().cycle())
+                    .zip(rng.to_le_bytes().iter().cycle())
                     .for_each(|(to, from)| *to = to.wrapping_add(*from));
-                self.random[..1 + dice as usize % 1_200].to_vec()
+                self.random[..1 + rng as usize % 1_200].to_vec()
             }
             1 => {
                 let mut mutated = self.genuine.clone();
-                let at = dice as usize % mutated.len();
-                mutated[at] ^= 1 + (dice >> 32) as u8 % 255;
+                let at = rng as usize % mutated.len();
+                mutated[at] ^= 1 + (rng >> 32) as u8 % 255;
                 mutated
             }
             2 => self.genuine.clone(),
-            3 => self.spoofed[dice as usize % self.spoofed.len()].clone(),
-            _ => vec![b'S'; 1_201 + dice as usize % 199],
+            3 => self.spoofed[rng as usize % self.spoofed.len()].clone(),
+            _ => vec![b'S'; 1_201 + rng as usize % 199],
         }
     }
 }
@@ -93,8 +93,8 @@ fn spoofed(world: &World, term: Term) -> Result<Vec<Vec<u8>>> {
     let mut all = Vec::new();
     for token in [1, 2] {
         for message in [&beat(term.0), &join(), &election] {
-            let mut sealer = Sealer::new(cluster, Token(token), Incarnation(1));
-            let mut frame = sealer.seal(&stranger, None, message);
+            let mut frame_signer = FrameSigner::new(cluster, Token(token), Incarnation(1));
+            let mut frame = frame_signer.sign(&stranger, None, message);
             for sequence in 1_000_000_u64..1_000_050 {
                 // the signature is wrong whatever the number is
                 frame

@@ -1,9 +1,9 @@
 //! Members with a round trip of 200 ms and the timing of `app-compose.yaml`. `SYNOD_ONE_WAY_MS` sets another delay.
 
-use crate::network::partitions::{count, led_with, led_without, one_story};
+use crate::network::partitions::{count, led_with, led_without, run_transcript};
 use crate::support::class::Class;
 use crate::support::lan::Lan;
-use crate::support::switch::Weather;
+use crate::support::switch::NetworkFaults;
 use crate::support::{eventually, turn_alone};
 use anyhow::{Context, Result, bail, ensure};
 use std::time::Duration;
@@ -12,7 +12,7 @@ const LONG: Duration = Duration::from_secs(30);
 /// Host 1 has the chain: the nodes are 2, 3 and 4.
 const HIGHEST: u64 = 4;
 /// There and back takes 200 ms, and up to a tenth more or less.
-const FAR: Weather = Weather {
+const FAR: NetworkFaults = NetworkFaults {
     delay_ms: 100,
     jitter_ms: 10,
     loss: 0,
@@ -79,14 +79,16 @@ async fn distant_members_write_read_and_replace_their_leader() -> Result<()> {
     };
     handed_over(&class).await?;
     let delay_ms = std::env::var("SYNOD_ONE_WAY_MS").map_or(Ok(FAR.delay_ms), |ms| ms.parse())?;
-    class.lan.weather(1, &Weather { delay_ms, ..FAR })?;
+    class
+        .lan
+        .network_faults(1, &NetworkFaults { delay_ms, ..FAR })?;
     assert_eq!(count(&class, HIGHEST).await?, 1);
     all_read(&class, 1).await?;
     class.kill(HIGHEST).await?;
     let next = led_without(&class, HIGHEST).await?;
     assert_eq!(count(&class, next).await?, 2);
     class.join(HIGHEST, &options)?;
-    one_story(&class, 2).await?;
+    run_transcript(&class, 2).await?;
     all_read(&class, 2).await?;
     handed_over(&class).await?;
     assert_eq!(count(&class, HIGHEST).await?, 3);
@@ -107,9 +109,9 @@ async fn distant_members_bootstrap_write_read_and_fail_over_in_one_election() ->
     let Some(lan) = Lan::on_switch(4)? else {
         return Ok(());
     };
-    lan.weather(
+    lan.network_faults(
         1,
-        &Weather {
+        &NetworkFaults {
             delay_ms: 200,
             ..FAR
         },
@@ -125,7 +127,11 @@ async fn distant_members_bootstrap_write_read_and_fail_over_in_one_election() ->
         assert_eq!(count(&class, leader).await?, value);
     }
     all_read(&class, 3).await?;
-    ensure!(one_story(&class, 3).await? == leader, "{}", class.logs());
+    ensure!(
+        run_transcript(&class, 3).await? == leader,
+        "{}",
+        class.logs()
+    );
     class.kill(leader).await?;
     let next = led_without(&class, leader).await?;
     assert_eq!(count(&class, next).await?, 4);
@@ -146,12 +152,12 @@ async fn packet_loss_between_distant_members_causes_no_election() -> Result<()> 
     };
     count(&class, leader).await?;
     let before = class.get(leader, "/status").await?["log_term"].clone();
-    class.lan.weather(
+    class.lan.network_faults(
         1,
-        &Weather {
+        &NetworkFaults {
             delay_ms: 50,
             loss: 20,
-            ..Weather::default()
+            ..NetworkFaults::default()
         },
     )?;
     let began = std::time::Instant::now();

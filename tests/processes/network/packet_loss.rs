@@ -1,9 +1,9 @@
 //! The leader stays while a fifth of all frames is lost. `SYNOD_LOSS_S` sets the minimum duration in seconds.
 //! With `SYNOD_AS_DEPLOYED=1`, the nodes use the timing and transport of `app-compose.yaml`.
 
-use crate::network::partitions::{count, led_with, one_story};
+use crate::network::partitions::{count, led_with, run_transcript};
 use crate::support::class::Class;
-use crate::support::switch::Weather;
+use crate::support::switch::NetworkFaults;
 use crate::support::turn_alone;
 use anyhow::{Context, Result, ensure};
 use std::time::Instant;
@@ -26,14 +26,14 @@ async fn a_leader_stays_while_a_fifth_of_all_frames_is_lost() -> Result<()> {
         return Ok(());
     };
     let before = term(&class, leader).await?;
-    let weather = Weather {
+    let network_faults = NetworkFaults {
         delay_ms: 4,
         jitter_ms: 3,
         loss: 20,
         duplicate: 5,
         late: 5,
     };
-    class.lan.weather(20, &weather)?;
+    class.lan.network_faults(20, &network_faults)?;
     let started = Instant::now();
     let at_least = std::env::var("SYNOD_LOSS_S").map_or(0, |s| s.parse().expect("seconds"));
     let (mut value, mut trades) = (0, 0);
@@ -57,7 +57,7 @@ async fn a_leader_stays_while_a_fifth_of_all_frames_is_lost() -> Result<()> {
         class.lan.tally()?
     );
     eprintln!("{told}");
-    class.lan.weather(20, &Weather::default())?;
-    ensure!(one_story(&class, value).await? == leader);
+    class.lan.network_faults(20, &NetworkFaults::default())?;
+    ensure!(run_transcript(&class, value).await? == leader);
     class.all_have(&[99_000, 101_000, 100_000]).await
 }

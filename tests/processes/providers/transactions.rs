@@ -1,6 +1,6 @@
 //! Owners' commands and refunds when an endpoint fails after a transaction is signed.
 
-use crate::lying_rpc::{Liar, Said};
+use crate::lying_rpc::{FalseResponse, Liar};
 use crate::support::{SYNOD, World, eventually, turn};
 use anyhow::{Context, Result, ensure};
 use serde_json::json;
@@ -39,7 +39,7 @@ async fn an_interrupted_payment_has_printed_its_hash_and_a_nonce_that_prevents_a
     let world = World::new(1).await?;
     let rpc = Liar::before(&world.direct_rpc, |call, _| {
         let pending = call["method"] == "eth_getTransactionReceipt";
-        pending.then(|| Said::Json(json!({ "result": null })))
+        pending.then(|| FalseResponse::Json(json!({ "result": null })))
     })
     .await;
     rpc.lies(true);
@@ -87,7 +87,7 @@ async fn a_failed_refund_exits_1_and_can_be_retried_after_the_deactivation() -> 
     let rpc = Liar::before(&world.direct_rpc, |call, _| {
         let payment = call["method"] == "eth_estimateGas" && call["params"][0]["data"] == "0x";
         let error = json!({ "code": 3, "message": "execution reverted" });
-        payment.then(|| Said::Json(json!({ "error": error })))
+        payment.then(|| FalseResponse::Json(json!({ "error": error })))
     })
     .await;
     rpc.lies(true);

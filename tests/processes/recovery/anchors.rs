@@ -1,7 +1,7 @@
 //! Anchors against a host that rolls back every disk, or that drops the transactions.
 
 use super::*;
-use crate::lying_rpc::{Liar, Said};
+use crate::lying_rpc::{FalseResponse, Liar};
 use std::sync::Mutex;
 use synod_chain::anchor::{AnchorContract, Anchored};
 
@@ -115,8 +115,8 @@ async fn disks_below_the_anchor_serve_nothing_until_owners_recover() -> Result<(
     for id in 1..=3 {
         // A starved node begins its cold-start wait again, and a majority may have elected by now.
         let accepted = eventually(SOON, "the owner accepts the loss", async || {
-            let (works, said) = recover(&world, id).await?;
-            ensure!(works || id == 3, "{said}");
+            let (works, reported) = recover(&world, id).await?;
+            ensure!(works || id == 3, "{reported}");
             Ok(())
         });
         accepted.await.with_context(|| world.logs())?;
@@ -140,12 +140,12 @@ async fn disks_below_the_anchor_serve_nothing_until_owners_recover() -> Result<(
 }
 
 /// Fails the gas estimate of every anchor, which already carries its signatures.
-fn drop_anchors(call: &Value, _: &Value) -> Option<Said> {
+fn drop_anchors(call: &Value, _: &Value) -> Option<FalseResponse> {
     let (selector, request) = (&crate::keccak(ANCHOR.as_bytes())[..10], &call["params"][0]);
     (call["method"] == "eth_estimateGas" && request.to_string().contains(selector)).then(|| {
         WITHHELD.lock().unwrap().clone_from(request);
         let error = json!({ "code": -32_000, "message": "dropped" });
-        Said::Json(json!({ "jsonrpc": "2.0", "id": call["id"], "error": error }))
+        FalseResponse::Json(json!({ "jsonrpc": "2.0", "id": call["id"], "error": error }))
     })
 }
 
@@ -156,8 +156,11 @@ async fn refuses_writes(world: &World) -> Result<()> {
         ("/trades", json!({ "type": "sell", "with": 2, "amount": 1 })),
     ] {
         let refused = eventually(SOON, path, async || {
-            let (status, said) = post(world, 1, path, body.clone()).await?;
-            ensure!(status == 503 && said.contains("overdue"), "{status} {said}");
+            let (status, reported) = post(world, 1, path, body.clone()).await?;
+            ensure!(
+                status == 503 && reported.contains("overdue"),
+                "{status} {reported}"
+            );
             Ok(())
         });
         refused.await.with_context(|| world.logs())?;

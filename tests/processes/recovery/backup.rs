@@ -9,8 +9,8 @@ async fn snapshot(world: &World, id: u64, words: &[&str]) -> Result<(bool, Strin
     let mut command = Command::new(build());
     command.arg("snapshot").args(words).arg("--data-dir");
     let run = command.arg(home_of(world, id)).output().await?;
-    let said = String::from_utf8_lossy(&[run.stdout, run.stderr].concat()).into_owned();
-    Ok((run.status.success(), said))
+    let seen = String::from_utf8_lossy(&[run.stdout, run.stderr].concat()).into_owned();
+    Ok((run.status.success(), seen))
 }
 
 async fn kv(world: &World, id: u64, method: &str, body: Value) -> Result<Value> {
@@ -122,8 +122,8 @@ async fn a_backup_restores_a_cluster_that_lost_all_disks() -> Result<()> {
     assert_eq!(quotas::set(&world, 2, 300).await?, "ok");
     let lost = quotas::sign(&world, 2, 200).await?;
     eventually(SOON, "a backup is saved", async || {
-        let (works, said) = snapshot(&world, 2, &["save", &file]).await?;
-        ensure!(works && said.contains("index"), "{said}");
+        let (works, seen) = snapshot(&world, 2, &["save", &file]).await?;
+        ensure!(works && seen.contains("index"), "{seen}");
         Ok(())
     })
     .await?;
@@ -135,22 +135,22 @@ async fn a_backup_restores_a_cluster_that_lost_all_disks() -> Result<()> {
     count(&world, world.leader(SOON).await?, 2).await?;
     sells(&world, 1, 2, 20, 200).await?;
     kv(&world, 1, "kv/put", put("bmV3")).await?;
-    let (works, said) = snapshot(&world, 1, &["restore", "--yes", &file]).await?;
-    ensure!(!works && said.contains("has a log"), "{said}");
+    let (works, seen) = snapshot(&world, 1, &["restore", "--yes", &file]).await?;
+    ensure!(!works && seen.contains("has a log"), "{seen}");
 
     let term = world.chain.view().await?.term;
     lose_all_disks(&mut world).await?;
     waits_for_its_owner(&world, 1, "lost its log").await?;
-    let (works, said) = snapshot(&world, 1, &["save", &file]).await?;
-    ensure!(!works && std::fs::read(&file)? == bytes, "{said}");
+    let (works, seen) = snapshot(&world, 1, &["save", &file]).await?;
+    ensure!(!works && std::fs::read(&file)? == bytes, "{seen}");
     *bytes.last_mut().context("empty")? ^= 1;
     std::fs::write(&edited, bytes)?;
-    let (works, said) = snapshot(&world, 1, &["restore", "--yes", &edited]).await?;
-    ensure!(!works && said.contains("changed or damaged"), "{said}");
+    let (works, seen) = snapshot(&world, 1, &["restore", "--yes", &edited]).await?;
+    ensure!(!works && seen.contains("changed or damaged"), "{seen}");
     let url = format!("http://127.0.0.1:{}", world.node(1).http);
     let words = ["snapshot", "restore", &db, "--node", &url, "--token", "1"];
-    let (works, said) = by_cold_wallet(&world, 0, &words).await?;
-    ensure!(works && said.contains("synod recover"), "{said}");
+    let (works, seen) = by_cold_wallet(&world, 0, &words).await?;
+    ensure!(works && seen.contains("synod recover"), "{seen}");
 
     eventually(SOON, "node 1 has the backup", async || {
         let status = world.status(1).await?;
@@ -166,8 +166,8 @@ async fn a_backup_restores_a_cluster_that_lost_all_disks() -> Result<()> {
         let url = format!("http://127.0.0.1:{}", world.node(id).http);
         let read = client().get(url + "/counter?consistency=local").send();
         assert_eq!(read.await?.status(), 503);
-        let (works, said) = recover(&world, id).await?;
-        ensure!(works, "{said}");
+        let (works, seen) = recover(&world, id).await?;
+        ensure!(works, "{seen}");
     }
     let leader = world.leader_after(term, SOON).await?;
     world.all_speak(SOON).await?;
@@ -190,8 +190,8 @@ async fn a_lone_survivor_gives_a_marked_backup_only_on_request() -> Result<()> {
     let file = world.dir.path().join("saved").display().to_string();
     let last = world.leader(SOON).await?;
     let saved = count(&world, last, 3).await?;
-    let (works, said) = snapshot(&world, last, &["save", "--allow-stale", &file]).await?;
-    ensure!(works && !said.contains("STALE"), "{said}");
+    let (works, seen) = snapshot(&world, last, &["save", "--allow-stale", &file]).await?;
+    ensure!(works && !seen.contains("STALE"), "{seen}");
     (1..=3)
         .filter(|id| *id != last)
         .try_for_each(|id| world.kill(id))?;
@@ -201,10 +201,10 @@ async fn a_lone_survivor_gives_a_marked_backup_only_on_request() -> Result<()> {
             world.start(last)?;
         }
         eventually(SOON, "only the option gives a backup", async || {
-            let (works, said) = snapshot(&world, last, &["save", &file]).await?;
-            ensure!(!works && said.contains("--allow-stale"), "{said}");
-            let (works, said) = snapshot(&world, last, &["save", "--allow-stale", &file]).await?;
-            ensure!(works && said.contains("STALE"), "{said}");
+            let (works, seen) = snapshot(&world, last, &["save", &file]).await?;
+            ensure!(!works && seen.contains("--allow-stale"), "{seen}");
+            let (works, seen) = snapshot(&world, last, &["save", "--allow-stale", &file]).await?;
+            ensure!(works && seen.contains("STALE"), "{seen}");
             Ok(())
         })
         .await?;
@@ -213,15 +213,15 @@ async fn a_lone_survivor_gives_a_marked_backup_only_on_request() -> Result<()> {
             let mut command = Command::new(etcdctl);
             command.args([&node, "snapshot", "save", &format!("{file}.db")]);
             let run = tokio::time::timeout(SOON, command.kill_on_drop(true).output()).await??;
-            let said = String::from_utf8_lossy(&run.stderr);
+            let seen = String::from_utf8_lossy(&run.stderr);
             ensure!(
-                !run.status.success() && said.contains("--allow-stale"),
-                "{said}"
+                !run.status.success() && seen.contains("--allow-stale"),
+                "{seen}"
             );
         }
     }
-    let (works, said) = snapshot(&world, last, &["verify", &file]).await?;
-    ensure!(works && said.contains("STALE"), "{said}");
+    let (works, seen) = snapshot(&world, last, &["verify", &file]).await?;
+    ensure!(works && seen.contains("STALE"), "{seen}");
     let scheduled = world.get(last, "/backups").await?;
     for it in scheduled["recent"].as_array().context("no list")? {
         let mut file =
@@ -235,10 +235,10 @@ async fn a_lone_survivor_gives_a_marked_backup_only_on_request() -> Result<()> {
         world.start(id)?;
     }
     waits_for_its_owner(&world, 1, "lost its log").await?;
-    let (works, said) = snapshot(&world, 1, &["restore", "--yes", &file]).await?;
+    let (works, seen) = snapshot(&world, 1, &["restore", "--yes", &file]).await?;
     ensure!(
-        works && said.contains("STALE") && said.contains("may be stale"),
-        "{said}"
+        works && seen.contains("STALE") && seen.contains("may be stale"),
+        "{seen}"
     );
     eventually(SOON, "node 1 has the backup", async || {
         let status = world.status(1).await?;
@@ -260,10 +260,10 @@ async fn neither_a_recovery_nor_a_later_save_discards_a_newer_backup_unasked() -
     let leader = world.leader(SOON).await?;
     count(&world, leader, 3).await?;
     eventually(SOON, "there are backups", async || {
-        let (works, said) = snapshot(&world, leader, &["save", &file]).await?;
+        let (works, seen) = snapshot(&world, leader, &["save", &file]).await?;
         ensure!(
             works && world.get(leader, "/backups").await?["last"].is_object(),
-            "{said}"
+            "{seen}"
         );
         Ok(())
     })
@@ -271,8 +271,8 @@ async fn neither_a_recovery_nor_a_later_save_discards_a_newer_backup_unasked() -
     let saved = std::fs::read(&file)?;
     lose_all_disks(&mut world).await?;
     waits_for_its_owner(&world, 1, "lost its log").await?;
-    let (works, said) = recover(&world, 1).await?;
-    ensure!(!works && said.contains("--discard-newer-writes"), "{said}");
+    let (works, seen) = recover(&world, 1).await?;
+    ensure!(!works && seen.contains("--discard-newer-writes"), "{seen}");
 
     eventually(SOON, "an empty log starts", async || {
         for id in 1..=3 {
@@ -280,13 +280,13 @@ async fn neither_a_recovery_nor_a_later_save_discards_a_newer_backup_unasked() -
             command.args(["recover", "--yes", "--discard-newer-writes", "--data-dir"]);
             command.arg(home_of(&world, id)).output().await?;
         }
-        let (works, said) = snapshot(&world, 1, &["save", &format!("{file}.new")]).await?;
-        ensure!(works, "{said}");
+        let (works, seen) = snapshot(&world, 1, &["save", &format!("{file}.new")]).await?;
+        ensure!(works, "{seen}");
         Ok(())
     })
     .await?;
-    let (works, said) = snapshot(&world, 1, &["save", &file]).await?;
-    ensure!(!works && said.contains("Move it away"), "{said}");
+    let (works, seen) = snapshot(&world, 1, &["save", &file]).await?;
+    ensure!(!works && seen.contains("Move it away"), "{seen}");
     ensure!(std::fs::read(&file)? == saved);
     Ok(())
 }

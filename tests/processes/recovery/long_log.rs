@@ -85,8 +85,8 @@ async fn write(world: &World, length: &Length) -> Result<u64> {
             .args(words)
             .args(["--clients", CLIENTS, "--url", &url]);
         let run = bench.output().await?;
-        let said = String::from_utf8_lossy(&run.stderr).into_owned();
-        let told: Value = serde_json::from_slice(&run.stdout).context(said)?;
+        let reported = String::from_utf8_lossy(&run.stderr).into_owned();
+        let told: Value = serde_json::from_slice(&run.stdout).context(reported)?;
         ensure!(told["answers"].as_u64() > Some(0), "{told}");
     }
 }
@@ -125,8 +125,8 @@ async fn comes_back(world: &mut World, lost: u64, value: u64) -> Result<[f64; 2]
     world.start(lost)?;
     let offered = eventually(SOON, "most members vouch for a snapshot", async || {
         let log = std::fs::read_to_string(&world.node(lost).log)?;
-        let said = log.contains("installing a snapshot");
-        ensure!(said, "not sent yet");
+        let reported = log.contains("installing a snapshot");
+        ensure!(reported, "not sent yet");
         Ok(Instant::now())
     })
     .await

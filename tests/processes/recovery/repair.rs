@@ -129,8 +129,8 @@ async fn a_start_waits_for_a_good_copy_until_a_peer_brings_it_or_the_owner_gives
         world.start(1)?;
         lists(&world, 1, "log_damaged").await?;
         if gives_up {
-            let (is_accepted, said) = recover(&world, 1).await?;
-            ensure!(is_accepted, "{said}");
+            let (is_accepted, reported) = recover(&world, 1).await?;
+            ensure!(is_accepted, "{reported}");
             let is_kept = async || Ok(std::fs::metadata(log_of(&world, 1).join(KEPT))?);
             eventually(SOON, "the files are set aside", is_kept).await?;
         } else {
@@ -156,8 +156,8 @@ async fn a_cold_start_of_three_names_a_node_without_its_vote_and_needs_only_its_
     waits_for_its_owner(&world, 1, "lost its log").await?;
     lists(&world, 1, "log_damaged").await?;
     lists(&world, 2, "member_damaged").await?;
-    let (is_accepted, said) = recover(&world, 1).await?;
-    ensure!(is_accepted, "{said}");
+    let (is_accepted, reported) = recover(&world, 1).await?;
+    ensure!(is_accepted, "{reported}");
     world.all_count(value, SOON).await?;
     // The files are from before a recovery, so only a request to their own node deletes them.
     for id in [2, 1] {

@@ -453,9 +453,9 @@ impl Holder {
             .spawn()
             .with_context(|| format!("starting {start:?}"))?;
         let input = child.stdin.take();
-        let mut said = String::new();
-        BufReader::new(child.stdout.take().context("stdout is piped")?).read_line(&mut said)?;
-        if said != "holds\n" {
+        let mut reported = String::new();
+        BufReader::new(child.stdout.take().context("stdout is piped")?).read_line(&mut reported)?;
+        if reported != "holds\n" {
             let ended = child.wait_with_output()?;
             bail!(
                 "unshare {options:?}: {}",

@@ -26,8 +26,8 @@ use synod_node::observe::status::SharedStatus;
 use synod_node::peers::admission::Admissions;
 use synod_node::peers::directory::PeerDirectory;
 use synod_node::peers::raft_transport::LinkTransport;
-use synod_node::{Config, Extension, Said};
-use synod_wire::seal::{Sealer, Sessions};
+use synod_node::{Config, Extension, RawOptions};
+use synod_wire::signed::{FrameSigner, Sessions};
 use synod_wire::{Message, Term, Token};
 use tokio::sync::{oneshot, watch};
 
@@ -63,16 +63,16 @@ pub struct Inside {
 
 /// What this node would have run with.
 pub fn config_of(world: &World, id: u64) -> Result<Config> {
-    let mut said = BTreeMap::from([("token", id.to_string())]);
+    let mut reported = BTreeMap::from([("token", id.to_string())]);
     let words = &world.node(id).args[2..];
     for pair in words.chunks(2) {
         let name = pair[0].trim_start_matches("--");
         let known = synod_node::config::option_specs()
             .find(|spec| spec.name == name)
             .context("a known option")?;
-        said.insert(known.name, pair[1].clone());
+        reported.insert(known.name, pair[1].clone());
     }
-    Ok(Config::resolve(&Said(said), &|_| None)?)
+    Ok(Config::resolve(&RawOptions(reported), &|_| None)?)
 }
 
 /// A member with the whole code of a node, elected as any other, that does besides what a test wants: it runs in the test, so no `synod` can do the same.
@@ -135,7 +135,7 @@ impl Turncoat {
 pub struct Liar {
     pub config: Arc<Config>,
     pub identity: Identity,
-    pub sealer: Sealer,
+    pub frame_signer: FrameSigner,
     pub socket: UdpSocket,
     pub book: Arc<PeerDirectory>,
     pub gate: Arc<Fence>,
@@ -159,10 +159,10 @@ impl Liar {
             config.token,
         )?);
         let adoption = Adoption::open(Arc::clone(&disk))?;
-        let board = SharedStatus::default();
-        let chain = boot::connect(&config, &board).await?;
+        let shared_status = SharedStatus::default();
+        let chain = boot::connect(&config, &shared_status).await?;
         let tls = TlsIdentity::generate()?;
-        let identity = boot::identify(&config, &disk, &chain, &board, tls).await?;
+        let identity = boot::identify(&config, &disk, &chain, &shared_status, tls).await?;
         let owner = Wallet::from_secret(&DEV_KEYS[id as usize - 1])?;
         let wallet = identity.wallet.address();
         let gas = 1_000_000_000_000_000_000;
@@ -176,7 +176,7 @@ impl Liar {
         )
         .await?;
         let membership =
-            boot::register(&config, &identity, &chain, &disk, &board, &adoption).await?;
+            boot::register(&config, &identity, &chain, &disk, &shared_status, &adoption).await?;
         // it believes everybody; whether it is believed is the others' business
         let admissions = Arc::new(Admissions::new(config.token, true));
         let book = Arc::new(PeerDirectory::new(
@@ -220,12 +220,12 @@ impl Liar {
             door.clone(),
         )?;
         transport.connect(links.clone());
-        let sealer = Sealer::new(config.cluster(), config.token, membership.incarnation);
+        let frame_signer = FrameSigner::new(config.cluster(), config.token, membership.incarnation);
         let socket = UdpSocket::bind("127.0.0.1:0")?;
         Ok(Self {
             config,
             identity,
-            sealer,
+            frame_signer,
             socket,
             book,
             gate,
@@ -238,7 +238,7 @@ impl Liar {
 
     /// A genuine frame of this member.
     pub fn frame(&mut self, to: Option<Token>, message: &Message) -> Vec<u8> {
-        self.sealer.seal(&self.identity.session, to, message)
+        self.frame_signer.sign(&self.identity.session, to, message)
     }
 
     /// A frame as a datagram, sealed as the member whose name it bears would: whoever runs the app knows the group's secret.
@@ -252,7 +252,7 @@ impl Liar {
         let author = Token(u64::from_be_bytes(author));
         let registered = self.book.session(author).map(|(_, session)| session);
         let session = registered.unwrap_or_else(|| self.identity.session.public());
-        Ok(self.identity.group.of(author, &session).seal(frame))
+        Ok(self.identity.group.of(author, &session).encrypt(frame))
     }
 
     /// Any bytes.

@@ -11,7 +11,7 @@ mod paths;
 mod process;
 
 use super::lan::Lan;
-pub use paths::{Dice, Paths, Tally, Weather};
+pub use paths::{NetworkFaults, Paths, Tally, TestRng};
 
 use anyhow::{Context, Result, ensure};
 use std::io::{BufRead, BufReader, Write};
@@ -51,12 +51,12 @@ impl Switch {
             .spawn()?;
         let input = child.stdin.take().context("stdin is piped")?;
         let mut output = BufReader::new(child.stderr.take().context("stderr is piped")?);
-        let said = line(&mut output)?;
+        let reported = line(&mut output)?;
         let switch = Self {
             child,
             talk: Mutex::new((input, output)),
         };
-        ensure!(said == "ready", "the switch did not start: {said}");
+        ensure!(reported == "ready", "the switch did not start: {reported}");
         Ok(switch)
     }
 
@@ -86,9 +86,9 @@ fn line(output: &mut BufReader<ChildStderr>) -> Result<String> {
 /// What only a network on a switch can do.
 impl Lan {
     /// From now on, on every path. The same seed gives the n-th frame of a path the same fate.
-    pub fn weather(&self, seed: u64, weather: &Weather) -> Result<()> {
-        weather.check()?;
-        let order = format!("weather {seed} {}", weather.words());
+    pub fn network_faults(&self, seed: u64, network_faults: &NetworkFaults) -> Result<()> {
+        network_faults.check()?;
+        let order = format!("weather {seed} {}", network_faults.words());
         self.switch()?.order(&order).map(drop)
     }
 

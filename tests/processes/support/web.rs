@@ -46,12 +46,12 @@ async fn answered<F: Future<Output = (&'static str, String)>>(
         if body.len() < length.context("a length")?.parse::<usize>()? {
             continue;
         }
-        let (status, said) = answer(body.to_owned()).await;
-        let length = said.len();
-        let said = format!(
-            "HTTP/1.1 {status}\r\nContent-Length: {length}\r\nConnection: close\r\n\r\n{said}"
+        let (status, reported) = answer(body.to_owned()).await;
+        let length = reported.len();
+        let reported = format!(
+            "HTTP/1.1 {status}\r\nContent-Length: {length}\r\nConnection: close\r\n\r\n{reported}"
         );
-        stream.write_all(said.as_bytes()).await?;
+        stream.write_all(reported.as_bytes()).await?;
         // it may have hung up: it has its answer
         let _ = stream.shutdown().await;
         return Ok((head, body.to_owned()));
@@ -117,24 +117,24 @@ impl Receiver {
         let taken = self.taken.lock().unwrap_or_else(PoisonError::into_inner);
         let mut told: Vec<Value> = Vec::new();
         for (head, body) in taken.iter() {
-            let said: Value = serde_json::from_str(body)?;
-            if said["token_id"] != node || said["event"] != event {
+            let reported: Value = serde_json::from_str(body)?;
+            if reported["token_id"] != node || reported["event"] != event {
                 continue;
             }
             let mut lines = head.lines();
             let signature = lines.find_map(|line| line.strip_prefix("synod-signature: 0x"));
             let signature = hex::decode(signature.context("a signature")?)?;
             let signer = key::signer(&key::message_digest(body.as_bytes()), &signature);
-            ensure!(signer == Some(session.address()?), "{signer:?}: {said}");
+            ensure!(signer == Some(session.address()?), "{signer:?}: {reported}");
             // tried again by a node that ended before it had read our thanks
-            if told.contains(&said) {
+            if told.contains(&reported) {
                 continue;
             }
-            let time = |said: &Value| said["time"].as_u64().unwrap_or_default();
-            let before = told.iter().rfind(|told| told["about"] == said["about"]);
-            let twice = before.is_some_and(|before| time(&said) < time(before) + SAME_EVERY_S);
-            ensure!(!twice, "{before:?}, and again {said}");
-            told.push(said);
+            let time = |reported: &Value| reported["time"].as_u64().unwrap_or_default();
+            let before = told.iter().rfind(|told| told["about"] == reported["about"]);
+            let twice = before.is_some_and(|before| time(&reported) < time(before) + SAME_EVERY_S);
+            ensure!(!twice, "{before:?}, and again {reported}");
+            told.push(reported);
         }
         Ok(told)
     }

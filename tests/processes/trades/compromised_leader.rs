@@ -13,7 +13,7 @@ use synod_ledger::Settlement;
 use synod_log::{Outcome, Proposal};
 use synod_net::udp::{Datagram, Udp, UdpSettings};
 use synod_wire::batch::{Batch, is_batch};
-use synod_wire::seal::{Opener, Sessions, Windows};
+use synod_wire::signed::{Opener, Sessions, Windows};
 use synod_wire::trade::{Answer, Reply};
 use synod_wire::{ChainView, Incarnation, Offer, SessionPublic, Token, TradeId, Wh};
 use tokio::sync::mpsc;
@@ -77,7 +77,7 @@ async fn overheard(
         let bytes = datagram.context("the socket is open")?.bytes;
         let group = &inside.identity.group;
         // what is for another member alone is not read
-        let Ok(frame) = member.unseal(&bytes, group, listed, &Windows::default()) else {
+        let Ok(frame) = member.decrypt(&bytes, group, listed, &Windows::default()) else {
             continue;
         };
         if is_batch(&frame) {
@@ -143,8 +143,8 @@ async fn sell(world: &World) -> Result<()> {
     let url = format!("http://127.0.0.1:{}/trades", world.node(1).http);
     let wish = json!({"type": "sell", "with": 2, "amount": 10});
     let answer = client_for(SOON).post(url).json(&wish).send().await?;
-    let (code, said) = (answer.status(), answer.text().await?);
-    ensure!(code == 200, "{code} {said}");
+    let (code, reported) = (answer.status(), answer.text().await?);
+    ensure!(code == 200, "{code} {reported}");
     Ok(())
 }
 

@@ -7,7 +7,7 @@ use serde_json::json;
 use std::time::Duration;
 use synod_wire::clock::{Clock, Tick};
 use synod_wire::message::{TradeConfirm, TradeRequest};
-use synod_wire::seal::Sealer;
+use synod_wire::signed::FrameSigner;
 use synod_wire::trade::{Answer, Reply, Side, Signature};
 use synod_wire::{Incarnation, Message, Offer, SessionKey, Token, TradeId, Wh};
 
@@ -194,10 +194,11 @@ impl Forger<'_> {
     /// An offer that is good in itself, in a frame sealed with a key that nobody registered.
     fn stranger(&mut self) -> Result<()> {
         let key = SessionKey::from_bytes(&[9; 32])?;
-        let mut sealer = Sealer::new(self.liar.config.cluster(), Token(3), Incarnation(1));
+        let mut frame_signer =
+            FrameSigner::new(self.liar.config.cluster(), Token(3), Incarnation(1));
         let message = self.request(self.offer(Side::Sell, 1, 1_000));
         self.sequence -= 1; // nobody will count this one
-        let frame = sealer.seal(&key, None, &message);
+        let frame = frame_signer.sign(&key, None, &message);
         self.liar.send(self.world, 1, &frame)
     }
 }

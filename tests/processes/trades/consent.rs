@@ -13,10 +13,10 @@ async fn post(world: &World, id: u64, path: &str, body: Value) -> Result<(u16, V
     eventually(SOON, path, async || {
         let answer = client().post(&url).body(body.to_string()).send().await?;
         let code = answer.status().as_u16();
-        let said: Value = answer.json().await?;
+        let reported: Value = answer.json().await?;
         // "not now": nothing was done
-        ensure!(code != 503, "{said}");
-        Ok((code, said))
+        ensure!(code != 503, "{reported}");
+        Ok((code, reported))
     })
     .await
 }
@@ -79,9 +79,9 @@ async fn owner_accepts_or_rejects_offers_and_the_statement_lists_settled_trades(
     asked(&world, &taken).await?;
     let (code, why) = post(&world, 1, &format!("/trades/{taken}/accept"), json!({})).await?;
     ensure!(code == 409, "only node 2 accepts it: {code} {why}");
-    let (code, said) = post(&world, 2, &format!("/trades/{taken}/accept"), json!({})).await?;
+    let (code, reported) = post(&world, 2, &format!("/trades/{taken}/accept"), json!({})).await?;
     // 202: accepted, and not settled yet
-    ensure!([200, 202].contains(&code), "{code} {said}");
+    ensure!([200, 202].contains(&code), "{code} {reported}");
     ended(&world, &taken, "settled", Value::Null).await?;
 
     let refused = offer(&world, 20).await?;
@@ -90,14 +90,14 @@ async fn owner_accepts_or_rejects_offers_and_the_statement_lists_settled_trades(
     ended(&world, &refused, "refused", json!("Declined")).await?;
 
     let taken_back = offer(&world, 10).await?;
-    let (code, said) = post(
+    let (code, reported) = post(
         &world,
         1,
         &format!("/trades/{taken_back}/cancel"),
         json!({}),
     )
     .await?;
-    ensure!(code == 200, "{code} {said}");
+    ensure!(code == 200, "{code} {reported}");
     // a restart right after the answer finds this, and makes no offer of what was taken back; later lines only take away
     let outbox = std::fs::read(world.dir.path().join("node1/outbox.json"))?;
     // a cancellation begins a new file: its first line is the whole list

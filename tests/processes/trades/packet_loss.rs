@@ -2,7 +2,7 @@
 
 use crate::network::partitions::led_with;
 use crate::support::class::Class;
-use crate::support::switch::Weather;
+use crate::support::switch::NetworkFaults;
 use crate::support::{eventually, turn_alone};
 use anyhow::{Context, Result, ensure};
 use serde_json::{Value, json};
@@ -41,7 +41,7 @@ async fn every_trade_is_decided_and_queues_drain_under_network_faults() -> Resul
     let (mut offered, seen) = (0, delayed(&class).await?);
     let mut rests = Vec::new();
     for (seed, (percent, delay_ms)) in (11..).zip(WEATHERS) {
-        let weather = Weather {
+        let network_faults = NetworkFaults {
             delay_ms,
             jitter_ms: delay_ms / 2,
             // links lose some as well
@@ -49,11 +49,11 @@ async fn every_trade_is_decided_and_queues_drain_under_network_faults() -> Resul
             duplicate: 10,
             late: 10,
         };
-        class.lan.weather(seed, &weather)?;
+        class.lan.network_faults(seed, &network_faults)?;
         (2..=4).try_for_each(|host| class.lan.lose(host, percent))?;
         let declined = offer_in_turns(&class).await?;
         offered += OFFERS - declined;
-        class.lan.weather(seed, &Weather::default())?;
+        class.lan.network_faults(seed, &NetworkFaults::default())?;
         for host in 2..=4 {
             class.lan.lose(host, 0)?;
             class.lan.heal(host)?;
@@ -144,8 +144,11 @@ async fn both_sides_were_told(class: &Class) -> Result<()> {
             logs.insert(*node, std::fs::read_to_string(home.join("node.log"))?);
         }
         for ((node, line), times) in &expected {
-            let said = logs[node].matches(line.as_str()).count();
-            ensure!(said == *times, "node {node} said {said} times: {line}");
+            let reported = logs[node].matches(line.as_str()).count();
+            ensure!(
+                reported == *times,
+                "node {node} said {reported} times: {line}"
+            );
         }
         Ok(())
     })

@@ -227,7 +227,7 @@ async fn two_sales_of_everything_settle_once_and_so_do_two_purchases(world: &Wor
         trade(world, 1, "sell", 3, all)
     )?;
     let settled = |answers: [&(u16, Value); 2]| answers.iter().filter(|a| a.0 == 200).count();
-    // a wish that was declined before it left made no trade; whatever was offered did
+    // an order that was declined before it left made no trade; whatever was offered did
     let offered = |answers: [&(u16, Value); 2]| {
         answers.iter().filter(|a| a.1["trade"].is_object()).count() as u64
     };

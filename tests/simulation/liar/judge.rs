@@ -7,11 +7,11 @@ use synod_proof::{Checkpoint, SignedCheckpoint};
 use synod_wire::{Hash, Token};
 
 #[derive(Default)]
-pub struct Judge {
+pub struct Checker {
     pub accepted: Vec<Checkpoint>,
 }
 
-impl Judge {
+impl Checker {
     /// The client's nonce is among the first `size` entries of `node`. The liar offers that node's checkpoint and a
     /// forged one, with every signature that it can get.
     pub async fn ask(&mut self, liar: &Liar, node: Token, size: u64) -> Option<()> {

@@ -11,7 +11,7 @@ use synod_election::{Ended, Event, Health, must_reregister};
 use synod_log::runtime::simulated::Host as _;
 use synod_log::{Fence, Peer};
 use synod_replica::{Controller, Output, Wake};
-use synod_wire::seal::{Opener, Sealer, Sessions, Windows};
+use synod_wire::signed::{FrameSigner, Opener, Sessions, Windows};
 use synod_wire::{Authentic, ChainView, Incarnation, Message, SessionKey, SessionPublic, Token};
 use tokio::sync::mpsc;
 use tokio::time::Instant;
@@ -136,7 +136,7 @@ impl Driver {
         }
         if let Some(block) = self.fence.passed_by() {
             let past = chain.blocks.borrow()[&block].clone();
-            self.controller.confirm_roster(&machine.reported(past));
+            self.controller.confirm_member_list(&machine.reported(past));
         }
         if self.follow_own_session(&view) {
             self.renew_if_expired(&view);
@@ -221,7 +221,7 @@ impl Driver {
     fn publish(&self) {
         let cluster = self.controller.cluster();
         let is_alive = |leader: &Token| match *leader == self.replica.peer.token {
-            true => cluster.in_office(),
+            true => cluster.is_leading(),
             false => cluster
                 .peers()
                 .any(|(token, health, ..)| token == *leader && health != Health::Failed),
@@ -243,9 +243,9 @@ impl Driver {
         let (cluster, Peer { token, incarnation }) = (cluster_id(), self.replica.peer);
         let repeated = self.last_frame.take().filter(|it| *it.value() == message);
         let frame = repeated.unwrap_or_else(|| {
-            let mut sealer = Sealer::new(cluster, token, incarnation);
+            let mut frame_signer = FrameSigner::new(cluster, token, incarnation);
             let (bytes, me) = (
-                sealer.seal(&self.replica.session, None, &message),
+                frame_signer.sign(&self.replica.session, None, &message),
                 Token(u64::MAX),
             );
             let opened = Opener { cluster, me }.open(&bytes, self, &mut Windows::default());

@@ -4,7 +4,7 @@ use super::{passes, violates};
 use crate::client::Client;
 use crate::faults::power_cycle;
 use crate::history::Property::OneHistory;
-use crate::liar::{Liar, forks::Forks, judge::Judge};
+use crate::liar::{Liar, forks::Forks, judge::Checker};
 use crate::scheduler::{chance, now_ms, pick, random, sleep_ms};
 use crate::world::{Config, World, simulate};
 use std::ops::Range;
@@ -41,7 +41,7 @@ fn log(world: &World, token: Token) -> Log {
 }
 
 /// Answers the client from both branches. Returns the side whose answer it has accepted.
-async fn answer_twice(liar: &Liar, forks: &mut Forks, judge: &mut Judge) -> Option<usize> {
+async fn answer_twice(liar: &Liar, forks: &mut Forks, judge: &mut Checker) -> Option<usize> {
     let mut accepted = None;
     for side in [0, 1] {
         let (size, before) = (forks.write(side).await, judge.accepted.len());
@@ -55,7 +55,7 @@ async fn answer_twice(liar: &Liar, forks: &mut Forks, judge: &mut Judge) -> Opti
     accepted
 }
 
-async fn lie_as_leader(liar: &Rc<Liar>, judge: &mut Judge) {
+async fn lie_as_leader(liar: &Rc<Liar>, judge: &mut Checker) {
     let mut forks = Forks::begin(liar, pick(&liar.honest())).await;
     let mut signed = answer_twice(liar, &mut forks, judge).await.unwrap();
     for _ in 0..5 {
@@ -79,7 +79,7 @@ async fn lie_as_leader(liar: &Rc<Liar>, judge: &mut Judge) {
     }
 }
 
-async fn lie_as_follower(world: &World, liar: &Liar, judge: &mut Judge) {
+async fn lie_as_follower(world: &World, liar: &Liar, judge: &mut Checker) {
     for _ in 0..5 {
         let node = pick(&liar.honest());
         if Client::at(node).put("nonce", 8, 0).await.is_ok()
@@ -124,7 +124,7 @@ fn deceiving_seed(mut seeds: Range<u64>, waived: Option<SigningRule>) -> Option<
             seed,
             move || Config { waived, ..strict() },
             async move |world| {
-                let (follows, mut judge) = (seed % 3 == 2, Judge::default());
+                let (follows, mut judge) = (seed % 3 == 2, Checker::default());
                 let liar = Liar::compromise(world, world.by_role()[usize::from(follows)]);
                 match follows {
                     true => lie_as_follower(world, &liar, &mut judge).await,
@@ -163,7 +163,7 @@ async fn equivocate(world: &World) -> (Rc<Liar>, Token) {
         *world.by_role().last().unwrap(),
     );
     let mut forks = Forks::begin(&liar, alone).await;
-    answer_twice(&liar, &mut forks, &mut Judge::default())
+    answer_twice(&liar, &mut forks, &mut Checker::default())
         .await
         .unwrap();
     (liar, alone)

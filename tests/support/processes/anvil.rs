@@ -101,7 +101,7 @@ impl Anvil {
             address: ([127, 0, 0, 1], 0).into(),
             child,
         };
-        anvil.address = anvil.said(log)?;
+        anvil.address = anvil.reported(log)?;
         Ok(anvil)
     }
 
@@ -109,16 +109,16 @@ impl Anvil {
         self.address
     }
 
-    fn said(&mut self, log: &Path) -> Result<std::net::SocketAddr> {
+    fn reported(&mut self, log: &Path) -> Result<std::net::SocketAddr> {
         let started = Instant::now();
         loop {
             let text = std::fs::read_to_string(log)?;
             // a whole line only: it may still be writing
-            let said = text
+            let reported = text
                 .split_inclusive('\n')
                 .filter(|line| line.ends_with('\n'))
                 .find_map(|line| line.trim().strip_prefix("Listening on "));
-            if let Some(address) = said {
+            if let Some(address) = reported {
                 return address
                     .parse()
                     .with_context(|| format!("anvil's address {address:?}"));

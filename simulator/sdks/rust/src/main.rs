@@ -17,9 +17,9 @@ use synod_attest::keychain;
 
 /// Counts what was compared.
 #[derive(Default)]
-struct Judge(u32);
+struct Checker(u32);
 
-impl Judge {
+impl Checker {
     fn expect<T: PartialEq + Debug>(
         &mut self,
         what: &str,
@@ -53,22 +53,22 @@ impl Judge {
 
 #[tokio::main]
 async fn main() -> anyhow::Result<()> {
-    let (agent, world, mut judge) = (
+    let (agent, world, mut checker) = (
         DstackClient::new(None),
         World::from_env()?,
-        Judge::default(),
+        Checker::default(),
     );
-    judge.expect("version", "0.5.11", &agent.version().await?.version)?;
-    let ethereum = keys(&agent, &world, &mut judge).await?;
-    quotes(&agent, &world, &mut judge).await?;
-    certificates(&agent, &mut judge).await?;
-    signatures(&agent, &mut judge).await?;
+    checker.expect("version", "0.5.11", &agent.version().await?.version)?;
+    let ethereum = keys(&agent, &world, &mut checker).await?;
+    quotes(&agent, &world, &mut checker).await?;
+    certificates(&agent, &mut checker).await?;
+    signatures(&agent, &mut checker).await?;
     let event = agent.emit_event("event".into(), b"x".to_vec()).await;
-    judge.refused("emit_event", "400", event)?;
-    tappd(&agent, &world, &mut judge).await?;
+    checker.refused("emit_event", "400", event)?;
+    tappd(&agent, &world, &mut checker).await?;
     println!(
         "{}",
-        json!({"sdk": "rust", "judged": judge.0, "ethereum": ethereum})
+        json!({"sdk": "rust", "judged": checker.0, "ethereum": ethereum})
     );
     Ok(())
 }
@@ -76,7 +76,7 @@ async fn main() -> anyhow::Result<()> {
 async fn keys(
     agent: &DstackClient,
     world: &World,
-    judge: &mut Judge,
+    checker: &mut Checker,
 ) -> anyhow::Result<Map<String, Value>> {
     let mut addresses = Map::new();
     for path in ETHEREUM_PATHS {
@@ -103,7 +103,7 @@ async fn keys(
         let address = to_account(&answer)
             .map_err(|error| anyhow::anyhow!("to_account: {error}"))?
             .address();
-        judge.expect(
+        checker.expect(
             "address of the account",
             key.address(),
             address.into_array(),
@@ -112,7 +112,7 @@ async fn keys(
     }
     let default = to_account(&agent.get_key(None, None).await?)
         .map_err(|error| anyhow::anyhow!("to_account: {error}"))?;
-    judge.expect(
+    checker.expect(
         "a key without path",
         &addresses[""],
         &Value::from(default.address().to_string()),
@@ -120,7 +120,7 @@ async fn keys(
     Ok(addresses)
 }
 
-async fn quotes(agent: &DstackClient, world: &World, judge: &mut Judge) -> anyhow::Result<()> {
+async fn quotes(agent: &DstackClient, world: &World, checker: &mut Checker) -> anyhow::Result<()> {
     let answer = agent.get_quote(b"hello".to_vec()).await?;
     let quote = answer.decode_quote()?;
     let part = |at: usize, length: usize| {
@@ -129,12 +129,12 @@ async fn quotes(agent: &DstackClient, world: &World, judge: &mut Judge) -> anyho
             .map(hex::encode)
             .context("expected a whole quote")
     };
-    judge.expect(
+    checker.expect(
         "report data of the quote",
         format!("{:0<128}", hex::encode("hello")),
         part(568, 64)?,
     )?;
-    judge.expect(
+    checker.expect(
         "report data of the answer",
         part(568, 64)?,
         answer.report_data.clone(),
@@ -147,7 +147,7 @@ async fn quotes(agent: &DstackClient, world: &World, judge: &mut Judge) -> anyho
         part(472, 48)?,
         part(520, 48)?,
     ];
-    judge.expect(
+    checker.expect(
         "info: registers",
         &registers,
         &[
@@ -159,25 +159,25 @@ async fn quotes(agent: &DstackClient, world: &World, judge: &mut Judge) -> anyho
     )?;
     let replayed = answer.replay_rtmrs()?;
     for (imr, register) in (0..3u8).zip(&registers) {
-        judge.expect(
+        checker.expect(
             "registers 0 to 2 by the SDK's replay",
             Some(register),
             replayed.get(&imr),
         )?;
     }
-    judge.expect("info: app id", hex::encode(world.app_id), info.app_id)?;
-    judge.expect("info: compose hash", &tcb.compose_hash, &info.compose_hash)?;
-    judge.expect(
+    checker.expect("info: app id", hex::encode(world.app_id), info.app_id)?;
+    checker.expect("info: compose hash", &tcb.compose_hash, &info.compose_hash)?;
+    checker.expect(
         "events",
         tcb.event_log.len(),
         answer.decode_event_log()?.len(),
     )?;
-    judge.refused(
+    checker.refused(
         "get_quote of nothing",
         "Invalid report data length",
         agent.get_quote(Vec::new()).await,
     )?;
-    judge.refused(
+    checker.refused(
         "get_quote of 65 bytes",
         "Invalid report data length",
         agent.get_quote(vec![0; 65]).await,
@@ -186,32 +186,32 @@ async fn quotes(agent: &DstackClient, world: &World, judge: &mut Judge) -> anyho
         .attest(b"hello".to_vec())
         .await?
         .decode_attestation()?;
-    judge.expect("attest is MessagePack", Some(&0x83), attestation.first())
+    checker.expect("attest is MessagePack", Some(&0x83), attestation.first())
 }
 
-async fn certificates(agent: &DstackClient, judge: &mut Judge) -> anyhow::Result<()> {
+async fn certificates(agent: &DstackClient, checker: &mut Checker) -> anyhow::Result<()> {
     let config = TlsKeyConfig::builder()
         .subject("sdk.example")
         .alt_names(vec!["sdk.example".into()])
         .build();
     let answer = agent.get_tls_key(config).await?;
-    judge.expect(
+    checker.expect(
         "key in PEM",
         true,
         answer.key.starts_with("-----BEGIN PRIVATE KEY-----"),
     )?;
-    judge.expect(
+    checker.expect(
         "certificates under a KMS",
         3,
         answer.certificate_chain.len(),
     )
 }
 
-async fn signatures(agent: &DstackClient, judge: &mut Judge) -> anyhow::Result<()> {
+async fn signatures(agent: &DstackClient, checker: &mut Checker) -> anyhow::Result<()> {
     for algorithm in ["secp256k1", "ed25519"] {
         let signed = agent.sign(algorithm, b"hello".to_vec()).await?;
         let (signature, public) = (signed.decode_signature()?, signed.decode_public_key()?);
-        judge.expect(
+        checker.expect(
             "sign: lengths",
             (64, 3),
             (signature.len(), signed.decode_signature_chain()?.len()),
@@ -220,39 +220,39 @@ async fn signatures(agent: &DstackClient, judge: &mut Judge) -> anyhow::Result<(
             let answer = agent
                 .verify(algorithm, data.to_vec(), signature.clone(), public.clone())
                 .await?;
-            judge.expect("verify", valid, answer.valid)?;
+            checker.expect("verify", valid, answer.valid)?;
         }
     }
-    judge.refused(
+    checker.refused(
         "sign with rsa",
         "400",
         agent.sign("rsa", b"x".to_vec()).await,
     )
 }
 
-async fn tappd(agent: &DstackClient, world: &World, judge: &mut Judge) -> anyhow::Result<()> {
+async fn tappd(agent: &DstackClient, world: &World, checker: &mut Checker) -> anyhow::Result<()> {
     let tappd = TappdClient::new(None);
     let key = agent
         .get_key(Some("node/1".into()), None)
         .await?
         .decode_key()?;
-    judge.expect(
+    checker.expect(
         "tappd: derive_key and get_key share bytes",
         key,
         tappd.derive_key("node/1").await?.decode_key()?,
     )?;
     let quote = tappd.get_quote(vec![7; 64]).await?.decode_quote()?;
-    judge.expect(
+    checker.expect(
         "tappd: report data",
         Some(&[7; 64][..]),
         quote.get(568..632),
     )?;
-    judge.refused(
+    checker.refused(
         "tappd: 5 bytes",
         "exactly 64 bytes",
         tappd.get_quote(b"hello".to_vec()).await,
     )?;
-    judge.expect(
+    checker.expect(
         "tappd: app id",
         hex::encode(world.app_id),
         tappd.info().await?.app_id,

@@ -7,8 +7,8 @@ use crate::real::{A, B, B0C06F_2025, B0C06F_2026, C, D, E, F, F20A06F, F90C06F, 
 use sha2::{Digest, Sha256, Sha384};
 use synod_attest::{
     Check, Class, Endorsements, Evidence, Expected, Measured, Outcome, Platform, PlatformFault,
-    PlatformJudged, Policy, Reason, RootClass, TrustRoots, Verdict, appraise, event_log,
-    judge_platform,
+    PlatformVerdict, Policy, Reason, RootClass, TrustRoots, Verdict, appraise, event_log,
+    verify_platform,
 };
 
 /// SHA-384 of the public key in Intel's SGX Root CA certificate.
@@ -24,14 +24,14 @@ const ADVISORIES: [&str; 4] = [
 const REPORT_DATA: std::ops::Range<usize> = 568..632;
 
 /// What the quote alone proves, with this collateral at this time.
-fn platform(test: &str, quote: &str, (collateral, now): Known) -> Option<PlatformJudged> {
+fn platform(test: &str, quote: &str, (collateral, now): Known) -> Option<PlatformVerdict> {
     let quote = real::quote(test, quote)?;
     let collateral = real::collateral(test, collateral)?;
     Some(judge(&quote, &collateral, &Policy::default(), now))
 }
 
-fn judge(quote: &[u8], collateral: &Endorsements, policy: &Policy, now: u64) -> PlatformJudged {
-    judge_platform(
+fn judge(quote: &[u8], collateral: &Endorsements, policy: &Policy, now: u64) -> PlatformVerdict {
+    verify_platform(
         quote,
         Some(collateral),
         policy,
@@ -40,7 +40,7 @@ fn judge(quote: &[u8], collateral: &Endorsements, policy: &Policy, now: u64) -> 
     )
 }
 
-fn fault(judged: &PlatformJudged) -> (PlatformFault, &str) {
+fn fault(judged: &PlatformVerdict) -> (PlatformFault, &str) {
     match &judged.reason {
         Some(Reason::Platform { what, found }) => (*what, found),
         other => panic!("expected a refusal of the platform, found {other:?}"),
@@ -67,7 +67,7 @@ fn failed(verdict: &Verdict) -> &Check {
     line(reason(verdict), verdict.checks())
 }
 
-fn up_to_date(judged: &PlatformJudged, name: &str) -> Platform {
+fn up_to_date(judged: &PlatformVerdict, name: &str) -> Platform {
     assert_eq!(judged.reason, None, "{name}");
     assert_eq!(judged.class, Some(RootClass::Hardware), "{name}");
     let platform = judged.platform.clone().unwrap();
@@ -135,9 +135,9 @@ fn collateral_validity_is_exact_to_the_second() {
         for now in [issued - 1, last + 1] {
             let judged = platform(test, quote, (file, now)).unwrap();
             assert!(judged.reason.is_some(), "{quote} {now}");
-            let (what, said) = fault(&judged);
+            let (what, reported) = fault(&judged);
             let of_time = [PlatformFault::Validity, PlatformFault::RevocationList];
-            assert!(of_time.contains(&what), "{quote} {now}: {said}");
+            assert!(of_time.contains(&what), "{quote} {now}: {reported}");
         }
     }
 }
@@ -205,9 +205,12 @@ fn mismatched_collateral_and_platforms_below_every_tcb_level_are_refused() {
         let Some(judged) = platform(test, quote, known) else {
             return;
         };
-        let (found, said) = fault(&judged);
-        assert_eq!(found, what, "{quote} with {known:?}: {said}");
-        assert!(said.contains(words), "{quote} with {known:?}: {said}");
+        let (found, reported) = fault(&judged);
+        assert_eq!(found, what, "{quote} with {known:?}: {reported}");
+        assert!(
+            reported.contains(words),
+            "{quote} with {known:?}: {reported}"
+        );
     }
 }
 

@@ -9,7 +9,7 @@ use dstack_simulator::hardware::QuoteForm;
 use sha2::{Digest, Sha256};
 use synod_attest::verdict::PlatformFault;
 use synod_attest::{
-    Class, Endorsements, Outcome, Policy, Reason, RootClass, TrustRoot, TrustRoots, judge_platform,
+    Class, Endorsements, Outcome, Policy, Reason, RootClass, TrustRoot, TrustRoots, verify_platform,
 };
 
 /// What a test does to one thing.
@@ -112,8 +112,8 @@ fn verdict_counts_unconfigured_checks_and_shows_trusted_and_found_roots() {
     let open = shown.clone().with(|it| it.expected.wallet = None);
     assert_eq!(count(&open), before + 1);
     let words = open.verdict().to_string();
-    let said = format!("no check failed, {} not configured", before + 1);
-    assert!(words.contains(&said), "{words}");
+    let reported = format!("no check failed, {} not configured", before + 1);
+    assert!(words.contains(&reported), "{words}");
 
     let root = hex::encode(simulator(&shown).certificate_sha256);
     let foreign = shown.with(|it| it.roots = TrustRoots::production());
@@ -165,7 +165,7 @@ fn recorded_evidence_of_another_generator_is_simulated_by_its_root_only() {
     let collateral = real::collateral(test, "own-root/collateral.json").unwrap();
     let root: [u8; 32] = Sha256::digest(root).into();
     let judge = |roots: TrustRoots, now| {
-        judge_platform(&quote, Some(&collateral), &Policy::default(), &roots, now)
+        verify_platform(&quote, Some(&collateral), &Policy::default(), &roots, now)
     };
     let named = || TrustRoots::with_simulator(root);
     for now in [1_771_413_600, 1_771_500_000, 1_774_005_598] {
@@ -220,7 +220,7 @@ fn each_generators_evidence_is_refused_under_the_others_root() {
     let collateral = real::collateral(test, real::B0C06F_2025.0);
     let judge = |roots: &TrustRoots| {
         let (policy, now) = (Policy::default(), real::B0C06F_2025.1);
-        judge_platform(&quote, collateral.as_ref(), &policy, roots, now)
+        verify_platform(&quote, collateral.as_ref(), &policy, roots, now)
     };
     assert_eq!(judge(&TrustRoots::production()).reason, None);
     let only_own = TrustRoots::for_tests(vec![simulator(&own)]);

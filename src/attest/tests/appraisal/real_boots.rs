@@ -237,12 +237,12 @@ fn an_image_is_proven_by_its_hash_alone() {
     };
     boot.passes("the chain of G");
     // the two values that an application or a host can choose are no part of the chain
-    let said = vm_config(&boot);
+    let reported = vm_config(&boot);
     let event = boot
         .lines()
         .into_iter()
         .find(|line| line["event"] == "os-image-hash");
-    assert_ne!(event.unwrap()["event_payload"], said["os_image_hash"]);
+    assert_ne!(event.unwrap()["event_payload"], reported["os_image_hash"]);
     for policy in [vec![], vec![[0; 32]]] {
         let other = boot.with(|it| it.policy.os_image_hashes = policy);
         assert_eq!(other.failed("no image of ours").part, "image");
@@ -262,14 +262,14 @@ fn each_broken_link_between_an_images_hash_and_its_registers_is_refused() {
     let Some(boot) = by_image(test) else {
         return;
     };
-    let said = |change: &Change<Value>| {
+    let reported = |change: &Change<Value>| {
         boot.with(|it| {
             let mut config = vm_config(it);
             change(&mut config);
             it.vm_config = Some(config.to_string());
         })
     };
-    said(&|_| ()).passes("only written again");
+    reported(&|_| ()).passes("only written again");
     let broken: [(&str, &Change<Value>); 9] = [
         ("another image hash", &|it| {
             it["os_image_hash"] = "00".repeat(32).into()
@@ -302,7 +302,7 @@ fn each_broken_link_between_an_images_hash_and_its_registers_is_refused() {
         }),
     ];
     for (name, change) in broken {
-        let check = said(change).failed(name);
+        let check = reported(change).failed(name);
         assert_eq!(check.part, "image", "{name}: {check:?}");
     }
     // the last link: the registers of this guest are not those of the image, although its log replays to them

@@ -9,7 +9,7 @@ use crate::real;
 
 use dstack_simulator::hardware::QuoteForm;
 use std::io::Write as _;
-use synod_attest::{Policy, TrustRoots, judge_platform};
+use synod_attest::{Policy, TrustRoots, verify_platform};
 
 /// Up to here every byte of a version 4 quote has a place of its own; the certificates follow.
 const BEFORE_CERTIFICATES: usize = 1_252;
@@ -87,7 +87,7 @@ fn sweep_real(test: &str, bits: impl FnOnce(usize) -> Vec<usize>) {
         real::B0C06F_2025.1,
     );
     let passes = |bytes: &[u8]| {
-        let judged = judge_platform(bytes, Some(&collateral), &policy, &roots, now);
+        let judged = verify_platform(bytes, Some(&collateral), &policy, &roots, now);
         judged.reason.is_none()
     };
     sweep("A", &quote, bits(quote.len()).into_iter(), passes);

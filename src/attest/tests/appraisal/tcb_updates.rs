@@ -3,7 +3,7 @@
 use crate::own::{NOW, guest_with};
 use crate::real;
 use dstack_simulator::hardware::TcbStatus;
-use synod_attest::{Policy, Reason, TrustRoots, judge_platform, tcb};
+use synod_attest::{Policy, Reason, TrustRoots, tcb, verify_platform};
 
 const DAY_S: u64 = 86_400;
 /// 2026-08-13, when evaluation 20 became standard.
@@ -26,7 +26,7 @@ fn the_grace_period_starts_on_the_day_intel_demoted_a_real_platform() {
     };
     let roots = TrustRoots::production();
     let reason = |collateral, policy: &Policy, now| {
-        judge_platform(&quote, Some(collateral), policy, &roots, now).reason
+        verify_platform(&quote, Some(collateral), policy, &roots, now).reason
     };
     let rejected = Some(Reason::Check("TCB status"));
     let (policy, end) = (with_grace(14 * DAY_S), DEMOTED_AT + 14 * DAY_S);

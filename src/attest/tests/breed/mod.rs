@@ -28,9 +28,9 @@ const LARGE: usize = 10 * 1_024 * 1_024;
 const FITTING: usize = 200 * 1_024;
 
 /// splitmix64
-struct Dice(u64);
+struct TestRng(u64);
 
-impl Dice {
+impl TestRng {
     fn roll(&mut self) -> u64 {
         self.0 = self.0.wrapping_add(0x9E37_79B9_7F4A_7C15);
         let mut z = self.0;
@@ -50,7 +50,7 @@ impl Dice {
 
 /// Breeds.
 pub struct Breeder {
-    dice: Dice,
+    rng: TestRng,
     text: String,
     tree: Value,
     turn: usize,
@@ -60,7 +60,7 @@ impl Breeder {
     pub fn new(seed: u64, good: &[u8]) -> Self {
         let text = String::from_utf8(good.to_vec()).unwrap();
         Self {
-            dice: Dice(seed),
+            rng: TestRng(seed),
             tree: serde_json::from_str(&text).unwrap(),
             text,
             turn: 0,
@@ -77,7 +77,7 @@ impl Breeder {
         }
         let bytes = match kind {
             "bytes" => self.bytes(),
-            "cut" => self.text.as_bytes()[..self.dice.below(self.text.len())].to_vec(),
+            "cut" => self.text.as_bytes()[..self.rng.below(self.text.len())].to_vec(),
             "spliced" => self.spliced(),
             "garbage" => self.garbage(),
             "deep" => self.deep(),
@@ -98,17 +98,17 @@ impl Breeder {
 
     fn bytes(&mut self) -> Vec<u8> {
         let mut bytes = self.text.clone().into_bytes();
-        for _ in 0..=self.dice.below(4) {
-            let at = self.dice.below(bytes.len());
-            bytes[at] = self.dice.roll() as u8;
+        for _ in 0..=self.rng.below(4) {
+            let at = self.rng.below(bytes.len());
+            bytes[at] = self.rng.roll() as u8;
         }
         bytes
     }
 
     fn spliced(&mut self) -> Vec<u8> {
         let mut bytes = self.text.clone().into_bytes();
-        let (from, to) = (self.dice.below(bytes.len()), self.dice.below(bytes.len()));
-        let length = 1 + self.dice.below(2_000).min(bytes.len() - from.max(to));
+        let (from, to) = (self.rng.below(bytes.len()), self.rng.below(bytes.len()));
+        let length = 1 + self.rng.below(2_000).min(bytes.len() - from.max(to));
         let part = bytes[from..(from + length).min(bytes.len())].to_vec();
         let end = (to + part.len()).min(bytes.len());
         bytes.splice(to..end, part);
@@ -116,19 +116,19 @@ impl Breeder {
     }
 
     fn garbage(&mut self) -> Vec<u8> {
-        let length = self.dice.below(4_096);
-        (0..length).map(|_| self.dice.roll() as u8).collect()
+        let length = self.rng.below(4_096);
+        (0..length).map(|_| self.rng.roll() as u8).collect()
     }
 
     /// Nesting, as the whole or where a text with JSON in it stands.
     fn deep(&mut self) -> Vec<u8> {
-        let depth = 1 << (4 + self.dice.below(13));
+        let depth = 1 << (4 + self.rng.below(13));
         let (open, close) = *self
-            .dice
+            .rng
             .pick(&[("[", "]"), ("{\"a\":", "}"), ("[{\"imr\":", "}]")]);
         let depth = depth.min(FITTING / (open.len() + close.len() + 8));
         let nested = open.repeat(depth) + "1" + &close.repeat(depth);
-        let place = *self.dice.pick(&[
+        let place = *self.rng.pick(&[
             "",
             "event_log",
             "tcb_info",
@@ -146,7 +146,7 @@ impl Breeder {
     }
 
     fn large(&mut self) -> Vec<u8> {
-        match self.dice.below(5) {
+        match self.rng.below(5) {
             0 => [self.text.as_bytes(), &vec![b' '; LARGE]].concat(),
             1 => self.set("/quote", "00".repeat(LARGE / 2).into()),
             2 => self.set("/quote", "04".repeat(FITTING / 4).into()),
@@ -173,7 +173,7 @@ impl Breeder {
             json!("é".repeat(10_000)),
             json!(["00", "00"]),
         ];
-        let new = self.dice.pick(&values).clone();
+        let new = self.rng.pick(&values).clone();
         match old == Some(new.clone()) {
             true => self.garbage(),
             false => self.set(&place, new),
@@ -195,9 +195,9 @@ impl Breeder {
     /// A field a second time, before or behind the first.
     fn twice(&mut self) -> Vec<u8> {
         let fields: Vec<String> = self.tree.as_object().unwrap().keys().cloned().collect();
-        let name = self.dice.pick(&fields).clone();
+        let name = self.rng.pick(&fields).clone();
         let value = self.tree[&name].to_string();
-        match self.dice.below(3) {
+        match self.rng.below(3) {
             0 => self
                 .text
                 .replacen('{', &format!("{{\"{name}\":{value},"), 1),
@@ -211,9 +211,9 @@ impl Breeder {
 
     fn unknown(&mut self) -> Vec<u8> {
         let name = *self
-            .dice
+            .rng
             .pick(&["insecure", "policy", "tcb_status", "", "__proto__"]);
-        let place = *self.dice.pick(&["", "/nonce", "/key_chain"]);
+        let place = *self.rng.pick(&["", "/nonce", "/key_chain"]);
         let mut tree = self.tree.clone();
         let fields = tree.pointer_mut(place).unwrap().as_object_mut().unwrap();
         fields.insert(name.to_owned(), json!(true));
@@ -223,19 +223,19 @@ impl Breeder {
     fn quote(&mut self) -> Vec<u8> {
         let mut quote = hex::decode(self.tree["quote"].as_str().unwrap()).unwrap();
         let length = quote.len();
-        match self.dice.below(6) {
-            0 => quote.truncate(self.dice.below(length)),
+        match self.rng.below(6) {
+            0 => quote.truncate(self.rng.below(length)),
             1 => quote.extend([0, 0, 1]),
             2 => {
-                let at = *self.dice.pick(&[632, 766, 1_218, 1_254]);
-                quote[at..at + 4].copy_from_slice(&(self.dice.roll() as u32).to_le_bytes());
+                let at = *self.rng.pick(&[632, 766, 1_218, 1_254]);
+                quote[at..at + 4].copy_from_slice(&(self.rng.roll() as u32).to_le_bytes());
             }
             3 => drop(quote.splice(48..48, [3, 0, 0x48, 2, 0, 0])),
             4 => quote[..12].copy_from_slice(&[5, 0, 2, 0, 0x81, 0, 0, 0, 0, 0, 0, 0]),
             _ => {
-                for _ in 0..=self.dice.below(3) {
-                    let at = self.dice.below(length);
-                    quote[at] ^= 1 << self.dice.below(8);
+                for _ in 0..=self.rng.below(3) {
+                    let at = self.rng.below(length);
+                    quote[at] ^= 1 << self.rng.below(8);
                 }
             }
         }
@@ -248,16 +248,16 @@ impl Breeder {
         let mut quote = hex::decode(self.tree["quote"].as_str().unwrap()).unwrap();
         let chain = String::from_utf8(quote.split_off(1_258)).unwrap();
         let mut parts: Vec<String> = chain.split_inclusive(END).map(str::to_owned).collect();
-        match self.dice.below(7) {
-            0 => drop(parts.remove(self.dice.below(3))),
-            1 => parts.insert(self.dice.below(4), parts[self.dice.below(3)].clone()),
-            2 => parts.swap(0, 1 + self.dice.below(2)),
-            3 => parts = vec![parts[0].repeat(1 + self.dice.below(30))],
+        match self.rng.below(7) {
+            0 => drop(parts.remove(self.rng.below(3))),
+            1 => parts.insert(self.rng.below(4), parts[self.rng.below(3)].clone()),
+            2 => parts.swap(0, 1 + self.rng.below(2)),
+            3 => parts = vec![parts[0].repeat(1 + self.rng.below(30))],
             4 => parts[1] = format!("-----BEGIN CERTIFICATE-----\n{END}"),
             5 => parts[0] = parts[0].replace('\n', "\r\n"),
             _ => {
-                let part = self.dice.below(3);
-                let at = 40 + self.dice.below(parts[part].len() - 80);
+                let part = self.rng.below(3);
+                let at = 40 + self.rng.below(parts[part].len() - 80);
                 parts[part].replace_range(at..=at, "A");
             }
         }
@@ -274,19 +274,19 @@ impl Breeder {
     fn events(&mut self) -> Vec<u8> {
         let mut log: Vec<Value> =
             serde_json::from_str(self.tree["event_log"].as_str().unwrap()).unwrap();
-        let at = self.dice.below(log.len());
-        match self.dice.below(10) {
+        let at = self.rng.below(log.len());
+        match self.rng.below(10) {
             0 => drop(log.remove(at)),
             1 => log.insert(at, log[at].clone()),
-            2 => log[at]["event_payload"] = "ff".repeat(1 + self.dice.below(60_000)).into(),
-            3 => log[at]["imr"] = json!(self.dice.roll()),
-            4 => log[at]["event_type"] = json!(self.dice.roll() as u32),
+            2 => log[at]["event_payload"] = "ff".repeat(1 + self.rng.below(60_000)).into(),
+            3 => log[at]["imr"] = json!(self.rng.roll()),
+            4 => log[at]["event_type"] = json!(self.rng.roll() as u32),
             5 => log[at]["event"] = "compose-hash:".into(),
             6 => log[at]["digest"] = "AB".repeat(48).into(),
-            7 => log[at]["version"] = json!(self.dice.below(5) + 3),
+            7 => log[at]["version"] = json!(self.rng.below(5) + 3),
             8 => {
                 let short = json!({"imr": 3, "event_type": 134_217_729, "digest": "", "event": "", "event_payload": ""});
-                log = vec![short; 1 + self.dice.below(2_000)];
+                log = vec![short; 1 + self.rng.below(2_000)];
             }
             _ => log.push(json!({"imr": 3, "event_type": 134_217_729, "digest": "", "event": "system-ready", "event_payload": ""})),
         }
@@ -302,11 +302,11 @@ impl Breeder {
             "qe_identity_signature",
         ];
         let chains = ["tcb_info_issuer_chain", "qe_identity_issuer_chain"];
-        match self.dice.below(7) {
+        match self.rng.below(7) {
             0 => {
-                let name = *self.dice.pick(&texts);
+                let name = *self.rng.pick(&texts);
                 let text = self.tree["collateral"][name].as_str().unwrap().to_owned();
-                let (from, to) = *self.dice.pick(&[
+                let (from, to) = *self.rng.pick(&[
                     ("UpToDate", "Revoked"),
                     (":2", ":9"),
                     ("\"svn\":5", "\"svn\":0"),
@@ -321,32 +321,32 @@ impl Breeder {
             1 => {
                 // a flood of levels, which nobody signed
                 let level = r#"{"tcb":{"isvsvn":1},"tcbDate":"2025-08-13T00:00:00Z","tcbStatus":"UpToDate"}"#;
-                let levels = vec![level; 1 + self.dice.below(2_000)].join(",");
-                let name = *self.dice.pick(&texts);
+                let levels = vec![level; 1 + self.rng.below(2_000)].join(",");
+                let name = *self.rng.pick(&texts);
                 let text = format!(r#"{{"id":"TD_QE","version":2,"tcbLevels":[{levels}]}}"#);
                 self.set(&format!("/collateral/{name}"), text.into())
             }
             2 | 3 => {
-                let name = *self.dice.pick(&hexes);
+                let name = *self.rng.pick(&hexes);
                 let mut bytes =
                     hex::decode(self.tree["collateral"][name].as_str().unwrap()).unwrap();
-                let at = self.dice.below(bytes.len());
-                match self.dice.below(3) {
+                let at = self.rng.below(bytes.len());
+                match self.rng.below(3) {
                     0 => bytes.truncate(at),
-                    1 => bytes[at] ^= 1 << self.dice.below(8),
-                    _ => bytes.extend(vec![0x30; 1 + self.dice.below(10_000)]),
+                    1 => bytes[at] ^= 1 << self.rng.below(8),
+                    _ => bytes.extend(vec![0x30; 1 + self.rng.below(10_000)]),
                 }
                 self.set(&format!("/collateral/{name}"), hex::encode(bytes).into())
             }
             4 => {
-                let name = *self.dice.pick(&chains);
+                let name = *self.rng.pick(&chains);
                 let chain = self.tree["collateral"]["pck_crl_issuer_chain"].clone();
                 self.set(&format!("/collateral/{name}"), chain)
             }
             5 => {
-                let name = *self.dice.pick(&chains);
+                let name = *self.rng.pick(&chains);
                 let chain = self.tree["collateral"][name].as_str().unwrap();
-                let many = chain.repeat(2 + self.dice.below(40));
+                let many = chain.repeat(2 + self.rng.below(40));
                 let last = many.rfind("-----BEGIN").unwrap();
                 self.set(
                     &format!("/collateral/{name}"),
@@ -358,7 +358,7 @@ impl Breeder {
     }
 
     fn statement(&mut self) -> Vec<u8> {
-        let name = *self.dice.pick(&[
+        let name = *self.rng.pick(&[
             "chain_id",
             "contract",
             "token",
@@ -370,11 +370,11 @@ impl Breeder {
         ]);
         let place = format!("/{name}");
         let new = match self.tree.pointer(&place).unwrap() {
-            Value::Number(number) => json!(number.as_u64().unwrap() + 1 + self.dice.roll() % 1_000),
+            Value::Number(number) => json!(number.as_u64().unwrap() + 1 + self.rng.roll() % 1_000),
             text => {
                 let mut bytes = hex::decode(text.as_str().unwrap()).unwrap();
-                let at = self.dice.below(bytes.len());
-                bytes[at] ^= 1 << self.dice.below(8);
+                let at = self.rng.below(bytes.len());
+                bytes[at] ^= 1 << self.rng.below(8);
                 hex::encode(bytes).into()
             }
         };
@@ -382,7 +382,7 @@ impl Breeder {
     }
 
     fn key_chain(&mut self) -> Vec<u8> {
-        let link = format!("/key_chain/signatures/{}", self.dice.below(2));
+        let link = format!("/key_chain/signatures/{}", self.rng.below(2));
         let old = self
             .tree
             .pointer(&link)
@@ -390,8 +390,8 @@ impl Breeder {
             .as_str()
             .unwrap()
             .to_owned();
-        let many = 1 + self.dice.below(2_000);
-        match self.dice.below(6) {
+        let many = 1 + self.rng.below(2_000);
+        match self.rng.below(6) {
             0 => self.set("/key_chain/signatures", vec![old; 2 + many].into()),
             1 => self.set("/key_chain/signatures", json!([])),
             2 => self.set(&link, "".into()),
@@ -402,8 +402,8 @@ impl Breeder {
             ),
             _ => {
                 let mut bytes = hex::decode(old).unwrap();
-                let at = self.dice.below(bytes.len());
-                bytes[at] ^= 1 << self.dice.below(8);
+                let at = self.rng.below(bytes.len());
+                bytes[at] ^= 1 << self.rng.below(8);
                 self.set(&link, hex::encode(bytes).into())
             }
         }
@@ -440,6 +440,6 @@ impl Breeder {
         }
         let mut leaves = Vec::new();
         walk(&self.tree, "", &mut leaves);
-        self.dice.pick(&leaves).clone()
+        self.rng.pick(&leaves).clone()
     }
 }

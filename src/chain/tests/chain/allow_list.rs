@@ -1,7 +1,7 @@
 //! The reader of the allowed hashes, on today's contract and the released one, and behind endpoints that hide events.
 
 use crate::common::{Kms, deploy, dev, devchain, settings, url};
-use crate::liar::{Liar, Said};
+use crate::liar::{FalseResponse, Liar};
 use crate::released::deploy_released;
 use serde_json::{Value, json};
 use synod_attest::contract::ContractRule;
@@ -67,8 +67,10 @@ async fn through(endpoints: &[&str], chain: &Chain) -> AllowListReader {
     AllowListReader::new(Chain::connect(&settings).await.unwrap(), 3_600)
 }
 
-fn no_logs() -> Option<Said> {
-    Some(Said::Json(json!({"jsonrpc": "2.0", "id": 1, "result": []})))
+fn no_logs() -> Option<FalseResponse> {
+    Some(FalseResponse::Json(
+        json!({"jsonrpc": "2.0", "id": 1, "result": []}),
+    ))
 }
 
 #[tokio::test]

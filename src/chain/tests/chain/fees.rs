@@ -2,7 +2,7 @@
 //! as a real one does.
 
 use crate::common::{FIRST_GAS, Kms, Node, adopted, deploy, dev, devchain, settings, url};
-use crate::liar::{Liar, Said};
+use crate::liar::{FalseResponse, Liar};
 use crate::reference::{Anvil, anvil, ask};
 use alloy::consensus::{Transaction as _, TxEnvelope};
 use alloy::primitives::{U64, U256};
@@ -181,7 +181,7 @@ async fn second_transaction_in_a_block_gets_the_contracts_revert_reason() {
     // anvil's estimates know what waits for a block; not every endpoint's do
     let endpoint = Liar::before(&anvil.url, |call, _| {
         let gas = json!({ "jsonrpc": "2.0", "id": 1, "result": "0x30d40" });
-        (call["method"] == "eth_estimateGas").then_some(Said::Json(gas))
+        (call["method"] == "eth_estimateGas").then_some(FalseResponse::Json(gas))
     })
     .await;
     endpoint.lies(true);

@@ -4,12 +4,14 @@
 use crate::common::{
     Kms, Node, adopted, certificate, client, deploy, devchain, session, settings, url,
 };
-use crate::liar::{LIES, Liar, Said, lags};
+use crate::liar::{FalseResponse, LIES, Liar, lags};
 use serde_json::json;
 use std::path::Path;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
-use synod_chain::{Bookmark, Budget, Chain, ChainError, ChainSettings, News, Pace, Spent};
+use synod_chain::{
+    Bookmark, Budget, Chain, ChainError, ChainSettings, ContractChanges, Pace, Spent,
+};
 use synod_wire::{Address, Incarnation, Term, Token};
 
 async fn through(endpoints: &[&str], contract: Address) -> Chain {
@@ -220,9 +222,9 @@ async fn event_reader_reports_a_reorganisation_and_misses_no_event() {
         let mut names = Vec::new();
         loop {
             match chain.news(mark, 0).await.unwrap() {
-                News::Nothing => return names,
-                News::TakenBack(_) => names.push("taken back".to_owned()),
-                News::Events(events) => {
+                ContractChanges::Nothing => return names,
+                ContractChanges::TakenBack(_) => names.push("taken back".to_owned()),
+                ContractChanges::Events(events) => {
                     let name = |event: &synod_chain::Event| {
                         event
                             .event
@@ -285,7 +287,7 @@ async fn block_from_the_future_fails_reads_and_prevents_signing() {
         let seconds = u64::from_str_radix(time.as_str()?.trim_start_matches("0x"), 16).ok()?;
         (call["method"] == "eth_getBlockByNumber").then_some(())?;
         *time = json!(format!("{:#x}", seconds + 86_400));
-        Some(Said::Json(answer))
+        Some(FalseResponse::Json(answer))
     })
     .await;
     let chain = through(&[&liar.url], truth.domain().contract).await;

@@ -109,11 +109,11 @@ async fn documented_cast_commands_work() {
         .env("OWNER", format!("0x{}", hex::encode(DEV_KEYS[1])))
         .output()
         .unwrap();
-    let (said, errors) = (
+    let (reported, errors) = (
         String::from_utf8_lossy(&output.stdout),
         String::from_utf8_lossy(&output.stderr),
     );
-    assert!(output.status.success(), "{said}\n{errors}");
+    assert!(output.status.success(), "{reported}\n{errors}");
     let leader = nodes[2].wallet.address().to_string();
     for expected in [
         &*leader,
@@ -122,8 +122,8 @@ async fn documented_cast_commands_work() {
         "One place in a Synod cluster",
     ] {
         assert!(
-            said.to_lowercase().contains(&expected.to_lowercase()),
-            "expected {expected} in:\n{said}\n{errors}"
+            reported.to_lowercase().contains(&expected.to_lowercase()),
+            "expected {expected} in:\n{reported}\n{errors}"
         );
     }
     let bought = chain.token(Token(4), Default::default(), Default::default());

@@ -6,7 +6,7 @@ use crate::refusals::create;
 use alloy::primitives::{Address, U256};
 use alloy::sol_types::SolValue as _;
 use synod_chain::governance::{Decision, decide};
-use synod_chain::{Bookmark, Chain, News, operator};
+use synod_chain::{Bookmark, Chain, ContractChanges, operator};
 use synod_wire::Hash;
 
 const INIT_CODE: &[u8] = include_bytes!("../../../../contracts/released/0.1.0.bin");
@@ -50,7 +50,7 @@ async fn an_owner_governs_and_reads_the_released_contract() {
         decide(&chain, &dev(0), &decision).await.unwrap();
     }
     let news = chain.news(&mut Bookmark::default(), 0).await.unwrap();
-    let News::Events(events) = news else {
+    let ContractChanges::Events(events) = news else {
         panic!("expected events, found {news:?}")
     };
     for name in ["ComposeHashAdded", "OsImageHashAdded", "PlatformRuleSet"] {

@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 use synod_chain::governance::Decision;
 use synod_chain::transaction::Prepared;
 use synod_chain::{
-    Bookmark, Chain, ChainError, ChainSettings, News, Sent, operator, probe, urgent,
+    Bookmark, Chain, ChainError, ChainSettings, ContractChanges, Sent, operator, probe, urgent,
     waiting_out_outages,
 };
 use synod_devchain::Running;
@@ -189,7 +189,7 @@ async fn no_event_is_skipped_when_a_lagging_backend_cuts_a_range_short() {
         .await
         .unwrap();
     let expected = fixture.direct.news(&mut mark.clone(), 0).await.unwrap();
-    assert!(matches!(&expected, News::Events(events) if !events.is_empty()));
+    assert!(matches!(&expected, ContractChanges::Events(events) if !events.is_empty()));
     let mut lagging = true;
     provider.refuse(move |call| {
         (call["method"] == LOGS && std::mem::take(&mut lagging)).then(|| {
@@ -341,7 +341,7 @@ async fn log_ranges_shrink_and_no_event_is_lost() {
     let chain = fixture.through(&[&provider.url]).await;
     let all = fixture.direct.news(&mut Bookmark::before(1), 0).await;
     let all = all.unwrap();
-    assert!(matches!(&all, News::Events(events) if events.len() > 10));
+    assert!(matches!(&all, ContractChanges::Events(events) if events.len() > 10));
     assert_eq!(chain.news(&mut Bookmark::before(1), 0).await.unwrap(), all);
     let refused = counted(&chain, 1, "range_too_large");
     assert_eq!(chain.news(&mut Bookmark::before(1), 0).await.unwrap(), all);

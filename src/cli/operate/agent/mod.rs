@@ -77,8 +77,8 @@ async fn connect(args: &ArgMatches) -> anyhow::Result<Agent> {
     let named = named.map(|path| typed_path(path)).transpose();
     let wait = args.get_one::<Duration>("agent-wait").copied();
     let socket = Agent::find(named.context("--dstack-socket")?, &synod_command::variable)?;
-    let said = |text: &str| synod_command::output::warn(&format!("synod: {text}"));
-    Ok(Agent::wait(&socket, wait.unwrap_or_default(), said).await?)
+    let reported = |text: &str| synod_command::output::warn(&format!("synod: {text}"));
+    Ok(Agent::wait(&socket, wait.unwrap_or_default(), reported).await?)
 }
 
 fn line(out: &mut dyn Write, name: &str, value: impl std::fmt::Display) -> io::Result<()> {

@@ -24,7 +24,7 @@ use synod_api::types::{Condition, FullStatus, Members};
 use synod_command::progress::Progress;
 use synod_node::datadir::CONTROL;
 use synod_node::sizing::Quotas;
-use synod_node::{Config, Fault, Faults, Said};
+use synod_node::{Config, Fault, Faults, RawOptions};
 use synod_wire::Address;
 
 const CONFIGURATION: &str = "configuration";
@@ -62,7 +62,7 @@ pub(crate) fn command() -> Command {
 
 pub(crate) fn run(args: &ArgMatches) -> anyhow::Result<()> {
     let found = synod_command::runtime::block_on(async {
-        let flags = options::said(args);
+        let flags = options::raw_options(args);
         #[cfg(feature = "demo")]
         if let Some(join) = args.get_one::<String>("join") {
             let options = synod_demo::join::Options {
@@ -79,7 +79,7 @@ pub(crate) fn run(args: &ArgMatches) -> anyhow::Result<()> {
     findings::tell(&found, args.get_flag("json"))
 }
 
-async fn diagnose(flags: &Said, args: &ArgMatches) -> Vec<Finding> {
+async fn diagnose(flags: &RawOptions, args: &ArgMatches) -> Vec<Finding> {
     match synod_node::Config::resolve(flags, &synod_command::variable).inspect(options::warn) {
         Err(Faults(faults)) => faults.iter().map(misconfigured).collect(),
         Ok(config) => {

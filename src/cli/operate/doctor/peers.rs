@@ -64,11 +64,11 @@ async fn knocked(config: &Config, view: &ChainView) -> (usize, Vec<String>) {
         .filter(|member| member.token != config.token);
     let mut knocks = JoinSet::new();
     for member in others.take(PEERS_MAX) {
-        let (token, said) = (member.token, member.endpoint.clone());
-        let endpoint = config.gateways.allow(&said);
+        let (token, reported) = (member.token, member.endpoint.clone());
+        let endpoint = config.gateways.allow(&reported);
         knocks.spawn(async move {
             let why = knock(endpoint).await.err()?;
-            Some((token, format!("node {token} at {said}: {why}")))
+            Some((token, format!("node {token} at {reported}: {why}")))
         });
     }
     let many = knocks.len();

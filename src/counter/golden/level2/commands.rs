@@ -8,7 +8,7 @@ use synod_kv::{
 };
 use synod_proof::{CounterAction, CounterRequest};
 use synod_wire::clock::Tick;
-use synod_wire::seal::Sealer;
+use synod_wire::signed::FrameSigner;
 use synod_wire::terms::Note;
 use synod_wire::trade::{Reply, TradeRefusal};
 use synod_wire::{Address, Clock, Hash, Offer, Term, Token};
@@ -72,10 +72,10 @@ pub(crate) fn settle(offers: [Offer; 3]) -> crate::Command {
         sequence: 1,
     };
     assert!(clock.set(seller, tick) && clock.set(buyer, tick));
-    let sealer = |token| Sealer::new(CLUSTER, token, INCARNATION);
-    let offered = sealer(seller).seal_offers(&key(seller), clock.clone(), &offers);
+    let frame_signer = |token| FrameSigner::new(CLUSTER, token, INCARNATION);
+    let offered = frame_signer(seller).sign_offers(&key(seller), clock.clone(), &offers);
     let answered =
-        sealer(buyer).seal_answers(&key(buyer), clock, offered.unwrap().batch(), replies);
+        frame_signer(buyer).sign_answers(&key(buyer), clock, offered.unwrap().batch(), replies);
     crate::Command::SettleBatches(vec![answered.unwrap().batch().clone()])
 }
 

@@ -24,7 +24,7 @@ fn restore(log: &Log, mut content: &[u8]) -> Result<(), ErrorKind> {
 #[test]
 fn content_that_ends_early_is_invalid_data() {
     in_virtual_time(async {
-        let world = World::born().await;
+        let world = World::bootstrapped().await;
         let log = world.engine(1);
         let content = content(log).await;
         assert_eq!(restore(log, &content), Ok(()));
@@ -42,7 +42,7 @@ fn content_that_ends_early_is_invalid_data() {
 #[test]
 fn the_claimed_length_of_a_block_is_not_allocated() {
     in_virtual_time(async {
-        let world = World::born().await;
+        let world = World::bootstrapped().await;
         let log = world.engine(1);
         let content = content(log).await;
         let (len, rest) = content.split_first_chunk().unwrap();

@@ -9,7 +9,7 @@ use synod_ledger::{Accounts, Settlement, Window, WrongTrade};
 use synod_log::{FeatureLevel, Outcome, Proposal, StateMachine};
 use synod_proof::{Operation, Series};
 use synod_wire::batch::Batch;
-use synod_wire::seal::Sealer;
+use synod_wire::signed::FrameSigner;
 use synod_wire::terms::{Note, Price};
 use synod_wire::trade::Reply;
 use synod_wire::{Clock, Incarnation, Offer, Token, Wh};
@@ -30,16 +30,17 @@ fn agreed_at(price: Option<Price>, sequences: Range<u64>, signer: u64) -> Batch 
         offer
     };
     let offers: Vec<Offer> = sequences.map(number).collect();
-    let sealer = |token| Sealer::new(CLUSTER, Token(token), Incarnation(1));
-    let offered = sealer(1).seal_offers(&key(signer), Clock::default(), &offers);
+    let frame_signer = |token| FrameSigner::new(CLUSTER, Token(token), Incarnation(1));
+    let offered = frame_signer(1).sign_offers(&key(signer), Clock::default(), &offers);
     let (offered, replies) = (offered.unwrap(), vec![Some(Reply::Accepted); offers.len()]);
-    let answered = sealer(2).seal_answers(&key(2), Clock::default(), offered.batch(), replies);
+    let answered =
+        frame_signer(2).sign_answers(&key(2), Clock::default(), offered.batch(), replies);
     answered.unwrap().batch().clone()
 }
 
 async fn settle(log: &Replica, batches: Vec<Batch>) -> Option<Response> {
     let proposal = Proposal::Command(Command::SettleBatches(batches));
-    match log.propose(proposal, PATIENCE).await.ok()?.outcome {
+    match log.propose(proposal, TIMEOUT).await.ok()?.outcome {
         Outcome::Applied(response) => Some(response),
         other => panic!("{other:?}"),
     }
@@ -48,7 +49,7 @@ async fn settle(log: &Replica, batches: Vec<Batch>) -> Option<Response> {
 #[test]
 fn an_entry_of_batches_needs_level_2_settles_once_and_proves_each_trade() {
     in_virtual_time(async {
-        let world = World::born_at(synod_log::FeatureLevel::V1).await;
+        let world = World::bootstrapped_at(synod_log::FeatureLevel::V1).await;
         let leader = world.engine(1).clone();
         let entry = vec![agreed(1..4, 1), agreed(4..9, 1)];
         assert_eq!(settle(&leader, entry.clone()).await, None);

@@ -73,7 +73,7 @@ fn bootstrap_succeeds_after_the_first_leader_dies_with_a_vote() {
         world.name(3);
         // Only the elected node may bootstrap the log.
         let other = world.engine(1).bootstrap(&all).await;
-        assert_eq!(other, Err(LogError::NotInOffice));
+        assert_eq!(other, Err(LogError::NotLeading));
         world.engine(3).bootstrap(&all).await.unwrap();
         let seeker = world.engine(3).clone();
         let seek = async {
@@ -82,13 +82,13 @@ fn bootstrap_succeeds_after_the_first_leader_dies_with_a_vote() {
                 tokio::time::sleep(Duration::from_millis(25)).await;
             }
         };
-        tokio::time::timeout(PATIENCE, seek).await.unwrap();
+        tokio::time::timeout(TIMEOUT, seek).await.unwrap();
         let disk = world.stop(3).await;
         let voted = [1, 2].map(|token| world.engine(token).status());
         assert!(
             voted
                 .iter()
-                .any(|status| status.raft_term > 0 && !status.born)
+                .any(|status| status.raft_term > 0 && !status.bootstrapped)
         );
         let voter = if voted[0].raft_term > 0 { 1 } else { 2 };
 

@@ -22,7 +22,7 @@ fn drain(changes: &mut Changes) -> usize {
 #[test]
 fn increments_wake_nobody_but_other_entries_and_alarms_do() {
     in_virtual_time(async {
-        let mut world = World::born().await;
+        let mut world = World::bootstrapped().await;
         world.agree(0).await;
         let mut all = [1, 2].map(|token| world.engine(token).subscribe());
         // Enough for a local snapshot, which is no change either.
@@ -48,7 +48,7 @@ fn increments_wake_nobody_but_other_entries_and_alarms_do() {
 #[test]
 fn a_new_role_and_a_fault_wake_the_subscriber() {
     in_virtual_time(async {
-        let world = World::born().await;
+        let world = World::bootstrapped().await;
         world.agree(0).await;
         let mut leader = world.engine(1).subscribe();
         world.engine(1).resign().await.unwrap();
@@ -69,7 +69,7 @@ fn a_new_role_and_a_fault_wake_the_subscriber() {
 #[test]
 fn a_closed_log_wakes_the_subscriber_and_then_stays_quiet() {
     in_virtual_time(async {
-        let world = World::born().await;
+        let world = World::bootstrapped().await;
         world.agree(0).await;
         let mut changes = world.engine(2).subscribe();
         world.end().await;

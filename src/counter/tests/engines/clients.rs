@@ -26,10 +26,10 @@ fn now(added: Result<Added, ProposeError>) -> Written {
 #[test]
 fn concurrent_clients_share_entries_and_get_distinct_values() {
     in_virtual_time(async {
-        let world = World::born().await;
+        let world = World::bootstrapped().await;
         let engine = world.engine(1);
         let (before, flushes) = (engine.read_local(|s| s.log.applied_index), engine.flushes());
-        let all = (0..2_000).map(|_| engine.increments().submit_as_leader(Add::ONE, PATIENCE));
+        let all = (0..2_000).map(|_| engine.increments().submit_as_leader(Add::ONE, TIMEOUT));
         let written: Vec<Written> = join_all(all).await.into_iter().map(now).collect();
         let values: BTreeSet<u64> = written.iter().map(|w| w.new_value).collect();
         assert_eq!(values, (1..=2_000).collect());
@@ -48,11 +48,11 @@ fn concurrent_clients_share_entries_and_get_distinct_values() {
 #[test]
 fn an_increment_retried_across_a_failover_counts_once() {
     in_virtual_time(async {
-        let mut world = World::born().await;
+        let mut world = World::bootstrapped().await;
         let first = now(world
             .engine(1)
             .increments()
-            .submit_as_leader(keyed(5, "a"), PATIENCE)
+            .submit_as_leader(keyed(5, "a"), TIMEOUT)
             .await);
         // A burst of writes at every node, while the leader dies.
         let storm = |world: &World| {
@@ -103,13 +103,13 @@ fn an_increment_retried_across_a_failover_counts_once() {
         assert_eq!(values, (6..=9).collect(), "four wishes, four values");
         world.agree(9).await;
         let writer = world.engine(next).increments();
-        let again = writer.submit_as_leader(keyed(5, "a"), PATIENCE).await;
+        let again = writer.submit_as_leader(keyed(5, "a"), TIMEOUT).await;
         assert_eq!(
             again,
             Ok(Added::Before(first)),
             "the same answer, of another leader"
         );
-        let other = writer.submit_as_leader(keyed(6, "a"), PATIENCE).await;
+        let other = writer.submit_as_leader(keyed(6, "a"), TIMEOUT).await;
         assert_eq!(other, Ok(Added::OtherCount(5)));
         world.agree(9).await;
         world.end().await;
@@ -119,13 +119,13 @@ fn an_increment_retried_across_a_failover_counts_once() {
 #[test]
 fn a_full_queue_refuses_at_once_and_counts_nothing_that_it_refused() {
     in_virtual_time(async {
-        let world = World::born().await;
+        let world = World::bootstrapped().await;
         let engine = world.engine(1);
         world.links.cut.lock().unwrap().extend([2, 3]);
         // The batcher may still take writes from a full queue, so only a refusal shows that it was full.
         let (increments, mut accepted) = (engine.increments(), Vec::new());
         let refused = loop {
-            let mut write = Box::pin(increments.submit_as_leader(Add::ONE, PATIENCE));
+            let mut write = Box::pin(increments.submit_as_leader(Add::ONE, TIMEOUT));
             match futures_util::FutureExt::now_or_never(&mut write) {
                 Some(result) => break result,
                 None => accepted.push(write),
@@ -147,7 +147,7 @@ fn a_full_queue_refuses_at_once_and_counts_nothing_that_it_refused() {
 #[test]
 fn a_compromised_member_cannot_invalidate_a_shared_entry() {
     in_virtual_time(async {
-        let world = World::born().await;
+        let world = World::bootstrapped().await;
         let nothing = Add {
             count: 0,
             key: None,
@@ -159,11 +159,11 @@ fn a_compromised_member_cannot_invalidate_a_shared_entry() {
             .unwrap();
         let spoil = |n: u32| {
             bad.increments()
-                .submit(nothing, n.is_multiple_of(2).then_some(traced), PATIENCE)
+                .submit(nothing, n.is_multiple_of(2).then_some(traced), TIMEOUT)
         };
         let spoil = join_all((0..50).map(spoil));
         let count =
-            join_all((0..50).map(|_| good.increments().submit_as_leader(Add::ONE, PATIENCE)));
+            join_all((0..50).map(|_| good.increments().submit_as_leader(Add::ONE, TIMEOUT)));
         let (spoilt, counted) = futures_util::join!(spoil, count);
         assert!(spoilt.iter().all(Result::is_err));
         let values: BTreeSet<u64> = counted
@@ -180,11 +180,11 @@ fn a_compromised_member_cannot_invalidate_a_shared_entry() {
 #[test]
 fn a_leader_that_has_paused_writes_refuses_all_increments() {
     in_virtual_time(async {
-        let world = World::born().await;
+        let world = World::bootstrapped().await;
         let pen = |down| world.nodes[&1].fence.update(|s| s.pen_down = down);
         pen(true);
         for engine in [world.engine(1), world.engine(2)] {
-            let refused = engine.increments().submit(Add::ONE, None, PATIENCE).await;
+            let refused = engine.increments().submit(Add::ONE, None, TIMEOUT).await;
             assert!(
                 matches!(refused, Err(ProposeError::Unavailable { .. })),
                 "{refused:?}"
@@ -194,7 +194,7 @@ fn a_leader_that_has_paused_writes_refuses_all_increments() {
         now(world
             .engine(2)
             .increments()
-            .submit(Add::ONE, None, PATIENCE)
+            .submit(Add::ONE, None, TIMEOUT)
             .await);
         world.agree(1).await;
         world.end().await;
@@ -204,22 +204,22 @@ fn a_leader_that_has_paused_writes_refuses_all_increments() {
 #[test]
 fn reads_at_any_member_are_linearizable() {
     in_virtual_time(async {
-        let world = World::born().await;
+        let world = World::bootstrapped().await;
         for value in 1..=100 {
             let at = 1 + value % 3;
             let written = now(world
                 .engine(at)
                 .increments()
-                .submit(Add::ONE, None, PATIENCE)
+                .submit(Add::ONE, None, TIMEOUT)
                 .await);
             assert_eq!(written.new_value, value);
             let reader = world.engine(1 + (value + 1) % 3);
-            reader.read_barrier(None, PATIENCE).await.unwrap();
+            reader.read_barrier(None, TIMEOUT).await.unwrap();
             assert!(reader.read_local(|s| s.value) >= value);
         }
         // Many readers share a confirmation.
         let engine = world.engine(2);
-        let reads = join_all((0..500).map(|_| engine.read_barrier(None, PATIENCE))).await;
+        let reads = join_all((0..500).map(|_| engine.read_barrier(None, TIMEOUT))).await;
         assert!(reads.iter().all(Result::is_ok));
         let late = engine
             .wait_applied(1 << 40, Duration::from_millis(50))

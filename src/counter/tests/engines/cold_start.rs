@@ -18,7 +18,7 @@ fn win_without_a_required_voter(world: &mut World) {
 #[test]
 fn a_majority_does_not_elect_while_a_required_vote_is_missing() {
     in_virtual_time(async {
-        let mut world = World::born().await;
+        let mut world = World::bootstrapped().await;
         let led = world.engine(1).status().raft_term;
         world.engine(1).resign().await.unwrap();
         let follows = || world.engine(1).status().role == Role::Follower;
@@ -42,7 +42,7 @@ fn a_majority_does_not_elect_while_a_required_vote_is_missing() {
 #[test]
 fn a_sitting_raft_leader_commits_nothing_while_a_required_voter_is_missing() {
     in_virtual_time(async {
-        let mut world = World::born().await;
+        let mut world = World::bootstrapped().await;
         let committed = world.engine(1).status().committed;
         win_without_a_required_voter(&mut world);
         let start = start_of(world.term, 1);

@@ -6,7 +6,7 @@ use std::ops::Range;
 use synod_counter::{Command, Replica, Response};
 use synod_ledger::{Query, Settlement, TradeRecord};
 use synod_log::{MembersStep, Outcome, PROPOSE_LEN_MAX, Proposal};
-use synod_wire::terms::WishName;
+use synod_wire::terms::OrderKey;
 use synod_wire::trade::Side;
 use synod_wire::{Incarnation, Offer, Terms, Token, TradeId, Wh};
 
@@ -26,7 +26,7 @@ fn expiry(sequence: u64) -> Settlement {
         expires_ms: 1,
         first: None,
         terms: Terms {
-            name: Some(WishName::of(&sequence.to_string())),
+            name: Some(OrderKey::of(&sequence.to_string())),
             ..Terms::default()
         },
     };
@@ -42,7 +42,7 @@ async fn decide(log: &Replica, sequences: Range<u64>) {
         let commands = batch
             .iter()
             .map(|it| Proposal::Command(Command::Settle(expiry(*it))));
-        for done in log.propose_in_order(commands.collect(), PATIENCE).await {
+        for done in log.propose_in_order(commands.collect(), TIMEOUT).await {
             done.unwrap();
         }
     }
@@ -70,7 +70,7 @@ fn the_history_survives_the_migration_and_reaches_a_new_member() {
     in_virtual_time(async {
         let mut world = World::new_at(synod_log::FeatureLevel::V1).await;
         world.snapshot_after = 256 << 10;
-        world.bear().await;
+        world.bootstrap().await;
         let leader = world.engine(1).clone();
         decide(&leader, 0..3_100).await;
         let before = history(&leader).await;
@@ -84,7 +84,7 @@ fn the_history_survives_the_migration_and_reaches_a_new_member() {
         let all = history(&leader).await;
         assert_eq!((all.len(), &all[..3_100]), (4_200, &before[..]));
 
-        let repeated = leader.propose(Proposal::Command(Command::Settle(expiry(0))), PATIENCE);
+        let repeated = leader.propose(Proposal::Command(Command::Settle(expiry(0))), TIMEOUT);
         assert_eq!(
             repeated.await.unwrap().outcome,
             Outcome::Applied(Response::Void)
@@ -93,7 +93,7 @@ fn the_history_survives_the_migration_and_reaches_a_new_member() {
         let by_key = Query::by_key(ONE, old.offer.terms.name.unwrap());
         let mut by_id = Query::of(&old.offer);
         by_id.key = None;
-        let unknown = Query::by_key(ONE, WishName::of("new"));
+        let unknown = Query::by_key(ONE, OrderKey::of("new"));
         let (searches, indexed) = leader.search(ONE, vec![by_key, by_id, unknown]).await;
         let found: Vec<_> = searches.iter().map(|s| (s.found, s.covered)).collect();
         assert_eq!(

@@ -17,7 +17,7 @@ const BEYOND_THE_LEASE: Duration = Duration::from_millis(4_450);
 
 /// Token 4 has registered, is a voter of the log, and then gets its seat.
 async fn four() -> World {
-    let mut world = World::born().await;
+    let mut world = World::bootstrapped().await;
     world.join(4).await;
     world.adopt(&[1, 2, 3, 4]).await;
     world.follow(Promoted(Token(4))).await;
@@ -45,7 +45,7 @@ async fn holds_the_log(world: &World, token: u64) {
 #[test]
 fn a_late_member_catches_up_becomes_a_voter_and_counts_in_the_quorum() {
     in_virtual_time(async {
-        let mut world = World::born().await;
+        let mut world = World::bootstrapped().await;
         world.grow(1_000).await;
         assert_eq!(world.step().await, Steady, "all that are listed vote");
         world.join(4).await;
@@ -78,11 +78,11 @@ fn a_late_member_catches_up_becomes_a_voter_and_counts_in_the_quorum() {
 
 /// Node 4 is a learner, and the leader knows its feature level. Otherwise [`half_a_step`] could stop at that request.
 async fn with_learner() -> World {
-    let mut world = World::born().await;
+    let mut world = World::bootstrapped().await;
     world.join(4).await;
     world.adopt(&[1, 2, 3, 4]).await;
     world.follow(Learning(Token(4))).await;
-    let reports = world.engine(1).support([Token(4)].into(), PATIENCE).await;
+    let reports = world.engine(1).support([Token(4)].into(), TIMEOUT).await;
     assert!(reports[&Token(4)].is_some());
     world
 }
@@ -91,7 +91,7 @@ async fn with_learner() -> World {
 /// was nothing to propose yet.
 async fn half_a_step(world: &World, before: u64) -> bool {
     let leader = world.engine(world.leader);
-    match leader.follow_members(PATIENCE).now_or_never() {
+    match leader.follow_members(TIMEOUT).now_or_never() {
         Some(step) => {
             assert_eq!(step, Ok(Waiting(Token(4))));
             false
@@ -117,7 +117,7 @@ fn next_leader_finishes_an_interrupted_promotion() {
         .await;
         // The leader proposes the joint configuration, and dies before it proposes the final one.
         let before = world.engine(1).status().position.index;
-        let deadline = Instant::now() + PATIENCE;
+        let deadline = Instant::now() + TIMEOUT;
         while !half_a_step(&world, before).await {
             assert!(Instant::now() < deadline, "never proposed");
             tokio::time::sleep(Duration::from_millis(5)).await;
@@ -150,7 +150,7 @@ fn next_leader_restarts_an_unreplicated_promotion() {
             holds_the_log(&world, token).await;
         }
         let before = world.engine(1).status().position.index;
-        let deadline = Instant::now() + PATIENCE;
+        let deadline = Instant::now() + TIMEOUT;
         loop {
             world.links.cut.lock().unwrap().insert(1);
             if half_a_step(&world, before).await {
@@ -207,7 +207,7 @@ fn an_unlisted_member_is_removed_and_leaves_the_quorum() {
 #[test]
 fn a_departing_voter_is_needed_until_joint_consensus_ends() {
     in_virtual_time(async {
-        let mut world = World::born().await;
+        let mut world = World::bootstrapped().await;
         world.leave(2);
         world.leave(3);
         world.adopt(&[1]).await;
@@ -238,7 +238,7 @@ fn a_departing_voter_is_needed_until_joint_consensus_ends() {
 #[test]
 fn the_leader_never_removes_itself() {
     in_virtual_time(async {
-        let mut world = World::born().await;
+        let mut world = World::bootstrapped().await;
         world.adopt(&[2, 3]).await;
         assert_eq!(world.step().await, Steady);
         assert_eq!(world.voters(1), [1, 2, 3]);
@@ -255,7 +255,7 @@ fn the_leader_never_removes_itself() {
 #[test]
 fn a_learner_that_died_is_not_promoted_and_one_that_came_back_is() {
     in_virtual_time(async {
-        let mut world = World::born().await;
+        let mut world = World::bootstrapped().await;
         world.join(4).await;
         world.adopt(&[1, 2, 3, 4]).await;
         world.follow(Learning(Token(4))).await;
@@ -276,7 +276,7 @@ fn a_learner_that_died_is_not_promoted_and_one_that_came_back_is() {
 #[test]
 fn learners_and_voters_that_lost_their_disk_are_repaired_after_readmission() {
     in_virtual_time(async {
-        let mut world = World::born().await;
+        let mut world = World::bootstrapped().await;
         world.grow(300).await;
         world.join(4).await;
         world.adopt(&[1, 2, 3, 4]).await;
@@ -312,7 +312,7 @@ fn a_voter_set_waits_for_a_chain_that_shows_its_members() {
         let members = [Token(1), Token(2), Token(3)];
         world.engine(1).bootstrap(&members).await.unwrap();
         world.win().await;
-        tokio::time::timeout(PATIENCE, behind.notified())
+        tokio::time::timeout(TIMEOUT, behind.notified())
             .await
             .expect("node 2 is told to look at the chain");
         eventually("both refuse the set", || {
@@ -321,7 +321,7 @@ fn a_voter_set_waits_for_a_chain_that_shows_its_members() {
                 .all(|t| world.refused(*t, "unconfirmed_voters") > 0)
         })
         .await;
-        assert!(!world.engine(2).status().born && !world.engine(3).status().born);
+        assert!(!world.engine(2).status().bootstrapped && !world.engine(3).status().bootstrapped);
         let fence = &world.nodes[&2].fence;
         fence.update(|s| {
             let seen = members.iter().map(|t| (*t, synod_wire::Incarnation(1)));
@@ -329,12 +329,12 @@ fn a_voter_set_waits_for_a_chain_that_shows_its_members() {
         });
         // One follower with a current view makes a quorum.
         eventually("node 2 holds the log and it is committed", || {
-            world.engine(1).status().committed > 0 && world.engine(2).status().born
+            world.engine(1).status().committed > 0 && world.engine(2).status().bootstrapped
         })
         .await;
-        assert!(!world.engine(3).status().born);
+        assert!(!world.engine(3).status().bootstrapped);
         world.announce();
-        eventually("node 3 follows", || world.engine(3).status().born).await;
+        eventually("node 3 follows", || world.engine(3).status().bootstrapped).await;
         world.end().await;
     });
 }
@@ -343,20 +343,14 @@ fn a_voter_set_waits_for_a_chain_that_shows_its_members() {
 fn only_a_leader_whose_term_has_started_changes_the_voters() {
     in_virtual_time(async {
         let mut world = four().await;
-        let not_in_office = Err(LogError::NotInOffice);
+        let not_leading = Err(LogError::NotLeading);
         let deadline = Duration::from_millis(200);
-        assert_eq!(
-            world.engine(2).follow_members(deadline).await,
-            not_in_office
-        );
+        assert_eq!(world.engine(2).follow_members(deadline).await, not_leading);
         world.join(5).await;
         world.adopt(&[1, 2, 3, 4, 5]).await;
         holds_the_log(&world, 2).await;
         world.name(2);
-        assert_eq!(
-            world.engine(1).follow_members(deadline).await,
-            not_in_office
-        );
+        assert_eq!(world.engine(1).follow_members(deadline).await, not_leading);
         world.win().await;
         assert_eq!(
             world.step().await,

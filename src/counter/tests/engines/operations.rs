@@ -21,7 +21,7 @@ const OLD: u64 = 1_100;
 
 async fn receipt(log: &Replica, series: Series, serial: u64) -> ProvenOperation {
     let id = log.find_operation(series, serial).await.unwrap();
-    let proven = log.proven(id, PATIENCE).await.unwrap();
+    let proven = log.proven(id, TIMEOUT).await.unwrap();
     proven.verify().unwrap();
     proven
 }
@@ -44,7 +44,7 @@ async fn mixed_batch(world: &World) -> [Operation; 3] {
     let (log, client) = (world.engine(1).clone(), ClientId::of("a test"));
     let nonce = [7; 8];
     let open = Request::Open { client, nonce };
-    let Ok(Reply::Opened(session)) = log.requests().submit(open, None, PATIENCE).await else {
+    let Ok(Reply::Opened(session)) = log.requests().submit(open, None, TIMEOUT).await else {
         panic!("no session was opened");
     };
     let [a, b] = ["a", "b"].map(WriteKey::of);
@@ -59,7 +59,7 @@ async fn mixed_batch(world: &World) -> [Operation; 3] {
     let requests = vec![first, first, sequenced, sequenced, open, last];
     let leader = Address([1; 20]);
     let batch = Proposal::Command(Command::Requests { leader, requests });
-    log.propose(batch, PATIENCE).await.unwrap();
+    log.propose(batch, TIMEOUT).await.unwrap();
     let id = u128::from_str_radix(&session.to_string(), 16).unwrap();
     let digest = Sha256::digest([&b"synod/session/v1\0"[..], &id.to_be_bytes()].concat());
     let hash = digest[..16].try_into().unwrap();
@@ -73,7 +73,7 @@ async fn mixed_batch(world: &World) -> [Operation; 3] {
 #[test]
 fn every_node_proves_each_increment_of_a_batch_and_shows_no_neighbour() {
     in_virtual_time(async {
-        let world = World::born().await;
+        let world = World::bootstrapped().await;
         let expected = mixed_batch(&world).await;
         world.agree(7).await;
         for log in [1, 2, 3].map(|token| world.engine(token).clone()) {
@@ -118,7 +118,7 @@ fn every_node_proves_each_increment_of_a_batch_and_shows_no_neighbour() {
 #[test]
 fn a_trade_and_a_put_are_recorded_once_and_a_trade_keeps_the_root_of_its_entry() {
     in_virtual_time(async {
-        let world = World::born_at(FeatureLevel::V1).await;
+        let world = World::bootstrapped_at(FeatureLevel::V1).await;
         world.propose(1, settlement(trade(1))).await.unwrap();
         world.raise().await;
         let (log, settle) = (world.engine(1).clone(), settlement(trade(2)));
@@ -168,7 +168,7 @@ fn a_trade_and_a_put_are_recorded_once_and_a_trade_keeps_the_root_of_its_entry()
 #[test]
 fn large_values_have_their_sha256_in_receipts_before_and_after_a_restart() {
     in_virtual_time(async {
-        let mut world = World::born().await;
+        let mut world = World::bootstrapped().await;
         let values = [127, 128, 70_000].map(|len| "v".repeat(len));
         let store = world.engine(2).handle::<Kv>();
         for value in values.clone() {
@@ -211,7 +211,7 @@ fn level_1_stores_no_operations() {
 
 /// Proves an increment in the tree that ends with its entry. A backfill of leaves may delay that.
 async fn stored(world: &World, token: u64, value: u64) -> Result<Operation, OperationError> {
-    let (log, deadline) = (world.engine(token).clone(), Instant::now() + PATIENCE);
+    let (log, deadline) = (world.engine(token).clone(), Instant::now() + TIMEOUT);
     let id = loop {
         match log.find_operation(Series::Increments, value).await {
             Err(OperationError::Unavailable(_)) if Instant::now() < deadline => {}
@@ -228,7 +228,7 @@ async fn stored(world: &World, token: u64, value: u64) -> Result<Operation, Oper
 #[test]
 fn old_operations_survive_a_restart_but_not_an_edit_or_a_snapshot_transfer() {
     in_virtual_time(async {
-        let mut world = World::born().await;
+        let mut world = World::bootstrapped().await;
         world.grow(OLD).await;
         world.agree(OLD).await;
         let plain = |value| increment(value, 1, IncrementRequest::Anonymous);

@@ -49,7 +49,7 @@ fn leaf(log: &LogState, index: u64, bytes: &[u8]) -> Hash {
 /// Waits until this node gives proofs, and checks those of the first entry, each membership and each `TermStart`.
 async fn proves(world: &World, token: u64, first: Hash) {
     let engine = world.engine(token);
-    let deadline = Instant::now() + PATIENCE;
+    let deadline = Instant::now() + TIMEOUT;
     while let Err(why) = engine.prove(1).await {
         assert!(Instant::now() < deadline, "node {token}: {why}");
         tokio::time::sleep(Duration::from_millis(5)).await;
@@ -57,8 +57,8 @@ async fn proves(world: &World, token: u64, first: Hash) {
     let mut leaves = vec![(1, first)];
     engine.read_local(|state| {
         let log = state.log;
-        let rosters = log.history.entries();
-        leaves.extend(rosters.map(|(index, bytes)| (index, leaf(log, index, bytes))));
+        let member_lists = log.history.entries();
+        leaves.extend(member_lists.map(|(index, bytes)| (index, leaf(log, index, bytes))));
     });
     assert_eq!(leaves.len(), 4, "Genesis twice, and two memberships");
     let (size, root) = engine.root();

@@ -9,7 +9,7 @@ use synod_log::ProposeError;
 use synod_wire::Address;
 
 async fn submit(engine: Replica, request: Request) -> Result<Reply, ProposeError> {
-    engine.requests().submit(request, None, PATIENCE).await
+    engine.requests().submit(request, None, TIMEOUT).await
 }
 
 fn open() -> Request {
@@ -42,7 +42,7 @@ fn value(reply: Result<Reply, ProposeError>) -> u64 {
 #[test]
 fn session_writes_need_level_2_and_share_entries() {
     in_virtual_time(async {
-        let world = World::born_at(synod_log::FeatureLevel::V1).await;
+        let world = World::bootstrapped_at(synod_log::FeatureLevel::V1).await;
         let engine = world.engine(1);
         let early = submit(world.engine(2).clone(), open()).await;
         assert!(
@@ -68,7 +68,7 @@ fn session_writes_need_level_2_and_share_entries() {
 #[test]
 fn retries_count_once_across_a_failover_and_a_restart() {
     in_virtual_time(async {
-        let mut world = World::born().await;
+        let mut world = World::bootstrapped().await;
         let id = opened(world.engine(2)).await;
         assert_eq!(
             value(submit(world.engine(3).clone(), write(id, 0)).await),
@@ -116,7 +116,7 @@ fn retries_count_once_across_a_failover_and_a_restart() {
 #[test]
 fn a_follower_cannot_name_the_author_of_a_term() {
     in_virtual_time(async {
-        let world = World::born().await;
+        let world = World::bootstrapped().await;
         let (leader, requests) = (Address([2; 20]), vec![open()]);
         let forged = world
             .engine(2)

@@ -22,12 +22,12 @@ fn distant_members_bootstrap_write_read_grow_and_fail_over() {
     in_virtual_time(async {
         let mut world = World::new().await;
         *world.links.far.lock().unwrap() = ROUND_TRIP;
-        world.bear().await;
+        world.bootstrap().await;
         world.count(2).await;
         for token in [1, 2] {
             world
                 .engine(token)
-                .read_barrier(None, PATIENCE)
+                .read_barrier(None, TIMEOUT)
                 .await
                 .unwrap();
             assert_eq!(world.engine(token).read_local(|s| s.value), 2);
@@ -49,12 +49,12 @@ fn distant_members_bootstrap_write_read_grow_and_fail_over() {
 #[test]
 fn a_distant_leader_that_is_cut_off_confirms_no_read_while_its_lease_runs() {
     in_virtual_time(async {
-        let world = World::born().await;
+        let world = World::bootstrapped().await;
         *world.links.far.lock().unwrap() = ROUND_TRIP;
         world.count(2).await;
         // Replies to earlier heartbeats are still in flight, and they do arrive.
         world.links.cut.lock().unwrap().insert(1);
-        assert!(world.engine(1).read_barrier(None, PATIENCE).await.is_err());
+        assert!(world.engine(1).read_barrier(None, TIMEOUT).await.is_err());
         world.end().await;
     });
 }
@@ -64,7 +64,7 @@ fn a_backlog_crosses_a_narrow_link_in_small_requests() {
     in_virtual_time(async {
         let mut world = World::new().await;
         world.snapshot_after = 1 << 30;
-        world.bear().await;
+        world.bootstrap().await;
         let dir = world.stop(3).await;
         // 256 entries, which openraft offers at once, take several seconds on this link.
         // Keys make them large, and cheap to apply: only the first entry counts.
@@ -74,7 +74,7 @@ fn a_backlog_crosses_a_narrow_link_in_small_requests() {
         };
         let (leader, adds) = (Address([1; 20]), Vec::from_iter((0..112).map(keyed)));
         let bodies = vec![Proposal::Command(Command::Increment { leader, adds }); 256];
-        for done in world.engine(1).propose_in_order(bodies, PATIENCE).await {
+        for done in world.engine(1).propose_in_order(bodies, TIMEOUT).await {
             done.unwrap();
         }
         world.links.narrow.lock().unwrap().insert(3, PER_BYTE);
@@ -89,7 +89,7 @@ fn a_snapshot_crosses_a_narrow_link_in_small_chunks_and_resumes_after_a_lost_rep
     in_virtual_time(async {
         let mut world = World::new().await;
         world.snapshot_after = 1 << 30;
-        world.bear().await;
+        world.bootstrap().await;
         world.grow(INCREMENTS).await;
         world.links.narrow.lock().unwrap().insert(4, PER_BYTE);
         let (largest, sent) = (Arc::new(AtomicUsize::new(0)), Arc::new(AtomicUsize::new(0)));

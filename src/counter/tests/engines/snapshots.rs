@@ -18,7 +18,7 @@ pub async fn compacted() -> World {
 }
 
 pub async fn compacted_at(level: FeatureLevel) -> World {
-    let world = World::born_at(level).await;
+    let world = World::bootstrapped_at(level).await;
     world.grow(MANY).await;
     for token in 1..=3 {
         eventually(&format!("node {token} lets go of old entries"), || {
@@ -68,7 +68,7 @@ const ONE_SNAPSHOT: u64 = 200;
 #[test]
 fn a_new_member_gets_a_snapshot_even_if_the_log_is_complete() {
     in_virtual_time(async {
-        let mut world = World::born().await;
+        let mut world = World::bootstrapped().await;
         world.grow(ONE_SNAPSHOT).await;
         world.agree(ONE_SNAPSHOT).await;
         let begins = |world: &World, token| world.engine(token).status().begins;
@@ -87,7 +87,7 @@ fn a_new_member_gets_a_snapshot_even_if_the_log_is_complete() {
 #[test]
 fn a_voter_that_missed_a_join_catches_up_after_another_voter_fails() {
     in_virtual_time(async {
-        let mut world = World::born().await;
+        let mut world = World::bootstrapped().await;
         let dir = world.stop(3).await;
         world.grow(ONE_SNAPSHOT).await;
         world.join(4).await;
@@ -248,7 +248,7 @@ fn a_snapshot_beside_the_log_of_another_history_is_refused() {
     in_virtual_time(async {
         let mut dirs = Vec::new();
         for _ in 0..2 {
-            let mut world = World::born().await;
+            let mut world = World::bootstrapped().await;
             world.grow(ONE_SNAPSHOT).await;
             world.agree(ONE_SNAPSHOT).await;
             dirs.push(world.stop(3).await);

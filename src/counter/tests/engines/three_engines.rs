@@ -11,7 +11,7 @@ use tokio::time::Instant;
 #[test]
 fn three_nodes_bootstrap_and_agree_on_a_hundred_increments() {
     in_virtual_time(async {
-        let world = World::born().await;
+        let world = World::bootstrapped().await;
         world.count(100).await;
         world.agree(100).await;
         let (log, state) = state_of(world.engine(2));
@@ -24,9 +24,9 @@ fn three_nodes_bootstrap_and_agree_on_a_hundred_increments() {
                 .all(|(o, value)| o.new_value == value)
         );
         assert!(state.alarms.is_empty());
-        let read = world.engine(1).read_barrier(None, PATIENCE).await.unwrap();
+        let read = world.engine(1).read_barrier(None, TIMEOUT).await.unwrap();
         assert_eq!(read, log.applied_index);
-        let read = world.engine(2).read_barrier(None, PATIENCE).await.unwrap();
+        let read = world.engine(2).read_barrier(None, TIMEOUT).await.unwrap();
         assert_eq!(read, log.applied_index, "a member asks the leader");
         assert!(matches!(
             world.propose(2, up(2)).await,
@@ -39,11 +39,11 @@ fn three_nodes_bootstrap_and_agree_on_a_hundred_increments() {
         .await;
         let status = world.engine(1).status();
         assert_eq!(status.applied, log.applied_index);
-        assert!(status.born && status.quorum_ack_age_ms.is_some_and(|age| age < 1_000));
+        assert!(status.bootstrapped && status.quorum_ack_age_ms.is_some_and(|age| age < 1_000));
         let members = [Token(1), Token(2), Token(3)];
         assert!(matches!(
             world.engine(1).bootstrap(&members).await,
-            Err(LogError::AlreadyBorn(_))
+            Err(LogError::AlreadyBootstrapped(_))
         ));
         world.end().await;
     });
@@ -52,7 +52,7 @@ fn three_nodes_bootstrap_and_agree_on_a_hundred_increments() {
 #[test]
 fn a_crashed_leader_replays_its_log_and_returns_as_a_follower() {
     in_virtual_time(async {
-        let mut world = World::born().await;
+        let mut world = World::bootstrapped().await;
         world.count(50).await;
         world.agree(50).await; // A node with a shorter log cannot win.
         let dir = world.stop(1).await;
@@ -75,7 +75,7 @@ fn a_crashed_leader_replays_its_log_and_returns_as_a_follower() {
 #[test]
 fn a_leader_that_restarts_at_once_leads_again_only_by_a_new_term() {
     in_virtual_time(async {
-        let mut world = World::born().await;
+        let mut world = World::bootstrapped().await;
         world.count(5).await;
         let dir = world.stop(1).await;
         world.restart(1, dir).await;
@@ -95,7 +95,7 @@ fn a_leader_that_restarts_at_once_leads_again_only_by_a_new_term() {
 #[test]
 fn a_recovering_node_accepts_appends_and_does_not_vote() {
     in_virtual_time(async {
-        let mut world = World::born().await;
+        let mut world = World::bootstrapped().await;
         let dir = world.stop(2).await;
         world.count(10).await;
         world.restart(2, dir).await;
@@ -110,7 +110,7 @@ fn a_recovering_node_accepts_appends_and_does_not_vote() {
                 .copied()
                 .unwrap_or(0)
         };
-        let deadline = Instant::now() + PATIENCE;
+        let deadline = Instant::now() + TIMEOUT;
         while refused() < 5 {
             assert!(Instant::now() < deadline);
             world.engine(3).campaign().await.unwrap();
@@ -128,7 +128,7 @@ fn a_recovering_node_accepts_appends_and_does_not_vote() {
 #[test]
 fn requests_from_an_unelected_node_are_refused_and_counted() {
     in_virtual_time(async {
-        let world = World::born().await;
+        let world = World::bootstrapped().await;
         world.count(3).await;
         world.agree(3).await;
         let raft_term = world.engine(2).status().raft_term;
@@ -143,7 +143,7 @@ fn requests_from_an_unelected_node_are_refused_and_counted() {
                 .copied()
                 .unwrap_or(0)
         };
-        let deadline = Instant::now() + PATIENCE;
+        let deadline = Instant::now() + TIMEOUT;
         while refused(1) < 3 || refused(2) < 3 {
             assert!(Instant::now() < deadline, "{} {}", refused(1), refused(2));
             world.engine(3).campaign().await.unwrap();
@@ -154,7 +154,7 @@ fn requests_from_an_unelected_node_are_refused_and_counted() {
         assert_eq!(world.engine(1).read_local(|s| s.value), 6);
         // Unless its own fence names it as leader, it does not even campaign.
         world.nodes[&3].fence.update(|s| s.leader = Some(Token(1)));
-        assert_eq!(world.engine(3).campaign().await, Err(LogError::NotInOffice));
+        assert_eq!(world.engine(3).campaign().await, Err(LogError::NotLeading));
         world.end().await;
     });
 }
@@ -162,7 +162,7 @@ fn requests_from_an_unelected_node_are_refused_and_counted() {
 #[test]
 fn a_deposed_leader_that_cannot_see_the_chain_loses_its_lease() {
     in_virtual_time(async {
-        let mut world = World::born().await;
+        let mut world = World::bootstrapped().await;
         world.count(3).await;
         world.agree(3).await; // with a shorter log nobody wins
         let behind = world.nodes[&1].fence.behind();
@@ -174,7 +174,7 @@ fn a_deposed_leader_that_cannot_see_the_chain_loses_its_lease() {
                 .update(|s| (s.term, s.leader, s.block) = (Term(2), Some(Token(3)), 2));
         }
         world.engine(3).claim(Some((Term(2), 2)));
-        tokio::time::timeout(PATIENCE, behind.notified())
+        tokio::time::timeout(TIMEOUT, behind.notified())
             .await
             .expect("n1 is told that a later term began");
         eventually("the lease of n1 ran out", || {
@@ -211,7 +211,7 @@ fn a_deposed_leader_that_cannot_see_the_chain_loses_its_lease() {
 #[test]
 fn an_older_disk_is_repaired_after_readmission() {
     in_virtual_time(async {
-        let mut world = World::born().await;
+        let mut world = World::bootstrapped().await;
         world.count(40).await;
         world.agree(40).await;
         let dir = world.stop(2).await;
@@ -231,9 +231,9 @@ fn an_older_disk_is_repaired_after_readmission() {
 #[test]
 fn a_membership_commits_only_once_a_follower_sees_it_on_the_chain() {
     in_virtual_time(async {
-        let world = World::born().await;
+        let world = World::bootstrapped().await;
         world.agree(0).await; // Or the true membership is refused with the false one.
-        let (body, lie) = roster(66);
+        let (body, lie) = member_list(66);
         let refused = world.engine(1).propose(body, Duration::from_secs(1)).await;
         assert!(
             matches!(refused, Err(ProposeError::Unknown { .. })),
@@ -243,17 +243,17 @@ fn a_membership_commits_only_once_a_follower_sees_it_on_the_chain() {
         for node in world.nodes.values() {
             assert_eq!(
                 node.engine
-                    .read_local(|s| s.log.members.as_ref().map(|m| m.roster_hash)),
-                Some(roster(1).1)
+                    .read_local(|s| s.log.members.as_ref().map(|m| m.member_list_hash)),
+                Some(member_list(1).1)
             );
         }
         world.nodes[&2]
             .fence
-            .update(|s| s.rosters.see(lie, synod_wire::Hash::ZERO, 0)); // one honest view makes a quorum
+            .update(|s| s.member_lists.see(lie, synod_wire::Hash::ZERO, 0)); // one honest view makes a quorum
         eventually("the roster is in force", || {
             world
                 .engine(1)
-                .read_local(|s| s.log.members.as_ref().map(|m| m.roster_hash) == Some(lie))
+                .read_local(|s| s.log.members.as_ref().map(|m| m.member_list_hash) == Some(lie))
         })
         .await;
         world.end().await;
@@ -263,7 +263,7 @@ fn a_membership_commits_only_once_a_follower_sees_it_on_the_chain() {
 #[test]
 fn a_second_term_start_of_a_term_is_a_no_op_on_every_node() {
     in_virtual_time(async {
-        let world = World::born().await;
+        let world = World::bootstrapped().await;
         assert_eq!(
             world.propose(1, start_of(1, 2)).await.unwrap().outcome,
             Outcome::TermStarted(false)
@@ -289,7 +289,7 @@ fn a_second_term_start_of_a_term_is_a_no_op_on_every_node() {
 #[test]
 fn a_node_whose_root_differs_from_the_majority_stops() {
     in_virtual_time(async {
-        let mut world = World::born().await;
+        let mut world = World::bootstrapped().await;
         world.count(3).await;
         world.agree(3).await;
         let engine = world.engine(1);
@@ -323,7 +323,7 @@ fn a_node_whose_root_differs_from_the_majority_stops() {
 #[test]
 fn a_partitioned_leader_never_acknowledges_a_write() {
     in_virtual_time(async {
-        let mut world = World::born().await;
+        let mut world = World::bootstrapped().await;
         world.count(3).await;
         world.agree(3).await; // with a shorter log nobody wins
         world.links.cut.lock().unwrap().insert(1);
@@ -356,7 +356,7 @@ fn a_partitioned_leader_never_acknowledges_a_write() {
 #[test]
 fn entries_that_take_longer_than_a_heartbeat_still_reach_a_follower() {
     in_virtual_time(async {
-        let mut world = World::born().await;
+        let mut world = World::bootstrapped().await;
         let dir = world.stop(3).await;
         world.grow(100).await;
         // A heartbeat arrives well within its 37 ms, but the missed entries do not.

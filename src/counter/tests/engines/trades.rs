@@ -51,7 +51,7 @@ fn balances(state: &Counter) -> Vec<(u64, u64)> {
 #[test]
 fn an_agreed_trade_moves_credits_once_and_an_invented_one_moves_none_on_any_node() {
     in_virtual_time(async {
-        let world = World::born().await;
+        let world = World::bootstrapped().await;
         let settle = |s| world.propose(1, settlement(s));
         for _ in 0..2 {
             let done = settle(trade(1)).await.unwrap();
@@ -99,7 +99,7 @@ fn an_agreed_trade_moves_credits_once_and_an_invented_one_moves_none_on_any_node
 #[test]
 fn accounts_are_the_same_after_a_restart() {
     in_virtual_time(async {
-        let mut world = World::born().await;
+        let mut world = World::bootstrapped().await;
         world.propose(1, settlement(trade(1))).await.unwrap();
         world.agree(0).await;
         let before = world.engine(3).read_local(|s| s.accounts.clone());
@@ -161,7 +161,7 @@ async fn dead_between_append_and_commit(
     appended: Appended,
     settle: &Proposal<Command>,
 ) -> (World, TempDir) {
-    let mut world = World::born().await;
+    let mut world = World::bootstrapped().await;
     world.agree(0).await;
     let last = world.engine(1).read_local(|s| s.log.applied_index);
     let holds = |world: &World, token, index| world.engine(token).status().position.index == index;
@@ -193,13 +193,13 @@ async fn dead_between_append_and_commit(
 #[test]
 fn entries_proposed_together_keep_their_order_and_share_syncs() {
     in_virtual_time(async {
-        let world = World::born().await;
+        let world = World::bootstrapped().await;
         let trades = |from: u64| (from..from + 50).map(|n| settlement(trade(n)));
         let flushes = || world.engine(1).flushes();
         let (begun, before) = (Instant::now(), flushes());
         let results = world
             .engine(1)
-            .propose_in_order(trades(1).collect(), PATIENCE)
+            .propose_in_order(trades(1).collect(), TIMEOUT)
             .await;
         let together = (begun.elapsed(), flushes() - before);
         let indexes: Vec<u64> = results.iter().map(|r| r.as_ref().unwrap().index).collect();
@@ -224,10 +224,10 @@ fn entries_proposed_together_keep_their_order_and_share_syncs() {
 #[test]
 fn each_entry_of_a_batch_has_its_own_result() {
     in_virtual_time(async {
-        let world = World::born().await;
+        let world = World::bootstrapped().await;
         let refused = world
             .engine(2)
-            .propose_in_order(vec![up(2); 3], PATIENCE)
+            .propose_in_order(vec![up(2); 3], TIMEOUT)
             .await;
         assert_eq!(refused.len(), 3);
         assert!(
@@ -238,7 +238,7 @@ fn each_entry_of_a_batch_has_its_own_result() {
         assert!(
             world
                 .engine(1)
-                .propose_in_order(vec![], PATIENCE)
+                .propose_in_order(vec![], TIMEOUT)
                 .await
                 .is_empty()
         );
@@ -253,7 +253,7 @@ fn each_entry_of_a_batch_has_its_own_result() {
             voted_muted: vec![Token(u64::MAX); ENTRY_LEN_MAX],
             recovery: None,
         });
-        let results = world.engine(1).propose_in_order(bodies, PATIENCE).await;
+        let results = world.engine(1).propose_in_order(bodies, TIMEOUT).await;
         for (place, result) in results.iter().enumerate() {
             let written = place != 1 && place < PROPOSE_LEN_MAX;
             assert_eq!(result.is_ok(), written, "{place}: {result:?}");

@@ -1,8 +1,8 @@
 //! The cold-start rule for the anchor, at the highest of three nodes whose logs have the same length.
 
-use crate::{elected, identity, key, said};
+use crate::{elected, identity, key, reported};
 use synod_election::{
-    AnchorCheck, Cluster, Effect, EngineFacts, Event, RollbackTolerance, Settings,
+    AnchorCheck, Cluster, Effect, Event, RaftStatus, RollbackTolerance, Settings,
 };
 use synod_wire::message::{Cold, Heartbeat, Role, Voice};
 use synod_wire::{Anchor, Ballot, Incarnation, LogPosition, Message, Term, Token};
@@ -48,7 +48,7 @@ impl Node {
 
     fn hear(&mut self, from: Token, message: &Message) {
         self.cluster
-            .handle(self.now, Event::Frame(said(from, message)));
+            .handle(self.now, Event::Frame(reported(from, message)));
     }
 
     /// Runs for up to ten seconds, and returns the time of the first wanted effect.
@@ -66,11 +66,11 @@ impl Node {
                 unheard: Vec::new(),
             });
             (1..=2).for_each(|peer| self.hear(Token(peer), &beat));
-            let facts = EngineFacts {
+            let facts = RaftStatus {
                 position: POSITION,
-                born: true,
+                bootstrapped: true,
                 voters: vec![(1..=3).map(Token).collect()],
-                ..EngineFacts::default()
+                ..RaftStatus::default()
             };
             self.cluster.handle(self.now, Event::Tick(facts));
             while let Some(effect) = self.cluster.poll() {

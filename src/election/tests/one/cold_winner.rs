@@ -1,8 +1,8 @@
 //! A cold start of five nodes, whose winner gets no Raft votes.
 
-use crate::{elected, identity, key, said};
+use crate::{elected, identity, key, reported};
 use std::collections::BTreeSet;
-use synod_election::{Cluster, Effect, EngineFacts, Event, Mute, Settings};
+use synod_election::{Cluster, Effect, Event, Mute, RaftStatus, Settings};
 use synod_wire::message::{Heartbeat, Role, Voice};
 use synod_wire::{Anchor, ChainView, LogPosition, Message, Term, Token};
 
@@ -90,19 +90,19 @@ impl Candidate {
             unheard: Vec::new(),
         });
         (1..=4).for_each(|peer| self.hear(Token(peer), &beat));
-        let facts = EngineFacts {
+        let facts = RaftStatus {
             position: POSITION,
-            born: true,
+            bootstrapped: true,
             voters: vec![(1..=5).map(Token).collect()],
             log_term: self.log_term,
-            ..EngineFacts::default()
+            ..RaftStatus::default()
         };
         self.cluster.handle(self.now, Event::Tick(facts));
     }
 
     fn hear(&mut self, from: Token, message: &Message) {
         self.cluster
-            .handle(self.now, Event::Frame(said(from, message)));
+            .handle(self.now, Event::Frame(reported(from, message)));
     }
 }
 
@@ -135,10 +135,10 @@ fn a_sole_recovering_voter_leaves_its_term_alone_once_it_has_signed_for_the_next
     let mut asked_for_votes = false;
     // Raft never makes it leader, so it gives up term 2.
     for now in (100..60_000).step_by(100) {
-        let facts = EngineFacts {
-            born: true,
+        let facts = RaftStatus {
+            bootstrapped: true,
             voters: vec![[me].into()],
-            ..EngineFacts::default()
+            ..RaftStatus::default()
         };
         cluster.handle(now, Event::Tick(facts));
         let effects = Vec::from_iter(std::iter::from_fn(|| cluster.poll()));

@@ -2,7 +2,7 @@
 //! Raft vote that it cannot give.
 
 use crate::{elected, identity};
-use synod_election::{Cluster, Effect, EngineFacts, Event, Notice, Settings};
+use synod_election::{Cluster, Effect, Event, Notice, RaftStatus, Settings};
 use synod_wire::message::Role;
 use synod_wire::{LogPosition, Message, Token};
 
@@ -14,14 +14,14 @@ fn does(stopped: bool) -> [bool; 3] {
     let mut cluster = Cluster::new(Settings::lan(), identity(ME, 1, false), 0);
     let view = elected(ME, 2, 0, &[(1, 1), (2, 1), (3, 1)]);
     cluster.handle(0, Event::Chain(view));
-    let facts = EngineFacts {
+    let facts = RaftStatus {
         position: LogPosition {
             raft_term: 1,
             index: 5,
         },
-        born: true,
+        bootstrapped: true,
         stopped,
-        ..EngineFacts::default()
+        ..RaftStatus::default()
     };
     let [mut asks, mut stands, mut votes] = [false; 3];
     for now in (0..10_000).step_by(20) {

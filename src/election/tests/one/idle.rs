@@ -1,7 +1,7 @@
 //! A steady node ticks less often, and still notices a failure as early.
 
 use crate::{elected, heartbeat, identity};
-use synod_election::{Cluster, EngineFacts, Event, Settings};
+use synod_election::{Cluster, Event, RaftStatus, Settings};
 use synod_wire::message::Role;
 use synod_wire::{Term, Token};
 
@@ -14,12 +14,12 @@ const LAST_HEARTBEAT_MS: u64 = 10_000;
 fn run(settings: Settings, deadline: fn(&Cluster) -> u64) -> (u64, u64) {
     let mut cluster = Cluster::new(settings, identity(ME, 1, false), 0);
     cluster.handle(0, Event::Chain(elected(ME, 1, 0, &[(1, 1), (2, 1)])));
-    let facts = EngineFacts {
-        born: true,
+    let facts = RaftStatus {
+        bootstrapped: true,
         leading: true,
         voters: vec![[PEER, ME].into()],
         log_term: Some((Term(1), ME)),
-        ..EngineFacts::default()
+        ..RaftStatus::default()
     };
     let mut ticks = 0;
     for now in 0..2 * LAST_HEARTBEAT_MS {

@@ -2,7 +2,7 @@
 //! lead. Each election costs gas, so it backs off.
 
 use crate::{elected, identity};
-use synod_election::{Cluster, Effect, EngineFacts, Event, Settings};
+use synod_election::{Cluster, Effect, Event, RaftStatus, Settings};
 use synod_wire::{LogPosition, Term, Token};
 
 const ME: Token = Token(1);
@@ -13,15 +13,15 @@ fn a_node_that_wins_and_cannot_lead_pays_for_few_elections() {
     let settings = Settings::lan();
     let submit_ms = settings.submit_ms;
     let mut cluster = Cluster::new(settings, identity(ME, 1, false), 0);
-    let facts = EngineFacts {
+    let facts = RaftStatus {
         position: LogPosition {
             raft_term: 1,
             index: 5,
         },
-        born: true,
+        bootstrapped: true,
         // The term of an earlier leader, one of the departed voters.
         log_term: Some((Term(1), Token(3))),
-        ..EngineFacts::default()
+        ..RaftStatus::default()
     };
     let mut term = 2;
     let mut paid = Vec::new();

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 use synod_election::{
     Cluster, Ended, Event, Lifecycle, Settings, affords_restart, leader_confirmations,
-    roster_change, seats_due,
+    member_list_change, seats_due,
 };
 use synod_wire::message::Role;
 use synod_wire::{ChainView, Hash, Term, Token};
@@ -126,9 +126,9 @@ fn the_log_adopts_only_a_different_membership_from_a_block_that_is_not_older() {
     let view = elected(LEADER, 1, 0, &ALL);
     let change = |hash, block, listed: &[u64]| {
         let logged = Some((hash, block, tokens(listed).into_iter()));
-        roster_change(&view, logged).map(|change| change.tokens)
+        member_list_change(&view, logged).map(|change| change.tokens)
     };
-    assert_eq!(change(view.roster_hash(), 1, &[1, 2, 3]), None);
+    assert_eq!(change(view.member_list_hash(), 1, &[1, 2, 3]), None);
     assert_eq!(change(Hash::ZERO, 11, &[1, 2]), None);
     assert_eq!(change(Hash::ZERO, 10, &[1, 2, 3]), Some(None));
     let joined = change(Hash::ZERO, 10, &[1, 2]);

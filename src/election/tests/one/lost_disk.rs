@@ -1,7 +1,7 @@
 //! A cold start where one of three nodes has lost its disk. Its owner is asked only if the other two cannot elect.
 
-use crate::{elected, identity, said};
-use synod_election::{Cluster, Effect, EngineFacts, Event, Loss, Notice, Settings};
+use crate::{elected, identity, reported};
+use synod_election::{Cluster, Effect, Event, Loss, Notice, RaftStatus, Settings};
 use synod_wire::message::{Heartbeat, Role};
 use synod_wire::{Anchor, LogPosition, Message, Term, Token};
 
@@ -35,13 +35,13 @@ fn called() -> Option<u64> {
     (0..LONG_MS).step_by(20).find(|now| {
         if now.is_multiple_of(100) {
             for other in [WINNER, Token(2)] {
-                cluster.handle(*now, Event::Frame(said(other, &beat)));
+                cluster.handle(*now, Event::Frame(reported(other, &beat)));
             }
         }
         if *now == ELECTED_MS {
             cluster.handle(*now, Event::Chain(elected(WINNER, 2, 1, &ALL)));
         }
-        cluster.handle(*now, Event::Tick(EngineFacts::default()));
+        cluster.handle(*now, Event::Tick(RaftStatus::default()));
         let lost = Effect::Notice(Notice::Lost(Loss::NoLog));
         std::iter::from_fn(|| cluster.poll()).any(|effect| effect == lost)
     })
@@ -49,6 +49,6 @@ fn called() -> Option<u64> {
 
 #[test]
 fn no_owner_is_asked_to_recover_while_a_winner_may_still_start_its_term() {
-    let grace_ms = Settings::lan().office_grace_ms;
+    let grace_ms = Settings::lan().leadership_grace_ms;
     assert_eq!(called(), Some(ELECTED_MS + grace_ms));
 }

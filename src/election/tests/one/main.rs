@@ -19,7 +19,7 @@ use std::sync::Arc;
 use synod_election::Identity;
 use synod_wire::ballot::Domain;
 use synod_wire::message::{Heartbeat, Role};
-use synod_wire::seal::{Opener, Sealer, Sessions, Windows};
+use synod_wire::signed::{FrameSigner, Opener, Sessions, Windows};
 use synod_wire::{
     Address, Anchor, Authentic, BlockRef, ChainView, ClusterId, Hash, Incarnation, LogPosition,
     Member, Message, SessionKey, SessionPublic, Term, Token,
@@ -38,9 +38,9 @@ impl Sessions for OneKey {
 }
 
 /// A message as `wire` delivers it.
-fn said(from: Token, message: &Message) -> Authentic<Message> {
+fn reported(from: Token, message: &Message) -> Authentic<Message> {
     let cluster = ClusterId::of(31_337, Address::ZERO);
-    let bytes = Sealer::new(cluster, from, Incarnation(1)).seal(&key(), None, message);
+    let bytes = FrameSigner::new(cluster, from, Incarnation(1)).sign(&key(), None, message);
     let me = Token(u64::MAX);
     Opener { cluster, me }
         .open(&bytes, &OneKey, &mut Windows::default())
@@ -59,7 +59,7 @@ fn heartbeat(from: Token, role: Role) -> Authentic<Message> {
         http: String::new(),
         unheard: Vec::new(),
     };
-    said(from, &Message::Heartbeat(beat))
+    reported(from, &Message::Heartbeat(beat))
 }
 
 fn identity(token: Token, incarnation: u64, restarted: bool) -> Identity {

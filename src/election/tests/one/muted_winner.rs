@@ -3,7 +3,7 @@
 //! writes would be lost.
 
 use crate::{elected, identity};
-use synod_election::{Cluster, Effect, EngineFacts, Event, Settings};
+use synod_election::{Cluster, Effect, Event, RaftStatus, Settings};
 use synod_wire::{LogPosition, Token};
 
 const ME: Token = Token(3);
@@ -14,13 +14,13 @@ fn asked_of_the_engine(restarted: bool) -> bool {
     let mut cluster = Cluster::new(Settings::lan(), me, 0);
     let view = elected(ME, 2, 0, &[(1, 1), (2, 1), (3, 2)]);
     cluster.handle(0, Event::Chain(view));
-    let facts = EngineFacts {
+    let facts = RaftStatus {
         position: LogPosition {
             raft_term: 1,
             index: 5,
         },
-        born: true,
-        ..EngineFacts::default()
+        bootstrapped: true,
+        ..RaftStatus::default()
     };
     let mut asked = false;
     for now in (0..1_000).step_by(20) {
@@ -28,7 +28,7 @@ fn asked_of_the_engine(restarted: bool) -> bool {
         while let Some(effect) = cluster.poll() {
             asked |= matches!(
                 effect,
-                Effect::Seek | Effect::Birth(_) | Effect::StartTerm { .. }
+                Effect::Seek | Effect::Bootstrap(_) | Effect::StartTerm { .. }
             );
         }
     }

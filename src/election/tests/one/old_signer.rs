@@ -1,7 +1,7 @@
 //! A recovery with a node of release 0.1.0, which signs as an owner only when the request says so.
 
-use crate::{elected, identity, key, said};
-use synod_election::{Cluster, Effect, EngineFacts, Event, Settings};
+use crate::{elected, identity, key, reported};
+use synod_election::{Cluster, Effect, Event, RaftStatus, Settings};
 use synod_wire::message::{Cold, Heartbeat, Role, Voice};
 use synod_wire::{Anchor, LogPosition, Message, Term, Token};
 
@@ -30,14 +30,14 @@ fn elects(old_owner_approves: bool) -> bool {
         http: String::new(),
         unheard: Vec::new(),
     });
-    let facts = EngineFacts {
+    let facts = RaftStatus {
         position: POSITION,
-        born: true,
+        bootstrapped: true,
         voters: vec![(1..=3).map(Token).collect()],
-        ..EngineFacts::default()
+        ..RaftStatus::default()
     };
     for now in (0..10_000).step_by(100) {
-        cluster.handle(now, Event::Frame(said(OLD, &beat)));
+        cluster.handle(now, Event::Frame(reported(OLD, &beat)));
         cluster.handle(now, Event::Tick(facts.clone()));
         cluster.accept_loss();
         while let Some(effect) = cluster.poll() {
@@ -63,7 +63,7 @@ fn elects(old_owner_approves: bool) -> bool {
                 signature,
                 voice,
             };
-            cluster.handle(now, Event::Frame(said(OLD, &signed)));
+            cluster.handle(now, Event::Frame(reported(OLD, &signed)));
         }
     }
     false

@@ -1,7 +1,7 @@
 //! Followers commit without a slow leader, so one that returns may have acknowledged more than the leader has synced.
 
-use crate::{elected, identity, said};
-use synod_election::{Cluster, Effect, EngineFacts, Event, Settings};
+use crate::{elected, identity, reported};
+use synod_election::{Cluster, Effect, Event, RaftStatus, Settings};
 use synod_wire::message::Join;
 use synod_wire::{LogPosition, Message, Term, Token};
 
@@ -11,13 +11,13 @@ fn the_catch_up_target_includes_the_leaders_unsynced_entries() {
     let mut cluster = Cluster::new(Settings::lan(), identity(me, 1, false), 0);
     let view = elected(me, 2, 0, &[(1, 1), (2, 1), (3, 1)]);
     cluster.handle(0, Event::Chain(view));
-    let facts = EngineFacts {
+    let facts = RaftStatus {
         position: LogPosition { raft_term, index },
         appended: 110,
-        born: true,
+        bootstrapped: true,
         leading: true,
         log_term: Some((Term(2), me)),
-        ..EngineFacts::default()
+        ..RaftStatus::default()
     };
     cluster.handle(0, Event::Tick(facts));
     let join = Message::Join(Join {
@@ -25,7 +25,7 @@ fn the_catch_up_target_includes_the_leaders_unsynced_entries() {
         http: String::new(),
         held: LogPosition::default(),
     });
-    cluster.handle(1, Event::Frame(said(Token(2), &join)));
+    cluster.handle(1, Event::Frame(reported(Token(2), &join)));
     let target = std::iter::from_fn(|| cluster.poll()).find_map(|effect| match effect {
         Effect::Send {
             message: Message::JoinResponse(answer),

@@ -1,7 +1,7 @@
 //! After a peer was reported as suspected, its return is reported too.
 
-use crate::{elected, identity, said};
-use synod_election::{Cluster, Effect, EngineFacts, Event, Notice, Settings};
+use crate::{elected, identity, reported};
+use synod_election::{Cluster, Effect, Event, Notice, RaftStatus, Settings};
 use synod_wire::message::{Heartbeat, Role};
 use synod_wire::{Anchor, Authentic, LogPosition, Message, Term, Token};
 
@@ -19,7 +19,7 @@ fn heartbeat() -> Authentic<Message> {
         http: "127.0.0.1:8082".to_owned(),
         unheard: Vec::new(),
     };
-    said(PEER, &Message::Heartbeat(beat))
+    reported(PEER, &Message::Heartbeat(beat))
 }
 
 /// The notices about the peer's health.
@@ -44,7 +44,7 @@ fn a_suspect_that_is_heard_again_is_announced_as_alive_once() {
     cluster.handle(10, Event::Frame(heartbeat()));
     assert_eq!(told(&mut cluster), [Notice::Alive(PEER)], "the first word");
     for now in (20..=500).step_by(20) {
-        cluster.handle(now, Event::Tick(EngineFacts::default()));
+        cluster.handle(now, Event::Tick(RaftStatus::default()));
     }
     assert_eq!(told(&mut cluster), [Notice::Suspected(PEER)]);
     cluster.handle(510, Event::Frame(heartbeat()));
@@ -62,9 +62,9 @@ fn delayed_messages_do_not_keep_a_dead_leader_alive() {
     assert_eq!(told(&mut cluster), [Notice::Alive(PEER)]);
     let (term, block) = (Term(1), 9);
     for now in (20..=1_000).step_by(20) {
-        let kept_back = said(PEER, &Message::Coordinator { term, block });
+        let kept_back = reported(PEER, &Message::Coordinator { term, block });
         cluster.handle(now, Event::Undated(kept_back));
-        cluster.handle(now, Event::Tick(EngineFacts::default()));
+        cluster.handle(now, Event::Tick(RaftStatus::default()));
     }
     let death = [Notice::Suspected(PEER), Notice::Failed(PEER)];
     assert_eq!(told(&mut cluster), death);

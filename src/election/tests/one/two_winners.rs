@@ -1,7 +1,7 @@
 //! After a reorganisation, the log can name one winner of a term while a node has seen another on the chain.
 
 use crate::{elected, heartbeat, identity};
-use synod_election::{Cluster, EngineFacts, Event, Settings};
+use synod_election::{Cluster, Event, RaftStatus, Settings};
 use synod_wire::message::Role;
 use synod_wire::{Incarnation, Term, Token};
 
@@ -32,12 +32,12 @@ fn joined_if_the_first_saw(winner: Token) -> [bool; 3] {
                 cluster.handle(now, Event::Frame(heartbeat(peer, role)));
                 cluster.on_round_report(peer, Incarnation(1), report.clone().expect("a report"));
             }
-            let facts = EngineFacts {
-                born: true,
+            let facts = RaftStatus {
+                bootstrapped: true,
                 leading: me == LEADER,
                 voters: vec![VOTERS.into()],
                 log_term: Some((Term(1), LEADER)),
-                ..EngineFacts::default()
+                ..RaftStatus::default()
             };
             cluster.handle(now, Event::Tick(facts));
         }

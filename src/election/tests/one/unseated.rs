@@ -1,8 +1,8 @@
 //! A cold start in which the log has a voter without a seat. Its disk may be stale, and its host may hide the other
 //! nodes from it, so it never votes on the basis of its own view alone.
 
-use crate::{elected, identity, said};
-use synod_election::{Cluster, Effect, EngineFacts, Event, Lifecycle, Mute, Settings};
+use crate::{elected, identity, reported};
+use synod_election::{Cluster, Effect, Event, Lifecycle, Mute, RaftStatus, Settings};
 use synod_wire::ballot::Ballot;
 use synod_wire::message::{Cold, Heartbeat, Role};
 use synod_wire::{Anchor, ChainView, Incarnation, LogPosition, Message, Term, Token};
@@ -34,12 +34,12 @@ fn at(index: u64) -> LogPosition {
     }
 }
 
-fn facts() -> EngineFacts {
-    EngineFacts {
+fn facts() -> RaftStatus {
+    RaftStatus {
         position: at(5),
-        born: true,
+        bootstrapped: true,
         voters: vec![(1..=4).map(Token).collect()],
-        ..EngineFacts::default()
+        ..RaftStatus::default()
     }
 }
 
@@ -64,7 +64,7 @@ fn wait(cluster: &mut Cluster, others: &[(Token, Message)]) -> usize {
     for now in (0..COLD_MS).step_by(20) {
         for (token, beat) in others {
             if now.is_multiple_of(100) {
-                cluster.handle(now, Event::Frame(said(*token, beat)));
+                cluster.handle(now, Event::Frame(reported(*token, beat)));
             }
         }
         cluster.handle(now, Event::Tick(facts()));
@@ -99,7 +99,7 @@ fn asked(registered: Term, cold_start: Cold) -> Cluster {
         position: at(5),
         cold_start,
     };
-    cluster.handle(COLD_MS, Event::Undated(said(WINNER, &request)));
+    cluster.handle(COLD_MS, Event::Undated(reported(WINNER, &request)));
     cluster
 }
 
@@ -124,7 +124,7 @@ fn asks(unseated: Message) -> (bool, Vec<Token>) {
     cluster.set_rollback_tolerance(synod_election::RollbackTolerance::Disks(0));
     let others = [(SEATED, beat(false, 5)), (UNSEATED, unseated)];
     let asked = wait(&mut cluster, &others) > 0;
-    let leading = EngineFacts {
+    let leading = RaftStatus {
         leading: true,
         ..facts()
     };
@@ -153,10 +153,10 @@ fn the_next_leader_needs_entries_of_removed_voters_if_too_few_others_remain() {
         view.leader = leader;
         cluster.handle(0, Event::Chain(view));
         for (token, _) in members.iter().filter(|(token, _)| *token != WINNER.0) {
-            let beat = said(Token(*token), &beat(false, 5));
+            let beat = reported(Token(*token), &beat(false, 5));
             cluster.handle(0, Event::Frame(beat));
         }
-        let facts = EngineFacts {
+        let facts = RaftStatus {
             log_term: Some((log_term, WINNER)),
             ..facts()
         };

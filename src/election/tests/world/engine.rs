@@ -4,7 +4,7 @@
 use crate::storage::Hang;
 use crate::world::{Node, World};
 use std::collections::{BTreeMap, BTreeSet};
-use synod_election::{Cluster, EngineFacts, Lifecycle, Mute};
+use synod_election::{Cluster, Lifecycle, Mute, RaftStatus};
 use synod_wire::{Anchor, Hash, Incarnation, LogPosition, Term, Token};
 
 /// A follower that hears its leader votes for nobody else.
@@ -142,14 +142,14 @@ impl Disk {
 }
 
 impl Engine {
-    pub fn facts(&self, now: u64, me: Token, fail_ms: u64, mark: Anchor) -> EngineFacts {
+    pub fn facts(&self, now: u64, me: Token, fail_ms: u64, mark: Anchor) -> RaftStatus {
         let applied = self.applied();
-        EngineFacts {
+        RaftStatus {
             position: self.disk.position_at(self.durable()),
             appended: self.disk.position().index,
             committed: self.disk.committed as u64,
             applied: applied as u64,
-            born: !self.disk.log.is_empty(),
+            bootstrapped: !self.disk.log.is_empty(),
             leading: self.has_quorum(now, me, fail_ms),
             stalled: self.leads && !self.has_quorum(now, me, fail_ms),
             stopped: false,

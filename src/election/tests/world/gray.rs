@@ -9,7 +9,7 @@
 //! After the faults end, the cluster settles and no node reports a stall.
 
 use crate::engine::{Body, Disk};
-use crate::seeds::{shifted, tell_bug};
+use crate::seeds::{report_bug, shifted};
 use crate::story::history;
 use crate::world::{Bugs, World, pair};
 use std::collections::BTreeMap;
@@ -102,8 +102,8 @@ impl Gray {
         if seed % 2 == 1 {
             world.tolerance = RollbackTolerance::Default;
         }
-        world.network.delay_max_ms = world.dice.between(2, 40);
-        world.network.loss_percent = world.dice.one_of(&[0, 0, 5, 10]);
+        world.network.delay_max_ms = world.rng.between(2, 40);
+        world.network.loss_percent = world.rng.one_of(&[0, 0, 5, 10]);
         Self {
             changed_at: world.now,
             able_since: world.now,
@@ -121,14 +121,14 @@ impl Gray {
     fn play(&mut self) -> Result<(), Failure> {
         self.repair()?;
         for round in 1..=ROUNDS {
-            for _ in 0..self.world.dice.between(1, 3) {
-                let fault = self.world.dice.one_of(&FAULTS);
+            for _ in 0..self.world.rng.between(1, 3) {
+                let fault = self.world.rng.one_of(&FAULTS);
                 self.inject(fault)?;
-                let pause_ms = self.world.dice.between(0, 2_000);
+                let pause_ms = self.world.rng.between(0, 2_000);
                 self.run(pause_ms)?;
             }
             self.hold()?;
-            if round == ROUNDS || self.world.dice.percent(50) {
+            if round == ROUNDS || self.world.rng.percent(50) {
                 self.repair()?;
             }
         }
@@ -137,7 +137,7 @@ impl Gray {
 
     /// Leaves the faults in place until every check has had its time.
     fn hold(&mut self) -> Result<(), Failure> {
-        let long = self.world.dice.percent(10);
+        let long = self.world.rng.percent(10);
         self.run(if long {
             LONG_ROUND_MS
         } else {
@@ -292,8 +292,8 @@ impl Gray {
         let world = &mut self.world;
         let mut members = world.tokens();
         members.retain(|token| !world.nodes[token].deactivated);
-        let leader = world.in_office().filter(|_| world.dice.percent(50));
-        let token = leader.unwrap_or_else(|| world.dice.one_of(&members));
+        let leader = world.is_leading().filter(|_| world.rng.percent(50));
+        let token = leader.unwrap_or_else(|| world.rng.one_of(&members));
         let happened = match fault {
             Fault::PartialPartition | Fault::OneWayPartition | Fault::LinksOnly => {
                 self.cut_some_pairs(fault)
@@ -326,13 +326,13 @@ impl Gray {
 
     fn cut_some_pairs(&mut self, fault: Fault) -> bool {
         let world = &mut self.world;
-        let percent = world.dice.between(15, 50);
+        let percent = world.rng.between(15, 50);
         let mut pairs = Vec::new();
         for a in world.tokens() {
             pairs.extend(world.all_but(a).into_iter().map(|b| (a, b)));
         }
         pairs.retain(|(a, b)| fault == Fault::OneWayPartition || a < b);
-        pairs.retain(|_| world.dice.percent(percent));
+        pairs.retain(|_| world.rng.percent(percent));
         for &(a, b) in &pairs {
             if fault == Fault::OneWayPartition {
                 world.network.one_way.insert((a, b));
@@ -394,7 +394,7 @@ impl Gray {
             return Ok(false);
         }
         self.repair()?;
-        let Some(leader) = self.world.in_office() else {
+        let Some(leader) = self.world.is_leading() else {
             return Ok(false);
         };
         let mut behind = self.world.all_but(leader);
@@ -481,7 +481,7 @@ fn gray_failures_regressions() {
 
 fn finds(what: &str, bugs: Bugs, failure: Failure) {
     let found = (0..SEEDS).find(|seed| Gray::new(*seed, bugs).play() == Err(failure));
-    tell_bug(what, found);
+    report_bug(what, found);
 }
 
 #[test]

@@ -1,14 +1,12 @@
 //! Leadership transfer at one node: which messages it accepts, from whom, and for how long.
 
 use crate::network::event;
-use crate::said::said;
+use crate::notices::notices;
 use std::sync::Arc;
-use synod_election::{
-    CallRefusal, Cluster, Effect, EngineFacts, Event, Identity, Notice, Settings,
-};
+use synod_election::{CallRefusal, Cluster, Effect, Event, Identity, Notice, RaftStatus, Settings};
 use synod_wire::ballot::{Ballot, Domain};
 use synod_wire::message::{Heartbeat, Role};
-use synod_wire::seal::{Opener, Sealer, Sessions, Windows};
+use synod_wire::signed::{FrameSigner, Opener, Sessions, Windows};
 use synod_wire::{
     Address, Anchor, Authentic, BlockRef, ChainView, ClusterId, Hash, Incarnation, LogPosition,
     Member, Message, SessionKey, SessionPublic, Term, Token,
@@ -41,7 +39,7 @@ impl Sessions for Registered {
 /// What `wire` makes of a frame that this token signed.
 fn from(token: Token, message: &Message) -> Authentic<Message> {
     let cluster = ClusterId::of(DOMAIN.chain_id, DOMAIN.contract);
-    let bytes = Sealer::new(cluster, token, Incarnation(1)).seal(&key(token), None, message);
+    let bytes = FrameSigner::new(cluster, token, Incarnation(1)).sign(&key(token), None, message);
     let opener = Opener {
         cluster,
         me: Token(u64::MAX),
@@ -101,10 +99,10 @@ fn position(index: u64) -> LogPosition {
 struct Bench {
     cluster: Cluster,
     now: u64,
-    facts: EngineFacts,
+    facts: RaftStatus,
     dead: Option<Token>,
     standing: Option<Token>,
-    said: Vec<String>,
+    notices: Vec<String>,
     sent: Vec<(Option<Token>, Message)>,
 }
 
@@ -123,12 +121,12 @@ impl Bench {
             http: String::new(),
             held: LogPosition::default(),
         };
-        let facts = EngineFacts {
+        let facts = RaftStatus {
             position: position(50),
             appended: 50,
             committed: 50,
             applied: 50,
-            born: true,
+            bootstrapped: true,
             leading: me == LEADER,
             stalled: me == LEADER,
             stopped: false,
@@ -144,12 +142,12 @@ impl Bench {
             facts,
             dead: None,
             standing: None,
-            said: Vec::new(),
+            notices: Vec::new(),
             sent: Vec::new(),
         };
         bench.cluster.handle(0, Event::Chain(view()));
         bench.run(500, |_| position(50));
-        bench.said.clear();
+        bench.notices.clear();
         bench.sent.clear();
         bench
     }
@@ -205,7 +203,7 @@ impl Bench {
     fn collect(&mut self) {
         while let Some(effect) = self.cluster.poll() {
             match effect {
-                Effect::Notice(notice) => self.said.push(said(&notice)),
+                Effect::Notice(notice) => self.notices.push(notices(&notice)),
                 Effect::Send { to, message } => self.sent.push((to, message)),
                 _ => {}
             }
@@ -286,7 +284,7 @@ fn a_hand_over_from_a_non_leader_or_to_an_ineligible_node_is_ignored() {
         bench.hear(who, &hand_over(term, to));
         let candidate = if to == Token(9) { Token(5) } else { to };
         assert!(!bench.signs_for(candidate, position(50)), "{why}");
-        assert_eq!(bench.said, Vec::<String>::new(), "{why}");
+        assert_eq!(bench.notices, Vec::<String>::new(), "{why}");
     }
 }
 
@@ -342,9 +340,9 @@ fn the_highest_id_that_keeps_up_is_named() {
         "it is to be confirmed: nothing waits"
     );
     assert!(
-        bench.said.iter().any(|s| s == "candidate for term 5") || {
+        bench.notices.iter().any(|s| s == "candidate for term 5") || {
             bench.run(20, |_| position(50));
-            bench.said.iter().any(|s| s == "candidate for term 5")
+            bench.notices.iter().any(|s| s == "candidate for term 5")
         }
     );
 }
@@ -451,23 +449,23 @@ fn an_unseated_node_takes_no_part_until_the_contract_seats_it() {
 #[test]
 fn a_refused_election_call_reports_its_reason() {
     let refused = |bench: &mut Bench| {
-        bench.said.clear();
+        bench.notices.clear();
         bench.call();
-        bench.said.clone()
+        bench.notices.clone()
     };
-    let why = |reason| vec![said(&Notice::CallRefused(reason))];
+    let why = |reason| vec![notices(&Notice::CallRefused(reason))];
 
     let mut bench = Bench::new(ME);
     bench.call();
-    assert_eq!(bench.said, ["an election is called, term 5"]);
+    assert_eq!(bench.notices, ["an election is called, term 5"]);
     assert_eq!(
         refused(&mut bench),
         why(CallRefusal::TooSoon),
         "it is on its way"
     );
-    bench.said.clear();
+    bench.notices.clear();
     bench.run(1_300, |_| position(50));
-    assert_eq!(bench.said, why(CallRefusal::NoAnswer));
+    assert_eq!(bench.notices, why(CallRefusal::NoAnswer));
     let calls = |(to, m): &&(Option<Token>, Message)| {
         *to == Some(LEADER) && matches!(m, Message::CallElection { term: NEXT })
     };

@@ -23,7 +23,7 @@ struct Mandate {
 }
 
 #[derive(Default)]
-pub struct Judge {
+pub struct Checker {
     /// What was ever committed anywhere, in order.
     pub truth: Vec<Entry>,
     /// The leader of each term.
@@ -44,7 +44,7 @@ pub struct Judge {
     pub outvoted: Vec<Term>,
 }
 
-impl Judge {
+impl Checker {
     pub fn elected(&mut self, term: Term, candidate: Token, now: u64) {
         if self.elected.insert(term, (candidate, now)).is_some() {
             self.violations
@@ -85,13 +85,13 @@ impl World {
         self.judge.violations.push(what);
     }
 
-    pub fn judge_now(&mut self) {
+    pub fn check_now(&mut self) {
         for token in self.tokens() {
-            self.judge_commits(token);
-            self.judge_office(token);
+            self.check_commits(token);
+            self.check_leadership(token);
             self.watch_majority(token);
         }
-        self.judge_mandate();
+        self.check_mandate();
     }
 
     pub fn see_ballot(&mut self, token: Token, message: &Message) {
@@ -129,7 +129,7 @@ impl World {
     }
 
     /// A candidate elected by live signers also wins the Raft vote (`tests/model/elections` has the same claim).
-    fn judge_mandate(&mut self) {
+    fn check_mandate(&mut self) {
         let Some(mandate) = self.judge.mandate.take() else {
             return;
         };
@@ -161,7 +161,7 @@ impl World {
         }
     }
 
-    fn judge_commits(&mut self, token: Token) {
+    fn check_commits(&mut self, token: Token) {
         let disk = &self.nodes[&token].engine.disk;
         let truth = &self.judge.truth;
         let known = disk.committed.min(truth.len());
@@ -181,12 +181,12 @@ impl World {
         }
     }
 
-    fn judge_office(&mut self, token: Token) {
+    fn check_leadership(&mut self, token: Token) {
         let node = &self.nodes[&token];
         let Some(term) = node
             .cluster
             .as_ref()
-            .filter(|c| c.in_office())
+            .filter(|c| c.is_leading())
             .map(|c| c.highest_term())
         else {
             return;

@@ -2,7 +2,7 @@
 //! once they have caught up, and then has the contract seat them.
 
 use crate::engine::Body;
-use crate::said::list;
+use crate::notices::list;
 use crate::world::{Due, Node, World};
 use synod_election::{Cluster, Effect, Notice, seats_due};
 use synod_wire::{Incarnation, Message, Token};
@@ -33,7 +33,7 @@ impl World {
         let Some(cluster) = node
             .cluster
             .as_ref()
-            .filter(|c| c.in_office() && !node.paused)
+            .filter(|c| c.is_leading() && !node.paused)
         else {
             return;
         };
@@ -53,7 +53,7 @@ impl World {
         let Some(view) = &node.view else { return };
         if let Some(&token) = seats_due(view, |token| voters.contains(&token), None).first() {
             if self.now >= node.seat_due {
-                let (incarnation, delay) = (node.incarnation, self.dice.between(10, 60));
+                let (incarnation, delay) = (node.incarnation, self.rng.between(10, 60));
                 self.node(leader).seat_due = self.now + SEAT_EVERY_MS;
                 self.later(delay, Due::Seat(leader, incarnation, token));
             }
@@ -119,7 +119,7 @@ impl World {
                     | Message::HandOver { .. }
                     | Message::Certificate { .. }
             ),
-            Effect::Birth(_)
+            Effect::Bootstrap(_)
             | Effect::Seek
             | Effect::StartTerm { .. }
             | Effect::LookAtChain

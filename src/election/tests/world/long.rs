@@ -91,11 +91,11 @@ fn without_preemption_a_higher_id_never_takes_over() {
         let (mut world, _) = settled_with(3, settings);
         world.kill(Token(3));
         world.advance(5_000);
-        let leader = world.in_office();
+        let leader = world.is_leading();
         assert_eq!(leader, Some(Token(2)), "{}", history(&world));
         world.start(Token(3));
         world.advance(60_000);
-        let stays = world.in_office() == leader;
+        let stays = world.is_leading() == leader;
         assert_eq!(stays, preempt_after_ms.is_none(), "{}", history(&world));
     }
 }
@@ -126,7 +126,7 @@ fn count_frames(sizes: &[u64]) {
         world.frames.clear();
         world.kill(Token(n));
         let killed = world.now;
-        while world.in_office().is_none_or(|leader| leader == Token(n)) {
+        while world.is_leading().is_none_or(|leader| leader == Token(n)) {
             world.advance(50);
             assert!(world.now - killed < 10_000, "{}", history(&world));
         }

@@ -5,7 +5,6 @@
 #![allow(clippy::unwrap_used)] // tests: a panic is the report
 
 mod clocks;
-mod dice;
 mod engine;
 mod gray;
 mod handover;
@@ -14,9 +13,10 @@ mod known_bugs;
 mod late;
 mod long;
 mod network;
+mod notices;
 mod progress;
 mod quiet;
-mod said;
+mod rng;
 mod seeds;
 mod settings;
 mod storage;

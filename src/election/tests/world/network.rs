@@ -1,12 +1,12 @@
 //! What travels between nodes and to the contract: frames that get lost, requests over links, views, transactions.
 
 use crate::contract::DOMAIN;
-use crate::said::list;
+use crate::notices::list;
 use crate::story::history;
 use crate::world::{Due, Network, STEP_MS, World, pair};
 use synod_election::{Event, Link};
 use synod_wire::message::Kind;
-use synod_wire::seal::{Opener, Sealer, Sessions, Windows};
+use synod_wire::signed::{FrameSigner, Opener, Sessions, Windows};
 use synod_wire::{Authentic, Certificate, ClusterId, Incarnation, Message, SessionPublic, Token};
 
 /// As in `src/node/peers/heartbeats.rs`, only a heartbeat shows that its sender is alive.
@@ -114,12 +114,12 @@ impl World {
     /// Whether the response arrives.
     pub fn answer(&mut self) -> bool {
         let loss = self.network.loss_percent;
-        !self.dice.percent(loss)
+        !self.rng.percent(loss)
     }
 
     pub fn send(&mut self, from: Token, to: Option<Token>, message: &Message) {
         *self.frames.entry(from).or_default() += 1;
-        let frame = self.seal(from, message);
+        let frame = self.sign(from, message);
         if message.kind() == Kind::JoinResponse
             && let Some(to) = to
         {
@@ -131,7 +131,7 @@ impl World {
                 continue;
             }
             let high = self.network.delay_max_ms;
-            let delay = self.dice.between(1, high);
+            let delay = self.rng.between(1, high);
             self.deliver(delay, receiver, frame.clone());
         }
     }
@@ -143,15 +143,15 @@ impl World {
     }
 
     /// Signs and verifies a message with `wire`. The result is cached, because signatures are slow.
-    pub fn seal(&mut self, from: Token, message: &Message) -> Authentic<Message> {
+    pub fn sign(&mut self, from: Token, message: &Message) -> Authentic<Message> {
         let node = &self.nodes[&from];
         let incarnation = node.incarnation;
         let what = (from, incarnation.0, message.kind() as u8, message.encode());
-        if let Some(frame) = self.sealed.get(&what) {
+        if let Some(frame) = self.signed_frames.get(&what) {
             return frame.clone();
         }
         let cluster = ClusterId::of(DOMAIN.chain_id, DOMAIN.contract);
-        let bytes = Sealer::new(cluster, from, incarnation).seal(&node.session, None, message);
+        let bytes = FrameSigner::new(cluster, from, incarnation).sign(&node.session, None, message);
         let opener = Opener {
             cluster,
             me: Token(u64::MAX),
@@ -160,10 +160,10 @@ impl World {
         let frame = opener
             .open(&bytes, &only, &mut Windows::default())
             .expect("what was sealed opens");
-        if self.sealed.len() > 2_000 {
-            self.sealed.clear();
+        if self.signed_frames.len() > 2_000 {
+            self.signed_frames.clear();
         }
-        self.sealed.insert(what, frame.clone());
+        self.signed_frames.insert(what, frame.clone());
         frame
     }
 
@@ -254,7 +254,7 @@ impl World {
             Err(why) => self.note(format!("contract: refuses term {}: {why}", ballot.term)),
         }
         let mined = result.is_ok() && self.answer();
-        let delay = self.dice.between(5, 20);
+        let delay = self.rng.between(5, 20);
         self.later(delay, Due::Mined(from, incarnation, ballot.term, mined));
     }
 }
@@ -268,11 +268,11 @@ fn a_leader_without_heartbeats_is_replaced_despite_its_other_messages() {
     }
     world.advance(3_000);
     let (term, block) = (world.contract.view.term, 9);
-    let leader = world.in_office().expect("three are enough");
+    let leader = world.is_leading().expect("three are enough");
     world.kill(leader);
     for _ in 0..250 {
         world.send(leader, None, &Message::Coordinator { term, block });
         world.advance(20);
     }
-    assert!(world.in_office().is_some(), "{}", history(&world));
+    assert!(world.is_leading().is_some(), "{}", history(&world));
 }

@@ -23,10 +23,14 @@ fn a_healthy_cluster_sends_only_heartbeats_and_keeps_its_leader() {
     world.advance(2_000);
     assert!(world.is_settled());
     let elections = world.contract.elections.clone();
-    world.sealed.clear();
+    world.signed_frames.clear();
     world.advance(60_000);
-    let said: BTreeSet<u8> = world.sealed.keys().map(|(_, _, kind, _)| *kind).collect();
-    assert_eq!(said, [Kind::Heartbeat as u8].into());
+    let notices: BTreeSet<u8> = world
+        .signed_frames
+        .keys()
+        .map(|(_, _, kind, _)| *kind)
+        .collect();
+    assert_eq!(notices, [Kind::Heartbeat as u8].into());
     assert_eq!(world.contract.elections, elections);
     assert!(world.is_settled());
 }

@@ -11,7 +11,7 @@ pub const TROUBLE_MS: u64 = 42_000;
 pub const TROUBLES_MAX: u64 = 16;
 const END_MS: u64 = 62_000;
 /// The time to a leader after the faults end: a cold start, one lost election with its grace period, and lost frames.
-const OFFICE_MS: u64 = 9_000;
+const LEADERSHIP_MS: u64 = 9_000;
 /// The time until all nodes follow it. A signer of a lost election keeps its promise for 15 s plus a second of slack.
 const SETTLED_MS: u64 = 19_500;
 
@@ -20,7 +20,7 @@ pub struct Run {
     /// The node whose stale disk is not repaired yet. No second rollback may overlap with it.
     pub repairing: Option<Token>,
     joined: bool,
-    office_after: Option<u64>,
+    leadership_after: Option<u64>,
     settled_after: Option<u64>,
 }
 
@@ -35,7 +35,8 @@ impl Run {
     /// Whether `survive` would fail.
     fn is_bad(&self) -> bool {
         let late = |after: Option<u64>, most| after.is_none_or(|ms| ms > most);
-        let slow = late(self.office_after, OFFICE_MS) || late(self.settled_after, SETTLED_MS);
+        let slow =
+            late(self.leadership_after, LEADERSHIP_MS) || late(self.settled_after, SETTLED_MS);
         slow || !self.world.judge.violations.is_empty()
     }
 
@@ -50,13 +51,13 @@ impl Run {
     /// `n` nodes on a network that the seed determines.
     pub fn of(n: u64, seed: u64) -> Self {
         let mut world = World::new(n, seed);
-        world.network.delay_max_ms = world.dice.between(2, 40);
-        world.network.loss_percent = world.dice.between(0, 20);
+        world.network.delay_max_ms = world.rng.between(2, 40);
+        world.network.loss_percent = world.rng.between(0, 20);
         Self {
             world,
             repairing: None,
             joined: false,
-            office_after: None,
+            leadership_after: None,
             settled_after: None,
         }
     }
@@ -65,17 +66,17 @@ impl Run {
         for token in self.world.tokens() {
             self.world.start(token);
         }
-        let mut trouble_at = self.world.dice.between(3_000, 6_000);
+        let mut trouble_at = self.world.rng.between(3_000, 6_000);
         let zero = self.world.now;
         let mut healed = None;
         while self.world.now < zero + END_MS {
             self.world.advance(50);
-            if self.world.dice.percent(10) {
+            if self.world.rng.percent(10) {
                 self.world.write();
             }
             let at = self.world.now - zero;
             if at < TROUBLE_MS && at >= trouble_at {
-                trouble_at = at + self.world.dice.between(300, 5_000);
+                trouble_at = at + self.world.rng.between(300, 5_000);
                 self.trouble();
             }
             if at >= TROUBLE_MS && healed.is_none() {
@@ -84,8 +85,8 @@ impl Run {
             }
             if let Some(since) = healed {
                 let after = self.world.now - since;
-                if self.world.in_office().is_some() {
-                    self.office_after.get_or_insert(after);
+                if self.world.is_leading().is_some() {
+                    self.leadership_after.get_or_insert(after);
                 }
                 if self.world.is_settled() {
                     self.settled_after.get_or_insert(after);
@@ -100,7 +101,7 @@ impl Run {
             return;
         }
         let token = self.anybody();
-        let what = self.world.dice.between(0, TROUBLES_MAX);
+        let what = self.world.rng.between(0, TROUBLES_MAX);
         self.befall(token, what);
     }
 
@@ -118,7 +119,7 @@ impl Run {
 
     pub fn anybody(&mut self) -> Token {
         let all = self.world.tokens();
-        self.world.dice.one_of(&all)
+        self.world.rng.one_of(&all)
     }
 
     /// Injects the fault with this number, up to [`TROUBLES_MAX`]. Most faults affect this node.
@@ -133,7 +134,7 @@ impl Run {
             3 | 4 => self.start_the_dead(),
             5 => self.cut(token, true, true),
             6 => {
-                let udp = self.world.dice.percent(50);
+                let udp = self.world.rng.percent(50);
                 self.cut(token, udp, !udp)
             }
             7 => self.clear(),
@@ -152,7 +153,7 @@ impl Run {
             _ => self.call(token),
         }
         for token in self.world.tokens() {
-            if self.world.dice.percent(30) {
+            if self.world.rng.percent(30) {
                 let disk = self.world.nodes[&token].engine.disk.clone();
                 self.world.node(token).backup = disk;
             }
@@ -171,17 +172,17 @@ impl Run {
     /// One operator asks for an election, and sometimes a second one.
     fn call(&mut self, token: Token) {
         self.world.tell_if_up(token, Event::CallElection);
-        if self.world.dice.percent(20) {
+        if self.world.rng.percent(20) {
             let all = self.world.tokens();
-            let other = self.world.dice.one_of(&all);
+            let other = self.world.rng.one_of(&all);
             self.world.tell_if_up(other, Event::CallElection);
         }
     }
 
     /// One per history, once there is a log.
     fn late_joiner(&mut self) {
-        let born = self.world.contract.view.elected_block != 0;
-        if born && !std::mem::replace(&mut self.joined, true) {
+        let bootstrapped = self.world.contract.view.elected_block != 0;
+        if bootstrapped && !std::mem::replace(&mut self.joined, true) {
             let token = self.world.add();
             self.world.start(token);
             self.world.note(format!("{token}: joins late"));
@@ -219,7 +220,7 @@ impl Run {
         }
         self.clear();
         self.world.kill(token);
-        let disk = if self.world.dice.percent(30) {
+        let disk = if self.world.rng.percent(30) {
             Default::default()
         } else {
             self.world.nodes[&token].backup.clone()
@@ -238,8 +239,8 @@ impl Run {
 
     /// Counts elections after a hand-over, those that changed the leader, and late joiners that got a seat.
     fn what_people_did(&self) -> (usize, usize, usize) {
-        let said = |line: &String| line[7..].to_owned();
-        let lines: BTreeSet<String> = self.world.trace.iter().map(said).collect();
+        let notices = |line: &String| line[7..].to_owned();
+        let lines: BTreeSet<String> = self.world.trace.iter().map(notices).collect();
         let mut before = None;
         let (mut forced, mut moved) = (0, 0);
         for (term, leader) in &self.world.contract.elections {
@@ -280,8 +281,9 @@ fn survive(seeds: std::ops::Range<u64>) {
         let broken = &run.world.judge.violations;
         assert!(broken.is_empty(), "{}\nseed {seed}", history(&run.world));
         let after = |ms: Option<u64>| ms.unwrap_or(u64::MAX);
-        let slow = after(run.office_after) > OFFICE_MS || after(run.settled_after) > SETTLED_MS;
-        let took = (run.office_after, run.settled_after);
+        let slow =
+            after(run.leadership_after) > LEADERSHIP_MS || after(run.settled_after) > SETTLED_MS;
+        let took = (run.leadership_after, run.settled_after);
         assert!(
             !slow,
             "{}\nseed {seed}: too slow after healing: {took:?}",
@@ -332,7 +334,7 @@ fn random_histories_find_a_missing_rule_within_a_few_seeds() {
     let goes_wrong = |seed: &u64, bugs: Bugs| Run::with(*seed, bugs).play().is_bad();
     let finds = |what: &str, bugs: Bugs| {
         let seed = (0..BUG_WITHIN_SEEDS).find(|seed| goes_wrong(seed, bugs));
-        tell_bug(what, seed);
+        report_bug(what, seed);
     };
     let none = Bugs::default();
     let rank = Bugs {
@@ -350,7 +352,7 @@ fn random_histories_find_a_missing_rule_within_a_few_seeds() {
 }
 
 /// Prints how many seeds it took to find a planted bug, and fails if none did.
-pub fn tell_bug(what: &str, seed: Option<u64>) {
+pub fn report_bug(what: &str, seed: Option<u64>) {
     let seed = seed.unwrap_or_else(|| panic!("nobody misses the rule: {what}"));
     println!("known bug: {what}: found within {} seeds", seed + 1);
 }

@@ -97,7 +97,7 @@ stories! {
 #[test]
 fn a_candidacy_without_a_majority_is_reported_once_until_a_voter_returns() {
     let world = check("no_majority.txt");
-    let said = |line: &&String| line.ends_with("1: candidate for term 2");
-    let times = world.trace.iter().filter(said).count();
+    let notices = |line: &&String| line.ends_with("1: candidate for term 2");
+    let times = world.trace.iter().filter(notices).count();
     assert_eq!(times, 2, "{}", history(&world));
 }

@@ -3,7 +3,7 @@
 #![allow(clippy::disallowed_methods)] // reads the transcripts that it is asked to check
 
 use crate::contract::DOMAIN;
-use crate::said::list;
+use crate::notices::list;
 use crate::world::{Bugs, World, pair};
 use std::path::PathBuf;
 use synod_election::{Event, RollbackTolerance, Stall};
@@ -180,14 +180,14 @@ fn start_cluster(world: &mut World, size: u64, tolerance: &str) {
     };
     world.tokens().into_iter().for_each(|t| world.start(t));
     world.advance(4_000);
-    assert!(world.is_settled() && world.in_office() == Some(Token(size)));
+    assert!(world.is_settled() && world.is_leading() == Some(Token(size)));
     world.trace.clear();
     world.brief = true;
 }
 
 /// Stops as soon as the leader has added the node to the log's voters, before it gets a seat.
 fn until_voter(world: &mut World, token: Token) {
-    let (leader, end) = (world.in_office().expect("a leader"), world.now + 5_000);
+    let (leader, end) = (world.is_leading().expect("a leader"), world.now + 5_000);
     while !world.nodes[&leader].engine.disk.voters().0.contains(&token) {
         assert!(world.now < end, "{}", history(world));
         world.advance(10);
@@ -232,7 +232,7 @@ fn settle(world: &mut World, within: u64) -> String {
         world.advance(10);
     }
     let leader = world
-        .in_office()
+        .is_leading()
         .map_or("nobody".to_owned(), |t| t.to_string());
     let settled = if world.is_settled() {
         "settled"
@@ -248,11 +248,11 @@ fn recover(world: &mut World, token: Token) {
     let left = left.max().unwrap_or(0);
     world.judge.truth.truncate(left);
     let cluster = world.node(token).cluster.as_mut().expect("it runs");
-    let said = match cluster.accept_loss() {
+    let notices = match cluster.accept_loss() {
         true => "its owner accepts what is lost",
         false => "nothing to accept",
     };
-    world.note(format!("{token}: {said}"));
+    world.note(format!("{token}: {notices}"));
 }
 
 /// Cuts the first token off from each of the others.
@@ -320,7 +320,7 @@ fn say_ok(world: &mut World, from: Token, ms: u64) {
 }
 
 fn leave(world: &mut World, token: Token) {
-    let frame = world.seal(token, &Message::Leave);
+    let frame = world.sign(token, &Message::Leave);
     for to in world.all_but(token) {
         world.deliver(5, to, frame.clone());
     }
@@ -347,7 +347,7 @@ fn ask_ballot(world: &mut World, from: Token, to: Token, deadline_s: u64, index:
         position,
         cold_start: Cold::No,
     };
-    let frame = world.seal(from, &message);
+    let frame = world.sign(from, &message);
     world.deliver(1, to, frame);
     world.advance(10);
 }
@@ -363,7 +363,7 @@ pub fn show(world: &World) -> String {
     let node = |(token, node): (&Token, &crate::world::Node)| match &node.cluster {
         None => format!("{token} is down"),
         Some(c) => {
-            let role = if c.in_office() {
+            let role = if c.is_leading() {
                 "in office"
             } else {
                 "follows"

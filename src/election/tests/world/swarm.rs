@@ -3,7 +3,7 @@
 //! matters. Each disabled rule is detected within [`SEEDS`] seeds, and with all rules the same seeds pass.
 
 use crate::engine::{Body, Entry};
-use crate::seeds::{Run, TROUBLE_MS, TROUBLES_MAX, shifted, tell_bug};
+use crate::seeds::{Run, TROUBLE_MS, TROUBLES_MAX, report_bug, shifted};
 use crate::story::history;
 use crate::world::{Bugs, STEP_MS, pair};
 use synod_election::{Event, RollbackTolerance};
@@ -50,10 +50,10 @@ impl Swarm {
         let mut run = Run::of(if seed % 4 == 3 { 5 } else { 3 }, seed);
         run.world.bugs = bugs;
         run.world.contract.one_ballot_elects = bugs.one_ballot_elects;
-        let dice = &mut run.world.dice;
-        let troubles = (0..=TROUBLES_MAX).filter(|_| dice.percent(50)).collect();
-        let plots = PLOTS.into_iter().filter(|_| dice.percent(60)).collect();
-        let pause_max_ms = dice.between(500, 5_000);
+        let rng = &mut run.world.rng;
+        let troubles = (0..=TROUBLES_MAX).filter(|_| rng.percent(50)).collect();
+        let plots = PLOTS.into_iter().filter(|_| rng.percent(60)).collect();
+        let pause_max_ms = rng.between(500, 5_000);
         Self {
             run,
             troubles,
@@ -71,7 +71,7 @@ impl Swarm {
         let end = self.run.world.now + TROUBLE_MS;
         self.live(4_000);
         while self.run.world.now < end {
-            let pause = self.run.world.dice.between(300, self.pause_max_ms);
+            let pause = self.run.world.rng.between(300, self.pause_max_ms);
             self.live(pause);
             self.strike();
         }
@@ -84,7 +84,7 @@ impl Swarm {
     fn live(&mut self, ms: u64) {
         for _ in 0..ms / 50 {
             self.run.world.advance(50);
-            if self.run.world.dice.percent(10) {
+            if self.run.world.rng.percent(10) {
                 self.run.world.write();
             }
         }
@@ -95,8 +95,8 @@ impl Swarm {
             return;
         }
         let token = self.run.anybody();
-        if !self.plots.is_empty() && self.run.world.dice.percent(50) {
-            let plot = self.run.world.dice.one_of(&self.plots);
+        if !self.plots.is_empty() && self.run.world.rng.percent(50) {
+            let plot = self.run.world.rng.one_of(&self.plots);
             let struck = match plot {
                 Plot::SetClocks => self.set_clocks(token),
                 Plot::LateEntries => self.late_entries(),
@@ -105,7 +105,7 @@ impl Swarm {
             };
             self.struck.extend(struck.map(|()| plot));
         } else if !self.troubles.is_empty() {
-            let what = self.run.world.dice.one_of(&self.troubles);
+            let what = self.run.world.rng.one_of(&self.troubles);
             self.run.befall(token, what);
         }
     }
@@ -120,17 +120,17 @@ impl Swarm {
         }
         // Lets the last write reach every node.
         self.run.world.advance(500);
-        let leader = self.run.world.in_office();
+        let leader = self.run.world.is_leading();
         leader.filter(|_| self.run.world.is_settled())
     }
 
     /// Sets the clock of one node, or of all, as when they share a machine.
     fn set_clocks(&mut self, token: Token) -> Option<()> {
         let world = &mut self.run.world;
-        let ahead_ms = world.dice.one_of(&CLOCKS_MS);
-        match world.dice.between(0, 3) {
+        let ahead_ms = world.rng.one_of(&CLOCKS_MS);
+        match world.rng.between(0, 3) {
             0 => {
-                let ms = world.dice.between(50, 5_000);
+                let ms = world.rng.between(50, 5_000);
                 world.jump(token, ms);
             }
             1 => world.set_clocks(&[token], ahead_ms),
@@ -157,7 +157,7 @@ impl Swarm {
     fn older_disk(&mut self) -> Option<()> {
         let leader = self.at_rest()?;
         let mut others = self.run.world.all_but(leader);
-        if self.run.world.dice.percent(50) {
+        if self.run.world.rng.percent(50) {
             others.reverse();
         }
         let [behind, robbed] = others[..] else {
@@ -166,7 +166,7 @@ impl Swarm {
         let world = &mut self.run.world;
         let backup = world.nodes[&robbed].engine.disk.clone();
         world.network.links_cut.insert(pair(leader, behind));
-        for _ in 0..world.dice.between(1, 4) {
+        for _ in 0..world.rng.between(1, 4) {
             world.write();
         }
         world.advance(400);
@@ -178,7 +178,7 @@ impl Swarm {
         world.kill(robbed);
         world.node(robbed).engine.disk = backup;
         world.start(robbed);
-        let away_ms = world.dice.between(3_300, 3_700);
+        let away_ms = world.rng.between(3_300, 3_700);
         world.advance(away_ms);
         self.run.clear();
         self.run.repairing = Some(robbed);
@@ -295,7 +295,7 @@ fn the_same_swarm_seed_gives_the_same_run() {
 
 fn finds(what: &str, bugs: Bugs) {
     let found = (0..SEEDS).find(|seed| Swarm::new(*seed, bugs).play().is_bad());
-    tell_bug(what, found);
+    report_bug(what, found);
 }
 
 #[test]

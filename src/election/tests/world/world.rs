@@ -3,11 +3,11 @@
 
 use crate::clocks::Clocks;
 use crate::contract::{Contract, DOMAIN};
-use crate::dice::Dice;
 use crate::engine::{Body, Disk, Engine, Entry};
-use crate::judge::Judge;
+use crate::judge::Checker;
+use crate::notices::{list, notices};
 use crate::progress::Clients;
-use crate::said::{list, said};
+use crate::rng::TestRng;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use synod_election::{
@@ -19,7 +19,7 @@ use synod_wire::{
 
 pub const STEP_MS: u64 = 10;
 const POLL_MS: u64 = 250;
-const ENGINE_BEAT_MS: u64 = 50;
+const RAFT_HEARTBEAT_MS: u64 = 50;
 
 /// Faults that are switched on in the model, never in the code under test.
 #[derive(Clone, Copy, Default, PartialEq, Eq)]
@@ -100,8 +100,8 @@ pub struct World {
     pub contract: Contract,
     pub network: Network,
     pub bugs: Bugs,
-    pub dice: Dice,
-    pub judge: Judge,
+    pub rng: TestRng,
+    pub judge: Checker,
     pub settings: Settings,
     pub tolerance: RollbackTolerance,
     pub clients: Clients,
@@ -119,7 +119,7 @@ pub struct World {
     pub signed_at: Option<u64>,
     /// The number of frames that each node has sent. A broadcast counts once.
     pub frames: BTreeMap<Token, u64>,
-    pub sealed: BTreeMap<(Token, u64, u8, Vec<u8>), Authentic<Message>>,
+    pub signed_frames: BTreeMap<(Token, u64, u8, Vec<u8>), Authentic<Message>>,
 }
 
 impl Node {
@@ -166,8 +166,8 @@ impl World {
                 one_way: BTreeSet::new(),
             },
             bugs: Bugs::default(),
-            dice: Dice::new(seed),
-            judge: Judge::default(),
+            rng: TestRng::new(seed),
+            judge: Checker::default(),
             settings: Settings::lan(),
             tolerance: RollbackTolerance::Disks(0),
             clients: Clients::default(),
@@ -180,7 +180,7 @@ impl World {
             writes: 0,
             signed_at: None,
             frames: BTreeMap::new(),
-            sealed: BTreeMap::new(),
+            signed_frames: BTreeMap::new(),
         }
     }
 
@@ -218,7 +218,7 @@ impl World {
         for token in self.tokens() {
             self.tick(token);
         }
-        self.judge_now();
+        self.check_now();
         self.acknowledge_writes();
     }
 
@@ -322,7 +322,7 @@ impl World {
             if self.bugs.one_ballot_elects && !view.founding {
                 view.seated_count = 1;
             }
-            let delay = self.dice.between(5, 30);
+            let delay = self.rng.between(5, 30);
             self.later(delay, Due::View(token, incarnation, view));
         }
     }
@@ -356,7 +356,7 @@ impl World {
         self.probe_links(token);
         let node = self.node(token);
         if node.engine.leads && !node.hung && now >= node.engine.beat_due {
-            node.engine.beat_due = now + ENGINE_BEAT_MS;
+            node.engine.beat_due = now + RAFT_HEARTBEAT_MS;
             self.append_to_all(token);
         }
         self.change_voters(token);
@@ -384,7 +384,7 @@ impl World {
                     self.send(token, to, &message);
                 }
                 Effect::Elect(certificate) => self.elect(token, certificate),
-                Effect::Birth(members) => self.birth(token, members),
+                Effect::Bootstrap(members) => self.birth(token, members),
                 Effect::Seek => {
                     if !self.nodes[&token].hung {
                         self.seek(token);
@@ -403,7 +403,7 @@ impl World {
                     if matches!(notice, Notice::Unmuted(_)) {
                         self.node(token).engine.disk.refilling = false;
                     }
-                    self.note(format!("{token}: {}", said(&notice)));
+                    self.note(format!("{token}: {}", notices(&notice)));
                 }
             }
         }
@@ -417,7 +417,7 @@ impl World {
         } else if self.is_blind(token) {
             self.later(1_000, Due::Mined(token, incarnation, term, false));
         } else {
-            let delay = self.dice.between(10, 60);
+            let delay = self.rng.between(10, 60);
             self.later(delay, Due::Submit(token, incarnation, certificate));
         }
     }
@@ -470,7 +470,7 @@ impl World {
     pub fn write(&mut self) -> bool {
         let writes_on = self.bugs.leader_keeps_writing;
         let may_write = |t: &Token| writes_on || !self.pen_down(*t);
-        let Some(leader) = self.in_office().filter(may_write) else {
+        let Some(leader) = self.is_leading().filter(may_write) else {
             return false;
         };
         self.writes += 1;
@@ -481,9 +481,9 @@ impl World {
     }
 
     /// The working leader of the highest term.
-    pub fn in_office(&self) -> Option<Token> {
+    pub fn is_leading(&self) -> Option<Token> {
         let office = |(token, node): (&Token, &Node)| {
-            let cluster = node.cluster.as_ref().filter(|c| c.in_office())?;
+            let cluster = node.cluster.as_ref().filter(|c| c.is_leading())?;
             Some((cluster.highest_term(), *token))
         };
         let best = self.nodes.iter().filter_map(office).max()?;
@@ -492,7 +492,7 @@ impl World {
 
     /// Whether all nodes follow one leader, are up to date and are seated.
     pub fn is_settled(&self) -> bool {
-        let Some(leader) = self.in_office() else {
+        let Some(leader) = self.is_leading() else {
             return false;
         };
         let follows =

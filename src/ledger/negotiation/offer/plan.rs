@@ -1,7 +1,7 @@
 //! Sorts the offers that are made together into requests, within the limits on open trades.
 
 use crate::negotiation::trades::{TRADES_PER_REQUEST, Usage};
-use crate::{Declined, Wish, negotiation::Context};
+use crate::{Declined, Order, negotiation::Context};
 use std::collections::BTreeMap;
 use synod_wire::batch::{BATCH_BYTES_MAX, BATCH_LEN_MAX, encoded_len};
 use synod_wire::{Offer, Token, TradeId};
@@ -28,20 +28,20 @@ pub(super) struct Plan {
 }
 
 /// An offer without its id and its expiry.
-pub(super) fn unnumbered(cx: &Context, wish: &Wish, earlier: Option<&Offer>) -> Offer {
-    let first = earlier.map(Offer::wish);
+pub(super) fn unnumbered(cx: &Context, order: &Order, earlier: Option<&Offer>) -> Offer {
+    let first = earlier.map(Offer::order);
     Offer {
         id: TradeId {
             proposer: cx.me,
             incarnation: cx.local.me.incarnation,
             sequence: 0,
         },
-        side: wish.side,
-        with: wish.with,
-        amount: wish.amount,
+        side: order.side,
+        with: order.with,
+        amount: order.amount,
         expires_ms: 0,
         first: first.map(|first| (first.incarnation, first.sequence)),
-        terms: wish.terms,
+        terms: order.terms,
     }
 }
 

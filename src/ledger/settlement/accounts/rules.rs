@@ -137,7 +137,8 @@ impl Accounts {
             (Some(offer.id.incarnation), Some(proposer.incarnation)),
             (answerer.map(|(_, of)| of), other.map(|o| o.incarnation)),
         ];
-        let pairs = pairs.map(|(said, now)| said.zip(now).map(|(said, now)| said.cmp(&now)));
+        let pairs = pairs
+            .map(|(reported, now)| reported.zip(now).map(|(reported, now)| reported.cmp(&now)));
         if pairs.contains(&Some(Ordering::Greater)) {
             return Err(Judgement::Wrong(WrongTrade::Party));
         }

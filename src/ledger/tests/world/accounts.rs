@@ -4,7 +4,7 @@ use proptest::prelude::*;
 use synod_ledger::{
     Accounts, Decision, Judgement, Session, Settlement, TradeRecord, Window, WrongTrade,
 };
-use synod_wire::terms::WishName;
+use synod_wire::terms::OrderKey;
 use synod_wire::trade::{Answer, Reply, Side, Signature, TradeRefusal};
 use synod_wire::{ClusterId, Hash, Incarnation, Offer, SessionKey, Terms, Token, TradeId, Wh};
 
@@ -319,8 +319,8 @@ fn a_request_is_decided_once_under_any_id() {
     let accepted = Some(Reply::Accepted);
     let settled = accounts.settle(1, NOW, &signed(first, accepted));
     assert_eq!(settled, Judgement::Decided(Decision::Settled));
-    let roster = [session(1, 3), session(2, 2), session(3, 2)];
-    assert!(accounts.members(roster.into_iter()));
+    let member_list = [session(1, 3), session(2, 2), session(3, 2)];
+    assert!(accounts.members(member_list.into_iter()));
     let id = TradeId {
         incarnation: Incarnation(3),
         ..first.id
@@ -349,7 +349,7 @@ fn a_request_is_decided_once_under_any_id() {
 fn an_idempotency_key_is_decided_once() {
     let mut accounts = accounts(100);
     let name = |text| Terms {
-        name: Some(WishName::of(text)),
+        name: Some(OrderKey::of(text)),
         ..Terms::default()
     };
     let offer = |sequence, text| {
@@ -440,7 +440,7 @@ fn numbered(sequence: u64, side: Side, amount: u64, reply: Option<Reply>) -> Set
     offer.id.sequence = sequence;
     offer.terms.name = sequence
         .is_multiple_of(2)
-        .then(|| WishName::of(&sequence.to_string()));
+        .then(|| OrderKey::of(&sequence.to_string()));
     signed(offer, reply)
 }
 

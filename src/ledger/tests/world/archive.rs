@@ -4,8 +4,8 @@ use crate::log::Entry;
 use crate::world::{Mode, World};
 use std::collections::BTreeSet;
 use std::num::NonZeroUsize;
-use synod_ledger::{Decision, Event, Query, Search, TradeRecord, Window, Wish};
-use synod_wire::terms::WishName;
+use synod_ledger::{Decision, Event, Order, Query, Search, TradeRecord, Window};
+use synod_wire::terms::OrderKey;
 use synod_wire::trade::Side;
 use synod_wire::{Terms, Token, Wh};
 
@@ -50,9 +50,9 @@ impl World {
     pub fn deliver(&mut self, token: Token, event: Event) {
         let (now, mode, node) = (self.now, self.mode, self.node(token));
         let (ledger, accounts) = (node.ledger.as_mut().unwrap(), &node.accounts);
-        if let Event::Wish { ticket, wish } = event {
-            let query = wish.terms.name.map(|key| Query::by_key(token, key));
-            return ledger.request(now, accounts, ticket, wish, &node.archive.search(query));
+        if let Event::Order { ticket, order } = event {
+            let query = order.terms.name.map(|key| Query::by_key(token, key));
+            return ledger.request(now, accounts, ticket, order, &node.archive.search(query));
         }
         let is_tick = matches!(event, Event::Tick(_));
         ledger.handle(now, accounts, event);
@@ -73,7 +73,7 @@ impl World {
         let (mut requests, mut keys) = (BTreeSet::new(), BTreeSet::new());
         for offer in all.iter().map(|record| record.offer) {
             let key = offer.terms.name.map(|key| (offer.id.proposer, key));
-            let is_new = requests.insert(offer.wish()) && key.is_none_or(|key| keys.insert(key));
+            let is_new = requests.insert(offer.order()) && key.is_none_or(|key| keys.insert(key));
             assert!(
                 is_new,
                 "{}\n{offer:?} was decided before",
@@ -90,19 +90,19 @@ impl World {
     /// Moves all earlier trades out of the memory.
     fn trade_on(&mut self) {
         for _ in 0..6 {
-            self.wish(TWO, Side::Sell, Token(3), Wh(1));
+            self.order(TWO, Side::Sell, Token(3), Wh(1));
             self.advance(100);
         }
     }
 }
 
-fn sale(key: Option<&str>) -> Wish {
-    Wish {
+fn sale(key: Option<&str>) -> Order {
+    Order {
         side: Side::Sell,
         with: TWO,
         amount: Wh(30_000),
         terms: Terms {
-            name: key.map(WishName::of),
+            name: key.map(OrderKey::of),
             ..Terms::default()
         },
     }
@@ -123,7 +123,7 @@ fn an_archived_key_is_found_and_no_key_is_offered_while_the_archive_is_down() {
     world.raise(2);
     world.trade_on();
     assert_eq!(
-        world.nodes[&ONE].accounts.named(ONE, WishName::of("old")),
+        world.nodes[&ONE].accounts.named(ONE, OrderKey::of("old")),
         None
     );
     world.node(ONE).archive.is_down = true;
@@ -172,7 +172,7 @@ fn both_sides_that_skip_a_record_never_call_its_trade_void() {
     world.kill(ONE);
     world.start(ONE);
     world.advance(500);
-    world.wish(ONE, Side::Buy, Token(3), Wh(u64::MAX));
+    world.order(ONE, Side::Buy, Token(3), Wh(u64::MAX));
     world.advance(500);
     world.catch_up(TWO);
     world.node(TWO).log_paused = false;

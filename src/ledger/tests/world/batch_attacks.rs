@@ -1,10 +1,10 @@
 //! Batches that a compromised member or leader makes. Their signatures are real, unless a test says otherwise.
 
-use crate::batches::wish;
+use crate::batches::order;
 use crate::world::{Mode, World, cluster};
 use synod_ledger::{Accounts, Decision, Judgement, Settings, Settlement, Twice, WrongTrade};
 use synod_wire::batch::{Batch, BatchFrame, TradeProof};
-use synod_wire::seal::Sealer;
+use synod_wire::signed::FrameSigner;
 use synod_wire::trade::{Answer, Reply, Side, TradeRefusal};
 use synod_wire::{Clock, Incarnation, Offer, Terms, Tick, Token, TradeId, Wh};
 
@@ -41,19 +41,19 @@ fn offers(first: u64, amounts: &[u64]) -> Vec<Offer> {
 }
 
 impl World {
-    fn sealer(&self, from: Token, sequence: u64) -> (Sealer, Clock) {
+    fn frame_signer(&self, from: Token, sequence: u64) -> (FrameSigner, Clock) {
         let (incarnation, mut clock) = (self.nodes[&from].incarnation, Clock::default());
         let tick = Tick {
             incarnation,
             sequence,
         };
         clock.set(from, tick);
-        (Sealer::new(cluster(), from, incarnation), clock)
+        (FrameSigner::new(cluster(), from, incarnation), clock)
     }
 
     fn offered(&self, from: Token, sequence: u64, offers: &[Offer]) -> BatchFrame {
-        let (sealer, clock) = self.sealer(from, sequence);
-        (sealer.seal_offers(&self.nodes[&from].key, clock, offers)).unwrap()
+        let (frame_signer, clock) = self.frame_signer(from, sequence);
+        (frame_signer.sign_offers(&self.nodes[&from].key, clock, offers)).unwrap()
     }
 
     fn answered(
@@ -63,8 +63,8 @@ impl World {
         batch: &Batch,
         replies: &[Option<Reply>],
     ) -> BatchFrame {
-        let (sealer, clock) = self.sealer(from, sequence);
-        (sealer.seal_answers(&self.nodes[&from].key, clock, batch, replies.to_vec())).unwrap()
+        let (frame_signer, clock) = self.frame_signer(from, sequence);
+        (frame_signer.sign_answers(&self.nodes[&from].key, clock, batch, replies.to_vec())).unwrap()
     }
 
     /// Signed by both parties.
@@ -86,7 +86,7 @@ impl World {
             .find(|(it, _)| *it == token)
             .unwrap();
         assert_eq!(found.what, twice);
-        found.said.each_ref().map(|bytes| {
+        found.statements.each_ref().map(|bytes| {
             let proof = TradeProof::decode(bytes).unwrap();
             assert!(proof.verify(cluster(), |it, _| Some(self.nodes[&it].key.public())));
             proof
@@ -292,7 +292,7 @@ fn a_batch_at_level_1_is_neither_delivered_nor_answered() {
     [TWO, THREE]
         .into_iter()
         .for_each(|to| world.receive(to, &frame));
-    world.ask_all(TWO, &[wish(Side::Sell, THREE, 1)]);
+    world.ask_all(TWO, &[order(Side::Sell, THREE, 1)]);
     world.advance(2_000);
     assert_eq!(world.lines_with("hears 1-"), 0);
     assert!(world.batches.is_empty(), "no honest node sent a batch");

@@ -4,10 +4,10 @@ use crate::log::Entry;
 use crate::world::{CREDIT, Mode, Only, World, cluster};
 use std::collections::BTreeSet;
 use std::sync::Arc;
-use synod_ledger::{Decision, Event, Output, Query, Settings, TradeRecord, Wish, Word};
+use synod_ledger::{Decision, Event, Order, Output, Query, Settings, TradeDecision, TradeRecord};
 use synod_wire::batch::BatchFrame;
-use synod_wire::seal::Opener;
-use synod_wire::terms::{Note, Price, WishName};
+use synod_wire::signed::Opener;
+use synod_wire::terms::{Note, OrderKey, Price};
 use synod_wire::trade::{Side, TradeRefusal};
 use synod_wire::{Terms, Token, Wh};
 
@@ -17,14 +17,14 @@ const THREE: Token = Token(3);
 
 impl World {
     /// Passes these requests to the ledger in one call.
-    pub fn ask_all(&mut self, from: Token, wishes: &[Wish]) {
+    pub fn ask_all(&mut self, from: Token, orders: &[Order]) {
         let first = self.tickets + 1;
-        self.tickets += wishes.len() as u64;
+        self.tickets += orders.len() as u64;
         self.act(from, |world| {
             let (now, node) = (world.now, world.node(from));
-            let orders = wishes.iter().zip(first..).map(|(wish, ticket)| {
-                let query = wish.terms.name.map(|key| Query::by_key(from, key));
-                (ticket, *wish, node.archive.search(query))
+            let orders = orders.iter().zip(first..).map(|(order, ticket)| {
+                let query = order.terms.name.map(|key| Query::by_key(from, key));
+                (ticket, *order, node.archive.search(query))
             });
             let ledger = node.ledger.as_mut().unwrap();
             ledger.request_all(now, &node.accounts, orders);
@@ -109,9 +109,9 @@ impl World {
         ledger.clock().tick(token).sequence
     }
 
-    fn say(&mut self, token: Token, id: &str, word: Word) {
+    fn say(&mut self, token: Token, id: &str, decision: TradeDecision) {
         let id = id.parse().unwrap();
-        self.tell(token, Event::Say { id, word });
+        self.tell(token, Event::Decide { id, decision });
     }
 }
 
@@ -119,8 +119,8 @@ fn world(mode: Mode) -> World {
     World::in_mode(mode, 3, 1, Settings::default())
 }
 
-pub fn wish(side: Side, with: Token, wh: u64) -> Wish {
-    Wish {
+pub fn order(side: Side, with: Token, wh: u64) -> Order {
+    Order {
         side,
         with,
         amount: Wh(wh),
@@ -128,10 +128,10 @@ pub fn wish(side: Side, with: Token, wh: u64) -> Wish {
     }
 }
 
-fn with_note(note: &str) -> Wish {
-    let mut wish = wish(Side::Sell, TWO, 1);
-    wish.terms.note = Note::from_line(note).unwrap();
-    wish
+fn with_note(note: &str) -> Order {
+    let mut order = order(Side::Sell, TWO, 1);
+    order.terms.note = Note::from_line(note).unwrap();
+    order
 }
 
 fn decisions(history: &[TradeRecord]) -> Vec<(String, Decision)> {
@@ -151,7 +151,7 @@ fn all_settled(history: &[TradeRecord], count: usize) -> bool {
 fn a_list_takes_one_message_each_way_and_one_entry_for_each_counterparty() {
     let mut world = world(Mode::Batches);
     let entries = world.log.entries.len();
-    let list = [wish(Side::Sell, TWO, 10), wish(Side::Buy, THREE, 1)].repeat(100);
+    let list = [order(Side::Sell, TWO, 10), order(Side::Buy, THREE, 1)].repeat(100);
     world.ask_all(ONE, &list);
     assert!(all_settled(&world.rest(), 200));
     assert_eq!([ONE, TWO, THREE].map(|it| world.messages_of(it)), [2, 1, 1]);
@@ -166,9 +166,9 @@ fn a_list_takes_one_message_each_way_and_one_entry_for_each_counterparty() {
 #[test]
 fn a_list_cannot_promise_more_than_the_payer_has() {
     let mut world = world(Mode::Batches);
-    world.ask_all(ONE, &[wish(Side::Sell, TWO, 40_000); 3]);
+    world.ask_all(ONE, &[order(Side::Sell, TWO, 40_000); 3]);
     assert_eq!(world.lines_with("1: declined: Cannot sell 40"), 1);
-    world.ask_all(TWO, &[wish(Side::Buy, THREE, 40_000); 3]);
+    world.ask_all(TWO, &[order(Side::Buy, THREE, 40_000); 3]);
     let history = world.rest();
     let refused = Decision::Refused(TradeRefusal::InsufficientCredits);
     assert_eq!(decisions(&history)[4], ("2-1-3".to_owned(), refused));
@@ -180,8 +180,8 @@ fn a_list_cannot_promise_more_than_the_payer_has() {
 #[test]
 fn a_key_that_is_repeated_in_a_list_makes_one_trade() {
     let mut world = world(Mode::Batches);
-    let mut keyed = wish(Side::Sell, TWO, 1);
-    keyed.terms.name = Some(WishName::of("once"));
+    let mut keyed = order(Side::Sell, TWO, 1);
+    keyed.terms.name = Some(OrderKey::of("once"));
     world.ask_all(ONE, &[keyed; 3]);
     world.ask_all(ONE, &[keyed]);
     assert!(all_settled(&world.rest(), 1));
@@ -200,9 +200,9 @@ fn each_trade_of_a_batch_is_accepted_rejected_cancelled_or_expires_by_itself() {
     world.ask_all(ONE, &[with_note("-5 degrees"); 5]);
     world.advance(100);
     assert_eq!(world.lines_with("2: asks its owner"), 5);
-    world.say(TWO, "1-1-4", Word::Accept);
-    world.say(TWO, "1-1-2", Word::Reject);
-    world.say(ONE, "1-1-3", Word::Cancel);
+    world.say(TWO, "1-1-4", TradeDecision::Accept);
+    world.say(TWO, "1-1-2", TradeDecision::Reject);
+    world.say(ONE, "1-1-3", TradeDecision::Cancel);
     let expected = [
         Decision::Expired,
         Decision::Refused(TradeRefusal::Declined),
@@ -223,7 +223,7 @@ fn a_restart_offers_a_batch_anew_except_what_was_cancelled() {
     world.cut.extend([(ONE, TWO), (ONE, THREE)]);
     world.ask_all(ONE, &[with_note(&"x".repeat(256)); 100]);
     assert_eq!(world.messages_of(ONE), 4, "long notes fill a batch sooner");
-    world.say(ONE, "1-1-7", Word::Cancel);
+    world.say(ONE, "1-1-7", TradeDecision::Cancel);
     world.kill(ONE);
     world.cut.clear();
     world.start(ONE);
@@ -239,7 +239,7 @@ fn offers_that_are_open_while_the_level_rises_keep_their_format() {
     world.ask_all(
         ONE,
         &[
-            wish(Side::Sell, TWO, 1),
+            order(Side::Sell, TWO, 1),
             with_note("say \"hi\""),
             with_note("hi"),
         ],
@@ -261,8 +261,8 @@ fn a_node_that_has_not_applied_the_raise_holds_batches_back_and_still_offers() {
     world.node(TWO).log_paused = true;
     world.raise(100);
     world.advance(100);
-    world.ask_all(ONE, &[wish(Side::Sell, TWO, 1); 3]);
-    world.ask_all(TWO, &[wish(Side::Sell, THREE, 1); 2]);
+    world.ask_all(ONE, &[order(Side::Sell, TWO, 1); 3]);
+    world.ask_all(TWO, &[order(Side::Sell, THREE, 1); 2]);
     world.advance(2_000);
     assert_eq!(world.lines_with("2: hears 1-"), 0);
     assert_eq!(world.nodes[&ONE].accounts.trades_total(), 2);
@@ -275,7 +275,7 @@ fn a_burst_beyond_the_window_is_limited_and_reported_without_the_archive() {
     let mut world = world(Mode::Batches);
     world.node(ONE).archive.is_down = true;
     world.node(ONE).log_paused = true;
-    world.ask_all(ONE, &vec![wish(Side::Sell, TWO, 1); 8_193]);
+    world.ask_all(ONE, &vec![order(Side::Sell, TWO, 1); 8_193]);
     assert_eq!(
         world.lines_with("1: declined: this node has 8192 pending"),
         1
@@ -293,9 +293,9 @@ fn a_burst_beyond_the_window_is_limited_and_reported_without_the_archive() {
 fn an_acceptance_does_not_overtake_a_cancellation_whose_entry_was_lost() {
     let mut world = world(Mode::Batches);
     world.cut.insert((ONE, TWO));
-    world.ask_all(ONE, &[wish(Side::Sell, TWO, 1); 2]);
+    world.ask_all(ONE, &[order(Side::Sell, TWO, 1); 2]);
     world.log_loss_percent = 100;
-    world.say(ONE, "1-1-1", Word::Cancel);
+    world.say(ONE, "1-1-1", TradeDecision::Cancel);
     world.advance(100);
     world.log_loss_percent = 0;
     world.cut.clear();
@@ -326,7 +326,7 @@ fn a_batch_that_needs_links_goes_around_one_that_is_down() {
 fn an_outbox_line_with_an_impossible_id_is_void_and_the_others_are_offered() {
     let mut world = world(Mode::Batches);
     world.cut.extend([(ONE, TWO), (ONE, THREE)]);
-    world.ask_all(ONE, &[wish(Side::Sell, TWO, 1); 3]);
+    world.ask_all(ONE, &[order(Side::Sell, TWO, 1); 3]);
     world.kill(ONE);
     for (line, sequence) in world.node(ONE).outbox.iter_mut().zip([0, u64::MAX]) {
         line.offered.as_mut().unwrap().id.sequence = sequence;
@@ -340,7 +340,7 @@ fn an_outbox_line_with_an_impossible_id_is_void_and_the_others_are_offered() {
 #[test]
 fn a_precise_price_needs_level_3_and_waits_for_a_node_that_lags() {
     let mut world = world(Mode::Batches);
-    let (plain, mut priced) = (wish(Side::Sell, TWO, 1), wish(Side::Sell, TWO, 250));
+    let (plain, mut priced) = (order(Side::Sell, TWO, 1), order(Side::Sell, TWO, 250));
     priced.terms.price = Price::from_decimal("0.0275");
     world.ask_all(ONE, &[priced, plain]);
     assert!(all_settled(&world.rest(), 1));

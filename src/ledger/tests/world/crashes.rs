@@ -4,9 +4,9 @@
 
 use crate::world::{Mode, World, cluster};
 use synod_ledger::{
-    Decision, Effect, Event, Facts, Identity, Intent, Ledger, News, Settings, Wish,
+    Decision, Effect, Event, Facts, Identity, Intent, Ledger, Notification, Order, Settings,
 };
-use synod_wire::terms::WishName;
+use synod_wire::terms::OrderKey;
 use synod_wire::trade::Side;
 use synod_wire::{Incarnation, Offer, Terms, Token, TradeId, Wh};
 
@@ -23,16 +23,16 @@ fn dies_after(mode: Mode, victim: Token, effects: u64, side: Side, dark: bool) -
         Side::Sell => (PAYER, PAYEE),
         Side::Buy => (PAYEE, PAYER),
     };
-    let wish = Wish {
+    let order = Order {
         side,
         with,
         amount: Wh(30_000),
         terms: Terms {
-            name: Some(WishName::of("once")),
+            name: Some(OrderKey::of("once")),
             ..Terms::default()
         },
     };
-    world.ask(from, wish);
+    world.ask(from, order);
     world.advance(2_000);
     if world.fuse.take().is_some() {
         return false;
@@ -42,7 +42,7 @@ fn dies_after(mode: Mode, victim: Token, effects: u64, side: Side, dark: bool) -
     }
     world.start(victim);
     world.advance(1_000);
-    world.ask(from, wish);
+    world.ask(from, order);
     let end = world.now + HEALED_MS;
     while world.now < end && !world.unrest().is_empty() {
         world.advance(50);
@@ -116,7 +116,7 @@ fn a_void_request_leaves_the_disk_before_it_is_reported() {
         terms: Terms::default(),
     };
     let intent = Intent {
-        wish: Wish {
+        order: Order {
             side: offer.side,
             with: offer.with,
             amount: offer.amount,
@@ -136,6 +136,6 @@ fn a_void_request_leaves_the_disk_before_it_is_reported() {
     let effects: Vec<Effect> = std::iter::from_fn(|| ledger.poll()).collect();
     let place = |wanted: &Effect| effects.iter().position(|effect| effect == wanted);
     let kept = place(&Effect::Keep(Vec::new()));
-    let told = place(&Effect::News(News::Void(offer)));
+    let told = place(&Effect::Notification(Notification::Void(offer)));
     assert!(kept.is_some() && kept < told, "{effects:?}");
 }

@@ -2,7 +2,7 @@
 
 use crate::world::{World, cluster};
 use synod_wire::message::{TradeConfirm, TradeRequest};
-use synod_wire::seal::Sealer;
+use synod_wire::signed::FrameSigner;
 use synod_wire::trade::{Answer, Reply, Side, Signature};
 use synod_wire::{Clock, Incarnation, Message, Offer, Tick, Token, TradeId, Wh};
 
@@ -12,8 +12,8 @@ impl World {
         self.forged = true;
         let (message, sequence) = self.spoilt(from, how);
         let node = &self.nodes[&from];
-        let mut sealer = Sealer::new(cluster(), from, node.incarnation);
-        let frame = sealer.seal(&node.key, None, &message);
+        let mut frame_signer = FrameSigner::new(cluster(), from, node.incarnation);
+        let frame = frame_signer.sign(&node.key, None, &message);
         self.note(format!("{from}: forges {from}:{sequence}, {how}"));
         for to in self.tokens().into_iter().filter(|to| *to != from) {
             self.send(from, to, &frame);

@@ -1,13 +1,13 @@
 //! Checks causal order: compares a node's deliveries with what each author had delivered when it sent the message.
 
 use std::collections::{BTreeMap, BTreeSet};
-use synod_ledger::{Accounts, News};
+use synod_ledger::{Accounts, Notification};
 use synod_wire::batch::BatchFrame;
 use synod_wire::{Clock, Incarnation, Message, Tick, Token, TradeId};
 
 /// Every causal message that was sent, by author and number, with its clock.
 #[derive(Default)]
-pub struct Said {
+pub struct SentMessages {
     clocks: BTreeMap<(Token, Tick), Clock>,
     requests: BTreeMap<TradeId, Tick>,
     answers: BTreeMap<(TradeId, Token), Vec<Tick>>,
@@ -15,7 +15,7 @@ pub struct Said {
     followers: BTreeSet<(Token, Tick, bool, TradeId)>,
 }
 
-impl Said {
+impl SentMessages {
     pub fn note_batch(&mut self, frame: &BatchFrame) {
         let (from, tick) = (frame.from(), frame.tick());
         if self.clocks.contains_key(&(from, tick)) {
@@ -53,11 +53,11 @@ impl Said {
 
 /// One boot of one node.
 #[derive(Default)]
-pub struct Judge {
+pub struct Checker {
     delivered: Clock,
 }
 
-impl Judge {
+impl Checker {
     /// Adopts a clock whose messages were skipped.
     pub fn take_over(&mut self, clock: &Clock) {
         for (token, tick) in clock.iter() {
@@ -71,28 +71,31 @@ impl Judge {
     pub fn check(
         &mut self,
         me: (Token, Incarnation),
-        said: &Said,
+        sent_messages: &SentMessages,
         accounts: &Accounts,
-        news: &News,
+        notification: &Notification,
     ) {
         let (me, mine) = me;
-        let (author, id) = match news {
-            News::Offered { offer, .. } | News::OfferedAnew { offer, .. } | News::Heard(offer) => {
-                (offer.id.proposer, offer.id)
-            }
-            News::Answered(offer, reply) => (offer.speaker(*reply), offer.id),
+        let (author, id) = match notification {
+            Notification::Offered { offer, .. }
+            | Notification::OfferedAnew { offer, .. }
+            | Notification::Heard(offer) => (offer.id.proposer, offer.id),
+            Notification::Answered(offer, reply) => (offer.speaker(*reply), offer.id),
             _ => return,
         };
         let (before, is_answer) = (
             self.delivered.tick(author),
-            matches!(news, News::Answered(..)),
+            matches!(notification, Notification::Answered(..)),
         );
-        if said.followers.contains(&(author, before, is_answer, id)) {
+        if sent_messages
+            .followers
+            .contains(&(author, before, is_answer, id))
+        {
             return;
         }
-        let ticks = match news {
-            News::Answered(..) => said.answers[&(id, author)].clone(),
-            _ => vec![said.requests[&id]],
+        let ticks = match notification {
+            Notification::Answered(..) => sent_messages.answers[&(id, author)].clone(),
+            _ => vec![sent_messages.requests[&id]],
         };
         let listed = accounts.session(author).map(|s| s.incarnation);
         let next = |tick: &&Tick| {
@@ -107,7 +110,7 @@ impl Judge {
             tick.incarnation == before.incarnation || tick.sequence == 1,
             "{me}: delivers {author}:{tick:?} first of its incarnation"
         );
-        for (about, needed) in said.clocks[&(author, tick)].iter() {
+        for (about, needed) in sent_messages.clocks[&(author, tick)].iter() {
             let listed = accounts.session(about).map(|s| s.incarnation);
             let met = about == author
                 || about == me && needed.incarnation < mine

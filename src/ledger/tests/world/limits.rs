@@ -3,7 +3,7 @@
 use crate::world::{World, cluster};
 use synod_ledger::{Decision, OFFER_TTL_MAX_MS, Settings};
 use synod_wire::message::CausalRange;
-use synod_wire::seal::Sealer;
+use synod_wire::signed::FrameSigner;
 use synod_wire::trade::Side;
 use synod_wire::{Incarnation, Message, Token, Wh};
 
@@ -24,8 +24,8 @@ fn ask(world: &mut World, first: u64, last: u64) {
         last,
     };
     let key = world.nodes[&TWO].key.clone();
-    let mut sealer = Sealer::new(cluster(), TWO, Incarnation(1));
-    let frame = sealer.seal(&key, Some(THREE), &Message::CausalAsk(range));
+    let mut frame_signer = FrameSigner::new(cluster(), TWO, Incarnation(1));
+    let frame = frame_signer.sign(&key, Some(THREE), &Message::CausalAsk(range));
     world.send(TWO, THREE, &frame);
     world.advance(300);
 }
@@ -39,12 +39,12 @@ fn held_messages_are_bounded_and_still_drain() {
     let mut world = World::with(3, 1, settings);
     world.cut.insert((ONE, TWO));
     for _ in 0..20 {
-        world.wish(ONE, Side::Sell, THREE, Wh(1));
+        world.order(ONE, Side::Sell, THREE, Wh(1));
     }
     world.advance(5);
     world.cut.clear();
     for _ in 0..20 {
-        world.wish(ONE, Side::Sell, THREE, Wh(1));
+        world.order(ONE, Side::Sell, THREE, Wh(1));
     }
     world.advance(15);
     let held = world.nodes[&TWO].ledger.as_ref().unwrap().buffered();
@@ -77,14 +77,14 @@ fn the_author_with_the_most_held_messages_is_evicted_first() {
     let mut world = World::with(3, 1, settings);
     for token in [ONE, THREE] {
         world.cut.insert((token, TWO));
-        world.wish(token, Side::Sell, TWO, Wh(1));
+        world.order(token, Side::Sell, TWO, Wh(1));
     }
     world.advance(5);
     world.cut.clear();
     for _ in 0..20 {
-        world.wish(ONE, Side::Sell, THREE, Wh(1));
+        world.order(ONE, Side::Sell, THREE, Wh(1));
     }
-    world.wish(THREE, Side::Sell, ONE, Wh(1));
+    world.order(THREE, Side::Sell, ONE, Wh(1));
     world.advance(15);
     let two = world.nodes[&TWO].ledger.as_ref().unwrap();
     assert!(two.buffered() <= 6 && two.stats().dropped > 0);
@@ -104,12 +104,12 @@ fn a_node_catches_up_after_a_lag_beyond_every_bound() {
         world.cut.insert((token, TWO));
     }
     for _ in 0..100 {
-        world.wish(ONE, Side::Sell, THREE, Wh(1));
+        world.order(ONE, Side::Sell, THREE, Wh(1));
     }
     world.advance(5_000);
     world.cut.clear();
     // Node 1 goes silent, so only node 3's clock shows how much node 2 has missed.
-    world.wish(THREE, Side::Sell, TWO, Wh(1));
+    world.order(THREE, Side::Sell, TWO, Wh(1));
     world.advance(20_000);
     assert_eq!(world.unrest(), Vec::<String>::new());
     assert_eq!(
@@ -138,14 +138,14 @@ fn a_node_that_missed_more_than_peers_keep_asks_for_a_baseline() {
             world.cut.insert((token, TWO));
         }
         for _ in 0..20 {
-            world.wish(ONE, Side::Sell, THREE, Wh(1));
+            world.order(ONE, Side::Sell, THREE, Wh(1));
             world.advance(100);
         }
         if !lives {
             world.kill(ONE);
         }
         world.cut.clear();
-        world.wish(THREE, Side::Sell, TWO, Wh(1));
+        world.order(THREE, Side::Sell, TWO, Wh(1));
         world.advance(10_000);
         let history = world.trace.join("\n");
         assert_eq!(world.unrest(), Vec::<String>::new(), "{history}");
@@ -181,7 +181,7 @@ fn the_trade_beyond_the_bound_is_declined_and_none_before() {
     };
     let mut world = World::with(3, 1, settings);
     for _ in 0..4 {
-        world.wish(ONE, Side::Sell, TWO, Wh(1));
+        world.order(ONE, Side::Sell, TWO, Wh(1));
     }
     assert_eq!(world.nodes[&ONE].ledger.as_ref().unwrap().open().count(), 3);
     let last = world.trace.last().unwrap();
@@ -200,13 +200,13 @@ fn decided_but_unread_trades_do_not_count_against_the_limit() {
     };
     let mut world = World::with(3, 1, settings);
     for _ in 0..3 {
-        world.wish(ONE, Side::Sell, TWO, Wh(1));
+        world.order(ONE, Side::Sell, TWO, Wh(1));
     }
     world.node(ONE).log_paused = true;
     world.advance(1_000);
     assert_eq!(world.nodes[&THREE].accounts.trades().len(), 3);
     world.catch_up(ONE);
-    world.wish(ONE, Side::Sell, TWO, Wh(1));
+    world.order(ONE, Side::Sell, TWO, Wh(1));
     let history = world.trace.join("\n");
     let open = world.nodes[&ONE].ledger.as_ref().unwrap().open().count();
     assert_eq!(open, 1, "{history}");
@@ -238,7 +238,7 @@ fn an_offer_by_a_clock_that_is_far_ahead_ends_at_once_and_both_sides_are_told() 
         // A refused message is delivered, but causes no notification.
         world.forged = true;
         world.node(ONE).skew_ms = ahead_ms;
-        world.wish(ONE, Side::Sell, TWO, Wh(30_000));
+        world.order(ONE, Side::Sell, TWO, Wh(30_000));
         world.advance(within_ms);
         let history = world.trace.join("\n");
         assert_eq!(world.unrest(), Vec::<String>::new(), "{history}");
@@ -262,7 +262,7 @@ fn trades_settle_after_all_wall_clocks_step_forwards_or_backwards() {
         for token in world.tokens() {
             world.node(token).skew_ms = skew_ms;
         }
-        world.wish(ONE, Side::Sell, TWO, Wh(1));
+        world.order(ONE, Side::Sell, TWO, Wh(1));
         world.advance(500);
     }
     let trades = world.nodes[&THREE].accounts.trades().iter();
@@ -278,7 +278,7 @@ fn dropped_settlements_are_retried_in_the_order_of_the_answers() {
     let mut world = World::new(3, 1);
     world.log_places = 4;
     for _ in 0..TRADES {
-        world.wish(ONE, Side::Sell, TWO, Wh(1));
+        world.order(ONE, Side::Sell, TWO, Wh(1));
     }
     world.advance(100);
     let early = world.nodes[&THREE].accounts.trades().len() as u64;
@@ -295,7 +295,7 @@ fn dropped_settlements_are_retried_in_the_order_of_the_answers() {
 fn invalid_retransmission_requests_are_refused_and_responses_are_bounded() {
     let mut world = World::new(3, 1);
     for _ in 0..100 {
-        world.wish(ONE, Side::Sell, THREE, Wh(1));
+        world.order(ONE, Side::Sell, THREE, Wh(1));
     }
     world.advance(2_000);
     let relayed = |w: &World| w.nodes[&THREE].ledger.as_ref().unwrap().stats().relayed;
@@ -317,7 +317,7 @@ fn invalid_retransmission_requests_are_refused_and_responses_are_bounded() {
 #[test]
 fn idle_ledger_sends_nothing_and_changes_nothing() {
     let mut world = World::new(3, 1);
-    world.wish(ONE, Side::Sell, TWO, Wh(1));
+    world.order(ONE, Side::Sell, TWO, Wh(1));
     world.advance(2_000);
     assert_eq!(world.unrest(), Vec::<String>::new());
     let clocks = |w: &World| -> Vec<String> {
@@ -326,8 +326,8 @@ fn idle_ledger_sends_nothing_and_changes_nothing() {
             .map(|n| n.ledger.as_ref().unwrap().clock().to_string())
             .collect()
     };
-    let (before, said) = (clocks(&world), world.trace.len());
+    let (before, reported) = (clocks(&world), world.trace.len());
     world.advance(60_000);
-    assert_eq!((clocks(&world), world.trace.len()), (before, said));
+    assert_eq!((clocks(&world), world.trace.len()), (before, reported));
     assert!(world.due.is_empty());
 }

@@ -3,8 +3,8 @@
 
 use crate::world::{Mode, World, cluster};
 use std::collections::{BTreeMap, BTreeSet};
-use synod_ledger::{Decision, Event, Intent, Settings, Wish, Word};
-use synod_wire::terms::{Note, WishName};
+use synod_ledger::{Decision, Event, Intent, Order, Settings, TradeDecision};
+use synod_wire::terms::{Note, OrderKey};
 use synod_wire::trade::Side;
 use synod_wire::{Terms, Token, Wh};
 
@@ -14,7 +14,7 @@ const HEALED_MS: u64 = 60_000;
 
 struct Run {
     world: World,
-    wishes: u64,
+    orders: u64,
 }
 
 impl Run {
@@ -34,13 +34,13 @@ impl Run {
         };
         let mut world = World::in_mode(mode, nodes, seed, settings);
         world.delay_max_ms = 60;
-        Self { world, wishes: 0 }
+        Self { world, orders: 0 }
     }
 
     fn play(mut self) -> Self {
         while self.world.now < TROUBLE_MS {
             self.trouble();
-            let pause = self.world.dice.between(1, 40) * 5;
+            let pause = self.world.rng.between(1, 40) * 5;
             self.world.advance(pause);
         }
         self.heal();
@@ -49,13 +49,13 @@ impl Run {
 
     fn trouble(&mut self) {
         let tokens = self.world.tokens();
-        let token = self.world.dice.one_of(&tokens);
-        match self.world.dice.between(0, 29) {
-            0 => self.world.loss_percent = self.world.dice.between(0, 60),
-            1 => self.world.double_percent = self.world.dice.between(0, 50),
-            2 => self.world.log_loss_percent = self.world.dice.between(0, 60),
+        let token = self.world.rng.one_of(&tokens);
+        match self.world.rng.between(0, 29) {
+            0 => self.world.loss_percent = self.world.rng.between(0, 60),
+            1 => self.world.double_percent = self.world.rng.between(0, 50),
+            2 => self.world.log_loss_percent = self.world.rng.between(0, 60),
             3 => {
-                let to = self.world.dice.one_of(&tokens);
+                let to = self.world.rng.one_of(&tokens);
                 self.world.cut.insert((token, to));
             }
             4 => self.world.cut.clear(),
@@ -67,30 +67,30 @@ impl Run {
                 self.world.node(token).log_paused = !paused && self.world.leader != Some(token);
             }
             11 | 12 => self.restart_closed(),
-            _ => self.wish(token),
+            _ => self.order(token),
         }
     }
 
-    fn wish(&mut self, from: Token) {
+    fn order(&mut self, from: Token) {
         let tokens = self.world.tokens();
-        let with = self.world.dice.one_of(&tokens);
-        let side = if self.world.dice.percent(50) {
+        let with = self.world.rng.one_of(&tokens);
+        let side = if self.world.rng.percent(50) {
             Side::Sell
         } else {
             Side::Buy
         };
-        let amount = Wh(self.world.dice.between(1, 70_000));
-        for _ in 0..self.world.dice.between(1, 3) {
-            self.wishes += 1;
-            self.world.wish(from, side, with, amount);
+        let amount = Wh(self.world.rng.between(1, 70_000));
+        for _ in 0..self.world.rng.between(1, 3) {
+            self.orders += 1;
+            self.world.order(from, side, with, amount);
         }
     }
 
     fn trouble_with_archives(&mut self, outboxes: &mut BTreeMap<Token, Vec<Intent>>) {
         let world = &mut self.world;
         let tokens = world.tokens();
-        let (token, with) = (world.dice.one_of(&tokens), world.dice.one_of(&tokens));
-        let (roll, key) = (world.dice.between(0, 19), world.dice.between(0, 11));
+        let (token, with) = (world.rng.one_of(&tokens), world.rng.one_of(&tokens));
+        let (roll, key) = (world.rng.between(0, 19), world.rng.between(0, 11));
         let node = world.node(token);
         match roll {
             0..=1 => node.archive.is_down = key < 4,
@@ -100,13 +100,13 @@ impl Run {
             2..=5 if !node.outbox.is_empty() => drop(outboxes.insert(token, node.outbox.clone())),
             6..=13 => {
                 let terms = Terms {
-                    name: Some(WishName::of(&key.to_string())),
+                    name: Some(OrderKey::of(&key.to_string())),
                     ..Terms::default()
                 };
                 let (side, amount) = (Side::Buy, Wh(1));
                 world.ask(
                     token,
-                    Wish {
+                    Order {
                         side,
                         with,
                         amount,
@@ -120,23 +120,22 @@ impl Run {
 
     /// Lists of requests, some with keys or long notes, and decisions about single open trades.
     fn trouble_with_lists(&mut self) {
-        let (tokens, dice) = (self.world.tokens(), &mut self.world.dice);
-        let token = dice.one_of(&tokens);
-        if dice.percent(40) {
-            let len = dice.between(2, 12);
-            let wish = |_| Wish {
-                side: dice.one_of(&[Side::Sell, Side::Buy]),
-                with: dice.one_of(&tokens),
-                amount: Wh(dice.between(1, 30_000)),
+        let (tokens, rng) = (self.world.tokens(), &mut self.world.rng);
+        let token = rng.one_of(&tokens);
+        if rng.percent(40) {
+            let len = rng.between(2, 12);
+            let order = |_| Order {
+                side: rng.one_of(&[Side::Sell, Side::Buy]),
+                with: rng.one_of(&tokens),
+                amount: Wh(rng.between(1, 30_000)),
                 terms: Terms {
                     price: None,
-                    note: Note::from_line(dice.one_of(&["", "", "roof", "say \"hi\""])).unwrap(),
-                    name: (dice.percent(30))
-                        .then(|| WishName::of(&dice.between(0, 40).to_string())),
+                    note: Note::from_line(rng.one_of(&["", "", "roof", "say \"hi\""])).unwrap(),
+                    name: (rng.percent(30)).then(|| OrderKey::of(&rng.between(0, 40).to_string())),
                 },
             };
-            let wishes: Vec<_> = (0..len).map(wish).collect();
-            return self.world.ask_all(token, &wishes);
+            let orders: Vec<_> = (0..len).map(order).collect();
+            return self.world.ask_all(token, &orders);
         }
         let ledger = self.world.nodes[&token].ledger.iter();
         let open: Vec<_> = ledger
@@ -144,12 +143,13 @@ impl Run {
             .map(|it| it.offer.id)
             .collect();
         for _ in 0..open.len().min(4) {
-            let id = self.world.dice.one_of(&open);
-            let word = self
-                .world
-                .dice
-                .one_of(&[Word::Accept, Word::Reject, Word::Cancel]);
-            self.world.tell(token, Event::Say { id, word });
+            let id = self.world.rng.one_of(&open);
+            let decision = self.world.rng.one_of(&[
+                TradeDecision::Accept,
+                TradeDecision::Reject,
+                TradeDecision::Cancel,
+            ]);
+            self.world.tell(token, Event::Decide { id, decision });
         }
     }
 
@@ -180,7 +180,7 @@ impl Run {
         };
         let able: Vec<Token> = self.world.tokens().into_iter().filter(able).collect();
         if let [_, ..] = able.as_slice() {
-            let token = self.world.dice.one_of(&able);
+            let token = self.world.rng.one_of(&able);
             self.world.lead(token);
         } else if let Some(token) = self
             .world
@@ -257,19 +257,19 @@ fn shifted(seeds: std::ops::Range<u64>) -> std::ops::Range<u64> {
 }
 
 fn survive(seeds: std::ops::Range<u64>) {
-    let (mut wishes, mut decided, mut settled) = (0, 0, 0);
+    let (mut orders, mut decided, mut settled) = (0, 0, 0);
     for seed in seeds {
         // Names the seed for any panic that follows.
         eprintln!("seed {seed}");
         let run = Run::new(seed).play();
         run.judge(seed);
-        wishes += run.wishes;
+        orders += run.orders;
         let accounts = &run.world.nodes[&Token(1)].accounts;
         decided += accounts.trades().len();
         let moved = |t: &&synod_ledger::TradeRecord| t.decision == Decision::Settled;
         settled += accounts.trades().iter().filter(moved).count();
     }
-    println!("{wishes} wishes, {decided} decided, {settled} of them settled");
+    println!("{orders} wishes, {decided} decided, {settled} of them settled");
     assert!(
         settled > 0,
         "a world in which nothing settles proves nothing"
@@ -283,14 +283,14 @@ fn survive_archiving(seeds: std::ops::Range<u64>) {
     for seed in seeds {
         eprintln!("seed {seed}");
         let (mut run, mut outboxes) = (Run::new(seed), BTreeMap::new());
-        let mut raise_at = Some(run.world.dice.between(0, TROUBLE_MS / 2));
+        let mut raise_at = Some(run.world.rng.between(0, TROUBLE_MS / 2));
         while run.world.now < TROUBLE_MS {
             if raise_at.take_if(|at| *at <= run.world.now).is_some() {
                 run.world.raise(usize::try_from(seed % 4).unwrap());
             }
             run.trouble();
             run.trouble_with_archives(&mut outboxes);
-            let pause = run.world.dice.between(1, 40) * 5;
+            let pause = run.world.rng.between(1, 40) * 5;
             run.world.advance(pause);
         }
         for node in run.world.nodes.values_mut() {
@@ -320,7 +320,7 @@ fn survive_in_batches(seeds: std::ops::Range<u64>) {
         let is_raised_later = seed % 2 == 1;
         let mode = [Mode::Batches, Mode::BatchesLater][usize::from(is_raised_later)];
         let (mut run, mut outboxes) = (Run::in_mode(mode, seed), BTreeMap::new());
-        let mut raise_at = is_raised_later.then(|| run.world.dice.between(0, TROUBLE_MS / 2));
+        let mut raise_at = is_raised_later.then(|| run.world.rng.between(0, TROUBLE_MS / 2));
         run.world.log_places = if seed % 5 == 0 { 2 } else { usize::MAX };
         while run.world.now < TROUBLE_MS {
             if raise_at.take_if(|at| *at <= run.world.now).is_some() {
@@ -331,7 +331,7 @@ fn survive_in_batches(seeds: std::ops::Range<u64>) {
             if is_raised_later {
                 run.trouble_with_archives(&mut outboxes);
             }
-            let pause = run.world.dice.between(1, 40) * 5;
+            let pause = run.world.rng.between(1, 40) * 5;
             run.world.advance(pause);
         }
         for node in run.world.nodes.values_mut() {
@@ -408,7 +408,7 @@ fn every_trade_is_reported_within_five_seconds_after_network_faults_end() {
             }
             let (from, with) = (Token(round % 3 + 1), Token((round + 1) % 3 + 1));
             let side = [Side::Sell, Side::Buy][usize::from(round % 2 == 1)];
-            world.wish(from, side, with, Wh(1_000));
+            world.order(from, side, with, Wh(1_000));
             world.advance(100);
         }
         (world.loss_percent, world.double_percent) = (0, 0);

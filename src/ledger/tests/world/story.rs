@@ -4,7 +4,7 @@
 
 use crate::world::{Mode, STEP_MS, World};
 use std::path::PathBuf;
-use synod_ledger::{Event, Word};
+use synod_ledger::{Event, TradeDecision};
 use synod_wire::trade::Side;
 use synod_wire::{Token, Wh};
 
@@ -84,7 +84,7 @@ fn obey(world: &mut World, command: &str) {
             } else {
                 Side::Buy
             };
-            world.wish(tokens[0], side, tokens[1], rest[2].parse::<Wh>().unwrap());
+            world.order(tokens[0], side, tokens[1], rest[2].parse::<Wh>().unwrap());
         }
         "owners-decide" => {
             let settings = synod_ledger::Settings {
@@ -93,9 +93,9 @@ fn obey(world: &mut World, command: &str) {
             };
             *world = World::in_mode(world.mode, 3, 1, settings);
         }
-        "accept" => say(world, tokens[0], rest[1], Word::Accept),
-        "reject" => say(world, tokens[0], rest[1], Word::Reject),
-        "cancel" => say(world, tokens[0], rest[1], Word::Cancel),
+        "accept" => say(world, tokens[0], rest[1], TradeDecision::Accept),
+        "reject" => say(world, tokens[0], rest[1], TradeDecision::Reject),
+        "cancel" => say(world, tokens[0], rest[1], TradeDecision::Cancel),
         "advance" => world.advance(number(0)),
         "until-rest" => until_rest(world, number(0)),
         "kill" => tokens.iter().for_each(|t| world.kill(*t)),
@@ -124,12 +124,12 @@ fn obey(world: &mut World, command: &str) {
     }
 }
 
-fn say(world: &mut World, token: Token, id: &str, word: Word) {
+fn say(world: &mut World, token: Token, id: &str, decision: TradeDecision) {
     let id = id.parse().unwrap();
     let node = &world.nodes[&token];
     let ledger = node.ledger.as_ref().expect("it runs");
-    match ledger.may_say(&node.accounts, id, word) {
-        Ok(()) => world.tell(token, Event::Say { id, word }),
+    match ledger.may_say(&node.accounts, id, decision) {
+        Ok(()) => world.tell(token, Event::Decide { id, decision }),
         Err(why) => world.note(format!("{token}: {why}")),
     }
 }

@@ -1,18 +1,18 @@
 //! Nodes, their disks, their network. Time goes in steps of 5 ms.
 
 use crate::archive::Archive;
-use crate::dice::Dice;
-use crate::judge::{Judge, Said};
+use crate::judge::{Checker, SentMessages};
 use crate::log::{Entry, Log};
+use crate::rng::TestRng;
 use std::collections::{BTreeMap, BTreeSet};
 use std::num::NonZeroUsize;
 use std::sync::Arc;
 use synod_ledger::{
-    Accounts, Effect, Event, Facts, Heard, Hearsay, Identity, Intent, Ledger, Output, Session,
-    Settings, Window, Wish,
+    Accounts, Effect, Event, Facts, Heard, Hearsay, Identity, Intent, Ledger, Order, Output,
+    Session, Settings, Window,
 };
 use synod_wire::batch::{BatchFrame, is_batch};
-use synod_wire::seal::{Opener, Sealer, Sessions, Windows};
+use synod_wire::signed::{FrameSigner, Opener, Sessions, Windows};
 use synod_wire::trade::Side;
 use synod_wire::{
     Authentic, ClusterId, Hash, Incarnation, Message, SessionKey, SessionPublic, Token, Wh,
@@ -45,7 +45,7 @@ pub struct Node {
     /// It applies no entries.
     pub log_paused: bool,
     pub skew_ms: u64,
-    pub judge: Judge,
+    pub judge: Checker,
     skipped: u64,
     ticked_at_entry: usize,
 }
@@ -78,7 +78,7 @@ pub enum Mode {
 pub struct World {
     pub mode: Mode,
     pub now: u64,
-    pub dice: Dice,
+    pub rng: TestRng,
     pub settings: Settings,
     pub nodes: BTreeMap<Token, Node>,
     pub log: Log,
@@ -93,7 +93,7 @@ pub struct World {
     /// The most entries that may wait for the log.
     pub log_places: usize,
     pub cut: BTreeSet<(Token, Token)>,
-    pub said: Said,
+    pub sent_messages: SentMessages,
     pub trace: Vec<String>,
     pub tickets: u64,
     /// The trades that each node has reported as decided, in order.
@@ -138,7 +138,7 @@ impl World {
             mode,
             batches: BTreeMap::new(),
             now: 0,
-            dice: Dice::new(seed),
+            rng: TestRng::new(seed),
             settings,
             nodes: BTreeMap::new(),
             log: Log::default(),
@@ -152,7 +152,7 @@ impl World {
             log_loss_percent: 0,
             log_places: usize::MAX,
             cut: BTreeSet::new(),
-            said: Said::default(),
+            sent_messages: SentMessages::default(),
             trace: Vec::new(),
             tickets: 0,
             decided: BTreeMap::new(),
@@ -202,7 +202,7 @@ impl World {
             may_speak: false,
             log_paused: false,
             skew_ms: token.0 * 3,
-            judge: Judge::default(),
+            judge: Checker::default(),
             skipped: 0,
             ticked_at_entry: 0,
         };
@@ -228,7 +228,7 @@ impl World {
         node.applied = 0;
         node.may_speak = false;
         node.log_paused = false;
-        node.judge = Judge::default();
+        node.judge = Checker::default();
         node.skipped = 0;
         node.ticked_at_entry = 0;
         node.ledger = Some(match mode {
@@ -237,7 +237,7 @@ impl World {
         });
         let (intents, told) = (node.outbox.clone(), node.told);
         if let Some(told) = told {
-            self.tell(token, Event::Told(told));
+            self.tell(token, Event::PhaseSummary(told));
         }
         if !intents.is_empty() {
             self.tell(token, Event::Restore(intents));
@@ -370,7 +370,7 @@ impl World {
                 continue;
             }
             let fast = lag > 20 || self.leader == Some(token);
-            if lag > 0 && (fast || self.dice.percent(50)) {
+            if lag > 0 && (fast || self.rng.percent(50)) {
                 let some = if fast { lag } else { 1 };
                 (0..some).for_each(|_| self.apply_one(token));
             }
@@ -387,14 +387,14 @@ impl World {
         if self.now < ledger.deadline() && node.ticked_at_entry == node.applied {
             return;
         }
-        let in_office = self.leader == Some(token) && node.may_speak;
+        let is_leading = self.leader == Some(token) && node.may_speak;
         let facts = Facts {
             wall_ms: self.wall(token),
             log_time_ms: self.log.time(node.applied),
             leader: self.leader,
-            in_office,
+            is_leading,
             may_speak: node.may_speak,
-            dice: self.dice.between(0, u64::from(u32::MAX)),
+            rng: self.rng.between(0, u64::from(u32::MAX)),
         };
         let applied = node.applied;
         self.node(token).ticked_at_entry = applied;
@@ -428,7 +428,7 @@ impl World {
         let speak = self.nodes.iter().filter(|(_, node)| node.may_speak);
         for (token, node) in speak.filter(|(token, _)| **token != to) {
             if let Some(ledger) = &node.ledger {
-                hearsay.hear_leader(self.now, *token, ledger.clock().clone());
+                hearsay.receive_from_leader(self.now, *token, ledger.clock().clone());
             }
         }
         let heard = hearsay.look(self.now, 1);
@@ -439,24 +439,24 @@ impl World {
         }
     }
 
-    pub fn wish(&mut self, from: Token, side: Side, with: Token, amount: Wh) {
+    pub fn order(&mut self, from: Token, side: Side, with: Token, amount: Wh) {
         let terms = synod_wire::Terms::default();
-        let wish = Wish {
+        let order = Order {
             side,
             with,
             amount,
             terms,
         };
-        self.ask(from, wish);
+        self.ask(from, order);
     }
 
-    pub fn ask(&mut self, from: Token, wish: Wish) {
+    pub fn ask(&mut self, from: Token, order: Order) {
         if self.nodes[&from].ledger.is_none() {
             return;
         }
         self.tickets += 1;
         let ticket = self.tickets;
-        self.tell(from, Event::Wish { ticket, wish });
+        self.tell(from, Event::Order { ticket, order });
     }
 
     pub fn tell(&mut self, token: Token, event: Event) {
@@ -484,10 +484,11 @@ impl World {
         }
         let mut not_taken = Vec::new();
         for output in outputs {
-            if let (Output::Effect(Effect::News(news)), false) = (&output, blind) {
+            if let (Output::Effect(Effect::Notification(notification)), false) = (&output, blind) {
                 let node = self.nodes.get_mut(&token).unwrap();
                 let me = (token, node.incarnation);
-                node.judge.check(me, &self.said, &node.accounts, news);
+                node.judge
+                    .check(me, &self.sent_messages, &node.accounts, notification);
             }
             if self.burns_out(token) {
                 return match self.dark {
@@ -538,16 +539,16 @@ impl World {
                 node.outbox = intents;
             }
             Effect::Note(intents) => self.node(token).outbox = intents,
-            Effect::Told(index) => self.node(token).told = Some(index),
+            Effect::PhaseSummary(index) => self.node(token).told = Some(index),
             Effect::Spread { frame, .. } => {
                 if is_batch(&frame) {
                     let is_raised = self.mode == Mode::Batches || self.log.is_raised();
                     assert!(is_raised, "{token} sent a batch at level 1");
                     let opened = self.open_batch(token, &frame);
-                    self.said.note_batch(&opened);
+                    self.sent_messages.note_batch(&opened);
                 } else {
                     let message = self.open(token, &frame);
-                    self.said.note(token, message.value());
+                    self.sent_messages.note(token, message.value());
                 }
                 for to in self.tokens().into_iter().filter(|to| *to != token) {
                     self.send(token, to, &frame);
@@ -561,8 +562,8 @@ impl World {
                 let (author, first, last) = (range.author, range.first, range.last);
                 self.note(format!("{token}: asks {to} for {author}:{first}..{last}"));
                 let node = &self.nodes[&token];
-                let mut sealer = Sealer::new(cluster(), token, node.incarnation);
-                let frame = sealer.seal(&node.key, Some(to), &Message::CausalAsk(range));
+                let mut frame_signer = FrameSigner::new(cluster(), token, node.incarnation);
+                let frame = frame_signer.sign(&node.key, Some(to), &Message::CausalAsk(range));
                 self.send(token, to, &frame);
             }
             Effect::AskClocks => {
@@ -576,9 +577,9 @@ impl World {
             } => {
                 self.note(format!("{token}: tells {to} that it begins with {first}"));
                 let node = &self.nodes[&token];
-                let mut sealer = Sealer::new(cluster(), token, node.incarnation);
+                let mut frame_signer = FrameSigner::new(cluster(), token, node.incarnation);
                 let base = Message::CausalBase { incarnation, first };
-                let frame = sealer.seal(&node.key, Some(to), &base);
+                let frame = frame_signer.sign(&node.key, Some(to), &base);
                 self.send(token, to, &frame);
             }
             Effect::Settle(settlement) => self.propose(token, Entry::Settle(settlement)),
@@ -590,7 +591,7 @@ impl World {
                 self.note(format!("{token}: closes {author} after {last}"));
                 self.propose(token, Entry::Close(author, incarnation, last));
             }
-            Effect::News(news) => self.hear(token, &news),
+            Effect::Notification(notification) => self.hear(token, &notification),
         }
     }
 
@@ -603,7 +604,7 @@ impl World {
     }
 
     pub fn propose(&mut self, token: Token, entry: Entry) {
-        if self.dice.percent(self.log_loss_percent) {
+        if self.rng.percent(self.log_loss_percent) {
             return;
         }
         let incarnation = self.nodes[&token].incarnation;
@@ -639,20 +640,20 @@ impl World {
         if self.nodes[&author].incarnation.0 != incarnation {
             return;
         }
-        if self.cut.contains(&(by, to)) || self.dice.percent(self.loss_percent) {
+        if self.cut.contains(&(by, to)) || self.rng.percent(self.loss_percent) {
             return;
         }
         let due = match is_batch(frame) {
             true => Due::Batch(to, self.open_batch(author, frame)),
             false => Due::Frame(to, self.open(author, frame), frame.to_vec()),
         };
-        let copies = if self.dice.percent(self.double_percent) {
+        let copies = if self.rng.percent(self.double_percent) {
             2
         } else {
             1
         };
         for _ in 0..copies {
-            let delay = self.dice.between(self.delay_min_ms, self.delay_max_ms);
+            let delay = self.rng.between(self.delay_min_ms, self.delay_max_ms);
             self.later(delay, due.clone());
         }
     }

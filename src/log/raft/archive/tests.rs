@@ -19,7 +19,7 @@ fn file(world: &World, token: u64) -> PathBuf {
 
 /// Half of the blocks are from before the level rose. Snapshots have replaced the entries of all.
 async fn archived() -> World {
-    let world = World::born_at(crate::FeatureLevel::V1).await;
+    let world = World::bootstrapped_at(crate::FeatureLevel::V1).await;
     for number in 0..BLOCKS {
         if number == BLOCKS / 2 {
             assert!(!file(&world, 1).exists(), "level 1 has no archive");
@@ -107,7 +107,7 @@ async fn a_start_finds_a_truncated_or_deleted_file_without_any_reader() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_full_disk_keeps_blocks_in_memory_and_holds_back_the_snapshot() {
-    let world = World::born().await;
+    let world = World::bootstrapped().await;
     let (log, path) = (world.engine(1), file(&world, 1));
     std::os::unix::fs::symlink("/dev/full", &path).unwrap();
     for number in 0..BLOCKS {

@@ -95,7 +95,7 @@ async fn say(engine: &Log, request: &Request) -> String {
         Response::Audit(_) => "audit".to_owned(),
         Response::Resume(offset) => format!("resume {offset}"),
         Response::Installed(_) => "installed".to_owned(),
-        Response::SnapshotAt(said) => format!("{said:?}"),
+        Response::SnapshotAt(reported) => format!("{reported:?}"),
         Response::Leaves(leaves) => format!("{} leaves", leaves.len()),
         Response::Block(bytes) => format!("{} bytes", bytes.len()),
         Response::Refused { reason, .. } => reason,
@@ -309,7 +309,10 @@ async fn malformed_requests_never_reach_raft() {
     for names in [0, TRACED_MAX + 1] {
         assert_eq!(say(&engine, &read(names)).await, "malformed", "{names}");
     }
-    assert!(!engine.status().born, "nothing of it reached the log");
+    assert!(
+        !engine.status().bootstrapped,
+        "nothing of it reached the log"
+    );
     assert_eq!(
         say(&engine, &rpc(vote(2, 1, false), false)).await,
         "vote true"
@@ -337,7 +340,7 @@ async fn a_non_leader_is_refused_before_its_entries_are_inspected() {
     engine.close().await;
 }
 
-fn roster(index: u64, block: u64, tokens: &[u64]) -> LogEntry {
+fn member_list(index: u64, block: u64, tokens: &[u64]) -> LogEntry {
     let member = |t: &u64| crate::MemberKey {
         token: Token(*t),
         incarnation: Incarnation(1),
@@ -350,7 +353,7 @@ fn roster(index: u64, block: u64, tokens: &[u64]) -> LogEntry {
             number: block,
             ..synod_wire::BlockRef::default()
         },
-        roster_hash: crate::MemberKey::roster_hash(&members),
+        member_list_hash: crate::MemberKey::member_list_hash(&members),
         members,
     };
     normal(id(1, index), 1, body.into())
@@ -361,8 +364,8 @@ async fn seated_follower() -> (Replica, Arc<Fence>, tempfile::TempDir) {
     let (engine, fence, dir) = follower().await;
     fence.update(|s| s.seated = (1..=3).map(Token).collect());
     let entries = vec![first(&[1, 2, 3]), up(1, 1, 7)];
-    let born = append(1, None, None, entries, Some(id(1, 1)));
-    assert_eq!(say(&engine, &born).await, "Success");
+    let bootstrapped = append(1, None, None, entries, Some(id(1, 1)));
+    assert_eq!(say(&engine, &bootstrapped).await, "Success");
     (engine, fence, dir)
 }
 
@@ -397,7 +400,7 @@ async fn a_voter_set_is_refused_until_the_chain_confirms_it() {
         (
             "unconfirmed",
             vec![
-                roster(2, 1, &[1, 2, 3, 9]),
+                member_list(2, 1, &[1, 2, 3, 9]),
                 voters(1, 3, &[&[1, 2, 3]], &[1, 2, 3, 9]),
             ],
         ),
@@ -463,7 +466,7 @@ async fn voter_changes_that_the_log_confirms_pass_after_the_chain_has_changed() 
     // Token 4 joined and left between two polls. A committed membership in the same append lists it.
     let (engine, _gate, _dir) = seated_follower().await;
     let entries = vec![
-        roster(2, 1, &[1, 2, 3, 4]),
+        member_list(2, 1, &[1, 2, 3, 4]),
         voters(1, 3, &[&[1, 2, 3]], &[1, 2, 3, 4]),
     ];
     assert_eq!(offered(&engine, entries, 2).await, "Success");
@@ -471,13 +474,13 @@ async fn voter_changes_that_the_log_confirms_pass_after_the_chain_has_changed() 
 
     // Token 3 left and came back. The log's membership in between omits it, so its removal passes.
     let (engine, _gate, _dir) = seated_follower().await;
-    let entries = |rosters: Vec<LogEntry>| {
-        let index = 2 + u64::try_from(rosters.len()).unwrap();
+    let entries = |member_lists: Vec<LogEntry>| {
+        let index = 2 + u64::try_from(member_lists.len()).unwrap();
         let joint = voters(1, index, &[&[1, 2, 3], &[1, 2]], &[1, 2, 3]);
-        rosters.into_iter().chain([joint]).collect::<Vec<_>>()
+        member_lists.into_iter().chain([joint]).collect::<Vec<_>>()
     };
-    let newer = vec![roster(2, 2, &[1, 2])];
-    let replayed = vec![roster(2, 2, &[1, 2, 3]), roster(3, 1, &[1, 2])];
+    let newer = vec![member_list(2, 2, &[1, 2])];
+    let replayed = vec![member_list(2, 2, &[1, 2, 3]), member_list(3, 1, &[1, 2])];
     assert_eq!(
         offered(&engine, entries(replayed), 3).await,
         "unconfirmed_voters",
@@ -564,8 +567,12 @@ async fn a_leader_whose_entries_are_ahead_of_the_others_clocks_notices_it() {
     let disputed = || fence.is_disputed(&[Token(2), Token(3)], Duration::ZERO);
     assert!(!disputed());
     let rpc = append(1, None, None, vec![first(&[2, 3])], None).rpc;
-    let (office, ttl) = ((Term(1), 1), Duration::from_secs(1));
-    let answer = engine.0.out.call(Token(3), office, None, rpc, ttl).await;
+    let (leadership, ttl) = ((Term(1), 1), Duration::from_secs(1));
+    let answer = engine
+        .0
+        .out
+        .call(Token(3), leadership, None, rpc, ttl)
+        .await;
     assert!(answer.is_err() && disputed());
     engine.close().await;
 }

@@ -16,7 +16,7 @@ impl Connection {
         if !out.asked() {
             return Err("this election was not requested".to_owned());
         }
-        let claimed = || lock(&out.office).ok_or("this node is no longer the elected leader");
+        let claimed = || lock(&out.leadership).ok_or("this node is no longer the elected leader");
         let (terms, timeout) = ((claimed()?.0, request.vote.term), out.peers.timeout(to.0));
         out.votes.take_part(phase, terms.0)?;
         // Pre-votes are repeated at short intervals, so one need not wait long for the others.

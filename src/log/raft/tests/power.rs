@@ -89,10 +89,10 @@ impl Bytes {
         cached.iter().for_each(|w| w.apply(&mut self.flushed));
     }
 
-    fn after_the_failure(&self, dice: &mut Dice) -> Self {
+    fn after_the_failure(&self, rng: &mut TestRng) -> Self {
         let mut bytes = self.flushed.clone();
         for write in &self.cached {
-            match (dice.roll() % 3, write) {
+            match (rng.roll() % 3, write) {
                 (0, _) => {}
                 (1, Write::Put(at, data)) => {
                     Write::Put(*at, data[..data.len() / 2].to_vec()).apply(&mut bytes);
@@ -136,9 +136,9 @@ impl Naming {
     }
 }
 
-struct Dice(u64);
+struct TestRng(u64);
 
-impl Dice {
+impl TestRng {
     fn roll(&mut self) -> u64 {
         self.0 ^= self.0 << 13;
         self.0 ^= self.0 >> 7;
@@ -203,13 +203,13 @@ impl Drive {
     /// The disk at the next boot: everything that was synced, and a random part of the rest.
     pub(super) fn after_the_failure(&self, chance: u64) -> Self {
         let platter = lock(&self.0);
-        let mut dice = Dice(chance.wrapping_mul(0x9e37_79b9_7f4a_7c15) | 1);
+        let mut rng = TestRng(chance.wrapping_mul(0x9e37_79b9_7f4a_7c15) | 1);
         let files = platter.files.iter();
-        let files = files.map(|bytes| bytes.after_the_failure(&mut dice));
+        let files = files.map(|bytes| bytes.after_the_failure(&mut rng));
         let files = files.collect();
         let mut names = platter.flushed.clone();
         for naming in &platter.cached {
-            if dice.roll().is_multiple_of(2) {
+            if rng.roll().is_multiple_of(2) {
                 naming.apply(&mut names);
             }
         }

@@ -31,7 +31,7 @@ async fn pre_vote_refusal(log: &Log) -> Option<String> {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_node_with_entries_of_an_unconfirmed_term_gives_no_vote_in_an_earlier_one() {
-    let mut world = World::born().await;
+    let mut world = World::bootstrapped().await;
     // Node 1 continues in term 2 without a Raft vote. Only node 2 takes that election to be unconfirmed.
     world.engine(2).require_extra_vote(Some(ExtraVote {
         term: Term(2),

@@ -30,7 +30,7 @@ fn show_keys(world: &World, numbers: [u64; 3]) {
 }
 
 async fn cluster() -> World {
-    let world = World::born().await;
+    let world = World::bootstrapped().await;
     show_keys(&world, [1, 2, 3]);
     world
 }
@@ -81,7 +81,7 @@ async fn reboot(world: &mut World, token: u64, dir: TempDir, number: u64) {
 
 async fn resumes(world: World) {
     let leader = world.engine(world.leader);
-    let applied = leader.wait_applied(leader.status().appended, PATIENCE);
+    let applied = leader.wait_applied(leader.status().appended, TIMEOUT);
     applied.await.unwrap();
     let value = state_of(leader).1.value;
     world.agree(value).await;
@@ -250,7 +250,7 @@ async fn a_snapshot_with_a_true_root_and_altered_state_is_refused() {
     );
     let (forged, _) = altered(&leader, |state| {
         state.get_mut::<Tally>().value = 7;
-        let Control::Members { mut members, .. } = roster(1).0 else {
+        let Control::Members { mut members, .. } = member_list(1).0 else {
             unreachable!("a roster is a membership");
         };
         members[2].session = key(9).public();
@@ -314,7 +314,7 @@ async fn a_snapshot_with_a_true_root_and_altered_state_is_refused() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn level_1_sends_no_request_for_signatures_in_the_background() {
-    let world = World::born_at(crate::FeatureLevel::V1).await;
+    let world = World::bootstrapped_at(crate::FeatureLevel::V1).await;
     show_keys(&world, [1, 2, 3]);
     let asked = Arc::new(Mutex::new(0));
     let counter = Arc::clone(&asked);

@@ -265,14 +265,17 @@ async fn refuses_one_other_bit(convert: fn(&Path), file: &str) {
     let Err(why) = LogStore::open(dir.path(), &owner(Token(1))) else {
         panic!("a damaged log was opened");
     };
-    let said = why.to_string();
-    assert!(matches!(why, OpenError::Damaged { .. }), "{said}");
-    assert!(said.contains(file) && said.contains("entry 8"), "{said}");
-    let (_, rest) = said.split_once("bytes ").expect("an offset");
+    let reported = why.to_string();
+    assert!(matches!(why, OpenError::Damaged { .. }), "{reported}");
+    assert!(
+        reported.contains(file) && reported.contains("entry 8"),
+        "{reported}"
+    );
+    let (_, rest) = reported.split_once("bytes ").expect("an offset");
     let (from, to) = rest.split(':').next().unwrap().split_once(" to ").unwrap();
     let named = from.parse().unwrap()..=to.parse::<usize>().unwrap();
-    assert!(places.iter().any(|at| named.contains(at)), "{said}");
-    assert!(named.count() < 100, "one entry: {said}");
+    assert!(places.iter().any(|at| named.contains(at)), "{reported}");
+    assert!(named.count() < 100, "one entry: {reported}");
 }
 
 /// No chain hash covers the vote, or the first byte of a page, which gives the page's type.

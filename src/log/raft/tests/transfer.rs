@@ -5,7 +5,7 @@ use crate::raft::install::IDLE_MAX;
 use crate::snapshot::file::SYNC_BYTES;
 use crate::tests::Notes;
 use crate::tests::app::application;
-use crate::tests::world::{PATIENCE, World, eventually, state_of};
+use crate::tests::world::{TIMEOUT, World, eventually, state_of};
 use crate::util::lock;
 use crate::{FeatureLevel, MembersStep, ProposeError, Role};
 use std::os::unix::fs::FileExt as _;
@@ -53,7 +53,7 @@ async fn write_notes(world: &World, count: u64) {
     for key in 0..count {
         while let Err(why) = notes.submit((key, "x".repeat(60_000))).await {
             let is_retried = matches!(why, ProposeError::Unavailable { .. });
-            assert!(is_retried && started.elapsed() < PATIENCE, "{why}");
+            assert!(is_retried && started.elapsed() < TIMEOUT, "{why}");
             tokio::time::sleep(Duration::from_millis(5)).await;
         }
     }
@@ -62,7 +62,7 @@ async fn write_notes(world: &World, count: u64) {
 /// Grows the state, and begins to send it to a new member.
 async fn begin(world: &mut World, breaks_at: Option<u64>) -> Arc<Mutex<Link>> {
     world.snapshot_after = 1 << 20;
-    world.bear().await;
+    world.bootstrap().await;
     write_notes(world, NOTES).await;
     let link = Arc::new(Mutex::new(Link {
         breaks_at,
@@ -235,7 +235,7 @@ async fn one_transfer_suffices_although_the_leader_writes_newer_snapshots() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_backup_has_the_current_state_and_leaves_the_schedule_alone() {
-    let world = World::born().await;
+    let world = World::bootstrapped().await;
     world.count(3).await;
     let view = world.engine(1).snapshot_view().await.unwrap();
     let before = state_of(world.engine(1));

@@ -2,7 +2,7 @@
 
 use crate::format::rpc::{Request, Response, Rpc, VoteRequest, decode, encode};
 use crate::tests::vote;
-use crate::tests::world::{PATIENCE, World, eventually};
+use crate::tests::world::{TIMEOUT, World, eventually};
 use crate::{Log, Mute, Outcome, Peer, Role};
 use openraft::{ChangeMembers, EmptyNode, LinearizerOption, ReadPolicy};
 use std::sync::Arc;
@@ -14,7 +14,7 @@ use tempfile::TempDir;
 /// Without a pre-vote, a node that cannot win would raise its Raft term and depose the leader with its next response.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_stale_node_that_the_contract_elects_wins_nothing_and_deposes_nobody() {
-    let mut world = World::born().await;
+    let mut world = World::bootstrapped().await;
     world.links.cut.lock().unwrap().insert(3);
     world.count(5).await;
     let raft_terms = |world: &World| [1, 2, 3].map(|token| world.engine(token).status().raft_term);
@@ -32,7 +32,7 @@ async fn a_stale_node_that_the_contract_elects_wins_nothing_and_deposes_nobody()
     world.links.cut.lock().unwrap().clear();
     let started = Instant::now();
     while refused.load(Ordering::SeqCst) < 20 {
-        assert!(started.elapsed() < PATIENCE, "{refused:?} refusals");
+        assert!(started.elapsed() < TIMEOUT, "{refused:?} refusals");
         world.engine(3).campaign().await.unwrap();
         tokio::time::sleep(Duration::from_millis(5)).await;
     }
@@ -71,7 +71,7 @@ async fn grants(engine: &Log, from: u64, term: u64, rpc: Rpc) -> bool {
 /// Votes are lost here and pre-votes return at once, so each round that does not wait raises the Raft term.
 #[tokio::test(flavor = "multi_thread")]
 async fn repeated_campaigns_wait_for_votes_in_flight() {
-    let mut world = World::born().await;
+    let mut world = World::bootstrapped().await;
     world.agree(0).await;
     world.stop(1).await;
     world.tap(|_, _, request, _| !matches!(decode::<Request>(request).unwrap().rpc, Rpc::Vote(_)));
@@ -80,7 +80,7 @@ async fn repeated_campaigns_wait_for_votes_in_flight() {
     let (before, started) = (raft_term(), Instant::now());
     let mut first = started;
     while raft_term() < before + 4 {
-        assert!(started.elapsed() < PATIENCE, "no further round begins");
+        assert!(started.elapsed() < TIMEOUT, "no further round begins");
         if raft_term() == before {
             first = Instant::now();
         }
@@ -98,7 +98,7 @@ async fn repeated_campaigns_wait_for_votes_in_flight() {
 /// A late vote is lost, and the next round needs the voter's disk again. openraft alone allows a vote one lease.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_vote_may_take_longer_than_a_lease() {
-    let mut world = World::born().await;
+    let mut world = World::bootstrapped().await;
     world.agree(0).await;
     world.stop(1).await;
     *world.links.far.lock().unwrap() = world.engine(2).0.out.lease * 3 / 2;
@@ -113,7 +113,7 @@ async fn a_vote_may_take_longer_than_a_lease() {
 /// that Raft term, in which the voter cannot vote again, so it adopts the term and must campaign again.
 #[tokio::test(flavor = "multi_thread")]
 async fn one_campaign_may_only_raise_the_raft_term_and_a_later_one_wins() {
-    let mut world = World::born().await;
+    let mut world = World::bootstrapped().await;
     world.count(3).await;
     world.agree(3).await;
     let before = world.engine(2).status().raft_term;
@@ -130,7 +130,7 @@ async fn one_campaign_may_only_raise_the_raft_term_and_a_later_one_wins() {
     while !grants(world.engine(2), 1, world.term, Rpc::PreVote(vote())).await
         || !grants(world.engine(3), 1, world.term, Rpc::Vote(vote())).await
     {
-        assert!(started.elapsed() < PATIENCE, "the lease never ended");
+        assert!(started.elapsed() < TIMEOUT, "the lease never ended");
         tokio::time::sleep(Duration::from_millis(10)).await;
     }
     assert_eq!(world.engine(2).status().raft_term, before);
@@ -152,7 +152,7 @@ async fn one_campaign_may_only_raise_the_raft_term_and_a_later_one_wins() {
 /// By default openraft hands over 150 ms later, without the contract. Synod itself never removes its leader.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_leader_that_no_longer_votes_hands_over_to_nobody() {
-    let mut world = World::born().await;
+    let mut world = World::bootstrapped().await;
     world.agree(0).await;
     world.seated.remove(&Token(1));
     world.announce();
@@ -175,7 +175,7 @@ async fn a_leader_that_no_longer_votes_hands_over_to_nobody() {
 /// Raft examines a conflict only once, so one before the readmission is never repaired. Here readmission runs late.
 #[tokio::test(flavor = "multi_thread")]
 async fn an_empty_disk_that_responds_before_its_readmission_is_repaired() {
-    let mut world = World::born().await;
+    let mut world = World::bootstrapped().await;
     world.count(5).await;
     world.agree(5).await;
     world.stop(3).await;
@@ -203,7 +203,7 @@ async fn an_empty_disk_that_responds_before_its_readmission_is_repaired() {
 /// entry, and must not count for that request.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_reply_to_an_append_that_left_before_a_read_does_not_confirm_it() {
-    let world = World::born().await;
+    let world = World::bootstrapped().await;
     world.agree(0).await;
     let delays = [(2, 300), (3, 600)].map(|(to, us)| (to, Duration::from_micros(us)));
     *world.links.narrow.lock().unwrap() = delays.into();

@@ -3,7 +3,7 @@
 use super::{V2, cluster, program, restart, sink, start};
 use crate::format::rpc::{REQUEST_LEN_MAX, Request, decode};
 use crate::raft::WAITING_BYTES_MAX;
-use crate::tests::world::{PATIENCE, World, start_of};
+use crate::tests::world::{TIMEOUT, World, start_of};
 use crate::tests::{Tally, entry, genesis, large};
 use crate::*;
 use futures_util::FutureExt as _;
@@ -118,7 +118,7 @@ async fn the_largest_writes_are_forwarded_replicated_and_read_back_from_disk() {
     restart(&mut world, 2, V2).await;
     for token in [2, 3] {
         let log = sink(&world, token);
-        log.wait_applied(world.engine(1).root().0, PATIENCE)
+        log.wait_applied(world.engine(1).root().0, TIMEOUT)
             .await
             .unwrap();
         assert_eq!(

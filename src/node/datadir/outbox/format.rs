@@ -6,8 +6,8 @@
 use serde::de::{DeserializeOwned, Error as _};
 use serde::{Deserialize, Serialize};
 use sha2::{Digest as _, Sha256};
-use synod_ledger::{Intent, Wish};
-use synod_wire::terms::{Note, Price, WishName};
+use synod_ledger::{Intent, Order};
+use synod_wire::terms::{Note, OrderKey, Price};
 use synod_wire::trade::Side;
 use synod_wire::{Incarnation, Offer, Terms, Token, TradeId, Wh};
 
@@ -24,7 +24,7 @@ struct Row(
     Wh,
     u64,
     Option<(Incarnation, u64)>,
-    (Option<Price>, Note, Option<WishName>),
+    (Option<Price>, Note, Option<OrderKey>),
     bool,
 );
 
@@ -33,7 +33,7 @@ impl Row {
         let offer = intent
             .offered
             .as_ref()
-            .filter(|offer| intent.wish.is_of(offer))?;
+            .filter(|offer| intent.order.is_of(offer))?;
         let (id, terms) = (offer.id, &offer.terms);
         Some(Self(
             (id.proposer, id.incarnation, id.sequence),
@@ -64,7 +64,7 @@ impl Row {
             terms,
         };
         Intent {
-            wish: Wish {
+            order: Order {
                 side,
                 with,
                 amount,
@@ -118,7 +118,7 @@ pub(super) fn change(gone: &[usize], new: &[Intent]) -> serde_json::Result<Vec<u
         intent
             .offered
             .as_ref()
-            .is_some_and(|offer| intent.wish.is_of(offer))
+            .is_some_and(|offer| intent.order.is_of(offer))
     };
     match new.iter().all(has_row) {
         true => line(&(gone, [(); 0], Rows(new))),

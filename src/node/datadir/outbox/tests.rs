@@ -2,7 +2,7 @@
 
 use super::*;
 use std::path::PathBuf;
-use synod_ledger::Wish;
+use synod_ledger::Order;
 use synod_wire::trade::Side;
 use synod_wire::{Address, ClusterId, Incarnation, Offer, Terms, Token, Wh};
 
@@ -50,7 +50,7 @@ fn offer(sequence: u64) -> Offer {
 fn intent(sequence: u64) -> Intent {
     let offer = offer(sequence);
     Intent {
-        wish: Wish {
+        order: Order {
             side: offer.side,
             with: offer.with,
             amount: offer.amount,
@@ -65,8 +65,8 @@ fn intents(sequences: &[u64]) -> Vec<Intent> {
     sequences.iter().copied().map(intent).collect()
 }
 
-fn offered(sequence: u64) -> News {
-    News::Offered {
+fn offered(sequence: u64) -> Notification {
+    Notification::Offered {
         ticket: Some(sequence),
         offer: offer(sequence),
     }
@@ -89,7 +89,7 @@ fn next_boot_reads_the_last_written_state() {
     for list in lists {
         scratch.outbox.note(&intents(list)).expect("room");
         assert_eq!(scratch.found(), intents(list));
-        assert_eq!(scratch.outbox.said(), intents(list));
+        assert_eq!(scratch.outbox.signed_intents(), intents(list));
         assert_eq!(scratch.bytes().len(), FILE_LEN);
     }
     scratch.outbox.keep(&intents(&[8])).expect("room");
@@ -212,25 +212,29 @@ fn offer_is_confirmed_once_synced_or_decided() {
         scratch.outbox.note(&intents(&list)).expect("room");
         assert_eq!(scratch.outbox.hold(offered(sequence)), None);
     }
-    let again = News::AskedBefore {
+    let again = Notification::AskedBefore {
         ticket: 4,
         offer: offer(3),
     };
     assert_eq!(scratch.outbox.hold(again.clone()), None);
-    let heard = News::Heard(offer(5));
+    let heard = Notification::Heard(offer(5));
     assert_eq!(scratch.outbox.hold(heard.clone()), Some(heard));
-    assert_eq!(scratch.outbox.next_told(), None);
+    assert_eq!(scratch.outbox.next_notification(), None);
     let done = scratch.outbox.synced(lines.upto, lines.sync());
     done.expect("synced");
-    assert_eq!(scratch.outbox.next_told(), Some(offered(1)));
-    assert_eq!(scratch.outbox.next_told(), None, "2 was noted later");
+    assert_eq!(scratch.outbox.next_notification(), Some(offered(1)));
+    assert_eq!(
+        scratch.outbox.next_notification(),
+        None,
+        "2 was noted later"
+    );
     let ended = scratch.outbox.decided(&offer(3).id);
     assert_eq!(ended, [offered(3), again]);
     let lines = scratch.outbox.unsynced().expect("wishes");
     let done = scratch.outbox.synced(lines.upto, lines.sync());
     done.expect("synced");
-    assert_eq!(scratch.outbox.next_told(), Some(offered(2)));
-    assert_eq!(scratch.outbox.next_told(), None);
+    assert_eq!(scratch.outbox.next_notification(), Some(offered(2)));
+    assert_eq!(scratch.outbox.next_notification(), None);
     // what the log ends before the disk was asked is waited for no more
     scratch.outbox.note(&intents(&[4])).expect("room");
     assert_eq!(scratch.outbox.hold(offered(4)), None);
@@ -250,10 +254,10 @@ fn file_is_rewritten_after_a_failed_sync_before_any_confirmation() {
     assert!(failed.expect_err("it is told").is_full());
     let again = scratch.outbox.synced(lines.upto, Ok(()));
     again.expect("it proves nothing");
-    assert_eq!(scratch.outbox.next_told(), None);
-    let said = scratch.outbox.said().to_vec();
-    scratch.outbox.keep(&said).expect("room");
-    assert_eq!(scratch.outbox.next_told(), Some(offered(1)));
+    assert_eq!(scratch.outbox.next_notification(), None);
+    let signed_intents = scratch.outbox.signed_intents().to_vec();
+    scratch.outbox.keep(&signed_intents).expect("room");
+    assert_eq!(scratch.outbox.next_notification(), Some(offered(1)));
     // of the old file, which counts no more
     let late = scratch.outbox.synced(lines.upto, fails());
     late.expect("the new file has it");
@@ -277,21 +281,21 @@ fn late_sync_error_counts_even_after_a_later_successful_sync() {
     assert_eq!(scratch.outbox.hold(offered(2)), None);
 }
 
-/// The same wish under the same name: what is told of it has to be true after a restart.
+/// The same order under the same name: what is told of it has to be true after a restart.
 #[test]
 fn retry_after_a_failed_write_waits_for_the_disk() {
     let mut scratch = scratch("asked-again");
     std::fs::remove_dir_all(&scratch.dir).expect("there");
     assert!(scratch.outbox.note(&intents(&[1])).is_err());
-    let again = News::AskedBefore {
+    let again = Notification::AskedBefore {
         ticket: 1,
         offer: offer(1),
     };
     assert_eq!(scratch.outbox.hold(again.clone()), None);
-    assert_eq!(scratch.outbox.next_told(), None);
+    assert_eq!(scratch.outbox.next_notification(), None);
     std::fs::create_dir(&scratch.dir).expect("room");
     scratch.outbox.keep(&intents(&[1])).expect("room");
-    assert_eq!(scratch.outbox.next_told(), Some(again));
+    assert_eq!(scratch.outbox.next_notification(), Some(again));
 }
 
 #[test]
@@ -303,9 +307,9 @@ fn deltas_survive_a_restart_in_both_forms_and_across_new_files() {
     offer.terms = Terms {
         price: Some("4.20".parse().expect("a price")),
         note: "for May".parse().expect("a note"),
-        name: Some(synod_wire::terms::WishName::of("key")),
+        name: Some(synod_wire::terms::OrderKey::of("key")),
     };
-    (rich.wish.terms, rich.cancelled) = (offer.terms, true);
+    (rich.order.terms, rich.cancelled) = (offer.terms, true);
     let never_offered = Intent {
         offered: None,
         ..intent(2)
@@ -339,7 +343,7 @@ fn deltas_survive_a_restart_in_both_forms_and_across_new_files() {
         if round > 10 {
             scratch.outbox.remove(&ids(round - 10)).expect("room");
         }
-        assert!(scratch.outbox.said().len() < 1_500);
+        assert!(scratch.outbox.signed_intents().len() < 1_500);
     }
     assert!(scratch.outbox.since > since, "the file was replaced");
     let open: Vec<_> = (151..=160).flat_map(hundred).collect();

@@ -6,14 +6,14 @@ use synod_ledger::Declined;
 use synod_wire::trade::Side;
 use synod_wire::{Incarnation, Offer, Terms, Token, Wh};
 
-fn order(waits: bool) -> (Wish, bool) {
-    let wish = Wish {
+fn order(waits: bool) -> (Order, bool) {
+    let order = Order {
         side: Side::Sell,
         with: Token(2),
         amount: Wh(1),
         terms: Terms::default(),
     };
-    (wish, waits)
+    (order, waits)
 }
 
 fn offer() -> Offer {
@@ -38,12 +38,12 @@ fn a_client_is_woken_when_its_last_order_has_a_final_result() {
     let list = queue.submit(&[order(false), order(true)]).unwrap();
     let (offer, why) = (offer(), Declined::Zero);
     for ticket in [Some(1), Some(2)] {
-        queue.tell(&News::Offered { ticket, offer });
+        queue.tell(&Notification::Offered { ticket, offer });
     }
     // The first order does not wait, so its offer was final.
-    queue.tell(&News::Declined { ticket: 1, why });
+    queue.tell(&Notification::Declined { ticket: 1, why });
     assert_eq!(list.orders.woken().now_or_never(), None);
-    queue.tell(&News::Declined { ticket: 2, why });
+    queue.tell(&Notification::Declined { ticket: 2, why });
     assert_eq!(list.orders.woken().now_or_never(), Some(()));
     let expected = [Progress::Offered(offer), Progress::Declined(why)];
     assert_eq!(list.orders.take(), expected.map(Some));

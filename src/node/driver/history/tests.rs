@@ -2,44 +2,44 @@
 
 use super::*;
 use crate::driver::commands::{Ask, Progress};
-use crate::driver::proposals::tests::born;
+use crate::driver::proposals::tests::bootstrapped;
 use crate::driver::testing::{Fixture, ME, ONE, key};
 use synod_counter::Command;
 use synod_ledger::{Identity, Settings, Settlement};
 use synod_log::{FeatureLevel, Proposal};
-use synod_wire::terms::WishName;
+use synod_wire::terms::OrderKey;
 use synod_wire::trade::Side;
 use synod_wire::{ClusterId, Incarnation, Offer, Terms, TradeId, Wh};
 
 const SOON: Duration = Duration::from_secs(30);
 const BOOT: Incarnation = Incarnation(1);
 
-fn wish(key: Option<u64>) -> Wish {
-    Wish {
+fn order(key: Option<u64>) -> Order {
+    Order {
         side: Side::Sell,
         with: ONE,
         amount: Wh(1),
         terms: Terms {
-            name: key.map(|key| WishName::of(&key.to_string())),
+            name: key.map(|key| OrderKey::of(&key.to_string())),
             ..Terms::default()
         },
     }
 }
 
 fn expiry(cluster: ClusterId, sequence: u64) -> Proposal<Command> {
-    let wish = wish(Some(sequence));
+    let order = order(Some(sequence));
     let offer = Offer {
         id: TradeId {
             proposer: ME,
             incarnation: BOOT,
             sequence,
         },
-        side: wish.side,
-        with: wish.with,
-        amount: wish.amount,
+        side: order.side,
+        with: order.with,
+        amount: order.amount,
         expires_ms: 1,
         first: None,
-        terms: wish.terms,
+        terms: order.terms,
     };
     Proposal::Command(Command::Settle(Settlement {
         offer,
@@ -56,7 +56,7 @@ async fn search(
 ) -> Vec<Result<Option<u64>, ()>> {
     (0..)
         .zip(keys)
-        .for_each(|(n, key)| history.order(n, wish(*key)));
+        .for_each(|(n, key)| history.order(n, order(*key)));
     let (log, mut found) = (history.log.clone(), Vec::new());
     loop {
         found.extend(log.read_local(|state| history.release(&state.accounts)));
@@ -67,10 +67,10 @@ async fn search(
         let outcome = tokio::time::timeout(SOON, history.next()).await.unwrap();
         assert!(outcome.is_empty(), "the ledger has no query");
     }
-    let result = |(place, (ticket, wish, search)): (u64, (u64, Wish, Search))| {
+    let result = |(place, (ticket, order, search)): (u64, (u64, Order, Search))| {
         assert_eq!(ticket, place, "orders keep their order");
         let sequence = search.found.map(|record| record.offer.id.sequence);
-        log.read_local(|state| history.suffices(&state.accounts, &wish, &search))
+        log.read_local(|state| history.suffices(&state.accounts, &order, &search))
             .then_some(sequence)
             .ok_or(())
     };
@@ -80,7 +80,7 @@ async fn search(
 #[tokio::test(flavor = "multi_thread")]
 async fn keys_are_searched_in_order_and_a_damaged_block_makes_its_keys_unknown() {
     let (dir, node) = (tempfile::tempdir().unwrap(), Fixture::new());
-    let log = born(dir.path()).await;
+    let log = bootstrapped(dir.path()).await;
     let cluster = log.read_local(|state| state.log.cluster).unwrap();
     log.propose(Proposal::raise(FeatureLevel::V2), SOON)
         .await
@@ -119,15 +119,15 @@ async fn keys_are_searched_in_order_and_a_damaged_block_makes_its_keys_unknown()
 #[tokio::test(flavor = "multi_thread")]
 async fn an_order_that_has_waited_too_long_is_refused_instead_of_offered() {
     let (dir, mut node) = (tempfile::tempdir().unwrap(), Fixture::new());
-    let log = born(dir.path()).await;
+    let log = bootstrapped(dir.path()).await;
     let mut history = History::new(node.cx(), log.clone());
-    let mut client = node.cx.commands.trade(wish(None)).unwrap();
-    let Ok(Ask::Trade { ticket, wish }) = node.asks.try_recv() else {
+    let mut client = node.cx.commands.trade(order(None)).unwrap();
+    let Ok(Ask::Trade { ticket, order }) = node.asks.try_recv() else {
         panic!("the order is queued");
     };
-    history.orders.push_back(Order {
+    history.orders.push_back(WaitingOrder {
         ticket,
-        wish,
+        order,
         since: Instant::now() - ORDER_WITHIN,
         search: Some(Search::default()),
         is_retry: false,

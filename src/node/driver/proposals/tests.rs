@@ -36,7 +36,7 @@ fn key() -> SessionKey {
 }
 
 /// The contract has elected the only voter, and the log lists somebody to trade with.
-pub(in crate::driver) async fn born(dir: &Path) -> Replica {
+pub(in crate::driver) async fn bootstrapped(dir: &Path) -> Replica {
     let gate = Arc::new(Fence::new(ME));
     gate.update(|standing| {
         (standing.term, standing.leader, standing.mute) = (Term(1), Some(ME), Mute::Unmuted);
@@ -69,13 +69,13 @@ pub(in crate::driver) async fn born(dir: &Path) -> Replica {
         seated: token == ME,
         session: key().public(),
     });
-    let roster = Control::Members {
+    let member_list = Control::Members {
         block: BlockRef::default(),
-        roster_hash: MemberKey::roster_hash(&members),
+        member_list_hash: MemberKey::member_list_hash(&members),
         members: members.into(),
     };
     let until = Instant::now() + SOON;
-    for body in [genesis, roster] {
+    for body in [genesis, member_list] {
         // until its own vote is counted nothing is written
         while let Err(why) = log.propose(body.clone(), SOON).await {
             assert!(Instant::now() < until, "{why}");
@@ -122,7 +122,7 @@ fn queue_of(body: Command) -> mpsc::Receiver<Command> {
 #[tokio::test(flavor = "multi_thread")]
 async fn repeated_settlement_is_logged_once() {
     let dir = tempfile::tempdir().unwrap();
-    let log = born(dir.path()).await;
+    let log = bootstrapped(dir.path()).await;
     let expired = unanswered(1);
     let once = written(&log, Command::Settle(expired)).await;
     assert!(log.read_local(|state| state.accounts.decision(&expired.offer.id).is_some()));
@@ -135,7 +135,7 @@ async fn repeated_settlement_is_logged_once() {
 #[tokio::test(flavor = "multi_thread")]
 async fn offer_is_not_logged_as_expired_before_the_log_clock_agrees() {
     let dir = tempfile::tempdir().unwrap();
-    let log = born(dir.path()).await;
+    let log = bootstrapped(dir.path()).await;
     let before = log.root().0;
     let soon = (wall_seconds() * 1_000.0) as u64 + 60_000;
     let after = written(&log, Command::Settle(unanswered(soon))).await;
@@ -148,7 +148,7 @@ async fn offer_is_not_logged_as_expired_before_the_log_clock_agrees() {
 #[tokio::test(flavor = "multi_thread")]
 async fn answered_offer_with_an_excessive_lifetime_waits() {
     let dir = tempfile::tempdir().unwrap();
-    let log = born(dir.path()).await;
+    let log = bootstrapped(dir.path()).await;
     let before = log.root().0;
     let now = (wall_seconds() * 1_000.0) as u64;
     let mut answered = unanswered(now + OFFER_TTL_MAX_MS + 30_000);
@@ -164,7 +164,7 @@ async fn answered_offer_with_an_excessive_lifetime_waits() {
 #[tokio::test(flavor = "multi_thread")]
 async fn offer_with_an_excessive_lifetime_is_ended_without_an_alarm() {
     let dir = tempfile::tempdir().unwrap();
-    let log = born(dir.path()).await;
+    let log = bootstrapped(dir.path()).await;
     let endless = unanswered((wall_seconds() * 1_000.0) as u64 + 86_400_000);
     written(&log, Command::Settle(endless)).await;
     log.read_local(|state| {
@@ -178,7 +178,7 @@ async fn offer_with_an_excessive_lifetime_is_ended_without_an_alarm() {
 #[tokio::test(flavor = "multi_thread")]
 async fn only_a_session_that_the_log_lists_is_closed() {
     let dir = tempfile::tempdir().unwrap();
-    let log = born(dir.path()).await;
+    let log = bootstrapped(dir.path()).await;
     let before = log.root().0;
     let close = |incarnation| Command::Close {
         token: OTHER,

@@ -5,7 +5,7 @@ use crate::datadir::{Outbox, Unsynced};
 use crate::driver::context::Applied;
 use crate::driver::outbound::{Network, Outbound, Route};
 use synod_election::{Cluster, Health};
-use synod_ledger::{Effect, News, Output};
+use synod_ledger::{Effect, Notification, Output};
 use synod_wire::message::Kind;
 use synod_wire::{Message, Offer};
 
@@ -41,10 +41,10 @@ impl Trading {
                         not_taken.push(settlement.offer.id);
                     }
                 }
-                Output::Effect(Effect::News(news)) => {
-                    self.trace(log, &news);
-                    if let Some(news) = self.hold(now, log, news) {
-                        self.notify(now, cluster, &news);
+                Output::Effect(Effect::Notification(notification)) => {
+                    self.trace(log, &notification);
+                    if let Some(notification) = self.hold(now, log, notification) {
+                        self.notify(now, cluster, &notification);
                     }
                 }
                 Output::Effect(effect) => self.perform_effect(now, effect, outbound).await,
@@ -52,8 +52,8 @@ impl Trading {
             }
         }
         self.ledger.not_taken(now, &not_taken);
-        while let Some(news) = self.outbox.next_told() {
-            self.notify(now, cluster, &news);
+        while let Some(notification) = self.outbox.next_notification() {
+            self.notify(now, cluster, &notification);
         }
         self.wake_clients(log);
         self.sync_due(now)
@@ -68,7 +68,7 @@ impl Trading {
         match effect {
             Effect::Keep(intents) => self.save(now, |outbox| outbox.keep(&intents)),
             Effect::Note(intents) => self.save(now, |outbox| outbox.note(&intents)),
-            Effect::Told(index) => self.reported = Some(index),
+            Effect::PhaseSummary(index) => self.reported = Some(index),
             // The ledger repeats them.
             Effect::Spread { .. } | Effect::Relay { .. } if self.save_at.is_some() => {}
             Effect::Spread { kind, frame } => {
@@ -98,38 +98,44 @@ impl Trading {
                 incarnation,
                 last,
             } => self.proposals.close(token, incarnation, last),
-            Effect::Settle(_) | Effect::News(_) => unreachable!("`perform` handles these"),
+            Effect::Settle(_) | Effect::Notification(_) => unreachable!("`perform` handles these"),
         }
     }
 
-    fn trace(&self, log: &impl Applied, news: &News) {
+    fn trace(&self, log: &impl Applied, notification: &Notification) {
         let (trace, ledger) = (&self.cx.metrics.trace, &self.ledger);
-        match *news {
-            News::HeldBack { from, sequence } => trace.held(ledger.clock(), || {
+        match *notification {
+            Notification::HeldBack { from, sequence } => trace.held(ledger.clock(), || {
                 log.read_local(|state| ledger.held_back(&state.accounts, from, sequence))
             }),
-            News::Heard(offer) => trace.delivered(Kind::TradeRequest, offer.id),
-            News::Answered(offer, _) => trace.delivered(Kind::TradeConfirm, offer.id),
+            Notification::Heard(offer) => trace.delivered(Kind::TradeRequest, offer.id),
+            Notification::Answered(offer, _) => trace.delivered(Kind::TradeConfirm, offer.id),
             _ => {}
         }
     }
 
     /// Returns the news unless it has to wait for the outbox. A trade that the log has decided needs no outbox.
-    fn hold(&mut self, now: u64, log: &impl Applied, news: News) -> Option<News> {
-        let awaits_sync = match news {
-            News::Offered { ticket, .. } => {
+    fn hold(
+        &mut self,
+        now: u64,
+        log: &impl Applied,
+        notification: Notification,
+    ) -> Option<Notification> {
+        let awaits_sync = match notification {
+            Notification::Offered { ticket, .. } => {
                 !ticket.is_some_and(|it| self.cx.commands.awaits_decision(it))
             }
-            News::AskedBefore { .. } => true,
+            Notification::AskedBefore { .. } => true,
             _ => false,
         };
         if awaits_sync {
             self.sync_awaited_until = now + SYNC_LATE_MS;
         }
         let is_decided = |id| log.read_local(|state| state.accounts.is_decided(id));
-        match matches!(&news, News::AskedBefore { offer, .. } if is_decided(&offer.id)) {
-            true => Some(news),
-            false => self.outbox.hold(news),
+        match matches!(&notification, Notification::AskedBefore { offer, .. } if is_decided(&offer.id))
+        {
+            true => Some(notification),
+            false => self.outbox.hold(notification),
         }
     }
 
@@ -146,16 +152,21 @@ impl Trading {
     }
 
     /// Notifies the client and the operator. A decision first releases what was held about its trade.
-    fn notify(&mut self, now: u64, cluster: &Cluster, news: &News) {
-        let held = match news {
-            News::Decided { record, .. } => self.outbox.decided(&record.offer.id),
+    fn notify(&mut self, now: u64, cluster: &Cluster, notification: &Notification) {
+        let held = match notification {
+            Notification::Decided { record, .. } => self.outbox.decided(&record.offer.id),
             _ => Vec::new(),
         };
-        self.is_status_awaited |= matches!(news, News::Offered { .. } | News::Decided { .. });
-        for news in held.iter().chain([news]) {
-            self.complete.extend(self.cx.commands.record(news));
-            self.logger.news(now, news, &self.removals);
-            if let News::Offered { offer, .. } | News::OfferedAnew { offer, .. } = news {
+        self.is_status_awaited |= matches!(
+            notification,
+            Notification::Offered { .. } | Notification::Decided { .. }
+        );
+        for notification in held.iter().chain([notification]) {
+            self.complete.extend(self.cx.commands.record(notification));
+            self.logger.notification(now, notification, &self.removals);
+            if let Notification::Offered { offer, .. } | Notification::OfferedAnew { offer, .. } =
+                notification
+            {
                 self.warn_if_unreachable(now, cluster, offer);
             }
         }

@@ -10,7 +10,7 @@ use crate::driver::context::Context;
 use crate::observe::messages::{self, Severity};
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use synod_ledger::News;
+use synod_ledger::Notification;
 use synod_wire::{Offer, Token};
 
 /// Between two log lines about the same fault of one member.
@@ -39,39 +39,39 @@ struct Line {
 }
 
 impl Line {
-    fn of(me: Token, news: &News, removals: &Removals) -> Option<Self> {
-        let (severity, mut details) = messages::of_ledger(me, news)?;
-        if let Some(why) = removals.why(me, news) {
+    fn of(me: Token, notification: &Notification, removals: &Removals) -> Option<Self> {
+        let (severity, mut details) = messages::of_ledger(me, notification)?;
+        if let Some(why) = removals.why(me, notification) {
             details += &format!("; {why}");
         }
-        let suffix = match news {
-            News::Decided { record, .. } => messages::settled_terms(record),
+        let suffix = match notification {
+            Notification::Decided { record, .. } => messages::settled_terms(record),
             _ => String::new(),
         };
         Some(Self {
             severity,
-            public: public_text(news),
+            public: public_text(notification),
             details,
             suffix,
         })
     }
 }
 
-fn public_text(news: &News) -> String {
-    let (id, event) = match news {
-        News::Offered { offer, .. }
-        | News::AskedBefore { offer, .. }
-        | News::OfferedAnew { offer, .. }
-        | News::Asks(offer)
-        | News::Heard(offer) => (offer.id, "offered"),
-        News::Answered(offer, _) => (offer.id, "answered"),
-        News::Decided { record, .. } => (record.offer.id, "closed"),
-        News::Void(offer) | News::Outdone { offer, .. } => (offer.id, "closed"),
-        News::Declined { .. } => return "a trade request was declined".to_owned(),
-        News::HeldBack { from, sequence } => {
+fn public_text(notification: &Notification) -> String {
+    let (id, event) = match notification {
+        Notification::Offered { offer, .. }
+        | Notification::AskedBefore { offer, .. }
+        | Notification::OfferedAnew { offer, .. }
+        | Notification::Asks(offer)
+        | Notification::Heard(offer) => (offer.id, "offered"),
+        Notification::Answered(offer, _) => (offer.id, "answered"),
+        Notification::Decided { record, .. } => (record.offer.id, "closed"),
+        Notification::Void(offer) | Notification::Outdone { offer, .. } => (offer.id, "closed"),
+        Notification::Declined { .. } => return "a trade request was declined".to_owned(),
+        Notification::HeldBack { from, sequence } => {
             return format!("Buffering message for causal delivery ({from}:{sequence})");
         }
-        News::Refused { from, why } => {
+        Notification::Refused { from, why } => {
             return format!("rejected a message from node {from}: {}", why.label());
         }
     };
@@ -89,15 +89,20 @@ impl Logger {
         }
     }
 
-    pub(super) fn news(&mut self, now: u64, news: &News, removals: &Removals) {
-        let is_prominent = match news {
-            News::Offered { .. }
-            | News::Declined { .. }
-            | News::AskedBefore { .. }
-            | News::Heard(_)
-            | News::Answered(..) => false,
-            News::Decided { .. } | News::HeldBack { .. } => self.count_line(now),
-            News::Refused { from, why } => {
+    pub(super) fn notification(
+        &mut self,
+        now: u64,
+        notification: &Notification,
+        removals: &Removals,
+    ) {
+        let is_prominent = match notification {
+            Notification::Offered { .. }
+            | Notification::Declined { .. }
+            | Notification::AskedBefore { .. }
+            | Notification::Heard(_)
+            | Notification::Answered(..) => false,
+            Notification::Decided { .. } | Notification::HeldBack { .. } => self.count_line(now),
+            Notification::Refused { from, why } => {
                 // The ledger counts them all.
                 let due = self.refusals.entry((*from, why.label())).or_default();
                 if now < *due {
@@ -106,12 +111,15 @@ impl Logger {
                 *due = now + REFUSAL_AGAIN_MS;
                 true
             }
-            News::Asks(_) | News::OfferedAnew { .. } | News::Void(_) | News::Outdone { .. } => true,
+            Notification::Asks(_)
+            | Notification::OfferedAnew { .. }
+            | Notification::Void(_)
+            | Notification::Outdone { .. } => true,
         };
         self.write(is_prominent, || {
-            let mut line = Line::of(self.cx.config.token, news, removals)?;
+            let mut line = Line::of(self.cx.config.token, notification, removals)?;
             // The level would show whether a trade has settled.
-            if !self.logs_details && matches!(news, News::Decided { .. }) {
+            if !self.logs_details && matches!(notification, Notification::Decided { .. }) {
                 line.severity = Severity::Info;
             }
             Some(line)
@@ -189,9 +197,9 @@ mod tests {
         let mut logger = Logger::new(node.cx());
         let mut hold_back = |now, sequence| {
             let from = Token(1);
-            logger.news(
+            logger.notification(
                 now,
-                &News::HeldBack { from, sequence },
+                &Notification::HeldBack { from, sequence },
                 &Removals::default(),
             );
         };

@@ -8,10 +8,10 @@ use crate::driver::testing::{Everybody, Fixture, ME, Recorder, Sent, THREE, join
 use synod_api::types::{ClockEntry, TraceEvent};
 use synod_counter::Counter;
 use synod_election::Cluster;
-use synod_ledger::{Session, Settlement, Wish};
+use synod_ledger::{Order, Session, Settlement};
 use synod_log::State;
 use synod_wire::message::TradeRequest;
-use synod_wire::seal::{Opener, Sealer, Windows};
+use synod_wire::signed::{FrameSigner, Opener, Windows};
 use synod_wire::trade::{Answer, Reply, Side};
 use synod_wire::{Clock, Incarnation, Message, Offer, Terms, Tick, Wh};
 use tokio::sync::mpsc;
@@ -67,18 +67,18 @@ impl Trader {
     }
 
     async fn sell(&mut self) -> (Offer, mpsc::Receiver<Progress>) {
-        let wish = Wish {
+        let order = Order {
             side: Side::Sell,
             with: THREE,
             amount: Wh(7),
             terms: Terms::default(),
         };
-        let client = self.node.cx.commands.trade(wish).unwrap();
-        let Ok(Ask::Trade { ticket, wish }) = self.node.asks.try_recv() else {
+        let client = self.node.cx.commands.trade(order).unwrap();
+        let Ok(Ask::Trade { ticket, order }) = self.node.asks.try_recv() else {
             panic!("the order is queued");
         };
         self.trading
-            .handle(0, &self.state, Event::Wish { ticket, wish });
+            .handle(0, &self.state, Event::Order { ticket, order });
         self.trading.tick(0, &self.state, 1, FOLLOWER);
         assert!(self.perform(0).await.is_none());
         (self.trading.ledger.open().next().unwrap().offer, client)
@@ -104,16 +104,16 @@ async fn an_offer_is_sent_at_once_but_confirmed_only_after_the_outbox_is_synced(
 async fn only_a_client_that_does_not_wait_for_the_decision_hastens_the_sync() {
     let mut trader = Trader::new().await;
     let cx = trader.node.cx();
-    let wish = Wish {
+    let order = Order {
         side: Side::Sell,
         with: THREE,
         amount: Wh(7),
         terms: Terms::default(),
     };
-    let clients = [true, false].map(|waits| cx.commands.submit(&[(wish, waits)]).unwrap());
+    let clients = [true, false].map(|waits| cx.commands.submit(&[(order, waits)]).unwrap());
     for (ticket, sync_at) in [(1, SYNC_LATE_MS), (2, SYNC_AFTER_MS)] {
-        let order = |_: &Accounts| vec![(ticket, wish, Search::default())];
-        assert!(trader.trading.offer(0, &trader.state, order));
+        let orders = |_: &Accounts| vec![(ticket, order, Search::default())];
+        assert!(trader.trading.offer(0, &trader.state, orders));
         assert!(trader.perform(0).await.is_none());
         assert_eq!(trader.trading.sync_at, Some(sync_at));
     }
@@ -193,7 +193,7 @@ async fn the_trace_says_what_a_held_message_waits_for_and_when_it_is_delivered()
             signature: offer.sign(cluster, &key()),
             offer,
         });
-        let bytes = Sealer::new(cluster, THREE, incarnation).seal(&key(), None, &request);
+        let bytes = FrameSigner::new(cluster, THREE, incarnation).sign(&key(), None, &request);
         let opened = Opener { cluster, me: ME }.open(&bytes, &Everybody, &mut Windows::default());
         let message = opened.unwrap();
         trader
@@ -249,6 +249,6 @@ async fn a_new_session_repeats_an_open_offer_only_once_the_log_has_replaced_the_
         .trading
         .ledger
         .open()
-        .map(|it| (it.offer.id.incarnation, it.offer.wish()));
+        .map(|it| (it.offer.id.incarnation, it.offer.order()));
     assert_eq!(Vec::from_iter(open), [(incarnation, old.id)]);
 }

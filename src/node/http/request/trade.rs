@@ -8,8 +8,8 @@ use serde_json::value::RawValue;
 use std::fmt::Display;
 use synod_api::errors::{BAD_AMOUNT, BAD_TRADE, BODY_REFUSED};
 use synod_api::problem::Problem;
-use synod_api::types::TradeWish;
-use synod_wire::terms::{Note, Price, WishName};
+use synod_api::types::TradeOrder;
+use synod_wire::terms::{Note, OrderKey, Price};
 use synod_wire::trade::Side;
 use synod_wire::{Terms, Wh};
 
@@ -38,8 +38,8 @@ const USAGE: &str = concat!(
     reason = "a box would cost an allocation for each trade"
 )]
 pub(crate) enum TradeRequests {
-    One(TradeWish),
-    Many(Vec<TradeWish>),
+    One(TradeOrder),
+    Many(Vec<TradeOrder>),
 }
 
 impl TradeRequests {}
@@ -62,17 +62,17 @@ pub(crate) fn read(body: &[u8], headers: &HeaderMap) -> Result<TradeRequests, Pr
             all.len()
         )));
     }
-    let wishes = (1..).zip(&all).map(|(position, wish)| {
-        one(wish.get(), headers).map_err(|problem| problem.with("wish", json!(position)))
+    let orders = (1..).zip(&all).map(|(position, order)| {
+        one(order.get(), headers).map_err(|problem| problem.with("wish", json!(position)))
     });
-    wishes.collect::<Result<_, _>>().map(TradeRequests::Many)
+    orders.collect::<Result<_, _>>().map(TradeRequests::Many)
 }
 
 fn bad(why: impl Display) -> Problem {
     Problem::of(&BAD_TRADE).detail(format!("{why}. {USAGE}"))
 }
 
-fn one(text: &str, headers: &HeaderMap) -> Result<TradeWish, Problem> {
+fn one(text: &str, headers: &HeaderMap) -> Result<TradeOrder, Problem> {
     if text.len() > REQUEST_LEN_MAX {
         return Err(Problem::of(&BODY_REFUSED).detail(format!(
             "A trade request may have at most {REQUEST_LEN_MAX} bytes, but this one has {}.",
@@ -90,14 +90,14 @@ fn one(text: &str, headers: &HeaderMap) -> Result<TradeWish, Problem> {
     let note = fields.non_null("note").map(Field::string).transpose();
     let note = Note::from_line(&note.map_err(bad)?.unwrap_or_default());
     let wait = fields.non_null("wait").map_or(Ok(true), Field::boolean);
-    Ok(TradeWish {
+    Ok(TradeOrder {
         side,
         with,
         amount,
         terms: Terms {
             price: price.map_err(bad)?,
             note: note.map_err(|why| Problem::of(&BAD_TRADE).detail(format!("{why}.")))?,
-            name: key.as_deref().map(WishName::of),
+            name: key.as_deref().map(OrderKey::of),
         },
         wait: wait.map_err(bad)?,
     })

@@ -175,7 +175,7 @@ pub(super) async fn check_signature(
         }
         check.unconfirmed_at = Some(Instant::now());
     }
-    let unread = |why: ChainError| not_now(why.aloud(), RETRY_AFTER_S);
+    let unread = |why: ChainError| not_now(why.public_text(), RETRY_AFTER_S);
     let owner = chain.owner().await.map_err(unread)?;
     lock(&node.owner_check).owner = Some(owner);
     if !chain

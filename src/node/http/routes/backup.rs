@@ -324,7 +324,7 @@ fn ensure_log_is_lost(node: &NodeBackend, header: &Header) -> Result<(), Problem
     let heard = status.peers.iter();
     let heard = heard.filter(|(_, peer)| peer.health != Health::Failed);
     let mut beats = heard.filter_map(|(token, peer)| Some((token, peer.beat.as_ref()?)));
-    let why = if raft.born {
+    let why = if raft.bootstrapped {
         "This node has a log, which a restore never replaces. To go back to the backup, stop all nodes, move the \
          folder `log` out of each data directory, and start them again."
             .to_owned()

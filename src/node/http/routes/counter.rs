@@ -238,7 +238,7 @@ impl NodeBackend {
             if leads && unwritable {
                 return Err(unavailable(&snapshot.summary));
             }
-            if leads && !snapshot.in_office {
+            if leads && !snapshot.is_leading {
                 return Err(unavailable(
                     "this node was elected, but the first entry of its term is not committed yet",
                 ));

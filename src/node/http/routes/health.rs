@@ -144,7 +144,7 @@ fn waiting(snapshot: &StatusSnapshot) -> (String, String) {
 }
 
 fn is_led(snapshot: &StatusSnapshot) -> bool {
-    snapshot.in_office || heard_leader(snapshot).is_some()
+    snapshot.is_leading || heard_leader(snapshot).is_some()
 }
 
 /// Every readiness check in its passing state.
@@ -215,7 +215,7 @@ mod tests {
         StatusSnapshot {
             phase: Phase::Serving,
             summary: "leads term 3".to_owned(),
-            in_office: true,
+            is_leading: true,
             ..StatusSnapshot::default()
         }
     }
@@ -279,13 +279,13 @@ mod tests {
         assert_eq!(names(&parts(&full, None)), ["disk"]);
         assert_eq!(names(&parts(&serving(), Some("another log"))), ["log"]);
         let vacant = StatusSnapshot {
-            in_office: false,
+            is_leading: false,
             ..serving()
         };
         assert_eq!(names(&parts(&vacant, None)), ["leader"]);
         let silent = StatusSnapshot {
             chain_trouble: Some(Trouble {
-                aloud: "rpc_refused",
+                public_text: "rpc_refused",
                 whole: "refused".to_owned(),
             }),
             ..serving()

@@ -206,7 +206,7 @@ fn contradictions(snapshot: &StatusSnapshot) -> Vec<types::Contradiction> {
         incarnation: proof.incarnation.0,
         sequence: proof.sequence,
         what: proof.what.name().to_owned(),
-        said: proof.said.each_ref().map(hex::encode),
+        said: proof.statements.each_ref().map(hex::encode),
     };
     all.map(one).collect()
 }

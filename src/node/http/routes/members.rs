@@ -54,7 +54,7 @@ impl NodeBackend {
             let own = m.token == self.config.token;
             let (url, muted, applied, is_leader) = if own {
                 let url = advertised::own(&self.config, snapshot.instance_id);
-                (url, snapshot.muted, applied, snapshot.in_office)
+                (url, snapshot.muted, applied, snapshot.is_leading)
             } else {
                 let url = peer_url(&snapshot, m.token, &self.config.gateways);
                 let (muted, applied) = beat.map_or((false, 0), |it| (it.muted, it.applied.index));

@@ -89,7 +89,7 @@ impl NodeBackend {
             let found = signed(&chain, &asked, &signature).await.map_err(|why| {
                 // anybody may bring a signature
                 tracing::info!("cannot verify an adoption signature: {why}");
-                unavailable(why.aloud().to_owned())
+                unavailable(why.public_text().to_owned())
             });
             if !found? {
                 tokio::time::sleep(WRONG_SIGNATURE_DELAY).await;

@@ -27,7 +27,7 @@ impl NodeBackend {
         self.metrics.show(|shown| {
             shown.counter_value = value;
             shown.term = view.map_or(0, |view| view.term.0);
-            shown.is_leader = snapshot.in_office;
+            shown.is_leader = snapshot.is_leading;
             shown.muted = snapshot.muted;
             let members = view.iter().flat_map(|view| &view.members);
             shown.members = members.filter(|m| m.active).count() as u64;

@@ -12,7 +12,7 @@ use crate::observe::events::Events;
 use crate::observe::levels::check_required;
 use std::net::IpAddr;
 use synod_api::types::Consistency;
-use synod_ledger::Word;
+use synod_ledger::TradeDecision;
 use synod_wire::TradeId;
 use tokio::sync::broadcast;
 
@@ -41,7 +41,7 @@ impl Backend for NodeBackend {
         let refused = self.status.look(|snapshot| {
             let reads = log.is_some() && !snapshot.muted && !snapshot.summary.is_empty();
             // whoever is on this machine may read, and be a stranger
-            (!reads).then(|| snapshot.clone().for_strangers().summary)
+            (!reads).then(|| snapshot.clone().for_unauthenticated().summary)
         });
         match refused {
             Some(why) if why.is_empty() => Err("this node is starting".to_owned()),
@@ -54,7 +54,7 @@ impl Backend for NodeBackend {
     }
 
     fn counter(&self) -> types::Counter {
-        let look = |snapshot: &StatusSnapshot| (instance_id(snapshot), snapshot.in_office);
+        let look = |snapshot: &StatusSnapshot| (instance_id(snapshot), snapshot.is_leading);
         let (instance_id, is_leader) = self.status.look(look);
         let (value, applied_index) =
             self.with_state(|state| (state.value, state.log.applied_index));
@@ -88,8 +88,8 @@ impl Backend for NodeBackend {
         .boxed()
     }
 
-    fn increment(&self, wish: Increment) -> Pending<(types::Incremented, bool), IncrementRefused> {
-        self.propose_increment(wish, None)
+    fn increment(&self, order: Increment) -> Pending<(types::Incremented, bool), IncrementRefused> {
+        self.propose_increment(order, None)
     }
 
     fn balances(&self) -> types::Balances {
@@ -104,8 +104,8 @@ impl Backend for NodeBackend {
         vector_clock(self, &self.status.read())
     }
 
-    fn trade(&self, wish: types::TradeWish) -> Pending<(types::TradeEnd, bool), TradeRefused> {
-        self.offer_trade(wish)
+    fn trade(&self, order: types::TradeOrder) -> Pending<(types::TradeEnd, bool), TradeRefused> {
+        self.offer_trade(order)
     }
 
     fn proofs(&self, from: u64, limit: u32) -> types::Proofs {
@@ -215,9 +215,9 @@ impl Backend for NodeBackend {
         async move { commands.call_election().await }.boxed()
     }
 
-    fn say_of_trade(&self, id: TradeId, word: Word) -> Pending<String, String> {
+    fn decide_trade(&self, id: TradeId, decision: TradeDecision) -> Pending<String, String> {
         let commands = Arc::clone(&self.commands);
-        async move { commands.say_of(id, word).await }.boxed()
+        async move { commands.decide(id, decision).await }.boxed()
     }
 
     fn recover(&self) -> Pending<String, String> {

@@ -138,7 +138,7 @@ impl Schedule {
 
     fn is_due(&self) -> bool {
         let is_recent = |it: Stored| now_s() < it.time_s + self.options.interval.as_secs();
-        self.node.status.look(|it| it.in_office) && !self.last().is_some_and(is_recent)
+        self.node.status.look(|it| it.is_leading) && !self.last().is_some_and(is_recent)
     }
 
     /// `None` after an error.
@@ -206,7 +206,7 @@ impl Schedule {
     /// complete.
     async fn replaced(&self) {
         sleep(FORMER_LEADER_TIMEOUT).await;
-        while self.node.status.look(|it| it.in_office) {
+        while self.node.status.look(|it| it.is_leading) {
             sleep(TICK).await;
         }
     }

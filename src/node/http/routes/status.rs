@@ -138,7 +138,7 @@ impl NodeBackend {
             token_id: self.config.token.0,
             wallet_address: wallet.clone(),
             host_key_address: wallet,
-            is_leader: snapshot.in_office,
+            is_leader: snapshot.is_leading,
             takes_writes: snapshot.takes_writes(),
             current_leader: Address::ZERO.to_string(),
             leader_token: leader.map(|token| token.0),
@@ -230,7 +230,7 @@ impl NodeBackend {
         let snapshot = self.status.read();
         let mut snapshot = match reader {
             Reader::Own => snapshot,
-            Reader::Stranger => snapshot.for_strangers(),
+            Reader::Stranger => snapshot.for_unauthenticated(),
         };
         if let Some(registered) = self.registered.get() {
             registered.explain_unverified(&mut snapshot);

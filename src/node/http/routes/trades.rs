@@ -15,7 +15,7 @@ use synod_api::errors::{
     SELF_TRADE, TRADE_EXPIRED, TRADE_REFUSED, UNKNOWN_NODE,
 };
 use synod_api::types::{Trade, TradeEnd, TradeStatus};
-use synod_ledger::Word;
+use synod_ledger::TradeDecision;
 use synod_wire::TradeId;
 use synod_wire::trade::BadTradeId;
 
@@ -29,14 +29,14 @@ pub(super) async fn offer(
 ) -> Result<Response, Problem> {
     let requests = trade::read(&body, &headers)?;
     match requests {
-        TradeRequests::One(wish) => {
-            let (end, before) = backend.trade(wish).await?;
+        TradeRequests::One(order) => {
+            let (end, before) = backend.trade(order).await?;
             Ok(idempotency::mark_hit(answer(end).into_response(), before))
         }
-        TradeRequests::Many(wishes) => {
+        TradeRequests::Many(orders) => {
             let outcomes = match Node::of(&backend) {
-                Ok(Node(node)) => node.offer_trades(wishes).await,
-                Err(_) => join_all(wishes.into_iter().map(|wish| backend.trade(wish))).await,
+                Ok(Node(node)) => node.offer_trades(orders).await,
+                Err(_) => join_all(orders.into_iter().map(|order| backend.trade(order))).await,
             };
             Ok(list(outcomes))
         }
@@ -103,17 +103,17 @@ pub(super) async fn decide(
             "{why}. Use POST /trades/<id>/accept, reject or cancel."
         ))
     };
-    let Path((id, word)) = path.map_err(|why| unknown(&why.body_text()))?;
+    let Path((id, decision)) = path.map_err(|why| unknown(&why.body_text()))?;
     let id: TradeId = id
         .parse()
         .map_err(|why: BadTradeId| unknown(&why.to_string()))?;
-    let word = match word.as_str() {
-        "accept" => Word::Accept,
-        "reject" => Word::Reject,
-        "cancel" => Word::Cancel,
+    let decision = match decision.as_str() {
+        "accept" => TradeDecision::Accept,
+        "reject" => TradeDecision::Reject,
+        "cancel" => TradeDecision::Cancel,
         _ => return Err(unknown("Unknown action")),
     };
-    match backend.say_of_trade(id, word).await {
+    match backend.decide_trade(id, decision).await {
         Ok(message) => Ok(success(&message)),
         Err(why) => Err(Problem::of(&NOTHING_SAID)
             .detail(why)
@@ -163,7 +163,7 @@ impl From<TradeRefused> for Problem {
             )),
             TradeRefused::Unavailable { why, retry_after_s } => not_now(why, retry_after_s),
             TradeRefused::Barred { why } => Self::of(&CANNOT_TRADE).detail(why),
-            TradeRefused::OtherWish { id } => {
+            TradeRefused::OtherOrder { id } => {
                 Self::of(&KEY_USED).detail(format!(
                     "This key was already used for trade {id}, and this request differs from it. Nothing was \
                      offered. Use a new key."

@@ -112,7 +112,7 @@ fn without_port(host: &str) -> Option<&str> {
 
 fn same_origin(origin: &HeaderValue, scheme: &str, host: &str) -> bool {
     let origin = origin.to_str().unwrap_or_default().split_once("://");
-    origin.is_some_and(|(said, rest)| said == scheme && rest.eq_ignore_ascii_case(host))
+    origin.is_some_and(|(reported, rest)| reported == scheme && rest.eq_ignore_ascii_case(host))
 }
 
 fn shown(value: Option<&HeaderValue>) -> String {

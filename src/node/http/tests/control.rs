@@ -88,7 +88,7 @@ impl Control {
     }
 
     fn say(&self, line: &str) {
-        self.memory.said.send(line.to_owned()).unwrap();
+        self.memory.lines.send(line.to_owned()).unwrap();
     }
 
     async fn end(self) -> Scratch {
@@ -157,7 +157,7 @@ async fn control_socket_is_private_and_serves_the_api() {
     let body = r#"{"type":"sell","with":2,"amount":"30","wait":false}"#;
     let answer = speak(control.connect().await, &posting("/trades", body)).await;
     assert_eq!(answer.status, 202, "{}", answer.body);
-    assert_eq!(control.memory.wishes().len(), 1);
+    assert_eq!(control.memory.orders().len(), 1);
 
     *control.memory.muted.lock().unwrap() = true;
     control.ask("GET /balances").await.problem(503);

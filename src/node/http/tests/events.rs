@@ -96,7 +96,7 @@ async fn untrusted_text_in_events_is_sent_only_to_writers() {
     for (access, state, hears_lines) in [(open_here(&[]), "whole", true), (real, "ours", false)] {
         let api = api_for(access).await;
         let events = &api.memory.events;
-        events.tell_apart(3, Subject::State, &"whole", &"ours");
+        events.publish_by_reader(3, Subject::State, &"whole", &"ours");
         let mut heard = Heard::begin(&api, "").await;
         let greeting = format!("event: state\ndata: \"{state}\"\n\n");
         heard.until(&greeting).await;

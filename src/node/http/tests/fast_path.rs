@@ -36,8 +36,8 @@ async fn same(api: &Api, headers: &[&str]) -> u16 {
     let short = ask_from_zero(headers).await;
     let long = ask_from_zero(more.as_slice()).await;
     assert_eq!(told(&short), told(&long), "{headers:?}");
-    let wishes = std::mem::take(&mut *api.memory.increments.lock().unwrap());
-    let (first, second) = wishes.split_at(wishes.len() / 2);
+    let orders = std::mem::take(&mut *api.memory.increments.lock().unwrap());
+    let (first, second) = orders.split_at(orders.len() / 2);
     assert_eq!(first, second, "{headers:?}");
     short.status
 }

@@ -1,7 +1,7 @@
 //! Bodies and query parameters as people save and type them.
 
 use super::*;
-use synod_wire::terms::WishName;
+use synod_wire::terms::OrderKey;
 use synod_wire::trade::Side;
 use synod_wire::{Terms, Wh};
 
@@ -19,7 +19,7 @@ fn assert_detail(answer: &Answer, phrase: &str) {
 async fn every_spelling_of_a_trade_is_the_same_request() {
     let api = api().await;
     api.memory.trade_is(TradeStatus::Settled, None);
-    let expected = TradeWish {
+    let expected = TradeOrder {
         side: Side::Sell,
         with: 2,
         amount: Wh(100),
@@ -39,7 +39,7 @@ async fn every_spelling_of_a_trade_is_the_same_request() {
     ] {
         let answer = post(&api, "/trades", body).await;
         assert_eq!(answer.status, 200, "{body}: {}", answer.body);
-        assert_eq!(api.memory.wishes().pop(), Some(expected), "{body}");
+        assert_eq!(api.memory.orders().pop(), Some(expected), "{body}");
     }
 }
 
@@ -60,9 +60,9 @@ async fn notes_and_idempotency_keys_are_not_normalised() {
     let api = api().await;
     let body = r#"{"type":"BUY","with":2,"amount":1,"note":"'Roof' ","key":" 'Ab_c' "}"#;
     assert_eq!(post(&api, "/trades", body).await.status, 202);
-    let terms = api.memory.wishes()[0].terms;
+    let terms = api.memory.orders()[0].terms;
     assert_eq!(terms.note.as_str(), "'Roof' ");
-    assert_eq!(terms.name, Some(WishName::of(" 'Ab_c' ")));
+    assert_eq!(terms.name, Some(OrderKey::of(" 'Ab_c' ")));
 }
 
 #[tokio::test]
@@ -90,10 +90,10 @@ async fn a_refused_note_names_its_fault_and_rejects_the_whole_array() {
         assert_eq!(problem["code"], "bad-trade");
         assert_eq!(problem["wish"], 2);
     }
-    assert_eq!(api.memory.wishes(), []);
+    assert_eq!(api.memory.orders(), []);
     // The longest request that a JSON encoder makes of a valid note is read to its end.
     post(&api, "/trades", &sell(&r"\u003c".repeat(256))).await;
-    assert_eq!(api.memory.wishes().len(), 1);
+    assert_eq!(api.memory.orders().len(), 1);
 }
 
 #[tokio::test]
@@ -124,7 +124,7 @@ async fn misspelt_or_ambiguous_input_is_rejected_with_its_cause() {
         &ask(&api, "GET /log?from=1&FROM=2", &[]).await,
         "more than once",
     );
-    assert_eq!(api.memory.wishes(), []);
+    assert_eq!(api.memory.orders(), []);
     assert_eq!(*api.memory.added.lock().unwrap(), 0);
     assert!(!*api.memory.quit.lock().unwrap());
 }

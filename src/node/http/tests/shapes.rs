@@ -252,7 +252,7 @@ async fn increment_supports_count_idempotency_key_and_forwarding() {
         "{}",
         again.head
     );
-    let wish = |count, key: &str, forward| Increment {
+    let order = |count, key: &str, forward| Increment {
         count,
         key: Some(key.to_owned()),
         forward,
@@ -260,7 +260,7 @@ async fn increment_supports_count_idempotency_key_and_forwarding() {
         traced: forward.then(|| named.parse().unwrap()),
     };
     let heard = api.memory.increments.lock().unwrap().clone();
-    assert_eq!(heard, [wish(7, "a b", false), wish(1, "again", true)]);
+    assert_eq!(heard, [order(7, "a b", false), order(1, "again", true)]);
     for bad in [
         "x",
         "7",
@@ -339,8 +339,8 @@ async fn every_replicated_read_reports_its_consistency_and_applied_index() {
             ("?consistency=linearizable", "linearizable"),
         ] {
             let told = ask(&api, &format!("GET {path}{query}"), &[]).await.json();
-            let said = (&told["consistency"], &told["applied_index"]);
-            assert_eq!(said, (&json!(expected), &json!(9)), "{path}{query}");
+            let reported = (&told["consistency"], &told["applied_index"]);
+            assert_eq!(reported, (&json!(expected), &json!(9)), "{path}{query}");
         }
     }
 }

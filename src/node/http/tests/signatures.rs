@@ -151,8 +151,8 @@ async fn signature_is_bound_to_request_node_boot_chain_and_time() {
         wrong.push(header(&request, OWNER, &DOMAIN));
     }
     // what was signed is not what is said
-    let said = header(&good, OWNER, &DOMAIN);
-    wrong.push(said.replace(&hex::encode([7; 32]), &hex::encode([9; 32])));
+    let reported = header(&good, OWNER, &DOMAIN);
+    wrong.push(reported.replace(&hex::encode([7; 32]), &hex::encode([9; 32])));
     for header in &wrong {
         ask(&api, "POST /increment", &[header]).await.problem(401);
     }

@@ -2,7 +2,7 @@
 
 use super::*;
 use crate::http::request::trade::{BATCH_LEN_MAX, REQUEST_LEN_MAX};
-use synod_wire::terms::WishName;
+use synod_wire::terms::OrderKey;
 use synod_wire::trade::Side;
 use synod_wire::{Terms, Wh};
 
@@ -201,19 +201,19 @@ async fn amount_is_parsed_exactly_from_a_number_or_a_string() {
     ] {
         let body = format!(r#"{{"type":"buy","with":7,{amount}}}"#);
         assert_eq!(trade(&api, &body).await.status, 202, "{body}");
-        let wish = TradeWish {
+        let order = TradeOrder {
             side: Side::Buy,
             with: 7,
             amount: Wh(wh),
             terms: Terms::default(),
             wait: true,
         };
-        assert_eq!(api.memory.wishes().last(), Some(&wish), "{body}");
+        assert_eq!(api.memory.orders().last(), Some(&order), "{body}");
     }
     let hasty = r#"{"wait":false,"amount":1,"with":2,"type":"sell"}"#;
     trade(&api, hasty).await;
-    let wish = api.memory.wishes().pop().unwrap();
-    assert!(wish.side == Side::Sell && !wish.wait);
+    let order = api.memory.orders().pop().unwrap();
+    assert!(order.side == Side::Sell && !order.wait);
 }
 
 #[tokio::test]
@@ -249,7 +249,7 @@ async fn invalid_amount_is_rejected_with_the_expected_form() {
             "{body}: {problem}"
         );
     }
-    assert_eq!(api.memory.wishes(), []);
+    assert_eq!(api.memory.orders(), []);
 }
 
 #[tokio::test]
@@ -289,7 +289,7 @@ async fn body_that_is_not_an_order_is_rejected() {
     }
     let query = raw(api.address, &posting("/trades?wait=false", SELL)).await;
     query.problem(400);
-    assert_eq!(api.memory.wishes(), []);
+    assert_eq!(api.memory.orders(), []);
 }
 
 #[tokio::test]
@@ -300,7 +300,7 @@ async fn order_body_size_limit_is_exact() {
     trade(&api, &padded(REQUEST_LEN_MAX + 1)).await.problem(413);
     let deep = format!(r#"{{"type":"sell","with":2,"amount":{}"#, "[".repeat(900));
     trade(&api, &deep).await.problem(400);
-    assert_eq!(api.memory.wishes().len(), 1);
+    assert_eq!(api.memory.orders().len(), 1);
 }
 
 #[test]
@@ -311,13 +311,13 @@ fn trade_wait_ends_before_the_request_timeout() {
 #[tokio::test]
 async fn trade_action_needs_a_valid_id_and_accept_reject_or_cancel() {
     let api = api().await;
-    for (word, said) in [
+    for (word, reported) in [
         ("accept", "Accept"),
         ("reject", "Reject"),
         ("cancel", "Cancel"),
     ] {
         let answer = ask(&api, &format!("POST /trades/1-1-3/{word}"), &[]).await;
-        assert_eq!(answer.json()["message"], format!("{said} 1-1-3"));
+        assert_eq!(answer.json()["message"], format!("{reported} 1-1-3"));
     }
     let unknown = ask(&api, "POST /trades/1-1-4/accept", &[])
         .await
@@ -355,9 +355,9 @@ async fn list_of_orders_gets_a_result_for_each() {
         (&last["status"], &last["error"]),
         (&json!(409), &json!("Declined"))
     );
-    assert_eq!(api.memory.wishes().len(), 2 + BATCH_LEN_MAX);
+    assert_eq!(api.memory.orders().len(), 2 + BATCH_LEN_MAX);
     trade(&api, &list(BATCH_LEN_MAX + 1)).await.problem(400);
-    assert_eq!(api.memory.wishes().len(), 2 + BATCH_LEN_MAX);
+    assert_eq!(api.memory.orders().len(), 2 + BATCH_LEN_MAX);
 }
 
 #[tokio::test]
@@ -374,11 +374,11 @@ async fn order_carries_terms_and_idempotency_key_and_a_repeat_is_marked() {
     let terms = Terms {
         price: "4.20".parse().ok(),
         note: "January, roof".parse().unwrap(),
-        name: Some(WishName::of("k")),
+        name: Some(OrderKey::of("k")),
     };
-    assert_eq!(api.memory.wishes()[0].terms, terms);
+    assert_eq!(api.memory.orders()[0].terms, terms);
     let id = "1-1-3".parse().unwrap();
-    api.memory.trade_is_refused(TradeRefused::OtherWish { id });
+    api.memory.trade_is_refused(TradeRefused::OtherOrder { id });
     let refused = trade(&api, SELL).await.problem(422);
     assert!(refused["detail"].as_str().unwrap().contains("1-1-3"));
 }

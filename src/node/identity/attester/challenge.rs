@@ -82,7 +82,7 @@ impl ChallengeRefused {
         tracing::debug!("no quote for {who:?}: {why}");
         let why = match who {
             Asker::Owner => why.to_string(),
-            Asker::Address(_) | Asker::Member { .. } => why.aloud().to_owned(),
+            Asker::Address(_) | Asker::Member { .. } => why.public_text().to_owned(),
         };
         let retry_after_s = RETRY_AFTER_S;
         Self::Unavailable { why, retry_after_s }

@@ -176,7 +176,7 @@ pub(crate) fn collateral_place(
     config: &Config,
     agent: &Path,
 ) -> Result<Option<Place>, PlaceRefused> {
-    let place = config.collateral.as_deref().map(|said| match said {
+    let place = config.collateral.as_deref().map(|reported| match reported {
         "agent" => Ok(Place::Unix(agent.to_owned())),
         other => other.parse(),
     });

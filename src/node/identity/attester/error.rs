@@ -52,9 +52,9 @@ impl AttestError {
     }
 
     /// A message for unauthenticated clients. It repeats nothing from the agent or the collateral source.
-    pub fn aloud(&self) -> &'static str {
+    pub fn public_text(&self) -> &'static str {
         match self {
-            Self::Agent(why) => why.aloud(),
+            Self::Agent(why) => why.public_text(),
             Self::NoCollateral { .. } => {
                 "collateral_missing: no valid collateral is available for this platform"
             }

@@ -167,10 +167,10 @@ mod tests {
             }));
             settle().await;
         }
-        let (own, said) = (Arc::clone(&queue), Arc::clone(&order));
+        let (own, reported) = (Arc::clone(&queue), Arc::clone(&order));
         tasks.push(tokio::spawn(async move {
             let turn = own.own().turn().await;
-            said.lock().unwrap().push("own".to_owned());
+            reported.lock().unwrap().push("own".to_owned());
             drop(turn);
         }));
         settle().await;

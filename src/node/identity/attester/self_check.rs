@@ -99,9 +99,9 @@ mod tests {
             ("contract", "0x5fbdb2315678afecb367f032d93f642f64180aa3"),
             ("data-dir", "."),
         ];
-        let said = least.iter().chain(options);
-        let said = said.map(|(name, text)| (*name, (*text).to_owned()));
-        Config::resolve(&crate::config::Said(said.collect()), &|_| None).expect("complete")
+        let raw = least.iter().chain(options);
+        let raw = raw.map(|(name, text)| (*name, (*text).to_owned()));
+        Config::resolve(&crate::config::RawOptions(raw.collect()), &|_| None).expect("complete")
     }
 
     /// A simulator's evidence, by a policy that allows nobody.

@@ -6,7 +6,7 @@ mod members;
 
 use super::*;
 use crate::clock::unix_seconds as now;
-use crate::config::Said;
+use crate::config::RawOptions;
 use dstack_simulator::hardware::Fault;
 use dstack_simulator::{InstanceConfig, Running, World, WorldSpec, serve};
 use std::net::IpAddr;
@@ -52,15 +52,12 @@ async fn at_an_agent(
         ("insecure-simulator-root", &root),
     ];
     let nowhere = options.contains(&NO_SOURCE);
-    let said = least
-        .iter()
-        .chain(options)
-        .filter(|said| **said != NO_SOURCE);
-    let said = Said(
-        said.map(|(name, text)| (*name, (*text).to_owned()))
+    let raw = least.iter().chain(options).filter(|raw| **raw != NO_SOURCE);
+    let raw = RawOptions(
+        raw.map(|(name, text)| (*name, (*text).to_owned()))
             .collect(),
     );
-    let mut config = Config::resolve(&said, &|_| None).unwrap();
+    let mut config = Config::resolve(&raw, &|_| None).unwrap();
     if nowhere {
         config.collateral = None;
     }

@@ -76,9 +76,9 @@ impl Context<'_> {
                 again,
             ),
         };
-        let aloud = why.aloud();
+        let public_text = why.public_text();
         self.status
-            .held_up(phase, &Trouble { aloud, whole }, |found| {
+            .held_up(phase, &Trouble { public_text, whole }, |found| {
                 waiting(Missing {
                     what,
                     expected: expected.clone(),
@@ -96,7 +96,7 @@ impl Context<'_> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::config::{Config, Said};
+    use crate::config::{Config, RawOptions};
     use crate::observe::status::SharedStatus;
     use std::cell::Cell;
     use synod_agent::AgentError;
@@ -107,8 +107,8 @@ mod tests {
             ("contract", "0x5fbdb2315678afecb367f032d93f642f64180aa3"),
             ("data-dir", "."),
         ];
-        let said = least.map(|(name, text)| (name, text.to_owned()));
-        Config::resolve(&Said(said.into()), &|_| None).unwrap()
+        let raw = least.map(|(name, text)| (name, text.to_owned()));
+        Config::resolve(&RawOptions(raw.into()), &|_| None).unwrap()
     }
 
     fn no_collateral(found: &str) -> AttestError {
@@ -135,10 +135,14 @@ mod tests {
                 status: &status,
             }
             .show_agent_error(&why);
-            let (own, others) = (status.read(), status.read().for_strangers());
+            let (own, others) = (status.read(), status.read().for_unauthenticated());
             assert!(own.summary.contains(EVIL), "{}", own.summary);
             assert!(!format!("{others:?}").contains(EVIL), "{others:?}");
-            assert!(others.summary.contains(why.aloud()), "{}", others.summary);
+            assert!(
+                others.summary.contains(why.public_text()),
+                "{}",
+                others.summary
+            );
         }
     }
 

@@ -48,7 +48,7 @@ pub async fn connect(config: &Config, status: &SharedStatus) -> Result<Chain, Bo
     // A bad answer from a single endpoint may mean a wrong URL or API key, which waiting does not fix.
     let several = config.rpc.contains(',');
     let not_yet = Trouble {
-        aloud: "rpc_not_asked: the RPC endpoint has not answered yet",
+        public_text: "rpc_not_asked: the RPC endpoint has not answered yet",
         whole: "no response yet".to_owned(),
     };
     status.update(|status| status.chain_trouble = Some(not_yet));

@@ -198,11 +198,11 @@ pub fn place(config: &Config) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::config::Said;
+    use crate::config::RawOptions;
 
     #[test]
     fn the_adoption_command_names_the_address_at_the_gateway() {
-        let said = [
+        let raw = [
             ("token", "1"),
             ("contract", "0x5fbdb2315678afecb367f032d93f642f64180aa3"),
             ("data-dir", "."),
@@ -210,8 +210,8 @@ mod tests {
             ("http-host", "0.0.0.0"),
             ("gateway", "gw.example"),
         ];
-        let said = said.map(|(name, text)| (name, text.to_owned()));
-        let config = Config::resolve(&Said(said.into()), &|_| None).unwrap();
+        let raw = raw.map(|(name, text)| (name, text.to_owned()));
+        let config = Config::resolve(&RawOptions(raw.into()), &|_| None).unwrap();
         let asked = Asked {
             token: config.token,
             owner: Address([1; 20]),
@@ -226,15 +226,15 @@ mod tests {
 
     #[test]
     fn adoption_command_names_the_chain_and_hides_the_endpoints_secret() {
-        let said = [
+        let raw = [
             ("token", "2"),
             ("contract", "0x5fbdb2315678afecb367f032d93f642f64180aa3"),
             ("data-dir", "."),
             ("chain-id", "8453"),
             ("rpc", "http://127.0.0.1:8545/secret"),
         ];
-        let said = said.map(|(name, text)| (name, text.to_owned()));
-        let config = Config::resolve(&Said(said.into()), &|_| None).unwrap();
+        let raw = raw.map(|(name, text)| (name, text.to_owned()));
+        let config = Config::resolve(&RawOptions(raw.into()), &|_| None).unwrap();
         let place = place(&config);
         assert!(place.contains("--chain-id 8453 --rpc "), "{place}");
         assert!(!place.contains("secret"), "{place}");

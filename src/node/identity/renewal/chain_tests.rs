@@ -1,7 +1,7 @@
 //! Renews a registration against a real contract and simulator, then lets it expire while the chain is down.
 
 use super::*;
-use crate::config::{Config, Said};
+use crate::config::{Config, RawOptions};
 use crate::datadir::DataDir;
 use crate::identity::adoption::Adoption;
 use crate::identity::boot;
@@ -70,9 +70,9 @@ async fn deployed(rpc: &str, kms_root: Address, app: Address) -> Chain {
 }
 
 /// The driver's part: it reads the chain and puts the view on the board.
-async fn follow(chain: &Chain, board: &SharedStatus) -> Option<ChainView> {
+async fn follow(chain: &Chain, shared_status: &SharedStatus) -> Option<ChainView> {
     let view = chain.view().await.ok()?;
-    board.update(|facts| facts.view = Some(view.clone()));
+    shared_status.update(|facts| facts.view = Some(view.clone()));
     Some(view)
 }
 
@@ -109,12 +109,12 @@ async fn registration_renews_in_time_and_expires_with_warnings_without_the_chain
         ("dstack-socket", socket.display().to_string()),
         ("insecure-simulator-root", root),
     ];
-    let config = Arc::new(Config::resolve(&Said(options.into()), &|_| None).unwrap());
+    let config = Arc::new(Config::resolve(&RawOptions(options.into()), &|_| None).unwrap());
     let disk = Arc::new(DataDir::open(&config.data_dir, config.cluster(), TOKEN).unwrap());
     let adoption = Adoption::open(Arc::clone(&disk)).unwrap();
-    let board = Arc::new(SharedStatus::default());
+    let shared_status = Arc::new(SharedStatus::default());
     let tls = TlsIdentity::generate().unwrap();
-    let identity = boot::identify(&config, &disk, &chain, &board, tls)
+    let identity = boot::identify(&config, &disk, &chain, &shared_status, tls)
         .await
         .unwrap();
     let owner = Wallet::from_secret(&DEV_KEYS[0]).unwrap();
@@ -122,7 +122,7 @@ async fn registration_renews_in_time_and_expires_with_warnings_without_the_chain
     operator::adopt(&chain, &owner, TOKEN, wallet, of, GAS_WEI)
         .await
         .unwrap();
-    let membership = boot::register(&config, &identity, &chain, &disk, &board, &adoption)
+    let membership = boot::register(&config, &identity, &chain, &disk, &shared_status, &adoption)
         .await
         .unwrap();
     let first = membership.view.member(TOKEN).unwrap().clone();
@@ -143,14 +143,14 @@ async fn registration_renews_in_time_and_expires_with_warnings_without_the_chain
         chain: chain.clone(),
         wallet: Arc::clone(&identity.wallet),
         notifier: Arc::clone(&notifier),
-        status: Arc::clone(&board),
+        status: Arc::clone(&shared_status),
         metrics: Arc::clone(&metrics),
     };
     let keeping = tokio::spawn(keeper.run(first.expires_at));
 
     // it is renewed, and everything else stays
     let renewed = eventually("a renewal", async || {
-        let view = follow(&chain, &board).await?;
+        let view = follow(&chain, &shared_status).await?;
         let member = view.member(TOKEN)?.clone();
         (member.evidence_hash != first.evidence_hash).then_some(member)
     })
@@ -179,13 +179,13 @@ async fn registration_renews_in_time_and_expires_with_warnings_without_the_chain
 
     // the chain goes away: warned, then without a vote at the second that was stated
     running.stop().await;
-    let said = eventually("the vote is lost", async || {
+    let raw = eventually("the vote is lost", async || {
         let (lines, _) = notifier.lines();
         let lost = lines.iter().any(|line| line.contains("NO VOTE"));
         lost.then_some((lines, wall()))
     })
     .await;
-    let (lines, lost_at) = said;
+    let (lines, lost_at) = raw;
     let end = metrics.counted().evidence_until;
     // the rule keeps the second (its own tests); here it is asked again after a call to the chain that is gone
     assert!(

@@ -208,7 +208,7 @@ impl Appraiser {
         appraisal.await.map_err(|why| {
             // The returned reason is public, so the details go only to the log.
             tracing::debug!("cannot verify the evidence of node {}: {why}", member.token);
-            why.aloud().to_owned()
+            why.public_text().to_owned()
         })
     }
 
@@ -232,7 +232,7 @@ impl Appraiser {
             .await
             .map_err(|why| {
                 tracing::debug!("cannot read block {number} to verify the evidence of node {token}: {why}");
-                why.aloud().to_owned()
+                why.public_text().to_owned()
             })?
             .ok_or_else(|| {
                 format!(

@@ -122,9 +122,9 @@ impl Monitor {
         };
         self.notifier.report(self.token, severity, &text);
         if failures > FAILURES_TOLERATED {
-            self.admissions.refuse_unanswered(why.aloud());
+            self.admissions.refuse_unanswered(why.public_text());
             self.metrics.show_hashes_unreadable(true);
-            lock(&self.allowed.published).error = Some(why.aloud());
+            lock(&self.allowed.published).error = Some(why.public_text());
         }
     }
 

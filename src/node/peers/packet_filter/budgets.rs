@@ -10,9 +10,9 @@ use synod_wire::Token;
 use synod_wire::batch::is_batch;
 
 /// Verifications a second for an address and port where the sender was not recently verified.
-pub(super) const STRANGER_PER_S: u32 = 200;
+pub(super) const UNAUTHENTICATED_CLIENT_PER_S: u32 = 200;
 /// For all such sources together, because ports and forged addresses are free.
-pub(super) const STRANGERS_PER_S: u32 = 1_000;
+pub(super) const UNAUTHENTICATED_PER_S: u32 = 1_000;
 /// For a member at a known address.
 pub(super) const MEMBER_PER_S: u32 = 2_000;
 /// For the trades on one member's links, and for those of all known addresses together. One thread verifies the
@@ -102,9 +102,14 @@ impl Budgets {
         }
         // The order bounds the map, and keeps a source that is over its own limit from draining the shared budget.
         let all = self.spent.get(&(Payer::Strangers, topic));
-        all.is_none_or(|spent| spent.saturating_add(cost) <= STRANGERS_PER_S)
-            && self.take(Payer::Stranger(from), topic, cost, STRANGER_PER_S)
-            && self.take(Payer::Strangers, topic, cost, STRANGERS_PER_S)
+        all.is_none_or(|spent| spent.saturating_add(cost) <= UNAUTHENTICATED_PER_S)
+            && self.take(
+                Payer::Stranger(from),
+                topic,
+                cost,
+                UNAUTHENTICATED_CLIENT_PER_S,
+            )
+            && self.take(Payer::Strangers, topic, cost, UNAUTHENTICATED_PER_S)
     }
 
     /// Like [`Self::spend`] for a link. The peer also pays for the frames that it relays.
@@ -167,15 +172,15 @@ mod tests {
         let mut all = Budgets::default();
         assert_eq!(
             made(&mut all, 999, BUSY, port(1), Topic::Trade, 500),
-            STRANGER_PER_S
+            UNAUTHENTICATED_CLIENT_PER_S
         );
         assert_eq!(
             made(&mut all, 999, BUSY, port(1), Topic::Other, 500),
-            STRANGER_PER_S
+            UNAUTHENTICATED_CLIENT_PER_S
         );
         assert_eq!(
             made(&mut all, 999, BUSY, port(2), Topic::Other, 500),
-            STRANGER_PER_S
+            UNAUTHENTICATED_CLIENT_PER_S
         );
         // another name is no other purse
         assert!(!all.spend(999, OTHER, port(1), Topic::Other, 1));
@@ -186,7 +191,7 @@ mod tests {
         );
         assert_eq!(
             made(&mut all, 1_999, BUSY, port(1), Topic::Other, 500),
-            STRANGER_PER_S - 2
+            UNAUTHENTICATED_CLIENT_PER_S - 2
         );
     }
 
@@ -195,9 +200,9 @@ mod tests {
         let mut all = Budgets::default();
         all.heard(0, BUSY, port(1));
         let flood = (2..u16::MAX).map(|at| made(&mut all, 10, BUSY, port(at), Topic::Other, 2));
-        assert_eq!(flood.sum::<u32>(), STRANGERS_PER_S);
+        assert_eq!(flood.sum::<u32>(), UNAUTHENTICATED_PER_S);
         assert!(
-            all.spent.len() <= STRANGERS_PER_S as usize + 1,
+            all.spent.len() <= UNAUTHENTICATED_PER_S as usize + 1,
             "{}",
             all.spent.len()
         );
@@ -239,7 +244,7 @@ mod tests {
     fn members_last_two_addresses_are_remembered_until_they_expire() {
         let mut all = Budgets::default();
         let known = |all: &mut Budgets, now: u64, from| {
-            made(all, now, BUSY, from, Topic::Other, 500) > STRANGER_PER_S
+            made(all, now, BUSY, from, Topic::Other, 500) > UNAUTHENTICATED_CLIENT_PER_S
         };
         for (now, from) in [(0, port(1)), (1, port(2)), (2, port(2)), (3, port(3))] {
             all.heard(now, BUSY, from);

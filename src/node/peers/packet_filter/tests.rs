@@ -1,10 +1,12 @@
 //! Tests of the packet filter: the reason for each rejection, and the rate limits.
 
-use super::budgets::{MEMBER_PER_S, OWN_TRADES_PER_S, STRANGER_PER_S, STRANGERS_PER_S};
+use super::budgets::{
+    MEMBER_PER_S, OWN_TRADES_PER_S, UNAUTHENTICATED_CLIENT_PER_S, UNAUTHENTICATED_PER_S,
+};
 use super::*;
 use std::collections::BTreeMap;
 use synod_wire::message::TradeRequest;
-use synod_wire::seal::{FRAME_LEN_MAX, Sealer};
+use synod_wire::signed::{FRAME_LEN_MAX, FrameSigner};
 use synod_wire::trade::{Side, Signature};
 use synod_wire::{
     Address, Clock as VectorClock, ClusterId, Message, Offer, SessionKey, Terms, Tick, TradeId, Wh,
@@ -59,14 +61,14 @@ pub(crate) fn filter() -> (PacketFilter, Directory) {
 }
 
 /// A frame, and the same as its author sends it.
-pub(crate) fn said(
+pub(crate) fn reported(
     author: Token,
     incarnation: Incarnation,
     by: u8,
     message: &Message,
 ) -> [Vec<u8>; 2] {
-    let frame = Sealer::new(cluster(), author, incarnation).seal(&key(by), None, message);
-    let datagram = group().of(author, &key(by).public()).seal(&frame);
+    let frame = FrameSigner::new(cluster(), author, incarnation).sign(&key(by), None, message);
+    let datagram = group().of(author, &key(by).public()).encrypt(&frame);
     [frame, datagram]
 }
 
@@ -116,7 +118,7 @@ fn verdict(
 #[test]
 fn header_and_decryption_failures_have_a_reason_and_cost_no_budget() {
     let (filter, directory) = filter();
-    let [frame, datagram] = said(ALICE, FIRST, 2, &Message::Leave);
+    let [frame, datagram] = reported(ALICE, FIRST, 2, &Message::Leave);
     let last = datagram.len() - 1;
     for (at, value, reason) in [
         (0, b'X', "not a frame"),
@@ -131,7 +133,7 @@ fn header_and_decryption_failures_have_a_reason_and_cost_no_budget() {
     ] {
         let mut changed = datagram.clone();
         changed[at] = value;
-        for _ in 0..=STRANGER_PER_S {
+        for _ in 0..=UNAUTHENTICATED_CLIENT_PER_S {
             assert_eq!(verdict(&filter, &directory, &changed), Err(Some(reason)));
         }
     }
@@ -144,7 +146,7 @@ fn header_and_decryption_failures_have_a_reason_and_cost_no_budget() {
 #[test]
 fn a_replay_is_refused_once_the_driver_has_verified_the_first() {
     let (filter, directory) = filter();
-    let [frame, datagram] = said(ALICE, FIRST, 2, &Message::Leave);
+    let [frame, datagram] = reported(ALICE, FIRST, 2, &Message::Leave);
     assert_eq!(verdict(&filter, &directory, &datagram), Ok(frame.clone()));
     // it may have been forged
     assert_eq!(verdict(&filter, &directory, &datagram), Ok(frame.clone()));
@@ -163,7 +165,7 @@ fn a_replay_is_refused_once_the_driver_has_verified_the_first() {
 #[test]
 fn own_token_is_ignored_on_multicast_and_counted_on_unicast() {
     let (filter, directory) = filter();
-    let [_, datagram] = said(ME, Incarnation(2), 1, &Message::Leave);
+    let [_, datagram] = reported(ME, Incarnation(2), 1, &Message::Leave);
     let back = filter.check(&directory, 0, &datagram, at(1), PeerPath::Multicast);
     assert_eq!(back, Err(Refusal::default()));
     assert_eq!(
@@ -175,10 +177,10 @@ fn own_token_is_ignored_on_multicast_and_counted_on_unicast() {
 #[test]
 fn only_frames_of_our_replaced_process_pass_under_our_token() {
     let (filter, directory) = filter();
-    let [frame, datagram] = said(ME, FIRST, 9, &Message::Leave);
+    let [frame, datagram] = reported(ME, FIRST, 9, &Message::Leave);
     assert_eq!(verdict(&filter, &directory, &datagram), Ok(frame));
     for (incarnation, by, reason) in [(1, 8, "seal"), (3, 9, "other incarnation")] {
-        let [_, datagram] = said(ME, Incarnation(incarnation), by, &Message::Leave);
+        let [_, datagram] = reported(ME, Incarnation(incarnation), by, &Message::Leave);
         assert_eq!(verdict(&filter, &directory, &datagram), Err(Some(reason)));
     }
 }
@@ -190,23 +192,24 @@ fn replays_of_our_replaced_process_do_not_use_members_budget() {
         let checked = filter.check(&directory, 0, datagram, at(port), PeerPath::Unicast);
         checked.is_ok()
     };
-    let [_, recorded] = said(ME, FIRST, 9, &Message::Leave);
-    let ports = (2..100).flat_map(|port| std::iter::repeat_n(port, STRANGER_PER_S as usize));
+    let [_, recorded] = reported(ME, FIRST, 9, &Message::Leave);
+    let ports =
+        (2..100).flat_map(|port| std::iter::repeat_n(port, UNAUTHENTICATED_CLIENT_PER_S as usize));
     let passed = ports.filter(|port| passes(&recorded, *port));
-    let most = STRANGERS_PER_S as usize;
+    let most = UNAUTHENTICATED_PER_S as usize;
     assert_eq!(passed.take(most).count(), most);
     assert!(!passes(&recorded, 100), "all is spent");
-    let [_, beat] = said(ALICE, FIRST, 2, &Message::Leave);
+    let [_, beat] = reported(ALICE, FIRST, 2, &Message::Leave);
     assert!(passes(&beat, 100));
 }
 
 #[test]
 fn unknown_senders_and_newer_sessions_trigger_rate_limited_polls() {
     let (filter, directory) = filter();
-    let [_, stranger] = said(Token(77), FIRST, 5, &Message::Leave);
-    let [_, later] = said(ALICE, Incarnation(2), 5, &Message::Leave);
-    let [_, earlier] = said(ALICE, Incarnation(0), 5, &Message::Leave);
-    let [_, doubted] = said(UNADMITTED, FIRST, 5, &Message::Leave);
+    let [_, stranger] = reported(Token(77), FIRST, 5, &Message::Leave);
+    let [_, later] = reported(ALICE, Incarnation(2), 5, &Message::Leave);
+    let [_, earlier] = reported(ALICE, Incarnation(0), 5, &Message::Leave);
+    let [_, doubted] = reported(UNADMITTED, FIRST, 5, &Message::Leave);
     for (now, datagram, expected) in [
         (0, &earlier, false),
         (0, &doubted, false),
@@ -223,8 +226,8 @@ fn unknown_senders_and_newer_sessions_trigger_rate_limited_polls() {
 #[test]
 fn trades_leave_budget_for_heartbeats_and_known_members_get_more() {
     let (filter, directory) = filter();
-    let [_, trade] = said(ALICE, FIRST, 2, &trade());
-    let [_, beat] = said(ALICE, FIRST, 2, &Message::Leave);
+    let [_, trade] = reported(ALICE, FIRST, 2, &trade());
+    let [_, beat] = reported(ALICE, FIRST, 2, &Message::Leave);
     let passed = |datagram: &[u8]| {
         let checked = (0..TRADES_PER_S).map(|_| verdict(&filter, &directory, datagram));
         let (passed, refused): (Vec<_>, Vec<_>) = checked.partition(Result::is_ok);
@@ -232,8 +235,8 @@ fn trades_leave_budget_for_heartbeats_and_known_members_get_more() {
         passed.len()
     };
     // A single trade has two signatures.
-    assert_eq!(passed(&trade), STRANGER_PER_S as usize / 2);
-    assert_eq!(passed(&beat), STRANGER_PER_S as usize);
+    assert_eq!(passed(&trade), UNAUTHENTICATED_CLIENT_PER_S as usize / 2);
+    assert_eq!(passed(&beat), UNAUTHENTICATED_CLIENT_PER_S as usize);
     filter.heard(0, ALICE, at(1));
     assert_eq!(
         passed(&trade),

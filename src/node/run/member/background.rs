@@ -133,7 +133,7 @@ impl<'a> Background<'a> {
             token: node.config.token,
             chain: member.chain.clone(),
             wallet: member.identity.wallet.clone(),
-            board: node.status.clone(),
+            shared_status: node.status.clone(),
             notifier: notifier(),
             metrics: node.metrics.clone(),
             max_age_s: node.config.policy.max_age_s,

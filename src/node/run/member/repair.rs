@@ -131,7 +131,7 @@ fn answer(ask: Ask, repair: &PendingRepair) {
         Ask::Recover { reply } if repair.abandon() => {
             drop(reply.send(Ok(ABANDONED.to_owned())));
         }
-        Ask::Recover { reply } | Ask::CallElection { reply } | Ask::Say { reply, .. } => {
+        Ask::Recover { reply } | Ask::CallElection { reply } | Ask::Decide { reply, .. } => {
             drop(reply.send(Err(REPAIRING.to_owned())));
         }
         // The API takes no orders before the log has started.

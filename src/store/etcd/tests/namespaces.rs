@@ -193,7 +193,7 @@ async fn a_new_leader_renews_and_then_expires_the_leases_of_every_namespace() {
     let log = cluster.node(3).log;
     let granted_ms = log.read_local(|kv| kv.log.log_time_ms);
     let (applied, next) = (cluster.node(1).log.root().0, cluster.node(2).log);
-    next.wait_applied(applied, PATIENCE).await.unwrap();
+    next.wait_applied(applied, TIMEOUT).await.unwrap();
     cluster.world.elect(2).await;
     let is_renewed = |all: &Namespaces| all.expiring_by(granted_ms + 1_999).count() == 0;
     apps[0]

@@ -38,12 +38,12 @@ fn numbered(issued: u64, number: u32) -> Endorsements {
     })
 }
 
-type Said = Result<Endorsements, CollateralError>;
+type Fetched = Result<Endorsements, CollateralError>;
 
 /// A source that returns the queued results in order, and then fails.
 #[derive(Clone, Default)]
 struct Script {
-    lines: Arc<Mutex<VecDeque<Said>>>,
+    lines: Arc<Mutex<VecDeque<Fetched>>>,
     asked: Arc<Mutex<Vec<PlatformId>>>,
     /// If set, each fetch waits for a permit.
     gate: Option<Arc<Semaphore>>,
@@ -54,8 +54,8 @@ impl Script {
         Cache::new(Box::new(self.clone()), Arc::default())
     }
 
-    fn says(&self, said: Said) {
-        self.lines.lock().unwrap().push_back(said);
+    fn says(&self, fetched: Fetched) {
+        self.lines.lock().unwrap().push_back(fetched);
     }
 
     fn asked(&self) -> usize {
@@ -64,14 +64,14 @@ impl Script {
 }
 
 impl Source for Script {
-    fn fetch(&self, platform: PlatformId) -> BoxFuture<'_, Said> {
+    fn fetch(&self, platform: PlatformId) -> BoxFuture<'_, Fetched> {
         async move {
             self.asked.lock().unwrap().push(platform);
             if let Some(gate) = &self.gate {
                 gate.acquire().await.unwrap().forget();
             }
-            let said = self.lines.lock().unwrap().pop_front();
-            said.unwrap_or_else(|| Err(down()))
+            let fetched = self.lines.lock().unwrap().pop_front();
+            fetched.unwrap_or_else(|| Err(down()))
         }
         .boxed()
     }
@@ -244,11 +244,11 @@ async fn older_collateral_is_refused_with_both_numbers() {
         cache.accepted(simulated(), &first, 17);
         script.says(Ok(older));
         let why = cache.get(simulated(), at).await.unwrap_err();
-        let said = why.to_string();
-        assert!(said.contains(what), "{said}");
+        let fetched = why.to_string();
+        assert!(fetched.contains(what), "{fetched}");
         assert!(
-            said.contains(&format!("of at least {expected}, found {found}")),
-            "{said}"
+            fetched.contains(&format!("of at least {expected}, found {found}")),
+            "{fetched}"
         );
         script.says(Ok(crl(5, 9)));
         assert!(cache.get(simulated(), at + RETRY_S).await.is_ok());
@@ -284,9 +284,9 @@ async fn earlier_dates_under_the_same_numbers_are_refused_by_name_and_equal_ones
         cache.accepted(simulated(), &latest, number);
         script.says(Ok(made(T0, |spec| part(spec).issued = T0 + DAY - 1)));
         let why = cache.get(simulated(), at).await.unwrap_err();
-        let (said, least) = (why.to_string(), T0 + DAY);
+        let (fetched, least) = (why.to_string(), T0 + DAY);
         let expected = format!("{what} of at least {least}, found {}", least - 1);
-        assert!(said.contains(&expected), "{said}");
+        assert!(fetched.contains(&expected), "{fetched}");
         script.says(Ok(latest));
         assert!(cache.get(simulated(), at + RETRY_S).await.is_ok());
     }

@@ -91,10 +91,10 @@ async fn collateral_of_another_platform_is_refused() {
         ok(&[("TCB-Info-Issuer-Chain", &chain)], body.as_bytes()),
     )
     .await;
-    let said = why.to_string();
+    let reported = why.to_string();
     assert!(
-        said.contains("expected collateral for FMSPC b0c06f000000, found FMSPC 90c06f000000"),
-        "{said}"
+        reported.contains("expected collateral for FMSPC b0c06f000000, found FMSPC 90c06f000000"),
+        "{reported}"
     );
 }
 

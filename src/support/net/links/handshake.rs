@@ -124,7 +124,7 @@ impl Session {
             peer,
             exporter: self.exporter,
         };
-        hello.seal(&session)
+        hello.sign(&session)
     }
 }
 

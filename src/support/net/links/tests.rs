@@ -17,7 +17,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Instant;
 use synod_wire::SessionPublic;
 use synod_wire::hello::{HELLO_LEN, Hello};
-use synod_wire::seal::Sessions;
+use synod_wire::signed::Sessions;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 use tokio_rustls::client::TlsStream;
@@ -215,8 +215,8 @@ fn hello(tls: &TlsIdentity, stream: &TlsStream<TcpStream>) -> Hello {
 }
 
 /// A signed hello, followed by the request for a link.
-fn for_a_link(said: &Hello, signer: Token) -> Vec<u8> {
-    [&said.seal(&session(signer))[..], &[1]].concat()
+fn for_a_link(reported: &Hello, signer: Token) -> Vec<u8> {
+    [&reported.sign(&session(signer))[..], &[1]].concat()
 }
 
 /// Reads the response to a hello: the peer's own hello, or the reason for its refusal.
@@ -310,16 +310,16 @@ async fn each_wrong_hello_field_is_refused_with_its_own_reason() {
     ];
     for (reason, lie) in lies {
         let mut stream = stranger(&tls, b.address).await;
-        let mut said = hello(&tls, &stream);
-        lie(&mut said);
-        stream.write_all(&for_a_link(&said, A)).await.unwrap();
+        let mut reported = hello(&tls, &stream);
+        lie(&mut reported);
+        stream.write_all(&for_a_link(&reported, A)).await.unwrap();
         assert_eq!(reply(&mut stream).await, Err(reason));
         eventually(reason, || refused(&b, reason) == 1).await;
     }
     // The unaltered hello passes, so each change alone caused its refusal.
     let mut stream = stranger(&tls, b.address).await;
-    let said = hello(&tls, &stream);
-    stream.write_all(&for_a_link(&said, A)).await.unwrap();
+    let reported = hello(&tls, &stream);
+    stream.write_all(&for_a_link(&reported, A)).await.unwrap();
     assert_eq!(reply(&mut stream).await, Ok(()));
 }
 
@@ -328,9 +328,9 @@ async fn hello_signed_by_an_unregistered_key_is_refused() {
     let (_book, _a, b) = pair();
     let tls = TlsIdentity::generate().unwrap();
     let mut stream = stranger(&tls, b.address).await;
-    let said = hello(&tls, &stream);
+    let reported = hello(&tls, &stream);
     stream
-        .write_all(&for_a_link(&said, Token(77)))
+        .write_all(&for_a_link(&reported, Token(77)))
         .await
         .unwrap();
     assert_eq!(reply(&mut stream).await, Err("signature"));
@@ -359,10 +359,10 @@ async fn relay_between_two_members_is_refused() {
         let acceptor = TlsAcceptor::from(tls.accepting().unwrap());
         let (tcp, _) = relay.accept().await.unwrap();
         let mut from_a = acceptor.accept(tcp).await.unwrap();
-        let mut said = [0; HELLO_LEN];
-        from_a.read_exact(&mut said).await.unwrap();
+        let mut reported = [0; HELLO_LEN];
+        from_a.read_exact(&mut reported).await.unwrap();
         let mut to_b = stranger(&tls, real).await;
-        to_b.write_all(&said).await.unwrap();
+        to_b.write_all(&reported).await.unwrap();
         reply(&mut to_b).await
     });
     let called = a.links.call(B, b"x".to_vec(), SOON).await;
@@ -384,10 +384,10 @@ async fn a_request_before_the_hello_is_not_read() {
     ] {
         let mut stream = stranger(&tls, b.address).await;
         stream.write_all(&request).await.unwrap();
-        let said = reply(&mut stream).await;
+        let reported = reply(&mut stream).await;
         assert!(
-            said == Err("not_a_hello") || said == Err("closed"),
-            "{said:?}"
+            reported == Err("not_a_hello") || reported == Err("closed"),
+            "{reported:?}"
         );
     }
     eventually("each counted", || refused(&b, "not_a_hello") == 3).await;
@@ -399,8 +399,8 @@ async fn a_request_before_the_hello_is_not_read() {
 async fn inside(b: &Node) -> TlsStream<TcpStream> {
     let tls = TlsIdentity::generate().unwrap();
     let mut stream = stranger(&tls, b.address).await;
-    let said = hello(&tls, &stream);
-    stream.write_all(&for_a_link(&said, A)).await.unwrap();
+    let reported = hello(&tls, &stream);
+    stream.write_all(&for_a_link(&reported, A)).await.unwrap();
     assert_eq!(reply(&mut stream).await, Ok(()));
     stream
 }

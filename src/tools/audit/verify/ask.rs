@@ -172,8 +172,8 @@ fn again_in(response: &Response) -> Option<Duration> {
         StatusCode::TOO_MANY_REQUESTS,
         StatusCode::SERVICE_UNAVAILABLE,
     ];
-    let said = response.headers().get(RETRY_AFTER)?;
-    let seconds = said.to_str().ok()?.trim().parse().ok()?;
+    let reported = response.headers().get(RETRY_AFTER)?;
+    let seconds = reported.to_str().ok()?.trim().parse().ok()?;
     busy.contains(&response.status())
         .then_some(Duration::from_secs(seconds))
 }

@@ -22,8 +22,8 @@ const ADVISORIES_MAX: usize = 32;
 pub(super) fn text(report: &Report<'_>) -> String {
     let mut out = String::new();
     let (options, verdict) = (report.options, &report.verdict);
-    let said = first_line(verdict, report.whom.as_ref());
-    line(&mut out, &said);
+    let reported = first_line(verdict, report.whom.as_ref());
+    line(&mut out, &reported);
     let hash = hex::encode(report.evidence_hash);
     fact(&mut out, "evidence", &report.origin);
     let same = match options.evidence_hash {
@@ -88,7 +88,7 @@ pub(super) fn text(report: &Report<'_>) -> String {
     }
     checks(&mut out, "chain of trust", verdict.checks(), how_to_compare);
     to_do(&mut out, report);
-    line(&mut out, &format!("\n{said}"));
+    line(&mut out, &format!("\n{reported}"));
     out
 }
 

@@ -16,7 +16,7 @@ use std::time::{Duration, Instant};
 use synod_chain::Roots;
 use synod_chain::operator::Ground;
 use synod_chain::pinned::{Entry, Pinned};
-use synod_node::Said;
+use synod_node::RawOptions;
 use synod_wire::Hash;
 use tokio::process::Child;
 
@@ -37,7 +37,7 @@ enum Workload {
 }
 
 struct Node {
-    flags: Said,
+    flags: RawOptions,
     variables: Variables,
     restarts_only_on_failure: bool,
     process: Option<(Child, Log)>,
@@ -252,7 +252,7 @@ fn node(settings: &Settings, dir: &Path, vm: &Vm, service: &Value) -> Result<Nod
         ("udp-port", (port + 10).to_string()),
         ("multicast-port", (settings.port + 10).to_string()),
     ];
-    let flags = Said(flags.into());
+    let flags = RawOptions(flags.into());
     Ok(Node {
         variables: Variables::read(
             &|name| environment.get(name).map(|it| (*it).to_owned()),

@@ -7,7 +7,7 @@ use dstack_simulator::{InstanceConfig, Running, SharedSecret};
 use std::path::PathBuf;
 use synod_chain::Chain;
 use synod_devchain::DEV_CHAIN_ID;
-use synod_node::Said;
+use synod_node::RawOptions;
 use synod_wire::{Address, ClusterId};
 
 /// Digits of the cluster id that name its folder: a whole id makes paths too long for sockets, and the node checks
@@ -32,7 +32,7 @@ impl Cluster {
         &self,
         node: u64,
         salt: &[u8; 32],
-        flags: &mut Said,
+        flags: &mut RawOptions,
     ) -> anyhow::Result<(Running, tempfile::TempDir)> {
         // A data directory's path may be too long for a socket.
         let sockets = tempfile::Builder::new().prefix("synod-").tempdir()?;

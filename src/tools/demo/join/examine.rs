@@ -3,11 +3,11 @@
 use super::cluster::Cluster;
 use super::plan::{Options, Plan};
 use anyhow::Context;
-use synod_node::Said;
+use synod_node::RawOptions;
 
 /// The node's flags. They name a guest agent that runs until this is dropped.
 pub struct Surroundings {
-    pub flags: Said,
+    pub flags: RawOptions,
     _agent: dstack_simulator::Running,
     _sockets: tempfile::TempDir,
 }

@@ -81,7 +81,7 @@ struct Joined {
     adopted: bool,
     /// Gas was sent by this process, once for the same reason.
     funded: bool,
-    said: String,
+    reported: String,
     control: PathBuf,
     _sockets: tempfile::TempDir,
     _lock: std::fs::File,
@@ -123,7 +123,7 @@ impl Joined {
             agent,
             adopted: false,
             funded: false,
-            said: String::new(),
+            reported: String::new(),
             control: dir.join(synod_node::datadir::CONTROL),
             _sockets: sockets,
             _lock: lock,
@@ -140,9 +140,9 @@ impl Joined {
             // nobody answers while it begins
             if let Ok(status) = self.api.status().await {
                 let line = line(&status);
-                if line != self.said {
+                if line != self.reported {
                     say(&line);
-                    self.said = line;
+                    self.reported = line;
                 }
                 self.supply(&status).await?;
             }

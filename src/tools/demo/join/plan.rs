@@ -9,7 +9,7 @@ use crate::simulation::{OWNERS, discovery, flags};
 use anyhow::{Context, anyhow, bail, ensure};
 use std::net::UdpSocket;
 use std::path::PathBuf;
-use synod_node::{Config, Said};
+use synod_node::{Config, RawOptions};
 
 /// Options that point a node at a deployment. If a variable sets one, the node does not look for a devnet.
 const DEPLOYMENT: [&str; 4] = ["contract", "config", "rpc", "chain-id"];
@@ -30,7 +30,7 @@ const NOT_LOCAL: [&str; 4] = ["data-dir", "gateway", "policy", "anchor-contract"
 
 /// The options of a simulated `synod node`.
 pub struct Options<'a> {
-    pub flags: Said,
+    pub flags: RawOptions,
     /// The address of a devnet.
     pub join: Option<&'a str>,
     pub class: Option<&'a str>,
@@ -43,15 +43,15 @@ pub(crate) struct Plan {
     /// `None` selects the local cluster.
     pub devnet: Option<(Endpoint, ClassCode)>,
     /// The node's flags, without those that depend on the devnet's response.
-    pub flags: Said,
+    pub flags: RawOptions,
     pub variables: Variables,
     /// `None` selects the cluster's default.
     pub data_dir: Option<PathBuf>,
 }
 
 /// Whether a flag or a variable points the node at a deployment.
-pub fn is_deployed(flags: &Said, env: Environment<'_>) -> bool {
-    let variables = Variables::read(env, &Said::default(), |_| None);
+pub fn is_deployed(flags: &RawOptions, env: Environment<'_>) -> bool {
+    let variables = Variables::read(env, &RawOptions::default(), |_| None);
     OWN.iter().any(|name| flags.0.contains_key(name))
         || DEPLOYMENT.iter().any(|name| variables.get(name).is_some())
 }
@@ -124,7 +124,7 @@ impl Plan {
     }
 }
 
-fn add_local_defaults(flags: &mut Said, variables: &Variables) {
+fn add_local_defaults(flags: &mut RawOptions, variables: &Variables) {
     // A placeholder, because the other anchor options are checked before the contract exists.
     flags
         .0
@@ -162,7 +162,7 @@ fn discovered() -> anyhow::Result<Option<(Endpoint, ClassCode)>> {
 }
 
 /// A real node whose contract was left out must fail, and not become a simulated one.
-fn check_not_deployed(flags: &Said, env: Environment<'_>) -> anyhow::Result<()> {
+fn check_not_deployed(flags: &RawOptions, env: Environment<'_>) -> anyhow::Result<()> {
     let variables = Variables::read(env, flags, |_| None);
     for option in OWN.iter().chain(&NOT_LOCAL) {
         let flag = flags.0.contains_key(option).then(|| format!("--{option}"));
@@ -198,7 +198,7 @@ mod tests {
 
     fn joining(node: &str) -> Options<'static> {
         Options {
-            flags: Said([("token", node.to_owned())].into()),
+            flags: RawOptions([("token", node.to_owned())].into()),
             join: Some("127.0.0.1:8545"),
             class: Some("lusab-babad-gutih-tugad-bisog"),
             debug: false,

@@ -6,7 +6,7 @@ use super::keys::{Keys, Typed};
 use super::screen::{answer, say};
 use super::show::{self, StatusBlock};
 use super::usage::Report;
-use super::words::{Command, Place, parse};
+use super::words::{Command, Origin, parse};
 use super::{Process, Processes};
 use anyhow::Context;
 use std::path::PathBuf;
@@ -73,7 +73,7 @@ pub(crate) async fn run(seats: Vec<Seat>, lab: Option<&dyn Processes>) -> Ended 
             }
         };
         heard = true;
-        let place = Place {
+        let place = Origin {
             node: prompt.here.id,
             several: prompt.lab.is_some(),
         };
@@ -435,7 +435,7 @@ mod tests {
         let ((one, _), (two, asked)) = (listens(dir.path(), 1), listens(dir.path(), 2));
         let mut prompt = Prompt::new(&[one, two], None, true).unwrap();
         for line in ["sell 2 30", "use 2", "balance"] {
-            let place = Place {
+            let place = Origin {
                 node: prompt.here.id,
                 several: true,
             };

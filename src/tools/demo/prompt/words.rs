@@ -56,7 +56,7 @@ pub(crate) enum Command {
 
 /// Where a line was typed.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Place {
+pub(crate) struct Origin {
     /// At this node's prompt.
     pub node: u64,
     /// This prompt has processes in its hands: `use` and the experiments are commands.
@@ -146,7 +146,7 @@ const BUY: &str = "buy <node_id> <amount> [at <price>] [for <note>]";
 const UNITS: [&str; 3] = ["credits", "credit", "kwh"];
 
 /// Letter case matters only in a note. The whole line, and any value in it, may be in quotes.
-pub(crate) fn parse(line: &str, place: Place) -> Result<Command, Misunderstood> {
+pub(crate) fn parse(line: &str, place: Origin) -> Result<Command, Misunderstood> {
     if line.len() > LINE_LEN_MAX {
         return Err(Misunderstood::TooLong(line.len()));
     }
@@ -194,7 +194,7 @@ pub(crate) fn parse(line: &str, place: Place) -> Result<Command, Misunderstood> 
 
 /// Parses a line from the web console, which may run only experiments.
 pub(crate) fn parse_experiment(line: &str) -> Result<Experiment, Misunderstood> {
-    let place = Place {
+    let place = Origin {
         node: 0,
         several: true,
     };
@@ -375,11 +375,11 @@ fn shown(word: &str) -> String {
 mod tests {
     use super::*;
 
-    const UP: Place = Place {
+    const UP: Origin = Origin {
         node: 1,
         several: true,
     };
-    const ALONE: Place = Place {
+    const ALONE: Origin = Origin {
         node: 1,
         several: false,
     };
@@ -406,7 +406,7 @@ mod tests {
         }
     }
 
-    fn said(word: Decision) -> Command {
+    fn reported(word: Decision) -> Command {
         let id = "1-2-3".parse().expect("an id");
         Command::Say { id, word }
     }
@@ -428,9 +428,9 @@ mod tests {
                 priced(Side::Sell, 2, 1_000, terms("4.20", "January, Roof")),
             ),
             ("buy 2 1 for x", priced(Side::Buy, 2, 1_000, terms("", "x"))),
-            ("accept 1-2-3", said(Decision::Accept)),
-            ("REJECT 1-2-3", said(Decision::Reject)),
-            ("cancel 1-2-3", said(Decision::Cancel)),
+            ("accept 1-2-3", reported(Decision::Accept)),
+            ("REJECT 1-2-3", reported(Decision::Reject)),
+            ("cancel 1-2-3", reported(Decision::Cancel)),
             ("pending", Command::Pending),
             ("nodes", Command::Nodes),
             ("history", Command::History),

@@ -7,7 +7,7 @@ use rustix::process::{Pid, Signal, kill_process};
 use std::path::{Path, PathBuf};
 use std::process::Stdio;
 use std::time::Duration;
-use synod_node::Said;
+use synod_node::RawOptions;
 use tokio::process::{Child, Command};
 
 const STOP_WITHIN: Duration = Duration::from_secs(4);
@@ -20,7 +20,7 @@ pub(crate) fn program() -> anyhow::Result<PathBuf> {
 /// Its standard error is appended to `log`.
 pub(crate) fn spawn(
     program: &Path,
-    flags: &Said,
+    flags: &RawOptions,
     switches: &[&str],
     variables: &Variables,
     log: &Path,
@@ -43,7 +43,7 @@ pub(crate) fn spawn(
     Ok((child, log))
 }
 
-pub(crate) fn arguments(flags: &Said) -> Vec<String> {
+pub(crate) fn arguments(flags: &RawOptions) -> Vec<String> {
     let options = flags.0.iter().filter(|(name, _)| **name != "token");
     std::iter::once("node".to_owned())
         .chain(flags.0.get("token").cloned())

@@ -5,7 +5,7 @@
 
 use std::collections::BTreeMap;
 use std::io::Write;
-use synod_node::{Config, Faults, Said};
+use synod_node::{Config, Faults, RawOptions};
 
 pub(crate) type Environment<'a> = &'a dyn Fn(&str) -> Option<String>;
 
@@ -29,7 +29,7 @@ impl Variables {
     /// `unusable` gives the reason why the command cannot apply an option. An empty variable counts as not set.
     pub(crate) fn read(
         env: Environment<'_>,
-        flags: &Said,
+        flags: &RawOptions,
         unusable: impl Fn(&str) -> Option<&'static str>,
     ) -> Self {
         let mut read = Self {
@@ -69,7 +69,7 @@ impl Variables {
     }
 
     /// The configuration of a node that gets these flags and this environment.
-    pub(crate) fn resolve(&self, flags: &Said) -> Result<Config, Faults> {
+    pub(crate) fn resolve(&self, flags: &RawOptions) -> Result<Config, Faults> {
         Config::resolve(flags, &|wanted| {
             let found = self.environment().find(|(name, _)| *name == wanted);
             found.map(|(_, value)| value.to_owned())
@@ -77,7 +77,7 @@ impl Variables {
     }
 
     /// Runs the node's own validation before anything starts, with placeholders for what the supervisor creates later.
-    pub(crate) fn validate(&self, flags: &Said) -> Result<Config, Faults> {
+    pub(crate) fn validate(&self, flags: &RawOptions) -> Result<Config, Faults> {
         let mut flags = flags.clone();
         for (option, placeholder) in [
             ("token", "1".to_owned()),
@@ -131,7 +131,7 @@ mod tests {
         ]);
         let variables = Variables::read(
             &|name| set.get(name).map(|value| (*value).to_owned()),
-            &Said([("log-level", "warn".to_owned())].into()),
+            &RawOptions([("log-level", "warn".to_owned())].into()),
             |option| (option == "rpc").then_some("reason"),
         );
         let mut names: Vec<&str> = variables.environment().map(|(name, _)| name).collect();
@@ -139,7 +139,7 @@ mod tests {
         assert_eq!(names, ["DS_HEARTBEAT_TIMEOUT", "HOME", "SYNOD_HOST"]);
         let ignored = BTreeMap::from([("reason", vec!["SYNOD_RPC".to_owned()])]);
         assert_eq!(variables.ignored, ignored);
-        let config = variables.validate(&Said::default()).unwrap();
+        let config = variables.validate(&RawOptions::default()).unwrap();
         assert_eq!(config.timing.suspect_ms, 10_000);
         assert_eq!(config.link.ip().to_string(), "127.0.0.2");
     }

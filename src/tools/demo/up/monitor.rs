@@ -28,7 +28,7 @@ pub(super) async fn monitor(
     progress: Progress,
 ) -> anyhow::Result<()> {
     let clients = clients(plan)?;
-    let mut said = String::new();
+    let mut reported = String::new();
     let mut led_since = None;
     let mut is_ready = false;
     let mut registered = 0;
@@ -86,9 +86,9 @@ pub(super) async fn monitor(
             plan.leader_timeout.as_secs()
         );
         let line = leader(&found);
-        if is_ready && line != said {
+        if is_ready && line != reported {
             say(&line);
-            said = line;
+            reported = line;
         }
         tokio::time::sleep(LOOK_EVERY).await;
     }

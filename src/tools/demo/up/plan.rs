@@ -7,7 +7,7 @@ use std::net::Ipv4Addr;
 use std::path::PathBuf;
 use std::time::Duration;
 use synod_node::config::TokenHash;
-use synod_node::{Config, Faults, Said};
+use synod_node::{Config, Faults, RawOptions};
 
 /// Time until the first leader, on top of what the configured timeouts need.
 const LEADER_TIMEOUT: Duration = Duration::from_secs(60);
@@ -21,7 +21,7 @@ pub struct Options<'a> {
     pub data_dir: Option<&'a str>,
     pub dstack_socket: Option<&'a str>,
     /// Flags that every node gets unchanged.
-    pub node_flags: Said,
+    pub node_flags: RawOptions,
     pub strict_signing: bool,
     pub no_prompt: bool,
     pub no_nodes: bool,
@@ -67,7 +67,7 @@ pub(crate) struct Plan {
     /// The nodes' API token, if one is configured.
     pub http_token: Option<TokenHash>,
     /// The flags that all nodes have in common.
-    pub node_flags: Said,
+    pub node_flags: RawOptions,
     pub variables: Variables,
     /// `up` gives up if no leader accepts writes within this time.
     pub leader_timeout: Duration,
@@ -162,7 +162,7 @@ impl Plan {
 
 /// Checks the nodes' options, and turns TLS on if applications need it. The anchor contract and the applications' KMS do
 /// not exist yet, so placeholders stand in for them.
-fn validate(variables: &Variables, flags: &mut Said, apps: u64) -> Result<Config, Faults> {
+fn validate(variables: &Variables, flags: &mut RawOptions, apps: u64) -> Result<Config, Faults> {
     if apps > 0
         && variables
             .get("http-tls")

@@ -8,7 +8,7 @@ use crate::simulation::variables::Variables;
 use anyhow::Context;
 use rustix::process::Signal;
 use std::path::{Path, PathBuf};
-use synod_node::Said;
+use synod_node::RawOptions;
 use tokio::process::Child;
 
 const TAIL_LINES: usize = 3;
@@ -26,7 +26,7 @@ struct Node {
     number: u64,
     /// Where it is written; the lines since it was started.
     log: Log,
-    flags: Said,
+    flags: RawOptions,
     state: State,
     /// Meaningful only while it runs.
     is_paused: bool,
@@ -200,7 +200,7 @@ pub(crate) fn home(dir: &Path, number: u64) -> PathBuf {
     dir.join(format!("node{number}"))
 }
 
-fn flags(plan: &Plan, node: u64, home: &Path, services: &Services) -> Said {
+fn flags(plan: &Plan, node: u64, home: &Path, services: &Services) -> RawOptions {
     let mut flags = plan.node_flags.clone();
     flags.0.extend([
         ("token", node.to_string()),

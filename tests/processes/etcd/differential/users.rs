@@ -104,30 +104,27 @@ impl Pair<'_> {
     }
 
     fn management(&mut self) -> (Method, Value) {
-        let dice = &mut self.generator;
+        let rng = &mut self.generator;
         let (user, other) = (
-            dice.pick(&["zoë", "zoë", "zoë", "other"]),
-            dice.pick(&["other", "other", "root", ""]),
+            rng.pick(&["zoë", "zoë", "zoë", "other"]),
+            rng.pick(&["other", "other", "root", ""]),
         );
-        let role = dice.pick(&["one", "one", "two", "two", ""]);
-        let (key, end) = dice.pick(&RANGES);
+        let role = rng.pick(&["one", "one", "two", "two", ""]);
+        let (key, end) = rng.pick(&RANGES);
         let (key, end) = (base64(key), base64(end));
-        let perm = json!({"permType": dice.pick(&["READ", "WRITE", "READWRITE", "READWRITE"]), "key": key, "range_end": end});
-        match dice.pick(&Vec::from_iter(0..26)) {
+        let perm = json!({"permType": rng.pick(&["READ", "WRITE", "READWRITE", "READWRITE"]), "key": key, "range_end": end});
+        match rng.pick(&Vec::from_iter(0..26)) {
             0 | 1 => (
                 client::USER_ADD,
                 json!({"name": other, "options": {"no_password": true}}),
             ),
             2 | 3 => (client::USER_DELETE, json!({"name": other})),
             4 => (client::USER_GET, json!({"name": user})),
-            5 => (
-                dice.pick(&[client::USER_LIST, client::ROLE_LIST]),
-                json!({}),
-            ),
+            5 => (rng.pick(&[client::USER_LIST, client::ROLE_LIST]), json!({})),
             6 => (client::USER_REVOKE, json!({"name": user, "role": role})),
             7 => (
                 client::ROLE_DELETE,
-                json!({"role": dice.pick(&["two", "root"])}),
+                json!({"role": rng.pick(&["two", "root"])}),
             ),
             8 | 9 => (client::ROLE_ADD, json!({"name": role})),
             10 | 11 => (client::ROLE_GET, json!({"role": role})),

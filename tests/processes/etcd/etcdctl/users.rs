@@ -296,8 +296,11 @@ async fn a_users_stalled_backup_delays_only_other_users() -> Result<()> {
     let mut second = second.stderr(std::process::Stdio::piped()).spawn()?;
     let token = format!("--http-token={API_TOKEN}");
     let own = save("own", &token).output().await?;
-    let said = String::from_utf8_lossy(&own.stderr);
-    ensure!(own.status.success() && !said.contains("waiting"), "{said}");
+    let reported = String::from_utf8_lossy(&own.stderr);
+    ensure!(
+        own.status.success() && !reported.contains("waiting"),
+        "{reported}"
+    );
     let stderr = second.stderr.take().context("no output")?;
     let mut lines = tokio::io::BufReader::new(stderr).lines();
     while !lines

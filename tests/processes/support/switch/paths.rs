@@ -7,7 +7,7 @@
 use anyhow::{Result, ensure};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
-use synod_wire::seal::MAGIC;
+use synod_wire::signed::MAGIC;
 
 /// More frames than this on their way are a loop, not a test.
 const WAITING_MAX: usize = 20_000;
@@ -19,7 +19,7 @@ const UDP_HEADER: usize = 8;
 
 /// The same for every path until it is changed; shares are percentages of frames.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Weather {
+pub struct NetworkFaults {
     pub delay_ms: u64,
     /// More or less than the delay, evenly spread.
     pub jitter_ms: u64,
@@ -46,7 +46,7 @@ pub struct Tally {
 /// Every path between so many ports, and the frames on their way.
 pub struct Paths {
     ports: u8,
-    weather: Weather,
+    network_faults: NetworkFaults,
     seed: u64,
     paths: BTreeMap<(u8, u8), Path>,
     /// Hosts that are alone, and single directions.
@@ -69,15 +69,15 @@ struct Frame {
 
 /// One direction between two ports.
 struct Path {
-    dice: Dice,
+    rng: TestRng,
     /// When the last frame that was not late arrives.
     last: Instant,
 }
 
 /// Where a seed becomes chance (xorshift64*).
-pub struct Dice(u64);
+pub struct TestRng(u64);
 
-impl Weather {
+impl NetworkFaults {
     /// What contradicts itself would be another weather than the one that a test names.
     pub fn check(&self) -> Result<()> {
         ensure!(
@@ -112,14 +112,14 @@ impl Weather {
         let &[delay_ms, jitter_ms, loss, duplicate, late] = words else {
             anyhow::bail!("expected five numbers, found {words:?}");
         };
-        let weather = Self {
+        let network_faults = Self {
             delay_ms,
             jitter_ms,
             loss,
             duplicate,
             late,
         };
-        weather.check().map(|()| weather)
+        network_faults.check().map(|()| network_faults)
     }
 }
 
@@ -157,7 +157,7 @@ impl Paths {
     pub fn new(ports: u8) -> Self {
         Self {
             ports,
-            weather: Weather::default(),
+            network_faults: NetworkFaults::default(),
             seed: 0,
             paths: BTreeMap::new(),
             parted: BTreeSet::new(),
@@ -176,11 +176,11 @@ impl Paths {
         let verb = words.next().unwrap_or_default();
         let numbers: Vec<u64> = words.map(str::parse).collect::<Result<_, _>>()?;
         match (verb, &numbers[..]) {
-            ("weather", [seed, weather @ ..]) => {
-                self.weather = Weather::read(weather)?;
+            ("weather", [seed, network_faults @ ..]) => {
+                self.network_faults = NetworkFaults::read(network_faults)?;
                 self.seed = *seed;
                 for ((from, to), path) in &mut self.paths {
-                    path.dice = Dice::of(self.seed, *from, *to);
+                    path.rng = TestRng::of(self.seed, *from, *to);
                 }
             }
             ("cut", &[from, to]) => {
@@ -278,20 +278,20 @@ impl Paths {
 
     /// When this frame arrives: never, once or twice. Always as many throws, so that one setting does not change another's.
     fn fate(&mut self, now: Instant, from: u8, to: u8) -> Vec<Instant> {
-        let (weather, seed) = (self.weather, self.seed);
+        let (network_faults, seed) = (self.network_faults, self.seed);
         let path = self.paths.entry((from, to)).or_insert_with(|| Path {
-            dice: Dice::of(seed, from, to),
+            rng: TestRng::of(seed, from, to),
             last: now,
         });
-        let longest = Duration::from_millis(weather.delay_ms + weather.jitter_ms);
-        let shortest = Duration::from_millis(weather.delay_ms - weather.jitter_ms);
-        let mut takes = || shortest + (longest - shortest) * path.dice.below(1_001) / 1_000;
+        let longest = Duration::from_millis(network_faults.delay_ms + network_faults.jitter_ms);
+        let shortest = Duration::from_millis(network_faults.delay_ms - network_faults.jitter_ms);
+        let mut takes = || shortest + (longest - shortest) * path.rng.below(1_001) / 1_000;
         let (first, second) = (now + takes(), takes());
-        let mut happens = |share: u64| u64::from(path.dice.below(100)) < share;
+        let mut happens = |share: u64| u64::from(path.rng.below(100)) < share;
         let (lost, twice, late) = (
-            happens(weather.loss),
-            happens(weather.duplicate),
-            happens(weather.late),
+            happens(network_faults.loss),
+            happens(network_faults.duplicate),
+            happens(network_faults.late),
         );
         if lost {
             self.tally.lost += 1;
@@ -312,7 +312,7 @@ impl Paths {
     }
 }
 
-/// Kind and number of the message in a node's datagram, which anybody can read (`src/support/wire/seal.rs`).
+/// Kind and number of the message in a node's datagram, which anybody can read (`src/support/wire/signed.rs`).
 fn message(frame: &[u8]) -> Option<(u8, u64)> {
     let packet = frame.get(ETHERNET..)?;
     let header = usize::from(packet.first()? & 15) * 4;
@@ -322,18 +322,18 @@ fn message(frame: &[u8]) -> Option<(u8, u64)> {
     is_ours.then(|| (datagram[6], u64::from_be_bytes(number)))
 }
 
-impl Dice {
+impl TestRng {
     /// One direction has chances of its own.
     fn of(seed: u64, from: u8, to: u8) -> Self {
         Self::new(seed ^ (u64::from(from) << 56) ^ (u64::from(to) << 48))
     }
 
     pub fn new(seed: u64) -> Self {
-        let mut dice = Self(seed.wrapping_mul(0x9e37_79b9_7f4a_7c15) | 1);
+        let mut rng = Self(seed.wrapping_mul(0x9e37_79b9_7f4a_7c15) | 1);
         for _ in 0..8 {
-            dice.below(1);
+            rng.below(1);
         }
-        dice
+        rng
     }
 
     pub fn below(&mut self, limit: u32) -> u32 {

@@ -25,7 +25,7 @@ const IPV4: [u8; 2] = [8, 0];
 const TCP: u8 = 6;
 
 /// Frames and orders meet here.
-struct Desk {
+struct Shared {
     paths: Mutex<Paths>,
     news: Condvar,
 }
@@ -38,7 +38,7 @@ struct Port {
 
 /// Forwards between the ports until its input ends.
 pub fn serve(ports: u8) -> Result<()> {
-    let desk: &Desk = Box::leak(Box::new(Desk {
+    let desk: &Shared = Box::leak(Box::new(Shared {
         paths: Mutex::new(Paths::new(ports)),
         news: Condvar::new(),
     }));
@@ -70,7 +70,7 @@ fn end(how: Result<()>) {
     std::process::exit(1);
 }
 
-impl Desk {
+impl Shared {
     fn paths(&self) -> MutexGuard<'_, Paths> {
         self.paths.lock().unwrap_or_else(PoisonError::into_inner)
     }
@@ -113,7 +113,7 @@ impl Port {
         })
     }
 
-    fn listen(&self, desk: &Desk) -> Result<()> {
+    fn listen(&self, desk: &Shared) -> Result<()> {
         let mut frame = vec![0; FRAME_MAX];
         loop {
             let (length, from) = recvfrom::<LinkAddr>(self.socket.as_raw_fd(), &mut frame)

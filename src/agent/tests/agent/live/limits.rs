@@ -76,12 +76,12 @@ async fn small_responses_and_errors_are_limited_to_64_kib() {
 async fn wait_reports_its_reason_and_ends_when_the_agent_starts() {
     let dir = tempfile::tempdir().unwrap();
     let socket: PathBuf = dir.path().join("late.sock");
-    let (said, mut heard) = tokio::sync::mpsc::unbounded_channel();
+    let (reported, mut heard) = tokio::sync::mpsc::unbounded_channel();
     let waiting = {
         let socket = socket.clone();
         tokio::spawn(async move {
             Agent::wait(&socket, Duration::from_secs(20), move |text| {
-                said.send(text.to_owned()).unwrap()
+                reported.send(text.to_owned()).unwrap()
             })
             .await
         })

@@ -8,7 +8,7 @@ async fn entries_that_only_the_leader_calls_committed_are_still_checked() {
     // Node 3 reports its commit index in heartbeats.
     let node_3_has = |index| fence.update(|s| s.committed = [(Token(3), index)].into());
     // The leader tries to replace all keys, form a quorum of one, and expire all trades and idempotency keys.
-    let members = || vec![roster(2, 1, &[1, 2, 3, 9])];
+    let members = || vec![member_list(2, 1, &[1, 2, 3, 9])];
     let quorum = || vec![voters(1, 2, &[&[1]], &[1])];
     let time = || vec![written_at(wall_ms() + 7_200_000, 2)];
     node_3_has(2);

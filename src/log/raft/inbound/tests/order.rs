@@ -28,8 +28,8 @@ async fn concurrent_appends_keep_their_order_and_each_chain_hash_is_checked() {
     let mut requests = chain(20).await;
     requests[19].prev_hash = Some(Hash([9; 32]));
     let (engine, _fence, _dir) = follower().await;
-    let said = requests.iter().map(|request| say(&engine, request));
-    let mut answers = tokio::task::unconstrained(join_all(said)).await;
+    let reported = requests.iter().map(|request| say(&engine, request));
+    let mut answers = tokio::task::unconstrained(join_all(reported)).await;
     assert_eq!(answers.pop().unwrap(), "diverged");
     assert_eq!(answers, ["Success"; 19]);
     engine.close().await;

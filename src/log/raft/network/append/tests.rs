@@ -26,7 +26,7 @@ async fn repeat_last(out: &Outbound) -> AppendRequest {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_delayed_commit_index_is_sent_only_if_no_entry_follows() {
-    let world = World::born().await;
+    let world = World::bootstrapped().await;
     let out = &*world.engine(1).0.out;
     for (is_delayed, is_followed, expected) in [(false, true, 3), (true, true, 2), (true, false, 2)]
     {
@@ -50,7 +50,7 @@ async fn a_delayed_commit_index_is_sent_only_if_no_entry_follows() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn appends_and_bytes_in_flight_are_bounded() {
-    let world = World::born().await;
+    let world = World::bootstrapped().await;
     let out = &*world.engine(1).0.out;
     world.links.cut.lock().unwrap().insert(FOLLOWER.0);
     // A new pacer allows 8 KiB.

@@ -2,7 +2,7 @@
 
 use super::Drive;
 use crate::format::rpc::{Request, Response, Rpc, decode};
-use crate::tests::world::{Node, PATIENCE, World, eventually, settings, up};
+use crate::tests::world::{Node, TIMEOUT, World, eventually, settings, up};
 use crate::{Mute, OpenError, ProposeError, Role};
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -34,13 +34,13 @@ async fn start(world: &mut World, token: u64, drive: &Drive, mute: Mute) {
 }
 
 /// Three members with a log, and their disks.
-pub(super) async fn born() -> (World, BTreeMap<u64, Drive>) {
+pub(super) async fn bootstrapped() -> (World, BTreeMap<u64, Drive>) {
     let mut world = World::asleep();
     let drives: BTreeMap<u64, Drive> = (1..=3).map(|token| (token, Drive::default())).collect();
     for (token, drive) in &drives {
         start(&mut world, *token, drive, Mute::Unmuted).await;
     }
-    world.bear().await;
+    world.bootstrap().await;
     (world, drives)
 }
 
@@ -48,7 +48,7 @@ pub(super) async fn born() -> (World, BTreeMap<u64, Drive>) {
 /// Raft term, so its new entries would have ids that the others already hold.
 #[tokio::test(flavor = "multi_thread")]
 async fn leader_restarted_with_a_stale_disk_loses_leadership() {
-    let (mut world, drives) = born().await;
+    let (mut world, drives) = bootstrapped().await;
     world.count(20).await;
     world.agree(20).await;
     let older = drives[&1].copy();
@@ -120,7 +120,7 @@ impl Votes {
 /// copies predate compaction. A restarted leader is replaced.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_node_with_a_stale_disk_neither_votes_nor_reads_stale_data_and_is_repaired() {
-    let (mut world, mut drives) = born().await;
+    let (mut world, mut drives) = bootstrapped().await;
     let votes = Votes::of(&world);
     let (mut copies, mut value, mut stale) = (Vec::new(), 0, 0);
     for round in 0..8 {
@@ -147,7 +147,7 @@ async fn a_node_with_a_stale_disk_neither_votes_nor_reads_stale_data_and_is_repa
             world.count(1).await;
             value += 1;
             let engine = world.engine(back);
-            engine.read_barrier(None, PATIENCE).await.unwrap();
+            engine.read_barrier(None, TIMEOUT).await.unwrap();
             stale += u64::from(engine.read_local(|s| s.value) < value);
         }
         world.agree(value).await;

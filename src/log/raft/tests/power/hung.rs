@@ -3,7 +3,7 @@
 use super::Drive;
 use crate::Mute;
 use crate::merkle::leaves::PIECE_LEN;
-use crate::tests::world::{Node, PATIENCE, World, eventually, settings, up};
+use crate::tests::world::{Node, TIMEOUT, World, eventually, settings, up};
 use crate::util::lock;
 use std::sync::mpsc;
 use std::time::{Duration, Instant};
@@ -23,7 +23,7 @@ async fn led_on(drive: &Drive) -> World {
         world.start(token, dir, Mute::Unmuted).await;
     }
     world.snapshot_after = 1 << 30;
-    world.bear().await;
+    world.bootstrap().await;
     world
 }
 
@@ -38,7 +38,7 @@ async fn a_hung_disk_blocks_no_thread_and_no_status_call() {
     let freezer = std::thread::spawn(move || {
         let _held = lock(&drive.0);
         frozen.send(()).unwrap();
-        thawed.recv_timeout(3 * PATIENCE)
+        thawed.recv_timeout(3 * TIMEOUT)
     });
     is_frozen.recv().unwrap();
     world.restart(3, behind).await;
@@ -46,7 +46,7 @@ async fn a_hung_disk_blocks_no_thread_and_no_status_call() {
     // Single entries, until the writer's queue is full. They cross the index at which Merkle leaves are stored.
     let (engine, started) = (world.engine(1), Instant::now());
     while engine.entries_unsynced() < 1_025 {
-        assert!(started.elapsed() < 2 * PATIENCE, "{:?}", engine.status());
+        assert!(started.elapsed() < 2 * TIMEOUT, "{:?}", engine.status());
         engine.propose(up(1), Duration::from_millis(1)).await.ok();
     }
     for _ in 0..20 {

@@ -93,9 +93,9 @@ async fn acknowledged_entries_survive_a_power_failure_at_any_step() {
     assert!(steps > 50, "{steps} writes and flushes");
     for fails_at in 0..steps {
         let drive = Drive::failing_at(fails_at);
-        let (mut log, mut born) = (Promised::default(), false);
+        let (mut log, mut bootstrapped) = (Promised::default(), false);
         if let Ok(store) = drive.log(ME) {
-            born = true;
+            bootstrapped = true;
             let done = work(&store, &mut log).await;
             store.close().await;
             assert!(done.is_err() || fails_at >= worked, "step {fails_at}");
@@ -103,7 +103,7 @@ async fn acknowledged_entries_survive_a_power_failure_at_any_step() {
         let store = match drive.after_the_failure(fails_at).log(ME) {
             Ok(store) => store,
             // A new file gets its name only when it is complete.
-            Err(_) if !born => continue,
+            Err(_) if !bootstrapped => continue,
             Err(why) => panic!("step {fails_at}: {why}"),
         };
         is_kept(&store, &log, fails_at).await;

@@ -2,7 +2,7 @@
 //! snapshot or none of it, and then catch up.
 
 use super::Drive;
-use super::copies::{boot, born};
+use super::copies::{boot, bootstrapped};
 use crate::tests::world::{World, eventually};
 use crate::{MembersStep, Mute, OpenError};
 use futures_util::{StreamExt, stream};
@@ -18,7 +18,7 @@ const AT_ONCE: usize = 4;
 
 /// Three members whose leader has compacted its log and added a fourth as a learner.
 async fn expecting() -> World {
-    let (mut world, _) = born().await;
+    let (mut world, _) = bootstrapped().await;
     world.links.incarnations.lock().unwrap().insert(NEWCOMER, 0);
     world.announce();
     // The membership is part of the snapshot, so the new member need not confirm it.

@@ -85,8 +85,8 @@ async fn write(engine: &Replica, told: &mut Entries, bodies: Vec<Body>) -> Resul
 
 /// Bootstraps a log, and writes until it is compacted or the power fails.
 async fn work(engine: &Replica, told: &mut Entries) -> Result<(), String> {
-    let born = engine.bootstrap(&[ME]).await;
-    born.map_err(|why| why.to_string())?;
+    let bootstrapped = engine.bootstrap(&[ME]).await;
+    bootstrapped.map_err(|why| why.to_string())?;
     leads(engine).await?;
     for body in [genesis(1).into(), start(1, &[]).into(), members(1).into()] {
         write(engine, told, vec![body]).await?;

@@ -73,17 +73,17 @@ fn run(seed: u64) {
     let (mut store, mut model) = (open(&dir).unwrap(), Model::default());
     let mut batch = vec![model.append(0, 20)];
     for term in 1..30 {
-        let (dice, when) = (
+        let (rng, when) = (
             Sha256::digest(extend(Vec::new(), &(seed, term))),
             (seed, term),
         );
         store.write(&batch, None).unwrap();
-        if dice[31] < 40 {
+        if rng[31] < 40 {
             store.erase().unwrap().unwrap();
         }
-        if dice[30] < 60 {
+        if rng[30] < 60 {
             drop(store);
-            if dice[30] < 30 {
+            if rng[30] < 30 {
                 rewrite_as_table(Arc::clone(&dir.folder), 0);
             }
             store = open(&dir).unwrap();
@@ -102,11 +102,7 @@ fn run(seed: u64) {
             "{when:?}"
         );
         assert_eq!(store.last(), model.newest().unzip().0, "{when:?}");
-        let rolls = dice[..]
-            .as_chunks()
-            .0
-            .iter()
-            .take(usize::from(dice[29] % 4));
+        let rolls = rng[..].as_chunks().0.iter().take(usize::from(rng[29] % 4));
         batch = rolls.map(|roll| model.operation(term, *roll)).collect();
     }
 }

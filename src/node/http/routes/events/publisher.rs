@@ -37,9 +37,9 @@ impl NodeBackend {
         loop {
             let snapshot = self.status.read();
             told.look(&self, &snapshot);
-            while let Some(said) = next_line(&mut lines) {
+            while let Some(reported) = next_line(&mut lines) {
                 self.events
-                    .tell(snapshot.incarnation.0, Subject::Line, &said);
+                    .tell(snapshot.incarnation.0, Subject::Line, &reported);
             }
             let pause = match self.events.listeners() {
                 0 => LOOK_SELDOM,
@@ -60,8 +60,8 @@ impl Published {
         }
         let now = states(snapshot);
         if self.state.as_ref() != Some(&now) {
-            let [own, aloud] = &now;
-            events.tell_apart(incarnation, Subject::State, own, aloud);
+            let [own, public_text] = &now;
+            events.publish_by_reader(incarnation, Subject::State, own, public_text);
             self.state = Some(now);
         }
         let members = node.member_list();
@@ -131,7 +131,10 @@ fn is_news<T: PartialEq>(before: &mut Option<T>, now: T) -> bool {
 
 /// The event for trusted clients, and the one for all others.
 fn states(snapshot: &StatusSnapshot) -> [types::StateEvent; 2] {
-    [state(snapshot), state(&snapshot.clone().for_strangers())]
+    [
+        state(snapshot),
+        state(&snapshot.clone().for_unauthenticated()),
+    ]
 }
 
 fn state(snapshot: &StatusSnapshot) -> types::StateEvent {
@@ -185,7 +188,7 @@ mod tests {
         );
         assert_eq!(told.remedy.as_deref(), Some("send some"));
         (snapshot.missing, snapshot.summary) = (None, "leads term 4".to_owned());
-        (snapshot.in_office, snapshot.pen_down) = (true, true);
+        (snapshot.is_leading, snapshot.pen_down) = (true, true);
         let told = state(&snapshot);
         assert_eq!(
             (told.sentence.as_str(), told.remedy),
@@ -197,7 +200,7 @@ mod tests {
     #[test]
     fn unauthenticated_clients_get_the_state_without_endpoint_text() {
         let trouble = Trouble {
-            aloud: "rpc_refused: it answered with an error",
+            public_text: "rpc_refused: it answered with an error",
             whole: "call 555-0100".to_owned(),
         };
         let shared = SharedStatus::default();
@@ -209,8 +212,11 @@ mod tests {
                 remedy: format!("mend it: {why}"),
             })
         });
-        let [own, aloud] = states(&shared.read());
-        for (told, why) in [(own, trouble.whole.as_str()), (aloud, trouble.aloud)] {
+        let [own, public_text] = states(&shared.read());
+        for (told, why) in [
+            (own, trouble.whole.as_str()),
+            (public_text, trouble.public_text),
+        ] {
             let sentence = format!("Waiting for RPC endpoint. Needed: answers. Found: {why}");
             assert_eq!(told.sentence, sentence);
             assert_eq!(told.remedy, Some(format!("mend it: {why}")));

@@ -5,10 +5,10 @@ use crate::http::backend::{TRADE_WAIT_MAX, TradeRefused};
 use crate::http::routes::ledger::{decided, offered};
 use crate::http::routes::prelude::*;
 use crate::observe::status::SharedStatus;
-use synod_api::types::{TradeEnd, TradeWish};
+use synod_api::types::{TradeEnd, TradeOrder};
 use synod_counter::Replica;
 use synod_election::Health;
-use synod_ledger::{Declined, Query, Search, TradeRecord, Wish};
+use synod_ledger::{Declined, Order, Query, Search, TradeRecord};
 use synod_log::ProposeError;
 use synod_wire::Offer;
 use tokio::time::{Instant, timeout_at};
@@ -28,25 +28,25 @@ struct Request {
     commands: Arc<CommandQueue>,
     status: Arc<SharedStatus>,
     /// Each order, and why it may not be offered now.
-    orders: Vec<(TradeWish, Option<TradeRefused>)>,
+    orders: Vec<(TradeOrder, Option<TradeRefused>)>,
 }
 
 impl NodeBackend {
     pub(in crate::http) fn offer_trade(
         &self,
-        wish: TradeWish,
+        order: TradeOrder,
     ) -> Pending<(TradeEnd, bool), TradeRefused> {
-        let outcomes = self.offer_trades(vec![wish]);
+        let outcomes = self.offer_trades(vec![order]);
         async move { outcomes.await.pop().expect("each order has an outcome") }.boxed()
     }
 
     /// Offers the trades in their order, and returns an outcome for each.
     pub(super) fn offer_trades(
         &self,
-        wishes: Vec<TradeWish>,
+        orders: Vec<TradeOrder>,
     ) -> impl Future<Output = Vec<Outcome>> + use<> {
-        let count = wishes.len();
-        let request = self.check_orders(wishes);
+        let count = orders.len();
+        let request = self.check_orders(orders);
         async move {
             match request {
                 Ok(request) => request.run().await,
@@ -55,7 +55,7 @@ impl NodeBackend {
         }
     }
 
-    fn check_orders(&self, wishes: Vec<TradeWish>) -> Result<Request, String> {
+    fn check_orders(&self, orders: Vec<TradeOrder>) -> Result<Request, String> {
         self.readable()?;
         self.status.look(StatusSnapshot::writable)?;
         let registered = self.registered.get().ok_or("this node is starting")?;
@@ -63,21 +63,21 @@ impl NodeBackend {
             return Err(ProposeError::paused(reason).to_string());
         }
         let mut admitted = None;
-        let check = |wish: TradeWish| {
+        let check = |order: TradeOrder| {
             let mut barred = None;
-            if admitted != Some(wish.with) {
-                barred = self.unadmitted_counterparty(registered, Token(wish.with));
-                admitted = barred.is_none().then_some(wish.with);
+            if admitted != Some(order.with) {
+                barred = self.unadmitted_counterparty(registered, Token(order.with));
+                admitted = barred.is_none().then_some(order.with);
             }
-            let barred = barred.filter(|_| !self.is_open(&wish));
-            (wish, barred)
+            let barred = barred.filter(|_| !self.is_open(&order));
+            (order, barred)
         };
         Ok(Request {
             me: self.config.token,
             log: registered.log.clone(),
             commands: Arc::clone(&self.commands),
             status: Arc::clone(&self.status),
-            orders: wishes.into_iter().map(check).collect(),
+            orders: orders.into_iter().map(check).collect(),
         })
     }
 
@@ -100,8 +100,8 @@ impl NodeBackend {
     }
 
     /// Whether an undecided offer of this node has the order's idempotency key.
-    fn is_open(&self, wish: &TradeWish) -> bool {
-        let (me, key) = (self.config.token, wish.terms.name);
+    fn is_open(&self, order: &TradeOrder) -> bool {
+        let (me, key) = (self.config.token, order.terms.name);
         let ours = |offer: &Offer| offer.id.proposer == me && offer.terms.name == key;
         key.is_some()
             && self
@@ -114,8 +114,8 @@ impl Request {
     async fn run(mut self) -> Vec<Outcome> {
         let deadline = Instant::now() + TRADE_WAIT_MAX;
         // A key that was used before gets its outcome, whatever may be offered now.
-        for (wish, barred) in &mut self.orders {
-            if let Some(key) = wish.terms.name.filter(|_| barred.is_some()) {
+        for (order, barred) in &mut self.orders {
+            if let Some(key) = order.terms.name.filter(|_| barred.is_some()) {
                 match outcome(&self.log, Query::by_key(self.me, key)).await {
                     Ok(Some(_)) => *barred = None,
                     Ok(None) => {}
@@ -125,7 +125,7 @@ impl Request {
         }
         let mut progress = self.submit(deadline).await.map(Vec::into_iter);
         let mut outcomes = Vec::with_capacity(self.orders.len());
-        for (wish, barred) in &self.orders {
+        for (order, barred) in &self.orders {
             outcomes.push(match (barred, &mut progress) {
                 (Some(refused), _) => Err(refused.clone()),
                 (None, None) => Err(unavailable(
@@ -133,11 +133,11 @@ impl Request {
                 )),
                 (None, Some(progress)) => match progress.next().flatten() {
                     Some(Progress::AskedBefore(offer)) => {
-                        Box::pin(self.repeated(wish, &offer, deadline)).await
+                        Box::pin(self.repeated(order, &offer, deadline)).await
                     }
                     Some(Progress::Offered(offer)) => Ok((offered(&offer).into(), false)),
                     Some(Progress::Decided(record)) => Ok((decided(&record).into(), false)),
-                    Some(Progress::Declined(why)) => Err(self.declined(wish, why)),
+                    Some(Progress::Declined(why)) => Err(self.declined(order, why)),
                     None => {
                         let why = "the node did not confirm that it sent the offer".to_owned();
                         Err(TradeRefused::OutcomeUnknown { why })
@@ -152,7 +152,7 @@ impl Request {
     async fn submit(&self, deadline: Instant) -> Option<Vec<Option<Progress>>> {
         let allowed = self.orders.iter().filter(|(_, barred)| barred.is_none());
         let orders: Vec<_> = allowed
-            .map(|(asked, _)| (wish(asked), asked.wait))
+            .map(|(asked, _)| (order(asked), asked.wait))
             .collect();
         if orders.is_empty() {
             return None;
@@ -168,9 +168,9 @@ impl Request {
     }
 
     /// The outcome of an order whose key was used for `offer`.
-    async fn repeated(&self, asked: &TradeWish, offer: &Offer, deadline: Instant) -> Outcome {
-        if !wish(asked).is_of(offer) {
-            return Err(TradeRefused::OtherWish { id: offer.id });
+    async fn repeated(&self, asked: &TradeOrder, offer: &Offer, deadline: Instant) -> Outcome {
+        if !order(asked).is_of(offer) {
+            return Err(TradeRefused::OtherOrder { id: offer.id });
         }
         let mut record = outcome(&self.log, Query::of(offer)).await?;
         if record.is_none() && asked.wait {
@@ -182,7 +182,7 @@ impl Request {
         Ok((trade.into(), true))
     }
 
-    fn declined(&self, asked: &TradeWish, why: Declined) -> TradeRefused {
+    fn declined(&self, asked: &TradeOrder, why: Declined) -> TradeRefused {
         match why {
             Declined::SelfTrade => TradeRefused::SelfTrade,
             Declined::Zero => TradeRefused::NotPositive,
@@ -217,8 +217,8 @@ impl Request {
     }
 }
 
-fn wish(asked: &TradeWish) -> Wish {
-    Wish {
+fn order(asked: &TradeOrder) -> Order {
+    Order {
         side: asked.side,
         with: Token(asked.with),
         amount: asked.amount,

@@ -262,7 +262,7 @@ pub(crate) fn trade_offer() -> Operation {
     operation
         .or(200, JSON, offered)
         .or_json::<TradeEnd>(202)
-        .body(parts::wish())
+        .body(parts::order())
         .idempotent()
         .errors(&[
             BAD_TRADE,

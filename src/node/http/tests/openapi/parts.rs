@@ -370,8 +370,8 @@ fn key() -> Value {
     })
 }
 
-/// `POST /trades`: a wish, or several.
-pub(super) fn wish() -> Value {
+/// `POST /trades`: an order, or several.
+pub(super) fn order() -> Value {
     let mut price = decimal(1e-9, PRICE);
     price
         .as_array_mut()
@@ -413,12 +413,12 @@ pub(super) fn wish() -> Value {
         "pattern": "^[1-9][0-9]{0,18}$",
         "description": "Amount in watt-hours. 1000 Wh are one credit.",
     });
-    let wishes = [
+    let orders = [
         one("amount", json!({ "anyOf": decimal(0.001, CREDITS) })),
         one("amount_wh", whole),
     ];
-    let list = json!({ "type": "array", "minItems": 1, "maxItems": BATCH_LEN_MAX, "items": { "anyOf": wishes } });
-    let [credits, watt_hours] = wishes;
+    let list = json!({ "type": "array", "minItems": 1, "maxItems": BATCH_LEN_MAX, "items": { "anyOf": orders } });
+    let [credits, watt_hours] = orders;
     json!({
         "schema": { "anyOf": [credits, watt_hours, list] },
         "example": { "type": "sell", "with": 2, "amount": 2.5 },
@@ -433,7 +433,7 @@ fn decimal(step: f64, pattern: &str) -> Value {
     ])
 }
 
-/// What a list of wishes is answered with.
+/// What a list of orders is answered with.
 pub(super) fn trades_offered() -> Value {
     json!({
         "type": "object", "required": ["success", "trades"],

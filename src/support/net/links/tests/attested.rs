@@ -45,20 +45,20 @@ async fn evidence_is_fetched_without_admission_and_opens_no_link() {
         "{none}"
     );
 
-    let said = vec![7; synod_attest::document::DOCUMENT_MAX];
-    *lock(&peers.document) = Some(said.clone());
+    let reported = vec![7; synod_attest::document::DOCUMENT_MAX];
+    *lock(&peers.document) = Some(reported.clone());
     let fetched = a
         .links
         .evidence(B, Wanted::Registered(DOCUMENT))
         .await
         .unwrap();
-    assert_eq!(fetched.document, said);
+    assert_eq!(fetched.document, reported);
     let fresh = a.links.evidence(B, Wanted::Fresh([9; 32])).await.unwrap();
     assert_eq!(fresh.document, [&[9; 32][..], b" is fresh"].concat());
     assert_eq!(b.links.stats().open + a.links.stats().open, 0);
     assert_eq!(b.echo.asked.load(Ordering::SeqCst), 0);
 
-    *lock(&peers.document) = Some([&said[..], &[7]].concat());
+    *lock(&peers.document) = Some([&reported[..], &[7]].concat());
     let long = a
         .links
         .evidence(B, Wanted::Registered(DOCUMENT))

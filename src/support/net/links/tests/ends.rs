@@ -9,8 +9,8 @@ async fn the_third_incoming_link_of_a_member_ends_its_first() {
     let mut streams = Vec::new();
     for _ in 0..3 {
         let mut stream = stranger(&tls, b.address).await;
-        let said = hello(&tls, &stream);
-        stream.write_all(&for_a_link(&said, A)).await.unwrap();
+        let reported = hello(&tls, &stream);
+        stream.write_all(&for_a_link(&reported, A)).await.unwrap();
         assert_eq!(reply(&mut stream).await, Ok(()));
         streams.push(stream);
     }

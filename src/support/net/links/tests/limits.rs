@@ -16,9 +16,9 @@ async fn greet(tls: &TlsIdentity, tcp: TcpStream, wants: &[u8]) -> TlsStream<Tcp
     let connector = TlsConnector::from(tls.dialling(None, false).unwrap());
     let name = ServerName::try_from("anything.example").unwrap();
     let mut stream = connector.connect(name, tcp).await.unwrap();
-    let said = hello(tls, &stream).seal(&session(A));
+    let reported = hello(tls, &stream).sign(&session(A));
     stream
-        .write_all(&[&said[..], wants].concat())
+        .write_all(&[&reported[..], wants].concat())
         .await
         .unwrap();
     assert_eq!(reply(&mut stream).await, Ok(()));

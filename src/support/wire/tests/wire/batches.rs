@@ -1,13 +1,13 @@
 //! Batches: their frames, their limits, and the proof of a single trade.
 
-use crate::support::{ALICE, BOB, clock, cluster, group, key, largest_clock, roster};
+use crate::support::{ALICE, BOB, clock, cluster, group, key, largest_clock, member_list};
 use synod_wire::batch::{
     BATCH_BYTES_MAX, BATCH_FRAME_LEN_MAX, BATCH_LEN_MAX, Batch, BatchFrame, TradeProof,
     encoded_len, fits_datagram, is_batch,
 };
 use synod_wire::bytes::BadBytes;
 use synod_wire::message::Kind;
-use synod_wire::seal::{Heading, Opener, Refused, Sealer, Windows};
+use synod_wire::signed::{FrameSigner, Heading, Opener, Refused, Windows};
 use synod_wire::terms::Note;
 use synod_wire::trade::{Reply, Side, TradeRefusal};
 use synod_wire::{ClusterId, Hash, Incarnation, Offer, Terms, Token, TradeId, Wh};
@@ -33,16 +33,16 @@ fn offers(count: usize) -> Vec<Offer> {
     (0..count as u64).map(offer).collect()
 }
 
-fn seal(offers: &[Offer]) -> Result<BatchFrame, BadBytes> {
-    Sealer::new(cluster(), ALICE, FIRST).seal_offers(&key(ALICE), clock(&[(1, 1, 3)]), offers)
+fn sign(offers: &[Offer]) -> Result<BatchFrame, BadBytes> {
+    FrameSigner::new(cluster(), ALICE, FIRST).sign_offers(&key(ALICE), clock(&[(1, 1, 3)]), offers)
 }
 
 fn answer(offered: &BatchFrame, replies: &[Option<Reply>]) -> Result<BatchFrame, BadBytes> {
-    let (sealer, clock) = (
-        Sealer::new(cluster(), BOB, FIRST),
+    let (frame_signer, clock) = (
+        FrameSigner::new(cluster(), BOB, FIRST),
         clock(&[(1, 1, 3), (2, 1, 1)]),
     );
-    sealer.seal_answers(&key(BOB), clock, offered.batch(), replies.to_vec())
+    frame_signer.sign_answers(&key(BOB), clock, offered.batch(), replies.to_vec())
 }
 
 fn opener() -> Opener {
@@ -53,7 +53,7 @@ fn opener() -> Opener {
 }
 
 fn open(frame: &[u8]) -> Result<BatchFrame, Refused> {
-    opener().open_batch(frame, &roster())
+    opener().open_batch(frame, &member_list())
 }
 
 fn verifies(proof: &TradeProof) -> bool {
@@ -62,7 +62,7 @@ fn verifies(proof: &TradeProof) -> bool {
 
 #[test]
 fn a_list_of_64_and_its_answers_each_fit_a_datagram() {
-    let offered = seal(&offers(64)).unwrap();
+    let offered = sign(&offers(64)).unwrap();
     let answered = answer(&offered, &[YES; 64]).unwrap();
     for (frame, kind) in [
         (offered, Kind::TradeRequest),
@@ -70,8 +70,8 @@ fn a_list_of_64_and_its_answers_each_fit_a_datagram() {
     ] {
         let (from, bytes) = (frame.from(), frame.bytes());
         assert!(is_batch(bytes) && fits_datagram(bytes));
-        let datagram = group().of(from, &key(from).public()).seal(bytes);
-        let unsealed = opener().unseal(&datagram, &group(), &roster(), &Windows::default());
+        let datagram = group().of(from, &key(from).public()).encrypt(bytes);
+        let unsealed = opener().decrypt(&datagram, &group(), &member_list(), &Windows::default());
         let opened = open(&unsealed.unwrap()).unwrap();
         assert_eq!(
             (opened.batch(), opened.tick()),
@@ -92,7 +92,7 @@ fn a_list_of_64_and_its_answers_each_fit_a_datagram() {
 
 #[test]
 fn no_altered_truncated_or_extended_frame_opens() {
-    let offered = seal(&offers(3)).unwrap();
+    let offered = sign(&offers(3)).unwrap();
     for frame in [answer(&offered, &[YES, None, NO]).unwrap(), offered] {
         let bytes = frame.bytes();
         for place in 0..bytes.len() {
@@ -107,8 +107,8 @@ fn no_altered_truncated_or_extended_frame_opens() {
 
 #[test]
 fn single_and_batch_formats_are_not_interchangeable() {
-    let open_single = |frame: &[u8]| opener().open(frame, &roster(), &mut Windows::default());
-    let frame = seal(&offers(1)).unwrap();
+    let open_single = |frame: &[u8]| opener().open(frame, &member_list(), &mut Windows::default());
+    let frame = sign(&offers(1)).unwrap();
     let mut bytes = frame.bytes().to_vec();
     assert!(matches!(open_single(&bytes), Err(Refused::Unspoken { .. })));
     bytes[7] = 0;
@@ -116,7 +116,8 @@ fn single_and_batch_formats_are_not_interchangeable() {
         open_single(&bytes),
         Err(Refused::Signature { .. })
     ));
-    let mut single = Sealer::new(cluster(), ALICE, FIRST).seal(&key(ALICE), None, frame.summary());
+    let mut single =
+        FrameSigner::new(cluster(), ALICE, FIRST).sign(&key(ALICE), None, frame.summary());
     assert!(matches!(open(&single), Err(Refused::Unspoken { .. })));
     single[7] = 1;
     assert!(open(&single).is_err());
@@ -125,10 +126,10 @@ fn single_and_batch_formats_are_not_interchangeable() {
 #[test]
 fn a_member_cannot_send_the_offers_or_answers_of_another() {
     let (offered, bob) = (
-        seal(&offers(1)).unwrap(),
-        Sealer::new(cluster(), BOB, FIRST),
+        sign(&offers(1)).unwrap(),
+        FrameSigner::new(cluster(), BOB, FIRST),
     );
-    let stolen = bob.seal_offers(&key(BOB), clock(&[(2, 1, 1)]), &offers(1));
+    let stolen = bob.sign_offers(&key(BOB), clock(&[(2, 1, 1)]), &offers(1));
     let cancelled = answer(&offered, &[Some(Reply::Refused(TradeRefusal::Cancelled))]);
     for frame in [stolen, cancelled] {
         let refused = open(frame.unwrap().bytes()).unwrap_err();
@@ -150,10 +151,10 @@ fn batch_requires_valid_offers_consecutive_ids_and_one_answerer() {
     for (number, change) in changes.into_iter().enumerate() {
         let mut offers = offers(2);
         change(&mut offers[1]);
-        assert!(seal(&offers).is_err(), "change {number}");
+        assert!(sign(&offers).is_err(), "change {number}");
     }
-    assert!(seal(&[]).is_err());
-    let offered = seal(&offers(2)).unwrap();
+    assert!(sign(&[]).is_err());
+    let offered = sign(&offers(2)).unwrap();
     let cancelled = Some(Reply::Refused(TradeRefusal::Cancelled));
     for replies in [
         &[None, None][..],
@@ -172,24 +173,24 @@ fn the_largest_batch_fits_a_frame_and_a_larger_one_is_refused() {
         let room = BATCH_BYTES_MAX / BATCH_LEN_MAX - encoded_len(offer);
         offer.terms.note = Note::from_line(&"\"".repeat(room)).unwrap();
     }
-    let offered = seal(&largest).unwrap();
-    let sealer = Sealer::new(cluster(), BOB, FIRST);
+    let offered = sign(&largest).unwrap();
+    let frame_signer = FrameSigner::new(cluster(), BOB, FIRST);
     let replies = vec![YES; BATCH_LEN_MAX];
-    let answered = sealer.seal_answers(&key(BOB), largest_clock(1), offered.batch(), replies);
+    let answered = frame_signer.sign_answers(&key(BOB), largest_clock(1), offered.batch(), replies);
     assert!(answered.unwrap().bytes().len() <= BATCH_FRAME_LEN_MAX);
     assert!(!fits_datagram(offered.bytes()));
     assert_eq!(open(offered.bytes()).unwrap().batch().offers(), largest);
 
     largest[0].terms.note = Note::from_line(&"x".repeat(100)).unwrap();
-    assert!(seal(&largest).is_err());
-    assert!(seal(&offers(BATCH_LEN_MAX + 1)).is_err());
+    assert!(sign(&largest).is_err());
+    assert!(sign(&offers(BATCH_LEN_MAX + 1)).is_err());
     let long = [offered.bytes(), &[0; BATCH_FRAME_LEN_MAX]].concat();
     assert!(matches!(open(&long), Err(Refused::Length { .. })));
 }
 
 #[test]
 fn an_offer_has_one_encoding() {
-    let mut bytes = seal(&offers(1)).unwrap().batch().encode();
+    let mut bytes = sign(&offers(1)).unwrap().batch().encode();
     assert_eq!(
         bytes[40..44],
         [0, 6, 0, 1],
@@ -204,7 +205,7 @@ fn every_trade_of_a_batch_is_provable_by_itself() {
     for count in [1, 2, 3, 7, 8, 13] {
         let replies = [YES, None, NO].into_iter().cycle().take(count);
         let (offers, replies) = (offers(count), Vec::from_iter(replies));
-        let answered = answer(&seal(&offers).unwrap(), &replies).unwrap();
+        let answered = answer(&sign(&offers).unwrap(), &replies).unwrap();
         for (offer, reply) in offers.iter().zip(replies) {
             let proof = answered.batch().prove(offer.id).unwrap();
             assert_eq!(proof.offer, *offer);
@@ -218,7 +219,7 @@ fn every_trade_of_a_batch_is_provable_by_itself() {
 #[test]
 fn an_altered_proof_does_not_verify() {
     let offers = offers(5);
-    let answered = answer(&seal(&offers).unwrap(), &[YES; 5]).unwrap();
+    let answered = answer(&sign(&offers).unwrap(), &[YES; 5]).unwrap();
     let [proof, other] = [1, 2].map(|place| answered.batch().prove(offers[place].id).unwrap());
     let changes: [fn(&mut TradeProof, &TradeProof); 9] = [
         |proof, _| proof.offer.amount.0 += 1,

@@ -6,7 +6,7 @@ use crate::support::{
 };
 use synod_wire::bytes::BadBytes;
 use synod_wire::clock::SEQUENCE_MAX;
-use synod_wire::seal::{Refused, Sealer};
+use synod_wire::signed::{FrameSigner, Refused};
 use synod_wire::{Incarnation, Message, Token};
 
 const INCARNATION_AT: usize = 48;
@@ -35,7 +35,7 @@ fn causal_frame_is_always_a_broadcast_numbered_by_its_clock() {
     let clock = || clock(&[(1, 1, 6), (2, 1, 4)]);
     for message in [trade_request(clock()), trade_confirm(clock())] {
         let mut pair = Pair::new();
-        let frame = pair.sealer.seal(&key(ALICE), Some(BOB), &message);
+        let frame = pair.frame_signer.sign(&key(ALICE), Some(BOB), &message);
         assert_eq!(frame, pair.say(&message), "asked for Bob or for all");
         assert_eq!(frame[TO_AT..TO_AT + 8], [0; 8]);
         assert_eq!(frame[SEQUENCE_AT..SEQUENCE_AT + 8], 6_u64.to_be_bytes());
@@ -139,13 +139,13 @@ fn causal_frame_requires_the_current_session_key() {
     let end = forged.len() - 1;
     forged[end] ^= 1;
     assert_eq!(pair.verdict(&forged), "signature");
-    let by_bob = Sealer::new(cluster(), ALICE, Incarnation(1)).seal(&key(BOB), None, &nth(5));
+    let by_bob = FrameSigner::new(cluster(), ALICE, Incarnation(1)).sign(&key(BOB), None, &nth(5));
     assert_eq!(pair.verdict(&by_bob), "signature");
 
     let old = pair.say(&nth(5));
     let reborn = key(Token(4));
     let again = (Incarnation(2), reborn.public());
-    pair.roster.0.insert(ALICE, again);
+    pair.member_list.0.insert(ALICE, again);
     assert_eq!(pair.verdict(&old), "other incarnation");
     let relabelled = signed_anew(old, |f| put(f, INCARNATION_AT, 2));
     assert_eq!(
@@ -153,9 +153,9 @@ fn causal_frame_requires_the_current_session_key() {
         "signature",
         "the old key is fenced"
     );
-    let mut sealer = Sealer::new(cluster(), ALICE, Incarnation(2));
-    let stale = sealer.seal(&reborn, None, &nth(5));
+    let mut frame_signer = FrameSigner::new(cluster(), ALICE, Incarnation(2));
+    let stale = frame_signer.sign(&reborn, None, &nth(5));
     assert_eq!(pair.open(&stale), Err(refused(5)));
-    let first = sealer.seal(&reborn, None, &trade_request(clock(&[(1, 2, 1)])));
+    let first = frame_signer.sign(&reborn, None, &trade_request(clock(&[(1, 2, 1)])));
     assert_eq!(pair.verdict(&first), "ok");
 }

@@ -6,9 +6,9 @@ use crate::support::{
 };
 use sha2::{Digest, Sha256};
 use synod_wire::clock::SEQUENCE_MAX;
-use synod_wire::group::SEAL_LEN;
+use synod_wire::group::ENCRYPTION_OVERHEAD;
 use synod_wire::message::{Heartbeat, Join, JoinResponse, MEMBERS_MAX, Role, SIGNATURES_MAX};
-use synod_wire::seal::{FRAME_LEN_MAX, Heading, Refused, Sealer, WINDOW_LEN};
+use synod_wire::signed::{FRAME_LEN_MAX, FrameSigner, Heading, Refused, WINDOW_LEN};
 use synod_wire::{
     Address, Anchor, ClusterId, Hash, Incarnation, LogPosition, Message, Term, Token,
 };
@@ -165,7 +165,8 @@ fn wrong_cluster_sender_incarnation_or_key_is_refused() {
     let leave = Message::Leave;
     let mut pair = Pair::new();
     let foreign = ClusterId::of(1, Address([0x5f; 20]));
-    let elsewhere = Sealer::new(foreign, ALICE, Incarnation(1)).seal(&key(ALICE), None, &leave);
+    let elsewhere =
+        FrameSigner::new(foreign, ALICE, Incarnation(1)).sign(&key(ALICE), None, &leave);
     assert_eq!(
         pair.open(&elsewhere),
         Err(Refused::OtherCluster {
@@ -174,13 +175,13 @@ fn wrong_cluster_sender_incarnation_or_key_is_refused() {
         })
     );
     let stranger =
-        Sealer::new(cluster(), Token(9), Incarnation(1)).seal(&key(Token(9)), None, &leave);
+        FrameSigner::new(cluster(), Token(9), Incarnation(1)).sign(&key(Token(9)), None, &leave);
     assert_eq!(
         pair.open(&stranger),
         Err(Refused::UnknownSender { token: Token(9) })
     );
     for found in [0, 2].map(Incarnation) {
-        let fenced = Sealer::new(cluster(), ALICE, found).seal(&key(ALICE), None, &leave);
+        let fenced = FrameSigner::new(cluster(), ALICE, found).sign(&key(ALICE), None, &leave);
         let expected = Incarnation(1);
         assert_eq!(
             pair.open(&fenced),
@@ -191,7 +192,7 @@ fn wrong_cluster_sender_incarnation_or_key_is_refused() {
             })
         );
     }
-    let impostor = Sealer::new(cluster(), ALICE, Incarnation(1)).seal(&key(BOB), None, &leave);
+    let impostor = FrameSigner::new(cluster(), ALICE, Incarnation(1)).sign(&key(BOB), None, &leave);
     assert_eq!(
         pair.open(&impostor),
         Err(Refused::Signature { token: ALICE })
@@ -201,7 +202,10 @@ fn wrong_cluster_sender_incarnation_or_key_is_refused() {
 #[test]
 fn frame_for_another_member_or_from_this_node_is_refused() {
     let mut pair = Pair::new();
-    let to = |pair: &mut Pair, to| pair.sealer.seal(&key(ALICE), Some(to), &Message::Leave);
+    let to = |pair: &mut Pair, to| {
+        pair.frame_signer
+            .sign(&key(ALICE), Some(to), &Message::Leave)
+    };
     let for_three = to(&mut pair, Token(3));
     assert_eq!(
         pair.open(&for_three),
@@ -212,7 +216,8 @@ fn frame_for_another_member_or_from_this_node_is_refused() {
     );
     let for_bob = to(&mut pair, BOB);
     assert_eq!(pair.verdict(&for_bob), "ok");
-    let echo = Sealer::new(cluster(), BOB, Incarnation(1)).seal(&key(BOB), None, &Message::Leave);
+    let echo =
+        FrameSigner::new(cluster(), BOB, Incarnation(1)).sign(&key(BOB), None, &Message::Leave);
     assert_eq!(
         pair.verdict(&echo),
         "not for me",
@@ -321,11 +326,11 @@ fn new_incarnation_resets_the_window_and_fences_the_old_one() {
     assert_eq!(pair.verdict(&far), "ok");
 
     let reborn = key(Token(4));
-    pair.roster
+    pair.member_list
         .0
         .insert(ALICE, (Incarnation(2), reborn.public()));
-    let mut sealer = Sealer::new(cluster(), ALICE, Incarnation(2));
-    let first = sealer.seal(&reborn, None, &Message::Leave);
+    let mut frame_signer = FrameSigner::new(cluster(), ALICE, Incarnation(2));
+    let first = frame_signer.sign(&reborn, None, &Message::Leave);
     assert_eq!(pair.verdict(&first), "ok");
     assert_eq!(pair.verdict(&first), "replayed");
     assert_eq!(pair.verdict(&far), "other incarnation");
@@ -372,7 +377,7 @@ fn the_largest_messages_fit_into_a_frame() {
         let mut pair = Pair::new();
         let frame = pair.say(&message);
         assert!(
-            frame.len() + SEAL_LEN < FRAME_LEN_MAX,
+            frame.len() + ENCRYPTION_OVERHEAD < FRAME_LEN_MAX,
             "{:?}: {} bytes",
             message.kind(),
             frame.len()

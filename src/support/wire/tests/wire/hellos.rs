@@ -1,6 +1,6 @@
 //! The link's hello: a wrong value in any field is refused.
 
-use crate::support::{ALICE, BOB, cluster, key, roster};
+use crate::support::{ALICE, BOB, cluster, key, member_list};
 use sha2::{Digest, Sha256};
 use synod_wire::hello::{Expected, HELLO_LEN, Hello, HelloRefused};
 use synod_wire::{ClusterId, Hash, Incarnation, Token};
@@ -29,18 +29,18 @@ fn expected() -> Expected {
 }
 
 fn open(hello: &Hello) -> Result<(), HelloRefused> {
-    Hello::open(&hello.seal(&key(ALICE)), &expected(), &roster()).map(|_| ())
+    Hello::open(&hello.sign(&key(ALICE)), &expected(), &member_list()).map(|_| ())
 }
 
 #[test]
 fn hello_matches_the_golden_hash_and_authenticates_its_sender() {
-    let bytes = hello().seal(&key(ALICE));
+    let bytes = hello().sign(&key(ALICE));
     assert_eq!(bytes.len(), HELLO_LEN);
     assert_eq!(
         hex::encode(Sha256::digest(&bytes)),
         "84e5c05e3c8d21149292654be28cec5556368768d6cd423c36688f60ca7939db"
     );
-    let opened = Hello::open(&bytes, &expected(), &roster()).unwrap();
+    let opened = Hello::open(&bytes, &expected(), &member_list()).unwrap();
     assert_eq!(
         (opened.from(), opened.incarnation()),
         (ALICE, Incarnation(1))
@@ -90,7 +90,7 @@ fn hello_is_accepted_if_either_side_has_no_log_id() {
         token: None,
         ..expected()
     };
-    assert!(Hello::open(&hello().seal(&key(ALICE)), &waiting, &roster()).is_ok());
+    assert!(Hello::open(&hello().sign(&key(ALICE)), &waiting, &member_list()).is_ok());
 }
 
 #[test]
@@ -103,20 +103,20 @@ fn unknown_sender_or_wrong_key_is_refused() {
         open(&stranger),
         Err(HelloRefused::UnknownSender { token: Token(9) })
     );
-    let forged = hello().seal(&key(BOB));
-    let refused = Hello::open(&forged, &expected(), &roster()).map(|_| ());
+    let forged = hello().sign(&key(BOB));
+    let refused = Hello::open(&forged, &expected(), &member_list()).map(|_| ());
     assert_eq!(refused, Err(HelloRefused::Signature { token: ALICE }));
 }
 
 #[test]
 fn hello_with_an_altered_byte_is_refused() {
-    let whole = hello().seal(&key(ALICE));
+    let whole = hello().sign(&key(ALICE));
     for at in 0..whole.len() {
         for mask in [1 << (at % 8), 0xff] {
             let mut changed = whole.clone();
             changed[at] ^= mask;
             assert!(
-                Hello::open(&changed, &expected(), &roster()).is_err(),
+                Hello::open(&changed, &expected(), &member_list()).is_err(),
                 "byte {at}, mask {mask:#x}"
             );
         }
@@ -125,9 +125,9 @@ fn hello_with_an_altered_byte_is_refused() {
 
 #[test]
 fn other_lengths_other_versions_and_a_hidden_log_id_are_not_a_hello() {
-    let whole = hello().seal(&key(ALICE));
+    let whole = hello().sign(&key(ALICE));
     let refused = |bytes: &[u8]| {
-        Hello::open(bytes, &expected(), &roster()).map(|_| ()) == Err(HelloRefused::NotAHello)
+        Hello::open(bytes, &expected(), &member_list()).map(|_| ()) == Err(HelloRefused::NotAHello)
     };
     for len in 0..whole.len() {
         assert!(refused(&whole[..len]), "{len} bytes");

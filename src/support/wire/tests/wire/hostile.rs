@@ -1,15 +1,15 @@
 //! Malformed input is refused without a panic. Half of the 100,000 datagrams are random. The others are real frames
 //! that were truncated, extended or altered.
 
-use crate::support::{ALICE, BOB, Pair, cluster, group, key, one_of_each, roster};
+use crate::support::{ALICE, BOB, Pair, cluster, group, key, member_list, one_of_each};
 use synod_wire::hello::{Expected, Hello};
 use synod_wire::message::Kind;
 use synod_wire::{Hash, Message};
 
 /// A deterministic random number generator (xorshift64*).
-struct Dice(u64);
+struct TestRng(u64);
 
-impl Dice {
+impl TestRng {
     fn next(&mut self) -> u64 {
         self.0 ^= self.0 >> 12;
         self.0 ^= self.0 << 25;
@@ -49,18 +49,18 @@ impl Dice {
 
 #[test]
 fn random_and_mutated_datagrams_are_refused() {
-    let mut dice = Dice(0x5eed);
+    let mut rng = TestRng(0x5eed);
     let alice = group().of(ALICE, &key(ALICE).public());
     let honest: Vec<_> = one_of_each()
         .iter()
         .map(|message| Pair::new().say(message))
-        .flat_map(|frame| [alice.seal(&frame), frame])
+        .flat_map(|frame| [alice.encrypt(&frame), frame])
         .collect();
     let mut pair = Pair::new();
     for round in 0..100_000 {
         let bytes = if round % 2 == 0 {
-            let len = dice.below(1_300);
-            let mut noise = dice.bytes(len);
+            let len = rng.below(1_300);
+            let mut noise = rng.bytes(len);
             if round % 4 == 0 && len > 8 {
                 noise[..8].copy_from_slice(&[
                     b'S',
@@ -75,21 +75,21 @@ fn random_and_mutated_datagrams_are_refused() {
             }
             noise
         } else {
-            let whole = honest[dice.below(honest.len())].clone();
-            let mangled = dice.mangle(whole.clone());
+            let whole = honest[rng.below(honest.len())].clone();
+            let mangled = rng.mangle(whole.clone());
             if mangled == whole {
                 continue;
             }
             mangled
         };
         assert!(pair.open(&bytes).is_err(), "round {round}");
-        assert!(pair.unseal(&bytes).is_err(), "round {round}");
+        assert!(pair.decrypt(&bytes).is_err(), "round {round}");
     }
 }
 
 #[test]
 fn hostile_bodies_and_hellos_never_panic() {
-    let mut dice = Dice(0x0dd5);
+    let mut rng = TestRng(0x0dd5);
     let expected = Expected {
         cluster: cluster(),
         log_id: None,
@@ -100,19 +100,19 @@ fn hostile_bodies_and_hellos_never_panic() {
     };
     let bodies: Vec<_> = one_of_each().iter().map(Message::encode).collect();
     for round in 0..50_000 {
-        let kind = Kind::ALL[dice.below(Kind::ALL.len())];
-        let body = bodies[dice.below(bodies.len())].clone();
+        let kind = Kind::ALL[rng.below(Kind::ALL.len())];
+        let body = bodies[rng.below(bodies.len())].clone();
         let body = if body.len() > 8 {
-            dice.mangle(body)
+            rng.mangle(body)
         } else {
             body
         };
         if let Ok(message) = Message::decode(kind, &body) {
             assert_eq!(message.encode(), body, "round {round}");
         }
-        let len = dice.below(300);
-        let noise = dice.bytes(len);
-        assert!(Hello::open(&noise, &expected, &roster()).is_err());
+        let len = rng.below(300);
+        let noise = rng.bytes(len);
+        assert!(Hello::open(&noise, &expected, &member_list()).is_err());
     }
     assert_eq!(key(ALICE).public().0.len(), 33);
 }

@@ -52,7 +52,7 @@ fn a_quorum_is_more_than_half() {
 
 #[test]
 fn membership_hash_covers_sessions_but_not_blocks_or_endpoints() {
-    let golden = view().roster_hash();
+    let golden = view().member_list_hash();
     assert_eq!(
         golden.to_string(),
         "0x9cfe211869fa5950bf450f34c859d334b5276c734e669d81ea6bd8579518ad8b"
@@ -75,7 +75,7 @@ fn membership_hash_covers_sessions_but_not_blocks_or_endpoints() {
     let hash = |change: fn(&mut ChainView)| {
         let mut changed = view();
         change(&mut changed);
-        changed.roster_hash()
+        changed.member_list_hash()
     };
     assert!(same.into_iter().all(|change| hash(change) == golden));
     assert!(other.into_iter().all(|change| hash(change) != golden));

@@ -163,31 +163,31 @@ fn with_clock(clock: Clock) -> Message {
 
 #[test]
 fn the_tokens_of_a_clock_ascend() {
-    let said = with_clock(clock(&[(7, 1, 1), (9, 1, 1)]));
+    let reported = with_clock(clock(&[(7, 1, 1), (9, 1, 1)]));
     assert_eq!(
-        Message::decode(said.kind(), &said.encode()),
-        Ok(said.clone())
+        Message::decode(reported.kind(), &reported.encode()),
+        Ok(reported.clone())
     );
     for second in [7, 6, 0] {
-        let mut bytes = said.encode();
+        let mut bytes = reported.encode();
         bytes[ENTRY_AT + 31] = second;
         let refused = Err(BadBytes::Value {
             field: "clock token",
             found: second.into(),
         });
-        assert_eq!(Message::decode(said.kind(), &bytes), refused);
+        assert_eq!(Message::decode(reported.kind(), &bytes), refused);
     }
 }
 
 #[test]
 fn a_sequence_of_a_clock_is_between_1_and_2_to_the_53() {
-    let said = with_clock(clock(&[(7, 1, 1)]));
+    let reported = with_clock(clock(&[(7, 1, 1)]));
     let with = |sequence: u64| {
-        let mut bytes = said.encode();
+        let mut bytes = reported.encode();
         bytes[ENTRY_AT + 16..ENTRY_AT + 24].copy_from_slice(&sequence.to_be_bytes());
-        Message::decode(said.kind(), &bytes)
+        Message::decode(reported.kind(), &bytes)
     };
-    assert_eq!(with(1), Ok(said.clone()));
+    assert_eq!(with(1), Ok(reported.clone()));
     assert_eq!(with(1 << 53), Ok(with_clock(clock(&[(7, 1, 1 << 53)]))));
     for found in [0, (1 << 53) + 1, u64::MAX] {
         let field = "clock sequence";
@@ -198,9 +198,12 @@ fn a_sequence_of_a_clock_is_between_1_and_2_to_the_53() {
 #[test]
 fn clock_has_at_most_32_entries() {
     let entries: Vec<_> = (1..=32).map(|token| (token, 1, 1)).collect();
-    let said = with_clock(clock(&entries));
-    let mut bytes = said.encode();
-    assert_eq!(Message::decode(said.kind(), &bytes), Ok(said.clone()));
+    let reported = with_clock(clock(&entries));
+    let mut bytes = reported.encode();
+    assert_eq!(
+        Message::decode(reported.kind(), &bytes),
+        Ok(reported.clone())
+    );
     bytes[ENTRY_AT - 1] = 33;
     for number in [33, 1, 1_u64] {
         bytes.extend(number.to_be_bytes());
@@ -209,7 +212,7 @@ fn clock_has_at_most_32_entries() {
         field: "clock",
         found: 33,
     });
-    assert_eq!(Message::decode(said.kind(), &bytes), refused);
+    assert_eq!(Message::decode(reported.kind(), &bytes), refused);
 }
 
 #[test]

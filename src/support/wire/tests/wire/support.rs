@@ -9,8 +9,8 @@ use synod_wire::message::{
     BallotRefusal, CausalRange, Cold, Heartbeat, Join, JoinResponse, MEMBERS_MAX, Role,
     SIGNATURES_MAX, TradeConfirm, TradeRequest, Voice,
 };
-use synod_wire::seal::{Opener, Refused, Sealer, Sessions, Windows};
-use synod_wire::terms::WishName;
+use synod_wire::signed::{FrameSigner, Opener, Refused, Sessions, Windows};
+use synod_wire::terms::OrderKey;
 use synod_wire::trade::{Answer, Reply, Side, Signature, TradeRefusal};
 use synod_wire::{
     Address, Anchor, Authentic, Ballot, Clock, ClusterId, GroupKey, Hash, Incarnation, LogPosition,
@@ -33,56 +33,57 @@ pub fn cluster() -> ClusterId {
     ClusterId::of(31_337, Address([0x5f; 20]))
 }
 
-pub struct Roster(pub BTreeMap<Token, (Incarnation, SessionPublic)>);
+pub struct MemberList(pub BTreeMap<Token, (Incarnation, SessionPublic)>);
 
-impl Sessions for Roster {
+impl Sessions for MemberList {
     fn session(&self, token: Token) -> Option<(Incarnation, SessionPublic)> {
         self.0.get(&token).copied()
     }
 }
 
 /// Tokens 1 to 3, all in incarnation 1.
-pub fn roster() -> Roster {
+pub fn member_list() -> MemberList {
     // Deriving the public keys for each case would take most of a sweep's time.
-    static ROSTER: LazyLock<Roster> = LazyLock::new(|| {
+    static MEMBER_LIST: LazyLock<MemberList> = LazyLock::new(|| {
         let member = |n| (Token(n), (Incarnation(1), key(Token(n)).public()));
-        Roster((1..=3).map(member).collect())
+        MemberList((1..=3).map(member).collect())
     });
-    Roster(ROSTER.0.clone())
+    MemberList(MEMBER_LIST.0.clone())
 }
 
 /// Alice sends and Bob receives.
 pub struct Pair {
-    pub sealer: Sealer,
+    pub frame_signer: FrameSigner,
     pub opener: Opener,
-    pub roster: Roster,
+    pub member_list: MemberList,
     pub windows: Windows,
 }
 
 impl Pair {
     pub fn new() -> Self {
         Self {
-            sealer: Sealer::new(cluster(), ALICE, Incarnation(1)),
+            frame_signer: FrameSigner::new(cluster(), ALICE, Incarnation(1)),
             opener: Opener {
                 cluster: cluster(),
                 me: BOB,
             },
-            roster: roster(),
+            member_list: member_list(),
             windows: Windows::default(),
         }
     }
 
     pub fn say(&mut self, message: &Message) -> Vec<u8> {
-        self.sealer.seal(&key(ALICE), None, message)
+        self.frame_signer.sign(&key(ALICE), None, message)
     }
 
     pub fn open(&mut self, frame: &[u8]) -> Result<Authentic<Message>, Refused> {
-        self.opener.open(frame, &self.roster, &mut self.windows)
+        self.opener
+            .open(frame, &self.member_list, &mut self.windows)
     }
 
-    pub fn unseal(&self, datagram: &[u8]) -> Result<Vec<u8>, Refused> {
+    pub fn decrypt(&self, datagram: &[u8]) -> Result<Vec<u8>, Refused> {
         let (opener, windows) = (&self.opener, &self.windows);
-        opener.unseal(datagram, &group(), &self.roster, windows)
+        opener.decrypt(datagram, &group(), &self.member_list, windows)
     }
 
     /// `ok`, or the refusal's label.
@@ -151,7 +152,7 @@ pub fn offer(proposer: Token, sequence: u64, with: Token) -> Offer {
                 .0
                 .parse()
                 .unwrap(),
-            name: Some(WishName::of("a key")),
+            name: Some(OrderKey::of("a key")),
         },
     }
 }
@@ -341,7 +342,7 @@ prop_compose! {
     fn terms()(
         cents in 0..=u64::MAX / 100, note in "([a-zß0-9][a-z ,.'-]{0,15})?", name in prop::option::of(any::<u64>()),
     ) -> Terms {
-        Terms { price: format!("{}.{:02}", cents / 100, cents % 100).parse().ok(), note: note.parse().unwrap(), name: name.map(|n| WishName::of(&n.to_string())) }
+        Terms { price: format!("{}.{:02}", cents / 100, cents % 100).parse().ok(), note: note.parse().unwrap(), name: name.map(|n| OrderKey::of(&n.to_string())) }
     }
 }
 

@@ -4,7 +4,7 @@ use crate::support::{ALICE, BOB, REPLIES, clock, cluster, key, offer, trade_conf
 use proptest::prelude::*;
 use sha2::{Digest, Sha256};
 use synod_wire::message::TradeConfirm;
-use synod_wire::terms::WishName;
+use synod_wire::terms::OrderKey;
 use synod_wire::trade::{Answer, BadAmount, BadOffer, Reply, Side, Signature, TradeRefusal};
 use synod_wire::{Address, ClusterId, Incarnation, Message, Offer, Terms, Token, TradeId, Wh};
 
@@ -201,7 +201,7 @@ fn changed(offer: Offer) -> Vec<(&'static str, Offer)> {
         (
             "name",
             with_terms(Terms {
-                name: Some(WishName::of("x")),
+                name: Some(OrderKey::of("x")),
                 ..offer.terms
             }),
         ),
@@ -329,13 +329,13 @@ fn signed_bytes_are_the_tag_the_cluster_and_every_field() {
 
 #[test]
 fn decoded_confirmation_has_both_valid_signatures() {
-    let said = trade_confirm(clock(&[(1, 1, 6), (2, 1, 4)]));
+    let reported = trade_confirm(clock(&[(1, 1, 6), (2, 1, 4)]));
     let Ok(Message::TradeConfirm(TradeConfirm {
         offer,
         offered,
         answer,
         ..
-    })) = Message::decode(said.kind(), &said.encode())
+    })) = Message::decode(reported.kind(), &reported.encode())
     else {
         panic!("expected a TRADE_CONFIRM");
     };

@@ -96,7 +96,7 @@ impl Offers {
             if offer.check().is_err()
                 || !is_canonical
                 || !is_numbered(id)
-                || !is_numbered(offer.wish())
+                || !is_numbered(offer.order())
             {
                 return Err(invalid("offer", list.len()));
             }

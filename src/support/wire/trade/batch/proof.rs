@@ -108,7 +108,7 @@ impl TradeProof {
         };
         let (offer, leaf) = (&self.offer, offer_leaf(&self.offer));
         let proposer = (offer.id.proposer, offer.id.incarnation);
-        offer.wish().sequence != 0
+        offer.order().sequence != 0
             && is_signed(&self.offered, OFFERS_DOMAIN, proposer, leaf)
             && self.answer.iter().all(|(incarnation, reply, path)| {
                 let speaker = (offer.speaker(*reply), *incarnation);

@@ -3,7 +3,7 @@
 
 use super::membership::matched;
 use super::{Inner, Log};
-use crate::fencing::{FenceState, Refusal, RosterAt};
+use crate::fencing::{FenceState, MemberListAt, Refusal};
 use crate::format::rpc::{Response, Rest, Rpc, decode};
 use crate::format::types::log_index;
 use crate::util::lock;
@@ -21,7 +21,11 @@ const ASK_AGAIN: Duration = Duration::from_millis(50);
 impl Log {
     /// Whether a majority of the voters that this leader counts has caught up and has read the chain up to this
     /// membership, in time.
-    pub fn majority_can_check(&self, named: RosterAt, deadline: Duration) -> BoxFuture<'_, bool> {
+    pub fn majority_can_check(
+        &self,
+        named: MemberListAt,
+        deadline: Duration,
+    ) -> BoxFuture<'_, bool> {
         let ask_all = async move {
             let (log, status) = (&*self.0, self.status());
             let others = status.needed.iter().filter(|it| **it != log.token);
@@ -49,7 +53,7 @@ impl Log {
 
 impl Inner {
     /// A voter that lacks committed entries may need a snapshot first, so it could not help to commit this one soon.
-    async fn until_it_can_check(&self, peer: Token, named: RosterAt, committed: u64) -> Token {
+    async fn until_it_can_check(&self, peer: Token, named: MemberListAt, committed: u64) -> Token {
         let stored = || log_index(matched(&self.raft.metrics().borrow_watched(), peer.0));
         while self.can_check(peer, named).await != Some(true) || stored() < committed {
             sleep(ASK_AGAIN).await;
@@ -57,11 +61,12 @@ impl Inner {
         peer
     }
 
-    async fn can_check(&self, peer: Token, named: RosterAt) -> Option<bool> {
+    async fn can_check(&self, peer: Token, named: MemberListAt) -> Option<bool> {
         let out = &self.out;
-        let office = lock(&out.office).filter(|it| !out.restriction.excludes(peer, it.0))?;
-        let rpc = Rpc::Roster(named.roster, named.block, named.others);
-        let request = out.request(office, None, rpc);
+        let leadership =
+            lock(&out.leadership).filter(|it| !out.restriction.excludes(peer, it.0))?;
+        let rpc = Rpc::MemberList(named.member_list, named.block, named.others);
+        let request = out.request(leadership, None, rpc);
         let bytes = out
             .transport
             .call(peer, request, out.peers.timeout(peer.0))
@@ -71,20 +76,21 @@ impl Inner {
 
     /// A node that has read this block and has not seen the membership agrees too. It has either missed that block,
     /// and reads it when the entry comes, or it is on another chain, which its refusal of the entry then shows.
-    pub(super) fn serve_roster(
+    pub(super) fn serve_member_list(
         &self,
-        roster: Hash,
+        member_list: Hash,
         block: u64,
         others: Option<Hash>,
     ) -> Result<Response, Refusal> {
-        let named = RosterAt {
-            roster,
+        let named = MemberListAt {
+            member_list,
             block,
             others,
         };
         let fence = &self.out.fence;
         let can_check = fence.read(|it| {
-            it.confirms(&named) || named.block <= it.block && !it.rosters.has_seen(named.roster)
+            it.confirms(&named)
+                || named.block <= it.block && !it.member_lists.has_seen(named.member_list)
         });
         if !can_check {
             fence.behind().notify_one();

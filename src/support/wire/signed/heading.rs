@@ -2,7 +2,7 @@
 
 use super::batch::summarize;
 use super::frame::{Frame, is_batch};
-use super::group::READABLE;
+use super::group::PLAINTEXT;
 use crate::ids::{Incarnation, Token};
 use crate::message::{Kind, Message};
 use crate::window::{Channel, channel};
@@ -23,7 +23,7 @@ pub struct Heading {
 impl Heading {
     /// Returns `None` for a malformed frame or an encrypted datagram.
     pub fn read(frame: &[u8]) -> Option<Self> {
-        let frame = Frame::parse(frame, READABLE).ok()?;
+        let frame = Frame::parse(frame, PLAINTEXT).ok()?;
         Some(Self {
             kind: frame.kind,
             sender: frame.sender,
@@ -35,7 +35,7 @@ impl Heading {
     /// Decodes a frame without checking its signature. Use it only to display a frame that this node signed or has
     /// already verified. For a batch it returns [`crate::batch::BatchFrame::summary`].
     pub fn unverified_message(bytes: &[u8]) -> Option<Message> {
-        let frame = Frame::parse(bytes, READABLE).ok()?;
+        let frame = Frame::parse(bytes, PLAINTEXT).ok()?;
         if is_batch(bytes) {
             let (clock, batch) = frame.batch().ok()?;
             return Some(summarize(clock, &batch));

@@ -1,14 +1,14 @@
 //! A seeded random number generator (xorshift64*) that gives the same values on every machine.
 
-pub struct Dice(u64);
+pub struct TestRng(u64);
 
-impl Dice {
+impl TestRng {
     pub fn new(seed: u64) -> Self {
-        let mut dice = Self(seed.wrapping_mul(0x9e37_79b9_7f4a_7c15) | 1);
+        let mut rng = Self(seed.wrapping_mul(0x9e37_79b9_7f4a_7c15) | 1);
         for _ in 0..8 {
-            dice.next();
+            rng.next();
         }
-        dice
+        rng
     }
 
     fn next(&mut self) -> u64 {

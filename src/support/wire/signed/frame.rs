@@ -1,6 +1,6 @@
 //! Splits a frame or a datagram into its fields, and checks its header.
 
-use super::group::{READABLE, SEAL_LEN, SEALED};
+use super::group::{ENCRYPTED, ENCRYPTION_OVERHEAD, PLAINTEXT};
 use super::{BATCH, FRAME_LEN_MAX, HEADER_LEN, MAGIC, Refused, SIGNATURE_LEN, SINGLE, VERSION};
 use crate::bytes::BadBytes;
 use crate::ids::{ClusterId, Hash, Incarnation, Token};
@@ -74,7 +74,7 @@ impl<'a> Frame<'a> {
         Err(Refused::Body { token, why })
     }
 
-    pub(super) fn parse(datagram: &'a [u8], seal: u8) -> Result<Self, Refused> {
+    pub(super) fn parse(datagram: &'a [u8], encryption: u8) -> Result<Self, Refused> {
         let length = Refused::Length {
             len: datagram.len(),
         };
@@ -85,26 +85,35 @@ impl<'a> Frame<'a> {
                 Refused::NotAFrame
             });
         }
-        let len_max = match seal == READABLE && is_batch(datagram) {
+        let len_max = match encryption == PLAINTEXT && is_batch(datagram) {
             true => BATCH_FRAME_LEN_MAX,
             false => FRAME_LEN_MAX,
         };
         if !(HEADER_LEN + SIGNATURE_LEN..=len_max).contains(&datagram.len()) {
             return Err(length);
         }
-        let trailer_len = SIGNATURE_LEN + if seal == SEALED { SEAL_LEN } else { 0 };
+        let trailer_len = SIGNATURE_LEN
+            + if encryption == ENCRYPTED {
+                ENCRYPTION_OVERHEAD
+            } else {
+                0
+            };
         let (signed, trailer) = datagram.split_at(datagram.len() - trailer_len);
-        Self::fields(signed, trailer, seal).map_err(|fault| fault.unwrap_or(length))
+        Self::fields(signed, trailer, encryption).map_err(|fault| fault.unwrap_or(length))
     }
 
     /// Returns `Err(None)` if the lengths are inconsistent.
-    fn fields(signed: &'a [u8], trailer: &'a [u8], seal: u8) -> Result<Self, Option<Refused>> {
+    fn fields(
+        signed: &'a [u8],
+        trailer: &'a [u8],
+        encryption: u8,
+    ) -> Result<Self, Option<Refused>> {
         let mut r = crate::bytes::Reader::new(signed);
         let short = |_: BadBytes| None;
         r.take("magic", 4).map_err(short)?;
-        for (field, expected) in [("version", VERSION), ("seal", seal)] {
+        for (field, expected) in [("version", VERSION), ("seal", encryption)] {
             let found = r.u8(field).map_err(short)?;
-            if (field, expected, found) == ("seal", SEALED, READABLE) {
+            if (field, expected, found) == ("seal", ENCRYPTED, PLAINTEXT) {
                 return Err(Some(Refused::Readable));
             }
             if found != expected {

@@ -3,7 +3,7 @@
 //!
 //! ```text
 //! frame      header (byte 5 = 0)           body  signature(64)
-//! datagram   header (byte 5 = 1)   sealed{ body, signature(64) }   nonce(24)   tag(16)
+//! datagram   header (byte 5 = 1)   encrypted{ body, signature(64) }   nonce(24)   tag(16)
 //! ```
 //! XChaCha20-Poly1305, with the header as associated data. The key belongs to one session: HKDF-SHA256(group secret,
 //! "synod/frame/v1" ‖ cluster ‖ token ‖ session public key).
@@ -12,7 +12,7 @@
 //! 5297), so there is no counter to store, to share between channels or to lose. A repeated frame yields the same
 //! datagram, which reveals no more than its header does.
 
-use super::{FRAME_LEN_MAX, HEADER_LEN, Refused, SEAL_AT};
+use super::{ENCRYPTION_FLAG_AT, FRAME_LEN_MAX, HEADER_LEN, Refused};
 use crate::ids::{ClusterId, Token};
 use crate::key::SessionPublic;
 use crate::message::Kind;
@@ -23,13 +23,13 @@ use sha2::Sha256;
 use zeroize::Zeroizing;
 
 /// Byte 5 of a frame on a link, which is signed but not encrypted.
-pub const READABLE: u8 = 0;
+pub const PLAINTEXT: u8 = 0;
 /// Byte 5 of an encrypted datagram.
-pub const SEALED: u8 = 1;
+pub const ENCRYPTED: u8 = 1;
 const NONCE_LEN: usize = 24;
 const TAG_LEN: usize = 16;
 /// The bytes that encryption adds to a frame.
-pub const SEAL_LEN: usize = NONCE_LEN + TAG_LEN;
+pub const ENCRYPTION_OVERHEAD: usize = NONCE_LEN + TAG_LEN;
 
 /// The secret that the members of one app share. It has no `Debug`, and is erased on drop.
 pub struct GroupKey {
@@ -63,10 +63,10 @@ impl Claim<'_> {
     }
 
     /// Decrypts the frame, which proves only that the sender has the group key. [`super::Opener::open`] comes next.
-    pub fn unseal(&self, group: &GroupKey) -> Result<Vec<u8>, Refused> {
+    pub fn decrypt(&self, group: &GroupKey) -> Result<Vec<u8>, Refused> {
         let token = self.author;
-        let opened = group.of(token, &self.session).unseal(self.datagram);
-        opened.ok_or(Refused::Seal { token })
+        let opened = group.of(token, &self.session).decrypt(self.datagram);
+        opened.ok_or(Refused::Decryption { token })
     }
 }
 
@@ -102,10 +102,14 @@ fn prk(key: &[u8]) -> Hkdf<Sha256> {
 
 impl FrameKey {
     /// Encrypts a frame of this session as a datagram.
-    pub fn seal(&self, frame: &[u8]) -> Vec<u8> {
-        assert_eq!(frame.get(SEAL_AT), Some(&READABLE), "sealed once");
+    pub fn encrypt(&self, frame: &[u8]) -> Vec<u8> {
+        assert_eq!(
+            frame.get(ENCRYPTION_FLAG_AT),
+            Some(&PLAINTEXT),
+            "sealed once"
+        );
         assert!(
-            frame.len() + SEAL_LEN <= FRAME_LEN_MAX,
+            frame.len() + ENCRYPTION_OVERHEAD <= FRAME_LEN_MAX,
             "frames leave room for their seal"
         );
         let (header, rest) = frame.split_at(HEADER_LEN);
@@ -114,7 +118,7 @@ impl FrameKey {
             .expand(frame, &mut nonce)
             .expect("24 bytes are less than one hash");
         let mut header = header.to_vec();
-        header[SEAL_AT] = SEALED;
+        header[ENCRYPTION_FLAG_AT] = ENCRYPTED;
         let mut body = rest.to_vec();
         let tag = self
             .cipher
@@ -124,16 +128,17 @@ impl FrameKey {
     }
 
     /// Decrypts a datagram, or returns `None` if it was altered or has another key. The signature is not checked.
-    pub(crate) fn unseal(&self, datagram: &[u8]) -> Option<Vec<u8>> {
-        let (sealed, seal) = datagram.split_at_checked(datagram.len().checked_sub(SEAL_LEN)?)?;
-        let (nonce, tag) = seal.split_at_checked(NONCE_LEN)?;
+    pub(crate) fn decrypt(&self, datagram: &[u8]) -> Option<Vec<u8>> {
+        let (ciphertext, encrypt) =
+            datagram.split_at_checked(datagram.len().checked_sub(ENCRYPTION_OVERHEAD)?)?;
+        let (nonce, tag) = encrypt.split_at_checked(NONCE_LEN)?;
         let (nonce, tag) = (XNonce::try_from(nonce).ok()?, Tag::try_from(tag).ok()?);
-        let mut frame = sealed.to_vec();
+        let mut frame = ciphertext.to_vec();
         let (header, body) = frame.split_at_mut_checked(HEADER_LEN)?;
         self.cipher
             .decrypt_inout_detached(&nonce, header, body.into(), &tag)
             .ok()?;
-        frame[SEAL_AT] = READABLE;
+        frame[ENCRYPTION_FLAG_AT] = PLAINTEXT;
         Some(frame)
     }
 }

@@ -6,8 +6,8 @@
 //! TRADE_CONFIRM   header, clock, offers, the proposer's frame hash and signature, answers, signature
 //! ```
 
-use super::group::{READABLE, SEAL_LEN};
-use super::{BATCH, FRAME_LEN_MAX, Frame, Opener, Refused, Sealer, Sessions, Windows};
+use super::group::{ENCRYPTION_OVERHEAD, PLAINTEXT};
+use super::{BATCH, FRAME_LEN_MAX, Frame, FrameSigner, Opener, Refused, Sessions, Windows};
 use crate::bytes::{BadBytes, Reader, Writer};
 use crate::clock::{Clock, Tick};
 use crate::ids::{ClusterId, Hash, Token};
@@ -20,7 +20,7 @@ use std::sync::Arc;
 
 /// Whether a frame fits in a datagram after encryption. A longer one must use the link.
 pub fn fits_datagram(frame: &[u8]) -> bool {
-    frame.len() + SEAL_LEN <= FRAME_LEN_MAX
+    frame.len() + ENCRYPTION_OVERHEAD <= FRAME_LEN_MAX
 }
 
 /// A batch whose frame was signed by its author. In a frame with answers, the proposer's signature is still unchecked.
@@ -117,9 +117,9 @@ fn hash(unsigned: &[u8]) -> Hash {
     Hash(Sha256::digest(unsigned).into())
 }
 
-impl Sealer {
+impl FrameSigner {
     /// Signs this session's offers as the message that `clock` numbers. It fails unless they form a valid [`Batch`].
-    pub fn seal_offers(
+    pub fn sign_offers(
         &self,
         key: &SessionKey,
         clock: Clock,
@@ -139,7 +139,7 @@ impl Sealer {
     }
 
     /// Signs this session's answers to a batch. `replies` has one element for each offer, and at least one reply.
-    pub fn seal_answers(
+    pub fn sign_answers(
         &self,
         key: &SessionKey,
         clock: Clock,
@@ -179,7 +179,7 @@ impl Sealer {
 impl Opener {
     /// [`Self::open`] for a frame that carries a batch. Causal frames have no replay window, so it changes no state.
     pub fn open_batch(&self, bytes: &[u8], sessions: &dyn Sessions) -> Result<BatchFrame, Refused> {
-        let frame = Frame::parse(bytes, READABLE)?;
+        let frame = Frame::parse(bytes, PLAINTEXT)?;
         frame.expect_format(BATCH)?;
         let key = self.expect(&frame, sessions, &Windows::default())?;
         let token = frame.sender;

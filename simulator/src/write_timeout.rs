@@ -15,13 +15,13 @@ use tokio::{
 };
 
 /// A byte stream with a write timeout.
-pub(crate) struct Patience<I> {
+pub(crate) struct WriteTimeout<I> {
     io: I,
     limit: Duration,
     pending: Option<Pin<Box<Sleep>>>,
 }
 
-impl<I: Unpin> Patience<I> {
+impl<I: Unpin> WriteTimeout<I> {
     /// Wraps `io` with a write timeout of `limit`.
     pub(crate) fn new(io: I, limit: Duration) -> Self {
         Self {
@@ -47,7 +47,7 @@ impl<I: Unpin> Patience<I> {
     }
 }
 
-impl<I: AsyncRead + Unpin> AsyncRead for Patience<I> {
+impl<I: AsyncRead + Unpin> AsyncRead for WriteTimeout<I> {
     fn poll_read(
         mut self: Pin<&mut Self>,
         context: &mut Context<'_>,
@@ -57,7 +57,7 @@ impl<I: AsyncRead + Unpin> AsyncRead for Patience<I> {
     }
 }
 
-impl<I: AsyncWrite + Unpin> AsyncWrite for Patience<I> {
+impl<I: AsyncWrite + Unpin> AsyncWrite for WriteTimeout<I> {
     fn poll_write(
         mut self: Pin<&mut Self>,
         context: &mut Context<'_>,

@@ -3,8 +3,8 @@
 use crate::support::{ALICE, BOB, Pair, cluster, group, key, messages, one_of_each, signed_anew};
 use proptest::prelude::*;
 use std::collections::BTreeMap;
-use synod_wire::group::{FrameKey, SEAL_LEN};
-use synod_wire::seal::{FRAME_LEN_MAX, Refused, Sealer};
+use synod_wire::group::{ENCRYPTION_OVERHEAD, FrameKey};
+use synod_wire::signed::{FRAME_LEN_MAX, FrameSigner, Refused};
 use synod_wire::{Address, ClusterId, GroupKey, Incarnation, Message};
 
 const HEADER_LEN: usize = 74;
@@ -12,12 +12,12 @@ const SEQUENCE_AT: usize = 64;
 
 /// Encrypts a frame with Alice's key.
 fn sealed(frame: &[u8]) -> Vec<u8> {
-    group().of(ALICE, &key(ALICE).public()).seal(frame)
+    group().of(ALICE, &key(ALICE).public()).encrypt(frame)
 }
 
 /// Runs all of Bob's checks on a datagram.
 fn verdict(pair: &mut Pair, datagram: &[u8]) -> &'static str {
-    match pair.unseal(datagram) {
+    match pair.decrypt(datagram) {
         Ok(frame) => pair.verdict(&frame),
         Err(why) => why.label(),
     }
@@ -41,17 +41,17 @@ fn datagram_reveals_only_its_header() {
         let mut pair = Pair::new();
         let frame = pair.say(&message);
         let datagram = sealed(&frame);
-        assert_eq!(datagram.len(), frame.len() + SEAL_LEN);
+        assert_eq!(datagram.len(), frame.len() + ENCRYPTION_OVERHEAD);
         assert_eq!(
             (datagram[5], &datagram[6..HEADER_LEN]),
             (1, &frame[6..HEADER_LEN])
         );
-        let said = &frame[HEADER_LEN..];
-        for part in said.chunks_exact(8).filter(|part| **part != [0; 8]) {
+        let reported = &frame[HEADER_LEN..];
+        for part in reported.chunks_exact(8).filter(|part| **part != [0; 8]) {
             let seen = datagram[HEADER_LEN..].windows(8).any(|bytes| bytes == part);
             assert!(!seen, "{:?}: {part:?} can be read", message.kind());
         }
-        assert_eq!(pair.unseal(&datagram), Ok(frame));
+        assert_eq!(pair.decrypt(&datagram), Ok(frame));
         assert_eq!(verdict(&mut pair, &datagram), "ok");
     }
 }
@@ -71,7 +71,7 @@ fn datagram_with_a_flipped_bit_is_refused_before_the_signature_check() {
         for bit in 0..datagram.len() * 8 {
             let mut changed = datagram.clone();
             changed[bit / 8] ^= 1 << (bit % 8);
-            let opened = Pair::new().unseal(&changed);
+            let opened = Pair::new().decrypt(&changed);
             assert!(opened.is_err(), "{:?}, bit {bit}", message.kind());
         }
     }
@@ -81,7 +81,10 @@ fn datagram_with_a_flipped_bit_is_refused_before_the_signature_check() {
 fn a_datagram_cut_anywhere_or_longer_is_refused() {
     let datagram = sealed(&Pair::new().say(&Message::Leave));
     for len in 0..datagram.len() {
-        assert!(Pair::new().unseal(&datagram[..len]).is_err(), "{len} bytes");
+        assert!(
+            Pair::new().decrypt(&datagram[..len]).is_err(),
+            "{len} bytes"
+        );
     }
     let longer = [datagram.as_slice(), &[0]].concat();
     assert_eq!(verdict(&mut Pair::new(), &longer), "length");
@@ -99,8 +102,8 @@ fn key_depends_on_app_cluster_member_and_session() {
         group().of(ALICE, &key(BOB).public()),
     ];
     for other in others {
-        let opened = Pair::new().unseal(&other.seal(&frame));
-        assert_eq!(opened, Err(Refused::Seal { token: ALICE }));
+        let opened = Pair::new().decrypt(&other.encrypt(&frame));
+        assert_eq!(opened, Err(Refused::Decryption { token: ALICE }));
     }
 }
 
@@ -108,7 +111,7 @@ fn key_depends_on_app_cluster_member_and_session() {
 fn udp_refuses_plaintext_and_links_refuse_ciphertext() {
     let mut pair = Pair::new();
     let frame = pair.say(&Message::Leave);
-    assert_eq!(pair.unseal(&frame), Err(Refused::Readable));
+    assert_eq!(pair.decrypt(&frame), Err(Refused::Readable));
     let datagram = sealed(&frame);
     assert_eq!(
         pair.open(&datagram),
@@ -123,8 +126,8 @@ fn udp_refuses_plaintext_and_links_refuse_ciphertext() {
 
 #[test]
 fn group_key_does_not_allow_impersonation() {
-    let mut posing = Sealer::new(cluster(), ALICE, Incarnation(1));
-    let forged = posing.seal(&key(BOB), None, &Message::Leave);
+    let mut posing = FrameSigner::new(cluster(), ALICE, Incarnation(1));
+    let forged = posing.sign(&key(BOB), None, &Message::Leave);
     assert_eq!(verdict(&mut Pair::new(), &sealed(&forged)), "signature");
 }
 
@@ -164,18 +167,18 @@ fn replayed_datagram_is_refused() {
 }
 
 fn nonce(datagram: &[u8]) -> Vec<u8> {
-    let seal = datagram.len() - SEAL_LEN;
-    datagram[seal..seal + 24].to_vec()
+    let sign = datagram.len() - ENCRYPTION_OVERHEAD;
+    datagram[sign..sign + 24].to_vec()
 }
 
 proptest! {
     /// Each message is the first of its sealer under the same key, so this holds even if sequence numbers repeat.
     #[test]
-    fn different_frames_have_different_nonces(said in prop::collection::vec(messages(), 2..12)) {
+    fn different_frames_have_different_nonces(reported in prop::collection::vec(messages(), 2..12)) {
         let mut seen = BTreeMap::new();
-        for message in said {
+        for message in reported {
             let frame = Pair::new().say(&message);
-            prop_assert!(frame.len() + SEAL_LEN <= FRAME_LEN_MAX);
+            prop_assert!(frame.len() + ENCRYPTION_OVERHEAD <= FRAME_LEN_MAX);
             let datagram = sealed(&frame);
             let before = seen.insert(nonce(&datagram), frame.clone());
             prop_assert!(before.is_none_or(|before| before == frame));

@@ -1,12 +1,12 @@
-//! Frames: signed messages between members. `seal` signs one, and `open` verifies one and returns an [`Authentic`]
-//! message. A frame sent by UDP is also encrypted (`seal/group.rs`), and `unseal` decrypts it first.
+//! Frames: signed messages between members. `sign` signs one, and `open` verifies one and returns an [`Authentic`]
+//! message. A frame sent by UDP is also encrypted (`signed/group.rs`), and `decrypt` decrypts it first.
 //!
 //! The cheapest checks run first, so that unauthenticated traffic costs little: length, magic, version, byte 5,
 //! cluster, sender, recipient, replay window, decryption, signature and body. Only then does the replay window advance.
 //!
 //! ```text
 //! 0     4        5      6     7    8        40      48           56  64        72        74
-//! magic version  seal   kind  fmt  cluster  sender  incarnation  to  sequence  body len  body … signature(64)
+//! magic version  flag   kind  fmt  cluster  sender  incarnation  to  sequence  body len  body … signature(64)
 //! ```
 //!
 //! Byte 5 is 0 for plaintext inside a TLS link, and 1 for an encrypted datagram. Each transport refuses the other
@@ -23,7 +23,7 @@ use crate::key::{SessionKey, SessionPublic};
 use crate::message::{Kind, Message};
 use crate::window::{Channel, channel};
 use frame::Frame;
-use group::{Claim, GroupKey, READABLE, SEALED};
+use group::{Claim, ENCRYPTED, GroupKey, PLAINTEXT};
 use sha2::{Digest, Sha256};
 
 pub use crate::window::{WINDOW_LEN, Windows};
@@ -37,7 +37,7 @@ pub const VERSION: u8 = 1;
 pub const FRAME_LEN_MAX: usize = 1_200;
 pub(crate) const HEADER_LEN: usize = 74;
 /// The offset of the byte that says whether a frame is encrypted.
-pub(crate) const SEAL_AT: usize = 5;
+pub(crate) const ENCRYPTION_FLAG_AT: usize = 5;
 const SIGNATURE_LEN: usize = 64;
 /// The format, in byte 7, of every frame that carries no batch.
 const SINGLE: u8 = 0;
@@ -164,7 +164,7 @@ pub enum Refused {
     #[error(
         "cannot decrypt a datagram of token {token}: it is forged, or that member runs another app"
     )]
-    Seal {
+    Decryption {
         /// The claimed sender.
         token: Token,
     },
@@ -197,7 +197,7 @@ impl Refused {
             Self::NotForMe { .. } => "not for me",
             Self::Replayed { .. } => "replayed",
             Self::Readable => "readable",
-            Self::Seal { .. } => "seal",
+            Self::Decryption { .. } => "seal",
             Self::Signature { .. } => "signature",
             Self::Body { .. } => "body",
         }
@@ -205,7 +205,7 @@ impl Refused {
 }
 
 /// Numbers and signs the frames of one session. The heartbeat and control channels each count from 0.
-pub struct Sealer {
+pub struct FrameSigner {
     cluster: ClusterId,
     me: Token,
     incarnation: Incarnation,
@@ -213,7 +213,7 @@ pub struct Sealer {
     controls: u64,
 }
 
-impl Sealer {
+impl FrameSigner {
     /// Starts the sequence numbers of a new session.
     pub fn new(cluster: ClusterId, me: Token, incarnation: Incarnation) -> Self {
         Self {
@@ -228,7 +228,7 @@ impl Sealer {
     /// Signs a frame for `to`, or a broadcast if that is `None`.
     ///
     /// A causal message is always a broadcast, and takes its sequence number from its clock.
-    pub fn seal(&mut self, key: &SessionKey, to: Option<Token>, message: &Message) -> Vec<u8> {
+    pub fn sign(&mut self, key: &SessionKey, to: Option<Token>, message: &Message) -> Vec<u8> {
         let counter = match channel(message.kind()) {
             Channel::Heartbeat => &mut self.heartbeats,
             Channel::Control => &mut self.controls,
@@ -265,7 +265,7 @@ impl Sealer {
         Writer::from(Vec::with_capacity(HEADER_LEN + body.len() + SIGNATURE_LEN))
             .fixed(&MAGIC)
             .u8(VERSION)
-            .u8(READABLE)
+            .u8(PLAINTEXT)
             .u8(kind as u8)
             .u8(format)
             .fixed(&self.cluster.0.0)
@@ -304,7 +304,7 @@ impl Opener {
         sessions: &dyn Sessions,
         windows: &Windows,
     ) -> Result<Claim<'a>, Refused> {
-        let frame = Frame::parse(datagram, SEALED)?;
+        let frame = Frame::parse(datagram, ENCRYPTED)?;
         let session = self.expect(&frame, sessions, windows)?;
         Ok(Claim {
             datagram,
@@ -314,15 +314,15 @@ impl Opener {
         })
     }
 
-    /// [`Self::glance`] and [`Claim::unseal`].
-    pub fn unseal(
+    /// [`Self::glance`] and [`Claim::decrypt`].
+    pub fn decrypt(
         &self,
         datagram: &[u8],
         group: &GroupKey,
         sessions: &dyn Sessions,
         windows: &Windows,
     ) -> Result<Vec<u8>, Refused> {
-        self.glance(datagram, sessions, windows)?.unseal(group)
+        self.glance(datagram, sessions, windows)?.decrypt(group)
     }
 
     /// Verifies a frame from a link or a decrypted datagram. The module documentation lists the checks.
@@ -332,7 +332,7 @@ impl Opener {
         sessions: &dyn Sessions,
         windows: &mut Windows,
     ) -> Result<Authentic<Message>, Refused> {
-        let frame = Frame::parse(frame, READABLE)?;
+        let frame = Frame::parse(frame, PLAINTEXT)?;
         frame.expect_format(SINGLE)?;
         let session = self.expect(&frame, sessions, windows)?;
         let (token, incarnation) = (frame.sender, frame.incarnation);

@@ -120,9 +120,9 @@ impl ChainView {
 
     /// Hashes the membership and its sessions, independently of the block: SHA-256("synod/roster/v1" ‖ 0 ‖ for each
     /// active member: token, incarnation, seated, session key), with big-endian numbers.
-    pub fn roster_hash(&self) -> Hash {
+    pub fn member_list_hash(&self) -> Hash {
         let active = self.members.iter().filter(|m| m.active);
-        roster_hash(active.map(|m| (m.token, m.incarnation, m.seated, m.session)))
+        member_list_hash(active.map(|m| (m.token, m.incarnation, m.seated, m.session)))
     }
 }
 
@@ -135,8 +135,8 @@ pub fn tokens_hash(tokens: impl Iterator<Item = Token>) -> Hash {
     Hash(digest.finalize().into())
 }
 
-/// As [`ChainView::roster_hash`], from the log's list. It binds the list in a `Members` entry to its hash.
-pub fn roster_hash(
+/// As [`ChainView::member_list_hash`], from the log's list. It binds the list in a `Members` entry to its hash.
+pub fn member_list_hash(
     members: impl Iterator<Item = (Token, Incarnation, bool, SessionPublic)>,
 ) -> Hash {
     let mut digest = Sha256::new().chain_update(b"synod/roster/v1\0");

@@ -1,7 +1,7 @@
 //! The memberships that this node has seen on the chain, and for how many blocks. A reorganisation can undo a join or a
 //! removal, so those need confirmations. A new session of an existing member does not.
 
-use super::RosterAt;
+use super::MemberListAt;
 use std::collections::VecDeque;
 use synod_wire::Hash;
 
@@ -27,9 +27,9 @@ struct Span {
 
 impl Rosters {
     /// Records that the chain had this membership and these tokens at `block`.
-    pub fn see(&mut self, roster: Hash, tokens: Hash, block: u64) {
-        self.seen.retain(|seen| *seen != roster);
-        self.seen.push_back(roster);
+    pub fn see(&mut self, member_list: Hash, tokens: Hash, block: u64) {
+        self.seen.retain(|seen| *seen != member_list);
+        self.seen.push_back(member_list);
         if self.seen.len() > ROSTERS_MAX {
             self.seen.pop_front();
         }
@@ -75,18 +75,18 @@ impl Rosters {
         *self = Self::default();
     }
 
-    pub(crate) fn has_seen(&self, roster: Hash) -> bool {
-        self.seen.contains(&roster)
+    pub(crate) fn has_seen(&self, member_list: Hash) -> bool {
+        self.seen.contains(&member_list)
     }
 
     /// Whether the membership was seen and, if its tokens changed, they have lasted for `confirmations` blocks.
-    pub fn confirm(&self, named: &RosterAt, confirmations: u64) -> bool {
+    pub fn confirm(&self, named: &MemberListAt, confirmations: u64) -> bool {
         let lasted = |tokens: Hash| {
             // Only the newest span counts, because tokens that left and came back need new confirmations.
             let span = self.spans.iter().rfind(|span| span.tokens == tokens);
             span.is_some_and(|span| span.first.saturating_add(confirmations) <= span.last)
         };
         let settled = confirmations == 0 || named.others.is_none_or(lasted);
-        self.has_seen(named.roster) && settled
+        self.has_seen(named.member_list) && settled
     }
 }

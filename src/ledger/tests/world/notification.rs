@@ -1,46 +1,48 @@
 //! Turns the nodes' notifications into lines of the trace, and lists their unfinished work.
 
 use crate::world::World;
-use synod_ledger::News;
+use synod_ledger::Notification;
 use synod_wire::trade::Reply;
 use synod_wire::{Token, Wh};
 
 impl World {
-    pub fn hear(&mut self, token: Token, news: &News) {
-        if let News::Decided { record, .. } = news {
+    pub fn hear(&mut self, token: Token, notification: &Notification) {
+        if let Notification::Decided { record, .. } = notification {
             self.decided.entry(token).or_default().push(record.offer.id);
         }
-        let line = match news {
-            News::Offered { offer, .. } => {
+        let line = match notification {
+            Notification::Offered { offer, .. } => {
                 let (side, amount, with) = (offer.side.name(), offer.amount, offer.with);
                 format!("offers {}: {side} {amount} with {with}", offer.id)
             }
-            News::AskedBefore { offer, .. } => format!("was asked before: {}", offer.id),
-            News::Declined { why, .. } => format!("declined: {why}"),
-            News::Heard(offer) => format!("hears {}", offer.id),
-            News::Asks(offer) => format!("asks its owner about {}", offer.id),
-            News::Answered(offer, Reply::Accepted) => {
+            Notification::AskedBefore { offer, .. } => format!("was asked before: {}", offer.id),
+            Notification::Declined { why, .. } => format!("declined: {why}"),
+            Notification::Heard(offer) => format!("hears {}", offer.id),
+            Notification::Asks(offer) => format!("asks its owner about {}", offer.id),
+            Notification::Answered(offer, Reply::Accepted) => {
                 format!("{} accepted", offer.id)
             }
-            News::Answered(offer, Reply::Refused(why)) => {
+            Notification::Answered(offer, Reply::Refused(why)) => {
                 format!("{} refused: {}", offer.id, why.reason())
             }
-            News::Decided { record, .. } => {
+            Notification::Decided { record, .. } => {
                 let (payer, payee) = (record.payer_after, record.payee_after);
                 let name = record.decision.name();
                 format!("{} {name}; payer {payer}, payee {payee}", record.offer.id)
             }
-            News::OfferedAnew { void, offer } => format!("offers {void} anew as {}", offer.id),
-            News::Void(offer) => format!("{} is void", offer.id),
-            News::Outdone { offer, by } => {
+            Notification::OfferedAnew { void, offer } => {
+                format!("offers {void} anew as {}", offer.id)
+            }
+            Notification::Void(offer) => format!("{} is void", offer.id),
+            Notification::Outdone { offer, by } => {
                 let (mine, other) = (offer.amount, by.amount);
                 format!(
                     "{} of {mine} refused: the log decided another one, of {other}",
                     offer.id
                 )
             }
-            News::HeldBack { from, sequence } => format!("holds back {from}:{sequence}"),
-            News::Refused { from, why } => format!("refuses {from}: {why}"),
+            Notification::HeldBack { from, sequence } => format!("holds back {from}:{sequence}"),
+            Notification::Refused { from, why } => format!("refuses {from}: {why}"),
         };
         self.note(format!("{token}: {line}"));
     }

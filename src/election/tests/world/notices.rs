@@ -11,7 +11,7 @@ pub fn list(tokens: &[Token]) -> String {
         .join(" ")
 }
 
-pub fn said(notice: &Notice) -> String {
+pub fn notices(notice: &Notice) -> String {
     match notice {
         Notice::Suspected(token) => format!("suspects {token}"),
         Notice::Failed(token) => format!("{token} failed"),
