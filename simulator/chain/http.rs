@@ -4,8 +4,9 @@
 //! therefore rejected, as are loopback requests for another host name. LAN requests need the class key.
 
 use crate::door::{Door, Passage, turned_away};
-use crate::ledger::Ledger;
-use crate::rpc;
+use crate::ledger::{self, Ledger};
+use crate::replica::{self, Replica};
+use crate::{client, rpc};
 use http_body_util::{BodyExt as _, Full, LengthLimitError, Limited};
 use hyper::body::{Bytes, Incoming};
 use hyper::header::{CONNECTION, CONTENT_TYPE, HOST, HeaderValue, ORIGIN};
@@ -15,7 +16,7 @@ use hyper_util::rt::{TokioIo, TokioTimer};
 use std::convert::Infallible;
 use std::net::{IpAddr, SocketAddr};
 use std::sync::{Arc, Mutex, OnceLock};
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use std::time::Duration;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::Semaphore;
 use tokio::task::{JoinSet, spawn_blocking};
@@ -30,8 +31,6 @@ const PENDING_MAX: usize = 128;
 /// Timeout for reading a request body.
 const BODY_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Maximum size of an upstream chain's response, in bytes.
-const ANSWER_LEN_MAX: usize = 16 << 20;
 /// Timeout for an upstream chain's response.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(30);
 
@@ -39,6 +38,8 @@ const RESPONSE_TIMEOUT: Duration = Duration::from_secs(30);
 pub(crate) enum Behind {
     /// The built-in chain, which handles one request at a time.
     Own(Box<Mutex<Ledger>>),
+    /// One of several copies of the built-in chain.
+    Replica(Arc<Replica>),
     /// Another development chain on this machine.
     Another(SocketAddr),
 }
@@ -127,6 +128,7 @@ async fn respond(
     }
     match page(&request, shared.door.get(), reach) {
         Page::Chain => chain(request, shared).await,
+        Page::Replica => replication(request, &shared).await,
         Page::Answer(response) => response,
     }
 }
@@ -142,6 +144,8 @@ fn is_from_a_page(request: &Request<Incoming>, reach: Reach) -> bool {
 enum Page {
     /// Pass the request to the JSON-RPC backend.
     Chain,
+    /// Pass the message of another replica to this one.
+    Replica,
     /// Send this response.
     Answer(Response<Full<Bytes>>),
 }
@@ -160,6 +164,7 @@ fn page(request: &Request<Incoming>, door: Option<&Door>, reach: Reach) -> Page 
         }
     };
     match (request.method(), world) {
+        (&Method::POST, _) if reach == Reach::Lan && path == replica::PATH => Page::Replica,
         (&Method::POST, _) => Page::Chain,
         (&Method::GET, Some(world)) if path == "/world" => {
             Page::Answer(json(StatusCode::OK, world.to_owned()))
@@ -212,21 +217,10 @@ async fn chain(request: Request<Incoming>, shared: Arc<Shared>) -> Response<Full
         Ok(Err(_)) => return text(StatusCode::BAD_REQUEST, "the request body is incomplete"),
         Ok(Ok(body)) => body.to_bytes(),
     };
-    if let Behind::Another(address) = shared.behind {
-        return match timeout(RESPONSE_TIMEOUT, pass_on(address, body)).await {
-            Ok(Ok(answer)) => json(StatusCode::OK, answer),
-            Ok(Err(why)) => {
-                tracing::warn!("request to the development chain at {address} failed: {why}");
-                text(
-                    StatusCode::BAD_GATEWAY,
-                    "the upstream development chain does not answer; check that it is running",
-                )
-            }
-            Err(_) => text(
-                StatusCode::GATEWAY_TIMEOUT,
-                "the upstream development chain did not answer within 30 s",
-            ),
-        };
+    match &shared.behind {
+        Behind::Own(_) => {}
+        Behind::Replica(replica) => return from_replica(replica.rpc(&body).await),
+        Behind::Another(address) => return forward(*address, body).await,
     }
     let chain = Arc::clone(&shared);
     // EVM execution is CPU-bound and must not block the runtime's threads.
@@ -237,11 +231,7 @@ async fn chain(request: Request<Incoming>, shared: Arc<Shared>) -> Response<Full
         let mut ledger = ledger
             .lock()
             .expect("no request panicked inside the chain; after that none is answered");
-        let now = SystemTime::now()
-            .duration_since(UNIX_EPOCH)
-            .unwrap_or_default()
-            .as_secs();
-        rpc::answer(&mut ledger, now, &body).map(|answer| answer.to_string())
+        rpc::answer(&mut ledger, ledger::now(), &body).map(|answer| answer.to_string())
     });
     match answer.await {
         Ok(Some(answer)) => json(StatusCode::OK, answer),
@@ -253,27 +243,48 @@ async fn chain(request: Request<Incoming>, shared: Arc<Shared>) -> Response<Full
     }
 }
 
-/// Forwards a request on a new connection. The proxy is only for tests and classrooms, so it has no connection pool.
-async fn pass_on(address: SocketAddr, body: Bytes) -> Result<String, String> {
-    let words = |why: &dyn std::fmt::Display| why.to_string();
-    let stream = TcpStream::connect(address).await.map_err(|e| words(&e))?;
-    let (mut sender, connection) = hyper::client::conn::http1::handshake(TokioIo::new(stream))
-        .await
-        .map_err(|e| words(&e))?;
-    let connection = tokio::spawn(connection);
-    let request = Request::post("/")
-        .header(HOST, address.to_string())
-        .header(CONTENT_TYPE, "application/json")
-        .body(Full::new(body))
-        .map_err(|e| words(&e))?;
-    let answer = sender.send_request(request).await.map_err(|e| words(&e))?;
-    if answer.status() != StatusCode::OK {
-        return Err(format!("expected status 200, found {}", answer.status()));
+async fn forward(address: SocketAddr, body: Bytes) -> Response<Full<Bytes>> {
+    match timeout(RESPONSE_TIMEOUT, client::post(address, "/", body)).await {
+        Ok(Ok(answer)) => json(StatusCode::OK, answer),
+        Ok(Err(why)) => {
+            tracing::warn!("request to the development chain at {address} failed: {why}");
+            text(
+                StatusCode::BAD_GATEWAY,
+                "the upstream development chain does not answer; check that it is running",
+            )
+        }
+        Err(_) => text(
+            StatusCode::GATEWAY_TIMEOUT,
+            "the upstream development chain did not answer within 30 s",
+        ),
     }
-    let body = Limited::new(answer.into_body(), ANSWER_LEN_MAX).collect();
-    let body = body.await.map_err(|e| words(&e))?.to_bytes();
-    connection.abort();
-    String::from_utf8(body.to_vec()).map_err(|e| words(&e))
+}
+
+async fn replication(request: Request<Incoming>, shared: &Shared) -> Response<Full<Bytes>> {
+    let Behind::Replica(replica) = &shared.behind else {
+        return text(
+            StatusCode::NOT_FOUND,
+            "this development chain has no replicas",
+        );
+    };
+    let body = Limited::new(request.into_body(), replica::MESSAGE_LEN_MAX).collect();
+    match timeout(RESPONSE_TIMEOUT, body).await {
+        Ok(Ok(body)) => from_replica(replica.receive(&body.to_bytes()).await),
+        _ => text(
+            StatusCode::BAD_REQUEST,
+            "the message is incomplete or too large",
+        ),
+    }
+}
+
+fn from_replica(result: std::io::Result<String>) -> Response<Full<Bytes>> {
+    match result {
+        Ok(answer) => json(StatusCode::OK, answer),
+        Err(why) => text(
+            StatusCode::SERVICE_UNAVAILABLE,
+            format!("development chain: {why}"),
+        ),
+    }
 }
 
 fn is_loopback(host: &HeaderValue) -> bool {
@@ -288,8 +299,8 @@ fn is_loopback(host: &HeaderValue) -> bool {
         || name.parse::<IpAddr>().is_ok_and(|ip| ip.is_loopback())
 }
 
-fn json(status: StatusCode, body: String) -> Response<Full<Bytes>> {
-    let mut response = Response::new(Full::new(Bytes::from(body)));
+fn json(status: StatusCode, body: impl Into<Bytes>) -> Response<Full<Bytes>> {
+    let mut response = Response::new(Full::new(body.into()));
     *response.status_mut() = status;
     response
         .headers_mut()
@@ -297,8 +308,8 @@ fn json(status: StatusCode, body: String) -> Response<Full<Bytes>> {
     response
 }
 
-fn text(status: StatusCode, why: &'static str) -> Response<Full<Bytes>> {
-    let mut response = Response::new(Full::new(Bytes::from_static(why.as_bytes())));
+fn text(status: StatusCode, why: impl Into<Bytes>) -> Response<Full<Bytes>> {
+    let mut response = Response::new(Full::new(why.into()));
     *response.status_mut() = status;
     response
 }

@@ -70,7 +70,7 @@ pub enum JournalError {
 }
 
 /// The journal record of one block.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 pub(crate) struct Record {
     /// Block number.
     pub number: u64,

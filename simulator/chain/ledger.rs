@@ -9,16 +9,22 @@ use crate::block::{BLOCK_GAS_LIMIT, Block, Mined};
 use crate::evm::{self, Invalid, Place};
 use crate::journal::{Journal, JournalError, Opened, RAW_LEN_MAX, Record};
 use crate::state::{State, View};
-use alloy::eips::Decodable2718 as _;
+use alloy::eips::{Decodable2718 as _, Encodable2718 as _};
 use alloy::primitives::{Address, B256, Bytes};
 use alloy_consensus::transaction::{Recovered, SignerRecoverable as _};
 use alloy_consensus::{Transaction as _, TxEnvelope};
 use revm::context::result::{InvalidTransaction, ResultAndState};
 use std::collections::HashMap;
 use std::path::Path;
+use std::time::UNIX_EPOCH;
 
 /// Maximum chain length: about four months at one block per second. An empty block takes about 100 bytes.
 pub(crate) const BLOCKS_MAX: usize = 10_000_000;
+
+/// The time in Unix seconds, for callers to pass in.
+pub(crate) fn now() -> u64 {
+    UNIX_EPOCH.elapsed().unwrap_or_default().as_secs()
+}
 
 /// Why a request failed.
 #[derive(Debug, thiserror::Error)]
@@ -110,7 +116,8 @@ impl Ledger {
         }
     }
 
-    fn replay(&mut self, record: &Record) -> Result<(), String> {
+    /// Appends a block that was mined earlier or elsewhere, and checks that it gets the same hash.
+    pub(crate) fn replay(&mut self, record: &Record) -> Result<(), String> {
         let head = self.head();
         if record.number != head.number + 1 || record.time < head.time {
             return Err(format!(
@@ -138,6 +145,22 @@ impl Ledger {
                 record.number, record.hash
             ))
         }
+    }
+
+    /// The blocks after this one, in the form that [`Self::replay`] takes.
+    pub(crate) fn records_after(&self, number: u64) -> Vec<Record> {
+        let blocks = (number + 1..).map_while(|number| self.block(number));
+        let record = |block: &Block| Record {
+            number: block.number,
+            time: block.time,
+            hash: block.hash,
+            raw: block
+                .mined
+                .as_ref()
+                .map(|it| it.tx.inner().encoded_2718())
+                .unwrap_or_default(),
+        };
+        blocks.map(record).collect()
     }
 
     /// CHAINID.

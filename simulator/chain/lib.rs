@@ -1,8 +1,9 @@
 //! A development chain: revm behind JSON-RPC on a loopback port. For a class on several machines, it can also listen on
 //! one LAN address that requires a key (see `door`).
 //!
-//! The EVM is real, but there is NO CONSENSUS. One process controls the chain, the ten funded keys are public, and only
-//! a journal is persisted. Use it for development, classrooms and tests, never with real money.
+//! The EVM is real, but there is NO CONSENSUS among distrusting parties. One process controls the chain, or several
+//! that trust each other (see `replica`). The ten funded keys are public, and only a journal is persisted. Use it for
+//! development, classrooms and tests, never with real money.
 //!
 //! Each transaction gets its own block. A request for the latest block mines an empty one if the latest is from an
 //! earlier second. There is no mining interval, mempool, tracing or subscription support.
@@ -10,17 +11,20 @@
 mod accounts;
 mod ask;
 mod block;
+mod client;
 mod door;
 mod evm;
 mod http;
 mod journal;
 mod ledger;
+mod replica;
 mod rpc;
 mod state;
 
 pub use accounts::{DEV_ADDRESSES, DEV_KEYS};
 pub use door::{Door, door_path};
 pub use journal::JournalError;
+pub use replica::{JoinError, Replica, ReplicaSettings};
 
 use http::{Behind, Reach, Shared};
 use ledger::Ledger;
@@ -28,7 +32,6 @@ use std::io;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::path::PathBuf;
 use std::sync::{Arc, Mutex, PoisonError};
-use std::time::{SystemTime, UNIX_EPOCH};
 use tokio::net::TcpListener;
 use tokio::task::{JoinHandle, spawn_blocking};
 
@@ -79,6 +82,9 @@ pub enum ServeError {
     /// The journal could not be opened or replayed.
     #[error(transparent)]
     Journal(#[from] JournalError),
+    /// A replica's files could not be opened.
+    #[error(transparent)]
+    Replica(io::Error),
     /// Replaying the journal panicked.
     #[error("development chain: replaying the journal panicked; this is a bug, please report it")]
     Replay,
@@ -103,11 +109,7 @@ pub async fn serve(settings: Settings) -> Result<Running, ServeError> {
         return Err(ServeError::NotLoopback { found: bind });
     }
     let (listener, address) = listen(bind).await?;
-    let now = SystemTime::now()
-        .duration_since(UNIX_EPOCH)
-        .unwrap_or_default()
-        .as_secs();
-    let ledger = spawn_blocking(move || Ledger::open(chain_id, journal.as_deref(), now))
+    let ledger = spawn_blocking(move || Ledger::open(chain_id, journal.as_deref(), ledger::now()))
         .await
         .map_err(|_| ServeError::Replay)??;
     tracing::info!(
@@ -119,6 +121,26 @@ pub async fn serve(settings: Settings) -> Result<Running, ServeError> {
         address,
         Behind::Own(Box::new(Mutex::new(ledger))),
     ))
+}
+
+/// Starts one replica of a chain that several machines keep. The others reach it once [`Running::open`] has been called
+/// with the address in `settings`.
+pub async fn serve_replica(
+    bind: SocketAddr,
+    settings: ReplicaSettings,
+) -> Result<(Running, Arc<Replica>), ServeError> {
+    if !bind.ip().is_loopback() {
+        return Err(ServeError::NotLoopback { found: bind });
+    }
+    let (listener, address) = listen(bind).await?;
+    let opened = spawn_blocking(|| Replica::open(settings)).await;
+    let replica = Arc::new(
+        opened
+            .map_err(|_| ServeError::Replay)?
+            .map_err(ServeError::Replica)?,
+    );
+    let running = run(listener, address, Behind::Replica(Arc::clone(&replica)));
+    Ok((running, replica))
 }
 
 /// Starts a proxy with the same access control in front of another local development chain, such as anvil. That chain
@@ -195,13 +217,13 @@ impl Running {
             let _ = (&mut admitting).await;
         }
         let shared = Arc::clone(&self.shared);
-        let closed = spawn_blocking(move || {
-            if let Behind::Own(ledger) = &shared.behind {
-                ledger
-                    .lock()
-                    .unwrap_or_else(PoisonError::into_inner)
-                    .close();
-            }
+        let closed = spawn_blocking(move || match &shared.behind {
+            Behind::Own(ledger) => ledger
+                .lock()
+                .unwrap_or_else(PoisonError::into_inner)
+                .close(),
+            Behind::Replica(replica) => replica.close(),
+            Behind::Another(_) => {}
         })
         .await;
         if closed.is_err() {

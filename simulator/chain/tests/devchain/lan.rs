@@ -35,7 +35,7 @@ async fn opened() -> Running {
 }
 
 /// Returns the status, whether the response has `Connection: close`, and the body if it is JSON.
-async fn exchange(to: SocketAddr, head: &str, body: &str) -> (u16, bool, Value) {
+pub async fn exchange(to: SocketAddr, head: &str, body: &str) -> (u16, bool, Value) {
     let mut stream = TcpStream::connect(to).await.unwrap();
     let length = body.len();
     let request = format!("{head}\r\nContent-Length: {length}\r\nConnection: close\r\n\r\n{body}");

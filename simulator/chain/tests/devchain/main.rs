@@ -3,4 +3,5 @@
 #![allow(clippy::unwrap_used)] // A panic fails the test.
 
 mod lan;
+mod replicas;
 mod served;
