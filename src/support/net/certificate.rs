@@ -13,7 +13,7 @@ pub(crate) use apps::{Usage, identify};
 pub use clients::{BadClientCa, ClientCa};
 pub use cluster::ClusterCa;
 pub use cluster::EpochRoot;
-pub use extensions::{NoRaTls, RaTls};
+pub use extensions::{NoRaTls, RaTls, RaTlsEvidence};
 
 use crate::client_verifier::{OLD_VERSION, has_old_version};
 use crate::tls::{TlsFault, TlsIdentity, asking_for_certificate, spki_hash};

@@ -1,8 +1,10 @@
 //! Each input format gives the same verdict however it was saved, and a bare quote is never accepted.
 
 use super::node::{Member, now};
-use super::{REFUSED, SIMULATED, hex, no_verdict, policy_for, text, verify};
+use super::{NO_VERDICT, REFUSED, SIMULATED, hex, no_verdict, policy_for, text, verify};
+use rcgen::{CertificateParams, CustomExtension, KeyPair, PublicKeyData};
 use serde_json::{Value, json};
+use sha2::{Digest, Sha512};
 use std::path::Path;
 use synod_attest::report_data::{Nonce, bind};
 
@@ -91,6 +93,86 @@ async fn a_get_quote_response_may_hold_its_json_fields_unwrapped() {
     unwrapped["event_log"].as_array_mut().unwrap().pop();
     let report = appraised(dir, unwrapped.to_string().as_bytes(), &options, REFUSED).await;
     assert_eq!(outcome(&report, "RTMR3"), "failed");
+}
+
+/// A certificate in the older format of dstack 0.5, whose extensions 1 and 2 are the quote and the event log.
+fn older_certificate(key: &KeyPair, quote: &[u8], event_log: &[u8]) -> Vec<u8> {
+    let mut params = CertificateParams::default();
+    for (number, content) in [(1, quote), (2, event_log)] {
+        let len = u16::try_from(content.len()).unwrap().to_be_bytes();
+        let octet_string = [&[4, 0x82], &len, content].concat();
+        let oid = [1, 3, 6, 1, 4, 1, 62397, 1, number];
+        params
+            .custom_extensions
+            .push(CustomExtension::from_oid_content(&oid, octet_string));
+    }
+    params.self_signed(key).unwrap().pem().into()
+}
+
+#[tokio::test]
+async fn an_older_certificate_gets_a_verdict_that_depends_on_its_key() {
+    let member = Member::boot().await;
+    let (key, other_key) = (KeyPair::generate().unwrap(), KeyPair::generate().unwrap());
+    let hash = Sha512::new_with_prefix("ratls-cert:").chain_update(key.subject_public_key_info());
+    let report_data = hash.finalize().into();
+    let quote = member.agent.quote(&report_data).await.unwrap();
+    let options = options(&member, &report_data).await;
+    // Without --report-data, only the certificate says what the quote must contain.
+    let options: Vec<_> = options[..5].iter().map(String::as_str).collect();
+    let (dir, log) = (member.dir.path(), quote.event_log.as_bytes());
+
+    let report = appraised(
+        dir,
+        &older_certificate(&key, &quote.bytes, log),
+        &options,
+        SIMULATED,
+    )
+    .await;
+    assert_eq!(report["format"], "certificate");
+    assert_eq!(outcome(&report, "RTMR3"), "passed");
+    let report = appraised(
+        dir,
+        &older_certificate(&other_key, &quote.bytes, log),
+        &options,
+        REFUSED,
+    )
+    .await;
+    assert_eq!(outcome(&report, "report data"), "failed");
+    let compressed = member.file(
+        "compressed.pem",
+        older_certificate(&key, &quote.bytes, &[0x8b; 256]),
+    );
+    verify(&[text(&compressed)])
+        .await
+        .with(NO_VERDICT)
+        .says(&["older format"]);
+}
+
+#[tokio::test]
+async fn a_development_image_is_refused_or_gets_a_warning() {
+    let member = Member::boot().await;
+    let quote = member.agent.quote(&[7; 64]).await.unwrap();
+    let options = options(&member, &[7; 64]).await;
+    let options: Vec<_> = options.iter().map(String::as_str).collect();
+    let mut vm_config: Value = serde_json::from_str(&quote.vm_config).unwrap();
+    vm_config["image"] = json!("dstack-nvidia-dev-0.5.8-e3e677dd");
+    let response =
+        json!({"quote": hex(&quote.bytes), "event_log": quote.event_log, "vm_config": vm_config});
+    let (dir, response) = (member.dir.path(), response.to_string());
+
+    let refused = appraised(dir, response.as_bytes(), &options, REFUSED).await;
+    assert_eq!(outcome(&refused, "development image"), "failed");
+    assert!(refused["advice"]["policy"].is_null(), "{refused:#}");
+    let policy = std::fs::read_to_string(options[2]).unwrap();
+    std::fs::write(
+        options[2],
+        format!("insecure_development_image = true\n{policy}"),
+    )
+    .unwrap();
+    let accepted = appraised(dir, response.as_bytes(), &options, SIMULATED).await;
+    for report in [refused, accepted] {
+        assert!(report["image_warning"].is_string(), "{report:#}");
+    }
 }
 
 #[tokio::test]

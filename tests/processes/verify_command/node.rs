@@ -27,7 +27,7 @@ pub struct Member {
     pub instance: [u8; 20],
     pub wallet: [u8; 20],
     pub compose: String,
-    agent: Agent,
+    pub agent: Agent,
     key_chain: KeyChain,
     pub dir: tempfile::TempDir,
     _running: Running,

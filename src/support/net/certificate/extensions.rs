@@ -9,6 +9,8 @@ use x509_cert::der::asn1::OctetString;
 use x509_cert::der::oid::ObjectIdentifier;
 use x509_cert::der::{Decode, Encode};
 
+const QUOTE: ObjectIdentifier = ObjectIdentifier::new_unwrap("1.3.6.1.4.1.62397.1.1");
+const EVENT_LOG: ObjectIdentifier = ObjectIdentifier::new_unwrap("1.3.6.1.4.1.62397.1.2");
 const APP_ID: ObjectIdentifier = ObjectIdentifier::new_unwrap("1.3.6.1.4.1.62397.1.3");
 const EVIDENCE: ObjectIdentifier = ObjectIdentifier::new_unwrap("1.3.6.1.4.1.62397.1.8");
 const EPOCHS: ObjectIdentifier = ObjectIdentifier::new_unwrap("1.3.6.1.4.1.62397.1.10");
@@ -17,10 +19,24 @@ const EPOCHS: ObjectIdentifier = ObjectIdentifier::new_unwrap("1.3.6.1.4.1.62397
 #[derive(Debug)]
 #[non_exhaustive]
 pub struct RaTls {
-    /// In the format of the guest agent's `Attest`.
-    pub attestation: Vec<u8>,
+    /// The quote, and what explains its measurements.
+    pub evidence: RaTlsEvidence,
     /// What the quote must contain to vouch for this certificate's key.
     pub report_data: [u8; 64],
+}
+
+/// The two forms in which dstack puts evidence into a certificate.
+#[derive(Debug)]
+pub enum RaTlsEvidence {
+    /// One extension, in the format of the guest agent's `Attest`.
+    Attestation(Vec<u8>),
+    /// The older form of dstack 0.5, with two extensions.
+    Separate {
+        /// A TDX quote.
+        quote: Vec<u8>,
+        /// A JSON array, as `GetQuote` returns it.
+        event_log: String,
+    },
 }
 
 /// Why a file is no RA-TLS certificate.
@@ -32,9 +48,15 @@ pub enum NoRaTls {
     Malformed,
     /// It is an ordinary certificate.
     #[error(
-        "the first certificate has no evidence (extension {EVIDENCE}). Pass the leaf that GetTlsKey returns with usage_ra_tls"
+        "the first certificate has no evidence (extension {EVIDENCE} or {QUOTE}). Pass the leaf that GetTlsKey returns with usage_ra_tls"
     )]
     NoEvidence,
+    /// It has the older form's quote, without an event log that can be read.
+    #[error(
+        "the certificate has dstack 0.5's older format, and its event log (extension {EVENT_LOG}) is missing or \
+         compressed. Pass a GetQuote response instead"
+    )]
+    NoEventLog,
 }
 
 impl RaTls {
@@ -56,10 +78,23 @@ impl RaTls {
         let hash = Sha512::new_with_prefix("ratls-cert:")
             .chain_update(key.map_err(|_| NoRaTls::Malformed)?);
         Ok(Self {
-            attestation: content(der, EVIDENCE).ok_or(NoRaTls::NoEvidence)?,
+            evidence: evidence(der)?,
             report_data: hash.finalize().into(),
         })
     }
+}
+
+fn evidence(der: &[u8]) -> Result<RaTlsEvidence, NoRaTls> {
+    if let Some(attestation) = content(der, EVIDENCE) {
+        return Ok(RaTlsEvidence::Attestation(attestation));
+    }
+    let quote = content(der, QUOTE).ok_or(NoRaTls::NoEvidence)?;
+    // Compressed data is not UTF-8.
+    let event_log = content(der, EVENT_LOG).and_then(|it| String::from_utf8(it).ok());
+    Ok(RaTlsEvidence::Separate {
+        quote,
+        event_log: event_log.ok_or(NoRaTls::NoEventLog)?,
+    })
 }
 
 pub(super) fn app_id(der: &[u8]) -> Option<Address> {

@@ -9,7 +9,7 @@ use sha2::{Digest, Sha256};
 use synod_agent::printable;
 use synod_attest::document::{DOCUMENT_MAX, Document, DocumentRefused, VERSION};
 use synod_attest::{Endorsements, Evidence, quote};
-use synod_net::certificate::RaTls;
+use synod_net::certificate::{RaTls, RaTlsEvidence};
 
 /// Bytes of an unknown file that an error shows.
 const SHOWN_LEN: usize = 16;
@@ -101,10 +101,15 @@ impl Subject {
             None => matches!(bytes, [0x30, 0x81..=0x83, ..]).then(|| RaTls::from_der(bytes)),
         };
         if let Some(it) = certificate.transpose()? {
-            return Ok(Self::Certificate(
-                attestation::decode(&it.attestation)?,
-                it.report_data,
-            ));
+            let attestation = match it.evidence {
+                RaTlsEvidence::Attestation(bytes) => attestation::decode(&bytes)?,
+                RaTlsEvidence::Separate { quote, event_log } => Attestation {
+                    quote,
+                    event_log,
+                    ..Attestation::default()
+                },
+            };
+            return Ok(Self::Certificate(attestation, it.report_data));
         }
         let subject = Self::read(bytes).map_err(|why| match why {
             DocumentRefused::Json(cause) => anyhow::anyhow!(cause),
