@@ -421,6 +421,9 @@ pub struct Member {
     pub seated: bool,
     /// `SELF`, `ALIVE`, `SUSPECTED`, `FAILED` or `UNKNOWN`.
     pub state: String,
+    /// Present and true if it announced that it was stopping. Its state is then `UNKNOWN`.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub left: bool,
     /// True if it reports that it is recovering from a restart and cannot vote yet.
     pub muted: bool,
     /// Its last applied log index, from its latest heartbeat.
@@ -458,7 +461,7 @@ pub struct MemberEvidence {
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct Health {
-    /// Always `healthy`.
+    /// `healthy`, or `unhealthy` if `health` is `false`.
     pub status: String,
     /// dstack instance id, hex.
     pub instance_id: String,

@@ -18,6 +18,19 @@ impl Cluster {
         peers.map(|(token, health, age)| (token, health, age, self.view.peers.heartbeat(token)))
     }
 
+    /// Whether this peer's last message was LEAVE.
+    pub fn has_left(&self, token: Token) -> bool {
+        self.view.peers.detector.has_left(token)
+    }
+
+    /// Whether a majority of the contract's voters, this node included, has not failed.
+    pub fn sees_majority(&self) -> bool {
+        let seats = self.view.seats();
+        let is_present =
+            |it: &&Token| **it == self.view.me.token || !self.view.peers.has_failed(**it);
+        2 * seats.iter().filter(is_present).count() > seats.len()
+    }
+
     /// The Raft voters whose links the node should keep probing. Empty in a healthy cluster led by the highest id.
     pub fn links_to_probe(&self) -> Vec<Token> {
         pre_vote::links_to_probe(self.context())

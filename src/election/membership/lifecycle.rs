@@ -143,7 +143,7 @@ impl Lifecycle {
         let waited = Duration::from_millis(now.saturating_sub(outgoing.since));
         (!votes || forgotten || waited >= removal_timeout(confirmations)).then(|| {
             Ended::Fenced(format!(
-                "token {token} is no longer active on the contract (sold, deactivated or expired)"
+                "token {token} is no longer active on the contract (revoked, sold, deactivated or expired)"
             ))
         })
     }

@@ -4,7 +4,7 @@ use crate::driver::commands::Reply;
 use crate::driver::context::Context;
 use crate::driver::loss;
 use crate::observe::alerts::Alert;
-use crate::observe::messages;
+use crate::observe::messages::{self, Severity};
 use synod_election::{Cluster, Notice};
 
 #[derive(Default)]
@@ -32,6 +32,13 @@ impl Notices {
         let text = match notice {
             Notice::Lost(lost) => loss::advice(*lost, cluster, cx.holds_backup),
             _ => in_round.map_or(text, str::to_owned),
+        };
+        let severity = match notice {
+            // The client that asked shows the refusal.
+            Notice::CallRefused(_) if self.caller.is_some() => Severity::Debug,
+            // This candidate cannot win, and the node's status says why.
+            Notice::Candidate(_) if !cluster.sees_majority() => Severity::Debug,
+            _ => severity,
         };
         match notice {
             Notice::Suspected(token) => cx.alert(Alert::Suspected(*token), &text),

@@ -136,6 +136,7 @@ impl Publisher {
             let peer = PeerStatus {
                 health,
                 age_ms: (age != u64::MAX).then_some(age),
+                has_left: cluster.has_left(token),
                 beat: beat.cloned(),
             };
             (token, peer)

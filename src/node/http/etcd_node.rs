@@ -215,6 +215,7 @@ mod tests {
                 it.peers.insert(
                     Token(2),
                     PeerStatus {
+                        has_left: false,
                         health,
                         age_ms: None,
                         beat,

@@ -141,6 +141,8 @@ pub struct PeerStatus {
     pub health: Health,
     /// Milliseconds since its last verified frame, if there was one.
     pub age_ms: Option<u64>,
+    /// Whether its last message was LEAVE.
+    pub has_left: bool,
     /// Its last heartbeat.
     pub beat: Option<Heartbeat>,
 }

@@ -355,6 +355,7 @@ mod tests {
         let third = Token(3);
         let found = |health| {
             let peer = PeerStatus {
+                has_left: false,
                 health,
                 age_ms: Some(5),
                 beat: None,

@@ -70,6 +70,7 @@ impl NodeBackend {
                 incarnation: m.incarnation.0,
                 seated: m.seated,
                 state: state(own, peer).to_owned(),
+                left: peer.is_some_and(|peer| peer.has_left),
                 muted,
                 applied,
                 http: url.as_deref().map(advertised::short),

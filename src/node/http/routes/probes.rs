@@ -45,7 +45,12 @@ pub(super) async fn health(
         false => StatusCode::SERVICE_UNAVAILABLE,
     };
     let liveness = types::Health {
-        status: "healthy".to_owned(),
+        status: if reason.is_empty() {
+            "healthy"
+        } else {
+            "unhealthy"
+        }
+        .to_owned(),
         instance_id: backend.counter().instance_id,
         timestamp: wall_seconds(),
     };
